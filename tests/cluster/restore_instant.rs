@@ -198,6 +198,12 @@ async fn cold_rows_are_served_until_a_mirror_replaces_a_damaged_backup() {
     let switch = format!("restore switch {id} --bucket backups --s3-endpoint {endpoint} --path-style --prefix");
     let (code, printed) = trefoil(&past.cluster, &format!("{switch} empty")).await;
     assert!(code != 0 && printed.contains("cannot take over"), "{printed}");
+    // The mirror must not repair its source.
+    let damaged = files.clone();
+    past.bucket.fail(move |request| {
+        let is_repair = request.method == "PUT" && damaged.iter().any(|file| file.ends_with(&request.path[1..]));
+        is_repair.then_some(HttpFault::Answers(403, "AccessDenied"))
+    });
     // The plan may read log chunks that were uploaded after the first run.
     succeeds(&past.cluster, &mirror).await;
     expect(&past.cluster, &format!("{switch} copy"), 0, &[]).await;

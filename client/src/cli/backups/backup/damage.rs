@@ -3,12 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use serde_json::{Value as Json, json};
 use trefoil::backup::IndexEntry;
 use trefoil::unstable::damage::is_backup_object;
 use trefoil_s3::repository::{Repository, Verified};
 use uuid::Uuid;
 
 use super::bucket::Bucket;
+use super::list::entry_json;
 use crate::cli::connection::global::Global;
 use crate::cli::terminal::error::Result;
 use crate::cli::terminal::output::{self, count};
@@ -60,7 +62,7 @@ pub(super) async fn record(
 }
 
 /// The damaged objects that each of the backups needs.
-pub(super) struct Affected(Option<BTreeMap<Uuid, BTreeSet<String>>>);
+pub(super) struct Affected(BTreeMap<Uuid, BTreeSet<String>>);
 
 impl Affected {
     /// Warns if they cannot be found: the list of backups is useful without them.
@@ -68,22 +70,26 @@ impl Affected {
         let backups: Vec<Uuid> = entries.iter().map(|entry| entry.backup).collect();
         let search = async { repository.damage().affected(&repository.damage().known().await?, &backups).await };
         let reason = match tokio::time::timeout(SEARCH_MAX, search).await {
-            Ok(Ok(affected)) => return Affected(Some(affected)),
+            Ok(Ok(affected)) => return Affected(affected),
             Ok(Err(error)) => error.to_string(),
             Err(_) => format!("the search took over {} s", SEARCH_MAX.as_secs()),
         };
         output::note(&format!("warning: cannot tell which backups are damaged: {reason}"));
-        Affected(None)
+        Affected(BTreeMap::new())
     }
 
-    /// Those of one backup; `None` if they are unknown.
-    pub(super) fn of(&self, backup: Uuid) -> Option<Vec<&String>> {
-        Some(self.0.as_ref()?.get(&backup).into_iter().flatten().collect())
+    /// A backup as `--json` prints it, with its damaged objects if it has any.
+    pub(super) fn entry_json(&self, entry: &IndexEntry) -> Json {
+        let mut listed = entry_json(entry);
+        if let Some(keys) = self.0.get(&entry.backup) {
+            listed["damaged_objects"] = json!(keys);
+        }
+        listed
     }
 
     /// Prints a line for each affected backup.
     pub(super) fn print(&self) -> Result<()> {
-        for (backup, keys) in self.0.iter().flatten() {
+        for (backup, keys) in &self.0 {
             let (number, first) = (count(keys.len(), "unreadable object"), keys.first().map_or("", String::as_str));
             let more = if keys.len() > 1 { " and others" } else { "" };
             output::line(&format!("backup {backup} is damaged: it needs {number}, {first}{more}"))?;

@@ -66,11 +66,7 @@ impl List {
         index.entries = listed;
         let affected = Affected::find(&repository, &index.entries).await;
         if global.json {
-            return index.entries.iter().try_for_each(|entry| {
-                let mut listed = entry_json(entry);
-                listed["damaged_objects"] = json!(affected.of(entry.backup));
-                output::line(&listed.to_string())
-            });
+            return index.entries.iter().try_for_each(|entry| output::line(&affected.entry_json(entry).to_string()));
         }
         let columns = [
             ("cut", Align::Left),
