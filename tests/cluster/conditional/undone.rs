@@ -80,9 +80,9 @@ async fn undos_bring_back_every_acknowledged_write() {
     }
     cluster.begin().await;
     operate(&cluster, "backup create --wait").await;
-    let backup = operate_json(&cluster, "backup list").await.remove(0);
+    let backup = operate_json(&cluster, "backup status").await.remove(0);
 
-    let rewind = format!("rewind table app.kv --backup {} --yes", backup["id"].as_str().unwrap());
+    let rewind = format!("rewind table app.kv --backup {} --yes", backup["backup"].as_str().unwrap());
     let (rewound, written) = under_load(&cluster, 1, operate_json(&cluster, &rewind)).await;
     let discarded = missing(&cluster, written).await;
     operate(&cluster, &format!("rewind undo {} --yes --no-undo", rewound[0]["rewind"].as_str().unwrap())).await;
