@@ -2,6 +2,7 @@
 
 use serde_json::{Value as Json, json};
 use trefoil_proto::v1::Consistency::All;
+use trefoil_proto::v1::TableRef;
 use uuid::Uuid;
 
 use super::gate::Gate;
@@ -11,7 +12,7 @@ use crate::bucket::Bucket;
 use crate::cluster::Cluster;
 use crate::door::statement;
 use crate::process::Settings;
-use crate::restore::{Past, text};
+use crate::restore::{Past, app_kv, text};
 use crate::verify::become_equal;
 use crate::wait::until;
 
@@ -142,7 +143,7 @@ async fn claims_and_later_writes_stay_and_are_listed_while_plain_updates_merge()
         if report.catching_up.is_empty() { Ok(()) } else { Err(text(report)) }
     })
     .await;
-    become_equal(&past.cluster.door(1), None).await;
+    become_equal(&past.cluster.door(1), Some(TableRef { name: "t".to_owned(), ..app_kv() })).await;
 
     let updated = |k: i64| json!({"k": k, "c": 1, "a": 2});
     let expected = json!([
