@@ -12,6 +12,7 @@
 
 pub mod assemble;
 pub mod choice;
+pub(crate) mod conflicts;
 pub mod consistency;
 pub mod digest;
 pub mod paging;

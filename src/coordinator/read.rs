@@ -23,6 +23,7 @@
 
 use std::sync::Arc;
 
+use super::conflicts::ConflictGuard;
 use super::consistency::{ReplicaMask, Requirement, bit, indices};
 use super::digest::{Digest, Unseen, digest, digest_of_normal};
 use super::plain::PlainRows;
@@ -30,76 +31,11 @@ use super::plan::Order;
 use super::read_repair::{self, Difference, Merged};
 use super::write::{FailureReason, Unavailable};
 use crate::codec::EncodedRow;
-use crate::model::{Durability, Fragment, Mutation, Page, PageEnd, ReadCommand, Timestamp};
+use crate::model::{Durability, Fragment, Page, ReadCommand, Timestamp};
 
-/// What a replica is asked for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Want {
-    /// Its page.
-    Page,
-    /// The digest of its page; the page does as well.
-    Digest,
-}
+pub use actions::{ReadAction, ReadAnswer, ReadError, Waiting, Want};
 
-/// What the shell is to do. Everything asked for is answered by an event, or by [`ReadOp::expire`].
-#[derive(Debug)]
-pub enum ReadAction {
-    /// Ask this replica.
-    Ask(usize, Want),
-    /// Have this replica make durable whatever could be read of it; then [`ReadOp::secured`].
-    Secure(usize),
-    /// Write these back to this replica, as data without a name.
-    Repair(usize, Vec<Mutation>),
-    /// The read is over.
-    Answer(Result<ReadAnswer, ReadError>),
-}
-
-/// What a read waits for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Waiting {
-    /// As many answers as the level needs.
-    Answers,
-    /// The pages of every live replica, since answers differ.
-    Pages,
-    /// That enough replicas have taken what they lacked, or before, that this is durable where it is.
-    Repairs,
-    /// Nothing: it is over.
-    Nothing,
-}
-
-/// What the replicas hold together, as far as `end`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ReadAnswer {
-    /// Merged fragments, tombstones included.
-    pub fragments: Vec<Fragment<EncodedRow>>,
-    /// How far they reach.
-    pub end: PageEnd,
-    /// Whether the replicas differed.
-    pub repaired: bool,
-}
-
-/// Why a read has no answer. Nothing was changed but for the better.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ReadError {
-    /// The deadline passed.
-    Timeout {
-        /// Answers that the level demands.
-        required: u32,
-        /// Those that came (while repairing: replicas known to have everything).
-        received: u32,
-        /// Whether data had come and only its repair was missing.
-        data_present: bool,
-    },
-    /// So many replicas failed that the level cannot be met.
-    Failed {
-        /// Answers that the level demands.
-        required: u32,
-        /// Those that came (while repairing: replicas known to have everything).
-        received: u32,
-        /// Who failed, and why.
-        reasons: Vec<(usize, FailureReason)>,
-    },
-}
+mod actions;
 
 /// One read under way.
 #[derive(Debug)]
@@ -137,6 +73,10 @@ pub struct ReadOp {
     settled: bool,
     /// If not, the read fails when answers differ.
     may_repair: bool,
+    /// Set once pages differ.
+    guard: Option<Box<ConflictGuard>>,
+    /// The replicas that do not count, because they hold the odd value of a conflict.
+    pub(crate) outvoted: ReplicaMask,
     phase: Phase,
 }
 
@@ -202,6 +142,8 @@ impl ReadOp {
             failures: Vec::new(),
             settled: false,
             may_repair: true,
+            guard: None,
+            outvoted: 0,
             phase: Phase::Asking,
         };
         op.ask_enough(out);
@@ -226,6 +168,17 @@ impl ReadOp {
     /// Lets the read fail if answers differ, so that it writes nothing.
     pub(crate) fn forbid_repair(&mut self) {
         self.may_repair = false;
+    }
+
+    /// Call it before [`ReadOp::page`]. If the page differs from another, `guard` is called with the digest bound.
+    pub(crate) fn guard_conflicts(
+        &mut self,
+        page: &Page,
+        guard: impl FnOnce(&ReadCommand, Option<Timestamp>) -> ConflictGuard,
+    ) {
+        if self.pages.first().is_some_and(|(_, first)| first != page) {
+            self.guard = Some(Box::new(guard(&self.command, self.repair_below)));
+        }
     }
 
     /// What the read waits for.
@@ -523,6 +476,14 @@ impl ReadOp {
 
     /// Pages differ: merge them, and write back what each replica lacks, once it is durable somewhere.
     fn merge(&mut self, out: &mut Vec<ReadAction>) {
+        let outvoted = self.guard.as_ref().map_or(0, |guard| guard.outvoted(&self.command, &self.pages));
+        if outvoted != 0 {
+            self.outvoted |= outvoted;
+            self.pages.retain(|(replica, _)| outvoted & bit(*replica) == 0);
+            self.failures.extend(indices(outvoted).map(|replica| (replica, FailureReason::Malformed)));
+            return self.advance(out);
+        }
+
         let purgeable = self.repair_below.map(|below| Unseen { below: Some(below), ..self.unseen });
         match read_repair::merge_sparing(&self.command, &self.pages, purgeable) {
             Ok(merged) => {

@@ -80,6 +80,7 @@ pub fn birth_at(birth: &Birth, level: Level) -> Result<ClusterState, Refusal> {
         roles: Arc::default(),
         role_index: Arc::default(),
         revocations: Arc::default(),
+        conflicts: Default::default(),
         limits: Arc::default(),
         settings: Arc::default(),
         topology: Arc::default(),

@@ -85,6 +85,8 @@ pub use level::Level;
 pub use limits::{AdaptiveLimit, LimitChange, Quota, Subject, TrafficLimits};
 pub use recovery::{ForcedRecovery, Survivor};
 pub use refusal::{Reason, Refusal};
+#[doc(hidden)]
+pub use repairs::conflicts::{Conflict, Conflicts};
 pub use repairs::{
     AuditCoverage, OPEN_REPAIRS_MAX, REPAIR_HISTORY_MAX, RepairChange, RepairCounts, RepairFinding, RepairJob,
     RepairMode, RepairSchedule, RepairScope, RepairSpec, RepairState, RepairSummary, Verification,
@@ -168,6 +170,7 @@ pub struct ClusterState {
     /// Derived from `roles`.
     role_index: Arc<roles::RoleIndex>,
     revocations: Arc<Revocations>,
+    conflicts: Conflicts,
     limits: Arc<TrafficLimits>,
     settings: Arc<BTreeMap<String, String>>,
     repairs: Arc<repairs::Repairs>,

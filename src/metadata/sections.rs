@@ -46,6 +46,7 @@ const SECTIONS: &[Section] = &[
     Section { tag: 35, put: dropped_columns::put_section, read: dropped_columns::read_section },
     Section { tag: 42, put: undo_notice::put_section, read: undo_notice::read_section },
     Section { tag: 44, put: uploads::put_archiving, read: uploads::read_archiving },
+    Section { tag: 50, put: repairs::conflicts::put_section, read: repairs::conflicts::read_section },
 ];
 
 pub(super) fn put(out: &mut Vec<u8>, state: &ClusterState) {

@@ -130,6 +130,7 @@ impl ClusterState {
             roles: Arc::default(),
             role_index: Arc::default(),
             revocations: Arc::default(),
+            conflicts: Default::default(),
             limits: Arc::default(),
             settings: Arc::default(),
             restores: BTreeMap::new(),

@@ -42,6 +42,7 @@ pub mod ranges;
 pub mod reconcile;
 pub mod row;
 pub mod schema;
+pub(crate) mod tie;
 pub mod time;
 pub mod token;
 pub mod types;

@@ -112,6 +112,12 @@ pub enum Unproven {
     /// The task cannot be run.
     #[error("{0}")]
     Invalid(String),
+    /// Replicas with the same mutation IDs hold different values under one timestamp.
+    #[error(
+        "replicas that received the same writes hold different values, so one is damaged, and none was overwritten; \
+         write the right values again"
+    )]
+    Conflict,
 }
 
 /// The traffic in one direction between two regions.

@@ -60,6 +60,7 @@ mod cluster;
 mod collections;
 mod compaction;
 mod conditional;
+mod conflicts;
 mod console;
 mod counters;
 mod cql_scripts;

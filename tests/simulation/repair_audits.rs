@@ -218,6 +218,9 @@ fn check(sim: &mut Sim, outcome: &AuditOutcome, started_us: u64) {
         if finding.unproven == Some(Unproven::MaybeDeleted) && !sim.shape.is_losing {
             sim.fail(format!("an audit finds old data on a minority, although no disk has lost any: {finding:?}"));
         }
+        if finding.unproven == Some(Unproven::Conflict) {
+            sim.fail(format!("an audit takes a real tie for a conflict: {finding:?}"));
+        }
         if finding.differing > 0 && started_us >= sim.shape.turmoil_us + SETTLED_US {
             sim.fail(format!("an audit finds a difference after the replicas have settled: {finding:?}"));
         }

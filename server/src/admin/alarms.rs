@@ -5,7 +5,7 @@
 
 use trefoil_proto::v1::Alarm;
 
-use super::{availability, ring_status};
+use super::{availability, conflicts, ring_status};
 use crate::coordinate::{Shared, slowed_alarm};
 use crate::jobs::{backup, drill, repair, restore, timekeeping};
 use crate::net::connections;
@@ -37,6 +37,7 @@ const ALARMS: &[(&str, Check)] = &[
     ("index_failing", |shared| shared.replica.index_failing_alarm(&shared.cluster.load())),
     ("purge_stalled", |shared| shared.replication.purge_stalls.lock().alarm.clone()),
     ("storage_stalled", |shared| shared.replica.stalled_alarm()),
+    ("replica_conflict", |shared| conflicts::alarm(&shared.cluster.load())),
     ("repair_overdue", repair::overdue_alarm),
     ("archive_behind", backup::alarms::archive_behind),
     ("backup_stalled", backup::alarms::backup_stalled),

@@ -14,6 +14,7 @@ pub(crate) mod certificates;
 mod clock;
 mod commit;
 mod compaction;
+pub(crate) mod conflicts;
 mod drill;
 mod events;
 mod fan_out;

@@ -58,6 +58,7 @@ pub(super) fn job_message(state: &ClusterState, job: &RepairJob, progress: &Prog
         links: summary.links.iter().map(link).collect(),
         differences: summary.differences.iter().map(difference).collect(),
         not_proven: summary.findings.iter().cloned().map(finding).collect(),
+        conflicts: Vec::new(),
         driver: 0,
         workers: progress.workers.iter().map(|node| node.0).collect(),
         note: progress.unrecorded_end.map_or(caveat, |_| UNRECORDED).to_owned(),

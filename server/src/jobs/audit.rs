@@ -25,6 +25,9 @@ use crate::replication::{Replication, off_runtime};
 /// How often abandoned sessions are looked for.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 
+/// How long the metadata log may take.
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// This node's part in audits.
 pub(crate) struct Auditor {
     cluster: Arc<Cluster>,
@@ -81,10 +84,21 @@ impl Auditor {
             // After a panic, an audit that has not begun reports everything as not proven.
             (calls, audit) = stepped.unwrap_or_else(|| (Vec::new(), plan()));
             if calls.is_empty() {
-                return audit.finish(&self.cluster.state());
+                return self.finish(audit).await;
             }
             replies = self.call_all(calls).await;
         }
+    }
+
+    /// Records the conflicts between replicas that have appeared or ended. If that fails, the next audit does it.
+    async fn finish(&self, audit: Audit) -> AuditOutcome {
+        let (outcome, entry) = audit.finish_with_entry(&self.cluster.state());
+        if let Some(entry) = entry
+            && let Err(error) = self.cluster.log.propose(entry, PROPOSE_TIMEOUT).await
+        {
+            tracing::warn!(%error, "cannot record conflicts between replicas in the metadata log; audit them again");
+        }
+        outcome
     }
 
     /// Answers a call of another node.

@@ -21,6 +21,7 @@ use crate::Result;
 use crate::codec::varint::Reader;
 use crate::codec::wire::{Wire, wire_enum, wire_struct};
 use crate::model::{Stamp, TableId};
+use conflicts::{Conflict, Conflicts};
 
 pub use coverage::AuditCoverage;
 pub use job::{
@@ -28,13 +29,14 @@ pub use job::{
 };
 pub use schedule::{RepairSchedule, Verification};
 
+pub(super) mod conflicts;
 mod coverage;
 pub(super) mod cycle;
 mod job;
 mod schedule;
 
 /// The entry kinds of [`RepairChange`].
-pub(super) const KINDS: RangeInclusive<u8> = 81..=87;
+pub(super) const KINDS: RangeInclusive<u8> = 81..=88;
 
 /// The most jobs that are active or paused at once.
 pub const OPEN_REPAIRS_MAX: usize = 16;
@@ -120,6 +122,14 @@ pub enum RepairChange {
         /// The results by table and vnode.
         coverage: AuditCoverage,
     },
+    /// Updates the known conflicts between replicas after an audit. Level 4.
+    #[doc(hidden)]
+    Conflicts {
+        /// The new ones.
+        found: Vec<Conflict>,
+        /// The table and the cell of each that has ended.
+        resolved: Vec<(TableId, u64)>,
+    },
 }
 
 impl RepairChange {
@@ -127,6 +137,7 @@ impl RepairChange {
     pub(super) fn level(&self) -> Level {
         match self {
             RepairChange::ScheduleWithWindow { .. } | RepairChange::EndNight { .. } => Level::THREE,
+            RepairChange::Conflicts { .. } => Level::FOUR,
             _ => Level::TWO,
         }
     }
@@ -152,6 +163,7 @@ wire_enum!(RepairChange {
     85 => Observe { at },
     86 => ScheduleWithWindow { schedule, window_s, at },
     87 => EndNight { job, state, at, placement_sum, unproven, summary, coverage },
+    88 => Conflicts { found, resolved },
 });
 wire_struct!(Repairs { schedule, served_through, last_id, jobs, tables });
 
@@ -166,6 +178,12 @@ impl ClusterState {
     /// The open jobs and the history, oldest first.
     pub fn repair_jobs(&self) -> &[RepairJob] {
         &self.repairs.jobs
+    }
+
+    /// The cells whose values differ between replicas that have received the same writes.
+    #[doc(hidden)]
+    pub fn conflicts(&self) -> &Conflicts {
+        &self.conflicts
     }
 
     /// One job.
@@ -211,6 +229,10 @@ impl ClusterState {
                 Ok(Applied::Changed)
             }
             RepairChange::Schedule { schedule, at } => self.set_repair_schedule(*schedule, *at),
+            RepairChange::Conflicts { found, resolved } => {
+                let stays = |it: &Conflict| self.tables.contains_key(&it.table) && !resolved.contains(&it.id());
+                Ok(self.conflicts.update(found, stays))
+            }
             RepairChange::Observe { at } => self.observe_tables(*at),
             RepairChange::ScheduleWithWindow { schedule, window_s, at } => {
                 self.set_audit_window(*schedule, *window_s, *at)
@@ -323,7 +345,8 @@ impl ClusterState {
     }
 
     pub(super) fn forget_dropped_verifications(&mut self) {
-        let ClusterState { repairs, tables, .. } = self;
+        let ClusterState { repairs, conflicts, tables, .. } = self;
+        conflicts.update(&[], |conflict| tables.contains_key(&conflict.table));
         if repairs.tables.keys().any(|table| !tables.contains_key(table)) {
             Arc::make_mut(repairs).tables.retain(|table, _| tables.contains_key(table));
         }

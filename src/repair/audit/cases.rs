@@ -9,10 +9,11 @@ use std::collections::{BTreeMap, VecDeque};
 use super::content::Version;
 use super::items::Item;
 use super::message::Verdict;
+use super::ties::Inquiry;
 use super::wire::Hash;
 use crate::model::NodeId;
 
-/// How often an item with withheld data is inspected again.
+/// How often an item with withheld data or a tie is inspected again.
 const RETRIES_MAX: u8 = 2;
 
 /// One item whose hashes differed.
@@ -27,6 +28,8 @@ pub(super) struct Case {
     pub(super) is_withheld: bool,
     /// Whether some replica failed to read or write it.
     pub(super) has_failed: bool,
+    /// Set while a tie keeps the item from being offered.
+    pub(super) inquiry: Option<Inquiry>,
     /// Whether some replica accepted a part since the last inspection.
     has_spread: bool,
     retries: u8,
@@ -57,6 +60,7 @@ impl Case {
             differs: false,
             is_withheld: false,
             has_failed: false,
+            inquiry: None,
             has_spread: false,
             retries: 0,
         }
@@ -118,10 +122,25 @@ impl Case {
         self.is_withheld |= is_withheld;
         self.has_spread |= verdicts().any(|verdict| verdict.lacked && !verdict.withheld);
         // Healing may have deleted the withheld data, or brought it to a majority.
-        if versions.is_empty() && self.is_withheld && self.has_spread && self.retries < RETRIES_MAX {
-            (self.versions, self.is_withheld, self.has_spread) = (None, false, false);
-            self.retries += 1;
+        if versions.is_empty() && self.is_withheld && self.has_spread {
+            self.retry();
         }
+    }
+
+    /// Stops the offers, because `node` has refused one for a tie.
+    pub(super) fn on_tied(&mut self, node: NodeId) {
+        self.versions = Some(VecDeque::new());
+        self.inquiry = Some(Inquiry::new(node));
+    }
+
+    /// Has the item inspected again; false if that has happened too often.
+    pub(super) fn retry(&mut self) -> bool {
+        if self.retries >= RETRIES_MAX {
+            return false;
+        }
+        (self.versions, self.is_withheld, self.has_spread) = (None, false, false);
+        self.retries += 1;
+        true
     }
 
     /// Gives the item up.

@@ -42,6 +42,8 @@ pub(super) struct Comparison {
     pub(super) missing: Option<Mutation>,
     /// Whether the replica may have data that the offer lacks.
     pub(super) has_more: bool,
+    /// Whether both have a cell with the same timestamp and different values.
+    pub(super) is_tied: bool,
 }
 
 impl Content {
@@ -91,7 +93,7 @@ impl Content {
     }
 
     /// The row as of `now_s`, with or without the covering tombstone as its own deletion.
-    fn merged(&self, now_s: i64, with_cover: bool) -> Row {
+    pub(super) fn merged(&self, now_s: i64, with_cover: bool) -> Row {
         let cover = Row { deletion: self.cover.filter(|_| with_cover), ..Row::default() };
         expire_row(merge_rows(self.row.clone().unwrap_or_default(), cover), now_s)
     }
@@ -109,6 +111,7 @@ impl Content {
         let mut mutation = Mutation::new(scope.table, position.partition.clone());
         let visible_cover = unseen.deletion(self.cover);
         let mut has_more = true;
+        let mut is_tied = false;
         match (&position.place, &self.row, &self.end) {
             (Place::Deletion, None, None) => {
                 let own = Content::read(store, scope, position, read_bytes)?;
@@ -125,6 +128,7 @@ impl Content {
             }
             (place, row, None) if *place == Place::Static && row.as_ref().is_none_or(may_be_static) => {
                 let own = Content::read(store, scope, position, read_bytes)?;
+                is_tied = self.ties_with(&own, position, unseen.now_s);
                 let mut missing;
                 (missing, has_more) = self.compare_rows(&own, unseen)?;
                 mutation.deletion = missing.deletion.take();
@@ -132,13 +136,19 @@ impl Content {
             }
             (Place::Row(key), _, None) => {
                 let own = Content::read(store, scope, position, read_bytes)?;
+                is_tied = self.ties_with(&own, position, unseen.now_s);
                 let missing;
                 (missing, has_more) = self.compare_rows(&own, unseen)?;
                 mutation.rows.extend((!missing.is_empty()).then(|| (key.clone(), missing)));
             }
             _ => return Err(Error::invalid("offered row", "its content does not match its position")),
         }
-        Ok(Comparison { missing: Some(mutation).filter(|mutation| !mutation.is_empty()), has_more })
+        Ok(Comparison { missing: Some(mutation).filter(|mutation| !mutation.is_empty()), has_more, is_tied })
+    }
+
+    fn ties_with(&self, own: &Content, position: &Position, now_s: i64) -> bool {
+        let versions = [self, own].map(|content| ((), content.merged(now_s, true)));
+        !position.row_key().ties(&versions).is_empty()
     }
 
     /// The parts of this row that `own` lacks, and whether `own` has more.

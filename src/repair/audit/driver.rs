@@ -9,13 +9,14 @@ use super::items::{Item, Span, Sum};
 use super::message::{Answers, Problems, Pushed, Request};
 use super::plan::{Plan, Unit, plan};
 use super::round::{Job, Round};
+use super::ties::{Conclusion, Evidence, Found, TIED};
 use super::tree::Branches;
 use super::wire::{Body, Hash, Runs};
 use super::{Call, Replies};
 use crate::codec::wire::Wire;
-use crate::metadata::ClusterState;
+use crate::metadata::{ClusterState, Entry, Level};
 use crate::model::{NodeId, PartitionKey, Stamp};
-use crate::repair::outcome::{AuditOutcome, AuditTask, NamedPartition, Unproven};
+use crate::repair::outcome::{AuditOutcome, AuditTask, Finding, NamedPartition, Unproven};
 use crate::store::digest::PartitionDigest;
 
 /// Partitions that are described in one request.
@@ -39,6 +40,7 @@ pub struct Audit {
     asked: Option<Asked>,
     descent: Descent,
     cases: Vec<Case>,
+    conflicts: Found,
     last_differing: Option<(Unit, PartitionKey)>,
     /// Differing partitions to describe, and how many more may be added.
     to_name: VecDeque<(Unit, PartitionKey)>,
@@ -66,6 +68,8 @@ enum Asked {
     Inspect(Vec<usize>),
     /// For each job: its targets and its cases.
     Push(Vec<(Vec<NodeId>, Vec<usize>)>),
+    /// Indices of cases.
+    Evidence(Vec<usize>),
     Describe(usize),
     End,
 }
@@ -98,6 +102,7 @@ impl Audit {
             asked: None,
             descent: Descent::default(),
             cases: Vec::new(),
+            conflicts: Found::default(),
             last_differing: None,
             to_name: VecDeque::new(),
             names_left: 0,
@@ -128,7 +133,13 @@ impl Audit {
     }
 
     /// The outcome, judged by the latest metadata.
-    pub fn finish(mut self, state: &ClusterState) -> AuditOutcome {
+    pub fn finish(self, state: &ClusterState) -> AuditOutcome {
+        self.finish_with_entry(state).0
+    }
+
+    /// The same, and the entry to propose if conflicts between the replicas have appeared or ended.
+    #[doc(hidden)]
+    pub fn finish_with_entry(mut self, state: &ClusterState) -> (AuditOutcome, Option<Entry>) {
         self.close_cases();
         let absent = self.outcome.absent.first_key_value();
         let absent = absent.map(|(node, reason)| Unproven::Replica { node: *node, reason: reason.clone() });
@@ -141,7 +152,11 @@ impl Audit {
         let links = self.round.traffic.links.iter();
         self.outcome.links =
             links.filter_map(|((from, to), bytes)| Some(((name(*from)?, name(*to)?), *bytes))).collect();
-        AuditOutcome { streamed_bytes: self.round.traffic.streamed, ..self.outcome }
+
+        let has_all = self.witnesses.iter().all(|node| self.present.contains(node));
+        let is_compared = |unit: &&Finding| has_all && matches!(unit.unproven, None | Some(Unproven::Conflict));
+        let entry = self.conflicts.entry(self.state.conflicts(), self.outcome.findings.iter().filter(is_compared));
+        (AuditOutcome { streamed_bytes: self.round.traffic.streamed, ..self.outcome }, entry)
     }
 
     fn ask(&mut self) -> Asked {
@@ -172,6 +187,11 @@ impl Audit {
                 let items = due.iter().map(|at| self.cases[*at].item.clone()).collect();
                 return (Request::Inspect(items), Asked::Inspect(due));
             }
+        }
+        let tied: Vec<usize> = (0..self.cases.len()).filter(|at| self.cases[*at].inquiry.is_some()).collect();
+        if !tied.is_empty() {
+            let items = tied.iter().map(|at| self.cases[*at].item.clone()).collect();
+            return (Request::Evidence(items), Asked::Evidence(tied));
         }
         self.close_cases();
         match self.descent.next() {
@@ -240,6 +260,7 @@ impl Audit {
             }
             Asked::Split(spans) => self.on_branches(&spans, answers),
             Asked::Inspect(cases) => self.on_inspected(&cases, answers),
+            Asked::Evidence(cases) => self.on_evidence(&cases, answers),
             Asked::Describe(count) => self.on_described(count, answers),
             Asked::End | Asked::Push(_) => {
                 for (node, problems) in self.single(answers, |_: &Problems| true) {
@@ -305,6 +326,14 @@ impl Audit {
                     continue;
                 };
                 let pushed = self.usable(unit, part).and_then(|mut pushed| pushed.pop());
+                let mut answered = targets.iter().zip(pushed.iter().flat_map(|(_, pushed)| &pushed.verdicts));
+                if let Some((node, _)) = answered.find(|(_, it)| it.as_ref().is_err_and(|reason| reason == TIED)) {
+                    match self.state.level() >= Level::FOUR {
+                        true => self.cases[at].on_tied(*node),
+                        false => self.leave_tied(at, undecided_tie(*node)),
+                    }
+                    continue;
+                }
                 let verdicts = pushed.and_then(|(_, Pushed { version, verdicts })| {
                     Some((version, self.usable(unit, targets.iter().copied().zip(verdicts).collect())?))
                 });
@@ -324,12 +353,41 @@ impl Audit {
         }
     }
 
+    fn on_evidence(&mut self, cases: &[usize], answers: Answers) {
+        for (at, answers) in cases.iter().zip(self.by_question::<Evidence>(answers, cases.len(), |_, _| true)) {
+            let answers = self.usable(self.cases[*at].item.unit, answers);
+            let case = &mut self.cases[*at];
+            let Some((mut inquiry, answers)) = case.inquiry.take().zip(answers) else {
+                case.fail();
+                continue;
+            };
+
+            match inquiry.on_evidence(&case.item, &answers) {
+                None => case.inquiry = Some(inquiry),
+                Some(Conclusion::Conflicts(ties)) => {
+                    let unit = &self.outcome.findings[case.item.unit as usize];
+                    self.conflicts.add(&self.state, unit, &case.item.position, ties);
+                    self.leave_tied(*at, Unproven::Conflict);
+                }
+                Some(Conclusion::Settled) if case.retry() => {}
+                Some(_) => self.leave_tied(*at, undecided_tie(inquiry.refuser)),
+            }
+        }
+    }
+
+    /// Gives up a case whose replicas keep their different values.
+    fn leave_tied(&mut self, at: usize, why: Unproven) {
+        self.cases[at].differs = true;
+        self.cases[at].fail();
+        self.spoil(self.cases[at].item.unit, why);
+    }
+
     /// Counts the cases in their findings.
     fn close_cases(&mut self) {
         for case in std::mem::take(&mut self.cases).into_iter().filter(|case| case.differs) {
             let Item { unit, position } = case.item;
             let is_gated = self.plan.scope(&self.state, unit).is_ok_and(|scope| scope.is_gated);
-            if is_gated {
+            if is_gated && self.outcome.findings[unit as usize].unproven != Some(Unproven::Conflict) {
                 self.spoil(unit, Unproven::Suspended);
                 continue;
             }
@@ -416,8 +474,17 @@ impl Audit {
     fn spoil(&mut self, unit: Unit, unproven: Unproven) {
         // The first reason stays, unless it only says that the comparison has found something.
         let known = &mut self.outcome.findings[unit as usize].unproven;
-        if matches!(known, None | Some(Unproven::MaybeDeleted)) {
+        let is_replaced = match known {
+            None | Some(Unproven::MaybeDeleted) => true,
+            Some(Unproven::Conflict) => matches!(unproven, Unproven::Replica { .. }),
+            Some(_) => false,
+        };
+        if is_replaced {
             *known = Some(unproven);
         }
     }
+}
+
+fn undecided_tie(node: NodeId) -> Unproven {
+    Unproven::Replica { node, reason: TIED.to_owned() }
 }

@@ -12,6 +12,7 @@ use super::message::{Offered, Part, Pushed, Request, Traffic, Verdict};
 use super::round::{Job, Round};
 use super::serving::{Action, Input, Progress, WORK_MAX_US};
 use super::session::{Local, Session};
+use super::ties::{TIED, refuses_ties};
 use super::wire::{Body, Hash};
 use crate::codec::{CheckedRecord, RecordKind};
 use crate::coordinator::Unseen;
@@ -211,6 +212,9 @@ impl Receiving {
         if self.pauses < pauses && content.newest() >= unseen.below {
             self.later.push_back(at);
             return Ok(verdict);
+        }
+        if compared.is_tied && refuses_ties(local, &scope) {
+            return Err(TIED.to_owned());
         }
         let known_through = Stamp(scope.reconciled.0.saturating_add(*ahead_us));
         if known_through < standing.purged {

@@ -14,6 +14,7 @@ use super::wire::{Body, Hash};
 use crate::Result;
 use crate::codec::varint::Reader;
 use crate::codec::wire::{Wire, wire_struct};
+use crate::model::tie::RowKey;
 use crate::model::{Bound, ClusteringKey, Deletion, Fragment, PartitionKey, Slice, fingerprint};
 use crate::store::Store;
 use crate::store::digest::Walk;
@@ -129,6 +130,12 @@ impl Position {
     /// A copy that does not keep a block or a message in memory.
     pub(super) fn detached(&self) -> Position {
         Position::decode(self.encode()).unwrap_or_else(|_| self.clone())
+    }
+
+    /// The key of the row at this position, or else of the partition's static row.
+    pub(super) fn row_key(&self) -> RowKey<'_> {
+        let clustering = if let Place::Row(key) = &self.place { Some(key) } else { None };
+        RowKey { partition: &self.partition, clustering }
     }
 
     pub(super) fn key_bytes(&self) -> usize {

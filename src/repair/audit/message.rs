@@ -51,6 +51,8 @@ pub(super) enum Request {
     Describe(Vec<(Unit, PartitionKey)>),
     /// Closes the session. One part: the [`Problems`].
     End,
+    /// The [`Evidence`](super::ties::Evidence) for each item. Level 4.
+    Evidence(Vec<Item>),
 }
 
 /// Ranges of units that a replica cannot vouch for, and why.
@@ -132,6 +134,7 @@ impl Wire for Request {
             Request::Offer(body) => tagged(out, 9, body),
             Request::Describe(body) => tagged(out, 10, body),
             Request::End => out.push(11),
+            Request::Evidence(body) => tagged(out, 12, body),
         }
     }
 
@@ -148,6 +151,7 @@ impl Wire for Request {
             9 => Wire::read(reader).map(Request::Offer),
             10 => Wire::read(reader).map(Request::Describe),
             11 => Ok(Request::End),
+            12 => Wire::read(reader).map(Request::Evidence),
             kind => Err(reader.corrupt(format!("unknown kind of request {kind}")).into()),
         }
     }

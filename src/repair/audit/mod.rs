@@ -7,6 +7,7 @@
 //!   Split         differing ranges of keys, down to single items                                 descent.rs
 //!   Inspect       the versions of each differing item                                            cases.rs
 //!   Push, Offer   a holder offers its version; the others write the parts that they still lack   exchange.rs
+//!   Evidence      whether values that differ under one timestamp are a conflict                  ties.rs
 //!   End           every replica syncs, and confirms that placement and tables are unchanged
 //! ```
 //!
@@ -18,6 +19,7 @@
 //! - A unit is proven only if every requested replica has all data that any of them had when the audit began, apart
 //!   from data that was deleted meanwhile, and from purgeable tombstones that cover nothing.
 //! - Live data below a replica's purge limit is written there only if a majority of all replicas has it.
+//! - A value is not replaced by another of the same timestamp while mutation IDs account for all writes.
 //! - Offered data carries the watermark that held before it was read, and a replica that has purged further
 //!   refuses it.
 
@@ -41,6 +43,7 @@ mod plan;
 mod round;
 mod serving;
 mod session;
+mod ties;
 mod tree;
 mod wire;
 

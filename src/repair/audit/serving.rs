@@ -9,6 +9,7 @@ use super::message::{Answers, Envelope, Part, Problems, Reply, Request, Traffic}
 use super::plan::{Plan, Unit};
 use super::round::{Job, Round};
 use super::session::{Local, Session, note_problem};
+use super::ties::{EVIDENCE_PAUSE_US, Evidence};
 use super::tree::read_branches;
 use super::wire::{Body, Hash, Runs};
 use super::{Call, Replies};
@@ -117,6 +118,11 @@ impl Serving {
                 let session = session()?;
                 local.sessions.close(id);
                 one(&end(local, &session)?)
+            }
+            Work::Reading(Request::Evidence(_), ..) if elapsed_us < EVIDENCE_PAUSE_US => {
+                // A table with periodic durability shows a write before its ID enters the received set.
+                local.store.sync().map_err(|error| error.to_string())?;
+                Progress::Act(Action::Wait(EVIDENCE_PAUSE_US - elapsed_us))
             }
             Work::Reading(request, parts, size) => read(local, &*session()?, request, (parts, size), elapsed_us),
         };
@@ -261,6 +267,13 @@ fn answer(local: &Local<'_>, session: &Session, request: &Request, at: usize, re
                 let content = Content::read(local.store, &scope, &item.position, read_bytes);
                 let version = content.and_then(|content| content.version(scope.unseen.now_s));
                 version.map(|version| version.encode()).map_err(|error| error.to_string())
+            })
+        }
+        Request::Evidence(items) => {
+            let item = items.get(at)?;
+            session.scope_at(local, item.unit, Some(&item.position)).and_then(|scope| {
+                let evidence = Evidence::gather(local, &scope, &item.position, read_bytes);
+                evidence.map(|evidence| evidence.encode()).map_err(|error| error.to_string())
             })
         }
         Request::Describe(keys) => keys.get(at).map(|(unit, key)| describe(local, session, *unit, key, read_bytes))?,

@@ -86,7 +86,10 @@ impl Ledger {
 
 /// Whether a retry within the same job would be in vain.
 fn is_final(unproven: &Unproven) -> bool {
-    matches!(unproven, Unproven::MaybeDeleted | Unproven::Restoring | Unproven::Suspended | Unproven::Invalid(_))
+    matches!(
+        unproven,
+        Unproven::MaybeDeleted | Unproven::Conflict | Unproven::Restoring | Unproven::Suspended | Unproven::Invalid(_)
+    )
 }
 
 impl Ledgers {

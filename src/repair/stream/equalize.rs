@@ -265,8 +265,10 @@ impl Walk {
         let (keyspace, made_at) = (context.keyspace, context.local.wall);
         for lacking in &merged.differences {
             let node = ready.sources[lacking.replica].0;
-            let encode = |mutation| CheckedRecord::encode(kind, keyspace, made_at, mutation);
-            for records in record_batches(lacking.mutations.iter().map(encode)) {
+            let encode = |mutation| CheckedRecord::encode(kind, keyspace, made_at, &mutation);
+            let conflicts = context.state.conflicts();
+            let mutations = lacking.mutations.iter().filter_map(|mutation| conflicts.withhold(mutation.clone()));
+            for records in record_batches(mutations.map(encode)) {
                 let records = records.iter().map(|record| record.bytes().clone()).collect();
                 let give = Question::Give { scope: self.scope(context, node), records };
                 self.awaited.push((node, context.calls.send(node, give)));

@@ -243,12 +243,13 @@ impl Fill {
     /// The watermark was reconciled before the source read its data, so the source had every tombstone up to it.
     fn records(&self, local: &Local<'_>, chunk: &Chunk, packed: Bytes) -> Result<Vec<CheckedRecord>, String> {
         let kind = RecordKind::Nameless { composer: local.node, known_through: self.watermark };
-        let (bits, mut records) = ((local.state)().ring().vnode_bits(), Vec::new());
+        let state = (local.state)();
+        let (bits, mut records) = (state.ring().vnode_bits(), Vec::new());
         for mutation in unpack(packed).map_err(|error| self.invalid(&error.to_string()))? {
             if mutation.table != chunk.scope.table || bits.vnode(mutation.key.token()) != self.slice.1 {
                 return Err(self.invalid("a row belongs to another table or vnode"));
             }
-            for piece in pieces(mutation) {
+            for piece in state.conflicts().withhold(mutation).into_iter().flat_map(pieces) {
                 records.push(CheckedRecord::encode(kind, self.slice.0, local.wall, &piece));
             }
         }

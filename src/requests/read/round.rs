@@ -6,11 +6,12 @@
 use super::Session;
 use super::session::ReadSession;
 use crate::codec::{CheckedRecord, RecordKind};
+use crate::coordinator::conflicts::ConflictGuard;
 use crate::coordinator::{
     Digest, FailureReason, PlainRows, ReadAction, ReadAnswer, ReadError, ReadOp, ReplicaMask, Waiting, Want, bit,
     indices,
 };
-use crate::model::{Instant, Mutation, NodeId, Page, ReadCommand, ReadCost, Stamp};
+use crate::model::{Instant, Mutation, NodeId, Page, ReadCommand, ReadCost, Stamp, Target, Timestamp, Vnode};
 use crate::requests::Coordinator;
 use crate::requests::backdated::may_be_suspended;
 use crate::requests::host::{Callers, Host, ReadMetric};
@@ -124,6 +125,11 @@ impl Round {
     /// The rows of the answer, if it has them instead of fragments.
     pub(super) fn take_plain_rows(&mut self) -> Option<Box<PlainRows>> {
         self.op.plain_rows.take()
+    }
+
+    /// Whether a replica did not count, because its value is in conflict with the others.
+    pub(super) fn has_conflict(&self) -> bool {
+        self.op.outvoted != 0
     }
 
     fn node(&self, replica: usize) -> NodeId {
@@ -356,7 +362,12 @@ impl<H: Host> Coordinator<'_, H> {
             }
         }
         match event {
-            Event::Page(replica, page, _) => round.op.page(replica, page, actions),
+            Event::Page(replica, page, _) => {
+                round
+                    .op
+                    .guard_conflicts(&page, |command, below| conflict_guard(&session.request.table, command, below));
+                round.op.page(replica, page, actions);
+            }
             Event::Digest(replica, digest, _) => round.op.digest(replica, digest, actions),
             Event::Failed(replica, reason) => {
                 if matches!(reason, FailureReason::Stale | FailureReason::Storage | FailureReason::Overloaded) {
@@ -444,4 +455,15 @@ impl<H: Host> Coordinator<'_, H> {
             self.node.host.count(ReadMetric::SpeculationWon);
         }
     }
+}
+
+/// All replicas have the writes below a digest bound, unless mutation IDs were lost.
+fn conflict_guard(view: &TableView, command: &ReadCommand, below: Option<Timestamp>) -> ConflictGuard {
+    let bits = view.state.ring().vnode_bits();
+    let has_all_ids = |vnode: Vnode| view.state.names_tell((view.keyspace.id, vnode));
+    let is_settled = match &command.target {
+        Target::Partition(key) => has_all_ids(bits.vnode(key.token())),
+        Target::Scan(_) => (0..bits.count()).map(Vnode).all(has_all_ids),
+    };
+    ConflictGuard { known: view.state.conflicts().cells_of(command.table), settled_below: below.filter(|_| is_settled) }
 }

@@ -12,7 +12,7 @@ use super::data::{COUNTERS, Kind, ROWS, facts, partition};
 use super::world::World;
 
 impl World {
-    fn with_regions(regions: u16) -> World {
+    pub fn with_regions(regions: u16) -> World {
         World::new(1, regions, Limits::default())
     }
 
@@ -24,13 +24,13 @@ impl World {
     }
 
     /// Lets time pass, so that everything is purgeable, and compacts on the given replicas.
-    fn age(&mut self, compacting: Range<usize>) {
+    pub fn age(&mut self, compacting: Range<usize>) {
         self.now_us += 60_000_000;
         self.reconciled = self.wall();
         (0..self.replicas.len()).for_each(|node| self.purge(node, self.reconciled, compacting.contains(&node)));
     }
 
-    fn heal(&mut self) -> AuditOutcome {
+    pub fn heal(&mut self) -> AuditOutcome {
         self.audit(0, &World::task(true)).unwrap()
     }
 
@@ -41,7 +41,7 @@ impl World {
 }
 
 /// Differing rows, healed rows, and the reasons why units are not proven.
-fn summary(outcome: &AuditOutcome) -> (u64, u64, Vec<Unproven>) {
+pub fn summary(outcome: &AuditOutcome) -> (u64, u64, Vec<Unproven>) {
     let total = |count: fn(&Finding) -> u64| outcome.findings.iter().map(count).sum();
     let unproven = outcome.findings.iter().filter_map(|finding| finding.unproven.clone()).collect();
     (total(|finding| finding.differing), total(|finding| finding.healed), unproven)

@@ -32,6 +32,7 @@ mod data;
 #[allow(dead_code, reason = "shared with the golden suite")]
 #[path = "../../golden/kept.rs"]
 mod kept;
+mod ties;
 mod world;
 
 /// Seeds in the ordinary suite.

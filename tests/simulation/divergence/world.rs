@@ -86,6 +86,8 @@ pub struct World {
     pub tally: Tally,
     /// If set, collects the calls to the first node and its answers, each behind its length.
     pub transcript: Option<[Vec<u8>; 2]>,
+    /// The entry that the last audit has proposed.
+    pub proposed: Option<Entry>,
     limits: Limits,
     tasks: BTreeMap<u64, Task>,
     queue: BTreeMap<(u64, u64), Event>,
@@ -108,6 +110,7 @@ impl World {
             cost: Cost::default(),
             tally: Tally::new(),
             transcript: None,
+            proposed: None,
             limits,
             tasks: BTreeMap::new(),
             queue: BTreeMap::new(),
@@ -262,7 +265,12 @@ impl World {
             }
         };
         match task.work {
-            Work::Driving(audit) => return Some(audit.finish(&self.state)),
+            Work::Driving(audit) => {
+                let (outcome, entry) = audit.finish_with_entry(&self.state);
+                entry.iter().for_each(|entry| self.commit(entry));
+                self.proposed = entry;
+                return Some(outcome);
+            }
             Work::Serving(_, caller) => {
                 answer.iter().for_each(|answer| self.record(task.node, 1, answer));
                 let size = answer.as_ref().map_or(0, Bytes::len);
@@ -367,7 +375,7 @@ impl Replica {
         self.log(&CheckedRecord::encode(kind, KEYSPACE, Stamp(EPOCH_US), mutation));
     }
 
-    fn log(&self, record: &CheckedRecord) {
+    pub fn log(&self, record: &CheckedRecord) {
         let mut ends = Vec::new();
         self.store.append(&[record], &mut ends).unwrap();
         self.store.sync().unwrap();

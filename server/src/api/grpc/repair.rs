@@ -2,25 +2,27 @@
 
 use std::sync::Arc;
 
-use futures_util::stream::BoxStream;
+use futures_util::stream::{BoxStream, StreamExt, TryStreamExt};
 use tonic::{Request, Response, Status};
 use trefoil_proto::v1;
 use trefoil_proto::v1::repair_server::Repair;
 
 use super::guard;
 use super::service::{apply, service};
+use crate::admin::conflicts::with_conflicts;
 use crate::admin::{Admin, access};
+use crate::auth::Call;
 
 pub(super) struct RepairService(pub(super) Arc<Admin>);
 
 type Updates = BoxStream<'static, Result<v1::RepairJob, Status>>;
 type Answer<T> = Result<Response<T>, Status>;
 
-/// The job that a request names, which is also noted for the audit log.
-fn job(request: Request<v1::RepairRef>) -> Result<u64, Status> {
+/// The caller and the job that a request names, which is also noted for the audit log.
+fn job(request: Request<v1::RepairRef>) -> Result<(Arc<Call>, u64), Status> {
     let (call, v1::RepairRef { id }) = guard::open(request)?;
     call.about(format_args!("repair job {id}"));
-    Ok(id)
+    Ok((call, id))
 }
 
 #[apply(service!)]
@@ -38,23 +40,28 @@ impl Repair for RepairService {
     }
 
     async fn status(&self, request: Request<v1::RepairRef>) -> Answer<v1::RepairJob> {
-        self.0.repair_status(job(request)?).await.map(Response::new)
+        let (call, id) = job(request)?;
+        let job = self.0.repair_status(id).await?;
+        Ok(Response::new(with_conflicts(&self.0, &call, job)))
     }
 
     async fn watch(&self, request: Request<v1::RepairRef>) -> Answer<Updates> {
-        self.0.clone().watch_repair(job(request)?).await.map(Response::new)
+        let (call, id) = job(request)?;
+        let admin = self.0.clone();
+        let updates = self.0.clone().watch_repair(id).await?;
+        Ok(Response::new(updates.map_ok(move |job| with_conflicts(&admin, &call, job)).boxed()))
     }
 
     async fn pause(&self, request: Request<v1::RepairRef>) -> Answer<v1::RepairJob> {
-        self.0.pause_repair(job(request)?, true).await.map(Response::new)
+        self.0.pause_repair(job(request)?.1, true).await.map(Response::new)
     }
 
     async fn resume(&self, request: Request<v1::RepairRef>) -> Answer<v1::RepairJob> {
-        self.0.pause_repair(job(request)?, false).await.map(Response::new)
+        self.0.pause_repair(job(request)?.1, false).await.map(Response::new)
     }
 
     async fn cancel(&self, request: Request<v1::RepairRef>) -> Answer<v1::RepairJob> {
-        self.0.cancel_repair(job(request)?).await.map(Response::new)
+        self.0.cancel_repair(job(request)?.1).await.map(Response::new)
     }
 
     async fn get_schedule(&self, _: Request<v1::GetRepairScheduleRequest>) -> Answer<v1::RepairSchedule> {

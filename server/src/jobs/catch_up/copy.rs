@@ -82,7 +82,12 @@ async fn write(
     lacking: Vec<(NodeId, Vec<Mutation>)>,
 ) -> Result<(), String> {
     let kind = RecordKind::Nameless { composer: cluster.node(), known_through: copying.known_through() };
-    for (node, mutations) in lacking {
+    for (node, mut mutations) in lacking {
+        // A fill may replace the bucket of a restore, and then brings this node its first copy of each value.
+        if !copying.is_fill() {
+            let state = cluster.state();
+            mutations = mutations.into_iter().filter_map(|mutation| state.conflicts().withhold(mutation)).collect();
+        }
         let made_at = Stamp(cluster.shared.peers.stamp_us());
         let encode = |mutation| CheckedRecord::encode(kind, slice.0, made_at, mutation);
         for records in record_batches(mutations.iter().map(encode)) {

@@ -161,7 +161,7 @@ impl Verified {
         let found = |finding: Finding| {
             let mut missing = Vec::from_iter(outcome.absent.clone());
             missing.extend(match finding.unproven {
-                None | Some(Unproven::MaybeDeleted) => None,
+                None | Some(Unproven::MaybeDeleted | Unproven::Conflict) => None,
                 Some(Unproven::Replica { node, reason }) => Some((node, reason)),
                 Some(other) => Some((self.verifier.cluster.node(), other.to_string())),
             });

@@ -3,7 +3,9 @@
 use indicatif::HumanCount;
 use serde_json::{Value as Json, json};
 use trefoil::model::Stamp;
-use trefoil_proto::v1::{RepairFinding, RepairJob, RepairMode, RepairRows, RepairState, StartRepairRequest};
+use trefoil_proto::v1::{
+    RepairConflict, RepairFinding, RepairJob, RepairMode, RepairRows, RepairState, StartRepairRequest,
+};
 
 use crate::cli::terminal::output::{self, Align, bytes, count};
 
@@ -100,6 +102,12 @@ fn finding_text(RepairFinding { object, vnodes, first_vnode, reason }: &RepairFi
     format!("{object}, {vnodes}: {}", output::escaped(reason))
 }
 
+fn conflict_text(RepairConflict { table, vnode, key, column, odd_nodes }: &RepairConflict) -> String {
+    let row = if key.is_empty() { format!("in vnode {vnode} (`trefoil verify` lists the key)") } else { key.clone() };
+    let text = format!("{table} {row}, column {column}: the odd value is on {}", output::nodes(odd_nodes));
+    output::escaped(&text).to_string()
+}
+
 /// Why an open job is not advancing; empty if nothing is in its way.
 pub(super) fn waiting(job: &RepairJob) -> String {
     match (job.state(), job.not_proven.first()) {
@@ -142,6 +150,7 @@ pub(super) fn as_text(job: &RepairJob) -> String {
         job.differences.iter().map(|table| ("differed", format!("{}: {}", table.table, rows_text(table.rows)))),
     );
     fields.extend(job.not_proven.iter().map(|finding| ("not proven", finding_text(finding))));
+    fields.extend(job.conflicts.iter().map(|conflict| ("conflict", conflict_text(conflict))));
     fields.extend(is_open.then(|| ("driver", format!("node {}", job.driver))));
     fields.extend((!job.workers.is_empty()).then(|| ("workers", output::nodes(&job.workers))));
     fields.extend((!job.note.is_empty()).then(|| ("note", job.note.clone())));
@@ -193,6 +202,10 @@ pub(super) fn as_json(job: &RepairJob) -> Json {
     let not_proven = job.not_proven.iter().map(|RepairFinding { object, vnodes, first_vnode, reason }| {
         json!({ "object": object, "vnodes": vnodes, "first_vnode": first_vnode, "reason": reason })
     });
+    let conflicts = job.conflicts.iter().map(|RepairConflict { table, vnode, key, column, odd_nodes }| {
+        let key: Option<Json> = serde_json::from_str(key).ok();
+        json!({ "table": table, "vnode": vnode, "key": key, "column": column, "odd_nodes": odd_nodes })
+    });
     json!({
         "id": job.id,
         "key": parameters.key,
@@ -218,6 +231,7 @@ pub(super) fn as_json(job: &RepairJob) -> Json {
         "links": links.collect::<Vec<_>>(),
         "differences": differences.collect::<Vec<_>>(),
         "not_proven": not_proven.collect::<Vec<_>>(),
+        "conflicts": conflicts.collect::<Vec<_>>(),
         "driver": (job.driver != 0).then_some(job.driver),
         "workers": job.workers,
         "note": text(&job.note),

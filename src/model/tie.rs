@@ -1,0 +1,129 @@
+//! Ties: replicas that hold different values of one cell under the same timestamp.
+//!
+//! A tie is *real* if two writes share a timestamp and some replica has not received both yet; the greater value then
+//! wins. Between replicas that have received the same writes it is a *conflict*: one copy is damaged, and merging them
+//! could destroy the right value. The callers decide which it is.
+
+use bytes::Bytes;
+
+use super::reconcile::merge_rows;
+use super::row::Place;
+use super::{Cell, CellKind, ClusteringKey, ColumnId, Mutation, PartitionKey, Row, Shard, Timestamp, fingerprint};
+
+/// A hash of a cell's row, place and timestamp. That of a counter omits the timestamp, which each increment changes.
+pub(crate) type CellId = u64;
+
+/// The key of a row.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct RowKey<'a> {
+    pub(crate) partition: &'a PartitionKey,
+    /// `None` for the static row.
+    pub(crate) clustering: Option<&'a ClusteringKey>,
+}
+
+/// A tie between replicas of type `R`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Tie<R> {
+    pub(crate) cell: CellId,
+    pub(crate) column: ColumnId,
+    pub(crate) timestamp: Timestamp,
+    /// The replicas whose value is not that of a majority of the cell's holders; all holders if there is none.
+    pub(crate) odd: Vec<R>,
+}
+
+impl RowKey<'_> {
+    /// The ties between versions of this row, except in cells that some version overwrites or deletes.
+    pub(crate) fn ties<R: Copy>(self, versions: &[(R, Row)]) -> Vec<Tie<R>> {
+        let merged = versions.iter().map(|(_, row)| row.clone()).fold(Row::default(), merge_rows);
+
+        let mut ties = Vec::new();
+        for (place, winner) in merged.all_cells() {
+            let cells = versions.iter().filter_map(|(replica, row)| Some((*replica, cell_at(row, place)?)));
+            let holders = cells.filter(|(_, cell)| is_counter(cell) || cell.timestamp == winner.timestamp);
+            let opponents = |cell: &Cell| holders.clone().filter(|(_, other)| contradict(cell, other)).count();
+            if opponents(winner) == 0 {
+                continue;
+            }
+
+            let contested = holders.clone().filter(|(_, cell)| opponents(cell) > 0).count();
+            let odd = holders.clone().filter(|(_, cell)| 2 * opponents(cell) >= contested);
+            ties.push(Tie {
+                cell: self.cell_id(place, winner),
+                column: place.column,
+                timestamp: winner.timestamp,
+                odd: odd.map(|(replica, _)| replica).collect(),
+            });
+        }
+        ties
+    }
+
+    fn cell_id(self, place: Place<'_>, cell: &Cell) -> CellId {
+        let mut input = Vec::new();
+        for part in [Some(self.partition.bytes()), self.clustering.map(ClusteringKey::bytes), place.path] {
+            input.extend(part.map_or(0, |bytes| fingerprint(bytes)).to_le_bytes());
+        }
+        input.extend(place.column.0.to_le_bytes());
+        if !is_counter(cell) {
+            input.extend(cell.timestamp.0.to_le_bytes());
+        }
+        fingerprint(&input) as u64
+    }
+
+    fn remove_values(self, row: &mut Row, cells: &[CellId]) {
+        let stays =
+            |place: Place<'_>, cell: &Cell| value(cell).is_none() || !cells.contains(&self.cell_id(place, cell));
+        row.cells.retain(|(column, cell)| stays(Place { column: *column, path: None }, cell));
+        row.complex.retain_mut(|(column, complex)| {
+            complex.cells.retain(|(path, cell)| stays(Place { column: *column, path: Some(path) }, cell));
+            !complex.is_empty()
+        });
+    }
+}
+
+/// Removes the values of these cells. Counters stay, because their other shards may be new.
+pub(crate) fn remove_values(mutation: &mut Mutation, cells: &[CellId]) {
+    let partition = &mutation.key;
+    mutation.static_row.take_if(|row| {
+        RowKey { partition, clustering: None }.remove_values(row, cells);
+        row.is_empty()
+    });
+    mutation.rows.retain_mut(|(key, row)| {
+        RowKey { partition, clustering: Some(key) }.remove_values(row, cells);
+        !row.is_empty()
+    });
+}
+
+/// The row with a hash in place of each value. Such rows have the same ties.
+pub(crate) fn with_hashed_values(mut row: Row) -> Row {
+    for cell in row.all_cells_mut() {
+        if let CellKind::Live(value) | CellKind::Expiring { value, .. } = &mut cell.kind {
+            *value = Bytes::copy_from_slice(&(fingerprint(value) as u64).to_le_bytes());
+        }
+    }
+    row
+}
+
+fn cell_at<'a>(row: &'a Row, place: Place<'_>) -> Option<&'a Cell> {
+    let Some(path) = place.path else { return row.cell(place.column) };
+    let elements = &row.complex(place.column)?.cells;
+    elements.binary_search_by(|(other, _)| other.cmp(path)).ok().map(|at| &elements[at].1)
+}
+
+fn is_counter(cell: &Cell) -> bool {
+    matches!(cell.kind, CellKind::Counter(_))
+}
+
+fn value(cell: &Cell) -> Option<&Bytes> {
+    cell.value_at(i64::MIN)
+}
+
+/// Whether two cells of one timestamp have different values, or two counters have them in one version of a shard.
+fn contradict(one: &Cell, other: &Cell) -> bool {
+    if let (CellKind::Counter(one), CellKind::Counter(other)) = (&one.kind, &other.kind) {
+        return one.shards().iter().any(|shard| {
+            let twin = other.shards().binary_search_by_key(&shard.owner(), Shard::owner).map(|at| other.shards()[at]);
+            twin.is_ok_and(|twin| twin.clock == shard.clock && twin.value != shard.value)
+        });
+    }
+    value(one).zip(value(other)).is_some_and(|(one, other)| one != other)
+}

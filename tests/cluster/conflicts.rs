@@ -1,0 +1,102 @@
+//! One replica holds another value than the others under the same timestamp, as after a memory fault.
+
+use trefoil::model::CellKind;
+use trefoil_proto::v1::Consistency::{All, LocalOne, Quorum};
+
+use crate::cluster::Cluster;
+use crate::plant::{Planter, bigint};
+use crate::process::Settings;
+use crate::restore::text;
+use crate::restore_refusals::{expect, trefoil};
+use crate::wait::until;
+
+/// Gives node 2 the value 900 and the others 100, in a cell of this age.
+async fn plant(cluster: &Cluster, key: i64, age_s: i64) {
+    let planter = Planter::new(cluster, "app.kv").await;
+    let mut mutation = planter.cell(key, &[], "v", CellKind::Live(bigint(0)));
+    mutation.rows[0].1.cells[0].1.timestamp.0 -= age_s * 1_000_000;
+    for (node, value) in [(1, 100), (2, 900), (3, 100)] {
+        mutation.rows[0].1.cells[0].1.kind = CellKind::Live(bigint(value));
+        planter.plant(node, std::slice::from_ref(&mutation)).await;
+    }
+}
+
+async fn is_refused(cluster: &Cluster, node: u32, key: i64) -> Result<(), String> {
+    match cluster.door(node).read(key, All).await {
+        Err(error) if error.message.contains("hold different values") => Ok(()),
+        other => Err(text(other)),
+    }
+}
+
+async fn quorums_read_the_majority_and_overwrite_nothing(cluster: &Cluster, key: i64) {
+    until("a read of all replicas is refused", async || is_refused(cluster, 1, key).await).await;
+    for node in 1..=3 {
+        let read = until("a quorum answers", async || cluster.door(node).read(key, Quorum).await.map_err(text)).await;
+        assert_eq!(read, Some(100), "through node {node}");
+    }
+
+    for (node, value) in [(1, 100), (2, 900), (3, 100)] {
+        until("the node shows its own value", async || match cluster.door(node).read(key, LocalOne).await {
+            Ok(Some(found)) if found == value => Ok(()),
+            other => Err(text(other)),
+        })
+        .await;
+    }
+}
+
+async fn await_alarm(cluster: &Cluster, is_raised: bool) {
+    let client = cluster.client().await;
+    until("all nodes agree on the alarm", async || {
+        let status = client.status().await.map_err(|error| error.to_string())?;
+        let reports = status.nodes.iter().filter_map(|node| node.report.as_ref());
+        let agreeing = reports.filter(|it| it.alarms.iter().any(|alarm| alarm.name == "replica_conflict") == is_raised);
+        if agreeing.count() == 3 { Ok(()) } else { Err(trefoil(cluster, "status").await.1) }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_audit_names_a_conflict_and_both_values_stay_until_the_cell_is_written_again() {
+    let mut cluster = Cluster::start(1).await;
+    plant(&cluster, 7, 0).await;
+
+    let writes = async {
+        let door = cluster.door(3);
+        for value in 0.. {
+            drop(door.write(100 + value % 64, value, Quorum).await);
+        }
+    };
+    let named = [r#"app.kv {"k": 7}, column v: the odd value is on node 2"#];
+    tokio::select! {
+        () = writes => {}
+        () = expect(&cluster, "repair start --wait", 1, &named) => {}
+    }
+    expect(&cluster, "repair status --json", 0, &[r#""odd_nodes":[2]"#, r#""key":{"k":7}"#]).await;
+
+    await_alarm(&cluster, true).await;
+    cluster.kill_all();
+    cluster.start_all().await;
+    cluster.whole().await;
+    await_alarm(&cluster, true).await;
+    quorums_read_the_majority_and_overwrite_nothing(&cluster, 7).await;
+
+    cluster.door(1).write(7, 100, All).await.unwrap();
+    assert_eq!(cluster.door(2).read(7, All).await.unwrap(), Some(100));
+    expect(&cluster, "repair start --wait", 0, &[]).await;
+    await_alarm(&cluster, false).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_read_does_not_spread_an_old_conflict_that_no_audit_has_found() {
+    let replication = "report_ms = 200\nclosed_behind_s = 2\npurge_after_s = 6\n".to_owned();
+    let cluster = Cluster::start_with(1, Settings { replication, ..Settings::default() }).await;
+    for node in 1..=3 {
+        // Each attempt plants a newer cell.
+        until("the node has a reconciled watermark, and recognizes the conflict", async || {
+            plant(&cluster, 7, 30 * 86_400).await;
+            is_refused(&cluster, node, 7).await
+        })
+        .await;
+    }
+    quorums_read_the_majority_and_overwrite_nothing(&cluster, 7).await;
+}

@@ -1,0 +1,135 @@
+//! Audits of replicas that hold different values under one timestamp.
+
+use trefoil::codec::{CheckedRecord, RecordKind};
+use trefoil::metadata::{ClusterState, Entry, Level};
+use trefoil::model::{CellKind, Counter, Mutation, MutationName, NodeId, Shard, Stamp, Vnode};
+use trefoil::repair::outcome::{AuditTask, Unproven};
+
+use super::cases::summary;
+use super::data::{KEYSPACE, Kind, ROWS, partition};
+use super::kept::golden;
+use super::world::{VNODES, World};
+
+/// The same write, with its value changed by `change`.
+fn damaged(mut mutation: Mutation, change: i8) -> Mutation {
+    let row = mutation.static_row.as_mut().or(mutation.rows.first_mut().map(|(_, row)| row)).unwrap();
+    let element = row.complex.first_mut().map(|(_, column)| &mut column.cells[0].1);
+    match &mut row.cells.first_mut().map(|(_, cell)| cell).or(element).unwrap().kind {
+        CellKind::Live(value) => *value = vec![if change > 0 { 0xff } else { 0 }].into(),
+        CellKind::Counter(counter) => {
+            let shard = counter.shards()[0];
+            *counter = Counter::new(Shard { value: shard.value + i64::from(change), ..shard });
+        }
+        other => panic!("{other:?}"),
+    }
+    mutation
+}
+
+/// Two regions, in which node 5 has a damaged copy of the write that is returned.
+fn with_odd_replica(level: Level, kind: Kind, change: i8) -> (World, Mutation) {
+    let mut world = World::with_regions(2);
+    world.commit(&Entry::LevelRaised(level));
+    let right = kind.at(1, 1, world.wall());
+    let wrong = damaged(right.clone(), change);
+    for (at, replica) in world.replicas.iter().enumerate() {
+        replica.write(if at == 4 { &wrong } else { &right });
+    }
+    (world, right)
+}
+
+#[test]
+fn a_conflict_is_named_and_neither_value_is_overwritten_until_the_row_is_replaced() {
+    let kinds = [Kind::Put, Kind::Static, Kind::Element, Kind::Increment];
+    for (kind, change, is_old) in kinds.into_iter().flat_map(|it| [(it, 1, false), (it, -1, false), (it, -1, true)]) {
+        let (mut world, right) = with_odd_replica(Level::FOUR, kind, change);
+        if is_old {
+            world.age(0..6);
+        }
+        for _ in 0..2 {
+            assert_eq!(summary(&world.heal()), (1, 0, vec![Unproven::Conflict]), "{kind:?} {change}");
+            assert_eq!(world.cost.records_logged, 0);
+        }
+
+        // The region without the odd replica is equal, which resolves nothing.
+        let one_region = AuditTask { regions: vec!["ada".to_owned()], ..World::task(true) };
+        assert_eq!(summary(&world.audit(0, &one_region).unwrap()), (0, 0, vec![]));
+        let [conflict] = world.state.conflicts().all() else { panic!("{:?}", world.state.conflicts()) };
+        assert_eq!(conflict.key, Some((partition(1), right.rows.first().map(|(key, _)| key.clone()))));
+        assert_eq!(conflict.odd, [NodeId(5)]);
+
+        let deletion = Mutation { table: right.table, ..Kind::DeletePartition.at(1, 1, world.wall()) };
+        world.replicas.iter().for_each(|replica| replica.write(&deletion));
+        assert_eq!(summary(&world.heal()), (0, 0, vec![]));
+        assert_eq!(world.state.conflicts().all(), []);
+    }
+}
+
+#[test]
+fn a_real_tie_is_no_conflict_and_ends_when_the_write_arrives() {
+    let mut world = World::with_regions(1);
+    world.commit(&Entry::LevelRaised(Level::FOUR));
+    let loser = Kind::Update.at(1, 1, world.wall());
+    world.replicas.iter().for_each(|replica| replica.write(&loser));
+    let id = RecordKind::Named(MutationName { origin: NodeId(1), incarnation: 1, sequence: 1 });
+    let winner = CheckedRecord::encode(id, KEYSPACE, world.wall(), &damaged(loser, 1));
+    world.replicas[0].log(&winner);
+
+    let unproven = summary(&world.heal()).2;
+    assert!(matches!(unproven[..], [Unproven::Replica { .. }]), "a job would not retry: {unproven:?}");
+    assert_eq!(world.state.conflicts().all(), []);
+
+    world.after(6_000_000, move |world| world.replicas[1..].iter().for_each(|replica| replica.log(&winner)));
+    assert_eq!(summary(&world.heal()), (0, 0, vec![]));
+}
+
+#[test]
+fn after_a_loss_of_mutation_ids_the_greater_value_wins_unless_the_conflict_is_known() {
+    for (is_known, expected) in [(false, (1, 1, vec![])), (true, (1, 0, vec![Unproven::Conflict]))] {
+        let (mut world, _) = with_odd_replica(Level::FOUR, Kind::Update, 1);
+        if is_known {
+            world.heal();
+        }
+        world.commit(&Entry::Withdrawn { node: NodeId(2), vnodes: (0..VNODES).map(|it| (Vnode(it), 1)).collect() });
+        assert_eq!(summary(&world.heal()), expected);
+    }
+}
+
+#[test]
+fn a_conflict_is_found_while_purging_is_suspended_and_other_repairs_omit_its_value() {
+    for kind in [Kind::Update, Kind::Static, Kind::Element] {
+        let (mut world, right) = with_odd_replica(Level::FOUR, kind, 1);
+        world.commit(&Entry::PurgeSuspended { table: ROWS, until: Stamp(i64::MAX) });
+        assert_eq!(summary(&world.heal()), (1, 0, vec![Unproven::Conflict]));
+
+        let conflicts = world.state.conflicts();
+        assert_eq!(conflicts.withhold(damaged(right.clone(), 1)), None);
+        for other in [kind.at(1, 1, world.wall()), Mutation { key: partition(2), ..right }] {
+            assert_eq!(conflicts.withhold(other.clone()), Some(other));
+        }
+    }
+}
+
+#[test]
+fn below_level_4_a_tie_is_left_alone_without_a_record() {
+    let (mut world, _) = with_odd_replica(Level::THREE, Kind::Update, 1);
+    let (differing, _, unproven) = summary(&world.heal());
+    assert!(unproven[0].to_string().contains("under the same timestamp"), "{unproven:?}");
+    assert_eq!((differing, world.cost.records_logged, world.proposed), (1, 0, None));
+}
+
+#[test]
+fn golden_messages_and_metadata_of_a_conflict() {
+    let (mut world, _) = with_odd_replica(Level::FOUR, Kind::Update, 1);
+    world.transcript = Some(Default::default());
+    world.heal();
+
+    let [calls, replies] = world.transcript.unwrap();
+    golden("v4/audit-conflict-calls", &calls);
+    golden("v4/audit-conflict-replies", &replies);
+
+    let entry = world.proposed.unwrap();
+    let bytes = golden("v4/metadata-repair-conflicts", &entry.encode());
+    assert!((0..bytes.len()).all(|length| Entry::decode(bytes.slice(..length)).is_err()));
+    assert_eq!((entry.level(), Entry::decode(bytes).unwrap()), (Level::FOUR, entry));
+    assert_eq!(ClusterState::decode(golden("v4/cluster-state-conflict", &world.state.encode())).unwrap(), world.state);
+}
