@@ -19,8 +19,8 @@ pub mod archive {
 /// The decisions of a rewind of single partitions.
 pub mod partitions {
     pub use crate::restore::partitions::{
-        ColumnMatch, KeyedRow, Rewrite, RewriteSize, RowChange, VisibleRows, check_rewindable, compare,
-        newest_timestamp, visible,
+        ColumnMatch, KeyedRow, Rewrite, RewriteClock, RewriteSize, RowChange, VisibleRows, WriteTimes,
+        check_rewindable, compare, visible,
     };
 }
 

@@ -2,7 +2,6 @@
 //! the job limits how many it has in flight.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::mpsc::{Sender, channel};
 use std::time::Duration;
 
@@ -12,9 +11,9 @@ use tokio::runtime::Handle;
 use tonic::Code;
 use trefoil::codec::EncodedRow;
 use trefoil::coordinator::{Consistency, PagingState, ReadAnswer, ReadGuards};
-use trefoil::model::{Direction, Fragment, PartitionKey, Slice, Stamp, Target, Timestamp, TokenRange};
+use trefoil::model::{Direction, Fragment, PartitionKey, Slice, Stamp, Target, TokenRange};
 use trefoil::requests::{Failure, ReadRequest, ReadTarget, ResultPage, TableView};
-use trefoil::unstable::partitions::newest_timestamp;
+use trefoil::unstable::partitions::WriteTimes;
 use trefoil_proto::v1;
 
 use super::grpc::encode_failure;
@@ -40,15 +39,15 @@ pub(crate) struct BlockingLane {
 /// A page of one partition, or of a scan.
 pub(crate) struct PartitionPage {
     pub(crate) page: ResultPage,
-    /// No cell or deletion that the read has passed is later.
-    pub(crate) newest: Timestamp,
+    /// Of the cells and deletions that the read has passed.
+    pub(crate) times: WriteTimes,
     /// In a scan: the merged answers of the replicas, tombstones included. The next page may repeat some.
     pub(crate) fragments: Vec<Fragment<EncodedRow>>,
 }
 
 /// Waits for a read of a [`BlockingLane`].
 pub(super) struct PageReceiver {
-    newest: AtomicI64,
+    times: Mutex<WriteTimes>,
     /// `None` unless it is a scan.
     fragments: Option<Mutex<Vec<Fragment<EncodedRow>>>>,
     sender: Sender<Answer<PartitionPage>>,
@@ -114,7 +113,7 @@ impl BlockingLane {
             observed: Stamp::default(),
         };
         self.call(move |lane, sender| {
-            let reader = Reader::Blocking(PageReceiver { newest: AtomicI64::new(i64::MIN), fragments, sender });
+            let reader = Reader::Blocking(PageReceiver { times: Mutex::default(), fragments, sender });
             lane.coordinate(|coordinator| coordinator.read([(request, reader)]));
         })
     }
@@ -151,14 +150,14 @@ impl PageReceiver {
             fragments.lock().extend_from_slice(&answer.fragments);
         }
         // A row that cannot be decoded fails the page.
-        let newest = answer.fragments.iter().filter_map(|fragment| newest_timestamp(fragment).ok().flatten()).max();
-        self.newest.fetch_max(newest.map_or(i64::MIN, |newest| newest.0), Ordering::Relaxed);
+        let mut times = self.times.lock();
+        answer.fragments.iter().for_each(|fragment| drop(times.add(fragment)));
     }
 
     pub(super) fn finish(self, result: Result<ResultPage, Failure>) {
-        let newest = Timestamp(self.newest.into_inner());
+        let times = self.times.into_inner();
         let fragments = self.fragments.map(Mutex::into_inner).unwrap_or_default();
         // The job may have stopped waiting.
-        drop(self.sender.send(result.map(|page| PartitionPage { page, newest, fragments }).map_err(encode_failure)));
+        drop(self.sender.send(result.map(|page| PartitionPage { page, times, fragments }).map_err(encode_failure)));
     }
 }

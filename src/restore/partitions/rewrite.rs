@@ -75,7 +75,7 @@ pub struct Rewrite {
 }
 
 impl Rewrite {
-    /// A rewrite whose rows are one microsecond later than `deletion`.
+    /// A rewrite whose rows have the timestamp after that of `deletion`.
     pub fn new(table: TableId, key: PartitionKey, deletion: Deletion, record_bytes_max: usize) -> Rewrite {
         let room = room(&key, record_bytes_max);
         Rewrite { head: Mutation::new(table, key), rows: RowList::default(), bytes: 0, room, deletion }
@@ -110,7 +110,7 @@ impl Rewrite {
 
 /// The latest timestamp in a fragment, deletions included. A rewrite must not be earlier: a later cell would survive
 /// it, and a later deletion would hide its rows.
-pub fn newest_timestamp(fragment: &Fragment<EncodedRow>) -> Result<Option<Timestamp>> {
+pub(super) fn newest_timestamp(fragment: &Fragment<EncodedRow>) -> Result<Option<Timestamp>> {
     let (row, deletion) = match fragment {
         Fragment::Partition(header) => (header.static_row.as_ref(), header.deletion),
         Fragment::Row(_, row) => (Some(row), None),

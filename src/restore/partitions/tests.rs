@@ -8,6 +8,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use uuid::Uuid;
 
+use super::rewrite::newest_timestamp;
 use super::*;
 use crate::codec::mutation::decode_mutation;
 use crate::codec::{CheckedRecord, EncodedRow, RecordKind};

@@ -16,6 +16,7 @@ pub mod ledger;
 pub mod native;
 mod operator;
 mod partition_contents;
+mod partition_timestamps;
 mod partitions;
 mod reader;
 mod recreated;

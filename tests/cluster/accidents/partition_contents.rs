@@ -37,14 +37,14 @@ const FUTURE: i64 = 5;
 /// A partition that exceeds one mutation.
 const LARGE: i64 = 6;
 
-async fn begin() -> Past {
+pub async fn begin() -> Past {
     let bucket = Bucket::serve().await;
     let (limits, replication) = ("mutation_mib_max = 1\n".to_owned(), "report_ms = 200\nclosed_behind_s = 2\n".into());
     let cluster = Cluster::start_with(1, Settings { limits, replication, ..bucket.settings() }).await;
     Past::of(bucket, cluster).await
 }
 
-async fn execute(cluster: &Cluster, statements: &[&str]) {
+pub async fn execute(cluster: &Cluster, statements: &[&str]) {
     for cql in statements {
         cluster.door(1).execute(statement(cql, All)).await.unwrap();
     }
@@ -78,7 +78,7 @@ async fn contents(cluster: &Cluster, keys: &[i64]) -> Vec<(Row, Cell)> {
 
 /// Runs `trefoil rewind partitions app.t`, which must exit with `code`, and returns its result. On a busy machine the
 /// archive may lag so far that the rewind is refused at first.
-async fn rewind(cluster: &Cluster, keys: &[i64], options: &str, code: i32) -> Json {
+pub async fn rewind(cluster: &Cluster, keys: &[i64], options: &str, code: i32) -> Json {
     let keys: Vec<String> = keys.iter().map(|key| format!(r#"{{"k":{key}}}"#)).collect();
     let words = format!("rewind partitions app.t {} {options} --json", keys.join(" "));
     let (found, printed) = until("the archive could undo a rewind", async || match trefoil(cluster, &words).await {

@@ -1,9 +1,9 @@
 //! The present rows of one partition, read page by page.
 
 use trefoil::coordinator::{Consistency, PagingState};
-use trefoil::model::{LiveColumns, PartitionKey, Row, Timestamp};
+use trefoil::model::{LiveColumns, PartitionKey, Row};
 use trefoil::requests::TableView;
-use trefoil::unstable::partitions::{KeyedRow, visible};
+use trefoil::unstable::partitions::{KeyedRow, WriteTimes, visible};
 use trefoil_proto::v1;
 
 use super::session::{RETRY_MAX, Session};
@@ -20,8 +20,8 @@ pub(super) struct LiveRows<'a> {
     is_last_page: bool,
     /// Whether the partition has had a visible row so far.
     pub(super) has_rows: bool,
-    /// No cell or deletion that was read so far is later.
-    pub(super) newest: Timestamp,
+    /// Of the cells and deletions that were read so far.
+    pub(super) times: WriteTimes,
 }
 
 impl<'a> LiveRows<'a> {
@@ -31,13 +31,13 @@ impl<'a> LiveRows<'a> {
         key: &'a PartitionKey,
         level: Consistency,
     ) -> LiveRows<'a> {
-        let (page, newest) = (Vec::new().into_iter(), Timestamp::MIN);
-        LiveRows { session, table, key, level, page, paging: None, is_last_page: false, has_rows: false, newest }
+        let (page, times) = (Vec::new().into_iter(), WriteTimes::default());
+        LiveRows { session, table, key, level, page, paging: None, is_last_page: false, has_rows: false, times }
     }
 
     fn read_page(&mut self) -> Result<(), v1::Error> {
         let read = || self.session.lane.read(self.table, self.key, self.paging.clone(), self.level);
-        let PartitionPage { page, newest, .. } = self.session.retrying(RETRY_MAX, read)?;
+        let PartitionPage { page, times, .. } = self.session.retrying(RETRY_MAX, read)?;
         let (columns, now_s) = (LiveColumns::of(&self.table.table), page.now_s);
         let mut rows: Vec<KeyedRow> = Vec::with_capacity(page.rows.len() + 1);
         for result in page.rows {
@@ -50,7 +50,7 @@ impl<'a> LiveRows<'a> {
                 rows.push((Some(key), row));
             }
         }
-        self.newest = self.newest.max(newest);
+        self.times = self.times.union(times);
         self.is_last_page = page.next.is_none();
         (self.page, self.paging) = (rows.into_iter(), page.next);
         Ok(())

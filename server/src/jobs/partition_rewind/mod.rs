@@ -109,7 +109,7 @@ fn run(mut order: Order, session: &Session) -> Result<(), v1::Error> {
     while !order.is_plan && session.lane.now() <= undo_at {
         session.pause(Duration::from_millis(100))?;
     }
-    let rewinder = Rewinder::new(&order, session, columns);
+    let rewinder = Rewinder::new(&order, session, columns, at);
     let check = || if session.is_abandoned() { Err(trefoil::Error::Stopped) } else { Ok(()) };
     loop {
         let group = reader.next_group(&check).map_err(core_error)?;
@@ -165,6 +165,7 @@ fn rewind_group(rewinder: &Rewinder<'_>, group: &[PartitionAt]) -> Result<v1::Pa
         sum.rows_changed += one.rows_changed;
         sum.rows_removed += one.rows_removed;
         sum.changes.extend(one.changes);
+        sum.empty.extend(one.empty);
         sum.refused.extend(one.refused);
     }
     Ok(sum)

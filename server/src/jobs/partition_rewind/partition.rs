@@ -8,8 +8,8 @@ use parking_lot::Mutex;
 use prost::Message;
 use tonic::Code;
 use trefoil::coordinator::Consistency;
-use trefoil::model::{Deletion, LiveColumns, PartitionKey, Stamp, Timestamp};
-use trefoil::unstable::partitions::{Rewrite, RewriteSize, RowChange, VisibleRows, compare};
+use trefoil::model::{Deletion, LiveColumns, PartitionKey, Stamp};
+use trefoil::unstable::partitions::{Rewrite, RewriteClock, RewriteSize, RowChange, VisibleRows, WriteTimes, compare};
 use trefoil_proto::convert::row_change;
 use trefoil_proto::v1;
 use trefoil_s3::repository::PartitionAt;
@@ -28,8 +28,8 @@ const ROW_SHOWN_BYTES_MAX: usize = 16 << 10;
 /// Larger partitions are written one at a time, in bytes.
 const CONCURRENT_BYTES_MAX: usize = 1 << 20;
 
-/// A rewind waits for timestamps that are at most this far ahead, in microseconds. Clocks differ by less.
-const AHEAD_AWAITED_US: i64 = 2_000_000;
+/// Keys without rows that one call lists.
+const EMPTY_LISTED_MAX: usize = 100;
 
 /// What all partitions of a call have in common.
 pub(super) struct Rewinder<'a> {
@@ -37,10 +37,13 @@ pub(super) struct Rewinder<'a> {
     session: &'a Session,
     /// The columns of the old rows.
     columns: LiveColumns,
+    /// The point in time.
+    at: Stamp,
     level: Consistency,
     record_bytes_max: usize,
     /// The changed rows that were found so far.
     changes_found: AtomicUsize,
+    empty_found: AtomicUsize,
     large_write: Mutex<()>,
 }
 
@@ -48,18 +51,22 @@ pub(super) struct Rewinder<'a> {
 struct Comparison {
     progress: v1::PartitionRewindProgress,
     size: RewriteSize,
-    newest: Timestamp,
+    clock: RewriteClock,
+    /// Why later writes may lose against the rewrite.
+    doubt: Option<String>,
 }
 
 impl<'a> Rewinder<'a> {
-    pub(super) fn new(order: &'a Order, session: &'a Session, columns: LiveColumns) -> Rewinder<'a> {
+    pub(super) fn new(order: &'a Order, session: &'a Session, columns: LiveColumns, at: Stamp) -> Rewinder<'a> {
         Rewinder {
             order,
             session,
             columns,
+            at,
             level: if order.request.quorum { Consistency::EachQuorum } else { Consistency::All },
             record_bytes_max: session.lane.shared().limits.mutation_bytes_max,
             changes_found: AtomicUsize::new(0),
+            empty_found: AtomicUsize::new(0),
             large_write: Mutex::new(()),
         }
     }
@@ -67,19 +74,19 @@ impl<'a> Rewinder<'a> {
     /// Returns the partition's share of the progress. A plan writes nothing.
     pub(super) fn rewind(&self, old: &PartitionAt) -> Result<v1::PartitionRewindProgress, v1::Error> {
         let now_s = wall_s(self.session.lane.now());
-        let Comparison { progress, size, newest } = match self.compare(old, now_s) {
+        let Comparison { progress, size, clock, doubt } = match self.compare(old, now_s) {
             Err(error) if error.status_code() == Code::OutOfRange => return self.refuse(old.key(), error.message),
             compared => compared?,
         };
         if progress.partitions_changed == 0 {
             return Ok(progress);
         }
-        if let Some(reason) = self.obstacle(size, newest) {
+        if let Some(reason) = self.obstacle(size, clock, doubt) {
             return self.refuse(old.key(), reason);
         }
         if !self.order.is_plan {
             let _one_at_a_time = (size.bytes() > CONCURRENT_BYTES_MAX).then(|| self.large_write.lock());
-            self.write(old, now_s, newest)?;
+            self.write(old, now_s, clock)?;
         }
         Ok(progress)
     }
@@ -87,12 +94,23 @@ impl<'a> Rewinder<'a> {
     fn compare(&self, old: &PartitionAt, now_s: i64) -> Result<Comparison, v1::Error> {
         let mut live = LiveRows::new(self.session, &self.order.table, old.key(), self.level);
         let mut size = RewriteSize::new(old.key(), self.record_bytes_max);
-        let old_rows = VisibleRows::new(old.read().map_err(core_error)?, &self.columns, now_s);
+        let mut old_times = WriteTimes::default();
+        let old_rows = VisibleRows::new(old_times.watch(old.read().map_err(core_error)?), &self.columns, now_s);
         let old_rows = old_rows.map(|row| row.inspect(|row| size.add(row)).map_err(core_error));
         let mut progress = v1::PartitionRewindProgress::default();
         compare(&mut live, old_rows, |change| self.count(old.key(), &change, &mut progress))?;
-        progress.partitions_empty = u64::from(!live.has_rows && progress.partitions_changed == 0);
-        Ok(Comparison { progress, size, newest: live.newest })
+
+        let table = &self.order.table.table;
+        if !live.has_rows && progress.partitions_changed == 0 {
+            progress.partitions_empty = 1;
+            if self.empty_found.fetch_add(1, Ordering::Relaxed) < EMPTY_LISTED_MAX {
+                let partition = old.key().decode(table.partition_types()).map_err(core_error)?;
+                progress.empty.push(v1::EmptyPartition { partition });
+            }
+        }
+
+        let (clock, doubt) = RewriteClock::infer(table.options.timestamps, old_times, live.times, self.at);
+        Ok(Comparison { progress, size, clock, doubt })
     }
 
     fn count(
@@ -118,13 +136,17 @@ impl<'a> Rewinder<'a> {
     }
 
     /// Why the old rows cannot replace the partition.
-    fn obstacle(&self, size: RewriteSize, newest: Timestamp) -> Option<String> {
+    fn obstacle(&self, size: RewriteSize, clock: RewriteClock, doubt: Option<String>) -> Option<String> {
         let limit = format!("one mutation of {} bytes (limits.mutation_mib_max)", self.record_bytes_max);
-        if newest.0 > self.session.lane.now().0.saturating_add(AHEAD_AWAITED_US) {
+        if let Some(time) = clock.future_write(self.session.lane.now()) {
             Some(format!(
-                "it has a write or deletion dated {}, which a rewind before that time cannot override; wait until \
-                 then, or use `trefoil rewind table`",
-                Stamp(newest.0)
+                "it has a write or deletion dated {time}, which a rewind before that time cannot override; wait until \
+                 then, or use `trefoil rewind table`"
+            ))
+        } else if let Some(doubt) = doubt.filter(|_| !self.order.request.accept_lost_writes) {
+            Some(format!(
+                "{doubt}, so later writes could lose against the rewound rows; use `trefoil rewind table`, or pass \
+                 --accept-lost-writes"
             ))
         } else if !size.is_writable() {
             Some(format!("one of its old rows exceeds {limit}; use `trefoil rewind table`"))
@@ -141,15 +163,18 @@ impl<'a> Rewinder<'a> {
         Ok(v1::PartitionRewindProgress { refused, ..Default::default() })
     }
 
-    /// Replaces the partition, at a timestamp after `newest`.
-    fn write(&self, old: &PartitionAt, now_s: i64, newest: Timestamp) -> Result<(), v1::Error> {
-        let mut now = self.session.lane.now();
-        while now.timestamp() <= newest {
-            self.session.pause(Duration::from_millis(1))?;
-            now = self.session.lane.now();
-        }
+    /// Replaces the partition, at a timestamp after all its data.
+    fn write(&self, old: &PartitionAt, now_s: i64, clock: RewriteClock) -> Result<(), v1::Error> {
+        let (now, timestamp) = loop {
+            let now = self.session.lane.now();
+            match clock.deletion_at(now) {
+                Some(timestamp) => break (now, timestamp),
+                None => self.session.pause(Duration::from_millis(1))?,
+            }
+        };
+
         self.session.confirm(now)?;
-        let deletion = Deletion { timestamp: now.timestamp(), ldt_s: wall_s(now) };
+        let deletion = Deletion { timestamp, ldt_s: wall_s(now) };
         let mut rewrite = Rewrite::new(self.order.table.table.id, old.key().clone(), deletion, self.record_bytes_max);
         for row in VisibleRows::new(old.read().map_err(core_error)?, &self.columns, now_s) {
             if let Some(full) = rewrite.push(row.map_err(core_error)?) {

@@ -80,6 +80,9 @@ pub struct RewindPartitions {
     /// Run even if the archive could not undo the rewind
     #[arg(long)]
     no_undo: bool,
+    /// Also rewind partitions whose timestamps follow no clock; later writes with such timestamps have no effect
+    #[arg(long)]
+    accept_lost_writes: bool,
     #[command(flatten)]
     key_file: KeyFile,
 }
@@ -103,6 +106,7 @@ impl RewindPartitions {
             quorum: self.quorum,
             non_atomic: self.non_atomic,
             no_undo: self.no_undo,
+            accept_lost_writes: self.accept_lost_writes,
             ..PartitionRewindRequest::default()
         };
         if !self.yes {

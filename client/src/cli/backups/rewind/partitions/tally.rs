@@ -11,7 +11,7 @@ use crate::cli::terminal::fault::Fault;
 use crate::cli::terminal::output::{self, count};
 use crate::cli::terminal::progress::Progress;
 
-/// Changed rows and refused partitions that are listed, of each.
+/// Changed rows, and refused and empty partitions that are listed, of each.
 const LISTED_MAX: usize = 100;
 
 /// The progress so far.
@@ -73,6 +73,8 @@ impl Tally {
         sum.changes.truncate(LISTED_MAX);
         sum.refused.extend(update.refused);
         sum.refused.truncate(LISTED_MAX);
+        sum.empty.extend(update.empty);
+        sum.empty.truncate(LISTED_MAX);
         progress.steps_done(sum.done, sum.start.as_ref().map_or(0, |start| start.partitions));
     }
 
@@ -123,6 +125,9 @@ impl Tally {
         if self.refused > sum.refused.len() {
             output::line(&format!("and {}", count(self.refused - sum.refused.len(), "more refused partition")))?;
         }
+        for empty in &sum.empty {
+            output::line(&format!("matched nothing: {}", row_changes::key(table, &empty.partition, &[])?))?;
+        }
         if sum.partitions_empty > 0 {
             output::line(&format!("no rows then or now: {}", count(sum.partitions_empty, "key")))?;
         }
@@ -152,6 +157,8 @@ impl Tally {
             let key = parsed(&row_changes::key(table, &partition.partition, &[])?)?;
             refused.push(json!({ "key": key, "reason": partition.reason }));
         }
+        let empty = sum.empty.iter().map(|empty| parsed(&row_changes::key(table, &empty.partition, &[])?));
+        let empty = empty.collect::<Result<Vec<Json>>>()?;
         let backup = Uuid::from_slice(&start.backup).unwrap_or_default().to_string();
         let undo_at_us = (!self.is_plan).then_some(start.undo_at_us);
         Ok(json!({
@@ -159,7 +166,7 @@ impl Tally {
             "partitions": start.partitions, "partitions_changed": sum.partitions_changed,
             "partitions_empty": sum.partitions_empty, "partitions_refused": self.refused,
             "rows_added": sum.rows_added, "rows_changed": sum.rows_changed, "rows_removed": sum.rows_removed,
-            "changes": changes, "refused": refused, "warnings": start.warnings,
+            "changes": changes, "refused": refused, "empty": empty, "warnings": start.warnings,
         }))
     }
 }
