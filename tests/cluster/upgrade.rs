@@ -143,13 +143,13 @@ async fn a_released_cluster_stays_at_level_1_until_the_upgrade_is_finished() {
     let status = json_of(&cluster, "upgrade status").await;
     let levels = |node: &Value| json!([node["level_max"], node["level_pinned"]]);
     let nodes: Vec<Value> = status["nodes"].as_array().unwrap().iter().map(levels).collect();
-    assert_eq!(json!([status["level"], nodes]), json!([1, [[3, 1], [3, 1], [null, null]]]));
+    assert_eq!(json!([status["level"], nodes]), json!([1, [[4, 1], [4, 1], [null, null]]]));
     assert!(has_only_level_1_files(&cluster, &bucket));
 
     let finished = json_of(&cluster, "upgrade finish --down 3").await;
-    assert_eq!(finished, json!({ "level": 3, "raised": true, "left_out": [3] }));
+    assert_eq!(finished, json!({ "level": 4, "raised": true, "left_out": [3] }));
     assert!(!has_only_level_1_files(&cluster, &bucket));
-    expect(&cluster, "upgrade finish", 0, &["already at level 3"]).await;
+    expect(&cluster, "upgrade finish", 0, &["already at level 4"]).await;
     level_2_features_work(&cluster).await;
     until("the restore finishes on a quorum", async || {
         let report = client.restore_report(None).await.map_err(text)?;
@@ -161,7 +161,7 @@ async fn a_released_cluster_stays_at_level_1_until_the_upgrade_is_finished() {
     cluster.start_all().await;
     until("node 3 has the level and the restored table", async || {
         let status = client.upgrade_status().await.map_err(text)?;
-        let pinned = status.nodes.iter().filter(|node| node.build.as_ref().is_some_and(|it| it.level_pinned == 3));
+        let pinned = status.nodes.iter().filter(|node| node.build.as_ref().is_some_and(|it| it.level_pinned == 4));
         let (_, rows) = trefoil(&cluster, "scan app.restored --consistency ALL").await;
         if pinned.count() == 3 && rows == "{\"page\":\"home\",\"count\":10}\n" { Ok(()) } else { Err(rows) }
     })
@@ -172,7 +172,7 @@ async fn a_released_cluster_stays_at_level_1_until_the_upgrade_is_finished() {
 async fn a_new_cluster_has_nothing_to_finish() {
     let mut cluster = Cluster::prepare_in(&["a"], Settings::default());
     cluster.start_all().await;
-    expect(&cluster, "upgrade status", 0, &["cluster level 3", "no upgrade is in progress"]).await;
-    assert_eq!(json_of(&cluster, "upgrade finish").await, json!({ "level": 3, "raised": false, "left_out": [] }));
-    assert_eq!(json_of(&cluster, "status").await["level"], 3);
+    expect(&cluster, "upgrade status", 0, &["cluster level 4", "no upgrade is in progress"]).await;
+    assert_eq!(json_of(&cluster, "upgrade finish").await, json!({ "level": 4, "raised": false, "left_out": [] }));
+    assert_eq!(json_of(&cluster, "status").await["level"], 4);
 }

@@ -2,7 +2,7 @@
 //!
 //! A file is written once and never changed. `.ci/run soak golden` writes the missing ones. A format that changes gets
 //! new names in a directory of its own version, and the old files stay with the tests that decode them. A name
-//! without a directory is in `v1`; the formats of later cluster levels are named `v2/...` and `v3/...`.
+//! without a directory is in `v1`; the formats of later cluster levels are named `v2/...` and so on.
 #![allow(clippy::disallowed_methods, reason = "the files are the test's own, not the store's")]
 
 use std::fmt::Write as _;

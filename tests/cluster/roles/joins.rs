@@ -87,7 +87,14 @@ async fn all_nodes_recognize_an_operators_issuer_by_its_key_also_after_it_is_rep
 
 async fn check_token(cluster: &Cluster, token: &str) -> Code {
     let mut join = JoinClient::new(cluster.admin().presenting(None).channel(cluster.node(1).place.client));
-    code(join.join(JoinRequest { token: token.to_owned(), level_max: 3, ..JoinRequest::default() }).await)
+    code(
+        join.join(JoinRequest {
+            token: token.to_owned(),
+            level_max: trefoil::metadata::Level::NEWEST.0,
+            ..JoinRequest::default()
+        })
+        .await,
+    )
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -122,7 +122,12 @@ async fn check_join(cluster: &Cluster, revoked: &Issued, valid: &Issued) {
     let mut join = JoinClient::new(cluster.admin().presenting(None).channel(cluster.node(1).place.client));
     for (issued, expected) in [(revoked, Code::PermissionDenied), (valid, Code::Ok)] {
         let public_key = NodeKey::from_pem(&issued.key).unwrap().public_key().into();
-        let request = v1::JoinRequest { token: token.clone(), public_key, level_max: 3, node: None };
+        let request = v1::JoinRequest {
+            token: token.clone(),
+            public_key,
+            level_max: trefoil::metadata::Level::NEWEST.0,
+            node: None,
+        };
         assert_eq!(code(join.join(request).await), expected);
     }
 }

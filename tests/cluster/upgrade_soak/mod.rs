@@ -26,9 +26,10 @@ use load::Load;
 
 const THIS_BUILD: &str = env!("CARGO_BIN_EXE_trefoild");
 
-/// The releases of cluster levels 1 and 2.
+/// The releases of cluster levels 1, 2 and 3.
 const FIRST: &str = "0ae2ea8";
-const LATEST: &str = "24c24626";
+const SECOND: &str = "24c24626";
+const LATEST: &str = "48f3a47e";
 
 /// The directory of a release's binaries, which are built if they are not there.
 fn release(commit: &str) -> PathBuf {
@@ -151,7 +152,7 @@ async fn upgrade_roll_back_upgrade_and_finish_under_load() {
     expect(&rolling.cluster, "upgrade status", 1, &["all reachable nodes run the first release"]).await;
     // Node 1 drives backups and restores: first as the only upgraded node, later as the only one that is not.
     rolling.replace(1, new).await;
-    assert_eq!(rolling.levels().await, json!([1, [3, 1, 1, 1]]));
+    assert_eq!(rolling.levels().await, json!([1, [4, 1, 1, 1]]));
     expect(&rolling.cluster, "upgrade finish --down 2", 1, &["node 2 supports only level 1", "node 4 supports"]).await;
     level_2_features_are_refused(&rolling.cluster).await;
     rolling.back_up_and_restore("mixed").await;
@@ -172,9 +173,9 @@ async fn upgrade_roll_back_upgrade_and_finish_under_load() {
     for id in [4, 3, 2, 1] {
         rolling.replace(id, new).await;
     }
-    assert_eq!(rolling.levels().await, json!([1, [3, 3, 3, 3]]));
+    assert_eq!(rolling.levels().await, json!([1, [4, 4, 4, 4]]));
     level_2_features_are_refused(&rolling.cluster).await;
-    expect(&rolling.cluster, "upgrade finish", 0, &["now at level 3"]).await;
+    expect(&rolling.cluster, "upgrade finish", 0, &["now at level 4"]).await;
     level_2_features_work(&rolling.cluster).await;
     assert!(rolling.released_cli("schema show").await.contains("app.history"));
     rolling.back_up_and_restore("finished").await;
@@ -188,10 +189,20 @@ async fn upgrade_roll_back_upgrade_and_finish_under_load() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the binaries of a release: .ci/run soak upgrade"]
 async fn upgrade_from_the_latest_release_roll_back_and_finish_under_load() {
+    upgrade_roll_back_and_finish(LATEST, 3).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the binaries of a release: .ci/run soak upgrade"]
+async fn upgrade_from_the_second_release_roll_back_and_finish_under_load() {
+    upgrade_roll_back_and_finish(SECOND, 2).await;
+}
+
+async fn upgrade_roll_back_and_finish(commit: &str, level: u32) {
     let bucket = Bucket::serve().await;
-    let mut rolling = Rolling::start(&bucket, LATEST).await;
+    let mut rolling = Rolling::start(&bucket, commit).await;
     let (old, new) = (rolling.release.join("trefoild"), Path::new(THIS_BUILD));
-    for (name, program, level_max) in [("upgraded", new, 3), ("rolled_back", &old, 2)] {
+    for (name, program, level_max) in [("upgraded", new, 4), ("rolled_back", &old, level)] {
         // Node 1 drives backups and restores, as the only node of its build.
         rolling.replace(1, program).await;
         rolling.back_up_and_restore(&format!("partly_{name}")).await;
@@ -200,16 +211,16 @@ async fn upgrade_from_the_latest_release_roll_back_and_finish_under_load() {
         }
         rolling.restore(&format!("before_{name}")).await;
         rolling.back_up_and_restore(name).await;
-        assert_eq!(rolling.levels().await, json!([2, vec![level_max; 4]]));
+        assert_eq!(rolling.levels().await, json!([level, vec![level_max; 4]]));
     }
     for id in [3, 1, 4, 2] {
         rolling.replace(id, new).await;
     }
-    expect(&rolling.cluster, "upgrade finish", 0, &["now at level 3"]).await;
+    expect(&rolling.cluster, "upgrade finish", 0, &["now at level 4"]).await;
     rolling.restore("before_finished").await;
     rolling.back_up_and_restore("finished").await;
     assert!(rolling.cluster.terminate(2).await.success());
-    refuses_its_directory(&mut rolling.cluster, 2, &old, "cluster level 3").await;
+    refuses_its_directory(&mut rolling.cluster, 2, &old, "cluster level 4").await;
     check_results(rolling).await;
 }
 
@@ -265,7 +276,7 @@ async fn a_pinned_directory_and_a_node_that_was_left_out_keep_the_release_out() 
     cluster.kill(3);
     cluster.settled().await;
     apply_when_possible(&cluster, 1, "CREATE KEYSPACE IF NOT EXISTS third").await;
-    expect(&cluster, "upgrade finish --down 3", 0, &["now at level 3", "refused until upgraded: node 3"]).await;
+    expect(&cluster, "upgrade finish --down 3", 0, &["now at level 4", "refused until upgraded: node 3"]).await;
     cluster.node_mut(3).start();
     logs(&cluster, 1, "refusing a peer: node 3 runs a build that supports cluster level 1").await;
     cluster.sees_alive(1, &[1, 2].into()).await;
@@ -282,7 +293,7 @@ async fn a_new_cluster_of_this_build_waits_for_a_member_of_the_release_to_be_upg
     let (old, mut cluster) = (release(FIRST).join("trefoild"), Cluster::prepare(1, Settings::default()));
     cluster.node_mut(3).set_program(old);
     cluster.ids().for_each(|id| cluster.node_mut(id).start());
-    logs(&cluster, 3, "but the cluster is at level 3; upgrade that node").await;
+    logs(&cluster, 3, "but the cluster is at level 4; upgrade that node").await;
     cluster.kill(3);
     cluster.node_mut(3).set_program(THIS_BUILD.into());
     cluster.begin().await;

@@ -5,7 +5,7 @@ use tokio::time::timeout;
 use trefoil_proto::v1::restore_request::{What, When};
 use uuid::Uuid;
 
-use super::{FIRST, LATEST, release};
+use super::{FIRST, SECOND, release};
 use crate::bucket::{ACCESS_KEY, Bucket, SECRET_KEY};
 use crate::cluster::Cluster;
 use crate::process::Settings;
@@ -15,8 +15,8 @@ use crate::wait::SOAK_PATIENCE;
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the binaries of a release: .ci/run soak upgrade"]
-async fn the_prune_of_each_release_refuses_backups_from_one_zone() {
-    let programs = [FIRST, LATEST].map(|commit| release(commit).join("trefoil"));
+async fn the_prune_of_levels_1_and_2_refuses_backups_from_one_zone() {
+    let programs = [FIRST, SECOND].map(|commit| release(commit).join("trefoil"));
     let bucket = Bucket::serve().await;
     let mut settings = bucket.settings();
     settings.backup = settings.backup.replace("absent_after_s = 5", "absent_after_s = 15");
