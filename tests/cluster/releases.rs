@@ -26,7 +26,10 @@ pub static PORTS_IN_USE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(
 fn releases() -> Vec<String> {
     let name = |path: PathBuf| Some(path.file_name()?.to_str()?.strip_suffix(".tar.gz")?.to_owned());
     let names: Vec<String> = entries(Path::new(FIXTURES)).into_iter().filter_map(name).collect();
-    assert!(["0ae2ea8", "24c24626"].iter().all(|release| names.iter().any(|name| name == release)), "{names:?}");
+    assert!(
+        ["0ae2ea8", "24c24626", "48f3a47e"].iter().all(|release| names.iter().any(|name| name == release)),
+        "{names:?}"
+    );
     names
 }
 
@@ -80,6 +83,21 @@ async fn check_level_2_table(fixture: &TempDir, endpoint: &str) {
         let updated = expected(fixture, "cql", "accounts").replace("\"balance\":20", "\"balance\":30");
         assert_eq!(scan(endpoint, "app.accounts").await, updated);
     }
+}
+
+fn is_level_3(fixture: &TempDir) -> bool {
+    fixture.path().join("expected/level-3").exists()
+}
+
+/// Checks the view, the index, the recovered tables and the live setting that a fixture has from level 3 on.
+async fn check_level_3(fixture: &TempDir, endpoint: &str) {
+    let queries = fixture.path().join("expected/level-3/queries.cql");
+    let arguments = ["cql", "-f", queries.to_str().unwrap(), "--json", "--consistency", "ALL"];
+    let answers = until("all replicas answer", async || trefoil(endpoint, &arguments).await).await;
+    assert_eq!(answers, expected(fixture, "level-3", "answers"));
+
+    let settings = trefoil(endpoint, &["settings"]).await.unwrap();
+    assert!(settings.lines().any(|line| line.contains("log.slow_ms") && line.contains("777")), "{settings}");
 }
 
 /// Raises the cluster level, and compacts the release's SSTables into the newest format.
@@ -148,6 +166,10 @@ async fn the_killed_cluster_of_each_release_starts_with_all_its_rows() {
         }
         if has_cql(&fixture) {
             assert!(trefoil(&endpoint, &["limits"]).await.unwrap().contains("app.accounts"));
+        }
+        if is_level_3(&fixture) {
+            check_level_3(&fixture, &endpoint).await;
+        } else if has_cql(&fixture) {
             crate::below_level_3::check(&endpoint, &fixture.path().join("dev")).await;
         }
         assert!(trefoil(&endpoint, &["snapshot", "list"]).await.unwrap().contains("released"));
@@ -186,6 +208,9 @@ async fn the_backup_of_each_release_is_restored_at_its_cut_and_from_its_logs() {
             check_level_2_table(&fixture, &endpoint).await;
             let roles = std::fs::read_to_string(fixture.path().join("expected/level-2/roles.json")).unwrap();
             assert_eq!(trefoil(&endpoint, &["role", "list", "--json"]).await.unwrap(), roles);
+        }
+        if is_level_3(&fixture) {
+            check_level_3(&fixture, &endpoint).await;
         }
         assert_eq!(trefoil(&endpoint, &["limits"]).await.unwrap().contains("app.accounts"), has_cql(&fixture));
         for table in TABLES {

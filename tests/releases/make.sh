@@ -6,6 +6,8 @@
 # `expected/backup` at the backup's cut, `expected/latest` at the end of the archive, `expected/live` before the kill.
 # A release with cluster level 2 also gets a role and a table with an index and stored options; see `expected/level-2`.
 # One with CQL gets conditional writes, logged batches, more types and a quota; see `expected/cql`.
+# One with level 3 gets a view, a SASI index, a rewound table, an undone TRUNCATE and a live setting; see
+# `expected/level-3`.
 # tests/cluster/releases.rs opens every fixture in this directory.
 # A committed fixture is never written again.
 set -euo pipefail
@@ -51,6 +53,7 @@ trap 'kill "$dev" 2>/dev/null || true' EXIT
 kill "$dev" && wait "$dev"
 sed -i -e 's/^closed_behind_s = .*/closed_behind_s = 5/' -e 's/^log_every_s = .*/log_every_s = 5/' \
     -e 's/^every_h = .*/every_h = 0/' -e 's/^kept_s = .*/kept_s = 31536000/' cluster/node-*/node.toml
+export TREFOIL_SNAPSHOTS_BEFORE_DROP=false # The tests expect one snapshot.
 start
 cat >schema.cql <<'CQL'
 CREATE KEYSPACE app;
@@ -89,8 +92,39 @@ CQL
     mkdir -p expected/cql
     trefoil scan app.accounts --consistency ALL >expected/cql/accounts.jsonl
 }
+# Leaves two tables whose rows come from a rewind and from an undo.
+recoveries() {
+    local at event
+    cat >level-3.cql <<'CQL'
+CREATE TABLE app.people (k int, price decimal, name text, PRIMARY KEY (k, price));
+CREATE MATERIALIZED VIEW app.by_name AS SELECT * FROM app.people
+    WHERE name IS NOT NULL AND k IS NOT NULL AND price IS NOT NULL PRIMARY KEY (name, k, price);
+CREATE CUSTOM INDEX ON app.people (name) USING 'org.apache.cassandra.index.sasi.SASIIndex';
+CREATE TABLE app.notes (k int PRIMARY KEY, v text);
+INSERT INTO app.people (k, price, name) VALUES (1, 1.5, 'ann');
+INSERT INTO app.people (k, price, name) VALUES (2, 20, 'bob');
+INSERT INTO app.notes (k, v) VALUES (1, 'before');
+CQL
+    trefoil cql -f level-3.cql --consistency ALL
+    trefoil backup create --wait
+    at=$(date +%s%6N)
+    trefoil cql --consistency ALL "DELETE FROM app.people WHERE k = 1"
+    trefoil cql --consistency ALL "TRUNCATE app.notes"
+    trefoil put app.notes '{"k":2,"v":"after"}' --consistency ALL
+    until trefoil rewind table app.people --at "$at" --yes; do sleep 1; done
+    event=$(trefoil events --topic command | awk '/app.notes was truncated/ { print $NF }')
+    trefoil undo "$event" --yes
+    trefoil settings set log.slow_ms=777
+    mkdir -p expected/level-3
+    printf '%s\n' "SELECT * FROM app.notes;" "SELECT * FROM app.by_name WHERE name = 'ann';" \
+        "SELECT * FROM app.people WHERE name LIKE 'b%';" >expected/level-3/queries.cql
+    trefoil cql -f expected/level-3/queries.cql --json --consistency ALL >expected/level-3/answers.jsonl
+}
 statements 1
 round 1 ALL
+if trefoil undo --help >/dev/null 2>&1; then
+    recoveries
+fi
 trefoil flush
 statements 2
 round 2 ALL
