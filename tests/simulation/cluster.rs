@@ -63,7 +63,8 @@ pub fn run(seed: u64, is_traced: bool) -> Report {
         shape.settling.closed_behind_us = 8_000_000;
     }
     if seed.is_multiple_of(3) || is_draining || seed > SHARING_FROM {
-        shape.state = Arc::new(applied(&shape.state, &Entry::LevelRaised(Level::THREE)).0);
+        let level = if seed.is_multiple_of(4) { Level::THREE } else { Level::FOUR };
+        shape.state = Arc::new(applied(&shape.state, &Entry::LevelRaised(level)).0);
     }
     let mut cluster = Cluster::new(seed, shape, random, is_traced);
     cluster.sim.backups.is_one_zone = seed > SHARING_FROM;
