@@ -154,7 +154,7 @@ async fn a_table_is_left_out_only_with_consent_and_a_salvage_has_it_despite_a_ca
         let is = |method: &str, path: &str| request.method == method && request.path.contains(path);
         (is("GET", "/obj/") || is("PUT", "/part/")).then_some(HttpFault::Answers(403, "AccessDenied"))
     });
-    let began = eventually(&past.cluster, &format!("undo {event} --yes --no-wait --json"), "running").await;
+    let began = eventually(&past.cluster, &format!("undo {event} --merge all --yes --no-wait --json"), "running").await;
     let began: Json = serde_json::from_str(&began).unwrap();
     expect(&past.cluster, &format!("restore cancel {}", began["restore"].as_str().unwrap()), 0, &[]).await;
     write(&mut past, 1_000).await;

@@ -2,7 +2,7 @@
 
 pub(crate) mod backup;
 pub(crate) mod live_load;
-mod overlaps;
+pub(crate) mod overlaps;
 pub(crate) mod restore;
 pub(crate) mod rewind;
 pub(crate) mod snapshot;
