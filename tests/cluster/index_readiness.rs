@@ -39,7 +39,10 @@ async fn create_view(cluster: &Cluster, name: &str, key: &str) {
 async fn backed_up() -> (Past, Uuid) {
     let bucket = Bucket::serve().await;
     let replication = "report_ms = 200\nclosed_behind_s = 2\n".to_owned();
-    let cluster = Cluster::start_with(1, Settings { replication, storage: String::new(), ..bucket.settings() }).await;
+    let mut settings = Settings { replication, storage: String::new(), ..bucket.settings() };
+    // The nodes would repair a damaged backup from the snapshot of a dropped table.
+    settings.backup.push_str("[snapshots]\nbefore_drop = false\n");
+    let cluster = Cluster::start_with(1, settings).await;
     load(&cluster, MIB, 16 << 10).await;
     create_index(&cluster, "app.blobs", "n").await;
     create_view(&cluster, "by_n", "n, k").await;
@@ -122,7 +125,14 @@ async fn an_instant_restore_serves_indexes_and_views_from_the_backup() {
     let mirror = format!("backup mirror --to backups --to-prefix copy --to-endpoint {endpoint} --to-path-style");
     expect(cluster, &mirror, 0, &[]).await;
     assert_eq!(objects(&past, backup)[1].len(), 2 * index_files.len(), "the mirror has the index files");
-    expect(cluster, &format!("backup verify {backup}"), 0, &[]).await;
+
+    let lost = index_files.first().unwrap();
+    std::fs::remove_file(lost).unwrap();
+    let verify = format!("backup verify {backup}");
+    let (code, printed) = trefoil(cluster, &verify).await;
+    assert!(code != 0 && printed.contains(lost.file_name().unwrap().to_str().unwrap()), "{printed}");
+    until("the index file is uploaded again", async || lost.exists().then_some(()).ok_or("it is missing")).await;
+    expect(cluster, &verify, 0, &[]).await;
 
     // With its first block damaged, no SSTable can be loaded or scanned.
     for path in &sstables {
@@ -146,9 +156,4 @@ async fn an_instant_restore_serves_indexes_and_views_from_the_backup() {
     });
     assert_finds(cluster, 1, last).await;
     assert!(gets.load(Relaxed) > 0, "the rows are local");
-
-    let lost = index_files.first().unwrap();
-    std::fs::remove_file(lost).unwrap();
-    let (code, printed) = trefoil(cluster, &format!("backup verify {backup} --quick")).await;
-    assert!(code != 0 && printed.contains(lost.file_name().unwrap().to_str().unwrap()), "{printed}");
 }

@@ -9,7 +9,7 @@ use tonic::Code;
 use trefoil::backup::layout::Key;
 use trefoil::model::TableId;
 use trefoil::sstable::SstableMeta;
-use trefoil::store::Store;
+use trefoil::store::{PinnedIndexes, Store};
 use trefoil::unstable::damage::{newest_bases, object_named_in};
 use trefoil_proto::v1;
 use trefoil_s3::repository::Repository;
@@ -25,10 +25,11 @@ pub(crate) struct DamageState {
     pub(crate) alarm: Mutex<Option<String>>,
 }
 
-/// The SSTables on this node, live or in snapshots, by hash.
+/// The SSTables on this node, live or in snapshots, and its index files, by hash.
 pub(crate) struct LocalFiles<'a> {
     store: &'a Arc<Store>,
     files: BTreeMap<[u8; 32], SstableMeta>,
+    _indexes: PinnedIndexes,
 }
 
 impl<'a> LocalFiles<'a> {
@@ -38,7 +39,10 @@ impl<'a> LocalFiles<'a> {
         for snapshot in store.snapshots().whole.values() {
             files.extend(snapshot.files.iter().map(|meta| (meta.hash, meta.clone())));
         }
-        LocalFiles { store, files }
+        let indexes = PinnedIndexes::with_known_hashes(store);
+        let metas = indexes.files().into_iter().filter_map(|(_, file)| file.meta().ok().flatten());
+        files.extend(metas.map(|meta| (meta.hash, meta)));
+        LocalFiles { store, files, _indexes: indexes }
     }
 
     /// The original of an object.

@@ -29,12 +29,24 @@ pub struct PinnedIndex {
 impl PinnedIndexes {
     /// Adds the index files of all live SSTables, except unreadable ones. Blocks.
     pub fn add_live(&mut self, store: &Store) {
+        self.add_where(store, |_| true);
+    }
+
+    /// The live index files that were built or backed up since the start. Describing them reads nothing.
+    pub fn with_known_hashes(store: &Store) -> PinnedIndexes {
+        let mut pinned = PinnedIndexes::default();
+        pinned.add_where(store, |file| file.sha256.get().is_some());
+        pinned
+    }
+
+    fn add_where(&mut self, store: &Store, is_wanted: fn(&IndexFile) -> bool) {
         store.files.indexes.pinned.lock().retain(|_, file| file.strong_count() > 0);
         for table in store.memory.tables.load_full().values() {
             let Some(indexes) = table.indexes.load_full() else { continue };
             for definition in &indexes.definitions {
                 for sstable in &table.view().files {
-                    let pinned = store.files.pin_index(sstable, definition.hash);
+                    let file = store.files.index_file(sstable.meta.id, definition.hash).filter(|file| is_wanted(file));
+                    let pinned = file.and_then(|file| store.files.pin_index(sstable, file));
                     self.0.extend(pinned.map(|pinned| ((sstable.meta.id, definition.hash), pinned)));
                 }
             }
@@ -81,8 +93,7 @@ impl PinnedIndex {
 }
 
 impl Files {
-    fn pin_index(&self, sstable: &LiveFile, hash: u64) -> Option<PinnedIndex> {
-        let file = self.index_file(sstable.meta.id, hash)?;
+    fn pin_index(&self, sstable: &LiveFile, file: Arc<IndexFile>) -> Option<PinnedIndex> {
         let contents = self.open_index_file(&file, sstable, Access::Disk).ok()?.sstable.clone();
         self.indexes.pinned.lock().insert(contents.id(), Arc::downgrade(&contents));
         Some(PinnedIndex { files: self.clone(), file, contents })

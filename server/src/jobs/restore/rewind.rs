@@ -217,14 +217,15 @@ impl RewindPlanner {
                 RestoredTable { keyspace: keyspace.clone(), table: staged, next_column },
             ));
         }
+        // A table whose columns are renumbered is loaded before it opens.
+        let remote = loads.iter().filter(|(source, ..)| goal.is_instant && !adaptations.contains_key(source));
+        let remote = Selection::of_sources(remote.cloned().collect());
+        warnings.extend(self.repository.index_warnings(&moment.manifest, &remote).await.map_err(failed)?);
         let selection = Selection::of_sources(loads);
         let (record, mut load) =
             plan_load(&self.repository, self.place.clone(), &moment, &selection, state, goal.bytes_per_s).await?;
         let record = with_adaptations(&record, adaptations);
         load.warnings.extend(warnings);
-        if goal.is_instant {
-            load.warnings.extend(self.repository.index_warnings(&moment.manifest, &selection).await.map_err(failed)?);
-        }
         // Read last, so that it includes the backups that a running plan has waited for meanwhile.
         let mut objects = RewindObjects::default();
         let undo_base = if goal.no_undo { None } else { Some(self.undo_base(&goal, &mut objects).await?) };
