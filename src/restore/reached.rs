@@ -170,15 +170,13 @@ impl Reached {
     pub fn check_complete(&self) -> Result<(), String> {
         self.check_required_regions()?;
         let complete = self.logs.iter().filter_map(|log| Some((log.part.node, *log.chain.as_ref().ok()?)));
-        let mut present: BTreeMap<NodeId, Chain> = complete.collect();
+        let present: BTreeMap<NodeId, Chain> = complete.collect();
         let Err(no_quorum) = self.check_quorum(&present) else { return Ok(()) };
         let (at, latest) = (self.at, self.latest());
         // A backup that has lost log chunks does not even reach its own cut.
         let reach = if latest < at { format!("reaches {latest}, not") } else { "does not reach".to_owned() };
-        // Would waiting help? Count the logs that only lag as if they had arrived.
         let (lagging, others): (Vec<&LogTail>, Vec<&LogTail>) = self.logs.iter().partition(|log| log.is_open());
-        present.extend(lagging.iter().map(|log| (log.part.node, Chain { pieces: log.pieces.len() })));
-        let reason = if self.check_quorum(&present).is_ok() {
+        let reason = if self.may_become_complete() {
             let nodes: Vec<String> = lagging.iter().map(|log| log.part.node.to_string()).collect();
             let advice = "choose an earlier time or, if the cluster is running, try again in a minute";
             format!("the archive {reach} {at} (waiting for {}); {advice}", nodes.join(", "))
@@ -191,6 +189,16 @@ impl Reached {
             format!("the archive {reach} {at}: {}; choose an earlier time or another backup", causes.join("; "))
         };
         Err(reason)
+    }
+
+    /// Whether there would be a quorum if the logs that only lag had arrived.
+    pub fn may_become_complete(&self) -> bool {
+        let mut present = BTreeMap::new();
+        for log in &self.logs {
+            let awaited = log.is_open().then_some(Chain { pieces: log.pieces.len() });
+            present.extend(awaited.or(log.chain.as_ref().ok().copied()).map(|chain| (log.part.node, chain)));
+        }
+        self.check_quorum(&present).is_ok()
     }
 
     /// Fails if the point in time is well after `now`. If the cluster's clocks ran ahead, its logs say what now is.

@@ -65,23 +65,23 @@ impl UndoPlan {
             return Err(counter_tables.swap_remove(0));
         }
         warnings.extend(counter_tables.iter().map(|reason| {
-            format!("{reason}, and is left as it is; `trefoil rewind table --before-event` replaces its counts with the old ones")
+            let advice = "`trefoil rewind table --before-event` replaces its counts with the old ones";
+            format!("{reason}, and is left as it is; {advice}")
         }));
         let begun = UndoBegun { restore, keyspace_options, merges, until, grants: Vec::new(), quotas: BTreeMap::new() };
         Ok(UndoPlan { begun, targets, renumbered, warnings })
     }
 
-    /// Moves the counter tables that a merge would create into a restore of their own, which must begin first. The
-    /// tables of a merge are open while they load, and an increment would replace a shard that is not loaded yet.
-    pub fn take_counter_tables(&mut self, restore: Uuid) -> Option<RestoreBegun> {
-        if self.begun.merges.is_empty() {
+    /// Moves the tables that a merge would create into a restore of their own, which must begin first. The tables of a
+    /// merge are open while they load, so increments and conditional writes would miss the old rows.
+    pub fn take_created_tables(&mut self, restore: Uuid) -> Option<RestoreBegun> {
+        let all = &mut self.begun.restore;
+        if self.begun.merges.is_empty() || all.tables.is_empty() {
             return None;
         }
 
-        let all = &mut self.begun.restore;
-        let (tables, others): (Vec<_>, Vec<_>) = std::mem::take(&mut all.tables).into_iter().partition(has_counters);
-        all.tables = others;
-        (!tables.is_empty()).then(|| RestoreBegun { restore, tables, ..all.clone() })
+        let tables = std::mem::take(&mut all.tables);
+        Some(RestoreBegun { restore, tables, ..all.clone() })
     }
 
     /// Adds the grants and quotas that a DROP took from the state `before` it, unless they exist `here`. Returns the

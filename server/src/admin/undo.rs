@@ -45,8 +45,8 @@ pub(crate) struct Undoing<'a> {
 struct Planned {
     removal: Removal,
     plan: UndoPlan,
-    /// The restore of the counter tables, if they need their own.
-    counters: Option<RestoreBegun>,
+    /// The restore of the tables that do not exist, if others are merged.
+    creating: Option<RestoreBegun>,
     /// For people.
     told: v1::UndoPlan,
 }
@@ -72,12 +72,12 @@ impl Undoing<'_> {
 
         let id = |begun: &RestoreBegun| Bytes::copy_from_slice(begun.restore.as_bytes());
         let restore = id(&planned.plan.begun.restore);
-        let counter_restore = planned.counters.as_ref().map(id).unwrap_or_default();
-        if let Some(counters) = planned.counters {
-            self.admin.commit_everywhere(Entry::RestoreBegun(counters), FEATURE).await?;
+        let creating_restore = planned.creating.as_ref().map(id).unwrap_or_default();
+        if let Some(creating) = planned.creating {
+            self.admin.commit_everywhere(Entry::RestoreBegun(creating), FEATURE).await?;
         }
         self.admin.commit_everywhere(Entry::UndoBegun(Box::new(planned.plan.begun)), FEATURE).await?;
-        Ok(v1::UndoBegan { restore, plan: Some(planned.told), counter_restore })
+        Ok(v1::UndoBegan { restore, plan: Some(planned.told), creating_restore })
     }
 
     /// Plans all that does not depend on the live rows.
@@ -111,15 +111,17 @@ impl Undoing<'_> {
         plan.warn_of_early_timestamps(&removal, &state, now, self.purge_after_us());
         add_rights(caller, &mut plan, &removal, (&source, &state));
 
-        let mut counters = plan.take_counter_tables(Uuid::new_v4());
-        counters.iter_mut().for_each(|counters| retarget(counters, &BTreeMap::new()));
+        let mut creating = plan.take_created_tables(Uuid::new_v4());
+        creating.iter_mut().for_each(|creating| retarget(creating, &BTreeMap::new()));
         retarget(&mut plan.begun.restore, &plan.targets);
         adapt(&mut plan.begun.restore, plan.renumbered.clone());
 
         let merges = &plan.begun.merges;
-        restore
-            .tables
-            .retain(|it| state.table_named(&it.keyspace, &it.name).is_none_or(|it| merges.contains_key(&it.id)));
+        let is_skipped = |it: &v1::PlannedTable| {
+            state.table_named(&it.keyspace, &it.name).is_some_and(|live| !merges.contains_key(&live.id))
+        };
+        let (skipped, loaded): (Vec<_>, Vec<_>) = std::mem::take(&mut restore.tables).into_iter().partition(is_skipped);
+        restore.tables = loaded;
         restore.warnings.append(&mut plan.warnings);
         let merged = merges.keys().filter_map(|id| state.table(*id));
         let told = v1::UndoPlan {
@@ -129,20 +131,21 @@ impl Undoing<'_> {
             restore: Some(restore),
             merged_tables: merged.map(|table| format!("{}.{}", removal.keyspace, table.name)).collect(),
             rights: plan.rights(),
+            skipped_tables: skipped.iter().map(|table| format!("{}.{}", table.keyspace, table.name)).collect(),
             ..v1::UndoPlan::default()
         };
-        let mut planned = Planned { removal, plan, counters, told };
+        let mut planned = Planned { removal, plan, creating, told };
         let warnings = self.try_entries(&planned)?;
         planned.told.restore.get_or_insert_default().warnings.extend(warnings);
         Ok(planned)
     }
 
     /// Fails if the metadata log would refuse the undo now, and otherwise returns warnings.
-    fn try_entries(&self, Planned { plan, counters, .. }: &Planned) -> Result<Vec<String>, v1::Error> {
+    fn try_entries(&self, Planned { plan, creating, .. }: &Planned) -> Result<Vec<String>, v1::Error> {
         let mut state = self.admin.state();
-        if let Some(counters) = counters {
-            let entry = Entry::RestoreBegun(counters.clone());
-            state = self.admin.try_entry(&state, &entry, (counters.restore, counters.tables.len()))?.0.into();
+        if let Some(creating) = creating {
+            let entry = Entry::RestoreBegun(creating.clone());
+            state = self.admin.try_entry(&state, &entry, (creating.restore, creating.tables.len()))?.0.into();
         }
 
         let (begun, entry) = (&plan.begun.restore, Entry::UndoBegun(Box::new(plan.begun.clone())));

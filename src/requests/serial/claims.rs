@@ -18,7 +18,9 @@ pub(super) fn replacing_old_rows(
     stamp: Stamp,
 ) -> Mutation {
     let table = &read.table.table;
-    let Some(old_through) = state.returning_through(table.id, stamp) else { return mutation };
+    // The undo may have ended between the read and now.
+    let returning = state.returning_through(table.id, stamp).or(read.table.state.returning_through(table.id, stamp));
+    let Some(old_through) = returning else { return mutation };
     // It must not be backdated, nor cover the write itself.
     let earliest = stamp.0.saturating_sub(i64::from(state.lateness_at(table, stamp)) * 1_000_000 / 2);
     let timestamp = Timestamp(old_through.0.max(earliest).min(stamp.0 - 1));

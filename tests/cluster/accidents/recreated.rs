@@ -60,6 +60,7 @@ async fn counter_tables_do_not_block_the_undo_of_a_dropped_keyspace() {
     let undo = format!("undo {} --yes", stage.event("keyspace shop was dropped").await);
     let result = stage.operator.run(&undo).await.unwrap().remove(0);
     assert!(result["warnings"].to_string().contains("shop.again has counters"), "{result}");
+    assert_eq!(result["skipped_tables"], json!(["shop.again"]));
     assert_eq!(stage.rows("shop.t").await, json!([{"k": 1}, {"k": 2}]));
     assert_eq!(stage.rows("shop.again").await, json!([{"k": 1, "n": 2}]));
     assert_eq!(stage.rows("shop.hits").await, json!([{"k": 1, "n": 5}]));

@@ -4,7 +4,7 @@ use clap::{Args, ValueEnum};
 use serde_json::{Value as Json, json};
 use trefoil::model::Stamp;
 use trefoil_client::Client;
-use trefoil_proto::v1::{ListEventsRequest, UndoBegan, UndoMerge, UndoPlan, UndoRequest};
+use trefoil_proto::v1::{ListEventsRequest, UndoBegan, UndoMerge, UndoPlan, UndoRequest, UndoRowOutcome};
 use uuid::Uuid;
 
 use super::live_load::{LoadOptions, once_archived, show_download};
@@ -95,7 +95,7 @@ impl Undo {
 
     /// Reports an undo that has begun, and waits for it.
     async fn follow(&self, client: &Client, began: UndoBegan, global: &Global) -> Result<()> {
-        let counters = Uuid::from_slice(&began.counter_restore).ok();
+        let creating = Uuid::from_slice(&began.creating_restore).ok();
         let (restore, plan) = (Uuid::from_slice(&began.restore).unwrap_or_default(), began.plan.unwrap_or_default());
         self.load.warn(&warnings(&plan));
         let overlaps = Overlaps::of(client, &plan.overlaps).await?;
@@ -106,22 +106,28 @@ impl Undo {
         let mut pending = Vec::new();
         if !self.load.no_wait {
             let since_us = plan.event_us;
-            for load in counters.into_iter().chain([restore]) {
+            for load in creating.into_iter().chain([restore]) {
                 wait(load, async || look(client, load, since_us).await).await?;
             }
             pending = catching_up(client, restore).await;
         }
         let tables = plan.restore.as_ref().map_or(0, |restore| restore.tables.len());
+        let skipped = match plan.skipped_tables.is_empty() {
+            true => String::new(),
+            false => format!("; the old counts of {} did not come back", plan.skipped_tables.join(", ")),
+        };
         output::line(&match (global.json, self.load.no_wait) {
             (true, _) => json!({
                 "restore": restore.to_string(), "state": if self.load.no_wait { "running" } else { "done" },
                 "event": plan.event, "tables": tables, "catching_up": pending, "rights": plan.rights,
                 "warnings": warnings(&plan), "overlaps": overlaps.json(),
-                "counter_restore": counters.map(|id| id.to_string()),
+                "creating_restore": creating.map(|id| id.to_string()), "skipped_tables": plan.skipped_tables,
             })
             .to_string(),
             (false, true) => format!("undo {restore} started; follow it with `trefoil restore status {restore}`"),
-            (false, false) => format!("undo {restore} of {} is complete: {}", plan.statement, count(tables, "table")),
+            (false, false) => {
+                format!("undo {restore} of {} is complete: {}{skipped}", plan.statement, count(tables, "table"))
+            }
         })
     }
 }
@@ -155,7 +161,11 @@ fn warnings(plan: &UndoPlan) -> Vec<String> {
     let unchecked = (!plan.compared && !plan.merged_tables.is_empty()).then(|| {
         "the rows were not compared: old values and deletions with higher timestamps override later writes".to_owned()
     });
-    purged.chain(unchecked).chain(others.cloned()).collect()
+    let mut listed = plan.overlaps.iter().flat_map(|overlap| &overlap.listed);
+    let claims = listed
+        .any(|row| row.outcome() == UndoRowOutcome::KeptForCondition)
+        .then(|| "keys that are claimed while the undo runs lose their old rows too, and are not listed".to_owned());
+    purged.chain(unchecked).chain(claims).chain(others.cloned()).collect()
 }
 
 fn show_plan(plan: &UndoPlan) -> Result<()> {
@@ -183,6 +193,7 @@ fn undo_json(plan: &UndoPlan, overlaps: &Overlaps<'_>) -> Json {
     all["event_us"] = json!(plan.event_us);
     all["merged_tables"] = json!(plan.merged_tables);
     all["purged_tables"] = json!(plan.purged_tables);
+    all["skipped_tables"] = json!(plan.skipped_tables);
     all["rights"] = json!(plan.rights);
     all["overlaps"] = overlaps.json();
     all

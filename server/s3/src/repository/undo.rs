@@ -1,12 +1,14 @@
 //! Reads what the comparison before an undo needs: the old tables of its plan, and the conditional writes since.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::runtime::Handle;
 use trefoil::backup::{PieceHead, Scope};
-use trefoil::model::{KeyspaceId, Stamp, TableId};
+use trefoil::metadata::ClusterState;
+use trefoil::model::{Keyspace, Stamp, Table, TableId};
 use trefoil::unstable::adapt::Claims;
 use trefoil::unstable::extras::BatchParts;
 use uuid::Uuid;
@@ -52,34 +54,45 @@ impl UndoSource {
         Ok(table.completing(&self.batches).with_origins(origins))
     }
 
-    /// The rows that conditional writes have changed in `keyspace` from the removal up to `through`. `heirs` gives the
-    /// live tables that may hold the rows of a table. Fails with [`Class::Retry`] until the archive reaches that time.
-    pub async fn claims(
-        &self,
-        keyspace: KeyspaceId,
-        through: Stamp,
-        heirs: impl Fn(TableId) -> Vec<TableId>,
-    ) -> Result<Claims> {
+    /// The rows that conditional writes have changed in the `live` tables of `keyspace`, from the removal up to
+    /// `through`. Fails with [`Class::Retry`] until the archive reaches that time.
+    pub async fn claims(&self, keyspace: &Keyspace, live: &[&Table], through: Stamp) -> Result<Claims> {
         let mut reached = self.repository.reach(self.plan.backup, Some(through)).await?;
         // The logs have all tables, whatever the backup's scope.
-        reached.scope = Scope::Keyspace(keyspace);
-        let complete = match reached.state.keyspace(keyspace) {
+        reached.scope = Scope::Keyspace(keyspace.id);
+        let complete = match reached.state.keyspace(keyspace.id) {
             Some(_) => reached.check_complete(),
             None => Err("the archive does not have the keyspace yet".to_owned()),
         };
-        complete.map_err(|reason| Error::new(Class::Retry, AWAIT, layout::backup(self.plan.backup), reason))?;
+        complete.map_err(|reason| match reached.may_become_complete() {
+            true => Error::new(Class::Retry, AWAIT, layout::backup(self.plan.backup), reason),
+            false => refused(self.plan.backup, reason),
+        })?;
 
         let since = Stamp(self.plan.record.before_removal_us.unwrap_or(0).saturating_sub(CLOCK_SLACK_US));
-        let is_recent = |head: &&PieceHead| head.stamps.is_some_and(|(_, highest)| highest > since);
+        let is_recent =
+            |head: &&PieceHead| head.made_at > since || head.stamps.is_some_and(|(_, highest)| highest > since);
         let heads = reached.logs.iter().flat_map(|log| &log.pieces).filter(is_recent);
         let fetches = heads.map(|head| self.repository.piece(head.node, head.number));
-        let mut pieces = stream::iter(fetches).buffer_unordered(CHUNKS_AT_ONCE);
+        let mut pieces = stream::iter(fetches).buffered(CHUNKS_AT_ONCE);
 
         let mut claims = Claims::default();
+        let mut successors: BTreeMap<TableId, TableId> = BTreeMap::new();
+        successors.extend(live.iter().map(|table| (table.id, table.id)));
         while let Some(piece) = pieces.try_next().await? {
-            let read = piece.for_each(|logged| match self.moment.state.table(logged.record.table()) {
-                Some(_) => Ok(()),
-                None => heirs(logged.record.table()).into_iter().try_for_each(|live| claims.add(live, &logged.record)),
+            // Another undo or rewind may have carried over the rows of an ID that a table has had since the removal.
+            for recorded in &piece.head.states {
+                let state = decoded(&piece.head.key(), ClusterState::decode(recorded.state.clone()))?;
+                for table in live.iter().filter(|_| state.epoch() > self.moment.state.epoch()) {
+                    let former = state.table_named(&keyspace.name, &table.name).map(|former| former.id);
+                    successors
+                        .extend(former.filter(|id| self.moment.state.table(*id).is_none()).map(|id| (id, table.id)));
+                }
+            }
+
+            let read = piece.for_each(|logged| match successors.get(&logged.record.table()) {
+                Some(table) => claims.add(*table, &logged.record),
+                None => Ok(()),
             });
             decoded(&piece.head.key(), read)?;
         }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tonic::Code;
 use trefoil::backup::RequiredRegions;
 use trefoil::coordinator::{Consistency, PagingState};
-use trefoil::model::TableId;
+use trefoil::model::{Table, TableId};
 use trefoil::requests::TableView;
 use trefoil::unstable::adapt::{Adapter, Claims, LiveBatch};
 use trefoil_proto::v1;
@@ -93,13 +93,9 @@ impl<'a> Inputs<'a> {
             return Ok(claims);
         }
 
-        // An earlier undo or rewind may have carried over the rows of a table that is gone.
-        let heirs = |written: TableId| -> Vec<TableId> {
-            let is_gone = view.state.is_dropped(written);
-            self.order.tables.iter().map(|it| it.table.id).filter(|live| is_gone || *live == written).collect()
-        };
+        let live: Vec<&Table> = self.order.tables.iter().map(|it| &*it.table).collect();
         let source = self.source()?;
-        let read = || self.block_on(source.claims(view.keyspace.id, self.order.claims_through, heirs));
+        let read = || self.block_on(source.claims(&view.keyspace, &live, self.order.claims_through));
         let claims = self.retrying(ARCHIVE_PATIENCE, read).map_err(|error| {
             let text = format!(
                 "cannot find the rows of {} that conditional writes have changed: {}; pass `--merge none` to leave all \
