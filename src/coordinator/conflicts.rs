@@ -1,62 +1,112 @@
-//! Keeps a read from returning or copying a value that is in [conflict](crate::model::tie) with the other replicas.
+//! Keeps a read from returning or copying a value that may be in [conflict](crate::model::tie) with other replicas.
+//!
+//! The odd replica's page gets the majority's value before the merge, so that neither value is written back. That is
+//! right even for a real tie if the majority meets the consistency level: the read could have asked only those replicas.
 
 use std::collections::BTreeMap;
 
-use super::consistency::{ReplicaMask, bit};
+use super::consistency::{ReplicaMask, Requirement, bit};
 use super::read_repair::decode;
 use crate::codec::EncodedRow;
-use crate::model::tie::{CellId, RowKey};
-use crate::model::{Fragment, Page, ReadCommand, Timestamp};
+use crate::codec::entry::put_entry;
+use crate::model::tie::{CellId, RowKey, Tie};
+use crate::model::{Fragment, Page, ReadCommand, Row, Timestamp};
 
-/// The ties that cannot be real ones.
-#[derive(Debug, Default)]
+/// What a read knows about ties.
+#[derive(Debug)]
 pub(crate) struct ConflictGuard {
     /// The cells that an audit has found in conflict.
     pub(crate) known: Vec<CellId>,
-    /// Every replica has received all writes with a lower timestamp.
+    /// False after a loss of data, when one replica may have the only copy of an acknowledged write.
+    pub(crate) has_all_ids: bool,
+    /// Otherwise, every replica has received all writes with a lower timestamp.
     pub(crate) settled_below: Option<Timestamp>,
 }
 
+/// The place of one version of a row.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Source {
+    page: usize,
+    fragment: usize,
+}
+
 impl ConflictGuard {
-    /// The replicas whose page has the odd value of a conflict. Malformed pages are left to the merge.
-    pub(super) fn outvoted(&self, command: &ReadCommand, pages: &[(usize, Page)]) -> ReplicaMask {
-        if self.known.is_empty() && self.settled_below.is_none() {
-            return 0;
+    /// Corrects the odd values in the pages, and returns the replicas that are in a conflict without a majority.
+    /// Malformed pages are left to the merge.
+    pub(super) fn correct(
+        &self,
+        command: &ReadCommand,
+        level: &Requirement,
+        pages: &mut [(usize, Page)],
+    ) -> ReplicaMask {
+        let mut decoded: Vec<_> = pages.iter().map(|(_, page)| decode(page, command).unwrap_or_default()).collect();
+        let mask =
+            |sources: &[Source]| -> ReplicaMask { sources.iter().fold(0, |mask, it| mask | bit(pages[it.page].0)) };
+
+        let mut undecided: ReplicaMask = 0;
+        let mut corrected: ReplicaMask = 0;
+        for tie in ties_in(&decoded) {
+            let is_settled = self.has_all_ids && Some(tie.timestamp) < self.settled_below;
+            let is_conflict = is_settled || self.known.contains(&tie.cell);
+            if is_conflict && tie.majority.is_empty() {
+                undecided |= mask(&tie.odd);
+            } else if is_conflict || (self.has_all_ids && level.met_by(mask(&tie.majority))) {
+                tie.odd.iter().for_each(|odd| correct_row(&tie, &mut decoded[odd.page][odd.fragment]));
+                corrected |= mask(&tie.odd);
+            }
         }
 
-        let decoded: Vec<_> =
-            pages.iter().map(|(replica, page)| (*replica, decode(page, command).unwrap_or_default())).collect();
-        let mut rows: BTreeMap<RowKey<'_>, Vec<(usize, &EncodedRow)>> = BTreeMap::new();
-        for (replica, fragments) in &decoded {
-            for (key, row) in rows_of(fragments) {
-                rows.entry(key).or_default().push((*replica, row));
+        for ((replica, page), fragments) in pages.iter_mut().zip(&decoded) {
+            if corrected & bit(*replica) != 0 {
+                let mut entries = Vec::new();
+                fragments.iter().for_each(|fragment| put_entry(&mut entries, fragment));
+                page.entries = entries.into();
             }
         }
-
-        let mut outvoted = 0;
-        for (key, versions) in rows {
-            if versions.iter().all(|(_, row)| *row == versions[0].1) {
-                continue;
-            }
-            let versions: Vec<_> = versions.iter().filter_map(|(at, row)| Some((*at, row.decode().ok()?))).collect();
-            for tie in key.ties(&versions) {
-                if Some(tie.timestamp) < self.settled_below || self.known.contains(&tie.cell) {
-                    tie.odd.into_iter().for_each(|replica| outvoted |= bit(replica));
-                }
-            }
-        }
-        outvoted
+        undecided
     }
 }
 
-fn rows_of(fragments: &[Fragment<EncodedRow>]) -> impl Iterator<Item = (RowKey<'_>, &EncodedRow)> {
-    let mut partition = None;
-    fragments.iter().filter_map(move |fragment| match fragment {
-        Fragment::Partition(header) => {
-            partition = Some(&header.key);
-            Some((RowKey { partition: &header.key, clustering: None }, header.static_row.as_ref()?))
+fn ties_in(pages: &[Vec<Fragment<EncodedRow>>]) -> Vec<Tie<Source>> {
+    let mut rows: BTreeMap<RowKey<'_>, Vec<(Source, &EncodedRow)>> = BTreeMap::new();
+    for (page, fragments) in pages.iter().enumerate() {
+        let mut partition = None;
+        for (at, fragment) in fragments.iter().enumerate() {
+            let (clustering, row) = match fragment {
+                Fragment::Partition(header) => {
+                    partition = Some(&header.key);
+                    (None, header.static_row.as_ref())
+                }
+                Fragment::Row(key, row) => (Some(key), Some(row)),
+                Fragment::Change(..) => continue,
+            };
+            if let Some((partition, row)) = partition.zip(row) {
+                rows.entry(RowKey { partition, clustering }).or_default().push((Source { page, fragment: at }, row));
+            }
         }
-        Fragment::Row(key, row) => Some((RowKey { partition: partition?, clustering: Some(key) }, row)),
+    }
+
+    let mut ties = Vec::new();
+    for (key, versions) in rows {
+        if versions.iter().any(|(_, row)| *row != versions[0].1) {
+            let versions: Vec<(Source, Row)> =
+                versions.iter().filter_map(|(source, row)| Some((*source, row.decode().ok()?))).collect();
+            ties.extend(key.ties(&versions));
+        }
+    }
+    ties
+}
+
+fn correct_row(tie: &Tie<Source>, fragment: &mut Fragment<EncodedRow>) {
+    let encoded = match fragment {
+        Fragment::Partition(header) => header.static_row.as_mut(),
+        Fragment::Row(_, row) => Some(row),
         Fragment::Change(..) => None,
-    })
+    };
+    if let Some(encoded) = encoded
+        && let Ok(mut row) = encoded.decode()
+    {
+        tie.correct(&mut row);
+        *encoded = EncodedRow::encode(&row);
+    }
 }

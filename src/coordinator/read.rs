@@ -75,8 +75,8 @@ pub struct ReadOp {
     may_repair: bool,
     /// Set once pages differ.
     guard: Option<Box<ConflictGuard>>,
-    /// The replicas that do not count, because they hold the odd value of a conflict.
-    pub(crate) outvoted: ReplicaMask,
+    /// The replicas that do not count, because they are in a conflict without a majority.
+    pub(crate) undecided: ReplicaMask,
     phase: Phase,
 }
 
@@ -143,7 +143,7 @@ impl ReadOp {
             settled: false,
             may_repair: true,
             guard: None,
-            outvoted: 0,
+            undecided: 0,
             phase: Phase::Asking,
         };
         op.ask_enough(out);
@@ -476,11 +476,16 @@ impl ReadOp {
 
     /// Pages differ: merge them, and write back what each replica lacks, once it is durable somewhere.
     fn merge(&mut self, out: &mut Vec<ReadAction>) {
-        let outvoted = self.guard.as_ref().map_or(0, |guard| guard.outvoted(&self.command, &self.pages));
-        if outvoted != 0 {
-            self.outvoted |= outvoted;
-            self.pages.retain(|(replica, _)| outvoted & bit(*replica) == 0);
-            self.failures.extend(indices(outvoted).map(|replica| (replica, FailureReason::Malformed)));
+        let undecided =
+            self.guard.as_ref().map_or(0, |guard| guard.correct(&self.command, &self.requirement, &mut self.pages));
+        if undecided != 0 && self.owe_page != 0 {
+            // A page that is still due may bring a majority.
+            return;
+        }
+        if undecided != 0 {
+            self.undecided |= undecided;
+            self.pages.retain(|(replica, _)| undecided & bit(*replica) == 0);
+            self.failures.extend(indices(undecided).map(|replica| (replica, FailureReason::Malformed)));
             return self.advance(out);
         }
 

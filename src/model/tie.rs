@@ -8,7 +8,9 @@ use bytes::Bytes;
 
 use super::reconcile::merge_rows;
 use super::row::Place;
-use super::{Cell, CellKind, ClusteringKey, ColumnId, Mutation, PartitionKey, Row, Shard, Timestamp, fingerprint};
+use super::{
+    Cell, CellKind, ClusteringKey, ColumnId, Counter, Mutation, PartitionKey, Row, Shard, Timestamp, fingerprint,
+};
 
 /// A hash of a cell's row, place and timestamp. That of a counter omits the timestamp, which each increment changes.
 pub(crate) type CellId = u64;
@@ -29,6 +31,29 @@ pub(crate) struct Tie<R> {
     pub(crate) timestamp: Timestamp,
     /// The replicas whose value is not that of a majority of the cell's holders; all holders if there is none.
     pub(crate) odd: Vec<R>,
+    /// The other holders.
+    pub(crate) majority: Vec<R>,
+    path: Option<Bytes>,
+    /// The cell of one of the majority.
+    agreed: Option<Cell>,
+}
+
+impl<R> Tie<R> {
+    /// Puts the majority's value into the row of an odd replica.
+    pub(crate) fn correct(&self, row: &mut Row) {
+        let place = Place { column: self.column, path: self.path.as_ref() };
+        let at = row.all_cells().position(|(other, _)| other == place);
+        let (Some(at), Some(agreed)) = (at, &self.agreed) else { return };
+        let Some(cell) = row.all_cells_mut().nth(at) else { return };
+
+        if let (CellKind::Counter(own), CellKind::Counter(agreed)) = (&cell.kind, &agreed.kind) {
+            // Its other shards may be newer than the majority's.
+            let shards = own.shards().iter().map(|shard| twin(agreed, shard).unwrap_or(*shard)).collect();
+            cell.kind = CellKind::Counter(Counter::of(shards).unwrap_or_else(|| agreed.clone()));
+        } else {
+            *cell = agreed.clone();
+        }
+    }
 }
 
 impl RowKey<'_> {
@@ -45,13 +70,17 @@ impl RowKey<'_> {
                 continue;
             }
 
-            let contested = holders.clone().filter(|(_, cell)| opponents(cell) > 0).count();
-            let odd = holders.clone().filter(|(_, cell)| 2 * opponents(cell) >= contested);
+            let contested: Vec<(R, &Cell)> = holders.clone().filter(|(_, cell)| opponents(cell) > 0).collect();
+            let (odd, majority): (Vec<_>, Vec<_>) =
+                contested.iter().copied().partition(|(_, cell)| 2 * opponents(cell) >= contested.len());
             ties.push(Tie {
                 cell: self.cell_id(place, winner),
                 column: place.column,
                 timestamp: winner.timestamp,
-                odd: odd.map(|(replica, _)| replica).collect(),
+                odd: odd.iter().map(|(replica, _)| *replica).collect(),
+                majority: majority.iter().map(|(replica, _)| *replica).collect(),
+                path: place.path.cloned(),
+                agreed: majority.first().map(|(_, cell)| Cell::clone(cell)),
             });
         }
         ties
@@ -120,10 +149,13 @@ fn value(cell: &Cell) -> Option<&Bytes> {
 /// Whether two cells of one timestamp have different values, or two counters have them in one version of a shard.
 fn contradict(one: &Cell, other: &Cell) -> bool {
     if let (CellKind::Counter(one), CellKind::Counter(other)) = (&one.kind, &other.kind) {
-        return one.shards().iter().any(|shard| {
-            let twin = other.shards().binary_search_by_key(&shard.owner(), Shard::owner).map(|at| other.shards()[at]);
-            twin.is_ok_and(|twin| twin.clock == shard.clock && twin.value != shard.value)
-        });
+        return one.shards().iter().any(|shard| twin(other, shard).is_some_and(|twin| twin.value != shard.value));
     }
     value(one).zip(value(other)).is_some_and(|(one, other)| one != other)
+}
+
+/// The counter's shard with the same owner and clock.
+fn twin(counter: &Counter, shard: &Shard) -> Option<Shard> {
+    let at = counter.shards().binary_search_by_key(&shard.owner(), Shard::owner).ok()?;
+    Some(counter.shards()[at]).filter(|twin| twin.clock == shard.clock)
 }

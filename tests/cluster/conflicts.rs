@@ -21,18 +21,10 @@ async fn plant(cluster: &Cluster, key: i64, age_s: i64) {
     }
 }
 
-async fn is_refused(cluster: &Cluster, node: u32, key: i64) -> Result<(), String> {
-    match cluster.door(node).read(key, All).await {
-        Err(error) if error.message.contains("hold different values") => Ok(()),
-        other => Err(text(other)),
-    }
-}
-
-async fn quorums_read_the_majority_and_overwrite_nothing(cluster: &Cluster, key: i64) {
-    until("a read of all replicas is refused", async || is_refused(cluster, 1, key).await).await;
-    for node in 1..=3 {
-        let read = until("a quorum answers", async || cluster.door(node).read(key, Quorum).await.map_err(text)).await;
-        assert_eq!(read, Some(100), "through node {node}");
+async fn reads_return_the_majority_and_overwrite_nothing(cluster: &Cluster, key: i64) {
+    for (node, level) in [Quorum, All].into_iter().flat_map(|level| (1..=3).map(move |node| (node, level))) {
+        let read = until("the replicas answer", async || cluster.door(node).read(key, level).await.map_err(text)).await;
+        assert_eq!(read, Some(100), "at {level:?} through node {node}");
     }
 
     for (node, value) in [(1, 100), (2, 900), (3, 100)] {
@@ -78,7 +70,7 @@ async fn an_audit_names_a_conflict_and_both_values_stay_until_the_cell_is_writte
     cluster.start_all().await;
     cluster.whole().await;
     await_alarm(&cluster, true).await;
-    quorums_read_the_majority_and_overwrite_nothing(&cluster, 7).await;
+    reads_return_the_majority_and_overwrite_nothing(&cluster, 7).await;
 
     cluster.door(1).write(7, 100, All).await.unwrap();
     assert_eq!(cluster.door(2).read(7, All).await.unwrap(), Some(100));
@@ -89,14 +81,39 @@ async fn an_audit_names_a_conflict_and_both_values_stay_until_the_cell_is_writte
 #[tokio::test(flavor = "multi_thread")]
 async fn a_read_does_not_spread_an_old_conflict_that_no_audit_has_found() {
     let replication = "report_ms = 200\nclosed_behind_s = 2\npurge_after_s = 6\n".to_owned();
-    let cluster = Cluster::start_with(1, Settings { replication, ..Settings::default() }).await;
+    let mut cluster = Cluster::start_with(1, Settings { replication, ..Settings::default() }).await;
     for node in 1..=3 {
         // Each attempt plants a newer cell.
         until("the node has a reconciled watermark, and recognizes the conflict", async || {
             plant(&cluster, 7, 30 * 86_400).await;
-            is_refused(&cluster, node, 7).await
+            match cluster.door(node).read(7, All).await {
+                Ok(Some(100)) => Ok(()),
+                other => Err(text(other)),
+            }
         })
         .await;
     }
-    quorums_read_the_majority_and_overwrite_nothing(&cluster, 7).await;
+    reads_return_the_majority_and_overwrite_nothing(&cluster, 7).await;
+
+    cluster.kill(3);
+    until("two different values are no quorum", async || {
+        let refusal = cluster.door(1).read(7, Quorum).await.unwrap_err().message;
+        if refusal.contains("hold different values") { Ok(()) } else { Err(refusal) }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_recent_tie_yields_to_a_quorum_and_otherwise_to_the_greater_value() {
+    let cluster = Cluster::start(1).await;
+    // A read waits only briefly for a third replica, so on a busy machine it may see no majority.
+    until("a quorum read through the odd replica returns the others' value", async || {
+        plant(&cluster, 7, 0).await;
+        let own = cluster.door(2).read(7, LocalOne).await.map_err(text)?;
+        let agreed = cluster.door(2).read(7, Quorum).await.map_err(text)?;
+        if (own, agreed) == (Some(900), Some(100)) { Ok(()) } else { Err(text((own, agreed))) }
+    })
+    .await;
+
+    assert_eq!(cluster.door(1).read(7, All).await.unwrap(), Some(900));
 }

@@ -129,7 +129,7 @@ impl Round {
 
     /// Whether a replica did not count, because its value is in conflict with the others.
     pub(super) fn has_conflict(&self) -> bool {
-        self.op.outvoted != 0
+        self.op.undecided != 0
     }
 
     fn node(&self, replica: usize) -> NodeId {
@@ -460,10 +460,10 @@ impl<H: Host> Coordinator<'_, H> {
 /// All replicas have the writes below a digest bound, unless mutation IDs were lost.
 fn conflict_guard(view: &TableView, command: &ReadCommand, below: Option<Timestamp>) -> ConflictGuard {
     let bits = view.state.ring().vnode_bits();
-    let has_all_ids = |vnode: Vnode| view.state.names_tell((view.keyspace.id, vnode));
-    let is_settled = match &command.target {
-        Target::Partition(key) => has_all_ids(bits.vnode(key.token())),
-        Target::Scan(_) => (0..bits.count()).map(Vnode).all(has_all_ids),
+    let has_ids = |vnode: Vnode| view.state.names_tell((view.keyspace.id, vnode));
+    let has_all_ids = match &command.target {
+        Target::Partition(key) => has_ids(bits.vnode(key.token())),
+        Target::Scan(_) => (0..bits.count()).map(Vnode).all(has_ids),
     };
-    ConflictGuard { known: view.state.conflicts().cells_of(command.table), settled_below: below.filter(|_| is_settled) }
+    ConflictGuard { known: view.state.conflicts().cells_of(command.table), has_all_ids, settled_below: below }
 }
