@@ -96,6 +96,13 @@ impl RewriteClock {
         (clock, lagging.map(|time| format!("its timestamps lag the clock: a write after {at} is dated {time}")))
     }
 
+    /// Why later writes may lose in a table that takes backdated ones, if so. A partition without an `old` version
+    /// shows only the unit of the mistake, which may not be that of the application.
+    pub fn doubt_if_backdated(self, old: WriteTimes) -> Option<String> {
+        (old.0.is_none() && !self.is_in_milliseconds)
+            .then(|| "its timestamps are microseconds, but the table also gets much older ones".to_owned())
+    }
+
     /// The time of the partition's newest write, if that is too far ahead to wait for.
     pub fn future_write(self, now: Stamp) -> Option<Stamp> {
         self.newest_time().filter(|time| time.0 > now.0.saturating_add(AHEAD_AWAITED_US))

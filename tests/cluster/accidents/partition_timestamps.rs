@@ -11,6 +11,8 @@ const VERSIONS: i64 = 2;
 const MIXED: i64 = 3;
 /// Dated a day back.
 const LAGGING: i64 = 4;
+/// Created by mistake, in microseconds.
+const STRAY: i64 = 5;
 
 async fn write(cluster: &Cluster, key: i64, value: &str, timestamp: i64) {
     execute(cluster, &[&format!("INSERT INTO app.t (k, v) VALUES ({key}, '{value}') USING TIMESTAMP {timestamp}")])
@@ -47,10 +49,11 @@ async fn writes_after_a_rewind_take_effect_or_the_partition_is_refused() {
     let (code, rows) = trefoil(cluster, "scan app.t --consistency ALL").await;
     assert_eq!((code, rows.matches(r#""k":"#).count()), (0, 3), "{rows}");
 
-    let result = rewind(cluster, &[VERSIONS, MIXED, LAGGING, 77], &run, 1).await;
-    assert_eq!(result["refused"].to_string().matches("--accept-lost-writes").count(), 3, "{result}");
+    write(cluster, STRAY, "wrong", now_us()).await;
+    let result = rewind(cluster, &[VERSIONS, MIXED, LAGGING, STRAY, 77], &run, 1).await;
+    assert_eq!(result["refused"].to_string().matches("--accept-lost-writes").count(), 4, "{result}");
     assert_eq!(result["empty"], serde_json::json!([{ "k": 77 }]));
-    for key in [VERSIONS, MIXED, LAGGING] {
+    for key in [VERSIONS, MIXED, LAGGING, STRAY] {
         holds(cluster, key, "wrong").await;
     }
     let plan = format!(r#"rewind partitions app.t {{"k":77}} --at {at} --plan"#);

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use prost::Message;
 use tonic::Code;
 use trefoil::coordinator::Consistency;
-use trefoil::model::{Deletion, LiveColumns, PartitionKey, Stamp};
+use trefoil::model::{Deletion, LiveColumns, PartitionKey, Stamp, Timestamps};
 use trefoil::unstable::partitions::{Rewrite, RewriteClock, RewriteSize, RowChange, VisibleRows, WriteTimes, compare};
 use trefoil_proto::convert::row_change;
 use trefoil_proto::v1;
@@ -110,6 +110,9 @@ impl<'a> Rewinder<'a> {
         }
 
         let (clock, doubt) = RewriteClock::infer(table.options.timestamps, old_times, live.times, self.at);
+        let is_backdated = table.options.timestamps != Timestamps::Bounded
+            && self.order.table.state.allows_backdated(table.id, self.session.lane.now());
+        let doubt = doubt.or_else(|| clock.doubt_if_backdated(old_times).filter(|_| is_backdated));
         Ok(Comparison { progress, size, clock, doubt })
     }
 
