@@ -95,7 +95,8 @@ impl ClusterState {
     }
 
     /// Whether a backdated mutation may be given this HLC timestamp.
-    pub(crate) fn allows_backdated(&self, table: TableId, stamp: Stamp) -> bool {
+    #[doc(hidden)]
+    pub fn allows_backdated(&self, table: TableId, stamp: Stamp) -> bool {
         self.is_suspended_at(table, stamp) && !self.precedes_purge_rule(table, stamp)
     }
 
