@@ -1,7 +1,7 @@
 //! Keeps a row that a conditional write creates during an undo from being merged with the old row of its key.
 //!
-//! The write also deletes the old row, which may not be loaded yet. The deletion is dated before the live writes, and is
-//! replicated and archived like the rest of the write.
+//! The write also deletes the old row, which may not be loaded yet. The deletion is dated before the live writes, and
+//! is replicated and archived like the rest of the write.
 
 use crate::metadata::ClusterState;
 use crate::model::{

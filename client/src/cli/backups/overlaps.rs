@@ -36,7 +36,7 @@ impl<'a> Overlaps<'a> {
             let (table, rows) = (name(overlap), count(overlap.rows, "row"));
             let UndoOverlap { rows_kept, rows_merged, .. } = overlap;
             output::line(&format!(
-                "overlap    {table}: {rows} on both sides; {rows_merged} merged, {rows_kept} kept without the old values"
+                "overlap    {table}: {rows} on both sides; {rows_merged} merged, {rows_kept} kept without old values"
             ))?;
 
             let (merged, kept): (Vec<_>, Vec<_>) =

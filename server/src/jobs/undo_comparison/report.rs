@@ -66,8 +66,8 @@ impl Report {
 
         let text = format!(
             "at least {} live rows of {} conflict with old ones, and one undo can protect only {} KiB of keys; restore \
-             the old rows beside the table with `trefoil restore run --as`, or pass `--merge all` to let old values and \
-             deletions change those rows",
+             the old rows beside the table with `trefoil restore run --as`, or pass `--merge all` to let old values \
+             and deletions change those rows",
             overlap.kept,
             view.name(),
             WITHHELD_BYTES_MAX >> 10
