@@ -76,7 +76,8 @@ async fn a_dropped_table_is_kept_on_every_node_also_on_one_that_was_down() {
     until("every node keeps the table", async || {
         let nodes = list(&cluster.door(3)).await;
         let is_kept = |node: &NodeSnapshots| {
-            let kept = node.snapshots.first();
+            // The snapshot is listed before the table gives up its files.
+            let kept = node.snapshots.first().filter(|_| node.only_bytes > 0);
             kept.is_some_and(|kept| kept.cause() == SnapshotCause::BeforeDrop && kept.tables[0].name == "kv")
         };
         if nodes.iter().all(is_kept) { Ok(()) } else { Err(format!("{nodes:?}")) }
