@@ -10,6 +10,11 @@ use crate::metadata::{ClusterState, Level, Rewind, RewoundTable};
 use crate::model::{Stamp, TableId};
 
 impl Reached {
+    /// Whether some data of the table is only in its origins.
+    pub fn follows_origins(&self, table: TableId) -> bool {
+        self.loads.recoverable.contains(&table)
+    }
+
     /// Fails unless the backup has a quorum of the replicas that `begun` has for the keyspaces that an undo judges.
     pub fn check_undo_quorums(&self, rewind: &Rewind, begun: &ClusterState) -> Result<(), String> {
         if self.manifest.backup == EMPTY_BACKUP && begun.level() < Level::FOUR {

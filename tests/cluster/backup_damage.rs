@@ -174,10 +174,10 @@ async fn an_instant_rewind_and_its_undo_repair_the_objects_that_they_need() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rewind_pins_the_sstables_that_it_has_no_time_to_read() {
-    let (past, backup, _) = backed_up().await;
+    let (past, id, _) = backed_up().await;
     let client = past.cluster.client().await;
     past.bucket.fail(|request| (request.method == "GET" && request.path.contains("/obj/")).then_some(DENIED));
-    let (tables, backup) = (vec![app_kv()], backup.as_bytes().to_vec().into());
+    let (tables, backup) = (vec![app_kv()], id.as_bytes().to_vec().into());
     let request = RewindRequest { tables, backup, bytes_per_s: 40_000, ..RewindRequest::default() };
     let began = until("the rewind begins", async || client.run_rewind(request.clone()).await).await;
     let rewind = Uuid::from_slice(&began.rewind).unwrap();
@@ -189,6 +189,30 @@ async fn a_rewind_pins_the_sstables_that_it_has_no_time_to_read() {
         if code != 0 || printed.contains(&format!("rewind-{rewind}")) { Err(printed) } else { Ok(()) }
     })
     .await;
+
+    // Without the rate limit the SSTables would be read.
+    let rewind = format!("rewind table app.kv --backup {id} --no-undo --yes --no-wait");
+    expect(&past.cluster, &rewind, 1, &["AccessDenied"]).await;
+    expect(&past.cluster, &format!("{rewind} --no-check"), 0, &["were not checked"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rewind_checks_the_origin_that_its_undo_would_read() {
+    let (past, backup, files) = backed_up().await;
+    // No backup follows the restore.
+    past.bucket.fail(|request| (request.method == "PUT" && request.path.contains("/intent/")).then_some(DENIED));
+    json(&past, &format!("restore run --table app.kv --as copy --backup {backup} --yes")).await;
+    let (at, _) = past.moment();
+    past.archived(at).await;
+
+    // Without records, the load cannot have the objects repaired.
+    past.bucket.fail(|request| {
+        let is_denied = request.path.contains("/intent/") || request.path.contains("/damage/");
+        (request.method == "PUT" && is_denied).then_some(DENIED)
+    });
+    files.flip();
+    json(&past, &format!("rewind table app.copy --at {at} --yes --no-wait")).await;
+    assert!(files.0.iter().all(|(path, bytes)| fs::read(path).unwrap() == *bytes), "the origin was not repaired");
 }
 
 /// Waits until no node has the SSTables of the backup, so that none can repair them.

@@ -34,6 +34,8 @@ const PLANS_MAX: usize = 4;
 /// A rewind whose first check takes longer is planned again, because the ring and the archive may have changed.
 const PLAN_AGE_MAX: Duration = Duration::from_secs(30);
 
+const UNCHECKED: &str = "the objects were not checked: unknown damage may prevent an undo, or fail reads of the tables";
+
 /// The rewind operations of a node.
 pub(crate) struct Rewinds(pub(crate) Arc<Admin>);
 
@@ -92,6 +94,10 @@ impl Rewinds {
         precheck: &Precheck<'_>,
         mut planned: PlannedRewind,
     ) -> Result<PlannedRewind, v1::Error> {
+        if request.no_check {
+            planned.load.warnings.push(UNCHECKED.to_owned());
+            return Ok(planned);
+        }
         for attempt in 0..PLANS_MAX {
             let began = Instant::now();
             let has_damage = precheck.finds_damage(&planned.rewind, take(&mut planned.objects)).await?;

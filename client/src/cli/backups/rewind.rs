@@ -75,6 +75,9 @@ struct RunOptions {
     /// Run even if the archive lacks the present contents; this cannot be undone
     #[arg(long)]
     no_undo: bool,
+    /// Begin without checking the bucket's objects; unknown damage may then prevent an undo, or fail reads
+    #[arg(long)]
+    no_check: bool,
     /// Last resort: skip the unreadable blocks of damaged objects, and report the token ranges that lose data
     #[arg(long, conflicts_with = "instant")]
     skip_damaged: bool,
@@ -112,6 +115,7 @@ impl RunOptions {
         let InstantOptions { instant, no_hold } = self.opening;
         let request = RewindRequest {
             no_undo: self.no_undo,
+            no_check: self.no_check,
             skip_damaged: self.skip_damaged,
             bytes_per_s: self.load.bytes_per_s(),
             instant,

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use tokio::runtime::Handle;
 use trefoil::model::{NodeId, Token};
 use trefoil::sstable::{BlockCache, Sstable};
+use uuid::Uuid;
 
 use super::{BackupFile, Moment, Repository, layout, off_runtime};
 use crate::{Class, Error, ObjectFiles, Result, Whereabouts};
@@ -25,9 +26,13 @@ pub(super) struct Bypass {
 }
 
 impl Bypass {
-    /// What also holds for an origin. Only the keys of SSTables mean the same in every cluster.
-    pub(super) fn for_origin(&self) -> Arc<Bypass> {
-        let skipped = self.skipped.iter().filter(|key| key.starts_with(layout::OBJECTS)).cloned().collect();
+    /// What also holds for an origin in `cluster`. The keys of SSTables mean the same in every cluster, and those of
+    /// origins' log chunks begin with a cluster's ID.
+    pub(super) fn for_origin(&self, cluster: Uuid) -> Arc<Bypass> {
+        let prefix = format!("{cluster}/");
+        let mut skipped = self.skipped.clone();
+        skipped.retain(|key| !key.starts_with(layout::LOGS));
+        skipped.extend(self.skipped.iter().filter_map(|key| key.strip_prefix(prefix.as_str())).map(str::to_owned));
         Arc::new(Bypass { skipped, avoided: BTreeSet::new() })
     }
 

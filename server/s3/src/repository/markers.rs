@@ -16,6 +16,7 @@ use trefoil::unstable::origins::{HoldObject, LoadMarker};
 use trefoil::unstable::prune::Needed;
 use uuid::Uuid;
 
+use super::damage::is_damage;
 use super::origin_plan::OriginPlan;
 use super::{Repository, decoded, layout};
 use crate::{Error, Result};
@@ -72,7 +73,11 @@ impl Repository {
         }
         let index = self.index().await?;
         let backups = index.entries.iter().map(|entry| (entry.began_at, entry.backup, Kept::Whole)).collect();
-        self.needed_markers(markers, backups).await
+        match self.needed_markers(markers, backups).await {
+            // An unreadable backup may need any of them.
+            Err(error) if is_damage(&error) => self.markers().await,
+            needed => needed,
+        }
     }
 
     /// Adds to `needed` the markers that its backups need, and their origins among `manifests`.

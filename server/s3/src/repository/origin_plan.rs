@@ -166,7 +166,7 @@ impl Repository {
             checks_clock: self.checks_clock,
             summarizes: self.summarizes,
             connect: self.connect.clone(),
-            bypass: self.bypass.for_origin(),
+            bypass: self.bypass.for_origin(cluster),
             ..Repository::new(bucket, cluster)
         }
     }

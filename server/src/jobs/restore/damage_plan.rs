@@ -72,14 +72,30 @@ pub(super) async fn skip_damage(
     Ok(repository.skipping(damaged))
 }
 
-/// The damaged SSTables and log chunks of a point in time, and the damaged SSTables of its origins.
+/// The damaged SSTables and log chunks of a point in time and of its origins.
 async fn search(
     repository: &Repository,
     moment: &Moment,
     tables: &BTreeSet<TableId>,
 ) -> trefoil_s3::Result<Vec<String>> {
+    let mut damaged = search_backup(repository, moment, tables).await?;
+    for origin in repository.origins(moment.point().findings, tables).await? {
+        let sources: BTreeSet<TableId> = origin.tables.iter().map(|table| table.source).collect();
+        let cluster = origin.repository.cluster();
+        for key in search_backup(&origin.repository, &origin.moment, &sources).await? {
+            damaged.push(if key.starts_with(layout::LOGS) { format!("{cluster}/{key}") } else { key });
+        }
+    }
+    Ok(damaged)
+}
+
+async fn search_backup(
+    repository: &Repository,
+    moment: &Moment,
+    tables: &BTreeSet<TableId>,
+) -> trefoil_s3::Result<Vec<String>> {
     let sized = |file: BackupFile| (file.key, file.bytes);
-    let mut objects =
+    let mut objects: Vec<(String, u64)> =
         Vec::from_iter(repository.files_of_tables(&moment.manifest, tables).await?.into_iter().map(sized));
     let mut runs: Vec<_> =
         moment.logs().into_iter().map(|(node, last)| (node, moment.sources[&node].part.first_piece..=last)).collect();
@@ -88,17 +104,7 @@ async fn search(
     for (node, numbers) in runs {
         objects.extend(repository.chunks_in(node, numbers).await?.into_iter().map(|chunk| (chunk.key, chunk.bytes)));
     }
-    let mut damaged = damaged_among(repository, objects).await?;
 
-    for origin in repository.origins(moment.point().findings, tables).await? {
-        let sources = origin.tables.iter().map(|table| table.source).collect();
-        let files = origin.repository.files_of_tables(&origin.moment.manifest, &sources).await?;
-        damaged.extend(damaged_among(&origin.repository, files.into_iter().map(sized).collect()).await?);
-    }
-    Ok(damaged)
-}
-
-async fn damaged_among(repository: &Repository, mut objects: Vec<(String, u64)>) -> trefoil_s3::Result<Vec<String>> {
     let known = repository.damage().known().await?;
     let bytes: u64 = objects.iter().map(|(_, bytes)| bytes).sum();
     if bytes > SEARCH_BYTES_MAX && objects.iter().any(|(key, _)| known.contains(key)) {
@@ -208,7 +214,7 @@ pub(super) async fn refusal(repository: &Repository, key: &str, damage: &str) ->
     };
     data_loss(format!(
         "{damage}; this affects {backups}; retry in a minute, in case a node can upload it again, or restore from \
-         another backup or a mirror, or accept the loss of its unreadable blocks with --skip-damaged"
+         another backup or a mirror, or let a restore or rewind lose its unreadable blocks with --skip-damaged"
     ))
 }
 

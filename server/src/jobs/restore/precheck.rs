@@ -37,6 +37,9 @@ const BUDGET_S: u64 = 3;
 const OBJECTS_PER_CALL: usize = 64;
 const CALL_TIMEOUT: Duration = Duration::from_secs(3_600);
 
+/// An automatic snapshot serves as a pin up to this age. It is kept for at least twice as long, and a week by default.
+const AUTOMATIC_PIN_US: i64 = 12 * 3_600 * 1_000_000;
+
 /// How often expired pins are removed.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -74,6 +77,16 @@ impl RewindObjects {
     fn add(&mut self, node: NodeId, object: RewindObject) {
         let is_critical = object.is_critical;
         self.0.entry(node).or_default().entry(object.key.clone()).or_insert(object).is_critical |= is_critical;
+    }
+
+    pub(super) fn merge(&mut self, other: RewindObjects) {
+        for (node, objects) in other.0 {
+            objects.into_values().for_each(|object| self.add(node, object));
+        }
+    }
+
+    pub(super) fn remove(&mut self, keys: &[String]) {
+        self.0.values_mut().for_each(|objects| objects.retain(|key, _| !keys.contains(key)));
     }
 
     pub(super) fn contains(&self, key: &str) -> bool {
@@ -181,7 +194,7 @@ pub(super) async fn answer(
     Ok(checked)
 }
 
-/// Returns the hashes of the SSTables that the pins keep, or the snapshots of dropped and truncated tables. Blocks.
+/// Returns the hashes of the SSTables that the pins keep, or recent snapshots of removed tables. Blocks.
 fn pin(store: &Store, rewind: Uuid, tables: &[Bytes]) -> Vec<Bytes> {
     for table in tables.iter().filter_map(|id| Uuid::from_slice(id).ok()).map(TableId) {
         let name = pin_name(rewind, table);
@@ -194,8 +207,9 @@ fn pin(store: &Store, rewind: Uuid, tables: &[Bytes]) -> Vec<Bytes> {
 
     let snapshots = store.snapshots();
     let kept = snapshots.whole.values().filter(|snapshot| {
+        let is_recent = clock::wall_us().saturating_sub(snapshot.made_at_us) < AUTOMATIC_PIN_US;
         let is_automatic = matches!(snapshot.cause, Cause::BeforeDrop | Cause::BeforeTruncate);
-        rewind_of_pin(&snapshot.name) == Some(rewind) || is_automatic
+        rewind_of_pin(&snapshot.name) == Some(rewind) || (is_automatic && is_recent)
     });
     kept.flat_map(|snapshot| &snapshot.files).map(|file| Bytes::copy_from_slice(&file.hash)).collect()
 }

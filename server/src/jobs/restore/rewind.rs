@@ -260,15 +260,41 @@ impl RewindPlanner {
             objects.add_chunks(repository, (log.part.node, log.part.first_piece..=log.next()), true).await?;
         }
 
-        for key in repository.damage().known().await.map_err(failed)? {
-            if objects.contains(&key) && repository.damage().check(&key).await.map_err(failed)?.is_some() {
-                let backup = base.manifest.backup;
-                return Err(no_undo(format!(
-                    "object {key} of backup {backup} is damaged; run `trefoil backup create --wait` first"
-                )));
-            }
+        refuse_known_damage(repository, base.manifest.backup, objects).await?;
+
+        let mut loaded = goal.tables_in(&self.state);
+        loaded.retain(|table| base.follows_origins(*table));
+        if !loaded.is_empty() {
+            self.add_undo_origins(goal, &loaded, objects).await?;
         }
         Ok(base)
+    }
+
+    /// The same for the origins of `tables`. Nodes check only this cluster's objects, so others are not added.
+    async fn add_undo_origins(
+        &self,
+        goal: &RewindGoal,
+        tables: &BTreeSet<TableId>,
+        objects: &mut RewindObjects,
+    ) -> Result<(), v1::Error> {
+        let findings = self.repository.newest_base(&goal.wanted()).await.map_err(failed)?.resolve().findings;
+        let origins = self.repository.origins(&findings, tables).await.map_err(|error| no_undo(error.to_string()))?;
+        for origin in origins {
+            let (repository, moment) = (&origin.repository, &origin.moment);
+            let sources: BTreeSet<TableId> = origin.tables.iter().map(|table| table.source).collect();
+            let mut needed = RewindObjects::default();
+            needed.add_files(repository, (&moment.manifest, &sources), true).await?;
+            for (node, last) in moment.logs() {
+                needed.add_chunks(repository, (node, moment.sources[&node].part.first_piece..=last), true).await?;
+            }
+            needed.remove(&origin.record().skipped_objects);
+
+            refuse_known_damage(repository, moment.manifest.backup, &needed).await?;
+            if origin.location.is_none() && repository.cluster() == self.repository.cluster() {
+                objects.merge(needed);
+            }
+        }
+        Ok(())
     }
 
     /// Adds the objects that the rewind loads. Only an instant one reads any after its switch.
@@ -298,6 +324,17 @@ impl RewindPlanner {
             }
         }
     }
+}
+
+/// Fails if one of the `objects` of `backup`, which an undo would need, is known to be damaged.
+async fn refuse_known_damage(repository: &Repository, backup: Uuid, objects: &RewindObjects) -> Result<(), v1::Error> {
+    for key in repository.damage().known().await.map_err(failed)? {
+        if objects.contains(&key) && repository.damage().check(&key).await.map_err(failed)?.is_some() {
+            let advice = "run `trefoil backup create --wait` first";
+            return Err(no_undo(format!("object {key} of backup {backup} is damaged; {advice}")));
+        }
+    }
+    Ok(())
 }
 
 /// Keeps prunes from removing what the undo of a rewind needs, for the [`UNDO_WINDOW`] from now.

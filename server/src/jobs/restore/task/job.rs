@@ -36,8 +36,8 @@ use super::{Standing, Task, TaskContext, instant};
 /// Concurrent requests of a task without a rate limit: all that its steps and its log replay fetch ahead.
 const REQUESTS_AT_ONCE: usize = 48;
 
-const DAMAGE_ADVICE: &str = "; unless a node repairs the object within minutes, cancel and repeat the command, as a \
-    last resort with --skip-damaged";
+const DAMAGE_ADVICE: &str = "; unless a node repairs the object within minutes, cancel and repeat the command; as a \
+    last resort, restore or rewind with --skip-damaged";
 
 /// Why a task has stopped.
 #[derive(Debug, Clone, PartialEq, Eq)]
