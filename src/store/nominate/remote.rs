@@ -76,11 +76,14 @@ enum Probe {
 pub(super) fn search(base: &dyn BaseFiles, plan: Option<&Plan<'_>>, collector: &mut Collector<'_>) -> Result<()> {
     let mut extents = base.extents(tokens_between(collector.tokens.0, collector.tokens.1));
     extents.retain(|it| collector.next_token(it.first_token()).is_some_and(|token| it.tokens.contains(token)));
-
-    for (number, group) in one_per_file(extents).chunks(GROUP_FILES).enumerate() {
-        if number > 0 && is_reached(&group[0], collector) {
-            end_at_file(base, &group[0], collector)?;
+    let files = one_per_file(extents);
+    for extent in files.iter().step_by(GROUP_FILES).skip(1) {
+        if is_reached(extent, collector) {
+            end_at_file(base, extent, collector);
         }
+    }
+
+    for group in files.chunks(GROUP_FILES) {
         let group = &group[..group.partition_point(|extent| is_reached(extent, collector))];
         if group.is_empty() {
             break;
@@ -110,15 +113,14 @@ fn is_reached(extent: &Extent, collector: &Collector<'_>) -> bool {
 }
 
 /// Ends the answer at a file's first key, if that is wanted, so that the time of one answer is bounded.
-fn end_at_file(base: &dyn BaseFiles, extent: &Extent, collector: &mut Collector<'_>) -> Result<()> {
-    let sstable = base.open(extent)?;
-    if let Some((first, _)) = &sstable.stats().keys {
-        let start = collector.column.position(KeyRef::new(first, HEADER));
-        if collector.refuse(start).is_none() {
-            collector.end_at(start.to_key());
-        }
+fn end_at_file(base: &dyn BaseFiles, extent: &Extent, collector: &mut Collector<'_>) {
+    // A failure counts only if the search needs this file.
+    let Ok(sstable) = base.open(extent) else { return };
+    let Some((first, _)) = &sstable.stats().keys else { return };
+    let start = collector.column.position(KeyRef::new(first, HEADER));
+    if collector.refuse(start).is_none() {
+        collector.end_at(start.to_key());
     }
-    Ok(())
 }
 
 fn probe(base: &dyn BaseFiles, extent: &Extent, plan: Option<&Plan<'_>>) -> Result<Probe> {
