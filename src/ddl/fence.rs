@@ -31,14 +31,9 @@ impl RemovalFence {
         }
     }
 
-    /// The keyspace of which such a statement removes data, unless it finds no table.
+    /// The keyspace of such a statement, even if its table is gone: it may be the retry of an unconfirmed removal.
     pub fn keyspace_of(statement: &Statement, state: &ClusterState) -> Option<KeyspaceId> {
-        let keyspace = state.keyspace_named(statement.subject().0)?;
-        let has_table = match statement.table() {
-            Some(table) => state.table_named(&keyspace.name, table).is_some(),
-            None => state.tables_in(keyspace).next().is_some(),
-        };
-        has_table.then_some(keyspace.id)
+        state.keyspace_named(statement.subject().0).map(|keyspace| keyspace.id)
     }
 
     /// Adds the quorums of a keyspace. Until a move is done, every write needs a quorum of the old replicas.

@@ -54,7 +54,7 @@ fn regions_without_quorum(state: &ClusterState, is_alive: impl Fn(NodeId) -> boo
     }
 
     let mut layouts = BTreeSet::new();
-    for keyspace in state.keyspaces() {
+    for keyspace in state.keyspaces().filter(|keyspace| state.tables_in(keyspace).next().is_some()) {
         if !layouts.insert((&keyspace.replication, ring.target_replication(keyspace))) {
             continue;
         }

@@ -23,7 +23,7 @@ use crate::backup::{Piece, PieceHead};
 use crate::codec::mutation::view::MutationView;
 use crate::codec::mutation::{decode_mutation, table_of};
 use crate::codec::{CheckedRecord, EncodedRow, Record};
-use crate::metadata::{ClusterState, VALUE_COLUMN};
+use crate::metadata::{ClusterState, Level, VALUE_COLUMN};
 use crate::model::{Cell, CellKind, ClusteringKey, Fragment, InternalTable, Stamp, Stream, TableId};
 use crate::requests::archived_parts;
 
@@ -61,12 +61,20 @@ pub struct BatchSearch {
     /// The timestamp and the value of each entry's last version up to the time.
     entries: BTreeMap<(TableId, ClusteringKey), (Stamp, Option<Bytes>)>,
     reaches_time: bool,
+    /// The restore has every tombstone that had not been purged by this time.
+    cut: Stamp,
 }
 
 impl BatchSearch {
     /// A search for the entries that were live at `at`.
     pub fn new(at: Stamp) -> BatchSearch {
-        BatchSearch { at, entries: BTreeMap::new(), reaches_time: false }
+        BatchSearch { at, entries: BTreeMap::new(), reaches_time: false, cut: at }
+    }
+
+    /// Sets the cut of the base backup. Later tombstones come from the logs, which lose none.
+    #[must_use]
+    pub fn after_cut(self, cut: Stamp) -> BatchSearch {
+        BatchSearch { cut: cut.min(self.at), ..self }
     }
 
     /// Takes the header of the next chunk, from the last one backwards. Returns whether the chunk must be added.
@@ -132,10 +140,12 @@ impl BatchParts {
     /// Adds the result of a finished search. `state` is the metadata at its time.
     pub fn add(&mut self, search: BatchSearch, state: &ClusterState) -> Result<()> {
         self.at = self.at.max(search.at);
+        // From level 4 on, the cluster too completes a batch after its lateness.
+        let purged_at = if state.level() >= Level::FOUR && search.reaches_time { search.cut } else { search.at };
         for ((table, clustering), (_, value)) in search.entries {
             let Some(value) = value else { continue };
             for part in archived_parts(value)? {
-                if !part.is_too_late(state, (table, &clustering), search.at) {
+                if !part.is_too_late(state, (table, &clustering), purged_at) {
                     self.mutations.insert(part.mutation().clone());
                 } else if search.reaches_time {
                     // In a log that ends earlier, an old entry has merely missed its deletion.

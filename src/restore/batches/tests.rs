@@ -131,6 +131,22 @@ fn a_part_that_is_too_late_as_of_the_time_is_dropped_and_reported() {
 }
 
 #[test]
+fn at_level_4_a_part_is_too_late_only_as_of_the_base_backup() {
+    let world = World::new();
+    let state = apply(&world.state, Epoch::default(), &Entry::LevelRaised(Level::FOUR)).0;
+    let piece = world.chunk(None, after_s(9_000));
+    for (cut_s, count) in [(i64::from(LATENESS_S), 1), (i64::from(LATENESS_S) + 1, 0)] {
+        let mut search = BatchSearch::new(after_s(8_000)).after_cut(after_s(cut_s));
+        assert!(search.needs(&piece.head));
+        search.add_chunk(&piece).unwrap();
+
+        let mut parts = BatchParts::default();
+        parts.add(search, &state).unwrap();
+        assert_eq!(parts.of_table(TABLE).len(), count);
+    }
+}
+
+#[test]
 fn a_checkpoint_ends_the_search_only_from_its_time_on() {
     let world = World::new();
     let checkpoint = BatchCheckpoint { valid_from: after_s(5), entries: vec![world.entry.clone()] };

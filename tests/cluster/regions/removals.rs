@@ -34,7 +34,8 @@ async fn a_region_that_is_cut_off_blocks_removals_and_a_dead_node_does_not() {
     us.apply(REMOVALS[0]).await.unwrap_err();
     regions.cut_off("eu").await;
     apply(cluster, 1, "TRUNCATE near.t").await;
-    apply(cluster, 1, "DROP TABLE IF EXISTS app.absent").await;
+    // It could be the retry of a DROP that the other region has missed.
+    us.apply("DROP TABLE IF EXISTS app.absent").await.unwrap_err();
     for removal in REMOVALS {
         until(&format!("{removal} is refused"), async || {
             let (applied, executed) = tokio::join!(us.apply(removal), us.execute(statement(removal, LocalQuorum)));

@@ -74,7 +74,7 @@ impl Repository {
         listed: &ListedPart,
         last: u64,
     ) -> Result<(NodeId, BatchSearch)> {
-        let (node, mut search) = (listed.node, BatchSearch::new(at));
+        let (node, mut search) = (listed.node, BatchSearch::new(at).after_cut(manifest.cut));
         let source = moment.sources.get(&node);
         let first = manifest.pieces.iter().find(|piece| piece.node == node).map(|piece| piece.number);
         let first = source.map(|source| source.part.first_piece).or(first).unwrap_or(1);
