@@ -97,6 +97,11 @@ impl Needed {
         self.kept.get(&backup).copied()
     }
 
+    /// Whether restores may start from the empty backup, which is from before every load.
+    pub fn keeps_empty_backup(&self) -> bool {
+        self.needs_whole_logs
+    }
+
     /// Keeps the marker of a load.
     pub fn keep_marker(&mut self, id: Uuid) {
         self.holds.insert(id);

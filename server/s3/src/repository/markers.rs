@@ -32,8 +32,14 @@ impl Repository {
     /// for each that could not be renewed.
     #[doc(hidden)]
     pub async fn hold_origins(&self, now: Stamp) -> Result<Vec<Error>> {
+        let holds = self.read_all(layout::HOLDS, HoldObject::decode).await?;
+        let is_empty_backup_held = holds
+            .iter()
+            .any(|it| matches!(it, HoldObject::Hold(hold) if hold.backup == EMPTY_BACKUP && hold.until > now));
+        let markers = if is_empty_backup_held { self.markers().await? } else { self.listed_markers().await? };
+
         let mut failures = Vec::new();
-        for marker in self.listed_markers().await? {
+        for marker in markers {
             for plan in OriginPlan::decode_all(marker.restore, &marker.plan)? {
                 if let Err(error) = self.hold_origin(&marker, &plan, now).await {
                     failures.push(plan.explain(error));
@@ -89,7 +95,8 @@ impl Repository {
     ) -> Result<()> {
         let backups = manifests.iter().filter_map(|it| Some((it.began_at, it.backup, needed.how_kept(it.backup)?)));
         let backups: Vec<Retained> = backups.collect();
-        for marker in self.needed_markers(markers, backups).await? {
+        let markers = if needed.keeps_empty_backup() { markers } else { self.needed_markers(markers, backups).await? };
+        for marker in markers {
             needed.keep_marker(marker.id());
             for plan in OriginPlan::decode_all(marker.restore, &marker.plan)? {
                 let exists = plan.backup == EMPTY_BACKUP || manifests.iter().any(|it| it.backup == plan.backup);

@@ -7,6 +7,7 @@ use tokio::time::Instant;
 use trefoil::backup::{Intent, RESTORED_TAG, SCHEDULED_TAG, Scope, is_outage, satisfying_schedule};
 use trefoil::model::{NodeId, Stamp};
 use trefoil::snapshot::Cause;
+use trefoil::unstable::archive::GAP_TAG;
 use uuid::Uuid;
 
 use super::driver::driven_every;
@@ -61,7 +62,7 @@ impl BackupContext {
         let is_outage = is_outage(&self.shared.cluster.load(), &alive);
         let complete = satisfying_schedule(&index.entries, is_outage).into_iter();
         // An operator's backup waits out an outage, and must not hold up the schedule meanwhile.
-        intents.retain(|intent| !is_outage || intent.tag == SCHEDULED_TAG || intent.tag == RESTORED_TAG);
+        intents.retain(|intent| !is_outage || [SCHEDULED_TAG, RESTORED_TAG, GAP_TAG].contains(&intent.tag.as_str()));
         if check == Check::Running || !self.is_due(complete, &intents) {
             *self.due_since.lock() = None;
             if check == Check::RunningAndDue && !is_outage {

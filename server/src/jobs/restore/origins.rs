@@ -86,7 +86,8 @@ async fn check_files(origin: &Origin) -> Result<FileCounts, v1::Error> {
     let checked = origin.repository.sample_files(manifest, &sources).await;
     checked.map_err(|error| failed(origin.explain(error)))?.map_err(|BadFile { key, .. }| {
         let text = format!(
-            "object {key} of cluster {} is missing or damaged; a table was loaded from its backup {}",
+            "object {key} of cluster {} is missing or damaged; a table was loaded from its backup {}; \
+             `trefoil restore run --skip-damaged` restores the rest",
             manifest.cluster, manifest.backup
         );
         v1::Error::new(Code::DataLoss, text, v1::Outcome::NotApplied)

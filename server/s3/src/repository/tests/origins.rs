@@ -4,6 +4,7 @@ use prost::Message;
 use trefoil::backup::Hold;
 use trefoil::metadata::Level;
 use trefoil::model::Vnode;
+use trefoil::unstable::archive::EMPTY_BACKUP;
 use trefoil::unstable::origins::LoadMarker;
 use trefoil_proto::v1;
 
@@ -282,4 +283,16 @@ fn a_prune_keeps_its_own_origin_until_every_retained_backup_is_from_after_the_lo
             assert_eq!(first.read(&world, &world.repository).unwrap(), model(&first.records));
         }
     }
+}
+
+#[test]
+fn a_hold_on_the_empty_backup_keeps_an_origin_that_no_listed_backup_needs() {
+    let world = world(39, 100);
+    let second = History::first(&world).restored(&world, (&world.bucket, THREE), |_, _| true);
+    prune_first(&world, |now| {
+        let hold = second.repository.hold(Uuid::from_u128(5), EMPTY_BACKUP, Stamp(now.0 + DAY_US));
+        world.runtime.block_on(hold).unwrap();
+        assert!(world.runtime.block_on(second.repository.hold_origins(now)).unwrap().is_empty());
+    });
+    assert!(world.keys().contains(&world.manifest.key()));
 }
