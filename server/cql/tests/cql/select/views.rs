@@ -204,7 +204,6 @@ fn a_view_over_large_rows_reads_about_as_many_rows_as_an_index() {
                 (found, bench.node.replica_rows() - before)
             });
             let case = format!("{columns} of {ty} in {partitions} partitions: view {view_rows}, index {index_rows}");
-            println!("{case}");
             assert!(of_view.len() as u64 == ROWS && of_view == of_index, "{case}");
             assert!(view_rows <= 2 * index_rows && view_rows.max(index_rows) <= reads_per_row * ROWS, "{case}");
         }
