@@ -367,7 +367,7 @@ async fn a_part_reads_no_list_of_log_chunks_and_keeps_only_the_marks_of_its_file
     alone.bucket.take_calls();
     let marked = alone.archive.condemned(std::slice::from_ref(&own)).await.unwrap();
     assert_eq!((marked.suffix(&own.hash), marked.suffix(&other)), (Some(6), None));
-    assert_eq!(alone.bucket.take_calls().len(), 1 + 2, "the listing, and two lists");
+    assert_eq!(alone.bucket.take_calls().len(), 2 + 2, "the listings of lists and of damage, and two lists");
 }
 
 /// B056 (SlateDB): a new writer took a place that the old one had written and let go, and both took the log for theirs. Here a
