@@ -2,6 +2,7 @@
 //!
 //! The odd replica's page gets the majority's value before the merge, so that neither value is written back. That is
 //! right even for a real tie if the majority meets the consistency level: the read could have asked only those replicas.
+//! Any other tie is left to [`TieWatch`].
 
 use std::collections::BTreeMap;
 
@@ -23,6 +24,61 @@ pub(crate) struct ConflictGuard {
     pub(crate) settled_below: Option<Timestamp>,
 }
 
+/// The ties that [`ConflictGuard::correct`] leaves in the pages.
+#[derive(Debug, Default)]
+pub(super) struct Unresolved {
+    /// The replicas that are in a conflict without a majority.
+    pub(super) undecided: ReplicaMask,
+    /// The ties that may be real, each with its odd replicas.
+    pub(super) doubtful: Vec<(TieVersion, ReplicaMask)>,
+}
+
+/// A tied cell, and the hash of its greatest value.
+type TieVersion = (CellId, u64);
+
+/// Tells real ties from conflicts by reading again. A real tie ends when the missing write arrives, and one that appears
+/// or changes during the read is being written. A conflict stays as it is.
+#[derive(Debug)]
+pub(super) struct TieWatch {
+    /// The doubtful ties of the first reading, sorted.
+    first: Vec<TieVersion>,
+    rereads: u32,
+    /// Whether the read waits for its next reading.
+    pub(super) is_paused: bool,
+}
+
+impl TieWatch {
+    /// The pause before the second reading, in microseconds. Each further one is four times as long.
+    const FIRST_PAUSE_US: u64 = 2_000;
+    const REREADS_MAX: u32 = 8;
+
+    pub(super) fn new(ties: &Unresolved) -> TieWatch {
+        let mut first: Vec<TieVersion> = ties.doubtful.iter().map(|(version, _)| *version).collect();
+        first.sort_unstable();
+        TieWatch { first, rereads: 0, is_paused: false }
+    }
+
+    /// The odd replicas of the ties that are as in the first reading.
+    pub(super) fn unchanged(&self, ties: &Unresolved) -> ReplicaMask {
+        let unchanged = ties.doubtful.iter().filter(|(version, _)| self.first.binary_search(version).is_ok());
+        unchanged.fold(0, |mask, (_, odd)| mask | odd)
+    }
+
+    pub(super) fn is_exhausted(&self) -> bool {
+        self.rereads == Self::REREADS_MAX
+    }
+
+    pub(super) fn pause_us(&self) -> Option<u64> {
+        self.is_paused.then_some(Self::FIRST_PAUSE_US << (2 * self.rereads))
+    }
+
+    /// Ends the pause. Returns whether there was one.
+    pub(super) fn resume(&mut self) -> bool {
+        self.rereads += u32::from(self.is_paused);
+        std::mem::take(&mut self.is_paused)
+    }
+}
+
 /// The place of one version of a row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Source {
@@ -31,28 +87,29 @@ struct Source {
 }
 
 impl ConflictGuard {
-    /// Corrects the odd values in the pages, and returns the replicas that are in a conflict without a majority.
-    /// Malformed pages are left to the merge.
+    /// Corrects the odd values in the pages. Malformed pages are left to the merge.
     pub(super) fn correct(
         &self,
         command: &ReadCommand,
         level: &Requirement,
         pages: &mut [(usize, Page)],
-    ) -> ReplicaMask {
+    ) -> Unresolved {
         let mut decoded: Vec<_> = pages.iter().map(|(_, page)| decode(page, command).unwrap_or_default()).collect();
         let mask =
             |sources: &[Source]| -> ReplicaMask { sources.iter().fold(0, |mask, it| mask | bit(pages[it.page].0)) };
 
-        let mut undecided: ReplicaMask = 0;
+        let mut unresolved = Unresolved::default();
         let mut corrected: ReplicaMask = 0;
         for tie in ties_in(&decoded) {
             let is_settled = self.has_all_ids && Some(tie.timestamp) < self.settled_below;
             let is_conflict = is_settled || self.known.contains(&tie.cell);
             if is_conflict && tie.majority.is_empty() {
-                undecided |= mask(&tie.odd);
+                unresolved.undecided |= mask(&tie.odd);
             } else if is_conflict || (self.has_all_ids && level.met_by(mask(&tie.majority))) {
                 tie.odd.iter().for_each(|odd| correct_row(&tie, &mut decoded[odd.page][odd.fragment]));
                 corrected |= mask(&tie.odd);
+            } else if self.has_all_ids {
+                unresolved.doubtful.push(((tie.cell, tie.winner), mask(&tie.odd)));
             }
         }
 
@@ -63,8 +120,14 @@ impl ConflictGuard {
                 page.entries = entries.into();
             }
         }
-        undecided
+        unresolved
     }
+}
+
+/// The cells that are tied between these pages.
+pub(crate) fn tied_cells(command: &ReadCommand, pages: &[(usize, Page)]) -> Vec<CellId> {
+    let decoded: Vec<_> = pages.iter().map(|(_, page)| decode(page, command).unwrap_or_default()).collect();
+    ties_in(&decoded).iter().map(|tie| tie.cell).collect()
 }
 
 fn ties_in(pages: &[Vec<Fragment<EncodedRow>>]) -> Vec<Tie<Source>> {

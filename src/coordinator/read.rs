@@ -23,7 +23,7 @@
 
 use std::sync::Arc;
 
-use super::conflicts::ConflictGuard;
+use super::conflicts::{ConflictGuard, TieWatch};
 use super::consistency::{ReplicaMask, Requirement, bit, indices};
 use super::digest::{Digest, Unseen, digest, digest_of_normal};
 use super::plain::PlainRows;
@@ -36,6 +36,7 @@ use crate::model::{Durability, Fragment, Page, ReadCommand, Timestamp};
 pub use actions::{ReadAction, ReadAnswer, ReadError, Waiting, Want};
 
 mod actions;
+mod ties;
 
 /// One read under way.
 #[derive(Debug)]
@@ -75,6 +76,8 @@ pub struct ReadOp {
     may_repair: bool,
     /// Set once pages differ.
     guard: Option<Box<ConflictGuard>>,
+    /// Set once pages have a tie that may be a conflict.
+    watch: Option<Box<TieWatch>>,
     /// The replicas that do not count, because they are in a conflict without a majority.
     pub(crate) undecided: ReplicaMask,
     phase: Phase,
@@ -143,6 +146,7 @@ impl ReadOp {
             settled: false,
             may_repair: true,
             guard: None,
+            watch: None,
             undecided: 0,
             phase: Phase::Asking,
         };
@@ -168,17 +172,6 @@ impl ReadOp {
     /// Lets the read fail if answers differ, so that it writes nothing.
     pub(crate) fn forbid_repair(&mut self) {
         self.may_repair = false;
-    }
-
-    /// Call it before [`ReadOp::page`]. If the page differs from another, `guard` is called with the digest bound.
-    pub(crate) fn guard_conflicts(
-        &mut self,
-        page: &Page,
-        guard: impl FnOnce(&ReadCommand, Option<Timestamp>) -> ConflictGuard,
-    ) {
-        if self.pages.first().is_some_and(|(_, first)| first != page) {
-            self.guard = Some(Box::new(guard(&self.command, self.repair_below)));
-        }
     }
 
     /// What the read waits for.
@@ -476,17 +469,8 @@ impl ReadOp {
 
     /// Pages differ: merge them, and write back what each replica lacks, once it is durable somewhere.
     fn merge(&mut self, out: &mut Vec<ReadAction>) {
-        let undecided =
-            self.guard.as_ref().map_or(0, |guard| guard.correct(&self.command, &self.requirement, &mut self.pages));
-        if undecided != 0 && self.owe_page != 0 {
-            // A page that is still due may bring a majority.
+        if self.is_held_by_ties(out) {
             return;
-        }
-        if undecided != 0 {
-            self.undecided |= undecided;
-            self.pages.retain(|(replica, _)| undecided & bit(*replica) == 0);
-            self.failures.extend(indices(undecided).map(|replica| (replica, FailureReason::Malformed)));
-            return self.advance(out);
         }
 
         let purgeable = self.repair_below.map(|below| Unseen { below: Some(below), ..self.unseen });

@@ -33,6 +33,8 @@ pub(crate) struct Tie<R> {
     pub(crate) odd: Vec<R>,
     /// The other holders.
     pub(crate) majority: Vec<R>,
+    /// A hash of the greatest value; 0 for a counter.
+    pub(crate) winner: u64,
     path: Option<Bytes>,
     /// The cell of one of the majority.
     agreed: Option<Cell>,
@@ -79,6 +81,7 @@ impl RowKey<'_> {
                 timestamp: winner.timestamp,
                 odd: odd.iter().map(|(replica, _)| *replica).collect(),
                 majority: majority.iter().map(|(replica, _)| *replica).collect(),
+                winner: value(winner).map_or(0, |bytes| fingerprint(bytes) as u64),
                 path: place.path.cloned(),
                 agreed: majority.first().map(|(_, cell)| Cell::clone(cell)),
             });

@@ -22,8 +22,10 @@
 //! - The result counts only if the vnode's replicas and tables are unchanged at the end.
 
 use crate::codec::CheckedRecord;
+use crate::coordinator::conflicts::tied_cells;
 use crate::coordinator::read_repair::{self, Merged};
 use crate::metadata::Level;
+use crate::model::tie::remove_values;
 use crate::model::{
     Direction, Fragment, Mutation, NodeId, Page, PageEnd, PagePosition, ReadCommand, RowPosition, Stamp, TableId,
     Target, TokenRange,
@@ -212,7 +214,19 @@ impl Copying {
         let own = (self.purpose == Purpose::Rebuild).then_some(nothing);
         let pages: Vec<(usize, Page)> = own.into_iter().chain(pages).enumerate().collect();
         let node = |at: usize| at.checked_sub(1).map_or(self.own, |source| self.sources.nodes[source]);
-        let merged = read_repair::merge(&self.command(*table), &pages).map_err(|at| Obstacle::Page(node(at)))?;
+        let command = self.command(*table);
+        let mut merged = read_repair::merge(&command, &pages).map_err(|at| Obstacle::Page(node(at)))?;
+
+        // A merge adopts no mutation IDs, so catch-up still delivers the winner of a real tie.
+        if self.purpose == Purpose::Merge && !merged.differences.is_empty() {
+            let tied = tied_cells(&command, &pages);
+            merged.differences.retain_mut(|lacking| {
+                lacking.mutations.iter_mut().for_each(|mutation| remove_values(mutation, &tied));
+                lacking.mutations.retain(|mutation| !mutation.is_empty());
+                !lacking.mutations.is_empty()
+            });
+        }
+
         let static_bytes = repeated_static_bytes(&merged);
         let lacking = merged.differences.into_iter().map(|lacking| (node(lacking.replica), lacking.mutations));
         // Whoever only has names that are missing here is not looked after.

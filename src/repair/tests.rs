@@ -81,6 +81,25 @@ fn a_slice_is_rebuilt_from_a_quorum_of_the_others_that_is_made_equal_on_the_way(
 }
 
 #[test]
+fn a_merge_copies_newer_values_and_leaves_ties_alone() {
+    let holding = |text, timestamp| {
+        let static_row = Some(EncodedRow::encode(&static_value(text, timestamp)));
+        let header = PartitionHeader { key: partition_key(1), deletion: None, static_row };
+        let mut entries = Vec::new();
+        put_entry(&mut entries, &Fragment::Partition(header));
+        Page { entries: entries.into(), end: PageEnd::Complete }
+    };
+
+    for (timestamp, receivers) in [(5, vec![]), (6, vec![1, 3])] {
+        let others = [2, 3].map(|node| (NodeId(node), Ok(found(1, 0, 0))));
+        let sources = Sources::to_rebuild(&ground(1).replicas, Demand::Quorum, Stamp(0), others).unwrap();
+        let mut copying = Copying::new(OWN, ground(1), TokenRange::ALL, sources, Purpose::Merge);
+        let step = copying.read(vec![holding("100", 5), holding("900", timestamp), holding("100", 5)]).unwrap();
+        assert_eq!(given(step).into_keys().collect::<Vec<u32>>(), receivers);
+    }
+}
+
+#[test]
 fn whoever_cannot_tell_is_no_source() {
     let ground = ground(1);
     let sources = |other: Result<Found, String>| {

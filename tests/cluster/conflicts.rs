@@ -1,9 +1,12 @@
 //! One replica holds another value than the others under the same timestamp, as after a memory fault.
 
+use std::time::UNIX_EPOCH;
+
 use trefoil::model::CellKind;
-use trefoil_proto::v1::Consistency::{All, LocalOne, Quorum};
+use trefoil_proto::v1::Consistency::{self, All, LocalOne, Quorum};
 
 use crate::cluster::Cluster;
+use crate::door::statement;
 use crate::plant::{Planter, bigint};
 use crate::process::Settings;
 use crate::restore::text;
@@ -27,7 +30,19 @@ async fn reads_return_the_majority_and_overwrite_nothing(cluster: &Cluster, key:
         assert_eq!(read, Some(100), "at {level:?} through node {node}");
     }
 
-    for (node, value) in [(1, 100), (2, 900), (3, 100)] {
+    assert_own_values(cluster, &[(1, 100), (2, 900), (3, 100)], key).await;
+}
+
+async fn is_refused(cluster: &Cluster, level: Consistency) {
+    until("the read names the conflict", async || {
+        let refusal = cluster.door(1).read(7, level).await.unwrap_err().message;
+        if refusal.contains("hold different values") { Ok(()) } else { Err(refusal) }
+    })
+    .await;
+}
+
+async fn assert_own_values(cluster: &Cluster, values: &[(u32, i64)], key: i64) {
+    for &(node, value) in values {
         until("the node shows its own value", async || match cluster.door(node).read(key, LocalOne).await {
             Ok(Some(found)) if found == value => Ok(()),
             other => Err(text(other)),
@@ -82,38 +97,41 @@ async fn an_audit_names_a_conflict_and_both_values_stay_until_the_cell_is_writte
 async fn a_read_does_not_spread_an_old_conflict_that_no_audit_has_found() {
     let replication = "report_ms = 200\nclosed_behind_s = 2\npurge_after_s = 6\n".to_owned();
     let mut cluster = Cluster::start_with(1, Settings { replication, ..Settings::default() }).await;
-    for node in 1..=3 {
-        // Each attempt plants a newer cell.
-        until("the node has a reconciled watermark, and recognizes the conflict", async || {
-            plant(&cluster, 7, 30 * 86_400).await;
-            match cluster.door(node).read(7, All).await {
-                Ok(Some(100)) => Ok(()),
-                other => Err(text(other)),
-            }
-        })
-        .await;
-    }
+    plant(&cluster, 7, 30 * 86_400).await;
+    // Reads at ALL fail until a reconciled watermark shows that no write of that age is missing.
     reads_return_the_majority_and_overwrite_nothing(&cluster, 7).await;
 
     cluster.kill(3);
-    until("two different values are no quorum", async || {
-        let refusal = cluster.door(1).read(7, Quorum).await.unwrap_err().message;
-        if refusal.contains("hold different values") { Ok(()) } else { Err(refusal) }
-    })
-    .await;
+    is_refused(&cluster, Quorum).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_recent_tie_yields_to_a_quorum_and_otherwise_to_the_greater_value() {
-    let cluster = Cluster::start(1).await;
-    // A read waits only briefly for a third replica, so on a busy machine it may see no majority.
-    until("a quorum read through the odd replica returns the others' value", async || {
-        plant(&cluster, 7, 0).await;
-        let own = cluster.door(2).read(7, LocalOne).await.map_err(text)?;
-        let agreed = cluster.door(2).read(7, Quorum).await.map_err(text)?;
-        if (own, agreed) == (Some(900), Some(100)) { Ok(()) } else { Err(text((own, agreed))) }
-    })
-    .await;
+async fn a_read_does_not_spread_a_recent_conflict() {
+    let mut cluster = Cluster::start(1).await;
+    plant(&cluster, 7, 0).await;
+    let read = until("the replicas answer", async || cluster.door(2).read(7, Quorum).await.map_err(text)).await;
+    assert_eq!(read, Some(100));
+    is_refused(&cluster, All).await;
 
-    assert_eq!(cluster.door(1).read(7, All).await.unwrap(), Some(900));
+    cluster.kill(3);
+    is_refused(&cluster, Quorum).await;
+    assert_own_values(&cluster, &[(1, 100), (2, 900)], 7).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn of_two_writes_with_one_timestamp_the_greater_wins_even_if_most_replicas_missed_it() {
+    let mut cluster = Cluster::start(1).await;
+    let timestamp = UNIX_EPOCH.elapsed().unwrap().as_micros();
+    let insert = |value| format!("INSERT INTO app.kv (k, v) VALUES (7, {value}) USING TIMESTAMP {timestamp}");
+    cluster.door(1).execute(statement(&insert(100), All)).await.unwrap();
+
+    cluster.kill(2);
+    cluster.kill(3);
+    cluster.door(1).execute(statement(&insert(900), LocalOne)).await.unwrap();
+    cluster.kill(1);
+    cluster.start_all().await;
+
+    let read = until("the replicas answer", async || cluster.door(2).read(7, All).await.map_err(text)).await;
+    assert_eq!(read, Some(900));
+    assert_own_values(&cluster, &[(1, 900), (2, 900), (3, 900)], 7).await;
 }

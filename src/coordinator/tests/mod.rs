@@ -13,4 +13,5 @@ mod read;
 mod repair;
 mod replica;
 mod split;
+mod ties;
 mod write;

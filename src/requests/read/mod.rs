@@ -349,8 +349,8 @@ fn failure_of(ReadRequest { level, table, .. }: &ReadRequest, error: ReadError, 
             format!("{level} cannot be met while the table is being restored from its bucket; {node}: {text}"),
         )),
         _ if round.has_conflict() => Failure::not_applied(Cause::Unavailable(format!(
-            "{level} cannot be met, because replicas of {} that received the same writes hold different values; run \
-             `trefoil repair start --wait` to list them",
+            "{level} cannot be met, because replicas of {} hold different values under one timestamp; retry, and if \
+             this persists, run `trefoil repair start --wait` to list them",
             table.name()
         ))),
         _ => Failure::of_read(*level, error, &round.route.replicas.nodes),

@@ -1,7 +1,8 @@
 //! One command of a read: data and digest requests, speculation, and read repair.
 //!
 //! [`ReadOp`] decides; this file sends. Besides replies, a command has one timer ([`Round::wake_at`]). It triggers a
-//! speculative read when the first answers are late, and stops waiting for optional replicas after a digest mismatch.
+//! speculative read when the first answers are late, stops waiting for optional replicas after a digest mismatch, and
+//! ends the pauses of a read that waits for a tie to end.
 
 use super::Session;
 use super::session::ReadSession;
@@ -416,6 +417,7 @@ impl<H: Host> Coordinator<'_, H> {
                     self.node.host.count(ReadMetric::Speculated);
                 }
             }
+            Waiting::Pages if round.op.pause_us().is_some() => round.op.reread(actions),
             Waiting::Pages => round.op.settle(actions),
             Waiting::Answers | Waiting::Repairs | Waiting::Nothing => {}
         }
@@ -424,6 +426,14 @@ impl<H: Host> Coordinator<'_, H> {
     /// Sets the timer when a command enters another phase.
     fn set_timer(&mut self, session: &mut ReadSession<H::Callers>) {
         let Some(round) = &mut session.round else { return };
+        if let Some(pause_us) = round.op.pause_us() {
+            // The readings end before the deadline, so that the client learns why the read failed.
+            let now = self.node.host.now();
+            round.wake_at = Some(now.plus_us(pause_us.min(session.request.deadline.since_us(now) / 3)));
+            round.waiting = Waiting::Nothing;
+            return;
+        }
+
         let waiting = round.op.waiting();
         if waiting == std::mem::replace(&mut round.waiting, waiting) {
             return;
