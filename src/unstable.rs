@@ -32,6 +32,11 @@ pub mod adapt {
     };
 }
 
+/// Sorting and collecting with little machine code.
+pub mod cold {
+    pub use crate::model::cold::{ColdSort, CollectMap};
+}
+
 /// Damaged objects in a bucket.
 pub mod damage {
     pub use crate::backup::damage::{

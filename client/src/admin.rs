@@ -7,6 +7,7 @@ use futures_util::{Stream, TryStreamExt};
 use tonic::Request;
 use trefoil::model::ddl::DdlStatement;
 use trefoil::model::{InertOptions, Keyspace, Table, UserTypes};
+use trefoil::unstable::cold::CollectMap;
 use trefoil_proto::MESSAGE_BYTES_MAX;
 use trefoil_proto::convert::options::inert_to_model;
 use trefoil_proto::convert::schema::{ddl, keyspace_to_model, table_to_model};
@@ -84,7 +85,7 @@ impl Client {
         let keyspaces = described.keyspaces.into_iter().map(keyspace_to_model).collect();
         let tables = tables.collect::<Result<_, _>>()?;
         let options = described.keyspace_options.into_iter().map(|(name, of)| (name, inert_to_model(of.inert)));
-        Ok((Schema { keyspaces, tables, types }, options.collect()))
+        Ok((Schema { keyspaces, tables, types }, options.collect_map()))
     }
 
     /// Lists the nodes, each with its status report.

@@ -16,6 +16,7 @@ use tokio::task::coop::unconstrained;
 use tokio::task::{JoinHandle, yield_now};
 use tokio::time::{Instant, sleep, timeout_at};
 use trefoil::model::{NodeId, Token};
+use trefoil::unstable::cold::CollectMap;
 use trefoil_proto::v1::{self, Consistency, Options, Outcome, SerialConsistency, pipe_answer, pipe_operation};
 
 use crate::coordinator::note_attempt;
@@ -472,7 +473,7 @@ impl Shared {
             let start = || Node::start(address.to_owned(), transport.clone(), *in_flight_max, self.changed.clone());
             (id, kept.cloned().unwrap_or_else(|| Arc::new(start())))
         };
-        let nodes = topology.addresses().map(node).collect();
+        let nodes = topology.addresses().map(node).collect_map();
         self.view.store(Some(Arc::new(View { topology, nodes })));
         self.changed.send_replace(());
     }

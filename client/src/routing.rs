@@ -6,6 +6,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use trefoil::model::{Keyspace, KeyspaceId, NodeId, Token, VnodeBits};
 use trefoil::ring::{Node, NodeState, Ring, Zone};
+use trefoil::unstable::cold::CollectMap;
 use trefoil_proto::v1;
 
 /// How many nodes a plan holds at least, if there are so many: a request whose replicas are out of reach goes to others,
@@ -69,14 +70,14 @@ impl Topology {
     pub(crate) fn new(message: v1::Topology) -> Result<Topology, String> {
         let bits = u8::try_from(message.vnode_bits).ok().and_then(VnodeBits::new).ok_or("too many vnodes")?;
         let nodes = message.nodes.iter().map(node).collect::<Option<Vec<_>>>().ok_or("unknown node state")?;
-        let nodes = nodes.into_iter().map(|node| (node.id, node)).collect();
+        let nodes = nodes.into_iter().map(|node| (node.id, node)).collect_map();
         let owners = message.zones.into_iter().map(|zone| {
             let owners = zone.owners.into_iter().map(NodeId).collect();
             (Zone { region: zone.region, name: zone.zone }, owners)
         });
         // Placement numbers are for requests between nodes.
         let placements = vec![0; bits.count() as usize];
-        let ring = Ring::new(bits, nodes, owners.collect(), placements).map_err(|error| error.to_string())?;
+        let ring = Ring::new(bits, nodes, owners.collect_map(), placements).map_err(|error| error.to_string())?;
         let keyspaces = message.keyspaces.into_iter().map(|keyspace| {
             // The number is of no use to placement.
             let model = Keyspace { id: KeyspaceId(0), name: keyspace.name, replication: keyspace.replication };
@@ -88,7 +89,7 @@ impl Topology {
             epoch: (epoch.generation, epoch.index),
             cluster: message.cluster_id,
             ring,
-            keyspaces: keyspaces.collect(),
+            keyspaces: keyspaces.collect_map(),
             reported_in,
             dead: message.nodes.iter().filter(|node| !node.alive).map(|node| NodeId(node.id)).collect(),
         })

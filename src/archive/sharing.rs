@@ -24,6 +24,7 @@ use crate::backup::sharing::{Sharing, Watermarks};
 use crate::backup::{Holding, Part, Scope, StoredFile};
 use crate::commitlog::Position;
 use crate::metadata::ClusterState;
+use crate::model::cold::{ColdSort, CollectMap};
 use crate::model::{KeyspaceId, NodeId, Stamp, TableId, Vnode};
 use crate::received::Slice;
 use crate::snapshot::Snapshot;
@@ -128,7 +129,7 @@ impl Mark {
             let lent: BTreeSet<(NodeId, KeyspaceId)> =
                 sharing.borrowed.iter().map(|(slice, (supplier, _))| (*supplier, slice.0)).collect();
             let keyspaces: BTreeMap<TableId, KeyspaceId> =
-                snapshot.tables.iter().map(|table| (table.id, table.keyspace)).collect();
+                snapshot.tables.iter().map(|table| (table.id, table.keyspace)).collect_map();
             let lends = |part: &Part, table: &TableId| {
                 keyspaces.get(table).is_some_and(|keyspace| lent.contains(&(part.node, *keyspace)))
             };
@@ -191,7 +192,7 @@ impl Share {
     /// Adds the borrowed SSTables to the part for [`Share::snapshot`].
     pub fn complete(&self, part: &mut Part) {
         part.files.extend(self.borrowed.iter().cloned());
-        part.files.sort_by_key(|file| file.meta.id);
+        part.files.cold_sort_by_key(|file| file.meta.id);
         part.highest = part.highest.max(self.highest);
     }
 }

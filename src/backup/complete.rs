@@ -14,6 +14,7 @@ use super::part::Part;
 use super::piece::PieceHead;
 use super::reach::RequiredRegions;
 use crate::metadata::ClusterState;
+use crate::model::cold::CollectMap;
 use crate::model::{Keyspace, NodeId, Stamp, Vnode};
 use crate::received::namer::AHEAD_MAX_US;
 
@@ -138,7 +139,7 @@ pub fn check_regions<'a>(
     required: &RequiredRegions,
 ) -> Result<(), Incomplete> {
     let ring = state.ring();
-    let closed = present.keys().map(|node| (*node, Stamp::default())).collect();
+    let closed = present.keys().map(|node| (*node, Stamp::default())).collect_map();
     for keyspace in keyspaces {
         for vnode in (0..ring.vnode_bits().count()).map(Vnode) {
             for Quorum { region, needed, present, .. } in coverage.quorums(state, (keyspace, vnode), &closed) {

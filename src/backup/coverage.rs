@@ -16,6 +16,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::metadata::{ClusterState, Epoch};
+use crate::model::cold::CollectMap;
 use crate::model::{Keyspace, KeyspaceId, NodeId, Stamp, Vnode};
 use crate::received::Slice;
 use crate::ring::{Phase, RegionNumber, Replica};
@@ -100,7 +101,7 @@ pub(super) struct Quorum {
 
 impl FromIterator<Holding> for Coverage {
     fn from_iter<I: IntoIterator<Item = Holding>>(holdings: I) -> Coverage {
-        Coverage(holdings.into_iter().map(|holding| (holding.node, holding)).collect())
+        Coverage(holdings.into_iter().map(|holding| (holding.node, holding)).collect_map())
     }
 }
 

@@ -10,6 +10,7 @@ use super::{Listed, ListedPart, Manifest, Part, PieceHead, Scope};
 use crate::Result;
 use crate::metadata::{ClusterState, Level};
 use crate::model::Stamp;
+use crate::model::cold::ColdSort;
 use crate::received::ReceivedSets;
 use crate::received::namer::AHEAD_MAX_US;
 
@@ -57,7 +58,7 @@ fn has_tables(state: &ClusterState) -> bool {
 
 /// The manifest of these parts; `None` if there are none.
 pub fn empty_manifest(mut parts: Vec<Part>) -> Option<Manifest> {
-    parts.sort_by_key(|part| part.node);
+    parts.cold_sort_by_key(|part| part.node);
     let oldest = parts.iter().min_by_key(|part| part.made_at)?;
     // The first write may come from a node whose clock is behind.
     let cut = Stamp(oldest.made_at.0.saturating_sub(2 * AHEAD_MAX_US));

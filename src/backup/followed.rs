@@ -10,6 +10,7 @@ use super::piece::PieceHead;
 use super::reach::KeyspaceReach;
 use crate::commitlog::Position;
 use crate::metadata::ClusterState;
+use crate::model::cold::CollectMap;
 use crate::model::{Keyspace, NodeId, Stamp};
 
 /// The end of the gapless log after one part, as far as it was read.
@@ -53,7 +54,7 @@ impl FollowedBackup {
     /// Starts at the last chunk that the manifest lists for each node.
     pub fn of(manifest: &Manifest) -> FollowedBackup {
         let cursor = |number| LogCursor { next: Some(number), from: None, closed: manifest.cut };
-        let logs = manifest.pieces.iter().map(|piece| (piece.node, cursor(piece.number))).collect();
+        let logs = manifest.pieces.iter().map(|piece| (piece.node, cursor(piece.number))).collect_map();
         FollowedBackup { backup: manifest.backup, scope: manifest.scope, logs }
     }
 
@@ -66,7 +67,7 @@ impl FollowedBackup {
         if !self.scope.covers(Scope::Keyspace(keyspace.id), state) {
             return None;
         }
-        let closed = self.logs.iter().map(|(node, log)| (*node, log.closed)).collect();
+        let closed = self.logs.iter().map(|(node, log)| (*node, log.closed)).collect_map();
         Some(KeyspaceReach::covered(state, keyspace, &closed, coverage)).filter(|reach| reach.through().is_some())
     }
 }

@@ -13,6 +13,7 @@ use super::object::{Kind, damaged, open_bare, seal};
 use crate::Result;
 use crate::codec::varint::{put_bytes, put_varint};
 use crate::model::Stamp;
+use crate::model::cold::ColdSort;
 
 const ENTRY_LEAST_BYTES: usize = 38;
 
@@ -70,7 +71,7 @@ impl Index {
     pub fn add(&mut self, entry: IndexEntry) {
         self.entries.retain(|known| known.backup != entry.backup);
         self.entries.push(entry);
-        self.entries.sort_by_key(|entry| (entry.cut, entry.backup));
+        self.entries.cold_sort_by_key(|entry| (entry.cut, entry.backup));
     }
 
     /// The object.

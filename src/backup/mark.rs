@@ -26,6 +26,7 @@ use super::needed::{Needed, Verdict};
 use super::part::Part;
 use super::{checkpoints, layout};
 use crate::model::Stamp;
+use crate::model::cold::{ColdSort, CollectMap};
 
 const DAY_US: i64 = 24 * 3_600 * 1_000_000;
 
@@ -97,7 +98,7 @@ impl Retention {
     /// The same, where `time` gives the age and order of backups.
     fn kept_by(&self, manifests: &[Manifest], now: Stamp, time: impl Fn(&Manifest) -> Stamp) -> BTreeMap<Uuid, Kept> {
         let mut newest_first: Vec<&Manifest> = manifests.iter().collect();
-        newest_first.sort_by_key(|manifest| std::cmp::Reverse((time(manifest), manifest.cut, manifest.backup)));
+        newest_first.cold_sort_by_key(|manifest| std::cmp::Reverse((time(manifest), manifest.cut, manifest.backup)));
         let mut kept = BTreeMap::new();
         // So many newer ones there are of the same. Frequent backups of one table do not push out those of everything.
         let mut newer: BTreeMap<Scope, usize> = BTreeMap::new();
@@ -153,7 +154,7 @@ impl Facts {
             .objects
             .iter()
             .filter(|seen| [layout::BACKUPS, layout::HOLDS].iter().any(|prefix| seen.key.starts_with(prefix)));
-        let uploads: BTreeMap<&str, Stamp> = dated.map(|seen| (seen.key.as_str(), seen.modified_at)).collect();
+        let uploads: BTreeMap<&str, Stamp> = dated.map(|seen| (seen.key.as_str(), seen.modified_at)).collect_map();
         // An object that is missing from the listing was uploaded after it.
         let uploaded_at = |key: String| uploads.get(key.as_str()).copied().unwrap_or(now);
         let is_young = |key: String| now.0.saturating_sub(uploaded_at(key).0) < grace_us;

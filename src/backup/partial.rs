@@ -12,6 +12,7 @@ use super::manifest::{Manifest, Scope};
 use super::origin::ORIGIN_TAG;
 use super::reach::KeyspaceReach;
 use crate::metadata::{ClusterState, Level};
+use crate::model::cold::CollectMap;
 use crate::model::{Keyspace, NodeId, Stamp};
 
 /// The tag of a backup that the scheduler starts.
@@ -46,7 +47,7 @@ impl Manifest {
 
     /// How far the backup reaches without later logs: to its cut, in the regions where it has a quorum.
     pub fn reach(&self, state: &ClusterState, keyspace: &Keyspace) -> KeyspaceReach {
-        KeyspaceReach::of(state, keyspace, &self.parts.iter().map(|part| (part.node, self.cut)).collect())
+        KeyspaceReach::of(state, keyspace, &self.parts.iter().map(|part| (part.node, self.cut)).collect_map())
     }
 }
 
@@ -54,7 +55,7 @@ impl Manifest {
 /// backup does not: it is expected to hold everything. Nor does any at level 1, where the first release would take it
 /// for a full one.
 pub fn completes_partially(state: &ClusterState, (scope, tag): (Scope, &str), present: &[NodeId]) -> bool {
-    let closed: BTreeMap<NodeId, Stamp> = present.iter().map(|node| (*node, Stamp::default())).collect();
+    let closed: BTreeMap<NodeId, Stamp> = present.iter().map(|node| (*node, Stamp::default())).collect_map();
     let has_copy = || state.keyspaces().any(|keyspace| KeyspaceReach::of(state, keyspace, &closed).has_copy());
     let is_automatic =
         [SCHEDULED_TAG, RESTORED_TAG, GAP_TAG].contains(&tag) || (tag == ORIGIN_TAG && state.level() >= Level::THREE);
@@ -63,7 +64,7 @@ pub fn completes_partially(state: &ClusterState, (scope, tag): (Scope, &str), pr
 
 /// Whether the nodes that are `alive` can make only a partial backup.
 pub fn is_outage(state: &ClusterState, alive: &[NodeId]) -> bool {
-    let closed: BTreeMap<NodeId, Stamp> = alive.iter().map(|node| (*node, Stamp::default())).collect();
+    let closed: BTreeMap<NodeId, Stamp> = alive.iter().map(|node| (*node, Stamp::default())).collect_map();
     let lacks_quorum = |keyspace: &Keyspace| KeyspaceReach::of(state, keyspace, &closed).through().is_none();
     state.level() >= Level::TWO && state.keyspaces().any(|keyspace| lacks_quorum(keyspace))
 }

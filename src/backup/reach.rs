@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::coverage::{Coverage, Quorum};
 use crate::metadata::ClusterState;
+use crate::model::cold::CollectMap;
 use crate::model::{Keyspace, KeyspaceId, NodeId, Stamp, Vnode};
 
 /// The regions whose archives must reach the point in time of a restore. By default, all of them.
@@ -65,7 +66,7 @@ impl KeyspaceReach {
             }
         }
         let named = |name: &str| Some((name.to_owned(), *lowest.get(&ring.region(name)?)?));
-        let regions = ring.region_names().filter_map(named).collect();
+        let regions = ring.region_names().filter_map(named).collect_map();
         KeyspaceReach { id: keyspace.id, name: keyspace.name.clone(), regions }
     }
 

@@ -11,6 +11,7 @@ use uuid::Uuid;
 use super::EncodedRow;
 use super::varint::{Reader, put_bytes, put_varint, put_zigzag};
 use crate::Result;
+use crate::model::cold::CollectMap;
 use crate::model::{Bound, ClusteringKey, KeyspaceId, NodeId, PartitionKey, Row, Stamp, TableId, Vnode};
 
 /// The most items in a list, set or map.
@@ -204,6 +205,6 @@ impl<K: Wire + Ord, V: Wire> Wire for BTreeMap<K, V> {
         if !pairs.is_sorted_by(|left, right| left.0 < right.0) {
             return Err(reader.corrupt("a map is not in ascending order").into());
         }
-        Ok(pairs.into_iter().collect())
+        Ok(pairs.into_iter().collect_map())
     }
 }

@@ -24,6 +24,7 @@ use std::collections::BTreeMap;
 use crate::model::{Token, VnodeBits};
 
 use super::{Action, Choice, FileFacts, INPUTS_MAX, Terms};
+use crate::model::cold::ColdSort;
 
 /// No level above this: 64-bit lengths end below.
 const LEVELS: usize = 64;
@@ -127,7 +128,7 @@ fn at_once(set: Vec<&FileFacts>) -> Vec<&FileFacts> {
     let (_, token) = crowd(set.iter().copied());
     let holds = |file: &&FileFacts| (file.tokens.0..=file.tokens.1).contains(&token);
     let (mut chosen, others): (Vec<&FileFacts>, Vec<&FileFacts>) = set.into_iter().partition(holds);
-    chosen.sort_by_key(|file| (file.last_stamp, file.id));
+    chosen.cold_sort_by_key(|file| (file.last_stamp, file.id));
     chosen.truncate(INPUTS_MAX);
     let begin = chosen.iter().map(|file| file.tokens.0).min().unwrap_or(token);
     let end = chosen.iter().map(|file| file.tokens.1).max().unwrap_or(token);

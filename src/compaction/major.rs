@@ -17,6 +17,7 @@ use uuid::Uuid;
 
 use super::{Cut, FileFacts, INPUTS_MAX};
 use crate::model::VnodeBits;
+use crate::model::cold::ColdSort;
 
 /// A range is divided into at most 2^this parts at a time, which bounds the number of intermediate files.
 const PARTS_BITS_MAX: u8 = 4;
@@ -54,7 +55,7 @@ pub(crate) fn next_major_step(left: &[FileFacts], bits: VnodeBits, bytes_max: u6
 
 /// A merge of as many of the smallest files as fit, and of at least one.
 fn smallest(mut files: Vec<&FileFacts>, bytes_max: u64, intermediate: Option<Cut>) -> Option<MajorStep> {
-    files.sort_by_key(|file| (file.bytes, file.id));
+    files.cold_sort_by_key(|file| (file.bytes, file.id));
     let (mut inputs, mut bytes) = (BTreeSet::new(), 0);
     for file in files.into_iter().take(INPUTS_MAX) {
         bytes += file.bytes;

@@ -17,12 +17,13 @@ use crate::Result;
 use crate::codec::EncodedRow;
 use crate::codec::row::{Merged, merged};
 use crate::codec::sink::Sink;
+use crate::model::cold::ColdSort;
 use crate::model::{Direction, Fragment, Merge, PartitionHeader, PartitionKey, Stream};
 use crate::sstable::{Progress, Sstable, Through};
 
 /// Merges files of one table into `sink`. Buffers are held for those alone that overlap where it is.
 pub fn merge(mut files: Vec<Arc<Sstable>>, steps: &mut Steps<'_>, sink: &mut impl Sink) -> Result<()> {
-    files.sort_by(|a, b| first_partition(b).cmp(&first_partition(a)));
+    files.cold_sort_by(|a, b| first_partition(b).cmp(&first_partition(a)));
     let mut merging = Merging { waiting: files, ..Merging::default() };
     while let Some(key) = merging.next_partition(steps)? {
         merging.partition(PartitionHeader { key, deletion: None, static_row: None }, steps, sink)?;

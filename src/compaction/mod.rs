@@ -25,6 +25,7 @@ pub use self::pace::{Pace, Proceed, Steps, Unpaced};
 pub(crate) use self::purge::{Judge, Purging, Savings, Scope, Tombstone, least_timestamp_of_row};
 pub use self::purge::{Purge, Purged, least_timestamp};
 pub use self::time_window::{Window, gone, windows};
+use crate::model::cold::ColdSort;
 use crate::model::{CompactionOptions, Stamp, Timestamp, Token, Vnode, VnodeBits};
 
 mod density;
@@ -110,7 +111,7 @@ pub fn choose(files: &[FileFacts], terms: &Terms<'_>, busy: &BTreeSet<Uuid>) -> 
     let newest = files.iter().map(|file| file.last_stamp).max().unwrap_or_default();
     let is_at_rest = is_at_rest(newest, terms.now_s);
     choices.extend(windows(&left, terms.options).iter().flat_map(|window| window.choose(terms, is_at_rest)));
-    choices.sort_by(|a, b| {
+    choices.cold_sort_by(|a, b| {
         let urgency = |choice: &Choice| (choice.action == Action::Drop, choice.overlap);
         urgency(b).cmp(&urgency(a)).then(a.bytes.cmp(&b.bytes)).then(a.inputs.cmp(&b.inputs))
     });

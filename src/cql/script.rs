@@ -8,6 +8,7 @@ use super::statement::Statement;
 use super::tokens::Kind;
 use super::{alter, index, keyspace, table, types, view};
 use crate::Result;
+use crate::model::cold::ColdSort;
 use crate::model::{DdlStatement, DropIndex, DropKeyspace, DropTable, DropType, Timestamps, TruncateTable};
 
 /// Longest script, in bytes.
@@ -131,7 +132,7 @@ impl Script {
             }
         }
         script.problems = parser.problems;
-        script.problems.sort_by_key(|problem| problem.place);
+        script.problems.cold_sort_by_key(|problem| problem.place);
         script
     }
 }

@@ -6,6 +6,7 @@ use super::plan::plan;
 use super::replication::RegionMap;
 use crate::cql::{Item, PROBLEMS_MAX, Problem, Script, Statement};
 use crate::metadata::{Applied, ClusterState, Entry, Reason, Refusal, apply};
+use crate::model::cold::ColdSort;
 use crate::model::{CreateKeyspace, DdlStatement, TableId, Type};
 
 /// What a script would do.
@@ -56,7 +57,7 @@ pub fn dry_run(
             .notices
             .push(format!("these options are stored but have no effect: {}", Vec::from_iter(inert).join(", ")));
     }
-    found.problems.sort_by_key(|problem| problem.place);
+    found.problems.cold_sort_by_key(|problem| problem.place);
     found.problems.truncate(PROBLEMS_MAX);
     found
 }

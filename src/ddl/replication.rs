@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::cql::Replication;
 use crate::metadata::{Reason, Refusal};
+use crate::model::cold::CollectMap;
 use crate::ring::{Factors, Ring};
 
 /// The region that stands for each datacenter name. Names that are not listed stand for themselves.
@@ -109,7 +110,7 @@ impl Resolver<'_> {
     /// `factors` with every region spelled out.
     pub(super) fn explicit(&self, factors: &Factors) -> Factors {
         let all = self.ring.region_names().map(|region| (region.to_owned(), self.ring.zones_in(region)));
-        if factors.is_empty() { all.filter(|(_, zones)| *zones > 0).collect() } else { factors.clone() }
+        if factors.is_empty() { all.filter(|(_, zones)| *zones > 0).collect_map() } else { factors.clone() }
     }
 
     /// Refuses a change that drops a region's replicas only by omitting the region.

@@ -6,6 +6,7 @@ use super::compare::Comparison;
 use super::ledger::{Finding, Verdict};
 use super::plan::Sample;
 use crate::metadata::ClusterState;
+use crate::model::cold::CollectMap;
 use crate::model::{NodeId, PurgeBy, Stamp, Vnode};
 use crate::received::Slice;
 use crate::restore::{PointInTime, Source};
@@ -30,7 +31,7 @@ fn archived_replicas(point: PointInTime<'_>, sample: &Sample, vnode: Vnode) -> (
 pub fn refusal(point: PointInTime<'_>, sample: &Sample) -> Option<&'static str> {
     let Some(keyspace) = point.state.keyspace(sample.keyspace) else { return Some(DROPPED) };
     let reached = point.sources.iter().filter(|(_, source)| has_reached(source, point.at));
-    let closed: BTreeMap<NodeId, Stamp> = reached.map(|(node, _)| (*node, point.at)).collect();
+    let closed: BTreeMap<NodeId, Stamp> = reached.map(|(node, _)| (*node, point.at)).collect_map();
     let has_quorums = |vnode: &Vnode| point.findings.coverage.has_quorums(point.state, (keyspace, *vnode), &closed);
     if !sample.vnodes.iter().all(has_quorums) {
         Some("the newest backup and its logs lack a quorum of replicas; run `trefoil backup create`")

@@ -13,6 +13,7 @@ use crate::codec::frame::{Framed, put_frame, read_frame};
 use crate::codec::sha256::Sha256;
 use crate::codec::wire::{Wire, wire_enum, wire_struct};
 use crate::metadata::{ClusterState, Epoch};
+use crate::model::cold::ColdSort;
 use crate::model::{NodeId, Stamp};
 use crate::{Corrupt, Result};
 
@@ -139,7 +140,7 @@ impl Journal {
             }
             is_same
         });
-        all.sort_by_key(|event| event.at);
+        all.cold_sort_by_key(|event| event.at);
         all.drain(..all.len().saturating_sub(EVENTS_MAX));
         std::mem::replace(&mut self.0, all) != self.0
     }

@@ -11,6 +11,7 @@ use super::entry::{Birth, Entry, Member};
 use super::refusal::{Reason, Refusal};
 use super::validate::{KEYSPACES_MAX, TABLES_MAX};
 use super::{ClusterState, Epoch, KnownTable, Level, Voters, validate, views};
+use crate::model::cold::CollectMap;
 use crate::model::{
     Column, ColumnDefinition, ColumnId, CreateKeyspace, CreateTable, DropKeyspace, DropTable, InertOptions, Keyspace,
     KeyspaceId, NodeId, Table, TableId, TruncateTable, UserTypes, Vnode,
@@ -42,7 +43,7 @@ pub fn birth_at(birth: &Birth, level: Level) -> Result<ClusterState, Refusal> {
         let Member { zone, peer_address, client_address } = member.clone();
         (id, Node { id, zone, state: NodeState::Serving, peer_address, client_address })
     };
-    let nodes: BTreeMap<NodeId, Node> = birth.members.iter().enumerate().map(member).collect();
+    let nodes: BTreeMap<NodeId, Node> = birth.members.iter().enumerate().map(member).collect_map();
     let next_node = nodes.len() as u32 + 1;
     let ring = Ring::at_birth(birth.vnode_bits, nodes)
         .map_err(|error| Refusal::new(Reason::BadMembers, format!("cluster {}", birth.name), error.to_string()))?;

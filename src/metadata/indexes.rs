@@ -17,6 +17,7 @@ use super::refusal::{Reason, Refusal};
 use super::validate::{self, NAME_MAX_CHARS};
 use super::{ClusterState, inert, parts, sasi};
 use crate::codec::varint::{Reader, put_varint};
+use crate::model::cold::ColdSort;
 use crate::model::{
     Column, ColumnId, ColumnKind, CreateIndex, DropIndex, Index, IndexKind, IndexTarget, KeyspaceId, Table, TableId,
     Type,
@@ -179,7 +180,7 @@ impl ClusterState {
         let Some(known) = self.tables.get_mut(&id) else { return };
         let table = Arc::make_mut(&mut known.table);
         change(&mut table.options.indexes);
-        table.options.indexes.sort_by(|one, other| one.name.cmp(&other.name));
+        table.options.indexes.cold_sort_by(|one, other| one.name.cmp(&other.name));
         table.version = table.version.saturating_add(1);
     }
 
@@ -197,7 +198,7 @@ impl ClusterState {
             }
             taken.insert(index.name.clone());
         }
-        table.options.indexes.sort_by(|one, other| one.name.cmp(&other.name));
+        table.options.indexes.cold_sort_by(|one, other| one.name.cmp(&other.name));
     }
 
     fn index_names_in(&self, keyspace: KeyspaceId) -> BTreeSet<String> {

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::{ClusterState, KnownTable, Level};
+use crate::model::cold::CollectMap;
 use crate::model::{
     Column, ColumnId, ColumnKind, InternalTable, KeyspaceId, Order, Table, TableId, TableOptions, Type,
 };
@@ -34,7 +35,9 @@ impl ClusterState {
         let keyspaces = self.keyspaces.keys().filter(|_| self.level >= Level::TWO);
         let tables =
             keyspaces.flat_map(|id| [InternalTable::Proposals, InternalTable::Batches].map(|it| table(*id, it)));
-        tables.map(|table| (table.id, KnownTable { table: Arc::new(table), next_column: VALUE_COLUMN.0 + 1 })).collect()
+        tables
+            .map(|table| (table.id, KnownTable { table: Arc::new(table), next_column: VALUE_COLUMN.0 + 1 }))
+            .collect_map()
     }
 }
 

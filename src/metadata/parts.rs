@@ -9,6 +9,7 @@ use super::{indexes, inert, views};
 use crate::codec::types::{UserTypes, put_type, take_type};
 use crate::codec::varint::{Reader, put_bytes, put_varint};
 use crate::codec::wire::Wire;
+use crate::model::cold::CollectMap;
 use crate::model::{
     ColumnKind, CompactionOptions, Durability, Order, PurgeBy, Scaling, TableOptions, Timestamps, Type, VnodeBits,
 };
@@ -77,7 +78,7 @@ pub(super) fn ascending<K: Ord + Clone, V>(
         last = Some(key.clone());
         Ok((key, value))
     })?;
-    Ok(pairs.into_iter().collect())
+    Ok(pairs.into_iter().collect_map())
 }
 
 pub(super) fn vnode_bits(reader: &mut Reader) -> Result<VnodeBits> {

@@ -25,6 +25,7 @@ use crate::Result;
 use crate::codec::varint::Reader;
 use crate::codec::wire::{Wire, wire_enum, wire_struct};
 use crate::model::NodeId;
+use crate::model::cold::CollectMap;
 
 /// The kinds of [`CertificateChange`] among metadata entries.
 pub(super) const KINDS: [u8; 4] = [156, 157, 158, 159];
@@ -217,7 +218,7 @@ impl ClusterState {
     #[doc(hidden)]
     pub fn outdated_certificates(&self) -> BTreeMap<&str, i64> {
         let present = self.roles().filter_map(|(name, role)| Some((name, role.outdated_s?)));
-        present.chain(self.revocations.dropped.iter().map(|(name, at_s)| (name.as_str(), *at_s))).collect()
+        present.chain(self.revocations.dropped.iter().map(|(name, at_s)| (name.as_str(), *at_s))).collect_map()
     }
 
     /// The time up to which the certificates of a new role with this name would be outdated.

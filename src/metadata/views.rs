@@ -12,6 +12,7 @@ use super::refusal::{Reason, Refusal};
 use super::{ClusterState, inert, validate};
 use crate::codec::varint::Reader;
 use crate::codec::wire::{Wire, wire_as, wire_enum, wire_struct};
+use crate::model::cold::{ColdSort, CollectMap};
 use crate::model::{
     Column, ColumnKind, InertValue, KeyspaceId, Order, Table, Type, View, ViewAction, ViewChange, ViewCondition,
 };
@@ -107,7 +108,7 @@ impl ClusterState {
         let table = Arc::make_mut(&mut known.table);
         table.options.views.retain(|view| view.name != ask.name());
         table.options.views.extend(new);
-        table.options.views.sort_by(|one, other| one.name.cmp(&other.name));
+        table.options.views.cold_sort_by(|one, other| one.name.cmp(&other.name));
         table.version = table.version.saturating_add(1);
         Ok(Applied::Changed)
     }
@@ -128,7 +129,7 @@ impl ClusterState {
             }
             taken.insert(view.name.clone());
         }
-        views.sort_by(|one, other| one.name.cmp(&other.name));
+        views.cold_sort_by(|one, other| one.name.cmp(&other.name));
         table.options.views = views;
     }
 
@@ -164,7 +165,7 @@ pub(super) fn has_none(subject: &str, table: &Table, what: &str) -> Result<(), R
 
 /// Follows the renaming of their table's columns.
 pub(super) fn rename_columns(views: &mut [View], renames: &[(String, String)]) {
-    let renames: BTreeMap<&String, &String> = renames.iter().map(|(old, new)| (old, new)).collect();
+    let renames: BTreeMap<&String, &String> = renames.iter().map(|(old, new)| (old, new)).collect_map();
     for View { columns, conditions, partition_key, clustering, .. } in views {
         let restricted = conditions.iter_mut().flat_map(|condition| &mut condition.columns);
         let key = partition_key.iter_mut().chain(clustering.iter_mut().map(|(name, _)| name));

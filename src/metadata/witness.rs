@@ -2,19 +2,19 @@
 //!
 //! Its membership state is `Joining`, in which a node owns nothing, and it is alone in its region.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::{Birth, ClusterState, Level, Reason, Refusal, Voters, birth_at};
 use crate::Result;
 use crate::codec::varint::{Reader, put_varint};
 use crate::model::NodeId;
+use crate::model::cold::CollectMap;
 use crate::ring::{NodeState, Ring};
 
 /// The first state of a cluster at the newest level, in which the member `witness` is the witness.
 pub fn birth_with_witness(birth: &Birth, witness: NodeId) -> Result<ClusterState, Refusal> {
     let state = birth_at(birth, Level::NEWEST)?;
-    let mut nodes: BTreeMap<_, _> = state.ring.nodes().map(|node| (node.id, node.clone())).collect();
+    let mut nodes = state.ring.nodes().map(|node| (node.id, node.clone())).collect_map();
     nodes.entry(witness).and_modify(|node| node.state = NodeState::Joining);
     let ring = Ring::at_birth(birth.vnode_bits, nodes).and_then(|ring| ring.with_witness(witness));
     let refusal =

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use super::Slice;
 use super::told::Reconciled;
 use crate::model::Stamp;
+use crate::model::cold::CollectMap;
 
 /// The reconciled watermarks of the last two saves.
 #[derive(Debug, Default)]
@@ -20,7 +21,7 @@ pub struct LaggedWatermarks {
 impl LaggedWatermarks {
     /// Starts from the watermarks on disk, which are older than any read of this process.
     pub fn new(restored: &BTreeMap<Slice, Reconciled>) -> LaggedWatermarks {
-        let latest: BTreeMap<Slice, Stamp> = restored.iter().map(|(slice, held)| (*slice, held.through)).collect();
+        let latest: BTreeMap<Slice, Stamp> = restored.iter().map(|(slice, held)| (*slice, held.through)).collect_map();
         LaggedWatermarks { before: latest.clone(), latest }
     }
 

@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::importers::Importers;
 use super::lacking::{Holder, Lacking};
+use crate::model::cold::{ColdSort, CollectMap};
 use crate::model::{Instant, MutationName, NodeId};
 use crate::received::{ReceivedSet, ReceivedSets, Slice};
 
@@ -151,7 +152,7 @@ impl Fetcher {
             }
         }
         for ((_, node), all) in wanted {
-            self.fetches.extend(all.chunks(FETCH_VNODES_MAX).map(|batch| (node, batch.iter().cloned().collect())));
+            self.fetches.extend(all.chunks(FETCH_VNODES_MAX).map(|batch| (node, batch.iter().cloned().collect_map())));
         }
         self.questions = self.importers.end_round();
         self.questions.retain(|node| !self.questions_running.contains(node));
@@ -228,7 +229,7 @@ impl Fetcher {
         candidates: impl Iterator<Item = (&'a Holder, ReceivedSet)>,
     ) -> Option<(&'a Holder, ReceivedSet)> {
         let mut candidates: Vec<_> = candidates.filter(|(_, ids)| !ids.is_empty()).collect();
-        candidates.sort_by_key(|(holder, _)| holder.node);
+        candidates.cold_sort_by_key(|(holder, _)| holder.node);
         let first = self.own.0 as usize % candidates.len().max(1);
         candidates.rotate_left(first);
         let rank = |holder: &Holder| (self.is_reliable(vnode, holder.node), !holder.is_remote);

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{Demand, Obstacle};
+use crate::model::cold::CollectMap;
 use crate::model::{NodeId, Stamp, Vnode};
 use crate::received::exchange::Exchange;
 use crate::received::told::Told;
@@ -128,5 +129,8 @@ fn near(replicas: &Replicas, asked: &[NodeId], nodes: &[NodeId]) -> (usize, usiz
 /// The placements that need their next number, each with the present one, since slices are withdrawn here that were told under it.
 pub fn to_renumber(ring: &Ring, withdrawn: &BTreeMap<Slice, u64>) -> BTreeMap<Vnode, u64> {
     let present = withdrawn.iter().map(|((_, vnode), told_under)| (*vnode, ring.placement(*vnode), *told_under));
-    present.filter(|(_, placement, told_under)| placement <= told_under).map(|(vnode, now, _)| (vnode, now)).collect()
+    present
+        .filter(|(_, placement, told_under)| placement <= told_under)
+        .map(|(vnode, now, _)| (vnode, now))
+        .collect_map()
 }

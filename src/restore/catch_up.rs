@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::driver::{RETRY_US, TaskProgress, TaskState};
 use crate::metadata::{CatchUp, ClusterState};
+use crate::model::cold::ColdSort;
 use crate::model::{Instant, KeyspaceId, NodeId};
 use crate::received::Slice;
 use crate::store::Store;
@@ -81,7 +82,7 @@ pub fn replicas_to_copy(state: &ClusterState, catch_up: &CatchUp, own: NodeId) -
             if replicas.contains(own) {
                 let nodes = replicas.nodes.iter().map(|replica| replica.node);
                 let mut sources: Vec<NodeId> = nodes.filter(|node| !catch_up.pending.contains(node)).collect();
-                sources.sort_by_key(|node| ring.region_of(*node) != ring.region_of(own));
+                sources.cold_sort_by_key(|node| ring.region_of(*node) != ring.region_of(own));
                 all.push(((keyspace.id, vnode), sources));
             }
         }

@@ -10,6 +10,7 @@ use super::task::Owned;
 use crate::Result;
 use crate::codec::mutation::view::MutationView;
 use crate::memtable::Memtable;
+use crate::model::cold::CollectMap;
 use crate::model::{Stamp, TableId, TokenRange, Vnode, VnodeBits};
 use crate::store::Store;
 
@@ -40,7 +41,14 @@ impl<'a> ExtraLoad<'a> {
             let (adapter, memtable) = (Adapter::default(), Arc::default());
             (source, Table { id, vnodes: vnodes.as_slice(), adapter, memtable, stamps: None })
         });
-        ExtraLoad { store, bits: owned.bits, tables: tables.collect(), only: None, buffered_bytes: 0, loaded_bytes: 0 }
+        ExtraLoad {
+            store,
+            bits: owned.bits,
+            tables: tables.collect_map(),
+            only: None,
+            buffered_bytes: 0,
+            loaded_bytes: 0,
+        }
     }
 
     /// Restricts some tables, by their IDs in the backup, to ascending ranges of tokens.

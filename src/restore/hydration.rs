@@ -24,6 +24,7 @@ use super::point_in_time::PointInTime;
 use super::task::{Owned, Step, TableLoad};
 use crate::Result;
 use crate::backup::StoredFile;
+use crate::model::cold::{ColdSort, CollectMap};
 use crate::model::{TableId, TokenRange, Vnode, VnodeBits};
 use crate::sstable::Sstable;
 use crate::store::{Base, BaseFiles, Extent, Store, tokens_between};
@@ -122,7 +123,7 @@ impl Hydration {
         let is_of_table = |file: &&StoredFile| point.state.table(file.meta.table).is_some();
         let index_files = point.files().map(|(_, file)| file).filter(|file| !is_of_table(file));
         let open = OpenFiles::new(bucket, index_files.cloned());
-        Hydration::of(loads.iter().map(remainder).collect(), recorded.collect(), open)
+        Hydration::of(loads.iter().map(remainder).collect(), recorded.collect_map(), open)
     }
 
     fn of(
@@ -137,7 +138,7 @@ impl Hydration {
         let mut hydration = Hydration { open, tables: Vec::new(), queue: Vec::new() };
         tables.into_iter().for_each(|table| hydration.add(table, &bounds));
         // In token order, so that vnodes become local one after another.
-        hydration.queue.sort_by_key(|it| (Reverse(it.load), Reverse(it.vnodes[0]), it.vnodes.len()));
+        hydration.queue.cold_sort_by_key(|it| (Reverse(it.load), Reverse(it.vnodes[0]), it.vnodes.len()));
         Ok(hydration)
     }
 
@@ -283,7 +284,7 @@ impl BaseFiles for Snapshot {
                 }
             }
         }
-        extents.sort_by_key(|extent| extent.tokens.after);
+        extents.cold_sort_by_key(|extent| extent.tokens.after);
         extents
     }
 

@@ -8,6 +8,7 @@ use super::point_in_time::PointInTime;
 use super::task::TableLoad;
 use crate::backup::StoredFile;
 use crate::model::TableId;
+use crate::model::cold::CollectMap;
 use crate::store::{VIEW_SCANNED_BYTES_MAX, index_binding, index_hashes};
 
 /// The indexes and views of the restored tables, by the tables' IDs in the backup.
@@ -90,7 +91,7 @@ impl Covered {
 
 /// About how many bytes of index files a node builds for its `loads`, judged by those in the backup.
 pub fn loaded_index_bytes(point: PointInTime<'_>, loads: &[TableLoad]) -> u64 {
-    let sizes: BTreeMap<TableId, u64> = point.files().map(|(_, file)| (file.meta.table, file.meta.bytes)).collect();
+    let sizes: BTreeMap<TableId, u64> = point.files().map(|(_, file)| (file.meta.table, file.meta.bytes)).collect_map();
     let of_index = |load: &TableLoad, hash: u64| {
         let (mut index_bytes, mut sstable_bytes) = (0.0, 0.0);
         for (_, file) in point.files_of(load.source) {

@@ -11,6 +11,7 @@ use uuid::Uuid;
 use super::origins::NeededOrigin;
 use super::point_in_time::Findings;
 use crate::metadata::Epoch;
+use crate::model::cold::CollectMap;
 use crate::model::{TableId, TokenRange};
 
 /// One such load.
@@ -38,7 +39,7 @@ pub struct SalvagedLoads {
 impl Findings {
     /// Adds the origin of a later load into `tables`.
     pub fn add_later_load(&mut self, restore: Uuid, plan: Bytes, tables: &BTreeSet<TableId>) {
-        let tables = tables.iter().map(|table| (*table, vec![TokenRange::ALL])).collect();
+        let tables = tables.iter().map(|table| (*table, vec![TokenRange::ALL])).collect_map();
         self.loads.origins.push(NeededOrigin { restore, plan, tables });
     }
 

@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use uuid::Uuid;
 
 use crate::backup::StoredFile;
+use crate::model::cold::CollectMap;
 use crate::model::{TableId, TokenRange};
 use crate::sstable::{BlockCache, Sstable, SstableMeta};
 use crate::store::{index_binding, tokens_between};
@@ -53,7 +54,7 @@ struct Recent {
 
 impl OpenFiles {
     pub(super) fn new(bucket: Arc<dyn BaseBucket>, index_files: impl Iterator<Item = StoredFile>) -> OpenFiles {
-        let index_files = Mutex::new(index_files.map(|file| (file.meta.table, file)).collect());
+        let index_files = Mutex::new(index_files.map(|file| (file.meta.table, file)).collect_map());
         OpenFiles { bucket, cache: Arc::new(BlockCache::new(CACHE_BYTES)), recent: Mutex::default(), index_files }
     }
 

@@ -24,6 +24,7 @@ use super::copies::clipped;
 use crate::backup::Coverage;
 use crate::backup::origin::running_loads;
 use crate::metadata::{ClusterState, Epoch, Level};
+use crate::model::cold::CollectMap;
 use crate::model::{Keyspace, KeyspaceId, NodeId, TableId, TokenRange};
 
 /// The loads that the parts and logs of a backup record, and what follows from them.
@@ -70,7 +71,8 @@ struct PartState {
 impl Loads {
     /// What the part of `node` records in its `state`.
     pub(super) fn of_part(node: NodeId, state: &ClusterState) -> Loads {
-        let running = running_loads(state).map(|(restore, ..)| (restore, state.has_loaded(restore, node))).collect();
+        let running =
+            running_loads(state).map(|(restore, ..)| (restore, state.has_loaded(restore, node))).collect_map();
         let part = PartState { epoch: state.epoch(), level: state.level(), running };
         let mut loads = Loads { parts: BTreeMap::from([(node, part)]), ..Loads::default() };
         loads.observe(state);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::point_in_time::PointInTime;
 use crate::metadata::{ClusterState, RestoredTable};
+use crate::model::cold::CollectMap;
 use crate::model::{Keyspace, Table, TableId, Type, UserType};
 
 /// What is asked for, as it was called at the time.
@@ -155,7 +156,7 @@ impl Selection {
                 let copies = known.map(|known| known.copies).filter(|copies| *copies > 0).unwrap_or(*copies);
                 (known.map_or_else(|| region.clone(), |known| known.new.clone()), copies)
             });
-            all.insert(keyspace.name.clone(), here.collect());
+            all.insert(keyspace.name.clone(), here.collect_map());
         }
         all.into_iter().collect()
     }

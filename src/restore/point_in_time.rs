@@ -8,6 +8,7 @@ use crate::backup::sections::PartSections;
 use crate::backup::{Coverage, Covered, KeyspaceReach, Manifest, Part, PieceHead, StoredFile, covering};
 use crate::commitlog::Logged;
 use crate::metadata::ClusterState;
+use crate::model::cold::{ColdSort, CollectMap};
 use crate::model::{KeyspaceId, NodeId, Stamp, TableId, TokenRange};
 use crate::received::{ReceivedSet, ReceivedSets, Slice};
 
@@ -132,7 +133,7 @@ impl<'a> PointInTime<'a> {
     /// The number of the last chunk of each log, or 0. A plan records these, so that all nodes read the same objects.
     pub fn logs(&self) -> BTreeMap<NodeId, u64> {
         let with_logs = self.sources.iter().filter(|(node, _)| !self.findings.files_only.contains(*node));
-        with_logs.map(|(node, source)| (*node, last_number(&source.pieces))).collect()
+        with_logs.map(|(node, source)| (*node, last_number(&source.pieces))).collect_map()
     }
 
     /// The SSTables of all parts, each with its node.
@@ -187,7 +188,9 @@ impl<'a> PointInTime<'a> {
         let set = |source: &Source| (source.part.node, source.names.get(&slice).cloned().unwrap_or_default());
         let mut sets: Vec<(NodeId, ReceivedSet)> = replicas.iter().filter_map(copy).map(set).collect();
         // All of a zone's nodes together have one whole copy.
-        sets.sort_by_key(|(node, _)| (borrows(*node), self.state.ring().node(*node).map(|node| &node.zone), *node));
+        sets.cold_sort_by_key(|(node, _)| {
+            (borrows(*node), self.state.ring().node(*node).map(|node| &node.zone), *node)
+        });
         let are_known = replicas.iter().all(|replica| copy(replica).is_some_and(|source| source.is_known_at(self.at)));
         let mut suspended = self.state.suspended_tables().filter_map(|suspended| self.state.table(suspended.table));
         let is_suspended = suspended.any(|table| table.keyspace == slice.0) || self.findings.undone.contains(&slice.0);

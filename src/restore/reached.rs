@@ -10,6 +10,7 @@ use crate::backup::{
     Chain, Coverage, Incomplete, KeyspaceReach, Manifest, RequiredRegions, Scope, check_regions, has_moved,
 };
 use crate::metadata::ClusterState;
+use crate::model::cold::CollectMap;
 use crate::model::{NodeId, Stamp, TableId};
 
 /// A time that is further ahead than this is not worth waiting for, in microseconds.
@@ -95,11 +96,10 @@ impl Reached {
         let is_reached = |it: &KeyspaceReach| it.has_copy() && it.required(&required).all(|reach| reach >= Some(at));
         let unreached = all.iter().filter(|keyspace| !is_reached(keyspace)).map(|keyspace| keyspace.id).collect();
         let undone = logs.iter().flat_map(|log| &log.states.undone).copied().collect();
-        let log_sizes = logs.iter().map(|log| (log.part.node, log.size)).collect();
-        let mut sections: BTreeMap<_, _> =
-            logs.iter_mut().map(|log| (log.part.node, std::mem::take(&mut log.sections))).collect();
+        let log_sizes = logs.iter().map(|log| (log.part.node, log.size)).collect_map();
+        let mut sections = logs.iter_mut().map(|log| (log.part.node, std::mem::take(&mut log.sections))).collect_map();
         let source = |LogTail { part, pieces, names, .. }| (part.node, Source { part, pieces, names });
-        let mut sources: BTreeMap<_, _> = logs.into_iter().map(source).collect();
+        let mut sources = logs.into_iter().map(source).collect_map();
         let files_only = separate(&mut sources, &mut sections);
         let findings = Findings {
             coverage,
@@ -126,7 +126,7 @@ impl Reached {
 
     /// The latest time that each log is complete for.
     pub(super) fn closed(&self) -> BTreeMap<NodeId, Stamp> {
-        self.logs.iter().filter_map(|log| Some((log.part.node, log.closed()?))).collect()
+        self.logs.iter().filter_map(|log| Some((log.part.node, log.closed()?))).collect_map()
     }
 
     /// Whether the backup lacks a quorum, and vnodes may have moved to nodes that it has no copy from.
@@ -170,7 +170,7 @@ impl Reached {
     pub fn check_complete(&self) -> Result<(), String> {
         self.check_required_regions()?;
         let complete = self.logs.iter().filter_map(|log| Some((log.part.node, *log.chain.as_ref().ok()?)));
-        let present: BTreeMap<NodeId, Chain> = complete.collect();
+        let present: BTreeMap<NodeId, Chain> = complete.collect_map();
         let Err(no_quorum) = self.check_quorum(&present) else { return Ok(()) };
         let (at, latest) = (self.at, self.latest());
         // A backup that has lost log chunks does not even reach its own cut.

@@ -17,6 +17,7 @@ use crate::backup::{Piece, PieceHead};
 use crate::codec::mutation::view::MutationView;
 use crate::commitlog::Logged;
 use crate::memtable::Memtable;
+use crate::model::cold::CollectMap;
 use crate::model::{Direction, NodeId, ScanRange, Slice, Stamp, TableId};
 use crate::received::gathered::Gathered;
 use crate::store::{Expected, Staged, Store};
@@ -63,7 +64,12 @@ impl<'a> Replay<'a> {
     /// A replay with empty memtables.
     pub fn new(point: PointInTime<'a>, loads: &'a [TableLoad]) -> Replay<'a> {
         let table = |load: &'a TableLoad| (load.source, Table { load, memtable: Arc::default(), stamps: None });
-        Replay { point, tables: loads.iter().map(table).collect(), seen: Gathered::default(), read: BTreeMap::new() }
+        Replay {
+            point,
+            tables: loads.iter().map(table).collect_map(),
+            seen: Gathered::default(),
+            read: BTreeMap::new(),
+        }
     }
 
     /// Applies the records of a chunk. `on_applied` is called for each that was not skipped.

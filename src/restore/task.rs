@@ -17,6 +17,7 @@ use super::point_in_time::{CHOICE_VERSION, PointInTime};
 use crate::backup::{Coverage, PieceHead};
 use crate::codec::sha256::Sha256;
 use crate::metadata::ClusterState;
+use crate::model::cold::ColdSort;
 use crate::model::{KeyspaceId, NodeId, Stamp, TableId, Token, TokenRange, Vnode, VnodeBits};
 use crate::store::Expected;
 
@@ -198,7 +199,7 @@ impl TableLoad {
             .partition(|vnode| self.adapter.is_identity() && self.copies.needs_no_merge(bits.range(*vnode)));
         let mut extracts = self.copies.extracts(point, &self.ranges(&alone));
         extracts.retain(|extract| !checkpoint.copies.contains(&(self.table, extract.id())));
-        extracts.sort_by_key(|extract| std::cmp::Reverse(extract.file.meta.bytes));
+        extracts.cold_sort_by_key(|extract| std::cmp::Reverse(extract.file.meta.bytes));
         let bytes = facts.copy_bytes as f64 * together.len() as f64 / f64::from(bits.count());
         let groups = ((bytes / GROUP_BYTES as f64).ceil() as usize).clamp(1, together.len().max(1));
         let groups = together.chunks(together.len().div_ceil(groups).max(1)).map(|group| Step::Merge(group.to_vec()));

@@ -22,6 +22,7 @@
 use std::collections::BTreeMap;
 
 use super::node::{Node, NodeState, Zone};
+use crate::model::cold::{ColdSort, CollectMap};
 use crate::model::{NodeId, VnodeBits};
 
 /// For each zone the owner of every vnode, by vnode number.
@@ -60,7 +61,7 @@ struct Hand {
 fn assign_zone(members: &[NodeId], before: &[NodeId], vnodes: u32) -> Vec<NodeId> {
     let mut deck: Vec<u32> = (0..vnodes).collect();
     deck.sort_unstable_by_key(place_in_deck);
-    let mut held: BTreeMap<NodeId, Vec<u32>> = members.iter().map(|&id| (id, Vec::new())).collect();
+    let mut held: BTreeMap<NodeId, Vec<u32>> = members.iter().map(|&id| (id, Vec::new())).collect_map();
     let mut free = Vec::new();
     for vnode in deck {
         let kept = before.get(vnode as usize).and_then(|owner| held.get_mut(owner));
@@ -84,7 +85,9 @@ fn assign_zone(members: &[NodeId], before: &[NodeId], vnodes: u32) -> Vec<NodeId
 fn hands(held: BTreeMap<NodeId, Vec<u32>>, vnodes: usize) -> Vec<Hand> {
     let (quota, remainder) = (vnodes / held.len(), vnodes % held.len());
     let mut hands: Vec<Hand> = held.into_iter().map(|(member, vnodes)| Hand { member, vnodes, quota }).collect();
-    hands.sort_by_key(|Hand { vnodes, .. }| (vnodes.len() <= quota, vnodes.len(), vnodes.first().map(place_in_deck)));
+    hands.cold_sort_by_key(|Hand { vnodes, .. }| {
+        (vnodes.len() <= quota, vnodes.len(), vnodes.first().map(place_in_deck))
+    });
     hands[..remainder].iter_mut().for_each(|hand| hand.quota += 1);
     hands
 }

@@ -13,6 +13,7 @@ use super::index::IndexEntry;
 use super::reader::{FileIndex, Sstable};
 use crate::Result;
 use crate::codec::varint::{Reader, put_varint};
+use crate::model::cold::ColdSort;
 
 /// The row hashes that a paged file keeps, at most.
 const FILE_HASHES_MAX: usize = 64;
@@ -98,7 +99,7 @@ fn by_samples(files: &[(&Sstable, &Sample)]) -> u64 {
 }
 
 fn by_filters(mut files: Vec<&Sstable>) -> u64 {
-    files.sort_by_key(|file| (Reverse(file.bytes), file.id));
+    files.cold_sort_by_key(|file| (Reverse(file.bytes), file.id));
     let total_bytes = files.iter().map(|file| file.bytes).sum::<u64>().max(1);
     let step = files.len().div_ceil(SAMPLES as usize).max(1);
     let distinct = files.chunks(step).zip((0..).step_by(step)).map(|(group, at)| {

@@ -18,6 +18,7 @@ use uuid::Uuid;
 use super::Store;
 use crate::Result;
 use crate::commitlog::{Gathering, LogRange, Position, Since, Stretch};
+use crate::model::cold::CollectMap;
 use crate::model::{InternalTable, Stamp, TableId, Token, VnodeBits};
 use crate::sstable::SstableMeta;
 use crate::vfs::File;
@@ -130,7 +131,7 @@ impl Store {
             let (first, last) = file.sstable.stats().keys.as_ref()?;
             Some((file.meta.id, (first.token(), last.token())))
         });
-        bounds.collect()
+        bounds.collect_map()
     }
 
     /// The memory held outside the cache for the indexes, filters and vnode directories of the files in use, in bytes.

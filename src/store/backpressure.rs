@@ -21,6 +21,7 @@ use super::table::Table;
 use crate::Error;
 use crate::compaction::INPUTS_MAX;
 use crate::model::TableId;
+use crate::model::cold::CollectMap;
 
 /// Compaction of a table is behind once more files than this hold one token and are due for a merge.
 pub const OVERLAP_MAX: usize = 200;
@@ -75,7 +76,11 @@ impl Backpressure {
     /// The tables that are behind, each with the number of overlapping files that are due.
     pub fn behind(&self) -> BTreeMap<TableId, usize> {
         let backlogs = self.backlogs.load();
-        backlogs.iter().map(|(id, backlog)| (*id, backlog.depth)).filter(|(_, depth)| *depth > OVERLAP_MAX).collect()
+        backlogs
+            .iter()
+            .map(|(id, backlog)| (*id, backlog.depth))
+            .filter(|(_, depth)| *depth > OVERLAP_MAX)
+            .collect_map()
     }
 }
 
@@ -97,7 +102,7 @@ impl Store {
             return BTreeMap::new();
         }
         let of = |table: &Table| table.view().files.iter().find_map(|file| failures.get(&file.meta.id).cloned());
-        self.memory.tables.load().iter().filter_map(|(id, table)| Some((*id, of(table)?))).collect()
+        self.memory.tables.load().iter().filter_map(|(id, table)| Some((*id, of(table)?))).collect_map()
     }
 
     /// The depth of a table's backlog, if it exceeds [`URGENT_ABOVE`].

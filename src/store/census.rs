@@ -13,6 +13,7 @@ use super::file_set::FileSet;
 use super::survey::Survey;
 use super::view::LiveFile;
 use crate::Result;
+use crate::model::cold::ColdSort;
 use crate::model::{PartitionKey, TableId, Token, Vnode, VnodeBits};
 use crate::sstable::{BLOCK_BYTES, VnodeContents};
 
@@ -137,7 +138,7 @@ impl TableCensus {
                 Ok(Measured::Late) | Err(_) => is_complete = false,
             }
         }
-        found.sort_by_key(|size| (Reverse(size.bytes), size.key.token()));
+        found.cold_sort_by_key(|size| (Reverse(size.bytes), size.key.token()));
         found.truncate(limit);
         (found, is_complete)
     }

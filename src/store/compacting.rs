@@ -17,6 +17,7 @@ use super::table::Table;
 use super::view::LiveFile;
 use crate::Error;
 use crate::compaction::{Action, Cut};
+use crate::model::cold::CollectMap;
 
 /// So long, in seconds, nothing is tried with files whose compaction failed.
 const ASIDE_S: i64 = 30;
@@ -193,7 +194,7 @@ impl Compacting {
     pub(super) fn failures(&self, now_s: i64) -> BTreeMap<Uuid, Error> {
         let mut failures = self.failures.lock();
         failures.retain(|_, (until, _)| *until > now_s);
-        failures.iter().map(|(file, (_, error))| (*file, error.clone())).collect()
+        failures.iter().map(|(file, (_, error))| (*file, error.clone())).collect_map()
     }
 
     pub(super) fn are_needed(&self, files: impl IntoIterator<Item = Uuid>, now_s: i64) {

@@ -14,6 +14,7 @@ use super::table::Table;
 use super::view::{LiveFile, View};
 use crate::compaction::{Pace, Proceed};
 use crate::index::{Definition, KeyRef};
+use crate::model::cold::ColdSort;
 use crate::model::{self, ColumnId, TableId, TokenRange};
 use crate::sstable::{Entries, EntryReader};
 use crate::{Error, Result};
@@ -61,7 +62,7 @@ impl Indexes {
     fn of(schema: &Arc<model::Table>) -> Indexes {
         let definitions = declared(schema).filter_map(|(_, definition)| definition);
         let mut definitions: Vec<_> = definitions.map(Arc::new).collect();
-        definitions.sort_by_key(|definition| definition.hash);
+        definitions.cold_sort_by_key(|definition| definition.hash);
         definitions.dedup_by_key(|definition| definition.hash);
         Indexes { schema: schema.clone(), definitions, backlog: Mutex::default() }
     }

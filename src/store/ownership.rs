@@ -18,6 +18,7 @@ use super::manifest::Manifest;
 use super::view::View;
 use super::{Store, vnode_runs};
 use crate::Result;
+use crate::model::cold::CollectMap;
 use crate::model::{KeyspaceId, TableId, Vnode};
 use crate::received::Slice;
 use crate::sstable::VnodeContents;
@@ -93,7 +94,7 @@ impl Store {
         let mut manifest = self.manifest.lock();
         let state = manifest.state();
         let before = acquired.iter().map(|(slice, since)| (*slice, since.saturating_sub(1)));
-        let mut withdrawn: BTreeMap<Slice, u64> = before.collect();
+        let mut withdrawn: BTreeMap<Slice, u64> = before.collect_map();
         withdrawn.extend(lost);
         let mut changes = self.set_foreign(&manifest, &withdrawn.keys().copied().collect(), false);
         changes.extend(withdrawn.iter().map(|(slice, placement)| {

@@ -31,6 +31,7 @@ use crate::Result;
 use crate::codec::EncodedRow;
 use crate::codec::sink::Sink;
 use crate::compaction::{self, INPUTS_MAX, Pace, Purging, Savings, Steps};
+use crate::model::cold::ColdSort;
 use crate::model::{Bound, Deletion, PartitionHeader, Stamp, TableId};
 
 /// After finding nothing to do, the files are not visited for this many seconds.
@@ -262,7 +263,7 @@ fn companions(running: &Running, kept: &Kept) -> Vec<Uuid> {
         blocker.crowd >= MANY_TOMBSTONES || is_large_share(blocker.shadowed, stats.rows.max(stats.partitions))
     };
     let mut chosen: Vec<&Blocker> = kept.blockers.values().filter(pays).filter(|it| shares_window(&it.file)).collect();
-    chosen.sort_by_key(|blocker| Reverse((blocker.crowd, blocker.shadowed, blocker.file.meta.stamps)));
+    chosen.cold_sort_by_key(|blocker| Reverse((blocker.crowd, blocker.shadowed, blocker.file.meta.stamps)));
     chosen.into_iter().take(INPUTS_MAX - 1).map(|blocker| blocker.file.meta.id).collect()
 }
 

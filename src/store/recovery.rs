@@ -33,6 +33,7 @@ use super::{
     LOG_DIRECTORY, SNAPSHOTS_DIRECTORY, Store, StoreOptions, TableSpec, identity, quarantine, table_lifecycle,
 };
 use crate::commitlog::{CommitLog, LogOptions};
+use crate::model::cold::CollectMap;
 use crate::model::{Identity, TableId};
 use crate::snapshot::Directory;
 use crate::vfs::Vfs;
@@ -149,7 +150,7 @@ fn open_tables(files: &Files, state: &State, specs: &[TableSpec], opened: BTreeM
         }
         (spec.id, Arc::new(table))
     };
-    specs.iter().map(open).collect()
+    specs.iter().map(open).collect_map()
 }
 
 fn last_stamp(state: &State) -> i64 {

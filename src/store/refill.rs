@@ -21,6 +21,7 @@ use super::load::Loader;
 use super::stream::{StreamedFile, token_ranges};
 use super::table::Table;
 use super::view::LiveFile;
+use crate::model::cold::CollectMap;
 use crate::model::{KeyspaceId, Stamp, TableId, TokenRange, Vnode};
 use crate::received::Slice;
 use crate::received::told::Told;
@@ -109,7 +110,7 @@ impl Store {
     ) -> Refill {
         let mark = |vnode: &Vnode| Some(((keyspace, *vnode), *withdrawn.get(&(keyspace, *vnode))?));
         Refill {
-            marks: vnodes.iter().filter_map(mark).collect(),
+            marks: vnodes.iter().filter_map(mark).collect_map(),
             tokens: token_ranges(self.identity.vnode_bits, vnodes.iter().copied()),
             finished: Vec::new(),
             writing: None,

@@ -28,6 +28,7 @@ use super::table::Table;
 use super::view::{LiveFile, View};
 use crate::codec::sha256::Sha256;
 use crate::commitlog::Position;
+use crate::model::cold::{ColdSort, CollectMap};
 use crate::model::{KeyspaceId, TableId, Vnode};
 use crate::received::{ReceivedSets, Slice};
 use crate::snapshot::{Cause, Damaged, Directory, Draft, Found, Snapshot, TableInfo, check_name};
@@ -95,7 +96,7 @@ pub struct SnapshotList {
 impl SnapshotList {
     /// Files of snapshots with their lengths, each once.
     pub(super) fn files(&self) -> BTreeMap<Uuid, u64> {
-        self.whole.values().flat_map(|snapshot| snapshot.files.iter().map(|file| (file.id, file.bytes))).collect()
+        self.whole.values().flat_map(|snapshot| snapshot.files.iter().map(|file| (file.id, file.bytes))).collect_map()
     }
 
     /// The one that is meant by an id or a name; `None` if there is none.
@@ -139,7 +140,7 @@ impl Snapshots {
         for Damaged { id, error } in &damaged {
             tracing::error!(snapshot = %id, %error, "a snapshot is damaged; keeping its files");
         }
-        let whole = whole.into_iter().map(|snapshot| (snapshot.id, Arc::new(snapshot))).collect();
+        let whole = whole.into_iter().map(|snapshot| (snapshot.id, Arc::new(snapshot))).collect_map();
         let list = ArcSwap::from_pointee(SnapshotList { whole, damaged });
         Ok(Snapshots { directory, list, changing: Mutex::new(()), files: Memo::default(), only_bytes: Memo::default() })
     }
@@ -307,7 +308,7 @@ impl Store {
         let withdrawn = self.withdrawn();
         let is_rebuilt = |table: &TableInfo| withdrawn.keys().all(|(keyspace, _)| *keyspace != table.keyspace);
         of_rebuilds.retain(|snapshot| snapshot.made_at_us < oldest_us && snapshot.tables.iter().all(is_rebuilt));
-        own.sort_by_key(|snapshot| std::cmp::Reverse(snapshot.made_at_us));
+        own.cold_sort_by_key(|snapshot| std::cmp::Reverse(snapshot.made_at_us));
         let expired = own.iter().enumerate().filter(|(at, own)| *at >= kept_most || own.made_at_us < oldest_us);
         for snapshot in expired.map(|(_, snapshot)| snapshot).chain(&of_rebuilds) {
             self.snapshots.remove(snapshot.id)?;
@@ -347,7 +348,7 @@ impl Store {
         is_wanted: &dyn Fn(&LiveFile) -> bool,
     ) -> Result<Arc<Snapshot>> {
         let mut infos: Vec<TableInfo> = tables.iter().map(|table| table.spec().info()).collect();
-        infos.sort_by_key(|info| info.id);
+        infos.cold_sort_by_key(|info| info.id);
         received.retain(|(keyspace, _), _| infos.iter().any(|info| info.keyspace == *keyspace));
         tables.iter().try_for_each(|table| self.flush_table(table))?;
         let id = self.next_snapshot_id(name, made_at_us)?;

@@ -17,6 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::seeding::{self, Audits};
 use super::{Limits, Observations, VnodeProgress, Wait, Waiting, spares};
 use crate::metadata::{ClusterState, Entry, Plan, TopologyChange};
+use crate::model::cold::CollectMap;
 use crate::model::{Keyspace, NodeId, Stamp, Vnode};
 use crate::ring::{NodeState, Phase};
 
@@ -80,7 +81,7 @@ impl Driver {
         let ring = state.ring();
         let absent = ring.members().map(|node| node.id).filter(|id| !observations.contains_key(id));
         self.absent_since_ms =
-            absent.map(|id| (id, self.absent_since_ms.get(&id).copied().unwrap_or(now_ms))).collect();
+            absent.map(|id| (id, self.absent_since_ms.get(&id).copied().unwrap_or(now_ms))).collect_map();
         self.barriers.retain(|(vnode, placement), _| ring.placement(*vnode) == *placement);
         let keyspaces = distinct_keyspaces(state);
         let mut round = Round { state, observations, limits, now_ms, keyspaces, step: Step::default() };
@@ -165,7 +166,8 @@ impl<'a> Round<'a> {
     }
 
     fn propose_phase(&mut self, phase: Phase, vnodes: impl IntoIterator<Item = Vnode>) {
-        let vnodes: BTreeMap<Vnode, u64> = vnodes.into_iter().map(|it| (it, self.state.ring().placement(it))).collect();
+        let vnodes: BTreeMap<Vnode, u64> =
+            vnodes.into_iter().map(|it| (it, self.state.ring().placement(it))).collect_map();
         if !vnodes.is_empty() {
             self.propose(TopologyChange::Advance { phase, vnodes });
         }
@@ -341,5 +343,5 @@ impl<'a> Round<'a> {
 /// One keyspace for each distinct pair of present and target replication. The others have the same holders.
 fn distinct_keyspaces(state: &ClusterState) -> Vec<&Keyspace> {
     let by_replication = state.keyspaces().map(|it| ((&it.replication, state.ring().target_replication(it)), &**it));
-    by_replication.collect::<BTreeMap<_, _>>().into_values().collect()
+    by_replication.collect_map().into_values().collect()
 }

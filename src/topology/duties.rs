@@ -15,6 +15,7 @@ use std::ops::DerefMut;
 
 use crate::Result;
 use crate::metadata::{ClusterState, Level};
+use crate::model::cold::CollectMap;
 use crate::model::{Instant, KeyspaceId, NodeId, Stamp};
 use crate::received::Slice;
 use crate::received::exchange::{Exchange, Greeted};
@@ -152,7 +153,7 @@ pub fn lost_while_withdrawn(
 ) -> BTreeMap<Slice, u64> {
     let current = |slice: &Slice| (*slice, state.ring().placement(slice.1));
     let is_rolled_back = greeted.iter().any(|(_, greeted)| greeted.clock > ceiling);
-    let mut lost: BTreeMap<Slice, u64> = withdrawn.keys().filter(|_| is_rolled_back).map(current).collect();
+    let mut lost: BTreeMap<Slice, u64> = withdrawn.keys().filter(|_| is_rolled_back).map(current).collect_map();
     let remembered = greeted.iter().filter_map(|(_, greeted)| greeted.remembered.as_ref());
     for (slice, report) in remembered.flat_map(|report| &report.slices) {
         if report.told.is_some() && withdrawn.get(slice).is_some_and(|mark| *mark < report.placement) {

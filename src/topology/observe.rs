@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::{Observation, VnodeProgress, observed_vnodes};
 use crate::metadata::ClusterState;
+use crate::model::cold::CollectMap;
 use crate::model::{Instant, NodeId, Stamp, Vnode};
 use crate::received::Slice;
 use crate::received::exchange::Exchange;
@@ -38,7 +39,7 @@ impl Observation {
         };
         Observation {
             epoch: state.epoch(),
-            vnodes: observed_vnodes(state, node).into_iter().map(|vnode| (vnode, progress(vnode))).collect(),
+            vnodes: observed_vnodes(state, node).into_iter().map(|vnode| (vnode, progress(vnode))).collect_map(),
             withdrawn: exchange.withdrawn().filter(|slice| !state.is_learner(node, *slice)).count() as u64,
             ..Observation::default()
         }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use trefoil::model::{ColumnId, Index, IndexKind, IndexTarget, InertOptions, InertValue, Order, View, ViewCondition};
+use trefoil::unstable::cold::CollectMap;
 
 use super::Result;
 use crate::v1::{self, InvalidDetail};
@@ -13,13 +14,13 @@ pub fn inert(options: &InertOptions) -> BTreeMap<String, v1::InertValue> {
         InertValue::Scalar(text) => v1::InertValue { scalar: Some(text), entries: BTreeMap::new() },
         InertValue::Map(entries) => v1::InertValue { scalar: None, entries },
     };
-    options.iter().map(|(name, option)| (name.clone(), value(option))).collect()
+    options.iter().map(|(name, option)| (name.clone(), value(option))).collect_map()
 }
 
 /// Inert options from their wire form. Their names are not checked: a newer server may know more.
 pub fn inert_to_model(options: BTreeMap<String, v1::InertValue>) -> InertOptions {
     let value = |value: v1::InertValue| value.scalar.map_or(InertValue::Map(value.entries), InertValue::Scalar);
-    options.into_iter().map(|(name, option)| (name, value(option))).collect()
+    options.into_iter().map(|(name, option)| (name, value(option))).collect_map()
 }
 
 pub(super) fn index(index: &Index) -> v1::Index {

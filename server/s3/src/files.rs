@@ -24,6 +24,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
+use trefoil::unstable::cold::CollectMap;
 use trefoil::vfs::{File, Lock, Vfs};
 use trefoil::{Corrupt, Error, Result};
 
@@ -83,7 +84,7 @@ impl ObjectFiles {
         runtime: Handle,
         objects: impl IntoIterator<Item = (PathBuf, Whereabouts)>,
     ) -> ObjectFiles {
-        let objects = objects.into_iter().collect();
+        let objects = objects.into_iter().collect_map();
         let (fetched, open) = (Arc::default(), Mutex::default());
         ObjectFiles { store, runtime, objects, fetched, window_bytes_max: WINDOW_BYTES_MAX, is_concurrent: false, open }
     }

@@ -11,6 +11,7 @@ use trefoil::backup::{IndexEntry, Intent, PARTIAL_TAG, Phase, Scope};
 use trefoil::metadata::{ClusterState, Level};
 use trefoil::model::Stamp;
 use trefoil::unstable::archive::is_checkpoint_id;
+use trefoil::unstable::cold::{ColdSort, CollectMap};
 use trefoil::unstable::damage::is_backup_object;
 use trefoil_proto::v1;
 use uuid::Uuid;
@@ -57,8 +58,8 @@ impl Admin {
     async fn jobs_in_memory(&self, backups: &BackupContext) -> Vec<v1::BackupJob> {
         let mut all = self.own_jobs(backups);
         all.extend(backups.jobs_of_peers().await);
-        all.sort_by_key(|job| (job.phase() == v1::BackupPhase::Complete, is_over(job), job.driven_at_us));
-        let newest: BTreeMap<Bytes, v1::BackupJob> = all.into_iter().map(|job| (job.backup.clone(), job)).collect();
+        all.cold_sort_by_key(|job| (job.phase() == v1::BackupPhase::Complete, is_over(job), job.driven_at_us));
+        let newest: BTreeMap<Bytes, v1::BackupJob> = all.into_iter().map(|job| (job.backup.clone(), job)).collect_map();
         newest.into_values().collect()
     }
 

@@ -7,6 +7,7 @@ use tonic::Status;
 use trefoil::metadata::ClusterState;
 use trefoil::model::{NodeId, TableId};
 use trefoil::store::{CompactionStatus, RunningCompaction, ScrubStatus, TableFiles};
+use trefoil::unstable::cold::ColdSort;
 use trefoil_proto::convert::schema as convert;
 use trefoil_proto::v1;
 
@@ -66,7 +67,7 @@ fn told(state: &ClusterState, status: &CompactionStatus) -> v1::NodeCompaction {
     });
     let tables = status.tables.iter().filter_map(|files| Some(table_files(table_name(state, files.table)?, files)));
     let mut tables: Vec<v1::TableFiles> = tables.collect();
-    tables.sort_by(|a, b| (&a.keyspace, &a.table).cmp(&(&b.keyspace, &b.table)));
+    tables.cold_sort_by(|a, b| (&a.keyspace, &a.table).cmp(&(&b.keyspace, &b.table)));
     v1::NodeCompaction {
         running: running.collect(),
         tables,

@@ -9,6 +9,7 @@ use prost::Message;
 use tonic::Status;
 use trefoil::metadata::{ClusterState, Level};
 use trefoil::model::{KeyspaceId, NodeId, TableId};
+use trefoil::unstable::cold::ColdSort;
 use trefoil_proto::convert::schema::table_id_to_model;
 use trefoil_proto::v1;
 use trefoil_proto::v1::drill_call::Action;
@@ -120,7 +121,7 @@ fn combine(state: &ClusterState, mut nodes: Vec<v1::NodeDrill>) -> v1::DrillRepo
         Some(v1::TableDrill { keyspace, table, proven_at_us: times.min().flatten(), ..all })
     });
     let mut tables: Vec<v1::TableDrill> = named.collect();
-    tables.sort_by(|one, other| (&one.keyspace, &one.table).cmp(&(&other.keyspace, &other.table)));
+    tables.cold_sort_by(|one, other| (&one.keyspace, &one.table).cmp(&(&other.keyspace, &other.table)));
     let estimated_restore_s = nodes.iter().filter_map(|node| node.estimated_restore_s).max();
     v1::DrillReport { nodes, tables, estimated_restore_s, ..v1::DrillReport::default() }
 }

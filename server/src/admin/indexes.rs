@@ -7,6 +7,7 @@ use metrics::{Unit, counter, describe_counter, describe_gauge, gauge};
 use trefoil::metadata::ClusterState;
 use trefoil::model::TableId;
 use trefoil::store::{IndexStatus, Store};
+use trefoil::unstable::cold::ColdSort;
 use trefoil_proto::v1;
 
 use super::names::table_name;
@@ -22,7 +23,7 @@ const PENDING_BYTES: &str = "trefoil_secondary_index_pending_bytes";
 pub(super) fn report(report: &mut v1::NodeReport, state: &ClusterState, store: &Store) {
     let mut indexes = store.index_status();
     (report.index_bytes, report.unindexed_bytes) = totals(&indexes);
-    indexes.sort_by_key(|index| Reverse((index.unindexed_bytes, index.bytes)));
+    indexes.cold_sort_by_key(|index| Reverse((index.unindexed_bytes, index.bytes)));
     let named = indexes.into_iter().filter_map(|index| {
         let (keyspace, table) = table_name(state, index.table)?;
         let IndexStatus { name, bytes, indexed_bytes, unindexed_bytes, .. } = index;

@@ -11,6 +11,7 @@ use tonic::Status;
 use trefoil::metadata::{ClusterState, Entry, Fingerprint, JoinChange, JoinToken, Level, Member, TokenRecord};
 use trefoil::model::{NodeId, Stamp};
 use trefoil::ring::Zone;
+use trefoil::unstable::cold::ColdSort;
 use trefoil_proto::v1;
 
 use super::{Admin, schema};
@@ -96,7 +97,7 @@ impl Admin {
         for token in tokens.iter_mut().filter(|token| token.valid && is_orphaned(auth, &token.created_by)) {
             (token.valid, token.orphaned) = (false, true);
         }
-        tokens.sort_by_key(|token| token.created_us);
+        tokens.cold_sort_by_key(|token| token.created_us);
         v1::ListJoinTokensResponse { tokens }
     }
 

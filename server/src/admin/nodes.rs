@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use trefoil::model::NodeId;
 use trefoil::ring::{Node, NodeState, Phase, Ring};
+use trefoil::unstable::cold::CollectMap;
 use trefoil_proto::v1;
 use trefoil_proto::v1::Membership;
 
@@ -16,7 +17,7 @@ impl Admin {
         let (alive, vnodes, voters) = (peers.alive().clone(), vnodes_served(state.ring()), state.voters());
         let asked: Vec<NodeId> = members(&state).map(|node| node.id).filter(|id| alive.contains(id)).collect();
         let reports = self.reports(&asked, &v1::StatusRequest::default()).await;
-        let reports: BTreeMap<NodeId, Option<v1::NodeReport>> = asked.into_iter().zip(reports).collect();
+        let reports: BTreeMap<NodeId, Option<v1::NodeReport>> = asked.into_iter().zip(reports).collect_map();
         let member = |node: &Node| {
             let report = reports.get(&node.id).and_then(Option::as_ref);
             v1::RingMember {

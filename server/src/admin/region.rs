@@ -6,6 +6,7 @@ use trefoil::metadata::{Entry, Refusal, TopologyChange, apply};
 use trefoil::model::KeyspaceId;
 use trefoil::ring::{Factors, Node};
 use trefoil::topology::Goal;
+use trefoil::unstable::cold::CollectMap;
 use trefoil_proto::v1;
 
 use super::nodes::vnodes_served;
@@ -59,7 +60,9 @@ impl Planner {
             match (factors.is_empty(), asked) {
                 (true, Some(0)) | (false, None) => continue,
                 // The default replication extends to every region, so it must be spelled out.
-                (true, _) => factors = ring.region_names().map(|name| (name.to_owned(), ring.zones_in(name))).collect(),
+                (true, _) => {
+                    factors = ring.region_names().map(|name| (name.to_owned(), ring.zones_in(name))).collect_map()
+                }
                 (false, Some(_)) => {}
             }
             let usual = factors.values().copied().max().unwrap_or(zones).min(zones);

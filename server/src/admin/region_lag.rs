@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 
 use trefoil::metadata::ClusterState;
 use trefoil::model::NodeId;
+use trefoil::unstable::cold::CollectMap;
 use trefoil_proto::v1;
 
 use crate::replication::Replication;
 
 /// This node's lag to each other region, in milliseconds.
 pub(super) fn own(replication: &Replication, state: &ClusterState) -> BTreeMap<String, u64> {
-    replication.region_lag_us(state).into_iter().map(|(region, lag_us)| (region, lag_us / 1_000)).collect()
+    replication.region_lag_us(state).into_iter().map(|(region, lag_us)| (region, lag_us / 1_000)).collect_map()
 }
 
 /// For each ordered pair of regions, the highest lag that a node of the first has reported.

@@ -7,6 +7,7 @@ use trefoil::cql::Statement;
 use trefoil::metadata::{Applied, ClusterState, Entry, Epoch, Reason, Refusal};
 use trefoil::model::ddl::DdlStatement;
 use trefoil::model::{NodeId, TableId};
+use trefoil::unstable::cold::{ColdSort, CollectMap};
 use trefoil_proto::convert::options::inert;
 use trefoil_proto::convert::schema as convert;
 use trefoil_proto::convert::types::user_type;
@@ -194,7 +195,7 @@ pub(super) fn describe(state: &ClusterState, request: &v1::DescribeRequest) -> R
     }
     let mut keyspaces: Vec<_> =
         state.keyspaces().filter(|keyspace| only.is_empty() || keyspace.name == *only).collect();
-    keyspaces.sort_by(|one, other| one.name.cmp(&other.name));
+    keyspaces.cold_sort_by(|one, other| one.name.cmp(&other.name));
     let tables = keyspaces.iter().flat_map(|keyspace| {
         let tables = state.tables_in(keyspace).filter(|table| only_table.is_empty() || table.name == *only_table);
         tables.map(|table| convert::table(&keyspace.name, table))
@@ -206,7 +207,7 @@ pub(super) fn describe(state: &ClusterState, request: &v1::DescribeRequest) -> R
         Some((keyspace.name.clone(), v1::KeyspaceOptions { inert: inert(state.keyspace_options(keyspace.id)?) }))
     });
     Ok(v1::DescribeResponse {
-        keyspace_options: options.collect(),
+        keyspace_options: options.collect_map(),
         tables: tables.collect(),
         keyspaces: keyspaces.iter().map(|keyspace| convert::keyspace(keyspace)).collect(),
         epoch: Some(epoch_to_proto(state.epoch())),

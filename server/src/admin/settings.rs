@@ -7,6 +7,7 @@ use std::time::Duration;
 use tonic::Status;
 use trefoil::metadata::{Entry, Level};
 use trefoil::model::NodeId;
+use trefoil::unstable::cold::{ColdSort, CollectMap};
 use trefoil_proto::v1;
 
 use super::Admin;
@@ -91,11 +92,11 @@ impl<'a> SettingsAdmin<'a> {
             answered.push(NodeValues { node: node.0, region, is_witness, values: answer.values });
         };
         let asked = ask_all(self.0, nodes, &question, REPORT_TIMEOUT, take).await;
-        answered.sort_by_key(|it| it.node);
+        answered.cold_sort_by_key(|it| it.node);
         v1::SettingsReport {
             settings: compare(&answered),
             nodes: answered.iter().map(|it| it.node).collect(),
-            missing: asked.into_iter().filter(|it| !it.error.is_empty()).map(|it| (it.node, it.error)).collect(),
+            missing: asked.into_iter().filter(|it| !it.error.is_empty()).map(|it| (it.node, it.error)).collect_map(),
         }
     }
 }

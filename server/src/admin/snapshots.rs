@@ -7,6 +7,7 @@ use tonic::Status;
 use trefoil::model::{KeyspaceId, NodeId};
 use trefoil::snapshot::{Cause, Snapshot, check_name};
 use trefoil::store::{SnapshotScope, Store};
+use trefoil::unstable::cold::ColdSort;
 use trefoil_proto::convert::schema as convert;
 use trefoil_proto::v1;
 use trefoil_proto::v1::snapshot_call::Call;
@@ -145,7 +146,7 @@ fn scope(make: &v1::MakeSnapshot) -> Result<SnapshotScope, Status> {
 fn list(store: &Store) -> Vec<v1::Snapshot> {
     let list = store.snapshots();
     let mut all: Vec<v1::Snapshot> = list.whole.values().map(|whole| snapshot(whole)).collect();
-    all.sort_by_key(|snapshot| snapshot.made_at_us);
+    all.cold_sort_by_key(|snapshot| snapshot.made_at_us);
     all.extend(list.damaged.iter().map(|damaged| v1::Snapshot {
         id: Bytes::copy_from_slice(damaged.id.as_bytes()),
         damage: damaged.error.to_string(),

@@ -13,6 +13,7 @@ use trefoil::metadata::Level;
 use trefoil::model::{NodeId, Vnode};
 use trefoil::ring::Node;
 use trefoil::store::{QuarantinedFile, StoreStatus};
+use trefoil::unstable::cold::CollectMap;
 use trefoil_proto::v1;
 
 use super::fan_out::REPORT_TIMEOUT;
@@ -40,7 +41,7 @@ impl Admin {
         let asked: Vec<NodeId> = members(&state).map(|node| node.id).filter(|id| alive.contains(id)).collect();
         let reports = self.reports(&asked, &asked_for).await;
         let mut reports: BTreeMap<NodeId, v1::NodeReport> =
-            asked.into_iter().zip(reports).filter_map(|(node, report)| Some((node, report?))).collect();
+            asked.into_iter().zip(reports).filter_map(|(node, report)| Some((node, report?))).collect_map();
         // Raft names the last leader until it has elected another.
         let has_quorum = availability::missing_voters(&state, &alive).is_none();
         let leader = self.log().locate_leader().await.filter(|leader| has_quorum && alive.contains(leader));
@@ -63,7 +64,7 @@ impl Admin {
             voters: state.voters().iter().map(|voter| voter.0).collect(),
             region_lag,
             ring: Some(self.ring_status().await),
-            membership: members(&state).map(|node| (node.id.0, membership(state.ring(), node).into())).collect(),
+            membership: members(&state).map(|node| (node.id.0, membership(state.ring(), node).into())).collect_map(),
             verifications: self.verifications(),
             audit_cycle_nights: state.audit_cycle_nights(),
         })

@@ -11,6 +11,7 @@ use tokio::time::{Instant, timeout_at};
 use trefoil::metadata::{ClusterState, Epoch};
 use trefoil::model::{Keyspace, NodeId};
 use trefoil::ring::{Factors, Node, NodeState, Owners, Phase, Ring};
+use trefoil::unstable::cold::ColdSort;
 use trefoil_proto::v1;
 
 use super::Admin;
@@ -160,7 +161,7 @@ pub(super) fn topology(
             replication: routed.replication(keyspace),
         })
         .collect();
-    keyspaces.sort_by(|one, other| one.name.cmp(&other.name));
+    keyspaces.cold_sort_by(|one, other| one.name.cmp(&other.name));
     v1::Topology {
         epoch: Some(epoch_to_proto(state.epoch())),
         cluster_id: Bytes::copy_from_slice(state.cluster().as_bytes()),

@@ -7,6 +7,7 @@ use std::time::Duration;
 use tonic::Status;
 use trefoil::metadata::{Level, Object, Right};
 use trefoil::model::NodeId;
+use trefoil::unstable::cold::ColdSort;
 use trefoil_proto::v1;
 use uuid::Uuid;
 
@@ -77,7 +78,7 @@ impl<'a> Traces<'a> {
         let mut traces: Vec<v1::Trace> = Vec::new();
         let take = |_: NodeId, answer: v1::TraceList| {
             traces.extend(answer.traces);
-            traces.sort_by_key(|trace| Reverse(trace.started_us));
+            traces.cold_sort_by_key(|trace| Reverse(trace.started_us));
             traces.truncate(limit);
         };
         let asked = ask_all(self.admin, nodes, &question, ANSWER_TIMEOUT, take).await;

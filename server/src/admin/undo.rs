@@ -10,6 +10,7 @@ use trefoil::metadata::{ClusterState, Entry, Level, Object, Refusal, RestoreBegu
 use trefoil::model::{Stamp, TableId};
 use trefoil::requests::TableView;
 use trefoil::unstable::adapt::Adaptation;
+use trefoil::unstable::cold::CollectMap;
 use trefoil::unstable::events::{Before, Removal};
 use trefoil::unstable::restore::UndoPlan;
 use trefoil_proto::convert::schema as convert;
@@ -163,7 +164,8 @@ impl Undoing<'_> {
         let old_through = Stamp(planned.told.restore.as_ref().map_or(0, |restore| restore.at_us));
         let announce = || {
             let notice = UndoNotice { old_through, until: Stamp(clock::stamp_us() + NOTICE_US) };
-            self.admin.commit_everywhere(Entry::UndoAnnounced(tables.iter().map(|id| (*id, notice)).collect()), FEATURE)
+            self.admin
+                .commit_everywhere(Entry::UndoAnnounced(tables.iter().map(|id| (*id, notice)).collect_map()), FEATURE)
         };
         announce().await?;
         tokio::time::sleep(COMMITS_AWAITED).await;

@@ -16,6 +16,7 @@ use prost::Message;
 use tonic::Status;
 use trefoil::metadata::{Applied, Entry, Level};
 use trefoil::model::NodeId;
+use trefoil::unstable::cold::CollectMap;
 use trefoil_proto::v1;
 
 use super::Admin;
@@ -79,7 +80,7 @@ impl Admin {
     async fn member_reports(&self) -> Reports {
         let nodes: Vec<NodeId> = self.state().ring().members().map(|node| node.id).collect();
         let reports = self.reports(&nodes, &v1::StatusRequest::default()).await;
-        nodes.into_iter().zip(reports).collect()
+        nodes.into_iter().zip(reports).collect_map()
     }
 
     /// Returns once the directory of each of `nodes` durably refuses builds below `level`.

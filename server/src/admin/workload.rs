@@ -8,6 +8,7 @@ use std::time::Duration;
 use tokio::task::spawn_blocking;
 use tonic::Status;
 use trefoil::model::NodeId;
+use trefoil::unstable::cold::ColdSort;
 use trefoil_proto::v1;
 
 use super::Admin;
@@ -63,7 +64,7 @@ pub(crate) async fn list_clients(
     let take = |NodeId(node): NodeId, answer: v1::NodeWorkload| {
         response.total = response.total.saturating_add(answer.connections_total);
         response.connections.extend(answer.connections.into_iter().map(|it| v1::ClientConnection { node, ..it }));
-        response.connections.sort_by_key(|connection| (Reverse(connection.requests), connection.node));
+        response.connections.cold_sort_by_key(|connection| (Reverse(connection.requests), connection.node));
         response.connections.truncate(limit);
     };
     let nodes = ask_all(admin, nodes, &question, ANSWER_TIMEOUT, take).await;
@@ -134,7 +135,7 @@ fn own_connections(request: &v1::ListClientsRequest) -> Result<v1::NodeWorkload,
         }
     }
     let connections_total = found.len() as u64;
-    found.sort_by_key(|(requests, ..)| Reverse(*requests));
+    found.cold_sort_by_key(|(requests, ..)| Reverse(*requests));
     let connections = found.into_iter().take(limit).map(connection_to_wire).collect();
     Ok(v1::NodeWorkload { connections, connections_total, ..v1::NodeWorkload::default() })
 }

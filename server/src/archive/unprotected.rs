@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use trefoil::Result;
 use trefoil::metadata::ClusterState;
 use trefoil::model::{Stamp, TableId};
+use trefoil::unstable::cold::CollectMap;
 use trefoil::vfs::Vfs;
 
 const DIRECTORY: &str = "restore";
@@ -39,7 +40,7 @@ impl Unprotected {
             let (table, ended) = name.strip_prefix(PREFIX)?.split_once('_')?;
             Some((TableId(table.parse().ok()?), (Stamp(ended.parse().ok()?), name.clone())))
         };
-        let tables = Mutex::new(vfs.list(&directory)?.into_iter().filter_map(parse).collect());
+        let tables = Mutex::new(vfs.list(&directory)?.into_iter().filter_map(parse).collect_map());
         Ok(Unprotected { vfs, directory, tables, has_base: AtomicBool::new(false) })
     }
 

@@ -8,6 +8,8 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::sync::Arc;
 
+use trefoil::unstable::cold::CollectMap;
+
 use super::host::Host;
 
 /// Variables of the `trefoil` command that have the names of settings, without their prefix. A shell that has them set for a
@@ -92,7 +94,7 @@ impl Environment {
     pub(super) fn take_section(&mut self, section: &str) -> BTreeMap<String, Variable> {
         let prefix = prefix(section);
         let keys: Vec<String> = self.variables.keys().filter(|key| key.starts_with(&prefix)).cloned().collect();
-        keys.iter().filter_map(|key| Some((key[prefix.len()..].to_owned(), self.variables.remove(key)?))).collect()
+        keys.iter().filter_map(|key| Some((key[prefix.len()..].to_owned(), self.variables.remove(key)?))).collect_map()
     }
 
     /// Whether any variable belongs to `section`.

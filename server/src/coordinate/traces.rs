@@ -12,6 +12,7 @@ use trefoil::metadata::{Role, RoleLife};
 use trefoil::model::{Instant, NodeId};
 use trefoil::overload::Caller;
 use trefoil::requests::trace::{Trace, TraceSteps, steps};
+use trefoil::unstable::cold::ColdSort;
 use trefoil_cql::system::time_uuid;
 use trefoil_cql::{Error, ErrorKind};
 use trefoil_proto::v1;
@@ -114,7 +115,7 @@ impl TraceStore {
         let all = visible.flat_map(|(_, queue)| queue).filter(|it| query.role.is_none() || is_own(it));
         let mut found: Vec<_> = all.filter(|it| query.ids.is_empty() || ids.contains(&it.id)).cloned().collect();
         drop(by_role);
-        found.sort_by_key(|recording| Reverse(recording.began));
+        found.cold_sort_by_key(|recording| Reverse(recording.began));
         found.truncate(FOUND_MAX.min(query.limit as usize));
         let show = |it: &Arc<Recording>| if query.ids.is_empty() { it.summary.lock().clone() } else { it.with_steps() };
         v1::TraceList { traces: found.iter().map(show).collect(), unreachable: Vec::new() }
@@ -163,7 +164,7 @@ impl Recording {
             "" => own(at_us, "Answering the client".to_owned()),
             error => own(at_us, format!("Failed: {error}")),
         }));
-        all.sort_by_key(|step| step.at_us);
+        all.cold_sort_by_key(|step| step.at_us);
         v1::Trace { steps: all, ..summary }
     }
 }

@@ -2,7 +2,7 @@
 
 mod faults;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,6 +10,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
+use trefoil::unstable::cold::CollectMap;
 
 use super::chaos::Request;
 use super::child::{self, Child, Ended, Join};
@@ -250,8 +251,7 @@ impl Cluster {
     async fn stop(mut self) -> Result<(), DevError> {
         self.mend_links();
         // Dropping a child closes its standard input.
-        let mut logs: BTreeMap<_, _> =
-            self.children.drain(..).map(|child| (child.place.number, child.place.log())).collect();
+        let mut logs = self.children.drain(..).map(|child| (child.place.number, child.place.log())).collect_map();
         if let Some((node, status)) = first_unclean(self.ends, self.running).await {
             return Err(DevError::Unclean { node, status, log: logs.remove(&node).unwrap_or_default() });
         }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use trefoil::hints::{Hint, targets};
 use trefoil::model::{Instant, NodeId};
+use trefoil::unstable::cold::CollectMap;
 
 use super::inbox::Wanted;
 use super::target::{SYNC_INTERVAL, Target, TargetStatus};
@@ -126,7 +127,7 @@ impl HintThread<'_> {
             (*node, TargetStatus { refused_disk: *refused, is_paused: self.is_paused, ..TargetStatus::default() })
         });
         let opened = self.targets.iter_mut().map(|(node, target)| (*node, target.status()));
-        unopened.chain(opened).collect()
+        unopened.chain(opened).collect_map()
     }
 
     fn tell(&mut self) {

@@ -15,6 +15,7 @@ use trefoil::events::{Event, Journal, Topic, changes};
 use trefoil::liveness::{State, View};
 use trefoil::metadata::{ClusterState, Level};
 use trefoil::model::{Instant, NodeId, Stamp};
+use trefoil::unstable::cold::CollectMap;
 use trefoil::vfs::Vfs;
 use trefoil_proto::v1::CallKind;
 
@@ -158,7 +159,7 @@ impl Watcher {
         // The last event of each text is all that counts, and this finds it in one pass.
         let journal = log.journal.lock();
         let liveness = journal.events().iter().filter(|event| event.topic == Topic::Node);
-        let last: BTreeMap<&str, Stamp> = liveness.map(|event| (event.text.as_str(), event.at)).collect();
+        let last: BTreeMap<&str, Stamp> = liveness.map(|event| (event.text.as_str(), event.at)).collect_map();
         for View { node, state: seen, reason, .. } in peers.views() {
             let is_alive = seen == State::Alive;
             let since = self.silent_since.entry(node).or_insert_with(clock::now);

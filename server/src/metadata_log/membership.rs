@@ -2,7 +2,7 @@
 //!
 //! [`trefoil::metadata::Voters::next_step`] decides; this module probes the candidates and carries the steps out.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +12,7 @@ use openraft::{ChangeMembers, EmptyNode};
 use tokio::time::{sleep, timeout};
 use trefoil::metadata::{ClusterState, Entry, Level, RaftMembers, VoterStep, Voters};
 use trefoil::model::NodeId;
+use trefoil::unstable::cold::CollectMap;
 
 use super::MetadataLog;
 use super::propose::Reply;
@@ -96,7 +97,7 @@ async fn carry_out(log: &RaftLog, raft: &Raft, step: VoterStep) -> Result<(), St
         VoterStep::Record(voters) => return record(log, voters).await,
         VoterStep::WaitFor(nodes) => return Err(format!("waiting for {} to catch up", names(&nodes))),
         VoterStep::AddLearners(nodes) => {
-            ChangeMembers::AddNodes(ids(&nodes).into_iter().map(|id| (id, EmptyNode {})).collect::<BTreeMap<_, _>>())
+            ChangeMembers::AddNodes(ids(&nodes).into_iter().map(|id| (id, EmptyNode {})).collect_map())
         }
         VoterStep::RemoveLearners(nodes) => ChangeMembers::RemoveNodes(ids(&nodes)),
         VoterStep::Switch(nodes) => {

@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use trefoil::metadata::Voters;
 use trefoil::model::NodeId;
+use trefoil::unstable::cold::CollectMap;
 
 use super::types::{LogId, VoterId};
 
@@ -136,7 +137,7 @@ impl Recoveries {
             let fresh = || Recovery::new(set.len(), at_start, is_suspect, quorum_suffices);
             let recovery = self.by_set.entry(set.clone()).or_insert_with(fresh);
             recovery.is_suspect = is_suspect;
-            recovery.record(own, set.iter().filter_map(|voter| Some((*voter, *round.get(voter)?))).collect())
+            recovery.record(own, set.iter().filter_map(|voter| Some((*voter, *round.get(voter)?))).collect_map())
         });
         let permit = match is_suspect {
             true => permits.reduce(Permit::intersect),

@@ -17,6 +17,7 @@ use trefoil::Result;
 use trefoil::codec::varint::Reader;
 use trefoil::metadata::ClusterState;
 use trefoil::model::{Column, Table, Type, fingerprint};
+use trefoil::unstable::cold::CollectMap;
 
 const VERSION: u8 = 1;
 
@@ -69,10 +70,10 @@ impl RetiredTypes {
         facts.extend(news);
         if facts.len() > FACTS_MAX {
             let present = state.tables().flat_map(|table| of_table(keyspace_of(state, table), table));
-            let in_use: BTreeMap<u64, u64> = present.filter(|fact| is_contradicted(&facts, *fact)).collect();
+            let in_use: BTreeMap<u64, u64> = present.filter(|fact| is_contradicted(&facts, *fact)).collect_map();
             let mut ranked: Vec<(Fact, u64)> = facts.into_iter().collect();
             ranked.sort_by_cached_key(|((subject, _), index)| (in_use.contains_key(subject), *index));
-            facts = ranked.into_iter().rev().take(FACTS_MAX).collect();
+            facts = ranked.into_iter().rev().take(FACTS_MAX).collect_map();
         }
         (facts != self.facts).then(|| RetiredTypes::new(facts))
     }

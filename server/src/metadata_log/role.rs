@@ -2,7 +2,6 @@
 //!
 //! A former voter keeps its Raft files and its position: if it votes again, it has forgotten nothing.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -12,6 +11,7 @@ use tokio::sync::watch;
 use tokio::task::{AbortHandle, spawn_blocking};
 use trefoil::metadata::{ClusterState, Epoch};
 use trefoil::model::NodeId;
+use trefoil::unstable::cold::CollectMap;
 use trefoil::{Error, Result};
 
 use super::files::Files;
@@ -133,7 +133,7 @@ async fn notice_end(mut metrics: watch::Receiver<RaftMetrics<VoterId, EmptyNode>
 
 /// Gives a new log its voters. Only the founder does this, so that no second log can begin beside the first.
 async fn found(raft: &Raft, state: &ClusterState) -> Result<()> {
-    let members: BTreeMap<_, _> = state.voters().iter().map(|id| (VoterId::from(*id), EmptyNode {})).collect();
+    let members = state.voters().iter().map(|id| (VoterId::from(*id), EmptyNode {})).collect_map();
     match raft.initialize(members).await {
         Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
         Err(error) => Err(not_started(error)),

@@ -16,6 +16,7 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotRespon
 use openraft::{CommittedLeaderId, EmptyNode, EntryPayload};
 use trefoil::Result;
 use trefoil::codec::varint::{Reader, put_bytes, put_varint};
+use trefoil::unstable::cold::CollectMap;
 
 use super::types::{
     Entry, LogId, Membership, Proposal, Snapshot, SnapshotMeta, StoredMembership, Types, Vote, VoterId,
@@ -156,7 +157,8 @@ impl Wire for Membership {
 
     fn read(reader: &mut Reader) -> Result<Self> {
         let configs: Vec<BTreeSet<VoterId>> = read_list(reader, read_ids)?;
-        let nodes: BTreeMap<VoterId, EmptyNode> = read_ids(reader)?.into_iter().map(|id| (id, EmptyNode {})).collect();
+        let nodes: BTreeMap<VoterId, EmptyNode> =
+            read_ids(reader)?.into_iter().map(|id| (id, EmptyNode {})).collect_map();
         if let Some(stranger) = configs.iter().flatten().find(|id| !nodes.contains_key(id)) {
             return Err(reader.corrupt(format!("voter {stranger} is not among the nodes")).into());
         }

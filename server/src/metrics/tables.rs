@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use parking_lot::Mutex;
 use tonic::Code;
 use trefoil::model::{Instant, ReadCost, TableId};
+use trefoil::unstable::cold::CollectMap;
 use trefoil_proto::v1::TableCounters;
 
 use super::buckets::{self, About, Buckets};
@@ -130,7 +131,7 @@ impl TableMeter {
     pub(crate) fn show(&self, name_of: impl Fn(TableId) -> Option<String>, text: &mut String) {
         let past = self.past.lock();
         let mut all = self.recent_after(&past);
-        let load: BTreeMap<TableId, u64> = all.iter().map(|(id, it)| (*id, it.read_us + it.write_us)).collect();
+        let load: BTreeMap<TableId, u64> = all.iter().map(|(id, it)| (*id, it.read_us + it.write_us)).collect_map();
         add_all(&mut all, &past.older);
         drop(past);
         let mut ranked: Vec<(TableId, TableCounters)> = all.into_iter().collect();

@@ -9,6 +9,7 @@ use trefoil::liveness::Tie;
 use trefoil::metadata::Epoch;
 use trefoil::model::NodeId;
 use trefoil::ring::Ring;
+use trefoil::unstable::cold::CollectMap;
 use trefoil_proto::v1;
 
 use super::{Peers, epoch_from_proto, epoch_to_proto};
@@ -50,7 +51,7 @@ impl Peers {
         let near: Vec<_> = members().filter(|node| Some(&node.zone.region) == own_region).collect();
         let is_crowded = near.len() > near.iter().map(|node| &node.zone).collect::<BTreeSet<_>>().len();
         let mut hearsay = self.hearsay.lock();
-        hearsay.regions = Some(members().map(|node| (node.id, node.zone.region.clone())).collect());
+        hearsay.regions = Some(members().map(|node| (node.id, node.zone.region.clone())).collect_map());
         hearsay.indirect = ties.iter().filter(|(_, tie)| **tie == Tie::Indirect).map(|(node, _)| *node).collect();
         hearsay.neighbours = near.iter().map(|node| node.id).filter(|node| is_crowded && *node != self.own).collect();
         hearsay.unheard.retain(|node, _| ties.contains_key(node));

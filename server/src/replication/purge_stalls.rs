@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use trefoil::metadata::ClusterState;
 use trefoil::model::{Instant, KeyspaceId, NodeId, PurgeBy, Table, TableId, Type};
+use trefoil::unstable::cold::CollectMap;
 
 use super::{Replication, ReplicationSettings, Summary, age_s};
 use crate::clock;
@@ -58,7 +59,7 @@ impl PurgeStalls {
     fn update(&mut self, observed: &Observed<'_>, now: Instant) {
         let state = observed.state;
         let patience = observed.settings.purge_after.saturating_mul(PATIENCE_PURGE_DELAYS).max(PATIENCE_MIN);
-        let awaited: BTreeMap<TableId, &BTreeSet<NodeId>> = state.unconfirmed_rules().collect();
+        let awaited: BTreeMap<TableId, &BTreeSet<NodeId>> = state.unconfirmed_rules().collect_map();
         let before = std::mem::take(&mut self.since);
         let mut stalled: BTreeMap<Cause, Vec<String>> = BTreeMap::new();
         for table in state.tables() {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use trefoil::metadata::ClusterState;
 use trefoil::received::exchange::NodeRegions;
+use trefoil::unstable::cold::CollectMap;
 
 use super::Replication;
 use crate::clock;
@@ -24,5 +25,5 @@ impl Replication {
 
 fn node_regions(state: &ClusterState) -> NodeRegions {
     let in_data_regions = state.ring().nodes().filter(|node| state.ring().region(&node.zone.region).is_some());
-    in_data_regions.map(|node| (node.id, node.zone.region.clone())).collect()
+    in_data_regions.map(|node| (node.id, node.zone.region.clone())).collect_map()
 }

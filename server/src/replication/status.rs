@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use trefoil::model::{Instant, KeyspaceId, NodeId, Stamp, Vnode};
 use trefoil::received::exchange::{SliceStatus, Standing};
 use trefoil::repair::FetchTiming;
+use trefoil::unstable::cold::ColdSort;
 use trefoil_proto::v1::CatchUpProgress;
 
 use super::Replication;
@@ -87,7 +88,7 @@ impl Replication {
         }
         for (keyspace, summary) in &mut summaries {
             summary.vnodes_from_less = self.losses.lock().rebuilt_from_less(*keyspace);
-            summary.worst.sort_by_key(|(_, status)| status.reconciled);
+            summary.worst.cold_sort_by_key(|(_, status)| status.reconciled);
             if Some(*keyspace) != whole {
                 summary.worst.truncate(WORST_MAX);
             }

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use trefoil::unstable::cold::ColdSort;
 use trefoil_proto::v1::{ReportedSetting, SettingValue};
 
 use super::Source;
@@ -90,7 +91,7 @@ fn compare_one(name: &str, nodes: &[NodeValues]) -> ReportedSetting {
     }
     let group = |((value, source, origin), nodes)| SettingValue { value, source, origin, nodes };
     let mut values: Vec<SettingValue> = groups.into_iter().map(group).collect();
-    values.sort_by_key(|value| (Reverse(value.nodes.len()), value.nodes.first().copied()));
+    values.cold_sort_by_key(|value| (Reverse(value.nodes.len()), value.nodes.first().copied()));
     let is_per_node = PER_NODE.iter().any(|prefix| name.starts_with(prefix)) && name != "tls.allow_plaintext";
     let conflicts = must_agree(name) && by_scope.values().any(|values| values.len() > 1);
     ReportedSetting {

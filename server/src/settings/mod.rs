@@ -12,6 +12,7 @@ mod logging;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
+use trefoil::unstable::cold::CollectMap;
 use trefoil_proto::v1::SettingValue;
 
 pub(crate) use comparison::{NodeValues, compare, must_agree};
@@ -123,7 +124,7 @@ impl Catalog {
 
     /// The cluster settings that this build accepts. Another build may have logged others.
     pub(crate) fn accepted(&self, cluster: &BTreeMap<String, String>) -> BTreeMap<String, String> {
-        cluster.iter().filter_map(|(name, value)| Some((name.clone(), self.check(name, value).ok()?))).collect()
+        cluster.iter().filter_map(|(name, value)| Some((name.clone(), self.check(name, value).ok()?))).collect_map()
     }
 
     /// The values in force under these cluster settings.

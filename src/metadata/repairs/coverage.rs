@@ -11,6 +11,7 @@ use crate::Result;
 use crate::codec::varint::Reader;
 use crate::codec::wire::{Wire, wire_struct};
 use crate::metadata::ClusterState;
+use crate::model::cold::ColdSort;
 use crate::model::{TableId, Vnode};
 
 /// The most classes in an entry and in the state.
@@ -71,7 +72,7 @@ pub(super) type Class<T> = (Runs<T>, BTreeSet<TableId>);
 /// result is `best`.
 pub(super) fn bounded<T: Copy + Ord>(classes: BTreeMap<Runs<T>, BTreeSet<TableId>>, best: &Runs<T>) -> Vec<Class<T>> {
     let mut classes: Vec<Class<T>> = classes.into_iter().collect();
-    classes.sort_by_key(|(result, tables)| (result != best, Reverse(tables.len())));
+    classes.cold_sort_by_key(|(result, tables)| (result != best, Reverse(tables.len())));
     let surplus = classes.split_off(classes.len().min(CLASSES_MAX));
     if let Some((least, merged)) = classes.last_mut() {
         for (result, tables) in surplus {

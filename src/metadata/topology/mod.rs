@@ -18,6 +18,7 @@ use std::sync::Arc;
 use uuid::Uuid;
 
 use super::{Applied, ClusterState, Level, Reason, Refusal, Verdict};
+use crate::model::cold::CollectMap;
 use crate::model::{Keyspace, KeyspaceId, NodeId, Stamp, Vnode};
 use crate::ring::{Factors, Layout, Node, NodeState, Owners, Phase, Replicas, Ring, Zone};
 use crate::{Error, Result};
@@ -219,7 +220,11 @@ impl ClusterState {
             let is_held = || self.keyspace(keyspace).is_some_and(|it| self.ring.is_holder(it, vnode, node));
             self.topology.clean.contains(&vnode) && is_held() && !self.is_learner(node, (keyspace, vnode))
         };
-        withdrawn.into_iter().filter(is_unrecorded).map(|(_, vnode)| (*vnode, self.ring.placement(*vnode))).collect()
+        withdrawn
+            .into_iter()
+            .filter(is_unrecorded)
+            .map(|(_, vnode)| (*vnode, self.ring.placement(*vnode)))
+            .collect_map()
     }
 
     /// The nodes that audits and repair jobs compare: all holders that count for requests. Learners take part only in

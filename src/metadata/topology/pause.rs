@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::TopologyChange;
 use crate::metadata::{ClusterState, Level, Refusal};
+use crate::model::cold::CollectMap;
 use crate::model::{NodeId, Vnode};
 use crate::ring::Phase;
 
@@ -23,7 +24,7 @@ impl ClusterState {
     /// The vnodes in Learn or Joint, with their placement versions.
     pub(super) fn moving_vnodes(&self) -> BTreeMap<Vnode, u64> {
         let moving = self.ring.vnodes().filter(|vnode| self.ring.phase(*vnode).is_moving());
-        moving.map(|vnode| (vnode, self.ring.placement(vnode))).collect()
+        moving.map(|vnode| (vnode, self.ring.placement(vnode))).collect_map()
     }
 
     /// Stops all moves. Every entry that adds a restore or a catch-up must call this first.

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::metadata::ClusterState;
 use crate::model::NodeId;
+use crate::model::cold::ColdSort;
 use crate::ring::{Node, NodeState, Ring};
 
 /// Most voters: more make every entry slower and the log hardly safer.
@@ -42,7 +43,7 @@ fn choose(ring: &Ring, present: &BTreeSet<NodeId>, unreachable: &BTreeSet<NodeId
             && (present.contains(&node.id) || !unreachable.contains(&node.id))
     };
     let mut candidates: Vec<&Node> = ring.nodes().filter(is_candidate).collect();
-    candidates.sort_by_key(|node| (!present.contains(&node.id), node.state != NodeState::Serving, node.id));
+    candidates.cold_sort_by_key(|node| (!present.contains(&node.id), node.state != NodeState::Serving, node.id));
     let regions = one_per_zone(candidates.iter().copied());
     let witness = candidates.iter().find(|node| Some(node.id) == ring.witness());
     let third_site = candidates.iter().find(|node| regions.len() == 2 && !regions.contains_key(&*node.zone.region));
@@ -84,7 +85,7 @@ fn in_turns<K: Ord>(
     mut regions: Vec<Vec<NodeId>>,
     rank: impl Fn(&[NodeId]) -> K,
 ) -> BTreeSet<NodeId> {
-    regions.sort_by_key(|ids| rank(ids));
+    regions.cold_sort_by_key(|ids| rank(ids));
     let turns = regions.iter().map(Vec::len).max().unwrap_or(0);
     let in_turns = (0..turns).flat_map(|turn| regions.iter().filter_map(move |ids| ids.get(turn))).copied();
     let mut voters: Vec<NodeId> = witness.into_iter().chain(in_turns).take(VOTERS_MAX).collect();

@@ -21,6 +21,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use super::{Exchange, SliceState, Standing};
+use crate::model::cold::CollectMap;
 use crate::model::{Instant, NodeId, Stamp};
 use crate::received::report::{Report, ReportNumber, SliceReport};
 use crate::received::told::{Floors, Told};
@@ -115,7 +116,7 @@ impl Exchange {
             let told = remembered.as_ref().and_then(|report| listed(report, slice)).map_or(0, |told| told.placement);
             own.max(theirs).max(told)
         };
-        let lost = lost.into_iter().map(|slice| (slice, told_under(&slice))).collect();
+        let lost = lost.into_iter().map(|slice| (slice, told_under(&slice))).collect_map();
         let promised = remembered.map(|report| report.closed_through);
         self.publish(promised.max((clock > ceiling).then_some(clock)).unwrap_or_default());
         self.want(from);

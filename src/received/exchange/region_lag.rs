@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 
 use super::{Exchange, LAST};
+use crate::model::cold::CollectMap;
 use crate::model::{Instant, NodeId};
 use crate::received::Slice;
 use crate::received::told::Told;
@@ -64,7 +65,7 @@ impl RegionLag {
     pub fn measure(&mut self, exchange: &Exchange, regions: &NodeRegions, now: Instant) -> BTreeMap<String, u64> {
         self.confirm(exchange, regions);
         let age_us = |checkpoints: &VecDeque<Checkpoint>| checkpoints.front().map_or(0, |old| now.since_us(old.since));
-        self.unconfirmed.iter().map(|(region, checkpoints)| (region.clone(), age_us(checkpoints))).collect()
+        self.unconfirmed.iter().map(|(region, checkpoints)| (region.clone(), age_us(checkpoints))).collect_map()
     }
 
     /// Drops confirmed sets, oldest first, up to the first one that is not.

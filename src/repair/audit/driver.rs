@@ -15,6 +15,7 @@ use super::wire::{Body, Hash, Runs};
 use super::{Call, Replies};
 use crate::codec::wire::Wire;
 use crate::metadata::{ClusterState, Entry, Level};
+use crate::model::cold::{ColdSort, CollectMap};
 use crate::model::{NodeId, PartitionKey, Stamp};
 use crate::repair::outcome::{AuditOutcome, AuditTask, Finding, NamedPartition, Unproven};
 use crate::store::digest::PartitionDigest;
@@ -85,7 +86,7 @@ impl Audit {
     pub fn new(own: NodeId, state: &ClusterState, task: &AuditTask, session: u64, wall: Stamp) -> Audit {
         let (plan, mut present, findings) = plan(state, task, wall);
         let round = Round::new(own, state.ring().clone(), Hash(session));
-        present.sort_by_key(|node| (round.region(*node) != round.region(own), *node != own));
+        present.cold_sort_by_key(|node| (round.region(*node) != round.region(own), *node != own));
         let first = state.keyspace(task.keyspace).zip(plan.vnodes.0.first()).filter(|_| plan.units() > 0);
         let witnesses = first.map(|(keyspace, vnode)| {
             let holders = state.ring().holders_of(keyspace, *vnode);
@@ -151,7 +152,7 @@ impl Audit {
         let name = |region: u32| self.state.ring().region_names().nth(region as usize).map(str::to_owned);
         let links = self.round.traffic.links.iter();
         self.outcome.links =
-            links.filter_map(|((from, to), bytes)| Some(((name(*from)?, name(*to)?), *bytes))).collect();
+            links.filter_map(|((from, to), bytes)| Some(((name(*from)?, name(*to)?), *bytes))).collect_map();
 
         let has_all = self.witnesses.iter().all(|node| self.present.contains(node));
         let is_compared = |unit: &&Finding| has_all && matches!(unit.unproven, None | Some(Unproven::Conflict));

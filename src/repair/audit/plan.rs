@@ -5,6 +5,7 @@ use super::wire::{Body, Hash, Runs, Vnodes};
 use crate::codec::wire::wire_struct;
 use crate::coordinator::Unseen;
 use crate::metadata::{ClusterState, Epoch, Level};
+use crate::model::cold::ColdSort;
 use crate::model::{KeyspaceId, NodeId, Stamp, Table, TableId, Timestamp, TokenRange, Vnode, fingerprint};
 use crate::received::Slice;
 use crate::repair::outcome::{AUDIT_UNITS_MAX, AuditTask, Finding, Unproven};
@@ -152,7 +153,7 @@ pub(super) fn plan(state: &ClusterState, task: &AuditTask, wall: Stamp) -> (Plan
             unproven: found.clone().err().or((!is_placed).then_some(Unproven::PlacementChanged)),
         }));
     }
-    findings.sort_by_key(|finding| finding.unproven.is_some());
+    findings.cold_sort_by_key(|finding| finding.unproven.is_some());
     let vnodes: Vec<Vnode> = vnodes.into_iter().zip(placed).filter_map(|(vnode, is)| is.then_some(vnode)).collect();
     let plan = Plan {
         epoch: state.epoch(),

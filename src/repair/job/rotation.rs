@@ -14,6 +14,7 @@ use super::checked::Checked;
 use super::queue::Queue;
 use super::{SECOND_US, View, VnodeSet, plan};
 use crate::metadata::{ClusterState, RepairJob};
+use crate::model::cold::ColdSort;
 use crate::model::{Instant, NodeId, Vnode};
 
 /// A portion is sized to take this fraction of the window. After a failure it also has at most this fraction of its
@@ -143,7 +144,7 @@ impl Rotation {
     /// wait until the group has nothing else to do.
     pub(super) fn order(&self) -> Vec<(Range<usize>, bool)> {
         let mut groups: Vec<&Group> = self.groups.iter().filter(|it| it.portion.is_some() || !self.is_closed).collect();
-        groups.sort_by_key(|group| (group.portion.is_none(), group.portion.as_ref().map(|portion| portion.first)));
+        groups.cold_sort_by_key(|group| (group.portion.is_none(), group.portion.as_ref().map(|portion| portion.first)));
         groups.into_iter().map(|group| (group.queues.clone(), group.portion.is_none())).collect()
     }
 

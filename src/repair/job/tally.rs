@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::VnodeSet;
 use crate::metadata::{ClusterState, RepairCounts, RepairFinding, RepairState, RepairSummary};
+use crate::model::cold::ColdSort;
 use crate::model::{Keyspace, TableId, Vnode};
 
 /// The longest reason in a summary, in characters.
@@ -71,9 +72,9 @@ impl Tally {
             let (object, reason) = ("all tables".to_owned(), "dropped or truncated during the job".to_owned());
             findings.push(RepairFinding { object, vnodes: 0, first: Vnode(0), reason });
         }
-        differences.sort_by_key(|(_, counts)| Reverse(counts.differing));
+        differences.cold_sort_by_key(|(_, counts)| Reverse(counts.differing));
         differences.truncate(RepairSummary::LISTED_MAX);
-        findings.sort_by_key(|finding| Reverse(finding.vnodes));
+        findings.cold_sort_by_key(|finding| Reverse(finding.vnodes));
         findings.truncate(RepairSummary::LISTED_MAX);
         self
     }

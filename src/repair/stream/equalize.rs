@@ -18,6 +18,7 @@ use super::message::{PageReply, Question, Scope};
 use crate::codec::{CheckedRecord, RecordKind};
 use crate::coordinator::{Digest, read_repair};
 use crate::metadata::ClusterState;
+use crate::model::cold::ColdSort;
 use crate::model::{KeyspaceId, NodeId, Page, PageEnd, PagePosition, ReadCommand, TableId};
 use crate::repair::{
     COPIES_MAX, Obstacle, PAGE_BYTES, PageAnswer, PageRound, page_command, record_batches, repeated_static_bytes,
@@ -93,7 +94,7 @@ impl Equalizer {
         }
         let (state, keyspace, mut ended) = ((local.state)(), self.keyspace, Vec::new());
         // Walks that hold a share of the window come first, so that none waits for a share that was just released.
-        self.walks.sort_by_key(|walk| walk.reserved_bytes == 0);
+        self.walks.cold_sort_by_key(|walk| walk.reserved_bytes == 0);
         let mut reserved_bytes: u64 = self.walks.iter().map(|walk| walk.reserved_bytes).sum();
         self.walks.retain_mut(|walk| {
             reserved_bytes -= walk.reserved_bytes;

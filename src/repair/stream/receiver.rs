@@ -13,6 +13,7 @@ use super::pull::{Fault, Pull, Pulled};
 use super::{Action, Copied, Limits, Local, Task, room};
 use crate::compaction::Unpaced;
 use crate::metadata::{ClusterState, Epoch};
+use crate::model::cold::CollectMap;
 use crate::model::{Instant, NodeId, TableId, Vnode};
 use crate::received::Slice;
 use crate::repair::{Obstacle, Setback};
@@ -120,7 +121,7 @@ impl Receiver {
             let (phase, action) = match std::mem::replace(&mut self.phase, Phase::NextBatch) {
                 Phase::Start => self.ask(local, &state),
                 Phase::Asking(grounds, asked) if self.calls.have_ended(&asked) => {
-                    let statuses = asked.into_iter().map(|(node, id)| (node, self.calls.take(id))).collect();
+                    let statuses = asked.into_iter().map(|(node, id)| (node, self.calls.take(id))).collect_map();
                     (Phase::Asked(grounds, statuses, local.now.plus_us(METADATA_PATIENCE_US)), None)
                 }
                 phase @ Phase::Asking(..) => (phase, Some(Action::Await)),

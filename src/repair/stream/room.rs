@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use super::batch::Ready;
 use super::{Local, Task};
+use crate::model::cold::CollectMap;
 use crate::model::{Stamp, Vnode};
 use crate::repair::Demand;
 use crate::store::Redundant;
@@ -28,7 +29,7 @@ pub(super) fn to_discard(
         }
     };
     let lost = queue.values().filter(|ready| !local.store.is_acquiring((task.keyspace, ready.vnode)));
-    let redundant = Redundant(lost.map(|ready| (ready.vnode, through(ready))).collect());
+    let redundant = Redundant(lost.map(|ready| (ready.vnode, through(ready))).collect_map());
     let (cost, free) = (local.store.rebuild_cost(task.keyspace, &redundant), (local.free_bytes)());
     // The remainder is for the commit log, flushes and the batch that is being copied.
     if cost.pinned + cost.partial > free - free / 8 {

@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 
 use super::Files;
 use crate::model::TableId;
+use crate::model::cold::ColdSort;
 use crate::sstable::{Sstable, SstableMeta};
 use crate::store::change::State;
 use crate::store::manifest::Manifest;
@@ -61,7 +62,7 @@ impl Files {
         helpers(state.files.len(), &work);
         work();
         let mut done = done.into_inner();
-        done.sort_by_key(|(meta, _)| meta.id);
+        done.cold_sort_by_key(|(meta, _)| meta.id);
         let mut tables = BTreeMap::<TableId, Opened>::new();
         for (meta, file) in done {
             let table = tables.entry(meta.table).or_default();

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand, value_parser};
 use serde_json::json;
+use trefoil::unstable::cold::CollectMap;
 use trefoil_client::Client;
 use trefoil_proto::v1::ring_goal::Change;
 use trefoil_proto::v1::{AddRegion, Membership, RemoveRegion, RingGoal, RingMember};
@@ -113,7 +114,7 @@ impl Add {
             let is_serving = |node: &RingMember| node.region == self.name && node.membership() == Membership::Serving;
             if !change::retried(|| client.nodes()).await?.iter().any(is_serving) {
                 self.await_nodes(client).await?;
-                let keyspaces = self.keyspace.iter().cloned().collect();
+                let keyspaces = self.keyspace.iter().cloned().collect_map();
                 let add = AddRegion { name: self.name.clone(), keyspaces, stream: self.stream };
                 start(global, Change::AddRegion(add), self.yes).await?;
             }

@@ -2,6 +2,7 @@
 
 use clap::Args;
 use serde_json::{Value as Json, json};
+use trefoil::unstable::cold::ColdSort;
 use trefoil_proto::convert::value::from_model;
 use trefoil_proto::v1::{KeyReplica, KeyReplicasRequest};
 
@@ -37,7 +38,7 @@ impl Replicas {
         let TableName { keyspace, table } = self.table;
         let request = KeyReplicasRequest { keyspace, table, key, key_json: String::new() };
         let mut found = client.key_replicas(request).await?;
-        found.replicas.sort_by_key(|replica| replica.node.as_ref().map(|node| node.id));
+        found.replicas.cold_sort_by_key(|replica| replica.node.as_ref().map(|node| node.id));
         if global.json {
             let replicas: Json = found.replicas.into_iter().map(as_json).collect();
             return output::line(

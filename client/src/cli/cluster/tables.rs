@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 
 use clap::Args;
 use serde_json::{Value as Json, json};
+use trefoil::unstable::cold::ColdSort;
 use trefoil_proto::v1::{LargePartition, TableStatistics, TableStatisticsRequest, TableTraffic};
 
 use super::asked;
@@ -137,7 +138,7 @@ fn requests(tables: &[TableStatistics]) -> Option<String> {
 fn largest(tables: &[TableStatistics]) -> Option<String> {
     let mut all: Vec<(&TableStatistics, &LargePartition)> =
         tables.iter().flat_map(|table| table.largest.iter().map(move |large| (table, large))).collect();
-    all.sort_by_key(|(_, large)| Reverse(large.bytes));
+    all.cold_sort_by_key(|(_, large)| Reverse(large.bytes));
     let rows = all.iter().take(PARTITIONS_SHOWN_MAX).map(|(table, large)| {
         let key = large.partition.as_ref().map_or_else(|| "(the key needs the read right)".to_owned(), shown_key);
         // Also escaped in a pipe, which often ends in a pager.

@@ -11,6 +11,7 @@ use trefoil::model::{Table, TableId};
 use trefoil::snapshot::{self, Snapshot, TableInfo};
 use trefoil::sstable::{BlockCache, Sstable, SstableMeta};
 use trefoil::store::Stopped;
+use trefoil::unstable::cold::CollectMap;
 use trefoil::vfs::cached::CachedVfs;
 use trefoil::vfs::disk::ReadOnlyDiskVfs;
 use uuid::Uuid;
@@ -52,7 +53,7 @@ impl Sstables {
     pub fn listed(&self) -> trefoil::Result<BTreeMap<Uuid, SstableMeta>> {
         let store = self.store.as_ref().map(Stopped::files).transpose()?;
         let snapshot = self.snapshot.iter().flat_map(|snapshot| snapshot.files.iter().cloned());
-        Ok(store.unwrap_or_else(|| snapshot.map(|file| (file.id, file)).collect()))
+        Ok(store.unwrap_or_else(|| snapshot.map(|file| (file.id, file)).collect_map()))
     }
 
     /// What a manifest says of tables; nothing where there is none, or it does not read.
@@ -60,7 +61,7 @@ impl Sstables {
         let store = self.store.as_ref().and_then(|store| store.tables().ok()).unwrap_or_default();
         let snapshot = self.snapshot.iter().flat_map(|snapshot| snapshot.tables.iter().map(|info| (info.id, info)));
         let known = store.iter().map(|(id, info)| (*id, info)).chain(snapshot);
-        known.filter_map(|(id, info)| Some((id, table_of(info).ok()?))).collect()
+        known.filter_map(|(id, info)| Some((id, table_of(info).ok()?))).collect_map()
     }
 
     /// One file, or every `.sst` in a directory.

@@ -4,13 +4,13 @@
 
 mod print;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use trefoil::cql::spelling;
 use trefoil::metadata::ClusterState;
 use trefoil::model::{Index, Keyspace, Table, Type, UserType, Value, View};
+use trefoil::unstable::cold::CollectMap;
 
 use crate::execution::{ColumnSpec, Rows};
 use crate::syntax::{Describe, DescribeTarget, Name};
@@ -148,7 +148,7 @@ impl Describer<'_> {
     }
 
     fn ownership(&self, keyspace: &Keyspace) -> Value {
-        let addresses: BTreeMap<_, _> = self.members.iter().map(|member| (member.node, member.cql)).collect();
+        let addresses = self.members.iter().map(|member| (member.node, member.cql)).collect_map();
         let host = |node| addresses.get(&node).map_or_else(|| format!("node {}", node.0), ToString::to_string);
         let ranges = system::ranges(self.state.ring(), keyspace).into_iter().map(|(last, replicas)| {
             (Value::Text(last.to_string()), Value::List(replicas.into_iter().map(host).map(Value::Text).collect()))

@@ -11,6 +11,7 @@ use trefoil::model::{
     Column, ColumnId, ColumnKind, Durability, Index, IndexKind, Order, PurgeBy, Table, TableOptions, Timestamps,
     UserType,
 };
+use trefoil::unstable::cold::{ColdSort, CollectMap};
 
 use crate::system::options::{self, type_text};
 use crate::system::view::{KeyspaceView, Kind};
@@ -106,7 +107,7 @@ fn columns(table: &Table) -> Vec<String> {
     let (partition, clustering) = (names(table.partition_key()), names(table.clustering().map(|(column, _)| column)));
     let mut columns: Vec<&Column> = table.columns.iter().collect();
     columns[partition.len() + clustering.len()..]
-        .sort_by_key(|column| (column.kind == ColumnKind::Regular, column.ty.is_complex(), column.name.as_str()));
+        .cold_sort_by_key(|column| (column.kind == ColumnKind::Regular, column.ty.is_complex(), column.name.as_str()));
     let is_inline = partition.len() + clustering.len() == 1;
     let line = |column: &Column| {
         let suffix = match column.kind {
@@ -136,7 +137,7 @@ fn table_options(own: &TableOptions, stores_data: bool) -> Vec<String> {
         values.extend((own.purge_by != PurgeBy::default()).then(|| ("purge_by", quoted(own.purge_by.word()))));
     }
     let mut options: BTreeMap<&str, String> =
-        own.inert.iter().map(|option| (option.0.as_str(), inert_option(option))).collect();
+        own.inert.iter().map(|option| (option.0.as_str(), inert_option(option))).collect_map();
     options.extend(values.into_iter().map(|(option, value)| (option, format!("{option} = {value}"))));
     options.into_values().collect()
 }

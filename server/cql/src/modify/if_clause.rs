@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use trefoil::model::value::parts;
 use trefoil::model::{Column, ColumnId, ColumnKind, Table, Type};
+use trefoil::unstable::cold::ColdSort;
 
 use super::writes::refusal;
 use crate::conditional::{Condition, Guard, GuardTest, Operator, Part};
@@ -59,7 +60,7 @@ impl IfClause {
         }
         let tests = relations.iter().map(|relation| ColumnTest::prepare(table, relation, binder));
         let mut tests = tests.collect::<Result<Vec<_>>>()?;
-        tests.sort_by_key(ColumnTest::is_static);
+        tests.cold_sort_by_key(ColumnTest::is_static);
         Ok(IfClause::Columns(tests))
     }
 

@@ -6,6 +6,7 @@ use trefoil::cql::spelling::where_clause;
 use trefoil::metadata::ClusterState;
 use trefoil::model::{Table, TableOptions, View};
 use trefoil::requests::ViewSource;
+use trefoil::unstable::cold::CollectMap;
 
 use super::{Purpose, Restrictions};
 use crate::meter::Meter;
@@ -23,7 +24,7 @@ pub(crate) fn view_filters(view: &View) -> Result<Vec<Relation>> {
 pub(crate) fn view_source(state: &ClusterState, keyspace: &str, base: &Table, view: &View) -> Result<ViewSource> {
     // The analyzers of indexes do not apply.
     let table = Arc::new(Table { options: TableOptions::default(), ..base.clone() });
-    let types = state.types().map(|ty| ((ty.keyspace.clone(), ty.name.clone()), ty.clone())).collect();
+    let types = state.types().map(|ty| ((ty.keyspace.clone(), ty.name.clone()), ty.clone())).collect_map();
     let mut binder = Binder::new(&types, &[]);
     binder.set_table(keyspace, &table);
     let purpose = Purpose::Select { allow_filtering: true };

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use trefoil::metadata::{ClusterState, Object, Right, Role, Scope};
 use trefoil::model::{Type, Value};
+use trefoil::unstable::cold::ColdSort;
 
 use super::grants::{scope, word};
 use crate::Result;
@@ -70,7 +71,7 @@ pub fn list_permissions(
             }
             None => true,
         });
-        grants.sort_by_key(|grant| (grant.scope.clone(), grant.permission.right() != Right::Schema));
+        grants.cold_sort_by_key(|grant| (grant.scope.clone(), grant.permission.right() != Right::Schema));
         for grant in grants {
             let resource = match &grant.scope {
                 Scope::Keyspace(keyspace) => format!("<keyspace {keyspace}>"),

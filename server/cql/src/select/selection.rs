@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use trefoil::model::{Column, ColumnKind, Table, Type};
+use trefoil::unstable::cold::ColdSort;
 
 use super::attribute::CellAttribute;
 use super::row::RowView;
@@ -250,7 +251,7 @@ fn too_many_selectors() -> Error {
 /// `*` is the primary key, then the static columns by name, then the others by name.
 pub(crate) fn wildcard_columns(table: &Table) -> Vec<&Column> {
     let mut columns: Vec<_> = table.columns.iter().collect();
-    columns.sort_by_key(|column| match column.kind {
+    columns.cold_sort_by_key(|column| match column.kind {
         ColumnKind::PartitionKey | ColumnKind::Clustering(_) => (0, ""),
         ColumnKind::Static => (1, column.name.as_str()),
         ColumnKind::Regular => (2, column.name.as_str()),

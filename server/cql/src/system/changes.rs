@@ -6,6 +6,7 @@ use trefoil::codec::varint::put_bytes;
 use trefoil::cql::spelling;
 use trefoil::metadata::ClusterState;
 use trefoil::model::{Keyspace, Table, TableOptions, View, fingerprint};
+use trefoil::unstable::cold::CollectMap;
 use uuid::{Builder, Uuid};
 
 use super::catalog::is_keyspace;
@@ -74,7 +75,7 @@ pub fn schema_changes(old: &ClusterState, new: &ClusterState) -> Vec<SchemaChang
         changes.push(SchemaChange { kind, keyspace: name.to_owned(), object: SchemaObject::Keyspace });
     }
     let types =
-        [old, new].map(|state| state.types().map(|it| ((it.keyspace.as_str(), it.name.as_str()), it)).collect());
+        [old, new].map(|state| state.types().map(|it| ((it.keyspace.as_str(), it.name.as_str()), it)).collect_map());
     let [old_types, new_types] = types;
     for (kind, (keyspace, name)) in differences(old_types, new_types, |old, new| old == new) {
         changes.push(SchemaChange { kind, keyspace: keyspace.to_owned(), object: SchemaObject::Type(name.to_owned()) });
@@ -165,7 +166,7 @@ fn is_same_table((old, old_view): TableOrView<'_>, (new, new_view): TableOrView<
 }
 
 fn keyspaces(state: &ClusterState) -> BTreeMap<&str, String> {
-    state.keyspaces().map(|keyspace| (keyspace.name.as_str(), keyspace_options(state, keyspace))).collect()
+    state.keyspaces().map(|keyspace| (keyspace.name.as_str(), keyspace_options(state, keyspace))).collect_map()
 }
 
 fn tables(state: &ClusterState) -> BTreeMap<(&str, &str), TableOrView<'_>> {

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use trefoil::metadata::ClusterState;
 use trefoil::model::NodeId;
 use trefoil::ring::Ring;
+use trefoil::unstable::cold::CollectMap;
 
 use super::nodes::{Member, listed};
 use super::tokens::tokens;
@@ -51,7 +52,7 @@ impl RingWatcher {
             self.ring = Some(ring.clone());
         }
         let listed = listed(ring, &self.tokens, members).into_iter().map(|member| (member.node, member.clone()));
-        let before = std::mem::replace(&mut self.announced, listed.collect());
+        let before = std::mem::replace(&mut self.announced, listed.collect_map());
         if is_first {
             return Vec::new();
         }

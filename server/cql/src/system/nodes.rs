@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use trefoil::metadata::ClusterState;
 use trefoil::model::{NodeId, Value};
 use trefoil::ring::{Node, Ring};
+use trefoil::unstable::cold::ColdSort;
 use uuid::Uuid;
 
 use super::Facts;
@@ -38,7 +39,7 @@ pub struct Member {
 /// vnodes have a new owner, unless another member has taken its address.
 pub(super) fn listed<'a>(ring: &Ring, tokens: &BTreeMap<NodeId, Vec<i64>>, members: &'a [Member]) -> Vec<&'a Member> {
     let mut listed: Vec<&Member> = members.iter().filter(|member| tokens.contains_key(&member.node)).collect();
-    listed.sort_by_key(|member| (member.cql, !member.is_up, !ring.is_member(member.node)));
+    listed.cold_sort_by_key(|member| (member.cql, !member.is_up, !ring.is_member(member.node)));
     listed.dedup_by_key(|member| member.cql);
     listed
 }

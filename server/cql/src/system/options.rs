@@ -6,6 +6,7 @@ use trefoil::cql::spelling;
 use trefoil::metadata::ClusterState;
 use trefoil::model::{CompactionOptions, Index, InertOptions, InertValue, Keyspace, Table, TableOptions, Type};
 use trefoil::ring::{Factors, Ring};
+use trefoil::unstable::cold::CollectMap;
 
 use super::tokens::target_factors;
 
@@ -46,9 +47,10 @@ pub(super) fn is_simple(state: &ClusterState, keyspace: &Keyspace) -> bool {
 pub(crate) fn strategy(state: &ClusterState, keyspace: Option<&Keyspace>, factors: Factors) -> (&'static str, Factors) {
     match keyspace {
         None => (LOCAL_STRATEGY, factors),
-        Some(keyspace) if is_simple(state, keyspace) => {
-            (SIMPLE_STRATEGY, factors.into_values().map(|factor| ("replication_factor".to_owned(), factor)).collect())
-        }
+        Some(keyspace) if is_simple(state, keyspace) => (
+            SIMPLE_STRATEGY,
+            factors.into_values().map(|factor| ("replication_factor".to_owned(), factor)).collect_map(),
+        ),
         Some(_) => (TOPOLOGY_STRATEGY, factors),
     }
 }

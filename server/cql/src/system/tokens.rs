@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 
 use trefoil::model::{Keyspace, KeyspaceId, NodeId, Vnode};
 use trefoil::ring::{Factors, RegionNumber, Ring};
+use trefoil::unstable::cold::CollectMap;
 
 /// The tokens of each node that owns vnodes, in ascending order. A moving vnode counts for its new owners as soon as
 /// they coordinate its writes.
@@ -65,5 +66,5 @@ pub(super) fn routing_factors(ring: &Ring, keyspace: &Keyspace) -> Factors {
 
 fn factors(ring: &Ring, count: impl Fn(RegionNumber) -> usize) -> Factors {
     let counted = ring.region_names().zip(0..).map(|(name, at)| (name.to_owned(), count(RegionNumber(at)) as u32));
-    counted.filter(|(_, factor)| *factor > 0).collect()
+    counted.filter(|(_, factor)| *factor > 0).collect_map()
 }

@@ -2,6 +2,7 @@
 
 use trefoil::metadata::{ClusterState, Object};
 use trefoil::model::{Keyspace, Table, Type, UserType, View};
+use trefoil::unstable::cold::ColdSort;
 
 use super::catalog;
 
@@ -56,7 +57,7 @@ pub(crate) fn keyspaces<'a>(state: &'a ClusterState, viewer: &dyn Viewer) -> Vec
     let visible = state.keyspaces().filter(|keyspace| is_visible(&keyspace.name));
     let mut views: Vec<_> = visible.map(|keyspace| user_keyspace(state, keyspace, viewer)).collect();
     views.extend(catalog::KEYSPACES.into_iter().filter(|name| catalog::is_computed(state, name)).map(system_keyspace));
-    views.sort_by_key(|view| view.name);
+    views.cold_sort_by_key(|view| view.name);
     views
 }
 

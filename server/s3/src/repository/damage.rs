@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use trefoil::backup::Manifest;
 use trefoil::model::NodeId;
+use trefoil::unstable::cold::CollectMap;
 use trefoil::unstable::damage::{CLOSED, RECORDS, check_object, object_of, record_of};
 use uuid::Uuid;
 
@@ -82,7 +83,7 @@ impl DamageRecords<'_> {
     pub async fn confirm(self, keys: Vec<String>) -> Result<BTreeMap<String, String>> {
         let checks = keys.into_iter().map(|key| async move { Ok(self.check(&key).await?.map(|reason| (key, reason))) });
         let checks = try_all(CHECKS_AT_ONCE, checks);
-        Ok(checks.await?.into_iter().flatten().collect())
+        Ok(checks.await?.into_iter().flatten().collect_map())
     }
 
     /// Opens the record of an object.

@@ -12,6 +12,7 @@ use futures_util::future::join_all;
 use trefoil::backup::{IndexEntry, KeyspaceReach, Scope};
 use trefoil::metadata::ClusterState;
 use trefoil::model::{KeyspaceId, Stamp};
+use trefoil::unstable::cold::CollectMap;
 use uuid::Uuid;
 
 use super::layout::{self, Key};
@@ -211,7 +212,7 @@ impl Repository {
 
         let full = backups.iter().rposition(IndexEntry::is_full_or_checkpoint);
         let later = backups[full.map_or(0, |full| full + 1)..].iter();
-        let newest: BTreeMap<Scope, &IndexEntry> = later.map(|entry| (entry.scope, entry)).collect();
+        let newest: BTreeMap<Scope, &IndexEntry> = later.map(|entry| (entry.scope, entry)).collect_map();
         let (mut latest, mut keyspaces) = (None, BTreeMap::<KeyspaceId, KeyspaceReach>::new());
         for entry in full.map(|full| &backups[full]).into_iter().chain(newest.into_values()) {
             let is_table = matches!(entry.scope, Scope::Table(_));

@@ -9,6 +9,7 @@ use futures_util::StreamExt;
 use futures_util::future::join_all;
 use trefoil::backup::{Incomplete, ListedPart, Manifest};
 use trefoil::model::{NodeId, Stamp};
+use trefoil::unstable::cold::{ColdSort, CollectMap};
 use trefoil::unstable::restore::{LogTail, Span, Undecodable};
 use uuid::Uuid;
 
@@ -70,7 +71,7 @@ impl Repository {
             tails.iter_mut().for_each(|other| tail.drop_older_state(other));
             tails.push(tail);
         }
-        tails.sort_by_key(|tail| tail.part.node);
+        tails.cold_sort_by_key(|tail| tail.part.node);
         Ok(tails)
     }
 
@@ -78,7 +79,7 @@ impl Repository {
     /// later would reach further, as if the others had stopped.
     async fn log_ends(&self, manifest: &Manifest) -> Result<BTreeMap<NodeId, u64>> {
         let ends = try_all(AT_ONCE, manifest.parts.iter().map(|listed| self.log_end(manifest, listed.node)));
-        Ok(ends.await?.into_iter().collect())
+        Ok(ends.await?.into_iter().collect_map())
     }
 
     async fn log_end(&self, manifest: &Manifest, node: NodeId) -> Result<(NodeId, u64)> {

@@ -12,6 +12,7 @@ use trefoil::backup::mark::Kept;
 use trefoil::metadata::ClusterState;
 use trefoil::model::Stamp;
 use trefoil::unstable::archive::EMPTY_BACKUP;
+use trefoil::unstable::cold::ColdSort;
 use trefoil::unstable::origins::{HoldObject, LoadMarker};
 use trefoil::unstable::prune::Needed;
 use uuid::Uuid;
@@ -110,7 +111,7 @@ impl Repository {
 
     /// The markers that one of `backups` needs, or that a future one may need.
     async fn needed_markers(&self, markers: Vec<LoadMarker>, mut backups: Vec<Retained>) -> Result<Vec<LoadMarker>> {
-        backups.sort_by_key(|(began_at, ..)| *began_at);
+        backups.cold_sort_by_key(|(began_at, ..)| *began_at);
         // Each with the cut of the first backup from after its load. No backup that began later needs it.
         let mut open: Vec<(LoadMarker, Option<Stamp>)> = markers.into_iter().map(|marker| (marker, None)).collect();
         let mut needed = Vec::new();

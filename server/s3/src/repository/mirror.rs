@@ -23,6 +23,7 @@ use tokio::runtime::Handle;
 use trefoil::backup::{IndexEntry, Manifest};
 use trefoil::model::{NodeId, Stamp};
 use trefoil::unstable::archive::EMPTY_BACKUP;
+use trefoil::unstable::cold::CollectMap;
 use trefoil::unstable::damage::check_object;
 use trefoil::unstable::origins::LoadMarker;
 use uuid::Uuid;
@@ -260,7 +261,7 @@ impl Repository {
             let bytes = listed.get(&key).copied().unwrap_or(0);
             (key, bytes)
         });
-        Ok(with_length.collect())
+        Ok(with_length.collect_map())
     }
 
     async fn copy(&self, to: &Repository, key: &str, bytes: u64) -> Result<()> {

@@ -12,6 +12,7 @@ use prost::Message;
 use trefoil::model::{KeyspaceId, NodeId, Stamp, TableId};
 use trefoil::unstable::adapt::Adapter;
 use trefoil::unstable::archive::EMPTY_BACKUP;
+use trefoil::unstable::cold::CollectMap;
 use trefoil::unstable::events::Removed;
 use trefoil::unstable::extras::ChunkRun;
 use trefoil_proto::v1;
@@ -110,7 +111,7 @@ impl OriginPlan {
         let runs = record.salvage.iter().flat_map(|salvage| &salvage.runs);
         let salvage = runs.map(|run| ChunkRun { node: NodeId(run.node), first: run.first, last: run.last }).collect();
         let source = |table: &v1::RestoreTable| Some((TableId(id(&table.table)?), TableId(id(&table.source)?)));
-        let logs = record.logs.iter().map(|log| (NodeId(log.node), log.last_piece)).collect();
+        let logs = record.logs.iter().map(|log| (NodeId(log.node), log.last_piece)).collect_map();
         Some(OriginPlan {
             adapters: Adapter::all_in(&record.adaptations).ok()?,
             location: Location { endpoint, region, bucket, prefix, path_style },

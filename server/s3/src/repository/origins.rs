@@ -17,6 +17,7 @@ use trefoil::codec::mutation::table_of;
 use trefoil::model::{Direction, Fragment, KeyspaceId, Merge, Stamp, Stream, TableId, Token, TokenRange};
 use trefoil::sstable::FragmentStream;
 use trefoil::unstable::adapt::Adapter;
+use trefoil::unstable::cold::CollectMap;
 use trefoil::unstable::extras::{ChunkRun, salvaged_mutations};
 use trefoil::unstable::origins::{holds_token, overlap};
 use trefoil::unstable::restore::Findings;
@@ -189,7 +190,7 @@ impl Origin {
     /// The encoded mutations that the load salvaged, by table.
     async fn salvaged(&self) -> Result<BTreeMap<TableId, Vec<Bytes>>> {
         let mut by_table: BTreeMap<TableId, Vec<Bytes>> =
-            self.tables.iter().map(|it| (it.source, Vec::new())).collect();
+            self.tables.iter().map(|it| (it.source, Vec::new())).collect_map();
         let mut bytes = 0_usize;
         for ChunkRun { node, first, last } in &self.plan.salvage {
             for number in *first..=*last {

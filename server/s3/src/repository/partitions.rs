@@ -14,6 +14,7 @@ use trefoil::memtable::Memtable;
 use trefoil::model::{Direction, Merge, NodeId, PartitionKey, ReadCost, Slice, Token, TokenRange};
 use trefoil::sstable::{Access, FragmentStream, Sstable};
 use trefoil::unstable::adapt::Adapter;
+use trefoil::unstable::cold::CollectMap;
 
 use super::TableAt;
 use super::runs::Run;
@@ -101,7 +102,7 @@ impl PartitionReader {
             }
         }
         let needed = keys.iter().flat_map(|key| self.files_of(key.token()));
-        let needed: BTreeMap<_, &StoredFile> = needed.map(|file| (file.meta.id, file)).collect();
+        let needed: BTreeMap<_, &StoredFile> = needed.map(|file| (file.meta.id, file)).collect_map();
         let open = self.table.open_all(needed.into_values().collect())?;
         self.open = open;
         self.next += keys.len();

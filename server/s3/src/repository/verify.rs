@@ -7,6 +7,7 @@ use futures_util::{StreamExt, stream};
 use trefoil::backup::{Listed, ListedPiece, Manifest, Part, Scope, StoredFile};
 use trefoil::codec::sha256::Sha256;
 use trefoil::model::{NodeId, TableId};
+use trefoil::unstable::cold::CollectMap;
 use trefoil::unstable::restore::Resolved;
 use uuid::Uuid;
 
@@ -71,7 +72,7 @@ impl Repository {
             .iter()
             .flat_map(|part| &part.files)
             .map(|file| (file.key(), (file.meta.bytes, file.meta.hash)))
-            .collect();
+            .collect_map();
         let (done, all) = (found.objects, found.objects + files.len() as u64);
         let checks = files
             .iter()

@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 
 use aws_sdk_s3::types::Object;
+use trefoil::unstable::cold::ColdSort;
 
 use super::S3;
 use super::attempt::Request;
@@ -55,7 +56,7 @@ impl S3 {
             }
             let next = answer.next_continuation_token.filter(|token| !token.is_empty());
             if !answer.is_truncated.unwrap_or(next.is_some()) {
-                objects.sort_by(|a, b| a.key.cmp(&b.key));
+                objects.cold_sort_by(|a, b| a.key.cmp(&b.key));
                 objects.dedup_by(|a, b| a.key == b.key);
                 return Ok(KeyPage { objects, more: false });
             }

@@ -22,6 +22,7 @@ use bytes::Bytes;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use parking_lot::Mutex;
 use tokio::task::{JoinError, spawn_blocking};
+use trefoil::unstable::cold::ColdSort;
 
 use super::attempt::Request;
 use super::put::{Condition, may_reject_checksum};
@@ -122,7 +123,7 @@ impl S3 {
         let parts = stream::iter(0..count).map(|_| self.send_next(key, id, reading.clone(), size));
         let parts = parts.buffer_unordered(PARTS_AT_ONCE.min(self.limits.requests_at_once.max(1)));
         let mut parts: Vec<CompletedPart> = parts.try_collect().await?;
-        parts.sort_by_key(|part| part.part_number);
+        parts.cold_sort_by_key(|part| part.part_number);
         Ok(parts)
     }
 

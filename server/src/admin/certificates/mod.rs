@@ -14,6 +14,7 @@ use tokio::time::sleep;
 use tonic::{Code, Status};
 use trefoil::metadata::{CertificateChange, ClusterState, Entry, Level, Revocation, RevocationTarget};
 use trefoil::model::NodeId;
+use trefoil::unstable::cold::ColdSort;
 use trefoil_certs::now_s;
 use trefoil_proto::v1::{self, SeenCertificate};
 
@@ -47,10 +48,10 @@ impl CertificateAdmin {
         for it in &mut seen {
             it.revoked = state.revocations().covers(facts(it)) || outdated.get(it.role.as_str()) >= Some(&it.issued_s);
         }
-        seen.sort_by_key(|it| (it.node, it.role.clone(), it.issued_s));
+        seen.cold_sort_by_key(|it| (it.node, it.role.clone(), it.issued_s));
         let all = state.revocations().all().iter().map(|(target, revocation)| describe(target, revocation));
         let mut revoked: Vec<_> = all.chain(outdated.iter().map(|(role, at_s)| describe_drop(role, *at_s))).collect();
-        revoked.sort_by_key(|it| it.revoked_s);
+        revoked.cold_sort_by_key(|it| it.revoked_s);
         v1::ListCertificatesResponse { revoked, seen, unreachable: unreachable.iter().map(|node| node.0).collect() }
     }
 

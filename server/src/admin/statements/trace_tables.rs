@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use trefoil::model::NodeId;
 use trefoil::requests::trace::TraceStep;
+use trefoil::unstable::cold::CollectMap;
 use trefoil_cql::execution::{Options, Rows};
 use trefoil_cql::select::Select;
 use trefoil_cql::system::{SystemTable, TraceSession};
@@ -40,7 +41,8 @@ pub(super) async fn rows(
         warnings.push(format!("the traces of nodes that do not answer are missing: {:?}", found.unreachable));
     }
     let members = admin.cql_members().await;
-    let addresses: BTreeMap<NodeId, SocketAddr> = members.into_iter().map(|member| (member.node, member.cql)).collect();
+    let addresses: BTreeMap<NodeId, SocketAddr> =
+        members.into_iter().map(|member| (member.node, member.cql)).collect_map();
     off_lane(move || {
         let sessions: Vec<_> = found.traces.into_iter().filter_map(|trace| session(trace, &addresses)).collect();
         let mut rows = select.run_on_parts(&table.trace_parts(&sessions)?, &options)?;
@@ -85,7 +87,7 @@ fn session(trace: v1::Trace, addresses: &BTreeMap<NodeId, SocketAddr>) -> Option
         client: trace.client.parse().ok(),
         coordinator: address(trace.coordinator),
         request: trace.request,
-        parameters: present.chain([("query", trace.statement)]).collect(),
+        parameters: present.chain([("query", trace.statement)]).collect_map(),
         started_us: trace.started_us,
         duration_us: trace.duration_us,
         steps: trace.steps.into_iter().map(step).collect(),

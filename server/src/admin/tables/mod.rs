@@ -10,6 +10,7 @@ use std::time::Duration;
 use tonic::Status;
 use trefoil::metadata::{ClusterState, Object, Right};
 use trefoil::model::{NodeId, Table, TableId};
+use trefoil::unstable::cold::{ColdSort, CollectMap};
 use trefoil_proto::convert::schema::table_id_to_model;
 use trefoil_proto::v1;
 
@@ -35,7 +36,8 @@ impl Admin {
         let state = self.state();
         let tables = selected(&state, &request)?;
         let (nodes, limit) = (self.nodes(std::mem::take(&mut request.nodes))?, request.partitions as usize);
-        let mut totals: BTreeMap<TableId, Totals> = tables.iter().map(|table| (table.id, Totals::default())).collect();
+        let mut totals: BTreeMap<TableId, Totals> =
+            tables.iter().map(|table| (table.id, Totals::default())).collect_map();
         let question = v1::NodeQuestion { tables: Some(request), ..v1::NodeQuestion::default() };
         let take = |node: NodeId, answer: v1::NodeTables| {
             // A zone is numbered by its first node.
@@ -55,7 +57,7 @@ impl Admin {
         };
         let mut tables: Vec<v1::TableStatistics> = tables.iter().filter_map(describe).collect();
         let size = |table: &v1::TableStatistics| table.disk_bytes.saturating_add(table.memtable_bytes);
-        tables.sort_by(|a, b| (size(b), &a.keyspace, &a.table).cmp(&(size(a), &b.keyspace, &b.table)));
+        tables.cold_sort_by(|a, b| (size(b), &a.keyspace, &a.table).cmp(&(size(a), &b.keyspace, &b.table)));
         Ok(v1::TableStatisticsResponse { tables, nodes })
     }
 

@@ -9,6 +9,7 @@ use tokio::sync::Semaphore;
 use tonic::Status;
 use trefoil::model::{Instant, KeyspaceId, Table, TableId};
 use trefoil::store::{PartitionSize, TableCensus};
+use trefoil::unstable::cold::ColdSort;
 use trefoil_proto::convert::schema::table_id;
 use trefoil_proto::v1;
 
@@ -90,7 +91,7 @@ fn take_censuses(shared: &Shared, tables: &[Arc<Table>]) -> Vec<(TableId, TableC
             censuses.push((table.id, census));
         }
     }
-    censuses.sort_by_key(|(_, census)| Reverse(census.estimate().disk_bytes));
+    censuses.cold_sort_by_key(|(_, census)| Reverse(census.estimate().disk_bytes));
     censuses
 }
 

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use trefoil::model::{Table, Token};
+use trefoil::unstable::cold::ColdSort;
 use trefoil_proto::v1;
 
 use crate::admin::top;
@@ -55,9 +56,9 @@ impl Totals {
             // A copy, because the key shares the buffer of the whole answer.
             self.largest.push(v1::NodePartition { key_prefix: Bytes::copy_from_slice(&found.key_prefix), ..found });
         }
-        self.largest.sort_by_key(|found| (found.token, Reverse(found.bytes)));
+        self.largest.cold_sort_by_key(|found| (found.token, Reverse(found.bytes)));
         self.largest.dedup_by_key(|found| found.token);
-        self.largest.sort_by_key(|found| Reverse(found.bytes));
+        self.largest.cold_sort_by_key(|found| Reverse(found.bytes));
         self.largest.truncate(limit);
     }
 

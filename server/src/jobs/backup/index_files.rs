@@ -10,6 +10,7 @@ use trefoil::backup::{Part, StoredFile};
 use trefoil::sstable::SstableMeta;
 use trefoil::store::{PinnedIndex, PinnedIndexes, Store};
 use trefoil::unstable::archive::{PartSections, is_checkpoint_id};
+use trefoil::unstable::cold::ColdSort;
 use uuid::Uuid;
 
 use crate::archive::files::{AT_ONCE, Presence};
@@ -32,7 +33,7 @@ impl Uploaded {
             sections.index_files.insert(file.meta.id, sstable);
             part.files.push(file);
         }
-        part.files.sort_by_key(|file| file.meta.id);
+        part.files.cold_sort_by_key(|file| file.meta.id);
     }
 }
 

@@ -13,6 +13,7 @@ use trefoil::backup::{FollowedBackup, LogCursor, Scope};
 use trefoil::commitlog::Position;
 use trefoil::metadata::Level;
 use trefoil::model::{KeyspaceId, NodeId, Stamp};
+use trefoil::unstable::cold::CollectMap;
 use trefoil_proto::v1;
 use uuid::Uuid;
 
@@ -143,7 +144,7 @@ impl Followed {
             Some(FollowedBackup {
                 backup: Uuid::from_slice(&backup.backup).ok()?,
                 scope: backup.keyspace.map_or(Scope::All, |id| Scope::Keyspace(KeyspaceId(id))),
-                logs: backup.logs.into_iter().map(log).collect(),
+                logs: backup.logs.into_iter().map(log).collect_map(),
             })
         };
         let read_at = asked_at.checked_sub(Duration::from_millis(message.age_ms?))?;

@@ -26,6 +26,7 @@ use trefoil::received::Slice;
 use trefoil::repair::stream::{Limits, Task};
 use trefoil::repair::{COPIES_MAX, Copying, Demand, Ground, Obstacle, Sources, to_renumber};
 use trefoil::store::Cleared;
+use trefoil::unstable::cold::CollectMap;
 use uuid::Uuid;
 
 use super::compare::found;
@@ -185,7 +186,7 @@ async fn rebuild_keyspace(
     if state.level() >= Level::TWO {
         let vnodes = seed(cluster, keyspace, vnodes, quarantined).await?;
         let vnodes =
-            vnodes.iter().map(|vnode| (*vnode, replication.losses.lock().demand((keyspace, *vnode)))).collect();
+            vnodes.iter().map(|vnode| (*vnode, replication.losses.lock().demand((keyspace, *vnode)))).collect_map();
         let (quarantined, now_us) = (quarantined.clone(), cluster.shared.replica.trusted_clock().latest_us());
         return receive(cluster, Task { keyspace, vnodes, quarantined, now_us, limits: Limits::default() }).await;
     }

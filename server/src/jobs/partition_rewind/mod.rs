@@ -31,6 +31,7 @@ use trefoil::metadata::ClusterState;
 use trefoil::model::Stamp;
 use trefoil::received::namer::AHEAD_MAX_US;
 use trefoil::requests::TableView;
+use trefoil::unstable::cold::ColdSort;
 use trefoil_proto::v1;
 use trefoil_s3::Location;
 use trefoil_s3::repository::{Connect, PartitionAt};
@@ -156,7 +157,7 @@ fn rewind_group(rewinder: &Rewinder<'_>, group: &[PartitionAt]) -> Result<v1::Pa
         work();
     });
     let (mut results, mut sum) = (results.into_inner(), v1::PartitionRewindProgress::default());
-    results.sort_by_key(|(at, _)| *at);
+    results.cold_sort_by_key(|(at, _)| *at);
     for (_, result) in results {
         let one = result?;
         sum.partitions_changed += one.partitions_changed;

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use trefoil::metadata::{CatchUp, ClusterState};
 use trefoil::received::Slice;
+use trefoil::unstable::cold::CollectMap;
 use trefoil::unstable::restore::{CatchUpAction, CatchUpTask, replicas_to_copy};
 use trefoil_proto::v1;
 use uuid::Uuid;
@@ -45,7 +46,7 @@ pub async fn run(context: Arc<RestoreContext>) {
     loop {
         let state = context.cluster.state();
         let pending: BTreeMap<Uuid, &CatchUp> =
-            state.catch_ups().filter(|(_, catch_up)| catch_up.pending.contains(&own)).collect();
+            state.catch_ups().filter(|(_, catch_up)| catch_up.pending.contains(&own)).collect_map();
         let over: Vec<Uuid> = tasks.keys().copied().filter(|restore| !pending.contains_key(restore)).collect();
         for restore in over {
             tasks.remove(&restore);

@@ -7,6 +7,7 @@ use tonic::Code;
 use trefoil::backup::layout;
 use trefoil::metadata::{ClusterState, Level};
 use trefoil::model::{NodeId, TableId, Vnode};
+use trefoil::unstable::cold::CollectMap;
 use trefoil::unstable::damage::object_named_in;
 use trefoil::unstable::restore::{Selection, TableCopies};
 use trefoil_proto::v1;
@@ -121,13 +122,17 @@ pub(super) async fn review(
     wanted: &Selection,
     plan: &mut v1::RestorePlan,
 ) -> Result<(), v1::Error> {
-    let names: BTreeMap<TableId, String> =
-        wanted.sources.iter().map(|(table, keyspace, name)| (*table, format!("{}.{name}", keyspace.name))).collect();
+    let names: BTreeMap<TableId, String> = wanted
+        .sources
+        .iter()
+        .map(|(table, keyspace, name)| (*table, format!("{}.{name}", keyspace.name)))
+        .collect_map();
     review_backup(repository, moment, &names, plan).await?;
 
     let tables = names.keys().copied().collect();
     for origin in repository.origins(moment.point().findings, &tables).await.map_err(failed)? {
-        let names = origin.tables.iter().filter_map(|it| Some((it.source, names.get(&it.table)?.clone()))).collect();
+        let names =
+            origin.tables.iter().filter_map(|it| Some((it.source, names.get(&it.table)?.clone()))).collect_map();
         review_backup(&origin.repository, &origin.moment, &names, plan).await?;
     }
     Ok(())

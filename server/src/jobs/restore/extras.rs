@@ -7,6 +7,7 @@ use tonic::Code;
 use trefoil::backup::KeyspaceReach;
 use trefoil::metadata::{ClusterState, Level};
 use trefoil::model::{Keyspace, NodeId, Stamp, Table};
+use trefoil::unstable::cold::CollectMap;
 use trefoil::unstable::extras::{Salvage, SalvagedLoads};
 use trefoil::unstable::restore::{Selection, Wanted};
 use trefoil_proto::v1;
@@ -89,7 +90,7 @@ fn unsearched_batches(moment: &Moment) -> Option<String> {
         return (state.level() == Level::TWO).then(|| text.to_owned());
     }
     let closed: BTreeMap<NodeId, Stamp> =
-        moment.sources.iter().filter_map(|(node, source)| Some((*node, source.pieces.last()?.told))).collect();
+        moment.sources.iter().filter_map(|(node, source)| Some((*node, source.pieces.last()?.told))).collect_map();
     let coverage = &moment.point().findings.coverage;
     let is_behind = |keyspace: &Keyspace| {
         !moment.is_about(keyspace.id)

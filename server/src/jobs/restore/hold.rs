@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use trefoil::model::{Instant, Stamp};
+use trefoil::unstable::cold::CollectMap;
 use trefoil_proto::v1;
 use trefoil_s3::repository::Repository;
 use trefoil_s3::{Limits, Location, S3};
@@ -36,7 +37,8 @@ pub async fn run(context: Arc<RestoreContext>) {
     let mut epochs = context.cluster.log.watch();
     loop {
         let state = context.cluster.state();
-        let mut plans: BTreeMap<Uuid, &Bytes> = state.restores().iter().map(|(id, known)| (*id, &known.plan)).collect();
+        let mut plans: BTreeMap<Uuid, &Bytes> =
+            state.restores().iter().map(|(id, known)| (*id, &known.plan)).collect_map();
         // A node that catches up reads the same objects, however much later.
         plans.extend(state.catch_ups().map(|(id, catch_up)| (id, &catch_up.plan)));
         told.retain(|restore, _| plans.contains_key(restore));

@@ -11,6 +11,7 @@ use tonic::Code;
 use trefoil::metadata::{ClusterState, Entry};
 use trefoil::model::{Instant, NodeId, Stamp, TableId};
 use trefoil::unstable::archive::EMPTY_BACKUP;
+use trefoil::unstable::cold::CollectMap;
 use trefoil_proto::v1;
 use trefoil_s3::repository::{BadFile, Repository};
 use trefoil_s3::{Limits, S3};
@@ -71,7 +72,7 @@ pub(crate) async fn check_source(record: v1::RestoreRecord, limits: Limits) -> R
     let removed = record.removed.as_ref().map(removed_from_proto).transpose().map_err(|reason| invalid(&reason))?;
     let bucket = S3::connect(location(&order.place.unwrap_or_default()), limits).await.map_err(failed)?.patient();
     let repository = Repository::new(Arc::new(bucket), id("cluster", &order.cluster)?).summarizing().before(removed);
-    let ends: BTreeMap<NodeId, u64> = record.logs.iter().map(|log| (NodeId(log.node), log.last_piece)).collect();
+    let ends: BTreeMap<NodeId, u64> = record.logs.iter().map(|log| (NodeId(log.node), log.last_piece)).collect_map();
     let incomplete = |reason: String| {
         precondition(format!("that bucket cannot take over: {reason}; complete it with `trefoil backup mirror`"))
     };

@@ -6,6 +6,7 @@ use tonic::Code;
 use trefoil::metadata::{ClusterState, Level};
 use trefoil::model::TableId;
 use trefoil::unstable::archive::EMPTY_BACKUP;
+use trefoil::unstable::cold::CollectMap;
 use trefoil::unstable::restore::Selection;
 use trefoil_proto::v1;
 use trefoil_s3::repository::{BadFile, FileCounts, Moment, Origin, Repository};
@@ -30,8 +31,11 @@ pub(super) async fn plan(
     wanted: &Selection,
     files: &mut FileCounts,
 ) -> Result<PlannedOrigins, v1::Error> {
-    let names: BTreeMap<TableId, String> =
-        wanted.sources.iter().map(|(table, keyspace, name)| (*table, format!("{}.{name}", keyspace.name))).collect();
+    let names: BTreeMap<TableId, String> = wanted
+        .sources
+        .iter()
+        .map(|(table, keyspace, name)| (*table, format!("{}.{name}", keyspace.name)))
+        .collect_map();
     let tables: BTreeSet<TableId> = names.keys().copied().collect();
     let mut planned = PlannedOrigins { records: Vec::new(), warnings: Vec::new() };
     for origin in repository.origins(moment.point().findings, &tables).await.map_err(failed)? {

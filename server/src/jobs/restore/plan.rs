@@ -11,6 +11,7 @@ use trefoil::backup::RequiredRegions;
 use trefoil::metadata::{ClusterState, Entry, Level, RestoreBegun};
 use trefoil::model::{InertOptions, Keyspace, KeyspaceId, NodeId, Stamp, TableId, Vnode};
 use trefoil::unstable::archive::EMPTY_BACKUP;
+use trefoil::unstable::cold::CollectMap;
 use trefoil::unstable::restore::{Forecast, Refusal, RegionMapping, Selection, Source, Wanted};
 use trefoil_proto::convert::schema as convert;
 use trefoil_proto::v1;
@@ -141,7 +142,7 @@ pub async fn plan(
     let record = record(order, (&repository, &moment), &told, state.level(), origins.records);
     let created = wanted.keyspaces.iter().filter(|keyspace| !exists(keyspace));
     let options = created.filter_map(|it| Some((it.name.clone(), moment.state.keyspace_options(it.id)?.clone())));
-    let keyspace_options = options.collect();
+    let keyspace_options = options.collect_map();
     let begun = RestoreBegun { restore, plan: record.encode_to_vec().into(), keyspaces, types, tables: wanted.tables };
     let is_loss_accepted = request.accept_incomplete || told.incomplete.len() == unreached_tables(&moment, &what);
     Ok(Plan { begun, told, keyspace_options, is_loss_accepted, lagging: moment.lagging(), source: moment.state })
@@ -430,7 +431,7 @@ fn told(
 fn estimate(plan: &mut v1::RestorePlan, moment: &Moment, wanted: &Selection, state: &ClusterState, bytes_per_s: u64) {
     let (mut copies_read, mut copies) = (0_u64, 0_u64);
     let keyspaces: BTreeMap<KeyspaceId, &Arc<Keyspace>> =
-        wanted.sources.iter().map(|(_, keyspace, _)| (keyspace.id, keyspace)).collect();
+        wanted.sources.iter().map(|(_, keyspace, _)| (keyspace.id, keyspace)).collect_map();
     let mut sources: Vec<BTreeSet<NodeId>> = vec![BTreeSet::new(); moment.vnode_bits().count() as usize];
     for (id, keyspace) in &keyspaces {
         for vnode in (0..moment.vnode_bits().count()).map(Vnode) {

@@ -16,6 +16,7 @@ use trefoil::events::Topic;
 use trefoil::metadata::{Applied, ClusterState, Entry, Level, TopologyChange};
 use trefoil::model::NodeId;
 use trefoil::topology::{self, Limits, Observation, Observations, Progress};
+use trefoil::unstable::cold::CollectMap;
 use trefoil_proto::v1::CallKind;
 
 use super::observe::observe;
@@ -68,7 +69,7 @@ impl Driver {
             }
             let observations = self.observe(false).await;
             let step = driver.step(&state, &observations, &self.limits(), clock::now().since_us(started) / 1_000);
-            let streamed = observations.iter().map(|(node, seen)| (*node, seen.streamed)).collect();
+            let streamed = observations.iter().map(|(node, seen)| (*node, seen.streamed)).collect_map();
             *self.progress.lock() = Progress { waiting: step.waiting, streamed };
             for entry in step.entries {
                 self.propose(entry).await;
@@ -103,7 +104,7 @@ impl Driver {
         let state = self.cluster.state();
         let members = state.ring().members().filter(|_| state.level() >= Level::TWO);
         let calls: Vec<_> = members.map(|node| self.observe_one(node.id, with_bytes)).collect();
-        join_all(calls).await.into_iter().flatten().collect()
+        join_all(calls).await.into_iter().flatten().collect_map()
     }
 
     async fn observe_one(&self, node: NodeId, with_bytes: bool) -> Option<(NodeId, Observation)> {

@@ -2,6 +2,7 @@
 
 use trefoil::model::{NodeId, Stamp};
 use trefoil::topology::Observation;
+use trefoil::unstable::cold::CollectMap;
 
 use crate::clock;
 use crate::cluster::Cluster;
@@ -32,7 +33,7 @@ pub(crate) async fn observe(cluster: &Cluster, with_bytes: bool) -> Observation 
         let alive = shared.peers.alive();
         let is_silent = |node: NodeId| node != own && state.ring().is_member(node) && !alive.contains(&node);
         let silent = shared.peers.views().into_iter().filter(|view| is_silent(view.node));
-        observation.silent_ms = silent.map(|view| (view.node, view.for_us / 1_000)).collect();
+        observation.silent_ms = silent.map(|view| (view.node, view.for_us / 1_000)).collect_map();
         observation
     });
     // The default has epoch 0, so the driver waits.

@@ -16,6 +16,7 @@ use trefoil::metadata::{ClusterState, Level};
 use trefoil::model::{Keyspace, NodeId, Table, Vnode};
 use trefoil::repair::outcome::{AUDIT_UNITS_MAX, AuditTask, Finding, NamedPartition, Unproven};
 use trefoil::store::digest::PartitionDigest;
+use trefoil::unstable::cold::CollectMap;
 use trefoil_proto::convert::value;
 use trefoil_proto::v1;
 use trefoil_proto::v1::ValueForm;
@@ -102,7 +103,7 @@ impl Verifier {
     ) -> BTreeMap<Vnode, Option<Unproven>> {
         let tables: Vec<Arc<Table>> = state.tables_in(keyspace).cloned().collect();
         if tables.iter().any(|table| state.restore_of(table.id).is_some()) {
-            return vnodes.iter().map(|vnode| (*vnode, Some(Unproven::Restoring))).collect();
+            return vnodes.iter().map(|vnode| (*vnode, Some(Unproven::Restoring))).collect_map();
         }
         let mut unproven = BTreeMap::new();
         for batch in batches(state, keyspace, vnodes.iter().copied(), AUDIT_UNITS_MAX / tables.len().max(1)) {

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use openraft::{CommittedLeaderId, EmptyNode};
 use trefoil::metadata::{Applied, ClusterState, ForcedRecovery, Survivor};
+use trefoil::unstable::cold::CollectMap;
 use trefoil::{Error, Result};
 
 use super::{Files, Position, Saved};
@@ -84,6 +85,6 @@ impl Files {
 fn first_position(state: &ClusterState) -> Position {
     let applied = Some(LogId::new(CommittedLeaderId::new(FIRST_TERM, VoterId::default()), state.epoch().index));
     let voters: BTreeSet<VoterId> = state.voters().iter().map(|voter| VoterId::from(*voter)).collect();
-    let nodes: BTreeMap<VoterId, EmptyNode> = voters.iter().map(|voter| (*voter, EmptyNode {})).collect();
+    let nodes: BTreeMap<VoterId, EmptyNode> = voters.iter().map(|voter| (*voter, EmptyNode {})).collect_map();
     Position { applied, membership: StoredMembership::new(applied, Membership::new(vec![voters], nodes)) }
 }

@@ -6,6 +6,7 @@ use clap::Args;
 use serde_json::{Value as Json, json};
 use trefoil::backup::{IndexEntry, Scope};
 use trefoil::metadata::ClusterState;
+use trefoil::unstable::cold::CollectMap;
 use trefoil_s3::repository::Sizes;
 use uuid::Uuid;
 
@@ -189,7 +190,7 @@ fn replication(scope: Scope, state: &ClusterState) -> BTreeMap<&str, BTreeMap<&s
             false => keyspace.replication.get(region).copied().unwrap_or(0),
         };
         let by_region = ring.region_names().map(|region| (region, copies(region))).filter(|(_, copies)| *copies > 0);
-        all.insert(keyspace.name.as_str(), by_region.collect());
+        all.insert(keyspace.name.as_str(), by_region.collect_map());
     }
     all
 }

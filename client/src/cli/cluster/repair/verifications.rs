@@ -2,6 +2,7 @@
 
 use serde_json::{Value as Json, json};
 use trefoil::model::Stamp;
+use trefoil::unstable::cold::ColdSort;
 use trefoil_proto::v1::TableVerification;
 
 use crate::cli::terminal::error::Result;
@@ -16,7 +17,7 @@ pub fn show(tables: &[TableVerification]) -> Result<()> {
         return Ok(());
     }
     let mut tables: Vec<&TableVerification> = tables.iter().collect();
-    tables.sort_by_key(|table| (!table.overdue, table.verified_at_us));
+    tables.cold_sort_by_key(|table| (!table.overdue, table.verified_at_us));
     let time = |at_us: Option<i64>| at_us.map_or("never".to_owned(), |at_us| Stamp(at_us).to_string());
     let cells = |table: &&TableVerification| {
         let verified = time(table.verified_at_us) + if table.overdue { " (overdue)" } else { "" };

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde_json::{Value as Json, json};
 use trefoil::model::Stamp;
+use trefoil::unstable::cold::ColdSort;
 use trefoil_client::Client;
 use trefoil_proto::v1::{DrillReport, DrillStatusRequest, DrillVerdict, NodeStatus, TableDrill};
 
@@ -46,7 +47,7 @@ pub fn show(report: &DrillReport, shown_max: usize) -> Result<()> {
         return Ok(());
     }
     let mut tables: Vec<&TableDrill> = report.tables.iter().collect();
-    tables.sort_by_key(|table| (Reverse(table.verdict), !table.overdue, table.proven_at_us));
+    tables.cold_sort_by_key(|table| (Reverse(table.verdict), !table.overdue, table.proven_at_us));
     let cells = |table: &&TableDrill| {
         let proven = table.proven_at_us.map_or("never".to_owned(), |at_us| Stamp(at_us).to_string());
         vec![

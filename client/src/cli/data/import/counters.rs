@@ -13,6 +13,7 @@ use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::mpsc;
 use trefoil::model::{ColumnKind, Table, Type, Value};
+use trefoil::unstable::cold::ColdSort;
 use trefoil_client::{Error as ClientError, Outcome};
 
 use super::load::{Loaded, PAUSE, RETRY_TIME_MAX, Target, is_retryable};
@@ -202,7 +203,7 @@ impl Tally {
         let done_through = self.last_effect;
         let cause = self.failed.first().map(|(line, error)| (*line, error.to_string()));
         let (line, mut reason) = cause.map_or((None, "interrupted".to_owned()), |(line, error)| (Some(line), error));
-        self.failed.sort_by_key(|(line, _)| *line);
+        self.failed.cold_sort_by_key(|(line, _)| *line);
         for (was_refused, label) in [
             (false, "lines that may or may not have been added (check their counters)"),
             (true, "lines that were not added (import them separately)"),

@@ -6,6 +6,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use trefoil::cql::spelling::name;
 use trefoil::model::{ColumnKind, Order, Table, Type, UserType};
+use trefoil::unstable::cold::ColdSort;
 
 use super::source::Source;
 use crate::cli::terminal::error::{Error, Result};
@@ -177,7 +178,7 @@ impl Catalog {
         self.functions.retain(|it| is_whole(&it.keyspace_name));
         let has_table = |keyspace: &String| self.tables.iter().any(|it| it.keyspace_name == *keyspace);
         self.keyspaces.retain(|it| is_whole(&it.keyspace_name) || has_table(&it.keyspace_name));
-        self.keyspaces.sort_by(|one, other| one.keyspace_name.cmp(&other.keyspace_name));
+        self.keyspaces.cold_sort_by(|one, other| one.keyspace_name.cmp(&other.keyspace_name));
         self.tables.sort_by_cached_key(TableRow::name);
         Ok(())
     }
@@ -186,7 +187,7 @@ impl Catalog {
     pub fn columns_of(&self, keyspace: &str, table: &str) -> Vec<&ColumnRow> {
         let of_table = self.columns.iter().filter(|it| it.table_name == table && it.keyspace_name == keyspace);
         let mut columns: Vec<&ColumnRow> = of_table.collect();
-        columns.sort_by_key(|it| (it.kind != "partition_key", it.kind != "clustering", it.position));
+        columns.cold_sort_by_key(|it| (it.kind != "partition_key", it.kind != "clustering", it.position));
         columns
     }
 

@@ -1,6 +1,7 @@
 //! Checks the source's schema against the target, and creates it there.
 
 use trefoil::model::Timestamps;
+use trefoil::unstable::cold::CollectMap;
 use trefoil_client::{ApplySchemaRequest, Client};
 
 use super::clusters::Clusters;
@@ -58,7 +59,7 @@ impl Review {
                 line += line_at(&definition.text, definition.text.len());
                 text += &format!("{};\n", definition.text);
             }
-            let regions = options.map_region.iter().cloned().collect();
+            let regions = options.map_region.iter().cloned().collect_map();
             let script = ApplySchemaRequest { text, regions, any_timestamps: true, ..ApplySchemaRequest::default() };
             let response = client.apply_cql(ApplySchemaRequest { dry_run: true, ..script.clone() }).await?;
             if response.problems.is_empty() {

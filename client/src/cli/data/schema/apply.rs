@@ -7,6 +7,7 @@ use serde_json::json;
 use tonic::Code;
 use trefoil::cql::{Place, Problem, ProblemKind, SCRIPT_MAX_BYTES, Script, Settings};
 use trefoil::model::{DdlStatement, PurgeBy, Timestamps};
+use trefoil::unstable::cold::CollectMap;
 use trefoil_client::Client;
 use trefoil_proto::v1::{ApplySchemaRequest, ApplySchemaResponse};
 
@@ -59,7 +60,7 @@ pub fn region_pair(text: &str) -> Result<(String, String), &'static str> {
 
 impl Apply {
     pub(super) async fn run(self, global: &Global) -> Result<()> {
-        let regions: BTreeMap<String, String> = self.map_region.iter().cloned().collect();
+        let regions: BTreeMap<String, String> = self.map_region.iter().cloned().collect_map();
         if regions.len() < self.map_region.len() {
             return Err(Error::Usage("--map-region names a datacenter twice"));
         }

@@ -10,6 +10,7 @@ use std::fmt::Write;
 
 use jiff::Timestamp;
 use trefoil::model::{Column, ColumnKind, Type, Value};
+use trefoil::unstable::cold::ColdSort;
 
 use super::{Field, Quoting, literal};
 use crate::cli::values::json;
@@ -23,7 +24,7 @@ const PYTHON_MS: std::ops::Range<i64> = -62_135_596_800_000..253_402_300_800_000
 
 /// Sorts columns as COPY does without a column list: the primary key, then the others by name.
 pub fn order(columns: &mut [&Column]) {
-    columns.sort_by_key(|&column| match column.kind {
+    columns.cold_sort_by_key(|&column| match column.kind {
         ColumnKind::PartitionKey => (0, ""),
         ColumnKind::Clustering(_) => (1, ""),
         ColumnKind::Static | ColumnKind::Regular => (2, column.name.as_str()),

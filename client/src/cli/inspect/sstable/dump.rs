@@ -27,6 +27,7 @@ use trefoil::model::{
     PartitionHeader, PartitionKey, Row, Stream, Table, TableId, Type, Value,
 };
 use trefoil::sstable::Sstable;
+use trefoil::unstable::cold::CollectMap;
 
 use crate::cli::inspect::offline;
 use crate::cli::terminal::error::{Error, Result};
@@ -53,7 +54,7 @@ pub fn dump(path: &Path, tables: &BTreeMap<TableId, Table>) -> Result<()> {
 
 fn print(path: &Path, sstable: &Arc<Sstable>, table: Option<&Table>, out: &mut impl Write) -> Result<()> {
     let placed = |error: trefoil::Error| error.in_file(path, 0);
-    let shape = Shape { types: sstable.stats().columns.iter().cloned().collect(), table };
+    let shape = Shape { types: sstable.stats().columns.iter().cloned().collect_map(), table };
     line(out, &head(path, sstable, &shape))?;
     let mut stream = sstable.read_through().map_err(placed)?;
     while let Some(fragment) = stream.next().map_err(placed)? {

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use trefoil::unstable::cold::ColdSort;
 use trefoil_proto::v1::Topology;
 
 use super::tally::{Outcome, Tally, Totals, round};
@@ -164,7 +165,7 @@ impl Recorder {
         let ends = (1..=self.ended).map(|number| round((self.interval * number).as_secs_f64()));
         let ends_s = ends.chain([round(elapsed.as_secs_f64()).max(0.01)]).collect();
         self.zones.retain(|zone| zone.whole.ops + zone.whole.errors > 0);
-        self.zones.sort_by(|one, other| one.series.name.cmp(&other.series.name));
+        self.zones.cold_sort_by(|one, other| one.series.name.cmp(&other.series.name));
         let totals = self.zones.iter().map(|zone| zone.whole.totals(&zone.series.name, elapsed)).collect();
         let series = |tracks: Vec<Track>| tracks.into_iter().map(|track| track.series).collect();
         let (tenants, zones) = (series(self.tenants), series(self.zones));

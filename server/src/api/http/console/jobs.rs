@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 use tonic::Status;
+use trefoil::unstable::cold::ColdSort;
 use trefoil_proto::v1::{self, BackupPhase};
 
 use super::label;
@@ -35,7 +36,7 @@ pub(super) async fn backups(admin: Arc<Admin>) -> Result<Value, Status> {
         (backup.began_at_us, row)
     });
     let mut all: Vec<(i64, Value)> = unfinished.chain(finished).collect();
-    all.sort_by_key(|(began_at_us, _)| *began_at_us);
+    all.cold_sort_by_key(|(began_at_us, _)| *began_at_us);
     let newest: Vec<Value> = all.into_iter().rev().take(JOBS_MAX).map(|(_, row)| row).collect();
     let window = restorable.window.map(|(from, to)| json!({ "from_us": from.0, "to_us": to.0 }));
     let restores = restores(&admin).await;

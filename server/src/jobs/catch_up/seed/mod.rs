@@ -22,6 +22,7 @@ use trefoil::model::{KeyspaceId, NodeId, Vnode};
 use trefoil::received::told::Told;
 use trefoil::repair::COPIES_MAX;
 use trefoil::store::Adoption;
+use trefoil::unstable::cold::ColdSort;
 use trefoil_s3::repository::Source;
 use uuid::Uuid;
 
@@ -107,7 +108,7 @@ impl Seeding<'_> {
         let mut sources: Vec<NodeId> = holders.among(holders.old).map(|replica| replica.node).collect();
         sources.retain(|node| self.manifest.parts.iter().any(|part| part.node == *node));
         // With one replica per zone the order is the same for all vnodes, so that batches are large.
-        sources.sort_by_key(|node| state.ring().node(*node).map(|node| &node.zone));
+        sources.cold_sort_by_key(|node| state.ring().node(*node).map(|node| &node.zone));
         let own = holders.replicas.nodes.iter().find(|replica| replica.node == self.cluster.node());
         let first = own.map_or(0, |own| usize::from(own.zone.0)) % sources.len().max(1);
         sources.rotate_left(first);

@@ -8,6 +8,7 @@ use prost::Message;
 use trefoil::metadata::ClusterState;
 use trefoil::model::{NodeId, Stamp, TableId, TokenRange};
 use trefoil::unstable::adapt::Adapter;
+use trefoil::unstable::cold::CollectMap;
 use trefoil::unstable::events::Removed;
 use trefoil::unstable::extras::ChunkRun;
 use trefoil::unstable::restore::Owned;
@@ -123,7 +124,7 @@ impl PlannedLogs {
         let run = |run: &v1::SalvagedRun| ChunkRun { node: NodeId(run.node), first: run.first, last: run.last };
         let places = record.origins.iter().filter_map(|origin| origin.order.as_ref()?.place.as_ref());
         Ok(PlannedLogs {
-            ends: record.logs.iter().map(chunk).collect(),
+            ends: record.logs.iter().map(chunk).collect_map(),
             // Only all logs together show which origins are needed.
             knows_state: record.metadata_chunk.is_some() && record.origins.is_empty(),
             state_chunk: record.metadata_chunk.as_ref().filter(|log| log.node != 0).map(chunk),
