@@ -67,6 +67,7 @@ use crate::priority::Behind;
 use crate::replica::{CompactionSettings, Completion, Completions, Replica, ScrubSettings};
 use crate::replication::{HeardClocks, Intake, Replication, ReplicationSettings, handshake};
 use crate::runtime::ThreadRuntime;
+use crate::runtime::erased::{spawn, spawn_blocking, spawn_on};
 use crate::settings::Catalog;
 use client_port::{Claimed, ClientPort};
 use incarnation::{Before, Begun};
@@ -329,39 +330,39 @@ impl Node {
         cluster: Arc<Cluster>,
         live: LiveSettings,
     ) {
-        self.tasks.push(tokio::spawn(crate::admin::settings::watch_agreement(live.admin.clone())));
+        self.tasks.push(spawn(crate::admin::settings::watch_agreement(live.admin.clone())));
         let runtimes = self.runtimes.iter().map(|runtime| runtime.handle().clone()).collect();
         let follower = Follower::new(self.shared.clone(), self.log.clone(), self.lanes.clone(), runtimes, live);
-        self.tasks.push(tokio::spawn(follower.run()));
-        self.tasks.push(tokio::spawn(watch_peers(self.shared.clone(), self.log.clone())));
-        self.tasks.push(tokio::spawn(readiness::watch(self.lanes.clone(), self.log.clone())));
-        self.tasks.push(tokio::spawn(timekeeper.run(self.shared.clone())));
-        self.tasks.push(tokio::spawn(keep_raised(ceiling, self.shared.clone())));
-        self.tasks.push(self.runtimes[0].handle().spawn(jobs::batches::replay(self.lanes[0].clone())));
-        self.tasks.push(tokio::spawn(jobs::catch_up::suspend_purging(cluster.clone())));
-        self.tasks.push(self.replicating.handle().spawn(jobs::catch_up::watch_purging(cluster.clone())));
-        self.tasks.push(self.replicating.handle().spawn(jobs::catch_up::resume_purging(cluster.clone())));
-        self.tasks.push(self.replicating.handle().spawn(jobs::catch_up::run(cluster)));
+        self.tasks.push(spawn(follower.run()));
+        self.tasks.push(spawn(watch_peers(self.shared.clone(), self.log.clone())));
+        self.tasks.push(spawn(readiness::watch(self.lanes.clone(), self.log.clone())));
+        self.tasks.push(spawn(timekeeper.run(self.shared.clone())));
+        self.tasks.push(spawn(keep_raised(ceiling, self.shared.clone())));
+        self.tasks.push(spawn_on(self.runtimes[0].handle(), jobs::batches::replay(self.lanes[0].clone())));
+        self.tasks.push(spawn(jobs::catch_up::suspend_purging(cluster.clone())));
+        self.tasks.push(spawn_on(self.replicating.handle(), jobs::catch_up::watch_purging(cluster.clone())));
+        self.tasks.push(spawn_on(self.replicating.handle(), jobs::catch_up::resume_purging(cluster.clone())));
+        self.tasks.push(spawn_on(self.replicating.handle(), jobs::catch_up::run(cluster)));
     }
 
     /// The jobs that administrative operations control.
     fn start_jobs(&mut self, admin: &Arc<Admin>, settings: &NodeSettings, vfs: Arc<dyn Vfs>) {
         let certificates = admin.allow_joins(&settings.shared_settings, &settings.data_directory);
-        self.tasks.extend(certificates.map(|job| tokio::spawn(job.run())));
-        self.tasks.push(tokio::spawn(jobs::restore::run(admin.restores.clone())));
+        self.tasks.extend(certificates.map(|job| spawn(job.run())));
+        self.tasks.push(spawn(jobs::restore::run(admin.restores.clone())));
         let closed_behind = settings.replication.closed_behind;
-        self.tasks.push(tokio::spawn(jobs::verify::compare_lost(admin.verifier.clone(), closed_behind)));
-        self.tasks.push(tokio::spawn(admin.auditor.clone().expire_sessions()));
+        self.tasks.push(spawn(jobs::verify::compare_lost(admin.verifier.clone(), closed_behind)));
+        self.tasks.push(spawn(admin.auditor.clone().expire_sessions()));
         let sampled = admin.clone();
-        self.tasks.push(tokio::spawn(admin.history.clone().run(move || sampled.current_activity())));
-        self.tasks.push(tokio::spawn(admin.driver.clone().run()));
+        self.tasks.push(spawn(admin.history.clone().run(move || sampled.current_activity())));
+        self.tasks.push(spawn(admin.driver.clone().run()));
         let (directory, background) = (settings.data_directory.clone(), self.replicating.handle().clone());
         let queues = admin.backups.iter().map(|backups| backups.events.clone());
         let queues = queues.chain([settings.auth.events.clone(), admin.driver.events.clone()]);
         let events = jobs::events::run(admin.events.clone(), queues.collect(), vfs.clone(), directory.clone());
-        self.tasks.push(background.spawn(events));
-        self.tasks.push(tokio::spawn(jobs::drill::run(admin.drills.clone(), vfs.clone(), directory.clone())));
-        self.tasks.push(tokio::spawn(jobs::repair::run(admin.repairs.clone(), vfs, directory, background)));
+        self.tasks.push(spawn_on(&background, events));
+        self.tasks.push(spawn(jobs::drill::run(admin.drills.clone(), vfs.clone(), directory.clone())));
+        self.tasks.push(spawn(jobs::repair::run(admin.repairs.clone(), vfs, directory, background)));
     }
 
     /// Stops taking requests, finishes what is under way, writes memtables to files and ends all threads.
@@ -388,7 +389,7 @@ impl Node {
             (self.shared.replica.clone(), self.shared.hints.clone(), self.restore_tasks.clone());
         let auth = self.clients.auth.clone();
         let drills = self.port.admin.get().map(|admin| admin.drills.clone());
-        let stopped = tokio::task::spawn_blocking(move || {
+        let stopped = spawn_blocking(move || {
             auth.flush();
             restore_tasks.stop();
             drills.iter().for_each(|drills| drills.stop());
@@ -398,7 +399,7 @@ impl Node {
         let stopped = stopped.await;
         let runtimes = (self.runtimes, self.replicating);
         // Dropping a runtime joins its thread.
-        let dropped = tokio::task::spawn_blocking(move || drop(runtimes)).await;
+        let dropped = spawn_blocking(move || drop(runtimes)).await;
         if let Err(error) = dropped {
             tracing::error!(%error, "a runtime thread did not stop cleanly");
         }
@@ -524,7 +525,7 @@ async fn open_store(
     let (options, specs) =
         (StoreOptions { segment_bytes, ..settings.store.clone() }, own_table_specs(state, identity.node));
     let open = move || Store::open_in_parallel(vfs, options, identity, &specs, sstables::open_on_threads);
-    let opened = tokio::task::spawn_blocking(open).await;
+    let opened = spawn_blocking(open).await;
     match opened {
         Ok(store) => {
             let store = store?;

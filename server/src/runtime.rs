@@ -4,6 +4,7 @@
 //! log and for cold reads.
 
 pub(crate) mod eager;
+pub(crate) mod erased;
 
 use std::cell::Cell;
 use std::io;

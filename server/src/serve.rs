@@ -34,6 +34,7 @@ use crate::descriptors::Budget;
 use crate::net::connections;
 use crate::net::transport::Transport;
 use crate::node::{Node, NodeSettings, StartError};
+use crate::runtime::erased::spawn;
 use crate::settings::{Catalog, on_log_level};
 use crate::signal::StopSignals;
 use crate::{huge_pages, recover, sstable_file};
@@ -235,7 +236,7 @@ async fn start_http(
     let pages = http::protected_pages(health.clone(), look, render, auth.clone());
     let pages = if config.network.is_console_off { pages } else { console.clone().add_to(pages) };
     let served = http::serve_on(transport.clone(), listener, pages, async { drop(stopped.await) });
-    tokio::spawn(async move {
+    spawn(async move {
         if let Err(error) = served.await {
             tracing::error!(%error, "the HTTP server failed");
         }

@@ -14,6 +14,7 @@ use trefoil_proto::v1;
 use super::Admin;
 use super::fan_out::REPORT_TIMEOUT;
 use super::names::{optional_table_id, table_missing, table_name, table_named};
+use crate::runtime::erased::spawn_blocking;
 
 impl Admin {
     /// The compaction status of the named nodes, or of all.
@@ -49,7 +50,7 @@ impl Admin {
 
     async fn own_compaction(&self, table: Option<TableId>) -> Result<v1::NodeCompaction, Status> {
         let replica = self.shared().replica.clone();
-        let looked = tokio::task::spawn_blocking(move || {
+        let looked = spawn_blocking(move || {
             table.into_iter().for_each(|table| replica.compact(table));
             (replica.store().compaction_status(replica.trusted_clock().now_s()), replica.scrub_status())
         });

@@ -18,6 +18,7 @@ use uuid::Uuid;
 use super::Admin;
 use super::backup::{refused, scope_named, without_hanging};
 use super::names::{data_members, table_name};
+use crate::runtime::erased::spawn_blocking;
 
 /// How long a node may take to plan, start or report: it reads no file for that.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -90,7 +91,7 @@ impl Admin {
             };
             answer.map_err(Status::failed_precondition)
         };
-        tokio::task::spawn_blocking(answer).await.map_err(|error| Status::internal(error.to_string()))?
+        spawn_blocking(answer).await.map_err(|error| Status::internal(error.to_string()))?
     }
 }
 

@@ -10,6 +10,7 @@ use trefoil_proto::v1;
 use super::Admin;
 use super::fan_out::FLUSH_TIMEOUT;
 use super::names::{known_node, members, optional_table_id, table_named};
+use crate::runtime::erased::spawn_blocking;
 
 impl Admin {
     /// Flushes one table, or all, on the named nodes, or on all live ones.
@@ -46,7 +47,7 @@ impl Admin {
 
     async fn flush_own(&self, table: Option<TableId>) -> Result<(), String> {
         let replica = self.shared().replica.clone();
-        let flushed = tokio::task::spawn_blocking(move || replica.flush(table)).await;
+        let flushed = spawn_blocking(move || replica.flush(table)).await;
         match flushed {
             Ok(flushed) => flushed.map_err(|error| error.to_string()),
             Err(error) => Err(error.to_string()),

@@ -14,6 +14,7 @@ use super::questions::ask_all;
 use crate::clock;
 use crate::jobs::history::{INTERVAL_S, SPAN_S, add};
 use crate::metrics::latency;
+use crate::runtime::erased::spawn_blocking;
 
 const SPAN_DEFAULT_S: u32 = 3_600;
 
@@ -42,7 +43,7 @@ impl Admin {
             }
         };
         let asked = ask_all(self, nodes, &question, ANSWER_TIMEOUT, take).await;
-        let described = tokio::task::spawn_blocking(move || {
+        let described = spawn_blocking(move || {
             let node = |id: &u32| v1::NodeHistory {
                 node: *id,
                 zone: state.ring().node(NodeId(*id)).map(|node| node.zone.to_string()).unwrap_or_default(),

@@ -2,7 +2,6 @@
 
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
-use tokio::task::spawn_blocking;
 use tonic::Code;
 use trefoil::metadata::{ClusterState, Entry, apply};
 use trefoil::model::{NodeId, Stamp};
@@ -15,6 +14,7 @@ use super::{Admin, access, ring_status, schema};
 use crate::auth::Call;
 use crate::clock;
 use crate::jobs::restore::{invalid, place};
+use crate::runtime::erased::spawn_blocking;
 
 /// For this many microseconds after a removal, a plan waits for the archived logs of all live nodes. Later, a quorum's
 /// are enough.

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use tokio::task::spawn_blocking;
 use tonic::Code;
 use trefoil::cql::{Item, Problem, Script, Statement};
 use trefoil::ddl::{self, DryRun, RegionMap, RemovalFence, RingPlan};
@@ -19,6 +18,7 @@ use crate::auth::{Call, Denial};
 use crate::metadata_log::{ENTRY_BYTES_MAX, ProposeError};
 use crate::metrics::outcome_name;
 use crate::peers::epoch_to_proto;
+use crate::runtime::erased::spawn_blocking;
 
 pub(super) const FOLLOW_PLAN: &str =
     "the new replication applies once the running plan ends; follow it with `trefoil ring status --wait`";

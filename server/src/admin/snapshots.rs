@@ -17,6 +17,7 @@ use super::fan_out::FLUSH_TIMEOUT;
 use super::names::{keyspace_named, table_named};
 use crate::clock;
 use crate::replica::Replica;
+use crate::runtime::erased::spawn_blocking;
 
 impl Admin {
     pub(crate) async fn create_snapshot(
@@ -85,7 +86,7 @@ impl Admin {
             self.check_loaded(scope(make)?)?;
         }
         let replica = self.shared().replica.clone();
-        let done = tokio::task::spawn_blocking(move || perform(&replica, call)).await;
+        let done = spawn_blocking(move || perform(&replica, call)).await;
         done.unwrap_or_else(|error| Err(Status::internal(error.to_string())))
     }
 

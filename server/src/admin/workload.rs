@@ -5,7 +5,6 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::task::spawn_blocking;
 use tonic::Status;
 use trefoil::model::NodeId;
 use trefoil::unstable::cold::ColdSort;
@@ -17,6 +16,7 @@ use crate::clients::OpenConnection;
 use crate::clock;
 use crate::coordinate::workload::{KEPT_S, Ledgers, MERGED_MAX, Measure, Ranking, Shape, Totals};
 use crate::net::connections::{CLIENT, CQL};
+use crate::runtime::erased::spawn_blocking;
 
 /// How far back a ranking goes unless the request says otherwise, in seconds.
 const SINCE_DEFAULT_S: u32 = 900;

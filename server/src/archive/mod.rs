@@ -39,6 +39,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -52,6 +53,7 @@ use trefoil_s3::{Limits, Location, ObjectStore, S3, Traffic};
 use uuid::Uuid;
 
 use crate::foreground::Foreground;
+use crate::runtime::erased::spawn_blocking;
 
 pub use checkpoints::CheckpointSettings;
 pub use drills::DrillSettings;
@@ -275,7 +277,7 @@ impl Archive {
     pub(crate) fn start(&self, job: impl Future<Output = ()> + Send + 'static) {
         let mut jobs = self.jobs.lock();
         while jobs.try_join_next().is_some() {}
-        jobs.spawn(job);
+        jobs.spawn(job.boxed());
     }
 
     pub(crate) fn failed(&self, what: &'static str, error: String) {
@@ -298,7 +300,7 @@ impl Archive {
 pub(crate) async fn off_runtime<T: Send + 'static>(
     work: impl FnOnce() -> trefoil::Result<T> + Send + 'static,
 ) -> Result<T, StepError> {
-    match tokio::task::spawn_blocking(work).await {
+    match spawn_blocking(work).await {
         Ok(done) => Ok(done?),
         Err(error) => Err(StepError::Panicked(error.to_string())),
     }

@@ -12,6 +12,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::shape::Place;
 use super::{DevError, Wan, io_error};
+use crate::runtime::erased::spawn;
 
 /// What a node finds in its environment beside that of the parent.
 #[cfg(feature = "dev-s3")]
@@ -112,7 +113,7 @@ pub(super) fn start(
     let again = format!("{variables}{} serve --config {}", quoted(program), quoted(&settings));
     let number = place.number;
     let ((notes, lines), (signals, asked)) = (mpsc::channel(NOTES_MAX), mpsc::channel(1));
-    tokio::spawn(feed(child.stdin.take(), lines));
+    spawn(feed(child.stdin.take(), lines));
     let started = Child { place, pid: child.id().unwrap_or(0), again, notes, signals };
     Ok((started, supervise(number, child, asked)))
 }

@@ -22,6 +22,7 @@ use tokio::time::timeout;
 
 use super::wan::ACCEPT_PAUSE;
 use super::{DevError, io_error};
+use crate::runtime::erased::spawn;
 
 /// The size limit of a request or response.
 const MESSAGE_BYTES_MAX: u64 = 1 << 20;
@@ -69,7 +70,7 @@ impl Control {
         let directory = canonical(directory).map_err(io_error("resolve", directory))?;
         let (listener, token) = listen(&file).await.map_err(io_error("create", &file))?;
         let shared = Arc::new((token, directory, act));
-        let task = tokio::spawn(async move {
+        let task = spawn(async move {
             let mut exchanges = JoinSet::new();
             loop {
                 if exchanges.len() == CONNECTIONS_MAX {

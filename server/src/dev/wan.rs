@@ -27,6 +27,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::Instant;
 
 use crate::net::dial::ROUTES;
+use crate::runtime::erased::spawn;
 
 /// Bytes in transit in one direction of one connection. At a round trip of 100 ms this allows over 600 MiB/s.
 const IN_TRANSIT_BYTES_MAX: usize = 32 << 20;
@@ -195,7 +196,7 @@ async fn accept(listener: TcpListener, target: SocketAddr, forward: Arc<Directio
         };
         let (forward, back) = (forward.clone(), back.clone());
         // On an error the connection is closed, which is all that the dialler needs to know.
-        tokio::spawn(async move { relay(dialler, target, &forward, &back).await });
+        spawn(async move { relay(dialler, target, &forward, &back).await });
     }
 }
 

@@ -8,6 +8,7 @@ use trefoil::requests::open_batches;
 
 use crate::clock;
 use crate::coordinate::Lane;
+use crate::runtime::erased::spawn_blocking;
 
 /// The shortest pause between two scans.
 const PAUSE: Duration = Duration::from_secs(3);
@@ -26,7 +27,7 @@ pub(crate) async fn replay(lane: Arc<Lane>) {
             let now = Stamp(clock::stamp_us());
             open_batches(shared.replica.store(), &shared.cluster.load_full(), shared.identity.node, now)
         };
-        let open = tokio::task::spawn_blocking(scan).await.unwrap_or_default();
+        let open = spawn_blocking(scan).await.unwrap_or_default();
         pause = PAUSE.max(Duration::from_micros(clock::now().since_us(started) * PAUSE_PER_SCAN));
         lane.replay_batches(open);
     }

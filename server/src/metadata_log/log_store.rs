@@ -12,6 +12,7 @@ use parking_lot::{Mutex, RwLock};
 
 use super::files::{Files, LogFile, Logged};
 use super::types::{Entry, LogId, Proposal, StorageError, Types, Vote, VoterId};
+use crate::runtime::erased::spawn_blocking;
 
 /// The most bytes of entries in one message to a voter, unless it is a single entry. The voter must receive and sync them
 /// within one heartbeat interval, or the leader sends them again.
@@ -48,7 +49,7 @@ pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> trefoil::Result<T> + Send + 'static,
 ) -> Result<T, StorageError> {
     let failed = |error: AnyError| StorageError::from(StorageIOError::new(subject, verb, error));
-    match tokio::task::spawn_blocking(work).await {
+    match spawn_blocking(work).await {
         Ok(Ok(value)) => Ok(value),
         Ok(Err(error)) => Err(failed(AnyError::new(&error))),
         Err(error) => Err(failed(AnyError::new(&error))),

@@ -16,6 +16,7 @@ use trefoil_proto::v1::CallKind;
 use super::held::{Held, News};
 use super::{Timing, retired};
 use crate::net::rpc::PeerRpc;
+use crate::runtime::erased::spawn_blocking;
 
 /// How long a peer may take to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -105,7 +106,7 @@ async fn fetch_retired(held: &Arc<Held>, rpc: &dyn PeerRpc, peer: NodeId, patien
     let answer = rpc.call(peer, CallKind::Metadata, question.into(), patience).await;
     let Some(answer) = answer.ok().filter(|answer| !answer.is_empty()) else { return };
     let held = Arc::clone(held);
-    let merged = tokio::task::spawn_blocking(move || held.retire(retired::decode(answer)?, &held.state())).await;
+    let merged = spawn_blocking(move || held.retire(retired::decode(answer)?, &held.state())).await;
     if let Ok(Err(error)) = merged {
         tracing::warn!(%peer, %error, "cannot store the types of dropped columns that a peer has sent");
     }
@@ -165,7 +166,7 @@ async fn fetch(held: &Arc<Held>, rpc: &dyn PeerRpc, peer: NodeId) -> Result<(), 
     let question = question(held.state().epoch());
     let answer = rpc.call(peer, CallKind::Metadata, question, ANSWER_TIMEOUT).await.map_err(|e| e.to_string())?;
     let held = Arc::clone(held);
-    let taken = tokio::task::spawn_blocking(move || take(&held, answer)).await;
+    let taken = spawn_blocking(move || take(&held, answer)).await;
     match taken {
         Ok(Ok(())) => Ok(()),
         Ok(Err(error)) => {

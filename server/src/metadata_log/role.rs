@@ -8,7 +8,7 @@ use std::time::Duration;
 use openraft::error::{Fatal, InitializeError, RaftError};
 use openraft::{Config, EmptyNode, RaftMetrics, SnapshotPolicy};
 use tokio::sync::watch;
-use tokio::task::{AbortHandle, spawn_blocking};
+use tokio::task::AbortHandle;
 use trefoil::metadata::{ClusterState, Epoch};
 use trefoil::model::NodeId;
 use trefoil::unstable::cold::CollectMap;
@@ -23,6 +23,7 @@ use super::network::Network;
 use super::raft_log::RaftLog;
 use super::types::{Raft, Vote, VoterId};
 use super::{Timing, membership};
+use crate::runtime::erased::{spawn, spawn_blocking};
 
 /// The first of the initial members. It writes the first entry of the log, and has no special role after that.
 const FOUNDER: NodeId = NodeId(1);
@@ -54,11 +55,11 @@ impl Voter {
         }
         log.files().wait_for_room(true);
         let mut tasks = vec![
-            tokio::spawn(notice_end(raft.metrics(), log.dropped_out().clone())).abort_handle(),
-            tokio::spawn(membership::keep_voters(log.clone(), raft.clone())).abort_handle(),
+            spawn(notice_end(raft.metrics(), log.dropped_out().clone())).abort_handle(),
+            spawn(membership::keep_voters(log.clone(), raft.clone())).abort_handle(),
         ];
         if !gate.is_open() {
-            tasks.push(tokio::spawn(gate::recover(log.clone(), raft.clone(), gate.clone())).abort_handle());
+            tasks.push(spawn(gate::recover(log.clone(), raft.clone(), gate.clone())).abort_handle());
         }
         Ok(Voter { raft, gate, tasks })
     }

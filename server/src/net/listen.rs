@@ -18,6 +18,7 @@ use super::accept::Acceptor;
 use super::connections::Connection;
 use super::{CONNECTION_WINDOW, STREAM_WINDOW};
 use crate::runtime::ThreadRuntime;
+use crate::runtime::erased::spawn_on;
 
 /// Connections that may wait to be accepted.
 const BACKLOG: u32 = 1_024;
@@ -61,7 +62,7 @@ pub(crate) fn serve_incoming<T: AsyncRead + AsyncWrite + Connected + Unpin + Sen
     incoming: impl Stream<Item = io::Result<T>> + Send + 'static,
     mut stop: watch::Receiver<bool>,
 ) {
-    runtime.handle().spawn(async move {
+    spawn_on(runtime.handle(), async move {
         let stopped = async move {
             // An error means that the node is gone.
             let _ = stop.wait_for(|stop| *stop).await;

@@ -17,6 +17,7 @@ use crate::clock;
 use crate::net::accept::Acceptor;
 use crate::net::connections::{self, Connection, Port};
 use crate::net::listen;
+use crate::runtime::erased::{spawn, spawn_on};
 
 /// How long a stopping node serves gRPC connections that stay open. That is three heartbeats, which tell the peers and
 /// through them their clients.
@@ -109,7 +110,7 @@ impl Node {
             listen::serve(runtime, routes, receiver, stop.subscribe());
             sockets.push(sender);
         }
-        self.tasks.push(tokio::spawn(health.clone().follow(self.shared.clone())));
+        self.tasks.push(spawn(health.clone().follow(self.shared.clone())));
         self.accept(&connections::CLIENT, listener, sockets);
         let (lane, runtime) = (self.lanes[0].clone(), self.runtimes[0].handle().clone());
         self.clients.console = Some(Backend { admin: admin.clone(), prepared: prepared.clone(), lane, runtime });
@@ -138,16 +139,16 @@ impl Node {
         let (service, mut sockets) = (CqlService::new(admin.clone(), self.clients.auth.clone(), prepared), Vec::new());
         for (lane, runtime) in self.lanes.iter().zip(&self.runtimes) {
             let (sender, receiver) = mpsc::unbounded_channel();
-            runtime.handle().spawn(service.clone().serve(lane.clone(), receiver, self.clients.stop.subscribe()));
+            spawn_on(runtime.handle(), service.clone().serve(lane.clone(), receiver, self.clients.stop.subscribe()));
             sockets.push(sender);
         }
-        self.tasks.push(tokio::spawn(service.publish_events(self.shared.clone())));
+        self.tasks.push(spawn(service.publish_events(self.shared.clone())));
         self.accept(&connections::CQL, listener, sockets);
     }
 
     /// Hands the connections of a port to the lanes, until the node stops.
     fn accept(&mut self, port: &'static Port, listener: TcpListener, lanes: Vec<mpsc::UnboundedSender<Connection>>) {
         let acceptor = Acceptor::new(port, listener, self.shared.peers.transport());
-        self.tasks.push(tokio::spawn(listen::distribute_until(acceptor, lanes, self.clients.stop.subscribe())));
+        self.tasks.push(spawn(listen::distribute_until(acceptor, lanes, self.clients.stop.subscribe())));
     }
 }

@@ -26,6 +26,7 @@ use crate::net::connections::Connection;
 use crate::net::listen;
 use crate::peers::{PeerEvents, PeerService, ReplyQueue};
 use crate::replication::{HeardClocks, handshake};
+use crate::runtime::erased::{spawn, spawn_on};
 use crate::runtime::{ThreadRuntime, run_on};
 
 /// The part of a node that peers can reach from the first moment on.
@@ -83,7 +84,7 @@ pub(super) fn serve_peers(acceptor: Acceptor, runtimes: &[ThreadRuntime], port: 
         let ((sender, accepted), (grpc, receiver)) = (mpsc::unbounded_channel(), mpsc::unbounded_channel());
         let events = Arc::new(LanePort { lane, port: port.clone() });
         let peers = Arc::new(PeerService::new(events, stop.subscribe()).counted_by(port.links.clone()));
-        runtime.handle().spawn(route_connections(accepted, peers.clone(), grpc));
+        spawn_on(runtime.handle(), route_connections(accepted, peers.clone(), grpc));
         let transfer = v1::peer_transfer_server::PeerTransferServer::from_arc(peers.clone());
         let service = v1::peer_server::PeerServer::from_arc(peers)
             .max_decoding_message_size(trefoil_proto::MESSAGE_BYTES_MAX)
@@ -91,7 +92,7 @@ pub(super) fn serve_peers(acceptor: Acceptor, runtimes: &[ThreadRuntime], port: 
         listen::serve(runtime, Routes::new(service).add_service(transfer), receiver, stop.subscribe());
         sockets.push(sender);
     }
-    tokio::spawn(listen::distribute_until(acceptor, sockets, stop.subscribe()))
+    spawn(listen::distribute_until(acceptor, sockets, stop.subscribe()))
 }
 
 /// Runs on a lane, for the connections that it is given.
@@ -102,7 +103,7 @@ async fn route_connections(
 ) {
     while let Some(connection) = accepted.recv().await {
         let routed = route(connection, peers.clone(), grpc.clone());
-        tokio::spawn(async move {
+        spawn(async move {
             if let Err(error) = routed.await {
                 tracing::debug!(%error, "a connection to the peer port failed before it was served");
             }

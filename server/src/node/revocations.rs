@@ -9,6 +9,7 @@ use tokio::time::sleep;
 use super::peer_port::PeerPort;
 use crate::metadata_log::MetadataLog;
 use crate::net::transport::Transport;
+use crate::runtime::erased::spawn;
 
 /// How long the open connections of a revoked node stay. They may carry the revocation itself: that node may lead the
 /// log or have proposed the entry, and it raises an alarm once it has it.
@@ -17,7 +18,7 @@ const NODE_GRACE: Duration = Duration::from_millis(750);
 /// Starts the task, which runs until it is aborted.
 pub(super) fn start(port: &Arc<PeerPort>, transport: &Transport) -> JoinHandle<()> {
     let (port, tls) = (port.clone(), transport.tls().cloned());
-    tokio::spawn(async move {
+    spawn(async move {
         let Some(tls) = tls else { return };
         let log = port.bootstrap.opened_log().await;
         let (mut epochs, mut grace) = (log.watch(), Duration::ZERO);

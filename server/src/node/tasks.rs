@@ -15,6 +15,7 @@ use crate::clock;
 use crate::coordinate::{Lane, Shared};
 use crate::metadata_log::{MetadataLog, RaftLog};
 use crate::runtime::ThreadRuntime;
+use crate::runtime::erased::spawn_blocking;
 
 /// How soon tables that the store did not take are offered again.
 const FOLLOW_RETRY: Duration = Duration::from_secs(1);
@@ -88,7 +89,7 @@ impl Follower {
         self.settings.follow(&self.shared, &state);
         let (replica, specs) = (self.shared.replica.clone(), own_table_specs(&state, self.shared.identity.node));
         let (next, replication) = (state.clone(), self.shared.replication.clone());
-        let set = tokio::task::spawn_blocking(move || {
+        let set = spawn_blocking(move || {
             let store = replica.store();
             super::sstables::follow_level(store, &next);
             store.set_purge_rules(|table| next.purge_rule(table));
@@ -113,7 +114,7 @@ impl Follower {
     /// Tells the archive of a state before anything is coordinated by it.
     async fn archive(&self, state: &Arc<ClusterState>) -> Result<(), String> {
         let (shared, state) = (self.shared.clone(), state.clone());
-        let learned = tokio::task::spawn_blocking(move || {
+        let learned = spawn_blocking(move || {
             let Some(archive) = &shared.archive else { return Ok(()) };
             // Whatever is named from now on is stamped later.
             let before = shared.naming.turn(Stamp::default()).map(|turn| turn.stamp);

@@ -53,6 +53,7 @@ use trefoil::store::Store;
 use crate::clock;
 use crate::peers::ITEM_BYTES_MAX;
 use crate::replica::{Arrivals, Judgement};
+use crate::runtime::erased::spawn_blocking;
 
 pub use crate::compat::replication::{Peering, greeting, run};
 pub use heard::HeardClocks;
@@ -400,7 +401,7 @@ impl Arrivals for Replication {
 
 /// Runs something that may wait for a lock or the disk. `None` if it panicked.
 pub(crate) async fn off_runtime<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
-    match tokio::task::spawn_blocking(work).await {
+    match spawn_blocking(work).await {
         Ok(done) => Some(done),
         Err(error) => {
             tracing::error!(%error, "a replication task was aborted");

@@ -9,7 +9,6 @@ mod trace_tables;
 
 use std::sync::Arc;
 
-use tokio::task::spawn_blocking;
 use tonic::Code;
 use trefoil_cql::statement;
 use trefoil_cql::{Error, ErrorKind, Replies, Result, WriteType};
@@ -19,6 +18,7 @@ use super::Admin;
 use crate::auth::{Call, Denial};
 use crate::coordinate::cql::StatementResult;
 use crate::metrics::outcome_name;
+use crate::runtime::erased::spawn_blocking;
 
 pub(super) use system::SystemCache;
 

@@ -16,6 +16,7 @@ use trefoil_proto::v1;
 use crate::clock;
 use crate::coordinate::Shared;
 use crate::metrics::tables::TABLES;
+use crate::runtime::erased::spawn_blocking;
 
 /// For how long after a request arrived SSTables are sampled, and partitions measured. The next request finds the
 /// samples in memory, and so gets further.
@@ -40,7 +41,7 @@ pub(super) async fn collect(
     let arrived = clock::now();
     let slots: &'static Semaphore = if partitions > 0 { &READING } else { &COUNTING };
     let permit = slots.acquire().await.ok();
-    let report = tokio::task::spawn_blocking(move || {
+    let report = spawn_blocking(move || {
         let _permit = permit;
         report(&shared, &tables, partitions, arrived)
     });

@@ -17,6 +17,7 @@ use crate::auth::Call;
 use crate::coordinate::Lane;
 use crate::coordinate::cql::Outbox;
 use crate::net::connections::Connection;
+use crate::runtime::erased::spawn;
 
 /// The time from connecting to being logged in.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -47,7 +48,7 @@ pub(super) async fn serve(
         let (outbox, call) = (Outbox::new(version, account.output()), Arc::new(call));
         let session = Session::new(service, lane, call.clone(), outbox.clone());
         // A task of its own, so that it is not polled with every request.
-        let watcher = tokio::spawn(close_when_due(call, outbox.clone(), stop));
+        let watcher = spawn(close_when_due(call, outbox.clone(), stop));
         let (reader, writer) = tokio::io::split(&mut socket);
         let served = tokio::select! {
             biased;

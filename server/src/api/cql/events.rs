@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::broadcast;
-use tokio::task::spawn_blocking;
 use trefoil::metadata::{ClusterState, Object, Rights};
 use trefoil_cql::native::{Event, EventKind};
 use trefoil_cql::system::{self, RingEvent, RingWatcher, SchemaChange, Viewer};
@@ -17,6 +16,7 @@ use crate::admin::Admin;
 use crate::auth::{Call, sight};
 use crate::coordinate::Shared;
 use crate::coordinate::cql::Outbox;
+use crate::runtime::erased::spawn_blocking;
 
 /// How often the cluster is compared with its previous state.
 const INTERVAL: Duration = Duration::from_millis(250);

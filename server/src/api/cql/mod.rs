@@ -25,6 +25,7 @@ use crate::admin::Admin;
 use crate::auth::Auth;
 use crate::coordinate::{Lane, Shared};
 use crate::net::connections::Connection;
+use crate::runtime::erased::spawn;
 use events::Events;
 
 /// What the CQL connections of a node share.
@@ -54,7 +55,7 @@ impl CqlService {
     ) {
         while let Some(connection) = connections.recv().await {
             let served = connection::serve(self.clone(), lane.clone(), connection, stop.clone());
-            tokio::spawn(async move {
+            spawn(async move {
                 if let Err(error) = served.await {
                     tracing::debug!(%error, "a CQL connection failed");
                 }

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use prost::Message;
 use tokio::sync::oneshot;
-use tokio::task::spawn_blocking;
 use tonic::{Request, Response, Status};
 use trefoil::cql::{Script, Settings};
 use trefoil::metadata::Right;
@@ -21,6 +20,7 @@ use crate::admin::script::ScriptOptions;
 use crate::api::statements::{Dispatcher, PreparedCache};
 use crate::auth::Call;
 use crate::coordinate::{Lane, Reply};
+use crate::runtime::erased::spawn_blocking;
 
 /// The service, for the connections of one lane.
 #[derive(Clone)]

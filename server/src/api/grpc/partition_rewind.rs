@@ -12,6 +12,7 @@ use super::guard;
 use super::service::{apply, service};
 use crate::admin::Admin;
 use crate::coordinate::{BlockingLane, Lane};
+use crate::runtime::erased::spawn;
 
 pub(super) struct PartitionRewindService(pub(super) Arc<Admin>, pub(super) Arc<Lane>);
 
@@ -39,7 +40,7 @@ impl PartitionRewind for PartitionRewindService {
 /// Passes on each further message as a confirmation, until the caller or the receiver is gone.
 fn forward(mut requests: Requests) -> mpsc::Receiver<()> {
     let (sender, receiver) = mpsc::channel(1);
-    tokio::spawn(async move {
+    spawn(async move {
         let pass_on =
             async { while matches!(requests.message().await, Ok(Some(_))) && sender.send(()).await.is_ok() {} };
         tokio::select! {

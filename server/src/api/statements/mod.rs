@@ -14,7 +14,7 @@ mod trace;
 
 use std::sync::Arc;
 
-use tokio::task::{spawn_blocking, yield_now};
+use tokio::task::yield_now;
 use trefoil::coordinator::Consistency;
 use trefoil::metadata::ClusterState;
 use trefoil::overload::{Charge, SMALL_BYTES};
@@ -30,6 +30,7 @@ use crate::coordinate::cql::{Incoming, Reply, StatementResult, Work, out_of_memo
 use crate::coordinate::workload::Shaped;
 use crate::coordinate::{Lane, Shared};
 use crate::memory::Account;
+use crate::runtime::erased::spawn_blocking;
 
 pub(crate) use hidden::Placeholder;
 pub(crate) use prepared::{Id, Prepared, PreparedCache, retyped, text_id, unprepared};

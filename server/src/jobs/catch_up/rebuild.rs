@@ -36,6 +36,7 @@ use super::stream::receive;
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::replication::off_runtime;
+use crate::runtime::erased::spawn;
 
 /// How long the metadata log may take to give vnodes their next number.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -64,7 +65,7 @@ impl Rebuilding {
         let store = cluster.shared.replica.store();
         let is_work = !store.withdrawn().is_empty() || !store.quarantined().is_empty();
         if is_work && clock::now() >= self.next {
-            self.running = Some(tokio::spawn(attempt(cluster.clone())));
+            self.running = Some(spawn(attempt(cluster.clone())));
         }
     }
 }

@@ -19,6 +19,7 @@ use crate::cluster::Cluster;
 use crate::disk_space::DiskSpace;
 use crate::net::rpc::CallError;
 use crate::replication::{off_runtime, wait_for_epoch};
+use crate::runtime::erased::spawn;
 
 /// How long a source may take to answer. This covers a flush, and a wait for its throttle at the lowest setting.
 const CALL_TIMEOUT: Duration = Duration::from_secs(180);
@@ -51,7 +52,7 @@ pub(super) async fn receive(cluster: &Arc<Cluster>, task: Task) -> Result<(), St
                 for call in calls {
                     let (cluster, sender) = (cluster.clone(), sender.clone());
                     // Nobody receives the reply if the attempt has ended.
-                    tokio::spawn(async move { drop(sender.send((call.id, send(&cluster, call).await))) });
+                    spawn(async move { drop(sender.send((call.id, send(&cluster, call).await))) });
                 }
             }
             Action::Await => {

@@ -34,6 +34,7 @@ use crate::cluster::Cluster;
 use crate::disk_space::DiskSpace;
 use crate::jobs::restore::task::RestoreTasks;
 use crate::priority::{Behind, step_back};
+use crate::runtime::erased::spawn_blocking;
 
 /// The ledger's file and the scratch directory, in the data directory.
 const LEDGER: &str = "drills";
@@ -78,13 +79,13 @@ struct Running {
 /// Cleans up after a crash, then starts the scheduled drills until the node stops.
 pub(crate) async fn run(drills: Arc<Drills>, vfs: Arc<dyn Vfs>, directory: PathBuf) {
     let opening = drills.clone();
-    if tokio::task::spawn_blocking(move || opening.open(Disk { vfs, directory })).await.is_err() {
+    if spawn_blocking(move || opening.open(Disk { vfs, directory })).await.is_err() {
         return;
     }
     tokio::time::sleep(WARM_UP).await;
     loop {
         let drills = drills.clone();
-        if let Ok(Err(reason)) = tokio::task::spawn_blocking(move || drills.start_if_due()).await {
+        if let Ok(Err(reason)) = spawn_blocking(move || drills.start_if_due()).await {
             tracing::warn!(reason, "cannot start the scheduled restore drill");
         }
         tokio::time::sleep(CHECK_EVERY).await;

@@ -12,6 +12,7 @@ use uuid::Uuid;
 
 use super::task::Order;
 use super::{RestoreContext, precheck};
+use crate::runtime::erased::spawn_blocking;
 
 /// How long a node may take to begin, to tell or to stop: no data is moved meanwhile.
 const SHARE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -55,7 +56,7 @@ impl RestoreContext {
         }
         let (shares, state) = (self.tasks.clone(), self.cluster.state());
         let action = call.action();
-        let answered = tokio::task::spawn_blocking(move || match action {
+        let answered = spawn_blocking(move || match action {
             v1::RestoreAction::Begin => {
                 let order = call.order.ok_or("the call to start a restore task does not say what to restore")?;
                 shares.begin(restore, Order::read(order)?, &state)

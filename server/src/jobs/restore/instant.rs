@@ -22,6 +22,7 @@ use super::hold::hold;
 use super::plan::{failed, id, invalid, location};
 use super::removed::removed_from_proto;
 use crate::clock;
+use crate::runtime::erased::spawn_blocking;
 
 /// How long the metadata log may take.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -115,7 +116,7 @@ impl Watch {
     ) -> bool {
         if self.plan.replace(plan.clone()).is_some_and(|before| before != *plan) {
             let tasks = context.tasks.clone();
-            if let Err(error) = tokio::task::spawn_blocking(move || tasks.interrupt(restore)).await {
+            if let Err(error) = spawn_blocking(move || tasks.interrupt(restore)).await {
                 tracing::warn!(%restore, %error, "cannot interrupt a restore task to read from another bucket");
             }
             self.retry_at = Some(clock::now());

@@ -23,6 +23,7 @@ use trefoil::{Corrupt, Error, Result};
 
 use crate::clock;
 use crate::coordinate::Shared;
+use crate::runtime::erased::spawn_blocking;
 
 const MAGIC: &[u8; 8] = b"TRFLCLK1";
 const SALT: u64 = 1;
@@ -52,7 +53,7 @@ pub async fn keep_raised(file: Arc<CeilingFile>, shared: Arc<Shared>) {
         let wanted = wanted.filter(|_| !is_in_doubt && shared.peers.own_clock_off().is_none());
         let Some(ceiling) = wanted else { continue };
         let (file, began) = (file.clone(), clock::now());
-        let written = tokio::task::spawn_blocking(move || file.write(ceiling)).await;
+        let written = spawn_blocking(move || file.write(ceiling)).await;
         match written.map_err(|error| error.to_string()).and_then(|written| written.map_err(|error| error.to_string()))
         {
             Ok(()) => naming.ceiling_raised(ceiling, clock::now().since_us(began)),

@@ -17,6 +17,7 @@ use trefoil::received::namer::{AHEAD_MAX_US, CEILING_STEP_US};
 
 use crate::clock::{self, TrustedClock};
 use crate::coordinate::Shared;
+use crate::runtime::erased::spawn_blocking;
 
 pub use bound::{CeilingFile, keep_raised};
 
@@ -175,7 +176,7 @@ fn save(file: &CeilingFile, us: i64) -> bool {
 
 async fn save_off_runtime(file: &Arc<CeilingFile>, us: i64) -> bool {
     let file = file.clone();
-    tokio::task::spawn_blocking(move || save(&file, us)).await.unwrap_or(false)
+    spawn_blocking(move || save(&file, us)).await.unwrap_or(false)
 }
 
 /// The timestamp above which writes can resume, if the node's clock is behind timestamps that it has issued or stored.

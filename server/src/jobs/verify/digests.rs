@@ -11,6 +11,7 @@ use trefoil_proto::convert::{replication, schema as convert};
 use trefoil_proto::v1;
 
 use super::Verifier;
+use crate::runtime::erased::spawn_blocking;
 
 /// How long another node may take to read a whole vnode of a table.
 const DIGEST_TIMEOUT: Duration = Duration::from_secs(120);
@@ -82,7 +83,7 @@ impl Verifier {
         let turn =
             self.digesting.clone().acquire_owned().await.map_err(|error| Status::unavailable(error.to_string()))?;
         let (replica, limit) = (self.cluster.shared.replica.clone(), call.limit as usize);
-        let looked = tokio::task::spawn_blocking(move || {
+        let looked = spawn_blocking(move || {
             let _turn = turn;
             let told = match limit {
                 0 => summary(range, |range| replica.store().partition_digests(range, STEP))?,

@@ -43,6 +43,8 @@ use issuer_keys::IssuerKeys;
 use leases::{Leased, Leases};
 use refusal::Refusals;
 
+use crate::runtime::erased::spawn;
+
 /// The alarm is raised this long before a certificate expires, or in the last quarter of a shorter lifetime.
 const EXPIRY_WARNING_S: i64 = 30 * 24 * 3_600;
 
@@ -115,7 +117,7 @@ impl Tls {
             issuer_keys: Arc::default(),
             leases: Leases::default(),
         });
-        tokio::spawn(reload::run(Arc::downgrade(&tls), files));
+        spawn(reload::run(Arc::downgrade(&tls), files));
         Ok(tls)
     }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::credentials::{Credentials, Files};
 use super::{Tls, TlsError};
+use crate::runtime::erased::spawn_blocking;
 
 /// Interval between two reads of the files.
 const POLL: Duration = Duration::from_millis(500);
@@ -24,7 +25,7 @@ pub(super) async fn run(tls: Weak<Tls>, loaded: Files) {
     loop {
         tokio::time::sleep(POLL).await;
         let Some(tls) = tls.upgrade() else { return };
-        let polled = tokio::task::spawn_blocking(move || {
+        let polled = spawn_blocking(move || {
             reloader.poll(&tls);
             reloader
         });

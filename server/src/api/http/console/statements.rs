@@ -15,7 +15,6 @@ use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
-use tokio::task::spawn_blocking;
 use tonic::Code;
 use trefoil::coordinator::Consistency;
 use trefoil::model::Type;
@@ -32,6 +31,7 @@ use crate::auth::Call;
 use crate::coordinate;
 use crate::coordinate::cql::{GrpcReply, Reply, encode_error};
 use crate::memory::count_response;
+use crate::runtime::erased::spawn_blocking;
 
 /// The most rows of a page.
 const PAGE_ROWS_MAX: u32 = 1_000;
