@@ -77,6 +77,11 @@ pub mod keys {
     pub use crate::model::decimal::normal_form;
 }
 
+/// Rate limits and backoff.
+pub mod pacing {
+    pub use crate::model::pacing::{Rate, RateLimiter, backoff};
+}
+
 /// The decisions of a prune.
 pub mod prune {
     pub use crate::backup::list_id::{ListId, Partition};

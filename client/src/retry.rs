@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use tonic::Code;
+use trefoil::unstable::pacing;
 use trefoil_proto::v1;
 use trefoil_proto::v1::Outcome;
 use trefoil_proto::v1::error_detail::Kind;
@@ -105,8 +106,7 @@ pub(crate) fn decide(failure: &Failure, repetition: Repetition) -> Decision {
 
 /// The delay before attempt number `attempt` (the second is 1): anything up to twice the one before, by `jitter` in 0..=1.
 pub(crate) fn backoff(attempt: u32, jitter: f64) -> Duration {
-    let ceiling = BACKOFF_MIN.saturating_mul(1 << attempt.saturating_sub(1).min(10)).min(BACKOFF_MAX);
-    ceiling.mul_f64(jitter.clamp(0.0, 1.0))
+    pacing::backoff(BACKOFF_MIN, attempt.saturating_sub(1), BACKOFF_MAX).mul_f64(jitter.clamp(0.0, 1.0))
 }
 
 /// How many attempts beyond the first are still allowed. Every request adds a tenth of an attempt.

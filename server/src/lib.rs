@@ -26,7 +26,6 @@ mod api;
 mod archive;
 mod auth;
 mod bootstrap;
-mod byte_rate;
 mod clients;
 pub mod clock;
 mod cluster;

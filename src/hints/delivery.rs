@@ -24,6 +24,7 @@ use std::collections::VecDeque;
 
 use super::{Hint, Place, Stored};
 use crate::model::Instant;
+use crate::model::pacing::{RateLimiter, backoff};
 
 /// What the smallest hint counts as by the throttle: taking it in costs the node more than its bytes do.
 const COST_LEAST_BYTES: usize = 1 << 10;
@@ -126,9 +127,7 @@ pub struct Delivery {
     /// Nothing is sent before.
     not_before: Instant,
     pause_us: u64,
-    /// Bytes that may be sent now, and when that was so; below 0 while a large one is paid off.
-    allowance: i64,
-    refilled: Option<Instant>,
+    limiter: RateLimiter,
     turn: Option<Batch>,
     /// The node is left alone until then.
     rests_until: Instant,
@@ -169,8 +168,7 @@ impl Delivery {
             acknowledged: from,
             not_before: Instant(0),
             pause_us: 0,
-            allowance: 0,
-            refilled: None,
+            limiter: RateLimiter::default(),
             turn: None,
             rests_until: Instant(0),
             counts: Counts::default(),
@@ -185,10 +183,12 @@ impl Delivery {
         (self.next, self.acknowledged) = (from, from);
     }
 
-    /// Changes [`Limits::bytes_per_s`].
+    /// Changes [`Limits::bytes_per_s`], and forgives the debt of the old rate.
     #[doc(hidden)]
     pub fn set_rate(&mut self, bytes_per_s: u64) {
-        self.limits.bytes_per_s = bytes_per_s;
+        if std::mem::replace(&mut self.limits.bytes_per_s, bytes_per_s) != bytes_per_s {
+            self.limiter = RateLimiter::default();
+        }
     }
 
     /// The node has come back: there is no reason to wait any longer.
@@ -226,7 +226,7 @@ impl Delivery {
         slot.state = State::Sent(hint.clone());
         let turn = self.turn.get_or_insert(Batch { began: now.instant, sent: 0, waiting: 0 });
         (turn.sent, turn.waiting) = (turn.sent + 1, turn.waiting + 1);
-        self.allowance -= hint.record.len().max(COST_LEAST_BYTES) as i64;
+        self.limiter.charge(now.instant, hint.record.len().max(COST_LEAST_BYTES) as u64, self.limits.bytes_per_s);
         Step::Send(slot.end, hint)
     }
 
@@ -292,8 +292,7 @@ impl Delivery {
         if now < self.not_before {
             return;
         }
-        let Limits { pause_min_us, pause_max_us, .. } = self.limits;
-        self.pause_us = self.pause_us.saturating_mul(2).clamp(pause_min_us, pause_max_us);
+        self.pause_us = backoff(self.pause_us, 1, self.limits.pause_max_us).max(self.limits.pause_min_us);
         self.not_before = now.plus_us(self.pause_us);
     }
 
@@ -341,19 +340,8 @@ impl Delivery {
     }
 
     /// When bytes may be sent again; `None`: now. What was not used is kept for a second.
-    fn throttled_until(&mut self, now: Instant) -> Option<Instant> {
-        let per_s = i64::try_from(self.limits.bytes_per_s).unwrap_or(i64::MAX).max(1);
-        let passed_us = self.refilled.map_or(1_000_000, |before| now.since_us(before).min(60_000_000)) as i64;
-        let gained = (i128::from(per_s) * i128::from(passed_us) / 1_000_000) as i64;
-        if gained > 0 {
-            self.allowance = self.allowance.saturating_add(gained).min(per_s);
-            self.refilled = Some(now);
-        }
-        if self.allowance > 0 {
-            return None;
-        }
-        let missing_us = (i128::from(1 - self.allowance) * 1_000_000).div_euclid(i128::from(per_s)) + 1;
-        Some(now.plus_us(u64::try_from(missing_us).unwrap_or(u64::MAX)))
+    fn throttled_until(&self, now: Instant) -> Option<Instant> {
+        self.limiter.paid_at().since_us(now).checked_sub(1_000_000).map(|excess_us| now.plus_us(excess_us + 1))
     }
 }
 

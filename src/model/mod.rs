@@ -37,6 +37,7 @@ pub mod mutation;
 pub(crate) mod naive;
 pub mod name;
 pub(crate) mod ordered;
+pub(crate) mod pacing;
 pub(crate) mod purge;
 pub mod query;
 pub mod ranges;

@@ -8,6 +8,7 @@ use std::num::NonZeroU32;
 
 use super::Tenant;
 use crate::model::Instant;
+use crate::model::pacing::RateLimiter;
 
 /// A tenant keeps its share for this long after its last request, and at most twice as long.
 pub(super) const RECENT_US: u64 = 5_000_000;
@@ -25,8 +26,8 @@ pub struct Shares {
     tenants: BTreeMap<Tenant, (Usage, Instant)>,
     total: Usage,
     /// As `total`, but a batch counts for at most half a burst. Tenants within their share wait only for this.
-    capped: Usage,
-    /// The rate under which the `paid_ns` were computed.
+    capped: RateLimiter,
+    /// The rate under which the debts were computed.
     rate: Option<NonZeroU32>,
     swept: Instant,
 }
@@ -34,19 +35,7 @@ pub struct Shares {
 #[derive(Debug, Default, Clone, Copy)]
 struct Usage {
     slots: u64,
-    /// When the requests so far would have ended at the allowed rate (the generic cell rate algorithm).
-    paid_ns: u64,
-}
-
-impl Usage {
-    /// How long until the debt is at most `allowed_ns`.
-    fn wait_ns(self, now: Instant, allowed_ns: u64) -> u64 {
-        self.paid_ns.saturating_sub(nanoseconds(now)).saturating_sub(allowed_ns)
-    }
-
-    fn pay(&mut self, now: Instant, cost_ns: u64) {
-        self.paid_ns = self.paid_ns.max(nanoseconds(now)).saturating_add(cost_ns);
-    }
+    debt: RateLimiter,
 }
 
 impl Shares {
@@ -90,23 +79,23 @@ impl Shares {
     /// How long `tenant` must wait for a request at `rate` per second, in microseconds.
     pub(super) fn wait_us(&mut self, tenant: &Tenant, rate: NonZeroU32, now: Instant) -> u64 {
         if self.rate.replace(rate) != Some(rate) {
-            (self.total.paid_ns, self.capped.paid_ns) = (0, 0);
-            self.tenants.values_mut().for_each(|(usage, _)| usage.paid_ns = 0);
+            (self.total.debt, self.capped) = (RateLimiter::default(), RateLimiter::default());
+            self.tenants.values_mut().for_each(|(usage, _)| usage.debt = RateLimiter::default());
         }
         let allowed_ns = allowed_debt_ns(rate);
         let within_share = self.share_wait_ns(tenant, rate, now).max(self.capped.wait_ns(now, allowed_ns));
-        let beyond_share = self.total.wait_ns(now, allowed_ns / 2);
+        let beyond_share = self.total.debt.wait_ns(now, allowed_ns / 2);
         within_share.min(beyond_share).div_ceil(1_000)
     }
 
     /// Counts `requests` against the rate. A batch may leave a debt that is larger than the burst.
     pub(super) fn pay(&mut self, tenant: &Tenant, rate: NonZeroU32, requests: u64, now: Instant) {
         let cost_ns = requests.saturating_mul(SECOND_NS).div_ceil(rate.get().into());
-        self.total.pay(now, cost_ns);
+        self.total.debt.pay(now, cost_ns);
         self.capped.pay(now, cost_ns.min((allowed_debt_ns(rate) / 2).max(interval_ns(rate))));
         if self.share_wait_ns(tenant, rate, now) == 0 {
             let cost_ns = cost_ns.saturating_mul(self.tenant_count());
-            self.tenants.entry(tenant.clone()).or_default().0.pay(now, cost_ns);
+            self.tenants.entry(tenant.clone()).or_default().0.debt.pay(now, cost_ns);
         }
     }
 
@@ -114,15 +103,15 @@ impl Shares {
     pub(super) fn sweep(&mut self, now: Instant) -> bool {
         self.swept = now;
         // Forgetting a tenant that is still paying for a batch would let it send the next one.
-        let has_batch_debt = self.total.wait_ns(now, 0) > self.capped.wait_ns(now, 0);
+        let has_batch_debt = self.total.debt.wait_ns(now, 0) > self.capped.wait_ns(now, 0);
         self.tenants.retain(|_, (usage, visited)| {
-            usage.slots > 0 || now.since_us(*visited) < RECENT_US || (has_batch_debt && usage.wait_ns(now, 0) > 0)
+            usage.slots > 0 || now.since_us(*visited) < RECENT_US || (has_batch_debt && usage.debt.wait_ns(now, 0) > 0)
         });
-        !self.tenants.is_empty() || self.total.wait_ns(now, 0) > 0
+        !self.tenants.is_empty() || self.total.debt.wait_ns(now, 0) > 0
     }
 
     fn share_wait_ns(&self, tenant: &Tenant, rate: NonZeroU32, now: Instant) -> u64 {
-        self.usage(tenant).wait_ns(now, allowed_debt_ns(rate))
+        self.usage(tenant).debt.wait_ns(now, allowed_debt_ns(rate))
     }
 
     fn usage(&self, tenant: &Tenant) -> Usage {
@@ -141,8 +130,4 @@ fn allowed_debt_ns(rate: NonZeroU32) -> u64 {
 
 fn interval_ns(rate: NonZeroU32) -> u64 {
     SECOND_NS.div_ceil(rate.get().into())
-}
-
-fn nanoseconds(instant: Instant) -> u64 {
-    instant.0.saturating_mul(1_000)
 }

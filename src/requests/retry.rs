@@ -20,13 +20,12 @@ use super::recipient::Recipient;
 use super::stamps::StampGuard;
 use super::write::{Source, Write};
 use crate::coordinator::{FailureReason, WriteError};
+use crate::model::pacing::backoff;
 use crate::model::{Durability, Instant, Stamp};
 
 /// The first backoff in microseconds. It doubles each time, because every attempt logs the record again.
 const BACKOFF_US: u64 = 20_000;
-
-/// How often the backoff doubles at most.
-const DOUBLINGS_MAX: u32 = 6;
+const BACKOFF_US_MAX: u64 = 1_280_000;
 
 /// The retries so far.
 #[derive(Debug, Clone, Copy, Default)]
@@ -62,7 +61,7 @@ impl Retry {
             (false, true) => false,
             _ => return None,
         };
-        let at = now.plus_us(BACKOFF_US << attempts.stale.min(DOUBLINGS_MAX));
+        let at = now.plus_us(backoff(BACKOFF_US, attempts.stale, BACKOFF_US_MAX));
         (at < deadline).then(|| Retry { at, needs_new_id, error: error.clone() })
     }
 }

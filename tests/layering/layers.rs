@@ -41,7 +41,7 @@ const SERVER: Layers = &[
     (&["clients"], "what is known about each open connection"),
     (&["sstable_file"], "reads of SSTables that do not wait for the disk"),
     (&["disk_space"], "the size and free space of a file system"),
-    (&["foreground", "byte_rate", "runtime", "metrics", "priority", "signal", "allocator", "clock"], "the process"),
+    (&["foreground", "runtime", "metrics", "priority", "signal", "allocator", "clock"], "the process"),
 ];
 
 const CLIENT: Layers = &[

@@ -25,6 +25,7 @@
 //! Applications need nothing from this crate: it is public only for the server and the command line. Released items
 //! stay compatible.
 
+mod byte_rate;
 mod concurrent;
 mod encryption;
 mod error;
@@ -42,6 +43,8 @@ mod store;
 #[cfg(test)]
 mod tests;
 
+#[doc(hidden)]
+pub use byte_rate::ByteRate;
 pub use encryption::Encryption;
 pub use error::{Class, Error, Result};
 pub use faulty::{Call, Fault, Faulty};

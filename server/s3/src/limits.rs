@@ -2,12 +2,13 @@
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use parking_lot::Mutex;
-use tokio::sync::{Notify, Semaphore, SemaphorePermit};
-use tokio::time::{Instant, timeout_at};
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::time::Instant;
+use trefoil::unstable::pacing::backoff;
+
+use crate::ByteRate;
 
 /// Bounds of a door. The defaults are those of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -77,76 +78,52 @@ impl Limits {
 
     /// The pause before attempt `attempt` (from 1), of which `chance` in 0..1 is taken, at least half.
     pub(crate) fn pause_before(&self, attempt: u32, chance: f64) -> Duration {
-        let doubled = self.pause.saturating_mul(1_u32.checked_shl(attempt.saturating_sub(1)).unwrap_or(u32::MAX));
-        doubled.min(self.pause_max).mul_f64(0.5 + chance / 2.0)
+        backoff(self.pause, attempt.saturating_sub(1), self.pause_max).mul_f64(0.5 + chance / 2.0)
     }
 }
 
 /// Lets through as many requests and bytes as [`Limits`] say.
 pub(crate) struct Gate {
     requests: Semaphore,
-    /// 0 for no limit.
-    bytes_per_s: AtomicU64,
-    rate_changed: Notify,
-    /// When the bytes that were let through so far will have been moved at that rate.
-    busy_until: Arc<Mutex<Instant>>,
+    rate: Arc<ByteRate>,
     /// The same of another gate, which is charged for these bytes too.
-    overtaken: Option<Arc<Mutex<Instant>>>,
+    overtaken: Option<Arc<ByteRate>>,
 }
 
 impl Gate {
     pub(crate) fn new(limits: &Limits) -> Gate {
         Gate {
             requests: Semaphore::new(limits.requests_at_once.max(1)),
-            bytes_per_s: AtomicU64::new(limits.bytes_per_s.map_or(0, NonZeroU64::get)),
-            rate_changed: Notify::new(),
-            busy_until: Arc::new(Mutex::new(Instant::now())),
+            rate: Arc::new(ByteRate::new(limits.bytes_per_s.map_or(u64::MAX, NonZeroU64::get))),
             overtaken: None,
         }
     }
 
     /// A gate whose requests never wait for those of this one. Their bytes count against both rates.
     pub(crate) fn overtaking(&self, limits: &Limits) -> Gate {
-        Gate { overtaken: Some(self.busy_until.clone()), ..Gate::new(limits) }
+        Gate { overtaken: Some(self.rate.clone()), ..Gate::new(limits) }
     }
 
     /// Waits until a request of so many bytes may begin; it is under way as long as the permit is held.
     pub(crate) async fn enter(&self, bytes: u64) -> Option<SemaphorePermit<'_>> {
         // The semaphore is never closed.
         let permit = self.requests.acquire().await.ok();
-        loop {
-            let changed = self.rate_changed.notified();
-            let Some(begin) = self.moved(bytes) else { return permit };
-            if timeout_at(begin, changed).await.is_err() {
-                return permit;
-            }
-        }
+        self.rate.wait(|| self.moved(bytes)).await;
+        permit
     }
 
-    /// Changes the rate. Requests that wait are scheduled again, because the old rate may have put them hours ahead.
+    /// Changes the rate.
     pub(crate) fn set_rate(&self, bytes_per_s: Option<NonZeroU64>) {
-        let rate = bytes_per_s.map_or(0, NonZeroU64::get);
-        if self.bytes_per_s.swap(rate, Ordering::Relaxed) != rate {
-            *self.busy_until.lock() = Instant::now();
-            self.rate_changed.notify_waiters();
-        }
+        self.rate.set(bytes_per_s.map_or(u64::MAX, NonZeroU64::get));
     }
 
     /// So many bytes more are moved: when that may begin, if there is a limit.
     pub(crate) fn moved(&self, bytes: u64) -> Option<Instant> {
-        let rate = NonZeroU64::new(self.bytes_per_s.load(Ordering::Relaxed))?;
-        // A length that overflows the clock is false, and costs nothing.
-        let takes = Duration::try_from_secs_f64(bytes as f64 / rate.get() as f64).unwrap_or_default();
-        let charge = |busy_until: &Mutex<Instant>| {
-            let mut busy_until = busy_until.lock();
-            let begin = (*busy_until).max(Instant::now());
-            *busy_until = begin.checked_add(takes).unwrap_or(begin);
-            begin
-        };
+        let charge = |rate: &ByteRate| rate.charge(bytes, self.rate.get(), Duration::ZERO);
         if let Some(overtaken) = &self.overtaken {
             charge(overtaken);
         }
-        Some(charge(&self.busy_until))
+        Some(charge(&self.rate)?.start)
     }
 }
 

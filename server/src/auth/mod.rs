@@ -15,7 +15,6 @@ mod audit;
 mod call;
 mod credentials;
 mod passwords;
-mod rate;
 pub(crate) mod sight;
 
 use std::io;

@@ -24,8 +24,8 @@ use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::time::timeout;
 use trefoil::metadata::PasswordHash;
 use trefoil::model::Instant;
+use trefoil::unstable::pacing::{Rate, RateLimiter};
 
-use super::rate::{Rate, Usage};
 use super::{Denial, Secret};
 use crate::priority::{Behind, step_back};
 use crate::{clock, metrics};
@@ -75,8 +75,8 @@ struct State {
     /// A client that retries an outdated password must not use up the attempts of its host.
     wrong: HashSet<Mac>,
     queued: Vec<Queued>,
-    attempts: HashMap<Source, Usage>,
-    mistakes: HashMap<Source, Usage>,
+    attempts: HashMap<Source, RateLimiter>,
+    mistakes: HashMap<Source, RateLimiter>,
 }
 
 struct Queued {
@@ -242,7 +242,7 @@ impl State {
     fn attempt(&mut self, source: Source) -> Result<(), Denial> {
         let now = clock::now();
         if self.attempts.len() >= CACHED_MAX && !self.attempts.contains_key(&source) {
-            self.attempts.retain(|_, usage| !usage.is_idle(now));
+            self.attempts.retain(|_, usage| usage.paid_at() > now);
             if self.attempts.len() >= CACHED_MAX {
                 return Err(Denial::Throttled);
             }
@@ -436,7 +436,7 @@ mod tests {
         while !passwords.state.lock().queued.is_empty() {
             tokio::task::yield_now().await;
         }
-        let mut exhausted = Usage::default();
+        let mut exhausted = RateLimiter::default();
         (0..10_000).for_each(|_| exhausted.add(ATTEMPTS, clock::now()));
         passwords.state.lock().attempts.insert(source(from(1, 1)), exhausted);
         assert_eq!(login(from(1, 2)).await, Err(Denial::Throttled));

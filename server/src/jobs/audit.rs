@@ -16,8 +16,8 @@ use trefoil::received::Slice;
 use trefoil::repair::audit::{Action, Audit, Call, Input, Local, Replies, Serving, Sessions, Standing};
 use trefoil::repair::outcome::{AuditOutcome, AuditTask};
 use trefoil_proto::v1;
+use trefoil_s3::ByteRate;
 
-use crate::byte_rate::ByteRate;
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::replication::{Replication, off_runtime};

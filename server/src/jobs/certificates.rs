@@ -19,6 +19,7 @@ use tokio::time::{sleep, timeout};
 use tonic::Status;
 use trefoil::metadata::{Fingerprint, Level};
 use trefoil::model::NodeId;
+use trefoil::unstable::pacing::backoff;
 use trefoil_certs::{ISSUER_FILE, NodeIssuer, NodeKey, Validity, fingerprint, now_s};
 use trefoil_proto::v1::certificate_call::Action;
 use trefoil_proto::v1::{CallKind, CertificateCall, IssueCertificate, IssuerKeys};
@@ -272,7 +273,7 @@ impl Certificates {
                 pause = POLL;
                 continue;
             }
-            pause = (pause * 2).min(RENEW_PAUSE_MAX);
+            pause = backoff(pause, 1, RENEW_PAUSE_MAX);
             match self.renew().await {
                 Ok(()) => tracing::info!("renewed this node's TLS certificate"),
                 Err(reason) => tracing::warn!(reason, "cannot renew this node's TLS certificate; retrying"),

@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use trefoil::metadata::{Entry, Voters};
 use trefoil::model::NodeId;
+use trefoil::unstable::pacing::backoff;
 use trefoil_proto::v1::CallKind;
 
 use super::files::Files;
@@ -126,7 +127,7 @@ pub(super) async fn recover(log: Arc<RaftLog>, raft: Raft, gate: Arc<Gate>) -> O
             nudged = Instant::now();
         }
         sleep(pause).await;
-        pause = (pause * 2).min(gate.timing.heartbeat);
+        pause = backoff(pause, 1, gate.timing.heartbeat);
     }
 }
 

@@ -13,6 +13,7 @@ use tokio::sync::{Mutex, mpsc, watch};
 use tokio::task::JoinHandle;
 use trefoil::metadata::{ClusterState, Entry, Epoch, Level};
 use trefoil::model::NodeId;
+use trefoil::unstable::pacing::backoff;
 use trefoil::{Error, Result};
 use trefoil_proto::v1::{CallKind, PinLevelCall};
 
@@ -57,7 +58,7 @@ impl RaftLog {
                 return;
             }
             tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(longest);
+            pause = backoff(pause, 1, longest);
         }
     }
 

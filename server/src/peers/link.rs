@@ -16,6 +16,7 @@ use trefoil::coordinator::FailureReason;
 use trefoil::liveness::LinkId;
 use trefoil::metadata::{ClusterState, Level};
 use trefoil::model::NodeId;
+use trefoil::unstable::pacing::backoff;
 use trefoil_proto::v1;
 use trefoil_proto::v1::peer_operation::Op;
 
@@ -230,7 +231,7 @@ impl Link {
 
 /// Keeps `link` connected until the task is dropped.
 pub async fn run_link(link: Arc<Link>, peers: Arc<Peers>, events: Arc<dyn LinkEvents>) {
-    let mut backoff = BACKOFF.0;
+    let mut pause = BACKOFF.0;
     loop {
         while !link.is_standing() && link.open.lock().is_none() {
             link.wanted.notified().await;
@@ -239,7 +240,7 @@ pub async fn run_link(link: Arc<Link>, peers: Arc<Peers>, events: Arc<dyn LinkEv
         link.was_dialled.store(true, Ordering::Release);
         match connected {
             Ok(receiving) => {
-                backoff = BACKOFF.0;
+                pause = BACKOFF.0;
                 let framed = matches!(receiving.replies, Incoming::Frames(_));
                 tracing::info!(peer = link.node.0, framed, "peer connection established");
                 let id = receiving.id;
@@ -262,8 +263,8 @@ pub async fn run_link(link: Arc<Link>, peers: Arc<Peers>, events: Arc<dyn LinkEv
                 }
             }
         }
-        tokio::time::sleep(backoff).await;
-        backoff = (backoff * 2).min(BACKOFF.1);
+        tokio::time::sleep(pause).await;
+        pause = backoff(pause, 1, BACKOFF.1);
     }
 }
 

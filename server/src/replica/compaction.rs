@@ -19,8 +19,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use trefoil::Error;
 use trefoil::compaction::{Pace, Proceed};
-use trefoil::model::TableId;
+use trefoil::model::{Instant, TableId};
 use trefoil::store::{Backpressure, Store};
+use trefoil::unstable::pacing::RateLimiter;
 
 use super::background::{AFTER_FAILURE, Background, Hear, IDLE};
 use crate::clock::{self, TrustedClock};
@@ -70,8 +71,7 @@ pub(super) struct Pool {
 
 #[derive(Default)]
 struct State {
-    /// When what was spent so far is made up for, on the monotonic clock in microseconds.
-    even_at_us: u64,
+    limiter: RateLimiter,
     backlog_bytes: u64,
     looked_at_us: Option<u64>,
 }
@@ -139,7 +139,7 @@ impl Pool {
     /// Changes the rate, and forgives the debt of the old one: large rows can put that minutes ahead.
     pub(super) fn set_rate(&self, bytes_per_s: u64) {
         if self.bytes_per_s.swap(bytes_per_s, Ordering::Relaxed) != bytes_per_s {
-            self.state.lock().even_at_us = 0;
+            self.state.lock().limiter = RateLimiter::default();
         }
     }
 
@@ -172,11 +172,9 @@ impl Pool {
         let configured = self.rate().max(1);
         let bytes_per_s =
             (self.backlog_bytes() / WORKED_OFF_S).clamp(configured, configured.saturating_mul(FASTER_MOST));
-        let cost_us = u64::try_from(u128::from(bytes) * 1_000_000 / u128::from(bytes_per_s)).unwrap_or(u64::MAX);
-        let now_us = clock::now().0;
         let mut state = self.state.lock();
-        state.even_at_us = state.even_at_us.max(now_us.saturating_sub(SAVED_US)).saturating_add(cost_us);
-        state.even_at_us
+        state.limiter.charge(Instant(clock::now().0.saturating_sub(SAVED_US)), bytes, bytes_per_s);
+        state.limiter.paid_at().0
     }
 }
 
@@ -184,7 +182,7 @@ impl Pace for Pool {
     fn spend(&self, bytes: u64) -> Proceed {
         let even_at_us = if bytes > 0 { self.charge(bytes) } else { 0 };
         loop {
-            let due_us = even_at_us.min(self.state.lock().even_at_us);
+            let due_us = even_at_us.min(self.state.lock().limiter.paid_at().0);
             let left = Duration::from_micros(due_us.saturating_sub(clock::now().0));
             if left.is_zero() || !self.background.wait(left.min(RATE_CHECK), Hear::Nothing) {
                 return if self.background.is_closed() { Proceed::Stop } else { Proceed::On };
@@ -229,7 +227,7 @@ mod tests {
         let (pool, (sender, released)) = (pool(1), std::sync::mpsc::channel());
         std::thread::scope(|scope| {
             scope.spawn(|| sender.send(pool.spend(1_000_000)).unwrap());
-            while pool.state.lock().even_at_us == 0 {
+            while pool.state.lock().limiter.paid_at().0 == 0 {
                 std::thread::yield_now();
             }
             pool.set_rate(1 << 20);

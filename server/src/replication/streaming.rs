@@ -3,9 +3,9 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use trefoil::repair::stream::Sessions;
+use trefoil_s3::ByteRate;
 
 use super::Replication;
-use crate::byte_rate::ByteRate;
 
 pub(crate) struct Streaming {
     pub(crate) sessions: Sessions,

@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use trefoil::metadata::ClusterState;
 use trefoil::model::TableId;
+use trefoil_s3::ByteRate;
 
 use super::{Replication, off_runtime};
-use crate::byte_rate::ByteRate;
 
 /// Pages are requested while their expected sizes add up to at most this many bytes.
 const WINDOW_BYTES: u32 = 16 << 20;

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::{Batch, SECOND_US, VnodeSet};
+use crate::model::pacing::backoff;
 use crate::model::{Instant, KeyspaceId, NodeId, TableId, Vnode};
 use crate::repair::outcome::AUDIT_UNITS_MAX;
 
@@ -154,7 +155,7 @@ impl Queue {
         self.failing = Some((since, count + 1));
         // Retries back off. New vnodes only pause briefly, in case a replica has just died.
         let is_retry_next = self.work.front().is_some_and(|work| work.is_retry);
-        let pause_us = if is_retry_next { SECOND_US << count.min(10) } else { SECOND_US };
-        self.not_before = now.plus_us(pause_us.min(patience_us / u64::from(FAILURES_MIN)));
+        let doublings = if is_retry_next { count.min(10) } else { 0 };
+        self.not_before = now.plus_us(backoff(SECOND_US, doublings, patience_us / u64::from(FAILURES_MIN)));
     }
 }

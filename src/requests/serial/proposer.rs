@@ -6,6 +6,7 @@ use super::prepare::Promises;
 use super::proposal::{Ballot, Proposal, ProposalId};
 use super::{SerialRequest, contended};
 use crate::coordinator::FailureReason;
+use crate::model::pacing::backoff;
 use crate::model::{Instant, NodeId, PartitionKey, Stamp};
 use crate::overload::Charge;
 use crate::requests::Coordinator;
@@ -18,9 +19,7 @@ use crate::requests::recipient::Caller;
 
 /// The longest first backoff, in microseconds. It doubles with each failed ballot.
 const BACKOFF_US: u64 = 10_000;
-
-/// How often the backoff doubles at most.
-const DOUBLINGS_MAX: u32 = 5;
+const BACKOFF_US_MAX: u64 = 320_000;
 
 /// A queued operation gives way to later ones if it has less time left than two rounds take, or than this many
 /// microseconds, whichever is shorter. Otherwise a long queue would start only operations that then time out.
@@ -176,7 +175,7 @@ impl<H: Host> Coordinator<'_, H> {
             Cause::Unavailable(_) | Cause::DeadlineExceeded(_) => false,
             _ => true,
         };
-        let longest_us = BACKOFF_US << proposer.failed_ballots.min(DOUBLINGS_MAX);
+        let longest_us = backoff(BACKOFF_US, proposer.failed_ballots, BACKOFF_US_MAX);
         let until = self.node.host.now().plus_us(scatter(self.node.stamper.seen(), self.node.host.id()) % longest_us);
         if is_final || until >= proposer.deadline() {
             return self.fail_round(proposer, &as_contention(failure));

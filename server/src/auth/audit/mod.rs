@@ -17,8 +17,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use serde_json::json;
 use trefoil::model::Stamp;
+use trefoil::unstable::pacing::{Rate, RateLimiter};
 
-use super::rate::{Rate, Usage};
 use crate::{clock, metrics};
 use file::RotatingFile;
 
@@ -72,7 +72,7 @@ struct Omitted([AtomicU64; 3]);
 pub(super) struct Audit {
     queue: SyncSender<Message>,
     /// The use of the rate limit, for each log.
-    usage: Mutex<[Usage; 3]>,
+    usage: Mutex<[RateLimiter; 3]>,
     omitted: Arc<Omitted>,
     /// Present until the thread starts.
     writer: Mutex<Option<Writer>>,

@@ -13,7 +13,7 @@ use trefoil::model::{Stamp, TableId};
 use trefoil::unstable::origins::ORIGIN_TAG;
 
 use super::BackupContext;
-use super::backoff::Backoff;
+use super::backoff::back_off;
 use crate::archive::{JobError, NewJob, StepError, off_runtime};
 use crate::clock;
 
@@ -82,10 +82,10 @@ impl BackupContext {
         let (context, ended, turn) = (self.clone(), Stamp(clock::wall_us()), self.turn(None));
         self.archive.start(async move {
             sleep(AFTER_RESTORE + NEXT_NODE * turn).await;
-            let mut backoff = Backoff::default();
+            let mut failures = 0;
             while let Err(error) = context.begin_unless_begun(ended).await {
                 context.archive.failed(WHAT, error.to_string());
-                backoff.wait().await;
+                back_off(&mut failures).await;
             }
             context.archive.succeeded(WHAT);
         });

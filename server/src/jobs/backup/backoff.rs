@@ -2,27 +2,16 @@
 
 use std::time::Duration;
 
+use trefoil::unstable::pacing::backoff;
+
 /// The first pause after something failed; each further one is twice as long.
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// The longest pause after something failed: so soon after the bucket can be reached again everything goes on.
 pub(super) const PAUSE_MAX: Duration = Duration::from_secs(30);
 
-/// Pauses that grow as long as something fails.
-#[derive(Debug, Default)]
-pub(super) struct Backoff {
-    failed: u32,
-}
-
-impl Backoff {
-    /// Something failed: waits, each time longer.
-    pub(super) async fn wait(&mut self) {
-        let pause = PAUSE.saturating_mul(1_u32.checked_shl(self.failed).unwrap_or(u32::MAX)).min(PAUSE_MAX);
-        self.failed = (self.failed + 1).min(16);
-        tokio::time::sleep(pause.mul_f64(rand::random_range(0.5..1.0))).await;
-    }
-
-    pub(super) fn end(&mut self) {
-        self.failed = 0;
-    }
+/// Counts a failure, and waits longer the more there were in a row.
+pub(super) async fn back_off(failures: &mut u32) {
+    tokio::time::sleep(backoff(PAUSE, *failures, PAUSE_MAX).mul_f64(rand::random_range(0.5..1.0))).await;
+    *failures = failures.saturating_add(1);
 }

@@ -37,7 +37,7 @@ use uuid::Uuid;
 use super::BackupContext;
 use super::after_restore::{LACKS_TABLES, tables_in};
 use super::alarms::some_of;
-use super::backoff::Backoff;
+use super::backoff::back_off;
 use super::calls::about;
 use crate::archive::{BackupSettings, JobError, StepError, off_runtime};
 use crate::clock;
@@ -100,7 +100,7 @@ pub(super) async fn drive(context: Arc<BackupContext>, backup: Uuid) {
         heads: BTreeMap::new(),
         pause: STEP_FIRST,
     };
-    let mut backoff = Backoff::default();
+    let mut failures = 0;
     loop {
         // A look may take long, where much is asked of the bucket.
         let looked = tokio::select! {
@@ -109,7 +109,7 @@ pub(super) async fn drive(context: Arc<BackupContext>, backup: Uuid) {
         };
         match looked {
             Ok(Some(())) => {
-                backoff.end();
+                failures = 0;
                 context.archive.succeeded(WHAT);
                 tokio::time::sleep(job.pause).await;
                 job.pause = (job.pause * 3 / 2).min(STEP_MAX);
@@ -117,7 +117,7 @@ pub(super) async fn drive(context: Arc<BackupContext>, backup: Uuid) {
             Ok(None) => return context.archive.succeeded(WHAT),
             Err(error) => {
                 context.archive.failed(WHAT, error.to_string());
-                backoff.wait().await;
+                back_off(&mut failures).await;
             }
         }
     }

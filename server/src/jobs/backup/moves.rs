@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use trefoil::backup::{BackedUp, Holding, Intent, Part, Scope, TOPOLOGY_TAG, has_moved, layout};
 use trefoil::metadata::{ClusterState, Epoch, Level};
 use trefoil::model::{NodeId, Stamp};
+use trefoil::unstable::pacing::backoff;
 use uuid::Uuid;
 
 use super::BackupContext;
@@ -68,7 +69,7 @@ impl Watcher {
         let ring = state.placement_sum();
         let pause = match self.started.filter(|(before, ..)| *before == ring) {
             Some((_, at, pause)) if at.elapsed() < pause => return Ok(()),
-            Some((.., pause)) => RETRY_MAX.min(pause * 2),
+            Some((.., pause)) => backoff(pause, 1, RETRY_MAX),
             None => RETRY_FIRST,
         };
         tracing::info!("starting a backup for a change of the ring");

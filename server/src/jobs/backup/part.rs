@@ -14,7 +14,7 @@ use trefoil::unstable::archive::{Mark, PartSections, Share, is_checkpoint_id};
 use trefoil::unstable::origins::running_loads;
 use uuid::Uuid;
 
-use super::backoff::Backoff;
+use super::backoff::back_off;
 use super::{index_files, sharing};
 use crate::archive::files::{AT_ONCE, CondemnedKeys, Presence};
 use crate::archive::{Archive, PartProgress, Peers, Stage, StepError, off_runtime};
@@ -206,7 +206,7 @@ async fn upload(
 
 async fn make(archive: Arc<Archive>, shared: Arc<Shared>, backup: Uuid, scope: Scope) {
     let mark = sharing::mark(&archive, &shared, backup, scope).await;
-    let (mut backoff, mut taken) = (Backoff::default(), None);
+    let (mut failures, mut taken) = (0, None);
     archive.log_growth.lock().on_part(backup, scope);
     loop {
         let made = make_once(&archive, &shared, (backup, scope), mark.clone(), &mut taken).await;
@@ -232,7 +232,7 @@ async fn make(archive: Arc<Archive>, shared: Arc<Shared>, backup: Uuid, scope: S
                 });
             }
         }
-        backoff.wait().await;
+        back_off(&mut failures).await;
         if archive.part_progress(backup).is_none() {
             return archive.succeeded(WHAT); // The backup is over.
         }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use trefoil::store::Store;
 
-use super::backoff::Backoff;
+use super::backoff::back_off;
 use crate::archive::files::{Presence, upload_missing};
 use crate::archive::{Archive, log};
 
@@ -17,7 +17,7 @@ const LOOK: Duration = Duration::from_millis(500);
 /// Uploads new SSTables until it is dropped, or only backups upload them.
 pub(super) async fn files(archive: Arc<Archive>, store: Arc<Store>) {
     const WHAT: &str = "uploading SSTables";
-    let (mut seen, mut known, mut backoff) = (None, BTreeSet::new(), Backoff::default());
+    let (mut seen, mut known, mut failures) = (None, BTreeSet::new(), 0);
     while !archive.is_one_zone() {
         let made = store.files_made();
         if seen == Some(made) {
@@ -31,11 +31,11 @@ pub(super) async fn files(archive: Arc<Archive>, store: Arc<Store>) {
             Ok(()) => {
                 seen = Some(made);
                 archive.succeeded(WHAT);
-                backoff.end();
+                failures = 0;
             }
             Err(error) => {
                 archive.failed(WHAT, error.to_string());
-                backoff.wait().await;
+                back_off(&mut failures).await;
             }
         }
     }
@@ -44,7 +44,7 @@ pub(super) async fn files(archive: Arc<Archive>, store: Arc<Store>) {
 
 /// Ships the log, until it is dropped.
 pub(super) async fn commit_log(archive: Arc<Archive>, store: Arc<Store>) {
-    let mut backoff = Backoff::default();
+    let mut failures = 0;
     let mut next = Instant::now();
     let mut alarmed = false;
     loop {
@@ -61,12 +61,12 @@ pub(super) async fn commit_log(archive: Arc<Archive>, store: Arc<Store>) {
         match shipped {
             Ok(more) => {
                 archive.succeeded(log::WHAT);
-                backoff.end();
+                failures = 0;
                 next = Instant::now() + if more { Duration::ZERO } else { archive.settings.log_every };
             }
             Err(error) => {
                 archive.failed(log::WHAT, error.to_string());
-                backoff.wait().await;
+                back_off(&mut failures).await;
             }
         }
         if has_resumed {

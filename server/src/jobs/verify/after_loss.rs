@@ -21,6 +21,7 @@ use trefoil::metadata::{ClusterState, Entry};
 use trefoil::model::{Instant, Keyspace, Vnode};
 use trefoil::received::Slice;
 use trefoil::repair::outcome::Unproven;
+use trefoil::unstable::pacing::backoff;
 
 use super::Verifier;
 use crate::clock;
@@ -89,7 +90,7 @@ impl Comparer {
             let is_unavailable = matches!(reason, Some(Unproven::Replica { .. } | Unproven::Restoring));
             self.due.entry((keyspace.id, *vnode)).and_modify(|due| {
                 due.at = clock::after(due.pause);
-                due.pause = (due.pause * 2).min(if is_unavailable { UNAVAILABLE_PAUSE_MAX } else { PAUSE_MAX });
+                due.pause = backoff(due.pause, 1, if is_unavailable { UNAVAILABLE_PAUSE_MAX } else { PAUSE_MAX });
             });
         }
         let vnodes = unproven.values().filter(|reason| **reason == Some(Unproven::MaybeDeleted)).count();

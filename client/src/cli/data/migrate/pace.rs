@@ -1,9 +1,11 @@
 //! How fast the clusters are asked: the rate limit, the page size, and the pauses before retries.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until};
+use trefoil::model;
+use trefoil::unstable::pacing::{RateLimiter, backoff};
 
 use super::options::ScanOptions;
 use crate::cli::data::import::load::RETRY_TIME_MAX;
@@ -36,8 +38,8 @@ pub fn is_stale(read_s: i64, now_s: i64) -> bool {
 /// The pace of all reads of one table.
 pub struct Pace {
     rate: Option<u32>,
-    /// When the rows read so far are within the rate.
-    due: Cell<Instant>,
+    origin: Instant,
+    limiter: RefCell<RateLimiter>,
     page_rows: Cell<u32>,
     page_rows_max: u32,
 }
@@ -47,20 +49,22 @@ impl Pace {
     pub fn new(options: &ScanOptions) -> Pace {
         let page_rows_max = options.rate.map_or(u32::MAX, |rate| rate / options.parallel).clamp(1, options.page_rows);
         let page_rows = Cell::new(FIRST_PAGE_ROWS.min(page_rows_max));
-        Pace { rate: options.rate, due: Cell::new(Instant::now()), page_rows, page_rows_max }
+        Pace { rate: options.rate, origin: Instant::now(), limiter: RefCell::default(), page_rows, page_rows_max }
     }
 
     /// Waits until the rate allows another read.
     pub async fn wait(&self) {
-        while self.due.get() > Instant::now() {
-            sleep_until(self.due.get()).await;
+        let due = || self.origin + Duration::from_micros(self.limiter.borrow().paid_at().0);
+        while due() > Instant::now() {
+            sleep_until(due()).await;
         }
     }
 
     /// Counts rows against the rate.
     pub fn charge(&self, rows: usize) {
         if let Some(rate) = self.rate {
-            self.due.set(self.due.get().max(Instant::now()) + Duration::from_secs(rows as u64) / rate);
+            let now = model::Instant(self.origin.elapsed().as_micros() as u64);
+            self.limiter.borrow_mut().charge(now, rows as u64, rate.into());
         }
     }
 
@@ -107,7 +111,7 @@ impl Backoff {
             return false;
         }
         sleep(self.pause.mul_f64(rand::random_range(0.5..=1.0))).await;
-        self.pause = (self.pause * 2).min(PAUSE_MAX);
+        self.pause = backoff(self.pause, 1, PAUSE_MAX);
         true
     }
 }
