@@ -132,10 +132,14 @@ const PACKAGES: &[(&str, &[&str])] = &[
     ("", &[]),
     ("proto", &["trefoil"]),
     ("server/certs", &[]),
+    ("server/commit", &[]),
     ("server/s3", &["trefoil", "trefoil-proto"]),
     ("server/cql", &["trefoil"]),
-    ("client", &["trefoil", "trefoil-proto", "trefoil-certs", "trefoil-s3"]),
-    ("server", &["trefoil", "trefoil-proto", "trefoil-certs", "trefoil-client", "trefoil-cql", "trefoil-s3"]),
+    ("client", &["trefoil", "trefoil-proto", "trefoil-certs", "trefoil-commit", "trefoil-s3"]),
+    (
+        "server",
+        &["trefoil", "trefoil-proto", "trefoil-certs", "trefoil-commit", "trefoil-client", "trefoil-cql", "trefoil-s3"],
+    ),
     ("tests/bench", &["trefoil", "trefoil-proto", "trefoil-client", "trefoil-s3"]),
 ];
 

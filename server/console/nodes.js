@@ -100,7 +100,8 @@ export function showNodes({ nodes }, loads) {
     ["Compaction", (node) => compaction(node.activity)],
     ["Hints", (node) => format.bytes(node.report?.hint_bytes)],
     ["Up", (node) => (node.report ? format.duration(node.report.uptime_s) : format.UNKNOWN)],
-    ["Version", (node) => node.report?.version ?? format.UNKNOWN],
+    ["Version", ({ report }) => (report ? `${report.version} ${report.commit}`.trim() : format.UNKNOWN)],
+    ["Level", (node) => String(node.report?.level_max ?? format.UNKNOWN)],
   ];
   const rows = nodes.map((node) => columns.map(([, cell]) => cell(node, loads.get(node.id))));
   fill("nodes", table(columns.map(([heading]) => heading), rows));

@@ -43,6 +43,8 @@ interface Member {
 
 interface Resources {
   version: string;
+  commit: string;
+  level_max: number;
   uptime_s: number;
   catching_up: { done: number; vnodes: number } | null;
   data_bytes: number;

@@ -98,7 +98,7 @@ spec:
       containers:
         - name: trefoil
           # Replace this with the name under which you pushed the image.
-          image: trefoil:0.1.0
+          image: trefoil:0.1.1
           args: [serve, --config, /etc/trefoil/config/node.toml]
           env:
             - name: POD

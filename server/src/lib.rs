@@ -60,6 +60,8 @@ pub mod serve;
 mod settings;
 pub mod signal;
 mod sstable_file;
+#[doc(hidden)]
+pub mod version;
 
 pub use compat::{backup, birth, ceiling, http, peer_rpc, restore, service};
 

@@ -5,17 +5,19 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
+use trefoil::metadata::Level;
 use trefoil_server::allocator;
 use trefoil_server::dev::{self, DevOptions, ExtraOptions, WanCommand};
 use trefoil_server::recover::RecoverCommand;
 use trefoil_server::serve::{self, ServeOptions, StopWhen};
+use trefoil_server::version::COMMIT;
 
 #[global_allocator]
 static ALLOCATOR: allocator::Allocator = allocator::Allocator;
 
 /// The server of Trefoil, a replicated wide-column store.
 #[derive(Parser)]
-#[command(name = "trefoild", version)]
+#[command(name = "trefoild", version = version())]
 struct Arguments {
     #[command(subcommand)]
     command: Command,
@@ -70,6 +72,8 @@ enum DevCommand {
 
 fn main() -> ExitCode {
     allocator::keep_freed_memory();
+    COMMIT.get_or_init(commit);
+
     let done = match Arguments::parse().command {
         Command::Serve { options, until_input_ends } => {
             let stop_when = if until_input_ends { StopWhen::InputEnds } else { StopWhen::Signalled };
@@ -91,6 +95,15 @@ fn main() -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+fn commit() -> &'static str {
+    trefoil_commit::current!()
+}
+
+fn version() -> &'static str {
+    let commit = commit();
+    format!("{} (commit {commit}, level {})", env!("CARGO_PKG_VERSION"), Level::NEWEST).leak()
 }
 
 fn print_completions(shell: Shell) -> Result<(), String> {

@@ -11,6 +11,7 @@ mod fake_cluster;
 mod files;
 mod foreign_files;
 mod stopped;
+mod version;
 
 use std::path::{Path, PathBuf};
 use std::process::Output;

@@ -56,7 +56,9 @@ impl v1::cluster_server::Cluster for Node {
             reason: "it is missing".to_owned(),
         };
         let report = v1::NodeReport {
-            version: "0.1.0".to_owned(),
+            version: "0.1.1".to_owned(),
+            commit: "0123abcd".to_owned(),
+            unoptimized: true,
             sstable_bytes: 2_048,
             quarantined: vec![quarantined],
             ..Default::default()

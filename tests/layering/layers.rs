@@ -40,6 +40,7 @@ const SERVER: Layers = &[
     (&["memory"], "the memory of requests and connections"),
     (&["clients"], "what is known about each open connection"),
     (&["sstable_file"], "reads of SSTables that do not wait for the disk"),
+    (&["version"], "the commit of this program"),
     (&["disk_space"], "the size and free space of a file system"),
     (&["foreground", "runtime", "metrics", "priority", "signal", "allocator", "clock"], "the process"),
 ];

@@ -32,6 +32,7 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use futures_util::FutureExt;
+use trefoil::metadata::Level;
 
 use backups::{backup, restore, rewind, snapshot, undo};
 use cluster::{
@@ -63,7 +64,7 @@ Examples:
 
 /// Read, write and administer a Trefoil cluster
 #[derive(Debug, Parser)]
-#[command(name = "trefoil", version, after_help = AFTER_HELP, arg_required_else_help = true)]
+#[command(name = "trefoil", version = version(), after_help = AFTER_HELP, arg_required_else_help = true)]
 struct CommandLine {
     #[command(flatten)]
     global: Global,
@@ -223,6 +224,11 @@ fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<CommandLine, c
     let mut definition = help::grouped(CommandLine::command());
     let mut matches = definition.try_get_matches_from_mut(arguments)?;
     CommandLine::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut definition))
+}
+
+fn version() -> &'static str {
+    let commit = trefoil_commit::when_compiled!();
+    format!("{} (commit {commit}, level {})", env!("CARGO_PKG_VERSION"), Level::NEWEST).leak()
 }
 
 fn has_controls(argument: OsString) -> bool {

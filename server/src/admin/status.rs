@@ -27,6 +27,7 @@ use crate::disk_space::DiskSpace;
 use crate::jobs::repair;
 use crate::jobs::timekeeping::stalled_below;
 use crate::peers::epoch_to_proto;
+use crate::version::COMMIT;
 use crate::{clock, metrics};
 
 impl Admin {
@@ -81,6 +82,8 @@ impl Admin {
         let store = self.shared().replica.store().recent_status();
         let mut report = v1::NodeReport {
             version: env!("CARGO_PKG_VERSION").to_owned(),
+            commit: COMMIT.get().copied().unwrap_or_default().to_owned(),
+            unoptimized: cfg!(debug_assertions),
             epoch: Some(epoch_to_proto(state.epoch())),
             uptime_s: clock::now().0 / 1_000_000,
             voter: state.voters().contains(&self.shared().identity.node),

@@ -87,11 +87,12 @@ fn unfinished(status: &StatusResponse) -> Option<String> {
 
 fn show(status: &StatusResponse, local_region: Option<&str>) -> Result<()> {
     output::line(&format!(
-        "cluster {} ({}), epoch {}, metadata leader: {}, reported by node {}\n",
+        "cluster {} ({}), epoch {}, metadata leader: {}, level {}, reported by node {}\n",
         status.cluster_name,
         cluster_id(&status.cluster_id),
         epoch(status.epoch.as_ref()),
         if status.metadata_leader == 0 { "none".to_owned() } else { format!("node {}", status.metadata_leader) },
+        Level::announced(status.level),
         status.answered_by,
     ))?;
     let columns = [
@@ -110,6 +111,8 @@ fn show(status: &StatusResponse, local_region: Option<&str>) -> Result<()> {
         ("snapshots", Align::Right),
         ("hints", Align::Right),
         ("in flight", Align::Right),
+        ("commit", Align::Left),
+        ("level", Align::Right),
     ];
     output::line(&output::table(&columns, status.nodes.iter().map(cells).collect()))?;
     regions::status_lines(status, local_region)
@@ -130,7 +133,7 @@ fn cells(status: &NodeStatus) -> Vec<String> {
     let vnodes = status.vnodes.to_string();
     let Some(report) = &status.report else {
         cells.extend(["-".to_owned(), "-".to_owned(), "-".to_owned(), vnodes]);
-        cells.extend(std::iter::repeat_n("-".to_owned(), 7));
+        cells.extend(std::iter::repeat_n("-".to_owned(), 9));
         return cells;
     };
     cells.extend([
@@ -145,6 +148,8 @@ fn cells(status: &NodeStatus) -> Vec<String> {
         bytes(report.snapshot_only_bytes),
         bytes(report.hint_bytes),
         report.requests_in_flight.to_string(),
+        if report.commit.is_empty() { "-".to_owned() } else { report.commit.clone() },
+        Level::announced(report.level_max).to_string(),
     ]);
     cells
 }
@@ -317,6 +322,7 @@ fn node_json(status: &NodeStatus, cluster: &StatusResponse) -> Json {
     let report = status.report.as_ref().map(|report| {
         json!({
             "version": report.version,
+            "commit": (!report.commit.is_empty()).then_some(&report.commit),
             "level_max": Level::announced(report.level_max).0,
             "epoch": epoch_json(report.epoch.as_ref()),
             "uptime_s": report.uptime_s,

@@ -80,6 +80,7 @@ fn resources(report: &v1::NodeReport) -> Value {
     let catching_up = report.catching_up.map(|it| json!({ "done": it.vnodes_done, "vnodes": it.vnodes }));
     json!({
         "version": report.version, "uptime_s": report.uptime_s, "catching_up": catching_up,
+        "commit": report.commit, "level_max": report.level_max.max(1),
         "data_bytes": report.sstable_bytes + report.memtable_bytes, "hint_bytes": report.hint_bytes,
         "disk_total_bytes": report.disk_total_bytes, "disk_free_bytes": report.disk_free_bytes,
     })
