@@ -148,3 +148,19 @@ async fn mistakes_are_reported_before_any_load() {
     }
     assert!(cli.cluster.seen().is_empty() && !cli.path("run.html").exists());
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn every_output_warns_of_unoptimized_builds() {
+    let cli = Cli::start(always).await;
+    let load = "write --keys 10 --in-flight 1 --duration 100ms";
+    let (_, out, err) = bench(&cli, &format!("{load} --html DIR/first.html")).await;
+    let (_, measured, _) = bench(&cli, &format!("{load} --json --html DIR/next.html --compare DIR/first.html")).await;
+    let page = std::fs::read_to_string(cli.path("next.html")).unwrap();
+    let visible = page.split_once("<script").unwrap().0;
+
+    for text in [out.as_str(), &err, visible, &json(&measured)["build_warning"].to_string()] {
+        assert!(text.contains("1 node is not optimized") && text.contains("cargo build --release"), "{text}");
+        assert_eq!(text.contains("this program and"), cfg!(debug_assertions), "{text}");
+    }
+    assert!(visible.contains("It used a build that was not optimized."));
+}

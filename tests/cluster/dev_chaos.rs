@@ -271,6 +271,7 @@ async fn the_demo_doubles_the_ring_and_kills_a_zone_without_a_failed_request() {
     assert_eq!(is_success, measured["shed"] == 0 && measured["unfinished"] == 0, "{measured}{stderr}");
     assert_eq!(column(measured["zones"].as_array().unwrap(), "name"), json!(["local/a", "local/b", "local/c"]));
     let report = fs::read_to_string(directory.path().join("trefoil-demo.html")).unwrap();
+    assert_eq!(report.contains("nodes is not optimized"), cfg!(debug_assertions), "{stderr}");
     let at = |event| report.find(event).unwrap_or_else(|| panic!("the report lacks {event:?}: {stderr}"));
     assert!(at("all its vnodes have moved") < at("chaos: killed zone c (nodes 3, 6)"));
     if is_success {

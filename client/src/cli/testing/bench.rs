@@ -4,6 +4,7 @@
 //! coordinated omission. Operations more than a second late are shed. With `--in-flight` the loop is closed: each
 //! worker runs one operation at a time.
 
+mod builds;
 mod load;
 mod pace;
 mod page;
@@ -28,6 +29,7 @@ use crate::cli::args::time_span::duration;
 use crate::cli::connection::global::Global;
 use crate::cli::terminal::error::{Error, Result};
 use crate::cli::terminal::output;
+pub use builds::build_warning;
 pub use rate::Rate;
 pub use report::ReportFile;
 pub use session::Session;

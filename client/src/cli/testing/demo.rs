@@ -42,16 +42,15 @@ LOCAL_QUORUM. Half way, it doubles the ring, and then kills both nodes of one zo
 read, reads all rows back while the zone is still down, writes the report and stops the cluster. It
 exits with 1 if any request failed or any row was wrong. It never contacts another cluster.")]
 pub struct Demo {
-    /// Operations per second, half of them reads
-    #[arg(long, value_name = "R", default_value_t = 500, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
-    rate: u32,
+    /// Operations per second, half of them reads [default: 500, or 50 if the build is not optimized]
+    #[arg(long, value_name = "R", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    rate: Option<u32>,
     /// How long to run; longer if the ring has not doubled in time
     #[arg(long, value_name = "TIME", default_value = "2m", value_parser = time_span::duration)]
     duration: Duration,
-    /// Number of rows
-    #[arg(long, value_name = "N", default_value_t = 10_000)]
-    #[arg(value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
-    keys: u64,
+    /// Number of rows [default: 10000, or 1000 if the build is not optimized]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
+    keys: Option<u64>,
     /// The time limit of a request, including its retries
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = time_span::duration)]
     timeout: Duration,
@@ -88,12 +87,15 @@ impl Demo {
         let console = format!("http://127.0.0.1:{}/", self.port + HTTP_PORT_OFFSET);
         output::note(&format!("three nodes and three spares are up at {endpoint}; watch them at {console}"));
         let client = Client::builder([endpoint]).consistency(LEVEL).timeout(self.timeout).connect().await?;
+
+        // Six unoptimized nodes must fit on two cores.
+        let (rate, keys) = if bench::build_warning(&client).await.is_some() { (50, 1_000) } else { (500, 10_000) };
         let options = Options {
             kind: Kind::Mixed,
-            rate: Some(Rate::constant(self.rate)),
+            rate: Some(Rate::constant(self.rate.unwrap_or(rate))),
             in_flight: None,
             duration: self.duration,
-            keys: self.keys,
+            keys: self.keys.unwrap_or(keys),
             columns: COLUMNS,
             value_bytes: VALUE_BYTES,
             durability: Durable::Commit,

@@ -95,6 +95,7 @@ fn verdict(run: &Summary) -> String {
     lines.extend(run.verified.as_ref().map(|findings| format!("Verified {}.", findings.text())));
     let violation = run.verified.as_ref().and_then(|findings| findings.first_violation.as_ref());
     lines.extend(violation.map(|violation| format!("Verification failed: {violation}")));
+    lines.extend(run.build_warning.as_ref().map(|warning| format!("Warning: {warning}.")));
     let class = if run.total.unsuccessful() == 0 && violation.is_none() { "good" } else { "bad" };
     let lines: Vec<String> = lines.iter().map(|line| escape(line)).collect();
     format!(r#"<p id="verdict" class="{class}">{}</p>"#, lines.join("<br>"))
@@ -142,10 +143,13 @@ fn comparison(run: &Summary, earlier: &Summary) -> String {
         format!(r#"<tr><td>{}<td>{}<td>{}<td class="{class}">{change}"#, now.name, before.text, now.text)
     };
     let rows: String = headline(run).into_iter().zip(headline(earlier)).enumerate().map(row).collect();
-    let note = match describe(&earlier.settings) {
+    let mut note = match describe(&earlier.settings) {
         load if load == describe(&run.settings) => "It had the same load.".to_owned(),
         load => format!("It had a different load: {load}."),
     };
+    if earlier.build_warning.is_some() {
+        note += " It used a build that was not optimized.";
+    }
     let seconds = earlier.elapsed_ms as f64 / 1e3;
     let note = escape(&format!("The earlier run started at {} and took {seconds:.1} s. {note}", earlier.started));
     section("Comparison", &format!("<p>{note}</p>{}", table("numbers", &["", "earlier", "this run", "change"], &rows)))

@@ -19,7 +19,7 @@ use super::tenant::Tenant;
 use super::timeline::Recorder;
 use super::verify::{Findings, Verifier};
 use super::workload::{self, Operation, Workload};
-use super::{Durable, IN_FLIGHT, Kind, NODE_IN_FLIGHT_MAX, Options, word};
+use super::{Durable, IN_FLIGHT, Kind, NODE_IN_FLIGHT_MAX, Options, build_warning, word};
 use crate::cli::args::time_span::DURATION_MAX;
 use crate::cli::cluster::ring::change::retried;
 use crate::cli::terminal::error::{Error, Result};
@@ -40,6 +40,7 @@ pub struct Session<'a> {
     level: Consistency,
     admin: Client,
     workloads: Vec<Workload>,
+    build_warning: Option<String>,
 }
 
 impl<'a> Session<'a> {
@@ -50,6 +51,11 @@ impl<'a> Session<'a> {
         admin: Client,
         clients: Vec<Client>,
     ) -> Result<Session<'a>> {
+        let build_warning = build_warning(&admin).await;
+        if let Some(warning) = &build_warning {
+            output::note(&format!("warning: {warning}"));
+        }
+
         let mut tenants: Vec<(Tenant, Client)> = options.tenants.iter().cloned().zip(clients).collect();
         if tenants.is_empty() {
             tenants.push((Tenant { name: String::new(), weight: 1 }, admin.clone()));
@@ -68,7 +74,7 @@ impl<'a> Session<'a> {
             }
             workloads.push(workload);
         }
-        Ok(Session { options, level, admin, workloads })
+        Ok(Session { options, level, admin, workloads, build_warning })
     }
 
     /// Runs the load. With a `script`, an open loop at a constant rate lasts until the script ends, and `--duration` is
@@ -176,6 +182,7 @@ impl<'a> Session<'a> {
             last_error: measured.last_error.clone(),
             cpu_us_per_op: round(measured.cpu.as_secs_f64() * 1e6 / total.ops.max(1) as f64),
             verified: None,
+            build_warning: self.build_warning.clone(),
             timeline: Default::default(),
             events: Ok(Vec::new()),
         }

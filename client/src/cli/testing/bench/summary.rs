@@ -23,6 +23,8 @@ pub struct Summary {
     pub last_error: Option<String>,
     pub cpu_us_per_op: f64,
     pub verified: Option<Findings>,
+    /// Present if a build was not optimized.
+    pub build_warning: Option<String>,
     /// The remaining fields are recorded only for a report.
     pub zones: Vec<Totals>,
     pub timeline: Timeline,
@@ -86,6 +88,7 @@ impl Summary {
             "tenants": self.tenants,
             "zones": self.zones,
             "verified": self.verified,
+            "build_warning": self.build_warning,
         })
     }
 
@@ -107,6 +110,9 @@ impl Summary {
         }
         if let Some(findings) = &self.verified {
             text += &format!("\nverified  {}", findings.text());
+        }
+        if let Some(warning) = &self.build_warning {
+            text += &format!("\nwarning  {warning}");
         }
         for (heading, rows) in self.breakdowns() {
             text += &format!("\n\n{}", table(heading, rows));
