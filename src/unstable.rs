@@ -28,7 +28,8 @@ pub mod partitions {
 pub mod adapt {
     pub use crate::restore::adapter::{Adaptation, Adapter};
     pub use crate::restore::overlap::{
-        Claims, ListedRow, LiveBatch, LivePartition, Overlap, PartitionOverlap, Verdict, WITHHELD_BYTES_MAX,
+        Claims, ListedRow, LiveBatch, LivePartition, Overlap, PartitionOverlap, TimestampSurvey, Verdict,
+        WITHHELD_BYTES_MAX,
     };
 }
 

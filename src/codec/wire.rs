@@ -12,7 +12,7 @@ use super::EncodedRow;
 use super::varint::{Reader, put_bytes, put_varint, put_zigzag};
 use crate::Result;
 use crate::model::cold::CollectMap;
-use crate::model::{Bound, ClusteringKey, KeyspaceId, NodeId, PartitionKey, Row, Stamp, TableId, Vnode};
+use crate::model::{Bound, ClusteringKey, KeyspaceId, NodeId, PartitionKey, Row, Stamp, TableId, Token, Vnode};
 
 /// The most items in a list, set or map.
 pub(crate) const LIST_ITEMS_MAX: usize = 1 << 19;
@@ -102,6 +102,7 @@ wire_struct!(KeyspaceId { 0 });
 wire_struct!(NodeId { 0 });
 wire_struct!(Stamp { 0 });
 wire_struct!(TableId { 0 });
+wire_struct!(Token { 0 });
 wire_struct!(Vnode { 0 });
 wire_as!(u8, |byte, out| out.push(*byte), |reader| reader.u8());
 wire_as!(u32, |number, out| put_varint(out, u64::from(*number)), |reader| reader.varint_u32());

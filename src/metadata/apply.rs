@@ -148,7 +148,7 @@ pub fn apply(state: &ClusterState, epoch: Epoch, entry: &Entry) -> (ClusterState
         next.index_changed_roles(state);
         next.forget_orphaned_quotas();
         next.forget_dropped_suspensions();
-        super::undo_notice::forget_dropped(&mut next);
+        super::undo_notice::forget_ended(&mut next);
         next.update_rule_changes();
         next.forget_dropped_verifications();
         next.forget_dropped_moves();

@@ -105,7 +105,7 @@ pub use topology::{EndedPlan, Heir, Plan, PlanOutcome, PlanStart, Target, Topolo
 #[doc(hidden)]
 pub use undo::UndoBegun;
 #[doc(hidden)]
-pub use undo_notice::UndoNotice;
+pub use undo_notice::{OldTimestamps, UndoNotice};
 pub use validate::{COLUMNS_MAX, KEYSPACES_MAX, NAME_MAX_CHARS, TABLES_MAX};
 pub use voters::{RaftMembers, VoterStep, Voters, founding_voters};
 pub use witness::birth_with_witness;

@@ -79,7 +79,9 @@ impl ClusterState {
             Some(Suspension { merged: Some(_), .. }) => Stamp(i64::MAX),
             Some(Suspension { merged_at, .. }) => *merged_at,
         };
-        gate.max(self.rule_gate(table))
+        // Watermarks trail the clock, so none passes an announced undo before that has lapsed.
+        let announced = self.undo_notices.get(&table).map_or(gate, |notice| notice.until);
+        gate.max(announced).max(self.rule_gate(table))
     }
 
     /// How often the table's purging has been suspended. Nodes exchange its data only if they agree on this number.

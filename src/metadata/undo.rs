@@ -22,7 +22,7 @@ use uuid::Uuid;
 
 use super::{
     Applied, CatchUp, ClusterState, Entry, Level, LimitChange, Quota, Reason, Refusal, RestoreBegun, RoleChange,
-    Subject, Verdict, inert, parts, restore, roles,
+    Subject, UndoNotice, Verdict, inert, parts, restore, roles,
 };
 use crate::Result;
 use crate::codec::varint::{Reader, put_varint};
@@ -134,6 +134,10 @@ impl ClusterState {
         let mut tables = self.restores.remove(&id).map(|restore| restore.tables).unwrap_or_default();
         tables.extend(undo.merges.keys());
         tables.iter().for_each(|table| self.suspend_for_undo(*table, undo.until));
+        for (_, notice) in self.undo_notices.iter_mut().filter(|(table, _)| tables.contains(*table)) {
+            notice.until = UndoNotice::ENDED;
+        }
+
         let pending = self.ring.data_nodes().map(|node| node.id).collect();
         self.catch_ups.insert(id, CatchUp { plan: undo.restore.plan.clone(), tables, pending });
         self.undos.insert(id, false);

@@ -1,55 +1,99 @@
 //! Announces an undo before it compares the live rows with the old ones. Level 4.
 //!
-//! The comparison cannot find rows that are claimed after it. From the announcement to the end of the undo, a
-//! conditional write that finds no row therefore deletes the old one (`requests/serial/claims.rs`).
+//! The comparison cannot find what happens after it. From the announcement on, tombstones are therefore kept, a write
+//! that old data could override is refused (`requests/during_undo.rs`), and a conditional write that finds no row
+//! deletes the old one (`requests/serial/claims.rs`).
 //!
 //! ```text
-//!  undo announced, and section   count varint | (table 16 | old through zigzag | until zigzag) ...
+//!  undo announced, and section   count varint | (table 16 | undo 16 | [old through] | old | until zigzag) ...
+//!  old                           [others] | count varint | (token | timestamp zigzag) ...
 //! ```
 
 use std::collections::BTreeMap;
+
+use uuid::Uuid;
 
 use super::{Applied, ClusterState, Level};
 use crate::Result;
 use crate::codec::varint::Reader;
 use crate::codec::wire::{Wire, wire_struct};
-use crate::model::{Stamp, TableId};
+use crate::model::{Stamp, TableId, Timestamp, Token};
 
 /// The kind of [`super::Entry::UndoAnnounced`].
 pub(super) const KIND: u8 = 204;
 
 /// The announcement for one live table.
 #[doc(hidden)]
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UndoNotice {
-    /// No old write has a later HLC timestamp.
-    pub old_through: Stamp,
+    /// The ID of the undo.
+    pub undo: Uuid,
+    /// No old write has a later HLC timestamp. `None` if claims are merged with the old rows.
+    pub old_through: Option<Stamp>,
+    /// What later writes must exceed, until a quorum has loaded the old rows.
+    pub old: OldTimestamps,
     /// It lapses at this time, unless it is renewed or the undo has begun.
     pub until: Stamp,
 }
 
-wire_struct!(UndoNotice { old_through, until });
+/// Upper bounds of the timestamps in the old data of a table, deletions included.
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct OldTimestamps {
+    /// Of all data that `ahead` does not cover.
+    pub others: Option<Timestamp>,
+    /// Of partitions that are dated in the future. They must not stop the writes to the rest of the table.
+    pub ahead: BTreeMap<Token, Timestamp>,
+}
 
-impl ClusterState {
-    /// The HLC timestamp up to which old rows may still appear in the table, if an undo is announced or running.
-    pub(crate) fn returning_through(&self, table: TableId, now: Stamp) -> Option<Stamp> {
-        let notice = self.undo_notices.get(&table)?;
-        (now <= notice.until || self.is_under_undo(table)).then_some(notice.old_through)
+wire_struct!(UndoNotice { undo, old_through, old, until });
+wire_struct!(OldTimestamps { others, ahead });
+
+impl OldTimestamps {
+    /// The bound for one partition.
+    pub(crate) fn of(&self, token: Token) -> Option<Timestamp> {
+        self.others.max(self.ahead.get(&token).copied())
     }
 }
 
-/// Both times only grow, so one undo cannot weaken the announcement of another.
+impl UndoNotice {
+    /// The value of `until` after the comparison: the undo has begun, or has failed.
+    pub const ENDED: Stamp = Stamp(0);
+
+    /// The notice of a table, if an undo is announced or running.
+    pub fn in_force(state: &ClusterState, table: TableId, now: Stamp) -> Option<&UndoNotice> {
+        state.undo_notices.get(&table).filter(|notice| now <= notice.until || state.is_under_undo(table))
+    }
+}
+
+/// A new announcement replaces that of an undo that has not begun, whose node may be dead. That undo then fails.
 pub(super) fn announce(state: &mut ClusterState, notices: &BTreeMap<TableId, UndoNotice>) -> Applied {
     for (table, notice) in notices {
-        let known = state.undo_notices.entry(*table).or_insert(*notice);
-        known.old_through = known.old_through.max(notice.old_through);
-        known.until = known.until.max(notice.until);
+        let is_own = state.undo_notices.get(table).is_some_and(|known| known.undo == notice.undo);
+        let is_taken = state.undos().any(|(id, undo)| id != notice.undo && undo.tables.contains(table));
+        if !is_taken && (is_own || notice.until != UndoNotice::ENDED) {
+            state.undo_notices.insert(*table, notice.clone());
+        }
     }
     Applied::Changed
 }
 
-pub(super) fn forget_dropped(ClusterState { undo_notices, tables, .. }: &mut ClusterState) {
-    undo_notices.retain(|table, _| tables.contains_key(table));
+/// Removes what is no longer needed. Writes are not refused for a node that is down and has yet to load.
+pub(super) fn forget_ended(state: &mut ClusterState) {
+    if state.undo_notices.is_empty() {
+        return;
+    }
+
+    let loading = state.loading_tables();
+    let mut notices = std::mem::take(&mut state.undo_notices);
+    notices.retain(|table, notice| {
+        let is_comparing = notice.until != UndoNotice::ENDED;
+        if !is_comparing && !loading.contains(table) {
+            notice.old = OldTimestamps::default();
+        }
+        state.tables.contains_key(table) && (is_comparing || state.is_under_undo(*table))
+    });
+    state.undo_notices = notices;
 }
 
 pub(super) fn put_entry(out: &mut Vec<u8>, notices: &BTreeMap<TableId, UndoNotice>) {

@@ -24,6 +24,7 @@ mod counters;
 mod delegation;
 mod dispatch;
 mod dropped_columns;
+mod during_undo;
 mod failure;
 mod forward;
 mod handoff;

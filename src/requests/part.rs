@@ -5,6 +5,7 @@ use bytes::Bytes;
 
 use super::Coordinator;
 use super::backdated::{lateness_limit, not_suspended};
+use super::during_undo::check_timestamps;
 use super::failure::{Cause, Failure, Invalid};
 use super::handoff::Subject;
 use super::host::{Callers, Host};
@@ -109,6 +110,7 @@ impl<H: Host> Coordinator<'_, H> {
         let part = part.map_err(|error| Failure::not_applied(Cause::Invalid(error.into()))).and_then(|part| {
             let table = TableView::of(self.node.state, part.table).ok_or_else(Failure::table_dropped)?;
             self.node.check_size(part.mutation.len()).map_err(|invalid| table.refuse(invalid))?;
+            check_timestamps(self.node.state, &table, part.token, observed, part.oldest.into_iter())?;
             self.node.check_backpressure(&table).map(|()| part)
         });
         match part {

@@ -8,6 +8,7 @@ use super::backdated::not_suspended;
 use super::changes::{self, Change, TIMESTAMP_AHEAD_MAX_US, WriteContext};
 use super::counters::CounterWrite;
 use super::delegation::Delegations;
+use super::during_undo::{check_timestamps, timestamps_of};
 use super::failure::{Failure, Invalid};
 use super::forward::Forward;
 use super::handoff::Handoff;
@@ -160,6 +161,11 @@ impl<H: Host> Coordinator<'_, H> {
             }
             Err(no_stamp) => return self.node.host.finish_write(writer, Err(no_stamp.into())),
         };
+        let timestamps = timestamps_of(changes, request.default_timestamp.unwrap_or(guard.stamp.timestamp()));
+        let checked = check_timestamps(self.node.state, table, request.key.token(), guard.stamp, timestamps);
+        if let Err(failure) = checked {
+            return self.node.host.finish_write(writer, Err(failure));
+        }
         if self.node.must_await_suspension(&request.table.table, changes, request.default_timestamp, guard.stamp) {
             let deadline = request.deadline;
             return self.wait_for_stamp(Waiting::Backdated(Box::new(request), writer), deadline);

@@ -5,10 +5,10 @@ use std::num::NonZeroU32;
 
 use bytes::Bytes;
 use trefoil::metadata::{
-    Applied, ClusterState, Entry, Epoch, Grant, Level, Quota, RestoreBegun, Right, RoleAction, RoleChange, Scope,
-    Subject, UndoBegun, UndoNotice, apply,
+    Applied, ClusterState, Entry, Epoch, Grant, Level, OldTimestamps, Quota, RestoreBegun, Right, RoleAction,
+    RoleChange, Scope, Subject, UndoBegun, UndoNotice, apply,
 };
-use trefoil::model::{ColumnDefinition, ColumnKind, CreateTable, Stamp, TableId, TableOptions, Type};
+use trefoil::model::{ColumnDefinition, ColumnKind, CreateTable, Stamp, TableId, TableOptions, Timestamp, Token, Type};
 use trefoil::unstable::adapt::Adaptation;
 use uuid::Uuid;
 
@@ -64,7 +64,9 @@ fn an_undo_is_kept_and_no_prefix_of_its_entry_is_one() {
 
 #[test]
 fn an_announcement_is_kept() {
-    let notice = UndoNotice { old_through: Stamp(1_700_000_000_000_000), until: Stamp(1_700_000_120_000_000) };
+    let old = OldTimestamps { others: Some(Timestamp(7)), ahead: BTreeMap::from([(Token(5), Timestamp(i64::MAX))]) };
+    let old_through = Some(Stamp(1_700_000_000_000_000));
+    let notice = UndoNotice { undo: UNDO, old_through, old, until: Stamp(1_700_000_120_000_000) };
     let entry = Entry::UndoAnnounced(BTreeMap::from([(TABLE, notice)]));
     assert_eq!(Entry::decode(golden("v4/metadata-undo-announced", &entry.encode())).expect("an entry"), entry);
 

@@ -1,13 +1,15 @@
 //! Plans and starts the undo of a TRUNCATE or DROP. The nodes load it as they catch up on a restore.
 
+mod announcement;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
 use tonic::Code;
-use trefoil::metadata::{ClusterState, Entry, Level, Object, Refusal, RestoreBegun, Right, UndoNotice};
-use trefoil::model::{Stamp, TableId};
+use trefoil::metadata::{ClusterState, Entry, Level, Object, OldTimestamps, Refusal, RestoreBegun, Right};
+use trefoil::model::{PurgeBy, Stamp, TableId};
 use trefoil::requests::TableView;
 use trefoil::unstable::adapt::Adaptation;
 use trefoil::unstable::cold::CollectMap;
@@ -24,15 +26,12 @@ use crate::clock;
 use crate::coordinate::BlockingLane;
 use crate::jobs::restore::instant::record_in;
 use crate::jobs::restore::{Plan, invalid, removed_to_proto};
-use crate::jobs::undo_comparison::{Order, compare};
+use crate::jobs::undo_comparison::{Order, compare, survey};
+use announcement::Announcement;
 
 const FEATURE: &str = "an undo";
 
-/// How long an announcement lasts, in microseconds, and how often it is renewed during the comparison.
-const NOTICE_US: i64 = 120_000_000;
-const NOTICE_RENEWAL: Duration = Duration::from_secs(30);
-
-/// The time for conditional writes from before the announcement to commit, so that the comparison finds them.
+/// The time for writes from before the announcement to commit, so that the comparison finds them.
 const COMMITS_AWAITED: Duration = Duration::from_secs(2);
 
 /// One call that plans or runs an undo.
@@ -55,6 +54,7 @@ struct Planned {
 impl Undoing<'_> {
     pub(crate) async fn plan(&self, lane: BlockingLane) -> Result<v1::UndoPlan, v1::Error> {
         let mut planned = self.prepare().await?;
+        self.survey(&mut planned, lane.clone()).await?;
         self.compare(&mut planned, lane).await?;
         planned.told.purged_tables = self.purged_tables(&planned);
         Ok(planned.told)
@@ -62,14 +62,16 @@ impl Undoing<'_> {
 
     pub(crate) async fn run(&self, lane: BlockingLane) -> Result<v1::UndoBegan, v1::Error> {
         let mut planned = self.prepare().await?;
+        self.check_skipped(&planned.told)?;
         self.check_purged(&mut planned)?;
-        self.announce_and_compare(&mut planned, lane).await?;
-        // The comparison may have taken long.
-        self.check_purged(&mut planned)?;
-        if let Some(reason) = self.level_obstacle(&planned.told) {
-            return Err(precondition(reason));
+
+        let keeps_claims = matches!(self.request.merge(), v1::UndoMerge::Plain | v1::UndoMerge::None);
+        let old_through = planned.told.restore.as_ref().filter(|_| keeps_claims).map(|restore| Stamp(restore.at_us));
+        let mut announcement = Announcement::publish(self.admin, &planned.plan.begun, old_through).await?;
+        if let Err(error) = self.complete_plan(&mut planned, &mut announcement, lane).await {
+            announcement.withdraw().await;
+            return Err(error);
         }
-        self.try_entries(&planned)?;
 
         let id = |begun: &RestoreBegun| Bytes::copy_from_slice(begun.restore.as_bytes());
         let restore = id(&planned.plan.begun.restore);
@@ -153,51 +155,90 @@ impl Undoing<'_> {
         Ok(self.admin.try_entry(&state, &entry, (begun.restore, begun.tables.len() + plan.targets.len()))?.1)
     }
 
-    /// Makes the conditional writes that the comparison cannot find protect themselves.
-    async fn announce_and_compare(&self, planned: &mut Planned, lane: BlockingLane) -> Result<(), v1::Error> {
-        let tables: Vec<TableId> = planned.plan.begun.merges.keys().copied().collect();
-        let keeps_claims = matches!(self.request.merge(), v1::UndoMerge::Plain | v1::UndoMerge::None);
-        if tables.is_empty() || !keeps_claims || self.admin.state().level() < Level::FOUR {
-            return self.compare(planned, lane).await;
-        }
+    /// Plans what depends on the rows, and fails if the undo cannot begin.
+    async fn complete_plan(
+        &self,
+        planned: &mut Planned,
+        announcement: &mut Announcement<'_>,
+        lane: BlockingLane,
+    ) -> Result<(), v1::Error> {
+        // The announcement has stopped the purging only now.
+        self.check_purged(planned)?;
 
-        let old_through = Stamp(planned.told.restore.as_ref().map_or(0, |restore| restore.at_us));
-        let announce = || {
-            let notice = UndoNotice { old_through, until: Stamp(clock::stamp_us() + NOTICE_US) };
-            self.admin
-                .commit_everywhere(Entry::UndoAnnounced(tables.iter().map(|id| (*id, notice)).collect_map()), FEATURE)
-        };
-        announce().await?;
-        tokio::time::sleep(COMMITS_AWAITED).await;
-
-        let mut comparison = Box::pin(self.compare(planned, lane));
-        loop {
-            if let Ok(result) = tokio::time::timeout(NOTICE_RENEWAL, &mut comparison).await {
-                return result;
-            }
-            announce().await?;
+        let old = announcement.during(self.survey(planned, lane.clone())).await?;
+        if !old.is_empty() {
+            announcement.add_timestamps(old).await?;
+            tokio::time::sleep(COMMITS_AWAITED).await;
         }
+        announcement.during(self.compare(planned, lane)).await?;
+
+        if announcement.is_empty() {
+            self.check_purged(planned)?;
+        }
+        if let Some(reason) = self.level_obstacle(&planned.told) {
+            return Err(precondition(reason));
+        }
+        self.try_entries(planned)?;
+        announcement.check()
     }
 
-    /// Adds the rows that stay as they are to the plan.
-    async fn compare(&self, Planned { plan, told, .. }: &mut Planned, lane: BlockingLane) -> Result<(), v1::Error> {
+    /// What is compared, if anything.
+    fn order(&self, Planned { plan, told, .. }: &Planned, lane: &BlockingLane) -> Result<Option<Order>, v1::Error> {
         if self.request.merge() == v1::UndoMerge::All || plan.begun.merges.is_empty() {
-            return Ok(());
+            return Ok(None);
         }
 
         let state = self.admin.state();
         let location = self.admin.backups.as_ref().and_then(|backups| backups.archive().location()).cloned();
-        let order = Order {
+        Ok(Some(Order {
             undo: (plan.begun.restore.restore, plan.begun.restore.plan.clone()),
             request: self.request.clone(),
+            event: told.event.clone(),
             tables: plan.begun.merges.keys().filter_map(|id| TableView::of(&state, *id)).collect(),
             renumbered: plan.renumbered.clone(),
             claims_through: lane.now(),
             location: location.ok_or_else(|| invalid("this node has no [backup] settings"))?,
             connect: self.admin.connect_for(self.caller),
-        };
+        }))
+    }
+
+    /// Finds the timestamps that writes must exceed during the undo, and warns where the application's may not.
+    async fn survey(
+        &self,
+        planned: &mut Planned,
+        lane: BlockingLane,
+    ) -> Result<BTreeMap<TableId, OldTimestamps>, v1::Error> {
+        let Some(order) = self.order(planned, &lane)? else { return Ok(BTreeMap::new()) };
+        let warnings = &mut planned.told.restore.get_or_insert_default().warnings;
+        let state = self.admin.state();
+        if state.level() < Level::FOUR {
+            let text = "below cluster level 4, old rows may override or mix with writes made during the undo";
+            warnings.push(format!("{text}; pause conditional writes and those with their own timestamps"));
+            return Ok(BTreeMap::new());
+        }
+
+        let now = lane.now().timestamp();
+        let found = survey(order, lane).await.inspect_err(self.admin.damage_reporter())?;
+        for (id, old) in &found {
+            let (Some(view), Some(newest)) = (TableView::of(&state, *id), old.others) else { continue };
+            if newest > now || state.suspension_count(*id) > 0 || view.table.options.purge_by != PurgeBy::Timestamp {
+                warnings.push(format!(
+                    "while the undo runs, {} refuses writes with timestamps up to {}, which old rows could override; \
+                     `--merge all` accepts that loss",
+                    view.name(),
+                    newest.0
+                ));
+            }
+        }
+        Ok(found)
+    }
+
+    /// Adds the rows that stay as they are to the plan.
+    async fn compare(&self, planned: &mut Planned, lane: BlockingLane) -> Result<(), v1::Error> {
+        let Some(order) = self.order(planned, &lane)? else { return Ok(()) };
         let report = compare(order, lane).await.inspect_err(self.admin.damage_reporter())?;
 
+        let Planned { plan, told, .. } = planned;
         adapt(&mut plan.begun.restore, report.adaptations);
         told.compared = true;
         told.overlaps = report.overlaps;
@@ -219,6 +260,17 @@ impl Undoing<'_> {
             "live rows of {keyspace}.{table} conflict with old ones ({rows_kept}; --plan lists them); {refusal}; or \
              pass `--merge all` to let old values and deletions change those rows"
         ))
+    }
+
+    fn check_skipped(&self, told: &v1::UndoPlan) -> Result<(), v1::Error> {
+        if told.skipped_tables.is_empty() || self.request.skip_counters {
+            return Ok(());
+        }
+        Err(precondition(format!(
+            "old counts cannot be merged into the existing counter tables {}; pass --skip-counters to undo the rest, \
+             or drop these tables first to get their old counts back",
+            told.skipped_tables.join(", ")
+        )))
     }
 
     fn check_purged(&self, planned: &mut Planned) -> Result<(), v1::Error> {

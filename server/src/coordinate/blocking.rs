@@ -31,6 +31,7 @@ const STOPPED_AFTER: Duration = Duration::from_secs(30);
 type Answer<T> = Result<T, v1::Error>;
 
 /// A lane, for threads that may block.
+#[derive(Clone)]
 pub(crate) struct BlockingLane {
     lane: Arc<Lane>,
     runtime: Handle,

@@ -70,6 +70,17 @@ impl<'a> MutationView<'a> {
         Ok(oldest.into_iter().chain(ranges.iter().map(|range| range.deletion.timestamp)).min())
     }
 
+    /// The highest timestamp in it, deletions included.
+    pub(crate) fn newest(&self) -> Result<Option<Timestamp>> {
+        let mut newest = self.deletion.map(|deletion| deletion.timestamp);
+        let mut rows = self.rows.clone();
+        for row in self.static_row.map(|row| Ok((&[][..], row))).into_iter().chain(&mut rows) {
+            newest = newest.max(Some(RowView::new(row?.1)?.newest));
+        }
+        let ranges = ranges_at(&mut rows.cursor)?;
+        Ok(newest.max(ranges.iter().map(|range| range.deletion.timestamp).max()))
+    }
+
     /// Reads to the end, looking at every byte: an error unless this is a mutation. Answers the greatest column that it says
     /// anything of.
     pub fn check(&self) -> Result<Option<ColumnId>> {

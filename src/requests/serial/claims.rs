@@ -3,11 +3,12 @@
 //! The write also deletes the old row, which may not be loaded yet. The deletion is dated before the live writes, and
 //! is replicated and archived like the rest of the write.
 
-use crate::metadata::ClusterState;
+use crate::metadata::{ClusterState, UndoNotice};
 use crate::model::{
     Cell, CellKind, ClusteringKey, ColumnKind, Complex, Deletion, Mutation, MutationBuilder, Row, Stamp, Table,
     Timestamp,
 };
+use crate::requests::during_undo::newest_old;
 use crate::requests::operation::{ReadRequest, ResultPage};
 
 /// Adds deletions for the rows of `mutation` that the `read` of its conditions has found absent.
@@ -19,11 +20,13 @@ pub(super) fn replacing_old_rows(
 ) -> Mutation {
     let table = &read.table.table;
     // The undo may have ended between the read and now.
-    let returning = state.returning_through(table.id, stamp).or(read.table.state.returning_through(table.id, stamp));
-    let Some(old_through) = returning else { return mutation };
+    let returning = |state: &ClusterState| UndoNotice::in_force(state, table.id, stamp)?.old_through;
+    let Some(Stamp(removed)) = returning(state).or(returning(&read.table.state)) else { return mutation };
+    let newest = newest_old(state, &read.table, mutation.key.token(), stamp).map_or(removed, |old| old.0.max(removed));
+
     // It must not be backdated, nor cover the write itself.
     let earliest = stamp.0.saturating_sub(i64::from(state.lateness_at(table, stamp)) * 1_000_000 / 2);
-    let timestamp = Timestamp(old_through.0.max(earliest).min(stamp.0 - 1));
+    let timestamp = Timestamp(newest.max(earliest).min(stamp.0 - 1));
     let deletion = Deletion { timestamp, ldt_s: stamp.seconds() };
 
     let mut builder = MutationBuilder::new(mutation.table, mutation.key.clone());

@@ -16,6 +16,7 @@ use crate::model::{
 };
 use crate::requests::Context;
 use crate::requests::changes::{Change, ChangeOp, WriteContext};
+use crate::requests::during_undo::{check_timestamps, timestamps_of};
 use crate::requests::failure::{Cause, Failure, Invalid};
 use crate::requests::host::{Callers, Host};
 use crate::requests::operation::{ReadRequest, ResultPage, WriteResult};
@@ -103,7 +104,7 @@ impl<H: Host> Context<'_, H> {
             let is_last = at + 1 == proposer.operations.len();
             bytes += page.bytes as usize;
             outcomes.push(match self.run_program(operation, &page, stamp) {
-                Err(invalid) => Outcome::Answer(Err(read.table.refuse(invalid))),
+                Err(failure) => Outcome::Answer(Err(failure)),
                 Ok(None) => {
                     let page =
                         if is_last { std::mem::replace(&mut page, ResultPage::empty(stamp)) } else { page.clone() };
@@ -141,21 +142,26 @@ impl<H: Host> Context<'_, H> {
         Operation { request, key, .. }: &Operation<H::Callers>,
         page: &ResultPage,
         stamp: Stamp,
-    ) -> Result<Option<(WriteResult, Option<Applied>)>, Invalid> {
+    ) -> Result<Option<(WriteResult, Option<Applied>)>, Failure> {
         let (table, Some(program)) = (&request.read.table, &request.program) else { return Ok(None) };
-        let Some(changes) = self.host.decide(table, program, page)? else { return Ok(None) };
+        let refuse = |invalid: Invalid| table.refuse(invalid);
+        let Some(changes) = self.host.decide(table, program, page).map_err(refuse)? else { return Ok(None) };
         let written = WriteResult { stamp, timestamp: stamp.timestamp(), warnings: Vec::new() };
         if changes.is_empty() {
             return Ok(Some((written, None)));
         }
+
+        let changes = deletions_first(changes, stamp).map_err(refuse)?;
+        check_timestamps(self.state, table, key.token(), stamp, timestamps_of(&changes, stamp.timestamp()))?;
+
         let request_id = &request_id(self.host.id(), stamp);
         let context = WriteContext { table: &table.table, stamp, default_timestamp: None, request_id };
-        let (mutation, warnings) = self.build_mutation(&context, key.clone(), deletions_first(changes, stamp)?)?;
+        let (mutation, warnings) = self.build_mutation(&context, key.clone(), changes).map_err(refuse)?;
         let mutation = replacing_old_rows(self.state, (&request.read, page), mutation, stamp);
         let mut encoded = Vec::new();
         encode_mutation(&mutation, &mut encoded);
         // The proposal repeats the key.
-        self.check_size(encoded.len() + key.bytes().len())?;
+        self.check_size(encoded.len() + key.bytes().len()).map_err(refuse)?;
         Ok(Some((WriteResult { warnings, ..written }, Some(Applied { mutation, encoded }))))
     }
 }

@@ -1,6 +1,7 @@
 //! Finds the rows that both a live table and the old data of its undo have, and decides which must not be merged.
 //!
 //! ```text
+//!   survey     the highest old timestamps, which writes during the undo must exceed
 //!   live       a batch of the live table's partitions, tombstones included
 //!   compare    what merging does to each row of one partition
 //!   claims     the rows that conditional writes have changed, from the archived logs
@@ -13,6 +14,7 @@
 mod claims;
 mod compare;
 mod live;
+mod survey;
 mod tally;
 #[cfg(test)]
 mod tests;
@@ -20,6 +22,7 @@ mod tests;
 pub use claims::Claims;
 pub use compare::PartitionOverlap;
 pub use live::{LiveBatch, LivePartition};
+pub use survey::TimestampSurvey;
 pub use tally::{ListedRow, Overlap, Verdict};
 
 /// The most bytes that the plan of an undo has for what it withholds. The plan is one entry of the metadata log.

@@ -19,6 +19,7 @@ mod write_times;
 
 pub use crate::model::column_match::ColumnMatch;
 pub use columns::check_rewindable;
+pub(super) use rewrite::newest_timestamp;
 pub use rewrite::{Rewrite, RewriteSize};
 pub(super) use rows::with_timestamp;
 pub use rows::{KeyedRow, RowChange, VisibleRows, compare, visible};

@@ -110,7 +110,7 @@ impl Rewrite {
 
 /// The latest timestamp in a fragment, deletions included. A rewrite must not be earlier: a later cell would survive
 /// it, and a later deletion would hide its rows.
-pub(super) fn newest_timestamp(fragment: &Fragment<EncodedRow>) -> Result<Option<Timestamp>> {
+pub(in crate::restore) fn newest_timestamp(fragment: &Fragment<EncodedRow>) -> Result<Option<Timestamp>> {
     let (row, deletion) = match fragment {
         Fragment::Partition(header) => (header.static_row.as_ref(), header.deletion),
         Fragment::Row(_, row) => (Some(row), None),

@@ -10,12 +10,12 @@ use super::*;
 use crate::events::removal::{Before, Removed};
 use crate::events::{Event, Journal, Topic, changes};
 use crate::metadata::{
-    Applied, Birth, Entry, Epoch, Grant, Level, LimitChange, Member, Permission, Quota, Reason, ReplicasMerged, Rewind,
-    RewoundTable, Right, TopologyChange, Verdict, apply, birth_at,
+    Applied, Birth, Entry, Epoch, Grant, Level, LimitChange, Member, OldTimestamps, Permission, Quota, Reason,
+    ReplicasMerged, Rewind, RewoundTable, Right, TopologyChange, UndoNotice, Verdict, apply, birth_at,
 };
 use crate::model::{
     ColumnDefinition, ColumnKind, CreateKeyspace, CreateTable, DropKeyspace, DropTable, NodeId, TableOptions,
-    TruncateTable, Vnode, VnodeBits,
+    Timestamp, TruncateTable, Vnode, VnodeBits,
 };
 use crate::ring::Zone;
 
@@ -161,6 +161,30 @@ fn an_undo_is_conditional_and_ends_only_when_its_tasks_or_its_table_do() {
     assert_eq!(tried(&cancelled, &entry(&plan)).1.unwrap_err().reason, Reason::InUse);
     let second = after(&cancelled, &[loaded(3), entry(&plan)]);
     assert!(second.suspended(LIVE).unwrap().until > AT, "merges from before the second undo must not count");
+}
+
+#[test]
+fn an_announcement_stops_purging_and_bounds_writes_until_a_quorum_has_loaded() {
+    let announce = |undo, until| {
+        let old = OldTimestamps { others: Some(Timestamp(7)), ahead: BTreeMap::new() };
+        Entry::UndoAnnounced(BTreeMap::from([(LIVE, UndoNotice { undo, old_through: None, old, until })]))
+    };
+    let bounding = |state: &ClusterState, now| {
+        UndoNotice::in_force(state, LIVE, now).filter(|notice| notice.old.others.is_some()).map(|notice| notice.undo)
+    };
+    let (before, other, late) = (with_table(&[]), Uuid::nil(), Stamp(AT.0 + 1));
+    let entries = [truncate(LIVE), announce(other, AT), announce(UNDO, AT), announce(other, UndoNotice::ENDED)];
+    let announced = after(&after(&before, &[Entry::LevelRaised(Level::FOUR)]), &entries);
+    assert_eq!(announced.purge_rule(LIVE).0, AT);
+    assert_eq!([AT, late].map(|now| bounding(&announced, now)), [Some(UNDO), None]);
+
+    let withdrawn = after(&announced, &[announce(UNDO, UndoNotice::ENDED)]);
+    assert_eq!((withdrawn.purge_rule(LIVE).0, bounding(&withdrawn, AT)), (Stamp::default(), None));
+
+    let loading = after(&announced, &[entry(&planned(&before, &announced).unwrap()), announce(other, AT), loaded(1)]);
+    assert_eq!(bounding(&loading, late), Some(UNDO));
+    assert_eq!(bounding(&after(&loading, &[loaded(2)]), AT), None, "node 3 may be down");
+    assert_eq!(UndoNotice::in_force(&after(&loading, &[loaded(2), loaded(3)]), LIVE, AT), None);
 }
 
 #[test]

@@ -1,8 +1,9 @@
 //! `trefoil undo` where keys were written both before and after the TRUNCATE.
 
 use serde_json::{Value as Json, json};
+use tonic::Code;
 use trefoil_proto::v1::Consistency::All;
-use trefoil_proto::v1::TableRef;
+use trefoil_proto::v1::{Outcome, TableRef};
 use uuid::Uuid;
 
 use super::gate::Gate;
@@ -84,7 +85,8 @@ const IN_FILES: &str = "
     INSERT INTO app.t (k, c, a) VALUES (5, 9, 1);
     INSERT INTO app.t (k, s, z) VALUES (10, 1, 1) IF NOT EXISTS;
     INSERT INTO app.t (k, c, a, b) VALUES (12, 1, 1, 1);
-    INSERT INTO app.t (k, s, z) VALUES (13, 1, 1)";
+    INSERT INTO app.t (k, s, z) VALUES (13, 1, 1);
+    INSERT INTO app.t (k, c, a) VALUES (14, 1, 1) AHEAD";
 
 const IN_LOGS: &str = "
     DELETE FROM app.t AHEAD WHERE k = 4;
@@ -93,7 +95,8 @@ const IN_LOGS: &str = "
     DELETE a FROM app.t AHEAD WHERE k = 7 AND c = 1;
     UPDATE app.t AHEAD SET m = {1} WHERE k = 8 AND c = 1;
     UPDATE app.t AHEAD SET s = 1 WHERE k = 9;
-    INSERT INTO app.t (k, c, a) VALUES (11, 1, 1) AHEAD";
+    INSERT INTO app.t (k, c, a) VALUES (11, 1, 1) AHEAD;
+    DELETE FROM app.t AHEAD WHERE k = 15";
 
 const SINCE: &str = "
     TRUNCATE app.t;
@@ -110,6 +113,15 @@ const DURING: &str = "
     INSERT INTO app.t (k, c, a) VALUES (12, 1, 2) IF NOT EXISTS;
     INSERT INTO app.t (k, s) VALUES (13, 2) IF NOT EXISTS";
 
+/// At the same time. Old values and deletions, in files and in logs, would override these.
+const OVERRIDDEN: [&str; 5] = [
+    "INSERT INTO app.t (k, c, a) VALUES (15, 1, 2) IF NOT EXISTS",
+    "UPDATE app.t SET a = 2 WHERE k = 14 AND c = 1",
+    "DELETE FROM app.t WHERE k = 14",
+    "BEGIN BATCH DELETE FROM app.t WHERE k = 1 DELETE FROM app.t WHERE k = 14 APPLY BATCH",
+    "UPDATE app.t USING TIMESTAMP EARLY SET a = 2 WHERE k = 1 AND c = 2",
+];
+
 /// The partitions of the rows that a result lists with this reason.
 fn listed(result: &Json, reason: Option<&str>) -> Vec<i64> {
     let rows = result["overlaps"][0]["listed"].as_array().unwrap().iter();
@@ -123,6 +135,7 @@ fn listed(result: &Json, reason: Option<&str>) -> Vec<i64> {
 async fn claims_and_later_writes_stay_and_are_listed_while_plain_updates_merge() {
     let stage = Stage::begin().await;
     let Stage { past, operator, gate } = &stage;
+    let overridden = OVERRIDDEN.map(|cql| cql.replace("EARLY", &now_us().to_string()));
     let ahead = format!("USING TIMESTAMP {}", now_us() + 3_600_000_000);
     stage.execute(&IN_FILES.replace("AHEAD", &ahead)).await;
     let backup = stage.back_up().await;
@@ -135,6 +148,11 @@ async fn claims_and_later_writes_stay_and_are_listed_while_plain_updates_merge()
     let claim = async {
         gate.hold_from(("GET", "/obj/"), "the undo has begun", is_loading).await;
         stage.execute(DURING).await;
+        for cql in &overridden {
+            let refusal = past.cluster.door(1).execute(statement(cql, All)).await.expect_err(cql);
+            assert!(refusal.message.contains("retry after the undo"), "{cql}: {refusal:?}");
+            assert_eq!((refusal.status_code(), refusal.outcome()), (Code::Unavailable, Outcome::NotApplied), "{cql}");
+        }
         gate.release();
     };
     let ((), result) = tokio::join!(claim, operator.repeat(&run));
@@ -150,15 +168,44 @@ async fn claims_and_later_writes_stay_and_are_listed_while_plain_updates_merge()
         updated(1), {"k": 1, "c": 2, "a": 1, "b": 1}, {"k": 2, "c": 1, "a": 2, "b": 1, "m": [1, 2], "s": 2, "z": 1},
         updated(3), updated(4), updated(5), {"k": 5, "c": 9, "a": 1}, updated(6), updated(7),
         {"k": 8, "c": 1, "m": [2]}, {"k": 9, "s": 2}, {"k": 10, "s": 2}, updated(12), {"k": 13, "s": 2},
+        {"k": 14, "c": 1, "a": 1},
     ]);
     assert_eq!(stage.rows("app.t").await, expected);
     assert_eq!(listed(&result, Some("timestamps")), [3, 4, 5, 6, 7, 8, 9, 11]);
     assert_eq!(listed(&result, Some("conditional")), [1, 10]);
     assert_eq!(listed(&result, None), [2, 2]);
     assert_eq!(stage.through_origins(backup, "again").await, expected);
+    stage.execute(&overridden[1]).await;
 
     assert_eq!(listed(&operator.repeat(&format!("{undo} --plan --merge none")).await, Some("requested")), [1, 10]);
     assert_eq!(listed(&operator.repeat(&format!("{undo} --plan --merge conditional")).await, None), [1, 10]);
     operator.repeat(&format!("{run} --merge all")).await;
     assert_eq!(stage.rows("app.t").await[3], json!({"k": 3, "c": 1, "a": 1}));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn too_many_conflicts_are_refused_with_a_command_that_keeps_both_sides() {
+    let stage = Stage::begin().await;
+    let (long, now) = ("x".repeat(30_000), now_us());
+    let write = async |value: i64, timestamp: i64| {
+        for k in 0..20 {
+            let key = format!("k = {k} AND c = '{long}'");
+            stage.execute(&format!("UPDATE app.t USING TIMESTAMP {timestamp} SET a = {value} WHERE {key}")).await;
+        }
+    };
+    stage.execute("CREATE TABLE app.t (k int, c text, a int, PRIMARY KEY (k, c))").await;
+    write(1, now).await;
+    stage.back_up().await;
+    stage.execute("TRUNCATE app.t").await;
+    write(2, now - 2).await;
+
+    let undo = format!("undo {} --yes", stage.event("app.t was truncated").await);
+    let refusal = stage.operator.run(&undo).await.unwrap_err();
+    let advice = refusal.split('`').find_map(|part| part.strip_prefix("trefoil ")).expect(&refusal);
+    stage.operator.run(&format!("{} --yes", advice.replace("NAME", "old"))).await.unwrap();
+    // The failed undo refuses no writes.
+    write(3, now - 1).await;
+    for (table, value) in [("app.old", 1), ("app.t", 3)] {
+        assert_eq!(stage.rows(table).await.as_array().unwrap().iter().filter(|row| row["a"] == value).count(), 20);
+    }
 }

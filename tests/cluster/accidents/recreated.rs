@@ -58,7 +58,11 @@ async fn counter_tables_do_not_block_the_undo_of_a_dropped_keyspace() {
     stage.execute(&add("again", 2)).await;
 
     let undo = format!("undo {} --yes", stage.event("keyspace shop was dropped").await);
-    let result = stage.operator.run(&undo).await.unwrap().remove(0);
+    let refusal = stage.operator.run(&undo).await.unwrap_err();
+    assert!(refusal.contains("shop.again; pass --skip-counters"), "{refusal}");
+    assert_eq!(stage.rows("shop.t").await, json!([{"k": 2}]));
+
+    let result = stage.operator.run(&format!("{undo} --skip-counters")).await.unwrap().remove(0);
     assert!(result["warnings"].to_string().contains("shop.again has counters"), "{result}");
     assert_eq!(result["skipped_tables"], json!(["shop.again"]));
     assert_eq!(stage.rows("shop.t").await, json!([{"k": 1}, {"k": 2}]));

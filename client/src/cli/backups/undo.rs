@@ -32,6 +32,9 @@ pub struct Undo {
     /// Undo even if tombstones written since the event may have been purged, so that deleted rows may return
     #[arg(long)]
     accept_purged_deletes: bool,
+    /// Undo the rest of a keyspace whose counter tables exist again; they do not get their old counts
+    #[arg(long)]
+    skip_counters: bool,
     /// Which live rows may gain old values; the others stay as they are
     #[arg(long, value_enum, value_name = "ROWS", default_value = "plain")]
     merge: Merge,
@@ -70,6 +73,7 @@ impl Undo {
             bytes_per_s: self.load.bytes_per_s(),
             from_regions: self.from_regions.clone(),
             merge: merge.into(),
+            skip_counters: self.skip_counters,
         };
         if !self.load.yes {
             let plan = once_archived(|| client.plan_undo(request.clone())).await?;
@@ -84,6 +88,10 @@ impl Undo {
             }
             let preview = format!("trefoil undo {} --plan", self.event);
             output::confirm("Undo?", &preview)?;
+            if !plan.skipped_tables.is_empty() && !request.skip_counters {
+                output::confirm("Existing counter tables do not get their old counts. Undo the rest?", &preview)?;
+                request.skip_counters = true;
+            }
             if !plan.purged_tables.is_empty() && !request.accept_purged_deletes {
                 output::confirm("Old rows that were deleted since may return. Undo anyway?", &preview)?;
                 request.accept_purged_deletes = true;

@@ -7,15 +7,17 @@ use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::runtime::Handle;
 use trefoil::backup::{PieceHead, Scope};
+use trefoil::codec::mutation::view::MutationView;
 use trefoil::metadata::ClusterState;
-use trefoil::model::{Keyspace, Stamp, Table, TableId};
-use trefoil::unstable::adapt::Claims;
+use trefoil::model::{Keyspace, Stamp, Table, TableId, TokenRange};
+use trefoil::unstable::adapt::{Claims, TimestampSurvey};
 use trefoil::unstable::extras::BatchParts;
+use trefoil::unstable::restore::vnodes_in;
 use uuid::Uuid;
 
 use super::origin_plan::OriginPlan;
 use super::point_in_time::refused;
-use super::{Moment, Repository, TableAt, decoded, layout};
+use super::{AT_ONCE, Moment, Repository, TableAt, decoded, layout};
 use crate::error::AWAIT;
 use crate::{Class, Error, Result};
 
@@ -97,5 +99,35 @@ impl UndoSource {
             decoded(&piece.head.key(), read)?;
         }
         Ok(claims)
+    }
+}
+
+impl TableAt {
+    /// Adds all data of the table to `survey`. Blocks. `check` is called between requests, and its error ends the call.
+    #[doc(hidden)]
+    pub fn survey(&self, survey: &mut TimestampSurvey, check: &dyn Fn() -> trefoil::Result<()>) -> trefoil::Result<()> {
+        let point = self.moment.point();
+        let mut files = BTreeMap::new();
+        for vnode in vnodes_in(self.bits(), TokenRange::ALL) {
+            for file in self.copies.files_in(point, vnode, TokenRange::ALL) {
+                files.insert(file.meta.id, file);
+            }
+        }
+
+        let files: Vec<_> = files.into_values().collect();
+        for group in files.chunks(AT_ONCE) {
+            check()?;
+            let _open = self.open_all(group.to_vec())?;
+            for file in group {
+                let Some(sstable) = self.unless_lost(file)? else { continue };
+                // A file with skipped damage cannot be scanned in full.
+                let bytes = if self.skips_damage_in(file) { u64::MAX } else { file.meta.bytes };
+                survey.add_file(&sstable, bytes, check)?;
+            }
+        }
+
+        self.records_of(&self.nodes(&[TokenRange::ALL]), check, |record| survey.add_mutation(&record.mutation()?))?;
+        self.batch_parts.iter().try_for_each(|part| survey.add_mutation(&MutationView::new(part)?))?;
+        self.origins.iter().try_for_each(|origin| origin.survey(survey, check))
     }
 }

@@ -6,7 +6,8 @@
 //!                                     if a row would combine values: read the logs for claims ─┘
 //! ```
 //!
-//! The cost follows what was written since the removal, not the size of the old table.
+//! Its cost follows what was written since the removal. The survey of old timestamps before it reads the old logs, and
+//! the statistics of the old SSTables.
 
 mod inputs;
 mod report;
@@ -17,9 +18,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::sync::{Semaphore, oneshot};
 use tonic::Code;
+use trefoil::metadata::OldTimestamps;
 use trefoil::model::{ClusteringKey, LiveColumns, PartitionKey, Stamp, TableId};
 use trefoil::requests::TableView;
-use trefoil::unstable::adapt::{Adaptation, LiveBatch, Overlap, PartitionOverlap, Verdict};
+use trefoil::unstable::adapt::{Adaptation, LiveBatch, Overlap, PartitionOverlap, TimestampSurvey, Verdict};
 use trefoil_proto::v1;
 use trefoil_s3::Location;
 use trefoil_s3::repository::{Connect, PartitionAt, PartitionReader, TableAt};
@@ -42,6 +44,8 @@ pub(crate) struct Order {
     /// The ID and the plan of the undo.
     pub(crate) undo: (Uuid, Bytes),
     pub(crate) request: v1::UndoRequest,
+    /// The ID of the event that records the removal.
+    pub(crate) event: String,
     /// The live tables, which are in one keyspace.
     pub(crate) tables: Vec<TableView>,
     /// Those whose old rows need other column IDs.
@@ -54,26 +58,49 @@ pub(crate) struct Order {
     pub(crate) connect: Connect,
 }
 
-/// Compares on a thread of its own, which ends soon after this future is dropped.
+/// Finds the highest old timestamps, by live table.
+pub(crate) async fn survey(order: Order, lane: BlockingLane) -> Result<BTreeMap<TableId, OldTimestamps>, v1::Error> {
+    on_thread(order, lane, survey_tables).await
+}
+
+/// Compares the live rows with the old ones.
 pub(crate) async fn compare(order: Order, lane: BlockingLane) -> Result<Report, v1::Error> {
+    on_thread(order, lane, compare_tables).await
+}
+
+/// The thread ends soon after this future is dropped.
+async fn on_thread<T: Send + 'static>(
+    order: Order,
+    lane: BlockingLane,
+    run: fn(&Order, &Inputs<'_>) -> Result<T, v1::Error>,
+) -> Result<T, v1::Error> {
     let permit = RUNNING.acquire().await.map_err(no_thread)?;
     let (sender, receiver) = oneshot::channel();
     let work = move || {
         step_back(Behind::Short);
-        let report = run(&order, &lane, &|| sender.is_closed());
-        drop((sender.send(report), permit));
+        let result = Inputs::new(&order, &lane, &|| sender.is_closed()).and_then(|inputs| run(&order, &inputs));
+        drop((sender.send(result), permit));
     };
     std::thread::Builder::new().name("undo".to_owned()).spawn(work).map_err(no_thread)?;
     receiver.await.map_err(no_thread)?
 }
 
-fn run(order: &Order, lane: &BlockingLane, is_abandoned: &dyn Fn() -> bool) -> Result<Report, v1::Error> {
-    let inputs = Inputs::new(order, lane, is_abandoned)?;
+fn survey_tables(order: &Order, inputs: &Inputs<'_>) -> Result<BTreeMap<TableId, OldTimestamps>, v1::Error> {
+    let mut survey = TimestampSurvey::new(order.claims_through);
+    let mut found = BTreeMap::new();
+    for view in &order.tables {
+        inputs.old_table(view.table.id)?.survey(&mut survey, &|| inputs.proceed()).map_err(unreadable)?;
+        found.insert(view.table.id, survey.finish_table());
+    }
+    Ok(found)
+}
+
+fn compare_tables(order: &Order, inputs: &Inputs<'_>) -> Result<Report, v1::Error> {
     let mut report = Report::default();
     for view in &order.tables {
         let adaptation = order.renumbered.get(&view.table.id).cloned().unwrap_or_default();
         let overlap = Overlap { adaptation, ..Overlap::default() };
-        TableComparison { order, inputs: &inputs, view, overlap, report: &mut report }.run()?;
+        TableComparison { order, inputs, view, overlap, report: &mut report }.run()?;
     }
     Ok(report)
 }
@@ -129,7 +156,7 @@ impl TableComparison<'_> {
         for row in self.overlap.add(key, found, judge).map_err(unreadable)? {
             self.report.list(&self.view.table, key, &row).map_err(unreadable)?;
         }
-        self.report.check_size(self.view, &self.overlap)
+        self.report.check_size(self.view, &self.overlap, &self.order.event)
     }
 }
 

@@ -59,17 +59,17 @@ impl Report {
     }
 
     /// Fails if the plan cannot hold what the current table and those before it withhold.
-    pub(super) fn check_size(&self, view: &TableView, overlap: &Overlap) -> Result<(), v1::Error> {
+    pub(super) fn check_size(&self, view: &TableView, overlap: &Overlap, event: &str) -> Result<(), v1::Error> {
         if self.withheld_bytes + overlap.withheld_bytes <= WITHHELD_BYTES_MAX {
             return Ok(());
         }
 
+        let name = view.name();
         let text = format!(
-            "at least {} live rows of {} conflict with old ones, and one undo can protect only {} KiB of keys; restore \
-             the old rows beside the table with `trefoil restore run --as`, or pass `--merge all` to let old values \
-             and deletions change those rows",
+            "at least {} live rows of {name} conflict with old ones, and one undo can protect only {} KiB of keys; to \
+             keep both, run `trefoil restore run --table {name} --as NAME --before-event {event}` and copy the rows \
+             that you need; or pass `--merge all` to let old values and deletions change the live rows",
             overlap.kept,
-            view.name(),
             WITHHELD_BYTES_MAX >> 10
         );
         Err(v1::Error::new(Code::FailedPrecondition, text, v1::Outcome::NotApplied))
