@@ -248,34 +248,47 @@ impl Node {
 
     /// As [`Node::start`], for a caller that has opened the transport for a port of its own.
     pub(crate) async fn launch(net: Transport, settings: NodeSettings, vfs: Arc<dyn Vfs>) -> Result<Node, StartError> {
-        let peers = Acceptor::new(&connections::PEER, listen(settings.peer_setting(), &settings.peer_address)?, &net);
+        let listener = listen(settings.peer_setting(), &settings.peer_address)?;
+        let acceptor = Acceptor::new(&connections::PEER, listener, &net);
         let (client_ports, settings) = Claimed::new(settings)?;
+
+        // Open the peer port first: other nodes need its answers to bootstrap and to elect a leader.
         let replicating = ThreadRuntime::start_behind("replication", Behind::Short).map_err(StartError::Thread)?;
         let handler = BootstrapHandler::with(settings.birth.clone(), net.tls().map(|tls| tls.node()), settings.witness);
         let port = Arc::new(PeerPort::new(handler.clone(), replicating.handle().clone()));
         let runtimes = start_runtimes(settings.lanes)?;
         let clients = ClientPort::new(settings.auth.clone());
-        let mut tasks = vec![serve_peers(peers, &runtimes, &port), revocations::start(&port, &net)];
+        let mut tasks = vec![serve_peers(acceptor, &runtimes, &port), revocations::start(&port, &net)];
+
         let rpc = Arc::new(AddressBook::new(handler.clone(), net.clone()));
         let discovery = discovery::start(&settings, &port, &rpc);
         let heard = Arc::new(HeardClocks::open(vfs.clone(), &settings.data_directory)?);
         let _ = port.heard.set(heard.clone()); // Set once, and early: voters need a handshake before they vote.
-        let (directory, timing) = (&settings.data_directory, Timing::default());
-        let log = bootstrap::enter_unchecked(&handler, vfs.clone(), directory, rpc.clone(), timing).await?;
-        let ceiling = Arc::new(CeilingFile::new(vfs.clone(), &settings.data_directory));
+
+        // Join the metadata log, and learn the cluster state.
+        let directory = &settings.data_directory;
+        let log = bootstrap::enter_unchecked(&handler, vfs.clone(), directory, rpc.clone(), Timing::default()).await?;
+        let ceiling = Arc::new(CeilingFile::new(vfs.clone(), directory));
         handshake::learn_metadata(&*rpc, &*log, &heard, ceiling.read()?, settings.replication.without_others).await?;
+
         let state = log.state();
         let settings = backups::with_cluster_defaults(settings, &state);
         let identity = Identity { cluster: state.cluster(), node: log.me(), vnode_bits: state.ring().vnode_bits() };
+
+        // Recover the store, check the clock, and begin a new incarnation.
         let store = open_store(vfs.clone(), &settings, identity, &state).await?;
         let timekeeper = clock_check::start_clock(&*rpc, state.ring(), identity.node, &ceiling).await?;
         let before = Before { identity, store: &store, ceiling: &ceiling, heard };
         let Begun { naming, incarnation, replication } = before.begin(&*rpc, &state, &settings.replication).await?;
         replication.limit_streaming(settings.streaming.mib_per_s << 20);
+
         let foreground = Arc::new(Foreground::new(runtimes.iter().map(|runtime| runtime.handle().clone()).collect()));
         let archive = open_archive(&vfs, &settings, identity, &foreground).await?;
-        archive.iter().try_for_each(|archive| archive.learned(&state, Stamp(incarnation as i64)))?;
-        // One for each lane, and one for what is found to be missing here.
+        if let Some(archive) = &archive {
+            archive.learned(&state, Stamp(incarnation as i64))?;
+        }
+
+        // Start the request path. Each lane has a channel for completed writes, and catch-up has the last one.
         let (completions, mut receivers): (Vec<Completions>, Vec<_>) =
             (0..=settings.lanes).map(|_| mpsc::unbounded_channel()).unzip();
         let shared = Arc::new(Shared {
@@ -294,23 +307,31 @@ impl Node {
             dropped_out: log.dropped_out().clone(),
             incarnation,
         });
+
         let lanes: Vec<Arc<Lane>> = (0..settings.lanes).map(|number| Lane::new(number, shared.clone())).collect();
         let cluster = cluster(&shared, &lanes, &rpc, &log, &foreground, receivers.pop());
         for ((lane, runtime), receiver) in lanes.iter().zip(&runtimes).zip(receivers) {
             tasks.extend(run_lane(lane, runtime, receiver));
         }
+
         let restore_tasks = restore_tasks(&vfs, &settings, &shared, foreground);
         let backups = backups::context(&vfs, &settings, &shared, &rpc, (&lanes, &runtimes))?;
+
         let postman = Arc::new(LanePostman::new(lanes.clone()));
-        let (directory, owner) = (settings.data_directory.join("hints"), identity);
-        shared.hints.start(Ground { vfs: vfs.clone(), directory, owner, postman }).map_err(StartError::Thread)?;
+        let directory = settings.data_directory.join("hints");
+        let ground = Ground { vfs: vfs.clone(), directory, owner: identity, postman };
+        shared.hints.start(ground).map_err(StartError::Thread)?;
+
         let auditor = Auditor::new(cluster.clone(), settings.repair.disk_mib_per_s, settings.repair.wan_mib_per_s);
         let admin = Arc::new(Admin::with(cluster.clone(), restore_tasks.clone(), backups.clone(), auditor));
         let _ = port.admin.set(admin.clone()); // Set once, here.
+
         let mut node =
             Node { shared, restore_tasks, log, lanes, runtimes, replicating, clients, port, tasks, discovery };
         node.keep_up(ceiling, timekeeper, cluster, LiveSettings::new(&settings, &admin));
         node.start_jobs(&admin, &settings, vfs);
+
+        // Open the client ports last, once the links are up and the metadata is current.
         tokio::join!(node.link_up(), node.catch_up(), admin.learn_issuer_keys());
         node.runtimes.extend(backups::start(backups.as_ref()).map_err(StartError::Thread)?);
         node.serve_clients(client_ports, &admin)?;
