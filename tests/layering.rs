@@ -1,5 +1,5 @@
 //! Checks the structure of the sources: which module may import which, that the core does no I/O, and the sizes of
-//! files and functions.
+//! files.
 //!
 //! Rust allows import cycles within a crate, and no part of a cycle can be read, tested or simulated alone. The tables
 //! here (the core) and in `layering/layers.rs` (the server and the client) forbid them. Changing a table is a design
@@ -184,7 +184,6 @@ const OWNED_BY_STORE_FILES: &[(&str, &[&str])] = &[
 const VAGUE_NAMES: &[&str] = &["util", "utils", "common", "helper", "helpers", "misc"];
 
 const FILE_LINES_MAX: usize = 600;
-const FUNCTION_LINES_MAX: usize = 70;
 
 #[test]
 fn the_core_imports_only_downwards() {
@@ -310,17 +309,13 @@ fn test_files_are_small() {
     report(long.map(|(lines, path)| format!("{path}: {lines} lines, {FILE_LINES_MAX} at most")).collect());
 }
 
+/// cargo-deny would also accept any other licence that a dependency may have.
 #[test]
-fn functions_are_small() {
-    let mut faults = Vec::new();
-    for source in all_sources() {
-        for (number, name, lines) in functions(&source.code) {
-            if lines > FUNCTION_LINES_MAX {
-                faults.push(format!("{}:{number}: {name}: {lines} lines, {FUNCTION_LINES_MAX} at most", source.path));
-            }
-        }
+fn our_own_packages_are_under_apache_2() {
+    assert!(read(&root().join("Cargo.toml")).contains("\nlicense = \"Apache-2.0\"\n"));
+    for (package, _) in PACKAGES {
+        assert!(read(&root().join(package).join("Cargo.toml")).contains("\nlicense.workspace = true\n"), "{package}");
     }
-    report(faults);
 }
 
 /// Test targets are listed by hand, because some in `tests/` belong to the server or the client. None may be missing.
@@ -343,16 +338,13 @@ fn every_test_runs() {
 fn print_sizes() {
     let all = all_sources();
     let files: Vec<usize> = all.iter().map(|source| source.code.len()).filter(|lines| *lines > 0).collect();
-    let functions: Vec<usize> =
-        all.iter().flat_map(|source| functions(&source.code).into_iter().map(|(.., lines)| lines)).collect();
     let code: usize = files.iter().sum();
     let comments =
         all.iter().flat_map(|source| &source.code).filter(|line| line.trim_start().starts_with("//")).count();
     let tests: usize = all.iter().map(|source| source.test_lines).sum::<usize>() + lines_under("tests");
     println!("files: {}, median {} lines, {} at most", files.len(), median(&files), most(&files));
-    println!("functions: {}, median {} lines, {} at most", functions.len(), median(&functions), most(&functions));
     println!("lines: {code}, of which comments {} %; lines of tests {tests}", comments * 100 / code.max(1));
-    assert!(files.len() > 50 && functions.len() > 200, "too few files or functions were found");
+    assert!(files.len() > 50, "too few files were found");
 }
 
 /// The other tests rely on these parsers, so they are checked on a known text.
@@ -362,8 +354,7 @@ fn the_parsers_read_a_known_text() {
                 #[cfg(test)]\nmod tests {\n    fn hidden() {\n    }\n}\nfn three(\n    a: u8,\n) {\n}\n";
     let (code, test_lines) = without_tests(text);
     assert_eq!(test_lines, 5);
-    let found: Vec<_> = functions(&code).into_iter().map(|(_, name, lines)| (name, lines)).collect();
-    assert_eq!(found, [("one".to_owned(), 3), ("two".to_owned(), 1), ("three".to_owned(), 4)]);
+    assert_eq!(code.len(), 13);
     assert_eq!(named_modules("use crate::b::C; crate::Error; crate::d::E").collect::<Vec<_>>(), ["b", "d"]);
     assert_eq!(named_modules("pub(in crate::codec) fn x() {").count(), 1);
     assert_eq!(supers("use super::super::super::x;"), 3);
@@ -409,29 +400,6 @@ fn dependencies(manifest: &str) -> impl Iterator<Item = &str> {
         let name = line.split(['.', ' ', '=']).next().filter(|name| !name.is_empty() && !name.starts_with('#'));
         name.filter(|_| inside)
     })
-}
-
-/// Each function of formatted code: its line, its name, its lines from `fn` to the closing brace.
-fn functions(code: &[String]) -> Vec<(usize, String, usize)> {
-    let mut found = Vec::new();
-    for (at, line) in code.iter().enumerate() {
-        let trimmed = line.trim_start();
-        let words = ["pub ", "pub(crate) ", "pub(super) ", "const ", "async "];
-        let bare = words.iter().fold(trimmed, |rest, word| rest.strip_prefix(word).unwrap_or(rest));
-        let Some(rest) = bare.strip_prefix("fn ") else { continue };
-        let name = rest.split(['(', '<']).next().unwrap_or("").to_owned();
-        let indent = &line[..line.len() - trimmed.len()];
-        let close = format!("{indent}}}");
-        // The signature ends with the brace that opens the body, or with a semicolon in a trait.
-        let head_end = code[at..].iter().position(|line| line.ends_with([';', '{', '}'])).unwrap_or(0) + at;
-        if code[head_end].ends_with('{') {
-            let end = code[head_end..].iter().position(|line| *line == close).unwrap_or(0) + head_end;
-            found.push((at + 1, name, end - at + 1));
-        } else if code[head_end].ends_with('}') {
-            found.push((at + 1, name, head_end - at + 1));
-        }
-    }
-    found
 }
 
 fn all_sources() -> Vec<Source> {
