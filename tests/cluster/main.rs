@@ -103,6 +103,7 @@ mod own;
 mod partial;
 mod peer_port;
 mod plant;
+mod ports;
 mod process;
 mod proxy;
 mod recipes;

@@ -1,28 +1,24 @@
 //! One node as a child process.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::{LazyLock, Mutex};
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::net::{TcpSocket, TcpStream};
+use tokio::net::TcpStream;
 
 use crate::identity::Identity;
+pub use crate::ports::free_run;
 use crate::slow_disk::SlowDisk;
 use crate::small_disk::SmallDisk;
 use crate::wait::until_or_last;
 
 /// Lines of a node's log that a failed test prints.
 const LOG_LINES_SHOWN: usize = 60;
-
-/// Ports are sought here: below the range from which systems take ports for outgoing connections, so that nobody takes
-/// one while its node is down.
-const PORTS: std::ops::Range<u16> = 12_000..32_000;
 
 const SETTINGS_FILE: &str = "node.toml";
 
@@ -118,33 +114,9 @@ impl Place {
     }
 }
 
-/// An address that nobody listens on and that this run has not given out before.
+/// An address that nobody listens on and that no other test uses.
 fn free_address() -> SocketAddr {
     SocketAddr::from((Ipv4Addr::LOCALHOST, free_run(1)))
-}
-
-/// The probe does not listen. A process that another thread starts meanwhile holds a copy of the socket until its
-/// `exec`, and a listening copy would keep the port from its node.
-fn can_bind(port: u16) -> bool {
-    let socket = TcpSocket::new_v4().unwrap();
-    socket.set_reuseaddr(true).unwrap();
-    socket.bind((Ipv4Addr::LOCALHOST, port).into()).is_ok()
-}
-
-/// The first of so many ports in a row.
-pub fn free_run(count: u16) -> u16 {
-    static GIVEN: LazyLock<Mutex<BTreeSet<u16>>> = LazyLock::new(Mutex::default);
-    let mut given = GIVEN.lock().unwrap();
-    // Runs beside this one begin elsewhere.
-    let span = u32::from(PORTS.end - PORTS.start - count);
-    let begin = std::process::id().wrapping_mul(7_919) % span;
-    let is_free = |port: u16| !given.contains(&port) && can_bind(port);
-    let first = (0..span)
-        .map(|offset| PORTS.start + ((begin + offset) % span) as u16)
-        .find(|first| (*first..*first + count).all(is_free))
-        .unwrap();
-    given.extend(first..first + count);
-    first
 }
 
 /// A file of settings for the node in `place` of a cluster that begins with `members`.

@@ -10,6 +10,7 @@ use crate::bucket::Bucket;
 use crate::cluster::Cluster;
 use crate::dev::Dev;
 use crate::loss::copy;
+use crate::ports::lock_fixed;
 use crate::process::get;
 use crate::wait::until;
 
@@ -18,9 +19,6 @@ const TABLES: [&str; 3] = ["events", "users", "hits"];
 
 /// The first port of the fixtures' clusters; a node keeps its addresses.
 pub const PORT: u16 = 11_440;
-
-/// Held by the test that runs the cluster of a fixture.
-pub static PORTS_IN_USE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 /// The names of all fixtures.
 fn releases() -> Vec<String> {
@@ -139,7 +137,7 @@ async fn the_files_and_snapshots_of_each_release_are_read_offline() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_killed_cluster_of_each_release_starts_with_all_its_rows() {
-    let _ports = PORTS_IN_USE.lock().await;
+    let _ports = lock_fixed(PORT).await;
     for release in &releases() {
         let fixture = unpack(release);
         std::fs::rename(fixture.path().join("cluster"), fixture.path().join("dev")).unwrap();

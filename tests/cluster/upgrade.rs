@@ -10,8 +10,9 @@ use trefoil_client::Client;
 use crate::bucket::Bucket;
 use crate::cluster::{Cluster, ZONES};
 use crate::loss::copy;
+use crate::ports::lock_fixed;
 use crate::process::{Place, Settings};
-use crate::releases::{PORT, PORTS_IN_USE, unpack};
+use crate::releases::{PORT, unpack};
 use crate::restore::text;
 use crate::restore_refusals::{expect, trefoil};
 use crate::wait::until;
@@ -117,7 +118,7 @@ pub async fn level_2_features_work(cluster: &Cluster) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_released_cluster_stays_at_level_1_until_the_upgrade_is_finished() {
-    let (_ports, bucket) = (PORTS_IN_USE.lock().await, Bucket::serve().await);
+    let (_ports, bucket) = (lock_fixed(PORT).await, Bucket::serve().await);
     let mut cluster = start_released(&bucket).await;
     apply_when_possible(&cluster, 1, "CREATE KEYSPACE IF NOT EXISTS upgraded").await;
     expect(&cluster, "status", 0, &["an upgrade from cluster level 1 is unfinished"]).await;

@@ -1,7 +1,5 @@
-//! Each cost of a store, at a tenth of the counts and at the full counts. All are measured and printed once; then one
-//! test per cost checks its growth.
+//! Each cost of a store, at a tenth of the counts and at the full counts.
 
-use std::sync::LazyLock;
 use std::time::Instant;
 
 use trefoil::compaction::Unpaced;
@@ -27,16 +25,6 @@ const LARGE_FILE_ROWS: i64 = 100_000;
 const LARGE_FILE_PARTITION_ROWS: i64 = 100;
 
 const SCRUB_PERIOD_S: i64 = 30 * 86_400;
-
-static MANY_FILES: LazyLock<Report> = LazyLock::new(|| {
-    let full = Counts::full();
-    Report::print(&format!("one store in memory: {full}"), with_many_files(full.tenth()), with_many_files(full))
-});
-
-static LARGE_FILE: LazyLock<Report> = LazyLock::new(|| {
-    let caption = format!("one store in memory: one SSTable of {LARGE_FILE_ROWS} rows");
-    Report::print(&caption, with_a_large_file(LARGE_FILE_ROWS / 10), with_a_large_file(LARGE_FILE_ROWS))
-});
 
 /// How a cost may grow in file system calls and bytes, and in allocations.
 #[derive(Clone, Copy)]
@@ -183,66 +171,23 @@ fn writes(readings: &mut Readings, replica: &mut Replica, tables: &[Table]) {
 }
 
 #[test]
-fn a_point_read_costs_the_same() {
-    MANY_FILES.assert_within_limits("point read");
+fn no_cost_grows_faster_than_its_job() {
+    let full = Counts::full();
+    let caption = format!("one store in memory: {full}");
+    let report = Report::print(&caption, with_many_files(full.tenth()), with_many_files(full));
+
+    let flat = ["point read", "newest rows", "write", "flush", "compaction of", "watermark save"];
+    let linear = ["compaction planning", "status", "backup snapshot", "start-up", "memory"];
+    for cost in flat.into_iter().chain(linear) {
+        report.assert_within_limits(cost);
+    }
 }
 
 #[test]
-fn a_read_of_the_newest_rows_costs_the_same() {
-    MANY_FILES.assert_within_limits("newest rows");
-}
+fn start_up_and_memory_do_not_depend_on_the_rows() {
+    let caption = format!("one store in memory: one SSTable of {LARGE_FILE_ROWS} rows");
+    let report = Report::print(&caption, with_a_large_file(LARGE_FILE_ROWS / 10), with_a_large_file(LARGE_FILE_ROWS));
 
-#[test]
-fn a_write_costs_the_same() {
-    MANY_FILES.assert_within_limits("write");
-}
-
-#[test]
-fn a_flush_does_not_depend_on_other_files() {
-    MANY_FILES.assert_within_limits("flush");
-}
-
-#[test]
-fn a_compaction_does_not_depend_on_other_tables() {
-    MANY_FILES.assert_within_limits("compaction of");
-}
-
-#[test]
-fn saving_the_watermarks_costs_the_same() {
-    MANY_FILES.assert_within_limits("watermark save");
-}
-
-#[test]
-fn compaction_planning_grows_no_faster_than_the_files() {
-    MANY_FILES.assert_within_limits("compaction planning");
-}
-
-#[test]
-fn status_grows_no_faster_than_the_files() {
-    MANY_FILES.assert_within_limits("status");
-}
-
-#[test]
-fn a_backup_snapshot_grows_no_faster_than_the_files() {
-    MANY_FILES.assert_within_limits("backup snapshot");
-}
-
-#[test]
-fn start_up_grows_no_faster_than_the_files() {
-    MANY_FILES.assert_within_limits("start-up");
-}
-
-#[test]
-fn start_up_does_not_depend_on_the_rows() {
-    LARGE_FILE.assert_within_limits("start-up");
-}
-
-#[test]
-fn memory_grows_no_faster_than_the_files() {
-    MANY_FILES.assert_within_limits("memory");
-}
-
-#[test]
-fn memory_does_not_depend_on_the_rows() {
-    LARGE_FILE.assert_within_limits("memory");
+    report.assert_within_limits("start-up");
+    report.assert_within_limits("memory");
 }
