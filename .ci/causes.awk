@@ -26,14 +26,29 @@ function add_line(to, text) {
     size[to] += cost(text)
 }
 
-FNR == 1 { name[++steps] = $0; state = ""; next }
+FNR == 1 { name[++steps] = $0; state = nextest = slow = ""; next }
 /^[ \t]*$/ { next }
 
 # The Python scripts print "ok" for each check that passed.
 !/^ok / { add_line(steps SUBSEP 0, $0) }
 
-/^---- .* stdout ----$/ { open_cause(substr($0, 6, length($0) - 17)); state = "test"; next }
-/^(failures:|test result: )/ { state = ""; next }
+# nextest prints a status line, then the test's output, and the status lines again after its summary.
+/^ +Summary \[/ { nextest = "ended" }
+nextest == "ended" { next }
+/^ +(FAIL|FAIL \+ LEAK|XFAIL|TIMEOUT|ABORT|SIG[A-Z]+) \[ *[0-9.]+s\] / {
+    open_cause($NF ($1 == "FAIL" ? "" : ": " $1))
+    state = "test"
+    nextest = "running"
+    next
+}
+
+# `cargo test` has one time limit for all tests. The one that hangs is among those that it reported as slow.
+/^ +Running / { slow = "" }
+/^test .* has been running for over / { slow = " " $2 slow }
+/^timeout: sending signal TERM/ && slow { open_cause("TIMEOUT; slow tests:" slow) }
+
+!nextest && /^---- .* stdout ----$/ { open_cause(substr($0, 6, length($0) - 17)); state = "test"; next }
+!nextest && /^(failures:|test result: )/ { state = ""; next }
 state == "test" || state == "panic" {
     if (/^thread .* panicked at /) {
         sub(/^thread .* panicked at /, "")

@@ -37,6 +37,9 @@ jobs:
         with:
           distribution: temurin
           java-version: "17"
+      - uses: taiki-e/install-action@v2
+        with:
+          tool: cargo-nextest@0.9.132,cargo-deny@0.19.0
       - uses: Swatinem/rust-cache@v2
         with:
           key: ${{ env.COMMAND }}

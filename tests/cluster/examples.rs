@@ -24,10 +24,10 @@ use crate::wait::{PATIENCE, SOAK_PATIENCE, until_within};
 const TREFOILD: &str = env!("CARGO_BIN_EXE_trefoild");
 
 /// The only commands that are not run: they build or test the workspace, which has built and is running this test.
-const NOT_RUN: [&str; 4] = ["cargo build", "cargo install", "cargo test", ".ci/run"];
+const NOT_RUN: [&str; 5] = ["cargo build", "cargo install", "cargo test", "tests/run", ".ci/run"];
 
 /// The quick start's first command, up to the arguments of `trefoild`.
-const BUILD_AND_RUN: &str = "cargo build --release && target/release/trefoild ";
+const BUILD_AND_RUN: &str = "cargo build && target/debug/trefoild ";
 
 /// The comment that precedes examples for a stopped node.
 const STOP: &str = "# Stop the cluster first.";

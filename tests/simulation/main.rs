@@ -320,6 +320,14 @@ fn backups_and_restores_to_drained_times() {
     run(DRAINING_FROM + start..DRAINING_FROM + end, expected.iter());
 }
 
+/// For the first tier, `tests/run`. So few seeds need not reach any rare event.
+#[test]
+fn a_sample_of_each_kind() {
+    for from in [0, MOVING_FROM, SERIAL_FROM, ARCHIVING_FROM] {
+        run(from + 1..from + 7, std::iter::empty());
+    }
+}
+
 /// Runs seeds, which must together reach what is `expected`.
 fn run<'a>(seeds: Range<u64>, expected: impl Iterator<Item = &'a &'a str>) {
     if let Some(seed) = soak::parameter("seed") {

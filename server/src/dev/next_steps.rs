@@ -19,7 +19,7 @@ const SCHEMA: &str =
 pub(super) fn text(options: &DevOptions, server: &Path, tls_dir: Option<&Path>, remote: Option<&str>) -> String {
     let (mut cli, note) = match find_cli(server) {
         Some(cli) => (cli, ""),
-        None => (CLI.to_owned(), " (first build `trefoil` with `cargo build --release` and put it on the PATH)"),
+        None => (CLI.to_owned(), " (first build `trefoil` with `cargo build` and put it on the PATH)"),
     };
     // The variable may name another cluster.
     if options.port != DEFAULT_PORT || env::var_os("TREFOIL_ENDPOINT").is_some() {
