@@ -2,34 +2,48 @@
 //!
 //! There `= 'ann'` may match several stored keys, which are neither adjacent nor under one token. A SELECT therefore
 //! treats such a restriction as an indexed filter. Writes, and `IN` where it names keys, address the exact value.
+//! So does a SELECT that is valid only for one spelling, with a warning.
 
 use trefoil::model::Table;
 use trefoil::unstable::index::{Analyzer, Test};
 
-use super::restriction::Restriction;
+use super::restriction::{Condition, Restriction};
 use super::{Restrictions, index};
 
 impl Restrictions {
-    /// Turns the analyzed restrictions of keys into filters. The statement has been checked as if they named keys.
-    pub(super) fn filter_analyzed_keys(&mut self) {
-        let is_analyzed = |one: &Restriction| one.columns.clone().any(|column| analyzes(&self.table, one, column));
-        let is_filter = |one: &Restriction| !one.is_in && is_analyzed(one);
+    /// Turns the analyzed restrictions of keys into filters, unless the statement relies on their exact values, as it
+    /// does for the `fixed` columns. Returns whether an `=` stays exact for that reason.
+    pub(crate) fn filter_analyzed_keys(&mut self, fixed: &[usize]) -> bool {
+        let analyzed = |one: &Restriction, column: usize| analyzes(&self.table, one, column);
+        let is_filter = |one: &Restriction| !one.is_in && one.columns.clone().any(|column| analyzed(one, column));
+        let is_fixed = |one: &Restriction| one.columns.clone().any(|at| fixed.contains(&at) && analyzed(one, at));
 
-        self.sliced = self.clustering[..self.sliced].iter().position(is_filter).unwrap_or(self.sliced);
+        // Every restriction after a filter is a filter too.
+        let sliced = &self.clustering[..self.sliced];
+        let exact = sliced.iter().rposition(|one| is_fixed(one) || !can_filter(one)).map_or(0, |last| last + 1);
+        self.sliced = exact + sliced[exact..].iter().take_while(|one| !is_filter(one)).count();
+
         if self.names_keys && self.partition.iter().any(is_filter) {
+            if self.partition.iter().any(is_fixed) {
+                return true;
+            }
             self.names_keys = false;
             self.uses_index = true;
         }
+        sliced[..exact].iter().any(is_filter)
     }
 
     /// Whether the whole partition key is restricted, but an analyzer lets it match other partitions too.
     pub(crate) fn has_analyzed_partition_key(&self) -> bool {
         !self.names_keys && self.lists_partition_keys()
     }
+}
 
-    /// Whether the column at this index of the table is filtered through an analyzer.
-    pub(super) fn is_analyzed(&self, column: usize) -> bool {
-        self.filters().any(|one| one.columns.contains(&column) && analyzes(&self.table, one, column))
+/// IN and inequalities on a tuple can only select ranges of rows.
+fn can_filter(restriction: &Restriction) -> bool {
+    match restriction.condition {
+        Condition::Range { .. } => !restriction.is_tuple,
+        _ => restriction.is_equality() || restriction.columns.len() == 1,
     }
 }
 

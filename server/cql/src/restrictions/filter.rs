@@ -47,7 +47,7 @@ impl Restrictions {
         Ok(predicates)
     }
 
-    pub(super) fn filters(&self) -> impl Iterator<Item = &Restriction> {
+    fn filters(&self) -> impl Iterator<Item = &Restriction> {
         let partition = if self.names_keys { &[] } else { &self.partition[..] };
         partition.iter().chain(&self.clustering[self.sliced..]).chain(&self.regular)
     }
@@ -102,8 +102,7 @@ impl Restrictions {
             }
             _ => {
                 return Err(Error::invalid(format!(
-                    "{}: IN and inequalities on a tuple cannot filter; restrict the preceding columns by = or IN, \
-                     and by IN if their index has an analyzer",
+                    "{}: IN and inequalities on a tuple cannot filter; restrict the preceding columns by = or IN",
                     restriction.subject(table)
                 )));
             }

@@ -117,10 +117,7 @@ impl Restrictions {
             ));
         }
         match purpose {
-            Purpose::Select { allow_filtering } => {
-                this.uses_index = this.check_select(allow_filtering)?;
-                this.filter_analyzed_keys();
-            }
+            Purpose::Select { allow_filtering } => this.uses_index = this.check_select(allow_filtering)?,
             Purpose::Update => this.check_update(only_static)?,
             Purpose::Delete => this.check_modification("DELETE")?,
         }
@@ -216,7 +213,6 @@ impl Restrictions {
     /// Whether the column at this index of the table is restricted to one value.
     pub(crate) fn is_equal(&self, column: usize) -> bool {
         self.all().any(|restriction| restriction.columns.contains(&column) && restriction.is_equality())
-            && !self.is_analyzed(column)
     }
 
     /// The indexes of the restricted columns, ascending.

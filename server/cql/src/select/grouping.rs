@@ -22,6 +22,8 @@ pub(super) struct GroupBy {
     columns: Range<usize>,
     /// A function of the next clustering column, which must be equal too.
     function: Option<RowExpression>,
+    /// The key columns that are left out because they have one value.
+    pub(super) fixed: Vec<usize>,
 }
 
 impl GroupBy {
@@ -29,6 +31,7 @@ impl GroupBy {
         let (table, partition_len) = (restrictions.table(), restrictions.partition_len());
         let key_len = partition_len + restrictions.clustering_types().len();
         let (mut next, mut function) = (0, None);
+        let mut fixed = Vec::new();
         for expr in exprs {
             if function.is_some() {
                 return Err(Error::invalid("only the last element of GROUP BY can be a function"));
@@ -41,8 +44,7 @@ impl GroupBy {
             let column = column_index(table, name)?;
             if !(next..key_len).contains(&column) || !(next..column).all(|skipped| restrictions.is_equal(skipped)) {
                 return Err(Error::invalid(format!(
-                    "cannot GROUP BY {name}: groups follow the primary key, and skip only columns restricted by = \
-                     without an analyzer"
+                    "cannot GROUP BY {name}: groups follow the primary key, and skip only columns restricted by ="
                 )));
             }
             if !matches!(expr, Expr::Column(_)) {
@@ -51,12 +53,13 @@ impl GroupBy {
                 }
                 function = Some(RowExpression::bind(&mut expr.clone(), table, binder)?.0);
             }
+            fixed.extend(next..column);
             next = column + 1;
         }
         if next < partition_len {
             return Err(Error::invalid("cannot GROUP BY only a part of the partition key"));
         }
-        Ok(GroupBy { columns: partition_len..next - usize::from(function.is_some()), function })
+        Ok(GroupBy { columns: partition_len..next - usize::from(function.is_some()), function, fixed })
     }
 
     /// Whether each partition is one group.

@@ -14,18 +14,14 @@ pub(super) struct OrderBy {
     pub(super) direction: Direction,
     /// The indexes of the table's columns to sort by. Empty if rows are read in the order of the result.
     pub(super) sort_keys: Vec<usize>,
+    /// The key columns that the order takes to have only the values that the statement lists.
+    pub(super) fixed: Vec<usize>,
 }
 
 impl OrderBy {
     pub(super) fn bind(orderings: &[syntax::Ordering], restrictions: &Restrictions) -> Result<OrderBy> {
         if orderings.is_empty() {
             return Ok(OrderBy::default());
-        }
-        if restrictions.has_analyzed_partition_key() {
-            return Err(Error::invalid(
-                "ORDER BY needs exact partition keys, but = on a column whose index has an analyzer also matches other \
-                 spellings; use IN for that column",
-            ));
         }
         if restrictions.is_scan() {
             return Err(Error::invalid(
@@ -37,6 +33,7 @@ impl OrderBy {
             return Err(Error::invalid("ORDER BY cannot be combined with the restriction of an indexed column"));
         }
         let table = restrictions.table();
+        let mut fixed = Vec::from_iter(0..restrictions.partition_len());
         let mut columns: Vec<(usize, Direction)> = Vec::new();
         for syntax::Ordering { column: name, descending } in orderings {
             let column = column_index(table, name)?;
@@ -49,12 +46,12 @@ impl OrderBy {
             match columns.iter_mut().find(|(known, _)| *known == column) {
                 Some(repeated) => repeated.1 = direction,
                 None if column >= next && (next..column).all(|skipped| restrictions.is_equal(skipped)) => {
+                    fixed.extend(next..column);
                     columns.push((column, direction));
                 }
                 None => {
                     return Err(Error::invalid(format!(
-                        "cannot ORDER BY {name}: follow the clustering key, and skip only columns restricted by = \
-                         without an analyzer"
+                        "cannot ORDER BY {name}: follow the clustering key, and skip only columns restricted by ="
                     )));
                 }
             }
@@ -64,7 +61,7 @@ impl OrderBy {
             return Err(Error::invalid("ORDER BY must follow the table's clustering order, or reverse all of it"));
         }
         let sort_keys = columns.into_iter().map(|(column, _)| column).filter(|_| restrictions.has_partition_in());
-        Ok(OrderBy { direction, sort_keys: sort_keys.collect() })
+        Ok(OrderBy { direction, sort_keys: sort_keys.collect(), fixed })
     }
 
     /// Whether rows are sorted after they are read.

@@ -34,6 +34,8 @@ pub struct Select {
     pub(super) order: OrderBy,
     pub(super) nearest: Option<Nearest>,
     is_distinct: bool,
+    /// Whether an `=` takes a key exactly, although its index has an analyzer.
+    ignores_analyzer: bool,
     limit: Option<Term>,
     per_partition_limit: Option<Term>,
     /// Whether a filter can reject some rows of a partition and accept others.
@@ -76,7 +78,7 @@ impl Select {
             && selected.clone().any(|column| column.kind == ColumnKind::Static);
         // Cassandra filters its virtual tables without being asked.
         let purpose = Purpose::Select { allow_filtering: tree.allow_filtering || keyspace == "system_virtual_schema" };
-        let restrictions = Restrictions::prepare(table, &tree.relations, purpose, only_static, binder)?;
+        let mut restrictions = Restrictions::prepare(table, &tree.relations, purpose, only_static, binder)?;
         let nearest = vector.map(|vector| Nearest::bind(tree, vector, table, &selection, binder)).transpose()?;
         let order = if nearest.is_some() { OrderBy::default() } else { OrderBy::bind(&tree.order_by, &restrictions)? };
         selection.add_sort_keys(&order.sort_keys);
@@ -85,6 +87,17 @@ impl Select {
             [] => Grouping::None,
             exprs => Grouping::By(GroupBy::bind(exprs, &restrictions, binder)?),
         };
+
+        let mut fixed = order.fixed.clone();
+        if let Grouping::By(groups) = &grouping {
+            fixed.extend(&groups.fixed);
+        }
+        let partition_key = 0..restrictions.partition_len();
+        if tree.distinct && partition_key.clone().any(|column| !selection.table_columns().contains(&column)) {
+            fixed.extend(partition_key);
+        }
+        let ignores_analyzer = restrictions.filter_analyzed_keys(&fixed);
+
         let mut bind_limit = |expr: &Option<Expr>, name: &str| {
             expr.as_ref().map(|expr| binder.term(expr, &Receiver::new(name.to_owned(), Type::Int))).transpose()
         };
@@ -98,6 +111,7 @@ impl Select {
             filters_rows: filters_rows || nearest.is_some(),
             fingerprint: fingerprint(keyspace, &restrictions, order.direction),
             is_distinct: tree.distinct,
+            ignores_analyzer,
             encoder: RowEncoder::new(&selection, &restrictions),
             restrictions,
             selection,
@@ -213,7 +227,7 @@ impl Select {
         }
     }
 
-    /// Warnings about the cost of the statement.
+    /// Warnings about the result or the cost of the statement.
     pub(super) fn warnings(&self, is_looked_up: bool, names_partitions: bool) -> Vec<String> {
         let (restrictions, is_grouped) = (&self.restrictions, !matches!(self.grouping, Grouping::None));
         let is_for_ann = |column: usize| {
@@ -222,7 +236,10 @@ impl Select {
             matches!(column.ty, Type::Vector { .. })
                 && indexes.next().is_some_and(|index| index.kind == IndexKind::StorageAttached)
         };
-        let reason = if restrictions.uses_index() && restrictions.restricted_columns().any(is_for_ann) {
+        let reason = if self.ignores_analyzer {
+            "this ORDER BY, GROUP BY, DISTINCT or tuple takes the key exactly as written, without the analyzer of its \
+             index; omit it to match other spellings, or write IN instead of = to avoid this warning"
+        } else if restrictions.uses_index() && restrictions.restricted_columns().any(is_for_ann) {
             "the index on a vector serves only ANN OF; this condition on it is tested on every row"
         } else if self.system.is_some() || is_looked_up {
             return Vec::new();

@@ -154,15 +154,37 @@ fn an_analyzed_key_does_not_count_as_one_value() {
     let bench = &mut with_spellings("k, name, c", &index, ["ann", "Ann"]);
     assert_eq!(bench.rows(&format!("{select} ORDER BY name DESC")), ["0", "1"]);
     assert_eq!(numbers(bench, "k = 0 AND (name, c) = ('ANN', 1)"), "1");
-    for clause in ["ORDER BY c", "GROUP BY c"] {
-        assert_eq!(bench.error(&format!("{select} {clause}")).kind, ErrorKind::Invalid, "{clause}");
-    }
 
     let bench = &mut with_spellings("(k, name), c", &index, ["ann", "Ann"]);
-    assert_eq!(bench.error(&format!("{select} ORDER BY c")).kind, ErrorKind::Invalid);
     assert_eq!(bench.rows("SELECT n FROM t WHERE k = 0 AND name IN ('ann') ORDER BY c"), ["0"]);
     let serial = Options { serial_read: Some(SerialLevel::Serial), ..bench.options(Vec::new()) };
     let rows = bench.execute(select, serial).unwrap().unwrap();
     assert_eq!(lines(&rows), ["0"]);
     assert!(matches!(&rows.warnings[..], [only] if only.contains("exactly as written")), "{:?}", rows.warnings);
+}
+
+#[test]
+fn a_statement_that_needs_one_spelling_takes_the_exact_key_and_warns() {
+    let index = sai_on_name("'case_sensitive': 'false'");
+    for (key, selected, rest, is_exact) in [
+        ("k, name, c", "n", "ORDER BY c DESC", true),
+        ("k, name, c", "n", "GROUP BY c", true),
+        ("k, name, c", "n", "AND (c) >= (0)", true),
+        ("k, name, c, n", "n", "AND (c, n) IN ((0, 0), (1, 1))", true),
+        ("(k, name), c", "n", "ORDER BY c", true),
+        ("(k, name), c", "n", "GROUP BY c", true),
+        ("(k, name), c", "DISTINCT k", "", true),
+        ("k, name, c", "n", "ORDER BY name, c", false),
+        ("k, name, c", "n", "GROUP BY name, c", false),
+        ("(k, name), c", "n", "AND (c) >= (0)", false),
+        ("(k, name), c", "DISTINCT k, name", "", false),
+    ] {
+        let bench = &mut with_spellings(key, &index, ["ann", "Ann"]);
+        let select = format!("SELECT {selected} FROM t WHERE k = 0 AND name = 'ann' {rest}");
+        let rows = bench.execute(&select, bench.options(Vec::new())).unwrap().unwrap();
+
+        let found = lines(&rows);
+        assert!(if is_exact { found == ["0"] } else { found.len() == 2 }, "{key}: {select}: {found:?}");
+        assert_eq!(rows.warnings.iter().any(|it| it.contains("exactly as written")), is_exact, "{key}: {select}");
+    }
 }
