@@ -49,7 +49,7 @@ async fn count(cluster: &Cluster, table: &str) -> usize {
 }
 
 /// Truncates `app.kv`, and returns the event's ID once it can be undone.
-async fn truncate(cluster: &Cluster) -> String {
+pub async fn truncate(cluster: &Cluster) -> String {
     apply(cluster, "TRUNCATE app.kv").await;
     let listed = eventually(cluster, "events --topic command --json", "was truncated").await;
     let listed: Json = serde_json::from_str(&listed).unwrap();
@@ -141,6 +141,24 @@ async fn a_salvage_follows_the_undo_rewind_and_restore_that_ran_with_a_node_down
         past = Past::of(past.bucket, fresh).await;
         eventually(&past.cluster, "restore plan --table app.kv --as x --salvage", "the origin of app.kv").await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_salvage_that_has_less_than_the_latest_time_is_not_called_complete() {
+    let mut past = backed_up_cluster().await;
+    apply(&past.cluster, "CREATE TABLE IF NOT EXISTS app.narrowed (k bigint PRIMARY KEY, v bigint)").await;
+    past.back_up().await;
+    kill_node_3(&mut past.cluster).await;
+    apply(&past.cluster, "TRUNCATE app.other").await;
+    apply(&past.cluster, "ALTER TABLE app.narrowed DROP IF EXISTS v").await;
+    write_archived(&mut past, 1_001, 1).await;
+    past.cluster.kill_all();
+
+    let fresh = empty(&past, &["a"], Settings::default()).await;
+    let (code, printed) = trefoil(&fresh, &format!("restore run --all --salvage --yes --cluster {}", past.id)).await;
+    assert!(code == 0 && !printed.contains("is complete"), "{printed}");
+    let result = printed.lines().find(|line| line.contains("that --latest would restore")).unwrap();
+    assert_eq!(["app.other", "app.narrowed", "app.kv"].map(|it| result.contains(it)), [true, true, false], "{result}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

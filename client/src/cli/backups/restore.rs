@@ -308,6 +308,12 @@ impl Run {
         } else if !plan.incomplete.is_empty() {
             let lacking = count(plan.incomplete.len(), "table");
             format!("restore {restore} has opened {}; data is missing for {lacking}", count(tables, "table"))
+        } else if let Some(salvage) = plan.salvage.as_ref().filter(|it| !it.reduced_tables.is_empty()) {
+            format!(
+                "restore {restore} has opened {}; later commands removed data of {} that --latest would restore",
+                count(tables, "table"),
+                salvage.reduced_tables.join(", ")
+            )
         } else if plan.instant {
             format!("restore {restore} has opened {}", count(tables, "table"))
         } else {

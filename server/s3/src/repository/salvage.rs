@@ -16,6 +16,12 @@ use super::origin_plan::OriginPlan;
 use super::{AT_ONCE, Moment, Repository, When};
 use crate::{Class, Result};
 
+/// The bytes of all plans that one salvage follows. They share a metadata entry of 1 MiB with the tables' definitions.
+const FOLLOWED_BYTES_MAX: usize = 768 << 10;
+
+const TOO_LARGE: &str = "the plans of all later loads do not fit into one restore; salvage fewer tables at a time, or \
+    restore those rows separately with --at";
+
 impl Repository {
     /// The latest consistent time of `wanted`, however much is stranded after it, with its [`Moment::salvage`]. The
     /// moment's `state` is the newest in the archive, so it suits only a plan: **no table can be read from it.**
@@ -77,6 +83,11 @@ impl Repository {
             tables.retain(is_wanted);
             if load.is_cancelled || tables.is_empty() {
                 loads.cancelled.extend(tables);
+                continue;
+            }
+
+            if loads.followed.values().map(Bytes::len).sum::<usize>() + load.plan.len() > FOLLOWED_BYTES_MAX {
+                loads.unreadable.extend(tables.into_iter().map(|table| (table, TOO_LARGE.to_owned())));
                 continue;
             }
 

@@ -10,9 +10,12 @@ use trefoil::model::{Keyspace, NodeId, Stamp, Table};
 use trefoil::unstable::cold::CollectMap;
 use trefoil::unstable::extras::{Salvage, SalvagedLoads};
 use trefoil::unstable::restore::{Selection, Wanted};
+use trefoil_proto::convert::schema::table_id;
 use trefoil_proto::v1;
 use trefoil_proto::v1::restore_request::When;
 use trefoil_s3::repository::{Moment, Repository};
+
+use super::instant::record_in;
 
 /// Keyspaces that one warning names, at most.
 const NAMED_MAX: usize = 5;
@@ -53,13 +56,19 @@ pub(super) async fn describe(
     }
     plan.warnings.extend(unsearched_batches(moment));
     if let Some(salvage) = moment.salvage() {
-        let summary = summarize(moment, salvage, selection);
+        let summary = summarize(moment, salvage, asked, selection);
         plan.warnings.push(format!(
             "the data is consistent only up to {}; about {} later writes, up to {}, are salvaged: any write or \
              deletion of that period may be missing, also if a later one that depends on it is restored",
             moment.at, summary.writes, salvage.through
         ));
-        plan.warnings.extend(removed_tables(moment, salvage, asked));
+        plan.warnings.extend(summary.reduced_tables.iter().map(|table| {
+            format!(
+                "table {table} was rewound, dropped or truncated after {}, or lost a column; restore its earlier rows \
+                 with --at {}",
+                moment.at, moment.at.0
+            )
+        }));
         describe_loads(&salvage.loads, selection, plan);
         plan.objects += summary.chunks;
         plan.requests += summary.chunks * u64::from(plan.nodes);
@@ -108,7 +117,7 @@ fn unsearched_batches(moment: &Moment) -> Option<String> {
     })
 }
 
-fn summarize(moment: &Moment, salvage: &Salvage, selection: &Selection) -> v1::SalvagePlan {
+fn summarize(moment: &Moment, salvage: &Salvage, asked: &Wanted, selection: &Selection) -> v1::SalvagePlan {
     let keyspaces: BTreeSet<_> = selection.sources.iter().map(|(_, keyspace, _)| keyspace.id).collect();
     let new = selection.sources.iter().filter(|(table, ..)| salvage.consistent_state.table(*table).is_none());
     v1::SalvagePlan {
@@ -117,20 +126,29 @@ fn summarize(moment: &Moment, salvage: &Salvage, selection: &Selection) -> v1::S
         chunks: salvage.runs.iter().map(|run| run.last - run.first + 1).sum(),
         new_tables: new.map(|(_, keyspace, name)| format!("{}.{name}", keyspace.name)).collect(),
         nodes_with_gaps: salvage.gaps.iter().map(|node| node.0).collect(),
+        reduced_tables: reduced_tables(salvage, asked),
     }
 }
 
-/// A warning for each requested table whose contents at the consistent time were removed later.
-fn removed_tables(moment: &Moment, salvage: &Salvage, asked: &Wanted) -> Vec<String> {
-    let before = &salvage.consistent_state;
-    let warning = |table: &Table| {
-        let keyspace = &before.keyspace(table.keyspace)?.name;
-        (asked.includes(table, before) && salvage.newest_state.table(table.id).is_none()).then(|| {
-            format!(
-                "table {keyspace}.{} was rewound, dropped or truncated after {}; restore its earlier rows with --at {}",
-                table.name, moment.at, moment.at.0
-            )
-        })
+/// The requested tables of which a later command has removed data that they had at the consistent time.
+fn reduced_tables(salvage: &Salvage, asked: &Wanted) -> Vec<String> {
+    let (before, after) = (&salvage.consistent_state, &salvage.newest_state);
+    let undos = salvage.loads.followed.values().map(record_in).filter(|record| record.removed.is_some());
+    let undone: Vec<v1::RestoreTable> = undos.filter_map(|record| record.order).flat_map(|it| it.tables).collect();
+    let keeps = |old: &Table, new: &Table| {
+        if new.id == old.id {
+            return old.columns.iter().all(|column| new.columns.iter().any(|it| it.id == column.id));
+        }
+        undone.contains(&v1::RestoreTable { source: table_id(old.id), table: table_id(new.id) })
+            && old.columns.iter().all(|column| new.columns.iter().any(|it| it.name == column.name))
     };
-    before.tables().filter_map(|table| warning(table)).collect()
+
+    let mut reduced = Vec::new();
+    for old in before.tables().filter(|table| asked.includes(table, before)) {
+        let Some(keyspace) = before.keyspace(old.keyspace) else { continue };
+        if !after.table_named(&keyspace.name, &old.name).is_some_and(|new| keeps(old, new)) {
+            reduced.push(format!("{}.{}", keyspace.name, old.name));
+        }
+    }
+    reduced
 }

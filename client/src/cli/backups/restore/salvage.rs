@@ -30,5 +30,6 @@ pub(super) fn to_json(plan: &RestorePlan) -> Json {
     json!({
         "through_us": salvage.through_us, "writes": salvage.writes, "chunks": salvage.chunks,
         "new_tables": salvage.new_tables, "nodes_with_gaps": salvage.nodes_with_gaps,
+        "reduced_tables": salvage.reduced_tables,
     })
 }

@@ -296,3 +296,21 @@ fn a_hold_on_the_empty_backup_keeps_an_origin_that_no_listed_backup_needs() {
     });
     assert!(world.keys().contains(&world.manifest.key()));
 }
+
+#[test]
+fn a_salvage_names_the_table_whose_later_loads_do_not_fit_into_its_entry() {
+    let world = world(3, 100);
+    let mut record = v1::RestoreRecord::decode(History::first(&world).plan(&world, TABLE)).unwrap();
+    record.order.as_mut().unwrap().place.as_mut().unwrap().prefix = "x".repeat(512 << 10);
+
+    for number in [1, 2] {
+        let (restore, epoch) = (Uuid::from_u128(number), Epoch { generation: 0, index: 100 });
+        let marker = LoadMarker { cluster: CLUSTER, restore, epoch, plan: record.encode_to_vec().into() };
+        world.bucket.put(&format!("{CLUSTER}/{}", marker.key()), marker.encode());
+
+        let moment = world.runtime.block_on(world.repository.salvage(&Wanted::All, None)).unwrap();
+        let loads = &moment.salvage().unwrap().loads;
+        assert_eq!(loads.followed.len(), 1, "{:?}", loads.unreadable);
+        assert_eq!(loads.unreadable.get(&TABLE).is_some_and(|reason| reason.contains("do not fit")), number == 2);
+    }
+}
