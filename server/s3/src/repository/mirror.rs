@@ -244,6 +244,7 @@ impl Repository {
             for part in parts {
                 keys.extend((part.backup != EMPTY_BACKUP).then(|| part.key()));
                 keys.extend(part.files.iter().map(|file| file.key()));
+                losses.note_index_files(&part);
                 let number = first.entry(part.node).or_insert(part.first_piece);
                 *number = (*number).min(part.first_piece);
             }

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use trefoil::backup::Manifest;
+use trefoil::backup::{Manifest, Part};
 use trefoil::unstable::damage::object_named_in;
 use uuid::Uuid;
 
@@ -50,7 +50,7 @@ pub(super) async fn repair_each_other(
             losses.unless_damaged(key.clone(), repair(target, source, key).await)?;
             continue;
         }
-        losses.0.remove(key);
+        losses.reasons.remove(key);
         if source.damage().check(key).await?.is_some()
             && let Err(error) = repair(source, target, key).await
         {
@@ -69,44 +69,62 @@ async fn repair(broken: &Repository, intact: &Repository, key: &str) -> Result<(
     broken.damage().repair(key, original).await
 }
 
-/// The objects that could not be copied, each with the reason.
+/// The objects that could not be copied.
 #[derive(Default)]
-pub(super) struct Losses(BTreeMap<String, String>);
+pub(super) struct Losses {
+    reasons: BTreeMap<String, String>,
+    /// The keys of all index files. A backup restores every row without them.
+    index_files: BTreeSet<String>,
+}
 
 impl Losses {
+    pub(super) fn note_index_files(&mut self, part: &Part) {
+        for file in &part.files {
+            if part.tables.binary_search_by_key(&file.meta.table, |table| table.id).is_err() {
+                self.index_files.insert(file.key());
+            }
+        }
+    }
+
     /// `None` if `outcome` reports damage to `key`, or to an object that it lists.
     pub(super) fn unless_damaged<T>(&mut self, key: String, outcome: Result<T>) -> Result<Option<T>> {
         match outcome {
             Err(error) if is_damage(&error) && !(error.is_not_found() && error.call == "PUT") => {
-                self.0.insert(object_named_in(&error.place).map_or(key, str::to_owned), error.reason);
+                self.reasons.insert(object_named_in(&error.place).map_or(key, str::to_owned), error.reason);
                 Ok(None)
             }
             other => other.map(Some),
         }
     }
 
-    /// Records the damage in the source if that is allowed, and removes the manifests that list a lost object. Returns
+    /// Records the damage in the source if that is allowed, and removes the manifests that need a lost object. Returns
     /// the error with which the run ends.
-    pub(super) async fn leave_out(self, source: &Repository, manifests: &mut Vec<Manifest>) -> Result<Option<Error>> {
-        let Some((first, reason)) = self.0.first_key_value() else { return Ok(None) };
-        for key in self.0.keys() {
+    pub(super) async fn leave_out(
+        mut self,
+        source: &Repository,
+        manifests: &mut Vec<Manifest>,
+    ) -> Result<Option<Error>> {
+        for key in self.reasons.keys() {
             if let Err(error) = source.damage().update(key).await {
                 tracing::warn!(%error, "cannot record damage in the source of a mirror");
                 break;
             }
         }
 
-        let keys: BTreeSet<String> = self.0.keys().filter(|key| !key.starts_with(layout::LOGS)).cloned().collect();
+        self.reasons.retain(|key, _| !self.index_files.contains(key));
+        let Some((first, reason)) = self.reasons.first_key_value() else { return Ok(None) };
+        let keys: BTreeSet<String> =
+            self.reasons.keys().filter(|key| !key.starts_with(layout::LOGS)).cloned().collect();
         let backups: Vec<Uuid> = manifests.iter().map(|manifest| manifest.backup).collect();
         let affected = source.damage().affected(&keys, &backups).await?;
         manifests.retain(|manifest| {
             let mut chunks = manifest.pieces.iter().map(|piece| layout::piece(piece.node, piece.number));
-            !affected.contains_key(&manifest.backup) && !chunks.any(|key| self.0.contains_key(&key))
+            !affected.contains_key(&manifest.backup) && !chunks.any(|key| self.reasons.contains_key(&key))
         });
         let reason = format!(
             "{reason}; everything was copied except the damaged objects ({}) and the backups that list them; see \
              `trefoil backup verify`",
-            self.0.len()
+            self.reasons.len()
         );
         Ok(Some(damaged(first, reason)))
     }

@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn mirror(world: &World, to: &Repository) -> Result<Mirrored> {
+pub(super) fn mirror(world: &World, to: &Repository) -> Result<Mirrored> {
     mirror_telling(world, to, &|_, _| {})
 }
 

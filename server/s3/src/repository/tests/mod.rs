@@ -6,6 +6,7 @@ mod clocks;
 mod discovering;
 mod fleet;
 mod following;
+mod index_files;
 mod mirroring;
 mod moments;
 mod origins;
