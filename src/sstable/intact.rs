@@ -50,6 +50,17 @@ impl Sstable {
     /// What the readable blocks hold of `tokens`, which ascend.
     #[doc(hidden)]
     pub fn scan_intact(self: &Arc<Self>, tokens: Vec<TokenRange>) -> Result<FragmentStream> {
+        self.read_intact(tokens, None)
+    }
+
+    /// What the readable blocks hold of one partition.
+    #[doc(hidden)]
+    pub fn partition_intact(self: &Arc<Self>, key: &PartitionKey) -> Result<FragmentStream> {
+        let tokens = TokenRange { after: key.token().0.checked_sub(1).map(Token), up_to: Some(key.token()) };
+        self.read_intact(vec![tokens], Some(key.clone()))
+    }
+
+    fn read_intact(self: &Arc<Self>, tokens: Vec<TokenRange>, only: Option<PartitionKey>) -> Result<FragmentStream> {
         let mut blocks = Blocks::cached(self, IndexCursor::new(Fetch::Cached(Access::Disk)));
         let has_index = intact(blocks.first_token(0))?.is_some();
         let next = match tokens.first().and_then(|range| range.after) {
@@ -58,7 +69,16 @@ impl Sstable {
             None => 0,
         };
         let queue = VecDeque::new();
-        Ok(Box::new(IntactScan { blocks, next, tokens, queue, partition: None, in_force: None, before_last: None }))
+        Ok(Box::new(IntactScan {
+            blocks,
+            next,
+            tokens,
+            only,
+            queue,
+            partition: None,
+            in_force: None,
+            before_last: None,
+        }))
     }
 }
 
@@ -67,6 +87,8 @@ struct IntactScan {
     /// The number of the next block.
     next: u32,
     tokens: Vec<TokenRange>,
+    /// The one partition that is wanted of them; `None` for all.
+    only: Option<PartitionKey>,
     /// Its last fragment stays until the next block is read, because a gap may change it.
     queue: VecDeque<Fragment<EncodedRow>>,
     /// The present partition, if it is wanted.
@@ -128,7 +150,9 @@ impl IntactScan {
 
     fn push(&mut self, fragment: Fragment<EncodedRow>) {
         if let Fragment::Partition(PartitionHeader { key, .. }) = &fragment {
-            self.partition = self.tokens.iter().any(|range| range.contains(key.token())).then(|| key.clone());
+            let is_wanted = self.tokens.iter().any(|range| range.contains(key.token()))
+                && self.only.as_ref().is_none_or(|only| only == key);
+            self.partition = is_wanted.then(|| key.clone());
         }
         if self.partition.is_none() {
             return;

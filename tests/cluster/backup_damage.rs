@@ -15,6 +15,7 @@ use trefoil_proto::v1::RewindRequest;
 use trefoil_s3::local::HttpFault;
 use uuid::Uuid;
 
+use crate::before_backup::truncate;
 use crate::bucket::Bucket;
 use crate::cluster::Cluster;
 use crate::door::statement;
@@ -279,6 +280,44 @@ async fn damage_beyond_repair_is_named_refused_replaced_and_skipped_on_request()
     let reported: Vec<i64> = PADDED.filter(|key| lost.contains(&Token::of(&key.to_be_bytes()).0)).collect();
     assert!((1..=6).contains(&reported.len()), "one block has {reported:?}");
     assert!(PADDED.into_iter().all(|key| found.contains(&key) || reported.contains(&key)), "{found:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rewind_is_undone_without_loss_after_damage_beyond_repair() {
+    let (mut past, backup, files) = backed_up().await;
+    compact(&mut past).await;
+    let rewind = json(&past, &format!("rewind table app.kv --backup {backup} --yes")).await;
+    let client = past.cluster.client().await;
+    until("every node has loaded the table", async || {
+        let report = client.restore_report(None).await.map_err(text)?;
+        if report.catching_up.is_empty() { Ok(()) } else { Err(text(report)) }
+    })
+    .await;
+
+    files.flip();
+    json(&past, &format!("rewind undo {} --no-undo --yes", rewind["rewind"].as_str().unwrap())).await;
+    assert!(rows(&past.cluster).await == past.model);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_undo_skips_damage_beyond_repair_on_request() {
+    let (mut past, _, files) = backed_up().await;
+    compact(&mut past).await;
+    let event = truncate(&past.cluster).await;
+    // The comparison reads the old rows of these keys, and so the damaged block.
+    let door = past.cluster.door(1);
+    for key in PADDED {
+        until("all replicas write", async || door.write(key, 2, All).await.map_err(text)).await;
+        past.model.insert(key, 2);
+    }
+
+    files.flip();
+    let undo = format!("undo {event} --accept-purged-deletes --yes");
+    expect(&past.cluster, &undo, 1, &["obj/"]).await;
+    let result = json(&past, &format!("{undo} --skip-damaged")).await;
+    assert_eq!(result["lost_ranges"][0]["table"], "app.kv", "{result}");
+    assert!(result["overlaps"][0]["rows"].as_u64().unwrap() >= 34, "intact blocks were not compared: {result}");
+    assert!(rows(&past.cluster).await == past.model);
 }
 
 #[tokio::test(flavor = "multi_thread")]

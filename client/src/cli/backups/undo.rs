@@ -9,7 +9,7 @@ use uuid::Uuid;
 
 use super::live_load::{LoadOptions, once_archived, show_download};
 use super::overlaps::Overlaps;
-use super::restore::{Found, POLL_INTERVAL, POLLS_WITHOUT_RESTORE, catching_up, plan_json, wait};
+use super::restore::{Found, POLL_INTERVAL, POLLS_WITHOUT_RESTORE, catching_up, lost_ranges, plan_json, wait};
 use crate::cli::connection::global::Global;
 use crate::cli::terminal::error::Result;
 use crate::cli::terminal::output::{self, Align, bytes, count};
@@ -41,6 +41,9 @@ pub struct Undo {
     /// Require only these regions to have archived the event; writes acknowledged elsewhere may be missing
     #[arg(long, value_name = "REGION,...", value_delimiter = ',')]
     from_regions: Vec<String>,
+    /// Last resort: skip the unreadable blocks of damaged objects, and report the token ranges that lose data
+    #[arg(long)]
+    skip_damaged: bool,
     #[command(flatten)]
     load: LoadOptions,
 }
@@ -72,6 +75,7 @@ impl Undo {
             accept_purged_deletes: self.accept_purged_deletes,
             bytes_per_s: self.load.bytes_per_s(),
             from_regions: self.from_regions.clone(),
+            skip_damaged: self.skip_damaged,
             merge: merge.into(),
             skip_counters: self.skip_counters,
         };
@@ -128,6 +132,7 @@ impl Undo {
             (true, _) => json!({
                 "restore": restore.to_string(), "state": if self.load.no_wait { "running" } else { "done" },
                 "event": plan.event, "tables": tables, "catching_up": pending, "rights": plan.rights,
+                "lost_ranges": plan.restore.as_ref().map(lost_ranges::to_json),
                 "warnings": warnings(&plan), "overlaps": overlaps.json(),
                 "creating_restore": creating.map(|id| id.to_string()), "skipped_tables": plan.skipped_tables,
             })

@@ -60,6 +60,8 @@ struct Span {
 pub struct PartitionAt {
     key: PartitionKey,
     files: Vec<Arc<Sstable>>,
+    /// Further files, of which only the intact blocks are read.
+    damaged: Vec<Arc<Sstable>>,
     logs: Arc<Memtable>,
     origins: Vec<PartitionAt>,
     adapter: Adapter,
@@ -107,10 +109,15 @@ impl PartitionReader {
         self.open = open;
         self.next += keys.len();
         let partition = |key: PartitionKey| -> Result<PartitionAt> {
-            let files = self.files_of(key.token()).map(|file| self.table.sstable(file)).collect::<Result<_>>()?;
+            let (mut files, mut damaged) = (Vec::new(), Vec::new());
+            for file in self.files_of(key.token()) {
+                let list = if self.table.skips_damage_in(file) { &mut damaged } else { &mut files };
+                list.extend(self.table.unless_lost(file)?);
+            }
             Ok(PartitionAt {
                 key,
                 files,
+                damaged,
                 logs: self.logs.clone(),
                 origins: Vec::new(),
                 adapter: self.table.adapter.clone(),
@@ -178,7 +185,7 @@ impl PartitionReader {
             check()?;
             let _open = table.open_all(chunk.to_vec())?;
             for file in chunk.iter().copied() {
-                let sstable = table.sstable(file)?;
+                let Some(sstable) = table.unless_lost(file)? else { continue };
                 let Some((first, last)) = &sstable.stats().keys else { continue };
                 let span = Span { file: file.clone(), first: first.token(), last: last.token() };
                 if keys.iter().any(|key| span.contains(key.token())) {
@@ -212,6 +219,9 @@ impl PartitionAt {
         for file in &self.files {
             let found = file.partition(&self.key, &all, &[], Direction::Forward, Access::Disk, &mut cost)?;
             sources.extend(found.map(|found| found.fragments));
+        }
+        for file in &self.damaged {
+            sources.push(file.partition_intact(&self.key)?);
         }
         for origin in &self.origins {
             sources.push(Box::new(origin.read()?));

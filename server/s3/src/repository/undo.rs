@@ -40,7 +40,7 @@ impl UndoSource {
     /// Resolves the plan of the undo `id` as its tasks will.
     pub async fn open(repository: Repository, id: Uuid, plan: &Bytes) -> Result<UndoSource> {
         let plan = OriginPlan::decode(id, plan)?;
-        let before = repository.before(plan.removed);
+        let before = repository.before(plan.removed).skipping(plan.record.skipped_objects.clone());
         let moment = before.moment_again(plan.at, plan.backup, &plan.logs).await?;
         let batches = before.batch_parts_with(&moment, &plan.logs, plan.record.before_removal_us.map(Stamp)).await?;
         Ok(UndoSource { repository, plan, moment: Arc::new(moment), batches })
@@ -50,7 +50,7 @@ impl UndoSource {
     pub async fn table(&self, live: TableId) -> Result<TableAt> {
         let old = self.plan.sources.get(&live).and_then(|source| self.moment.state.table(*source));
         let old = old.ok_or_else(|| refused(self.plan.backup, format!("it has no old data of table {live}")))?;
-        let before = self.repository.before(self.plan.removed);
+        let before = self.repository.before(self.plan.removed).skipping(self.plan.record.skipped_objects.clone());
         let origins = before.origins_at(&self.moment, old.id, Handle::current()).await?;
         let table = TableAt::new(&before, &self.moment, (old.keyspace, old.id), Handle::current());
         Ok(table.completing(&self.batches).with_origins(origins))

@@ -306,6 +306,7 @@ fn restore_request(removal: &Removal, request: &v1::UndoRequest) -> v1::RestoreR
         before_removal: Some(removed_to_proto(removal.removed)),
         bytes_per_s: request.bytes_per_s,
         from_regions: request.from_regions.clone(),
+        skip_damaged: request.skip_damaged,
         ..v1::RestoreRequest::default()
     }
 }

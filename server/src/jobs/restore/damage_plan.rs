@@ -7,12 +7,14 @@ use tonic::Code;
 use trefoil::backup::layout;
 use trefoil::metadata::{ClusterState, Level};
 use trefoil::model::{NodeId, TableId, Vnode};
+use trefoil::unstable::archive::EMPTY_BACKUP;
 use trefoil::unstable::cold::CollectMap;
 use trefoil::unstable::damage::object_named_in;
 use trefoil::unstable::restore::{Selection, TableCopies};
 use trefoil_proto::v1;
 use trefoil_s3::Class;
 use trefoil_s3::repository::{BackupFile, Moment, Repository};
+use uuid::Uuid;
 
 use super::plan::{failed, invalid};
 
@@ -176,6 +178,33 @@ async fn review_backup(
     Ok(())
 }
 
+/// If `moment` reads `tables` from SSTables with damage records: the newest earlier backup without them, or else the
+/// empty one. Its logs may be gone.
+pub(super) async fn backup_before_damage(
+    repository: &Repository,
+    moment: &Moment,
+    tables: &BTreeSet<TableId>,
+) -> trefoil_s3::Result<Option<Uuid>> {
+    let known = repository.damage().known().await?;
+    if known.is_empty() {
+        return Ok(None);
+    }
+    let mut damaged = BTreeSet::new();
+    for file in repository.files_of_tables(&moment.manifest, tables).await? {
+        if known.contains(&file.key) && is_read(moment, &file) {
+            damaged.insert(file.key);
+        }
+    }
+    if damaged.is_empty() {
+        return Ok(None);
+    }
+
+    let affected = repository.damage().affected_in_index(&damaged).await?;
+    let mut earlier = repository.index().await?.entries;
+    earlier.retain(|it| it.is_full() && it.cut < moment.manifest.cut && !affected.contains_key(&it.backup));
+    Ok(Some(earlier.last().map_or(EMPTY_BACKUP, |entry| entry.backup)))
+}
+
 /// Whether the file is in a copy that the nodes load.
 fn is_read(moment: &Moment, file: &BackupFile) -> bool {
     let Some(table) = moment.consistent_state().table(file.table) else { return false };
@@ -219,7 +248,7 @@ pub(super) async fn refusal(repository: &Repository, key: &str, damage: &str) ->
     };
     data_loss(format!(
         "{damage}; this affects {backups}; retry in a minute, in case a node can upload it again, or restore from \
-         another backup or a mirror, or let a restore or rewind lose its unreadable blocks with --skip-damaged"
+         another backup or a mirror, or let a restore, undo or rewind lose its unreadable blocks with --skip-damaged"
     ))
 }
 

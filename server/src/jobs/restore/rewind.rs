@@ -10,12 +10,14 @@ use tonic::Code;
 use trefoil::metadata::{ClusterState, Level, Refusal, RestoredTable, Rewind, RewindPhase, RewoundTable};
 use trefoil::model::{Stamp, Table, TableId};
 use trefoil::unstable::adapt::Adaptation;
+use trefoil::unstable::archive::EMPTY_BACKUP;
 use trefoil::unstable::restore::{Reached, RemovalTimes, Selection, Wanted};
 use trefoil_proto::v1;
+use trefoil_s3::Class;
 use trefoil_s3::repository::{Moment, Repository};
 use uuid::Uuid;
 
-use super::damage_plan::{check_skipping, skip_damage};
+use super::damage_plan::{backup_before_damage, check_skipping, skip_damage};
 use super::instant::record_in;
 use super::plan::{failed, id, invalid, plan_load};
 use super::precheck::RewindObjects;
@@ -320,8 +322,32 @@ impl RewindPlanner {
             Contents::AsOf(backup) => self.target.moment(repository, &wanted, *backup).await,
             Contents::ReplacedBy(rewind, backup) => {
                 let first = rewind.tables.first().ok_or_else(|| invalid("the rewind has no tables"))?;
-                repository.moment_before_swap(&wanted, first.old, *backup).await.map_err(failed)
+                let moment = repository.moment_before_swap(&wanted, first.old, *backup).await.map_err(failed)?;
+                if goal.skips_damage {
+                    return Ok(moment);
+                }
+                Ok(self.before_damage(goal, first.old, &moment).await.map_err(failed)?.unwrap_or(moment))
             }
+        }
+    }
+
+    /// The same contents from an earlier backup and more logs, if the undo's own backup has been damaged since.
+    async fn before_damage(
+        &self,
+        goal: &RewindGoal,
+        replaced: TableId,
+        moment: &Moment,
+    ) -> trefoil_s3::Result<Option<Moment>> {
+        let tables = goal.tables_in(&moment.state);
+        let backup = backup_before_damage(&self.repository, moment, &tables).await?;
+        let Some(backup) = backup.filter(|id| *id != EMPTY_BACKUP || self.state.level() >= Level::FOUR) else {
+            return Ok(None);
+        };
+        match self.repository.moment_before_swap(&goal.wanted(), replaced, backup).await {
+            Ok(other) => Ok(tables.iter().all(|table| other.check_restorable(*table).is_ok()).then_some(other)),
+            Err(error) if error.class == Class::Retry => Err(error),
+            // The plan goes on to name the damage.
+            Err(_) => Ok(None),
         }
     }
 }

@@ -37,7 +37,7 @@ use super::{Standing, Task, TaskContext, instant};
 const REQUESTS_AT_ONCE: usize = 48;
 
 const DAMAGE_ADVICE: &str = "; unless a node repairs the object within minutes, cancel and repeat the command; as a \
-    last resort, restore or rewind with --skip-damaged";
+    last resort, restore, undo or rewind with --skip-damaged";
 
 /// Why a task has stopped.
 #[derive(Debug, Clone, PartialEq, Eq)]
