@@ -129,7 +129,7 @@ impl Store {
     fn copy_without(
         &self,
         table: &Arc<Table>,
-        file: &LiveFile,
+        file: &Arc<LiveFile>,
         is_left_out: impl Fn(Vnode) -> bool,
         pace: &dyn Pace,
     ) -> Result<(NewFiles, Vec<Arc<LiveFile>>)> {
@@ -149,7 +149,7 @@ impl Store {
         let Some(meta) = copy else { return Ok((new, Vec::new())) };
         new.adopt([meta.id]);
         let outputs = self.files.open_new([meta])?;
-        self.index_new(table, &outputs, pace)?;
+        self.index_new(table, std::slice::from_ref(file), &outputs, pace)?;
         Ok((new, outputs))
     }
 }

@@ -174,7 +174,7 @@ impl Store {
             let mut new = self.files.begin();
             let (metas, gate) = self.write_merged(running, now_s, pace, precision, &mut new)?;
             let outputs = self.files.open_new(metas)?;
-            self.index_new(table, &outputs, pace)?;
+            self.index_new(table, inputs, &outputs, pace)?;
             if self.replace_files(table, inputs, new, outputs.clone(), gate)? {
                 break outputs;
             }

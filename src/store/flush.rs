@@ -117,7 +117,7 @@ impl Store {
         let mut builder = new.create(&self.manifest, &table.spec(), frozen.stamps, keys)?;
         frozen.memtable.pour(&mut builder)?;
         let files = self.files.open_new([builder.finish()?])?;
-        self.index_new(table, &files, &Unpaced)?;
+        self.index_new(table, &[], &files, &Unpaced)?;
         Ok(files)
     }
 

@@ -174,15 +174,27 @@ impl Store {
     ///
     /// # Errors
     /// An output itself is damaged, or the work is stopped: it must not replace the data that it was written from.
-    pub(super) fn index_new(&self, table: &Table, files: &[Arc<LiveFile>], pace: &dyn Pace) -> Result<()> {
+    /// Also a full or failing disk, if a view has files among the `inputs`: unlike an index, it cannot scan instead.
+    pub(super) fn index_new(
+        &self,
+        table: &Table,
+        inputs: &[Arc<LiveFile>],
+        files: &[Arc<LiveFile>],
+        pace: &dyn Pace,
+    ) -> Result<()> {
         let Some(indexes) = table.indexes.load_full() else { return Ok(()) };
         if indexes.definitions.is_empty() || !self.files.stores_indexes() {
             return Ok(());
         }
+        let mut views = indexes.definitions.iter().filter(|definition| definition.view.is_some());
+        let serves_view =
+            views.any(|view| inputs.iter().any(|file| self.files.index_file(file.meta.id, view.hash).is_some()));
+
         // The data has been charged to the rate already. One byte makes a compaction check the free space.
         let go_on = |_: u64| if pace.spend(1) == Proceed::On { Ok(()) } else { Err(Error::Stopped) };
         match files.iter().try_for_each(|file| self.build_index_files(file, &indexes.definitions, &go_on)) {
             Err(Error::Stopped) if pace.spend(0) == Proceed::Stop => return Err(Error::Stopped),
+            Err(error @ (Error::Stopped | Error::Io { .. })) if serves_view => return Err(error),
             // Only space is short, and replacing the inputs frees some.
             Ok(()) | Err(Error::Stopped) => {}
             Err(error) => {

@@ -16,8 +16,8 @@ use trefoil_proto::v1::Topology;
 use super::load::Load;
 use super::{connect, no_alarms, operate, operate_json, refused, runbook, settings, states};
 use crate::cluster::{Cluster, ZONES};
-use crate::door::replicas;
-use crate::index_builds::{built, check_lookups, create_index};
+use crate::door::{replicas, statement};
+use crate::index_builds::{built, check_lookups, create_index, reports};
 use crate::process::Settings;
 use crate::replication::metric;
 use crate::restore::{Model, text};
@@ -30,6 +30,9 @@ const VALUE_BYTES: usize = 4_096;
 
 /// The counter of bytes that a node has received for its new vnodes.
 const STREAMED: &str = "replication_stream_received_bytes_total";
+
+const VIEW: &str = "CREATE MATERIALIZED VIEW IF NOT EXISTS app.by_n AS SELECT n, k FROM app.bulk \
+    WHERE n IS NOT NULL AND k IS NOT NULL PRIMARY KEY (n, k)";
 
 /// A cluster with bulk data and a load, whose client knows only the founders' addresses.
 struct Resizing {
@@ -69,11 +72,20 @@ impl Resizing {
     async fn start() -> Resizing {
         let vnodes = soak::count("vnodes", 16) as u32;
         let cluster = Cluster::start_with(1, Settings { vnodes, ..settings() }).await;
-        apply_when_possible(&cluster, 1, "CREATE TABLE IF NOT EXISTS app.bulk (k bigint PRIMARY KEY, v blob)").await;
+        apply_when_possible(
+            &cluster,
+            1,
+            "CREATE TABLE IF NOT EXISTS app.bulk (k bigint PRIMARY KEY, n bigint, v blob)",
+        )
+        .await;
+        until("the view is declared", async || {
+            cluster.door(1).execute(statement(VIEW, Consistency::One)).await.map_err(text)
+        })
+        .await;
         create_index(&cluster, "app.kv", "v").await;
         let (client, rows) = (&connect(&cluster).await, (soak::count("mib", 4) << 20) as i64 / VALUE_BYTES as i64);
         let insert = async |key: i64| {
-            let write = client.insert("app.bulk").key("k", key).value("v", &value(key)[..]);
+            let write = client.insert("app.bulk").key("k", key).value("n", key).value("v", &value(key)[..]);
             until("a row is written", async || write.clone().consistency(Consistency::All).send().await).await;
         };
         stream::iter(0..rows).for_each_concurrent(32, insert).await;
@@ -134,6 +146,19 @@ impl Resizing {
             moved / minimum,
         );
         assert!((0.99..=1.1).contains(&(moved / minimum)), "moved {moved} bytes instead of {minimum}");
+    }
+
+    /// Reads the view until the future is dropped. A replica would scan so little data instead of failing, so this also
+    /// checks that none has to.
+    async fn read_view(&self) {
+        for key in (0..self.rows).cycle() {
+            let rows = self.load.client.query(format!("SELECT k FROM app.by_n WHERE n = {key}")).all().await.unwrap();
+            assert_eq!(Vec::from_iter(rows.iter().map(|row| row.get::<i64>("k").unwrap())), [key]);
+
+            let all = until("the nodes report", async || reports(&self.cluster).await).await;
+            assert!(all.iter().all(|index| index.name != "by_n" || index.unindexed_bytes == 0), "{all:?}");
+            self.load.advance(10).await;
+        }
     }
 
     async fn disk_is_freed(&self) {
@@ -219,8 +244,14 @@ async fn a_ring_doubles_and_halves_under_load() {
         test.cluster.settled().await;
         let estimate = operate_json(&test.cluster, "ring plan").await[0]["bytes"].as_f64().unwrap();
         assert!((0.3..0.8).contains(&(estimate / test.disk_bytes as f64)), "the plan estimates {estimate} bytes");
-        test.measure(2, &[4, 5, 6], runbook(&test.cluster, "Grow", 0)).await;
-        test.disk_is_freed().await;
+        let growth = async {
+            test.measure(2, &[4, 5, 6], runbook(&test.cluster, "Grow", 0)).await;
+            test.disk_is_freed().await;
+        };
+        tokio::select! {
+            () = growth => {}
+            () = test.read_view() => panic!("the view has no rows"),
+        }
         if cycle < cycles {
             let park = operate(&test.cluster, "node decommission 4 5 6 --keep-as-spares --yes --wait");
             test.measure(1, &[1, 2, 3], park).await;

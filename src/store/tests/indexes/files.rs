@@ -311,3 +311,42 @@ fn a_shutdown_does_not_replace_indexed_sstables_with_an_unindexed_one() {
     assert!(matches!(indexed.node.store.compact_table(TABLE, 0, &Shutdown::default()), Err(Error::Stopped)));
     assert_eq!((indexed.unindexed_bytes(), indexed.files("sst").len()), (0, 2));
 }
+
+/// A disk with room for two SSTables with two index files each, and one more file.
+struct SmallDisk(FaultyVfs);
+
+impl Pace for SmallDisk {
+    fn spend(&self, _: u64) -> Proceed {
+        Proceed::On
+    }
+
+    fn free_bytes(&self) -> u64 {
+        if self.0.list(Path::new("/node/data")).unwrap().len() > 7 { 0 } else { u64::MAX }
+    }
+}
+
+#[test]
+fn a_compaction_without_space_for_the_files_of_a_view_keeps_its_inputs() {
+    for is_write_refused in [false, true] {
+        let vfs = FaultyVfs::new(Arc::new(MemoryVfs::new()));
+        let mut indexed = Indexed::on(Arc::new(vfs.clone()), Vec::new());
+        super::views::declare(&mut indexed);
+        for start in [0, 5] {
+            indexed.fill(start..start + 5);
+            indexed.node.flush();
+        }
+
+        let store = &indexed.node.store;
+        let outcome = if is_write_refused {
+            vfs.fail(Operation::Rename, 1, Fault::Full);
+            store.compact_table(TABLE, 0, &Unpaced)
+        } else {
+            store.compact_table(TABLE, 0, &SmallDisk(vfs))
+        };
+        assert!(outcome.unwrap_err().is_disk_full());
+        assert_eq!((indexed.unindexed_bytes(), indexed.files("sst").len(), indexed.files("idx").len()), (0, 2, 4));
+
+        store.compact_table(TABLE, 86_400, &Unpaced).unwrap();
+        assert_eq!((indexed.unindexed_bytes(), store.status().sstables), (0, 1));
+    }
+}
