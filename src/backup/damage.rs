@@ -97,6 +97,7 @@ mod tests {
                 assert_eq!(object_named_in(&message), Some(key.as_str()));
             }
             assert_eq!(object_of(&record_of(&key)), Some(key.as_str()));
+            assert!(layout::Key::parse(&record_of(&key)).is_none(), "releases must take a record for a foreign key");
         }
         assert_eq!(object_named_in("log/00000002/ has a gap in obj/"), None);
         assert_eq!(object_of("damage/index"), None);
