@@ -22,6 +22,10 @@ use crate::{Error, Result};
 /// One pass over an SSTable builds the files of so many indexes. Each sorts one segment in memory.
 const INDEXES_PER_PASS: usize = 4;
 
+/// How often a reader looks at a table's SSTables if they change meanwhile. Replaced ones lose their index files at
+/// once, and so seem unindexed.
+pub(super) const LOOKS_MAX: usize = 3;
+
 /// A lookup counts as a scan if it has to read through more bytes than this. Any do in this crate's tests.
 const UNINDEXED_BYTES_MAX: u64 = if cfg!(test) { 0 } else { 1 << 20 };
 
@@ -103,7 +107,13 @@ impl Store {
                 let name = name.clone();
                 let mut status = IndexStatus { table: *id, name, bytes: 0, indexed_bytes: 0, unindexed_bytes: 0 };
                 if let Some(definition) = definition {
-                    self.measure(&table.view(), &definition, &mut status);
+                    for _ in 0..LOOKS_MAX {
+                        let view = table.view();
+                        self.measure(&view, &definition, &mut status);
+                        if table.view().files.version() == view.files.version() {
+                            break;
+                        }
+                    }
                     status.bytes *= u64::from(!counted.contains(&definition.hash));
                     counted.push(definition.hash);
                 }
@@ -149,6 +159,7 @@ impl Store {
     }
 
     fn measure(&self, view: &View, definition: &Definition, status: &mut IndexStatus) {
+        (status.bytes, status.indexed_bytes) = (0, 0);
         status.unindexed_bytes = unindexed_memtable_bytes(view, definition);
         for file in &view.files {
             match self.files.index_file(file.meta.id, definition.hash) {

@@ -24,6 +24,7 @@ use crate::store::base::{BaseFiles, Extent, IfMissing, one_per_file, tokens_betw
 use crate::store::file_tree::{Query, SearchOrder};
 use crate::store::files::Files;
 use crate::store::index_file::Segments;
+use crate::store::indexes::LOOKS_MAX;
 use crate::store::view::{LiveFile, View};
 use crate::store::{Content, Store, vnode_runs};
 use crate::{Error, Result};
@@ -76,6 +77,18 @@ impl Store {
         command: &ViewCommand<'_>,
         access: Access,
     ) -> Result<(Option<ViewTerms>, ReadCost)> {
+        let version = || self.memory.tables.load().get(&command.table).map(|table| table.view().files.version());
+        for _ in 1..LOOKS_MAX {
+            let before = version();
+            let (terms, cost) = self.walk_view(command, access)?;
+            if terms.is_some() || version() == before {
+                return Ok((terms, cost));
+            }
+        }
+        self.walk_view(command, access)
+    }
+
+    fn walk_view(&self, command: &ViewCommand<'_>, access: Access) -> Result<(Option<ViewTerms>, ReadCost)> {
         let (tables, unknown) = (self.memory.tables.load(), || Error::UnknownTable { table: command.table });
         let table = tables.get(&command.table).ok_or_else(unknown)?;
         let indexes = table.indexes.load_full().ok_or_else(unknown)?;
