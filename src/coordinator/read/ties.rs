@@ -22,12 +22,15 @@ impl ReadOp {
         self.watch.as_ref()?.pause_us()
     }
 
-    /// Ends a pause, and asks all replicas again.
-    pub(crate) fn reread(&mut self, out: &mut Vec<ReadAction>) {
-        if matches!(self.phase, Phase::Widening) && self.watch.as_mut().is_some_and(|watch| watch.resume()) {
-            self.pages.clear();
-            self.widen(out);
+    /// Ends a pause, and asks all replicas again. Returns the size of the pages that it drops, in bytes.
+    pub(crate) fn reread(&mut self, out: &mut Vec<ReadAction>) -> usize {
+        if !matches!(self.phase, Phase::Widening) || !self.watch.as_mut().is_some_and(|watch| watch.resume()) {
+            return 0;
         }
+
+        let dropped_bytes = self.pages.drain(..).map(|(_, page)| page.entries.len()).sum();
+        self.widen(out);
+        dropped_bytes
     }
 
     /// Whether merging the pages could overwrite a value that is in conflict. The read then waits, or goes on without

@@ -66,6 +66,11 @@ impl ReadMemory {
         matches!(self.command, Command::Refused(_))
     }
 
+    /// Stops counting pages that are about to be replaced.
+    pub(super) fn forget(&mut self, bytes: usize) {
+        self.received = self.received.saturating_sub(bytes);
+    }
+
     /// Whether the read has received enough for one page.
     pub(super) fn is_spent(&self) -> bool {
         self.received > RECEIVED_BYTES_MAX

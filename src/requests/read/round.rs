@@ -398,6 +398,7 @@ impl<H: Host> Coordinator<'_, H> {
                     _ => {}
                 }
             }
+            Event::Late if round.op.pause_us().is_some() => session.memory.forget(round.op.reread(actions)),
             Event::Late => self.on_late(round, actions),
             Event::Expired => round.op.expire(actions),
         }
@@ -417,7 +418,6 @@ impl<H: Host> Coordinator<'_, H> {
                     self.node.host.count(ReadMetric::Speculated);
                 }
             }
-            Waiting::Pages if round.op.pause_us().is_some() => round.op.reread(actions),
             Waiting::Pages => round.op.settle(actions),
             Waiting::Answers | Waiting::Repairs | Waiting::Nothing => {}
         }
@@ -467,10 +467,11 @@ impl<H: Host> Coordinator<'_, H> {
     }
 }
 
-/// All replicas have the writes below a digest bound, unless mutation IDs were lost.
+/// All replicas have the writes below a digest bound, unless mutation IDs were lost. Rows of an undo have none.
 fn conflict_guard(view: &TableView, command: &ReadCommand, below: Option<Timestamp>) -> ConflictGuard {
     let bits = view.state.ring().vnode_bits();
-    let has_ids = |vnode: Vnode| view.state.names_tell((view.keyspace.id, vnode));
+    let is_under_undo = view.state.is_under_undo(command.table);
+    let has_ids = |vnode: Vnode| !is_under_undo && view.state.names_tell((view.keyspace.id, vnode));
     let has_all_ids = match &command.target {
         Target::Partition(key) => has_ids(bits.vnode(key.token())),
         Target::Scan(_) => (0..bits.count()).map(Vnode).all(has_ids),
