@@ -15,7 +15,7 @@
 //! stored until `purged_through` has passed that commit. So while the keyspace has proposals, the horizon also stays below
 //! the ballots that can still be adopted, and below all timestamps of a file that has a record after `purged_through`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::table::Table;
 use super::view::LiveFile;
@@ -49,6 +49,15 @@ impl Store {
             table.set_purge_gate(gate);
             table.set_purge_by(purge_by);
         }
+    }
+
+    /// The keyspaces of which this node stores proposals of conditional writes.
+    #[doc(hidden)]
+    pub fn keyspaces_with_proposals(&self) -> BTreeSet<KeyspaceId> {
+        let mut keyspaces = BTreeSet::new();
+        keyspaces.extend(self.memory.tables.load().values().map(|table| table.spec().keyspace));
+        keyspaces.retain(|keyspace| self.has_rows(TableId::internal(*keyspace, InternalTable::Proposals)));
+        keyspaces
     }
 
     /// Whether a conditional write to a table may be open, or committed on only some replicas.

@@ -34,7 +34,8 @@ impl Replication {
         }
         self.release_log();
         self.keep_clocks();
-        self.exchange.lock().purgeable_except(held, now)
+        let with_proposals = self.store.keyspaces_with_proposals();
+        self.exchange.lock().purgeable_except(held, &with_proposals, now)
     }
 
     /// What other nodes' clocks had come to, for when they start again.

@@ -43,6 +43,7 @@ mod draining;
 mod handshake;
 mod ownership;
 mod pace;
+mod purging;
 mod region_lag;
 mod slice;
 #[cfg(test)]
@@ -416,35 +417,6 @@ impl Exchange {
             }
         }
         self.age(saved.iter().map(|(slice, reconciled)| (*slice, reconciled.through)).collect(), now);
-    }
-
-    /// The slices of which deletions up to a higher stamp may go now. From this call on, what is older is not applied
-    /// any more ([`Exchange::arrival`]); the caller makes the stamps durable, then may purge by them.
-    pub fn purgeable(&mut self, now: Instant) -> Vec<(Slice, Stamp)> {
-        self.purgeable_except(&BTreeSet::new(), now)
-    }
-
-    /// The same, but the `held` keyspaces wait for a later call.
-    #[doc(hidden)]
-    pub fn purgeable_except(&mut self, held: &BTreeSet<KeyspaceId>, now: Instant) -> Vec<(Slice, Stamp)> {
-        while self.aging.front().is_some_and(|(at, _)| now.since_us(*at) >= self.purge_after_us) {
-            for (slice, through) in self.aging.pop_front().into_iter().flat_map(|(_, batch)| batch) {
-                let pinned = self.pinned.entry(slice).or_insert(through);
-                *pinned = through.max(*pinned);
-            }
-        }
-        let mut raised = Vec::new();
-        let slices = &mut self.slices;
-        self.pinned.retain(|slice, through| {
-            let Some(state) = slices.get_mut(slice) else { return false };
-            let is_held = state.pins > 0 || state.awaits_comparison || held.contains(&slice.0);
-            if !is_held && *through > state.purged {
-                state.purged = *through;
-                raised.push((*slice, *through));
-            }
-            is_held
-        });
-        raised
     }
 
     /// Keeps [`Exchange::purgeable`] from raising this slice, until as many [`Exchange::unpin`]: data without names is

@@ -43,6 +43,8 @@ pub(super) struct SliceState {
     pub(super) pins: u32,
     /// Whether `purged` must wait until the replicas have been compared.
     pub(super) awaits_comparison: bool,
+    /// The next value of `purged`, if it waits for late commits of conditional writes.
+    pub(super) next_purged: Option<super::purging::NextPurged>,
     /// The previous placement version, while old mutations that were accepted under it may still be on their way into
     /// `own`. Reports carry it, so that they do not count yet.
     pub(super) draining: Option<u64>,

@@ -212,6 +212,29 @@ fn deletions_may_go_ten_minutes_after_the_manifest_knows() {
 }
 
 #[test]
+fn a_keyspace_with_proposals_purges_only_once_all_replicas_have_the_late_commits() {
+    let mut all = three();
+    let step = |all: &mut [Exchange], number: u64| {
+        tell_all(all);
+        close(all, 500 * number as i64);
+        tell_all(all);
+        let (raised, now) = (all[0].raised(), START.plus_us(number * PURGE_AFTER_US));
+        all[0].saved(&raised, now);
+        all[0].purgeable_except(&BTreeSet::new(), &BTreeSet::from([SLICE.0]), now)
+    };
+    assert!(step(&mut all, 1).is_empty());
+
+    let commit = set(&[(2, 2, 1)]);
+    all[1].own_changed(SLICE, &commit, START);
+    for number in 2..5 {
+        assert!(step(&mut all, number).is_empty());
+    }
+
+    all.iter_mut().for_each(|exchange| exchange.own_changed(SLICE, &commit, START));
+    assert_eq!(step(&mut all, 5), [(SLICE, Stamp(500))]);
+}
+
+#[test]
 fn a_run_is_forgotten_by_one_after_the_other_and_nobody_misses_it() {
     let mut all = three();
     let both = set(&[(1, 1, 1), (1, 1, 3), (1, 90, 1)]);

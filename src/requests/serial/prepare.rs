@@ -4,7 +4,7 @@ use super::early_read::EarlyRead;
 use super::proposal::{Ballot, Proposal, ProposalRows};
 use super::proposer::{Phase, Running};
 use crate::coordinator::{Consistency, FailureReason, ReplicaMask, Requirement, bit, indices};
-use crate::model::{NodeId, Stamp};
+use crate::model::{COMMIT_WINDOW_US, NodeId, Stamp};
 use crate::requests::Coordinator;
 use crate::requests::failure::{Cause, Failure};
 use crate::requests::host::{Host, SerialMetric};
@@ -210,7 +210,7 @@ impl<H: Host> Coordinator<'_, H> {
             return None;
         }
         if proposer.owns(proposal.id) {
-            self.accept(proposer, proposal);
+            self.accept_again(proposer, proposal, promises.reconciled);
             return None;
         }
         // The other proposer may have finished this round's writes before its own, or may never have seen them.
@@ -225,7 +225,23 @@ impl<H: Host> Coordinator<'_, H> {
             return self.obtain_rows(proposer, promises.early_read, Some(&(ballot, proposal)));
         }
         self.node.host.count_serial(SerialMetric::ProposalAdopted);
-        self.accept(proposer, proposal);
+        self.accept_again(proposer, proposal, promises.reconciled);
         None
+    }
+
+    /// Proposes a stored proposal under this ballot, unless deletions that cover its write may be purged. That takes an
+    /// earlier, interrupted attempt to finish it, and lasts until the watermark has settled that attempt.
+    fn accept_again(&mut self, proposer: Running<H>, proposal: Proposal, reconciled: Stamp) {
+        let lateness_s = self.node.state.lateness_at(&proposer.request.read.table.table, reconciled);
+        // One commit window less than tombstones are kept, because the replicas' watermarks differ.
+        let age_us_max = (i64::from(lateness_s) * 1_000_000 - COMMIT_WINDOW_US).max(COMMIT_WINDOW_US);
+        if proposal.mutation.is_none() || reconciled.0.saturating_sub(proposal.id.stamp.0) <= age_us_max {
+            return self.accept(proposer, proposal);
+        }
+
+        let message = "an interrupted conditional write to this partition is older than the table's lateness, and \
+                       might undo a purged deletion; retry once all replicas have been up for a few minutes (`trefoil \
+                       status --replication`)";
+        self.fail_round(proposer, &Failure::not_applied(Cause::Unavailable(message.to_owned())));
     }
 }

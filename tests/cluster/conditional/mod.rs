@@ -6,6 +6,7 @@ mod history;
 #[path = "../../linearizability/mod.rs"]
 #[allow(dead_code, reason = "shared with the simulation")]
 mod linearizability;
+mod purging;
 mod resets;
 mod undone;
 

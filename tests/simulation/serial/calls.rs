@@ -146,6 +146,18 @@ impl Node {
         number
     }
 
+    /// Deletes the row of partition 0 without a condition, as a batch of one part. Histories omit it.
+    pub fn delete(&mut self, sim: &mut Sim) -> usize {
+        let (number, node, began_us) = (sim.serial.calls.all.len(), self.at, sim.now_us);
+        let (request, level) = (Request::Batch(Vec::new()), Consistency::Quorum);
+        sim.serial.calls.all.push(Call { request, node, level, began_us, proposed_us: None, leader: None, end: None });
+
+        let body = WriteBody::Changes(vec![tables::change(0, &Change::Delete)]);
+        let part = WriteRequest { body, ..self.part(sim, (0, 0), number as u64, level) };
+        self.coordinate(sim, |coordinator| coordinator.logged_batch(vec![part], number));
+        number
+    }
+
     fn part(&self, sim: &Sim, (table, partition): (usize, u8), number: u64, level: Consistency) -> WriteRequest {
         let change = Change::Update { set: [Some(number); COLUMNS], append: Some(number) };
         let body = WriteBody::Changes(vec![tables::change(number, &change)]);
