@@ -1,13 +1,12 @@
 //! Holds back purging while a logged batch may be open and cannot be replayed.
 //!
 //! A replay needs a local quorum of the entry's replicas. The replicas of a part may be other nodes, which know nothing
-//! of the batch. So while any vnode lacks its quorum in a region, no keyspace of that region raises its purge watermarks.
+//! of the batch, even in another region. So while any vnode lacks its quorum in a region, no purge watermark rises.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use crate::metadata::{ClusterState, Level};
-use crate::model::{Instant, KeyspaceId, NodeId, Vnode};
-use crate::ring::RegionNumber;
+use crate::model::{Instant, KeyspaceId, NodeId};
 
 /// Replays get as long as the outage has lasted, but at most this many microseconds.
 const REPLAY_US_MAX: u64 = 600_000_000;
@@ -17,7 +16,7 @@ const REPLAY_US_MAX: u64 = 600_000_000;
 pub struct BatchHold {
     /// When the present outage began.
     since: Option<Instant>,
-    until: BTreeMap<KeyspaceId, Instant>,
+    until: Option<Instant>,
 }
 
 impl BatchHold {
@@ -28,43 +27,39 @@ impl BatchHold {
         is_alive: impl Fn(NodeId) -> bool,
         now: Instant,
     ) -> BTreeSet<KeyspaceId> {
-        let regions = regions_without_quorum(state, is_alive);
-        let since = self.since.unwrap_or(now);
-        self.since = (!regions.is_empty()).then_some(since);
+        self.since = BatchHold::missing_quorum(state, is_alive).map(|_| self.since.unwrap_or(now));
+        let end = self.since.map(|since| now.plus_us(now.since_us(since).min(REPLAY_US_MAX)));
+        self.until = self.until.max(end);
 
-        let end = now.plus_us(now.since_us(since).min(REPLAY_US_MAX));
-        for keyspace in state.keyspaces() {
-            let replicas = state.ring().replicas_of(keyspace, Vnode(0));
-            if replicas.nodes.iter().any(|replica| regions.contains(&replica.region)) {
-                let until = self.until.entry(keyspace.id).or_insert(end);
-                *until = end.max(*until);
+        let mut held = BTreeSet::new();
+        if Some(now) <= self.until {
+            held.extend(state.keyspaces().map(|keyspace| keyspace.id));
+        }
+        held
+    }
+
+    /// The name of a keyspace that holds back purging, and a node that one of its local quorums lacks.
+    pub fn missing_quorum(state: &ClusterState, is_alive: impl Fn(NodeId) -> bool) -> Option<(&str, NodeId)> {
+        let ring = state.ring();
+        // Below level 4, late parts are dropped by the clock.
+        if state.level() < Level::FOUR || ring.data_nodes().all(|node| is_alive(node.id)) {
+            return None;
+        }
+
+        let mut layouts = BTreeSet::new();
+        for keyspace in state.keyspaces().filter(|keyspace| state.tables_in(keyspace).next().is_some()) {
+            if !layouts.insert((&keyspace.replication, ring.target_replication(keyspace))) {
+                continue;
             }
-        }
-
-        self.until.retain(|_, until| now <= *until);
-        self.until.keys().copied().collect()
-    }
-}
-
-fn regions_without_quorum(state: &ClusterState, is_alive: impl Fn(NodeId) -> bool) -> BTreeSet<RegionNumber> {
-    let (ring, mut regions) = (state.ring(), BTreeSet::new());
-    // Below level 4, late parts are dropped by the clock.
-    if state.level() < Level::FOUR || ring.data_nodes().all(|node| is_alive(node.id)) {
-        return regions;
-    }
-
-    let mut layouts = BTreeSet::new();
-    for keyspace in state.keyspaces().filter(|keyspace| state.tables_in(keyspace).next().is_some()) {
-        if !layouts.insert((&keyspace.replication, ring.target_replication(keyspace))) {
-            continue;
-        }
-        for vnode in ring.vnodes() {
-            for local in ring.replicas_of(keyspace, vnode).nodes.chunk_by(|one, next| one.region == next.region) {
-                if 2 * local.iter().filter(|replica| is_alive(replica.node)).count() <= local.len() {
-                    regions.insert(local[0].region);
+            for vnode in ring.vnodes() {
+                for local in ring.replicas_of(keyspace, vnode).nodes.chunk_by(|one, next| one.region == next.region) {
+                    let mut dead = local.iter().filter(|replica| !is_alive(replica.node));
+                    if 2 * dead.clone().count() >= local.len() {
+                        return dead.next().map(|replica| (keyspace.name.as_str(), replica.node));
+                    }
                 }
             }
         }
+        None
     }
-    regions
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use trefoil::metadata::ClusterState;
 use trefoil::model::{Instant, KeyspaceId, NodeId, PurgeBy, Table, TableId, Type};
+use trefoil::repair::BatchHold;
 use trefoil::unstable::cold::CollectMap;
 
 use super::{Replication, ReplicationSettings, Summary, age_s};
@@ -20,9 +21,11 @@ const PATIENCE_MIN: Duration = Duration::from_secs(600);
 
 /// Why a table does not purge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Cause {
+enum Cause<'a> {
     /// This node has not confirmed a change of its options.
     Unconfirmed(NodeId),
+    /// This keyspace lacks a local quorum without this node, so logged batches may be open.
+    MissingQuorum(&'a str, NodeId),
     /// The purge watermark of some vnode does not advance.
     Watermark,
     Backdated,
@@ -36,6 +39,7 @@ struct Observed<'a> {
     summaries: &'a BTreeMap<KeyspaceId, Summary>,
     /// The tables with overdue tombstones whose timestamps are far in the future.
     far_ahead: &'a BTreeSet<TableId>,
+    missing_quorum: Option<(&'a str, NodeId)>,
     now_us: i64,
 }
 
@@ -48,9 +52,17 @@ pub(crate) struct PurgeStalls {
 
 impl Replication {
     /// Brings the alarm up to date.
-    pub(crate) fn find_purge_stalls(&self, state: &ClusterState) {
+    pub(crate) fn find_purge_stalls(&self, state: &ClusterState, is_alive: impl Fn(NodeId) -> bool) {
+        let missing_quorum = BatchHold::missing_quorum(state, is_alive);
         let (summaries, far_ahead) = (&self.summaries(None), &self.store.tables_with_future_tombstones());
-        let observed = Observed { state, settings: &self.settings, summaries, far_ahead, now_us: clock::stamp_us() };
+        let observed = Observed {
+            state,
+            settings: &self.settings,
+            summaries,
+            far_ahead,
+            missing_quorum,
+            now_us: clock::stamp_us(),
+        };
         self.purge_stalls.lock().update(&observed, clock::now());
     }
 }
@@ -61,7 +73,7 @@ impl PurgeStalls {
         let patience = observed.settings.purge_after.saturating_mul(PATIENCE_PURGE_DELAYS).max(PATIENCE_MIN);
         let awaited: BTreeMap<TableId, &BTreeSet<NodeId>> = state.unconfirmed_rules().collect_map();
         let before = std::mem::take(&mut self.since);
-        let mut stalled: BTreeMap<Cause, Vec<String>> = BTreeMap::new();
+        let mut stalled: BTreeMap<Cause<'_>, Vec<String>> = BTreeMap::new();
         for table in state.tables() {
             let node = awaited.get(&table.id).and_then(|nodes| nodes.first()).copied();
             let Some((cause, keyspace)) = observed.cause(table, node).zip(state.keyspace(table.keyspace)) else {
@@ -80,7 +92,7 @@ impl PurgeStalls {
 
 impl Observed<'_> {
     /// Why a table of this node does not purge at present. `awaited` has not confirmed its options.
-    fn cause(&self, table: &Table, awaited: Option<NodeId>) -> Option<Cause> {
+    fn cause(&self, table: &Table, awaited: Option<NodeId>) -> Option<Cause<'_>> {
         let has_counters = table.columns.iter().any(|column| column.ty == Type::Counter);
         let summary = self.summaries.get(&table.keyspace).filter(|_| !has_counters)?;
         let usual_lag = self.settings.purge_after.saturating_add(self.settings.closed_behind);
@@ -89,7 +101,7 @@ impl Observed<'_> {
         if let Some(node) = awaited {
             Some(Cause::Unconfirmed(node))
         } else if summary.unpurged > 0 || summary.purge_lag_s > 2.0 * usual_lag.as_secs_f64() {
-            Some(Cause::Watermark)
+            Some(self.missing_quorum.map_or(Cause::Watermark, |(keyspace, node)| Cause::MissingQuorum(keyspace, node)))
         } else if self.state.suspension_count(table.id) > 0 && is_gated {
             Some(Cause::Backdated)
         } else {
@@ -99,7 +111,7 @@ impl Observed<'_> {
     }
 }
 
-impl Cause {
+impl Cause<'_> {
     /// `tables` is not empty.
     fn message(self, tables: &[String]) -> String {
         let reason = match self {
@@ -107,8 +119,13 @@ impl Cause {
                 "node {} has not confirmed its new lateness or purge_by; start, replace or remove that node",
                 node.0
             ),
+            Cause::MissingQuorum(keyspace, node) => format!(
+                "keyspace {keyspace} lacks a local quorum while node {} is unreachable, and its logged batches may \
+                 have parts for any table; start or replace that node, or drop that keyspace",
+                node.0
+            ),
             Cause::Watermark => "a replica is down, lacks writes or awaits an audit; find it with `trefoil status \
-                                 --replication`, also among other keyspaces, and start or replace it"
+                                 --replication`, and start or replace it"
                 .to_owned(),
             Cause::Backdated => "writes older than its lateness have suspended purging; wait if an import is ending, \
                                  raise `lateness` if writes are often that late, or set purge_by = 'deletion_time' if \
@@ -161,8 +178,10 @@ mod tests {
     fn update(stalls: &mut PurgeStalls, state: &ClusterState, purge_lag_s: f64, far_ahead: &[TableId], minute: u64) {
         let summaries = &BTreeMap::from([(KeyspaceId(1), Summary { purge_lag_s, ..Summary::default() })]);
         let (settings, far_ahead) = (&ReplicationSettings::default(), &BTreeSet::from_iter(far_ahead.iter().copied()));
-        stalls
-            .update(&Observed { state, settings, summaries, far_ahead, now_us: NOW_US }, Instant(minute * 60_000_000));
+        stalls.update(
+            &Observed { state, settings, summaries, far_ahead, missing_quorum: None, now_us: NOW_US },
+            Instant(minute * 60_000_000),
+        );
     }
 
     #[test]
@@ -186,6 +205,36 @@ mod tests {
                 assert_eq!(stalls.alarm, None);
             }
         }
+    }
+
+    #[test]
+    fn a_missing_quorum_holds_back_other_regions_and_is_named() {
+        let member = |region: &str| Member {
+            zone: Zone { region: region.into(), name: "a".into() },
+            peer_address: format!("{region}:1"),
+            client_address: format!("{region}:2"),
+        };
+        let members = vec![member("eu"), member("us")];
+        let birth = Birth { cluster: Uuid::nil(), name: "c".into(), vnode_bits: VnodeBits::new(1).unwrap(), members };
+        let schema = "CREATE KEYSPACE far WITH replication = {'us': 1}; CREATE TABLE far.t (a int PRIMARY KEY); \
+                      CREATE KEYSPACE near WITH replication = {'eu': 1}";
+        let state = &after(&birth_at(&birth, Level::FOUR).unwrap(), schema);
+        let is_alive = |node| node == NodeId(1);
+        let held = BatchHold::default().held(state, is_alive, Instant(0));
+        assert!(held.contains(&state.keyspace_named("near").unwrap().id));
+
+        let observed = Observed {
+            state,
+            settings: &ReplicationSettings::default(),
+            summaries: &BTreeMap::from([(KeyspaceId(1), Summary { purge_lag_s: 3_000.0, ..Summary::default() })]),
+            far_ahead: &BTreeSet::new(),
+            missing_quorum: BatchHold::missing_quorum(state, is_alive),
+            now_us: NOW_US,
+        };
+        let mut stalls = PurgeStalls::default();
+        stalls.update(&observed, Instant(0));
+        stalls.update(&observed, Instant(3_600_000_000));
+        assert!(stalls.alarm.unwrap().contains("keyspace far lacks a local quorum while node 2 is unreachable"));
     }
 
     #[test]

@@ -38,7 +38,7 @@ pub(crate) async fn watch_purging(cluster: Arc<Cluster>) {
         let state = cluster.state();
         if clock::now() >= check_at {
             check_at = clock::after(STALL_CHECK_INTERVAL);
-            replication.find_purge_stalls(&state);
+            replication.find_purge_stalls(&state, |node| cluster.shared.peers.alive().contains(&node));
         }
         let now = cluster.shared.naming.seen().max(Stamp(clock::stamp_us()));
         let closed = replication.exchange.lock().published();
