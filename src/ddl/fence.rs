@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use crate::cql::Statement;
 use crate::metadata::ClusterState;
-use crate::model::{DdlStatement, KeyspaceId, NodeId};
+use crate::model::{DdlStatement, Keyspace, KeyspaceId, NodeId};
 use crate::ring::Phase;
 
 /// The quorums that could acknowledge writes to data that is removed.
@@ -38,7 +38,16 @@ impl RemovalFence {
 
     /// Adds the quorums of a keyspace. Until a move is done, every write needs a quorum of the old replicas.
     pub fn cover(&mut self, state: &ClusterState, keyspace: KeyspaceId) {
-        let Some(keyspace) = state.keyspace(keyspace) else { return };
+        if let Some(keyspace) = state.keyspace(keyspace) {
+            self.cover_replicas(state, keyspace);
+        }
+    }
+
+    pub(super) fn include(&mut self, other: &RemovalFence) {
+        self.groups.extend(other.groups.iter().cloned());
+    }
+
+    pub(super) fn cover_replicas(&mut self, state: &ClusterState, keyspace: &Keyspace) {
         for vnode in state.ring().vnodes() {
             let holders = state.ring().holders_of(keyspace, vnode);
             // The move may be done before the removal is committed.

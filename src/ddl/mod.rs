@@ -11,6 +11,7 @@
 mod dry_run;
 mod fence;
 mod plan;
+mod removal_history;
 mod replication;
 #[cfg(test)]
 mod tests;
@@ -20,4 +21,6 @@ pub use dry_run::{DryRun, dry_run};
 #[doc(hidden)]
 pub use fence::RemovalFence;
 pub use plan::{Plan, RingPlan, entry, plan};
+#[doc(hidden)]
+pub use removal_history::RemovalHistory;
 pub use replication::RegionMap;

@@ -233,6 +233,11 @@ impl ClusterState {
         id.0 < self.next_keyspace && !self.keyspaces.contains_key(&id)
     }
 
+    /// How many keyspaces were ever dropped.
+    pub(crate) fn dropped_keyspaces(&self) -> usize {
+        (self.next_keyspace as usize).saturating_sub(1 + self.keyspaces.len())
+    }
+
     /// The keyspace called `name`.
     pub fn keyspace_named(&self, name: &str) -> Option<&Arc<Keyspace>> {
         self.keyspace(self.names.get(name)?.id)

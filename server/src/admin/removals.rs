@@ -10,7 +10,8 @@ use tonic::Code;
 use trefoil::cql::Statement;
 use trefoil::ddl::RemovalFence;
 use trefoil::metadata::{Entry, Epoch};
-use trefoil::model::NodeId;
+use trefoil::model::{DdlStatement, NodeId};
+use trefoil::ring::NodeState;
 use trefoil_proto::v1;
 
 use super::schema::{APPLY_TIMEOUT, LOOK, refused};
@@ -34,8 +35,15 @@ impl<'a> Removals<'a> {
         let state = cluster.log.state();
         let (mut fence, mut keyspaces, mut titles) = (RemovalFence::default(), BTreeSet::new(), Vec::new());
         for statement in statements.iter().filter(|statement| RemovalFence::is_needed_by(statement)) {
-            let Some(keyspace) = RemovalFence::keyspace_of(statement, &state) else { continue };
             titles.push(statement.title());
+            // It may be the retry of an unconfirmed drop.
+            if matches!(statement, Statement::Plain(DdlStatement::DropKeyspace(_))) {
+                let mut history = cluster.shared.peers.removals.lock();
+                history.observe(&state);
+                history.cover_dropped(&mut fence, statement.subject().0, |node, epoch| knows(cluster, node, epoch));
+            }
+
+            let Some(keyspace) = RemovalFence::keyspace_of(statement, &state) else { continue };
             if keyspaces.insert(keyspace) {
                 fence.cover(&state, keyspace);
             }
@@ -68,8 +76,9 @@ impl<'a> Removals<'a> {
 
         let text = format!(
             "{} was refused, and nothing was changed: {} cannot be reached or cannot apply schema changes, and could \
-             go on acknowledging writes that would then be lost; see `trefoil status`, or accept that with `trefoil \
-             schema apply --accept-loss`",
+             go on acknowledging writes that would then be lost; retry when `trefoil status` shows no such node, \
+             or pipe the statement, with its keyspace, to `trefoil schema apply - --accept-loss`, which loses no such \
+             write while the nodes are stopped",
             removals.title,
             names(&gap)
         );
@@ -115,10 +124,14 @@ impl<'a> Removals<'a> {
 
 /// The nodes that form a quorum, and are not known to serve by `epoch`.
 pub(super) fn gap_at(cluster: &Cluster, fence: &RemovalFence, epoch: Epoch) -> BTreeSet<NodeId> {
-    fence.gap(|node| match node == cluster.node() {
-        true => cluster.state().epoch() >= epoch,
-        false => cluster.shared.peers.epoch_of(node) >= Some(epoch),
-    })
+    fence.gap(|node| knows(cluster, node, epoch))
+}
+
+/// Whether a node serves by `epoch`, or has left the cluster.
+fn knows(cluster: &Cluster, node: NodeId, epoch: Epoch) -> bool {
+    let state = cluster.state();
+    let applied = if node == cluster.node() { Some(state.epoch()) } else { cluster.shared.peers.epoch_of(node) };
+    applied >= Some(epoch) || state.ring().node(node).is_some_and(|node| node.state == NodeState::Gone)
 }
 
 fn names(nodes: &BTreeSet<NodeId>) -> String {

@@ -66,16 +66,17 @@ impl Rewinds {
         // A caller that sees a rewind complete finds it so on every live node.
         self.0.applied_everywhere(state.epoch(), APPLY_TIMEOUT).await;
 
-        let (mut rewinds, mut gaps) = (Vec::new(), BTreeMap::new());
+        let (mut rewinds, mut fences) = (Vec::new(), BTreeMap::new());
         for (rewind, phase) in state.rewinds() {
+            let switch = self.0.shared().peers.removals.lock().switch_of(rewind.id).unwrap_or(state.epoch());
             let mut unconfirmed = BTreeSet::new();
             for table in rewind.tables.iter().filter(|_| *phase == RewindPhase::Complete) {
-                let gap = gaps.entry(table.keyspace).or_insert_with(|| {
+                let fence = fences.entry(table.keyspace).or_insert_with(|| {
                     let mut fence = RemovalFence::default();
                     fence.cover(&state, table.keyspace);
-                    gap_at(&self.0.cluster, &fence, state.epoch())
+                    fence
                 });
-                unconfirmed.extend(gap.iter().map(|node| node.0));
+                unconfirmed.extend(gap_at(&self.0.cluster, fence, switch).iter().map(|node| node.0));
             }
             rewinds.push(info(rewind, *phase, unconfirmed));
         }

@@ -67,6 +67,7 @@ impl Follower {
         let mut epochs = self.log.watch();
         loop {
             let state = self.log.state();
+            self.shared.peers.removals.lock().observe(&state);
             let behind = state.epoch() > self.shared.cluster.load().epoch();
             let followed = if behind { self.follow(state).await } else { Ok(()) };
             if let Err(error) = &followed {

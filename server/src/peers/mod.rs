@@ -35,6 +35,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use arc_swap::{ArcSwap, Guard};
 use parking_lot::Mutex;
 use tokio::sync::watch;
+use trefoil::ddl::RemovalHistory;
 use trefoil::liveness::{Heartbeat, LinkId, Liveness, OwnClock, View};
 use trefoil::metadata::Epoch;
 use trefoil::model::NodeId;
@@ -69,6 +70,8 @@ pub struct Peers {
     own_clock: AtomicI64,
     steps: clocks::Steps,
     epochs: Mutex<BTreeMap<NodeId, Epoch>>,
+    /// The removals that peers may have missed. Locked before `epochs`.
+    pub(crate) removals: Mutex<RemovalHistory>,
     agreement: Agreement,
     readiness: Mutex<readiness::Readiness>,
     transport: Transport,
@@ -94,6 +97,7 @@ impl Peers {
             own_clock: AtomicI64::new(0),
             steps: clocks::Steps::default(),
             epochs: Mutex::default(),
+            removals: Mutex::default(),
             agreement: Agreement::default(),
             readiness: Mutex::default(),
             addresses: Arc::default(),

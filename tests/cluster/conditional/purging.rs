@@ -40,8 +40,10 @@ async fn interrupt_deletions(cluster: &mut Cluster) {
 async fn passes(cluster: &Cluster, lag: &str, time: Instant, margin_s: f64) {
     for node in [1, 2] {
         until(lag, async || {
-            let ahead_s = time.elapsed().as_secs_f64() - metric(cluster, node, lag).await;
-            if ahead_s > margin_s { Ok(()) } else { Err(ahead_s) }
+            let passed_s = time.elapsed().as_secs_f64() - margin_s;
+            let lag_s = metric(cluster, node, lag).await;
+            // It is zero while there is no watermark.
+            if lag_s > 0.0 && lag_s < passed_s { Ok(()) } else { Err(lag_s) }
         })
         .await;
     }
@@ -49,7 +51,7 @@ async fn passes(cluster: &Cluster, lag: &str, time: Instant, margin_s: f64) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn interrupted_deletions_do_not_come_back() {
-    let replication = "report_ms = 50\nclosed_behind_s = 6\npurge_after_s = 1\n".to_owned();
+    let replication = "report_ms = 100\nclosed_behind_s = 6\npurge_after_s = 1\n".to_owned();
     let mut cluster = Cluster::prepare(1, Settings { vnodes: 8, replication, ..fast() });
     let nodes: Vec<_> = cluster.places().iter().map(|place| (place.peer.to_string(), place.peer)).collect();
     let wan = Wan::start(&nodes, Duration::from_millis(100)).unwrap();
@@ -71,7 +73,7 @@ async fn interrupted_deletions_do_not_come_back() {
         interrupt_deletions(&mut cluster).await;
         let interrupted = Instant::now();
         cluster.start_all().await;
-        passes(&cluster, "RECONCILED", interrupted, 3.0).await;
+        passes(&cluster, "replication_lag_seconds", interrupted, 3.0).await;
         cluster.kill(3);
 
         // Serial reads complete the deletions on two replicas.

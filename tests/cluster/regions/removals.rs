@@ -1,5 +1,6 @@
 //! No TRUNCATE or DROP succeeds while a region that cannot learn of it could acknowledge writes.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use tonic::Code;
@@ -7,9 +8,10 @@ use trefoil_proto::v1::Consistency::{All, LocalQuorum};
 use trefoil_proto::v1::Outcome;
 
 use super::Regions;
+use crate::bucket::Bucket;
 use crate::door::statement;
-use crate::process::Place;
-use crate::topology::shell;
+use crate::process::{Place, Settings};
+use crate::topology::{operate, operate_json, shell};
 use crate::voters::apply;
 use crate::wait::until;
 
@@ -65,4 +67,97 @@ async fn a_region_that_is_cut_off_blocks_removals_and_a_dead_node_does_not() {
 
     regions.cluster.kill(5);
     until("the table is truncated", async || us.apply(REMOVALS[0]).await.map_err(|error| error.message)).await;
+}
+
+/// The message with which a node refuses a CQL statement because of node 3.
+async fn refusal(regions: &Regions, node: u32, text: &str) -> String {
+    until(&format!("{text} is refused"), async || {
+        let message = regions.cluster.door(node).execute(statement(text, LocalQuorum)).await.expect_err(text).message;
+        if message.contains("nothing was changed: node 3 cannot be reached") { Ok(message) } else { Err(message) }
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refusal_names_a_way_forward_and_a_retried_drop_is_checked() {
+    const DROP: &str = "DROP KEYSPACE IF EXISTS app";
+    let places = ["us", "eu", "ap"].iter().map(|region| Place::in_region(region, "a")).collect();
+    let mut regions = Regions::prepare(places, Duration::ZERO, Regions::settings());
+    regions.cluster.begin().await;
+    regions.cluster.kill(3);
+    apply(&regions.cluster, 1, "CREATE KEYSPACE IF NOT EXISTS near WITH replication = {'us': 1}").await;
+    for keyspace in ["absent", "near", "near"] {
+        apply(&regions.cluster, 1, &format!("DROP KEYSPACE IF EXISTS {keyspace}")).await;
+    }
+
+    for text in ["TRUNCATE app.kv", DROP] {
+        let message = refusal(&regions, 1, text).await;
+        let advice = message.split('`').find(|part| part.contains("--accept-loss")).unwrap();
+        until(advice, async || {
+            let printed = shell(&regions.cluster, &format!("echo '{text}' | {advice} 2>&1 || true")).await;
+            if printed.contains("is committed, but not confirmed by node 3") { Ok(()) } else { Err(printed) }
+        })
+        .await;
+    }
+
+    refusal(&regions, 1, DROP).await;
+    regions.cluster.kill(2);
+    regions.cluster.start_one(2).await;
+    refusal(&regions, 2, DROP).await;
+
+    regions.cluster.start_all().await;
+    apply(&regions.cluster, 1, DROP).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rewind_waits_for_a_region_that_misses_its_switch_and_then_stays_confirmed() {
+    let bucket = Bucket::serve().await;
+    let places = Regions::places().into_iter().take(4).collect();
+    let mut regions = Regions::prepare(places, Duration::from_millis(400), Settings { vnodes: 8, ..bucket.settings() });
+    regions.cluster.begin().await;
+    let cluster = &regions.cluster;
+    operate(cluster, "backup create --wait").await;
+    let backup = operate_json(cluster, "backup status").await.remove(0);
+
+    // A busy machine may cut the link too late.
+    let mut attempts = 1;
+    while !waits_under_a_cut(&regions, backup["backup"].as_str().unwrap()).await {
+        assert!(attempts < 5, "no rewind has waited for node 4");
+        attempts += 1;
+    }
+
+    regions.cut_off("eu").await;
+    apply(cluster, 1, "CREATE KEYSPACE IF NOT EXISTS later").await;
+    let listed = operate_json(cluster, "rewind list --coordinator 1").await;
+    assert_eq!(listed[0]["unconfirmed_nodes"].to_string(), "[]");
+}
+
+/// Rewinds the table, and cuts `eu` off while the switch is on its way there. Returns whether the command waited.
+async fn waits_under_a_cut(regions: &Regions, backup: &str) -> bool {
+    let (cluster, door) = (&regions.cluster, regions.cluster.door(1));
+    let table = async || door.describe().await.unwrap().tables.into_iter().find(|table| table.name == "kv");
+    let (before, has_ended) = (table().await, Cell::new(false));
+    let notes = tempfile::NamedTempFile::new().unwrap();
+    let rewind = async {
+        let options = format!("--backup {backup} --yes --no-undo --no-check --coordinator 1");
+        shell(cluster, &format!("trefoil rewind table app.kv {options} 2>&1 | tee {}", notes.path().display())).await;
+        has_ended.set(true);
+    };
+
+    let cut = async {
+        until("the table switches", async || (table().await != before).then_some(()).ok_or("not yet")).await;
+        regions.cut_off("eu").await;
+        until("the command waits or ends", async || {
+            let printed = std::fs::read_to_string(notes.path()).unwrap();
+            if has_ended.get() || printed.contains("waiting for node 4 to confirm") { Ok(()) } else { Err(printed) }
+        })
+        .await;
+
+        let listed = operate_json(cluster, "rewind list --coordinator 1").await;
+        let is_unconfirmed = listed.iter().any(|rewind| rewind["unconfirmed_nodes"][0] == 4);
+        assert_ne!(has_ended.get(), is_unconfirmed);
+        regions.mend().await;
+        is_unconfirmed
+    };
+    tokio::join!(rewind, cut).1
 }

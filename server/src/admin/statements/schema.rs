@@ -50,10 +50,11 @@ impl Admin {
         // Also after a refusal: a client that is told that a table exists goes on to use it.
         let after = self.log().state();
         let behind = self.applied_everywhere(after.epoch(), APPLY_TIMEOUT).await;
-        if !committed? {
+        let is_changed = committed?;
+        removals.confirm(after.epoch()).await.map_err(|error| self.cql_error(error))?;
+        if !is_changed {
             return Ok(StatementResult::Void.into());
         }
-        removals.confirm(after.epoch()).await.map_err(|error| self.cql_error(error))?;
         warnings.extend(ddl::warnings(&item, &plan, &after));
         warnings.extend(behind.iter().map(|node| format!("node {} has not applied the change yet", node.0)));
         let result = ddl::change(statement, &before).map_or(StatementResult::Void, StatementResult::SchemaChange);

@@ -1,0 +1,76 @@
+//! Remembers what a [`RemovalFence`] needs and the metadata does not keep: the replicas of dropped keyspaces, and the
+//! epochs at which rewinds switched. It is not stored, so it makes assumptions about the time before the node started.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use uuid::Uuid;
+
+use super::RemovalFence;
+use crate::metadata::{ClusterState, Epoch, RewindPhase};
+use crate::model::{Keyspace, KeyspaceId, NodeId};
+
+/// The most dropped keyspaces that are remembered.
+const DROPS_MAX: usize = 256;
+
+/// The removals that one node has seen since it started.
+#[derive(Default)]
+pub struct RemovalHistory {
+    latest: Option<Arc<ClusterState>>,
+    drops: VecDeque<DroppedKeyspace>,
+    switches: BTreeMap<Uuid, Epoch>,
+}
+
+struct DroppedKeyspace {
+    name: String,
+    epoch: Epoch,
+    fence: RemovalFence,
+}
+
+impl RemovalHistory {
+    /// Records the removals since the previous call. Older metadata is ignored.
+    pub fn observe(&mut self, state: &Arc<ClusterState>) {
+        let epoch = state.epoch();
+        if self.latest.as_ref().is_some_and(|latest| latest.epoch() >= epoch) {
+            return;
+        }
+
+        self.switches.retain(|id, _| state.rewind(*id).is_some());
+        for (rewind, _) in state.rewinds().iter().filter(|(_, phase)| *phase == RewindPhase::Complete) {
+            self.switches.entry(rewind.id).or_insert(epoch);
+        }
+
+        let Some(before) = self.latest.replace(state.clone()) else { return };
+        for keyspace in before.keyspaces().filter(|keyspace| state.is_keyspace_dropped(keyspace.id)) {
+            let mut fence = RemovalFence::default();
+            fence.cover_replicas(&before, keyspace);
+            if self.drops.len() == DROPS_MAX {
+                self.drops.pop_front();
+            }
+            self.drops.push_back(DroppedKeyspace { name: keyspace.name.clone(), epoch, fence });
+        }
+    }
+
+    /// The first epoch at which a rewind was seen complete.
+    pub fn switch_of(&self, rewind: Uuid) -> Option<Epoch> {
+        self.switches.get(&rewind).copied()
+    }
+
+    /// Adds the quorums that may still serve a dropped keyspace of this name to `fence`.
+    pub fn cover_dropped(&self, fence: &mut RemovalFence, name: &str, has_applied: impl Fn(NodeId, Epoch) -> bool) {
+        let Some(state) = &self.latest else { return };
+        let mut is_known = state.keyspace_named(name).is_some();
+        for dropped in self.drops.iter().filter(|dropped| dropped.name == name) {
+            is_known = true;
+            if !dropped.fence.gap(|node| has_applied(node, dropped.epoch)).is_empty() {
+                fence.include(&dropped.fence);
+            }
+        }
+
+        // A keyspace whose drop this node has not seen is assumed to have had a replica in every zone.
+        if !is_known && state.dropped_keyspaces() > self.drops.len() {
+            let assumed = Keyspace { id: KeyspaceId(0), name: name.to_owned(), replication: BTreeMap::new() };
+            fence.cover_replicas(state, &assumed);
+        }
+    }
+}
