@@ -1,7 +1,7 @@
 //! Turns saved reconciled watermarks into purge watermarks.
 //!
 //! Until the reconciled watermark passes an open proposal, that can be committed with its old timestamps. The watermark
-//! says nothing about such a commit. So in a keyspace with proposals, a value is used for purging only after all replicas
+//! says nothing about such a commit. So in a keyspace with proposals, a value is used only after all replicas
 //! have also received everything that was written while it aged.
 
 use std::collections::BTreeSet;
