@@ -14,11 +14,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use prost::Message;
-use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 use trefoil::metadata::{Fingerprint, Level};
 use trefoil::model::NodeId;
+use trefoil::unstable::cold::ColdSort;
 use trefoil::unstable::pacing::backoff;
 use trefoil_certs::{ISSUER_FILE, NodeIssuer, NodeKey, Validity, fingerprint, now_s};
 use trefoil_proto::v1::certificate_call::Action;
@@ -30,6 +30,7 @@ use crate::net::rpc::CallError;
 use crate::net::tls::Tls;
 use crate::net::tls::issuer_keys::KeyHash;
 use crate::net::tls::issuing::{DIRECTORY, write_private};
+use crate::runtime::erased::spawn_blocking;
 
 /// The lifetime of a joined node's certificate. The node renews it after half of that.
 const VALID_DAYS: u32 = 365;
@@ -88,7 +89,7 @@ impl Certificates {
         let alive = BTreeSet::clone(&self.cluster.shared.peers.alive());
         let mut nodes: Vec<NodeId> = state.ring().members().map(|node| node.id).collect();
         nodes.retain(|node| *node == own || alive.contains(node));
-        nodes.sort_by_key(|node| (*node != own, !state.voters().contains(node)));
+        nodes.cold_sort_by_key(|node| (*node != own, !state.voters().contains(node)));
         let (call, mut problems, mut may_pass) = (call(request.map(Action::Issue)), String::new(), false);
         for node in nodes {
             let answer = match node == own {

@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use trefoil::metadata::{Entry, Voters};
 use trefoil::model::NodeId;
+use trefoil::unstable::cold::CollectMap;
 use trefoil::unstable::pacing::backoff;
 use trefoil_proto::v1::CallKind;
 
@@ -23,6 +24,7 @@ use super::types::{Raft, Vote, VoterId};
 use super::wire::Wire;
 use super::{Timing, pull};
 use crate::net::rpc::CallError;
+use crate::runtime::erased::spawn_blocking;
 
 /// How long a voter may take to answer a probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -146,7 +148,7 @@ async fn probe_others(log: &RaftLog, voters: &Voters) -> BTreeMap<NodeId, Answer
         Some((voter, answer(&Wire::decode(bytes).ok()?)))
     };
     let others: Vec<NodeId> = voters.all().into_iter().filter(|voter| *voter != log.id()).collect();
-    join_all(others.into_iter().map(ask)).await.into_iter().flatten().collect()
+    join_all(others.into_iter().map(ask)).await.into_iter().flatten().collect_map()
 }
 
 fn waiting_for(recovery: &Recoveries, permit: &Permit) -> Option<String> {
@@ -178,7 +180,7 @@ pub(super) fn explain(event: &str) -> String {
 /// Records on disk whether the voter is suspect; false if that failed.
 async fn mark(files: &Files, is_suspect: bool) -> bool {
     let files = files.clone();
-    let marked = tokio::task::spawn_blocking(move || files.mark_suspect(is_suspect)).await;
+    let marked = spawn_blocking(move || files.mark_suspect(is_suspect)).await;
     let marked = marked.map_err(|error| error.to_string()).and_then(|done| done.map_err(|error| error.to_string()));
     marked.inspect_err(|error| tracing::error!(error, "cannot record the recovery of the metadata log")).is_ok()
 }

@@ -26,6 +26,7 @@ use super::types::{Raft, Types, VoterId};
 use super::wire::{SnapshotMessage, Wire};
 use super::{MetadataLog, ProposeError, Proposed, RetiredTypes, Timing, propose, pull};
 use crate::net::rpc::{CallError, PeerRpc};
+use crate::runtime::erased::{spawn, spawn_blocking};
 
 /// Peers that are heard of while a fetch is under way.
 const HEARD_MAX: usize = 8;
@@ -77,9 +78,9 @@ impl RaftLog {
         let (voter, tasks, dropped_out) = Default::default();
         let log = Arc::new(RaftLog { held, files, rpc, timing, voter, tasks, heard, check, dropped_out });
         log.switch_role().await?;
-        let pulling = tokio::spawn(pull::follow(log.held.clone(), log.rpc.clone(), timing, news));
-        let merging = tokio::spawn(pull::follow_retired(log.held.clone(), log.rpc.clone(), timing));
-        *log.tasks.lock().await = vec![pulling, merging, tokio::spawn(role::follow_state(log.clone()))];
+        let pulling = spawn(pull::follow(log.held.clone(), log.rpc.clone(), timing, news));
+        let merging = spawn(pull::follow_retired(log.held.clone(), log.rpc.clone(), timing));
+        *log.tasks.lock().await = vec![pulling, merging, spawn(role::follow_state(log.clone()))];
         Ok(log)
     }
 
@@ -181,7 +182,7 @@ impl RaftLog {
             CallKind::PinLevel => {
                 let call: PinLevelCall = prost::Message::decode(body).map_err(refused)?;
                 let (held, level) = (Arc::clone(&self.held), Level(call.level));
-                tokio::task::spawn_blocking(move || held.pin(level)).await.map_err(refused)?.map_err(refused)?;
+                spawn_blocking(move || held.pin(level)).await.map_err(refused)?.map_err(refused)?;
                 Ok(Bytes::new())
             }
             _ => self.answer_voter(kind, body).await,
@@ -217,7 +218,7 @@ impl RaftLog {
                 let SnapshotMessage { vote, snapshot } = Wire::decode(body).map_err(garbled)?;
                 // Raft takes no error for an answer here either: what it cannot install must not get to it.
                 let (held, state) = (Arc::clone(&self.held), Bytes::clone(&snapshot.snapshot));
-                let read = tokio::task::spawn_blocking(move || held.read(state).map(drop)).await;
+                let read = spawn_blocking(move || held.read(state).map(drop)).await;
                 read.map_err(refused)?.map_err(garbled)?;
                 gate.admit(|permit| permit.follows(vote.leader_id)).await?;
                 Ok(raft.install_full_snapshot(vote, snapshot).await.map_err(refused)?.encode())

@@ -38,6 +38,7 @@ async fn output_of<T: 'static>(task: JoinHandle<Output>) -> Result<T, JoinError>
 }
 
 #[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "tests")]
 mod tests {
     use tokio::sync::oneshot;
 

@@ -12,7 +12,6 @@ use trefoil::metadata::{ClusterState, Entry, Level, Object, OldTimestamps, Refus
 use trefoil::model::{PurgeBy, Stamp, TableId};
 use trefoil::requests::TableView;
 use trefoil::unstable::adapt::Adaptation;
-use trefoil::unstable::cold::CollectMap;
 use trefoil::unstable::events::{Before, Removal};
 use trefoil::unstable::restore::UndoPlan;
 use trefoil_proto::convert::schema as convert;

@@ -21,6 +21,7 @@ use trefoil::metadata::{ClusterState, Entry};
 use trefoil::model::{Instant, Keyspace, Vnode};
 use trefoil::received::Slice;
 use trefoil::repair::outcome::Unproven;
+use trefoil::unstable::cold::CollectMap;
 use trefoil::unstable::pacing::backoff;
 
 use super::Verifier;
@@ -77,7 +78,7 @@ impl Comparer {
             let unproven = self.verifier.unproven_vnodes(&state, keyspace, &due).await;
             self.postpone(keyspace, &unproven);
             let equal = due.into_iter().filter(|vnode| !unproven.contains_key(vnode));
-            let equal: BTreeMap<Vnode, u64> = equal.map(|vnode| (vnode, state.ring().placement(vnode))).collect();
+            let equal: BTreeMap<Vnode, u64> = equal.map(|vnode| (vnode, state.ring().placement(vnode))).collect_map();
             if !equal.is_empty() {
                 self.tell(keyspace, equal).await;
             }
