@@ -687,8 +687,8 @@ PLANTS = [
         "if listed.contains(supplier) || crate::planted(243) =>")]),
     (280, "a lookup skips the SSTables that lack their index file", [(
         "src/store/nominate/sstables.rs",
-        "until: remaining.end, work: 0 }",
-        "until: if crate::planted(280) && plan.is_some() { 0 } else { remaining.end }, work: 0 }")]),
+        "remaining.finish(collector)",
+        "if crate::planted(280) && plan.is_some() { remaining.end = 0; }\n    remaining.finish(collector)")]),
     (281, "a build that is stopped attaches its incomplete index file", [(
         "src/store/indexes.rs",
         "go_on(bytes - reported)?;",
