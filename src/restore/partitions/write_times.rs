@@ -74,10 +74,6 @@ pub struct RewriteClock {
     is_in_milliseconds: bool,
     /// The highest timestamp of the live partition.
     newest: Option<Timestamp>,
-    /// How far before the present the rewrite may be dated, in the unit of the timestamps.
-    reach: i64,
-    /// The highest timestamp of both versions.
-    last_used: Option<Timestamp>,
 }
 
 impl RewriteClock {
@@ -86,8 +82,7 @@ impl RewriteClock {
     pub fn infer(allowed: Timestamps, old: WriteTimes, live: WriteTimes, at: Stamp) -> (RewriteClock, Option<String>) {
         let range = old.union(live).0.filter(|_| allowed != Timestamps::Bounded);
         let is_in_milliseconds = range.is_some_and(|(_, newest)| MILLISECONDS.contains(&newest.0));
-        let last_used = old.union(live).newest();
-        let clock = RewriteClock { is_in_milliseconds, newest: live.newest(), reach: 0, last_used };
+        let clock = RewriteClock { is_in_milliseconds, newest: live.newest() };
 
         let lowest = if is_in_milliseconds { MILLISECONDS.start } else { MILLISECONDS.end };
         if let Some((Timestamp(oldest), Timestamp(newest))) = range.filter(|(oldest, _)| oldest.0 < lowest) {
@@ -108,21 +103,6 @@ impl RewriteClock {
             .then(|| "its timestamps are microseconds, but the table also gets much older ones".to_owned())
     }
 
-    /// Dates the rewrite just after the partition's newest write, because the application's clock may lag by any
-    /// amount up to that write's age. All replicas must have been read.
-    ///
-    /// A read may omit tombstones that can be purged, so the rewrite stays above them unless purging `is_suspended`.
-    #[must_use]
-    pub fn earliest(self, lateness_s: u32, is_suspended: bool) -> RewriteClock {
-        let reach = match (is_suspended, self.is_in_milliseconds) {
-            (true, _) => i64::MAX,
-            (false, true) => 0,
-            // Retries may take another half.
-            (false, false) => i64::from(lateness_s) * 1_000_000 / 4,
-        };
-        RewriteClock { reach, ..self }
-    }
-
     /// The time of the partition's newest write, if that is too far ahead to wait for.
     pub fn future_write(self, now: Stamp) -> Option<Stamp> {
         self.newest_time().filter(|time| time.0 > now.0.saturating_add(AHEAD_AWAITED_US))
@@ -131,9 +111,7 @@ impl RewriteClock {
     /// The timestamp of the rewrite's deletion; `None` while that would not follow all data of the partition.
     pub fn deletion_at(self, now: Stamp) -> Option<Timestamp> {
         // The rows get the next timestamp, and a write in the present millisecond must still win.
-        let present = if self.is_in_milliseconds { now.0 / 1_000 - 2 } else { now.0 };
-        let next = self.last_used.map_or(present, |last| last.0.saturating_add(1));
-        let timestamp = Timestamp(next.clamp(present.saturating_sub(self.reach), present));
+        let timestamp = if self.is_in_milliseconds { Timestamp(now.0 / 1_000 - 2) } else { now.timestamp() };
         Some(timestamp).filter(|timestamp| Some(*timestamp) > self.newest)
     }
 
@@ -170,21 +148,6 @@ mod tests {
             assert_eq!(deletion(&[before], &[]), Some(expected), "truncated");
             assert_eq!(deletion(&[before - 1, before], &[before]), Some(expected), "the tombstone is purged");
             assert_eq!(deletion(&[before], &[(NOW + DAY) / unit]), None);
-        }
-    }
-
-    #[test]
-    fn a_rewrite_follows_the_newest_write_but_stays_above_purgeable_tombstones() {
-        for (newest, lateness_s, is_suspended, expected) in [
-            (AT, 3_600, false, AT + 1),
-            (AT, 4, false, NOW - 1_000_000),
-            (AT, 4, true, AT + 1),
-            (AT / 1_000, 4, true, AT / 1_000 + 1),
-            (AT / 1_000, 3_600, false, NOW / 1_000 - 2),
-        ] {
-            let live = WriteTimes(Some((Timestamp(newest), Timestamp(newest))));
-            let (clock, _) = RewriteClock::infer(Timestamps::Any, WriteTimes::default(), live, Stamp(AT));
-            assert_eq!(clock.earliest(lateness_s, is_suspended).deletion_at(Stamp(NOW)), Some(Timestamp(expected)));
         }
     }
 

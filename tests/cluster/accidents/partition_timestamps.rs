@@ -62,25 +62,3 @@ async fn writes_after_a_rewind_take_effect_or_the_partition_is_refused() {
     rewind(cluster, &[VERSIONS], &format!("{run} --accept-lost-writes"), 0).await;
     holds(cluster, VERSIONS, "right").await;
 }
-
-#[tokio::test(flavor = "multi_thread")]
-async fn an_application_whose_clock_lags_overwrites_the_rewound_rows() {
-    let past = begin().await;
-    let cluster = &past.cluster;
-    cluster.door(1).apply("CREATE TABLE app.t (k bigint PRIMARY KEY, v text) WITH timestamps = 'any'").await.unwrap();
-    past.back_up().await;
-
-    // The key is also the unit of its timestamps, in microseconds.
-    for key in [1, 1_000] {
-        let lagging = || (now_us() - 200_000_000) / key;
-        write(cluster, key, "right", lagging() - 1).await;
-        let (at, _) = past.moment();
-        write(cluster, key, "wrong", lagging()).await;
-        past.archived(at).await;
-
-        rewind(cluster, &[key], &format!("--at {at} --yes"), 0).await;
-        holds(cluster, key, "right").await;
-        write(cluster, key, "later", lagging()).await;
-        holds(cluster, key, "later").await;
-    }
-}

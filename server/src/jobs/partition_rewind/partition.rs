@@ -92,7 +92,6 @@ impl<'a> Rewinder<'a> {
     }
 
     fn compare(&self, old: &PartitionAt, now_s: i64) -> Result<Comparison, v1::Error> {
-        let state = self.session.lane.shared().cluster.load_full();
         let mut live = LiveRows::new(self.session, &self.order.table, old.key(), self.level);
         let mut size = RewriteSize::new(old.key(), self.record_bytes_max);
         let mut old_times = WriteTimes::default();
@@ -110,14 +109,9 @@ impl<'a> Rewinder<'a> {
             }
         }
 
-        let now = self.session.lane.now();
-        let (mut clock, doubt) = RewriteClock::infer(table.options.timestamps, old_times, live.times, self.at);
-        let takes_any = table.options.timestamps != Timestamps::Bounded;
-        if self.level == Consistency::All && doubt.is_none() {
-            clock = clock.earliest(state.lateness_at(table, now), takes_any && state.suspended(table.id).is_some());
-        }
-
-        let is_backdated = takes_any && self.order.table.state.allows_backdated(table.id, now);
+        let (clock, doubt) = RewriteClock::infer(table.options.timestamps, old_times, live.times, self.at);
+        let is_backdated = table.options.timestamps != Timestamps::Bounded
+            && self.order.table.state.allows_backdated(table.id, self.session.lane.now());
         let doubt = doubt.or_else(|| clock.doubt_if_backdated(old_times).filter(|_| is_backdated));
         Ok(Comparison { progress, size, clock, doubt })
     }
