@@ -101,6 +101,11 @@ impl ClusterState {
         }
         let mut next = self.clone();
         undo.merges.iter().try_for_each(|(table, version)| next.check_merge(*table, *version))?;
+        if undo.merges.keys().filter_map(|table| self.undo_notices.get(table)).any(|notice| notice.undo != id) {
+            let explanation = "another undo of the same table was started meanwhile; see `trefoil restore status`";
+            return Err(Refusal::new(Reason::InUse, "undo", explanation));
+        }
+
         next.begin_restore_with(&undo.restore, &undo.keyspace_options)?;
         if !undo.merges.is_empty() {
             next.open_for_merge(undo);

@@ -30,7 +30,7 @@ pub struct UndoNotice {
     pub undo: Uuid,
     /// No old write has a later HLC timestamp. `None` if claims are merged with the old rows.
     pub old_through: Option<Stamp>,
-    /// What later writes must exceed, until a quorum has loaded the old rows.
+    /// What later writes must exceed, until a quorum has loaded the old rows or the undo is cancelled.
     pub old: OldTimestamps,
     /// It lapses at this time, unless it is renewed or the undo has begun.
     pub until: Stamp,
@@ -88,7 +88,7 @@ pub(super) fn forget_ended(state: &mut ClusterState) {
     let mut notices = std::mem::take(&mut state.undo_notices);
     notices.retain(|table, notice| {
         let is_comparing = notice.until != UndoNotice::ENDED;
-        if !is_comparing && !loading.contains(table) {
+        if !is_comparing && (!loading.contains(table) || state.is_undo_cancelled(notice.undo)) {
             notice.old = OldTimestamps::default();
         }
         state.tables.contains_key(table) && (is_comparing || state.is_under_undo(*table))

@@ -181,8 +181,12 @@ fn an_announcement_stops_purging_and_bounds_writes_until_a_quorum_has_loaded() {
     let withdrawn = after(&announced, &[announce(UNDO, UndoNotice::ENDED)]);
     assert_eq!((withdrawn.purge_rule(LIVE).0, bounding(&withdrawn, AT)), (Stamp::default(), None));
 
-    let loading = after(&announced, &[entry(&planned(&before, &announced).unwrap()), announce(other, AT), loaded(1)]);
+    let begin = entry(&planned(&before, &announced).unwrap());
+    assert!(tried(&after(&announced, &[announce(other, AT)]), &begin).1.is_err(), "another undo has taken over");
+
+    let loading = after(&announced, &[begin, announce(other, AT), loaded(1)]);
     assert_eq!(bounding(&loading, late), Some(UNDO));
+    assert_eq!(bounding(&after(&loading, &[Entry::RestoreGivenUp(UNDO)]), AT), None);
     assert_eq!(bounding(&after(&loading, &[loaded(2)]), AT), None, "node 3 may be down");
     assert_eq!(UndoNotice::in_force(&after(&loading, &[loaded(2), loaded(3)]), LIVE, AT), None);
 }

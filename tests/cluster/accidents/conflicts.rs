@@ -203,9 +203,30 @@ async fn too_many_conflicts_are_refused_with_a_command_that_keeps_both_sides() {
     let refusal = stage.operator.run(&undo).await.unwrap_err();
     let advice = refusal.split('`').find_map(|part| part.strip_prefix("trefoil ")).expect(&refusal);
     stage.operator.run(&format!("{} --yes", advice.replace("NAME", "old"))).await.unwrap();
-    // The failed undo refuses no writes.
+    // The failed undo has withdrawn its announcement.
     write(3, now - 1).await;
     for (table, value) in [("app.old", 1), ("app.t", 3)] {
         assert_eq!(stage.rows(table).await.as_array().unwrap().iter().filter(|row| row["a"] == value).count(), 20);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_undo_that_would_block_all_writes_needs_consent() {
+    let stage = Stage::begin().await;
+    stage.execute("CREATE TABLE app.t (k int PRIMARY KEY); INSERT INTO app.t (k) VALUES (-1)").await;
+    let ahead = now_us() + 3_600_000_000;
+    for first in (0..4_100).step_by(20) {
+        let keys: Vec<String> = (first..first + 20).map(|key: i32| key.to_string()).collect();
+        stage.execute(&format!("DELETE FROM app.t USING TIMESTAMP {ahead} WHERE k IN ({})", keys.join(", "))).await;
+    }
+    stage.back_up().await;
+    stage.execute("TRUNCATE app.t").await;
+
+    let undo = format!("undo {} --yes", stage.event("app.t was truncated").await);
+    let refusal = stage.operator.run(&undo).await.unwrap_err();
+    assert!(refusal.contains("--block-writes"), "{refusal}");
+    stage.execute("INSERT INTO app.t (k) VALUES (-2)").await;
+
+    stage.operator.run(&format!("{undo} --block-writes")).await.unwrap();
+    assert_eq!(stage.rows("app.t").await, json!([{"k": -2}, {"k": -1}]));
 }

@@ -35,6 +35,9 @@ pub struct Undo {
     /// Undo the rest of a keyspace whose counter tables exist again; they do not get their old counts
     #[arg(long)]
     skip_counters: bool,
+    /// Undo even if old timestamps in the future make a whole table refuse ordinary writes meanwhile
+    #[arg(long)]
+    block_writes: bool,
     /// Which live rows may gain old values; the others stay as they are
     #[arg(long, value_enum, value_name = "ROWS", default_value = "plain")]
     merge: Merge,
@@ -78,6 +81,7 @@ impl Undo {
             skip_damaged: self.skip_damaged,
             merge: merge.into(),
             skip_counters: self.skip_counters,
+            block_writes: self.block_writes,
         };
         if !self.load.yes {
             let plan = once_archived(|| client.plan_undo(request.clone())).await?;

@@ -1,9 +1,10 @@
 //! Keeps an undo announced in the metadata log while it is planned (`src/metadata/undo_notice.rs`).
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
-use trefoil::metadata::{Entry, Level, OldTimestamps, UndoBegun, UndoNotice};
+use trefoil::metadata::{ClusterState, Entry, Level, OldTimestamps, UndoBegun, UndoNotice, apply};
 use trefoil::model::{Stamp, TableId};
 use trefoil_proto::v1;
 
@@ -16,25 +17,19 @@ const MARGIN_US: i64 = 30_000_000;
 
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(30);
 
+/// Dropping it, as when the caller leaves, withdraws it.
 pub(super) struct Announcement<'a> {
-    admin: &'a Admin,
+    admin: &'a Arc<Admin>,
     notices: BTreeMap<TableId, UndoNotice>,
 }
 
 impl<'a> Announcement<'a> {
     pub(super) async fn publish(
-        admin: &'a Admin,
+        admin: &'a Arc<Admin>,
         begun: &UndoBegun,
         old_through: Option<Stamp>,
     ) -> Result<Announcement<'a>, v1::Error> {
-        let undo = begun.restore.restore;
-        let notice = UndoNotice { undo, old_through, old: OldTimestamps::default(), until: UndoNotice::ENDED };
-        let mut notices = BTreeMap::new();
-        if admin.state().level() >= Level::FOUR {
-            notices.extend(begun.merges.keys().map(|table| (*table, notice.clone())));
-        }
-
-        let announcement = Announcement { admin, notices };
+        let announcement = Announcement { admin, notices: notices(&admin.state(), begun, old_through) };
         announcement.commit(Stamp(clock::stamp_us() + NOTICE_US)).await?;
         Ok(announcement)
     }
@@ -76,9 +71,14 @@ impl<'a> Announcement<'a> {
         Err(precondition(format!("{reason}, and has changed nothing; run it again")))
     }
 
-    /// If this fails, the announcement lapses.
-    pub(super) async fn withdraw(&self) {
-        drop(self.commit(UndoNotice::ENDED).await);
+    /// Begins the undo. If the outcome is unknown, the announcement stays until it lapses.
+    pub(super) async fn begin(&mut self, begun: UndoBegun) -> Result<(), v1::Error> {
+        let notices = std::mem::take(&mut self.notices);
+        let result = self.admin.commit_everywhere(Entry::UndoBegun(Box::new(begun)), FEATURE).await;
+        if result.as_ref().is_err_and(|error| error.outcome() == v1::Outcome::NotApplied) {
+            self.notices = notices;
+        }
+        result.map(drop)
     }
 
     async fn renew(&self) -> Result<(), v1::Error> {
@@ -91,8 +91,36 @@ impl<'a> Announcement<'a> {
             return Ok(());
         }
 
-        let mut notices = self.notices.clone();
-        notices.values_mut().for_each(|notice| notice.until = until);
-        self.admin.commit_everywhere(Entry::UndoAnnounced(notices), FEATURE).await.map(drop)
+        self.admin.commit_everywhere(entry(self.notices.clone(), until), FEATURE).await.map(drop)
     }
+}
+
+impl Drop for Announcement<'_> {
+    fn drop(&mut self) {
+        let Some(runtime) = tokio::runtime::Handle::try_current().ok().filter(|_| !self.is_empty()) else { return };
+        let admin = self.admin.clone();
+        let withdrawal = entry(std::mem::take(&mut self.notices), UndoNotice::ENDED);
+        // If this fails, the announcement lapses.
+        runtime.spawn(async move { drop(admin.commit_everywhere(withdrawal, FEATURE).await) });
+    }
+}
+
+/// The state as it would be with the undo announced, for a dry run.
+pub(super) fn as_announced(state: &ClusterState, begun: &UndoBegun) -> ClusterState {
+    apply(state, state.epoch(), &entry(notices(state, begun, None), Stamp(i64::MAX))).0
+}
+
+fn notices(state: &ClusterState, begun: &UndoBegun, old_through: Option<Stamp>) -> BTreeMap<TableId, UndoNotice> {
+    let undo = begun.restore.restore;
+    let notice = UndoNotice { undo, old_through, old: OldTimestamps::default(), until: UndoNotice::ENDED };
+    let mut notices = BTreeMap::new();
+    if state.level() >= Level::FOUR {
+        notices.extend(begun.merges.keys().map(|table| (*table, notice.clone())));
+    }
+    notices
+}
+
+fn entry(mut notices: BTreeMap<TableId, UndoNotice>, until: Stamp) -> Entry {
+    notices.values_mut().for_each(|notice| notice.until = until);
+    Entry::UndoAnnounced(notices)
 }

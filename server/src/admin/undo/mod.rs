@@ -3,6 +3,7 @@
 mod announcement;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -26,7 +27,7 @@ use crate::coordinate::BlockingLane;
 use crate::jobs::restore::instant::record_in;
 use crate::jobs::restore::{Plan, invalid, removed_to_proto};
 use crate::jobs::undo_comparison::{Order, compare, survey};
-use announcement::Announcement;
+use announcement::{Announcement, as_announced};
 
 const FEATURE: &str = "an undo";
 
@@ -35,7 +36,7 @@ const COMMITS_AWAITED: Duration = Duration::from_secs(2);
 
 /// One call that plans or runs an undo.
 pub(crate) struct Undoing<'a> {
-    pub(crate) admin: &'a Admin,
+    pub(crate) admin: &'a Arc<Admin>,
     pub(crate) caller: &'a Call,
     pub(crate) request: v1::UndoRequest,
 }
@@ -67,10 +68,7 @@ impl Undoing<'_> {
         let keeps_claims = matches!(self.request.merge(), v1::UndoMerge::Plain | v1::UndoMerge::None);
         let old_through = planned.told.restore.as_ref().filter(|_| keeps_claims).map(|restore| Stamp(restore.at_us));
         let mut announcement = Announcement::publish(self.admin, &planned.plan.begun, old_through).await?;
-        if let Err(error) = self.complete_plan(&mut planned, &mut announcement, lane).await {
-            announcement.withdraw().await;
-            return Err(error);
-        }
+        self.complete_plan(&mut planned, &mut announcement, lane).await?;
 
         let id = |begun: &RestoreBegun| Bytes::copy_from_slice(begun.restore.as_bytes());
         let restore = id(&planned.plan.begun.restore);
@@ -78,7 +76,7 @@ impl Undoing<'_> {
         if let Some(creating) = planned.creating {
             self.admin.commit_everywhere(Entry::RestoreBegun(creating), FEATURE).await?;
         }
-        self.admin.commit_everywhere(Entry::UndoBegun(Box::new(planned.plan.begun)), FEATURE).await?;
+        announcement.begin(planned.plan.begun).await?;
         Ok(v1::UndoBegan { restore, plan: Some(planned.told), creating_restore })
     }
 
@@ -144,7 +142,7 @@ impl Undoing<'_> {
 
     /// Fails if the metadata log would refuse the undo now, and otherwise returns warnings.
     fn try_entries(&self, Planned { plan, creating, .. }: &Planned) -> Result<Vec<String>, v1::Error> {
-        let mut state = self.admin.state();
+        let mut state = Arc::new(as_announced(&self.admin.state(), &plan.begun));
         if let Some(creating) = creating {
             let entry = Entry::RestoreBegun(creating.clone());
             state = self.admin.try_entry(&state, &entry, (creating.restore, creating.tables.len()))?.0.into();
@@ -165,6 +163,7 @@ impl Undoing<'_> {
         self.check_purged(planned)?;
 
         let old = announcement.during(self.survey(planned, lane.clone())).await?;
+        self.check_blocked(&old, lane.now())?;
         if !old.is_empty() {
             announcement.add_timestamps(old).await?;
             tokio::time::sleep(COMMITS_AWAITED).await;
@@ -259,6 +258,19 @@ impl Undoing<'_> {
             "live rows of {keyspace}.{table} conflict with old ones ({rows_kept}; --plan lists them); {refusal}; or \
              pass `--merge all` to let old values and deletions change those rows"
         ))
+    }
+
+    /// Fails if a whole table would refuse the writes that are dated at the present.
+    fn check_blocked(&self, old: &BTreeMap<TableId, OldTimestamps>, now: Stamp) -> Result<(), v1::Error> {
+        let state = self.admin.state();
+        let mut blocked =
+            old.iter().filter(|(_, old)| old.others > Some(now.timestamp()) && !self.request.block_writes);
+        let Some(view) = blocked.find_map(|(id, _)| TableView::of(&state, *id)) else { return Ok(()) };
+        Err(precondition(format!(
+            "old rows of {} are dated in the future, and could override any write made during the undo; pass \
+             --block-writes to refuse writes with lower timestamps until it ends, or `--merge all` to accept their loss",
+            view.name()
+        )))
     }
 
     fn check_skipped(&self, told: &v1::UndoPlan) -> Result<(), v1::Error> {
