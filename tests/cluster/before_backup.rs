@@ -6,6 +6,7 @@ use trefoil_s3::local::HttpFault;
 
 use crate::bucket::Bucket;
 use crate::cluster::Cluster;
+use crate::door::statement;
 use crate::process::Settings;
 use crate::restore::{Model, Past, delete, empty, rows, text};
 use crate::restore_refusals::{expect, trefoil};
@@ -150,7 +151,8 @@ async fn a_salvage_that_has_less_than_the_latest_time_is_not_called_complete() {
     past.back_up().await;
     kill_node_3(&mut past.cluster).await;
     apply(&past.cluster, "TRUNCATE app.other").await;
-    apply(&past.cluster, "ALTER TABLE app.narrowed DROP IF EXISTS v").await;
+    let (door, alter) = (past.cluster.door(1), statement("ALTER TABLE app.narrowed DROP IF EXISTS v", Quorum));
+    until("the column is dropped", async || door.execute(alter.clone()).await.map_err(text)).await;
     write_archived(&mut past, 1_001, 1).await;
     past.cluster.kill_all();
 
