@@ -106,7 +106,10 @@ async fn interrupted_deletions_do_not_come_back() {
         // As after a long outage, neither the commit log nor hints can deliver the deletions.
         for id in [1, 2] {
             cluster.terminate(id).await;
-            std::fs::remove_dir_all(cluster.node(id).data_directory().join("hints")).unwrap();
+            let hints = cluster.node(id).data_directory().join("hints");
+            if hints.exists() {
+                std::fs::remove_dir_all(hints).unwrap();
+            }
         }
         cluster.start_all().await;
         let mut rows = until("all replicas answer", async || door.scan(All).await.map_err(text)).await;
