@@ -134,7 +134,7 @@ fn knows(cluster: &Cluster, node: NodeId, epoch: Epoch) -> bool {
     applied >= Some(epoch) || state.ring().node(node).is_some_and(|node| node.state == NodeState::Gone)
 }
 
-fn names(nodes: &BTreeSet<NodeId>) -> String {
+pub(super) fn names(nodes: &BTreeSet<NodeId>) -> String {
     let ids: Vec<String> = nodes.iter().map(|node| node.0.to_string()).collect();
     format!("{} {}", if ids.len() == 1 { "node" } else { "nodes" }, ids.join(", "))
 }

@@ -1,4 +1,4 @@
-//! No TRUNCATE or DROP succeeds while a region that cannot learn of it could acknowledge writes.
+//! No TRUNCATE, DROP or undo succeeds while a region that cannot learn of it could acknowledge writes.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -8,10 +8,11 @@ use trefoil_proto::v1::Consistency::{All, LocalQuorum};
 use trefoil_proto::v1::Outcome;
 
 use super::Regions;
+use crate::before_backup::truncate;
 use crate::bucket::Bucket;
 use crate::door::statement;
 use crate::process::{Place, Settings};
-use crate::topology::{operate, operate_json, shell};
+use crate::topology::{operate, operate_json, refused, shell};
 use crate::voters::apply;
 use crate::wait::until;
 
@@ -160,4 +161,20 @@ async fn waits_under_a_cut(regions: &Regions, backup: &str) -> bool {
         is_unconfirmed
     };
     tokio::join!(rewind, cut).1
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_undo_that_a_region_cannot_learn_of_needs_consent() {
+    let bucket = Bucket::serve().await;
+    let places = Regions::places().into_iter().take(4).collect();
+    let mut regions = Regions::prepare(places, Duration::ZERO, Settings { vnodes: 8, ..bucket.settings() });
+    regions.cluster.begin().await;
+    let (cluster, door) = (&regions.cluster, regions.cluster.door(1));
+    until("a row is written", async || door.write(1, 10, All).await.map_err(|error| error.message)).await;
+    operate(cluster, "backup create --wait").await;
+    let undo = format!("undo {} --yes --no-wait --coordinator 1", truncate(cluster).await);
+
+    regions.cut_off("eu").await;
+    refused(cluster, &undo, "nothing was changed: node 4 cannot be reached").await;
+    operate(cluster, &format!("{undo} --merge all")).await;
 }

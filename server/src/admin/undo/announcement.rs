@@ -1,14 +1,16 @@
 //! Keeps an undo announced in the metadata log while it is planned (`src/metadata/undo_notice.rs`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use trefoil::ddl::RemovalFence;
 use trefoil::metadata::{ClusterState, Entry, Level, OldTimestamps, UndoBegun, UndoNotice, apply};
-use trefoil::model::{Stamp, TableId};
+use trefoil::model::{NodeId, Stamp, TableId};
 use trefoil_proto::v1;
 
 use super::{Admin, FEATURE, precondition};
+use crate::admin::removals::names;
 use crate::clock;
 
 /// How long an announcement lasts, and how much of that must be left to commit the next entry, in microseconds.
@@ -16,6 +18,10 @@ const NOTICE_US: i64 = 120_000_000;
 const MARGIN_US: i64 = 30_000_000;
 
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(30);
+
+/// How often, and after what pause, the timestamps are announced again for nodes that may be restarting.
+const RETRIES_MAX: usize = 3;
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
 /// Dropping it, as when the caller leaves, withdraws it.
 pub(super) struct Announcement<'a> {
@@ -39,12 +45,43 @@ impl<'a> Announcement<'a> {
         self.notices.is_empty()
     }
 
-    /// Makes the nodes refuse the writes that the old data could override.
+    /// Makes the nodes refuse the writes that the old data could override. Fails if some would not.
     pub(super) async fn add_timestamps(&mut self, mut old: BTreeMap<TableId, OldTimestamps>) -> Result<(), v1::Error> {
         for (table, notice) in &mut self.notices {
             notice.old = old.remove(table).unwrap_or_default();
         }
-        self.renew().await
+
+        let mut unaware = self.able_to_write(&self.renew().await?);
+        for _ in 0..RETRIES_MAX {
+            if !unaware.is_empty() {
+                tokio::time::sleep(RETRY_PAUSE).await;
+                unaware = self.able_to_write(&self.renew().await?);
+            }
+        }
+        if unaware.is_empty() {
+            return Ok(());
+        }
+
+        Err(precondition(format!(
+            "the undo was refused, and nothing was changed: {} cannot be reached or cannot apply schema changes, and \
+             could acknowledge writes that old rows would override; retry when `trefoil status` shows no such node, \
+             or pass `--merge all` to accept that loss",
+            names(&unaware)
+        )))
+    }
+
+    /// Those of the nodes `behind` that are alive, or that form a quorum of an announced table.
+    fn able_to_write(&self, behind: &[u32]) -> BTreeSet<NodeId> {
+        let (state, mut fence) = (self.admin.state(), RemovalFence::default());
+        // The tables of an undo share one keyspace.
+        if let Some(table) = self.notices.keys().find_map(|id| state.table(*id)) {
+            fence.cover(&state, table.keyspace);
+        }
+
+        let alive = self.admin.shared().peers.alive();
+        let mut nodes = fence.gap(|node| !behind.contains(&node.0));
+        nodes.extend(behind.iter().copied().map(NodeId).filter(|node| alive.contains(node)));
+        nodes
     }
 
     /// Renews the announcement until `work` ends.
@@ -81,17 +118,18 @@ impl<'a> Announcement<'a> {
         result.map(drop)
     }
 
-    async fn renew(&self) -> Result<(), v1::Error> {
+    async fn renew(&self) -> Result<Vec<u32>, v1::Error> {
         self.check()?;
         self.commit(Stamp(clock::stamp_us() + NOTICE_US)).await
     }
 
-    async fn commit(&self, until: Stamp) -> Result<(), v1::Error> {
+    /// Returns the nodes that have not applied the entry.
+    async fn commit(&self, until: Stamp) -> Result<Vec<u32>, v1::Error> {
         if self.is_empty() {
-            return Ok(());
+            return Ok(Vec::new());
         }
 
-        self.admin.commit_everywhere(entry(self.notices.clone(), until), FEATURE).await.map(drop)
+        self.admin.commit_everywhere(entry(self.notices.clone(), until), FEATURE).await.map(|(_, behind)| behind)
     }
 }
 

@@ -163,8 +163,12 @@ impl Undoing<'_> {
         self.check_purged(planned)?;
 
         let old = announcement.during(self.survey(planned, lane.clone())).await?;
-        self.check_blocked(&old, lane.now())?;
-        if !old.is_empty() {
+        if announcement.is_empty() {
+            if let Some(reason) = unannounced_risk(&self.admin.state(), &old, lane.now()) {
+                return Err(precondition(reason));
+            }
+        } else if !old.is_empty() {
+            self.check_blocked(&old, lane.now())?;
             announcement.add_timestamps(old).await?;
             tokio::time::sleep(COMMITS_AWAITED).await;
         }
@@ -209,14 +213,16 @@ impl Undoing<'_> {
         let Some(order) = self.order(planned, &lane)? else { return Ok(BTreeMap::new()) };
         let warnings = &mut planned.told.restore.get_or_insert_default().warnings;
         let state = self.admin.state();
+        let began = lane.now();
+        let found = survey(order, lane).await.inspect_err(self.admin.damage_reporter())?;
         if state.level() < Level::FOUR {
             let text = "below cluster level 4, old rows may override or mix with writes made during the undo";
             warnings.push(format!("{text}; pause conditional writes and those with their own timestamps"));
-            return Ok(BTreeMap::new());
+            warnings.extend(unannounced_risk(&state, &found, began));
+            return Ok(found);
         }
 
-        let now = lane.now().timestamp();
-        let found = survey(order, lane).await.inspect_err(self.admin.damage_reporter())?;
+        let now = began.timestamp();
         for (id, old) in &found {
             let (Some(view), Some(newest)) = (TableView::of(&state, *id), old.others) else { continue };
             if newest > now || state.suspension_count(*id) > 0 || view.table.options.purge_by != PurgeBy::Timestamp {
@@ -305,6 +311,24 @@ impl Undoing<'_> {
     }
 }
 
+/// Why an undo that cannot refuse writes, as below level 4, is likely to override some.
+fn unannounced_risk(state: &Arc<ClusterState>, old: &BTreeMap<TableId, OldTimestamps>, now: Stamp) -> Option<String> {
+    old.iter().find_map(|(id, old)| {
+        let view = TableView::of(state, *id)?;
+        may_override(old, view.table.options.purge_by, now).then(|| {
+            format!(
+                "the timestamps of {} are in the future or do not follow the clock, so old rows could override writes \
+                 made during the undo; run `trefoil upgrade finish` first, or pass `--merge all` to accept that loss",
+                view.name()
+            )
+        })
+    })
+}
+
+fn may_override(old: &OldTimestamps, purge_by: PurgeBy, now: Stamp) -> bool {
+    old.ahead.values().chain(&old.others).any(|newest| *newest > now.timestamp() || purge_by != PurgeBy::Timestamp)
+}
+
 /// The restore of the final contents of what was removed.
 fn restore_request(removal: &Removal, request: &v1::UndoRequest) -> v1::RestoreRequest {
     let (keyspace, name) = (removal.keyspace.clone(), removal.table.clone());
@@ -370,4 +394,22 @@ fn add_rights(caller: &Call, plan: &mut UndoPlan, removal: &Removal, (source, he
 
 fn precondition(text: String) -> v1::Error {
     v1::Error::new(Code::FailedPrecondition, text, v1::Outcome::NotApplied)
+}
+
+#[cfg(test)]
+mod tests {
+    use trefoil::model::{Timestamp, Token};
+
+    use super::*;
+
+    #[test]
+    fn only_future_or_foreign_timestamps_need_an_announcement() {
+        let mut old = OldTimestamps { others: Some(Timestamp(7)), ahead: BTreeMap::new() };
+        assert!(!may_override(&old, PurgeBy::Timestamp, Stamp(8)));
+        assert!(may_override(&old, PurgeBy::Timestamp, Stamp(6)));
+        assert!(may_override(&old, PurgeBy::DeletionTime, Stamp(8)));
+
+        old.ahead.insert(Token(1), Timestamp(9));
+        assert!(may_override(&old, PurgeBy::Timestamp, Stamp(8)));
+    }
 }
