@@ -32,7 +32,7 @@ pub struct UndoNotice {
     pub old_through: Option<Stamp>,
     /// What later writes must exceed, until a quorum has loaded the old rows or the undo is cancelled.
     pub old: OldTimestamps,
-    /// It lapses at this time, unless it is renewed or the undo has begun.
+    /// The metadata leader withdraws it after this time, unless it is renewed or the undo has begun.
     pub until: Stamp,
 }
 
@@ -60,16 +60,31 @@ impl UndoNotice {
     /// The value of `until` after the comparison: the undo has begun, or has failed.
     pub const ENDED: Stamp = Stamp(0);
 
-    /// The notice of a table, if an undo is announced or running.
-    pub fn in_force(state: &ClusterState, table: TableId, now: Stamp) -> Option<&UndoNotice> {
-        state.undo_notices.get(&table).filter(|notice| now <= notice.until || state.is_under_undo(table))
+    /// The notice of a table, if an undo is announced or running. Time does not end it: this node may be cut off from
+    /// others that have begun to load.
+    pub fn in_force(state: &ClusterState, table: TableId) -> Option<&UndoNotice> {
+        state.undo_notices.get(&table)
+    }
+
+    /// The entry that withdraws the notices that were not renewed in time, if there are any.
+    pub fn withdrawal(state: &ClusterState, now: Stamp) -> Option<super::Entry> {
+        let mut lapsed = BTreeMap::new();
+        for (table, notice) in &state.undo_notices {
+            if notice.until != UndoNotice::ENDED && notice.until < now {
+                let old = OldTimestamps::default();
+                lapsed
+                    .insert(*table, UndoNotice { undo: notice.undo, old_through: None, old, until: UndoNotice::ENDED });
+            }
+        }
+        if lapsed.is_empty() { None } else { Some(super::Entry::UndoAnnounced(lapsed)) }
     }
 }
 
 /// A new announcement replaces that of an undo that has not begun, whose node may be dead. That undo then fails.
 pub(super) fn announce(state: &mut ClusterState, notices: &BTreeMap<TableId, UndoNotice>) -> Applied {
     for (table, notice) in notices {
-        let is_own = state.undo_notices.get(table).is_some_and(|known| known.undo == notice.undo);
+        let comparing = state.undo_notices.get(table).filter(|known| known.until != UndoNotice::ENDED);
+        let is_own = comparing.is_some_and(|known| known.undo == notice.undo);
         let is_taken = state.undos().any(|(id, undo)| id != notice.undo && undo.tables.contains(table));
         if !is_taken && (is_own || notice.until != UndoNotice::ENDED) {
             state.undo_notices.insert(*table, notice.clone());

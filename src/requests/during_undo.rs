@@ -4,17 +4,16 @@ use super::changes::Change;
 use super::failure::{Cause, Failure};
 use super::operation::TableView;
 use crate::metadata::{ClusterState, UndoNotice};
-use crate::model::{Stamp, Timestamp, Token};
+use crate::model::{Timestamp, Token};
 
-/// Fails, without effect, if the partition's old data may reach one of the `timestamps` of a write at `stamp`.
+/// Fails, without effect, if the partition's old data may reach one of the `timestamps` of a write.
 pub(super) fn check_timestamps(
     state: &ClusterState,
     table: &TableView,
     token: Token,
-    stamp: Stamp,
     mut timestamps: impl Iterator<Item = Timestamp>,
 ) -> Result<(), Failure> {
-    let Some(Timestamp(old)) = newest_old(state, table, token, stamp) else { return Ok(()) };
+    let Some(Timestamp(old)) = newest_old(state, table, token) else { return Ok(()) };
     let Some(Timestamp(own)) = timestamps.find(|own| own.0 <= old) else { return Ok(()) };
     Err(Failure::not_applied(Cause::Unavailable(format!(
         "an undo is bringing back rows of {} with timestamps up to {old}, which could override this write at {own}; \
@@ -29,7 +28,7 @@ pub(super) fn timestamps_of(changes: &[Change], default: Timestamp) -> impl Iter
 }
 
 /// The highest timestamp that an undo may bring into a partition. It may have ended since the request read its rows.
-pub(super) fn newest_old(state: &ClusterState, table: &TableView, token: Token, stamp: Stamp) -> Option<Timestamp> {
-    let newest = |state: &ClusterState| UndoNotice::in_force(state, table.table.id, stamp)?.old.of(token);
+pub(super) fn newest_old(state: &ClusterState, table: &TableView, token: Token) -> Option<Timestamp> {
+    let newest = |state: &ClusterState| UndoNotice::in_force(state, table.table.id)?.old.of(token);
     newest(state).max(newest(&table.state))
 }

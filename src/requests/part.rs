@@ -110,7 +110,7 @@ impl<H: Host> Coordinator<'_, H> {
         let part = part.map_err(|error| Failure::not_applied(Cause::Invalid(error.into()))).and_then(|part| {
             let table = TableView::of(self.node.state, part.table).ok_or_else(Failure::table_dropped)?;
             self.node.check_size(part.mutation.len()).map_err(|invalid| table.refuse(invalid))?;
-            check_timestamps(self.node.state, &table, part.token, observed, part.oldest.into_iter())?;
+            check_timestamps(self.node.state, &table, part.token, part.oldest.into_iter())?;
             self.node.check_backpressure(&table).map(|()| part)
         });
         match part {

@@ -162,7 +162,7 @@ impl<H: Host> Coordinator<'_, H> {
             Err(no_stamp) => return self.node.host.finish_write(writer, Err(no_stamp.into())),
         };
         let timestamps = timestamps_of(changes, request.default_timestamp.unwrap_or(guard.stamp.timestamp()));
-        let checked = check_timestamps(self.node.state, table, request.key.token(), guard.stamp, timestamps);
+        let checked = check_timestamps(self.node.state, table, request.key.token(), timestamps);
         if let Err(failure) = checked {
             return self.node.host.finish_write(writer, Err(failure));
         }

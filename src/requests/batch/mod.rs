@@ -205,7 +205,7 @@ impl<H: Host> Context<'_, H> {
         self.write_op(level, &table, &table.route(key.token()))?;
         let request_id = if request_id.is_empty() { batch_id } else { &request_id };
         let context = WriteContext { table: &table.table, stamp, default_timestamp, request_id };
-        check_timestamps(self.state, &table, key.token(), stamp, timestamps_of(&changes, context.timestamp()))?;
+        check_timestamps(self.state, &table, key.token(), timestamps_of(&changes, context.timestamp()))?;
         let (mutation, warnings) = self.build_mutation(&context, key, changes).map_err(|error| table.refuse(error))?;
         let mut out = Vec::new();
         encode_mutation(&mutation, &mut out);

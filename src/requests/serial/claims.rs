@@ -20,9 +20,9 @@ pub(super) fn replacing_old_rows(
 ) -> Mutation {
     let table = &read.table.table;
     // The undo may have ended between the read and now.
-    let returning = |state: &ClusterState| UndoNotice::in_force(state, table.id, stamp)?.old_through;
+    let returning = |state: &ClusterState| UndoNotice::in_force(state, table.id)?.old_through;
     let Some(Stamp(removed)) = returning(state).or(returning(&read.table.state)) else { return mutation };
-    let newest = newest_old(state, &read.table, mutation.key.token(), stamp).map_or(removed, |old| old.0.max(removed));
+    let newest = newest_old(state, &read.table, mutation.key.token()).map_or(removed, |old| old.0.max(removed));
 
     // It must not be backdated, nor cover the write itself.
     let earliest = stamp.0.saturating_sub(i64::from(state.lateness_at(table, stamp)) * 1_000_000 / 2);

@@ -152,7 +152,7 @@ impl<H: Host> Context<'_, H> {
         }
 
         let changes = deletions_first(changes, stamp).map_err(refuse)?;
-        check_timestamps(self.state, table, key.token(), stamp, timestamps_of(&changes, stamp.timestamp()))?;
+        check_timestamps(self.state, table, key.token(), timestamps_of(&changes, stamp.timestamp()))?;
 
         let request_id = &request_id(self.host.id(), stamp);
         let context = WriteContext { table: &table.table, stamp, default_timestamp: None, request_id };

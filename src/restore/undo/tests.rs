@@ -169,26 +169,29 @@ fn an_announcement_stops_purging_and_bounds_writes_until_a_quorum_has_loaded() {
         let old = OldTimestamps { others: Some(Timestamp(7)), ahead: BTreeMap::new() };
         Entry::UndoAnnounced(BTreeMap::from([(LIVE, UndoNotice { undo, old_through: None, old, until })]))
     };
-    let bounding = |state: &ClusterState, now| {
-        UndoNotice::in_force(state, LIVE, now).filter(|notice| notice.old.others.is_some()).map(|notice| notice.undo)
+    let bounding = |state: &ClusterState| {
+        UndoNotice::in_force(state, LIVE).filter(|notice| notice.old.others.is_some()).map(|notice| notice.undo)
     };
     let (before, other, late) = (with_table(&[]), Uuid::nil(), Stamp(AT.0 + 1));
     let entries = [truncate(LIVE), announce(other, AT), announce(UNDO, AT), announce(other, UndoNotice::ENDED)];
     let announced = after(&after(&before, &[Entry::LevelRaised(Level::FOUR)]), &entries);
     assert_eq!(announced.purge_rule(LIVE).0, AT);
-    assert_eq!([AT, late].map(|now| bounding(&announced, now)), [Some(UNDO), None]);
+    assert_eq!(bounding(&announced), Some(UNDO));
+    assert_eq!(UndoNotice::withdrawal(&announced, AT), None);
 
-    let withdrawn = after(&announced, &[announce(UNDO, UndoNotice::ENDED)]);
-    assert_eq!((withdrawn.purge_rule(LIVE).0, bounding(&withdrawn, AT)), (Stamp::default(), None));
+    let withdrawal = || UndoNotice::withdrawal(&announced, late).unwrap();
+    let withdrawn = after(&announced, &[withdrawal()]);
+    assert_eq!((withdrawn.purge_rule(LIVE).0, bounding(&withdrawn)), (Stamp::default(), None));
 
     let begin = entry(&planned(&before, &announced).unwrap());
     assert!(tried(&after(&announced, &[announce(other, AT)]), &begin).1.is_err(), "another undo has taken over");
 
-    let loading = after(&announced, &[begin, announce(other, AT), loaded(1)]);
-    assert_eq!(bounding(&loading, late), Some(UNDO));
-    assert_eq!(bounding(&after(&loading, &[Entry::RestoreGivenUp(UNDO)]), AT), None);
-    assert_eq!(bounding(&after(&loading, &[loaded(2)]), AT), None, "node 3 may be down");
-    assert_eq!(UndoNotice::in_force(&after(&loading, &[loaded(2), loaded(3)]), LIVE, AT), None);
+    let loading = after(&announced, &[begin, announce(other, AT), withdrawal(), loaded(1)]);
+    assert_eq!(bounding(&loading), Some(UNDO));
+    assert_eq!(UndoNotice::withdrawal(&loading, late), None);
+    assert_eq!(bounding(&after(&loading, &[Entry::RestoreGivenUp(UNDO)])), None);
+    assert_eq!(bounding(&after(&loading, &[loaded(2)])), None, "node 3 may be down");
+    assert_eq!(UndoNotice::in_force(&after(&loading, &[loaded(2), loaded(3)]), LIVE), None);
 }
 
 #[test]

@@ -99,7 +99,8 @@ impl<'a> Announcement<'a> {
     pub(super) fn check(&self) -> Result<(), v1::Error> {
         let state = self.admin.state();
         let soon = Stamp(clock::stamp_us() + MARGIN_US);
-        let holder = |table: TableId| UndoNotice::in_force(&state, table, soon).map(|notice| notice.undo);
+        let holder =
+            |table: TableId| UndoNotice::in_force(&state, table).filter(|it| soon <= it.until).map(|it| it.undo);
         if self.notices.iter().all(|(table, own)| holder(*table) == Some(own.undo)) {
             return Ok(());
         }

@@ -20,6 +20,7 @@ mod driver;
 mod extras;
 mod hold;
 pub(crate) mod instant;
+mod lapsed_undos;
 mod origins;
 mod plan;
 pub(crate) mod precheck;
@@ -55,6 +56,7 @@ pub(crate) async fn run(context: Arc<RestoreContext>) {
         driver::run(context.clone()),
         catch_up::run(context.clone()),
         damage_reports::run(context.clone()),
+        lapsed_undos::run(context.clone()),
         precheck::expire_pins(context.clone()),
         hold::run(context)
     );
