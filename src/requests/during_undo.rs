@@ -17,7 +17,8 @@ pub(super) fn check_timestamps(
     let Some(Timestamp(own)) = timestamps.find(|own| own.0 <= old) else { return Ok(()) };
     Err(Failure::not_applied(Cause::Unavailable(format!(
         "an undo is bringing back rows of {} with timestamps up to {old}, which could override this write at {own}; \
-         retry after the undo or with a higher timestamp, or end the undo with `trefoil restore cancel`",
+         retry after the undo or with a higher timestamp, or end the undo with `trefoil restore cancel`, which \
+         accepts that the rows loaded until all nodes stop override such writes",
         table.name()
     ))))
 }

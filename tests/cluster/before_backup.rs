@@ -176,7 +176,8 @@ async fn a_table_is_left_out_only_with_consent_and_a_salvage_has_it_despite_a_ca
     });
     let began = eventually(&past.cluster, &format!("undo {event} --merge all --yes --no-wait --json"), "running").await;
     let began: Json = serde_json::from_str(&began).unwrap();
-    expect(&past.cluster, &format!("restore cancel {}", began["restore"].as_str().unwrap()), 0, &[]).await;
+    expect(&past.cluster, &format!("restore cancel {}", began["restore"].as_str().unwrap()), 0, &["later writes"])
+        .await;
     write(&mut past, 1_000).await;
     eventually(&past.cluster, &format!("restore plan --table app.other --as x --at {}", past.moment().0), "").await;
     past.cluster.kill_all();

@@ -182,7 +182,12 @@ impl RestoreCommand {
                 output::line(&if global.json {
                     json!({ "restore": cancel.restore.to_string(), "state": "given up" }).to_string()
                 } else {
-                    format!("restore {} cancelled; the tables that it had not opened are being dropped", cancel.restore)
+                    format!(
+                        "restore {} cancelled; the tables that it had not opened are being dropped; if it was an \
+                         undo, the old rows that nodes load until they stop remain, and override even later writes \
+                         with lower timestamps",
+                        cancel.restore
+                    )
                 })
             }
         }
