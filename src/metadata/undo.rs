@@ -73,6 +73,11 @@ impl ClusterState {
         self.undos().any(|(_, undo)| undo.tables.contains(&table))
     }
 
+    /// Whether `node` may still load old data into the table.
+    pub(crate) fn is_loading_undo(&self, node: NodeId, table: TableId) -> bool {
+        self.undos().any(|(_, undo)| undo.tables.contains(&table) && undo.pending.contains(&node))
+    }
+
     /// The tables of restores and undos that no quorum has loaded yet. A backup that overlaps this state lacks them.
     #[doc(hidden)]
     pub fn loading_tables(&self) -> BTreeSet<TableId> {

@@ -364,9 +364,11 @@ impl<H: Host> Coordinator<'_, H> {
         }
         match event {
             Event::Page(replica, page, _) => {
-                round
-                    .op
-                    .guard_conflicts(&page, |command, below| conflict_guard(&session.request.table, command, below));
+                let (view, replicas) = (&session.request.table, &round.route.replicas);
+                round.op.guard_conflicts(&page, |command, below| {
+                    let alive = indices(self.node.host.alive(replicas)).map(|at| replicas.nodes[at].node);
+                    conflict_guard(view, command, below, alive)
+                });
                 round.op.page(replica, page, actions);
             }
             Event::Digest(replica, digest, _) => round.op.digest(replica, digest, actions),
@@ -467,10 +469,16 @@ impl<H: Host> Coordinator<'_, H> {
     }
 }
 
-/// All replicas have the writes below a digest bound, unless mutation IDs were lost. Rows of an undo have none.
-fn conflict_guard(view: &TableView, command: &ReadCommand, below: Option<Timestamp>) -> ConflictGuard {
+/// All replicas have the writes below a digest bound, unless mutation IDs were lost. Rows of an undo have none, so
+/// the replicas that are `alive` must have loaded them.
+fn conflict_guard(
+    view: &TableView,
+    command: &ReadCommand,
+    below: Option<Timestamp>,
+    mut alive: impl Iterator<Item = NodeId>,
+) -> ConflictGuard {
     let bits = view.state.ring().vnode_bits();
-    let is_under_undo = view.state.is_under_undo(command.table);
+    let is_under_undo = alive.any(|node| view.state.is_loading_undo(node, command.table));
     let has_ids = |vnode: Vnode| !is_under_undo && view.state.names_tell((view.keyspace.id, vnode));
     let has_all_ids = match &command.target {
         Target::Partition(key) => has_ids(bits.vnode(key.token())),

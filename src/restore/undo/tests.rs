@@ -116,6 +116,7 @@ fn the_table_stays_open_and_purges_nothing_until_every_node_has_loaded() {
     assert_eq!(one.loading_tables(), BTreeSet::from([LIVE]), "a backup may have only the other two copies");
     let quorum = after(&one, &[loaded(2)]);
     assert!(quorum.loading_tables().is_empty());
+    assert_eq!([1, 2, 3].map(|node| quorum.is_loading_undo(NodeId(node), LIVE)), [false, false, true]);
     assert_eq!(tried(&quorum, &merged()).1, Ok(Applied::AlreadySo), "node 3 may still load old rows");
     let done = after(&quorum, &[loaded(3)]);
     assert!(!done.is_undo(UNDO) && done.purge_gate(LIVE) == Stamp(i64::MAX));
