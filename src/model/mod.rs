@@ -78,7 +78,7 @@ pub use schema::{
     Column, ColumnId, ColumnKind, Durability, InternalTable, Keyspace, KeyspaceId, LiveColumns, Order, Table, TableId,
     TableOptions, Timestamps,
 };
-pub(crate) use time::COMMIT_WINDOW_US;
+pub(crate) use time::{COMMIT_WINDOW_US, DOUBT_US_MAX};
 pub use time::{Instant, Stamp, Timestamp};
 pub use token::{Token, TokenRange, Vnode, VnodeBits, fingerprint};
 pub use types::Type;

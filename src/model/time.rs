@@ -22,6 +22,10 @@ impl Timestamp {
 /// reconciled, the commit is on all replicas or will never be.
 pub(crate) const COMMIT_WINDOW_US: i64 = 10_000_000;
 
+/// A Paxos round gives up this long after it has proposed a write, in microseconds. Much later, another proposer might
+/// have finished the write, and its proposal might be purged.
+pub(crate) const DOUBT_US_MAX: i64 = 60_000_000;
+
 /// Microseconds of an origin's hybrid logical clock, strictly rising with the sequence of the mutations it names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Stamp(pub i64);

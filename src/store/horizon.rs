@@ -20,13 +20,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::table::Table;
 use super::view::LiveFile;
 use super::{Content, Store};
-use crate::model::{COMMIT_WINDOW_US, InternalTable, KeyspaceId, PurgeBy, Stamp, TableId, Timestamp, Type, Vnode};
+use crate::model::{
+    COMMIT_WINDOW_US, DOUBT_US_MAX, InternalTable, KeyspaceId, PurgeBy, Stamp, TableId, Timestamp, Type, Vnode,
+};
 
 const MICROS_PER_SECOND: i64 = 1_000_000;
 
-/// The lowest lateness while there are proposals, in microseconds: the commit window, and as much again for replicas
-/// whose watermarks differ.
-const PROPOSAL_LATENESS_US: i64 = 2 * COMMIT_WINDOW_US;
+/// The lowest lateness while there are proposals, in microseconds: the retries of a round, the commit window, and
+/// another window for replicas whose watermarks differ.
+const PROPOSAL_LATENESS_US: i64 = DOUBT_US_MAX + 2 * COMMIT_WINDOW_US;
 
 /// The horizons of one table at one moment.
 pub(super) struct Horizon {

@@ -4,7 +4,7 @@ use super::early_read::EarlyRead;
 use super::proposal::{Ballot, Proposal, ProposalRows};
 use super::proposer::{Phase, Running};
 use crate::coordinator::{Consistency, FailureReason, ReplicaMask, Requirement, bit, indices};
-use crate::model::{COMMIT_WINDOW_US, NodeId, Stamp};
+use crate::model::{COMMIT_WINDOW_US, DOUBT_US_MAX, NodeId, Stamp};
 use crate::requests::Coordinator;
 use crate::requests::failure::{Cause, Failure};
 use crate::requests::host::{Host, SerialMetric};
@@ -14,10 +14,6 @@ use crate::requests::recipient::Caller;
 use crate::requests::route::Route;
 use crate::requests::stamps::NoStamp;
 use crate::requests::wire::{Answer, Body, Message};
-
-/// A round gives up this long after it has proposed a write, in microseconds. Much later, another proposer might
-/// have finished the write, and its proposal might be purged.
-const DOUBT_US_MAX: i64 = 60_000_000;
 
 /// The answers to one prepare.
 pub(super) struct Promises {
@@ -233,9 +229,7 @@ impl<H: Host> Coordinator<'_, H> {
     /// earlier, interrupted attempt to finish it, and lasts until the watermark has settled that attempt.
     fn accept_again(&mut self, proposer: Running<H>, proposal: Proposal, reconciled: Stamp) {
         let lateness_s = self.node.state.lateness_at(&proposer.request.read.table.table, reconciled);
-        // One commit window less than tombstones are kept, because the replicas' watermarks differ.
-        let age_us_max = (i64::from(lateness_s) * 1_000_000 - COMMIT_WINDOW_US).max(COMMIT_WINDOW_US);
-        if proposal.mutation.is_none() || reconciled.0.saturating_sub(proposal.id.stamp.0) <= age_us_max {
+        if proposal.mutation.is_none() || reconciled.0.saturating_sub(proposal.id.stamp.0) <= age_us_max(lateness_s) {
             return self.accept(proposer, proposal);
         }
 
@@ -243,5 +237,24 @@ impl<H: Host> Coordinator<'_, H> {
                        might undo a purged deletion; retry once all replicas have been up for a few minutes (`trefoil \
                        status --replication`)";
         self.fail_round(proposer, &Failure::not_applied(Cause::Unavailable(message.to_owned())));
+    }
+}
+
+/// How far below the reconciled watermark a write can be proposed again. That is one commit window less than tombstones
+/// are kept, because the replicas' watermarks differ.
+fn age_us_max(lateness_s: u32) -> i64 {
+    (i64::from(lateness_s) * 1_000_000 - COMMIT_WINDOW_US).max(DOUBT_US_MAX + COMMIT_WINDOW_US)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_retry_of_a_write_is_settled_once_it_is_too_old_to_adopt() {
+        let last = Ballot { placement: 1, stamp: Stamp(DOUBT_US_MAX) };
+        for lateness_s in [1, 20, 60, 3_600] {
+            assert!(last.is_reconciled(Stamp(age_us_max(lateness_s) + 1)), "{lateness_s}");
+        }
     }
 }

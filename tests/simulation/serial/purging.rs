@@ -56,7 +56,7 @@ fn a_late_conditional_deletion_is_kept_until_every_replica_has_it() {
         }
 
         script.resume(absent);
-        script.run_for(40 * SECOND_US);
+        script.run_for(100 * SECOND_US);
         for node in 0..3 {
             compact(&mut script, node);
             assert_eq!(script.stored(node), None);
