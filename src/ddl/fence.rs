@@ -47,6 +47,11 @@ impl RemovalFence {
         self.groups.extend(other.groups.iter().cloned());
     }
 
+    /// Adds a node that may be the only replica of a vnode.
+    pub(super) fn cover_node(&mut self, node: NodeId) {
+        self.groups.insert(vec![node]);
+    }
+
     pub(super) fn cover_replicas(&mut self, state: &ClusterState, keyspace: &Keyspace) {
         for vnode in state.ring().vnodes() {
             let holders = state.ring().holders_of(keyspace, vnode);

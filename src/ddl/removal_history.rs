@@ -8,7 +8,7 @@ use uuid::Uuid;
 
 use super::RemovalFence;
 use crate::metadata::{ClusterState, Epoch, RewindPhase};
-use crate::model::{Keyspace, KeyspaceId, NodeId};
+use crate::model::NodeId;
 
 /// The most dropped keyspaces that are remembered.
 const DROPS_MAX: usize = 256;
@@ -18,6 +18,9 @@ const DROPS_MAX: usize = 256;
 pub struct RemovalHistory {
     latest: Option<Arc<ClusterState>>,
     drops: VecDeque<DroppedKeyspace>,
+    /// The number of drops that are not in `drops`, and an epoch that includes them all.
+    unknown_drops: usize,
+    unknown_through: Epoch,
     switches: BTreeMap<Uuid, Epoch>,
 }
 
@@ -40,7 +43,7 @@ impl RemovalHistory {
             self.switches.entry(rewind.id).or_insert(epoch);
         }
 
-        let Some(before) = self.latest.replace(state.clone()) else { return };
+        let before = self.latest.replace(state.clone()).unwrap_or_else(|| state.clone());
         for keyspace in before.keyspaces().filter(|keyspace| state.is_keyspace_dropped(keyspace.id)) {
             let mut fence = RemovalFence::default();
             fence.cover_replicas(&before, keyspace);
@@ -48,6 +51,12 @@ impl RemovalHistory {
                 self.drops.pop_front();
             }
             self.drops.push_back(DroppedKeyspace { name: keyspace.name.clone(), epoch, fence });
+        }
+
+        let unknown_drops = state.dropped_keyspaces().saturating_sub(self.drops.len());
+        if unknown_drops > self.unknown_drops {
+            self.unknown_drops = unknown_drops;
+            self.unknown_through = epoch;
         }
     }
 
@@ -67,10 +76,11 @@ impl RemovalHistory {
             }
         }
 
-        // A keyspace whose drop this node has not seen is assumed to have had a replica in every zone.
-        if !is_known && state.dropped_keyspaces() > self.drops.len() {
-            let assumed = Keyspace { id: KeyspaceId(0), name: name.to_owned(), replication: BTreeMap::new() };
-            fence.cover_replicas(state, &assumed);
+        // A keyspace whose drop this node has not seen may have had its only replica on any node.
+        if !is_known && self.unknown_drops > 0 {
+            for node in state.ring().data_nodes().filter(|node| !has_applied(node.id, self.unknown_through)) {
+                fence.cover_node(node.id);
+            }
         }
     }
 }

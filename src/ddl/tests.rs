@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use proptest::prelude::*;
 use uuid::Uuid;
@@ -10,9 +11,9 @@ use uuid::Uuid;
 use super::*;
 use crate::cql::{SCRIPT_MAX_BYTES, Script, Settings, describe_with_options};
 use crate::metadata::{
-    Birth, ClusterState, Entry, Level, Member, Reason, RestoreBegun, RestoredTable, apply, birth_at,
+    Birth, ClusterState, Entry, Epoch, Level, Member, Reason, RestoreBegun, RestoredTable, apply, birth_at,
 };
-use crate::model::{Order, Table, TableId, VnodeBits};
+use crate::model::{NodeId, Order, Table, TableId, VnodeBits};
 use crate::ring::Zone;
 
 const CASSANDRA: &str = include_str!("../../tests/data/cassandra.cql");
@@ -540,5 +541,22 @@ proptest! {
             let text = shown(&run.state);
             prop_assert_eq!(shown(&applied(&cluster(), &text).state), text);
         }
+    }
+}
+
+#[test]
+fn a_drop_from_before_a_restart_needs_only_the_nodes_that_may_have_missed_it() {
+    let dropped = applied(&cluster(), "CREATE KEYSPACE k; DROP KEYSPACE k").state;
+    let at = |index| Epoch { generation: 0, index };
+    let mut history = RemovalHistory::default();
+    for index in [100, 101] {
+        history.observe(&Arc::new(apply(&dropped, at(index), &Entry::NodeStarted(NodeId(1))).0));
+    }
+
+    // The first `silent` nodes were last heard of at this index.
+    for (silent, index, awaited) in [(1, 99, 1), (2, 100, 0)] {
+        let mut fence = RemovalFence::default();
+        history.cover_dropped(&mut fence, "k", |node, epoch| node.0 > silent || epoch <= at(index));
+        assert_eq!(fence.gap(|node| node.0 > silent).len(), awaited);
     }
 }
