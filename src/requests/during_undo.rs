@@ -13,14 +13,27 @@ pub(super) fn check_timestamps(
     token: Token,
     mut timestamps: impl Iterator<Item = Timestamp>,
 ) -> Result<(), Failure> {
-    let Some(Timestamp(old)) = newest_old(state, table, token) else { return Ok(()) };
+    let Some((Timestamp(old), notice)) = bound(state, table, token) else { return Ok(()) };
     let Some(Timestamp(own)) = timestamps.find(|own| own.0 <= old) else { return Ok(()) };
     Err(Failure::not_applied(Cause::Unavailable(format!(
         "an undo is bringing back rows of {} with timestamps up to {old}, which could override this write at {own}; \
-         retry after the undo or with a higher timestamp, or end the undo with `trefoil restore cancel`, which \
-         accepts that the rows loaded until all nodes stop override such writes",
-        table.name()
+         retry after the undo or with a higher timestamp, or {}",
+        table.name(),
+        way_out(notice)
     ))))
+}
+
+/// How to end the undo in its present phase.
+fn way_out(notice: &UndoNotice) -> String {
+    if notice.until != UndoNotice::ENDED {
+        return "interrupt `trefoil undo`, which is still comparing rows; if it has ended, this refusal ends in about \
+                two minutes, provided that this node reaches the metadata leader"
+            .to_owned();
+    }
+    format!(
+        "run `trefoil restore cancel {}`, which accepts that the rows loaded until all nodes stop override such writes",
+        notice.undo
+    )
 }
 
 /// The timestamp of each change.
@@ -30,6 +43,28 @@ pub(super) fn timestamps_of(changes: &[Change], default: Timestamp) -> impl Iter
 
 /// The highest timestamp that an undo may bring into a partition. It may have ended since the request read its rows.
 pub(super) fn newest_old(state: &ClusterState, table: &TableView, token: Token) -> Option<Timestamp> {
-    let newest = |state: &ClusterState| UndoNotice::in_force(state, table.table.id)?.old.of(token);
-    newest(state).max(newest(&table.state))
+    bound(state, table, token).map(|(old, _)| old)
+}
+
+/// The same, with the notice that sets it.
+fn bound<'a>(state: &'a ClusterState, table: &'a TableView, token: Token) -> Option<(Timestamp, &'a UndoNotice)> {
+    let notices = [UndoNotice::in_force(&table.state, table.table.id), UndoNotice::in_force(state, table.table.id)];
+    notices.into_iter().flatten().filter_map(|notice| Some((notice.old.of(token)?, notice))).max_by_key(|(old, _)| *old)
+}
+
+#[cfg(test)]
+mod tests {
+    use uuid::Uuid;
+
+    use super::*;
+    use crate::metadata::OldTimestamps;
+    use crate::model::Stamp;
+
+    #[test]
+    fn cancelling_is_advised_only_once_the_undo_has_begun() {
+        let undo = Uuid::nil();
+        let advice = |until| way_out(&UndoNotice { undo, old_through: None, old: OldTimestamps::default(), until });
+        assert!(advice(Stamp(1)).starts_with("interrupt `trefoil undo`"));
+        assert!(advice(UndoNotice::ENDED).contains(&format!("`trefoil restore cancel {undo}`, which accepts")));
+    }
 }
