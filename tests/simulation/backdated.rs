@@ -49,6 +49,8 @@ pub struct Backdating {
     /// No client reads this table. It may be one that no client reads anyway.
     unread: usize,
     pub audit: MergeAudit,
+    /// When a node last held back purging for logged batches. No merge can start meanwhile.
+    pub held_at_us: u64,
 }
 
 impl Sim {

@@ -28,6 +28,8 @@ pub const SETTLING_US: u64 = 60 * 1_000_000;
 /// So far before the end of all trouble lies, at most, what replicas then know to have in common: what a node promises lies
 /// a minute behind its clock, and its clock a little behind the others.
 const KNOWN_BEHIND_US: i64 = 10 * 1_000_000;
+/// From the end of a hold on purging until all merges are recorded.
+const MERGING_US: u64 = 60_000_000;
 /// From the last serial reads to the inspection.
 const LAST_READS_US: u64 = 5_000_000;
 
@@ -132,6 +134,7 @@ impl Cluster {
             && let Some(event) = self.sim.next()
         {
             match event {
+                Event::Inspect if self.awaits_held_merges() => self.sim.after(1_000_000, Event::Inspect),
                 Event::Inspect if self.sim.shape.is_serial && self.start_last_reads() => {
                     self.sim.after(LAST_READS_US, Event::Inspect);
                 }
@@ -139,6 +142,12 @@ impl Cluster {
                 event => self.happen(event),
             }
         }
+    }
+
+    /// After an outage, purging is held for as long again, so at most for the length of the turmoil.
+    fn awaits_held_merges(&self) -> bool {
+        let held_at_us = self.sim.backdating.held_at_us.min(2 * self.sim.shape.turmoil_us);
+        self.sim.metadata.latest().suspended_tables().next().is_some() && self.sim.now_us < held_at_us + MERGING_US
     }
 
     pub fn happen(&mut self, event: Event) {

@@ -90,6 +90,9 @@ impl Node {
         process.watermarks.rotate(&raised);
         let is_alive = |node| node == node_id(at) || process.liveness.is_alive(node, now);
         let held = process.batch_hold.held(&self.state, is_alive, now);
+        if !held.is_empty() {
+            sim.backdating.held_at_us = sim.now_us;
+        }
         let purgeable = process.exchange.purgeable_except(&held, &process.store.keyspaces_with_proposals(), now);
         let changes: Vec<_> = purgeable.iter().map(|((keyspace, vnode), stamp)| (*keyspace, *vnode, *stamp)).collect();
         if process.store.raise_purged_through(&changes).is_ok() {
