@@ -4,6 +4,7 @@
 //!   settings ─► log, metrics ─► HTTP port (starting: ...) ─► Node::start ─► serving ─► signal ─► Node::stop ─► exit 0
 //! ```
 
+mod fail_stop;
 mod input;
 mod options;
 mod removal;
@@ -102,6 +103,7 @@ pub fn serve_with(options: &ServeOptions, stop_when: StopWhen) -> Result<(), Ser
     let (config, variables) = sources.load()?;
     removal::check(&config.node.data_dir)?;
     start_log(&config.log);
+    fail_stop::install();
     sources.environment().warn_of_ignored();
     if !variables.is_empty() {
         tracing::info!(variables = variables.join(", "), "using settings from the environment");

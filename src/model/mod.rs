@@ -28,6 +28,7 @@ mod duration;
 pub mod fragment;
 pub mod index;
 pub mod inert;
+pub(crate) mod invariant;
 pub mod key;
 pub mod list;
 pub mod lone;
