@@ -251,6 +251,8 @@ impl Store {
             return Ok(false);
         }
         let gone: Vec<_> = gone.into_iter().cloned().collect();
+        gone.iter().for_each(|file| limits.assert_droppable(file, now_s));
+
         self.sync()?;
         let is_done = self.replace_files(table, &gone, self.files.begin(), Vec::new(), Some(limits.gate))?;
         self.compactions.fetch_add(u64::from(is_done), Ordering::Relaxed);

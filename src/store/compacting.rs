@@ -18,6 +18,7 @@ use super::view::LiveFile;
 use crate::Error;
 use crate::compaction::{Action, Cut};
 use crate::model::cold::CollectMap;
+use crate::model::invariant::invariant;
 
 /// So long, in seconds, nothing is tried with files whose compaction failed.
 const ASIDE_S: i64 = 30;
@@ -123,7 +124,12 @@ impl Compacting {
     /// Claims what `choose` chooses; nothing is claimed or given back meanwhile.
     pub(super) fn claim(&self, now_s: i64, choose: impl FnOnce(&Busy) -> Option<Job>) -> Option<Claim<'_>> {
         let _choosing = self.choosing.lock();
-        let (action, table, inputs) = choose(&self.snapshot(now_s).1)?;
+        let busy = self.snapshot(now_s).1;
+        let (action, table, inputs) = choose(&busy)?;
+        for file in &inputs {
+            invariant!(!busy.claimed.contains(&file.meta.id), "SSTable {} is in two compactions", file.meta.id);
+        }
+
         let mut state = self.state.lock();
         state.next += 1;
         let (read, is_cancelled, intermediate) = (Arc::default(), AtomicBool::new(false), OnceLock::new());

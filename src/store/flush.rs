@@ -20,6 +20,7 @@ use std::sync::atomic::Ordering;
 use super::Store;
 use super::change::Change;
 use super::files::{Edit, NewFiles};
+use super::invariants::{assert_log_is_pinned, assert_sets_grow};
 use super::manifest::Manifest;
 use super::table::Table;
 use super::view::{Frozen, LiveFile};
@@ -172,7 +173,12 @@ impl Store {
         replay_from: Position,
         commit: impl FnOnce(&mut Manifest, Vec<Change>) -> Result<()>,
     ) -> Result<()> {
+        if cfg!(debug_assertions) && replay_from.segment > manifest.state().replay_from.segment {
+            assert_log_is_pinned(&self.memory);
+        }
+
         let mut changes = self.memory.names.lock().take_unsaved();
+        assert_sets_grow(manifest.state(), &changes);
         changes.push(Change::ReplayFrom(replay_from));
         commit(manifest, changes.clone()).inspect_err(|_| self.memory.names.lock().not_saved(&changes))
     }

@@ -20,6 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::table::Table;
 use super::view::LiveFile;
 use super::{Content, Store};
+use crate::model::invariant::invariant;
 use crate::model::{
     COMMIT_WINDOW_US, DOUBT_US_MAX, InternalTable, KeyspaceId, PurgeBy, Stamp, TableId, Timestamp, Type, Vnode,
 };
@@ -32,6 +33,7 @@ const PROPOSAL_LATENESS_US: i64 = DOUBT_US_MAX + 2 * COMMIT_WINDOW_US;
 
 /// The horizons of one table at one moment.
 pub(super) struct Horizon {
+    table: TableId,
     purged_through: BTreeMap<Vnode, Stamp>,
     lateness_us: i64,
     awaits_commits: bool,
@@ -81,7 +83,7 @@ impl Horizon {
         let awaits_commits = store.awaits_commits(spec.keyspace, spec.id);
         let lateness_us = i64::from(spec.lateness_s) * MICROS_PER_SECOND;
         let lateness_us = if awaits_commits { lateness_us.max(PROPOSAL_LATENESS_US) } else { lateness_us };
-        Horizon { purged_through, lateness_us, awaits_commits, purge_by, gate }
+        Horizon { table: spec.id, purged_through, lateness_us, awaits_commits, purge_by, gate }
     }
 
     /// The horizon of a vnode, for data whose latest record has the HLC timestamp `newest`.
@@ -111,6 +113,24 @@ impl Horizon {
                 .filter_map(|file| file.sstable.stats().timestamps)
                 .fold(horizon, |lowest, (least, _)| lowest.min(least)),
         )
+    }
+
+    /// Checks a decision to purge a tombstone against the watermark itself, and not the limits derived from it.
+    /// `newest` is the HLC timestamp of the latest record in the tombstone's files.
+    pub(super) fn assert_allows(&self, vnode: Vnode, timestamp: Timestamp, newest: Stamp) {
+        let through = self.purged_through.get(&vnode);
+        let is_open = self.gate == Stamp::default() || through > Some(&self.gate);
+        let is_everywhere = through.is_some_and(|through| match self.purge_by {
+            PurgeBy::Timestamp => timestamp.0 < through.0.saturating_sub(self.lateness_us),
+            PurgeBy::DeletionTime => newest <= *through,
+        });
+        invariant!(
+            is_open && is_everywhere,
+            "table {} purges {timestamp:?} in vnode {}, with watermark {through:?} and gate {:?}",
+            self.table,
+            vnode.0,
+            self.gate
+        );
     }
 
     /// The lowest horizon of a file's vnodes.

@@ -27,6 +27,7 @@ use super::view::{LiveFile, View};
 use crate::Result;
 use crate::commitlog::Position;
 use crate::compaction::least_timestamp;
+use crate::model::invariant::invariant;
 use crate::model::{Direction, PartitionKey, ScanRange, Slice, Stamp, Timestamp, Token, TokenRange, Vnode};
 use crate::sstable::PartitionProbes;
 
@@ -113,6 +114,22 @@ impl<'a> Limits<'a> {
     pub(super) fn is_below_time(&self, file: &LiveFile) -> bool {
         let newest = file.sstable.stats().timestamps.map(|(_, newest)| newest);
         newest.zip(self.of_times(file)).is_some_and(|(newest, limit)| newest < limit)
+    }
+
+    /// Checks a decision to purge a tombstone of the inputs.
+    pub(super) fn assert_purgeable(&self, key: &PartitionKey, timestamp: Timestamp) {
+        invariant!(self.is_relied_on, "table {} purges without a sync of the log", self.table.spec().id);
+        self.horizon.assert_allows(self.store.identity.vnode_bits.vnode(key.token()), timestamp, self.newest);
+    }
+
+    /// Checks a decision to drop a file without reading it.
+    pub(super) fn assert_droppable(&self, file: &LiveFile, now_s: i64) {
+        invariant!(file.may_be_spent(now_s), "SSTable {} is dropped, but has live data", file.meta.id);
+
+        let Some((_, latest)) = file.sstable.stats().timestamps else { return };
+        for vnode in file.sstable.held_vnodes().iter() {
+            self.horizon.assert_allows(vnode, latest, file.meta.stamps.1);
+        }
     }
 
     /// The live files of `view` that the compaction does not read.

@@ -26,6 +26,7 @@ use uuid::Uuid;
 
 use super::change::{Change, State, decode_edit, encode_edit};
 use super::files::SstableDirectory;
+use super::invariants::assert_rewritable;
 use super::steps;
 use crate::codec::frame::{FRAME_HEADER_BYTES, Framed, put_frame, read_frame};
 use crate::codec::varint::Reader;
@@ -164,6 +165,10 @@ impl Manifest {
     }
 
     fn rewrite(&mut self, state: &State) -> Result<()> {
+        if cfg!(debug_assertions) {
+            assert_rewritable(state);
+        }
+
         self.is_last_doubtful = false;
         let new = self.directory.join("MANIFEST.new");
         let tail = self.write_new(&new, state).inspect_err(|_| self.remove(&new))?;

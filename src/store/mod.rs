@@ -79,6 +79,7 @@ mod identity;
 mod index_file;
 mod index_job;
 mod indexes;
+mod invariants;
 mod kway_merge;
 mod lazy_files;
 mod limits;

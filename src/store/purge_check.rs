@@ -160,6 +160,10 @@ impl<'a> PurgeCheck<'a> {
             Precision::Partitions => is_old && self.is_below_limit(partition, timestamp)?,
             Precision::Rows => is_old && self.shadows_nothing(partition, tombstone)?,
         };
+        if goes {
+            self.limits.assert_purgeable(&partition.key, timestamp);
+        }
+
         let is_overdue = !is_old && deleted_s < horizon.0 / 1_000_000;
         let is_far_ahead = timestamp.0 / 1_000_000 > self.now_s.saturating_add(FAR_AHEAD_S);
         self.kept.tombstones += u64::from(!goes);

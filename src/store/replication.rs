@@ -16,6 +16,7 @@ use parking_lot::MutexGuard;
 
 use super::Store;
 use super::change::Change;
+use super::invariants::assert_sets_grow;
 use super::missed::NO_FLOOR;
 use crate::commitlog::{Everywhere, Named, Reading};
 use crate::model::{MutationName, Stamp, Timestamp};
@@ -81,7 +82,10 @@ impl Store {
         }
         let mut set = self.memory.names.lock().of(slice);
         set.union(names);
-        manifest.commit(vec![Change::Received(slice.0, slice.1, set)])?;
+        let changes = vec![Change::Received(slice.0, slice.1, set)];
+        assert_sets_grow(manifest.state(), &changes);
+
+        manifest.commit(changes)?;
         self.memory.names.lock().adopted(slice, names, floor);
         Ok(())
     }

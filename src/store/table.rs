@@ -263,6 +263,13 @@ impl Table {
         active.update_account(&self.view.load());
     }
 
+    /// Whether `unflushed` keeps the log of all its memtables.
+    pub(super) fn pins_its_log(&self, unflushed: &Unflushed) -> bool {
+        let active = self.active.lock();
+        let begin = self.view.load().frozen.first().map(|frozen| frozen.begin).or(active.begin);
+        begin.is_none_or(|begin| unflushed.begin(None).is_some_and(|pinned| pinned <= begin))
+    }
+
     /// Where the log begins that holds what is not in files, counting `flushed` as one; `None` if there is nothing.
     pub(super) fn unflushed_from(&self, flushed: &Arc<Frozen>) -> Option<Position> {
         let active = self.active.lock();

@@ -16,7 +16,9 @@ use uuid::Uuid;
 
 use super::{Files, NewFiles};
 use crate::Result;
-use crate::store::change::Change;
+use crate::model::invariant::invariant;
+use crate::store::change::{Change, State};
+use crate::store::invariants::assert_flushed_in_order;
 use crate::store::manifest::Manifest;
 use crate::store::table::Table;
 use crate::store::view::{Frozen, LiveFile};
@@ -34,6 +36,21 @@ struct Swap {
     flushed: Option<Arc<Frozen>>,
     retired: Vec<Uuid>,
     added: Vec<Arc<LiveFile>>,
+}
+
+impl Swap {
+    /// A retired file need not be listed: a rebuild may have removed a compaction's input. The commit then fails.
+    fn assert_valid(&self, state: &State, changes: &[Change]) {
+        let table = self.table.spec().id;
+        let retired = self.retired.iter().filter_map(|id| state.files.get(id));
+        for meta in retired.chain(self.added.iter().map(|file| &file.meta)) {
+            invariant!(meta.table == table, "SSTable {} belongs to table {}, not to {table}", meta.id, meta.table);
+        }
+
+        if let Some(frozen) = &self.flushed {
+            assert_flushed_in_order(state, changes, &self.table, frozen);
+        }
+    }
 }
 
 impl Edit {
@@ -66,6 +83,8 @@ impl NewFiles {
     /// Commits the edit and swaps the views. Whatever the outcome, the files that it adds leave this set: the manifest
     /// now decides whether they are removed.
     pub(in crate::store) fn publish(&mut self, manifest: &mut Manifest, Edit { changes, swaps }: Edit) -> Result<()> {
+        swaps.iter().for_each(|swap| swap.assert_valid(manifest.state(), &changes));
+
         let added = || swaps.iter().flat_map(|swap| &swap.added).map(|file| file.meta.id);
         for id in added() {
             self.ids.remove(&id);
@@ -82,7 +101,7 @@ impl NewFiles {
         Ok(())
     }
 
-    /// Publishes `added` in place of `retired`, then unlocks the manifest and removes the retired files.
+    /// Publishes `added`, all files of this set, in place of `retired`. Then unlocks the manifest and removes those.
     pub(in crate::store) fn replace(
         mut self,
         mut manifest: MutexGuard<'_, Manifest>,
@@ -90,6 +109,14 @@ impl NewFiles {
         retired: &[Uuid],
         added: Vec<Arc<LiveFile>>,
     ) -> Result<()> {
+        invariant!(
+            self.ids.len() == added.len() && added.iter().all(|file| self.ids.contains(&file.meta.id)),
+            "a compaction of table {} wrote the SSTables {:?}, but publishes {}",
+            table.spec().id,
+            self.ids,
+            added.len()
+        );
+
         let swap = Swap { table: table.clone(), flushed: None, retired: retired.to_vec(), added };
         self.publish(&mut manifest, Edit::default().swap(swap))?;
         drop(manifest);

@@ -34,6 +34,7 @@ mod gone;
 mod groups;
 mod growth;
 mod indexes;
+mod invariants;
 mod law;
 mod load;
 mod ownership;
