@@ -157,6 +157,8 @@ pub fn apply(state: &ClusterState, epoch: Epoch, entry: &Entry) -> (ClusterState
         keyspace_options.retain(|keyspace, _| keyspaces.contains_key(keyspace));
         compared.retain(|(keyspace, _)| keyspaces.contains_key(keyspace));
     }
+
+    super::transition::assert_valid(state, &next, &verdict);
     (next, verdict)
 }
 

@@ -64,6 +64,7 @@ mod suspension;
 #[cfg(test)]
 mod tests;
 mod topology;
+mod transition;
 mod types;
 mod undo;
 mod undo_notice;

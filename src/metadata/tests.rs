@@ -30,6 +30,7 @@ mod restored_types;
 mod rewind;
 mod roles;
 mod suspension;
+mod transition;
 mod types;
 
 fn member(number: u32, region: &str, zone: &str) -> Member {

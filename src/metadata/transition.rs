@@ -1,0 +1,35 @@
+//! What must hold between two successive cluster states, whatever the entry was.
+//!
+//! All nodes apply the same entries, so a failure here stops all of them. Release builds therefore assert only what
+//! would otherwise destroy data: a store removes a table that the state lacks, and a reused ID revives old data.
+
+use super::{Applied, ClusterState, Verdict};
+use crate::model::invariant::invariant;
+
+pub(super) fn assert_valid(before: &ClusterState, after: &ClusterState, verdict: &Verdict) {
+    let epoch = after.epoch;
+    if *verdict != Ok(Applied::Changed) {
+        if cfg!(debug_assertions) {
+            let expected = ClusterState { epoch, ..before.clone() };
+            invariant!(*after == expected, "entry {epoch} changes the cluster state, but reports {verdict:?}");
+        }
+        return;
+    }
+
+    invariant!(after.level >= before.level, "entry {epoch} lowers the cluster level");
+    invariant!(after.next_keyspace >= before.next_keyspace, "entry {epoch} frees a keyspace ID");
+    invariant!(after.next_node >= before.next_node, "entry {epoch} frees a node ID");
+    invariant!(after.dropped.len() >= before.dropped.len(), "entry {epoch} frees a table ID");
+
+    for (id, old) in &before.tables {
+        match after.tables.get(id) {
+            Some(new) => {
+                invariant!(new.next_column >= old.next_column, "entry {epoch} frees a column ID of table {id}")
+            }
+            None => invariant!(after.dropped.contains(id), "entry {epoch} loses table {id} without dropping it"),
+        }
+    }
+    for id in after.tables.keys() {
+        invariant!(!after.dropped.contains(id), "entry {epoch} leaves table {id} both live and dropped");
+    }
+}
