@@ -505,7 +505,7 @@ pub(crate) fn table_specs(state: &ClusterState) -> Vec<TableSpec> {
             compaction: table.options.compaction.clone(),
             clustering: table.clustering_types(),
             columns: table.columns.iter().map(|column| (column.id, column.ty.clone())).collect(),
-            content: if state.restore_of(table.id).is_some() { Content::Loading } else { Content::Whole },
+            content: if state.loads().may_write(table.id) { Content::Whole } else { Content::Loading },
             live: state.live_columns(table.id),
             label: TableLabel {
                 keyspace: state.keyspace(table.keyspace).map(|keyspace| keyspace.name.clone()).unwrap_or_default(),
@@ -522,7 +522,7 @@ fn own_table_specs(state: &ClusterState, node: NodeId) -> Vec<TableSpec> {
     let mut specs = table_specs(state);
     specs
         .iter_mut()
-        .filter(|spec| state.is_catching_up(node, spec.id))
+        .filter(|spec| state.loads().is_filling(node, spec.id))
         .for_each(|spec| spec.content = Content::Loading);
     specs
 }

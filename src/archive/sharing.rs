@@ -204,8 +204,7 @@ fn replicas(state: &ClusterState, (keyspace, vnode): Slice) -> Vec<NodeId> {
 
 /// The tables whose replicas may differ although they have the same mutation IDs.
 fn unsteady_tables(state: &ClusterState) -> BTreeSet<TableId> {
-    let mut tables = state.loading_tables();
-    tables.extend(state.catch_ups().flat_map(|(_, catch_up)| catch_up.tables.iter().copied()));
+    let mut tables: BTreeSet<TableId> = state.loads().iter().flat_map(|(_, load)| load.tables()).copied().collect();
     tables.extend(state.suspended_tables().map(|suspended| suspended.table));
     tables
 }

@@ -194,9 +194,7 @@ impl PendingStates {
         let mut memory = self.memory.lock();
         let last = count.checked_sub(1).and_then(|last| memory.known.get(last));
         let is_kept = last.is_some_and(|Known { state, .. }| {
-            !state.restores().is_empty()
-                || state.tables_to_catch_up(self.identity.node).next().is_some()
-                || state.undos().any(|(_, undo)| undo.pending.contains(&self.identity.node))
+            state.loads().iter().any(|(_, load)| !load.is_open() || load.is_pending(self.identity.node))
                 || !state.loading_tables().is_empty()
         });
         memory.known.drain(..count - usize::from(is_kept)).for_each(|known| self.remove(known.number));

@@ -32,8 +32,7 @@ pub const ORIGIN_TAG: &str = "loading";
 
 /// The loads that some node has not finished, each with its plan and tables.
 pub fn running_loads(state: &ClusterState) -> impl Iterator<Item = (Uuid, &Bytes, &BTreeSet<TableId>)> {
-    let closed = state.restores().iter().map(|(restore, it)| (*restore, &it.plan, &it.tables));
-    closed.chain(state.catch_ups().map(|(restore, it)| (restore, &it.plan, &it.tables)))
+    state.loads().iter().map(|(restore, load)| (restore, load.plan(), load.tables()))
 }
 
 /// Records that a cluster has loaded tables.

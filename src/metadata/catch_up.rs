@@ -22,9 +22,11 @@ use bytes::Bytes;
 use uuid::Uuid;
 
 use super::apply::{Applied, Verdict};
+use super::loads::{Kind, RunningLoads};
 use super::{ClusterState, Entry, Level, parts};
 use crate::Result;
 use crate::codec::varint::{Reader, put_bytes, put_varint};
+use crate::model::cold::CollectMap;
 use crate::model::{KeyspaceId, NodeId, TableId, Vnode};
 
 /// A restore that some nodes have loaded and others have not.
@@ -54,29 +56,28 @@ impl Entry {
 impl ClusterState {
     /// The restores whose tables are open although some nodes have not loaded them.
     pub fn catch_ups(&self) -> impl Iterator<Item = (Uuid, &CatchUp)> {
-        let open = self.catch_ups.iter().filter(|(restore, _)| !self.restores.contains_key(restore));
-        open.map(|(restore, catch_up)| (*restore, catch_up))
+        self.loads.iter().filter_map(|(restore, load)| Some((restore, load.catch_up()?)))
     }
 
     /// The restore with this id, if it is one of [`ClusterState::catch_ups`].
     pub fn catch_up(&self, restore: Uuid) -> Option<&CatchUp> {
-        self.catch_ups.get(&restore).filter(|_| !self.restores.contains_key(&restore))
+        self.loads.get(restore)?.catch_up()
     }
 
     /// The open tables that `node` has not loaded, and so can read only through a base. Those of an undo stay readable.
     pub fn tables_to_catch_up(&self, node: NodeId) -> impl Iterator<Item = TableId> {
-        let pending = self.catch_ups().filter(move |(id, it)| it.pending.contains(&node) && !self.is_undo(*id));
-        pending.flat_map(|(_, catch_up)| catch_up.tables.iter().copied())
+        let pending = self.loads.iter().filter(move |(_, load)| load.is_open() && load.lacks_rows(node));
+        pending.flat_map(|(_, load)| load.tables().iter().copied())
     }
 
     /// Whether `table` is open and `node` has not loaded it.
     pub fn is_catching_up(&self, node: NodeId, table: TableId) -> bool {
-        self.catch_ups().any(|(id, it)| it.pending.contains(&node) && it.tables.contains(&table) && !self.is_undo(id))
+        self.loads.of_table(table).any(|load| load.is_open() && load.lacks_rows(node))
     }
 
     /// Whether an entry has recorded that `node` has loaded a restore that other nodes have not.
     pub fn has_loaded(&self, restore: Uuid, node: NodeId) -> bool {
-        self.catch_ups.get(&restore).is_some_and(|catch_up| !catch_up.pending.contains(&node))
+        self.loads.get(restore).is_some_and(|load| !load.is_pending(node))
     }
 
     /// The entry that records that `node` has loaded a catch-up. That of an undo has no effect once any replica has
@@ -102,8 +103,8 @@ impl ClusterState {
 
     /// Whether the end of this task would begin a catch-up, which the first release does not know.
     pub(super) fn is_first_task_to_end(&self, task: Uuid) -> bool {
-        let mut restores = self.restores.keys().filter(|restore| !self.catch_ups.contains_key(restore));
-        restores.any(|restore| self.ring.nodes().any(|node| task_id(*restore, node.id) == task))
+        let mut untouched = self.loads.iter().filter(|(_, load)| load.progress().is_none());
+        untouched.any(|(restore, _)| self.ring.nodes().any(|node| task_id(restore, node.id) == task))
     }
 
     /// The `absent` nodes that are replicas of a vnode of `tables` in a region where the others are no quorum.
@@ -128,45 +129,36 @@ impl ClusterState {
     /// Records that the task with this id is done, and opens the tables if that completes a quorum.
     pub(super) fn end_task(&mut self, task: Uuid) -> Verdict {
         let nodes: BTreeSet<NodeId> = self.ring.data_nodes().map(|node| node.id).collect();
-        let restores = self.restores.keys().chain(self.catch_ups.keys());
-        let mut tasks = restores.filter_map(|restore| {
-            let base = self.base_of_task_ids(*restore);
-            nodes.iter().find(|node| task_id(base, **node) == task).map(|node| (*restore, *node))
+        let found = self.loads.iter().find_map(|(restore, load)| {
+            let base = self.base_of_task_ids(restore);
+            nodes.iter().find(|node| task_id(base, **node) == task).map(|node| (restore, load, *node))
         });
-        let Some((restore, node)) = tasks.next() else {
+        let Some((restore, load, node)) = found else {
             return Ok(Applied::AlreadySo);
         };
-        let first = || {
-            let known = self.restores.get(&restore)?;
-            Some(CatchUp { plan: known.plan.clone(), tables: known.tables.clone(), pending: nodes })
-        };
-        let Some(mut catch_up) = self.catch_ups.get(&restore).cloned().or_else(first) else {
-            return Ok(Applied::AlreadySo);
-        };
-        if !catch_up.pending.remove(&node) {
+
+        let mut progress = load.progress_among(nodes);
+        if !progress.pending.remove(&node) {
             return Ok(Applied::AlreadySo);
         }
-        if self.needed_for_quorum(&catch_up.tables, &catch_up.pending).is_empty() {
-            self.restores.remove(&restore);
+
+        if !load.is_open() && self.needed_for_quorum(&progress.tables, &progress.pending).is_empty() {
+            self.loads.open(restore, Kind::Restore, progress);
+        } else {
+            self.loads.record(restore, progress);
         }
-        self.catch_ups.insert(restore, catch_up);
         Ok(Applied::Changed)
     }
 
     /// Forgets dropped tables, and restores of which nothing is left to load.
     pub(super) fn forget_finished_catch_ups(&mut self) {
-        let ClusterState { catch_ups, tables, undos, instants, .. } = self;
-        catch_ups.retain(|_, catch_up| {
-            catch_up.tables.retain(|table| tables.contains_key(table));
-            !catch_up.tables.is_empty() && !catch_up.pending.is_empty()
-        });
-        undos.retain(|undo, _| catch_ups.contains_key(undo));
-        instants.retain(|restore| catch_ups.contains_key(restore));
+        self.loads.forget_finished(|table| self.tables.contains_key(table));
     }
 }
 
 /// Appends the catch-ups of a state.
-pub(super) fn put_catch_ups(out: &mut Vec<u8>, catch_ups: &BTreeMap<Uuid, CatchUp>) {
+pub(super) fn put_catch_ups(out: &mut Vec<u8>, loads: &RunningLoads) {
+    let catch_ups = loads.iter().filter_map(|(id, load)| Some((id, load.progress()?))).collect_map();
     put_varint(out, catch_ups.len() as u64);
     for (restore, CatchUp { plan, tables, pending }) in catch_ups {
         out.extend_from_slice(restore.as_bytes());

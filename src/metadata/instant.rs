@@ -10,13 +10,13 @@
 //!
 //! An open instant restore is a [`CatchUp`] whose pending nodes serve reads by merging the backup with their own data.
 
-use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use uuid::Uuid;
 
-use super::{Applied, CatchUp, ClusterState, Entry, Level, Reason, Refusal, Restore, Verdict, parts, restore};
+use super::loads::Kind;
+use super::{Applied, CatchUp, ClusterState, Entry, Level, Reason, Refusal, Verdict, parts, restore};
 use crate::Result;
 use crate::codec::varint::{Reader, put_bytes, put_varint};
 use crate::model::TableId;
@@ -31,37 +31,36 @@ impl ClusterState {
     /// Whether a catch-up is that of an instant restore.
     #[doc(hidden)]
     pub fn is_instant(&self, restore: Uuid) -> bool {
-        self.instants.contains(&restore)
+        self.loads.kind(restore) == Some(Kind::Instant)
     }
 
     /// Whether an instant restore has opened the table, and some node has not loaded it.
     #[doc(hidden)]
     pub fn is_hydrating(&self, table: TableId) -> bool {
-        self.instant_restores().any(|(_, catch_up)| catch_up.tables.contains(&table))
+        self.loads.of_table(table).any(|load| load.kind == Kind::Instant)
     }
 
     /// The open instant restores that some node has not loaded.
     pub(crate) fn instant_restores(&self) -> impl Iterator<Item = (Uuid, &CatchUp)> {
-        self.instants.iter().filter_map(|restore| Some((*restore, self.catch_up(*restore)?)))
+        self.loads.of_kind(Kind::Instant).filter_map(|(restore, load)| Some((restore, load.catch_up()?)))
     }
 
     pub(super) fn open_restore(&mut self, restore: Uuid) -> Verdict {
-        let Some(Restore { plan, tables, .. }) = self.restores.remove(&restore) else { return Ok(Applied::AlreadySo) };
-        let pending = self.ring.data_nodes().map(|node| node.id).collect();
-        self.catch_ups.entry(restore).or_insert(CatchUp { plan, tables, pending });
-        self.instants.insert(restore);
+        let Some(load) = self.loads.get(restore).filter(|load| !load.is_open()) else { return Ok(Applied::AlreadySo) };
+        let progress = load.progress_among(self.ring.data_nodes().map(|node| node.id).collect());
+        self.loads.open(restore, Kind::Instant, progress);
         Ok(Applied::Changed)
     }
 
     pub(super) fn switch_restore(&mut self, restore: Uuid, plan: &Bytes) -> Verdict {
-        let Some(catch_up) = self.catch_ups.get_mut(&restore).filter(|_| self.instants.contains(&restore)) else {
+        let Some(load) = self.loads.get(restore).filter(|load| load.kind == Kind::Instant) else {
             let explanation = "it is not an instant restore that is open and still loading";
             return Err(Refusal::new(Reason::BadOption, format!("restore {restore}"), explanation));
         };
-        if catch_up.plan == *plan {
+        if load.plan() == plan {
             return Ok(Applied::AlreadySo);
         }
-        catch_up.plan = plan.clone();
+        self.loads.switch(restore, plan.clone());
         Ok(Applied::Changed)
     }
 }
@@ -86,18 +85,20 @@ pub(super) fn read_entry(kind: u8, reader: &mut Reader) -> Result<Entry> {
 }
 
 pub(super) fn put_section(out: &mut Vec<u8>, state: &ClusterState) {
-    if !state.instants.is_empty() {
-        put_varint(out, state.instants.len() as u64);
-        state.instants.iter().for_each(|restore| out.extend_from_slice(restore.as_bytes()));
+    let count = state.loads.of_kind(Kind::Instant).count();
+    if count > 0 {
+        put_varint(out, count as u64);
+        state.loads.of_kind(Kind::Instant).for_each(|(restore, _)| out.extend_from_slice(restore.as_bytes()));
     }
 }
 
 pub(super) fn read_section(reader: &mut Reader, state: &mut ClusterState) -> Result<()> {
-    let instants: BTreeSet<Uuid> =
-        parts::ascending(reader, |reader| Ok((parts::uuid(reader)?, ())))?.into_keys().collect();
-    if state.level < Level::THREE || instants.iter().any(|id| state.catch_up(*id).is_none() || state.is_undo(*id)) {
-        return Err(reader.corrupt("an instant restore has no catch-up").into());
+    for id in parts::ascending(reader, |reader| Ok((parts::uuid(reader)?, ())))?.into_keys() {
+        let is_allowed = state.level >= Level::THREE && !state.is_undo(id);
+        let Some(progress) = state.catch_up(id).filter(|_| is_allowed).cloned() else {
+            return Err(reader.corrupt("an instant restore has no catch-up").into());
+        };
+        state.loads.open(id, Kind::Instant, progress);
     }
-    state.instants = instants;
     Ok(())
 }

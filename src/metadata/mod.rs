@@ -44,6 +44,7 @@ mod internal;
 mod join;
 mod level;
 mod limits;
+mod loads;
 mod parts;
 mod purge_rule;
 mod recovery;
@@ -146,15 +147,10 @@ pub struct ClusterState {
     types: UserTypes,
     dropped: BTreeSet<TableId>,
     dropped_columns: Arc<dropped_columns::DroppedColumns>,
-    restores: BTreeMap<Uuid, Restore>,
-    /// Restores that only some nodes have loaded. The tables of those that are not in `restores` are open.
-    catch_ups: BTreeMap<Uuid, CatchUp>,
-    /// The catch-ups that are undos, each with whether it was cancelled.
-    undos: BTreeMap<Uuid, bool>,
+    loads: loads::RunningLoads,
     /// The latest announcement of an undo for each table.
     undo_notices: BTreeMap<TableId, UndoNotice>,
-    /// The catch-ups that are instant restores.
-    instants: BTreeSet<Uuid>,
+    /// The running and the recent rewinds. A record outlives its load, so that the rewind can be undone.
     rewinds: Arc<Vec<(Rewind, RewindPhase)>>,
     started: BTreeSet<NodeId>,
     /// The version of the addresses of each node that has moved.
@@ -332,8 +328,8 @@ impl ClusterState {
                 return broken(format!("table {} has a duplicate or unallocated column ID", table.name));
             }
         }
-        let restored = self.restores.values().flat_map(|restore| &restore.tables);
-        let mut restored = restored.chain(self.catch_ups.values().flat_map(|catch_up| &catch_up.tables));
+        let recorded = self.loads.iter().filter_map(|(_, load)| load.progress()).flat_map(|progress| &progress.tables);
+        let mut restored = self.loads.iter().flat_map(|(_, load)| load.tables()).chain(recorded);
         if let Some(table) = restored.find(|id| self.table(**id).is_none()) {
             return broken(format!("table {table} is being restored but does not exist"));
         }

@@ -55,12 +55,11 @@ impl ClusterState {
 
     /// The purge gate of a table and what it purges by, as the store needs them. That of a dropped table is closed.
     ///
-    /// So is that of a table that some node has yet to load. That node may have loaded a row but not its tombstone, and
-    /// then copy the rest from a replica.
+    /// So is that of an open table that some node has yet to load. The store never purges one that is not open.
     #[doc(hidden)]
     pub fn purge_rule(&self, table: TableId) -> (Stamp, PurgeBy) {
         let closed = (Stamp(i64::MAX), PurgeBy::Timestamp);
-        let is_loading = self.catch_ups().any(|(_, catch_up)| catch_up.tables.contains(&table));
+        let is_loading = self.loads.may_write(table) && !self.loads.may_purge(table);
         let gate = if is_loading { closed.0 } else { self.purge_gate(table) };
         self.table(table).map_or(closed, |known| (gate, known.options.purge_by))
     }

@@ -21,6 +21,7 @@ use bytes::Bytes;
 use uuid::Uuid;
 
 use super::apply::{Applied, Verdict, already, room_for_one};
+use super::loads::Kind;
 use super::refusal::{Reason, Refusal};
 use super::snapshot::{put_table, table};
 use super::validate::{self, KEYSPACES_MAX, TABLES_MAX};
@@ -142,16 +143,16 @@ pub(super) fn restores(reader: &mut Reader) -> Result<BTreeMap<Uuid, Restore>> {
 impl ClusterState {
     /// The restores that are under way.
     pub fn restores(&self) -> &BTreeMap<Uuid, Restore> {
-        &self.restores
+        self.loads.closed()
     }
 
     /// The restore that a table is under.
     pub fn restore_of(&self, table: TableId) -> Option<Uuid> {
-        self.restores.iter().find(|(_, restore)| restore.tables.contains(&table)).map(|(id, _)| *id)
+        self.restores().iter().find(|(_, restore)| restore.tables.contains(&table)).map(|(id, _)| *id)
     }
 
     pub(super) fn begin_restore(&mut self, begun: &RestoreBegun) -> Verdict {
-        if self.restores.contains_key(&begun.restore) {
+        if self.restores().contains_key(&begun.restore) {
             return already(true, format!("restore {}", begun.restore));
         }
         let mut next = self.clone();
@@ -168,7 +169,7 @@ impl ClusterState {
             restore.tables.insert(next.restore_table(table, &grown)?);
             next.index_names();
         }
-        next.restores.insert(begun.restore, restore);
+        next.loads.begin(begun.restore, Kind::Restore, restore);
         *self = next;
         Ok(Applied::Changed)
     }
@@ -272,16 +273,13 @@ impl ClusterState {
     }
 
     pub(super) fn end_restore(&mut self, restore: Uuid) -> Verdict {
-        match (self.restores.remove(&restore), self.catch_ups.remove(&restore)) {
-            (None, None) => self.end_task(restore),
-            _ => Ok(Applied::Changed),
-        }
+        if self.loads.end(restore) { Ok(Applied::Changed) } else { self.end_task(restore) }
     }
 
     /// What the restore has made goes; a keyspace stays if it has other tables by now.
     pub(super) fn give_up_restore(&mut self, restore: Uuid) -> Verdict {
-        let Some(Restore { tables, keyspaces, .. }) = self.restores.remove(&restore) else {
-            return Ok(self.cancel_undo(restore));
+        let Some(Restore { tables, keyspaces, .. }) = self.loads.give_up(restore) else {
+            return Ok(if self.loads.cancel_undo(restore) { Applied::Changed } else { Applied::AlreadySo });
         };
         for id in tables {
             self.tables.remove(&id);

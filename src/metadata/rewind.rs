@@ -21,6 +21,7 @@ use bytes::Bytes;
 use uuid::Uuid;
 
 use super::apply::{Applied, Verdict, already, room_for_one};
+use super::loads::Kind;
 use super::refusal::{Reason, Refusal};
 use super::validate::TABLES_MAX;
 use super::{ClusterState, Entry, KnownTable, Level, Restore};
@@ -144,7 +145,7 @@ impl ClusterState {
 
     pub(super) fn begin_rewind(&mut self, rewind: &Rewind, plan: &Bytes) -> Verdict {
         let (id, subject) = (rewind.id, format!("rewind {}", rewind.id));
-        if self.rewind(id).is_some() || self.restores.contains_key(&id) || self.catch_ups.contains_key(&id) {
+        if self.rewind(id).is_some() || self.loads.get(id).is_some() {
             return already(true, subject);
         }
         let distinct: BTreeSet<TableId> = rewind.tables.iter().map(|table| table.old).collect();
@@ -156,7 +157,7 @@ impl ClusterState {
         next.pause_plan()?;
         rewind.tables.iter().try_for_each(|table| next.stage(table))?;
         let tables = rewind.tables.iter().map(|table| table.new).collect();
-        next.restores.insert(id, Restore { plan: plan.clone(), tables, keyspaces: BTreeSet::new() });
+        next.loads.begin(id, Kind::Rewind, Restore { plan: plan.clone(), tables, keyspaces: BTreeSet::new() });
         let listed = Arc::make_mut(&mut next.rewinds);
         listed.retain(|(other, phase)| {
             *phase == RewindPhase::Loading || rewind.began_at.0.saturating_sub(other.began_at.0) < LISTED_US
@@ -191,7 +192,7 @@ impl ClusterState {
 
     /// Ends the rewinds whose restores have just ended.
     pub(super) fn finish_rewinds(&mut self) {
-        let ended = self.loading_rewinds().filter(|rewind| !self.restores.contains_key(&rewind.id));
+        let ended = self.loading_rewinds().filter(|rewind| self.loads.kind(rewind.id) != Some(Kind::Rewind));
         let ended: Vec<Rewind> = ended.cloned().collect();
         for rewind in ended {
             let is_loaded = rewind.tables.iter().all(|table| self.tables.contains_key(&table.new));
@@ -219,7 +220,7 @@ impl ClusterState {
         let mut replaced = BTreeSet::new();
         let is_valid = self.loading_rewinds().all(|rewind| {
             let new: BTreeSet<TableId> = rewind.tables.iter().map(|table| table.new).collect();
-            self.restores.get(&rewind.id).is_some_and(|restore| restore.tables == new)
+            self.loads.get(rewind.id).is_some_and(|load| load.kind == Kind::Rewind && *load.tables() == new)
                 && rewind.tables.iter().all(|table| {
                     let live = self.table_named(&table.keyspace_name, &table.name);
                     live.is_some_and(|live| live.id == table.old)
@@ -265,6 +266,12 @@ pub(super) fn read_section(reader: &mut Reader, state: &mut ClusterState) -> Res
     let ids: BTreeSet<Uuid> = rewinds.iter().map(|(rewind, _)| rewind.id).collect();
     if state.level < Level::THREE || rewinds.len() > REWINDS_MAX || ids.len() != rewinds.len() {
         return Err(reader.corrupt("the list of rewinds is invalid").into());
+    }
+
+    for (rewind, _) in rewinds.iter().filter(|(_, phase)| *phase == RewindPhase::Loading) {
+        if let Some(restore) = state.restores().get(&rewind.id).cloned() {
+            state.loads.begin(rewind.id, Kind::Rewind, restore);
+        }
     }
     state.rewinds = Arc::new(rewinds);
     Ok(())

@@ -39,7 +39,7 @@ impl ClusterState {
         for entry in entries {
             let step = match entry {
                 Entry::RestoreBegun(begun) | Entry::RestoreBegunWith { begun, .. }
-                    if self.restores.contains_key(&begun.restore) =>
+                    if self.restores().contains_key(&begun.restore) =>
                 {
                     return Ok(Applied::AlreadySo);
                 }

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::catch_up::{catch_ups, put_catch_ups};
+use super::loads::Kind;
 use super::restore::{put_restores, restores};
 use super::{ClusterState, Epoch, KnownTable, Level, Voters, parts, sections, types};
 use crate::codec::varint::{Reader, put_varint};
@@ -69,7 +70,7 @@ impl ClusterState {
             self.types.values().for_each(|definition| types::put_definition(&mut out, definition));
         }
         if version >= FORMAT_VERSION_WITH_RESTORES {
-            put_restores(&mut out, &self.restores);
+            put_restores(&mut out, self.restores());
         }
         if version >= FORMAT_VERSION_WITH_COMPARED {
             put_varint(&mut out, self.compared.len() as u64);
@@ -79,7 +80,7 @@ impl ClusterState {
             }
         }
         if version >= FORMAT_VERSION_WITH_CATCH_UPS {
-            put_catch_ups(&mut out, &self.catch_ups);
+            put_catch_ups(&mut out, &self.loads);
         }
         if version >= FORMAT_VERSION_WITH_LEVEL {
             sections::put(&mut out, self);
@@ -91,10 +92,10 @@ impl ClusterState {
         if self.level > Level::ONE {
             return FORMAT_VERSION_WITH_LEVEL;
         }
-        if !self.catch_ups.is_empty() {
+        if self.loads.iter().any(|(_, load)| load.progress().is_some()) {
             return FORMAT_VERSION_WITH_CATCH_UPS;
         }
-        match (self.compared.is_empty(), self.restores.is_empty(), self.types.is_empty()) {
+        match (self.compared.is_empty(), self.restores().is_empty(), self.types.is_empty()) {
             (false, _, _) => FORMAT_VERSION_WITH_COMPARED,
             (true, false, _) => FORMAT_VERSION_WITH_RESTORES,
             (true, true, false) => FORMAT_VERSION_WITH_TYPES,
@@ -133,11 +134,8 @@ impl ClusterState {
             conflicts: Default::default(),
             limits: Arc::default(),
             settings: Arc::default(),
-            restores: BTreeMap::new(),
-            catch_ups: BTreeMap::new(),
-            undos: BTreeMap::new(),
+            loads: Default::default(),
             undo_notices: BTreeMap::new(),
-            instants: BTreeSet::new(),
             rewinds: Arc::default(),
             compared: BTreeSet::new(),
             suspensions: BTreeMap::new(),
@@ -169,13 +167,17 @@ impl ClusterState {
             self.types = user_types(reader)?;
         }
         if version >= FORMAT_VERSION_WITH_RESTORES {
-            self.restores = restores(reader)?;
+            for (id, restore) in restores(reader)? {
+                self.loads.begin(id, Kind::Restore, restore);
+            }
         }
         if version >= FORMAT_VERSION_WITH_COMPARED {
             self.compared = set(reader, |reader| Ok((KeyspaceId(reader.varint_u32()?), Vnode(reader.varint_u32()?))))?;
         }
         if version >= FORMAT_VERSION_WITH_CATCH_UPS {
-            self.catch_ups = catch_ups(reader)?;
+            for (id, progress) in catch_ups(reader)? {
+                self.loads.record(id, progress);
+            }
         }
         if version >= FORMAT_VERSION_WITH_LEVEL {
             sections::read(reader, self)?;

@@ -20,6 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use uuid::Uuid;
 
+use super::loads::{Kind, Phase};
 use super::{
     Applied, CatchUp, ClusterState, Entry, Level, LimitChange, Quota, Reason, Refusal, RestoreBegun, RoleChange,
     Subject, UndoNotice, Verdict, inert, parts, restore, roles,
@@ -27,6 +28,7 @@ use super::{
 use crate::Result;
 use crate::codec::varint::{Reader, put_varint};
 use crate::codec::wire::Wire;
+use crate::model::cold::CollectMap;
 use crate::model::{InertOptions, NodeId, Stamp, TableId};
 
 /// The kind of [`Entry::UndoBegun`].
@@ -54,37 +56,39 @@ impl ClusterState {
     /// Whether a catch-up merges old data into tables that all nodes keep serving.
     #[doc(hidden)]
     pub fn is_undo(&self, restore: Uuid) -> bool {
-        self.undos.contains_key(&restore)
+        self.loads.kind(restore) == Some(Kind::Undo)
     }
 
     /// Whether the pending nodes of an undo must stop loading.
     #[doc(hidden)]
     pub fn is_undo_cancelled(&self, restore: Uuid) -> bool {
-        self.undos.get(&restore) == Some(&true)
+        self.loads.get(restore).is_some_and(|load| matches!(load.phase, Phase::Cancelled(_)))
     }
 
     /// The undos that some node has not finished.
     pub(crate) fn undos(&self) -> impl Iterator<Item = (Uuid, &CatchUp)> {
-        self.catch_ups().filter(|(restore, _)| self.is_undo(*restore))
+        self.loads.of_kind(Kind::Undo).filter_map(|(undo, load)| Some((undo, load.catch_up()?)))
     }
 
     /// Whether some node may still load old data into the table.
     pub(crate) fn is_under_undo(&self, table: TableId) -> bool {
-        self.undos().any(|(_, undo)| undo.tables.contains(&table))
+        self.loads.of_table(table).any(|load| load.kind == Kind::Undo)
     }
 
     /// Whether `node` may still load old data into the table.
     pub(crate) fn is_loading_undo(&self, node: NodeId, table: TableId) -> bool {
-        self.undos().any(|(_, undo)| undo.tables.contains(&table) && undo.pending.contains(&node))
+        self.loads.of_table(table).any(|load| load.kind == Kind::Undo && load.is_pending(node))
     }
 
     /// The tables of restores and undos that no quorum has loaded yet. A backup that overlaps this state lacks them.
     #[doc(hidden)]
     pub fn loading_tables(&self) -> BTreeSet<TableId> {
-        let open = self.undos().chain(self.instant_restores());
-        let open = open.filter(|(_, it)| !self.needed_for_quorum(&it.tables, &it.pending).is_empty());
-        let restored = self.restores.values().flat_map(|restore| &restore.tables);
-        restored.chain(open.flat_map(|(_, it)| &it.tables)).copied().collect()
+        let loading = self.loads.iter().filter(|(_, load)| match (load.kind, load.catch_up()) {
+            (_, None) => true,
+            (Kind::Restore | Kind::Rewind, Some(_)) => false,
+            (Kind::Instant | Kind::Undo, Some(open)) => !self.needed_for_quorum(&open.tables, &open.pending).is_empty(),
+        });
+        loading.flat_map(|(_, load)| load.tables()).copied().collect()
     }
 
     /// Refuses a table that a restore or an undo is loading, or that a rewind is about to replace.
@@ -101,7 +105,7 @@ impl ClusterState {
 
     pub(super) fn begin_undo(&mut self, undo: &UndoBegun) -> Verdict {
         let id = undo.restore.restore;
-        if self.restores.contains_key(&id) || self.catch_ups.contains_key(&id) {
+        if self.loads.get(id).is_some() {
             return Ok(Applied::AlreadySo);
         }
         let mut next = self.clone();
@@ -141,7 +145,7 @@ impl ClusterState {
     /// Turns the restore that the entry has begun into a catch-up of all nodes.
     fn open_for_merge(&mut self, undo: &UndoBegun) {
         let id = undo.restore.restore;
-        let mut tables = self.restores.remove(&id).map(|restore| restore.tables).unwrap_or_default();
+        let mut tables = self.loads.get(id).map(|load| load.tables().clone()).unwrap_or_default();
         tables.extend(undo.merges.keys());
         tables.iter().for_each(|table| self.suspend_for_undo(*table, undo.until));
         for (_, notice) in self.undo_notices.iter_mut().filter(|(table, _)| tables.contains(*table)) {
@@ -149,30 +153,13 @@ impl ClusterState {
         }
 
         let pending = self.ring.data_nodes().map(|node| node.id).collect();
-        self.catch_ups.insert(id, CatchUp { plan: undo.restore.plan.clone(), tables, pending });
-        self.undos.insert(id, false);
+        self.loads.open(id, Kind::Undo, CatchUp { plan: undo.restore.plan.clone(), tables, pending });
     }
 
     /// Makes a node that must rebuild vnodes load the running undos again.
     pub(super) fn repeat_undos(&mut self, node: NodeId) {
-        if !self.ring.is_member(node) {
-            return;
-        }
-        for (id, undo) in &mut self.catch_ups {
-            if self.undos.get(id) == Some(&false) {
-                undo.pending.insert(node);
-            }
-        }
-    }
-
-    /// The nodes stay pending until each has stopped its task. What they have loaded stays.
-    pub(super) fn cancel_undo(&mut self, undo: Uuid) -> Applied {
-        match self.undos.get_mut(&undo) {
-            Some(is_cancelled) if !*is_cancelled => {
-                *is_cancelled = true;
-                Applied::Changed
-            }
-            _ => Applied::AlreadySo,
+        if self.ring.is_member(node) {
+            self.loads.repeat_undos(node);
         }
     }
 }
@@ -211,16 +198,26 @@ fn grant(reader: &mut Reader) -> Result<RoleChange> {
 }
 
 pub(super) fn put_section(out: &mut Vec<u8>, state: &ClusterState) {
-    if !state.undos.is_empty() {
-        state.undos.put(out);
+    let undos = state.loads.of_kind(Kind::Undo).map(|(id, _)| (id, state.is_undo_cancelled(id))).collect_map();
+    if !undos.is_empty() {
+        undos.put(out);
     }
 }
 
 pub(super) fn read_section(reader: &mut Reader, state: &mut ClusterState) -> Result<()> {
-    state.undos = Wire::read(reader)?;
-    let is_suspended = |undo: &CatchUp| undo.tables.iter().all(|table| state.suspended(*table).is_some());
-    if state.level < Level::THREE || !state.undos.keys().all(|id| state.catch_up(*id).is_some_and(is_suspended)) {
-        return Err(reader.corrupt("an undo has no catch-up, or the purging of its tables is not suspended").into());
+    let undos: BTreeMap<Uuid, bool> = Wire::read(reader)?;
+    for (id, is_cancelled) in undos {
+        let is_suspended = |undo: &CatchUp| undo.tables.iter().all(|table| state.suspended(*table).is_some());
+        let Some(undo) = state.catch_up(id).filter(|undo| state.level >= Level::THREE && is_suspended(undo)).cloned()
+        else {
+            let reason = "an undo has no catch-up, or the purging of its tables is not suspended";
+            return Err(reader.corrupt(reason).into());
+        };
+
+        state.loads.open(id, Kind::Undo, undo);
+        if is_cancelled {
+            state.loads.cancel_undo(id);
+        }
     }
     Ok(())
 }

@@ -68,9 +68,7 @@ impl MergeTask {
             Phase::Joint if is_awaited_by_move(own, state, table, vnode) => None,
             _ => return None,
         };
-        // A restore may still bring tombstones to that replica, and an undo any data.
-        if state.is_under_undo(table) || replicas.nodes.iter().any(|replica| state.is_catching_up(replica.node, table))
-        {
+        if !replicas.nodes.iter().all(|replica| state.loads().may_merge(replica.node, table)) {
             return None;
         }
         let incarnations = replicas.nodes.iter().map(|replica| exchange.incarnation_of(replica.node)).collect();

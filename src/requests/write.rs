@@ -139,9 +139,7 @@ impl<H: Host> Coordinator<'_, H> {
         let route = table.route(request.key.token());
         let is_increment = matches!(request.body, WriteBody::Increment(_));
         // An increment reads the node's own replica first.
-        let cannot_read = is_increment
-            && table.state.is_catching_up(self.node.host.id(), table.table.id)
-            && !table.state.is_hydrating(table.table.id);
+        let cannot_read = is_increment && !table.state.loads().may_read(self.node.host.id(), table.table.id);
         if cannot_read || !self.node.may_coordinate(table.keyspace.id, &route) {
             return self.forward(request, writer, &route);
         }

@@ -105,9 +105,7 @@ impl Admin {
         let alive = self.shared().peers.alive();
         let down: BTreeSet<NodeId> =
             state.ring().data_nodes().map(|node| node.id).filter(|id| !alive.contains(id)).collect();
-        let tables = state.restores().get(&restore).map(|known| &known.tables);
-        let tables = tables.or_else(|| state.catch_up(restore).map(|undo| &undo.tables));
-        let needed = tables.map(|tables| state.needed_for_restore(tables, &down));
+        let needed = state.loads().get(restore).map(|load| state.needed_for_restore(load.tables(), &down));
         let warn = |node: &NodeId| {
             let effect = match needed.as_ref().is_some_and(|needed| needed.contains(node)) {
                 true if state.level() < Level::TWO => "at cluster level 1, the restore waits until it is back",

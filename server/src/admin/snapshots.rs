@@ -90,10 +90,13 @@ impl Admin {
         done.unwrap_or_else(|error| Err(Status::internal(error.to_string())))
     }
 
-    /// Refuses a snapshot of an open table whose restored rows this node has yet to load.
+    /// Refuses a snapshot of a table whose restored rows this node has yet to load. A staged table does not count:
+    /// its live table still has the data.
     fn check_loaded(&self, scope: SnapshotScope) -> Result<(), Status> {
         let state = self.state();
-        let mut pending = state.tables_to_catch_up(self.shared().identity.node).filter_map(|id| state.table(id));
+        let own = self.shared().identity.node;
+        let mut pending =
+            state.tables().filter(|table| !table.is_staged() && !state.loads().may_back_up(own, table.id));
         let missing = pending.find(|table| match scope {
             SnapshotScope::All => true,
             SnapshotScope::Keyspace(id) => table.keyspace == id,

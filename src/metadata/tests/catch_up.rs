@@ -62,7 +62,7 @@ fn dropped_and_truncated_tables_need_no_catching_up() {
     let truncated = after(&dropped, 11, &Entry::TruncateTable { id: TableId(Uuid::from_u128(0x99)), table });
     assert_eq!(truncated.catch_ups().count(), 0);
     let cancelled = after(&loaded(&[("eu", 3)], &[1]), 10, &Entry::RestoreGivenUp(begun().restore));
-    assert!(cancelled.catch_ups.is_empty() && cancelled.is_dropped(T));
+    assert!(cancelled.loads.is_empty() && cancelled.is_dropped(T));
 }
 
 /// The node took its snapshot before it had loaded, and had caught up by the time that its part was written.

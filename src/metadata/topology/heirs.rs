@@ -22,9 +22,7 @@ impl ClusterState {
         if let Some(plan) = &mut self.topology_mut().plan {
             plan.retiring.remove(&node);
         }
-        for catch_up in self.catch_ups.values_mut() {
-            catch_up.pending.remove(&node);
-        }
+        self.loads.excuse(|pending| pending == node);
         self.forget_finished_catch_ups();
     }
 
@@ -48,7 +46,7 @@ impl ClusterState {
     }
 
     fn no_restore(&self, subject: &str) -> Result<(), Refusal> {
-        if self.restores.is_empty() {
+        if self.restores().is_empty() {
             return Ok(());
         }
         Err(Refusal::new(Reason::InUse, subject, "a restore is running; wait until its tables open, or abort it"))

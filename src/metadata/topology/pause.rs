@@ -18,7 +18,7 @@ impl ClusterState {
     /// Whether there is a plan, and it waits for a restore.
     #[doc(hidden)]
     pub fn is_plan_paused(&self) -> bool {
-        self.plan().is_some() && !(self.restores.is_empty() && self.catch_ups.is_empty())
+        self.plan().is_some() && !self.loads.may_move()
     }
 
     /// The vnodes in Learn or Joint, with their placement versions.
@@ -45,8 +45,6 @@ impl ClusterState {
             return;
         }
         let with_data: BTreeSet<NodeId> = self.ring.data_nodes().map(|node| node.id).collect();
-        for catch_up in self.catch_ups.values_mut() {
-            catch_up.pending.retain(|node| with_data.contains(node));
-        }
+        self.loads.excuse(|node| !with_data.contains(&node));
     }
 }

@@ -31,7 +31,7 @@ impl ClusterState {
         }
         self.no_plan("plan")?;
         let refuse = |reason, explanation: &str| Err(Refusal::new(reason, "plan", explanation));
-        if !self.restores.is_empty() || !self.catch_ups.is_empty() {
+        if !self.loads.may_move() {
             return refuse(Reason::InUse, "a restore is running; wait until every node has loaded it");
         }
         if *ring_version != self.ring.version() {

@@ -94,7 +94,7 @@ impl Plan {
 /// The table, if it exists and all its replicas have loaded it.
 fn auditable(state: &ClusterState, keyspace: KeyspaceId, id: TableId) -> Result<&Table, Unproven> {
     let table = state.table(id).filter(|table| table.keyspace == keyspace).ok_or(Unproven::Dropped)?;
-    if state.restore_of(id).is_some() || state.catch_ups().any(|(_, catch_up)| catch_up.tables.contains(&id)) {
+    if !state.loads().is_settled(id) {
         return Err(Unproven::Restoring);
     }
     Ok(table)

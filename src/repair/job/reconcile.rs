@@ -248,7 +248,7 @@ impl Reconcile {
 
 /// Why mutation IDs say nothing about a table at present.
 fn obstacle(state: &ClusterState, table: TableId) -> Option<&'static str> {
-    if state.restore_of(table).is_some() || state.catch_ups().any(|(_, restore)| restore.tables.contains(&table)) {
+    if !state.loads().is_settled(table) {
         return Some(RESTORING);
     }
     state.suspended(table).map(|_| BACKDATED)

@@ -35,7 +35,7 @@ pub(super) const LACKS_TABLES: &str = "it lacks the tables that were being resto
 /// Whether the scope has tables, and restores are loading all of them.
 pub(crate) fn is_all_restoring(scope: Scope, state: &ClusterState) -> bool {
     let tables = tables_in(scope, state);
-    !tables.is_empty() && tables.into_iter().all(|table| state.restore_of(table).is_some())
+    !tables.is_empty() && tables.into_iter().all(|table| !state.loads().may_write(table))
 }
 
 /// The users' tables in a scope.
@@ -118,7 +118,7 @@ impl BackupContext {
         }
         let (intents, state) = (self.archive.intents().await?, self.shared.cluster.load_full());
         // While another restore runs, every backup lacks that one's tables.
-        let is_whole = |it: &Intent| !it.reason.contains(LACKS_TABLES) || !state.restores().is_empty();
+        let is_whole = |it: &Intent| !it.reason.contains(LACKS_TABLES) || !state.loading_tables().is_empty();
         let pause_us = self.archive.settings.absent_after.as_micros() as u64;
         let is_recent = |it: &Intent| it.phase != Phase::Complete && now.0.abs_diff(it.driven_at.0) < pause_us;
         let mut is_due = false;

@@ -32,8 +32,7 @@ impl BackupContext {
         state.level() >= Level::THREE
             && alive.contains(&self.own())
             && alive.len() == state.ring().data_nodes().count()
-            && state.restores().is_empty()
-            && state.catch_ups().count() == 0
+            && state.loads().is_empty()
             && self.archive.unprotected().tables(Stamp(clock::wall_us())).is_empty()
     }
 }

@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use trefoil::backup::{Intent, Scope};
 use trefoil::metadata::{ClusterState, Level};
 use trefoil::model::Stamp;
-use trefoil::unstable::origins::{ORIGIN_TAG, running_loads};
+use trefoil::unstable::origins::ORIGIN_TAG;
 use trefoil_s3::Limits;
 use trefoil_s3::repository::Connect;
 
@@ -55,7 +55,7 @@ pub(super) async fn ensure_base(context: Arc<BackupContext>) {
 /// Whether a load is running, and no full backup is complete or on its way.
 async fn is_base_due(context: &BackupContext) -> Result<bool, StepError> {
     let (archive, state, now) = (&context.archive, context.shared.cluster.load_full(), Stamp(clock::wall_us()));
-    let is_loading = running_loads(&state).next().is_some();
+    let is_loading = !state.loads().is_empty();
     if state.level() < Level::THREE || (!is_loading && archive.unprotected().tables(now).is_empty()) {
         return Ok(false);
     }

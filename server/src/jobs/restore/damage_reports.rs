@@ -28,8 +28,7 @@ pub(super) async fn run(context: Arc<RestoreContext>) {
         reported.retain(|_, at: &mut Instant| at.elapsed() < REPORT_INTERVAL);
 
         let state = context.cluster.state();
-        let mut plans: Vec<_> = state.restores().iter().map(|(id, known)| (*id, &known.plan)).collect();
-        plans.extend(state.catch_ups().map(|(id, catch_up)| (id, &catch_up.plan)));
+        let plans: Vec<_> = state.loads().iter().map(|(id, load)| (id, load.plan())).collect();
         for (restore, plan) in plans {
             let Ok(share) =
                 context.call_task(context.cluster.node(), call(restore, v1::RestoreAction::Look, None)).await

@@ -37,10 +37,8 @@ pub async fn run(context: Arc<RestoreContext>) {
     let mut epochs = context.cluster.log.watch();
     loop {
         let state = context.cluster.state();
-        let mut plans: BTreeMap<Uuid, &Bytes> =
-            state.restores().iter().map(|(id, known)| (*id, &known.plan)).collect_map();
         // A node that catches up reads the same objects, however much later.
-        plans.extend(state.catch_ups().map(|(id, catch_up)| (id, &catch_up.plan)));
+        let plans: BTreeMap<Uuid, &Bytes> = state.loads().iter().map(|(id, load)| (id, load.plan())).collect_map();
         told.retain(|restore, _| plans.contains_key(restore));
         for (restore, plan) in plans.iter().filter(|_| context.cluster.is_lowest_alive()) {
             if told.get(restore).is_some_and(|due| clock::now() < *due) {

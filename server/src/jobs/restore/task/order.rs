@@ -110,10 +110,8 @@ pub(super) struct PlannedLogs {
 
 /// `None`: an earlier build has planned the restore, which fixed nothing.
 pub(super) fn planned_logs(restore: Uuid, state: &ClusterState) -> Result<Option<PlannedLogs>, String> {
-    let plan = state.restores().get(&restore).map(|known| &known.plan);
-    let plan = plan.or_else(|| state.catch_up(restore).map(|catch_up| &catch_up.plan));
-    let plan = plan.ok_or_else(|| format!("restore {restore} is not known to this node yet"))?;
-    let record = v1::RestoreRecord::decode(plan.clone());
+    let load = state.loads().get(restore).ok_or_else(|| format!("restore {restore} is not known to this node yet"))?;
+    let record = v1::RestoreRecord::decode(load.plan().clone());
     let record = record.map_err(|error| format!("cannot decode the plan of restore {restore}: {error}"))?;
     Ok(Some(PlannedLogs::of(&record)?).filter(|planned| !planned.ends.is_empty()))
 }
