@@ -24,6 +24,8 @@ mod catch_up;
 mod instant;
 mod level;
 mod limits;
+mod load_histories;
+mod loads;
 mod purge_rule;
 mod restore;
 mod restored_types;

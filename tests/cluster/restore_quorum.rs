@@ -123,3 +123,18 @@ async fn a_node_copies_from_replicas_what_the_bucket_has_lost_and_without_a_quor
     assert!(past.cluster.node(3).log().contains("copying from other replicas"));
     check_own_copy(&mut past).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_snapshot_of_a_table_that_has_not_opened_is_refused() {
+    let mut past = Past::begin().await;
+    past.live(150).await;
+    past.back_up().await;
+    past.bucket.fail(|request| {
+        (request.method == "GET" && request.path.contains("/obj/")).then_some(HttpFault::Answers(403, "AccessDenied"))
+    });
+    expect(&past.cluster, "restore run --table app.kv --as copy --yes --no-wait", 0, &[]).await;
+
+    let (code, printed) = trefoil(&past.cluster, "snapshot create partial").await;
+    assert!(code != 0 && printed.contains("has not loaded restored table app.copy"), "{printed}");
+    expect(&past.cluster, "snapshot create other --table app.kv", 0, &[]).await;
+}
