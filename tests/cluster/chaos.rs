@@ -9,12 +9,10 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use tokio::task::JoinSet;
 use tokio::time::sleep;
 use trefoil_proto::v1::Consistency::{One, Quorum};
 use trefoil_proto::v1::change::Op;
@@ -22,11 +20,12 @@ use trefoil_proto::v1::{Change, MutateRequest, WholePartition};
 
 use crate::cluster::Cluster;
 use crate::door::{Door, table, write_request};
+use crate::load::{Fate, KV, Load};
 use crate::process::Settings;
 use crate::proxy::Proxies;
 use crate::soak;
 use crate::verify::become_equal;
-use crate::wait::{SOAK_PATIENCE, until_within};
+use crate::wait::SOAK_PATIENCE;
 
 /// Faults per test in the ordinary suite.
 pub const FAULTS: u64 = 12;
@@ -44,27 +43,6 @@ const DELETES_ONE_IN: i64 = 4;
 
 /// The disk of node 3.
 const DISK_BYTES: u64 = 160 << 20;
-
-/// What became of the operations on one key.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct Done {
-    /// The last one that was acknowledged.
-    acknowledged: i64,
-    /// The last one that was begun.
-    begun: i64,
-}
-
-impl Done {
-    /// Whether an answer is possible: of the last operation that was acknowledged, or of one behind it.
-    fn allows(self, found: Option<i64>) -> bool {
-        let shows = |number: i64| if is_deletion(number) { found.is_none() } else { found == Some(number) };
-        (self.acknowledged == 0 && found.is_none()) || (self.acknowledged.max(1)..=self.begun).any(shows)
-    }
-}
-
-fn is_deletion(number: i64) -> bool {
-    number % DELETES_ONE_IN == 0
-}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
@@ -106,7 +84,7 @@ pub async fn loses_nothing_and_brings_nothing_back(soak_name: &str, faults: u64,
     cluster.start_all().await;
     cluster.door(1).apply("CREATE KEYSPACE app").await.unwrap();
     cluster.door(1).apply("CREATE TABLE app.kv (k bigint PRIMARY KEY, v bigint) WITH lateness = 1").await.unwrap();
-    let load = Load::start(&doors(&cluster));
+    let load = start_load(&doors(&cluster));
     let mut rng = StdRng::seed_from_u64(seed);
     let mut struck: BTreeMap<String, u64> = BTreeMap::new();
     for number in 0..faults {
@@ -114,21 +92,21 @@ pub async fn loses_nothing_and_brings_nothing_back(soak_name: &str, faults: u64,
         let fault = kinds.get(number as usize).copied().unwrap_or_else(|| kinds[rng.random_range(0..kinds.len())]);
         let node = rng.random_range(1..=3);
         let lasts = Duration::from_millis(rng.random_range(50..1_500));
-        load.goes_on().await;
+        load.advance(50).await;
         strike(&mut cluster, &proxies, fault, node, lasts).await;
         *struck.entry(format!("{fault:?}")).or_default() += 1;
         // Killed nodes are killed again while they are starting, now and then.
         sleep(Duration::from_millis(rng.random_range(0..450))).await;
-        println!("{number}: {fault:?} of node {node} for {lasts:?}; {} acknowledged", load.acknowledged());
+        println!("{number}: {fault:?} of node {node} for {lasts:?}; {} acknowledged", load.progress());
     }
     println!("struck: {struck:?}");
     for id in cluster.ids() {
         cluster.node_mut(id).ready().await;
     }
     cluster.settled().await;
-    load.goes_on().await;
-    let written = load.end().await;
-    are_equal_and_right(&doors(&cluster), &written).await;
+    load.advance(50).await;
+    load.stop().await;
+    are_equal_and_right(&doors(&cluster), &load).await;
 }
 
 fn doors(cluster: &Cluster) -> Vec<Door> {
@@ -136,15 +114,12 @@ fn doors(cluster: &Cluster) -> Vec<Door> {
 }
 
 /// Waits until all replicas hold the same by themselves, and looks at it through each node.
-pub async fn are_equal_and_right(doors: &[Door], written: &BTreeMap<i64, Done>) {
+pub async fn are_equal_and_right(doors: &[Door], load: &Load) {
     become_equal(&doors[0], table()).await;
     for (at, door) in doors.iter().enumerate() {
         for level in [Quorum, One] {
-            let found: BTreeMap<i64, i64> = door.scan(level).await.unwrap().into_iter().collect();
-            for (key, done) in written {
-                let value = found.get(key).copied();
-                assert!(done.allows(value), "key {key} by node {} at {level:?}: {value:?} after {done:?}", at + 1);
-            }
+            let rows = door.scan(level).await.unwrap();
+            assert_eq!(load.ledger(KV).compare(rows), Ok(()), "by node {} at {level:?}", at + 1);
         }
     }
 }
@@ -197,82 +172,41 @@ async fn strike(cluster: &mut Cluster, proxies: &Proxies, fault: Fault, node: u3
 }
 
 /// The application: each writer goes through its keys, asks the next node where one fails, and reads now and then.
-pub struct Load {
-    stop: Arc<AtomicBool>,
-    acknowledged: Arc<AtomicU64>,
-    writers: JoinSet<BTreeMap<i64, Done>>,
+pub fn start_load(doors: &[Door]) -> Arc<Load> {
+    let load = Load::new(SOAK_PATIENCE);
+    (0..WRITERS).for_each(|writer| load.spawn(|load| work(load, doors.to_vec(), writer)));
+    load
 }
 
-impl Load {
-    /// By these nodes.
-    pub fn start(doors: &[Door]) -> Load {
-        let (stop, acknowledged) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
-        let mut writers = JoinSet::new();
-        for writer in 0..WRITERS {
-            writers.spawn(work(doors.to_vec(), writer, stop.clone(), acknowledged.clone()));
-        }
-        Load { stop, acknowledged, writers }
-    }
-
-    /// How many operations were acknowledged.
-    pub fn acknowledged(&self) -> u64 {
-        self.acknowledged.load(Ordering::Relaxed)
-    }
-
-    /// Waits for some more operations.
-    pub async fn goes_on(&self) {
-        let goal = self.acknowledged() + 50;
-        until_within(SOAK_PATIENCE, "the load goes on", async || match self.acknowledged() {
-            count if count < goal => Err(format!("{count} of {goal}")),
-            _ => Ok(()),
-        })
-        .await;
-    }
-
-    /// Ends the writers: what became of the operations on each key.
-    pub async fn end(self) -> BTreeMap<i64, Done> {
-        self.stop.store(true, Ordering::Relaxed);
-        self.writers.join_all().await.into_iter().flatten().collect()
-    }
-}
-
-async fn work(
-    doors: Vec<Door>,
-    writer: i64,
-    stop: Arc<AtomicBool>,
-    acknowledged: Arc<AtomicU64>,
-) -> BTreeMap<i64, Done> {
-    let mut keys: BTreeMap<i64, Done> = BTreeMap::new();
+async fn work(load: Arc<Load>, doors: Vec<Door>, writer: i64) {
     let (mut node, mut timestamp) = (writer as usize, 0);
-    for turn in 0.. {
-        if stop.load(Ordering::Relaxed) {
-            break;
-        }
+    for turn in (0..).take_while(|_| load.is_running()) {
         let key = writer * KEYS_PER_WRITER + turn % KEYS_PER_WRITER;
-        let done = keys.entry(key).or_default();
-        done.begun += 1;
+        let number = turn / KEYS_PER_WRITER + 1;
+        let value = (number % DELETES_ONE_IN != 0).then_some(number);
         // Its own, so that a late attempt at one operation never wins over the next one.
         timestamp = wall_us().max(timestamp + 1);
-        let request = operation(key, done.begun, timestamp);
-        if doors[node % doors.len()].mutate(request).await.is_ok() {
-            done.acknowledged = done.begun;
-            acknowledged.fetch_add(1, Ordering::Relaxed);
+
+        let is_ok = doors[node % doors.len()].mutate(operation(key, value, timestamp)).await.is_ok();
+        load.ledger(KV).record(key, value, Fate::acknowledged_if(is_ok));
+        if is_ok {
+            load.count();
         } else {
             node += 1;
         }
+
         if turn % 3 == 0 {
             match doors[(node + turn as usize) % doors.len()].read(key, Quorum).await {
-                Ok(found) => assert!(done.allows(found), "key {key}: {found:?} was read after {done:?}"),
+                Ok(found) => load.ledger(KV).check(key, found).unwrap(),
                 Err(_) => node += 1,
             }
         }
     }
-    keys
 }
 
-fn operation(key: i64, number: i64, timestamp_us: i64) -> MutateRequest {
-    let mut request = write_request(key, number, Quorum);
-    if is_deletion(number) {
+fn operation(key: i64, value: Option<i64>, timestamp_us: i64) -> MutateRequest {
+    let mut request = write_request(key, value.unwrap_or_default(), Quorum);
+    if value.is_none() {
         let delete = Change { op: Some(Op::DeletePartition(WholePartition::default())), ..Change::default() };
         request.mutation.as_mut().unwrap().changes = vec![delete];
     }

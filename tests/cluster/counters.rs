@@ -2,7 +2,6 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use futures_util::future::join_all;
 use tokio::task::JoinSet;
@@ -18,8 +17,9 @@ use trefoil_server::node::{Node, NodeSettings};
 
 use crate::cluster::{Cluster, ZONES};
 use crate::door::{Door, answer, options, read_request, table, timed, value, write_request};
+use crate::load::{Fate, KV, Load};
 use crate::process::{Place, Settings, settings_text};
-use crate::wait::until;
+use crate::wait::{PATIENCE, until};
 
 /// The table of these tests, in the place of `app.kv`.
 const TABLE: &str = "CREATE TABLE app.kv (k bigint PRIMARY KEY, v counter)";
@@ -71,69 +71,44 @@ async fn additions_through_all_nodes_count_once_each() {
     }
 }
 
-/// What was acknowledged and what may have been done.
-#[derive(Default)]
-struct Counted {
-    acknowledged: AtomicU64,
-    unknown: AtomicU64,
-}
-
 /// B029: after a crash a node counted on in its old shard, with clocks that were used before, and additions vanished. Here
 /// every run has a shard of its own. Nodes are killed in turns, and all at once, while clients add; the value is never less
 /// than what was acknowledged, and never more than that and what nobody can know of (B011: nothing is sent twice).
 #[tokio::test(flavor = "multi_thread")]
 async fn b029_a_counter_survives_kills_of_every_node() {
     let mut cluster = start(1).await;
-    let (stop, counted) = (Arc::new(AtomicBool::new(false)), Arc::new(Counted::default()));
-    let mut adders = JoinSet::new();
+    let load = Load::new(PATIENCE);
     for adder in 0..9u32 {
-        let (stop, counted) = (stop.clone(), counted.clone());
         let client = Client::builder(cluster.endpoints()).zone(["a", "b", "c"][adder as usize % 3]).consistency(Quorum);
         let client = client.connect().await.unwrap();
-        adders.spawn(async move {
-            while !stop.load(Ordering::Relaxed) {
-                match client.increment("app.kv").key("k", 1).add("v", 1).send().await {
-                    Ok(_) => counted.acknowledged.fetch_add(1, Ordering::Relaxed),
-                    Err(error) if error.outcome() == Outcome::Unknown => {
-                        counted.unknown.fetch_add(1, Ordering::Relaxed)
-                    }
-                    Err(_) => 0,
-                };
+        load.spawn(|load| async move {
+            while load.is_running() {
+                let result = client.increment(KV).key("k", 1).add("v", 1).send().await;
+                load.ledger(KV).increment(1, Fate::of(&result, trefoil_client::Error::outcome));
+                if result.is_ok() {
+                    load.count();
+                }
             }
         });
     }
-    let goes_on = async || {
-        let goal = counted.acknowledged.load(Ordering::Relaxed) + 100;
-        until("additions go on", async || {
-            let count = counted.acknowledged.load(Ordering::Relaxed);
-            if count < goal { Err(count) } else { Ok(()) }
-        })
-        .await;
-    };
     for round in 0..2 {
         for id in cluster.ids() {
-            goes_on().await;
+            load.advance(100).await;
             cluster.kill(id);
             if round == 1 {
-                goes_on().await;
+                load.advance(100).await;
             }
             cluster.start_one(id).await;
         }
-        goes_on().await;
+        load.advance(100).await;
         cluster.kill_all();
         cluster.start_all().await;
     }
-    goes_on().await;
-    stop.store(true, Ordering::Relaxed);
-    while let Some(done) = adders.join_next().await {
-        done.unwrap();
-    }
-    let acknowledged = counted.acknowledged.load(Ordering::Relaxed) as i64;
-    let most = acknowledged + counted.unknown.load(Ordering::Relaxed) as i64;
-    println!("{acknowledged} acknowledged, at most {most}");
+    load.advance(100).await;
+    load.stop().await;
     cluster.whole().await;
     let first = cluster.door(1).read(1, All).await.unwrap().unwrap();
-    assert!((acknowledged..=most).contains(&first), "{first} is not in {acknowledged}..={most}");
+    load.ledger(KV).check(1, Some(first)).unwrap();
     for id in cluster.ids() {
         for level in [Quorum, All] {
             assert_eq!(cluster.door(id).read(1, level).await.unwrap(), Some(first), "by {id}");

@@ -8,6 +8,7 @@
 //!   partial.rs     a table of which parts of rows are written
 //!   system_clock.rs  a system clock that can be stepped
 //!   identity.rs    TLS connections with any certificate
+//!   load/          requests in the background, and the ledger that checks their results
 //!   accidents/     a secured cluster with an application that keeps a ledger, and recoveries from accidents
 //!   regions/       clusters in several regions, and their tests
 //!   topology/      rings that change under a checked load, and their tests
@@ -91,6 +92,7 @@ mod large_rows;
 mod levels;
 mod limits_command;
 mod liveness;
+mod load;
 mod loss;
 mod migrate;
 mod migration;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::task::JoinSet;
 use trefoil_client::Client;
@@ -12,7 +12,8 @@ use trefoil_proto::v1::{Outcome, TableRef};
 
 use crate::cluster::{Cluster, SCHEMA};
 use crate::door::{read_request, table, write_request};
-use crate::wait::until;
+use crate::load::{Load, workers};
+use crate::wait::{PATIENCE, until};
 
 const LEVELS: [Consistency; 5] = [One, Two, Quorum, LocalQuorum, All];
 
@@ -148,34 +149,15 @@ async fn writes_that_race_with_a_truncation_land_before_it_or_after_it() {
 async fn a_table_is_altered_under_load() {
     let cluster = Cluster::start(1).await;
     let client = client(&cluster).await;
-    let (stop, count) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
-    let mut writers = JoinSet::new();
-    for writer in 0..6 {
-        let (client, stop, count) = (client.clone(), stop.clone(), count.clone());
-        writers.spawn(async move {
-            let mut key = writer;
-            while !stop.load(Ordering::Relaxed) {
-                client.insert("app.kv").key("k", key).value("v", key).send().await.unwrap();
-                let row = client.select("app.kv").key("k", key).one().await.unwrap().unwrap();
-                assert_eq!(row.get::<i64>("v").unwrap(), key);
-                count.fetch_add(1, Ordering::Relaxed);
-                key += 6;
-            }
-        });
-    }
-    let mut last = count.load(Ordering::Relaxed);
+    let load = Load::new(PATIENCE);
+    (0..6).for_each(|_| load.spawn(|load| workers::insert(load, client.clone(), 1)));
     for round in 0..6i64 {
         let door = cluster.door(1 + (round % 3) as u32);
         door.apply("ALTER TABLE app.kv ADD extra text").await.unwrap();
         client.update("app.kv").key("k", -1 - round).value("extra", "x").send().await.unwrap();
         let found = client.select("app.kv").key("k", -1 - round).one().await.unwrap().unwrap();
         assert_eq!(found.get::<String>("extra").unwrap(), "x");
-        until("the load goes on", async || {
-            let now = count.load(Ordering::Relaxed);
-            if now < last + 30 { Err(now) } else { Ok(()) }
-        })
-        .await;
-        last = count.load(Ordering::Relaxed);
+        load.advance(30).await;
         let again = door.apply("ALTER TABLE app.kv ADD extra text").await.unwrap_err();
         assert_eq!(again.status_code(), tonic::Code::InvalidArgument, "{again:?}");
         door.apply("ALTER TABLE app.kv DROP extra").await.unwrap();
@@ -186,10 +168,7 @@ async fn a_table_is_altered_under_load() {
             }
         }
     }
-    stop.store(true, Ordering::Relaxed);
-    while let Some(done) = writers.join_next().await {
-        done.unwrap();
-    }
+    load.stop().await;
     cluster.door(2).apply("ALTER TABLE app.kv ADD extra text").await.unwrap();
     assert_eq!(client.select("app.kv").key("k", -1).one().await.unwrap().map(|_| ()), None, "the column begins empty");
 }

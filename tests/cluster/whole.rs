@@ -31,7 +31,7 @@ use trefoil_proto::v1::Consistency::All;
 use trefoil_server::config::Config;
 use trefoil_server::node::{Node, NodeSettings};
 
-use crate::chaos::{Load, are_equal_and_right};
+use crate::chaos::{are_equal_and_right, start_load};
 use crate::cluster::ZONES;
 use crate::door::{Door, table};
 use crate::process::{Place, Settings, settings_text};
@@ -284,15 +284,15 @@ async fn whole_nodes_lose_nothing_over_bad_links_and_losses_of_power() {
         println!("replay with: .ci/run soak in-process seed={seed}");
         let mut rng = StdRng::seed_from_u64(seed);
         let mut machines = Machines::start(seed, "WITH lateness = 1").await;
-        let load = Load::start(&machines.doors());
+        let load = start_load(&machines.doors());
         for _ in 0..FAULTS {
-            load.goes_on().await;
+            load.advance(50).await;
             machines.strike(&mut rng).await;
         }
         machines.settled().await;
-        load.goes_on().await;
-        println!("{} operations were acknowledged", load.acknowledged());
-        are_equal_and_right(&machines.doors(), &load.end().await).await;
+        load.advance(50).await;
+        load.stop().await;
+        are_equal_and_right(&machines.doors(), &load).await;
         machines.stop().await;
     }
 }

@@ -4,11 +4,10 @@
 //! `.ci/run soak zone` sends more requests; `file=flights.csv` replaces the sample with all flights. The ordinary suite
 //! tolerates extra retries if a busy machine makes the surviving nodes lose their link. With `strict=true` it does not.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tokio::task::{JoinHandle, JoinSet};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 use trefoil::model::Value;
 use trefoil_client::Client;
@@ -17,10 +16,11 @@ use trefoil_proto::v1::TableRef;
 
 use crate::cluster::Cluster;
 use crate::door::table;
+use crate::load::{Fate, KV, Load, workers};
 use crate::process::get;
 use crate::soak;
 use crate::verify::become_equal;
-use crate::wait::until;
+use crate::wait::PATIENCE;
 
 const SAMPLE: &str = include_str!("../data/flights-sample.csv");
 
@@ -51,13 +51,17 @@ async fn a_zone_that_dies_under_a_load_that_does_not_wait_shows_to_nobody() {
     let flights = Flights::load();
     let rate = soak::count("rate", RATE) as u32;
     let client = Client::builder(cluster.endpoints()).zone(ZONE).consistency(Quorum).connect().await.unwrap();
-    let load = Load::start(client.clone(), flights, rate);
-    load.comes_to(load.total / 4).await;
+    // Enough requests to write each flight once.
+    let total = soak::count("requests", flights.rows.len() as u64 * 3) as usize;
+    let load = Load::new(PATIENCE);
+    let work = Work { load: load.clone(), client: client.clone(), flights, acknowledged: Mutex::default() };
+    let driver = tokio::spawn(drive(Arc::new(work), total, Duration::from_secs(1) / rate));
+
+    have_begun(&load, total as u64 / 4).await;
     cluster.kill(1);
-    load.comes_to(load.total / 4 * 3).await;
+    have_begun(&load, total as u64 / 4 * 3).await;
     cluster.start_one(1).await;
-    let (total, work) = (load.total, load.work.clone());
-    let failures = load.end().await;
+    let failures = summarize(driver.await.unwrap());
 
     let (retried, retries) = (client.retried() as usize, client.retries() as usize);
     println!("{} of {total} requests failed, {retried} were sent again, {retries} times", failures.len());
@@ -84,9 +88,7 @@ async fn a_zone_that_dies_under_a_load_that_does_not_wait_shows_to_nobody() {
     cluster.kill(3);
     cluster.settled().await;
     let own = cluster.door(1).scan(One).await.unwrap();
-    let acknowledged = work.acknowledged.lock().unwrap().clone();
-    let lost = acknowledged.iter().filter(|key| own.binary_search(&(**key, **key)).is_err()).count();
-    assert_eq!(lost, 0, "of {} acknowledged rows, at the node that was away", acknowledged.len());
+    assert_eq!(load.ledger(KV).compare(own), Ok(()), "at the node that was away");
 }
 
 /// How many hints a node has delivered.
@@ -97,59 +99,36 @@ async fn hints_delivered(cluster: &Cluster, id: u32) -> u64 {
 }
 
 /// Requests in turns: a row of `app.kv`, a look at one that is there, a flight.
-struct Load {
-    total: usize,
-    work: Arc<Work>,
-    driver: JoinHandle<Vec<(Duration, Result<(), String>)>>,
-}
-
-/// What all requests share.
 struct Work {
+    /// Counts the requests that have begun.
+    load: Arc<Load>,
     client: Client,
     flights: Flights,
-    begun: AtomicUsize,
     /// Keys of `app.kv` whose write was acknowledged.
     acknowledged: Mutex<Vec<i64>>,
 }
 
-impl Load {
-    /// Sends enough requests to write each flight once, unless a soak sets their number.
-    fn start(client: Client, flights: Flights, rate: u32) -> Load {
-        let total = soak::count("requests", flights.rows.len() as u64 * 3) as usize;
-        let work = Arc::new(Work { client, flights, begun: AtomicUsize::new(0), acknowledged: Mutex::default() });
-        let driver = tokio::spawn(drive(work.clone(), total, Duration::from_secs(1) / rate));
-        Load { total, work, driver }
+/// Waits in steps, because a soak takes longer than one wait may.
+async fn have_begun(load: &Load, requests: u64) {
+    while load.progress() < requests {
+        load.reach(requests.min(load.progress() + 1_000)).await;
     }
+}
 
-    /// Waits until so many requests were begun.
-    async fn comes_to(&self, requests: usize) {
-        let mut last = 0;
-        while last < requests {
-            let more = requests.min(last + 1_000);
-            until("the load goes on", async || match self.work.begun.load(Ordering::Relaxed) {
-                begun if begun < more => Err(format!("{begun} of {more}")),
-                _ => Ok(()),
-            })
-            .await;
-            last = more;
+/// Returns the failures, and prints the latencies of the other requests.
+fn summarize(results: Vec<(Duration, Result<(), String>)>) -> Vec<String> {
+    let (mut times, mut failures) = (Vec::new(), Vec::new());
+    for (took, result) in results {
+        match result {
+            Ok(()) => times.push(took),
+            Err(failure) => failures.push(format!("after {took:?}: {failure}")),
         }
     }
-
-    /// Waits for its end: the requests that failed, and why. Prints how long the others took.
-    async fn end(self) -> Vec<String> {
-        let (mut times, mut failures) = (Vec::new(), Vec::new());
-        for (took, result) in self.driver.await.unwrap() {
-            match result {
-                Ok(()) => times.push(took),
-                Err(failure) => failures.push(format!("after {took:?}: {failure}")),
-            }
-        }
-        times.sort_unstable();
-        for (name, share) in [("p50", 0.5), ("p99", 0.99), ("p99.9", 0.999), ("p99.99", 0.9999), ("max", 1.0)] {
-            println!("{name} {:?}", times[((times.len() - 1) as f64 * share) as usize]);
-        }
-        failures
+    times.sort_unstable();
+    for (name, share) in [("p50", 0.5), ("p99", 0.99), ("p99.9", 0.999), ("p99.99", 0.9999), ("max", 1.0)] {
+        println!("{name} {:?}", times[((times.len() - 1) as f64 * share) as usize]);
     }
+    failures
 }
 
 /// Begins each request when its time has come, and never waits for one before the last has begun.
@@ -160,7 +139,7 @@ async fn drive(work: Arc<Work>, total: usize, period: Duration) -> Vec<(Duration
         sleep_until(due).await;
         let work = work.clone();
         requests.spawn(async move {
-            work.begun.fetch_add(1, Ordering::Relaxed);
+            work.load.count();
             let result = work.request(number).await;
             (due.elapsed(), result)
         });
@@ -179,6 +158,7 @@ impl Work {
 
     async fn write(&self, key: i64) -> Result<(), String> {
         let sent = self.client.insert("app.kv").key("k", key).value("v", key).send().await;
+        self.load.ledger(KV).record(key, Some(key), Fate::acknowledged_if(sent.is_ok()));
         sent.map_err(|error| format!("write of {key}: {error:?}"))?;
         self.acknowledged.lock().unwrap().push(key);
         Ok(())
@@ -191,11 +171,7 @@ impl Work {
             keys if number.is_multiple_of(2) => keys[keys.len() - 1],
             keys => keys[number % keys.len()],
         };
-        let row = self.client.select("app.kv").key("k", key).one().await;
-        let row = row.map_err(|error| format!("read of {key}: {error:?}"))?;
-        let found = row.map(|row| row.get::<i64>("v").unwrap());
-        assert_eq!(found, Some(key), "it was acknowledged");
-        Ok(())
+        workers::read(&self.load, &self.client, key).await.map_err(|error| format!("read of {key}: {error:?}"))
     }
 }
 

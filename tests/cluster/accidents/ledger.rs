@@ -5,7 +5,7 @@
 //! an unknown outcome that arrives after it.
 
 use std::cell::Cell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -18,6 +18,7 @@ use super::native::Connection;
 use crate::bucket::Bucket;
 use crate::cluster::Cluster;
 use crate::identity::Identity;
+use crate::load::{self, Fate};
 use crate::process::{Settings, free_run};
 use crate::restore_refusals::trefoil;
 use crate::topology::operate;
@@ -147,39 +148,16 @@ impl Site {
     }
 }
 
-/// The states that each row may have: that of its last acknowledged write, or of a later one with an unknown outcome.
-/// `None` is an absent row. A clone keeps the table of a point in time.
-#[derive(Debug, Clone, Default)]
-pub struct Ledger(BTreeMap<Key, BTreeSet<Option<Row>>>);
+pub type Ledger = load::Ledger<Key, Row>;
 
 impl Ledger {
     /// The state of a table after these writes.
     pub fn of(table: &str, writes: &[Write]) -> Ledger {
         let mut ledger = Ledger::default();
         for write in writes.iter().filter(|write| write.table == table) {
-            ledger.record(write.key, write.row, write.is_acknowledged);
+            ledger.record(write.key, write.row, Fate::acknowledged_if(write.is_acknowledged));
         }
         ledger
-    }
-
-    fn record(&mut self, key: Key, row: Option<Row>, is_acknowledged: bool) {
-        let states = self.0.entry(key).or_insert_with(|| BTreeSet::from([None]));
-        if is_acknowledged {
-            states.clear();
-        }
-        states.insert(row);
-    }
-
-    /// Names the rows that are wrong, missing or unexpected.
-    pub fn compare(&self, rows: &Rows) -> Result<(), String> {
-        let keys: BTreeSet<&Key> = self.0.keys().chain(rows.keys()).collect();
-        let fault = |key: &Key| {
-            let (found, allowed) = (rows.get(key).copied(), self.0.get(key));
-            let is_allowed = allowed.is_some_and(|states| states.contains(&found));
-            (!is_allowed).then(|| format!("{key:?} is {found:?}, not one of {allowed:?}"))
-        };
-        let faults: Vec<String> = keys.into_iter().filter_map(fault).collect();
-        if faults.is_empty() { Ok(()) } else { Err(faults.join("; ")) }
     }
 }
 
@@ -242,7 +220,7 @@ impl Application {
     pub async fn check(&mut self, table: &str) {
         until(&format!("{table} equals the ledger"), async || {
             let rows = self.rows(table).await.map_err(|error| error.to_string())?;
-            self.ledger.compare(&rows)
+            self.ledger.compare(rows)
         })
         .await;
     }
@@ -275,7 +253,7 @@ impl Application {
             Effect::Expires | Effect::Deletes => None,
         };
         if table == TABLE {
-            self.ledger.record(key, row, result.is_ok());
+            self.ledger.record(key, row, Fate::acknowledged_if(result.is_ok()));
         }
         self.history.push(Write { table, key, row, sent_us: amount, is_acknowledged: result.is_ok() });
         result.inspect_err(|error| self.errors.push(error.to_string()))?;

@@ -51,7 +51,7 @@ pub fn victims() -> Vec<Option<u32>> {
 /// Names the rows that differ from the result of these writes.
 pub fn compare(writes: &[Write], found: &Contents) -> Result<(), String> {
     let faults = TABLES.into_iter().zip(found).filter_map(|(table, rows)| {
-        Ledger::of(table, writes).compare(rows).err().map(|faults| format!("{table}: {faults}"))
+        Ledger::of(table, writes).compare(rows.clone()).err().map(|faults| format!("{table}: {faults}"))
     });
     let faults: Vec<String> = faults.collect();
     if faults.is_empty() { Ok(()) } else { Err(faults.join("\n")) }

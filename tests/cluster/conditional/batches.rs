@@ -2,17 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
-use futures_util::future::join_all;
-use trefoil_client::{Client, Consistency, Outcome};
-use trefoil_proto::v1::BatchRequest;
+use trefoil_client::{Client, Consistency};
+use trefoil_proto::v1::{BatchRequest, Error};
 
 use super::{kill_under_load, patient_client};
 use crate::cluster::Cluster;
 use crate::door::{Door, answer, options, timed, write_request};
+use crate::load::{Fate, Load};
 use crate::wait::{PATIENCE, until_within};
 
 /// Partitions per batch: the first in `app.other`, the others in `app.kv`. Each holds the batch's number.
@@ -21,34 +19,23 @@ const PARTS: i64 = 4;
 /// The pause between two checks of a condition.
 const POLL: Duration = Duration::from_millis(100);
 
-#[derive(Default)]
-struct Load {
-    is_over: AtomicBool,
-    numbers: AtomicU64,
-    successes: AtomicU64,
-}
+/// The ledger of the number of parts of each batch.
+const BATCHES: &str = "batches";
 
-impl Load {
-    /// Sends batches to one node, without retries, so that only the cluster can complete an interrupted one. Returns
-    /// whether each must be applied; those with an unknown outcome are left out.
-    async fn run(&self, door: Door) -> Vec<(i64, bool)> {
-        let mut outcomes = Vec::new();
-        while !self.is_over.load(Relaxed) {
-            let number = self.numbers.fetch_add(1, Relaxed) as i64;
-            match answer(door.data().logged_batch(timed(request(number))).await) {
-                Ok(_) => {
-                    self.successes.fetch_add(1, Relaxed);
-                    outcomes.push((number, true));
-                }
-                Err(error) => {
-                    outcomes.extend((error.outcome() == Outcome::NotApplied).then_some((number, false)));
-                    while door.ring().await.is_err() {
-                        tokio::time::sleep(POLL).await;
-                    }
-                }
+/// Sends batches to one node, without retries, so that only the cluster can complete an interrupted one.
+async fn send_batches(load: Arc<Load>, door: Door) {
+    while load.is_running() {
+        let number = load.next_number();
+        let result = answer(door.data().logged_batch(timed(request(number))).await);
+        load.ledger(BATCHES).record(number, Some(PARTS), Fate::of(&result, Error::outcome));
+
+        if result.is_ok() {
+            load.count();
+        } else {
+            while door.ring().await.is_err() {
+                tokio::time::sleep(POLL).await;
             }
         }
-        outcomes
     }
 }
 
@@ -74,15 +61,10 @@ async fn visible_parts(client: &Client) -> trefoil_client::Result<BTreeMap<i64, 
 async fn logged_batches_are_all_or_nothing_under_kills() {
     let mut cluster = Cluster::start(1).await;
     cluster.door(1).apply("CREATE TABLE app.other (k bigint PRIMARY KEY, v bigint)").await.unwrap();
-    let load = Arc::new(Load::default());
-    let start = |writer: u32| {
-        let (load, door) = (load.clone(), cluster.door(1 + writer % 3));
-        tokio::spawn(async move { load.run(door).await })
-    };
-    let tasks: Vec<_> = (0..9).map(start).collect();
-    kill_under_load(&mut cluster, &load.successes).await;
-    load.is_over.store(true, Relaxed);
-    let outcomes: Vec<_> = join_all(tasks).await.into_iter().flat_map(Result::unwrap).collect();
+    let load = Load::new(PATIENCE);
+    (0..9).for_each(|writer| load.spawn(|load| send_batches(load, cluster.door(1 + writer % 3))));
+    kill_under_load(&mut cluster, &load).await;
+    load.stop().await;
 
     let client = patient_client(&cluster).await;
     let parts = until_within(2 * PATIENCE, "no batch is partial", async || {
@@ -91,9 +73,6 @@ async fn logged_batches_are_all_or_nothing_under_kills() {
         if partial.is_empty() { Ok(parts) } else { Err(format!("{partial:?}")) }
     })
     .await;
-    for (number, is_applied) in &outcomes {
-        assert_eq!(parts.contains_key(number), *is_applied, "batch {number}");
-    }
-    let sent = load.numbers.load(Relaxed) as usize;
-    println!("{sent} batches, {} with an unknown outcome, {} applied", sent - outcomes.len(), parts.len());
+    println!("{} batches applied, {} with an unknown outcome", parts.len(), load.ledger(BATCHES).unknown_writes);
+    load.ledger(BATCHES).compare(parts).unwrap();
 }

@@ -2,8 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
@@ -13,7 +11,8 @@ use trefoil_client::{Client, ConditionalWrite, SerialConsistency};
 use super::linearizability::{COLUMNS, Change, Condition, Operation, Outcome, Row, Write, check};
 use super::{client_with_timeout, kill_under_load, patient_client, serial_value};
 use crate::cluster::Cluster;
-use crate::wait::until;
+use crate::load::Load;
+use crate::wait::{PATIENCE, until};
 
 const TABLE: &str = "CREATE TABLE app.rows (k bigint PRIMARY KEY, c0 bigint, c1 bigint, c2 bigint, l list<bigint>)";
 
@@ -25,16 +24,13 @@ const CLIENTS_PER_GROUP: u64 = 3;
 const OPERATIONS_MAX: usize = 80;
 const UNKNOWN_WRITES_MAX: usize = 4;
 
-struct Load {
+/// The operations on each partition. Their order is unknown, so a ledger cannot check them.
+struct Recorder {
     started: Instant,
-    is_over: AtomicBool,
-    successes: AtomicU64,
-    /// The source of values; each is written once.
-    values: AtomicU64,
     histories: Mutex<BTreeMap<u64, Vec<Operation>>>,
 }
 
-impl Load {
+impl Recorder {
     fn now(&self) -> i64 {
         self.started.elapsed().as_nanos() as i64
     }
@@ -53,7 +49,7 @@ impl Load {
     }
 
     /// A write whose condition probably holds for `seen`.
-    fn choose(&self, seen: &Row) -> Write {
+    fn choose(load: &Load, seen: &Row) -> Write {
         let column = rand::random_range(0..COLUMNS);
         let condition = match rand::random_range(0..6) {
             0 => Condition::Exists,
@@ -63,14 +59,14 @@ impl Load {
         if condition != Condition::NotExists && rand::random_ratio(1, 10) {
             return Write { condition, change: Change::Delete };
         }
-        let (value, mut set) = (self.values.fetch_add(1, Relaxed), [None; COLUMNS]);
+        let (value, mut set) = (load.next_number() as u64, [None; COLUMNS]);
         set[rand::random_range(0..COLUMNS)] = Some(value);
         Write { condition, change: Change::Update { set, append: rand::random::<bool>().then_some(value) } }
     }
 
-    async fn run(&self, client: &Client, mut key: u64) {
+    async fn run(&self, load: &Load, client: &Client, mut key: u64) {
         let mut seen = Row::default();
-        while !self.is_over.load(Relaxed) {
+        while load.is_running() {
             if self.is_full(key) {
                 (key, seen) = (key + GROUPS, Row::default());
                 continue;
@@ -78,14 +74,14 @@ impl Load {
             let began = self.now();
             let outcome = match rand::random_ratio(1, 4) {
                 true => read(client, key).await.ok().map(Outcome::Read),
-                false => write(client, key, self.choose(&seen)).await,
+                false => write(client, key, Self::choose(load, &seen)).await,
             };
             let Some(outcome) = outcome else { continue };
             match &outcome {
                 Outcome::Read(row) | Outcome::Rejected(_, Some(row)) => seen = row.clone(),
                 Outcome::Applied(write, _) => {
                     seen = write.apply(&seen).unwrap_or_default();
-                    self.successes.fetch_add(1, Relaxed);
+                    load.count();
                 }
                 _ => {}
             }
@@ -137,28 +133,23 @@ fn request(client: &Client, key: u64, write: &Write) -> ConditionalWrite {
 async fn histories_are_linearizable_under_kills() {
     let mut cluster = Cluster::start(1).await;
     cluster.door(1).apply(TABLE).await.unwrap();
-    let load = Arc::new(Load {
-        started: Instant::now(),
-        is_over: AtomicBool::new(false),
-        successes: AtomicU64::new(0),
-        values: AtomicU64::new(0),
-        histories: Mutex::default(),
-    });
-    let mut tasks = Vec::new();
+    let load = Load::new(PATIENCE);
+    let recorder = Arc::new(Recorder { started: Instant::now(), histories: Mutex::default() });
     for number in 0..GROUPS * CLIENTS_PER_GROUP {
-        let (load, client) = (load.clone(), client_with_timeout(&cluster, Duration::from_secs(3)).await);
-        tasks.push(tokio::spawn(async move { load.run(&client, number % GROUPS).await }));
+        let (recorder, client) = (recorder.clone(), client_with_timeout(&cluster, Duration::from_secs(3)).await);
+        load.spawn(|load| async move { recorder.run(&load, &client, number % GROUPS).await });
     }
-    kill_under_load(&mut cluster, &load.successes).await;
-    load.is_over.store(true, Relaxed);
-    join_all(tasks).await.into_iter().for_each(Result::unwrap);
+    kill_under_load(&mut cluster, &load).await;
+    load.stop().await;
 
-    let (client, keys) = (patient_client(&cluster).await, load.histories.lock().keys().copied().collect::<Vec<_>>());
+    let client = patient_client(&cluster).await;
+    let keys: Vec<u64> = recorder.histories.lock().keys().copied().collect();
     for key in keys {
-        let began = load.now();
-        load.record(key, began, Outcome::Read(until("a last read succeeds", async || read(&client, key).await).await));
+        let began = recorder.now();
+        let row = until("a last read succeeds", async || read(&client, key).await).await;
+        recorder.record(key, began, Outcome::Read(row));
     }
-    let histories = load.histories.lock();
+    let histories = recorder.histories.lock();
     for (key, history) in histories.iter() {
         check(history).unwrap_or_else(|error| panic!("key {key}: {error}"));
     }

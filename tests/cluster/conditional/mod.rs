@@ -10,12 +10,12 @@ mod purging;
 mod resets;
 mod undone;
 
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use trefoil_client::{Client, SerialConsistency};
 
 use crate::cluster::Cluster;
+use crate::load::Load;
 use crate::soak;
 use crate::wait::{PATIENCE, until};
 
@@ -34,27 +34,19 @@ async fn serial_value(client: &Client, key: i64) -> Option<i64> {
     until("a serial read succeeds", async || read.clone().one().await).await.map(|row| row.get("v").unwrap())
 }
 
-/// Kills and restarts single nodes, and all at once. Between the steps `successes` must rise, also while one node is
+/// Kills and restarts single nodes, and all at once. Between the steps the load must advance, also while one node is
 /// down.
-async fn kill_under_load(cluster: &mut Cluster, successes: &AtomicU64) {
-    let makes_progress = async || {
-        let goal = successes.load(Ordering::Relaxed) + 40;
-        until("the load makes progress", async || match successes.load(Ordering::Relaxed) {
-            count if count < goal => Err(format!("{count} of {goal}")),
-            _ => Ok(()),
-        })
-        .await;
-    };
+async fn kill_under_load(cluster: &mut Cluster, load: &Load) {
     for victim in [Some(1), None, Some(2), Some(3)].into_iter().cycle().take(soak::count("faults", 2) as usize) {
-        makes_progress().await;
+        load.advance(40).await;
         match victim {
             Some(id) => {
                 cluster.kill(id);
-                makes_progress().await;
+                load.advance(40).await;
             }
             None => cluster.kill_all(),
         }
         cluster.start_all().await;
     }
-    makes_progress().await;
+    load.advance(40).await;
 }

@@ -46,28 +46,28 @@ async fn a_write_crosses_once_from_level_2_on_and_once_after_a_cut() {
     regions.cluster.begin().await;
     let mut meter = Meter::new(&regions).await;
 
-    let load = Load { writes, value_bytes: ORDINARY_BYTES, level: LocalQuorum, is_compressible: false };
-    check(meter.measure("level 1", Load { writes: 200, is_compressible: true, ..load }).await, 2.8..4.5);
+    let burst = Burst { writes, value_bytes: ORDINARY_BYTES, level: LocalQuorum, is_compressible: false };
+    check(meter.measure("level 1", Burst { writes: 200, is_compressible: true, ..burst }).await, 2.8..4.5);
     expect(&regions.cluster, "upgrade finish", 0, &["now at level 4"]).await;
     // The metadata reaches all nodes, and their links notice it with the next heartbeat.
     regions.cluster.door(1).apply("CREATE KEYSPACE later").await.unwrap();
     meter.measure_idle().await;
 
-    check(meter.measure("level 4", load).await, 0.9..1.1);
-    check(meter.measure("level 4", Load { writes: writes / 2, level: EachQuorum, ..load }).await, 0.9..1.3);
-    check(meter.measure("level 4", Load { value_bytes: SMALL_BYTES, ..load }).await, 0.1..2.5);
-    check(meter.measure("level 4", Load { writes: writes / 3, is_compressible: true, ..load }).await, 0.0..0.4);
+    check(meter.measure("level 4", burst).await, 0.9..1.1);
+    check(meter.measure("level 4", Burst { writes: writes / 2, level: EachQuorum, ..burst }).await, 0.9..1.3);
+    check(meter.measure("level 4", Burst { value_bytes: SMALL_BYTES, ..burst }).await, 0.1..2.5);
+    check(meter.measure("level 4", Burst { writes: writes / 3, is_compressible: true, ..burst }).await, 0.0..0.4);
 
     let (counted, carried) = (sum(&regions.cluster, US, SENT_TO_EU).await, regions.wan.bytes("us", "eu") as f64);
     assert!((0.7..1.05).contains(&(counted / carried)), "the metric has {counted} of {carried} bytes");
 
     let hints = sum(&regions.cluster, US, "hints_written_total").await;
     regions.cut_off("eu").await;
-    let written = meter.write(load).await;
+    let written = meter.write(burst).await;
     assert_eq!(sum(&regions.cluster, US, "hints_written_total").await, hints, "other regions get no hints");
     let start = meter.reading();
     regions.mend().await;
-    check(meter.finish("after a cut", start, load, written).await, 0.5..1.3);
+    check(meter.finish("after a cut", start, burst, written).await, 0.5..1.3);
 }
 
 const SENT_TO_EU: &str = "wan_sent_bytes_total{peer_region=\"eu\",via=\"link\"}";
@@ -101,7 +101,7 @@ fn bootstrap_at_level_1(cluster: &Cluster) {
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Load {
+struct Burst {
     writes: i64,
     value_bytes: usize,
     level: Consistency,
@@ -149,29 +149,29 @@ impl Meter<'_> {
     }
 
     /// The traffic beyond the idle rate, in records per write.
-    async fn measure(&mut self, what: &str, load: Load) -> f64 {
+    async fn measure(&mut self, what: &str, burst: Burst) -> f64 {
         let start = self.reading();
-        let written = self.write(load).await;
-        self.finish(what, start, load, written).await
+        let written = self.write(burst).await;
+        self.finish(what, start, burst, written).await
     }
 
     /// Returns the writes per second.
-    async fn write(&mut self, load: Load) -> f64 {
+    async fn write(&mut self, burst: Burst) -> f64 {
         let (client, start) = (&self.client, Instant::now());
         let write = async |key: i64| {
             let mut random = StdRng::seed_from_u64(key as u64);
-            let byte = |_| if load.is_compressible { b'a' } else { random.random() };
-            let value: Vec<u8> = (0..load.value_bytes).map(byte).collect();
+            let byte = |_| if burst.is_compressible { b'a' } else { random.random() };
+            let value: Vec<u8> = (0..burst.value_bytes).map(byte).collect();
             let insert = client.insert("app.blobs").key("k", key).value("v", value.as_slice());
-            insert.consistency(load.level).send().await.unwrap();
+            insert.consistency(burst.level).send().await.unwrap();
         };
-        stream::iter(self.rows..self.rows + load.writes).for_each_concurrent(CONCURRENCY, write).await;
-        self.rows += load.writes;
-        load.writes as f64 / start.elapsed().as_secs_f64()
+        stream::iter(self.rows..self.rows + burst.writes).for_each_concurrent(CONCURRENCY, write).await;
+        self.rows += burst.writes;
+        burst.writes as f64 / start.elapsed().as_secs_f64()
     }
 
     /// Waits until every node of `eu` has all rows, and prints the traffic since `start`.
-    async fn finish(&self, what: &str, start: (Instant, u64), load: Load, writes_per_s: f64) -> f64 {
+    async fn finish(&self, what: &str, start: (Instant, u64), burst: Burst, writes_per_s: f64) -> f64 {
         for node in EU {
             let door = self.regions.cluster.door(node);
             until(&format!("node {node} has {} rows", self.rows), async || match count_rows(&door).await? {
@@ -182,10 +182,10 @@ impl Meter<'_> {
         }
         let (end, record_bytes) = (self.reading(), last_record_bytes(&self.regions.cluster));
         let idle_bytes = self.idle_bytes_per_s * (end.0 - start.0).as_secs_f64();
-        let per_write = ((end.1 - start.1) as f64 - idle_bytes) / load.writes as f64;
+        let per_write = ((end.1 - start.1) as f64 - idle_bytes) / burst.writes as f64;
         let ratio = per_write / record_bytes as f64;
         println!(
-            "{what}, {load:?}, {writes_per_s:.0}/s: {per_write:.0} bytes per record of {record_bytes} = {ratio:.3}"
+            "{what}, {burst:?}, {writes_per_s:.0}/s: {per_write:.0} bytes per record of {record_bytes} = {ratio:.3}"
         );
         ratio
     }

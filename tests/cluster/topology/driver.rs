@@ -2,8 +2,7 @@
 
 use trefoil_proto::v1::{RingStatus, RunningPlan};
 
-use super::load::Load;
-use super::{connect, has_events, operate, runbook, settings, states, status_where};
+use super::{connect, has_events, operate, runbook, settings, states, status_where, traffic};
 use crate::cluster::{Cluster, ZONES};
 use crate::process::Settings;
 use crate::restore_refusals::trefoil;
@@ -38,11 +37,12 @@ async fn double(cluster: &Cluster) {
 #[tokio::test]
 async fn a_spare_replaces_a_silent_voter_by_itself() {
     let mut cluster = Cluster::start_with(1, settings_with(&settings().replication, "replace_after_s = 5\n")).await;
-    let load = Load::start(&cluster).await;
+    let client = connect(&cluster).await;
+    let load = traffic::start_with(&cluster, &client).await;
     load.advance(100).await;
     cluster.kill(3);
     cluster.join("c").await;
-    status_where(&load.client, "the spare has taken over", |status| status.spares.is_empty()).await;
+    status_where(&client, "the spare has taken over", |status| status.spares.is_empty()).await;
     states(&cluster, "1 serving, 2 serving, 4 serving").await;
     runbook(&cluster, "Keep spares", 0).await;
     has_events(&cluster, &[["node 3 was declared lost", ""], ["node 3 retired", ""]]).await;
@@ -55,7 +55,7 @@ async fn a_spare_replaces_a_silent_voter_by_itself() {
     cluster.kill(1);
     load.advance(100).await;
     cluster.start_one(1).await;
-    load.stop().await.check(&cluster).await;
+    traffic::check(&load, &cluster).await;
 }
 
 #[tokio::test]
@@ -65,7 +65,7 @@ async fn joint_vnodes_return_after_an_abort_and_when_a_learner_stays_away() {
     for is_learner_killed in [false, true] {
         // Another plan would wait as long for the comparison of the returned vnodes.
         let mut cluster = with_spares(settings_with(replication, "abort_after_s = 3\n")).await;
-        let load = Load::start(&cluster).await;
+        let load = traffic::start(&cluster).await;
         let client = connect(&cluster).await;
         double(&cluster).await;
         status_where(&client, "half the ring is in Joint", running(|plan| plan.vnodes_switching == 8)).await;
@@ -91,7 +91,7 @@ async fn joint_vnodes_return_after_an_abort_and_when_a_learner_stays_away() {
         if is_learner_killed {
             cluster.start_one(4).await;
         }
-        load.stop().await.check(&cluster).await;
+        traffic::check(&load, &cluster).await;
     }
 }
 
@@ -99,9 +99,9 @@ async fn joint_vnodes_return_after_an_abort_and_when_a_learner_stays_away() {
 #[tokio::test]
 async fn b071_repair_jobs_survive_a_doubling() {
     let cluster = with_spares(settings_with(&settings().replication, "")).await;
-    let load = Load::start(&cluster).await;
+    let load = traffic::start(&cluster).await;
     load.advance(200).await;
-    let expected = load.stop().await;
+    load.stop().await;
     let client = connect(&cluster).await;
     double(&cluster).await;
     // One job of each mode follows another, so every change of phase meets a job. Each must prove all vnodes.
@@ -113,5 +113,5 @@ async fn b071_repair_jobs_survive_a_doubling() {
         }
     };
     tokio::join!(repair("audit"), repair("reconcile"));
-    expected.check(&cluster).await;
+    traffic::check(&load, &cluster).await;
 }

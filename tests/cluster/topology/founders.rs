@@ -10,8 +10,7 @@ use trefoil_proto::v1::Consistency::{All, One};
 use trefoil_proto::v1::RebuildAction;
 
 use super::backups::{History, recovery_point_advances, restored};
-use super::load::Load;
-use super::{connect, has_events, no_alarms, operate, prints, settings, shell, states};
+use super::{connect, has_events, no_alarms, operate, prints, settings, shell, states, traffic};
 use crate::bucket::Bucket;
 use crate::cluster::Cluster;
 use crate::process::Place;
@@ -43,7 +42,7 @@ async fn is_turned_away(cluster: &mut Cluster, node: u32, reason: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn all_three_founders_are_replaced_in_turn_under_load() {
     let mut cluster = Cluster::start_with(1, settings()).await;
-    let load = Load::start(&cluster).await;
+    let load = traffic::start(&cluster).await;
     load.advance(100).await;
     for (founder, zone, voters) in [(1, "a", [2, 3, 4]), (2, "b", [3, 4, 5]), (3, "c", [4, 5, 6])] {
         cluster.join(zone).await;
@@ -59,7 +58,7 @@ async fn all_three_founders_are_replaced_in_turn_under_load() {
         voters_are(&cluster, &voters).await;
         load.advance(50).await;
     }
-    let expected = load.stop().await;
+    load.stop().await;
     states(&cluster, "4 serving, 5 serving, 6 serving").await;
     is_turned_away(&mut cluster, 2, "node 2 has been removed from the cluster").await;
     cluster.kill_all();
@@ -68,7 +67,7 @@ async fn all_three_founders_are_replaced_in_turn_under_load() {
         cluster.node_mut(node).ready().await;
     }
     apply(&cluster, 5, "CREATE KEYSPACE IF NOT EXISTS later").await;
-    expected.check(&cluster).await;
+    traffic::check(&load, &cluster).await;
     no_alarms(&cluster).await;
 }
 

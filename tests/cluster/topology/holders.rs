@@ -14,9 +14,9 @@ use trefoil_client::{Client, Consistency, Page};
 use trefoil_proto::v1::ring_goal::Change;
 use trefoil_proto::v1::{RemoveNode, ReplaceNode, ResizeRing, RingGoal, RingStatus};
 
-use super::load::Load;
-use super::{PLAN_PATIENCE, connect, no_alarms, settings, status_where};
+use super::{PLAN_PATIENCE, connect, no_alarms, settings, status_where, traffic};
 use crate::cluster::{Cluster, ZONES};
+use crate::load::HITS;
 use crate::soak;
 use crate::upgrade::apply_when_possible;
 use crate::wait::{until, until_within};
@@ -185,7 +185,7 @@ async fn vnodes_leave_and_return_while_nodes_are_killed() {
     for zone in ZONES {
         cluster.join(zone).await;
     }
-    let (limit, load) = (fill(&cluster).await * 6 / 5, Load::start(&cluster).await);
+    let (limit, load) = (fill(&cluster).await * 6 / 5, traffic::start(&cluster).await);
     let (phases, mut keys) = (soak::parameter("phases").unwrap_or(2), 0..ROWS);
     for round in 0..soak::count("rounds", 1) {
         let mut images = Vec::new();
@@ -216,12 +216,12 @@ async fn vnodes_leave_and_return_while_nodes_are_killed() {
             shrinks_to(&cluster, 4..7, 0).await;
         }
     }
-    let expected = load.stop().await;
-    expected.check(&cluster).await;
+    traffic::check(&load, &cluster).await;
     // A kill may take the answer to the one increment that is in flight. Everything else is retried.
     if soak::is_set("strict") {
-        let (errors, kills) = (&expected.errors, 2 * phases * soak::count("rounds", 1));
-        assert!(errors.len() as u64 == expected.unknown_increments && errors.len() as u64 <= kills, "{errors:?}");
+        let (errors, kills) = (load.errors.lock(), 2 * phases * soak::count("rounds", 1));
+        let unknown_increments = load.ledger(HITS).unknown_writes;
+        assert!(errors.len() as u64 == unknown_increments && errors.len() as u64 <= kills, "{errors:?}");
     }
     no_alarms(&cluster).await;
     for id in cluster.ids().filter(|_| !soak::is_set("rollback")) {
@@ -237,7 +237,7 @@ async fn tombstones_are_purged_again_after_dead_nodes_are_replaced_and_removed()
     cluster.begin().await;
     let spare = cluster.join("b").await;
     fill(&cluster).await;
-    let load = Load::start(&cluster).await;
+    let load = traffic::start(&cluster).await;
     for (node, change) in
         [(2, Change::Replace(ReplaceNode { node: 2, spare })), (4, Change::Remove(RemoveNode { node: 4 }))]
     {
@@ -254,6 +254,6 @@ async fn tombstones_are_purged_again_after_dead_nodes_are_replaced_and_removed()
     }
     purge(&cluster, 0..ROWS / 4).await;
     check_keys(&cluster, ROWS / 4..ROWS).await;
-    load.stop().await.check(&cluster).await;
+    traffic::check(&load, &cluster).await;
     no_alarms(&cluster).await;
 }

@@ -1,15 +1,15 @@
-//! Rings that change under load. This file, `load` and `backdating` are shared; the other submodules are tests.
+//! Rings that change under load. This file, `traffic` and `backdating` are shared; the other submodules are tests.
 
 mod backdating;
 mod backups;
 mod driver;
 mod founders;
 mod holders;
-pub mod load;
 mod region;
 mod replace;
 mod replication;
 mod resize;
+mod traffic;
 mod zones;
 
 use std::path::Path;

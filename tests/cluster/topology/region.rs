@@ -9,8 +9,9 @@ use trefoil_proto::v1::Consistency::{All, LocalOne, One};
 use trefoil_s3::local::HttpFault;
 use trefoil_server::dev::Wan;
 
-use super::load::Load;
-use super::{PLAN_PATIENCE, command, connect, operate, operate_json, refused, runbook_in, states, status_where};
+use super::{
+    PLAN_PATIENCE, command, connect, operate, operate_json, refused, runbook_in, states, status_where, traffic,
+};
 use crate::bucket::Bucket;
 use crate::cluster::{Cluster, ZONES};
 use crate::process::Place;
@@ -129,7 +130,7 @@ async fn soak_only_a_new_region_loads_the_bucket_under_writes_and_ends_equal_by_
     let (mut cluster, wan, eu) = start_us(&bucket).await;
     let (archive, client) = (Archive::of(bucket, &cluster).await, connect(&cluster).await);
     fill(&cluster, &client, blobs * 3 / 4).await;
-    let load = Load::start(&cluster).await;
+    let load = traffic::start(&cluster).await;
     load.advance(200).await;
     for (place, zone) in eu.into_iter().zip(ZONES) {
         refused(&cluster, "region add eu --yes", &format!("--zone eu/{zone} --data-dir")).await;
@@ -171,7 +172,7 @@ async fn soak_only_a_new_region_loads_the_bucket_under_writes_and_ends_equal_by_
     assert_eq!(proven.count(), 2, "{jobs}");
 
     load.advance(50).await;
-    load.stop().await.check(&cluster).await;
+    traffic::check(&load, &cluster).await;
     operate(&cluster, "repair start --dry-run --wait").await;
     check_locally(&cluster, blobs).await;
 

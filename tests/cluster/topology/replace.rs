@@ -1,8 +1,6 @@
 //! The runbooks that replace a live node, replace a dead one and remove a dead one.
 
-use super::backdating::Backdating;
-use super::load::Load;
-use super::{has_events, no_alarms, operate, refused, runbook, settings, states};
+use super::{backdating, has_events, no_alarms, operate, refused, runbook, settings, states, traffic};
 use crate::cluster::Cluster;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -11,8 +9,8 @@ async fn soak_only_the_runbooks_replace_and_remove_nodes_under_load() {
     // Node 4 shares zone c with node 3.
     let mut cluster = Cluster::prepare_in(&["a", "b", "c", "c"], settings());
     cluster.begin().await;
-    let load = Load::start(&cluster).await;
-    let backdating = Backdating::start(&cluster).await;
+    let load = traffic::start(&cluster).await;
+    let backdated = backdating::start(&cluster).await;
     load.advance(200).await;
     refused(&cluster, "node replace 1 --dry-run", "has no live spare").await;
 
@@ -36,7 +34,7 @@ async fn soak_only_the_runbooks_replace_and_remove_nodes_under_load() {
 
     states(&cluster, "4 serving, 5 serving, 6 serving").await;
     refused(&cluster, "node remove 3 --dry-run", "node 3 has retired").await;
-    backdating.check(&cluster).await;
+    backdating::check(&backdated, &cluster).await;
     let events = [
         ["node 5 joined in zone local/a", "a join token"],
         ["node 1 hands over its vnodes", "plan "],
@@ -52,5 +50,5 @@ async fn soak_only_the_runbooks_replace_and_remove_nodes_under_load() {
     no_alarms(&cluster).await;
     assert!(operate(&cluster, "ring status --wait").await.contains("no change is in progress"));
     load.advance(100).await;
-    load.stop().await.check(&cluster).await;
+    traffic::check(&load, &cluster).await;
 }

@@ -6,9 +6,9 @@ use tokio::time::timeout;
 use trefoil_client::Consistency;
 use trefoil_proto::v1::RingStatus;
 
-use super::load::Load;
-use super::{PLAN_PATIENCE, command, connect, operate, refused, runbook, settings, shell, status_where};
+use super::{PLAN_PATIENCE, command, connect, operate, refused, runbook, settings, shell, status_where, traffic};
 use crate::cluster::Cluster;
+use crate::load::KV;
 use crate::upgrade::apply_when_possible;
 use crate::wait::until;
 
@@ -36,7 +36,7 @@ async fn soak_only_copies_go_from_one_to_three_to_two_under_load() {
     cluster.start_all().await;
     apply_when_possible(&cluster, 1, "CREATE KEYSPACE IF NOT EXISTS app WITH replication = {'local': 1}").await;
     apply_when_possible(&cluster, 1, "CREATE TABLE IF NOT EXISTS app.kv (k bigint PRIMARY KEY, v bigint)").await;
-    let load = Load::start(&cluster).await;
+    let load = traffic::start(&cluster).await;
     for copies in [3, 2] {
         load.advance(200).await;
         let printed = alter(&cluster, "app", copies).await;
@@ -48,14 +48,13 @@ async fn soak_only_copies_go_from_one_to_three_to_two_under_load() {
     runbook(&cluster, "Change replication", 0).await;
     has_copies(&cluster, "demo", 2).await;
     load.advance(100).await;
-    let expected = load.stop().await;
-    expected.check(&cluster).await;
+    traffic::check(&load, &cluster).await;
 
     // With two equal copies, the loss of any node loses no row.
     cluster.kill(1);
     let client = connect(&cluster).await;
     let rows = until("a scan", async || client.select("app.kv").consistency(Consistency::One).all().await).await;
-    assert_eq!(rows.len(), expected.rows.len());
+    load.ledger(KV).compare(rows.iter().map(|row| (row.get("k").unwrap(), row.get("v").unwrap()))).unwrap();
 }
 
 /// B058: two changes that were computed without each other left ranges without data. A second plan is refused.

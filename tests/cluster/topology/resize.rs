@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Instant;
 
 use futures_util::{StreamExt, stream};
@@ -13,11 +14,11 @@ use tokio::sync::watch;
 use trefoil_client::{Client, Consistency};
 use trefoil_proto::v1::Topology;
 
-use super::load::Load;
-use super::{connect, no_alarms, operate, operate_json, refused, runbook, settings, states};
+use super::{connect, no_alarms, operate, operate_json, refused, runbook, settings, states, traffic};
 use crate::cluster::{Cluster, ZONES};
 use crate::door::{replicas, statement};
 use crate::index_builds::{built, check_lookups, create_index, reports};
+use crate::load::Load;
 use crate::process::Settings;
 use crate::replication::metric;
 use crate::restore::{Model, text};
@@ -37,7 +38,8 @@ const VIEW: &str = "CREATE MATERIALIZED VIEW IF NOT EXISTS app.by_n AS SELECT n,
 /// A cluster with bulk data and a load, whose client knows only the founders' addresses.
 struct Resizing {
     cluster: Cluster,
-    load: Load,
+    client: Client,
+    load: Arc<Load>,
     rows: i64,
     /// The size of all data on all nodes before any move.
     disk_bytes: u64,
@@ -99,13 +101,13 @@ impl Resizing {
         // No node fails in this test, so only a stall of the machine could use up a shorter timeout.
         let patient = Client::builder(cluster.endpoints()).timeout(PATIENCE).attempt_timeout(PATIENCE);
         let patient = patient.consistency(Consistency::Quorum).connect().await.unwrap();
-        Resizing { load: Load::start_with(&cluster, patient).await, cluster, rows, disk_bytes }
+        Resizing { load: traffic::start_with(&cluster, &patient).await, client: patient, cluster, rows, disk_bytes }
     }
 
     /// The topology once every zone has so many owners with equal shares.
     async fn balanced(&self, nodes_per_zone: usize) -> Topology {
         until("the zones are divided equally", async || {
-            let topology = self.load.client.ring().await.map_err(|error| error.to_string())?;
+            let topology = self.client.ring().await.map_err(|error| error.to_string())?;
             let is_equal = |owners: &[u32]| {
                 let share = |id: &u32| owners.iter().filter(|owner| *owner == id).count();
                 BTreeSet::from_iter(owners).into_iter().all(|id| share(id) * nodes_per_zone == owners.len())
@@ -152,7 +154,7 @@ impl Resizing {
     /// checks that none has to.
     async fn read_view(&self) {
         for key in (0..self.rows).cycle() {
-            let rows = self.load.client.query(format!("SELECT k FROM app.by_n WHERE n = {key}")).all().await.unwrap();
+            let rows = self.client.query(format!("SELECT k FROM app.by_n WHERE n = {key}")).all().await.unwrap();
             assert_eq!(Vec::from_iter(rows.iter().map(|row| row.get::<i64>("k").unwrap())), [key]);
 
             let all = until("the nodes report", async || reports(&self.cluster).await).await;
@@ -269,12 +271,13 @@ async fn a_ring_doubles_and_halves_under_load() {
     test.disk_is_freed().await;
     states(&test.cluster, "4 serving, 5 serving, 6 serving").await;
     no_alarms(&test.cluster).await;
-    check_bulk(&test.load.client, test.rows).await;
-    let expected = test.load.stop().await;
-    expected.check(&test.cluster).await;
+    check_bulk(&test.client, test.rows).await;
+    traffic::check(&test.load, &test.cluster).await;
     built(&test.cluster).await;
     // The command line of a release writes keys that the model lacks.
     let rows = until("a scan succeeds", async || test.cluster.door(4).scan(Consistency::All).await.map_err(text)).await;
     check_lookups(&test.cluster, "app.kv", "v", &Model::from_iter(rows)).await;
-    assert!(expected.errors.is_empty(), "requests failed after their retries: {:?}", expected.errors);
+    println!("{} requests were retried", test.client.retried());
+    let errors = test.load.errors.lock();
+    assert!(errors.is_empty(), "requests failed after their retries: {errors:?}");
 }

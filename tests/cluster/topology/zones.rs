@@ -1,15 +1,17 @@
 //! Zones that are added and removed, and a plan that is stuck and then reversed.
 
-use super::backdating::Backdating;
-use super::load::Load;
-use super::{has_events, no_alarms, operate, prints, refused, settings, states, status_where};
+use trefoil_client::Client;
+
+use super::{
+    backdating, connect, has_events, no_alarms, operate, prints, refused, settings, states, status_where, traffic,
+};
 use crate::cluster::Cluster;
 use crate::wait::until;
 
 /// Waits until these zones hold data, according to the client of the load.
-async fn zones_are(load: &Load, expected: &[&str]) {
+async fn zones_are(client: &Client, expected: &[&str]) {
     until(&format!("the zones are {expected:?}"), async || {
-        let zones = load.client.ring().await.map_err(|error| error.to_string())?.zones;
+        let zones = client.ring().await.map_err(|error| error.to_string())?.zones;
         if zones.iter().map(|zone| &zone.zone).eq(expected) { Ok(()) } else { Err(format!("{zones:?}")) }
     })
     .await;
@@ -20,7 +22,8 @@ async fn zones_are(load: &Load, expected: &[&str]) {
 async fn soak_only_a_stuck_plan_for_a_new_zone_is_reversed_and_then_zones_are_added_and_removed() {
     let mut cluster = Cluster::prepare_in(&["a", "b", "c", "c"], settings());
     cluster.begin().await;
-    let load = Load::start(&cluster).await;
+    let client = connect(&cluster).await;
+    let load = traffic::start_with(&cluster, &client).await;
     load.advance(200).await;
     cluster.join("d").await;
 
@@ -28,26 +31,26 @@ async fn soak_only_a_stuck_plan_for_a_new_zone_is_reversed_and_then_zones_are_ad
     cluster.kill(4);
     cluster.settled().await;
     operate(&cluster, "ring apply --add 5 --yes").await;
-    status_where(&load.client, "half of the vnodes have moved", |status| {
+    status_where(&client, "half of the vnodes have moved", |status| {
         status.running.as_ref().is_some_and(|plan| plan.vnodes_done == 8 && plan.vnodes_pending == 8)
     })
     .await;
     prints(&cluster, "status", &["ring_stuck", "node 4 has been dead for"]).await;
     assert!(operate(&cluster, "ring abort --yes --wait").await.contains("the last plan was aborted"));
     states(&cluster, "1 serving, 2 serving, 3 serving, 4 serving, 5 spare").await;
-    zones_are(&load, &["a", "b", "c"]).await;
+    zones_are(&client, &["a", "b", "c"]).await;
     cluster.start_one(4).await;
     no_alarms(&cluster).await;
 
-    let backdating = Backdating::start(&cluster).await;
+    let backdated = backdating::start(&cluster).await;
     operate(&cluster, "ring apply --add 5 --yes --wait").await;
-    zones_are(&load, &["a", "b", "c", "d"]).await;
+    zones_are(&client, &["a", "b", "c", "d"]).await;
     refused(&cluster, "ring plan --remove-zone local/e", "no zone of this name holds data").await;
     operate(&cluster, "ring apply --remove-zone local/c --yes --wait").await;
     states(&cluster, "1 serving, 2 serving, 5 serving").await;
-    zones_are(&load, &["a", "b", "d"]).await;
+    zones_are(&client, &["a", "b", "d"]).await;
     [3, 4].into_iter().for_each(|retired| cluster.kill(retired));
-    backdating.check(&cluster).await;
+    backdating::check(&backdated, &cluster).await;
     let events = [
         ["started: add node 5", "an anonymous client"],
         ["moves its vnodes back", "trefoil ring abort"],
@@ -62,6 +65,6 @@ async fn soak_only_a_stuck_plan_for_a_new_zone_is_reversed_and_then_zones_are_ad
     cluster.kill(1);
     load.advance(100).await;
     cluster.start_one(1).await;
-    load.stop().await.check(&cluster).await;
+    traffic::check(&load, &cluster).await;
     no_alarms(&cluster).await;
 }

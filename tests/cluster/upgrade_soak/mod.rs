@@ -1,10 +1,11 @@
 //! The soak `upgrade`: clusters in which a release and this build run side by side.
 
-mod load;
 mod prune;
+mod traffic;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::Arc;
 
 use prost::Message;
 use serde_json::json;
@@ -15,6 +16,7 @@ use trefoil_proto::v1::{CallKind, CallRequest, PinLevelCall};
 use crate::bucket::Bucket;
 use crate::cluster::Cluster;
 use crate::door::table;
+use crate::load::{HITS, KV, Load};
 use crate::process::Settings;
 use crate::restore::{Model, text};
 use crate::restore_refusals::expect;
@@ -22,7 +24,6 @@ use crate::soak;
 use crate::upgrade::{apply_when_possible, json_of, level_2_features_are_refused, level_2_features_work};
 use crate::verify::become_equal;
 use crate::wait::{SOAK_PATIENCE, until};
-use load::Load;
 
 const THIS_BUILD: &str = env!("CARGO_BIN_EXE_trefoild");
 
@@ -64,7 +65,9 @@ async fn run(program: &Path, endpoints: &[String], words: &str) -> String {
 /// A cluster under load that began on the release.
 struct Rolling {
     cluster: Cluster,
-    load: Load,
+    load: Arc<Load>,
+    /// The load through the release's command line.
+    commands: Arc<Load>,
     release: PathBuf,
     restarts: u32,
 }
@@ -77,11 +80,23 @@ impl Rolling {
         cluster.ids().for_each(|id| cluster.node_mut(id).set_program(release.join("trefoild")));
         cluster.begin().await;
         cluster.door(1).apply("CREATE TABLE app.hits (k bigint PRIMARY KEY, n counter)").await.unwrap();
-        let mut load = Load::start(cluster.endpoints(), release.join("trefoil")).await;
+
+        let client = Client::builder(cluster.endpoints()).consistency(Consistency::Quorum).connect().await.unwrap();
+        let load = traffic::start(&client);
         if commit != FIRST {
-            load.add_conditions_and_batches();
+            load.spawn(|load| traffic::write_conditionally(load, client));
         }
-        Rolling { cluster, load, release, restarts: 0 }
+
+        let commands = Load::new(SOAK_PATIENCE);
+        let program = release.join("trefoil");
+        commands.spawn(|commands| traffic::write_by_command(commands, load.clone(), program, cluster.endpoints()));
+        Rolling { cluster, load, commands, release, restarts: 0 }
+    }
+
+    /// Waits until this many more requests, and one more command, have succeeded.
+    async fn advance(&self, requests: u64) {
+        tokio::join!(self.load.advance(requests), self.commands.advance(1));
+        assert_eq!(self.load.errors.lock().first(), None, "a request failed after its retries");
     }
 
     async fn released_cli(&self, words: &str) -> String {
@@ -93,7 +108,7 @@ impl Rolling {
         println!("node {id}: {}", program.display());
         let requests = soak::count("requests", 1_000);
         assert!(self.cluster.terminate(id).await.success());
-        self.load.advance(requests / 2).await;
+        self.advance(requests / 2).await;
         self.cluster.node_mut(id).set_program(program.to_owned());
         self.cluster.start_one(id).await;
         self.cluster.whole().await;
@@ -103,7 +118,7 @@ impl Rolling {
         apply_when_possible(&self.cluster, id % 4 + 1, &format!("DROP TABLE IF EXISTS app.t{}", self.restarts - 1))
             .await;
         self.no_alarms().await;
-        self.load.advance(requests / 2).await;
+        self.advance(requests / 2).await;
     }
 
     async fn no_alarms(&self) {
@@ -225,14 +240,16 @@ async fn upgrade_roll_back_and_finish(commit: &str, level: u32) {
 }
 
 /// Stops the load, and checks that all replicas have exactly the acknowledged writes.
-async fn check_results(Rolling { cluster, load, .. }: Rolling) {
-    let expected = load.stop().await;
+async fn check_results(Rolling { cluster, load, commands, .. }: Rolling) {
+    tokio::join!(load.stop(), commands.stop());
+    assert_eq!(load.errors.lock().first(), None, "a request failed after its retries");
+
     let client = Client::builder(cluster.endpoints()).consistency(Consistency::Quorum).connect().await.unwrap();
     let rows = client.select("app.kv").all().await.unwrap();
     let rows: Model = rows.iter().map(|row| (row.get("k").unwrap(), row.get("v").unwrap())).collect();
-    assert!(rows == expected.rows, "the table differs from the acknowledged writes");
+    load.ledger(KV).compare(rows).unwrap();
     let count: i64 = client.select("app.hits").key("k", 1_i64).one().await.unwrap().unwrap().get("n").unwrap();
-    assert!(expected.count.contains(&count), "the counter is {count}, not in {:?}", expected.count);
+    load.ledger(HITS).check(1, Some(count)).unwrap();
     become_equal(&cluster.door(1), table()).await;
     assert!(!cluster.ids().any(|id| cluster.node(id).log().contains("metadata differs")));
 }
