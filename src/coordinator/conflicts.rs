@@ -7,10 +7,10 @@
 use std::collections::BTreeMap;
 
 use super::consistency::{ReplicaMask, Requirement, bit};
-use super::read_repair::decode;
+use super::read_repair::{Difference, decode};
 use crate::codec::EncodedRow;
 use crate::codec::entry::put_entry;
-use crate::model::tie::{CellId, RowKey, Tie};
+use crate::model::tie::{CellId, HeldValues, RowKey, Tie};
 use crate::model::{Fragment, Page, ReadCommand, Row, Timestamp};
 
 /// What a read knows about ties.
@@ -22,6 +22,8 @@ pub(crate) struct ConflictGuard {
     pub(crate) has_all_ids: bool,
     /// Otherwise, every replica has received all writes with a lower timestamp.
     pub(crate) settled_below: Option<Timestamp>,
+    /// Whether an audit records a tie that stays. If not, only a merge ends one whose mutation ID is lost.
+    pub(crate) is_audited: bool,
 }
 
 /// The ties that [`ConflictGuard::correct`] leaves in the pages.
@@ -108,7 +110,7 @@ impl ConflictGuard {
             } else if is_conflict || (self.has_all_ids && level.met_by(mask(&tie.majority))) {
                 tie.odd.iter().for_each(|odd| correct_row(&tie, &mut decoded[odd.page][odd.fragment]));
                 corrected |= mask(&tie.odd);
-            } else if self.has_all_ids {
+            } else if self.has_all_ids || self.is_audited {
                 unresolved.doubtful.push(((tie.cell, tie.winner), mask(&tie.odd)));
             }
         }
@@ -124,28 +126,43 @@ impl ConflictGuard {
     }
 }
 
-/// The cells that are tied between these pages.
-pub(crate) fn tied_cells(command: &ReadCommand, pages: &[(usize, Page)]) -> Vec<CellId> {
-    let decoded: Vec<_> = pages.iter().map(|(_, page)| decode(page, command).unwrap_or_default()).collect();
-    ties_in(&decoded).iter().map(|tie| tie.cell).collect()
+/// Removes from a replica's repair data the values that tie with those of its `page`. Returns whether there were any.
+pub(crate) fn withhold_ties(command: &ReadCommand, page: &Page, lacking: &mut Difference) -> bool {
+    let fragments = decode(page, command).unwrap_or_default();
+    let mut held = HeldValues::default();
+    for (_, key, row) in rows_in(&fragments) {
+        held.add(key, &row.decode().unwrap_or_default());
+    }
+
+    let mut has_ties = false;
+    lacking.mutations.retain_mut(|mutation| {
+        has_ties |= held.withhold_ties(mutation);
+        !mutation.is_empty()
+    });
+    has_ties
+}
+
+/// The static and regular rows of a page, each with the position of its fragment.
+fn rows_in(fragments: &[Fragment<EncodedRow>]) -> impl Iterator<Item = (usize, RowKey<'_>, &EncodedRow)> {
+    let mut partition = None;
+    fragments.iter().enumerate().filter_map(move |(at, fragment)| {
+        let (clustering, row) = match fragment {
+            Fragment::Partition(header) => {
+                partition = Some(&header.key);
+                (None, header.static_row.as_ref()?)
+            }
+            Fragment::Row(key, row) => (Some(key), row),
+            Fragment::Change(..) => return None,
+        };
+        Some((at, RowKey { partition: partition?, clustering }, row))
+    })
 }
 
 fn ties_in(pages: &[Vec<Fragment<EncodedRow>>]) -> Vec<Tie<Source>> {
     let mut rows: BTreeMap<RowKey<'_>, Vec<(Source, &EncodedRow)>> = BTreeMap::new();
     for (page, fragments) in pages.iter().enumerate() {
-        let mut partition = None;
-        for (at, fragment) in fragments.iter().enumerate() {
-            let (clustering, row) = match fragment {
-                Fragment::Partition(header) => {
-                    partition = Some(&header.key);
-                    (None, header.static_row.as_ref())
-                }
-                Fragment::Row(key, row) => (Some(key), Some(row)),
-                Fragment::Change(..) => continue,
-            };
-            if let Some((partition, row)) = partition.zip(row) {
-                rows.entry(RowKey { partition, clustering }).or_default().push((Source { page, fragment: at }, row));
-            }
+        for (fragment, key, row) in rows_in(fragments) {
+            rows.entry(key).or_default().push((Source { page, fragment }, row));
         }
     }
 

@@ -4,6 +4,8 @@
 //! wins. Between replicas that have received the same writes it is a *conflict*: one copy is damaged, and merging them
 //! could destroy the right value. The callers decide which it is.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 
 use super::reconcile::merge_rows;
@@ -101,26 +103,73 @@ impl RowKey<'_> {
         fingerprint(&input) as u64
     }
 
-    fn remove_values(self, row: &mut Row, cells: &[CellId]) {
-        let stays =
-            |place: Place<'_>, cell: &Cell| value(cell).is_none() || !cells.contains(&self.cell_id(place, cell));
-        row.cells.retain(|(column, cell)| stays(Place { column: *column, path: None }, cell));
+    fn retain_cells(self, row: &mut Row, stays: &mut dyn FnMut(CellId, &mut Cell) -> bool) {
+        let mut stays = |place: Place<'_>, cell: &mut Cell| stays(self.cell_id(place, cell), cell);
+        row.cells.retain_mut(|(column, cell)| stays(Place { column: *column, path: None }, cell));
         row.complex.retain_mut(|(column, complex)| {
-            complex.cells.retain(|(path, cell)| stays(Place { column: *column, path: Some(path) }, cell));
+            complex.cells.retain_mut(|(path, cell)| stays(Place { column: *column, path: Some(&*path) }, cell));
             !complex.is_empty()
         });
     }
 }
 
+/// Hashes of one replica's values and counter shards, to find the repair data that ties with them.
+#[derive(Debug, Default)]
+pub(crate) struct HeldValues(BTreeMap<CellId, u64>);
+
+impl HeldValues {
+    pub(crate) fn add(&mut self, key: RowKey<'_>, row: &Row) {
+        for (place, cell) in row.all_cells() {
+            let id = key.cell_id(place, cell);
+            if let CellKind::Counter(counter) = &cell.kind {
+                self.0.extend(counter.shards().iter().map(|shard| (shard_id(id, shard), shard.value as u64)));
+            } else if let Some(value) = value(cell) {
+                self.0.insert(id, fingerprint(value) as u64);
+            }
+        }
+    }
+
+    /// Removes the values and shards that tie with held ones. Returns whether there were any.
+    pub(crate) fn withhold_ties(&self, mutation: &mut Mutation) -> bool {
+        let mut has_ties = false;
+        let mut agrees = |id: CellId, hash: u64| {
+            let agrees = self.0.get(&id).is_none_or(|held| *held == hash);
+            has_ties |= !agrees;
+            agrees
+        };
+
+        retain_cells(mutation, &mut |id, cell| {
+            let CellKind::Counter(counter) = &cell.kind else {
+                return value(cell).is_none_or(|value| agrees(id, fingerprint(value) as u64));
+            };
+            let shards = counter.shards().iter().filter(|shard| agrees(shard_id(id, shard), shard.value as u64));
+            let Some(rest) = Counter::of(shards.copied().collect()) else { return false };
+            cell.kind = CellKind::Counter(rest);
+            true
+        });
+        has_ties
+    }
+}
+
+/// Identifies one version of a shard of a counter.
+fn shard_id(counter: CellId, shard: &Shard) -> CellId {
+    let parts = [counter, u64::from(shard.node.0), shard.incarnation, shard.clock];
+    fingerprint(parts.map(u64::to_le_bytes).as_flattened()) as u64
+}
+
 /// Removes the values of these cells. Counters stay, because their other shards may be new.
 pub(crate) fn remove_values(mutation: &mut Mutation, cells: &[CellId]) {
+    retain_cells(mutation, &mut |id, cell| value(cell).is_none() || !cells.contains(&id));
+}
+
+fn retain_cells(mutation: &mut Mutation, stays: &mut dyn FnMut(CellId, &mut Cell) -> bool) {
     let partition = &mutation.key;
     mutation.static_row.take_if(|row| {
-        RowKey { partition, clustering: None }.remove_values(row, cells);
+        RowKey { partition, clustering: None }.retain_cells(row, stays);
         row.is_empty()
     });
     mutation.rows.retain_mut(|(key, row)| {
-        RowKey { partition, clustering: Some(key) }.remove_values(row, cells);
+        RowKey { partition, clustering: Some(key) }.retain_cells(row, stays);
         !row.is_empty()
     });
 }

@@ -104,6 +104,8 @@ struct VnodeState {
     /// Whether a log had all that it was asked for.
     is_in_a_log: bool,
     failed_fills: BTreeMap<NodeId, Failures>,
+    /// The source whose fill was refused because of a tie.
+    tied_source: Option<NodeId>,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -200,7 +202,24 @@ impl Fetcher {
         let in_no_log = in_no_log.difference(&unasked);
         let is_due = |holder: &&Holder| is_due(vnode.failed_fills.get(&holder.node), now);
         let candidates = holders.iter().filter(is_due).map(|holder| (holder, holder.ids.intersection(&in_no_log)));
-        self.best(vnode, candidates).map(|(holder, _)| holder)
+        let untied = candidates.clone().filter(|(holder, _)| Some(holder.node) != vnode.tied_source);
+        self.best(vnode, untied).or_else(|| self.best(vnode, candidates)).map(|(holder, _)| holder)
+    }
+
+    /// Notes that a fill has failed because its source has another value under the timestamp of one here. That is a
+    /// missed write or a corrupted copy. The next fill uses another source if there is one, whose values then count.
+    #[doc(hidden)]
+    pub fn on_tie(&mut self, task: &FetchTask) {
+        if let FetchTask::Fill(node, slice) = task {
+            self.vnodes.entry(*slice).or_default().tied_source = Some(*node);
+        }
+    }
+
+    /// Whether this is a fill that follows [`Fetcher::on_tie`].
+    #[doc(hidden)]
+    pub fn accepts_ties(&self, task: &FetchTask) -> bool {
+        let FetchTask::Fill(_, slice) = task else { return false };
+        self.vnodes.get(slice).is_some_and(|vnode| vnode.tied_source.is_some())
     }
 
     /// The nearest replica whose log may have the most of the missing mutations, and the ones to ask it for.

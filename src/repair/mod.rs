@@ -22,10 +22,9 @@
 //! - The result counts only if the vnode's replicas and tables are unchanged at the end.
 
 use crate::codec::CheckedRecord;
-use crate::coordinator::conflicts::tied_cells;
+use crate::coordinator::conflicts::withhold_ties;
 use crate::coordinator::read_repair::{self, Merged};
 use crate::metadata::Level;
-use crate::model::tie::remove_values;
 use crate::model::{
     Direction, Fragment, Mutation, NodeId, Page, PageEnd, PagePosition, ReadCommand, RowPosition, Stamp, TableId,
     Target, TokenRange,
@@ -218,11 +217,9 @@ impl Copying {
         let mut merged = read_repair::merge(&command, &pages).map_err(|at| Obstacle::Page(node(at)))?;
 
         // A merge adopts no mutation IDs, so catch-up still delivers the winner of a real tie.
-        if self.purpose == Purpose::Merge && !merged.differences.is_empty() {
-            let tied = tied_cells(&command, &pages);
+        if self.purpose == Purpose::Merge {
             merged.differences.retain_mut(|lacking| {
-                lacking.mutations.iter_mut().for_each(|mutation| remove_values(mutation, &tied));
-                lacking.mutations.retain(|mutation| !mutation.is_empty());
+                withhold_ties(&command, &pages[lacking.replica].1, lacking);
                 !lacking.mutations.is_empty()
             });
         }

@@ -2,23 +2,29 @@
 
 use std::time::UNIX_EPOCH;
 
-use trefoil::model::CellKind;
+use trefoil::model::{CellKind, PartitionKey, Vnode, VnodeBits};
 use trefoil_proto::v1::Consistency::{self, All, LocalOne, Quorum};
 
 use crate::cluster::Cluster;
+use crate::damaged::file_of;
 use crate::door::statement;
 use crate::plant::{Planter, bigint};
 use crate::process::Settings;
+use crate::replication::{fast, metric};
 use crate::restore::text;
 use crate::restore_refusals::{expect, trefoil};
 use crate::wait::until;
 
 /// Gives node 2 the value 900 and the others 100, in a cell of this age.
 async fn plant(cluster: &Cluster, key: i64, age_s: i64) {
+    plant_values(cluster, key, age_s, [100, 900, 100]).await;
+}
+
+async fn plant_values(cluster: &Cluster, key: i64, age_s: i64, values: [i64; 3]) {
     let planter = Planter::new(cluster, "app.kv").await;
     let mut mutation = planter.cell(key, &[], "v", CellKind::Live(bigint(0)));
     mutation.rows[0].1.cells[0].1.timestamp.0 -= age_s * 1_000_000;
-    for (node, value) in [(1, 100), (2, 900), (3, 100)] {
+    for (node, value) in (1..).zip(values) {
         mutation.rows[0].1.cells[0].1.kind = CellKind::Live(bigint(value));
         planter.plant(node, std::slice::from_ref(&mutation)).await;
     }
@@ -134,4 +140,66 @@ async fn of_two_writes_with_one_timestamp_the_greater_wins_even_if_most_replicas
     let read = until("the replicas answer", async || cluster.door(2).read(7, All).await.map_err(text)).await;
     assert_eq!(read, Some(900));
     assert_own_values(&cluster, &[(1, 900), (2, 900), (3, 900)], 7).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rebuild_keeps_both_values_of_a_conflict_and_raises_the_alarm() {
+    let mut cluster = Cluster::start_with(1, fast()).await;
+    plant(&cluster, 7, 0).await;
+    cluster.door(3).flush(3).await;
+
+    cluster.kill(3);
+    std::fs::remove_file(file_of(&cluster, 3)).unwrap();
+    cluster.start_one(3).await;
+
+    await_alarm(&cluster, true).await;
+    assert_own_values(&cluster, &[(1, 100), (2, 900)], 7).await;
+    expect(&cluster, "repair start --wait", 1, &[]).await;
+    expect(&cluster, "repair status --json", 0, &[r#""odd_nodes":[1,2,3]"#]).await;
+
+    cluster.door(1).write(7, 100, All).await.unwrap();
+    expect(&cluster, "repair start --wait", 0, &[]).await;
+    await_alarm(&cluster, false).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_fill_brings_the_winner_of_a_real_tie_but_no_corrupted_value() {
+    let settings = fast();
+    let storage = settings.storage.clone() + "log_kept_mib = 0\n";
+    let mut cluster = Cluster::start_with(1, Settings { storage, ..settings }).await;
+    cluster.pause_hints().await;
+    cluster.door(1).apply("ALTER TABLE app.kv ADD w bigint").await.unwrap();
+
+    // Each key is in another vnode, and each source is the odd one for one of them.
+    let quarter = |key: &i64| VnodeBits::new(2).unwrap().vnode(PartitionKey::from_bytes(bigint(*key)).token());
+    let [first, second, real] = [0, 1, 2].map(|at| (0..100).find(|key| quarter(key) == Vnode(at)).unwrap());
+    let timestamp = UNIX_EPOCH.elapsed().unwrap().as_micros();
+    let update = |change: &str, key: i64, level: Consistency| {
+        statement(&format!("UPDATE app.kv USING TIMESTAMP {timestamp} SET {change} WHERE k = {key}"), level)
+    };
+    plant_values(&cluster, first, 0, [900, 100, 100]).await;
+    plant_values(&cluster, second, 0, [100, 900, 100]).await;
+    cluster.door(1).execute(update("v = 100", real, All)).await.unwrap();
+
+    cluster.terminate(3).await;
+    for (change, key) in [("w = 1", first), ("w = 1", second), ("v = 900", real)] {
+        cluster.door(1).execute(update(change, key, Quorum)).await.unwrap();
+    }
+    for id in [1, 2] {
+        cluster.terminate(id).await;
+        std::fs::remove_dir_all(cluster.node(id).data_directory().join("hints")).unwrap();
+        cluster.start_one(id).await;
+    }
+
+    cluster.start_one(3).await;
+    until("node 3 has filled the vnodes", async || {
+        match metric(&cluster, 3, "replication_vnodes_compared_total").await {
+            filled if filled >= 3.0 => Ok(()),
+            filled => Err(format!("{filled} are filled")),
+        }
+    })
+    .await;
+    for (key, value) in [(first, 100), (second, 100), (real, 900)] {
+        assert_own_values(&cluster, &[(3, value)], key).await;
+    }
 }

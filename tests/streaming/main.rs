@@ -25,6 +25,7 @@ mod random;
 mod room;
 #[path = "../soak/mod.rs"]
 mod soak;
+mod ties;
 mod world;
 
 /// The name under which `data` finds its helper.

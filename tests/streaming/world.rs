@@ -267,6 +267,12 @@ impl World {
         name
     }
 
+    /// Changes a node's data, but not its mutation IDs or the model.
+    pub fn corrupt(&self, id: u32, mutation: &Mutation) {
+        let kind = RecordKind::Nameless { composer: NodeId(id), known_through: Stamp(0) };
+        self.node(id).log(&CheckedRecord::encode(kind, KEYSPACE, self.clock, mutation)).unwrap();
+    }
+
     /// Writes of every kind to `nodes`, which flush now and then.
     pub fn write_randomly(&mut self, count: u64, partitions: u64, nodes: &[u32]) {
         for _ in 0..count {
@@ -319,7 +325,8 @@ impl World {
         chunk_bytes: u64,
         mut hook: impl FnMut(&mut World, u8),
     ) -> Result<(), String> {
-        let (mut fill, mut reply) = (Fill::new((KEYSPACE, vnode), NodeId(source), chunk_bytes), Bytes::new());
+        let mut fill = Fill::new((KEYSPACE, vnode), NodeId(source), chunk_bytes).accepting_ties(false);
+        let mut reply = Bytes::new();
         loop {
             let input = std::mem::take(&mut reply);
             match self.node(id).with_local(&self.state, self.now, |local| fill.step(local, input))? {

@@ -17,6 +17,10 @@ fn fragment(text: &'static str) -> Fragment<EncodedRow> {
 
 /// What a read does after these readings. It must pause after all but the last.
 fn after(readings: &[[&'static str; 3]]) -> Vec<ReadAction> {
+    read(readings, true)
+}
+
+fn read(readings: &[[&'static str; 3]], has_all_ids: bool) -> Vec<ReadAction> {
     let level = Requirement::new(Consistency::All, &[0; 3], 0);
     let mut out = Vec::new();
     let mut op = ReadOp::start(Arc::new(whole_table()), level, &[0, 1, 2], None, Durability::Commit, &mut out).unwrap();
@@ -28,7 +32,12 @@ fn after(readings: &[[&'static str; 3]]) -> Vec<ReadAction> {
             let mut entries = Vec::new();
             put_entry(&mut entries, &fragment(text));
             let page = Page { entries: entries.into(), end: PageEnd::Complete };
-            op.guard_conflicts(&page, |_, _| ConflictGuard { known: vec![], has_all_ids: true, settled_below: None });
+            op.guard_conflicts(&page, |_, _| ConflictGuard {
+                known: vec![],
+                has_all_ids,
+                settled_below: None,
+                is_audited: true,
+            });
             op.page(replica, page, &mut out);
         }
     }
@@ -56,4 +65,10 @@ fn the_greater_value_wins_once_its_write_arrives() {
 fn a_cell_that_is_being_written_is_repaired_at_the_second_reading() {
     let actions = after(&[["100", "500", "100"], ["500", "900", "500"]]);
     assert!(matches!(actions[..], [ReadAction::Repair(0, _), ReadAction::Repair(2, _)]), "{actions:?}");
+}
+
+#[test]
+fn a_tie_is_not_written_back_during_a_rebuild_or_an_undo() {
+    let actions = read(&[["100", "900", "100"]; 9], false);
+    assert!(matches!(actions[..], [ReadAction::Answer(Err(_))]), "{actions:?}");
 }

@@ -15,7 +15,7 @@ use super::plan::Scope;
 use super::session::Local;
 use crate::Result;
 use crate::codec::wire::{wire_as, wire_struct};
-use crate::metadata::{ClusterState, Conflict, Conflicts, Entry, RepairChange};
+use crate::metadata::{ClusterState, Conflict, Conflicts, Entry, Level, RepairChange};
 use crate::model::tie::{CellId, Tie, with_hashed_values};
 use crate::model::{NodeId, Row};
 use crate::received::ReceivedSet;
@@ -99,8 +99,8 @@ impl Inquiry {
     }
 }
 
-/// Whether this replica refuses a tied offer. It does not if it is a new holder, which has only a copy of another, or
-/// if mutation IDs were lost: the audit may then be the only way for the winning write to arrive.
+/// Whether this replica refuses a tied offer. It does not if it is a new holder, which has only a copy of another. Nor
+/// does it after a loss of mutation IDs below level 4, where the vnode would stop purging and moving without an alarm.
 pub(super) fn refuses_ties(local: &Local<'_>, scope: &Scope) -> bool {
     let (keyspace, vnode) = scope.slice;
     let is_established = local.state.keyspace(keyspace).is_some_and(|keyspace| {
@@ -108,7 +108,7 @@ pub(super) fn refuses_ties(local: &Local<'_>, scope: &Scope) -> bool {
         holders.among(holders.old).any(|replica| replica.node == local.node)
     });
     let has_conflict = local.state.conflicts().all().iter().any(|it| it.table == scope.table && it.vnode == vnode);
-    has_conflict || (is_established && local.state.names_tell(scope.slice))
+    has_conflict || (is_established && (local.state.level() >= Level::FOUR || local.state.names_tell(scope.slice)))
 }
 
 /// The conflicts that one audit has found.
@@ -119,9 +119,14 @@ impl Found {
     pub(super) fn add(&mut self, state: &ClusterState, unit: &Finding, at: &Position, ties: Vec<Tie<NodeId>>) {
         let at = at.detached();
         let is_short = at.key_bytes() <= Conflict::KEY_BYTES_MAX;
+        let is_rebuilt = state.table(unit.table).is_some_and(|table| !state.names_tell((table.keyspace, unit.vnode)));
 
         for mut tie in ties.into_iter().take(Conflicts::MAX - self.0.len()) {
             let column = state.table(unit.table).and_then(|table| table.column_by_id(tie.column));
+            // A rebuilt replica only repeats its source, so a majority of one shows nothing.
+            if is_rebuilt && tie.majority.len() == tie.odd.len() + 1 {
+                tie.odd.append(&mut tie.majority);
+            }
             tie.odd.sort_unstable();
             self.0.push(Conflict {
                 table: unit.table,

@@ -37,8 +37,10 @@ pub(super) struct Ready {
     pub(super) known_through: Stamp,
     /// The closed timestamp that this node must reach first.
     pub(super) closed: Stamp,
-    /// Whether each source has the data of all of `told`.
+    /// Whether each source has the data of all of `told`, except for ties.
     pub(super) is_equalized: bool,
+    /// Whether they kept different values under one timestamp. Only a source with all of `told` has the winners.
+    pub(super) has_ties: bool,
     /// Whether equalizing them has failed.
     pub(super) has_failed: bool,
     bytes: u64,
@@ -117,6 +119,7 @@ impl Survey {
             known_through,
             closed: closed.unwrap_or_default(),
             is_equalized: role == Role::Learner || nodes.len() < 2,
+            has_ties: false,
             has_failed: false,
             bytes: bytes.unwrap_or(0),
         })

@@ -6,6 +6,9 @@
 //! ```
 //!
 //! Mutation IDs cannot replace this comparison: a read repair has no ID, and may be the last copy of a write.
+//!
+//! From level 4 on, [ties](crate::model::tie) stay. Catch-up ends a real one, and the audit after the rebuild reports a
+//! conflict.
 
 use std::collections::VecDeque;
 
@@ -16,8 +19,9 @@ use super::batch::Ready;
 use super::calls::Calls;
 use super::message::{PageReply, Question, Scope};
 use crate::codec::{CheckedRecord, RecordKind};
+use crate::coordinator::conflicts::withhold_ties;
 use crate::coordinator::{Digest, read_repair};
-use crate::metadata::ClusterState;
+use crate::metadata::{ClusterState, Level};
 use crate::model::cold::ColdSort;
 use crate::model::{KeyspaceId, NodeId, Page, PageEnd, PagePosition, ReadCommand, TableId};
 use crate::repair::{
@@ -68,7 +72,7 @@ struct Context<'a> {
     state: &'a ClusterState,
     keyspace: KeyspaceId,
     calls: &'a mut Calls,
-    ready: &'a Ready,
+    ready: &'a mut Ready,
     /// The window that the other walks use.
     reserved_bytes: u64,
 }
@@ -85,7 +89,7 @@ impl Equalizer {
         &mut self,
         local: &Local<'_>,
         calls: &mut Calls,
-        vnodes: &[Ready],
+        vnodes: &mut [Ready],
     ) -> Vec<(usize, Result<(), String>)> {
         while self.walks.len() < COPIES_MAX
             && let Some(position) = self.waiting.pop_front()
@@ -98,7 +102,7 @@ impl Equalizer {
         let mut reserved_bytes: u64 = self.walks.iter().map(|walk| walk.reserved_bytes).sum();
         self.walks.retain_mut(|walk| {
             reserved_bytes -= walk.reserved_bytes;
-            let ready = &vnodes[walk.position];
+            let ready = &mut vnodes[walk.position];
             let result = walk.advance(&mut Context { local, state: &state, keyspace, calls, ready, reserved_bytes });
             if result == Ok(false) {
                 reserved_bytes += walk.reserved_bytes;
@@ -160,7 +164,7 @@ impl Walk {
                     break;
                 }
                 Stage::Differs(bytes) => {
-                    let Ready { replicas, sources, .. } = context.ready;
+                    let Ready { replicas, sources, .. } = &*context.ready;
                     let nodes: Vec<NodeId> = sources.iter().map(|(node, _)| *node).collect();
                     self.reserved_bytes = bytes;
                     self.stage = Stage::Pages(PageRound::new(context.local.node, replicas, &nodes, true));
@@ -187,7 +191,7 @@ impl Walk {
     }
 
     fn scope(&self, context: &Context<'_>, node: NodeId) -> Scope {
-        let (Ready { vnode, replicas, sources, .. }, table) = (context.ready, self.table());
+        let (Ready { vnode, replicas, sources, .. }, table) = (&*context.ready, self.table());
         let incarnation = sources.iter().find(|(source, _)| *source == node).map_or(0, |(_, incarnation)| *incarnation);
         let suspensions = context.state.suspension_count(table);
         Scope { table, vnode: *vnode, placement: replicas.placement, incarnation, suspensions }
@@ -260,12 +264,21 @@ impl Walk {
             self.stage = Stage::Pages(round);
             return Ok(());
         }
-        let (ready, pages) = (context.ready, round.into_pages().into_iter().enumerate().collect::<Vec<_>>());
-        let merged = read_repair::merge(&self.command(context), &pages).map_err(|at| invalid(ready.sources[at].0))?;
-        let kind = RecordKind::Nameless { composer: context.local.node, known_through: ready.known_through };
+
+        let pages: Vec<_> = round.into_pages().into_iter().enumerate().collect();
+        let command = self.command(context);
+        let mut merged = read_repair::merge(&command, &pages).map_err(|at| invalid(context.ready.sources[at].0))?;
+
+        let is_audited = context.state.level() >= Level::FOUR && !command.table.is_internal();
+        let kind = RecordKind::Nameless { composer: context.local.node, known_through: context.ready.known_through };
         let (keyspace, made_at) = (context.keyspace, context.local.wall);
-        for lacking in &merged.differences {
-            let node = ready.sources[lacking.replica].0;
+        for lacking in &mut merged.differences {
+            let node = context.ready.sources[lacking.replica].0;
+            // Restored values have no mutation IDs, so nothing would show that a source lacks the winner.
+            if is_audited && !context.state.is_catching_up(node, command.table) {
+                context.ready.has_ties |= withhold_ties(&command, &pages[lacking.replica].1, lacking);
+            }
+
             let encode = |mutation| CheckedRecord::encode(kind, keyspace, made_at, &mutation);
             let conflicts = context.state.conflicts();
             let mutations = lacking.mutations.iter().filter_map(|mutation| conflicts.withhold(mutation.clone()));

@@ -26,6 +26,7 @@ use crate::codec::wire::Wire;
 use crate::codec::{CheckedRecord, RecordKind};
 use crate::coordinator::read_repair::pieces;
 use crate::metadata::Epoch;
+use crate::model::tie::HeldValues;
 use crate::model::{NodeId, Stamp, TableId, Timestamp};
 use crate::received::Slice;
 
@@ -60,6 +61,7 @@ pub struct Fill {
     floor: Timestamp,
     /// Where the next chunk begins.
     from: Option<Position>,
+    accepts_ties: bool,
     stage: Stage,
 }
 
@@ -80,6 +82,8 @@ struct Comparison {
     /// The hashes of this node's items so far, and the part of the chunk that it has not read.
     own: BTreeSet<u64>,
     unread: Chunk,
+    /// The values of those items.
+    held: HeldValues,
     /// The number of differences for which the last summary was made.
     differences: u64,
 }
@@ -87,6 +91,9 @@ struct Comparison {
 impl Fill {
     /// The data that a source reads for one answer, in bytes, unless a test wants less.
     pub const CHUNK_BYTES: u64 = 1 << 20;
+
+    /// The error of a fill that could overwrite a value with a corrupted copy of it.
+    pub const TIED: &str = "it holds another value than this node under the same timestamp";
 
     /// A fill of `slice` from `source`.
     pub fn new(slice: Slice, source: NodeId, chunk_bytes: u64) -> Fill {
@@ -99,8 +106,15 @@ impl Fill {
             survey: Survey::default(),
             floor: Timestamp(i64::MAX),
             from: None,
+            accepts_ties: true,
             stage: Stage::Start,
         }
+    }
+
+    /// Whether to merge values that have the timestamps of other values here. If not, it fails with [`Fill::TIED`].
+    #[must_use]
+    pub fn accepting_ties(self, accepts_ties: bool) -> Fill {
+        Fill { accepts_ties, ..self }
     }
 
     /// The table that is being compared.
@@ -161,12 +175,14 @@ impl Fill {
     fn on_measure(&mut self, local: &Local<'_>, mut chunk: Chunk, answer: Bytes) -> Result<FillAction, String> {
         let Measure { cut, tally, bytes, deletions } = self.read(answer)?;
         self.shorten(&mut chunk, cut)?;
-        let records = self.records(local, &chunk, deletions)?;
+        let records = self.records(local, &chunk, deletions, &HeldValues::default())?;
         if bytes == 0 {
             self.move_to(chunk.to);
         } else {
             let (own, unread) = (BTreeSet::new(), chunk.clone());
-            self.stage = Stage::Scanning(Box::new(Comparison { chunk, tally, bytes, own, unread, differences: 0 }));
+            let held = HeldValues::default();
+            self.stage =
+                Stage::Scanning(Box::new(Comparison { chunk, tally, bytes, own, unread, held, differences: 0 }));
         }
         Ok(FillAction::Log(records))
     }
@@ -177,6 +193,7 @@ impl Fill {
         let scanned = scan(local, &comparison.unread).map_err(|error| error.to_string())?;
         comparison.own.extend(scanned.items.iter().map(|item| item.hash));
         if scanned.cut.is_some() && comparison.own.len() < OWN_HASHES_MAX {
+            scanned.add_values_to(&mut comparison.held);
             comparison.unread.from = scanned.cut;
             self.stage = Stage::Scanning(comparison);
             return Ok(FillAction::Log(Vec::new()));
@@ -186,6 +203,8 @@ impl Fill {
             self.move_to(comparison.chunk.to);
             return self.next_chunk(local);
         }
+
+        scanned.add_values_to(&mut comparison.held);
         comparison.differences = tally.differences(&comparison.tally);
         Ok(self.compare(local, comparison))
     }
@@ -207,7 +226,7 @@ impl Fill {
         match self.read::<Missing>(answer)? {
             Missing::Items { cut, mutations } => {
                 self.shorten(&mut comparison.chunk, cut)?;
-                let records = self.records(local, &comparison.chunk, mutations)?;
+                let records = self.records(local, &comparison.chunk, mutations, &comparison.held)?;
                 self.move_to(comparison.chunk.to);
                 Ok(FillAction::Log(records))
             }
@@ -241,7 +260,13 @@ impl Fill {
     }
 
     /// The watermark was reconciled before the source read its data, so the source had every tombstone up to it.
-    fn records(&self, local: &Local<'_>, chunk: &Chunk, packed: Bytes) -> Result<Vec<CheckedRecord>, String> {
+    fn records(
+        &self,
+        local: &Local<'_>,
+        chunk: &Chunk,
+        packed: Bytes,
+        held: &HeldValues,
+    ) -> Result<Vec<CheckedRecord>, String> {
         let kind = RecordKind::Nameless { composer: local.node, known_through: self.watermark };
         let state = (local.state)();
         let (bits, mut records) = (state.ring().vnode_bits(), Vec::new());
@@ -249,7 +274,12 @@ impl Fill {
             if mutation.table != chunk.scope.table || bits.vnode(mutation.key.token()) != self.slice.1 {
                 return Err(self.invalid("a row belongs to another table or vnode"));
             }
-            for piece in state.conflicts().withhold(mutation).into_iter().flat_map(pieces) {
+
+            let Some(mut mutation) = state.conflicts().withhold(mutation) else { continue };
+            if !self.accepts_ties && held.withhold_ties(&mut mutation) {
+                return Err(Fill::TIED.to_owned());
+            }
+            for piece in pieces(mutation) {
                 records.push(CheckedRecord::encode(kind, self.slice.0, local.wall, &piece));
             }
         }

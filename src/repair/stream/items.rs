@@ -15,6 +15,7 @@ use super::message::{Chunk, Filter, Position};
 use crate::codec::EncodedRow;
 use crate::codec::entry::put_deletion;
 use crate::coordinator::Unseen;
+use crate::model::tie::{HeldValues, RowKey};
 use crate::model::{
     Bound, Cell, ClusteringKey, ColumnId, Complex, Deletion, Fragment, Mutation, MutationBuilder, PartitionKey,
     RangeDeletion, Row, Slice, Step, TableId, Timestamp, fingerprint,
@@ -64,6 +65,14 @@ impl Item {
 impl Scanned {
     pub(super) fn hashes(&self) -> BTreeSet<u64> {
         self.items.iter().map(|item| item.hash).collect()
+    }
+
+    pub(super) fn add_values_to(&self, held: &mut HeldValues) {
+        for Item { partition, part, .. } in &self.items {
+            if let Part::Row(key, row) = part {
+                held.add(RowKey { partition, clustering: key.as_ref() }, row);
+            }
+        }
     }
 
     /// The chosen items, as one mutation per partition.

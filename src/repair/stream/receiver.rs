@@ -452,6 +452,9 @@ fn check_offer(state: &ClusterState, batch: &Batch, offer: &Offer) -> Result<(),
     if !batch.vnodes.iter().all(|ready| offer.vnodes.contains_key(&ready.vnode)) {
         return Err("offered other vnodes than were requested");
     }
+    if batch.vnodes.iter().any(|ready| ready.has_ties && !offer.vnodes[&ready.vnode].0.lacks(&ready.told).is_empty()) {
+        return Err("has yet to fetch writes that other replicas have");
+    }
     let lags =
         |(table, count): (&TableId, &u32)| state.table(*table).is_some() && state.suspension_count(*table) != *count;
     match offer.suspensions.iter().any(lags) {

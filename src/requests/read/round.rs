@@ -12,6 +12,7 @@ use crate::coordinator::{
     Digest, FailureReason, PlainRows, ReadAction, ReadAnswer, ReadError, ReadOp, ReplicaMask, Waiting, Want, bit,
     indices,
 };
+use crate::metadata::Level;
 use crate::model::{Instant, Mutation, NodeId, Page, ReadCommand, ReadCost, Stamp, Target, Timestamp, Vnode};
 use crate::requests::Coordinator;
 use crate::requests::backdated::may_be_suspended;
@@ -484,5 +485,10 @@ fn conflict_guard(
         Target::Partition(key) => has_ids(bits.vnode(key.token())),
         Target::Scan(_) => (0..bits.count()).map(Vnode).all(has_ids),
     };
-    ConflictGuard { known: view.state.conflicts().cells_of(command.table), has_all_ids, settled_below: below }
+    ConflictGuard {
+        known: view.state.conflicts().cells_of(command.table),
+        has_all_ids,
+        settled_below: below,
+        is_audited: view.state.level() >= Level::FOUR,
+    }
 }

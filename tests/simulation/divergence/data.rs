@@ -136,6 +136,21 @@ impl Kind {
     }
 }
 
+/// The same write, with its value changed by `change`.
+pub fn damaged(mut mutation: Mutation, change: i8) -> Mutation {
+    let row = mutation.static_row.as_mut().or(mutation.rows.first_mut().map(|(_, row)| row)).unwrap();
+    let element = row.complex.first_mut().map(|(_, column)| &mut column.cells[0].1);
+    match &mut row.cells.first_mut().map(|(_, cell)| cell).or(element).unwrap().kind {
+        CellKind::Live(value) => *value = vec![if change > 0 { 0xff } else { 0 }].into(),
+        CellKind::Counter(counter) => {
+            let shard = counter.shards()[0];
+            *counter = Counter::new(Shard { value: shard.value + i64::from(change), ..shard });
+        }
+        other => panic!("{other:?}"),
+    }
+    mutation
+}
+
 /// One live value: a row marker, a cell, an element or a counter shard.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Fact {

@@ -2,28 +2,13 @@
 
 use trefoil::codec::{CheckedRecord, RecordKind};
 use trefoil::metadata::{ClusterState, Entry, Level};
-use trefoil::model::{CellKind, Counter, Mutation, MutationName, NodeId, Shard, Stamp, Vnode};
+use trefoil::model::{Mutation, MutationName, NodeId, Stamp, Vnode};
 use trefoil::repair::outcome::{AuditTask, Unproven};
 
 use super::cases::summary;
-use super::data::{KEYSPACE, Kind, ROWS, partition};
+use super::data::{KEYSPACE, Kind, ROWS, damaged, partition};
 use super::kept::golden;
 use super::world::{VNODES, World};
-
-/// The same write, with its value changed by `change`.
-fn damaged(mut mutation: Mutation, change: i8) -> Mutation {
-    let row = mutation.static_row.as_mut().or(mutation.rows.first_mut().map(|(_, row)| row)).unwrap();
-    let element = row.complex.first_mut().map(|(_, column)| &mut column.cells[0].1);
-    match &mut row.cells.first_mut().map(|(_, cell)| cell).or(element).unwrap().kind {
-        CellKind::Live(value) => *value = vec![if change > 0 { 0xff } else { 0 }].into(),
-        CellKind::Counter(counter) => {
-            let shard = counter.shards()[0];
-            *counter = Counter::new(Shard { value: shard.value + i64::from(change), ..shard });
-        }
-        other => panic!("{other:?}"),
-    }
-    mutation
-}
 
 /// Two regions, in which node 5 has a damaged copy of the write that is returned.
 fn with_odd_replica(level: Level, kind: Kind, change: i8) -> (World, Mutation) {
@@ -83,9 +68,10 @@ fn a_real_tie_is_no_conflict_and_ends_when_the_write_arrives() {
 }
 
 #[test]
-fn after_a_loss_of_mutation_ids_the_greater_value_wins_unless_the_conflict_is_known() {
-    for (is_known, expected) in [(false, (1, 1, vec![])), (true, (1, 0, vec![Unproven::Conflict]))] {
-        let (mut world, _) = with_odd_replica(Level::FOUR, Kind::Update, 1);
+fn after_a_loss_of_mutation_ids_the_greater_value_wins_only_below_level_4() {
+    for (level, is_known) in [(Level::THREE, false), (Level::FOUR, false), (Level::FOUR, true)] {
+        let expected = if level == Level::THREE { (1, 1, vec![]) } else { (1, 0, vec![Unproven::Conflict]) };
+        let (mut world, _) = with_odd_replica(level, Kind::Update, 1);
         if is_known {
             world.heal();
         }

@@ -11,6 +11,7 @@ use tokio::task::{Id, JoinSet};
 use trefoil::metadata::Level;
 use trefoil::model::NodeId;
 use trefoil::received::{ReceivedSet, ReceivedSets, Slice};
+use trefoil::repair::stream::Fill;
 use trefoil::repair::{COPIES_MAX, FetchOutcome, FetchTask, FetchTiming, Fetcher, Lacking};
 use trefoil_proto::v1;
 use trefoil_proto::v1::replication_call::Call;
@@ -36,7 +37,7 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(30);
 /// The fetcher and its running tasks.
 pub(super) struct Fetching {
     fetcher: Fetcher,
-    running: JoinSet<FetchOutcome>,
+    running: JoinSet<Result<FetchOutcome, String>>,
     tasks: HashMap<Id, FetchTask>,
 }
 
@@ -65,7 +66,8 @@ impl Fetching {
             if is_fill(&task) && !self.tasks.values().any(is_fill) {
                 tracing::warn!("no commit log has some missing mutations; comparing their vnodes with peers");
             }
-            self.tasks.insert(self.running.spawn(execute(cluster.clone(), task.clone())).id(), task);
+            let accepts_ties = self.fetcher.accepts_ties(&task);
+            self.tasks.insert(self.running.spawn(execute(cluster.clone(), task.clone(), accepts_ties)).id(), task);
         }
     }
 
@@ -73,27 +75,29 @@ impl Fetching {
     pub(super) async fn work(&mut self, cluster: &Arc<Cluster>) {
         loop {
             let Some(ended) = self.running.join_next_with_id().await else { return std::future::pending().await };
-            let (id, outcome) = ended.unwrap_or_else(|error| (error.id(), FetchOutcome::Failed));
+            let (id, outcome) = ended.unwrap_or_else(|error| (error.id(), Err(error.to_string())));
             if let Some(task) = self.tasks.remove(&id) {
-                self.fetcher.finish(task, outcome, clock::now());
+                if outcome.as_ref().is_err_and(|reason| reason == Fill::TIED) {
+                    self.fetcher.on_tie(&task);
+                }
+                self.fetcher.finish(task, outcome.unwrap_or(FetchOutcome::Failed), clock::now());
             }
             self.start(cluster);
         }
     }
 }
 
-async fn execute(cluster: Arc<Cluster>, task: FetchTask) -> FetchOutcome {
+async fn execute(cluster: Arc<Cluster>, task: FetchTask, accepts_ties: bool) -> Result<FetchOutcome, String> {
     match task {
         FetchTask::Fetch(node, wanted) => {
-            fetch(&cluster, node, &wanted).await.map(FetchOutcome::Found).unwrap_or_else(|reason| {
+            fetch(&cluster, node, &wanted).await.map(FetchOutcome::Found).inspect_err(|reason| {
                 tracing::info!(peer = node.0, reason, "cannot fetch missing mutations; retrying");
-                wanted.keys().for_each(|slice| note_failure(&cluster, node, *slice, &reason));
-                FetchOutcome::Failed
+                wanted.keys().for_each(|slice| note_failure(&cluster, node, *slice, reason));
             })
         }
-        FetchTask::Fill(node, slice) => fill(&cluster, node, slice).await,
+        FetchTask::Fill(node, slice) => fill(&cluster, node, slice, accepts_ties).await,
         FetchTask::AskProgress(node) => {
-            imports_of(&cluster, node).await.map_or(FetchOutcome::Failed, FetchOutcome::Progress)
+            Ok(imports_of(&cluster, node).await.map_or(FetchOutcome::Failed, FetchOutcome::Progress))
         }
     }
 }
@@ -140,22 +144,22 @@ async fn fetch(cluster: &Cluster, node: NodeId, wanted: &ReceivedSets) -> Result
     Ok(found)
 }
 
-async fn fill(cluster: &Arc<Cluster>, node: NodeId, slice: Slice) -> FetchOutcome {
+async fn fill(cluster: &Arc<Cluster>, node: NodeId, slice: Slice, accepts_ties: bool) -> Result<FetchOutcome, String> {
     let (keyspace, vnode) = (cluster.keyspace_name(slice.0), slice.1.0);
     let is_by_pages = cluster.state().level() < Level::THREE;
     let filled = match is_by_pages {
         true => compare(cluster, slice, node).await,
-        false => fill_differences(cluster, slice, node).await,
+        false => fill_differences(cluster, slice, node, accepts_ties).await,
     };
     if let Err(reason) = filled {
         tracing::warn!(peer = node.0, keyspace, vnode, reason, "cannot repair the vnode from the peer; retrying");
         note_failure(cluster, node, slice, &reason);
-        return FetchOutcome::Failed;
+        return Err(reason);
     }
     tracing::debug!(peer = node.0, keyspace, vnode, "repaired a vnode from a peer");
     cluster.shared.replication.counts.adopted.fetch_add(1, Ordering::Relaxed);
     cluster.shared.replication.fetch_failures.lock().progressed(slice);
-    FetchOutcome::Filled
+    Ok(FetchOutcome::Filled)
 }
 
 fn note_failure(cluster: &Cluster, node: NodeId, slice: Slice, reason: &str) {

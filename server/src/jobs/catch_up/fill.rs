@@ -23,10 +23,16 @@ use crate::replication::wait_for_epoch;
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Copies the data of a vnode that only `source` has, and adopts its mutation IDs.
-pub(super) async fn fill_differences(cluster: &Arc<Cluster>, slice: Slice, source: NodeId) -> Result<(), String> {
+pub(super) async fn fill_differences(
+    cluster: &Arc<Cluster>,
+    slice: Slice,
+    source: NodeId,
+    accepts_ties: bool,
+) -> Result<(), String> {
     let replication = &cluster.shared.replication;
     let _pin = Pin::new(replication, slice);
-    let (mut fill, mut answer, mut room) = (Fill::new(slice, source, Fill::CHUNK_BYTES), Bytes::new(), None);
+    let mut fill = Fill::new(slice, source, Fill::CHUNK_BYTES).accepting_ties(accepts_ties);
+    let (mut answer, mut room) = (Bytes::new(), None);
     let throttle_of = |fill: &Fill| replication.throttle_of(&cluster.state(), fill.table());
     loop {
         let (node, input) = (cluster.clone(), std::mem::take(&mut answer));
