@@ -74,6 +74,8 @@ pub(super) struct CounterWrite<C: Callers> {
     writer: Option<C::Writer>,
     /// Set while the next state of the shard is being logged; until then the shard is being read.
     logging: Option<Box<Write<C>>>,
+    /// Whether this replica has a deletion of one of the counters.
+    is_deleted: bool,
     /// It keeps its trace while it waits for the lock, outside the slab.
     pub(super) trace: Option<Trace>,
 }
@@ -113,7 +115,8 @@ impl<H: Host> Coordinator<'_, H> {
         }
         self.node.host.trace_step(|| "Locking the partition of the counters".to_owned());
         let trace = self.node.host.current_trace().cloned();
-        let mut counter = Box::new(CounterWrite { request, writer: Some(writer), logging: None, trace });
+        let mut counter =
+            Box::new(CounterWrite { request, writer: Some(writer), logging: None, is_deleted: false, trace });
         let is_locked = match self.counters.partitions.lock().entry(counter.partition()) {
             Entry::Vacant(vacant) => {
                 vacant.insert(Queue::new());
@@ -191,7 +194,8 @@ impl<H: Host> Coordinator<'_, H> {
             (Some(mut write), Reply::Acknowledged) => {
                 self.unlock(&counter.partition());
                 let stamp = write.stamp();
-                let result = WriteResult { stamp, timestamp: stamp.timestamp(), warnings: Vec::new() };
+                let warnings = Vec::from_iter(counter.is_deleted.then(|| deleted_warning(&counter.request.table)));
+                let result = WriteResult { stamp, timestamp: stamp.timestamp(), warnings };
                 write.caller = counter.writer.map(|writer| (Recipient::Host(writer), result));
                 write.source = Source::Increment(Box::new(counter.request));
                 self.replicate(write, None);
@@ -238,6 +242,7 @@ impl<H: Host> Coordinator<'_, H> {
         drop(guard);
         match queued {
             Ok(()) => {
+                counter.is_deleted = counter.increment().meets_deletion(&static_row, &row);
                 counter.logging = Some(Write::new(op, route, record, request.level, deadline));
                 self.in_flight.ops.settle(id, Some(Op::Counter(counter)));
             }
@@ -299,20 +304,31 @@ impl<H: Host> Coordinator<'_, H> {
     }
 }
 
-/// The static row and the regular row in a page.
+/// The static row and the regular row in a page, each with the deletion that covers it.
 fn rows_of(page: Page) -> Result<(Row, Row)> {
     let (mut static_row, mut row) = (Row::default(), Row::default());
+    let mut range_deletion = None;
     let mut reader = Reader::new("counters", page.entries);
     while reader.remaining() > 0 {
         match read_entry(&mut reader, Trust::Trusted)? {
             Fragment::Partition(header) => {
                 static_row = header.static_row.map(|row| row.decode()).transpose()?.unwrap_or_default();
+                static_row.deletion = header.deletion;
             }
             Fragment::Row(_, found) => row = found.decode()?,
-            Fragment::Change(..) => {}
+            Fragment::Change(_, deletion) => range_deletion = range_deletion.or(deletion),
         }
     }
+
+    row.deletion = row.deletion.or(range_deletion).or(static_row.deletion);
     Ok((static_row, row))
+}
+
+fn deleted_warning(table: &TableView) -> String {
+    format!(
+        "{}: the increment of a deleted counter has no effect; use another key, and reset counters by subtracting",
+        table.name()
+    )
 }
 
 /// The node's own replica failed to read or log the shard. No other replica has seen the increment.

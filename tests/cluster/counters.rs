@@ -16,9 +16,10 @@ use trefoil_server::config::Config;
 use trefoil_server::node::{Node, NodeSettings};
 
 use crate::cluster::{Cluster, ZONES};
-use crate::door::{Door, answer, options, read_request, table, timed, value, write_request};
+use crate::door::{Door, answer, options, read_request, statement, table, timed, value, write_request};
 use crate::load::{Fate, KV, Load};
 use crate::process::{Place, Settings, settings_text};
+use crate::restore_refusals::expect;
 use crate::wait::{PATIENCE, until};
 
 /// The table of these tests, in the place of `app.kv`.
@@ -237,4 +238,38 @@ async fn what_counters_do_not_have_is_refused_and_deleted_ones_stay_deleted() {
     assert_eq!(door.read_page(read_request(1, All)).await.unwrap().rows.len(), 0);
     increment(&door, request(1, 7, All)).await.unwrap();
     assert_eq!(door.read_page(read_request(1, All)).await.unwrap().rows.len(), 0, "deleted for good");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_increment_of_a_deleted_counter_gets_a_warning() {
+    let cluster = start(1).await;
+    let door = cluster.door(1);
+    let table = "CREATE TABLE app.hits (k int, c int, n counter, s counter STATIC, PRIMARY KEY (k, c))";
+    door.apply(table).await.unwrap();
+    let warns = async |text: String| {
+        let warnings = door.execute(statement(&text, All)).await.unwrap().warnings;
+        warnings.iter().any(|warning| warning.contains("deleted counter"))
+    };
+
+    // The deleted columns and rows, and whether that includes `n` of row 1 and `s`.
+    let deletions = [
+        ("", "", [true, true]),
+        ("", "AND c = 1", [true, false]),
+        ("", "AND c > 0", [true, false]),
+        ("", "AND c > 1", [false, false]),
+        ("n", "AND c = 1", [true, false]),
+        ("s", "", [false, true]),
+    ];
+    for (key, (columns, rows, expected)) in deletions.into_iter().enumerate() {
+        assert!(!warns(format!("DELETE {columns} FROM app.hits WHERE k = {key} {rows}")).await);
+        let regular = warns(format!("UPDATE app.hits SET n = n + 1 WHERE k = {key} AND c = 1")).await;
+        let shared = warns(format!("UPDATE app.hits SET s = s + 1 WHERE k = {key}")).await;
+        assert_eq!([regular, shared], expected, "{columns} {rows}");
+    }
+
+    expect(&cluster, r#"increment app.hits {"k":0,"c":1} n=1"#, 0, &["deleted counter"]).await;
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("hits.csv");
+    std::fs::write(&file, "k,c,n\n0,1,5\n").unwrap();
+    expect(&cluster, &format!("import app.hits {}", file.display()), 0, &["deleted counter"]).await;
 }

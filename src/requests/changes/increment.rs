@@ -64,6 +64,15 @@ impl Increment {
         self.clustering.as_ref().map_or_else(Slice::all, Slice::one)
     }
 
+    /// Whether these rows have a deletion of one of the counters, which no increment undoes.
+    pub(crate) fn meets_deletion(&self, static_row: &Row, row: &Row) -> bool {
+        let is_tombstone = |cell: &Cell| matches!(cell.kind, CellKind::Tombstone { .. });
+        let meets = |adds: &[(ColumnId, i64)], present: &Row| {
+            adds.iter().any(|(column, _)| present.deletion.is_some() || present.cell(*column).is_some_and(is_tombstone))
+        };
+        meets(&self.statics, static_row) || meets(&self.regular, row)
+    }
+
     /// The mutation that advances `owner`'s shards, given the static row and the row of the node's own replica.
     pub fn mutation(&self, owner: Shard, timestamp: Timestamp, static_row: &Row, row: &Row) -> Mutation {
         let cells = |adds: &[(ColumnId, i64)], present: &Row| {

@@ -6,6 +6,7 @@ use crate::cli::args::table_name::TableName;
 use crate::cli::connection::global::Global;
 use crate::cli::terminal::error::Result;
 use crate::cli::terminal::output;
+use crate::cli::terminal::report::Report;
 use crate::cli::values::json;
 
 /// Arguments of `trefoil increment`.
@@ -54,6 +55,7 @@ impl Increment {
             increment = increment.add(column, number);
         }
         let result = increment.send().await?;
+        Report::default().warn(&result.warnings);
         if global.json {
             output::line(&serde_json::json!({ "stamp": result.stamp }).to_string())?;
         }

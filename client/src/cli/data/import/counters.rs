@@ -173,7 +173,11 @@ impl CounterLoad<'_> {
         }
         let (until, mut retries) = (Instant::now() + RETRY_TIME_MAX, 0);
         loop {
-            let result = increment.clone().send().await.map(drop);
+            let result = increment.clone().send().await.map(|written| {
+                if let Some(warning) = written.warnings.first().filter(|_| !self.target.has_warned.replace(true)) {
+                    self.progress.note(&format!("warning: line {}: {warning}", numbered.line));
+                }
+            });
             let may_retry =
                 result.as_ref().is_err_and(|error| error.outcome() == Outcome::NotApplied && is_retryable(error));
             if !may_retry || is_stopping.get() || Instant::now() >= until {

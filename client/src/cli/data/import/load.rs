@@ -60,7 +60,7 @@ pub struct Target<'a> {
     pub name: String,
     /// The table.
     pub view: Arc<TableView>,
-    /// Whether a warning about a row with write times has been printed. Only the first is.
+    /// Whether a warning about a row has been printed. Only the first is.
     pub has_warned: Cell<bool>,
 }
 
