@@ -10,6 +10,8 @@
 #![allow(clippy::disallowed_methods, reason = "this test reads source files, not a node's files")]
 #![allow(clippy::print_stdout, reason = "one test prints statistics")]
 
+#[path = "layering/guarantees.rs"]
+mod guarantees;
 #[path = "layering/imports.rs"]
 mod imports;
 #[path = "layering/layers.rs"]
