@@ -19,7 +19,7 @@
 //! The other files are tests, each named for its subject. `docs/contributing.md` says how to run them for longer.
 //!
 //! Nodes use ports that nobody else has and end with their test. A failed test prints the end of each node's log.
-//! Besides the guarantees of `docs/consistency.md`, the tests hold a node to these rules:
+//! Besides the guarantees of `docs/guarantees.md`, the tests hold a node to these rules:
 //!
 //! 1. After kill -9 of all nodes, each key has the last value acknowledged at QUORUM, or one sent later. kill -9 keeps
 //!    the page cache; `tests/crash` shows that nothing depends on it.

@@ -204,7 +204,7 @@ impl Cluster {
     }
 
     /// The disk of a node becomes what it was when the image was made. Only where all others run and can be asked about it: what the
-    /// only other holder of a write knows nobody tells while that is away (docs/consistency.md).
+    /// only other holder of a write knows nobody tells while that is away (docs/guarantees.md).
     pub fn put_back(&mut self, node: usize) {
         let others = self.sim.members().filter(|peer| *peer != node);
         let can_tell = |peer: usize| self.nodes[peer].process.is_some() && self.sim.network.is_passable(node, peer);

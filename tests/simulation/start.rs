@@ -66,7 +66,7 @@ impl Cluster {
             }
         }
         // One answer is enough for a start. But what the only other holder of a write knows nobody tells while that is away, so of a disk
-        // that is an older one all others must be asked (docs/consistency.md).
+        // that is an older one all others must be asked (docs/guarantees.md).
         let can_tell = greeted.iter().filter(|(_, greeted)| greeted.report.is_some()).count();
         // A spare cannot tell. A node whose owners have all left would learn of the present ones.
         let owners: Vec<NodeId> = self.sim.metadata.latest().ring().routed_owners().into_values().flatten().collect();
