@@ -49,7 +49,12 @@ impl Client {
 
     /// Cancels a restore and removes everything it has created.
     pub async fn cancel_restore(&self, restore: Uuid) -> Result<()> {
-        let asked = CancelRestoreRequest { restore: restore.as_bytes().to_vec().into() };
+        let restore = restore.as_bytes().to_vec().into();
+        self.cancel_restore_with(CancelRestoreRequest { restore, accept_lost_writes: false }).await
+    }
+
+    /// Like [`Client::cancel_restore`], with options.
+    pub async fn cancel_restore_with(&self, asked: CancelRestoreRequest) -> Result<()> {
         let response = self.restorer().await?.cancel_restore(request(asked, CALL_TIMEOUT)).await;
         response.map(drop).map_err(|status| Error::from_status(&status))
     }

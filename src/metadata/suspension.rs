@@ -25,7 +25,7 @@ const PLACEMENT_BITS: u32 = 32;
 /// The latest suspension of one table. It stays in the state after purging has resumed.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Suspension {
-    /// How many suspensions have begun.
+    /// How many suspensions have begun, and how often an undo has fenced the table.
     count: u32,
     /// No backdated mutation has a later HLC timestamp.
     until: Stamp,
@@ -84,7 +84,8 @@ impl ClusterState {
         gate.max(announced).max(self.rule_gate(table))
     }
 
-    /// How often the table's purging has been suspended. Nodes exchange its data only if they agree on this number.
+    /// How often the table's purging has been suspended, or an undo announced. Nodes exchange its data only if they
+    /// agree on this number.
     pub fn suspension_count(&self, table: TableId) -> u32 {
         self.suspensions.get(&table).map_or(0, |suspension| suspension.count)
     }
@@ -177,6 +178,12 @@ impl ClusterState {
         let ClusterState { suspensions, tables, .. } = self;
         suspensions.retain(|table, _| tables.contains_key(table));
     }
+}
+
+/// Raises the suspension count alone, so that replicas refuse the requests of nodes with earlier metadata.
+pub(super) fn fence(state: &mut ClusterState, table: TableId) {
+    let suspension = state.suspensions.entry(table).or_default();
+    suspension.count = suspension.count.saturating_add(1);
 }
 
 /// Appends kind and body of [`Entry::PurgeSuspended`].

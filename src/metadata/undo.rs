@@ -114,6 +114,10 @@ impl ClusterState {
             let explanation = "another undo of the same table was started meanwhile; see `trefoil restore status`";
             return Err(Refusal::new(Reason::InUse, "undo", explanation));
         }
+        if self.level >= Level::FOUR && !undo.merges.keys().all(|table| self.undo_notices.contains_key(table)) {
+            let explanation = "its announcement has lapsed, so it could override recent writes; run it again";
+            return Err(Refusal::new(Reason::InUse, "undo", explanation));
+        }
 
         next.begin_restore_with(&undo.restore, &undo.keyspace_options)?;
         if !undo.merges.is_empty() {

@@ -2,7 +2,7 @@
 //!
 //! The comparison cannot find what happens after it. From the announcement on, tombstones are therefore kept, a write
 //! that old data could override is refused (`requests/during_undo.rs`), and a conditional write that finds no row
-//! deletes the old one (`requests/serial/claims.rs`).
+//! deletes the old one (`requests/serial/claims.rs`). Replicas refuse the coordinators that have not learned of it.
 //!
 //! ```text
 //!  undo announced, and section   count varint | (table 16 | undo 16 | [old through] | old | until zigzag) ...
@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 use uuid::Uuid;
 
-use super::{Applied, ClusterState, Level};
+use super::{Applied, ClusterState, Level, suspension};
 use crate::Result;
 use crate::codec::varint::Reader;
 use crate::codec::wire::{Wire, wire_struct};
@@ -30,7 +30,7 @@ pub struct UndoNotice {
     pub undo: Uuid,
     /// No old write has a later HLC timestamp. `None` if claims are merged with the old rows.
     pub old_through: Option<Stamp>,
-    /// What later writes must exceed, until a quorum has loaded the old rows or the undo is cancelled.
+    /// What later writes must exceed, until a quorum has loaded the old rows, or all nodes have stopped loading.
     pub old: OldTimestamps,
     /// The metadata leader withdraws it after this time, unless it is renewed or the undo has begun.
     pub until: Stamp,
@@ -68,16 +68,21 @@ impl UndoNotice {
 
     /// The entry that withdraws the notices that were not renewed in time, if there are any.
     pub fn withdrawal(state: &ClusterState, now: Stamp) -> Option<super::Entry> {
-        let mut lapsed = BTreeMap::new();
-        for (table, notice) in &state.undo_notices {
-            if notice.until != UndoNotice::ENDED && notice.until < now {
-                let old = OldTimestamps::default();
-                lapsed
-                    .insert(*table, UndoNotice { undo: notice.undo, old_through: None, old, until: UndoNotice::ENDED });
-            }
-        }
-        if lapsed.is_empty() { None } else { Some(super::Entry::UndoAnnounced(lapsed)) }
+        ending(state, &|notice| notice.until != UndoNotice::ENDED && notice.until < now)
     }
+
+    /// The entry that makes the tables of a cancelled undo accept all writes, although nodes may still be loading.
+    pub fn release(state: &ClusterState, undo: Uuid) -> Option<super::Entry> {
+        ending(state, &|notice| notice.undo == undo)
+    }
+}
+
+fn ending(state: &ClusterState, is_selected: &dyn Fn(&UndoNotice) -> bool) -> Option<super::Entry> {
+    let mut ended = BTreeMap::new();
+    for (table, notice) in state.undo_notices.iter().filter(|(_, notice)| is_selected(notice)) {
+        ended.insert(*table, UndoNotice { old: OldTimestamps::default(), until: UndoNotice::ENDED, ..*notice });
+    }
+    if ended.is_empty() { None } else { Some(super::Entry::UndoAnnounced(ended)) }
 }
 
 /// A new announcement replaces that of an undo that has not begun, whose node may be dead. That undo then fails.
@@ -86,14 +91,24 @@ pub(super) fn announce(state: &mut ClusterState, notices: &BTreeMap<TableId, Und
         let comparing = state.undo_notices.get(table).filter(|known| known.until != UndoNotice::ENDED);
         let is_own = comparing.is_some_and(|known| known.undo == notice.undo);
         let is_taken = state.undos().any(|(id, undo)| id != notice.undo && undo.tables.contains(table));
-        if !is_taken && (is_own || notice.until != UndoNotice::ENDED) {
-            state.undo_notices.insert(*table, notice.clone());
+        // A late renewal must not hide that writes were unbounded for a while.
+        let is_new = notice.until != UndoNotice::ENDED && notice.old == OldTimestamps::default();
+        let is_release = notice.until == UndoNotice::ENDED && state.is_undo_cancelled(notice.undo);
+        if is_taken || !(is_own || is_new || is_release) || !state.tables.contains_key(table) {
+            continue;
+        }
+
+        let former = state.undo_notices.insert(*table, notice.clone());
+        let is_renewal = is_own && former.is_some_and(|former| former.old == notice.old);
+        if !is_renewal && notice.until != UndoNotice::ENDED && !state.is_under_undo(*table) {
+            suspension::fence(state, *table);
         }
     }
     Applied::Changed
 }
 
-/// Removes what is no longer needed. Writes are not refused for a node that is down and has yet to load.
+/// Removes what is no longer needed. Once a quorum has all old rows, further nodes add none. After a cancellation, any
+/// node that has not stopped may.
 pub(super) fn forget_ended(state: &mut ClusterState) {
     if state.undo_notices.is_empty() {
         return;
@@ -103,7 +118,7 @@ pub(super) fn forget_ended(state: &mut ClusterState) {
     let mut notices = std::mem::take(&mut state.undo_notices);
     notices.retain(|table, notice| {
         let is_comparing = notice.until != UndoNotice::ENDED;
-        if !is_comparing && (!loading.contains(table) || state.is_undo_cancelled(notice.undo)) {
+        if !is_comparing && !loading.contains(table) && !state.is_undo_cancelled(notice.undo) {
             notice.old = OldTimestamps::default();
         }
         state.tables.contains_key(table) && (is_comparing || state.is_under_undo(*table))

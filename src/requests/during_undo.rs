@@ -1,10 +1,16 @@
 //! Refuses the writes that a running undo could override. Its comparison may have passed their keys already.
+//!
+//! **Invariant:** a quorum acknowledges such a write only if each of its replicas had it before learning of the undo.
+//! A coordinator that knows of the undo checks the write again before it answers; any other is refused by the replicas.
+
+use std::sync::Arc;
 
 use super::changes::Change;
-use super::failure::{Cause, Failure};
+use super::failure::{Cause, Effect, Failure};
 use super::operation::TableView;
+use crate::codec::CheckedRecord;
 use crate::metadata::{ClusterState, UndoNotice};
-use crate::model::{Timestamp, Token};
+use crate::model::{TableId, Timestamp, Token};
 
 /// Fails, without effect, if the partition's old data may reach one of the `timestamps` of a write.
 pub(super) fn check_timestamps(
@@ -23,6 +29,23 @@ pub(super) fn check_timestamps(
     ))))
 }
 
+/// Fails, with an unknown outcome, if an undo that was announced since a write was admitted could override it.
+pub(super) fn check_written(state: &Arc<ClusterState>, record: &CheckedRecord) -> Result<(), Failure> {
+    let table = UndoNotice::in_force(state, record.table()).and_then(|_| TableView::of(state, record.table()));
+    let Some(table) = table else { return Ok(()) };
+
+    // The earlier timestamps of a conditional write only delete old rows.
+    let own = record.mutation().and_then(|it| if record.paxos_tag().is_some() { it.newest() } else { it.oldest() });
+    let checked = check_timestamps(state, &table, record.token(), own.ok().flatten().into_iter());
+    checked.map_err(|failure| Failure { effect: Effect::Unknown, ..failure })
+}
+
+/// Whether an undo was announced while a replica logged a write with this request version.
+pub(super) fn is_fenced(state: &ClusterState, table: TableId, version: u64) -> bool {
+    UndoNotice::in_force(state, table).is_some()
+        && version != state.request_version(table, ClusterState::placement_of_version(version))
+}
+
 /// How to end the undo in its present phase.
 fn way_out(notice: &UndoNotice) -> String {
     if notice.until != UndoNotice::ENDED {
@@ -30,10 +53,7 @@ fn way_out(notice: &UndoNotice) -> String {
                 two minutes, provided that this node reaches the metadata leader"
             .to_owned();
     }
-    format!(
-        "run `trefoil restore cancel {}`, which accepts that the rows loaded until all nodes stop override such writes",
-        notice.undo
-    )
+    format!("run `trefoil restore cancel {} --accept-lost-writes`, which accepts that loss", notice.undo)
 }
 
 /// The timestamp of each change.
@@ -65,6 +85,9 @@ mod tests {
         let undo = Uuid::nil();
         let advice = |until| way_out(&UndoNotice { undo, old_through: None, old: OldTimestamps::default(), until });
         assert!(advice(Stamp(1)).starts_with("interrupt `trefoil undo`"));
-        assert!(advice(UndoNotice::ENDED).contains(&format!("`trefoil restore cancel {undo}`, which accepts")));
+        assert!(
+            advice(UndoNotice::ENDED)
+                .contains(&format!("`trefoil restore cancel {undo} --accept-lost-writes`, which accepts"))
+        );
     }
 }

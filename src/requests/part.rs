@@ -199,6 +199,7 @@ impl<H: Host> Coordinator<'_, H> {
         };
         node.host.on_stamped(&record, None);
         let mut write = Write::new(op, route, record, part.level, part.deadline);
+        write.is_recovery = part.logged_at.is_some();
         write.caller = Some((Recipient::Step(caller), result));
         self.replicate(write, Some(options.durability));
         drop(guard);

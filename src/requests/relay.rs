@@ -8,6 +8,7 @@
 
 use super::Coordinator;
 use super::admission::{DroppedTable, Obstacle};
+use super::during_undo::is_fenced;
 use super::host::{Callers, Host, Peer};
 use super::in_flight::Op;
 use super::messages::{RelayRequest, Relayed, Reply, ToPeer};
@@ -42,6 +43,8 @@ pub(super) struct Relay<C: Callers> {
     placed: (Vnode, u64),
     proposed: Option<Proposed>,
     table: TableId,
+    /// The version of the coordinator's request.
+    version: u64,
 }
 
 /// The delegate's own copy of a relayed write.
@@ -92,6 +95,7 @@ impl<H: Host> Coordinator<'_, H> {
             placed,
             proposed,
             table: record.table(),
+            version: placement,
         });
         for node in others {
             if relay.waits_for(node) {
@@ -140,6 +144,7 @@ impl<H: Host> Coordinator<'_, H> {
                 if from == self.node.host.id()
                     && (self.node.has_moved(vnode, placement)
                         || self.node.has_removed(relay.table)
+                        || is_fenced(self.node.state, relay.table, relay.version)
                         || self.is_preempted(relay.proposed)) =>
             {
                 Err(FailureReason::Stale)

@@ -2,6 +2,7 @@
 
 use super::Coordinator;
 use super::admission::{AdmittedRead, DroppedTable, Obstacle};
+use super::during_undo::is_fenced;
 use super::host::{Callers, Host, Peer};
 use super::in_flight::Op;
 use super::messages::{PeerRequest, PeerWork, Reply, Watermarks};
@@ -26,8 +27,8 @@ pub(super) struct Served<C: Callers> {
     /// For a record: its vnode, and the placement version under which it was admitted.
     placed: Option<(Vnode, u64)>,
     proposed: Option<Proposed>,
-    /// For a write that counts for a consistency level: its table.
-    written: Option<TableId>,
+    /// For a write that counts for a consistency level: its table and its request version.
+    written: Option<(TableId, u64)>,
 }
 
 impl<C: Callers> Served<C> {
@@ -136,7 +137,7 @@ impl<H: Host> Coordinator<'_, H> {
             }
             _ => (None, None),
         };
-        let written = if let PeerWork::Write(record, _) = &work { Some(record.table()) } else { None };
+        let written = if let PeerWork::Write(record, _) = &work { Some((record.table(), placement)) } else { None };
         let (host, ops) = (&mut self.node.host, &mut self.in_flight.ops);
         let (id, digest, done) = match work {
             PeerWork::Forward(forwarded, _) => return self.coordinate_forwarded(forwarded, peer, placement, deadline),
@@ -194,12 +195,13 @@ impl<H: Host> Coordinator<'_, H> {
     pub(super) fn finish_served(&mut self, served: Served<H::Callers>, reply: Reply) {
         let is_outdated =
             served.read.suspensions.is_some_and(|(table, count)| self.node.is_suspended_since(table, count));
+        let is_late = |(table, version)| self.node.has_removed(table) || is_fenced(self.node.state, table, version);
         let reply = match reply {
             Reply::Page(..) if is_outdated => Reply::Stale(0),
             Reply::Acknowledged if served.placed.is_some_and(|(vnode, at)| self.node.has_moved(vnode, at)) => {
                 Reply::Stale(0)
             }
-            Reply::Acknowledged if served.written.is_some_and(|table| self.node.has_removed(table)) => Reply::Stale(0),
+            Reply::Acknowledged if served.written.is_some_and(is_late) => Reply::Stale(0),
             Reply::Acknowledged if self.is_preempted(served.proposed) => Reply::Stale(0),
             Reply::Page(page, cost, _) => {
                 let unseen = served.digest.filter(|_| page.entries.len() > PAGE_FOR_DIGEST_BYTES_MAX);

@@ -8,7 +8,7 @@ use super::backdated::not_suspended;
 use super::changes::{self, Change, TIMESTAMP_AHEAD_MAX_US, WriteContext};
 use super::counters::CounterWrite;
 use super::delegation::Delegations;
-use super::during_undo::{check_timestamps, timestamps_of};
+use super::during_undo::{check_timestamps, check_written, timestamps_of};
 use super::failure::{Failure, Invalid};
 use super::forward::Forward;
 use super::handoff::Handoff;
@@ -49,6 +49,8 @@ pub(super) struct Write<C: Callers> {
     pub(super) retry: Option<Retry>,
     pub(super) delegations: Delegations,
     pub(super) source: Source,
+    /// Whether it completes an interrupted batch or conditional write, so that no client is told of its success.
+    pub(super) is_recovery: bool,
 }
 
 /// What a write keeps of its request, to continue after a TRUNCATE.
@@ -106,6 +108,7 @@ impl<C: Callers> Write<C> {
             retry: None,
             delegations,
             source: Source::Step,
+            is_recovery: false,
         })
     }
 
@@ -389,7 +392,11 @@ impl<H: Host> Context<'_, H> {
 
     fn answer(&mut self, write: &mut Write<H::Callers>, outcome: Result<(), WriteError>) {
         let Some((writer, result)) = write.caller.take() else { return };
-        let outcome = outcome.map_err(|error| Failure::of_write(write.level, error, &write.replicas.nodes));
+        let outcome = match outcome {
+            Ok(()) if write.is_recovery => Ok(()),
+            Ok(()) => check_written(self.state, &write.record),
+            Err(error) => Err(Failure::of_write(write.level, error, &write.replicas.nodes)),
+        };
         match writer {
             Recipient::Host(writer) => self.host.finish_write(writer, outcome.map(|()| result)),
             Recipient::Step(caller) if outcome.is_err() && self.state.is_dropped(write.record.table()) => {

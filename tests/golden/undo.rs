@@ -67,13 +67,16 @@ fn an_announcement_is_kept() {
     let old = OldTimestamps { others: Some(Timestamp(7)), ahead: BTreeMap::from([(Token(5), Timestamp(i64::MAX))]) };
     let old_through = Some(Stamp(1_700_000_000_000_000));
     let notice = UndoNotice { undo: UNDO, old_through, old, until: Stamp(1_700_000_120_000_000) };
+    let unbounded = UndoNotice { old: OldTimestamps::default(), ..notice };
     let entry = Entry::UndoAnnounced(BTreeMap::from([(TABLE, notice)]));
     assert_eq!(Entry::decode(golden("v4/metadata-undo-announced", &entry.encode())).expect("an entry"), entry);
 
     let mut state = ClusterState::decode(kept("v3/cluster-state-undo", &[])).expect("a state");
     assert!(state.admit(&entry).is_err());
-    for entry in [Entry::LevelRaised(Level::FOUR), entry] {
-        state = apply(&state, Epoch { generation: 0, index: state.epoch().index + 1 }, &entry).0;
+    let first = Entry::UndoAnnounced(BTreeMap::from([(TABLE, unbounded)]));
+    let epoch = Epoch { generation: 0, index: state.epoch().index + 2 };
+    for entry in [Entry::LevelRaised(Level::FOUR), first, entry] {
+        state = apply(&state, epoch, &entry).0;
     }
     let bytes = golden("v4/cluster-state-undo-announced", &state.encode());
     assert_eq!(ClusterState::decode(bytes).expect("a state"), state);

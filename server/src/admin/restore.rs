@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use prost::Message;
 use rustix::process::{Resource, getrlimit};
 use tonic::{Code, Status};
-use trefoil::metadata::{ClusterState, Entry, Level, Refusal};
+use trefoil::metadata::{ClusterState, Entry, Level, Refusal, UndoNotice};
 use trefoil::model::{NodeId, TableId};
 use trefoil_proto::v1;
 use trefoil_s3::repository::{REQUESTS_AT_ONCE, describe_clusters};
@@ -253,6 +253,9 @@ impl Admin {
         if let Some(undo) = state.catch_up(restore).filter(|_| state.is_undo(restore)) {
             access::check_cancel(caller, &state, &undo.tables)?;
             self.commit_everywhere(Entry::RestoreGivenUp(restore), "an undo").await.map_err(v1::Error::into_status)?;
+            if let Some(release) = UndoNotice::release(&state, restore).filter(|_| request.accept_lost_writes) {
+                self.commit_everywhere(release, "an undo").await.map_err(v1::Error::into_status)?;
+            }
             return Ok(v1::CancelRestoreResponse {});
         }
         let too_late = || {

@@ -42,6 +42,8 @@ pub(in crate::requests) struct Proposer<C: Callers> {
     pub(super) attempts: Vec<(ProposalId, Vec<Outcome>)>,
     /// The ballots under which it has proposed anything, from its first write on.
     pub(super) ballots: Vec<Ballot>,
+    /// Whether it has evaluated conditions while no undo was announced.
+    pub(super) precedes_undo: bool,
     pub(super) failed_ballots: u32,
     started: Instant,
 }
@@ -80,6 +82,7 @@ impl<C: Callers> Proposer<C> {
             ballot: Ballot::default(),
             attempts: Vec::new(),
             ballots: Vec::new(),
+            precedes_undo: false,
             failed_ballots: 0,
             started,
         }))

@@ -8,6 +8,7 @@ use super::proposal::{Proposal, ProposalId, ProposalRows};
 use super::proposer::{Phase, Running};
 use crate::codec::{CheckedRecord, PaxosTag};
 use crate::coordinator::WriteOp;
+use crate::metadata::UndoNotice;
 use crate::model::{COMMIT_WINDOW_US, Durability, InternalTable, TableId};
 use crate::requests::Coordinator;
 use crate::requests::dropped_columns::without_dropped_columns;
@@ -20,6 +21,10 @@ use crate::requests::recipient::{Caller, Recipient};
 use crate::requests::route::Route;
 use crate::requests::routing::is_local;
 use crate::requests::write::Write;
+
+/// How long a proposal from before the announcement of an undo can still be committed by its own round, in microseconds.
+/// The undo waits longer before it looks for open writes.
+const UNANNOUNCED_AGE_US_MAX: i64 = 1_500_000;
 
 impl<H: Host> Coordinator<'_, H> {
     /// The route by the current metadata. Fails unless this node may lead and enough replicas are alive for every phase.
@@ -128,6 +133,7 @@ impl<H: Host> Coordinator<'_, H> {
         if self.node.state.is_dropped(proposer.partition().0) {
             return self.fail_round(proposer, &Failure::table_dropped());
         }
+        proposer.precedes_undo |= UndoNotice::in_force(self.node.state, proposer.partition().0).is_none();
         match self.node.evaluate(&proposer, page) {
             Ok((proposal, outcomes)) => {
                 let proposed = if proposal.mutation.is_some() { "the write" } else { "no change" };
@@ -162,6 +168,15 @@ impl<H: Host> Coordinator<'_, H> {
         let rest = without_dropped_columns(self.node.state, &mutation);
         if rest.is_some() && proposer.owns(id) {
             return self.abandon_round(proposer, &Failure::schema_behind());
+        }
+
+        // It does not delete the old rows, and the undo may have compared its partition already.
+        let is_overtaken = proposer.precedes_undo
+            && UndoNotice::in_force(self.node.state, proposer.partition().0).is_some_and(|it| it.old_through.is_some())
+            && self.node.now_or_seen().0 - id.stamp.0 > UNANNOUNCED_AGE_US_MAX;
+        if is_overtaken && proposer.owns(id) {
+            let message = "an undo of the table began during this conditional write; retry".to_owned();
+            return self.abandon_round(proposer, &Failure::not_applied(Cause::Unavailable(message)));
         }
 
         proposer.phase = Phase::Committing(id);
@@ -201,6 +216,7 @@ impl<H: Host> Coordinator<'_, H> {
         // The level decides only whether other regions are awaited, and what errors say.
         let level = if is_own_commit && !is_local(asked) { asked } else { quorum };
         let mut write = Write::new(op, route, record, level, proposer.deadline());
+        write.is_recovery = !is_own_commit;
         let id = self.in_flight.ops.insert(Op::Serial(proposer));
         let result = WriteResult { stamp, timestamp: stamp.timestamp(), warnings: Vec::new() };
         write.caller = Some((Recipient::Step(Caller::Op(id)), result));

@@ -170,14 +170,19 @@ fn an_announcement_stops_purging_and_bounds_writes_until_a_quorum_has_loaded() {
         let old = OldTimestamps { others: Some(Timestamp(7)), ahead: BTreeMap::new() };
         Entry::UndoAnnounced(BTreeMap::from([(LIVE, UndoNotice { undo, old_through: None, old, until })]))
     };
+    let open = |undo| {
+        let notice = UndoNotice { undo, old_through: None, old: OldTimestamps::default(), until: AT };
+        Entry::UndoAnnounced(BTreeMap::from([(LIVE, notice)]))
+    };
     let bounding = |state: &ClusterState| {
         UndoNotice::in_force(state, LIVE).filter(|notice| notice.old.others.is_some()).map(|notice| notice.undo)
     };
     let (before, other, late) = (with_table(&[]), Uuid::nil(), Stamp(AT.0 + 1));
-    let entries = [truncate(LIVE), announce(other, AT), announce(UNDO, AT), announce(other, UndoNotice::ENDED)];
+    let entries = [truncate(LIVE), open(other), open(UNDO), announce(UNDO, AT), announce(other, UndoNotice::ENDED)];
     let announced = after(&after(&before, &[Entry::LevelRaised(Level::FOUR)]), &entries);
     assert_eq!(announced.purge_rule(LIVE).0, AT);
     assert_eq!(bounding(&announced), Some(UNDO));
+    assert_eq!(after(&announced, &[announce(UNDO, late)]).suspension_count(LIVE), 3, "all but renewals fence");
     assert_eq!(UndoNotice::withdrawal(&announced, AT), None);
 
     let withdrawal = || UndoNotice::withdrawal(&announced, late).unwrap();
@@ -185,14 +190,20 @@ fn an_announcement_stops_purging_and_bounds_writes_until_a_quorum_has_loaded() {
     assert_eq!((withdrawn.purge_rule(LIVE).0, bounding(&withdrawn)), (Stamp::default(), None));
 
     let begin = entry(&planned(&before, &announced).unwrap());
-    assert!(tried(&after(&announced, &[announce(other, AT)]), &begin).1.is_err(), "another undo has taken over");
+    assert!(tried(&after(&announced, &[open(other)]), &begin).1.is_err(), "another undo has taken over");
+    assert!(tried(&withdrawn, &begin).1.is_err());
+    assert!(tried(&after(&withdrawn, &[announce(UNDO, late)]), &begin).1.is_err(), "the renewal came too late");
 
-    let loading = after(&announced, &[begin, announce(other, AT), withdrawal(), loaded(1)]);
+    let loading = after(&announced, &[begin, open(other), withdrawal(), loaded(1)]);
     assert_eq!(bounding(&loading), Some(UNDO));
     assert_eq!(UndoNotice::withdrawal(&loading, late), None);
-    assert_eq!(bounding(&after(&loading, &[Entry::RestoreGivenUp(UNDO)])), None);
     assert_eq!(bounding(&after(&loading, &[loaded(2)])), None, "node 3 may be down");
     assert_eq!(UndoNotice::in_force(&after(&loading, &[loaded(2), loaded(3)]), LIVE), None);
+
+    let cancelled = after(&loading, &[Entry::RestoreGivenUp(UNDO), loaded(2)]);
+    assert_eq!(bounding(&cancelled), Some(UNDO), "node 3 may load rows that the others lack");
+    assert_eq!(bounding(&after(&cancelled, &[loaded(3)])), None);
+    assert_eq!(bounding(&after(&cancelled, &[UndoNotice::release(&cancelled, UNDO).unwrap()])), None);
 }
 
 #[test]

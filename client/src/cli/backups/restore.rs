@@ -18,8 +18,8 @@ use trefoil::unstable::archive::EMPTY_BACKUP;
 use trefoil_client::{Client, Schema};
 use trefoil_proto::v1::restore_request::{What, When};
 use trefoil_proto::v1::{
-    NodeRestore, RestorePlan, RestoreProgress, RestoreRegion, RestoreRequest, RestoreShareState, RestoreStatusResponse,
-    TableRef,
+    CancelRestoreRequest, NodeRestore, RestorePlan, RestoreProgress, RestoreRegion, RestoreRequest, RestoreShareState,
+    RestoreStatusResponse, TableRef,
 };
 use uuid::Uuid;
 
@@ -162,6 +162,9 @@ pub struct Status {
 pub struct Cancel {
     /// The restore ID
     restore: Uuid,
+    /// For an undo: accept writes with low timestamps at once, although nodes that still load can override them
+    #[arg(long)]
+    accept_lost_writes: bool,
 }
 
 impl RestoreCommand {
@@ -178,14 +181,15 @@ impl RestoreCommand {
                 show(&global.connect_for_status().await?.restore_report(status.restore).await?, global)
             }
             RestoreCommand::Cancel(cancel) => {
-                global.connect().await?.cancel_restore(cancel.restore).await?;
+                let restore = cancel.restore.as_bytes().to_vec().into();
+                let request = CancelRestoreRequest { restore, accept_lost_writes: cancel.accept_lost_writes };
+                global.connect().await?.cancel_restore_with(request).await?;
                 output::line(&if global.json {
                     json!({ "restore": cancel.restore.to_string(), "state": "given up" }).to_string()
                 } else {
                     format!(
                         "restore {} cancelled; the tables that it had not opened are being dropped; if it was an \
-                         undo, the old rows that nodes load until they stop remain, and override even later writes \
-                         with lower timestamps",
+                         undo, the loaded rows remain with their timestamps, which later writes must exceed",
                         cancel.restore
                     )
                 })

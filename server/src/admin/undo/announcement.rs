@@ -101,12 +101,8 @@ impl<'a> Announcement<'a> {
         let soon = Stamp(clock::stamp_us() + MARGIN_US);
         let holder =
             |table: TableId| UndoNotice::in_force(&state, table).filter(|it| soon <= it.until).map(|it| it.undo);
-        if self.notices.iter().all(|(table, own)| holder(*table) == Some(own.undo)) {
-            return Ok(());
-        }
-
-        let reason = "the undo was interrupted by another undo, a TRUNCATE or DROP, or a stall of this node";
-        Err(precondition(format!("{reason}, and has changed nothing; run it again")))
+        let is_held = self.notices.iter().all(|(table, own)| holder(*table) == Some(own.undo));
+        if is_held { Ok(()) } else { Err(interrupted()) }
     }
 
     /// Begins the undo. If the outcome is unknown, the announcement stays until it lapses.
@@ -120,8 +116,13 @@ impl<'a> Announcement<'a> {
     }
 
     async fn renew(&self) -> Result<Vec<u32>, v1::Error> {
+        let state = self.admin.state();
+        let lapses = self.notices.keys().filter_map(|id| UndoNotice::in_force(&state, *id)).map(|it| it.until).min();
         self.check()?;
-        self.commit(Stamp(clock::stamp_us() + NOTICE_US)).await
+        let behind = self.commit(Stamp(clock::stamp_us() + NOTICE_US)).await?;
+
+        // After a stall, the entry may have followed a withdrawal.
+        if lapses.is_some_and(|lapses| lapses.0 <= clock::stamp_us()) { Err(interrupted()) } else { Ok(behind) }
     }
 
     /// Returns the nodes that have not applied the entry.
@@ -142,6 +143,11 @@ impl Drop for Announcement<'_> {
         // If this fails, the announcement lapses.
         runtime.spawn(async move { drop(admin.commit_everywhere(withdrawal, FEATURE).await) });
     }
+}
+
+fn interrupted() -> v1::Error {
+    let reason = "the undo was interrupted by another undo, a TRUNCATE or DROP, or a stall of this node";
+    precondition(format!("{reason}, and has changed nothing; run it again"))
 }
 
 /// The state as it would be with the undo announced, for a dry run.
