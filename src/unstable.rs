@@ -30,7 +30,7 @@ pub mod partitions {
 pub mod adapt {
     pub use crate::restore::adapter::{Adaptation, Adapter};
     pub use crate::restore::overlap::{
-        Claims, ListedRow, LiveBatch, LivePartition, Overlap, PartitionOverlap, TimestampSurvey, Verdict,
+        Claims, ListedRow, LiveBatch, LivePartition, OpenWrites, Overlap, PartitionOverlap, TimestampSurvey, Verdict,
         WITHHELD_BYTES_MAX,
     };
 }

@@ -70,6 +70,7 @@ pub use read::Allowance;
 #[doc(hidden)]
 pub use read::search::{Filter, SearchJob, ViewSource};
 pub use reencode::reencode;
+pub(crate) use serial::unsettled_write;
 pub use serial::{SerialLevel, SerialPartitions, SerialRequest, SerialResult};
 pub use stamps::{NoStamp, StampGuard, Stamper};
 

@@ -12,6 +12,7 @@ use trefoil::model::NodeId;
 use trefoil_proto::v1::{NodeQuestion, SampledNode};
 
 use super::settings::SettingsAdmin;
+use super::undo::open_writes;
 use super::{Admin, metrics_text, workload};
 use crate::clock;
 
@@ -80,6 +81,7 @@ async fn answer(admin: &Admin, question: NodeQuestion) -> Result<Bytes, Status> 
         NodeQuestion { history_copy: Some(copy), .. } => admin.history.keep_copy(copy).encode_to_vec(),
         NodeQuestion { settings: Some(asked), .. } => SettingsAdmin(admin).own(asked.only_compared)?.encode_to_vec(),
         NodeQuestion { metrics: true, .. } => metrics_text::own(admin).await?.encode_to_vec(),
+        NodeQuestion { open_writes: Some(asked), .. } => open_writes::own(admin, asked).await?.encode_to_vec(),
         _ => return Err(Status::invalid_argument("the question is empty")),
     };
     Ok(encoded.into())
@@ -105,6 +107,7 @@ mod tests {
             history_copy: Some(v1::HistoryCopy::default()),
             settings: Some(v1::SettingsCall::default()),
             metrics: true,
+            open_writes: Some(v1::OpenWritesCall::default()),
         };
         assert_eq!(v1::TopRequest::decode(&all.encode_to_vec()[..]).ok(), Some(v1::TopRequest::default()));
     }

@@ -249,7 +249,7 @@ fn value_bytes(cell: &Cell) -> u64 {
 }
 
 /// A partition key for a message.
-pub(super) fn show_key(partition: &PartitionKey, table: &Table) -> String {
+pub(crate) fn show_key(partition: &PartitionKey, table: &Table) -> String {
     let components = partition.decode(table.partition_types()).unwrap_or_default();
     let one = |(bytes, column): (Bytes, &Column)| match Value::decode(&column.ty, &bytes) {
         Ok(Some(Value::Text(text))) => format!("{} = {text:?}", column.name),

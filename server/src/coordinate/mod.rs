@@ -39,6 +39,7 @@ pub(crate) use blocking::{BlockingLane, PartitionPage};
 pub(crate) use entrance::{SLOW_VARIABLE, slowed_alarm};
 pub use grpc::{AnswerQueue, Answers, Incoming, Reply};
 pub use guardrails::Guardrails;
+pub(crate) use guardrails::show_key;
 pub use hint_sender::LanePostman;
 pub use host::CounterTurns;
 pub use lane::{Lane, LaneHandle};

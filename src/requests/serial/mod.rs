@@ -47,6 +47,7 @@ use combine::Operation;
 use partitions::Entered;
 pub use partitions::SerialPartitions;
 pub(super) use proposal::reencode_proposal;
+pub(crate) use proposal::unsettled_write;
 pub(super) use proposer::{Proposer, Turn};
 
 /// Which replicas agree on a conditional write or a serial read. All operations on a partition must use the same.

@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use crate::Result;
 use crate::codec::EncodedRow;
+use crate::codec::mutation::MutationParts;
+use crate::model::reconcile::{merge_rows, shadow_row};
 use crate::model::{ClusteringKey, Deletion, Fragment, PartitionKey, Ranges};
 
 /// A batch is full at this many bytes.
@@ -63,6 +66,22 @@ impl LiveBatch {
 }
 
 impl LivePartition {
+    /// Whether the rows and the partition deletion of a mutation would change nothing.
+    pub(super) fn includes(&self, mutation: &MutationParts) -> Result<bool> {
+        let rows = mutation.rows.iter().map(|(key, row)| (Some(key.clone()), row));
+        for (key, row) in rows.chain(mutation.static_row.iter().map(|row| (None, row))) {
+            let stored = self.rows.get(&key).map(EncodedRow::decode).transpose()?.unwrap_or_default();
+            let uncovered = |row| match self.covering(key.as_ref()) {
+                Some(deletion) => shadow_row(row, deletion).unwrap_or_default(),
+                None => row,
+            };
+            if uncovered(merge_rows(stored.clone(), row.decode()?)) != uncovered(stored) {
+                return Ok(false);
+            }
+        }
+        Ok(mutation.deletion <= self.deletion)
+    }
+
     /// The partition or range deletion around a row.
     pub(super) fn covering(&self, row: Option<&ClusteringKey>) -> Option<Deletion> {
         self.deletion.max(row.and_then(|row| self.ranges.in_force_at(row.bytes())))

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   survey     the highest old timestamps, which writes during the undo must exceed
+//!   open       the interrupted batches and conditional writes, which the comparison would miss
 //!   live       a batch of the live table's partitions, tombstones included
 //!   compare    what merging does to each row of one partition
 //!   claims     the rows that conditional writes have changed, from the archived logs
@@ -14,6 +15,7 @@
 mod claims;
 mod compare;
 mod live;
+mod open;
 mod survey;
 mod tally;
 #[cfg(test)]
@@ -22,6 +24,7 @@ mod tests;
 pub use claims::Claims;
 pub use compare::PartitionOverlap;
 pub use live::{LiveBatch, LivePartition};
+pub use open::OpenWrites;
 pub use survey::TimestampSurvey;
 pub use tally::{ListedRow, Overlap, Verdict};
 

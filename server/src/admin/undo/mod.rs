@@ -1,8 +1,9 @@
 //! Plans and starts the undo of a TRUNCATE or DROP. The nodes load it as they catch up on a restore.
 
 mod announcement;
+pub(super) mod open_writes;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use bytes::Bytes;
 use prost::Message;
 use tonic::Code;
 use trefoil::metadata::{ClusterState, Entry, Level, Object, OldTimestamps, Refusal, RestoreBegun, Right};
-use trefoil::model::{PurgeBy, Stamp, TableId};
+use trefoil::model::{PartitionKey, PurgeBy, Stamp, TableId};
 use trefoil::requests::TableView;
 use trefoil::unstable::adapt::Adaptation;
 use trefoil::unstable::events::{Before, Removal};
@@ -47,6 +48,10 @@ struct Planned {
     plan: UndoPlan,
     /// The restore of the tables that do not exist, if others are merged.
     creating: Option<RestoreBegun>,
+    /// The metadata before the announcement.
+    state: Arc<ClusterState>,
+    /// The partitions with interrupted writes.
+    open: BTreeSet<(TableId, PartitionKey)>,
     /// For people.
     told: v1::UndoPlan,
 }
@@ -134,7 +139,7 @@ impl Undoing<'_> {
             skipped_tables: skipped.iter().map(|table| format!("{}.{}", table.keyspace, table.name)).collect(),
             ..v1::UndoPlan::default()
         };
-        let mut planned = Planned { removal, plan, creating, told };
+        let mut planned = Planned { removal, plan, creating, state, open: BTreeSet::new(), told };
         let warnings = self.try_entries(&planned)?;
         planned.told.restore.get_or_insert_default().warnings.extend(warnings);
         Ok(planned)
@@ -171,6 +176,8 @@ impl Undoing<'_> {
             self.check_blocked(&old, lane.now())?;
             announcement.add_timestamps(old).await?;
             tokio::time::sleep(COMMITS_AWAITED).await;
+            let undo = planned.plan.begun.restore.restore;
+            planned.open = announcement.during(open_writes::wait(self.admin, undo, lane.now())).await?;
         }
         announcement.during(self.compare(planned, lane)).await?;
 
@@ -184,24 +191,28 @@ impl Undoing<'_> {
         announcement.check()
     }
 
-    /// What is compared, if anything.
-    fn order(&self, Planned { plan, told, .. }: &Planned, lane: &BlockingLane) -> Result<Option<Order>, v1::Error> {
-        if self.request.merge() == v1::UndoMerge::All || plan.begun.merges.is_empty() {
-            return Ok(None);
-        }
+    fn compares(&self, planned: &Planned) -> bool {
+        self.request.merge() != v1::UndoMerge::All && !planned.plan.begun.merges.is_empty()
+    }
 
+    fn order(&self, Planned { plan, told, open, .. }: &Planned, lane: &BlockingLane) -> Result<Order, v1::Error> {
         let state = self.admin.state();
         let location = self.admin.backups.as_ref().and_then(|backups| backups.archive().location()).cloned();
-        Ok(Some(Order {
+        let tables: Vec<_> = plan.begun.merges.keys().filter_map(|id| TableView::of(&state, *id)).collect();
+        let readable =
+            tables.iter().filter(|it| self.caller.may(Right::Read, Object::Table(&it.keyspace.name, &it.table.name)));
+        Ok(Order {
             undo: (plan.begun.restore.restore, plan.begun.restore.plan.clone()),
             request: self.request.clone(),
             event: told.event.clone(),
-            tables: plan.begun.merges.keys().filter_map(|id| TableView::of(&state, *id)).collect(),
+            readable: readable.map(|it| it.table.id).collect(),
+            tables,
+            open: open.clone(),
             renumbered: plan.renumbered.clone(),
             claims_through: lane.now(),
             location: location.ok_or_else(|| invalid("this node has no [backup] settings"))?,
             connect: self.admin.connect_for(self.caller),
-        }))
+        })
     }
 
     /// Finds the timestamps that writes must exceed during the undo, and warns where the application's may not.
@@ -210,7 +221,11 @@ impl Undoing<'_> {
         planned: &mut Planned,
         lane: BlockingLane,
     ) -> Result<BTreeMap<TableId, OldTimestamps>, v1::Error> {
-        let Some(order) = self.order(planned, &lane)? else { return Ok(BTreeMap::new()) };
+        if !self.compares(planned) {
+            return Ok(BTreeMap::new());
+        }
+
+        let order = self.order(planned, &lane)?;
         let warnings = &mut planned.told.restore.get_or_insert_default().warnings;
         let state = self.admin.state();
         let began = lane.now();
@@ -225,7 +240,10 @@ impl Undoing<'_> {
         let now = began.timestamp();
         for (id, old) in &found {
             let (Some(view), Some(newest)) = (TableView::of(&state, *id), old.others) else { continue };
-            if newest > now || state.suspension_count(*id) > 0 || view.table.options.purge_by != PurgeBy::Timestamp {
+            if newest > now
+                || planned.state.suspension_count(*id) > 0
+                || view.table.options.purge_by != PurgeBy::Timestamp
+            {
                 warnings.push(format!(
                     "while the undo runs, {} refuses writes with timestamps up to {}, which old rows could override; \
                      `--merge all` accepts that loss",
@@ -239,7 +257,11 @@ impl Undoing<'_> {
 
     /// Adds the rows that stay as they are to the plan.
     async fn compare(&self, planned: &mut Planned, lane: BlockingLane) -> Result<(), v1::Error> {
-        let Some(order) = self.order(planned, &lane)? else { return Ok(()) };
+        if !self.compares(planned) {
+            return Ok(());
+        }
+
+        let order = self.order(planned, &lane)?;
         let report = compare(order, lane).await.inspect_err(self.admin.damage_reporter())?;
 
         let Planned { plan, told, .. } = planned;

@@ -12,14 +12,14 @@
 mod inputs;
 mod report;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::sync::{Semaphore, oneshot};
 use tonic::Code;
 use trefoil::metadata::OldTimestamps;
-use trefoil::model::{ClusteringKey, LiveColumns, PartitionKey, Stamp, TableId};
+use trefoil::model::{ClusteringKey, LiveColumns, PartitionKey, Stamp, Stream, TableId};
 use trefoil::requests::TableView;
 use trefoil::unstable::adapt::{Adaptation, LiveBatch, Overlap, PartitionOverlap, TimestampSurvey, Verdict};
 use trefoil_proto::v1;
@@ -28,7 +28,7 @@ use trefoil_s3::repository::{Connect, PartitionAt, PartitionReader, TableAt};
 use uuid::Uuid;
 
 use crate::clock;
-use crate::coordinate::BlockingLane;
+use crate::coordinate::{BlockingLane, show_key};
 use crate::priority::{Behind, step_back};
 use inputs::Inputs;
 pub(crate) use report::Report;
@@ -39,6 +39,9 @@ static RUNNING: Semaphore = Semaphore::const_new(1);
 /// The partitions of a group that one thread reads from the bucket.
 const PARTITIONS_PER_THREAD: usize = 2;
 
+/// About how many partitions with interrupted writes a refusal lists.
+const OPEN_LISTED_MAX: usize = 20;
+
 /// What is compared.
 pub(crate) struct Order {
     /// The ID and the plan of the undo.
@@ -48,10 +51,14 @@ pub(crate) struct Order {
     pub(crate) event: String,
     /// The live tables, which are in one keyspace.
     pub(crate) tables: Vec<TableView>,
+    /// Those whose keys the caller may see.
+    pub(crate) readable: Vec<TableId>,
     /// Those whose old rows need other column IDs.
     pub(crate) renumbered: BTreeMap<TableId, Adaptation>,
     /// The conditional writes up to this time are found.
     pub(crate) claims_through: Stamp,
+    /// The partitions that interrupted writes may change after the comparison.
+    pub(crate) open: BTreeSet<(TableId, PartitionKey)>,
     /// The node's backup bucket.
     pub(crate) location: Location,
     /// Opens the locations of origins that the caller may read.
@@ -98,11 +105,51 @@ fn survey_tables(order: &Order, inputs: &Inputs<'_>) -> Result<BTreeMap<TableId,
 fn compare_tables(order: &Order, inputs: &Inputs<'_>) -> Result<Report, v1::Error> {
     let mut report = Report::default();
     for view in &order.tables {
+        check_open_writes(order, inputs, view)?;
         let adaptation = order.renumbered.get(&view.table.id).cloned().unwrap_or_default();
         let overlap = Overlap { adaptation, ..Overlap::default() };
         TableComparison { order, inputs, view, overlap, report: &mut report }.run()?;
     }
     Ok(report)
+}
+
+/// Fails if an interrupted write concerns a partition that has old data.
+fn check_open_writes(order: &Order, inputs: &Inputs<'_>, view: &TableView) -> Result<(), v1::Error> {
+    let mut keys =
+        order.open.iter().filter(|(table, _)| *table == view.table.id).map(|(_, key)| key.clone()).peekable();
+    if keys.peek().is_none() {
+        return Ok(());
+    }
+
+    let mut reader = PartitionReader::new(Arc::new(inputs.old_table(view.table.id)?), keys.collect());
+    let mut listed = Vec::new();
+    while listed.len() < OPEN_LISTED_MAX {
+        let group = reader.next_group(&|| inputs.proceed()).map_err(unreadable)?;
+        if group.is_empty() {
+            break;
+        }
+        for old in group {
+            if old.read().and_then(|mut fragments| fragments.next()).map_err(unreadable)?.is_some() {
+                listed.push(show_key(old.key(), &view.table));
+            }
+        }
+    }
+    if listed.is_empty() {
+        return Ok(());
+    }
+
+    let examples = if order.readable.contains(&view.table.id) {
+        format!(", such as {}", listed.join("; "))
+    } else {
+        String::new()
+    };
+    let text = format!(
+        "the undo was refused, and nothing was changed: partitions of {} have both old rows and an interrupted batch or \
+         conditional write{examples}; read them at the application's serial level, or retry once all nodes have been \
+         up for two minutes, or pass `--merge all` to let old rows override or mix with these writes",
+        view.name()
+    );
+    Err(v1::Error::new(Code::FailedPrecondition, text, v1::Outcome::NotApplied))
 }
 
 struct TableComparison<'a> {
