@@ -12,10 +12,13 @@ use crate::metadata::{
     ClusterState, Level, Permit, RestoreBegun, RestoredTable, RoleAction, RoleChange, Scope, Subject, UndoBegun,
 };
 use crate::model::column_match::{ColumnMatch, definition};
-use crate::model::{InertOptions, PurgeBy, Stamp, Table, TableId, Timestamps, Type};
+use crate::model::{InertOptions, PurgeBy, Stamp, Table, TableId, Timestamp, Type};
 
 /// Covers clock differences and the time until the nodes stop purging, in microseconds.
 const PURGE_SLACK_US: i64 = 15_000_000;
+
+/// How long before a removal a write that overlapped it may have begun, in microseconds.
+const OVERLAP_US: i64 = 10_000_000;
 
 /// An undo that can be begun.
 #[derive(Debug)]
@@ -26,6 +29,8 @@ pub struct UndoPlan {
     pub targets: BTreeMap<TableId, TableId>,
     /// The live tables whose old rows need other column IDs.
     pub renumbered: BTreeMap<TableId, Adaptation>,
+    /// The lowest timestamp that each live table has received since the removal, if the logs were read for that.
+    pub earliest: BTreeMap<TableId, Timestamp>,
     /// What does not come back.
     pub warnings: Vec<String>,
 }
@@ -69,7 +74,7 @@ impl UndoPlan {
             format!("{reason}, and is left as it is; {advice}")
         }));
         let begun = UndoBegun { restore, keyspace_options, merges, until, grants: Vec::new(), quotas: BTreeMap::new() };
-        Ok(UndoPlan { begun, targets, renumbered, warnings })
+        Ok(UndoPlan { begun, targets, renumbered, earliest: BTreeMap::new(), warnings })
     }
 
     /// Moves the tables that a merge would create into a restore of their own, which must begin first. The tables of a
@@ -141,37 +146,29 @@ impl UndoPlan {
         now: Stamp,
         purge_after_us: i64,
     ) -> Vec<String> {
-        let age_us = now.0.saturating_sub(removal.at.0).saturating_add(PURGE_SLACK_US);
-        let kept_us = |table: &Table| {
-            // The lateness does not protect a backdated tombstone.
-            let was_backdated = table.options.timestamps == Timestamps::Any
-                && table.options.purge_by == PurgeBy::Timestamp
-                && here.suspension_count(table.id) > 0;
-            let lateness_s = if was_backdated { 0 } else { here.lateness_at(table, now) };
-            purge_after_us.saturating_add(i64::from(lateness_s) * 1_000_000)
+        let watermark = watermark_max(now, purge_after_us);
+        let may_have_purged = |table: &Table| {
+            // The lateness counts from a tombstone's timestamp, which a client may set to before the removal.
+            let earliest = self.earliest.get(&table.id).filter(|_| table.options.purge_by == PurgeBy::Timestamp);
+            let since = earliest.map_or(removal.at.0, |earliest| earliest.0.min(removal.at.0));
+            let lateness_us = i64::from(here.lateness_at(table, now)) * 1_000_000;
+            removal.at < watermark && since.saturating_add(lateness_us) < watermark.0
         };
         let tables = self.begun.merges.keys().filter_map(|id| here.table(*id));
-        let purged = tables.filter(|table| age_us > kept_us(table));
+        let purged = tables.filter(|table| may_have_purged(table));
         purged.map(|table| format!("{}.{}", removal.keyspace, table.name)).collect()
     }
 
-    /// Warns that the lateness counts from a tombstone's timestamp, which a client may set to before the `removal`.
-    pub fn warn_of_early_timestamps(
-        &mut self,
-        removal: &Removal,
-        here: &ClusterState,
-        now: Stamp,
-        purge_after_us: i64,
-    ) {
-        let age_us = now.0.saturating_sub(removal.at.0).saturating_add(PURGE_SLACK_US);
-        let mut tables = self.begun.merges.keys().filter_map(|id| here.table(*id));
-        if age_us > purge_after_us && tables.any(|table| table.options.purge_by == PurgeBy::Timestamp) {
-            self.warnings.push(
-                "if a later deletion was given a timestamp from before the event (USING TIMESTAMP), its tombstone may \
-                 have been purged, and its rows may return"
-                    .to_owned(),
-            );
-        }
+    /// Whether [`UndoPlan::purged_tables`] depends on `earliest`.
+    pub fn needs_earliest(&self, removal: &Removal, here: &ClusterState, now: Stamp, purge_after_us: i64) -> bool {
+        removal.at < watermark_max(now, purge_after_us)
+            && self.purged_tables(removal, here, now, purge_after_us).len() < self.begun.merges.len()
+    }
+
+    /// Whether a table has received a write that is dated before the `removal`, and not above its `old` timestamps.
+    /// Writes that only overlapped the removal do not count.
+    pub fn has_backdating_writer(&self, removal: &Removal, table: TableId, old: Option<Timestamp>) -> bool {
+        self.earliest.get(&table).is_some_and(|it| Some(*it) <= old && it.0 < removal.at.0 - OVERLAP_US)
     }
 
     /// Warns of each later removal of the same data. The deletions that it removed are not in the live table.
@@ -186,6 +183,11 @@ impl UndoPlan {
             )
         }));
     }
+}
+
+/// No purge watermark will pass this if purging is stopped `now`.
+fn watermark_max(now: Stamp, purge_after_us: i64) -> Stamp {
+    Stamp(now.0.saturating_add(PURGE_SLACK_US).saturating_sub(purge_after_us))
 }
 
 fn has_counters(old: &RestoredTable) -> bool {

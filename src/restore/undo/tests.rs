@@ -268,21 +268,20 @@ fn tombstones_may_be_purged_after_the_lateness_and_the_purge_delay() {
 
 #[test]
 fn the_lateness_does_not_protect_tombstones_with_early_timestamps() {
-    let mut any = create(LIVE, &[]);
-    if let Entry::CreateTable { table, .. } = &mut any {
-        table.options.timestamps = Timestamps::Any;
-    }
     let before = with_table(&[]);
-    let here = after(&before, &[drop_table(), any]);
-    let backdated = after(&here, &[Entry::PurgeSuspended { table: LIVE, until: AT }, merged()]);
+    let here = after(&before, &[truncate(LIVE)]);
     let (mut plan, removal) = (planned(&before, &here).unwrap(), removal(&before, &here));
-    let (soon, later) = (Stamp(AT.0 + 500 * SECOND), Stamp(AT.0 + 600 * SECOND));
-    let purged = [(&here, later), (&backdated, soon), (&backdated, later)]
-        .map(|(state, now)| plan.purged_tables(&removal, state, now, 600 * SECOND).len());
-    assert_eq!(purged, [0, 0, 1]);
-    for (now, warnings) in [(soon, 0), (later, 1)] {
-        plan.warn_of_early_timestamps(&removal, &here, now, 600 * SECOND);
-        assert_eq!(plan.warnings.len(), warnings);
+    let at = |age_s: i64| Stamp(AT.0 + age_s * SECOND);
+    let is_needed = [500, 600, 4_200].map(|age_s| plan.needs_earliest(&removal, &here, at(age_s), 600 * SECOND));
+    assert_eq!(is_needed, [false, true, false]);
+
+    for (dated_s, age_s, purged) in
+        [(-1, 600, 0), (-9_000, 500, 0), (-9_000, 600, 1), (-3_000, 1_100, 0), (-3_000, 1_200, 1)]
+    {
+        plan.earliest.insert(LIVE, at(dated_s).timestamp());
+        assert_eq!(plan.purged_tables(&removal, &here, at(age_s), 600 * SECOND).len(), purged, "{dated_s} {age_s}");
+        assert_eq!(plan.has_backdating_writer(&removal, LIVE, Some(AT.timestamp())), dated_s < -1);
+        assert!(!plan.has_backdating_writer(&removal, LIVE, Some(at(dated_s - 1).timestamp())));
     }
 }
 

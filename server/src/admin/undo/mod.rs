@@ -11,7 +11,7 @@ use bytes::Bytes;
 use prost::Message;
 use tonic::Code;
 use trefoil::metadata::{ClusterState, Entry, Level, Object, OldTimestamps, Refusal, RestoreBegun, Right};
-use trefoil::model::{PartitionKey, PurgeBy, Stamp, TableId};
+use trefoil::model::{PartitionKey, PurgeBy, Stamp, TableId, Timestamp};
 use trefoil::requests::TableView;
 use trefoil::unstable::adapt::Adaptation;
 use trefoil::unstable::events::{Before, Removal};
@@ -27,7 +27,7 @@ use crate::clock;
 use crate::coordinate::BlockingLane;
 use crate::jobs::restore::instant::record_in;
 use crate::jobs::restore::{Plan, invalid, removed_to_proto};
-use crate::jobs::undo_comparison::{Order, compare, survey};
+use crate::jobs::undo_comparison::{Order, compare, earliest, survey};
 use announcement::{Announcement, as_announced};
 
 const FEATURE: &str = "an undo";
@@ -59,16 +59,18 @@ struct Planned {
 impl Undoing<'_> {
     pub(crate) async fn plan(&self, lane: BlockingLane) -> Result<v1::UndoPlan, v1::Error> {
         let mut planned = self.prepare().await?;
+        let now = lane.now();
+        self.find_earliest(&mut planned, now, lane.clone()).await?;
         self.survey(&mut planned, lane.clone()).await?;
         self.compare(&mut planned, lane).await?;
-        planned.told.purged_tables = self.purged_tables(&planned);
+        planned.told.purged_tables = self.purged_tables(&planned, now);
         Ok(planned.told)
     }
 
     pub(crate) async fn run(&self, lane: BlockingLane) -> Result<v1::UndoBegan, v1::Error> {
         let mut planned = self.prepare().await?;
         self.check_skipped(&planned.told)?;
-        self.check_purged(&mut planned)?;
+        self.check_purged(&mut planned, lane.now())?;
 
         let keeps_claims = matches!(self.request.merge(), v1::UndoMerge::Plain | v1::UndoMerge::None);
         let old_through = planned.told.restore.as_ref().filter(|_| keeps_claims).map(|restore| Stamp(restore.at_us));
@@ -113,7 +115,6 @@ impl Undoing<'_> {
             precondition(format!("{reason}; restore it beside the live table with `{restore}`"))
         })?;
         plan.warn_of_later_removals(&removal, &events);
-        plan.warn_of_early_timestamps(&removal, &state, now, self.purge_after_us());
         add_rights(caller, &mut plan, &removal, (&source, &state));
 
         let mut creating = plan.take_created_tables(Uuid::new_v4());
@@ -165,11 +166,13 @@ impl Undoing<'_> {
         lane: BlockingLane,
     ) -> Result<(), v1::Error> {
         // The announcement has stopped the purging only now.
-        self.check_purged(planned)?;
+        let now = lane.now();
+        announcement.during(self.find_earliest(planned, now, lane.clone())).await?;
+        self.check_purged(planned, now)?;
 
         let old = announcement.during(self.survey(planned, lane.clone())).await?;
         if announcement.is_empty() {
-            if let Some(reason) = unannounced_risk(&self.admin.state(), &old, lane.now()) {
+            if let Some(reason) = unannounced_risk(planned, &old, lane.now()) {
                 return Err(precondition(reason));
             }
         } else if !old.is_empty() {
@@ -179,10 +182,10 @@ impl Undoing<'_> {
             let undo = planned.plan.begun.restore.restore;
             planned.open = announcement.during(open_writes::wait(self.admin, undo, lane.now())).await?;
         }
-        announcement.during(self.compare(planned, lane)).await?;
+        announcement.during(self.compare(planned, lane.clone())).await?;
 
         if announcement.is_empty() {
-            self.check_purged(planned)?;
+            self.check_purged(planned, lane.now())?;
         }
         if let Some(reason) = self.level_obstacle(&planned.told) {
             return Err(precondition(reason));
@@ -215,6 +218,31 @@ impl Undoing<'_> {
         })
     }
 
+    /// Finds how far back the writes since the removal are dated, if that decides whether the undo is safe `now`.
+    async fn find_earliest(&self, planned: &mut Planned, now: Stamp, lane: BlockingLane) -> Result<(), v1::Error> {
+        let state = self.admin.state();
+        let may_have_purged = planned.plan.needs_earliest(&planned.removal, &state, now, self.purge_after_us());
+        let is_unannounced = state.level() < Level::FOUR && self.compares(planned);
+        let is_needed = is_unannounced || (may_have_purged && !self.request.accept_purged_deletes);
+        if !is_needed {
+            return Ok(());
+        }
+
+        let found = earliest(self.order(planned, &lane)?, lane).await;
+        let plan = &mut planned.plan;
+        match found {
+            Ok(found) => plan.earliest = found,
+            Err(error) => {
+                tracing::warn!(
+                    error = error.message,
+                    "cannot read the logs since the event; assuming backdated writes"
+                );
+                plan.earliest.extend(plan.begun.merges.keys().map(|table| (*table, Timestamp::MIN)));
+            }
+        }
+        Ok(())
+    }
+
     /// Finds the timestamps that writes must exceed during the undo, and warns where the application's may not.
     async fn survey(
         &self,
@@ -226,14 +254,15 @@ impl Undoing<'_> {
         }
 
         let order = self.order(planned, &lane)?;
-        let warnings = &mut planned.told.restore.get_or_insert_default().warnings;
         let state = self.admin.state();
         let began = lane.now();
         let found = survey(order, lane).await.inspect_err(self.admin.damage_reporter())?;
+        let risk = unannounced_risk(planned, &found, began);
+        let warnings = &mut planned.told.restore.get_or_insert_default().warnings;
         if state.level() < Level::FOUR {
             let text = "below cluster level 4, old rows may override or mix with writes made during the undo";
             warnings.push(format!("{text}; pause conditional writes and those with their own timestamps"));
-            warnings.extend(unannounced_risk(&state, &found, began));
+            warnings.extend(risk);
             return Ok(found);
         }
 
@@ -312,8 +341,8 @@ impl Undoing<'_> {
         )))
     }
 
-    fn check_purged(&self, planned: &mut Planned) -> Result<(), v1::Error> {
-        planned.told.purged_tables = self.purged_tables(planned);
+    fn check_purged(&self, planned: &mut Planned, now: Stamp) -> Result<(), v1::Error> {
+        planned.told.purged_tables = self.purged_tables(planned, now);
         if planned.told.purged_tables.is_empty() || self.request.accept_purged_deletes {
             return Ok(());
         }
@@ -324,8 +353,8 @@ impl Undoing<'_> {
         )))
     }
 
-    fn purged_tables(&self, Planned { removal, plan, .. }: &Planned) -> Vec<String> {
-        plan.purged_tables(removal, &self.admin.state(), Stamp(clock::stamp_us()), self.purge_after_us())
+    fn purged_tables(&self, Planned { removal, plan, .. }: &Planned, now: Stamp) -> Vec<String> {
+        plan.purged_tables(removal, &self.admin.state(), now, self.purge_after_us())
     }
 
     fn purge_after_us(&self) -> i64 {
@@ -334,10 +363,11 @@ impl Undoing<'_> {
 }
 
 /// Why an undo that cannot refuse writes, as below level 4, is likely to override some.
-fn unannounced_risk(state: &Arc<ClusterState>, old: &BTreeMap<TableId, OldTimestamps>, now: Stamp) -> Option<String> {
+fn unannounced_risk(planned: &Planned, old: &BTreeMap<TableId, OldTimestamps>, now: Stamp) -> Option<String> {
     old.iter().find_map(|(id, old)| {
-        let view = TableView::of(state, *id)?;
-        may_override(old, view.table.options.purge_by, now).then(|| {
+        let view = TableView::of(&planned.state, *id)?;
+        let is_backdated = planned.plan.has_backdating_writer(&planned.removal, *id, old.others);
+        (is_backdated || may_override(old, view.table.options.purge_by, now)).then(|| {
             format!(
                 "the timestamps of {} are in the future or do not follow the clock, so old rows could override writes \
                  made during the undo; run `trefoil upgrade finish` first, or pass `--merge all` to accept that loss",
@@ -420,7 +450,7 @@ fn precondition(text: String) -> v1::Error {
 
 #[cfg(test)]
 mod tests {
-    use trefoil::model::{Timestamp, Token};
+    use trefoil::model::Token;
 
     use super::*;
 

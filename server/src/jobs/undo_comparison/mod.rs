@@ -19,7 +19,7 @@ use bytes::Bytes;
 use tokio::sync::{Semaphore, oneshot};
 use tonic::Code;
 use trefoil::metadata::OldTimestamps;
-use trefoil::model::{ClusteringKey, LiveColumns, PartitionKey, Stamp, Stream, TableId};
+use trefoil::model::{ClusteringKey, LiveColumns, PartitionKey, Stamp, Stream, TableId, Timestamp};
 use trefoil::requests::TableView;
 use trefoil::unstable::adapt::{Adaptation, LiveBatch, Overlap, PartitionOverlap, TimestampSurvey, Verdict};
 use trefoil_proto::v1;
@@ -68,6 +68,15 @@ pub(crate) struct Order {
 /// Finds the highest old timestamps, by live table.
 pub(crate) async fn survey(order: Order, lane: BlockingLane) -> Result<BTreeMap<TableId, OldTimestamps>, v1::Error> {
     on_thread(order, lane, survey_tables).await
+}
+
+/// Finds the lowest timestamp that each live table has received since the removal, in the archived logs.
+pub(crate) async fn earliest(order: Order, lane: BlockingLane) -> Result<BTreeMap<TableId, Timestamp>, v1::Error> {
+    on_thread(order, lane, |order, inputs| match order.tables.first() {
+        Some(view) => Ok(inputs.claims(view)?.earliest.clone()),
+        None => Ok(BTreeMap::new()),
+    })
+    .await
 }
 
 /// Compares the live rows with the old ones.
