@@ -21,15 +21,19 @@ use crate::wait::until;
 pub struct Stage {
     pub past: Past,
     pub operator: Operator,
-    gate: Gate,
+    pub gate: Gate,
 }
 
 impl Stage {
     pub async fn begin() -> Stage {
+        Stage::with_replication("closed_behind_s = 2\n").await
+    }
+
+    pub async fn with_replication(settings: &str) -> Stage {
         let bucket = Bucket::serve().await;
         let endpoint = bucket.place().endpoint;
         let gate = Gate::open(endpoint.trim_start_matches("http://").parse().unwrap()).await;
-        let replication = "report_ms = 200\nclosed_behind_s = 2\n".to_owned();
+        let replication = format!("report_ms = 200\n{settings}");
         let backup = bucket.settings().backup.replace(&endpoint, &gate.endpoint);
         let cluster = Cluster::start_with(1, Settings { vnodes: 16, replication, backup, ..bucket.settings() }).await;
         Stage { operator: Operator::new(&cluster), past: Past::of(bucket, cluster).await, gate }

@@ -12,6 +12,7 @@
 mod conflicts;
 mod disaster;
 mod gate;
+mod late_writes;
 pub mod ledger;
 pub mod native;
 mod operator;
