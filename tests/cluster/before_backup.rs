@@ -161,6 +161,11 @@ async fn a_salvage_that_has_less_than_the_latest_time_is_not_called_complete() {
     assert!(code == 0 && !printed.contains("is complete"), "{printed}");
     let result = printed.lines().find(|line| line.contains("that --latest would restore")).unwrap();
     assert_eq!(["app.other", "app.narrowed", "app.kv"].map(|it| result.contains(it)), [true, true, false], "{result}");
+
+    apply(&fresh, "DROP KEYSPACE IF EXISTS app").await;
+    let run = format!("restore run --all --salvage --yes --json --cluster {}", past.id);
+    let result: Json = serde_json::from_str(&eventually(&fresh, &run, "done").await).unwrap();
+    assert_eq!(result["salvage"]["reduced_tables"].as_array().unwrap().len(), 2, "{result}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

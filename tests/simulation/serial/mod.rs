@@ -25,6 +25,7 @@ mod removals;
 mod rounds;
 pub mod script;
 pub mod tables;
+mod undos;
 mod verdict;
 
 /// The partitions that take conditional writes. Each has one history per seed.

@@ -28,7 +28,7 @@ fn column_drop(table: usize) -> Entry {
 }
 
 /// Every node that is not deaf applies the entry at once.
-fn commit(script: &mut Script, entry: &Entry) {
+pub fn commit(script: &mut Script, entry: &Entry) {
     let cluster = &mut script.cluster;
     cluster.sim.propose(entry);
     cluster.nodes.iter_mut().for_each(|node| node.learn(&mut cluster.sim));

@@ -16,8 +16,8 @@ use crate::admin::questions::ask_all;
 use crate::clock;
 use crate::runtime::erased::spawn_blocking;
 
-/// How long open writes are awaited. Replicas replay a batch within that time.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// How long open writes are awaited. The first replica replays a batch within that time.
+const PATIENCE: Duration = Duration::from_secs(15);
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// How long one node may search.
@@ -81,7 +81,7 @@ pub(in crate::admin) async fn own(admin: &Admin, call: v1::OpenWritesCall) -> Re
                 }
 
                 let found = match open.find(slice, shared.replication.known_through(slice)) {
-                    Err(_) if store.withdrawn().contains_key(&slice) => continue,
+                    Err(trefoil::Error::Withdrawn { .. }) => continue,
                     found => found.map_err(|error| error.to_string())?,
                 };
                 for (table, key) in found {

@@ -1,0 +1,83 @@
+//! Conditional writes and logged batches that meet the announcement of an undo whose old rows would override them.
+
+use std::collections::BTreeMap;
+
+use trefoil::metadata::{Entry, OldTimestamps, UndoNotice};
+use trefoil::model::{Stamp, Timestamp};
+use trefoil::unstable::adapt::OpenWrites;
+use uuid::Uuid;
+
+use super::calls::Request;
+use super::removals::commit;
+use super::script::{SECOND_US, Script, raise_to_level_4};
+use super::tables::{self, BATCHES};
+use crate::linearizability::Condition;
+
+const UNDO: Uuid = Uuid::from_u128(7);
+const NEVER: Stamp = Stamp(i64::MAX);
+
+fn announce(script: &mut Script) {
+    for others in [None, Some(Timestamp(i64::MAX))] {
+        let old = OldTimestamps { others, ahead: BTreeMap::new() };
+        let notice = UndoNotice { undo: UNDO, old_through: Some(Stamp(1)), old, until: NEVER };
+        let notices = [0, BATCHES].map(|table| (tables::id(&script.cluster.nodes[0].state, table), notice.clone()));
+        commit(script, &Entry::UndoAnnounced(notices.into()));
+    }
+}
+
+fn send_batch(script: &mut Script) -> usize {
+    script.send(script.leader, Request::Batch(vec![(BATCHES, 0), (BATCHES, 1)]))
+}
+
+/// The number of partitions for which the leader knows of open writes.
+fn open_partitions(script: &mut Script) -> usize {
+    let node = &mut script.cluster.nodes[script.leader];
+    let state = node.state.clone();
+    let open = OpenWrites { store: &node.running().store, state: &state, undo: UNDO, through: NEVER };
+    let slices = state.keyspaces().flat_map(|keyspace| state.ring().vnodes().map(|vnode| (keyspace.id, vnode)));
+    slices.map(|slice| open.find(slice, Stamp::default()).unwrap().len()).sum()
+}
+
+#[test]
+fn a_coordinator_that_has_missed_the_announcement_acknowledges_nothing() {
+    let mut script = Script::start_with(1, false, raise_to_level_4);
+    script.cluster.nodes[script.leader].deaf_until_us = script.cluster.sim.now_us + 60 * SECOND_US;
+    announce(&mut script);
+    for number in [send_batch(&mut script), script.write(script.leader, Condition::Exists)] {
+        let call = script.finish(number);
+        assert!(call.result().is_none(), "{call:?}");
+    }
+}
+
+#[test]
+fn a_batch_in_flight_is_not_acknowledged_and_is_open_until_its_replay() {
+    let mut script = Script::start_with(1, false, raise_to_level_4);
+    let batch = send_batch(&mut script);
+    announce(&mut script);
+    assert!(script.finish(batch).is_unknown());
+    assert_eq!(open_partitions(&mut script), 2);
+
+    script.run_for(40 * SECOND_US);
+    assert_eq!(open_partitions(&mut script), 0);
+    assert_eq!(script.cluster.rows(BATCHES).unwrap().len(), 2);
+}
+
+#[test]
+fn a_proposal_in_flight_is_not_acknowledged_and_is_open_until_its_commit() {
+    for is_cut_off in [false, true] {
+        let mut script = Script::start_with(1, false, raise_to_level_4);
+        let write = script.propose();
+        announce(&mut script);
+        if is_cut_off {
+            script.isolate(script.leader);
+        }
+        assert!(script.finish(write).is_unknown());
+        script.run_for(SECOND_US);
+        assert_eq!(open_partitions(&mut script), usize::from(is_cut_off));
+
+        script.mend();
+        script.read(script.leader);
+        script.run_for(SECOND_US);
+        assert_eq!(open_partitions(&mut script), 0);
+    }
+}
