@@ -40,6 +40,9 @@ mod moves;
 mod tests;
 pub(crate) mod token;
 
+/// For tests: the variable that founds a cluster without a witness at an earlier level.
+pub(crate) const FOUNDING_LEVEL: &str = "TREFOIL_FOUNDING_LEVEL";
+
 /// The first initial member.
 const FOUNDER: NodeId = NodeId(1);
 /// How long a member may take to say who it is.
@@ -438,6 +441,11 @@ fn number_of(config: &BootstrapConfig, state: &ClusterState) -> Result<NodeId, E
     own.map(|node| node.id).ok_or_else(|| Error::invalid(&config.peer_address, "it is not a node of the cluster"))
 }
 
+fn founding_level() -> Level {
+    let given = std::env::var(FOUNDING_LEVEL).ok().and_then(|text| text.parse().ok()).map(Level);
+    given.filter(|level| (Level::ONE..Level::NEWEST).contains(level)).unwrap_or(Level::NEWEST)
+}
+
 /// The first state of a new cluster.
 fn decide(config: &BootstrapConfig, witness: Option<NodeId>, hellos: &[Hello]) -> Result<ClusterState, Refusal> {
     let client_address = |address: &str| {
@@ -457,7 +465,7 @@ fn decide(config: &BootstrapConfig, witness: Option<NodeId>, hellos: &[Hello]) -
     };
     let state = match witness {
         Some(witness) => birth_with_witness(&birth, witness),
-        None => birth_at(&birth, Level::NEWEST),
+        None => birth_at(&birth, founding_level()),
     };
     state.map(|state| state.with_one_zone_backups().with_frequent_archiving())
 }

@@ -1,13 +1,15 @@
 //! Warnings at the start about settings that are unsafe in production.
 
 use crate::auth::Auth;
+use crate::bootstrap::FOUNDING_LEVEL;
 use crate::clock;
 use crate::config::Config;
 use crate::coordinate::SLOW_VARIABLE;
 use crate::net::dial;
 
 /// The environment variables for tests, and their effects.
-const TEST_HOOKS: [(&str, &str); 3] = [
+const TEST_HOOKS: [(&str, &str); 4] = [
+    (FOUNDING_LEVEL, "lowers the level of a new cluster"),
     (SLOW_VARIABLE, "delays every request"),
     (clock::OFFSET, "shifts this node's clock"),
     (dial::ROUTES, "redirects connections to other nodes"),
