@@ -1,0 +1,133 @@
+//! The bucket: an S3 server behind a proxy, so that the same faults work with any server.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::UNIX_EPOCH;
+
+use parking_lot::Mutex;
+use tokio::net::TcpListener;
+use trefoil_s3::local::{Credentials, Exchange, LocalS3};
+use trefoil_s3::{Limits, Location, ObjectStore, S3};
+
+use super::Setup;
+use super::links::{Direction, relay};
+use super::network::listen;
+
+pub const NAME: &str = "backups";
+pub const REGION: &str = "us-east-1";
+
+const ACCESS_KEY: &str = "world";
+const SECRET_KEY: &str = "only-for-tests";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BucketFault {
+    ClosesConnections,
+    AnswersSlowDown,
+}
+
+pub struct Bucket {
+    pub prefix: String,
+    pub requests: Arc<Direction>,
+    pub responses: Arc<Direction>,
+    proxy: SocketAddr,
+    server: SocketAddr,
+    faults: Arc<Mutex<Vec<BucketFault>>>,
+    _built_in: Option<LocalS3>,
+}
+
+impl Bucket {
+    /// The environment of every process of a history.
+    pub const CREDENTIALS: [(&str, &str); 3] = [
+        ("AWS_ACCESS_KEY_ID", ACCESS_KEY),
+        ("AWS_SECRET_ACCESS_KEY", SECRET_KEY),
+        ("AWS_EC2_METADATA_DISABLED", "true"),
+    ];
+
+    pub(super) fn serve(setup: &Setup, proxy: SocketAddr) -> Bucket {
+        let directory = setup.directory.join("s3");
+        let any_port = SocketAddr::new(proxy.ip(), 0);
+        LocalS3::make_bucket(&directory, NAME).unwrap();
+
+        let credentials = Credentials { access_key: ACCESS_KEY.to_owned(), secret_key: SECRET_KEY.to_owned() };
+        let (server, prefix, built_in) = match setup.s3 {
+            // Other histories use that server too.
+            Some(server) => {
+                (server, format!("{}-{}", setup.swarm.seed, UNIX_EPOCH.elapsed().unwrap().as_micros()), None)
+            }
+            None => {
+                let server = LocalS3::serve(listen(any_port), &directory, &credentials, None).unwrap();
+                (server.address(), "world".to_owned(), Some(server))
+            }
+        };
+        let bucket = Bucket {
+            prefix,
+            requests: Arc::default(),
+            responses: Arc::default(),
+            proxy,
+            server,
+            faults: Arc::default(),
+            _built_in: built_in,
+        };
+
+        let slow_down = Arc::new(|exchange: &mut Exchange| exchange.refuse(503, "SlowDown"));
+        let throttled = LocalS3::emulate(listen(any_port), &directory, slow_down).unwrap();
+        bucket.spawn_proxy(listen(proxy), throttled);
+        bucket
+    }
+
+    fn spawn_proxy(&self, listener: TcpListener, throttled: LocalS3) {
+        let server = self.server;
+        let faults = self.faults.clone();
+        let requests = self.requests.clone();
+        let responses = self.responses.clone();
+
+        tokio::spawn(async move {
+            loop {
+                let (dialler, _) = listener.accept().await.unwrap();
+                let target = match faults.lock().last() {
+                    Some(BucketFault::ClosesConnections) => continue,
+                    Some(BucketFault::AnswersSlowDown) => throttled.address(),
+                    None => server,
+                };
+                tokio::spawn(relay(dialler, target, requests.clone(), responses.clone()));
+            }
+        });
+    }
+
+    pub fn begin(&self, fault: BucketFault) {
+        self.faults.lock().push(fault);
+        self.requests.break_connections();
+    }
+
+    pub fn end(&self, fault: BucketFault) {
+        self.faults.lock().retain(|other| *other != fault);
+        self.requests.break_connections();
+    }
+
+    pub fn endpoint(&self) -> String {
+        format!("http://{}", self.proxy)
+    }
+
+    /// The variables with which `trefoil` finds the bucket without asking a cluster.
+    pub fn variables(&self) -> Vec<(&'static str, String)> {
+        vec![
+            ("TREFOIL_BACKUP_ENDPOINT", self.endpoint()),
+            ("TREFOIL_BACKUP_REGION", REGION.to_owned()),
+            ("TREFOIL_BACKUP_BUCKET", NAME.to_owned()),
+            ("TREFOIL_BACKUP_PREFIX", self.prefix.clone()),
+            ("TREFOIL_BACKUP_PATH_STYLE", "true".to_owned()),
+        ]
+    }
+
+    /// Access to the objects that no fault affects.
+    pub async fn objects(&self) -> Box<dyn ObjectStore> {
+        let location = Location {
+            endpoint: Some(format!("http://{}", self.server)),
+            region: REGION.to_owned(),
+            bucket: NAME.to_owned(),
+            prefix: self.prefix.clone(),
+            path_style: true,
+        };
+        Box::new(S3::connect(location, Limits::default()).await.unwrap())
+    }
+}

@@ -1,0 +1,43 @@
+//! The faults so far. Some promises have exceptions that depend on them.
+
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use crate::swarm::Switch;
+use crate::trace::elapsed;
+
+/// Times are those of [`elapsed`].
+#[derive(Default)]
+pub struct Incidents(Mutex<Vec<Incident>>);
+
+struct Incident {
+    switch: Switch,
+    end: Option<Duration>,
+}
+
+/// An incident lasts until this is dropped.
+#[must_use]
+pub struct Ongoing<'a> {
+    incidents: &'a Incidents,
+    index: usize,
+}
+
+impl Incidents {
+    pub fn begin(&self, switch: Switch) -> Ongoing<'_> {
+        let mut all = self.0.lock();
+        all.push(Incident { switch, end: None });
+        Ongoing { incidents: self, index: all.len() - 1 }
+    }
+
+    /// Whether one of these faults was in effect at any time from `since` on.
+    pub fn any_since(&self, switches: &[Switch], since: Duration) -> bool {
+        self.0.lock().iter().any(|it| switches.contains(&it.switch) && it.end.is_none_or(|end| end >= since))
+    }
+}
+
+impl Drop for Ongoing<'_> {
+    fn drop(&mut self) {
+        self.incidents.0.lock()[self.index].end = Some(elapsed());
+    }
+}

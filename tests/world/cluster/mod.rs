@@ -1,0 +1,230 @@
+//! The environment of a history: nodes as child processes, the links between them, a bucket, and ways to connect.
+//!
+//! ```text
+//!   clients, commands ──► node ──► proxy for each pair ──► node
+//!                          └─────► proxy ──► S3 server
+//! ```
+//!
+//! A [`Cluster`] outlives the loss of all its nodes. The next *generation* has new addresses and the same bucket.
+
+mod bucket;
+mod command;
+mod connect;
+mod incidents;
+mod links;
+mod machine;
+mod network;
+mod node;
+mod security;
+mod settings;
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use rand::RngExt;
+use rand::seq::IndexedRandom;
+use tokio::sync::{Notify, OwnedMutexGuard};
+use trefoil::metadata::Level;
+
+pub use self::bucket::{Bucket, BucketFault};
+pub use self::command::Output;
+pub use self::incidents::Incidents;
+pub use self::links::{Direction, Links};
+pub use self::machine::{Knob, compile_preload};
+use self::network::Network;
+pub use self::node::{Node, Place};
+pub use self::security::Security;
+pub use self::settings::Settings;
+use crate::reach::{During, Reach};
+use crate::swarm::{Swarm, Switch};
+use crate::trace::trace;
+use crate::wait::until;
+
+pub const ZONES: [&str; 3] = ["a", "b", "c"];
+
+const REGIONS: [&str; 2] = ["us", "eu"];
+const NAME: &str = "world";
+
+/// How often the processes are checked for panics and exits.
+const SUPERVISION_INTERVAL: Duration = Duration::from_millis(500);
+
+/// What the runner gives a history.
+#[derive(Clone)]
+pub struct Setup {
+    pub swarm: Swarm,
+    pub reach: Reach,
+    /// For the files of this history.
+    pub directory: PathBuf,
+    /// The directory of `trefoild` and `trefoil`.
+    pub binaries: PathBuf,
+    /// The result of [`compile_preload`].
+    pub preload: PathBuf,
+    /// An S3 server to use instead of the built-in one.
+    pub s3: Option<SocketAddr>,
+}
+
+pub struct Cluster {
+    pub setup: Setup,
+    pub settings: Settings,
+    pub links: Links,
+    /// Nodes use it only with [`Switch::Backups`].
+    pub bucket: Bucket,
+    pub security: Option<Security>,
+    pub incidents: Incidents,
+    /// The operator notifies its waiters just before a command, so that faults can aim at that moment.
+    pub before_command: Notify,
+    network: Network,
+    generation: Mutex<Generation>,
+    spare_copy: Arc<tokio::sync::Mutex<()>>,
+    _features: Vec<During>,
+}
+
+#[derive(Default)]
+struct Generation {
+    number: u32,
+    /// Includes those that are gone.
+    nodes: Vec<Arc<Node>>,
+}
+
+impl Cluster {
+    /// Starts the first generation, without a keyspace.
+    pub async fn start(setup: Setup) -> Arc<Cluster> {
+        let Setup { swarm, reach, directory, .. } = &setup;
+        let network = Network::reserve();
+        let settings = Settings::draw(swarm);
+        let features = [Switch::TwoRegions, Switch::Security, Switch::Backups];
+        trace!("cluster: {settings:?}");
+
+        let cluster = Arc::new(Cluster {
+            links: Links::new(settings.wan_delay),
+            bucket: Bucket::serve(&setup, network.bucket()),
+            security: swarm.is_on(Switch::Security).then(|| Security::create(directory)),
+            incidents: Incidents::default(),
+            before_command: Notify::new(),
+            generation: Mutex::default(),
+            spare_copy: Arc::default(),
+            _features: features.into_iter().filter(|it| swarm.is_on(*it)).map(|it| reach.during(it)).collect(),
+            settings,
+            network,
+            setup,
+        });
+        tokio::spawn(supervise(Arc::downgrade(&cluster)));
+
+        cluster.found().await;
+        cluster.create_application_role().await;
+        cluster
+    }
+
+    /// Destroys all nodes at once.
+    pub fn lose(&self) {
+        trace!("cluster: all nodes end");
+        self.nodes().iter().for_each(|node| node.destroy());
+    }
+
+    /// Starts the next generation: an empty cluster in the same regions, with its own numbers of nodes and vnodes. The
+    /// application's role comes from a restore `--with-roles`, or from [`Cluster::create_application_role`].
+    pub async fn found(&self) {
+        assert!(self.nodes().is_empty(), "the previous generation is still there");
+        let number = self.generation() + 1;
+        let mut random = self.setup.swarm.random(&format!("generation {number}"));
+        let vnodes = *[4, 8, 16].choose(&mut random).unwrap();
+        let is_old = number == 1 && self.setup.swarm.is_on(Switch::LevelRise);
+
+        let mut zones: Vec<_> = self.regions().iter().flat_map(|region| ZONES.map(|zone| (*region, zone))).collect();
+        if random.random_ratio(1, 4) {
+            zones.push(*zones.choose(&mut random).unwrap());
+        }
+        trace!("cluster: generation {number} has {vnodes} vnodes on {zones:?}");
+
+        *self.generation.lock() = Generation { number, nodes: Vec::new() };
+        let nodes: Vec<_> = zones.into_iter().map(|(region, zone)| self.add_node(region, zone)).collect();
+        for node in &nodes {
+            node.configure(&settings::of_founder(self, node, vnodes));
+            if is_old {
+                node.set_variable("TREFOIL_FOUNDING_LEVEL", &(Level::NEWEST.0 - 1).to_string());
+            }
+            node.start();
+        }
+
+        until("the new cluster serves", async || self.check_caught_up().await).await;
+        nodes.iter().for_each(|node| node.admit());
+    }
+
+    /// Adds a spare, and returns when it serves. Calls must not overlap.
+    pub async fn join(&self, region: &str, zone: &str) -> Arc<Node> {
+        let create_token = async || self.admin().await.create_join_token(3_600, 1).await;
+        let token = until("a join token is created", create_token).await.token;
+        let members = self.endpoints(None).join(",");
+
+        let node = self.add_node(region, zone);
+        trace!("cluster: {node} joins in {region}/{zone}");
+        node.configure(&settings::of_spare(self, &node));
+        node.set_variable("TREFOIL_JOIN", &members);
+        node.set_variable("TREFOIL_JOIN_TOKEN", &token);
+
+        // Faults can interrupt a join, and the manual says to repeat it.
+        until(&format!("{node} has joined"), async || {
+            node.start();
+            self.http(&node, "/healthz").await
+        })
+        .await;
+        node.admit();
+        node
+    }
+
+    fn add_node(&self, region: &str, zone: &str) -> Arc<Node> {
+        let mut generation = self.generation.lock();
+        let id = generation.nodes.len() as u32 + 1;
+        let hosts = self.network.hosts(generation.number);
+        let place = Place { region: region.to_owned(), zone: zone.to_owned(), host: hosts[id as usize - 1] };
+        let directory = self.setup.directory.join(format!("node-{}-{id}", generation.number));
+
+        let node = Arc::new(Node::new(id, place, directory, &self.setup));
+        node.set_variable("TREFOIL_PEER_ROUTES", &links::routes(&node, &hosts));
+        generation.nodes.iter().for_each(|other| self.links.connect(&node, other));
+        generation.nodes.push(node.clone());
+        node
+    }
+
+    /// Counts from 1. Connections work only within their generation.
+    pub fn generation(&self) -> u32 {
+        self.generation.lock().number
+    }
+
+    pub fn regions(&self) -> &'static [&'static str] {
+        if self.setup.swarm.is_on(Switch::TwoRegions) { &REGIONS } else { &REGIONS[..1] }
+    }
+
+    /// The nodes that have neither retired nor been destroyed, whether they are running or not.
+    pub fn nodes(&self) -> Vec<Arc<Node>> {
+        self.generation.lock().nodes.iter().filter(|node| !node.is_gone()).cloned().collect()
+    }
+
+    pub fn node(&self, id: u32) -> Arc<Node> {
+        self.generation.lock().nodes[id as usize - 1].clone()
+    }
+
+    /// The permission to destroy one replica's data. Hold it until that data is rebuilt: the cluster promises to
+    /// survive only one such loss at a time.
+    pub async fn spare_copy(&self) -> OwnedMutexGuard<()> {
+        self.spare_copy.clone().lock_owned().await
+    }
+
+    /// Whether every node serves, and has nothing left to fetch or rebuild.
+    pub async fn check_caught_up(&self) -> Result<(), String> {
+        for node in self.nodes() {
+            self.http(&node, "/healthz?caught-up").await?;
+        }
+        Ok(())
+    }
+}
+
+async fn supervise(cluster: Weak<Cluster>) {
+    while let Some(nodes) = cluster.upgrade().map(|cluster| cluster.nodes()) {
+        nodes.into_iter().for_each(|node| node.check());
+        tokio::time::sleep(SUPERVISION_INTERVAL).await;
+    }
+}

@@ -1,0 +1,54 @@
+//! Loopback addresses. Each node has its own IP address, because CQL drivers expect one port on all nodes.
+
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+
+use crate::simulator;
+
+pub const CLIENT_PORT: u16 = 7440;
+pub const PEER_PORT: u16 = 7441;
+pub const HTTP_PORT: u16 = 7442;
+pub const CQL_PORT: u16 = 7443;
+const BUCKET_PORT: u16 = 7444;
+const LOCK_PORT: u16 = 7445;
+
+/// Plus the ID of the node that dials.
+pub const PROXY_PORTS: u16 = 7500;
+
+const NODES_PER_GENERATION_MAX: u32 = 24;
+const GENERATIONS_MAX: u32 = 10;
+
+/// The addresses 127.77.`subnet`.x, which no other history uses.
+pub struct Network {
+    subnet: u8,
+    _lock: TcpListener,
+}
+
+impl Network {
+    pub fn reserve() -> Network {
+        // Real nodes can outlive their history for a moment, so the next one starts its search elsewhere.
+        let first = if simulator::is_active() { 0 } else { std::process::id() as u8 };
+        let reserve = |subnet| Some(Network { subnet, _lock: TcpListener::bind((host(subnet, 254), LOCK_PORT)).ok()? });
+        (0..=u8::MAX).find_map(|step| reserve(first.wrapping_add(step))).expect("no subnet of 127.77.0.0/16 is free")
+    }
+
+    /// The addresses for the nodes of a generation, in the order of their IDs.
+    pub fn hosts(&self, generation: u32) -> Vec<Ipv4Addr> {
+        assert!(generation <= GENERATIONS_MAX);
+        let before = (generation - 1) * NODES_PER_GENERATION_MAX;
+        (1..=NODES_PER_GENERATION_MAX).map(|id| host(self.subnet, (before + id) as u8)).collect()
+    }
+
+    pub fn bucket(&self) -> SocketAddr {
+        (host(self.subnet, 254), BUCKET_PORT).into()
+    }
+}
+
+fn host(subnet: u8, number: u8) -> Ipv4Addr {
+    Ipv4Addr::new(127, 77, subnet, number)
+}
+
+pub fn listen(address: SocketAddr) -> tokio::net::TcpListener {
+    let listener = TcpListener::bind(address).unwrap_or_else(|error| panic!("cannot listen on {address}: {error}"));
+    listener.set_nonblocking(true).unwrap();
+    tokio::net::TcpListener::from_std(listener).unwrap()
+}

@@ -1,0 +1,134 @@
+//! The nodes' settings files. Intervals are short, so that a few minutes contain every periodic job.
+
+use std::time::Duration;
+
+use rand::seq::IndexedRandom;
+
+use super::network::{CLIENT_PORT, CQL_PORT, HTTP_PORT, PEER_PORT};
+use super::{Cluster, NAME, Node, Place, bucket};
+use crate::swarm::{Swarm, Switch};
+
+/// The choices that hold for all generations. Those with a unit in their name are node settings.
+#[derive(Debug, Clone)]
+pub struct Settings {
+    pub closed_behind_s: u64,
+    pub purge_after_s: u64,
+    pub hint_window_s: u64,
+    pub log_every_s: u64,
+    pub absent_after_s: u64,
+    pub give_up_s: u64,
+    pub checkpoint_every_min: u64,
+    pub upload: &'static str,
+    /// One way between the regions.
+    pub wan_delay: Duration,
+    /// How far [`Switch::ClockSkew`] moves a node's clock from the true time, in either direction.
+    pub clock_skew_max: Duration,
+}
+
+impl Settings {
+    pub(super) fn draw(swarm: &Swarm) -> Settings {
+        let choose = |name: &str, values: &[u64]| *values.choose(&mut swarm.random(name)).unwrap();
+        Settings {
+            closed_behind_s: choose("closed_behind_s", &[3, 5, 10]),
+            purge_after_s: if swarm.is_on(Switch::Purging) { choose("purge_after_s", &[6, 15]) } else { 600 },
+            hint_window_s: choose("hint_window_s", &[1, 10_800]),
+            log_every_s: 5,
+            absent_after_s: choose("absent_after_s", &[5, 20]),
+            give_up_s: 120,
+            checkpoint_every_min: swarm.is_on(Switch::Checkpoints).into(),
+            upload: ["one-zone", "one-zone", "all"].choose(&mut swarm.random("upload")).unwrap(),
+            wan_delay: Duration::from_millis(choose("wan_delay", &[2, 15, 40])),
+            clock_skew_max: Duration::from_millis(if swarm.is_on(Switch::ClockSkew) { 50 } else { 0 }),
+        }
+    }
+}
+
+/// A spare copies the other sections from a member.
+pub fn of_spare(cluster: &Cluster, node: &Node) -> String {
+    let Place { region, zone, host } = &node.place;
+    // Without a retained log, replicas catch up by comparing data. An archive would have gaps.
+    let swarm = &cluster.setup.swarm;
+    let sizes: &[u32] = if swarm.is_on(Switch::Backups) { &[1024] } else { &[0, 1024] };
+    let log_kept_mib = sizes.choose(&mut swarm.random("log_kept_mib")).unwrap();
+
+    format!(
+        r#"
+        [node]
+        data_dir = "data"
+        region = "{region}"
+        zone = "{zone}"
+        runtimes = 1
+        client_address = "{host}:{CLIENT_PORT}"
+        peer_address = "{host}:{PEER_PORT}"
+        http_address = "{host}:{HTTP_PORT}"
+        cql_address = "{host}:{CQL_PORT}"
+        [storage]
+        memory_mib = 1024
+        segment_mib = 48
+        memtable_mib = 32
+        cache_mib = 8
+        log_kept_mib = {log_kept_mib}
+        [compaction]
+        threads = 1
+        mib_per_s = 64
+        "#
+    )
+}
+
+pub fn of_founder(cluster: &Cluster, node: &Node, vnodes: u32) -> String {
+    let Settings { closed_behind_s, purge_after_s, hint_window_s, .. } = cluster.settings;
+    let member = |Place { region, zone, host }: &Place| {
+        format!(r#"{{ address = "{host}:{PEER_PORT}", region = "{region}", zone = "{zone}" }}"#)
+    };
+    let members = cluster.nodes().iter().map(|node| member(&node.place)).collect::<Vec<_>>().join(", ");
+
+    let mut text = of_spare(cluster, node);
+    text += &format!(
+        r#"
+        [cluster]
+        name = "{NAME}"
+        vnodes = {vnodes}
+        initial_members = [{members}]
+        [replication]
+        closed_behind_s = {closed_behind_s}
+        purge_after_s = {purge_after_s}
+        [hints]
+        window_s = {hint_window_s}
+        [topology]
+        disk_percent_max = 100
+        replace_after_s = 0
+        abort_after_s = 20
+        "#
+    );
+    if cluster.setup.swarm.is_on(Switch::Backups) {
+        text += &backup_section(cluster);
+    }
+    if let Some(security) = &cluster.security {
+        text += &security.install(node);
+    }
+    text
+}
+
+fn backup_section(cluster: &Cluster) -> String {
+    let Settings { log_every_s, absent_after_s, give_up_s, checkpoint_every_min, upload, .. } = cluster.settings;
+    format!(
+        r#"
+        [backup]
+        endpoint = "{endpoint}"
+        region = "{region}"
+        bucket = "{name}"
+        prefix = "{prefix}"
+        path_style = true
+        log_every_s = {log_every_s}
+        absent_after_s = {absent_after_s}
+        give_up_s = {give_up_s}
+        checkpoint_every_min = {checkpoint_every_min}
+        upload = "{upload}"
+        attempt_s = 10
+        "#,
+        endpoint = cluster.bucket.endpoint(),
+        region = bucket::REGION,
+        name = bucket::NAME,
+        prefix = cluster.bucket.prefix,
+    )
+}

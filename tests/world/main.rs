@@ -1,0 +1,44 @@
+//! One simulation of the whole product: the shipped programs, with any mix of features, commands and faults.
+//!
+//! ```text
+//!   runner/      runs each seed in a process of its own, shrinks failures, and reports which pairs met
+//!   history.rs   one seed, from the start of the cluster to the final checks
+//!   operator/    commands                 clients/   requests                 faults/   what goes wrong
+//!   ledger/      what the manual promises about the data                      tables.rs the schema
+//!   cluster/     nodes, links, disks and the bucket
+//!   swarm.rs     what a seed switches on  reach.rs   what met                 trace.rs  what happened
+//!   simulator/   one order of all threads per seed, on virtual time
+//! ```
+//!
+//! Imports point downwards. A broken promise is a panic. `runner/options.rs` lists the keys of a soak.
+
+#![cfg(target_os = "linux")]
+#![allow(clippy::unwrap_used, clippy::print_stdout, reason = "tests; what they print is their report")]
+
+mod cluster;
+mod faults;
+mod history;
+mod reach;
+mod runner;
+mod simulator;
+#[path = "../soak/mod.rs"]
+mod soak;
+mod swarm;
+mod trace;
+mod wait;
+
+#[test]
+fn random_histories_keep_every_promise() {
+    runner::run_seeds();
+}
+
+#[test]
+fn a_seed_is_one_history() {
+    runner::run_twice();
+}
+
+#[test]
+#[ignore = "the runner starts it in a child process"]
+fn child_process() {
+    runner::run_as_child();
+}

@@ -1,0 +1,125 @@
+//! Runs seeds, and reports their failures and their reach.
+
+mod child;
+mod host;
+mod matrix;
+mod options;
+mod shrink;
+
+use std::thread;
+use std::time::Instant;
+
+use parking_lot::Mutex;
+use rustix::thread::sched_getcpu;
+
+use self::child::Launcher;
+pub use self::child::run_as_child;
+use self::matrix::Matrix;
+use self::options::Options;
+use crate::swarm::Swarm;
+
+/// No seed starts after so many failures, each of which keeps its files.
+const FAILURES_MAX: usize = 20;
+
+#[derive(Default)]
+struct Results {
+    passed: u64,
+    failures: Vec<Failure>,
+    matrix: Matrix,
+}
+
+struct Failure {
+    swarm: Swarm,
+    message: String,
+}
+
+pub fn run_seeds() {
+    let options = Options::read();
+    let launcher = Launcher::new(&options);
+    let results = Mutex::new(Results::default());
+
+    let began = Instant::now();
+    let seeds = Mutex::new(options.seeds.clone());
+    let next_seed = || {
+        let has_time = options.duration.is_none_or(|duration| began.elapsed() < duration);
+        seeds.lock().next().filter(|_| has_time && results.lock().failures.len() < FAILURES_MAX)
+    };
+    let work = |cpu| {
+        while let Some(seed) = next_seed() {
+            run_seed(seed, cpu, &options, &launcher, &results);
+        }
+    };
+    thread::scope(|scope| {
+        for cpu in host::cpus().take(options.threads as usize) {
+            scope.spawn(move || work(cpu));
+        }
+    });
+
+    let Results { passed, failures, matrix } = results.into_inner();
+    if passed > 1 {
+        println!("{matrix}");
+    }
+    println!("{passed} seeds passed and {} failed in {:.0?}", failures.len(), began.elapsed());
+
+    if let Some(failure) = failures.first().filter(|_| options.shrinks) {
+        print_shrunk(failure, &launcher);
+    }
+
+    let failed: Vec<u64> = failures.iter().map(|failure| failure.swarm.seed).collect();
+    assert!(failed.is_empty(), "seeds {failed:?} failed; repeat one with seed=N, and reduce it with shrink=true");
+    assert!(passed > 0, "no seed ran");
+    assert!(!options.requires_reach || matrix.missing().is_empty(), "these pairs never met: {:?}", matrix.missing());
+}
+
+fn run_seed(seed: u64, cpu: usize, options: &Options, launcher: &Launcher, results: &Mutex<Results>) {
+    let began = Instant::now();
+    let swarm = options.swarm(seed);
+    let outcome = launcher.run(&swarm, cpu);
+
+    let mut results = results.lock();
+    match outcome.failure.clone() {
+        Some(message) => {
+            println!("seed {seed} FAILED after {:.0?} with only={}\n{message}", began.elapsed(), swarm.on);
+            results.failures.push(Failure { swarm, message });
+        }
+        None => {
+            println!("seed {seed} passed in {:.0?}", began.elapsed());
+            results.passed += 1;
+            results.matrix.add(&outcome.pairs);
+        }
+    }
+
+    if outcome.failure.is_some() || options.keeps_files {
+        println!("the trace and the logs of seed {seed} are in {}", outcome.directory.keep().display());
+    }
+}
+
+fn print_shrunk(failure: &Failure, launcher: &Launcher) {
+    let is_same = |message: String| message.lines().next() == failure.message.lines().next();
+    let smallest = shrink::shrink(failure.swarm.clone(), |swarm| {
+        let still_fails = launcher.run(swarm, sched_getcpu()).failure.is_some_and(is_same);
+        if still_fails {
+            println!("it also fails with only={}", swarm.on);
+        }
+        still_fails
+    });
+    println!("shrunk to seed={} only={}", smallest.seed, smallest.on);
+}
+
+/// Checks that two runs of the first seed have the same trace. Its last line is a hash of the order of all threads.
+pub fn run_twice() {
+    let options = Options::read();
+    if options.is_real {
+        return;
+    }
+
+    let launcher = Launcher::new(&options);
+    let swarm = options.swarm(options.seeds.start);
+    let [first, second] = [(); 2].map(|()| launcher.run(&swarm, sched_getcpu()));
+    assert!(first.trace.contains("schedule: "), "the simulation did not end: {:?}", first.failure);
+
+    if let Some((one, other)) = first.trace.lines().zip(second.trace.lines()).find(|(one, other)| one != other) {
+        let directories = [first.directory.keep(), second.directory.keep()];
+        panic!("two runs of seed {} differ, see {directories:?}:\n{one}\n{other}", swarm.seed);
+    }
+}

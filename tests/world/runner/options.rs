@@ -1,0 +1,80 @@
+//! The keys of `.ci/run soak world key=value ...`.
+
+use std::net::SocketAddr;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use crate::swarm::{Swarm, Switch, Switches};
+use crate::{simulator, soak};
+
+/// The number of seeds in the ordinary suite.
+const SEEDS_DEFAULT: u64 = 3;
+
+pub struct Options {
+    /// `seed`, or `seeds` of them from `first` on.
+    pub seeds: Range<u64>,
+    /// `seconds`: no seed starts after this real time. Without `seeds`, it is the only limit.
+    pub duration: Option<Duration>,
+    /// `threads`: how many seeds run at once.
+    pub threads: u64,
+    /// `only`: exactly these switches are on. `all=true` names all of them.
+    only: Option<Switches>,
+    /// `on`: these are on as well.
+    on: Switches,
+    /// `off`: these are off in any case.
+    off: Switches,
+    /// `real=true`: real time and scheduling, always with TLS and roles.
+    pub is_real: bool,
+    /// `binaries`: the directory of another build's `trefoild` and `trefoil`.
+    pub binaries: PathBuf,
+    /// `s3`: the loopback address of an S3 server that has the bucket `backups`. It needs `real=true`.
+    pub s3: Option<SocketAddr>,
+    /// `keep=true`: also keep the files of seeds that pass.
+    pub keeps_files: bool,
+    /// `trace=true`: print each seed's trace.
+    pub prints_trace: bool,
+    /// `shrink=true`: look for the fewest switches with which the first failure remains.
+    pub shrinks: bool,
+    /// `reach=true`: fail if a possible pair of switches never met.
+    pub requires_reach: bool,
+}
+
+impl Options {
+    pub fn read() -> Options {
+        let duration = soak::parameter("seconds").map(Duration::from_secs);
+        let all = soak::is_set("all").then(|| Switches(Switch::ALL.iter().copied().collect()));
+        let own_binaries = Path::new(env!("CARGO_BIN_EXE_trefoild")).parent().unwrap();
+
+        let options = Options {
+            seeds: soak::seeds(if duration.is_some() { u32::MAX.into() } else { SEEDS_DEFAULT }),
+            duration,
+            threads: soak::count("threads", 1),
+            only: soak::parameter("only").or(all),
+            on: soak::parameter("on").unwrap_or_default(),
+            off: soak::parameter("off").unwrap_or_default(),
+            is_real: soak::is_set("real") || !simulator::IS_AVAILABLE,
+            binaries: std::path::absolute(soak::parameter("binaries").unwrap_or(own_binaries.to_owned())).unwrap(),
+            s3: soak::parameter("s3"),
+            keeps_files: soak::is_set("keep"),
+            prints_trace: soak::is_set("trace"),
+            shrinks: soak::is_set("shrink"),
+            requires_reach: soak::is_set("reach"),
+        };
+
+        for program in ["trefoild", "trefoil"].map(|name| options.binaries.join(name)) {
+            assert!(program.exists(), "{} does not exist; build with --workspace", program.display());
+        }
+        if let Some(s3) = options.s3 {
+            assert!(options.is_real && s3.ip().is_loopback(), "s3={s3} needs real=true and a loopback address");
+        }
+        options
+    }
+
+    pub fn swarm(&self, seed: u64) -> Swarm {
+        let Switches(mut on) = self.only.clone().unwrap_or_else(|| Swarm::draw(seed).on);
+        on.extend(&self.on.0);
+        on.extend(self.is_real.then_some(Switch::Security));
+        Swarm { seed, on: Switches(&on - &self.off.0) }
+    }
+}

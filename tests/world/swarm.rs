@@ -1,0 +1,190 @@
+//! What a seed switches on, and its random numbers.
+//!
+//! Each switch and each stream of numbers depends only on the seed and its own name. Turning one switch off therefore
+//! leaves the other choices as they were, which lets a failing seed shrink.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::str::FromStr;
+
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+use sha2::{Digest, Sha256};
+
+pub type Random = StdRng;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    /// A property of the cluster, a table or a request.
+    Feature,
+    /// Something that the operator does.
+    Operation,
+    Fault,
+}
+
+macro_rules! switches {
+    ($($kind:ident { $($(#[$doc:meta])* $name:ident $percent:literal,)* })*) => {
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        pub enum Switch {
+            $($($(#[$doc])* $name,)*)*
+        }
+
+        impl Switch {
+            pub const ALL: &[Switch] = &[$($(Switch::$name,)*)*];
+
+            pub fn kind(self) -> Kind {
+                match self {
+                    $($(Switch::$name)|* => Kind::$kind,)*
+                }
+            }
+
+            fn percent(self) -> u32 {
+                match self {
+                    $($(Switch::$name => $percent,)*)*
+                }
+            }
+        }
+    };
+}
+
+// Each number is the percentage of seeds that have the switch on.
+switches! {
+    Feature {
+        TwoRegions 30,
+        /// TLS, roles and passwords.
+        Security 30,
+        /// Nodes upload to a bucket.
+        Backups 85,
+
+        Collections 50,
+        Statics 50,
+        UserTypes 50,
+        Counters 50,
+        Ttls 50,
+        TimeWindows 50,
+        Indexes 50,
+        Views 50,
+        AnyTimestamps 50,
+        ClientTimestamps 50,
+        /// Tombstones are purged within seconds.
+        Purging 50,
+        PurgeByDeletionTime 50,
+        ShortLateness 50,
+
+        CqlDriver 50,
+        ConditionalWrites 50,
+        Batches 50,
+        Deletes 75,
+        /// Consistency levels below a quorum.
+        WeakLevels 50,
+    }
+    Operation {
+        Alter 50,
+        Truncate 50,
+        Drop 50,
+        Moves 40,
+        Replacement 30,
+        Repair 50,
+        Compaction 50,
+        /// The first cluster is founded one level below the newest.
+        LevelRise 20,
+        FullBackup 50,
+        Checkpoints 50,
+        Prune 50,
+        Drills 50,
+        Restore 50,
+        InstantRestore 50,
+        Salvage 50,
+        Undo 50,
+        RewindTable 50,
+        RewindPartitions 50,
+        RewindUndo 50,
+        ClusterLoss 30,
+    }
+    Fault {
+        Kill 50,
+        Restart 30,
+        Pause 30,
+        PowerLoss 30,
+        CutNode 30,
+        CutPair 30,
+        CutOneWay 30,
+        CutRegion 70,
+        BrokenConnections 30,
+        FlappingLinks 30,
+        SlowLinks 50,
+        SlowDisk 30,
+        HungDisk 30,
+        FullDisk 30,
+        DamagedFile 30,
+        RevertedDisk 20,
+        ClockSkew 20,
+        ClockStep 20,
+        BucketOutage 30,
+        BucketSlowDown 30,
+        SlowBucket 30,
+        DamagedObject 30,
+        /// One replica has another value than the others under the same timestamp.
+        OddReplica 20,
+    }
+}
+
+impl fmt::Display for Switch {
+    fn fmt(&self, formatter: &mut fmt::Formatter) -> fmt::Result {
+        formatter.pad(&format!("{self:?}"))
+    }
+}
+
+/// A set of switches. As text it is a list with commas, in which `Feature`, `Operation` and `Fault` stand for a kind.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Switches(pub BTreeSet<Switch>);
+
+impl FromStr for Switches {
+    type Err = String;
+
+    fn from_str(list: &str) -> Result<Switches, String> {
+        let mut switches = BTreeSet::new();
+        for name in list.split(',').filter(|name| !name.is_empty()) {
+            let is_named = |switch: &&Switch| switch.to_string() == name || format!("{:?}", switch.kind()) == name;
+            let named: Vec<_> = Switch::ALL.iter().filter(is_named).collect();
+            if named.is_empty() {
+                return Err(format!("there is no switch {name}; choose from {:?}", Switch::ALL));
+            }
+            switches.extend(named);
+        }
+        Ok(Switches(switches))
+    }
+}
+
+impl fmt::Display for Switches {
+    fn fmt(&self, formatter: &mut fmt::Formatter) -> fmt::Result {
+        formatter.write_str(&self.0.iter().map(Switch::to_string).collect::<Vec<_>>().join(","))
+    }
+}
+
+/// Everything that determines a history.
+#[derive(Debug, Clone)]
+pub struct Swarm {
+    pub seed: u64,
+    pub on: Switches,
+}
+
+impl Swarm {
+    pub fn draw(seed: u64) -> Swarm {
+        let is_drawn = |switch: &Switch| stream(seed, &format!("switch {switch}")).random_ratio(switch.percent(), 100);
+        Swarm { seed, on: Switches(Switch::ALL.iter().copied().filter(is_drawn).collect()) }
+    }
+
+    pub fn is_on(&self, switch: Switch) -> bool {
+        self.on.0.contains(&switch)
+    }
+
+    /// The stream of random numbers with this name, from its start.
+    pub fn random(&self, name: &str) -> Random {
+        stream(self.seed, name)
+    }
+}
+
+fn stream(seed: u64, name: &str) -> Random {
+    Random::from_seed(Sha256::digest(format!("{seed} {name}")).into())
+}

@@ -1,0 +1,21 @@
+//! The trace of a history: one line per event on standard output, which the runner keeps in a file.
+
+use std::fmt::Arguments;
+use std::sync::LazyLock;
+use std::time::{Duration, Instant};
+
+/// Adds a line to the trace, formatted as by `println!`. It must contain no process ID and no path.
+macro_rules! trace {
+    ($($argument:tt)*) => { $crate::trace::line(format_args!($($argument)*)) };
+}
+pub(crate) use trace;
+
+/// The time since the history began.
+pub fn elapsed() -> Duration {
+    static START: LazyLock<Instant> = LazyLock::new(Instant::now);
+    START.elapsed()
+}
+
+pub fn line(text: Arguments) {
+    println!("{:9.3} {text}", elapsed().as_secs_f64());
+}
