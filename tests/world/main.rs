@@ -15,15 +15,18 @@
 #![cfg(target_os = "linux")]
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "tests; what they print is their report")]
 
+mod clients;
 mod cluster;
 mod faults;
 mod history;
+mod ledger;
 mod reach;
 mod runner;
 mod simulator;
 #[path = "../soak/mod.rs"]
 mod soak;
 mod swarm;
+mod tables;
 mod trace;
 mod wait;
 

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
 use scylla::client::session_builder::SessionBuilder;
@@ -105,14 +106,33 @@ impl Cluster {
     pub fn peer_channel(&self, from: &Node, to: &Node) -> Channel {
         let address = to.address(PEER_PORT);
         let tls = self.security.as_ref().map(|security| security.client_config(Some(security.issue(from))));
-        let connector = tower::service_fn(move |_| {
-            let tls = tls.clone();
-            async move { open(address, tls).await.map(TokioIo::new) }
-        });
-
-        let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();
-        endpoint.connect_timeout(TIMEOUT).timeout(TIMEOUT).connect_with_connector_lazy(connector)
+        channel(address, tls)
     }
+
+    /// A channel to a node's client port, for [`Cluster::application_request`].
+    pub fn client_channel(&self, node: &Node) -> Channel {
+        channel(node.address(CLIENT_PORT), self.security.as_ref().map(|security| security.client_config(None)))
+    }
+
+    /// A gRPC request with the application's login.
+    pub fn application_request<T>(&self, message: T) -> tonic::Request<T> {
+        let mut request = tonic::Request::new(message);
+        if self.security.is_some() {
+            let login = BASE64_STANDARD.encode(format!("{ROLE}:{PASSWORD}"));
+            request.metadata_mut().insert("authorization", format!("Basic {login}").parse().unwrap());
+        }
+        request
+    }
+}
+
+fn channel(address: SocketAddr, tls: Option<Arc<ClientConfig>>) -> Channel {
+    let connector = tower::service_fn(move |_| {
+        let tls = tls.clone();
+        async move { open(address, tls).await.map(TokioIo::new) }
+    });
+
+    let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();
+    endpoint.connect_timeout(TIMEOUT).timeout(TIMEOUT).connect_with_connector_lazy(connector)
 }
 
 async fn open(address: SocketAddr, tls: Option<Arc<ClientConfig>>) -> io::Result<Box<dyn Stream>> {

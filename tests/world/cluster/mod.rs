@@ -34,6 +34,7 @@ pub use self::command::Output;
 pub use self::incidents::Incidents;
 pub use self::links::{Direction, Links};
 pub use self::machine::{Knob, compile_preload};
+pub use self::network::CQL_PORT;
 use self::network::Network;
 pub use self::node::{Node, Place};
 pub use self::security::Security;

@@ -1,0 +1,145 @@
+//! Sends requests to the cluster, and reports each to the ledger.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use super::call::{Answer, Call, Failure, Object};
+use super::driver::Driver;
+use super::grpc::Grpc;
+use super::route::{Protocol, Route};
+use super::rows;
+use super::statements::restriction;
+use crate::cluster::Cluster;
+use crate::ledger::{Key, Ledger, Outcome, Read, Selection, Span, Write, now_us};
+use crate::swarm::Switch;
+use crate::tables::{Column, KEYSPACE, Table, VIEW_COLUMNS};
+use crate::trace::trace;
+
+/// A read of a table, or of one of its views.
+pub struct Query<'a> {
+    pub table: &'a Table,
+    pub view: Option<&'a str>,
+    pub selection: Selection,
+    pub page_rows: u32,
+}
+
+pub struct Application {
+    pub cluster: Arc<Cluster>,
+    pub ledger: Ledger,
+    grpc: Grpc,
+    driver: Driver,
+    /// The last known [`Column::A`] of the rows of conditional writes, so that most conditions hold.
+    claims: Mutex<BTreeMap<(String, Key), Option<i64>>>,
+}
+
+impl Application {
+    pub fn new(cluster: &Arc<Cluster>, ledger: &Ledger) -> Application {
+        Application {
+            cluster: cluster.clone(),
+            ledger: ledger.clone(),
+            grpc: Grpc::default(),
+            driver: Driver::default(),
+            claims: Mutex::default(),
+        }
+    }
+
+    pub fn claim(&self, table: &Table, key: Key) -> Option<i64> {
+        self.claims.lock().get(&(table.name.clone(), key)).copied().flatten()
+    }
+
+    pub async fn write(&self, call: &Call, write: &Write) -> Outcome {
+        let id = self.ledger.begin_write(write.clone());
+        let result = self.send(call).await;
+        let outcome = match &result {
+            Ok(answer) if write.condition.is_some() && !is_applied(&answer.rows[0]) => {
+                Outcome::Rejected(answer.rows[0].get(Column::A.name()).and_then(|value| value.as_i64()))
+            }
+            Ok(answer) => Outcome::Acknowledged(answer.timestamp),
+            Err(Failure { may_be_applied: true, .. }) => Outcome::Unknown,
+            Err(_) => Outcome::NotApplied,
+        };
+        trace!("client: {call}: {outcome:?} {}", result.err().map(|failure| failure.message).unwrap_or_default());
+        self.ledger.end_write(id, outcome);
+
+        if write.condition.is_some() {
+            self.remember_claim(write, outcome);
+        }
+        outcome
+    }
+
+    fn remember_claim(&self, write: &Write, outcome: Outcome) {
+        let claim = match outcome {
+            Outcome::Acknowledged(_) => write.claim(),
+            Outcome::Rejected(found) => found,
+            Outcome::NotApplied | Outcome::Unknown => return,
+        };
+        self.claims.lock().insert((write.table.clone(), write.first_key()), claim);
+    }
+
+    /// Runs a query, and checks its result.
+    pub async fn read(&self, route: Route, query: &Query<'_>) -> Result<Read, Failure> {
+        let call = Call { page_rows: query.page_rows, ..Call::new(route, query.text()) };
+        let from = now_us();
+        let answer = self.send(&call).await.inspect_err(|failure| trace!("client: {call}: {failure}"))?;
+        trace!("client: {call}: {} rows", answer.rows.len());
+
+        let read = Read {
+            table: query.table.name.clone(),
+            description: call.to_string(),
+            selection: query.selection,
+            columns: query.view.map(|_| VIEW_COLUMNS),
+            replicas: call.route.replicas(&self.cluster),
+            span: Span { from, to: now_us() },
+            rows: rows::parse(query.table, &answer.rows).unwrap_or_else(|fault| panic!("{call}: {fault}")),
+        };
+        self.ledger.check_read(&read);
+        Ok(read)
+    }
+
+    /// The rows of a table of `system_schema` that describe the application's keyspace.
+    pub async fn describe(&self, route: Route, system_table: &str) -> Result<Vec<Object>, Failure> {
+        let text = format!("SELECT * FROM system_schema.{system_table} WHERE keyspace_name = '{KEYSPACE}'");
+        Ok(self.send(&Call::new(route, text)).await?.rows)
+    }
+
+    /// The name of a view of `table`, if it has any. A restore may have renamed it.
+    pub async fn view_of(&self, route: Route, table: &Table) -> Result<Option<String>, Failure> {
+        let views = self.describe(route, "views").await?;
+        let view = views.iter().find(|view| view["base_table_name"] == table.short_name());
+        Ok(view.map(|view| format!("{KEYSPACE}.{}", view["view_name"].as_str().unwrap())))
+    }
+
+    /// Records the features of a request that has succeeded.
+    pub fn exercised(&self, switches: impl IntoIterator<Item = Switch>) {
+        let setup = &self.cluster.setup;
+        switches.into_iter().filter(|switch| setup.swarm.is_on(*switch)).for_each(|switch| setup.reach.met(switch));
+    }
+
+    async fn send(&self, call: &Call) -> Result<Answer, Failure> {
+        match call.route.protocol {
+            Protocol::Grpc => self.grpc.run(&self.cluster, call).await,
+            Protocol::Cql => self.driver.run(&self.cluster, call).await,
+        }
+    }
+}
+
+impl Query<'_> {
+    fn text(&self) -> String {
+        let clauses = match self.selection {
+            Selection::Row(key) | Selection::SerialRow(key) => format!(" WHERE {}", restriction(key)),
+            Selection::Partition(partition) if partition % 2 == 0 => format!(" WHERE p = {partition}"),
+            Selection::Partition(partition) => format!(" WHERE p = {partition} ORDER BY c DESC"),
+            Selection::Table => String::new(),
+            Selection::Group(group) => format!(" WHERE g = {group} ALLOW FILTERING"),
+        };
+        format!("SELECT * FROM {}{clauses}", self.view.unwrap_or(&self.table.name))
+    }
+}
+
+/// JSON quotes a column name that has brackets.
+fn is_applied(row: &Object) -> bool {
+    let (_, value) = row.iter().find(|(name, _)| name.contains("[applied]")).expect("the answer has [applied]");
+    value.as_bool().unwrap()
+}

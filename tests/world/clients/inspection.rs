@@ -1,0 +1,123 @@
+//! Compares a cluster that has settled with the model: the schema, rows, indexes and views, through every node.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use trefoil_proto::v1::Consistency;
+
+use super::application::{Application, Query};
+use super::call::{Object, PAGE_ROWS};
+use super::route::{Protocol, Route};
+use crate::cluster::{Cluster, Node};
+use crate::ledger::{Ledger, Presence, Read, Selection};
+use crate::tables::{Column, GROUPS, KEYSPACE, Part, Table};
+use crate::wait::until;
+
+/// No client, command or fault may be running.
+pub async fn check_all(cluster: &Arc<Cluster>, ledger: &Ledger) {
+    let application = Application::new(cluster, ledger);
+    let mut schemas = Vec::new();
+    for node in cluster.nodes() {
+        schemas.push(Schema::read(&application, &node).await);
+    }
+    assert!(schemas.iter().all(|schema| *schema == schemas[0]), "broken promise `schema`: nodes differ: {schemas:?}");
+
+    for table in schemas[0].check(ledger) {
+        check_rows(&application, &table).await;
+    }
+    ledger.check_linearizability();
+}
+
+async fn check_rows(application: &Application, table: &Table) {
+    let cluster = &application.cluster;
+    let everywhere = Route::over_grpc(cluster.nodes()[0].clone(), Consistency::All);
+    let view = until("views are listed", async || application.view_of(everywhere.clone(), table).await).await;
+    let query = |selection| Query { table, view: None, selection, page_rows: PAGE_ROWS };
+
+    // Single replicas come first, because any higher level would repair them.
+    let replicas = cluster.nodes().into_iter().map(|node| Route::over_grpc(node, Consistency::LocalOne));
+    for route in replicas.chain([everywhere.clone()]) {
+        read(application, &route, &query(Selection::Table)).await;
+        for selection in GROUPS.filter(|_| !table.is_counter).map(Selection::Group) {
+            read(application, &route, &query(selection)).await;
+            if view.is_some() {
+                read(application, &route, &Query { view: view.as_deref(), ..query(selection) }).await;
+            }
+        }
+    }
+
+    let mut random = cluster.setup.swarm.random("inspection");
+    for key in application.ledger.undecided_rows(&table.name) {
+        let route = Route::draw(cluster, &mut random, Some(key.partition)).expect("every node runs");
+        read(application, &Route { protocol: Protocol::Grpc, ..route }, &query(Selection::SerialRow(key))).await;
+    }
+
+    until("open batches are replayed", async || {
+        application.ledger.check_batches(&read(application, &everywhere, &query(Selection::Table)).await)
+    })
+    .await;
+}
+
+async fn read(application: &Application, route: &Route, query: &Query<'_>) -> Read {
+    until(&format!("{} can be read", query.table.name), async || application.read(route.clone(), query).await).await
+}
+
+/// The rows of `system_schema` on one node.
+#[derive(Debug, PartialEq)]
+struct Schema {
+    tables: Vec<Object>,
+    columns: Vec<Object>,
+    indexes: Vec<Object>,
+    views: Vec<Object>,
+}
+
+impl Schema {
+    async fn read(application: &Application, node: &Arc<Node>) -> Schema {
+        let route = Route::over_grpc(node.clone(), Consistency::One);
+        let rows =
+            async |name| until("the schema is read", async || application.describe(route.clone(), name).await).await;
+        Schema {
+            tables: rows("tables").await,
+            columns: rows("columns").await,
+            indexes: rows("indexes").await,
+            views: rows("views").await,
+        }
+    }
+
+    /// Returns the tables that exist.
+    fn check(&self, ledger: &Ledger) -> Vec<Table> {
+        let qualified = |row: &Object| format!("{KEYSPACE}.{}", row["table_name"].as_str().unwrap());
+        let found: BTreeSet<String> = self.tables.iter().map(qualified).collect();
+        let mut tables = ledger.tables();
+        for name in found.iter().chain(tables.iter().map(|table| &table.name)) {
+            expect(&format!("the table {name}"), ledger.exists(name), found.contains(name));
+        }
+
+        tables.retain(|table| found.contains(&table.name));
+        tables.iter().for_each(|table| self.check_table(ledger, table));
+        tables
+    }
+
+    fn check_table(&self, ledger: &Ledger, table: &Table) {
+        let name = table.short_name();
+        let columns = self.columns.iter().filter(|row| row["table_name"] == name);
+        let mut columns: BTreeSet<&str> = columns.map(|row| row["column_name"].as_str().unwrap()).collect();
+
+        let parts = [
+            (Part::Column, columns.remove(Column::Extra.name())),
+            (Part::Index, self.indexes.iter().any(|row| row["table_name"] == name)),
+            (Part::View, self.views.iter().any(|row| row["base_table_name"] == name)),
+        ];
+        for (part, is_found) in parts {
+            expect(&format!("the {part:?} of {name}"), ledger.has(&table.name, part), is_found);
+        }
+
+        let expected = table.columns.iter().map(|column| column.name()).chain(["p", "c"]).collect();
+        assert_eq!(columns, expected, "broken promise `schema`: the columns of {name}");
+    }
+}
+
+fn expect(object: &str, presence: Presence, is_found: bool) {
+    assert!(is_found || presence != Presence::Must, "broken promise `schema`: {object} is missing");
+    assert!(!is_found || presence != Presence::Never, "broken promise `removed`: {object} must not exist");
+}

@@ -1,0 +1,125 @@
+//! The application: random reads and writes that go on through all faults and commands. The ledger checks each answer.
+
+mod application;
+mod call;
+mod driver;
+mod grpc;
+mod inspection;
+mod route;
+mod rows;
+mod statements;
+mod workload;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use rand::RngExt;
+use rand::seq::IndexedRandom;
+use tokio::task::{JoinHandle, JoinSet};
+use tokio::time::Instant;
+
+use self::application::Application;
+pub use self::inspection::check_all;
+use self::workload::Request;
+use crate::cluster::Cluster;
+use crate::ledger::{Ledger, SECOND_US, Tolerance};
+use crate::swarm::{Swarm, Switch};
+use crate::trace::trace;
+
+/// The longest pause between two requests, in milliseconds.
+const PAUSE_MAX_MS: u64 = 300;
+
+/// The same during a burst.
+const BURST_PAUSE_MAX_MS: u64 = 20;
+
+const IN_FLIGHT_MAX: usize = 32;
+
+/// A ledger that allows for the faults of `swarm`, and no others.
+pub fn new_ledger(swarm: &Swarm) -> Ledger {
+    let any = |switches: &[Switch]| switches.iter().any(|switch| swarm.is_on(*switch));
+    Ledger::new(Tolerance {
+        clock_error_us: if any(&[Switch::ClockStep]) { SECOND_US } else { SECOND_US / 10 },
+        delay_us: 60 * SECOND_US,
+        loses_replicas: any(&[Switch::DamagedFile, Switch::RevertedDisk, Switch::Replacement]),
+    })
+}
+
+pub struct Clients {
+    pace: Arc<Pace>,
+    task: JoinHandle<()>,
+}
+
+#[derive(Default)]
+struct Pace {
+    mode: Mutex<Mode>,
+    changed: tokio::sync::Notify,
+}
+
+#[derive(Clone, Default)]
+enum Mode {
+    #[default]
+    Steady,
+    Burst {
+        table: String,
+        until: Instant,
+    },
+    Stopped,
+}
+
+impl Clients {
+    pub fn start(cluster: &Arc<Cluster>, ledger: &Ledger) -> Clients {
+        let pace = Arc::new(Pace::default());
+        Clients { task: tokio::spawn(run(Arc::new(Application::new(cluster, ledger)), pace.clone())), pace }
+    }
+
+    /// Sends many requests to one table, so that some are in flight at each step of a command.
+    pub fn burst(&self, table: &str, duration: Duration) {
+        self.switch_to(Mode::Burst { table: table.to_owned(), until: Instant::now() + duration });
+    }
+
+    /// Returns when every request has ended.
+    pub async fn stop(self) {
+        self.switch_to(Mode::Stopped);
+        self.task.await.unwrap();
+    }
+
+    fn switch_to(&self, mode: Mode) {
+        *self.pace.mode.lock() = mode;
+        self.pace.changed.notify_one();
+    }
+}
+
+/// Starts requests without waiting for answers, so that one hung node does not stop the load on the others.
+async fn run(application: Arc<Application>, pace: Arc<Pace>) {
+    let swarm = &application.cluster.setup.swarm;
+    let mut requests = JoinSet::new();
+    let mut results = Vec::new();
+
+    loop {
+        let mut tables = application.ledger.tables();
+        let pause_max_ms = match &*pace.mode.lock() {
+            Mode::Stopped => break,
+            Mode::Burst { table, until } if Instant::now() < *until => {
+                tables.retain(|other| other.name == *table);
+                BURST_PAUSE_MAX_MS
+            }
+            Mode::Burst { .. } | Mode::Steady => PAUSE_MAX_MS,
+        };
+
+        let number = application.ledger.unique_value();
+        let mut random = swarm.random(&format!("request {number}"));
+        let pause = Duration::from_millis(random.random_range(1..=pause_max_ms));
+
+        results.extend(std::iter::from_fn(|| requests.try_join_next()).map(Result::unwrap));
+        if let Some(table) = tables.choose(&mut random).filter(|_| requests.len() < IN_FLIGHT_MAX).cloned() {
+            let application = application.clone();
+            requests
+                .spawn(async move { Request { application: &application, table: &table, number, random }.run().await });
+        }
+        let _ = tokio::time::timeout(pause, pace.changed.notified()).await;
+    }
+
+    results.extend(requests.join_all().await);
+    trace!("clients: {} of {} requests succeeded", results.iter().flatten().count(), results.len());
+}

@@ -1,0 +1,232 @@
+//! Chooses and runs one random request.
+
+use std::collections::BTreeSet;
+
+use rand::RngExt;
+use rand::seq::IndexedRandom;
+
+use super::application::{Application, Query};
+use super::call::{Call, PAGE_ROWS};
+use super::route::Route;
+use super::statements::Composer;
+use crate::ledger::{Action, Cell, Condition, Key, Outcome, Presence, SECOND_US, Selection, Write, now_us};
+use crate::swarm::{Random, Swarm, Switch};
+use crate::tables::{
+    COLD_PARTITIONS, Column, FIRST_CONDITIONAL_PARTITION, GROUPS, HOT_PARTITIONS, Part, ROWS, Table, Timestamps,
+};
+
+/// More than any lateness.
+const BACKDATING_US: i64 = 20 * 86_400 * SECOND_US;
+
+/// Backdated writes that are less than this apart can have their timestamps in either order.
+const DISORDER_US: i64 = 60 * SECOND_US;
+
+const TTLS_S: [i64; 4] = [2, 10, 40, 86_400];
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Write,
+    Batch,
+    ConditionalWrite,
+    Read,
+    SerialRead,
+    Lookup,
+    Scan,
+}
+
+pub struct Request<'a> {
+    pub application: &'a Application,
+    pub table: &'a Table,
+    /// Unique within a history.
+    pub number: i64,
+    pub random: Random,
+}
+
+impl Request<'_> {
+    /// Returns `None` unless the request has succeeded.
+    pub async fn run(mut self) -> Option<()> {
+        let is_on = |switch| self.application.cluster.setup.swarm.is_on(switch);
+        let has_conditions = is_on(Switch::ConditionalWrites) && !self.table.is_counter;
+        let weights = [
+            (Kind::Write, 40),
+            (Kind::Batch, if is_on(Switch::Batches) { 10 } else { 0 }),
+            (Kind::ConditionalWrite, if has_conditions { 35 } else { 0 }),
+            (Kind::Read, 20),
+            (Kind::SerialRead, if has_conditions { 5 } else { 0 }),
+            (Kind::Lookup, if self.table.is_counter { 0 } else { 4 }),
+            (Kind::Scan, 2),
+        ];
+        let kind = weights.choose_weighted(&mut self.random, |(_, weight)| *weight).unwrap().0;
+
+        let is_serial = matches!(kind, Kind::ConditionalWrite | Kind::SerialRead);
+        let mut key = draw_key(&mut self.random);
+        if is_serial || has_conditions && kind == Kind::Read && self.random.random_ratio(1, 4) {
+            key.partition += FIRST_CONDITIONAL_PARTITION;
+        }
+        let route = Route::draw(&self.application.cluster, &mut self.random, is_serial.then_some(key.partition))?;
+
+        let selection = match kind {
+            Kind::Write | Kind::Batch | Kind::ConditionalWrite => return self.write(kind, key, route).await,
+            Kind::Read if self.random.random() => Selection::Row(key),
+            Kind::Read => Selection::Partition(key.partition),
+            Kind::SerialRead => Selection::SerialRow(key),
+            Kind::Lookup => Selection::Group(self.random.random_range(GROUPS)),
+            Kind::Scan => Selection::Table,
+        };
+        self.read(selection, route).await
+    }
+
+    async fn read(&mut self, selection: Selection, route: Route) -> Option<()> {
+        let Request { application, table, .. } = *self;
+        let has_view = application.ledger.has(&table.name, Part::View) == Presence::Must;
+        let view = match selection {
+            Selection::Group(_) if has_view && self.random.random() => {
+                application.view_of(route.clone(), table).await.ok()?
+            }
+            _ => None,
+        };
+        let page_rows = match selection {
+            Selection::Partition(_) if self.random.random() => self.random.random_range(1..3),
+            Selection::Table | Selection::Group(_) if self.random.random() => self.random.random_range(10..50),
+            _ => PAGE_ROWS,
+        };
+
+        application.read(route, &Query { table, view: view.as_deref(), selection, page_rows }).await.ok().map(drop)
+    }
+
+    async fn write(&mut self, kind: Kind, key: Key, route: Route) -> Option<()> {
+        let Request { application, table, .. } = *self;
+        let swarm = &application.cluster.setup.swarm;
+        let condition = (kind == Kind::ConditionalWrite)
+            .then(|| application.claim(table, key).map_or(Condition::NotExists, Condition::Equals));
+
+        let is_plain = condition.is_none() && !table.is_counter;
+        let timestamp = self.timestamp().filter(|_| is_plain);
+        let expires = is_plain && swarm.is_on(Switch::Ttls) && self.random.random_ratio(1, 4);
+        let ttl_s = TTLS_S.choose(&mut self.random).copied().filter(|_| expires);
+
+        let mut composer = Composer {
+            columns: self.columns(),
+            random: &mut self.random,
+            table,
+            value: self.number,
+            timestamp: timestamp.filter(|_| table.timestamps.are_old()),
+            ttl_s,
+            changes: Vec::new(),
+        };
+        let (text, is_atomic) = match condition {
+            Some(condition) => {
+                let deletes = swarm.is_on(Switch::Deletes) && composer.random.random_ratio(2, 5);
+                (composer.conditional(key, condition, deletes), true)
+            }
+            None if kind == Kind::Batch => batch(&mut composer, swarm, key),
+            None => (statement(&mut composer, swarm, key), true),
+        };
+
+        let default_timestamp = timestamp.filter(|_| table.timestamps == Timestamps::Driver);
+        let call = Call { default_timestamp, ..Call::new(route, text) };
+        let write = Write {
+            table: table.name.clone(),
+            description: call.to_string(),
+            changes: composer.changes,
+            condition,
+            is_atomic,
+            replicas: call.route.replicas(&application.cluster),
+            timestamp,
+            ttl_s,
+        };
+
+        let outcome = application.write(&call, &write).await;
+        matches!(outcome, Outcome::Acknowledged(_))
+            .then(|| application.exercised(self.switches(kind, &write).into_iter().chain(call.route.switches())))
+    }
+
+    fn columns(&self) -> Vec<Column> {
+        let has_extra = self.application.ledger.has(&self.table.name, Part::Column) != Presence::Never;
+        let columns = self.table.columns.iter().copied().filter(|column| *column != Column::Static);
+        columns.chain(has_extra.then_some(Column::Extra)).collect()
+    }
+
+    fn timestamp(&mut self) -> Option<i64> {
+        match self.table.timestamps {
+            Timestamps::Server => None,
+            Timestamps::Driver => Some(now_us()),
+            Timestamps::Backdated => Some(now_us() - BACKDATING_US - self.random.random_range(0..DISORDER_US)),
+            Timestamps::Milliseconds => Some(now_us() / 1_000),
+        }
+    }
+
+    /// The features that a write exercises.
+    fn switches(&self, kind: Kind, write: &Write) -> BTreeSet<Switch> {
+        let has = |part| self.application.ledger.has(&write.table, part) == Presence::Must;
+        let features = [
+            (Switch::Batches, kind == Kind::Batch),
+            (Switch::ConditionalWrites, write.condition.is_some()),
+            (Switch::ClientTimestamps, write.timestamp.is_some()),
+            (Switch::Ttls, write.ttl_s.is_some()),
+            (Switch::Indexes, has(Part::Index)),
+            (Switch::Views, has(Part::View)),
+        ];
+        let mut switches: BTreeSet<Switch> = self.table.switches().collect();
+        switches.extend(features.into_iter().filter_map(|(switch, is_used)| is_used.then_some(switch)));
+
+        for change in &write.changes {
+            switches.extend(match change.action {
+                Action::Put(Cell(Column::Map | Column::Set | Column::List, _), _) => &[Switch::Collections][..],
+                Action::Put(Cell(Column::Pair, _), _) => &[Switch::UserTypes],
+                Action::Put(Cell(Column::Static, _), _) => &[Switch::Statics],
+                Action::DeleteRow if self.table.switches().any(|it| it == Switch::ShortLateness) => {
+                    &[Switch::Deletes, Switch::Purging]
+                }
+                Action::DeleteRow => &[Switch::Deletes],
+                _ => &[],
+            });
+        }
+        switches
+    }
+}
+
+fn draw_key(random: &mut Random) -> Key {
+    let partitions = if random.random() { HOT_PARTITIONS } else { COLD_PARTITIONS };
+    Key { partition: random.random_range(partitions), row: random.random_range(ROWS) }
+}
+
+/// Any plain statement.
+fn statement(composer: &mut Composer<'_>, swarm: &Swarm, key: Key) -> String {
+    let deletes = swarm.is_on(Switch::Deletes) && !composer.table.is_counter;
+    match composer.random.random_range(0..100) {
+        0..3 if deletes => composer.delete_partition(key.partition),
+        3..8 if deletes => composer.delete_range(key),
+        8..18 if composer.table.columns.contains(&Column::Static) => composer.update_static(key.partition),
+        _ => row_statement(composer, swarm, key),
+    }
+}
+
+/// A plain statement that changes only one row.
+fn row_statement(composer: &mut Composer<'_>, swarm: &Swarm, key: Key) -> String {
+    match composer.random.random_range(0..10) {
+        _ if composer.table.is_counter => composer.increment(key),
+        0 if swarm.is_on(Switch::Deletes) => composer.delete_row(key),
+        1 if swarm.is_on(Switch::Deletes) => composer.delete_cells(key),
+        0..6 => composer.insert(key),
+        _ => composer.update(key),
+    }
+}
+
+/// A batch, and whether it is atomic.
+fn batch(composer: &mut Composer<'_>, swarm: &Swarm, first: Key) -> (String, bool) {
+    let has_one_partition = composer.random.random_ratio(1, 3);
+    let keys: BTreeSet<Key> = if has_one_partition {
+        ROWS.map(|row| Key { row, ..first }).collect()
+    } else {
+        [first, draw_key(composer.random), draw_key(composer.random)].into()
+    };
+    let statements: Vec<String> = keys.into_iter().map(|key| row_statement(composer, swarm, key)).collect();
+
+    let (kind, is_atomic) = match composer.table.is_counter {
+        true => ("COUNTER BATCH", false),
+        false if composer.random.random_ratio(1, 4) => ("UNLOGGED BATCH", has_one_partition),
+        false => ("BATCH", true),
+    };
+    (format!("BEGIN {kind} {}; APPLY BATCH", statements.join("; ")), is_atomic)
+}

@@ -1,0 +1,231 @@
+//! Which changes a row must or may hold after the operator's commands.
+//!
+//! A write that overlaps a command takes effect either before or after it. Each such case is followed through all
+//! commands separately. So a write that overlaps a TRUNCATE may be missing, but must be present after the undo.
+
+use std::collections::BTreeMap;
+
+use super::book::{Book, Entry};
+use super::command::{CommandId, Effect, Merge, Point, Step};
+use super::request::{Action, Cell, Condition, Key};
+use super::viewpoint::{Presence, Viewpoint};
+use crate::tables::{Column, Part, Timestamps};
+
+/// One action of a write, and whether the row holds it. A newer one may hide it.
+#[derive(Clone, Copy)]
+pub(super) struct Version<'a> {
+    pub entry: &'a Entry,
+    pub action: Action,
+    pub presence: Presence,
+}
+
+/// The versions that the row must or may hold.
+pub(super) fn versions<'a>(book: &'a Book, viewpoint: Viewpoint<'a>, key: Key) -> Vec<Version<'a>> {
+    let mut cases = Vec::new();
+    for entry in book.entries(viewpoint.table, key).filter(|entry| entry.may_be_applied()) {
+        let positions = positions(book, entry);
+        for action in entry.actions(key) {
+            cases.extend(positions.iter().map(|&position| Case { entry, action, position }));
+        }
+    }
+
+    let mut replay = Replay { book, key, cases, loaded: BTreeMap::new() };
+    let state = replay.state(viewpoint);
+    replay.combine(&state, usize::MAX)
+}
+
+/// How many steps of its table can have preceded a write. There is no such number if the table did not exist.
+pub(super) fn positions(book: &Book, entry: &Entry) -> Vec<usize> {
+    let steps = &book.timelines[&entry.write.table].steps;
+    let span = book.effective_span(entry.span, entry.write.replicas);
+
+    let replaced = steps.iter().rposition(|step| step.span.precedes(span) && step.effect.replaces_rows()).unwrap_or(0);
+    let first = replaced + steps[replaced..].iter().take_while(|step| step.span.precedes(span)).count();
+    let last = steps.iter().rposition(|step| !span.precedes(step.span)).map_or(0, |index| index + 1);
+
+    let is_drop = |step: &Step| step.is_done && matches!(step.effect, Effect::Drop { .. });
+    (first.max(1)..=last).filter(|position| !is_drop(&steps[position - 1])).collect()
+}
+
+/// Whether the row may hold parts of a write, or a tombstone that no client wrote.
+pub(super) fn is_unreliable(book: &Book, table: &str, key: Key) -> bool {
+    let is_lossy = |step: &Step| matches!(step.effect, Effect::AcceptLoss { .. });
+    book.family_steps(table).any(|step| is_lossy(step) || hides_later_writes(book, step, key))
+}
+
+/// A rewind of partitions writes at the present time, so backdated writes lose to it ever after.
+fn hides_later_writes(book: &Book, step: &Step, key: Key) -> bool {
+    rewinds_partition(step, key)
+        && match book.timelines[step.effect.table()].table.timestamps {
+            Timestamps::Backdated => true,
+            Timestamps::Milliseconds => !step.is_done,
+            Timestamps::Server | Timestamps::Driver => false,
+        }
+}
+
+fn rewinds_partition(step: &Step, key: Key) -> bool {
+    matches!(step.effect, Effect::RewindPartitions { .. }) && step.effect.changes(key.partition)
+}
+
+/// An action, supposing that its write took effect after the first `position` steps of its table.
+struct Case<'a> {
+    entry: &'a Entry,
+    action: Action,
+    position: usize,
+}
+
+impl Case<'_> {
+    fn sets_optional_column(&self) -> bool {
+        self.action.written_cell() == Some(Cell::of(Column::Extra))
+    }
+}
+
+/// A presence for each case.
+type State = Vec<Presence>;
+
+struct Replay<'a> {
+    book: &'a Book,
+    key: Key,
+    /// The cases of one action are adjacent.
+    cases: Vec<Case<'a>>,
+    /// What each command has loaded from the backups of each table.
+    loaded: BTreeMap<(CommandId, &'a str), State>,
+}
+
+impl<'a> Replay<'a> {
+    fn state(&mut self, viewpoint: Viewpoint<'a>) -> State {
+        let mut state = vec![Presence::Never; self.cases.len()];
+        for (index, step) in viewpoint.steps.iter().enumerate() {
+            if step.effect.changes(self.key.partition) {
+                let after = self.apply(step, index, &state);
+                viewpoint.advance(step, &mut state, &after);
+            }
+
+            for (case, presence) in self.cases.iter().zip(&mut state) {
+                if case.position == index + 1 && case.entry.write.table == viewpoint.table {
+                    *presence = viewpoint.sees(self.book, case.entry);
+                }
+            }
+        }
+
+        if self.book.family_steps(viewpoint.table).any(|step| hides_later_writes(self.book, step, self.key)) {
+            return doubted(&state);
+        }
+        state
+    }
+
+    fn apply(&mut self, step: &'a Step, index: usize, before: &[Presence]) -> State {
+        match &step.effect {
+            Effect::Create(_) | Effect::AddPart { .. } => before.to_vec(),
+            Effect::Truncate { .. } | Effect::Drop { .. } => vec![Presence::Never; before.len()],
+            Effect::AcceptLoss { .. } => doubted(before),
+            Effect::DropPart { .. } => self.limit_optional_column(before, Presence::Never),
+            Effect::Restore { source, to, .. } => self.load(step, source, *to),
+            Effect::Rewind { table, to } | Effect::RewindPartitions { table, to, .. } => self.load(step, table, *to),
+            Effect::Undo { table, removal, merge } => {
+                let old = self.load(step, table, Point::Before(*removal));
+                let steps = &self.book.timelines[table].steps[..index];
+                let since = &steps[steps.partition_point(|step| step.command < *removal)..];
+                let undo = Undo { removal: &since[0], step, merge: *merge, live: self.combine(before, index) };
+
+                // A rewind of the partition counts as a later deletion, if it has written anything.
+                let is_rewound = self.book.family_steps(table).any(|step| rewinds_partition(step, self.key));
+                let may_keep_row = is_rewound || undo.may_keep_row(&self.combine(&old, usize::MAX));
+                let old = if may_keep_row { doubted(&old) } else { old };
+
+                let cases = self.cases.iter().zip(before).zip(old);
+                cases.map(|((case, &live), old)| if undo.supersedes(case) { live } else { live.max(old) }).collect()
+            }
+        }
+    }
+
+    fn load(&mut self, step: &Step, table: &'a str, point: Point) -> State {
+        if let Some(state) = self.loaded.get(&(step.command, table)) {
+            return state.clone();
+        }
+
+        let viewpoint = Viewpoint::of_restore(self.book, table, point, step.command);
+        let mut state = self.state(viewpoint);
+
+        // Only a restore is sure to bring back a column that was dropped since, alone or with its table.
+        let since = &self.book.timelines[table].steps[viewpoint.steps.len()..];
+        let mut since = since.iter().take_while(|other| other.command < step.command).map(|other| &other.effect);
+        let may_lack_column = since.any(|effect| {
+            matches!(effect, Effect::DropPart { part: Part::Column, .. } | Effect::Create(_) | Effect::Restore { .. })
+        });
+        if may_lack_column && !matches!(step.effect, Effect::Restore { .. }) {
+            state = self.limit_optional_column(&state, Presence::May);
+        }
+
+        self.loaded.insert((step.command, table), state.clone());
+        state
+    }
+
+    fn limit_optional_column(&self, state: &[Presence], limit: Presence) -> State {
+        let cases = self.cases.iter().zip(state);
+        cases
+            .map(|(case, &presence)| if case.sets_optional_column() { presence.min(limit) } else { presence })
+            .collect()
+    }
+
+    /// Combines the cases of each action. It ignores those that are absent only because they come after `position`.
+    fn combine(&self, state: &[Presence], position: usize) -> Vec<Version<'a>> {
+        let mut versions: Vec<Version<'a>> = Vec::new();
+        for (case, &presence) in self.cases.iter().zip(state) {
+            match versions.last_mut() {
+                _ if case.position > position && presence == Presence::Never => {}
+                Some(last) if last.entry.id == case.entry.id && last.action == case.action => {
+                    last.presence = last.presence.or(presence);
+                }
+                _ => versions.push(Version { entry: case.entry, action: case.action, presence }),
+            }
+        }
+        versions.retain(|version| version.presence != Presence::Never);
+        versions
+    }
+}
+
+fn doubted(state: &[Presence]) -> State {
+    state.iter().map(|presence| presence.doubted()).collect()
+}
+
+/// The rules of docs/restore.md, "Keys on both sides", for one row.
+struct Undo<'a> {
+    removal: &'a Step,
+    step: &'a Step,
+    merge: Merge,
+    /// The row before the undo, with the writes that overlap it.
+    live: Vec<Version<'a>>,
+}
+
+impl Undo<'_> {
+    /// Whether the undo may leave the old row out.
+    fn may_keep_row(&self, old: &[Version<'_>]) -> bool {
+        self.live.iter().any(|live| {
+            let mut others = old.iter().filter(|old| old.entry.id != live.entry.id);
+            match self.merge {
+                Merge::All => false,
+                Merge::None => others.next().is_some(),
+                _ => others.any(|old| live.entry.write.condition.is_some() || !live.entry.beats(old.entry)),
+            }
+        })
+    }
+
+    /// Whether a write since the removal must win over an old value, whatever their timestamps are.
+    fn supersedes(&self, old: &Case<'_>) -> bool {
+        // An expired value may come back as a tombstone.
+        let Some(cell) = old.action.written_cell().filter(|_| old.entry.write.ttl_s.is_none()) else { return false };
+
+        let is_later =
+            |live: &&Version<'_>| self.removal.span.precedes(live.entry.span) && live.entry.id != old.entry.id;
+        self.live.iter().filter(|live| live.presence == Presence::Must).filter(is_later).any(|live| {
+            let is_claim = live.entry.write.condition == Some(Condition::NotExists);
+            let overwrites = live.action.covers(cell) && live.entry.span.precedes(self.step.span);
+            match self.merge {
+                Merge::All => false,
+                Merge::Conditional => overwrites,
+                Merge::None | Merge::Plain => overwrites || is_claim,
+            }
+        })
+    }
+}

@@ -1,0 +1,136 @@
+//! The oracle: a record of all writes and commands, and the check of every read against docs/guarantees.md.
+//!
+//! Faults leave outcomes unknown, so the model is not one table. For each write it knows whether a row must, may or
+//! must not hold it ([`contents`]), and from that what each cell may show ([`cells`]). A broken promise is a panic that
+//! prints the history of the row. The ledger does no I/O, and only this file reads the clock.
+
+mod book;
+mod cells;
+mod command;
+mod contents;
+mod oracle;
+mod reads;
+mod report;
+mod request;
+mod schema;
+mod serial;
+mod time;
+mod viewpoint;
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+pub use book::{Tolerance, WriteId};
+pub use command::{CommandId, Effect, Merge, Point};
+pub use request::{Action, Cell, Change, Condition, Key, Outcome, Read, Replicas, Row, Selection, Write};
+pub use time::{SECOND_US, Span, now_us};
+pub use viewpoint::Presence;
+
+use crate::tables::{Part, Table};
+use oracle::Oracle;
+use report::Violation;
+use viewpoint::Viewpoint;
+
+/// The handle that the clients and the operator share.
+#[derive(Clone)]
+pub struct Ledger(Arc<Mutex<Oracle>>);
+
+impl Ledger {
+    pub fn new(tolerance: Tolerance) -> Ledger {
+        Ledger(Arc::new(Mutex::new(Oracle::new(tolerance))))
+    }
+
+    /// Records a command that is about to start. The commands on a table must take effect in the order of these calls.
+    pub fn begin(&self, effects: Vec<Effect>) -> CommandId {
+        self.0.lock().book.begin_command(effects, now_us())
+    }
+
+    /// Replaces the effects of a running command, once its output has the details.
+    pub fn amend(&self, command: CommandId, effects: Vec<Effect>) {
+        self.0.lock().book.set_effects(command, effects);
+    }
+
+    pub fn done(&self, command: CommandId) {
+        self.0.lock().book.finish_command(command, now_us());
+    }
+
+    /// The command has changed nothing.
+    pub fn refused(&self, command: CommandId) {
+        self.amend(command, Vec::new());
+    }
+
+    /// The command may take effect, also in part, until the cluster has settled. Another outcome may still follow.
+    pub fn unknown(&self, command: CommandId) {
+        self.0.lock().book.abandon_command(command);
+    }
+
+    /// No fault is active, no command runs, and all replicas have caught up.
+    pub fn settled(&self) {
+        self.0.lock().book.settle(now_us());
+    }
+
+    /// The tables that may exist.
+    pub fn tables(&self) -> Vec<Table> {
+        let all: Vec<Table> = self.0.lock().book.timelines.values().map(|timeline| timeline.table.clone()).collect();
+        all.into_iter().filter(|table| self.exists(&table.name) != Presence::Never).collect()
+    }
+
+    pub fn exists(&self, table: &str) -> Presence {
+        self.schema(table, None)
+    }
+
+    pub fn has(&self, table: &str, part: Part) -> Presence {
+        self.schema(table, Some(part))
+    }
+
+    fn schema(&self, table: &str, part: Option<Part>) -> Presence {
+        let book = &self.0.lock().book;
+        if !book.timelines.contains_key(table) {
+            return Presence::Never;
+        }
+        schema::presence(book, Viewpoint::of_read(book, table, Span::at(now_us()), Replicas::All), part)
+    }
+
+    /// A value that no other write has.
+    pub fn unique_value(&self) -> i64 {
+        let mut oracle = self.0.lock();
+        oracle.last_value += 1;
+        oracle.last_value
+    }
+
+    /// Records a write that is about to be sent.
+    pub fn begin_write(&self, write: Write) -> WriteId {
+        self.0.lock().book.begin_write(write, now_us())
+    }
+
+    pub fn end_write(&self, write: WriteId, outcome: Outcome) {
+        enforce(self.0.lock().end_write(write, outcome, now_us()));
+    }
+
+    pub fn check_read(&self, read: &Read) {
+        enforce(self.0.lock().check_read(read));
+    }
+
+    /// Checks that a scan has no partial batch. Open batches may still be replayed, so a failure is only returned.
+    pub fn check_batches(&self, scan: &Read) -> Result<(), String> {
+        reads::check_batches(&self.0.lock().book, scan).map_err(|violation| violation.to_string())
+    }
+
+    pub fn check_linearizability(&self) {
+        enforce(self.0.lock().check_linearizability());
+    }
+
+    /// The rows that may have an unfinished conditional write.
+    pub fn undecided_rows(&self, table: &str) -> Vec<Key> {
+        let book = &self.0.lock().book;
+        let is_undecided = |entry: &book::Entry| entry.write.condition.is_some() && entry.outcome == Outcome::Unknown;
+        book.keys(table).filter(|key| book.entries(table, *key).any(is_undecided)).collect()
+    }
+}
+
+fn enforce(verdict: Result<(), Violation>) {
+    if let Err(violation) = verdict {
+        panic!("{violation}");
+    }
+}

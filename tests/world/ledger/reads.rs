@@ -1,0 +1,188 @@
+//! Checks each read against the model and against earlier reads.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::book::{Book, WriteId};
+use super::cells::Cells;
+use super::contents;
+use super::report::{Promise, Violation};
+use super::request::{Action, Cell, Key, Read, Replicas, Row, Selection};
+use super::time::Span;
+use crate::tables::Column;
+
+/// A read has shown the effect of these writes on a row.
+struct Sighting {
+    writes: BTreeSet<WriteId>,
+    replicas: Replicas,
+    span: Span,
+}
+
+/// What reads have revealed so far.
+#[derive(Default)]
+pub(super) struct Reads {
+    sightings: BTreeMap<(String, Key), Vec<Sighting>>,
+    shown: BTreeSet<WriteId>,
+}
+
+impl Reads {
+    pub fn have_shown(&self, write: WriteId) -> bool {
+        self.shown.contains(&write)
+    }
+
+    pub fn check(&mut self, book: &Book, read: &Read) -> Result<(), Violation> {
+        let mut keys: BTreeSet<Key> = book.keys(&read.table).filter(|key| is_selected(read, *key)).collect();
+        keys.extend(read.rows.keys());
+
+        for key in keys {
+            let mut row = RowCheck::new(book, read, key);
+            let writes = row.explain(None)?;
+            self.shown.extend(&writes);
+            if contents::is_unreliable(book, &read.table, key) {
+                continue;
+            }
+
+            if !book.is_disturbed(&read.table, key.partition, book.effective_span(read.span, read.replicas)) {
+                row.require(&writes, Promise::AtomicRows)?;
+            }
+
+            let sightings = self.sightings.entry((read.table.clone(), key)).or_default();
+            let earlier = sightings.iter().filter(|sighting| sighting.binds(book, read, key));
+            row.require(&earlier.flat_map(|it| &it.writes).copied().collect(), Promise::MonotonicReads)?;
+
+            if !writes.is_empty() && read.replicas != Replicas::Few && read.columns.is_none() {
+                sightings.push(Sighting { writes, replicas: read.replicas, span: read.span });
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Checks that a scan which shows part of a batch shows all of it. That holds once open batches have been replayed.
+pub(super) fn check_batches(book: &Book, scan: &Read) -> Result<(), Violation> {
+    let keys = book.keys(&scan.table).filter(|key| !contents::is_unreliable(book, &scan.table, *key));
+    let mut rows: Vec<RowCheck<'_>> = keys.map(|key| RowCheck::new(book, scan, key)).collect();
+
+    let mut shown = BTreeSet::new();
+    for row in &rows {
+        shown.extend(row.explain(None)?);
+    }
+    shown.retain(|id| {
+        let entry = book.entry(*id);
+        let since = book.effective_span(Span::since(entry.span.from), entry.write.replicas);
+        let is_disturbed = entry.write.changes.iter().any(|it| book.is_disturbed(&scan.table, it.partition, since));
+        entry.write.is_atomic && !is_disturbed
+    });
+
+    rows.iter_mut().try_for_each(|row| row.require(&shown, Promise::AtomicBatches))
+}
+
+impl Sighting {
+    /// Whether `read` must show these writes too, or newer ones.
+    fn binds(&self, book: &Book, read: &Read, key: Key) -> bool {
+        let both = Span { from: self.span.from, to: read.span.to };
+        self.span.precedes(read.span)
+            && self.replicas.meets(read.replicas)
+            && !book.is_disturbed(&read.table, key.partition, both)
+    }
+}
+
+fn is_selected(read: &Read, key: Key) -> bool {
+    match read.selection {
+        Selection::Row(row) | Selection::SerialRow(row) => row == key,
+        Selection::Partition(partition) => partition == key.partition,
+        Selection::Table => true,
+        Selection::Group(_) => key.row != Key::STATIC_ROW,
+    }
+}
+
+/// The comparison of one row of a result, which may be absent, with the model.
+struct RowCheck<'a> {
+    book: &'a Book,
+    read: &'a Read,
+    key: Key,
+    cells: Cells<'a>,
+}
+
+impl<'a> RowCheck<'a> {
+    fn new(book: &'a Book, read: &'a Read, key: Key) -> RowCheck<'a> {
+        RowCheck { book, read, key, cells: Cells::new(book, read, key) }
+    }
+
+    /// Checks the row again, now that `promise` requires it to hold `writes`.
+    fn require(&mut self, writes: &BTreeSet<WriteId>, promise: Promise) -> Result<(), Violation> {
+        if self.cells.require(writes) {
+            self.explain(Some(promise))?;
+        }
+        Ok(())
+    }
+
+    /// Returns the writes without which the row could not be as it was read.
+    fn explain(&self, promise: Option<Promise>) -> Result<BTreeSet<WriteId>, Violation> {
+        let absent = Row::new();
+        let row = self.read.rows.get(&self.key).unwrap_or(&absent);
+        if !is_selected(self.read, self.key) && self.key.row != Key::STATIC_ROW {
+            return Err(self.violation(Promise::Selections, "the row was not asked for"));
+        }
+        if self.book.timelines[&self.read.table].table.is_counter {
+            return self.check_counter(row).map(|()| BTreeSet::new());
+        }
+        if let Selection::Group(group) = self.read.selection
+            && is_selected(self.read, self.key)
+            && row.get(&Cell::of(Column::Group)) != Some(&group)
+        {
+            return self.check_omission(row, group).map(|()| BTreeSet::new());
+        }
+
+        let is_observable = |cell: &Cell| match cell.0 {
+            Column::Marker => row.is_empty(),
+            column => self.read.columns.is_none_or(|columns| columns.contains(&column)),
+        };
+        let cells: BTreeSet<Cell> = self.cells.written().filter(is_observable).chain(row.keys().copied()).collect();
+
+        let mut writes = BTreeSet::new();
+        for cell in cells {
+            let shown = row.get(&cell).copied();
+            match self.cells.explain(cell, |value| value == shown)[..] {
+                [] => {
+                    let promise = promise.unwrap_or_else(|| self.broken_promise(cell, shown));
+                    return Err(self.violation(promise, &format!("{cell:?} cannot be {shown:?}")));
+                }
+                [cause] => writes.extend(cause),
+                _ => {}
+            }
+        }
+        Ok(writes)
+    }
+
+    fn check_counter(&self, row: &Row) -> Result<(), Violation> {
+        let bounds = self.cells.count();
+        if bounds.contains(row.get(&Cell::of(Column::Count)).unwrap_or(&0)) {
+            return Ok(());
+        }
+        Err(self.violation(Promise::Counters, &format!("the count must be within {bounds:?}")))
+    }
+
+    fn check_omission(&self, row: &Row, group: i64) -> Result<(), Violation> {
+        if !row.is_empty() {
+            return Err(self.violation(Promise::Selections, "the row does not match"));
+        }
+        if self.cells.explain(Cell::of(Column::Group), |value| value != Some(group)).is_empty() {
+            return Err(self.violation(Promise::Selections, "the row matches, but is missing"));
+        }
+        Ok(())
+    }
+
+    fn broken_promise(&self, cell: Cell, shown: Option<i64>) -> Promise {
+        match shown.map(|value| Action::Put(cell, value)) {
+            None => Promise::Durability,
+            Some(put) if self.cells.versions.iter().any(|version| version.action == put) => Promise::LastWriteWins,
+            Some(_) => Promise::NoRemovedData,
+        }
+    }
+
+    fn violation(&self, promise: Promise, finding: &str) -> Violation {
+        let Read { table, description, span, rows, .. } = self.read;
+        let finding = format!("{finding}\n{span:?} {description}\nreturned {:?}", rows.get(&self.key));
+        Violation::new(promise, finding).with_history(self.book, table, self.key, &self.cells.versions)
+    }
+}
