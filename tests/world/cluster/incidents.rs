@@ -1,5 +1,6 @@
 //! The faults so far. Some promises have exceptions that depend on them.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -8,8 +9,8 @@ use crate::swarm::Switch;
 use crate::trace::elapsed;
 
 /// Times are those of [`elapsed`].
-#[derive(Default)]
-pub struct Incidents(Mutex<Vec<Incident>>);
+#[derive(Clone, Default)]
+pub struct Incidents(Arc<Mutex<Vec<Incident>>>);
 
 struct Incident {
     switch: Switch,
@@ -18,16 +19,16 @@ struct Incident {
 
 /// An incident lasts until this is dropped.
 #[must_use]
-pub struct Ongoing<'a> {
-    incidents: &'a Incidents,
+pub struct Ongoing {
+    incidents: Incidents,
     index: usize,
 }
 
 impl Incidents {
-    pub fn begin(&self, switch: Switch) -> Ongoing<'_> {
+    pub fn begin(&self, switch: Switch) -> Ongoing {
         let mut all = self.0.lock();
         all.push(Incident { switch, end: None });
-        Ongoing { incidents: self, index: all.len() - 1 }
+        Ongoing { incidents: self.clone(), index: all.len() - 1 }
     }
 
     /// Whether one of these faults was in effect at any time from `since` on.
@@ -36,7 +37,7 @@ impl Incidents {
     }
 }
 
-impl Drop for Ongoing<'_> {
+impl Drop for Ongoing {
     fn drop(&mut self) {
         self.incidents.0.lock()[self.index].end = Some(elapsed());
     }

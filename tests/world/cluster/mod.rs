@@ -31,7 +31,7 @@ use trefoil::metadata::Level;
 
 pub use self::bucket::{Bucket, BucketFault};
 pub use self::command::Output;
-pub use self::incidents::Incidents;
+pub use self::incidents::{Incidents, Ongoing};
 pub use self::links::{Direction, Links};
 pub use self::machine::{Knob, compile_preload};
 pub use self::network::CQL_PORT;
@@ -212,6 +212,20 @@ impl Cluster {
     /// survive only one such loss at a time.
     pub async fn spare_copy(&self) -> OwnedMutexGuard<()> {
         self.spare_copy.clone().lock_owned().await
+    }
+
+    pub fn try_spare_copy(&self) -> Option<OwnedMutexGuard<()>> {
+        self.spare_copy.clone().try_lock_owned().ok()
+    }
+
+    pub fn is_lost(&self, generation: u32) -> bool {
+        self.generation() != generation || self.nodes().is_empty()
+    }
+
+    pub async fn until_lost(&self, generation: u32) {
+        while !self.is_lost(generation) {
+            tokio::time::sleep(SUPERVISION_INTERVAL).await;
+        }
     }
 
     /// Whether every node serves, and has nothing left to fetch or rebuild.

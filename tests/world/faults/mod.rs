@@ -1,22 +1,100 @@
-//! Interface; the bodies follow.
+//! Injects the faults that are switched on. Each has a task and random numbers of its own, so they overlap freely.
+//!
+//! Faults may make the cluster unavailable, but they stay within what `docs/guarantees.md` promises to survive. Each one
+//! is recorded in [`Cluster::incidents`].
+
+mod bucket;
+mod injector;
+mod links;
+mod lost_copy;
+mod machine;
+mod odd_replica;
+mod process;
 
 use std::sync::Arc;
 
-use crate::cluster::Cluster;
+use tokio::sync::watch;
 
-/// Injects the faults that are switched on, in tasks of its own.
-pub struct Faults;
+pub use self::injector::Calm;
+use self::injector::{Activity, Injector};
+pub use self::odd_replica::KEYSPACE as ODD_REPLICA_KEYSPACE;
+use crate::cluster::{BucketFault, Cluster};
+use crate::swarm::{Kind, Switch};
 
-/// No fault begins until this is dropped.
-pub struct Calm;
+pub struct Faults(watch::Sender<Activity>);
 
 impl Faults {
-    pub fn start(_cluster: &Arc<Cluster>) -> Faults {
-        Faults
+    pub fn start(cluster: &Arc<Cluster>) -> Faults {
+        let activity = watch::Sender::default();
+        let swarm = &cluster.setup.swarm;
+
+        for &switch in swarm.on.0.iter().filter(|switch| switch.kind() == Kind::Fault) {
+            if prerequisite(switch).is_none_or(|feature| swarm.is_on(feature)) {
+                tokio::task::spawn_local(repeat(Injector::new(cluster.clone(), switch, activity.clone())));
+            }
+        }
+        Faults(activity)
     }
 
-    /// Ends all faults. Returns when every node is started and lost copies are rebuilt. Damaged objects stay damaged.
+    /// Ends all faults. Returns when their nodes are started and lost copies are rebuilt. Damaged objects stay damaged.
     pub async fn calm(&self) -> Calm {
-        Calm
+        Calm::begin(&self.0, 0).await
+    }
+}
+
+fn prerequisite(fault: Switch) -> Option<Switch> {
+    match fault {
+        Switch::CutRegion => Some(Switch::TwoRegions),
+        Switch::BucketOutage | Switch::BucketSlowDown | Switch::SlowBucket | Switch::DamagedObject => {
+            Some(Switch::Backups)
+        }
+        _ => None,
+    }
+}
+
+async fn repeat(mut injector: Injector) {
+    if injector.switch == Switch::OddReplica {
+        let _turn = injector.turn().await;
+        odd_replica::create_table(&injector.cluster).await;
+    }
+
+    loop {
+        injector.rest().await;
+        let _turn = injector.turn().await;
+        inject(&mut injector).await;
+    }
+}
+
+/// Causes one fault and ends it. Returns `None` if there was no occasion, such as no free node.
+async fn inject(injector: &mut Injector) -> Option<()> {
+    match injector.switch {
+        Switch::Kill | Switch::PowerLoss => process::crash(injector).await,
+        Switch::Restart => process::restart(injector).await,
+        Switch::Pause => process::pause(injector).await,
+
+        Switch::CutNode => links::cut(injector, links::Scope::Node).await,
+        Switch::CutPair => links::cut(injector, links::Scope::Pair).await,
+        Switch::CutOneWay => links::cut(injector, links::Scope::OneWay).await,
+        Switch::CutRegion => links::cut(injector, links::Scope::Region).await,
+        Switch::BrokenConnections => links::break_connections(injector).await,
+        Switch::FlappingLinks => links::flap(injector).await,
+        Switch::SlowLinks => links::slow(injector).await,
+
+        Switch::SlowDisk => machine::slow_disk(injector).await,
+        Switch::HungDisk => machine::hang_disk(injector).await,
+        Switch::FullDisk => machine::fill_disk(injector).await,
+        Switch::ClockSkew => machine::skew_clocks(injector).await,
+        Switch::ClockStep => machine::step_clock(injector).await,
+
+        Switch::DamagedFile => lost_copy::damage_file(injector).await,
+        Switch::RevertedDisk => lost_copy::revert_disk(injector).await,
+        Switch::OddReplica => odd_replica::corrupt(injector).await,
+
+        Switch::BucketOutage => bucket::outage(injector).await,
+        Switch::BucketSlowDown => bucket::refuse(injector, BucketFault::AnswersSlowDown).await,
+        Switch::SlowBucket => bucket::slow(injector).await,
+        Switch::DamagedObject => bucket::damage_object(injector).await,
+
+        other => unreachable!("{other} is not a fault"),
     }
 }

@@ -1,0 +1,112 @@
+//! Faults that destroy data on one node. Each lasts until the node has rebuilt it.
+
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use rand::RngExt;
+use rand::seq::IndexedRandom;
+
+use super::injector::Injector;
+use crate::cluster::{Cluster, Node};
+use crate::trace::trace;
+use crate::wait::{until, within};
+
+/// If the nodes take longer to catch up, no disk is reverted.
+const CATCH_UP_MAX: Duration = Duration::from_secs(15);
+
+/// Flips a bit in an SSTable or an index file.
+pub async fn damage_file(injector: &mut Injector) -> Option<()> {
+    let cluster = injector.cluster.clone();
+    let _spare_copy = cluster.try_spare_copy()?;
+    let node = injector.free_node()?;
+
+    // A file that exists before a flush is most likely complete after it.
+    let mut paths = entries(&node.data_directory().join("store/data"));
+    paths.retain(|path| path.extension().is_some_and(|extension| extension == "sst" || extension == "idx"));
+    cluster.admin_builder().connect().await.ok()?.flush(None).await.ok()?;
+
+    let path = paths.choose(&mut injector.random)?;
+    let file = File::options().read(true).write(true).open(path).ok()?;
+    let size = file.metadata().unwrap().len();
+    let offset = injector.random.random_range(0..=size.checked_sub(1)?);
+    let _fault = injector.begin(format!("{} at byte {offset} of {size}", path.display()));
+
+    let mut byte = [0];
+    file.read_exact_at(&mut byte, offset).unwrap();
+    file.write_all_at(&[byte[0] ^ 1 << injector.random.random_range(0..8)], offset).unwrap();
+    injector.hold().await;
+
+    // Unnoticed damage could add up with the next loss. A node notices a shorter SSTable within seconds.
+    if path.extension()? == "sst" {
+        until(&format!("{node} has replaced {}", path.display()), async || {
+            if node.is_gone() || !path.exists() {
+                return Ok(());
+            }
+            file.set_len(offset).unwrap();
+            Err("it is still there")
+        })
+        .await;
+    }
+    until_rebuilt(&cluster, &node).await;
+    Some(())
+}
+
+/// Starts a node from an older copy of its directory, as `docs/recovery.md` describes it.
+pub async fn revert_disk(injector: &mut Injector) -> Option<()> {
+    let cluster = injector.cluster.clone();
+    let _spare_copy = cluster.try_spare_copy()?;
+    let node = injector.free_node()?;
+    let data = node.data_directory();
+    let image = tempfile::tempdir_in(&node.directory).unwrap();
+
+    let control = node.control.lock().await;
+    let _fault = injector.begin(format!("{node} is restarted to copy its directory"));
+    node.kill();
+    copy(&data, image.path());
+    node.start();
+    drop(control);
+    injector.hold_ms(&[3_000..15_000, 15_000..60_000]).await.then_some(())?;
+
+    // The exception `hidden-rollback` applies unless the other nodes can be reached.
+    let calm = injector.calm_others().await;
+    let control = node.control.try_lock().ok()?;
+    within(CATCH_UP_MAX, async || cluster.check_caught_up().await).await.ok()?;
+
+    trace!("fault: {node} starts from the copy");
+    node.kill();
+    fs::remove_dir_all(&data).unwrap();
+    fs::rename(image.keep(), &data).unwrap();
+    fs::write(data.join("metadata/recovering"), "").unwrap();
+    node.start();
+    until_healthy(&cluster, &node, "/healthz").await;
+    drop((control, calm));
+
+    until_rebuilt(&cluster, &node).await;
+    Some(())
+}
+
+async fn until_rebuilt(cluster: &Cluster, node: &Node) {
+    until_healthy(cluster, node, "/healthz?caught-up").await;
+}
+
+async fn until_healthy(cluster: &Cluster, node: &Node, path: &str) {
+    let check = async || if node.is_gone() { Ok(()) } else { cluster.http(node, path).await.map(drop) };
+    until(&format!("{node} has recovered from its loss of data"), check).await;
+}
+
+fn entries(directory: &Path) -> Vec<PathBuf> {
+    let mut paths: Vec<_> = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()).collect();
+    paths.sort();
+    paths
+}
+
+fn copy(from: &Path, to: &Path) {
+    if from.is_dir() {
+        fs::create_dir_all(to).unwrap();
+        entries(from).iter().for_each(|entry| copy(entry, &to.join(entry.file_name().unwrap())));
+    } else {
+        fs::copy(from, to).unwrap();
+    }
+}

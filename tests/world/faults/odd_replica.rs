@@ -1,0 +1,185 @@
+//! A memory fault: one replica has another value than the others, under the same timestamp.
+//!
+//! Weak reads and restores may return that value, which the ledger would take for one that nobody wrote. So the cell is
+//! in a keyspace of its own, and this module checks the promise `contained`.
+
+use std::sync::Arc;
+use std::time::UNIX_EPOCH;
+
+use bytes::Bytes;
+use prost::Message;
+use rand::RngExt;
+use rand::seq::SliceRandom;
+use trefoil::codec::{CheckedRecord, RecordKind};
+use trefoil::metadata::Level;
+use trefoil::model::{
+    Cell, CellKind, ClusteringKey, Mutation, NodeId, PartitionKey, Row, Stamp, Table, Timestamp, VnodeBits,
+};
+use trefoil_proto::v1;
+use trefoil_proto::v1::peer_client::PeerClient;
+
+use super::injector::Injector;
+use crate::cluster::{Cluster, Node};
+use crate::trace::trace;
+use crate::wait::until;
+
+pub const KEYSPACE: &str = "probe";
+const TABLE: &str = "probe.cells";
+
+const RIGHT_VALUE: i64 = 100;
+/// It is the greater, so it would win a real tie.
+const ODD_VALUE: i64 = 900;
+
+/// Clients are not told a vnode's placement version, so those up to this one are tried.
+const PLACEMENT_MAX: u64 = 32;
+
+/// The cell that is corrupted.
+struct Target {
+    cluster: Arc<Cluster>,
+    generation: u32,
+    ring: v1::Topology,
+    table: Table,
+    key: i64,
+}
+
+pub async fn create_table(cluster: &Cluster) {
+    let schema = format!(
+        "CREATE KEYSPACE IF NOT EXISTS {KEYSPACE}; CREATE TABLE IF NOT EXISTS {TABLE} (k bigint PRIMARY KEY, v bigint)"
+    );
+    until(&format!("{TABLE} exists"), async || cluster.trefoil(&["cql", &schema]).await.success()).await;
+}
+
+pub async fn corrupt(injector: &mut Injector) -> Option<()> {
+    let cluster = injector.cluster.clone();
+    let _spare_copy = cluster.try_spare_copy()?;
+    let target = Target::find(&cluster, injector.random.random::<u32>().into()).await?;
+    let mut replicas = target.replicas();
+    replicas.shuffle(&mut injector.random);
+
+    let timestamp = now_us();
+    target.write_right_value(timestamp).await.ok()?;
+    let _fault = injector.begin(format!("key {} on {}", target.key, replicas[0]));
+    target.plant(&replicas[1], &replicas[0], timestamp).await;
+
+    injector.hold().await;
+    if injector.random.random() {
+        target.has_odd_value(&replicas[0], "ALL").await;
+    }
+    // Whether it can finish depends on the other faults. It must not spread the value in any case.
+    drop(target.audit().await);
+    target.check_contained(&replicas[1..]).await;
+
+    until("writing the cell again ends its conflict", async || {
+        if cluster.is_lost(target.generation) {
+            return Ok(());
+        }
+        target.write_right_value(now_us()).await?;
+        target.audit().await
+    })
+    .await;
+    Some(())
+}
+
+impl Target {
+    async fn find(cluster: &Arc<Cluster>, key: i64) -> Option<Target> {
+        let generation = cluster.generation();
+        let admin = cluster.admin_builder().connect().await.ok()?;
+        let table = Table::clone(&admin.table(TABLE).await.ok()?.table);
+        let target = Target { cluster: cluster.clone(), generation, ring: admin.ring().await.ok()?, table, key };
+        (!cluster.is_lost(generation)).then_some(target)
+    }
+
+    fn partition(&self) -> PartitionKey {
+        PartitionKey::from_bytes(bigint(self.key))
+    }
+
+    fn vnode(&self) -> u32 {
+        VnodeBits::new(self.ring.vnode_bits as u8).unwrap().vnode(self.partition().token()).0
+    }
+
+    fn replicas(&self) -> Vec<Arc<Node>> {
+        self.ring.zones.iter().map(|zone| self.cluster.node(zone.owners[self.vnode() as usize])).collect()
+    }
+
+    /// Returns the standard output. A command must not reach the next generation, nor wait for this one once it is lost.
+    async fn trefoil(&self, arguments: &[&str]) -> Result<String, String> {
+        tokio::select! {
+            biased;
+            () = self.cluster.until_lost(self.generation) => Err("the cluster is lost".to_owned()),
+            output = self.cluster.trefoil(arguments) => output.success().map(|it| it.stdout).map_err(|it| it.to_string()),
+        }
+    }
+
+    async fn write_right_value(&self, timestamp: i64) -> Result<(), String> {
+        let insert =
+            format!("INSERT INTO {TABLE} (k, v) VALUES ({}, {RIGHT_VALUE}) USING TIMESTAMP {timestamp}", self.key);
+        self.trefoil(&["cql", "--consistency", "ALL", &insert]).await.map(drop)
+    }
+
+    async fn audit(&self) -> Result<(), String> {
+        self.trefoil(&["repair", "start", "--table", TABLE, "--wait"]).await.map(drop)
+    }
+
+    async fn has_odd_value(&self, coordinator: &Node, level: &str) -> bool {
+        let select = format!("SELECT v FROM {TABLE} WHERE k = {}", self.key);
+        let arguments =
+            ["cql", "--json", "--consistency", level, "--coordinator", &coordinator.id.to_string(), &select];
+        self.trefoil(&arguments).await.is_ok_and(|row| row.contains(&ODD_VALUE.to_string()))
+    }
+
+    /// A weak read may be forwarded to the odd replica, so the value has spread only if quorum reads agree.
+    async fn check_contained(&self, others: &[Arc<Node>]) {
+        for node in others {
+            if self.has_odd_value(node, "LOCAL_ONE").await && self.has_odd_value(node, "ALL").await {
+                // The exception `conflict-spread`: a new replica may have copied the odd one.
+                let Some(now) = Target::find(&self.cluster, self.key).await else { return };
+                assert!(
+                    now.ring.zones != self.ring.zones,
+                    "contained: the odd value of key {} has reached {node}",
+                    self.key
+                );
+            }
+        }
+    }
+
+    /// Uses the call with which a rebuild hands rows to a source, because these have no mutation ID.
+    async fn plant(&self, sender: &Node, receiver: &Node, timestamp: i64) {
+        let column = self.table.columns.iter().find(|column| column.name == "v").unwrap().id;
+        let cell = Cell { timestamp: Timestamp(timestamp), kind: CellKind::Live(bigint(ODD_VALUE)) };
+        let clustering = ClusteringKey::encode(&[], &[]).unwrap();
+        let rows = vec![(clustering, Row { cells: vec![(column, cell)], ..Row::default() })];
+        let mutation = Mutation { rows, ..Mutation::new(self.table.id, self.partition()) };
+        let kind = RecordKind::Nameless { composer: NodeId(sender.id), known_through: Stamp(i64::MAX) };
+        let record = CheckedRecord::encode(kind, self.table.keyspace, Stamp(now_us()), &mutation);
+
+        let mut peer = PeerClient::new(self.cluster.peer_channel(sender, receiver));
+        for placement in 1..=PLACEMENT_MAX {
+            let records = vec![record.bytes().clone()];
+            let give = v1::GiveRecords { keyspace: self.table.keyspace.0, vnode: self.vnode(), placement, records };
+            let call = v1::ReplicationCall { call: Some(v1::replication_call::Call::Give(give)), ..Default::default() };
+            let request = v1::CallRequest {
+                kind: v1::CallKind::Replication.into(),
+                body: call.encode_to_vec().into(),
+                cluster_id: self.ring.cluster_id.clone(),
+                node_id: sender.id,
+                level_max: Level::NEWEST.0,
+                target_id: receiver.id,
+                ..Default::default()
+            };
+
+            match peer.call(request).await {
+                Ok(_) => return,
+                Err(status) if status.message().contains("placement version") => {}
+                Err(status) => return trace!("fault: the odd value may not have arrived: {}", status.message()),
+            }
+        }
+    }
+}
+
+fn bigint(value: i64) -> Bytes {
+    Bytes::copy_from_slice(&value.to_be_bytes())
+}
+
+fn now_us() -> i64 {
+    UNIX_EPOCH.elapsed().unwrap().as_micros() as i64
+}

@@ -1,0 +1,60 @@
+//! Processes that end or stand still.
+
+use rand::RngExt;
+
+use super::injector::Injector;
+use crate::simulator::Signal;
+use crate::swarm::Switch;
+use crate::trace::trace;
+
+/// Kills a node, or sometimes all of them.
+pub async fn crash(injector: &mut Injector) -> Option<()> {
+    let one = injector.free_node()?;
+    let nodes = if injector.random.random_ratio(1, 6) { injector.free_nodes() } else { vec![one] };
+    let _controls: Vec<_> = nodes.iter().map(|node| node.control.try_lock().unwrap()).collect();
+    let _fault = injector.begin(nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "));
+
+    // The second crash interrupts the recovery from the first.
+    let crashes = if injector.random.random_ratio(1, 4) { 2 } else { 1 };
+    for crash in 1..=crashes {
+        nodes.iter().for_each(|node| node.kill());
+        if injector.switch == Switch::PowerLoss {
+            for node in &nodes {
+                trace!("fault: {node} loses {} writes", node.machine.lose_unsynced_writes(&mut injector.random));
+            }
+        }
+
+        if nodes.len() == 1 && crash == 1 {
+            injector.hold().await;
+        }
+        nodes.iter().for_each(|node| node.start());
+
+        if crash < crashes {
+            injector.hold_ms(&[0..50, 50..2_000]).await;
+        }
+    }
+    Some(())
+}
+
+pub async fn restart(injector: &mut Injector) -> Option<()> {
+    let node = injector.free_node()?;
+    let _control = node.control.lock().await;
+    injector.cluster.http(&node, "/healthz").await.ok()?;
+    let _fault = injector.begin(&node);
+
+    node.stop().await;
+    injector.hold().await;
+    node.start();
+    Some(())
+}
+
+pub async fn pause(injector: &mut Injector) -> Option<()> {
+    let node = injector.free_node()?;
+    let _control = node.control.lock().await;
+    let _fault = injector.begin(&node);
+
+    node.signal(Signal::Stop);
+    injector.hold().await;
+    node.signal(Signal::Continue);
+    Some(())
+}
