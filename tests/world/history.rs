@@ -1,22 +1,63 @@
-//! One history. It runs in a `LocalSet`, so tasks need not be `Send`.
+//! One history from start to end.
+//!
+//! ```text
+//!   create ──► clients, faults and commands ──► calm ──► check ──► back up, drop, restore ──► check
+//!                 ▲                    │
+//!                 └── restore ◄── lose the cluster
+//! ```
 
+use std::ops::Range;
 use std::time::Duration;
 
+use rand::RngExt;
+use tokio::time::sleep;
+
+use crate::clients::{self, Clients};
 use crate::cluster::{Cluster, Setup};
 use crate::faults::Faults;
+use crate::operator::{self, Operator, Shift};
+use crate::swarm::Switch;
+use crate::trace::trace;
+
+/// How long the operator starts new commands in one cluster.
+const SHIFT_S: Range<u64> = 60..150;
 
 pub async fn run(setup: Setup) {
+    let Setup { swarm, reach, .. } = setup.clone();
+    let mut random = swarm.random("history");
     let cluster = Cluster::start(setup).await;
-    let schema = "CREATE KEYSPACE app; CREATE TABLE app.t (k int PRIMARY KEY); INSERT INTO app.t (k) VALUES (1)";
-    cluster.trefoil(&["cql", schema]).await;
+    let ledger = clients::new_ledger(&swarm);
+    let clients = Clients::start(&cluster, &ledger, &swarm, &reach);
     let faults = Faults::start(&cluster);
-    cluster.join("us", "a").await;
-    tokio::time::sleep(Duration::from_secs(120)).await;
+    let operator = Operator::new(&cluster, &ledger, &clients, &faults);
 
-    let _calm = faults.calm().await;
-    crate::wait::until("all nodes have caught up", async || cluster.check_caught_up().await).await;
-    cluster.client("us").connect().await.unwrap();
-    cluster.session("us").build().await.unwrap();
-    cluster.trefoil(&["status"]).await;
+    let calm = faults.calm().await;
+    operator::create_tables(&operator).await;
+    drop(calm);
+
+    let mut length = Duration::from_secs(random.random_range(SHIFT_S));
+    if operator.may(Switch::ClusterLoss) {
+        length /= 2;
+        operator::work_until_disaster(&operator, length).await;
+    }
+
+    let shift = Shift::default();
+    let end_faults = async {
+        sleep(length).await;
+        trace!("history: the faults end");
+        shift.end();
+        faults.calm().await
+    };
+    let ((), _calm) = tokio::join!(shift.work(&operator), end_faults);
+
+    clients.stop().await;
+    operator::settle(&operator).await;
+    clients::check_all(&cluster, &ledger).await;
+    operator::prove_health(&operator).await;
+
+    if swarm.is_on(Switch::Backups) {
+        operator::restore_last_backup(&operator).await;
+        clients::check_all(&cluster, &ledger).await;
+    }
     cluster.lose();
 }

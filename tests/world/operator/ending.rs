@@ -1,0 +1,73 @@
+//! What must hold once the faults have ended: jobs finish, copies are equal, alarms clear and a backup restores.
+
+use serde_json::Value as Json;
+
+use super::restore::Target;
+use super::terminal::{self, Reply, items};
+use super::{Operator, backups, disaster, inquiry, ring, schema};
+use crate::swarm::Switch;
+use crate::tables::KEYSPACE;
+use crate::wait::until;
+
+/// Waits until every job has finished, and every replica has every write. Nothing is repaired by hand.
+pub async fn settle(operator: &Operator<'_>) {
+    for entry in operator.catalog.lock_all().await.iter_mut().filter(|entry| !entry.exists()) {
+        schema::create(operator, entry).await;
+    }
+
+    inquiry::agree_on_metadata(operator).await;
+    terminal::watch(operator, "every restore has finished", "restore status", |reply| reply.lines.is_empty()).await;
+    ring::await_rest(operator).await;
+    until("every node has caught up", async || operator.cluster.check_caught_up().await).await;
+
+    for entry in operator.catalog.lock_all().await {
+        eventually(operator, "converges", &format!("verify {}", entry.name())).await;
+    }
+    operator.ledger.settled();
+}
+
+/// Repeats a command whose failures need no reason, as long as they end.
+async fn eventually(operator: &Operator<'_>, promise: &str, command: &str) -> Reply {
+    until(&format!("`{command}` succeeds ({promise})"), async || {
+        let reply = terminal::run(operator, command).await;
+        if reply.error.is_none() { Ok(reply) } else { Err(format!("{}{}", reply.notes, reply.result())) }
+    })
+    .await
+}
+
+pub async fn prove_health(operator: &Operator<'_>) {
+    eventually(operator, "proven", "repair start --wait").await;
+
+    if operator.cluster.setup.swarm.is_on(Switch::Backups) {
+        // Verifying records any damage, so the next backup must be intact.
+        if !backups::verify(operator, &backups::create(operator).await).await {
+            let is_intact = backups::verify(operator, &backups::create(operator).await).await;
+            assert!(is_intact, "checked: a backup reuses an object that is known to be damaged");
+        }
+
+        let has_ended = |job: &Json| job["phase"] != "running" && job["phase"] != "paused";
+        terminal::watch(operator, "every backup has ended", "backup status", |it| it.lines.iter().all(has_ended)).await;
+        if operator.may(Switch::Drills) {
+            backups::drill(operator).await;
+        }
+    }
+
+    until("every alarm has cleared", async || {
+        let status = terminal::attempt(operator, "status").await?;
+        let reports = items(&status.result()["nodes"]).iter().map(|node| &node["report"]);
+        let mut troubled = reports.filter(|report| report.is_null() || !items(&report["alarms"]).is_empty());
+        troubled.next().map_or(Ok(()), |report| Err(report["alarms"].to_string()))
+    })
+    .await;
+}
+
+/// Drops everything, and restores the backup of [`prove_health`].
+pub async fn restore_last_backup(operator: &Operator<'_>) {
+    let backup = operator.catalog.notes.borrow().backups.last().cloned().unwrap();
+    schema::drop_keyspace(operator, operator.catalog.lock_all().await).await;
+
+    let target = Target { option: format!("--backup {}", backup.id), ..Target::at(backup.cut_us) };
+    let result = disaster::restore_all(operator, &format!("--keyspace {KEYSPACE}"), target, &[]).await;
+    assert!(result.is_some(), "restored: the last backup cannot be restored");
+    settle(operator).await;
+}

@@ -1,0 +1,50 @@
+//! Flushes, compactions, repair jobs and the rise of the cluster level.
+
+use super::refusals::{self, RECOVERY};
+use super::terminal::{self, items};
+use super::Operator;
+use crate::swarm::Switch;
+
+pub async fn compact(operator: &Operator<'_>) {
+    let Some(table) = operator.choose(operator.ledger.tables()) else { return };
+    let _during = operator.during(Switch::Compaction);
+
+    for verb in ["flush", "compaction run"].into_iter().take(operator.draw(1..3) as usize) {
+        operator.cluster.before_command.notify_waiters();
+        let reply = terminal::run(operator, &format!("{verb} {}", table.name)).await;
+
+        // Another strand may be removing or restoring the table.
+        let is_idle = operator.catalog.lock_idle().iter().any(|entry| entry.name() == table.name && entry.exists());
+        if reply.error.is_some() && is_idle {
+            refusals::judge(operator, &reply);
+        }
+    }
+}
+
+/// A job may prove nothing, but it ends, and finds no conflict without a cause.
+pub async fn repair(operator: &Operator<'_>) {
+    let _during = operator.during(Switch::Repair);
+    let options = operator.choose(["", "", "--dry-run", "--mode reconcile"]).unwrap();
+    let command = format!("repair start --wait --give-up-after {}s {options}", RECOVERY.as_secs());
+
+    operator.cluster.before_command.notify_waiters();
+    let reply = terminal::run(operator, &command).await;
+    if reply.lines.is_empty() {
+        refusals::judge(operator, &reply);
+    }
+
+    let conflicts = items(&reply.result()["conflicts"]);
+    assert!(conflicts.is_empty() || operator.ever_had(&[Switch::OddReplica]), "an audit found conflicts: {conflicts:?}");
+}
+
+pub async fn raise_level(operator: &Operator<'_>) {
+    // Most histories should spend some time at the old level.
+    if !operator.is_level_old.get() || !operator.one_in(2) {
+        return;
+    }
+
+    let _during = operator.during(Switch::LevelRise);
+    operator.cluster.before_command.notify_waiters();
+    terminal::insist(operator, "upgrade finish --yes").await;
+    operator.is_level_old.set(false);
+}

@@ -1,0 +1,106 @@
+//! The operator, who runs the command line as the manual says, and tells the ledger what each command promises.
+//!
+//! This is one half of the oracle. A command succeeds, or fails for a [reason](refusals) that the history explains.
+//! If that reason can pass, the command is repeated, and must succeed once the faults have ended.
+
+mod backups;
+mod catalog;
+mod change;
+mod disaster;
+mod ending;
+mod inquiry;
+mod maintenance;
+mod refusals;
+mod restore;
+mod rewind;
+mod ring;
+mod schema;
+mod shift;
+mod terminal;
+mod undo;
+
+use std::cell::{Cell, RefCell};
+use std::ops::Range;
+use std::time::Duration;
+
+use rand::RngExt;
+use rand::seq::IndexedRandom;
+
+use self::catalog::Catalog;
+pub use self::disaster::work_until_disaster;
+pub use self::ending::{prove_health, restore_last_backup, settle};
+pub use self::schema::create_tables;
+pub use self::shift::Shift;
+use crate::clients::Clients;
+use crate::cluster::Cluster;
+use crate::faults::Faults;
+use crate::ledger::Ledger;
+use crate::reach::During;
+use crate::swarm::{Kind, Random, Switch};
+use crate::tables;
+
+/// What the strands of a [`Shift`] share. They all run in one task.
+pub struct Operator<'a> {
+    cluster: &'a Cluster,
+    ledger: &'a Ledger,
+    clients: &'a Clients,
+    faults: &'a Faults,
+    catalog: Catalog,
+    is_level_old: Cell<bool>,
+    random: RefCell<Random>,
+}
+
+impl<'a> Operator<'a> {
+    pub fn new(cluster: &'a Cluster, ledger: &'a Ledger, clients: &'a Clients, faults: &'a Faults) -> Operator<'a> {
+        let swarm = &cluster.setup.swarm;
+        Operator {
+            cluster,
+            ledger,
+            clients,
+            faults,
+            catalog: Catalog::new(tables::draw(swarm)),
+            is_level_old: Cell::new(swarm.is_on(Switch::LevelRise)),
+            random: RefCell::new(swarm.random("operator")),
+        }
+    }
+
+    /// Whether an operation is switched on, and the cluster has a bucket if it needs one.
+    pub fn may(&self, operation: Switch) -> bool {
+        use Switch::{Alter, Compaction, Drop, Interruptions, LevelRise, Moves, Repair, Replacement, Truncate};
+
+        let swarm = &self.cluster.setup.swarm;
+        let without_bucket = [Alter, Truncate, Drop, Moves, Replacement, Repair, Compaction, LevelRise, Interruptions];
+        swarm.is_on(operation) && (swarm.is_on(Switch::Backups) || without_bucket.contains(&operation))
+    }
+
+    fn during(&self, operation: Switch) -> During {
+        self.cluster.setup.reach.during(operation)
+    }
+
+    /// Whether any fault was in effect, or a node dead, at that time of the trace or later.
+    fn had_faults_since(&self, since: Duration) -> bool {
+        let faults = Switch::ALL.iter().copied().filter(|it| it.kind() == Kind::Fault && *it != Switch::ClockSkew);
+        let switches: Vec<_> = faults.chain([Switch::Replacement, Switch::ClusterLoss]).collect();
+        self.cluster.incidents.any_since(&switches, since)
+    }
+
+    fn ever_had(&self, incidents: &[Switch]) -> bool {
+        self.cluster.incidents.any_since(incidents, Duration::ZERO)
+    }
+
+    fn one_in(&self, times: u32) -> bool {
+        self.random.borrow_mut().random_ratio(1, times)
+    }
+
+    fn draw(&self, range: Range<i64>) -> i64 {
+        self.random.borrow_mut().random_range(range)
+    }
+
+    fn choose<T: Clone>(&self, choices: impl IntoIterator<Item = T>) -> Option<T> {
+        Vec::from_iter(choices).choose(&mut self.random.borrow_mut()).cloned()
+    }
+
+    async fn pause_ms(&self, range: Range<i64>) {
+        tokio::time::sleep(Duration::from_millis(self.draw(range) as u64)).await;
+    }
+}

@@ -1,0 +1,159 @@
+//! Chooses the operator's commands. Several strands work at once, each on one command at a time.
+
+use std::ops::Range;
+
+use rand::seq::SliceRandom;
+use tokio::sync::watch;
+
+use super::catalog::{Locked, Mark};
+use super::restore::Target;
+use super::{Operator, backups, maintenance, restore, rewind, ring, schema, undo};
+use crate::swarm::Switch;
+
+/// Those that need an earlier command are listed more often.
+const ON_TABLES: &[Switch] = &[
+    Switch::Alter,
+    Switch::Truncate,
+    Switch::Drop,
+    Switch::Undo,
+    Switch::Undo,
+    Switch::Undo,
+    Switch::Restore,
+    Switch::Salvage,
+    Switch::RewindTable,
+    Switch::RewindUndo,
+    Switch::RewindUndo,
+    Switch::RewindPartitions,
+];
+const ON_RING: &[Switch] = &[Switch::Moves, Switch::Replacement];
+const ON_BUCKET: &[Switch] = &[Switch::FullBackup, Switch::Checkpoints, Switch::Prune, Switch::Drills];
+const ON_NODES: &[Switch] = &[Switch::Compaction, Switch::Compaction, Switch::Repair, Switch::LevelRise];
+
+/// A period in which the operator starts commands.
+#[derive(Default)]
+pub struct Shift {
+    has_ended: watch::Sender<bool>,
+}
+
+impl Shift {
+    pub fn end(&self) {
+        self.has_ended.send_replace(true);
+    }
+
+    /// Returns when the shift has ended and its last commands are finished.
+    pub async fn work(&self, operator: &Operator<'_>) {
+        let change_tables = async || {
+            while self.rest(operator, 1_000..12_000).await {
+                Box::pin(change_table(operator)).await;
+            }
+        };
+        let maintain = async |operations: &[Switch], pause_ms: Range<i64>| {
+            while self.rest(operator, pause_ms.clone()).await {
+                let Some(operation) = operator.choose(operations.iter().filter(|it| operator.may(**it))) else { return };
+                Box::pin(maintain(operator, *operation)).await;
+            }
+        };
+
+        tokio::join!(
+            change_tables(),
+            change_tables(),
+            maintain(ON_RING, 2_000..50_000),
+            maintain(ON_BUCKET, 2_000..25_000),
+            maintain(ON_NODES, 1_000..15_000),
+        );
+    }
+
+    /// Returns whether the shift goes on.
+    async fn rest(&self, operator: &Operator<'_>, pause_ms: Range<i64>) -> bool {
+        let mut has_ended = self.has_ended.subscribe();
+        tokio::select! {
+            biased;
+            _ = has_ended.wait_for(|has_ended| *has_ended) => false,
+            () = operator.pause_ms(pause_ms) => true,
+        }
+    }
+}
+
+async fn maintain(operator: &Operator<'_>, operation: Switch) {
+    match operation {
+        Switch::Moves => ring::resize(operator).await,
+        Switch::Replacement => ring::replace(operator).await,
+        Switch::FullBackup => backups::create_and_verify(operator).await,
+        Switch::Checkpoints => backups::note_checkpoints(operator).await,
+        Switch::Prune => backups::prune(operator).await,
+        Switch::Drills => backups::drill(operator).await,
+        Switch::Compaction => maintenance::compact(operator).await,
+        Switch::Repair => maintenance::repair(operator).await,
+        Switch::LevelRise => maintenance::raise_level(operator).await,
+        _ => unreachable!("{operation} changes tables"),
+    }
+}
+
+/// Runs one of the operations that are possible on a random idle table.
+async fn change_table(operator: &Operator<'_>) {
+    let mut idle = operator.catalog.lock_idle();
+    idle.shuffle(&mut operator.random.borrow_mut());
+    if operator.one_in(2) {
+        // Commands interact most when they follow each other on one table.
+        idle.sort_by_key(|entry| (entry.exists(), entry.removals.is_empty(), entry.rewinds.is_empty()));
+    }
+    let Some(entry) = idle.first() else { return };
+
+    let is_ready = |mark: &Mark, is_fit: &dyn Fn(&Locked) -> bool| {
+        mark.tables.iter().all(|table| idle.iter().any(|entry| entry.name() == *table && is_fit(entry)))
+    };
+    let is_newest = |mark: &Mark| is_ready(mark, &|it| it.removals.last().is_some_and(|last| last.id == mark.id));
+    let removal = entry.removals.last().cloned().filter(is_newest);
+    let rewind = operator.choose(&entry.rewinds).cloned().filter(|mark| is_ready(mark, &|it| it.exists()));
+
+    let is_possible = |operation: &Switch| match operation {
+        Switch::Undo => removal.is_some(),
+        Switch::RewindUndo => rewind.is_some(),
+        Switch::Restore => true,
+        _ => entry.exists(),
+    };
+    let operation = operator.choose(ON_TABLES.iter().copied().filter(|it| operator.may(*it)).filter(is_possible));
+    if !entry.exists() && (operation.is_none() || operator.one_in(2)) {
+        idle.truncate(1);
+        return schema::create(operator, &mut idle[0]).await;
+    }
+
+    let Some(operation) = operation else { return };
+    let _during = operator.during(operation);
+    match (operation, removal, rewind) {
+        (Switch::Undo, Some(mark), _) => {
+            idle.retain(|entry| mark.tables.contains(&entry.name()));
+            undo::undo(operator, mark, idle).await;
+        }
+        (Switch::RewindUndo, _, Some(mark)) => {
+            idle.retain(|entry| mark.tables.contains(&entry.name()));
+            rewind::undo(operator, mark, idle).await;
+        }
+        (Switch::RewindTable, ..) => {
+            idle.retain(|entry| entry.exists());
+            idle.truncate(if operator.one_in(4) { 2 } else { 1 });
+            rewind::tables(operator, idle).await;
+        }
+        (Switch::Drop, ..) if idle.len() == operator.catalog.tables.len() && operator.one_in(4) => {
+            schema::drop_keyspace(operator, idle).await;
+        }
+        _ => {
+            idle.truncate(1);
+            change_one_table(operator, operation, &mut idle[0]).await;
+        }
+    }
+}
+
+async fn change_one_table(operator: &Operator<'_>, operation: Switch, entry: &mut Locked<'_>) {
+    match operation {
+        Switch::Alter => schema::alter(operator, entry).await,
+        Switch::Truncate => schema::truncate(operator, entry).await,
+        Switch::Drop => schema::drop_table(operator, entry).await,
+        Switch::RewindPartitions => rewind::partitions(operator, entry).await,
+        Switch::Salvage => restore::beside(operator, entry, Target::open("--salvage")).await,
+        Switch::Restore if !entry.exists() => restore::in_place(operator, entry).await,
+        Switch::Restore if operator.one_in(4) => restore::beside(operator, entry, Target::open("--latest")).await,
+        Switch::Restore => restore::beside(operator, entry, Target::draw(operator, entry)).await,
+        _ => unreachable!("{operation} does not change one table"),
+    }
+}
