@@ -23,11 +23,11 @@ use crate::trace::trace;
 const SHIFT_S: Range<u64> = 60..150;
 
 pub async fn run(setup: Setup) {
-    let Setup { swarm, reach, .. } = setup.clone();
+    let swarm = setup.swarm.clone();
     let mut random = swarm.random("history");
     let cluster = Cluster::start(setup).await;
     let ledger = clients::new_ledger(&swarm);
-    let clients = Clients::start(&cluster, &ledger, &swarm, &reach);
+    let clients = Clients::start(&cluster, &ledger);
     let faults = Faults::start(&cluster);
     let operator = Operator::new(&cluster, &ledger, &clients, &faults);
 

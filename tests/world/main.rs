@@ -20,6 +20,7 @@ mod cluster;
 mod faults;
 mod history;
 mod ledger;
+mod operator;
 mod reach;
 mod runner;
 mod simulator;

@@ -100,6 +100,10 @@ switches! {
         RewindPartitions 50,
         RewindUndo 50,
         ClusterLoss 30,
+        /// An undo with another `--merge` than the default.
+        UndoMerges 30,
+        /// Commands are killed, loads cancelled and plans aborted.
+        Interruptions 40,
     }
     Fault {
         Kill 50,

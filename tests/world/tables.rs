@@ -205,10 +205,10 @@ impl Table {
     pub fn add(&self, part: Part) -> String {
         let name = &self.name;
         match part {
-            Part::Column => format!("ALTER TABLE {name} ADD {}", Column::Extra.definition()),
-            Part::Index => format!("CREATE INDEX {}_index ON {name} (g)", self.short_name()),
+            Part::Column => format!("ALTER TABLE {name} ADD IF NOT EXISTS {}", Column::Extra.definition()),
+            Part::Index => format!("CREATE INDEX IF NOT EXISTS {}_index ON {name} (g)", self.short_name()),
             Part::View => format!(
-                "CREATE MATERIALIZED VIEW {name}_view AS SELECT g, p, c, a, b FROM {name} \
+                "CREATE MATERIALIZED VIEW IF NOT EXISTS {name}_view AS SELECT g, p, c, a, b FROM {name} \
                  WHERE g IS NOT NULL AND p IS NOT NULL AND c IS NOT NULL PRIMARY KEY (g, p, c)"
             ),
         }
@@ -218,9 +218,9 @@ impl Table {
     pub fn drop(&self, part: Part) -> String {
         let name = &self.name;
         match part {
-            Part::Column => format!("ALTER TABLE {name} DROP {}", Column::Extra.name()),
-            Part::Index => format!("DROP INDEX {name}_index"),
-            Part::View => format!("DROP MATERIALIZED VIEW {name}_view"),
+            Part::Column => format!("ALTER TABLE {name} DROP IF EXISTS {}", Column::Extra.name()),
+            Part::Index => format!("DROP INDEX IF EXISTS {name}_index"),
+            Part::View => format!("DROP MATERIALIZED VIEW IF EXISTS {name}_view"),
         }
     }
 

@@ -47,7 +47,7 @@ pub fn new_ledger(swarm: &Swarm) -> Ledger {
 
 pub struct Clients {
     pace: Arc<Pace>,
-    task: JoinHandle<()>,
+    task: Mutex<Option<JoinHandle<()>>>,
 }
 
 #[derive(Default)]
@@ -70,7 +70,8 @@ enum Mode {
 impl Clients {
     pub fn start(cluster: &Arc<Cluster>, ledger: &Ledger) -> Clients {
         let pace = Arc::new(Pace::default());
-        Clients { task: tokio::spawn(run(Arc::new(Application::new(cluster, ledger)), pace.clone())), pace }
+        let task = tokio::spawn(run(Arc::new(Application::new(cluster, ledger)), pace.clone()));
+        Clients { task: Mutex::new(Some(task)), pace }
     }
 
     /// Sends many requests to one table, so that some are in flight at each step of a command.
@@ -79,9 +80,10 @@ impl Clients {
     }
 
     /// Returns when every request has ended.
-    pub async fn stop(self) {
+    pub async fn stop(&self) {
         self.switch_to(Mode::Stopped);
-        self.task.await.unwrap();
+        let task = self.task.lock().take();
+        task.unwrap().await.unwrap();
     }
 
     fn switch_to(&self, mode: Mode) {

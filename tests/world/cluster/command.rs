@@ -2,8 +2,8 @@
 
 use std::fmt;
 use std::fs::File;
-use std::io::{Read, Seek};
-use std::process::{Child, Command, Stdio};
+use std::io::{Read, Seek, Write};
+use std::process::{Child, Command};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
@@ -51,13 +51,15 @@ impl Cluster {
     /// Runs `trefoil` in the history's directory, with the endpoints of all nodes and the operator's certificate.
     /// Dropping the future kills the command.
     pub async fn trefoil(&self, arguments: &[impl AsRef<str>]) -> Output {
-        self.trefoil_with(arguments, &[]).await
+        self.trefoil_with_input(arguments, "").await
     }
 
-    /// The same with further environment variables, such as [`Bucket::variables`](super::Bucket::variables).
-    pub async fn trefoil_with(&self, arguments: &[impl AsRef<str>], variables: &[(&str, String)]) -> Output {
+    /// The same with a text on standard input.
+    pub async fn trefoil_with_input(&self, arguments: &[impl AsRef<str>], input: &str) -> Output {
         let arguments: Vec<&str> = arguments.iter().map(AsRef::as_ref).collect();
         let name = format!("trefoil {}", arguments.join(" "));
+        let mut stdin = tempfile::tempfile_in(&self.setup.directory).unwrap();
+        stdin.write_all(input.as_bytes()).and_then(|()| stdin.rewind()).unwrap();
         let stdout = tempfile::tempfile_in(&self.setup.directory).unwrap();
         let stderr = tempfile::tempfile_in(&self.setup.directory).unwrap();
 
@@ -70,10 +72,9 @@ impl Cluster {
         let mut command = Command::new(self.setup.binaries.join("trefoil"));
         command.args(&arguments).env("TREFOIL_ENDPOINT", endpoints.join(","));
         command.envs(self.security.iter().map(|security| ("TREFOIL_TLS_DIR", &security.admin)));
-        command.envs(variables.iter().cloned());
-        command.stdin(Stdio::null()).stdout(stdout.try_clone().unwrap()).stderr(stderr.try_clone().unwrap());
+        command.stdin(stdin).stdout(stdout.try_clone().unwrap()).stderr(stderr.try_clone().unwrap());
 
-        trace!("$ {name}");
+        trace!("$ {name} {input}");
         let mut running = Running(command.spawn().unwrap());
         let deadline = Instant::now() + DURATION_MAX;
         let status = loop {

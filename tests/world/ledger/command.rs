@@ -46,7 +46,7 @@ pub enum Effect {
         partitions: BTreeSet<i64>,
         to: Point,
     },
-    /// Creates `table` with the schema and the rows that `source` had.
+    /// Creates `table` with the schema and the rows that `source` had, if that existed.
     Restore {
         table: String,
         source: String,
@@ -90,7 +90,7 @@ pub(super) struct Step {
 }
 
 impl Effect {
-    pub(super) fn table(&self) -> &str {
+    pub fn table(&self) -> &str {
         match self {
             Effect::Create(table) => &table.name,
             Effect::Truncate { table }

@@ -21,11 +21,15 @@ fn replay(book: &Book, viewpoint: Viewpoint<'_>, wanted: Option<Part>) -> [Prese
                 viewpoint.advance(step, &mut state, &[Presence::Never; 2]);
                 continue;
             }
-            Effect::Create(_) | Effect::Restore { .. } | Effect::Undo { .. } if wanted.is_none() => Presence::Must,
+            Effect::Restore { source, to, .. } => {
+                let source = Viewpoint::of_restore(book, source, *to, step.command);
+                viewpoint.advance(step, &mut state, &replay(book, source, wanted));
+                continue;
+            }
+            Effect::Create(_) | Effect::Undo { .. } if wanted.is_none() => Presence::Must,
             Effect::Create(_) => Presence::Never,
             Effect::AddPart { part, .. } if wanted == Some(*part) => Presence::Must,
             Effect::DropPart { part, .. } if wanted == Some(*part) => Presence::Never,
-            Effect::Restore { source, to, .. } => restored(source, *to),
             Effect::Undo { table, removal, .. } => match table_before {
                 Presence::Must => part_before,
                 Presence::May => part_before.or(restored(table, Point::Before(*removal))),

@@ -136,7 +136,12 @@ async fn recover(operator: &Operator<'_>, loss: Loss) {
 }
 
 /// Restores every table of a time, checks which came back, and returns the command's result.
-pub async fn restore_all(operator: &Operator<'_>, scope: &str, target: Target, excuses: &[&'static str]) -> Option<Json> {
+pub async fn restore_all(
+    operator: &Operator<'_>,
+    scope: &str,
+    target: Target,
+    excuses: &[&'static str],
+) -> Option<Json> {
     let ledger = operator.ledger;
     let mut entries = operator.catalog.lock_all().await;
     let copies = operator.catalog.copies.borrow().clone();
@@ -144,7 +149,8 @@ pub async fn restore_all(operator: &Operator<'_>, scope: &str, target: Target, e
 
     let effect = |name: &String| Effect::Restore { table: name.clone(), source: name.clone(), to: target.point };
     let command = format!("restore run --yes {scope} {}", target.option);
-    let mut change = Change::new(command, names.iter().map(effect).collect(), Evidence::Restore(format!("{KEYSPACE}.")));
+    let mut change =
+        Change::new(command, names.iter().map(effect).collect(), Evidence::Restore(format!("{KEYSPACE}.")));
     change.excuses = excuses.to_vec();
     change.refine = restore::refine;
     let _instant = (!operator.may(Switch::DamagedObject)).then(|| restore::perhaps_instant(operator, &mut change));

@@ -53,7 +53,8 @@ impl Evidence {
 
 /// Notes the loads in a command's result, and returns the ID of the main one.
 pub fn attribute_load(operator: &Operator, result: &Json) -> Option<String> {
-    let ids: Vec<&str> = ["rewind", "restore", "creating_restore"].iter().filter_map(|key| result[key].as_str()).collect();
+    let ids: Vec<&str> =
+        ["rewind", "restore", "creating_restore"].iter().filter_map(|key| result[key].as_str()).collect();
     operator.catalog.notes.borrow_mut().known_ids.extend(ids.iter().map(ToString::to_string));
     ids.first().map(ToString::to_string)
 }
@@ -76,7 +77,9 @@ pub async fn find_out(operator: &Operator<'_>, command: &str, evidence: &Evidenc
             let is_moot = dry_run.fails_with("exist") || dry_run.result()["would_apply"] == false;
             complete_if(is_moot)
         }
-        Evidence::Event(start) => new_event(operator, start).await.map_or(Finding::Nothing, |id| Finding::Complete(Some(id))),
+        Evidence::Event(start) => {
+            new_event(operator, start).await.map_or(Finding::Nothing, |id| Finding::Complete(Some(id)))
+        }
         Evidence::Restore(name) => complete_if(tables(operator).await.iter().any(|table| table.starts_with(name))),
         Evidence::Undo(_) => new_undo(operator).await,
         Evidence::Rewind(_) => {
@@ -121,7 +124,9 @@ async fn await_loads(operator: &Operator<'_>, evidence: &Evidence) {
 
     until("the load of an interrupted command ends", async || {
         let loads = loads(operator, evidence).await;
-        let Some(load) = loads.iter().find(|load| load["state"] == "loading" || is_merging(load)) else { return Ok(()) };
+        let Some(load) = loads.iter().find(|load| load["state"] == "loading" || is_merging(load)) else {
+            return Ok(());
+        };
 
         let load = load.to_string();
         if load.contains("damaged") && operator.ever_had(&[Switch::DamagedObject]) && began.elapsed() > OBJECT_REPAIR {

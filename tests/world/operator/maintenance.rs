@@ -1,8 +1,8 @@
 //! Flushes, compactions, repair jobs and the rise of the cluster level.
 
+use super::Operator;
 use super::refusals::{self, RECOVERY};
 use super::terminal::{self, items};
-use super::Operator;
 use crate::swarm::Switch;
 
 pub async fn compact(operator: &Operator<'_>) {
@@ -34,7 +34,10 @@ pub async fn repair(operator: &Operator<'_>) {
     }
 
     let conflicts = items(&reply.result()["conflicts"]);
-    assert!(conflicts.is_empty() || operator.ever_had(&[Switch::OddReplica]), "an audit found conflicts: {conflicts:?}");
+    assert!(
+        conflicts.is_empty() || operator.ever_had(&[Switch::OddReplica]),
+        "an audit found conflicts: {conflicts:?}"
+    );
 }
 
 pub async fn raise_level(operator: &Operator<'_>) {
@@ -45,6 +48,6 @@ pub async fn raise_level(operator: &Operator<'_>) {
 
     let _during = operator.during(Switch::LevelRise);
     operator.cluster.before_command.notify_waiters();
-    terminal::insist(operator, "upgrade finish --yes").await;
+    terminal::insist(operator, "upgrade finish").await;
     operator.is_level_old.set(false);
 }

@@ -49,7 +49,8 @@ pub fn judge(operator: &Operator, reply: &Reply) -> Failure {
 
     // A node that joins or retires is briefly unreachable.
     let since = reply.began.saturating_sub(RECOVERY);
-    let is_explained = operator.had_faults_since(since) || operator.cluster.incidents.any_since(&[Switch::Moves], since);
+    let is_explained =
+        operator.had_faults_since(since) || operator.cluster.incidents.any_since(&[Switch::Moves], since);
     assert!(is_explained, "`{}` failed without a reason: {:?}", reply.command, reply.error);
     if is_among(UNREACHABLE) { Failure::Temporary } else { Failure::Unclear }
 }

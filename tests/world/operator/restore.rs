@@ -113,9 +113,12 @@ fn restore_as(operator: &Operator, entry: &Locked, table: &str, target: &Target)
 /// Restores a copy of a table, lets the clients use it for a while, and drops it.
 pub async fn beside(operator: &Operator<'_>, entry: &Locked<'_>, target: Target) {
     let copy = format!("{KEYSPACE}.copy{:03}", operator.catalog.copies.borrow().len());
+    let mut change = restore_as(operator, entry, &copy, &target);
+
+    // A restore of the cluster asks the ledger about every name in the catalog.
+    operator.ledger.refused(operator.ledger.begin(change.effects.clone()));
     operator.catalog.copies.borrow_mut().push(copy.clone());
 
-    let mut change = restore_as(operator, entry, &copy, &target);
     let _instant = perhaps_instant(operator, &mut change);
     if change.carry_out(operator).await.is_some() {
         operator.pause_ms(2_000..8_000).await;

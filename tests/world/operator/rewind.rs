@@ -54,7 +54,12 @@ pub async fn partitions(operator: &Operator<'_>, entry: &Locked<'_>) {
 }
 
 /// Returns the time that undoes it. This command leaves no job behind: an interrupted one is finished by repeating it.
-async fn rewind_keys(operator: &Operator<'_>, entry: &Locked<'_>, mut keys: BTreeSet<i64>, target: Target) -> Option<i64> {
+async fn rewind_keys(
+    operator: &Operator<'_>,
+    entry: &Locked<'_>,
+    mut keys: BTreeSet<i64>,
+    target: Target,
+) -> Option<i64> {
     let table = &entry.table;
     let words: Vec<String> = keys.iter().map(|key| format!(r#"{{"p":{key}}}"#)).collect();
     let command = format!("rewind partitions {} {} {} --yes", table.name, words.join(" "), target.option);

@@ -38,7 +38,13 @@ pub async fn create(operator: &Operator<'_>, entry: &mut Entry) {
         apply(operator, &keyspace, Vec::new(), Evidence::Schema).await;
     }
 
-    let statements = format!("{CREATE_TYPE}; {}", entry.table.create());
+    // As from the output of DESCRIBE, which has another order of columns.
+    let mut written = entry.table.clone();
+    if !entry.removals.is_empty() && operator.one_in(2) {
+        written.columns.sort_by_key(|column| column.name());
+    }
+
+    let statements = format!("{CREATE_TYPE}; {}", written.create());
     apply(operator, &statements, vec![Effect::Create(entry.table.clone())], Evidence::Schema).await;
     entry.appear();
 
@@ -66,7 +72,7 @@ pub async fn alter(operator: &Operator<'_>, entry: &Entry) {
     let table = &entry.table;
     if table.is_counter || operator.one_in(4) {
         // The clients count on the lateness that the table was created with.
-        let lateness = format!("lateness = {}", table.lateness_s as i64 * operator.draw(1..4));
+        let lateness = format!("lateness = {}", i64::from(table.lateness_s) * operator.draw(1..4));
         let option = operator.choose([&lateness, "compression = 'none'", "compression = 'lz4'"]).unwrap();
         terminal::insist(operator, &format!("schema apply - <<< ALTER TABLE {} WITH {option}", table.name)).await;
         return;
@@ -118,7 +124,8 @@ pub async fn drop_keyspace(operator: &Operator<'_>, mut all: Vec<Locked<'_>>) {
 pub async fn drop_copy(operator: &Operator<'_>, table: &str) {
     let drop_view = Effect::DropPart { table: table.to_owned(), part: Part::View };
     loop {
-        let views = terminal::insist(operator, "cql <<< SELECT base_table_name, view_name FROM system_schema.views").await;
+        let views =
+            terminal::insist(operator, "cql <<< SELECT base_table_name, view_name FROM system_schema.views").await;
         for view in views.lines.iter().filter(|view| table.ends_with(&text(&view["base_table_name"]))) {
             let statement = format!("DROP MATERIALIZED VIEW IF EXISTS {KEYSPACE}.{}", text(&view["view_name"]));
             apply(operator, &statement, vec![drop_view.clone()], Evidence::Schema).await;
@@ -136,7 +143,8 @@ pub async fn drop_copy(operator: &Operator<'_>, table: &str) {
 
 async fn remove(operator: &Operator<'_>, statement: &str, effects: Vec<Effect>, event: &str) -> Mark {
     let tables = effects.iter().map(|effect| effect.table().to_owned()).collect();
-    let Done { command, began_us, id, .. } = apply(operator, statement, effects, Evidence::Event(event.to_owned())).await;
+    let Done { command, began_us, id, .. } =
+        apply(operator, statement, effects, Evidence::Event(event.to_owned())).await;
 
     let find = async || inquiry::new_event(operator, event).await.ok_or("there is no such event");
     let id = match id {

@@ -49,7 +49,9 @@ impl Shift {
         };
         let maintain = async |operations: &[Switch], pause_ms: Range<i64>| {
             while self.rest(operator, pause_ms.clone()).await {
-                let Some(operation) = operator.choose(operations.iter().filter(|it| operator.may(**it))) else { return };
+                let Some(operation) = operator.choose(operations.iter().filter(|it| operator.may(**it))) else {
+                    return;
+                };
                 Box::pin(maintain(operator, *operation)).await;
             }
         };

@@ -26,9 +26,11 @@ pub async fn undo(operator: &Operator<'_>, removal: Mark, mut entries: Vec<Locke
         merge = chosen;
     }
 
-    let (counters, mut entries): (Vec<_>, Vec<_>) = entries.into_iter().partition(|it| it.table.is_counter && it.exists());
+    let (counters, mut entries): (Vec<_>, Vec<_>) =
+        entries.into_iter().partition(|it| it.table.is_counter && it.exists());
     let effect = |entry: &Locked| Effect::Undo { table: entry.name(), removal: removal.command, merge };
-    let evidence = match entries.iter().find(|entry| entry.exists()).or(counters.first().filter(|_| entries.is_empty())) {
+    let evidence = match entries.iter().find(|entry| entry.exists()).or(counters.first().filter(|_| entries.is_empty()))
+    {
         Some(live) => Evidence::Undo(live.name()),
         None => Evidence::Restore(entries[0].name()),
     };
