@@ -28,10 +28,10 @@ use crate::swarm::{Swarm, Switch};
 use crate::trace::trace;
 
 /// The longest pause between two requests, in milliseconds.
-const PAUSE_MAX_MS: u64 = 300;
+const PAUSE_MAX_MS: u64 = 900;
 
 /// The same during a burst.
-const BURST_PAUSE_MAX_MS: u64 = 20;
+const BURST_PAUSE_MAX_MS: u64 = 50;
 
 const IN_FLIGHT_MAX: usize = 32;
 
@@ -111,7 +111,9 @@ async fn run(application: Arc<Application>, pace: Arc<Pace>) {
 
         let number = application.ledger.unique_value();
         let mut random = swarm.random(&format!("request {number}"));
-        let pause = Duration::from_millis(random.random_range(1..=pause_max_ms));
+        // Requests come in clumps, so that they overlap even at a low rate.
+        let pause =
+            Duration::from_millis(if random.random_ratio(1, 3) { random.random_range(1..=pause_max_ms) } else { 0 });
 
         results.extend(std::iter::from_fn(|| requests.try_join_next()).map(Result::unwrap));
         if let Some(table) = tables.choose(&mut random).filter(|_| requests.len() < IN_FLIGHT_MAX).cloned() {

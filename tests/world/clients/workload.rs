@@ -61,6 +61,10 @@ impl Request<'_> {
         let is_serial = matches!(kind, Kind::ConditionalWrite | Kind::SerialRead);
         let mut key = draw_key(&mut self.random);
         if is_serial || has_conditions && kind == Kind::Read && self.random.random_ratio(1, 4) {
+            // Rounds contend only if few rows share the load.
+            if self.random.random_ratio(1, 3) {
+                key = Key { partition: key.partition % 2 + 1, row: ROWS.start };
+            }
             key.partition += FIRST_CONDITIONAL_PARTITION;
         }
         let route = Route::draw(&self.application.cluster, &mut self.random, is_serial.then_some(key.partition))?;

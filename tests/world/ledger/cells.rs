@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use super::book::{Book, WriteId};
-use super::contents::{self, Version};
+use super::contents;
 use super::request::{Action, Cell, Key, Read};
 use super::time::{SECOND_US, Span};
-use super::viewpoint::{Presence, Viewpoint};
+use super::viewpoint::{Presence, Version, Viewpoint};
 use crate::tables::Column;
 
 /// The model of one row, for one read.

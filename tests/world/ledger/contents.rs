@@ -6,18 +6,11 @@
 use std::collections::BTreeMap;
 
 use super::book::{Book, Entry};
-use super::command::{CommandId, Effect, Merge, Point, Step};
-use super::request::{Action, Cell, Condition, Key};
-use super::viewpoint::{Presence, Viewpoint};
+use super::command::{CommandId, Effect, Point, Step};
+use super::request::{Action, Cell, Key};
+use super::undo::Undo;
+use super::viewpoint::{Presence, Version, Viewpoint};
 use crate::tables::{Column, Part, Timestamps};
-
-/// One action of a write, and whether the row holds it. A newer one may hide it.
-#[derive(Clone, Copy)]
-pub(super) struct Version<'a> {
-    pub entry: &'a Entry,
-    pub action: Action,
-    pub presence: Presence,
-}
 
 /// The versions that the row must or may hold.
 pub(super) fn versions<'a>(book: &'a Book, viewpoint: Viewpoint<'a>, key: Key) -> Vec<Version<'a>> {
@@ -133,8 +126,13 @@ impl<'a> Replay<'a> {
                 let may_keep_row = is_rewound || undo.may_keep_row(&self.combine(&old, usize::MAX));
                 let old = if may_keep_row { doubted(&old) } else { old };
 
-                let cases = self.cases.iter().zip(before).zip(old);
-                cases.map(|((case, &live), old)| if undo.supersedes(case) { live } else { live.max(old) }).collect()
+                let mut merged = before.to_vec();
+                for ((case, presence), old) in self.cases.iter().zip(&mut merged).zip(old) {
+                    if old > *presence && !undo.supersedes(case.entry, case.action) {
+                        *presence = old;
+                    }
+                }
+                merged
             }
         }
     }
@@ -187,45 +185,4 @@ impl<'a> Replay<'a> {
 
 fn doubted(state: &[Presence]) -> State {
     state.iter().map(|presence| presence.doubted()).collect()
-}
-
-/// The rules of docs/restore.md, "Keys on both sides", for one row.
-struct Undo<'a> {
-    removal: &'a Step,
-    step: &'a Step,
-    merge: Merge,
-    /// The row before the undo, with the writes that overlap it.
-    live: Vec<Version<'a>>,
-}
-
-impl Undo<'_> {
-    /// Whether the undo may leave the old row out.
-    fn may_keep_row(&self, old: &[Version<'_>]) -> bool {
-        self.live.iter().any(|live| {
-            let mut others = old.iter().filter(|old| old.entry.id != live.entry.id);
-            match self.merge {
-                Merge::All => false,
-                Merge::None => others.next().is_some(),
-                _ => others.any(|old| live.entry.write.condition.is_some() || !live.entry.beats(old.entry)),
-            }
-        })
-    }
-
-    /// Whether a write since the removal must win over an old value, whatever their timestamps are.
-    fn supersedes(&self, old: &Case<'_>) -> bool {
-        // An expired value may come back as a tombstone.
-        let Some(cell) = old.action.written_cell().filter(|_| old.entry.write.ttl_s.is_none()) else { return false };
-
-        let is_later =
-            |live: &&Version<'_>| self.removal.span.precedes(live.entry.span) && live.entry.id != old.entry.id;
-        self.live.iter().filter(|live| live.presence == Presence::Must).filter(is_later).any(|live| {
-            let is_claim = live.entry.write.condition == Some(Condition::NotExists);
-            let overwrites = live.action.covers(cell) && live.entry.span.precedes(self.step.span);
-            match self.merge {
-                Merge::All => false,
-                Merge::Conditional => overwrites,
-                Merge::None | Merge::Plain => overwrites || is_claim,
-            }
-        })
-    }
 }

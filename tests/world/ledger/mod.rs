@@ -14,7 +14,10 @@ mod report;
 mod request;
 mod schema;
 mod serial;
+#[cfg(test)]
+mod tests;
 mod time;
+mod undo;
 mod viewpoint;
 
 use std::sync::Arc;

@@ -3,8 +3,8 @@
 use std::fmt;
 
 use super::book::{Book, Entry};
-use super::contents::Version;
 use super::request::Key;
+use super::viewpoint::Version;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Promise {

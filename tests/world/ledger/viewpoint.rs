@@ -2,7 +2,7 @@
 
 use super::book::{Book, Entry};
 use super::command::{CommandId, Point, Step};
-use super::request::Replicas;
+use super::request::{Action, Replicas};
 use super::time::Span;
 
 /// Whether something is in a table.
@@ -22,6 +22,14 @@ impl Presence {
     pub(super) fn doubted(self) -> Presence {
         self.min(Presence::May)
     }
+}
+
+/// One action of a write, and whether the row holds it. A newer one may hide it.
+#[derive(Clone, Copy)]
+pub(super) struct Version<'a> {
+    pub entry: &'a Entry,
+    pub action: Action,
+    pub presence: Presence,
 }
 
 #[derive(Clone, Copy)]

@@ -1,0 +1,57 @@
+//! What an undo does to a row that was written both before and after the removal.
+
+use super::book::Entry;
+use super::command::{Merge, Step};
+use super::request::{Action, Condition};
+use super::viewpoint::{Presence, Version};
+
+/// The rules of docs/restore.md, "Keys on both sides", for one row.
+pub(super) struct Undo<'a> {
+    pub removal: &'a Step,
+    pub step: &'a Step,
+    pub merge: Merge,
+    /// The row before the undo, with the writes that overlap it.
+    pub live: Vec<Version<'a>>,
+}
+
+impl Undo<'_> {
+    /// Whether the undo may leave the old row out.
+    pub fn may_keep_row(&self, old: &[Version<'_>]) -> bool {
+        self.live.iter().any(|live| {
+            let mut others = old.iter().filter(|old| old.entry.id != live.entry.id);
+            match self.merge {
+                Merge::All => false,
+                Merge::None => others.next().is_some(),
+                _ => others.any(|old| live.entry.write.condition.is_some() || !live.entry.beats(old.entry)),
+            }
+        })
+    }
+
+    /// Whether the undo must leave out an old action, so that a later write wins or a new claim stays unmixed.
+    pub fn supersedes(&self, old: &Entry, action: Action) -> bool {
+        let is_later = |live: &&Version<'_>| self.removal.span.precedes(live.entry.span) && live.entry.id != old.id;
+        self.live.iter().filter(|live| live.presence == Presence::Must).filter(is_later).any(|live| {
+            // A value with a TTL may have become a tombstone.
+            let value = action.written_cell().filter(|_| old.write.ttl_s.is_none());
+            let collides = match value {
+                Some(cell) => live.action.covers(cell),
+                None => old.beats(live.entry) && self.would_hide(action, live),
+            };
+            let overrides = collides && live.entry.span.precedes(self.step.span);
+            let mixes_claims = value.is_some() && live.entry.write.condition == Some(Condition::NotExists);
+
+            match self.merge {
+                Merge::All => false,
+                Merge::Conditional => overrides,
+                Merge::None | Merge::Plain => overrides || mixes_claims,
+            }
+        })
+    }
+
+    /// Whether `live` is sure to be a visible value within the reach of `tombstone`.
+    fn would_hide(&self, tombstone: Action, live: &Version<'_>) -> bool {
+        let Some(cell) = live.action.written_cell().filter(|cell| tombstone.covers(*cell)) else { return false };
+        let mut rivals = self.live.iter().filter(|other| other.entry.id != live.entry.id && other.action.covers(cell));
+        live.entry.write.ttl_s.is_none() && rivals.all(|other| live.entry.beats(other.entry))
+    }
+}
