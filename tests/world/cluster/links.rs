@@ -15,13 +15,16 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, mpsc, watch};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Node;
 use super::network::{PEER_PORT, PROXY_PORTS, listen};
 
 const CHUNK_BYTES_MAX: usize = 32 << 10;
 const CHUNKS_IN_TRANSIT_MAX: usize = 4_096;
+
+/// Before a connection is closed because the target does not listen yet. Earlier releases would retry without a pause.
+const REFUSAL_DELAY: Duration = Duration::from_millis(50);
 
 pub struct Links {
     wan_delay: Duration,
@@ -34,6 +37,13 @@ pub struct Direction {
     pub delay: Mutex<Duration>,
     cuts: watch::Sender<u32>,
     broken: Notify,
+}
+
+struct Proxy {
+    address: SocketAddr,
+    target: SocketAddr,
+    forward: Arc<Direction>,
+    back: Arc<Direction>,
 }
 
 struct Chunk {
@@ -63,8 +73,13 @@ impl Links {
                 *forward.delay.lock() += self.wan_delay;
             }
 
-            let listener = listen(proxy(from, to.place.host));
-            tokio::spawn(accept(listener, to.address(PEER_PORT), forward, self.direction(to, from)));
+            let proxy = Proxy {
+                address: proxy(from, to.place.host),
+                target: to.address(PEER_PORT),
+                forward,
+                back: self.direction(to, from),
+            };
+            tokio::spawn(proxy.serve(to.has_process.subscribe()));
         }
     }
 
@@ -95,10 +110,23 @@ impl Direction {
     }
 }
 
-async fn accept(listener: TcpListener, target: SocketAddr, forward: Arc<Direction>, back: Arc<Direction>) {
-    loop {
-        let (dialler, _) = listener.accept().await.unwrap();
-        tokio::spawn(relay(dialler, target, forward.clone(), back.clone()));
+impl Proxy {
+    /// Listens only while the target has a process, so that a dead node refuses connections.
+    async fn serve(self, mut has_process: watch::Receiver<bool>) {
+        while has_process.wait_for(|has| *has).await.is_ok() {
+            tokio::select! {
+                biased;
+                _ = has_process.wait_for(|has| !has) => {}
+                () = self.accept(listen(self.address)) => {}
+            }
+        }
+    }
+
+    async fn accept(&self, listener: TcpListener) {
+        loop {
+            let (dialler, _) = listener.accept().await.unwrap();
+            tokio::spawn(relay(dialler, self.target, self.forward.clone(), self.back.clone()));
+        }
     }
 }
 
@@ -121,7 +149,10 @@ pub async fn relay(
         () = &mut receive_requests => return Ok(()),
     }
 
-    let target = TcpStream::connect(target).await?;
+    let Ok(target) = TcpStream::connect(target).await else {
+        sleep(REFUSAL_DELAY).await;
+        return Ok(());
+    };
     target.set_nodelay(true)?;
     let (from_target, to_target) = target.into_split();
     let (responses, queued_responses) = mpsc::channel(CHUNKS_IN_TRANSIT_MAX);

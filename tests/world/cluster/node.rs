@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
 use parking_lot::Mutex;
+use tokio::sync::watch;
 
 use super::Setup;
 use super::machine::Machine;
@@ -33,6 +34,7 @@ pub struct Node {
     pub machine: Machine,
     /// Held by whoever stops the process or disturbs its machine, so that nobody else starts it meanwhile.
     pub control: tokio::sync::Mutex<()>,
+    pub(super) has_process: watch::Sender<bool>,
     program: PathBuf,
     state: Mutex<State>,
 }
@@ -68,7 +70,16 @@ impl Node {
             log_reader: File::open(directory.join("log.txt")).unwrap(),
         };
         let program = setup.binaries.join("trefoild");
-        Node { id, place, directory, machine, control: Default::default(), program, state: Mutex::new(state) }
+        Node {
+            id,
+            place,
+            directory,
+            machine,
+            control: Default::default(),
+            has_process: watch::Sender::new(false),
+            program,
+            state: Mutex::new(state),
+        }
     }
 
     pub(super) fn address(&self, port: u16) -> SocketAddr {
@@ -119,6 +130,7 @@ impl Node {
 
         state.child = Some(command.spawn().unwrap());
         state.is_stopping = false;
+        self.has_process.send_replace(true);
     }
 
     pub fn kill(&self) {
@@ -126,6 +138,7 @@ impl Node {
         if let Some(mut child) = self.state.lock().child.take() {
             child.kill().unwrap();
             child.wait().unwrap();
+            self.has_process.send_replace(false);
         }
     }
 
@@ -162,6 +175,7 @@ impl Node {
 
         let Some(status) = exit else { return };
         state.child = None;
+        self.has_process.send_replace(false);
 
         let log = self.end_of_log();
         if log.contains("cannot return") {

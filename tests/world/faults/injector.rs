@@ -16,7 +16,7 @@ use crate::swarm::{Random, Switch};
 use crate::trace::trace;
 
 /// The longest rest between two faults of one kind. A seed chooses one, so some histories are much rougher than others.
-const REST_MS_MAX: [u64; 3] = [60_000, 120_000, 240_000];
+const REST_MS_MAX: [u64; 3] = [40_000, 80_000, 160_000];
 
 /// Shorter than failure detection; about as long; longer than the closed timestamp's lag; longer than purging takes.
 const DURATIONS_MS: [Range<u64>; 4] = [50..1_000, 1_000..5_000, 5_000..15_000, 15_000..45_000];
