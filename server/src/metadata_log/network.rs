@@ -15,6 +15,10 @@ use super::types::{Snapshot, Types, Vote, VoterId};
 use super::wire::{SnapshotMessage, Wire};
 use crate::net::rpc::{CallError, PeerRpc};
 
+/// Raft backs off only if it cannot connect for an append, and repeats other failed calls at once. Without this pause,
+/// a voter that refuses calls, or a proxy in front of a dead one, would keep a core of the leader busy.
+const FAILURE_PAUSE: Duration = Duration::from_millis(25);
+
 /// Makes a [`Voter`] for each target.
 pub(super) struct Network(pub(super) Arc<dyn PeerRpc>);
 
@@ -34,8 +38,12 @@ impl RaftNetworkFactory<Types> for Network {
 
 impl Voter {
     async fn ask<A: Wire>(&self, kind: CallKind, question: &impl Wire, timeout: Duration) -> Result<A, Unasked> {
-        let answer = self.rpc.call(self.target, kind, question.encode(), timeout).await.map_err(Unasked::Call)?;
-        A::decode(answer).map_err(Unasked::Garbled)
+        let response = self.rpc.call(self.target, kind, question.encode(), timeout).await;
+        let answer = response.map_err(Unasked::Call).and_then(|bytes| A::decode(bytes).map_err(Unasked::Garbled));
+        if answer.is_err() {
+            tokio::time::sleep(FAILURE_PAUSE).await;
+        }
+        answer
     }
 }
 
@@ -86,5 +94,49 @@ impl RaftNetwork<Types> for Voter {
                 Err(Unasked::Garbled(error)) => Err(StreamingError::Network(NetworkError::from(AnyError::new(&error)))),
             },
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use futures_util::future::BoxFuture;
+    use tokio::time::Instant;
+
+    use super::*;
+
+    struct Refusing;
+
+    impl PeerRpc for Refusing {
+        fn call(
+            &self,
+            _: NodeId,
+            kind: CallKind,
+            body: Bytes,
+            timeout: Duration,
+        ) -> BoxFuture<'_, Result<Bytes, CallError>> {
+            self.call_address("", kind, body, timeout)
+        }
+
+        fn call_address<'a>(
+            &'a self,
+            _: &'a str,
+            _: CallKind,
+            _: Bytes,
+            _: Duration,
+        ) -> BoxFuture<'a, Result<Bytes, CallError>> {
+            Box::pin(async { Err(CallError::Refused("the disk is full".to_owned())) })
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_refused_append_cannot_be_repeated_at_once() {
+        let mut voter = Voter { rpc: Arc::new(Refusing), target: NodeId(2) };
+        let request =
+            AppendEntriesRequest { vote: Vote::default(), prev_log_id: None, entries: Vec::new(), leader_commit: None };
+
+        let began = Instant::now();
+        assert!(voter.append_entries(request, RPCOption::new(Duration::from_secs(1))).await.is_err());
+        assert!(began.elapsed() >= FAILURE_PAUSE);
     }
 }
