@@ -106,6 +106,20 @@ const COMMAND_LINE: Layers = &[
        "terminal::fault", "terminal::wording"], "printing and errors"),
 ];
 
+const WORLD: Layers = &[
+    (&["main", "runner", "history"], "run seeds"),
+    (&["operator", "clients", "faults"], "act on the cluster"),
+    (&["cluster", "wait", "simulator"], "the environment"),
+    (&["ledger", "tables"], "the oracle, which sees only requests and their results"),
+    (&["reach", "swarm", "trace"], "what a seed chooses, and what it records"),
+];
+
+#[test]
+fn the_world_imports_only_downwards() {
+    let as_crate = |source: Source| Source { path: source.path.replace("tests/world/", "src/"), ..source };
+    report(upward_imports(&sources("tests/world").into_iter().map(as_crate).collect::<Vec<_>>(), WORLD));
+}
+
 #[test]
 fn the_server_imports_only_downwards() {
     report(upward_imports(&sources("server/src"), SERVER));

@@ -1,7 +1,8 @@
 """The suite of the door to S3 against a server that shares nothing with the one of the other tests.
 
 Starts moto's server on a port of loopback, makes a bucket in it, and runs the suite of `trefoil-s3` on that.
-With arguments, which are the keys of the soak `accidents-moto`, it runs that soak's cluster tests instead.
+With arguments, which are the keys of a soak, it runs the cluster tests of accidents instead, or, with `real=true`,
+the random histories of tests/world.
 """
 
 import os
@@ -38,8 +39,9 @@ def make_bucket(endpoint, server):
             time.sleep(0.1)
 
 
-def run_accidents(port, keys):
-    command = ["cargo", "test", "--workspace", "--locked", "--test", "cluster", "_at_each_step"]
+def run_soak(port, keys):
+    selection = ["world", "random_histories"] if "real=true" in keys else ["cluster", "_at_each_step"]
+    command = ["cargo", "test", "--workspace", "--locked", "--test", *selection]
     command += ["--", "--test-threads=1", "--nocapture"]
     environment = os.environ | {"TREFOIL_SOAK": "\n".join([*keys, f"s3=127.0.0.1:{port}"])}
     passed = False
@@ -48,7 +50,7 @@ def run_accidents(port, keys):
             print(line, end="", flush=True)
             passed |= bool(re.match(r"test result: ok\. [1-9]", line))
     if tests.returncode != 0 or not passed:
-        sys.exit("the accidents failed on another S3, or no test ran")
+        sys.exit("the soak failed on another S3, or no test ran")
 
 
 def main():
@@ -62,7 +64,7 @@ def main():
     try:
         make_bucket(endpoint, server)
         if sys.argv[1:]:
-            return run_accidents(port, sys.argv[1:])
+            return run_soak(port, sys.argv[1:])
         environment = os.environ | {
             "TREFOIL_S3_ENDPOINT": endpoint,
             "AWS_ACCESS_KEY_ID": "key",

@@ -135,3 +135,29 @@ impl Write {
         file.set_len(if kept_bytes == 0 { self.old_size } else { self.old_size.max(from) }).unwrap();
     }
 }
+
+/// It runs itself a second time, under the library, to make the writes.
+#[test]
+fn a_power_loss_takes_unsynced_writes_and_no_others() {
+    if std::env::var_os("WORLD_MACHINE").is_some() {
+        let file = File::create_new("before").unwrap();
+        file.write_all_at(b"synced", 0).unwrap();
+        file.sync_data().unwrap();
+        file.write_all_at(b"overwritten and longer", 2).unwrap();
+        return fs::rename("before", "after").unwrap();
+    }
+
+    let directory = tempfile::tempdir().unwrap();
+    let swarm = Swarm { seed: 1, on: "PowerLoss".parse().unwrap() };
+    let machine = Machine::new(directory.path(), &swarm);
+
+    let mut writer = Command::new(std::env::current_exe().unwrap());
+    writer
+        .arg("a_power_loss_takes")
+        .current_dir(&directory)
+        .envs(machine.variables(&compile_preload(directory.path())));
+    assert!(writer.output().unwrap().status.success());
+
+    assert_eq!(machine.lose_unsynced_writes(&mut swarm.random("loss")), 1);
+    assert_eq!(fs::read(directory.path().join("after")).unwrap(), b"synced");
+}
