@@ -52,7 +52,7 @@ pub async fn note_checkpoints(operator: &Operator<'_>) {
 
 pub async fn prune(operator: &Operator<'_>) {
     let _during = operator.during(Switch::Prune);
-    let command = format!("backup prune --run --keep-count {} --grace-h 0", operator.draw(1..4));
+    let command = format!("backup prune --run --keep-count {} --grace-h 25", operator.draw(1..4));
     operator.catalog.notes.borrow_mut().pruned_us = i64::MAX;
     terminal::insist(operator, &command).await;
     operator.catalog.notes.borrow_mut().pruned_us = now_us();
