@@ -93,12 +93,19 @@ impl Clients {
 }
 
 /// Starts requests without waiting for answers, so that one hung node does not stop the load on the others.
-async fn run(application: Arc<Application>, pace: Arc<Pace>) {
-    let swarm = &application.cluster.setup.swarm;
+async fn run(mut application: Arc<Application>, pace: Arc<Pace>) {
+    let cluster = application.cluster.clone();
+    let swarm = &cluster.setup.swarm;
     let mut requests = JoinSet::new();
     let mut results = Vec::new();
 
     loop {
+        if cluster.nodes().is_empty() {
+            // The old connections would go on dialling.
+            application = Arc::new(Application::new(&cluster, &application.ledger));
+            cluster.until_it_has_nodes().await;
+        }
+
         let mut tables = application.ledger.tables();
         let pause_max_ms = match &*pace.mode.lock() {
             Mode::Stopped => break,

@@ -108,15 +108,10 @@ impl Bucket {
         format!("http://{}", self.proxy)
     }
 
-    /// The variables with which `trefoil` finds the bucket without asking a cluster.
-    pub fn variables(&self) -> Vec<(&'static str, String)> {
-        vec![
-            ("TREFOIL_BACKUP_ENDPOINT", self.endpoint()),
-            ("TREFOIL_BACKUP_REGION", REGION.to_owned()),
-            ("TREFOIL_BACKUP_BUCKET", NAME.to_owned()),
-            ("TREFOIL_BACKUP_PREFIX", self.prefix.clone()),
-            ("TREFOIL_BACKUP_PATH_STYLE", "true".to_owned()),
-        ]
+    /// The options with which `trefoil` finds the bucket without asking a cluster.
+    pub fn options(&self) -> String {
+        let (endpoint, prefix) = (self.endpoint(), &self.prefix);
+        format!("--s3-endpoint {endpoint} --s3-region {REGION} --path-style --bucket {NAME} --prefix {prefix}")
     }
 
     /// Access to the objects that no fault affects.

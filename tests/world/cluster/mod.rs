@@ -77,6 +77,7 @@ pub struct Cluster {
     pub incidents: Incidents,
     /// The operator notifies its waiters just before a command, so that faults can aim at that moment.
     pub before_command: Notify,
+    node_added: Notify,
     network: Network,
     generation: Mutex<Generation>,
     spare_copy: Arc<tokio::sync::Mutex<()>>,
@@ -105,6 +106,7 @@ impl Cluster {
             security: swarm.is_on(Switch::Security).then(|| Security::create(directory)),
             incidents: Incidents::default(),
             before_command: Notify::new(),
+            node_added: Notify::new(),
             generation: Mutex::default(),
             spare_copy: Arc::default(),
             _features: features.into_iter().filter(|it| swarm.is_on(*it)).map(|it| reach.during(it)).collect(),
@@ -187,6 +189,7 @@ impl Cluster {
         node.set_variable("TREFOIL_PEER_ROUTES", &links::routes(&node, &hosts));
         generation.nodes.iter().for_each(|other| self.links.connect(&node, other));
         generation.nodes.push(node.clone());
+        self.node_added.notify_waiters();
         node
     }
 
@@ -202,6 +205,13 @@ impl Cluster {
     /// The nodes that have neither retired nor been destroyed, whether they are running or not.
     pub fn nodes(&self) -> Vec<Arc<Node>> {
         self.generation.lock().nodes.iter().filter(|node| !node.is_gone()).cloned().collect()
+    }
+
+    /// Days may pass between two generations, which is too long to poll.
+    pub async fn until_it_has_nodes(&self) {
+        if self.nodes().is_empty() {
+            self.node_added.notified().await;
+        }
     }
 
     pub fn node(&self, id: u32) -> Arc<Node> {
@@ -238,8 +248,9 @@ impl Cluster {
 }
 
 async fn supervise(cluster: Weak<Cluster>) {
-    while let Some(nodes) = cluster.upgrade().map(|cluster| cluster.nodes()) {
-        nodes.into_iter().for_each(|node| node.check());
+    while let Some(cluster) = cluster.upgrade() {
+        cluster.until_it_has_nodes().await;
+        cluster.nodes().into_iter().for_each(|node| node.check());
         tokio::time::sleep(SUPERVISION_INTERVAL).await;
     }
 }

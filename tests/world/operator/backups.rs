@@ -1,12 +1,20 @@
 //! Backups, checkpoints, prune and drills.
 
+use std::time::Duration;
+
 use serde_json::Value as Json;
+use tokio::time::sleep;
 
 use super::catalog::Backup;
 use super::terminal::{self, items, text};
 use super::{Operator, refusals};
-use crate::ledger::now_us;
+use crate::faults::ODD_REPLICA_KEYSPACE;
+use crate::simulator;
 use crate::swarm::Switch;
+
+/// Keeps as little as the command allows.
+const PRUNE: &str = "backup prune --run --keep-count 1 --grace-h 25";
+const PRUNE_INTERVAL: Duration = Duration::from_secs(26 * 3_600);
 
 pub async fn create(operator: &Operator<'_>) -> Backup {
     operator.cluster.before_command.notify_waiters();
@@ -50,12 +58,29 @@ pub async fn note_checkpoints(operator: &Operator<'_>) {
     }
 }
 
+/// Everything in a running cluster is within the grace period, so this must remove nothing.
 pub async fn prune(operator: &Operator<'_>) {
     let _during = operator.during(Switch::Prune);
-    let command = format!("backup prune --run --keep-count {} --grace-h 25", operator.draw(1..4));
-    operator.catalog.notes.borrow_mut().pruned_us = i64::MAX;
-    terminal::insist(operator, &command).await;
-    operator.catalog.notes.borrow_mut().pruned_us = now_us();
+    let reply = terminal::insist(operator, PRUNE).await;
+    assert_eq!(reply.result()["removed"][0], 0, "retained: prune removed young objects");
+}
+
+/// Prunes the lost clusters for two days: one run marks objects, and the next removes them. Only while no node runs can
+/// so much time pass, and only in the simulator.
+pub async fn prune_for_days(operator: &Operator<'_>) {
+    if !simulator::is_active() || !operator.may(Switch::Prune) {
+        return;
+    }
+
+    let _during = operator.during(Switch::Prune);
+    let bucket = operator.cluster.bucket.options();
+    let lost = operator.catalog.lost_clusters.borrow().clone();
+    for _ in 0..2 {
+        sleep(PRUNE_INTERVAL).await;
+        for cluster_id in &lost {
+            terminal::insist(operator, &format!("{PRUNE} {bucket} --cluster {cluster_id}")).await;
+        }
+    }
 }
 
 /// A drill may prove nothing, but finds no difference without a cause.
@@ -66,8 +91,8 @@ pub async fn drill(operator: &Operator<'_>) {
         refusals::judge(operator, &reply);
     }
 
-    let has_cause = operator.ever_had(&[Switch::DamagedObject, Switch::OddReplica]);
-    for table in items(&reply.result()["tables"]) {
+    let has_cause = operator.ever_had(&[Switch::DamagedObject]);
+    for table in items(&reply.result()["tables"]).iter().filter(|table| table["keyspace"] != ODD_REPLICA_KEYSPACE) {
         assert!(table["verdict"] != "different" || has_cause, "restored: a drill found a difference: {table}");
     }
 }

@@ -16,6 +16,7 @@ pub struct Catalog {
     pub notes: RefCell<Notes>,
     /// Every table that was restored beside its original.
     pub copies: RefCell<Vec<String>>,
+    pub lost_clusters: RefCell<Vec<String>>,
 }
 
 /// These concern one generation of the cluster.
@@ -24,8 +25,6 @@ pub struct Notes {
     pub cluster_id: String,
     /// When its tables had been created or restored.
     pub ready_us: i64,
-    /// Earlier times may have been pruned.
-    pub pruned_us: i64,
     pub backups: Vec<Backup>,
     /// The IDs of loads and of removed tables that have been attributed to a command.
     pub known_ids: BTreeSet<String>,
@@ -67,6 +66,7 @@ impl Catalog {
             undoing: Mutex::default(),
             notes: RefCell::default(),
             copies: RefCell::default(),
+            lost_clusters: RefCell::default(),
         }
     }
 

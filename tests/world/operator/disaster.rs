@@ -9,7 +9,7 @@ use super::change::Change;
 use super::inquiry::{self, Evidence};
 use super::refusals::RECOVERY;
 use super::restore::{self, Target};
-use super::{Operator, Shift, schema};
+use super::{Operator, Shift, backups, schema};
 use crate::ledger::{Effect, Presence, now_us};
 use crate::swarm::Switch;
 use crate::tables::KEYSPACE;
@@ -49,7 +49,7 @@ pub async fn work_until_disaster(operator: &Operator<'_>, length: Duration) {
     let loss = lose(operator);
     drop(first_loss);
     let calm = operator.faults.calm().await;
-    operator.cluster.found().await;
+    found_anew(operator).await;
 
     if !operator.one_in(3) {
         drop(calm);
@@ -66,9 +66,14 @@ pub async fn work_until_disaster(operator: &Operator<'_>, length: Duration) {
 
     let loss = lose(operator);
     drop(incident);
-    operator.cluster.found().await;
+    found_anew(operator).await;
     drop(calm);
     recover(operator, loss).await;
+}
+
+async fn found_anew(operator: &Operator<'_>) {
+    backups::prune_for_days(operator).await;
+    operator.cluster.found().await;
 }
 
 /// How far the archive may lag, even with a node down.
@@ -105,6 +110,7 @@ fn lose(operator: &Operator) -> Loss {
         entry.removals.clear();
         entry.rewinds.clear();
     }
+    operator.catalog.lost_clusters.borrow_mut().push(notes.cluster_id.clone());
     Loss { cluster_id: notes.cluster_id, archived_us }
 }
 

@@ -36,7 +36,7 @@ async fn eventually(operator: &Operator<'_>, promise: &str, command: &str) -> Re
 }
 
 pub async fn prove_health(operator: &Operator<'_>) {
-    eventually(operator, "proven", "repair start --keyspace app --wait").await;
+    eventually(operator, "proven", "repair start --wait").await;
 
     if operator.cluster.setup.swarm.is_on(Switch::Backups) {
         // Verifying records any damage, so the next backup must be intact.
