@@ -18,7 +18,7 @@ use crate::wait::PATIENCE;
 const WAIT_MAX: Duration = Duration::from_secs(90);
 
 /// How long the clients concentrate on a table before and after its change.
-pub const BURST: Duration = Duration::from_secs(2);
+pub const BURST: Duration = Duration::from_millis(700);
 
 pub struct Change {
     pub command: String,
@@ -52,7 +52,7 @@ impl<'a> Pending<'a> {
     pub async fn begin(operator: &Operator<'a>, effects: &[Effect]) -> Pending<'a> {
         burst(operator, effects);
         operator.cluster.before_command.notify_waiters();
-        operator.pause_ms(100..600).await;
+        operator.pause_ms(100..300).await;
 
         Pending { ledger: operator.ledger, command: operator.ledger.begin(effects.to_vec()), outcome: Ledger::unknown }
     }
