@@ -121,7 +121,7 @@ async fn recover(operator: &Operator<'_>, loss: Loss) {
     let mut result = None;
     if !operator.may(Switch::Salvage) || operator.one_in(3) {
         // This is refused if an outage has stranded later writes.
-        result = restore_all(operator, &scope, Target::open("--latest"), &["--salvage", "nothing to restore"]).await;
+        result = restore_all(operator, &scope, Target::open("--latest"), &["nothing to restore"]).await;
     }
     if result.is_none() {
         let _during = operator.during(Switch::Salvage);

@@ -74,7 +74,7 @@ pub async fn find_out(operator: &Operator<'_>, command: &str, evidence: &Evidenc
     match evidence {
         Evidence::Schema => {
             let dry_run = terminal::run(operator, &command.replacen("apply", "apply --dry-run", 1)).await;
-            let is_moot = dry_run.fails_with("exist") || dry_run.result()["would_apply"] == false;
+            let is_moot = dry_run.fails_with("no statement was applied") || dry_run.result()["would_apply"] == false;
             complete_if(is_moot)
         }
         Evidence::Event(start) => {

@@ -18,11 +18,18 @@ const BUSY: &[&str] = &[
     "some nodes are still loading",
     "every table of this backup is being restored",
     "no backup holds",
-    "has not applied the latest metadata",
+    "the archive reaches only",
+    "wait, or pass --no-undo",
+    "; try again",
+    "run the command again",
+    "a restore is running",
+    "a plan is running",
+    "it will be taken again",
 ];
 
 /// Refusals that need a fault, and end with it.
-const UNREACHABLE: &[&str] = &["nothing was changed", "has changed nothing", "cannot reach any node"];
+const UNREACHABLE: &[&str] =
+    &["nothing was changed", "has changed nothing", "no statement was applied", "cannot reach any node"];
 
 /// Refusals that advise a backup.
 const UNPROTECTED: &[&str] = &["run `trefoil backup create", "has no complete backup"];
@@ -62,6 +69,8 @@ pub fn is_final(operator: &Operator, reply: &Reply) -> bool {
     let reasons = [
         ("trefoil upgrade finish", reply.was_level_old),
         ("is damaged", is_damaged),
+        ("is missing", is_damaged),
+        ("--latest would lose data", operator.had_faults_since(Duration::ZERO)),
         ("has a gap", has_gaps),
         ("lacks a quorum of replicas in this backup", has_gaps),
         ("choose an earlier time or another backup", has_gaps),

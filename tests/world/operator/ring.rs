@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use serde_json::Value as Json;
 
-use super::Operator;
 use super::terminal::{self, Reply, items};
+use super::{Operator, inquiry};
 use crate::cluster::{Node, ZONES};
 use crate::swarm::Switch;
 use crate::trace::trace;
@@ -73,6 +73,7 @@ async fn spare_beside(operator: &Operator<'_>, node: &Node) -> Arc<Node> {
 }
 
 async fn nodes_in_state(operator: &Operator<'_>, state: &str) -> Vec<Arc<Node>> {
+    inquiry::agree_on_metadata(operator).await;
     let list = terminal::insist(operator, "node list").await;
     operator.cluster.nodes().into_iter().filter(|node| state_of(&list, node) == Some(state)).collect()
 }

@@ -73,7 +73,7 @@ pub async fn alter(operator: &Operator<'_>, entry: &Entry) {
     if table.is_counter || operator.one_in(4) {
         // The clients count on the lateness that the table was created with.
         let lateness = format!("lateness = {}", i64::from(table.lateness_s) * operator.draw(1..4));
-        let option = operator.choose([&lateness, "compression = 'none'", "compression = 'lz4'"]).unwrap();
+        let option = operator.choose([&lateness, "comment = 'altered'", "compaction = {'scaling': 'L10'}"]).unwrap();
         terminal::insist(operator, &format!("schema apply - <<< ALTER TABLE {} WITH {option}", table.name)).await;
         return;
     }
