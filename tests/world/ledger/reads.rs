@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::book::{Book, WriteId};
 use super::cells::Cells;
-use super::contents;
 use super::report::{Promise, Violation};
 use super::request::{Action, Cell, Key, Read, Replicas, Row, Selection};
 use super::time::Span;
-use crate::tables::Column;
+use super::viewpoint::{Presence, Viewpoint};
+use super::{contents, schema};
+use crate::tables::{Column, Part};
 
 /// A read has shown the effect of these writes on a row.
 struct Sighting {
@@ -135,6 +136,7 @@ impl<'a> RowCheck<'a> {
 
         let is_observable = |cell: &Cell| match cell.0 {
             Column::Marker => row.is_empty(),
+            Column::Extra if !self.must_know_extra() => false,
             column => self.read.columns.is_none_or(|columns| columns.contains(&column)),
         };
         let cells: BTreeSet<Cell> = self.cells.written().filter(is_observable).chain(row.keys().copied()).collect();
@@ -152,6 +154,12 @@ impl<'a> RowCheck<'a> {
             }
         }
         Ok(writes)
+    }
+
+    /// `SELECT *` omits a column that its coordinator has not learned of yet.
+    fn must_know_extra(&self) -> bool {
+        let viewpoint = Viewpoint::of_read(self.book, &self.read.table, self.read.span, self.read.replicas);
+        schema::presence(self.book, viewpoint, Some(Part::Column)) == Presence::Must
     }
 
     fn check_counter(&self, row: &Row) -> Result<(), Violation> {
