@@ -16,6 +16,8 @@ use crate::model::{NodeId, Stamp, TableId};
 /// A time that is further ahead than this is not worth waiting for, in microseconds.
 const SOON_US: i64 = 60_000_000;
 
+const WAIT_ADVICE: &str = "choose an earlier time or, if the cluster is running, try again in a minute";
+
 /// A backup and the logs behind it, as far as they are needed for a time: whether they suffice is not said yet.
 pub struct Reached {
     at: Stamp,
@@ -178,8 +180,7 @@ impl Reached {
         let (lagging, others): (Vec<&LogTail>, Vec<&LogTail>) = self.logs.iter().partition(|log| log.is_open());
         let reason = if self.may_become_complete() {
             let nodes: Vec<String> = lagging.iter().map(|log| log.part.node.to_string()).collect();
-            let advice = "choose an earlier time or, if the cluster is running, try again in a minute";
-            format!("the archive {reach} {at} (waiting for {}); {advice}", nodes.join(", "))
+            format!("the archive {reach} {at} (waiting for {}); {WAIT_ADVICE}", nodes.join(", "))
         } else {
             let gaps = others.iter().filter_map(|log| log.chain.as_ref().err());
             let mut causes: Vec<String> = [&no_quorum].into_iter().chain(gaps).map(Incomplete::to_string).collect();
@@ -211,6 +212,14 @@ impl Reached {
         Err(format!(
             "{at} is in the future (it is {now} now); check its date and time zone; the archive reaches {latest}"
         ))
+    }
+
+    /// Fails if the logs show no keyspace, but end before the point in time. No quorum would notice that.
+    pub fn check_known_empty(&self) -> Result<(), String> {
+        if self.scope.keyspaces(&self.state).next().is_some() || self.latest() >= self.at {
+            return Ok(());
+        }
+        Err(format!("the archive reaches {}, not {}; {WAIT_ADVICE}", self.latest(), self.at))
     }
 
     fn check_quorum(&self, present: &BTreeMap<NodeId, Chain>) -> Result<(), Incomplete> {

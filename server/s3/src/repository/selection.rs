@@ -62,6 +62,7 @@ impl Repository {
             let base = self.base(wanted, when, backup).await?;
             let now = Stamp(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros() as i64);
             base.check_not_future(now).map_err(|reason| refused(base.manifest.backup, reason))?;
+            base.check_known_empty().map_err(|reason| refused(base.manifest.backup, reason))?;
             return self.complete_moment(base).await;
         }
         let base = self.summarizing().base(wanted, when, backup).await?;
