@@ -36,9 +36,10 @@ async fn check_rows(application: &Application, table: &Table) {
 
     // Single replicas come first, because any higher level would repair them.
     let replicas = cluster.nodes().into_iter().map(|node| Route::over_grpc(node, Consistency::LocalOne));
-    for route in replicas.chain([everywhere.clone()]) {
+    for (route, group) in replicas.chain([everywhere.clone()]).zip(GROUPS.cycle()) {
         read(application, &route, &query(Selection::Table)).await;
-        for selection in GROUPS.filter(|_| !table.is_counter).map(Selection::Group) {
+        if !table.is_counter {
+            let selection = Selection::Group(group);
             read(application, &route, &query(selection)).await;
             if view.is_some() {
                 read(application, &route, &Query { view: view.as_deref(), ..query(selection) }).await;

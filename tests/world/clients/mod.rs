@@ -28,10 +28,14 @@ use crate::swarm::{Swarm, Switch};
 use crate::trace::trace;
 
 /// The longest pause between two requests, in milliseconds.
-const PAUSE_MAX_MS: u64 = 900;
+const PAUSE_MAX_MS: u64 = 1_500;
 
 /// The same during a burst.
-const BURST_PAUSE_MAX_MS: u64 = 50;
+const BURST_PAUSE_MAX_MS: u64 = 80;
+
+/// The pauses double after each such number of requests, which bounds the cost of a long history.
+const SLOWDOWN_REQUESTS: i64 = 500;
+const DOUBLINGS_MAX: i64 = 3;
 
 const IN_FLIGHT_MAX: usize = 32;
 
@@ -118,7 +122,9 @@ async fn run(mut application: Arc<Application>, pace: Arc<Pace>) {
 
         let number = application.ledger.unique_value();
         let mut random = swarm.random(&format!("request {number}"));
+
         // Requests come in clumps, so that they overlap even at a low rate.
+        let pause_max_ms = pause_max_ms << (number / SLOWDOWN_REQUESTS).min(DOUBLINGS_MAX);
         let pause =
             Duration::from_millis(if random.random_ratio(1, 3) { random.random_range(1..=pause_max_ms) } else { 0 });
 

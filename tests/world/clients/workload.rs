@@ -53,8 +53,8 @@ impl Request<'_> {
             (Kind::ConditionalWrite, if has_conditions { 35 } else { 0 }),
             (Kind::Read, 20),
             (Kind::SerialRead, if has_conditions { 5 } else { 0 }),
-            (Kind::Lookup, if self.table.is_counter { 0 } else { 4 }),
-            (Kind::Scan, 2),
+            (Kind::Lookup, if self.table.is_counter { 0 } else { 3 }),
+            (Kind::Scan, 1),
         ];
         let kind = weights.choose_weighted(&mut self.random, |(_, weight)| *weight).unwrap().0;
 

@@ -39,6 +39,10 @@ impl<'a> Cells<'a> {
         is_news
     }
 
+    pub fn doubtful_writes(&self) -> BTreeSet<WriteId> {
+        self.versions.iter().filter(|version| version.presence == Presence::May).map(|it| it.entry.id).collect()
+    }
+
     /// The cells that may have a value.
     pub fn written(&self) -> impl Iterator<Item = Cell> {
         self.versions.iter().filter_map(|version| version.action.written_cell())

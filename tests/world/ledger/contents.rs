@@ -22,7 +22,12 @@ pub(super) fn versions<'a>(book: &'a Book, viewpoint: Viewpoint<'a>, key: Key) -
         }
     }
 
-    let mut replay = Replay { book, key, cases, loaded: BTreeMap::new() };
+    let mut by_position = vec![Vec::new(); cases.iter().map(|case| case.position + 1).max().unwrap_or(0)];
+    for (index, case) in cases.iter().enumerate() {
+        by_position[case.position].push(index);
+    }
+
+    let mut replay = Replay { book, key, cases, by_position, loaded: BTreeMap::new() };
     let state = replay.state(viewpoint);
     replay.combine(&state, usize::MAX)
 }
@@ -37,7 +42,17 @@ pub(super) fn positions(book: &Book, entry: &Entry) -> Vec<usize> {
     let last = steps.iter().rposition(|step| !span.precedes(step.span)).map_or(0, |index| index + 1);
 
     let is_drop = |step: &Step| step.is_done && matches!(step.effect, Effect::Drop { .. });
-    (first.max(1)..=last).filter(|position| !is_drop(&steps[position - 1])).collect()
+    let is_neutral = |step: &Step| {
+        matches!(step.effect, Effect::AddPart { .. } | Effect::DropPart { part: Part::Index | Part::View, .. })
+    };
+    let mut positions = Vec::new();
+    for position in first.max(1)..=last {
+        let previous = &steps[position - 1];
+        if !is_drop(previous) && (positions.is_empty() || !is_neutral(previous)) {
+            positions.push(position);
+        }
+    }
+    positions
 }
 
 /// Whether the row may hold parts of a write, or a tombstone that no client wrote.
@@ -81,6 +96,8 @@ struct Replay<'a> {
     key: Key,
     /// The cases of one action are adjacent.
     cases: Vec<Case<'a>>,
+    /// The indexes of the cases that have each position.
+    by_position: Vec<Vec<usize>>,
     /// What each command has loaded from the backups of each table.
     loaded: BTreeMap<(CommandId, &'a str), State>,
 }
@@ -88,15 +105,21 @@ struct Replay<'a> {
 impl<'a> Replay<'a> {
     fn state(&mut self, viewpoint: Viewpoint<'a>) -> State {
         let mut state = vec![Presence::Never; self.cases.len()];
-        for (index, step) in viewpoint.steps.iter().enumerate() {
+        let start = viewpoint.steps.iter().rposition(|step| step.effect.replaces_rows() && viewpoint.follows(step));
+        for (index, step) in viewpoint.steps.iter().enumerate().skip(start.unwrap_or(0)) {
             if step.effect.changes(self.key.partition) {
                 let after = self.apply(step, index, &state);
-                viewpoint.advance(step, &mut state, &after);
+                if viewpoint.follows(step) {
+                    state = after;
+                } else {
+                    viewpoint.advance(step, &mut state, &after);
+                }
             }
 
-            for (case, presence) in self.cases.iter().zip(&mut state) {
-                if case.position == index + 1 && case.entry.write.table == viewpoint.table {
-                    *presence = viewpoint.sees(self.book, case.entry);
+            for &case in self.by_position.get(index + 1).map_or(&[][..], Vec::as_slice) {
+                let entry = self.cases[case].entry;
+                if entry.write.table == viewpoint.table {
+                    state[case] = viewpoint.sees(self.book, entry);
                 }
             }
         }

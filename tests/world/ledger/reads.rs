@@ -36,9 +36,13 @@ impl Reads {
 
         for key in keys {
             let mut row = RowCheck::new(book, read, key);
-            let writes = row.explain(None)?;
+            let mut writes = row.explain(None)?;
+
+            // The other checks concern writes that are in doubt.
+            let doubtful = row.cells.doubtful_writes();
+            writes.retain(|write| doubtful.contains(write));
             self.shown.extend(&writes);
-            if contents::is_unreliable(book, &read.table, key) {
+            if doubtful.is_empty() || contents::is_unreliable(book, &read.table, key) {
                 continue;
             }
 

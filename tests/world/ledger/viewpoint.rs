@@ -75,9 +75,14 @@ impl<'a> Viewpoint<'a> {
         Viewpoint { table, steps: &steps[..count], span, source: Source::Archive }
     }
 
+    /// Whether a step is sure to have taken effect.
+    pub fn follows(&self, step: &Step) -> bool {
+        step.is_done && step.span.to <= self.span.from
+    }
+
     /// Updates `state` for a step that leads to `after` if it has taken effect.
     pub fn advance(&self, step: &Step, state: &mut [Presence], after: &[Presence]) {
-        let is_certain = step.is_done && step.span.to <= self.span.from;
+        let is_certain = self.follows(step);
         for (presence, after) in state.iter_mut().zip(after) {
             *presence = if is_certain { *after } else { presence.or(*after) };
         }
