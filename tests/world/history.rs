@@ -20,7 +20,7 @@ use crate::swarm::Switch;
 use crate::trace::trace;
 
 /// How long the operator starts new commands in one cluster.
-const SHIFT_S: Range<u64> = 60..150;
+const SHIFT_S: Range<u64> = 50..100;
 
 pub async fn run(setup: Setup) {
     let swarm = setup.swarm.clone();

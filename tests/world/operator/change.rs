@@ -73,8 +73,10 @@ impl Drop for Pending<'_> {
     }
 }
 
+/// Bursts take most of the CPU time, so additions to the schema get none.
 fn burst(operator: &Operator, effects: &[Effect]) {
-    if let Some(effect) = operator.choose(effects) {
+    let is_addition = |effect: &Effect| matches!(effect, Effect::Create(_) | Effect::AddPart { .. });
+    if let Some(effect) = operator.choose(effects).filter(|effect| !is_addition(effect)) {
         operator.clients.burst(effect.table(), BURST);
     }
 }
@@ -185,6 +187,6 @@ pub async fn prepare_retry(operator: &Operator<'_>, failure: Failure) {
     if failure == Failure::NeedsBackup {
         backups::create(operator).await;
     } else {
-        operator.pause_ms(2_000..6_000).await;
+        operator.pause_ms(3_000..10_000).await;
     }
 }

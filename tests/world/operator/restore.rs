@@ -39,10 +39,10 @@ impl Target {
         Target { option: option.to_owned(), point: Point::Between(0, now_us() + DAY_US), earliest_us: 0 }
     }
 
-    /// Any time of this cluster, mostly a recent one.
+    /// Any time of this cluster.
     pub fn any_time(operator: &Operator) -> Target {
         let age_max_us = now_us() - operator.catalog.notes.borrow().ready_us;
-        let age_us = operator.draw(0..age_max_us).min(operator.draw(0..age_max_us));
+        let age_us = operator.draw(0..age_max_us);
         Target::at(now_us() - age_us.max(MARGIN_US))
     }
 

@@ -59,7 +59,7 @@ impl Shift {
         tokio::join!(
             change_tables(),
             change_tables(),
-            maintain(ON_RING, 2_000..50_000),
+            maintain(ON_RING, 2_000..60_000),
             maintain(ON_BUCKET, 2_000..25_000),
             maintain(ON_NODES, 1_000..15_000),
         );
