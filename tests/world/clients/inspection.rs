@@ -28,6 +28,15 @@ pub async fn check_all(cluster: &Arc<Cluster>, ledger: &Ledger) {
     ledger.check_linearizability();
 }
 
+/// Scans a table before the next command can hide what the last one did. Faults may prevent that.
+pub async fn check_once(cluster: &Arc<Cluster>, ledger: &Ledger, name: &str) {
+    let Some(table) = ledger.tables().into_iter().find(|table| table.name == name) else { return };
+    let Some(node) = cluster.nodes().into_iter().find(|node| node.is_running()) else { return };
+
+    let query = Query { table: &table, view: None, selection: Selection::Table, page_rows: PAGE_ROWS };
+    drop(Application::new(cluster, ledger).read(Route::over_grpc(node, Consistency::Quorum), &query).await);
+}
+
 async fn check_rows(application: &Application, table: &Table) {
     let cluster = &application.cluster;
     let everywhere = Route::over_grpc(cluster.nodes()[0].clone(), Consistency::All);

@@ -9,6 +9,7 @@ use super::inquiry::{self, Evidence, Finding};
 use super::refusals::{self, Failure};
 use super::terminal::{self, Reply, items};
 use super::{Operator, backups};
+use crate::clients;
 use crate::ledger::{CommandId, Effect, Ledger, now_us};
 use crate::swarm::Switch;
 use crate::trace::trace;
@@ -29,7 +30,7 @@ pub struct Change {
     /// Options that accept a loss. One is added only after a refusal has named it.
     pub consents: Vec<&'static str>,
     /// Corrects the effects by the command's result.
-    pub refine: fn(&mut Vec<Effect>, &Json),
+    pub refine: fn(&mut [Effect], &Json),
 }
 
 pub struct Done {
@@ -100,7 +101,7 @@ impl Change {
                 Some(reply) if reply.error.is_none() => {
                     done.result = reply.result().clone();
                     done.id = inquiry::attribute_load(operator, &done.result);
-                    return Some(self.finish(operator, pending, done));
+                    return Some(self.finish(operator, pending, done).await);
                 }
                 Some(reply) if self.consent(operator, &reply) => {
                     pending.refused();
@@ -125,7 +126,7 @@ impl Change {
             match inquiry::find_out(operator, &self.command, &self.evidence).await {
                 Finding::Nothing => pending.refused(),
                 Finding::Partial => return None,
-                Finding::Complete(id) => return Some(self.finish(operator, pending, Done { id, ..done })),
+                Finding::Complete(id) => return Some(self.finish(operator, pending, Done { id, ..done }).await),
             }
         }
         panic!("`{}` still fails after {PATIENCE:?}: {last_error:?}", self.command);
@@ -172,13 +173,17 @@ impl Change {
         self.excuses.iter().any(|excuse| reply.fails_with(excuse)) || refusals::is_final(operator, reply)
     }
 
-    fn finish(mut self, operator: &Operator, pending: Pending, done: Done) -> Done {
+    async fn finish(mut self, operator: &Operator<'_>, pending: Pending<'_>, done: Done) -> Done {
         let has_losses = !items(&done.result["lost_ranges"]).is_empty();
         assert!(!has_losses || self.command.contains("--skip-damaged"), "checked: data was skipped: {}", done.result);
 
         (self.refine)(&mut self.effects, &done.result);
         burst(operator, &self.effects);
-        pending.done(self.effects);
+        pending.done(self.effects.clone());
+
+        for effect in self.effects.iter().filter(|_| self.evidence.is_load()) {
+            clients::check_once(operator.cluster, operator.ledger, effect.table()).await;
+        }
         done
     }
 }

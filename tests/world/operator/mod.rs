@@ -21,6 +21,7 @@ mod undo;
 
 use std::cell::{Cell, RefCell};
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
 use rand::RngExt;
@@ -41,7 +42,7 @@ use crate::tables;
 
 /// What the strands of a [`Shift`] share. They all run in one task.
 pub struct Operator<'a> {
-    cluster: &'a Cluster,
+    cluster: &'a Arc<Cluster>,
     ledger: &'a Ledger,
     clients: &'a Clients,
     faults: &'a Faults,
@@ -51,7 +52,12 @@ pub struct Operator<'a> {
 }
 
 impl<'a> Operator<'a> {
-    pub fn new(cluster: &'a Cluster, ledger: &'a Ledger, clients: &'a Clients, faults: &'a Faults) -> Operator<'a> {
+    pub fn new(
+        cluster: &'a Arc<Cluster>,
+        ledger: &'a Ledger,
+        clients: &'a Clients,
+        faults: &'a Faults,
+    ) -> Operator<'a> {
         let swarm = &cluster.setup.swarm;
         Operator {
             cluster,

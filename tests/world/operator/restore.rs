@@ -80,7 +80,7 @@ pub fn excuses(operator: &Operator, target: &Target, entries: &[Locked]) -> Vec<
 }
 
 /// Replaces an [open](Target::open) point in time by the one in a restore's result.
-pub fn refine(effects: &mut Vec<Effect>, result: &Json) {
+pub fn refine(effects: &mut [Effect], result: &Json) {
     for effect in effects {
         let Effect::Restore { to: to @ Point::Between(..), .. } = effect else { continue };
         *to = match result["at_us"].as_i64() {

@@ -2,10 +2,10 @@
 
 use super::catalog::{Locked, Mark};
 use super::change::Change;
-use super::inquiry::Evidence;
+use super::inquiry::{self, Evidence};
 use super::restore::Target;
 use super::{Operator, restore};
-use crate::ledger::{Effect, Merge};
+use crate::ledger::{Effect, Merge, Presence};
 use crate::swarm::Switch;
 use crate::tables::Timestamps;
 
@@ -52,8 +52,17 @@ pub async fn undo(operator: &Operator<'_>, removal: Mark, mut entries: Vec<Locke
 
     if change.carry_out(operator).await.is_some() {
         entries.iter_mut().for_each(|entry| entry.appear());
-    } else {
-        // Older removals can only be undone after this one.
-        entries.iter_mut().for_each(|entry| entry.removals.clear());
+        return;
+    }
+
+    // Older removals can only be undone after this one.
+    entries.iter_mut().for_each(|entry| entry.removals.clear());
+
+    // The undo of a keyspace restores the missing tables even if its merge is cancelled.
+    for entry in entries.iter_mut().filter(|it| operator.ledger.exists(&it.name()) == Presence::May) {
+        inquiry::agree_on_metadata(operator).await;
+        if inquiry::tables(operator).await.contains(&entry.name()) {
+            entry.appear();
+        }
     }
 }
