@@ -78,7 +78,7 @@ impl Clients {
         Clients { task: Mutex::new(Some(task)), pace }
     }
 
-    /// Sends many requests to one table, so that some are in flight at each step of a command.
+    /// Scans one table and sends it many requests, so that some are in flight at each step of a command.
     pub fn burst(&self, table: &str, duration: Duration) {
         self.switch_to(Mode::Burst { table: table.to_owned(), until: Instant::now() + duration });
     }
@@ -102,6 +102,7 @@ async fn run(mut application: Arc<Application>, pace: Arc<Pace>) {
     let swarm = &cluster.setup.swarm;
     let mut requests = JoinSet::new();
     let mut results = Vec::new();
+    let mut starts_burst = false;
 
     loop {
         if cluster.nodes().is_empty() {
@@ -131,10 +132,13 @@ async fn run(mut application: Arc<Application>, pace: Arc<Pace>) {
         results.extend(std::iter::from_fn(|| requests.try_join_next()).map(Result::unwrap));
         if let Some(table) = tables.choose(&mut random).filter(|_| requests.len() < IN_FLIGHT_MAX).cloned() {
             let application = application.clone();
-            requests
-                .spawn(async move { Request { application: &application, table: &table, number, random }.run().await });
+            requests.spawn(async move {
+                Request { application: &application, table: &table, number, random, must_scan: starts_burst }
+                    .run()
+                    .await
+            });
         }
-        let _ = tokio::time::timeout(pause, pace.changed.notified()).await;
+        starts_burst = tokio::time::timeout(pause, pace.changed.notified()).await.is_ok();
     }
 
     results.extend(requests.join_all().await);

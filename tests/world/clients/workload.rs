@@ -40,6 +40,8 @@ pub struct Request<'a> {
     /// Unique within a history.
     pub number: i64,
     pub random: Random,
+    /// A scan checks all that a command has done, before the next command covers it up.
+    pub must_scan: bool,
 }
 
 impl Request<'_> {
@@ -57,6 +59,7 @@ impl Request<'_> {
             (Kind::Scan, 1),
         ];
         let kind = weights.choose_weighted(&mut self.random, |(_, weight)| *weight).unwrap().0;
+        let kind = if self.must_scan { Kind::Scan } else { kind };
 
         let is_serial = matches!(kind, Kind::ConditionalWrite | Kind::SerialRead);
         let mut key = draw_key(&mut self.random);
