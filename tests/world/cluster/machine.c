@@ -20,7 +20,7 @@
 
 /* In the order of `Knob`. */
 static volatile struct {
-    int64_t slow_ms, is_hung, is_full, skew_us, step_us, is_journaled, journal_bytes;
+    int64_t slow_ms, is_hung, stalls_syncs, is_full, skew_us, step_us, is_journaled, journal_bytes;
 } *knobs;
 
 /* A write, followed by the bytes that it replaced. Or a sync of the writes before the journal position `offset`. */
@@ -135,6 +135,8 @@ static int sync_with(int (*sync)(int), int file)
 {
     int64_t position = knobs->journal_bytes;
     wait_for_disk();
+    while (knobs->stalls_syncs)
+        nanosleep(&(struct timespec){1, 0}, NULL);
 
     int result = sync(file);
     if (result == 0)

@@ -24,6 +24,7 @@ pub enum Knob {
     /// Delays each read and sync.
     SlowMs,
     IsHung,
+    StallsSyncs,
     /// No file can grow.
     IsFull,
     SkewUs,

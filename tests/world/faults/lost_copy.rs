@@ -10,6 +10,7 @@ use rand::seq::IndexedRandom;
 
 use super::injector::Injector;
 use crate::cluster::{Cluster, Node};
+use crate::swarm::Switch;
 use crate::trace::trace;
 use crate::wait::{until, within};
 
@@ -22,10 +23,9 @@ pub async fn damage_file(injector: &mut Injector) -> Option<()> {
     let _spare_copy = cluster.try_spare_copy()?;
     let node = injector.free_node()?;
 
-    // A file that exists before a flush is most likely complete after it.
+    cluster.admin_builder().connect().await.ok()?.flush(None).await.ok()?;
     let mut paths = entries(&node.data_directory().join("store/data"));
     paths.retain(|path| path.extension().is_some_and(|extension| extension == "sst" || extension == "idx"));
-    cluster.admin_builder().connect().await.ok()?.flush(None).await.ok()?;
 
     let path = paths.choose(&mut injector.random)?;
     let file = File::options().read(true).write(true).open(path).ok()?;
@@ -56,25 +56,25 @@ pub async fn damage_file(injector: &mut Injector) -> Option<()> {
 /// Starts a node from an older copy of its directory, as `docs/recovery.md` describes it.
 pub async fn revert_disk(injector: &mut Injector) -> Option<()> {
     let cluster = injector.cluster.clone();
-    let _spare_copy = cluster.try_spare_copy()?;
     let node = injector.free_node()?;
     let data = node.data_directory();
     let image = tempfile::tempdir_in(&node.directory).unwrap();
 
-    let control = node.control.lock().await;
-    let _fault = injector.begin(format!("{node} is restarted to copy its directory"));
+    trace!("fault: {node} is restarted to copy its directory");
+    let restart = cluster.incidents.begin(Switch::Kill);
     node.kill();
     copy(&data, image.path());
     node.start();
-    drop(control);
+    drop(restart);
     injector.hold_ms(&[3_000..15_000, 15_000..60_000]).await.then_some(())?;
 
     // The exception `hidden-rollback` applies unless the other nodes can be reached.
+    let _spare_copy = cluster.try_spare_copy()?;
     let calm = injector.calm_others().await;
-    let control = node.control.try_lock().ok()?;
+    let control = node.control.try_lock().ok().filter(|_| node.is_member())?;
     within(CATCH_UP_MAX, async || cluster.check_caught_up().await).await.ok()?;
 
-    trace!("fault: {node} starts from the copy");
+    let _fault = injector.begin(&node);
     node.kill();
     fs::remove_dir_all(&data).unwrap();
     fs::rename(image.keep(), &data).unwrap();

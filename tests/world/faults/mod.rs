@@ -12,6 +12,7 @@ mod odd_replica;
 mod process;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::watch;
 
@@ -20,6 +21,10 @@ use self::injector::{Activity, Injector};
 pub use self::odd_replica::KEYSPACE as ODD_REPLICA_KEYSPACE;
 use crate::cluster::{BucketFault, Cluster};
 use crate::swarm::{Kind, Switch};
+
+/// For a fault that finds no occasion.
+const ATTEMPTS_MAX: u32 = 4;
+const ATTEMPT_PAUSE: Duration = Duration::from_secs(5);
 
 pub struct Faults(watch::Sender<Activity>);
 
@@ -60,8 +65,15 @@ async fn repeat(mut injector: Injector) {
 
     loop {
         injector.rest().await;
-        let _turn = injector.turn().await;
-        inject(&mut injector).await;
+        for _ in 0..ATTEMPTS_MAX {
+            let turn = injector.turn().await;
+            if inject(&mut injector).await.is_some() {
+                break;
+            }
+
+            drop(turn);
+            tokio::time::sleep(ATTEMPT_PAUSE).await;
+        }
     }
 }
 

@@ -4,7 +4,7 @@
 //! in a keyspace of its own, and this module checks the promise `contained`.
 
 use std::sync::Arc;
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use prost::Message;
@@ -32,6 +32,9 @@ const ODD_VALUE: i64 = 900;
 
 /// Clients are not told a vnode's placement version, so those up to this one are tried.
 const PLACEMENT_MAX: u64 = 32;
+
+/// A read that meets the conflict waits until its deadline.
+const READ_WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// The cell that is corrupted.
 struct Target {
@@ -61,7 +64,7 @@ pub async fn corrupt(injector: &mut Injector) -> Option<()> {
     let _fault = injector.begin(format!("key {} on {}", target.key, replicas[0]));
     target.plant(&replicas[1], &replicas[0], timestamp).await;
 
-    injector.hold().await;
+    injector.hold_ms(&[0..2_000, 2_000..20_000]).await;
     if injector.random.random() {
         target.has_odd_value(&replicas[0], "ALL").await;
     }
@@ -124,7 +127,8 @@ impl Target {
         let select = format!("SELECT v FROM {TABLE} WHERE k = {}", self.key);
         let arguments =
             ["cql", "--json", "--consistency", level, "--coordinator", &coordinator.id.to_string(), &select];
-        self.trefoil(&arguments).await.is_ok_and(|row| row.contains(&ODD_VALUE.to_string()))
+        let read = tokio::time::timeout(READ_WAIT_MAX, self.trefoil(&arguments)).await;
+        matches!(read, Ok(Ok(row)) if row.contains(&ODD_VALUE.to_string()))
     }
 
     /// A weak read may be forwarded to the odd replica, so the value has spread only if quorum reads agree.

@@ -1,8 +1,11 @@
 //! Processes that end or stand still.
 
+use std::sync::Arc;
+
 use rand::RngExt;
 
 use super::injector::Injector;
+use crate::cluster::{Knob, Node};
 use crate::simulator::Signal;
 use crate::swarm::Switch;
 use crate::trace::trace;
@@ -17,11 +20,10 @@ pub async fn crash(injector: &mut Injector) -> Option<()> {
     // The second crash interrupts the recovery from the first.
     let crashes = if injector.random.random_ratio(1, 4) { 2 } else { 1 };
     for crash in 1..=crashes {
-        nodes.iter().for_each(|node| node.kill());
         if injector.switch == Switch::PowerLoss {
-            for node in &nodes {
-                trace!("fault: {node} loses {} writes", node.machine.lose_unsynced_writes(&mut injector.random));
-            }
+            cut_power(injector, &nodes).await;
+        } else {
+            nodes.iter().for_each(|node| node.kill());
         }
 
         if nodes.len() == 1 && crash == 1 {
@@ -34,6 +36,18 @@ pub async fn crash(injector: &mut Injector) -> Option<()> {
         }
     }
     Some(())
+}
+
+/// Syncs stall first, because at a random moment hardly any write is unsynced.
+async fn cut_power(injector: &mut Injector, nodes: &[Arc<Node>]) {
+    nodes.iter().for_each(|node| node.machine.set(Knob::StallsSyncs, 1));
+    injector.hold_ms(&[0..50, 50..1_500]).await;
+
+    nodes.iter().for_each(|node| node.kill());
+    for node in nodes {
+        node.machine.set(Knob::StallsSyncs, 0);
+        trace!("fault: {node} loses {} writes", node.machine.lose_unsynced_writes(&mut injector.random));
+    }
 }
 
 pub async fn restart(injector: &mut Injector) -> Option<()> {
