@@ -736,15 +736,15 @@ def copy_tree():
             shutil.copy2(source, copied)
 
 
-def plant():
-    for number, what, edits in PLANTS:
+def plant(tree=COPY, plants=PLANTS):
+    for number, what, edits in plants:
         for name, old, new in edits:
-            path = COPY / name
+            path = tree / name
             text = path.read_text()
             if text.count(old) != 1:
                 sys.exit(f"fault {number} ({what}): {name} has {text.count(old)} places like\n{old}")
             path.write_text(text.replace(old, new))
-    library = COPY / "src/lib.rs"
+    library = tree / "src/lib.rs"
     library.write_text(library.read_text() + SWITCH)
 
 

@@ -63,6 +63,8 @@ impl Launcher<'_> {
         // The user's variables could change a history, or point it at another cluster or bucket.
         let mut command = Command::new(env::current_exe().unwrap());
         command.env_clear().envs(Bucket::CREDENTIALS).env("HOME", ".").env("TMPDIR", ".");
+        // Selects a fault in the programs that plants.py builds.
+        command.envs(env::var_os("PLANT").map(|number| ("PLANT", number)));
         command.env("TREFOIL_SOAK", format!("seed={}\nonly={}\n{}", swarm.seed, swarm.on, self.keys));
         command.args(["child_process", "--exact", "--ignored", "--nocapture", "--quiet", "--test-threads=1"]);
         command.stdin(Stdio::null()).stdout(trace.try_clone().unwrap()).stderr(trace.try_clone().unwrap());

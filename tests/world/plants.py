@@ -1,0 +1,152 @@
+#!/usr/bin/env python3
+"""Reverts fixes of data loss one at a time, and reports the first seed of the world that finds each fault.
+
+    tests/world/plants.py                       every fault, up to 100 seeds each
+    tests/world/plants.py 3 10 first=50 seeds=9 these faults and seeds; other keys are those of the soak
+
+All faults are built into one copy of the tree, in target/plants, and the variable PLANT selects one. A seed counts only
+if it passes without the fault. The exit code is 1 unless every fault is found.
+"""
+
+import argparse
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+sys.dont_write_bytecode = True
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+from simulation.plants import COPY, ROOT, TARGET, copy_tree, plant  # noqa: E402
+
+# A file, a text that occurs once in it, and its replacement.
+Edit = tuple[str, str, str]
+
+
+def fault(number: int, what: str, *edits: Edit) -> tuple[int, str, list[Edit]]:
+    """In a replacement, @ stands for the original text, and PLANTED for whether this fault is selected."""
+    expanded = []
+    for name, old, new in edits:
+        crate = "crate" if name.startswith("src/") else "trefoil"
+        expanded.append((name, old, new.replace("PLANTED", f"{crate}::planted({number})").replace("@", old)))
+    return number, what, expanded
+
+
+PROPOSER = "src/requests/serial/proposer.rs"
+WRITE_TIMES = "src/restore/partitions/write_times.rs"
+
+PLANTS = [
+    fault(1, "a removal succeeds although a region cannot learn of it",
+          ("server/src/admin/removals.rs", "fence.gap(|node| knows(cluster, node, epoch)", "@ || PLANTED")),
+    fault(2, "a conditional write that meets a TRUNCATE is acknowledged without its commit",
+          (PROPOSER, "pub(super) failed_ballots: u32,", "@ pub(super) chosen: Option<ProposalId>,"),
+          (PROPOSER, "failed_ballots: 0,", "@ chosen: None,"),
+          ("src/requests/serial/steps.rs", "proposer.phase = Phase::Committing(id);",
+           "@ if PLANTED && proposer.owns(id) { proposer.chosen = Some(id); }"),
+          (PROPOSER, "self.restart_unwritten(&mut proposer);\n            // Even a chosen",
+           """if let Some(own) = proposer.attempts.iter().position(|(id, _)| Some(*id) == proposer.chosen) {
+                  let (_, outcomes) = proposer.attempts.swap_remove(own);
+                  return self.end_round(proposer, outcomes);
+              } @""")),
+    fault(3, "a rewound partition hides later writes in milliseconds",
+          (WRITE_TIMES, "filter(|_| allowed != Timestamps::Bounded", "@ && !PLANTED"),
+          (WRITE_TIMES, "filter(|_| live.newest() > old.newest()", "@ && !PLANTED"),
+          (WRITE_TIMES, "old.0.is_none() && !self.is_in_milliseconds", "@ && !PLANTED")),
+    fault(4, "a salvage omits a table that was loaded after the consistent time",
+          ("server/s3/src/repository/salvage.rs", "tables.retain(is_wanted);",
+           """@ if PLANTED {
+                  findings.loading.extend(tables.iter().copied());
+                  findings.loads.recoverable.retain(|table| !tables.contains(table));
+                  continue;
+              }"""),
+          ("server/src/jobs/restore/plan.rs", "plan.incomplete.clone_from(&wanted.left_out);", "if !PLANTED { @ }")),
+    fault(5, "a cluster cannot be restored before its first backup",
+          ("src/backup/empty.rs", "if state.level() < Level::THREE", "@ || PLANTED")),
+    fault(6, "an undo merges old and live rows by their timestamps alone",
+          ("src/restore/overlap/compare.rs", "if !is_shared", "@ || PLANTED")),
+    fault(7, "open proposals do not hold back purging",
+          ("src/store/horizon.rs", "!table.is_internal() && self.has_rows(", "!PLANTED && @"),
+          ("src/requests/serial/prepare.rs", "proposal.mutation.is_none() || reconciled.0", "PLANTED || @")),
+    fault(8, "open batches do not hold back purging, and lose their late parts",
+          ("src/repair/batch_hold.rs", "if state.level() < Level::FOUR", "@ || PLANTED"),
+          ("src/requests/batch/mod.rs", "if self.state.level() >= Level::FOUR", "@ && !PLANTED")),
+    fault(9, "backups and rewinds use damaged objects",
+          ("server/s3/src/repository/damage.rs", "async fn write(self, key: &str, body: Bytes) -> Result<()> {",
+           "@ if PLANTED { return Ok(()); }"),
+          ("server/src/admin/rewind.rs", "if request.no_check {", "if PLANTED { return Ok(planned); } @")),
+    fault(10, "audits and reads spread the value of an odd replica",
+          ("src/model/tie.rs", "if opponents(winner) == 0", "@ || PLANTED"),
+          ("src/model/tie.rs", "is_none_or(|held| *held == hash)", "@ || PLANTED")),
+]
+
+
+def build() -> tuple[Path, Path]:
+    """Returns the test program, and the directory of the programs with the faults."""
+    copy_tree()
+    plant(COPY, PLANTS)
+
+    options = ["--workspace", "--locked", "--target-dir", str(TARGET)]
+    subprocess.run(["cargo", "build", *options], cwd=COPY, check=True)
+    command = ["cargo", "test", *options, "--test", "world", "--no-run", "--message-format=json-render-diagnostics"]
+    messages = subprocess.check_output(command, cwd=COPY, text=True)
+    return Path(re.findall(r'"executable":"([^"]*/world-\w+)"', messages)[0]), TARGET / "debug"
+
+
+def failure(world: Path, keys: dict[str, str], seed: int, number: int) -> str | None:
+    """Runs one seed with one fault, or with none for 0. Returns the start of its failure."""
+    soak = "\n".join(f"{key}={value}" for key, value in {**keys, "seed": seed}.items())
+    env = {**os.environ, "TREFOIL_SOAK": soak, "PLANT": f"{number:02}"}
+    command = [str(world), "random_histories_keep_every_promise", "--nocapture"]
+    result = subprocess.run(command, cwd=ROOT / "server", env=env, capture_output=True, text=True, errors="replace")
+
+    if failed := re.search(rf"seed {seed} FAILED.*\n(.*\n.*)", result.stdout):
+        return failed[1].replace("\n", " ")[:300]
+    if f"seed {seed} passed" not in result.stdout:
+        sys.exit(f"seed {seed} did not run:\n{result.stdout}{result.stderr}")
+    return None
+
+
+def search(world: Path, keys: dict[str, str], wanted: set[int]) -> bool:
+    """Prints a line for each fault, and returns whether all were found."""
+    first = int(keys.get("first", 1))
+    seeds = [int(keys["seed"])] if "seed" in keys else list(range(first, first + int(keys.get("seeds", 100))))
+
+    found = 0
+    for number, what, _ in (entry for entry in PLANTS if entry[0] in wanted):
+        for seed in seeds.copy():
+            if (message := failure(world, keys, seed, number)) is None:
+                continue
+            if (unplanted := failure(world, keys, seed, 0)) is None:
+                print(f"{number:>2}  seed {seed}: {what}: {message}", flush=True)
+                found += 1
+                break
+            print(f"    seed {seed} also fails without a fault, and is skipped: {unplanted}", flush=True)
+            seeds.remove(seed)
+        else:
+            print(f"{number:>2}  not found in {len(seeds)} seeds: {what}", flush=True)
+    return found == len(wanted)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--apply", type=Path, metavar="TREE", help="only edit this copy of the repository")
+    parser.add_argument("--use", type=Path, nargs=2, metavar=("WORLD", "BINARIES"),
+                        help="do not build: use this test program, and the edited programs in this directory")
+    parser.add_argument("words", nargs="*", metavar="NUMBER|KEY=VALUE")
+    arguments = parser.parse_intermixed_args()
+    if arguments.apply:
+        return plant(arguments.apply, PLANTS)
+
+    known = {str(number) for number, _, _ in PLANTS}
+    wanted = {word for word in arguments.words if "=" not in word} or known
+    if wanted - known:
+        parser.error(f"unknown faults: {sorted(wanted - known)}")
+
+    world, binaries = arguments.use or build()
+    keys = dict(word.split("=", 1) for word in arguments.words if "=" in word)
+    keys["binaries"] = str(binaries.resolve())
+    sys.exit(0 if search(world.resolve(), keys, set(map(int, wanted))) else 1)
+
+
+if __name__ == "__main__":
+    main()
