@@ -144,7 +144,7 @@ async fn of_two_writes_with_one_timestamp_the_greater_wins_even_if_most_replicas
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rebuild_keeps_both_values_of_a_conflict_and_raises_the_alarm() {
-    let mut cluster = Cluster::start_with(1, fast()).await;
+    let mut cluster = Cluster::start_with(1, Settings { vnodes: 8, ..fast() }).await;
     plant(&cluster, 7, 0).await;
     cluster.door(3).flush(3).await;
 
@@ -187,7 +187,10 @@ async fn a_fill_brings_the_winner_of_a_real_tie_but_no_corrupted_value() {
     }
     for id in [1, 2] {
         cluster.terminate(id).await;
-        std::fs::remove_dir_all(cluster.node(id).data_directory().join("hints")).unwrap();
+        let hints = cluster.node(id).data_directory().join("hints");
+        if hints.exists() {
+            std::fs::remove_dir_all(hints).unwrap();
+        }
         cluster.start_one(id).await;
     }
 
