@@ -8,6 +8,7 @@ use trefoil_proto::v1::Consistency;
 use super::application::{Application, Query};
 use super::call::{Object, PAGE_ROWS};
 use super::route::{Protocol, Route};
+use super::workload::Request;
 use crate::cluster::{Cluster, Node};
 use crate::ledger::{Ledger, Presence, Read, Selection};
 use crate::tables::{Column, GROUPS, KEYSPACE, Part, Table};
@@ -61,6 +62,14 @@ async fn check_rows(application: &Application, table: &Table) {
         let route = Route::draw(cluster, &mut random, Some(key.partition)).expect("every node runs");
         read(application, &Route { protocol: Protocol::Grpc, ..route }, &query(Selection::SerialRow(key))).await;
     }
+
+    until(&format!("{} accepts writes", table.name), async || {
+        let number = application.ledger.unique_value();
+        let random = cluster.setup.swarm.random(&format!("request {number}"));
+        let request = Request { application, table, number, random, must_scan: false };
+        request.write_once(everywhere.clone()).await.ok_or("the trace has the error")
+    })
+    .await;
 
     until("open batches are replayed", async || {
         application.ledger.check_batches(&read(application, &everywhere, &query(Selection::Table)).await)

@@ -83,6 +83,12 @@ impl Request<'_> {
         self.read(selection, route).await
     }
 
+    /// Sends a plain write to a random row. Returns `None` unless it is acknowledged.
+    pub async fn write_once(mut self, route: Route) -> Option<()> {
+        let key = draw_key(&mut self.random);
+        self.write(Kind::Write, key, route).await
+    }
+
     async fn read(&mut self, selection: Selection, route: Route) -> Option<()> {
         let Request { application, table, .. } = *self;
         let has_view = application.ledger.has(&table.name, Part::View) == Presence::Must;

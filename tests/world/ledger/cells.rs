@@ -2,19 +2,19 @@
 
 use std::collections::BTreeSet;
 
-use super::book::{Book, WriteId};
+use super::book::{Book, Entry, WriteId};
 use super::contents;
 use super::request::{Action, Cell, Key, Read};
 use super::time::{SECOND_US, Span};
 use super::viewpoint::{Presence, Version, Viewpoint};
-use crate::tables::Column;
+use crate::tables::{Column, Table};
 
 /// The model of one row, for one read.
 pub(super) struct Cells<'a> {
     pub versions: Vec<Version<'a>>,
     /// The time of the read, with the errors of both clocks and the rounding of expiry times.
     expiry_clock: Span,
-    is_backdated: bool,
+    table: &'a Table,
 }
 
 impl<'a> Cells<'a> {
@@ -22,7 +22,7 @@ impl<'a> Cells<'a> {
         Cells {
             versions: contents::versions(book, Viewpoint::of_read(book, &read.table, read.span, read.replicas), key),
             expiry_clock: read.span.widened(2 * book.tolerance.clock_error_us + SECOND_US),
-            is_backdated: book.timelines[&read.table].table.timestamps.are_old(),
+            table: &book.timelines[&read.table].table,
         }
     }
 
@@ -91,7 +91,13 @@ impl<'a> Cells<'a> {
             let may_be_earlier = !version.entry.is_acknowledged() || !version.entry.span.precedes(tombstone.entry.span);
             may_be_earlier && self.may_be_tombstone(tombstone) && !hides(newer, tombstone)
         };
-        self.is_backdated && all.iter().any(may_have_purged)
+        self.may_be_backdated(version.entry) && all.iter().any(may_have_purged)
+    }
+
+    /// A client's timestamp also becomes backdated if its request is delayed beyond the lateness, which is 1 s or more.
+    fn may_be_backdated(&self, entry: &Entry) -> bool {
+        let is_delayed = self.table.accepts_any_timestamp && entry.span.to - entry.span.from > SECOND_US;
+        entry.write.timestamp.is_some() && (self.table.timestamps.are_old() || is_delayed)
     }
 }
 

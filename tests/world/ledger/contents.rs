@@ -57,8 +57,12 @@ pub(super) fn positions(book: &Book, entry: &Entry) -> Vec<usize> {
 
 /// Whether the row may hold parts of a write, or a tombstone that no client wrote.
 pub(super) fn is_unreliable(book: &Book, table: &str, key: Key) -> bool {
-    let is_lossy = |step: &Step| matches!(step.effect, Effect::AcceptLoss { .. });
-    book.family_steps(table).any(|step| is_lossy(step) || hides_later_writes(book, step, key))
+    has_accepted_loss(book, table) || book.family_steps(table).any(|step| hides_later_writes(book, step, key))
+}
+
+/// If so, data that a command has only covered with newer data can reappear.
+fn has_accepted_loss(book: &Book, table: &str) -> bool {
+    book.family_steps(table).any(|step| matches!(step.effect, Effect::AcceptLoss { .. }))
 }
 
 /// A rewind of partitions writes at the present time, so backdated writes lose to it ever after.
@@ -137,6 +141,10 @@ impl<'a> Replay<'a> {
             Effect::AcceptLoss { .. } => doubted(before),
             Effect::DropPart { .. } => self.limit_optional_column(before, Presence::Never),
             Effect::Restore { source, to, .. } => self.load(step, source, *to),
+            Effect::RewindPartitions { table, to, .. } if has_accepted_loss(self.book, table) => {
+                let loaded = self.load(step, table, *to);
+                loaded.into_iter().zip(before).map(|(loaded, covered)| loaded.max(covered.doubted())).collect()
+            }
             Effect::Rewind { table, to } | Effect::RewindPartitions { table, to, .. } => self.load(step, table, *to),
             Effect::Undo { table, removal, merge } => {
                 let old = self.load(step, table, Point::Before(*removal));
@@ -149,9 +157,10 @@ impl<'a> Replay<'a> {
                 let may_keep_row = is_rewound || undo.may_keep_row(&self.combine(&old, usize::MAX));
                 let old = if may_keep_row { doubted(&old) } else { old };
 
+                let is_lossy = has_accepted_loss(self.book, table);
                 let mut merged = before.to_vec();
                 for ((case, presence), old) in self.cases.iter().zip(&mut merged).zip(old) {
-                    if old > *presence && !undo.supersedes(case.entry, case.action) {
+                    if old > *presence && (is_lossy || !undo.supersedes(case.entry, case.action)) {
                         *presence = old;
                     }
                 }

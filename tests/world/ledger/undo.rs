@@ -20,8 +20,9 @@ impl Undo<'_> {
         self.live.iter().any(|live| {
             let mut others = old.iter().filter(|old| old.entry.id != live.entry.id);
             match self.merge {
-                Merge::All => false,
-                Merge::None => others.next().is_some(),
+                // A claim during any undo replaces the old row.
+                Merge::All if live.entry.write.condition != Some(Condition::NotExists) => false,
+                Merge::All | Merge::None => others.next().is_some(),
                 _ => others.any(|old| live.entry.write.condition.is_some() || !live.entry.beats(old.entry)),
             }
         })
