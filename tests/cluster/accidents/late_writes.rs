@@ -21,7 +21,7 @@ use crate::wait::until;
 
 /// Truncates a table whose row has this timestamp, and returns the command that undoes it.
 async fn truncated(stage: &Stage, timestamp: i64) -> String {
-    stage.execute("CREATE TABLE app.t (k int PRIMARY KEY)").await;
+    stage.execute("CREATE TABLE app.t (k int PRIMARY KEY) WITH lateness = 3600").await;
     stage.execute(&format!("INSERT INTO app.t (k) VALUES (1) USING TIMESTAMP {timestamp}")).await;
     stage.back_up().await;
     stage.execute("TRUNCATE app.t").await;
