@@ -236,8 +236,8 @@ PLANTS = [
         "!self.state.allows_backdated(table.id, stamp) && !crate::planted(40)")]),
     (41, "compaction ignores the purge gate", [(
         "src/store/horizon.rs",
-        "self.gate == Stamp::default() ||",
-        "crate::planted(41) || self.gate == Stamp::default() ||")]),
+        "self.gate == Stamp::default() || **through",
+        "crate::planted(41) || self.gate == Stamp::default() || **through")]),
     (42, "requests do not carry the suspension count", [(
         "src/metadata/suspension.rs",
         "u64::from(self.suspension_count(table)) << PLACEMENT_BITS",
@@ -273,10 +273,10 @@ PLANTS = [
         "Scope::Row(_) if crate::planted(204) => None,\n            Scope::Row(row) => self")]),
     (205, "deletion times are compared without the lateness, and before all replicas have the tombstone", [(
         "src/store/horizon.rs",
-        "        let is_everywhere =",
+        "        let is_everywhere = self",
         "        if crate::planted(205) && self.purge_by != PurgeBy::Timestamp {\n"
         "            return Some(Timestamp(i64::MAX));\n        }\n"
-        "        let is_everywhere =")]),
+        "        let is_everywhere = self")]),
     (206, "reads of a bounded table are not checked for a suspension, nor are fetched mutations", [(
         "src/requests/backdated.rs",
         "state.level() >= Level::THREE &&",
