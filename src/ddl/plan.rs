@@ -100,6 +100,10 @@ pub fn plan(statement: &Statement, state: &ClusterState, regions: &RegionMap, id
             Plan { entry: views::entry(state, change), notice: views::notice(state, change), ring_plan: None }
         }
     };
+    // The metadata log checks this only from level 4 on.
+    if let Some(Entry::AlterType(alter)) = &plan.entry {
+        metadata::keeps_view_filters(state, alter)?;
+    }
     if let Some(entry) = &plan.entry {
         state.require_level(entry.level(), &format!("{} ({})", statement.title(), feature(entry)))?;
     }

@@ -104,6 +104,7 @@ pub use roles::{Permission, Permit, Rights, RoleLife};
 pub use snapshot::{decode_table, encode_table};
 pub use suspension::{ReplicasMerged, SuspendedTable};
 pub use topology::{EndedPlan, Heir, Plan, PlanOutcome, PlanStart, Target, TopologyChange};
+pub(crate) use types::keeps_view_filters;
 #[doc(hidden)]
 pub use undo::UndoBegun;
 #[doc(hidden)]

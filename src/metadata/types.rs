@@ -101,6 +101,9 @@ impl ClusterState {
         if !ask.add.is_empty() {
             self.not_in_a_key(&known, &subject)?;
         }
+        if self.level() >= Level::FOUR {
+            keeps_view_filters(self, ask)?;
+        }
         validate::user_type(&subject, &definition)?;
         let others = self.types.values().filter(|other| !is_same(other, &known)).map(|other| UserType::clone(other));
         let types = resolved(others.chain([definition]).collect()).map_err(|unknown| {
@@ -219,6 +222,27 @@ impl ClusterState {
         }
         Ok(())
     }
+}
+
+/// Refuses to rename a field of a type that a view filters by: the filter is stored as text, which names the fields.
+pub(crate) fn keeps_view_filters(state: &ClusterState, ask: &AlterType) -> Refusable<()> {
+    let Some(known) = state.find_type(&ask.keyspace, &ask.name).ok().filter(|_| !ask.rename.is_empty()) else {
+        return Ok(());
+    };
+
+    for table in state.tables() {
+        for view in &table.options.views {
+            let filtered = view.conditions.iter().filter(|it| it.is_filter()).flat_map(|it| &it.columns);
+            if let Some(column) = filtered.filter_map(|name| table.column(name)).find(|it| holds(&it.ty, &known)) {
+                let explanation = format!(
+                    "cannot rename a field: view {}.{} filters column {} by this type; drop the view first",
+                    ask.keyspace, view.name, column.name
+                );
+                return Err(Refusal::new(Reason::InUse, subject(&ask.keyspace, &ask.name), explanation));
+            }
+        }
+    }
+    Ok(())
 }
 
 fn subject(keyspace: &str, name: &str) -> String {

@@ -209,3 +209,24 @@ fn a_view_over_large_rows_reads_about_as_many_rows_as_an_index() {
         }
     }
 }
+
+#[test]
+fn a_field_cannot_be_renamed_while_a_view_filters_by_its_type() {
+    let bench = &mut bench_with(
+        "CREATE TYPE point (x int, y int);
+         CREATE TABLE places (k int, p frozen<point>, PRIMARY KEY (k, p));
+         CREATE MATERIALIZED VIEW here AS SELECT * FROM places
+             WHERE k IS NOT NULL AND p = {x: 1, y: 2} PRIMARY KEY (p, k);
+         CREATE MATERIALIZED VIEW anywhere AS SELECT * FROM places
+             WHERE k = 7 AND p IS NOT NULL PRIMARY KEY (p, k)",
+    );
+    bench.run("INSERT INTO places (k, p) VALUES (7, {x: 1, y: 2})");
+
+    let error = bench.error("ALTER TYPE point RENAME x TO z");
+    assert!(error.message.contains("view ks.here filters column p"), "{error}");
+    assert_eq!(bench.rows("SELECT k FROM here"), ["7"]);
+
+    bench.run("DROP MATERIALIZED VIEW here");
+    bench.run("ALTER TYPE point RENAME x TO z");
+    assert_eq!(bench.rows("SELECT p.z FROM anywhere"), ["1"]);
+}
