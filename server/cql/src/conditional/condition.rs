@@ -185,7 +185,9 @@ fn part_of(ty: &Type, whole: &Bytes, part: &Part) -> Result<Option<Bytes>, Inval
         (Part::Element(wanted), Type::Map { key, .. }) => {
             let is_wanted =
                 |at: &usize| parts[*at].as_ref().is_some_and(|found| compare_numerically(key, found, wanted).is_eq());
-            (0..parts.len()).step_by(2).find(is_wanted).map(|at| at + 1)
+            // A map can have both 1.0 and 1.00 as keys.
+            let equal = (0..parts.len()).step_by(2).filter(is_wanted);
+            equal.min_by_key(|at| parts[*at].as_ref() != Some(wanted)).map(|at| at + 1)
         }
         (Part::Element(key), _) => index(key),
     };

@@ -203,3 +203,16 @@ fn a_batch_keeps_what_it_writes_into_a_range_that_it_deletes() {
         assert_eq!(bench.rows("SELECT c FROM t"), [c.to_string()]);
     }
 }
+
+#[test]
+fn a_condition_prefers_the_map_key_with_its_own_scale() {
+    let mut bench = Bench::new("CREATE TABLE t (k int PRIMARY KEY, m map<decimal, int>, v int)");
+    bench.run("INSERT INTO t (k, m) VALUES (1, {1.0: 1, 1.00: 2, 3.0: 3})");
+
+    for (condition, applied) in
+        [("m[1.0] = 1", "true"), ("m[1.00] = 2", "true"), ("m[1.00] = 1", "false"), ("m[3] = 3", "true")]
+    {
+        let rows = bench.rows(&format!("UPDATE t SET v = 1 WHERE k = 1 IF {condition}"));
+        assert!(rows[0].starts_with(applied), "{condition}: {rows:?}");
+    }
+}
