@@ -142,7 +142,7 @@ impl Page {
             Some(_) if page.nearest.is_some() => {
                 return Err(Error::invalid("a query with ANN OF has only one page, so it takes no paging state"));
             }
-            Some(state) => page.resume(PagingState::decode(state, select.fingerprint)?)?,
+            Some(state) => page.resume(select.decode_paging(state)?)?,
             None => Cursor::beginning_of(0),
         };
         let cursor = page.skip(select, cursor)?;
@@ -443,7 +443,7 @@ impl Page {
         Ok(Rows {
             columns: select.columns().clone(),
             values: std::mem::take(&mut self.values),
-            paging_state: next.map(|next| next.into_state(rows_left).encode(select.fingerprint)),
+            paging_state: next.map(|next| select.encode_paging(&next.into_state(rows_left))),
             warnings,
         })
     }

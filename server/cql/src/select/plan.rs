@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use trefoil::codec::varint::{put_bytes, put_varint};
+use trefoil::coordinator::PagingState;
 use trefoil::metadata::{ClusterState, Level};
 use trefoil::model::{ColumnId, ColumnKind, Direction, IndexKind, Table, Token, Type};
 
@@ -41,7 +43,10 @@ pub struct Select {
     /// Whether a filter can reject some rows of a partition and accept others.
     pub(super) filters_rows: bool,
     /// Identifies the statement in paging states.
-    pub(super) fingerprint: u64,
+    fingerprint: u64,
+    /// Whether its paging states also identify the key of its view, which may be created again with another one.
+    /// Releases before level 4 would refuse such states.
+    pages_by_view_key: bool,
 }
 
 /// Which rows make one row of the result.
@@ -110,6 +115,7 @@ impl Select {
             per_partition_limit: bind_limit(&tree.per_partition_limit, "[per_partition_limit]")?,
             filters_rows: filters_rows || nearest.is_some(),
             fingerprint: fingerprint(keyspace, &restrictions, order.direction),
+            pages_by_view_key: state.level() >= Level::FOUR,
             is_distinct: tree.distinct,
             ignores_analyzer,
             encoder: RowEncoder::new(&selection, &restrictions),
@@ -253,6 +259,21 @@ impl Select {
             return Vec::new();
         };
         vec![format!("{}.{}: {reason}", self.keyspace(), self.table().name)]
+    }
+
+    /// The paging state for the client.
+    pub(super) fn encode_paging(&self, state: &PagingState) -> Bytes {
+        state.encode(if self.pages_by_view_key { self.fingerprint_with_view_key() } else { self.fingerprint })
+    }
+
+    /// Reads a paging state of this statement, from any cluster level.
+    pub(super) fn decode_paging(&self, state: &Bytes) -> trefoil::Result<PagingState> {
+        PagingState::decode(state, self.fingerprint_with_view_key())
+            .or_else(|_| PagingState::decode(state, self.fingerprint))
+    }
+
+    fn fingerprint_with_view_key(&self) -> u64 {
+        self.fingerprint ^ self.base.as_ref().map_or(0, |base| base.source.key_hash())
     }
 }
 

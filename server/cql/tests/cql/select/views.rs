@@ -230,3 +230,23 @@ fn a_field_cannot_be_renamed_while_a_view_filters_by_its_type() {
     bench.run("ALTER TYPE point RENAME x TO z");
     assert_eq!(bench.rows("SELECT p.z FROM anywhere"), ["1"]);
 }
+
+#[test]
+fn a_paging_state_is_refused_once_its_view_has_another_key() {
+    const QUERY: &str = "SELECT c FROM mv WHERE v = 1";
+    let bench = &mut bench_with(BY_V);
+    bench.run("UPDATE t SET v = 1 WHERE k = 1 AND c IN (1, 2, 3, 4)");
+    let options = Options { page_size: Some(2), ..bench.options(Vec::new()) };
+    let first = page(bench, QUERY, options, false);
+
+    let mut resume_in = |view: &str| {
+        bench.run("DROP MATERIALIZED VIEW mv");
+        bench.run(view);
+        let options =
+            Options { page_size: Some(2), paging_state: first.paging_state.clone(), ..bench.options(Vec::new()) };
+        bench.execute(QUERY, options)
+    };
+    assert_eq!(lines(&resume_in(BY_V).unwrap().unwrap()), ["2", "1"]);
+    let error = resume_in(&BY_V.replace("DESC", "ASC")).unwrap_err();
+    assert!(error.message.contains("another request"), "{error}");
+}

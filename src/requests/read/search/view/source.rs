@@ -42,6 +42,12 @@ impl ViewSource {
         ViewSource { needed: (!others.is_empty()).then_some(needed), ..self }
     }
 
+    /// A hash of the view's key columns and their order.
+    #[doc(hidden)]
+    pub fn key_hash(&self) -> u64 {
+        self.keys.hash
+    }
+
     /// The values of the view's clustering columns in a row of a page.
     pub fn clustering_values(&self, partition: &PartitionKey, clustering: &ClusteringKey) -> Result<Vec<Bytes>> {
         self.keys.clustering_values(partition, clustering)
