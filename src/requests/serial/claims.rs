@@ -35,7 +35,7 @@ pub(super) fn replacing_old_rows(
     }
     let static_row = page.rows.first().and_then(|first| first.static_row.as_deref());
     let has_static_values = static_row.is_some_and(|row| row.is_visible_at(page.now_s));
-    if mutation.rows.is_empty() && mutation.static_row.is_some() && !has_static_values {
+    if mutation.static_row.is_some() && !has_static_values {
         builder.add_static(static_tombstones(table, deletion));
     }
     builder.add(mutation);

@@ -22,8 +22,7 @@ pub struct Claims {
 }
 
 impl Claims {
-    /// Counts the rows of a record as rows of `table`, if it commits a conditional write. Static columns count only if
-    /// the write has no other rows.
+    /// Counts the rows of a record as rows of `table`, if it commits a conditional write.
     pub fn add(&mut self, table: TableId, record: &CheckedRecord) -> Result<()> {
         let mutation = record.mutation()?;
         if let (RecordKind::Named(_), Some(oldest)) = (record.kind(), mutation.oldest()?) {
@@ -33,7 +32,7 @@ impl Claims {
             return Ok(());
         }
 
-        if mutation.rows.is_empty() && mutation.static_row.is_some() {
+        if mutation.static_row.is_some() {
             self.rows.insert((table, record.token(), hash(&[])));
         }
         for row in mutation.rows {

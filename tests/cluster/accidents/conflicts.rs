@@ -90,6 +90,7 @@ const IN_FILES: &str = "
     INSERT INTO app.t (k, s, z) VALUES (10, 1, 1) IF NOT EXISTS;
     INSERT INTO app.t (k, c, a, b) VALUES (12, 1, 1, 1);
     INSERT INTO app.t (k, s, z) VALUES (13, 1, 1);
+    UPDATE app.t SET s = 1, z = 1 WHERE k IN (16, 17, 18);
     INSERT INTO app.t (k, c, a) VALUES (14, 1, 1) AHEAD";
 
 const IN_LOGS: &str = "
@@ -110,11 +111,15 @@ const SINCE: &str = "
     UPDATE app.t SET a = 2 WHERE k IN (3, 4, 5, 6, 7) AND c = 1;
     UPDATE app.t SET s = 2 WHERE k = 9;
     INSERT INTO app.t (k, s) VALUES (10, 2) IF NOT EXISTS;
+    UPDATE app.t SET s = 2, a = 2 WHERE k = 16 AND c = 1 IF s = null;
     DELETE FROM app.t WHERE k = 11";
 
 /// After the comparison, and before the old rows are loaded.
 const DURING: &str = "
     INSERT INTO app.t (k, c, a) VALUES (12, 1, 2) IF NOT EXISTS;
+    UPDATE app.t SET s = 2, a = 2 WHERE k = 17 AND c = 1 IF s = null;
+    UPDATE app.t SET s = 3 WHERE k = 18;
+    INSERT INTO app.t (k, c, s) VALUES (18, 1, 2) IF NOT EXISTS;
     INSERT INTO app.t (k, s) VALUES (13, 2) IF NOT EXISTS";
 
 /// At the same time. Old values and deletions, in files and in logs, would override these.
@@ -172,17 +177,18 @@ async fn claims_and_later_writes_stay_and_are_listed_while_plain_updates_merge()
         updated(1), {"k": 1, "c": 2, "a": 1, "b": 1}, {"k": 2, "c": 1, "a": 2, "b": 1, "m": [1, 2], "s": 2, "z": 1},
         updated(3), updated(4), updated(5), {"k": 5, "c": 9, "a": 1}, updated(6), updated(7),
         {"k": 8, "c": 1, "m": [2]}, {"k": 9, "s": 2}, {"k": 10, "s": 2}, updated(12), {"k": 13, "s": 2},
-        {"k": 14, "c": 1, "a": 1},
+        {"k": 14, "c": 1, "a": 1}, {"k": 16, "c": 1, "a": 2, "s": 2}, {"k": 17, "c": 1, "a": 2, "s": 2},
+        {"k": 18, "c": 1, "s": 2, "z": 1},
     ]);
     assert_eq!(stage.rows("app.t").await, expected);
     assert_eq!(listed(&result, Some("timestamps")), [3, 4, 5, 6, 7, 8, 9, 11]);
-    assert_eq!(listed(&result, Some("conditional")), [1, 10]);
+    assert_eq!(listed(&result, Some("conditional")), [1, 10, 16]);
     assert_eq!(listed(&result, None), [2, 2]);
     assert_eq!(stage.through_origins(backup, "again").await, expected);
     stage.execute(&overridden[1]).await;
 
-    assert_eq!(listed(&operator.repeat(&format!("{undo} --plan --merge none")).await, Some("requested")), [1, 10]);
-    assert_eq!(listed(&operator.repeat(&format!("{undo} --plan --merge conditional")).await, None), [1, 10]);
+    assert_eq!(listed(&operator.repeat(&format!("{undo} --plan --merge none")).await, Some("requested")), [1, 10, 16]);
+    assert_eq!(listed(&operator.repeat(&format!("{undo} --plan --merge conditional")).await, None), [1, 10, 16]);
     operator.repeat(&format!("{run} --merge all")).await;
     assert_eq!(stage.rows("app.t").await[3], json!({"k": 3, "c": 1, "a": 1}));
 }
