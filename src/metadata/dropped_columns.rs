@@ -1,5 +1,5 @@
-//! The columns that were last dropped from each table. Only `DESCRIBE ... WITH INTERNALS` and `system_schema` use them:
-//! cells refer to columns by ID, so nothing needs a name or a time to stay dropped. Level 3.
+//! The columns that were last dropped from each table. They serve to describe it, and to match it with an earlier table
+//! of its name. Cells refer to columns by ID, so nothing needs a name or a time to stay dropped. Level 3.
 //!
 //! ```text
 //! section   tables varint | (keyspace varint | table text | columns varint | column ...) ...      ascending
@@ -13,7 +13,8 @@ use super::{ClusterState, Entry, Level};
 use crate::codec::types::{UserTypes, put_type, take_type};
 use crate::codec::varint::Reader;
 use crate::codec::wire::{Wire, wire_as, wire_struct};
-use crate::model::{AlterTable, ColumnKind, KeyspaceId, Table, Type};
+use crate::model::column_match::ColumnMatch;
+use crate::model::{AlterTable, Column, ColumnKind, KeyspaceId, Table, Type};
 use crate::{Error, Result};
 
 /// Most dropped columns that are remembered of one table.
@@ -87,6 +88,25 @@ impl ClusterState {
 
     fn has_table(&self, (keyspace, name): &(KeyspaceId, String)) -> bool {
         self.keyspace(*keyspace).is_some_and(|keyspace| self.table_named(&keyspace.name, name).is_some())
+    }
+}
+
+impl ColumnMatch {
+    /// As [`ColumnMatch::of`], for a `live` table of `state`. If the table was created again, a gap in its column IDs
+    /// may come from dropping another column than the one that `old` has there.
+    pub fn of_live(old: &Table, live: &Table, state: &ClusterState) -> std::result::Result<ColumnMatch, String> {
+        let dropped = state.dropped_columns(live);
+        let known = live.columns.len() + dropped.len();
+        let is_complete = state.next_column(live.id).is_some_and(|next| next.0 as usize == known + 1);
+        ColumnMatch::with_history(old, live, &|column| !is_complete || dropped.iter().any(|it| it.may_be(column)))
+    }
+}
+
+impl DroppedColumn {
+    fn may_be(&self, column: &Column) -> bool {
+        // A user-defined type may have gained fields before the drop.
+        let has_type = self.ty == column.ty || with_tuples(&column.ty) != column.ty;
+        has_type && self.name == column.name && self.is_static == (column.kind == ColumnKind::Static)
     }
 }
 

@@ -24,7 +24,7 @@ impl ClusterState {
         let keyspace = self.keyspace(live.keyspace).map_or("", |keyspace| keyspace.name.as_str());
         let subject = format!("table {keyspace}.{}", live.name);
         let source = Table { id: if is_ancestor { live.id } else { source.id }, ..source.clone() };
-        let matched = ColumnMatch::of(&source, live).map_err(|reason| {
+        let matched = ColumnMatch::of_live(&source, live, self).map_err(|reason| {
             let explanation = format!("{reason}; restore it under another name with `trefoil restore run --as`");
             Refusal::new(Reason::BadType, subject.as_str(), explanation)
         })?;

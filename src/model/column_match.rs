@@ -26,6 +26,15 @@ pub struct ColumnMatch {
 impl ColumnMatch {
     /// Fails if the rows of `old` cannot become rows of `new`.
     pub fn of(old: &Table, new: &Table) -> Result<ColumnMatch, String> {
+        ColumnMatch::with_history(old, new, &|_| true)
+    }
+
+    /// The same, given whether ALTER may have dropped a column of `old` from `new`.
+    pub(crate) fn with_history(
+        old: &Table,
+        new: &Table,
+        may_be_dropped: &dyn Fn(&Column) -> bool,
+    ) -> Result<ColumnMatch, String> {
         let mut ids = BTreeMap::new();
         if old.id == new.id {
             ids.extend(old.columns.iter().filter(|it| new.column_by_id(it.id).is_some()).map(|it| (it.id, it.id)));
@@ -33,7 +42,8 @@ impl ColumnMatch {
             let replaced = |difference: String| format!("the table was replaced by one {difference}");
             check_kind(old, new).map_err(replaced)?;
             for column in &old.columns {
-                ids.extend(successor(column, old, new).map_err(replaced)?.map(|id| (column.id, id)));
+                let later = successor(column, old, new, may_be_dropped(column)).map_err(replaced)?;
+                ids.extend(later.map(|id| (column.id, id)));
             }
         }
 
@@ -73,11 +83,11 @@ fn primary_key(table: &Table) -> Vec<&Column> {
 }
 
 /// The column of `new` that gets the values of `column`; `None` if it was dropped.
-fn successor(column: &Column, old: &Table, new: &Table) -> Result<Option<ColumnId>, String> {
+fn successor(column: &Column, old: &Table, new: &Table, may_be_dropped: bool) -> Result<Option<ColumnId>, String> {
     let is_vacant = new.column_by_id(column.id).is_none();
     match new.column(&column.name) {
         // Only ALTER leaves such a gap in the IDs: the column was dropped, and another one added under its name.
-        Some(other) if is_vacant && old.columns.iter().all(|it| it.id < other.id) => Ok(None),
+        Some(other) if may_be_dropped && is_vacant && old.columns.iter().all(|it| it.id < other.id) => Ok(None),
         Some(other) if is_same(column, other) => Ok(Some(other.id)),
         Some(other) => Err(format!("in which column {} has become {}", definition(column), definition(other))),
         None if is_vacant => Ok(None),

@@ -200,7 +200,7 @@ fn match_columns(
     live: &Table,
     here: &ClusterState,
 ) -> Result<(ColumnMatch, Option<Adaptation>), String> {
-    let matched = ColumnMatch::of(&old.table, live)?;
+    let matched = ColumnMatch::of_live(&old.table, live, here)?;
     let next_column = here.next_column(live.id).map_or(0, |column| column.0);
     // The live table never had this ID, so nobody has dropped the column on purpose.
     if let Some(lost) = old.table.columns.iter().find(|it| it.id.0 >= next_column && live.column(&it.name).is_none()) {

@@ -14,8 +14,8 @@ use crate::metadata::{
     ReplicasMerged, Rewind, RewoundTable, Right, TopologyChange, UndoNotice, Verdict, apply, birth_at,
 };
 use crate::model::{
-    ColumnDefinition, ColumnKind, CreateKeyspace, CreateTable, DropKeyspace, DropTable, NodeId, TableOptions,
-    Timestamp, TruncateTable, Vnode, VnodeBits,
+    AlterTable, ColumnDefinition, ColumnKind, CreateKeyspace, CreateTable, DropKeyspace, DropTable, NodeId,
+    TableOptions, Timestamp, TruncateTable, Vnode, VnodeBits,
 };
 use crate::ring::Zone;
 
@@ -225,6 +225,26 @@ fn columns_must_match_in_name_and_type_and_counters_are_not_merged() {
     let dropped = after(&counters, &[drop_table()]);
     let restoring = after(&dropped, &[entry(&planned(&counters, &dropped).unwrap())]);
     assert_eq!((restoring.restore_of(CREATED), restoring.is_undo(UNDO)), (Some(UNDO), false), "nothing to merge with");
+}
+
+fn alter() -> AlterTable {
+    AlterTable { keyspace: "ks".into(), name: "t".into(), ..AlterTable::default() }
+}
+
+#[test]
+fn a_column_that_corrects_a_recreated_table_gets_its_old_values() {
+    let before = after(&with_table(&[("name", Type::Text)]), &[Entry::LevelRaised(Level::FOUR)]);
+    let is_restored = |removal: &[Entry], wrong: &str| {
+        let add = vec![ColumnDefinition { name: "name".into(), ty: Type::Text, kind: ColumnKind::Regular }];
+        let drop = before.with_drop_time(Entry::AlterTable(AlterTable { drop: vec![wrong.into()], ..alter() }), 1);
+        let here = after(&after(&before, removal), &[drop, Entry::AlterTable(AlterTable { add, ..alter() })]);
+        let plan = planned(&before, &here).unwrap();
+        plan.warnings.is_empty() && plan.renumbered.contains_key(&LIVE)
+    };
+
+    assert!(is_restored(&[drop_table(), create(LIVE, &[("title", Type::Text)])], "title"));
+    assert!(is_restored(&[drop_table(), create(LIVE, &[("name", Type::Int)])], "name"));
+    assert!(!is_restored(&[truncate(LIVE)], "name"), "dropped on purpose");
 }
 
 #[test]
