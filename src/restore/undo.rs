@@ -33,6 +33,10 @@ pub struct UndoPlan {
     pub earliest: BTreeMap<TableId, Timestamp>,
     /// What does not come back.
     pub warnings: Vec<String>,
+    /// The lateness of each live table at the removal, in seconds.
+    old_lateness_s: BTreeMap<TableId, u32>,
+    /// Whether a later removal concerns the same data.
+    is_removed_again: bool,
 }
 
 impl UndoPlan {
@@ -45,6 +49,7 @@ impl UndoPlan {
     ) -> Result<UndoPlan, String> {
         let (mut merges, mut targets, mut renumbered) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         let (mut warnings, mut counter_tables) = (Vec::new(), Vec::new());
+        let mut old_lateness_s = BTreeMap::new();
         for old in std::mem::take(&mut restore.tables) {
             let name = format!("{}.{}", old.keyspace, old.table.name);
             let Some(live) = here.table_named(&old.keyspace, &old.table.name) else {
@@ -62,6 +67,7 @@ impl UndoPlan {
                 matched.dropped.iter().map(|it| format!("table {name}: column {it} was dropped, and stays so")),
             );
             renumbered.extend(adaptation.map(|adaptation| (live.id, adaptation)));
+            old_lateness_s.insert(live.id, old.table.options.lateness_s);
             merges.insert(live.id, live.version);
             targets.insert(old.table.id, live.id);
         }
@@ -74,7 +80,15 @@ impl UndoPlan {
             format!("{reason}, and is left as it is; {advice}")
         }));
         let begun = UndoBegun { restore, keyspace_options, merges, until, grants: Vec::new(), quotas: BTreeMap::new() };
-        Ok(UndoPlan { begun, targets, renumbered, earliest: BTreeMap::new(), warnings })
+        Ok(UndoPlan {
+            begun,
+            targets,
+            renumbered,
+            earliest: BTreeMap::new(),
+            warnings,
+            old_lateness_s,
+            is_removed_again: false,
+        })
     }
 
     /// Moves the tables that a merge would create into a restore of their own, which must begin first. The tables of a
@@ -151,12 +165,20 @@ impl UndoPlan {
             // The lateness counts from a tombstone's timestamp, which a client may set to before the removal.
             let earliest = self.earliest.get(&table.id).filter(|_| table.options.purge_by == PurgeBy::Timestamp);
             let since = earliest.map_or(removal.at.0, |earliest| earliest.0.min(removal.at.0));
-            let lateness_us = i64::from(here.lateness_at(table, now)) * 1_000_000;
+            let lateness_us = i64::from(self.lowest_lateness_s(table, removal, here, now)) * 1_000_000;
             removal.at < watermark && since.saturating_add(lateness_us) < watermark.0
         };
         let tables = self.begun.merges.keys().filter_map(|id| here.table(*id));
         let purged = tables.filter(|table| may_have_purged(table));
         purged.map(|table| format!("{}.{}", removal.keyspace, table.name)).collect()
+    }
+
+    /// A table that has got its rows from another ID since the `removal` does not know by which lateness that purged.
+    fn lowest_lateness_s(&self, table: &Table, removal: &Removal, here: &ClusterState, now: Stamp) -> u32 {
+        let mut later = here.rewinds().iter().filter(|(rewind, _)| rewind.began_at >= removal.at);
+        let is_rewound = later.any(|(rewind, _)| rewind.tables.iter().any(|it| it.new == table.id));
+        let old = self.old_lateness_s.get(&table.id).filter(|_| is_rewound || self.is_removed_again);
+        here.lateness_at(table, now).min(old.copied().unwrap_or(u32::MAX))
     }
 
     /// Whether [`UndoPlan::purged_tables`] depends on `earliest`.
@@ -175,7 +197,9 @@ impl UndoPlan {
     pub fn warn_of_later_removals(&mut self, removal: &Removal, events: &[ListedEvent]) {
         let later = events.iter().filter(|event| event.at > removal.at && event.id != removal.event);
         let later = later.filter_map(ListedEvent::removal);
-        self.warnings.extend(later.filter(|it| it.concerns((&removal.keyspace, &removal.table))).map(|it| {
+        let mut later = later.filter(|it| it.concerns((&removal.keyspace, &removal.table))).peekable();
+        self.is_removed_again = later.peek().is_some();
+        self.warnings.extend(later.map(|it| {
             format!(
                 "{it} followed at {}; unless it has been undone, the writes and deletions before it stay lost: run \
                  `trefoil undo {}` first",

@@ -287,6 +287,23 @@ fn tombstones_may_be_purged_after_the_lateness_and_the_purge_delay() {
 }
 
 #[test]
+fn a_higher_lateness_does_not_protect_the_tombstones_of_a_replaced_table() {
+    let before = with_table(&[]);
+    let truncated = after(&before, &[truncate(LIVE)]);
+    let removal = removal(&before, &truncated);
+    let mut raise = alter();
+    raise.set.lateness_s = Some(864_000);
+    let raised = after(&truncated, &[Entry::AlterTable(raise)]);
+
+    for since in [vec![rewind(&raised), Entry::Restored(REWIND)], vec![truncate(TableId(Uuid::from_u128(9)))]] {
+        let here = after(&raised, &since);
+        let mut plan = planned(&before, &here).unwrap();
+        plan.warn_of_later_removals(&removal, &listed(&raised, &here, Stamp(AT.0 + 1)));
+        assert_eq!(plan.purged_tables(&removal, &here, Stamp(AT.0 + 5_000 * SECOND), 600 * SECOND), ["ks.t"]);
+    }
+}
+
+#[test]
 fn the_lateness_does_not_protect_tombstones_with_early_timestamps() {
     let before = with_table(&[]);
     let here = after(&before, &[truncate(LIVE)]);
