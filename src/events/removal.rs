@@ -92,6 +92,11 @@ impl ListedEvent {
         Some(Removal { event: self.id.clone(), at: self.at, removed, keyspace, table, is_truncation })
     }
 
+    /// Whether this event records the start of a rewind of partitions of a table, given as `keyspace.name`.
+    pub(crate) fn rewinds_partitions_of(&self, table: &str) -> bool {
+        self.text.contains(&format!(": partitions of table {table} to ")) && self.text.contains("; undo with --at ")
+    }
+
     /// Whether this event records a call that may have caused the removal.
     fn commands(&self, removal: &Removal) -> bool {
         let Some((_, object)) = self.text.split_once(": ") else { return false };

@@ -207,6 +207,21 @@ impl UndoPlan {
             )
         }));
     }
+
+    /// Warns of each merged table whose partitions were rewound since the `removal`. That has deleted them whole.
+    pub fn warn_of_rewound_partitions(&mut self, removal: &Removal, events: &[ListedEvent], here: &ClusterState) {
+        for table in self.begun.merges.keys().filter_map(|id| here.table(*id)) {
+            let name = format!("{}.{}", removal.keyspace, table.name);
+            let rewind = events.iter().find(|event| event.at > removal.at && event.rewinds_partitions_of(&name));
+            self.warnings.extend(rewind.map(|event| {
+                format!(
+                    "partitions of {name} were rewound since (event {}), and get no old rows; read those with `trefoil \
+                     backup get --before-event {}`",
+                    event.id, removal.event
+                )
+            }));
+        }
+    }
 }
 
 /// No purge watermark will pass this if purging is stopped `now`.

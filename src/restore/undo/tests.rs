@@ -358,6 +358,19 @@ fn a_time_is_warned_of_only_shortly_after_a_removal_of_the_wanted_data() {
     assert_eq!(count(("ks", "t"), 0, &before), 0, "no node had applied it at that time");
 }
 
+#[test]
+fn partitions_that_were_rewound_since_the_removal_are_warned_of() {
+    let before = with_table(&[]);
+    let here = after(&before, &[truncate(LIVE)]);
+    for (table, after_us, count) in [("t", 1, 1), ("t", -1, 0), ("tt", 1, 0)] {
+        let text = format!("PartitionRewind/Run: partitions of table ks.{table} to {AT} (keys: 1); undo with --at 7");
+        let events = [ListedEvent { id: "e".into(), at: Stamp(AT.0 + after_us), text }];
+        let mut plan = planned(&before, &here).unwrap();
+        plan.warn_of_rewound_partitions(&removal(&before, &here), &events, &here);
+        assert_eq!(plan.warnings.len(), count, "{table} {after_us}");
+    }
+}
+
 const REWIND: Uuid = Uuid::from_u128(0xe1);
 
 /// Begins to rewind `ks.t`.

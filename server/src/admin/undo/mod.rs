@@ -115,6 +115,7 @@ impl Undoing<'_> {
             precondition(format!("{reason}; restore it beside the live table with `{restore}`"))
         })?;
         plan.warn_of_later_removals(&removal, &events);
+        plan.warn_of_rewound_partitions(&removal, &events, &state);
         add_rights(caller, &mut plan, &removal, (&source, &state));
 
         let mut creating = plan.take_created_tables(Uuid::new_v4());
