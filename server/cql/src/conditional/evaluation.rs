@@ -1,5 +1,7 @@
 //! Evaluates a program on the rows that its Paxos round has read.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use trefoil::model::value::validate;
 use trefoil::model::{Column, ColumnId, ColumnKind, Row, Table, collection};
@@ -28,9 +30,7 @@ pub fn decide(table: &TableView, program: &Bytes, page: &ResultPage) -> Result<O
         let ops = partition.edit(list, &mut budget)?.into_iter();
         changes.extend(ops.map(|op| update(&list.row, list.column, list.ttl_s, op)));
     }
-    for sum in &program.sums {
-        changes.extend(partition.add(sum, &mut budget)?.map(|op| update(&sum.row, sum.column, sum.ttl_s, op)));
-    }
+    changes.extend(partition.add_all(&program.sums, &mut budget)?);
     Ok(Some(changes))
 }
 
@@ -86,16 +86,32 @@ impl Partition<'_> {
         edited.finish(&column.ty)
     }
 
-    fn add(&self, sum: &Sum, budget: &mut Budget) -> Result<Option<CellOp>, Invalid> {
-        let column = column(self.table, sum.column)?;
-        let refusal = |reason: String| Invalid::new(reason).column(&column.name);
-        let addition = addition(&column.ty).ok_or_else(|| refusal(format!("+ is not defined for {}", column.ty)))?;
-        validate(&column.ty, &sum.operand)?;
-        let found = value(self.row_of(column, &sum.row)?, column, self.page.now_s)?;
-        budget.spend(found.as_ref().map_or(0, Bytes::len))?;
-        let result = addition.call(&[found, Some(sum.operand.clone())], 0).map_err(|error| refusal(error.message))?;
-        Ok(result.map(|result| CellOp::Set(Some(result))))
+    /// One change for each cell, with all its sums. Separate changes would share a timestamp, so only one would count.
+    fn add_all(&self, sums: &[Sum], budget: &mut Budget) -> Result<Vec<Change>, Invalid> {
+        let mut totals = BTreeMap::<_, (&Sum, Bytes)>::new();
+        for sum in sums {
+            let column = column(self.table, sum.column)?;
+            let row = (column.kind != ColumnKind::Static).then(|| row_key(self.table, &sum.row)).transpose()?;
+            let cell = (row, column.id);
+            let found = match totals.remove(&cell) {
+                Some((_, total)) => Some(total),
+                None => value(self.row_of(column, &sum.row)?, column, self.page.now_s)?,
+            };
+
+            budget.spend(found.as_ref().map_or(0, Bytes::len))?;
+            totals.extend(add(column, found, &sum.operand)?.map(|total| (cell, (sum, total))));
+        }
+
+        let set = |(sum, total): (&Sum, Bytes)| update(&sum.row, sum.column, sum.ttl_s, CellOp::Set(Some(total)));
+        Ok(totals.into_values().map(set).collect())
     }
+}
+
+fn add(column: &Column, found: Option<Bytes>, operand: &Bytes) -> Result<Option<Bytes>, Invalid> {
+    let refusal = |reason: String| Invalid::new(reason).column(&column.name);
+    let addition = addition(&column.ty).ok_or_else(|| refusal(format!("+ is not defined for {}", column.ty)))?;
+    validate(&column.ty, operand)?;
+    addition.call(&[found, Some(operand.clone())], 0).map_err(|error| refusal(error.message))
 }
 
 /// The bytes that a program has passed over.

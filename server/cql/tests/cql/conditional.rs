@@ -216,3 +216,17 @@ fn a_condition_prefers_the_map_key_with_its_own_scale() {
         assert!(rows[0].starts_with(applied), "{condition}: {rows:?}");
     }
 }
+
+#[test]
+fn all_additions_to_one_cell_count() {
+    let mut bench = Bench::new(SCHEMA);
+    bench.run("UPDATE t SET s = 100, v = 0 WHERE k = 1 AND c IN (1, 2)");
+
+    bench.run(
+        "BEGIN BATCH
+         UPDATE t SET s += -5, v += 2, v += 3 WHERE k = 1 AND c = 1 IF EXISTS;
+         UPDATE t SET s += -7, v += 7 WHERE k = 1 AND c = 2 IF EXISTS;
+         APPLY BATCH",
+    );
+    assert_eq!(bench.rows("SELECT s, v FROM t"), ["88, 5", "88, 7"]);
+}
