@@ -106,7 +106,7 @@ fn print_shrunk(failure: &Failure, launcher: &Launcher) {
     println!("shrunk to seed={} only={}", smallest.seed, smallest.on);
 }
 
-/// Checks that two runs of the first seed have the same trace. Its last line is a hash of the order of all threads.
+/// Checks that two runs of the first seed have the same events, and the same hash of the order of all threads.
 pub fn run_twice() {
     let options = Options::read();
     if options.is_real {
@@ -118,8 +118,13 @@ pub fn run_twice() {
     let [first, second] = [(); 2].map(|()| launcher.run(&swarm, sched_getcpu()));
     assert!(first.trace.contains("schedule: "), "the simulation did not end: {:?}", first.failure);
 
-    if let Some((one, other)) = first.trace.lines().zip(second.trace.lines()).find(|(one, other)| one != other) {
+    if let Some((one, other)) = events(&first.trace).zip(events(&second.trace)).find(|(one, other)| one != other) {
         let directories = [first.directory.keep(), second.directory.keep()];
         panic!("two runs of seed {} differ, see {directories:?}:\n{one}\n{other}", swarm.seed);
     }
+}
+
+/// Omits the output of commands, which can show the host's free disk space.
+fn events(trace: &str) -> impl Iterator<Item = &str> {
+    trace.lines().filter(|line| [" client: ", " fault: ", " $ ", "schedule: "].iter().any(|mark| line.contains(mark)))
 }
