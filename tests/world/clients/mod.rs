@@ -45,6 +45,7 @@ pub fn new_ledger(swarm: &Swarm) -> Ledger {
     Ledger::new(Tolerance {
         clock_error_us: if any(&[Switch::ClockStep]) { SECOND_US } else { SECOND_US / 10 },
         delay_us: 60 * SECOND_US,
+        has_old_level: swarm.is_on(Switch::LevelRise),
         loses_replicas: any(&[Switch::DamagedFile, Switch::RevertedDisk, Switch::Replacement]),
     })
 }

@@ -150,7 +150,13 @@ impl<'a> Replay<'a> {
                 let old = self.load(step, table, Point::Before(*removal));
                 let steps = &self.book.timelines[table].steps[..index];
                 let since = &steps[steps.partition_point(|step| step.command < *removal)..];
-                let undo = Undo { removal: &since[0], step, merge: *merge, live: self.combine(before, index) };
+                let undo = Undo {
+                    removal: &since[0],
+                    step,
+                    merge: *merge,
+                    has_old_level: self.book.tolerance.has_old_level,
+                    live: self.combine(before, index),
+                };
 
                 // A rewind of the partition counts as a later deletion, if it has written anything.
                 let is_rewound = self.book.family_steps(table).any(|step| rewinds_partition(step, self.key));

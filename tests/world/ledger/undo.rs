@@ -10,6 +10,8 @@ pub(super) struct Undo<'a> {
     pub removal: &'a Step,
     pub step: &'a Step,
     pub merge: Merge,
+    /// If so, it does not protect the claims that are made while it runs.
+    pub has_old_level: bool,
     /// The row before the undo, with the writes that overlap it.
     pub live: Vec<Version<'a>>,
 }
@@ -38,8 +40,10 @@ impl Undo<'_> {
                 Some(cell) => live.action.covers(cell),
                 None => old.beats(live.entry) && self.would_hide(action, live),
             };
-            let overrides = collides && live.entry.span.precedes(self.step.span);
-            let mixes_claims = value.is_some() && live.entry.write.condition == Some(Condition::NotExists);
+            let is_compared = live.entry.span.precedes(self.step.span);
+            let overrides = collides && is_compared;
+            let is_claim = live.entry.write.condition == Some(Condition::NotExists);
+            let mixes_claims = value.is_some() && is_claim && (is_compared || !self.has_old_level);
 
             match self.merge {
                 Merge::All => false,
