@@ -162,7 +162,7 @@ impl Table {
         table.purges_by_deletion_time = has(Switch::PurgeByDeletionTime);
         table.accepts_any_timestamp = has(Switch::AnyTimestamps) || table.purges_by_deletion_time;
         if has(Switch::ClientTimestamps) {
-            let kinds = [Timestamps::Driver, Timestamps::Backdated, Timestamps::Milliseconds];
+            let kinds = [Timestamps::Driver, Timestamps::Backdated, Timestamps::Milliseconds, Timestamps::Milliseconds];
             let kinds = if table.accepts_any_timestamp { &kinds[..] } else { &kinds[..1] };
             table.timestamps = *kinds.choose(&mut random("timestamps")).unwrap();
         }

@@ -64,10 +64,7 @@ async fn check_rows(application: &Application, table: &Table) {
     }
 
     until(&format!("{} accepts writes", table.name), async || {
-        let number = application.ledger.unique_value();
-        let random = cluster.setup.swarm.random(&format!("request {number}"));
-        let request = Request { application, table, number, random, must_scan: false };
-        request.write_once(everywhere.clone()).await.ok_or("the trace has the error")
+        Request::new(application, table).write_once(everywhere.clone()).await.ok_or("the trace has the error")
     })
     .await;
 

@@ -25,6 +25,7 @@ use self::workload::Request;
 use crate::cluster::Cluster;
 use crate::ledger::{Ledger, SECOND_US, Tolerance};
 use crate::swarm::{Swarm, Switch};
+use crate::tables::Table;
 use crate::trace::trace;
 
 /// The longest pause between two requests, in milliseconds.
@@ -34,8 +35,12 @@ const PAUSE_MAX_MS: u64 = 1_500;
 const BURST_PAUSE_MAX_MS: u64 = 80;
 
 /// The pauses double after each such number of requests, which bounds the cost of a long history.
-const SLOWDOWN_REQUESTS: i64 = 500;
-const DOUBLINGS_MAX: i64 = 3;
+const SLOWDOWN_REQUESTS: usize = 500;
+const DOUBLINGS_MAX: usize = 3;
+
+/// A race has so many writers, each with so many writes. That outlasts the round trips of a schema change.
+const RACERS: usize = 3;
+const RACE_WRITES: usize = 8;
 
 const IN_FLIGHT_MAX: usize = 32;
 
@@ -58,6 +63,8 @@ pub struct Clients {
 #[derive(Default)]
 struct Pace {
     mode: Mutex<Mode>,
+    /// The table of a race that has not begun.
+    race: Mutex<Option<String>>,
     changed: tokio::sync::Notify,
 }
 
@@ -84,6 +91,12 @@ impl Clients {
         self.switch_to(Mode::Burst { table: table.to_owned(), until: Instant::now() + duration });
     }
 
+    /// Writes to a table without any pause, so that writes are in flight when a command that starts now removes it.
+    pub fn race(&self, table: &str) {
+        *self.pace.race.lock() = Some(table.to_owned());
+        self.pace.changed.notify_one();
+    }
+
     /// Returns when every request has ended.
     pub async fn stop(&self) {
         self.switch_to(Mode::Stopped);
@@ -100,7 +113,7 @@ impl Clients {
 /// Starts requests without waiting for answers, so that one hung node does not stop the load on the others.
 async fn run(mut application: Arc<Application>, pace: Arc<Pace>) {
     let cluster = application.cluster.clone();
-    let swarm = &cluster.setup.swarm;
+    let mut random = cluster.setup.swarm.random("clients");
     let mut requests = JoinSet::new();
     let mut results = Vec::new();
     let mut starts_burst = false;
@@ -113,6 +126,15 @@ async fn run(mut application: Arc<Application>, pace: Arc<Pace>) {
         }
 
         let mut tables = application.ledger.tables();
+        if let Some(name) = pace.race.lock().take()
+            && let Some(table) = tables.iter().find(|table| table.name == name)
+        {
+            starts_burst = false;
+            for _ in 0..RACERS {
+                requests.spawn(race(application.clone(), table.clone()));
+            }
+        }
+
         let pause_max_ms = match &*pace.mode.lock() {
             Mode::Stopped => break,
             Mode::Burst { table, until } if Instant::now() < *until => {
@@ -122,11 +144,8 @@ async fn run(mut application: Arc<Application>, pace: Arc<Pace>) {
             Mode::Burst { .. } | Mode::Steady => PAUSE_MAX_MS,
         };
 
-        let number = application.ledger.unique_value();
-        let mut random = swarm.random(&format!("request {number}"));
-
         // Requests come in clumps, so that they overlap even at a low rate.
-        let pause_max_ms = pause_max_ms << (number / SLOWDOWN_REQUESTS).min(DOUBLINGS_MAX);
+        let pause_max_ms = pause_max_ms << (results.len() / SLOWDOWN_REQUESTS).min(DOUBLINGS_MAX);
         let pause =
             Duration::from_millis(if random.random_ratio(1, 3) { random.random_range(1..=pause_max_ms) } else { 0 });
 
@@ -134,9 +153,9 @@ async fn run(mut application: Arc<Application>, pace: Arc<Pace>) {
         if let Some(table) = tables.choose(&mut random).filter(|_| requests.len() < IN_FLIGHT_MAX).cloned() {
             let application = application.clone();
             requests.spawn(async move {
-                Request { application: &application, table: &table, number, random, must_scan: starts_burst }
-                    .run()
-                    .await
+                // A scan checks all that a command has done, before the next command covers it up.
+                let request = Request::new(&application, &table);
+                if starts_burst { request.scan().await } else { request.run().await }
             });
         }
         starts_burst = tokio::time::timeout(pause, pace.changed.notified()).await.is_ok();
@@ -144,4 +163,12 @@ async fn run(mut application: Arc<Application>, pace: Arc<Pace>) {
 
     results.extend(requests.join_all().await);
     trace!("clients: {} of {} requests succeeded", results.iter().flatten().count(), results.len());
+}
+
+async fn race(application: Arc<Application>, table: Table) -> Option<()> {
+    let mut result = None;
+    for _ in 0..RACE_WRITES {
+        result = Request::new(&application, &table).write_cold_row().await.or(result);
+    }
+    result
 }

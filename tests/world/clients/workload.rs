@@ -35,17 +35,44 @@ enum Kind {
 }
 
 pub struct Request<'a> {
-    pub application: &'a Application,
-    pub table: &'a Table,
+    application: &'a Application,
+    table: &'a Table,
     /// Unique within a history.
-    pub number: i64,
-    pub random: Random,
-    /// A scan checks all that a command has done, before the next command covers it up.
-    pub must_scan: bool,
+    number: i64,
+    random: Random,
 }
 
-impl Request<'_> {
-    /// Returns `None` unless the request has succeeded.
+/// Each way to send it returns `None` unless it has succeeded.
+impl<'a> Request<'a> {
+    pub fn new(application: &'a Application, table: &'a Table) -> Request<'a> {
+        let number = application.ledger.unique_value();
+        Request {
+            application,
+            table,
+            number,
+            random: application.cluster.setup.swarm.random(&format!("request {number}")),
+        }
+    }
+
+    pub async fn scan(mut self) -> Option<()> {
+        let route = Route::draw(&self.application.cluster, &mut self.random, None)?;
+        self.read(Selection::Table, route).await
+    }
+
+    /// Writes a row that is rarely written, with a condition if possible.
+    pub async fn write_cold_row(mut self) -> Option<()> {
+        let cluster = &self.application.cluster;
+        let is_serial = cluster.setup.swarm.is_on(Switch::ConditionalWrites) && !self.table.is_counter;
+        let (kind, offset) =
+            if is_serial { (Kind::ConditionalWrite, FIRST_CONDITIONAL_PARTITION) } else { (Kind::Write, 0) };
+
+        let key =
+            Key { partition: self.random.random_range(COLD_PARTITIONS) + offset, row: self.random.random_range(ROWS) };
+        let route = Route::draw(cluster, &mut self.random, is_serial.then_some(key.partition))?;
+        self.write(kind, key, route).await
+    }
+
+    /// Sends any kind of request.
     pub async fn run(mut self) -> Option<()> {
         let is_on = |switch| self.application.cluster.setup.swarm.is_on(switch);
         let has_conditions = is_on(Switch::ConditionalWrites) && !self.table.is_counter;
@@ -59,7 +86,6 @@ impl Request<'_> {
             (Kind::Scan, 1),
         ];
         let kind = weights.choose_weighted(&mut self.random, |(_, weight)| *weight).unwrap().0;
-        let kind = if self.must_scan { Kind::Scan } else { kind };
 
         let is_serial = matches!(kind, Kind::ConditionalWrite | Kind::SerialRead);
         let mut key = draw_key(&mut self.random);
@@ -83,7 +109,7 @@ impl Request<'_> {
         self.read(selection, route).await
     }
 
-    /// Sends a plain write to a random row. Returns `None` unless it is acknowledged.
+    /// Sends a plain write to a random row.
     pub async fn write_once(mut self, route: Route) -> Option<()> {
         let key = draw_key(&mut self.random);
         self.write(Kind::Write, key, route).await

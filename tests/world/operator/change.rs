@@ -54,6 +54,9 @@ impl<'a> Pending<'a> {
         burst(operator, effects);
         operator.cluster.before_command.notify_waiters();
         operator.pause_ms(100..300).await;
+        if let Some(Effect::Truncate { table } | Effect::Drop { table }) = effects.first() {
+            operator.clients.race(table);
+        }
 
         Pending { ledger: operator.ledger, command: operator.ledger.begin(effects.to_vec()), outcome: Ledger::unknown }
     }
