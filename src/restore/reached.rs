@@ -168,6 +168,12 @@ impl Reached {
         latest.unwrap_or_default().max(self.manifest.cut)
     }
 
+    /// An earlier time to try, if the logs do not reach the one that they were read for. [`Reached::latest`] judges by
+    /// the newest metadata that was read, so it overlooks a keyspace that was dropped after the time that it returns.
+    pub fn step_back(&self) -> Option<Stamp> {
+        self.check_complete().is_err().then(|| self.latest()).filter(|latest| *latest < self.at)
+    }
+
     /// Fails unless the logs of a quorum of every vnode reach the point in time. The error says how far they do reach.
     pub fn check_complete(&self) -> Result<(), String> {
         self.check_required_regions()?;

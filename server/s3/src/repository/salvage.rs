@@ -30,10 +30,15 @@ impl Repository {
         let repository = self.summarizing();
         let base = repository.base(wanted, When::Latest, backup).await?;
         // The ID may not have existed yet at the consistent time. All of its data is then salvaged.
-        let (backup, at, scope) = (base.manifest.backup, base.latest(), base.scope);
+        let (backup, mut at, scope) = (base.manifest.backup, base.latest(), base.scope);
         drop(base);
-        let mut reached = repository.reach(backup, Some(at)).await?;
-        reached.scope = scope;
+        let reached = loop {
+            let mut reached = repository.reach(backup, Some(at)).await?;
+            reached.scope = scope;
+            let Some(earlier) = reached.step_back() else { break reached };
+            at = earlier;
+        };
+
         let mut starts = Vec::new();
         for log in &reached.logs {
             starts.push((

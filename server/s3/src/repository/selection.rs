@@ -68,8 +68,14 @@ impl Repository {
         let base = self.summarizing().base(wanted, when, backup).await?;
         let keyspaces = base.keyspaces(base.scope);
         let writes = self.archived_writes(&base, &keyspaces).await?;
+
         // Names may have meant something else then.
-        let mut moment = self.complete_moment(self.base(wanted, When::At(base.latest()), backup).await?).await?;
+        let mut reached = self.base(wanted, When::At(base.latest()), backup).await?;
+        while let Some(earlier) = reached.step_back() {
+            reached = self.base(wanted, When::At(earlier), backup).await?;
+        }
+
+        let mut moment = self.complete_moment(reached).await?;
         moment.ends = Some(ArchiveEnds { keyspaces, writes, is_chosen: !self.required.named().is_empty() });
         moment.left_out(moment.at)?;
         Ok(moment)

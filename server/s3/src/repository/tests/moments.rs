@@ -1,5 +1,7 @@
 //! A table as of any moment: from which backup and which copies it is read, and what is refused.
 
+use trefoil::model::DropKeyspace;
+
 use super::*;
 
 #[test]
@@ -68,6 +70,29 @@ fn a_time_that_is_not_archived_yet_is_refused_with_the_time_that_is() {
         moment(When::At(at)).unwrap_err().reason,
         format!("the archive reaches {latest}, not {at} (waiting for n1, n2, n3); {advice}")
     );
+}
+
+#[test]
+fn a_keyspace_that_is_dropped_at_the_end_of_one_log_still_limits_the_latest_time() {
+    let world = world(3, 120);
+    let latest = || world.runtime.block_on(world.repository.moment_of(&Wanted::All, When::Latest, None)).unwrap().at;
+    let last = |node| world.keys().into_iter().rfind(|key| key.starts_with(&layout::log_of(NodeId(node)))).unwrap();
+    world.spoil(&last(2), |_| None);
+    world.spoil(&last(3), |_| None);
+    let reached_by_quorum = latest();
+
+    let entry = Entry::DropKeyspace(DropKeyspace { name: "ks".to_owned(), if_exists: false });
+    let (dropped, verdict) = apply(&state(), Epoch { generation: 0, index: 4 }, &entry);
+    verdict.unwrap();
+    let key = last(1);
+    world.spoil(&key, |bytes| {
+        let mut piece = Piece::decode(&key, &bytes.into()).unwrap();
+        piece.head.states = vec![StateAt { applied_at: Stamp(piece.head.told.0 + 1), state: dropped.encode().into() }];
+        Some(piece.encode().to_vec())
+    });
+
+    assert_eq!(latest(), reached_by_quorum);
+    assert_eq!(world.runtime.block_on(world.repository.salvage(&Wanted::All, None)).unwrap().at, reached_by_quorum);
 }
 
 /// A restore waits for each question in turn, and a listing is the slowest of them.
