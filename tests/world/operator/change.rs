@@ -16,7 +16,7 @@ use crate::trace::trace;
 use crate::wait::PATIENCE;
 
 /// After this time the operator interrupts a command, and looks at what it has done.
-const WAIT_MAX: Duration = Duration::from_secs(90);
+const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// How long the clients concentrate on a table before and after its change.
 pub const BURST: Duration = Duration::from_millis(700);

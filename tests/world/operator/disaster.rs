@@ -9,7 +9,7 @@ use super::change::Change;
 use super::inquiry::{self, Evidence};
 use super::refusals::RECOVERY;
 use super::restore::{self, Target};
-use super::{Operator, Shift, backups, schema};
+use super::{Operator, Shift, backups, schema, shift};
 use crate::ledger::{Effect, Presence, now_us};
 use crate::swarm::Switch;
 use crate::tables::KEYSPACE;
@@ -25,6 +25,8 @@ pub async fn work_until_disaster(operator: &Operator<'_>, length: Duration) {
     let shift = Shift::default();
     let work = async {
         shift.work(operator).await;
+        // The end of the archive is most intricate right after a command.
+        shift::change_table(operator).await;
         operator.pause_ms(0..10_000).await;
     };
     let mut first_loss = None;
@@ -34,10 +36,10 @@ pub async fn work_until_disaster(operator: &Operator<'_>, length: Duration) {
             let spare_copy = operator.cluster.spare_copy().await;
             first_loss = Some((spare_copy, operator.cluster.incidents.begin(Switch::ClusterLoss)));
             destroy_a_node(operator);
-            operator.pause_ms(10_000..30_000).await;
+            operator.pause_ms(3_000..15_000).await;
         }
         shift.end();
-        operator.pause_ms(0..20_000).await;
+        operator.pause_ms(0..40_000).await;
     };
     tokio::select! {
         biased;
@@ -51,13 +53,13 @@ pub async fn work_until_disaster(operator: &Operator<'_>, length: Duration) {
     let calm = operator.faults.calm().await;
     found_anew(operator).await;
 
-    if !operator.one_in(3) {
+    if operator.one_in(2) {
         drop(calm);
         return recover(operator, loss).await;
     }
 
     // The new cluster is lost too, as soon as its archive must have the restore. A dead node delays its first backup.
-    let incident = operator.one_in(2).then(|| {
+    let incident = (!operator.one_in(4)).then(|| {
         destroy_a_node(operator);
         operator.cluster.incidents.begin(Switch::ClusterLoss)
     });

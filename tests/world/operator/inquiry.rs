@@ -15,7 +15,7 @@ use crate::wait::until;
 const CALL_LIFETIME: Duration = Duration::from_secs(12);
 
 /// The nodes repair a damaged object within this time, if they can.
-const OBJECT_REPAIR: Duration = Duration::from_secs(60);
+const OBJECT_REPAIR: Duration = Duration::from_secs(40);
 
 /// Where a command leaves its trace.
 pub enum Evidence {
@@ -61,7 +61,8 @@ pub fn attribute_load(operator: &Operator, result: &Json) -> Option<String> {
 
 /// Suspends the faults meanwhile: a call may be waiting in a paused node or on a cut link, and act much later.
 pub async fn find_out(operator: &Operator<'_>, command: &str, evidence: &Evidence) -> Finding {
-    let _calm = operator.faults.calm().await;
+    // A calm waits for rebuilds, and these may wait for a stalled load.
+    let (_calm, ()) = tokio::join!(operator.faults.calm(), await_loads(operator, evidence));
     sleep(CALL_LIFETIME).await;
     agree_on_metadata(operator).await;
 

@@ -29,7 +29,7 @@ pub async fn repair(operator: &Operator<'_>) {
 
     operator.cluster.before_command.notify_waiters();
     let reply = terminal::run(operator, &command).await;
-    if reply.lines.is_empty() {
+    if reply.lines.is_empty() && !reply.fails_with("there is no table to repair") {
         refusals::judge(operator, &reply);
     }
 

@@ -54,6 +54,10 @@ pub fn judge(operator: &Operator, reply: &Reply) -> Failure {
         return Failure::Temporary;
     }
 
+    if reply.fails_with("log chunk is corrupt") && operator.ever_had(&[Switch::DamagedObject]) {
+        return Failure::NeedsBackup;
+    }
+
     // A node that joins or retires is briefly unreachable.
     let since = reply.began.saturating_sub(RECOVERY);
     let is_explained =

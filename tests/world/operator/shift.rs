@@ -92,7 +92,7 @@ async fn maintain(operator: &Operator<'_>, operation: Switch) {
 }
 
 /// Runs one of the operations that are possible on a random idle table.
-async fn change_table(operator: &Operator<'_>) {
+pub async fn change_table(operator: &Operator<'_>) {
     let mut idle = operator.catalog.lock_idle();
     idle.shuffle(&mut operator.random.borrow_mut());
     if operator.one_in(2) {
