@@ -55,24 +55,9 @@ pub(super) fn positions(book: &Book, entry: &Entry) -> Vec<usize> {
     positions
 }
 
-/// Whether the row may hold parts of a write, or a tombstone that no client wrote.
-pub(super) fn is_unreliable(book: &Book, table: &str, key: Key) -> bool {
-    has_accepted_loss(book, table) || book.family_steps(table).any(|step| hides_later_writes(book, step, key))
-}
-
-/// If so, data that a command has only covered with newer data can reappear.
-fn has_accepted_loss(book: &Book, table: &str) -> bool {
+/// If so, rows may hold parts of a write, and data that a command has only covered with newer data can reappear.
+pub(super) fn has_accepted_loss(book: &Book, table: &str) -> bool {
     book.family_steps(table).any(|step| matches!(step.effect, Effect::AcceptLoss { .. }))
-}
-
-/// A rewind of partitions writes at the present time, so backdated writes lose to it ever after.
-fn hides_later_writes(book: &Book, step: &Step, key: Key) -> bool {
-    rewinds_partition(step, key)
-        && match book.timelines[step.effect.table()].table.timestamps {
-            Timestamps::Backdated => true,
-            Timestamps::Milliseconds => !step.is_done,
-            Timestamps::Server | Timestamps::Driver => false,
-        }
 }
 
 fn rewinds_partition(step: &Step, key: Key) -> bool {
@@ -127,10 +112,6 @@ impl<'a> Replay<'a> {
                 }
             }
         }
-
-        if self.book.family_steps(viewpoint.table).any(|step| hides_later_writes(self.book, step, self.key)) {
-            return doubted(&state);
-        }
         state
     }
 
@@ -141,6 +122,12 @@ impl<'a> Replay<'a> {
             Effect::AcceptLoss { .. } => doubted(before),
             Effect::DropPart { .. } => self.limit_optional_column(before, Presence::Never),
             Effect::Restore { source, to, .. } => self.load(step, source, *to),
+            // A partition that shows the same rows is not written. Its tombstones stay, and hide backdated writes.
+            Effect::RewindPartitions { table, to, .. }
+                if self.book.timelines[table].table.timestamps == Timestamps::Backdated =>
+            {
+                self.load(step, table, *to).into_iter().zip(before).map(|(loaded, live)| loaded.or(*live)).collect()
+            }
             Effect::RewindPartitions { table, to, .. } if has_accepted_loss(self.book, table) => {
                 let loaded = self.load(step, table, *to);
                 loaded.into_iter().zip(before).map(|(loaded, covered)| loaded.max(covered.doubted())).collect()

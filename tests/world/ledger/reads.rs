@@ -42,7 +42,7 @@ impl Reads {
             let doubtful = row.cells.doubtful_writes();
             writes.retain(|write| doubtful.contains(write));
             self.shown.extend(&writes);
-            if doubtful.is_empty() || contents::is_unreliable(book, &read.table, key) {
+            if doubtful.is_empty() || contents::has_accepted_loss(book, &read.table) {
                 continue;
             }
 
@@ -64,8 +64,10 @@ impl Reads {
 
 /// Checks that a scan which shows part of a batch shows all of it. That holds once open batches have been replayed.
 pub(super) fn check_batches(book: &Book, scan: &Read) -> Result<(), Violation> {
-    let keys = book.keys(&scan.table).filter(|key| !contents::is_unreliable(book, &scan.table, *key));
-    let mut rows: Vec<RowCheck<'_>> = keys.map(|key| RowCheck::new(book, scan, key)).collect();
+    if contents::has_accepted_loss(book, &scan.table) {
+        return Ok(());
+    }
+    let mut rows: Vec<RowCheck<'_>> = book.keys(&scan.table).map(|key| RowCheck::new(book, scan, key)).collect();
 
     let mut shown = BTreeSet::new();
     for row in &rows {
