@@ -97,10 +97,16 @@ impl RewriteClock {
     }
 
     /// Why later writes may lose in a table that takes backdated ones, if so. A partition without an `old` version
-    /// shows only the unit of the mistake, which may not be that of the application.
-    pub fn doubt_if_backdated(self, old: WriteTimes) -> Option<String> {
-        (old.0.is_none() && !self.is_in_milliseconds)
-            .then(|| "its timestamps are microseconds, but the table also gets much older ones".to_owned())
+    /// shows only the unit of the mistake, which may not be that of the application. One without any write from
+    /// about the time `at` or later shows no sign that its writer follows the clock.
+    pub fn doubt_if_backdated(self, old: WriteTimes, at: Stamp) -> Option<String> {
+        if old.0.is_none() && !self.is_in_milliseconds {
+            return Some("its timestamps are microseconds, but the table also gets much older ones".to_owned());
+        }
+
+        let newest = Stamp(self.newest.max(old.newest())?.0);
+        (!self.is_in_milliseconds && newest.0 < at.0.saturating_sub(LAG_MAX_US))
+            .then(|| format!("its newest write is dated {newest}, and the table gets backdated writes"))
     }
 
     /// The time of the partition's newest write, if that is too far ahead to wait for.
@@ -149,6 +155,20 @@ mod tests {
             assert_eq!(deletion(&[before - 1, before], &[before]), Some(expected), "the tombstone is purged");
             assert_eq!(deletion(&[before], &[(NOW + DAY) / unit]), None);
         }
+    }
+
+    #[test]
+    fn a_backdated_partition_is_refused_even_if_its_newest_timestamp_has_not_risen() {
+        let times = |time: i64| WriteTimes(Some((Timestamp(time), Timestamp(time))));
+        let is_refused = |old, live| {
+            let (clock, _) = RewriteClock::infer(Timestamps::Any, old, live, Stamp(AT));
+            clock.doubt_if_backdated(old, Stamp(AT)).is_some()
+        };
+
+        assert!(is_refused(times(AT - DAY), times(AT - DAY)));
+        assert!(is_refused(times(AT - DAY), WriteTimes::default()), "truncated");
+        assert!(!is_refused(times(AT - DAY), times(AT + 1)), "imported, and written since");
+        assert!(!is_refused(times((AT - DAY) / 1_000), WriteTimes::default()), "milliseconds");
     }
 
     #[test]

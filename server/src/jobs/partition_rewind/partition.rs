@@ -112,7 +112,7 @@ impl<'a> Rewinder<'a> {
         let (clock, doubt) = RewriteClock::infer(table.options.timestamps, old_times, live.times, self.at);
         let is_backdated = table.options.timestamps != Timestamps::Bounded
             && self.order.table.state.allows_backdated(table.id, self.session.lane.now());
-        let doubt = doubt.or_else(|| clock.doubt_if_backdated(old_times).filter(|_| is_backdated));
+        let doubt = doubt.or_else(|| clock.doubt_if_backdated(old_times, self.at).filter(|_| is_backdated));
         Ok(Comparison { progress, size, clock, doubt })
     }
 
