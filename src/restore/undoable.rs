@@ -5,7 +5,7 @@
 
 use super::reached::Reached;
 use crate::backup::empty::EMPTY_BACKUP;
-use crate::backup::{KeyspaceReach, Scope};
+use crate::backup::{Incomplete, KeyspaceReach, Scope};
 use crate::metadata::{ClusterState, Level, Rewind, RewoundTable};
 use crate::model::{Stamp, TableId};
 
@@ -20,7 +20,14 @@ impl Reached {
         if self.manifest.backup == EMPTY_BACKUP && begun.level() < Level::FOUR {
             return Err("no complete backup contains the tables; run `trefoil backup create`".to_owned());
         }
-        let (closed, mut coverage) = (self.closed(), self.coverage.clone());
+
+        // A log with a gap will never reach the swap.
+        let mut closed = self.closed();
+        for log in self.logs.iter().filter(|log| matches!(log.chain, Err(Incomplete::Gap { .. }))) {
+            closed.remove(&log.part.node);
+        }
+
+        let mut coverage = self.coverage.clone();
         coverage.observe(begun);
         for keyspace in begun.keyspaces() {
             let is_judged = self.scope == Scope::All || rewind.tables.iter().any(|table| table.keyspace == keyspace.id);

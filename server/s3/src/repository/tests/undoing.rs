@@ -203,6 +203,20 @@ fn a_backup_is_judged_by_moves_and_loads_that_are_not_archived_yet() {
 }
 
 #[test]
+fn logs_with_a_gap_do_not_count_towards_the_undo_of_a_rewind() {
+    let world = world(3, 120);
+    let (rewind, begun, _) = rewind(&raised());
+    let check_after_gap = |node: u32| {
+        world.spoil(&layout::piece(NodeId(node), last_head(&world, node).number - 1), |_| None);
+        let base = world.runtime.block_on(world.repository.newest_base(&Wanted::All)).unwrap();
+        base.check_undo_quorums(&rewind, &begun)
+    };
+
+    assert_eq!(check_after_gap(1), Ok(()));
+    assert!(check_after_gap(2).unwrap_err().contains("lacks a quorum"));
+}
+
+#[test]
 fn a_rewind_during_a_move_is_undone_although_the_move_ends_right_after_the_swap() {
     let (rewind, loading, complete) = rewind(&moved(&with_plan(), &MOVE[..1]));
     assert_eq!(loading.ring().phase(Vnode(0)), Phase::Pending);
