@@ -54,8 +54,9 @@ pub fn judge(operator: &Operator, reply: &Reply) -> Failure {
         return Failure::Temporary;
     }
 
+    // The first plan that meets a damaged log chunk records it, and the next one avoids it.
     if reply.fails_with("log chunk is corrupt") && operator.ever_had(&[Switch::DamagedObject]) {
-        return Failure::NeedsBackup;
+        return if reply.fails_with("could not be undone") { Failure::NeedsBackup } else { Failure::Temporary };
     }
 
     // A node that joins or retires is briefly unreachable.
@@ -84,4 +85,4 @@ pub fn is_final(operator: &Operator, reply: &Reply) -> bool {
 }
 
 /// After these, a node's data has not all passed through its archived log.
-pub const LOST_COPIES: &[Switch] = &[Switch::RevertedDisk, Switch::DamagedFile, Switch::Replacement];
+const LOST_COPIES: &[Switch] = &[Switch::RevertedDisk, Switch::DamagedFile, Switch::Replacement];
