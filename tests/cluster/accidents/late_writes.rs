@@ -124,3 +124,26 @@ async fn interrupted_claims_are_not_mixed_with_old_rows() {
     assert_eq!(rows.len(), KEYS as usize);
     assert!(rows.iter().all(|row| (row["v"] == 1) == (row["admin"] == true)), "{rows:?}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn level_3_refuses_an_undo_beside_conditional_writes() {
+    let bucket = Bucket::serve().await;
+    let mut cluster = Cluster::prepare(1, Settings { vnodes: 8, ..bucket.settings() });
+    for id in cluster.ids() {
+        cluster.node_mut(id).set_variable("TREFOIL_FOUNDING_LEVEL", "3");
+    }
+    cluster.begin().await;
+
+    let door = cluster.door(1);
+    let execute = async |cql: &str| until(cql, async || door.execute(statement(cql, All)).await.map_err(text)).await;
+    execute("INSERT INTO app.kv (k, v) VALUES (1, 1)").await;
+    operate(&cluster, "backup create --wait").await;
+    let undo = format!("undo {} --yes", truncate(&cluster).await);
+    execute("INSERT INTO app.kv (k, v) VALUES (2, 2) IF NOT EXISTS").await;
+
+    let (code, printed) = trefoil(&cluster, &undo).await;
+    assert!(code != 0 && printed.contains("app.kv takes conditional writes"), "{printed}");
+
+    operate(&cluster, &format!("{undo} --merge conditional")).await;
+    assert_eq!(operate_json(&cluster, "scan app.kv --consistency quorum").await.len(), 2);
+}

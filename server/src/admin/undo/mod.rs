@@ -27,7 +27,7 @@ use crate::clock;
 use crate::coordinate::BlockingLane;
 use crate::jobs::restore::instant::record_in;
 use crate::jobs::restore::{Plan, invalid, removed_to_proto};
-use crate::jobs::undo_comparison::{Order, compare, earliest, survey};
+use crate::jobs::undo_comparison::{Order, compare, later_writes, survey};
 use announcement::{Announcement, as_announced};
 
 const FEATURE: &str = "an undo";
@@ -52,15 +52,29 @@ struct Planned {
     state: Arc<ClusterState>,
     /// The partitions with interrupted writes.
     open: BTreeSet<(TableId, PartitionKey)>,
+    /// The tables whose conditional writes must not be mixed with old rows, if the logs were read.
+    claimed: Vec<TableId>,
+    /// Why the logs could not be read.
+    doubt: Option<String>,
     /// For people.
     told: v1::UndoPlan,
+}
+
+impl Planned {
+    /// A refusal that depends on the logs.
+    fn refusal(&self, reason: String) -> v1::Error {
+        precondition(match &self.doubt {
+            Some(doubt) => format!("{reason}. Note that {doubt}"),
+            None => reason,
+        })
+    }
 }
 
 impl Undoing<'_> {
     pub(crate) async fn plan(&self, lane: BlockingLane) -> Result<v1::UndoPlan, v1::Error> {
         let mut planned = self.prepare().await?;
         let now = lane.now();
-        self.find_earliest(&mut planned, now, lane.clone()).await?;
+        self.read_logs(&mut planned, now, lane.clone()).await?;
         self.survey(&mut planned, lane.clone()).await?;
         self.compare(&mut planned, lane).await?;
         planned.told.purged_tables = self.purged_tables(&planned, now);
@@ -141,7 +155,8 @@ impl Undoing<'_> {
             skipped_tables: skipped.iter().map(|table| format!("{}.{}", table.keyspace, table.name)).collect(),
             ..v1::UndoPlan::default()
         };
-        let mut planned = Planned { removal, plan, creating, state, open: BTreeSet::new(), told };
+        let mut planned =
+            Planned { removal, plan, creating, state, open: BTreeSet::new(), claimed: Vec::new(), doubt: None, told };
         let warnings = self.try_entries(&planned)?;
         planned.told.restore.get_or_insert_default().warnings.extend(warnings);
         Ok(planned)
@@ -168,13 +183,13 @@ impl Undoing<'_> {
     ) -> Result<(), v1::Error> {
         // The announcement has stopped the purging only now.
         let now = lane.now();
-        announcement.during(self.find_earliest(planned, now, lane.clone())).await?;
+        announcement.during(self.read_logs(planned, now, lane.clone())).await?;
         self.check_purged(planned, now)?;
 
         let old = announcement.during(self.survey(planned, lane.clone())).await?;
         if announcement.is_empty() {
             if let Some(reason) = unannounced_risk(planned, &old, lane.now()) {
-                return Err(precondition(reason));
+                return Err(planned.refusal(reason));
             }
         } else if !old.is_empty() {
             self.check_blocked(&old, lane.now())?;
@@ -219,8 +234,8 @@ impl Undoing<'_> {
         })
     }
 
-    /// Finds how far back the writes since the removal are dated, if that decides whether the undo is safe `now`.
-    async fn find_earliest(&self, planned: &mut Planned, now: Stamp, lane: BlockingLane) -> Result<(), v1::Error> {
+    /// Examines the writes since the removal, if they decide whether the undo is safe `now`.
+    async fn read_logs(&self, planned: &mut Planned, now: Stamp, lane: BlockingLane) -> Result<(), v1::Error> {
         let state = self.admin.state();
         let may_have_purged = planned.plan.needs_earliest(&planned.removal, &state, now, self.purge_after_us());
         let is_unannounced = state.level() < Level::FOUR && self.compares(planned);
@@ -229,15 +244,22 @@ impl Undoing<'_> {
             return Ok(());
         }
 
-        let found = earliest(self.order(planned, &lane)?, lane).await;
+        let found = later_writes(self.order(planned, &lane)?, lane).await;
         let plan = &mut planned.plan;
         match found {
-            Ok(found) => plan.earliest = found,
+            Ok(found) => {
+                plan.earliest = found.earliest;
+                if self.request.merge() != v1::UndoMerge::Conditional {
+                    planned.claimed = found.conditional;
+                }
+            }
             Err(error) => {
-                tracing::warn!(
-                    error = error.message,
-                    "cannot read the logs since the event; assuming backdated writes"
+                let doubt = format!(
+                    "the logs since the event cannot be read ({}), so backdated writes are assumed; a retry may help",
+                    error.message
                 );
+                planned.told.restore.get_or_insert_default().warnings.push(doubt.clone());
+                planned.doubt = Some(doubt);
                 plan.earliest.extend(plan.begun.merges.keys().map(|table| (*table, Timestamp::MIN)));
             }
         }
@@ -347,7 +369,7 @@ impl Undoing<'_> {
         if planned.told.purged_tables.is_empty() || self.request.accept_purged_deletes {
             return Ok(());
         }
-        Err(precondition(format!(
+        Err(planned.refusal(format!(
             "{} may have purged tombstones since the event, so old rows that were deleted since may return; pass \
              --accept-purged-deletes to undo anyway",
             planned.told.purged_tables.join(", ")
@@ -367,6 +389,14 @@ impl Undoing<'_> {
 fn unannounced_risk(planned: &Planned, old: &BTreeMap<TableId, OldTimestamps>, now: Stamp) -> Option<String> {
     old.iter().find_map(|(id, old)| {
         let view = TableView::of(&planned.state, *id)?;
+        if planned.claimed.contains(id) {
+            return Some(format!(
+                "{} takes conditional writes, and those made during the undo could be mixed with old rows; run \
+                 `trefoil upgrade finish` first, or pass `--merge conditional` to accept that",
+                view.name()
+            ));
+        }
+
         let is_backdated = planned.plan.has_backdating_writer(&planned.removal, *id, old.others);
         (is_backdated || may_override(old, view.table.options.purge_by, now)).then(|| {
             format!(

@@ -70,11 +70,21 @@ pub(crate) async fn survey(order: Order, lane: BlockingLane) -> Result<BTreeMap<
     on_thread(order, lane, survey_tables).await
 }
 
-/// Finds the lowest timestamp that each live table has received since the removal, in the archived logs.
-pub(crate) async fn earliest(order: Order, lane: BlockingLane) -> Result<BTreeMap<TableId, Timestamp>, v1::Error> {
-    on_thread(order, lane, |order, inputs| match order.tables.first() {
-        Some(view) => Ok(inputs.claims(view)?.earliest.clone()),
-        None => Ok(BTreeMap::new()),
+/// What the archived logs show of the writes to the live tables since the removal.
+#[derive(Default)]
+pub(crate) struct LaterWrites {
+    /// The lowest timestamp of each table.
+    pub(crate) earliest: BTreeMap<TableId, Timestamp>,
+    /// The tables with conditional writes.
+    pub(crate) conditional: Vec<TableId>,
+}
+
+pub(crate) async fn later_writes(order: Order, lane: BlockingLane) -> Result<LaterWrites, v1::Error> {
+    on_thread(order, lane, |order, inputs| {
+        let Some(view) = order.tables.first() else { return Ok(LaterWrites::default()) };
+        let claims = inputs.claims(view)?;
+        let conditional = order.tables.iter().map(|view| view.table.id).filter(|id| claims.has_table(*id)).collect();
+        Ok(LaterWrites { earliest: claims.earliest.clone(), conditional })
     })
     .await
 }
