@@ -49,6 +49,15 @@ impl Application {
         self.claims.lock().get(&(table.name.clone(), key)).copied().flatten()
     }
 
+    pub fn claimed_rows(&self, table: &Table) -> Vec<Key> {
+        let claims = self.claims.lock();
+        claims
+            .iter()
+            .filter(|((name, _), claim)| *name == table.name && claim.is_some())
+            .map(|((_, key), _)| *key)
+            .collect()
+    }
+
     pub async fn write(&self, call: &Call, write: &Write) -> Outcome {
         let id = self.ledger.begin_write(write.clone());
         let result = self.send(call).await;

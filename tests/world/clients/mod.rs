@@ -42,6 +42,7 @@ const DOUBLINGS_MAX: usize = 3;
 const RACERS: usize = 3;
 const RACE_WRITES: usize = 8;
 
+const WRITES_PER_FAULT: usize = 12;
 const IN_FLIGHT_MAX: usize = 32;
 
 /// A ledger that allows for the faults of `swarm`, and no others.
@@ -158,7 +159,19 @@ async fn run(mut application: Arc<Application>, pace: Arc<Pace>) {
                 if starts_burst { request.scan().await } else { request.run().await }
             });
         }
-        starts_burst = tokio::time::timeout(pause, pace.changed.notified()).await.is_ok();
+
+        starts_burst = false;
+        tokio::select! {
+            biased;
+            () = pace.changed.notified() => starts_burst = true,
+            () = cluster.before_fault.notified() => {
+                for table in tables.into_iter().cycle().take(WRITES_PER_FAULT) {
+                    let application = application.clone();
+                    requests.spawn(async move { Request::new(&application, &table).write_in_steps().await });
+                }
+            }
+            () = tokio::time::sleep(pause) => {}
+        }
     }
 
     results.extend(requests.join_all().await);

@@ -72,6 +72,21 @@ impl<'a> Request<'a> {
         self.write(kind, key, route).await
     }
 
+    /// Sends a write that a fault can leave half done: a batch, or a conditional change of a row that exists.
+    pub async fn write_in_steps(mut self) -> Option<()> {
+        let cluster = &self.application.cluster;
+        let has_batches = cluster.setup.swarm.is_on(Switch::Batches);
+        let claimed = self.application.claimed_rows(self.table).choose(&mut self.random).copied();
+        let claimed = claimed.filter(|_| !has_batches || self.random.random());
+        let (kind, key) = match claimed {
+            Some(key) => (Kind::ConditionalWrite, key),
+            None => (if has_batches { Kind::Batch } else { Kind::Write }, draw_key(&mut self.random)),
+        };
+
+        let route = Route::draw(cluster, &mut self.random, claimed.map(|key| key.partition))?;
+        self.write(kind, key, route).await
+    }
+
     /// Sends any kind of request.
     pub async fn run(mut self) -> Option<()> {
         let is_on = |switch| self.application.cluster.setup.swarm.is_on(switch);
@@ -95,6 +110,10 @@ impl<'a> Request<'a> {
                 key = Key { partition: key.partition % 2 + 1, row: ROWS.start };
             }
             key.partition += FIRST_CONDITIONAL_PARTITION;
+        }
+        if kind == Kind::SerialRead {
+            // It completes the write that was interrupted there.
+            key = *self.application.ledger.undecided_rows(&self.table.name).choose(&mut self.random).unwrap_or(&key);
         }
         let route = Route::draw(&self.application.cluster, &mut self.random, is_serial.then_some(key.partition))?;
 

@@ -77,6 +77,8 @@ pub struct Cluster {
     pub incidents: Incidents,
     /// The operator notifies its waiters just before a command, so that faults can aim at that moment.
     pub before_command: Notify,
+    /// Likewise before a fault, so that the clients have writes in flight.
+    pub before_fault: Notify,
     node_added: Notify,
     network: Network,
     generation: Mutex<Generation>,
@@ -106,6 +108,7 @@ impl Cluster {
             security: swarm.is_on(Switch::Security).then(|| Security::create(directory)),
             incidents: Incidents::default(),
             before_command: Notify::new(),
+            before_fault: Notify::new(),
             node_added: Notify::new(),
             generation: Mutex::default(),
             spare_copy: Arc::default(),

@@ -25,6 +25,10 @@ const DURATIONS_MS: [Range<u64>; 4] = [50..1_000, 1_000..5_000, 5_000..15_000, 1
 const AIM_DELAYS_MS: [Range<u64>; 4] = [0..1, 1..30, 30..500, 500..8_000];
 const AIM_WAIT_MAX: Duration = Duration::from_secs(20);
 
+/// The faults that aim at writes, and how long those take on fast and on slow links.
+const INTERRUPTIONS: [Switch; 5] = [Switch::Kill, Switch::PowerLoss, Switch::Pause, Switch::CutNode, Switch::CutRegion];
+const WRITE_DURATIONS_MS: [Range<u64>; 3] = [0..2, 0..3, 20..300];
+
 #[derive(Default)]
 pub struct Activity {
     turns: u32,
@@ -66,6 +70,9 @@ impl Injector {
 
         if self.random.random() && timeout(AIM_WAIT_MAX, self.cluster.before_command.notified()).await.is_ok() {
             sleep(self.draw_ms(&AIM_DELAYS_MS)).await;
+        } else if INTERRUPTIONS.contains(&self.switch) {
+            self.cluster.before_fault.notify_waiters();
+            sleep(self.draw_ms(&WRITE_DURATIONS_MS)).await;
         }
     }
 
