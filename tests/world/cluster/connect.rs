@@ -37,15 +37,6 @@ impl Cluster {
         nodes.map(|node| node.address(port).to_string()).collect()
     }
 
-    /// The application's gRPC client in a region. It may read, write and change the schema.
-    pub fn client(&self, region: &str) -> ClientBuilder {
-        let builder = Client::builder(self.endpoints(Some(region))).region(region);
-        match &self.security {
-            Some(security) => builder.tls(Tls::from_pem(security.authority())).password(ROLE, PASSWORD),
-            None => builder,
-        }
-    }
-
     /// The application's CQL driver in a region.
     pub fn session(&self, region: &str) -> SessionBuilder {
         let builder = SessionBuilder::new()

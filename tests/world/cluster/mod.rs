@@ -30,7 +30,6 @@ use tokio::sync::{Notify, OwnedMutexGuard};
 use trefoil::metadata::Level;
 
 pub use self::bucket::{Bucket, BucketFault};
-pub use self::command::Output;
 pub use self::incidents::{Incidents, Ongoing};
 pub use self::links::{Direction, Links};
 pub use self::machine::{Knob, compile_preload};

@@ -47,7 +47,8 @@ impl Faults {
     }
 }
 
-fn prerequisite(fault: Switch) -> Option<Switch> {
+/// The feature without which a fault cannot occur.
+pub fn prerequisite(fault: Switch) -> Option<Switch> {
     match fault {
         Switch::CutRegion => Some(Switch::TwoRegions),
         Switch::BucketOutage | Switch::BucketSlowDown | Switch::SlowBucket | Switch::DamagedObject => {

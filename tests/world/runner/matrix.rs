@@ -3,8 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use rand::seq::SliceRandom;
+use rand::{RngExt, SeedableRng};
+
+use crate::faults::prerequisite;
 use crate::reach::Pair;
-use crate::swarm::Switch;
+use crate::swarm::{Random, Switch};
+
+const WANTED_PAIRS_MAX: usize = 8;
 
 /// Within each group, no two can be in effect together.
 const EXCLUSIVE: &[&[Switch]] = &[
@@ -34,6 +40,19 @@ impl Matrix {
         possible_pairs().filter(|pair| !self.0.contains_key(pair)).collect()
     }
 
+    /// A switch, some of those that it has not met, and the features that these need.
+    pub fn wanted(&self, seed: u64) -> Vec<Switch> {
+        let mut missing = self.missing();
+        let mut random = Random::seed_from_u64(seed);
+        missing.shuffle(&mut random);
+        let Some(&(one, other)) = missing.first() else { return Vec::new() };
+
+        let switch = if random.random() { one } else { other };
+        let pairs = missing.into_iter().map(<[Switch; 2]>::from).filter(|pair| pair.contains(&switch));
+        let switches = pairs.take(WANTED_PAIRS_MAX).flatten();
+        switches.flat_map(|switch| [Some(switch), prerequisite(switch)]).flatten().collect()
+    }
+
     fn symbol(&self, pair: Pair) -> char {
         match self.0.get(&pair) {
             Some(count) => char::from_digit(*count, 10).unwrap_or('#'),
@@ -58,9 +77,10 @@ impl fmt::Display for Matrix {
 }
 
 #[test]
-fn a_possible_pair_that_never_met_is_missing() {
-    let absent = (Switch::Undo, Switch::Kill);
+fn a_possible_pair_that_never_met_is_missing_and_wanted() {
+    let absent = (Switch::Undo, Switch::CutRegion);
     let mut matrix = Matrix::default();
     matrix.add(&possible_pairs().filter(|pair| *pair != absent).collect());
     assert_eq!(matrix.missing(), [absent]);
+    assert_eq!(matrix.wanted(1), [Switch::Undo, Switch::CutRegion, Switch::TwoRegions]);
 }

@@ -66,14 +66,16 @@ pub fn run_seeds() {
     }
 
     let failed: Vec<u64> = failures.iter().map(|failure| failure.swarm.seed).collect();
-    assert!(failed.is_empty(), "seeds {failed:?} failed; repeat one with seed=N, and reduce it with shrink=true");
+    assert!(failed.is_empty(), "seeds {failed:?} failed; repeat one with its seed= and only=, and add shrink=true");
     assert!(passed > 0, "no seed ran");
     assert!(!options.requires_reach || matrix.missing().is_empty(), "these pairs never met: {:?}", matrix.missing());
 }
 
 fn run_seed(seed: u64, cpu: usize, options: &Options, launcher: &Launcher, results: &Mutex<Results>) {
     let began = Instant::now();
-    let swarm = options.swarm(seed);
+    let is_directed = options.requires_reach && seed.is_multiple_of(2);
+    let wanted = if is_directed { results.lock().matrix.wanted(seed) } else { Vec::new() };
+    let swarm = options.swarm(seed, &wanted);
     let outcome = launcher.run(&swarm, cpu);
 
     let mut results = results.lock();
@@ -114,7 +116,7 @@ pub fn run_twice() {
     }
 
     let launcher = Launcher::new(&options);
-    let swarm = options.swarm(options.seeds.start);
+    let swarm = options.swarm(options.seeds.start, &[]);
     let [first, second] = [(); 2].map(|()| launcher.run(&swarm, sched_getcpu()));
     assert!(first.trace.contains("schedule: "), "the simulation did not end: {:?}", first.failure);
 

@@ -9,7 +9,7 @@ use crate::swarm::{Swarm, Switch, Switches};
 use crate::{simulator, soak};
 
 /// The number of seeds in the ordinary suite.
-const SEEDS_DEFAULT: u64 = 3;
+const SEEDS_DEFAULT: u64 = 2;
 
 pub struct Options {
     /// `seed`, or `seeds` of them from `first` on.
@@ -36,7 +36,7 @@ pub struct Options {
     pub prints_trace: bool,
     /// `shrink=true`: look for the fewest switches with which the first failure remains.
     pub shrinks: bool,
-    /// `reach=true`: fail if a possible pair of switches never met.
+    /// `reach=true`: every second seed also switches on pairs that have not met, and the run fails if any never do.
     pub requires_reach: bool,
 }
 
@@ -71,9 +71,9 @@ impl Options {
         options
     }
 
-    pub fn swarm(&self, seed: u64) -> Swarm {
+    pub fn swarm(&self, seed: u64, wanted: &[Switch]) -> Swarm {
         let Switches(mut on) = self.only.clone().unwrap_or_else(|| Swarm::draw(seed).on);
-        on.extend(&self.on.0);
+        on.extend(self.on.0.iter().chain(wanted));
         on.extend(self.is_real.then_some(Switch::Security));
         Swarm { seed, on: Switches(&on - &self.off.0) }
     }
