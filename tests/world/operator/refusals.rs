@@ -47,6 +47,11 @@ pub enum Failure {
 /// Fails the history if nothing explains the failure.
 pub fn judge(operator: &Operator, reply: &Reply) -> Failure {
     let is_among = |texts: &[&str]| texts.iter().any(|text| reply.fails_with(text));
+
+    // Nothing is added to the archive of a lost cluster.
+    let is_hopeless = reply.command.contains("--cluster") && is_among(&["no complete backup", "try again in a minute"]);
+    assert!(!is_hopeless, "restored: `{}` can never succeed: {:?}", reply.command, reply.error);
+
     if is_among(UNPROTECTED) {
         return Failure::NeedsBackup;
     }
