@@ -21,6 +21,9 @@ const BACKDATING_US: i64 = 20 * 86_400 * SECOND_US;
 /// Backdated writes that are less than this apart can have their timestamps in either order.
 const DISORDER_US: i64 = 60 * SECOND_US;
 
+/// A table with less refuses logged batches.
+const BATCH_LATENESS_MIN_S: u32 = 50;
+
 const TTLS_S: [i64; 4] = [2, 10, 40, 86_400];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -283,7 +286,9 @@ fn batch(composer: &mut Composer<'_>, swarm: &Swarm, first: Key) -> (String, boo
 
     let (kind, is_atomic) = match composer.table.is_counter {
         true => ("COUNTER BATCH", false),
-        false if composer.random.random_ratio(1, 4) => ("UNLOGGED BATCH", has_one_partition),
+        false if composer.table.lateness_s < BATCH_LATENESS_MIN_S || composer.random.random_ratio(1, 4) => {
+            ("UNLOGGED BATCH", has_one_partition)
+        }
         false => ("BATCH", true),
     };
     (format!("BEGIN {kind} {}; APPLY BATCH", statements.join("; ")), is_atomic)

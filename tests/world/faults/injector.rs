@@ -70,7 +70,9 @@ impl Injector {
 
         if self.random.random() && timeout(AIM_WAIT_MAX, self.cluster.before_command.notified()).await.is_ok() {
             sleep(self.draw_ms(&AIM_DELAYS_MS)).await;
-        } else if INTERRUPTIONS.contains(&self.switch) {
+        }
+
+        if INTERRUPTIONS.contains(&self.switch) {
             self.cluster.before_fault.notify_waiters();
             sleep(self.draw_ms(&WRITE_DURATIONS_MS)).await;
         }
