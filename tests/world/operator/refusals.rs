@@ -76,6 +76,7 @@ pub fn judge(operator: &Operator, reply: &Reply) -> Failure {
 pub fn is_final(operator: &Operator, reply: &Reply) -> bool {
     let is_damaged = operator.ever_had(&[Switch::DamagedObject]);
     let has_gaps = is_damaged || operator.ever_had(LOST_COPIES);
+    let may_cancel = is_damaged || operator.may(Switch::Interruptions);
     let reasons = [
         ("trefoil upgrade finish", reply.was_level_old),
         ("is damaged", is_damaged),
@@ -84,7 +85,7 @@ pub fn is_final(operator: &Operator, reply: &Reply) -> bool {
         ("has a gap", has_gaps),
         ("lacks a quorum of replicas in this backup", has_gaps),
         ("choose an earlier time or another backup", has_gaps),
-        ("an undo into it was cancelled", is_damaged || operator.may(Switch::Interruptions)),
+        ("an undo into it was cancelled", may_cancel && !reply.command.contains("--salvage")),
     ];
     reasons.iter().any(|(text, is_plausible)| *is_plausible && reply.fails_with(text))
 }
