@@ -457,7 +457,7 @@ fn every_decoder_has_a_target() {
 }
 
 /// Sources that only call decoders of others, or are the reader itself that all of them use.
-const ELSEWHERE: [&str; 13] = [
+const ELSEWHERE: [&str; 14] = [
     "src/archive/batches.rs",
     "src/codec/varint.rs",
     "src/coordinator/assemble.rs",
@@ -466,6 +466,7 @@ const ELSEWHERE: [&str; 13] = [
     "proto/src/convert/answer.rs",
     "src/requests/counters.rs",
     "src/restore/log_tail.rs",
+    "src/restore/overlap/open.rs",
     "server/src/api/cql/input.rs",
     "server/src/coordinate/grpc/outcome.rs",
     "server/src/coordinate/peer_wire.rs",
