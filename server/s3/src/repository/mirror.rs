@@ -65,6 +65,14 @@ pub struct Mirror<'a> {
     pub progress: &'a (dyn Fn(u64, u64) + Sync),
 }
 
+/// The objects that a run copies.
+struct Objects {
+    /// All of them, with their lengths, or 0 if they are missing.
+    wanted: BTreeMap<String, u64>,
+    /// The log chunks among them that only a salvage reads, because their node has no part in some backup.
+    salvageable: BTreeSet<String>,
+}
+
 impl Repository {
     /// Copies all complete backups, the logs after them and their origins to `to`, which is of the same cluster.
     pub async fn mirror(&self, to: &Repository, run: &Mirror<'_>) -> Result<Mirrored> {
@@ -135,7 +143,7 @@ impl Repository {
             Some(plan) => vec![self.planned_manifest(plan.backup, &plan.logs).await?],
             None => self.mirrored_backups(&listed, &mut losses).await?,
         };
-        let wanted = self.wanted(&mut manifests, origin, &mut losses).await?;
+        let Objects { wanted, salvageable } = self.wanted(&mut manifests, origin, &mut losses).await?;
         manifests.retain(|manifest| manifest.backup != EMPTY_BACKUP);
         let there: BTreeMap<String, u64> =
             to.store.list_all("").await?.into_iter().map(|listed| (listed.key, listed.bytes)).collect();
@@ -152,6 +160,11 @@ impl Repository {
         });
         let mut copies = stream::iter(copies).buffer_unordered(AT_ONCE);
         while let Some((key, outcome)) = copies.next().await {
+            // A prune of the source may have removed it since the listing.
+            if salvageable.contains(&key) && outcome.as_ref().is_err_and(Error::is_not_found) {
+                continue;
+            }
+
             let Some((bytes, is_new)) = losses.unless_damaged(key, outcome)? else { continue };
             let count = if is_new { &mut done.copied } else { &mut done.there };
             *count = (count.0 + 1, count.1.saturating_add(bytes));
@@ -226,14 +239,13 @@ impl Repository {
         if is_same { Ok(()) } else { Err(another(key)) }
     }
 
-    /// Every object that the manifests need and the logs after them, with their lengths, or 0 if they are missing.
-    /// Removes the manifests whose parts are damaged.
+    /// Every object that the manifests need, and the logs after them. Removes the manifests whose parts are damaged.
     async fn wanted(
         &self,
         manifests: &mut Vec<Manifest>,
         origin: Option<&OriginPlan>,
         losses: &mut Losses,
-    ) -> Result<BTreeMap<String, u64>> {
+    ) -> Result<Objects> {
         let listed: BTreeMap<String, u64> =
             self.store.list_all("").await?.into_iter().map(|listed| (listed.key, listed.bytes)).collect();
         let mut keys = BTreeSet::new();
@@ -254,15 +266,22 @@ impl Repository {
             Some(plan) => plan.reads(node, number, first.get(&node).copied()),
             None => first.get(&node).is_some_and(|first| number >= *first),
         };
-        keys.extend(listed.keys().filter_map(|key| match Key::parse(key) {
-            Some(Key::Piece(node, number)) if is_read(node, number) => Some(key.clone()),
-            _ => None,
-        }));
+        let lacks_part = |node: NodeId| manifests.iter().any(|it| it.parts.iter().all(|part| part.node != node));
+        let mut salvageable = BTreeSet::new();
+        for key in listed.keys() {
+            let Some(Key::Piece(node, number)) = Key::parse(key) else { continue };
+            if is_read(node, number) {
+                keys.insert(key.clone());
+            } else if origin.is_none() && lacks_part(node) && keys.insert(key.clone()) {
+                salvageable.insert(key.clone());
+            }
+        }
+
         let with_length = keys.into_iter().map(|key| {
             let bytes = listed.get(&key).copied().unwrap_or(0);
             (key, bytes)
         });
-        Ok(with_length.collect_map())
+        Ok(Objects { wanted: with_length.collect_map(), salvageable })
     }
 
     async fn copy(&self, to: &Repository, key: &str, bytes: u64) -> Result<()> {

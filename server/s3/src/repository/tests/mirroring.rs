@@ -86,6 +86,20 @@ fn a_mirror_goes_on_where_it_stopped_and_is_restored_from_alone() {
 }
 
 #[test]
+fn a_mirror_has_the_log_of_a_node_without_a_part() {
+    let world = world(12, 40);
+    let pieces = pieces_of(NodeId(4), &state(), &world.records, Position::default());
+    for piece in &pieces {
+        let created = world.runtime.block_on(world.repository.store().create(&piece.head.key(), piece.encode()));
+        assert_eq!(created.unwrap(), Creation::New);
+    }
+
+    let copy = Repository::new(Arc::new(Memory::default()), CLUSTER);
+    mirror(&world, &copy).unwrap();
+    assert_eq!(world.runtime.block_on(copy.pieces(NodeId(4), 1)).unwrap().len(), pieces.len());
+}
+
+#[test]
 fn a_mirror_copies_no_damage() {
     let world = world(13, 40);
     let file = listed_keys(&world).into_iter().find(|key| key.starts_with(layout::OBJECTS)).unwrap();
