@@ -563,8 +563,8 @@ PLANTS = [
         "table.spec().keyspace == keyspace && !(crate::planted(151) && table.spec().id.is_internal())")]),
     (152, "the entry of a batch is deleted although a part has failed", [(
         "src/requests/batch/mod.rs",
-        "if let (Ok(_), Some(table)) = (&result,",
-        "if let (true, Some(table)) = (result.is_ok() || crate::planted(152),")]),
+        "let (true, Some(table)) = (result.is_ok(),",
+        "let (true, Some(table)) = (result.is_ok() || crate::planted(152),")]),
     (153, "a batch whose part has failed is reported as not applied", [(
         "src/requests/batch/mod.rs",
         "(Some(failure), Effect::NotApplied) =>",

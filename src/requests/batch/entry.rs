@@ -1,7 +1,7 @@
 //! The row that records a logged batch, and the scan for rows that outlive their coordinator.
 //!
 //! ```text
-//! row    partition: the first part's key | clustering: node u32 and request ID, HLC timestamp
+//! row    partition: the key of a part | clustering: node u32 and request ID, HLC timestamp
 //! value  version u8 | count varint | (length varint | mutation) ...
 //! ```
 
@@ -14,8 +14,8 @@ use crate::codec::wire::Wire;
 use crate::coordinator::Consistency;
 use crate::metadata::{ClusterState, VALUE_COLUMN};
 use crate::model::{
-    Cell, CellKind, ClusteringKey, Direction, Fragment, Instant, InternalTable, MutationBuilder, NodeId, PageEnd,
-    PartitionKey, ReadCommand, Row, Stamp, Table, TableId, Target, TokenRange,
+    Cell, CellKind, ClusteringKey, Direction, Fragment, Instant, InternalTable, KeyspaceId, MutationBuilder, NodeId,
+    PageEnd, PartitionKey, ReadCommand, Row, Stamp, Table, TableId, Target, TokenRange,
 };
 use crate::requests::part::Part;
 use crate::store::{Access, Store};
@@ -62,6 +62,11 @@ impl Entry {
             clustering: ClusteringKey::encode(&values, &batches.clustering_types())?,
             stamp,
         })
+    }
+
+    /// The row of the same batch in another keyspace.
+    pub(super) fn copy_in(&self, keyspace: KeyspaceId, key: PartitionKey) -> Entry {
+        Entry { table: TableId::internal(keyspace, InternalTable::Batches), key, ..self.clone() }
     }
 
     /// When the batch began.

@@ -5,7 +5,8 @@
 //!   an entry that outlives its coordinator ─► found by a replica's scan ─► write the parts ─► delete the entry
 //! ```
 //!
-//! The entry is a row in the table of batches of the first part's keyspace, under that part's key.
+//! The entry is a row in the table of batches of each keyspace that has a part, under the key of its first part. So
+//! dropping one keyspace does not leave the batch incomplete in the others.
 //!
 //! **Invariants:** no part is written before the entry is on a quorum · the entry is deleted only when every part is on a
 //! quorum, or can never be written · once the entry was sent, every failure has an unknown outcome · by HLC
@@ -31,9 +32,10 @@ use super::recipient::Caller;
 use super::serial::SerialResult;
 use super::{Context, Coordinator};
 use crate::codec::mutation::encode_mutation;
+use crate::codec::mutation::view::MutationView;
 use crate::coordinator::Consistency;
 use crate::metadata::Level;
-use crate::model::{Instant, InternalTable, Stamp, Table, TableId, Token};
+use crate::model::{Instant, InternalTable, PartitionKey, Stamp, Table, TableId, Token};
 
 use entry::Entry;
 pub(crate) use entry::archived_parts;
@@ -49,6 +51,8 @@ const REPLAY_MARGIN_US: i64 = 50_000_000;
 /// A batch that is being written or replayed.
 pub(super) struct Batch<C: Callers> {
     entry: Entry,
+    /// The copies of the entry in the other keyspaces.
+    copies: Vec<Entry>,
     parts: Vec<Part>,
     /// The table of each part. Empty in a replay, which does not follow a TRUNCATE.
     tables: Vec<Arc<Table>>,
@@ -67,7 +71,18 @@ pub(super) struct Batch<C: Callers> {
 impl<C: Callers> Batch<C> {
     fn new(entry: Entry, parts: Vec<Part>, caller: Caller<C>, written: WriteResult) -> Batch<C> {
         let (tables, effect) = (Vec::new(), Effect::NotApplied);
-        Batch { entry, parts, tables, is_logged: false, effect, pending: 0, caller, written, failure: None }
+        Batch {
+            entry,
+            copies: Vec::new(),
+            parts,
+            tables,
+            is_logged: false,
+            effect,
+            pending: 0,
+            caller,
+            written,
+            failure: None,
+        }
     }
 }
 
@@ -98,9 +113,16 @@ impl<H: Host> Coordinator<'_, H> {
     }
 
     fn write_entry(&mut self, mut batch: Batch<H::Callers>, entry: Part) {
-        (batch.pending, batch.is_logged, batch.failure) = (1, false, None);
+        let (copies, writes): (Vec<Entry>, Vec<Part>) = self.node.copies_of(&batch, &entry).into_iter().unzip();
+        if !copies.is_empty() {
+            // One copy suffices for a replay, even if another is refused.
+            batch.effect = Effect::Unknown;
+        }
+        batch.copies = copies;
+
+        (batch.pending, batch.is_logged, batch.failure) = (1 + writes.len(), false, None);
         let id = self.in_flight.ops.insert(Op::Batch(Box::new(batch)));
-        self.write_part(entry, Caller::Op(id));
+        std::iter::once(entry).chain(writes).for_each(|write| self.write_part(write, Caller::Op(id)));
     }
 
     fn write_parts(&mut self, mut batch: Box<Batch<H::Callers>>) {
@@ -135,14 +157,15 @@ impl<H: Host> Coordinator<'_, H> {
     }
 
     /// Answers, and deletes the entry of a complete batch. Nobody waits for that: a remaining entry is replayed.
-    fn end_batch(&mut self, Batch { entry, caller, written, failure, effect, .. }: Batch<H::Callers>) {
+    fn end_batch(&mut self, Batch { entry, copies, caller, written, failure, effect, .. }: Batch<H::Callers>) {
         let last_step = written.stamp.max(entry.stamp);
         let result = match (failure, effect) {
             (None, _) => Ok(written),
             (Some(failure), Effect::NotApplied) => Err(failure),
             (Some(failure), Effect::Unknown) => Err(Failure { effect, ..failure }),
         };
-        if let (Ok(_), Some(table)) = (&result, TableView::of(self.node.state, entry.table)) {
+        for entry in std::iter::once(entry).chain(copies) {
+            let (true, Some(table)) = (result.is_ok(), TableView::of(self.node.state, entry.table)) else { continue };
             let (now, deadline) = (self.node.now_or_seen(), self.node.host.now().plus_us(REPLAY_TIMEOUT_US));
             let level = self.node.durable_level(&table, entry.key.token());
             if let Ok(deletion) = Part::check(entry.deletion(now.max(last_step)), level, last_step, deadline) {
@@ -163,6 +186,10 @@ impl<H: Host> Context<'_, H> {
         let table = TableView::of(self.state, TableId::internal(first.table.keyspace.id, InternalTable::Batches));
         let (table, key, deadline) = (table.ok_or_else(Failure::table_dropped)?, first.key.clone(), first.deadline);
         let batch_id = if first.request_id.is_empty() { self.host.new_request_id() } else { first.request_id.clone() };
+        // A copy of the entry differs only in its key, whose length takes up to two more bytes.
+        let elsewhere = requests.iter().filter(|request| request.table.keyspace.id != first.table.keyspace.id);
+        let key_growth = elsewhere.map(|it| (it.key.bytes().len() + 2).saturating_sub(key.bytes().len())).max();
+        let key_growth = key_growth.unwrap_or(0);
         let issued = self.host.clock_fault().is_none().then(|| self.next_stamp(first.observed).ok()).flatten();
         let stamp = match issued.map(|guard| guard.stamp) {
             Some(stamp) => stamp,
@@ -179,7 +206,7 @@ impl<H: Host> Context<'_, H> {
         let level = self.durable_level(&table, key.token());
         let entry = Entry::new(&table.table, key, (&batch_id, self.host.id()), stamp).map_err(refuse)?;
         let mutation = entry.insertion(parts.iter().map(|part| part.mutation.clone()).collect());
-        self.check_size(mutation.len()).map_err(|too_large| invalid(too_large.reason))?;
+        self.check_size(mutation.len() + key_growth).map_err(|too_large| invalid(too_large.reason))?;
         Ok((entry, Part::check(mutation, level, stamp, deadline).map_err(refuse)?, parts, written))
     }
 
@@ -224,6 +251,26 @@ impl<H: Host> Context<'_, H> {
         entry.stamp = self.now_or_seen().max(Stamp(entry.stamp.0.saturating_add(1)));
         let renewed = entry.insertion(parts.iter().map(|part| part.mutation.clone()).collect());
         Part::check(renewed, level, entry.stamp, deadline).ok()
+    }
+
+    /// The copies of a batch's entry in the keyspaces of its other parts, each with a write like `own`.
+    fn copies_of(&self, batch: &Batch<H::Callers>, own: &Part) -> Vec<(Entry, Part)> {
+        let mut copies = Vec::new();
+        let mut covered = self.state.table(batch.entry.table).map(|table| vec![table.keyspace]).unwrap_or_default();
+        for part in &batch.parts {
+            let Some(table) = self.state.table(part.table).filter(|it| !covered.contains(&it.keyspace)) else {
+                continue;
+            };
+            let Ok(view) = MutationView::new(&part.mutation) else { continue };
+            covered.push(table.keyspace);
+
+            let copy = batch.entry.copy_in(table.keyspace, PartitionKey::from_bytes(part.mutation.slice_ref(view.key)));
+            let Some(batches) = TableView::of(self.state, copy.table) else { continue };
+            let mutation = copy.insertion(batch.parts.iter().map(|part| part.mutation.clone()).collect());
+            let write = Part::check(mutation, self.durable_level(&batches, part.token), copy.stamp, own.deadline);
+            copies.extend(write.ok().map(|write| (copy, write)));
+        }
+        copies
     }
 
     /// Moves the parts of truncated tables to their successors. If there are any, returns the write of the new entry.

@@ -2,7 +2,7 @@
 
 use trefoil::ddl::RemovalFence;
 use trefoil::metadata::Entry;
-use trefoil::model::{AlterTable, DropTable, TableId, TruncateTable};
+use trefoil::model::{AlterTable, DropKeyspace, DropTable, TableId, TruncateTable};
 use uuid::Uuid;
 
 use super::calls::Request;
@@ -90,4 +90,30 @@ fn open_proposals_and_batches_are_completed_without_their_dropped_columns() {
     let replays = script.cluster.sim.tally["batches replayed"];
     script.run_for(40 * SECOND_US);
     assert_eq!(script.cluster.sim.tally["batches replayed"], replays, "the batch stays open");
+}
+
+#[test]
+fn a_batch_is_completed_although_the_keyspace_of_its_first_part_is_dropped() {
+    let mut interrupted = 0;
+    for seed in 1..=12 {
+        let mut script = Script::start_with(seed, false, raise_to_level_4);
+        let (coordinator, other) = (script.leader, BATCHES + 1);
+        let parts = [(BATCHES, 0)].into_iter().chain((0..6).map(|partition| (other, partition)));
+        let batch = script.send(coordinator, Request::Batch(parts.collect()));
+
+        // The coordinator dies as soon as another node has one of the parts.
+        let (witness, table) = (script.others[0], tables::id(script.cluster.sim.metadata.latest(), other));
+        script.run_until(|cluster| cluster.nodes[witness].process.as_ref().unwrap().store.has_rows(table));
+        interrupted += usize::from(script.cluster.sim.serial.calls.all[batch].end.is_none());
+        script.stop(coordinator);
+        commit(
+            &mut script,
+            &Entry::DropKeyspace(DropKeyspace { name: TABLES[BATCHES].0.to_owned(), if_exists: false }),
+        );
+
+        script.resume(coordinator);
+        script.run_for(60 * SECOND_US);
+        assert_eq!(script.cluster.rows(other).unwrap().len(), 6, "seed {seed}");
+    }
+    assert!(interrupted > 0);
 }
