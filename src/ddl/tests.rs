@@ -487,7 +487,7 @@ fn keys_and_names_that_older_builds_refuse_need_level_3() {
     }
     let grown = applied(&new, "ALTER TYPE k.spot ADD level int").state;
     apply(&grown, grown.epoch(), &restore(&new, "k.t")).1.unwrap();
-    grown.check_rewound_columns((table(&new, "k.t"), 3), table(&grown, "k.t"), false).unwrap();
+    grown.check_rewound_columns((table(&new, "k.t"), &new), table(&grown, "k.t"), false).unwrap();
 }
 
 #[test]

@@ -13,7 +13,7 @@ use super::{ClusterState, Entry, Level};
 use crate::codec::types::{UserTypes, put_type, take_type};
 use crate::codec::varint::Reader;
 use crate::codec::wire::{Wire, wire_as, wire_struct};
-use crate::model::column_match::ColumnMatch;
+use crate::model::column_match::{ColumnMatch, Fate};
 use crate::model::{AlterTable, Column, ColumnKind, KeyspaceId, Table, Type};
 use crate::{Error, Result};
 
@@ -92,13 +92,32 @@ impl ClusterState {
 }
 
 impl ColumnMatch {
-    /// As [`ColumnMatch::of`], for a `live` table of `state`. If the table was created again, a gap in its column IDs
-    /// may come from dropping another column than the one that `old` has there.
-    pub fn of_live(old: &Table, live: &Table, state: &ClusterState) -> std::result::Result<ColumnMatch, String> {
-        let dropped = state.dropped_columns(live);
+    /// As [`ColumnMatch::of`], for an `old` table of the state `then` and a `live` one of `now`. If the table was
+    /// created again, column IDs cannot show which columns were dropped since.
+    pub fn of_live(
+        (old, then): (&Table, &ClusterState),
+        (live, now): (&Table, &ClusterState),
+    ) -> std::result::Result<ColumnMatch, String> {
+        let (earlier, dropped) = (then.dropped_columns(old), now.dropped_columns(live));
+        let since: Vec<&DroppedColumn> = dropped.iter().filter(|it| !earlier.contains(it)).collect();
         let known = live.columns.len() + dropped.len();
-        let is_complete = state.next_column(live.id).is_some_and(|next| next.0 as usize == known + 1);
-        ColumnMatch::with_history(old, live, &|column| !is_complete || dropped.iter().any(|it| it.may_be(column)))
+        let is_complete = now.next_column(live.id).is_some_and(|next| next.0 as usize == known + 1);
+
+        let fate = |column: &Column| {
+            let is_same = live.column(&column.name).is_some_and(|it| it.id == column.id);
+            // Only the last drop of a name is remembered, so an earlier one may have had the old type.
+            match since.iter().find(|it| it.name == column.name) {
+                Some(last) if last.may_be(column) || (!is_complete && !is_same) => Fate::Dropped,
+                _ if is_complete => Fate::Kept,
+                _ => Fate::Unknown,
+            }
+        };
+        let matched = ColumnMatch::with_history(old, live, &fate)?;
+
+        if since.len() == DROPPED_MAX && !is_complete && matched.ids.iter().any(|(old, new)| old != new) {
+            return Err(format!("the table was created again, and over {DROPPED_MAX} columns were dropped since"));
+        }
+        Ok(matched)
     }
 }
 

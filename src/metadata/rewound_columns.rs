@@ -8,7 +8,7 @@ use crate::model::column_match::ColumnMatch;
 use crate::model::{Column, Table, Type, UserType};
 
 impl ClusterState {
-    /// Compares `source`, whose next column had the ID `next_column`, with the `live` table that is to get its data.
+    /// Compares `source`, a table of the state `then`, with the `live` table that is to get its data.
     /// `is_ancestor` says that only ALTER lies between them. Returns a note for each difference that shows in the rows,
     /// and the match if the data must be renumbered.
     ///
@@ -17,14 +17,15 @@ impl ClusterState {
     #[doc(hidden)]
     pub fn check_rewound_columns(
         &self,
-        (source, next_column): (&Table, u32),
+        (source, then): (&Table, &ClusterState),
         live: &Table,
         is_ancestor: bool,
     ) -> Result<(Vec<String>, Option<ColumnMatch>), Refusal> {
         let keyspace = self.keyspace(live.keyspace).map_or("", |keyspace| keyspace.name.as_str());
         let subject = format!("table {keyspace}.{}", live.name);
+        let next_column = then.next_column(source.id).map_or(0, |column| column.0);
         let source = Table { id: if is_ancestor { live.id } else { source.id }, ..source.clone() };
-        let matched = ColumnMatch::of_live(&source, live, self).map_err(|reason| {
+        let matched = ColumnMatch::of_live((&source, then), (live, self)).map_err(|reason| {
             let explanation = format!("{reason}; restore it under another name with `trefoil restore run --as`");
             Refusal::new(Reason::BadType, subject.as_str(), explanation)
         })?;

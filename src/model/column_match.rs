@@ -23,17 +23,25 @@ pub struct ColumnMatch {
     first_added: Option<ColumnId>,
 }
 
+/// Whether ALTER has dropped a column of the earlier table from the later one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Fate {
+    Kept,
+    Dropped,
+    Unknown,
+}
+
 impl ColumnMatch {
     /// Fails if the rows of `old` cannot become rows of `new`.
     pub fn of(old: &Table, new: &Table) -> Result<ColumnMatch, String> {
-        ColumnMatch::with_history(old, new, &|_| true)
+        ColumnMatch::with_history(old, new, &|_| Fate::Unknown)
     }
 
-    /// The same, given whether ALTER may have dropped a column of `old` from `new`.
+    /// The same, given what is known of each column of `old`.
     pub(crate) fn with_history(
         old: &Table,
         new: &Table,
-        may_be_dropped: &dyn Fn(&Column) -> bool,
+        fate: &dyn Fn(&Column) -> Fate,
     ) -> Result<ColumnMatch, String> {
         let mut ids = BTreeMap::new();
         if old.id == new.id {
@@ -42,7 +50,7 @@ impl ColumnMatch {
             let replaced = |difference: String| format!("the table was replaced by one {difference}");
             check_kind(old, new).map_err(replaced)?;
             for column in &old.columns {
-                let later = successor(column, old, new, may_be_dropped(column)).map_err(replaced)?;
+                let later = successor(column, old, new, fate(column)).map_err(replaced)?;
                 ids.extend(later.map(|id| (column.id, id)));
             }
         }
@@ -83,11 +91,15 @@ fn primary_key(table: &Table) -> Vec<&Column> {
 }
 
 /// The column of `new` that gets the values of `column`; `None` if it was dropped.
-fn successor(column: &Column, old: &Table, new: &Table, may_be_dropped: bool) -> Result<Option<ColumnId>, String> {
+fn successor(column: &Column, old: &Table, new: &Table, fate: Fate) -> Result<Option<ColumnId>, String> {
+    if fate == Fate::Dropped {
+        return Ok(None);
+    }
+
     let is_vacant = new.column_by_id(column.id).is_none();
     match new.column(&column.name) {
         // Only ALTER leaves such a gap in the IDs: the column was dropped, and another one added under its name.
-        Some(other) if may_be_dropped && is_vacant && old.columns.iter().all(|it| it.id < other.id) => Ok(None),
+        Some(other) if fate == Fate::Unknown && is_vacant && old.columns.iter().all(|it| it.id < other.id) => Ok(None),
         Some(other) if is_same(column, other) => Ok(Some(other.id)),
         Some(other) => Err(format!("in which column {} has become {}", definition(column), definition(other))),
         None if is_vacant => Ok(None),

@@ -40,11 +40,12 @@ pub struct UndoPlan {
 }
 
 impl UndoPlan {
-    /// Plans the merge of the tables of `restore` that exist `here`. The error says why one cannot be merged.
+    /// Plans the merge of the tables of `restore` that exist `here`, given the state `before` their removal. The error
+    /// says why one cannot be merged.
     pub fn new(
         mut restore: RestoreBegun,
         keyspace_options: BTreeMap<String, InertOptions>,
-        here: &ClusterState,
+        (before, here): (&ClusterState, &ClusterState),
         until: Stamp,
     ) -> Result<UndoPlan, String> {
         let (mut merges, mut targets, mut renumbered) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
@@ -62,7 +63,8 @@ impl UndoPlan {
                 continue;
             }
 
-            let (matched, adaptation) = match_columns(&old, live, here).map_err(|it| format!("table {name}: {it}"))?;
+            let (matched, adaptation) =
+                match_columns((&old, before), live, here).map_err(|it| format!("table {name}: {it}"))?;
             warnings.extend(
                 matched.dropped.iter().map(|it| format!("table {name}: column {it} was dropped, and stays so")),
             );
@@ -235,14 +237,17 @@ fn has_counters(old: &RestoredTable) -> bool {
 
 /// Relates the columns of `old` to those of `live`, with an adaptation if the data must be renumbered.
 fn match_columns(
-    old: &RestoredTable,
+    (old, before): (&RestoredTable, &ClusterState),
     live: &Table,
     here: &ClusterState,
 ) -> Result<(ColumnMatch, Option<Adaptation>), String> {
-    let matched = ColumnMatch::of_live(&old.table, live, here)?;
+    let removed = before.table_named(&old.keyspace, &old.table.name).map_or(&old.table, |table| &**table);
+    let matched = ColumnMatch::of_live((removed, before), (live, here))?;
     let next_column = here.next_column(live.id).map_or(0, |column| column.0);
-    // The live table never had this ID, so nobody has dropped the column on purpose.
-    if let Some(lost) = old.table.columns.iter().find(|it| it.id.0 >= next_column && live.column(&it.name).is_none()) {
+    // The live table never had this ID or name, so nobody has dropped the column on purpose.
+    let is_known =
+        |name: &str| live.column(name).is_some() || here.dropped_columns(live).iter().any(|it| it.name == name);
+    if let Some(lost) = old.table.columns.iter().find(|it| it.id.0 >= next_column && !is_known(&it.name)) {
         return Err(format!("it lacks column {} (ALTER TABLE can add it)", definition(lost)));
     }
 

@@ -190,8 +190,7 @@ fn damaged_rewinds_are_refused_or_harmless() {
 /// Checks `ks.a` of `then` against that of `now`.
 fn compare(then: &ClusterState, now: &ClusterState) -> std::result::Result<Vec<String>, Refusal> {
     let (source, live) = (then.table_named("ks", "a").unwrap(), now.table_named("ks", "a").unwrap());
-    now.check_rewound_columns((&**source, then.next_column(source.id).unwrap().0), live, source.id == live.id)
-        .map(|(notes, _)| notes)
+    now.check_rewound_columns((source, then), live, source.id == live.id).map(|(notes, _)| notes)
 }
 
 #[test]

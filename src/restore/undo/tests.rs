@@ -85,7 +85,7 @@ fn planned(before: &ClusterState, here: &ClusterState) -> Result<UndoPlan, Strin
     let tables = vec![RestoredTable { keyspace: "ks".into(), table, next_column: before.next_column(OLD).unwrap().0 }];
     let keyspaces = vec![("ks".to_owned(), BTreeMap::new())];
     let restore = RestoreBegun { restore: UNDO, plan: Default::default(), keyspaces, types: Vec::new(), tables };
-    UndoPlan::new(restore, BTreeMap::new(), here, AT)
+    UndoPlan::new(restore, BTreeMap::new(), (before, here), AT)
 }
 
 fn entry(plan: &UndoPlan) -> Entry {
@@ -245,6 +245,30 @@ fn a_column_that_corrects_a_recreated_table_gets_its_old_values() {
     assert!(is_restored(&[drop_table(), create(LIVE, &[("title", Type::Text)])], "title"));
     assert!(is_restored(&[drop_table(), create(LIVE, &[("name", Type::Int)])], "name"));
     assert!(!is_restored(&[truncate(LIVE)], "name"), "dropped on purpose");
+}
+
+#[test]
+fn a_column_that_was_dropped_from_a_recreated_table_stays_dropped() {
+    let (a, b) = (("a", Type::Int), ("b", Type::Int));
+    let drop_and_add = |state: &ClusterState, at_us| {
+        let drop = state.with_drop_time(Entry::AlterTable(AlterTable { drop: vec!["b".into()], ..alter() }), at_us);
+        let add = vec![ColumnDefinition { name: "b".into(), ty: Type::Int, kind: ColumnKind::Regular }];
+        [
+            after(state, std::slice::from_ref(&drop)),
+            after(state, &[drop, Entry::AlterTable(AlterTable { add, ..alter() })]),
+        ]
+    };
+    let before = after(&with_table(&[b.clone(), a.clone()]), &[Entry::LevelRaised(Level::FOUR)]);
+
+    for here in drop_and_add(&after(&before, &[drop_table(), create(LIVE, &[a, b])]), 1) {
+        assert_eq!(planned(&before, &here).unwrap().warnings, ["table ks.t: column b was dropped, and stays so"]);
+    }
+
+    // A drop from before the removal concerns an older column.
+    let [_, before] = drop_and_add(&before, 1);
+    let truncated = after(&before, &[truncate(LIVE)]);
+    assert!(planned(&before, &truncated).unwrap().warnings.is_empty());
+    assert_eq!(planned(&before, &drop_and_add(&truncated, 2)[1]).unwrap().warnings.len(), 1);
 }
 
 #[test]

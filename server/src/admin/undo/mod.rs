@@ -124,7 +124,7 @@ impl Undoing<'_> {
         let (state, now) = (admin.state(), Stamp(clock::stamp_us()));
         restore.warnings.extend(state.check_restored_types(&begun.types).map_err(refused)?);
         let until = Stamp(now.0.saturating_add(self.purge_after_us()));
-        let mut plan = UndoPlan::new(begun, keyspace_options, &state, until).map_err(|reason| {
+        let mut plan = UndoPlan::new(begun, keyspace_options, (&source, &state), until).map_err(|reason| {
             let restore = format!("trefoil restore run --table KS.TABLE --as NAME --before-event {}", removal.event);
             precondition(format!("{reason}; restore it beside the live table with `{restore}`"))
         })?;

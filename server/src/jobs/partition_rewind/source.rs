@@ -69,7 +69,7 @@ impl Source {
         let advice = removals.first().map_or("choose a later time", String::as_str);
         let old = old.ok_or_else(|| refused(&format!("the table did not exist then; {advice}")))?;
         plan.check_restorable(old.id).map_err(failed)?;
-        let matched = ColumnMatch::of_live(old, &view.table, &view.state)
+        let matched = ColumnMatch::of_live((old, &plan.state), (&view.table, &view.state))
             .map_err(|reason| refused(&format!("{reason}; use `trefoil restore run --as`, and copy the rows")))?;
 
         let mut warnings = [removals, order.warnings.clone(), plan.missing()].concat();

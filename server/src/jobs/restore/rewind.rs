@@ -198,7 +198,7 @@ impl RewindPlanner {
             let Some(of) = moment.state.keyspace(table.keyspace) else {
                 return Err(precondition(format!("there was no keyspace {keyspace} at that time")));
             };
-            let fit = state.check_rewound_columns((&*table, next_column), live, goal.successor(table.id)? == live.id);
+            let fit = state.check_rewound_columns((&table, &moment.state), live, goal.successor(table.id)? == live.id);
             let (notes, renumbered) = fit.map_err(refused)?;
             warnings.extend(notes);
             adaptations.extend(renumbered.map(|matched| (table.id, Adaptation::renumbering(&matched))));
