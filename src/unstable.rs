@@ -30,8 +30,8 @@ pub mod partitions {
 pub mod adapt {
     pub use crate::restore::adapter::{Adaptation, Adapter};
     pub use crate::restore::overlap::{
-        Claims, ListedRow, LiveBatch, LivePartition, OpenWrites, Overlap, PartitionOverlap, TimestampSurvey, Verdict,
-        WITHHELD_BYTES_MAX,
+        Claims, ListedRow, LiveBatch, LivePartition, OpenWrites, Overlap, PartitionOverlap, PurgeRisk, TimestampSurvey,
+        Verdict, WITHHELD_BYTES_MAX,
     };
 }
 

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use uuid::Uuid;
 
 use super::adapter::Adaptation;
+use super::overlap::PurgeRisk;
 use crate::events::removal::{ListedEvent, Removal};
 use crate::metadata::{
     ClusterState, Level, Permit, RestoreBegun, RestoredTable, RoleAction, RoleChange, Scope, Subject, UndoBegun,
@@ -29,14 +30,10 @@ pub struct UndoPlan {
     pub targets: BTreeMap<TableId, TableId>,
     /// The live tables whose old rows need other column IDs.
     pub renumbered: BTreeMap<TableId, Adaptation>,
-    /// The lowest timestamp that each live table has received since the removal, if the logs were read for that.
-    pub earliest: BTreeMap<TableId, Timestamp>,
+    /// What the logs since the removal show of each live table, if they were read.
+    pub purging: BTreeMap<TableId, PurgeRisk>,
     /// What does not come back.
     pub warnings: Vec<String>,
-    /// The lateness of each live table at the removal, in seconds.
-    old_lateness_s: BTreeMap<TableId, u32>,
-    /// Whether a later removal concerns the same data.
-    is_removed_again: bool,
 }
 
 impl UndoPlan {
@@ -50,7 +47,6 @@ impl UndoPlan {
     ) -> Result<UndoPlan, String> {
         let (mut merges, mut targets, mut renumbered) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         let (mut warnings, mut counter_tables) = (Vec::new(), Vec::new());
-        let mut old_lateness_s = BTreeMap::new();
         for old in std::mem::take(&mut restore.tables) {
             let name = format!("{}.{}", old.keyspace, old.table.name);
             let Some(live) = here.table_named(&old.keyspace, &old.table.name) else {
@@ -69,7 +65,6 @@ impl UndoPlan {
                 matched.dropped.iter().map(|it| format!("table {name}: column {it} was dropped, and stays so")),
             );
             renumbered.extend(adaptation.map(|adaptation| (live.id, adaptation)));
-            old_lateness_s.insert(live.id, old.table.options.lateness_s);
             merges.insert(live.id, live.version);
             targets.insert(old.table.id, live.id);
         }
@@ -82,15 +77,7 @@ impl UndoPlan {
             format!("{reason}, and is left as it is; {advice}")
         }));
         let begun = UndoBegun { restore, keyspace_options, merges, until, grants: Vec::new(), quotas: BTreeMap::new() };
-        Ok(UndoPlan {
-            begun,
-            targets,
-            renumbered,
-            earliest: BTreeMap::new(),
-            warnings,
-            old_lateness_s,
-            is_removed_again: false,
-        })
+        Ok(UndoPlan { begun, targets, renumbered, purging: BTreeMap::new(), warnings })
     }
 
     /// Moves the tables that a merge would create into a restore of their own, which must begin first. The tables of a
@@ -165,9 +152,13 @@ impl UndoPlan {
         let watermark = watermark_max(now, purge_after_us);
         let may_have_purged = |table: &Table| {
             // The lateness counts from a tombstone's timestamp, which a client may set to before the removal.
-            let earliest = self.earliest.get(&table.id).filter(|_| table.options.purge_by == PurgeBy::Timestamp);
+            let risk = self.purging.get(&table.id).copied().unwrap_or_default();
+            let is_by_timestamp = risk.was_by_timestamp || table.options.purge_by == PurgeBy::Timestamp;
+            let earliest = risk.earliest.filter(|_| is_by_timestamp);
             let since = earliest.map_or(removal.at.0, |earliest| earliest.0.min(removal.at.0));
-            let lateness_us = i64::from(self.lowest_lateness_s(table, removal, here, now)) * 1_000_000;
+
+            let lateness_s = here.lateness_at(table, now).min(risk.former_lateness_s.unwrap_or(u32::MAX));
+            let lateness_us = i64::from(lateness_s) * 1_000_000;
             removal.at < watermark && since.saturating_add(lateness_us) < watermark.0
         };
         let tables = self.begun.merges.keys().filter_map(|id| here.table(*id));
@@ -175,16 +166,8 @@ impl UndoPlan {
         purged.map(|table| format!("{}.{}", removal.keyspace, table.name)).collect()
     }
 
-    /// A table that has got its rows from another ID since the `removal` does not know by which lateness that purged.
-    fn lowest_lateness_s(&self, table: &Table, removal: &Removal, here: &ClusterState, now: Stamp) -> u32 {
-        let mut later = here.rewinds().iter().filter(|(rewind, _)| rewind.began_at >= removal.at);
-        let is_rewound = later.any(|(rewind, _)| rewind.tables.iter().any(|it| it.new == table.id));
-        let old = self.old_lateness_s.get(&table.id).filter(|_| is_rewound || self.is_removed_again);
-        here.lateness_at(table, now).min(old.copied().unwrap_or(u32::MAX))
-    }
-
-    /// Whether [`UndoPlan::purged_tables`] depends on `earliest`.
-    pub fn needs_earliest(&self, removal: &Removal, here: &ClusterState, now: Stamp, purge_after_us: i64) -> bool {
+    /// Whether [`UndoPlan::purged_tables`] depends on the logs.
+    pub fn needs_logs(&self, removal: &Removal, here: &ClusterState, now: Stamp, purge_after_us: i64) -> bool {
         removal.at < watermark_max(now, purge_after_us)
             && self.purged_tables(removal, here, now, purge_after_us).len() < self.begun.merges.len()
     }
@@ -192,15 +175,15 @@ impl UndoPlan {
     /// Whether a table has received a write that is dated before the `removal`, and not above its `old` timestamps.
     /// Writes that only overlapped the removal do not count.
     pub fn has_backdating_writer(&self, removal: &Removal, table: TableId, old: Option<Timestamp>) -> bool {
-        self.earliest.get(&table).is_some_and(|it| Some(*it) <= old && it.0 < removal.at.0 - OVERLAP_US)
+        let earliest = self.purging.get(&table).and_then(|risk| risk.earliest);
+        earliest.is_some_and(|it| Some(it) <= old && it.0 < removal.at.0 - OVERLAP_US)
     }
 
     /// Warns of each later removal of the same data. The deletions that it removed are not in the live table.
     pub fn warn_of_later_removals(&mut self, removal: &Removal, events: &[ListedEvent]) {
         let later = events.iter().filter(|event| event.at > removal.at && event.id != removal.event);
         let later = later.filter_map(ListedEvent::removal);
-        let mut later = later.filter(|it| it.concerns((&removal.keyspace, &removal.table))).peekable();
-        self.is_removed_again = later.peek().is_some();
+        let later = later.filter(|it| it.concerns((&removal.keyspace, &removal.table)));
         self.warnings.extend(later.map(|it| {
             format!(
                 "{it} followed at {}; unless it has been undone, the writes and deletions before it stay lost: run \

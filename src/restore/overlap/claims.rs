@@ -1,12 +1,12 @@
 //! The rows that conditional writes have changed since a removal. Their conditions did not see the old rows.
 //!
 //! A stored row does not show how it was written, but the log record of a Paxos commit does. The logs also show
-//! the timestamps of deletions that have been purged.
+//! the timestamps of deletions that have been purged, and the rules by which they were.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::codec::{CheckedRecord, PaxosTag, RecordKind};
-use crate::model::{ClusteringKey, PartitionKey, TableId, Timestamp, Token, fingerprint};
+use crate::model::{ClusteringKey, PartitionKey, PurgeBy, Table, TableId, Timestamp, Token, fingerprint};
 use crate::{Error, Result};
 
 /// The most rows that are remembered. Each takes about 50 bytes.
@@ -17,16 +17,44 @@ const ROWS_MAX: usize = 4_000_000;
 pub struct Claims {
     /// By table and by the hashes of their keys.
     rows: BTreeSet<(TableId, Token, u64)>,
-    /// The lowest timestamp of any write, by table.
-    pub earliest: BTreeMap<TableId, Timestamp>,
+    /// By live table.
+    pub purging: BTreeMap<TableId, PurgeRisk>,
+}
+
+/// What may have let a table purge a tombstone from after the removal earlier than its present options allow.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct PurgeRisk {
+    /// The lowest timestamp of any write.
+    pub earliest: Option<Timestamp>,
+    /// The lowest lateness under the IDs that it had before the present one, in seconds.
+    pub former_lateness_s: Option<u32>,
+    /// Whether it has purged by timestamp at any time.
+    pub was_by_timestamp: bool,
+}
+
+impl PurgeRisk {
+    /// To be assumed if the logs cannot be read.
+    pub const WORST: PurgeRisk =
+        PurgeRisk { earliest: Some(Timestamp::MIN), former_lateness_s: Some(0), was_by_timestamp: true };
 }
 
 impl Claims {
+    /// Notes a `version` that the table `live` has had since the removal, under any ID.
+    pub fn add_version(&mut self, live: TableId, version: &Table) {
+        let risk = self.purging.entry(live).or_default();
+        risk.was_by_timestamp |= version.options.purge_by == PurgeBy::Timestamp;
+        if version.id != live {
+            let lateness_s = version.options.lateness_s;
+            risk.former_lateness_s = Some(risk.former_lateness_s.map_or(lateness_s, |known| known.min(lateness_s)));
+        }
+    }
+
     /// Counts the rows of a record as rows of `table`, if it commits a conditional write.
     pub fn add(&mut self, table: TableId, record: &CheckedRecord) -> Result<()> {
         let mutation = record.mutation()?;
         if let (RecordKind::Named(_), Some(oldest)) = (record.kind(), mutation.oldest()?) {
-            self.earliest.entry(table).and_modify(|known| *known = oldest.min(*known)).or_insert(oldest);
+            let earliest = &mut self.purging.entry(table).or_default().earliest;
+            *earliest = Some(earliest.map_or(oldest, |known| known.min(oldest)));
         }
         if record.paxos_tag() != Some(PaxosTag::Commit) {
             return Ok(());

@@ -21,7 +21,7 @@ mod tally;
 #[cfg(test)]
 mod tests;
 
-pub use claims::Claims;
+pub use claims::{Claims, PurgeRisk};
 pub use compare::PartitionOverlap;
 pub use live::{LiveBatch, LivePartition};
 pub use open::OpenWrites;

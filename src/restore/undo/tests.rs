@@ -17,6 +17,7 @@ use crate::model::{
     AlterTable, ColumnDefinition, ColumnKind, CreateKeyspace, CreateTable, DropKeyspace, DropTable, NodeId,
     TableOptions, Timestamp, TruncateTable, Vnode, VnodeBits,
 };
+use crate::restore::overlap::Claims;
 use crate::ring::Zone;
 
 const UNDO: Uuid = Uuid::from_u128(0xdd);
@@ -312,18 +313,28 @@ fn tombstones_may_be_purged_after_the_lateness_and_the_purge_delay() {
 
 #[test]
 fn a_higher_lateness_does_not_protect_the_tombstones_of_a_replaced_table() {
-    let before = with_table(&[]);
+    let with_lateness = |lateness_s| {
+        let mut change = alter();
+        change.set.lateness_s = Some(lateness_s);
+        Entry::AlterTable(change)
+    };
+    let before = after(&with_table(&[]), &[with_lateness(864_000)]);
     let truncated = after(&before, &[truncate(LIVE)]);
     let removal = removal(&before, &truncated);
-    let mut raise = alter();
-    raise.set.lateness_s = Some(864_000);
-    let raised = after(&truncated, &[Entry::AlterTable(raise)]);
+    let lowered = after(&truncated, &[with_lateness(3_600)]);
+    let raised = after(&lowered, &[with_lateness(864_000)]);
 
     for since in [vec![rewind(&raised), Entry::Restored(REWIND)], vec![truncate(TableId(Uuid::from_u128(9)))]] {
         let here = after(&raised, &since);
-        let mut plan = planned(&before, &here).unwrap();
-        plan.warn_of_later_removals(&removal, &listed(&raised, &here, Stamp(AT.0 + 1)));
-        assert_eq!(plan.purged_tables(&removal, &here, Stamp(AT.0 + 5_000 * SECOND), 600 * SECOND), ["ks.t"]);
+        let (mut plan, mut claims) = (planned(&before, &here).unwrap(), Claims::default());
+        let now = Stamp(AT.0 + 5_000 * SECOND);
+        assert!(plan.needs_logs(&removal, &here, now, 600 * SECOND));
+
+        for state in [&truncated, &lowered, &raised, &here] {
+            claims.add_version(here.table_named("ks", "t").unwrap().id, state.table_named("ks", "t").unwrap());
+        }
+        plan.purging = claims.purging;
+        assert_eq!(plan.purged_tables(&removal, &here, now, 600 * SECOND), ["ks.t"]);
     }
 }
 
@@ -333,13 +344,13 @@ fn the_lateness_does_not_protect_tombstones_with_early_timestamps() {
     let here = after(&before, &[truncate(LIVE)]);
     let (mut plan, removal) = (planned(&before, &here).unwrap(), removal(&before, &here));
     let at = |age_s: i64| Stamp(AT.0 + age_s * SECOND);
-    let is_needed = [500, 600, 4_200].map(|age_s| plan.needs_earliest(&removal, &here, at(age_s), 600 * SECOND));
+    let is_needed = [500, 600, 4_200].map(|age_s| plan.needs_logs(&removal, &here, at(age_s), 600 * SECOND));
     assert_eq!(is_needed, [false, true, false]);
 
     for (dated_s, age_s, purged) in
         [(-1, 600, 0), (-9_000, 500, 0), (-9_000, 600, 1), (-3_000, 1_100, 0), (-3_000, 1_200, 1)]
     {
-        plan.earliest.insert(LIVE, at(dated_s).timestamp());
+        plan.purging.insert(LIVE, PurgeRisk { earliest: Some(at(dated_s).timestamp()), ..PurgeRisk::default() });
         assert_eq!(plan.purged_tables(&removal, &here, at(age_s), 600 * SECOND).len(), purged, "{dated_s} {age_s}");
         assert_eq!(plan.has_backdating_writer(&removal, LIVE, Some(AT.timestamp())), dated_s < -1);
         assert!(!plan.has_backdating_writer(&removal, LIVE, Some(at(dated_s - 1).timestamp())));

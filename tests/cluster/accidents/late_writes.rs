@@ -147,3 +147,13 @@ async fn level_3_refuses_an_undo_beside_conditional_writes() {
     operate(&cluster, &format!("{undo} --merge conditional")).await;
     assert_eq!(operate_json(&cluster, "scan app.kv --consistency quorum").await.len(), 2);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lateness_that_was_lowered_under_another_table_id_needs_consent() {
+    let stage = Stage::with_replication("closed_behind_s = 2\npurge_after_s = 1\n").await;
+    let undo = truncated(&stage, now_us()).await;
+    stage.execute("DELETE FROM app.t WHERE k = 1; ALTER TABLE app.t WITH lateness = 1").await;
+    stage.execute("ALTER TABLE app.t WITH lateness = 3600; TRUNCATE app.t").await;
+
+    assert_eq!(stage.operator.repeat(&format!("{undo} --plan")).await["purged_tables"], json!(["app.t"]));
+}

@@ -86,9 +86,11 @@ impl UndoSource {
             for recorded in &piece.head.states {
                 let state = decoded(&piece.head.key(), ClusterState::decode(recorded.state.clone()))?;
                 for table in live.iter().filter(|_| state.epoch() > self.moment.state.epoch()) {
-                    let former = state.table_named(&keyspace.name, &table.name).map(|former| former.id);
-                    successors
-                        .extend(former.filter(|id| self.moment.state.table(*id).is_none()).map(|id| (id, table.id)));
+                    let version = state.table_named(&keyspace.name, &table.name);
+                    if let Some(version) = version.filter(|it| self.moment.state.table(it.id).is_none()) {
+                        successors.insert(version.id, table.id);
+                        claims.add_version(table.id, version);
+                    }
                 }
             }
 

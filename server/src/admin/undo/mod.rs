@@ -11,9 +11,9 @@ use bytes::Bytes;
 use prost::Message;
 use tonic::Code;
 use trefoil::metadata::{ClusterState, Entry, Level, Object, OldTimestamps, Refusal, RestoreBegun, Right};
-use trefoil::model::{PartitionKey, PurgeBy, Stamp, TableId, Timestamp};
+use trefoil::model::{PartitionKey, PurgeBy, Stamp, TableId};
 use trefoil::requests::TableView;
-use trefoil::unstable::adapt::Adaptation;
+use trefoil::unstable::adapt::{Adaptation, PurgeRisk};
 use trefoil::unstable::events::{Before, Removal};
 use trefoil::unstable::restore::UndoPlan;
 use trefoil_proto::convert::schema as convert;
@@ -237,7 +237,7 @@ impl Undoing<'_> {
     /// Examines the writes since the removal, if they decide whether the undo is safe `now`.
     async fn read_logs(&self, planned: &mut Planned, now: Stamp, lane: BlockingLane) -> Result<(), v1::Error> {
         let state = self.admin.state();
-        let may_have_purged = planned.plan.needs_earliest(&planned.removal, &state, now, self.purge_after_us());
+        let may_have_purged = planned.plan.needs_logs(&planned.removal, &state, now, self.purge_after_us());
         let is_unannounced = state.level() < Level::FOUR && self.compares(planned);
         let is_needed = is_unannounced || (may_have_purged && !self.request.accept_purged_deletes);
         if !is_needed {
@@ -248,7 +248,7 @@ impl Undoing<'_> {
         let plan = &mut planned.plan;
         match found {
             Ok(found) => {
-                plan.earliest = found.earliest;
+                plan.purging = found.purging;
                 if self.request.merge() != v1::UndoMerge::Conditional {
                     planned.claimed = found.conditional;
                 }
@@ -260,7 +260,7 @@ impl Undoing<'_> {
                 );
                 planned.told.restore.get_or_insert_default().warnings.push(doubt.clone());
                 planned.doubt = Some(doubt);
-                plan.earliest.extend(plan.begun.merges.keys().map(|table| (*table, Timestamp::MIN)));
+                plan.purging.extend(plan.begun.merges.keys().map(|table| (*table, PurgeRisk::WORST)));
             }
         }
         Ok(())
@@ -481,7 +481,7 @@ fn precondition(text: String) -> v1::Error {
 
 #[cfg(test)]
 mod tests {
-    use trefoil::model::Token;
+    use trefoil::model::{Timestamp, Token};
 
     use super::*;
 

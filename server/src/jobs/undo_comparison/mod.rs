@@ -19,9 +19,9 @@ use bytes::Bytes;
 use tokio::sync::{Semaphore, oneshot};
 use tonic::Code;
 use trefoil::metadata::OldTimestamps;
-use trefoil::model::{ClusteringKey, LiveColumns, PartitionKey, Stamp, Stream, TableId, Timestamp};
+use trefoil::model::{ClusteringKey, LiveColumns, PartitionKey, Stamp, Stream, TableId};
 use trefoil::requests::TableView;
-use trefoil::unstable::adapt::{Adaptation, LiveBatch, Overlap, PartitionOverlap, TimestampSurvey, Verdict};
+use trefoil::unstable::adapt::{Adaptation, LiveBatch, Overlap, PartitionOverlap, PurgeRisk, TimestampSurvey, Verdict};
 use trefoil_proto::v1;
 use trefoil_s3::Location;
 use trefoil_s3::repository::{Connect, PartitionAt, PartitionReader, TableAt};
@@ -73,8 +73,8 @@ pub(crate) async fn survey(order: Order, lane: BlockingLane) -> Result<BTreeMap<
 /// What the archived logs show of the writes to the live tables since the removal.
 #[derive(Default)]
 pub(crate) struct LaterWrites {
-    /// The lowest timestamp of each table.
-    pub(crate) earliest: BTreeMap<TableId, Timestamp>,
+    /// By table.
+    pub(crate) purging: BTreeMap<TableId, PurgeRisk>,
     /// The tables with conditional writes.
     pub(crate) conditional: Vec<TableId>,
 }
@@ -84,7 +84,7 @@ pub(crate) async fn later_writes(order: Order, lane: BlockingLane) -> Result<Lat
         let Some(view) = order.tables.first() else { return Ok(LaterWrites::default()) };
         let claims = inputs.claims(view)?;
         let conditional = order.tables.iter().map(|view| view.table.id).filter(|id| claims.has_table(*id)).collect();
-        Ok(LaterWrites { earliest: claims.earliest.clone(), conditional })
+        Ok(LaterWrites { purging: claims.purging.clone(), conditional })
     })
     .await
 }
