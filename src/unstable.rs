@@ -21,7 +21,7 @@ pub mod archive {
 /// The decisions of a rewind of single partitions.
 pub mod partitions {
     pub use crate::restore::partitions::{
-        ColumnMatch, KeyedRow, Rewrite, RewriteClock, RewriteSize, RowChange, VisibleRows, WriteTimes,
+        Backdating, ColumnMatch, KeyedRow, Rewrite, RewriteClock, RewriteSize, RowChange, VisibleRows, WriteTimes,
         check_rewindable, compare, visible,
     };
 }

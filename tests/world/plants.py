@@ -51,8 +51,7 @@ PLANTS = [
     fault(3, "a rewound partition hides later writes in milliseconds",
           (WRITE_TIMES, "filter(|_| allowed != Timestamps::Bounded", "@ && !PLANTED"),
           (WRITE_TIMES, "filter(|_| live.newest() > old.newest()", "@ && !PLANTED"),
-          (WRITE_TIMES, "old.0.is_none() && !self.is_in_milliseconds", "@ && !PLANTED"),
-          (WRITE_TIMES, "!self.is_in_milliseconds && newest.0", "!PLANTED && @")),
+          (WRITE_TIMES, "!(backdating.has_lagging_writes", "PLANTED || @")),
     fault(4, "a salvage omits a table that was loaded after the consistent time",
           ("server/s3/src/repository/salvage.rs", "tables.retain(is_wanted);",
            """@ if PLANTED {

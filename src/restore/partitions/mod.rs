@@ -23,4 +23,4 @@ pub(super) use rewrite::newest_timestamp;
 pub use rewrite::{Rewrite, RewriteSize};
 pub(super) use rows::with_timestamp;
 pub use rows::{KeyedRow, RowChange, VisibleRows, compare, visible};
-pub use write_times::{RewriteClock, WriteTimes};
+pub use write_times::{Backdating, RewriteClock, WriteTimes};

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use super::rewrite::newest_timestamp;
 use crate::Result;
-use crate::codec::EncodedRow;
+use crate::codec::{CheckedRecord, EncodedRow, RecordKind};
 use crate::model::{Fragment, Stamp, Stream, Timestamp, Timestamps};
 
 /// The timestamps that count as milliseconds since 1970: from the year 2001 on. Higher ones are microseconds.
@@ -96,17 +96,19 @@ impl RewriteClock {
         (clock, lagging.map(|time| format!("its timestamps lag the clock: a write after {at} is dated {time}")))
     }
 
-    /// Why later writes may lose in a table that takes backdated ones, if so. A partition without an `old` version
-    /// shows only the unit of the mistake, which may not be that of the application. One without any write from
-    /// about the time `at` or later shows no sign that its writer follows the clock.
-    pub fn doubt_if_backdated(self, old: WriteTimes, at: Stamp) -> Option<String> {
-        if old.0.is_none() && !self.is_in_milliseconds {
-            return Some("its timestamps are microseconds, but the table also gets much older ones".to_owned());
+    /// Why later writes may lose in a table that gets backdated ones, if so. The live version proves nothing, because
+    /// the mistake may have another writer than the `old` one. Only an old write from about the time `at` does.
+    pub fn doubt_if_backdated(self, backdating: Backdating, old: WriteTimes, at: Stamp) -> Option<String> {
+        // Timestamps in milliseconds suspend purging even if they follow the clock.
+        if !(backdating.has_lagging_writes || (backdating.is_suspended && !self.is_in_milliseconds)) {
+            return None;
         }
 
-        let newest = Stamp(self.newest.max(old.newest())?.0);
-        (!self.is_in_milliseconds && newest.0 < at.0.saturating_sub(LAG_MAX_US))
-            .then(|| format!("its newest write is dated {newest}, and the table gets backdated writes"))
+        let Some(newest) = old.newest().map(time_of) else {
+            return Some("it has no earlier write, and the table gets backdated writes".to_owned());
+        };
+        (newest.0 < at.0.saturating_sub(LAG_MAX_US))
+            .then(|| format!("its newest write before {at} is dated {newest}, and the table gets backdated writes"))
     }
 
     /// The time of the partition's newest write, if that is too far ahead to wait for.
@@ -125,6 +127,32 @@ impl RewriteClock {
         let unit_us = if self.is_in_milliseconds { 1_000 } else { 1 };
         self.newest.map(|newest| Stamp(newest.0.saturating_mul(unit_us)))
     }
+}
+
+/// The signs that the writers of a table do not follow the clock.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Backdating {
+    /// Its purging is suspended for backdated writes.
+    pub is_suspended: bool,
+    /// Its archived logs have a write that [lags](Backdating::lags).
+    pub has_lagging_writes: bool,
+}
+
+impl Backdating {
+    /// Whether a client's write is dated long before its arrival.
+    pub fn lags(record: &CheckedRecord) -> Result<bool> {
+        if !matches!(record.kind(), RecordKind::Named(_)) || record.paxos_tag().is_some() {
+            return Ok(false);
+        }
+
+        let newest = record.mutation()?.newest()?.map(time_of);
+        Ok(newest.is_some_and(|newest| newest.0 < record.stamp().0.saturating_sub(LAG_MAX_US)))
+    }
+}
+
+/// The time that a timestamp in milliseconds or microseconds stands for.
+fn time_of(Timestamp(timestamp): Timestamp) -> Stamp {
+    Stamp(if MILLISECONDS.contains(&timestamp) { timestamp * 1_000 } else { timestamp })
 }
 
 #[cfg(test)]
@@ -158,17 +186,25 @@ mod tests {
     }
 
     #[test]
-    fn a_backdated_partition_is_refused_even_if_its_newest_timestamp_has_not_risen() {
+    fn in_a_backdated_table_only_a_recent_old_write_shows_that_the_writer_follows_the_clock() {
         let times = |time: i64| WriteTimes(Some((Timestamp(time), Timestamp(time))));
-        let is_refused = |old, live| {
+        let suspended = Backdating { is_suspended: true, has_lagging_writes: false };
+        let lagging = Backdating { is_suspended: false, has_lagging_writes: true };
+        let is_refused = |backdating, old, live| {
             let (clock, _) = RewriteClock::infer(Timestamps::Any, old, live, Stamp(AT));
-            clock.doubt_if_backdated(old, Stamp(AT)).is_some()
+            clock.doubt_if_backdated(backdating, old, Stamp(AT)).is_some()
         };
 
-        assert!(is_refused(times(AT - DAY), times(AT - DAY)));
-        assert!(is_refused(times(AT - DAY), WriteTimes::default()), "truncated");
-        assert!(!is_refused(times(AT - DAY), times(AT + 1)), "imported, and written since");
-        assert!(!is_refused(times((AT - DAY) / 1_000), WriteTimes::default()), "milliseconds");
+        for live in [times(AT - DAY), WriteTimes::default(), times(AT + 1)] {
+            assert!(is_refused(suspended, times(AT - DAY), live) && is_refused(lagging, times(AT - DAY), live));
+            assert!(!is_refused(Backdating::default(), times(AT - DAY), live));
+        }
+        assert!(!is_refused(lagging, times(AT - 1), times(AT + 1)));
+        assert!(is_refused(suspended, WriteTimes::default(), times(AT + 1)));
+
+        let (yesterday, now) = (times((AT - DAY) / 1_000), times(AT / 1_000));
+        assert!(!is_refused(suspended, yesterday, now) && is_refused(lagging, yesterday, now), "milliseconds");
+        assert!(!is_refused(lagging, now, now));
     }
 
     #[test]

@@ -62,3 +62,21 @@ async fn writes_after_a_rewind_take_effect_or_the_partition_is_refused() {
     rewind(cluster, &[VERSIONS], &format!("{run} --accept-lost-writes"), 0).await;
     holds(cluster, VERSIONS, "right").await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lagging_writer_is_recognized_under_a_mistake_that_is_dated_now() {
+    let past = begin().await;
+    let cluster = &past.cluster;
+    cluster.door(1).apply("CREATE TABLE app.t (k bigint PRIMARY KEY, v text) WITH timestamps = 'any'").await.unwrap();
+    past.back_up().await;
+
+    // Within the lateness, so purging is not suspended.
+    write(cluster, LAGGING, "right", now_us() - 1_200_000_000).await;
+    let (at, _) = past.moment();
+    write(cluster, LAGGING, "wrong", now_us()).await;
+    past.archived(at).await;
+
+    let result = rewind(cluster, &[LAGGING], &format!("--at {at} --yes"), 1).await;
+    assert!(result["refused"].to_string().contains("the table gets backdated writes"), "{result}");
+    holds(cluster, LAGGING, "wrong").await;
+}

@@ -15,6 +15,7 @@ use trefoil::model::{Direction, Merge, NodeId, PartitionKey, ReadCost, Slice, To
 use trefoil::sstable::{Access, FragmentStream, Sstable};
 use trefoil::unstable::adapt::Adapter;
 use trefoil::unstable::cold::CollectMap;
+use trefoil::unstable::partitions::Backdating;
 
 use super::TableAt;
 use super::runs::Run;
@@ -41,6 +42,8 @@ pub struct PartitionReader {
     /// The log records of the keys from `next` up to `logs_end`.
     logs: Arc<Memtable>,
     logs_end: usize,
+    /// Whether the logs that were read have a write to any partition of the table that lags the clock.
+    has_lagging_writes: bool,
     /// The files of the nodes whose copies were needed so far.
     spans: BTreeMap<NodeId, Vec<Span>>,
     /// Keeps the files of the last group open, since the next one needs most of them.
@@ -65,6 +68,7 @@ pub struct PartitionAt {
     logs: Arc<Memtable>,
     origins: Vec<PartitionAt>,
     adapter: Adapter,
+    has_lagging_writes: bool,
 }
 
 impl PartitionReader {
@@ -83,6 +87,7 @@ impl PartitionReader {
             run_bytes: RUN_BYTES,
             logs,
             logs_end: 0,
+            has_lagging_writes: false,
             spans,
             open: Vec::new(),
             origins,
@@ -121,6 +126,7 @@ impl PartitionReader {
                 logs: self.logs.clone(),
                 origins: Vec::new(),
                 adapter: self.table.adapter.clone(),
+                has_lagging_writes: self.has_lagging_writes,
             })
         };
         let mut group: Vec<PartitionAt> = keys.into_iter().map(partition).collect::<Result<_>>()?;
@@ -157,9 +163,12 @@ impl PartitionReader {
         self.logs = Arc::new(Memtable::new());
         let keys = &self.keys[self.next..];
         let mut run = Run::new(TokenRange::ALL, self.run_bytes, PARTITION_BYTES_MAX);
-        let take = |record: CheckedRecord| match keys.binary_search_by_key(&record.token(), PartitionKey::token) {
-            Ok(_) => run.take(&record),
-            Err(_) => Ok(()),
+        let take = |record: CheckedRecord| {
+            self.has_lagging_writes = self.has_lagging_writes || Backdating::lags(&record)?;
+            match keys.binary_search_by_key(&record.token(), PartitionKey::token) {
+                Ok(_) => run.take(&record),
+                Err(_) => Ok(()),
+            }
         };
         let logs = keys.iter().flat_map(|key| self.table.copies.logs_of(self.table.bits().vnode(key.token())));
         self.table.records_of(&logs.copied().collect(), check, take)?;
@@ -209,6 +218,12 @@ impl PartitionAt {
     /// The partition's key.
     pub fn key(&self) -> &PartitionKey {
         &self.key
+    }
+
+    /// Whether the logs after the backup show a write to its table that is dated long before its arrival.
+    #[doc(hidden)]
+    pub fn has_lagging_writes(&self) -> bool {
+        self.has_lagging_writes || self.origins.iter().any(PartitionAt::has_lagging_writes)
     }
 
     /// Its fragments, tombstones included.

@@ -9,7 +9,9 @@ use prost::Message;
 use tonic::Code;
 use trefoil::coordinator::Consistency;
 use trefoil::model::{Deletion, LiveColumns, PartitionKey, Stamp, Timestamps};
-use trefoil::unstable::partitions::{Rewrite, RewriteClock, RewriteSize, RowChange, VisibleRows, WriteTimes, compare};
+use trefoil::unstable::partitions::{
+    Backdating, Rewrite, RewriteClock, RewriteSize, RowChange, VisibleRows, WriteTimes, compare,
+};
 use trefoil_proto::convert::row_change;
 use trefoil_proto::v1;
 use trefoil_s3::repository::PartitionAt;
@@ -110,9 +112,10 @@ impl<'a> Rewinder<'a> {
         }
 
         let (clock, doubt) = RewriteClock::infer(table.options.timestamps, old_times, live.times, self.at);
-        let is_backdated = table.options.timestamps != Timestamps::Bounded
+        let is_suspended = table.options.timestamps != Timestamps::Bounded
             && self.order.table.state.allows_backdated(table.id, self.session.lane.now());
-        let doubt = doubt.or_else(|| clock.doubt_if_backdated(old_times, self.at).filter(|_| is_backdated));
+        let backdating = Backdating { is_suspended, has_lagging_writes: old.has_lagging_writes() };
+        let doubt = doubt.or_else(|| clock.doubt_if_backdated(backdating, old_times, self.at));
         Ok(Comparison { progress, size, clock, doubt })
     }
 
