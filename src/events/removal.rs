@@ -92,9 +92,21 @@ impl ListedEvent {
         Some(Removal { event: self.id.clone(), at: self.at, removed, keyspace, table, is_truncation })
     }
 
-    /// Whether this event records the start of a rewind of partitions of a table, given as `keyspace.name`.
-    pub(crate) fn rewinds_partitions_of(&self, table: &str) -> bool {
-        self.text.contains(&format!(": partitions of table {table} to ")) && self.text.contains("; undo with --at ")
+    /// Whether this event records the start of a rewind of partitions of a table, given as `keyspace.name`, to a time
+    /// that may follow the `removal`.
+    pub(crate) fn rewinds_partitions_after(&self, table: &str, removal: &Removal, events: &[ListedEvent]) -> bool {
+        let target = self.text.split_once(&format!(": partitions of table {table} to "));
+        let Some((target, rest)) = target.and_then(|(_, rest)| rest.split_once(" (keys: ")) else { return false };
+
+        let before = match target.strip_prefix("before event ") {
+            Some(id) => Before::event(events, id).ok(),
+            None => target.parse::<jiff::Timestamp>().ok().map(|time| Before::Time(Stamp(time.as_microsecond()))),
+        };
+        let is_earlier = before.is_some_and(|before| match before {
+            Before::Removal(other) => other.removed == removal.removed,
+            Before::Time(time) => time.0 < removal.at.0.saturating_sub(RECORDING_US_MAX),
+        });
+        self.at > removal.at && rest.contains("; undo with --at ") && !is_earlier
     }
 
     /// Whether this event records a call that may have caused the removal.

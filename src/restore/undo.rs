@@ -193,19 +193,29 @@ impl UndoPlan {
         }));
     }
 
-    /// Warns of each merged table whose partitions were rewound since the `removal`. That has deleted them whole.
-    pub fn warn_of_rewound_partitions(&mut self, removal: &Removal, events: &[ListedEvent], here: &ClusterState) {
+    /// Warns of each merged table whose partitions were rewound to a time after the `removal`, and returns their names.
+    /// The rewind has deleted those partitions whole.
+    pub fn find_rewound_tables(
+        &mut self,
+        removal: &Removal,
+        events: &[ListedEvent],
+        here: &ClusterState,
+    ) -> Vec<String> {
+        let mut names = Vec::new();
         for table in self.begun.merges.keys().filter_map(|id| here.table(*id)) {
             let name = format!("{}.{}", removal.keyspace, table.name);
-            let rewind = events.iter().find(|event| event.at > removal.at && event.rewinds_partitions_of(&name));
-            self.warnings.extend(rewind.map(|event| {
-                format!(
-                    "partitions of {name} were rewound since (event {}), and get no old rows; read those with `trefoil \
-                     backup get --before-event {}`",
-                    event.id, removal.event
-                )
-            }));
+            let Some(event) = events.iter().find(|it| it.rewinds_partitions_after(&name, removal, events)) else {
+                continue;
+            };
+
+            self.warnings.push(format!(
+                "partitions of {name} were rewound since (event {}), and get no old rows; read those with `trefoil \
+                 backup get --before-event {}`",
+                event.id, removal.event
+            ));
+            names.push(name);
         }
+        names
     }
 }
 

@@ -394,16 +394,25 @@ fn a_time_is_warned_of_only_shortly_after_a_removal_of_the_wanted_data() {
 }
 
 #[test]
-fn partitions_that_were_rewound_since_the_removal_are_warned_of() {
+fn partitions_that_were_rewound_to_a_time_after_the_removal_are_found() {
     let before = with_table(&[]);
     let here = after(&before, &[truncate(LIVE)]);
-    for (table, after_us, count) in [("t", 1, 1), ("t", -1, 0), ("tt", 1, 0)] {
-        let text = format!("PartitionRewind/Run: partitions of table ks.{table} to {AT} (keys: 1); undo with --at 7");
-        let events = [ListedEvent { id: "e".into(), at: Stamp(AT.0 + after_us), text }];
-        let mut plan = planned(&before, &here).unwrap();
-        plan.warn_of_rewound_partitions(&removal(&before, &here), &events, &here);
-        assert_eq!(plan.warnings.len(), count, "{table} {after_us}");
-    }
+    let removal = removal(&before, &here);
+    let count = |table: &str, target: String, after_us: i64| {
+        let text =
+            format!("PartitionRewind/Run: partitions of table ks.{table} to {target} (keys: 1); undo with --at 7");
+        let mut events = listed(&before, &here, AT);
+        events.push(ListedEvent { id: "e".into(), at: Stamp(AT.0 + after_us), text });
+        planned(&before, &here).unwrap().find_rewound_tables(&removal, &events, &here).len()
+    };
+
+    assert_eq!(
+        [("t", 1), ("t", -1), ("tt", 1)].map(|(table, after_us)| count(table, AT.to_string(), after_us)),
+        [1, 0, 0]
+    );
+    assert_eq!(count("t", Stamp(AT.0 - 60 * SECOND).to_string(), 1), 0, "they have their old rows");
+    assert_eq!(count("t", format!("before event {}", removal.event), 1), 0);
+    assert_eq!(count("t", "before event 0".to_owned(), 1), 1);
 }
 
 const REWIND: Uuid = Uuid::from_u128(0xe1);

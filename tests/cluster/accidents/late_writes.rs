@@ -157,3 +157,18 @@ async fn a_lateness_that_was_lowered_under_another_table_id_needs_consent() {
 
     assert_eq!(stage.operator.repeat(&format!("{undo} --plan")).await["purged_tables"], json!(["app.t"]));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn partitions_that_were_rewound_since_the_removal_need_consent() {
+    let stage = Stage::begin().await;
+    let undo = truncated(&stage, now_us()).await + " --yes";
+    let at = now_us();
+    stage.execute("INSERT INTO app.t (k) VALUES (1)").await;
+    stage.operator.repeat(&format!(r#"rewind partitions app.t {{"k":1}} --at {at} --no-undo --yes"#)).await;
+    stage.event("partitions of table app.t").await;
+
+    let refusal = stage.operator.run(&undo).await.unwrap_err();
+    assert!(refusal.contains("pass --skip-rewound"), "{refusal}");
+    let result = stage.operator.repeat(&format!("{undo} --skip-rewound")).await;
+    assert!(result["warnings"].to_string().contains("get no old rows"), "{result}");
+}

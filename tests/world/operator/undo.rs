@@ -42,6 +42,9 @@ pub async fn undo(operator: &Operator<'_>, removal: Mark, mut entries: Vec<Locke
     } else if !counters.is_empty() {
         change.consents.push("--skip-counters");
     }
+    if swarm.is_on(Switch::RewindPartitions) {
+        change.consents.push("--skip-rewound");
+    }
     if swarm.is_on(Switch::Purging) {
         let answers = if operator.one_in(3) { &mut change.consents } else { &mut change.excuses };
         answers.push("--accept-purged-deletes");

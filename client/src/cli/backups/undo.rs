@@ -35,6 +35,9 @@ pub struct Undo {
     /// Undo the rest of a keyspace whose counter tables exist again; they do not get their old counts
     #[arg(long)]
     skip_counters: bool,
+    /// Undo even if partitions were rewound since the event; they do not get their old rows
+    #[arg(long)]
+    skip_rewound: bool,
     /// Undo even if old timestamps in the future make a whole table refuse ordinary writes meanwhile
     #[arg(long)]
     block_writes: bool,
@@ -82,6 +85,7 @@ impl Undo {
             merge: merge.into(),
             skip_counters: self.skip_counters,
             block_writes: self.block_writes,
+            skip_rewound: self.skip_rewound,
         };
         if !self.load.yes {
             let plan = once_archived(|| client.plan_undo(request.clone())).await?;
@@ -99,6 +103,10 @@ impl Undo {
             if !plan.skipped_tables.is_empty() && !request.skip_counters {
                 output::confirm("Existing counter tables do not get their old counts. Undo the rest?", &preview)?;
                 request.skip_counters = true;
+            }
+            if !plan.rewound_tables.is_empty() && !request.skip_rewound {
+                output::confirm("Rewound partitions do not get their old rows. Undo the rest?", &preview)?;
+                request.skip_rewound = true;
             }
             if !plan.purged_tables.is_empty() && !request.accept_purged_deletes {
                 output::confirm("Old rows that were deleted since may return. Undo anyway?", &preview)?;
@@ -211,6 +219,7 @@ fn undo_json(plan: &UndoPlan, overlaps: &Overlaps<'_>) -> Json {
     all["merged_tables"] = json!(plan.merged_tables);
     all["purged_tables"] = json!(plan.purged_tables);
     all["skipped_tables"] = json!(plan.skipped_tables);
+    all["rewound_tables"] = json!(plan.rewound_tables);
     all["rights"] = json!(plan.rights);
     all["overlaps"] = overlaps.json();
     all

@@ -129,7 +129,7 @@ impl Undoing<'_> {
             precondition(format!("{reason}; restore it beside the live table with `{restore}`"))
         })?;
         plan.warn_of_later_removals(&removal, &events);
-        plan.warn_of_rewound_partitions(&removal, &events, &state);
+        let rewound_tables = plan.find_rewound_tables(&removal, &events, &state);
         add_rights(caller, &mut plan, &removal, (&source, &state));
 
         let mut creating = plan.take_created_tables(Uuid::new_v4());
@@ -153,6 +153,7 @@ impl Undoing<'_> {
             merged_tables: merged.map(|table| format!("{}.{}", removal.keyspace, table.name)).collect(),
             rights: plan.rights(),
             skipped_tables: skipped.iter().map(|table| format!("{}.{}", table.keyspace, table.name)).collect(),
+            rewound_tables,
             ..v1::UndoPlan::default()
         };
         let mut planned =
@@ -354,6 +355,15 @@ impl Undoing<'_> {
     }
 
     fn check_skipped(&self, told: &v1::UndoPlan) -> Result<(), v1::Error> {
+        if !told.rewound_tables.is_empty() && !self.request.skip_rewound {
+            return Err(precondition(format!(
+                "partitions of {} were rewound since the event, and would get no old rows; pass --skip-rewound to \
+                 undo the rest, and read their old rows with `trefoil backup get --before-event {}`",
+                told.rewound_tables.join(", "),
+                told.event
+            )));
+        }
+
         if told.skipped_tables.is_empty() || self.request.skip_counters {
             return Ok(());
         }
