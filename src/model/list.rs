@@ -9,13 +9,17 @@
 //!
 //! All bytes of the low half except the first have their sign bit flipped, because CQL compares them as signed. The
 //! elements of one write thus keep their order.
+//!
+//! Removing elements by value also leaves a *removal mark*: a tombstone whose path has the time 0, which no element
+//! has, and 62 bits of the value's fingerprint. An undo removes the old elements of that value by it.
 
 use std::cmp::Ordering;
 
 use bytes::Bytes;
 
 use super::time::Timestamp;
-use super::token::Token;
+use super::token::{Token, fingerprint};
+use super::{CellKind, Row};
 
 /// 100 ns steps from 1582-10-15, where the time of a UUID begins, to 1970.
 const UNIX_EPOCH: u64 = 0x01b2_1dd2_1381_4000;
@@ -78,6 +82,24 @@ impl ListPaths {
     }
 }
 
+/// The path of the removal mark for this value.
+#[doc(hidden)]
+pub fn removal_mark(value: &[u8]) -> Bytes {
+    let low = VARIANT | fingerprint(value) as u64 >> 2;
+    Bytes::copy_from_slice(&(u128::from(VERSION_1) << 64 | u128::from(low)).to_be_bytes())
+}
+
+/// Whether a path has the form of a removal mark.
+pub(crate) fn is_removal_mark(path: &[u8]) -> bool {
+    path.len() == 16 && path[..8] == u64::from(VERSION_1).to_be_bytes()
+}
+
+/// Whether any column of a row has a removal mark.
+pub(crate) fn has_removal_mark(row: &Row) -> bool {
+    let mut elements = row.complex.iter().flat_map(|(_, column)| &column.cells);
+    elements.any(|(path, cell)| matches!(cell.kind, CellKind::Tombstone { .. }) && is_removal_mark(path))
+}
+
 /// The order of the elements of a list by their paths: that of timeuuids in CQL. What is none, which nobody writes, comes
 /// first.
 pub fn compare_list_paths(a: &[u8], b: &[u8]) -> Ordering {
@@ -131,6 +153,15 @@ mod tests {
         assert_eq!(seconds as i64 * 1_000_000 + i64::from(nanos) / 1_000, at);
         // Kept: what a retry through another release must write again.
         assert_eq!(uuid.to_string(), "d0c3c000-e6a4-11f0-b119-a45680808080");
+    }
+
+    #[test]
+    fn a_removal_mark_is_a_timeuuid_that_no_element_has() {
+        let mark = removal_mark(b"a value");
+        validate(&Type::TimeUuid, &mark).unwrap();
+        assert_eq!(Uuid::from_slice(&mark).unwrap().to_string(), "MARK");
+        assert!(is_removal_mark(&mark) && mark != removal_mark(b"another"));
+        assert!(!is_removal_mark(&paths(b"r", ListEnd::Front, LIST_TIMESTAMP_MAX.0, 1)[0]));
     }
 
     #[test]

@@ -5,12 +5,16 @@
 
 use std::sync::Arc;
 
-use super::changes::Change;
+use super::changes::{CellOp, Change, ChangeOp};
 use super::failure::{Cause, Effect, Failure};
 use super::operation::TableView;
 use crate::codec::CheckedRecord;
 use crate::metadata::{ClusterState, UndoNotice};
+use crate::model::list::is_removal_mark;
 use crate::model::{TableId, Timestamp, Token};
+
+/// Stands for the timestamp of a removal of list elements by value. It misses the old elements, whatever its own is.
+const BY_VALUE: Timestamp = Timestamp(i64::MIN);
 
 /// Fails, without effect, if the partition's old data may reach one of the `timestamps` of a write.
 pub(super) fn check_timestamps(
@@ -21,12 +25,16 @@ pub(super) fn check_timestamps(
 ) -> Result<(), Failure> {
     let Some((Timestamp(old), notice)) = bound(state, table, token) else { return Ok(()) };
     let Some(Timestamp(own)) = timestamps.find(|own| own.0 <= old) else { return Ok(()) };
-    Err(Failure::not_applied(Cause::Unavailable(format!(
-        "an undo is bringing back rows of {} with timestamps up to {old}, which could override this write at {own}; \
-         retry after the undo or with a higher timestamp, or {}",
-        table.name(),
-        way_out(notice)
-    ))))
+    let reason = if Timestamp(own) == BY_VALUE {
+        "whose list elements cannot be removed by value yet; retry after the undo".to_owned()
+    } else {
+        format!(
+            "with timestamps up to {old}, which could override this write at {own}; retry after the undo or with a \
+             higher timestamp"
+        )
+    };
+    let text = format!("an undo is bringing back rows of {} {reason}, or {}", table.name(), way_out(notice));
+    Err(Failure::not_applied(Cause::Unavailable(text)))
 }
 
 /// Fails, with an unknown outcome, if an undo that was announced since a write was admitted could override it.
@@ -35,7 +43,11 @@ pub(super) fn check_written(state: &Arc<ClusterState>, record: &CheckedRecord) -
     let Some(table) = table else { return Ok(()) };
 
     // The earlier timestamps of a conditional write only delete old rows.
-    let own = record.mutation().and_then(|it| if record.paxos_tag().is_some() { it.newest() } else { it.oldest() });
+    let own = record.mutation().and_then(|mutation| match record.paxos_tag() {
+        _ if mutation.has_removal_mark()? => Ok(Some(BY_VALUE)),
+        Some(_) => mutation.newest(),
+        None => mutation.oldest(),
+    });
     let checked = check_timestamps(state, &table, record.token(), own.ok().flatten().into_iter());
     checked.map_err(|failure| Failure { effect: Effect::Unknown, ..failure })
 }
@@ -58,7 +70,14 @@ fn way_out(notice: &UndoNotice) -> String {
 
 /// The timestamp of each change.
 pub(super) fn timestamps_of(changes: &[Change], default: Timestamp) -> impl Iterator<Item = Timestamp> {
-    changes.iter().map(move |change| change.timestamp.unwrap_or(default))
+    changes
+        .iter()
+        .map(move |change| if removes_by_value(change) { BY_VALUE } else { change.timestamp.unwrap_or(default) })
+}
+
+fn removes_by_value(change: &Change) -> bool {
+    let ChangeOp::Update(row) = &change.op else { return false };
+    row.cells.iter().any(|(_, op)| matches!(op, CellOp::SetElement(path, None) if is_removal_mark(path)))
 }
 
 /// The highest timestamp that an undo may bring into a partition. It may have ended since the request read its rows.

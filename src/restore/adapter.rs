@@ -15,7 +15,7 @@ use crate::codec::wire::{Wire, wire_struct};
 use crate::model::column_match::ColumnMatch;
 use crate::model::{
     Bound, ClusteringKey, ColumnId, Deletion, Direction, Fragment, Merge, PartitionHeader, PartitionKey, Reconcile,
-    Stream, TableId,
+    Row, Stream, TableId,
 };
 use crate::sstable::FragmentStream;
 use crate::{Corrupt, Result};
@@ -38,6 +38,19 @@ pub(super) struct Withheld {
     pub(super) rows: BTreeSet<Option<ClusteringKey>>,
     /// If set, all of its partition and range deletions. They still apply to the old rows, in whichever file.
     pub(super) deletions: Option<Deletions>,
+    /// The list elements whose values were removed since, by row.
+    pub(super) elements: BTreeMap<Option<ClusteringKey>, Elements>,
+}
+
+/// Elements of one row, by their later column ID and their path.
+pub(super) type Elements = BTreeSet<(ColumnId, Bytes)>;
+
+/// Removes `elements` from a row, and the columns of which nothing is left.
+pub(super) fn remove_elements(row: &mut Row, elements: &Elements) {
+    row.complex.retain_mut(|(id, column)| {
+        column.cells.retain(|(path, _)| !elements.contains(&(*id, path.clone())));
+        !column.is_empty()
+    });
 }
 
 /// The partition and range deletions of one partition.
@@ -50,7 +63,7 @@ pub(super) struct Deletions {
 
 wire_struct!(ColumnId { 0 });
 wire_struct!(Adaptation { columns, withheld });
-wire_struct!(Withheld { rows, deletions });
+wire_struct!(Withheld { rows, deletions, elements });
 wire_struct!(Deletions { partition, changes });
 
 impl Deletions {
@@ -161,7 +174,12 @@ impl Adapted {
             Some(deletion) => Reconcile::under(row, deletion)?,
             None => Some(row),
         };
-        left.map_or(Ok(None), |row| self.adaptation.renumber(row))
+        let left = left.map_or(Ok(None), |row| self.adaptation.renumber(row))?;
+
+        let (Some(row), Some(elements)) = (&left, self.withheld.elements.get(&key.cloned())) else { return Ok(left) };
+        let mut row = row.decode()?;
+        remove_elements(&mut row, elements);
+        Ok((!row.is_empty()).then(|| EncodedRow::encode(&row)))
     }
 }
 

@@ -82,7 +82,7 @@ fn an_announcement_is_kept() {
     assert_eq!(ClusterState::decode(bytes).expect("a state"), state);
 }
 
-/// The sample swaps two columns, and withholds the static row and the deletion of one partition.
+/// The sample swaps two columns, and withholds the static row, the deletion and a list element of one partition.
 #[test]
 fn the_adaptations_of_a_plan_are_kept() {
     let bytes = kept("v4/metadata-plan-adaptations", &[]);

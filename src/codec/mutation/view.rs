@@ -9,6 +9,7 @@ use super::super::row::{self, view::RowView};
 use super::super::varint::Cursor;
 use super::{KEYED_ROW_LEAST_BYTES, RANGE_LEAST_BYTES, TABLE_BYTES};
 use crate::Result;
+use crate::model::list::has_removal_mark;
 use crate::model::{Bound, ClusteringKey, ColumnId, Deletion, RangeDeletion, TableId, Timestamp, Token};
 
 /// A mutation whose bytes are borrowed. Same invariants as [`crate::model::Mutation`], so far as it has been read.
@@ -79,6 +80,16 @@ impl<'a> MutationView<'a> {
         }
         let ranges = ranges_at(&mut rows.cursor)?;
         Ok(newest.max(ranges.iter().map(|range| range.deletion.timestamp).max()))
+    }
+
+    /// Whether it removes list elements by value.
+    pub(crate) fn has_removal_mark(&self) -> Result<bool> {
+        for row in self.static_row.map(|row| Ok((&[][..], row))).into_iter().chain(self.rows.clone()) {
+            if has_removal_mark(&row::EncodedRow::checked(row?.1.to_vec().into())?.decode()?) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Reads to the end, looking at every byte: an error unless this is a mutation. Answers the greatest column that it says

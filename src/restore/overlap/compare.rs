@@ -3,13 +3,16 @@
 //! Each row is merged twice: by timestamps, as the store would, and with the old row made older than everything, which
 //! is the order in which they were written. The two must show the same.
 
+use std::collections::BTreeMap;
+
 use super::WITHHELD_BYTES_MAX;
 use super::live::LivePartition;
 use crate::Result;
 use crate::codec::EncodedRow;
+use crate::model::list::{has_removal_mark, removal_mark};
 use crate::model::reconcile::{merge_rows, shadow_row};
 use crate::model::{ClusteringKey, Deletion, Fragment, LiveColumns, Row, Stream, Timestamp};
-use crate::restore::adapter::Deletions;
+use crate::restore::adapter::{Deletions, Elements, remove_elements};
 use crate::restore::partitions::{visible, with_timestamp};
 
 /// So many withheld rows or bounds exceed [`WITHHELD_BYTES_MAX`], so further ones need not be remembered.
@@ -25,6 +28,8 @@ pub struct PartitionOverlap {
     pub(super) deletions: Deletions,
     /// Whether these would remove live values.
     pub(super) deletes_live_values: bool,
+    /// The old list elements whose values the live rows have removed.
+    pub(super) elements: BTreeMap<Option<ClusteringKey>, Elements>,
 }
 
 #[derive(Debug)]
@@ -109,8 +114,14 @@ impl Walk<'_> {
             return Ok(());
         }
 
-        let old = old.as_ref().map(EncodedRow::decode).transpose()?.unwrap_or_default();
+        let mut old = old.as_ref().map(EncodedRow::decode).transpose()?.unwrap_or_default();
         let live = live.map(EncodedRow::decode).transpose()?.unwrap_or_default();
+        let removed = removed_by_value(&old, &live, self.now_s);
+        if !removed.is_empty() {
+            remove_elements(&mut old, &removed);
+            self.found.elements.insert(key.clone(), removed);
+        }
+
         let both_deletions = live_deletion.max(self.old_deletion);
         let oldest = with_timestamp(self.shown(old.clone(), None), Timestamp::MIN);
         let in_order = self.shown(merge_rows(oldest, live.clone()), live_deletion);
@@ -134,4 +145,23 @@ impl Walk<'_> {
         };
         left.and_then(|row| visible(row, self.columns, self.now_s)).unwrap_or_default()
     }
+}
+
+/// The elements of `old` for whose values `live` has a removal mark.
+fn removed_by_value(old: &Row, live: &Row, now_s: i64) -> Elements {
+    let mut removed = Elements::new();
+    if !has_removal_mark(live) {
+        return removed;
+    }
+
+    for (id, column) in &old.complex {
+        let Some(later) = live.complex(*id) else { continue };
+        for (path, cell) in &column.cells {
+            let mark = cell.value_at(now_s).map(|value| removal_mark(value));
+            if mark.is_some_and(|mark| later.cells.binary_search_by(|(path, _)| path.cmp(&mark)).is_ok()) {
+                removed.insert((*id, path.clone()));
+            }
+        }
+    }
+    removed
 }

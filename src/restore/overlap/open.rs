@@ -72,7 +72,7 @@ impl OpenWrites<'_> {
     fn may_be_overridden(&self, mutation: &Bytes) -> Result<bool> {
         let view = MutationView::new(mutation)?;
         let old = self.notice(view.table).and_then(|notice| notice.old.of(view.token()));
-        Ok(view.oldest()?.is_some_and(|oldest| Some(oldest) <= old))
+        Ok(view.oldest()?.is_some_and(|oldest| Some(oldest) <= old) || (old.is_some() && view.has_removal_mark()?))
     }
 
     /// A proposal stays stored after its commit, so only the rows show whether it is open.

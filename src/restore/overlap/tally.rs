@@ -67,6 +67,7 @@ impl Overlap {
         }
         self.rows += found.rows;
         withheld.deletions = found.deletes_live_values.then_some(found.deletions);
+        withheld.elements = found.elements;
         if withheld == Withheld::default() {
             return Ok(listed);
         }
@@ -78,6 +79,7 @@ impl Overlap {
             let (partition, withheld) = <(PartitionKey, Withheld)>::from_wire("withheld rows", encoded)?;
             let known = self.adaptation.withheld.entry(partition).or_default();
             known.rows.extend(withheld.rows);
+            known.elements.extend(withheld.elements);
             known.deletions = known.deletions.take().or(withheld.deletions);
         }
         Ok(listed)

@@ -172,3 +172,32 @@ async fn partitions_that_were_rewound_since_the_removal_need_consent() {
     let result = stage.operator.repeat(&format!("{undo} --skip-rewound")).await;
     assert!(result["warnings"].to_string().contains("get no old rows"), "{result}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn list_elements_that_were_removed_by_value_do_not_return() {
+    let stage = Stage::begin().await;
+    stage.execute("CREATE TABLE app.t (k int, c int, l list<int>, s list<int> STATIC, PRIMARY KEY (k, c))").await;
+    stage.execute("INSERT INTO app.t (k, c, l, s) VALUES (1, 1, [1, 2, 1], [1, 2])").await;
+    let backup = stage.back_up().await;
+    stage.execute("UPDATE app.t SET l = l + [1, 3] WHERE k IN (1, 2) AND c = 1; TRUNCATE app.t").await;
+    stage.execute("UPDATE app.t SET l = l - [1], s = s - [2] WHERE k = 1 AND c = 1").await;
+    stage.execute("UPDATE app.t SET l = l + [1] WHERE k = 1 AND c = 1").await;
+
+    // Until the old rows are loaded, such a removal would miss them.
+    let client = stage.past.cluster.client().await;
+    let is_loading = async || client.restore_report(None).await.is_ok_and(|report| !report.catching_up.is_empty());
+    let hold = stage.gate.hold_from(("GET", "/obj/"), "the undo has begun", is_loading);
+    let undo = format!("undo {} --yes --no-wait", stage.event("app.t was truncated").await);
+    tokio::join!(hold, stage.operator.repeat(&undo));
+    let (door, removal) =
+        (stage.past.cluster.door(1), statement("UPDATE app.t SET l = l - [3] WHERE k = 2 AND c = 1", All));
+    let refusal = door.execute(removal.clone()).await.unwrap_err();
+    assert!(refusal.message.contains("cannot be removed by value yet"), "{refusal:?}");
+
+    stage.gate.release();
+    until("the undo ends", async || if is_loading().await { Err("it is loading") } else { Ok(()) }).await;
+    until("the removal is accepted", async || door.execute(removal.clone()).await.map_err(text)).await;
+    let expected = json!([{"k": 1, "c": 1, "l": [2, 3, 1], "s": [1]}, {"k": 2, "c": 1, "l": [1]}]);
+    assert_eq!(stage.rows("app.t").await, expected);
+    assert_eq!(stage.through_origins(backup, "again").await, expected);
+}

@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 
 use bytes::Bytes;
-use trefoil::model::list::{ListEnd, compare_list_paths};
+use trefoil::model::list::{ListEnd, compare_list_paths, removal_mark};
 use trefoil::model::value::assembled;
 use trefoil::model::{Complex, Type};
 use trefoil::requests::Invalid;
@@ -58,6 +58,7 @@ impl<'a> EditedList<'a> {
                 elements
                     .extract_if(.., |(_, value)| values.contains(&*value))
                     .for_each(|(place, _)| write(place, None));
+                writes.extend(values.into_iter().map(|value| CellOp::SetElement(removal_mark(value), None)));
             }
             ListEdit::SetAt(index, Some(value)) => {
                 let (place, present) = &mut elements[position(*index)?];

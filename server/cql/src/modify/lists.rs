@@ -6,7 +6,7 @@
 use std::collections::HashSet;
 
 use bytes::Bytes;
-use trefoil::model::list::{ListEnd, ListPaths, compare_list_paths};
+use trefoil::model::list::{ListEnd, ListPaths, compare_list_paths, removal_mark};
 use trefoil::model::value::parts;
 use trefoil::model::{Complex, Timestamp, Type};
 
@@ -50,7 +50,8 @@ impl ListEdit {
             ListEdit::Prepend(values) => positions.place(ListEnd::Front, values),
             ListEdit::Remove(values) => {
                 let removed = list.0.iter().filter(|element| values.contains(&element.value));
-                Ok(removed.map(|element| (element.path.clone(), None)).collect())
+                let marks = values.iter().map(|value| removal_mark(value));
+                Ok(removed.map(|element| element.path.clone()).chain(marks).map(|path| (path, None)).collect())
             }
             ListEdit::SetAt(index, value) => {
                 let element = usize::try_from(*index).ok().and_then(|index| list.0.get(index)).ok_or_else(|| {

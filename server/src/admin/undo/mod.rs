@@ -56,6 +56,8 @@ struct Planned {
     claimed: Vec<TableId>,
     /// Why the logs could not be read.
     doubt: Option<String>,
+    /// Whether the comparison has left out any old data.
+    withholds: bool,
     /// For people.
     told: v1::UndoPlan,
 }
@@ -156,8 +158,17 @@ impl Undoing<'_> {
             rewound_tables,
             ..v1::UndoPlan::default()
         };
-        let mut planned =
-            Planned { removal, plan, creating, state, open: BTreeSet::new(), claimed: Vec::new(), doubt: None, told };
+        let mut planned = Planned {
+            removal,
+            plan,
+            creating,
+            state,
+            open: BTreeSet::new(),
+            claimed: Vec::new(),
+            doubt: None,
+            withholds: false,
+            told,
+        };
         let warnings = self.try_entries(&planned)?;
         planned.told.restore.get_or_insert_default().warnings.extend(warnings);
         Ok(planned)
@@ -204,7 +215,7 @@ impl Undoing<'_> {
         if announcement.is_empty() {
             self.check_purged(planned, lane.now())?;
         }
-        if let Some(reason) = self.level_obstacle(&planned.told) {
+        if let Some(reason) = self.level_obstacle(planned) {
             return Err(precondition(reason));
         }
         self.try_entries(planned)?;
@@ -317,6 +328,7 @@ impl Undoing<'_> {
         let order = self.order(planned, &lane)?;
         let report = compare(order, lane).await.inspect_err(self.admin.damage_reporter())?;
 
+        planned.withholds = report.withholds();
         let Planned { plan, told, .. } = planned;
         adapt(&mut plan.begun.restore, report.adaptations);
         told.compared = true;
@@ -326,19 +338,23 @@ impl Undoing<'_> {
                 overlap.listed.clear();
             }
         }
-        let obstacle = self.level_obstacle(told);
-        told.restore.get_or_insert_default().warnings.extend(obstacle);
+        let obstacle = self.level_obstacle(planned);
+        planned.told.restore.get_or_insert_default().warnings.extend(obstacle);
         Ok(())
     }
 
     /// Why the nodes could not leave the conflicting rows alone.
-    fn level_obstacle(&self, told: &v1::UndoPlan) -> Option<String> {
-        let v1::UndoOverlap { keyspace, table, rows_kept, .. } = told.overlaps.iter().find(|it| it.rows_kept > 0)?;
-        let refusal = self.admin.state().require_level(Level::FOUR, "keeping them").err()?;
-        Some(format!(
-            "live rows of {keyspace}.{table} conflict with old ones ({rows_kept}; --plan lists them); {refusal}; or \
-             pass `--merge all` to let old values and deletions change those rows"
-        ))
+    fn level_obstacle(&self, Planned { told, withholds, .. }: &Planned) -> Option<String> {
+        let conflict = match told.overlaps.iter().find(|it| it.rows_kept > 0) {
+            Some(v1::UndoOverlap { keyspace, table, rows_kept, .. }) => {
+                format!("live rows of {keyspace}.{table} conflict with old ones ({rows_kept}; --plan lists them)")
+            }
+            None if *withholds => "live lists lack elements that were removed by value, and would get them back".into(),
+            None => return None,
+        };
+
+        let refusal = self.admin.state().require_level(Level::FOUR, "keeping them as they are").err()?;
+        Some(format!("{conflict}; {refusal}; or pass `--merge all` to let old values and deletions change those rows"))
     }
 
     /// Fails if a whole table would refuse the writes that are dated at the present.
