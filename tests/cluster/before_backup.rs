@@ -270,6 +270,36 @@ async fn a_full_backup_follows_a_gap_despite_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_rewind_does_not_switch_after_a_gap_that_its_plan_could_not_see() {
+    let mut past = backed_up_node("log_kept_mib = 0\n").await;
+    let (at, _) = past.moment();
+    past.archived(at).await;
+
+    // The task waits for its SSTable, while the node loses a segment that is not archived.
+    deny(&past.bucket, "GET", "/obj/");
+    eventually(&past.cluster, &format!("rewind table app.kv --at {at} --no-check --no-wait --yes"), "").await;
+    past.bucket.fail(|request| {
+        (request.method == "PUT" || request.path.contains("/obj/")).then_some(HttpFault::Answers(403, "AccessDenied"))
+    });
+    write(&mut past, 1).await;
+    past.cluster.kill(1);
+    past.cluster.start_one(1).await;
+    write(&mut past, 2).await;
+    past.cluster.door(1).flush(1).await;
+    eventually(&past.cluster, "status", "1 new gap").await;
+
+    // It is held back while the gap is not in the bucket, and after a later backup has covered it.
+    deny(&past.bucket, "PUT", "/");
+    eventually(&past.cluster, "restore status", "could not help to undo this rewind").await;
+    past.bucket.fail(|_| None);
+    eventually(&past.cluster, "backup list", "archive-gap").await;
+    past.cluster.kill(1);
+    past.cluster.start_one(1).await;
+    eventually(&past.cluster, "restore status", "could not help to undo this rewind").await;
+    assert_eq!(rows(&past.cluster).await, past.model);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn every_command_says_that_a_time_is_in_the_future() {
     let past = backed_up_node("").await;
     let at = past.moment().0 + 2 * 3_600_000_000;

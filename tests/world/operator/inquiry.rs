@@ -5,8 +5,8 @@ use std::time::Duration;
 use serde_json::Value as Json;
 use tokio::time::{Instant, sleep};
 
-use super::Operator;
 use super::terminal::{self, items, text};
+use super::{Operator, refusals};
 use crate::ledger::now_us;
 use crate::swarm::Switch;
 use crate::wait::until;
@@ -130,7 +130,9 @@ async fn await_loads(operator: &Operator<'_>, evidence: &Evidence) {
         };
 
         let load = load.to_string();
-        if load.contains("damaged") && operator.ever_had(&[Switch::DamagedObject]) && began.elapsed() > OBJECT_REPAIR {
+        let is_damaged = load.contains("damaged") && operator.ever_had(&[Switch::DamagedObject]);
+        let is_final = load.contains("archive has a gap") && refusals::may_have_gaps(operator);
+        if (is_damaged || is_final) && began.elapsed() > OBJECT_REPAIR {
             cancel(operator, evidence).await;
         }
         Err(load)

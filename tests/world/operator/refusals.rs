@@ -75,7 +75,7 @@ pub fn judge(operator: &Operator, reply: &Reply) -> Failure {
 /// Whether the command was refused because of something lasting that has happened to this cluster.
 pub fn is_final(operator: &Operator, reply: &Reply) -> bool {
     let is_damaged = operator.ever_had(&[Switch::DamagedObject]);
-    let has_gaps = is_damaged || operator.ever_had(LOST_COPIES);
+    let has_gaps = may_have_gaps(operator);
     let may_cancel = is_damaged || operator.may(Switch::Interruptions);
     let reasons = [
         ("trefoil upgrade finish", reply.was_level_old),
@@ -88,6 +88,10 @@ pub fn is_final(operator: &Operator, reply: &Reply) -> bool {
         ("an undo into it was cancelled", may_cancel && !reply.command.contains("--salvage")),
     ];
     reasons.iter().any(|(text, is_plausible)| *is_plausible && reply.fails_with(text))
+}
+
+pub fn may_have_gaps(operator: &Operator) -> bool {
+    operator.ever_had(&[Switch::DamagedObject]) || operator.ever_had(LOST_COPIES)
 }
 
 /// After these, a node's data has not all passed through its archived log.

@@ -11,7 +11,7 @@ use trefoil_proto::v1;
 use uuid::Uuid;
 
 use super::task::Order;
-use super::{RestoreContext, precheck};
+use super::{RestoreContext, precheck, undo_guard};
 use crate::runtime::erased::spawn_blocking;
 
 /// How long a node may take to begin, to tell or to stop: no data is moved meanwhile.
@@ -65,7 +65,8 @@ impl RestoreContext {
             v1::RestoreAction::End => shares.end(restore).map(|()| shares.look(restore)),
             v1::RestoreAction::Unspecified => Err("the restore call has no action".to_owned()),
         });
-        answered.await.unwrap_or_else(|error| Err(error.to_string()))
+        let share = answered.await.unwrap_or_else(|error| Err(error.to_string()))?;
+        Ok(if action == v1::RestoreAction::Look { undo_guard::guarded(self, restore, share).await } else { share })
     }
 }
 

@@ -7,6 +7,7 @@
 //!   precheck   every node                      before that entry, reads the objects that the rewind and its undo need
 //!   driver     the lowest live node            starts a task on every node; once enough are done ─► Restored
 //!   task       every node                      loads its own vnodes from the bucket
+//!   undo_guard every node                      holds back a rewind that its archived log could not undo
 //!   catch_up   a node that was down            runs its task after the tables have opened; every node, in an undo
 //!   instant    the same nodes                  opens the tables before they are loaded ─► RestoreOpened
 //!   hold       the lowest live node            protects the backup from pruning meanwhile
@@ -28,6 +29,7 @@ mod removed;
 pub(crate) mod rewind;
 mod target;
 pub(crate) mod task;
+mod undo_guard;
 
 use std::sync::Arc;
 
