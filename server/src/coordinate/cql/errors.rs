@@ -1,8 +1,8 @@
 //! The core's failures as Cassandra's errors, by way of the protobuf form in which forwarded writes report them.
 //!
-//! **Invariant:** drivers retry Unavailable, Overloaded and IsBootstrapping on another node, so only a statement that
-//! changed nothing gets them. A write with an unknown outcome is a WriteTimeout, a WriteFailure or a
-//! CasWriteUnknown.
+//! **Invariant:** drivers retry Unavailable, Overloaded and IsBootstrapping on another node, and applications take
+//! Invalid for a refusal, so only a statement that changed nothing gets them. A write with an unknown outcome is a
+//! WriteTimeout, a WriteFailure or a CasWriteUnknown.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -93,6 +93,9 @@ fn kind(error: &v1::Error, access: Access, consistency: u16, address: impl Fn(No
             let failures = detail.failures.iter().map(|failed| (address(NodeId(failed.node)), UNKNOWN_REASON));
             failure(replies(detail.received, detail.required), failures.collect::<Vec<_>>())
         }
+        (_, Code::InvalidArgument | Code::OutOfRange) if is_uncertain => {
+            failure(replies(0, 1), vec![(Ipv4Addr::UNSPECIFIED.into(), UNKNOWN_REASON)])
+        }
         (_, Code::InvalidArgument | Code::OutOfRange) => ErrorKind::Invalid,
         (_, Code::DeadlineExceeded) => timeout(replies(0, 1)),
         _ if is_uncertain && matches!(access, Access::Write(WriteType::Cas)) => {
@@ -152,7 +155,7 @@ fn address(shared: &Shared, node: NodeId) -> IpAddr {
 #[cfg(test)]
 mod tests {
     use trefoil::coordinator::Consistency;
-    use trefoil::requests::{Cause, Failure};
+    use trefoil::requests::{Cause, Failure, Invalid};
 
     use super::*;
     use crate::coordinate::grpc::encode_failure;
@@ -171,6 +174,18 @@ mod tests {
         ] {
             assert_eq!(code(Failure::not_applied(cause.clone())), retried);
             assert_eq!(code(Failure::unknown(cause)), 0x1100);
+        }
+    }
+
+    /// As when its table is dropped after the commit was sent: an undo then brings the write back.
+    #[test]
+    fn a_write_that_may_be_applied_is_never_invalid() {
+        for write_type in [WriteType::Cas, WriteType::Batch, WriteType::Simple] {
+            let kind =
+                |failure| kind(&encode_failure(failure), Access::Write(write_type), 1, |_| Ipv4Addr::LOCALHOST.into());
+            let cause = || Cause::Invalid(Invalid::new("the table was dropped"));
+            assert!(matches!(kind(Failure::not_applied(cause())), ErrorKind::Invalid));
+            assert!(matches!(kind(Failure::unknown(cause())), ErrorKind::WriteFailure { .. }));
         }
     }
 
