@@ -159,7 +159,7 @@ mod tests {
     fn a_removal_mark_is_a_timeuuid_that_no_element_has() {
         let mark = removal_mark(b"a value");
         validate(&Type::TimeUuid, &mark).unwrap();
-        assert_eq!(Uuid::from_slice(&mark).unwrap().to_string(), "MARK");
+        assert_eq!(Uuid::from_slice(&mark).unwrap().to_string(), "00000000-0000-1000-85f0-d3828e964746");
         assert!(is_removal_mark(&mark) && mark != removal_mark(b"another"));
         assert!(!is_removal_mark(&paths(b"r", ListEnd::Front, LIST_TIMESTAMP_MAX.0, 1)[0]));
     }

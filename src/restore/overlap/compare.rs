@@ -11,7 +11,7 @@ use crate::Result;
 use crate::codec::EncodedRow;
 use crate::model::list::{has_removal_mark, removal_mark};
 use crate::model::reconcile::{merge_rows, shadow_row};
-use crate::model::{ClusteringKey, Deletion, Fragment, LiveColumns, Row, Stream, Timestamp};
+use crate::model::{ClusteringKey, Complex, Deletion, Fragment, LiveColumns, Row, Stream, Timestamp};
 use crate::restore::adapter::{Deletions, Elements, remove_elements};
 use crate::restore::partitions::{visible, with_timestamp};
 
@@ -147,7 +147,8 @@ impl Walk<'_> {
     }
 }
 
-/// The elements of `old` for whose values `live` has a removal mark.
+/// The elements of `old` for whose values `live` has a removal mark. One that `old` knows of does not count: a rewind or
+/// an earlier undo has brought it along, and the element was added after it.
 fn removed_by_value(old: &Row, live: &Row, now_s: i64) -> Elements {
     let mut removed = Elements::new();
     if !has_removal_mark(live) {
@@ -157,8 +158,12 @@ fn removed_by_value(old: &Row, live: &Row, now_s: i64) -> Elements {
     for (id, column) in &old.complex {
         let Some(later) = live.complex(*id) else { continue };
         for (path, cell) in &column.cells {
-            let mark = cell.value_at(now_s).map(|value| removal_mark(value));
-            if mark.is_some_and(|mark| later.cells.binary_search_by(|(path, _)| path.cmp(&mark)).is_ok()) {
+            let Some(mark) = cell.value_at(now_s).map(|value| removal_mark(value)) else { continue };
+            let marked_at = |column: &Complex| {
+                let at = column.cells.binary_search_by(|(path, _)| path.cmp(&mark)).ok()?;
+                Some(column.cells[at].1.timestamp)
+            };
+            if marked_at(later) > marked_at(column) {
                 removed.insert((*id, path.clone()));
             }
         }

@@ -3,14 +3,17 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::{any, proptest};
 
 use super::{LiveBatch, Overlap, PartitionOverlap, Verdict};
 use crate::codec::EncodedRow;
+use crate::model::list::removal_mark;
 use crate::model::naive::{Naive, TABLE, any_mutation_without_counters, partition_key};
 use crate::model::{
-    ClusteringKey, ColumnId, Direction, Fragment, LiveColumns, Merge, Mutation, MutationBuilder, Row, Timestamp,
+    Cell, CellKind, ClusteringKey, ColumnId, Complex, Direction, Fragment, LiveColumns, Merge, Mutation,
+    MutationBuilder, Row, Timestamp,
 };
 use crate::restore::adapter::{Adaptation, Adapter};
 use crate::restore::partitions::tests::{Fragments, fragments};
@@ -67,5 +70,29 @@ proptest! {
         let adapter = Adapter::all_in(&field).unwrap().remove(&TABLE).unwrap_or_default();
         let files = old.chunks(1).map(|file| adapter.apply(stream(file)));
         assert_eq!(shown(files.chain([stream(&live)]).collect()), expected);
+    }
+}
+
+#[test]
+fn only_a_later_removal_mark_withholds_the_elements_of_its_value() {
+    let list = |elements: Vec<(Bytes, Cell)>| {
+        let mut builder = MutationBuilder::new(TABLE, partition_key(0));
+        builder
+            .add_static(Row { complex: vec![(ColumnId(5), Complex::of(None, elements).unwrap())], ..Row::default() });
+        [builder.finish()]
+    };
+    let cell = |timestamp, kind| Cell { timestamp: Timestamp(timestamp), kind };
+    let element = |path: &'static str, value: &'static str| (path.into(), cell(20, CellKind::Live(value.into())));
+    let mark = |timestamp| (removal_mark(b"v"), cell(timestamp, CellKind::Tombstone { ldt_s: 0 }));
+    let old = list(vec![mark(10), element("a", "v"), element("b", "w"), element("c", "v")]);
+
+    for (marked_at, left) in [(10, 3), (30, 1)] {
+        let (key, mut batch, mut overlap) = (partition_key(0), LiveBatch::default(), Overlap::default());
+        batch.add(merged(&list(vec![mark(marked_at)])));
+        let found = PartitionOverlap::of(&batch.partitions[&key], stream(&old), &columns(), NOW_S).unwrap();
+        overlap.add(&key, found, |_| Verdict::Merged).unwrap();
+
+        let rows = shown(vec![Adapter::from(overlap.adaptation).apply(stream(&old))]);
+        assert_eq!(rows[&None].complex[0].1.cells.len(), left);
     }
 }
