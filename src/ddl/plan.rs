@@ -104,6 +104,13 @@ pub fn plan(statement: &Statement, state: &ClusterState, regions: &RegionMap, id
     if let Some(Entry::AlterType(alter)) = &plan.entry {
         metadata::keeps_view_filters(state, alter)?;
     }
+    match &plan.entry {
+        Some(Entry::DropType(drop)) => views::check_casts(state, &drop.keyspace, &drop.name)?,
+        Some(Entry::AlterType(alter)) if !alter.rename.is_empty() => {
+            views::check_casts(state, &alter.keyspace, &alter.name)?;
+        }
+        _ => {}
+    }
     if let Some(entry) = &plan.entry {
         state.require_level(entry.level(), &format!("{} ({})", statement.title(), feature(entry)))?;
     }

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::metadata::{ClusterState, Entry};
-use crate::model::{NodeId, ViewAction, ViewChange};
+use crate::cql::lexer::{Token, words};
+use crate::metadata::{ClusterState, Entry, Reason, Refusal};
+use crate::model::{NodeId, ViewAction, ViewChange, ViewCondition};
 
 /// The entry to propose. Dropping a view that does not exist needs none, and so no cluster level.
 pub(super) fn entry(state: &ClusterState, change: &ViewChange) -> Option<Entry> {
@@ -28,4 +29,21 @@ pub(super) fn notice(state: &ClusterState, change: &ViewChange) -> Option<String
         sets.len()
     );
     (sets.len() > 1).then_some(notice)
+}
+
+/// Fails if the filter of a view casts a value to this user-defined type. The filter is stored as text, so every read of
+/// the view would fail without the type, or with other names of its fields.
+pub(super) fn check_casts(state: &ClusterState, keyspace: &str, name: &str) -> Result<(), Refusal> {
+    let names_type = |condition: &ViewCondition| {
+        let tokens: Vec<Token<'_>> = words(&condition.test).collect();
+        tokens
+            .windows(3)
+            .any(|it| it[0].is_any("( < , .") && it[1].name().as_deref() == Some(name) && it[2].is_any(") > ,"))
+    };
+
+    let tables = state.keyspace_named(keyspace).into_iter().flat_map(|keyspace| state.tables_in(keyspace));
+    let mut views = tables.flat_map(|table| &table.options.views);
+    let Some(view) = views.find(|view| view.conditions.iter().any(names_type)) else { return Ok(()) };
+    let explanation = format!("the WHERE clause of view {keyspace}.{} names it; drop the view first", view.name);
+    Err(Refusal::new(Reason::InUse, format!("type {keyspace}.{name}"), explanation))
 }

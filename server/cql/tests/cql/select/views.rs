@@ -250,3 +250,21 @@ fn a_paging_state_is_refused_once_its_view_has_another_key() {
     let error = resume_in(&BY_V.replace("DESC", "ASC")).unwrap_err();
     assert!(error.message.contains("another request"), "{error}");
 }
+
+#[test]
+fn a_type_cannot_be_dropped_while_the_filter_of_a_view_names_it() {
+    let bench = &mut bench_with(
+        "CREATE TYPE point (x int, y int);
+         CREATE TABLE places (k int, p text, PRIMARY KEY (k, p));
+         CREATE MATERIALIZED VIEW here AS SELECT * FROM places
+             WHERE k IS NOT NULL AND p = to_json((frozen<point>) {x: 1, y: 2}) PRIMARY KEY (p, k)",
+    );
+
+    for statement in ["DROP TYPE point", "ALTER TYPE point RENAME x TO z"] {
+        let error = bench.error(statement);
+        assert!(error.message.contains("view ks.here names it"), "{error}");
+    }
+    assert!(bench.rows("SELECT k FROM here").is_empty());
+    bench.run("DROP MATERIALIZED VIEW here");
+    bench.run("DROP TYPE point");
+}
