@@ -174,6 +174,12 @@ impl Reached {
         self.check_complete().is_err().then(|| self.latest()).filter(|latest| *latest < self.at)
     }
 
+    /// Whether the logs record a DROP KEYSPACE, without which there is no need to [step back](Reached::step_back).
+    pub fn has_dropped_keyspace(&self) -> bool {
+        let at_backup = ClusterState::decode(self.manifest.state.clone());
+        !at_backup.is_ok_and(|state| state.dropped_keyspaces() == self.state.dropped_keyspaces())
+    }
+
     /// Fails unless the logs of a quorum of every vnode reach the point in time. The error says how far they do reach.
     pub fn check_complete(&self) -> Result<(), String> {
         self.check_required_regions()?;

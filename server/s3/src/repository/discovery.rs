@@ -13,6 +13,7 @@ use trefoil::backup::{IndexEntry, KeyspaceReach, Scope};
 use trefoil::metadata::ClusterState;
 use trefoil::model::{KeyspaceId, Stamp};
 use trefoil::unstable::cold::CollectMap;
+use trefoil::unstable::restore::Reached;
 use uuid::Uuid;
 
 use super::layout::{self, Key};
@@ -207,7 +208,11 @@ impl Repository {
         {
             let reached = self.summarizing().follow_logs(empty, Stamp(i64::MAX), None).await?;
             let keyspaces = reached.keyspaces(Scope::All);
-            return Ok(Restorable { latest: keyspaces.iter().map(KeyspaceReach::through).min().flatten(), keyspaces });
+            let latest = match keyspaces.iter().map(KeyspaceReach::through).min().flatten() {
+                Some(latest) => Some(self.complete_time(&reached, latest).await?),
+                None => None,
+            };
+            return Ok(Restorable { latest, keyspaces });
         }
 
         let full = backups.iter().rposition(IndexEntry::is_full_or_checkpoint);
@@ -222,7 +227,9 @@ impl Repository {
                 continue;
             }
             let reached = self.summarizing().reach(entry.backup, Some(Stamp(i64::MAX))).await?;
-            latest = if gives_latest { Some(reached.latest()) } else { latest };
+            if gives_latest {
+                latest = Some(self.complete_time(&reached, reached.latest()).await?);
+            }
             for reach in reached.keyspaces(entry.scope).into_iter().filter(|_| !is_table) {
                 if keyspaces.get(&reach.id).is_none_or(|known| known.through() < reach.through()) {
                     keyspaces.insert(reach.id, reach);
@@ -230,5 +237,16 @@ impl Repository {
             }
         }
         Ok(Restorable { latest, keyspaces: keyspaces.into_values().collect() })
+    }
+
+    /// `latest`, or an earlier time if the logs do not reach it for a keyspace that was dropped after it.
+    async fn complete_time(&self, reached: &Reached, mut latest: Stamp) -> Result<Stamp> {
+        if reached.has_dropped_keyspace() {
+            while let Some(earlier) = self.summarizing().reach(reached.manifest.backup, Some(latest)).await?.step_back()
+            {
+                latest = earlier;
+            }
+        }
+        Ok(latest)
     }
 }

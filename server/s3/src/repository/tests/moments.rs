@@ -93,6 +93,10 @@ fn a_keyspace_that_is_dropped_at_the_end_of_one_log_still_limits_the_latest_time
 
     assert_eq!(latest(), reached_by_quorum);
     assert_eq!(world.runtime.block_on(world.repository.salvage(&Wanted::All, None)).unwrap().at, reached_by_quorum);
+
+    let overview = world.runtime.block_on(world.repository.overview()).unwrap();
+    let listed = world.runtime.block_on(world.repository.latest_restorable(&overview)).unwrap();
+    assert_eq!(listed.latest, Some(reached_by_quorum));
 }
 
 /// A restore waits for each question in turn, and a listing is the slowest of them.
