@@ -2,7 +2,10 @@
 
 use trefoil::ddl::RemovalFence;
 use trefoil::metadata::Entry;
-use trefoil::model::{AlterTable, DropKeyspace, DropTable, TableId, TruncateTable};
+use trefoil::model::{
+    AlterTable, Direction, DropKeyspace, DropTable, ReadCommand, TableId, Target, TokenRange, TruncateTable,
+};
+use trefoil::store::Access;
 use uuid::Uuid;
 
 use super::calls::Request;
@@ -93,18 +96,29 @@ fn open_proposals_and_batches_are_completed_without_their_dropped_columns() {
 }
 
 #[test]
-fn a_batch_is_completed_although_the_keyspace_of_its_first_part_is_dropped() {
-    let mut interrupted = 0;
-    for seed in 1..=12 {
+fn a_batch_is_replayed_although_the_keyspace_of_its_first_part_is_dropped() {
+    for seed in 1..=4 {
         let mut script = Script::start_with(seed, false, raise_to_level_4);
         let (coordinator, other) = (script.leader, BATCHES + 1);
         let parts = [(BATCHES, 0)].into_iter().chain((0..6).map(|partition| (other, partition)));
         let batch = script.send(coordinator, Request::Batch(parts.collect()));
 
-        // The coordinator dies as soon as another node has one of the parts.
-        let (witness, table) = (script.others[0], tables::id(script.cluster.sim.metadata.latest(), other));
-        script.run_until(|cluster| cluster.nodes[witness].process.as_ref().unwrap().store.has_rows(table));
-        interrupted += usize::from(script.cluster.sim.serial.calls.all[batch].end.is_none());
+        // The coordinator dies as soon as one replica has one of the parts.
+        let scan = ReadCommand {
+            table: tables::id(script.cluster.sim.metadata.latest(), other),
+            target: Target::Scan(TokenRange::ALL),
+            slices: Vec::new(),
+            direction: Direction::Forward,
+            after: None,
+            now_s: 0,
+            limit_rows: 1,
+            limit_bytes: u32::MAX,
+        };
+        script.run_until(|cluster| {
+            let mut stores = cluster.nodes.iter().flat_map(|node| &node.process).map(|process| &process.store);
+            stores.any(|store| store.read(&scan, Access::Disk).is_ok_and(|page| !page.entries.is_empty()))
+        });
+        assert!(script.cluster.sim.serial.calls.all[batch].end.is_none());
         script.stop(coordinator);
         commit(
             &mut script,
@@ -113,7 +127,7 @@ fn a_batch_is_completed_although_the_keyspace_of_its_first_part_is_dropped() {
 
         script.resume(coordinator);
         script.run_for(60 * SECOND_US);
+        assert!(script.cluster.sim.tally.contains_key("batches replayed"), "seed {seed}");
         assert_eq!(script.cluster.rows(other).unwrap().len(), 6, "seed {seed}");
     }
-    assert!(interrupted > 0);
 }
