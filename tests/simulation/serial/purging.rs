@@ -113,8 +113,8 @@ fn a_batch_is_completed_after_an_outage_that_outlasts_the_lateness() {
         let mut script = with_lateness(seed, BATCHES, 60);
         let before = script.cluster.sim.tally["internal writes"];
         script.send(script.leader, Request::Batch(vec![(BATCHES, 0), (BATCHES + 1, 1), (BATCHES, 2)]));
-        // The entry is on a quorum, and the parts are about to leave.
-        script.run_until(|cluster| cluster.sim.tally["internal writes"] > before + 1);
+        // The entry is on a quorum. The parts wait for both replicas of its copy in the other keyspace.
+        script.run_until(|cluster| cluster.sim.tally["internal writes"] > before + 2);
         script.isolate(script.leader);
         script.stop(script.leader);
         script.stop(script.others[0]);

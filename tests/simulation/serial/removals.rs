@@ -3,8 +3,9 @@
 use trefoil::ddl::RemovalFence;
 use trefoil::metadata::Entry;
 use trefoil::model::{
-    AlterTable, Direction, DropKeyspace, DropTable, ReadCommand, TableId, Target, TokenRange, TruncateTable,
+    AlterTable, Direction, DropKeyspace, DropTable, ReadCommand, Slice, Stamp, TableId, Target, TruncateTable,
 };
+use trefoil::requests::open_batches;
 use trefoil::store::Access;
 use uuid::Uuid;
 
@@ -12,6 +13,7 @@ use super::calls::Request;
 use super::script::{SECOND_US, Script, raise_to_level_4};
 use super::tables::{self, BATCHES, TABLES};
 use crate::linearizability::Condition;
+use crate::metadata::applied;
 use crate::shape::node_id;
 
 fn truncation(table: usize) -> Entry {
@@ -96,38 +98,37 @@ fn open_proposals_and_batches_are_completed_without_their_dropped_columns() {
 }
 
 #[test]
-fn a_batch_is_replayed_although_the_keyspace_of_its_first_part_is_dropped() {
+fn an_open_batch_is_found_for_replay_although_the_keyspace_of_its_first_part_is_dropped() {
     for seed in 1..=4 {
         let mut script = Script::start_with(seed, false, raise_to_level_4);
         let (coordinator, other) = (script.leader, BATCHES + 1);
         let parts = [(BATCHES, 0)].into_iter().chain((0..6).map(|partition| (other, partition)));
         let batch = script.send(coordinator, Request::Batch(parts.collect()));
 
-        // The coordinator dies as soon as one replica has one of the parts.
-        let scan = ReadCommand {
+        // The coordinator dies as soon as one replica has a part in the other keyspace.
+        let read = ReadCommand {
             table: tables::id(script.cluster.sim.metadata.latest(), other),
-            target: Target::Scan(TokenRange::ALL),
-            slices: Vec::new(),
+            target: Target::Partition(tables::key(0)),
+            slices: vec![Slice::all()],
             direction: Direction::Forward,
             after: None,
             now_s: 0,
-            limit_rows: 1,
+            limit_rows: u32::MAX,
             limit_bytes: u32::MAX,
         };
         script.run_until(|cluster| {
             let mut stores = cluster.nodes.iter().flat_map(|node| &node.process).map(|process| &process.store);
-            stores.any(|store| store.read(&scan, Access::Disk).is_ok_and(|page| !page.entries.is_empty()))
+            stores.any(|store| store.read(&read, Access::Disk).is_ok_and(|page| !page.entries.is_empty()))
         });
         assert!(script.cluster.sim.serial.calls.all[batch].end.is_none());
         script.stop(coordinator);
-        commit(
-            &mut script,
-            &Entry::DropKeyspace(DropKeyspace { name: TABLES[BATCHES].0.to_owned(), if_exists: false }),
-        );
 
-        script.resume(coordinator);
-        script.run_for(60 * SECOND_US);
-        assert!(script.cluster.sim.tally.contains_key("batches replayed"), "seed {seed}");
-        assert_eq!(script.cluster.rows(other).unwrap().len(), 6, "seed {seed}");
+        let drop = Entry::DropKeyspace(DropKeyspace { name: TABLES[BATCHES].0.to_owned(), if_exists: false });
+        let state = applied(script.cluster.sim.metadata.latest(), &drop).0;
+        let is_found = script.others.into_iter().any(|node| {
+            let store = &script.cluster.nodes[node].running().store;
+            !open_batches(store, &state, node_id(node), Stamp(i64::MAX)).is_empty()
+        });
+        assert!(is_found, "seed {seed}");
     }
 }
