@@ -144,15 +144,24 @@ impl Discovery {
 
     /// Never finishes: an entry that an earlier run proposed may be committed late.
     async fn keep_recorded(&self, log: &RaftLog) {
+        let unrecorded = || {
+            let (own, recorded) = (self.addresses().own()?, log.state().addresses(log.me())?);
+            (own.differs_from(&recorded) && own.version > recorded.version).then_some(own)
+        };
+
+        let mut has_proposed = false;
         loop {
-            if let (Some(own), Some(recorded)) = (self.addresses().own(), log.state().addresses(log.me()))
-                && own.differs_from(&recorded)
-                && own.version > recorded.version
-            {
-                match log.propose(Entry::NodeAddressed(own), PROPOSE_TIMEOUT).await {
-                    Ok(_) => tracing::info!("recorded this node's new addresses in the metadata log"),
-                    Err(error) => tracing::debug!(%error, "cannot record this node's new addresses yet"),
+            if let Some(own) = unrecorded() {
+                has_proposed = true;
+                if let Err(error) = log.propose(Entry::NodeAddressed(own), PROPOSE_TIMEOUT).await {
+                    tracing::debug!(%error, "cannot record this node's new addresses yet");
                 }
+            }
+
+            // A proposal that has failed may be committed anyway, so only the state tells.
+            if has_proposed && unrecorded().is_none() {
+                has_proposed = false;
+                tracing::info!("recorded this node's new addresses in the metadata log");
             }
             sleep(RETRY_PAUSE).await;
         }
