@@ -272,7 +272,9 @@ impl Host for LaneHost<'_> {
 
     fn lacks_schema(&self, forwarded: &Box<Forwarded>, peer: &PeerCaller) -> bool {
         let state = self.0.shared.cluster.load();
-        !forwarded.fits(&state) && self.0.shared.peers.epoch_of(peer.node).is_some_and(|epoch| epoch > state.epoch())
+        let peer_is_ahead = || self.0.shared.peers.epoch_of(peer.node).is_some_and(|epoch| epoch > state.epoch());
+        // A write can overtake the heartbeat that tells the peer's new epoch.
+        !forwarded.fits(&state) && (forwarded.is_ahead_of(&state) || peer_is_ahead())
     }
 
     fn resolve(

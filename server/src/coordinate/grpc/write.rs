@@ -56,6 +56,12 @@ impl Forwarded {
         })
     }
 
+    /// Whether the write requires a table ID, or a version of it, that `state` has yet to learn of.
+    pub(in crate::coordinate) fn is_ahead_of(&self, state: &ClusterState) -> bool {
+        let (Some(named), Some(id)) = (self.table(), self.table_id()) else { return false };
+        state.table(id).map_or_else(|| !state.is_dropped(id), |table| named.version > table.version)
+    }
+
     /// The ID of the table, if the write requires one.
     pub(in crate::coordinate) fn table_id(&self) -> Option<TableId> {
         schema::table_id_to_model(&self.table().filter(|named| !named.id.is_empty())?.id).ok()

@@ -8,7 +8,7 @@ use futures_util::StreamExt;
 use trefoil::codec::{Record, RecordKind};
 use trefoil::metadata::ClusterState;
 use trefoil::model::{Direction, NodeId, PartitionKey, ReadCommand, Slice, Stamp, Table, Target};
-use trefoil_proto::convert::{key, mutation, peer};
+use trefoil_proto::convert::{key, mutation, peer, schema};
 use trefoil_proto::v1;
 use trefoil_proto::v1::peer_operation::Op;
 
@@ -42,6 +42,18 @@ impl Asking {
         let kind = RecordKind::Nameless { composer: NodeId(2), known_through: Stamp(0) };
         let record = Record::encode(kind, table.keyspace, stamp, &mutation);
         self.ask(vec![self.operation(id, &key_of(table, row), Op::Write(record.bytes), timeout)]);
+    }
+
+    /// Forwards a write of row `row` of `all.t`, which names the table's ID and version as a statement does.
+    pub fn forward(&self, id: u64, row: i64, timeout: Duration) {
+        let (table, mut mutation) = (self.table("t"), site::mutation("all", row, "v"));
+        let named = mutation.table.as_mut().unwrap();
+        (named.id, named.version) = (schema::table_id(table.id), table.version);
+
+        let request = v1::MutateRequest { options: site::options(v1::Consistency::One), mutation: Some(mutation) };
+        let op = Some(v1::pipe_operation::Op::Mutate(Box::new(request)));
+        let forwarded = v1::ForwardedRequest { operation: Some(v1::PipeOperation { id, timeout_ms: 0, op }), hops: 1 };
+        self.ask(vec![self.operation(id, &key_of(table, row), Op::Forward(Box::new(forwarded)), timeout)]);
     }
 
     /// Asks for row `row` of `all.name`.

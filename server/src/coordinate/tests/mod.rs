@@ -17,13 +17,14 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use tonic::Code;
 use trefoil::metadata::Entry;
-use trefoil::model::{DropTable, NodeId};
+use trefoil::model::{DropTable, NodeId, TableId, TruncateTable};
 use trefoil_proto::v1;
 use trefoil_proto::v1::Consistency;
 use trefoil_proto::v1::peer_operation::Op;
 use trefoil_proto::v1::peer_reply::Result as PeerResult;
 use trefoil_proto::v1::pipe_answer::Result as Answer;
 use trefoil_proto::v1::pipe_operation::Op as Operation;
+use uuid::Uuid;
 
 use asking::Asking;
 use site::{Site, error_of, multi_get, write};
@@ -158,6 +159,21 @@ async fn what_comes_before_its_table_is_served_once_the_table_is_there() {
     assert!(matches!(served[0].result, Some(PeerResult::Acknowledged(_))), "{served:?}");
     assert!(matches!(served[1].result, Some(PeerResult::Page(_))), "{served:?}");
     assert!(site.lane.serves_nobody());
+}
+
+/// The heartbeat with the peer's new epoch has not arrived yet.
+#[tokio::test]
+async fn a_forwarded_write_waits_for_the_truncation_that_its_sender_knows() {
+    let site = Site::new().await;
+    let table = TruncateTable { keyspace: "all".into(), name: "t".into() };
+    let entry = Entry::TruncateTable { id: TableId(Uuid::new_v4()), table };
+    let mut asking = Asking::new(&site.lane, site.after(&entry));
+
+    asking.forward(1, 1, LONG);
+    site.apply(&entry);
+
+    let Some(PeerResult::Answer(answer)) = asking.reply().await.result else { panic!("it was not coordinated") };
+    assert!(matches!(answer.result, Some(Answer::Write(_))), "{answer:?}");
 }
 
 /// The site's gate holds back every completion that is sent to the lane's task.
