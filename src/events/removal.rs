@@ -109,6 +109,12 @@ impl ListedEvent {
         self.at > removal.at && rest.contains("; undo with --at ") && !is_earlier
     }
 
+    /// Whether this event records the start of an undo of the removal.
+    pub(crate) fn undoes(&self, removal: &Removal) -> bool {
+        let event = self.text.strip_prefix("Undo/RunUndo: event ").and_then(|rest| rest.split_once(' '));
+        event.is_some_and(|(id, _)| id == removal.event)
+    }
+
     /// Whether this event records a call that may have caused the removal.
     fn commands(&self, removal: &Removal) -> bool {
         let Some((_, object)) = self.text.split_once(": ") else { return false };

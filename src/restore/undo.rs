@@ -34,6 +34,19 @@ pub struct UndoPlan {
     pub purging: BTreeMap<TableId, PurgeRisk>,
     /// What does not come back.
     pub warnings: Vec<String>,
+    /// The tables that were removed again, by removals that nobody has undone.
+    removed_again: Vec<RemovedAgain>,
+}
+
+/// A later removal took the deletions and overwrites that would have hidden old rows of a table.
+#[derive(Debug)]
+struct RemovedAgain {
+    /// With its keyspace.
+    name: String,
+    /// `None` if the undo creates the table.
+    live: Option<TableId>,
+    /// The newest such removal.
+    by: Removal,
 }
 
 impl UndoPlan {
@@ -77,7 +90,7 @@ impl UndoPlan {
             format!("{reason}, and is left as it is; {advice}")
         }));
         let begun = UndoBegun { restore, keyspace_options, merges, until, grants: Vec::new(), quotas: BTreeMap::new() };
-        Ok(UndoPlan { begun, targets, renumbered, purging: BTreeMap::new(), warnings })
+        Ok(UndoPlan { begun, targets, renumbered, purging: BTreeMap::new(), warnings, removed_again: Vec::new() })
     }
 
     /// Moves the tables that a merge would create into a restore of their own, which must begin first. The tables of a
@@ -140,8 +153,8 @@ impl UndoPlan {
         lines
     }
 
-    /// The names of the live tables that may have purged a tombstone from after the `removal` by `now`. The purge
-    /// watermark trails the clock by more than `purge_after_us`.
+    /// The names of the tables that may have lost a tombstone from after the `removal` by `now`, to purging or to a
+    /// later removal. The purge watermark trails the clock by more than `purge_after_us`.
     pub fn purged_tables(
         &self,
         removal: &Removal,
@@ -163,13 +176,32 @@ impl UndoPlan {
         };
         let tables = self.begun.merges.keys().filter_map(|id| here.table(*id));
         let purged = tables.filter(|table| may_have_purged(table));
-        purged.map(|table| format!("{}.{}", removal.keyspace, table.name)).collect()
+        let mut names: Vec<String> = purged.map(|table| format!("{}.{}", removal.keyspace, table.name)).collect();
+
+        names.extend(self.with_lost_writes().map(|it| it.name.clone()));
+        names.sort();
+        names.dedup();
+        names
     }
 
     /// Whether [`UndoPlan::purged_tables`] depends on the logs.
     pub fn needs_logs(&self, removal: &Removal, here: &ClusterState, now: Stamp, purge_after_us: i64) -> bool {
-        removal.at < watermark_max(now, purge_after_us)
-            && self.purged_tables(removal, here, now, purge_after_us).len() < self.begun.merges.len()
+        let purged = self.purged_tables(removal, here, now, purge_after_us);
+        let mut merged = self.begun.merges.keys().filter_map(|id| here.table(*id));
+        let is_undecided = merged.any(|table| !purged.contains(&format!("{}.{}", removal.keyspace, table.name)));
+
+        is_undecided && (removal.at < watermark_max(now, purge_after_us) || !self.removed_again.is_empty())
+    }
+
+    /// The newest removal that must be undone before this one, or else deleted rows may return.
+    pub fn must_follow(&self) -> Option<&Removal> {
+        self.with_lost_writes().map(|it| &it.by).max_by_key(|removal| removal.at)
+    }
+
+    /// The logs are searched only for the writes of tables that still exist.
+    fn with_lost_writes(&self) -> impl Iterator<Item = &RemovedAgain> {
+        let was_written = |live: TableId| self.purging.get(&live).is_some_and(|risk| risk.has_former_writes);
+        self.removed_again.iter().filter(move |it| it.live.is_none_or(was_written))
     }
 
     /// Whether a table has received a write that is dated before the `removal`, and not above its `old` timestamps.
@@ -179,18 +211,29 @@ impl UndoPlan {
         earliest.is_some_and(|it| Some(it) <= old && it.0 < removal.at.0 - OVERLAP_US)
     }
 
-    /// Warns of each later removal of the same data. The deletions that it removed are not in the live table.
-    pub fn warn_of_later_removals(&mut self, removal: &Removal, events: &[ListedEvent]) {
+    /// Notes and warns of the later removals of its tables that nobody has undone. Call it before
+    /// [`UndoPlan::take_created_tables`].
+    pub fn find_later_removals(&mut self, removal: &Removal, events: &[ListedEvent], here: &ClusterState) {
         let later = events.iter().filter(|event| event.at > removal.at && event.id != removal.event);
-        let later = later.filter_map(ListedEvent::removal);
-        let later = later.filter(|it| it.concerns((&removal.keyspace, &removal.table)));
-        self.warnings.extend(later.map(|it| {
-            format!(
-                "{it} followed at {}; unless it has been undone, the writes and deletions before it stay lost: run \
+        let later = later.filter_map(ListedEvent::removal).filter(|it| it.keyspace == removal.keyspace);
+        let open: Vec<Removal> = later.filter(|it| !events.iter().any(|event| event.undoes(it))).collect();
+
+        let merged = self.begun.merges.keys().filter_map(|id| here.table(*id)).map(|it| (&it.name, Some(it.id)));
+        let created = self.begun.restore.tables.iter().map(|it| (&it.table.name, None));
+        for (table, live) in merged.chain(created) {
+            let concerning = open.iter().filter(|it| it.concerns((&removal.keyspace, table)));
+            let Some(by) = concerning.max_by_key(|it| it.at).cloned() else { continue };
+
+            let warning = format!(
+                "{by} followed at {} and has not been undone, so the writes and deletions before it stay lost; run \
                  `trefoil undo {}` first",
-                it.at, it.event
-            )
-        }));
+                by.at, by.event
+            );
+            if !self.warnings.contains(&warning) {
+                self.warnings.push(warning);
+            }
+            self.removed_again.push(RemovedAgain { name: format!("{}.{table}", removal.keyspace), live, by });
+        }
     }
 
     /// Warns of each merged table whose partitions were rewound to a time after the `removal`, and returns their names.

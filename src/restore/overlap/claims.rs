@@ -30,12 +30,18 @@ pub struct PurgeRisk {
     pub former_lateness_s: Option<u32>,
     /// Whether it has purged by timestamp at any time.
     pub was_by_timestamp: bool,
+    /// Whether it received writes under an ID that it had before the present one.
+    pub has_former_writes: bool,
 }
 
 impl PurgeRisk {
     /// To be assumed if the logs cannot be read.
-    pub const WORST: PurgeRisk =
-        PurgeRisk { earliest: Some(Timestamp::MIN), former_lateness_s: Some(0), was_by_timestamp: true };
+    pub const WORST: PurgeRisk = PurgeRisk {
+        earliest: Some(Timestamp::MIN),
+        former_lateness_s: Some(0),
+        was_by_timestamp: true,
+        has_former_writes: true,
+    };
 }
 
 impl Claims {
@@ -52,6 +58,9 @@ impl Claims {
     /// Counts the rows of a record as rows of `table`, if it commits a conditional write.
     pub fn add(&mut self, table: TableId, record: &CheckedRecord) -> Result<()> {
         let mutation = record.mutation()?;
+        if record.table() != table {
+            self.purging.entry(table).or_default().has_former_writes = true;
+        }
         if let (RecordKind::Named(_), Some(oldest)) = (record.kind(), mutation.oldest()?) {
             let earliest = &mut self.purging.entry(table).or_default().earliest;
             *earliest = Some(earliest.map_or(oldest, |known| known.min(oldest)));

@@ -152,8 +152,6 @@ fn an_undo_is_conditional_and_ends_only_when_its_tasks_or_its_table_do() {
     let again = truncate(TableId(Uuid::from_u128(9)));
     let truncated_again = after(&truncated, std::slice::from_ref(&again));
     assert_eq!(tried(&truncated_again, &entry(&plan)).1.unwrap_err().reason, Reason::InUse);
-    plan.warn_of_later_removals(&removal(&before, &truncated), &listed(&truncated, &truncated_again, Stamp(AT.0 + 1)));
-    assert!(plan.warnings[0].starts_with("TRUNCATE ks.t followed"), "{:?}", plan.warnings);
 
     let begun = after(&truncated, &[entry(&plan)]);
     assert!(!after(&begun, &[again]).is_undo(UNDO));
@@ -163,6 +161,36 @@ fn an_undo_is_conditional_and_ends_only_when_its_tasks_or_its_table_do() {
     assert_eq!(tried(&cancelled, &entry(&plan)).1.unwrap_err().reason, Reason::InUse);
     let second = after(&cancelled, &[loaded(3), entry(&plan)]);
     assert!(second.suspended(LIVE).unwrap().until > AT, "merges from before the second undo must not count");
+}
+
+#[test]
+fn a_later_removal_of_writes_must_be_undone_first() {
+    let before = with_table(&[]);
+    let truncated = after(&before, &[truncate(TableId(Uuid::from_u128(9)))]);
+    let first = removal(&before, &truncated);
+
+    for (again, is_searched) in [(truncate(LIVE), true), (drop_table(), false)] {
+        let here = after(&truncated, &[again]);
+        let mut events = listed(&truncated, &here, Stamp(AT.0 + 1));
+        let second = events[0].removal().unwrap();
+        let plan = |events: &[ListedEvent], has_former_writes| {
+            let mut plan = planned(&before, &here).unwrap();
+            plan.find_later_removals(&first, events, &here);
+            plan.purging.insert(LIVE, PurgeRisk { has_former_writes, ..PurgeRisk::default() });
+            plan
+        };
+
+        let (idle, written) = (plan(&events, false), plan(&events, true));
+        assert_eq!(idle.needs_logs(&first, &here, AT, 600 * SECOND), is_searched);
+        assert_eq!(idle.must_follow().is_none(), is_searched);
+        assert_eq!(written.must_follow(), Some(&second));
+        assert_eq!(written.purged_tables(&first, &here, AT, 600 * SECOND), ["ks.t"]);
+
+        let text = format!("Undo/RunUndo: event {} ({second})", second.event);
+        events.push(ListedEvent { id: "undo".into(), at: Stamp(AT.0 + 2), text });
+        let undone = plan(&events, true);
+        assert!(undone.must_follow().is_none() && undone.warnings.is_empty());
+    }
 }
 
 #[test]

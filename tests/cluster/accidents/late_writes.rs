@@ -159,6 +159,33 @@ async fn a_lateness_that_was_lowered_under_another_table_id_needs_consent() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_later_removal_of_deletions_must_be_undone_first() {
+    let stage = Stage::begin().await;
+    let undo = truncated(&stage, now_us()).await;
+    let truncate_again = async |known: &str| {
+        stage.execute("TRUNCATE app.t").await;
+        until("the event is listed", async || {
+            let newest = format!("undo {}", stage.event("app.t was truncated").await);
+            if newest == known { Err("it is not") } else { Ok(newest) }
+        })
+        .await
+    };
+
+    let of_nothing = truncate_again(&undo).await;
+    assert_eq!(stage.operator.repeat(&format!("{undo} --plan")).await["purged_tables"], json!([]));
+
+    stage.execute("DELETE FROM app.t WHERE k = 1; INSERT INTO app.t (k) VALUES (2)").await;
+    let of_deletion = truncate_again(&of_nothing).await;
+    let refusal = stage.operator.run(&format!("{undo} --yes")).await.unwrap_err();
+    assert!(refusal.contains(&format!("run `trefoil {of_deletion}` first")), "{refusal}");
+
+    for undo in [of_deletion, of_nothing, undo] {
+        stage.operator.repeat(&format!("{undo} --yes")).await;
+    }
+    assert_eq!(stage.rows("app.t").await, json!([{"k": 2}]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn partitions_that_were_rewound_since_the_removal_need_consent() {
     let stage = Stage::begin().await;
     let undo = truncated(&stage, now_us()).await + " --yes";

@@ -130,7 +130,7 @@ impl Undoing<'_> {
             let restore = format!("trefoil restore run --table KS.TABLE --as NAME --before-event {}", removal.event);
             precondition(format!("{reason}; restore it beside the live table with `{restore}`"))
         })?;
-        plan.warn_of_later_removals(&removal, &events);
+        plan.find_later_removals(&removal, &events, &state);
         let rewound_tables = plan.find_rewound_tables(&removal, &events, &state);
         add_rights(caller, &mut plan, &removal, (&source, &state));
 
@@ -394,6 +394,14 @@ impl Undoing<'_> {
         planned.told.purged_tables = self.purged_tables(planned, now);
         if planned.told.purged_tables.is_empty() || self.request.accept_purged_deletes {
             return Ok(());
+        }
+
+        if let Some(later) = planned.plan.must_follow() {
+            return Err(planned.refusal(format!(
+                "{later} has removed the writes and deletions that followed the event, so rows that they had replaced \
+                 or deleted would return; run `trefoil undo {}` first, or pass --accept-purged-deletes",
+                later.event
+            )));
         }
         Err(planned.refusal(format!(
             "{} may have purged tombstones since the event, so old rows that were deleted since may return; pass \
