@@ -66,8 +66,11 @@ impl Mark {
         let (ring, mut supplies, mut borrows) = (state.ring(), Vec::new(), BTreeMap::new());
         let in_scope: BTreeSet<KeyspaceId> = scope.keyspaces(&state).map(|keyspace| keyspace.id).collect();
         let held = Holding::of(node, &state);
-        // In a moving or uncompared vnode, equal mutation IDs do not imply equal data.
-        let is_steady = |slice: &Slice| !ring.phase(slice.1).is_moving() && state.names_tell(*slice);
+        // In a vnode that moves, is uncompared or has a conflict, equal mutation IDs do not imply equal data.
+        let is_steady = |slice: &Slice| {
+            let has_conflict = state.conflicts().in_slice(&state, *slice).next().is_some();
+            !ring.phase(slice.1).is_moving() && state.names_tell(*slice) && !has_conflict
+        };
         for slice in held.slices().filter(|slice| in_scope.contains(&slice.0) && is_steady(slice)) {
             let mut local = replicas(&state, slice);
             local.retain(|other| ring.region_of(*other) == ring.region_of(node));

@@ -10,6 +10,7 @@ use super::point_in_time::PointInTime;
 use crate::backup::StoredFile;
 use crate::codec::sha256::Sha256;
 use crate::commitlog::Logged;
+use crate::metadata::Conflict;
 use crate::model::{KeyspaceId, NodeId, TableId, Token, TokenRange, Vnode, VnodeBits};
 
 /// A file, and what of it is taken.
@@ -88,6 +89,14 @@ impl TableCopies {
     /// The nodes whose SSTables of a vnode are read.
     pub fn of(&self, vnode: Vnode) -> &[NodeId] {
         self.by_vnode.get(vnode.0 as usize).map_or(&[], Vec::as_slice)
+    }
+
+    /// The known conflicts of the table whose odd value is in a copy that is read.
+    pub fn conflicts<'a>(&self, point: PointInTime<'a>) -> impl Iterator<Item = &'a Conflict> {
+        point.state.conflicts().all().iter().filter(|conflict| {
+            let mut read = self.of(conflict.vnode).iter().chain(self.logs_of(conflict.vnode));
+            conflict.table == self.table && read.any(|node| conflict.odd.contains(node))
+        })
     }
 
     /// The SSTables that are merged for a vnode. Only their partitions in that vnode may be read.

@@ -178,7 +178,7 @@ impl<'a> PointInTime<'a> {
     /// suspended: a tombstone that hides a backdated write may be left on one replica only. The same holds after
     /// an undo that some replica loaded after its snapshot, and if only some copies hold a restored table. A borrowed
     /// copy is never read alone: it may list the ID of a mutation that it got as repair data, which its supplier's purge
-    /// watermark excludes.
+    /// watermark excludes. A replica with the odd value of a conflict is the last choice.
     pub fn copies(&self, slice: Slice) -> Vec<NodeId> {
         let Some(keyspace) = self.state.keyspace(slice.0) else { return Vec::new() };
         let replicas = self.findings.coverage.replicas(self.state, keyspace, slice.1);
@@ -187,9 +187,10 @@ impl<'a> PointInTime<'a> {
         let borrows = |node: NodeId| self.supplier(node, slice, None).is_some();
         let set = |source: &Source| (source.part.node, source.names.get(&slice).cloned().unwrap_or_default());
         let mut sets: Vec<(NodeId, ReceivedSet)> = replicas.iter().filter_map(copy).map(set).collect();
+        let is_odd = |node: &NodeId| self.state.conflicts().in_slice(self.state, slice).any(|it| it.odd.contains(node));
         // All of a zone's nodes together have one whole copy.
         sets.cold_sort_by_key(|(node, _)| {
-            (borrows(*node), self.state.ring().node(*node).map(|node| &node.zone), *node)
+            (borrows(*node), is_odd(node), self.state.ring().node(*node).map(|node| &node.zone), *node)
         });
         let are_known = replicas.iter().all(|replica| copy(replica).is_some_and(|source| source.is_known_at(self.at)));
         let mut suspended = self.state.suspended_tables().filter_map(|suspended| self.state.table(suspended.table));

@@ -4,6 +4,7 @@ use std::time::UNIX_EPOCH;
 
 use trefoil::model::{CellKind, PartitionKey, Vnode, VnodeBits};
 use trefoil_proto::v1::Consistency::{self, All, LocalOne, Quorum};
+use uuid::Uuid;
 
 use crate::cluster::Cluster;
 use crate::damaged::file_of;
@@ -11,7 +12,7 @@ use crate::door::statement;
 use crate::plant::{Planter, bigint};
 use crate::process::Settings;
 use crate::replication::{fast, metric};
-use crate::restore::text;
+use crate::restore::{Past, text};
 use crate::restore_refusals::{expect, trefoil};
 use crate::wait::until;
 
@@ -97,6 +98,29 @@ async fn an_audit_names_a_conflict_and_both_values_stay_until_the_cell_is_writte
     assert_eq!(cluster.door(2).read(7, All).await.unwrap(), Some(100));
     expect(&cluster, "repair start --wait", 0, &[]).await;
     await_alarm(&cluster, false).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_avoids_the_odd_replica_or_names_the_cell() {
+    let past = Past::begin().await;
+    let cluster = &past.cluster;
+    // Node 1 is in the zone whose files a backup has.
+    plant_values(cluster, 7, 0, [900, 100, 100]).await;
+    let early = Uuid::from_slice(&past.back_up().await.backup).unwrap();
+    expect(cluster, "repair start --wait", 1, &["the odd value is on node 1"]).await;
+    await_alarm(cluster, true).await;
+    past.back_up().await;
+
+    let at = UNIX_EPOCH.elapsed().unwrap().as_micros() as i64;
+    past.archived(at).await;
+    expect(cluster, &format!("restore run --table app.kv --as healthy --at {at} --yes"), 0, &[]).await;
+    expect(cluster, "scan app.healthy --consistency all --json", 0, &[r#""v":100"#]).await;
+
+    let token = PartitionKey::from_bytes(bigint(7)).token().0;
+    let cell = format!("column v of app.kv may get a corrupted value in the partition with token {token}");
+    let restore = format!("restore run --table app.kv --as early --backup {early} --at {at} --yes");
+    expect(cluster, &restore, 1, &[&cell, "--skip-damaged"]).await;
+    expect(cluster, &format!("{restore} --skip-damaged"), 0, &[&cell]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -8,7 +8,7 @@ use crate::codec::varint::Reader;
 use crate::codec::wire::{Wire, wire_struct};
 use crate::metadata::{Applied, ClusterState, Level};
 use crate::model::tie::{CellId, remove_values};
-use crate::model::{ClusteringKey, Mutation, NodeId, PartitionKey, TableId, Vnode};
+use crate::model::{ClusteringKey, KeyspaceId, Mutation, NodeId, PartitionKey, TableId, Vnode};
 
 /// A cell whose value differs between replicas that have received the same writes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -63,6 +63,16 @@ impl Conflicts {
 
     pub(crate) fn cells_of(&self, table: TableId) -> Vec<CellId> {
         self.0.iter().filter(|conflict| conflict.table == table).map(|conflict| conflict.cell).collect()
+    }
+
+    /// Those in one vnode of a keyspace of `state`.
+    pub(crate) fn in_slice<'a>(
+        &'a self,
+        state: &'a ClusterState,
+        slice: (KeyspaceId, Vnode),
+    ) -> impl Iterator<Item = &'a Conflict> {
+        let is_in_keyspace = move |id: TableId| state.table(id).is_some_and(|table| table.keyspace == slice.0);
+        self.0.iter().filter(move |conflict| conflict.vnode == slice.1 && is_in_keyspace(conflict.table))
     }
 
     /// Adds `found`, and then keeps those that `stays` accepts.

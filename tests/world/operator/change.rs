@@ -155,7 +155,8 @@ impl Change {
 
     /// Adds the option that a refusal names, if the history explains the need for it.
     fn consent(&mut self, operator: &Operator, reply: &Reply) -> bool {
-        let may_skip = operator.ever_had(&[Switch::DamagedObject]) && !operator.is_level_old.get();
+        let is_conflict = operator.ever_had(&[Switch::OddReplica]) && reply.fails_with("the replicas were in conflict");
+        let may_skip = is_conflict || (operator.ever_had(&[Switch::DamagedObject]) && !operator.is_level_old.get());
         let mut options = self.consents.iter().copied().chain(may_skip.then_some("--skip-damaged"));
         let Some(option) = options.find(|option| reply.fails_with(option) && !self.command.contains(option)) else {
             return false;

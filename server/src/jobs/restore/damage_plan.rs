@@ -1,5 +1,6 @@
 //! What a plan does about damaged objects: it avoids damaged log chunks and refuses damaged SSTables, or skips both on
 //! request and lists the loss. The plan names the skipped objects, so all nodes skip the same ones and no others.
+//! A corrupted value that an audit has found counts as damage too.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -117,9 +118,10 @@ async fn search_backup(
     Ok(damaged.into_keys().collect())
 }
 
-/// Adds the skipped data to a plan. Fails if the nodes would read any other SSTable that is known to be damaged.
+/// Adds the skipped data to a plan. Fails if the nodes would read any other SSTable that is known to be damaged, or a
+/// corrupted value without `skips_damage`.
 pub(super) async fn review(
-    repository: &Repository,
+    (repository, skips_damage): (&Repository, bool),
     moment: &Moment,
     wanted: &Selection,
     plan: &mut v1::RestorePlan,
@@ -130,14 +132,46 @@ pub(super) async fn review(
         .map(|(table, keyspace, name)| (*table, format!("{}.{name}", keyspace.name)))
         .collect_map();
     review_backup(repository, moment, &names, plan).await?;
+    let mut doubtful = doubtful_cells(moment, &names);
 
     let tables = names.keys().copied().collect();
     for origin in repository.origins(moment.point().findings, &tables).await.map_err(failed)? {
         let names =
             origin.tables.iter().filter_map(|it| Some((it.source, names.get(&it.table)?.clone()))).collect_map();
         review_backup(&origin.repository, &origin.moment, &names, plan).await?;
+        doubtful.extend(doubtful_cells(&origin.moment, &names));
     }
+
+    if let Some(first) = doubtful.first().filter(|_| !skips_damage) {
+        return Err(data_loss(format!(
+            "{first} (cells like this: {}); pass --skip-damaged to list them and go on, and write them again afterwards",
+            doubtful.len()
+        )));
+    }
+    plan.warnings.extend(doubtful);
     Ok(())
+}
+
+/// Describes the cells that may get the odd value of a conflict. A token stands for the key, which is private.
+fn doubtful_cells(moment: &Moment, names: &BTreeMap<TableId, String>) -> Vec<String> {
+    let point = moment.point();
+    let in_conflict: BTreeSet<TableId> = point.state.conflicts().all().iter().map(|conflict| conflict.table).collect();
+
+    let mut cells = Vec::new();
+    for table in in_conflict.iter().filter_map(|id| point.state.table(*id)) {
+        let Some(name) = names.get(&table.id) else { continue };
+        for conflict in TableCopies::new(point, (table.keyspace, table.id)).conflicts(point) {
+            let place = match &conflict.key {
+                Some((partition, _)) => format!("the partition with token {}", partition.token().0),
+                None => format!("vnode {}", conflict.vnode.0),
+            };
+            cells.push(format!(
+                "column {} of {name} may get a corrupted value in {place}, where the replicas were in conflict",
+                conflict.column
+            ));
+        }
+    }
+    cells
 }
 
 async fn review_backup(

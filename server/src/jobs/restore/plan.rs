@@ -138,7 +138,7 @@ pub async fn plan(
     if request.instant {
         told.warnings.extend(repository.index_warnings(&moment.manifest, &wanted).await.map_err(failed)?);
     }
-    damage_plan::review(&repository, &moment, &wanted, &mut told).await?;
+    damage_plan::review((&repository, request.skip_damaged), &moment, &wanted, &mut told).await?;
     let record = record(order, (&repository, &moment), &told, state.level(), origins.records);
     let created = wanted.keyspaces.iter().filter(|keyspace| !exists(keyspace));
     let options = created.filter_map(|it| Some((it.name.clone(), moment.state.keyspace_options(it.id)?.clone())));
@@ -221,7 +221,7 @@ async fn plan_without_data(
 
 /// Plans to load tables of this cluster's own backup. Returns the plan for the metadata log, and for people.
 pub(super) async fn plan_load(
-    repository: &Repository,
+    (repository, skips_damage): (&Repository, bool),
     place: v1::BackupPlace,
     moment: &Moment,
     wanted: &Selection,
@@ -236,7 +236,7 @@ pub(super) async fn plan_load(
     told.warnings.extend(origins.warnings);
     extras::describe(repository, moment, (&Wanted::All, wanted), &mut told).await.map_err(failed)?;
     let order = order(place, state.cluster(), moment, wanted, bytes_per_s);
-    damage_plan::review(repository, moment, wanted, &mut told).await?;
+    damage_plan::review((repository, skips_damage), moment, wanted, &mut told).await?;
     let record = record(order, (repository, moment), &told, state.level(), origins.records);
     Ok((record.encode_to_vec().into(), told))
 }

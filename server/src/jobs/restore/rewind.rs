@@ -224,8 +224,9 @@ impl RewindPlanner {
         let remote = Selection::of_sources(remote.cloned().collect());
         warnings.extend(self.repository.index_warnings(&moment.manifest, &remote).await.map_err(failed)?);
         let selection = Selection::of_sources(loads);
+        let source = (&self.repository, goal.skips_damage);
         let (record, mut load) =
-            plan_load(&self.repository, self.place.clone(), &moment, &selection, state, goal.bytes_per_s).await?;
+            plan_load(source, self.place.clone(), &moment, &selection, state, goal.bytes_per_s).await?;
         let record = with_adaptations(&record, adaptations);
         load.warnings.extend(warnings);
         // Read last, so that it includes the backups that a running plan has waited for meanwhile.
