@@ -9,8 +9,10 @@
 /* The system time at monotonic time 0: 2026-01-01. */
 #define EPOCH (1767225600 * SECOND)
 
-/* After so many readings within one turn the time moves, so that a loop that watches the clock ends. */
-#define READINGS_PER_TURN 10000
+/* After so many readings within one turn the time jumps, so that a loop that watches the clock ends. One jump outlasts
+ * the calibration of the metrics' clock, which would otherwise end at a time that the real cycle counter decides. */
+#define READINGS_PER_JUMP 10000
+#define JUMP (200 * MILLISECOND)
 
 #define SYNC_MAX (2 * MILLISECOND)
 
@@ -18,10 +20,10 @@ static int read_clock(clockid_t clock, struct timespec *time)
 {
     static uint64_t step, readings;
     if (self) {
-        readings = step == world->steps ? readings + 1 : 0;
+        readings = step == world->steps ? readings + 1 : 1;
         step = world->steps;
-        if (readings > READINGS_PER_TURN)
-            world->now += MICROSECOND;
+        if (readings % READINGS_PER_JUMP == 0)
+            world->now += JUMP;
     }
 
     int64_t value = world->now;
