@@ -219,7 +219,8 @@ impl UndoPlan {
         let open: Vec<Removal> = later.filter(|it| !events.iter().any(|event| event.undoes(it))).collect();
 
         let merged = self.begun.merges.keys().filter_map(|id| here.table(*id)).map(|it| (&it.name, Some(it.id)));
-        let created = self.begun.restore.tables.iter().map(|it| (&it.table.name, None));
+        // Old counts are never merged with later ones, so the order of their undos does not matter.
+        let created = self.begun.restore.tables.iter().filter(|it| !has_counters(it)).map(|it| (&it.table.name, None));
         for (table, live) in merged.chain(created) {
             let concerning = open.iter().filter(|it| it.concerns((&removal.keyspace, table)));
             let Some(by) = concerning.max_by_key(|it| it.at).cloned() else { continue };
