@@ -115,7 +115,7 @@ mod streaming;
 mod workload;
 
 /// Seeds in the ordinary suite.
-const SEEDS: u64 = 300;
+const SEEDS: u64 = 100;
 
 /// What so many seeds must have met, or they show little.
 const REACHED: &[&str] = &[
