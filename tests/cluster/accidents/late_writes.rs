@@ -172,7 +172,9 @@ async fn a_later_removal_of_deletions_must_be_undone_first() {
     };
 
     let of_nothing = truncate_again(&undo).await;
-    assert_eq!(stage.operator.repeat(&format!("{undo} --plan")).await["purged_tables"], json!([]));
+    let plan = stage.operator.repeat(&format!("{undo} --plan")).await;
+    assert_eq!(plan["purged_tables"], json!([]));
+    assert!(plan["warnings"].to_string().contains("TRUNCATE app.t followed"), "{plan}");
 
     stage.execute("DELETE FROM app.t WHERE k = 1; INSERT INTO app.t (k) VALUES (2)").await;
     let of_deletion = truncate_again(&of_nothing).await;
