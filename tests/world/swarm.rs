@@ -110,6 +110,8 @@ switches! {
         Restart 30,
         Pause 30,
         PowerLoss 30,
+        /// All nodes are down for longer than a short lateness.
+        Blackout 15,
         CutNode 30,
         CutPair 30,
         CutOneWay 30,

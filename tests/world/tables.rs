@@ -167,7 +167,7 @@ impl Table {
             table.timestamps = *kinds.choose(&mut random("timestamps")).unwrap();
         }
         if has(Switch::ShortLateness) {
-            table.lateness_s = *[1, 1, 10, 60].choose(&mut random("lateness")).unwrap();
+            table.lateness_s = *[1, 1, 10, 60, 60, 60].choose(&mut random("lateness")).unwrap();
         }
 
         table.has_time_windows = has(Switch::TimeWindows);

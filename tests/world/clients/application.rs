@@ -58,19 +58,21 @@ impl Application {
             .collect()
     }
 
-    pub async fn write(&self, call: &Call, write: &Write) -> Outcome {
-        let id = self.ledger.begin_write(write.clone());
+    /// `parts` has one write for each table of the call.
+    pub async fn write(&self, call: &Call, parts: &[Write]) -> Outcome {
+        let write = &parts[0];
+        let ids: Vec<_> = parts.iter().map(|part| self.ledger.begin_write(part.clone())).collect();
         let result = self.send(call).await;
         let outcome = match &result {
             Ok(answer) if write.condition.is_some() && !is_applied(&answer.rows[0]) => {
                 Outcome::Rejected(answer.rows[0].get(Column::A.name()).and_then(|value| value.as_i64()))
             }
-            Ok(answer) => Outcome::Acknowledged(answer.timestamp),
+            Ok(answer) => Outcome::Acknowledged(answer.timestamp.filter(|_| parts.len() == 1)),
             Err(Failure { may_be_applied: true, .. }) => Outcome::Unknown,
             Err(_) => Outcome::NotApplied,
         };
         trace!("client: {call}: {outcome:?} {}", result.err().map(|failure| failure.message).unwrap_or_default());
-        self.ledger.end_write(id, outcome);
+        ids.into_iter().for_each(|id| self.ledger.end_write(id, outcome));
 
         if write.condition.is_some() {
             self.remember_claim(write, outcome);

@@ -23,9 +23,11 @@ pub async fn check_all(cluster: &Arc<Cluster>, ledger: &Ledger) {
     }
     assert!(schemas.iter().all(|schema| *schema == schemas[0]), "broken promise `schema`: nodes differ: {schemas:?}");
 
-    for table in schemas[0].check(ledger) {
-        check_rows(&application, &table).await;
+    let tables = schemas[0].check(ledger);
+    for table in &tables {
+        check_rows(&application, table).await;
     }
+    until("open batches are replayed", async || check_batches(&application, &tables).await).await;
     ledger.check_linearizability();
 }
 
@@ -67,11 +69,16 @@ async fn check_rows(application: &Application, table: &Table) {
         Request::new(application, table).write_once(everywhere.clone()).await.ok_or("the trace has the error")
     })
     .await;
+}
 
-    until("open batches are replayed", async || {
-        application.ledger.check_batches(&read(application, &everywhere, &query(Selection::Table)).await)
-    })
-    .await;
+async fn check_batches(application: &Application, tables: &[Table]) -> Result<(), String> {
+    let everywhere = Route::over_grpc(application.cluster.nodes()[0].clone(), Consistency::All);
+    let mut scans = Vec::new();
+    for table in tables {
+        let query = Query { table, view: None, selection: Selection::Table, page_rows: PAGE_ROWS };
+        scans.push(read(application, &everywhere, &query).await);
+    }
+    application.ledger.check_batches(&scans)
 }
 
 async fn read(application: &Application, route: &Route, query: &Query<'_>) -> Read {

@@ -158,6 +158,14 @@ impl<'a> Request<'a> {
     async fn write(&mut self, kind: Kind, key: Key, route: Route) -> Option<()> {
         let Request { application, table, .. } = *self;
         let swarm = &application.cluster.setup.swarm;
+        if kind == Kind::Batch && self.random.random() {
+            let mut tables = application.ledger.tables();
+            tables.retain(|table| !table.is_counter && table.lateness_s >= BATCH_LATENESS_MIN_S);
+            if tables.len() > 1 {
+                return self.write_tables(&tables, route).await;
+            }
+        }
+
         let condition = (kind == Kind::ConditionalWrite)
             .then(|| application.claim(table, key).map_or(Condition::NotExists, Condition::Equals));
 
@@ -166,15 +174,7 @@ impl<'a> Request<'a> {
         let expires = is_plain && swarm.is_on(Switch::Ttls) && self.random.random_ratio(1, 4);
         let ttl_s = TTLS_S.choose(&mut self.random).copied().filter(|_| expires);
 
-        let mut composer = Composer {
-            columns: self.columns(),
-            random: &mut self.random,
-            table,
-            value: self.number,
-            timestamp: timestamp.filter(|_| table.timestamps.are_old()),
-            ttl_s,
-            changes: Vec::new(),
-        };
+        let mut composer = self.composer(timestamp.filter(|_| table.timestamps.are_old()), ttl_s);
         let (text, is_atomic) = match condition {
             Some(condition) => {
                 let deletes = swarm.is_on(Switch::Deletes) && composer.random.random_ratio(2, 5);
@@ -191,15 +191,58 @@ impl<'a> Request<'a> {
             description: call.to_string(),
             changes: composer.changes,
             condition,
-            is_atomic,
+            atomic_unit: is_atomic.then_some(self.number),
             replicas: call.route.replicas(&application.cluster),
             timestamp,
             ttl_s,
         };
 
-        let outcome = application.write(&call, &write).await;
+        let outcome = application.write(&call, std::slice::from_ref(&write)).await;
         matches!(outcome, Outcome::Acknowledged(_))
             .then(|| application.exercised(self.switches(kind, &write).into_iter().chain(call.route.switches())))
+    }
+
+    /// Sends a logged batch with one statement for each table.
+    async fn write_tables(&self, tables: &[Table], route: Route) -> Option<()> {
+        let application = self.application;
+        let compose = |table| Request::new(application, table).part_of_batch(self.number, &route);
+        let parts: Vec<Write> = tables.iter().map(compose).collect();
+        let statements: Vec<&str> = parts.iter().map(|part| part.description.as_str()).collect();
+        let call = Call::new(route, format!("BEGIN BATCH {}; APPLY BATCH", statements.join("; ")));
+
+        let outcome = application.write(&call, &parts).await;
+        matches!(outcome, Outcome::Acknowledged(_)).then(|| application.exercised([Switch::Batches]))
+    }
+
+    /// Its description is its statement.
+    fn part_of_batch(mut self, batch: i64, route: &Route) -> Write {
+        let cluster = &self.application.cluster;
+        let key = draw_key(&mut self.random);
+        let timestamp = self.timestamp();
+        let mut composer = self.composer(timestamp, None);
+
+        Write {
+            table: composer.table.name.clone(),
+            description: row_statement(&mut composer, &cluster.setup.swarm, key),
+            changes: composer.changes,
+            condition: None,
+            atomic_unit: Some(batch),
+            replicas: route.replicas(cluster),
+            timestamp,
+            ttl_s: None,
+        }
+    }
+
+    fn composer(&mut self, timestamp: Option<i64>, ttl_s: Option<i64>) -> Composer<'_> {
+        Composer {
+            columns: self.columns(),
+            random: &mut self.random,
+            table: self.table,
+            value: self.number,
+            timestamp,
+            ttl_s,
+            changes: Vec::new(),
+        }
     }
 
     fn columns(&self) -> Vec<Column> {

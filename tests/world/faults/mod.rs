@@ -82,6 +82,7 @@ async fn repeat(mut injector: Injector) {
 async fn inject(injector: &mut Injector) -> Option<()> {
     match injector.switch {
         Switch::Kill | Switch::PowerLoss => process::crash(injector).await,
+        Switch::Blackout => process::black_out(injector).await,
         Switch::Restart => process::restart(injector).await,
         Switch::Pause => process::pause(injector).await,
 

@@ -1,6 +1,8 @@
 //! Processes that end or stand still.
 
+use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use rand::RngExt;
 
@@ -10,12 +12,14 @@ use crate::simulator::Signal;
 use crate::swarm::Switch;
 use crate::trace::trace;
 
+const BLACKOUT_S: Range<u64> = 60..90;
+
 /// Kills a node, or sometimes all of them.
 pub async fn crash(injector: &mut Injector) -> Option<()> {
     let one = injector.free_node()?;
     let nodes = if injector.random.random_ratio(1, 6) { injector.free_nodes() } else { vec![one] };
     let _controls: Vec<_> = nodes.iter().map(|node| node.control.try_lock().unwrap()).collect();
-    let _fault = injector.begin(nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "));
+    let _fault = injector.begin(names(&nodes));
 
     // The second crash interrupts the recovery from the first.
     let crashes = if injector.random.random_ratio(1, 4) { 2 } else { 1 };
@@ -36,6 +40,23 @@ pub async fn crash(injector: &mut Injector) -> Option<()> {
         }
     }
     Some(())
+}
+
+/// A calm does not shorten it.
+pub async fn black_out(injector: &mut Injector) -> Option<()> {
+    injector.free_node()?;
+    let nodes = injector.free_nodes();
+    let _controls: Vec<_> = nodes.iter().map(|node| node.control.try_lock().unwrap()).collect();
+    let _fault = injector.begin(names(&nodes));
+
+    nodes.iter().for_each(|node| node.kill());
+    tokio::time::sleep(Duration::from_secs(injector.random.random_range(BLACKOUT_S))).await;
+    nodes.iter().for_each(|node| node.start());
+    Some(())
+}
+
+fn names(nodes: &[Arc<Node>]) -> String {
+    nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
 /// Syncs stall first, because at a random moment hardly any write is unsynced.

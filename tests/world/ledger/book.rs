@@ -189,6 +189,12 @@ impl Book {
         &self.entries[id.0]
     }
 
+    /// The writes that are applied together with this one, itself included. None if it can be applied in part.
+    pub fn atomic_unit(&self, id: WriteId) -> impl Iterator<Item = &Entry> {
+        let unit = self.entry(id).write.atomic_unit;
+        self.entries.iter().filter(move |entry| unit.is_some() && entry.write.atomic_unit == unit)
+    }
+
     /// The keys that were written or deleted in the family of `table`.
     pub fn keys(&self, table: &str) -> impl Iterator<Item = Key> {
         self.writes.get(&self.timelines[table].family).into_iter().flat_map(|keys| keys.keys().copied())

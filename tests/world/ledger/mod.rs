@@ -115,9 +115,9 @@ impl Ledger {
         enforce(self.0.lock().check_read(read));
     }
 
-    /// Checks that a scan has no partial batch. Open batches may still be replayed, so a failure is only returned.
-    pub fn check_batches(&self, scan: &Read) -> Result<(), String> {
-        reads::check_batches(&self.0.lock().book, scan).map_err(|violation| violation.to_string())
+    /// Checks that scans of all tables have no partial batch. It may still be replayed, so a failure is only returned.
+    pub fn check_batches(&self, scans: &[Read]) -> Result<(), String> {
+        reads::check_batches(&self.0.lock().book, scans).map_err(|violation| violation.to_string())
     }
 
     pub fn check_linearizability(&self) {

@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::book::{Book, WriteId};
+use super::book::{Book, Entry, WriteId};
 use super::cells::Cells;
 use super::report::{Promise, Violation};
-use super::request::{Action, Cell, Key, Read, Replicas, Row, Selection};
+use super::request::{Action, Cell, Key, Read, Replicas, Row, Selection, Write};
 use super::time::Span;
 use super::viewpoint::{Presence, Viewpoint};
 use super::{contents, schema};
@@ -62,25 +62,29 @@ impl Reads {
     }
 }
 
-/// Checks that a scan which shows part of a batch shows all of it. That holds once open batches have been replayed.
-pub(super) fn check_batches(book: &Book, scan: &Read) -> Result<(), Violation> {
-    if contents::has_accepted_loss(book, &scan.table) {
-        return Ok(());
+/// Checks that scans which show part of a batch show all of it. That holds once open batches have been replayed.
+pub(super) fn check_batches(book: &Book, scans: &[Read]) -> Result<(), Violation> {
+    let mut rows = Vec::new();
+    for scan in scans.iter().filter(|scan| !contents::has_accepted_loss(book, &scan.table)) {
+        rows.extend(book.keys(&scan.table).map(|key| RowCheck::new(book, scan, key)));
     }
-    let mut rows: Vec<RowCheck<'_>> = book.keys(&scan.table).map(|key| RowCheck::new(book, scan, key)).collect();
 
     let mut shown = BTreeSet::new();
     for row in &rows {
         shown.extend(row.explain(None)?);
     }
-    shown.retain(|id| {
-        let entry = book.entry(*id);
-        let since = book.effective_span(Span::since(entry.span.from), entry.write.replicas);
-        let is_disturbed = entry.write.changes.iter().any(|it| book.is_disturbed(&scan.table, it.partition, since));
-        entry.write.is_atomic && !is_disturbed
-    });
 
-    rows.iter_mut().try_for_each(|row| row.require(&shown, Promise::AtomicBatches))
+    let is_undisturbed = |entry: &&Entry| {
+        let Write { table, changes, replicas, .. } = &entry.write;
+        let since = book.effective_span(Span::since(entry.span.from), *replicas);
+        !changes.iter().any(|change| book.is_disturbed(table, change.partition, since))
+    };
+    let parts = shown.into_iter().flat_map(|id| book.atomic_unit(id));
+    let required = parts.filter(is_undisturbed).map(|entry| entry.id).collect();
+
+    // A copy may be from before the batch.
+    rows.retain(|row| book.timelines[&row.read.table].family == row.read.table);
+    rows.iter_mut().try_for_each(|row| row.require(&required, Promise::AtomicBatches))
 }
 
 impl Sighting {

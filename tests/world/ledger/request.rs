@@ -100,7 +100,8 @@ pub enum Condition {
     Equals(i64),
 }
 
-/// A statement or a batch. It changes no cell twice, except that it may delete a collection and fill it again.
+/// A statement, or the part of a batch for one table. It changes no cell twice, except that it may delete a collection
+/// and fill it again.
 #[derive(Debug, Clone)]
 pub struct Write {
     pub table: String,
@@ -108,8 +109,8 @@ pub struct Write {
     pub description: String,
     pub changes: Vec<Change>,
     pub condition: Option<Condition>,
-    /// Whether it is eventually applied to all of its rows or to none.
-    pub is_atomic: bool,
+    /// The writes that have the same number here are eventually applied to all of their rows or to none.
+    pub atomic_unit: Option<i64>,
     pub replicas: Replicas,
     /// `None` if a node chooses it.
     pub timestamp: Option<i64>,

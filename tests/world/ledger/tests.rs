@@ -96,7 +96,7 @@ fn change(actions: impl IntoIterator<Item = Action>) -> Write {
         description: String::new(),
         changes: actions.into_iter().map(|action| action.on(KEY)).collect(),
         condition: None,
-        is_atomic: true,
+        atomic_unit: Some(1),
         replicas: Replicas::Quorum,
         timestamp: None,
         ttl_s: None,
@@ -286,6 +286,19 @@ fn half_of_a_logged_batch_is_found() {
     history.begin(batch);
 
     let (nothing, half) = (history.scan(&[]), history.scan(&[(A, 1)]));
-    assert!(reads::check_batches(&history.oracle.book, &nothing).is_ok());
-    assert!(reads::check_batches(&history.oracle.book, &half).is_err());
+    assert!(reads::check_batches(&history.oracle.book, &[nothing]).is_ok());
+    assert!(reads::check_batches(&history.oracle.book, &[half]).is_err());
+}
+
+#[test]
+fn a_logged_batch_must_reach_each_of_its_tables() {
+    let mut history = History::new();
+    history.command(Effect::Create(Table::plain("other")));
+    history.begin(put(&[A], 1));
+    history.begin(Write { table: "app.other".into(), ..put(&[A], 1) });
+
+    for (values, is_whole) in [(&[(A, 1)][..], true), (&[], false)] {
+        let scans = [history.scan(&[(A, 1)]), Read { table: "app.other".into(), ..history.scan(values) }];
+        assert_eq!(reads::check_batches(&history.oracle.book, &scans).is_ok(), is_whole);
+    }
 }

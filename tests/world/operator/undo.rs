@@ -49,7 +49,13 @@ pub async fn undo(operator: &Operator<'_>, removal: Mark, mut entries: Vec<Locke
         let answers = if operator.one_in(3) { &mut change.consents } else { &mut change.excuses };
         answers.push("--accept-purged-deletes");
     }
-    if operator.ever_had(&[Switch::Interruptions, Switch::Kill, Switch::PowerLoss, Switch::RevertedDisk]) {
+    if operator.ever_had(&[
+        Switch::Interruptions,
+        Switch::Kill,
+        Switch::PowerLoss,
+        Switch::Blackout,
+        Switch::RevertedDisk,
+    ]) {
         // The event of an undo is lost with its call or its node.
         change.excuses.push("first, or pass --accept-purged-deletes");
     }
