@@ -71,6 +71,7 @@ pub fn run(seed: u64, is_traced: bool) -> Report {
     let mut cluster = Cluster::new(seed, shape, random, is_traced);
     cluster.sim.backups.is_one_zone = seed > SHARING_FROM;
     cluster.sim.backups.is_draining = is_draining;
+    cluster.sim.serial.is_purging = seed % 4 == 1;
     if is_altering(seed) {
         cluster.sim.begin_altering();
     }

@@ -25,6 +25,7 @@ mod removals;
 mod rounds;
 pub mod script;
 pub mod tables;
+mod tombstones;
 mod undos;
 mod verdict;
 
@@ -46,6 +47,8 @@ const COMMIT_LEVELS: [Consistency; 6] = [
 #[derive(Default)]
 pub struct Serial {
     pub calls: Calls,
+    /// Whether deletions are frequent, often interrupted, and purged at the first chance.
+    pub is_purging: bool,
     /// No request goes to a partition before this time.
     resting_until_us: [u64; PARTITIONS as usize],
     /// When the placement version of each partition last changed.
@@ -79,6 +82,10 @@ impl Cluster {
                 }
                 if sim.random.one_in(5) {
                     self.send_batch();
+                }
+                if self.sim.serial.is_purging && self.sim.random.one_in(2) {
+                    let node = self.sim.random.below(self.nodes.len() as u64) as usize;
+                    self.purge_deletions(node);
                 }
             }
             SerialEvent::Call(partition) => self.send_serial(partition),
@@ -151,7 +158,13 @@ impl Sim {
 
     /// Now and then, lets a fault hit `node` while it works on this call.
     fn aim_at_call(&mut self, node: usize, number: usize) {
-        if self.shape.calm_us.is_none() || !self.random.one_in(16) {
+        let request = &self.serial.calls.all[number].request;
+        let is_deletion = matches!(request, Request::Write(_, Write { change: Change::Delete, .. }));
+        let (aimed_one_in, resting_one_in, rest_us_max) = match self.serial.is_purging {
+            true => (if is_deletion { 4 } else { 64 }, 1, 20_000_000),
+            false => (16, 4, 40_000_000),
+        };
+        if self.shape.calm_us.is_none() || !self.random.one_in(aimed_one_in) {
             return;
         }
         let delay = self.delay(0, 4 * self.shape.latency_us + 2 * self.shape.sync_us);
@@ -164,8 +177,8 @@ impl Sim {
         };
         self.after(delay, event);
         let Request::Write(partition, _) = self.serial.calls.all[number].request else { return };
-        if self.random.one_in(4) {
-            self.serial.resting_until_us[usize::from(partition)] = self.now_us + self.delay(1_000_000, 40_000_000);
+        if self.random.one_in(resting_one_in) {
+            self.serial.resting_until_us[usize::from(partition)] = self.now_us + self.delay(1_000_000, rest_us_max);
         }
         for _ in 0..4 {
             let delay = delay + self.delay(0, 20 * self.shape.latency_us);
@@ -192,6 +205,7 @@ fn draw_write(sim: &mut Sim, partition: u8) -> Write {
     let set = std::array::from_fn(|at| (at == column || random.one_in(4)).then_some(number));
     let change = match random.below(10) {
         0 => Change::Delete,
+        1..4 if sim.serial.is_purging => Change::Delete,
         kind => Change::Update { set, append: (kind > 1).then_some(number) },
     };
     Write { condition, change }

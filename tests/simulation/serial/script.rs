@@ -2,10 +2,9 @@
 
 use std::sync::Arc;
 
-use trefoil::coordinator::{Consistency, read_repair};
+use trefoil::coordinator::Consistency;
 use trefoil::metadata::{ClusterState, Entry, Level, Plan};
-use trefoil::model::{self, Direction, Fragment, ReadCommand, Slice, Target};
-use trefoil::store::Access;
+use trefoil::model;
 use trefoil::topology::{Goal, Limits, Observations, plan};
 use uuid::Uuid;
 
@@ -151,22 +150,7 @@ impl Script {
 
     /// The row of partition 0 as one replica stores it, with its tombstones.
     pub fn stored(&mut self, node: usize) -> Option<model::Row> {
-        let node = &mut self.cluster.nodes[node];
-        let command = ReadCommand {
-            table: tables::id(&node.state, 0),
-            target: Target::Partition(tables::key(0)),
-            slices: vec![Slice::all()],
-            direction: Direction::Forward,
-            after: None,
-            now_s: 0,
-            limit_rows: u32::MAX,
-            limit_bytes: u32::MAX,
-        };
-        let page = node.running().store.read(&command, Access::Disk).unwrap();
-        read_repair::decode(&page, &command).unwrap().into_iter().find_map(|fragment| match fragment {
-            Fragment::Row(_, row) => Some(row.decode().unwrap()),
-            _ => None,
-        })
+        Some(self.cluster.nodes[node].stored_row(0).unwrap()).filter(|row| *row != model::Row::default())
     }
 
     /// Starts a plan that moves all data to the three spare nodes.
