@@ -38,7 +38,7 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, JoinSet};
 use trefoil::commitlog::Position;
-use trefoil::metadata::{ClusterState, encode_table};
+use trefoil::metadata::{ClusterState, Level, encode_table};
 use trefoil::model::{Identity, Instant, NodeId, Stamp};
 use trefoil::snapshot::TableLabel;
 use trefoil::store::{Content, Store, StoreOptions, TableSpec};
@@ -527,6 +527,10 @@ fn own_table_specs(state: &ClusterState, node: NodeId) -> Vec<TableSpec> {
     specs
 }
 
+fn record_loading_tables(store: &Store, state: &ClusterState) -> trefoil::Result<()> {
+    if state.level() >= Level::FOUR { store.record_loading_tables() } else { Ok(()) }
+}
+
 /// Segments of the log are up to a quarter longer than configured, by the node's number. Replicas get the same writes and would begin
 /// new segments at one moment, each with several syncs: writes at QUORUM would wait for that.
 fn segment_bytes(configured: u64, node: NodeId) -> u64 {
@@ -551,6 +555,7 @@ async fn open_store(
         Ok(store) => {
             let store = store?;
             sstables::follow_level(&store, state);
+            record_loading_tables(&store, state)?;
             store.set_indexes(state.tables());
             store.follow_bases(|table| state.is_hydrating(table));
             store.set_purge_rules(|table| state.purge_rule(table));

@@ -60,7 +60,16 @@ pub struct Snapshot {
     pub received: ReceivedSets,
 }
 
+/// Ends the name of the snapshot of a table that was removed while it was loading.
+pub(crate) const PARTIAL_SUFFIX: &str = "-partial";
+
 impl Snapshot {
+    /// Whether its table was removed before a restore had filled it.
+    #[doc(hidden)]
+    pub fn is_of_loading_table(&self) -> bool {
+        matches!(self.cause, Cause::BeforeDrop | Cause::BeforeTruncate) && self.name.ends_with(PARTIAL_SUFFIX)
+    }
+
     /// The bytes of its files.
     pub fn bytes(&self) -> u64 {
         self.files.iter().map(|file| file.bytes).sum()

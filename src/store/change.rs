@@ -19,6 +19,7 @@
 //!   0e foreign          keyspace varint | vnodes         level 2; replaces the previous list and drops their state
 //!   0f acquired         keyspace varint | vnode varint | placement varint   level 2; follows 0a for a new holder
 //!   81 table known     table (snapshot/manifest.rs)       replaces the previous one; removed with the table
+//!   82 loading         table 16 | 1 or 0                  level 4; whether a restore fills it; removed with the table
 //! position segment varint | offset varint
 //! ```
 
@@ -56,6 +57,7 @@ const KEYSPACE_GONE: u8 = 13;
 const FOREIGN: u8 = 14;
 const ACQUIRED: u8 = 15;
 const TABLE_KNOWN: u8 = 0x81;
+const LOADING: u8 = 0x82;
 
 /// A kind with this bit may be passed over, and is kept, by a build that does not know it.
 const OPTIONAL: u8 = 0x80;
@@ -79,6 +81,7 @@ pub(super) enum Change {
     Foreign(KeyspaceId, Vec<(Vnode, Vnode)>),
     Acquired(KeyspaceId, Vnode, u64),
     TableKnown(TableInfo),
+    Loading(TableId, bool),
     /// An optional change of a later version.
     Unknown(u8, Bytes),
 }
@@ -127,6 +130,10 @@ impl Change {
             Change::TableKnown(info) => {
                 info.put(body);
                 TABLE_KNOWN
+            }
+            Change::Loading(table, is_loading) => {
+                body.extend(table.0.as_bytes());
+                put_number(body, u64::from(*is_loading), LOADING)
             }
             Change::Reconciled(keyspace, vnode, reconciled) => {
                 put_slice(body, *keyspace, *vnode);
@@ -177,6 +184,10 @@ impl Change {
                 Change::FileQuarantined(Uuid::from_bytes(reader.array()?), Quarantine::read(&mut reader)?)
             }
             TABLE_KNOWN => Change::TableKnown(TableInfo::read(&mut reader)?),
+            LOADING => match (read_table(&mut reader)?, reader.u8()?) {
+                (table, flag @ (0 | 1)) => Change::Loading(table, flag == 1),
+                (_, flag) => return Err(Corrupt::new("manifest", format!("invalid loading flag {flag}")).into()),
+            },
             RECONCILED => {
                 let (keyspace, vnode) = read_slice(&mut reader)?;
                 Change::Reconciled(keyspace, vnode, Reconciled::decode(&mut reader)?)
@@ -286,6 +297,8 @@ pub(super) struct State {
     pub(super) next_file: u64,
     /// Tables whose data is not gone, so far as they are known by more than their id.
     pub(super) tables: BTreeMap<TableId, TableInfo>,
+    /// Tables that a restore has not filled yet.
+    pub(super) loading: BTreeSet<TableId>,
     /// Optional changes of a later version, as they came.
     unknown: Vec<(u8, Bytes)>,
 }
@@ -314,6 +327,7 @@ impl State {
             | Change::PurgedThrough(..)
             | Change::Withdrawn(..)
             | Change::Rebuilt(..)
+            | Change::Loading(..)
             | Change::TableKnown(_) => true,
             _ => false,
         })
@@ -353,6 +367,7 @@ impl State {
                 }
                 self.flushed.remove(&table);
                 self.tables.remove(&table);
+                self.loading.remove(&table);
             }
             // A flush that was begun before a withdrawal tells of a set that counts no more.
             Change::Received(keyspace, vnode, _) if self.withdrawn.contains_key(&(keyspace, vnode)) => {}
@@ -390,6 +405,8 @@ impl State {
                 self.quarantined.insert(id, quarantine);
             }
             Change::TableKnown(info) => drop(self.tables.insert(info.id, info)),
+            Change::Loading(table, true) => drop(self.loading.insert(table)),
+            Change::Loading(table, false) => drop(self.loading.remove(&table)),
             Change::Unknown(kind, body) => self.unknown.push((kind, body)),
         }
         Ok(())
@@ -465,6 +482,7 @@ impl State {
             .chain(quarantined)
             .chain(flushed)
             .chain(known)
+            .chain(self.loading.iter().map(|table| Change::Loading(*table, true)))
             .chain(foreign)
             .chain(acquired)
             .chain(rebuilt)

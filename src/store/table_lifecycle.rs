@@ -20,7 +20,7 @@ use super::table::Table;
 use super::{Content, Store, TableSpec};
 use crate::Result;
 use crate::model::{CompactionOptions, Durability, KeyspaceId, TableId};
-use crate::snapshot::{Cause, TableInfo, TableLabel};
+use crate::snapshot::{Cause, PARTIAL_SUFFIX, TableInfo, TableLabel};
 
 impl Store {
     /// Makes the set of tables what `tables` says: new ones begin empty; those that are gone are not read or written any
@@ -48,6 +48,22 @@ impl Store {
         self.memory.tables.store(Arc::new(next));
         leaving.values().for_each(|table| table.close());
         Ok(())
+    }
+
+    /// Records which tables are loading, so that the snapshot of a removed one is marked as partial even after a restart.
+    /// Call it after [`Store::set_tables`], and only from cluster level 4.
+    #[doc(hidden)]
+    pub fn record_loading_tables(&self) -> Result<()> {
+        let mut manifest = self.manifest.lock();
+        let mut changes = Vec::new();
+        for (id, table) in self.memory.tables.load().iter() {
+            let is_loading = table.spec().content == Content::Loading;
+            if is_loading != manifest.state().loading.contains(id) {
+                changes.push(Change::Loading(*id, is_loading));
+            }
+        }
+
+        if changes.is_empty() { Ok(()) } else { manifest.commit(changes) }
     }
 
     /// Whether records of a table are inserted. If so, every record that was inserted before is in the table.
@@ -127,7 +143,7 @@ impl Store {
         let named = if name.is_empty() { String::new() } else { format!("{keyspace}.{name}-") };
         let mut name = format!("{verb}-{named}{}", spec.id);
         if spec.content == Content::Loading {
-            name += "-partial";
+            name += PARTIAL_SUFFIX;
             tracing::warn!(
                 snapshot = name,
                 "the table was still being restored, so its snapshot may lack rows and \
@@ -189,7 +205,7 @@ pub(super) fn dropped(state: &State, given: &[TableSpec]) -> Vec<TableSpec> {
             durability,
             lateness_s,
             compaction,
-            content: Content::Whole,
+            content: if state.loading.contains(&id) { Content::Loading } else { Content::Whole },
             clustering: Vec::new(),
             columns,
             live: None,

@@ -20,7 +20,7 @@ use trefoil::model::{
     Row, Stamp, Table, TableId, TableOptions, Timestamp, Type, VnodeBits,
 };
 use trefoil::snapshot::TableLabel;
-use trefoil::store::{SnapshotScope, Store, StoreOptions, TableSpec};
+use trefoil::store::{Content, SnapshotScope, Store, StoreOptions, TableSpec};
 use trefoil::vfs::disk::DiskVfs;
 use uuid::Uuid;
 
@@ -48,6 +48,21 @@ const BESIDE: [(&str, &str, usize); 6] = [
 
 /// A state of the cluster that is in no backup yet.
 const UNTOLD: &str = "untold/0000000000000003";
+
+fn spec() -> TableSpec {
+    TableSpec {
+        id: TABLE,
+        keyspace: KeyspaceId(1),
+        durability: Durability::Commit,
+        lateness_s: 3_600,
+        compaction: CompactionOptions::default(),
+        content: Content::Whole,
+        live: None,
+        clustering: CLUSTERING.to_vec(),
+        columns: vec![(ColumnId(1), Type::Text), (ColumnId(2), Type::Int)],
+        label: label(),
+    }
+}
 
 /// A node's data directory with a store in it.
 struct Node {
@@ -109,22 +124,9 @@ impl Node {
             cache_bytes: 1 << 20,
             snapshots: Default::default(),
         };
-        let columns = vec![(ColumnId(1), Type::Text), (ColumnId(2), Type::Int)];
-        let table = TableSpec {
-            id: TABLE,
-            keyspace: KeyspaceId(1),
-            durability: Durability::Commit,
-            lateness_s: 3_600,
-            compaction: CompactionOptions::default(),
-            content: Default::default(),
-            live: None,
-            clustering: CLUSTERING.to_vec(),
-            columns,
-            label: label(),
-        };
         let give_up = Instant::now() + Duration::from_secs(30);
         self.store = Some(loop {
-            match Store::open(Arc::new(DiskVfs), options.clone(), identity(), std::slice::from_ref(&table)) {
+            match Store::open(Arc::new(DiskVfs), options.clone(), identity(), &[spec()]) {
                 // A process that another test starts at this moment has the lock too, until it runs its own program.
                 Err(Error::Locked { .. }) if Instant::now() < give_up => std::thread::yield_now(),
                 opened => break opened.unwrap(),
@@ -512,6 +514,24 @@ fn rows_come_back_from_the_directories_of_snapshots() {
     fails(&["snapshot", "export", "--table", "demo.t", &first]);
     fails(&["snapshot", "export", "--table", "demo.t", &first, "--output", &file]);
     assert_eq!(std::fs::read_to_string(&file).unwrap(), merged, "the previous export stays");
+}
+
+#[test]
+fn the_snapshot_of_an_unfinished_restore_is_exported_only_with_consent() {
+    let mut node = Node::stopped();
+    node.start();
+    let store = node.store.as_ref().unwrap();
+    store.set_tables(&[TableSpec { content: Content::Loading, ..spec() }]).unwrap();
+    store.set_tables(&[]).unwrap();
+    store.let_go(1).unwrap();
+    let snapshot = node.folder(&format!("store/snapshots/{}", store.snapshots().whole.values().next().unwrap().id));
+
+    let (out, err) = fails(&["snapshot", "export", "--table", "demo.t", &snapshot]);
+    assert!(out.is_empty() && err.contains(&snapshot) && err.contains("--accept-incomplete"), "{out}{err}");
+
+    let output = run(&["snapshot", "export", "--table", "demo.t", &snapshot, "--accept-incomplete"]);
+    assert!(output.status.success());
+    assert_eq!(texts(&output).0.lines().count(), 4);
 }
 
 #[test]

@@ -98,6 +98,7 @@ impl Follower {
             store.follow_bases(|table| next.is_hydrating(table));
             store.set_indexes(next.tables());
             store.set_purge_rules(|table| next.purge_rule(table));
+            super::record_loading_tables(store, &next)?;
             replication.take_up(&next)
         });
         let set = set.await;

@@ -207,6 +207,7 @@ fn every_change() -> Vec<Change> {
         Change::PurgedThrough(KEYSPACE, Vnode(2), Stamp(66)),
         Change::KeyspaceGone(KeyspaceId(KEYSPACE.0 + 1)),
         Change::TableKnown(spec(TABLE).info()),
+        Change::Loading(TABLE, true),
         Change::Unknown(0x90, Bytes::from_static(b"later")),
     ]
 }
@@ -225,6 +226,16 @@ fn changes_are_read_as_they_were_written() {
     let mut again = State::default();
     again.apply(state.as_edit()).unwrap();
     assert_eq!(again, state);
+}
+
+#[test]
+fn the_bytes_of_a_loading_mark_are_fixed() {
+    let golden = |flag: u8| Bytes::from([&[0x82, 17][..], &[7; 16], &[flag]].concat());
+    let mark = |is_loading| [Change::Loading(crate::model::TableId(Uuid::from_bytes([7; 16])), is_loading)];
+
+    assert_eq!(encode_edit(&mark(true)), golden(1));
+    assert_eq!(decode_edit(golden(0)).unwrap(), mark(false));
+    assert_eq!(refusal(decode_edit(golden(2))).class(), Class::Corrupt);
 }
 
 #[test]

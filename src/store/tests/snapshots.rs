@@ -166,6 +166,24 @@ fn the_snapshot_of_a_table_that_is_dropped_while_it_loads_is_named_partial() {
 }
 
 #[test]
+fn a_restart_does_not_hide_that_a_dropped_table_was_loading() {
+    for last in [Content::Loading, Content::Whole] {
+        let mut node = Node::new();
+        for content in [Content::Loading, last] {
+            node.store.set_tables(&[TableSpec { content, ..named(spec(TABLE), "kv") }]).unwrap();
+            node.store.record_loading_tables().unwrap();
+        }
+        node.write(&in_table(TABLE, 1, 1));
+
+        node.tables.clear();
+        let node = node.restart();
+        node.store.let_go(5).unwrap();
+        let list = node.store.snapshots();
+        assert_eq!(list.whole.values().next().unwrap().is_of_loading_table(), last == Content::Loading);
+    }
+}
+
+#[test]
 fn a_truncated_table_is_kept_under_its_old_id() {
     let mut node = Node::new();
     node.store.set_tables(&[named(spec(TABLE), "kv")]).unwrap();

@@ -152,6 +152,16 @@ pub enum Error {
         directory: String,
     },
 
+    /// The snapshot of a table that was removed while it was loading.
+    #[error(
+        "the snapshot in {directory} was taken while its table was being restored, so it may lack rows and have deleted \
+         ones; restore the table from a backup, or pass --accept-incomplete"
+    )]
+    PartialSnapshot {
+        /// The directory.
+        directory: String,
+    },
+
     /// A snapshot without the table.
     #[error("the snapshot in {directory} does not contain table {table}")]
     NotInSnapshot {

@@ -52,6 +52,9 @@ pub struct Export {
     /// Add the write time and expiry of every value, which `import` then keeps
     #[arg(long, conflicts_with = "schema")]
     write_times: bool,
+    /// Also read snapshots of a table that was removed during its restore; rows and deletions may be missing
+    #[arg(long, conflicts_with = "schema")]
+    accept_incomplete: bool,
 }
 
 impl Export {
@@ -65,8 +68,12 @@ impl Export {
         if self.schema {
             return output::line(trefoil::cql::describe_with_types(&info.label.keyspace, &table).trim_end());
         }
+
         let mut sources = Vec::new();
         for (directory, snapshot) in &snapshots {
+            if snapshot.is_of_loading_table() && !self.accept_incomplete {
+                return Err(Error::PartialSnapshot { directory: directory.display().to_string() });
+            }
             for file in snapshot.files.iter().filter(|file| file.table == info.id) {
                 let path = directory.join(file_name(file.id));
                 let stream: FragmentStream =
