@@ -21,6 +21,9 @@ use crate::runtime::erased::spawn_blocking;
 /// How long a peer may take to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Every heartbeat announces the missing state again. Without this pause, each would cost a fetch and a line in the log.
+pub(super) const REJECTION_PAUSE: Duration = Duration::from_secs(1);
+
 /// Begins a request for the types of former columns, which ends with the digest of those that the sender has. A build
 /// that keeps none refuses it as a malformed [`question`].
 const RETIRED_QUESTION: &[u8] = b"\0\0retired";
@@ -170,8 +173,9 @@ async fn fetch(held: &Arc<Held>, rpc: &dyn PeerRpc, peer: NodeId) -> Result<(), 
     match taken {
         Ok(Ok(())) => Ok(()),
         Ok(Err(error)) => {
-            // Bytes that are not understood may come from a newer Trefoil: said loudly, and this node stays as it is.
+            // The disk is full, or the peer is a newer build. This node keeps its state.
             tracing::error!(%peer, %error, "rejected the metadata sent by a peer");
+            tokio::time::sleep(REJECTION_PAUSE).await;
             Err(error.to_string())
         }
         Err(error) => Err(error.to_string()),

@@ -1,8 +1,10 @@
 //! What a voter must outlast, and what it says where it cannot.
 
+use futures_util::future::BoxFuture;
 use trefoil::vfs::faulty::{Fault, FaultyVfs, Operation};
 
 use super::*;
+use crate::net::rpc::PeerRpc;
 
 /// A moment without a file handle ended a node's part in the log until it was started again.
 #[test]
@@ -74,5 +76,38 @@ async fn voters_half_a_second_apart_agree() {
     nodes.start().await;
     let proposed = propose(&nodes.sites[2].log(), keyspace("far")).await;
     nodes.reach(proposed.epoch).await;
+    nodes.stop().await;
+}
+
+struct Garbling;
+
+impl PeerRpc for Garbling {
+    fn call(&self, _: NodeId, kind: CallKind, body: Bytes, wait: Duration) -> BoxFuture<'_, Result<Bytes, CallError>> {
+        self.call_address("", kind, body, wait)
+    }
+
+    fn call_address<'a>(
+        &'a self,
+        _: &'a str,
+        _: CallKind,
+        _: Bytes,
+        _: Duration,
+    ) -> BoxFuture<'a, Result<Bytes, CallError>> {
+        Box::pin(async { Ok(Bytes::from_static(b"?")) })
+    }
+}
+
+#[tokio::test]
+async fn rejected_metadata_is_not_fetched_again_at_once() {
+    let nodes = Nodes::new(&["a", "b", "c", "a"]);
+    nodes.start().await;
+    let log = nodes.sites[3].log();
+    let (announcer, heard) = tokio::sync::mpsc::channel(1);
+    announcer.try_send((NodeId(1), Epoch { index: u64::MAX, ..log.state().epoch() })).unwrap();
+    drop(announcer);
+
+    let began = Instant::now();
+    pull::follow(log.held().clone(), Arc::new(Garbling), Timing::default(), heard).await;
+    assert!(began.elapsed() >= pull::REJECTION_PAUSE);
     nodes.stop().await;
 }
