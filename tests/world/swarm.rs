@@ -135,6 +135,26 @@ switches! {
     }
 }
 
+impl Switch {
+    /// The switches that give this one its occasions.
+    pub fn prerequisites(self) -> &'static [Switch] {
+        use Switch::*;
+
+        match self {
+            Purging => &[ShortLateness, Deletes],
+            Undo => &[Backups, Truncate],
+            UndoMerges => &[Backups, Truncate, Undo],
+            RewindUndo | InstantRestore | Interruptions => &[Backups, RewindTable],
+            FullBackup | Checkpoints | Prune | Drills | Restore | Salvage | RewindTable | RewindPartitions => {
+                &[Backups]
+            }
+            ClusterLoss | BucketOutage | BucketSlowDown | SlowBucket | DamagedObject => &[Backups],
+            CutRegion => &[TwoRegions],
+            _ => &[],
+        }
+    }
+}
+
 impl fmt::Display for Switch {
     fn fmt(&self, formatter: &mut fmt::Formatter) -> fmt::Result {
         formatter.pad(&format!("{self:?}"))
@@ -168,17 +188,44 @@ impl fmt::Display for Switches {
     }
 }
 
+/// Two switches in ascending order.
+pub type Pair = (Switch, Switch);
+
+/// As text it is a list such as `Undo+Kill,Views+Moves`.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Pairs(pub BTreeSet<Pair>);
+
+impl FromStr for Pairs {
+    type Err = String;
+
+    fn from_str(list: &str) -> Result<Pairs, String> {
+        let parse = |pair: &str| {
+            let Switches(both) = pair.replace('+', ",").parse()?;
+            both.first().copied().zip(both.last().copied()).ok_or(format!("{pair} is not a pair of switches"))
+        };
+        list.split(',').filter(|pair| !pair.is_empty()).map(parse).collect::<Result<_, _>>().map(Pairs)
+    }
+}
+
+impl fmt::Display for Pairs {
+    fn fmt(&self, formatter: &mut fmt::Formatter) -> fmt::Result {
+        formatter.write_str(&self.0.iter().map(|(one, other)| format!("{one}+{other}")).collect::<Vec<_>>().join(","))
+    }
+}
+
 /// Everything that determines a history.
 #[derive(Debug, Clone)]
 pub struct Swarm {
     pub seed: u64,
     pub on: Switches,
+    /// Faults and commands are timed so that these pairs meet.
+    pub meet: Pairs,
 }
 
 impl Swarm {
     pub fn draw(seed: u64) -> Swarm {
         let is_drawn = |switch: &Switch| stream(seed, &format!("switch {switch}")).random_ratio(switch.percent(), 100);
-        Swarm { seed, on: Switches(Switch::ALL.iter().copied().filter(is_drawn).collect()) }
+        Swarm { seed, on: Switches(Switch::ALL.iter().copied().filter(is_drawn).collect()), meet: Pairs::default() }
     }
 
     pub fn is_on(&self, switch: Switch) -> bool {
@@ -188,6 +235,14 @@ impl Swarm {
     /// The stream of random numbers with this name, from its start.
     pub fn random(&self, name: &str) -> Random {
         stream(self.seed, name)
+    }
+}
+
+/// The soak keys that repeat the history.
+impl fmt::Display for Swarm {
+    fn fmt(&self, formatter: &mut fmt::Formatter) -> fmt::Result {
+        write!(formatter, "seed={} only={}", self.seed, self.on)?;
+        if self.meet.0.is_empty() { Ok(()) } else { write!(formatter, " meet={}", self.meet) }
     }
 }
 

@@ -9,6 +9,9 @@ use trefoil_s3::Creation;
 use super::{Archive, NewJob, StepError};
 use crate::clock;
 
+/// For tests: the variable that replaces the interval between checkpoints, in seconds.
+pub(crate) const CHECKPOINT_VARIABLE: &str = "TREFOIL_CHECKPOINT_EVERY_S";
+
 /// The shortest pause after a backup, in intervals between log chunks.
 const PAUSE_CHUNKS: u32 = 2;
 
@@ -40,6 +43,9 @@ impl Archive {
     /// `None` if checkpoints are disabled, as they are without scheduled backups.
     pub(crate) fn checkpoint_schedule(&self) -> Option<CheckpointSchedule> {
         let CheckpointSettings { every, log_bytes } = self.settings.checkpoints;
+        let given_s = std::env::var(CHECKPOINT_VARIABLE).ok().and_then(|text| text.parse().ok());
+        let every = given_s.map_or(every, Duration::from_secs);
+
         let pause_us = (self.settings.log_every * PAUSE_CHUNKS).as_micros() as u64;
         let schedule = CheckpointSchedule { every_us: every.as_micros() as u64, log_bytes, pause_us };
         (self.settings.every.is_some() && !every.is_zero()).then_some(schedule)

@@ -55,6 +55,7 @@ use uuid::Uuid;
 use crate::foreground::Foreground;
 use crate::runtime::erased::spawn_blocking;
 
+pub(crate) use checkpoints::CHECKPOINT_VARIABLE;
 pub use checkpoints::CheckpointSettings;
 pub use drills::DrillSettings;
 pub use intents::{JobError, NewJob};

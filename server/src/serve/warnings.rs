@@ -1,5 +1,6 @@
 //! Warnings at the start about settings that are unsafe in production.
 
+use crate::archive::CHECKPOINT_VARIABLE;
 use crate::auth::Auth;
 use crate::bootstrap::FOUNDING_LEVEL;
 use crate::clock;
@@ -8,7 +9,8 @@ use crate::coordinate::SLOW_VARIABLE;
 use crate::net::dial;
 
 /// The environment variables for tests, and their effects.
-const TEST_HOOKS: [(&str, &str); 4] = [
+const TEST_HOOKS: [(&str, &str); 5] = [
+    (CHECKPOINT_VARIABLE, "changes the interval between checkpoints"),
     (FOUNDING_LEVEL, "lowers the level of a new cluster"),
     (SLOW_VARIABLE, "delays every request"),
     (clock::OFFSET, "shifts this node's clock"),

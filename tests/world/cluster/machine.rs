@@ -149,7 +149,7 @@ fn a_power_loss_takes_unsynced_writes_and_no_others() {
     }
 
     let directory = tempfile::tempdir().unwrap();
-    let swarm = Swarm { seed: 1, on: "PowerLoss".parse().unwrap() };
+    let swarm = Swarm { on: "PowerLoss".parse().unwrap(), ..Swarm::draw(1) };
     let machine = Machine::new(directory.path(), &swarm);
 
     let mut writer = Command::new(std::env::current_exe().unwrap());

@@ -189,6 +189,7 @@ impl Cluster {
 
         let node = Arc::new(Node::new(id, place, directory, &self.setup));
         node.set_variable("TREFOIL_PEER_ROUTES", &links::routes(&node, &hosts));
+        node.set_variable("TREFOIL_CHECKPOINT_EVERY_S", &self.settings.checkpoint_every_s.to_string());
         generation.nodes.iter().for_each(|other| self.links.connect(&node, other));
         generation.nodes.push(node.clone());
         self.node_added.notify_waiters();

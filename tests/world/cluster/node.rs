@@ -13,7 +13,9 @@ use tokio::sync::watch;
 
 use super::Setup;
 use super::machine::Machine;
+use crate::reach::Reach;
 use crate::simulator::{self, Signal};
+use crate::swarm::Switch;
 use crate::trace::trace;
 use crate::wait::until;
 
@@ -36,6 +38,7 @@ pub struct Node {
     pub control: tokio::sync::Mutex<()>,
     pub(super) has_process: watch::Sender<bool>,
     program: PathBuf,
+    reach: Reach,
     state: Mutex<State>,
 }
 
@@ -78,6 +81,7 @@ impl Node {
             control: Default::default(),
             has_process: watch::Sender::new(false),
             program,
+            reach: setup.reach.clone(),
             state: Mutex::new(state),
         }
     }
@@ -169,7 +173,11 @@ impl Node {
 
         let mut lines = Vec::new();
         state.log_reader.read_to_end(&mut lines).unwrap();
-        if let Some((_, panic)) = String::from_utf8_lossy(&lines).split_once("panicked at") {
+        let lines = String::from_utf8_lossy(&lines);
+        if lines.contains("starting a checkpoint") {
+            self.reach.met(Switch::Checkpoints);
+        }
+        if let Some((_, panic)) = lines.split_once("panicked at") {
             panic!("{self} panicked at{panic:.2000}");
         }
 

@@ -17,7 +17,7 @@ pub struct Settings {
     pub log_every_s: u64,
     pub absent_after_s: u64,
     pub give_up_s: u64,
-    pub checkpoint_every_min: u64,
+    pub checkpoint_every_s: u64,
     pub upload: &'static str,
     /// One way between the regions.
     pub wan_delay: Duration,
@@ -35,7 +35,11 @@ impl Settings {
             log_every_s: 5,
             absent_after_s: choose("absent_after_s", &[5, 20]),
             give_up_s: 120,
-            checkpoint_every_min: swarm.is_on(Switch::Checkpoints).into(),
+            checkpoint_every_s: if swarm.is_on(Switch::Checkpoints) {
+                choose("checkpoint_every_s", &[5, 15])
+            } else {
+                0
+            },
             upload: ["one-zone", "one-zone", "all"].choose(&mut swarm.random("upload")).unwrap(),
             wan_delay: Duration::from_millis(choose("wan_delay", &[2, 15, 40])),
             clock_skew_max: Duration::from_millis(if swarm.is_on(Switch::ClockSkew) { 50 } else { 0 }),
@@ -110,7 +114,7 @@ pub fn of_founder(cluster: &Cluster, node: &Node, vnodes: u32) -> String {
 }
 
 fn backup_section(cluster: &Cluster) -> String {
-    let Settings { log_every_s, absent_after_s, give_up_s, checkpoint_every_min, upload, .. } = cluster.settings;
+    let Settings { log_every_s, absent_after_s, give_up_s, upload, .. } = cluster.settings;
     format!(
         r#"
         [backup]
@@ -122,7 +126,6 @@ fn backup_section(cluster: &Cluster) -> String {
         log_every_s = {log_every_s}
         absent_after_s = {absent_after_s}
         give_up_s = {give_up_s}
-        checkpoint_every_min = {checkpoint_every_min}
         upload = "{upload}"
         attempt_s = 10
         "#,

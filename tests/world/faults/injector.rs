@@ -18,6 +18,9 @@ use crate::trace::trace;
 /// The longest rest between two faults of one kind. A seed chooses one, so some histories are much rougher than others.
 const REST_MS_MAX: [u64; 3] = [40_000, 80_000, 160_000];
 
+/// The rest before a fault that would complete a wanted pair.
+const REST_MS_MIN: [Range<u64>; 2] = [500..2_000, 2_000..12_000];
+
 /// Shorter than failure detection; about as long; longer than the closed timestamp's lag; longer than purging takes.
 const DURATIONS_MS: [Range<u64>; 4] = [50..1_000, 1_000..5_000, 5_000..15_000, 15_000..45_000];
 
@@ -64,18 +67,36 @@ impl Injector {
         Injector { random: cluster.setup.swarm.random(&format!("fault {switch}")), cluster, switch, activity }
     }
 
-    /// Waits for a random moment, or for the operator's next command after it.
+    /// Waits for the moment of the next fault.
     pub async fn rest(&mut self) {
-        let rest_ms_max = *REST_MS_MAX.choose(&mut self.cluster.setup.swarm.random("rest of faults")).unwrap();
-        sleep(Duration::from_millis(self.random.random_range(0..rest_ms_max))).await;
-
-        if self.random.random() && timeout(AIM_WAIT_MAX, self.cluster.before_command.notified()).await.is_ok() {
-            sleep(self.draw_ms(&AIM_DELAYS_MS)).await;
+        let reach = self.cluster.setup.reach.clone();
+        let switch = self.switch;
+        let shortest = self.draw_ms(&REST_MS_MIN);
+        let until_due = async {
+            sleep(shortest).await;
+            reach.until_due(&[switch]).await;
+        };
+        tokio::select! {
+            biased;
+            () = until_due => {}
+            () = self.rest_at_random() => {}
         }
 
         if INTERRUPTIONS.contains(&self.switch) {
             self.cluster.before_fault.notify_waiters();
             sleep(self.draw_ms(&WRITE_DURATIONS_MS)).await;
+        }
+    }
+
+    /// Waits for a random moment, or for the operator's next command after it.
+    async fn rest_at_random(&mut self) {
+        let setup = &self.cluster.setup;
+        let choices = if setup.reach.wants(self.switch) { &REST_MS_MAX[..1] } else { &REST_MS_MAX };
+        let rest_ms_max = *choices.choose(&mut setup.swarm.random("rest of faults")).unwrap();
+        sleep(Duration::from_millis(self.random.random_range(0..rest_ms_max))).await;
+
+        if self.random.random() && timeout(AIM_WAIT_MAX, self.cluster.before_command.notified()).await.is_ok() {
+            sleep(self.draw_ms(&AIM_DELAYS_MS)).await;
         }
     }
 

@@ -66,7 +66,13 @@ pub async fn revert_disk(injector: &mut Injector) -> Option<()> {
     copy(&data, image.path());
     node.start();
     drop(restart);
-    injector.hold_ms(&[3_000..15_000, 15_000..60_000]).await.then_some(())?;
+
+    injector.hold_ms(&[2_000..3_000, 3_000..8_000]).await.then_some(())?;
+    tokio::select! {
+        biased;
+        () = cluster.setup.reach.until_due(&[Switch::RevertedDisk]) => {}
+        is_complete = injector.hold_ms(&[0..10_000, 10_000..50_000]) => is_complete.then_some(())?,
+    }
 
     // The exception `hidden-rollback` applies unless the other nodes can be reached.
     let _spare_copy = cluster.try_spare_copy()?;

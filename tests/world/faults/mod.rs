@@ -34,7 +34,7 @@ impl Faults {
         let swarm = &cluster.setup.swarm;
 
         for &switch in swarm.on.0.iter().filter(|switch| switch.kind() == Kind::Fault) {
-            if prerequisite(switch).is_none_or(|feature| swarm.is_on(feature)) {
+            if switch.prerequisites().iter().all(|feature| swarm.is_on(*feature)) {
                 tokio::task::spawn_local(repeat(Injector::new(cluster.clone(), switch, activity.clone())));
             }
         }
@@ -44,17 +44,6 @@ impl Faults {
     /// Ends all faults. Returns when their nodes are started and lost copies are rebuilt. Damaged objects stay damaged.
     pub async fn calm(&self) -> Calm {
         Calm::begin(&self.0, 0).await
-    }
-}
-
-/// The feature without which a fault cannot occur.
-pub fn prerequisite(fault: Switch) -> Option<Switch> {
-    match fault {
-        Switch::CutRegion => Some(Switch::TwoRegions),
-        Switch::BucketOutage | Switch::BucketSlowDown | Switch::SlowBucket | Switch::DamagedObject => {
-            Some(Switch::Backups)
-        }
-        _ => None,
     }
 }
 

@@ -138,7 +138,7 @@ impl Change {
     /// Returns `None` if the operator has interrupted the command, and perhaps cancelled its load.
     async fn run(&self, operator: &Operator<'_>) -> Option<Reply> {
         let running = terminal::run(operator, &self.command);
-        if !self.evidence.is_load() || !operator.may(Switch::Interruptions) || !operator.one_in(5) {
+        if !self.evidence.is_load() || !operator.picks(Switch::Interruptions, 5) {
             return timeout(WAIT_MAX, running).await.ok();
         }
 

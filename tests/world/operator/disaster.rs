@@ -41,10 +41,15 @@ pub async fn work_until_disaster(operator: &Operator<'_>, length: Duration) {
         shift.end();
         operator.pause_ms(0..40_000).await;
     };
+    let until_due = async {
+        sleep(length / 2).await;
+        operator.cluster.setup.reach.until_due(&[Switch::ClusterLoss]).await;
+    };
     tokio::select! {
         biased;
         () = work => {}
         () = doom => {}
+        () = until_due => {}
     }
 
     let _during = operator.during(Switch::ClusterLoss);

@@ -42,7 +42,7 @@ pub async fn repair(operator: &Operator<'_>) {
 
 pub async fn raise_level(operator: &Operator<'_>) {
     // Most histories should spend some time at the old level.
-    if !operator.is_level_old.get() || !operator.one_in(2) {
+    if !operator.is_level_old.get() || !operator.picks(Switch::LevelRise, 2) {
         return;
     }
 

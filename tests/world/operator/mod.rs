@@ -72,11 +72,25 @@ impl<'a> Operator<'a> {
 
     /// Whether an operation is switched on, and the cluster has a bucket if it needs one.
     pub fn may(&self, operation: Switch) -> bool {
-        use Switch::{Alter, Compaction, Drop, Interruptions, LevelRise, Moves, Repair, Replacement, Truncate};
-
         let swarm = &self.cluster.setup.swarm;
-        let without_bucket = [Alter, Truncate, Drop, Moves, Replacement, Repair, Compaction, LevelRise, Interruptions];
-        swarm.is_on(operation) && (swarm.is_on(Switch::Backups) || without_bucket.contains(&operation))
+        let needs_bucket = operation != Switch::Interruptions && operation.prerequisites().contains(&Switch::Backups);
+        swarm.is_on(operation) && (swarm.is_on(Switch::Backups) || !needs_bucket)
+    }
+
+    /// Whether a command gets this variant: once in so many `times`, or more often if a wanted pair has it.
+    fn picks(&self, variant: Switch, times: u32) -> bool {
+        self.may(variant) && (self.one_in(times) || self.wants(variant) && !self.one_in(4))
+    }
+
+    fn wants(&self, operation: Switch) -> bool {
+        self.cluster.setup.reach.wants(operation)
+    }
+
+    /// One of `operations` that is switched on, and usually one that is wanted.
+    fn choose_operation(&self, operations: impl Iterator<Item = Switch> + Clone) -> Option<Switch> {
+        let allowed = operations.filter(|operation| self.may(*operation));
+        let wanted = self.choose(allowed.clone().filter(|operation| self.wants(*operation)));
+        wanted.filter(|_| !self.one_in(8)).or_else(|| self.choose(allowed))
     }
 
     fn during(&self, operation: Switch) -> During {

@@ -92,7 +92,7 @@ pub fn refine(effects: &mut [Effect], result: &Json) {
 
 /// Adds `--instant` to about half of the commands.
 pub fn perhaps_instant(operator: &Operator, change: &mut Change) -> Option<During> {
-    (operator.may(Switch::InstantRestore) && operator.one_in(2)).then(|| {
+    operator.picks(Switch::InstantRestore, 2).then(|| {
         change.command += " --instant";
         operator.during(Switch::InstantRestore)
     })

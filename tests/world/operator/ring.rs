@@ -84,7 +84,7 @@ fn state_of<'a>(list: &'a Reply, node: &Node) -> Option<&'a str> {
 }
 
 async fn move_or_abort(operator: &Operator<'_>, command: &str, node: &Node, goal: Option<&str>) {
-    if operator.may(Switch::Interruptions) && operator.one_in(2) && start(operator, command).await.is_ok() {
+    if operator.picks(Switch::Interruptions, 2) && start(operator, command).await.is_ok() {
         operator.pause_ms(0..10_000).await;
         let _during = operator.during(Switch::Interruptions);
         terminal::run(operator, "ring abort --yes").await;

@@ -25,6 +25,7 @@ const ON_TABLES: &[Switch] = &[
     Switch::RewindUndo,
     Switch::RewindPartitions,
 ];
+const VARIANTS: &[Switch] = &[Switch::InstantRestore, Switch::UndoMerges, Switch::Interruptions];
 const ON_RING: &[Switch] = &[Switch::Moves, Switch::Replacement];
 const ON_BUCKET: &[Switch] = &[Switch::FullBackup, Switch::Checkpoints, Switch::Prune, Switch::Drills];
 const ON_NODES: &[Switch] = &[Switch::Compaction, Switch::Compaction, Switch::Repair, Switch::LevelRise];
@@ -43,16 +44,16 @@ impl Shift {
     /// Returns when the shift has ended and its last commands are finished.
     pub async fn work(&self, operator: &Operator<'_>) {
         let change_tables = async || {
-            while self.rest(operator, 1_000..12_000).await {
+            while self.rest(operator, &[ON_TABLES, VARIANTS].concat(), 1_000..12_000).await {
                 Box::pin(change_table(operator)).await;
             }
         };
         let maintain = async |operations: &[Switch], pause_ms: Range<i64>| {
-            while self.rest(operator, pause_ms.clone()).await {
-                let Some(operation) = operator.choose(operations.iter().filter(|it| operator.may(**it))) else {
+            while self.rest(operator, operations, pause_ms.clone()).await {
+                let Some(operation) = operator.choose_operation(operations.iter().copied()) else {
                     return;
                 };
-                Box::pin(maintain(operator, *operation)).await;
+                Box::pin(maintain(operator, operation)).await;
             }
         };
 
@@ -65,13 +66,20 @@ impl Shift {
         );
     }
 
-    /// Returns whether the shift goes on.
-    async fn rest(&self, operator: &Operator<'_>, pause_ms: Range<i64>) -> bool {
+    /// Pauses before one of `operations`. Returns whether the shift goes on.
+    async fn rest(&self, operator: &Operator<'_>, operations: &[Switch], pause_ms: Range<i64>) -> bool {
+        let shortest_ms = pause_ms.start;
+        let until_due = async {
+            operator.pause_ms(shortest_ms..3 * shortest_ms).await;
+            operator.cluster.setup.reach.until_due(operations).await;
+        };
+
         let mut has_ended = self.has_ended.subscribe();
         tokio::select! {
             biased;
             _ = has_ended.wait_for(|has_ended| *has_ended) => false,
             () = operator.pause_ms(pause_ms) => true,
+            () = until_due => true,
         }
     }
 }
@@ -114,7 +122,7 @@ pub async fn change_table(operator: &Operator<'_>) {
         Switch::Restore => true,
         _ => entry.exists(),
     };
-    let operation = operator.choose(ON_TABLES.iter().copied().filter(|it| operator.may(*it)).filter(is_possible));
+    let operation = operator.choose_operation(ON_TABLES.iter().copied().filter(is_possible));
     if !entry.exists() && (operation.is_none() || operator.one_in(2)) {
         idle.truncate(1);
         return schema::create(operator, &mut idle[0]).await;

@@ -19,9 +19,9 @@ pub async fn undo(operator: &Operator<'_>, removal: Mark, mut entries: Vec<Locke
 
     let mut command = format!("undo {} --yes", removal.id);
     let mut merge = Merge::Plain;
-    if operator.may(Switch::UndoMerges) && operator.one_in(2) {
+    let other_merge = operator.picks(Switch::UndoMerges, 2).then(|| operator.during(Switch::UndoMerges));
+    if other_merge.is_some() {
         let (chosen, word) = operator.choose(MERGES).unwrap();
-        operator.cluster.setup.reach.met(Switch::UndoMerges);
         command += &format!(" --merge {word}");
         merge = chosen;
     }

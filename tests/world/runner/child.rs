@@ -1,6 +1,5 @@
 //! One history in a process of its own: how the runner starts and watches it, and what it does.
 
-use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -13,9 +12,9 @@ use tempfile::TempDir;
 use super::host;
 use super::options::Options;
 use crate::cluster::{Bucket, Setup, compile_preload};
-use crate::reach::{Pair, Reach};
+use crate::reach::Reach;
 use crate::simulator::Simulator;
-use crate::swarm::{Swarm, Switches};
+use crate::swarm::{Pairs, Swarm};
 use crate::trace::trace;
 use crate::{history, soak};
 
@@ -40,7 +39,7 @@ pub struct Launcher<'a> {
 pub struct Outcome {
     /// Its first line is the place of the panic.
     pub failure: Option<String>,
-    pub pairs: BTreeSet<Pair>,
+    pub pairs: Pairs,
     pub trace: String,
     pub directory: TempDir,
 }
@@ -65,7 +64,7 @@ impl Launcher<'_> {
         command.env_clear().envs(Bucket::CREDENTIALS).env("HOME", ".").env("TMPDIR", ".");
         // Selects a fault in the programs that plants.py builds.
         command.envs(env::var_os("PLANT").map(|number| ("PLANT", number)));
-        command.env("TREFOIL_SOAK", format!("seed={}\nonly={}\n{}", swarm.seed, swarm.on, self.keys));
+        command.env("TREFOIL_SOAK", format!("{}\n{}", swarm.to_string().replace(' ', "\n"), self.keys));
         command.args(["child_process", "--exact", "--ignored", "--nocapture", "--quiet", "--test-threads=1"]);
         command.stdin(Stdio::null()).stdout(trace.try_clone().unwrap()).stderr(trace.try_clone().unwrap());
         command.current_dir(&directory).process_group(0);
@@ -88,13 +87,8 @@ impl Launcher<'_> {
             Some(status) => read(FAILURE_FILE).or(Some(format!("the history ended with {status}\n{last_line}"))),
             None => Some(format!("the history exceeded its limit of real time\n{last_line}")),
         };
-        Outcome { failure, pairs: pairs.unwrap_or_default().lines().map(parse_pair).collect(), trace, directory }
+        Outcome { failure, pairs: pairs.unwrap_or_default().parse().unwrap(), trace, directory }
     }
-}
-
-fn parse_pair(line: &str) -> Pair {
-    let Switches(both) = line.parse().unwrap();
-    (*both.first().unwrap(), *both.last().unwrap())
 }
 
 /// Waits for the end of a history, and then kills what it has left running. Returns `None` if it did not end.
@@ -134,11 +128,15 @@ pub fn run_as_child() {
         std::process::exit(1);
     }));
 
-    let swarm = Swarm { seed: soak::parameter("seed").unwrap(), on: soak::parameter("only").unwrap() };
-    trace!("seed={} only={}", swarm.seed, swarm.on);
+    let swarm = Swarm {
+        seed: soak::parameter("seed").unwrap(),
+        on: soak::parameter("only").unwrap(),
+        meet: soak::parameter("meet").unwrap_or_default(),
+    };
+    trace!("{swarm}");
     trace!("the Unix time is {:?}", UNIX_EPOCH.elapsed().unwrap());
 
-    let reach = Reach::default();
+    let reach = Reach::new(&swarm);
     let binaries = soak::parameter("binaries").unwrap();
     let setup =
         Setup { swarm, reach: reach.clone(), directory: ".".into(), binaries, preload, s3: soak::parameter("s3") };
@@ -146,8 +144,7 @@ pub fn run_as_child() {
     let tasks = tokio::task::LocalSet::new();
     tasks.block_on(&runtime, Box::pin(history::run(setup)));
 
-    let pairs: Vec<_> = reach.pairs().iter().map(|(one, other)| format!("{one},{other}")).collect();
-    fs::write(PAIRS_FILE, pairs.join("\n")).unwrap();
+    fs::write(PAIRS_FILE, reach.pairs().to_string()).unwrap();
     trace!("passed");
     std::process::exit(0);
 }

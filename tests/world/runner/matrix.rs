@@ -4,13 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use rand::seq::SliceRandom;
-use rand::{RngExt, SeedableRng};
 
-use crate::faults::prerequisite;
-use crate::reach::Pair;
-use crate::swarm::{Random, Switch};
+use crate::swarm::{Pair, Swarm, Switch};
 
-const WANTED_PAIRS_MAX: usize = 8;
+const WANTED_PAIRS_MAX: usize = 32;
+const ADDED_SWITCHES_MAX: usize = 8;
 
 /// Within each group, no two can be in effect together.
 const EXCLUSIVE: &[&[Switch]] = &[
@@ -40,17 +38,20 @@ impl Matrix {
         possible_pairs().filter(|pair| !self.0.contains_key(pair)).collect()
     }
 
-    /// A switch, some of those that it has not met, and the features that these need.
-    pub fn wanted(&self, seed: u64) -> Vec<Switch> {
+    /// Asks a seed for some of the missing pairs, and switches on what these need.
+    pub fn steer(&self, swarm: &mut Swarm) {
         let mut missing = self.missing();
-        let mut random = Random::seed_from_u64(seed);
-        missing.shuffle(&mut random);
-        let Some(&(one, other)) = missing.first() else { return Vec::new() };
+        missing.shuffle(&mut swarm.random("wanted pairs"));
+        let switches_max = swarm.on.0.len() + ADDED_SWITCHES_MAX;
 
-        let switch = if random.random() { one } else { other };
-        let pairs = missing.into_iter().map(<[Switch; 2]>::from).filter(|pair| pair.contains(&switch));
-        let switches = pairs.take(WANTED_PAIRS_MAX).flatten();
-        switches.flat_map(|switch| [Some(switch), prerequisite(switch)]).flatten().collect()
+        for (one, other) in missing {
+            let mut on = swarm.on.0.clone();
+            on.extend([&[one, other], one.prerequisites(), other.prerequisites()].concat());
+            if on.len() <= switches_max && swarm.meet.0.len() < WANTED_PAIRS_MAX {
+                swarm.on.0 = on;
+                swarm.meet.0.insert((one, other));
+            }
+        }
     }
 
     fn symbol(&self, pair: Pair) -> char {
@@ -82,5 +83,8 @@ fn a_possible_pair_that_never_met_is_missing_and_wanted() {
     let mut matrix = Matrix::default();
     matrix.add(&possible_pairs().filter(|pair| *pair != absent).collect());
     assert_eq!(matrix.missing(), [absent]);
-    assert_eq!(matrix.wanted(1), [Switch::Undo, Switch::CutRegion, Switch::TwoRegions]);
+
+    let mut swarm = Swarm { on: "Views".parse().unwrap(), ..Swarm::draw(1) };
+    matrix.steer(&mut swarm);
+    assert_eq!(swarm.to_string(), "seed=1 only=TwoRegions,Backups,Views,Truncate,Undo,CutRegion meet=Undo+CutRegion");
 }

@@ -66,28 +66,32 @@ pub fn run_seeds() {
     }
 
     let failed: Vec<u64> = failures.iter().map(|failure| failure.swarm.seed).collect();
-    assert!(failed.is_empty(), "seeds {failed:?} failed; repeat one with its seed= and only=, and add shrink=true");
+    assert!(
+        failed.is_empty(),
+        "seeds {failed:?} failed; repeat one with the keys that it printed, and add shrink=true"
+    );
     assert!(passed > 0, "no seed ran");
     assert!(!options.requires_reach || matrix.missing().is_empty(), "these pairs never met: {:?}", matrix.missing());
 }
 
 fn run_seed(seed: u64, cpu: usize, options: &Options, launcher: &Launcher, results: &Mutex<Results>) {
     let began = Instant::now();
-    let is_directed = options.requires_reach && seed.is_multiple_of(2);
-    let wanted = if is_directed { results.lock().matrix.wanted(seed) } else { Vec::new() };
-    let swarm = options.swarm(seed, &wanted);
+    let mut swarm = options.swarm(seed);
+    if options.requires_reach && seed.is_multiple_of(2) {
+        results.lock().matrix.steer(&mut swarm);
+    }
     let outcome = launcher.run(&swarm, cpu);
 
     let mut results = results.lock();
     match outcome.failure.clone() {
         Some(message) => {
-            println!("seed {seed} FAILED after {:.0?} with only={}\n{message}", began.elapsed(), swarm.on);
+            println!("seed {seed} FAILED after {:.0?} with {swarm}\n{message}", began.elapsed());
             results.failures.push(Failure { swarm, message });
         }
         None => {
             println!("seed {seed} passed in {:.0?}", began.elapsed());
             results.passed += 1;
-            results.matrix.add(&outcome.pairs);
+            results.matrix.add(&outcome.pairs.0);
         }
     }
 
@@ -105,7 +109,7 @@ fn print_shrunk(failure: &Failure, launcher: &Launcher) {
         }
         still_fails
     });
-    println!("shrunk to seed={} only={}", smallest.seed, smallest.on);
+    println!("shrunk to {smallest}");
 }
 
 /// Checks that two runs of the first seed have the same events, and the same hash of the order of all threads.
@@ -116,7 +120,7 @@ pub fn run_twice() {
     }
 
     let launcher = Launcher::new(&options);
-    let swarm = options.swarm(options.seeds.start, &[]);
+    let swarm = options.swarm(options.seeds.start);
     let [first, second] = [(); 2].map(|()| launcher.run(&swarm, sched_getcpu()));
     assert!(first.trace.contains("schedule: "), "the simulation did not end: {:?}", first.failure);
 

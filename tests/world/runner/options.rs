@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::swarm::{Swarm, Switch, Switches};
+use crate::swarm::{Pairs, Swarm, Switch, Switches};
 use crate::{simulator, soak};
 
 /// The number of seeds in the ordinary suite.
@@ -24,6 +24,8 @@ pub struct Options {
     on: Switches,
     /// `off`: these are off in any case.
     off: Switches,
+    /// `meet`: faults and commands are timed so that these pairs meet.
+    meet: Pairs,
     /// `real=true`: real time and scheduling, always with TLS and roles.
     pub is_real: bool,
     /// `binaries`: the directory of another build's `trefoild` and `trefoil`.
@@ -36,7 +38,7 @@ pub struct Options {
     pub prints_trace: bool,
     /// `shrink=true`: look for the fewest switches with which the first failure remains.
     pub shrinks: bool,
-    /// `reach=true`: every second seed also switches on pairs that have not met, and the run fails if any never do.
+    /// `reach=true`: every second seed is steered to pairs that have not met, and the run fails if any never do.
     pub requires_reach: bool,
 }
 
@@ -53,6 +55,7 @@ impl Options {
             only: soak::parameter("only").or(all),
             on: soak::parameter("on").unwrap_or_default(),
             off: soak::parameter("off").unwrap_or_default(),
+            meet: soak::parameter("meet").unwrap_or_default(),
             is_real: soak::is_set("real") || !simulator::IS_AVAILABLE,
             binaries: std::path::absolute(soak::parameter("binaries").unwrap_or(own_binaries.to_owned())).unwrap(),
             s3: soak::parameter("s3"),
@@ -71,10 +74,10 @@ impl Options {
         options
     }
 
-    pub fn swarm(&self, seed: u64, wanted: &[Switch]) -> Swarm {
+    pub fn swarm(&self, seed: u64) -> Swarm {
         let Switches(mut on) = self.only.clone().unwrap_or_else(|| Swarm::draw(seed).on);
-        on.extend(self.on.0.iter().chain(wanted));
+        on.extend(&self.on.0);
         on.extend(self.is_real.then_some(Switch::Security));
-        Swarm { seed, on: Switches(&on - &self.off.0) }
+        Swarm { seed, on: Switches(&on - &self.off.0), meet: self.meet.clone() }
     }
 }

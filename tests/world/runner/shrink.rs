@@ -14,7 +14,7 @@ pub fn shrink(mut swarm: Swarm, mut still_fails: impl FnMut(&Swarm) -> bool) -> 
         let switches: Vec<Switch> = swarm.on.0.iter().rev().copied().collect();
         for group in switches.chunks(group_size) {
             let rest = swarm.on.0.iter().copied().filter(|switch| !group.contains(switch));
-            let smaller = Swarm { seed: swarm.seed, on: Switches(rest.collect()) };
+            let smaller = Swarm { on: Switches(rest.collect()), ..swarm.clone() };
             if still_fails(&smaller) {
                 swarm = smaller;
             }
@@ -26,6 +26,6 @@ pub fn shrink(mut swarm: Swarm, mut still_fails: impl FnMut(&Swarm) -> bool) -> 
 #[test]
 fn only_the_switches_that_a_failure_needs_remain() {
     let needed: Switches = "ConditionalWrites,Undo,SlowLinks".parse().unwrap();
-    let all = Swarm { seed: 1, on: "Feature,Operation,Fault".parse().unwrap() };
+    let all = Swarm { on: "Feature,Operation,Fault".parse().unwrap(), ..Swarm::draw(1) };
     assert_eq!(shrink(all, |swarm| swarm.on.0.is_superset(&needed.0)).on, needed);
 }
