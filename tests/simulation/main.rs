@@ -220,6 +220,7 @@ const REACHED_BY_SERIAL: &[&str] = &[
     "ballots failed",
     "proposals adopted",
     "hidden tables purged",
+    "conditional deletions purged",
     "batches acknowledged",
     "batches replayed",
     "unknown batches finished",

@@ -585,6 +585,13 @@ PLANTS = [
         "src/requests/serial/proposer.rs",
         "match proposer.has_written(at) {",
         "match proposer.has_written(at) && !crate::planted(157) {")]),
+    (158, "open proposals do not hold back purging", [
+        ("src/store/horizon.rs",
+         "!table.is_internal() && self.has_rows(",
+         "!crate::planted(158) && !table.is_internal() && self.has_rows("),
+        ("src/requests/serial/prepare.rs",
+         "proposal.mutation.is_none() || reconciled.0",
+         "crate::planted(158) || proposal.mutation.is_none() || reconciled.0")]),
     (290, "an early read is used after a rival's empty proposal", [(
         "src/requests/serial/early_read.rs",
         "ballot.is_reconciled(reconciled) ||",

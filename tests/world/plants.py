@@ -3,6 +3,10 @@
 
     tests/world/plants.py                       every fault, up to 100 seeds each
     tests/world/plants.py 3 10 first=50 seeds=9 these faults and seeds; other keys are those of the soak
+    tests/world/plants.py --any-switches        let the seeds draw all switches, which takes many more of them
+
+By default a seed has only the switches that its fault needs; requests, commands, faults and their times are random.
+Fault 7, that open proposals do not hold back purging, shows only within replicas: it is 158 in simulation/plants.py.
 
 All faults are built into one copy of the tree, in target/plants, and the variable PLANT selects one. A seed counts only
 if it passes without the fault. The exit code is 1 unless every fault is found.
@@ -64,9 +68,6 @@ PLANTS = [
           ("src/backup/empty.rs", "if state.level() < Level::THREE", "@ || PLANTED")),
     fault(6, "an undo merges old and live rows by their timestamps alone",
           ("src/restore/overlap/compare.rs", "if !is_shared", "@ || PLANTED")),
-    fault(7, "open proposals do not hold back purging",
-          ("src/store/horizon.rs", "!table.is_internal() && self.has_rows(", "!PLANTED && @"),
-          ("src/requests/serial/prepare.rs", "proposal.mutation.is_none() || reconciled.0", "PLANTED || @")),
     fault(8, "open batches do not hold back purging, and lose their late parts",
           ("src/repair/batch_hold.rs", "if state.level() < Level::FOUR", "@ || PLANTED"),
           ("src/requests/batch/mod.rs", "if self.state.level() >= Level::FOUR", "@ && !PLANTED")),
@@ -78,6 +79,19 @@ PLANTS = [
           ("src/model/tie.rs", "if opponents(winner) == 0", "@ || PLANTED"),
           ("src/model/tie.rs", "is_none_or(|held| *held == hash)", "@ || PLANTED")),
 ]
+
+# The soak keys with which each fault is searched.
+FOCUS = {
+    1: "only=TwoRegions,Truncate,CutRegion meet=Truncate+CutRegion",
+    2: "only=Backups,ConditionalWrites,Truncate,Undo,SlowLinks meet=Undo+SlowLinks",
+    3: "only=Backups,AnyTimestamps,ClientTimestamps,RewindPartitions",
+    4: "only=Backups,RewindTable,Salvage,ClusterLoss",
+    5: "only=Backups,ClusterLoss",
+    6: "only=Backups,ConditionalWrites,Truncate,Undo",
+    8: "only=ShortLateness,Batches,Blackout,SlowLinks meet=Blackout+SlowLinks",
+    9: "only=Backups,FullBackup,DamagedObject meet=FullBackup+DamagedObject",
+    10: "only=Deletes,OddReplica meet=Deletes+OddReplica",
+}
 
 
 def build() -> tuple[Path, Path]:
@@ -106,14 +120,15 @@ def failure(world: Path, keys: dict[str, str], seed: int, number: int) -> str | 
     return None
 
 
-def search(world: Path, keys: dict[str, str], wanted: set[int]) -> bool:
+def search(world: Path, given: dict[str, str], wanted: set[int], is_focused: bool) -> bool:
     """Prints a line for each fault, and returns whether all were found."""
-    first = int(keys.get("first", 1))
-    seeds = [int(keys["seed"])] if "seed" in keys else list(range(first, first + int(keys.get("seeds", 100))))
+    first = int(given.get("first", 1))
+    seeds = [int(given["seed"])] if "seed" in given else list(range(first, first + int(given.get("seeds", 100))))
 
     found = 0
     for number, what, _ in (entry for entry in PLANTS if entry[0] in wanted):
-        for seed in seeds.copy():
+        keys = dict(word.split("=") for word in FOCUS[number].split() if is_focused) | given
+        for seed in seeds:
             if (message := failure(world, keys, seed, number)) is None:
                 continue
             if (unplanted := failure(world, keys, seed, 0)) is None:
@@ -121,7 +136,6 @@ def search(world: Path, keys: dict[str, str], wanted: set[int]) -> bool:
                 found += 1
                 break
             print(f"    seed {seed} also fails without a fault, and is skipped: {unplanted}", flush=True)
-            seeds.remove(seed)
         else:
             print(f"{number:>2}  not found in {len(seeds)} seeds: {what}", flush=True)
     return found == len(wanted)
@@ -132,6 +146,7 @@ def main() -> None:
     parser.add_argument("--apply", type=Path, metavar="TREE", help="only edit this copy of the repository")
     parser.add_argument("--use", type=Path, nargs=2, metavar=("WORLD", "BINARIES"),
                         help="do not build: use this test program, and the edited programs in this directory")
+    parser.add_argument("--any-switches", action="store_true", help="let the seeds draw all switches")
     parser.add_argument("words", nargs="*", metavar="NUMBER|KEY=VALUE")
     arguments = parser.parse_intermixed_args()
     if arguments.apply:
@@ -145,7 +160,7 @@ def main() -> None:
     world, binaries = arguments.use or build()
     keys = dict(word.split("=", 1) for word in arguments.words if "=" in word)
     keys["binaries"] = str(binaries.resolve())
-    sys.exit(0 if search(world.resolve(), keys, set(map(int, wanted))) else 1)
+    sys.exit(0 if search(world.resolve(), keys, set(map(int, wanted)), not arguments.any_switches) else 1)
 
 
 if __name__ == "__main__":

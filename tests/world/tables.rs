@@ -166,7 +166,8 @@ impl Table {
             let kinds = if table.accepts_any_timestamp { &kinds[..] } else { &kinds[..1] };
             table.timestamps = *kinds.choose(&mut random("timestamps")).unwrap();
         }
-        if has(Switch::ShortLateness) {
+        // The tables often differ, so that a batch can be too late for only one of them.
+        if swarm.is_on(Switch::ShortLateness) && (name == "t0" || random("is short").random_ratio(1, 3)) {
             table.lateness_s = *[1, 1, 10, 60, 60, 60].choose(&mut random("lateness")).unwrap();
         }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use trefoil_proto::v1::Consistency;
 
@@ -13,6 +14,9 @@ use crate::cluster::{Cluster, Node};
 use crate::ledger::{Ledger, Presence, Read, Selection};
 use crate::tables::{Column, GROUPS, KEYSPACE, Part, Table};
 use crate::wait::until;
+
+/// The manual promises a replay within this time.
+const BATCH_REPLAY: Duration = Duration::from_secs(25);
 
 /// No client, command or fault may be running.
 pub async fn check_all(cluster: &Arc<Cluster>, ledger: &Ledger) {
@@ -26,6 +30,11 @@ pub async fn check_all(cluster: &Arc<Cluster>, ledger: &Ledger) {
     let tables = schemas[0].check(ledger);
     for table in &tables {
         check_rows(&application, table).await;
+    }
+
+    // No answer tells a batch that awaits its replay from one that was never logged.
+    if ledger.may_have_open_batches() {
+        tokio::time::sleep(BATCH_REPLAY).await;
     }
     until("open batches are replayed", async || check_batches(&application, &tables).await).await;
     ledger.check_linearizability();

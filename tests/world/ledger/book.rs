@@ -195,6 +195,24 @@ impl Book {
         self.entries.iter().filter(move |entry| unit.is_some() && entry.write.atomic_unit == unit)
     }
 
+    /// Whether no command may have changed the partitions of a write since it began.
+    pub fn is_undisturbed(&self, entry: &Entry) -> bool {
+        let Write { table, changes, replicas, .. } = &entry.write;
+        let since = self.effective_span(Span::since(entry.span.from), *replicas);
+        !changes.iter().any(|change| self.is_disturbed(table, change.partition, since))
+    }
+
+    /// Whether the replay of an interrupted batch could still change what the oracle requires.
+    pub fn may_have_open_batches(&self) -> bool {
+        let mut open = self.entries.iter().filter(|it| it.outcome == Outcome::Unknown && self.is_undisturbed(it));
+        open.any(|entry| {
+            self.atomic_unit(entry.id).any(|part| {
+                part.id != entry.id
+                    || part.write.changes.iter().any(|it| it.partition != entry.write.first_key().partition)
+            })
+        })
+    }
+
     /// The keys that were written or deleted in the family of `table`.
     pub fn keys(&self, table: &str) -> impl Iterator<Item = Key> {
         self.writes.get(&self.timelines[table].family).into_iter().flat_map(|keys| keys.keys().copied())

@@ -120,6 +120,10 @@ impl Ledger {
         reads::check_batches(&self.0.lock().book, scans).map_err(|violation| violation.to_string())
     }
 
+    pub fn may_have_open_batches(&self) -> bool {
+        self.0.lock().book.may_have_open_batches()
+    }
+
     pub fn check_linearizability(&self) {
         enforce(self.0.lock().check_linearizability());
     }

@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::book::{Book, Entry, WriteId};
+use super::book::{Book, WriteId};
 use super::cells::Cells;
 use super::report::{Promise, Violation};
-use super::request::{Action, Cell, Key, Read, Replicas, Row, Selection, Write};
+use super::request::{Action, Cell, Key, Read, Replicas, Row, Selection};
 use super::time::Span;
 use super::viewpoint::{Presence, Viewpoint};
 use super::{contents, schema};
@@ -74,13 +74,8 @@ pub(super) fn check_batches(book: &Book, scans: &[Read]) -> Result<(), Violation
         shown.extend(row.explain(None)?);
     }
 
-    let is_undisturbed = |entry: &&Entry| {
-        let Write { table, changes, replicas, .. } = &entry.write;
-        let since = book.effective_span(Span::since(entry.span.from), *replicas);
-        !changes.iter().any(|change| book.is_disturbed(table, change.partition, since))
-    };
     let parts = shown.into_iter().flat_map(|id| book.atomic_unit(id));
-    let required = parts.filter(is_undisturbed).map(|entry| entry.id).collect();
+    let required = parts.filter(|entry| book.is_undisturbed(entry)).map(|entry| entry.id).collect();
 
     // A copy may be from before the batch.
     rows.retain(|row| book.timelines[&row.read.table].family == row.read.table);
