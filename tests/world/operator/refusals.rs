@@ -64,8 +64,10 @@ pub fn judge(operator: &Operator, reply: &Reply) -> Failure {
         return if reply.fails_with("could not be undone") { Failure::NeedsBackup } else { Failure::Temporary };
     }
 
+    let awaits_open_writes = reply.fails_with("retry once all nodes have been up for two minutes");
+    let since = reply.began.saturating_sub(if awaits_open_writes { Duration::from_secs(120) } else { RECOVERY });
+
     // A node that joins or retires is briefly unreachable.
-    let since = reply.began.saturating_sub(RECOVERY);
     let is_explained =
         operator.had_faults_since(since) || operator.cluster.incidents.any_since(&[Switch::Moves], since);
     assert!(is_explained, "`{}` failed without a reason: {:?}", reply.command, reply.error);
