@@ -68,10 +68,15 @@ pub fn run(seed: u64, is_traced: bool) -> Report {
         let level = if seed.is_multiple_of(4) { Level::THREE } else { Level::FOUR };
         shape.state = Arc::new(applied(&shape.state, &Entry::LevelRaised(level)).0);
     }
+    let is_purging = is_serial(seed) && seed % 4 == 1;
+    if is_purging {
+        // Watermarks advance only between faults.
+        shape.calm_us = Some(60_000_000);
+    }
     let mut cluster = Cluster::new(seed, shape, random, is_traced);
     cluster.sim.backups.is_one_zone = seed > SHARING_FROM;
     cluster.sim.backups.is_draining = is_draining;
-    cluster.sim.serial.is_purging = seed % 4 == 1;
+    cluster.sim.serial.is_purging = is_purging;
     if is_altering(seed) {
         cluster.sim.begin_altering();
     }

@@ -161,7 +161,7 @@ impl Sim {
         let request = &self.serial.calls.all[number].request;
         let is_deletion = matches!(request, Request::Write(_, Write { change: Change::Delete, .. }));
         let (aimed_one_in, resting_one_in, rest_us_max) = match self.serial.is_purging {
-            true => (if is_deletion { 4 } else { 64 }, 1, 20_000_000),
+            true => (if is_deletion { 8 } else { 128 }, 1, 15_000_000),
             false => (16, 4, 40_000_000),
         };
         if self.shape.calm_us.is_none() || !self.random.one_in(aimed_one_in) {
@@ -178,7 +178,12 @@ impl Sim {
         self.after(delay, event);
         let Request::Write(partition, _) = self.serial.calls.all[number].request else { return };
         if self.random.one_in(resting_one_in) {
-            self.serial.resting_until_us[usize::from(partition)] = self.now_us + self.delay(1_000_000, rest_us_max);
+            let rest_us = self.delay(1_000_000, rest_us_max);
+            self.serial.resting_until_us[usize::from(partition)] = self.now_us + rest_us;
+            if self.serial.is_purging && self.random.one_in(2) {
+                // Another fault meets the round that completes the proposal.
+                self.after(rest_us, Event::Serial(SerialEvent::Isolate(other)));
+            }
         }
         for _ in 0..4 {
             let delay = delay + self.delay(0, 20 * self.shape.latency_us);
