@@ -4,7 +4,6 @@
 //! second replica after the first was lost · an increment is sent again only if it was certainly not applied · once
 //! any attempt had an unknown outcome, so has the request (B011).
 
-use super::Coordinator;
 use super::failure::{Cause, Effect, Failure, Invalid};
 use super::host::{Callers, ClockFault, Host, Writer};
 use super::in_flight::Op;
@@ -14,6 +13,7 @@ use super::route::Route;
 use super::routing::is_local;
 use super::truncation::DROPPED;
 use super::write::Waiting;
+use super::{Context, Coordinator};
 use crate::coordinator::{Consistency, Distance, FailureReason, Unavailable, nearest_first};
 use crate::metadata::Level;
 use crate::model::{Instant, NodeId, Stamp, Timestamp};
@@ -42,7 +42,24 @@ impl<C: Callers> Forward<C> {
     }
 }
 
+impl<H: Host> Context<'_, H> {
+    /// A timestamp for several writes, which other nodes may coordinate.
+    pub(super) fn common_stamp(&self, observed: Stamp) -> Stamp {
+        let issued = self.host.clock_fault().is_none().then(|| self.next_stamp(observed).ok()).flatten();
+        issued.map_or_else(|| Stamp(timestamp_after(observed, self.majority_stamp_us())), |guard| guard.stamp)
+    }
+}
+
 impl<H: Host> Coordinator<'_, H> {
+    /// Gives a write without a default timestamp the `common` one of its statement. The first such write issues it.
+    #[doc(hidden)]
+    pub fn share_timestamp(&self, request: &mut WriteRequest, common: &mut Option<Stamp>) {
+        if request.default_timestamp.is_none() && matches!(request.body, WriteBody::Changes(_)) {
+            request.observed = *common.get_or_insert_with(|| self.node.common_stamp(request.observed));
+            request.default_timestamp = Some(request.observed.timestamp());
+        }
+    }
+
     /// Forwards a write to the nearest live replica.
     pub(super) fn forward(&mut self, mut request: WriteRequest, writer: Writer<H>, route: &Route) {
         let others =
@@ -202,7 +219,7 @@ pub(super) fn is_refusal(reason: FailureReason) -> bool {
 }
 
 /// The timestamp for a caller that has seen `observed`: later than that, unless no correct clock can have issued it.
-pub(super) fn timestamp_after(observed: Stamp, now_us: i64) -> i64 {
+fn timestamp_after(observed: Stamp, now_us: i64) -> i64 {
     let is_credible = observed.0 < now_us.saturating_add(AHEAD_MAX_US);
     if is_credible { now_us.max(observed.0.saturating_add(1)) } else { now_us }
 }

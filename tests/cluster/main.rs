@@ -130,6 +130,7 @@ mod snapshots;
 #[path = "../soak/mod.rs"]
 mod soak;
 mod start_warnings;
+mod statement_timestamps;
 mod statistics;
 mod steps;
 mod stopping;

@@ -23,7 +23,6 @@ use super::changes::WriteContext;
 use super::dropped_columns::without_dropped_columns;
 use super::during_undo::{check_timestamps, timestamps_of};
 use super::failure::{Cause, Effect, Failure, Invalid};
-use super::forward::timestamp_after;
 use super::host::{Callers, Host, SerialMetric};
 use super::in_flight::Op;
 use super::operation::{TableView, WriteBody, WriteRequest, WriteResult};
@@ -190,11 +189,7 @@ impl<H: Host> Context<'_, H> {
         let elsewhere = requests.iter().filter(|request| request.table.keyspace.id != first.table.keyspace.id);
         let key_growth = elsewhere.map(|it| (it.key.bytes().len() + 2).saturating_sub(key.bytes().len())).max();
         let key_growth = key_growth.unwrap_or(0);
-        let issued = self.host.clock_fault().is_none().then(|| self.next_stamp(first.observed).ok()).flatten();
-        let stamp = match issued.map(|guard| guard.stamp) {
-            Some(stamp) => stamp,
-            None => Stamp(timestamp_after(first.observed, self.majority_stamp_us())),
-        };
+        let stamp = self.common_stamp(first.observed);
         let timestamp = first.default_timestamp.unwrap_or(stamp.timestamp());
         let (mut parts, mut written) = (Vec::new(), WriteResult { stamp, timestamp, warnings: Vec::new() });
         for request in requests {

@@ -15,7 +15,6 @@ use super::read::Waiting;
 use super::request::Request;
 use super::{Action, Group, serial, write};
 use crate::clock;
-use crate::coordinate::host;
 use crate::coordinate::lane::Lane;
 use crate::memory::{self, WRITE_WINDOW_BYTES};
 
@@ -69,7 +68,7 @@ pub(super) async fn pace(lane: Arc<Lane>, writes: Writes, mut request: Request) 
             writer.finish(&lane.shared, Err(Failure::expired_in_queue()));
             continue;
         };
-        let writer = host::Writer::Cql(write::Writer::Paced(Box::new((writer, slot))));
+        let writer = write::Writer::Paced(Box::new((writer, slot)));
         Group { writes: vec![(write, writer)], trace: trace.clone(), ..Group::default() }.start(&lane);
     }
 }

@@ -94,7 +94,7 @@ enum Action {
 /// Reads and writes that enter the core together.
 #[derive(Default)]
 struct Group {
-    writes: Vec<(WriteRequest, host::Writer)>,
+    writes: Vec<(WriteRequest, Writer)>,
     reads: Vec<(ReadRequest, host::Reader)>,
     searches: Vec<(ReadRequest, Arc<Filter>, host::Reader)>,
     views: Vec<(ReadRequest, Arc<ViewSource>, host::Reader)>,
@@ -321,7 +321,7 @@ impl Group {
                 self.serial.push(serial::Operation::logged_batch(writes.requests.into_vec(), request));
             }
             Ok(Action::Write(writes)) => {
-                write::add(writes, request, |write, writer| self.writes.push((write, host::Writer::Cql(writer))));
+                write::add(writes, request, |write, writer| self.writes.push((write, writer)));
             }
             Ok(Action::Answer(rows)) => request.finish_rows(rows),
             Err(fault) => request.fail(fault),
@@ -355,7 +355,10 @@ impl Group {
             self.views.iter().for_each(|(read, ..)| sampler.count_view_read(read));
         }
         lane.coordinate_traced(self.trace, |coordinator| {
-            self.writes.into_iter().for_each(|(write, writer)| coordinator.write(write, writer));
+            for (mut write, writer) in self.writes {
+                writer.share_timestamp(coordinator, &mut write);
+                coordinator.write(write, host::Writer::Cql(writer));
+            }
             self.serial.into_iter().for_each(|operation| operation.start(coordinator));
             coordinator.read(self.reads);
             self.searches.into_iter().for_each(|(read, filter, reader)| coordinator.search(read, filter, reader));

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::sync::OwnedSemaphorePermit;
-use trefoil::requests::{Effect, Failure, WriteRequest, WriteResult};
+use trefoil::model::Stamp;
+use trefoil::requests::{Coordinator, Effect, Failure, Host, WriteRequest, WriteResult};
 use trefoil_cql::WriteType;
 use trefoil_cql::modify::Writes;
 
@@ -34,6 +35,8 @@ pub(in crate::coordinate) struct Progress {
     failure: Option<Failure>,
     /// Whether a write has been applied, or may be.
     has_effect: bool,
+    /// The timestamp of all writes, if the client has set none.
+    stamp: Option<Stamp>,
 }
 
 /// Passes the writes of a statement to `start`.
@@ -42,7 +45,8 @@ pub(super) fn add(writes: Writes, mut request: Request, mut start: impl FnMut(Wr
     if write_type == WriteType::Counter && request.kind == Kind::Mutate {
         request.kind = Kind::Increment;
     }
-    let progress = Progress { request, write_type, pending: requests.len(), failure: None, has_effect: false };
+    let progress =
+        Progress { request, write_type, pending: requests.len(), failure: None, has_effect: false, stamp: None };
     match requests.len() {
         0 => progress.request.finish_write(),
         1 => start(requests.remove(0), Writer::Whole(progress)),
@@ -54,6 +58,19 @@ pub(super) fn add(writes: Writes, mut request: Request, mut start: impl FnMut(Wr
 }
 
 impl Writer {
+    /// With one timestamp, the same of two concurrent statements wins in every partition.
+    pub(super) fn share_timestamp(&self, coordinator: &Coordinator<'_, impl Host>, write: &mut WriteRequest) {
+        match self {
+            Writer::Whole(_) => {}
+            Writer::Paced(paced) => paced.0.share_timestamp(coordinator, write),
+            Writer::Part(progress) => {
+                if let Some(progress) = &mut *progress.lock() {
+                    coordinator.share_timestamp(write, &mut progress.stamp);
+                }
+            }
+        }
+    }
+
     /// Takes the result of one write.
     pub(in crate::coordinate) fn finish(self, shared: &Shared, result: Result<WriteResult, Failure>) {
         let complete = match self {
