@@ -67,7 +67,7 @@ impl Application {
             Ok(answer) if write.condition.is_some() && !is_applied(&answer.rows[0]) => {
                 Outcome::Rejected(answer.rows[0].get(Column::A.name()).and_then(|value| value.as_i64()))
             }
-            Ok(answer) => Outcome::Acknowledged(answer.timestamp.filter(|_| parts.len() == 1)),
+            Ok(answer) => Outcome::Acknowledged(answer.timestamp),
             Err(Failure { may_be_applied: true, .. }) => Outcome::Unknown,
             Err(_) => Outcome::NotApplied,
         };

@@ -33,7 +33,7 @@ impl Settings {
             purge_after_s: if swarm.is_on(Switch::Purging) { choose("purge_after_s", &[6, 15]) } else { 600 },
             hint_window_s: choose("hint_window_s", &[1, 10_800]),
             log_every_s: 5,
-            absent_after_s: choose("absent_after_s", &[5, 20]),
+            absent_after_s: choose("absent_after_s", &[5, 20, 60]),
             give_up_s: 120,
             checkpoint_every_s: if swarm.is_on(Switch::Checkpoints) {
                 choose("checkpoint_every_s", &[5, 15])

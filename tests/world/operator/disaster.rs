@@ -25,8 +25,8 @@ pub async fn work_until_disaster(operator: &Operator<'_>, length: Duration) {
     let shift = Shift::default();
     let work = async {
         shift.work(operator).await;
-        // The end of the archive is most intricate right after a command.
-        shift::change_table(operator).await;
+        // The end of the archive is most intricate right after a command, and after a load above all.
+        shift::change_table(operator, if operator.one_in(3) { shift::ON_TABLES } else { shift::LOADS }).await;
         operator.pause_ms(0..10_000).await;
     };
     let mut first_loss = None;
@@ -39,7 +39,7 @@ pub async fn work_until_disaster(operator: &Operator<'_>, length: Duration) {
             operator.pause_ms(3_000..15_000).await;
         }
         shift.end();
-        operator.pause_ms(0..40_000).await;
+        operator.pause_ms(if operator.one_in(2) { 0..20_000 } else { 60_000..90_000 }).await;
     };
     let until_due = async {
         sleep(length / 2).await;

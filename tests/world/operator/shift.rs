@@ -11,7 +11,7 @@ use super::{Operator, backups, maintenance, restore, rewind, ring, schema, undo}
 use crate::swarm::Switch;
 
 /// Those that need an earlier command are listed more often.
-const ON_TABLES: &[Switch] = &[
+pub const ON_TABLES: &[Switch] = &[
     Switch::Alter,
     Switch::Truncate,
     Switch::Drop,
@@ -25,6 +25,7 @@ const ON_TABLES: &[Switch] = &[
     Switch::RewindUndo,
     Switch::RewindPartitions,
 ];
+pub const LOADS: &[Switch] = &[Switch::Undo, Switch::RewindTable, Switch::RewindUndo];
 const VARIANTS: &[Switch] = &[Switch::InstantRestore, Switch::UndoMerges, Switch::Interruptions];
 const ON_RING: &[Switch] = &[Switch::Moves, Switch::Replacement];
 const ON_BUCKET: &[Switch] = &[Switch::FullBackup, Switch::Checkpoints, Switch::Prune, Switch::Drills];
@@ -45,7 +46,7 @@ impl Shift {
     pub async fn work(&self, operator: &Operator<'_>) {
         let change_tables = async || {
             while self.rest(operator, &[ON_TABLES, VARIANTS].concat(), 1_000..12_000).await {
-                Box::pin(change_table(operator)).await;
+                Box::pin(change_table(operator, ON_TABLES)).await;
             }
         };
         let maintain = async |operations: &[Switch], pause_ms: Range<i64>| {
@@ -99,8 +100,8 @@ async fn maintain(operator: &Operator<'_>, operation: Switch) {
     }
 }
 
-/// Runs one of the operations that are possible on a random idle table.
-pub async fn change_table(operator: &Operator<'_>) {
+/// Runs one of the `operations` that are possible on a random idle table.
+pub async fn change_table(operator: &Operator<'_>, operations: &[Switch]) {
     let mut idle = operator.catalog.lock_idle();
     idle.shuffle(&mut operator.random.borrow_mut());
     if operator.one_in(2) {
@@ -122,7 +123,7 @@ pub async fn change_table(operator: &Operator<'_>) {
         Switch::Restore => true,
         _ => entry.exists(),
     };
-    let operation = operator.choose_operation(ON_TABLES.iter().copied().filter(is_possible));
+    let operation = operator.choose_operation(operations.iter().copied().filter(is_possible));
     if !entry.exists() && (operation.is_none() || operator.one_in(2)) {
         idle.truncate(1);
         return schema::create(operator, &mut idle[0]).await;
