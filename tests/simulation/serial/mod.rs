@@ -13,7 +13,7 @@ use crate::event::Event;
 use crate::faults::Fault;
 use crate::linearizability::{COLUMNS, Change, Condition, Write};
 use crate::scheduler::Sim;
-use calls::{Calls, Request, is_local};
+use calls::{Calls, Request, is_local, table_of};
 use tables::BATCHES;
 
 pub mod calls;
@@ -159,9 +159,11 @@ impl Sim {
     /// Now and then, lets a fault hit `node` while it works on this call.
     fn aim_at_call(&mut self, node: usize, number: usize) {
         let request = &self.serial.calls.all[number].request;
-        let is_deletion = matches!(request, Request::Write(_, Write { change: Change::Delete, .. }));
+        // The first table has the shortest lateness.
+        let is_deletion =
+            matches!(request, Request::Write(at, Write { change: Change::Delete, .. }) if table_of(*at) == 0);
         let (aimed_one_in, resting_one_in, rest_us_max) = match self.serial.is_purging {
-            true => (if is_deletion { 8 } else { 128 }, 1, 15_000_000),
+            true => (if is_deletion { 4 } else { 256 }, 1, 15_000_000),
             false => (16, 4, 40_000_000),
         };
         if self.shape.calm_us.is_none() || !self.random.one_in(aimed_one_in) {
@@ -169,7 +171,7 @@ impl Sim {
         }
         let delay = self.delay(0, 4 * self.shape.latency_us + 2 * self.shape.sync_us);
         let other = self.random.below(self.shape.nodes() as u64) as usize;
-        let event = match self.random.below(8) {
+        let event = match self.random.below(if self.serial.is_purging { 2 } else { 8 }) {
             0 => Event::Fault(Fault::Kill(node)),
             1 => Event::Fault(Fault::PowerLoss(node)),
             2 => Event::Fault(Fault::PowerLoss(other)),
@@ -180,7 +182,7 @@ impl Sim {
         if self.random.one_in(resting_one_in) {
             let rest_us = self.delay(1_000_000, rest_us_max);
             self.serial.resting_until_us[usize::from(partition)] = self.now_us + rest_us;
-            if self.serial.is_purging && self.random.one_in(2) {
+            if self.serial.is_purging {
                 // Another fault meets the round that completes the proposal.
                 self.after(rest_us, Event::Serial(SerialEvent::Isolate(other)));
             }
