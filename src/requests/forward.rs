@@ -46,7 +46,7 @@ impl<H: Host> Context<'_, H> {
     /// A timestamp for several writes, which other nodes may coordinate.
     pub(super) fn common_stamp(&self, observed: Stamp) -> Stamp {
         let issued = self.host.clock_fault().is_none().then(|| self.next_stamp(observed).ok()).flatten();
-        issued.map_or_else(|| Stamp(timestamp_after(observed, self.majority_stamp_us())), |guard| guard.stamp)
+        issued.map_or_else(|| Stamp(timestamp_after(observed, self.now_or_seen().0 + 1)), |guard| guard.stamp)
     }
 }
 
@@ -55,6 +55,10 @@ impl<H: Host> Coordinator<'_, H> {
     #[doc(hidden)]
     pub fn share_timestamp(&self, request: &mut WriteRequest, common: &mut Option<Stamp>) {
         if request.default_timestamp.is_none() && matches!(request.body, WriteBody::Changes(_)) {
+            // A large statement starts its writes gradually, and must not become too late for its table.
+            let age_us_max = i64::from(request.table.table.options.lateness_s.max(1)) * 1_000_000 / 2;
+            common.take_if(|stamp| self.node.majority_stamp_us() - stamp.0 > age_us_max);
+
             request.observed = *common.get_or_insert_with(|| self.node.common_stamp(request.observed));
             request.default_timestamp = Some(request.observed.timestamp());
         }
