@@ -44,6 +44,9 @@ pub async fn run(setup: Setup) {
     let shift = Shift::default();
     let end_faults = async {
         sleep(length).await;
+        if Switch::ALL.iter().any(|switch| cluster.setup.reach.wants(*switch)) {
+            sleep(length / 2).await;
+        }
         trace!("history: the faults end");
         shift.end();
         faults.calm().await

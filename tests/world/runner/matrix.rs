@@ -3,12 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use rand::RngExt;
 use rand::seq::SliceRandom;
 
-use crate::swarm::{Pair, Swarm, Switch};
+use crate::swarm::{Kind, Pair, Swarm, Switch};
 
 const WANTED_PAIRS_MAX: usize = 32;
-const ADDED_SWITCHES_MAX: usize = 8;
+const ADDED_SWITCHES_MAX: usize = 14;
+
+/// These multiply the CPU time of a history, so a steered seed has them only if it needs them.
+const COSTLY: [Switch; 2] = [Switch::TwoRegions, Switch::Security];
 
 /// Within each group, no two can be in effect together.
 const EXCLUSIVE: &[&[Switch]] = &[
@@ -41,7 +45,16 @@ impl Matrix {
     /// Asks a seed for some of the missing pairs, and switches on what these need.
     pub fn steer(&self, swarm: &mut Swarm) {
         let mut missing = self.missing();
-        missing.shuffle(&mut swarm.random("wanted pairs"));
+        if missing.is_empty() {
+            return;
+        }
+
+        // Other faults and commands stall the wanted ones, or take their turns.
+        let mut random = swarm.random("wanted pairs");
+        swarm.on.0.retain(|switch| switch.kind() == Kind::Feature || random.random_ratio(1, 4));
+        swarm.on.0.retain(|switch| !COSTLY.contains(switch));
+
+        missing.shuffle(&mut random);
         let switches_max = swarm.on.0.len() + ADDED_SWITCHES_MAX;
 
         for (one, other) in missing {

@@ -22,7 +22,7 @@ pub struct Options {
     only: Option<Switches>,
     /// `on`: these are on as well.
     on: Switches,
-    /// `off`: these are off in any case.
+    /// `off`: these are off, unless `reach` needs them.
     off: Switches,
     /// `meet`: faults and commands are timed so that these pairs meet.
     meet: Pairs,
