@@ -202,7 +202,7 @@ async fn a_node_that_starts_hears_no_other_cluster() {
         let cluster_id = Bytes::copy_from_slice(cluster.as_bytes());
         // Whether there is news after epoch 0.0.
         let body = Bytes::from_static(&[0, 0]);
-        let (kind, level_max) = (K::Metadata.into(), trefoil::metadata::Level::NEWEST.0);
+        let (kind, level_max) = (K::Metadata.into(), Level::NEWEST.0);
         port.call(tonic::Request::new(v1::CallRequest {
             kind,
             body,
