@@ -206,8 +206,27 @@ impl Reached {
 
     /// Whether there would be a quorum if the logs that only lag had arrived.
     pub fn may_become_complete(&self) -> bool {
+        self.may_become_complete_without(&[])
+    }
+
+    /// Fails if a quorum needs more log from nodes that a `later` state shows as removed, so that waiting is futile.
+    pub fn check_awaited(&self, later: &ClusterState) -> Result<(), String> {
+        let awaited = self.logs.iter().filter(|log| log.is_open()).map(|log| log.part.node);
+        let removed: Vec<NodeId> = awaited.filter(|node| later.is_expelled(*node)).collect();
+        if removed.is_empty() || self.may_become_complete_without(&removed) {
+            return Ok(());
+        }
+
+        let nodes = removed.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ");
+        Err(format!(
+            "the archive has a gap: the last writes of removed nodes ({nodes}) were never uploaded, and the other logs \
+             are no quorum; choose an earlier time or another backup, or see `trefoil snapshot list`"
+        ))
+    }
+
+    fn may_become_complete_without(&self, removed: &[NodeId]) -> bool {
         let mut present = BTreeMap::new();
-        for log in &self.logs {
+        for log in self.logs.iter().filter(|log| !removed.contains(&log.part.node)) {
             let awaited = log.is_open().then_some(Chain { pieces: log.pieces.len() });
             present.extend(awaited.or(log.chain.as_ref().ok().copied()).map(|chain| (log.part.node, chain)));
         }

@@ -148,8 +148,25 @@ impl Repository {
 
     /// The moment that was reached, if there is enough of it.
     pub(super) async fn complete_moment(&self, reached: Reached) -> Result<Moment> {
-        reached.check_complete().map_err(|reason| refused(reached.manifest.backup, reason))?;
+        if let Err(reason) = reached.check_complete() {
+            if reached.may_become_complete() {
+                self.check_awaited(&reached).await?;
+            }
+            return Err(refused(reached.manifest.backup, reason));
+        }
         self.load_moment(reached).await
+    }
+
+    /// Fails if the logs that lag will never arrive, as far as the newest backup shows. One follows each replacement.
+    pub(super) async fn check_awaited(&self, reached: &Reached) -> Result<()> {
+        let newest_state = async {
+            let backup = self.index().await.ok()?.entries.last()?.backup;
+            ClusterState::decode(self.manifest(backup).await.ok()?.state.clone()).ok()
+        };
+
+        // If that cannot be read, the caller's own error stands.
+        let Some(state) = newest_state.await else { return Ok(()) };
+        reached.check_awaited(&state).map_err(|reason| refused(reached.manifest.backup, reason))
     }
 
     pub(super) async fn load_moment(&self, mut reached: Reached) -> Result<Moment> {

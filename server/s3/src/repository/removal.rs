@@ -72,7 +72,12 @@ impl Repository {
         backup: Option<Uuid>,
     ) -> Result<(Reached, RemovalTimes)> {
         let found = self.before(Some(removed)).summarizing().base(wanted, When::Latest, backup).await?;
-        let times = found.removal_times(removed).map_err(|(reason, may_pass)| {
+        let times = found.removal_times(removed);
+        if matches!(times, Err((_, true))) {
+            self.check_awaited(&found).await?;
+        }
+
+        let times = times.map_err(|(reason, may_pass)| {
             let (class, call) = if may_pass { (Class::Retry, AWAIT) } else { (Class::Invalid, "read") };
             Error::new(class, call, layout::backup(found.manifest.backup), reason)
         })?;

@@ -66,6 +66,9 @@ impl UndoSource {
             Some(_) => reached.check_complete(),
             None => Err("the archive does not have the keyspace yet".to_owned()),
         };
+        if complete.is_err() && reached.may_become_complete() {
+            self.repository.check_awaited(&reached).await?;
+        }
         complete.map_err(|reason| match reached.may_become_complete() {
             true => Error::new(Class::Retry, AWAIT, layout::backup(self.plan.backup), reason),
             false => refused(self.plan.backup, reason),

@@ -1,5 +1,6 @@
 //! The moment just before a TRUNCATE that the nodes applied at different times.
 
+use trefoil::metadata::{Level, TopologyChange};
 use trefoil::model::TruncateTable;
 use trefoil::unstable::events::Removed;
 
@@ -54,4 +55,53 @@ fn the_final_contents_have_the_writes_that_lagging_nodes_took_after_the_truncate
 
     let cut = before(&Wanted::All).unwrap();
     assert_eq!((cut.at, cut.removed()), (Stamp(first.0 - 1), None), "other tables need a consistent cut");
+}
+
+/// Lists a later backup whose metadata shows that node 3 was replaced.
+fn replace_node_3(world: &World) {
+    let mut state = state();
+    state.add_node(Zone { region: "eu".to_owned(), name: "c".to_owned() }, "d:9441".to_owned(), "d:9440".to_owned());
+    let replace = TopologyChange::Remove { node: NodeId(3), spare: Some(NodeId(4)) };
+    for (index, entry) in (5..).zip([Entry::LevelRaised(Level::TWO), Entry::Topology(replace)]) {
+        let (next, verdict) = apply(&state, Epoch { generation: 0, index }, &entry);
+        verdict.unwrap();
+        state = next;
+    }
+
+    let later = Manifest {
+        backup: Uuid::max(),
+        cut: Stamp(BASE + DAY_US),
+        state: state.encode().into(),
+        ..world.manifest.clone()
+    };
+    world.runtime.block_on(world.repository.store().create(&later.key(), later.encode())).unwrap();
+    let index = Index { cluster: CLUSTER, entries: vec![IndexEntry::of(&world.manifest), IndexEntry::of(&later)] };
+    world.spoil(layout::INDEX, |_| Some(index.encode().to_vec()));
+}
+
+#[test]
+fn nothing_waits_for_the_log_of_a_replaced_node() {
+    for (is_replaced, has_node_2) in [(false, false), (true, true), (true, false)] {
+        let world = world(3, 200);
+        truncate(&world, 1, Stamp(BASE + 130 * STEP + 1));
+        let mut manifest = world.manifest.clone();
+        manifest.parts.retain(|part| has_node_2 || part.node != NodeId(2));
+        manifest.pieces.retain(|piece| has_node_2 || piece.node != NodeId(2));
+        world.spoil(&manifest.key(), |_| Some(manifest.encode().to_vec()));
+        if is_replaced {
+            replace_node_3(&world);
+        }
+
+        let (repository, backup) = (&world.repository, manifest.backup);
+        let undo = world.runtime.block_on(repository.moment_before_swap(&Wanted::All, TABLE, backup));
+        let at = When::At(Stamp(BASE + DAY_US / 2));
+        let restore = world.runtime.block_on(repository.moment_of(&Wanted::All, at, Some(backup)));
+
+        let is_futile = is_replaced && !has_node_2;
+        let [undo, restore] = [undo, restore].map(|moment| moment.map(drop).unwrap_err());
+        assert_eq!(undo.class == Class::Retry, !is_futile, "{undo}");
+        for error in [undo, restore] {
+            assert!(error.reason.contains(if is_futile { "removed nodes (n3)" } else { "try again" }), "{error}");
+        }
+    }
 }
