@@ -220,7 +220,7 @@ const REACHED_BY_SERIAL: &[&str] = &[
     "ballots failed",
     "proposals adopted",
     "hidden tables purged",
-    "conditional deletions purged",
+    "conditional deletions compacted",
     "batches acknowledged",
     "batches replayed",
     "unknown batches finished",

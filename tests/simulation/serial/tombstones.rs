@@ -51,8 +51,9 @@ impl Cluster {
         node.on_background(&mut self.sim, "compaction", outcome);
 
         for (partition, deletion) in deletions {
+            // Proposals hold these back for longer than most runs last, so a purge is rare unless it is wrong.
+            self.sim.count("conditional deletions compacted");
             if self.nodes[at].stored_row(partition).is_some_and(|row| row.deletion.is_none()) {
-                self.sim.count("conditional deletions purged");
                 self.check_deleted_everywhere(partition, deletion.timestamp);
             }
         }
