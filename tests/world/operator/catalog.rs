@@ -26,6 +26,8 @@ pub struct Notes {
     /// When its tables had been created or restored.
     pub ready_us: i64,
     pub backups: Vec<Backup>,
+    /// When the last DROP KEYSPACE began.
+    pub keyspace_dropped_us: i64,
     /// The IDs of loads and of removed tables that have been attributed to a command.
     pub known_ids: BTreeSet<String>,
 }

@@ -114,6 +114,7 @@ pub async fn drop_keyspace(operator: &Operator<'_>, mut all: Vec<Locked<'_>>) {
 
     let event = format!("keyspace {KEYSPACE} was dropped");
     let mark = remove(operator, &format!("DROP KEYSPACE {KEYSPACE}"), effects, &event).await;
+    operator.catalog.notes.borrow_mut().keyspace_dropped_us = mark.began_us;
     for entry in all.iter_mut().filter(|entry| entry.exists()) {
         entry.removals.push(mark.clone());
         entry.exists_since_us = None;

@@ -59,6 +59,9 @@ pub async fn undo(operator: &Operator<'_>, removal: Mark, mut entries: Vec<Locke
         // The event of an undo is lost with its call or its node.
         change.excuses.push("first, or pass --accept-purged-deletes");
     }
+    if operator.catalog.notes.borrow().keyspace_dropped_us > removal.began_us {
+        change.excuses.push("DROP KEYSPACE app may have removed");
+    }
     if entries.iter().any(|it| it.table.purges_by_deletion_time || it.table.timestamps != Timestamps::Server) {
         change.consents.push("--block-writes");
     }

@@ -398,8 +398,8 @@ impl Undoing<'_> {
 
         if let Some(later) = planned.plan.must_follow() {
             return Err(planned.refusal(format!(
-                "{later} has removed the writes and deletions that followed the event, so rows that they had replaced \
-                 or deleted would return; run `trefoil undo {}` first, or pass --accept-purged-deletes",
+                "{later} may have removed writes and deletions that followed the event, so rows that they had replaced \
+                 or deleted could return; run `trefoil undo {}` first, or pass --accept-purged-deletes",
                 later.event
             )));
         }
