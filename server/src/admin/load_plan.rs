@@ -31,8 +31,10 @@ where
     let planning = spawn_blocking(move || {
         runtime.block_on(async move {
             tokio::select! {
-                planned = planner() => Ok(planned),
+                // A runtime that stops drops the caller first. Polling one of its timers after that would panic.
+                biased;
                 _ = abandoned => Err(invalid("the caller has left")),
+                planned = planner() => Ok(planned),
             }
         })
     });
@@ -81,5 +83,29 @@ impl Admin {
         let nodes = awaited.join(", ");
         let text = format!("the archive does not reach {what} yet (waiting for {nodes}); try again in a minute");
         Err(v1::Error::new(Code::Unavailable, text, v1::Outcome::NotApplied))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_plan_is_not_polled_after_its_caller_has_left() {
+        // An unbiased choice would be right half of the time.
+        for _ in 0..32 {
+            let (caller, has_left) = std::sync::mpsc::channel::<()>();
+            let (polled, was_polled) = oneshot::channel();
+            let planner = move || {
+                assert!(has_left.recv().is_err());
+                async move { polled.send(()) }
+            };
+
+            assert!(on_own_thread(planner).now_or_never().is_none());
+            drop(caller);
+            assert!(was_polled.await.is_err());
+        }
     }
 }
