@@ -94,7 +94,7 @@ fn nothing_waits_for_the_log_of_a_replaced_node() {
 
         let (repository, backup) = (&world.repository, manifest.backup);
         let undo = world.runtime.block_on(repository.moment_before_swap(&Wanted::All, TABLE, backup));
-        let at = When::At(Stamp(BASE + DAY_US / 2));
+        let at = When::At(Stamp(BASE + 100 * DAY_US + STEP));
         let restore = world.runtime.block_on(repository.moment_of(&Wanted::All, at, Some(backup)));
 
         let is_futile = is_replaced && !has_node_2;
