@@ -89,7 +89,7 @@ FOCUS = {
     5: "only=Backups,ClusterLoss",
     6: "only=Backups,ConditionalWrites,Truncate,Undo",
     8: "only=ShortLateness,Batches,Blackout,SlowLinks meet=Blackout+SlowLinks",
-    9: "only=Backups,FullBackup,DamagedObject meet=FullBackup+DamagedObject",
+    9: "only=Backups,RewindTable,DamagedObject meet=RewindTable+DamagedObject",
     10: "only=Deletes,OddReplica meet=Deletes+OddReplica",
 }
 
