@@ -15,7 +15,7 @@ use trefoil::model::{
 use trefoil::received::ReceivedSet;
 use trefoil::received::told::{Floors, Reconciled, Told};
 use trefoil::snapshot::TableLabel;
-use trefoil::store::{BeforeDrop, SnapshotOptions, Stopped, Store, StoreOptions, TableSpec};
+use trefoil::store::{BeforeDrop, Content, SnapshotOptions, Stopped, Store, StoreOptions, TableSpec};
 use trefoil::vfs::Vfs;
 use trefoil::vfs::memory::MemoryVfs;
 use uuid::Uuid;
@@ -36,7 +36,11 @@ fn open(vfs: &MemoryVfs) -> Store {
         cache_bytes: 1 << 20,
         snapshots: SnapshotOptions { before_drop: BeforeDrop::Nothing, ..SnapshotOptions::default() },
     };
-    let spec = TableSpec {
+    Store::open(Arc::new(vfs.clone()), options, IDENTITY, &[spec()]).unwrap()
+}
+
+fn spec() -> TableSpec {
+    TableSpec {
         id: TABLE,
         keyspace: KEYSPACE,
         durability: Durability::Commit,
@@ -52,8 +56,7 @@ fn open(vfs: &MemoryVfs) -> Store {
             version: 2,
             definition: Bytes::from_static(b"columns"),
         },
-    };
-    Store::open(Arc::new(vfs.clone()), options, IDENTITY, &[spec]).unwrap()
+    }
 }
 
 fn partition() -> PartitionKey {
@@ -98,6 +101,8 @@ pub fn manifest() -> Vec<u8> {
     store.rebuilt(slice, &Told::new(ReceivedSet::default(), floors), Stamp(2)).unwrap();
     store.release(&[slice].into()).unwrap();
     store.acquire(&BTreeMap::from([(slice, 3)]), &BTreeMap::new()).unwrap();
+    store.set_tables(&[TableSpec { content: Content::Loading, ..spec() }]).unwrap();
+    store.record_loading_tables().unwrap();
     store.set_tables(&[]).unwrap();
     store.let_go(1).unwrap();
     store.forget_keyspaces(|_| true).unwrap();
