@@ -63,6 +63,28 @@ impl Site {
         assert!(error.contains(expected), "{words}: {error}");
     }
 
+    /// The output of `trefoil status` with these options, asked of one node.
+    async fn status(&self, node: u16, options: &str) -> Result<String, String> {
+        self.run(format!("status --endpoint {} {options}", self.endpoint(node)).trim_end()).await
+    }
+
+    fn endpoint(&self, node: u16) -> String {
+        format!("127.0.0.1:{}", self.port + 10 * (node - 1))
+    }
+
+    async fn leader(&self, node: u16) -> Result<u16, String> {
+        let status: Json = self.status(node, "--json").await?.parse().unwrap();
+        status["metadata_leader"].as_u64().map(|leader| leader as u16).ok_or_else(|| "no leader".to_owned())
+    }
+
+    async fn reports(&self, node: u16, expected: &[&str]) {
+        until(&format!("the status contains {expected:?}"), async || {
+            let status = self.status(node, "").await?;
+            if expected.iter().all(|text| status.contains(text)) { Ok(()) } else { Err(status) }
+        })
+        .await;
+    }
+
     /// Waits until the event log has exactly these faults, each with its cause.
     async fn has_recorded(&self, expected: &[&str]) {
         until("the faults are in the event log", async || {
@@ -150,6 +172,82 @@ async fn each_fault_takes_effect_is_healed_and_is_recorded_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn partial_faults_take_effect_and_the_status_names_them() {
+    let mut site = Site::start(&["--chaos", "--vnodes", "8"]).await;
+    let victim = until("there is a leader", async || site.leader(1).await).await;
+    let healthy = victim % 3 + 1;
+    let third = healthy % 3 + 1;
+    let zone = ["a", "b", "c"][usize::from(healthy - 1)];
+    let client = Client::builder([site.endpoint(healthy)]).zone(zone).connect().await.unwrap();
+    let apply = async |schema: &str| {
+        for statement in trefoil::cql::parse(schema).unwrap() {
+            until("the schema is applied", async || client.apply(&statement).await).await;
+        }
+    };
+    apply("CREATE KEYSPACE IF NOT EXISTS k; CREATE TABLE IF NOT EXISTS k.t (id int PRIMARY KEY, v text);").await;
+    let write = async |bytes: usize, level: Consistency| {
+        // Compression can at best halve it.
+        let value: String = (0..bytes).map(|_| char::from(b'a' + rand::random::<u8>() % 16)).collect();
+        let started = Instant::now();
+        let insert = client.insert("k.t").key("id", 1).value("v", value.as_str());
+        insert.consistency(level).send().await.map(|_| started.elapsed())
+    };
+    let write_to_all =
+        async |bytes: usize| until("all replicas answer", async || write(bytes, Consistency::All).await).await;
+    let cause = async |fault: &str| site.chaos(&format!("{fault} --node {victim}")).await;
+    // Heals the victim and ends its probation, so that no step sees the alarm of the one before.
+    let restart = async || {
+        cause("kill --for 1ms").await;
+        write_to_all(1).await;
+    };
+
+    write_to_all(1).await;
+    for (fault, bytes) in [("throttle --mbit 1", 64_000), ("loss --percent 100", 1)] {
+        cause(fault).await;
+        assert!(write_to_all(bytes).await >= Duration::from_millis(200), "{fault}");
+        cause("heal").await;
+    }
+
+    // The restart of a peer gives the victim something to log.
+    cause("stall-log").await;
+    site.chaos(&format!("kill --node {third} --for 1ms")).await;
+    site.reports(healthy, &["ALARM log_stalled"]).await;
+    write_to_all(1).await;
+    cause("heal").await;
+
+    cause("block-inbound").await;
+    site.reports(healthy, &["ALARM node_impaired", "peer port"]).await;
+    until("another node leads", async || {
+        if site.leader(healthy).await? == victim { Err("the victim leads".to_owned()) } else { Ok(()) }
+    })
+    .await;
+    apply("CREATE TABLE IF NOT EXISTS k.u (id int PRIMARY KEY);").await;
+    restart().await;
+
+    cause("stall-large").await;
+    until("a quorum answers", async || write(8_000, Consistency::Quorum).await).await;
+    site.reports(healthy, &["MTU"]).await;
+    restart().await;
+
+    cause("stutter").await;
+    site.reports(healthy, &["is on probation"]).await;
+
+    site.refuses("chaos cut-pair --dir dev --node 1", "exactly two nodes").await;
+    site.chaos(&format!("cut-pair --node {victim},{third}")).await;
+    let nodes = cause("block-outbound").await;
+    let expected = json!(["outbound blocked", "stuttering", format!("cut from node {third}")]);
+    assert_eq!(nodes[usize::from(victim - 1)]["faults"], expected);
+    assert_eq!(column(&cause("kill --for 1ms").await, "faults"), json!([[], [], []]));
+
+    // Neither fault keeps the cluster from stopping.
+    cause("stall-log").await;
+    cause("stutter").await;
+    site.dev.stop().await;
+    let log = fs::read_to_string(site.directory.path().join(format!("dev/node-{victim}/node.log"))).unwrap();
+    assert!(log.contains("peer connection") && !log.contains('\0'), "{log}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn random_faults_follow_their_seed_and_are_healed_when_interrupted() {
     let site = Site::start(&["--vnodes", "8"]).await;
     let random = async |options: &str| site.run(&format!("chaos random --dir dev --for 50ms {options}")).await.unwrap();
@@ -190,6 +288,8 @@ async fn chaos_reaches_no_other_cluster() {
         ("chaos kill --dir dev --node 1,2", "there is no node 2; the cluster has node 1"),
         ("chaos kill --dir dev --zone a,b", "there is no zone \"b\"; the zones are local/a"),
         ("chaos cut --dir dev --node 1", "started with --chaos"),
+        ("chaos stall-log --dir dev --node 1", "started with --chaos"),
+        ("chaos throttle --dir dev --node 1 --mbit 0", "1..=1000"),
         ("chaos random --dir dev --faults delay", "started with --chaos"),
         ("chaos delay --dir dev --node 1 --by 11s", "from 1ms to 10s"),
     ] {

@@ -25,7 +25,7 @@ pub(super) struct Order {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "lowercase")]
+#[serde(rename_all = "snake_case")]
 pub(super) enum Verb {
     Status,
     Kill,
@@ -33,6 +33,16 @@ pub(super) enum Verb {
     /// Milliseconds in each direction.
     Delay(u16),
     Cut,
+    CutPair,
+    BlockInbound,
+    BlockOutbound,
+    StallLarge,
+    /// Mbit/s in each direction of each link.
+    Throttle(u16),
+    /// Percent of the packets.
+    Loss(u8),
+    Stutter,
+    StallLog,
     /// Ends the faults of the named nodes, or of all.
     Heal,
 }
@@ -57,6 +67,8 @@ pub(super) struct NodeView {
     pub reason: Option<String>,
     pub delay_ms: u16,
     pub cut: bool,
+    /// Its other faults, for people.
+    pub faults: Vec<String>,
 }
 
 #[derive(Debug, Clone, Copy, Serialize)]
@@ -124,6 +136,14 @@ impl Order {
             Verb::Pause => format!("chaos: paused {target}"),
             Verb::Delay(ms) => format!("chaos: delayed {target} by {ms} ms"),
             Verb::Cut => format!("chaos: cut off {target}"),
+            Verb::CutPair => format!("chaos: cut the link between {target}"),
+            Verb::BlockInbound => format!("chaos: blocked peer connections to {target}"),
+            Verb::BlockOutbound => format!("chaos: blocked peer connections from {target}"),
+            Verb::StallLarge => format!("chaos: stalled large messages of {target}"),
+            Verb::Throttle(mbit) => format!("chaos: throttled {target} to {mbit} Mbit/s"),
+            Verb::Loss(percent) => format!("chaos: started {percent}% packet loss on {target}"),
+            Verb::Stutter => format!("chaos: started repeated freezes of {target}"),
+            Verb::StallLog => format!("chaos: stalled the log of {target}"),
             Verb::Heal | Verb::Status => format!("chaos: healed {target}"),
         }
     }

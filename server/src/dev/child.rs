@@ -4,12 +4,15 @@ use std::fs::{self, OpenOptions};
 use std::future::Future;
 use std::path::Path;
 use std::process::Stdio;
+use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::AsyncWriteExt;
 use tokio::process::{self, ChildStdin, Command};
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, sleep_until};
 
+use super::log_relay::LogRelay;
 use super::shape::Place;
 use super::{DevError, Wan, io_error};
 use crate::runtime::erased::spawn;
@@ -31,6 +34,18 @@ const TAIL_LINES: usize = 10;
 /// Lines for the event log that wait for one node, at most. Further ones reach the log through the other nodes.
 pub(super) const NOTES_MAX: usize = 64;
 
+/// A stuttering node is frozen for this long, and then runs for as long.
+const STUTTER_PHASE: Duration = Duration::from_secs(4);
+
+/// What `trefoil chaos` can do to a process.
+pub(super) enum Action {
+    Kill,
+    Pause,
+    Stutter,
+    StallLog,
+    Heal,
+}
+
 /// A running node. Dropping it tells the node to stop, and resumes it if it is paused.
 pub(super) struct Child {
     /// Where it stands.
@@ -41,7 +56,7 @@ pub(super) struct Child {
     pub again: String,
     /// Lines for its standard input, which is closed with this channel.
     notes: mpsc::Sender<String>,
-    signals: mpsc::Sender<(Signal, oneshot::Sender<()>)>,
+    actions: mpsc::Sender<(Action, oneshot::Sender<()>)>,
 }
 
 impl Child {
@@ -50,10 +65,10 @@ impl Child {
         let _ = self.notes.try_send(line.to_owned());
     }
 
-    /// Sends a signal to the node, unless it has ended.
-    pub(super) async fn signal(&self, signal: Signal) {
+    /// Acts on the node, unless it has ended.
+    pub(super) async fn act(&self, action: Action) {
         let (sent, is_sent) = oneshot::channel();
-        if self.signals.send((signal, sent)).await.is_ok() {
+        if self.actions.send((action, sent)).await.is_ok() {
             let _ = is_sent.await;
         }
     }
@@ -81,6 +96,7 @@ pub(super) fn start(
     place: Place,
     wan: Option<&Wan>,
     join: Option<Join>,
+    relays_log: bool,
 ) -> Result<(Child, impl Future<Output = Ended> + use<>), DevError> {
     let own = VARIABLES.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
     let variables: Vec<(String, String)> =
@@ -88,6 +104,12 @@ pub(super) fn start(
     let log_file = place.log();
     let open = || OpenOptions::new().create(true).append(true).open(&log_file);
     let (log, log_too) = open().and_then(|log| Ok((open()?, log))).map_err(io_error("open", &log_file))?;
+    let (relay, stderr) = if relays_log {
+        let (relay, stderr) = LogRelay::new(log_too).map_err(io_error("relay the log to", &log_file))?;
+        (Some(relay), stderr)
+    } else {
+        (None, Stdio::from(log_too))
+    };
     let settings = place.settings();
     let mut command = Command::new(program);
     // These sections place a node in its cluster, so they must not come from the environment that all children share.
@@ -105,17 +127,17 @@ pub(super) fn start(
         .envs(variables.iter().cloned())
         .stdin(Stdio::piped())
         .stdout(log)
-        .stderr(log_too)
+        .stderr(stderr)
         .process_group(0)
         .spawn()
         .map_err(io_error("start", program))?;
     let variables: String = variables.iter().map(|(name, value)| format!("{name}={value} ")).collect();
     let again = format!("{variables}{} serve --config {}", quoted(program), quoted(&settings));
     let number = place.number;
-    let ((notes, lines), (signals, asked)) = (mpsc::channel(NOTES_MAX), mpsc::channel(1));
+    let ((notes, lines), (actions, asked)) = (mpsc::channel(NOTES_MAX), mpsc::channel(1));
     spawn(feed(child.stdin.take(), lines));
-    let started = Child { place, pid: child.id().unwrap_or(0), again, notes, signals };
-    Ok((started, supervise(number, child, asked)))
+    let started = Child { place, pid: child.id().unwrap_or(0), again, notes, actions };
+    Ok((started, supervise(number, child, relay, asked)))
 }
 
 async fn feed(mut input: Option<ChildStdin>, mut lines: mpsc::Receiver<String>) {
@@ -129,25 +151,57 @@ async fn feed(mut input: Option<ChildStdin>, mut lines: mpsc::Receiver<String>) 
 async fn supervise(
     number: u32,
     mut child: process::Child,
-    mut signals: mpsc::Receiver<(Signal, oneshot::Sender<()>)>,
+    mut relay: Option<LogRelay>,
+    mut actions: mpsc::Receiver<(Action, oneshot::Sender<()>)>,
 ) -> Ended {
     let send = |child: &process::Child, signal| {
         let pid = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?));
         // It cannot fail for a child that is not yet reaped.
         let _ = pid.map(|pid| kill_process(pid, signal));
     };
+
+    // While the node stutters: its next signal, which is sent at `due`.
+    let mut next_signal: Option<Signal> = None;
+    let mut due = Instant::now();
+    let mut is_stopping = false;
     let ended = loop {
-        tokio::select! {
+        let asked = tokio::select! {
             ended = child.wait() => break ended,
-            asked = signals.recv() => match asked {
-                Some((signal, _dropped_when_sent)) => send(&child, signal),
-                None => {
-                    send(&child, Signal::CONT);
-                    break child.wait().await;
-                }
-            },
+            asked = actions.recv(), if !is_stopping => asked,
+            Some(()) = async { relay.as_mut()?.copy().await } => continue,
+            () = sleep_until(due), if next_signal.is_some() => {
+                let signal = next_signal.unwrap_or(Signal::CONT);
+                send(&child, signal);
+                next_signal = Some(if signal == Signal::STOP { Signal::CONT } else { Signal::STOP });
+                due = Instant::now() + STUTTER_PHASE;
+                continue;
+            }
+        };
+
+        is_stopping = asked.is_none();
+        let (action, _dropped_when_done) = asked.unzip();
+        match action.unwrap_or(Action::Heal) {
+            Action::Kill => send(&child, Signal::KILL),
+            Action::Pause => {
+                next_signal = None;
+                send(&child, Signal::STOP);
+            }
+            Action::Stutter => {
+                next_signal = Some(Signal::STOP);
+                due = Instant::now();
+            }
+            Action::StallLog => relay.iter_mut().for_each(LogRelay::stall),
+            Action::Heal => {
+                next_signal = None;
+                relay.iter_mut().for_each(LogRelay::resume);
+                send(&child, Signal::CONT);
+            }
         }
     };
+
+    if let Some(relay) = relay {
+        relay.finish();
+    }
     match ended {
         Ok(status) => Ended { number, status: status.to_string(), clean: status.success() },
         Err(error) => Ended { number, status: error.to_string(), clean: false },

@@ -91,7 +91,7 @@ impl Cluster {
         let is_remote = self.children.first().is_some_and(|first| first.place.region != place.region);
         let region = if self.has_regions() || is_remote { format!("{}/", place.region) } else { String::new() };
         let wan = self.links.as_ref().map(|links| &*links.wan);
-        let (child, end) = child::start(&program(), place, wan, join)?;
+        let (child, end) = child::start(&program(), place, wan, join, self.has_proxies())?;
         say(&format!(
             "node {}: pid {}, zone {region}{}, endpoint {}, metrics {scheme}://{}/metrics, again: {}",
             child.place.number,

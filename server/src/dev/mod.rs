@@ -25,6 +25,7 @@ mod children;
 mod control;
 mod cql;
 mod demo;
+mod log_relay;
 mod next_steps;
 mod regions;
 mod shape;
@@ -116,7 +117,7 @@ pub struct ExtraOptions {
     /// Number of vnodes, a power of two. Fewer make ring changes cheaper. Fixed at the first start [default: 1024]
     #[arg(long, value_name = "N", value_parser = vnodes)]
     pub vnodes: Option<VnodeBits>,
-    /// Route all traffic between nodes through proxies, so that `trefoil chaos` can delay and cut it. Adds latency.
+    /// Relay the traffic between nodes, and their logs, so that `trefoil chaos` can disturb them. Adds latency.
     #[arg(long)]
     pub chaos: bool,
     /// Also stop when standard input closes. For programs that start a cluster as a child process.

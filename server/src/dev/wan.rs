@@ -15,8 +15,8 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -34,6 +34,18 @@ const IN_TRANSIT_BYTES_MAX: usize = 32 << 20;
 
 /// Bytes taken from a socket at once.
 const READ_BYTES: usize = 64 << 10;
+
+/// Bytes taken at once on a throttled link, so that they arrive steadily.
+const THROTTLED_READ_BYTES: usize = 8 << 10;
+
+/// Idle time that a throttled link may make up for, because timers fire late.
+const THROTTLE_BURST: Duration = Duration::from_millis(5);
+
+/// The payload of an emulated packet.
+const PACKET_BYTES: usize = 1_400;
+
+/// The delay after a lost packet: the minimum retransmission timeout of Linux.
+const RETRANSMISSION: Duration = Duration::from_millis(200);
 
 /// Pause after a failed `accept`, which usually means that no file descriptor is free.
 pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -58,17 +70,30 @@ struct Link {
 #[derive(Default)]
 struct Direction {
     delay: Duration,
-    /// Added by `trefoil chaos`.
-    extra_delay_ms: AtomicU64,
-    cuts: watch::Sender<Cuts>,
+    /// While throttled: when the bytes read so far have been transmitted.
+    busy_until: Mutex<Option<Instant>>,
+    faults: watch::Sender<Faults>,
     delivered_bytes: AtomicU64,
 }
 
 /// The two commands that cut links do not mend each other's cuts.
 #[derive(Default)]
-struct Cuts {
-    by_wan: bool,
-    by_chaos: bool,
+struct Faults {
+    is_cut_by_wan: bool,
+    chaos: LinkFault,
+}
+
+/// The faults of `trefoil chaos` from one node to another.
+#[derive(Clone, Copy, Default)]
+pub(super) struct LinkFault {
+    pub delay: Duration,
+    pub is_cut: bool,
+    /// Holds back both directions of the connections that the first node dials.
+    pub blocks_dialled: bool,
+    /// A connection stalls at the first read of more than [`PACKET_BYTES`].
+    pub stalls_large: bool,
+    pub mbit_per_s: Option<u16>,
+    pub loss_percent: u8,
 }
 
 /// Bytes in transit.
@@ -135,34 +160,32 @@ impl Wan {
 
     /// Whether any traffic from one region to another is held back.
     pub fn is_cut(&self, from: &str, to: &str) -> bool {
-        self.between(from, to).any(|direction| direction.cuts.borrow().by_wan)
+        self.between(from, to).any(|direction| direction.faults.borrow().is_cut_by_wan)
     }
 
     /// Cuts a region off from all others, in both directions.
     pub fn cut(&self, region: &str) {
         for link in self.links.values().filter(|link| (link.from_region == region) != (link.to_region == region)) {
-            link.direction.cuts.send_modify(|cuts| cuts.by_wan = true);
+            link.direction.faults.send_modify(|faults| faults.is_cut_by_wan = true);
         }
     }
 
     /// Holds back the traffic from one node to another. Panics unless they are in different regions.
     pub fn cut_one_way(&self, from: u32, to: u32) {
-        self.links[&(from, to)].direction.cuts.send_modify(|cuts| cuts.by_wan = true);
+        self.links[&(from, to)].direction.faults.send_modify(|faults| faults.is_cut_by_wan = true);
     }
 
     /// Ends all cuts.
     pub fn mend(&self) {
         for link in self.links.values() {
-            link.direction.cuts.send_modify(|cuts| cuts.by_wan = false);
+            link.direction.faults.send_modify(|faults| faults.is_cut_by_wan = false);
         }
     }
 
-    /// Sets the faults of `trefoil chaos`. `fault` returns a direction's extra delay, and whether it is cut.
-    pub(super) fn disturb(&self, fault: impl Fn(u32, u32) -> (Duration, bool)) {
+    /// Sets the faults of `trefoil chaos`.
+    pub(super) fn disturb(&self, fault: impl Fn(u32, u32) -> LinkFault) {
         for ((from, to), Link { direction, .. }) in &self.links {
-            let (delay, is_cut) = fault(*from, *to);
-            direction.extra_delay_ms.store(delay.as_millis() as u64, Ordering::Relaxed);
-            direction.cuts.send_modify(|cuts| cuts.by_chaos = is_cut);
+            direction.faults.send_modify(|faults| faults.chaos = fault(*from, *to));
         }
     }
 
@@ -182,9 +205,44 @@ impl Drop for Wan {
 }
 
 impl Direction {
-    async fn until_open(&self) {
+    fn fault(&self) -> LinkFault {
+        self.faults.borrow().chaos
+    }
+
+    async fn until(&self, condition: impl FnMut(&Faults) -> bool) {
         // Fails only without a sender, and `self` holds it.
-        let _ = self.cuts.subscribe().wait_for(|cuts| !cuts.by_wan && !cuts.by_chaos).await;
+        let _ = self.faults.subscribe().wait_for(condition).await;
+    }
+
+    /// Waits until `length` bytes may pass on a connection that was opened in the direction `dialled`.
+    async fn until_open(&self, dialled: &Direction, length: usize) {
+        dialled.until(|faults| !faults.chaos.blocks_dialled).await;
+        let is_large = length > PACKET_BYTES;
+        self.until(|faults| !(faults.is_cut_by_wan || faults.chaos.is_cut || (is_large && faults.chaos.stalls_large)))
+            .await;
+    }
+
+    /// Reserves bandwidth, which all connections share. Returns when `length` bytes will have been transmitted.
+    fn reserve(&self, length: usize, mbit_per_s: u16) -> Instant {
+        let mut busy_until = self.busy_until.lock().unwrap_or_else(PoisonError::into_inner);
+        let earliest = Instant::now() - THROTTLE_BURST;
+        let start = busy_until.unwrap_or(earliest).max(earliest);
+        let end = start + Duration::from_micros(8 * length as u64) / u32::from(mbit_per_s.max(1));
+        *busy_until = Some(end);
+        end
+    }
+}
+
+impl LinkFault {
+    fn read_bytes(self) -> usize {
+        if self.mbit_per_s.is_some() { THROTTLED_READ_BYTES } else { READ_BYTES }
+    }
+
+    /// The extra delay of `length` bytes, with a retransmission if one of their packets is lost.
+    fn draw_delay(self, length: usize) -> Duration {
+        let is_lost = self.loss_percent > 0
+            && (0..length.div_ceil(PACKET_BYTES)).any(|_| rand::random::<u32>() % 100 < u32::from(self.loss_percent));
+        if is_lost { self.delay + RETRANSMISSION } else { self.delay }
     }
 }
 
@@ -208,19 +266,29 @@ async fn relay(dialler: TcpStream, target: SocketAddr, forward: &Direction, back
     // The target never sees an attempt that was given up during a cut, so retries cannot pile up.
     tokio::select! {
         biased;
-        () = forward.until_open() => {}
+        () = forward.until_open(forward, 0) => {}
         () = &mut receive_requests => return Ok(()),
     }
     let target = TcpStream::connect(target).await?;
     target.set_nodelay(true)?;
     let (from_target, to_target) = target.into_split();
     let (responses, queued_responses) = mpsc::unbounded_channel();
-    tokio::join!(
-        receive_requests,
-        deliver(queued_requests, to_target, forward),
-        receive(from_target, responses, back),
-        deliver(queued_responses, to_dialler, back),
-    );
+    let delivered = async {
+        tokio::join!(
+            deliver(queued_requests, to_target, forward, forward),
+            deliver(queued_responses, to_dialler, back, forward),
+        );
+    };
+    // While large messages stall, nodes keep reconnecting. Connections that both have closed must not pile up.
+    let abandoned = async {
+        tokio::join!(receive_requests, receive(from_target, responses, back));
+        forward.until(|faults| faults.chaos.stalls_large).await;
+    };
+    tokio::select! {
+        biased;
+        () = abandoned => {}
+        () = delivered => {}
+    }
     Ok(())
 }
 
@@ -228,9 +296,13 @@ async fn relay(dialler: TcpStream, target: SocketAddr, forward: &Direction, back
 async fn receive(mut socket: OwnedReadHalf, queue: mpsc::UnboundedSender<Chunk>, direction: &Direction) {
     let room = Arc::new(Semaphore::new(IN_TRANSIT_BYTES_MAX));
     let mut buffer = vec![0; READ_BYTES];
-    while let Ok(length @ 1..) = socket.read(&mut buffer).await {
+    while let Ok(length @ 1..) = socket.read(&mut buffer[..direction.fault().read_bytes()]).await {
         let Ok(permit) = room.clone().acquire_many_owned(length as u32).await else { return };
-        let delay = direction.delay + Duration::from_millis(direction.extra_delay_ms.load(Ordering::Relaxed));
+        let fault = direction.fault();
+        if let Some(mbit_per_s) = fault.mbit_per_s {
+            tokio::time::sleep_until(direction.reserve(length, mbit_per_s)).await;
+        }
+        let delay = direction.delay + fault.draw_delay(length);
         if queue.send(Chunk { bytes: buffer[..length].to_vec(), due: Instant::now() + delay, _room: permit }).is_err() {
             return;
         }
@@ -238,17 +310,22 @@ async fn receive(mut socket: OwnedReadHalf, queue: mpsc::UnboundedSender<Chunk>,
 }
 
 /// Writes queued bytes when they are due. Dropping the socket passes the end of the stream on.
-async fn deliver(mut queue: mpsc::UnboundedReceiver<Chunk>, mut socket: OwnedWriteHalf, direction: &Direction) {
+async fn deliver(
+    mut queue: mpsc::UnboundedReceiver<Chunk>,
+    mut socket: OwnedWriteHalf,
+    direction: &Direction,
+    dialled: &Direction,
+) {
     while let Some(chunk) = queue.recv().await {
         // The timer rounds up to a millisecond, even for a time in the past.
         if chunk.due > Instant::now() {
             tokio::time::sleep_until(chunk.due).await;
         }
-        direction.until_open().await;
+        direction.until_open(dialled, chunk.bytes.len()).await;
         direction.delivered_bytes.fetch_add(chunk.bytes.len() as u64, Ordering::Relaxed);
         if socket.write_all(&chunk.bytes).await.is_err() {
             return;
         }
     }
-    direction.until_open().await;
+    direction.until_open(dialled, 0).await;
 }

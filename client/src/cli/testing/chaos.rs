@@ -1,4 +1,4 @@
-//! `trefoil chaos`: kills, pauses, delays and cuts off nodes and zones of a `trefoild dev` cluster.
+//! `trefoil chaos`: causes faults in the nodes, links and logs of a `trefoild dev` cluster.
 
 pub mod control;
 mod random;
@@ -24,8 +24,10 @@ const DELAY_MS_MAX: u16 = 10_000;
 /// Arguments of `trefoil chaos`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Works only on the `trefoild dev` cluster that runs in --dir on this machine. Delays and cuts need
-`trefoild dev --chaos`. Every fault is recorded in `trefoil events`. docs/load-testing.md has more.
+Works only on the `trefoild dev` cluster that runs in --dir on this machine. All faults but kill,
+pause and stutter need `trefoild dev --chaos`. Network faults are emulated by TCP proxies between the
+nodes, which hold bytes back: no packet is dropped, and client connections are not affected.
+Every fault is recorded in `trefoil events`. docs/load-testing.md has more.
 
 Examples:
   trefoil chaos status
@@ -47,6 +49,8 @@ enum ChaosCommand {
     Kill(Injection),
     /// Freeze nodes with SIGSTOP
     Pause(Injection),
+    /// Freeze nodes with SIGSTOP for 4 s of every 8
+    Stutter(Injection),
     /// Delay the traffic between these nodes and any other node
     Delay {
         /// The delay in each direction, from 1ms to 10s
@@ -57,6 +61,32 @@ enum ChaosCommand {
     },
     /// Cut nodes off from all other nodes. Clients still reach them
     Cut(Injection),
+    /// Cut two nodes from each other. Both still reach all other nodes
+    CutPair(Injection),
+    /// Emulate a blocked peer port: stall the connections, old and new, that other nodes open to these
+    BlockInbound(Injection),
+    /// Stall the connections, old and new, that these nodes open to other nodes
+    BlockOutbound(Injection),
+    /// Emulate a wrong MTU: stall each peer connection once it carries over 1,400 bytes at a time
+    StallLarge(Injection),
+    /// Limit the bandwidth between these nodes and each other node
+    Throttle {
+        /// Mbit/s in each direction, from 1 to 1000
+        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1_000))]
+        mbit: u16,
+        #[command(flatten)]
+        injection: Injection,
+    },
+    /// Emulate packet loss as retransmission stalls of 200 ms, without backoff or congestion control
+    Loss {
+        /// The chance of a stall for each packet of up to 1,400 bytes, from 1 to 100
+        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=100))]
+        percent: u8,
+        #[command(flatten)]
+        injection: Injection,
+    },
+    /// Stop reading the standard error of nodes and fill its buffer, so that the next write blocks
+    StallLog(Injection),
     /// End the faults of these nodes, or of all, and wait until they serve
     Heal(Target),
     /// Cause and heal one random fault after the other, each within one zone
@@ -83,7 +113,7 @@ struct Random {
     /// Mean length of a fault, and the pause between two faults
     #[arg(long = "for", value_name = "TIME", default_value = "5s", value_parser = duration)]
     length: Duration,
-    /// Kinds of faults, separated by commas [default: all that the cluster supports]
+    /// Kinds of faults, separated by commas [default: all of these that the cluster supports]
     #[arg(long, value_delimiter = ',')]
     faults: Vec<Fault>,
     /// Only print the faults
@@ -108,6 +138,14 @@ impl Chaos {
             ChaosCommand::Pause(injection) => injection.run(&cluster, Verb::Pause).await?,
             ChaosCommand::Delay { by, injection } => injection.run(&cluster, Verb::Delay(by)).await?,
             ChaosCommand::Cut(injection) => injection.run(&cluster, Verb::Cut).await?,
+            ChaosCommand::Stutter(injection) => injection.run(&cluster, Verb::Stutter).await?,
+            ChaosCommand::CutPair(injection) => injection.run(&cluster, Verb::CutPair).await?,
+            ChaosCommand::BlockInbound(injection) => injection.run(&cluster, Verb::BlockInbound).await?,
+            ChaosCommand::BlockOutbound(injection) => injection.run(&cluster, Verb::BlockOutbound).await?,
+            ChaosCommand::StallLarge(injection) => injection.run(&cluster, Verb::StallLarge).await?,
+            ChaosCommand::StallLog(injection) => injection.run(&cluster, Verb::StallLog).await?,
+            ChaosCommand::Throttle { mbit, injection } => injection.run(&cluster, Verb::Throttle(mbit)).await?,
+            ChaosCommand::Loss { percent, injection } => injection.run(&cluster, Verb::Loss(percent)).await?,
             ChaosCommand::Heal(target) => {
                 cluster.send(Verb::Heal, &target).await?;
                 cluster.until_serving(&target).await?
@@ -202,21 +240,20 @@ impl Random {
 
 /// A second fault could cost the quorum, and a restart would hide that a node has crashed.
 fn require_health(view: &View) -> Result<()> {
-    let is_faulty = |node: &&Node| !matches!(&*node.state, "up" | "unready") || node.cut || node.delay_ms > 0;
+    let is_faulty = |node: &&Node| !matches!(&*node.state, "up" | "unready") || !faults_text(node).is_empty();
     let Some(node) = view.nodes.iter().find(is_faulty) else { return Ok(()) };
-    let (number, condition) = (node.node, if node.state == "up" { links(node) } else { node.condition() });
+    let (number, condition) = (node.node, if node.state == "up" { faults_text(node) } else { node.condition() });
     Err(Error::Chaos(format!(
         "random faults need a healthy cluster, but node {number} is not ({condition}); run `trefoil chaos heal --node \
          {number}`"
     )))
 }
 
-fn links(node: &Node) -> String {
-    match (node.cut, node.delay_ms) {
-        (true, _) => "cut".to_owned(),
-        (false, 0) => "normal".to_owned(),
-        (false, ms) => format!("delayed by {ms} ms"),
-    }
+/// Empty if the node has no fault beside its state.
+fn faults_text(node: &Node) -> String {
+    let cut = node.cut.then(|| "cut".to_owned());
+    let delay = (node.delay_ms > 0).then(|| format!("delayed by {} ms", node.delay_ms));
+    cut.into_iter().chain(delay).chain(node.faults.iter().cloned()).collect::<Vec<_>>().join(", ")
 }
 
 fn show(view: &View, as_json: bool) -> Result<()> {
@@ -225,8 +262,8 @@ fn show(view: &View, as_json: bool) -> Result<()> {
     }
     let row = |node: &Node| {
         let pid = node.pid.map(|pid| pid.to_string()).unwrap_or_default();
-        vec![node.node.to_string(), node.zone_name(), pid, links(node), node.condition()]
+        vec![node.node.to_string(), node.zone_name(), pid, faults_text(node), node.condition()]
     };
-    let columns = [("node", Right), ("zone", Left), ("pid", Right), ("links", Left), ("state", Left)];
+    let columns = [("node", Right), ("zone", Left), ("pid", Right), ("faults", Left), ("state", Left)];
     output::line(&output::table(&columns, view.nodes.iter().map(row).collect()))
 }

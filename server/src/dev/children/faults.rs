@@ -1,19 +1,19 @@
 //! Carries out the commands of `trefoil chaos` on the children and their links, and records them in the event log.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use rustix::process::Signal;
 use tokio::time::timeout;
 
 use super::Cluster;
 use crate::api::http;
 use crate::clock;
 use crate::dev::chaos::{NodeView, Order, State, Verb, View};
-use crate::dev::child::{Child, NOTES_MAX};
+use crate::dev::child::{Action, Child, NOTES_MAX};
 use crate::dev::say;
 use crate::dev::shape::Place;
+use crate::dev::wan::LinkFault;
 use crate::serve::Note;
 
 /// A node that does not answer its health check in this time is not ready.
@@ -25,6 +25,8 @@ pub(super) struct Faults {
     nodes: BTreeMap<u32, Fault>,
     /// The number of cuts so far.
     cuts: u64,
+    /// The pairs of nodes that are cut from each other, in both orders.
+    pairs: BTreeSet<(u32, u32)>,
     /// The latest lines for the event log. A restarted node gets them too, in case all nodes were down.
     notes: VecDeque<String>,
 }
@@ -36,29 +38,83 @@ struct Fault {
     delay_ms: u16,
     /// The number of the cut that isolated the node, or 0. The nodes of one cut still reach each other.
     cut: u64,
+    blocks_inbound: bool,
+    blocks_outbound: bool,
+    stalls_large: bool,
+    mbit_per_s: Option<u16>,
+    loss_percent: u8,
+    stutters: bool,
+    stalls_log: bool,
 }
 
 impl Faults {
     fn of(&self, node: u32) -> Fault {
         self.nodes.get(&node).copied().unwrap_or_default()
     }
+
+    fn link(&self, from: u32, to: u32) -> LinkFault {
+        let sender = self.of(from);
+        let receiver = self.of(to);
+        LinkFault {
+            delay: Duration::from_millis(sender.delay_ms.max(receiver.delay_ms).into()),
+            is_cut: sender.cut != receiver.cut || self.pairs.contains(&(from, to)),
+            blocks_dialled: sender.blocks_outbound || receiver.blocks_inbound,
+            stalls_large: sender.stalls_large || receiver.stalls_large,
+            mbit_per_s: sender.mbit_per_s.into_iter().chain(receiver.mbit_per_s).min(),
+            loss_percent: sender.loss_percent.max(receiver.loss_percent),
+        }
+    }
+
+    /// Cuts or heals pairs. Returns the nodes whose pairs have changed.
+    fn change_pairs(&mut self, verb: Verb, selected: &[u32]) -> Result<Vec<u32>, String> {
+        let before = self.pairs.clone();
+        match (verb, selected) {
+            (Verb::CutPair, &[a, b]) => self.pairs.extend([(a, b), (b, a)]),
+            (Verb::CutPair, _) => return Err("cut-pair needs exactly two nodes, like --node 1,2".to_owned()),
+            (Verb::Heal, _) => self.pairs.retain(|(a, b)| !selected.contains(a) && !selected.contains(b)),
+            _ => {}
+        }
+        Ok(before.symmetric_difference(&self.pairs).map(|(node, _)| *node).collect())
+    }
+
+    /// The faults of a node that have no field of their own in [`NodeView`].
+    fn describe(&self, node: u32) -> Vec<String> {
+        let fault = self.of(node);
+        let own = [
+            fault.blocks_inbound.then(|| "inbound blocked".to_owned()),
+            fault.blocks_outbound.then(|| "outbound blocked".to_owned()),
+            fault.stalls_large.then(|| "large messages stalled".to_owned()),
+            fault.mbit_per_s.map(|mbit| format!("throttled to {mbit} Mbit/s")),
+            (fault.loss_percent > 0).then(|| format!("{}% loss", fault.loss_percent)),
+            fault.stutters.then(|| "stuttering".to_owned()),
+            fault.stalls_log.then(|| "log stalled".to_owned()),
+        ];
+        let pairs = self.pairs.iter().filter(|(from, _)| *from == node).map(|(_, to)| format!("cut from node {to}"));
+        own.into_iter().flatten().chain(pairs).collect()
+    }
 }
 
 impl Cluster {
     /// Carries out a command. If it fails on one node, it still applies to the others.
     pub(super) async fn obey(&mut self, order: &Order) -> Result<View, String> {
-        if matches!(order.verb, Verb::Delay(_) | Verb::Cut) && !self.has_proxies() {
-            return Err("links can be delayed and cut only if `trefoild dev` is started with --chaos".to_owned());
+        let needs_only_signals =
+            matches!(order.verb, Verb::Status | Verb::Kill | Verb::Pause | Verb::Stutter | Verb::Heal);
+        if !needs_only_signals && !self.has_proxies() {
+            return Err("links and logs can be disturbed only if `trefoild dev` is started with --chaos".to_owned());
         }
         let mut selected = order.select(&self.members())?;
         if order.verb == Verb::Heal && selected.is_empty() {
             selected.extend(self.faults.nodes.keys());
+            selected.extend(self.faults.pairs.iter().map(|(node, _)| *node));
+            selected.sort_unstable();
+            selected.dedup();
         }
+        let paired = self.faults.change_pairs(order.verb, &selected)?;
         self.faults.cuts += u64::from(order.verb == Verb::Cut);
         let (mut changed, mut failure) = (Vec::new(), None);
         for node in selected {
             match self.apply(order.verb, node).await {
-                Ok(has_changed) => changed.extend(has_changed.then_some(node)),
+                Ok(has_changed) => changed.extend((has_changed || paired.contains(&node)).then_some(node)),
                 Err(reason) => failure = failure.or(Some(reason)),
             }
         }
@@ -77,23 +133,36 @@ impl Cluster {
     async fn apply(&mut self, verb: Verb, node: u32) -> Result<bool, String> {
         let (before, child) = (self.faults.of(node), self.child(node));
         let after = match (verb, child) {
-            (Verb::Status, _) => before,
+            (Verb::Status | Verb::CutPair, _) => before,
             (Verb::Kill | Verb::Pause, None) if before.is_killed => before,
-            (Verb::Kill | Verb::Pause, None) => {
+            (Verb::Kill | Verb::Pause | Verb::Stutter | Verb::StallLog, None) => {
                 return Err(format!("node {node} has exited; `trefoil chaos heal --node {node}` starts it"));
             }
             (Verb::Kill, Some(child)) => {
-                child.signal(Signal::KILL).await;
-                Fault { is_killed: true, is_paused: false, ..before }
+                child.act(Action::Kill).await;
+                Fault { is_killed: true, is_paused: false, stutters: false, stalls_log: false, ..before }
             }
             (Verb::Pause, Some(child)) => {
-                child.signal(Signal::STOP).await;
-                Fault { is_paused: true, ..before }
+                child.act(Action::Pause).await;
+                Fault { is_paused: true, stutters: false, ..before }
             }
+            (Verb::Stutter, Some(child)) => {
+                child.act(Action::Stutter).await;
+                Fault { stutters: true, is_paused: false, ..before }
+            }
+            (Verb::StallLog, Some(child)) => {
+                child.act(Action::StallLog).await;
+                Fault { stalls_log: true, ..before }
+            }
+            (Verb::BlockInbound, _) => Fault { blocks_inbound: true, ..before },
+            (Verb::BlockOutbound, _) => Fault { blocks_outbound: true, ..before },
+            (Verb::StallLarge, _) => Fault { stalls_large: true, ..before },
+            (Verb::Throttle(mbit), _) => Fault { mbit_per_s: Some(mbit), ..before },
+            (Verb::Loss(loss_percent), _) => Fault { loss_percent, ..before },
             (Verb::Delay(delay_ms), _) => Fault { delay_ms, ..before },
             (Verb::Cut, _) => Fault { cut: self.faults.cuts, ..before },
             (Verb::Heal, Some(child)) => {
-                child.signal(Signal::CONT).await;
+                child.act(Action::Heal).await;
                 Fault::default()
             }
             (Verb::Heal, None) => {
@@ -124,18 +193,16 @@ impl Cluster {
         Ok(true)
     }
 
-    /// Ends all delays and cuts, so that the nodes can stop in order.
+    /// Ends all faults of links, so that the nodes can stop in order.
     pub(super) fn mend_links(&mut self) {
         self.faults.nodes.clear();
+        self.faults.pairs.clear();
         self.set_links();
     }
 
     fn set_links(&self) {
         let Some(links) = &self.links else { return };
-        links.wan.disturb(|from, to| {
-            let (from, to) = (self.faults.of(from), self.faults.of(to));
-            (Duration::from_millis(from.delay_ms.max(to.delay_ms).into()), from.cut != to.cut)
-        });
+        links.wan.disturb(|from, to| self.faults.link(from, to));
     }
 
     fn record(&mut self, text: String, cause: &str) {
@@ -170,7 +237,7 @@ impl Cluster {
         let (state, reason) = match pid {
             None if fault.is_killed => (State::Killed, None),
             None => (State::Exited, Some(format!("see {}", place.log().display()))),
-            Some(_) if fault.is_paused => (State::Paused, None),
+            Some(_) if fault.is_paused || fault.stutters => (State::Paused, None),
             Some(_) => {
                 match timeout(HEALTH_TIMEOUT, http::ask_health_on(&self.transport(), place.http_address())).await {
                     Ok(Ok((200, _))) => (State::Up, None),
@@ -182,7 +249,7 @@ impl Cluster {
         };
         let (node, region, zone) = (place.number, place.region.clone(), place.zone.clone());
         let (endpoint, delay_ms, cut) = (place.client_address(), fault.delay_ms, fault.cut != 0);
-        NodeView { node, region, zone, endpoint, pid, state, reason, delay_ms, cut }
+        NodeView { node, region, zone, endpoint, pid, state, reason, delay_ms, cut, faults: self.faults.describe(node) }
     }
 
     fn members(&self) -> Vec<&Place> {
@@ -193,7 +260,7 @@ impl Cluster {
         self.children.iter().find(|child| child.place.number == node)
     }
 
-    fn has_proxies(&self) -> bool {
+    pub(super) fn has_proxies(&self) -> bool {
         self.links.as_ref().is_some_and(|links| links.is_complete)
     }
 }

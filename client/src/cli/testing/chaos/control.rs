@@ -33,7 +33,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What a command does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "lowercase")]
+#[serde(rename_all = "snake_case")]
 pub enum Verb {
     Status,
     Kill,
@@ -41,6 +41,16 @@ pub enum Verb {
     /// Milliseconds in each direction.
     Delay(u16),
     Cut,
+    CutPair,
+    BlockInbound,
+    BlockOutbound,
+    StallLarge,
+    /// Mbit/s in each direction of each link.
+    Throttle(u16),
+    /// Percent of the packets.
+    Loss(u8),
+    Stutter,
+    StallLog,
     Heal,
 }
 
@@ -76,6 +86,9 @@ pub struct Node {
     pub reason: Option<String>,
     pub delay_ms: u16,
     pub cut: bool,
+    /// Its other faults, for people.
+    #[serde(default)]
+    pub faults: Vec<String>,
 }
 
 impl Node {

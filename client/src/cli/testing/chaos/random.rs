@@ -57,7 +57,7 @@ impl Round {
             Verb::Pause => ("pause", None),
             Verb::Delay(ms) => ("delay", Some(ms)),
             Verb::Cut => ("cut", None),
-            Verb::Status | Verb::Heal => unreachable!("a round has a fault"),
+            other => unreachable!("{other:?} is not a random fault"),
         }
     }
 
