@@ -1,11 +1,18 @@
-// A chart with one line per zone or node: its history, continued by live values.
+// A chart with one line per zone or node: its history, continued by live values, and marks for events.
 
-import { find } from "./dom.js";
+import { element, find } from "./dom.js";
 
 /** @typedef {{ time: number, values: Map<string, number | null> }} Sample */
+/** @typedef {{ time: number, text: string }} Mark */
 
 /** The shortest time that a chart spans, in seconds. */
 const SPAN_MIN_S = 60;
+
+/** Marks within so many pixels are drawn as one. */
+const MARK_WIDTH = 9;
+
+/** The most texts that one mark shows. */
+const MARK_TEXTS_MAX = 8;
 
 const HEIGHT = 170;
 const COLOURS = ["#3b82f6", "#14b8a6", "#f59e0b", "#a855f7", "#ec4899", "#84cc16", "#06b6d4", "#f97316", "#8b95a5"];
@@ -20,6 +27,9 @@ export class Chart {
   #history = [];
   /** @type {Sample[]} */
   #live = [];
+  /** @type {Mark[]} */
+  #marks = [];
+  #markLayer = element("div", "");
   /** The longest time that it spans, in seconds. */
   #span = 600;
   /** @type {string[]} */
@@ -60,6 +70,38 @@ export class Chart {
     this.#draw();
   }
 
+  /** @param {Mark[]} marks Ascending by time. */
+  setMarks(marks) {
+    this.#marks = marks;
+    this.#draw();
+  }
+
+  /** @param {uPlot} plot */
+  #drawMarks(plot) {
+    const { min, max } = plot.scales.x;
+    /** @type {{ left: number, texts: string[] }[]} */
+    const groups = [];
+    for (const { time, text } of this.#marks.filter((mark) => mark.time >= (min ?? 0) && mark.time <= (max ?? 0))) {
+      const left = Math.round(plot.valToPos(time, "x"));
+      const last = groups.at(-1);
+      if (last && left - last.left < MARK_WIDTH) {
+        last.texts.push(text);
+      } else {
+        groups.push({ left, texts: [text] });
+      }
+    }
+
+    // Elements are reused, so that an open tooltip outlasts a redraw.
+    const drawn = [...this.#markLayer.querySelectorAll("span")];
+    drawn.slice(groups.length).forEach((mark) => mark.remove());
+    groups.forEach(({ left, texts }, at) => {
+      const mark = drawn[at] ?? this.#markLayer.appendChild(element("span", "event-mark"));
+      const more = texts.length > MARK_TEXTS_MAX ? [`and ${texts.length - MARK_TEXTS_MAX} more`] : [];
+      mark.title = [...texts.slice(0, MARK_TEXTS_MAX), ...more].join("\n");
+      mark.style.left = `${left}px`;
+    });
+  }
+
   #draw() {
     const [past, present] = [this.#history, this.#live].map((samples) => [...(samples.at(-1)?.values.keys() ?? [])]);
     const names = [...new Set([...present, ...past])];
@@ -70,6 +112,7 @@ export class Chart {
       this.#plot?.destroy();
       this.#names = names;
       this.#plot = new uPlot(this.#options(), [], this.#parent);
+      this.#plot.over.append(this.#markLayer);
     }
     const end = this.#history.at(-1)?.time ?? 0;
     const samples = [...this.#history, ...this.#live.filter((sample) => sample.time > end)];
@@ -105,9 +148,10 @@ export class Chart {
       },
       axes: [
         { ...axis, size: 26, space: 90, values: (_plot, ticks) => ticks.map(clock) },
-        { ...axis, size: 56, values: (_plot, ticks) => ticks.map((tick) => this.#format(tick)) },
+        { ...axis, size: 64, values: (_plot, ticks) => ticks.map((tick) => this.#format(tick)) },
       ],
       series: [{}, ...lines],
+      hooks: { draw: [(plot) => this.#drawMarks(plot)] },
     };
   }
 }

@@ -72,7 +72,7 @@ export function table(headings, rows) {
 const TONES = [
   ["good", ["serving", "complete", "proven", "equal"]],
   ["busy", ["joining", "leaving", "running"]],
-  ["warn", ["catching up", "not answering", "paused", "not proven", "overdue"]],
+  ["warn", ["catching up", "not answering", "not heard", "on probation", "paused", "not proven", "overdue"]],
   ["bad", ["down", "lost", "failing", "failed", "differing", "different"]],
 ];
 

@@ -39,6 +39,14 @@ export function rate(value) {
   return value && value < 0.1 ? "<0.1" : count(value);
 }
 
+/**
+ * Three significant digits, so that the ticks of a small scale differ.
+ * @param {Maybe} value
+ */
+export function decimal(value) {
+  return value === null || value === undefined ? UNKNOWN : THREE_DIGITS.format(value);
+}
+
 /** @param {Maybe} fraction */
 export function percent(fraction) {
   return fraction === null || fraction === undefined ? UNKNOWN : `${Math.round(fraction * 100)}%`;

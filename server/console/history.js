@@ -16,6 +16,9 @@ const span = find("span", HTMLSelectElement);
 const charts = {
   throughput: new Chart("throughput", format.count),
   latency: new Chart("latency", format.latency),
+  errors: new Chart("errors", format.decimal),
+  cpu: new Chart("cpu", format.decimal),
+  memory: new Chart("memory", format.bytes),
   logSync: new Chart("log-sync", format.latency),
   diskRead: new Chart("disk-read", format.latency),
 };
@@ -61,6 +64,9 @@ function showHistory({ step_s: step, zones, nodes }) {
   const byZone = zones.map(({ zone, points }) => [zone, points]);
   charts.throughput.setHistory(samplesOf(byZone, "requests_per_s", step), seconds);
   charts.latency.setHistory(samplesOf(byZone, "p99_us", step), seconds);
+  charts.errors.setHistory(samplesOf(byZone, "errors_per_s", step), seconds);
+  charts.cpu.setHistory(samplesOf(worstNodes(nodes, "cpu_cores"), "cpu_cores", step), seconds);
+  charts.memory.setHistory(samplesOf(worstNodes(nodes, "resident_bytes"), "resident_bytes", step), seconds);
   charts.logSync.setHistory(samplesOf(worstNodes(nodes, "log_sync_max_us"), "log_sync_max_us", step), seconds);
   charts.diskRead.setHistory(samplesOf(worstNodes(nodes, "disk_read_mean_us"), "disk_read_mean_us", step), seconds);
   const silent = nodes.filter((node) => node.error !== "");
@@ -76,6 +82,14 @@ function showHistory({ step_s: step, zones, nodes }) {
 export function showLoads(time, zones) {
   charts.throughput.add(time, new Map(zones.map(({ name, load }) => [name, throughput(load)])));
   charts.latency.add(time, new Map(zones.map(({ name, load }) => [name, percentile(load, 0.99)])));
+  charts.errors.add(time, new Map(zones.map(({ name, load }) => [name, load?.errors ?? null])));
+}
+
+/** @param {ClusterEvent[]} events */
+export function markEvents(events) {
+  const ascending = events.toSorted((a, b) => a.at_us - b.at_us);
+  const marks = ascending.map(({ at_us: at, text }) => ({ time: at / 1e6, text: `${format.utc(at)} ${text}` }));
+  Object.values(charts).forEach((chart) => chart.setMarks(marks));
 }
 
 /** Fetches the history once per step while the charts are visible, and at once when the span changes. */

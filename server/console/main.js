@@ -7,8 +7,9 @@ import { clients } from "./clients.js";
 import { fill, find, notice } from "./dom.js";
 import { refreshSchema, startExplorer } from "./explorer.js";
 import * as format from "./format.js";
-import { followHistory, showLoads } from "./history.js";
+import { followHistory, markEvents, showLoads } from "./history.js";
 import { showBackups, showDrills, showEvents, showRepairs } from "./jobs.js";
+import { showLinks, withUnheardNodes } from "./links.js";
 import { rememberMembers } from "./members.js";
 import { showAlarms, showNodes, showSummary } from "./nodes.js";
 import { replicas } from "./replicas.js";
@@ -77,6 +78,7 @@ function showCluster(cluster, session) {
   showSummary(cluster, loads);
   showRing(cluster, loads);
   showNodes(cluster, loads);
+  showLinks(cluster.links);
   const zones = grouped(cluster.nodes, "region").flatMap(([region, members]) =>
     grouped(members, "zone").map(([zone, nodes]) => ({ name: `${region}/${zone}`, load: total(nodes, loads) })),
   );
@@ -95,7 +97,7 @@ function viewer({ role }) {
 async function followCluster(session) {
   for (let isFirst = true; ; isFirst = false) {
     try {
-      showCluster(await view("cluster"), session);
+      showCluster(withUnheardNodes(await view("cluster")), session);
       showConnection(null);
     } catch (error) {
       showConnection(overview.hidden ? null : messageOf(error));
@@ -181,5 +183,8 @@ if (session.may_monitor) {
   void followPanel("backups", showBackups);
   void followPanel("drills", showDrills);
   void followPanel("repairs", showRepairs);
-  void followPanel("events", showEvents);
+  void followPanel("events", (events) => {
+    showEvents(events);
+    markEvents(events);
+  });
 }

@@ -3,6 +3,7 @@
 import { percentile, throughput, total } from "./activity.js";
 import { badge, element, fill, gauge, muted, notice, table } from "./dom.js";
 import * as format from "./format.js";
+import { linkNotices } from "./links.js";
 
 /** @import { Load, Loads } from "./activity.js" */
 
@@ -21,9 +22,10 @@ function tile(name, value, isBad = false) {
 export function showSummary({ nodes }, loads) {
   const load = total(nodes, loads);
   const up = nodes.filter((node) => node.report).length;
+  const isPartial = nodes.some((node) => node.state === "not heard");
   fill(
     "summary",
-    tile("Nodes up", `${up} of ${nodes.length}`, up < nodes.length),
+    tile(isPartial ? "Nodes heard" : "Nodes up", `${up} of ${nodes.length}`, up < nodes.length),
     tile("Reads per second", format.count(load?.reads)),
     tile("Writes per second", format.count(load?.writes)),
     tile("Errors per second", format.count(load?.errors), Boolean(load?.errors)),
@@ -36,7 +38,8 @@ export function showSummary({ nodes }, loads) {
  * Shows each alarm once, with all the nodes that raise it.
  * @param {Cluster} cluster
  */
-export function showAlarms({ nodes, leader }) {
+export function showAlarms(cluster) {
+  const { nodes, leader, cut_off: isCutOff } = cluster;
   /** @type {Map<string, { name: string, message: string, ids: number[] }>} */
   const alarms = new Map();
   for (const node of nodes) {
@@ -49,10 +52,10 @@ export function showAlarms({ nodes, leader }) {
     const where = ` on ${ids.length > 1 ? "nodes" : "node"} ${ids.join(", ")}: `;
     return notice("bad", element("strong", "", name), where, message);
   });
-  if (leader === 0) {
+  if (leader === 0 && !isCutOff) {
     notices.push(notice("warn", "The metadata log has no known leader: the schema and the ring cannot change."));
   }
-  fill("alarms", ...notices);
+  fill("alarms", ...linkNotices(cluster), ...notices);
 }
 
 /** @param {Resources | null} report */
@@ -94,6 +97,7 @@ export function showNodes({ nodes }, loads) {
     ["Requests/s", (_node, load) => format.count(throughput(load))],
     ["p99", (_node, load) => format.latency(percentile(load, 0.99))],
     ["CPU, of one core", (_node, load) => format.percent(load?.cores)],
+    ["Memory", (node) => format.bytes(node.activity?.resident_bytes || null)],
     ["Cache hits", (_node, load) => hitRate(load)],
     ["Data", (node) => format.bytes(node.report?.data_bytes)],
     ["Disk", (node) => disk(node.report)],

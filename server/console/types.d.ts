@@ -15,6 +15,40 @@ interface Cluster {
   plan: Plan | null;
   vnodes_to_rebuild: number;
   waiting: string | null;
+  /** Whether the serving node hears no majority. */
+  cut_off: boolean;
+  links: Links;
+}
+
+interface Links {
+  /** The nodes, or the zones of a large cluster. */
+  groups: string[];
+  /** By the observer's group, then by the peer's. */
+  matrix: LinkSum[][];
+  peers: PeerLinks[];
+}
+
+/** Directed links whose observers have reported. See PeerView in cluster.proto. */
+interface LinkSum {
+  links: number;
+  heard: number;
+  /** The longest among those that are heard. */
+  round_trip_us: number | null;
+  reconnects: number;
+}
+
+/** What the other nodes report of one node. */
+interface PeerLinks {
+  node: number;
+  sum: LinkSum;
+  unheard: LinkFinding;
+  probation: LinkFinding;
+}
+
+/** The nodes that report a fault, and the cause that the first of them gives. */
+interface LinkFinding {
+  by: number[];
+  cause: string;
 }
 
 /** A ring plan, with the number of vnodes in each phase. */
@@ -66,6 +100,8 @@ interface Activity {
   cache_misses: number;
   compactions_running: number;
   compaction_backlog_bytes: number;
+  /** 0 if unknown. */
+  resident_bytes: number;
 }
 
 /** `history?span_s=`. See HistoryResponse in history.proto. */
@@ -87,6 +123,9 @@ interface NodeHistory {
 interface HistorySeries {
   at_us: number[];
   requests_per_s: number[];
+  errors_per_s: number[];
+  cpu_cores: number[];
+  resident_bytes: (number | null)[];
   p99_us: (number | null)[];
   log_sync_max_us: number[];
   disk_read_mean_us: (number | null)[];

@@ -54,6 +54,7 @@ def the_overview_follows_the_cluster(browser, cluster):
         expect(page.locator("#repairs table").last).to_contain_text(re.compile(r"demo\.flights2\S+Z"))
         expect(page.locator("#events")).to_contain_text("node 1 started")
         expect(page.locator("#nodes tbody tr").nth(1)).to_contain_text(re.compile(r"\d+%.*iB free"))
+        expect(page.locator("#links tbody tr").first).to_contain_text(re.compile(r"node 1–[\d.]+\s[µm]?s"))
 
         def has_load():
             cluster.trefoil("cql", "SELECT * FROM demo.flights LIMIT 1")
@@ -73,6 +74,9 @@ def the_overview_follows_the_cluster(browser, cluster):
         cluster.kill(3)
         expect(page.locator("#ring .member", has_text="Node 3")).to_contain_text("down")
         expect(page.locator("#summary")).to_contain_text("3 of 4")
+        expect(page.locator("#links tbody tr").first.locator("td").nth(3)).to_contain_text("not heard")
+        expect(page.locator("#link-faults")).to_contain_text(re.compile(r"3\s\S+0 of 3nodes 1"))
+        expect(page.locator("#alarms")).not_to_contain_text("cut-off node")
 
 
 # Records the times and the lines of each chart, by the ID of its element.
@@ -101,6 +105,10 @@ def the_charts_start_full_and_keep_a_dead_node(browser, cluster):
         expect(page.locator("#history-note")).to_contain_text("No answer from node 3")
         times, *zones = page.evaluate("window.plots.throughput.data")
         assert times[0] * 1e6 <= dead["points"][0]["at_us"] and any(rate for zone in zones for rate in zone)
+        expect(page.locator("#errors .u-legend")).to_contain_text(re.compile(r"local/\w\s*\d"))
+        for chart, least in [("cpu", 0), ("memory", 1 << 20)]:
+            assert page.evaluate(f"Math.max(...window.plots.{chart}.data[3])") > least, chart
+        expect(page.locator("#errors .event-mark").first).to_have_attribute("title", re.compile(r"2\S+Z \w"))
         with page.expect_response(lambda response: response.url.endswith("history?span_s=21600")) as answer:
             page.get_by_label("Charts show the last").select_option("6 hours")
         assert answer.value.json()["step_s"] == 60
@@ -133,6 +141,31 @@ def every_string_of_the_overview_stays_text(browser, cluster):
         page.reload()
         for panel in "cluster-name alarms moves ring throughput latency nodes backups drills repairs events".split():
             expect(page.locator(f"#{panel}")).to_contain_text(HOSTILE)
+        for panel in ["errors", "links", "link-faults"]:
+            expect(page.locator(f"#{panel}")).to_contain_text(HOSTILE)
+        assert HOSTILE in page.locator("#errors .event-mark").first.get_attribute("title")
+        page.unroute_all(behavior="ignoreErrors")
+
+
+def probation_leads_among_288_nodes(browser, cluster):
+    def peer(node):
+        probation = {"by": list(range(1, 200)) if node == 200 else [], "cause": HOSTILE}
+        total = {"links": 287, "heard": 286, "round_trip_us": 500, "reconnects": node}
+        return {"node": node, "sum": total, "unheard": {"by": [1], "cause": "silent"}, "probation": probation}
+
+    def enlarge(route):
+        cell = {"links": 82656, "heard": 82369, "round_trip_us": 500, "reconnects": 7}
+        links = {"groups": ["eu/a"], "matrix": [[cell]], "peers": [peer(node) for node in range(2, 289)]}
+        route.fulfill(json=route.fetch().json() | {"links": links})
+
+    with console(browser, address(cluster)) as page:
+        page.route("**/console/api/cluster", enlarge)
+        page.reload()
+        expect(page.locator("#alarms p", has_text="Node 200 is on probation with nodes 1–199")).to_contain_text(HOSTILE)
+        expect(page.locator("#links")).to_contain_text("500 µs287 of 82,656 not heard7 reconnects")
+        expect(page.locator("#link-faults tbody tr").first).to_contain_text(HOSTILE)
+        # In this answer, other nodes hear the dead node.
+        expect(page.locator("#ring .member", has_text="Node 3")).to_contain_text("not heard")
         page.unroute_all(behavior="ignoreErrors")
 
 
@@ -191,6 +224,14 @@ def a_lost_node_dims_the_page(browser, cluster):
         expect(page.locator("#cluster")).to_have_class("stale")
 
 
+def a_cut_off_node_calls_no_other_down(browser, cluster):
+    """Nodes 2 and 3 are dead, which node 1 cannot distinguish from a partition."""
+    with console(browser, address(cluster)) as page:
+        expect(page.locator("#alarms .notice").first).to_contain_text("one cut-off node: node 1 hears no majority")
+        expect(page.locator("#ring .badge", has_text="not heard")).to_have_count(2)
+        expect(page.locator("#summary")).to_contain_text("Nodes heard")
+
+
 def a_reader_sees_only_its_table(browser, cluster):
     admin, password = ["--tls-dir", cluster.directory / "dev/certs/admin"], "correct horse stäple"
     cluster.trefoil(*admin, "cql", "CREATE TABLE demo.secret (k int PRIMARY KEY)")
@@ -218,7 +259,9 @@ TESTS = {
         the_charts_start_full_and_keep_a_dead_node,
         the_slowest_nodes_are_drawn_with_their_gaps,
         every_string_of_the_overview_stays_text,
+        probation_leads_among_288_nodes,
         a_lost_node_dims_the_page,
+        a_cut_off_node_calls_no_other_down,
     ],
     ("--tls", "--zones", "1"): [a_reader_sees_only_its_table],
 }

@@ -141,6 +141,7 @@ fn point(at_us: i64, samples: &[&v1::HistorySample]) -> v1::HistoryPoint {
         log_queue: sum.log_queue,
         compaction_backlog_bytes: sum.compaction_backlog_bytes,
         hint_bytes: sum.hint_bytes,
+        resident_bytes: (sum.resident_bytes > 0).then_some(sum.resident_bytes),
     }
 }
 

@@ -88,6 +88,7 @@ impl History {
             log_queue: replica.queued_writes() as u64,
             compaction_backlog_bytes: now.compaction_backlog_bytes,
             hint_bytes: hints.values().map(|target| target.pending_bytes).sum(),
+            resident_bytes: now.resident_bytes,
         }
     }
 

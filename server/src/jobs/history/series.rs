@@ -102,6 +102,7 @@ pub(crate) fn add(sum: &mut HistorySample, other: &HistorySample) {
     sum.log_queue = sum.log_queue.max(other.log_queue);
     sum.compaction_backlog_bytes = sum.compaction_backlog_bytes.max(other.compaction_backlog_bytes);
     sum.hint_bytes = sum.hint_bytes.max(other.hint_bytes);
+    sum.resident_bytes = sum.resident_bytes.max(other.resident_bytes);
 }
 
 #[cfg(test)]

@@ -6,13 +6,14 @@ use serde_json::{Value, json};
 use tonic::Status;
 use trefoil_proto::v1::{self, Membership};
 
-use super::label;
+use super::{label, links};
 use crate::admin::Admin;
 use crate::clock;
 
 pub(super) async fn status(admin: Arc<Admin>) -> Result<Value, Status> {
     let status = admin.status(v1::StatusRequest::default()).await?;
     let nodes: Vec<Value> = status.nodes.iter().filter_map(|member| node(&status, member)).collect();
+    let is_cut_off = links::is_cut_off(&status);
     let ring = status.ring.unwrap_or_default();
     let plan = ring.running.map(|plan| {
         json!({
@@ -25,6 +26,7 @@ pub(super) async fn status(admin: Arc<Admin>) -> Result<Value, Status> {
         "name": status.cluster_name, "answered_by": status.answered_by, "leader": status.metadata_leader,
         "now_us": clock::wall_us(), "nodes": nodes, "plan": plan, "vnodes_to_rebuild": ring.vnodes_to_rebuild,
         "waiting": ring.waiting.map(|waiting| waiting.reason),
+        "cut_off": is_cut_off, "links": links::describe(&status.nodes),
     }))
 }
 
@@ -33,21 +35,22 @@ fn node(status: &v1::StatusResponse, member: &v1::NodeStatus) -> Option<Value> {
     let membership = status.membership.get(&node.id).and_then(|number| Membership::try_from(*number).ok());
     Some(json!({
         "id": node.id, "region": node.region, "zone": node.zone, "address": node.client_address,
-        "state": state(node.alive, membership.unwrap_or(Membership::Serving), report), "vnodes": member.vnodes,
+        "state": state(node, membership.unwrap_or(Membership::Serving), report), "vnodes": member.vnodes,
         "alarms": report.map(alarms).unwrap_or_default(), "report": report.map(resources),
         "activity": report.and_then(|report| report.activity.as_ref()).map(activity),
     }))
 }
 
 /// The node's state for people. A fault takes precedence over its part in the ring.
-fn state(is_alive: bool, membership: Membership, report: Option<&v1::NodeReport>) -> String {
+fn state(node: &v1::Node, membership: Membership, report: Option<&v1::NodeReport>) -> String {
     match (membership, report) {
         (Membership::Down, _) => "lost".to_owned(),
-        _ if !is_alive => "down".to_owned(),
-        (_, None) => "not answering".to_owned(),
+        _ if !node.alive => "down".to_owned(),
+        (_, None) if !node.on_probation => "not answering".to_owned(),
         (_, Some(report)) if !report.log_failure.is_empty() || !report.storage_failure.is_empty() => {
             "failing".to_owned()
         }
+        _ if node.on_probation => "on probation".to_owned(),
         (Membership::Serving, Some(report)) if report.catching_up.is_some() => "catching up".to_owned(),
         _ => label(membership.as_str_name(), "MEMBERSHIP_"),
     }
@@ -92,6 +95,6 @@ fn activity(activity: &v1::NodeActivity) -> Value {
         "errors": activity.errors, "latency_bounds_us": activity.latency_bounds_us,
         "latency_counts": activity.latency_counts, "cache_hits": activity.cache_hits,
         "cache_misses": activity.cache_misses, "compactions_running": activity.compactions_running,
-        "compaction_backlog_bytes": activity.compaction_backlog_bytes,
+        "compaction_backlog_bytes": activity.compaction_backlog_bytes, "resident_bytes": activity.resident_bytes,
     })
 }

@@ -29,6 +29,7 @@ const FILES: &[(&str, &str)] = &[
     embed!("server/console", "format.js"),
     embed!("server/console", "history.js"),
     embed!("server/console", "jobs.js"),
+    embed!("server/console", "links.js"),
     embed!("server/console", "listing.js"),
     embed!("server/console", "main.js"),
     embed!("server/console", "members.js"),

@@ -12,6 +12,7 @@ mod certificates;
 mod cluster;
 mod files;
 mod jobs;
+mod links;
 mod origin;
 mod settings;
 mod statements;

@@ -43,6 +43,9 @@ fn series(points: &[v1::HistoryPoint]) -> Value {
     json!({
         "at_us": column(|it| json!(it.at_us)),
         "requests_per_s": column(|it| json!(it.reads_per_s + it.writes_per_s)),
+        "errors_per_s": column(|it| json!(it.errors_per_s)),
+        "cpu_cores": column(|it| json!(it.cpu_cores)),
+        "resident_bytes": column(|it| json!(it.resident_bytes)),
         "p99_us": column(|it| json!(it.p99_us)),
         "log_sync_max_us": column(|it| json!(it.log_sync_max_us)),
         "disk_read_mean_us": column(|it| json!(it.disk_read_mean_us)),
