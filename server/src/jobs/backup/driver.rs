@@ -8,6 +8,7 @@
 //! ```
 
 mod sharing;
+mod waiting;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -187,15 +188,8 @@ impl Job {
     async fn advance(&mut self, intent: &Intent) -> Result<Step, StepError> {
         self.ask_nodes(intent).await;
         let patience = self.context.archive.settings.absent_after;
-        let unsettled = self.nodes.iter().filter(|(_, seen)| !seen.is_settled(patience));
-        if let Some((node, seen)) = unsettled.min_by_key(|(_, seen)| seen.is_away()) {
-            return Ok(Step::Waits(match seen.silent_since {
-                Some(_) => format!(
-                    "waiting for node {}, which does not answer; it is left out after backup.absent_after_s",
-                    node.0
-                ),
-                None => format!("waiting for node {} to upload its snapshot", node.0),
-            }));
+        if let Some((node, _)) = self.nodes.iter().find(|(_, seen)| !seen.is_settled(patience)) {
+            return Ok(Step::Waits(waiting::reason(&self.nodes, patience, *node, "upload its snapshot")));
         }
         self.read_parts().await?;
         let Some(earliest) = earliest_cut(self.parts.values().map(|read| &read.part)) else {
@@ -214,10 +208,8 @@ impl Job {
                     gaps.insert(node, late.to_string());
                 }
                 Err(_) => {
-                    return Ok(Step::Waits(format!(
-                        "waiting for node {} to archive its commit log up to the cut",
-                        node.0
-                    )));
+                    let task = "archive its commit log up to the cut";
+                    return Ok(Step::Waits(waiting::reason(&self.nodes, patience, node, task)));
                 }
             }
         }
