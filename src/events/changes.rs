@@ -5,7 +5,10 @@ use std::collections::BTreeSet;
 use uuid::Uuid;
 
 use super::{Event, Topic, removal};
-use crate::metadata::{ClusterState, Epoch, Level, Plan, PlanOutcome, RepairJob, RepairState, RewindPhase};
+use crate::metadata::{
+    ClusterState, Epoch, Level, Plan, PlanOutcome, RepairJob, RepairMode, RepairScope, RepairSpec, RepairState,
+    RewindPhase,
+};
 use crate::model::{NodeId, Stamp};
 use crate::ring::NodeState;
 
@@ -122,26 +125,48 @@ fn plans(before: &ClusterState, after: &ClusterState, found: &mut Vec<Change>) {
 }
 
 fn repairs(before: &ClusterState, after: &ClusterState, found: &mut Vec<Change>) {
-    for RepairJob { id, scheduled, state, end, .. } in after.repair_jobs() {
+    for RepairJob { id, spec, scheduled, state, end, .. } in after.repair_jobs() {
         let mut add = |what: &str, cause: String| found.push((Topic::Repair, format!("repair job {id} {what}"), cause));
         let (was, command) = (before.repair_job(*id).map(|job| job.state), || "a command".to_owned());
         if was.is_none() {
             add("started", if *scheduled { "the repair schedule".to_owned() } else { command() });
         }
         let counts = end.as_ref().map(|(_, summary)| summary.counts).unwrap_or_default();
-        let result =
-            || format!("{} compared, {} differing, {} healed", counts.compared, counts.differing, counts.healed);
+        let result = || match spec.mode {
+            RepairMode::Reconcile => "it checked mutation IDs, and compared no rows".to_owned(),
+            RepairMode::Audit => {
+                format!("{} compared, {} differing, {} healed", counts.compared, counts.differing, counts.healed)
+            }
+        };
         let is_partial = end.as_ref().is_some_and(|(_, summary)| after.deferred_vnodes(summary) > 0);
         match state {
             _ if *state == was.unwrap_or(RepairState::Active) => {}
             RepairState::Active => add("resumed", command()),
             RepairState::Paused => add("paused", command()),
             RepairState::Cancelled => add("was cancelled", command()),
-            RepairState::Proven if is_partial => add("proved the vnodes that fit into its window", result()),
-            RepairState::Proven => add("proved all copies equal", result()),
+            RepairState::Proven => add(&proof(spec, is_partial), result()),
             RepairState::Differing => add("found differences", result()),
             RepairState::NotProven => add("ended without a proof", result()),
         }
+    }
+}
+
+/// What a successful repair job has proven. `is_partial` means that it deferred some vnodes.
+fn proof(spec: &RepairSpec, is_partial: bool) -> String {
+    let tables = match &spec.scope {
+        RepairScope::All => String::new(),
+        RepairScope::Keyspace { keyspace } => format!(" of keyspace {keyspace}"),
+        RepairScope::Table { keyspace, table } => format!(" of table {keyspace}.{table}"),
+    };
+    let regions = spec.regions.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
+    let place = if regions.is_empty() { String::new() } else { format!(" in {regions}") };
+    let copies = format!("all copies{tables}{place}");
+    let others = if regions.is_empty() { "" } else { "; no other region was checked" };
+
+    match spec.mode {
+        RepairMode::Reconcile => format!("proved that {copies} received the same writes{others}"),
+        RepairMode::Audit if is_partial => format!("proved the vnodes{tables} that fit into its window{place}{others}"),
+        RepairMode::Audit => format!("proved {copies} equal{others}"),
     }
 }
 
@@ -231,4 +256,29 @@ fn name(plan: &Plan) -> String {
 
 fn list(nodes: impl IntoIterator<Item = NodeId>) -> String {
     nodes.into_iter().map(|node| node.0.to_string()).collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_repair_event_claims_only_what_its_job_checked() {
+        let mut spec = RepairSpec {
+            scope: RepairScope::All,
+            regions: BTreeSet::new(),
+            mode: RepairMode::Audit,
+            dry_run: false,
+            give_up_after_s: 1,
+        };
+        assert_eq!(proof(&spec, false), "proved all copies equal");
+        assert_eq!(proof(&spec, true), "proved the vnodes that fit into its window");
+
+        let reconcile = RepairSpec { mode: RepairMode::Reconcile, ..spec.clone() };
+        assert_eq!(proof(&reconcile, false), "proved that all copies received the same writes");
+
+        spec.scope = RepairScope::Keyspace { keyspace: "app".to_owned() };
+        spec.regions.insert("us".to_owned());
+        assert_eq!(proof(&spec, false), "proved all copies of keyspace app in us equal; no other region was checked");
+    }
 }

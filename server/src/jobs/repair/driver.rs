@@ -91,7 +91,7 @@ async fn propose(cluster: Arc<Cluster>, entry: Entry) {
             if is_equal && deferred > 0 {
                 tracing::info!(job, compared = rows.compared, deferred, "the nightly audit has ended at its window");
             } else if is_equal {
-                tracing::info!(job, compared = rows.compared, "a repair job has proven all replicas equal");
+                tracing::info!(job, compared = rows.compared, "a repair job found no differences in what it checked");
             } else {
                 let (differing, healed) = (rows.differing, rows.healed);
                 let text = "a repair job has ended with differences or unchecked vnodes; see `trefoil repair status`";
