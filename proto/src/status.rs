@@ -72,8 +72,9 @@ impl Error {
     pub fn unavailable(detail: UnavailableDetail) -> Error {
         let UnavailableDetail { required, alive, .. } = detail;
         let level = level_name(detail.consistency());
+        let place = short_region(detail.consistency());
         let verb = if alive == 1 { "is" } else { "are" };
-        let message = format!("{level} needs {}, but {alive} {verb} alive", replicas(required));
+        let message = format!("{level} needs {}, but {alive} {verb} alive{place}", replicas(required));
         Error::with(Code::Unavailable, message, Outcome::NotApplied, Kind::Unavailable(detail))
     }
 
@@ -81,7 +82,12 @@ impl Error {
     pub fn timeout(detail: TimeoutDetail, outcome: Outcome) -> Error {
         let TimeoutDetail { required, received, .. } = detail;
         let level = level_name(detail.consistency());
-        let message = format!("timed out: {level} needs {}, but {received} responded in time", replicas(required));
+        let place = short_region(detail.consistency());
+        let message = if received < required {
+            format!("timed out: {level} needs {}, but {received}{place} completed the request", replicas(required))
+        } else {
+            format!("timed out: enough replicas responded for {level}, but the request needed a further response")
+        };
         Error::with(Code::DeadlineExceeded, message, outcome, Kind::Timeout(detail))
     }
 
@@ -140,6 +146,11 @@ impl Error {
 /// The name that users know a level by: "QUORUM", not "CONSISTENCY_QUORUM".
 fn level_name(level: Consistency) -> &'static str {
     level.as_str_name().trim_start_matches("CONSISTENCY_")
+}
+
+/// The counts of EACH_QUORUM are those of one region.
+fn short_region(level: Consistency) -> &'static str {
+    if level == Consistency::EachQuorum { " in one of the regions" } else { "" }
 }
 
 /// "1 replica", "2 replicas".

@@ -83,6 +83,8 @@ pub struct Requirement {
 struct Group {
     members: ReplicaMask,
     needed: u32,
+    /// Whether the request needs it in addition to its level.
+    is_extra: bool,
 }
 
 impl Requirement {
@@ -110,16 +112,16 @@ impl Requirement {
         requirement
     }
 
-    /// The demand of both.
+    /// The demand of both. Errors report the counts of `self`.
     pub(crate) fn and(mut self, other: Requirement) -> Requirement {
-        self.more.extend(other.groups());
+        self.more.extend(other.groups().map(|group| Group { is_extra: true, ..*group }));
         self.replicas |= other.replicas;
         self
     }
 
     /// The same, and `needed` of `members`. These are chosen first, so that they also serve the level.
     pub(crate) fn including(mut self, members: ReplicaMask, needed: u32) -> Requirement {
-        self.more.push(std::mem::replace(&mut self.first, Group { members, needed }));
+        self.more.push(std::mem::replace(&mut self.first, Group { members, needed, is_extra: true }));
         self
     }
 
@@ -137,7 +139,7 @@ impl Requirement {
             Consistency::LocalQuorum => (own, quorum(own)),
             Consistency::EachQuorum => return Requirement::of_each(regions, all),
         };
-        Requirement { first: Group { members, needed }, more: Vec::new(), replicas: all }
+        Requirement { first: Group { members, needed, is_extra: false }, more: Vec::new(), replicas: all }
     }
 
     /// A quorum of each region.
@@ -145,9 +147,9 @@ impl Requirement {
         let mut groups = regions.iter().enumerate().filter_map(|(at, region)| {
             let members = all & mask_where(regions, |other| other == *region);
             let is_first = members.trailing_zeros() as usize == at;
-            is_first.then(|| Group { members, needed: quorum(members) })
+            is_first.then(|| Group { members, needed: quorum(members), is_extra: false })
         });
-        let first = groups.next().unwrap_or(Group { members: 0, needed: 1 });
+        let first = groups.next().unwrap_or(Group { members: 0, needed: 1, is_extra: false });
         Requirement { first, more: groups.collect(), replicas: all }
     }
 
@@ -174,6 +176,16 @@ impl Requirement {
     /// then: more of one region than it needs make up for none of another.
     pub fn counted(&self, replicas: ReplicaMask) -> u32 {
         self.groups().map(|group| (replicas & group.members).count_ones().min(group.needed)).sum()
+    }
+
+    /// The counts for an error: how many replicas the level needs, and how many of `replicas` count. They describe the
+    /// one region or replica set that lacks the most, because a sum would count some replicas twice and others not at
+    /// all. They are equal if the level itself is met.
+    pub(crate) fn shortfall(&self, replicas: ReplicaMask) -> (u32, u32) {
+        let counted = |group: &Group| (replicas & group.members).count_ones().min(group.needed);
+        let of_level = self.groups().filter(|group| !group.is_extra);
+        let worst = of_level.max_by_key(|group| group.needed - counted(group)).unwrap_or(&self.first);
+        (worst.needed, counted(worst))
     }
 
     /// The replicas that can count: for a local level, those of the coordinator's region alone (B109).

@@ -121,7 +121,8 @@ impl ReadOp {
         let order: Order = alive.iter().copied().filter(|replica| scope & bit(*replica) != 0).collect();
         let live = order.iter().fold(0, |mask, replica| mask | bit(*replica));
         if !requirement.met_by(live) {
-            return Err(Unavailable { required: requirement.required(), alive: requirement.counted(live) });
+            let (required, alive) = requirement.shortfall(live);
+            return Err(Unavailable { required, alive });
         }
         let unseen = Unseen { now_s: command.now_s, below };
         let mut op = ReadOp {
@@ -293,14 +294,14 @@ impl ReadOp {
 
     /// The deadline has passed.
     pub fn expire(&mut self, out: &mut Vec<ReadAction>) {
-        let (received, data_present) = match &self.phase {
+        let (had, data_present) = match &self.phase {
             Phase::Over => return,
-            Phase::Securing(merged) => (self.requirement.counted(self.paged() & !merged.lacking()), true),
-            Phase::Repairing { have, .. } => (self.requirement.counted(*have), true),
-            Phase::Asking | Phase::Widening => (self.requirement.counted(self.answered()), !self.pages.is_empty()),
+            Phase::Securing(merged) => (self.paged() & !merged.lacking(), true),
+            Phase::Repairing { have, .. } => (*have, true),
+            Phase::Asking | Phase::Widening => (self.answered(), !self.pages.is_empty()),
         };
         self.phase = Phase::Over;
-        let required = self.requirement.required();
+        let (required, received) = self.requirement.shortfall(had);
         out.push(ReadAction::Answer(Err(ReadError::Timeout { required, received, data_present })));
     }
 
@@ -532,12 +533,8 @@ impl ReadOp {
     /// So many have failed that the level cannot be met.
     fn give_up(&mut self, out: &mut Vec<ReadAction>) {
         let had = if let Phase::Repairing { have, .. } = self.phase { have } else { self.answered() };
-        let received = self.requirement.counted(had);
+        let (required, received) = self.requirement.shortfall(had);
         self.phase = Phase::Over;
-        out.push(ReadAction::Answer(Err(ReadError::Failed {
-            required: self.requirement.required(),
-            received,
-            reasons: self.failures.clone(),
-        })));
+        out.push(ReadAction::Answer(Err(ReadError::Failed { required, received, reasons: self.failures.clone() })));
     }
 }

@@ -96,7 +96,8 @@ impl WriteOp {
     /// Begins a write to the `alive` replicas: send it to all of them, or refuse it.
     pub fn start(requirement: Requirement, alive: ReplicaMask) -> Result<WriteOp, Unavailable> {
         if !requirement.met_by(alive) {
-            return Err(Unavailable { required: requirement.required(), alive: requirement.counted(alive) });
+            let (required, alive) = requirement.shortfall(alive);
+            return Err(Unavailable { required, alive });
         }
         Ok(WriteOp {
             requirement,
@@ -151,9 +152,10 @@ impl WriteOp {
         let (possible, counted) = (self.acknowledged | self.outstanding(), self.requirement.replicas());
         (!self.answered && !self.requirement.met_by(possible)).then(|| {
             self.answered = true;
+            let (required, received) = self.requirement.shortfall(self.acknowledged);
             Err(WriteError::Failed {
-                required: self.requirement.required(),
-                received: self.requirement.counted(self.acknowledged),
+                required,
+                received,
                 reasons: self.failures.iter().copied().filter(|(replica, _)| counted & bit(*replica) != 0).collect(),
             })
         })
@@ -164,10 +166,8 @@ impl WriteOp {
         self.expired = true;
         (!self.answered).then(|| {
             self.answered = true;
-            Err(WriteError::Timeout {
-                required: self.requirement.required(),
-                received: self.requirement.counted(self.acknowledged),
-            })
+            let (required, received) = self.requirement.shortfall(self.acknowledged);
+            Err(WriteError::Timeout { required, received })
         })
     }
 }

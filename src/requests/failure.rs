@@ -154,6 +154,12 @@ impl Failure {
         Failure::not_applied(Cause::DeadlineExceeded("the deadline passed before the request started".to_owned()))
     }
 
+    /// The deadline of a search passed while it was not waiting for a replica.
+    pub(super) fn search_expired() -> Failure {
+        let message = "the deadline passed before the query had read a page; restrict it, or allow more time";
+        Failure::not_applied(Cause::DeadlineExceeded(message.to_owned()))
+    }
+
     pub(super) fn table_dropped() -> Failure {
         Failure::not_applied(Cause::Invalid(Invalid::new("the table was dropped or truncated during the request")))
     }

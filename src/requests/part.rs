@@ -19,7 +19,7 @@ use crate::Result;
 use crate::codec::CheckedRecord;
 use crate::codec::mutation::for_table;
 use crate::codec::mutation::view::MutationView;
-use crate::coordinator::{Consistency, Unavailable};
+use crate::coordinator::Consistency;
 use crate::metadata::ClusterState;
 use crate::model::{ColumnId, Instant, Stamp, Table, TableId, Timestamp, Timestamps, Token};
 
@@ -129,8 +129,7 @@ impl<H: Host> Coordinator<'_, H> {
         let Part { mutation, level, observed, deadline, is_tagged, logged_at, .. } = part;
         let candidates = self.candidates(level, &table, &route).into_iter().rev().collect::<Vec<_>>();
         if candidates.is_empty() {
-            let required = self.node.requirement(level, &table.state, &route).required();
-            let failure = self.node.too_few_alive(level, &table, &route, Unavailable { required, alive: 0 });
+            let failure = self.node.no_coordinator(level, &table, &route);
             return self.node.conclude(caller, Err(failure));
         }
         let body = match logged_at {

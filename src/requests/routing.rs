@@ -91,6 +91,11 @@ impl<'a, H: Host> Context<'a, H> {
             .map_err(|unavailable| self.too_few_alive(level, table, route, unavailable))
     }
 
+    /// The failure of a write that this node can neither coordinate nor forward.
+    pub(super) fn no_coordinator(&self, level: Consistency, table: &TableView, route: &Route) -> Failure {
+        self.write_op(level, table, route).err().unwrap_or_else(Failure::cannot_coordinate)
+    }
+
     /// What a level requires of these replicas.
     pub(super) fn requirement(&self, level: Consistency, state: &ClusterState, route: &Route) -> Requirement {
         self.requirement_in(level, self.own_region(state, &route.replicas), route)

@@ -128,3 +128,16 @@ fn a_joint_level_is_met_only_in_both_sets() {
         }
     }
 }
+
+#[test]
+fn errors_count_the_replicas_of_one_set() {
+    let level = |level| Requirement::new(level, &ONE_REGION, 4);
+    assert_eq!(Requirement::new(Consistency::EachQuorum, &TWO_REGIONS, 4).shortfall(0b010111), (2, 1));
+    assert_eq!(Requirement::joint(Consistency::Quorum, &[4; 4], 4, 0b0111, 0b1110).shortfall(0b0010), (2, 1));
+    assert_eq!(level(Consistency::All).and(level(Consistency::Quorum)).shortfall(0b011), (3, 2));
+    assert_eq!(level(Consistency::Quorum).including(0b100, 1).shortfall(0b001), (2, 1));
+    every_case(|level, _, requirement, mask| {
+        let (required, counted) = requirement.shortfall(mask);
+        assert_eq!(counted == required, requirement.met_by(mask), "{level} {mask:06b}");
+    });
+}

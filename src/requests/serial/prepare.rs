@@ -35,7 +35,7 @@ impl Promises {
     }
 
     pub(super) fn timeout(&self, level: Consistency) -> Failure {
-        let (required, received) = (self.requirement.required(), self.requirement.counted(self.promised));
+        let (required, received) = self.requirement.shortfall(self.promised);
         Failure::not_applied(Cause::Timeout { level, required, received })
     }
 
@@ -45,7 +45,7 @@ impl Promises {
             return Some(self.timeout(level));
         }
         (!self.requirement.met_by(self.promised | self.outstanding)).then(|| {
-            let (required, received) = (self.requirement.required(), self.requirement.counted(self.promised));
+            let (required, received) = self.requirement.shortfall(self.promised);
             Failure::not_applied(Cause::ReplicasFailed { level, required, received, failures: self.failures.clone() })
         })
     }

@@ -57,7 +57,11 @@ impl<H: Host> Coordinator<'_, H> {
         let asked = node.requirement_in(*level, table.state.ring().region_of(proposer.origin), route);
         let refuse = |unavailable| node.too_few_alive(*level, table, route, unavailable);
         WriteOp::start(asked.clone(), op.targets()).map_err(refuse)?;
-        WriteOp::start(asked.and(node.requirement(quorum, &table.state, route)), op.targets()).map_err(refuse)
+
+        // The level that the commit's errors name comes first.
+        let serial = node.requirement(quorum, &table.state, route);
+        let both = if is_local(*level) { serial.and(asked) } else { asked.and(serial) };
+        WriteOp::start(both, op.targets()).map_err(refuse)
     }
 
     /// The read of the rows at a quorum. It replaces any earlier one.

@@ -10,8 +10,9 @@ use std::time::Duration;
 use tonic::Code;
 use trefoil::model::NodeId;
 use trefoil::requests::TableView;
-use trefoil_cql::native::consistency::name as level_name;
+use trefoil_cql::native::consistency::{name as level_name, number as level_number, of_read};
 use trefoil_cql::{Error, ErrorKind, Replies, WriteType};
+use trefoil_proto::convert::level;
 use trefoil_proto::v1;
 use trefoil_proto::v1::error_detail::Kind as Detail;
 
@@ -76,8 +77,27 @@ fn with_phrase(kind: ErrorKind, message: &str) -> Error {
     Error::new(kind, phrase + message)
 }
 
+/// The number of the level to which an error's counts belong. A logged batch or a commit may not run at `asked`.
+fn counted_level(error: &v1::Error, asked: u16) -> u16 {
+    let counted = match error.kind() {
+        Some(Detail::Unavailable(detail)) => detail.consistency,
+        Some(Detail::Timeout(detail)) => detail.consistency,
+        Some(Detail::ReplicaFailure(detail)) => detail.consistency,
+        _ => return asked,
+    };
+    match level::to_model(counted) {
+        Ok(counted) if of_read(asked).ok() != Some(counted) => level_number(counted),
+        _ => asked,
+    }
+}
+
 fn kind(error: &v1::Error, access: Access, consistency: u16, address: impl Fn(NodeId) -> IpAddr) -> ErrorKind {
-    let replies = |received, required| Replies { consistency, received, required };
+    let consistency = counted_level(error, consistency);
+    let replies = |received: u32, required: u32| match access {
+        // Drivers understand a read that had enough responses, but no data.
+        Access::Read => Replies { consistency, received, required },
+        Access::Write(_) => Replies { consistency, received, required: required.max(received.saturating_add(1)) },
+    };
     let timeout = |replies| match access {
         Access::Read => ErrorKind::ReadTimeout { replies, data_present: false },
         Access::Write(write_type) => ErrorKind::WriteTimeout { replies, write_type },
@@ -203,5 +223,23 @@ mod tests {
         ] {
             assert_eq!(with_phrase(kind, "why").message, message);
         }
+    }
+
+    #[test]
+    fn counts_in_errors_do_not_contradict_their_level() {
+        let level = Consistency::Quorum;
+        for cause in [
+            Cause::Timeout { level, required: 2, received: 2 },
+            Cause::ReplicasFailed { level, required: 2, received: 2, failures: Vec::new() },
+            Cause::TooFewAlive { level, required: 2, alive: 2, misconfiguration: None },
+        ] {
+            let message = encode_failure(Failure::not_applied(cause)).message;
+            assert!(message.contains("enough replicas") && !message.contains('2'), "{message}");
+        }
+
+        let error = encode_failure(Failure::unknown(Cause::Timeout { level, required: 2, received: 1 }));
+        assert_eq!(error.message, "timed out: QUORUM needs 2 replicas, but 1 completed the request");
+        // ONE, SERIAL and LOCAL_SERIAL.
+        assert_eq!([1, 8, 9].map(|asked| level_name(counted_level(&error, asked))), ["QUORUM", "SERIAL", "QUORUM"]);
     }
 }

@@ -1,14 +1,11 @@
 //! The operations of statements that the core answers by a callback: conditional writes, serial reads, logged batches.
 
-use trefoil::coordinator::Consistency;
 use trefoil::requests::{
     Cause, Coordinator, Effect, Failure, ReadRequest, SerialLevel, SerialRequest, SerialResult, WriteRequest,
 };
 use trefoil_cql::WriteType;
 use trefoil_cql::modify::AppliedResult;
 use trefoil_cql::native::consistency;
-use trefoil_proto::convert::level;
-use trefoil_proto::v1::error_detail::Kind as Detail;
 
 use super::errors::{self, Access};
 use super::read::{Reader, Waiting};
@@ -109,11 +106,9 @@ impl Operation {
     }
 }
 
-/// The error names the serial level, unless the level of the commit is the one that too few replicas are alive for.
+/// The error names the serial level, unless its counts are those of the level of the commit.
 fn fail_conditional(shared: &Shared, failure: Failure, serial: SerialLevel, request: Request) {
     let error = encode_failure(failure);
-    let is_commit = matches!(error.kind(), Some(Detail::Unavailable(detail))
-        if !matches!(level::to_model(detail.consistency), Ok(Consistency::Quorum | Consistency::LocalQuorum)));
-    let number = if is_commit { request.consistency } else { consistency::serial_number(serial) };
+    let number = consistency::serial_number(serial);
     request.fail(errors::convert(shared, error, Access::Write(WriteType::Cas), number));
 }

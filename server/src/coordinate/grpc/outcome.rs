@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use prost::Message;
 use tonic::Code;
+use trefoil::coordinator::Consistency;
 use trefoil::model::{NodeId, Stamp, Timestamp};
 use trefoil::requests::{Cause, Effect, Failure, WriteResult};
 use trefoil_proto::convert::level;
@@ -50,6 +51,10 @@ pub(in crate::coordinate) fn encode_failure(failure: Failure) -> v1::Error {
     };
     let mut error = match *failure.cause {
         Cause::Invalid(invalid) => v1::Error::invalid(invalid.into()),
+        Cause::TooFewAlive { level, required, alive, misconfiguration: None } if alive >= required => {
+            let text = format!("enough replicas are alive for {level}, but this request also needs another; retry");
+            v1::Error::new(Code::Unavailable, text, outcome)
+        }
         Cause::TooFewAlive { level, required, alive, misconfiguration } => {
             let consistency = level::from_model(level).into();
             reworded(v1::Error::unavailable(v1::UnavailableDetail { consistency, required, alive }), misconfiguration)
@@ -61,7 +66,15 @@ pub(in crate::coordinate) fn encode_failure(failure: Failure) -> v1::Error {
         Cause::ReplicasFailed { level, required, received, failures } => {
             let named: Vec<String> = failures.iter().map(|(node, why)| format!("{node}: {}", why.name())).collect();
             let replicas = if required == 1 { "replica" } else { "replicas" };
-            let message = format!("{level} needs {required} {replicas}, {received} answered; {}", named.join(", "));
+            let place = if level == Consistency::EachQuorum { " in one of the regions" } else { "" };
+            let mut message = if received < required {
+                format!("{level} needs {required} {replicas}, {received} answered{place}")
+            } else {
+                format!("enough replicas responded for {level}, but a further step of the request failed")
+            };
+            if !named.is_empty() {
+                message = format!("{message}; {}", named.join(", "));
+            }
             let failures =
                 failures.iter().map(|(node, why)| v1::ReplicaFailure { node: node.0, reason: why.name().into() });
             let (consistency, failures) = (level::from_model(level).into(), failures.collect());

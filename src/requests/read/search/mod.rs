@@ -103,9 +103,8 @@ impl<C: Callers> Search<C> {
     /// The failure of a search whose next stream has not been answered in time.
     fn timeout(&self) -> Failure {
         let next = self.streams.iter().min_by(|left, right| left.end.cmp(&right.end));
-        let (required, received) = next
-            .and_then(|stream| stream.inquiry.as_ref())
-            .map_or((1, 0), |it| (it.requirement.required(), it.requirement.counted(it.answered)));
+        let Some(inquiry) = next.and_then(|stream| stream.inquiry.as_ref()) else { return Failure::search_expired() };
+        let (required, received) = inquiry.requirement.shortfall(inquiry.answered);
         Failure::not_applied(Cause::Timeout { level: self.request.level, required, received })
     }
 }

@@ -104,8 +104,8 @@ impl<C: Callers> ViewRead<C> {
 
     fn timeout(&self) -> Failure {
         let open = self.streams.iter().find_map(|stream| stream.inquiry.as_ref());
-        let (required, received) =
-            open.map_or((1, 0), |it| (it.requirement.required(), it.requirement.counted(it.answered)));
+        let Some(inquiry) = open else { return Failure::search_expired() };
+        let (required, received) = inquiry.requirement.shortfall(inquiry.answered);
         Failure::not_applied(Cause::Timeout { level: self.request.level, required, received })
     }
 }

@@ -194,11 +194,11 @@ impl<H: Host> Coordinator<'_, H> {
     /// Why an inquiry cannot be answered.
     fn explain(&self, read: &ViewRead<H::Callers>, stream: &ViewStream, inquiry: &Inquiry) -> Failure {
         let (ReadRequest { table, level, .. }, requirement) = (&read.request, &inquiry.requirement);
-        let (route, required) = (&stream.copyset.route, requirement.required());
+        let route = &stream.copyset.route;
         let alive = inquiry.order.iter().fold(0, |mask, replica| mask | bit(*replica));
         if !requirement.met_by(alive) {
-            let unavailable = Unavailable { required, alive: requirement.counted(alive) };
-            return self.node.too_few_alive(*level, table, route, unavailable);
+            let (required, alive) = requirement.shortfall(alive);
+            return self.node.too_few_alive(*level, table, route, Unavailable { required, alive });
         }
         Failure::not_applied(if stream.is_unbuilt {
             Cause::Unavailable(format!(
@@ -206,8 +206,8 @@ impl<H: Host> Coordinator<'_, H> {
                 table.keyspace.name, read.source.name
             ))
         } else {
-            let (received, failures) = (requirement.counted(inquiry.answered), stream.failures.clone());
-            Cause::ReplicasFailed { level: *level, required, received, failures }
+            let (required, received) = requirement.shortfall(inquiry.answered);
+            Cause::ReplicasFailed { level: *level, required, received, failures: stream.failures.clone() }
         })
     }
 
