@@ -80,6 +80,9 @@ async fn bad_changes_are_refused(cluster: &Cluster) {
         expect(cluster, &format!("settings {words}"), code, &[text]).await;
     }
     shows(cluster, "scrub.mib_per_s", json!([value("4", "default", "", &[1, 2, 3])])).await;
+
+    eventually(cluster, "settings set topology.replace_after_s=299", 0, &["warning: ", "never return"]).await;
+    eventually(cluster, "settings reset topology.replace_after_s", 0, &[]).await;
 }
 
 async fn logging_changes(cluster: &Cluster) {

@@ -15,7 +15,7 @@ use super::fan_out::REPORT_TIMEOUT;
 use super::names::{known_node, members};
 use super::questions::ask_all;
 use crate::auth::Call;
-use crate::settings::{Catalog, NodeValues, Source, compare, must_agree};
+use crate::settings::{Catalog, NodeValues, Source, compare, must_agree, risk};
 
 /// The most settings in one change. So many fit into its audit record.
 const CHANGES_MAX: usize = 16;
@@ -60,9 +60,10 @@ impl<'a> SettingsAdmin<'a> {
         let changes = checked(self.catalog()?, self.0.log().state().settings(), request);
         let changes = changes.map_err(|reason| v1::Error::invalid(v1::InvalidDetail::new(reason)).into_status())?;
         call.about(describe(&changes));
+        let warnings = changes.iter().filter_map(|(name, value)| risk(name, value.as_deref()?)).collect();
         let committed = self.0.commit_everywhere(Entry::Settings(changes), "changing settings").await;
         let (applied, nodes_behind) = committed.map_err(v1::Error::into_status)?;
-        Ok(v1::SettingsChanged { applied, nodes_behind })
+        Ok(v1::SettingsChanged { applied, nodes_behind, warnings })
     }
 
     fn catalog(self) -> Result<&'a Catalog, Status> {

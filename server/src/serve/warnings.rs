@@ -7,6 +7,7 @@ use crate::clock;
 use crate::config::Config;
 use crate::coordinate::SLOW_VARIABLE;
 use crate::net::dial;
+use crate::settings::risk;
 
 /// The environment variables for tests, and their effects.
 const TEST_HOOKS: [(&str, &str); 5] = [
@@ -24,6 +25,14 @@ pub(super) fn log(config: &Config, auth: &Auth) {
              data; enable authentication (docs/roles.md), or set node.console = false",
             config.node.http_address
         );
+    }
+    for (name, seconds) in [
+        ("topology.replace_after_s", config.topology.replace_after_s),
+        ("topology.abort_after_s", config.topology.abort_after_s),
+    ] {
+        if let Some(warning) = risk(name, &seconds.to_string()) {
+            tracing::warn!("{warning}");
+        }
     }
     for (name, effect) in TEST_HOOKS {
         if std::env::var_os(name).is_some_and(|value| !value.is_empty()) {

@@ -8,6 +8,7 @@
 
 mod comparison;
 mod logging;
+mod risks;
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -17,6 +18,7 @@ use trefoil_proto::v1::SettingValue;
 
 pub(crate) use comparison::{NodeValues, compare, must_agree};
 pub(crate) use logging::{SLOW_MS_DEFAULT, on_log_level, set_logging, slow_us};
+pub(crate) use risks::risk;
 
 /// The values of `log.level`.
 const LOG_LEVELS: [&str; 5] = ["error", "warn", "info", "debug", "trace"];

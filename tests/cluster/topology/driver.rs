@@ -51,6 +51,7 @@ async fn a_spare_replaces_a_silent_voter_by_itself() {
     if is_logged(1) || is_logged(2) {
         has_events(&cluster, &[["node 4 replaces node 3 automatically", "topology.replace_after_s"]]).await;
     }
+    assert!(cluster.node(1).log().contains("topology.replace_after_s = 5: a pause"));
     // The heir is now needed for every quorum.
     cluster.kill(1);
     load.advance(100).await;

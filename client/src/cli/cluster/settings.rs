@@ -113,6 +113,9 @@ async fn change(request: ChangeSettingsRequest, global: &Global) -> Result<()> {
     let reset = request.reset.iter().map(|name| format!("{name}: each node uses its own value"));
     let lines: Vec<String> = set.chain(reset).collect();
     let changed = global.connect().await?.change_settings(request).await?;
+    for warning in &changed.warnings {
+        output::note(&format!("warning: {warning}"));
+    }
     if global.json {
         return output::line(&json!({ "applied": changed.applied, "nodes_behind": changed.nodes_behind }).to_string());
     }
