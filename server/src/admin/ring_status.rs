@@ -17,6 +17,12 @@ use crate::peers::epoch_to_proto;
 /// A plan is stuck once a node with data has been dead for this long, in seconds. A restart takes less.
 const STUCK_AFTER_S: u64 = 120;
 
+/// The most awaited nodes that one status asks for their faults.
+const ASKED_NODES_MAX: usize = 16;
+
+/// The alarms that keep a node from doing its part in a plan or a replacement.
+const BLOCKING_ALARMS: [&str; 4] = ["storage_stalled", "ring_stuck", "rebuild_stuck", "catch_up_stuck"];
+
 impl Admin {
     pub(crate) async fn ring_status(&self) -> v1::RingStatus {
         let state = self.log().state();
@@ -39,18 +45,41 @@ impl Admin {
         let waiting = match progress.unwrap_or_else(|_| Err("the leader of the metadata log does not answer".into())) {
             Ok(progress) => {
                 // The driver's last step may predate the end of a plan.
-                let is_current =
-                    |it: &&Waiting| is_busy || matches!(it.reason, Wait::Spare | Wait::SoleCopy | Wait::Safety);
-                progress
-                    .waiting
-                    .iter()
-                    .find(is_current)
-                    .map(|it| v1::RingWait { node: it.node.0, reason: it.to_string() })
+                let mut waiting: Vec<Waiting> = progress.waiting.into_iter().collect();
+                waiting.retain(|it| is_busy || matches!(it.reason, Wait::Spare | Wait::SoleCopy | Wait::Safety));
+                explain(self, &waiting).await
             }
             Err(reason) => is_busy.then_some(v1::RingWait { node: 0, reason }),
         };
         v1::RingStatus { waiting, ..status }
     }
+}
+
+/// The wait to show. The driver knows only that a node has not finished, so the nodes are asked for their faults.
+async fn explain(admin: &Admin, waiting: &[Waiting]) -> Option<v1::RingWait> {
+    let first = waiting.first()?;
+    let mut nodes = Vec::new();
+    // The reasons before this one already say what the operator must do.
+    if first.reason >= Wait::Rebuild {
+        let alive = admin.shared().peers.alive();
+        for wait in waiting {
+            if nodes.len() < ASKED_NODES_MAX && alive.contains(&wait.node) && !nodes.contains(&wait.node) {
+                nodes.push(wait.node);
+            }
+        }
+    }
+
+    let reports = admin.reports(&nodes, &v1::StatusRequest::default()).await;
+    let fault = nodes.iter().zip(reports).find_map(|(node, report)| blocked(*node, &report?));
+    fault.or_else(|| Some(v1::RingWait { node: first.node.0, reason: first.to_string() }))
+}
+
+/// The fault in a node's report that blocks its work, if there is one.
+fn blocked(NodeId(node): NodeId, report: &v1::NodeReport) -> Option<v1::RingWait> {
+    let alarms = report.alarms.iter().filter(|alarm| BLOCKING_ALARMS.contains(&alarm.name.as_str()));
+    let mut faults = [&report.storage_failure, &report.log_failure].into_iter().chain(alarms.map(|it| &it.message));
+    let fault = faults.find(|fault| !fault.is_empty())?;
+    Some(v1::RingWait { node, reason: format!("node {node} is blocked: {fault}") })
 }
 
 /// The status as far as it follows from the metadata.
@@ -101,7 +130,7 @@ pub(super) fn pause_warning(state: &ClusterState) -> Option<String> {
 
 /// The message of the alarm `ring_stuck`.
 pub(super) fn stuck_alarm(shared: &Shared) -> Option<String> {
-    stuck(&shared.cluster.load(), &shared.peers.views())
+    stuck(&shared.cluster.load(), &shared.peers.views()).or_else(|| shared.replication.stuck_copy())
 }
 
 fn stuck(state: &ClusterState, views: &[View]) -> Option<String> {
@@ -119,4 +148,22 @@ fn stuck(state: &ClusterState, views: &[View]) -> Option<String> {
     Some(format!(
         "a plan is running, but node {id} has been dead for {seconds} s; start or replace it, or run `trefoil ring abort`"
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_plan_names_the_fault_of_the_node_that_it_waits_for() {
+        let reason = |report: &v1::NodeReport| blocked(NodeId(4), report).map(|wait| wait.reason);
+        let alarm = |name: &str, message: &str| v1::Alarm { name: name.to_owned(), message: message.to_owned() };
+        let mut report = v1::NodeReport { alarms: vec![alarm("insecure", "no TLS")], ..v1::NodeReport::default() };
+        assert_eq!(reason(&report), None);
+
+        report.alarms.push(alarm("ring_stuck", "the disk is too full"));
+        assert_eq!(reason(&report).as_deref(), Some("node 4 is blocked: the disk is too full"));
+        report.storage_failure = "cannot write to disk".to_owned();
+        assert_eq!(reason(&report).as_deref(), Some("node 4 is blocked: cannot write to disk"));
+    }
 }

@@ -42,6 +42,15 @@ impl Replication {
         ))
     }
 
+    /// Why this node keeps failing to copy vnodes that are moving to it, unless it only waits for their sources.
+    pub(crate) fn stuck_copy(&self) -> Option<String> {
+        let failures = self.losses.lock().failures();
+        let withdrawn = self.store.withdrawn();
+        let mut stuck = failures.into_iter().filter(|failure| failure.is_stuck() && !failure.lacks_replicas);
+        let first = stuck.find(|failure| withdrawn.contains_key(&failure.slice) && self.is_learning(failure.slice))?;
+        Some(format!("copying vnodes keeps failing: {}", first.reason))
+    }
+
     pub(crate) fn rebuild_failed(&self, slices: impl Iterator<Item = Slice>, reason: &str) {
         let mut losses = self.losses.lock();
         slices.for_each(|slice| losses.failed(slice, reason));

@@ -132,6 +132,8 @@ impl Seeding<'_> {
                 Err(Failure::Early(reason)) => wait = Some(reason.to_owned()),
                 Err(Failure::Transient(reason)) => {
                     self.archive.failed(WHAT, reason.clone());
+                    let slices = vnodes.iter().map(|vnode| (self.keyspace, *vnode));
+                    self.cluster.shared.replication.rebuild_failed(slices, &reason);
                     return Err(reason);
                 }
             }
