@@ -112,6 +112,12 @@ impl<'a> Replay<'a> {
                 }
             }
         }
+
+        for (case, presence) in self.cases.iter().zip(&mut state) {
+            if case.position > viewpoint.steps.len() && viewpoint.may_hold_first_attempt(self.book, case.entry) {
+                *presence = Presence::May;
+            }
+        }
         state
     }
 

@@ -88,6 +88,13 @@ impl<'a> Viewpoint<'a> {
         }
     }
 
+    /// Whether a removed table may also hold a plain write that continued on its successor: `lagging-removal`.
+    pub fn may_hold_first_attempt(&self, book: &Book, entry: &Entry) -> bool {
+        let is_plain = entry.write.table == self.table && entry.write.condition.is_none();
+        let may_be_unaware = || !self.span.precedes(book.effective_span(entry.span, Replicas::Few));
+        matches!(self.source, Source::RemovedTable) && is_plain && may_be_unaware()
+    }
+
     /// Whether a write is visible, unless a command has removed it.
     pub fn sees(&self, book: &Book, entry: &Entry) -> Presence {
         let has_quorum = entry.write.replicas != Replicas::Few;
