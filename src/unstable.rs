@@ -85,6 +85,12 @@ pub mod pacing {
     pub use crate::model::pacing::{Rate, RateLimiter, backoff};
 }
 
+/// The decisions about half-working nodes.
+pub mod probation {
+    pub use crate::liveness::backlog::Backlogs;
+    pub use crate::liveness::probation::{Candidacy, Fault, LinkWatch, OwnCondition, Probation, Report, Succession};
+}
+
 /// The decisions of a prune.
 pub mod prune {
     pub use crate::backup::list_id::{ListId, Partition};

@@ -96,7 +96,8 @@ impl Client {
     /// Like [`Client::status`], but also reports the state of each vnode of `keyspace` on each node.
     pub async fn status_with_vnodes(&self, keyspace: &str) -> Result<StatusResponse> {
         let mut client = self.cluster().await?;
-        let response = client.status(request(StatusRequest { vnodes_of: keyspace.to_owned() })).await;
+        let asked = StatusRequest { vnodes_of: keyspace.to_owned(), ..StatusRequest::default() };
+        let response = client.status(request(asked)).await;
         response.map(tonic::Response::into_inner).map_err(|status| Error::from_status(&status))
     }
 

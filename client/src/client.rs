@@ -196,13 +196,30 @@ impl Client {
 
     /// A channel to one node, if it is connected within `patience`.
     pub(crate) async fn channel_to(&self, node: NodeId, patience: Duration) -> Option<Channel> {
+        self.await_channel(node, patience, |_| false).await
+    }
+
+    /// The same, without waiting for a node whose connection has failed.
+    pub(crate) async fn channel_unless_failed(&self, node: NodeId, patience: Duration) -> Option<Channel> {
+        self.await_channel(node, patience, |node| node.failure().is_some()).await
+    }
+
+    async fn await_channel(&self, id: NodeId, patience: Duration, gives_up: fn(&Node) -> bool) -> Option<Channel> {
         let (mut changed, deadline) = (self.shared.changed.subscribe(), Instant::now() + patience);
         loop {
-            let channel = self.shared.view.load().as_ref().and_then(|view| view.nodes.get(&node)?.channel());
-            if channel.is_some() || timeout_at(deadline, changed.changed()).await.is_err() {
+            let node = self.shared.view.load().as_ref().and_then(|view| view.nodes.get(&id).cloned());
+            let channel = node.as_ref().and_then(|node| node.channel());
+            let is_decided = channel.is_some() || node.as_deref().is_some_and(gives_up);
+            if is_decided || timeout_at(deadline, changed.changed()).await.is_err() {
                 return channel;
             }
         }
+    }
+
+    /// All nodes of the topology, or none if the client has a fixed coordinator.
+    pub(crate) fn nodes_to_survey(&self) -> Vec<NodeId> {
+        let view = self.shared.view.load_full().filter(|_| self.shared.settings.coordinator.is_none());
+        view.map(|view| view.nodes.keys().copied().collect()).unwrap_or_default()
     }
 }
 

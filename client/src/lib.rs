@@ -79,6 +79,7 @@ mod schema_fetch;
 mod select;
 mod settings;
 mod statistics;
+mod survey;
 #[cfg(test)]
 mod tests;
 mod timestamps;

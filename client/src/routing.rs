@@ -216,6 +216,7 @@ mod tests {
             peer_address: String::new(),
             state: v1::NodeState::Serving.into(),
             alive: true,
+            on_probation: false,
         };
         let owners = |region: &str, zone: &str, owners: [u32; 4]| v1::ZoneOwners {
             region: region.to_owned(),

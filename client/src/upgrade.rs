@@ -44,7 +44,7 @@ impl Client {
         let is_old = |answer: &Result<_, Status>| answer.as_ref().is_err_and(|it| it.code() == Code::Unimplemented);
         let mut answer = call(self.any_channel().await?).await;
         let nodes = if is_old(&answer) { self.ring().await?.nodes } else { Vec::new() };
-        for node in nodes.iter().filter(|node| node.alive) {
+        for node in nodes.iter().filter(|node| node.alive || node.on_probation) {
             if is_old(&answer)
                 && let Some(channel) = self.channel_to(NodeId(node.id), CONNECT_WAIT).await
             {

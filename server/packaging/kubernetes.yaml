@@ -117,9 +117,16 @@ spec:
             - { name: peer, containerPort: 9441 }
             - { name: https, containerPort: 9442 }
           # A pod is ready once it has caught up and its peers use it, which paces rolling updates. A restart does not
-          # speed that up, so liveness checks only that the port accepts connections.
-          readinessProbe:
+          # speed that up, so the startup probe allows a year, and liveness checks only that the port accepts
+          # connections. After that, the pod is ready while it reaches a quorum and is not on probation.
+          startupProbe:
             httpGet: { path: "/healthz?caught-up", port: https, scheme: HTTPS }
+            periodSeconds: 5
+            timeoutSeconds: 3
+            failureThreshold: 6307200
+          readinessProbe:
+            httpGet: { path: "/healthz?quorum", port: https, scheme: HTTPS }
+            failureThreshold: 1
             periodSeconds: 5
             timeoutSeconds: 3
           livenessProbe:

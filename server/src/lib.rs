@@ -45,6 +45,7 @@ pub mod huge_pages;
 mod in_process;
 mod jobs;
 mod join;
+mod log_output;
 mod memory;
 pub mod metadata_log;
 pub mod metrics;

@@ -16,6 +16,7 @@ mod catch_up;
 mod client_port;
 mod clock_check;
 mod discovery;
+mod health;
 mod incarnation;
 mod links;
 mod live_settings;
@@ -328,6 +329,7 @@ impl Node {
 
         let mut node =
             Node { shared, restore_tasks, log, lanes, runtimes, replicating, clients, port, tasks, discovery };
+        node.tasks.push(spawn(health::watch(node.shared.clone(), node.log.clone(), ceiling.clone(), rpc)));
         node.keep_up(ceiling, timekeeper, cluster, LiveSettings::new(&settings, &admin));
         node.start_jobs(&admin, &settings, vfs);
 

@@ -24,7 +24,7 @@ use trefoil::snapshot::TableLabel;
 use trefoil::vfs::cached::CachedVfs;
 use trefoil::vfs::disk::DiskVfs;
 
-use crate::admin::availability::{WAITING, restart_obstacle};
+use crate::admin::availability::{UNAVAILABLE, WAITING, client_obstacle, restart_obstacle};
 use crate::admin::{alarms, metrics};
 use crate::api::http::console::Console;
 use crate::api::http::{self, Condition, Health, Trouble};
@@ -32,6 +32,7 @@ use crate::auth::Auth;
 use crate::config::{Config, ConfigError, LogConfig, LogFormat};
 use crate::coordinate::Shared;
 use crate::descriptors::Budget;
+use crate::log_output::LOG;
 use crate::net::connections;
 use crate::net::transport::Transport;
 use crate::node::{Node, NodeSettings, StartError};
@@ -102,6 +103,7 @@ pub fn serve_with(options: &ServeOptions, stop_when: StopWhen) -> Result<(), Ser
     let sources = options.prepare()?;
     let (config, variables) = sources.load()?;
     removal::check(&config.node.data_dir)?;
+    LOG.start(std::io::stderr()).map_err(|source| ServeError::Process { what: "start threads", source })?;
     start_log(&config.log);
     fail_stop::install();
     sources.environment().warn_of_ignored();
@@ -120,12 +122,13 @@ pub fn serve_with(options: &ServeOptions, stop_when: StopWhen) -> Result<(), Ser
         .map_err(|source| ServeError::Process { what: "start threads", source })?;
     let served = runtime.block_on(run(&config, sources.catalog(&config), &handle, stop_when));
     runtime.shutdown_timeout(LEAVE_PATIENCE);
+    LOG.drain();
     served
 }
 
 /// Logs to standard error, at a level that can change later.
 fn start_log(config: &LogConfig) {
-    let log = tracing_subscriber::fmt().with_writer(std::io::stderr);
+    let log = tracing_subscriber::fmt().with_writer(|| &LOG);
     // A reload fails only once the subscriber is gone, and the global one never is.
     match config.format {
         LogFormat::Text => {
@@ -256,10 +259,14 @@ fn trouble(shared: &Shared) -> Trouble {
     let fatal = shared.write_failure();
     let alarms = alarms::active(shared).into_iter().map(|alarm| format!("alarm {}: {}", alarm.name, alarm.message));
     let waiting = restart_obstacle(shared).map(|obstacle| format!("{WAITING}: {obstacle}"));
+    let unavailable = client_obstacle(shared).map(|obstacle| format!("{UNAVAILABLE}: {obstacle}"));
     let clock = shared.peers.own_clock_off().map(|off_us| {
         let ms = off_us.unsigned_abs() / 1_000;
         format!("the clock differs from the other nodes' by {ms} ms, so this node coordinates no writes; correct it")
     });
     let warnings = shared.replication.catch_up_warning().into_iter().chain(waiting).chain(clock).chain(alarms);
-    Trouble { fatal, warnings: warnings.chain(shared.storage_failure()).chain(quarantined).collect() }
+    Trouble {
+        fatal,
+        warnings: warnings.chain(shared.storage_failure()).chain(quarantined).chain(unavailable).collect(),
+    }
 }

@@ -7,12 +7,15 @@
 //! each peer    its clock, half a round trip ago ──► Offsets ──► OwnClock::judge
 //! ```
 //!
-//! A slow peer is not dead: it still receives requests, but is tried last (`coordinator/plan.rs`). Liveness only routes
-//! requests. Membership is recorded in the metadata log, where a spare may replace a node after a long silence.
+//! A slow peer is not dead: it still receives requests, but is tried last (`coordinator/plan.rs`), as is one on
+//! `probation`. Liveness only routes requests. Membership is recorded in the metadata log, where a spare may replace a
+//! node after a long silence.
 
 mod accrual;
+pub(crate) mod backlog;
 mod clocks;
 mod links;
+pub(crate) mod probation;
 mod steps;
 #[cfg(test)]
 mod tests;

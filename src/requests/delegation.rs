@@ -131,8 +131,12 @@ impl<H: Host> Context<'_, H> {
             let candidates = indices(write.candidates(write.delegations.regions[region].members));
             let round_trips_us = candidates.map(|replica| self.host.round_trip_us(write.replicas.nodes[replica].node));
             let least_us = round_trips_us.min().unwrap_or(0).saturating_mul(ROUND_TRIPS_MIN);
+            let is_awaited = write.awaits_other_regions();
             let Some(delegate) = &mut write.delegations.regions[region].delegate else { continue };
             delegate.kept_until = delegate.sent_at.plus_us(least_us);
+            if !is_awaited && self.host.is_congested(delegate.node) {
+                delegate.kept_until = now.plus_us(SILENT_PATIENCE_US);
+            }
             if delegate.kept_until <= now {
                 self.host.on_takeover(Takeover::Slow);
                 self.delegate(id, write, region);
@@ -196,12 +200,13 @@ impl<H: Host> Context<'_, H> {
         }
     }
 
-    /// The candidate with the shortest backlog. Among equals, different coordinators prefer different nodes.
+    /// The trusted candidate with the shortest backlog. Among equals, different coordinators prefer different nodes.
     fn choose_delegate(&self, write: &Write<H::Callers>, candidates: ReplicaMask) -> Option<usize> {
         let (own, count) = (self.host.id().0, candidates.count_ones());
+        let on_probation = self.host.on_probation(&write.replicas);
         indices(candidates).min_by_key(|replica| {
             let node = write.replicas.nodes[*replica].node;
-            (self.host.backlog(node) / BACKLOG_STEP, node.0.abs_diff(own) % count)
+            (on_probation & bit(*replica) != 0, self.host.backlog(node) / BACKLOG_STEP, node.0.abs_diff(own) % count)
         })
     }
 

@@ -14,10 +14,11 @@ use super::routing::is_local;
 use super::truncation::DROPPED;
 use super::write::Waiting;
 use super::{Context, Coordinator};
-use crate::coordinator::{Consistency, Distance, FailureReason, Unavailable, nearest_first};
+use crate::coordinator::{Consistency, Distance, FailureReason, Order, bit, nearest_first};
 use crate::metadata::Level;
 use crate::model::{Instant, NodeId, Stamp, Timestamp};
 use crate::received::namer::AHEAD_MAX_US;
+use crate::ring::Replicas;
 
 /// How often a write is forwarded at most.
 const HOPS_MAX: u32 = 3;
@@ -43,6 +44,14 @@ impl<C: Callers> Forward<C> {
 }
 
 impl<H: Host> Context<'_, H> {
+    /// Moves the peers that are on probation to the end of `order`.
+    pub(super) fn put_probation_last(&self, order: &mut Order, replicas: &Replicas) {
+        let on_probation = self.host.on_probation(replicas);
+        if on_probation != 0 {
+            order.sort_by_key(|at| on_probation & bit(*at) != 0 && replicas.nodes[*at].node != self.host.id());
+        }
+    }
+
     /// A timestamp for several writes, which other nodes may coordinate.
     pub(super) fn common_stamp(&self, observed: Stamp) -> Stamp {
         let issued = self.host.clock_fault().is_none().then(|| self.next_stamp(observed).ok()).flatten();
@@ -103,7 +112,8 @@ impl<H: Host> Coordinator<'_, H> {
     pub(super) fn candidates(&self, level: Consistency, table: &TableView, route: &Route) -> Vec<NodeId> {
         let replicas = &route.replicas;
         let distances = self.node.distances(&table.state, replicas);
-        let order = nearest_first(&distances, self.node.host.alive(replicas) & route.new, 0);
+        let mut order = nearest_first(&distances, self.node.host.alive(replicas) & route.new, 0);
+        self.node.put_probation_last(&mut order, replicas);
         // A replica in another region would apply a local level to its own region.
         let is_suitable = |at: &usize| match distances[*at] {
             Distance::Own => false,
@@ -118,10 +128,7 @@ impl<H: Host> Coordinator<'_, H> {
         let message = match node.host.clock_fault() {
             Some(fault) if is_out_of_hops || route.has(route.new, node.host.id()) => describe(fault),
             _ if is_out_of_hops => "the request was forwarded too often; the nodes disagree about the ring".to_owned(),
-            _ => {
-                let required = node.requirement(request.level, &request.table.state, route).required();
-                return node.too_few_alive(request.level, &request.table, route, Unavailable { required, alive: 0 });
-            }
+            _ => return node.no_coordinator(request.level, &request.table, route),
         };
         Failure::not_applied(Cause::Unavailable(message))
     }

@@ -131,8 +131,18 @@ pub trait Host {
 
     /// The live replicas. This node is always alive.
     fn alive(&self, replicas: &Replicas) -> ReplicaMask;
+    /// The live replicas that keep failing. They count for every level, but are the last choice for any duty.
+    #[doc(hidden)]
+    fn on_probation(&self, _replicas: &Replicas) -> ReplicaMask {
+        0
+    }
     /// Requests sent to `node` and not answered yet.
     fn backlog(&self, node: NodeId) -> u64;
+    /// Whether requests to `node` are late only because they wait for a link that is full.
+    #[doc(hidden)]
+    fn is_congested(&self, _node: NodeId) -> bool {
+        false
+    }
     /// The latest heartbeat round trip to `node` in microseconds, or 0 if there is none. Not for the common path.
     fn round_trip_us(&self, node: NodeId) -> u64;
     /// Sends a request. [`FailureReason::Malformed`] means that it is too large for a message.

@@ -28,9 +28,9 @@ pub async fn caught_up(cluster: &Cluster, id: u32) {
     answers(cluster, id, CAUGHT_UP, 200, &[]).await;
 }
 
-async fn grpc_health_becomes(cluster: &Cluster, id: u32, expected: ServingStatus) {
+pub async fn grpc_health_becomes(cluster: &Cluster, id: u32, service: &str, expected: ServingStatus) {
     until("gRPC health follows", async || {
-        let request = HealthCheckRequest { service: "caught-up".to_owned() };
+        let request = HealthCheckRequest { service: service.to_owned() };
         match HealthClient::new(cluster.door(id).channel()).check(request).await {
             Ok(response) if response.get_ref().status() == expected => Ok(()),
             other => Err(format!("{other:?}")),
@@ -54,8 +54,8 @@ async fn a_lost_quorum_shows_with_its_remedy() {
 
     cluster.kill(2);
     answers(&cluster, 3, CAUGHT_UP, 503, &["waiting: this node cannot reach nodes 1, 2;"]).await;
-    grpc_health_becomes(&cluster, 3, NotServing).await;
-    let alarms = ["replica_quorum: requests at QUORUM fail", "metadata_quorum: ", "only `trefoild recover` helps"];
+    grpc_health_becomes(&cluster, 3, "caught-up", NotServing).await;
+    let alarms = ["replica_quorum: requests at QUORUM fail", "metadata_quorum: ", "docs/recovery.md covers voters"];
     answers(&cluster, 3, "/healthz", 200, &alarms).await;
     expect(&cluster, "status", 0, &[&alarms[..], &["metadata leader: none"]].concat()).await;
     for words in ["region remove us --accept-loss --yes", "node remove 1 --yes", "node replace 2 --dry-run"] {
@@ -63,7 +63,7 @@ async fn a_lost_quorum_shows_with_its_remedy() {
     }
 
     cluster.start_all().await;
-    grpc_health_becomes(&cluster, 3, Serving).await;
+    grpc_health_becomes(&cluster, 3, "caught-up", Serving).await;
     no_alarms(&cluster).await;
 }
 

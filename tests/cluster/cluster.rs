@@ -298,7 +298,8 @@ impl Cluster {
         if !self.ids().filter(has_data).all(|id| nodes.iter().any(|node| node.id == id)) {
             nodes = door.members().await.map_err(|error| error.message)?;
         }
-        let seen: BTreeSet<u32> = nodes.iter().filter(|node| node.alive).map(|node| node.id).filter(has_data).collect();
+        let seen: BTreeSet<u32> =
+            nodes.iter().filter(|node| node.alive || node.on_probation).map(|node| node.id).filter(has_data).collect();
         if seen.iter().copied().eq(alive.iter().copied().filter(has_data)) {
             return Ok(());
         }

@@ -133,7 +133,7 @@ async fn see_each_other(places: &[Place]) {
     for place in places {
         until("all nodes see each other", async || {
             let topology = Door::new(place.client).ring().await.map_err(|error| error.message)?;
-            let alive = topology.nodes.iter().filter(|node| node.alive).count();
+            let alive = topology.nodes.iter().filter(|node| node.alive || node.on_probation).count();
             if alive == places.len() { Ok(()) } else { Err(format!("{alive} are alive")) }
         })
         .await;

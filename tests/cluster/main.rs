@@ -79,6 +79,7 @@ mod examples;
 mod fill;
 mod flights;
 mod guardrails;
+mod half_working;
 mod health;
 mod hints;
 mod host_limits;

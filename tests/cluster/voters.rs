@@ -105,7 +105,7 @@ async fn an_older_copy_of_a_follower_does_not_form_a_quorum_with_a_stale_voter()
     raises(&cluster, 2, "metadata_recovery", "heard from node 1").await;
     let refused = cluster.door(3).apply("CREATE KEYSPACE lost").await.unwrap_err();
     assert!(refused.message.contains("may be an older copy"), "{}", refused.message);
-    assert!(refused.message.contains("only `trefoild recover` helps"), "{}", refused.message);
+    assert!(refused.message.contains("docs/recovery.md covers voters"), "{}", refused.message);
     cluster.start_all().await;
     create(&cluster, 3, &["c"]).await;
     all_have(&cluster, &["app", "a", "b", "c"]).await;

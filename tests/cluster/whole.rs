@@ -231,7 +231,7 @@ impl Machines {
             until("all nodes see each other", async || {
                 let topology = door.ring().await.map_err(|error| error.message)?;
                 let alive: BTreeSet<u32> =
-                    topology.nodes.iter().filter(|node| node.alive).map(|node| node.id).collect();
+                    topology.nodes.iter().filter(|node| node.alive || node.on_probation).map(|node| node.id).collect();
                 if alive.len() == 3 { Ok(()) } else { Err(format!("only {alive:?}")) }
             })
             .await;

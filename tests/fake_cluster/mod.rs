@@ -127,6 +127,7 @@ impl Node {
                 peer_address: "127.0.0.1:1".to_owned(),
                 state: v1::NodeState::Serving.into(),
                 alive: true,
+                on_probation: false,
             });
         });
         let server = Server::builder()

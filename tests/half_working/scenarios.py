@@ -54,6 +54,7 @@ def wan_burst(cluster: Cluster, _seconds: int, result: Result) -> None:
     ledger.count(onset, result)
     result.notes.append(f"{cuts} cuts, {moved / 1e6:.1f} MB moved for {size / 1e6:.0f} MB in {elapsed:.0f} s")
     result.require(cuts == 0, "a link that was delivering data was cut")
+    result.require(moved < 1.3 * size, "writes crossed the WAN more than once")
     result.status = cluster.attempt("status").stdout
     ledger.verify(result)
 

@@ -40,6 +40,7 @@ const SERVER: Layers = &[
     (&["memory"], "the memory of requests and connections"),
     (&["clients"], "what is known about each open connection"),
     (&["sstable_file"], "reads of SSTables that do not wait for the disk"),
+    (&["log_output"], "writes the log without waiting for its reader"),
     (&["version"], "the commit of this program"),
     (&["disk_space"], "the size and free space of a file system"),
     (&["foreground", "runtime", "metrics", "priority", "signal", "allocator", "clock"], "the process"),
@@ -56,6 +57,7 @@ const CLIENT: Layers = &[
     (&["statistics"], "calls about tables and the nodes' history"),
     (&["rewinds"], "calls about rewinds"),
     (&["limits", "top", "workload"], "calls about traffic and its limits"),
+    (&["survey"], "the status from all nodes"),
     (&["undo"], "calls that undo a TRUNCATE or DROP"),
     (&["backup", "restores", "repair", "ring", "roles", "events", "clock", "upgrade", "admin"], "administrative calls"),
     (

@@ -173,10 +173,11 @@ def start_pod(host, manifest):
 def is_ready(workstation, host, manifest):
     container = manifest["StatefulSet"]["spec"]["template"]["spec"]["containers"][0]
     ports = {port["name"]: port["containerPort"] for port in container["ports"]}
-    get, live = container["readinessProbe"]["httpGet"], container["livenessProbe"]["tcpSocket"]
-    url = f"{get['scheme'].lower()}://{host.address}:{ports[get['port']]}{get['path']}"
-    # The kubelet does not verify certificates either.
-    probes = f"curl --insecure --fail --max-time 3 '{url}' && : </dev/tcp/{host.address}/{ports[live['port']]}"
+    probes = f": </dev/tcp/{host.address}/{ports[container['livenessProbe']['tcpSocket']['port']]}"
+    for get in (container["startupProbe"]["httpGet"], container["readinessProbe"]["httpGet"]):
+        url = f"{get['scheme'].lower()}://{host.address}:{ports[get['port']]}{get['path']}"
+        # The kubelet does not verify certificates either.
+        probes += f" && curl --insecure --fail --max-time 3 '{url}'"
     return workstation.attempt(probes)[0] == 0
 
 

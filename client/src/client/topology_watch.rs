@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use trefoil_proto::v1::cluster_client::ClusterClient;
 use trefoil_proto::{MESSAGE_BYTES_MAX, v1};
 
@@ -15,8 +15,8 @@ use crate::transport::{Broken, CONNECT_TIMEOUT};
 /// A topology watch that is silent for this long is abandoned. Nodes send a message every 30 seconds.
 const WATCH_SILENCE_MAX: Duration = Duration::from_secs(75);
 
-/// The same for a node that is cut off or behind. A node that was removed in its absence never catches up.
-const STALE_SILENCE_MAX: Duration = Duration::from_secs(5);
+/// A node that is cut off, on probation or behind is watched for this long, and then another one is asked.
+const DOUBT_MAX: Duration = Duration::from_secs(3);
 
 /// The pause before the topology is requested from the next node.
 const WATCH_PAUSE: Duration = Duration::from_millis(200);
@@ -76,12 +76,13 @@ async fn watch(shared: &Shared, address: &str) -> Result<Infallible, Broken> {
     shared.rejection.store(None);
     shared.timestamps.learn(response.metadata());
     let mut topologies = response.into_inner();
-    let mut silence_max = WATCH_SILENCE_MAX;
+    let mut deadline = Instant::now() + WATCH_SILENCE_MAX;
     loop {
-        let message = timeout(silence_max, topologies.message()).await;
+        let message = timeout_at(deadline, topologies.message()).await;
         let message = message.map_err(|_| ended("the node stopped sending topology updates"))?;
         let message =
             message.map_err(Broken::of_status)?.ok_or_else(|| ended("the node closed the topology stream"))?;
+        let is_on_probation = message.nodes.iter().any(|node| node.id == message.answered_by && node.on_probation);
         let topology =
             Topology::new(message).map_err(|reason| ended(&format!("the node sent an invalid topology: {reason}")))?;
         if shared.is_of_another_cluster(&topology) {
@@ -89,7 +90,10 @@ async fn watch(shared: &Shared, address: &str) -> Result<Infallible, Broken> {
         }
         shared.learn_local_region(address, &topology).await;
         let is_behind = shared.view.load().as_ref().is_some_and(|view| view.topology.epoch > topology.epoch);
-        silence_max = if is_behind || topology.is_from_minority() { STALE_SILENCE_MAX } else { WATCH_SILENCE_MAX };
+        deadline = match is_behind || is_on_probation || topology.is_from_minority() {
+            true => deadline.min(Instant::now() + DOUBT_MAX),
+            false => Instant::now() + WATCH_SILENCE_MAX,
+        };
         shared.set_topology(topology);
     }
 }

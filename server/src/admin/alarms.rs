@@ -8,6 +8,7 @@ use trefoil_proto::v1::Alarm;
 use super::{availability, conflicts, ring_status};
 use crate::coordinate::{Shared, slowed_alarm};
 use crate::jobs::{backup, drill, repair, restore, timekeeping};
+use crate::log_output::LOG;
 use crate::net::connections;
 
 /// Returns the message of an alarm while its condition holds: the cause, and what to do.
@@ -27,6 +28,8 @@ const ALARMS: &[(&str, Check)] = &[
         availability::missing_replicas(&shared.cluster.load(), shared.identity.node, &shared.peers.alive())
     }),
     ("metadata_quorum", |shared| availability::missing_voters(&shared.cluster.load(), &shared.peers.alive())),
+    ("node_impaired", availability::impairment),
+    ("log_stalled", |_| LOG.alarm()),
     ("metadata_behind", |shared| shared.peers.metadata_lag()),
     ("metadata_mismatch", |shared| shared.peers.agreement().mismatch()),
     ("metadata_recovery", |shared| shared.peers.agreement().recovery()),

@@ -13,6 +13,9 @@ use crate::metadata_log::QUORUM_ADVICE;
 /// The start of the health warning of a node that has a [`restart_obstacle`].
 pub(crate) const WAITING: &str = "waiting";
 
+/// The start of the health warning of a node that has a [`client_obstacle`].
+pub(crate) const UNAVAILABLE: &str = "unavailable";
+
 /// A message names at most this many nodes.
 const NAMED_MAX: usize = 8;
 
@@ -23,12 +26,25 @@ pub(crate) fn restart_obstacle(shared: &Shared) -> Option<String> {
     obstacle.or_else(|| restore::catch_up_alarm(shared))
 }
 
+/// Why a load balancer should send clients elsewhere: this node reaches no quorum, or is on probation.
+pub(crate) fn client_obstacle(shared: &Shared) -> Option<String> {
+    let own = shared.identity.node;
+    let on_probation = || Some(format!("this node is on probation: {}", shared.peers.health.causes().get(&own)?));
+    cut_off(shared.cluster.load().ring(), own, &shared.peers.alive()).or_else(on_probation)
+}
+
+/// The message of the alarm `node_impaired`.
+pub(super) fn impairment(shared: &Shared) -> Option<String> {
+    let cause = shared.peers.health.probation().impairment()?;
+    Some(format!("{cause}; check its host, its firewall and its network; see `trefoil status --links`"))
+}
+
 /// The message of the alarm `metadata_quorum`.
 pub(super) fn missing_voters(state: &ClusterState, alive: &BTreeSet<NodeId>) -> Option<String> {
     let voters = state.voter_sets().sets().find(|set| 2 * set.intersection(alive).count() <= set.len())?;
     Some(format!(
-        "the metadata log has no quorum, so the schema, roles and ring cannot change: of its {} voters, {} cannot be \
-         reached; {QUORUM_ADVICE}",
+        "as this node sees it, the metadata log has no quorum, so the schema, roles and ring cannot change: of its {} \
+         voters, {} cannot be reached; {QUORUM_ADVICE}",
         voters.len(),
         names(&(voters - alive))
     ))

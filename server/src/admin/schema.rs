@@ -30,6 +30,9 @@ pub(super) const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the nodes seen alive may take to apply what was decided.
 pub(super) const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The same for nodes on probation.
+const PROBATION_TIMEOUT: Duration = Duration::from_secs(2);
+
 impl Admin {
     /// Applies a schema change. `timeout` bounds the wait for the metadata log.
     pub(crate) async fn apply_schema(
@@ -81,12 +84,14 @@ impl Admin {
     /// Waits until every node seen alive, this one included, serves by `epoch`; at most for `patience`. Answers the nodes
     /// that do not.
     pub(super) async fn applied_everywhere(&self, epoch: Epoch, patience: Duration) -> Vec<NodeId> {
-        let give_up = clock::after(patience);
+        let (for_trusted, for_suspects) = (clock::after(patience), clock::after(patience.min(PROBATION_TIMEOUT)));
         let mut changes = self.shared().peers.changes();
         loop {
             let state = self.state();
             let own = (state.epoch() < epoch).then_some(self.shared().identity.node);
             let behind: Vec<NodeId> = own.into_iter().chain(self.shared().peers.behind(state.ring(), epoch)).collect();
+            let is_suspect = |node: &NodeId| self.shared().peers.health.causes().contains_key(node);
+            let give_up = if own.is_none() && behind.iter().all(is_suspect) { for_suspects } else { for_trusted };
             if behind.is_empty() || clock::now() >= give_up {
                 return behind;
             }

@@ -17,7 +17,7 @@ use trefoil::unstable::cold::CollectMap;
 use trefoil_proto::v1;
 
 use super::fan_out::REPORT_TIMEOUT;
-use super::metrics::cpu_time;
+use super::metrics::{cpu_time, resident_bytes};
 use super::names::members;
 use super::nodes::{membership, vnodes_served};
 use super::repair_report::verifications;
@@ -26,7 +26,7 @@ use super::{Admin, alarms, availability, indexes, region_lag};
 use crate::disk_space::DiskSpace;
 use crate::jobs::repair;
 use crate::jobs::timekeeping::stalled_below;
-use crate::peers::epoch_to_proto;
+use crate::peers::{Peers, epoch_to_proto};
 use crate::version::COMMIT;
 use crate::{clock, metrics};
 
@@ -38,7 +38,19 @@ impl Admin {
             let invalid = v1::InvalidDetail::new(format!("there is no keyspace {}", asked_for.vnodes_of));
             return Err(v1::Error::not_found(invalid).into_status());
         }
-        let alive = self.shared().peers.alive();
+
+        let (own, peers) = (self.shared().identity.node, &self.shared().peers);
+        let alive = peers.alive();
+        let describe = |member: &Node| v1::Node {
+            on_probation: peers.health.causes().contains_key(&member.id),
+            ..node(&peers.addresses().current(&state, member), &alive)
+        };
+        if asked_for.only_own_report {
+            let report = Some(self.report(&asked_for).await);
+            let nodes = vec![v1::NodeStatus { node: state.ring().node(own).map(describe), report, vnodes: 0 }];
+            return Ok(v1::StatusResponse { nodes, answered_by: own.0, ..v1::StatusResponse::default() });
+        }
+
         let asked: Vec<NodeId> = members(&state).map(|node| node.id).filter(|id| alive.contains(id)).collect();
         let reports = self.reports(&asked, &asked_for).await;
         let mut reports: BTreeMap<NodeId, v1::NodeReport> =
@@ -49,7 +61,7 @@ impl Admin {
         let vnodes = vnodes_served(state.ring());
         let region_lag = region_lag::between_all(&state, &reports);
         let status = |member: &Node| v1::NodeStatus {
-            node: Some(node(&self.shared().peers.addresses().current(&state, member), &alive)),
+            node: Some(describe(member)),
             report: reports.remove(&member.id),
             vnodes: vnodes.get(&member.id).copied().unwrap_or(0),
         };
@@ -58,7 +70,7 @@ impl Admin {
             cluster_id: Bytes::copy_from_slice(state.cluster().as_bytes()),
             cluster_name: state.name().to_owned(),
             witness: state.ring().witness().map_or(0, |witness| witness.0),
-            answered_by: self.shared().identity.node.0,
+            answered_by: own.0,
             epoch: Some(epoch_to_proto(state.epoch())),
             metadata_leader: leader.map_or(0, |leader| leader.0),
             level: state.level().0,
@@ -107,7 +119,7 @@ impl Admin {
                 .views()
                 .iter()
                 .filter(|view| state.ring().is_member(view.node))
-                .map(peer_view)
+                .map(|view| peer_view(view, &self.shared().peers))
                 .collect(),
             clock_off_us: self.shared().peers.system_clock_off(),
             clock_step_us: clock::held_step_us(),
@@ -142,6 +154,7 @@ impl Admin {
         v1::NodeActivity {
             uptime_us: clock::now().0,
             cpu_us: cpu_time().as_micros() as u64,
+            resident_bytes: resident_bytes().unwrap_or(0),
             cache_hits: store.cache_hits,
             cache_misses: store.cache_misses,
             compactions_running: replica.store().compactions_running(now_s) as u32,
@@ -179,7 +192,7 @@ fn report_host(report: &mut v1::NodeReport, directory: &Path) {
     }
 }
 
-fn peer_view(view: &View) -> v1::PeerView {
+fn peer_view(view: &View, peers: &Peers) -> v1::PeerView {
     v1::PeerView {
         node: view.node.0,
         state: view.state.name().to_owned(),
@@ -188,6 +201,8 @@ fn peer_view(view: &View) -> v1::PeerView {
         phi: view.phi,
         round_trip_us: view.round_trip_us,
         clock_ahead_us: view.ahead_us,
+        reconnects: peers.health.probation().reconnects(view.node),
+        probation: peers.health.causes().get(&view.node).cloned().unwrap_or_default(),
     }
 }
 

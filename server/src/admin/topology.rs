@@ -27,9 +27,12 @@ impl Admin {
         // Uses the metadata log's state, because only the log notifies watchers. Requests get that state a moment
         // later.
         let (state, peers) = (self.log().state(), &self.shared().peers);
-        topology(&state, &peers.open_to_clients(), self.cluster.node(), |member| {
-            peers.addresses().current(&state, member)
-        })
+        let addressed = |member: &Node| peers.addresses().current(&state, member);
+        let mut topology = topology(&state, &peers.open_to_clients(), self.cluster.node(), addressed);
+
+        let causes = peers.health.causes();
+        topology.nodes.iter_mut().for_each(|node| node.on_probation = causes.contains_key(&NodeId(node.id)));
+        topology
     }
 
     /// A node without data may retire at any time, and is not notified of later changes. It sends its watchers one
@@ -99,6 +102,7 @@ pub(super) fn node(node: &Node, alive: &BTreeSet<NodeId>) -> v1::Node {
         // Clients know the numbers of all states, and reject a topology that has any other.
         state: i32::from(node.state.code()),
         alive: alive.contains(&node.id),
+        on_probation: false,
     }
 }
 

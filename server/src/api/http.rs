@@ -25,7 +25,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 
-use crate::admin::availability::WAITING;
+use crate::admin::availability::{UNAVAILABLE, WAITING};
 use crate::auth::Auth;
 use crate::net::accept::Acceptor;
 use crate::net::connections::{self, Connection};
@@ -161,15 +161,18 @@ fn router(health: Arc<Health>, look: Look, render: Render) -> Router {
     })
 }
 
-/// A node that is catching up or waits for its peers serves what it can, so it is healthy, except for `/healthz?caught-up`.
+/// A node that is catching up or lacks its peers serves what it can, so it is healthy unless the query asks for more.
 async fn healthz(State(page): State<Page>, uri: Uri) -> (StatusCode, String) {
-    let is_strict = uri.query().is_some_and(|query| query.split(['&', '=']).any(|word| word == "caught-up"));
+    let asks = |check: &str| uri.query().is_some_and(|query| query.split(['&', '=']).any(|word| word == check));
+    let is_obstacle = |line: &String| {
+        (asks("caught-up") && (line.starts_with(CATCHING_UP) || line.starts_with(WAITING)))
+            || (asks("quorum") && line.starts_with(UNAVAILABLE))
+    };
+
     match page.health.condition() {
         Condition::Serving => match (page.look)() {
             Trouble { fatal: Some(reason), .. } => (StatusCode::SERVICE_UNAVAILABLE, format!("failed: {reason}\n")),
             Trouble { mut warnings, .. } => {
-                let is_obstacle =
-                    |line: &String| is_strict && (line.starts_with(CATCHING_UP) || line.starts_with(WAITING));
                 let (status, first) = match warnings.iter().position(is_obstacle) {
                     Some(at) => (StatusCode::SERVICE_UNAVAILABLE, warnings.remove(at)),
                     None => (StatusCode::OK, "serving".to_owned()),

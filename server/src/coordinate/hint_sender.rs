@@ -28,7 +28,8 @@ impl LanePostman {
 impl Postman for LanePostman {
     fn can_reach(&self, target: NodeId) -> bool {
         let shared = self.lane(target).shared();
-        shared.peers.alive().contains(&target) || route::is_replaced(shared.cluster.load().ring(), target)
+        let is_open = shared.peers.alive().contains(&target) && !shared.peers.health.is_congested(target);
+        is_open || route::is_replaced(shared.cluster.load().ring(), target)
     }
 
     fn send(&self, target: NodeId, place: Place, hint: &Hint) -> Result<(), Outcome> {

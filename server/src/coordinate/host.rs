@@ -128,8 +128,18 @@ impl Host for LaneHost<'_> {
         live.fold(0, |mask, (at, _)| mask | bit(at))
     }
 
+    fn on_probation(&self, replicas: &Replicas) -> ReplicaMask {
+        let causes = self.0.shared.peers.health.causes();
+        let listed = replicas.nodes.iter().enumerate().filter(|(_, replica)| causes.contains_key(&replica.node));
+        listed.fold(0, |mask, (at, _)| mask | bit(at))
+    }
+
     fn backlog(&self, node: NodeId) -> u64 {
         if node == self.id() { 0 } else { self.0.links.read().get(&node).map_or(0, |link| link.in_flight()) }
+    }
+
+    fn is_congested(&self, node: NodeId) -> bool {
+        self.0.shared.peers.health.is_congested(node)
     }
 
     fn round_trip_us(&self, node: NodeId) -> u64 {

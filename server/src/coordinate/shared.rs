@@ -94,7 +94,7 @@ impl Shared {
     /// The current storage failure, if any. A full disk heals without a restart; a stopped metadata log does not.
     pub fn storage_failure(&self) -> Option<String> {
         let failure = self.replica.storage_failure().or_else(|| self.replica.write_refusal());
-        let failure = failure.map(|error| error.to_string()).or_else(|| self.naming.obstacle());
+        let failure = failure.map(|error| error.to_string()).or_else(|| self.disk_obstacle());
         let text = |reason: String| format!("cannot write to disk, so writes are refused: {reason}");
         failure.map(text).or_else(|| self.dropped_out.get().cloned())
     }
@@ -106,7 +106,16 @@ impl Shared {
                 "the commit log accepts no more writes ({cause}); check the disk, then restart the node"
             ));
         }
-        let cause = self.naming.obstacle().or_else(|| self.replica.write_refusal().map(|error| error.to_string()))?;
+        let cause = self.disk_obstacle().or_else(|| self.replica.write_refusal().map(|error| error.to_string()))?;
         Some(format!("writes are refused: {cause}"))
+    }
+
+    /// Describes the disk while it hangs.
+    pub(crate) fn hung_disk(&self) -> Option<String> {
+        self.peers.health.probation().hung_disk()
+    }
+
+    fn disk_obstacle(&self) -> Option<String> {
+        self.hung_disk().or_else(|| self.naming.obstacle())
     }
 }

@@ -143,7 +143,7 @@ impl Unsent {
     }
 }
 
-/// Records other nodes as down and up, while this node is the first live voter apart from them.
+/// Records other nodes as down, up or on probation, while this node is the first trusted voter apart from them.
 #[derive(Default)]
 struct Watcher {
     silent_since: BTreeMap<NodeId, Instant>,
@@ -155,18 +155,20 @@ impl Watcher {
         if !voters.contains(&own) {
             return Vec::new();
         }
-        let (alive, mut events) = (peers.alive(), Vec::new());
+        let (views, alive, causes) = (peers.views(), peers.alive(), peers.health.causes());
+        let mut events = Vec::new();
         // The last event of each text is all that counts, and this finds it in one pass.
         let journal = log.journal.lock();
         let liveness = journal.events().iter().filter(|event| event.topic == Topic::Node);
         let last: BTreeMap<&str, Stamp> = liveness.map(|event| (event.text.as_str(), event.at)).collect_map();
-        for View { node, state: seen, reason, .. } in peers.views() {
+        for View { node, state: seen, reason, .. } in views {
             let is_alive = seen == State::Alive;
             let since = self.silent_since.entry(node).or_insert_with(clock::now);
             if is_alive {
                 *since = clock::now();
             }
-            if voters.iter().find(|voter| **voter != node && alive.contains(voter)) != Some(&own) {
+            let may_judge = |voter: &&NodeId| **voter != node && alive.contains(voter) && !causes.contains_key(voter);
+            if voters.iter().find(may_judge) != Some(&own) {
                 continue;
             }
             let (down, up) = (format!("node {} is down", node.0), format!("node {} is up", node.0));
@@ -176,6 +178,19 @@ impl Watcher {
             } else if !was_down && clock::now().since_us(*since) > DOWN_AFTER_US {
                 let cause = format!("node {} does not hear it: {}", own.0, reason.unwrap_or_default());
                 events.push(Event::new(now(), Topic::Node, &down, &cause));
+            }
+
+            let (begun, ended) =
+                (format!("node {} is on probation", node.0), format!("node {} is trusted again", node.0));
+            let was_on_probation = last.get(begun.as_str()) > last.get(ended.as_str());
+            match causes.get(&node) {
+                Some(cause) if !was_on_probation => {
+                    events.push(Event::new(now(), Topic::Node, &begun, &format!("as node {} sees it: {cause}", own.0)));
+                }
+                None if was_on_probation && is_alive => {
+                    events.push(Event::new(now(), Topic::Node, &ended, &format!("node {} gives it duties", own.0)));
+                }
+                _ => {}
             }
         }
         events

@@ -41,7 +41,7 @@ pub const EXACT: &[Decoder] = &[
 /// Those that forgive something: text that is not UTF-8, a time that is too long, a torn end.
 pub const FORGIVING: &[Decoder] = &[
     ("answer to a proposal", |bytes| Reply::decode(bytes).map(|reply| reply.encode())),
-    ("proposal", |bytes| propose::read_question(bytes).map(|(wait, entry)| propose::question(wait, &entry))),
+    ("proposal", |bytes| propose::read_question(bytes).map(|(wait, entry, _)| propose::question(wait, &entry))),
     ("log file", |bytes| files::read_log(&bytes).map(|(logged, _)| files::encode_log(&logged).into())),
 ];
 

@@ -58,9 +58,9 @@ pub use voters::voters;
 /// Largest entry, in bytes.
 pub const ENTRY_BYTES_MAX: usize = 1 << 20;
 
-/// The next step when the log has no quorum.
-pub(crate) const QUORUM_ADVICE: &str = "start the missing voters or repair the network; if half or more of all voters \
-                                        are lost for good, only `trefoild recover` helps (see docs/recovery.md)";
+/// The next step when a node reaches no quorum. It cannot tell whether the other voters are lost or it is cut off.
+pub(crate) const QUORUM_ADVICE: &str = "start the missing voters or repair the network; `trefoil status` shows who \
+                                        hears whom, and docs/recovery.md covers voters that are lost for good";
 
 /// The log as the rest of the node sees it. Raft is behind it and nowhere else.
 pub trait MetadataLog: Send + Sync {

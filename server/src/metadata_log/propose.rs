@@ -1,12 +1,13 @@
 //! An entry finds the leader, from whatever node it starts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use openraft::error::{CheckIsLeaderError, ClientWriteError, RaftError};
+use rand::seq::IteratorRandom;
 use tokio::time::{Instant, sleep, timeout};
 use trefoil::Result;
 use trefoil::codec::varint::{Reader, put_varint};
@@ -25,6 +26,18 @@ const ROUND_PAUSE: Duration = Duration::from_millis(50);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a leader may take to find out that it still leads.
 const LEAD_CHECK: Duration = Duration::from_secs(2);
+
+/// Added to the wait of a question: the receiver is to pass the entry on to the leader. Earlier releases read it as the
+/// longest wait, and only name the leader.
+const RELAY: u64 = 1 << 32;
+
+/// How this node reaches the leader.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Path {
+    pub(super) leader: NodeId,
+    /// Another voter that follows the leader, if the leader does not answer this node.
+    relay: Option<NodeId>,
+}
 
 /// What one voter says to an entry.
 ///
@@ -97,16 +110,22 @@ impl Reply {
 
 /// A question to a voter: how long it may take, and the entry; without one it asks who leads.
 pub(super) fn question(wait: Duration, entry: &Bytes) -> Bytes {
+    question_with(0, wait, entry)
+}
+
+fn question_with(flags: u64, wait: Duration, entry: &Bytes) -> Bytes {
     let mut out = Vec::with_capacity(entry.len() + 4);
-    put_varint(&mut out, u64::try_from(wait.as_millis()).unwrap_or(u64::MAX));
+    put_varint(&mut out, flags | u64::from(u32::try_from(wait.as_millis()).unwrap_or(u32::MAX)));
     out.extend_from_slice(entry);
     out.into()
 }
 
-pub(super) fn read_question(bytes: Bytes) -> Result<(Duration, Bytes)> {
+/// Returns the wait, the entry, and whether it is to be relayed.
+pub(super) fn read_question(bytes: Bytes) -> Result<(Duration, Bytes, bool)> {
     let mut reader = Reader::new("proposal", bytes);
-    let wait = Duration::from_millis(reader.varint()?.min(60_000));
-    Ok((wait, reader.rest()))
+    let number = reader.varint()?;
+    let wait = Duration::from_millis((number & !RELAY).min(60_000));
+    Ok((wait, reader.rest(), number & RELAY != 0))
 }
 
 impl RaftLog {
@@ -121,13 +140,15 @@ impl RaftLog {
         let until = began + deadline;
         let mut findings = BTreeMap::new();
         loop {
-            if let Some((leader, reply)) = self.round(&bytes, until, &mut findings).await {
+            if let Some(path @ Path { leader, relay }) = self.find_leader(&mut findings).await
+                && let Some(reply) = self.hand_over(path, &bytes, until, &mut findings).await
+            {
                 let (epoch, verdict) = match reply {
                     Reply::Done(epoch, verdict) => (epoch, verdict),
                     Reply::Unknown(reason) => return Err(ProposeError::Unknown { leader, reason }),
                     Reply::NotLeader(_) | Reply::NotNow(_) => continue,
                 };
-                self.catch_up(leader, epoch, until).await;
+                self.catch_up(relay.unwrap_or(leader), epoch, until).await;
                 return Ok(Proposed { epoch, applied: verdict? });
             }
             if Instant::now() + ROUND_PAUSE >= until {
@@ -144,50 +165,77 @@ impl RaftLog {
         }
     }
 
-    /// Finds the leader and hands it the entry. Answers nothing if the entry is surely in no log.
-    async fn round(
+    /// Passes an entry on to the leader, for a node that cannot reach it.
+    pub(super) async fn relay(&self, entry: &Bytes, wait: Duration) -> Reply {
+        let (until, mut findings) = (Instant::now() + wait, BTreeMap::new());
+        let reply = match self.find_leader(&mut findings).await {
+            Some(path) if path.relay.is_none() => self.hand_over(path, entry, until, &mut findings).await,
+            _ => None,
+        };
+        reply.unwrap_or_else(|| Reply::NotNow("cannot pass the change on to a leader".to_owned()))
+    }
+
+    /// Hands the entry to the leader. Answers nothing if the entry is surely in no log.
+    async fn hand_over(
         &self,
+        path: Path,
         entry: &Bytes,
         until: Instant,
         findings: &mut BTreeMap<NodeId, String>,
-    ) -> Option<(NodeId, Reply)> {
-        let leader = self.find_leader(findings).await?;
+    ) -> Option<Reply> {
         let left = until.saturating_duration_since(Instant::now());
         if left.is_zero() {
             return None;
         }
-        match self.ask(leader, entry, left).await {
-            Ok(Reply::NotLeader(_)) => drop(findings.insert(leader, "is no longer the leader".into())),
-            Ok(Reply::NotNow(reason)) => drop(findings.insert(leader, reason)),
-            Ok(settled) => return Some((leader, settled)),
-            Err(CallError::Lost(reason)) => return Some((leader, Reply::Unknown(reason))),
-            Err(error) => drop(findings.insert(leader, format!("is {error}"))),
-        }
+
+        let answer = match path.relay {
+            Some(relay) => self.call(relay, question_with(RELAY, left - left / 10, entry), left).await,
+            None => self.ask(path.leader, entry, left).await,
+        };
+        let finding = match answer {
+            Ok(Reply::NotLeader(_)) => "is not the leader".to_owned(),
+            Ok(Reply::NotNow(reason)) => reason,
+            Ok(settled) => return Some(settled),
+            Err(CallError::Lost(reason)) => return Some(Reply::Unknown(reason)),
+            Err(error) => format!("is {error}"),
+        };
+        findings.insert(path.relay.unwrap_or(path.leader), finding);
         None
     }
 
-    /// Asks all voters at once whom they follow; one that is silent delays nothing if the others agree.
-    pub(super) async fn find_leader(&self, findings: &mut BTreeMap<NodeId, String>) -> Option<NodeId> {
+    /// Asks all voters at once whom they follow; a silent follower delays nothing if the others agree. A leader that
+    /// does not answer gets no entry from here, because its outcome would be unknown.
+    pub(super) async fn find_leader(&self, findings: &mut BTreeMap<NodeId, String>) -> Option<Path> {
         let probe = |voter: NodeId| async move { (voter, self.ask(voter, &Bytes::new(), PROBE_TIMEOUT).await) };
         let voters = self.held().state().voter_sets().all();
         let mut probes: FuturesUnordered<_> = voters.iter().map(|voter| probe(*voter)).collect();
-        let mut named: BTreeMap<NodeId, usize> = BTreeMap::new();
+
+        let mut followers: BTreeMap<NodeId, Vec<NodeId>> = BTreeMap::new();
+        let mut silent: BTreeSet<NodeId> = voters.iter().copied().collect();
         while let Some((voter, answer)) = probes.next().await {
-            match answer {
+            if answer.is_ok() {
+                silent.remove(&voter);
+            }
+            let finding = match answer {
                 Ok(Reply::NotLeader(Some(leader))) => {
-                    findings.insert(voter, format!("reports {leader} as the leader"));
-                    let count = named.entry(leader).or_default();
-                    *count += 1;
-                    if *count > voters.len() / 2 {
-                        return Some(leader);
-                    }
+                    followers.entry(leader).or_default().push(voter);
+                    format!("reports {leader} as the leader")
                 }
-                Ok(Reply::NotNow(reason)) => drop(findings.insert(voter, reason)),
-                Ok(_) => drop(findings.insert(voter, "knows no leader".into())),
-                Err(error) => drop(findings.insert(voter, format!("is {error}"))),
+                Ok(Reply::NotNow(reason)) => reason,
+                Ok(_) => "knows no leader".to_owned(),
+                Err(error) => format!("is {error}"),
+            };
+            findings.insert(voter, finding);
+
+            if followers.iter().any(|(leader, named)| named.len() > voters.len() / 2 && !silent.contains(leader)) {
+                break;
             }
         }
-        named.into_iter().max_by_key(|(_, count)| *count).map(|(leader, _)| leader)
+
+        let (leader, named) = followers.into_iter().max_by_key(|(_, named)| named.len())?;
+        // At random, because some followers may fail to relay.
+        let relay = named.into_iter().filter(|voter| *voter != self.id()).choose(&mut rand::rng());
+        Some(Path { leader, relay: if silent.contains(&leader) { Some(relay?) } else { None } })
     }
 
     pub(super) async fn ask(&self, voter: NodeId, entry: &Bytes, wait: Duration) -> Result<Reply, CallError> {
@@ -195,7 +243,11 @@ impl RaftLog {
             return Ok(self.propose_here(entry.clone(), wait).await);
         }
         // It is to say what it waits for before it is given up.
-        let answer = self.rpc().call(voter, CallKind::Propose, question(wait - wait / 10, entry), wait).await?;
+        self.call(voter, question(wait - wait / 10, entry), wait).await
+    }
+
+    async fn call(&self, voter: NodeId, question: Bytes, wait: Duration) -> Result<Reply, CallError> {
+        let answer = self.rpc().call(voter, CallKind::Propose, question, wait).await?;
         Reply::decode(answer).map_err(|error| CallError::Lost(error.to_string()))
     }
 

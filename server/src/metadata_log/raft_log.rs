@@ -14,6 +14,7 @@ use tokio::task::JoinHandle;
 use trefoil::metadata::{ClusterState, Entry, Epoch, Level};
 use trefoil::model::NodeId;
 use trefoil::unstable::pacing::backoff;
+use trefoil::unstable::probation::Candidacy;
 use trefoil::{Error, Result};
 use trefoil_proto::v1::{CallKind, PinLevelCall};
 
@@ -60,6 +61,18 @@ impl RaftLog {
             }
             tokio::time::sleep(pause).await;
             pause = backoff(pause, 1, longest);
+        }
+    }
+
+    /// Sets this node's part in elections, unless it is no voter or is still recovering.
+    pub(crate) async fn set_candidacy(&self, candidacy: Candidacy) {
+        let Some(voter) = self.voter.load_full().filter(|voter| voter.gate.is_open()) else { return };
+        voter.raft.runtime_config().elect(candidacy != Candidacy::Abstain);
+
+        if candidacy == Candidacy::TakeOver && self.held.state().voters().contains(&self.id()) {
+            tracing::warn!("the leader of the metadata log is failing; calling an election");
+            // It fails only once Raft has stopped, which is reported elsewhere.
+            let _ = voter.raft.trigger().elect().await;
         }
     }
 
@@ -172,12 +185,14 @@ impl RaftLog {
         match kind {
             CallKind::Metadata => pull::answer(&self.held, body).map_err(garbled),
             CallKind::Propose => {
-                let (wait, entry) = propose::read_question(body).map_err(garbled)?;
+                let (wait, entry, is_relayed) = propose::read_question(body).map_err(garbled)?;
                 // What cannot be read must not get into the log: no node could apply it, now or ever.
                 if !entry.is_empty() {
                     Entry::decode(entry.clone()).map_err(garbled)?;
                 }
-                Ok(self.propose_here(entry, wait).await.encode())
+                let reply =
+                    if is_relayed { self.relay(&entry, wait).await } else { self.propose_here(entry, wait).await };
+                Ok(reply.encode())
             }
             CallKind::PinLevel => {
                 let call: PinLevelCall = prost::Message::decode(body).map_err(refused)?;
@@ -245,7 +260,7 @@ impl MetadataLog for RaftLog {
         async move {
             match self.held.state().voters().contains(&self.id()) {
                 true => self.leader(),
-                false => self.find_leader(&mut BTreeMap::new()).await,
+                false => self.find_leader(&mut BTreeMap::new()).await.map(|path| path.leader),
             }
         }
         .boxed()

@@ -1,10 +1,12 @@
 //! Where the other nodes are.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use trefoil::metadata::Level;
 use trefoil::model::NodeId;
 use trefoil_proto::v1;
@@ -19,11 +21,17 @@ use crate::peers::{Caller, Envelope, PeerClient};
 pub struct AddressBook {
     client: PeerClient,
     handler: Arc<BootstrapHandler>,
+    unanswered: Mutex<BTreeSet<NodeId>>,
 }
 
 impl AddressBook {
     pub(super) fn new(handler: Arc<BootstrapHandler>, transport: Transport) -> AddressBook {
-        AddressBook { client: PeerClient::new(transport), handler }
+        AddressBook { client: PeerClient::new(transport), handler, unanswered: Mutex::default() }
+    }
+
+    /// The nodes that have left a call without an answer since this was last asked.
+    pub(super) fn take_unanswered(&self) -> BTreeSet<NodeId> {
+        std::mem::take(&mut self.unanswered.lock())
     }
 
     fn caller(&self) -> Caller {
@@ -61,7 +69,12 @@ impl PeerRpc for AddressBook {
                 crate::peers::count_call(&log.state(), log.me(), target, &body);
             }
             let envelope = self.envelope(Some(target));
-            Ok(self.client.call_node(&self.caller(), envelope, &address, kind, body, timeout).await?)
+            let answer = self.client.call_node(&self.caller(), envelope, &address, kind, body, timeout).await;
+            answer.map_err(CallError::from).inspect_err(|error| {
+                if matches!(error, CallError::Lost(_)) {
+                    self.unanswered.lock().insert(target);
+                }
+            })
         })
     }
 

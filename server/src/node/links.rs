@@ -28,6 +28,8 @@ impl Links {
     pub(super) fn follow(&mut self, state: &ClusterState) {
         let shared = self.lanes[0].0.shared().clone();
         let ties = ties(state, shared.identity.node);
+        shared.peers.health.probation().follow(state);
+        shared.peers.health.backlogs.lock().follow(state.ring(), shared.identity.node);
         // First, or liveness would take the links of a new member for those of a former one.
         shared.peers.set_ties(state.ring(), &ties);
         for ((number, node), (link, task)) in self.running.extract_if(.., |(_, node), _| !ties.contains_key(node)) {

@@ -205,6 +205,17 @@ impl PeerEvents for LanePort {
         )
     }
 
+    fn health_report(&self, peer: NodeId) -> Option<v1::HealthReport> {
+        let peers = &self.port.lanes.get()?[self.lane].shared().peers;
+        Some(peers.health.report_for(peer, peers.alive().contains(&peer)))
+    }
+
+    fn health_reported(&self, peer: NodeId, report: &v1::HealthReport) {
+        if let Some(lanes) = self.port.lanes.get() {
+            lanes[self.lane].shared().peers.health.reported(peer, report);
+        }
+    }
+
     fn is_draining(&self) -> bool {
         self.port.lanes.get().is_some_and(|lanes| lanes[self.lane].shared().peers.is_draining())
     }

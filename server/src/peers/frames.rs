@@ -48,6 +48,8 @@ pub(super) struct FrameReader {
     buffer: BytesMut,
     /// Bytes that were read since the last yield.
     turn_bytes: usize,
+    /// Set by every read, even of a part of a message.
+    pub(super) has_read: bool,
     writer: JoinSet<()>,
 }
 
@@ -56,7 +58,9 @@ pub(super) struct FrameWriter(WriteHalf<Box<dyn Io>>);
 
 pub(super) fn split(connection: Box<dyn Io>) -> (FrameReader, FrameWriter) {
     let (socket, writer) = tokio::io::split(connection);
-    (FrameReader { socket, buffer: BytesMut::new(), turn_bytes: 0, writer: JoinSet::new() }, FrameWriter(writer))
+    let reader =
+        FrameReader { socket, buffer: BytesMut::new(), turn_bytes: 0, has_read: false, writer: JoinSet::new() };
+    (reader, FrameWriter(writer))
 }
 
 impl FrameReader {
@@ -130,6 +134,7 @@ impl FrameReader {
         }
         let bytes = self.socket.read_buf(&mut self.buffer).await.map_err(|error| error.to_string())?;
         self.turn_bytes += bytes;
+        self.has_read = true;
         if bytes == 0 { Err("the peer closed the connection".to_owned()) } else { Ok(()) }
     }
 }

@@ -14,6 +14,7 @@ use std::collections::VecDeque;
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::{Interval, MissedTickBehavior};
 use trefoil::liveness::Heartbeat;
@@ -24,6 +25,16 @@ use crate::clock;
 
 /// Heartbeats that are remembered until they are heard; the first of them says enough.
 const SENT_MAX: usize = 16;
+
+/// The size of a probe, in bytes: more than a jumbo frame.
+const PADDING_BYTES: usize = 10 << 10;
+
+/// The padding of a probe. It is random, because links between regions compress their messages.
+pub(super) fn padding() -> Bytes {
+    let mut bytes = vec![0u8; PADDING_BYTES];
+    rand::fill(&mut bytes[..]);
+    bytes.into()
+}
 
 /// Ticks from the next of those moments on that all streams of this process share: a node with a hundred peers wakes once for all of
 /// them, not once for each.
@@ -48,12 +59,15 @@ struct State {
     echo_us: Option<u64>,
     /// When those were sent that the other side has not said it heard, oldest first.
     sent: VecDeque<Instant>,
+    /// When the other side last said that it was receiving other bytes.
+    receiving: Instant,
 }
 
 impl Heartbeats {
     /// A stream that begins.
     pub fn new() -> Heartbeats {
-        Heartbeats { state: Mutex::new(State { heard: clock::now(), echo_us: None, sent: VecDeque::new() }) }
+        let now = clock::now();
+        Heartbeats { state: Mutex::new(State { heard: now, echo_us: None, sent: VecDeque::new(), receiving: now }) }
     }
 
     /// The next heartbeat to send.
@@ -79,12 +93,20 @@ impl Heartbeats {
         self.state.lock().echo_us.is_some()
     }
 
+    /// The age of the oldest heartbeat that the other side has not echoed, in microseconds.
+    pub(super) fn unechoed_us(&self) -> u64 {
+        self.state.lock().sent.front().map_or(0, |sent| clock::now().since_us(*sent))
+    }
+
     /// Takes in one of the other side's.
     pub fn heard(&self, ping: &v1::Ping) -> Heartbeat {
         let (mut state, now) = (self.state.lock(), clock::now());
         (state.heard, state.echo_us) = (now, ping.sent_us);
         while state.sent.pop_front_if(|sent| Some(sent.0) <= ping.echo_us).is_some() {}
-        let missed_us = state.sent.front().map_or(0, |sent| now.since_us(*sent));
+        if ping.receiving {
+            state.receiving = now;
+        }
+        let missed_us = state.sent.front().map_or(0, |sent| now.since_us(state.receiving.max(*sent)));
         let round_trip = |sent_us| now.since_us(Instant(sent_us)).saturating_sub(ping.unheard_us.unwrap_or(0));
         Heartbeat {
             unheard_us: ping.unheard_us.map(|unheard_us| unheard_us.min(missed_us)),
@@ -122,5 +144,7 @@ mod tests {
         heartbeats.beat(None);
         pass(2_000);
         assert!(heartbeats.heard(&ping(3, first)).unheard_us.unwrap() >= 2_000, "it was not");
+        let behind_data = v1::Ping { receiving: true, ..ping(4, first) };
+        assert_eq!(heartbeats.heard(&behind_data).unheard_us, Some(0), "it is on its way");
     }
 }

@@ -17,17 +17,25 @@ use trefoil::liveness::LinkId;
 use trefoil::metadata::{ClusterState, Level};
 use trefoil::model::NodeId;
 use trefoil::unstable::pacing::backoff;
+use trefoil::unstable::probation::{Fault, LinkWatch};
 use trefoil_proto::v1;
 use trefoil_proto::v1::peer_operation::Op;
 
-use super::heartbeat::{Heartbeats, in_step};
+use super::heartbeat::{Heartbeats, in_step, padding};
 use super::parts::Reassembly;
 use super::queue::{Outbox, Outgoing, Refused, is_last};
 use super::wire::{Dialled, Incoming};
 use super::{Peers, epoch_from_proto, level, serve};
+use crate::clock;
 
 /// Time from the connection to the other side's hello.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Time for a large heartbeat to reach a suspect peer, and for its answer.
+const PROOF_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// An echo that takes more microseconds than this shows a backlog in the socket or the network.
+const BACKLOG_ECHO_US: u64 = 700_000;
 
 /// Waits between attempts to connect, doubling from the first to the last.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
@@ -78,6 +86,8 @@ struct Receiving {
     id: LinkId,
     /// As in the peer's handshake.
     level_max: u32,
+    incarnation: u64,
+    outbox: Arc<Outbox>,
     heartbeats: Arc<Heartbeats>,
     replies: Incoming,
 }
@@ -243,13 +253,14 @@ pub async fn run_link(link: Arc<Link>, peers: Arc<Peers>, events: Arc<dyn LinkEv
                 pause = BACKOFF.0;
                 let framed = matches!(receiving.replies, Incoming::Frames(_));
                 tracing::info!(peer = link.node.0, framed, "peer connection established");
-                let id = receiving.id;
+                let Receiving { id, incarnation, .. } = receiving;
                 let Err(reason) = receive(&link, &peers, events.as_ref(), receiving).await else {
                     peers.disconnected(link.node, id, "no node of its region hears it".to_owned());
                     continue;
                 };
                 tracing::warn!(peer = link.node.0, reason, "peer connection lost");
                 link.close();
+                peers.health.probation().lost(link.node, incarnation);
                 peers.disconnected(link.node, id, reason);
                 events.lost(link.node);
             }
@@ -274,18 +285,30 @@ async fn connect(link: &Link, peers: &Peers, events: &dyn LinkEvents) -> Result<
     let is_framed = Level::announced(events.hello().level) >= Level::THREE;
     let dialled = Dialled::open(peers.transport(), &address, link.node, is_framed).await?;
     link.locate(peers.own, events);
-    let outbox = link.open.lock().as_ref().map(|queued| queued.outbox.clone()).unwrap_or_default();
+    let queued = link.open.lock().as_ref().map(|queued| queued.outbox.clone());
+    let outbox = queued.clone().unwrap_or_default();
     let hello = v1::Hello { target_id: link.node.0, address: peers.addresses().own_message(), ..events.hello() };
     let hello = v1::PeerMessage { hello: Some(hello), accepts_reply_parts: true, ..v1::PeerMessage::default() };
     let greeted = timeout(HANDSHAKE_TIMEOUT, dialled.start(Outgoing::new(hello, outbox.clone()))).await;
-    let (replies, first) = greeted.map_err(|_| "the handshake timed out".to_owned())??;
+    let (mut replies, first) = greeted.map_err(|_| "the handshake timed out".to_owned())??;
     let hello = first.hello.ok_or("the peer's first message is not a handshake")?;
     serve::check_hello(&hello, &events.hello())?;
     if hello.node_id != link.node.0 {
         return Err(format!("{address} is node {}, not {}", hello.node_id, link.node.0));
     }
     peers.addresses().learn_from(link.node, hello.address);
+    peers.health.probation().greeted(link.node, hello.incarnation, clock::now());
+
+    // Queued operations are on their way already.
     let heartbeats = Arc::new(Heartbeats::new());
+    let needs_proof = queued.is_none() && peers.health.probation().needs_proof(link.node);
+    if needs_proof && !carries_large_messages(&outbox, &heartbeats, &mut replies).await? {
+        outbox.close();
+        peers.health.probation().failed(link.node, hello.incarnation, Fault::Unproven, clock::now());
+        peers.health.probe(link.node);
+        return Err(Fault::Unproven.cause().to_owned());
+    }
+
     let open = Open {
         outbox: outbox.clone(),
         heartbeats: Some(heartbeats.clone()),
@@ -300,7 +323,25 @@ async fn connect(link: &Link, peers: &Peers, events: &dyn LinkEvents) -> Result<
     if let Some(epoch) = hello.epoch {
         peers.told(link.node, epoch_from_proto(&epoch));
     }
-    Ok(Receiving { id, level_max: hello.level_max, heartbeats, replies })
+    Ok(Receiving { id, level_max: hello.level_max, incarnation: hello.incarnation, outbox, heartbeats, replies })
+}
+
+/// Sends a large heartbeat on a new link, and returns whether it is echoed in time.
+async fn carries_large_messages(
+    outbox: &Outbox,
+    heartbeats: &Heartbeats,
+    replies: &mut Incoming,
+) -> Result<bool, String> {
+    outbox.ping(v1::Ping { padding: padding(), ..heartbeats.beat(None) });
+    let echoed = async {
+        loop {
+            let message = replies.message().await?.ok_or("the peer closed the stream")?;
+            if message.ping.is_some_and(|ping| ping.echo_us.is_some()) {
+                return Ok(true);
+            }
+        }
+    };
+    timeout(PROOF_TIMEOUT, echoed).await.unwrap_or(Ok(false))
 }
 
 /// Passes on messages until the link is closed as idle, or fails.
@@ -308,10 +349,15 @@ async fn receive(
     link: &Link,
     peers: &Peers,
     events: &dyn LinkEvents,
-    Receiving { id, level_max, heartbeats, mut replies }: Receiving,
+    Receiving { id, level_max, incarnation, outbox, heartbeats, mut replies }: Receiving,
 ) -> Result<(), String> {
     let (mut looks, mut pings) = (in_step(LOOK), in_step(PING_INTERVAL));
     let mut large_reply = Reassembly::default();
+    let mut stalls = LinkWatch::default();
+    let mut probed = peers.health.last_probe(link.node);
+    let blame = |fault: Fault| peers.health.probation().failed(link.node, incarnation, fault, clock::now());
+    let check = || peers.fault(link.node, id).inspect(|_| blame(Fault::TimedOut)).map_or(Ok(()), Err);
+
     link.locate(peers.own, events);
     link.ping(events.hello().epoch);
     loop {
@@ -326,13 +372,21 @@ async fn receive(
                     return Ok(());
                 }
                 link.locate(peers.own, events);
-                link.ping(ours.epoch);
+
+                let wanted = peers.health.last_probe(link.node);
+                let padding = if std::mem::replace(&mut probed, wanted) == wanted { Bytes::new() } else { padding() };
+                let health = Some(peers.health.report_for(link.node, true));
+                outbox.ping(v1::Ping { health, padding, ..heartbeats.beat(ours.epoch) });
                 continue;
             }
-            _ = looks.tick() => match peers.fault(link.node, id) {
-                Some(fault) => return Err(fault),
-                None => continue,
-            },
+            _ = looks.tick() => {
+                if replies.take_progress() {
+                    peers.heard(link.node, id);
+                }
+                stalls.look(clock::now()).into_iter().for_each(blame);
+                check()?;
+                continue;
+            }
         };
         let mut message = message?.ok_or("the peer closed the stream")?;
         peers.heard(link.node, id);
@@ -344,6 +398,14 @@ async fn receive(
             peers.heard_clock(link.node, &ping);
             peers.heard_neighbours(link.node, ping.neighbours.as_ref());
             peers.heartbeat(link.node, id, heartbeats.heard(&ping));
+            let unechoed_us = heartbeats.unechoed_us();
+            stalls.heartbeat(unechoed_us, ping.receiving);
+            if (outbox.stayed_busy() || unechoed_us > BACKLOG_ECHO_US) && ping.receiving {
+                peers.health.backlogs.lock().observed(link.node, clock::now());
+            }
+            if let Some(report) = &ping.health {
+                peers.health.reported(link.node, report);
+            }
             if let Some(epoch) = ping.epoch {
                 peers.told(link.node, epoch_from_proto(&epoch));
             }
@@ -351,9 +413,7 @@ async fn receive(
                 peers.agreement().compare(link.node, theirs);
             }
             // Each link is judged by itself: the peer's other links may be healthy.
-            if let Some(fault) = peers.fault(link.node, id) {
-                return Err(fault);
-            }
+            check()?;
         }
         if !message.replies.is_empty() {
             let ended = message.replies.iter().filter(|reply| is_last(reply)).count();

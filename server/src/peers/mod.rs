@@ -13,6 +13,7 @@ mod agreement;
 mod clocks;
 mod expulsion;
 mod frames;
+mod health;
 mod hearsay;
 mod heartbeat;
 mod level;
@@ -67,6 +68,7 @@ pub struct Peers {
     /// Locked after `liveness`.
     hearsay: Mutex<hearsay::Hearsay>,
     alive: ArcSwap<BTreeSet<NodeId>>,
+    pub(crate) health: health::Health,
     own_clock: AtomicI64,
     steps: clocks::Steps,
     epochs: Mutex<BTreeMap<NodeId, Epoch>>,
@@ -94,6 +96,7 @@ impl Peers {
             liveness: Mutex::default(),
             hearsay: Mutex::default(),
             alive: ArcSwap::from_pointee(BTreeSet::from([own])),
+            health: health::Health::new(own),
             own_clock: AtomicI64::new(0),
             steps: clocks::Steps::default(),
             epochs: Mutex::default(),
@@ -229,10 +232,15 @@ impl Peers {
         liveness.vouch(&vouched);
         let alive: BTreeSet<NodeId> = liveness.refresh(now).into_iter().chain([self.own]).collect();
         self.note_clock(liveness.own_clock());
+        // First, so that a node which returns on probation is not trusted for a moment.
+        let mut has_changed = self.health.refresh(&alive);
         if **self.alive.load() != alive {
             tracing::info!(alive = ?alive.iter().map(|node| node.0).collect::<Vec<_>>(), "the live nodes changed");
             self.alive.store(Arc::new(alive));
             self.forget_stopped(&self.alive());
+            has_changed = true;
+        }
+        if has_changed {
             self.changes.send_modify(|version| *version += 1);
         }
     }

@@ -66,6 +66,8 @@ struct State {
     wan: Option<WanSender>,
     /// Whether the last message was a part.
     sent_part: bool,
+    /// Whether the writer has found the queue empty since that was last asked.
+    was_idle: bool,
     ping: Option<Ping>,
     /// The latest counts: each one says what those before did that were not taken in.
     report: Option<Bytes>,
@@ -146,9 +148,20 @@ impl Outbox {
         }
     }
 
+    /// Whether the writer has been busy without a pause since the last call.
+    pub(super) fn stayed_busy(&self) -> bool {
+        let mut state = self.state.lock();
+        !std::mem::take(&mut state.was_idle) && state.waker.is_none()
+    }
+
+    /// Whether so many replies wait that no more operations are taken in.
+    pub(super) fn is_full(&self) -> bool {
+        self.state.lock().replies.bytes >= QUEUE_BYTES_MAX
+    }
+
     /// Waits until the peer has taken enough of its replies, or is gone.
     pub(super) async fn room(&self) {
-        while self.state.lock().replies.bytes >= QUEUE_BYTES_MAX {
+        while self.is_full() {
             // A message that was taken since then has left a permit.
             self.drained.notified().await;
         }
@@ -326,6 +339,7 @@ impl Outgoing {
         if state.closed || (state.ended && state.open == 0) {
             return Poll::Ready(None);
         }
+        state.was_idle = true;
         state.waker = Some(context.waker().clone());
         Poll::Pending
     }

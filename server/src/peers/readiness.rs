@@ -62,9 +62,11 @@ impl Peers {
         self.readiness.lock().draining.retain(|node, _| alive.contains(node));
     }
 
-    /// The nodes that clients should use: alive, and not about to stop.
+    /// The nodes that clients should use: alive, not on probation, and not about to stop.
     pub(crate) fn open_to_clients(&self) -> BTreeSet<NodeId> {
         let readiness = self.readiness.lock();
-        self.alive().iter().copied().filter(|node| !readiness.draining.contains_key(node)).collect()
+        let on_probation = self.health.causes();
+        let is_open = |node: &NodeId| !readiness.draining.contains_key(node) && !on_probation.contains_key(node);
+        self.alive().iter().copied().filter(is_open).collect()
     }
 }

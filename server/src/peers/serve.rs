@@ -15,7 +15,7 @@ use trefoil_proto::v1;
 use trefoil_proto::v1::peer_server::Peer;
 use uuid::Uuid;
 
-use super::heartbeat::{Heartbeats, in_step};
+use super::heartbeat::{Heartbeats, in_step, padding};
 use super::queue::{Outbox, OutgoingReplies, ReplyQueue};
 use super::wan::count_call;
 use super::wire::Incoming;
@@ -64,6 +64,16 @@ pub trait PeerEvents: Send + Sync + 'static {
     fn is_linked_to(&self, _peer: NodeId, _incarnation: u64) -> Option<bool> {
         None
     }
+
+    /// How this node judges itself and `peer`, for its heartbeats.
+    #[doc(hidden)]
+    fn health_report(&self, _peer: NodeId) -> Option<v1::HealthReport> {
+        None
+    }
+
+    /// A heartbeat of `peer` has carried this report.
+    #[doc(hidden)]
+    fn health_reported(&self, _peer: NodeId, _report: &v1::HealthReport) {}
 
     /// Whether this node has begun to stop.
     #[doc(hidden)]
@@ -258,7 +268,11 @@ async fn serve_operations<E: PeerEvents>(
     mut stop: watch::Receiver<bool>,
 ) {
     let (peer, outbox, heartbeats) = (NodeId(theirs.node_id), &replies.0, Heartbeats::new());
-    let beat = |closing: bool| send_heartbeat(&*events, &theirs, &heartbeats, outbox, closing);
+    let beat = |closing: bool, receiving: bool, padding: Bytes| {
+        if let Some(ping) = heartbeat(&*events, &theirs, &heartbeats) {
+            outbox.ping(v1::Ping { closing, receiving, padding, ..ping });
+        }
+    };
     let locate = || {
         if let Some((state, own)) = events.metadata().zip(events.node()) {
             outbox.locate(&state, own, peer);
@@ -278,8 +292,13 @@ async fn serve_operations<E: PeerEvents>(
                         let is_first = !heartbeats.has_heard();
                         heartbeats.heard(&ping);
                         // The first is answered at once: a node that starts should know soon whether its clock is right.
-                        if is_first {
-                            beat(closes_at.is_some());
+                        if !ping.padding.is_empty() {
+                            beat(closes_at.is_some(), false, padding());
+                        } else if is_first {
+                            beat(closes_at.is_some(), false, Bytes::new());
+                        }
+                        if let Some(report) = &ping.health {
+                            events.health_reported(peer, report);
                         }
                         if let Some(epoch) = ping.epoch {
                             events.told(peer, epoch_from_proto(&epoch));
@@ -302,34 +321,28 @@ async fn serve_operations<E: PeerEvents>(
                     return outbox.end();
                 }
                 locate();
-                beat(closes_at.is_some());
+                beat(closes_at.is_some(), messages.take_progress() || outbox.is_full(), Bytes::new());
             }
             // An error says that the node is gone.
             _ = &mut stopped, if closes_at.is_none() => {
                 closes_at = Some(clock::after(CLOSE_PATIENCE));
-                beat(true);
+                beat(true, false, Bytes::new());
             }
         }
     }
 }
 
-/// Sends a heartbeat of the side that accepted the link.
-fn send_heartbeat(
-    events: &impl PeerEvents,
-    theirs: &v1::Hello,
-    heartbeats: &Heartbeats,
-    outbox: &Outbox,
-    closing: bool,
-) {
-    let Ok(hello) = events.hello() else { return };
-    outbox.ping(v1::Ping {
+/// A heartbeat of the side that accepted the link.
+fn heartbeat(events: &impl PeerEvents, theirs: &v1::Hello, heartbeats: &Heartbeats) -> Option<v1::Ping> {
+    let hello = events.hello().ok()?;
+    Some(v1::Ping {
         state_hash: events.state_hash(),
         neighbours: events.neighbours(),
         linked: events.is_linked_to(NodeId(theirs.node_id), theirs.incarnation),
         draining: events.is_draining(),
-        closing,
+        health: events.health_report(NodeId(theirs.node_id)),
         ..heartbeats.beat(hello.epoch)
-    });
+    })
 }
 
 /// Whether a link may stay open. Since its handshake, the level may have risen or the peer been removed.

@@ -70,6 +70,14 @@ impl Incoming {
         message.map(batch::decompress).transpose()
     }
 
+    /// Whether any bytes have arrived since the last call. A gRPC stream shows only complete messages.
+    pub(super) fn take_progress(&mut self) -> bool {
+        match self {
+            Incoming::Grpc(_) => false,
+            Incoming::Frames(reader) => std::mem::take(&mut reader.has_read),
+        }
+    }
+
     /// Takes no more messages, and keeps the connection open for this side's last ones.
     pub(super) async fn finish(self) {
         if let Incoming::Frames(reader) = self {

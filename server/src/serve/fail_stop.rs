@@ -4,7 +4,11 @@
 //! same wrong state. Nothing is flushed, so the next start recovers as after a kill. Other panics still unwind: a
 //! request that causes one must not stop every node on which it is retried.
 
+use std::backtrace::Backtrace;
+
 use trefoil::unstable::BROKEN_INVARIANT;
+
+use crate::log_output::LOG;
 
 /// `EX_SOFTWARE` of sysexits.h.
 const EXIT_CODE: i32 = 70;
@@ -13,10 +17,17 @@ const EXIT_CODE: i32 = 70;
 pub(super) fn install() {
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
-        report(panic);
+        let broken = panic.payload_as_str().filter(|message| message.starts_with(BROKEN_INVARIANT));
 
-        if let Some(message) = panic.payload_as_str().filter(|message| message.starts_with(BROKEN_INVARIANT)) {
+        // The usual report waits for the reader of standard error.
+        if broken.is_none() && LOG.drain() {
+            return report(panic);
+        }
+        tracing::error!(backtrace = %Backtrace::capture(), "a thread {panic}");
+
+        if let Some(message) = broken {
             tracing::error!("stopping: {message}; this is a bug, so keep the log, report it, and restart the node");
+            LOG.drain();
             std::process::exit(EXIT_CODE);
         }
     }));

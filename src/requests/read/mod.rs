@@ -154,6 +154,7 @@ impl<H: Host> Coordinator<'_, H> {
         let mut order = latency.order(replicas, &distances, alive, spread, |id| node.host.backlog(id));
         let zone_wait_us = speculation::zone_wait_us(*level, session.request.deadline.since_us(now))
             .filter(|wait_us| latency.prefer_zone(&mut order, replicas, &distances, *wait_us));
+        node.put_probation_last(&mut order, replicas);
         let asked = if session.asks_all.is_some() { Consistency::All } else { *level };
         let (requirement, mut actions) = (node.requirement(asked, &table.state, &route), Vec::new());
         let requirement = session.reader.with_nominators(requirement, &route);

@@ -179,7 +179,7 @@ impl<H: Host> Context<'_, H> {
     /// The live replicas that may lead the partition, best first. Fails if too few are alive for a quorum.
     ///
     /// That is ring order, but during a move those that keep the vnode come first: a leader that loses it cannot finish
-    /// its proposal.
+    /// its proposal. Nodes on probation come last.
     fn leaders(&self, request: &SerialRequest, key: &PartitionKey) -> Result<Vec<NodeId>, Failure> {
         let (table, level) = (&request.read.table, request.serial.quorum());
         let route = table.route(key.token());
@@ -196,6 +196,8 @@ impl<H: Host> Context<'_, H> {
                 (ring.old_replicas_of(&table.keyspace, vnode), ring.new_replicas_of(&table.keyspace, vnode));
             leaders.sort_by_key(|node| !(old.contains(*node) && new.contains(*node)));
         }
+        let on_probation = self.host.on_probation(&route.replicas);
+        leaders.sort_by_key(|node| route.has(on_probation, *node));
         Ok(leaders)
     }
 }

@@ -148,7 +148,11 @@ impl Secured {
             until(&format!("node {id} sees all nodes alive"), async || {
                 let ring = client.clone().ring(timed(RingRequest {})).await.map_err(|status| status.to_string())?;
                 let nodes = ring.into_inner().nodes;
-                if nodes.iter().all(|node| node.alive) { Ok(()) } else { Err(format!("{nodes:?}")) }
+                if nodes.iter().all(|node| node.alive || node.on_probation) {
+                    Ok(())
+                } else {
+                    Err(format!("{nodes:?}"))
+                }
             })
             .await;
         }

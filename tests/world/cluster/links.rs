@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::Node;
 use super::network::{PEER_PORT, PROXY_PORTS, listen};
 
+const PACKET_BYTES_MAX: usize = 1_400;
 const CHUNK_BYTES_MAX: usize = 32 << 10;
 const CHUNKS_IN_TRANSIT_MAX: usize = 4_096;
 
@@ -36,6 +37,10 @@ pub struct Links {
 pub struct Direction {
     pub delay: Mutex<Duration>,
     cuts: watch::Sender<u32>,
+    /// The faults that hold back large messages, and everything after them.
+    pub mtu_faults: watch::Sender<u32>,
+    /// The faults that hold back new connections in this direction.
+    pub port_faults: watch::Sender<u32>,
     broken: Notify,
 }
 
@@ -104,9 +109,13 @@ impl Direction {
     }
 
     async fn until_open(&self) {
-        if *self.cuts.borrow() > 0 {
-            self.cuts.subscribe().wait_for(|cuts| *cuts == 0).await.unwrap();
-        }
+        until_none(&self.cuts).await;
+    }
+}
+
+async fn until_none(faults: &watch::Sender<u32>) {
+    if *faults.borrow() > 0 {
+        faults.subscribe().wait_for(|faults| *faults == 0).await.unwrap();
     }
 }
 
@@ -145,7 +154,7 @@ pub async fn relay(
     // The target never sees an attempt that was given up during a cut.
     tokio::select! {
         biased;
-        () = forward.until_open() => {}
+        _ = futures_util::future::join(forward.until_open(), until_none(&forward.port_faults)) => {}
         () = &mut receive_requests => return Ok(()),
     }
 
@@ -188,6 +197,9 @@ async fn deliver(mut queue: mpsc::Receiver<Chunk>, mut socket: OwnedWriteHalf, d
             sleep_until(chunk.due).await;
         }
 
+        if chunk.bytes.len() > PACKET_BYTES_MAX {
+            until_none(&direction.mtu_faults).await;
+        }
         direction.until_open().await;
         if socket.write_all(&chunk.bytes).await.is_err() {
             return;

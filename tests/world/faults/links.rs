@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use rand::RngExt;
 use rand::seq::IndexedRandom;
+use tokio::sync::watch;
 
 use super::injector::Injector;
 use crate::cluster::{Direction, Node};
@@ -73,7 +74,29 @@ pub async fn break_connections(injector: &mut Injector) -> Option<()> {
     Some(())
 }
 
+/// Links that work only for some messages, for one side, or for some of the time.
 pub async fn flap(injector: &mut Injector) -> Option<()> {
+    match injector.random.random_range(0..4) {
+        0 => impair(injector, "large packets", |direction| &direction.mtu_faults).await,
+        1 => impair(injector, "connections", |direction| &direction.port_faults).await,
+        _ => cut_repeatedly(injector).await,
+    }
+}
+
+async fn impair(injector: &mut Injector, dropped: &str, faults: fn(&Direction) -> &watch::Sender<u32>) -> Option<()> {
+    let Chosen { name, directions } = choose(injector, &[Scope::OneWay])?;
+    let _fault = injector.begin(format!("no {dropped} {name}"));
+
+    for direction in &directions {
+        faults(direction).send_modify(|count| *count += 1);
+        direction.break_connections();
+    }
+    injector.hold_ms(&[3_000..10_000, 10_000..30_000]).await;
+    directions.iter().for_each(|direction| faults(direction).send_modify(|count| *count -= 1));
+    Some(())
+}
+
+async fn cut_repeatedly(injector: &mut Injector) -> Option<()> {
     let Chosen { name, directions } = choose(injector, &[Scope::Node, Scope::Pair, Scope::OneWay])?;
     let _fault = injector.begin(name);
 

@@ -15,8 +15,12 @@ pub fn epoch_json(epoch: Option<&Epoch>) -> Json {
 }
 
 /// The failure detector's verdict, as tables show it.
-pub fn liveness(is_alive: bool) -> &'static str {
-    if is_alive { "up" } else { "down" }
+pub fn liveness(node: &Node) -> &'static str {
+    match node {
+        Node { on_probation: true, .. } => "probation",
+        Node { alive: true, .. } => "up",
+        _ => "down",
+    }
 }
 
 /// A node's identity, addresses and state, for programs.
@@ -28,7 +32,8 @@ pub fn member_json(node: &Node, state: &str) -> Json {
         "client_address": node.client_address,
         "peer_address": node.peer_address,
         "state": state,
-        "alive": node.alive,
+        "alive": node.alive || node.on_probation,
+        "on_probation": node.on_probation,
     })
 }
 

@@ -2,6 +2,7 @@
 
 pub mod drills;
 mod indexes;
+mod links;
 pub mod recovery_point;
 mod regions;
 mod replication;
@@ -23,7 +24,8 @@ use crate::cli::terminal::output::{self, Align, bytes, count};
 /// Arguments of `trefoil status`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Shows the cluster as one node sees it. A node is `up`, `down` (its heartbeats are missing), or `no
+Asks every node, and shows the cluster as the best-connected one sees it. A node is `up`, on
+`probation` (up, but failing), `cut off` (it answers, but its heartbeats are missing), `down`, or `no
 answer` (up, but it sent no report). Problems are listed below the table.
 
 The replication lag from one region to another is the age of the oldest write coordinated in the
@@ -36,6 +38,7 @@ which tombstones may be purged.
 
 Examples:
   trefoil status
+  trefoil status --links
   trefoil status --replication
   trefoil status --vnodes demo
   trefoil status --connect-wait 30 --json")]
@@ -46,13 +49,16 @@ pub struct Status {
     /// Show the replication state of each vnode of this keyspace, worst first
     #[arg(long, value_name = "KEYSPACE", conflicts_with = "replication")]
     vnodes: Option<String>,
+    /// Show who hears whom, with round trips and reconnects
+    #[arg(long)]
+    links: bool,
 }
 
 impl Status {
     /// Shows the nodes and what they are doing, or how their replicas stand.
     pub async fn run(self, global: &Global) -> Result<()> {
         let client = global.connect_for_status().await?;
-        let status = client.status_with_vnodes(self.vnodes.as_deref().unwrap_or_default()).await?;
+        let status = client.status_from_all(self.vnodes.as_deref().unwrap_or_default()).await?;
         if global.json {
             let mut json = as_json(&status, client.local_region());
             json["drills"] = drills::as_json(&drills::fetch(&client, &status.nodes).await);
@@ -69,6 +75,9 @@ impl Status {
         }
         if is_overview {
             drills::show(&drills::fetch(&client, &status.nodes).await, drills::SHOWN_MAX)?;
+        }
+        if self.links || (is_overview && links::is_notable(&status.nodes)) {
+            output::line(&format!("\n{}\n", links::table(&status.nodes)))?;
         }
         let lines = status.nodes.iter().flat_map(troubles).chain(overdue(&status.nodes));
         let lines = lines.chain(recovery_point::missed(&status.nodes)).chain(restoring(&status.nodes));
@@ -124,11 +133,16 @@ fn show(status: &StatusResponse, local_region: Option<&str>) -> Result<()> {
 
 fn cells(status: &NodeStatus) -> Vec<String> {
     let node = status.node.clone().unwrap_or_default();
+    let state = match (node.alive, &status.report) {
+        (true, None) if !node.on_probation => "no answer",
+        (false, Some(_)) => "cut off",
+        _ => liveness(&node),
+    };
     let mut cells = vec![
         node.id.to_string(),
         format!("{}/{}", node.region, node.zone),
         node.client_address.clone(),
-        if node.alive && status.report.is_none() { "no answer" } else { liveness(node.alive) }.to_owned(),
+        state.to_owned(),
     ];
     let vnodes = status.vnodes.to_string();
     let Some(report) = &status.report else {
@@ -154,12 +168,20 @@ fn cells(status: &NodeStatus) -> Vec<String> {
     cells
 }
 
+/// Whether a node has answered the client, but the node whose view is shown does not hear it.
+pub fn is_cut_off(status: &NodeStatus) -> bool {
+    status.report.is_some() && status.node.as_ref().is_some_and(|node| !node.alive)
+}
+
 /// A node's problems, one per line.
 pub fn troubles(status: &NodeStatus) -> Vec<String> {
     let id = status.node.as_ref().map_or(0, |node| node.id);
     let Some(report) = &status.report else { return Vec::new() };
     let alarm = |alarm: &Alarm| format!("node {id}: ALARM {}: {}", alarm.name, alarm.message);
     let mut lines: Vec<String> = report.alarms.iter().map(alarm).collect();
+    if is_cut_off(status) {
+        lines.insert(0, format!("node {id}: is running, but other nodes cannot reach it; check the network"));
+    }
     if !report.log_failure.is_empty() {
         lines.push(format!("node {id}: the commit log has failed and accepts no writes: {}", report.log_failure));
     }
@@ -181,6 +203,8 @@ pub fn troubles(status: &NodeStatus) -> Vec<String> {
         let PeerView { node, state, reason, for_ms, .. } = peer;
         format!("node {id}: node {node} has been {state} for {}: {reason}", duration(*for_ms))
     }));
+    let suspects = report.peers.iter().filter(|peer| !peer.probation.is_empty());
+    lines.extend(suspects.map(|peer| format!("node {id}: node {} is on probation: {}", peer.node, peer.probation)));
     lines.extend(report.archive.iter().flat_map(|archive| archive_troubles(id, archive)));
     lines.extend(replication::troubles(id, report));
     lines.extend(report.quarantined.iter().map(|file| {
@@ -280,6 +304,8 @@ fn peer_json(peer: &PeerView) -> Json {
         "phi": peer.phi,
         "round_trip_us": peer.round_trip_us,
         "clock_ahead_us": peer.clock_ahead_us,
+        "reconnects": peer.reconnects,
+        "probation": (!peer.probation.is_empty()).then_some(&peer.probation),
     })
 }
 
@@ -393,8 +419,8 @@ mod tests {
         };
         let report = NodeReport { version: "1.0".to_owned(), ..NodeReport::default() };
         assert_eq!(
-            [state(true, Some(report)), state(true, None), state(false, None)],
-            ["up|1.0", "no answer|-", "down|-"]
+            [state(true, Some(report.clone())), state(false, Some(report)), state(true, None), state(false, None)],
+            ["up|1.0", "cut off|1.0", "no answer|-", "down|-"]
         );
     }
 

@@ -29,7 +29,7 @@ mod ring;
 #[cfg(test)]
 mod tests;
 
-pub(super) use process::cpu_time;
+pub(super) use process::{cpu_time, resident_bytes};
 
 const LARGE_PARTITIONS: &str = "trefoil_large_partitions_total";
 const READ_QUEUE: &str = "trefoil_read_queue";
@@ -88,6 +88,7 @@ const CACHE_INDEX_MISSES: &str = "trefoil_cache_index_misses_total";
 const CACHE_MISSES: &str = "trefoil_cache_misses_total";
 const NODES: &str = "trefoil_nodes";
 const NODES_ALIVE: &str = "trefoil_nodes_alive";
+const NODES_ON_PROBATION: &str = "trefoil_nodes_on_probation";
 const PEER_ALIVE: &str = "trefoil_peer_alive";
 const PEER_LINKS: &str = "trefoil_peer_links";
 const PEER_PHI: &str = "trefoil_peer_phi";
@@ -202,6 +203,7 @@ fn look_at(shared: &Shared) {
     look_at_scrub(&shared.replica.scrub_status());
     gauge!(NODES).set(state.ring().members().count() as f64);
     gauge!(NODES_ALIVE).set(shared.peers.alive().len() as f64);
+    gauge!(NODES_ON_PROBATION).set(shared.peers.health.causes().len() as f64);
     gauge!(CLOCK_OFF_SECONDS).set(shared.peers.system_clock_off().unwrap_or(0) as f64 / 1e6);
     gauge!(EPOCH).set(state.epoch().index as f64);
     gauge!(GENERATION).set(f64::from(state.epoch().generation));
@@ -355,6 +357,7 @@ fn describe() {
     describe_cache();
     describe_gauge!(NODES, "Nodes in the cluster");
     describe_gauge!(NODES_ALIVE, "Nodes that this node sees as alive, including itself");
+    describe_gauge!(NODES_ON_PROBATION, "Nodes that this node has on probation, including itself");
     describe_gauge!(PEER_ALIVE, "1 if this node sees the peer as alive, by `node`");
     describe_gauge!(PEER_LINKS, "Open links to other nodes; each carries two heartbeats per second in each direction");
     describe_gauge!(PEER_PHI, "Suspicion level (phi) of the failure detector, by `node`");

@@ -44,6 +44,11 @@ pub(crate) fn cpu_time() -> Duration {
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
 
+/// The resident memory, if the platform reports it.
+pub(crate) fn resident_bytes() -> Option<u64> {
+    status_field(&fs::read_to_string("/proc/self/status").ok()?, "VmRSS:").map(|kib| kib as u64 * 1_024)
+}
+
 /// Appends the `process_*` metrics. They bypass the recorder, whose counters cannot hold fractions of a second.
 pub(super) fn show(text: &mut String) {
     let cpu_s = cpu_time().as_secs_f64();

@@ -144,7 +144,8 @@ impl Admin {
             let addresses = peers.addresses();
             let address = if node == self.cluster.node() { addresses.own_cql() } else { addresses.cql_of(node) }?;
             let cql = self.system.resolve(node, &address).await?;
-            Some(Member { node, cql, is_up: alive.contains(&node), lags: behind.contains(&node) })
+            let is_up = alive.contains(&node) && !peers.health.causes().contains_key(&node);
+            Some(Member { node, cql, is_up, lags: behind.contains(&node) })
         };
         let nodes: Vec<NodeId> =
             state.ring().nodes().filter(|node| node.state != NodeState::Gone).map(|node| node.id).collect();

@@ -1,5 +1,5 @@
-//! The service `grpc.health.v1.Health`: NOT_SERVING whenever `/healthz` answers 503. The service name
-//! `caught-up` follows `/healthz?caught-up`.
+//! The service `grpc.health.v1.Health`: NOT_SERVING whenever `/healthz` answers 503. The service names
+//! `caught-up` and `quorum` follow `/healthz?caught-up` and `/healthz?quorum`.
 //!
 //! The service of `tonic-health` never ends a `Watch`, so a stopping node could not know that its watchers were told.
 
@@ -15,11 +15,8 @@ use tonic_health::pb::health_server::Health;
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
 use super::SERVICES;
-use crate::admin::availability::restart_obstacle;
+use crate::admin::availability::{client_obstacle, restart_obstacle};
 use crate::coordinate::Shared;
-
-/// The service name that is also NOT_SERVING until the node has caught up and its peers use it.
-const CAUGHT_UP: &str = "caught-up";
 
 /// How often the node's state is polled.
 const POLL: Duration = Duration::from_millis(200);
@@ -29,13 +26,24 @@ const WATCHER_PATIENCE: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 enum State {
-    Serving,
-    /// Also until the first poll.
+    /// Until the first poll.
     #[default]
-    CatchingUp,
+    Starting,
+    Serving {
+        is_caught_up: bool,
+        has_quorum: bool,
+    },
     Failed,
     /// Final.
     Stopping,
+}
+
+/// What a caller requires of a node that serves.
+#[derive(Debug, Clone, Copy)]
+enum Check {
+    Plain,
+    CaughtUp,
+    Quorum,
 }
 
 /// The service; all clones report the same status.
@@ -50,9 +58,10 @@ impl HealthService {
         loop {
             self.set(match shared.write_failure() {
                 Some(_) => State::Failed,
-                None if shared.replication.catching_up().is_some() => State::CatchingUp,
-                None if restart_obstacle(&shared).is_some() => State::CatchingUp,
-                None => State::Serving,
+                None => State::Serving {
+                    is_caught_up: shared.replication.catching_up().is_none() && restart_obstacle(&shared).is_none(),
+                    has_quorum: client_obstacle(&shared).is_none(),
+                },
             });
             tokio::time::sleep(POLL).await;
         }
@@ -71,18 +80,24 @@ impl HealthService {
 }
 
 impl State {
-    fn response(self, is_strict: bool) -> HealthCheckResponse {
-        let is_serving = self == State::Serving || (self == State::CatchingUp && !is_strict);
+    fn response(self, check: Check) -> HealthCheckResponse {
+        let is_serving = match (self, check) {
+            (State::Starting | State::Serving { .. }, Check::Plain) => true,
+            (State::Serving { is_caught_up, .. }, Check::CaughtUp) => is_caught_up,
+            (State::Serving { has_quorum, .. }, Check::Quorum) => has_quorum,
+            (State::Starting | State::Failed | State::Stopping, _) => false,
+        };
         let status = if is_serving { ServingStatus::Serving } else { ServingStatus::NotServing };
         HealthCheckResponse { status: status.into() }
     }
 }
 
-/// Whether the request names [`CAUGHT_UP`]. The empty name stands for the whole server.
-fn is_strict(request: &HealthCheckRequest) -> Result<bool, Status> {
+/// The check that the request names. The empty name stands for the whole server.
+fn check_of(request: &HealthCheckRequest) -> Result<Check, Status> {
     match request.service.as_str() {
-        CAUGHT_UP => Ok(true),
-        name if name.is_empty() || SERVICES.contains(&name) => Ok(false),
+        "caught-up" => Ok(Check::CaughtUp),
+        "quorum" => Ok(Check::Quorum),
+        name if name.is_empty() || SERVICES.contains(&name) => Ok(Check::Plain),
         _ => Err(Status::not_found("service not registered")),
     }
 }
@@ -92,12 +107,12 @@ impl Health for HealthService {
     type WatchStream = BoxStream<'static, Result<HealthCheckResponse, Status>>;
 
     async fn check(&self, request: Request<HealthCheckRequest>) -> Result<Response<HealthCheckResponse>, Status> {
-        let is_strict = is_strict(request.get_ref())?;
-        Ok(Response::new(self.state.borrow().response(is_strict)))
+        let check = check_of(request.get_ref())?;
+        Ok(Response::new(self.state.borrow().response(check)))
     }
 
     async fn watch(&self, request: Request<HealthCheckRequest>) -> Result<Response<Self::WatchStream>, Status> {
-        let is_strict = is_strict(request.get_ref())?;
+        let check = check_of(request.get_ref())?;
         let mut receiver = self.state.subscribe();
         receiver.mark_changed();
         let statuses = stream::unfold((receiver, None, false), move |(mut receiver, sent, has_ended)| async move {
@@ -107,7 +122,7 @@ impl Health for HealthService {
             loop {
                 receiver.changed().await.ok()?;
                 let state = *receiver.borrow_and_update();
-                let response = state.response(is_strict);
+                let response = state.response(check);
                 if sent != Some(response.status) || state == State::Stopping {
                     let sent = Some(response.status);
                     return Some((Ok(response), (receiver, sent, state == State::Stopping)));

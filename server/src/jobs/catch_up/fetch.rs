@@ -50,7 +50,9 @@ impl Fetching {
     /// Plans by the latest reports.
     pub(super) fn plan(&mut self, cluster: &Cluster) {
         let (state, alive, now) = (cluster.state(), cluster.shared.peers.alive(), clock::now());
-        let (is_alive, age_us) = (|node: NodeId| alive.contains(&node), FetchTiming::default().patience_us);
+        let is_alive = |node: NodeId| alive.contains(&node);
+        let age_us =
+            cluster.shared.peers.health.backlogs.lock().fetch_patience_us(FetchTiming::default().patience_us, now);
         let exchange = cluster.shared.replication.exchange.lock();
         let behind = Lacking::all(cluster.node(), &exchange, &state, is_alive, age_us, now);
         drop(exchange);

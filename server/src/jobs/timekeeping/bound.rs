@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use trefoil::codec::frame::{Framed, put_frame, read_frame};
 use trefoil::codec::varint::Reader;
 use trefoil::liveness::OFF_US;
@@ -52,8 +53,18 @@ pub async fn keep_raised(file: Arc<CeilingFile>, shared: Arc<Shared>) {
         // A clock that is off must not be promised to the next run.
         let wanted = wanted.filter(|_| !is_in_doubt && shared.peers.own_clock_off().is_none());
         let Some(ceiling) = wanted else { continue };
-        let (file, began) = (file.clone(), clock::now());
-        let written = spawn_blocking(move || file.write(ceiling)).await;
+
+        let (writer, began) = (file.clone(), clock::now());
+        *file.writing_since.lock() = Some(began);
+        let mut writing = std::pin::pin!(spawn_blocking(move || writer.write(ceiling)));
+        let written = loop {
+            if let Ok(written) = tokio::time::timeout(LOOK, &mut writing).await {
+                break written;
+            }
+            shared.hung_disk().into_iter().for_each(|reason| naming.ceiling_not_raised(reason));
+        };
+        *file.writing_since.lock() = None;
+
         match written.map_err(|error| error.to_string()).and_then(|written| written.map_err(|error| error.to_string()))
         {
             Ok(()) => naming.ceiling_raised(ceiling, clock::now().since_us(began)),
@@ -99,6 +110,7 @@ pub struct CeilingFile {
     vfs: Arc<dyn Vfs>,
     directory: PathBuf,
     name: &'static str,
+    writing_since: Mutex<Option<Instant>>,
 }
 
 impl CeilingFile {
@@ -109,7 +121,12 @@ impl CeilingFile {
 
     /// Another file that holds one time in the same format.
     pub(crate) fn named(vfs: Arc<dyn Vfs>, directory: &Path, name: &'static str) -> CeilingFile {
-        CeilingFile { vfs, directory: directory.to_owned(), name }
+        CeilingFile { vfs, directory: directory.to_owned(), name, writing_since: Mutex::default() }
+    }
+
+    /// For how many microseconds [`keep_raised`] has been waiting for the disk.
+    pub(crate) fn writing_for_us(&self) -> u64 {
+        self.writing_since.lock().map_or(0, |since| clock::now().since_us(since))
     }
 
     /// The ceiling of the runs before; `Stamp(0)` if there were none.

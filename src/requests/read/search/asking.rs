@@ -135,6 +135,7 @@ impl<H: Host> Coordinator<'_, H> {
         let mut order = latency.order(replicas, &distances, alive, spread, |id| node.host.backlog(id));
         let zone_wait_us = zone_wait_us(*level, deadline.since_us(now))
             .filter(|wait_us| latency.prefer_zone(&mut order, replicas, &distances, *wait_us));
+        node.put_probation_last(&mut order, replicas);
         let first = indices(requirement.choose(&order, 0)).map(|replica| replicas.nodes[replica].node);
         let delay_us = latency.speculation_delay_us(first).max(zone_wait_us.unwrap_or(0)).max(LATE_US_MIN);
         let mut inquiry = Inquiry::new(number, command, requirement, order);

@@ -26,7 +26,7 @@ pub(super) async fn check(global: &Global) -> Vec<Finding> {
 async fn ask(global: &Global) -> Result<Vec<Finding>> {
     let client = global.connect_for_status().await?;
     let asked_us = now_us();
-    let status = client.status().await?;
+    let status = client.status_from_all("").await?;
     let mut findings = judge(&status, asked_us, now_us());
     let mut with_data = status.nodes;
     with_data.retain(|node| node.node.as_ref().is_none_or(|node| node.id != status.witness));
@@ -76,7 +76,8 @@ pub(super) fn judge(status: &StatusResponse, asked_us: i64, answered_us: i64) ->
             add("state", (Severity::Failed, "does not respond; see docs/recovery.md".to_owned()));
             continue;
         };
-        let is_broken = !report.log_failure.is_empty() || !report.storage_failure.is_empty();
+        let is_broken =
+            status::is_cut_off(node) || !report.log_failure.is_empty() || !report.storage_failure.is_empty();
         for line in status::troubles(node) {
             let message = line.strip_prefix(&format!("{subject}: ")).unwrap_or(&line).to_owned();
             add("state", (if is_broken { Severity::Failed } else { Severity::Warning }, message));

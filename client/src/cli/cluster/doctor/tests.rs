@@ -27,7 +27,11 @@ fn healthy() -> StatusResponse {
         archive: Some(ArchiveStanding::default()),
         ..NodeReport::default()
     };
-    let node = |id| NodeStatus { node: Some(Node { id, ..Node::default() }), report: Some(report.clone()), vnodes: 1 };
+    let node = |id| NodeStatus {
+        node: Some(Node { id, alive: true, ..Node::default() }),
+        report: Some(report.clone()),
+        vnodes: 1,
+    };
     StatusResponse { nodes: vec![node(1), node(2)], metadata_leader: 1, level: 2, ..StatusResponse::default() }
 }
 

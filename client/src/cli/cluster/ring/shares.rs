@@ -54,7 +54,7 @@ fn shares(topology: &Topology) -> Vec<Vec<String>> {
                 zone.zone.clone(),
                 id.to_string(),
                 node.client_address.clone(),
-                liveness(node.alive).to_owned(),
+                liveness(&node).to_owned(),
                 count.to_string(),
                 format!("{:.1} %", 100.0 * count as f64 / zone.owners.len().max(1) as f64),
             ]);

@@ -1,0 +1,98 @@
+//! The status of a cluster whose nodes may not all hear each other.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::timeout;
+use trefoil::model::NodeId;
+use trefoil_proto::MESSAGE_BYTES_MAX;
+use trefoil_proto::v1::cluster_client::ClusterClient;
+use trefoil_proto::v1::{NodeReport, StatusRequest, StatusResponse};
+
+use crate::admin::request;
+use crate::client::Client;
+use crate::error::Result;
+
+/// How long a node has to accept a connection.
+const CONNECT_PATIENCE: Duration = Duration::from_secs(1);
+
+/// How long it has to send its own report.
+const REPORT_PATIENCE: Duration = Duration::from_secs(3);
+
+/// How long the first node has to send those of all. It waits two seconds for each of two steps.
+const GATHER_PATIENCE: Duration = Duration::from_secs(6);
+
+/// A node of an earlier release answers by asking all others.
+const ASKED_AT_ONCE: usize = 32;
+
+/// By node ID.
+type Reports = BTreeMap<u32, NodeReport>;
+
+impl Client {
+    /// Like [`Client::status_with_vnodes`], but asks every node, and returns the view of the one with the most working
+    /// links. A node that this view lacks but that answers the client has a report, although it is not `alive`.
+    ///
+    /// With [`ClientBuilder::coordinator`](crate::ClientBuilder::coordinator), only that node is asked.
+    pub async fn status_from_all(&self, keyspace: &str) -> Result<StatusResponse> {
+        let mut unheard = self.nodes_to_survey();
+        if unheard.is_empty() {
+            return self.status_with_vnodes(keyspace).await;
+        }
+
+        // The first node gathers the reports of those that it reaches. The client asks the rest.
+        let first = timeout(GATHER_PATIENCE, self.status_with_vnodes(keyspace)).await.ok().transpose()?;
+        let gathered = first.iter().flat_map(|status| &status.nodes);
+        let mut reports: Reports = gathered.filter_map(|it| Some((it.node.as_ref()?.id, it.report.clone()?))).collect();
+        unheard.retain(|node| !reports.contains_key(&node.0));
+        for nodes in unheard.chunks(ASKED_AT_ONCE) {
+            let answers = join_all(nodes.iter().map(|node| own_report(self, *node, keyspace))).await;
+            reports.extend(answers.into_iter().flatten());
+        }
+
+        let asked = first.as_ref().map(|status| status.answered_by);
+        let better = match best_connected(&reports, asked).filter(|node| Some(*node) != asked) {
+            Some(node) => ask(self, NodeId(node), keyspace, false).await,
+            None => None,
+        };
+        let mut status = match better.or(first) {
+            Some(status) => status,
+            None => self.status_with_vnodes(keyspace).await?,
+        };
+
+        for (id, report) in reports {
+            if let Some(member) = status.nodes.iter_mut().find(|it| it.node.as_ref().is_some_and(|it| it.id == id)) {
+                member.report.get_or_insert(report);
+            }
+        }
+        Ok(status)
+    }
+}
+
+async fn ask(client: &Client, node: NodeId, keyspace: &str, only_own_report: bool) -> Option<StatusResponse> {
+    let channel = client.channel_unless_failed(node, CONNECT_PATIENCE).await?;
+    let mut cluster = ClusterClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
+    let asked = StatusRequest { vnodes_of: keyspace.to_owned(), only_own_report };
+    Some(cluster.status(request(asked)).await.ok()?.into_inner())
+}
+
+async fn own_report(client: &Client, node: NodeId, keyspace: &str) -> Option<(u32, NodeReport)> {
+    let status = timeout(REPORT_PATIENCE, ask(client, node, keyspace, true)).await.ok()??;
+    // Earlier releases list all nodes.
+    let own = status.nodes.into_iter().find(|it| it.node.as_ref().is_some_and(|it| it.id == node.0))?;
+    Some((node.0, own.report?))
+}
+
+/// The node that hears, and is heard by, the most others. Fewer probations decide a tie, and then being `preferred`.
+fn best_connected(reports: &Reports, preferred: Option<u32>) -> Option<u32> {
+    let mut scores = BTreeMap::<u32, (i64, i64)>::new();
+    for (id, report) in reports {
+        for peer in report.peers.iter().filter(|peer| peer.state == "alive") {
+            scores.entry(*id).or_default().0 += 1;
+            let (links, trust) = scores.entry(peer.node).or_default();
+            *links += 1;
+            *trust -= i64::from(!peer.probation.is_empty());
+        }
+    }
+    reports.keys().rev().copied().max_by_key(|id| (scores.get(id), Some(*id) == preferred))
+}

@@ -1,0 +1,80 @@
+//! Notices a link or a disk that has stopped delivering.
+
+use super::Fault;
+use crate::model::Instant;
+
+/// At most this many microseconds count between two looks, so that a paused or overloaded observer blames nobody.
+const LAP_US_MAX: u64 = 250_000;
+
+/// A heartbeat should be echoed within this many microseconds: twice the longest supported round trip.
+const ECHO_US_MAX: u64 = 1_000_000;
+
+/// A link has stalled after this many microseconds without a prompt echo.
+const LINK_STALL_US: u64 = 1_500_000;
+
+/// A disk has stalled once one write has taken this many microseconds.
+const DISK_STALL_US: u64 = 3_000_000;
+
+/// After this many it hangs.
+const DISK_HUNG_US: u64 = 5_000_000;
+
+/// Measures the time for which its owner has been running.
+#[derive(Debug, Default)]
+pub(super) struct Stopwatch(Option<Instant>);
+
+/// Watches one link.
+#[derive(Debug, Default)]
+pub struct LinkWatch {
+    clock: Stopwatch,
+    waited_us: u64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct DiskWatch {
+    clock: Stopwatch,
+    waited_us: u64,
+}
+
+impl Stopwatch {
+    /// The microseconds since the last call.
+    pub(super) fn lap_us(&mut self, now: Instant) -> u64 {
+        self.0.replace(now).map_or(0, |before| now.since_us(before).min(LAP_US_MAX))
+    }
+}
+
+impl LinkWatch {
+    /// Takes in a heartbeat of the peer. `unechoed_us` is the age of the oldest own one that it has not received. That
+    /// may wait longer behind other bytes that the peer `is_receiving`.
+    pub fn heartbeat(&mut self, unechoed_us: u64, is_receiving: bool) {
+        if !is_receiving {
+            self.waited_us = unechoed_us;
+        } else if unechoed_us <= ECHO_US_MAX {
+            self.waited_us = 0;
+        }
+    }
+
+    /// Returns a fault for each further period of a stall. Call it ten times a second.
+    pub fn look(&mut self, now: Instant) -> Option<Fault> {
+        self.waited_us += self.clock.lap_us(now);
+        (self.waited_us > LINK_STALL_US).then(|| {
+            self.waited_us = 0;
+            Fault::Stalled
+        })
+    }
+}
+
+impl DiskWatch {
+    /// Takes in the age of the oldest unfinished write. A long wait is a fault when it ends, so that the term of the
+    /// probation starts then.
+    pub(super) fn look(&mut self, age_us: u64, now: Instant) -> Option<Fault> {
+        let before_us = self.waited_us;
+        self.waited_us = (before_us + self.clock.lap_us(now)).min(age_us);
+
+        let has_ended = |limit_us: u64| before_us >= limit_us && self.waited_us < limit_us;
+        has_ended(DISK_HUNG_US).then_some(Fault::DiskHung).or(has_ended(DISK_STALL_US).then_some(Fault::DiskStalled))
+    }
+
+    pub(super) fn hung_for_s(&self) -> Option<u64> {
+        (self.waited_us >= DISK_HUNG_US).then_some(self.waited_us / 1_000_000)
+    }
+}
