@@ -40,9 +40,9 @@ impl Admin {
         }
 
         let (own, peers) = (self.shared().identity.node, &self.shared().peers);
-        let alive = peers.alive();
+        let (alive, causes) = (peers.alive(), peers.health.causes());
         let describe = |member: &Node| v1::Node {
-            on_probation: peers.health.causes().contains_key(&member.id),
+            on_probation: causes.contains_key(&member.id),
             ..node(&peers.addresses().current(&state, member), &alive)
         };
         if asked_for.only_own_report {

@@ -9,8 +9,14 @@ const LAP_US_MAX: u64 = 250_000;
 /// A heartbeat should be echoed within this many microseconds: twice the longest supported round trip.
 const ECHO_US_MAX: u64 = 1_000_000;
 
-/// A link has stalled after this many microseconds without a prompt echo.
-const LINK_STALL_US: u64 = 1_500_000;
+/// A link is late after this many microseconds without a prompt echo.
+const LATE_AFTER_US: u64 = 700_000;
+
+/// It has stalled once it was late for this many. Short delays add up, as packet loss causes many of them.
+const LINK_STALL_US: u64 = 800_000;
+
+/// This much time without a delay makes up for one unit of it.
+const RECOVERY_RATIO: u64 = 20;
 
 /// A disk has stalled once one write has taken this many microseconds.
 const DISK_STALL_US: u64 = 3_000_000;
@@ -26,6 +32,7 @@ pub(super) struct Stopwatch(Option<Instant>);
 #[derive(Debug, Default)]
 pub struct LinkWatch {
     clock: Stopwatch,
+    late_us: u64,
     waited_us: u64,
 }
 
@@ -55,9 +62,16 @@ impl LinkWatch {
 
     /// Returns a fault for each further period of a stall. Call it ten times a second.
     pub fn look(&mut self, now: Instant) -> Option<Fault> {
-        self.waited_us += self.clock.lap_us(now);
-        (self.waited_us > LINK_STALL_US).then(|| {
-            self.waited_us = 0;
+        let lap_us = self.clock.lap_us(now);
+        self.waited_us += lap_us;
+        if self.waited_us <= LATE_AFTER_US {
+            self.late_us = self.late_us.saturating_sub(lap_us / RECOVERY_RATIO);
+        } else if lap_us < LAP_US_MAX {
+            self.late_us += lap_us;
+        }
+
+        (self.late_us > LINK_STALL_US).then(|| {
+            (self.waited_us, self.late_us) = (0, 0);
             Fault::Stalled
         })
     }

@@ -229,17 +229,18 @@ fn a_hung_disk_starts_a_probation_and_a_slow_one_does_not() {
 
 #[test]
 fn a_link_stalls_by_late_echoes_and_not_by_a_pause_of_its_observer() {
-    let stalls = |look_every_us: u64, unechoed_us: u64| {
+    let stalls = |look_every_us: u64, ticks_per_heartbeat: u64, unechoed_us: u64| {
         let mut watch = LinkWatch::default();
         let look = |tick: u64| {
-            if tick.is_multiple_of(5) {
+            if tick.is_multiple_of(ticks_per_heartbeat) {
                 watch.heartbeat(unechoed_us, true);
             }
             watch.look(Instant(tick * look_every_us))
         };
         (0..50).filter_map(look).count()
     };
-    assert_eq!([stalls(TICK_US, 600_000), stalls(TICK_US, 1_200_000), stalls(4_000_000, 0)], [0, 3, 0]);
+    assert_eq!([stalls(TICK_US, 5, 600_000), stalls(TICK_US, 5, 1_200_000), stalls(4_000_000, 5, 0)], [0, 3, 0]);
+    assert_eq!([7, 10].map(|ticks| stalls(TICK_US, ticks, 0)), [0, 1], "short delays add up");
 }
 
 proptest! {
