@@ -124,7 +124,7 @@ const ARROWS: &[(&str, &[&str], &str)] = &[
     ),
     (
         "unstable",
-        &["archive", "backup", "codec", "cql", "drill", "events", "index", "model", "restore"],
+        &["archive", "backup", "codec", "cql", "drill", "events", "index", "liveness", "model", "restore"],
         "re-exports internals for the other crates",
     ),
 ];

@@ -1,3 +1,5 @@
+//! Probations and successions among nodes that exchange their reports.
+
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use proptest::prelude::*;
