@@ -170,17 +170,17 @@ async fn healthz(State(page): State<Page>, uri: Uri) -> (StatusCode, String) {
     };
 
     match page.health.condition() {
-        Condition::Serving => match (page.look)() {
-            Trouble { fatal: Some(reason), .. } => (StatusCode::SERVICE_UNAVAILABLE, format!("failed: {reason}\n")),
-            Trouble { mut warnings, .. } => {
-                let (status, first) = match warnings.iter().position(is_obstacle) {
-                    Some(at) => (StatusCode::SERVICE_UNAVAILABLE, warnings.remove(at)),
-                    None => (StatusCode::OK, "serving".to_owned()),
-                };
-                let lines: String = warnings.iter().map(|line| format!("warning: {line}\n")).collect();
-                (status, format!("{first}\n{lines}"))
-            }
-        },
+        Condition::Serving => {
+            let Trouble { fatal, mut warnings } = (page.look)();
+            let (status, first) = match (fatal, warnings.iter().position(is_obstacle)) {
+                (Some(reason), _) => (StatusCode::SERVICE_UNAVAILABLE, format!("failed: {reason}")),
+                (None, Some(at)) => (StatusCode::SERVICE_UNAVAILABLE, warnings.remove(at)),
+                (None, None) => (StatusCode::OK, "serving".to_owned()),
+            };
+
+            let lines: String = warnings.iter().map(|line| format!("warning: {line}\n")).collect();
+            (status, format!("{first}\n{lines}"))
+        }
         Condition::Starting(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("starting: {reason}\n")),
         Condition::Stopping => (StatusCode::SERVICE_UNAVAILABLE, "stopping\n".to_owned()),
     }

@@ -84,6 +84,13 @@ async fn holders(cluster: &Cluster) -> Vec<String> {
     ids
 }
 
+/// None of the troubles makes a node half-working. `half_working.rs` has those that do.
+fn healthy_links(outputs: &[String]) -> Result<(), &'static str> {
+    let rows = outputs[0].lines().filter(|line| line.starts_with("node ") && line.matches(" ms").count() == 2);
+    require(rows.count() == 3, "each node hears both others")?;
+    require(!outputs[0].contains("probation"), "no node is on probation")
+}
+
 async fn diagnose(mut operator: Operator<'_>, holders: &[String]) {
     operator.follow("A filtering scan", filtering_scan).await;
     operator.follow("Tombstones", tombstones).await;
@@ -91,6 +98,7 @@ async fn diagnose(mut operator: Operator<'_>, holders: &[String]) {
     operator.follow("A differing setting", differing_setting).await;
     operator.follow("One slow statement", trace).await;
     operator.follow("A slow disk", slow_disk).await;
+    operator.follow("A half-working node", healthy_links).await;
     operator.finish();
 }
 

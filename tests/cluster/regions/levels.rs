@@ -155,8 +155,8 @@ async fn b109_read_repair_at_local_quorum_stays_in_its_region() {
     let (cluster, wan) = (&regions.cluster, &regions.wan);
     cluster.door(1).apply("CREATE TABLE app.texts (k bigint PRIMARY KEY, v text)").await.unwrap();
     cluster.pause_hints().await;
-    let connect = async |zone: &str| Client::builder(cluster.endpoints()).zone(zone).connect().await.unwrap();
-    let writer = connect("a").await;
+    let connect = async |node: u32| Client::builder(cluster.endpoints()).coordinator(node).connect().await.unwrap();
+    let writer = connect(1).await;
 
     cluster.node(3).pause();
     for node in [1, 2, 4] {
@@ -170,7 +170,7 @@ async fn b109_read_repair_at_local_quorum_stays_in_its_region() {
     cluster.node(3).resume();
     cluster.settled().await;
 
-    let reader = connect("c").await;
+    let reader = connect(3).await;
     let repair = async |keys: std::ops::Range<i64>| {
         let before = metric(cluster, 3, "read_repair_mutations_total").await;
         for key in keys {
