@@ -225,6 +225,9 @@ fn a_rewind_and_its_undo_exchange_the_contents() {
     assert_eq!(history.read(&[(A, 2)]), Err(Promise::NoRemovedData));
     assert_eq!(history.read(&[(A, 1)]), Ok(()));
 
+    // Until all nodes know of the rewind, the exception `lagging-removal` applies.
+    let now = history.tick();
+    history.oracle.book.settle(now);
     history.write(put(&[B], 3));
     history.command(Effect::Rewind { table: TABLE.into(), to: Point::Before(rewind) });
     assert_eq!(history.read(&[(A, 2), (B, 3)]), Err(Promise::NoRemovedData));

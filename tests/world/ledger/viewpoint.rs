@@ -32,6 +32,9 @@ pub(super) struct Version<'a> {
     pub presence: Presence,
 }
 
+/// A coordinator pauses for at least this many microseconds before it retries a write.
+const RETRY_US_MIN: i64 = 20_000;
+
 #[derive(Clone, Copy)]
 enum Source {
     Replicas(Replicas),
@@ -91,8 +94,9 @@ impl<'a> Viewpoint<'a> {
     /// Whether a removed table may also hold a plain write that continued on its successor: `lagging-removal`.
     pub fn may_hold_first_attempt(&self, book: &Book, entry: &Entry) -> bool {
         let is_plain = entry.write.table == self.table && entry.write.condition.is_none();
+        let may_be_retried = entry.span.to.saturating_sub(entry.span.from) >= RETRY_US_MIN;
         let may_be_unaware = || !self.span.precedes(book.effective_span(entry.span, Replicas::Few));
-        matches!(self.source, Source::RemovedTable) && is_plain && may_be_unaware()
+        matches!(self.source, Source::RemovedTable) && is_plain && may_be_retried && may_be_unaware()
     }
 
     /// Whether a write is visible, unless a command has removed it.
