@@ -88,11 +88,39 @@ fn best_connected(reports: &Reports, preferred: Option<u32>) -> Option<u32> {
     let mut scores = BTreeMap::<u32, (i64, i64)>::new();
     for (id, report) in reports {
         for peer in report.peers.iter().filter(|peer| peer.state == "alive") {
-            scores.entry(*id).or_default().0 += 1;
-            let (links, trust) = scores.entry(peer.node).or_default();
-            *links += 1;
-            *trust -= i64::from(!peer.probation.is_empty());
+            // A probation may be the fault of either end.
+            for end in [*id, peer.node] {
+                let (links, trust) = scores.entry(end).or_default();
+                *links += 1;
+                *trust -= i64::from(!peer.probation.is_empty());
+            }
         }
     }
     reports.keys().rev().copied().max_by_key(|id| (scores.get(id), Some(*id) == preferred))
+}
+
+#[cfg(test)]
+mod tests {
+    use trefoil_proto::v1::PeerView;
+
+    use super::*;
+
+    #[test]
+    fn the_view_comes_from_a_node_that_is_in_the_fewest_bad_pairs() {
+        let best = |unheard: &[(u32, u32)], suspected: &[(u32, u32)]| {
+            let view = |id, node| PeerView {
+                node,
+                state: if unheard.contains(&(id, node)) { "unlinked" } else { "alive" }.to_owned(),
+                probation: if suspected.contains(&(id, node)) { "stalled" } else { "" }.to_owned(),
+                ..PeerView::default()
+            };
+            let peers = |id| (1..=3).filter(|node| *node != id).map(|node| view(id, node)).collect();
+            let reports = (1..=3).map(|id| (id, NodeReport { peers: peers(id), ..NodeReport::default() })).collect();
+            best_connected(&reports, Some(3))
+        };
+
+        assert_eq!(best(&[], &[]), Some(3));
+        assert_eq!(best(&[(1, 3), (2, 3)], &[]), Some(1));
+        assert_eq!(best(&[], &[(3, 1)]), Some(2));
+    }
 }

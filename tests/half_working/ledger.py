@@ -10,6 +10,7 @@ from cluster import Node
 from node_client import PATIENCE_S, TIMEOUT_S
 from periodic import every
 from report import Result
+from support.manual import until
 
 REQUESTS_PER_S = 30
 REQUESTS_PER_SCHEMA_CHANGE = 90
@@ -101,14 +102,20 @@ class Ledger:
 
     def verify(self, result: Result, level: str = "QUORUM") -> None:
         client = self.coordinators[0].client
-        columns = {column.name.encode() for column in client.execute("SELECT * FROM soak.altered").result().columns}
+        succeeded = [request for request in self.requests if not request.answer.exception()]
+
+        def columns() -> set[bytes]:
+            return {column.name.encode() for column in client.execute("SELECT * FROM soak.altered").result().columns}
+
+        # A schema change waits only for the nodes that its coordinator hears.
+        added = {request.key for request in succeeded if request.kind == "schema change"}
+        until("the node has every acknowledged schema change", lambda: added <= columns())
+
         wrong = []
-        for request in self.requests:
-            if request.answer.exception():
-                continue
+        for request in succeeded:
             if request.kind == "schema change":
-                is_correct = request.key in columns
-            elif request.kind == "read":
+                continue
+            if request.kind == "read":
                 is_correct = blobs(request.answer) == [request.value]
             else:
                 is_correct = blobs(client.execute(SELECT, request.key, level=level)) == [request.value]
