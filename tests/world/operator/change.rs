@@ -178,8 +178,11 @@ impl Change {
     }
 
     async fn finish(mut self, operator: &Operator<'_>, pending: Pending<'_>, done: Done) -> Done {
-        let has_losses = !items(&done.result["lost_ranges"]).is_empty();
-        assert!(!has_losses || self.command.contains("--skip-damaged"), "checked: data was skipped: {}", done.result);
+        // A load that follows an origin repeats the losses that were accepted there, and may have no others.
+        for range in items(&done.result["lost_ranges"]) {
+            let is_new = operator.skipped.borrow_mut().insert(range["object"].to_string());
+            assert!(!is_new || self.command.contains("--skip-damaged"), "checked: data was skipped: {}", done.result);
+        }
 
         (self.refine)(&mut self.effects, &done.result);
         burst(operator, &self.effects);

@@ -20,6 +20,7 @@ mod terminal;
 mod undo;
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,6 +49,8 @@ pub struct Operator<'a> {
     faults: &'a Faults,
     catalog: Catalog,
     is_level_old: Cell<bool>,
+    /// The damaged objects whose loss a command has accepted.
+    skipped: RefCell<BTreeSet<String>>,
     random: RefCell<Random>,
 }
 
@@ -66,6 +69,7 @@ impl<'a> Operator<'a> {
             faults,
             catalog: Catalog::new(tables::draw(swarm)),
             is_level_old: Cell::new(swarm.is_on(Switch::LevelRise)),
+            skipped: RefCell::default(),
             random: RefCell::new(swarm.random("operator")),
         }
     }
