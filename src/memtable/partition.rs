@@ -214,8 +214,14 @@ impl Partition {
             let late = self.late_deletion(cursor.told, slice);
             let ranges =
                 late.as_ref().or(self.rare.as_ref().map(|rare| &rare.ranges)).filter(|ranges| !ranges.is_empty());
+
+            // Rows lie in the order of their writes, so each is a cache miss. These overlap.
+            let rows = self.rows.within(slice, direction, arena);
+            let room = Batch::FULL.saturating_sub(batch.fragments.len());
+            batch.fragments.reserve(rows.clone().take(room).inspect(|place| arena.prefetch_row(*place)).count());
+
             let mut walk = Walk {
-                rows: self.rows.within(slice, direction, arena).peekable(),
+                rows: rows.peekable(),
                 arena,
                 changes: ranges.map(|ranges| ranges.changes(slice, direction)).into_iter().flatten().peekable(),
                 direction,

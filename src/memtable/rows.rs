@@ -17,7 +17,7 @@ use std::slice;
 use super::arena::{Arena, Place};
 use crate::Result;
 use crate::codec::row::{self, Merged, Touch};
-use crate::model::{Deletion, Direction, Slice};
+use crate::model::{Bound, Deletion, Direction, Slice};
 
 /// The most rows of a leaf: inserting in its midst moves eight bytes for each, a kilobyte on average.
 const LEAF_ROWS: usize = 256;
@@ -191,8 +191,13 @@ fn leaf_of(leaves: &[Vec<Place>], key: &[u8], arena: &Arena) -> usize {
 
 /// A bound never equals a key, so it does not matter on which side it counts.
 fn within(rows: &[Place], slice: &Slice, arena: &Arena) -> Range<usize> {
-    let below = |bound: &[u8]| rows.partition_point(|held| arena.key(*held) < bound);
-    below(slice.start.bytes())..below(slice.end.bytes())
+    let is_below = |held: &Place, bound: &Bound| arena.key(*held) < bound.bytes();
+    let search = |bound: &Bound| rows.partition_point(|held| is_below(held, bound));
+
+    // Most slices are open at one end or both, and each step of a search is a cache miss.
+    let start = if rows.first().is_some_and(|first| is_below(first, &slice.start)) { search(&slice.start) } else { 0 };
+    let end = if rows.last().is_some_and(|last| is_below(last, &slice.end)) { rows.len() } else { search(&slice.end) };
+    start..end
 }
 
 fn insert_into(rows: &mut Vec<Place>, at: usize, place: Place, arena: &mut Arena) {
@@ -241,6 +246,7 @@ fn left_of(held: Place, deletion: Deletion, arena: &mut Arena) -> Result<Option<
 }
 
 /// See [`Rows::within`].
+#[derive(Clone)]
 pub(super) struct RowsWithin<'a> {
     places: Places<'a>,
     direction: Direction,
