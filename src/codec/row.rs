@@ -24,12 +24,14 @@
 //! difference may need all 64 bits. Kinds 5..7 are reserved.
 
 pub(crate) mod inserted;
+mod merge;
 mod shards;
+pub(crate) mod values;
 pub mod view;
 
 use bytes::Bytes;
 
-use self::view::{CellView, Part, RowView};
+use self::view::{CellView, KindView, Part, RowView};
 use super::varint::{put_bytes, put_varint};
 use crate::Result;
 use crate::model::reconcile::{merge_rows, shadow_row};
@@ -118,12 +120,16 @@ impl EncodedRow {
     /// A replica answers and compacts rows in this form, so that what was written to a column that is gone neither makes a
     /// row visible nor makes replicas differ, whichever of them still has it on its disk.
     pub fn without_dropped(self, live: &LiveColumns) -> Result<Option<EncodedRow>> {
-        let mut row = self.decode()?;
-        Ok(match row.retain_columns(live) {
-            false => Some(self),
-            true if row.is_empty() => None,
-            true => Some(EncodedRow::encode(&row)),
-        })
+        for part in self.view()?.parts {
+            if let Part::Cell(CellView { column, .. }) | Part::Complex { column, .. } = part?
+                && !live.contains(column)
+            {
+                let mut row = self.decode()?;
+                row.retain_columns(live);
+                return Ok((!row.is_empty()).then(|| EncodedRow::encode(&row)));
+            }
+        }
+        Ok(Some(self))
     }
 
     /// The largest timestamp in the row, its deletion's included.
@@ -187,15 +193,25 @@ pub enum Merged {
     Both(EncodedRow),
 }
 
-/// Merges two encoded rows. Where one is written over the other in whole, as by far the most are, none is unpacked.
+/// Merges two encoded rows. They are decoded only for counters, and for different cells with the same timestamp.
 pub fn merged(held: &[u8], other: &[u8]) -> Result<Merged> {
-    if held == other || RowView::new(held)?.prevails_over(RowView::new(other)?)? {
+    if held == other {
         return Ok(Merged::Held);
     }
-    if RowView::new(other)?.prevails_over(RowView::new(held)?)? {
-        return Ok(Merged::Other);
+
+    let views = (RowView::new(held)?, RowView::new(other)?);
+    let (newer, older, winner) = match views.0.newest >= views.1.newest {
+        true => (&views.0, &views.1, Merged::Held),
+        false => (&views.1, &views.0, Merged::Other),
+    };
+    if newer.clone().prevails_over(older.clone())? {
+        return Ok(winner);
     }
-    Ok(Merged::Both(EncodedRow::encode(&merge_rows(unpacked(held)?, unpacked(other)?))))
+
+    Ok(Merged::Both(match merge::by_timestamps(views.0, views.1, held.len() + other.len())? {
+        Some(both) => both,
+        None => EncodedRow::encode(&merge_rows(unpacked(held)?, unpacked(other)?)),
+    }))
 }
 
 /// What an enclosing deletion does to a row.
@@ -238,7 +254,7 @@ pub(super) fn last_column(row: &[u8]) -> Result<Option<ColumnId>> {
 }
 
 /// Whether an encoded row has neither marker nor deletion, as every static row.
-pub(super) fn may_be_static(row: &[u8]) -> bool {
+pub(crate) fn may_be_static(row: &[u8]) -> bool {
     row.first().is_some_and(|flags| flags & (HAS_MARKER | HAS_DELETION) == 0)
 }
 
@@ -264,14 +280,7 @@ fn usual_cell_bytes(cell: &Cell) -> usize {
 pub(super) fn put_row(out: &mut Vec<u8>, row: &Row) {
     let start = out.len();
     let base = row.newest_timestamp().expect("empty rows are dropped by whoever makes mutations and fragments");
-    out.push(flags(row));
-    out.extend_from_slice(&base.0.to_le_bytes());
-    if let Some(marker) = &row.marker {
-        put_marker(out, base, marker);
-    }
-    if let Some(deletion) = &row.deletion {
-        put_deletion(out, base, deletion);
-    }
+    put_head(out, base, row.marker, row.deletion, !row.complex.is_empty());
     put_varint(out, row.cells.len() as u64);
     let mut before = 0;
     for (ColumnId(column), cell) in &row.cells {
@@ -285,11 +294,25 @@ pub(super) fn put_row(out: &mut Vec<u8>, row: &Row) {
     debug_assert_eq!(RowView::check(&out[start..]).err().map(|error| error.to_string()), None, "{row:?}");
 }
 
-fn flags(row: &Row) -> u8 {
+/// Appends everything before the number of cells.
+fn put_head(
+    out: &mut Vec<u8>,
+    base: Timestamp,
+    marker: Option<Liveness>,
+    deletion: Option<Deletion>,
+    has_complex: bool,
+) {
     let flag = |set: bool, flag: u8| if set { flag } else { 0 };
-    flag(row.marker.is_some(), HAS_MARKER)
-        | flag(row.deletion.is_some(), HAS_DELETION)
-        | flag(!row.complex.is_empty(), HAS_COMPLEX)
+    out.push(
+        flag(marker.is_some(), HAS_MARKER) | flag(deletion.is_some(), HAS_DELETION) | flag(has_complex, HAS_COMPLEX),
+    );
+    out.extend_from_slice(&base.0.to_le_bytes());
+    if let Some(marker) = &marker {
+        put_marker(out, base, marker);
+    }
+    if let Some(deletion) = &deletion {
+        put_deletion(out, base, deletion);
+    }
 }
 
 fn put_complex_columns(out: &mut Vec<u8>, base: Timestamp, columns: &[(ColumnId, Complex)]) {
@@ -298,19 +321,24 @@ fn put_complex_columns(out: &mut Vec<u8>, base: Timestamp, columns: &[(ColumnId,
     for (ColumnId(column), complex) in columns {
         put_varint(out, u64::from(column - before));
         before = *column;
-        match &complex.deletion {
-            Some(deletion) => {
-                out.push(COMPLEX_HAS_DELETION);
-                put_deletion(out, base, deletion);
-            }
-            None => out.push(0),
-        }
-        put_varint(out, complex.cells.len() as u64);
+        put_complex_head(out, base, complex.deletion, complex.cells.len());
         for (path, cell) in &complex.cells {
             put_bytes(out, path);
             put_cell(out, base, cell);
         }
     }
+}
+
+/// Appends everything between the ID of a complex column and its elements.
+fn put_complex_head(out: &mut Vec<u8>, base: Timestamp, deletion: Option<Deletion>, elements: usize) {
+    match &deletion {
+        Some(deletion) => {
+            out.push(COMPLEX_HAS_DELETION);
+            put_deletion(out, base, deletion);
+        }
+        None => out.push(0),
+    }
+    put_varint(out, elements as u64);
 }
 
 /// How far `timestamp` lies behind `base`: exact in 64 bits without sign, even where the difference exceeds an i64.
@@ -337,28 +365,44 @@ fn put_marker(out: &mut Vec<u8>, base: Timestamp, marker: &Liveness) {
 }
 
 fn put_cell(out: &mut Vec<u8>, base: Timestamp, cell: &Cell) {
-    let code = match cell.kind {
-        CellKind::Live(_) => LIVE,
-        CellKind::Expiring { .. } => EXPIRING,
-        CellKind::Expired { .. } => EXPIRED,
-        CellKind::Tombstone { .. } => TOMBSTONE,
-        CellKind::Counter(_) => COUNTER,
+    let kind = match cell.kind {
+        CellKind::Live(ref value) => KindView::Live(value),
+        CellKind::Expiring { ref value, ttl_s, expiry_s } => KindView::Expiring { value, ttl_s, expiry_s },
+        CellKind::Expired { ttl_s, expiry_s } => KindView::Expired { ttl_s, expiry_s },
+        CellKind::Tombstone { ldt_s } => KindView::Tombstone { ldt_s },
+        CellKind::Counter(_) => KindView::Counter(&[]),
     };
-    if cell.timestamp == base {
+    put_cell_view(out, base, cell.timestamp, kind);
+    if let CellKind::Counter(counter) = &cell.kind {
+        shards::put(out, counter);
+    }
+}
+
+#[inline]
+fn put_cell_view(out: &mut Vec<u8>, base: Timestamp, timestamp: Timestamp, kind: KindView<'_>) {
+    let code = match kind {
+        KindView::Live(_) => LIVE,
+        KindView::Expiring { .. } => EXPIRING,
+        KindView::Expired { .. } => EXPIRED,
+        KindView::Tombstone { .. } => TOMBSTONE,
+        KindView::Counter(_) => COUNTER,
+    };
+    if timestamp == base {
         out.push(code | BASE);
     } else {
         out.push(code);
-        put_back(out, base, cell.timestamp);
+        put_back(out, base, timestamp);
     }
-    match &cell.kind {
-        CellKind::Live(value) => put_bytes(out, value),
-        CellKind::Expiring { value, ttl_s, expiry_s } => {
-            put_expiry(out, *ttl_s, *expiry_s);
+
+    match kind {
+        KindView::Live(value) => put_bytes(out, value),
+        KindView::Expiring { value, ttl_s, expiry_s } => {
+            put_expiry(out, ttl_s, expiry_s);
             put_bytes(out, value);
         }
-        CellKind::Expired { ttl_s, expiry_s } => put_expiry(out, *ttl_s, *expiry_s),
-        CellKind::Tombstone { ldt_s } => put_varint(out, *ldt_s as u64),
-        CellKind::Counter(counter) => shards::put(out, counter),
+        KindView::Expired { ttl_s, expiry_s } => put_expiry(out, ttl_s, expiry_s),
+        KindView::Tombstone { ldt_s } => put_varint(out, ldt_s as u64),
+        KindView::Counter(shards) => out.extend_from_slice(shards),
     }
 }
 

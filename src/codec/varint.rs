@@ -9,6 +9,7 @@ use crate::{Corrupt, Result};
 pub const VARINT_MAX_BYTES: usize = 10;
 
 /// Appends `value` as LEB128: seven bits a byte, low bits first, the high bit says that more follow.
+#[inline]
 pub fn put_varint(out: &mut Vec<u8>, mut value: u64) {
     while value >= 0x80 {
         out.push(value as u8 | 0x80);
@@ -29,6 +30,7 @@ pub fn put_zigzag(out: &mut Vec<u8>, value: i64) {
 }
 
 /// Appends `bytes` behind their length.
+#[inline]
 pub fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     put_varint(out, bytes.len() as u64);
     out.extend_from_slice(bytes);
@@ -52,6 +54,21 @@ pub fn put_prefixed(out: &mut Vec<u8>, body: impl FnOnce(&mut Vec<u8>)) {
     // [gap, body, prefix] becomes [prefix, gap, body]; the gap byte then leaves.
     out[gap..].rotate_right(prefix);
     out.remove(gap + prefix);
+}
+
+/// The value and length of the varint of several bytes at the start of `bytes`. The length is 0 if it is invalid.
+#[inline(never)]
+fn long_varint(bytes: &[u8]) -> (u64, usize) {
+    let mut value = 0;
+    for at in 0..VARINT_MAX_BYTES {
+        let Some(&byte) = bytes.get(at) else { break };
+        value |= u64::from(byte & 0x7f) << (7 * at);
+        if byte < 0x80 {
+            let is_valid = byte != 0 && (at < VARINT_MAX_BYTES - 1 || byte == 1);
+            return (value, if is_valid { at + 1 } else { 0 });
+        }
+    }
+    (0, 0)
 }
 
 /// Reads what an encoder wrote, and answers [`Corrupt`] where it did not. Borrows its input.
@@ -133,34 +150,31 @@ impl<'a> Cursor<'a> {
     }
 
     /// A LEB128 integer in its shortest form.
-    #[inline]
+    #[inline(always)]
     pub fn varint(&mut self) -> Result<u64> {
-        match self.bytes.split_first() {
-            Some((&byte, rest)) if byte < 0x80 => {
-                self.bytes = rest;
-                Ok(u64::from(byte))
-            }
-            _ => self.long_varint(),
+        let (value, len) = match self.bytes.first() {
+            Some(&byte) if byte < 0x80 => (u64::from(byte), 1),
+            _ => long_varint(self.bytes),
+        };
+        if len == 0 {
+            return Err(self.bad_varint().into());
         }
+
+        self.bytes = &self.bytes[len..];
+        Ok(value)
     }
 
-    fn long_varint(&mut self) -> Result<u64> {
-        let mut value = 0u64;
-        for at in 0..VARINT_MAX_BYTES {
-            let byte = self.u8()?;
-            let bits = u64::from(byte & 0x7f);
-            if at == VARINT_MAX_BYTES - 1 && bits > 1 {
-                break;
-            }
-            value |= bits << (7 * at);
-            if byte & 0x80 == 0 {
-                if byte == 0 && at > 0 {
-                    return Err(self.corrupt("an integer is not in its shortest encoding").into());
-                }
-                return Ok(value);
+    /// Moves past an invalid varint, and describes it.
+    #[cold]
+    fn bad_varint(&mut self) -> Corrupt {
+        for _ in 0..VARINT_MAX_BYTES {
+            match self.bytes.split_off_first() {
+                None => return self.too_short(1),
+                Some(0) => return self.corrupt("an integer is not in its shortest encoding"),
+                Some(_) => {}
             }
         }
-        Err(self.corrupt("an integer does not fit in 64 bits").into())
+        self.corrupt("an integer does not fit in 64 bits")
     }
 
     /// A zigzag-coded integer.
@@ -170,7 +184,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// A LEB128 integer that fits 32 bits.
-    #[inline]
+    #[inline(always)]
     pub fn varint_u32(&mut self) -> Result<u32> {
         let value = self.varint()?;
         u32::try_from(value).map_err(|_| self.corrupt(format!("{value} does not fit in 32 bits")).into())
@@ -178,7 +192,7 @@ impl<'a> Cursor<'a> {
 
     /// A number of items that follow, each of which takes at least `least_bytes` (not 0): more than can be there is
     /// corrupt, so the answer may be allocated for.
-    #[inline]
+    #[inline(always)]
     pub fn count(&mut self, least_bytes: usize) -> Result<usize> {
         let count = self.varint()?;
         let most = self.remaining() / least_bytes;
@@ -199,7 +213,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// Bytes behind their length.
-    #[inline]
+    #[inline(always)]
     pub fn bytes(&mut self) -> Result<&'a [u8]> {
         let len = self.varint()?;
         self.take(usize::try_from(len).unwrap_or(usize::MAX))

@@ -190,6 +190,11 @@ impl Assembler {
         self.extent = extent;
     }
 
+    /// The rows so far.
+    pub(crate) fn len(&self) -> usize {
+        self.rows.len()
+    }
+
     /// Rows that are still wanted.
     pub fn wanted(&self) -> u32 {
         self.limits.rows.saturating_sub(self.rows.len() as u32).max(1)
@@ -241,6 +246,8 @@ impl Assembler {
     pub(crate) fn end_with(&self, rows: &PlainRows, end: &PageEnd) -> Option<Next> {
         let fits = rows.count() <= self.limits.rows
             && rows.bytes() < self.limits.bytes
+            && rows.totals.skipped <= self.guards.tombstones_max
+            && !(rows.totals.has_tail && rows.count() == self.limits.rows)
             && rows.totals.largest_row_bytes <= self.guards.row_bytes_warn.min(OWN_PAGE_ROW_BYTES)
             && rows.totals.last_needed_column.is_none_or(|column| self.live.contains_all_up_to(column));
         if !fits {
@@ -252,6 +259,11 @@ impl Assembler {
         let (position, count) = rows.end();
         let before = self.resumed.as_ref().filter(|(key, _)| *key == position.partition).map_or(0, |(_, rows)| *rows);
         Some(Next::PageFull(Resume { position, rows_in_partition: before.saturating_add(count) }))
+    }
+
+    /// Counts the bytes and tombstones of a page that consists of `rows`.
+    pub(crate) fn count_plain(&mut self, rows: &PlainRows) {
+        (self.bytes, self.tombstones, self.skipped) = (rows.bytes(), rows.totals.tombstones, rows.totals.skipped);
     }
 
     fn skip(&mut self, tombstones: u64) {

@@ -45,7 +45,7 @@ pub fn digest(page: &Page, unseen: Unseen) -> Result<Digest> {
     Ok(digest_of_normal(&normal, &page.end))
 }
 
-/// The digest of entries in which everything shows, as in a plain page.
+/// The digest of entries in which everything shows.
 pub(super) fn digest_of_normal(normal: &[u8], end: &PageEnd) -> Digest {
     let mut whole = fingerprint(normal).to_le_bytes().to_vec();
     whole.extend_from_slice(&(normal.len() as u64).to_le_bytes());

@@ -25,6 +25,8 @@ mod split;
 mod tests;
 pub mod write;
 
+#[doc(hidden)]
+pub use crate::codec::row::values::RowValues;
 pub use assemble::{Assembler, Extent, LargeRow, Next, PageLimits, ReadGuards, ResultRow};
 pub use choice::{Budget, Speed};
 pub use consistency::{Consistency, REPLICAS_MAX, ReplicaMask, Requirement, bit, indices};

@@ -1,25 +1,31 @@
-//! Pages in which every row is visible and has only live values: no tombstones, static rows, collections or counters.
+//! Plain pages: those that a front end can copy into its response without decoding them into rows.
 //!
-//! One pass without allocations shows that a page is such a page. It then needs no merging or assembly, its digest is
-//! that of its bytes, and a front end can copy the values straight into its response.
+//! One pass validates a page and counts what an [`super::Assembler`] would. Every valid page with a visible row is
+//! plain, unless one of its partitions has a static row or nothing at all in place of visible rows.
 //!
 //! **Invariant:** a page that is plain is also accepted by [`super::read_repair::decode`].
+
+use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::assemble::ResultRow;
-use super::read_repair::{is_asked, is_progress};
+use super::digest::{Digest, Unseen, digest, digest_of_normal};
+use super::read_repair::{Order, is_asked, is_progress};
 use crate::Result;
 use crate::codec::EncodedRow;
 use crate::codec::entry::view::{EntryView, EntryViews};
-use crate::codec::row::inserted;
-use crate::codec::row::view::{CellView, KindView, Part, RowView};
-use crate::model::{ClusteringKey, ColumnId, Page, PagePosition, PartitionKey, ReadCommand, RowPosition, Target};
+use crate::codec::row::view::{Part, RowView};
+use crate::codec::row::{self, inserted};
+use crate::model::{
+    Bound, ClusteringKey, ColumnId, Page, PagePosition, PartitionKey, ReadCommand, RowPosition, Target,
+};
 
-/// The checked rows of a plain page, still encoded; at least one.
+/// The checked rows of a plain page, still encoded; at least one is visible.
 #[derive(Debug, Clone)]
 pub struct PlainRows {
     entries: Bytes,
+    now_s: i64,
     pub(super) totals: Totals,
     last_partition: PartitionKey,
     last_row: ClusteringKey,
@@ -31,60 +37,116 @@ pub(super) struct Totals {
     rows: u32,
     rows_in_last_partition: u32,
     bytes: u64,
+    /// Includes the static row.
     pub(super) largest_row_bytes: u64,
-    /// A row without a marker is visible if the table still has its first column. This is the highest of those.
+    /// These totals hold if the table still has all columns up to this one.
     pub(super) last_needed_column: Option<ColumnId>,
+    pub(super) tombstones: u64,
+    pub(super) skipped: u64,
+    /// Whether tombstones follow the last visible row.
+    pub(super) has_tail: bool,
+    has_column_deletion: bool,
+}
+
+/// The partition that is being checked.
+struct OpenPartition {
+    key: PartitionKey,
+    static_bytes: usize,
+    rows: u32,
+    /// Whether it has no deletion and no entries.
+    is_bare: bool,
+}
+
+impl OpenPartition {
+    fn is_plain(&self) -> bool {
+        self.rows > 0 || (self.static_bytes == 0 && !self.is_bare)
+    }
 }
 
 impl PlainRows {
     /// The rows of a page that answers `command`; `None` if it is not plain, or not valid.
     pub fn check(page: &Page, command: &ReadCommand) -> Option<PlainRows> {
         let mut totals = Totals::default();
-        let mut partition: Option<PartitionKey> = None;
-        let mut last_row: Option<&[u8]> = None;
+        let mut order = Order::new(command.direction);
+        let mut open: Option<OpenPartition> = None;
+        let mut last_partition = None;
+        let mut last_row = None;
+
         for entry in EntryViews::new(&page.entries) {
             match entry.ok()? {
-                EntryView::Partition { key, deletion: None, static_row: None } => {
+                EntryView::Partition { key, deletion, static_row } => {
                     let key = match &command.target {
                         Target::Partition(only) if only.bytes()[..] == *key => only.clone(),
                         _ => PartitionKey::from_bytes(page.entries.slice_ref(key)),
                     };
-                    let follows = partition.as_ref().is_none_or(|before| last_row.is_some() && *before < key);
-                    if !follows || !is_asked(command, &key) {
+                    order.partition(open.as_ref().map(|before| &before.key), &key).ok()?;
+                    if !is_asked(command, &key) || !open.as_ref().is_none_or(OpenPartition::is_plain) {
                         return None;
                     }
-                    (partition, last_row, totals.rows_in_last_partition) = (Some(key), None, 0);
+
+                    totals.skip(u64::from(deletion.is_some()));
+                    if let Some(row) = static_row {
+                        row::may_be_static(row).then_some(())?;
+                        totals.check_row(row, command.now_s, true)?;
+                    }
+
+                    let static_bytes = static_row.map_or(0, <[u8]>::len);
+                    let before =
+                        open.replace(OpenPartition { key, static_bytes, rows: 0, is_bare: deletion.is_none() });
+                    last_partition = before.filter(|before| before.rows > 0).or(last_partition);
                 }
                 EntryView::Row(key, row) => {
+                    let partition = open.as_mut()?;
                     ClusteringKey::check(key).ok()?;
-                    if last_row.is_some_and(|before| command.direction.order(before.cmp(key)).is_ge()) {
-                        return None;
+                    order.step(key).ok()?;
+                    partition.is_bare = false;
+
+                    if inserted::matches(row) || totals.check_row(row, command.now_s, false)? {
+                        partition.rows += 1;
+                        totals.add(partition, key, row);
+                        last_row = Some(key);
                     }
-                    if !inserted::matches(row) {
-                        totals.check_other_row(row, command.now_s)?;
-                    }
-                    totals.add(row.len(), key.len() + partition.as_ref()?.bytes().len());
-                    last_row = Some(key);
                 }
-                EntryView::Partition { .. } | EntryView::Change(..) => return None,
+                EntryView::Change(bound, deletion) => {
+                    open.as_mut()?.is_bare = false;
+                    Bound::from_bytes(page.entries.slice_ref(bound)).ok()?;
+                    order.change(bound, deletion).ok()?;
+                    totals.skip(u64::from(deletion.is_some()));
+                }
             }
         }
-        let (last_partition, last_row) =
-            (partition?, ClusteringKey::from_bytes(page.entries.slice_ref(last_row?)).ok()?);
-        is_progress(command, &page.end).then(|| PlainRows {
+
+        if order.finish().is_err() || !open.as_ref()?.is_plain() || !is_progress(command, &page.end) {
+            return None;
+        }
+        Some(PlainRows {
             entries: page.entries.clone(),
+            now_s: command.now_s,
             totals,
-            last_partition,
-            last_row,
+            last_partition: open.filter(|last| last.rows > 0).or(last_partition)?.key,
+            last_row: ClusteringKey::from_bytes(page.entries.slice_ref(last_row?)).ok()?,
         })
     }
 
-    /// The entries: headers of partitions, each followed by rows.
+    /// The digest of the page that was checked.
+    pub(super) fn digest(&self, page: &Page, unseen: Unseen) -> Result<Digest> {
+        match self.totals.tombstones > 0 || self.totals.has_column_deletion {
+            true => digest(page, unseen),
+            false => Ok(digest_of_normal(&page.entries, &page.end)),
+        }
+    }
+
+    /// The entries, including tombstones and rows that are not visible.
     pub fn entries(&self) -> &Bytes {
         &self.entries
     }
 
-    /// The number of rows.
+    /// The time at which TTLs were evaluated, in seconds since 1970.
+    pub fn now_s(&self) -> i64 {
+        self.now_s
+    }
+
+    /// The number of visible rows.
     pub fn count(&self) -> u32 {
         self.totals.rows
     }
@@ -100,38 +162,26 @@ impl PlainRows {
         (PagePosition { partition: self.last_partition.clone(), row }, self.totals.rows_in_last_partition)
     }
 
-    /// Replaces `values` with those of one of the rows, in ascending order of columns.
-    #[inline]
-    pub fn values_of<'a>(row: &'a [u8], values: &mut Vec<(ColumnId, &'a [u8])>) -> Result<()> {
-        values.clear();
-        if inserted::visit(row, |column, value| values.push((column, value))) {
-            return Ok(());
-        }
-        values.clear();
-        for part in RowView::new(row)?.parts {
-            if let Part::Cell(CellView {
-                column, kind: KindView::Live(value) | KindView::Expiring { value, .. }, ..
-            }) = part?
-            {
-                values.push((column, value));
-            }
-        }
-        Ok(())
-    }
-
     /// The decoded rows. They may have cells of dropped columns.
     pub fn to_rows(&self) -> Result<Vec<ResultRow>> {
-        let (mut rows, mut partition) = (Vec::with_capacity(self.count() as usize), self.last_partition.clone());
+        let decode = |row: &[u8]| EncodedRow::trusted(self.entries.slice_ref(row)).decode();
+        let mut rows = Vec::with_capacity(self.count() as usize);
+        let mut partition = self.last_partition.clone();
+        let mut statics = None;
+
         for entry in EntryViews::new(&self.entries) {
             match entry? {
-                EntryView::Partition { key, .. } => partition = PartitionKey::from_bytes(self.entries.slice_ref(key)),
-                EntryView::Row(key, row) => rows.push(ResultRow {
+                EntryView::Partition { key, static_row, .. } => {
+                    partition = PartitionKey::from_bytes(self.entries.slice_ref(key));
+                    statics = static_row.map(decode).transpose()?.map(Arc::new);
+                }
+                EntryView::Row(key, row) if row::is_visible_at(row, self.now_s)? => rows.push(ResultRow {
                     partition: partition.clone(),
                     clustering: Some(ClusteringKey::from_bytes(self.entries.slice_ref(key))?),
-                    static_row: None,
-                    row: EncodedRow::trusted(self.entries.slice_ref(row)).decode()?,
+                    static_row: statics.clone(),
+                    row: decode(row)?,
                 }),
-                EntryView::Change(..) => unreachable!("a plain page has no range tombstones"),
+                EntryView::Row(..) | EntryView::Change(..) => {}
             }
         }
         Ok(rows)
@@ -139,33 +189,59 @@ impl PlainRows {
 }
 
 impl Totals {
-    fn add(&mut self, row_bytes: usize, key_bytes: usize) {
+    fn add(&mut self, partition: &OpenPartition, key: &[u8], row: &[u8]) {
+        let row_bytes = row.len() + partition.static_bytes;
         self.rows += 1;
-        self.rows_in_last_partition += 1;
-        self.bytes += (row_bytes + key_bytes) as u64;
+        self.rows_in_last_partition = partition.rows;
+        self.bytes += (row_bytes + key.len() + partition.key.bytes().len()) as u64;
         self.largest_row_bytes = self.largest_row_bytes.max(row_bytes as u64);
+        self.has_tail = false;
     }
 
-    /// `None` unless the row is valid and has only a marker and values, all of which are live.
-    fn check_other_row(&mut self, row: &[u8], now_s: i64) -> Option<()> {
+    fn skip(&mut self, tombstones: u64) {
+        self.tombstones += tombstones;
+        self.skipped += tombstones;
+        self.has_tail |= tombstones > 0;
+    }
+
+    /// Counts the tombstones of a row, and returns whether it is visible. `None` if it is not valid.
+    fn check_row(&mut self, row: &[u8], now_s: i64, is_static: bool) -> Option<bool> {
         let RowView { marker, deletion, parts, .. } = RowView::new(row).ok()?;
-        if deletion.is_some() || marker.is_some_and(|marker| !marker.is_live_at(now_s)) {
-            return None;
-        }
-        let mut first_column = None;
+        let mut is_visible = marker.is_some_and(|marker| marker.is_live_at(now_s));
+        let mut others = u64::from(deletion.is_some()) + u64::from(marker.is_some() && !is_visible);
+        let mut elements = 0;
+
         for part in parts {
-            match part.ok()? {
-                Part::Cell(cell) if cell.is_live_at(now_s) && !matches!(cell.kind, KindView::Counter(_)) => {
-                    first_column = first_column.or(Some(cell.column));
+            let needed = match part.ok()? {
+                Part::Cell(cell) | Part::Element(_, cell) if cell.is_live_at(now_s) => {
+                    (!std::mem::replace(&mut is_visible, true)).then_some(cell.column)
                 }
-                _ => return None,
-            }
-        }
-        if marker.is_none() {
+                Part::Cell(cell) => {
+                    others += 1;
+                    Some(cell.column)
+                }
+                Part::Element(_, cell) => {
+                    elements += 1;
+                    Some(cell.column)
+                }
+                Part::Complex { column, deletion, .. } => {
+                    self.has_column_deletion |= deletion.is_some();
+                    is_static.then_some(column)
+                }
+            };
             // No table has a column 0.
-            let needed = first_column.filter(|column| column.0 > 0)?;
-            self.last_needed_column = self.last_needed_column.max(Some(needed));
+            if needed == Some(ColumnId(0)) {
+                return None;
+            }
+            self.last_needed_column = self.last_needed_column.max(needed);
         }
-        Some(())
+
+        if is_visible || is_static {
+            self.tombstones += others;
+            self.skip(elements);
+        } else {
+            self.skip(others + elements);
+        }
+        Some(is_visible)
     }
 }

@@ -25,7 +25,7 @@ use std::sync::Arc;
 
 use super::conflicts::{ConflictGuard, TieWatch};
 use super::consistency::{ReplicaMask, Requirement, bit, indices};
-use super::digest::{Digest, Unseen, digest, digest_of_normal};
+use super::digest::{Digest, Unseen, digest};
 use super::plain::PlainRows;
 use super::plan::Order;
 use super::read_repair::{self, Difference, Merged};
@@ -400,9 +400,9 @@ impl ReadOp {
             None => {
                 // It is looked at before it is compared: bytes that mean nothing have no digest.
                 let contents = self.check(page).map_err(|_| *first)?;
-                let own = match contents {
+                let own = match &contents {
                     Contents::Fragments(_) => digest(page, self.unseen).map_err(|_| *first)?,
-                    Contents::Plain(_) => digest_of_normal(&page.entries, &page.end),
+                    Contents::Plain(rows) => rows.digest(page, self.unseen).map_err(|_| *first)?,
                 };
                 self.decoded = Some((contents, own));
                 own

@@ -17,6 +17,9 @@ use crate::model::{
     PartitionKey, RangeDeletion, ReadCommand, Row, RowPosition, Stream, TableId, Target, reconcile,
 };
 
+/// The size of an entry, for estimating how many a page has.
+const ROW_USUAL_BYTES: usize = 128;
+
 /// What several pages say together.
 #[derive(Debug)]
 pub struct Merged {
@@ -85,16 +88,24 @@ pub(super) fn merge_sparing(
 /// is one of `command`.
 pub fn decode(page: &Page, command: &ReadCommand) -> Result<Vec<Fragment<EncodedRow>>> {
     let mut reader = Reader::new("page", page.entries.clone());
-    let mut order = Order { direction: command.direction, ..Order::default() };
-    let mut fragments = Vec::new();
+    let mut fragments = Vec::with_capacity((command.limit_rows as usize).min(page.entries.len() / ROW_USUAL_BYTES) + 2);
     while reader.remaining() > 0 {
-        let fragment = read_entry(&mut reader, Trust::Checked)?;
-        order.check(&fragment).map_err(|reason| reader.corrupt(reason))?;
-        if matches!(&fragment, Fragment::Partition(header) if !is_asked(command, &header.key)) {
-            return Err(reader.corrupt("a partition that was not asked for").into());
-        }
-        fragments.push(fragment);
+        fragments.push(read_entry(&mut reader, Trust::Checked)?);
     }
+
+    let mut order = Order::new(command.direction);
+    let mut partition = None;
+    for fragment in &fragments {
+        let checked = match fragment {
+            Fragment::Partition(header) if !is_asked(command, &header.key) => Err("a partition that was not asked for"),
+            Fragment::Partition(header) => order.partition(partition.replace(&header.key), &header.key),
+            _ if partition.is_none() => Err("a row before any partition"),
+            Fragment::Row(key, _) => order.step(key.bytes()),
+            Fragment::Change(bound, deletion) => order.change(bound.bytes(), *deletion),
+        };
+        checked.map_err(|reason| reader.corrupt(reason))?;
+    }
+
     order.finish().map_err(|reason| reader.corrupt(reason))?;
     if !is_progress(command, &page.end) {
         return Err(reader.corrupt("the page does not end after the previous page").into());
@@ -117,49 +128,39 @@ pub(super) fn is_progress(command: &ReadCommand, end: &PageEnd) -> bool {
 }
 
 /// Checks a stream's order as it goes by.
-#[derive(Default)]
-struct Order {
+pub(super) struct Order<'a> {
     direction: Direction,
-    partition: Option<PartitionKey>,
-    place: Option<bytes::Bytes>,
+    place: Option<&'a [u8]>,
     in_force: Option<Deletion>,
 }
 
-impl Order {
-    fn check(&mut self, fragment: &Fragment<EncodedRow>) -> Result<(), &'static str> {
-        match fragment {
-            Fragment::Partition(header) => {
-                self.finish()?;
-                if self.partition.as_ref().is_some_and(|before| *before >= header.key) {
-                    return Err("partitions are not in ascending order");
-                }
-                self.partition = Some(header.key.clone());
-                self.place = None;
-                Ok(())
-            }
-            Fragment::Row(key, _) => self.step(key.bytes()),
-            Fragment::Change(bound, deletion) => {
-                if self.in_force == *deletion {
-                    return Err("a redundant range tombstone bound");
-                }
-                self.in_force = *deletion;
-                self.step(bound.bytes())
-            }
-        }
+impl<'a> Order<'a> {
+    pub(super) fn new(direction: Direction) -> Order<'a> {
+        Order { direction, place: None, in_force: None }
     }
 
-    fn step(&mut self, place: &bytes::Bytes) -> Result<(), &'static str> {
-        if self.partition.is_none() {
-            return Err("a row before any partition");
+    pub(super) fn partition(&mut self, before: Option<&PartitionKey>, key: &PartitionKey) -> Result<(), &'static str> {
+        self.finish()?;
+        self.place = None;
+        if before.is_some_and(|before| before >= key) { Err("partitions are not in ascending order") } else { Ok(()) }
+    }
+
+    pub(super) fn change(&mut self, bound: &'a [u8], deletion: Option<Deletion>) -> Result<(), &'static str> {
+        if std::mem::replace(&mut self.in_force, deletion) == deletion {
+            return Err("a redundant range tombstone bound");
         }
-        if self.place.as_ref().is_some_and(|before| self.direction.order(before.cmp(place)).is_ge()) {
+        self.step(bound)
+    }
+
+    #[inline]
+    pub(super) fn step(&mut self, place: &'a [u8]) -> Result<(), &'static str> {
+        if self.place.replace(place).is_some_and(|before| self.direction.order(before.cmp(place)).is_ge()) {
             return Err("rows are out of order");
         }
-        self.place = Some(place.clone());
         Ok(())
     }
 
-    fn finish(&self) -> Result<(), &'static str> {
+    pub(super) fn finish(&self) -> Result<(), &'static str> {
         if self.in_force.is_some() { Err("an unclosed range tombstone") } else { Ok(()) }
     }
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::complex::Complex;
 use super::list::compare_list_paths;
 use super::types::Type;
-use super::value::{assembled, parts};
+use super::value::{assembled_from, parts};
 use crate::{Corrupt, Error, Result};
 
 /// The elements of a value of `ty`, a type that is not frozen: path and value of each. A list's get their paths from
@@ -45,26 +45,30 @@ pub fn field_path(position: usize) -> Bytes {
 /// The value of a column of type `ty` at `now_s`: its elements in the order of the type. `None` if no element has a value
 /// then: a collection without elements is null. Elements that do not make a value of the type are [`Error::Corrupt`].
 pub fn put_together(ty: &Type, complex: &Complex, now_s: i64) -> Result<Option<Bytes>> {
-    let mut elements: Vec<(&Bytes, &Bytes)> = complex.values_at(now_s).collect();
+    let mut elements = Vec::with_capacity(complex.cells.len());
+    elements.extend(complex.values_at(now_s).map(|(path, value)| (&path[..], &value[..])));
+    value_of(ty, elements)
+}
+
+/// The same from the paths and values of the live elements.
+pub(crate) fn value_of(ty: &Type, mut elements: Vec<(&[u8], &[u8])>) -> Result<Option<Bytes>> {
     if elements.is_empty() {
         return Ok(None);
     }
     let parts = match ty {
         Type::List { .. } => {
             elements.sort_by(|(a, _), (b, _)| compare_list_paths(a, b));
-            elements.into_iter().map(|(_, value)| Some(value.clone())).collect()
+            elements.into_iter().map(|(_, value)| Some(value)).collect()
         }
-        Type::Set { .. } => elements.into_iter().map(|(path, _)| Some(path.clone())).collect(),
-        Type::Map { .. } => {
-            elements.into_iter().flat_map(|(key, value)| [Some(key.clone()), Some(value.clone())]).collect()
-        }
+        Type::Set { .. } => elements.into_iter().map(|(path, _)| Some(path)).collect(),
+        Type::Map { .. } => elements.into_iter().flat_map(|(key, value)| [Some(key), Some(value)]).collect(),
         Type::User { definition, .. } => {
             let mut fields = vec![None; definition.fields.len()];
             for (path, value) in elements {
-                let position = path.as_ref().try_into().map(|position| usize::from(u16::from_be_bytes(position)));
+                let position = path.try_into().map(|position| usize::from(u16::from_be_bytes(position)));
                 // A field that this node's definition does not have yet is shown once it has.
                 if let Some(field) = position.ok().and_then(|position| fields.get_mut(position)) {
-                    *field = Some(value.clone());
+                    *field = Some(value);
                 }
             }
             fields
@@ -77,7 +81,7 @@ pub fn put_together(ty: &Type, complex: &Complex, now_s: i64) -> Result<Option<B
         }
     };
     let corrupt = |error: Error| Corrupt::new("collection", error.to_string());
-    Ok(Some(assembled(ty, parts).map_err(corrupt)?))
+    Ok(Some(assembled_from(ty, parts).map_err(corrupt)?))
 }
 
 #[cfg(test)]

@@ -93,7 +93,7 @@ pub fn merge_deletions(a: Option<Deletion>, b: Option<Deletion>) -> Option<Delet
     a.max(b)
 }
 
-fn merge_markers(a: Option<Liveness>, b: Option<Liveness>) -> Option<Liveness> {
+pub(crate) fn merge_markers(a: Option<Liveness>, b: Option<Liveness>) -> Option<Liveness> {
     match (a, b) {
         (Some(a), Some(b)) => Some(if compare_markers(&a, &b) == Ordering::Less { b } else { a }),
         (a, b) => a.or(b),

@@ -95,6 +95,11 @@ impl Row {
 
     /// The cell of `column`, if the row holds one.
     pub fn cell(&self, column: ColumnId) -> Option<&Cell> {
-        self.cells.binary_search_by_key(&column, |(id, _)| *id).ok().map(|at| &self.cells[at].1)
+        // The columns of most rows have no gaps.
+        let guess = column.0.checked_sub(self.cells.first()?.0.0)?;
+        match self.cells.get(guess as usize) {
+            Some((id, cell)) if *id == column => Some(cell),
+            _ => self.cells.binary_search_by_key(&column, |(id, _)| *id).ok().map(|at| &self.cells[at].1),
+        }
     }
 }

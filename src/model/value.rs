@@ -22,7 +22,7 @@ pub use compare::compare;
 #[doc(hidden)]
 pub use compare::compare_numerically;
 pub use composite::{assembled, normalised, parts};
-pub(super) use composite::{rejoined, split};
+pub(super) use composite::{assembled_from, rejoined, split};
 
 /// Nanoseconds of a day: the first number that is no time.
 const DAY_NANOS: i64 = 86_400_000_000_000;

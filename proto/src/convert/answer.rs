@@ -85,15 +85,19 @@ impl<'a> Projector<'a> {
     }
 
     fn cells(&self, row: Option<&ModelRow>, static_row: Option<&ModelRow>) -> trefoil::Result<Vec<Cell>> {
-        let cell = |&at: &usize| {
+        let mut cells = Vec::with_capacity(self.parts.columns.len());
+        for &at in &self.parts.columns {
             let column = &self.table.columns[at];
             let source = if column.kind == ColumnKind::Static { static_row } else { row };
-            let cell = source.and_then(|row| row.cell(column.id)).map(|cell| Ok(self.cell(cell, &column.ty)));
-            let complex = source.and_then(|row| row.complex(column.id));
-            let complex = complex.map(|complex| self.complex(complex, &column.ty));
-            cell.or(complex).unwrap_or_else(|| Ok(Cell::default()))
-        };
-        self.parts.columns.iter().map(cell).collect()
+            if let Some(cell) = source.and_then(|row| row.cell(column.id)) {
+                cells.push(self.cell(cell, &column.ty));
+            } else if let Some(complex) = source.and_then(|row| row.complex(column.id)) {
+                cells.push(self.complex(complex, &column.ty)?);
+            } else {
+                cells.push(Cell::default());
+            }
+        }
+        Ok(cells)
     }
 
     /// A column of many cells, as one value.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use trefoil::coordinator::{Consistency, ReadGuards};
 use trefoil::model::{Instant, Stamp, Timestamp, Type};
 use trefoil::requests::SerialLevel;
@@ -137,6 +137,18 @@ pub struct EncodedRows {
     pub count: u32,
     /// The values, row after row, each as `[bytes]`.
     pub values: Vec<u8>,
+}
+
+impl EncodedRows {
+    /// The same page with separate values.
+    pub fn into_rows(self) -> Rows {
+        let EncodedRows { head: mut rows, count, values } = self;
+        let mut values = Bytes::from(values);
+
+        let next_value = |_| usize::try_from(values.get_i32()).ok().map(|len| values.split_to(len));
+        rows.values = (0..count as usize * rows.columns.len()).map(next_value).collect();
+        rows
+    }
 }
 
 impl Rows {

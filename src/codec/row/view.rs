@@ -3,6 +3,8 @@
 //!
 //! **Invariant:** if a [`RowView`] is read to the end without an error, its bytes are exactly the encoder's output for
 //! that row.
+//!
+//! Its steps are always inlined: a `Result` is large, and returning one costs more than parsing a field.
 
 use bytes::Bytes;
 
@@ -127,6 +129,7 @@ struct Times {
 }
 
 impl Times {
+    #[inline(always)]
     fn read(cursor: &mut Cursor<'_>) -> Result<Times> {
         let base = Timestamp(cursor.i64()?);
         if base < Timestamp::MIN {
@@ -136,12 +139,14 @@ impl Times {
     }
 
     /// The base itself.
+    #[inline(always)]
     fn newest(&mut self, cursor: &Cursor<'_>) -> Result<Timestamp> {
         self.base_borne = true;
         self.above_floor(cursor, self.base)
     }
 
     /// Reads how far behind the base a timestamp lies.
+    #[inline(always)]
     fn back(&mut self, cursor: &mut Cursor<'_>) -> Result<Timestamp> {
         let back = cursor.varint()?;
         // The base is not below the smallest timestamp, so the difference is exact although it may exceed an i64.
@@ -153,6 +158,7 @@ impl Times {
         self.above_floor(cursor, Timestamp(self.base.0.wrapping_sub(back as i64)))
     }
 
+    #[inline(always)]
     fn above_floor(&self, cursor: &Cursor<'_>, timestamp: Timestamp) -> Result<Timestamp> {
         match self.floor {
             Some(floor) if timestamp <= floor => {
@@ -220,11 +226,19 @@ impl<'a> RowView<'a> {
     }
 
     /// Whether this row is what both together make, as far as that shows at a glance: everything in the other one is in
-    /// this one too, and later here. Complex columns, counters and deletions of the other do not show so.
+    /// this one too, and later here. Complex columns and counters of the other do not show so, unless it is deleted.
+    #[inline]
     pub fn prevails_over(self, other: RowView<'_>) -> Result<bool> {
+        if other.deletion > self.deletion {
+            return Ok(false);
+        }
+        if self.deletion.is_some_and(|deletion| deletion.covers(other.newest)) {
+            return Ok(true);
+        }
+
         let is_later = |ours: Liveness, theirs: Liveness| ours.timestamp > theirs.timestamp;
         let marker = other.marker.is_none_or(|theirs| self.marker.is_some_and(|ours| is_later(ours, theirs)));
-        if !marker || other.deletion.is_some() || self.newest <= other.newest {
+        if !marker || self.newest <= other.newest {
             return Ok(false);
         }
         let mut ours = self.parts;
@@ -281,6 +295,7 @@ impl<'a> RowView<'a> {
     }
 }
 
+#[inline(always)]
 fn read_marker(cursor: &mut Cursor<'_>, times: &mut Times) -> Result<Liveness> {
     let code = cursor.u8()?;
     let timestamp = times.back(cursor)?;
@@ -299,10 +314,12 @@ fn read_marker(cursor: &mut Cursor<'_>, times: &mut Times) -> Result<Liveness> {
     Ok(Liveness { timestamp, kind })
 }
 
+#[inline(always)]
 fn read_deletion(cursor: &mut Cursor<'_>, times: &mut Times) -> Result<Deletion> {
     Ok(Deletion { timestamp: times.back(cursor)?, ldt_s: read_seconds(cursor)? })
 }
 
+#[inline(always)]
 fn read_expiry(cursor: &mut Cursor<'_>) -> Result<(u32, i64)> {
     let ttl_s = cursor.varint_u32()?;
     if !(1..=TTL_MAX_S).contains(&ttl_s) {
@@ -312,6 +329,7 @@ fn read_expiry(cursor: &mut Cursor<'_>) -> Result<(u32, i64)> {
 }
 
 /// An expiry or local deletion time.
+#[inline(always)]
 pub(in crate::codec) fn read_seconds(cursor: &mut Cursor<'_>) -> Result<i64> {
     let seconds = cursor.varint()?;
     match i64::try_from(seconds) {
@@ -352,6 +370,7 @@ impl<'a> Parts<'a> {
     }
 
     /// Reads the next part; `None` at the end of the row.
+    #[inline(always)]
     fn advance(&mut self) -> Result<Option<Part<'a>>> {
         match self.stage {
             Stage::Done => Ok(None),
@@ -404,6 +423,7 @@ impl<'a> Parts<'a> {
         Ok(Part::Complex { column, deletion, elements })
     }
 
+    #[inline(always)]
     fn element(&mut self) -> Result<Part<'a>> {
         let path = self.cursor.bytes()?;
         if self.path.is_some_and(|before| before >= path) {
@@ -417,6 +437,7 @@ impl<'a> Parts<'a> {
         Ok(Part::Element(path, cell))
     }
 
+    #[inline(always)]
     fn cell(&mut self, column: ColumnId) -> Result<CellView<'a>> {
         let code = self.cursor.u8()?;
         let timestamp = if code & BASE != 0 { self.times.newest(&self.cursor)? } else { self.behind_base()? };
@@ -445,6 +466,7 @@ impl<'a> Parts<'a> {
         shards::skim(&mut self.cursor).map(KindView::Counter)
     }
 
+    #[inline(always)]
     fn next_column(&mut self) -> Result<ColumnId> {
         let step = self.cursor.varint_u32()?;
         let column = match self.column {
@@ -456,6 +478,7 @@ impl<'a> Parts<'a> {
         column.map(ColumnId).ok_or_else(|| self.cursor.corrupt("column IDs are not in ascending order").into())
     }
 
+    #[inline(always)]
     fn behind_base(&mut self) -> Result<Timestamp> {
         let timestamp = self.times.back(&mut self.cursor)?;
         if timestamp == self.times.base {
@@ -496,6 +519,7 @@ impl<'a> Parts<'a> {
 
 impl CellView<'_> {
     /// Whether it has a value at `now_s`.
+    #[inline]
     pub fn is_live_at(&self, now_s: i64) -> bool {
         match self.kind {
             KindView::Live(_) | KindView::Counter(_) => true,
@@ -510,6 +534,7 @@ impl CellView<'_> {
     }
 
     /// The cell; its value is a slice of `row`, the bytes that the view was made of.
+    #[inline]
     pub fn to_cell(&self, row: &Bytes) -> Result<Cell> {
         let kind = match self.kind {
             KindView::Live(value) => CellKind::Live(row.slice_ref(value)),

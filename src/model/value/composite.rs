@@ -58,19 +58,24 @@ pub fn parts(ty: &Type, bytes: &Bytes) -> Result<Vec<Option<Bytes>>> {
 
 /// The value that is made of these parts (see [`parts`]), which are valid by their own types. Elements of sets and pairs
 /// of maps come in any order, the former as often as they like; tuples and user types may end early.
-pub fn assembled(ty: &Type, mut parts: Vec<Option<Bytes>>) -> Result<Bytes> {
+pub fn assembled(ty: &Type, parts: Vec<Option<Bytes>>) -> Result<Bytes> {
+    assembled_from(ty, borrowed(&parts))
+}
+
+/// The same from borrowed parts.
+pub(in crate::model) fn assembled_from(ty: &Type, mut parts: Vec<Option<&[u8]>>) -> Result<Bytes> {
     for (at, part) in parts.iter_mut().enumerate() {
         if let Some(part) = part {
             canonical_nan(ty.part(at), part);
         }
-        validate_part(ty, at, part.as_deref())?;
+        validate_part(ty, at, *part)?;
     }
     match ty {
         Type::Set { element, .. } => {
-            parts.sort_by(|left, right| compare_parts(element, left, right));
+            parts.sort_by(|left, right| compare_parts(element, *left, *right));
             parts.dedup();
         }
-        Type::Map { key, .. } => parts = sorted_pairs(ty, key, &parts)?,
+        Type::Map { key, .. } => sort_pairs(ty, key, &mut parts)?,
         Type::Vector { dimension, .. } if parts.len() != usize::from(*dimension) => {
             return Err(refused(
                 ty,
@@ -108,25 +113,26 @@ pub fn normalised(ty: &Type, bytes: Bytes) -> Result<Bytes> {
 
 /// The value of parts that were one's: nothing is put in order.
 pub(in crate::model) fn rejoined(ty: &Type, parts: &[Option<Bytes>]) -> Result<Bytes> {
-    let bytes = Bytes::from(joined(ty, parts));
+    let bytes = Bytes::from(joined(ty, &borrowed(parts)));
     validate(ty, &bytes)?;
     Ok(bytes)
 }
 
-fn sorted_pairs(ty: &Type, key: &Type, parts: &[Option<Bytes>]) -> Result<Vec<Option<Bytes>>> {
-    if !parts.len().is_multiple_of(2) {
-        return Err(refused(ty, "a key has no value"));
-    }
-    let mut pairs: Vec<&[Option<Bytes>]> = parts.chunks(2).collect();
-    pairs.sort_by(|left, right| compare_parts(key, &left[0], &right[0]));
+fn borrowed(parts: &[Option<Bytes>]) -> Vec<Option<&[u8]>> {
+    parts.iter().map(Option::as_deref).collect()
+}
+
+fn sort_pairs(ty: &Type, key: &Type, parts: &mut [Option<&[u8]>]) -> Result<()> {
+    let (pairs, []) = parts.as_chunks_mut::<2>() else { return Err(refused(ty, "a key has no value")) };
+    pairs.sort_by(|left, right| compare_parts(key, left[0], right[0]));
     if pairs.windows(2).any(|pair| pair[0][0] == pair[1][0]) {
         return Err(refused(ty, "duplicate key"));
     }
-    Ok(pairs.concat())
+    Ok(())
 }
 
-fn compare_parts(ty: &Type, left: &Option<Bytes>, right: &Option<Bytes>) -> Ordering {
-    compare(ty, left.as_deref().unwrap_or_default(), right.as_deref().unwrap_or_default())
+fn compare_parts(ty: &Type, left: Option<&[u8]>, right: Option<&[u8]>) -> Ordering {
+    compare(ty, left.unwrap_or_default(), right.unwrap_or_default())
 }
 
 fn ascending<'a>(ty: &Type, ordered: &Type, parts: impl Iterator<Item = &'a Option<&'a [u8]>>) -> Result<()> {
@@ -186,13 +192,13 @@ fn is_other_nan(ty: &Type, bytes: &[u8]) -> bool {
     }
 }
 
-fn canonical_nan(ty: Option<&Type>, bytes: &mut Bytes) {
+fn canonical_nan(ty: Option<&Type>, bytes: &mut &[u8]) {
     if let Some(ty) = ty
         && is_other_nan(ty, bytes)
     {
         *bytes = match ty {
-            Type::Float => Bytes::copy_from_slice(&CANONICAL_NAN_FLOAT.to_be_bytes()),
-            _ => Bytes::copy_from_slice(&CANONICAL_NAN_DOUBLE.to_be_bytes()),
+            Type::Float => const { &CANONICAL_NAN_FLOAT.to_be_bytes() },
+            _ => const { &CANONICAL_NAN_DOUBLE.to_be_bytes() },
         };
     }
 }
@@ -276,8 +282,8 @@ impl<'a> Rest<'a, '_> {
     }
 }
 
-fn joined(ty: &Type, parts: &[Option<Bytes>]) -> Vec<u8> {
-    let len: usize = parts.iter().flatten().map(Bytes::len).sum();
+fn joined(ty: &Type, parts: &[Option<&[u8]>]) -> Vec<u8> {
+    let len: usize = parts.iter().flatten().map(|part| part.len()).sum();
     let mut out = Vec::with_capacity(len + 4 * (parts.len() + 1));
     let count = match ty {
         Type::List { .. } | Type::Set { .. } => Some(parts.len()),
@@ -291,8 +297,7 @@ fn joined(ty: &Type, parts: &[Option<Bytes>]) -> Vec<u8> {
         Type::Vector { element, .. } => (true, fixed_width(element)),
         _ => (false, None),
     };
-    for part in parts {
-        let part = part.as_deref();
+    for &part in parts {
         match part {
             _ if !is_vector => out.extend_from_slice(&part.map_or(NULL_LENGTH, |part| part.len() as i32).to_be_bytes()),
             Some(part) if width.is_none() => put_vint(&mut out, part.len() as u64),

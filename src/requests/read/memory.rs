@@ -8,6 +8,7 @@
 use std::sync::Arc;
 
 use super::Session;
+use super::ahead::WIDTH_MAX;
 use super::session::{ReadSession, Receiver};
 use crate::model::Instant;
 use crate::overload::{Budget, Charge, SMALL_BYTES};
@@ -66,6 +67,15 @@ impl ReadMemory {
         matches!(self.command, Command::Refused(_))
     }
 
+    /// Whether it has waited for room for its next command.
+    pub(super) fn is_reserved(&self) -> bool {
+        self.command == Command::Reserved
+    }
+
+    pub(super) fn received(&self) -> usize {
+        self.received
+    }
+
     /// Stops counting pages that are about to be replaced.
     pub(super) fn forget(&mut self, bytes: usize) {
         self.received = self.received.saturating_sub(bytes);
@@ -97,10 +107,11 @@ impl ReadMemory {
 }
 
 impl<C: Callers> ReadSession<C> {
-    fn allowance(&self, host: &impl Host<Callers = C>) -> Option<Allowance> {
+    pub(super) fn allowance(&self, host: &impl Host<Callers = C>) -> Option<Allowance> {
         match &self.reader {
             Receiver::Host(reader) => host.allowance(Some(reader)),
             Receiver::Search(part) => part.allowance.clone(),
+            Receiver::Ahead(parent) => parent.allowance.clone(),
             // The read of a serial operation cannot end early.
             Receiver::Step(_) => {
                 host.allowance(None).map(|it| Allowance { held: self.memory.charge.is_some().then_some(0), ..it })
@@ -110,7 +121,8 @@ impl<C: Callers> ReadSession<C> {
 
     /// Starts to count a command, and returns the size at which replicas end its pages.
     pub(super) fn begin_command(&mut self, host: &impl Host<Callers = C>) -> u32 {
-        let bytes_max = host.limits().page_bytes_max;
+        let share = if matches!(self.reader, Receiver::Ahead(_)) { self.request.page_bytes } else { u32::MAX };
+        let bytes_max = host.limits().page_bytes_max.min(share);
         self.memory.command = match self.memory.command {
             Command::Reserved => Command::Admitted,
             _ if self.allowance(host).is_none_or(|allowance| self.memory.has_room(&allowance)) => Command::Unchecked,
@@ -119,10 +131,17 @@ impl<C: Callers> ReadSession<C> {
         if self.memory.command == Command::Probe { bytes_max.min(SMALL_BYTES as u32) } else { bytes_max }
     }
 
+    /// Takes over the pages of a command that was read ahead.
+    pub(super) fn adopt_pages(&mut self, bytes: usize, host: &impl Host<Callers = C>) {
+        self.memory.command = Command::Admitted;
+        self.keep_page(bytes, host);
+    }
+
     /// Counts a replica's page, and returns whether it may be kept.
     pub(super) fn keep_page(&mut self, bytes: usize, host: &impl Host<Callers = C>) -> bool {
         let received = self.memory.received + bytes;
-        if received >= SMALL_BYTES {
+        let sessions = if matches!(self.reader, Receiver::Ahead(_)) { WIDTH_MAX } else { 1 };
+        if received * sessions >= SMALL_BYTES {
             let Some(allowance) = self.allowance(host) else { return true };
             let memory = &mut self.memory;
             let is_kept = match memory.command {
@@ -144,9 +163,16 @@ impl<C: Callers> ReadSession<C> {
 impl<H: Host> Coordinator<'_, H> {
     /// Continues a read whose page was discarded. Returns it if it waits.
     pub(super) fn await_memory(&mut self, mut session: Session<H>) -> Option<Op<H::Callers>> {
+        if let Receiver::Ahead(parent) = &session.reader {
+            self.end_read_ahead(parent, session.cost, None);
+            return None;
+        }
+
         if session.round.take().is_some() {
             session.commands -= 1;
         }
+        session.ahead.answers.clear();
+
         let (host, memory) = (&mut self.node.host, &session.memory);
         let (Some(allowance), Command::Refused(bytes)) = (session.allowance(host), memory.command) else {
             unreachable!("only a read with an allowance discards a page");

@@ -8,6 +8,7 @@
 //!
 //! Each command has its own id in the slab, so a late reply to one never reaches the next. `round.rs` runs one command.
 
+mod ahead;
 mod catching_up;
 mod memory;
 mod round;
@@ -31,6 +32,7 @@ use crate::coordinator::{
 };
 use crate::model::{Page, ReadCommand, ReadCost, Slice, Table, Target, Timestamp};
 
+use ahead::Answered;
 pub use memory::Allowance;
 pub(super) use round::Step;
 use round::{Event, Round};
@@ -88,7 +90,8 @@ impl<H: Host> Coordinator<'_, H> {
         let began = self.node.host.now();
         // A loop, not recursion: each of a thousand commands may be answered from memory at once.
         while !sessions.is_empty() {
-            let steps = sessions.into_iter().filter_map(|session| self.next_command(session)).collect();
+            let mut steps = Vec::with_capacity(sessions.len());
+            sessions.into_iter().for_each(|session| self.continue_read(session, &mut steps));
             sessions = self.run_steps(steps);
             if self.node.host.now().since_us(began) > RUN_US_MAX {
                 // One by one, because a pass over all of them might take many times as long.
@@ -107,8 +110,8 @@ impl<H: Host> Coordinator<'_, H> {
         }
     }
 
-    /// Starts the session's next command; `None` if the session was answered instead.
-    fn next_command(&mut self, mut session: Session<H>) -> Option<Step<H::Callers>> {
+    /// Adds the session's next commands to `steps`, or answers it.
+    fn continue_read(&mut self, mut session: Session<H>, steps: &mut Vec<Step<H::Callers>>) {
         session.refresh(self.node.state);
         session.next_column =
             session.next_column.or_else(|| self.node.state.next_column(session.request.table.table.id));
@@ -117,32 +120,49 @@ impl<H: Host> Coordinator<'_, H> {
         if let Some(remaining) = remaining {
             // A condition would take a dropped column for null, which it may never have been.
             if session.needs_static_row {
-                self.fail_read(session, Failure::schema_behind());
-                return None;
+                return self.fail_read(session, Failure::schema_behind());
             }
             session.assembler.set_columns(remaining);
         }
 
-        let Some(ReadTarget { target, slices }) = session.request.targets.get(session.target) else {
-            self.answer_page(session, None);
-            return None;
-        };
+        while session.after.is_none()
+            && let Some(result) = session.ahead.answers.front_mut().and_then(Option::take)
+        {
+            let Answered { command, answer, .. } = match result {
+                Ok(answered) => answered,
+                Err(failure) => return self.fail_read(session, failure),
+            };
+            session.commands += 1;
+            let Some(unfilled) = self.assemble(session, &command, Ok(answer)) else { return };
+            session = unfilled;
+        }
+
+        if session.target >= session.request.targets.len() {
+            return self.answer_page(session, None);
+        }
         if session.has_done_enough(|| self.node.host.now()) {
             let next = session.pause();
-            self.answer_page(session, Some(next));
-            return None;
+            return self.answer_page(session, Some(next));
         }
+
+        match session.width() {
+            0 | 1 => steps.extend(self.next_command(session, has_all_columns)),
+            width => {
+                let sessions = self.read_ahead(session, width);
+                steps.extend(sessions.into_iter().filter_map(|session| self.next_command(session, has_all_columns)));
+            }
+        }
+    }
+
+    /// Starts the command for the current target; `None` if the session was answered instead.
+    fn next_command(&mut self, mut session: Session<H>, has_all_columns: bool) -> Option<Step<H::Callers>> {
+        let ReadTarget { target, slices } = &session.request.targets[session.target];
         let is_whole = *slices == [Slice::all()];
         // An empty list selects whole partitions too, and is shorter on the wire.
         let slices = if is_whole { Vec::new() } else { slices.clone() };
         let (target, route) = session.route(target);
         session.commands += 1;
         let limit_bytes = session.begin_command(&self.node.host);
-        session.assembler.begin_target(if is_whole || session.needs_static_row {
-            Extent::WholePartitions
-        } else {
-            Extent::Slices
-        });
         // Equally near replicas share the partitions. Each always gets the same ones, which its cache then holds.
         let spread = match &target {
             Target::Partition(key) => key.token().0 as usize,
@@ -231,6 +251,13 @@ impl<H: Host> Coordinator<'_, H> {
                 return None;
             }
         };
+
+        if let Receiver::Ahead(parent) = &session.reader {
+            let answered = Answered { command: round.command().clone(), answer, bytes: session.memory.received() };
+            self.end_read_ahead(parent, session.cost, Some(Ok(answered)));
+            return None;
+        }
+
         let Some(rows) = round.take_plain_rows() else { return self.assemble(session, round.command(), Ok(answer)) };
         let command = round.command();
         match session.assembler.end_with(&rows, &answer.end) {
@@ -252,6 +279,9 @@ impl<H: Host> Coordinator<'_, H> {
         command: &ReadCommand,
         answer: crate::Result<ReadAnswer>,
     ) -> Option<Session<H>> {
+        let is_whole = command.slices.is_empty() || session.needs_static_row;
+        session.assembler.begin_target(if is_whole { Extent::WholePartitions } else { Extent::Slices });
+
         if let (Receiver::Host(reader), Ok(answer)) = (&session.reader, &answer) {
             self.node.host.on_command_answered(reader, command, answer);
         }
@@ -340,9 +370,10 @@ impl<H: Host> Coordinator<'_, H> {
     /// The same for a page that consists of `rows`.
     fn answer_plainly(&mut self, mut session: Session<H>, rows: &PlainRows, next: Option<Start>) {
         self.release_memory(&mut session);
+        session.assembler.count_plain(rows);
         let (request, reader, cost, page) = session.into_page(next, self.node.now_or_seen());
         let Receiver::Host(reader) = reader else { unreachable!("only the host takes plain rows") };
-        self.node.host.finish_plain_read(reader, &request, cost, ResultPage { bytes: rows.bytes(), ..page }, rows);
+        self.node.host.finish_plain_read(reader, &request, cost, page, rows);
     }
 
     #[expect(clippy::boxed_local, reason = "every caller has it boxed")]
@@ -367,6 +398,7 @@ impl<H: Host> Coordinator<'_, H> {
         self.node.host.trace_step(|| trace::steps::read_ended(&result, &cost));
         match reader {
             Receiver::Host(reader) => self.node.host.finish_read(reader, request, cost, result),
+            Receiver::Ahead(parent) => self.end_read_ahead(&parent, cost, result.err().map(Err)),
             Receiver::Search(part) => {
                 let host = &mut self.node.host;
                 host.defer(host.lane(), Deferred(DeferredWork::Part(Box::new(PartResult { part, cost, result }))));

@@ -4,6 +4,8 @@
 //! speculative read when the first answers are late, stops waiting for optional replicas after a digest mismatch, and
 //! ends the pauses of a read that waits for a tie to end.
 
+use std::sync::Arc;
+
 use super::Session;
 use super::session::ReadSession;
 use crate::codec::{CheckedRecord, RecordKind};
@@ -120,7 +122,7 @@ impl Round {
         }
     }
 
-    pub(super) fn command(&self) -> &ReadCommand {
+    pub(super) fn command(&self) -> &Arc<ReadCommand> {
         self.op.command()
     }
 
@@ -144,7 +146,7 @@ impl<C: Callers> Step<C> {
     fn command_for(&self, node: NodeId) -> Option<&ReadCommand> {
         let round = self.session.round.as_ref()?;
         let asks = |action: &ReadAction| matches!(action, ReadAction::Ask(replica, _) if round.node(*replica) == node);
-        self.actions.iter().any(asks).then(|| round.command())
+        self.actions.iter().any(asks).then(|| &**round.command())
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::ahead::{Parent, ReadAhead};
 use super::memory::ReadMemory;
 use super::round::Round;
 use super::search::Part;
@@ -12,6 +13,7 @@ use crate::model::{
 };
 use crate::requests::failure::Failure;
 use crate::requests::host::Callers;
+use crate::requests::in_flight::NEVER;
 use crate::requests::operation::{ReadRequest, ReadTarget, ResultPage, TableView};
 use crate::requests::recipient::Caller;
 use crate::requests::route::Route;
@@ -27,6 +29,8 @@ pub(super) enum Receiver<C: Callers> {
     Step(Caller<C>),
     /// The read is part of a search.
     Search(Box<Part>),
+    /// The read is one command of another.
+    Ahead(Parent),
 }
 
 impl<C: Callers> Receiver<C> {
@@ -68,6 +72,7 @@ pub(in crate::requests) struct ReadSession<C: Callers> {
     /// See [`super::StepRead::is_early`].
     pub(super) is_early: bool,
     pub(super) commands: u32,
+    pub(super) ahead: ReadAhead,
     /// The current command.
     pub(super) round: Option<Round>,
     /// Set instead of `round` while a command waits for its retry.
@@ -132,6 +137,7 @@ impl<C: Callers> ReadSession<C> {
             needs_static_row: false,
             is_early: false,
             commands: 0,
+            ahead: ReadAhead::default(),
             round: None,
             stale: None,
             asks_all: None,
@@ -140,6 +146,7 @@ impl<C: Callers> ReadSession<C> {
 
     pub(in crate::requests) fn due(&self) -> Instant {
         let wake_at = match &self.round {
+            _ if self.ahead.pending > 0 => return NEVER,
             Some(round) => round.wake_at,
             None => self.stale.as_ref().map(|stale| stale.at).or(self.memory.retry_at),
         };
@@ -216,6 +223,7 @@ impl<C: Callers> ReadSession<C> {
             Target::Scan(run) if !self.ends_target(covered) => self.remaining.after = run.up_to,
             _ => {
                 self.target += 1;
+                self.ahead.answers.pop_front();
                 self.remaining = tokens_of(self.request.targets.get(self.target));
             }
         }

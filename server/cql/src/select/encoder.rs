@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use trefoil::codec::entry::view::{EntryView, EntryViews};
-use trefoil::coordinator::PlainRows;
-use trefoil::model::{ClusteringKey, ColumnId, ColumnKind, PartitionKey};
+use trefoil::coordinator::{PlainRows, RowValues};
+use trefoil::model::{ClusteringKey, ColumnKind, PartitionKey};
 
 use super::padding::needs_padding;
 use super::selection::Selection;
@@ -27,8 +27,9 @@ enum Source {
     /// This component of a composite one.
     PartitionPart(usize),
     Clustering(usize),
-    /// A regular or static column. Plain rows have no static values.
-    Cell(ColumnId),
+    /// The column at this index of the table.
+    Static(usize),
+    Regular(usize),
 }
 
 impl RowEncoder {
@@ -40,7 +41,8 @@ impl RowEncoder {
                 ColumnKind::PartitionKey if restrictions.partition_len() == 1 => Source::Partition,
                 ColumnKind::PartitionKey => Source::PartitionPart(index),
                 ColumnKind::Clustering(_) => Source::Clustering(index - restrictions.partition_len()),
-                ColumnKind::Static | ColumnKind::Regular => Source::Cell(column.id),
+                ColumnKind::Static => Source::Static(index),
+                ColumnKind::Regular => Source::Regular(index),
             })
         };
         let sources: Vec<Source> = selection.plain_columns()?.into_iter().map(source).collect::<Option<_>>()?;
@@ -60,23 +62,25 @@ impl RowEncoder {
         let mut out = Vec::with_capacity(room.min(rows.bytes() as usize + count * LENGTH_BYTES));
         let mut partition: &[u8] = &[];
         let (mut parts, mut clustering): (Vec<Bytes>, Vec<Bytes>) = (Vec::new(), Vec::new());
-        let mut cells = Vec::with_capacity(self.sources.len());
+        let (mut statics, mut values) = (RowValues::default(), RowValues::with_capacity(self.sources.len()));
+        let columns = &restrictions.table().columns;
+
         for entry in EntryViews::new(entries) {
-            let (key, row) = match entry? {
-                EntryView::Row(key, row) => (key, row),
-                EntryView::Partition { key, .. } => {
+            let key = match entry? {
+                EntryView::Row(key, row) if values.load(Some(row), rows.now_s())? => key,
+                EntryView::Partition { key, static_row, .. } => {
+                    statics.load(static_row, rows.now_s())?;
                     partition = key;
                     parts.clear();
                     continue;
                 }
-                EntryView::Change(..) => unreachable!("a plain page has no range tombstones"),
+                EntryView::Row(..) | EntryView::Change(..) => continue,
             };
             if self.needs_clustering {
                 let key = ClusteringKey::from_bytes(entries.slice_ref(key))?;
                 key.decode_into(restrictions.clustering_types(), &mut clustering)?;
             }
-            PlainRows::values_of(row, &mut cells)?;
-            let mut next_cell = 0;
+
             for source in &self.sources {
                 let value = match *source {
                     Source::Partition => Some(partition),
@@ -88,7 +92,8 @@ impl RowEncoder {
                         parts.get(at).map(|part| &part[..])
                     }
                     Source::Clustering(at) => clustering.get(at).map(|part| &part[..]),
-                    Source::Cell(column) => find(&cells, column, &mut next_cell),
+                    Source::Static(at) => statics.get(&columns[at])?,
+                    Source::Regular(at) => values.get(&columns[at])?,
                 };
                 // Selectors can repeat a large column, so each value is checked.
                 if out.len() + LENGTH_BYTES + value.map_or(0, <[u8]>::len) >= room {
@@ -100,14 +105,4 @@ impl RowEncoder {
         }
         Ok(Some(out))
     }
-}
-
-/// The value of a column. Selectors often follow the order of the cells, so the one at `next` is tried first.
-fn find<'a>(cells: &[(ColumnId, &'a [u8])], column: ColumnId, next: &mut usize) -> Option<&'a [u8]> {
-    let at = match cells.get(*next) {
-        Some((id, _)) if *id == column => *next,
-        _ => cells.binary_search_by_key(&column, |(id, _)| *id).ok()?,
-    };
-    *next = at + 1;
-    Some(cells[at].1)
 }

@@ -85,7 +85,6 @@ impl Reader {
     }
 
     /// Answers without decoding `rows` if they are the whole page, and otherwise continues as [`Reader::finish`] does.
-    /// Plain rows cause no warning of a guardrail.
     pub(in crate::coordinate) fn finish_plain(
         self,
         lane: &Lane,
@@ -99,6 +98,10 @@ impl Reader {
         };
         let decoded = match execution.finish_with(&page, rows) {
             Ok(Some(encoded)) => {
+                let mut warnings = Vec::new();
+                lane.shared.guardrails().check_page(read, &page, &mut warnings);
+                request.reply.warn(warnings);
+                request.reply.observe(page.stamp, None);
                 request.add_cost(cost);
                 return request.finish_encoded_rows(encoded);
             }

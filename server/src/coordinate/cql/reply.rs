@@ -99,15 +99,15 @@ impl Reply {
         }
     }
 
-    /// Whether [`Reply::send_encoded_rows`] may be called: on the native port, and without a trace.
+    /// Whether [`Reply::send_encoded_rows`] may be called: without a trace.
     pub(super) fn takes_encoded_rows(&self) -> bool {
-        matches!(&self.destination, Destination::Native(reply) if reply.recording.is_none())
+        self.recording().is_none()
     }
 
     /// Answers with rows and the warnings.
     pub(super) fn send_encoded_rows(self, mut rows: EncodedRows) {
         let Reply { destination: Destination::Native(reply), mut warnings } = self else {
-            unreachable!("only the native port takes encoded rows");
+            return self.send(StatementResult::Rows(rows.into_rows()));
         };
         warnings.append(&mut rows.head.warnings);
         reply.send_encoded_rows(&rows, &warnings);

@@ -1,5 +1,6 @@
 //! The surroundings of a single node's coordinator: a store in memory, a clock that the test sets, and no peers.
 
+use std::cell::RefCell;
 use std::convert::Infallible;
 use std::sync::Arc;
 
@@ -45,6 +46,8 @@ pub struct Output {
     pub read: Option<Result<ResultPage, Failure>>,
     pub serial: Option<Result<SerialResult, Failure>>,
     pub replica_rows: u64,
+    /// The sizes of the groups of read commands that were started together.
+    pub command_groups: RefCell<Vec<usize>>,
     /// Whether the current read may be answered with plain rows, and those rows.
     pub takes_plain_rows: bool,
     pub plain_rows: Option<PlainRows>,
@@ -137,6 +140,10 @@ impl Host for MemoryHost<'_> {
 
     fn read(&mut self, _: u64, command: &Arc<ReadCommand>, _: Instant) -> Read {
         Some(Ok(self.store.read_with_cost(command, Access::Disk).unwrap()))
+    }
+
+    fn prefetch<'c>(&self, commands: impl Iterator<Item = &'c ReadCommand>) {
+        self.output.command_groups.borrow_mut().extend(Some(commands.count()).filter(|count| *count > 0));
     }
 
     fn is_catching_up(&self, _: &ReadCommand) -> bool {

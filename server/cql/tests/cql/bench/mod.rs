@@ -5,7 +5,7 @@ mod node;
 
 use std::sync::Arc;
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use trefoil::model::Type;
 use trefoil::requests::{SerialLevel, SerialRequest};
 use trefoil_cql::execution::{BoundValue, EncodedRows, Options, Rows};
@@ -128,7 +128,7 @@ impl Bench {
                 if let Some(rows) = rows {
                     if let Some(encoded) = execution.finish_with(&page, &rows)? {
                         self.node.encoded_pages += 1;
-                        return Ok(decoded(&encoded));
+                        return Ok(decoded(encoded));
                     }
                     page.rows = rows.to_rows()?;
                 }
@@ -147,13 +147,10 @@ impl Bench {
 }
 
 /// The same page with separate values. Both must give the same message.
-fn decoded(encoded: &EncodedRows) -> Rows {
-    let (mut rows, mut bytes) = (encoded.head.clone(), Bytes::from(encoded.values.clone()));
-    while !bytes.is_empty() {
-        rows.values.push(usize::try_from(bytes.get_i32()).ok().map(|len| bytes.split_to(len)));
-    }
+fn decoded(encoded: EncodedRows) -> Rows {
     let (mut message, mut expected) = (BytesMut::new(), BytesMut::new());
-    encoded.encode_in(Metadata::Full, ProtocolVersion::V5, 7, &rows.warnings, &mut message);
+    encoded.encode_in(Metadata::Full, ProtocolVersion::V5, 7, &encoded.head.warnings, &mut message);
+    let rows = encoded.into_rows();
     Response::Rows(&rows, Metadata::Full).encode_in(ProtocolVersion::V5, 7, &rows.warnings, &mut expected);
     assert_eq!(message, expected);
     rows

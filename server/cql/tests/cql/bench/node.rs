@@ -135,6 +135,11 @@ impl Node {
         self.output.replica_rows
     }
 
+    /// The sizes of the groups of read commands since the last call. Each group would take one round trip.
+    pub fn command_groups(&self) -> Vec<usize> {
+        self.output.command_groups.take()
+    }
+
     /// Moves all data from memtables to SSTables.
     pub fn flush(&self) {
         self.store.flush(None).unwrap();

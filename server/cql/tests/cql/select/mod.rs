@@ -8,6 +8,7 @@ mod nearest;
 mod paging;
 mod plain;
 mod prepared;
+mod read_ahead;
 mod results;
 mod rules;
 mod scans;

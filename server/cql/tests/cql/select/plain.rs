@@ -15,6 +15,18 @@ const QUERIES: [&str; 7] = [
     "SELECT c FROM t WHERE a IN (0, 1) AND b = 'b'",
 ];
 
+const CHANGES: [&str; 9] = [
+    "UPDATE t SET tags = tags + {1} WHERE a = 0 AND b = 'b' AND c = 3 AND d = 'd3'",
+    "UPDATE t SET s = 1 WHERE a = 2 AND b = 'b'",
+    "DELETE w FROM t WHERE a = 1 AND b = 'b' AND c = 0 AND d = 'd0'",
+    "DELETE FROM t WHERE a = 1 AND b = 'b' AND c > 4",
+    "DELETE FROM t WHERE a = 1 AND b = 'b' AND c = 3 AND d = 'd3'",
+    "UPDATE t SET tags = {-1, 5, 2} WHERE a = 1 AND b = 'b' AND c = 2 AND d = 'd2'",
+    "UPDATE t SET tags = tags - {5} WHERE a = 1 AND b = 'b' AND c = 2 AND d = 'd2'",
+    "UPDATE t USING TTL 100 SET s = 2, tags = tags + {7} WHERE a = 1 AND b = 'b' AND c = 2 AND d = 'd2'",
+    "DELETE FROM t WHERE a = 0 AND b = 'b'",
+];
+
 /// Three partitions of six rows: inserted, inserted with a TTL, and only updated.
 fn filled() -> Bench {
     let mut bench = Bench::new(
@@ -70,17 +82,25 @@ fn plain_rows_are_not_decoded() {
 }
 
 #[test]
+fn rows_among_tombstones_and_with_collections_are_not_decoded() {
+    let bench = &mut filled();
+    for change in CHANGES {
+        bench.run(change);
+        bench.node.encoded_pages = 0;
+        for text in &QUERIES[..6] {
+            pages(bench, text, None, PAGE_BYTES_MAX);
+        }
+        assert_eq!(bench.node.encoded_pages, 6, "after {change}");
+    }
+}
+
+#[test]
 fn both_paths_give_the_same_pages() {
     let bench = &mut filled();
     compare_paths(bench);
     bench.node.flush();
     compare_paths(bench);
-    for change in [
-        "UPDATE t SET tags = tags + {1} WHERE a = 0 AND b = 'b' AND c = 3 AND d = 'd3'",
-        "UPDATE t SET s = 1 WHERE a = 2 AND b = 'b'",
-        "DELETE w FROM t WHERE a = 1 AND b = 'b' AND c = 0 AND d = 'd0'",
-        "DELETE FROM t WHERE a = 1 AND b = 'b' AND c > 4",
-    ] {
+    for change in CHANGES {
         bench.run(change);
         compare_paths(bench);
     }
