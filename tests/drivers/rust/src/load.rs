@@ -3,6 +3,7 @@
 //! Its connections last across jobs, so that the servers' CPU time during a job is that of the job's requests.
 
 mod pace;
+mod script;
 mod tally;
 mod wide;
 mod workload;
@@ -20,6 +21,7 @@ use tokio::task::LocalSet;
 
 use crate::{Result, session};
 use pace::Pace;
+use script::{Script, Source};
 use workload::{Kind, Table, Workload};
 
 #[derive(Deserialize)]
@@ -35,6 +37,8 @@ enum Job {
     Measure { table: Table, kind: Kind, pace: Pace, seconds: f64 },
     /// Times operations at a fixed rate until the next line of input, which is no job.
     Sustain { table: Table, kind: Kind, rate: u32 },
+    /// Sends the requests of a file: repeatedly for `seconds`, or else each once.
+    Script { source: Source, in_flight: usize, seconds: Option<f64> },
 }
 
 /// Connects from the address `from`. Without authentication, each address is a tenant.
@@ -73,6 +77,18 @@ pub(crate) async fn run(host: &str, port: &str, from: Option<&str>) -> Result<()
                 let line = tokio::task::spawn_blocking(|| io::stdin().lines().next());
                 let load = pace::open_loop(workload, rate, Duration::MAX, || line.is_finished());
                 LocalSet::new().run_until(load).await?.into_json()
+            }
+            Job::Script { source, in_flight, seconds } => {
+                let script = Script::prepare(session.clone(), source).await?;
+                let tasks = LocalSet::new();
+                let tally = match seconds.map(Duration::try_from_secs_f64).transpose()? {
+                    Some(time) => tasks.run_until(Pace::InFlight(in_flight).measure(script.clone(), time)).await?,
+                    None => tasks.run_until(pace::fill(script.clone(), in_flight)).await?,
+                };
+
+                let mut answer = tally.into_json();
+                answer["recall"] = script.recall().into();
+                answer
             }
         };
         println!("{answer}");

@@ -11,11 +11,20 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use super::tally::Tally;
-use super::workload::Workload;
 use crate::Result;
 
 /// Operations in flight in an open loop, at most. Further ones are shed.
 const OPEN_IN_FLIGHT_MAX: usize = 8_192;
+
+/// What a loop runs: one operation for each key from 0 to `keys() - 1`.
+pub(super) trait Operations: 'static {
+    fn keys(&self) -> i64;
+
+    /// The key of the next timed operation.
+    fn next_key(&self) -> i64;
+
+    async fn operate(&self, key: i64) -> Result<()>;
+}
 
 #[derive(Clone, Copy, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -27,7 +36,7 @@ pub(super) enum Pace {
 }
 
 impl Pace {
-    pub(super) async fn measure(self, workload: Rc<Workload>, duration: Duration) -> Result<Tally> {
+    pub(super) async fn measure(self, workload: Rc<impl Operations>, duration: Duration) -> Result<Tally> {
         match self {
             Pace::Rate(rate) => open_loop(workload, rate, duration, || false).await,
             Pace::InFlight(in_flight) => {
@@ -40,13 +49,13 @@ impl Pace {
 }
 
 /// Operates once on every key.
-pub(super) async fn fill(workload: Rc<Workload>, in_flight: usize) -> Result<Tally> {
+pub(super) async fn fill(workload: Rc<impl Operations>, in_flight: usize) -> Result<Tally> {
     let keys = 0..workload.keys();
     closed_loop(workload, keys, in_flight).await
 }
 
 async fn closed_loop(
-    workload: Rc<Workload>,
+    workload: Rc<impl Operations>,
     keys: impl Iterator<Item = i64> + 'static,
     in_flight: usize,
 ) -> Result<Tally> {
@@ -56,7 +65,7 @@ async fn closed_loop(
         let (workload, tally, keys) = (workload.clone(), tally.clone(), keys.clone());
         workers.spawn_local(async move {
             for key in iter::from_fn(|| keys.borrow_mut().next()) {
-                operate(&workload, key, Instant::now(), &tally).await;
+                operate(&*workload, key, Instant::now(), &tally).await;
             }
         });
     }
@@ -65,7 +74,7 @@ async fn closed_loop(
 
 /// Latency counts from an operation's scheduled start, so that a stall is charged to every operation that it delays.
 pub(super) async fn open_loop(
-    workload: Rc<Workload>,
+    workload: Rc<impl Operations>,
     rate: u32,
     duration: Duration,
     is_stopped: impl Fn() -> bool,
@@ -82,7 +91,7 @@ pub(super) async fn open_loop(
             continue;
         }
         let (workload, tally) = (workload.clone(), tally.clone());
-        operations.spawn_local(async move { operate(&workload, workload.next_key(), due, &tally).await });
+        operations.spawn_local(async move { operate(&*workload, workload.next_key(), due, &tally).await });
     }
     finish(operations, &tally).await
 }
@@ -103,7 +112,7 @@ fn schedule(rate: u32, duration: Duration) -> mpsc::Receiver<Instant> {
     receiver
 }
 
-async fn operate(workload: &Workload, key: i64, begun: Instant, tally: &RefCell<Tally>) {
+async fn operate(workload: &impl Operations, key: i64, begun: Instant, tally: &RefCell<Tally>) {
     let result = workload.operate(key).await;
     tally.borrow_mut().record(begun, result);
 }

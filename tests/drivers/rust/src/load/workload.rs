@@ -9,6 +9,7 @@ use scylla::statement::Consistency;
 use scylla::statement::prepared::PreparedStatement;
 use serde::Deserialize;
 
+use super::pace::Operations;
 use super::wide::{self, NEWEST_ROWS, Series};
 use crate::Result;
 
@@ -17,7 +18,7 @@ const POOL_BYTES: usize = 4 << 20;
 
 /// The rows of a range, and of a vector search.
 const RANGE_ROWS: i64 = 100;
-const NEAREST_ROWS: i64 = 10;
+pub(super) const NEAREST_ROWS: i64 = 10;
 
 /// A table with the rows 0 to `keys - 1`. The plain layout is `key bigint PRIMARY KEY, value blob`.
 #[derive(Deserialize)]
@@ -115,35 +116,6 @@ impl Workload {
         Ok(Rc::new(Workload { session, write, select, table, kind, pool, last_key }))
     }
 
-    pub(super) fn keys(&self) -> i64 {
-        self.table.keys
-    }
-
-    /// A random key. Conditional writes take the keys in turn, so that they contend only if the keys are few.
-    pub(super) fn next_key(&self) -> i64 {
-        if let Kind::Conditional = self.kind {
-            self.last_key.set((self.last_key.get() + 1) % self.table.keys);
-            return self.last_key.get();
-        }
-        rand::random_range(0..self.table.keys)
-    }
-
-    pub(super) async fn operate(&self, key: i64) -> Result<()> {
-        match self.kind {
-            Kind::Write => self.write(key).await,
-            Kind::Mixed if rand::random() => self.write(key).await,
-            Kind::Read | Kind::Mixed | Kind::Lookup => self.read(key).await,
-            Kind::Range => {
-                let first = key.min(self.table.keys - RANGE_ROWS);
-                self.read_rows((first, first + RANGE_ROWS), RANGE_ROWS).await
-            }
-            Kind::Nearest => self.read_rows((self.random_vector(),), NEAREST_ROWS).await,
-            Kind::Conditional => self.write_if_exists(key).await,
-            Kind::Newest => Series(self.table.keys).read_newest(&self.session, &self.select, key).await,
-            Kind::Scan => Series(self.table.keys).scan(&self.session, &self.select).await,
-        }
-    }
-
     fn random_value(&self) -> &[u8] {
         &self.pool[rand::random_range(0..POOL_BYTES)..][..self.table.value_bytes]
     }
@@ -195,6 +167,37 @@ impl Workload {
         match rows.maybe_first_row::<(i64, &[u8])>()? {
             Some((found, value)) if found == key && value.len() == self.table.value_bytes => Ok(()),
             _ => Err(format!("key {key} of {} is missing or has a wrong value", self.table.name).into()),
+        }
+    }
+}
+
+impl Operations for Workload {
+    fn keys(&self) -> i64 {
+        self.table.keys
+    }
+
+    /// A random key. Conditional writes take the keys in turn, so that they contend only if the keys are few.
+    fn next_key(&self) -> i64 {
+        if let Kind::Conditional = self.kind {
+            self.last_key.set((self.last_key.get() + 1) % self.table.keys);
+            return self.last_key.get();
+        }
+        rand::random_range(0..self.table.keys)
+    }
+
+    async fn operate(&self, key: i64) -> Result<()> {
+        match self.kind {
+            Kind::Write => self.write(key).await,
+            Kind::Mixed if rand::random() => self.write(key).await,
+            Kind::Read | Kind::Mixed | Kind::Lookup => self.read(key).await,
+            Kind::Range => {
+                let first = key.min(self.table.keys - RANGE_ROWS);
+                self.read_rows((first, first + RANGE_ROWS), RANGE_ROWS).await
+            }
+            Kind::Nearest => self.read_rows((self.random_vector(),), NEAREST_ROWS).await,
+            Kind::Conditional => self.write_if_exists(key).await,
+            Kind::Newest => Series(self.table.keys).read_newest(&self.session, &self.select, key).await,
+            Kind::Scan => Series(self.table.keys).scan(&self.session, &self.select).await,
         }
     }
 }
