@@ -1,7 +1,8 @@
 """Benchmarks Trefoil beside Cassandra 5 through the same driver. docs/performance.md describes the method.
 
 Prints progress to stderr and the tables to stdout. Needs Linux, JDK 17, Maven and an otherwise idle machine.
-Allow 50 GB in --dir, where Trefoil's bucket keeps every write.
+Allow 50 GB in --dir, where Trefoil's bucket keeps every write, and twice that with --before.
+The scenarios `vectors:` need the package wordnet-base, and download a model from Hugging Face.
 An operation of the scenario `scan` reads the whole table.
 """
 
@@ -20,9 +21,12 @@ from pathlib import Path
 from support import rust_driver
 from support.manual import ROOT, TARGET
 
-from . import clusters, measure, report, results
-from .clients import Driver, Pipe
+from . import clusters, embeddings, measure, report, results
+from .clients import Driver, Pipe, Scripted, script_source
 from .scenarios import WIDE_LAYOUTS, scenarios
+from .script import Dataset
+
+SYSTEMS = ["Trefoil", "Cassandra"]
 
 
 def positive(text):
@@ -35,8 +39,8 @@ def parse_options():
     style = argparse.ArgumentDefaultsHelpFormatter
     parser = argparse.ArgumentParser(".ci/run benchmark", description=__doc__, formatter_class=style)
     add = parser.add_argument
-    add("--only", choices=list(clusters.STARTERS), help="measure one system")
-    add("--match", default="", metavar="TEXT", help="run only the scenarios whose name contains this")
+    add("--only", choices=SYSTEMS, help="measure one system")
+    add("--match", action="append", metavar="TEXT", help="run only the scenarios whose name contains this; repeatable")
     add("--nodes", type=int, choices=[1, 3], default=3, help="nodes, each with a copy of all data")
     for flag, default, meaning in [
         ("--seconds", 15, "length of a measured run"),
@@ -52,26 +56,40 @@ def parse_options():
         ("--vectors", 10_000, "vectors of 768 floats in the table of the vector search"),
         ("--partitions", 2000, "partitions of 200 rows in the time series"),
         ("--wide-keys", 20_000, "rows in the table of 100 columns"),
+        ("--everyday-rows", 20_000, "rows or map entries in a table of everyday work; a multiple of 1,000"),
+        ("--changed-rows", 60_000, "rows that have left stale entries in an index or a view"),
         ("--memtable-mib", 256, "memtables of each Trefoil node"),
         ("--cache-mib", 256, "block cache of each Trefoil node"),
         ("--heap-mib", 2048, "heap of each Cassandra node"),
     ]:
         add(flag, type=positive, default=default, metavar="N", help=meaning)
+    add("--embeddings", type=positive, nargs="+", default=[10_000, 100_000], metavar="N", help="rows of real vectors")
     add("--profile", choices=["dist", "release", "dev"], default="dist", help="cargo profile; dev only tests the setup")
     add("--binaries", type=Path, metavar="DIR", help="use this directory's trefoild and trefoil instead of building")
+    add("--before", type=Path, metavar="DIR", help="also measure this directory's trefoild and trefoil, and compare")
+    add("--generator", type=Path, metavar="FILE", help="use this trefoil-drivers instead of building it")
     add("--dir", type=Path, default=TARGET / "benchmark", help="for runs.jsonl and, during the run, the nodes' data")
     earlier = parser.add_mutually_exclusive_group().add_argument
     earlier("--resume", action="store_true", help="keep runs.jsonl, and measure only the scenarios that it lacks")
     earlier("--report", type=Path, nargs="+", metavar="FILE", help="only print these runs; give their options again")
     options = parser.parse_args()
-    options.systems = [options.only] if options.only else list(clusters.STARTERS)
-    options.scenarios = [scenario for scenario in scenarios(options) if options.match in scenario.name]
-    if not options.scenarios:
-        parser.error("--match selects none of: " + "; ".join(scenario.name for scenario in scenarios(options)))
+    options.systems = [options.only] if options.only else SYSTEMS
+    if options.before and options.only == "Cassandra":
+        parser.error("--before compares two builds of Trefoil; leave out --only Cassandra")
+    if options.everyday_rows % 1000:
+        parser.error(f"--everyday-rows must be a multiple of 1000, found {options.everyday_rows}")
+
+    known, texts = scenarios(options), options.match or [""]
+    for text in texts:
+        if not any(text in scenario.name for scenario in known):
+            parser.error(f"--match {text!r} selects none of: " + "; ".join(scenario.name for scenario in known))
+    options.scenarios = [scenario for scenario in known if any(text in scenario.name for text in texts)]
     if options.report:
         return options
     needed = ["java", "jcmd", "mvn"] if "Cassandra" in options.systems else []
-    needed += [options.binaries.absolute() / name for name in ("trefoild", "trefoil")] if options.binaries else []
+    for directory in filter(None, [options.binaries, options.before]):
+        needed += [directory.absolute() / name for name in ("trefoild", "trefoil")]
+    needed += [options.generator.absolute()] if options.generator else []
     if missing := [str(program) for program in needed if not shutil.which(program)]:
         parser.error(f"cannot find {', '.join(missing)}")
     return options
@@ -87,31 +105,57 @@ def build(options):
         packages = ["-p", "trefoil-server", "-p", "trefoil-client"]
         subprocess.run(["cargo", "build", "--locked", "--profile", options.profile, *packages], check=True, cwd=ROOT)
         options.binaries = TARGET / ("debug" if options.profile == "dev" else options.profile)
+    if options.generator:
+        return options.generator.absolute()
     measure.note("building the load generator")
     return rust_driver.build("dev" if options.profile == "dev" else "release")
 
 
-def run_cluster(system, durability, chosen, generator, options):
-    """Yields each of the scenarios that share one cluster, with its runs."""
-    measure.note(f"starting {system}, {durability}")
-    with clusters.STARTERS[system](durability, options) as cluster, Driver(generator, cluster) as driver:
-        driver.create_keyspace()
+def fill(driver, table, options):
+    measure.note(f"filling {table.name} of {table.keys:,} rows")
+    if isinstance(table, Dataset):
+        driver.fill_dataset(table, options.in_flight)
+        return
+    driver.fill(table, options.in_flight)
+    if table.layout in WIDE_LAYOUTS:
+        driver.flush(table.name)
+
+
+def run_scenario(scenario, drivers, options):
+    with script_source(scenario.table, scenario.work.step) if scenario.work else contextlib.nullcontext() as source:
+        subjects = []
+        for system, driver in drivers.items():
+            clients = [Scripted(driver, source) if source else driver]
+            if scenario.compares_pipe and system != "Cassandra":
+                clients.append(Pipe(driver.cluster.dev))
+            subjects.append(measure.Subject(system, driver.cluster, clients))
+        return measure.runs(scenario, subjects, options)
+
+
+def run_clusters(systems, durability, chosen, generator, options):
+    """Starts a cluster of each system, and yields each of the scenarios with its runs on all of them."""
+    with contextlib.ExitStack() as stack:
+        drivers = {}
+        for system in systems:
+            measure.note(f"starting {system}, {durability}")
+            cluster = stack.enter_context(clusters.STARTERS[system](durability, options))
+            drivers[system] = stack.enter_context(Driver(generator, cluster))
+            drivers[system].create_keyspace()
+
         for table, group in itertools.groupby(chosen, lambda scenario: scenario.table):
-            measure.note(f"writing {table.keys:,} rows to {table.name}")
-            driver.fill(table, options.in_flight)
-            if table.layout in WIDE_LAYOUTS:
-                # The fill has waited for a quorum only. Rows that a replica gets after its flush would stay in memory.
-                measure.wait_until_idle(cluster)
-                cluster.flush(table.name)
+            for driver in drivers.values():
+                fill(driver, table, options)
             for scenario in group:
-                has_pipe = scenario.compares_pipe and system == "Trefoil"
-                clients = [driver, Pipe(cluster.dev)] if has_pipe else [driver]
-                yield scenario, list(measure.runs(scenario, cluster, clients, options))
+                yield scenario, run_scenario(scenario, drivers, options)
 
 
 def run_missing(log, options):
     """Measures the selected scenarios that `log` lacks, and appends their runs to it."""
     generator, done = build(options), results.load([log], options)
+    for scenario in options.scenarios:
+        if scenario.family == "vectors":
+            embeddings.generate(scenario.table.keys)
+
     # The nodes' data goes here, because /tmp is often in memory, where an fsync costs nothing.
     tempfile.tempdir = str(options.dir.absolute())
     # Stop the nodes also when this process is terminated.
@@ -120,12 +164,14 @@ def run_missing(log, options):
     for durability, group in itertools.groupby(options.scenarios, lambda scenario: scenario.durability):
         group = list(group)
         for system in options.systems:
-            if not (chosen := [scenario for scenario in group if (system, scenario.name) not in done]):
+            systems = [clusters.BEFORE, system] if options.before and system == "Trefoil" else [system]
+            chosen = [scenario for scenario in group if any((each, scenario.name) not in done for each in systems)]
+            if not chosen:
                 continue
-            with contextlib.closing(run_cluster(system, durability, chosen, generator, options)) as measured:
+            with contextlib.closing(run_clusters(systems, durability, chosen, generator, options)) as measured:
                 for scenario, runs in measured:
                     about = {"setup": setup, "parameters": results.parameters(scenario, options)}
-                    results.append(log, [{"system": system, "scenario": scenario.name, **run, **about} for run in runs])
+                    results.append(log, [{"scenario": scenario.name, **run, **about} for run in runs])
                     measure.note(f"saved after {(time.monotonic() - started) / 60:.0f} min: {system}, {scenario.name}")
 
 

@@ -3,14 +3,20 @@
 Both return the counts and latencies of a run under the keys of `trefoil bench --json`.
 """
 
+import contextlib
 import json
 import subprocess
 import sys
+import tempfile
 
 from support.manual import until
 
 from .clusters import cpu_seconds
+from .measure import wait_until_idle
 from .scenarios import WIDE_COLUMNS
+from .script import FLUSH
+
+READ_BACK_WRITES = 100
 
 
 class Driver:
@@ -46,6 +52,31 @@ class Driver:
         replication = {"class": "NetworkTopologyStrategy", "local": nodes}
         self.ask(execute=f"CREATE KEYSPACE bench WITH replication = {replication}")
 
+    def create_table(self, name, columns, options):
+        options = " AND ".join([*options, *self.cluster.table_options])
+        self.ask(execute=f"CREATE TABLE {name} ({columns}) {options and 'WITH'} {options}")
+
+    def flush(self, name=None):
+        # The writes have waited for a quorum only. Rows that a replica gets after its flush would stay in memory.
+        wait_until_idle(self.cluster)
+        self.cluster.flush(name)
+
+    def fill_dataset(self, table, in_flight):
+        self.create_table(table.name, table.columns, table.options)
+        if table.derived:
+            self.ask(execute=table.derived.format(table=table.name))
+        self.cluster.empty_memtables()
+
+        for step in table.fill:
+            if step is not FLUSH:
+                require_success(table, self.send_once(table, step, in_flight))
+            elif table.is_flushed:
+                self.flush()  # All tables, since Cassandra stores a view as one.
+
+    def send_once(self, table, step, in_flight):
+        with script_source(table, step) as source:
+            return self.ask(script={"source": source, "in_flight": in_flight})
+
     def fill(self, table, in_flight):
         columns, indexed = {
             "plain": ("value blob", None),
@@ -55,21 +86,59 @@ class Driver:
             "columns": (", ".join(f"c{number:02} bigint" for number in range(1, WIDE_COLUMNS)), None),
         }[table.layout]
         key, options = ("key, time", ["CLUSTERING ORDER BY (time DESC)"]) if table.layout == "series" else ("key", [])
-        options = " AND ".join([*options, *self.cluster.table_options])
-        definition = f"(key bigint, {columns}, PRIMARY KEY ({key})) {options and 'WITH'} {options}"
-        self.ask(execute=f"CREATE TABLE {table.name} {definition}")
+        self.create_table(table.name, f"key bigint, {columns}, PRIMARY KEY ({key})", options)
         if indexed:
             self.ask(execute=f"CREATE INDEX ON {table.name} ({indexed}) USING 'sai'")
-        filled = self.ask(fill={"table": table._asdict(), "in_flight": in_flight})
-        if filled["ops"] != table.keys:
-            sys.exit(f"{filled['errors']} writes to {table.name} failed, the last with: {filled['last_error']}")
+        require_success(table, self.ask(fill={"table": table._asdict(), "in_flight": in_flight}))
 
     def run(self, scenario, seconds):
         pace = {"rate": scenario.rate} if scenario.rate else {"in_flight": scenario.in_flight}
         job = {"table": scenario.table._asdict(), "kind": scenario.kind, "pace": pace, "seconds": seconds}
+        return self.timed(measure=job)
+
+    def timed(self, **job):
         before = cpu_seconds(self.process.pid)
-        run = self.ask(measure=job)
+        run = self.ask(**job)
         return {**run, "cpu_us_per_op": (cpu_seconds(self.process.pid) - before) * 1e6 / max(run["ops"], 1)}
+
+
+def require_success(table, filled):
+    if filled["errors"]:
+        sys.exit(f"{filled['errors']} writes to {table.name} failed, the last with: {filled['last_error']}")
+
+
+@contextlib.contextmanager
+def script_source(table, step):
+    """Writes the step's requests to a file, and describes it to the load generator."""
+    mode = step.mode or ("read" if step.statement.startswith("SELECT") else "write")
+    with tempfile.NamedTemporaryFile() as file:
+        file.writelines(step.encode())
+        file.flush()
+        yield {"statement": step.statement.format(table=table.name), "mode": mode, "file": file.name, "sent": 0}
+
+
+class Scripted:
+    """The driver, with the requests of one scenario's `work`."""
+
+    name = Driver.name
+
+    def __init__(self, driver, source):
+        self.driver, self.source, self.sent, self.errors = driver, source, 0, 0
+
+    def run(self, scenario, seconds):
+        source = {**self.source, "sent": self.sent}
+        run = self.driver.timed(script={"source": source, "in_flight": scenario.in_flight, "seconds": seconds})
+        self.sent += run["ops"] + run["errors"]
+        self.errors += run["errors"]
+        return run
+
+    def read_back(self, work):
+        """The errors of reading the last writes, if any. After a failed write, the table's contents are unknown."""
+        if not work.read_back or self.errors:
+            return {}
+        step = work.read_back._replace(numbers=range(self.sent)[-READ_BACK_WRITES:])
+        read = self.driver.send_once(work.table, step, in_flight=8)
+        return {"errors": read["errors"], "last_error": f"reading back: {read['last_error']}"} if read["errors"] else {}
 
 
 class Pipe:

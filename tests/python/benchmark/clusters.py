@@ -8,7 +8,7 @@ import tempfile
 from pathlib import Path
 
 from support.cql_cluster import HOST, dev, must
-from support.manual import ROOT
+from support.manual import ROOT, until
 from support.ports import free_ports
 
 CASSANDRA_TOOLS = ROOT / "tests/cassandra/tools.sh"
@@ -53,14 +53,34 @@ class Cluster:
     def methods_to_compile(self):
         return 0
 
+    def sstables(self, table):
+        return None
+
+    def empty_memtables(self):
+        """Ensures that earlier work does not force a flush of the next writes."""
+        self.flush()
+
 
 class Trefoil(Cluster):
     def __init__(self, running, nodes, durability):
         super().__init__(HOST, running.cql_port, [running.pid(node + 1) for node in range(nodes)])
         self.dev, self.table_options = running, [f"durability = '{durability}'"]
 
-    def flush(self, table):
-        self.dev.trefoil("flush", table)
+    def flush(self, table=None):
+        self.dev.trefoil("flush", *([table] if table else []))
+
+    def empty_memtables(self):
+        def is_backed_up(node):
+            return re.search(r'^trefoil_backup_jobs_total{end="complete"} [1-9]', self.dev.metrics(node), re.MULTILINE)
+
+        # It starts soon after the first keyspace is created, and flushes every table.
+        until("the first backup is complete", lambda: any(map(is_backed_up, range(1, len(self.pids) + 1))))
+        self.flush()
+
+    def sstables(self, table):
+        """Those of the first node."""
+        found = re.search(rf'^trefoil_table_sstables{{table="{table}"}} (\d+)', self.dev.metrics(1), re.MULTILINE)
+        return found and int(found[1])
 
     def backlog(self):
         """Yields the kinds of background work that a node has not finished."""
@@ -76,8 +96,8 @@ class Cassandra(Cluster):
         nodes = range(1, len(self.pids) + 1)
         return [must([CASSANDRA_TOOLS, "nodetool", str(node), str(self.port), *arguments]) for node in nodes]
 
-    def flush(self, table):
-        self.nodetool("flush", *table.split("."))
+    def flush(self, table=None):
+        self.nodetool("flush", *(table or "bench").split("."))
 
     def backlog(self):
         """Yields the thread pools that have active or pending tasks on a node."""
@@ -93,12 +113,13 @@ class Cassandra(Cluster):
 
 
 @contextlib.contextmanager
-def trefoil(durability, options):
+def trefoil(durability, options, binaries=None):
     sizes = {
         "TREFOIL_STORAGE_MEMTABLE_MIB": str(options.memtable_mib),
         "TREFOIL_STORAGE_CACHE_MIB": str(options.cache_mib),
     }
-    with dev("--zones", str(options.nodes), binaries=options.binaries.absolute(), **sizes) as running:
+    binaries = (binaries or options.binaries).absolute()
+    with dev("--zones", str(options.nodes), binaries=binaries, **sizes) as running:
         running.until_alive(options.nodes, among=range(1, options.nodes + 1))
         yield Trefoil(running, options.nodes, durability)
 
@@ -117,4 +138,9 @@ def cassandra(durability, options):
         yield Cassandra("127.0.1.1", port, pids)
 
 
-STARTERS = {"Trefoil": trefoil, "Cassandra": cassandra}
+def trefoil_before(durability, options):
+    return trefoil(durability, options, options.before)
+
+
+BEFORE = "Trefoil before"
+STARTERS = {"Trefoil": trefoil, BEFORE: trefoil_before, "Cassandra": cassandra}

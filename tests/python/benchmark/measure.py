@@ -1,4 +1,4 @@
-"""Runs one scenario on a started cluster: waits until it is idle, warms it up, and measures."""
+"""Runs one scenario on started clusters: waits until they are idle, warms them up, and measures."""
 
 import contextlib
 import os
@@ -7,6 +7,9 @@ import tempfile
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from typing import NamedTuple
+
+from .clusters import Cluster
 
 IDLE_CORES_PER_NODE, IDLE_LIMIT_S = 0.1, 900
 # The cost has stopped falling if none of the last FLAT_RUNS runs is FALL cheaper than the best before them.
@@ -18,15 +21,36 @@ def note(text):
     print(text, file=sys.stderr, flush=True)
 
 
-def runs(scenario, cluster, clients, options):
-    """Yields every run, those of the warm-up too. The clients alternate, so that drift affects them alike."""
-    is_drained, is_warm = wait_until_idle(cluster), {}
-    for client in clients:
-        is_warm[client] = yield from warm_up(scenario, cluster, client, options)
-    for _ in range(options.runs):
+class Subject(NamedTuple):
+    system: str
+    cluster: Cluster
+    clients: list
+
+
+def runs(scenario, subjects, options):
+    """Every run, those of the warm-up too. Clusters and clients alternate, so that drift affects them alike."""
+    # Round 0 is the warm-up.
+    turns = [(subject, number) for number in range(options.runs + 1) for subject in subjects]
+    if scenario.leaves_backlog:
+        # Work that a cluster finishes between its runs would not be counted.
+        turns.sort(key=lambda turn: turn[0].system)
+
+    found, is_warm, previous = [], {}, None
+    for (system, cluster, clients), number in turns:
+        if cluster is not previous:
+            note(f"measuring {system}")
+            is_drained = all(wait_until_idle(subject.cluster) for subject in subjects)
+            previous = cluster
+
         for client in clients:
-            run = run_once("measured", scenario, cluster, client, options.seconds)
-            yield {**run, "warm": is_warm[client], "drained": is_drained}
+            if number == 0:
+                new = list(warm_up(scenario, cluster, client, options))
+                is_warm[client] = new[-1]["methods_to_compile"] == 0
+            else:
+                run = run_once("measured", scenario, cluster, client, options.seconds)
+                new = [{**run, "warm": is_warm[client], "drained": is_drained}]
+            found += [{"system": system, **run} for run in new]
+    return found
 
 
 def wait_until_idle(cluster):
@@ -44,7 +68,7 @@ def wait_until_idle(cluster):
 
 
 def warm_up(scenario, cluster, client, options):
-    """Yields runs until the cost is stable and no method awaits compilation. Returns False if time runs out first."""
+    """Yields runs until the cost is stable and no method awaits compilation, or until time runs out."""
     costs, deadline = [], time.monotonic() + options.warm_up_limit
     while time.monotonic() < deadline:
         run = run_once("warm-up", scenario, cluster, client, options.warm_up_seconds)
@@ -53,8 +77,7 @@ def warm_up(scenario, cluster, client, options):
         queued = cluster.methods_to_compile() if has_stopped_falling(costs) else None
         yield {**run, "methods_to_compile": queued}
         if queued == 0:
-            return True
-    return False
+            return
 
 
 def has_stopped_falling(costs):
@@ -68,6 +91,8 @@ def run_once(phase, scenario, cluster, client, seconds):
         used = cluster.cpu_seconds() - before
     if not run["ops"]:
         sys.exit(f"every request of '{scenario.name}' failed, the last with: {run['last_error']}")
+    if scenario.work:
+        run |= {**client.read_back(scenario.work), "sstables": cluster.sstables(scenario.table.name)}
     cost = used * 1e6 / run["ops"]
     failed = run["errors"] + run["shed"] + run.get("unfinished", 0)
     note(f"{scenario.name}; {client.name}, {phase}: {run['ops_per_s']:,.0f}/s, {cost:,.0f} µs each, {failed} failed")

@@ -6,11 +6,15 @@ import platform
 import time
 from statistics import median
 
-from .scenarios import FSYNC_GOAL, HOT, LARGE_ROW_BYTES, PIPE_GOAL
+from .clusters import BEFORE
+from .everyday import STALE_SCAN
+from .scenarios import FSYNC_GOAL, HOT, LARGE_ROW_BYTES, PIPE_GOAL, STALE_GOAL
 
 CPU, P99 = "server_cpu_us_per_op", "p99_us"
 # A steady run that completes less than this share of its rate has not kept up.
 KEPT_UP = 0.95
+# A figure that is worse than before by more than this share is marked.
+WORSE = 0.05
 CPU_RATIO = "CPU, Cassandra ÷ Trefoil"
 
 
@@ -19,19 +23,22 @@ def render(runs, options):
     for run in runs:
         if run["phase"] == "measured":
             measured[run["scenario"]].append(run)
-    figures, ratios = [], []
+    figures, ratios, changes = [], [], []
     for scenario in options.scenarios:
         series = collections.defaultdict(list)
         for run in measured[scenario.name]:
             series[run["system"], run["client"]].append(run)
         figures += [figures_row(scenario, *subject, own) for subject, own in series.items()]
-        ratios += ratio_rows(scenario, series)
+        scans = measured[scenario._replace(kind=STALE_SCAN).name] if scenario.kind != STALE_SCAN else []
+        ratios += ratio_rows(scenario, series, scans)
+        changes += change_rows(scenario, series)
     return "\n\n".join(
         [
             *dict.fromkeys(run["setup"] for run in runs),
             heading(options),
-            table("scenario|system|ops/s|servers' CPU, µs/op|p50, ms|p99, ms|MiB per node|flaws", figures),
+            table("scenario|system|ops/s|servers' CPU, µs/op|p50, ms|p99, ms|MiB per node|notes|flaws", figures),
             table("scenario|ratio|measured|goal", ratios),
+            *(comparison(changes) if changes else []),
             extremes(ratios, options.scenarios),
         ]
     )
@@ -45,6 +52,7 @@ def setup(options):
         f"Machine: {len(os.sched_getaffinity(0))} cores for the nodes and the client, {memory_gib:.0f} GiB, "
         f"Linux {platform.release()}. Load average at the start: {os.getloadavg()[0]:.1f}.\n"
         f"Trefoil's binaries: {options.binaries or 'not run'}. Cargo profile: {options.profile}."
+        + (f" Binaries before: {options.before}." if options.before else "")
     )
 
 
@@ -64,7 +72,7 @@ def extremes(ratios, scenarios):
     if not valid:
         return f"{CPU_RATIO}: no scenario has a valid ratio."
     best, weakest = max(valid, key=valid.get), min(valid, key=valid.get)
-    summary = f"{CPU_RATIO}: best {valid[best]:.1f} ({best}), weakest {valid[weakest]:.1f} ({weakest})."
+    summary = f"{CPU_RATIO}: best {valid[best]:.1f} ({best}), weakest {valid[weakest]:.2f} ({weakest})."
     others = [scenario.name for scenario in scenarios if scenario.name not in valid]
     return summary + (f"\nWithout a valid ratio: {'; '.join(others)}." if others else "")
 
@@ -72,7 +80,34 @@ def extremes(ratios, scenarios):
 def figures_row(scenario, system, client, runs):
     columns = [("ops_per_s", 1), (CPU, 1), ("p50_us", 1000), (P99, 1000), ("memory_mib", 1)]
     figures = [spread([run[key] / unit for run in runs]) for key, unit in columns]
-    return [scenario.name, f"{system}, {client}", *figures, ", ".join(flaws(scenario, runs))]
+    return [scenario.name, f"{system}, {client}", *figures, ", ".join(notes(runs)), ", ".join(flaws(scenario, runs))]
+
+
+def notes(runs):
+    if counts := sorted({run.get("sstables") for run in runs} - {None}):
+        yield f"SSTables: {' or '.join(map(str, counts))}"
+    if runs[0].get("recall") is not None:
+        yield f"recall {median(run['recall'] for run in runs):.3f}"
+
+
+def comparison(changes):
+    worse = [f"{name} ({client})" for name, client, *cells in changes if any("**" in cell for cell in cells)]
+    header = "scenario|client|CPU before, µs/op|CPU after, µs/op|CPU, after ÷ before|ops/s, same|p99, same|flaws"
+    return [table(header, changes), f"More than {WORSE:.0%} worse than before (bold): {'; '.join(worse) or 'none'}."]
+
+
+def change_rows(scenario, series):
+    for client in ("CQL", "Pipe"):
+        before, after = series[BEFORE, client], series["Trefoil", client]
+        if not (before and after):
+            continue
+
+        cells = [spread([run[CPU] for run in runs]) for runs in (before, after)]
+        for key in (CPU, "ops_per_s", P99):
+            ratio = median(run[key] for run in after) / median(run[key] for run in before)
+            is_worse = ratio < 1 - WORSE if key == "ops_per_s" else ratio > 1 + WORSE
+            cells.append(f"**{ratio:.2f}**" if is_worse else f"{ratio:.2f}")
+        yield [scenario.name, client, *cells, ", ".join(flaws(scenario, before + after))]
 
 
 def flaws(scenario, runs):
@@ -84,10 +119,13 @@ def flaws(scenario, runs):
         found.append(f"{failed:,} failed or shed")
     if scenario.rate and any(run["ops_per_s"] < KEPT_UP * scenario.rate for run in runs):
         found.append("did not keep up")
+    if any(run["system"] != "Cassandra" and run.get("recall") not in (None, 1) for run in runs):
+        found.append("the exact search missed neighbours")
     return found
 
 
-def ratio_rows(scenario, series):
+def ratio_rows(scenario, series, scans):
+    """`scans` are the runs, if any, that find the scenario's answer without an index."""
     trefoil, cassandra, pipe = series["Trefoil", "CQL"], series["Cassandra", "CQL"], series["Trefoil", "Pipe"]
     if scenario.table.name == HOT:
         # Contention makes some of Cassandra's writes fail. That is part of their cost, and its figures show how many.
@@ -109,6 +147,9 @@ def ratio_rows(scenario, series):
             yield row("ops/s, Trefoil ÷ Cassandra", trefoil, cassandra, "ops_per_s")
     if pipe:
         yield row("CPU, CQL ÷ Pipe", trefoil, pipe, CPU, at_most=PIPE_GOAL)
+    for system, goal in [(BEFORE, None), ("Trefoil", STALE_GOAL), ("Cassandra", None)]:
+        if series[system, "CQL"] and (own := [run for run in scans if run["system"] == system]):
+            yield row(f"CPU, {system} ÷ its filtering scan", series[system, "CQL"], own, CPU, at_most=goal)
     if scenario.compares_fsync:
         for system, runs, goal in [("Trefoil", trefoil, FSYNC_GOAL), ("Cassandra", cassandra, None)]:
             if runs:

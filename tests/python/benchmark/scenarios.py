@@ -2,6 +2,9 @@
 
 from typing import NamedTuple
 
+from . import embeddings, everyday
+from .script import Dataset, Work
+
 
 class Table(NamedTuple):
     name: str
@@ -11,18 +14,23 @@ class Table(NamedTuple):
 
 
 class Scenario(NamedTuple):
-    kind: str  # write, read, mixed, conditional, lookup, range, nearest, newest or scan
+    kind: str  # write, read, mixed, conditional, lookup, range, nearest, newest, scan, or that of `work`
     durability: str  # periodic or commit
-    table: Table
+    table: Table | Dataset
     in_flight: int | None = None
     rate: int | None = None
     compares_pipe: bool = False
     cpu_goal: int | None = None  # Cassandra's CPU per operation ÷ Trefoil's, at least
     p99_goal: int | None = None  # Cassandra's p99 ÷ Trefoil's, at least
+    work: Work | None = None
+    family: str | None = None  # Of `work`: everyday, stale or vectors
 
     @property
     def name(self):
         load = f"{self.rate}/s" if self.rate else f"{self.in_flight} in flight"
+        if self.work:
+            place = "" if self.work.read_back else "SSTables, " if self.table.is_flushed else "memtables, "
+            return f"{self.family}: {self.kind}, {place}{load}"
         data = {LARGE: "large, ", HOT: f"{self.table.keys} hot keys, "}.get(self.table.name, "")
         if self.table.layout in WIDE_LAYOUTS:
             data = f"wide: {self.table.keys} {WIDE_LAYOUTS[self.table.layout]}, "
@@ -34,6 +42,11 @@ class Scenario(NamedTuple):
     def compares_fsync(self):
         return self.durability == "commit" and self.rate is not None
 
+    @property
+    def leaves_backlog(self):
+        """Whether much of a run's compaction happens during the next run."""
+        return self.table.name == LARGE and self.kind != "read"
+
 
 LARGE, HOT = "bench.large", "bench.hot"
 # Tables of these layouts are flushed before they are read. The load generator has the same numbers.
@@ -42,6 +55,12 @@ PARTITION_ROWS, WIDE_COLUMNS = 200, 100
 LARGE_ROW_BYTES = 1000
 PIPE_GOAL = 1.2  # The servers' CPU per prepared statement ÷ per operation of the Pipe, at most
 FSYNC_GOAL = 5  # The p99 of steady, durable requests ÷ that of a bare fsync, at most
+STALE_GOAL = 1  # The CPU of a lookup among stale entries ÷ that of a filtering scan, at most
+
+
+def scripted(family, works, in_flight, cpu_goal=None):
+    for work in works:
+        yield Scenario(work.kind, "periodic", work.table, in_flight, cpu_goal=cpu_goal, work=work, family=family)
 
 
 def scenarios(options):
@@ -53,6 +72,7 @@ def scenarios(options):
     vectors = Table("bench.vectors", options.vectors, 4 * 768, "vectors")
     series = Table("bench.series", options.partitions * PARTITION_ROWS, 0, "series")
     columns = Table("bench.columns", options.wide_keys, 0, "columns")
+    searches = [embeddings.search(rows) for rows in sorted(set(options.embeddings))]
     depth, rate, writers = options.in_flight, options.rate, options.conditional_in_flight
     # Latencies compare only at a rate that both systems sustain.
     low_rate = (rate + 2) // 3
@@ -81,4 +101,8 @@ def scenarios(options):
         Scenario("write", "commit", commit, rate=rate),
         Scenario("conditional", "commit", commit, writers, cpu_goal=10),
         Scenario("conditional", "commit", hot, writers, cpu_goal=10),
+        *scripted("everyday", everyday.workloads(options.everyday_rows), (depth + 3) // 4, cpu_goal=10),
+        *scripted("stale", everyday.stale_entries(options.changed_rows), 1),
+        *scripted("vectors", searches[:1], 1, cpu_goal=1),
+        *scripted("vectors", searches[1:], 1),
     ]
