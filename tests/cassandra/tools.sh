@@ -121,6 +121,7 @@ memtable_allocation_type: offheap_objects
 default_compaction: {class_name: UnifiedCompactionStrategy, parameters: {scaling_parameters: T4}}
 paxos_variant: v2
 paxos_state_purging: repaired
+materialized_views_enabled: true
 commitlog_sync: $sync
 YAML
     case $sync in
