@@ -9,6 +9,8 @@
 #   tools.sh serve-member DIR N [SETTING...] the same for node N of three, on 127.0.2.N; it can be started again
 #   tools.sh serve-tuned DIR N PORT SYNC MIB the same for node N of a benchmark: on 127.0.1.N with CQL on PORT and peers
 #                                            on PORT+1, commitlog_sync SYNC (periodic or batch), and MIB of heap
+#   tools.sh serve-tuned ... REGION          the same in that datacenter; others reach it through a proxy on 127.0.3.N,
+#                                            which the caller runs
 #   tools.sh nodetool N PORT ARGUMENT...     run nodetool against that node, whose JMX is on 127.0.0.1 at PORT+1+N
 #   tools.sh wait DIR                        wait until that node accepts clients
 #   tools.sh cqlsh ARGUMENT...               run cqlsh against it
@@ -96,16 +98,17 @@ serve_member() {
 # Cassandra's fastest settings: trie memtables, BTI files, unified compaction, Paxos v2 and its own G1 options.
 # The timeouts are as long as Trefoil's in the benchmark, so that a slow request counts as slow and not as failed.
 serve_tuned() {
-    local node=$2 port=$3 sync=$4 heap=$5m
+    local node=$2 port=$3 sync=$4 heap=$5m region=${6:-} seed=$ADDRESS
+    [ -z "$region" ] || seed=127.0.3.1
     cd "$1"
-    printf 'dc=local\nrack=r%s\n' "$node" >cassandra-rackdc.properties
+    printf 'dc=%s\nrack=r%s\n' "${region:-local}" "$node" >cassandra-rackdc.properties
     cat >cassandra.yaml <<YAML
 listen_address: 127.0.1.$node
 rpc_address: 127.0.1.$node
 native_transport_port: $port
 storage_port: $((port + 1))
 seed_provider:
-  - {class_name: org.apache.cassandra.locator.SimpleSeedProvider, parameters: [{seeds: "$ADDRESS:$((port + 1))"}]}
+  - {class_name: org.apache.cassandra.locator.SimpleSeedProvider, parameters: [{seeds: "$seed:$((port + 1))"}]}
 endpoint_snitch: GossipingPropertyFileSnitch
 partitioner: org.apache.cassandra.dht.Murmur3Partitioner
 num_tokens: 16
@@ -128,6 +131,12 @@ YAML
     periodic) echo 'commitlog_sync_period: 10s' ;;
     batch) echo 'concurrent_writes: 128' ;; # Each writer waits for the fsync, so more writers share one.
     esac >>cassandra.yaml
+    if [ -n "$region" ]; then
+        echo prefer_local=true >>cassandra-rackdc.properties
+        # The compression is that of Cassandra's sample file. Without the dynamic snitch, a node reads its own replica.
+        printf '%s\n' "broadcast_address: 127.0.3.$node" 'internode_compression: dc' 'dynamic_snitch: false' \
+            'phi_convict_threshold: 16' >>cassandra.yaml
+    fi
     # On few cores the request threads starve the JIT compiler, unless it has priority. Raising that needs root.
     run_node java "-Xms$heap" "-Xmx$heap" -XX:ThreadPriorityPolicy=1 -XX:CompilerThreadPriority=-15 -Xss256k \
         -XX:+UseG1GC -XX:+ParallelRefProcEnabled -XX:MaxTenuringThreshold=2 -XX:G1HeapRegionSize=16m \
