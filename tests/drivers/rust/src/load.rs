@@ -29,6 +29,8 @@ use workload::{Kind, Table, Workload};
 enum Job {
     /// Counts the nodes that the driver is connected to.
     CountNodes {},
+    /// Sets the consistency level of all later jobs, instead of QUORUM.
+    Consistency(Level),
     /// Runs one statement, and waits for schema agreement.
     Execute(String),
     /// Writes every key once.
@@ -39,6 +41,13 @@ enum Job {
     Sustain { table: Table, kind: Kind, rate: u32 },
     /// Sends the requests of a file: repeatedly for `seconds`, or else each once.
     Script { source: Source, in_flight: usize, seconds: Option<f64> },
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Level {
+    All,
+    LocalQuorum,
 }
 
 /// Connects from the address `from`. Without authentication, each address is a tenant.
@@ -58,6 +67,16 @@ pub(crate) async fn run(host: &str, port: &str, from: Option<&str>) -> Result<()
             Job::CountNodes {} => {
                 session.refresh_metadata().await?;
                 session.get_cluster_state().get_nodes_info().iter().filter(|node| node.is_connected()).count().into()
+            }
+            Job::Consistency(level) => {
+                let consistency = match level {
+                    Level::All => Consistency::All,
+                    Level::LocalQuorum => Consistency::LocalQuorum,
+                };
+                let mut handle = session.get_default_execution_profile_handle().clone();
+                let profile = handle.pointee_to_builder().consistency(consistency).build();
+                handle.map_to_another_profile(profile);
+                serde_json::json!({})
             }
             Job::Execute(text) => {
                 session.query_unpaged(text, ()).await?;
