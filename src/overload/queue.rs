@@ -21,6 +21,9 @@ const BATCH_MAX: u64 = 64;
 /// The time of a scan counts this many times.
 const SCAN_WEIGHT: u64 = 4;
 
+/// A thread counts as shared for this many microseconds after requests of two tenants have followed each other.
+const SHARED_US: u64 = 1_000_000;
+
 /// Identifies a flow: the requests of one tenant and class.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FlowKey {
@@ -66,6 +69,8 @@ pub struct FairQueue<T> {
     /// The virtual time of the latest batch. A flow that was idle resumes here, so it cannot save up time.
     virtual_us: u64,
     swept: Instant,
+    last_tenant: Option<Tenant>,
+    shared_until: Instant,
 }
 
 #[derive(Debug)]
@@ -92,7 +97,15 @@ struct Waiting<T> {
 
 impl<T> Default for FairQueue<T> {
     fn default() -> FairQueue<T> {
-        FairQueue { settings: None, flows: BTreeMap::new(), ready: BTreeSet::new(), virtual_us: 0, swept: Instant(0) }
+        FairQueue {
+            settings: None,
+            flows: BTreeMap::new(),
+            ready: BTreeSet::new(),
+            virtual_us: 0,
+            swept: Instant(0),
+            last_tenant: None,
+            shared_until: Instant(0),
+        }
     }
 }
 
@@ -106,6 +119,7 @@ impl<T> FairQueue<T> {
     pub fn has_room(&mut self, key: &FlowKey, now: Instant) -> bool {
         let (Some(settings), Some(flow)) = (self.settings, self.flows.get_mut(key)) else { return true };
         flow.limit.advance(settings, now);
+        flow.limit.on_arrival(settings, now);
         let has_room = flow.waiting.len() < flow.limit.length(settings);
         if !has_room {
             flow.limit.on_refusal();
@@ -130,6 +144,10 @@ impl<T> FairQueue<T> {
             self.swept = now;
             self.flows.retain(|_, flow| flow.is_in_use(now));
         }
+        if self.last_tenant.as_ref() != Some(&key.tenant) && self.last_tenant.replace(key.tenant.clone()).is_some() {
+            self.shared_until = now.plus_us(SHARED_US);
+        }
+
         let flow = self.flows.entry(key.clone()).or_insert_with(|| Flow::new(now));
         if flow.waiting.is_empty() {
             flow.virtual_us = flow.virtual_us.max(self.virtual_us);
@@ -142,7 +160,8 @@ impl<T> FairQueue<T> {
 
     /// Takes the next requests.
     pub fn next(&mut self, now: Instant) -> Next<T> {
-        let take = |(_, key): &(u64, FlowKey)| self.flows.get_mut(key)?.take(key, self.settings, now);
+        let is_shared = now < self.shared_until;
+        let take = |(_, key): &(u64, FlowKey)| self.flows.get_mut(key)?.take(key, self.settings, is_shared, now);
         let Some(batch) = self.ready.iter().find_map(take) else {
             return if self.ready.is_empty() { Next::Empty } else { Next::Held };
         };
@@ -202,13 +221,20 @@ impl<T> Flow<T> {
     }
 
     /// `None` if all requests must keep waiting.
-    fn take(&mut self, key: &FlowKey, settings: Option<AdaptiveLimit>, now: Instant) -> Option<Batch<T>> {
+    fn take(
+        &mut self,
+        key: &FlowKey,
+        settings: Option<AdaptiveLimit>,
+        is_shared: bool,
+        now: Instant,
+    ) -> Option<Batch<T>> {
         let mut batch = Batch { flow: key.clone(), start: Vec::new(), shed: Vec::new(), expired: Vec::new() };
         let mut room = [u64::MAX; 2];
         if let Some(settings) = settings {
             self.shed(settings, now, &mut batch.shed);
             if !key.is_slow {
-                room = self.windows.each_mut().map(|window| window.room(settings, now));
+                let must_yield = is_shared && self.limit.is_refusing();
+                room = self.windows.each_mut().map(|window| window.room(settings, must_yield, now));
             }
         }
         while let Some(next) = self.waiting.pop_front_if(|next| {

@@ -1,8 +1,11 @@
 //! Adapts the length of one flow's queue to its queueing delay.
 //!
 //! The limit starts at the ceiling, so that a burst is queued and not refused. A queue that would take more than an
-//! interval to drain proves overload: the limit drops to the number of requests that the flow starts within the target
-//! delay. It doubles after every interval in which the flow refused nothing or ran out of requests.
+//! interval to drain is a backlog. One that a stall has left shrinks by itself. Any other proves overload: the limit
+//! drops to the number of requests that the flow starts within the target delay. It doubles after every interval in
+//! which the flow refused nothing or ran out of requests.
+//!
+//! Clients that batch, as on a Pipe, send in bursts. Their queue may also hold the work for the pause between two.
 
 use crate::metadata::AdaptiveLimit;
 use crate::model::Instant;
@@ -12,6 +15,13 @@ const INTERVAL_TARGETS: u64 = 50;
 
 /// A flow that is idle for more than this fraction of an interval has capacity to spare.
 const IDLE_DIVISOR: u64 = 64;
+
+/// A backlog must shrink within this many intervals, and may grow by this fraction meanwhile.
+const SHRINK_INTERVALS: u64 = 2;
+const GROWTH_DIVISOR: usize = 4;
+
+/// A wait of more than this many intervals is an overload, whatever its cause.
+const WAIT_INTERVALS_MAX: u64 = 4;
 
 /// The interval between adjustments, in microseconds.
 fn interval_us(settings: AdaptiveLimit) -> u64 {
@@ -24,7 +34,11 @@ pub(super) struct QueueLimit {
     length: u64,
     /// When the current interval began.
     began: Instant,
-    has_refused: bool,
+    last_arrival: Instant,
+    /// When the present backlog was last measured, and its length then.
+    backlog: Option<(Instant, usize)>,
+    /// Whether the flow's last attempt to start requests started any.
+    is_moving: bool,
     current: Work,
     last: Work,
     /// Set while the flow has requests that wait or are being started.
@@ -35,13 +49,25 @@ pub(super) struct QueueLimit {
 #[derive(Debug, Default, Clone, Copy)]
 struct Work {
     started: u64,
+    has_refused: bool,
+    /// The longest time between two arrivals.
+    pause_us: u64,
     busy_us: u64,
 }
 
 impl QueueLimit {
     pub(super) fn new(now: Instant) -> QueueLimit {
         let none = Work::default();
-        QueueLimit { length: u64::MAX, began: now, has_refused: false, current: none, last: none, busy_since: None }
+        QueueLimit {
+            length: u64::MAX,
+            began: now,
+            last_arrival: now,
+            backlog: None,
+            is_moving: false,
+            current: none,
+            last: none,
+            busy_since: None,
+        }
     }
 
     /// The most requests that may wait.
@@ -54,12 +80,25 @@ impl QueueLimit {
         self.busy_since = is_busy.then_some(now);
     }
 
+    pub(super) fn on_arrival(&mut self, settings: AdaptiveLimit, now: Instant) {
+        let pause_us = now.since_us(std::mem::replace(&mut self.last_arrival, now));
+        if pause_us < interval_us(settings) {
+            self.current.pause_us = self.current.pause_us.max(pause_us);
+        }
+    }
+
     pub(super) fn on_start(&mut self, requests: usize) {
         self.current.started += requests as u64;
+        self.is_moving = requests > 0;
     }
 
     pub(super) fn on_refusal(&mut self) {
-        self.has_refused = true;
+        self.current.has_refused = true;
+    }
+
+    /// Whether the flow has refused a request in this interval or the last.
+    pub(super) fn is_refusing(&self) -> bool {
+        self.last.has_refused || self.current.has_refused
     }
 
     /// Lowers the limit if `waiting` requests, whose oldest arrived at `oldest`, are an overload. Returns whether so.
@@ -67,14 +106,38 @@ impl QueueLimit {
         // After half an interval of waiting, the drain rate is that of a busy flow.
         let waited_us = now.since_us(oldest);
         if waited_us <= interval_us(settings) / 2 {
+            self.backlog = None;
             return false;
         }
         self.set_busy(true, now);
-        let is_overloaded = waited_us > interval_us(settings) || waiting as u64 > self.drained(interval_us(settings));
+        if waited_us <= interval_us(settings) && waiting as u64 <= self.drained(interval_us(settings)) {
+            self.backlog = None;
+            return false;
+        }
+
+        let is_overloaded = waiting >= settings.ceiling as usize
+            || waited_us > WAIT_INTERVALS_MAX * interval_us(settings)
+            || self.backlog_persists(settings, waiting, now);
         if is_overloaded {
-            (self.length, self.has_refused) = (self.drained(settings.target_us.into()), true);
+            self.length = self.wanted(settings);
+            self.backlog = None;
+            self.on_refusal();
         }
         is_overloaded
+    }
+
+    /// Whether a backlog of `waiting` requests fails to shrink. Its growth during a stall proves nothing.
+    fn backlog_persists(&mut self, settings: AdaptiveLimit, waiting: usize, now: Instant) -> bool {
+        if !self.is_moving {
+            return false;
+        }
+        let (measured, length) = *self.backlog.get_or_insert((now, waiting));
+        if now.since_us(measured) < SHRINK_INTERVALS * interval_us(settings) {
+            return waiting > length + length / GROWTH_DIVISOR;
+        }
+
+        self.backlog = Some((now, waiting));
+        waiting >= length
     }
 
     /// Adjusts the limit if the interval has ended.
@@ -85,15 +148,20 @@ impl QueueLimit {
         }
         self.set_busy(self.busy_since.is_some(), now);
         let (length, idle_us) = (self.length(settings) as u64, elapsed_us.saturating_sub(self.current.busy_us));
-        if !self.has_refused || idle_us > elapsed_us / IDLE_DIVISOR {
+        if !self.current.has_refused || idle_us > elapsed_us / IDLE_DIVISOR {
             let doublings = (elapsed_us / interval_us(settings)).min(32);
             self.length = self.length.max(length).saturating_mul(1 << doublings);
         } else {
             // Gradually, because clients that send in bursts need a longer queue to keep the flow busy.
-            let wanted = self.drained(settings.target_us.into());
+            let wanted = self.wanted(settings);
             self.length = wanted + length.saturating_sub(wanted) * 3 / 4;
         }
-        (self.began, self.has_refused, self.last) = (now, false, std::mem::take(&mut self.current));
+        (self.began, self.last) = (now, std::mem::take(&mut self.current));
+    }
+
+    /// The limit under overload.
+    fn wanted(&self, settings: AdaptiveLimit) -> u64 {
+        self.drained(self.last.pause_us.max(self.current.pause_us).max(settings.target_us.into()))
     }
 
     /// How many requests the flow starts in `duration_us` while it is busy.

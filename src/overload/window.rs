@@ -6,6 +6,8 @@
 //!
 //! Reads have a smaller window of their own. They wait for no sync, and most of their work comes after their start: a
 //! thread could start far more than it can finish, and the requests of all other tenants would wait behind those.
+//! Its fixed part is much work if reads are costly, so an overloaded flow yields most of it to other tenants. It takes
+//! that back if its throughput falls: its reads then wait for a disk or the network, not for the thread.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,6 +25,12 @@ pub(super) const WINDOW_MIN: u64 = 32;
 pub(super) const READS_MIN: u64 = 16;
 const READ_TARGETS: u64 = 2;
 
+/// The most of [`READS_MIN`] that a flow yields, in requests.
+const YIELDED_MAX: u64 = 14;
+
+/// A period is slow if it finishes at most this percentage of the usual number.
+const SLOW_PERCENT: u64 = 70;
+
 #[derive(Debug, Default)]
 pub(super) struct Window {
     is_for_reads: bool,
@@ -31,6 +39,10 @@ pub(super) struct Window {
     /// When the current period began, and the value of `finished` then.
     period: (Instant, u64),
     finished_in_last_period: u64,
+    /// The same for a good period, since the flow last had its whole window.
+    usual: u64,
+    /// The part of [`READS_MIN`] that the flow leaves unused, while it must yield.
+    yielded: Option<u64>,
 }
 
 /// A started request. Dropping it, on any thread, frees its place in the window.
@@ -43,16 +55,19 @@ impl Window {
     }
 
     /// How many more requests may start.
-    pub(super) fn room(&mut self, settings: AdaptiveLimit, now: Instant) -> u64 {
+    pub(super) fn room(&mut self, settings: AdaptiveLimit, must_yield: bool, now: Instant) -> u64 {
         let (finished, period_us) = (self.finished(), PERIOD_TARGETS * u64::from(settings.target_us));
         let elapsed_us = now.since_us(self.period.0);
         if elapsed_us >= period_us {
             self.finished_in_last_period = (finished - self.period.1) * period_us / elapsed_us;
             self.period = (now, finished);
+            self.adjust_yield();
         }
+        self.yielded = must_yield.then_some(self.yielded.unwrap_or(YIELDED_MAX));
+
         let recent = self.finished_in_last_period.max(finished - self.period.1);
         let size = match self.is_for_reads {
-            true => READS_MIN + recent * READ_TARGETS / PERIOD_TARGETS,
+            true => READS_MIN - self.yielded.unwrap_or(0) + recent * READ_TARGETS / PERIOD_TARGETS,
             false => WINDOW_MIN + recent,
         };
         size.saturating_sub(self.started - finished)
@@ -65,6 +80,22 @@ impl Window {
 
     pub(super) fn is_empty(&self) -> bool {
         self.started == self.finished()
+    }
+
+    /// One slow period may be chance. After another, the flow measures its throughput with the whole window again.
+    fn adjust_yield(&mut self) {
+        let finished = self.finished_in_last_period;
+        self.usual = match self.yielded {
+            None | Some(0) => finished,
+            Some(_) => self.usual.max(self.usual.midpoint(finished)),
+        };
+
+        let is_slow = finished * 100 <= self.usual * SLOW_PERCENT;
+        self.yielded = self.yielded.map(|yielded| match is_slow {
+            true if yielded == YIELDED_MAX => yielded - 1,
+            true => 0,
+            false => YIELDED_MAX.min(yielded + 1),
+        });
     }
 
     fn finished(&self) -> u64 {

@@ -26,6 +26,10 @@ fn source(role: &'static str, phases: &[(f64, f64)]) -> Source {
     Source { role, phases: phases.to_vec(), ..Source::default() }
 }
 
+fn reads(role: &'static str, phases: &[(f64, f64)]) -> Source {
+    Source { is_read: true, ..source(role, phases) }
+}
+
 /// BUGBANK B052.
 #[test]
 fn overload_keeps_goodput_and_latency_and_ends_quickly() {
@@ -64,7 +68,7 @@ fn clients_that_send_in_bursts_keep_the_thread_busy() {
         let bursts = Source { burst: 64, ..source("app", &[(10.0, 2.0)]) };
         let over = run(seed, &adaptive(), 0, &[bursts]).figures(0, 0.0, 10.0);
         println!("seed {seed}: {over:?}");
-        assert!(over.goodput >= 0.85);
+        assert!(over.goodput >= 0.95);
     }
 }
 
@@ -91,7 +95,54 @@ fn a_flood_of_reads_leaves_little_started_work_ahead_of_another_tenant() {
         let run = run(seed, &adaptive(), 0, &sources);
         let [quiet, noisy] = [0, 1].map(|source| run.figures(source, 0.0, 10.0));
         println!("seed {seed}: {quiet:?}\n  {noisy:?}");
-        assert!(quiet.refused == 0 && quiet.p99_us < 12_000 && quiet.goodput + noisy.goodput >= 0.9);
+        assert!(quiet.refused == 0 && quiet.p99_us < 7_000 && quiet.goodput + noisy.goodput >= 0.9);
+    }
+}
+
+/// Each read takes three times as long as a point request.
+#[test]
+fn a_flood_of_costly_reads_yields_its_window_to_another_tenant() {
+    let sources = [reads("quiet", &[(10.0, 0.03)]), reads("noisy", &[(5.0, 0.001), (5.0, 3.3)])];
+    let sources = sources.map(|source| Source { extra_us: 500, ..source });
+    for seed in SEEDS {
+        let run = run(seed, &adaptive(), 0, &sources);
+        let alone = run.figures(0, 0.0, 5.0);
+        let [quiet, noisy] = [0, 1].map(|source| run.figures(source, 5.5, 10.0));
+        println!("seed {seed}: {alone:?}\n  {quiet:?}\n  {noisy:?}");
+        assert!(quiet.refused == 0 && quiet.p99_us <= 5 * alone.p99_us);
+        assert!(3.0 * (quiet.goodput + noisy.goodput) >= 0.9);
+    }
+}
+
+#[test]
+fn a_flood_that_waits_for_slow_replicas_takes_its_window_back() {
+    let sources = [reads("quiet", &[(5.0, 0.01)]), reads("noisy", &[(5.0, 2.0)])];
+    let sources = sources.map(|source| Source { delay_us: 7_000, ..source });
+    for seed in SEEDS {
+        let alone = run(seed, &adaptive(), 0, &sources[1..]).figures(0, 1.0, 5.0);
+        let beside = run(seed, &adaptive(), 0, &sources).figures(1, 1.0, 5.0);
+        println!("seed {seed}: {alone:?}\n  {beside:?}");
+        assert!(beside.goodput >= 0.7 * alone.goodput);
+    }
+}
+
+#[test]
+fn below_capacity_only_a_long_stall_causes_refusals() {
+    for (seed, stall_ms) in SEEDS.flat_map(|seed| [80, 300, 500].map(|stall_ms| (seed, stall_ms))) {
+        let stalled = Source { stall_us: 500_000..(500 + stall_ms) * 1_000, ..reads("app", &[(3.0, 0.8)]) };
+        let all = run(seed, &adaptive(), 0, &[stalled]).figures(0, 0.0, 3.0);
+        assert_eq!(all.refused > 0, stall_ms > 400, "{stall_ms} ms: {all:?}");
+    }
+}
+
+/// A message of a Pipe holds up to 128 requests.
+#[test]
+fn full_messages_of_reads_keep_the_thread_busy() {
+    for seed in SEEDS {
+        let messages = Source { burst: 128, ..reads("app", &[(10.0, 2.0)]) };
+        let over = run(seed, &adaptive(), 0, &[messages]).figures(0, 0.0, 10.0);
+        println!("seed {seed}: {over:?}");
+        assert!(over.goodput >= 0.9);
     }
 }
 

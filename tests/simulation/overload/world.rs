@@ -4,6 +4,7 @@
 //! requests that have arrived, starts queued ones for a turn, and repeats.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use trefoil::metadata::TrafficLimits;
 use trefoil::model::Instant;
@@ -32,6 +33,12 @@ pub struct Source {
     pub role: &'static str,
     pub is_scan: bool,
     pub is_read: bool,
+    /// The thread's time for each answer to a read, beyond that of a point request.
+    pub extra_us: u64,
+    /// The time that its replicas take, beyond the usual.
+    pub delay_us: u64,
+    /// A span of time in which its replicas answer nothing.
+    pub stall_us: Range<u64>,
     /// Requests that arrive together; 0 means 1.
     pub burst: usize,
     /// Durations in seconds, each with a rate as a multiple of [`CAPACITY`].
@@ -104,7 +111,7 @@ pub fn run(seed: u64, limits: &TrafficLimits, disk_us: u64, sources: &[Source]) 
         let polled = node.now;
         while let Some((mut done, request, _)) = node.running.pop_front_if(|(done, ..)| *done <= polled) {
             if sources[request.source].is_read {
-                node.now += POINT_US - READ_START_US;
+                node.now += POINT_US - READ_START_US + sources[request.source].extra_us;
                 done = node.now;
             }
             let outcome = if done <= request.sent + TIMEOUT_US { Outcome::Served } else { Outcome::TimedOut };
@@ -173,10 +180,13 @@ impl Node<'_> {
             batch.expired.iter().for_each(|request| self.finish(request, began, Outcome::TimedOut));
             for (request, running) in batch.start {
                 self.run.started_late += usize::from(began > request.sent + TIMEOUT_US);
-                let point_us = if self.sources[request.source].is_read { READ_START_US } else { POINT_US };
+                let Source { is_read, delay_us, stall_us, .. } = &self.sources[request.source];
+                let point_us = if *is_read { READ_START_US } else { POINT_US };
                 self.now += if batch.flow.is_scan { SCAN_US } else { point_us };
                 self.disk_free = self.disk_free.max(self.now) + self.disk_us;
-                self.running.push_back((self.disk_free + REPLICAS_US, request, running));
+                let done = self.disk_free + REPLICAS_US + delay_us;
+                let done = if stall_us.contains(&done) { stall_us.end } else { done };
+                self.running.push_back((done, request, running));
             }
             self.queue.charge(batch.flow, Instant(began), Instant(self.now));
             has_worked = true;
