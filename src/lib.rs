@@ -42,6 +42,7 @@ pub mod memtable;
 pub mod metadata;
 pub mod model;
 pub mod overload;
+mod pacer;
 pub mod received;
 pub mod repair;
 pub mod requests;

@@ -80,9 +80,11 @@ pub mod keys {
     pub use crate::model::decimal::normal_form;
 }
 
-/// Rate limits and backoff.
+/// Rate limits, backoff, and the pacing of background work.
 pub mod pacing {
     pub use crate::model::pacing::{Rate, RateLimiter, backoff};
+    pub use crate::pacer::{Delays, Pacer, WINDOW_US};
+    pub use crate::vfs::burst::set_burst_bytes;
 }
 
 /// The decisions about half-working nodes.

@@ -47,6 +47,7 @@ const ARROWS: &[(&str, &[&str], &str)] = &[
     ("ring", &["model"], "maps tokens to owners"),
     ("metadata", &["model", "codec", "ring"], "the cluster's metadata; independent of table data"),
     ("overload", &["model", "metadata"], "enforces the traffic limits; requests are opaque here"),
+    ("pacer", &["vfs"], "paces background work, and sizes its writes between two syncs"),
     ("events", &["model", "codec", "ring", "metadata"], "describes changes of the cluster state"),
     ("liveness", &["model", "codec", "ring", "metadata", "received"], "heartbeats carry changes of the received sets"),
     (
@@ -124,7 +125,10 @@ const ARROWS: &[(&str, &[&str], &str)] = &[
     ),
     (
         "unstable",
-        &["archive", "backup", "codec", "cql", "drill", "events", "index", "liveness", "model", "restore"],
+        &[
+            "archive", "backup", "codec", "cql", "drill", "events", "index", "liveness", "model", "pacer", "restore",
+            "vfs",
+        ],
         "re-exports internals for the other crates",
     ),
 ];

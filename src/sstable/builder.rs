@@ -24,7 +24,8 @@ use crate::codec::entry::{put_change, put_header, row_len};
 use crate::codec::sha256::Sha256;
 use crate::codec::sink::Sink;
 use crate::model::{Bound, Deletion, Fragment, PartitionHeader};
-use crate::vfs::{File, TRICKLE_BYTES, Vfs};
+use crate::vfs::burst::burst_bytes;
+use crate::vfs::{File, Vfs};
 use crate::{Error, Result};
 
 mod adopt;
@@ -325,10 +326,15 @@ impl Output {
     }
 
     pub(super) fn put(&mut self, bytes: &[u8]) -> Result<()> {
+        let write_max = WRITE_BYTES.max(burst_bytes() as usize);
+        if bytes.len() > write_max {
+            return bytes.chunks(write_max).try_for_each(|chunk| self.put(chunk));
+        }
+
         if !self.buffer.is_empty() && self.buffer.len() + bytes.len() > WRITE_BYTES {
             self.flush()?;
         }
-        if self.buffer.is_empty() && self.offset - self.synced >= TRICKLE_BYTES {
+        if self.buffer.is_empty() && self.offset - self.synced >= burst_bytes() {
             self.file.sync()?;
             self.synced = self.offset;
         }

@@ -27,6 +27,8 @@ use super::view::{Frozen, LiveFile};
 use crate::commitlog::Position;
 use crate::compaction::Unpaced;
 use crate::model::TableId;
+use crate::vfs::TRICKLE_BYTES;
+use crate::vfs::burst::set_burst_bytes;
 use crate::{Error, Result};
 
 /// The log asks for a flush when it is this many times as large as the memtables may be: then old records of rarely
@@ -99,6 +101,9 @@ impl Store {
     }
 
     fn flush_one(&self, table: &Arc<Table>, frozen: &Arc<Frozen>) -> Result<()> {
+        // Writes may wait for a flush, even if a paced job has started it.
+        set_burst_bytes(TRICKLE_BYTES);
+
         let mut new = self.files.begin();
         let files = self.build(table, frozen, &mut new)?;
         let replay_from = self.replay_from(Some((table, frozen)));

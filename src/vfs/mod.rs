@@ -15,6 +15,7 @@ use bytes::Bytes;
 
 use crate::Result;
 
+pub(crate) mod burst;
 pub mod cached;
 pub mod disk;
 pub mod faulty;

@@ -3,6 +3,7 @@
 use super::*;
 use crate::Class;
 use crate::vfs::TRICKLE_BYTES;
+use crate::vfs::burst::set_burst_bytes;
 use crate::vfs::faulty::{Fault, FaultyVfs, Operation};
 
 /// Reads of a slice skipped a file whose rows lay outside it, and with it the partition deletion that the file held; the
@@ -215,6 +216,22 @@ fn a_finished_file_survives_a_power_loss() {
         vfs.crash(seed);
         open(&vfs).unwrap().verify(&meta.hash).unwrap();
     }
+}
+
+#[test]
+fn small_bursts_divide_even_one_row_and_leave_the_file_the_same() {
+    let mut data = Data::default();
+    data.at(0).put(1, 0, 2 << 20);
+    let [(small_syncs, small_hash), (usual_syncs, usual_hash)] = [256 << 10, TRICKLE_BYTES].map(|bytes| {
+        set_burst_bytes(bytes);
+        let vfs = FaultyVfs::new(Arc::new(disk()));
+        let mut builder = Builder::create(&vfs, options(300)).unwrap();
+        data.all().iter().for_each(|fragment| builder.add(fragment).unwrap());
+        let hash = builder.finish().unwrap().hash;
+        (vfs.calls(Operation::Sync), hash)
+    });
+    assert_eq!((small_syncs, usual_syncs), (9, 1));
+    assert_eq!(small_hash, usual_hash);
 }
 
 /// The last sync of a file would succeed after an earlier one has failed, whatever that has lost.
