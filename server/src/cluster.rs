@@ -27,7 +27,7 @@ pub struct Cluster {
     pub log: Arc<dyn MetadataLog>,
     /// Appends data that was copied from other replicas to the commit log.
     pub intake: Intake,
-    /// Throttles background work while the lanes are busy.
+    /// Throttles background work while requests are delayed.
     pub foreground: Arc<Foreground>,
 }
 

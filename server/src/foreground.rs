@@ -1,69 +1,50 @@
-//! Requests come first: work that nobody waits for rests the longer, the busier the lanes are.
+//! Makes background work yield to requests: feeds the node's [`Pacer`] with delays, and applies its decisions.
 //!
-//! ```text
-//!   lanes idle for three quarters of their time, or more: no rest        never idle: a rest four times as long as the work
-//! ```
-//!
-//! Whoever loads, uploads or hands out much asks here again and again. What is on its way from or to a bucket goes on meanwhile, so that where
-//! the bucket sets the pace nothing is lost by a rest.
+//! Jobs call in between their steps. That pauses the calling thread, and sets how often it syncs the SSTables that it
+//! writes. Flushes, the log archive and reads for requests never call in.
 
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use metrics::gauge;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use trefoil::model::Instant;
+use trefoil::unstable::pacing::{Delays, Pacer, WINDOW_US, set_burst_bytes};
+use trefoil::vfs::TRICKLE_BYTES;
 
 use crate::clock;
+use crate::metrics::disk::take_awaited_syncs;
+use crate::metrics::{latency, request_activity};
 
-/// So many times as long as the work is the rest where the lanes are never idle.
-const REST: f64 = 4.0;
+pub(crate) const BACKGROUND_SHARE: &str = "trefoil_background_share";
 
-/// Lanes that are at work for no more than this share of their time lack nothing.
-const IDLE: f64 = 0.25;
+/// Shorter work is not worth taking the lock, in microseconds.
+const STEP_MIN_US: u64 = 2_000;
 
-/// The longest rest, so that whoever is to stop stops soon.
-const REST_MAX: Duration = Duration::from_millis(250);
-
-/// Work is taken together up to this, in microseconds: a shorter rest is hardly one.
-const TURN_US: u64 = 2_000;
-
-/// How busy the lanes are is looked at over so long, in microseconds.
-const LOOK_US: u64 = 100_000;
-
-/// What was over longer ago than this says nothing of now.
-const STALE_US: u64 = 10 * LOOK_US;
-
-/// The lanes of a node, as whoever gives way to them sees them.
+/// The requests of a node, as its background work sees them.
 pub struct Foreground {
-    lanes: Vec<Handle>,
-    seen: Mutex<Seen>,
-    /// The time of the steps since the last rest, in microseconds.
-    unrested_us: Mutex<u64>,
-}
-
-/// What was seen of the lanes.
-struct Seen {
-    at: Instant,
-    /// The time that all of them together had been at work by then.
-    busy: Duration,
-    /// The share of the time before that they were.
-    share: f64,
+    pacer: Arc<Mutex<Pacer>>,
 }
 
 impl Foreground {
-    /// Lanes by their runtimes, of one thread each.
+    /// Samples the delays of this process on the first of these runtimes. Without one, nothing is ever paused.
     pub fn new(lanes: Vec<Handle>) -> Foreground {
-        let seen = Mutex::new(Seen { at: clock::now(), busy: Duration::ZERO, share: 0.0 });
-        Foreground { lanes, seen, unrested_us: Mutex::new(0) }
+        let pacer = Arc::new(Mutex::new(Pacer::default()));
+        if let Some(lane) = lanes.first() {
+            gauge!(BACKGROUND_SHARE).set(1.0);
+            lane.spawn(sample(Arc::downgrade(&pacer)));
+        }
+        Foreground { pacer }
     }
 
-    /// Blocks for as long as somebody should rest who has worked since `since`, which is now afterwards.
+    /// Pauses a thread that has worked since `since`, and then sets that to the present.
     pub fn give_way(&self, since: &mut Instant) {
         let worked_us = clock::now().since_us(*since);
-        if worked_us < TURN_US {
+        if worked_us < STEP_MIN_US {
             return;
         }
-        std::thread::sleep(rest(Duration::from_micros(worked_us), self.share()));
+        std::thread::sleep(self.pause_after(worked_us, 0.0));
         *since = clock::now();
     }
 
@@ -73,97 +54,51 @@ impl Foreground {
         move || self.give_way(&mut since.lock())
     }
 
-    /// Runs one blocking step of background work, and then rests. Short steps of all callers add up until they are
-    /// worth a rest.
+    /// Runs one blocking step of background work, and then pauses.
     pub(crate) fn step<T>(&self, work: impl FnOnce() -> T) -> T {
+        // The previous step may have run on another thread.
+        set_burst_bytes(self.pacer.lock().burst_bytes());
         let began = clock::now();
         let result = work();
-        if let Some(worked) = self.add_work(clock::now().since_us(began)) {
-            std::thread::sleep(rest(worked, self.share()));
-        }
+        std::thread::sleep(self.pause_after(clock::now().since_us(began), 0.0));
         result
     }
 
-    /// Counts a step, and returns the work for which its caller must rest.
-    fn add_work(&self, worked_us: u64) -> Option<Duration> {
-        let mut unrested_us = self.unrested_us.lock();
-        *unrested_us += worked_us;
-        (*unrested_us >= TURN_US).then(|| Duration::from_micros(std::mem::take(&mut *unrested_us)))
+    /// For a thread that does its own waiting. With a `share_min` of 1 or more, it runs as on an idle node.
+    pub(crate) fn pause_after(&self, worked_us: u64, share_min: f64) -> Duration {
+        let mut pacer = self.pacer.lock();
+        set_burst_bytes(if share_min < 1.0 { pacer.burst_bytes() } else { TRICKLE_BYTES });
+        Duration::from_micros(pacer.pause_us(worked_us, share_min))
     }
 
-    /// Whether [`Foreground::give_way`] would rest now.
+    /// The fraction of its time that a background thread may work.
+    pub(crate) fn share(&self) -> f64 {
+        self.pacer.lock().share()
+    }
+
+    /// Whether background work is being slowed down.
     pub(crate) fn is_busy(&self) -> bool {
-        self.share() > IDLE
-    }
-
-    /// The share of their time that the lanes were at work lately.
-    fn share(&self) -> f64 {
-        let now = clock::now();
-        let mut seen = self.seen.lock();
-        let since_us = now.since_us(seen.at);
-        if since_us >= LOOK_US {
-            let busy: Duration = self.lanes.iter().map(|lane| lane.metrics().worker_total_busy_duration(0)).sum();
-            let whole = Duration::from_micros(since_us).mul_f64(self.lanes.len().max(1) as f64);
-            let share = busy.saturating_sub(seen.busy).as_secs_f64() / whole.as_secs_f64();
-            let share = if since_us > STALE_US { 0.0 } else { share.min(1.0) };
-            *seen = Seen { at: now, busy, share };
-        }
-        seen.share
+        self.share() < 1.0
     }
 }
 
-/// How long a rest is after so much work, beside lanes that are at work for this share of their time.
-fn rest(worked: Duration, share: f64) -> Duration {
-    worked.mul_f64(REST * (share - IDLE).max(0.0) / (1.0 - IDLE)).min(REST_MAX)
+/// Reports each window to the pacer, for as long as that exists.
+async fn sample(pacer: Weak<Mutex<Pacer>>) {
+    let mut before = request_activity().latency_counts;
+    loop {
+        tokio::time::sleep(Duration::from_micros(WINDOW_US)).await;
+        let Some(shared) = pacer.upgrade() else { return };
+        // A lane must not wait for a thread of low priority. The next window then includes this one.
+        let Some(mut locked) = shared.try_lock() else { continue };
+
+        let totals = request_activity().latency_counts;
+        let requests: Vec<u64> = totals.iter().zip(&before).map(|(now, then)| now.saturating_sub(*then)).collect();
+        before = totals;
+        locked.observe(delays(&take_awaited_syncs()), delays(&requests));
+        gauge!(BACKGROUND_SHARE).set(locked.share());
+    }
 }
 
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used, reason = "tests")]
-
-    use std::sync::Arc;
-    use std::sync::atomic::{AtomicBool, Ordering};
-
-    use super::*;
-    use crate::runtime::ThreadRuntime;
-
-    #[test]
-    fn the_busier_the_lanes_the_longer_the_rest() {
-        let worked = Duration::from_millis(10);
-        let rests = [0.0, 0.25, 0.625, 1.0].map(|share| rest(worked, share).as_millis());
-        assert_eq!(rests, [0, 0, 20, 40]);
-        assert_eq!(rest(Duration::from_secs(9), 1.0), REST_MAX);
-    }
-
-    #[test]
-    fn short_steps_add_up_to_rests() {
-        let foreground = Foreground::new(Vec::new());
-        let rested: Vec<Duration> = (0..100).filter_map(|_| foreground.add_work(TURN_US / 4)).collect();
-        assert_eq!(rested, [Duration::from_micros(TURN_US); 25]);
-    }
-
-    #[test]
-    fn a_lane_is_seen_to_be_busy_and_idle() {
-        let lane = ThreadRuntime::start_lane(0).unwrap();
-        let foreground = Foreground::new(vec![lane.handle().clone()]);
-        let stops = Arc::new(AtomicBool::new(false));
-        let stop = stops.clone();
-        lane.handle().spawn(async move {
-            while !stop.load(Ordering::Relaxed) {
-                let turn = clock::after(Duration::from_millis(1));
-                while clock::now() < turn {}
-                tokio::task::yield_now().await;
-            }
-        });
-        let until = |is_so: fn(f64) -> bool| {
-            let give_up = clock::after(Duration::from_secs(30));
-            while !is_so(foreground.share()) {
-                assert!(clock::now() < give_up, "{}", foreground.share());
-                std::thread::yield_now();
-            }
-        };
-        until(|share| share > 0.5);
-        stops.store(true, Ordering::Relaxed);
-        until(|share| share < 0.1);
-    }
+fn delays(counts: &[u64]) -> Delays {
+    Delays::new(latency::total(counts), |fraction| latency::percentile_us(counts, fraction).unwrap_or(0))
 }

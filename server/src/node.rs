@@ -308,6 +308,7 @@ impl Node {
             dropped_out: log.dropped_out().clone(),
             incarnation,
         });
+        shared.replica.yield_to(&foreground);
 
         let lanes: Vec<Arc<Lane>> = (0..settings.lanes).map(|number| Lane::new(number, shared.clone())).collect();
         let cluster = cluster(&shared, &lanes, &rpc, &log, &foreground, receivers.pop());

@@ -23,6 +23,7 @@ use trefoil::vfs::File;
 use trefoil_s3::{Class, Creation, Source};
 use uuid::Uuid;
 
+use super::upload_pace::UploadPace;
 use super::{Archive, StepError, off_runtime};
 use crate::clock;
 use crate::foreground::Foreground;
@@ -33,6 +34,9 @@ pub(crate) const AT_ONCE: usize = 8;
 /// After so many failures a pass ends, if they are of the kind that passes: the bucket is out of reach, and to ask for
 /// all the rest is of no use before the pause.
 pub(crate) const FAILURES_MAX: usize = 16;
+
+/// Uploads take turns in reads of this size, so that large parts do not starve a streamed request.
+const READ_BYTES: usize = 256 << 10;
 
 /// What is known of a file's whereabouts before the bucket is asked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,6 +53,7 @@ struct FileSource {
     bytes: u64,
     hash: [u8; 32],
     foreground: Arc<Foreground>,
+    pace: Arc<UploadPace>,
     /// Since when it is read without a rest.
     since: Mutex<Instant>,
 }
@@ -59,9 +64,17 @@ impl Source for FileSource {
     }
 
     fn read(&self, range: Range<u64>) -> trefoil::Result<Bytes> {
-        self.foreground.give_way(&mut self.since.lock());
+        let mut since = self.since.lock();
         let mut buffer = vec![0; (range.end - range.start) as usize];
-        self.file.read_at(&mut buffer, range.start)?;
+        for (chunk, offset) in buffer.chunks_mut(READ_BYTES).zip(range.step_by(READ_BYTES)) {
+            self.foreground.give_way(&mut since);
+            let wait = self.pace.charge(clock::now(), chunk.len() as u64, self.foreground.share());
+            if !wait.is_zero() {
+                std::thread::sleep(wait);
+                *since = clock::now();
+            }
+            self.file.read_at(chunk, offset)?;
+        }
         Ok(buffer.into())
     }
 
@@ -132,7 +145,8 @@ impl Archive {
         let (opened, id) = (store.clone(), meta.id);
         let file = off_runtime(move || opened.open_sealed(id)).await?.ok_or(StepError::FileGone(id))?;
         let (foreground, since) = (self.foreground.clone(), Mutex::new(clock::now()));
-        Ok(Arc::new(FileSource { file, bytes: meta.bytes, hash: meta.hash, foreground, since }))
+        let pace = self.rates.uploads.clone();
+        Ok(Arc::new(FileSource { file, bytes: meta.bytes, hash: meta.hash, foreground, pace, since }))
     }
 
     /// Whether the file reads damaged a second time too. One that is in use is quarantined then.

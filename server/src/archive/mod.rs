@@ -32,6 +32,7 @@ mod settings;
 mod states;
 mod status;
 mod unprotected;
+mod upload_pace;
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
@@ -159,6 +160,7 @@ impl Archive {
     ) -> trefoil_s3::Result<Archive> {
         let encryption = settings.bucket.encryption();
         let mut limited = Vec::new();
+        let mut bytes_per_s = None;
         let (clients, traffic): ([Arc<dyn ObjectStore>; 3], _) = match &mut settings.bucket {
             Bucket::At(location, limits) | Bucket::Encrypted(location, limits, _) => {
                 let s3 = S3::connect(location.clone(), limits.clone()).await?.with_encryption(encryption);
@@ -166,6 +168,7 @@ impl Archive {
                 location.clone_from(s3.location());
                 let traffic = s3.traffic().clone();
                 let clients = [s3.overtaking()?, s3.overtaking()?, s3].map(Arc::new);
+                bytes_per_s = limits.bytes_per_s;
                 limited.extend(clients.iter().cloned());
                 (clients.map(|s3| s3 as Arc<dyn ObjectStore>), Some(traffic))
             }
@@ -173,7 +176,7 @@ impl Archive {
         };
         let [repository, log, bulk] = clients.map(|client| Repository::new(client, identity.cluster));
         Ok(Archive {
-            rates: rates::Rates::new(limited, settings.drill.mib_per_s << 20),
+            rates: rates::Rates::new(limited, bytes_per_s, settings.drill.mib_per_s << 20),
             settings,
             traffic,
             bucket: repository.store().clone(),

@@ -1,10 +1,12 @@
-//! Times the operations that wait for the disk, for the node's history.
+//! Times the operations that wait for the disk, for the node's history and the pacing of background work.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
+use parking_lot::Mutex;
 use trefoil_proto::v1::DiskTimes;
 
+use super::latency;
 use crate::clock;
 
 /// Syncs of the commit log.
@@ -12,6 +14,23 @@ pub(crate) static LOG_SYNCS: DiskTimer = DiskTimer::new();
 
 /// Partition reads that needed a reader thread.
 pub(crate) static DISK_READS: DiskTimer = DiskTimer::new();
+
+/// The latency histogram of the commit log syncs that a request waited for.
+static AWAITED_SYNCS: Mutex<Vec<u64>> = Mutex::new(Vec::new());
+
+/// Runs and times a commit log sync that a request waits for.
+pub(crate) fn time_awaited_sync<T>(sync: impl FnOnce() -> T) -> T {
+    let began = clock::now();
+    let result = LOG_SYNCS.time(sync);
+    let elapsed_us = clock::now().since_us(began);
+    latency::record(&mut AWAITED_SYNCS.lock(), elapsed_us);
+    result
+}
+
+/// Returns the histogram of those syncs, and starts again from zero.
+pub(crate) fn take_awaited_syncs() -> Vec<u64> {
+    std::mem::take(&mut *AWAITED_SYNCS.lock())
+}
 
 /// The times of one kind of operation since they were last taken.
 pub(crate) struct DiskTimer {

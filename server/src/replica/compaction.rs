@@ -7,12 +7,15 @@
 //!
 //! One more thread works only while a backlog is urgent, so that long compactions cannot hold up the writes to a table.
 //!
+//! Compactions also yield to requests: less as the backlog grows, and not at all once it raises the rate or is urgent.
+//!
 //! A compaction asks here as it reads: it is made to wait where it is faster than the rate, and told to stop when the node
 //! does. What is stopped has had no effect.
 
+use std::cell::Cell;
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -26,6 +29,7 @@ use trefoil::unstable::pacing::RateLimiter;
 use super::background::{AFTER_FAILURE, Background, Hear, IDLE};
 use crate::clock::{self, TrustedClock};
 use crate::disk_space::DiskSpace;
+use crate::foreground::Foreground;
 use crate::priority::{Behind, step_back};
 
 /// The rate rises so far that the backlog would be read within this time.
@@ -46,6 +50,11 @@ const LOOK_US: u64 = 1_000_000;
 /// A throttled thread notices a new rate within this time.
 const RATE_CHECK: Duration = Duration::from_secs(1);
 
+thread_local! {
+    /// When this thread last resumed its work.
+    static RESUMED: Cell<Instant> = const { Cell::new(Instant(0)) };
+}
+
 /// How many threads compact, and how fast.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CompactionSettings {
@@ -64,6 +73,7 @@ pub(super) struct Pool {
     trusted: TrustedClock,
     background: Background,
     pub(super) backpressure: Backpressure,
+    pub(super) foreground: OnceLock<Arc<Foreground>>,
     state: Mutex<State>,
     /// Tables that somebody wants to be compacted whole.
     requested: Mutex<VecDeque<TableId>>,
@@ -81,7 +91,8 @@ impl Pool {
         let (state, requested) = (Mutex::default(), Mutex::default());
         let (background, backpressure) = (Background::default(), Backpressure::default());
         let (threads, bytes_per_s) = (settings.threads, AtomicU64::new(settings.bytes_per_s));
-        Arc::new(Pool { threads, bytes_per_s, store, trusted, background, backpressure, state, requested })
+        let foreground = OnceLock::new();
+        Arc::new(Pool { threads, bytes_per_s, store, trusted, background, backpressure, foreground, state, requested })
     }
 
     pub(super) fn start(self: &Arc<Pool>) -> std::io::Result<Vec<JoinHandle<()>>> {
@@ -167,6 +178,25 @@ impl Pool {
         state.backlog_bytes
     }
 
+    /// The fraction of its time that a compaction works however long requests take.
+    fn share_min(&self) -> f64 {
+        if self.backpressure.is_urgent() {
+            return 1.0;
+        }
+        self.backlog_bytes() as f64 / self.rate().max(1).saturating_mul(WORKED_OFF_S) as f64
+    }
+
+    /// Pauses for requests, in proportion to this thread's work since it resumed.
+    fn give_way(&self) {
+        let Some(foreground) = self.foreground.get() else { return };
+        let elapsed_us = clock::now().since_us(RESUMED.get());
+        let was_idle = Duration::from_micros(elapsed_us) >= IDLE;
+        let pause = foreground.pause_after(if was_idle { 0 } else { elapsed_us }, self.share_min());
+        if !pause.is_zero() {
+            self.background.wait(pause, Hear::Nothing);
+        }
+    }
+
     /// Takes so many bytes off the rate; when that is made up for.
     fn charge(&self, bytes: u64) -> u64 {
         let configured = self.rate().max(1);
@@ -176,18 +206,27 @@ impl Pool {
         state.limiter.charge(Instant(clock::now().0.saturating_sub(SAVED_US)), bytes, bytes_per_s);
         state.limiter.paid_at().0
     }
-}
 
-impl Pace for Pool {
-    fn spend(&self, bytes: u64) -> Proceed {
-        let even_at_us = if bytes > 0 { self.charge(bytes) } else { 0 };
+    fn wait_for_rate(&self, even_at_us: u64) {
         loop {
             let due_us = even_at_us.min(self.state.lock().limiter.paid_at().0);
             let left = Duration::from_micros(due_us.saturating_sub(clock::now().0));
             if left.is_zero() || !self.background.wait(left.min(RATE_CHECK), Hear::Nothing) {
-                return if self.background.is_closed() { Proceed::Stop } else { Proceed::On };
+                return;
             }
         }
+    }
+}
+
+impl Pace for Pool {
+    fn spend(&self, bytes: u64) -> Proceed {
+        if bytes > 0 {
+            let even_at_us = self.charge(bytes);
+            self.give_way();
+            self.wait_for_rate(even_at_us);
+            RESUMED.set(clock::now());
+        }
+        if self.background.is_closed() { Proceed::Stop } else { Proceed::On }
     }
 
     fn free_bytes(&self) -> u64 {
@@ -220,6 +259,16 @@ mod tests {
         assert!(pool.is_wanted(0) && pool.is_wanted(1) && !pool.is_wanted(60));
         pool.state.lock().backlog_bytes = 6_000 << 20;
         assert_eq!(pool.charge(4 << 20) - faster, 1_000_000, "four times the rate are the most");
+    }
+
+    #[test]
+    fn a_backlog_raises_the_floor_until_compaction_no_longer_yields() {
+        let pool = pool(1 << 20);
+        pool.state.lock().looked_at_us = Some(u64::MAX - LOOK_US);
+        for (backlog_mib, share_min) in [(0, 0.0), (30, 0.5), (60, 1.0)] {
+            pool.state.lock().backlog_bytes = backlog_mib << 20;
+            assert_eq!(pool.share_min(), share_min);
+        }
     }
 
     #[test]

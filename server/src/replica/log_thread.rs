@@ -30,7 +30,7 @@ use trefoil::store::Store;
 use super::inserter::Inserter;
 use super::log_writer::{Group, LastRefusal, LogWriter};
 use super::{Refusal, WriteJob};
-use crate::metrics::disk::LOG_SYNCS;
+use crate::metrics::disk::{LOG_SYNCS, time_awaited_sync};
 use crate::runtime;
 
 /// The memory of all unanswered records: what the log takes in some tenths of a second. While it waits for a flush, the
@@ -284,7 +284,9 @@ impl LogQueue {
             return false;
         }
         state.is_syncing = true;
-        match self.unlocked(state, || LOG_SYNCS.time(|| store.sync())) {
+        let is_awaited = state.logged.iter().any(|(group, _)| group.has_request);
+        let sync = || store.sync();
+        match self.unlocked(state, || if is_awaited { time_awaited_sync(sync) } else { LOG_SYNCS.time(sync) }) {
             Ok(synced) => state.synced = synced,
             Err(error) => {
                 self.refusal.set(Some(&error));

@@ -35,6 +35,8 @@ pub(super) struct Group {
     pub(super) ends: Vec<Position>,
     /// Whether any of them is acknowledged only after a sync.
     pub(super) needs_sync: bool,
+    /// Whether any of them came from a request thread.
+    pub(super) has_request: bool,
 }
 
 impl Group {
@@ -63,6 +65,8 @@ pub(super) struct LogWriter {
     store: Arc<Store>,
     flushing: Arc<Background>,
     outbox: Outbox,
+    /// The last channel of completions belongs to catch-up and repair.
+    catch_up_lane: usize,
     arrivals: Arc<dyn Arrivals>,
     /// That the disk is full, and until when nothing is tried.
     full: Option<(Instant, Error)>,
@@ -77,7 +81,9 @@ impl LogWriter {
         lanes: Vec<Completions>,
         arrivals: Arc<dyn Arrivals>,
     ) -> LogWriter {
-        LogWriter { store, flushing, outbox: Outbox::new(lanes), arrivals, full: None, slow_until: Instant(0) }
+        let catch_up_lane = lanes.len().saturating_sub(1);
+        let outbox = Outbox::new(lanes);
+        LogWriter { store, flushing, outbox, catch_up_lane, arrivals, full: None, slow_until: Instant(0) }
     }
 
     /// Whether `jobs` need no sync, and are expected to reach the page cache without waiting for the disk.
@@ -102,7 +108,8 @@ impl LogWriter {
         if logged.is_err() || jobs.is_empty() {
             return None;
         }
-        Some(Group { needs_sync: needs_sync(&jobs), jobs, ends })
+        let has_request = jobs.iter().any(|job| job.ticket.lane != self.catch_up_lane);
+        Some(Group { needs_sync: needs_sync(&jobs), has_request, jobs, ends })
     }
 
     /// Appends what has not expired. While memtables are over their budget it waits for a flush: writers slow down, and

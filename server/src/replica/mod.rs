@@ -45,6 +45,7 @@ use trefoil::sstable::with_nonblocking_reads;
 use trefoil::store::{Access, Backpressure, ScrubStatus, Store};
 
 use crate::clock::{self, TrustedClock};
+use crate::foreground::Foreground;
 use crate::priority::Behind;
 
 pub(crate) use arrivals::NOT_LOADED;
@@ -218,6 +219,11 @@ impl Replica {
             clock,
             threads,
         })
+    }
+
+    /// Makes compactions and index builds yield to requests from now on.
+    pub(crate) fn yield_to(&self, foreground: &Arc<Foreground>) {
+        self.compacting.foreground.get_or_init(|| foreground.clone());
     }
 
     /// The time by which data expires.

@@ -17,6 +17,7 @@ use super::{alarms, indexes};
 use crate::clock;
 use crate::coordinate::Shared;
 use crate::disk_space::DiskSpace;
+use crate::foreground::BACKGROUND_SHARE;
 use crate::hints::{Hints, TargetStatus};
 use crate::metrics::tables::TABLES;
 
@@ -291,6 +292,10 @@ fn describe_compaction() {
     describe_counter!(SCRUB_DAMAGED, "Damaged SSTables found by the scrub");
     describe_gauge!(SCRUB_WAITING_FILES, "SSTables due for a scrub");
     describe_gauge!(SCRUB_WAITING_BYTES, Unit::Bytes, "Size of the SSTables due for a scrub");
+    describe_gauge!(
+        BACKGROUND_SHARE,
+        "Fraction of its time that background work may run; below 1 while it yields to requests"
+    );
     describe_gauge!(COMPACTIONS_RUNNING, "Compactions in progress");
     describe_gauge!(
         COMPACTION_BACKLOG_BYTES,

@@ -21,6 +21,7 @@ const TABLES: [(&str, &[&str]); 7] = [
         "node",
         &[
             "alarms",
+            "background_",
             "build_",
             "clock_",
             "connections",

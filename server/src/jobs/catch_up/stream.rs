@@ -1,7 +1,7 @@
 //! Runs both sides of streaming. The protocol is [`trefoil::repair::stream`]; this module gives it peer calls, threads,
 //! the commit log and the throttles.
 //!
-//! Every step runs on a blocking thread, and pauses while the lanes are busy.
+//! Every step runs on a blocking thread, and pauses while requests are delayed.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

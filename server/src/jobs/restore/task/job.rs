@@ -249,7 +249,7 @@ impl Job {
         failure.into_inner().map_or(Ok(()), Err)
     }
 
-    /// The memory that a step counts as. With a rate limit or beside busy lanes, every step counts as large, so that
+    /// The memory that a step counts as. With a rate limit or while it is paced, every step counts as large, so that
     /// few run at once.
     fn bytes_held(&self, work: &Work<'_>) -> u64 {
         let is_at_full_speed = self.order.bytes_per_s.is_none() && !self.context.foreground.is_busy();

@@ -89,7 +89,7 @@ pub struct TaskContext {
     pub runtime: Handle,
     /// Where data comes from.
     pub buckets: Arc<dyn Buckets>,
-    /// Throttles the tasks while the lanes are busy.
+    /// Throttles the tasks while requests are delayed.
     pub foreground: Arc<Foreground>,
 }
 
