@@ -134,6 +134,8 @@ fn describe_index(keyspace: &str, table: &Table, partition: &str, index: &Index)
 #[doc(hidden)]
 pub fn index_class(index: &Index) -> String {
     let mut options = index.options.clone();
+    // It is the default, and Cassandra would refuse it.
+    options.retain(|key, value| key != Index::SEARCH || value.as_str() != Index::EXACT);
     let using = format!("USING {}", quoted(options.remove(CLASS_OPTION).as_deref().unwrap_or("sai")));
     if options.is_empty() { using } else { format!("{using} WITH OPTIONS = {}", map(&options)) }
 }

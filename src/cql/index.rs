@@ -10,14 +10,15 @@ use crate::model::{CLASS_OPTION, CreateIndex, IndexKind, IndexTarget, SASI_CLASS
 
 /// The options of a storage-attached index on text, each true or false.
 const TEXT_OPTIONS: [&str; 3] = ["ascii", "case_sensitive", "normalize"];
-/// The options of an index on a vector, in Cassandra or ScyllaDB.
-const VECTOR_OPTIONS: [&str; 9] = [
+/// The options of an index on a vector, in Cassandra or ScyllaDB, and Trefoil's `search`.
+const VECTOR_OPTIONS: [&str; 10] = [
     "construction_beam_width",
     "maximum_node_connections",
     "optimize_for",
     "oversampling",
     "quantization",
     "rescoring",
+    "search",
     "search_beam_width",
     "similarity_function",
     "source_model",
@@ -127,6 +128,9 @@ fn options(parser: &mut Parser, kind: IndexKind, is_sasi: bool) -> Parsed<BTreeM
                 _ if kind != IndexKind::StorageAttached => "only an index USING 'sai' takes options".to_owned(),
                 "similarity_function" if !["cosine", "dot_product", "euclidean"].contains(&value.as_str()) => {
                     format!("found the similarity function '{value}', expected cosine, dot_product or euclidean")
+                }
+                "search" if !["exact", "scan"].contains(&value.as_str()) => {
+                    format!("found '{value}' for the index option 'search', expected exact or scan")
                 }
                 key if VECTOR_OPTIONS.contains(&key) => continue,
                 key if !TEXT_OPTIONS.contains(&key) => {

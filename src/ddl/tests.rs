@@ -387,6 +387,30 @@ fn vector_indexes_and_the_extras_of_a_scylla_dump_apply() {
 }
 
 #[test]
+fn only_vector_indexes_that_are_created_at_level_4_have_codes() {
+    let plain = "CREATE INDEX IF NOT EXISTS ON k.t (e) USING 'sai'";
+    let with = |search: &str| format!("{plain} WITH OPTIONS = {{'search': '{search}'}}");
+    let has_codes = |state: &ClusterState| {
+        let table = state.table_named("k", "t").unwrap();
+        table.options.indexes.iter().any(|index| index.has_codes(table))
+    };
+    let setup = "CREATE KEYSPACE k; CREATE TABLE k.t (p int PRIMARY KEY, n int, e vector<float, 2>)";
+    let [old, new] = [Level::THREE, Level::FOUR].map(|level| applied(&cluster_at(level, &["local/a"]), setup).state);
+
+    assert!(!has_codes(&applied(&old, plain).state));
+    assert_refused(&old, &with("exact"), "needs cluster level 4");
+    assert_refused(&new, &with("approximate"), "expected exact or scan");
+    assert_refused(&new, &with("exact").replace("(e)", "(n)"), "needs a vector of floats");
+
+    for (text, is_exact) in [(plain.to_owned(), true), (with("EXACT"), true), (with("scan"), false)] {
+        let state = applied(&new, &text).state;
+        assert_eq!(has_codes(&state), is_exact, "{text}");
+        assert_eq!(shown(&state).contains("'search'"), !is_exact, "{text}");
+        assert_eq!(applied(&state, plain).changes, [false], "{text}");
+    }
+}
+
+#[test]
 fn all_mistakes_are_reported_once_and_their_consequences_are_not() {
     let text = "CREATE KEYSPACE k WITH replication = {'class': 'NetworkTopologyStrategy', 'west': 3};
 USE k;

@@ -85,7 +85,7 @@ impl ColumnReader {
     }
 
     /// The value at `now_s` of a column that is not complex.
-    pub(super) fn value(&self, at: KeyRef<'_>, row: Option<&[u8]>, now_s: i64) -> Result<Option<Bytes>> {
+    pub(crate) fn value(&self, at: KeyRef<'_>, row: Option<&[u8]>, now_s: i64) -> Result<Option<Bytes>> {
         match (&self.place, self.own_row(at, row)) {
             (Place::Partition(nth, types), _) => Ok(at.partition_key().decode(types)?.into_iter().nth(*nth)),
             (_, None) => Ok(None),

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::codes::{CodeScorer, code_of};
 use super::column::ColumnReader;
 use super::key::KeyRef;
 use super::terms::{self, Precision, TERM_BYTES_MAX, UNORDERED};
@@ -13,6 +14,9 @@ use crate::model::{Index, IndexKind, IndexTarget, Table, Type, View, fingerprint
 /// The version of the terms and of the files that hold them.
 const TERMS_VERSION: u8 = 1;
 
+/// The version of the codes of vectors and of the files that hold them.
+const CODES_VERSION: u8 = 1;
+
 /// A declared index, resolved against its table.
 #[derive(Debug)]
 pub(crate) struct Definition {
@@ -23,10 +27,12 @@ pub(crate) struct Definition {
     analyzer: Analyzer,
     /// Set for the index of a materialized view, which answers no predicate.
     pub(crate) view: Option<ViewKeys>,
+    /// Whether its terms are the codes of vectors. They are not sorted, and answer no lookup.
+    pub(crate) has_codes: bool,
 }
 
 /// The terms under which an index lists every entry that matches a predicate.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Lookup {
     pub(crate) spans: Vec<TermSpan>,
     /// A further test of the terms in the spans.
@@ -49,20 +55,22 @@ enum End {
 }
 
 impl Definition {
-    /// `None` for an index that stores nothing: one for vector search, or one that would pair all pieces of a map's key
-    /// with all pieces of its value.
+    /// `None` for an index that stores nothing: one whose vectors are scanned, or one that would pair all pieces of a
+    /// map's key with all pieces of its value.
     pub(crate) fn of(table: &Table, index: &Index) -> Option<Definition> {
         let (column, analyzer) = (ColumnReader::of(table, index.column)?, Analyzer::of(index));
         let is_for_vectors = index.kind == IndexKind::StorageAttached && matches!(column.ty, Type::Vector { .. });
-        if is_for_vectors || (index.target == IndexTarget::Entries && analyzer.delimiter.is_some()) {
+        let has_codes = index.has_codes(table);
+        if (is_for_vectors && !has_codes) || (index.target == IndexTarget::Entries && analyzer.delimiter.is_some()) {
             return None;
         }
         Some(Definition {
-            hash: hash(&column, index.target, analyzer),
+            hash: if has_codes { hash_of_codes(&column) } else { hash(&column, index.target, analyzer) },
             column,
             target: index.target,
             analyzer,
             view: None,
+            has_codes,
         })
     }
 
@@ -75,6 +83,7 @@ impl Definition {
             target: IndexTarget::Column,
             analyzer: Analyzer::default(),
             view: Some(keys),
+            has_codes: false,
         }
     }
 
@@ -83,6 +92,13 @@ impl Definition {
         if let Some(keys) = &self.view {
             if let Some(term) = keys.term_of_entry(at, row)? {
                 visit(&term);
+            }
+            return Ok(());
+        }
+        if self.has_codes {
+            let vector = self.column.value(at, row, i64::MIN)?;
+            if let Some(vector) = vector.filter(|vector| vector.len() == vector_bytes(&self.column.ty)) {
+                visit(&code_of(&vector));
             }
             return Ok(());
         }
@@ -110,9 +126,16 @@ impl Definition {
         Ok(())
     }
 
+    /// `None` unless this index has the codes of the vectors that the predicate scores.
+    pub(crate) fn scorer(&self, predicate: &Predicate) -> Option<CodeScorer> {
+        let Test::Near(near) = &predicate.test else { return None };
+        let fits = predicate.column == self.column.id && near.vector.len() == vector_bytes(&self.column.ty);
+        (self.has_codes && fits).then(|| CodeScorer::new(near.similarity, &near.vector))
+    }
+
     /// `None` if this index cannot answer the predicate.
     pub(crate) fn lookup(&self, predicate: &Predicate) -> Option<Lookup> {
-        if predicate.column != self.column.id || predicate.analyzer != self.analyzer {
+        if self.has_codes || predicate.column != self.column.id || predicate.analyzer != self.analyzer {
             return None;
         }
         let (ty, mut pattern) = (self.indexed_type()?, None);
@@ -204,6 +227,10 @@ impl TermSpan {
         TermSpan { start: term, end: End::AtStart }
     }
 
+    pub(crate) fn starting_at(start: Vec<u8>) -> TermSpan {
+        TermSpan { start, end: End::Open }
+    }
+
     pub(crate) fn is_single(&self) -> bool {
         self.end == End::AtStart
     }
@@ -236,6 +263,19 @@ fn hash(column: &ColumnReader, target: IndexTarget, analyzer: Analyzer) -> u64 {
         }
     }
     fingerprint(&out) as u64
+}
+
+fn hash_of_codes(column: &ColumnReader) -> u64 {
+    let mut out = b"codes".to_vec();
+    out.push(CODES_VERSION);
+    out.extend(column.id.0.to_le_bytes());
+    out.extend((vector_bytes(&column.ty) as u32).to_le_bytes());
+    fingerprint(&out) as u64
+}
+
+/// The size of a vector of floats.
+fn vector_bytes(ty: &Type) -> usize {
+    if let Type::Vector { dimension, .. } = ty { 4 * usize::from(*dimension) } else { 0 }
 }
 
 /// A node that has not yet learned of a new field makes other terms of the values that have it.

@@ -5,12 +5,14 @@
 
 mod addresses;
 mod analyzer;
+mod codes;
 mod column;
 mod command;
 mod definition;
 mod key;
 mod predicate;
 mod ranking;
+mod shortlist;
 mod similarity;
 mod terms;
 mod view_keys;
@@ -29,6 +31,10 @@ pub(crate) use column::ColumnReader;
 pub(crate) use definition::{Definition, Lookup, TermSpan};
 pub(crate) use key::{HEADER, Key, KeyRef, WHOLE};
 pub(crate) use terms::put_escaped;
+
+// Vector search over codes.
+pub(crate) use codes::CodeScorer;
+pub(crate) use shortlist::{Rank, Ranked, Shortlist, ShortlistBuilder};
 
 // Materialized views.
 pub(crate) use view_keys::{RowKey, TOKEN_BYTES, ViewKeys, base_token};

@@ -51,6 +51,8 @@ pub struct Near {
     pub(crate) vector: Bytes,
     /// The bits of the float that a score must exceed.
     pub(crate) threshold_bits: u32,
+    /// Set if only so many of the nearest rows that pass the whole filter are needed. It is not sent to replicas.
+    pub(crate) count: Option<u32>,
 }
 
 /// One end of a range.
@@ -158,7 +160,7 @@ impl Predicate {
 
 impl Near {
     /// The score of a vector that passes.
-    pub(super) fn admit(&self, found: &[u8]) -> Option<f32> {
+    pub(crate) fn admit(&self, found: &[u8]) -> Option<f32> {
         self.similarity.score(&self.vector, found).filter(|score| *score > f32::from_bits(self.threshold_bits))
     }
 }

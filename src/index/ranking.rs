@@ -21,13 +21,20 @@ pub struct Ranking<T> {
 impl<T> Ranking<T> {
     /// Keeps the `count` rows whose `column` is nearest to `vector`.
     pub fn new(column: ColumnId, similarity: Similarity, vector: Bytes, count: usize) -> Ranking<T> {
-        let near = Near { similarity, vector, threshold_bits: f32::NEG_INFINITY.to_bits() };
+        let near = Near { similarity, vector, threshold_bits: f32::NEG_INFINITY.to_bits(), count: None };
         Ranking { column, near, count, rows: Vec::new() }
     }
 
     /// What a further row must satisfy to be kept.
     pub fn predicate(&self) -> Predicate {
         Predicate { column: self.column, test: Test::Near(self.near.clone()), analyzer: Analyzer::default() }
+    }
+
+    /// The same as the last predicate of a filter that has all conditions of the query. The search may then return only
+    /// the nearest rows.
+    pub fn final_predicate(&self) -> Predicate {
+        let near = Near { count: u32::try_from(self.count).ok(), ..self.near.clone() };
+        Predicate { test: Test::Near(near), ..self.predicate() }
     }
 
     /// The score of a row with this vector, if it is to be kept.

@@ -11,7 +11,6 @@ use crate::model::ColumnId;
 wire_struct!(Candidate { partition, row });
 wire_struct!(Limit { value, inclusive });
 wire_enum!(Like { 1 => Prefix {}, 2 => Suffix {}, 3 => Substring {}, 4 => Whole {} });
-wire_struct!(Near { similarity, vector, threshold_bits });
 wire_enum!(Similarity { 1 => Cosine {}, 2 => DotProduct {}, 3 => Euclidean {} });
 
 impl Wire for Predicate {
@@ -32,6 +31,19 @@ impl Wire for Predicate {
             delimiter => delimiter.flatten(),
         };
         Ok(Predicate { column, test, analyzer: Analyzer { ignores_case, normalizes, folds_to_ascii, delimiter } })
+    }
+}
+
+impl Wire for Near {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.similarity.put(out);
+        self.vector.put(out);
+        self.threshold_bits.put(out);
+    }
+
+    fn read(reader: &mut Reader) -> Result<Near> {
+        let similarity = Similarity::read(reader)?;
+        Ok(Near { similarity, vector: reader.bytes()?, threshold_bits: u32::read(reader)?, count: None })
     }
 }
 

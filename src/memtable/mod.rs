@@ -24,6 +24,7 @@ use crate::codec::mutation::view::MutationView;
 use crate::codec::sink::Sink;
 use crate::model::{Deletion, Direction, Glance, PartitionKey, RangeDeletion, ScanRange, Slice, Stream, Token};
 use arena::Arena;
+pub(crate) use codes::CodeList;
 use iter::{PartitionStream, ScanStream};
 use partition::Partition;
 use partitions::Partitions;
@@ -32,6 +33,7 @@ pub(crate) use terms::TermSet;
 use terms::Terms;
 
 mod arena;
+mod codes;
 mod contents;
 mod iter;
 mod partition;

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::RwLock;
 use smallvec::SmallVec;
 
-use super::Memtable;
+use super::{CodeList, Memtable};
 use crate::Result;
 use crate::codec::mutation::view::MutationView;
 use crate::index::{Definition, HEADER, Key, KeyRef, TermSpan};
@@ -43,6 +43,8 @@ pub(super) struct Terms {
 pub(crate) struct TermSet {
     definition: Arc<Definition>,
     postings: RwLock<BTreeSet<Posting>>,
+    /// An index of vectors has these instead of postings.
+    pub(crate) codes: CodeList,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -55,8 +57,11 @@ impl Memtable {
     /// Chooses the indexes. Call it between the first [`Memtable::insert`] that has an effect and its
     /// [`Memtable::add_terms`].
     pub(crate) fn start_terms(&self, definitions: &[Arc<Definition>]) {
-        let set =
-            |definition: &Arc<Definition>| TermSet { definition: definition.clone(), postings: RwLock::default() };
+        let set = |definition: &Arc<Definition>| TermSet {
+            definition: definition.clone(),
+            postings: RwLock::default(),
+            codes: CodeList::default(),
+        };
         if !definitions.is_empty() {
             let sets = definitions.iter().map(set).collect();
             self.terms.get_or_init(|| Terms { sets, is_complete: AtomicBool::new(true) });
@@ -156,6 +161,11 @@ impl TermSet {
                 return;
             }
             let key = key.get_or_insert_with(|| at.to_key()).clone();
+            if self.definition.has_codes {
+                *bytes += term.len() + size_of::<Key>() + key_bytes;
+                self.codes.push(term, key);
+                return;
+            }
             let posting = Posting { term: SmallVec::from_slice(term), key };
             let term_bytes = if posting.term.spilled() { term.len() } else { 0 };
             if self.postings.write().insert(posting) {

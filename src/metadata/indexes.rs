@@ -15,7 +15,7 @@ use std::sync::Arc;
 use super::apply::{Applied, Verdict, absent, already, no_keyspace};
 use super::refusal::{Reason, Refusal};
 use super::validate::{self, NAME_MAX_CHARS};
-use super::{ClusterState, inert, parts, sasi};
+use super::{ClusterState, Level, inert, parts, sasi};
 use crate::codec::varint::{Reader, put_varint};
 use crate::model::cold::ColdSort;
 use crate::model::{
@@ -147,11 +147,24 @@ impl ClusterState {
             free_name(&name.replace(|c: char| !c.is_ascii_alphanumeric() && c != '_', ""), &taken)
         };
         let name = ask.name.clone().unwrap_or_else(default_name);
-        let index = Index { name, column: column.id, target, kind: ask.kind, options: ask.options.clone() };
+        let mut index = Index { name, column: column.id, target, kind: ask.kind, options: ask.options.clone() };
         if index.is_sasi() {
             sasi::check(&index, column).map_err(|why| Refusal::new(Reason::BadOption, subject.as_str(), why))?;
         }
-        let is_same = |other: &&Index| **other == Index { name: other.name.clone(), ..index.clone() };
+
+        let chooses_search = index.options.contains_key(Index::SEARCH);
+        if chooses_search && !index.is_sasi() && !index.can_have_codes(table) {
+            let why = "the index option 'search' needs a vector of floats that is neither static nor in the key";
+            return Err(Refusal::new(Reason::BadOption, subject, why));
+        }
+        let takes_default = !chooses_search && self.level() >= Level::FOUR && index.can_have_codes(table);
+
+        // A statement that does not choose the search is satisfied by either kind.
+        let is_same = |other: &&Index| {
+            let mut other = Index { name: index.name.clone(), ..(*other).clone() };
+            other.options.retain(|key, _| !takes_default || key != Index::SEARCH);
+            other == index
+        };
         if let Some(same) = table.options.indexes.iter().find(is_same) {
             let subject = format!("the equal index {}.{}", ask.keyspace, same.name);
             return already(ask.if_not_exists, subject);
@@ -159,6 +172,8 @@ impl ClusterState {
         if table.options.indexes.len() >= INDEXES_MAX {
             return Err(Refusal::new(Reason::TooMany, subject, format!("has the limit of {INDEXES_MAX} indexes")));
         }
+
+        index.options.extend(takes_default.then(|| (Index::SEARCH.to_owned(), Index::EXACT.to_owned())));
         self.change_indexes(id, |indexes| indexes.push(index));
         Ok(Applied::Changed)
     }

@@ -8,7 +8,7 @@ use std::fmt;
 use super::{Applied, ClusterState, Entry, Reason, Refusal, RestoreBegun, Verdict, validate};
 use crate::model::decimal::has_decimal;
 use crate::model::inert::{CLASS, COMPACTION};
-use crate::model::{ColumnKind, InertValue, PurgeBy, TableOptions, Timestamps, Type};
+use crate::model::{ColumnKind, Index, InertValue, PurgeBy, TableOptions, Timestamps, Type};
 
 /// A set of metadata entries and stored formats. Each level includes those below it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -71,6 +71,7 @@ impl Entry {
                 Level::THREE
             }
             Entry::CreateIndex(index) if index.is_sasi() => Level::THREE,
+            Entry::CreateIndex(index) if index.options.contains_key(Index::SEARCH) => Level::FOUR,
             Entry::PurgeRuleConfirmed { .. }
             | Entry::UndoBegun(_)
             | Entry::RewindBegun { .. }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::schema::ColumnId;
+use super::{ColumnId, ColumnKind, Table, Type};
 
 /// A SASI index is a storage-attached index whose option of this name is [`SASI_CLASS`]. Level 3.
 pub(crate) const CLASS_OPTION: &str = "class_name";
@@ -24,6 +24,24 @@ pub struct Index {
 }
 
 impl Index {
+    /// The option that says how vectors are searched. Level 4. An index without it scans.
+    pub(crate) const SEARCH: &str = "search";
+    /// Its value for a search over codes, which new indexes get by default.
+    pub(crate) const EXACT: &str = "exact";
+
+    /// Whether it is an SAI index on a regular column with vectors of floats.
+    pub(crate) fn can_have_codes(&self, table: &Table) -> bool {
+        let column = table.column_by_id(self.column).filter(|column| column.kind == ColumnKind::Regular);
+        self.kind == IndexKind::StorageAttached
+            && !self.is_sasi()
+            && column.is_some_and(|it| matches!(&it.ty, Type::Vector { element, .. } if **element == Type::Float))
+    }
+
+    /// Whether it stores the codes of vectors.
+    pub(crate) fn has_codes(&self, table: &Table) -> bool {
+        self.has_option(Index::SEARCH, Index::EXACT) && self.can_have_codes(table)
+    }
+
     /// Whether it was declared with the class of SASI.
     #[doc(hidden)]
     pub fn is_sasi(&self) -> bool {

@@ -9,15 +9,22 @@
 //!
 //! A *segment* covers consecutive entries of the SSTable, as many as the writer could sort in memory. The SSTable's
 //! format provides checksums, paging through the cache, and a filter that rules out most absent terms.
+//!
+//! An index of vectors has one segment, whose rows are *packs* of codes in the order of the SSTable:
+//!
+//! ```text
+//! term       the last address of the pack u64, big-endian
+//! cell       (address u64 | token i64 | code (index/codes.rs)) ...
+//! ```
 
 use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 
 use crate::codec::sink::Sink;
-use crate::codec::varint::{Cursor, put_prefixed};
+use crate::codec::varint::{Cursor, put_bytes, put_prefixed};
 use crate::index::{TOKEN_BYTES, TermSpan, put_addresses, put_escaped, read_addresses};
-use crate::model::{PartitionHeader, PartitionKey, ReadCost};
+use crate::model::{PartitionHeader, PartitionKey, ReadCost, Token};
 use crate::sstable::{Access, Builder, Entries, EntryReader, Sstable};
 use crate::{Corrupt, Result};
 
@@ -31,6 +38,12 @@ const DIRECTORY: u32 = u32::MAX;
 /// A row up to the value of its only cell: no marker, timestamp 0, column 1, live.
 const ROW_PREFIX: [u8; 12] = [0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 1, 8];
 
+/// A pack ends once it has this many bytes.
+const PACK_BYTES: usize = if cfg!(test) { 100 } else { 16 << 10 };
+
+/// The address and the token before each code.
+const PLACE_BYTES: usize = 16;
+
 /// Writes an index file. Terms are added in the order of their addresses.
 pub(super) struct TermWriter {
     builder: Builder,
@@ -39,6 +52,9 @@ pub(super) struct TermWriter {
     terms: Vec<u8>,
     postings: Vec<Posting>,
     ends: Vec<u64>,
+    /// The present pack, and its last address.
+    pack: Vec<u8>,
+    packed_to: u64,
 }
 
 struct Posting {
@@ -65,7 +81,15 @@ impl TermWriter {
     /// A segment ends once it takes `segment_bytes` of memory.
     pub(super) fn new(mut builder: Builder, segment_bytes: usize) -> Result<TermWriter> {
         builder.partition(&PartitionHeader { key: PARTITION.clone(), deletion: None, static_row: None })?;
-        Ok(TermWriter { builder, segment_bytes, terms: Vec::new(), postings: Vec::new(), ends: Vec::new() })
+        Ok(TermWriter {
+            builder,
+            segment_bytes,
+            terms: Vec::new(),
+            postings: Vec::new(),
+            ends: Vec::new(),
+            pack: Vec::new(),
+            packed_to: 0,
+        })
     }
 
     pub(super) fn add(&mut self, term: &[u8], address: u64) {
@@ -82,20 +106,43 @@ impl TermWriter {
         self.add(&term[..TOKEN_BYTES], 0);
     }
 
+    /// A file has either codes or terms.
+    pub(super) fn add_code(&mut self, code: &[u8], address: u64, token: Token) {
+        self.pack.extend(address.to_le_bytes());
+        self.pack.extend(token.0.to_le_bytes());
+        self.pack.extend_from_slice(code);
+        self.packed_to = address;
+    }
+
     /// All terms of the entries before `address` have been added.
     pub(super) fn reached(&mut self, address: u64) -> Result<()> {
+        if self.pack.len() >= PACK_BYTES {
+            self.write_pack()?;
+        }
         let is_full = self.terms.len() + size_of_val(self.postings.as_slice()) >= self.segment_bytes;
         if is_full { self.write_segment(address) } else { Ok(()) }
     }
 
     /// Makes the file durable, and returns its SHA-256. `end` is the address after the SSTable's entries.
     pub(super) fn finish(mut self, end: u64) -> Result<[u8; 32]> {
+        if !self.pack.is_empty() {
+            self.write_pack()?;
+        }
         self.write_segment(end)?;
         let (mut key, mut row) = (Vec::new(), Vec::new());
         put_key(&mut key, DIRECTORY, &[]);
         put_row(&mut row, &self.ends);
         self.builder.row(&key, &row)?;
         self.builder.finish().map(|meta| meta.hash)
+    }
+
+    fn write_pack(&mut self) -> Result<()> {
+        let (mut key, mut row) = (Vec::new(), ROW_PREFIX.to_vec());
+        put_key(&mut key, 0, &self.packed_to.to_be_bytes());
+        put_bytes(&mut row, &self.pack);
+        self.builder.row(&key, &row)?;
+        self.pack.clear();
+        Ok(())
     }
 
     fn write_segment(&mut self, end: u64) -> Result<()> {
@@ -201,6 +248,26 @@ impl TermReader<'_> {
             from = entry.address + 1;
         }
         Ok(())
+    }
+
+    /// Visits the codes from an address on, with their addresses and tokens, for as long as `visit` returns true.
+    pub(super) fn walk_codes(
+        &mut self,
+        from: u64,
+        code_bytes: usize,
+        mut visit: impl FnMut(u64, Token, &[u8]) -> bool,
+    ) -> Result<()> {
+        self.walk(0, &TermSpan::starting_at(from.to_be_bytes().to_vec()), |_, pack| {
+            let mut entries = pack.chunks_exact(PLACE_BYTES + code_bytes);
+            if !entries.remainder().is_empty() {
+                return Err(Corrupt::new(WHAT, "a row is not a pack of codes").into());
+            }
+            Ok(entries.all(|entry| {
+                let (words, _) = entry.as_chunks::<8>();
+                let address = u64::from_le_bytes(words[0]);
+                address < from || visit(address, Token(i64::from_le_bytes(words[1])), &entry[PLACE_BYTES..])
+            }))
+        })
     }
 
     /// Whether the filter admits a term of a segment.

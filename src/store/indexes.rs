@@ -278,6 +278,7 @@ impl Store {
                     writer.reached(entry.address)?;
                     definition.for_each_term(at, entry.row, |term| match definition.view {
                         Some(_) => writer.add_of_view(term),
+                        None if definition.has_codes => writer.add_code(term, entry.address, entry.token),
                         None => writer.add(term, entry.address),
                     })?;
                 }

@@ -35,6 +35,10 @@ fn value(number: u8) -> Bytes {
 }
 
 fn open(vfs: &MemoryVfs) -> Store {
+    open_with(vfs, ty(), IndexKind::Plain, BTreeMap::new())
+}
+
+fn open_with(vfs: &MemoryVfs, ty: Type, kind: IndexKind, index_options: BTreeMap<String, String>) -> Store {
     let options = StoreOptions {
         directory: "node".into(),
         segment_bytes: 16 << 10,
@@ -52,17 +56,17 @@ fn open(vfs: &MemoryVfs) -> Store {
         content: Default::default(),
         live: None,
         clustering: Vec::new(),
-        columns: vec![(ColumnId(1), Type::Blob), (COLUMN, ty())],
+        columns: vec![(ColumnId(1), Type::Blob), (COLUMN, ty.clone())],
         label: Default::default(),
     };
     let identity = Identity { cluster: Uuid::from_u128(1), node: NodeId(2), vnode_bits: VnodeBits::DEFAULT };
     let store = Store::open(Arc::new(vfs.clone()), options, identity, &[spec]).expect("a store that opens");
     let columns = vec![
         Column { id: ColumnId(1), name: "k".to_owned(), ty: Type::Blob, kind: ColumnKind::PartitionKey },
-        Column { id: COLUMN, name: "v".to_owned(), ty: ty(), kind: ColumnKind::Regular },
+        Column { id: COLUMN, name: "v".to_owned(), ty, kind: ColumnKind::Regular },
     ];
-    let (target, kind) = (IndexTarget::Column, IndexKind::Plain);
-    let index = Index { name: "by_v".to_owned(), column: COLUMN, target, kind, options: BTreeMap::new() };
+    let index =
+        Index { name: "by_v".to_owned(), column: COLUMN, target: IndexTarget::Column, kind, options: index_options };
     let options = TableOptions { indexes: vec![index], ..TableOptions::default() };
     let table = Table { id: TABLE, keyspace: KeyspaceId(3), name: "t".to_owned(), version: 1, columns, options };
     store.use_paged_sstables();
@@ -70,8 +74,8 @@ fn open(vfs: &MemoryVfs) -> Store {
     store
 }
 
-fn write(store: &Store, number: u8) {
-    let cell = Cell { timestamp: Timestamp(1), kind: CellKind::Live(value(number % 2)) };
+fn write(store: &Store, number: u8, value: Bytes) {
+    let cell = Cell { timestamp: Timestamp(1), kind: CellKind::Live(value) };
     let key = ClusteringKey::encode(&[], &[]).expect("a key without components");
     let rows = vec![(key, Row { cells: vec![(COLUMN, cell)], ..Row::default() })];
     let mutation = Mutation { rows, ..Mutation::new(TABLE, PartitionKey::from_bytes(vec![number].into())) };
@@ -83,18 +87,34 @@ fn write(store: &Store, number: u8) {
     store.insert(&record, ends[0]).expect("inserted");
 }
 
+fn check_index_file(vfs: &MemoryVfs, sample: &str) {
+    let names = vfs.list(Path::new("node/data")).expect("a directory");
+    let name = names.iter().find(|name| name.ends_with(".idx")).expect("an index file");
+    golden(&format!("{sample}-name"), name.as_bytes());
+    let bytes = read_if_present(vfs, &Path::new("node/data").join(name)).expect("readable").expect("listed");
+    golden(sample, &bytes);
+}
+
+#[test]
+fn a_file_of_vector_codes_keeps_its_bytes() {
+    let vfs = MemoryVfs::new();
+    let ty = Type::Vector { element: Type::Float.into(), dimension: 2 };
+    let store = open_with(&vfs, ty, IndexKind::StorageAttached, [("search".to_owned(), "exact".to_owned())].into());
+    for (number, vector) in (1..).zip([[1.0, -0.3], [0.0, 0.0], [f32::MAX, 1.0]]) {
+        write(&store, number, vector.into_iter().flat_map(f32::to_be_bytes).collect());
+    }
+    store.flush(None).expect("flushed");
+    check_index_file(&vfs, "v4/vector-codes");
+}
+
 #[test]
 fn an_index_file_is_written_and_read_as_it_always_was() {
     let vfs = MemoryVfs::new();
     let store = open(&vfs);
-    (1..=5).for_each(|number| write(&store, number));
+    (1..=5).for_each(|number| write(&store, number, value(number % 2)));
     store.flush(None).expect("flushed");
     drop(store);
-    let names = vfs.list(Path::new("node/data")).expect("a directory");
-    let name = names.iter().find(|name| name.ends_with(".idx")).expect("an index file");
-    golden("v3/index-file-name", name.as_bytes());
-    let bytes = read_if_present(&vfs, &Path::new("node/data").join(name)).expect("readable").expect("listed");
-    golden("v3/index-file", &bytes);
+    check_index_file(&vfs, "v3/index-file");
 
     let command = NominateCommand {
         table: TABLE,

@@ -5,7 +5,10 @@ use std::iter::successors;
 
 use bytes::Bytes;
 
-use crate::index::{Candidate, ColumnReader, HEADER, Key, KeyRef, NominateCommand, Nominations, WHOLE};
+use crate::index::{
+    Candidate, ColumnReader, HEADER, Key, KeyRef, NominateCommand, Nominations, Rank, Ranked, ShortlistBuilder, Test,
+    WHOLE,
+};
 use crate::model::{
     Bound, ClusteringKey, Direction, PageEnd, PagePosition, ReadCost, RowPosition, Slice, Target, Token, Vnode,
 };
@@ -41,6 +44,8 @@ pub(super) struct Collector<'a> {
     horizon: Option<Key>,
     found: BTreeSet<Key>,
     found_bytes: usize,
+    /// A vector search keeps its candidates here instead.
+    shortlist: Option<&'a mut ShortlistBuilder>,
     /// The answer ends after this many candidates. It may be lowered at any time.
     pub(super) keys_max: usize,
     /// The entries and terms that were tested in the present source.
@@ -54,6 +59,7 @@ impl<'a> Collector<'a> {
         command: &'a NominateCommand,
         column: &'a ColumnReader,
         slices: &'a [Slice],
+        shortlist: Option<&'a mut ShortlistBuilder>,
         access: Access,
     ) -> Result<Option<Collector<'a>>> {
         let Some((first_slice, last_slice)) = slices.first().zip(slices.last()) else { return Ok(None) };
@@ -86,6 +92,7 @@ impl<'a> Collector<'a> {
             horizon: None,
             found: BTreeSet::new(),
             found_bytes: 0,
+            shortlist,
             keys_max: command.limit_keys as usize,
             work: 0,
             cost: ReadCost::default(),
@@ -107,6 +114,16 @@ impl<'a> Collector<'a> {
         let vnode = self.command.vnodes.first_from(bits.vnode(token)).filter(|vnode| vnode.0 < bits.count())?;
         let token = bits.range(vnode).after.map_or(token, |before| token.max(Token(before.0 + 1)));
         (token <= self.tokens.1).then_some(token)
+    }
+
+    /// Whether any entry with this token may be wanted.
+    pub(super) fn wants_token(&self, token: Token) -> bool {
+        token >= self.tokens.0 && self.command.covers(token) && !self.is_past(KeyRef::before(token))
+    }
+
+    /// Whether a vector of this rank could change the shortlist.
+    pub(super) fn admits(&self, rank: Rank) -> bool {
+        self.shortlist.as_ref().is_some_and(|shortlist| shortlist.admits(rank))
     }
 
     /// Whether a position is after everything that is still wanted.
@@ -137,16 +154,32 @@ impl<'a> Collector<'a> {
         if let Some(step) = self.refuse(at) {
             return Ok(step);
         }
-        self.work += 1;
-        self.cost.rows += u64::from(row.is_some());
-        if self.is_in_slices(at) && self.column.matches(&self.command.predicate, at, row, self.command.now_s)? {
-            self.add(at);
-        }
+        self.test(at, row)?;
         if self.is_exhausted() {
             self.end_at(at.to_key());
             return Ok(Step::Stop);
         }
         Ok(Step::Next)
+    }
+
+    /// Tests a wanted entry. Unlike [`Collector::visit`], it takes the entries of a vector search in any order.
+    pub(super) fn test(&mut self, at: KeyRef<'_>, row: Option<&[u8]>) -> Result<()> {
+        self.work += 1;
+        self.cost.rows += u64::from(row.is_some());
+        if !self.is_in_slices(at) {
+            return Ok(());
+        }
+
+        let NominateCommand { predicate, now_s, .. } = self.command;
+        if let (Some(shortlist), Test::Near(near)) = (&mut self.shortlist, &predicate.test) {
+            let score = self.column.value(at, row, *now_s)?.and_then(|vector| near.admit(&vector));
+            if let Some(rank) = score.map(Rank::of).filter(|rank| shortlist.admits(*rank)) {
+                shortlist.offer(Ranked { rank, key: Candidate { partition: at.partition_key(), row: row_of(at)? } });
+            }
+        } else if self.column.matches(predicate, at, row, *now_s)? {
+            self.add(at);
+        }
+        Ok(())
     }
 
     /// The work that one source may take.

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::collector::{Collector, Step, row_of};
-use super::{CACHED_TERMS_MAX, MATCHES_MAX, Plan, TERM_KEYS_MAX};
+use super::{CACHED_TERMS_MAX, MATCHES_MAX, Plan, TERM_KEYS_MAX, codes};
+use crate::codec::EncodedRow;
 use crate::index::{HEADER, Key, KeyRef, Lookup, WHOLE};
 use crate::memtable::{Memtable, TermSet};
 use crate::model::{Bound, Direction, Fragment, PartitionKey, ScanRange, Slice, Stream, Token, TokenRange};
@@ -13,12 +14,19 @@ use crate::sstable::{Access, FragmentStream};
 use crate::{Error, Result};
 
 pub(super) fn search(memtable: &Arc<Memtable>, plan: Option<&Plan<'_>>, collector: &mut Collector<'_>) -> Result<()> {
+    if let Some(Plan { definition, scorer: Some(scorer), .. }) = plan {
+        return match memtable.terms(definition) {
+            Some(terms) => codes::search_memtable(memtable, &terms.codes, scorer, collector),
+            None => scan(memtable, collector),
+        };
+    }
     if let Some(plan) = plan
         && let Some(terms) = memtable.terms(plan.definition)
         && let Some(keys) = list(terms, &plan.lookup, collector)?
     {
         for key in &keys {
-            if visit_listed(memtable, key.view(), collector)? == Step::Stop {
+            let row = row_at(memtable, key.view())?;
+            if collector.visit(key.view(), row.as_ref().map(|row| &row.bytes()[..]))? == Step::Stop {
                 break;
             }
         }
@@ -62,8 +70,8 @@ fn list(terms: &TermSet, lookup: &Lookup, collector: &mut Collector<'_>) -> Resu
     Ok(Some(keys))
 }
 
-/// Offers what the memtable now holds at a listed key.
-fn visit_listed(memtable: &Arc<Memtable>, key: KeyRef<'_>, collector: &mut Collector<'_>) -> Result<Step> {
+/// What the memtable now holds at a listed key.
+pub(super) fn row_at(memtable: &Arc<Memtable>, key: KeyRef<'_>) -> Result<Option<EncodedRow>> {
     let (slice, mut found) = (row_of(key)?.map(|row| Slice::one(&row)), None);
     if let Some(mut stream) = memtable.partition(&key.partition_key(), slice.as_slice(), Direction::Forward)? {
         while let Some(fragment) = stream.next()? {
@@ -74,7 +82,7 @@ fn visit_listed(memtable: &Arc<Memtable>, key: KeyRef<'_>, collector: &mut Colle
             }
         }
     }
-    collector.visit(key, found.as_ref().map(|row| &row.bytes()[..]))
+    Ok(found)
 }
 
 fn scan(memtable: &Arc<Memtable>, collector: &mut Collector<'_>) -> Result<()> {

@@ -14,13 +14,16 @@ use super::base::IfMissing;
 use super::file_tree::{Query, SearchOrder};
 use super::view::View;
 use super::{Content, Store, vnode_runs};
-use crate::index::{ColumnReader, Definition, HEADER, KeyRef, Lookup, NominateCommand, Nominations};
+use crate::index::{
+    CodeScorer, ColumnReader, Definition, HEADER, KeyRef, Lookup, NominateCommand, Nominations, ShortlistBuilder,
+};
 use crate::model::{PageEnd, ReadCost, Slice, Type};
 use crate::sstable::Access;
 use crate::{Error, Result};
 use collector::Collector;
 pub(crate) use views::{VIEW_SCANNED_BYTES_MAX, ViewCommand};
 
+mod codes;
 mod collector;
 mod memtables;
 mod remote;
@@ -47,6 +50,8 @@ const WORK_FACTOR_MAX: u64 = 8;
 struct Plan<'a> {
     definition: &'a Definition,
     lookup: Lookup,
+    /// Set for a vector search, whose lookup is empty.
+    scorer: Option<CodeScorer>,
 }
 
 impl Store {
@@ -58,6 +63,17 @@ impl Store {
     /// index file causes no error.
     #[doc(hidden)]
     pub fn nominate(&self, command: &NominateCommand, access: Access) -> Result<(Nominations, ReadCost)> {
+        self.nominate_into(command, None, access)
+    }
+
+    /// The same. With a shortlist, the vectors that the predicate scores are offered to that instead of the answer. It
+    /// may also get some from after the answer's end.
+    pub(crate) fn nominate_into(
+        &self,
+        command: &NominateCommand,
+        shortlist: Option<&mut ShortlistBuilder>,
+        access: Access,
+    ) -> Result<(Nominations, ReadCost)> {
         let (tables, unknown) = (self.memory.tables.load(), || Error::UnknownTable { table: command.table });
         let table = tables.get(&command.table).ok_or_else(unknown)?;
         let indexes = table.indexes.load_full().ok_or_else(unknown)?;
@@ -69,9 +85,10 @@ impl Store {
         if command.vnode_bits != self.identity.vnode_bits {
             return Err(Error::invalid("nomination", "the number of vnodes differs from that of the cluster"));
         }
+        let plan = Plan::choose(&indexes.definitions, command, shortlist.is_some());
         let whole = [Slice::all()];
         let slices = Slice::joined(if command.slices.is_empty() { &whole } else { &command.slices });
-        let Some(mut collector) = Collector::new(command, &column, &slices, access)? else {
+        let Some(mut collector) = Collector::new(command, &column, &slices, shortlist, access)? else {
             return Ok((Nominations { candidates: Vec::new(), end: PageEnd::Complete }, ReadCost::default()));
         };
         let (view, spec) = (table.view(), table.spec());
@@ -80,8 +97,8 @@ impl Store {
         }
         let runs = once_with(|| vnode_runs::collect(collector.vnodes())).flatten();
         let base = self.admit_vnodes((spec.keyspace, command.table), &view, runs, IfMissing::Merge(access))?;
-        let plan = Plan::choose(&indexes.definitions, command);
         let searched = self.search_sources(&view, plan.as_ref(), &mut collector);
+        let plan = plan.filter(|plan| plan.scorer.is_none());
         let search_base = |()| base.map_or(Ok(()), |base| remote::search(base.as_ref(), plan.as_ref(), &mut collector));
         match searched.and_then(search_base) {
             Ok(()) => collector.finish(),
@@ -125,9 +142,14 @@ impl Store {
 }
 
 impl<'a> Plan<'a> {
-    fn choose(definitions: &'a [Arc<Definition>], command: &NominateCommand) -> Option<Plan<'a>> {
-        definitions
-            .iter()
-            .find_map(|definition| Some(Plan { definition, lookup: definition.lookup(&command.predicate)? }))
+    fn choose(definitions: &'a [Arc<Definition>], command: &NominateCommand, is_ranked: bool) -> Option<Plan<'a>> {
+        definitions.iter().find_map(|definition| {
+            Some(match is_ranked {
+                true => {
+                    Plan { definition, lookup: Lookup::default(), scorer: Some(definition.scorer(&command.predicate)?) }
+                }
+                false => Plan { definition, lookup: definition.lookup(&command.predicate)?, scorer: None },
+            })
+        })
     }
 }

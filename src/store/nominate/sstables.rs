@@ -28,9 +28,9 @@ pub(super) struct Remaining<'a> {
     file: &'a LiveFile,
     /// Set if the file is in a bucket.
     base: Option<&'a dyn BaseFiles>,
-    reader: EntryReader<'a>,
-    from: u64,
-    end: u64,
+    pub(super) reader: EntryReader<'a>,
+    pub(super) from: u64,
+    pub(super) end: u64,
     /// The token of the last seek.
     sought: Option<Token>,
 }
@@ -48,7 +48,10 @@ pub(super) fn search(
         let access = collector.access;
         let on_error = |error: Error| give_up(files, &index, &error, access);
         match files.open_index_file(&index, file, access) {
-            Ok(segments) => remaining.offer_listed(segments, &plan.lookup, collector, on_error)?,
+            Ok(segments) => match &plan.scorer {
+                Some(scorer) => remaining.offer_nearest(segments, scorer, collector, on_error)?,
+                None => remaining.offer_listed(segments, &plan.lookup, collector, on_error)?,
+            },
             Err(error) => on_error(error)?,
         }
     }

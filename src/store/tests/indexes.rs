@@ -20,6 +20,7 @@ use crate::vfs::memory::MemoryVfs;
 
 mod files;
 mod history;
+mod nearest;
 mod remote;
 mod traps;
 mod views;
@@ -35,6 +36,7 @@ const DOUBLE: ColumnId = ColumnId(8);
 const SET: ColumnId = ColumnId(9);
 const MAP: ColumnId = ColumnId(10);
 const LIST: ColumnId = ColumnId(11);
+const VECTOR: ColumnId = ColumnId(12);
 
 const CLUSTERING_TYPES: [(Type, Order); 1] = [(Type::Int, Order::Descending)];
 const NOW_S: i64 = 100;
@@ -52,6 +54,7 @@ fn schema(indexes: Vec<Index>) -> Arc<Table> {
         (SET, Type::Set { element: Arc::new(Type::Text), frozen: false }, ColumnKind::Regular),
         (MAP, Type::Map { key: Arc::new(Type::Text), value: Arc::new(Type::Int), frozen: false }, ColumnKind::Regular),
         (LIST, Type::List { element: Arc::new(Type::Int), frozen: false }, ColumnKind::Regular),
+        (VECTOR, Type::Vector { element: Arc::new(Type::Float), dimension: 3 }, ColumnKind::Regular),
     ];
     let columns =
         columns.into_iter().map(|(id, ty, kind)| Column { id, name: format!("c{}", id.0), ty, kind }).collect();

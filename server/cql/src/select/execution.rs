@@ -117,8 +117,9 @@ impl Execution {
     /// The filter of the read that it waits for, if that is a search.
     #[doc(hidden)]
     pub fn filter(&self) -> Option<Arc<Filter>> {
-        let filter = &self.pushdown.as_ref().filter(|it| it.is_used)?.filter;
-        Some(self.page.nearest.as_ref().map_or_else(|| filter.clone(), |it| Arc::new(filter.with(it.predicate()))))
+        let Pushdown { filter, can_rank, .. } = self.pushdown.as_ref().filter(|it| it.is_used)?;
+        let Some(nearest) = &self.page.nearest else { return Some(filter.clone()) };
+        Some(Arc::new(filter.with(nearest.predicate(*can_rank))))
     }
 
     /// The materialized view that it reads, if any.

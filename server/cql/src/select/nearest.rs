@@ -1,6 +1,7 @@
 //! `ORDER BY ... ANN OF`: an exact vector search, as a scan that keeps only the nearest rows.
 //!
 //! Each read carries the score of the worst row that is kept, so replicas return fewer rows as the scan goes on.
+//! If the index has codes, the first read usually returns just the nearest rows, and ends the scan.
 
 use bytes::Bytes;
 use trefoil::model::{Column, IndexKind, Table};
@@ -83,9 +84,9 @@ impl Nearest {
 }
 
 impl NearestRows {
-    /// What a further row must satisfy to be kept.
-    pub(super) fn predicate(&self) -> Predicate {
-        self.ranking.predicate()
+    /// What a further row must satisfy to be kept. `is_final` if the search applies all other conditions.
+    pub(super) fn predicate(&self, is_final: bool) -> Predicate {
+        if is_final { self.ranking.final_predicate() } else { self.ranking.predicate() }
     }
 
     /// Keeps a row that has passed the filters, if it is near enough.

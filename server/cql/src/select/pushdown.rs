@@ -19,6 +19,8 @@ pub(super) struct Pushdown {
     pub(super) filter: Arc<Filter>,
     /// Whether every row that passes it becomes a row of the result.
     pub(super) is_exact: bool,
+    /// Whether it has all conditions, and room for the predicate of a vector search.
+    pub(super) can_rank: bool,
     /// Whether reads are searches. Without predicates or unneeded columns, that pays only where vnodes have few rows.
     pub(super) is_used: bool,
 }
@@ -55,7 +57,9 @@ impl Pushdown {
         if pushed.is_empty() && page.nearest.is_none() && (!is_scan || page.may_skip(select)) {
             return Ok(None);
         }
-        let is_exact = pushed.len() == page.predicates.len() + ranges.len()
+        let is_complete = pushed.len() == page.predicates.len() + ranges.len();
+        let can_rank = is_complete && pushed.len() < Filter::PREDICATES_MAX;
+        let is_exact = is_complete
             && matches!(select.grouping, Grouping::None)
             && page.per_partition.is_none()
             && page.nearest.is_none()
@@ -66,7 +70,7 @@ impl Pushdown {
             columns: needed_columns(select),
         };
         let is_used = !filter.predicates.is_empty() || filter.columns.is_some() || page.nearest.is_some();
-        Ok(Some(Pushdown { filter: Arc::new(filter), is_exact, is_used }))
+        Ok(Some(Pushdown { filter: Arc::new(filter), is_exact, can_rank, is_used }))
     }
 }
 

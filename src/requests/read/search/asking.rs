@@ -60,7 +60,8 @@ impl<H: Host> Coordinator<'_, H> {
         let mut has_fallen_back = false;
         for (rank, at) in ranked.into_iter().enumerate() {
             let stream = &search.streams[at];
-            let is_needed = rank < search.width || (search.filter.is_indexed && stream.limit_rows == 0);
+            let is_needed =
+                rank < search.width || search.nearest.is_some() || (search.filter.is_indexed && stream.limit_rows == 0);
             if is_needed && stream.inquiry.is_none() && stream.buffered_to <= search.results.position {
                 self.start_inquiry(search, at);
                 self.continue_inquiry(id, search, at);
@@ -75,7 +76,12 @@ impl<H: Host> Coordinator<'_, H> {
         let (node, route, scope) = (&self.node, &stream.copyset.route, stream.scope(&search.target().target));
         let requirement = search.reader.with_nominators(node.requirement(*level, &table.state, route), route);
         let (mut predicates, streams) = (search.filter.predicates.clone(), search.streams.len());
-        let (method, rows_max) = if search.filter.is_indexed && !stream.is_dense {
+        let (method, rows_max) = if let Some(nearest) = &search.nearest {
+            let (method, limit) = nearest.method();
+            let used = if method == Method::Nearest { predicates.len() - 1 } else { 0 };
+            predicates = vec![predicates.swap_remove(used)];
+            (method, limit)
+        } else if search.filter.is_indexed && !stream.is_dense {
             predicates.truncate(1);
             (Method::Nominate, search.batch.reach)
         } else {
@@ -91,7 +97,8 @@ impl<H: Host> Coordinator<'_, H> {
             };
             (method, search.results.wanted())
         };
-        let share = (rows_max / streams as u32).max(FIRST_ROWS_MIN);
+        // One partition may have all of the nearest rows.
+        let share = if method == Method::Nearest { rows_max } else { (rows_max / streams as u32).max(FIRST_ROWS_MIN) };
         let limit_rows = share.max(stream.limit_rows.saturating_mul(4)).min(rows_max);
         let slices = &search.target().slices;
         let command = SearchCommand {
@@ -276,7 +283,9 @@ impl<C: Callers> Search<C> {
     fn end_inquiry(&mut self, at: usize, is_answered: bool) {
         let (stream, items) = (&mut self.streams[at], &mut self.items);
         let Some(Inquiry { command, mut answers, .. }) = stream.inquiry.take() else { return };
-        if is_answered && command.method == Method::Nominate {
+        if let Some(nearest) = &mut self.nearest {
+            nearest.take_answers(stream, &command, is_answered.then_some(answers));
+        } else if is_answered && command.method == Method::Nominate {
             // The candidates of a dense stream are dropped: its next command filters from the same position.
             stream.is_dense = answers.iter().all(|found| found.is_dense);
             if !stream.is_dense {

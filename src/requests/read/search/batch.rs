@@ -73,14 +73,24 @@ impl Batch {
         });
         Batch { slots: Vec::new(), pending: 0, reach, ranges: 1, sizes: RowSizes::default(), needed }
     }
+
+    /// Takes the pages of a finished batch of candidates.
+    pub(super) fn take_pages(&mut self) -> Result<Vec<ResultPage>, Failure> {
+        let pages = self.slots.drain(..).map(|(_, slot)| match slot {
+            Slot::Read(result) => result,
+            Slot::Filtered(..) | Slot::Reading => unreachable!("all candidates have been read"),
+        });
+        pages.collect()
+    }
+}
+
+pub(super) fn corrupt(error: crate::Error) -> Failure {
+    Failure::not_applied(Cause::Corrupt(format!("cannot decode the data that the replicas returned: {error}")))
 }
 
 impl<C: Callers> Search<C> {
     /// Takes the rows of a finished batch. Returns false if a read has ended early, so that the later ones are useless.
     pub(super) fn take_batch(&mut self) -> Result<bool, Failure> {
-        let corrupt = |error: crate::Error| {
-            Failure::not_applied(Cause::Corrupt(format!("cannot decode the data that the replicas returned: {error}")))
-        };
         for (end, slot) in std::mem::take(&mut self.batch.slots) {
             let results = &mut self.results;
             let page = match slot {

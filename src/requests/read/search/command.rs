@@ -10,7 +10,7 @@ use crate::codec::varint::Reader;
 use crate::codec::vnode_set::VnodeSet;
 use crate::codec::wire::{Wire, wire_as, wire_enum, wire_struct};
 use crate::coordinator::{LargeRow, ResultRow};
-use crate::index::{Candidate, Predicate, ViewRange, ViewTerms};
+use crate::index::{Candidate, Predicate, Shortlist, ViewRange, ViewTerms};
 use crate::model::{
     ClusteringKey, PagePosition, PartitionKey, Row, Slice, TableId, Target, Timestamp, Token, TokenRange, VnodeBits,
 };
@@ -57,6 +57,8 @@ pub(super) enum Method {
     /// It nominates the terms of the materialized view with this hash. [`Found::rows`] has the answer: the
     /// [`ViewTerms`], unless the view is not built.
     View { hash: u64, range: ViewRange },
+    /// It nominates the keys whose vectors score highest by the first predicate: see [`Found::shortlist`]. Level 4.
+    Nearest,
 }
 
 /// A replica's answer. It travels as the entries of a page.
@@ -90,6 +92,7 @@ wire_enum!(Method {
     1 => Nominate {},
     2 => Filter { columns, wants_rows, wants_digest, purged_below, row_bytes_warn },
     3 => View { hash, range },
+    4 => Nearest {},
 });
 wire_struct!(Found { end, is_dense, candidates, rows, digest, skipped_tombstones, large_row });
 wire_struct!(SentRow { partition, clustering, row });
@@ -102,6 +105,7 @@ impl SearchCommand {
             Method::Filter { wants_rows: true, .. } => "filtered rows",
             Method::Filter { .. } => "the digest of a filtered read",
             Method::View { .. } => "candidates from a view",
+            Method::Nearest => "the keys of the nearest vectors",
         }
     }
 }
@@ -191,6 +195,11 @@ impl Found {
         Found::from_wire("search answer", bytes)
     }
 
+    /// The answer to [`Method::Nearest`]; `None` if the replica's data is still in a bucket.
+    pub(super) fn shortlist(&self) -> Result<Option<Shortlist>> {
+        Wire::from_wire("nearest keys", self.rows.clone())
+    }
+
     pub(super) fn decode_rows(&self) -> Result<Vec<ResultRow>> {
         let (mut reader, mut rows) = (Reader::new("search answer", self.rows.clone()), Vec::<ResultRow>::new());
         while reader.remaining() > 0 {
@@ -209,7 +218,7 @@ impl Found {
 /// Decodes an answer with its rows, and encodes it again. For fuzzing.
 pub(in crate::requests) fn reencode_found(bytes: Bytes) -> Result<Bytes> {
     let found = Found::decode(bytes)?;
-    if Option::<ViewTerms>::from_wire("terms of a view", found.rows.clone()).is_ok() {
+    if found.shortlist().is_ok() || Option::<ViewTerms>::from_wire("terms of a view", found.rows.clone()).is_ok() {
         return Ok(found.to_wire().into());
     }
     found.decode_rows().map(|_| found.to_wire().into())

@@ -18,6 +18,7 @@ mod batch;
 mod command;
 mod inquiry;
 mod matcher;
+mod nearest;
 mod position;
 mod replica;
 mod results;
@@ -46,6 +47,7 @@ pub(in crate::requests) use batch::{Part, PartResult};
 pub(in crate::requests) use command::{SearchCommand, reencode_found};
 pub use matcher::Filter;
 use matcher::Matcher;
+use nearest::Nearest;
 use position::Position;
 pub use replica::SearchJob;
 use results::Results;
@@ -70,6 +72,8 @@ pub(in crate::requests) struct Search<C: Callers> {
     streams: Vec<Stream>,
     items: Items,
     batch: Batch,
+    /// Set while replicas nominate the nearest keys of a vector search.
+    nearest: Option<Box<Nearest>>,
     inquiries: u64,
     /// The stream that has come least far, and how many streams are asked at a time.
     leader: Option<usize>,
@@ -161,6 +165,7 @@ impl<H: Host> Coordinator<'_, H> {
         let mut search = Box::new(Search {
             results: Results::new(&request, matcher, start),
             batch: Batch::new(request.page_rows, &filter),
+            nearest: Nearest::of(&request, &filter),
             request,
             reader,
             filter,
@@ -205,6 +210,11 @@ impl<H: Host> Coordinator<'_, H> {
             return None;
         }
         let failure = loop {
+            match self.continue_nearest(id, &mut search) {
+                Ok(true) => return Some(Op::Search(search)),
+                Ok(false) => {}
+                Err(failure) => break Some(failure),
+            }
             if search.batch.pending > 0 {
                 return Some(Op::Search(search));
             }

@@ -12,7 +12,7 @@ use crate::coordinator::{
     Assembler, Extent, FailureReason, Next, PageLimits, ReadAnswer, ReadGuards, ResultRow, Resume, Unseen, digest,
     read_repair,
 };
-use crate::index::{NominateCommand, ViewRange};
+use crate::index::{NominateCommand, Shortlist, ShortlistBuilder, Test, ViewRange};
 use crate::metadata::Level;
 use crate::model::{
     Direction, Instant, LiveColumns, Page, PageEnd, PagePosition, PartitionKey, ReadCommand, ReadCost, Row, TableId,
@@ -87,7 +87,7 @@ impl SearchJob {
             && match method {
                 Method::Nominate => predicates.first().is_some_and(|it| store.awaits_index(*table, it.column)),
                 Method::View { hash, .. } => store.awaits_view(*table, *hash),
-                Method::Filter { .. } => false,
+                Method::Filter { .. } | Method::Nearest => false,
             }
     }
 
@@ -111,13 +111,30 @@ impl SearchJob {
         let mut cost = ReadCost::default();
         let found = match &self.command.method {
             Method::View { hash, range } => self.nominate_view(store, access, (*hash, range), &mut cost)?,
-            Method::Nominate => self.nominate(store, access, &mut cost)?,
+            Method::Nominate => self.nominate(store, access, None, &mut cost)?,
+            Method::Nearest => self.nominate_nearest(store, access, &mut cost)?,
             Method::Filter { .. } => self.filter(store, access, (self.command.limit_rows, WORK_ROWS), &mut cost)?,
         };
         Ok((Page { entries: found.to_wire().into(), end: PageEnd::Complete }, cost))
     }
 
-    fn nominate(&self, store: &Store, access: Access, cost: &mut ReadCost) -> Result<Found> {
+    fn nominate_nearest(&self, store: &Store, access: Access, cost: &mut ReadCost) -> Result<Found> {
+        if self.reads().any(|read| store.needs_base(&read)) {
+            return Ok(Found { rows: None::<Shortlist>.to_wire().into(), ..Found::nothing(Position::End) });
+        }
+
+        let mut shortlist = ShortlistBuilder::new(self.command.limit_rows);
+        let found = self.nominate(store, access, Some(&mut shortlist), cost)?;
+        Ok(Found { rows: Some(shortlist.list).to_wire().into(), ..found })
+    }
+
+    fn nominate(
+        &self,
+        store: &Store,
+        access: Access,
+        shortlist: Option<&mut ShortlistBuilder>,
+        cost: &mut ReadCost,
+    ) -> Result<Found> {
         let SearchCommand { table, scope, slices, predicates, now_s, limit_rows, limit_bytes, .. } = &self.command;
         let predicate = predicates.first().ok_or_else(|| Error::invalid("search", "it has no predicate to look up"))?;
         let command = NominateCommand {
@@ -132,7 +149,7 @@ impl SearchJob {
             limit_keys: (*limit_rows).min(CANDIDATES_MAX),
             limit_work: WORK_ROWS,
         };
-        let (nominations, spent) = store.nominate(&command, access)?;
+        let (nominations, spent) = store.nominate_into(&command, shortlist, access)?;
         *cost += spent;
         let (mut candidates, mut bytes) = (nominations.candidates, 0);
         let mut end = match nominations.end {
@@ -285,7 +302,9 @@ impl<H: Host> Context<'_, H> {
         let Some(table) = self.state.table(command.table) else { return Some(Reply::Stale(0)) };
         let (bits, SearchCommand { scope, slices, .. }) = (self.state.ring().vnode_bits(), &command);
         let is_covered = |key: &PartitionKey| scope.covers(bits, key);
+        let has_vector = command.predicates.first().is_some_and(|first| matches!(first.test, Test::Near(_)));
         let is_valid = self.state.level() >= Level::THREE
+            && (command.method != Method::Nearest || (has_vector && self.state.level() >= Level::FOUR))
             && scope.vnodes.iter().all(|vnode| vnode.0 < bits.count())
             && !matches!(&scope.target, Target::Partition(key) if !is_covered(key))
             && scope.start.within().is_none_or(|start| is_covered(&start.partition))

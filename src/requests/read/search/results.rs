@@ -92,6 +92,16 @@ impl Results {
         Ok(())
     }
 
+    /// Takes the whole result of a vector search, each row with its size. It may exceed the page's limit in bytes,
+    /// because a second page would repeat the search.
+    pub(super) fn complete(&mut self, rows: impl Iterator<Item = (ResultRow, u64)>) {
+        for (row, bytes) in rows {
+            self.rows.push(row);
+            self.bytes += bytes;
+        }
+        self.position = Position::End;
+    }
+
     /// Notes that no further row matches before `end`.
     pub(super) fn reach(&mut self, end: Position) {
         if end > self.position {

@@ -35,7 +35,7 @@ pub(in crate::requests) struct Copysets {
 /// The part of a search that one copyset serves.
 pub(super) struct Stream {
     pub(super) copyset: Arc<Copyset>,
-    bits: VnodeBits,
+    pub(super) bits: VnodeBits,
     /// Its items reach up to here, and its next vnode starts here or has started.
     pub(super) end: Position,
     /// The end of its last item.
@@ -118,7 +118,7 @@ impl Stream {
     }
 
     /// Moves its end to `position`, and past the vnodes of other copysets.
-    fn advance(&mut self, target: &Target, position: Position) {
+    pub(super) fn advance(&mut self, target: &Target, position: Position) {
         let vnode = position.token().map(|token| self.bits.vnode(token));
         self.end = match vnode.and_then(|vnode| self.copyset.vnodes.iter().find(|own| *own >= vnode)) {
             Some(own) if Some(own) == vnode => position,

@@ -8,7 +8,9 @@ use uuid::Uuid;
 use super::command::{Found, Method, Scope, SearchCommand, SentRow};
 use super::position::Position;
 use crate::codec::wire::Wire;
-use crate::index::{Analyzer, Candidate, Like, Limit, Predicate, Ranking, Similarity, Test, ViewRange};
+use crate::index::{
+    Analyzer, Candidate, Like, Limit, Predicate, Rank, Ranked, Ranking, Shortlist, Similarity, Test, ViewRange,
+};
 use crate::metadata::Epoch;
 use crate::model::{ColumnId, PartitionKey, TableId, Target, Token, TokenRange, Type, Vnode, VnodeBits};
 use crate::requests::wire::{Body, Message};
@@ -55,7 +57,9 @@ fn commands_keep_their_bytes_and_refuse_every_prefix() {
     };
     let range = ViewRange { spans: vec![("a".into(), "b".into())], is_reversed: true };
     let view = SearchCommand { predicates: Vec::new(), method: Method::View { hash: 9, range }, ..lookup.clone() };
+    let nearest = SearchCommand { method: Method::Nearest, ..view.clone() };
     let samples = [
+        (nearest, "01010200 010203 0004 00 00 060405 04"),
         (view, "01010200 010203 0004 00 00 060405 03 09 0101610162 01"),
         (lookup, "01010200 010203 0004 00 01 03010101760000 0000 060405 01"),
         (filter, "00016b 010203 01016b03 00 02 0302000101760100000000 0306020176010000012c 060405 020101030100 0009"),
@@ -98,6 +102,21 @@ fn the_test_of_a_vector_search_keeps_its_bytes_and_needs_a_vector_of_floats() {
     let vectors = [(Type::Float, 1), (Type::Float, 2), (Type::Int, 1)];
     let fits = vectors.map(|(element, dimension)| near.fits(&Type::Vector { element: element.into(), dimension }));
     assert_eq!(fits, [true, false, false]);
+}
+
+#[test]
+fn a_shortlist_keeps_its_bytes_and_orders_scores() {
+    let ranks = [f32::INFINITY, 2.0, 1e-40, 0.0, -1e-40, -2.0, f32::NEG_INFINITY].map(Rank::of);
+    assert!(ranks.is_sorted_by(|left, right| left < right) && Rank::of(-0.0) == Rank::of(0.0));
+
+    let entry = |score| Ranked { rank: Rank::of(score), key: Candidate { partition: key(), row: None } };
+    let list = Some(Shortlist { best: [entry(2.0)].into(), rest: Some(entry(-2.0)) });
+    let bytes = Bytes::from(list.to_wire());
+    assert_eq!(format!("{bytes:x}"), "01 01 ffffffff03 016b00 01 808080800c 016b00".replace(' ', ""));
+
+    let read = |rows| Found { rows, ..Found::nothing(Position::End) }.shortlist();
+    assert!((0..bytes.len()).all(|length| read(bytes.slice(..length)).is_err()));
+    assert_eq!(read(bytes).unwrap(), list);
 }
 
 /// Comparing a value that is not of its type could panic.

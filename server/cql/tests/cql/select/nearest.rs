@@ -18,7 +18,12 @@ fn table(options: &str) -> Bench {
 
 /// Row `n` lies at that distance from the origin. Rows are spread over 50 partitions, in no order of `n`.
 fn line(rows: u32) -> Bench {
-    let mut bench = table("'similarity_function': 'EUCLIDEAN'");
+    line_with("exact", rows)
+}
+
+fn line_with(search: &str, rows: u32) -> Bench {
+    let mut bench = table(&format!("'similarity_function': 'EUCLIDEAN', 'search': '{search}'"));
+    bench.node.store_indexes();
     for k in 0..50 {
         let inserts: String = (k..rows).step_by(50).map(|n| insert(n, n, "")).collect();
         bench.run(&format!("BEGIN UNLOGGED BATCH {inserts} APPLY BATCH"));
@@ -86,13 +91,42 @@ fn the_nearest_thousand_are_deleted_expired_or_overwritten() {
 
 #[test]
 fn the_replica_returns_few_rows_and_an_indexed_filter_reads_few() {
-    let mut bench = line(10_000);
+    let mut bench = line_with("scan", 10_000);
     assert_eq!(bench.rows(&nearest("", 3)), ["0", "1", "2"]);
     assert!(bench.node.rows_read < 1_000, "{} rows were returned", bench.node.rows_read);
     bench.run(&format!("UPDATE t SET tag = 1 WHERE k = 0 AND c = {}", 9_000 * 7_919 % 10_007));
     let before = bench.node.replica_rows();
     assert_eq!(bench.rows(&nearest("WHERE tag = 1", 3)), ["9000"]);
     assert!(bench.node.replica_rows() - before < 20, "{} rows were read", bench.node.replica_rows() - before);
+}
+
+#[test]
+fn the_rows_read_through_codes_do_not_grow_with_the_table() {
+    for rows in [500, 5_000] {
+        let mut bench = line(rows);
+        bench.run(&format!("UPDATE t SET tag = 1 WHERE k = 0 AND c = {}", 400 * 7_919 % 10_007));
+        for place in ["a memtable", "SSTables"] {
+            for (conditions, expected, rows_max) in [
+                ("", &["0", "1", "2"][..], 100),
+                ("WHERE k = 7", &["7", "57", "107"][..], 60),
+                ("WHERE n > 30", &["31", "32", "33"][..], 450),
+                ("WHERE tag = 1", &["400"][..], 20),
+                ("WHERE tag = 0", &["0", "1", "2"][..], 4_000),
+            ] {
+                let before = bench.node.replica_rows();
+                assert_eq!(bench.rows(&nearest(conditions, 3)), expected);
+                let read = bench.node.replica_rows() - before;
+                assert!(read < rows_max, "{conditions}: {read} of {rows} rows in {place} were read");
+            }
+            bench.node.flush();
+        }
+    }
+}
+
+#[test]
+fn a_condition_that_is_too_large_for_replicas_still_gets_its_rows() {
+    let wanted: Vec<String> = (100..15_000).map(|n| n.to_string()).collect();
+    assert_eq!(line(200).rows(&nearest(&format!("WHERE n IN ({})", wanted.join(", ")), 2)), ["100", "101"]);
 }
 
 #[test]
