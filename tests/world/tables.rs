@@ -46,6 +46,8 @@ pub enum Column {
     Set,
     List,
     Pair,
+    /// The point `[value, 7]`.
+    Vector,
     Count,
 }
 
@@ -66,6 +68,7 @@ impl Column {
             Column::Set => "s set<int>",
             Column::List => "l list<int>",
             Column::Pair => "u pair",
+            Column::Vector => "e vector<float, 2>",
             Column::Count => "n counter",
         }
     }
@@ -77,6 +80,8 @@ pub enum Part {
     /// [`Column::Extra`].
     Column,
     Index,
+    /// Only for a table with [`Column::Vector`].
+    VectorIndex,
     View,
 }
 
@@ -157,6 +162,10 @@ impl Table {
             table.columns.extend([Column::Map, Column::Set, Column::List]);
         }
         table.parts.extend(has(Switch::Indexes).then_some(Part::Index));
+        if has(Switch::Indexes) && random("vectors").random_ratio(1, 2) {
+            table.columns.push(Column::Vector);
+            table.parts.push(Part::VectorIndex);
+        }
         table.parts.extend(has(Switch::Views).then_some(Part::View));
 
         table.purges_by_deletion_time = has(Switch::PurgeByDeletionTime);
@@ -208,6 +217,11 @@ impl Table {
         match part {
             Part::Column => format!("ALTER TABLE {name} ADD IF NOT EXISTS {}", Column::Extra.definition()),
             Part::Index => format!("CREATE INDEX IF NOT EXISTS {}_index ON {name} (g)", self.short_name()),
+            Part::VectorIndex => format!(
+                "CREATE INDEX IF NOT EXISTS {}_nearest ON {name} (e) USING 'sai' \
+                 WITH OPTIONS = {{'similarity_function': 'euclidean'}}",
+                self.short_name()
+            ),
             Part::View => format!(
                 "CREATE MATERIALIZED VIEW IF NOT EXISTS {name}_view AS SELECT g, p, c, a, b FROM {name} \
                  WHERE g IS NOT NULL AND p IS NOT NULL AND c IS NOT NULL PRIMARY KEY (g, p, c)"
@@ -221,6 +235,7 @@ impl Table {
         match part {
             Part::Column => format!("ALTER TABLE {name} DROP IF EXISTS {}", Column::Extra.name()),
             Part::Index => format!("DROP INDEX IF EXISTS {name}_index"),
+            Part::VectorIndex => format!("DROP INDEX IF EXISTS {name}_nearest"),
             Part::View => format!("DROP MATERIALIZED VIEW IF EXISTS {name}_view"),
         }
     }

@@ -145,6 +145,7 @@ impl Query<'_> {
             Selection::Partition(partition) => format!(" WHERE p = {partition} ORDER BY c DESC"),
             Selection::Table => String::new(),
             Selection::Group(group) => format!(" WHERE g = {group} ALLOW FILTERING"),
+            Selection::Nearest { to, count } => format!(" ORDER BY e ANN OF [{to}, 7] LIMIT {count}"),
         };
         format!("SELECT * FROM {}{clauses}", self.view.unwrap_or(&self.table.name))
     }

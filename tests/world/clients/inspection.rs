@@ -59,6 +59,9 @@ async fn check_rows(application: &Application, table: &Table) {
     let replicas = cluster.nodes().into_iter().map(|node| Route::over_grpc(node, Consistency::LocalOne));
     for (route, group) in replicas.chain([everywhere.clone()]).zip(GROUPS.cycle()) {
         read(application, &route, &query(Selection::Table)).await;
+        if application.ledger.has(&table.name, Part::VectorIndex) == Presence::Must {
+            read(application, &route, &query(Selection::Nearest { to: group * 500, count: 3 })).await;
+        }
         if !table.is_counter {
             let selection = Selection::Group(group);
             read(application, &route, &query(selection)).await;
@@ -135,9 +138,13 @@ impl Schema {
         let columns = self.columns.iter().filter(|row| row["table_name"] == name);
         let mut columns: BTreeSet<&str> = columns.map(|row| row["column_name"].as_str().unwrap()).collect();
 
+        let has_index = |column: Column| {
+            self.indexes.iter().any(|row| row["table_name"] == name && row["options"]["target"] == column.name())
+        };
         let parts = [
             (Part::Column, columns.remove(Column::Extra.name())),
-            (Part::Index, self.indexes.iter().any(|row| row["table_name"] == name)),
+            (Part::Index, has_index(Column::Group)),
+            (Part::VectorIndex, has_index(Column::Vector)),
             (Part::View, self.views.iter().any(|row| row["base_table_name"] == name)),
         ];
         for (part, is_found) in parts {

@@ -15,7 +15,7 @@ pub fn parse(table: &Table, objects: &[Object]) -> Result<BTreeMap<Key, Row>, St
         let partition = integer(&object["p"]);
         let mut row = Row::new();
         for column in table.columns.iter().copied().chain([Column::Extra]) {
-            for (element, value) in object.get(column.name()).map(elements).unwrap_or_default() {
+            for (element, value) in object.get(column.name()).map(|it| elements(column, it)).unwrap_or_default() {
                 if row.insert(Cell(column, element), value).is_some() {
                     return Err(format!("a collection has {element} twice: {object:?}"));
                 }
@@ -39,9 +39,10 @@ pub fn parse(table: &Table, objects: &[Object]) -> Result<BTreeMap<Key, Row>, St
 }
 
 /// The cells of one column, as pairs of element and value.
-fn elements(value: &Value) -> Vec<(i64, i64)> {
+fn elements(column: Column, value: &Value) -> Vec<(i64, i64)> {
     match value {
         Value::Null => Vec::new(),
+        Value::Array(items) if column == Column::Vector => vec![(0, items[0].as_f64().unwrap() as i64)],
         Value::Array(items) => items.iter().map(|item| (integer(item), integer(item))).collect(),
         Value::Object(entries) => {
             let entries = entries.iter().filter(|(_, value)| !value.is_null());

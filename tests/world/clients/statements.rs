@@ -116,6 +116,7 @@ impl Composer<'_> {
             Column::Set => format!("s = s + {{{value}}}"),
             Column::List => format!("l = l + [{value}]"),
             Column::Pair => format!("u.f{element} = {value}"),
+            Column::Vector => format!("e = [{value}, 7]"),
             _ => format!("{} = {value}", column.name()),
         }
     }
@@ -128,6 +129,7 @@ impl Composer<'_> {
             Column::Set => format!("{{{value}}}"),
             Column::List => format!("[{value}]"),
             Column::Pair => format!("{{f{element}: {value}}}"),
+            Column::Vector => return format!("[{value}, 7]"),
             _ => return value.to_string(),
         };
         self.changes.push(Action::DeleteColumn(column).on(key));

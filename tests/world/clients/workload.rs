@@ -34,6 +34,7 @@ enum Kind {
     Read,
     SerialRead,
     Lookup,
+    Nearest,
     Scan,
 }
 
@@ -94,6 +95,7 @@ impl<'a> Request<'a> {
     pub async fn run(mut self) -> Option<()> {
         let is_on = |switch| self.application.cluster.setup.swarm.is_on(switch);
         let has_conditions = is_on(Switch::ConditionalWrites) && !self.table.is_counter;
+        let has_vectors = self.application.ledger.has(&self.table.name, Part::VectorIndex) == Presence::Must;
         let weights = [
             (Kind::Write, 40),
             (Kind::Batch, if is_on(Switch::Batches) { 10 } else { 0 }),
@@ -101,6 +103,7 @@ impl<'a> Request<'a> {
             (Kind::Read, 20),
             (Kind::SerialRead, if has_conditions { 5 } else { 0 }),
             (Kind::Lookup, if self.table.is_counter { 0 } else { 3 }),
+            (Kind::Nearest, if has_vectors { 4 } else { 0 }),
             (Kind::Scan, 1),
         ];
         let kind = weights.choose_weighted(&mut self.random, |(_, weight)| *weight).unwrap().0;
@@ -126,6 +129,10 @@ impl<'a> Request<'a> {
             Kind::Read => Selection::Partition(key.partition),
             Kind::SerialRead => Selection::SerialRow(key),
             Kind::Lookup => Selection::Group(self.random.random_range(GROUPS)),
+            Kind::Nearest => Selection::Nearest {
+                to: self.random.random_range(0..=self.number),
+                count: self.random.random_range(1..6),
+            },
             Kind::Scan => Selection::Table,
         };
         self.read(selection, route).await

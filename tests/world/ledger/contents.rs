@@ -43,7 +43,10 @@ pub(super) fn positions(book: &Book, entry: &Entry) -> Vec<usize> {
 
     let is_drop = |step: &Step| step.is_done && matches!(step.effect, Effect::Drop { .. });
     let is_neutral = |step: &Step| {
-        matches!(step.effect, Effect::AddPart { .. } | Effect::DropPart { part: Part::Index | Part::View, .. })
+        matches!(
+            step.effect,
+            Effect::AddPart { .. } | Effect::DropPart { part: Part::Index | Part::VectorIndex | Part::View, .. }
+        )
     };
     let mut positions = Vec::new();
     for position in first.max(1)..=last {

@@ -97,7 +97,7 @@ fn is_selected(read: &Read, key: Key) -> bool {
         Selection::Row(row) | Selection::SerialRow(row) => row == key,
         Selection::Partition(partition) => partition == key.partition,
         Selection::Table => true,
-        Selection::Group(_) => key.row != Key::STATIC_ROW,
+        Selection::Group(_) | Selection::Nearest { .. } => key.row != Key::STATIC_ROW,
     }
 }
 
@@ -137,6 +137,12 @@ impl<'a> RowCheck<'a> {
             && row.get(&Cell::of(Column::Group)) != Some(&group)
         {
             return self.check_omission(row, group).map(|()| BTreeSet::new());
+        }
+        if let Selection::Nearest { to, count } = self.read.selection
+            && is_selected(self.read, self.key)
+            && !row.contains_key(&Cell::of(Column::Vector))
+        {
+            return self.check_farther(row, to, count).map(|()| BTreeSet::new());
         }
 
         let is_observable = |cell: &Cell| match cell.0 {
@@ -183,6 +189,21 @@ impl<'a> RowCheck<'a> {
         }
         if self.cells.explain(Cell::of(Column::Group), |value| value != Some(group)).is_empty() {
             return Err(self.violation(Promise::Selections, "the row matches, but is missing"));
+        }
+        Ok(())
+    }
+
+    /// A vector search may omit a row that can have no vector, or one that is no nearer than any of a full result.
+    fn check_farther(&self, row: &Row, to: i64, count: usize) -> Result<(), Violation> {
+        if !row.is_empty() {
+            return Err(self.violation(Promise::Selections, "the row has no vector"));
+        }
+
+        let cell = Cell::of(Column::Vector);
+        let shown: Vec<i64> = self.read.rows.values().filter_map(|row| row.get(&cell).copied()).collect();
+        let is_farther = |own: i64| shown.len() == count && shown.iter().all(|it| it.abs_diff(to) <= own.abs_diff(to));
+        if self.cells.explain(cell, |value| value.is_none_or(is_farther)).is_empty() {
+            return Err(self.violation(Promise::Selections, "the row is among the nearest, but is missing"));
         }
         Ok(())
     }

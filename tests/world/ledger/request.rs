@@ -152,6 +152,11 @@ pub enum Selection {
     Table,
     /// Those with this value in [`Column::Group`], found by a filter, an index or a view.
     Group(i64),
+    /// The `count` rows whose [`Column::Vector`] is nearest to a value.
+    Nearest {
+        to: i64,
+        count: usize,
+    },
 }
 
 /// A read that has succeeded, with all of its pages.

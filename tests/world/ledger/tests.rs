@@ -283,6 +283,19 @@ fn a_lookup_omits_only_rows_that_do_not_match() {
 }
 
 #[test]
+fn a_vector_search_omits_only_farther_rows() {
+    let mut history = History::new();
+    history.write(put(&[Column::Vector], 1));
+    let other = Action::Put(Cell::of(Column::Vector), 9).on(Key { partition: KEY.partition + 1, ..KEY });
+    history.write(Write { changes: vec![other], ..put(&[Column::Vector], 9) });
+    let first = history.scan(&[(Column::Vector, 1)]);
+
+    for (to, count, expected) in [(4, 1, Ok(())), (6, 1, Err(Promise::Selections)), (4, 2, Err(Promise::Selections))] {
+        assert_eq!(history.check(&Read { selection: Selection::Nearest { to, count }, ..first.clone() }), expected);
+    }
+}
+
+#[test]
 fn half_of_a_logged_batch_is_found() {
     let mut history = History::new();
     let mut batch = put(&[A], 1);
