@@ -14,6 +14,7 @@
 
 use bytes::Bytes;
 
+use super::ViewRange;
 use super::column::ColumnReader;
 use super::definition::put_shape;
 use super::key::{HEADER, KeyRef};
@@ -120,6 +121,32 @@ impl ViewKeys {
         let clustering = ClusteringKey::from_bytes(Bytes::copy_from_slice(at.row))?;
         let key = self.own_key(&RowKey { partition: at.partition_key(), clustering }, added);
         Ok(key.map(|key| key.term(at.token)))
+    }
+
+    /// The term of a merged entry that is live at `now_s`. With `only`, the added column must have that value.
+    pub(crate) fn live_term(
+        &self,
+        at: KeyRef<'_>,
+        row: Option<&[u8]>,
+        now_s: i64,
+        only: Option<&Bytes>,
+    ) -> Result<Option<Vec<u8>>> {
+        let Some(bytes) = row else { return Ok(None) };
+        let is_live = match &self.added {
+            Some(column) => column.value(at, row, now_s)?.is_some_and(|value| only.is_none_or(|only| *only == value)),
+            None => is_visible_at(bytes, now_s)?,
+        };
+        if is_live { self.term_of_entry(at, row) } else { Ok(None) }
+    }
+
+    /// The added column's value in all terms of a range, if the range lies in the partition of `term` and that decides.
+    pub(crate) fn only_added_value(&self, range: &ViewRange, term: &[u8]) -> Option<Bytes> {
+        let partition = RowKey::of_term(term)?.partition;
+        let prefix = term_within(&partition, &[]);
+        let is_within = range.spans.iter().all(|(start, end)| start.starts_with(&prefix) && end.starts_with(&prefix));
+
+        let at = self.sources.iter().position(|source| *source == self.base.columns()).filter(|_| is_within)?;
+        partition.decode(&self.own.partition).ok()?.into_iter().nth(at)
     }
 
     /// The view's key of a merged, visible row of the table; `None` if the row is not in the view.

@@ -92,7 +92,13 @@ impl<H: Host> Coordinator<'_, H> {
                 self.on_handoff_reply(*handoff, reply);
                 None
             }
-            Op::Unstamped(_) | Op::Search(_) | Op::View(_) | Op::Asked(_) | Op::Batch(_) | Op::Active => Some(op),
+            Op::Unstamped(_)
+            | Op::Search(_)
+            | Op::View(_)
+            | Op::Fetch(_)
+            | Op::Asked(_)
+            | Op::Batch(_)
+            | Op::Active => Some(op),
         };
         self.in_flight.ops.settle(id, next);
     }
@@ -125,6 +131,7 @@ impl<H: Host> Coordinator<'_, H> {
             Op::Read(session) => self.on_read_due(id, session, steps),
             Op::Search(search) => self.on_search_due(id, search),
             Op::View(read) => self.on_view_due(id, read),
+            Op::Fetch(fetch) => self.on_fetch_due(id, fetch),
             Op::Asked(_) => None,
             Op::Counter(counter) => Some(self.on_counter_due(counter)),
             Op::Write(write) => self.on_write_due(id, write),

@@ -8,7 +8,7 @@ use super::forward::Forward;
 use super::handoff::Handoff;
 use super::hints::HintInFlight;
 use super::host::Callers;
-use super::read::search::{Asked, Copysets, Search, ViewRead};
+use super::read::search::{Asked, Copysets, Fetch, Search, ViewRead};
 use super::read::{LatencyTracker, ReadSession};
 use super::relay::Relay;
 use super::schema_wait::SchemaWait;
@@ -41,7 +41,9 @@ pub(super) enum Op<C: Callers> {
     Search(Box<Search<C>>),
     /// A read of a materialized view that this node coordinates.
     View(Box<ViewRead<C>>),
-    /// A request of one of those two to a replica.
+    /// A read of the candidates of one of those two.
+    Fetch(Box<Fetch>),
+    /// A request of one of those three to a replica.
     Asked(Asked),
     /// A write that another node coordinates for this one.
     Forward(Box<Forward<C>>),
@@ -72,6 +74,7 @@ impl<C: Callers> Op<C> {
             Op::Read(read) => read.due(),
             Op::Search(search) => search.due(),
             Op::View(read) => read.due(),
+            Op::Fetch(fetch) => fetch.due(),
             Op::Asked(asked) => asked.deadline,
             Op::Forward(forward) => forward.deadline(),
             Op::Counter(counter) => counter.due().unwrap_or(NEVER),
@@ -97,6 +100,7 @@ impl<C: Callers> Op<C> {
             Op::Unstamped(_)
             | Op::Search(_)
             | Op::View(_)
+            | Op::Fetch(_)
             | Op::Counter(_)
             | Op::Batch(_)
             | Op::Served(_)
@@ -181,10 +185,9 @@ impl<C: Callers> Ops<C> {
         Some(std::mem::replace(&mut slot.op, Op::Active))
     }
 
-    /// Whether the operation with this id is a read of a view.
-    pub(super) fn is_view(&self, id: u64) -> bool {
-        let slot = self.slots.get(slot_of(id));
-        slot.is_some_and(|slot| u64::from(slot.generation) == id >> 32 && matches!(slot.op, Op::View(_)))
+    /// The operation with this id, unless it has ended.
+    pub(super) fn get(&self, id: u64) -> Option<&Op<C>> {
+        self.slots.get(slot_of(id)).filter(|slot| u64::from(slot.generation) == id >> 32).map(|slot| &slot.op)
     }
 
     /// Stores an operation under its reserved id, or frees the id.

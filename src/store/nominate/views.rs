@@ -88,6 +88,14 @@ impl Store {
         self.walk_view(command, access)
     }
 
+    /// Estimates the work of scanning a table, in rows. Every `row_bytes` bytes count as one more row.
+    pub(crate) fn scan_work(&self, table: TableId, row_bytes: u64) -> u64 {
+        let tables = self.memory.tables.load();
+        let Some(view) = tables.get(&table).map(|table| table.view()) else { return 0 };
+        let rows: u64 = view.files.iter().map(|file| file.sstable.stats().rows).sum();
+        rows + (view.files.bytes() + view.memtable_bytes()) / row_bytes
+    }
+
     fn walk_view(&self, command: &ViewCommand<'_>, access: Access) -> Result<(Option<ViewTerms>, ReadCost)> {
         let (tables, unknown) = (self.memory.tables.load(), || Error::UnknownTable { table: command.table });
         let table = tables.get(&command.table).ok_or_else(unknown)?;

@@ -16,6 +16,7 @@ use world::{Query, World};
 
 mod builds;
 mod nearest;
+mod stale;
 mod views;
 mod world;
 
@@ -238,6 +239,9 @@ fn search_randomly(world: &mut World, random: &mut Random, levels: &[Consistency
 fn random_searches_agree_with_scans_through_crashes_and_a_move() {
     for seed in 1..=6 {
         let (world, random) = (&mut World::new(seed, true), &mut Random::new(seed));
+        if seed > 3 {
+            world.raise_level();
+        }
         for round in 0..12 {
             (0..10).for_each(|_| write_randomly(world, random));
             let victim = world.replicas(0).into_iter().find(|node| *node != A && random.one_in(4));

@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use trefoil::coordinator::Consistency;
-use trefoil::metadata::{Entry, Level};
 use trefoil::unstable::index::{Ranking, Similarity};
 
 use super::world::{Query, World};
@@ -17,7 +16,7 @@ fn point(x: i64) -> i64 {
 
 /// From now on, searches use codes. Existing memtables and SSTables have none.
 fn index_vectors(world: &mut World) {
-    world.script.cluster.sim.propose(&Entry::LevelRaised(Level::FOUR));
+    world.raise_level();
     world.create_index("e");
 }
 

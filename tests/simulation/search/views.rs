@@ -26,20 +26,20 @@ const VIEWS: [&[&str]; 3] = [BY_X, &["k", "x", "c"], &["c", "k"]];
 type Shown = (PartitionKey, Vec<i64>, Option<i64>);
 
 #[derive(Debug, Clone, Copy)]
-struct Read {
-    key: &'static [&'static str],
+pub struct Read {
+    pub key: &'static [&'static str],
     /// `None` reads the whole view.
-    partition: Option<i64>,
+    pub partition: Option<i64>,
     /// The least value of the first clustering column.
-    from: i64,
-    direction: Direction,
-    level: Consistency,
-    page_rows: u32,
+    pub from: i64,
+    pub direction: Direction,
+    pub level: Consistency,
+    pub page_rows: u32,
     /// Whether replicas leave out the vector and the other unused columns.
-    is_projected: bool,
+    pub is_projected: bool,
 }
 
-const WHOLE: Read = Read {
+pub const WHOLE: Read = Read {
     key: BY_X,
     partition: None,
     from: 0,
@@ -129,7 +129,7 @@ fn rows(world: &mut World, read: Read) -> Vec<Shown> {
 }
 
 /// Reads the view, and then a plain scan, which repairs the replicas. Returns the number of rows.
-fn compare(world: &mut World, read: Read) -> usize {
+pub fn compare(world: &mut World, read: Read) -> usize {
     let found = rows(world, read);
     let mut expected = Vec::<Shown>::new();
     for row in world.scan(Query { level: read.level, ..query(&[], false, 1_000) }) {
@@ -168,7 +168,14 @@ fn a_view_has_what_the_replicas_hold_together() {
 
 #[test]
 fn a_row_is_verified_on_the_replica_that_nominated_it() {
+    verify_on_nominators(&mut World::new(3, true));
+
     let world = &mut World::new(3, true);
+    world.raise_level();
+    verify_on_nominators(world);
+}
+
+fn verify_on_nominators(world: &mut World) {
     world.grow();
     finish_move(world);
     for k in 0..24 {
@@ -225,6 +232,9 @@ fn random_reads_of_views_agree_with_scans_through_crashes_and_a_move() {
     let mut compared = 0;
     for seed in [1, 3, 6] {
         let (world, random) = (&mut World::new(seed, true), &mut Random::new(seed));
+        if seed > 1 {
+            world.raise_level();
+        }
         for round in 0..10 {
             (0..10).for_each(|_| write_randomly(world, random));
             let victim = world.replicas(0).into_iter().find(|node| *node != A && random.one_in(4));

@@ -181,9 +181,18 @@ impl World {
         cluster.sim.synced(node);
     }
 
+    /// Raises the cluster to level 4, and waits until all nodes know it.
+    pub fn raise_level(&mut self) {
+        self.announce(&Entry::LevelRaised(Level::FOUR));
+    }
+
     /// Declares an index, and waits until all nodes know it.
     pub fn create_index(&mut self, column: &str) {
-        self.script.cluster.sim.propose(&index(column));
+        self.announce(&index(column));
+    }
+
+    fn announce(&mut self, entry: &Entry) {
+        self.script.cluster.sim.propose(entry);
         let epoch = self.script.cluster.sim.metadata.latest().epoch();
         self.script.run_until(|cluster| cluster.nodes.iter().all(|node| node.state.epoch() >= epoch));
     }

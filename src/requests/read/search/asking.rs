@@ -1,11 +1,11 @@
 //! Sends the commands of a search to replicas, and takes their answers.
 
 use super::Search;
-use super::command::{Found, Method, SearchCommand};
+use super::command::{Found, Method, Scope, SearchCommand};
 use super::inquiry::{Inquiry, Need};
 use super::position::Position;
 use crate::coordinator::{FailureReason, indices};
-use crate::model::{Instant, NodeId, ReadCost, Slice};
+use crate::model::{Instant, NodeId, ReadCost, Slice, Timestamp};
 use crate::requests::Coordinator;
 use crate::requests::dispatch::{Deferred, DeferredWork};
 use crate::requests::host::{Callers, Host, ReadMetric};
@@ -85,14 +85,11 @@ impl<H: Host> Coordinator<'_, H> {
             predicates.truncate(1);
             (Method::Nominate, search.batch.reach)
         } else {
-            let reconciled = scope.vnodes.iter().map(|vnode| node.host.reconciled((table.keyspace.id, vnode))).min();
-            let mut columns = search.filter.columns.as_ref().map(|all| all.iter().map(|id| id.0).collect::<Vec<_>>());
-            columns.iter_mut().for_each(|columns| columns.sort_unstable());
             let method = Method::Filter {
-                columns,
+                columns: search.filter.column_ids(),
                 wants_rows: false,
                 wants_digest: requirement.required() > 1,
-                purged_below: table.state.purged_below(&table.table, reconciled.unwrap_or_default()),
+                purged_below: self.purged_within(table, &scope),
                 row_bytes_warn: guards.row_bytes_warn,
             };
             (method, search.results.wanted())
@@ -120,6 +117,12 @@ impl<H: Host> Coordinator<'_, H> {
             (inquiry.requirement, inquiry.late_at) = (requirement, None);
         }
         (search.streams[at].inquiry, search.streams[at].limit_rows) = (Some(inquiry), limit_rows);
+    }
+
+    /// Digests of the scope ignore the tombstones below this timestamp.
+    pub(super) fn purged_within(&self, table: &TableView, scope: &Scope) -> Option<Timestamp> {
+        let reconciled = scope.vnodes.iter().map(|vnode| self.node.host.reconciled((table.keyspace.id, vnode))).min();
+        table.state.purged_below(&table.table, reconciled.unwrap_or_default())
     }
 
     /// The byte limit of a command for one of so many streams.
@@ -176,7 +179,7 @@ impl<H: Host> Coordinator<'_, H> {
         self.send_search((id, inquiry.number), &search.request, node, command, is_scan);
     }
 
-    /// Sends a command of an inquiry of the search or view read `search`.
+    /// Sends a command of an inquiry of the operation `search`.
     pub(super) fn send_search(
         &mut self,
         (search, inquiry): (u64, u64),
@@ -257,8 +260,10 @@ impl<H: Host> Coordinator<'_, H> {
         if matches!(reply, Reply::Page(..)) {
             self.in_flight.latency.answered(node, self.node.host.recently().since_us(sent));
         }
-        if self.in_flight.ops.is_view(id) {
-            return self.on_view_reply(id, number, node, reply);
+        match self.in_flight.ops.get(id) {
+            Some(Op::View(_)) => return self.on_view_reply(id, number, node, reply),
+            Some(Op::Fetch(_)) => return self.on_fetch_reply(id, node, reply),
+            _ => {}
         }
         let Some(mut search) = self.take_search(id) else { return };
         let (found, bytes) = self.open_reply(&search.request.table, node, reply, &mut search.results.cost);

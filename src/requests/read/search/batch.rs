@@ -1,9 +1,10 @@
-//! Reads the next items of a search side by side, with ordinary reads, and takes their rows in order.
+//! Reads the next items of a search side by side, and takes their rows in order.
 //!
 //! Candidates with large unneeded columns are read by searches without predicates, which leave those columns out.
 
 use std::sync::Arc;
 
+use super::fetch::{PartOptions, PartRead};
 use super::position::Position;
 use super::row_sizes::RowSizes;
 use super::streams::Item;
@@ -13,9 +14,9 @@ use crate::model::{ColumnId, NodeId, PagePosition, ReadCost, Target};
 use crate::requests::Coordinator;
 use crate::requests::failure::{Cause, Failure};
 use crate::requests::host::{Callers, Host};
+use crate::requests::in_flight::Op;
 use crate::requests::operation::{ReadRequest, ReadTarget, ResultPage};
 use crate::requests::read::memory::Allowance;
-use crate::requests::read::session::{ReadSession, Receiver};
 
 /// Most reads of one search at a time whose number of rows is unknown.
 const RANGES_MAX: usize = 16;
@@ -46,9 +47,12 @@ enum Slot {
 }
 
 /// The receiver of a read that is part of a search.
+#[derive(Clone)]
 pub(in crate::requests) struct Part {
     search: u64,
     slot: usize,
+    /// The cost of a command for several reads, of which this is the first.
+    pub(super) shared_cost: ReadCost,
     pub(in crate::requests) allowance: Option<Allowance>,
     /// Replicas that must be among those that answer, because they have nominated the rows for a view.
     pub(in crate::requests) nominators: Option<Arc<[NodeId]>>,
@@ -144,18 +148,15 @@ impl<C: Callers> Search<C> {
 impl<H: Host> Coordinator<'_, H> {
     /// Starts a batch of the first items, at least one, that end no later than `horizon`.
     pub(super) fn start_batch(&mut self, id: u64, search: &mut Search<H::Callers>, horizon: &Position) {
-        let (mut sessions, mut rows, mut ranges) = (Vec::new(), 0, 0);
+        let (mut reads, mut rows, mut ranges) = (Vec::new(), 0, 0);
         let range_rows = if search.results.matcher.is_empty() { search.results.wanted() } else { search.batch.reach };
         let reads_max = search.batch.sizes.reads_max(search.request.page_bytes);
         let projection = search.batch.sizes.projection(&search.request.table.table, search.batch.needed.as_deref());
-        let mut projected = Vec::new();
-        while rows < search.batch.reach as usize
-            && ranges < search.batch.ranges
-            && sessions.len() + projected.len() < reads_max
-        {
+        while rows < search.batch.reach as usize && ranges < search.batch.ranges && reads.len() < reads_max {
             let Some(first) = search.items.first_entry().filter(|first| first.key() <= horizon) else { break };
             let (end, item) = first.remove_entry();
-            let read = match item {
+            let mut partition = None;
+            let request = match item {
                 Item::Filtered(found, bytes) => {
                     rows += found.len();
                     search.batch.slots.push((end, Slot::Filtered(found, bytes)));
@@ -163,6 +164,7 @@ impl<H: Host> Coordinator<'_, H> {
                 }
                 Item::Rows(key, slices) => {
                     rows += slices.len();
+                    partition = Some(key.clone());
                     // With room for one more row, the read can tell that it is complete.
                     let page_rows = slices.len() as u32 + 1;
                     search.read_of(ReadTarget { target: Target::Partition(key), slices }, None, page_rows)
@@ -174,10 +176,7 @@ impl<H: Host> Coordinator<'_, H> {
             };
             let allowance = allowance_of(&search.reader, &self.node.host);
             let part = part(id, search.batch.slots.len(), allowance, search.reader.nominators().cloned());
-            match &projection {
-                Some(filter) if !read.is_scan() => projected.push((read, filter.clone(), part)),
-                _ => sessions.push(ReadSession::new(read, part, self.node.host.recently(), search.wall_us)),
-            }
+            reads.push(PartRead { request, part, partition });
             search.batch.slots.push((end, Slot::Reading));
         }
         let batch = &mut search.batch;
@@ -187,14 +186,14 @@ impl<H: Host> Coordinator<'_, H> {
         if ranges >= batch.ranges {
             batch.ranges = (batch.ranges * 2).min(RANGES_MAX);
         }
-        batch.pending = sessions.len() + projected.len();
-        self.run_reads(sessions);
-        projected.into_iter().for_each(|(read, filter, part)| self.search_for(read, filter, part, search.wall_us));
+        batch.pending = reads.len();
+        self.read_parts(reads, &PartOptions { projection, wall_us: search.wall_us });
     }
 
     /// Handles the result of one read of a batch, unless its search has ended.
-    pub(in crate::requests) fn on_part_read(&mut self, PartResult { part, cost, mut result }: PartResult) {
-        if self.in_flight.ops.is_view(part.search) {
+    pub(in crate::requests) fn on_part_read(&mut self, PartResult { part, mut cost, mut result }: PartResult) {
+        cost += part.shared_cost;
+        if matches!(self.in_flight.ops.get(part.search), Some(Op::View(_))) {
             return self.on_verified((part.search, part.slot), cost, result);
         }
         let Some(mut search) = self.take_search(part.search) else { return };
@@ -212,13 +211,13 @@ impl<H: Host> Coordinator<'_, H> {
 }
 
 /// The receiver of one of the reads that a search or a read of a view runs side by side.
-pub(super) fn part<C: Callers>(
+pub(super) fn part(
     search: u64,
     slot: usize,
     allowance: Option<Allowance>,
     nominators: Option<Arc<[NodeId]>>,
-) -> Receiver<C> {
+) -> Box<Part> {
     // They must not wait for memory that the others hold.
     let allowance = allowance.map(|it| Allowance { held: Some(it.held.unwrap_or(0)), ..it });
-    Receiver::Search(Box::new(Part { search, slot, allowance, nominators }))
+    Box::new(Part { search, slot, shared_cost: ReadCost::default(), allowance, nominators })
 }

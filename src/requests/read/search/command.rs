@@ -59,6 +59,16 @@ pub(super) enum Method {
     View { hash: u64, range: ViewRange },
     /// It nominates the keys whose vectors score highest by the first predicate: see [`Found::shortlist`]. Level 4.
     Nearest,
+    /// As [`Method::View`], without the terms that its merged rows no longer have. Level 4.
+    LiveView { hash: u64, range: ViewRange },
+    /// It reads these rows: see [`Found::fetched`]. The other fields are those of [`Method::Filter`]. Level 4.
+    Fetch {
+        keys: Vec<(PartitionKey, Vec<Slice>)>,
+        columns: Option<Vec<u32>>,
+        wants_rows: bool,
+        purged_below: Option<Timestamp>,
+        row_bytes_warn: u64,
+    },
 }
 
 /// A replica's answer. It travels as the entries of a page.
@@ -93,6 +103,8 @@ wire_enum!(Method {
     2 => Filter { columns, wants_rows, wants_digest, purged_below, row_bytes_warn },
     3 => View { hash, range },
     4 => Nearest {},
+    5 => LiveView { hash, range },
+    6 => Fetch { keys, columns, wants_rows, purged_below, row_bytes_warn },
 });
 wire_struct!(Found { end, is_dense, candidates, rows, digest, skipped_tombstones, large_row });
 wire_struct!(SentRow { partition, clustering, row });
@@ -106,6 +118,9 @@ impl SearchCommand {
             Method::Filter { .. } => "the digest of a filtered read",
             Method::View { .. } => "candidates from a view",
             Method::Nearest => "the keys of the nearest vectors",
+            Method::LiveView { .. } => "live candidates from a view",
+            Method::Fetch { wants_rows: true, .. } => "the rows of candidates",
+            Method::Fetch { .. } => "the digests of candidates",
         }
     }
 }
@@ -200,6 +215,11 @@ impl Found {
         Wire::from_wire("nearest keys", self.rows.clone())
     }
 
+    /// The answer to [`Method::Fetch`]: one for each of its first keys.
+    pub(super) fn fetched(&self) -> Result<Vec<Found>> {
+        Wire::from_wire("rows of candidates", self.rows.clone())
+    }
+
     pub(super) fn decode_rows(&self) -> Result<Vec<ResultRow>> {
         let (mut reader, mut rows) = (Reader::new("search answer", self.rows.clone()), Vec::<ResultRow>::new());
         while reader.remaining() > 0 {
@@ -218,7 +238,10 @@ impl Found {
 /// Decodes an answer with its rows, and encodes it again. For fuzzing.
 pub(in crate::requests) fn reencode_found(bytes: Bytes) -> Result<Bytes> {
     let found = Found::decode(bytes)?;
-    if found.shortlist().is_ok() || Option::<ViewTerms>::from_wire("terms of a view", found.rows.clone()).is_ok() {
+    if found.shortlist().is_ok()
+        || found.fetched().is_ok()
+        || Option::<ViewTerms>::from_wire("terms of a view", found.rows.clone()).is_ok()
+    {
         return Ok(found.to_wire().into());
     }
     found.decode_rows().map(|_| found.to_wire().into())

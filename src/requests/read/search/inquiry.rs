@@ -1,8 +1,9 @@
 //! One command of a search on as many replicas of a copyset as the consistency level needs.
 
 use super::command::{Found, Method, SearchCommand};
-use crate::coordinator::{Order, ReplicaMask, Requirement, bit};
+use crate::coordinator::{Consistency, Order, ReplicaMask, Requirement, bit};
 use crate::model::Instant;
+use crate::requests::failure::{Cause, Failure};
 
 /// A command and its replicas, which are indices into the copyset's route.
 pub(super) struct Inquiry {
@@ -59,6 +60,12 @@ impl Inquiry {
         }
     }
 
+    /// Its failure at the deadline.
+    pub(super) fn timeout(&self, level: Consistency) -> Failure {
+        let (required, received) = self.requirement.shortfall(self.answered);
+        Failure::not_applied(Cause::Timeout { level, required, received })
+    }
+
     /// A replica that could replace one that is late.
     pub(super) fn stand_in(&self) -> Option<usize> {
         let counted = |replicas| self.requirement.counted(replicas);
@@ -68,7 +75,7 @@ impl Inquiry {
     /// Notes that a replica is asked, and returns its command. Only one returns rows, unless it fails or is late.
     pub(super) fn ask(&mut self, replica: usize, is_speculative: bool) -> SearchCommand {
         let (mut command, mut is_source) = (self.command.clone(), true);
-        if let Method::Filter { wants_rows, .. } = &mut command.method {
+        if let Method::Filter { wants_rows, .. } | Method::Fetch { wants_rows, .. } = &mut command.method {
             is_source = self.sources & (if is_speculative { self.answered } else { !self.failed }) == 0;
             *wants_rows = is_source;
         }

@@ -27,6 +27,13 @@ impl Filter {
     /// Most bytes of the values in one predicate.
     pub const VALUE_BYTES_MAX: usize = 64 << 10;
 
+    /// Its columns as replicas take them.
+    pub(super) fn column_ids(&self) -> Option<Vec<u32>> {
+        let mut ids: Vec<u32> = self.columns.as_ref()?.iter().map(|id| id.0).collect();
+        ids.sort_unstable();
+        Some(ids)
+    }
+
     /// The same filter with one more predicate, unless that is too large. In a full filter it replaces the last one.
     pub fn with(&self, predicate: Predicate) -> Filter {
         let mut filter = self.clone();

@@ -16,6 +16,7 @@
 mod asking;
 mod batch;
 mod command;
+mod fetch;
 mod inquiry;
 mod matcher;
 mod nearest;
@@ -36,7 +37,7 @@ use crate::coordinator::Start;
 use crate::metadata::Level;
 use crate::model::{Direction, Instant, Target};
 use crate::requests::Coordinator;
-use crate::requests::failure::{Cause, Failure};
+use crate::requests::failure::Failure;
 use crate::requests::host::{Callers, Host, Reader};
 use crate::requests::in_flight::{NEVER, Op};
 use crate::requests::operation::{ReadRequest, ReadTarget};
@@ -45,6 +46,7 @@ pub(in crate::requests) use asking::{Asked, EarlyReply};
 use batch::Batch;
 pub(in crate::requests) use batch::{Part, PartResult};
 pub(in crate::requests) use command::{SearchCommand, reencode_found};
+pub(in crate::requests) use fetch::Fetch;
 pub use matcher::Filter;
 use matcher::Matcher;
 use nearest::Nearest;
@@ -108,8 +110,7 @@ impl<C: Callers> Search<C> {
     fn timeout(&self) -> Failure {
         let next = self.streams.iter().min_by(|left, right| left.end.cmp(&right.end));
         let Some(inquiry) = next.and_then(|stream| stream.inquiry.as_ref()) else { return Failure::search_expired() };
-        let (required, received) = inquiry.requirement.shortfall(inquiry.answered);
-        Failure::not_applied(Cause::Timeout { level: self.request.level, required, received })
+        inquiry.timeout(self.request.level)
     }
 }
 

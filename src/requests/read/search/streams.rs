@@ -90,6 +90,12 @@ impl Copysets {
         copysets.into_iter().map(stream).filter(|stream| stream.end != Position::End).collect()
     }
 
+    /// The copyset of a token.
+    pub(super) fn holding(&mut self, view: &TableView, token: Token) -> Option<Arc<Copyset>> {
+        let vnode = view.state.ring().vnode_bits().vnode(token);
+        self.of(view).iter().find(|copyset| copyset.vnodes.contains(vnode)).cloned()
+    }
+
     fn of(&mut self, TableView { state, keyspace, .. }: &TableView) -> &Vec<Arc<Copyset>> {
         if !std::ptr::eq(self.state.as_ptr(), Arc::as_ptr(state)) {
             *self = Copysets { state: Arc::downgrade(state), by_keyspace: BTreeMap::new() };

@@ -56,9 +56,18 @@ fn commands_keep_their_bytes_and_refuse_every_prefix() {
         ..lookup.clone()
     };
     let range = ViewRange { spans: vec![("a".into(), "b".into())], is_reversed: true };
-    let view = SearchCommand { predicates: Vec::new(), method: Method::View { hash: 9, range }, ..lookup.clone() };
+    let view = SearchCommand {
+        predicates: Vec::new(),
+        method: Method::View { hash: 9, range: range.clone() },
+        ..lookup.clone()
+    };
     let nearest = SearchCommand { method: Method::Nearest, ..view.clone() };
+    let live = SearchCommand { method: Method::LiveView { hash: 9, range }, ..view.clone() };
+    let keys = vec![(key(), Vec::new())];
+    let method = Method::Fetch { keys, columns: None, wants_rows: true, purged_below: None, row_bytes_warn: 9 };
     let samples = [
+        (SearchCommand { method, ..view.clone() }, "01010200 010203 0004 00 00 060405 06 01016b00 00 01 00 09"),
+        (live, "01010200 010203 0004 00 00 060405 05 09 0101610162 01"),
         (nearest, "01010200 010203 0004 00 00 060405 04"),
         (view, "01010200 010203 0004 00 00 060405 03 09 0101610162 01"),
         (lookup, "01010200 010203 0004 00 01 03010101760000 0000 060405 01"),

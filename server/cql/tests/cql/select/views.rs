@@ -175,6 +175,34 @@ fn a_lookup_costs_the_same_in_ten_times_the_rows_and_paging_is_linear() {
 }
 
 #[test]
+fn the_last_unchanged_row_costs_about_the_rows_of_one_scan() {
+    let rows = (0..100).map(|c| c.to_string()).collect::<Vec<_>>().join(", ");
+    for (partitions, flushes) in [15, 150].into_iter().flat_map(|count| [(count, 0), (count, 1), (count, 2)]) {
+        let bench = &mut bench_with(&format!("{BY_V}; CREATE INDEX ON t (v)"));
+        bench.node.store_indexes();
+        bench.run("UPDATE t SET v = 0, w = 'last' WHERE k = 7 AND c = -1");
+        for v in 0..2 {
+            (0..partitions).for_each(|k| bench.run(&format!("UPDATE t SET v = {v} WHERE k = {k} AND c IN ({rows})")));
+            if v < flushes {
+                bench.node.flush();
+            }
+        }
+
+        let queries = ["t WHERE w = 'last' ALLOW FILTERING", "t WHERE v = 0", "mv WHERE v = 0"];
+        let [scan, index, view] = queries.map(|query| {
+            let before = bench.node.replica_rows();
+            let found = pages(bench, &format!("SELECT k, c FROM {query}"), Some(5_000), 1 << 20, false).concat();
+            assert_eq!(found, ["7, -1"], "{query}");
+            bench.node.replica_rows() - before
+        });
+
+        // The surplus is the work of finding out that the entries are stale.
+        let case = format!("{partitions} partitions, {flushes} flushes: scan {scan}, index {index}, view {view}");
+        assert!(index <= scan + 1_200 && view <= scan + scan / 4 + 1_200, "{case}");
+    }
+}
+
+#[test]
 fn a_view_over_large_rows_reads_about_as_many_rows_as_an_index() {
     const ROWS: u64 = 400;
     // As many fit into a read as rows of 80 kB do by default.

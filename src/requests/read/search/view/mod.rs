@@ -38,6 +38,9 @@ use verification::Verification;
 /// How often a page nominates again after a failure. Stale metadata is retried until the deadline.
 const RETRIES_MAX: u32 = 2;
 
+/// The first limit of [`ViewRead::staleness`].
+const STALENESS_MAX: u64 = 48;
+
 /// A read of a view in flight.
 pub(in crate::requests) struct ViewRead<C: Callers> {
     request: ReadRequest,
@@ -63,6 +66,9 @@ pub(in crate::requests) struct ViewRead<C: Callers> {
     /// By term.
     candidates: BTreeMap<Bytes, Candidate>,
     verification: Verification,
+    /// The stale candidates that no rows have made up for. Above the limit, replicas are asked for live terms only.
+    staleness: u64,
+    staleness_max: u64,
     /// A failure that has not been handled yet.
     failure: Option<Failure>,
     retries: u32,
@@ -105,8 +111,7 @@ impl<C: Callers> ViewRead<C> {
     fn timeout(&self) -> Failure {
         let open = self.streams.iter().find_map(|stream| stream.inquiry.as_ref());
         let Some(inquiry) = open else { return Failure::search_expired() };
-        let (required, received) = inquiry.requirement.shortfall(inquiry.answered);
-        Failure::not_applied(Cause::Timeout { level: self.request.level, required, received })
+        inquiry.timeout(self.request.level)
     }
 }
 
@@ -137,6 +142,8 @@ impl<H: Host> Coordinator<'_, H> {
             inquiries: 0,
             candidates: BTreeMap::new(),
             verification: Verification::new(),
+            staleness: 0,
+            staleness_max: STALENESS_MAX,
             failure: None,
             retries: 0,
             retry_at: None,

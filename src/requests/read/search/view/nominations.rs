@@ -8,6 +8,7 @@ use super::ViewRead;
 use crate::codec::wire::Wire;
 use crate::coordinator::{FailureReason, Start, Unavailable, bit, indices};
 use crate::index::{RowKey, ViewRange, ViewTerms, base_token};
+use crate::metadata::Level;
 use crate::model::{Instant, NodeId, Target, Token, TokenRange};
 use crate::requests::Coordinator;
 use crate::requests::failure::{Cause, Failure};
@@ -25,6 +26,9 @@ const TERMS_MAX: u32 = 1_024;
 
 /// The first commands of a page share at most this many terms, because a few large rows may fill it.
 const FIRST_TERMS_MAX: u32 = 128;
+
+/// After a scan for live terms was wasted, so many times the stale candidates must precede the next.
+const STALENESS_GROWTH: u64 = 8;
 
 /// The part of a read that one copyset serves.
 pub(super) struct ViewStream {
@@ -97,6 +101,15 @@ impl<C: Callers> ViewRead<C> {
         let (answers, replicas) = (std::mem::take(&mut stream.answers), &stream.copyset.route.replicas.nodes);
         let nominators: Arc<[NodeId]> = indices(inquiry.answered).map(|replica| replicas[replica].node).collect();
         let end = self.earliest(answers.iter().filter_map(|answer| answer.end.as_ref()));
+
+        // One replica may have scanned in vain, because another lags or does not scan. That must not happen every time.
+        let is_cut = answers
+            .iter()
+            .any(|answer| answer.end != end && (answer.end.is_none() || answer.terms.len() >= TERMS_MAX as usize));
+        if is_cut && matches!(inquiry.command.method, Method::LiveView { .. }) {
+            self.staleness_max = self.staleness.saturating_mul(STALENESS_GROWTH);
+        }
+
         for term in answers.into_iter().flat_map(|answer| answer.terms) {
             if self.is_within(&term, end.as_ref()) && !self.candidates.contains_key(&term) {
                 self.add_candidate(term, at, &nominators);
@@ -163,6 +176,8 @@ impl<H: Host> Coordinator<'_, H> {
             if let Some(end) = &stream.end {
                 range.skip_term(end);
             }
+            let hash = read.source.keys.hash;
+            let wants_live = read.staleness > read.staleness_max && read.request.table.state.level() >= Level::FOUR;
             let command = SearchCommand {
                 table: read.request.table.table.id,
                 scope: stream.scope.clone(),
@@ -171,7 +186,7 @@ impl<H: Host> Coordinator<'_, H> {
                 now_s: read.page.now_s,
                 limit_rows: read.limit_terms,
                 limit_bytes: self.answer_bytes_max(streams),
-                method: Method::View { hash: read.source.keys.hash, range },
+                method: if wants_live { Method::LiveView { hash, range } } else { Method::View { hash, range } },
             };
             (read.inquiries, read.page.commands) = (read.inquiries + 1, read.page.commands + 1);
             let spread = (read.wall_us as usize).wrapping_add(at);

@@ -15,11 +15,14 @@ use crate::requests::failure::Failure;
 use crate::requests::host::{Callers, Host};
 use crate::requests::operation::{ReadRequest, ReadTarget, ResultPage};
 use crate::requests::read::search::batch::part;
+use crate::requests::read::search::fetch::{PartOptions, PartRead};
 use crate::requests::read::search::row_sizes::RowSizes;
-use crate::requests::read::session::ReadSession;
 
 /// Most candidates that are read at once.
 const REACH_MAX: usize = 1_024;
+
+/// Each row of the result makes up for this many stale candidates.
+const STALE_PER_ROW: u64 = 4;
 
 /// The candidates that are being read.
 pub(super) struct Verification {
@@ -94,8 +97,10 @@ impl<C: Callers> ViewRead<C> {
             let RowKey { partition, clustering } = own.clone();
             self.page.rows.push(ResultRow { partition, clustering: Some(clustering), static_row: None, row });
             self.page.bytes += bytes;
+            self.staleness = self.staleness.saturating_sub(STALE_PER_ROW);
         } else {
             self.page.skipped_tombstones += 1;
+            self.staleness += 1;
             // The read may have learned the row's key from a replica that was not asked for terms.
             let moved = key.map(|key| Bytes::from(key.term(base.partition.token())));
             if let Some(moved) = moved.filter(|moved| self.range.precedes(term, moved)) {
@@ -139,19 +144,16 @@ impl<H: Host> Coordinator<'_, H> {
         }
 
         let projection = read.verification.sizes.projection(&read.request.table.table, read.source.needed.as_deref());
-        let mut sessions = Vec::new();
+        let mut reads = Vec::new();
         read.verification.reads.clear();
         read.verification.pending = groups.len();
         for (slot, ((partition, nominators), keys)) in groups.into_iter().enumerate() {
             let request = read.read_of(partition.clone(), &keys);
             let part = part(id, slot, self.node.host.allowance(Some(&read.reader)), Some(nominators));
+            reads.push(PartRead { request, part, partition: Some(partition.clone()) });
             read.verification.reads.push((partition, keys));
-            match &projection {
-                Some(filter) => self.search_for(request, filter.clone(), part, read.wall_us),
-                None => sessions.push(ReadSession::new(request, part, self.node.host.recently(), read.wall_us)),
-            }
         }
-        self.run_reads(sessions);
+        self.read_parts(reads, &PartOptions { projection, wall_us: read.wall_us });
     }
 
     /// Handles the result of one of those reads, unless the view's read has ended.

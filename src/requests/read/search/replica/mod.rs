@@ -1,30 +1,36 @@
 //! The replica side of a search: admission, and the work on the store.
 
+mod keys;
+mod merged;
+mod terms;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::command::{Found, Method, SearchCommand, SentRow, end_of};
+use super::fetch::FETCH_READS_MAX;
 use super::matcher::Matcher;
 use super::position::Position;
+use crate::Result;
 use crate::codec::wire::Wire;
 use crate::coordinator::{
     Assembler, Extent, FailureReason, Next, PageLimits, ReadAnswer, ReadGuards, ResultRow, Resume, Unseen, digest,
     read_repair,
 };
-use crate::index::{NominateCommand, Shortlist, ShortlistBuilder, Test, ViewRange};
+use crate::index::{Shortlist, ShortlistBuilder, Test};
 use crate::metadata::Level;
 use crate::model::{
-    Direction, Instant, LiveColumns, Page, PageEnd, PagePosition, PartitionKey, ReadCommand, ReadCost, Row, TableId,
-    Target, VnodeBits, fingerprint,
+    Direction, Instant, LiveColumns, Page, PageEnd, PagePosition, PartitionKey, ReadCommand, ReadCost, Row, Slice,
+    TableId, Target, VnodeBits, fingerprint,
 };
 use crate::requests::admission::{AdmittedRead, Obstacle};
 use crate::requests::host::{Host, Peer};
 use crate::requests::messages::Reply;
 use crate::requests::serve::Served;
 use crate::requests::{Context, Coordinator};
-use crate::store::{Access, Store, ViewCommand};
-use crate::{Error, Result};
+use crate::store::{Access, Store};
+use terms::TermSearch;
 
 /// The work of one command, in rows. It bounds the time for which a search holds a thread.
 const WORK_ROWS: u32 = 8_192;
@@ -37,12 +43,6 @@ const ROW_WORK_BYTES: usize = 512;
 const READ_ROWS_MIN: u32 = 32;
 const READ_ROWS_MAX: u32 = 1_024;
 
-/// Most candidates of one answer.
-const CANDIDATES_MAX: u32 = 512;
-
-/// An answer that ends with this many candidates is followed by a read of as many rows, to see whether most rows match.
-const PROBE_ROWS: u32 = 64;
-
 /// The largest byte limit that a replica accepts.
 const LIMIT_BYTES_MAX: u32 = 16 << 20;
 
@@ -51,6 +51,7 @@ pub struct SearchJob {
     command: SearchCommand,
     matcher: Matcher,
     bits: VnodeBits,
+    level: Level,
 }
 
 /// What a filter has done so far.
@@ -72,7 +73,7 @@ impl SearchJob {
 
     /// Whether it is likely to read little, because it uses an index.
     pub fn is_lookup(&self) -> bool {
-        matches!(self.command.method, Method::Nominate | Method::View { .. })
+        matches!(self.command.method, Method::Nominate | Method::View { .. } | Method::Fetch { .. })
     }
 
     /// Whether it reads through token ranges.
@@ -86,34 +87,39 @@ impl SearchJob {
         matches!(scope.target, Target::Scan(_))
             && match method {
                 Method::Nominate => predicates.first().is_some_and(|it| store.awaits_index(*table, it.column)),
-                Method::View { hash, .. } => store.awaits_view(*table, *hash),
-                Method::Filter { .. } | Method::Nearest => false,
+                Method::View { hash, .. } | Method::LiveView { hash, .. } => store.awaits_view(*table, *hash),
+                Method::Filter { .. } | Method::Nearest | Method::Fetch { .. } => false,
             }
     }
 
     /// Plain reads of the same data. The host must refuse the job if it would refuse any of them.
     pub fn reads(&self) -> impl Iterator<Item = ReadCommand> {
+        let runs = self.command.scope.runs(self.bits);
+        runs.into_iter().map(move |(target, after)| ReadCommand { after, ..self.read_of(target) })
+    }
+
+    fn read_of(&self, target: Target) -> ReadCommand {
         let SearchCommand { table, now_s, limit_bytes, .. } = self.command;
-        self.command.scope.runs(self.bits).into_iter().map(move |(target, after)| ReadCommand {
-            table,
-            target,
-            slices: Vec::new(),
-            direction: Direction::Forward,
-            after,
-            now_s,
-            limit_rows: 1,
-            limit_bytes,
-        })
+        let direction = Direction::Forward;
+        ReadCommand { table, target, slices: Vec::new(), direction, after: None, now_s, limit_rows: 1, limit_bytes }
     }
 
     /// Runs it. The entries of the page are the encoded answer.
     pub fn run(&self, store: &Store, access: Access) -> Result<(Page, ReadCost)> {
         let mut cost = ReadCost::default();
         let found = match &self.command.method {
-            Method::View { hash, range } => self.nominate_view(store, access, (*hash, range), &mut cost)?,
+            Method::View { hash, range } | Method::LiveView { hash, range } => {
+                let mut search = TermSearch { job: self, store, access, hash: *hash, cost: &mut cost };
+                let terms = match self.command.method {
+                    Method::LiveView { .. } => search.live(range)?,
+                    _ => search.listed(range, self.command.limit_rows)?,
+                };
+                Found { rows: terms.to_wire().into(), ..Found::nothing(Position::End) }
+            }
+            Method::Fetch { keys, .. } => self.fetch(store, access, keys, &mut cost)?,
             Method::Nominate => self.nominate(store, access, None, &mut cost)?,
             Method::Nearest => self.nominate_nearest(store, access, &mut cost)?,
-            Method::Filter { .. } => self.filter(store, access, (self.command.limit_rows, WORK_ROWS), &mut cost)?,
+            Method::Filter { .. } => self.filter(store, access, &mut cost)?,
         };
         Ok((Page { entries: found.to_wire().into(), end: PageEnd::Complete }, cost))
     }
@@ -128,75 +134,44 @@ impl SearchJob {
         Ok(Found { rows: Some(shortlist.list).to_wire().into(), ..found })
     }
 
-    fn nominate(
+    /// Answers for the first partitions, as far as each fits into a page and all stay within the limits.
+    fn fetch(
         &self,
         store: &Store,
         access: Access,
-        shortlist: Option<&mut ShortlistBuilder>,
+        keys: &[(PartitionKey, Vec<Slice>)],
         cost: &mut ReadCost,
     ) -> Result<Found> {
-        let SearchCommand { table, scope, slices, predicates, now_s, limit_rows, limit_bytes, .. } = &self.command;
-        let predicate = predicates.first().ok_or_else(|| Error::invalid("search", "it has no predicate to look up"))?;
-        let command = NominateCommand {
-            table: *table,
-            target: scope.remaining(),
-            vnodes: scope.vnodes.clone(),
-            vnode_bits: self.bits,
-            slices: slices.clone(),
-            predicate: predicate.clone(),
-            after: scope.start.within().cloned(),
-            now_s: *now_s,
-            limit_keys: (*limit_rows).min(CANDIDATES_MAX),
-            limit_work: WORK_ROWS,
-        };
-        let (nominations, spent) = store.nominate_into(&command, shortlist, access)?;
-        *cost += spent;
-        let (mut candidates, mut bytes) = (nominations.candidates, 0);
-        let mut end = match nominations.end {
-            PageEnd::Complete => Position::End,
-            PageEnd::At(position) => Position::At(position),
-        };
-        let last = candidates.iter().position(|it| {
-            bytes += it.partition.bytes().len() + it.row.as_ref().map_or(0, |row| row.bytes().len());
-            bytes > *limit_bytes as usize && Position::after(&it.partition, it.row.as_ref()) > scope.start
-        });
-        if let Some(last) = last {
-            candidates.truncate(last + 1);
-            end = Position::after(&candidates[last].partition, candidates[last].row.as_ref());
-        }
-        let is_dense = end != Position::End
-            && candidates.len() >= PROBE_ROWS as usize
-            && self.filter(store, access, (PROBE_ROWS, PROBE_ROWS), cost)?.is_dense;
-        Ok(Found { candidates, is_dense, ..Found::nothing(end) })
-    }
+        let SearchCommand { limit_rows, limit_bytes, .. } = self.command;
+        let mut fetched = Vec::with_capacity(keys.len());
+        let mut bytes = 0;
+        for (key, slices) in keys {
+            let read =
+                ReadCommand { slices: slices.clone(), limit_rows, ..self.read_of(Target::Partition(key.clone())) };
+            let (page, spent) = store.read_with_cost(&read, access)?;
+            *cost += spent;
+            if page.end != PageEnd::Complete {
+                break;
+            }
+            bytes += page.entries.len();
 
-    fn nominate_view(
-        &self,
-        store: &Store,
-        access: Access,
-        (hash, range): (u64, &ViewRange),
-        cost: &mut ReadCost,
-    ) -> Result<Found> {
-        let SearchCommand { table, scope, limit_rows, limit_bytes, .. } = &self.command;
-        let command = ViewCommand {
-            table: *table,
-            hash,
-            range,
-            token: if let Target::Partition(key) = &scope.target { Some(key.token()) } else { None },
-            vnodes: &scope.vnodes,
-            limit_terms: (*limit_rows).min(WORK_ROWS) as usize,
-            limit_bytes: *limit_bytes as usize,
-        };
-        let (terms, spent) = store.nominate_view(&command, access)?;
-        *cost += spent;
-        Ok(Found { rows: terms.to_wire().into(), ..Found::nothing(Position::End) })
+            let mut found = Found::nothing(Position::End);
+            let mut progress = Progress::default();
+            self.filter_page(&read, page, &mut found, &mut progress)?;
+            let digest = fingerprint(&progress.digests).to_le_bytes();
+            fetched.push(Found { rows: progress.rows.into(), digest, ..found });
+            if bytes >= limit_bytes as usize || cost.rows >= u64::from(WORK_ROWS) {
+                break;
+            }
+        }
+        Ok(Found { rows: fetched.to_wire().into(), ..Found::nothing(Position::End) })
     }
 
     /// Reads whole pages up to a limit on matches or on work. Replicas with equal data stop at the same place.
-    fn filter(&self, store: &Store, access: Access, limits: (u32, u32), cost: &mut ReadCost) -> Result<Found> {
-        let ((limit_rows, limit_work), limit_bytes) = (limits, self.command.limit_bytes as usize);
+    fn filter(&self, store: &Store, access: Access, cost: &mut ReadCost) -> Result<Found> {
+        let (limit_rows, limit_bytes) = (self.command.limit_rows, self.command.limit_bytes as usize);
         let (mut found, mut progress) = (Found::nothing(Position::End), Progress::default());
-        let is_done = |it: &Progress| it.matches >= limit_rows || it.work >= limit_work || it.rows.len() >= limit_bytes;
+        let is_done = |it: &Progress| it.matches >= limit_rows || it.work >= WORK_ROWS || it.rows.len() >= limit_bytes;
         let mut reads = self.reads().peekable();
         'runs: while let Some(read) = reads.next() {
             let mut read = ReadCommand { slices: self.command.slices.clone(), ..read };
@@ -238,13 +213,18 @@ impl SearchJob {
         progress: &mut Progress,
     ) -> Result<Option<PagePosition>> {
         let (mut guards, mut columns) = (ReadGuards { tombstones_max: u64::MAX, row_bytes_warn: u64::MAX }, None);
-        if let Method::Filter { columns: wanted, wants_digest, purged_below, row_bytes_warn, .. } = &self.command.method
+        if let Method::Filter { columns: wanted, purged_below, row_bytes_warn, .. }
+        | Method::Fetch { columns: wanted, purged_below, row_bytes_warn, .. } = &self.command.method
         {
             (guards.row_bytes_warn, columns) = (*row_bytes_warn, wanted.as_deref());
-            if *wants_digest {
+            if !matches!(self.command.method, Method::Filter { wants_digest: false, .. }) {
                 progress.digests.extend(digest(&page, Unseen { now_s: read.now_s, below: *purged_below })?.0);
             }
         }
+        if matches!(self.command.method, Method::Fetch { wants_rows: false, .. }) {
+            return Ok(None);
+        }
+
         let fragments = read_repair::decode(&page, read)?;
         // Such a page has passed over many deleted rows, or has large ones.
         let is_short = page.end != PageEnd::Complete && fragments.len() < read.limit_rows as usize;
@@ -303,12 +283,22 @@ impl<H: Host> Context<'_, H> {
         let (bits, SearchCommand { scope, slices, .. }) = (self.state.ring().vnode_bits(), &command);
         let is_covered = |key: &PartitionKey| scope.covers(bits, key);
         let has_vector = command.predicates.first().is_some_and(|first| matches!(first.test, Test::Near(_)));
-        let is_valid = self.state.level() >= Level::THREE
-            && (command.method != Method::Nearest || (has_vector && self.state.level() >= Level::FOUR))
+        let ascend = |slices: &[Slice]| slices.is_sorted_by(|left, right| left.end <= right.start);
+        let level = self.state.level();
+        let is_allowed = match &command.method {
+            Method::Nominate | Method::Filter { .. } | Method::View { .. } => level >= Level::THREE,
+            _ if level < Level::FOUR => false,
+            Method::Nearest => has_vector,
+            Method::LiveView { .. } => true,
+            Method::Fetch { keys, .. } => {
+                keys.len() <= FETCH_READS_MAX && keys.iter().all(|(key, rows)| is_covered(key) && ascend(rows))
+            }
+        };
+        let is_valid = is_allowed
             && scope.vnodes.iter().all(|vnode| vnode.0 < bits.count())
             && !matches!(&scope.target, Target::Partition(key) if !is_covered(key))
             && scope.start.within().is_none_or(|start| is_covered(&start.partition))
-            && slices.is_sorted_by(|left, right| left.end <= right.start)
+            && ascend(slices)
             && command.limit_rows > 0
             && (1..=LIMIT_BYTES_MAX).contains(&command.limit_bytes);
         let malformed = |text: String| Some(Reply::Failed(FailureReason::Malformed, text));
@@ -319,7 +309,7 @@ impl<H: Host> Context<'_, H> {
             }
             Err(error) => return malformed(error.to_string()),
         };
-        Some(match self.host.search(id, Arc::new(SearchJob { command, matcher, bits }), deadline)? {
+        Some(match self.host.search(id, Arc::new(SearchJob { command, matcher, bits, level }), deadline)? {
             Ok((page, cost)) => Reply::Page(page, cost, None),
             Err((reason, text)) => Reply::Failed(reason, text),
         })
