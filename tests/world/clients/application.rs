@@ -143,6 +143,9 @@ impl Query<'_> {
             Selection::Row(key) | Selection::SerialRow(key) => format!(" WHERE {}", restriction(key)),
             Selection::Partition(partition) if partition % 2 == 0 => format!(" WHERE p = {partition}"),
             Selection::Partition(partition) => format!(" WHERE p = {partition} ORDER BY c DESC"),
+            Selection::UpTo(last) => {
+                format!(" WHERE p IN ({})", (0..=last).map(|it| it.to_string()).collect::<Vec<_>>().join(", "))
+            }
             Selection::Table => String::new(),
             Selection::Group(group) => format!(" WHERE g = {group} ALLOW FILTERING"),
             Selection::Nearest { to, count } => format!(" ORDER BY e ANN OF [{to}, 7] LIMIT {count}"),

@@ -126,6 +126,7 @@ impl<'a> Request<'a> {
         let selection = match kind {
             Kind::Write | Kind::Batch | Kind::ConditionalWrite => return self.write(kind, key, route).await,
             Kind::Read if self.random.random() => Selection::Row(key),
+            Kind::Read if self.number % 4 == 0 => Selection::UpTo(key.partition % 8 + 2),
             Kind::Read => Selection::Partition(key.partition),
             Kind::SerialRead => Selection::SerialRow(key),
             Kind::Lookup => Selection::Group(self.random.random_range(GROUPS)),
@@ -155,6 +156,7 @@ impl<'a> Request<'a> {
         };
         let page_rows = match selection {
             Selection::Partition(_) if self.random.random() => self.random.random_range(1..3),
+            Selection::UpTo(_) if self.random.random() => self.random.random_range(3..20),
             Selection::Table | Selection::Group(_) if self.random.random() => self.random.random_range(10..50),
             _ => PAGE_ROWS,
         };

@@ -96,6 +96,7 @@ fn is_selected(read: &Read, key: Key) -> bool {
     match read.selection {
         Selection::Row(row) | Selection::SerialRow(row) => row == key,
         Selection::Partition(partition) => partition == key.partition,
+        Selection::UpTo(last) => (0..=last).contains(&key.partition),
         Selection::Table => true,
         Selection::Group(_) | Selection::Nearest { .. } => key.row != Key::STATIC_ROW,
     }

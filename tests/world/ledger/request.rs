@@ -149,6 +149,8 @@ pub enum Selection {
     /// At a serial level.
     SerialRow(Key),
     Partition(i64),
+    /// The partitions from 0 up to this one, by IN.
+    UpTo(i64),
     Table,
     /// Those with this value in [`Column::Group`], found by a filter, an index or a view.
     Group(i64),
