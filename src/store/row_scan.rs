@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! file a   r1      r4  r5            the row with the lowest key is copied from its block to the page unchanged;
-//! file b       r2  r4       r7       only rows that are in several sources (r4) are decoded and merged
+//! file b       r2  r4       r7       only rows that are in several sources (r4) are merged
 //! memory           r4   r6
 //! ```
 //!
@@ -18,7 +18,7 @@ use super::lazy_files::PartitionFiles;
 use super::page::PageBuilder;
 use super::view::View;
 use crate::Result;
-use crate::codec::EncodedRow;
+use crate::codec::row::{EncodedRow, Merged, merged};
 use crate::model::{
     ClusteringKey, Direction, Fragment, PagePosition, PartitionHeader, PartitionKey, ReadCost, Reconcile, Slice,
 };
@@ -175,10 +175,17 @@ impl<'a> RowScan<'a> {
     /// Takes the row that several sources are at, and goes on in all of them.
     fn merge(&mut self, page: &mut PageBuilder) -> Result<(Option<PagePosition>, Progress)> {
         let ties = self.ties();
-        let (key, mut row) = self.sources[0].row()?;
+        let (mut winner, mut both) = (&self.sources[0], None::<EncodedRow>);
         for source in &self.sources[1..ties] {
-            row = row.merge(source.row()?.1)?;
+            let held = both.as_ref().map_or_else(|| winner.row_bytes(), |both| Ok(both.bytes()))?;
+            match merged(held, source.row_bytes()?)? {
+                Merged::Held => {}
+                Merged::Other => (winner, both) = (source, None),
+                Merged::Both(row) => both = Some(row),
+            }
         }
+        let (key, row) = winner.row()?;
+
         self.cost.rows += ties as u64;
         let mut worst = Progress::Row;
         for at in (0..ties).rev() {
@@ -189,7 +196,7 @@ impl<'a> RowScan<'a> {
             }
         }
         self.sort();
-        Ok((page.row(key, row)?, worst))
+        Ok((page.row(key, both.unwrap_or(row))?, worst))
     }
 
     /// A source has ended.
@@ -234,6 +241,13 @@ impl Source {
         match self {
             Source::File(rows) => rows.row(),
             Source::Memory(_, held) => Ok(held.clone()),
+        }
+    }
+
+    fn row_bytes(&self) -> Result<&[u8]> {
+        match self {
+            Source::File(rows) => Ok(rows.ahead().row()?.0),
+            Source::Memory(_, (_, row)) => Ok(row.bytes()),
         }
     }
 

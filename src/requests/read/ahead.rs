@@ -1,10 +1,10 @@
 //! Reads the next partitions of a list side by side, so that a page does not take a round trip for each.
 //!
 //! The first partition is read alone. The size of those so far tells how many more the page has room for. Their first
-//! commands then run at once, each in a session of its own, and the read takes the answers in its order. It continues a
-//! command that ended early as if nothing had been read ahead. A failure counts only if the page reaches it.
+//! commands then run at once, each in a session of its own, and the read takes the answers in its order. It repeats a
+//! command that failed, and continues one that ended early, as if nothing had been read ahead.
 //!
-//! **Invariant:** such a session never waits for memory, which the others may hold. The read repeats its command.
+//! **Invariant:** such a session never waits for memory, which the others may hold.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -17,7 +17,6 @@ use crate::model::{ReadCommand, ReadCost, Target};
 use crate::overload::SMALL_BYTES;
 use crate::requests::Coordinator;
 use crate::requests::dispatch::{Deferred, DeferredWork};
-use crate::requests::failure::Failure;
 use crate::requests::host::{Callers, Host};
 use crate::requests::in_flight::Op;
 use crate::requests::operation::ReadRequest;
@@ -25,15 +24,18 @@ use crate::requests::operation::ReadRequest;
 /// The most partitions of one read that are in flight.
 pub(super) const WIDTH_MAX: usize = 32;
 
+/// Commands that run ahead get one in this many parts of the remaining time, because the page may not need them.
+const TIME_PARTS: u64 = 4;
+
 /// The commands for the current target and the following ones.
 #[derive(Default)]
 pub(super) struct ReadAhead {
-    /// `None` while a command runs, if it has found no memory, and once it is taken.
-    pub(super) answers: VecDeque<Option<Result<Answered, Failure>>>,
-    /// The commands that are running. Each ends by the read's deadline.
+    /// `None` while a command runs, if it has failed, and once it is taken.
+    pub(super) answers: VecDeque<Option<Answered>>,
+    /// The commands that are running. Each ends before the read's deadline.
     pub(super) pending: usize,
-    /// Set once one has found no memory. Nothing more is read ahead then.
-    lacks_memory: bool,
+    /// Set once one has failed. Nothing more is read ahead then.
+    has_failed: bool,
 }
 
 /// A command with its answer.
@@ -59,7 +61,7 @@ impl<C: Callers> ReadSession<C> {
             && self.after.is_none()
             && self.asks_all.is_none()
             && self.ahead.answers.is_empty()
-            && !self.ahead.lacks_memory
+            && !self.ahead.has_failed
             && !self.memory.is_reserved()
             && matches!(self.reader, Receiver::Host(_));
         if !may_read_ahead {
@@ -82,6 +84,7 @@ impl<H: Host> Coordinator<'_, H> {
         let id = self.in_flight.ops.reserve();
         let allowance = session.allowance(&self.node.host);
         let request = &session.request;
+        let now = self.node.host.recently();
 
         let start = |index: usize| {
             let request = ReadRequest {
@@ -92,10 +95,11 @@ impl<H: Host> Coordinator<'_, H> {
                 // Partitions may be far larger than the earlier ones.
                 page_bytes: (request.page_bytes / width as u32 * 2).max(SMALL_BYTES as u32),
                 paging: None,
+                deadline: now.plus_us(request.deadline.since_us(now) / TIME_PARTS),
                 ..*request
             };
             let parent = Receiver::Ahead(Parent { id, index, allowance: allowance.clone() });
-            ReadSession::new(request, parent, session.started, session.now_s * 1_000_000)
+            ReadSession::new(request, parent, now, session.now_s * 1_000_000)
         };
         let sessions = (0..width).map(start).collect();
 
@@ -106,20 +110,15 @@ impl<H: Host> Coordinator<'_, H> {
     }
 
     /// Hands the result of a command to the read that waits for it.
-    pub(super) fn end_read_ahead(
-        &mut self,
-        parent: &Parent,
-        cost: ReadCost,
-        answered: Option<Result<Answered, Failure>>,
-    ) {
+    pub(super) fn end_read_ahead(&mut self, parent: &Parent, cost: ReadCost, answered: Option<Answered>) {
         let Some(Op::Read(mut session)) = self.in_flight.ops.take(parent.id) else {
             unreachable!("a read waits for all that it reads ahead");
         };
         session.cost += cost;
-        if let Some(Ok(answered)) = &answered {
+        if let Some(answered) = &answered {
             session.adopt_pages(answered.bytes, &self.node.host);
         }
-        session.ahead.lacks_memory |= answered.is_none();
+        session.ahead.has_failed |= answered.is_none();
         session.ahead.answers[parent.index] = answered;
         session.ahead.pending -= 1;
 

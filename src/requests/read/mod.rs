@@ -126,12 +126,8 @@ impl<H: Host> Coordinator<'_, H> {
         }
 
         while session.after.is_none()
-            && let Some(result) = session.ahead.answers.front_mut().and_then(Option::take)
+            && let Some(Answered { command, answer, .. }) = session.ahead.answers.front_mut().and_then(Option::take)
         {
-            let Answered { command, answer, .. } = match result {
-                Ok(answered) => answered,
-                Err(failure) => return self.fail_read(session, failure),
-            };
             session.commands += 1;
             let Some(unfilled) = self.assemble(session, &command, Ok(answer)) else { return };
             session = unfilled;
@@ -254,7 +250,7 @@ impl<H: Host> Coordinator<'_, H> {
 
         if let Receiver::Ahead(parent) = &session.reader {
             let answered = Answered { command: round.command().clone(), answer, bytes: session.memory.received() };
-            self.end_read_ahead(parent, session.cost, Some(Ok(answered)));
+            self.end_read_ahead(parent, session.cost, Some(answered));
             return None;
         }
 
@@ -398,7 +394,7 @@ impl<H: Host> Coordinator<'_, H> {
         self.node.host.trace_step(|| trace::steps::read_ended(&result, &cost));
         match reader {
             Receiver::Host(reader) => self.node.host.finish_read(reader, request, cost, result),
-            Receiver::Ahead(parent) => self.end_read_ahead(&parent, cost, result.err().map(Err)),
+            Receiver::Ahead(parent) => self.end_read_ahead(&parent, cost, None),
             Receiver::Search(part) => {
                 let host = &mut self.node.host;
                 host.defer(host.lane(), Deferred(DeferredWork::Part(Box::new(PartResult { part, cost, result }))));

@@ -212,7 +212,9 @@ impl Page {
             usage.rows += 1;
             usage.unneeded += u32::from(self.was_unneeded);
             usage.stretches += u32::from(self.was_unneeded && !is_in_stretch);
-            if context.meter.should_yield() && !is_last {
+            // Another read would scan for the nearest rows that codes have found already.
+            let is_ranked = are_last && self.nearest.is_some() && Some(rows.len() as u64) <= self.rows_left;
+            if context.meter.should_yield() && !is_last && !is_ranked {
                 usage.is_interrupted = true;
                 return Ok(Taken::Until(self.cursor_after(row)));
             }

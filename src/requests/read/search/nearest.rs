@@ -186,7 +186,10 @@ impl<H: Host> Coordinator<'_, H> {
                 nearest.take_row(page, &mut search.results).map_err(super::batch::corrupt)?;
             }
 
-            let phase = if search.memory.is_spent() { Phase::Abandoned } else { nearest.phase };
+            // Only the ordinary search can continue in another read.
+            let now = self.node.host.recently();
+            let is_late = now.since_us(search.started) > search.request.deadline.since_us(now);
+            let phase = if is_late || search.memory.is_spent() { Phase::Abandoned } else { nearest.phase };
             match phase {
                 Phase::Abandoned => {
                     self.node.host.trace_step(|| "Scoring all matching rows instead of using vector codes".to_owned());
