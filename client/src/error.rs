@@ -1,5 +1,6 @@
 //! The client's errors, and whether a failed write may have been applied.
 
+use std::error::Error as StdError;
 use std::time::Duration;
 
 use tonic::Code;
@@ -110,7 +111,15 @@ impl Error {
 
     /// The error of a call that is sent only once.
     pub(crate) fn from_status(status: &tonic::Status) -> Error {
-        let error = v1::Error::from_status(status);
+        let mut error = v1::Error::from_status(status);
+        // Only a failure of the transport has a source. Its own message may be as bare as "http2 error".
+        if let Some(source) = status.source() {
+            error.message = format!(
+                "the node did not answer ({}); the request may have taken effect, so check that and `trefoil status` \
+                 before you repeat it",
+                causes(source)
+            );
+        }
         Error::Refused { outcome: error.outcome(), error: Box::new(error), attempts: 1 }
     }
 
@@ -160,6 +169,14 @@ impl Error {
     }
 }
 
+/// An error with all of its causes. The outermost one alone says only "transport error".
+pub(crate) fn causes(error: &(dyn StdError + 'static)) -> String {
+    let chain = std::iter::successors(Some(error), |error| (*error).source());
+    let mut texts: Vec<String> = chain.map(ToString::to_string).collect();
+    texts.dedup();
+    texts.join(": ")
+}
+
 /// The number of attempts is worth a mention only if the request was retried.
 fn after_attempts(attempts: u32) -> String {
     if attempts > 1 { format!(" (after {attempts} attempts)") } else { String::new() }
@@ -185,6 +202,18 @@ mod tests {
             [0, 2].map(silent),
             ["no response in 1.50 s: lost", "no response in 1.50 s (after 2 attempts): lost"]
         );
+    }
+
+    #[test]
+    fn a_broken_connection_names_its_cause_and_the_next_step() {
+        let mut status = tonic::Status::unavailable("http2 error");
+        assert_eq!(Error::from_status(&status).to_string(), "http2 error", "a node's own message is kept");
+
+        status.set_source(std::sync::Arc::new(std::io::Error::other("keep-alive timed out")));
+        let error = Error::from_status(&status);
+        let text = error.to_string();
+        assert!(text.contains("did not answer (keep-alive timed out)") && text.contains("trefoil status"), "{text}");
+        assert_eq!((error.code(), error.outcome()), (Code::Unavailable, Outcome::Unknown));
     }
 
     #[test]

@@ -18,7 +18,7 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Endpoint, Uri};
 use tonic::{Code, Request, Status};
 
-use crate::error::Error;
+use crate::error::{Error, causes};
 use crate::tls::{self, Tls};
 
 /// HTTP/2 flow-control windows. They are fixed: with small or adaptive ones, the HTTP/2 library closes a connection
@@ -133,17 +133,14 @@ pub(crate) async fn connect_tls(tls: Tls, uri: Uri) -> io::Result<TokioIo<TlsStr
 impl Broken {
     /// Classifies an error by its chain of causes.
     pub(crate) fn of(error: &(dyn StdError + 'static)) -> Broken {
-        let causes = || std::iter::successors(Some(error), |error| (*error).source());
+        let mut chain = std::iter::successors(Some(error), |error| (*error).source());
         let tls_error = |cause: &'_ (dyn StdError + 'static)| {
             cause.downcast_ref::<io::Error>()?.get_ref()?.downcast_ref::<rustls::Error>().cloned()
         };
-        if let Some(error) = causes().find_map(tls_error) {
+        if let Some(error) = chain.find_map(tls_error) {
             return Broken::of_tls(&error);
         }
-        // The outermost error alone says only "transport error".
-        let mut texts: Vec<String> = causes().map(ToString::to_string).collect();
-        texts.dedup();
-        Broken::Transient(texts.join(": "))
+        Broken::Transient(causes(error))
     }
 
     /// Classifies the status of a call.
