@@ -243,10 +243,19 @@ async fn the_scheduler_backs_up_the_surviving_region_even_without_an_earlier_bac
     // Once the region is back, the logs alone hold that time, and the partial backup must not stand in their way.
     let export = format!("export app.kv --at {during_the_outage}");
     assert!(archive.run(&export).await.2.contains("choose regions with --from-regions"));
+    // Without a schedule, no full backup follows.
+    cluster.node(1).configure(&file);
     cluster.start_all().await;
     let exported = until("both regions have archived that time", async || match archive.run(&export).await {
         (0, out, _) => Ok(rows(&out)),
         (.., notes) => Err(notes),
     });
     assert_eq!(exported.await, expected.app);
+
+    let latest =
+        until("the latest time needs no regions", async || match archive.run("export app.kv --latest").await {
+            (0, out, _) => Ok(rows(&out)),
+            (.., notes) => Err(notes),
+        });
+    assert_eq!(latest.await, expected.app);
 }

@@ -159,9 +159,10 @@ impl Repository {
 
     /// The empty backup and the logs after it, when none of the `listed` backups fits.
     async fn empty_base(&self, wanted: &Wanted, at: Option<Stamp>, listed: &[IndexEntry]) -> Result<Reached> {
-        // A partial backup shows an outage. The operator must then choose regions, unless all logs reach a given time.
-        let has_outage = listed.iter().any(|entry| entry.is_partial() && at.is_none_or(|at| entry.cut <= at));
-        if has_outage && at.is_none_or(|at| at == Stamp(i64::MAX)) {
+        // A partial backup shows an outage. The operator must then choose regions, unless the logs reach past it.
+        let is_outage = |entry: &&IndexEntry| entry.is_partial() && at.is_none_or(|at| entry.cut <= at);
+        let outage = listed.iter().filter(is_outage).map(|entry| entry.cut).max();
+        if outage.is_some() && at.is_none() {
             return Err(none_holds(wanted, at, listed));
         }
         let empty = self.empty_backup().await?.filter(|empty| at.is_none_or(|at| empty.cut <= at));
@@ -174,7 +175,13 @@ impl Repository {
 
         let mut reached = self.follow_logs(empty, at, None).await?;
         reached.scope = scope_of(wanted, &reached.state).unwrap_or(reached.scope);
-        if has_outage && reached.check_complete().is_err() {
+        let is_behind = match outage {
+            None => false,
+            // The logs are read only up to a removal, and the caller checks that they reach it.
+            Some(cut) if at == Stamp(i64::MAX) => self.removed.is_none() && reached.latest() < cut,
+            Some(_) => reached.check_complete().is_err(),
+        };
+        if is_behind {
             return Err(none_holds(wanted, Some(at), listed));
         }
         Ok(reached)
@@ -244,7 +251,10 @@ fn none_holds(wanted: &Wanted, at: Option<Stamp>, entries: &[IndexEntry]) -> Err
             format!("no backup was taken at or before {at}; the oldest is from {cut}")
         }
         _ if entries.iter().any(IndexEntry::is_partial) => {
-            "no backup has the requested data with all of its regions; choose regions with --from-regions".to_owned()
+            "no backup has the requested data with all of its regions, and the archived logs alone do not suffice; if \
+             the cluster is running, retry once every region has caught up (see `trefoil backup list`); only a restore \
+             or an export can choose regions with --from-regions"
+                .to_owned()
         }
         _ => "no complete backup contains the requested data; see `trefoil backup list`".to_owned(),
     };
