@@ -14,6 +14,7 @@
 //!     read, runs      a table at that time: merged SSTables, log records, or both
 //!     partitions      a list of its partitions
 //!     origins         the earlier loads whose data a backup lacks; origin_plan finds their objects
+//!     origin_damage   their damaged log chunks
 //!     markers         which origins must be kept, and the holds on them
 //!     undo            the old tables of a planned undo, and the conditional writes since
 //!     seed            one replica's copy, for loading a new region
@@ -45,6 +46,7 @@ mod log_tail;
 mod markers;
 mod mirror;
 mod mirror_damage;
+mod origin_damage;
 mod origin_plan;
 mod origins;
 mod partitions;

@@ -129,9 +129,13 @@ impl Repository {
     async fn read_plan(&self, plan: &OriginPlan) -> Result<(Repository, Option<Location>, Moment)> {
         let (repository, location) = self.locate(plan).await?;
         let repository = repository.before(plan.removed).skipping(plan.record.skipped_objects.clone());
-        let mut moment = match plan.logs.is_empty() {
-            true => repository.moment(plan.at, plan.backup).await?,
-            false => repository.moment_again(plan.at, plan.backup, &plan.logs).await?,
+        let read = match plan.logs.is_empty() {
+            true => repository.moment(plan.at, plan.backup).await,
+            false => repository.moment_again(plan.at, plan.backup, &plan.logs).await,
+        };
+        let mut moment = match read {
+            Ok(moment) => moment,
+            Err(error) => return Err(repository.advise_on_origin_chunk(error).await),
         };
         if let Some(salvage) = &plan.record.salvage {
             moment.add_salvaged_loads(&salvage.loads)?;

@@ -1,16 +1,17 @@
 //! What a plan does about damaged objects: it avoids damaged log chunks and refuses damaged SSTables, or skips both on
 //! request and lists the loss. The plan names the skipped objects, so all nodes skip the same ones and no others.
-//! A corrupted value that an audit has found counts as damage too.
+//! The log chunks of origins are refused like SSTables. A corrupted value that an audit has found counts as damage too.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use tonic::Code;
 use trefoil::backup::layout;
 use trefoil::metadata::{ClusterState, Level};
-use trefoil::model::{NodeId, TableId, Vnode};
+use trefoil::model::{TableId, Vnode};
 use trefoil::unstable::archive::EMPTY_BACKUP;
 use trefoil::unstable::cold::CollectMap;
 use trefoil::unstable::damage::object_named_in;
+use trefoil::unstable::extras::ChunkRun;
 use trefoil::unstable::restore::{Selection, TableCopies};
 use trefoil_proto::v1;
 use trefoil_s3::Class;
@@ -46,10 +47,18 @@ pub(super) async fn skip_damage(
     resolve: impl AsyncFn(&Repository) -> Result<(Moment, BTreeSet<TableId>), v1::Error>,
 ) -> Result<Repository, v1::Error> {
     // Resolving reads all headers and a few whole chunks, and stops at the first damaged one.
-    let mut met = BTreeSet::new();
+    let mut met: BTreeSet<String> = BTreeSet::new();
     let (moment, tables) = loop {
-        let error = match resolve(&repository).await {
-            Ok(resolved) => break resolved,
+        let resolved = resolve(&repository).await;
+        let error = match resolved {
+            Ok((moment, tables)) => {
+                let blocking = repository.blocking_origin_chunk(&moment, &tables).await;
+                let Some(key) = blocking.filter(|key| met.len() < SKIPPED_MAX && met.insert(key.clone())) else {
+                    break (moment, tables);
+                };
+                repository = repository.skipping([key]);
+                continue;
+            }
             Err(error) => error,
         };
         let key = object_named_in(&error.message).unwrap_or_default().to_owned();
@@ -82,11 +91,12 @@ async fn search(
     moment: &Moment,
     tables: &BTreeSet<TableId>,
 ) -> trefoil_s3::Result<Vec<String>> {
-    let mut damaged = search_backup(repository, moment, tables).await?;
+    let salvaged = moment.salvage().map(|salvage| salvage.runs.as_slice()).unwrap_or_default();
+    let mut damaged = search_backup(repository, moment, salvaged, tables).await?;
     for origin in repository.origins(moment.point().findings, tables).await? {
         let sources: BTreeSet<TableId> = origin.tables.iter().map(|table| table.source).collect();
         let cluster = origin.repository.cluster();
-        for key in search_backup(&origin.repository, &origin.moment, &sources).await? {
+        for key in search_backup(&origin.repository, &origin.moment, origin.salvaged_runs(), &sources).await? {
             damaged.push(if key.starts_with(layout::LOGS) { format!("{cluster}/{key}") } else { key });
         }
     }
@@ -96,6 +106,7 @@ async fn search(
 async fn search_backup(
     repository: &Repository,
     moment: &Moment,
+    salvaged: &[ChunkRun],
     tables: &BTreeSet<TableId>,
 ) -> trefoil_s3::Result<Vec<String>> {
     let sized = |file: BackupFile| (file.key, file.bytes);
@@ -103,8 +114,7 @@ async fn search_backup(
         Vec::from_iter(repository.files_of_tables(&moment.manifest, tables).await?.into_iter().map(sized));
     let mut runs: Vec<_> =
         moment.logs().into_iter().map(|(node, last)| (node, moment.sources[&node].part.first_piece..=last)).collect();
-    let salvaged = moment.salvage().map(super::extras::salvaged_logs).unwrap_or_default();
-    runs.extend(salvaged.runs.iter().map(|run| (NodeId(run.node), run.first..=run.last)));
+    runs.extend(salvaged.iter().map(|run| (run.node, run.first..=run.last)));
     for (node, numbers) in runs {
         objects.extend(repository.chunks_in(node, numbers).await?.into_iter().map(|chunk| (chunk.key, chunk.bytes)));
     }
@@ -118,7 +128,7 @@ async fn search_backup(
     Ok(damaged.into_keys().collect())
 }
 
-/// Adds the skipped data to a plan. Fails if the nodes would read any other SSTable that is known to be damaged, or a
+/// Adds the skipped data to a plan. Fails if the nodes would read any other object that is known to be damaged, or a
 /// corrupted value without `skips_damage`.
 pub(super) async fn review(
     (repository, skips_damage): (&Repository, bool),
@@ -138,6 +148,7 @@ pub(super) async fn review(
     for origin in repository.origins(moment.point().findings, &tables).await.map_err(failed)? {
         let names =
             origin.tables.iter().filter_map(|it| Some((it.source, names.get(&it.table)?.clone()))).collect_map();
+        origin.check_logs().await.map_err(failed)?;
         review_backup(&origin.repository, &origin.moment, &names, plan).await?;
         doubtful.extend(doubtful_cells(&origin.moment, &names));
     }

@@ -314,3 +314,62 @@ fn a_salvage_names_the_table_whose_later_loads_do_not_fit_into_its_entry() {
         assert_eq!(loads.unreadable.get(&TABLE).is_some_and(|reason| reason.contains("do not fit")), number == 2);
     }
 }
+
+#[test]
+fn a_damaged_log_chunk_of_an_origin_is_refused_until_it_is_skipped() {
+    let world = world(3, 100);
+    let history = History { at: Stamp(world.manifest.cut.0 + STEP), ..History::first(&world) };
+    let last = world.runtime.block_on(world.repository.pieces(NodeId(1), 1)).unwrap().pop().unwrap();
+    let mut record = v1::RestoreRecord::decode(history.plan(&world, TABLE)).unwrap();
+    let runs = vec![v1::SalvagedRun { node: 1, first: last, last }];
+    record.salvage = Some(v1::SalvagedLogs { runs, loads: Vec::new() });
+    let (restore, epoch) = (Uuid::from_u128(1), Epoch { generation: 0, index: 100 });
+    let marker = LoadMarker { cluster: CLUSTER, restore, epoch, plan: record.encode_to_vec().into() };
+    world.bucket.put(&format!("{CLUSTER}/{}", marker.key()), marker.encode());
+
+    let key = layout::piece(NodeId(1), last);
+    flip_last_byte(&world, &key);
+    world.runtime.block_on(async {
+        assert!(world.repository.damage().update(&key).await.unwrap());
+        let repository = world.repository.clone().avoiding_known_damage().await.unwrap();
+        let moment = repository.salvage(&Wanted::All, None).await.unwrap();
+        let tables = BTreeSet::from([TABLE]);
+        let origins = repository.origins(&moment.findings, &tables).await.unwrap();
+        let error = origins[0].check_logs().await.unwrap_err();
+        assert!(error.place == key && error.reason.contains("--skip-damaged"), "{error}");
+
+        let repository = repository.skipping([format!("{CLUSTER}/{key}")]);
+        let origins = repository.origins(&moment.findings, &tables).await.unwrap();
+        origins[0].check_logs().await.unwrap();
+        assert_eq!(origins[0].readers(world.runtime.handle().clone()).await.unwrap().len(), 1);
+    });
+}
+
+#[test]
+fn a_damaged_log_chunk_that_straddles_the_time_of_an_origin_can_be_skipped() {
+    let world = world(3, 100);
+    let mut first = History::first(&world);
+    let moment = world.runtime.block_on(world.repository.moment(first.at, first.backup)).unwrap();
+    let heads = &moment.sources[&NodeId(1)].pieces;
+    let head = heads.iter().rfind(|head| head.stamps.is_some_and(|(lowest, highest)| lowest < highest)).unwrap();
+    first.at = Stamp(head.stamps.unwrap().1.0 - 1);
+    let second = first.restored(&world, (&world.bucket, THREE), |_, _| false);
+    flip_last_byte(&world, &head.key());
+
+    world.runtime.block_on(async {
+        let moment = second.repository.moment(second.at, second.backup).await.unwrap();
+        let tables = BTreeSet::from([second.table]);
+        let key = second.repository.blocking_origin_chunk(&moment, &tables).await.unwrap();
+        assert_eq!(key, format!("{CLUSTER}/{}", head.key()));
+
+        let repository = second.repository.clone().skipping([key]);
+        assert_eq!(repository.origins(&moment.findings, &tables).await.unwrap().len(), 1);
+    });
+}
+
+fn flip_last_byte(world: &World, key: &str) {
+    world.spoil(key, |mut bytes| {
+        *bytes.last_mut().unwrap() ^= 1;
+        Some(bytes)
+    });
+}
