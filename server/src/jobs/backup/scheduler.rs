@@ -60,10 +60,11 @@ impl BackupContext {
         self.remove_stale_snapshots().await?;
         let alive = self.shared.live_data_nodes();
         let is_outage = is_outage(&self.shared.cluster.load(), &alive);
-        let complete = satisfying_schedule(&index.entries, is_outage).into_iter();
+        let partial = index.entries.iter().filter(|entry| entry.is_partial()).map(|entry| entry.began_at);
+        let complete = since_partial(satisfying_schedule(&index.entries, is_outage), partial, Stamp(clock::wall_us()));
         // An operator's backup waits out an outage, and must not hold up the schedule meanwhile.
         intents.retain(|intent| !is_outage || [SCHEDULED_TAG, RESTORED_TAG, GAP_TAG].contains(&intent.tag.as_str()));
-        if check == Check::Running || !self.is_due(complete, &intents) {
+        if check == Check::Running || !self.is_due(complete.into_iter(), &intents) {
             *self.due_since.lock() = None;
             if check == Check::RunningAndDue && !is_outage {
                 self.check_checkpoint(&index, &intents).await?;
@@ -151,5 +152,26 @@ impl BackupContext {
             }
         }
         Ok(())
+    }
+}
+
+/// Leaves out the backups before the last partial one, which may have been needed for the tables of a restore.
+fn since_partial(mut complete: Vec<Stamp>, partial: impl IntoIterator<Item = Stamp>, now: Stamp) -> Vec<Stamp> {
+    let last = partial.into_iter().filter(|at| *at <= now).max();
+    complete.retain(|at| Some(*at) >= last);
+    complete
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_earlier_full_backup_does_not_make_up_for_a_partial_one() {
+        let counted = |partial: i64| since_partial(vec![Stamp(1), Stamp(3)], [Stamp(partial)], Stamp(9));
+        assert_eq!(counted(2), [Stamp(3)]);
+        assert_eq!(counted(3), [Stamp(3)], "during an outage, the partial backup itself counts");
+        assert_eq!(counted(4), []);
+        assert_eq!(counted(10), [Stamp(1), Stamp(3)], "a time in the future comes from a wrong clock");
     }
 }
