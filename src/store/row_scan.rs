@@ -19,9 +19,7 @@ use super::page::PageBuilder;
 use super::view::View;
 use crate::Result;
 use crate::codec::row::{EncodedRow, Merged, merged};
-use crate::model::{
-    ClusteringKey, Direction, Fragment, PagePosition, PartitionHeader, PartitionKey, ReadCost, Reconcile, Slice,
-};
+use crate::model::{ClusteringKey, Direction, Fragment, PagePosition, PartitionHeader, PartitionKey, ReadCost, Slice};
 use crate::sstable::{Access, FragmentStream, Plain, PlainRows, Progress};
 
 /// The sources of such a read, each with a row at hand; sorted by these rows while the page is filled.
