@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from .clusters import Cluster
 
-IDLE_CORES_PER_NODE, IDLE_LIMIT_S = 0.1, 900
+IDLE_CORES_PER_NODE, IDLE_SAMPLE_S, IDLE_LIMIT_S = 0.1, 0.25, 900
 # The cost has stopped falling if none of the last FLAT_RUNS runs is FALL cheaper than the best before them.
 FLAT_RUNS, FALL = 3, 0.03
 FSYNC_INTERVAL_S, FSYNC_BYTES, FSYNC_BLOCKS = 0.01, 4096, 1024
@@ -58,8 +58,8 @@ def wait_until_idle(cluster):
     deadline = time.monotonic() + IDLE_LIMIT_S
     while time.monotonic() < deadline:
         before = cluster.cpu_seconds()
-        time.sleep(1)
-        is_busy = cluster.cpu_seconds() - before > IDLE_CORES_PER_NODE * len(cluster.pids)
+        time.sleep(IDLE_SAMPLE_S)
+        is_busy = cluster.cpu_seconds() - before > IDLE_SAMPLE_S * IDLE_CORES_PER_NODE * len(cluster.pids)
         # Work that is throttled, or waits for the disk or the bucket, takes little CPU time.
         if not (left := ["CPU"] if is_busy else sorted(set(cluster.backlog()))):
             return True
