@@ -319,7 +319,10 @@ fn a_salvage_names_the_table_whose_later_loads_do_not_fit_into_its_entry() {
 fn a_damaged_log_chunk_of_an_origin_is_refused_until_it_is_skipped() {
     let world = world(3, 100);
     let history = History { at: Stamp(world.manifest.cut.0 + STEP), ..History::first(&world) };
-    let last = world.runtime.block_on(world.repository.pieces(NodeId(1), 1)).unwrap().pop().unwrap();
+    let has_records =
+        |number| world.runtime.block_on(world.repository.head(NodeId(1), number)).unwrap().stamps.is_some();
+    let numbers = world.runtime.block_on(world.repository.pieces(NodeId(1), 1)).unwrap();
+    let last = numbers.into_iter().rfind(|number| has_records(*number)).unwrap();
     let mut record = v1::RestoreRecord::decode(history.plan(&world, TABLE)).unwrap();
     let runs = vec![v1::SalvagedRun { node: 1, first: last, last }];
     record.salvage = Some(v1::SalvagedLogs { runs, loads: Vec::new() });
