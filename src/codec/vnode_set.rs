@@ -12,9 +12,39 @@ pub struct VnodeSet(Vec<u64>);
 impl VnodeSet {
     /// The vnodes, ascending.
     pub fn iter(&self) -> impl Iterator<Item = Vnode> {
-        let words = (0..).zip(&self.0).filter(|(_, word)| **word != 0);
-        words
-            .flat_map(|(at, word)| (0..64).filter(move |bit| word >> bit & 1 == 1).map(move |bit| Vnode(at * 64 + bit)))
+        self.runs().flat_map(|(first, last)| (first.0..last.0 + 1).map(Vnode))
+    }
+
+    /// The first and the last vnode of each run of consecutive ones, ascending.
+    pub(crate) fn runs(&self) -> impl Iterator<Item = (Vnode, Vnode)> {
+        let mut end = 0;
+        std::iter::from_fn(move || {
+            let first = self.first_from(Vnode(end))?;
+            end = first.0;
+            while self.contains(Vnode(end)) {
+                end += (self.0[end as usize / 64] >> (end % 64)).trailing_ones();
+            }
+            Some((first, Vnode(end - 1)))
+        })
+    }
+
+    /// The vnodes from the first to the last of each pair.
+    fn from_runs(runs: impl IntoIterator<Item = (u32, u32)>) -> VnodeSet {
+        let mut words = Vec::new();
+        for (first, last) in runs.into_iter().filter(|(first, last)| first <= last) {
+            words.resize(words.len().max(last as usize / 64 + 1), 0);
+            for at in first / 64..=last / 64 {
+                let below = first.saturating_sub(at * 64);
+                let above = (at * 64 + 63).saturating_sub(last);
+                words[at as usize] |= (u64::MAX << below) & (u64::MAX >> above);
+            }
+        }
+        VnodeSet(words)
+    }
+
+    /// Those from `first` to `last`.
+    pub(crate) fn between(&self, first: Vnode, last: Vnode) -> VnodeSet {
+        VnodeSet::from_runs(self.runs().map(|run| (run.0.max(first).0, run.1.min(last).0)))
     }
 
     pub(crate) fn len(&self) -> u32 {
@@ -83,13 +113,7 @@ impl FromIterator<Vnode> for VnodeSet {
 /// A list of runs, each its first and its last vnode.
 impl Wire for VnodeSet {
     fn put(&self, out: &mut Vec<u8>) {
-        let mut runs: Vec<(u32, u32)> = Vec::new();
-        for Vnode(vnode) in self.iter() {
-            match runs.last_mut() {
-                Some((_, last)) if *last + 1 == vnode => *last = vnode,
-                _ => runs.push((vnode, vnode)),
-            }
-        }
+        let runs: Vec<(u32, u32)> = self.runs().map(|(first, last)| (first.0, last.0)).collect();
         runs.put(out);
     }
 
@@ -99,6 +123,31 @@ impl Wire for VnodeSet {
         if !are_valid || !runs.is_sorted_by(|left, right| left.1 + 1 < right.0) {
             return Err(reader.corrupt("the runs of a vnode set are out of range or out of order").into());
         }
-        Ok(runs.into_iter().flat_map(|(first, last)| first..=last).map(Vnode).collect())
+        Ok(VnodeSet::from_runs(runs))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn runs_agree_with_single_vnodes(
+            spans in vec((0..400_u32, 1..150_u32), 0..5),
+            first in 0..600_u32,
+            last in 0..600_u32,
+        ) {
+            let is_member = |vnode: &u32| spans.iter().any(|(start, len)| (*start..start + len).contains(vnode));
+            let members = |from: u32, to: u32| (from..=to).filter(is_member).map(Vnode);
+            let set: VnodeSet = members(0, 600).collect();
+
+            prop_assert!(set.iter().eq(members(0, 600)));
+            prop_assert!(set.runs().is_sorted_by(|left, right| left.1.0 + 1 < right.0.0));
+            prop_assert_eq!(set.between(Vnode(first), Vnode(last)), VnodeSet::from_iter(members(first, last)));
+        }
     }
 }

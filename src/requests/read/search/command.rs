@@ -12,7 +12,8 @@ use crate::codec::wire::{Wire, wire_as, wire_enum, wire_struct};
 use crate::coordinator::{LargeRow, ResultRow};
 use crate::index::{Candidate, Predicate, Shortlist, ViewRange, ViewTerms};
 use crate::model::{
-    ClusteringKey, PagePosition, PartitionKey, Row, Slice, TableId, Target, Timestamp, Token, TokenRange, VnodeBits,
+    ClusteringKey, PagePosition, PartitionKey, Row, Slice, TableId, Target, Timestamp, Token, TokenRange, Vnode,
+    VnodeBits,
 };
 use crate::ring::Ring;
 
@@ -151,7 +152,9 @@ impl Wire for Scope {
 impl Scope {
     /// The placement version of its vnodes, as by [`Ring::placement_in`].
     pub(super) fn placement(&self, ring: &Ring) -> u64 {
-        self.vnodes.iter().fold(0, |sum, vnode| sum.wrapping_add(ring.placement(vnode)))
+        let of_run =
+            |(first, last): (Vnode, Vnode)| ring.placements().iter().take(last.0 as usize + 1).skip(first.0 as usize);
+        self.vnodes.runs().flat_map(of_run).fold(0, |sum, placement| sum.wrapping_add(*placement))
     }
 
     /// Whether the partition is in the target and in the vnodes.
@@ -175,19 +178,14 @@ impl Scope {
         let Target::Scan(range) = self.remaining() else {
             return vec![(self.target.clone(), self.start.within().cloned())];
         };
-        let mut runs: Vec<TokenRange> = Vec::new();
-        for own in self.vnodes.iter().map(|vnode| bits.range(vnode)) {
-            let (after, up_to) = (own.after.max(range.after), own.up_to.into_iter().chain(range.up_to).min());
-            if after >= Some(up_to.unwrap_or(Token(i64::MAX))) {
-                continue;
-            }
-            match runs.last_mut() {
-                Some(last) if last.up_to == after => last.up_to = up_to,
-                _ => runs.push(TokenRange { after, up_to }),
-            }
-        }
+        let runs = self.vnodes.runs().filter_map(|(first, last)| {
+            let after = bits.range(first).after.max(range.after);
+            let up_to = bits.range(last).up_to.into_iter().chain(range.up_to).min();
+            (after < Some(up_to.unwrap_or(Token(i64::MAX)))).then_some(TokenRange { after, up_to })
+        });
+
         let start_in = |run: TokenRange| self.start.within().filter(|it| run.contains(it.partition.token())).cloned();
-        runs.into_iter().map(|run| (Target::Scan(run), start_in(run))).collect()
+        runs.map(|run| (Target::Scan(run), start_in(run))).collect()
     }
 }
 

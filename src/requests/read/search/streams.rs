@@ -119,14 +119,14 @@ impl Stream {
     pub(super) fn scope(&self, target: &Target) -> Scope {
         let up_to = if let Target::Scan(range) = target { range.up_to } else { None };
         let [first, last] = [self.end.token(), up_to].map(|token| self.bits.vnode(token.unwrap_or(Token(i64::MAX))));
-        let vnodes = self.copyset.vnodes.iter().filter(|vnode| (first..=last).contains(vnode)).collect();
+        let vnodes = self.copyset.vnodes.between(first, last);
         Scope { target: target.clone(), vnodes, start: self.end.clone() }
     }
 
     /// Moves its end to `position`, and past the vnodes of other copysets.
     pub(super) fn advance(&mut self, target: &Target, position: Position) {
         let vnode = position.token().map(|token| self.bits.vnode(token));
-        self.end = match vnode.and_then(|vnode| self.copyset.vnodes.iter().find(|own| *own >= vnode)) {
+        self.end = match vnode.and_then(|vnode| self.copyset.vnodes.first_from(vnode)) {
             Some(own) if Some(own) == vnode => position,
             Some(own) => Position::behind(self.bits.range(own).after),
             None => Position::End,

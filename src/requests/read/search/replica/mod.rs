@@ -295,7 +295,7 @@ impl<H: Host> Context<'_, H> {
             }
         };
         let is_valid = is_allowed
-            && scope.vnodes.iter().all(|vnode| vnode.0 < bits.count())
+            && scope.vnodes.runs().all(|(_, last)| last.0 < bits.count())
             && !matches!(&scope.target, Target::Partition(key) if !is_covered(key))
             && scope.start.within().is_none_or(|start| is_covered(&start.partition))
             && ascend(slices)
