@@ -17,7 +17,7 @@ from . import common
 from .clients import Driver
 from .clusters import Trefoil, cpu_seconds
 from .common import failed, p99_ms
-from .measure import bare_fsyncs, note
+from .measure import bare_fsyncs, note, wait_until_idle
 from .scenarios import Table
 
 BULK_ROW_BYTES = 4096
@@ -61,6 +61,7 @@ def wait_until_settled(cluster):
         used = thread_seconds(cluster) - before
         return sum(seconds for (_, name), seconds in used.items() if name in BACKGROUND) <= SETTLED_CORES * SETTLED_S
 
+    wait_until_idle(cluster)
     until("compactions and uploads have ended", is_settled, seconds=SETTLE_LIMIT_S)
 
 
