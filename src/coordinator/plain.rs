@@ -15,7 +15,7 @@ use super::read_repair::{Order, is_asked, is_progress};
 use crate::Result;
 use crate::codec::EncodedRow;
 use crate::codec::entry::view::{EntryView, EntryViews};
-use crate::codec::row::view::{Part, RowView};
+use crate::codec::row::view::{CellView, KindView, Part, RowView};
 use crate::codec::row::{self, inserted};
 use crate::model::{
     Bound, ClusteringKey, ColumnId, Page, PagePosition, PartitionKey, ReadCommand, RowPosition, Target,
@@ -160,6 +160,20 @@ impl PlainRows {
     pub fn end(&self) -> (PagePosition, u32) {
         let row = RowPosition::After(self.last_row.clone());
         (PagePosition { partition: self.last_partition.clone(), row }, self.totals.rows_in_last_partition)
+    }
+
+    /// Replaces `values` with those of a row's single cells, expired or not, in ascending order of columns.
+    pub fn values_of<'a>(row: &'a [u8], values: &mut Vec<(ColumnId, &'a [u8])>) -> Result<()> {
+        values.clear();
+        for part in RowView::new(row)?.parts {
+            if let Part::Cell(CellView {
+                column, kind: KindView::Live(value) | KindView::Expiring { value, .. }, ..
+            }) = part?
+            {
+                values.push((column, value));
+            }
+        }
+        Ok(())
     }
 
     /// The decoded rows. They may have cells of dropped columns.
