@@ -64,8 +64,13 @@ impl OpenPartition {
 }
 
 impl PlainRows {
-    /// The rows of a page that answers `command`; `None` if it is not plain, or not valid.
+    /// As [`PlainRows::check_any`], but only for pages whose rows [`PlainRows::values_of`] reads in full.
     pub fn check(page: &Page, command: &ReadCommand) -> Option<PlainRows> {
+        PlainRows::check_any(page, command).filter(PlainRows::has_only_values)
+    }
+
+    /// The rows of a page that answers `command`; `None` if it is not plain, or not valid.
+    pub fn check_any(page: &Page, command: &ReadCommand) -> Option<PlainRows> {
         let mut totals = Totals::default();
         let mut order = Order::new(command.direction);
         let mut open: Option<OpenPartition> = None;
@@ -126,6 +131,17 @@ impl PlainRows {
             last_partition: open.filter(|last| last.rows > 0).or(last_partition)?.key,
             last_row: ClusteringKey::from_bytes(page.entries.slice_ref(last_row?)).ok()?,
         })
+    }
+
+    /// Whether it has no tombstones, expired data, static rows, collections or counters.
+    pub(crate) fn has_only_values(&self) -> bool {
+        let is_value = |part| matches!(part, Ok(Part::Cell(cell)) if !matches!(cell.kind, KindView::Counter(_)));
+        self.totals.tombstones == 0
+            && EntryViews::new(&self.entries).all(|entry| match entry {
+                Ok(EntryView::Partition { static_row, .. }) => static_row.is_none(),
+                Ok(EntryView::Row(_, row)) => RowView::new(row).is_ok_and(|mut row| row.parts.all(is_value)),
+                Ok(EntryView::Change(..)) | Err(_) => false,
+            })
     }
 
     /// The digest of the page that was checked.

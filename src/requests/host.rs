@@ -269,6 +269,11 @@ pub trait Host {
     fn takes_plain_rows(&self, _reader: &Reader<Self>) -> bool {
         false
     }
+    /// Whether those rows may be any that [`PlainRows::check_any`] accepts, and not only live values.
+    #[doc(hidden)]
+    fn takes_any_rows(&self) -> bool {
+        false
+    }
     /// Answers a read with a page that lacks its rows, and with those rows as a replica has encoded them.
     #[doc(hidden)]
     fn finish_plain_read(

@@ -256,7 +256,8 @@ impl<H: Host> Coordinator<'_, H> {
 
         let Some(rows) = round.take_plain_rows() else { return self.assemble(session, round.command(), Ok(answer)) };
         let command = round.command();
-        match session.assembler.end_with(&rows, &answer.end) {
+        let is_taken = self.node.host.takes_any_rows() || rows.has_only_values();
+        match session.assembler.end_with(&rows, &answer.end).filter(|_| is_taken) {
             Some(Next::PageFull(resume)) => self.answer_plainly(session, &rows, Some(Start::Resume(resume))),
             Some(Next::Complete) if session.ends_target(&command.target) => self.answer_plainly(session, &rows, None),
             _ => {
