@@ -136,10 +136,7 @@ impl Arena {
         let (key, row) = self.fields(place);
         let (key, row) = match self.full(place) {
             Some(chunk) => (chunk.slice_ref(key), chunk.slice_ref(row)),
-            None => {
-                let copy = Bytes::from([key, row].concat());
-                (copy.slice(..key.len()), copy.slice(key.len()..))
-            }
+            None => (Bytes::copy_from_slice(key), Bytes::copy_from_slice(row)),
         };
         (ClusteringKey::from_bytes(key).expect("it was a key when it was put"), EncodedRow::trusted(row))
     }

@@ -94,7 +94,7 @@ impl<'a> PageBuilder<'a> {
             let cut = match merged.step_with(reserve)? {
                 Step::Fragment(Fragment::Partition(header)) => self.begin_partition(header)?,
                 Step::Fragment(Fragment::Row(key, row)) => {
-                    let cut = self.row(key, row)?;
+                    let cut = self.row(&key, &row)?;
                     if cut.is_none() && self.takes_entries() {
                         merged.offer_next_rows(&*reserve, &mut |entry: &[u8], row: &[u8]| self.copy(entry, row))?;
                     }
@@ -140,7 +140,7 @@ impl<'a> PageBuilder<'a> {
         let Lone { deletion, static_row, row } = lone;
         self.begin_partition(PartitionHeader { key: key.clone(), deletion, static_row })?;
         if let Some((key, row)) = row
-            && let Some(cut) = self.row(key, row)?
+            && let Some(cut) = self.row(&key, &row)?
         {
             return Ok(Some(cut));
         }
@@ -188,20 +188,21 @@ impl<'a> PageBuilder<'a> {
     }
 
     /// Takes a row; where the page ends if it is full now.
-    pub(super) fn row(&mut self, key: ClusteringKey, mut row: EncodedRow) -> Result<Option<PagePosition>> {
-        if let Some(live) = self.live {
-            match row.without_dropped(live)? {
-                Some(left) => row = left,
-                None => return Ok(self.gone(key)),
-            }
-        }
+    pub(super) fn row(&mut self, key: &ClusteringKey, row: &EncodedRow) -> Result<Option<PagePosition>> {
+        let left = self.live.map(|live| row.clone().without_dropped(live)).transpose()?;
+        let row = match &left {
+            None => row,
+            Some(Some(left)) => left,
+            Some(None) => return Ok(self.gone(key.clone())),
+        };
+
         let is_visible = row.is_visible_at(self.command.now_s)?;
         let Some(open) = &mut self.partition else { return Ok(None) };
         open.put_header(&mut self.out);
         open.has_visible_row |= is_visible;
         self.visible_rows += u32::from(is_visible);
-        put_row(&mut self.out, &key, &row);
-        Ok(if self.is_full() { self.cut(RowPosition::After(key)) } else { None })
+        put_row(&mut self.out, key, row);
+        Ok(if self.is_full() { self.cut(RowPosition::After(key.clone())) } else { None })
     }
 
     /// Appends the entry of a row that follows another, unless the page would be full then. Returns whether it has.

@@ -99,7 +99,10 @@ impl<'a> RowScan<'a> {
         let (rows, bytes) = reach.fold((0, 0), |(rows, bytes), (more, longer)| (rows + more, bytes + longer));
         page.expect(rows, bytes);
         while !self.sources.is_empty() {
-            let (cut, progress) = if self.ties() > 1 { self.merge(page)? } else { self.copy(page)? };
+            let (cut, progress) = match self.ties() {
+                1 => self.copy(page)?,
+                ties => self.merge(ties, page)?,
+            };
             if cut.is_some() {
                 return Ok(Some((cut, self.spent())));
             }
@@ -129,8 +132,7 @@ impl<'a> RowScan<'a> {
             return self.merge_files(page);
         }
         self.cost.rows += 1;
-        let (key, row) = self.sources[0].row()?;
-        let cut = page.row(key, row)?;
+        let cut = self.sources[0].put(None, page)?;
         let progress = if cut.is_none() { self.sources[0].advance()? } else { Progress::Row };
         if progress == Progress::End {
             self.leave(0);
@@ -171,8 +173,7 @@ impl<'a> RowScan<'a> {
     }
 
     /// Takes the row that several sources are at, and goes on in all of them.
-    fn merge(&mut self, page: &mut PageBuilder) -> Result<(Option<PagePosition>, Progress)> {
-        let ties = self.ties();
+    fn merge(&mut self, ties: usize, page: &mut PageBuilder) -> Result<(Option<PagePosition>, Progress)> {
         let (mut winner, mut both) = (&self.sources[0], None::<EncodedRow>);
         for source in &self.sources[1..ties] {
             let held = both.as_ref().map_or_else(|| winner.row_bytes(), |both| Ok(both.bytes()))?;
@@ -182,7 +183,7 @@ impl<'a> RowScan<'a> {
                 Merged::Both(row) => both = Some(row),
             }
         }
-        let (key, row) = winner.row()?;
+        let cut = winner.put(both.as_ref(), page)?;
 
         self.cost.rows += ties as u64;
         let mut worst = Progress::Row;
@@ -194,7 +195,7 @@ impl<'a> RowScan<'a> {
             }
         }
         self.sort();
-        Ok((page.row(key, both.unwrap_or(row))?, worst))
+        Ok((cut, worst))
     }
 
     /// A source has ended.
@@ -235,11 +236,13 @@ impl Source {
         }
     }
 
-    fn row(&self) -> Result<(ClusteringKey, EncodedRow)> {
-        match self {
-            Source::File(rows) => rows.row(),
-            Source::Memory(_, held) => Ok(held.clone()),
-        }
+    /// Appends its row to the page, or `merged` under that row's key.
+    fn put(&self, merged: Option<&EncodedRow>, page: &mut PageBuilder) -> Result<Option<PagePosition>> {
+        let (key, row) = match self {
+            Source::File(rows) => &rows.row()?,
+            Source::Memory(_, held) => held,
+        };
+        page.row(key, merged.unwrap_or(row))
     }
 
     fn row_bytes(&self) -> Result<&[u8]> {
