@@ -36,12 +36,13 @@ mod upload_pace;
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use parking_lot::Mutex;
+use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use trefoil::backup::{BackedUp, Intent, KeyspaceReach, Phase};
@@ -148,6 +149,8 @@ pub struct Archive {
     unrecorded: Mutex<BTreeMap<Uuid, (Phase, String)>>,
     emptiness: Mutex<status::Emptiness>,
     jobs: Mutex<JoinSet<()>>,
+    /// Where SSTables are uploaded.
+    pub(crate) upload_runtime: OnceLock<Handle>,
 }
 
 impl Archive {
@@ -211,6 +214,7 @@ impl Archive {
             unrecorded: Mutex::default(),
             emptiness: Mutex::default(),
             jobs: Mutex::default(),
+            upload_runtime: OnceLock::new(),
         })
     }
 

@@ -174,7 +174,7 @@ impl PeerEvents for LanePort {
         let own = if is_own { self.port.admin.get() } else { None };
         match own {
             // A lane's blocking threads have the priority of requests.
-            Some(admin) if kind == K::Stream => {
+            Some(admin) if matches!(kind, K::Stream | K::Audit | K::Digests) => {
                 let admin = admin.clone();
                 let answered = run_on(&self.port.replicating, async move { admin.answer(kind, body).await }).await;
                 answered.ok_or_else(|| Status::unavailable("the task was aborted"))?

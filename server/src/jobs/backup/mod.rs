@@ -93,7 +93,7 @@ pub fn run(context: &Arc<BackupContext>) {
 pub(crate) fn run_uploading_on(context: &Arc<BackupContext>, files: &Handle, log: &Handle) {
     let archive = &context.archive;
     let store = context.shared.replica.store();
-    let entered = files.enter();
+    let entered = archive.upload_runtime.get_or_init(|| files.clone()).enter();
     archive.start(upload::files(archive.clone(), store.clone()));
     drop(entered);
     let entered = log.enter();

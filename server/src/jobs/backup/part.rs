@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures_util::{TryStreamExt, stream};
+use tokio::runtime::Handle;
 use tokio::time::Instant;
 use trefoil::backup::{Holding, Part, Scope, has_moved, layout};
 use trefoil::metadata::{ClusterState, Level};
@@ -43,6 +44,8 @@ pub(super) fn start_among(
     let progress = progress.clone();
     drop(parts);
     if is_new {
+        // A call from another node arrives on a request thread.
+        let _entered = archive.upload_runtime.get().map(Handle::enter);
         archive.start(make(archive.clone(), shared.clone(), backup, scope));
     }
     progress
