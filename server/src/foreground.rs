@@ -33,7 +33,7 @@ impl Foreground {
         let pacer = Arc::new(Mutex::new(Pacer::default()));
         if let Some(lane) = lanes.first() {
             gauge!(BACKGROUND_SHARE).set(1.0);
-            lane.spawn(sample(Arc::downgrade(&pacer)));
+            lane.spawn(sample(Arc::downgrade(&pacer), take_awaited_syncs, || request_activity().latency_counts));
         }
         Foreground { pacer }
     }
@@ -82,23 +82,53 @@ impl Foreground {
     }
 }
 
-/// Reports each window to the pacer, for as long as that exists.
-async fn sample(pacer: Weak<Mutex<Pacer>>) {
-    let mut before = request_activity().latency_counts;
+/// Reports each window to the pacer, for as long as that exists. Both functions return latency histograms.
+async fn sample(pacer: Weak<Mutex<Pacer>>, take_syncs: impl Fn() -> Vec<u64>, all_requests: impl Fn() -> Vec<u64>) {
+    let mut before = all_requests();
     loop {
         tokio::time::sleep(Duration::from_micros(WINDOW_US)).await;
         let Some(shared) = pacer.upgrade() else { return };
         // A lane must not wait for a thread of low priority. The next window then includes this one.
         let Some(mut locked) = shared.try_lock() else { continue };
 
-        let totals = request_activity().latency_counts;
+        let totals = all_requests();
         let requests: Vec<u64> = totals.iter().zip(&before).map(|(now, then)| now.saturating_sub(*then)).collect();
         before = totals;
-        locked.observe(delays(&take_awaited_syncs()), delays(&requests));
+        locked.observe(delays(&take_syncs()), delays(&requests));
         gauge!(BACKGROUND_SHARE).set(locked.share());
     }
 }
 
 fn delays(counts: &[u64]) -> Delays {
     Delays::new(latency::total(counts), |fraction| latency::percentile_us(counts, fraction).unwrap_or(0))
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "tests")]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn late_syncs_or_requests_lower_the_share_until_the_load_ends() {
+        let buckets = request_activity().latency_counts.len();
+        for signal in 0..2 {
+            let pacer = Arc::new(Mutex::new(Pacer::default()));
+            let counts = [(); 2].map(|()| Arc::new(Mutex::new(vec![0; buckets])));
+            let [syncs, requests] = counts.clone();
+            let take_syncs = move || std::mem::replace(&mut *syncs.lock(), vec![0; buckets]);
+            let sampler = tokio::spawn(sample(Arc::downgrade(&pacer), take_syncs, move || requests.lock().clone()));
+            tokio::time::sleep(Duration::from_micros(WINDOW_US / 2)).await;
+
+            for (bucket, per_window, share) in [(0, 100, 1.0), (buckets - 2, 100, 0.125), (0, 0, 1.0)] {
+                for _ in 0..16 {
+                    counts[signal].lock()[bucket] += per_window;
+                    tokio::time::sleep(Duration::from_micros(WINDOW_US)).await;
+                }
+                assert_eq!(pacer.lock().share(), share, "signal {signal}, {per_window} in bucket {bucket}");
+            }
+
+            drop(pacer);
+            sampler.await.unwrap();
+        }
+    }
 }
