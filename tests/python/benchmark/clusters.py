@@ -5,6 +5,7 @@ import os
 import re
 import subprocess
 import tempfile
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from support.cql_cluster import HOST, dev, must
@@ -93,8 +94,10 @@ class Trefoil(Cluster):
 class Cassandra(Cluster):
     def nodetool(self, *arguments):
         """Its output for each node."""
-        nodes = range(1, len(self.pids) + 1)
-        return [must([CASSANDRA_TOOLS, "nodetool", str(node), str(self.port), *arguments]) for node in nodes]
+        nodes = map(str, range(1, len(self.pids) + 1))
+        commands = [[CASSANDRA_TOOLS, "nodetool", node, str(self.port), *arguments] for node in nodes]
+        with ThreadPoolExecutor() as threads:
+            return list(threads.map(must, commands))
 
     def flush(self, table=None):
         self.nodetool("flush", *(table or "bench").split("."))
