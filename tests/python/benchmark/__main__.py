@@ -67,6 +67,7 @@ def parse_options():
     add("--profile", choices=["dist", "release", "dev"], default="dist", help="cargo profile; dev only tests the setup")
     add("--binaries", type=Path, metavar="DIR", help="use this directory's trefoild and trefoil instead of building")
     add("--before", type=Path, metavar="DIR", help="also measure this directory's trefoild and trefoil, and compare")
+    add("--at-once", action="store_true", help="load both builds of --before at the same time, for a noisy host")
     add("--generator", type=Path, metavar="FILE", help="use this trefoil-drivers instead of building it")
     add("--dir", type=Path, default=TARGET / "benchmark", help="for runs.jsonl and, during the run, the nodes' data")
     earlier = parser.add_mutually_exclusive_group().add_argument
@@ -76,6 +77,8 @@ def parse_options():
     options.systems = [options.only] if options.only else SYSTEMS
     if options.before and options.only == "Cassandra":
         parser.error("--before compares two builds of Trefoil; leave out --only Cassandra")
+    if options.at_once and not (options.before and options.only):
+        parser.error("--at-once compares two builds of Trefoil; add --only Trefoil and --before DIR")
     if options.everyday_rows % 1000:
         parser.error(f"--everyday-rows must be a multiple of 1000, found {options.everyday_rows}")
 
@@ -122,14 +125,16 @@ def fill(driver, table, options):
 
 
 def run_scenario(scenario, drivers, options):
-    with script_source(scenario.table, scenario.work.step) if scenario.work else contextlib.nullcontext() as source:
+    steps = {Driver.name: scenario.work.step, "scan": scenario.work.scan} if scenario.work else {}
+    with contextlib.ExitStack() as stack:
+        sources = {name: stack.enter_context(script_source(scenario.table, it)) for name, it in steps.items() if it}
         subjects = []
         for system, driver in drivers.items():
-            clients = [Scripted(driver, source) if source else driver]
+            clients = [Scripted(driver, source, name) for name, source in sources.items()] or [driver]
             if scenario.compares_pipe and system != "Cassandra":
                 clients.append(Pipe(driver.cluster.dev))
             subjects.append(measure.Subject(system, driver.cluster, clients))
-        return measure.runs(scenario, subjects, options)
+        return (measure.runs_at_once if options.at_once else measure.runs)(scenario, subjects, options)
 
 
 def run_clusters(systems, durability, chosen, generator, options):

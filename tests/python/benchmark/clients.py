@@ -120,9 +120,8 @@ def script_source(table, step):
 class Scripted:
     """The driver, with the requests of one scenario's `work`."""
 
-    name = Driver.name
-
-    def __init__(self, driver, source):
+    def __init__(self, driver, source, name):
+        self.name = name
         self.driver, self.source, self.sent, self.errors = driver, source, 0, 0
 
     def run(self, scenario, seconds):

@@ -27,7 +27,6 @@ SELECT_VIEW = "SELECT key, value FROM {table}_view WHERE state = ?"
 
 PARTITION_ROWS, SLICE_ROWS, VERSIONS = 100, 50, 10
 MAP_ENTRIES, COLUMNS, IN_KEYS, VIEW_ROWS = 20, 10, 20, 10
-STALE_SCAN = "last unchanged by scan"
 
 
 def workloads(rows: int) -> Iterator[Work]:
@@ -221,7 +220,7 @@ def plain_writes(rows: int) -> Iterator[Work]:
 
 
 def stale_entries(changed: int) -> Iterator[Work]:
-    """All rows but the last have left the state 0. Three equal tables find it in different ways."""
+    """All rows but the last have left the state 0. A scan finds it by its value, which has no index."""
     fill = [
         Step(INSERT_STATEFUL, range(changed + 1), lambda key: [key, 0, blob(key)]),
         FLUSH,
@@ -229,10 +228,13 @@ def stale_entries(changed: int) -> Iterator[Work]:
         FLUSH,
     ]
     select = "SELECT key, value FROM {table} WHERE state = ?"
+    row = [changed, blob(changed)]
+    scan = Step(
+        "SELECT key, value FROM {table} WHERE value = ? ALLOW FILTERING", [0], lambda _: row[1:], lambda _: [row]
+    )
     for kind, name, derived, statement in [
-        (STALE_SCAN, "scanned", None, select + " ALLOW FILTERING"),
         ("last unchanged by index", "indexed", "CREATE INDEX ON {table} (state) USING 'sai'", select),
         ("last unchanged by view", "viewed", VIEW, SELECT_VIEW),
     ]:
         for table in Dataset(f"bench.jobs_{name}", changed + 1, STATEFUL, fill, derived=derived).in_both_places():
-            yield Work(kind, table, Step(statement, [0], by_key, lambda _: [[changed, blob(changed)]]))
+            yield Work(kind, table, Step(statement, [0], by_key, lambda _: [row]), scan=scan)

@@ -1,15 +1,18 @@
 """Runs one scenario on started clusters: waits until they are idle, warms them up, and measures."""
 
 import contextlib
+import itertools
 import os
 import sys
 import tempfile
 import threading
 import time
+from argparse import Namespace
 from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple
 
 from .clusters import Cluster
+from .scenarios import Scenario
 
 IDLE_CORES_PER_NODE, IDLE_SAMPLE_S, IDLE_LIMIT_S = 0.1, 0.25, 900
 # The cost has stopped falling if none of the last FLAT_RUNS runs is FALL cheaper than the best before them.
@@ -50,6 +53,23 @@ def runs(scenario, subjects, options):
                 run = run_once("measured", scenario, cluster, client, options.seconds)
                 new = [{**run, "warm": is_warm[client], "drained": is_drained}]
             found += [{"system": system, **run} for run in new]
+    return found
+
+
+def runs_at_once(scenario: Scenario, subjects: list[Subject], options: Namespace) -> list[dict]:
+    """Loads all clusters together. A host whose speed drifts then changes their CPU times, but not the ratio."""
+    is_drained = all(wait_until_idle(subject.cluster) for subject in subjects)
+    phases = [("warm-up", options.warm_up_seconds)] * FLAT_RUNS + [("measured", options.seconds)] * options.runs
+
+    def run(subject: Subject, client: int, phase: str, seconds: int) -> dict:
+        result = run_once(phase, scenario, subject.cluster, subject.clients[client], seconds)
+        return {"system": subject.system, **result, "warm": True, "drained": is_drained}
+
+    found = []
+    with ThreadPoolExecutor(len(subjects)) as threads:
+        for phase, client in itertools.product(phases, range(len(subjects[0].clients))):
+            running = [threads.submit(run, subject, client, *phase) for subject in subjects]
+            found += [each.result() for each in running]
     return found
 
 

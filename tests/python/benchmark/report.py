@@ -7,7 +7,6 @@ import time
 from statistics import median
 
 from .clusters import BEFORE
-from .everyday import STALE_SCAN
 from .scenarios import FSYNC_GOAL, HOT, LARGE_ROW_BYTES, PIPE_GOAL, STALE_GOAL
 
 CPU, P99 = "server_cpu_us_per_op", "p99_us"
@@ -29,8 +28,7 @@ def render(runs, options):
         for run in measured[scenario.name]:
             series[run["system"], run["client"]].append(run)
         figures += [figures_row(scenario, *subject, own) for subject, own in series.items()]
-        scans = measured[scenario._replace(kind=STALE_SCAN).name] if scenario.kind != STALE_SCAN else []
-        ratios += ratio_rows(scenario, series, scans)
+        ratios += ratio_rows(scenario, series)
         changes += change_rows(scenario, series)
     return "\n\n".join(
         [
@@ -124,8 +122,7 @@ def flaws(scenario, runs):
     return found
 
 
-def ratio_rows(scenario, series, scans):
-    """`scans` are the runs, if any, that find the scenario's answer without an index."""
+def ratio_rows(scenario, series):
     trefoil, cassandra, pipe = series["Trefoil", "CQL"], series["Cassandra", "CQL"], series["Trefoil", "Pipe"]
     if scenario.table.name == HOT:
         # Contention makes some of Cassandra's writes fail. That is part of their cost, and its figures show how many.
@@ -148,8 +145,8 @@ def ratio_rows(scenario, series, scans):
     if pipe:
         yield row("CPU, CQL ÷ Pipe", trefoil, pipe, CPU, at_most=PIPE_GOAL)
     for system, goal in [(BEFORE, None), ("Trefoil", STALE_GOAL), ("Cassandra", None)]:
-        if series[system, "CQL"] and (own := [run for run in scans if run["system"] == system]):
-            yield row(f"CPU, {system} ÷ its filtering scan", series[system, "CQL"], own, CPU, at_most=goal)
+        if scans := series[system, "scan"]:
+            yield row(f"CPU, {system} ÷ its filtering scan", series[system, "CQL"], scans, CPU, at_most=goal)
     if scenario.compares_fsync:
         for system, runs, goal in [("Trefoil", trefoil, FSYNC_GOAL), ("Cassandra", cassandra, None)]:
             if runs:

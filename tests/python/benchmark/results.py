@@ -12,6 +12,7 @@ from .measure import note
 def parameters(scenario, options):
     """What must be equal, besides the scenario's name, for runs of different invocations to be compared."""
     names = ["nodes", "seconds", "runs", "memtable_mib", "cache_mib", "heap_mib"]
+    names += ["at_once"] if options.at_once else []
     return {"keys": scenario.table.keys, **{name: getattr(options, name) for name in names}}
 
 

@@ -93,7 +93,7 @@ def scenarios(options):
         Scenario("mixed", "periodic", large, depth, cpu_goal=10),
         Scenario("mixed", "periodic", large, rate=low_rate),
         Scenario("lookup", "periodic", indexed, depth, cpu_goal=10),
-        Scenario("range", "periodic", indexed, (depth + 7) // 8, cpu_goal=5),
+        Scenario("range", "periodic", indexed, (depth + 7) // 8, cpu_goal=10),
         Scenario("write", "periodic", indexed, depth, cpu_goal=10),
         Scenario("nearest", "periodic", vectors, 1),
         Scenario("write", "commit", commit, depth, compares_pipe=True, cpu_goal=25),

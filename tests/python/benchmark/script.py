@@ -53,6 +53,8 @@ class Work(NamedTuple):
     step: Step
     # Reads the effect of a write. It gets the numbers of a run's last writes, counted since the fill.
     read_back: Step | None = None
+    # Gets the same answer without an index. Its runs alternate with those of `step`.
+    scan: Step | None = None
 
 
 def blob(*seed: int, size: int = 100) -> bytes:
