@@ -96,6 +96,9 @@ pub mod probation {
 /// The decisions of a prune.
 pub mod prune {
     pub use crate::backup::list_id::{ListId, Partition};
+    pub use crate::backup::maintenance::{
+        HORIZON, LastRun, MAINTENANCE, PRUNE_JOB, PRUNED, PruneRecord, RUNS, UNPRUNED_DAYS, mirror_job, needs_prune,
+    };
     pub use crate::backup::needed::{FILE_PARTITIONS, Needed, Verdict};
 }
 

@@ -46,7 +46,7 @@ pub struct Retention {
 pub enum Kept {
     /// By age or count, or as the newest: with the logs behind it.
     Whole,
-    /// For its tag alone: as of its cut.
+    /// For its tag, as an origin or in thinned history: as of its cut.
     AtItsCut,
 }
 

@@ -34,6 +34,7 @@ mod intent;
 pub mod layout;
 mod left_out;
 pub(crate) mod list_id;
+pub(crate) mod maintenance;
 mod manifest;
 pub mod mark;
 mod moves;
@@ -49,6 +50,7 @@ pub(crate) mod sharing;
 mod source;
 #[cfg(test)]
 mod tests;
+mod thinning;
 
 pub use complete::{Chain, Incomplete, check, check_regions, lacks_restored_data};
 pub use condemned::{Condemned, Hold, Lease};

@@ -12,9 +12,11 @@ use uuid::Uuid;
 
 use super::empty::EMPTY_BACKUP;
 use super::layout::Key;
+use super::maintenance::PruneRecord;
 use super::manifest::Manifest;
 use super::mark::{Facts, Kept, Retention, Seen};
 use super::part::Part;
+use super::thinning::thin;
 use crate::metadata::ClusterState;
 use crate::model::{NodeId, Stamp};
 use crate::ring::NodeState;
@@ -40,6 +42,9 @@ pub struct Needed {
     now: Stamp,
     grace_us: i64,
     kept: BTreeMap<Uuid, Kept>,
+    /// Those of them that are kept only as origins.
+    origins: BTreeSet<Uuid>,
+    horizon: Option<Stamp>,
     /// The backup with the latest cut, which is always kept.
     newest: Option<Uuid>,
     /// Running backups, whose parts may appear at any time.
@@ -73,6 +78,8 @@ impl Needed {
             now,
             grace_us,
             kept: facts.kept_with_grace(retention, now, grace_us),
+            origins: BTreeSet::new(),
+            horizon: None,
             newest: newest.map(|(_, backup)| backup),
             under_way: running.map(|intent| intent.backup).collect(),
             holds: facts.holds.iter().filter(|hold| hold.until > now).map(|hold| hold.restore).collect(),
@@ -85,6 +92,35 @@ impl Needed {
             files_max,
             pass: 0..FILE_PARTITIONS,
         }
+    }
+
+    /// Keeps only weekly backups, without their logs, beyond `log_days`. Call it before anything is added.
+    pub fn thin(&mut self, facts: &Facts, retention: &Retention, log_days: u32) {
+        self.horizon = thin(&mut self.kept, facts, retention, log_days, self.now, self.grace_us);
+    }
+
+    /// The time before which history was [thinned](Needed::thin).
+    pub fn horizon(&self) -> Option<Stamp> {
+        self.horizon
+    }
+
+    /// What is given up of these backups and of the logs, once all parts are added.
+    pub fn record(&self, backups: &BTreeSet<Uuid>) -> PruneRecord {
+        let mut record = PruneRecord::default();
+        for backup in backups {
+            let how = self.how_kept(*backup);
+            if how.is_none() || self.origins.contains(backup) {
+                record.expired.push(*backup);
+            }
+            if how == Some(Kept::AtItsCut) {
+                record.without_logs.insert(*backup);
+            }
+        }
+
+        if !self.needs_whole_logs {
+            record.log_starts.extend(self.logs_without_data.iter().chain(&self.logs));
+        }
+        record
     }
 
     /// The backups whose manifests must be [added](Needed::add_manifest).
@@ -109,8 +145,9 @@ impl Needed {
 
     /// Keeps a backup and the log chunks that a load has read. Call it before any manifest is added.
     pub fn keep_origin(&mut self, backup: Uuid, chunks: impl Iterator<Item = (NodeId, RangeInclusive<u64>)>) {
-        if backup != EMPTY_BACKUP {
-            self.kept.entry(backup).or_insert(Kept::AtItsCut);
+        if backup != EMPTY_BACKUP && self.how_kept(backup).is_none() {
+            self.kept.insert(backup, Kept::AtItsCut);
+            self.origins.insert(backup);
         }
         for (node, numbers) in chunks {
             self.chunks.entry(node).or_default().push(numbers);

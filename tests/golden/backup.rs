@@ -17,6 +17,7 @@ use trefoil::received::{ReceivedSet, ReceivedSets};
 use trefoil::snapshot::{TableInfo, TableLabel};
 use trefoil::sstable::SstableMeta;
 use trefoil::unstable::archive::{BatchCheckpoint, BatchEntry, PartSections, checkpoint_id, is_checkpoint_id};
+use trefoil::unstable::prune::{LastRun, PruneRecord};
 use uuid::Uuid;
 
 use crate::kept::{golden, kept};
@@ -228,4 +229,18 @@ fn what_prune_writes_is_kept() {
     assert_eq!(Lease::decode(&golden("backup-lease", &lease.encode())).expect("a lease"), lease);
     let hold = Hold { cluster: CLUSTER, restore: Uuid::from_u128(8), backup: BACKUP, until: after(2) };
     assert_eq!(Hold::decode(&hold.key(), &golden("backup-hold", &hold.encode())).expect("a hold"), hold);
+}
+
+#[test]
+fn the_records_of_prune_and_mirror() {
+    let mut pruned = PruneRecord::default();
+    pruned.expired.push(Uuid::from_u128(1));
+    pruned.without_logs.insert(Uuid::from_u128(2));
+    pruned.log_starts.insert(NodeId(3), 40);
+    let file = golden("v4/maintenance-pruned", pruned.encode().as_bytes());
+    assert_eq!(PruneRecord::decode(&String::from_utf8_lossy(&file)), pruned);
+
+    let run = LastRun::new(Stamp(1_767_225_600_000_000), 72, "s3://copy/trefoil".to_owned());
+    let file = golden("v4/maintenance-run", run.encode().as_bytes());
+    assert_eq!(LastRun::decode(&String::from_utf8_lossy(&file)), Some(run));
 }

@@ -87,6 +87,27 @@ impl Repository {
         }
     }
 
+    /// Those of its source's `markers` that a prune of this mirror would keep.
+    pub(super) async fn unpruned_markers(&self, markers: Vec<LoadMarker>) -> Result<Vec<LoadMarker>> {
+        if markers.is_empty() {
+            return Ok(markers);
+        }
+        let pruned = self.prune_record().await?;
+        if pruned.expired.is_empty() && pruned.without_logs.is_empty() {
+            return Ok(markers);
+        }
+
+        let mut backups = Vec::new();
+        for entry in self.index().await?.entries.iter().filter(|entry| !pruned.expired.contains(&entry.backup)) {
+            let how = if pruned.keeps_logs_after(entry.backup) { Kept::Whole } else { Kept::AtItsCut };
+            backups.push((entry.began_at, entry.backup, how));
+        }
+        match self.needed_markers(markers.clone(), backups).await {
+            Err(error) if is_damage(&error) => Ok(markers),
+            needed => needed,
+        }
+    }
+
     /// Adds to `needed` the markers that its backups need, and their origins among `manifests`.
     pub(super) async fn keep_origins(
         &self,

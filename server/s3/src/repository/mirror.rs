@@ -76,46 +76,60 @@ struct Objects {
 impl Repository {
     /// Copies all complete backups, the logs after them and their origins to `to`, which is of the same cluster.
     pub async fn mirror(&self, to: &Repository, run: &Mirror<'_>) -> Result<Mirrored> {
-        let (mut done, failure) = self.copy_with_lease(to, run, None).await?;
-        for marker in self.listed_markers().await? {
-            self.copy_origins(to, run, &marker, &mut done).await?;
+        let right = to.right_to_prune(run.id, run.clock).await?;
+        let outcome = tokio::select! {
+            outcome = self.copy_with_origins(to, &right, run) => outcome,
+            lost = right.keep() => Err(lost),
+        };
+        let back = right.end().await;
+        outcome.and_then(|done| back.map(|()| done))
+    }
+
+    async fn copy_with_origins(&self, to: &Repository, right: &LeaseGuard<'_>, run: &Mirror<'_>) -> Result<Mirrored> {
+        let (mut done, failure) = self.copy_all(to, right, run.progress, None).await?;
+
+        for marker in to.unpruned_markers(self.listed_markers().await?).await? {
+            let is_copied = to.store.head(&marker.key()).await?.is_some();
+            for plan in OriginPlan::decode_all(marker.restore, &marker.plan)? {
+                let outcome = match is_copied {
+                    true => to.hold_origin(&marker, &plan, (run.clock)()).await.map(|()| Mirrored::default()),
+                    false => self.copy_origin(to, right, run, &marker, &plan).await,
+                };
+                let Mirrored { copied, there, .. } = outcome.map_err(|error| plan.explain(error))?;
+                done.copied = (done.copied.0 + copied.0, done.copied.1.saturating_add(copied.1));
+                done.there = (done.there.0 + there.0, done.there.1.saturating_add(there.1));
+            }
+
+            right.check()?;
+            to.store.create(&marker.key(), marker.encode()).await?;
         }
         failure.map_or(Ok(done), Err)
     }
 
-    async fn copy_origins(
+    /// Copies what a load has read. A lease protects the copy until the marker does, or in another cluster a hold.
+    async fn copy_origin(
         &self,
         to: &Repository,
+        right: &LeaseGuard<'_>,
         run: &Mirror<'_>,
         marker: &LoadMarker,
-        done: &mut Mirrored,
-    ) -> Result<()> {
-        let is_copied = to.store.head(&marker.key()).await?.is_some();
-        for plan in OriginPlan::decode_all(marker.restore, &marker.plan)? {
-            if !is_copied {
-                let (origin, _) = self.locate(&plan).await.map_err(|error| plan.explain(error))?;
-                let copied = origin.copy_with_lease(&to.beside(plan.cluster), run, Some(&plan)).await;
-                let copied = copied.and_then(|(copied, failure)| failure.map_or(Ok(copied), Err));
-                let Mirrored { copied, there, .. } = copied.map_err(|error| plan.explain(error))?;
-                done.copied = (done.copied.0 + copied.0, done.copied.1.saturating_add(copied.1));
-                done.there = (done.there.0 + there.0, done.there.1.saturating_add(there.1));
-            }
-            to.hold_origin(marker, &plan, (run.clock)()).await.map_err(|error| plan.explain(error))?;
+        plan: &OriginPlan,
+    ) -> Result<Mirrored> {
+        let (origin, _) = self.locate(plan).await?;
+        let target = to.beside(plan.cluster);
+        if plan.cluster == to.cluster {
+            let (done, failure) = origin.copy_all(&target, right, run.progress, Some(plan)).await?;
+            return failure.map_or(Ok(done), Err);
         }
-        to.store.create(&marker.key(), marker.encode()).await.map(drop)
-    }
 
-    /// Copies all backups, or only what the load of an `origin` has read. Also returns the damage that was left out.
-    async fn copy_with_lease(
-        &self,
-        to: &Repository,
-        run: &Mirror<'_>,
-        origin: Option<&OriginPlan>,
-    ) -> Result<(Mirrored, Option<Error>)> {
-        let right = to.right_to_prune(run.id, run.clock).await?;
+        let right = target.right_to_prune(run.id, run.clock).await?;
         let outcome = tokio::select! {
-            outcome = self.copy_all(to, &right, run.progress, origin) => outcome,
+            outcome = origin.copy_all(&target, &right, run.progress, Some(plan)) => outcome,
             lost = right.keep() => Err(lost),
+        };
+        let outcome = match outcome {
+            Ok((done, None)) => to.hold_origin(marker, plan, (run.clock)()).await.map(|()| done),
+            Ok((_, Some(error))) | Err(error) => Err(error),
         };
         let back = right.end().await;
         outcome.and_then(|done| back.map(|()| done))

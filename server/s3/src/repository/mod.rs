@@ -23,9 +23,11 @@
 //!     damage          records and repairs damaged objects; bypass reads around them
 //!     inventory       the objects that a restore of some tables may read
 //!     prune           deletes objects that no retained backup needs
+//!     pruned          what it has given up, for restores and mirrors
 //!     sweep           its walk over the listing; prune_report collects the result
 //!     mirror          copies all backups to another bucket; mirror_damage repairs each from the other
 //!     lease           allows one prune or mirror run at a time
+//!     maintenance     when prune and the mirrors last ran
 //!     discovery       finds the clusters that have backups in a bucket
 //! ```
 //!
@@ -43,6 +45,7 @@ mod index_files;
 mod inventory;
 mod lease;
 mod log_tail;
+mod maintenance;
 mod markers;
 mod mirror;
 mod mirror_damage;
@@ -53,6 +56,7 @@ mod partitions;
 mod point_in_time;
 mod prune;
 mod prune_report;
+mod pruned;
 mod read;
 mod removal;
 mod runs;
@@ -85,6 +89,8 @@ pub use self::discovery::{Discovery, FoundCluster, Overview, Restorable, describ
 pub use self::file_check::{BadFile, FileCounts};
 #[doc(hidden)]
 pub use self::inventory::BackupFile;
+#[doc(hidden)]
+pub use self::maintenance::{Maintenance, Overdue};
 pub use self::mirror::{Mirror, Mirrored};
 #[doc(hidden)]
 pub use self::origin_plan::Connect;
@@ -125,6 +131,7 @@ pub struct Repository {
     cluster: Uuid,
     bypass: Arc<Bypass>,
     checks_clock: bool,
+    keep_log_days: u32,
     summarizes: bool,
     required: RequiredRegions,
     removed: Option<Removed>,
@@ -141,6 +148,7 @@ impl Repository {
             cluster,
             bypass: Arc::default(),
             checks_clock: false,
+            keep_log_days: 0,
             summarizes: false,
             required: RequiredRegions::default(),
             removed: None,

@@ -20,7 +20,7 @@ use trefoil::backup::{Hold, IndexEntry, Intent, LASTS_MAX_US, Manifest, Part};
 use trefoil::model::Stamp;
 use trefoil::unstable::damage::object_of;
 use trefoil::unstable::origins::{HoldObject, LoadMarker};
-use trefoil::unstable::prune::Needed;
+use trefoil::unstable::prune::{MAINTENANCE, Needed};
 use uuid::Uuid;
 
 use super::layout::{self, Key};
@@ -131,6 +131,9 @@ impl Repository {
         let mut report = Report::new(bounds.lists_objects);
         let (facts, markers) = self.facts(&mut report).await?;
         let mut needed = Needed::new(&facts, &prune.retention, now, prune.grace_us, bounds.files_max);
+        if self.keep_log_days > 0 {
+            needed.thin(&facts, &prune.retention, self.keep_log_days);
+        }
         self.keep_origins(&mut needed, markers, &facts.manifests).await?;
         let kept = needed.kept();
         let mut expired: Vec<Uuid> =
@@ -149,6 +152,7 @@ impl Repository {
         sweep.find_lists(&facts.objects).await?;
         if let Some(lease) = lease {
             lease.check()?;
+            self.record_pruned(&needed, &facts.manifests).await?;
             self.update_index(&entries, &expired).await?;
         }
         sweep.metadata(&needed, facts.objects).await?;
@@ -182,7 +186,7 @@ impl Repository {
                 match (swept_directory(&listed.key), Key::parse(&listed.key)) {
                     (Some(_), _) => {}
                     (None, Some(_)) => objects.push(seen(listed)),
-                    (None, None) if object_of(&listed.key).is_some() => {}
+                    (None, None) if object_of(&listed.key).is_some() || listed.key.starts_with(MAINTENANCE) => {}
                     (None, None) => report.add_stranger(&listed.key),
                 }
             }

@@ -13,6 +13,7 @@ use uuid::Uuid;
 
 use super::log_tail::undecodable;
 use super::origin_plan::OriginPlan;
+use super::point_in_time::refused;
 use super::{AT_ONCE, Moment, Repository, When};
 use crate::{Class, Result};
 
@@ -29,6 +30,11 @@ impl Repository {
     pub async fn salvage(&self, wanted: &Wanted, backup: Option<Uuid>) -> Result<Moment> {
         let repository = self.summarizing();
         let base = repository.base(wanted, When::Latest, backup).await?;
+        if backup.is_some() && self.thinned_before().await?.is_some_and(|horizon| base.latest() < horizon) {
+            let reason = "prune has thinned the history after this backup; salvage without --backup";
+            return Err(refused(base.manifest.backup, reason.to_owned()));
+        }
+
         // The ID may not have existed yet at the consistent time. All of its data is then salvaged.
         let (backup, mut at, scope) = (base.manifest.backup, base.latest(), base.scope);
         drop(base);

@@ -62,6 +62,10 @@ impl Repository {
             let base = self.base(wanted, when, backup).await?;
             let now = Stamp(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros() as i64);
             base.check_not_future(now).map_err(|reason| refused(base.manifest.backup, reason))?;
+            // A named backup may still have its logs, as one that a restore holds.
+            if backup.is_none() || base.check_complete().is_err() {
+                self.check_not_thinned(&base.manifest, base.at()).await?;
+            }
             base.check_known_empty().map_err(|reason| refused(base.manifest.backup, reason))?;
             return self.complete_moment(base).await;
         }

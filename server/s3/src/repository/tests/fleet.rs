@@ -106,7 +106,7 @@ impl Fleet {
     }
 
     /// Stores the backup and the logs of a day.
-    fn live(&self, today: u64) -> Manifest {
+    pub(super) fn live(&self, today: u64) -> Manifest {
         self.bucket.set_now_s(day(today).0 / 1_000_000);
         let mut manifest = Manifest {
             cluster: CLUSTER,

@@ -16,6 +16,7 @@ mod removals;
 mod scaling;
 mod sizes;
 mod slow;
+mod thinning;
 mod undoing;
 mod verifying;
 

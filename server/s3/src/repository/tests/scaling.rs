@@ -193,7 +193,7 @@ async fn a_prune_holds_a_bounded_number_of_keys_and_deletes_in_batches() {
         }
         let left = keys(&fleet, "").await;
         let left = left.iter().filter(|key| !key.starts_with(layout::CONDEMNED)).count() as u64;
-        assert_eq!(left, objects + 1 - expired);
+        assert_eq!(left, objects + 2 - expired, "with the lease and the record of what was pruned");
         // Even the backups that the second run has only marked are intact.
         let repository = direct(&fleet);
         for today in days - days / 3..days {

@@ -1,0 +1,111 @@
+//! Reads and writes the records of prune and mirror runs, and derives the alarms from them.
+
+use bytes::Bytes;
+use trefoil::model::Stamp;
+use trefoil::unstable::prune::{LastRun, PRUNE_JOB, RUNS, UNPRUNED_DAYS, needs_prune};
+
+use super::{Repository, layout};
+use crate::{Class, Error, Result};
+
+/// What is read of the record of a run, and of any other, in bytes.
+const RUN_BYTES_MAX: u64 = 2 << 10;
+const RECORD_BYTES_MAX: u64 = 8 << 20;
+
+/// The content of a retired job's record. A listing shows it by its length.
+const RETIRED: &str = "\n";
+
+/// The maintenance records of a repository.
+#[doc(hidden)]
+#[derive(Clone, Copy)]
+pub struct Maintenance<'a>(&'a Repository);
+
+/// The messages of the alarms that are raised.
+#[doc(hidden)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Overdue {
+    /// Prune has stopped, or has never run although backups have expired.
+    pub prune: Option<String>,
+    /// A mirror has stopped.
+    pub mirror: Option<String>,
+}
+
+impl Repository {
+    /// Its maintenance records.
+    #[doc(hidden)]
+    pub fn maintenance(&self) -> Maintenance<'_> {
+        Maintenance(self)
+    }
+}
+
+impl Maintenance<'_> {
+    /// Records that a job has succeeded.
+    pub async fn record_run(self, job: &str, run: &LastRun) -> Result<()> {
+        let text = if run.alarm_after_h == 0 { RETIRED.to_owned() } else { run.encode() };
+        self.write(&format!("{RUNS}{job}"), text).await
+    }
+
+    /// Ends the alarms for a job, until it runs again. It deletes nothing, so the nodes' credentials suffice.
+    pub async fn retire(self, job: &str) -> Result<()> {
+        let key = format!("{RUNS}{job}");
+        if job != PRUNE_JOB && !self.0.store.list_all(RUNS).await?.iter().any(|listed| listed.key == key) {
+            let reason = "no such job has run; pass `prune`, or the name in the alarm mirror_overdue";
+            return Err(Error::new(Class::Invalid, "retire", job, reason));
+        }
+        self.write(&key, RETIRED.to_owned()).await
+    }
+
+    /// Takes one listing, and one request for each job that is not retired.
+    pub async fn overdue(self, keep_days: u64, keep_count: u64, now: Stamp) -> Result<Overdue> {
+        let mut overdue = Overdue::default();
+        let mut has_prune = false;
+        for listed in self.0.store.list(RUNS, None).await?.objects {
+            let job = listed.key.strip_prefix(RUNS).unwrap_or_default();
+            has_prune |= job == PRUNE_JOB;
+            if listed.bytes <= RETIRED.len() as u64 {
+                continue;
+            }
+
+            let object = self.0.store.first(&listed.key, RUN_BYTES_MAX).await?;
+            let cause = match LastRun::decode(&String::from_utf8_lossy(&object.bytes)) {
+                Some(run) if !run.is_overdue(now) => continue,
+                Some(run) => format!("{job} ({}) last succeeded at {}", run.target, run.at),
+                None => format!("the record of {job} is damaged"),
+            };
+            let alarm = if job == PRUNE_JOB { &mut overdue.prune } else { &mut overdue.mirror };
+            *alarm = Some(format!("{cause}; run it and check its timer, or run `trefoil backup retire {job}`"));
+        }
+
+        if !has_prune && self.is_unpruned(keep_days, keep_count, now).await? {
+            let text = "the bucket keeps growing, because nothing removes its expired backups; schedule `trefoil \
+                backup prune --run`, or keep them all with `trefoil backup retire prune`";
+            overdue.prune = Some(text.to_owned());
+        }
+        Ok(overdue)
+    }
+
+    async fn is_unpruned(self, keep_days: u64, keep_count: u64, now: Stamp) -> Result<bool> {
+        if !needs_prune(&self.0.index().await?.entries, keep_days, keep_count, now) {
+            return Ok(false);
+        }
+
+        // The prune of an earlier release leaves no record, but it writes the lease.
+        let since_s = now.0 / 1_000_000 - UNPRUNED_DAYS as i64 * 24 * 3_600;
+        Ok(self.0.store.head(layout::LEASE).await?.is_none_or(|lease| lease.modified_at_s < since_s))
+    }
+
+    /// The text of a record; empty if there is none.
+    pub(super) async fn read(self, key: &str) -> Result<String> {
+        match self.0.store.first(key, RECORD_BYTES_MAX).await {
+            Ok(object) => Ok(String::from_utf8_lossy(&object.bytes).into_owned()),
+            // S3 denies a missing key to credentials that may not list.
+            Err(error) if error.is_not_found() || error.class == Class::Denied => Ok(String::new()),
+            Err(error) => Err(error),
+        }
+    }
+
+    pub(super) async fn write(self, key: &str, text: String) -> Result<()> {
+        let tag = self.0.store.head(key).await?.map(|found| found.tag);
+        self.0.store.replace(key, Bytes::from(text), tag.as_ref()).await.map(drop)
+    }
+}

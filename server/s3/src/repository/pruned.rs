@@ -1,0 +1,82 @@
+//! Records what a prune gives up, and applies that to restores and to later mirror runs.
+//!
+//! **Invariant:** both records are written under the lease, before any object is marked for deletion.
+
+use std::collections::BTreeSet;
+
+use trefoil::backup::{IndexEntry, Manifest};
+use trefoil::model::Stamp;
+use trefoil::unstable::prune::{HORIZON, Needed, PRUNED, PruneRecord};
+use uuid::Uuid;
+
+use super::Repository;
+use super::point_in_time::refused;
+use crate::Result;
+
+/// Times are often given in milliseconds, so one this close to a cut stands for the cut.
+const CUT_PRECISION_US: i64 = 1_000;
+
+impl Repository {
+    /// Makes prunes keep the logs for only this many days, and before that one backup a week. 0 thins nothing.
+    #[must_use]
+    pub fn with_keep_log_days(self, keep_log_days: u32) -> Repository {
+        Repository { keep_log_days, ..self }
+    }
+
+    /// The time before which only the cuts of backups can be restored, if a prune has thinned the history.
+    pub async fn thinned_before(&self) -> Result<Option<Stamp>> {
+        Ok(self.maintenance().read(HORIZON).await?.trim().parse().ok().map(Stamp))
+    }
+
+    /// Refuses a time between two thinned backups. Its logs may still exist, but could be deleted at any moment.
+    pub(super) async fn check_not_thinned(&self, base: &Manifest, at: Stamp) -> Result<()> {
+        if at.0.saturating_sub(base.cut.0) < CUT_PRECISION_US {
+            return Ok(());
+        }
+        let Some(horizon) = self.thinned_before().await?.filter(|horizon| at < *horizon) else { return Ok(()) };
+
+        let reason = format!(
+            "{at} cannot be restored: prune has thinned the history before {horizon} (backup.keep_log_days); choose a \
+             later time, or a backup without a time, such as --backup {} from {}; see `trefoil backup list`",
+            base.backup, base.cut
+        );
+        Err(refused(base.backup, reason))
+    }
+
+    /// Records the decisions of a prune on these manifests. The horizon never moves back: its logs are gone.
+    pub(super) async fn record_pruned(&self, needed: &Needed, manifests: &[Manifest]) -> Result<()> {
+        if let Some(horizon) = needed.horizon()
+            && self.thinned_before().await? < Some(horizon)
+        {
+            self.maintenance().write(HORIZON, format!("{}\n", horizon.0)).await?;
+        }
+
+        let judged: BTreeSet<Uuid> = manifests.iter().map(|manifest| manifest.backup).collect();
+        let earlier = self.prune_record().await?;
+        let mut record = needed.record(&judged);
+        record.inherit(earlier.clone(), &judged);
+        if record == earlier { Ok(()) } else { self.maintenance().write(PRUNED, record.encode()).await }
+    }
+
+    pub(super) async fn prune_record(&self) -> Result<PruneRecord> {
+        Ok(PruneRecord::decode(&self.maintenance().read(PRUNED).await?))
+    }
+
+    /// Removes from `listed` the backups that were pruned in `to`. The result says which logs to copy for the others.
+    pub(super) async fn pruned_for_mirror(&self, to: &Repository, listed: &mut Vec<IndexEntry>) -> Result<PruneRecord> {
+        if listed.is_empty() {
+            return Ok(PruneRecord::default());
+        }
+
+        let mut record = to.prune_record().await?;
+        let mut gone: BTreeSet<Uuid> = record.expired.iter().copied().collect();
+        // An origin stays listed, and the run may have to repair it.
+        gone.retain(|backup| !record.without_logs.contains(backup));
+        listed.retain(|entry| !gone.contains(&entry.backup));
+
+        // Logs that the source is deleting would look like damage.
+        let own = self.prune_record().await?;
+        record.without_logs.extend(own.without_logs);
+        Ok(record)
+    }
+}

@@ -1,0 +1,164 @@
+//! Thinned history, pruned mirrors, and the alarms for jobs that have stopped.
+
+use std::sync::Arc;
+
+use trefoil::backup::mark::Retention;
+use trefoil::backup::{IndexEntry, PARTIAL_TAG};
+use trefoil::model::{NodeId, Stamp};
+use trefoil::unstable::prune::LastRun;
+use uuid::Uuid;
+
+use super::fleet::{CHUNKS, Fleet, backup_of, day};
+use super::{CLUSTER, DAY_US, prune};
+use crate::Memory;
+use crate::repository::{Mirror, Overdue, Repository, Wanted, When};
+
+fn month() -> Retention {
+    Retention { days: Some(30), ..Retention::default() }
+}
+
+fn noon(today: u64) -> When {
+    When::At(Stamp(day(today).0 + DAY_US / 2))
+}
+
+async fn prune_on(bucket: &Arc<Memory>, today: u64, retention: Retention, log_days: u32) {
+    bucket.set_now_s(day(today).0 / 1_000_000);
+    let repository = Repository::new(bucket.clone(), CLUSTER).with_keep_log_days(log_days);
+    let counts = repository.prune_counting(&prune(today.into(), retention), &move || day(today)).await.unwrap();
+    assert!(counts.strangers.is_empty(), "{counts:?}");
+}
+
+/// The days of the listed backups, after checking that each has its logs up to the cut and all its files.
+async fn restorable_days(repository: &Repository) -> Vec<i64> {
+    let mut days = Vec::new();
+    for entry in repository.index().await.unwrap().entries {
+        let moment = repository.moment_of(&Wanted::All, When::At(entry.cut), None).await.unwrap();
+        assert_eq!(moment.manifest.backup, entry.backup);
+        repository.check_files(&moment.manifest, None, None).await.unwrap().unwrap();
+        days.push((entry.cut.0 - day(0).0) / DAY_US);
+    }
+    days
+}
+
+async fn live(fleet: &Fleet, today: u64) {
+    let entry = IndexEntry::of(&fleet.live(today));
+    Repository::new(fleet.bucket.clone(), CLUSTER).change_index(|index| index.add(entry.clone())).await.unwrap();
+}
+
+#[tokio::test]
+async fn after_sixty_days_every_offered_time_is_restorable_and_every_other_is_refused() {
+    let fleet = Fleet::new(3, 0);
+    let repository = Repository::new(fleet.bucket.clone(), CLUSTER);
+    for today in 0..60 {
+        live(&fleet, today).await;
+        prune_on(&fleet.bucket, today + 1, month(), 3).await;
+    }
+
+    // Day 0 begins a week.
+    assert_eq!(restorable_days(&repository).await, [34, 41, 48, 55, 56, 57, 58, 59]);
+    assert_eq!(repository.thinned_before().await.unwrap(), Some(Stamp(day(56).0 + 1)));
+    for today in 34..60 {
+        match repository.moment_of(&Wanted::All, noon(today), None).await {
+            Ok(_) => assert!(today >= 56, "day {today}"),
+            Err(error) => assert!(today < 56 && error.reason.contains("has thinned"), "day {today}: {error}"),
+        }
+    }
+
+    let named = Some(backup_of(41));
+    let refusal = repository.moment_of(&Wanted::All, noon(41), named).await.map(drop).unwrap_err();
+    assert!(refusal.reason.contains("has thinned"), "{refusal}");
+    let refusal = repository.salvage(&Wanted::All, named).await.map(drop).unwrap_err();
+    assert!(refusal.reason.contains("has thinned"), "{refusal}");
+
+    // Three cuts, four days, and two more that are marked for deletion.
+    assert_eq!(repository.pieces(NodeId(1), 1).await.unwrap().len() as u64, 3 + 6 * CHUNKS);
+
+    prune_on(&fleet.bucket, 61, month(), 15).await;
+    assert_eq!(repository.thinned_before().await.unwrap(), Some(Stamp(day(56).0 + 1)), "deleted logs do not return");
+}
+
+#[tokio::test]
+async fn thinning_spares_held_tagged_and_counted_backups_and_a_partial_one_displaces_none() {
+    let fleet = Fleet::new(3, 14);
+    let repository = Repository::new(fleet.bucket.clone(), CLUSTER);
+    for (today, tag) in [(1, "yearly"), (6, PARTIAL_TAG)] {
+        let mut manifest = repository.manifest(backup_of(today)).await.unwrap();
+        manifest.tag = tag.to_owned();
+        fleet.bucket.set_now_s(day(today).0 / 1_000_000);
+        fleet.put(&manifest.key(), manifest.encode());
+    }
+    repository.hold(Uuid::from_u128(0xe5), backup_of(3), day(20)).await.unwrap();
+
+    let retention = Retention { count: Some(4), tags: vec!["yearly".to_owned()], ..month() };
+    for today in [14, 16] {
+        prune_on(&fleet.bucket, today, retention.clone(), 1).await;
+    }
+
+    assert_eq!(restorable_days(&repository).await, [1, 3, 5, 6, 10, 11, 12, 13]);
+    repository.moment_of(&Wanted::All, noon(3), Some(backup_of(3))).await.unwrap();
+}
+
+/// The fleet's SSTables do not match their hashes, so a mirror run must find them in its target.
+async fn copy_files(source: &Repository, target: &Memory, today: u64) {
+    let manifest = source.manifest(backup_of(today)).await.unwrap();
+    for file in source.parts(&manifest).await.unwrap().into_iter().flat_map(|part| part.files) {
+        target.put(&format!("{CLUSTER}/{}", file.key()), source.get(&file.key()).await.unwrap());
+    }
+}
+
+#[tokio::test]
+async fn a_mirror_does_not_copy_back_what_its_prune_has_removed() {
+    let fleet = Fleet::new(3, 10);
+    let source = Repository::new(fleet.bucket.clone(), CLUSTER);
+    let bucket = Arc::new(Memory::default());
+    let copy = Repository::new(bucket.clone(), CLUSTER);
+    let run = Mirror { id: Uuid::from_u128(0x111), clock: &|| day(10), progress: &|_, _| {} };
+    bucket.set_now_s(day(10).0 / 1_000_000);
+    for today in 0..10 {
+        copy_files(&source, &bucket, today).await;
+    }
+    source.mirror(&copy, &run).await.unwrap();
+
+    // The first prune marks, the second deletes, and the third no longer sees the manifests.
+    for today in [12, 14, 16] {
+        prune_on(&bucket, today, month(), 1).await;
+        assert_eq!(source.mirror(&copy, &run).await.unwrap().copied, (0, 0), "day {today}");
+        assert_eq!(restorable_days(&copy).await, [6, 8, 9]);
+    }
+    assert_eq!(copy.pieces(NodeId(1), 1).await.unwrap().len() as u64, 1 + 2 * CHUNKS);
+
+    live(&fleet, 10).await;
+    copy_files(&source, &bucket, 10).await;
+    source.mirror(&copy, &run).await.unwrap();
+    assert_eq!(restorable_days(&copy).await, [6, 8, 9, 10]);
+    copy.moment_of(&Wanted::All, noon(10), None).await.unwrap();
+}
+
+#[tokio::test]
+async fn alarms_report_an_unpruned_bucket_and_stopped_jobs_until_they_are_retired() {
+    let fleet = Fleet::new(3, 3);
+    let repository = Repository::new(fleet.bucket.clone(), CLUSTER);
+    let records = repository.maintenance();
+    let on = |today: u64| records.overdue(30, 2, day(today));
+
+    assert_eq!(on(33).await.unwrap(), Overdue::default());
+    assert!(on(34).await.unwrap().prune.unwrap().contains("keeps growing"));
+    assert_eq!(records.overdue(30, 3, day(34)).await.unwrap(), Overdue::default(), "the count keeps them all");
+
+    prune_on(&fleet.bucket, 34, Retention::default(), 0).await;
+    assert_eq!(on(35).await.unwrap(), Overdue::default(), "a prune that records no run counts too");
+
+    for (job, hours) in [("prune", 72), ("mirror-1", 24), ("mirror-2", 0)] {
+        records.record_run(job, &LastRun::new(day(40), hours, "s3://b".to_owned())).await.unwrap();
+    }
+    assert_eq!(on(40).await.unwrap(), Overdue::default());
+    let late = on(42).await.unwrap();
+    assert!(late.prune.is_none() && late.mirror.unwrap().contains("retire mirror-1"));
+    assert!(on(43).await.unwrap().prune.unwrap().contains("last succeeded"));
+
+    assert!(records.retire("mirror-3").await.unwrap_err().reason.contains("no such job"));
+    for job in ["prune", "mirror-1"] {
+        records.retire(job).await.unwrap();
+    }
+    assert_eq!(on(400).await.unwrap(), Overdue::default());
+}
