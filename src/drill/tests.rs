@@ -85,6 +85,7 @@ fn findings() -> Findings {
         log_sizes: BTreeMap::new(),
         sections: BTreeMap::new(),
         files_only: BTreeSet::new(),
+        lean_runs: BTreeMap::new(),
         undone: BTreeSet::new(),
     }
 }

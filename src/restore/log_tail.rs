@@ -6,12 +6,14 @@
 //!
 //! An old backup is followed by thousands of chunks, each with mutation IDs for every vnode. Only the union of the IDs
 //! is kept, and for each chunk only enough to find and read it. A *summarized* tail, which suffices for a plan, keeps only
-//! its last chunks and none of the part's files, so its size does not depend on either.
+//! its last chunks and none of the part's files, so its size does not depend on either. A *lean* tail is a
+//! summarized one whose records can still be replayed.
 //!
 //! **Invariant:** the mutation IDs and states come from the retained chunks and no others.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 
@@ -48,6 +50,9 @@ const CLOCKS_APART_US: i64 = 1_000_000;
 /// A node has stopped acknowledging writes to a table this long after it recorded the table's removal, in microseconds.
 /// It serves by the former metadata until that record is on its disk.
 const AFTER_REMOVAL_US: i64 = 5_000_000;
+
+/// The runs of chunks that a lean tail keeps. After that, its last run also spans chunks without records.
+const LEAN_RUNS_MAX: usize = 4_096;
 
 /// What a log is read for.
 #[derive(Debug, Clone, Copy)]
@@ -94,6 +99,8 @@ pub struct LogTail {
     /// The size of the chunks that were taken.
     pub(super) size: LogSize,
     is_summarized: bool,
+    /// If it is lean: runs of chunk numbers that hold all records up to the time.
+    pub(super) lean_runs: Option<Vec<RangeInclusive<u64>>>,
     /// The number of chunks that were taken.
     taken: usize,
     /// Their highest closed timestamp, and whether a chunk that reaches the part's position has it.
@@ -123,6 +130,7 @@ impl LogTail {
             writes: ArchivedWrites::default(),
             size: LogSize::default(),
             is_summarized: false,
+            lean_runs: None,
             taken: 0,
             highest_closed: None,
             highest_record: None,
@@ -136,9 +144,23 @@ impl LogTail {
     pub fn summarize(&mut self) {
         self.is_summarized = true;
         self.sections.token_bounds.clear();
+        self.sections.index_files.clear();
         self.sections.sharing.suppliers.clear();
         (self.part.tables, self.part.files) = (Vec::new(), Vec::new());
         (self.part.received, self.part.state) = (ReceivedSets::new(), Bytes::new());
+    }
+
+    /// Summarizes it, but keeps which chunks have records, and which records the part's files hold.
+    pub fn make_lean(&mut self) {
+        let mut tables = std::mem::take(&mut self.part.tables);
+        let received = std::mem::take(&mut self.part.received);
+        self.summarize();
+
+        for table in &mut tables {
+            (table.label, table.columns) = (Default::default(), Vec::new());
+        }
+        (self.part.tables, self.part.received) = (tables, received);
+        self.lean_runs = Some(Vec::new());
     }
 
     /// The latest time that the chunks are complete for, if they continue the part.
@@ -217,6 +239,13 @@ impl LogTail {
             (self.chain, self.highest_closed) = (Ok(Chain { pieces: self.taken }), Some((Stamp(i64::MAX), true)));
         }
         self.highest_record = self.highest_record.max(head.stamps.map(|(_, highest)| highest));
+        if let Some(runs) = self.lean_runs.as_mut().filter(|_| has_records_through(&head, span.at)) {
+            let is_full = runs.len() >= LEAN_RUNS_MAX;
+            match runs.last_mut() {
+                Some(run) if is_full || run.end().saturating_add(1) == head.number => *run = *run.start()..=head.number,
+                _ => runs.push(head.number..=head.number),
+            }
+        }
         self.pieces.push(head);
         Ok(())
     }

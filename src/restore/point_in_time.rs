@@ -1,6 +1,7 @@
 //! The sources of a restore to a point in time, and the choice among the replicas' copies.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
 use super::forecast::LogSize;
 use super::origins::Loads;
@@ -54,6 +55,8 @@ pub struct Findings {
     pub sections: BTreeMap<NodeId, PartSections>,
     /// The sources that are no copy themselves, and only have the SSTables that others borrow.
     pub files_only: BTreeSet<NodeId>,
+    /// The numbers of the chunks to replay from each lean source. Empty unless the sources are lean.
+    pub lean_runs: BTreeMap<NodeId, Vec<RangeInclusive<u64>>>,
 }
 
 /// A borrowed [`Resolved`], whose fields have the same meaning.

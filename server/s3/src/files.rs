@@ -95,6 +95,13 @@ impl ObjectFiles {
         self
     }
 
+    /// Another object of the same store, under its key. What is fetched of it counts for these.
+    pub(crate) fn sibling(&self, object: Whereabouts) -> ObjectFiles {
+        let objects = [(PathBuf::from(&object.key), object)];
+        let files = ObjectFiles::new(self.store.clone(), self.runtime.clone(), objects);
+        ObjectFiles { fetched: self.fetched.clone(), ..files }
+    }
+
     /// The same for unrelated readers: none waits for another's request, although two may fetch the same bytes.
     #[doc(hidden)]
     #[must_use]

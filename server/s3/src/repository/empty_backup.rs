@@ -45,7 +45,7 @@ impl Repository {
     }
 
     /// Takes at most one listing for each of them.
-    async fn nodes_with_logs(&self) -> Result<BTreeSet<NodeId>> {
+    pub(super) async fn nodes_with_logs(&self) -> Result<BTreeSet<NodeId>> {
         let mut nodes = BTreeSet::new();
         let mut after: Option<String> = None;
         loop {

@@ -94,6 +94,8 @@ impl Repository {
         tail.sections = sections;
         if self.summarizes {
             tail.summarize();
+        } else if self.is_lean {
+            tail.make_lean();
         }
         let (node, mut batch, mut bytes) = (listed.node, FIRST_HEADS, HEAD_BYTES_MIN);
         let avoided = self.bypass.avoided.range((node, tail.next())..).next();

@@ -11,28 +11,26 @@
 //!
 //! A run holds the target's prune lease, so the objects that it saw there still exist when it lists them in a manifest.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::mem::take;
 use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
-use trefoil::backup::{IndexEntry, Manifest};
-use trefoil::model::{NodeId, Stamp};
+use trefoil::backup::IndexEntry;
+use trefoil::model::Stamp;
 use trefoil::unstable::archive::EMPTY_BACKUP;
-use trefoil::unstable::cold::CollectMap;
 use trefoil::unstable::damage::check_object;
 use trefoil::unstable::origins::LoadMarker;
 use uuid::Uuid;
 
 use super::layout::{self, Key};
 use super::lease::LeaseGuard;
-use super::mirror_damage::{Losses, repair_each_other, suspects};
+use super::mirror_copy::Copier;
+use super::mirror_damage::Losses;
+use super::mirror_plan::MirrorPlan;
 use super::origin_plan::OriginPlan;
-use super::{AT_ONCE, Repository, core_error, decoded};
+use super::{Repository, core_error, decoded};
 use crate::{Class, Creation, Error, ObjectStore, Result, Source};
 
 /// The hash at the end of each of our own objects.
@@ -63,14 +61,6 @@ pub struct Mirror<'a> {
     pub clock: &'a (dyn Fn() -> Stamp + Sync),
     /// Is told of the objects done and those there are.
     pub progress: &'a (dyn Fn(u64, u64) + Sync),
-}
-
-/// The objects that a run copies.
-struct Objects {
-    /// All of them, with their lengths, or 0 if they are missing.
-    wanted: BTreeMap<String, u64>,
-    /// The log chunks among them that only a salvage reads, because their node has no part in some backup.
-    salvageable: BTreeSet<String>,
 }
 
 impl Repository {
@@ -150,101 +140,64 @@ impl Repository {
             let reason = "the target is the source itself; choose another bucket or prefix";
             return Err(Error::new(Class::Invalid, "mirror", format!("cluster {}", self.cluster), reason));
         }
+
+        let mut listed = if origin.is_some() { Vec::new() } else { self.index().await?.entries };
+        let pruned = self.pruned_for_mirror(to, &mut listed).await?;
         let mut losses = Losses::default();
-        let listed = if origin.is_some() { Vec::new() } else { self.index().await?.entries };
-        let backups: Vec<Uuid> = listed.iter().map(|entry| entry.backup).collect();
-        let mut manifests = match origin {
-            Some(plan) => vec![self.planned_manifest(plan.backup, &plan.logs).await?],
-            None => self.mirrored_backups(&listed, &mut losses).await?,
-        };
-        let Objects { wanted, salvageable } = self.wanted(&mut manifests, origin, &mut losses).await?;
-        manifests.retain(|manifest| manifest.backup != EMPTY_BACKUP);
-        let there: BTreeMap<String, u64> =
-            to.store.list_all("").await?.into_iter().map(|listed| (listed.key, listed.bytes)).collect();
-        let suspects = suspects(self, to, &backups, &wanted, &there).await?;
-        self.compare(to, &wanted, &there, &suspects).await?;
-        repair_each_other(self, to, &suspects, &mut losses).await?;
-
-        let mut done = Mirrored::default();
-        let all = (wanted.len() + manifests.len()) as u64;
-        let copies = wanted.iter().map(|(key, bytes)| async {
-            let is_new = !there.contains_key(key);
-            let copied = if is_new { self.copy(to, key, *bytes).await } else { Ok(()) };
-            (key.clone(), copied.map(|()| (*bytes, is_new)))
-        });
-        let mut copies = stream::iter(copies).buffer_unordered(AT_ONCE);
-        while let Some((key, outcome)) = copies.next().await {
-            // A prune of the source may have removed it since the listing.
-            if salvageable.contains(&key) && outcome.as_ref().is_err_and(Error::is_not_found) {
-                continue;
-            }
-
-            let Some((bytes, is_new)) = losses.unless_damaged(key, outcome)? else { continue };
-            let count = if is_new { &mut done.copied } else { &mut done.there };
-            *count = (count.0 + 1, count.1.saturating_add(bytes));
-            progress(done.copied.0 + done.there.0, all);
+        let mut plan = MirrorPlan::new(self, origin, pruned);
+        match origin {
+            Some(origin) => plan.add(self.planned_manifest(origin.backup, &origin.logs).await?, &mut losses).await?,
+            None => self.plan_backups(&listed, &mut plan, &mut losses).await?,
         }
-        drop(copies);
+        plan.finish(&mut losses).await?;
 
-        let failure = losses.leave_out(self, &mut manifests).await?;
-        for manifest in &manifests {
-            let (key, body) = (manifest.key(), manifest.encode());
+        let listed: Vec<Uuid> = listed.into_iter().map(|entry| entry.backup).collect();
+        let mut copier = Copier::new(self, to, progress, losses).await?;
+        copier.copy_objects(&mut plan, &listed).await?;
+
+        let mut backups: Vec<Uuid> = plan.manifests.iter().map(|manifest| manifest.backup).collect();
+        backups.retain(|backup| *backup != EMPTY_BACKUP);
+        copier.losses.leave_out(self, &mut backups).await?;
+        let mut entries: Vec<IndexEntry> = Vec::new();
+        for backup in backups {
+            let key = layout::backup(backup);
+            let manifest = copier.losses.unless_damaged(key.clone(), self.manifest(backup).await)?;
+            let Some(manifest) = manifest.filter(|manifest| !copier.losses.has_chunk_of(manifest)) else { continue };
+
+            let body = manifest.encode();
             let bytes = body.len() as u64;
             right.check()?;
             if to.store.create(&key, body).await? == Creation::AlreadyThere {
                 self.is_same(to, &key, bytes).await?;
             }
-            done.backups += 1;
-            progress(done.copied.0 + done.there.0 + done.backups, all);
+            entries.push(IndexEntry::of(&manifest));
+            copier.done.backups += 1;
+            copier.report();
         }
+
         right.check()?;
-        to.change_index(|index| manifests.iter().for_each(|manifest| index.add(IndexEntry::of(manifest)))).await?;
-        Ok((done, failure))
+        to.change_index(|index| entries.iter().for_each(|entry| index.add(entry.clone()))).await?;
+        Ok((copier.done, copier.losses.record(self).await))
     }
 
-    /// The listed backups and, until one of them is a full one, the empty backup.
-    async fn mirrored_backups(&self, listed: &[IndexEntry], losses: &mut Losses) -> Result<Vec<Manifest>> {
-        let mut manifests = Vec::new();
+    /// Adds the listed backups and, until one of them is a full one, the empty backup.
+    async fn plan_backups(&self, listed: &[IndexEntry], plan: &mut MirrorPlan<'_>, losses: &mut Losses) -> Result<()> {
         for entry in listed {
-            manifests.extend(losses.unless_damaged(layout::backup(entry.backup), self.manifest(entry.backup).await)?);
-        }
-        if !listed.iter().any(IndexEntry::is_full) {
-            manifests.extend(self.empty_backup().await?);
-        }
-        Ok(manifests)
-    }
-
-    /// Refuses where the copy has other objects under the same keys.
-    async fn compare(
-        &self,
-        to: &Repository,
-        wanted: &BTreeMap<String, u64>,
-        there: &BTreeMap<String, u64>,
-        suspects: &BTreeSet<String>,
-    ) -> Result<()> {
-        let mut last: BTreeMap<NodeId, (&String, u64)> = BTreeMap::new();
-        let mut both = Vec::new();
-        for (key, bytes) in wanted.iter().filter(|(key, _)| there.contains_key(*key) && !suspects.contains(*key)) {
-            match Key::parse(key) {
-                _ if there.get(key) != Some(bytes) => return Err(another(key)),
-                // In ascending order.
-                Some(Key::Piece(node, _)) => drop(last.insert(node, (key, *bytes))),
-                // Its key is its hash.
-                Some(Key::File(..)) => {}
-                _ => both.push((key, *bytes)),
+            let manifest = losses.unless_damaged(layout::backup(entry.backup), self.manifest(entry.backup).await)?;
+            if let Some(manifest) = manifest {
+                plan.add(manifest, losses).await?;
             }
         }
-        both.extend(last.into_values());
-        let compared = both.into_iter().map(|(key, bytes)| self.is_same(to, key, bytes));
-        let mut compared = stream::iter(compared).buffer_unordered(AT_ONCE);
-        while let Some(outcome) = compared.next().await {
-            outcome?;
+        if !listed.iter().any(IndexEntry::is_full)
+            && let Some(empty) = self.empty_backup().await?
+        {
+            plan.add(empty, losses).await?;
         }
         Ok(())
     }
 
     /// Refuses an object of the copy that is another one than here. `bytes`: its length here.
-    async fn is_same(&self, to: &Repository, key: &str, bytes: u64) -> Result<()> {
+    pub(super) async fn is_same(&self, to: &Repository, key: &str, bytes: u64) -> Result<()> {
         let found = to.store.head(key).await?.map(|found| found.bytes);
         let end = bytes.saturating_sub(HASH_BYTES)..bytes;
         let is_same = found == Some(bytes)
@@ -253,52 +206,7 @@ impl Repository {
         if is_same { Ok(()) } else { Err(another(key)) }
     }
 
-    /// Every object that the manifests need, and the logs after them. Removes the manifests whose parts are damaged.
-    async fn wanted(
-        &self,
-        manifests: &mut Vec<Manifest>,
-        origin: Option<&OriginPlan>,
-        losses: &mut Losses,
-    ) -> Result<Objects> {
-        let listed: BTreeMap<String, u64> =
-            self.store.list_all("").await?.into_iter().map(|listed| (listed.key, listed.bytes)).collect();
-        let mut keys = BTreeSet::new();
-        let mut first: BTreeMap<_, u64> = BTreeMap::new();
-        for manifest in take(manifests) {
-            let Some(parts) = losses.unless_damaged(manifest.key(), self.parts(&manifest).await)? else { continue };
-            keys.extend(manifest.pieces.iter().map(|piece| layout::piece(piece.node, piece.number)));
-            for part in parts {
-                keys.extend((part.backup != EMPTY_BACKUP).then(|| part.key()));
-                keys.extend(part.files.iter().map(|file| file.key()));
-                losses.note_index_files(&part);
-                let number = first.entry(part.node).or_insert(part.first_piece);
-                *number = (*number).min(part.first_piece);
-            }
-            manifests.push(manifest);
-        }
-        let is_read = |node: NodeId, number: u64| match origin {
-            Some(plan) => plan.reads(node, number, first.get(&node).copied()),
-            None => first.get(&node).is_some_and(|first| number >= *first),
-        };
-        let lacks_part = |node: NodeId| manifests.iter().any(|it| it.parts.iter().all(|part| part.node != node));
-        let mut salvageable = BTreeSet::new();
-        for key in listed.keys() {
-            let Some(Key::Piece(node, number)) = Key::parse(key) else { continue };
-            if is_read(node, number) {
-                keys.insert(key.clone());
-            } else if origin.is_none() && lacks_part(node) && keys.insert(key.clone()) {
-                salvageable.insert(key.clone());
-            }
-        }
-
-        let with_length = keys.into_iter().map(|key| {
-            let bytes = listed.get(&key).copied().unwrap_or(0);
-            (key, bytes)
-        });
-        Ok(Objects { wanted: with_length.collect_map(), salvageable })
-    }
-
-    async fn copy(&self, to: &Repository, key: &str, bytes: u64) -> Result<()> {
+    pub(super) async fn copy(&self, to: &Repository, key: &str, bytes: u64) -> Result<()> {
         let creation = match self.large_file(key, bytes) {
             Some(source) => to.store.upload(key, source).await?,
             None => to.store.create(key, self.checked(key).await?).await?,
@@ -324,7 +232,7 @@ impl Repository {
     }
 }
 
-fn another(key: &str) -> Error {
+pub(super) fn another(key: &str) -> Error {
     let reason = "the target holds a different object under this key, from before this cluster's log archive was \
         restarted; mirror to a new prefix";
     Error::new(Class::Conflict, "PUT", key, reason)

@@ -4,58 +4,31 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use trefoil::backup::{Manifest, Part};
+use trefoil::backup::Manifest;
 use trefoil::unstable::damage::object_named_in;
 use uuid::Uuid;
 
 use super::damage::is_damage;
-use super::layout::{self, Key};
-use super::{Repository, damaged};
+use super::{Repository, damaged, layout};
 use crate::{Error, Result};
 
-/// The objects of `backups` in the target that have a damage record in either bucket, or that the source lacks, and the
-/// SSTables whose lengths differ.
-pub(super) async fn suspects(
-    source: &Repository,
-    target: &Repository,
-    backups: &[Uuid],
-    wanted: &BTreeMap<String, u64>,
-    there: &BTreeMap<String, u64>,
-) -> Result<BTreeSet<String>> {
-    let recorded = &source.damage().known().await? | &target.damage().known().await?;
-    let mut suspects = BTreeSet::new();
-    for (key, bytes) in there {
-        let differs = |own: &u64| own != bytes && (*own == 0 || key.starts_with(layout::OBJECTS));
-        if recorded.contains(key) || wanted.get(key).is_some_and(differs) {
-            suspects.insert(key.clone());
-        }
-    }
-    // What the source has pruned is neither repaired nor brought back.
-    suspects.retain(|key| match Key::parse(key) {
-        Some(Key::Manifest(backup) | Key::Part(backup, _)) => backups.contains(&backup),
-        _ => wanted.contains_key(key),
-    });
-    Ok(suspects)
-}
-
-/// Replaces each damaged suspect with the other bucket's copy. The run may be allowed only to read the source.
+/// Replaces a suspect object with the other bucket's copy where it is damaged. The run may be allowed only to read the
+/// source.
 pub(super) async fn repair_each_other(
     source: &Repository,
     target: &Repository,
-    suspects: &BTreeSet<String>,
+    key: &str,
     losses: &mut Losses,
 ) -> Result<()> {
-    for key in suspects {
-        if target.damage().update(key).await? {
-            losses.unless_damaged(key.clone(), repair(target, source, key).await)?;
-            continue;
-        }
-        losses.reasons.remove(key);
-        if source.damage().check(key).await?.is_some()
-            && let Err(error) = repair(source, target, key).await
-        {
-            tracing::warn!(%error, "cannot repair an object of the source from its mirror");
-        }
+    if target.damage().update(key).await? {
+        return losses.unless_damaged(key.to_owned(), repair(target, source, key).await).map(drop);
+    }
+
+    losses.reasons.remove(key);
+    if source.damage().check(key).await?.is_some()
+        && let Err(error) = repair(source, target, key).await
+    {
+        tracing::warn!(%error, "cannot repair an object of the source from its mirror");
     }
     Ok(())
 }
@@ -73,16 +46,15 @@ async fn repair(broken: &Repository, intact: &Repository, key: &str) -> Result<(
 #[derive(Default)]
 pub(super) struct Losses {
     reasons: BTreeMap<String, String>,
-    /// The keys of all index files. A backup restores every row without them.
-    index_files: BTreeSet<String>,
+    /// Further ones, which keep no backup out of the mirror.
+    tolerated: Vec<String>,
 }
 
 impl Losses {
-    pub(super) fn note_index_files(&mut self, part: &Part) {
-        for file in &part.files {
-            if part.tables.binary_search_by_key(&file.meta.table, |table| table.id).is_err() {
-                self.index_files.insert(file.key());
-            }
+    /// If the object is lost, that is only recorded.
+    pub(super) fn tolerate(&mut self, key: &str) {
+        if self.reasons.remove(key).is_some() {
+            self.tolerated.push(key.to_owned());
         }
     }
 
@@ -97,35 +69,35 @@ impl Losses {
         }
     }
 
-    /// Records the damage in the source if that is allowed, and removes the manifests that need a lost object. Returns
-    /// the error with which the run ends.
-    pub(super) async fn leave_out(
-        mut self,
-        source: &Repository,
-        manifests: &mut Vec<Manifest>,
-    ) -> Result<Option<Error>> {
-        for key in self.reasons.keys() {
+    /// Removes the backups that need a lost part or SSTable.
+    pub(super) async fn leave_out(&self, source: &Repository, backups: &mut Vec<Uuid>) -> Result<()> {
+        let keys: BTreeSet<String> =
+            self.reasons.keys().filter(|key| !key.starts_with(layout::LOGS)).cloned().collect();
+        let affected = source.damage().affected(&keys, backups).await?;
+        backups.retain(|backup| !affected.contains_key(backup));
+        Ok(())
+    }
+
+    /// Whether a log chunk that the manifest lists is lost.
+    pub(super) fn has_chunk_of(&self, manifest: &Manifest) -> bool {
+        manifest.pieces.iter().any(|piece| self.reasons.contains_key(&layout::piece(piece.node, piece.number)))
+    }
+
+    /// Records the damage in the source if that is allowed. Returns the error with which the run ends.
+    pub(super) async fn record(&self, source: &Repository) -> Option<Error> {
+        for key in self.reasons.keys().chain(&self.tolerated) {
             if let Err(error) = source.damage().update(key).await {
                 tracing::warn!(%error, "cannot record damage in the source of a mirror");
                 break;
             }
         }
 
-        self.reasons.retain(|key, _| !self.index_files.contains(key));
-        let Some((first, reason)) = self.reasons.first_key_value() else { return Ok(None) };
-        let keys: BTreeSet<String> =
-            self.reasons.keys().filter(|key| !key.starts_with(layout::LOGS)).cloned().collect();
-        let backups: Vec<Uuid> = manifests.iter().map(|manifest| manifest.backup).collect();
-        let affected = source.damage().affected(&keys, &backups).await?;
-        manifests.retain(|manifest| {
-            let mut chunks = manifest.pieces.iter().map(|piece| layout::piece(piece.node, piece.number));
-            !affected.contains_key(&manifest.backup) && !chunks.any(|key| self.reasons.contains_key(&key))
-        });
+        let (first, reason) = self.reasons.first_key_value()?;
         let reason = format!(
             "{reason}; everything was copied except the damaged objects ({}) and the backups that list them; see \
              `trefoil backup verify`",
             self.reasons.len()
         );
-        Ok(Some(damaged(first, reason)))
+        Some(damaged(first, reason))
     }
 }

@@ -12,6 +12,7 @@
 //!     file_check      whether the SSTables of a backup exist, for a plan and before a manifest is written
 //!     follow          the ends of all logs, incrementally, for the recovery point
 //!     read, runs      a table at that time: merged SSTables, log records, or both
+//!     file_window     its SSTables, some vnodes at a time; wide reads a large partition from the logs
 //!     partitions      a list of its partitions
 //!     origins         the earlier loads whose data a backup lacks; origin_plan finds their objects
 //!     origin_damage   their damaged log chunks
@@ -19,13 +20,14 @@
 //!     undo            the old tables of a planned undo, and the conditional writes since
 //!     seed            one replica's copy, for loading a new region
 //!     sizes           what the SSTables and logs in the bucket take
-//!     verify          checks that a backup is intact
+//!     verify          checks that a backup is intact; file_pass divides its SSTables into passes
 //!     damage          records and repairs damaged objects; bypass reads around them
 //!     inventory       the objects that a restore of some tables may read
 //!     prune           deletes objects that no retained backup needs
 //!     pruned          what it has given up, for restores and mirrors
 //!     sweep           its walk over the listing; prune_report collects the result
 //!     mirror          copies all backups to another bucket; mirror_damage repairs each from the other
+//!     mirror_plan     what it copies; mirror_copy, mirror_logs and listing walk both buckets
 //!     lease           allows one prune or mirror run at a time
 //!     maintenance     when prune and the mirrors last ran
 //!     discovery       finds the clusters that have backups in a bucket
@@ -40,15 +42,21 @@ mod damage;
 mod discovery;
 mod empty_backup;
 mod file_check;
+mod file_pass;
+mod file_window;
 mod follow;
 mod index_files;
 mod inventory;
 mod lease;
+mod listing;
 mod log_tail;
 mod maintenance;
 mod markers;
 mod mirror;
+mod mirror_copy;
 mod mirror_damage;
+mod mirror_logs;
+mod mirror_plan;
 mod origin_damage;
 mod origin_plan;
 mod origins;
@@ -69,6 +77,7 @@ mod sweep;
 mod tests;
 mod undo;
 mod verify;
+mod wide;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -133,6 +142,9 @@ pub struct Repository {
     checks_clock: bool,
     keep_log_days: u32,
     summarizes: bool,
+    is_lean: bool,
+    /// SSTables of one pass of verify or mirror.
+    files_max: usize,
     required: RequiredRegions,
     removed: Option<Removed>,
 }
@@ -150,6 +162,8 @@ impl Repository {
             checks_clock: false,
             keep_log_days: 0,
             summarizes: false,
+            is_lean: false,
+            files_max: file_pass::FILES_MAX,
             required: RequiredRegions::default(),
             removed: None,
         }
@@ -175,6 +189,14 @@ impl Repository {
     #[must_use]
     pub fn summarizing(&self) -> Repository {
         Repository { summarizes: true, ..self.clone() }
+    }
+
+    /// The same objects, for reading tables in bounded memory. Its moments list no SSTables and only the last chunks of
+    /// each log. **Only [`TableAt::rows`], [`TableAt::files`] and [`TableAt::records`] can read from them.**
+    #[doc(hidden)]
+    #[must_use]
+    pub fn lean(self) -> Repository {
+        Repository { is_lean: true, ..self }
     }
 
     /// The cluster.

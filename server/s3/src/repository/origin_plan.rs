@@ -166,6 +166,8 @@ impl Repository {
         Repository {
             checks_clock: self.checks_clock,
             summarizes: self.summarizes,
+            is_lean: self.is_lean,
+            files_max: self.files_max,
             connect: self.connect.clone(),
             bypass: self.bypass.for_origin(cluster),
             ..Repository::new(bucket, cluster)

@@ -233,8 +233,9 @@ impl TableAt {
     #[doc(hidden)]
     #[must_use]
     pub fn with_origins(mut self, origins: Vec<TableAt>) -> TableAt {
-        self.origins = origins.into_iter().map(Arc::new).collect();
-        self
+        let readers = 1 + origins.len();
+        self.origins = origins.into_iter().map(|origin| Arc::new(origin.sharing_memory(readers))).collect();
+        self.sharing_memory(readers)
     }
 
     /// Makes [`TableAt::rows`] and a reader of partitions adapt the table and its origins.

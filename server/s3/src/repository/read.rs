@@ -30,6 +30,7 @@ use trefoil::unstable::restore::{Extract, TableCopies, both, has_records_through
 use trefoil::{Corrupt, Error, Result};
 use uuid::Uuid;
 
+use super::file_window::FileWindow;
 use super::{AT_ONCE, Moment, Repository, core_error};
 use crate::{Ahead, ObjectFiles, Whereabouts};
 
@@ -44,8 +45,8 @@ const CACHE_BYTES: u64 = 32 << 20;
 
 /// A table at a time.
 pub struct TableAt {
-    repository: Repository,
-    runtime: Handle,
+    pub(super) repository: Repository,
+    pub(super) runtime: Handle,
     pub(super) moment: Arc<Moment>,
     pub(super) table: TableId,
     /// Whose copies suffice, by vnode.
@@ -63,6 +64,8 @@ pub struct TableAt {
     /// If it is such an origin: the tokens that are read.
     pub(super) only: Option<Vec<TokenRange>>,
     pub(super) adapter: Adapter,
+    /// The number of tables that share its limits on memory: it and those that it is merged with.
+    pub(super) readers: usize,
 }
 
 /// How much files have of some tokens. The files stay open for as long as this is held.
@@ -103,6 +106,7 @@ impl TableAt {
             origins: Vec::new(),
             only: None,
             adapter: Adapter::default(),
+            readers: 1,
         }
     }
 
@@ -125,6 +129,20 @@ impl TableAt {
         self
     }
 
+    /// Whether its moment is from a [lean](Repository::lean) repository.
+    pub(super) fn is_lean(&self) -> bool {
+        !self.moment.findings.lean_runs.is_empty()
+    }
+
+    /// If it is lean, limits it to an equal share of the memory of `readers` tables.
+    pub(super) fn sharing_memory(mut self, readers: usize) -> TableAt {
+        if self.is_lean() {
+            self.readers = readers;
+            self.cache = Arc::new(BlockCache::new(CACHE_BYTES / readers as u64));
+        }
+        self
+    }
+
     /// The moment.
     pub fn moment(&self) -> &Arc<Moment> {
         &self.moment
@@ -140,7 +158,16 @@ impl TableAt {
     /// What the files hold of the tokens in `range`, merged: all of it lies before the backup's cut.
     pub fn files(self: &Arc<Self>, range: TokenRange) -> FragmentStream {
         let vnodes = vnodes_in(self.bits(), range);
-        Box::new(ByVnode { table: self.clone(), range, vnodes, open: BTreeMap::new(), present: None, failed: None })
+        let window = self.is_lean().then(FileWindow::new);
+        Box::new(ByVnode {
+            table: self.clone(),
+            range,
+            vnodes,
+            window,
+            open: BTreeMap::new(),
+            present: None,
+            failed: None,
+        })
     }
 
     /// What the files that are read for these ranges have there, or about there. Opens the files.
@@ -213,21 +240,26 @@ impl TableAt {
         check: &dyn Fn() -> Result<()>,
         mut take: impl FnMut(CheckedRecord) -> Result<()>,
     ) -> Result<()> {
-        let wanted = self.moment.sources.iter().filter(|(node, _)| nodes.contains(node));
-        for head in wanted.flat_map(|(_, source)| &source.pieces) {
-            if !has_records_through(head, self.moment.at) {
-                continue;
-            }
+        let mut read = |node: NodeId, number: u64| -> Result<()> {
             check()?;
-            let piece = self.runtime.block_on(self.repository.piece(head.node, head.number));
+            let piece = self.runtime.block_on(self.repository.piece(node, number));
             let piece = piece.map_err(|error| core_error(&error))?;
             piece
                 .for_each(|logged| {
-                    let is_wanted = logged.record.table() == self.table
-                        && self.copies.includes(self.moment.point(), head.node, &logged);
+                    let is_wanted =
+                        logged.record.table() == self.table && self.copies.includes(self.moment.point(), node, &logged);
                     if is_wanted { take(logged.record) } else { Ok(()) }
                 })
-                .map_err(|error| error.in_file(Path::new(&head.key()), 0))?;
+                .map_err(|error| error.in_file(Path::new(&piece.head.key()), 0))
+        };
+
+        for (node, source) in self.moment.sources.iter().filter(|(node, _)| nodes.contains(node)) {
+            if let Some(runs) = self.moment.findings.lean_runs.get(node) {
+                runs.iter().flat_map(Clone::clone).try_for_each(|number| read(*node, number))?;
+            } else {
+                let mut heads = source.pieces.iter().filter(|head| has_records_through(head, self.moment.at));
+                heads.try_for_each(|head| read(*node, head.number))?;
+            }
         }
         Ok(())
     }
@@ -268,20 +300,41 @@ impl TableAt {
         vnode: Vnode,
         range: TokenRange,
         open: &mut BTreeMap<Uuid, Arc<Sstable>>,
-    ) -> Result<Merge<EncodedRow, FragmentStream>> {
+    ) -> Result<Vec<FragmentStream>> {
         let tokens = both(self.bits().range(vnode), range);
         let mut sources = Vec::new();
         for file in self.copies.files_in(self.moment.point(), vnode, range) {
             let Some(sstable) = self.unless_lost(file)? else { continue };
-            let scan = ScanRange { after: None, tokens };
-            if self.skips_damage_in(file) {
-                sources.push(sstable.scan_intact(vec![tokens])?);
-            } else if sstable.may_matter_to_scan(&scan, &[Slice::all()]) {
-                sources.push(sstable.scan(scan, &[Slice::all()], Direction::Forward, Access::Disk)?);
-            }
+            sources.extend(self.scan(file, &sstable, tokens)?);
             open.insert(file.meta.id, sstable);
         }
-        Ok(Merge::new(sources, Direction::Forward))
+        Ok(sources)
+    }
+
+    /// `None` if the file has none of the tokens.
+    pub(super) fn scan(
+        &self,
+        file: &StoredFile,
+        sstable: &Arc<Sstable>,
+        tokens: TokenRange,
+    ) -> Result<Option<FragmentStream>> {
+        let scan = ScanRange { after: None, tokens };
+        if self.skips_damage_in(file) {
+            Ok(Some(sstable.scan_intact(vec![tokens])?))
+        } else if sstable.may_matter_to_scan(&scan, &[Slice::all()]) {
+            Ok(Some(sstable.scan(scan, &[Slice::all()], Direction::Forward, Access::Disk)?))
+        } else {
+            Ok(None)
+        }
+    }
+
+    /// As [`TableAt::unless_lost`], for a file that the moment does not list, as one of `open` files.
+    pub(super) fn open_unlisted(&self, file: &StoredFile, open: usize) -> Result<Option<Arc<Sstable>>> {
+        let object = self.objects.sibling(Whereabouts { key: file.key(), bytes: file.meta.bytes });
+        match self.open_in(&object.with_window(window_bytes(open * self.readers)), file) {
+            Err(Error::Corrupt(_)) if self.skips_damage_in(file) => Ok(None),
+            opened => Ok(Some(Arc::new(opened?))),
+        }
     }
 
     /// Whether only the intact blocks of a file are read.
@@ -340,6 +393,8 @@ struct ByVnode<V> {
     table: Arc<TableAt>,
     range: TokenRange,
     vnodes: V,
+    /// The files, if the moment is lean.
+    window: Option<FileWindow>,
     /// The files that were read so far: most hold something of the next vnode too.
     open: BTreeMap<Uuid, Arc<Sstable>>,
     present: Option<Merge<EncodedRow, FragmentStream>>,
@@ -354,11 +409,14 @@ impl<V: Iterator<Item = Vnode>> ByVnode<V> {
             {
                 return Ok(Some(fragment));
             }
-            let Some(vnode) = self.vnodes.next() else {
-                self.present = None;
-                return Ok(None);
+
+            self.present = None;
+            let Some(vnode) = self.vnodes.next() else { return Ok(None) };
+            let scans = match &mut self.window {
+                Some(window) => window.scans(&self.table, vnode, self.range)?,
+                None => self.table.copies_of(vnode, self.range, &mut self.open)?,
             };
-            self.present = Some(self.table.copies_of(vnode, self.range, &mut self.open)?);
+            self.present = Some(Merge::new(scans, Direction::Forward));
         }
     }
 }

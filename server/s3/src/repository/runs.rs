@@ -6,7 +6,8 @@
 //! ```
 //!
 //! A run's end is determined while reading: whenever it exceeds the limit, its last tokens are deferred to the next
-//! run. Logs that fit are read once, and larger ones about once per multiple of the limit.
+//! run. Logs that fit are read once, and larger ones about once per multiple of the limit. Of a lean moment, a token
+//! that exceeds the limit by itself is read by `wide`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,6 +21,7 @@ use trefoil::sstable::FragmentStream;
 use trefoil::{Error, Result};
 
 use super::TableAt;
+use super::wide::WideRows;
 
 /// Records of the logs that are held at once, in bytes.
 const RUN_BYTES: u64 = 256 << 20;
@@ -34,7 +36,7 @@ impl TableAt {
     /// What the table holds of the tokens in `range` at the time: files and records. An error where the logs hold more than
     /// 4 GiB of one partition; all else is read in runs of some 256 MiB of records.
     pub fn rows(self: &Arc<Self>, range: TokenRange) -> FragmentStream {
-        self.rows_in_runs(range, RUN_BYTES)
+        self.rows_in_runs(range, RUN_BYTES / self.readers as u64)
     }
 
     /// The same, in runs of about `run_bytes`.
@@ -65,6 +67,7 @@ impl InRuns {
             self.present = None;
             let Some(range) = self.left.take() else { return Ok(None) };
             let mut run = Run::new(range, self.run_bytes, PARTITION_BYTES_MAX);
+            run.tokens_min = usize::from(!self.table.is_lean());
             self.table.records(range, |record| run.take(&record))?;
             (self.present, self.left) = (Some(run.rows(&self.table)?), run.left());
         }
@@ -86,6 +89,8 @@ pub(super) struct Run {
     bytes_max: u64,
     /// A single partition may exceed `bytes_max` up to this.
     partition_bytes_max: u64,
+    /// The tokens that are kept even beyond `bytes_max`: one or none.
+    tokens_min: usize,
     bytes: u64,
     records: BTreeMap<Token, Vec<CheckedRecord>>,
     /// The first token that is left to the next run.
@@ -94,7 +99,7 @@ pub(super) struct Run {
 
 impl Run {
     pub(super) fn new(range: TokenRange, bytes_max: u64, partition_bytes_max: u64) -> Run {
-        Run { range, bytes_max, partition_bytes_max, bytes: 0, records: BTreeMap::new(), next: None }
+        Run { range, bytes_max, partition_bytes_max, tokens_min: 1, bytes: 0, records: BTreeMap::new(), next: None }
     }
 
     pub(super) fn take(&mut self, record: &CheckedRecord) -> Result<()> {
@@ -106,7 +111,7 @@ impl Run {
         let record = CheckedRecord::trusted(Bytes::copy_from_slice(record.bytes()))?;
         self.bytes += held(&record);
         self.records.entry(token).or_default().push(record);
-        while self.bytes > self.bytes_max && self.records.len() > 1 {
+        while self.bytes > self.bytes_max && self.records.len() > self.tokens_min {
             let Some((last, gone)) = self.records.pop_last() else { break };
             self.bytes -= gone.iter().map(held).sum::<u64>();
             self.next = Some(last);
@@ -137,11 +142,19 @@ impl Run {
 
     /// What files and records hold of the run's tokens. The records go.
     fn rows(&mut self, table: &Arc<TableAt>) -> Result<Merge<EncodedRow, FragmentStream>> {
+        let wide = self.next.filter(|_| self.records.is_empty());
         let memtable = self.take_memtable(table)?;
+        let mut sources: Vec<FragmentStream> = Vec::new();
+        if let Some(token) = wide {
+            sources.push(Box::new(WideRows::new(table.clone(), token, self.bytes_max, &memtable)?));
+            self.next = token.0.checked_add(1).map(Token).filter(|next| self.range.contains(*next));
+        }
+
         let up_to = self.next.map(|next| Token(next.0.saturating_sub(1))).or(self.range.up_to);
         let tokens = TokenRange { up_to, ..self.range };
         let logs = memtable.scan(ScanRange { after: None, tokens }, &[Slice::all()], Direction::Forward);
-        Ok(Merge::new(vec![table.files(tokens), logs], Direction::Forward))
+        sources.extend([table.files(tokens), logs]);
+        Ok(Merge::new(sources, Direction::Forward))
     }
 
     /// The tokens that are left to the next run.

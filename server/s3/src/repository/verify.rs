@@ -1,16 +1,17 @@
 //! Verifies a backup: every object exists with the right length and hash, the logs have no gaps, every vnode has a
 //! quorum, and the origins of the tables that were being loaded are intact too.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
+use std::iter::from_fn;
 
-use futures_util::{StreamExt, stream};
-use trefoil::backup::{Listed, ListedPiece, Manifest, Part, Scope, StoredFile};
+use futures_util::StreamExt;
+use trefoil::backup::{Listed, ListedPart, ListedPiece, Manifest, Part, Scope};
 use trefoil::codec::sha256::Sha256;
 use trefoil::model::{NodeId, TableId};
-use trefoil::unstable::cold::CollectMap;
 use trefoil::unstable::restore::Resolved;
 use uuid::Uuid;
 
+use super::file_pass::{FilePass, PassFile};
 use super::point_in_time::refused;
 use super::{AT_ONCE, Origin, Repository, decoded, layout, off_runtime};
 use crate::concurrent::concurrently;
@@ -64,28 +65,14 @@ impl Repository {
         let Some(manifest) = self.told(&mut found, layout::backup(backup), self.manifest(backup).await)? else {
             return Ok(found);
         };
-        let parts = self.told_parts(&mut found, &manifest).await?;
+        for listed in &manifest.parts {
+            found.count(listed.object.bytes);
+        }
         for piece in &manifest.pieces {
             self.verify_piece(&mut found, piece).await?;
         }
-        let files: BTreeMap<String, (u64, [u8; 32])> = parts
-            .iter()
-            .flat_map(|part| &part.files)
-            .map(|file| (file.key(), (file.meta.bytes, file.meta.hash)))
-            .collect_map();
-        let (done, all) = (found.objects, found.objects + files.len() as u64);
-        let checks = files
-            .iter()
-            .map(|(key, (bytes, hash))| async move { (key, *bytes, self.verify_file(key, *bytes, hash, how).await) });
-        let mut checks = stream::iter(checks).buffer_unordered(AT_ONCE);
-        progress(done, all);
-        while let Some((key, bytes, outcome)) = checks.next().await {
-            found.count(bytes);
-            if let Some(reason) = outcome? {
-                found.fault(key, reason);
-            }
-            progress(found.objects, all);
-        }
+        self.verify_files(&mut found, &manifest, None, how, progress).await?;
+
         // The logs and the quorums, by the same code that a restore goes by.
         let reached = self.summarizing().reach(backup, None).await;
         match reached
@@ -113,7 +100,8 @@ impl Repository {
         tables.retain(|id| {
             manifest.scope.covers(Scope::Table(*id), state) && state.table(*id).is_some_and(|table| !table.is_staged())
         });
-        match self.origins(findings, &tables).await {
+        let repository = self.summarizing();
+        match repository.origins(findings, &tables).await {
             Ok(origins) => {
                 for origin in &origins {
                     origin.repository.verify_origin(found, origin, how).await?;
@@ -127,46 +115,83 @@ impl Repository {
 
     /// Checks the SSTables and log chunks of an origin in this repository. Faults have its cluster's ID in their keys.
     async fn verify_origin(&self, found: &mut Verified, origin: &Origin, how: Thoroughness) -> Result<()> {
-        let prefix = layout::cluster_prefix(self.cluster);
-        let point = origin.moment.point();
-        let mut files: BTreeMap<String, StoredFile> = BTreeMap::new();
-        for table in &origin.tables {
-            files.extend(point.files_of(table.source).map(|(_, file)| (file.key(), file.clone())));
+        let known_faults = found.faults.len();
+        let tables: Vec<TableId> = origin.tables.iter().map(|table| table.source).collect();
+        self.verify_files(found, &origin.moment.manifest, Some(tables.as_slice()), how, &|_, _| {}).await?;
+
+        let mut runs: BTreeSet<(NodeId, u64, u64)> = BTreeSet::new();
+        runs.extend(origin.plan.salvage.iter().map(|run| (run.node, run.first, run.last)));
+        for (node, source) in &origin.moment.sources {
+            runs.extend(source.pieces.last().map(|last| (*node, source.part.first_piece, last.number)));
         }
-        let mut checks = concurrently(AT_ONCE, files.into_values().map(|file| self.verify_stored(file, how)));
-        while let Some(checked) = checks.next().await {
-            let (file, fault) = checked?;
-            found.count(file.meta.bytes);
-            found.faults.extend(fault.map(|reason| (format!("{prefix}/{}", file.key()), reason)));
+
+        // Runs may overlap.
+        let mut highest: Option<(NodeId, u64)> = None;
+        for (node, first, last) in runs {
+            for number in first..=last {
+                if Some((node, number)) > highest {
+                    highest = Some((node, number));
+                    let piece = self.piece(node, number).await;
+                    let piece = self.told(found, layout::piece(node, number), piece)?;
+                    found.count(piece.map_or(0, |piece| piece.bytes()));
+                }
+            }
         }
-        let mut chunks: BTreeSet<(NodeId, u64)> =
-            point.sources.values().flat_map(|source| &source.pieces).map(|head| (head.node, head.number)).collect();
-        for run in &origin.plan.salvage {
-            chunks.extend((run.first..=run.last).map(|number| (run.node, number)));
-        }
-        for (node, number) in chunks {
-            let piece = self.piece(node, number).await;
-            let piece = self.told(found, format!("{prefix}/{}", layout::piece(node, number)), piece)?;
-            found.count(piece.map_or(0, |piece| piece.bytes()));
+
+        for (key, _) in &mut found.faults[known_faults..] {
+            *key = format!("{}/{key}", layout::cluster_prefix(self.cluster));
         }
         Ok(())
     }
 
-    async fn verify_stored(&self, file: StoredFile, how: Thoroughness) -> Result<(StoredFile, Option<String>)> {
-        let fault = self.verify_file(&file.key(), file.meta.bytes, &file.meta.hash, how).await?;
-        Ok((file, fault))
+    /// Checks the parts of a backup and their files, each once; only the SSTables of `tables`, if these are given.
+    async fn verify_files(
+        &self,
+        found: &mut Verified,
+        manifest: &Manifest,
+        tables: Option<&[TableId]>,
+        how: Thoroughness,
+        progress: &(dyn Fn(u64, u64) + Sync),
+    ) -> Result<()> {
+        let mut intact = manifest.parts.clone();
+        let mut pass = FilePass::new(self.files_max);
+        loop {
+            let listed = std::mem::take(&mut intact);
+            let mut parts = concurrently(AT_ONCE, listed.into_iter().map(|it| self.listed_part(manifest.backup, it)));
+            while let Some((listed, part)) = parts.next().await {
+                let Some(mut part) = self.told(found, layout::part(manifest.backup, listed.node), part)? else {
+                    continue;
+                };
+                part.files.retain(|file| tables.is_none_or(|tables| tables.contains(&file.meta.table)));
+                pass.add(&part);
+                intact.push(listed);
+            }
+
+            let all = found.objects + pass.count();
+            progress(found.objects, all);
+            let mut checks = concurrently(AT_ONCE, from_fn(|| pass.pop()).map(|file| self.verify_stored(file, how)));
+            while let Some(checked) = checks.next().await {
+                let (file, fault) = checked?;
+                found.count(file.bytes);
+                found.faults.extend(fault.map(|reason| (file.key, reason)));
+                progress(found.objects, all);
+            }
+            drop(checks);
+
+            if !pass.advance() {
+                return Ok(());
+            }
+        }
     }
 
-    /// The parts that can be read; the others are faults.
-    async fn told_parts(&self, found: &mut Verified, manifest: &Manifest) -> Result<Vec<Part>> {
-        let mut parts = Vec::new();
-        for listed in &manifest.parts {
-            found.count(listed.object.bytes);
-            let one = Manifest { parts: vec![listed.clone()], ..manifest.clone() };
-            let key = layout::part(manifest.backup, listed.node);
-            parts.extend(self.told(found, key, self.parts(&one).await)?.into_iter().flatten());
-        }
-        Ok(parts)
+    async fn listed_part(&self, backup: Uuid, listed: ListedPart) -> (ListedPart, Result<Part>) {
+        let part = self.part(backup, &listed).await;
+        (listed, part)
+    }
+
+    async fn verify_stored(&self, file: PassFile, how: Thoroughness) -> Result<(PassFile, Option<String>)> {
+        let fault = self.verify_file(&file.key, file.bytes, &file.hash, how).await?;
+        Ok((file, fault))
     }
 
     async fn verify_piece(&self, found: &mut Verified, listed: &ListedPiece) -> Result<()> {

@@ -217,7 +217,7 @@ impl At {
     async fn open(&self, names: &[TableName], global: &Global) -> Result<(Stamp, Vec<Source>)> {
         let required = RequiredRegions::only(self.from_regions.iter().cloned());
         let repository = self.bucket.open(global).await?.with_required_regions(required);
-        let repository = repository.avoiding_known_damage().await?;
+        let repository = repository.lean().avoiding_known_damage().await?;
         let mut when = self.at.map_or(if self.latest { When::Latest } else { When::Cut }, When::At);
         if let (Some(event), Some(name)) = (&self.before_event, names.first()) {
             let wanted = Wanted::Table(name.keyspace.clone(), name.table.clone());

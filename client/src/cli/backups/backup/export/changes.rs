@@ -31,7 +31,7 @@ impl GetBackup {
         // --backup is the base of the later time, and may be newer than this one.
         let required = RequiredRegions::only(self.moment.from_regions.iter().cloned());
         let repository = self.moment.bucket.open(global).await?.with_required_regions(required);
-        let repository = repository.avoiding_known_damage().await?;
+        let repository = repository.lean().avoiding_known_damage().await?;
         let wanted = Wanted::Table(self.table.keyspace.clone(), self.table.table.clone());
         let moment = Arc::new(repository.moment_of(&wanted, When::At(since), None).await?);
         let earlier = Source::new(&repository, &moment, &self.table).await?;
