@@ -118,10 +118,13 @@ async fn the_bucket_has_one_copy_of_the_files_and_survives_the_zone_that_uploads
     assert!(shown["absent"][0]["node"] == 1 && shown["parts"][1]["files"] == 0, "{shown}");
     expect(&past.cluster, &format!("backup verify {backup} --quick"), 0, &["0 problems"]).await;
 
-    let request = past.request(What::Table(app_kv()), When::AtUs(past.moment().0));
+    let at_us = past.moment().0;
+    let request = past.request(What::Table(app_kv()), When::AtUs(at_us));
     let fresh = empty(&past, &["a"], Settings::default()).await;
     let other = fresh.client().await;
     until("the archive reaches the writes", async || other.plan_restore(request.clone()).await.map_err(text)).await;
+    let exported = format!("{} rows as of", past.model.len());
+    expect(&past.cluster, &format!("backup export app.kv --at {at_us}"), 0, &[exported.as_str()]).await;
     past.cluster.kill_all();
     restore(&fresh, request).await;
     assert!(rows(&fresh).await == past.model);

@@ -71,6 +71,7 @@ pub async fn prune_for_days(operator: &Operator<'_>) {
     if !simulator::is_active() || !operator.may(Switch::Prune) {
         return;
     }
+    mirror_lost_cluster(operator).await;
 
     let _during = operator.during(Switch::Prune);
     let bucket = operator.cluster.bucket.options();
@@ -81,6 +82,21 @@ pub async fn prune_for_days(operator: &Operator<'_>) {
             terminal::insist(operator, &format!("{PRUNE} {bucket} --cluster {cluster_id}")).await;
         }
     }
+}
+
+/// A mirror of a cluster that no longer writes is complete after one successful run.
+async fn mirror_lost_cluster(operator: &Operator<'_>) {
+    let last = operator.catalog.lost_clusters.borrow().last().cloned();
+    let Some(cluster_id) = last else { return };
+    let bucket = &operator.cluster.bucket;
+    let target = format!("--to backups --to-prefix copy-{} --to-endpoint {}", bucket.prefix, bucket.endpoint());
+    let command = format!("backup mirror {} --cluster {cluster_id} {target} --to-path-style", bucket.options());
+    if terminal::run(operator, &command).await.error.is_some() || operator.ever_had(&[Switch::DamagedObject]) {
+        return;
+    }
+
+    let again = terminal::run(operator, &command).await;
+    assert!(again.error.is_some() || again.result()["copied"][0] == 0, "retained: a mirror was incomplete");
 }
 
 /// A drill may prove nothing, but finds no difference without a cause.

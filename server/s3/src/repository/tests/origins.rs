@@ -161,6 +161,12 @@ impl History {
         }
         let rows = visible(all(table.rows(TokenRange::ALL)));
         assert_eq!(visible(fragments), rows);
+
+        let lean = repository.clone().lean();
+        let moment = Arc::new(runtime.block_on(lean.moment_of(&Wanted::All, When::At(self.at), None))?);
+        let origins = runtime.block_on(lean.origins_at(&moment, self.table, runtime.clone()))?;
+        let table = TableAt::new(&lean, &moment, (world.table.keyspace, self.table), runtime.clone());
+        assert_eq!(visible(all(Arc::new(table.with_origins(origins)).rows(TokenRange::ALL))), rows, "as an export");
         Ok(rows)
     }
 
