@@ -113,3 +113,23 @@ async fn backups_complete_while_all_tables_are_being_restored() {
     past.bucket.fail(|_| None);
     health_shows(&fresh, &[], &["restore_unprotected"]).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_mirror_that_has_stopped_raises_an_alarm_until_it_is_retired() {
+    let bucket = Bucket::serve().await;
+    let mut cluster = Cluster::prepare_in(&["a"], bucket.settings());
+    cluster.begin().await;
+    let target = format!("--to backups --to-prefix copy --to-endpoint {} --to-path-style", bucket.place().endpoint);
+    expect(&cluster, &format!("backup mirror {target}"), 0, &[]).await;
+
+    // Dates the run back to 1970, and keeps the length of its record.
+    let record = bucket.objects("/maintenance/run/mirror-").remove(0);
+    let written = std::fs::read_to_string(&record).unwrap();
+    let (time, rest) = written.split_once(' ').unwrap();
+    std::fs::write(&record, format!("{} {rest}", "0".repeat(time.len()))).unwrap();
+
+    let retire = format!("backup retire {}", record.file_name().unwrap().to_str().unwrap());
+    health_shows(&cluster, &["mirror_overdue", "s3://backups/copy", &retire], &["prune_overdue"]).await;
+    expect(&cluster, &retire, 0, &["raises no alarm"]).await;
+    health_shows(&cluster, &[], &["mirror_overdue"]).await;
+}

@@ -45,6 +45,8 @@ const ALARMS: &[(&str, Check)] = &[
     ("archive_behind", backup::alarms::archive_behind),
     ("backup_stalled", backup::alarms::backup_stalled),
     ("backup_damaged", |shared| shared.archive.as_ref()?.damage.alarm.lock().clone()),
+    ("prune_overdue", |shared| shared.archive.as_ref()?.overdue.lock().prune.clone()),
+    ("mirror_overdue", |shared| shared.archive.as_ref()?.overdue.lock().mirror.clone()),
     ("drill_different", drill::results::different_alarm),
     ("drill_overdue", drill::results::overdue_alarm),
     ("restore_unprotected", backup::alarms::restore_unprotected),

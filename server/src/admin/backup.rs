@@ -171,13 +171,17 @@ impl Admin {
     }
 
     /// The window starts at the oldest full backup within the retention settings. Prune may have removed the logs after
-    /// an older one that it kept for its tag.
+    /// an older one that it kept for its tag, and those before the horizon of a thinned history.
     pub(crate) async fn restorable(&self) -> Result<Restorable, Status> {
         let archive = self.backups()?.archive();
         let index = without_hanging(archive.index()).await.map_err(refused)?;
+        let horizon =
+            async { archive.repository.thinned_before().await.map_err(|it| JobError::Bucket(it.to_string())) };
+        let horizon = without_hanging(horizon).await.map_err(refused)?;
+
         let (settings, now_us, state) = (archive.settings(), clock::wall_us(), self.state());
         let kept_since_us = now_us.saturating_sub((settings.keep_days as i64).saturating_mul(DAY_US));
-        let full = index.entries.iter().rev().filter(|entry| entry.is_full());
+        let full = index.entries.iter().rev().filter(|entry| entry.is_full() && Some(entry.cut) >= horizon);
         let kept = (0..).zip(full).filter(|(rank, it)| *rank < settings.keep_count.max(1) || it.cut.0 >= kept_since_us);
         let cuts: BTreeSet<Stamp> = kept.map(|(_, entry)| entry.cut).collect();
         let (protected, unprotected): (Vec<_>, Vec<_>) =
@@ -201,6 +205,7 @@ impl Admin {
             cluster_id: Bytes::copy_from_slice(self.state().cluster().as_bytes()),
             keep_days: settings.keep_days,
             keep_count: settings.keep_count,
+            keep_log_days: settings.keep_log_days,
             give_up_s: settings.give_up.as_secs(),
             encryption: settings.bucket.encryption().mode().to_owned(),
             kms_key_id: settings.bucket.encryption().kms_key_id().unwrap_or_default().to_owned(),

@@ -50,7 +50,7 @@ use trefoil::metadata::{ClusterState, Level};
 use trefoil::model::{Identity, Stamp};
 use trefoil::unstable::archive::LogGrowth;
 use trefoil::unstable::drill::DrillLedger;
-use trefoil_s3::repository::Repository;
+use trefoil_s3::repository::{Overdue, Repository};
 use trefoil_s3::{Limits, Location, ObjectStore, S3, Traffic};
 use uuid::Uuid;
 
@@ -141,6 +141,8 @@ pub struct Archive {
     /// The results of this node's restore drills.
     pub(crate) drills: Mutex<DrillLedger>,
     pub(crate) damage: damage::DamageState,
+    /// The alarms for prune and mirror, on the node that watches them.
+    pub(crate) overdue: Mutex<Overdue>,
     opened: Instant,
     pub(crate) parts: Mutex<BTreeMap<Uuid, PartProgress>>,
     /// Intents as they were last read or written. Those that are over do not change any more.
@@ -208,6 +210,7 @@ impl Archive {
             seeded_bytes: AtomicU64::default(),
             drills: Mutex::default(),
             damage: damage::DamageState::default(),
+            overdue: Mutex::default(),
             opened: Instant::now(),
             parts: Mutex::default(),
             known: Mutex::default(),

@@ -23,6 +23,8 @@ pub struct BackupSettings {
     pub keep_days: u64,
     /// So many of the newest are not pruned.
     pub keep_count: u64,
+    /// Older history is thinned to weekly backups; 0: none is.
+    pub keep_log_days: u64,
     /// How long a backup waits for a node that is down.
     pub absent_after: Duration,
     /// How long a backup may take.

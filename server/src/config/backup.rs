@@ -46,6 +46,13 @@ const KEEP_COUNT: Number = number(
     7,
     "It also keeps this many of the newest backups of the cluster, of each keyspace and of each table",
 );
+const KEEP_LOG_DAYS: Number = number(
+    "keep_log_days",
+    0,
+    36_500,
+    0,
+    "Beyond this many days it keeps one backup a week, and no logs; the default, 0, thins nothing",
+);
 pub(super) const MIB_PER_S: Number =
     number("mib_per_s", 1, 1 << 20, 64, "Average limit for uploads and downloads; the commit log goes first");
 const REQUESTS_AT_ONCE: Number =
@@ -94,8 +101,8 @@ pub(super) const DRILL_MIB_PER_S: Number = number(
 );
 
 /// The settings that earlier releases refuse. A joining node gets them only if they differ from their defaults.
-pub(super) const NEW_SETTINGS: [Number; 5] =
-    [CHECKPOINT_EVERY_MIN, CHECKPOINT_LOG_MIB, DRILL_EVERY_H, DRILL_DISK_MIB, DRILL_MIB_PER_S];
+pub(super) const NEW_SETTINGS: [Number; 6] =
+    [CHECKPOINT_EVERY_MIN, CHECKPOINT_LOG_MIB, KEEP_LOG_DAYS, DRILL_EVERY_H, DRILL_DISK_MIB, DRILL_MIB_PER_S];
 
 const REGION: &str = "the object store's region, such as \"eu-west-1\"";
 const BUCKET: &str = "the name of an existing bucket";
@@ -128,6 +135,8 @@ pub struct BackupConfig {
     pub keep_days: u64,
     /// So many are not pruned.
     pub keep_count: u64,
+    /// Older history is thinned to weekly backups; 0: none is.
+    pub keep_log_days: u64,
     /// Moved in a second.
     pub mib_per_s: u64,
     /// Requests at once.
@@ -166,6 +175,7 @@ impl BackupConfig {
             every_h: EVERY_H.default,
             keep_days: KEEP_DAYS.default,
             keep_count: KEEP_COUNT.default,
+            keep_log_days: KEEP_LOG_DAYS.default,
             mib_per_s: MIB_PER_S.default,
             requests_at_once: REQUESTS_AT_ONCE.default,
             attempt_s: ATTEMPT_S.default,
@@ -215,6 +225,7 @@ impl BackupConfig {
             every: (self.every_h > 0).then(|| Duration::from_secs(self.every_h * 3_600)),
             keep_days: self.keep_days,
             keep_count: self.keep_count,
+            keep_log_days: self.keep_log_days,
             absent_after: Duration::from_secs(self.absent_after_s),
             give_up: Duration::from_secs(self.give_up_s),
             checkpoints: self.checkpoints,
@@ -237,6 +248,7 @@ pub(super) fn load(mut section: Section) -> Result<BackupConfig, Problem> {
         every_h: section.number(&EVERY_H)?,
         keep_days: section.number(&KEEP_DAYS)?,
         keep_count: section.number(&KEEP_COUNT)?,
+        keep_log_days: section.number(&KEEP_LOG_DAYS)?,
         mib_per_s: section.number(&MIB_PER_S)?,
         requests_at_once: section.number(&REQUESTS_AT_ONCE)?,
         attempt_s: section.number(&ATTEMPT_S)?,
@@ -327,6 +339,7 @@ pub(super) fn text(config: &BackupConfig) -> String {
         + &line(&CHECKPOINT_LOG_MIB, config.checkpoints.log_bytes >> 20)
         + &line(&KEEP_DAYS, config.keep_days)
         + &line(&KEEP_COUNT, config.keep_count)
+        + &line(&KEEP_LOG_DAYS, config.keep_log_days)
         + &line(&MIB_PER_S, config.mib_per_s)
         + &line(&REQUESTS_AT_ONCE, config.requests_at_once)
         + &line(&ATTEMPT_S, config.attempt_s)

@@ -9,7 +9,7 @@ use trefoil_proto::v1::{ReportedSetting, SettingValue};
 use super::Source;
 
 /// The settings on which all nodes must agree, because any node applies its own value on behalf of all.
-const CLUSTER_WIDE: [&str; 10] = [
+const CLUSTER_WIDE: [&str; 11] = [
     "auth.cassandra_rights",
     "auth.required",
     "auth.superusers",
@@ -18,6 +18,7 @@ const CLUSTER_WIDE: [&str; 10] = [
     "backup.give_up_s",
     "backup.keep_count",
     "backup.keep_days",
+    "backup.keep_log_days",
     "backup.prefix",
     "replication.closed_behind_s",
 ];
@@ -62,8 +63,12 @@ impl NodeValues {
     }
 
     fn value(&self, name: &str) -> SettingValue {
-        // Earlier releases do not report this setting.
-        let missing = if name == "auth.cassandra_rights" { "false" } else { "" };
+        // Earlier releases do not report these settings.
+        let missing = match name {
+            "auth.cassandra_rights" => "false",
+            "backup.keep_log_days" => "0",
+            _ => "",
+        };
         self.values.get(name).cloned().unwrap_or_else(|| Source::Default.gives(missing.to_owned(), String::new()))
     }
 }

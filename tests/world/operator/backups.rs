@@ -14,6 +14,7 @@ use crate::swarm::Switch;
 
 /// Keeps as little as the command allows.
 const PRUNE: &str = "backup prune --run --keep-count 1 --grace-h 25";
+const THIN: &str = "backup prune --run --keep-days 30 --keep-log-days 1 --grace-h 25";
 const PRUNE_INTERVAL: Duration = Duration::from_secs(26 * 3_600);
 
 pub async fn create(operator: &Operator<'_>) -> Backup {
@@ -76,10 +77,11 @@ pub async fn prune_for_days(operator: &Operator<'_>) {
     let _during = operator.during(Switch::Prune);
     let bucket = operator.cluster.bucket.options();
     let lost = operator.catalog.lost_clusters.borrow().clone();
+    let prune = if operator.one_in(2) { THIN } else { PRUNE };
     for _ in 0..2 {
         sleep(PRUNE_INTERVAL).await;
         for cluster_id in &lost {
-            terminal::insist(operator, &format!("{PRUNE} {bucket} --cluster {cluster_id}")).await;
+            terminal::insist(operator, &format!("{prune} {bucket} --cluster {cluster_id}")).await;
         }
     }
 }

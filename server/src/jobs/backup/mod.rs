@@ -13,6 +13,7 @@
 //!   after_gap       every node   starts backups until one covers a gap in its archived log
 //!   origins         every node   starts a first backup when a load begins; renews the holds on what was loaded
 //!   damage          every node   uploads damaged SSTables again, or starts a backup that does without them
+//!   overdue         one node     raises an alarm when prune or a mirror has stopped
 //!   drain           one node     advances the drained watermark, which log chunks may claim
 //!   recovery_point  every node   the restorable time of each keyspace; one node reads the bucket for all
 //! ```
@@ -35,6 +36,7 @@ mod early_close;
 mod index_files;
 mod moves;
 mod origins;
+mod overdue;
 pub(crate) mod part;
 mod recovery_point;
 mod restorable;
@@ -106,6 +108,7 @@ pub(crate) fn run_uploading_on(context: &Arc<BackupContext>, files: &Handle, log
     archive.start(origins::renew_holds(context.clone()));
     archive.start(moves::run(context.clone()));
     archive.start(damage::run(context.clone()));
+    archive.start(overdue::run(context.clone()));
     archive.start(drain::run(context.clone()));
     archive.start(recovery_point::run(context.clone()));
 }

@@ -176,6 +176,7 @@ async fn open_on(vfs: &MemoryVfs, bucket: &Arc<Faulty>, identity: Identity) -> A
         closed_behind: CLOSED_BEHIND,
         every: None,
         keep_days: 1,
+        keep_log_days: 0,
         keep_count: 1,
         absent_after: MINUTE,
         give_up: HOUR,

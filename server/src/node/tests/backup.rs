@@ -33,6 +33,7 @@ fn settings(bucket: Arc<dyn ObjectStore>) -> BackupSettings {
         closed_behind: CLOSED_BEHIND,
         every: None,
         keep_days: 1,
+        keep_log_days: 0,
         keep_count: 1,
         absent_after: Duration::from_secs(2),
         give_up: Duration::from_secs(60),

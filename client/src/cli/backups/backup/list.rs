@@ -66,8 +66,16 @@ impl List {
             index.entries.into_iter().partition(|entry| entry.is_checkpoint() && !self.checkpoints);
         index.entries = listed;
         let affected = Affected::find(&repository, &index.entries).await;
+        let horizon = repository.thinned_before().await?;
+        let is_thinned = |entry: &IndexEntry| Some(entry.cut) < horizon;
         if global.json {
-            return index.entries.iter().try_for_each(|entry| output::line(&affected.entry_json(entry).to_string()));
+            return index.entries.iter().try_for_each(|entry| {
+                let mut line = affected.entry_json(entry);
+                if is_thinned(entry) {
+                    line["thinned"] = Json::Bool(true);
+                }
+                output::line(&line.to_string())
+            });
         }
         let columns = [
             ("cut", Align::Left),
@@ -93,6 +101,10 @@ impl List {
         });
         output::line(&output::table(&columns, rows.collect()))?;
         affected.print()?;
+        if let Some(horizon) = horizon.filter(|_| index.entries.iter().any(is_thinned)) {
+            let horizon = point_in_time::exact(horizon);
+            output::note(&format!("history is thinned: before {horizon}, only the listed cuts can be restored"));
+        }
         if index.entries.is_empty() {
             output::note(&format!("cluster {} has no complete backup in this bucket yet", index.cluster));
             if let Ok(Some(empty)) = repository.empty_backup().await {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use clap::Args;
 use serde_json::json;
 use trefoil::backup::mark::Retention;
+use trefoil::unstable::prune::{PRUNE_JOB, mirror_job};
 use trefoil_proto::v1::BackupLocation;
 use trefoil_s3::repository::{Mirror, Prune, PruneCounts, Repository, Thoroughness};
 use trefoil_s3::{Encryption, Limits, Location, S3};
@@ -13,6 +14,7 @@ use uuid::Uuid;
 use super::bucket::{Bucket, explain, now};
 use super::damage;
 use super::other_clusters::OtherClusters;
+use super::schedule::Schedule;
 use crate::cli::connection::global::Global;
 use crate::cli::terminal::error::{Error, Result};
 use crate::cli::terminal::output::{self, bytes, count};
@@ -60,6 +62,9 @@ pub struct PruneBackups {
     /// Keep the newest N backups of each scope (full, each keyspace, each table)
     #[arg(long, value_name = "N")]
     keep_count: Option<u32>,
+    /// Beyond the last N days, keep one backup a week and no logs; 0 thins nothing
+    #[arg(long, value_name = "N")]
+    keep_log_days: Option<u32>,
     /// Keep backups with this tag, without their later logs; may be repeated
     #[arg(long, value_name = "TAG")]
     keep_tag: Vec<String>,
@@ -76,6 +81,8 @@ pub struct PruneBackups {
     /// Apply the changes; without this, only show them
     #[arg(long)]
     run: bool,
+    #[command(flatten)]
+    schedule: Schedule,
     #[command(flatten)]
     bucket: Bucket,
 }
@@ -116,6 +123,8 @@ pub struct MirrorBackups {
     /// AWS profile with the target's credentials [default: the source's credentials]
     #[arg(long, value_name = "NAME")]
     to_profile: Option<String>,
+    #[command(flatten)]
+    schedule: Schedule,
     #[command(flatten)]
     bucket: Bucket,
 }
@@ -159,19 +168,29 @@ impl PruneBackups {
         let encryption = self.encryption.as_deref().map(|mode| encryption(mode, self.kms_key_id.as_deref()));
         let (repository, settings, location) = self.bucket.open_with_settings(global, encryption.transpose()?).await?;
         let retention = self.retention(settings.as_ref());
+        let log_days = self.log_days(settings.as_ref());
+        let repository = repository.with_keep_log_days(log_days);
         let prune = Prune { id: Uuid::now_v7(), retention, grace_us: i64::from(self.grace_h) * HOUR_US };
         let found = match self.run {
             true => repository.prune_counting(&prune, &now).await?,
             false => repository.look_counting(&prune, now()).await?,
         };
         if self.run {
+            self.schedule.record(&repository, PRUNE_JOB, &location).await;
             repository.damage().remove_obsolete().await?;
             for error in repository.hold_origins(now()).await? {
                 output::note(&format!("warning: cannot protect the origin of a restored table from pruning: {error}"));
             }
         }
         let others = OtherClusters::find(&location, repository.cluster()).await;
-        print_pruned(&found, &others, &prune.retention, self.grace_h, self.run, global)
+        print_pruned(&found, &others, &prune.retention, log_days, self.grace_h, self.run, global)
+    }
+
+    /// The cluster's setting applies only together with its other retention settings.
+    fn log_days(&self, settings: Option<&BackupLocation>) -> u32 {
+        let settings = settings.filter(|_| self.keep_days.is_none() && self.keep_count.is_none());
+        let of_cluster = settings.map_or(0, |settings| u32::try_from(settings.keep_log_days).unwrap_or(u32::MAX));
+        self.keep_log_days.unwrap_or(of_cluster)
     }
 
     /// What is kept: as it is said, else as the cluster's settings have it.
@@ -208,6 +227,7 @@ fn print_pruned(
     found: &PruneCounts,
     others: &OtherClusters,
     retention: &Retention,
+    log_days: u32,
     grace_h: u32,
     run: bool,
     global: &Global,
@@ -218,6 +238,7 @@ fn print_pruned(
             "run": run,
             "keep_days": retention.days,
             "keep_count": retention.count,
+            "keep_log_days": log_days,
             "keep_tags": retention.tags,
             "grace_h": grace_h,
             "backups": found.backups.iter().map(Uuid::to_string).collect::<Vec<_>>(),
@@ -235,6 +256,9 @@ fn print_pruned(
         return output::line(&summary.to_string());
     }
     output::line(&kept(retention, grace_h))?;
+    if log_days > 0 {
+        output::line(&format!("thinning those older than {} to one a week, without logs", count(log_days, "day")))?;
+    }
     let fate = if run { "has expired and was unlisted" } else { "has expired and would be unlisted" };
     found.backups.iter().try_for_each(|backup| output::line(&format!("backup {backup} {fate}")))?;
     if found.backups.is_empty() {
@@ -285,6 +309,10 @@ impl MirrorBackups {
         let run = Mirror { id: Uuid::now_v7(), clock: &now, progress: &report };
         let done = from.mirror(&to, &run).await?;
         progress.clear();
+
+        let job = mirror_job(location.endpoint.as_deref().unwrap_or_default(), &location.to_string());
+        self.schedule.record(&from, &job, &location).await;
+
         let (copied, there) = (done.copied, done.there);
         if global.json {
             return output::line(&json!({ "copied": copied, "there": there, "backups": done.backups }).to_string());
@@ -323,5 +351,10 @@ mod tests {
         assert_eq!(kept("--keep-days 3", Some(&settings)), (Some(3), None, 0));
         assert_eq!(kept("--keep-count 3", Some(&settings)), (None, Some(3), 0));
         assert_eq!(kept("", None), (None, None, 0), "nobody was asked");
+
+        let thinning = BackupLocation { keep_log_days: 7, ..BackupLocation::default() };
+        for (line, days) in [("prune", 7), ("prune --keep-log-days 0", 0), ("prune --keep-days 90", 0)] {
+            assert_eq!(Line::try_parse_from(line.split(' ')).unwrap().prune.log_days(Some(&thinning)), days, "{line}");
+        }
     }
 }

@@ -22,6 +22,8 @@ mod list;
 mod maintenance;
 #[cfg(feature = "backup")]
 mod other_clusters;
+#[cfg(feature = "backup")]
+mod schedule;
 
 use clap::{Args, Subcommand};
 use trefoil_client::SnapshotOf;
@@ -74,6 +76,9 @@ pub enum BackupCommand {
     /// Copy all backups and archived logs to a second bucket
     #[cfg(feature = "backup")]
     Mirror(maintenance::MirrorBackups),
+    /// End the alarm for a prune or a mirror that was stopped on purpose
+    #[cfg(feature = "backup")]
+    Retire(schedule::Retire),
     /// Export tables as of one point in time, directly from the bucket
     #[cfg(feature = "backup")]
     Export(export::ExportBackup),
@@ -144,6 +149,8 @@ impl BackupCommand {
             BackupCommand::Prune(prune) => prune.run(global).await,
             #[cfg(feature = "backup")]
             BackupCommand::Mirror(mirror) => mirror.run(global).await,
+            #[cfg(feature = "backup")]
+            BackupCommand::Retire(retire) => retire.run(global).await,
             #[cfg(feature = "backup")]
             BackupCommand::Export(export) => export.run(global).await,
             #[cfg(feature = "backup")]

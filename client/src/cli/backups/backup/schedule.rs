@@ -1,0 +1,56 @@
+//! Tells the cluster when to expect the next prune or mirror run; `trefoil backup retire` expects no more.
+
+use clap::Args;
+use serde_json::json;
+use trefoil::unstable::prune::LastRun;
+use trefoil_s3::Location;
+use trefoil_s3::repository::Repository;
+
+use super::bucket::{Bucket, now};
+use crate::cli::connection::global::Global;
+use crate::cli::terminal::error::Result;
+use crate::cli::terminal::output;
+
+/// The option that prune and mirror share.
+#[derive(Debug, Args)]
+pub struct Schedule {
+    /// The cluster raises an alarm unless another run succeeds within this many hours; 0 expects none
+    #[arg(long, value_name = "HOURS", default_value_t = 72)]
+    alarm_after_h: u32,
+}
+
+/// Arguments of `trefoil backup retire`.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+The alarm ends within ten minutes. No backup is changed, and the job's next run turns its alarm on again.")]
+pub struct Retire {
+    /// `prune`, or a mirror's name as in its alarm
+    job: String,
+    #[command(flatten)]
+    bucket: Bucket,
+}
+
+impl Schedule {
+    /// Records a successful run. A failure is only a warning: a mirror may be allowed only to read its source.
+    pub async fn record(&self, repository: &Repository, job: &str, target: &Location) {
+        let run = LastRun::new(now(), self.alarm_after_h, target.to_string());
+        if let Err(error) = repository.maintenance().record_run(job, &run).await {
+            output::note(&format!(
+                "warning: cannot record this run for the cluster's alarms; allow writes to maintenance/run/: {error}"
+            ));
+        }
+    }
+}
+
+impl Retire {
+    /// Runs the command.
+    pub async fn run(self, global: &Global) -> Result<()> {
+        let repository = self.bucket.open_briefly(global).await?;
+        repository.maintenance().retire(&self.job).await?;
+
+        if global.json {
+            return output::line(&json!({ "retired": self.job }).to_string());
+        }
+        output::line(&format!("{} raises no alarm until it runs again", self.job))
+    }
+}
