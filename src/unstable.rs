@@ -98,6 +98,7 @@ pub mod prune {
     pub use crate::backup::list_id::{ListId, Partition};
     pub use crate::backup::maintenance::{
         HORIZON, LastRun, MAINTENANCE, PRUNE_JOB, PRUNED, PruneRecord, RUNS, UNPRUNED_DAYS, mirror_job, needs_prune,
+        seal, unseal,
     };
     pub use crate::backup::needed::{FILE_PARTITIONS, Needed, Verdict};
 }

@@ -65,7 +65,7 @@ impl PruneRecord {
         self.expired = earlier.expired.split_off(surplus);
     }
 
-    /// The object.
+    /// Its text.
     pub fn encode(&self) -> String {
         let expired = self.expired.iter().map(|backup| format!("expired {backup}\n"));
         let without_logs = self.without_logs.iter().map(|backup| format!("cut {backup}\n"));
@@ -73,7 +73,7 @@ impl PruneRecord {
         expired.chain(without_logs).chain(log_starts).collect()
     }
 
-    /// Ignores unknown and damaged lines, for which a mirror only copies more.
+    /// Ignores unknown lines, for which a mirror only copies more.
     pub fn decode(text: &str) -> PruneRecord {
         let log_start = |rest: &str| -> Option<(NodeId, u64)> {
             let (node, first) = rest.split_once(' ')?;
@@ -116,7 +116,7 @@ impl LastRun {
         self.alarm_after_h > 0 && hours_since(self.at, now) >= u64::from(self.alarm_after_h)
     }
 
-    /// The object.
+    /// Its text.
     pub fn encode(&self) -> String {
         format!("{} {} {}\n", self.at.0, self.alarm_after_h, self.target)
     }
@@ -129,10 +129,25 @@ impl LastRun {
     }
 }
 
+/// The object that stores the text of a record: a line with its checksum comes first.
+pub fn seal(text: &str) -> String {
+    format!("{}\n{text}", checksum(text))
+}
+
+/// The text of a record, or `None` if its object is damaged.
+pub fn unseal(object: &[u8]) -> Option<&str> {
+    let (sum, text) = std::str::from_utf8(object).ok()?.split_once('\n')?;
+    (sum == checksum(text)).then_some(text)
+}
+
+fn checksum(text: &str) -> String {
+    let hash = Sha256::of(text);
+    format!("{:08x}", u32::from_be_bytes([hash[0], hash[1], hash[2], hash[3]]))
+}
+
 /// The name of the job that mirrors to `target`, at an `endpoint` that may be empty.
 pub fn mirror_job(endpoint: &str, target: &str) -> String {
-    let hash = Sha256::of(format!("{endpoint} {target}"));
-    format!("mirror-{:08x}", u32::from_be_bytes([hash[0], hash[1], hash[2], hash[3]]))
+    format!("mirror-{}", checksum(&format!("{endpoint} {target}")))
 }
 
 /// Whether a prune with these settings would have removed a full backup days ago. `entries` are the oldest first.

@@ -2,6 +2,7 @@
 
 use trefoil::backup::layout::part;
 use trefoil::model::NodeId;
+use trefoil::unstable::prune::{seal, unseal};
 use trefoil_client::SnapshotOf;
 use trefoil_proto::v1::Consistency::Quorum;
 use trefoil_s3::local::{HttpFault, Request};
@@ -125,8 +126,8 @@ async fn a_mirror_that_has_stopped_raises_an_alarm_until_it_is_retired() {
     // Dates the run back to 1970, and keeps the length of its record.
     let record = bucket.objects("/maintenance/run/mirror-").remove(0);
     let written = std::fs::read_to_string(&record).unwrap();
-    let (time, rest) = written.split_once(' ').unwrap();
-    std::fs::write(&record, format!("{} {rest}", "0".repeat(time.len()))).unwrap();
+    let (time, rest) = unseal(written.as_bytes()).unwrap().split_once(' ').unwrap();
+    std::fs::write(&record, seal(&format!("{} {rest}", "0".repeat(time.len())))).unwrap();
 
     let retire = format!("backup retire {}", record.file_name().unwrap().to_str().unwrap());
     health_shows(&cluster, &["mirror_overdue", "s3://backups/copy", &retire], &["prune_overdue"]).await;

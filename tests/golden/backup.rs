@@ -17,7 +17,7 @@ use trefoil::received::{ReceivedSet, ReceivedSets};
 use trefoil::snapshot::{TableInfo, TableLabel};
 use trefoil::sstable::SstableMeta;
 use trefoil::unstable::archive::{BatchCheckpoint, BatchEntry, PartSections, checkpoint_id, is_checkpoint_id};
-use trefoil::unstable::prune::{LastRun, PruneRecord};
+use trefoil::unstable::prune::{LastRun, PruneRecord, seal, unseal};
 use uuid::Uuid;
 
 use crate::kept::{golden, kept};
@@ -237,10 +237,10 @@ fn the_records_of_prune_and_mirror() {
     pruned.expired.push(Uuid::from_u128(1));
     pruned.without_logs.insert(Uuid::from_u128(2));
     pruned.log_starts.insert(NodeId(3), 40);
-    let file = golden("v4/maintenance-pruned", pruned.encode().as_bytes());
-    assert_eq!(PruneRecord::decode(&String::from_utf8_lossy(&file)), pruned);
+    let file = golden("v4/maintenance-pruned", seal(&pruned.encode()).as_bytes());
+    assert_eq!(unseal(&file).map(PruneRecord::decode), Some(pruned));
 
     let run = LastRun::new(Stamp(1_767_225_600_000_000), 72, "s3://copy/trefoil".to_owned());
-    let file = golden("v4/maintenance-run", run.encode().as_bytes());
-    assert_eq!(LastRun::decode(&String::from_utf8_lossy(&file)), Some(run));
+    let file = golden("v4/maintenance-run", seal(&run.encode()).as_bytes());
+    assert_eq!(unseal(&file).and_then(LastRun::decode), Some(run));
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use trefoil::model::Stamp;
-use trefoil::unstable::prune::{LastRun, PRUNE_JOB, RUNS, UNPRUNED_DAYS, needs_prune};
+use trefoil::unstable::prune::{LastRun, PRUNE_JOB, RUNS, UNPRUNED_DAYS, needs_prune, seal, unseal};
 
 use super::{Repository, layout};
 use crate::{Class, Error, Result};
@@ -41,7 +41,7 @@ impl Repository {
 impl Maintenance<'_> {
     /// Records that a job has succeeded.
     pub async fn record_run(self, job: &str, run: &LastRun) -> Result<()> {
-        let text = if run.alarm_after_h == 0 { RETIRED.to_owned() } else { run.encode() };
+        let text = if run.alarm_after_h == 0 { RETIRED.to_owned() } else { seal(&run.encode()) };
         self.write(&format!("{RUNS}{job}"), text).await
     }
 
@@ -67,7 +67,7 @@ impl Maintenance<'_> {
             }
 
             let object = self.0.store.first(&listed.key, RUN_BYTES_MAX).await?;
-            let cause = match LastRun::decode(&String::from_utf8_lossy(&object.bytes)) {
+            let cause = match unseal(&object.bytes).and_then(LastRun::decode) {
                 Some(run) if !run.is_overdue(now) => continue,
                 Some(run) => format!("{job} ({}) last succeeded at {}", run.target, run.at),
                 None => format!("the record of {job} is damaged"),
@@ -94,12 +94,12 @@ impl Maintenance<'_> {
         Ok(self.0.store.head(layout::LEASE).await?.is_none_or(|lease| lease.modified_at_s < since_s))
     }
 
-    /// The text of a record; empty if there is none.
+    /// The text of a record; empty if it is missing, damaged or archived, which must not prevent a restore.
     pub(super) async fn read(self, key: &str) -> Result<String> {
         match self.0.store.first(key, RECORD_BYTES_MAX).await {
-            Ok(object) => Ok(String::from_utf8_lossy(&object.bytes).into_owned()),
+            Ok(object) => Ok(unseal(&object.bytes).unwrap_or_default().to_owned()),
             // S3 denies a missing key to credentials that may not list.
-            Err(error) if error.is_not_found() || error.class == Class::Denied => Ok(String::new()),
+            Err(error) if matches!(error.class, Class::NotFound | Class::Denied | Class::Damaged) => Ok(String::new()),
             Err(error) => Err(error),
         }
     }

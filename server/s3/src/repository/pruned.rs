@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use trefoil::backup::{IndexEntry, Manifest};
 use trefoil::model::Stamp;
-use trefoil::unstable::prune::{HORIZON, Needed, PRUNED, PruneRecord};
+use trefoil::unstable::prune::{HORIZON, Needed, PRUNED, PruneRecord, seal};
 use uuid::Uuid;
 
 use super::Repository;
@@ -48,14 +48,14 @@ impl Repository {
         if let Some(horizon) = needed.horizon()
             && self.thinned_before().await? < Some(horizon)
         {
-            self.maintenance().write(HORIZON, format!("{}\n", horizon.0)).await?;
+            self.maintenance().write(HORIZON, seal(&format!("{}\n", horizon.0))).await?;
         }
 
         let judged: BTreeSet<Uuid> = manifests.iter().map(|manifest| manifest.backup).collect();
         let earlier = self.prune_record().await?;
         let mut record = needed.record(&judged);
         record.inherit(earlier.clone(), &judged);
-        if record == earlier { Ok(()) } else { self.maintenance().write(PRUNED, record.encode()).await }
+        if record == earlier { Ok(()) } else { self.maintenance().write(PRUNED, seal(&record.encode())).await }
     }
 
     pub(super) async fn prune_record(&self) -> Result<PruneRecord> {

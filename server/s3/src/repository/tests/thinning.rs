@@ -5,7 +5,7 @@ use std::sync::Arc;
 use trefoil::backup::mark::Retention;
 use trefoil::backup::{IndexEntry, PARTIAL_TAG};
 use trefoil::model::{NodeId, Stamp};
-use trefoil::unstable::prune::LastRun;
+use trefoil::unstable::prune::{HORIZON, LastRun, PRUNED, PruneRecord};
 use uuid::Uuid;
 
 use super::fleet::{CHUNKS, Fleet, backup_of, day};
@@ -161,4 +161,24 @@ async fn alarms_report_an_unpruned_bucket_and_stopped_jobs_until_they_are_retire
         records.retire(job).await.unwrap();
     }
     assert_eq!(on(400).await.unwrap(), Overdue::default());
+}
+
+#[tokio::test]
+async fn a_damaged_record_is_ignored_until_the_next_prune_replaces_it() {
+    let fleet = Fleet::new(3, 4);
+    let repository = Repository::new(fleet.bucket.clone(), CLUSTER);
+    prune_on(&fleet.bucket, 4, month(), 1).await;
+
+    for key in [HORIZON, PRUNED] {
+        let mut bytes = repository.get(key).await.unwrap().to_vec();
+        let last_digit = bytes.len() - 2;
+        bytes[last_digit] ^= 1;
+        fleet.put(key, bytes.into());
+    }
+    assert_eq!(repository.thinned_before().await.unwrap(), None);
+    assert_eq!(repository.prune_record().await.unwrap(), PruneRecord::default());
+
+    prune_on(&fleet.bucket, 5, month(), 1).await;
+    assert_eq!(repository.thinned_before().await.unwrap(), Some(Stamp(day(2).0 + 1)));
+    assert_eq!(repository.prune_record().await.unwrap().expired, [backup_of(0), backup_of(1)]);
 }
