@@ -95,8 +95,8 @@ impl Needed {
     }
 
     /// Keeps only weekly backups, without their logs, beyond `log_days`. Call it before anything is added.
-    pub fn thin(&mut self, facts: &Facts, retention: &Retention, log_days: u32) {
-        self.horizon = thin(&mut self.kept, facts, retention, log_days, self.now, self.grace_us);
+    pub fn thin(&mut self, facts: &Facts, retention: &Retention, log_days: u32, damaged: &BTreeSet<Uuid>) {
+        self.horizon = thin(&mut self.kept, facts, retention, log_days, damaged, self.now, self.grace_us);
     }
 
     /// The time before which history was [thinned](Needed::thin).

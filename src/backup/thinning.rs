@@ -5,7 +5,8 @@
 //!                           ▲ the horizon: the cut of the newest full backup from before those days
 //! ```
 //!
-//! **Invariant:** nothing from the horizon on is thinned, nor any backup that a restore holds.
+//! **Invariant:** nothing from the horizon on is thinned, nor any backup that a restore holds. A backup with known
+//! damage never takes the place of an older one.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,12 +21,13 @@ use crate::model::cold::ColdSort;
 /// Weeks are counted from 1970, so that every run chooses the same backups.
 const WEEK_US: i64 = 7 * 24 * 3_600 * 1_000_000;
 
-/// Thins the backups that `retention` has `kept`. Returns the horizon, unless no full backup is old enough.
+/// Thins the backups that `retention` has `kept`. Returns the horizon, unless no intact full backup is old enough.
 pub(super) fn thin(
     kept: &mut BTreeMap<Uuid, Kept>,
     facts: &Facts,
     retention: &Retention,
     log_days: u32,
+    damaged: &BTreeSet<Uuid>,
     now: Stamp,
     grace_us: i64,
 ) -> Option<Stamp> {
@@ -35,15 +37,18 @@ pub(super) fn thin(
 
     let mut newest_first: Vec<&Manifest> = facts.manifests.iter().filter(|it| kept.contains_key(&it.backup)).collect();
     newest_first.cold_sort_by_key(|manifest| Reverse((manifest.cut, manifest.backup)));
-    let base = newest_first.iter().copied().find(|manifest| {
+    let base = newest_first.iter().copied().filter(|it| !damaged.contains(&it.backup)).find(|manifest| {
         let is_full = manifest.scope == Scope::All && !manifest.is_partial() && !manifest.is_checkpoint();
         is_full && kept.get(&manifest.backup) == Some(&Kept::Whole) && !recent.contains_key(&manifest.backup)
     })?;
 
-    let mut weeks = BTreeSet::new();
+    let mut weeks: BTreeSet<(i64, Scope, bool)> = BTreeSet::new();
     for manifest in newest_first.into_iter().filter(|manifest| manifest.cut <= base.cut) {
         let week = (manifest.cut.0.div_euclid(WEEK_US), manifest.scope, manifest.is_partial());
-        let is_last_of_week = !manifest.is_checkpoint() && weeks.insert(week);
+        let is_last_of_week = !manifest.is_checkpoint() && !weeks.contains(&week);
+        if is_last_of_week && !damaged.contains(&manifest.backup) {
+            weeks.insert(week);
+        }
 
         // Of two backups that overlap, the one with the earlier cut may be the one that covers a move.
         if manifest.cut >= base.began_at.min(base.cut) || recent.contains_key(&manifest.backup) {

@@ -132,7 +132,8 @@ impl Repository {
         let (facts, markers) = self.facts(&mut report).await?;
         let mut needed = Needed::new(&facts, &prune.retention, now, prune.grace_us, bounds.files_max);
         if self.keep_log_days > 0 {
-            needed.thin(&facts, &prune.retention, self.keep_log_days);
+            let damaged = self.damaged_backups(&facts.manifests).await?;
+            needed.thin(&facts, &prune.retention, self.keep_log_days, &damaged);
         }
         self.keep_origins(&mut needed, markers, &facts.manifests).await?;
         let kept = needed.kept();

@@ -43,6 +43,16 @@ impl Repository {
         Err(refused(base.backup, reason))
     }
 
+    /// Those of the backups that need an object with an open damage record.
+    pub(super) async fn damaged_backups(&self, manifests: &[Manifest]) -> Result<BTreeSet<Uuid>> {
+        let mut by_cut: Vec<(Stamp, Uuid)> = manifests.iter().map(|it| (it.cut, it.backup)).collect();
+        by_cut.sort_unstable();
+        let backups: Vec<Uuid> = by_cut.into_iter().map(|(_, backup)| backup).collect();
+
+        let known = self.damage().known().await?;
+        Ok(self.damage().affected(&known, &backups).await?.into_keys().collect())
+    }
+
     /// Records the decisions of a prune on these manifests. The horizon never moves back: its logs are gone.
     pub(super) async fn record_pruned(&self, needed: &Needed, manifests: &[Manifest]) -> Result<()> {
         if let Some(horizon) = needed.horizon()

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use trefoil::backup::mark::Retention;
-use trefoil::backup::{IndexEntry, PARTIAL_TAG};
+use trefoil::backup::{IndexEntry, PARTIAL_TAG, layout};
 use trefoil::model::{NodeId, Stamp};
 use trefoil::unstable::prune::{HORIZON, LastRun, PRUNED, PruneRecord};
 use uuid::Uuid;
@@ -181,4 +181,19 @@ async fn a_damaged_record_is_ignored_until_the_next_prune_replaces_it() {
     prune_on(&fleet.bucket, 5, month(), 1).await;
     assert_eq!(repository.thinned_before().await.unwrap(), Some(Stamp(day(2).0 + 1)));
     assert_eq!(repository.prune_record().await.unwrap().expired, [backup_of(0), backup_of(1)]);
+}
+
+#[tokio::test]
+async fn a_damaged_backup_is_neither_the_only_one_of_its_week_nor_the_horizon() {
+    let fleet = Fleet::new(3, 12);
+    let repository = Repository::new(fleet.bucket.clone(), CLUSTER);
+    for today in [6, 10] {
+        repository.damage().record(&layout::piece(NodeId(1), today * CHUNKS + 1), "a test").await.unwrap();
+    }
+
+    for today in [12, 14] {
+        prune_on(&fleet.bucket, today, month(), 1).await;
+    }
+    assert_eq!(restorable_days(&repository).await, [5, 6, 9, 10, 11]);
+    repository.moment_of(&Wanted::All, noon(9), None).await.unwrap();
 }
