@@ -190,7 +190,7 @@ impl Repository {
         Ok((self.like(bucket, plan.cluster), Some(plan.location.clone())))
     }
 
-    /// Whether the manifest and the last chunks of a plan are here. An outdated mirror lacks the chunks.
+    /// Whether the manifest and the chunks of a plan are here. An outdated mirror lacks the last ones.
     pub(super) async fn has_origin(&self, plan: &OriginPlan) -> Result<bool> {
         let mut keys: Vec<String> = plan.chunks().iter().map(|run| layout::piece(run.node, run.last)).collect();
         if plan.backup == EMPTY_BACKUP {
@@ -199,7 +199,7 @@ impl Repository {
             keys.push(layout::backup(plan.backup));
         }
         let found = try_all(AT_ONCE, keys.into_iter().map(|key| self.has_object(key)));
-        Ok(!found.await?.contains(&false))
+        Ok(!found.await?.contains(&false) && !self.has_thinned(plan).await?)
     }
 
     async fn has_object(&self, key: String) -> Result<bool> {

@@ -9,8 +9,10 @@ use trefoil::model::Stamp;
 use trefoil::unstable::prune::{HORIZON, Needed, PRUNED, PruneRecord, seal};
 use uuid::Uuid;
 
-use super::Repository;
+use super::listing::Listing;
+use super::origin_plan::OriginPlan;
 use super::point_in_time::refused;
+use super::{Repository, layout};
 use crate::Result;
 
 /// Times are often given in milliseconds, so one this close to a cut stands for the cut.
@@ -41,6 +43,27 @@ impl Repository {
             base.backup, base.cut
         );
         Err(refused(base.backup, reason))
+    }
+
+    /// Whether thinning has removed log chunks here that a load has read, in a mirror that keeps them for longer.
+    pub(super) async fn has_thinned(&self, plan: &OriginPlan) -> Result<bool> {
+        let Some(horizon) = self.thinned_before().await? else { return Ok(false) };
+        let manifest = self.planned_manifest(plan.backup, &plan.logs).await?;
+        if manifest.cut >= horizon {
+            return Ok(false);
+        }
+
+        for listed in &manifest.parts {
+            let first = self.part(plan.backup, listed).await?.first_piece;
+            let last = plan.logs.get(&listed.node).copied().unwrap_or(0);
+            let mut log = Listing::new(self, layout::log_of(listed.node));
+            for number in first..=last {
+                if log.length(&layout::piece(listed.node, number)).await?.is_none() {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
     }
 
     /// Those of the backups that need an object with an open damage record.

@@ -2,15 +2,21 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
+use prost::Message;
 use trefoil::backup::mark::Retention;
 use trefoil::backup::{IndexEntry, PARTIAL_TAG, layout};
+use trefoil::metadata::Epoch;
 use trefoil::model::{NodeId, Stamp};
+use trefoil::unstable::origins::LoadMarker;
 use trefoil::unstable::prune::{HORIZON, LastRun, PRUNED, PruneRecord};
+use trefoil_proto::v1;
 use uuid::Uuid;
 
 use super::fleet::{CHUNKS, Fleet, backup_of, day};
 use super::{CLUSTER, DAY_US, prune};
 use crate::Memory;
+use crate::repository::origin_plan::OriginPlan;
 use crate::repository::{Mirror, Overdue, Repository, Wanted, When};
 
 fn month() -> Retention {
@@ -196,4 +202,61 @@ async fn a_damaged_backup_is_neither_the_only_one_of_its_week_nor_the_horizon() 
     }
     assert_eq!(restorable_days(&repository).await, [5, 6, 9, 10, 11]);
     repository.moment_of(&Wanted::All, noon(9), None).await.unwrap();
+}
+
+/// A load, later than all backups, that has read the backup of a day and the logs up to the next day's cut.
+fn load_of(today: u64) -> (LoadMarker, OriginPlan) {
+    let id = |id: Uuid| Bytes::copy_from_slice(id.as_bytes());
+    let order = v1::RestoreOrder {
+        place: Some(v1::BackupPlace::default()),
+        cluster: id(CLUSTER),
+        backup: id(backup_of(today)),
+        through_us: day(today + 1).0 + 1,
+        ..v1::RestoreOrder::default()
+    };
+    let logs = (1..=3).map(|node| v1::RestoreLog { node, last_piece: (today + 1) * CHUNKS + 1 }).collect();
+    let record = v1::RestoreRecord { order: Some(order), logs, ..v1::RestoreRecord::default() };
+
+    let restore = Uuid::from_u128(0xe7);
+    let epoch = Epoch { generation: 0, index: 100 };
+    let marker = LoadMarker { cluster: CLUSTER, restore, epoch, plan: record.encode_to_vec().into() };
+    let plan = OriginPlan::decode(restore, &marker.plan).unwrap();
+    (marker, plan)
+}
+
+#[tokio::test]
+async fn an_origin_survives_thinning_and_returns_to_a_mirror_that_has_pruned_it() {
+    let fleet = Fleet::new(3, 9);
+    let source = Repository::new(fleet.bucket.clone(), CLUSTER);
+    let bucket = Arc::new(Memory::default());
+    let copy = Repository::new(bucket.clone(), CLUSTER);
+    let run = Mirror { id: Uuid::from_u128(0x111), clock: &|| day(9), progress: &|_, _| {} };
+    bucket.set_now_s(day(9).0 / 1_000_000);
+    for today in 0..9 {
+        copy_files(&source, &bucket, today).await;
+    }
+    source.mirror(&copy, &run).await.unwrap();
+    for today in [11, 13] {
+        prune_on(&bucket, today, month(), 1).await;
+    }
+    assert_eq!(restorable_days(&copy).await, [6, 7, 8]);
+    assert!(!copy.has_origin(&load_of(6).1).await.unwrap(), "only its manifest and its last chunks are left");
+
+    let (marker, plan) = load_of(2);
+    fleet.put(&marker.key(), marker.encode());
+    for today in [11, 13] {
+        prune_on(&fleet.bucket, today, month(), 1).await;
+    }
+    copy_files(&source, &bucket, 2).await;
+    source.mirror(&copy, &run).await.unwrap();
+    for today in [15, 17] {
+        prune_on(&bucket, today, month(), 1).await;
+    }
+
+    for repository in [&source, &copy] {
+        assert_eq!(restorable_days(repository).await, [2, 6, 7, 8]);
+        assert!(repository.has_origin(&plan).await.unwrap());
+        repository.moment_again(plan.at, plan.backup, &plan.logs).await.unwrap();
+    }
+    assert_eq!(source.mirror(&copy, &run).await.unwrap().copied, (0, 0));
 }
