@@ -110,7 +110,12 @@ impl Bucket {
 
     /// The options with which `trefoil` finds the bucket without asking a cluster.
     pub fn options(&self) -> String {
-        let (endpoint, prefix) = (self.endpoint(), &self.prefix);
+        self.options_for(&self.prefix)
+    }
+
+    /// The same for another prefix.
+    pub fn options_for(&self, prefix: &str) -> String {
+        let endpoint = self.endpoint();
         format!("--s3-endpoint {endpoint} --s3-region {REGION} --path-style --bucket {NAME} --prefix {prefix}")
     }
 

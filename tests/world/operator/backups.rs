@@ -72,7 +72,6 @@ pub async fn prune_for_days(operator: &Operator<'_>) {
     if !simulator::is_active() || !operator.may(Switch::Prune) {
         return;
     }
-    mirror_lost_cluster(operator).await;
 
     let _during = operator.during(Switch::Prune);
     let bucket = operator.cluster.bucket.options();
@@ -86,19 +85,28 @@ pub async fn prune_for_days(operator: &Operator<'_>) {
     }
 }
 
-/// A mirror of a cluster that no longer writes is complete after one successful run.
-async fn mirror_lost_cluster(operator: &Operator<'_>) {
-    let last = operator.catalog.lost_clusters.borrow().last().cloned();
-    let Some(cluster_id) = last else { return };
-    let bucket = &operator.cluster.bucket;
-    let target = format!("--to backups --to-prefix copy-{} --to-endpoint {}", bucket.prefix, bucket.endpoint());
-    let command = format!("backup mirror {} --cluster {cluster_id} {target} --to-path-style", bucket.options());
-    if terminal::run(operator, &command).await.error.is_some() || operator.ever_had(&[Switch::DamagedObject]) {
-        return;
+/// Mirrors a lost cluster while there are no faults, so only a damaged object explains a failure. If none was ever
+/// damaged, returns the options that name the mirror.
+pub async fn mirror(operator: &Operator<'_>, cluster_id: &str) -> Option<String> {
+    if !simulator::is_active() || !operator.may(Switch::Prune) {
+        return None;
     }
+    // The last uploads of the nodes may still be on their way.
+    sleep(refusals::RECOVERY).await;
+
+    let bucket = &operator.cluster.bucket;
+    let prefix = format!("copy-{}", bucket.prefix);
+    let target = format!("--to backups --to-prefix {prefix} --to-endpoint {} --to-path-style", bucket.endpoint());
+    let command = format!("backup mirror {} --cluster {cluster_id} {target}", bucket.options());
+    let first = terminal::run(operator, &command).await;
+    if operator.ever_had(&[Switch::DamagedObject]) {
+        return None;
+    }
+    assert_eq!(first.error, None, "retained: a mirror failed without a reason");
 
     let again = terminal::run(operator, &command).await;
-    assert!(again.error.is_some() || again.result()["copied"][0] == 0, "retained: a mirror was incomplete");
+    assert_eq!(again.result()["copied"][0], 0, "retained: a mirror was incomplete: {:?}", again.error);
+    Some(bucket.options_for(&prefix))
 }
 
 /// A drill may prove nothing, but finds no difference without a cause.

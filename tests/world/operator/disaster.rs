@@ -53,10 +53,10 @@ pub async fn work_until_disaster(operator: &Operator<'_>, length: Duration) {
     }
 
     let _during = operator.during(Switch::ClusterLoss);
-    let loss = lose(operator);
+    let mut loss = lose(operator);
     drop(first_loss);
     let calm = operator.faults.calm().await;
-    found_anew(operator).await;
+    found_anew(operator, &mut loss).await;
 
     if operator.one_in(2) {
         drop(calm);
@@ -71,14 +71,15 @@ pub async fn work_until_disaster(operator: &Operator<'_>, length: Duration) {
     recover(operator, loss).await;
     sleep(recovery_point(operator)).await;
 
-    let loss = lose(operator);
+    let mut loss = lose(operator);
     drop(incident);
-    found_anew(operator).await;
+    found_anew(operator, &mut loss).await;
     drop(calm);
     recover(operator, loss).await;
 }
 
-async fn found_anew(operator: &Operator<'_>) {
+async fn found_anew(operator: &Operator<'_>, loss: &mut Loss) {
+    loss.mirror = backups::mirror(operator, &loss.cluster_id).await.filter(|_| operator.one_in(3));
     backups::prune_for_days(operator).await;
     operator.cluster.found().await;
 }
@@ -99,6 +100,8 @@ struct Loss {
     cluster_id: String,
     /// The archive must reach this time.
     archived_us: i64,
+    /// The options that name a mirror, if the restore uses one.
+    mirror: Option<String>,
 }
 
 fn lose(operator: &Operator) -> Loss {
@@ -118,12 +121,13 @@ fn lose(operator: &Operator) -> Loss {
         entry.rewinds.clear();
     }
     operator.catalog.lost_clusters.borrow_mut().push(notes.cluster_id.clone());
-    Loss { cluster_id: notes.cluster_id, archived_us }
+    Loss { cluster_id: notes.cluster_id, archived_us, mirror: None }
 }
 
 async fn recover(operator: &Operator<'_>, loss: Loss) {
     operator.ledger.settled();
-    let scope = format!("--all --with-roles --with-settings --cluster {}", loss.cluster_id);
+    let bucket = loss.mirror.as_deref().unwrap_or_default();
+    let scope = format!("--all --with-roles --with-settings --cluster {} {bucket}", loss.cluster_id);
 
     let mut result = None;
     if !operator.may(Switch::Salvage) || operator.one_in(3) {
