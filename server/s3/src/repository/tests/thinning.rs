@@ -247,6 +247,9 @@ async fn an_origin_survives_thinning_and_returns_to_a_mirror_that_has_pruned_it(
     for today in [11, 13] {
         prune_on(&fleet.bucket, today, month(), 1).await;
     }
+
+    // The latest upload would be kept even without the marker.
+    bucket.set_now_s(day(9).0 / 1_000_000);
     copy_files(&source, &bucket, 2).await;
     source.mirror(&copy, &run).await.unwrap();
     for today in [15, 17] {
