@@ -19,6 +19,7 @@ const CLI_ONLY: &[&str] = &[
     "scylla",
     "trefoil-certs",
     "trefoil-s3",
+    "zstd",
 ];
 
 #[test]
