@@ -121,7 +121,7 @@ fn options(parser: &mut Parser, is_new: bool) -> Parsed<Options> {
             "clustering" if is_new => orders = clustering_order(parser)?,
             "id" if is_new => table_id(parser)?,
             "compact" if parser.accept_word("storage") => parser.report(place.error(COMPACT_STORAGE)),
-            "clustering" | "id" | "durability" | "lateness" | "timestamps" | "purge_by" => {
+            "clustering" | "id" | "durability" | "lateness" | "timestamps" | "purge_by" | "space_goal" => {
                 return Err(place.error(format!("the option {name} of a view cannot be changed")));
             }
             _ => changes.option(parser, name, place)?,

@@ -6,6 +6,7 @@ use crate::cql::classes::{has_simple_strategy, without_classes};
 use crate::cql::{Item, Replication, Statement};
 use crate::metadata::{self, ClusterState, Entry, Level, Reason, Refusal};
 use crate::model::inert::{GC_GRACE, STRATEGY, gc_grace_s};
+use crate::model::storage_options::{COMPRESSION, SPACE_GOAL, is_understood};
 use crate::model::{
     AlterTable, AlterType, CreateIndex, CreateKeyspace, DdlStatement, Field, IndexKind, InertOptions, InertValue,
     Keyspace, PurgeBy, TableId, Timestamps, Type,
@@ -26,6 +27,8 @@ pub struct Plan {
     pub notice: Option<String>,
     /// The change of replication that it starts after `entry`.
     pub ring_plan: Option<RingPlan>,
+    /// Whether `entry` chooses a compression that takes effect.
+    sets_compression: bool,
 }
 
 /// The ring plan of an ALTER KEYSPACE.
@@ -48,7 +51,12 @@ impl Plan {
             }
             _ => false,
         };
-        item.inert.iter().filter(|name| !has_grace_effect || name.as_str() != GC_GRACE).cloned().collect()
+        let has_effect = |name: &str| match name {
+            GC_GRACE => has_grace_effect,
+            COMPRESSION => self.sets_compression,
+            _ => name == SPACE_GOAL,
+        };
+        item.inert.iter().filter(|name| !has_effect(name.as_str())).cloned().collect()
     }
 }
 
@@ -97,7 +105,7 @@ pub fn plan(statement: &Statement, state: &ClusterState, regions: &RegionMap, id
         }
         Statement::DropIndex(drop) => Entry::DropIndex(drop.clone()).into(),
         Statement::View(change) => {
-            Plan { entry: views::entry(state, change), notice: views::notice(state, change), ring_plan: None }
+            Plan { entry: views::entry(state, change), notice: views::notice(state, change), ..Plan::default() }
         }
     };
     // The metadata log checks this only from level 4 on.
@@ -114,7 +122,18 @@ pub fn plan(statement: &Statement, state: &ClusterState, regions: &RegionMap, id
     if let Some(entry) = &plan.entry {
         state.require_level(entry.level(), &format!("{} ({})", statement.title(), feature(entry)))?;
     }
-    Ok(plan)
+
+    let compression = plan.entry.as_ref().and_then(|entry| table_option(entry, COMPRESSION));
+    Ok(Plan { sets_compression: compression.is_some_and(is_understood) && state.level() >= Level::FOUR, ..plan })
+}
+
+/// The value that an entry stores among a table's inert options.
+fn table_option<'a>(entry: &'a Entry, name: &str) -> Option<&'a InertValue> {
+    match entry {
+        Entry::CreateTable { table, .. } => table.options.inert.get(name),
+        Entry::AlterTableWith { inert, .. } => inert.get(name),
+        _ => None,
+    }
 }
 
 /// The entry of a plain statement. A new or truncated table gets the ID `id`.
@@ -135,6 +154,7 @@ pub fn entry(statement: DdlStatement, id: TableId) -> Entry {
 /// The part of an entry that may need a higher level.
 fn feature(entry: &Entry) -> String {
     let inert = match entry {
+        _ if table_option(entry, SPACE_GOAL).is_some() => return SPACE_GOAL.to_owned(),
         Entry::AlterTable(alter) | Entry::AlterTableWith { alter, .. } if alter.set.affects_purging() => {
             return "changing lateness, timestamps or purge_by".to_owned();
         }
@@ -201,7 +221,7 @@ fn alter_keyspace(
         }
     }
     let entry = (!inert.is_empty()).then_some(Entry::AlterKeyspace { name, inert, if_exists });
-    Ok(Plan { entry, notice, ring_plan })
+    Ok(Plan { entry, notice, ring_plan, sets_compression: false })
 }
 
 fn change_replication(

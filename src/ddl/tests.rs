@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+mod storage_options;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

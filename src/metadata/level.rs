@@ -8,6 +8,7 @@ use std::fmt;
 use super::{Applied, ClusterState, Entry, Reason, Refusal, RestoreBegun, Verdict, validate};
 use crate::model::decimal::has_decimal;
 use crate::model::inert::{CLASS, COMPACTION};
+use crate::model::storage_options::SPACE_GOAL;
 use crate::model::{ColumnKind, Index, InertValue, PurgeBy, TableOptions, Timestamps, Type};
 
 /// A set of metadata entries and stored formats. Each level includes those below it.
@@ -40,6 +41,9 @@ impl fmt::Display for Level {
 
 /// The lowest cluster level at which a table may have these options.
 pub(super) fn of_options(options: &TableOptions) -> Level {
+    if options.inert.contains_key(SPACE_GOAL) {
+        return Level::FOUR;
+    }
     if options.purge_by != PurgeBy::Timestamp
         || options.indexes.iter().any(|index| index.is_sasi())
         || !options.views.is_empty()
@@ -63,8 +67,11 @@ impl Entry {
     pub fn level(&self) -> Level {
         match self {
             // Only gRPC can ask for this below level 3; statements are planned without the class.
-            Entry::CreateTable { table, .. } if has_class(&table.options) => Level::THREE,
+            Entry::CreateTable { table, .. } if has_class(&table.options) => {
+                of_options(&table.options).max(Level::THREE)
+            }
             Entry::CreateTable { table, .. } => of_options(&table.options),
+            Entry::AlterTableWith { inert, .. } if inert.contains_key(SPACE_GOAL) => Level::FOUR,
             Entry::AlterTable(alter) | Entry::AlterTableWith { alter, .. }
                 if alter.set.affects_purging() || alter.set.dropped_at_us.is_some() =>
             {

@@ -1,9 +1,11 @@
 //! Inert options: options of Cassandra and ScyllaDB that are stored and described, but have no effect.
 //!
 //! The lists of known options are checked when a statement is read, never when a metadata entry is applied, so a later
-//! release may extend them.
+//! release may extend them. The two options of `storage_options.rs` are stored here too, and do have an effect.
 
 use std::collections::BTreeMap;
+
+use super::storage_options::{COMPRESSION, SPACE_GOAL, is_space_goal};
 
 /// The inert options of a keyspace or table, by name. Storing any needs cluster level 2.
 pub type InertOptions = BTreeMap<String, InertValue>;
@@ -47,6 +49,7 @@ enum Shape {
     Boolean,
     Count,
     Fraction,
+    SpaceGoal,
     Text,
     /// A map with these keys; with any keys if none is listed.
     Map(&'static [&'static str]),
@@ -68,7 +71,7 @@ const TABLE_OPTIONS: &[(&str, Shape)] = &[
     ("caching", Shape::MapOrScalar(&["enabled", "keys", "rows_per_partition"])),
     ("cdc", Shape::MapOrScalar(&["delta", "enabled", "postimage", "preimage", "ttl"])),
     (COMPACTION, Shape::Map(COMPACTION_KEYS)),
-    ("compression", Shape::Map(COMPRESSION_KEYS)),
+    (COMPRESSION, Shape::Map(COMPRESSION_KEYS)),
     ("crc_check_chance", Shape::Fraction),
     ("dclocal_read_repair_chance", Shape::Fraction),
     ("extensions", Shape::Map(&[])),
@@ -87,6 +90,7 @@ const TABLE_OPTIONS: &[(&str, Shape)] = &[
     ("read_repair_chance", Shape::Fraction),
     ("replicate_on_write", Shape::Boolean),
     ("scylla_tags", Shape::Map(&[])),
+    (SPACE_GOAL, Shape::SpaceGoal),
     ("speculative_retry", Shape::Text),
     ("tablets", Shape::Map(&[])),
     ("tombstone_gc", Shape::Map(&["mode", "propagation_delay_in_seconds"])),
@@ -145,8 +149,8 @@ const COMPACTION_KEYS: &[&str] = &[
 
 /// Checks the name and value of an inert table option. The error says what is expected.
 pub fn check_table_option(name: &str, value: &InertValue) -> Result<(), String> {
-    let effective =
-        "comment, compaction, default_time_to_live, durability, lateness, purge_by, timestamps, CLUSTERING ORDER BY";
+    let effective = "comment, compaction, compression, default_time_to_live, durability, lateness, purge_by, \
+                     space_goal, timestamps, CLUSTERING ORDER BY";
     check(TABLE_OPTIONS, effective, name, value)
 }
 
@@ -170,7 +174,7 @@ pub(crate) fn is_nonsense(name: &str, value: &InertValue) -> bool {
                 || ["ms", "p", "percentile"].into_iter().any(is_number))
         }
         ("bloom_filter_fp_chance", InertValue::Scalar(text)) => text.parse().is_ok_and(|chance: f64| chance <= 0.0),
-        ("compression", InertValue::Map(map)) => {
+        (COMPRESSION, InertValue::Map(map)) => {
             map.get("chunk_length_in_kb").is_some_and(|kib| !kib.parse::<u32>().is_ok_and(u32::is_power_of_two))
         }
         _ => false,
@@ -193,6 +197,7 @@ fn check(known: &[(&str, Shape)], effective: &str, name: &str, value: &InertValu
         (Shape::Boolean, InertValue::Scalar(text)) => {
             ["true", "false", "yes", "no", "1", "0"].iter().any(|word| text.eq_ignore_ascii_case(word))
         }
+        (Shape::SpaceGoal, InertValue::Scalar(text)) => is_space_goal(text),
         (Shape::Count, InertValue::Scalar(text)) => text.parse::<u32>().is_ok(),
         (Shape::Fraction, InertValue::Scalar(text)) => text.parse().is_ok_and(|x: f64| (0.0..=1.0).contains(&x)),
     };
@@ -200,6 +205,7 @@ fn check(known: &[(&str, Shape)], effective: &str, name: &str, value: &InertValu
         Shape::Boolean => "true or false",
         Shape::Count => "a whole number from 0 to 4294967295",
         Shape::Fraction => "a number from 0 to 1",
+        Shape::SpaceGoal => "a number from 1.1 to 10, or 'off'",
         Shape::Text => "a string",
         Shape::Map(_) | Shape::MapOrScalar(_) => "a map, as in {'key': 'value'}",
     };

@@ -195,7 +195,7 @@ pub struct TableOptions {
     pub compaction: CompactionOptions,
     /// Which write timestamps it accepts.
     pub timestamps: Timestamps,
-    /// Options that are stored but have no effect.
+    /// Options that are stored as they were given. Only `compression` and `space_goal` have an effect.
     pub inert: InertOptions,
     /// Its declared indexes, by ascending name. Empty when a table is created.
     pub indexes: Vec<Index>,

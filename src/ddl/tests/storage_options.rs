@@ -1,0 +1,50 @@
+//! The table options `compression` and `space_goal`, at and below cluster level 4.
+
+use super::{applied, assert_refused, cluster_at, shown, table};
+use crate::metadata::{ClusterState, Level};
+use crate::model::storage_options::Compression;
+
+fn with_table(level: Level) -> ClusterState {
+    applied(&cluster_at(level, &["local/a"]), "CREATE KEYSPACE k; CREATE TABLE k.t (p int PRIMARY KEY)").state
+}
+
+#[test]
+fn any_compression_is_accepted_and_a_known_one_has_an_effect_at_level_4() {
+    for (value, expected) in [
+        ("{'class': 'org.apache.cassandra.io.compress.LZ4Compressor'}", Some(Compression::Lz4)),
+        ("{'class': 'ZstdCompressor', 'compression_level': 3}", Some(Compression::Zstd)),
+        ("{'sstable_compression': 'DeflateCompressor'}", Some(Compression::Zstd)),
+        ("{'sstable_compression': ''}", Some(Compression::Off)),
+        ("{'enabled': false}", Some(Compression::Off)),
+        ("{'enabled': true}", None),
+        ("{'class': 'com.example.Own'}", None),
+    ] {
+        for level in [Level::THREE, Level::FOUR] {
+            let run = applied(&with_table(level), &format!("ALTER TABLE k.t WITH compression = {value}"));
+            assert_eq!(table(&run.state, "k.t").options.compression(), expected, "{value}");
+
+            let is_inert = level < Level::FOUR || value.contains("example");
+            assert_eq!(run.notices.concat().contains("no effect"), is_inert, "{value} at level {level}");
+        }
+    }
+}
+
+#[test]
+fn a_space_goal_needs_level_4_and_is_described() {
+    let state = with_table(Level::FOUR);
+    assert_eq!(table(&state, "k.t").options.space_goal_percent(), Some(150));
+
+    for (value, expected) in [("1.15", Some(115)), ("2", Some(200)), ("'off'", None)] {
+        let run = applied(&state, &format!("ALTER TABLE k.t WITH space_goal = {value}"));
+        assert!(run.notices.is_empty(), "{:?}", run.notices);
+        let copy = applied(&cluster_at(Level::FOUR, &["local/a"]), &shown(&run.state)).state;
+        assert_eq!(table(&copy, "k.t").options.space_goal_percent(), expected);
+    }
+
+    for value in ["1", "150", "'NaN'", "{'a': 'b'}"] {
+        assert_refused(&state, &format!("ALTER TABLE k.t WITH space_goal = {value}"), "from 1.1 to 10, or 'off'");
+    }
+    for start in ["ALTER TABLE k.t", "CREATE TABLE k.u (p int PRIMARY KEY)"] {
+        assert_refused(&with_table(Level::THREE), &format!("{start} WITH space_goal = 2"), "needs cluster level 4");
+    }
+}
