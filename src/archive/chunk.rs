@@ -43,6 +43,7 @@ pub struct NextChunk {
     /// Whether another chunk is due at once.
     pub has_more: bool,
     checkpoint: Option<BatchCheckpoint>,
+    allows_zstd: bool,
 }
 
 impl NextChunk {
@@ -74,7 +75,15 @@ impl NextChunk {
         let is_cut = bytes >= CHUNK_BYTES || range.ends_at_damage;
         let told = if is_cut { last.told } else { closed.min(until).max(last.told) };
         let end = End { number: last.number + 1, to: range.to, told };
-        Ok(NextChunk { end, range, states, is_after_gap, has_more: is_cut || until < closed, checkpoint: None })
+        Ok(NextChunk {
+            end,
+            range,
+            states,
+            is_after_gap,
+            has_more: is_cut || until < closed,
+            checkpoint: None,
+            allows_zstd: store.allows_zstd(),
+        })
     }
 
     /// Adds a checkpoint of the logged batches that are open at the HLC time `now`, if one can be taken. Without it,
@@ -103,7 +112,10 @@ impl NextChunk {
             names: ReceivedSets::new(),
             states: self.states,
         };
-        let piece = Piece::new(head, &self.range.records, identity.vnode_bits);
+        let piece = match self.allows_zstd {
+            true => Piece::with_zstd(head, &self.range.records, identity.vnode_bits),
+            false => Piece::new(head, &self.range.records, identity.vnode_bits),
+        };
         match &self.checkpoint {
             Some(checkpoint) => piece.with_checkpoint(checkpoint),
             None => piece,

@@ -58,7 +58,7 @@ impl Kind {
     /// The newest version that is read.
     fn newest(self) -> u32 {
         match self {
-            Kind::Piece => 3,
+            Kind::Piece => 4,
             Kind::Part => 2,
             Kind::Hold => super::origin::MARKER_VERSION,
             _ => self.version(),

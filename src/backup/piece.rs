@@ -5,6 +5,7 @@
 //!        | sets varint | set ... | states varint | (applied at i64 | state bytes) ...
 //! body   (length varint, block) ...     each block: (end position | record bytes) ...     version 1: without ends
 //!        version 3: preceded by (length varint, batch checkpoint)
+//!        version 4: the same, with length 0 if there is none; blocks may be zstd
 //! ```
 //!
 //! A node's chunks are numbered consecutively, and each starts where the previous one ends, unless part of the log was
@@ -23,6 +24,7 @@ use crate::codec::CheckedRecord;
 use crate::codec::compress::{Compressor, read_block};
 use crate::codec::varint::{Reader, put_bytes, put_varint};
 use crate::commitlog::{Logged, Position};
+use crate::model::storage_options::Compression;
 use crate::model::{NodeId, Stamp, VnodeBits};
 use crate::received::ReceivedSets;
 use crate::received::gathered::Gathered;
@@ -35,6 +37,10 @@ const RECORD_OVERHEAD_BYTES: usize = 24;
 const WITH_ENDS: u32 = 2;
 /// The version whose body begins with a [`BatchCheckpoint`]. Needs cluster level 3.
 const WITH_CHECKPOINT: u32 = 3;
+/// The version that may have zstd blocks, which older builds would take for damage. Needs cluster level 4.
+const WITH_ZSTD: u32 = 4;
+/// What its body begins with if it has no checkpoint.
+const NO_CHECKPOINT: &[u8] = &[0];
 /// More than a block grows to: the largest record, and a block before it.
 const BLOCK_BYTES_MAX: usize = 32 << 20;
 const STATE_LEAST_BYTES: usize = 9;
@@ -159,12 +165,27 @@ impl PieceHead {
 impl Piece {
     /// A piece of these records: of `head` only node, number, places and times are looked at.
     pub fn new(head: PieceHead, records: &[Logged], vnode_bits: VnodeBits) -> Piece {
+        Piece::compressed(head, records, vnode_bits, Compression::Lz4)
+    }
+
+    /// The same with zstd. Needs cluster level 4.
+    #[doc(hidden)]
+    pub fn with_zstd(head: PieceHead, records: &[Logged], vnode_bits: VnodeBits) -> Piece {
+        Piece::compressed(head, records, vnode_bits, Compression::Zstd)
+    }
+
+    fn compressed(head: PieceHead, records: &[Logged], vnode_bits: VnodeBits, compression: Compression) -> Piece {
         let mut names = Gathered::default();
         // Growing would copy megabytes; room that compression leaves unused is never touched.
         let room: usize = records.iter().map(|logged| logged.record.bytes().len() + RECORD_OVERHEAD_BYTES).sum();
         let (mut body, mut block) = (Vec::with_capacity(room), Vec::new());
-        let (mut compressor, mut packed) = (Compressor::default(), Vec::<u8>::new());
-        let mut flush = |block: &mut Vec<u8>, body: &mut Vec<u8>| {
+        let version = if compression == Compression::Zstd && !records.is_empty() { WITH_ZSTD } else { WITH_ENDS };
+        if version == WITH_ZSTD {
+            body.extend_from_slice(NO_CHECKPOINT);
+        }
+
+        let (mut compressor, mut packed) = (Compressor::new(compression), Vec::<u8>::new());
+        let mut flush = |compressor: &mut Compressor, block: &mut Vec<u8>, body: &mut Vec<u8>| {
             packed.clear();
             compressor.put(&mut packed, block);
             put_bytes(body, &packed);
@@ -174,23 +195,20 @@ impl Piece {
             if let Some((slice, name)) = record.name(vnode_bits) {
                 names.add(slice, name);
             }
+            compressor.begin_row(block.len());
             end.put(&mut block);
             put_bytes(&mut block, record.bytes());
             if block.len() >= BLOCK_BYTES {
-                flush(&mut block, &mut body);
+                flush(&mut compressor, &mut block, &mut body);
             }
         }
         if !block.is_empty() {
-            flush(&mut block, &mut body);
+            flush(&mut compressor, &mut block, &mut body);
         }
         let stamps = || records.iter().map(|logged| logged.record.stamp());
         let stamps = stamps().min().zip(stamps().max());
         let names = names.in_order().into_iter().map(|(slice, set)| (*slice, set.clone())).collect();
-        Piece {
-            head: PieceHead { records: records.len() as u64, stamps, names, ..head },
-            version: WITH_ENDS,
-            body: body.into(),
-        }
+        Piece { head: PieceHead { records: records.len() as u64, stamps, names, ..head }, version, body: body.into() }
     }
 
     /// Stands in for a chunk whose records are damaged.
@@ -199,21 +217,27 @@ impl Piece {
         Piece { head: PieceHead { records: 0, ..head }, version: WITH_ENDS, body: Bytes::new() }
     }
 
-    /// Adds a checkpoint to the result of [`Piece::new`].
+    /// Adds a checkpoint to the result of [`Piece::new`] or [`Piece::with_zstd`].
     #[doc(hidden)]
     #[must_use]
     pub fn with_checkpoint(self, checkpoint: &BatchCheckpoint) -> Piece {
-        assert_eq!(self.version, WITH_ENDS, "only a new chunk takes a checkpoint");
+        assert!(self.version >= WITH_ENDS && !self.has_checkpoint(), "only a new chunk takes a checkpoint");
+        let blocks_at = if self.version >= WITH_ZSTD { NO_CHECKPOINT.len() } else { 0 };
+
         let mut body = Vec::new();
         put_bytes(&mut body, &checkpoint.encode());
-        body.extend_from_slice(&self.body);
-        Piece { head: self.head, version: WITH_CHECKPOINT, body: body.into() }
+        body.extend_from_slice(&self.body[blocks_at..]);
+        Piece { head: self.head, version: self.version.max(WITH_CHECKPOINT), body: body.into() }
+    }
+
+    fn has_checkpoint(&self) -> bool {
+        self.version == WITH_CHECKPOINT || (self.version >= WITH_ZSTD && !self.body.starts_with(NO_CHECKPOINT))
     }
 
     /// Its checkpoint of logged batches, if it has one.
     #[doc(hidden)]
     pub fn checkpoint(&self) -> Result<Option<BatchCheckpoint>> {
-        if self.version < WITH_CHECKPOINT {
+        if !self.has_checkpoint() {
             return Ok(None);
         }
         BatchCheckpoint::decode(Reader::new(Kind::Piece.name(), self.body.clone()).bytes()?).map(Some)

@@ -1,20 +1,33 @@
-//! Block compression: lz4, if it makes the block smaller.
+//! Block compression: lz4 or zstd, if it makes the block smaller.
 //!
 //! ```text
-//! block   kind u8 (0 stored, 1 lz4) | uncompressed length varint | the bytes, or their lz4 block
+//! block   kind u8 | uncompressed length varint | data
+//! data    0: the bytes   1: their lz4 block   2: their zstd frame
+//!         3: slices varint | the zstd frame of their transposed form        2 and 3 need cluster level 4
 //! ```
 //!
 //! A block does not store its compressed length: the caller knows it, and verifies the checksum first. The encoding is
-//! not canonical, because lz4 can represent the same data in several ways.
+//! not canonical, because a compressor can represent the same data in several ways.
+
+mod transpose;
+mod zstd_frame;
+mod zstd_writer;
 
 use bytes::{Bytes, BytesMut};
 use lz4_flex::block::{compress_into, decompress_into, get_maximum_output_size};
 
+use self::zstd_writer::ZstdWriter;
 use super::varint::{Cursor, put_varint};
 use crate::Result;
+use crate::model::storage_options::Compression;
 
 const STORED: u8 = 0;
 const LZ4: u8 = 1;
+const ZSTD: u8 = 2;
+const TRANSPOSED: u8 = 3;
+
+/// A body is at most this many times as long as its block. lz4 cannot exceed that, and zstd is not allowed to.
+pub(crate) const RATIO_MAX: usize = 256;
 
 /// A [`Compressor`] judges blocks from this size on, in bytes. Smaller ones say little about the data.
 const JUDGED_BYTES_MIN: usize = 4 << 10;
@@ -29,13 +42,46 @@ const SKIPPED_MAX: u32 = 7;
 /// Writes the consecutive blocks of a file, and spends little on data that does not compress.
 #[derive(Default)]
 pub(crate) struct Compressor {
+    compression: Compression,
+    zstd: ZstdWriter,
+    /// Where the rows of the next block begin.
+    starts: Vec<usize>,
     failures: u32,
     to_skip: u32,
 }
 
 impl Compressor {
+    pub(crate) fn new(compression: Compression) -> Compressor {
+        Compressor { compression, ..Compressor::default() }
+    }
+
+    /// Notes that a row or log record begins at this offset of the next body. Offsets must ascend.
+    #[inline]
+    pub(crate) fn begin_row(&mut self, offset: usize) {
+        if self.compression == Compression::Zstd {
+            self.starts.push(offset);
+        }
+    }
+
+    /// Whether a block of another file may stand among these.
+    pub(crate) fn accepts(&self, block: &[u8]) -> bool {
+        self.compression == Compression::Zstd || matches!(block.first().copied(), Some(STORED | LZ4))
+    }
+
     /// Appends `body` as a block.
     pub(crate) fn put(&mut self, out: &mut Vec<u8>, body: &[u8]) {
+        match self.compression {
+            Compression::Off => put_stored(out, body),
+            Compression::Lz4 => self.put_lz4(out, body),
+            Compression::Zstd => match self.zstd.block(body, &self.starts) {
+                Some(block) => out.extend_from_slice(&block),
+                None => self.put_lz4(out, body),
+            },
+        }
+        self.starts.clear();
+    }
+
+    fn put_lz4(&mut self, out: &mut Vec<u8>, body: &[u8]) {
         if body.len() < JUDGED_BYTES_MIN {
             put_block(out, body);
         } else if self.to_skip > 0 {
@@ -80,7 +126,7 @@ fn put_compressed(out: &mut Vec<u8>, body: &[u8], below_bytes: usize) -> bool {
 pub fn read_block(block: Bytes, max_bytes: usize) -> Result<Bytes> {
     match Packed::read(&block, max_bytes)? {
         Packed::Stored(body) => Ok(block.slice_ref(body)),
-        Packed::Lz4(packed) => {
+        Packed::Compressed(packed) => {
             let mut body = vec![0; packed.length];
             packed.decompress(&mut body)?;
             Ok(Bytes::from(body))
@@ -96,7 +142,7 @@ pub fn read_block_into(block: &[u8], max_bytes: usize, body: &mut BytesMut) -> R
             body.extend_from_slice(stored);
             Ok(())
         }
-        Packed::Lz4(packed) => {
+        Packed::Compressed(packed) => {
             body.resize(packed.length, 0);
             packed.decompress(body)
         }
@@ -106,10 +152,11 @@ pub fn read_block_into(block: &[u8], max_bytes: usize, body: &mut BytesMut) -> R
 /// A block taken apart.
 enum Packed<'a> {
     Stored(&'a [u8]),
-    Lz4(Lz4<'a>),
+    Compressed(Compressed<'a>),
 }
 
-struct Lz4<'a> {
+struct Compressed<'a> {
+    kind: u8,
     cursor: Cursor<'a>,
     /// Of the body.
     length: usize,
@@ -130,24 +177,48 @@ impl Packed<'_> {
             STORED => Err(cursor
                 .corrupt(format!("stored length is {} bytes, but the header says {length}", cursor.remaining()))
                 .into()),
-            LZ4 if cursor.remaining() < length => Ok(Packed::Lz4(Lz4 { cursor, length })),
-            LZ4 => Err(cursor.corrupt("the compressed block is not smaller than its content").into()),
+            ZSTD | TRANSPOSED if length.div_ceil(RATIO_MAX) > block.len() => {
+                Err(cursor.corrupt(format!("uncompressed length {length} is over {RATIO_MAX} times the block")).into())
+            }
+            LZ4..=TRANSPOSED if cursor.remaining() < length => {
+                Ok(Packed::Compressed(Compressed { kind, cursor, length }))
+            }
+            LZ4..=TRANSPOSED => Err(cursor.corrupt("the compressed block is not smaller than its content").into()),
             _ => Err(cursor.corrupt(format!("unknown block kind {kind:02x}")).into()),
         }
     }
 }
 
-impl Lz4<'_> {
+impl Compressed<'_> {
     /// Fills `body`, which is as long as it must be.
     fn decompress(mut self, body: &mut [u8]) -> Result<()> {
-        let data = self.cursor.take(self.cursor.remaining())?;
-        match decompress_into(data, body) {
-            Ok(written) if written == self.length => Ok(()),
-            Ok(written) => Err(self
-                .cursor
-                .corrupt(format!("decompressed length is {written} bytes, but the header says {}", self.length))
-                .into()),
-            Err(error) => Err(self.cursor.corrupt(format!("lz4: {error}")).into()),
+        if self.kind != TRANSPOSED {
+            return self.fill(body);
         }
+
+        let slices = self.cursor.varint()?;
+        if slices > self.length as u64 {
+            return Err(self.cursor.corrupt(format!("{slices} slices are too many for {} bytes", self.length)).into());
+        }
+        let mut content = vec![0; self.length + slices as usize];
+        self.fill(&mut content)?;
+        if !transpose::restore(&content, body) {
+            return Err(self.cursor.corrupt("the slices do not add up to the uncompressed length").into());
+        }
+        Ok(())
+    }
+
+    /// Decompresses the rest of the block into all of `content`.
+    fn fill(&mut self, content: &mut [u8]) -> Result<()> {
+        let data = self.cursor.take(self.cursor.remaining())?;
+        let written = match self.kind {
+            LZ4 => decompress_into(data, content).map_err(|error| self.cursor.corrupt(format!("lz4: {error}")))?,
+            _ => zstd_frame::decompress(data, content)?,
+        };
+        if written != content.len() {
+            let reason = format!("decompressed length is {written} bytes, but the header says {}", content.len());
+            return Err(self.cursor.corrupt(reason).into());
+        }
+        Ok(())
     }
 }

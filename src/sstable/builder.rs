@@ -69,7 +69,7 @@ impl Builder {
         Builder::create_with(vfs, options, None)
     }
 
-    /// The same, but of format 4 if `paging` is given. That format needs no expected counts.
+    /// The same, but of format 4 or 5 if `paging` is given. Those need no expected counts.
     #[doc(hidden)]
     pub fn create_with(vfs: &dyn Vfs, options: BuilderOptions, paging: Option<Paging>) -> Result<Builder> {
         Ok(Builder {
@@ -79,7 +79,7 @@ impl Builder {
             partition: None,
             entry: Vec::new(),
             stored: Vec::new(),
-            compressor: Compressor::default(),
+            compressor: Compressor::new(paging.map(|paging| paging.compression).unwrap_or_default()),
             indexer: Indexer::new(&options, paging),
             stats: Stats::new(options.table, options.stamps, options.columns.clone()),
             vnodes: VnodeBuilder::new(options.vnode_bits),
@@ -145,6 +145,7 @@ impl Builder {
     /// Puts the encoded entry at hand into the block, which has room for it.
     fn push_entry(&mut self) {
         self.size.bytes += self.entry.len() as u64;
+        self.compressor.begin_row(self.block.bytes().len());
         self.block.push(&self.entry);
     }
 
@@ -265,6 +266,7 @@ impl Sink for Builder {
             builder.make_room(entry_len)?;
             builder.place_row(key);
             builder.size.bytes += entry_len as u64;
+            builder.compressor.begin_row(builder.block.bytes().len());
             builder.block.push_row(key, row);
             Ok(())
         })
@@ -304,7 +306,7 @@ pub(super) struct Output {
 impl Output {
     /// Creates the file and puts its header: that of the paged format if `paging` is given.
     pub(super) fn create(vfs: &dyn Vfs, options: &BuilderOptions, paging: Option<Paging>) -> Result<Output> {
-        let (id, version) = (options.id, if paging.is_some() { format::VERSION } else { format::RESIDENT_VERSION });
+        let (id, version) = (options.id, paging.map_or(format::RESIDENT_VERSION, Paging::version));
         let (file, buffer) = (vfs.create(&options.directory.join(file_name(id)))?, Vec::with_capacity(WRITE_BYTES));
         let mut output = Output { file, id, version, buffer, offset: 0, synced: 0, hasher: Sha256::new() };
         output.put(&format::header(id, version))?;

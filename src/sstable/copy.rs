@@ -96,7 +96,7 @@ impl BlockCopy {
         BlockCopy::create_with(vfs, source, tokens, options, None)
     }
 
-    /// The same, but in format 4 if `paging` is given.
+    /// The same, but in format 4 or 5 if `paging` is given.
     #[doc(hidden)]
     pub fn create_with(
         vfs: &dyn Vfs,
@@ -106,7 +106,11 @@ impl BlockCopy {
         paging: Option<Paging>,
     ) -> Result<Option<BlockCopy>> {
         let (wanted, mut index) = (Wanted(tokens.to_vec()), IndexCursor::new(Fetch::Bypass));
-        let is_whole = paging.is_some() == source.resident().is_none() && wanted.are_all(source, &options);
+        let keeps_format = match paging {
+            Some(paging) => (format::PAGED_VERSION..=paging.version()).contains(&source.version),
+            None => source.resident().is_some(),
+        };
+        let is_whole = keeps_format && wanted.are_all(source, &options);
         let pieces = wanted.pieces(source, &mut index, if is_whole { 0 } else { GAP_BYTES })?;
         if pieces.is_empty() {
             return Ok(None);

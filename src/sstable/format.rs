@@ -20,8 +20,14 @@ use uuid::Uuid;
 use crate::codec::varint::Reader;
 use crate::{Corrupt, Error, Result};
 
-/// The newest version, whose index and filter are paged. It needs cluster level 3.
-pub(super) const VERSION: u32 = 4;
+/// The newest version.
+pub(super) const VERSION: u32 = ZSTD_VERSION;
+
+/// The version that may have zstd blocks, which older builds would take for damage. It needs cluster level 4.
+pub(super) const ZSTD_VERSION: u32 = 5;
+
+/// The first version whose index and filter are paged. It needs cluster level 3.
+pub(super) const PAGED_VERSION: u32 = 4;
 
 /// The version written below cluster level 3. Its index and filter stay in memory, like those of older versions.
 pub(super) const RESIDENT_VERSION: u32 = 3;

@@ -17,11 +17,13 @@ use bytes::Bytes;
 
 use super::duplicates::Sample;
 use super::filter::{Filter, Granularity};
+use super::format::{PAGED_VERSION, ZSTD_VERSION};
 use super::index::{Index, IndexEntry};
 use crate::Result;
 use crate::codec::varint::{Reader, put_bytes, put_varint};
+use crate::model::storage_options::Compression;
 
-/// How a builder divides the index and filter of a file.
+/// How a builder divides the index and filter of a file, and compresses its blocks.
 #[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Paging {
@@ -29,14 +31,27 @@ pub struct Paging {
     pub(super) leaf_bytes: usize,
     /// Full leaves are written once they have this size together, in bytes.
     pub(super) run_bytes: usize,
+    pub(super) compression: Compression,
 }
 
 impl Paging {
     /// What a node uses. A run describes about 400 MiB of blocks.
-    pub const DEFAULT: Paging = Paging { leaf_bytes: 16 << 10, run_bytes: 4 << 20 };
+    pub const DEFAULT: Paging = Paging { leaf_bytes: 16 << 10, run_bytes: 4 << 20, compression: Compression::Lz4 };
 
     /// For tests: about two blocks per leaf, and three leaves per run.
-    pub const TINY: Paging = Paging { leaf_bytes: 50, run_bytes: 300 };
+    pub const TINY: Paging = Paging { leaf_bytes: 50, run_bytes: 300, ..Paging::DEFAULT };
+
+    /// What a node uses for old data, from cluster level 4.
+    pub const ZSTD: Paging = Paging::DEFAULT.with_compression(Compression::Zstd);
+
+    pub(crate) const fn with_compression(self, compression: Compression) -> Paging {
+        Paging { compression, ..self }
+    }
+
+    /// The format version of such a file.
+    pub(super) fn version(self) -> u32 {
+        if self.compression == Compression::Zstd { ZSTD_VERSION } else { PAGED_VERSION }
+    }
 }
 
 /// The index and the filter of consecutive blocks.

@@ -129,6 +129,11 @@ impl Sstable {
         self.id
     }
 
+    /// Whether its format allows zstd blocks.
+    pub(crate) fn may_have_zstd(&self) -> bool {
+        self.version >= format::ZSTD_VERSION
+    }
+
     /// Its length.
     pub fn bytes(&self) -> u64 {
         self.bytes

@@ -24,15 +24,12 @@ use super::copy::{Piece, Share, Wanted};
 use super::cursor::{Fetch, IndexCursor};
 use super::reader::Sstable;
 use super::{BLOCK_BYTES, BLOCK_BYTES_MAX, SstableMeta};
-use crate::codec::compress::{put_block, read_block};
+use crate::codec::compress::{RATIO_MAX, put_block, read_block};
 use crate::codec::varint::{Reader, put_bytes};
 use crate::model::TokenRange;
 use crate::{Corrupt, Result};
 
 const WHAT: &str = "streamed piece";
-
-/// lz4 shrinks data at most this many times.
-const COMPRESSION_MAX: usize = 256;
 
 /// The sending side. It keeps the file readable, even after a compaction has replaced it.
 pub(crate) struct Export {
@@ -181,7 +178,7 @@ impl Import {
     }
 
     fn add_block(&mut self, body: Bytes) -> Result<()> {
-        let bytes = read_block(body.clone(), body.len().saturating_mul(COMPRESSION_MAX).min(BLOCK_BYTES_MAX))?;
+        let bytes = read_block(body.clone(), body.len().saturating_mul(RATIO_MAX).min(BLOCK_BYTES_MAX))?;
         // Small blocks are joined, because each costs an index entry and compresses badly.
         let is_large = bytes.len() >= BLOCK_BYTES / 2;
         let block = Block::decode(bytes)?;

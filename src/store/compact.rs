@@ -22,7 +22,7 @@ use uuid::Uuid;
 use super::Store;
 use super::change::Change;
 use super::compacting::{Busy, Claim, Job, Running};
-use super::files::NewFiles;
+use super::files::{Age, NewFiles};
 use super::limits::Limits;
 use super::purge_check::{Precision, PurgeCheck};
 use super::survey::Survey;
@@ -203,8 +203,9 @@ impl Store {
         let bits = self.identity.vnode_bits;
         let cut = Cut::new(bits, compaction::density(&facts, bits), spec.compaction.target_bytes());
         let cut = running.intermediate.get().map_or(cut, |(cut, _)| *cut);
+        let age = Age::of_merge(inputs, &table.view().files, &spec.compaction);
         let mut begin = |first: Vnode| {
-            let builder = new.create(&self.manifest, &spec, stamps, expected(inputs, &cut.shard(first)));
+            let builder = new.create(&self.manifest, &spec, stamps, expected(inputs, &cut.shard(first)), age);
             if let Some((_, reservation)) = running.intermediate.get() {
                 reservation.lock().extend(new.ids());
             }

@@ -19,7 +19,7 @@ use std::sync::atomic::Ordering;
 
 use super::Store;
 use super::change::Change;
-use super::files::{Edit, NewFiles};
+use super::files::{Age, Edit, NewFiles};
 use super::invariants::{assert_log_is_pinned, assert_sets_grow};
 use super::manifest::Manifest;
 use super::table::Table;
@@ -120,7 +120,7 @@ impl Store {
     /// Writes a memtable to a new SSTable, opens it and indexes it.
     fn build(&self, table: &Table, frozen: &Frozen, new: &mut NewFiles) -> Result<Vec<Arc<LiveFile>>> {
         let keys = (frozen.memtable.partitions(), frozen.memtable.bytes() / ROW_IN_MEMORY_LEAST_BYTES);
-        let mut builder = new.create(&self.manifest, &table.spec(), frozen.stamps, keys)?;
+        let mut builder = new.create(&self.manifest, &table.spec(), frozen.stamps, keys, Age::Flushed)?;
         frozen.memtable.pour(&mut builder)?;
         let files = self.files.open_new([builder.finish()?])?;
         self.index_new(table, &[], &files, &Unpaced)?;

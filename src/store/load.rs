@@ -19,7 +19,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 
-use super::files::Edit;
+use super::files::{Age, Edit};
 use super::table::Table;
 use super::view::LiveFile;
 use super::{Content, Store};
@@ -149,7 +149,7 @@ impl Loader<'_> {
         let (spec, bits) = (table.spec(), store.identity.vnode_bits);
         let cut = Cut::new(bits, expected.density_bytes, spec.compaction.target_bytes());
         let (mut new, keys) = (store.files.begin(), (expected.partitions, expected.rows));
-        let mut begin = |_: Vnode| new.create(&store.manifest, &table.spec(), expected.stamps, keys);
+        let mut begin = |_: Vnode| new.create(&store.manifest, &table.spec(), expected.stamps, keys, Age::Old);
         let written = compaction::write(stream, cut, &mut begin)?;
         new.keep();
         Ok(written)

@@ -182,6 +182,34 @@ fn a_piece_of_a_log_is_kept() {
 }
 
 #[test]
+fn a_piece_with_zstd_is_kept_with_and_without_a_checkpoint() {
+    let mutation = Mutation::new(TABLE, PartitionKey::from_bytes(Bytes::from_static(b"EWR")));
+    let logged = |sequence: u64| {
+        let kind = RecordKind::Named(name(sequence));
+        let record = CheckedRecord::encode(kind, KeyspaceId(1), after(sequence as i64), &mutation);
+        Logged { end: Position { segment: 12, offset: 4_711 + sequence }, record }
+    };
+    let logged: Vec<Logged> = (1..=100).map(logged).collect();
+    let bits = VnodeBits::new(4).expect("few");
+    let old = Piece::new(piece().head, &logged, bits);
+    let new = Piece::with_zstd(piece().head, &logged, bits);
+    assert!(new.bytes() < old.bytes() / 2, "{} of {}", new.bytes(), old.bytes());
+
+    let checkpoint = BatchCheckpoint { valid_from: after(7), entries: Vec::new() };
+    for (sample, written, expected) in [
+        ("v4/backup-piece-4", new.clone(), None),
+        ("v4/backup-piece-4-checkpoint", new.with_checkpoint(&checkpoint), Some(checkpoint)),
+    ] {
+        for bytes in [written.encode(), kept(sample, &written.encode())] {
+            assert_eq!(bytes[8], 4);
+            let found = Piece::decode(&old.head.key(), &bytes).expect("a piece");
+            assert_eq!((&found.head, records(&found)), (&old.head, records(&old)));
+            assert_eq!(found.checkpoint().expect("intact"), expected);
+        }
+    }
+}
+
+#[test]
 fn a_piece_with_a_checkpoint_of_batches_is_kept_and_its_damage_is_detected() {
     let clustering = ClusteringKey::from_bytes(Bytes::from_static(&[0x38])).expect("a key");
     let entry = BatchEntry { table: TABLE, clustering, stamp: after(1), value: Bytes::from_static(b"parts") };

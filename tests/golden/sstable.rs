@@ -6,6 +6,7 @@ use std::sync::{Arc, LazyLock};
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
 use trefoil::codec::EncodedRow;
+use trefoil::codec::compress::read_block;
 use trefoil::model::{
     Bound, Cell, CellKind, ClusteringKey, ColumnId, Deletion, Fragment, Order, PartitionHeader, PartitionKey, Row,
     Stamp, Stream, TableId, Timestamp, Type, VnodeBits,
@@ -95,6 +96,29 @@ fn an_sstable_that_repeats_a_static_row_is_read() {
     fragments[2] = Fragment::Row(ClusteringKey::encode(&day(3), &TYPES).expect("an int"), row(3, 2, &LONG));
     let written = written(BuilderOptions { block_bytes: 160, ..options() }, None, &fragments);
     reads(&kept("sstable-3-static", &written), &fragments);
+}
+
+#[test]
+fn an_sstable_with_a_transposed_block_is_read() {
+    let mut fragments = fragments();
+    let key = |number| ClusteringKey::encode(&day(number), &TYPES).expect("an int");
+    fragments
+        .extend((0..200).map(|number| Fragment::Row(key(number), row(3, i64::from(number * number % 53), b"leaf"))));
+
+    let written = written(BuilderOptions { block_bytes: 16 << 10, ..options() }, Some(Paging::ZSTD), &fragments);
+    assert_eq!((written[8], written[32]), (5, 3), "the version, and the kind of the block");
+    reads(&kept("v4/sstable-5", &written), &fragments);
+}
+
+/// These samples were made from the specification, by another program.
+#[test]
+fn zstd_blocks_are_read() {
+    let rows: Vec<String> = (0..120).map(|number| format!("leaf {number};")).collect();
+    for (name, kind) in [("v4/block-zstd", 2), ("v4/block-transposed", 3)] {
+        let block = kept(name, &[]);
+        assert_eq!(block[0], kind);
+        assert_eq!(read_block(block, 1_000).expect("a block"), Bytes::from(rows.concat()));
+    }
 }
 
 fn written(options: BuilderOptions, paging: Option<Paging>, fragments: &[Fragment<EncodedRow>]) -> Vec<u8> {

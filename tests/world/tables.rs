@@ -116,6 +116,8 @@ pub struct Table {
     pub purges_by_deletion_time: bool,
     pub lateness_s: u32,
     pub has_time_windows: bool,
+    /// The class of the option `compression`.
+    pub compressor: Option<&'static str>,
     pub is_descending: bool,
     /// The parts to add once it is created.
     pub parts: Vec<Part>,
@@ -142,6 +144,7 @@ impl Table {
             purges_by_deletion_time: false,
             lateness_s: 3_600,
             has_time_windows: false,
+            compressor: None,
             is_descending: false,
             parts: Vec::new(),
         }
@@ -181,6 +184,7 @@ impl Table {
         }
 
         table.has_time_windows = has(Switch::TimeWindows);
+        table.compressor = *[None, None, Some("Zstd"), Some("LZ4"), Some("Noop")].choose(&mut random("codec")).unwrap();
         table.is_descending = random("order").random_ratio(1, 3);
         table
     }
@@ -203,6 +207,7 @@ impl Table {
         if self.has_time_windows {
             options.push("compaction = {'window_s': 60}".to_owned());
         }
+        options.extend(self.compressor.map(|name| format!("compression = {{'class': '{name}Compressor'}}")));
 
         let columns = columns.join(", ");
         format!(

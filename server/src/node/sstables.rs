@@ -27,4 +27,7 @@ pub(super) fn follow_level(store: &Store, state: &ClusterState) {
     if state.level() >= Level::THREE {
         store.use_paged_sstables();
     }
+    if state.level() >= Level::FOUR {
+        store.set_compression(state.tables());
+    }
 }

@@ -9,6 +9,8 @@ mod record;
 mod row;
 mod types;
 mod varint;
+#[cfg(feature = "zstd")]
+mod zstd_blocks;
 
 use bytes::Bytes;
 

@@ -33,7 +33,12 @@ impl Builder {
     }
 
     /// Takes a block over that [`Fit::AsItStands`]. `body` is what it was decoded from, as it is stored without its checksum.
+    /// A zstd block is compressed anew if this file may have none.
     pub(in crate::sstable) fn adopt(&mut self, block: &Block, body: &[u8]) -> Result<()> {
+        if !self.compressor.accepts(body) {
+            return (0..block.len()).try_for_each(|entry| self.add(&block.fragment(entry)?));
+        }
+
         self.take(|builder| {
             builder.cut_block()?;
             for entry in 0..block.len() {

@@ -25,7 +25,7 @@ pub(super) fn named_anew(vnode_bits: u8) -> BuilderOptions {
 }
 
 /// The copy of these tokens, open, and how many pieces it was made of.
-fn copied(
+pub(super) fn copied(
     source: &Arc<Sstable>,
     tokens: &[TokenRange],
     options: BuilderOptions,

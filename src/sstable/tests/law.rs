@@ -5,6 +5,7 @@ use proptest::option;
 use proptest::prelude::*;
 
 use super::*;
+use crate::model::storage_options::Compression;
 use crate::model::{TokenRange, Vnode};
 use crate::sstable::Progress;
 
@@ -35,9 +36,11 @@ fn contents() -> impl Strategy<Value = Contents> {
     })
 }
 
-/// Either format. Leaves have from one block to about ten, and runs from one leaf to all.
+/// Any format. Leaves have from one block to about ten, and runs from one leaf to all.
 pub(super) fn any_paging() -> impl Strategy<Value = Option<Paging>> {
-    option::of((1..300usize, 1..2_000usize).prop_map(|(leaf_bytes, run_bytes)| Paging { leaf_bytes, run_bytes }))
+    let compression = prop_oneof![Just(Compression::Off), Just(Compression::Lz4), Just(Compression::Zstd)];
+    let parts = (1..300usize, 1..2_000usize, compression);
+    option::of(parts.prop_map(|(leaf_bytes, run_bytes, compression)| Paging { leaf_bytes, run_bytes, compression }))
 }
 
 pub(super) fn data() -> impl Strategy<Value = Data> {

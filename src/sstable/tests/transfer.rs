@@ -3,7 +3,7 @@
 use proptest::collection::btree_set;
 use proptest::prelude::*;
 
-use super::copy::{all_of, named_anew, tokens_of};
+use super::copy::{all_of, copied, named_anew, tokens_of};
 use super::damage::{sample_files, with_bytes};
 use super::law::{any_paging, data};
 use super::*;
@@ -16,6 +16,10 @@ fn pieces(source: &Arc<Sstable>, tokens: &[TokenRange], piece_bytes: u64) -> Res
 }
 
 fn imported(pieces: Vec<Bytes>, tokens: &[TokenRange], paging: Option<Paging>) -> Result<Vec<Fragment<EncodedRow>>> {
+    all_of(&imported_file(pieces, tokens, paging)?)
+}
+
+fn imported_file(pieces: Vec<Bytes>, tokens: &[TokenRange], paging: Option<Paging>) -> Result<Arc<Sstable>> {
     let (vfs, options) = (disk(), named_anew(3));
     let path = directory().join(file_name(options.id));
     let mut import = Import::new(Builder::create_with(&vfs, options, paging)?, tokens);
@@ -23,7 +27,7 @@ fn imported(pieces: Vec<Bytes>, tokens: &[TokenRange], paging: Option<Paging>) -
     let meta = import.finish()?;
     let copy = open_with(&vfs, &path, Arc::new(BlockCache::new(1 << 20)))?;
     copy.verify(&meta.hash)?;
-    all_of(&copy)
+    Ok(copy)
 }
 
 proptest! {
@@ -64,4 +68,29 @@ fn damage_to_any_byte_of_the_source_or_of_a_piece_is_refused() {
     }
     let refused = imported(intact, &[], None).unwrap_err().to_string();
     assert!(refused.contains("a vnode that was not requested"), "{refused}");
+}
+
+fn zstd_blocks(file: &Sstable) -> u32 {
+    let mut index = IndexCursor::new(Fetch::Bypass);
+    let offsets = (0..file.blocks()).map(|block| index.entry(file, block).unwrap().offset);
+    offsets.map(|offset| u32::from(file.file.map(offset, 1).unwrap()[0] >= 2)).sum()
+}
+
+#[test]
+fn zstd_blocks_are_streamed_and_copied_only_into_files_of_version_5() {
+    let mut data = Data { paging: Some(Paging::ZSTD), ..Data::default() };
+    data.at(1).static_row = Some(row(9, 3_000));
+    (0..2_000).for_each(|number| data.at(1).put(number, 0, 8));
+    let source = data.file(16 << 10);
+    assert!(zstd_blocks(&source) > 2);
+
+    let all = [TokenRange::ALL];
+    for (paging, version) in [(None, 3), (Some(Paging::DEFAULT), 4), (Some(Paging::ZSTD), 5)] {
+        let streamed = imported_file(pieces(&source, &all, 100).unwrap(), &all, paging).unwrap();
+        let (copy, _) = copied(&source, &all, named_anew(source.held.bits.bits()), paging).unwrap().unwrap();
+        for file in [streamed, copy] {
+            assert_eq!((file.version, zstd_blocks(&file) > 0), (version, version == 5));
+            assert_eq!(all_of(&file).unwrap(), data.all());
+        }
+    }
 }

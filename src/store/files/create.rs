@@ -6,11 +6,11 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use uuid::Uuid;
 
-use super::Files;
+use super::{Age, Files};
 use crate::Result;
 use crate::codec::sha256::Sha256;
 use crate::model::{Stamp, TokenRange};
-use crate::sstable::{BlockCopy, Builder, BuilderOptions, Import, Paging, Sstable};
+use crate::sstable::{BlockCopy, Builder, BuilderOptions, Import, Sstable};
 use crate::store::TableSpec;
 use crate::store::manifest::Manifest;
 
@@ -27,10 +27,6 @@ impl Files {
     /// Begins an empty set of new files.
     pub(in crate::store) fn begin(&self) -> NewFiles {
         NewFiles { files: self.clone(), ids: BTreeSet::new() }
-    }
-
-    fn paging(&self) -> Option<Paging> {
-        self.layout.lock().paging
     }
 
     /// Derives an ID that no other file of any cluster has.
@@ -55,9 +51,10 @@ impl NewFiles {
         table: &TableSpec,
         stamps: (Stamp, Stamp),
         keys: (u64, u64),
+        age: Age,
     ) -> Result<Builder> {
         let options = self.allocate(manifest, table, stamps, keys);
-        let builder = Builder::create_with(&*self.files.data.vfs, options, self.files.paging())?;
+        let builder = Builder::create_with(&*self.files.data.vfs, options, self.files.paging(table.id, age))?;
         Ok(builder.watched(self.files.partitions.clone()))
     }
 
@@ -71,7 +68,8 @@ impl NewFiles {
         tokens: &[TokenRange],
     ) -> Result<Import> {
         let options = self.allocate(manifest, table, stamps, keys);
-        Ok(Import::new(Builder::create_with(&*self.files.data.vfs, options, self.files.paging())?, tokens))
+        let paging = self.files.paging(table.id, Age::Old);
+        Ok(Import::new(Builder::create_with(&*self.files.data.vfs, options, paging)?, tokens))
     }
 
     /// Creates an SSTable for the data of `source` in `tokens`. `None` if there is no such data.
@@ -84,7 +82,8 @@ impl NewFiles {
     ) -> Result<Option<BlockCopy>> {
         let options = self.allocate(manifest, table, source.stats().stamps, (0, 0));
         let id = options.id;
-        let copy = BlockCopy::create_with(&*self.files.data.vfs, source, tokens, options, self.files.paging())?;
+        let paging = self.files.paging(table.id, Age::Old);
+        let copy = BlockCopy::create_with(&*self.files.data.vfs, source, tokens, options, paging)?;
         if copy.is_none() {
             self.ids.remove(&id);
         }

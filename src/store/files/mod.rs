@@ -21,6 +21,8 @@ use crate::model::Identity;
 use crate::snapshot::Draft;
 use crate::sstable::{BlockCache, PartitionWatch, SstableMeta};
 use crate::vfs::{File, Vfs};
+pub(super) use compression::Age;
+use compression::Choices;
 pub(super) use create::NewFiles;
 pub(super) use directory::{SSTABLE_SUFFIX, SstableDirectory};
 use indexes::Registry;
@@ -31,6 +33,7 @@ pub use pinned_indexes::{PinnedIndex, PinnedIndexes};
 pub(super) use publish::Edit;
 pub(super) use recovery::Opened;
 
+mod compression;
 mod create;
 mod directory;
 mod indexes;
@@ -45,6 +48,7 @@ pub(super) struct Files {
     data: SstableDirectory,
     identity: Identity,
     layout: Arc<Mutex<Layout>>,
+    compression: Arc<Mutex<Choices>>,
     indexes: Arc<Registry>,
     pub(super) cache: Arc<BlockCache>,
     pub(super) partitions: Arc<PartitionWatch>,
@@ -55,7 +59,15 @@ impl Files {
     pub(super) fn new(vfs: Arc<dyn Vfs>, directory: &Path, identity: Identity, cache_bytes: u64) -> Files {
         let (layout, cache) = (Arc::new(Mutex::new(Layout::RESIDENT)), Arc::new(BlockCache::new(cache_bytes)));
         let data = SstableDirectory::of_store(vfs, directory);
-        Files { data, identity, layout, indexes: Arc::default(), cache, partitions: Arc::default() }
+        Files {
+            data,
+            identity,
+            layout,
+            compression: Arc::default(),
+            indexes: Arc::default(),
+            cache,
+            partitions: Arc::default(),
+        }
     }
 
     /// The directory of the SSTables, for messages.

@@ -1,6 +1,7 @@
 //! Compaction and purge of a store: which data is removed, concurrent compactions, and bugs that other databases had.
 
 mod backpressure;
+mod compression;
 mod major;
 mod probes;
 mod purge;
