@@ -32,6 +32,8 @@ pub(crate) struct Tombstone<'a> {
     pub(crate) timestamp: Timestamp,
     /// The second in which it was written.
     pub(crate) deleted_s: i64,
+    /// The same for a deletion; the expiry of expired data.
+    pub(crate) dead_s: i64,
 }
 
 /// What a tombstone can shadow.
@@ -117,13 +119,14 @@ impl<J: Judge> Purger<J> {
         Purger { judge, now_s, keeps_values: false, live, in_force: None }
     }
 
-    fn may_go(&mut self, scope: Scope<'_>, timestamp: Timestamp, deleted_s: i64) -> Result<bool> {
-        self.judge.may_purge(Tombstone { scope, timestamp, deleted_s })
+    /// A deletion has a `ttl_s` of zero.
+    fn may_go(&mut self, scope: Scope<'_>, timestamp: Timestamp, ttl_s: u32, dead_s: i64) -> Result<bool> {
+        self.judge.may_purge(Tombstone { scope, timestamp, deleted_s: written_s(ttl_s, dead_s), dead_s })
     }
 
     fn deletion(&mut self, scope: Scope<'_>, deletion: Option<Deletion>) -> Result<Option<Deletion>> {
         match deletion {
-            Some(deletion) if self.may_go(scope, deletion.timestamp, deletion.ldt_s)? => Ok(None),
+            Some(deletion) if self.may_go(scope, deletion.timestamp, 0, deletion.ldt_s)? => Ok(None),
             kept => Ok(kept),
         }
     }
@@ -230,7 +233,7 @@ impl<J: Judge> Purger<J> {
         };
         let goes = match kind {
             LivenessKind::Expired { ttl_s, expiry_s } if expiry_s <= self.now_s => {
-                self.may_go(scope, marker.timestamp, written_s(ttl_s, expiry_s))?
+                self.may_go(scope, marker.timestamp, ttl_s, expiry_s)?
             }
             _ => false,
         };
@@ -245,14 +248,13 @@ impl<J: Judge> Purger<J> {
             }
             kind => kind,
         };
-        let (is_candidate, deleted_s) = match kind {
-            CellKind::Tombstone { ldt_s } => (true, ldt_s),
+        let goes = match kind {
+            CellKind::Tombstone { ldt_s } => self.may_go(scope, timestamp, 0, ldt_s)?,
             CellKind::Expiring { ttl_s, expiry_s, .. } | CellKind::Expired { ttl_s, expiry_s } => {
-                (expiry_s <= self.now_s, written_s(ttl_s, expiry_s))
+                expiry_s <= self.now_s && self.may_go(scope, timestamp, ttl_s, expiry_s)?
             }
-            _ => (false, 0),
+            _ => false,
         };
-        let goes = is_candidate && self.may_go(scope, timestamp, deleted_s)?;
         Ok((!goes).then_some(Cell { timestamp, kind }))
     }
 }

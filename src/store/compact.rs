@@ -24,6 +24,7 @@ use super::change::Change;
 use super::compacting::{Busy, Claim, Job, Running};
 use super::files::{Age, NewFiles};
 use super::limits::Limits;
+use super::lineage::Lineage;
 use super::purge_check::{Precision, PurgeCheck};
 use super::survey::Survey;
 use super::table::Table;
@@ -169,11 +170,15 @@ impl Store {
         precision: Precision,
     ) -> Result<Vec<Arc<LiveFile>>> {
         let (table, inputs) = (&running.table, &running.inputs);
+        let lineage = Lineage::of(inputs).thinned();
         // Starts over if the purge gate has changed, which happens twice per suspension.
         let outputs = loop {
             let mut new = self.files.begin();
             let (metas, gate) = self.write_merged(running, now_s, pace, precision, &mut new)?;
             let outputs = self.files.open_new(metas)?;
+            for output in &outputs {
+                output.lineage.get_or_init(|| lineage.clone());
+            }
             self.index_new(table, inputs, &outputs, pace)?;
             if self.replace_files(table, inputs, new, outputs.clone(), gate)? {
                 break outputs;

@@ -6,20 +6,23 @@
 //!           the table is being loaded, since older data may still arrive, or
 //!           purged_through has not passed the table's purge gate, since backdated writes may still arrive, or
 //!           the table has counters, whose deletions apply regardless of timestamps, or
-//!           the table purges by deletion time, and the data has a record after purged_through
+//!           the table purges by deletion time, and the tombstone may come from a record after purged_through
 //! ```
 //!
 //! The last line makes sure that every replica has a tombstone, whatever clock its deletion time came from.
 //!
 //! An interrupted conditional write is committed later with its first timestamps, whatever the lateness. Its proposal is
 //! stored until `purged_through` has passed that commit. So while the keyspace has proposals, the horizon also stays below
-//! the ballots that can still be adopted, and below all timestamps of a file that has a record after `purged_through`.
+//! the ballots that can still be adopted, and below all timestamps of records after `purged_through`. A merge tells those
+//! records from older ones by its [`Lineage`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::lineage::Lineage;
 use super::table::Table;
 use super::view::LiveFile;
 use super::{Content, Store};
+use crate::compaction::Tombstone;
 use crate::model::invariant::invariant;
 use crate::model::{
     COMMIT_WINDOW_US, DOUBT_US_MAX, InternalTable, KeyspaceId, PurgeBy, Stamp, TableId, Timestamp, Type, Vnode,
@@ -94,29 +97,34 @@ impl Horizon {
         is_everywhere.then(|| Timestamp(through.0.saturating_sub(self.lateness_us)))
     }
 
-    /// The same for the data of `files`.
-    pub(super) fn of_files<'f>(
-        &self,
-        vnode: Vnode,
-        newest: Stamp,
-        files: impl IntoIterator<Item = &'f LiveFile>,
-    ) -> Option<Timestamp> {
-        let horizon = self.of_vnode(vnode, newest)?;
-        if !self.awaits_commits {
-            return Some(horizon);
-        }
+    /// The same for tombstones that [`Horizon::is_settled`] accepts.
+    pub(super) fn of_settled(&self, vnode: Vnode) -> Option<Timestamp> {
+        self.of_vnode(vnode, Stamp(i64::MIN))
+    }
 
-        let through = *self.purged_through.get(&vnode)?;
-        let recent = files.into_iter().filter(|file| file.meta.stamps.1 > through);
-        Some(
-            recent
-                .filter_map(|file| file.sstable.stats().timestamps)
-                .fold(horizon, |lowest, (least, _)| lowest.min(least)),
-        )
+    /// Whether no record of a merge that is after the watermark holds back this tombstone.
+    pub(super) fn is_settled(&self, vnode: Vnode, lineage: &Lineage, tombstone: Tombstone<'_>) -> bool {
+        self.of_vnode(vnode, lineage.newest_dead_by(tombstone.dead_s)).is_some()
+            && !self.may_be_open_commit(vnode, lineage.newest_under(tombstone.timestamp))
+    }
+
+    /// Whether a record may be the commit of a conditional write that some replica lacks.
+    fn may_be_open_commit(&self, vnode: Vnode, stamp: Stamp) -> bool {
+        self.awaits_commits && self.purged_through.get(&vnode).is_none_or(|through| stamp > *through)
+    }
+
+    /// The horizon of a vnode for all data of a file.
+    fn of_file_in(&self, vnode: Vnode, file: &LiveFile) -> Option<Timestamp> {
+        let newest = file.meta.stamps.1;
+        let horizon = self.of_vnode(vnode, newest)?;
+        match file.sstable.stats().timestamps {
+            Some((least, _)) if self.may_be_open_commit(vnode, newest) => Some(horizon.min(least)),
+            _ => Some(horizon),
+        }
     }
 
     /// Checks a decision to purge a tombstone against the watermark itself, and not the limits derived from it.
-    /// `newest` is the HLC timestamp of the latest record in the tombstone's files.
+    /// `newest` is the HLC timestamp of the latest record that the tombstone may come from.
     pub(super) fn assert_allows(&self, vnode: Vnode, timestamp: Timestamp, newest: Stamp) {
         let through = self.purged_through.get(&vnode);
         let is_open = self.gate == Stamp::default() || through > Some(&self.gate);
@@ -135,7 +143,7 @@ impl Horizon {
 
     /// The lowest horizon of a file's vnodes.
     pub(super) fn of_file(&self, file: &LiveFile) -> Option<Timestamp> {
-        let horizons = file.sstable.held_vnodes().iter().map(|vnode| self.of_files(vnode, file.meta.stamps.1, [file]));
+        let horizons = file.sstable.held_vnodes().iter().map(|vnode| self.of_file_in(vnode, file));
         horizons.min().flatten()
     }
 

@@ -22,11 +22,12 @@ use std::sync::Arc;
 
 use super::Store;
 use super::horizon::Horizon;
+use super::lineage::Lineage;
 use super::table::Table;
 use super::view::{LiveFile, View};
 use crate::Result;
 use crate::commitlog::Position;
-use crate::compaction::least_timestamp;
+use crate::compaction::{Tombstone, least_timestamp};
 use crate::model::invariant::invariant;
 use crate::model::{Direction, PartitionKey, ScanRange, Slice, Stamp, Timestamp, Token, TokenRange, Vnode};
 use crate::sstable::PartitionProbes;
@@ -36,8 +37,7 @@ pub(super) struct Limits<'a> {
     table: &'a Table,
     /// What the compaction reads.
     inputs: &'a [Arc<LiveFile>],
-    /// The latest HLC timestamp in the inputs.
-    newest: Stamp,
+    lineage: Lineage,
     pub(super) horizon: Horizon,
     /// The table's purge gate when this was made.
     pub(super) gate: Stamp,
@@ -57,13 +57,13 @@ impl<'a> Limits<'a> {
         let log = store.log.lock();
         let appended = store.memory.names.lock().appended();
         drop(log);
-        let newest = inputs.iter().map(|file| file.meta.stamps.1).max().unwrap_or_default();
+        let lineage = Lineage::of(inputs);
         let oldest = inputs.iter().filter_map(|file| file.sstable.stats().timestamps).map(|(least, _)| least).min();
         let (gate, probes) = (horizon.gate, RefCell::default());
-        Limits { store, table, inputs, newest, gate, horizon, appended, is_relied_on: false, oldest, probes }
+        Limits { store, table, inputs, lineage, gate, horizon, appended, is_relied_on: false, oldest, probes }
     }
 
-    /// The limit of a partition.
+    /// The limit of a partition, for tombstones that [`Limits::is_settled`] accepts.
     pub(super) fn of(&mut self, key: &PartitionKey) -> Result<Option<Timestamp>> {
         let vnode = self.store.identity.vnode_bits.vnode(key.token());
         let Some((mut limit, view)) = self.of_time(vnode).zip(self.view()) else { return Ok(None) };
@@ -116,10 +116,17 @@ impl<'a> Limits<'a> {
         newest.zip(self.of_times(file)).is_some_and(|(newest, limit)| newest < limit)
     }
 
+    /// See [`Horizon::is_settled`].
+    pub(super) fn is_settled(&self, key: &PartitionKey, tombstone: Tombstone<'_>) -> bool {
+        self.horizon.is_settled(self.store.identity.vnode_bits.vnode(key.token()), &self.lineage, tombstone)
+    }
+
     /// Checks a decision to purge a tombstone of the inputs.
-    pub(super) fn assert_purgeable(&self, key: &PartitionKey, timestamp: Timestamp) {
+    pub(super) fn assert_purgeable(&self, key: &PartitionKey, tombstone: Tombstone<'_>) {
         invariant!(self.is_relied_on, "table {} purges without a sync of the log", self.table.spec().id);
-        self.horizon.assert_allows(self.store.identity.vnode_bits.vnode(key.token()), timestamp, self.newest);
+
+        let vnode = self.store.identity.vnode_bits.vnode(key.token());
+        self.horizon.assert_allows(vnode, tombstone.timestamp, self.lineage.newest_dead_by(tombstone.dead_s));
     }
 
     /// Checks a decision to drop a file without reading it.
@@ -145,11 +152,7 @@ impl<'a> Limits<'a> {
 
     /// The horizon of a partition of the inputs.
     pub(super) fn horizon_of(&self, key: &PartitionKey) -> Option<Timestamp> {
-        self.horizon_in(self.store.identity.vnode_bits.vnode(key.token()))
-    }
-
-    fn horizon_in(&self, vnode: Vnode) -> Option<Timestamp> {
-        self.horizon.of_files(vnode, self.newest, self.inputs.iter().map(|file| &**file))
+        self.horizon.of_settled(self.store.identity.vnode_bits.vnode(key.token()))
     }
 
     fn of_times(&self, file: &LiveFile) -> Option<Timestamp> {
@@ -157,7 +160,7 @@ impl<'a> Limits<'a> {
     }
 
     fn of_time(&self, vnode: Vnode) -> Option<Timestamp> {
-        self.horizon_in(vnode).map(|horizon| self.horizon.timestamp_limit(horizon))
+        self.horizon.of_settled(vnode).map(|horizon| self.horizon.timestamp_limit(horizon))
     }
 
     /// Whether everything that was logged before is in a memtable or a file.

@@ -118,7 +118,7 @@ impl Store {
             return refused(other, "it belongs to another table");
         }
         let opened = self.files.open_new(files.iter().cloned())?;
-        for LiveFile { meta, sstable } in opened.iter().map(Arc::as_ref) {
+        for LiveFile { meta, sstable, .. } in opened.iter().map(Arc::as_ref) {
             if (sstable.id(), sstable.stats().table, sstable.bytes()) != (meta.id, id, meta.bytes) {
                 return refused(meta, "it does not match its metadata");
             }

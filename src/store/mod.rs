@@ -83,6 +83,7 @@ mod invariants;
 mod kway_merge;
 mod lazy_files;
 mod limits;
+mod lineage;
 mod load;
 mod log_status;
 mod major;

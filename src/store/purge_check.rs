@@ -156,12 +156,13 @@ impl<'a> PurgeCheck<'a> {
         let horizon = *partition.horizon.get_or_insert_with(|| self.limits.horizon_of(&partition.key));
         let Some(horizon) = horizon else { return Ok(false) };
         let is_old = self.limits.horizon.purge_by.is_older(horizon, timestamp, deleted_s);
+        let is_due = is_old && self.limits.is_settled(&partition.key, tombstone);
         let goes = match self.precision {
-            Precision::Partitions => is_old && self.is_below_limit(partition, timestamp)?,
-            Precision::Rows => is_old && self.shadows_nothing(partition, tombstone)?,
+            Precision::Partitions => is_due && self.is_below_limit(partition, timestamp)?,
+            Precision::Rows => is_due && self.shadows_nothing(partition, tombstone)?,
         };
         if goes {
-            self.limits.assert_purgeable(&partition.key, timestamp);
+            self.limits.assert_purgeable(&partition.key, tombstone);
         }
 
         let is_overdue = !is_old && deleted_s < horizon.0 / 1_000_000;

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use uuid::Uuid;
 
 use super::base::Base;
 use super::file_set::FileSet;
+use super::lineage::Lineage;
 use super::quarantine::QuarantinedMeta;
 use crate::commitlog::Position;
 use crate::compaction::FileFacts;
@@ -44,9 +45,15 @@ pub(super) struct Frozen {
 pub(super) struct LiveFile {
     pub(super) meta: SstableMeta,
     pub(super) sstable: Arc<Sstable>,
+    /// Set for the outputs of a merge, before they are published.
+    pub(super) lineage: OnceLock<Lineage>,
 }
 
 impl LiveFile {
+    pub(super) fn new(sstable: Arc<Sstable>, meta: SstableMeta) -> LiveFile {
+        LiveFile { meta, sstable, lineage: OnceLock::new() }
+    }
+
     /// What there is to know of it to decide about compactions; nothing of a file that holds nothing.
     pub(super) fn facts(&self, is_spent: bool) -> Option<FileFacts> {
         let stats = self.sstable.stats();

@@ -84,7 +84,7 @@ impl Files {
     /// before it is published.
     pub(super) fn open_new(&self, metas: impl IntoIterator<Item = SstableMeta>) -> Result<Vec<Arc<LiveFile>>> {
         self.data.sync()?;
-        let open = |meta: SstableMeta| Ok(Arc::new(LiveFile { sstable: self.data.open(meta.id, &self.cache)?, meta }));
+        let open = |meta: SstableMeta| Ok(Arc::new(LiveFile::new(self.data.open(meta.id, &self.cache)?, meta)));
         metas.into_iter().map(open).collect()
     }
 

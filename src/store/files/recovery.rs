@@ -87,7 +87,7 @@ impl Files {
                 tracing::warn!(file = %self.path(meta.id).display(), "a quarantined SSTable is intact again and back \
                     in use");
             }
-            Ok(Arc::new(LiveFile { meta: meta.clone(), sstable }))
+            Ok(Arc::new(LiveFile::new(sstable, meta.clone())))
         });
         let unusable = |corrupt: &Corrupt| match before {
             Some(before) => before.clone(),

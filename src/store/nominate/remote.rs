@@ -94,7 +94,7 @@ pub(super) fn search(base: &dyn BaseFiles, plan: Option<&Plan<'_>>, collector: &
             if matches!(probe, Probe::NoMatch) || !is_reached(extent, collector) {
                 continue;
             }
-            let file = LiveFile { sstable: base.open(extent)?, meta: extent.meta.clone() };
+            let file = LiveFile::new(base.open(extent)?, extent.meta.clone());
             collector.work = 0;
             let mut remaining = sstables::Remaining::new(&file, Some(base), collector)?;
             if let (Probe::Matches(segments), Some(plan)) = (probe, plan) {

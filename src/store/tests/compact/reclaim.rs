@@ -4,8 +4,8 @@
 use std::num::NonZeroU32;
 
 use super::*;
-use crate::model::PurgeBy;
 use crate::model::naive::row_key;
+use crate::model::{InternalTable, PurgeBy};
 
 const SECOND: i64 = 1_000_000;
 
@@ -202,6 +202,67 @@ fn by_deletion_time_a_tombstone_stays_until_every_replica_has_it() {
         reconcile(&node, through_s * SECOND);
         node.compact_at(2_000);
         assert_eq!(tombstones(&node), left);
+    }
+}
+
+/// Every ten seconds from 1,010 on, flushes a row of partition 2 and merges all files, with the watermark 30 s behind.
+/// Returns the second at which nothing is left of partition 1.
+fn purged_under_writes_at(node: &mut Node, row_at: &dyn Fn(i64) -> Row) -> Option<i64> {
+    (1_010..1_300).step_by(10).find(|now_s: &i64| {
+        write_rows(node, *now_s, 2, 0..1, &row_at(*now_s));
+        node.flush();
+        reconcile(node, (*now_s - 30) * SECOND);
+        node.compact_at(*now_s);
+        node.stored_rows().len() == 1
+    })
+}
+
+#[test]
+fn frequent_merges_with_new_writes_do_not_hold_back_purging_by_deletion_time() {
+    let others: [fn(i64) -> Row; 3] =
+        [|at_s| value("v", at_s), |at_s| deleted(at_s, at_s), |at_s| reading(at_s, at_s, 1)];
+    for per_second in [1_000, 1_000_000_000] {
+        for other in others {
+            let mut node = late_node();
+            node.store.set_purge_rules(|_| (Stamp::default(), PurgeBy::DeletionTime));
+            write_rows(&mut node, 1_000, 1, 0..3, &deleted(1_000 * per_second, 1_000));
+            write_rows(&mut node, 1_000, 1, 3..6, &reading(1_000 * per_second, 1_000, 5));
+
+            assert_eq!(purged_under_writes_at(&mut node, &other), Some(1_140), "{:?}", other(0));
+        }
+    }
+}
+
+#[test]
+fn frequent_merges_keep_a_late_tombstone_until_every_replica_has_it() {
+    for late in [deleted(1, 1), reading(1, 1, 5)] {
+        let mut node = late_node();
+        node.store.set_purge_rules(|_| (Stamp::default(), PurgeBy::DeletionTime));
+        // An older file with the same times must not vouch for the later record.
+        write_rows(&mut node, 500, 1, 0..1, &late);
+        node.flush();
+        write_rows(&mut node, 1_000, 1, 1..2, &late);
+        node.flush();
+
+        assert_eq!(purged_under_writes_at(&mut node, &|at_s| value("v", at_s)), Some(1_030));
+    }
+}
+
+#[test]
+fn with_proposals_only_new_records_under_a_tombstone_hold_it_back() {
+    let proposals = TableId::internal(KEYSPACE, InternalTable::Proposals);
+    for rule in [PurgeBy::Timestamp, PurgeBy::DeletionTime] {
+        for (per_second, purged_at_s) in [(SECOND, Some(1_140)), (1, None)] {
+            let mut node = late_node();
+            node.tables.push(spec(proposals));
+            node.store.set_tables(&node.tables).unwrap();
+            node.store.set_purge_rules(|_| (Stamp::default(), rule));
+            node.write_at(1_000, &Mutation { table: proposals, ..put(1, 1, 1) });
+            write_rows(&mut node, 1_000, 1, 0..3, &deleted(1_000 * SECOND, 1_000));
+
+            let found = purged_under_writes_at(&mut node, &|at_s| value("v", at_s * per_second));
+            assert_eq!(found, purged_at_s, "{rule:?}");
+        }
     }
 }
 
