@@ -24,6 +24,7 @@ pub use self::outputs::{Cut, Outputs, write};
 pub use self::pace::{Pace, Proceed, Steps, Unpaced};
 pub(crate) use self::purge::{Judge, Purging, Savings, Scope, Tombstone, least_timestamp_of_row};
 pub use self::purge::{Purge, Purged, least_timestamp};
+pub(crate) use self::space::{WastefulRange, most_wasteful_range};
 pub use self::time_window::{Window, gone, windows};
 use crate::model::cold::ColdSort;
 use crate::model::{CompactionOptions, Stamp, Timestamp, Token, Vnode, VnodeBits};
@@ -34,6 +35,7 @@ mod merge;
 mod outputs;
 mod pace;
 mod purge;
+mod space;
 mod time_window;
 
 #[cfg(test)]

@@ -59,6 +59,33 @@ fn tiered_waits_and_leveled_does_not() {
 }
 
 #[test]
+fn above_the_space_goal_the_worst_narrow_range_is_merged_first() {
+    // Files 1 and 2 hold the live rows of half of the ring each, and the others only overwrite them.
+    let chosen = |options: &CompactionOptions, [left, right, wide]: [u64; 3]| -> Vec<u128> {
+        let files = [
+            file(1, 100 * FLUSH, 0, 511),
+            file(2, 100 * FLUSH, 512, 1_023),
+            file(3, left * FLUSH, 0, 511),
+            file(4, right * FLUSH, 512, 1_023),
+            whole(5, wide * FLUSH),
+        ];
+        let waste_of =
+            |ids: &[Uuid]| -> u64 { files[2..].iter().filter(|it| ids.contains(&it.id)).map(|it| it.bytes).sum() };
+        let range = most_wasteful_range(&files.iter().collect::<Vec<_>>(), options, 150, bits(), &waste_of);
+        range.iter().flat_map(|range| &range.files).map(Uuid::as_u128).collect()
+    };
+
+    let options = CompactionOptions::default();
+    assert!(chosen(&options, [80, 10, 5]).is_empty());
+    assert_eq!(chosen(&options, [80, 60, 5]), [1, 3]);
+    assert_eq!(chosen(&options, [40, 45, 20]), [2, 4]);
+    assert_eq!(chosen(&options, [10, 10, 90]), [1, 2, 3, 4, 5]);
+
+    let windowed = CompactionOptions::new(vec![Scaling::Tiered(4)], 256, NonZeroU32::new(60)).unwrap();
+    assert!(chosen(&windowed, [80, 60, 5]).is_empty());
+}
+
+#[test]
 fn a_table_at_rest_does_not_wait_for_more() {
     let files: Vec<_> = (1..=3).map(|number| whole(number, FLUSH)).collect();
     let tiered = scaled(&[Scaling::Tiered(4)]);

@@ -13,6 +13,7 @@ use super::index::IndexEntry;
 use super::reader::{FileIndex, Sstable};
 use crate::Result;
 use crate::codec::varint::{Reader, put_varint};
+use crate::model::Stamp;
 use crate::model::cold::ColdSort;
 
 /// The row hashes that a paged file keeps, at most.
@@ -69,8 +70,48 @@ impl Sample {
     }
 }
 
+/// A sampled row of one file. The copies of a row sort by the age of their files, oldest first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct RowCopy {
+    hash: u64,
+    first_stamp: Stamp,
+    /// The size of 1,024 average rows of its file.
+    weight: u128,
+}
+
+/// The weight that remains when the copies of one row are merged.
+type Remains = fn(&[RowCopy]) -> u128;
+
+fn largest(copies: &[RowCopy]) -> u128 {
+    copies.iter().map(|copy| copy.weight).max().unwrap_or(0)
+}
+
+/// Old files are compressed better than flushes, and so is a merge with them. That explains up to half a row's size.
+fn recompressed(copies: &[RowCopy]) -> u128 {
+    copies.first().map_or(0, |oldest| oldest.weight).max(largest(copies) / 2)
+}
+
+/// The estimated bytes that merging `files` frees. Zero if deleted rows can explain all duplicates: those are reclaimed
+/// when their tombstones can be purged.
+pub(crate) fn overwritten_bytes(files: &[&Sstable]) -> u64 {
+    let bytes: u64 = files.iter().map(|file| file.bytes).sum();
+    let freed_bytes = bytes.saturating_sub(merged_bytes(files.iter().copied(), recompressed));
+
+    let mut deleted_bytes: u64 = 0;
+    for file in files {
+        // A lower bound: the statistics do not tell deleted rows from nulls and overwritten collections.
+        let deleted_rows = file.stats.rows.saturating_sub(file.stats.cells).min(file.stats.tombstones);
+        deleted_bytes += deleted_rows * (file.bytes / file.stats.rows.max(1));
+    }
+    if freed_bytes > deleted_bytes { freed_bytes } else { 0 }
+}
+
 /// The estimated size in bytes of `files` if every row were in only one of them.
 pub(crate) fn distinct_bytes<'a>(files: impl IntoIterator<Item = &'a Sstable>) -> u64 {
+    merged_bytes(files, largest)
+}
+
+fn merged_bytes<'a>(files: impl IntoIterator<Item = &'a Sstable>, remains: Remains) -> u64 {
     let (mut resident, mut paged) = (Vec::new(), Vec::new());
     for file in files {
         match &file.index {
@@ -78,23 +119,23 @@ pub(crate) fn distinct_bytes<'a>(files: impl IntoIterator<Item = &'a Sstable>) -
             FileIndex::Paged(sections) => paged.push((file, &sections.summary.sample)),
         }
     }
-    by_filters(resident) + by_samples(&paged)
+    by_filters(resident) + by_samples(&paged, remains)
 }
 
-fn by_samples(files: &[(&Sstable, &Sample)]) -> u64 {
+fn by_samples(files: &[(&Sstable, &Sample)], remains: Remains) -> u64 {
     let total_bytes: u64 = files.iter().map(|(file, _)| file.bytes).sum();
     let rows = files.iter().map(|(file, _)| file.stats.rows).fold(1, u64::saturating_add);
     let limits = files.iter().map(|(_, sample)| sample.limit());
     let limit = limits.fold((u64::MAX / rows).saturating_mul(COMPARED_HASHES), u64::min);
-    // Each hash with the size of 1,024 average rows of its file. Of equal rows, the largest stays.
-    let mut sampled: Vec<(u64, u128)> = Vec::new();
+    let mut sampled: Vec<RowCopy> = Vec::new();
     for (file, sample) in files {
         let weight = (u128::from(file.bytes) << 10) / u128::from(file.stats.rows.max(1));
-        sampled.extend(sample.0.iter().take_while(|hash| **hash <= limit).map(|hash| (*hash, weight)));
+        let hashes = sample.0.iter().take_while(|hash| **hash <= limit);
+        sampled.extend(hashes.map(|hash| RowCopy { hash: *hash, first_stamp: file.stats.stamps.0, weight }));
     }
     sampled.sort_unstable();
-    let all: u128 = sampled.iter().map(|(_, weight)| *weight).sum();
-    let duplicates: u128 = sampled.windows(2).filter(|pair| pair[0].0 == pair[1].0).map(|pair| pair[0].1).sum();
+    let all: u128 = sampled.iter().map(|copy| copy.weight).sum();
+    let duplicates = all - sampled.chunk_by(|a, b| a.hash == b.hash).map(remains).sum::<u128>();
     total_bytes - (u128::from(total_bytes) * duplicates / all.max(1)) as u64
 }
 

@@ -26,6 +26,7 @@ use super::files::{Age, NewFiles};
 use super::limits::Limits;
 use super::lineage::Lineage;
 use super::purge_check::{Precision, PurgeCheck};
+use super::space_goal::merge_for_space;
 use super::survey::Survey;
 use super::table::Table;
 use super::view::{LiveFile, View};
@@ -51,7 +52,9 @@ impl Store {
                 return Ok(true);
             }
         }
-        Ok(self.drop_foreign(now_s, pace)? || self.reclaimer.step(self, now_s, pace)?)
+        Ok(self.drop_foreign(now_s, pace)?
+            || self.reclaimer.step(self, now_s, pace)?
+            || merge_for_space(self, now_s, pace)?)
     }
 
     /// Raises up to where all replicas are known to hold everything of a vnode, and have for long enough: deletions that
@@ -123,19 +126,20 @@ impl Store {
     /// Whether it changed anything.
     pub(super) fn carry_out(&self, claim: &Claim<'_>, now_s: i64, pace: &dyn Pace) -> Result<bool> {
         let running = &claim.running;
-        let outcome = match running.action {
-            Action::Merge => {
-                let supervisor = Supervisor::new(self, running, pace);
-                self.merge_files(running, now_s, &supervisor, Precision::Partitions)
-                    .map(|_| true)
-                    .map_err(|error| supervisor.explain(error))
-            }
-            Action::Drop => self.drop_files(running, now_s),
-        };
-        if let Err(error) = &outcome {
-            self.set_aside(running, error, now_s);
+        match running.action {
+            Action::Merge => self.run_merge(running, now_s, pace).map(|_| true),
+            Action::Drop => self.drop_files(running, now_s).inspect_err(|error| self.set_aside(running, error, now_s)),
         }
-        outcome
+    }
+
+    /// Merges claimed files, or sets them aside if that fails. Returns the size of the outputs.
+    pub(super) fn run_merge(&self, running: &Running, now_s: i64, pace: &dyn Pace) -> Result<u64> {
+        let supervisor = Supervisor::new(self, running, pace);
+        let outputs = self
+            .merge_files(running, now_s, &supervisor, Precision::Partitions)
+            .map_err(|error| supervisor.explain(error))
+            .inspect_err(|error| self.set_aside(running, error, now_s))?;
+        Ok(outputs.iter().map(|file| file.meta.bytes).sum())
     }
 
     /// Keeps a failed compaction from being chosen again at once. A damaged input is excluded; the others can go on.

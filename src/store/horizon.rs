@@ -13,8 +13,8 @@
 //!
 //! An interrupted conditional write is committed later with its first timestamps, whatever the lateness. Its proposal is
 //! stored until `purged_through` has passed that commit. So while the keyspace has proposals, the horizon also stays below
-//! the ballots that can still be adopted, and below all timestamps of records after `purged_through`. A merge tells those
-//! records from older ones by its [`Lineage`].
+//! the ballots that can still be adopted, and below all timestamps of records after `purged_through`. A merge tells
+//! those records from older ones by its [`Lineage`].
 
 use std::collections::{BTreeMap, BTreeSet};
 

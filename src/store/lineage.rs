@@ -1,8 +1,8 @@
 //! Bounds the HLC timestamp of the record that a tombstone came from.
 //!
 //! An SSTable stores only the HLC timestamp of its latest record. If it is merged with new flushes often, the purge
-//! watermark never passes that. So the outputs of a merge remember, in memory, the bounds of the files that they descend
-//! from. After a restart a file is its own only ancestor, which delays purging once.
+//! watermark never passes that. So the outputs of a merge remember, in memory, the bounds of the files that they
+//! descend from. After a restart a file is its own only ancestor, which delays purging once.
 //!
 //! **Invariant:** every record of a file is within the bounds of one of its ancestors. Bounds only ever widen.
 

@@ -36,20 +36,38 @@ impl Store {
         let facts: Vec<FileFacts> = view.files.iter().filter_map(|file| file.facts(false)).collect();
         // A view keeps its files on the disk.
         drop(view);
-        let wanted_bytes = spec.compaction.target_bytes().saturating_mul(STEP_TARGETS_MAX);
         for window in compaction::windows(&facts.iter().collect::<Vec<_>>(), &spec.compaction) {
-            let major = Major {
-                table: &table,
-                bits: self.identity.vnode_bits,
-                step_bytes: wanted_bytes.min(pace.free_bytes() / FREE_SPACE_DIVISOR).max(STEP_BYTES_MIN),
-                left: self.compacting.reserve(window.files.iter().map(|file| file.id)),
-            };
-            while let Some(claim) = major.claim_next(&self.compacting, now_s) {
-                self.carry_out(&claim, now_s, pace)?;
-            }
+            let reserved = self.compacting.reserve(window.files.iter().map(|file| file.id));
+            self.merge_reserved(&table, reserved, now_s, pace)?;
         }
         Ok(())
     }
+
+    /// Merges reserved files of one time window, in bounded steps, until none of them overlap.
+    pub(super) fn merge_reserved(
+        &self,
+        table: &Arc<Table>,
+        left: Reservation,
+        now_s: i64,
+        pace: &dyn Pace,
+    ) -> Result<Merged> {
+        let wanted_bytes = table.spec().compaction.target_bytes().saturating_mul(STEP_TARGETS_MAX);
+        let step_bytes = wanted_bytes.min(pace.free_bytes() / FREE_SPACE_DIVISOR).max(STEP_BYTES_MIN);
+        let major = Major { table, bits: self.identity.vnode_bits, step_bytes, left };
+
+        let mut merged = Merged { read_bytes: 0, written_bytes: 0 };
+        while let Some(claim) = major.claim_next(&self.compacting, now_s) {
+            merged.read_bytes += claim.running.bytes();
+            merged.written_bytes += self.run_merge(&claim.running, now_s, pace)?;
+        }
+        Ok(merged)
+    }
+}
+
+/// The inputs and outputs of all steps, including intermediate files.
+pub(super) struct Merged {
+    pub(super) read_bytes: u64,
+    pub(super) written_bytes: u64,
 }
 
 /// The major compaction of one time window.

@@ -110,6 +110,7 @@ mod row_scan;
 mod sample;
 mod scrub;
 mod snapshots;
+mod space_goal;
 mod staged;
 mod steps;
 mod stopped;
@@ -246,6 +247,7 @@ pub struct Store {
     flushing: Mutex<()>,
     compacting: Compacting,
     reclaimer: Reclaimer,
+    space_goals: space_goal::SpaceGoals,
     /// Whether rewrites that drop foreign data must wait.
     is_moving: AtomicBool,
     flushes: AtomicU64,

@@ -97,6 +97,7 @@ impl Store {
             flushing: Mutex::new(()),
             compacting: Compacting::default(),
             reclaimer: Default::default(),
+            space_goals: Default::default(),
             is_moving: AtomicBool::new(true),
             flushes: AtomicU64::new(0),
             compactions: AtomicU64::new(0),

@@ -70,6 +70,11 @@ impl<'a> Survey<'a> {
         Survey { table, view, spec: table.spec(), outline, bits, now_s }
     }
 
+    /// The files that hold anything.
+    pub(super) fn facts(&self) -> std::slice::Iter<'_, FileFacts> {
+        self.outline.facts()
+    }
+
     /// The number and size of the files that hold anything.
     pub(super) fn size(&self) -> (u64, u64) {
         (self.outline.facts.len() as u64, self.outline.bytes)

@@ -14,6 +14,7 @@ use parking_lot::{Mutex, MutexGuard};
 use super::indexes::Indexes;
 use super::memo::Memo;
 use super::ownership::ForeignRuns;
+use super::space_goal::SpaceMerges;
 use super::survey::Surveyed;
 use super::unflushed::{Account, Unflushed};
 use super::view::{Frozen, LiveFile, View};
@@ -36,6 +37,7 @@ pub(super) struct Table {
     /// What flushes and compactions have written.
     pub(super) work: Work,
     pub(super) surveyed: Surveyed,
+    pub(super) space_merges: SpaceMerges,
     /// See [`super::Store::vnode_estimates`]. By the version of the files.
     pub(super) estimates: Memo<(u64, ForeignRuns), BTreeMap<Vnode, VnodeEstimate>>,
     /// Whether foreign data can be dropped. By the version of the files, and whether vnodes are moving.
@@ -172,6 +174,7 @@ impl Table {
             purges_by_deletion_time: AtomicBool::new(false),
             work,
             surveyed: Surveyed::default(),
+            space_merges: SpaceMerges::default(),
             estimates: Memo::default(),
             needs_cleanup: Memo::default(),
             active,

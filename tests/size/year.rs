@@ -44,6 +44,9 @@ const GROWTH_MAX: f64 = 1.3;
 /// in those below; keys, tombstones and the commit log add to that.
 const AMPLIFICATION_MAX: f64 = 7.0;
 
+/// The same under overwrites, which the default space goal limits.
+const OVERWRITE_AMPLIFICATION_MAX: f64 = 2.0;
+
 #[derive(Debug, Clone, Copy)]
 enum Workload {
     /// Rows expire.
@@ -183,6 +186,10 @@ fn reaches_a_steady_disk_use(workload: Workload) {
     let (middle, last) = (most(&peaks[third..2 * third]), most(&peaks[2 * third..]));
     assert!(last <= GROWTH_MAX * middle, "disk use keeps growing: from {middle} to {last} bytes");
     assert!(last <= AMPLIFICATION_MAX * most(&live), "{last} bytes on disk hold {} live bytes", most(&live));
+    if matches!(workload, Workload::Overwrites) {
+        let amplification = most(&peaks) / most(&live);
+        assert!(amplification <= OVERWRITE_AMPLIFICATION_MAX, "disk use reached {amplification} times the live values");
+    }
     // Tombstones are too small to show in the sizes.
     assert!(dead_days <= days / 2, "a dead row was still stored {dead_days} days after its insert");
 

@@ -206,6 +206,9 @@ impl Table {
         }
         if self.has_time_windows {
             options.push("compaction = {'window_s': 60}".to_owned());
+        } else {
+            // With the smallest target, a kilobyte of overwritten rows is merged for space.
+            options.push("compaction = {'target_size_mib': 1}".to_owned());
         }
         options.extend(self.compressor.map(|name| format!("compression = {{'class': '{name}Compressor'}}")));
 

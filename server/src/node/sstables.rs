@@ -22,8 +22,10 @@ pub(super) fn open_on_threads(files: usize, open: &(dyn Fn() + Sync)) {
     });
 }
 
-/// Lets the store write the newest format that the cluster level allows.
+/// Lets the store write the newest format that the cluster level allows, and gives it the space goals.
 pub(super) fn follow_level(store: &Store, state: &ClusterState) {
+    store.set_space_goals(state.tables().map(|table| (table.id, table.options.space_goal_percent())).collect());
+
     if state.level() >= Level::THREE {
         store.use_paged_sstables();
     }

@@ -6,6 +6,7 @@ mod major;
 mod probes;
 mod purge;
 mod reclaim;
+mod space_goal;
 
 use std::ops::Range;
 use std::sync::LazyLock;
