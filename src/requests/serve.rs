@@ -12,8 +12,9 @@ use super::wire::Message;
 use crate::coordinator::{FailureReason, Unseen, digest};
 use crate::model::{Durability, Instant, ReadCommand, TableId, Vnode};
 
-/// A page up to this size is sent in place of its digest: comparing its bytes is cheaper than hashing on both sides.
-const PAGE_FOR_DIGEST_BYTES_MAX: usize = 512;
+/// A page up to this size is sent in place of its digest. Larger ones would also be cheaper to compare than to hash,
+/// but replicas are in different zones, and bytes between zones cost more than the hashing.
+const PAGE_FOR_DIGEST_BYTES_MAX: usize = 32;
 
 /// Reads of one message that are prefetched together. The limit bounds the memory that a peer's message can claim.
 const READS_TOGETHER_MAX: usize = 64;
