@@ -1,10 +1,13 @@
-//! Which reads send bytes between zones, according to `trefoil_peer_sent_bytes_total`.
+//! Which requests send bytes between zones, and how many, according to the nodes' metrics.
+
+use std::ops::Range;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use trefoil_client::{Client, Consistency};
 
 use crate::cluster::Cluster;
 use crate::process::Settings;
+use crate::restore_refusals::expect;
 use crate::wait::{PATIENCE, until};
 
 /// The zones of nodes 1 to 4. The client is in the first, where each node has half of the keys.
@@ -102,4 +105,61 @@ async fn reads_at_local_one_stay_in_the_zone_of_the_client_and_quorum_reads_do_n
         assert!(sent(&cluster, 3, "other_zone", class).await > 0, "{class}");
         assert_eq!(sent(&cluster, 3, "same_zone", class).await + sent(&cluster, 3, "other_region", class).await, 0);
     }
+}
+
+/// 384 bytes of JSON with random values.
+fn document() -> String {
+    let item = |_| {
+        let [product, count, price] = rand::random::<[u8; 3]>();
+        format!(r#"{{"product":{product},"quantity":{count},"price":{price},"currency":"EUR","status":"shipped"}}"#)
+    };
+    let items = (0..4).map(item).collect::<Vec<_>>().join(",");
+    let order = format!(r#"{{"order":"{:032x}","items":[{items}]}}"#, rand::random::<u128>());
+    format!("{order:384}")
+}
+
+/// Repeats rounds of requests until one sends the expected bytes between zones per request, with heartbeats and calls.
+async fn costs<F: Future<Output = ()>>(cluster: &Cluster, expected: Range<u64>, request: &impl Fn(i64) -> F) {
+    let total = async || {
+        let mut bytes = 0;
+        for node in 1..=3 {
+            bytes += sum(cluster, node, "peer_wire_bytes_total", &[("to", "other_zone")]).await;
+        }
+        bytes
+    };
+    until(&format!("a request takes {expected:?} bytes"), async || {
+        let before = total().await;
+        stream::iter(0..KEYS).for_each_concurrent(IN_FLIGHT, request).await;
+        let bytes = (total().await - before) / KEYS as u64;
+        if expected.contains(&bytes) { Ok(()) } else { Err(format!("it takes {bytes}")) }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_row_of_384_bytes_takes_under_450_between_zones_to_write_and_150_to_read() {
+    let settings =
+        Settings { vnodes: 16, replication: "link_compression = \"off\"\n".to_owned(), ..Settings::default() };
+    let mut cluster = Cluster::prepare_in(&["a", "b", "c"], settings);
+    cluster.begin().await;
+    cluster.whole().await;
+    cluster.door(1).apply("CREATE TABLE app.orders (k bigint PRIMARY KEY, v text)").await.unwrap();
+    let client = Client::builder(cluster.endpoints()).zone("a").timeout(PATIENCE).connect().await.unwrap();
+
+    let write = async |key: i64| {
+        let value = document();
+        let insert = client.insert("app.orders").key("k", key).value("v", value.as_str());
+        insert.consistency(Consistency::All).send().await.unwrap();
+    };
+    let read = async |key: i64| {
+        let row = client.select("app.orders").key("k", key).consistency(Consistency::Quorum).one().await.unwrap();
+        assert_eq!(row.unwrap().get::<String>("v").unwrap().len(), 384);
+    };
+
+    costs(&cluster, 900..1_200, &write).await;
+    expect(&cluster, "settings set replication.link_compression=always", 0, &[]).await;
+    costs(&cluster, 60..450, &write).await;
+    costs(&cluster, 16..150, &read).await;
+    expect(&cluster, "settings reset replication.link_compression", 0, &[]).await;
+    costs(&cluster, 900..1_200, &write).await;
 }

@@ -6,7 +6,7 @@ use toml::Value;
 
 use super::load::parse_table;
 use super::settings::{self, Number};
-use super::{Config, NO_CQL, backup, repair, streaming, topology};
+use super::{Config, LinkCompression, NO_CQL, backup, repair, streaming, topology};
 use crate::settings::{Catalog, Domain, Source};
 
 /// The live numbers, by section. `node::live_settings` applies each of them.
@@ -67,6 +67,8 @@ impl Config {
             }
         }
         catalog.live.insert("log.level".to_owned(), Domain::LogLevel);
+        let modes = LinkCompression::ALL.map(LinkCompression::name);
+        catalog.live.insert("replication.link_compression".to_owned(), Domain::Word(modes.to_vec()));
         catalog
     }
 
@@ -105,6 +107,7 @@ impl Config {
             ("log.slow_ms", self.log.slow_ms.to_string()),
             ("node.console", (!self.network.is_console_off).to_string()),
             ("node.cql_optional", self.network.cql.as_ref().is_some_and(|cql| cql.is_optional).to_string()),
+            ("replication.link_compression", self.replication.link_compression.name().to_owned()),
             ("storage.disk_access_mode", self.storage.disk_access_mode.name().to_owned()),
         ];
         values.extend(further.map(|(name, value)| (name.to_owned(), value)));

@@ -23,8 +23,8 @@ use super::sizing::{self, Sizing};
 use super::tls;
 use super::{
     ClusterConfig, CompactionConfig, Config, ConfigError, DiskAccessMode, GuardrailsConfig, HintsConfig, LimitsConfig,
-    LogConfig, LogFormat, MemberConfig, NodeConfig, Problem, ReplicationConfig, ScrubConfig, SnapshotsConfig,
-    StorageConfig,
+    LinkCompression, LogConfig, LogFormat, MemberConfig, NodeConfig, Problem, ReplicationConfig, ScrubConfig,
+    SnapshotsConfig, StorageConfig,
 };
 
 /// Longest name of a cluster, region or zone.
@@ -180,12 +180,14 @@ fn storage(mut section: Section, memory_mib: &mut Option<u64>) -> Result<Storage
 }
 
 fn replication(mut section: Section) -> Result<ReplicationConfig, Problem> {
+    let modes = LinkCompression::ALL.map(|mode| (mode.name(), mode));
     let config = ReplicationConfig {
         report_ms: section.number(&settings::REPORT_MS)?,
         closed_behind_s: section.number(&settings::CLOSED_BEHIND_S)?,
         purge_after_s: section.number(&settings::PURGE_AFTER_S)?,
         fetch_mib_per_s: section.number(&settings::FETCH_MIB_PER_S)?,
         start_alone: section.flag("start_alone", false)?,
+        link_compression: section.word("link_compression", &modes, LinkCompression::default())?,
     };
     section.end()?;
     Ok(config)

@@ -31,6 +31,7 @@ mod write;
 pub use crate::archive::{CheckpointSettings, DrillSettings, Upload};
 pub use crate::net::tls::{TlsConfig, TlsError};
 pub use crate::net::transport::{TransportError, TransportSettings};
+pub use crate::peers::LinkCompression;
 pub use crate::sstable_file::DiskAccessMode;
 pub use auth::AuthConfig;
 pub use backup::BackupConfig;
@@ -186,6 +187,8 @@ pub struct ReplicationConfig {
     pub fetch_mib_per_s: u64,
     /// Whether the node starts, and votes from a copied directory, without the nodes that do not answer.
     pub start_alone: bool,
+    /// Which links are compressed.
+    pub link_compression: LinkCompression,
 }
 
 /// Snapshots that a node makes by itself.
@@ -381,6 +384,7 @@ impl ReplicationConfig {
             purge_after: Duration::from_secs(self.purge_after_s),
             fetch_bytes_per_s: self.fetch_mib_per_s << 20,
             without_others: if self.start_alone { WithoutOthers::Start } else { WithoutOthers::Wait },
+            link_compression: self.link_compression,
         }
     }
 }

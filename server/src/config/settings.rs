@@ -8,6 +8,7 @@ use super::{
     ClusterConfig, CompactionConfig, Config, DiskAccessMode, GuardrailsConfig, HintsConfig, LimitsConfig, LogConfig,
     LogFormat, NetworkConfig, NodeConfig, ReplicationConfig, ScrubConfig, SnapshotsConfig, StorageConfig,
 };
+use crate::peers::LinkCompression;
 use crate::settings::SLOW_MS_DEFAULT;
 
 /// A setting that is a whole number. The name ends in its unit.
@@ -248,6 +249,7 @@ impl Default for ReplicationConfig {
             purge_after_s: PURGE_AFTER_S.default,
             fetch_mib_per_s: FETCH_MIB_PER_S.default,
             start_alone: false,
+            link_compression: LinkCompression::default(),
         }
     }
 }

@@ -78,6 +78,7 @@ fn what_is_written_reads_back() {
     config.compaction = CompactionConfig { threads: 3, mib_per_s: 5 };
     config.hints = HintsConfig { mib_per_node: 2, window_s: 3, kept_s: 4, mib_per_s: 5, queue_mib: 6 };
     config.scrub = ScrubConfig { every_days: 0, mib_per_s: 6 };
+    config.replication.link_compression = LinkCompression::Regions;
     config.limits.page_kib_default = 77;
     config.guardrails.tombstones_max = 7;
     config.log = LogConfig { level: tracing::Level::DEBUG, format: LogFormat::Json, slow_ms: 7 };

@@ -11,8 +11,8 @@ use super::settings::{
 };
 use super::tls;
 use super::{
-    CompactionConfig, Config, DiskAccessMode, GuardrailsConfig, HintsConfig, LimitsConfig, ReplicationConfig,
-    ScrubConfig, Sizing, SnapshotsConfig,
+    CompactionConfig, Config, DiskAccessMode, GuardrailsConfig, HintsConfig, LimitsConfig, LinkCompression,
+    ReplicationConfig, ScrubConfig, Sizing, SnapshotsConfig,
 };
 use super::{backup, network};
 
@@ -139,6 +139,8 @@ impl Config {
 }
 
 fn replication_text(replication: &ReplicationConfig) -> String {
+    // Earlier releases refuse a file that has this setting.
+    let comment = if replication.link_compression == LinkCompression::default() { "#" } else { "" };
     "[replication]\n".to_owned()
         + &line(&settings::REPORT_MS, replication.report_ms)
         + &line(&settings::CLOSED_BEHIND_S, replication.closed_behind_s)
@@ -146,6 +148,8 @@ fn replication_text(replication: &ReplicationConfig) -> String {
         + &line(&settings::FETCH_MIB_PER_S, replication.fetch_mib_per_s)
         + "# Start and vote without the nodes that do not answer; only if they are lost permanently (default false).\n"
         + &format!("start_alone = {}\n", replication.start_alone)
+        + "# Compression of links to other zones and regions: auto, always, regions or off (default auto).\n"
+        + &format!("{comment}link_compression = \"{}\"\n", replication.link_compression.name())
 }
 
 fn compaction_text(compaction: &CompactionConfig, sizing: &Sizing) -> String {

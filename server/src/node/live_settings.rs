@@ -12,6 +12,7 @@ use super::NodeSettings;
 use crate::admin::Admin;
 use crate::archive::Bucket;
 use crate::coordinate::{Guardrails, Shared};
+use crate::peers::LinkCompression;
 use crate::settings::{Catalog, set_logging};
 
 const KIB: u64 = 1 << 10;
@@ -41,6 +42,7 @@ struct Values {
     drill: u64,
     guardrails: Guardrails,
     topology: topology::Limits,
+    link_compression: LinkCompression,
     log_level: Level,
     slow_ms: u64,
 }
@@ -77,6 +79,7 @@ impl LiveSettings {
         shared.replica.set_rates(values.compaction, values.scrub);
         shared.replication.limit_fetching(values.fetch);
         shared.replication.limit_streaming(values.streaming);
+        *shared.peers.compression.lock() = values.link_compression;
         shared.hints.set_rate(values.hints);
         if let Some(archive) = &shared.archive {
             archive.rates.set(NonZeroU64::new(values.backup), values.drill);
@@ -106,6 +109,7 @@ impl Values {
             drill: settings.backup.as_ref().map_or(0, |backup| backup.drill.mib_per_s << 20),
             guardrails: settings.guardrails.clone(),
             topology: settings.topology,
+            link_compression: settings.replication.link_compression,
             log_level: settings.log.level,
             slow_ms: settings.log.slow_ms,
         }
@@ -154,6 +158,10 @@ impl Values {
             }
         }
         values.log_level = cluster.get("log.level").and_then(|text| text.parse().ok()).unwrap_or(self.log_level);
+
+        let name = cluster.get("replication.link_compression").map(String::as_str);
+        let mode = LinkCompression::ALL.into_iter().find(|mode| Some(mode.name()) == name);
+        values.link_compression = mode.unwrap_or(self.link_compression);
         values
     }
 }
@@ -186,7 +194,11 @@ mod tests {
         assert_eq!(own.overridden(&BTreeMap::new()), own);
         for name in plain.catalog.live.keys() {
             let (section, key) = name.split_once('.').unwrap();
-            let (value, written) = if key == "level" { ("debug", "\"debug\"") } else { ("37", "37") };
+            let (value, written) = match key {
+                "level" => ("debug", "\"debug\""),
+                "link_compression" => ("off", "\"off\""),
+                _ => ("37", "37"),
+            };
             let expected = Values::of(&with_line(section, &format!("{key} = {written}")));
             let cluster = plain.catalog.accepted(&BTreeMap::from([(name.clone(), value.to_owned())]));
             assert_ne!(expected, own, "{name}");

@@ -24,7 +24,7 @@ use crate::metadata_log::MetadataLog;
 use crate::net::accept::Acceptor;
 use crate::net::connections::Connection;
 use crate::net::listen;
-use crate::peers::{PeerEvents, PeerService, ReplyQueue};
+use crate::peers::{LinkCompression, PeerEvents, PeerService, ReplyQueue};
 use crate::replication::{HeardClocks, handshake};
 use crate::runtime::erased::{spawn, spawn_on};
 use crate::runtime::{ThreadRuntime, run_on};
@@ -188,6 +188,10 @@ impl PeerEvents for LanePort {
     fn hello(&self) -> Result<v1::Hello, Status> {
         let lanes = self.port.lanes.get().ok_or_else(|| Status::unavailable("this node is starting"))?;
         Ok(lanes[self.lane].shared().hello())
+    }
+
+    fn link_compression(&self) -> LinkCompression {
+        self.port.lanes.get().map_or(LinkCompression::Off, |lanes| *lanes[self.lane].shared().peers.compression.lock())
     }
 
     fn state_hash(&self) -> Option<v1::StateHash> {

@@ -9,7 +9,7 @@ use std::io;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use bytes::{Buf, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use prost::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::task::{JoinSet, yield_now};
@@ -17,6 +17,8 @@ use trefoil_proto::MESSAGE_BYTES_MAX;
 use trefoil_proto::convert::link_frames::{END, Frame, PREAMBLE, put_frame, take_frame};
 use trefoil_proto::v1::PeerMessage;
 
+use super::compression::Method;
+use super::packing::{Packer, Unpacker, malformed, packed_frame_bytes};
 use super::queue::Outgoing;
 use crate::net::connections::Io;
 use crate::runtime::{eager, is_lane};
@@ -46,7 +48,10 @@ const LINGER: Duration = Duration::from_secs(5);
 pub(super) struct FrameReader {
     socket: ReadHalf<Box<dyn Io>>,
     buffer: BytesMut,
-    /// Bytes that were read since the last yield.
+    unpacker: Unpacker,
+    /// The rest of the latest packed frame's content.
+    unpacked: BytesMut,
+    /// Bytes that were read or unpacked since the last yield.
     turn_bytes: usize,
     /// Set by every read, even of a part of a message.
     pub(super) has_read: bool,
@@ -58,8 +63,15 @@ pub(super) struct FrameWriter(WriteHalf<Box<dyn Io>>);
 
 pub(super) fn split(connection: Box<dyn Io>) -> (FrameReader, FrameWriter) {
     let (socket, writer) = tokio::io::split(connection);
-    let reader =
-        FrameReader { socket, buffer: BytesMut::new(), turn_bytes: 0, has_read: false, writer: JoinSet::new() };
+    let reader = FrameReader {
+        socket,
+        buffer: BytesMut::new(),
+        unpacker: Unpacker::default(),
+        unpacked: BytesMut::new(),
+        turn_bytes: 0,
+        has_read: false,
+        writer: JoinSet::new(),
+    };
     (reader, FrameWriter(writer))
 }
 
@@ -80,12 +92,26 @@ impl FrameReader {
                 .to_owned());
         }
         self.buffer.advance(PREAMBLE.len());
-        Ok(self.read(HANDSHAKE_BYTES_MAX).await?.unwrap_or_default())
+
+        loop {
+            match take_frame(&mut self.buffer, HANDSHAKE_BYTES_MAX)? {
+                Frame::Message(bytes) => return parse(bytes),
+                Frame::End => return Ok(PeerMessage::default()),
+                Frame::Incomplete(wanted) => self.fill(wanted).await?,
+            }
+        }
     }
 
     /// The next message; `None` once the other side has finished. Cancelling this loses nothing.
     pub(super) async fn message(&mut self) -> Result<Option<PeerMessage>, String> {
-        self.read(MESSAGE_BYTES_MAX).await
+        loop {
+            match self.next_frame()? {
+                Some(Frame::Message(bytes)) => return parse(bytes).map(Some),
+                Some(Frame::End) => return Ok(None),
+                Some(Frame::Incomplete(wanted)) => self.fill(wanted).await?,
+                None => self.end_long_turn().await,
+            }
+        }
     }
 
     /// Discards input while the writer finishes, until the other side closes the connection. Closing it with unread
@@ -102,27 +128,54 @@ impl FrameReader {
         }
     }
 
-    async fn read(&mut self, bytes_max: usize) -> Result<Option<PeerMessage>, String> {
-        let bytes = loop {
-            match take_frame(&mut self.buffer, bytes_max)? {
-                Frame::Message(bytes) => break bytes,
-                Frame::End => return Ok(None),
-                Frame::Incomplete(wanted) => self.fill(wanted).await?,
+    /// Takes the next frame. `None` if that was a packed one, whose content comes next.
+    fn next_frame(&mut self) -> Result<Option<Frame>, String> {
+        if !self.unpacked.is_empty() {
+            return self.next_unpacked().map(Some);
+        }
+
+        let buffered = self.buffer.len();
+        let frame = match packed_frame_bytes(&self.buffer)? {
+            None => Some(take_frame(&mut self.buffer, MESSAGE_BYTES_MAX)?),
+            Some(bytes) if bytes > buffered => Some(Frame::Incomplete(bytes)),
+            Some(bytes) => {
+                self.unpacked = self.unpacker.unpack(&self.buffer[..bytes])?;
+                self.buffer.advance(bytes);
+                self.turn_bytes += self.unpacked.len();
+                None
             }
         };
-        // The rest of the buffer would keep a large message in memory.
-        if bytes.len() > BUFFER_BYTES {
+
+        // The rest of the buffer would keep a large frame in memory.
+        if buffered - self.buffer.len() > BUFFER_BYTES {
             self.buffer = BytesMut::from(&self.buffer[..]);
         }
-        PeerMessage::decode(bytes).map(Some).map_err(|error| format!("a message of a link is malformed: {error}"))
+        Ok(frame)
     }
 
-    /// Reads once, into a buffer that can hold `wanted` bytes.
-    async fn fill(&mut self, wanted: usize) -> Result<(), String> {
+    fn next_unpacked(&mut self) -> Result<Frame, String> {
+        let frame = take_frame(&mut self.unpacked, MESSAGE_BYTES_MAX)?;
+        if matches!(frame, Frame::Incomplete(_)) {
+            return Err(malformed(&"it ends inside a message"));
+        }
+
+        // Even an empty rest would keep the content in memory.
+        if self.unpacked.is_empty() {
+            self.unpacked = BytesMut::new();
+        }
+        Ok(frame)
+    }
+
+    async fn end_long_turn(&mut self) {
         if self.turn_bytes >= TURN_BYTES {
             self.turn_bytes = 0;
             yield_now().await;
         }
+    }
+
+    /// Reads once, into a buffer that can hold `wanted` bytes.
+    async fn fill(&mut self, wanted: usize) -> Result<(), String> {
+        self.end_long_turn().await;
         if self.buffer.is_empty() {
             // Returns to the start, which is still in the processor's cache, unless a message there is in use.
             let _ = self.buffer.try_reclaim(BUFFER_BYTES);
@@ -139,6 +192,10 @@ impl FrameReader {
     }
 }
 
+fn parse(message: Bytes) -> Result<PeerMessage, String> {
+    PeerMessage::decode(message).map_err(|error| format!("a message of a link is malformed: {error}"))
+}
+
 impl FrameWriter {
     /// Writes until `outgoing` ends. If the connection fails, the reader fails too, and ends the link.
     pub(super) async fn send(mut self, outgoing: &mut Outgoing) {
@@ -149,13 +206,22 @@ impl FrameWriter {
 
     async fn write_frames(&mut self, outgoing: &mut Outgoing) -> io::Result<()> {
         let (mut buffer, mut borrowed_bytes) = (PREAMBLE.to_vec(), 0);
+        let mut packer = Packer::default();
+        let mut is_handshake = true;
         loop {
             let has_ended = poll_fn(|context| poll_frames(outgoing, &mut buffer, context)).await;
-            self.0.write_all(&buffer).await?;
+            let is_packed = outgoing.method == Method::Stream && !is_handshake;
+            is_handshake = false;
+
+            let replacement = if is_packed { packer.pack(&buffer).await? } else { packer.release(&buffer) };
+            let bytes = replacement.as_ref().unwrap_or(&buffer);
+            outgoing.meter.count(bytes.len());
+            self.0.write_all(bytes).await?;
             self.0.flush().await?;
             if has_ended {
                 return Ok(());
             }
+
             borrowed_bytes = if is_lane() { 0 } else { borrowed_bytes + buffer.len().max(1 << 10) };
             buffer.clear();
             buffer.shrink_to(2 * WRITE_BYTES);

@@ -219,10 +219,11 @@ impl Link {
         open.take().map(|open| open.outbox.close()).is_some()
     }
 
-    /// Follows the metadata in how messages are counted and compressed.
-    fn locate(&self, own: NodeId, events: &dyn LinkEvents) {
+    /// Follows the metadata and the setting in how messages are counted and compressed.
+    fn locate(&self, peers: &Peers, events: &dyn LinkEvents) {
+        let setting = *peers.compression.lock();
         if let (Some(state), Some(open)) = (events.metadata(), &*self.open.lock()) {
-            open.outbox.locate(&state, own, self.node);
+            open.outbox.locate(&state, peers.own, self.node, setting);
         }
     }
 
@@ -284,11 +285,16 @@ async fn connect(link: &Link, peers: &Peers, events: &dyn LinkEvents) -> Result<
     // Every build that supports this level accepts frames, even before it has learned of the level.
     let is_framed = Level::announced(events.hello().level) >= Level::THREE;
     let dialled = Dialled::open(peers.transport(), &address, link.node, is_framed).await?;
-    link.locate(peers.own, events);
+    link.locate(peers, events);
     let queued = link.open.lock().as_ref().map(|queued| queued.outbox.clone());
     let outbox = queued.clone().unwrap_or_default();
     let hello = v1::Hello { target_id: link.node.0, address: peers.addresses().own_message(), ..events.hello() };
-    let hello = v1::PeerMessage { hello: Some(hello), accepts_reply_parts: true, ..v1::PeerMessage::default() };
+    let hello = v1::PeerMessage {
+        hello: Some(hello),
+        accepts_reply_parts: true,
+        accepts_packed_frames: is_framed,
+        ..v1::PeerMessage::default()
+    };
     let greeted = timeout(HANDSHAKE_TIMEOUT, dialled.start(Outgoing::new(hello, outbox.clone()))).await;
     let (mut replies, first) = greeted.map_err(|_| "the handshake timed out".to_owned())??;
     let hello = first.hello.ok_or("the peer's first message is not a handshake")?;
@@ -298,6 +304,9 @@ async fn connect(link: &Link, peers: &Peers, events: &dyn LinkEvents) -> Result<
     }
     peers.addresses().learn_from(link.node, hello.address);
     peers.health.probation().greeted(link.node, hello.incarnation, clock::now());
+    if is_framed && first.accepts_packed_frames {
+        outbox.allow_packed_frames();
+    }
 
     // Queued operations are on their way already.
     let heartbeats = Arc::new(Heartbeats::new());
@@ -358,7 +367,7 @@ async fn receive(
     let blame = |fault: Fault| peers.health.probation().failed(link.node, incarnation, fault, clock::now());
     let check = || peers.fault(link.node, id).inspect(|_| blame(Fault::TimedOut)).map_or(Ok(()), Err);
 
-    link.locate(peers.own, events);
+    link.locate(peers, events);
     link.ping(events.hello().epoch);
     loop {
         let message = tokio::select! {
@@ -371,7 +380,7 @@ async fn receive(
                 if link.close_if_idle() {
                     return Ok(());
                 }
-                link.locate(peers.own, events);
+                link.locate(peers, events);
 
                 let wanted = peers.health.last_probe(link.node);
                 let padding = if std::mem::replace(&mut probed, wanted) == wanted { Bytes::new() } else { padding() };

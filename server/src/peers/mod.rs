@@ -11,13 +11,16 @@
 mod addresses;
 mod agreement;
 mod clocks;
+mod compression;
 mod expulsion;
 mod frames;
 mod health;
 mod hearsay;
 mod heartbeat;
+mod lane_load;
 mod level;
 mod link;
+mod packing;
 mod parts;
 mod queue;
 mod readiness;
@@ -48,6 +51,7 @@ use crate::net::transport::Transport;
 use agreement::Agreement;
 
 pub(crate) use addresses::Addresses;
+pub use compression::LinkCompression;
 pub(crate) use expulsion::{CANNOT_RETURN, expelled};
 pub use link::{Link, LinkEvents, run_link};
 pub use queue::{ITEM_BYTES_MAX, OutgoingReplies, ReplyQueue};
@@ -77,6 +81,8 @@ pub struct Peers {
     agreement: Agreement,
     readiness: Mutex<readiness::Readiness>,
     transport: Transport,
+    /// The setting in force. Links follow it with their next heartbeat.
+    pub(crate) compression: Mutex<LinkCompression>,
     addresses: Arc<Addresses>,
     /// Rises whenever a peer comes, goes or tells a new epoch.
     changes: watch::Sender<u64>,
@@ -93,6 +99,7 @@ impl Peers {
         Peers {
             transport,
             own,
+            compression: Mutex::default(),
             liveness: Mutex::default(),
             hearsay: Mutex::default(),
             alive: ArcSwap::from_pointee(BTreeSet::from([own])),

@@ -15,12 +15,15 @@ use trefoil::model::NodeId;
 use trefoil::overload::{Budget, Charge, SMALL_BYTES};
 use trefoil::requests::trace::Trace;
 use trefoil_proto::MESSAGE_BYTES_MAX;
+use trefoil_proto::convert::batch;
 use trefoil_proto::v1::{PeerFailure, PeerFailureKind, PeerMessage, PeerOperation, PeerReply, Ping, peer_reply};
 
+use super::compression::{Choice, LinkCompression, Method};
+use super::lane_load;
 use super::parts::{PAYLOAD_BYTES_MAX, Parts};
 use super::trace::answered;
-use super::wan::{WanSender, destination};
-use crate::metrics::zones::{Class, Destination, count_sent};
+use super::wan::Meter;
+use crate::metrics::zones::{Class, count_sent};
 
 /// Most operations or replies in one message.
 const BATCH_ITEMS: usize = 128;
@@ -60,10 +63,8 @@ struct State {
     memory: Option<(Arc<Budget>, Charge)>,
     /// Whether the peer accepts replies in parts.
     allows_parts: bool,
-    /// Where the peer is, once that is known.
-    destination: Option<Destination>,
-    /// Set if the peer is in another region.
-    wan: Option<WanSender>,
+    meter: Meter,
+    compression: Choice,
     /// Whether the last message was a part.
     sent_part: bool,
     /// Whether the writer has found the queue empty since that was last asked.
@@ -130,11 +131,19 @@ impl Outbox {
         self.state.lock().allows_parts = true;
     }
 
-    /// Sets how messages to `peer` are counted and compressed. That changes when the cluster level rises.
-    pub(super) fn locate(&self, metadata: &ClusterState, own: NodeId, peer: NodeId) {
-        let (destination, wan) = (destination(metadata, own, peer), WanSender::between(metadata, own, peer));
+    /// The link is framed, and the peer reads packed frames.
+    pub(super) fn allow_packed_frames(&self) {
+        self.state.lock().compression.is_stream_accepted = true;
+    }
+
+    /// Sets how messages to `peer` are counted and compressed. The link's lane calls this with every heartbeat.
+    pub(super) fn locate(&self, metadata: &ClusterState, own: NodeId, peer: NodeId, setting: LinkCompression) {
+        let meter = Meter::between(metadata, own, peer);
+        let is_busy = lane_load::is_busy();
+
         let mut state = self.state.lock();
-        (state.destination, state.wan) = (destination, wan);
+        state.compression.review(setting, meter.destination, metadata.level(), is_busy);
+        state.meter = meter;
     }
 
     /// Queues a reply. Replies are not refused: they answer what was taken in.
@@ -251,7 +260,7 @@ impl State {
         }?;
         self.count_replies();
         self.sent_part = message.reply_part.is_some();
-        if let Some(to) = self.destination {
+        if let Some(to) = self.meter.destination {
             let part_bytes = message.reply_part.as_ref().map_or(0, |part| part.data.len());
             count_sent(to, Class::Request, queued_bytes - self.operations.bytes - self.replies.bytes + part_bytes);
             count_sent(to, Class::Heartbeat, message.ping.as_ref().map_or(0, Ping::encoded_len) + message.report.len());
@@ -317,12 +326,15 @@ impl<T> Queue<T> {
 pub struct Outgoing {
     first: Option<PeerMessage>,
     outbox: Arc<Outbox>,
+    /// As for the latest message.
+    pub(super) meter: Meter,
+    pub(super) method: Method,
 }
 
 impl Outgoing {
     /// A stream whose first message is `first`.
     pub fn new(first: PeerMessage, outbox: Arc<Outbox>) -> Outgoing {
-        Outgoing { first: Some(first), outbox }
+        Outgoing { first: Some(first), outbox, meter: Meter::default(), method: Method::Plain }
     }
 
     pub(super) fn poll_message(&mut self, context: &Context<'_>) -> Poll<Option<PeerMessage>> {
@@ -332,9 +344,11 @@ impl Outgoing {
         let mut state = self.outbox.state.lock();
         if let Some(message) = state.next_message() {
             self.outbox.drained.notify_one();
-            let Some(wan) = state.wan.clone() else { return Poll::Ready(Some(message)) };
+            let has_requests = !message.operations.is_empty() || !message.replies.is_empty() || state.sent_part;
+            self.method = state.compression.method(has_requests);
+            self.meter = state.meter.clone();
             drop(state);
-            return Poll::Ready(Some(wan.prepare(message)));
+            return Poll::Ready(Some(if self.method == Method::Block { batch::compress(message) } else { message }));
         }
         if state.closed || (state.ended && state.open == 0) {
             return Poll::Ready(None);
@@ -343,6 +357,15 @@ impl Outgoing {
         state.waker = Some(context.waker().clone());
         Poll::Pending
     }
+
+    /// For a gRPC stream. The writer of a framed link counts its bytes itself.
+    fn poll_counted(&mut self, context: &Context<'_>) -> Poll<Option<PeerMessage>> {
+        let polled = self.poll_message(context);
+        if let Poll::Ready(Some(message)) = &polled {
+            self.meter.count(message.encoded_len());
+        }
+        polled
+    }
 }
 
 /// For the asking side.
@@ -350,7 +373,7 @@ impl Stream for Outgoing {
     type Item = PeerMessage;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<PeerMessage>> {
-        self.poll_message(context)
+        self.poll_counted(context)
     }
 }
 
@@ -367,7 +390,7 @@ impl Stream for OutgoingReplies {
     type Item = Result<PeerMessage, tonic::Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.0.poll_message(context).map(|message| message.map(Ok))
+        self.0.poll_counted(context).map(|message| message.map(Ok))
     }
 }
 

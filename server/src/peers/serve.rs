@@ -15,6 +15,7 @@ use trefoil_proto::v1;
 use trefoil_proto::v1::peer_server::Peer;
 use uuid::Uuid;
 
+use super::compression::LinkCompression;
 use super::heartbeat::{Heartbeats, in_step, padding};
 use super::queue::{Outbox, OutgoingReplies, ReplyQueue};
 use super::wan::count_call;
@@ -74,6 +75,12 @@ pub trait PeerEvents: Send + Sync + 'static {
     /// A heartbeat of `peer` has carried this report.
     #[doc(hidden)]
     fn health_reported(&self, _peer: NodeId, _report: &v1::HealthReport) {}
+
+    /// Which links this node compresses.
+    #[doc(hidden)]
+    fn link_compression(&self) -> LinkCompression {
+        LinkCompression::default()
+    }
 
     /// Whether this node has begun to stop.
     #[doc(hidden)]
@@ -142,8 +149,12 @@ impl<E: PeerEvents> PeerService<E> {
                 return;
             }
         };
+        let accepts_packed_frames = first.accepts_packed_frames;
         match self.accept(&remote, first) {
             Ok((theirs, replies, mut outgoing)) => {
+                if accepts_packed_frames {
+                    replies.0.allow_packed_frames();
+                }
                 let counted = self.links.subscribe();
                 reader.spawn_writer(async move {
                     writer.send(outgoing.messages()).await;
@@ -182,7 +193,7 @@ impl<E: PeerEvents> PeerService<E> {
         if let Some(address) = theirs.address.take() {
             self.events.announced(NodeId(theirs.node_id), address);
         }
-        let hello = v1::PeerMessage { hello: Some(ours), ..v1::PeerMessage::default() };
+        let hello = v1::PeerMessage { hello: Some(ours), accepts_packed_frames: true, ..v1::PeerMessage::default() };
         let (replies, outgoing) = ReplyQueue::open(hello);
         if first.accepts_reply_parts {
             replies.0.allow_reply_parts();
@@ -275,7 +286,7 @@ async fn serve_operations<E: PeerEvents>(
     };
     let locate = || {
         if let Some((state, own)) = events.metadata().zip(events.node()) {
-            outbox.locate(&state, own, peer);
+            outbox.locate(&state, own, peer, events.link_compression());
         }
     };
     locate();

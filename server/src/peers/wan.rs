@@ -1,45 +1,45 @@
-//! The distance of a peer. Messages to other regions are counted by region and, from cluster level 2 on, compressed.
+//! The distance of a peer, and the count of the bytes that are sent to it.
 
 use std::collections::BTreeMap;
 
 use metrics::Counter;
 use parking_lot::Mutex;
-use prost::Message;
-use trefoil::metadata::{ClusterState, Level};
+use trefoil::metadata::ClusterState;
 use trefoil::model::NodeId;
-use trefoil_proto::convert::batch;
-use trefoil_proto::v1::PeerMessage;
 
 use crate::metrics::wan::{Traffic, sent_bytes};
-use crate::metrics::zones::{Class, Destination, count_sent};
+use crate::metrics::zones::{Class, Destination, count_sent, count_wire};
 
 /// The bytes of calls and their responses that this process has sent, by region. Metrics cannot be read back.
 static CALL_BYTES: Mutex<BTreeMap<String, u64>> = Mutex::new(BTreeMap::new());
 
-/// The sending side of a stream to another region.
-#[derive(Clone)]
-pub(super) struct WanSender {
-    sent_bytes: Counter,
-    compresses: bool,
+/// Counts the bytes of a link after compression.
+#[derive(Clone, Default)]
+pub(super) struct Meter {
+    /// Where the peer is, once that is known.
+    pub(super) destination: Option<Destination>,
+    /// Set if the peer is in another region.
+    to_region: Option<Counter>,
 }
 
-impl WanSender {
-    /// `None` if both nodes are in one region.
-    pub(super) fn between(state: &ClusterState, own: NodeId, peer: NodeId) -> Option<WanSender> {
-        let sent_bytes = sent_bytes(other_region(state, own, peer)?, Traffic::Link);
-        Some(WanSender { sent_bytes, compresses: state.level() >= Level::TWO })
+impl Meter {
+    pub(super) fn between(state: &ClusterState, own: NodeId, peer: NodeId) -> Meter {
+        let to_region = other_region(state, own, peer).map(|region| sent_bytes(region, Traffic::Link));
+        Meter { destination: destination(state, own, peer), to_region }
     }
 
-    /// The message as it is sent.
-    pub(super) fn prepare(&self, message: PeerMessage) -> PeerMessage {
-        let message = if self.compresses { batch::compress(message) } else { message };
-        self.sent_bytes.increment(message.encoded_len() as u64);
-        message
+    pub(super) fn count(&self, bytes: usize) {
+        if let Some(to) = self.destination {
+            count_wire(to, bytes);
+        }
+        if let Some(counter) = &self.to_region {
+            counter.increment(bytes as u64);
+        }
     }
 }
 
 /// Where `peer` is, seen from `own`. `None` if they are the same node, or if either is not in the ring.
-pub(super) fn destination(state: &ClusterState, own: NodeId, peer: NodeId) -> Option<Destination> {
+fn destination(state: &ClusterState, own: NodeId, peer: NodeId) -> Option<Destination> {
     let (ours, theirs) = (&state.ring().node(own)?.zone, &state.ring().node(peer)?.zone);
     if own == peer {
         None
@@ -56,6 +56,7 @@ pub(super) fn destination(state: &ClusterState, own: NodeId, peer: NodeId) -> Op
 pub(crate) fn count_call(state: &ClusterState, own: NodeId, peer: NodeId, body: &[u8]) {
     if let Some(to) = destination(state, own, peer) {
         count_sent(to, Class::Call, body.len());
+        count_wire(to, body.len());
     }
     if let Some(region) = other_region(state, own, peer) {
         sent_bytes(region, Traffic::Call).increment(body.len() as u64);

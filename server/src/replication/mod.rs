@@ -51,7 +51,7 @@ use trefoil::repair::{Losses, Merges};
 use trefoil::store::Store;
 
 use crate::clock;
-use crate::peers::ITEM_BYTES_MAX;
+use crate::peers::{ITEM_BYTES_MAX, LinkCompression};
 use crate::replica::{Arrivals, Judgement};
 use crate::runtime::erased::spawn_blocking;
 
@@ -84,6 +84,8 @@ pub struct ReplicationSettings {
     pub fetch_bytes_per_s: u64,
     /// What a start does while no other node answers.
     pub without_others: WithoutOthers,
+    /// Which links are compressed.
+    pub link_compression: LinkCompression,
 }
 
 /// What a node does at its start while no other node answers.
@@ -103,6 +105,7 @@ impl Default for ReplicationSettings {
             purge_after: Duration::from_secs(600),
             fetch_bytes_per_s: 16 << 20,
             without_others: WithoutOthers::Wait,
+            link_compression: LinkCompression::default(),
         }
     }
 }

@@ -42,6 +42,7 @@ pub struct Catalog {
 pub(crate) enum Domain {
     Number(RangeInclusive<u64>),
     LogLevel,
+    Word(Vec<&'static str>),
 }
 
 /// Where a value comes from. Each overrides those before it.
@@ -81,6 +82,8 @@ impl Catalog {
             },
             Domain::LogLevel if LOG_LEVELS.contains(&value) => Ok(value.to_owned()),
             Domain::LogLevel => Err(wrong(format!("one of {}", LOG_LEVELS.join(", ")))),
+            Domain::Word(words) if words.contains(&value) => Ok(value.to_owned()),
+            Domain::Word(words) => Err(wrong(format!("one of {}", words.join(", ")))),
         }
     }
 

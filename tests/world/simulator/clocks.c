@@ -3,6 +3,7 @@
 #include "simulator.h"
 
 #include <fcntl.h>
+#include <stdarg.h>
 #include <string.h>
 #include <sys/stat.h>
 
@@ -89,6 +90,19 @@ int fsync(int file)
 int fdatasync(int file)
 {
     return self ? wait_for_sync() : REAL(fdatasync)(file);
+}
+
+/* The kernel's statistics say how long a thread has waited for a core, in real time. */
+int open64(const char *path, int flags, ...)
+{
+    if (self && !strcmp(path, "/proc/thread-self/schedstat"))
+        return errno = ENOENT, -1;
+
+    va_list rest;
+    va_start(rest, flags);
+    mode_t mode = (flags & O_CREAT) || (flags & O_TMPFILE) == O_TMPFILE ? va_arg(rest, mode_t) : 0;
+    va_end(rest);
+    return REAL(open64)(path, flags, mode);
 }
 
 /* The kernel dates files by the real time, which is later than any virtual one. The S3 server reports these dates. */

@@ -52,6 +52,7 @@ fn a_change_is_checked_and_a_refusal_says_what_to_do() {
         ("log.level", "loud", "must be one of error, warn, info, debug, trace"),
         ("storage.cache_mib", "64", "or as TREFOILD_STORAGE_CACHE_MIB, then restart"),
         ("cluster.vnodes", "8", "cluster.vnodes is fixed"),
+        ("replication.link_compression", "on", "must be one of auto, always, regions, off"),
         ("compaction.typo", "1", "\"compaction.typo\" is not a live setting"),
     ] {
         let refusal = catalog.check(name, value).unwrap_err();

@@ -9,12 +9,14 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use futures_util::FutureExt;
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf, duplex};
 use tokio::net::TcpListener;
-use trefoil::model::NodeId;
+use trefoil::metadata::{Birth, Level, Member, birth_at};
+use trefoil::model::{NodeId, VnodeBits};
+use trefoil::ring::Zone;
 use trefoil_proto::v1::{Hello, PeerOperation, PeerReply, peer_operation};
 
 use super::*;
 use crate::peers::queue::{Outbox, Refused};
-use crate::peers::{Link, LinkEvents, Peers, run_link};
+use crate::peers::{Link, LinkCompression, LinkEvents, Peers, run_link};
 
 /// Counts the reads and writes that have moved bytes.
 struct Counted(DuplexStream, Arc<AtomicUsize>);
@@ -146,6 +148,37 @@ async fn messages_of_any_size_arrive_in_order_before_the_end() {
         pair.outbox.end();
         assert!(pair.receive(sent.len()).await == sent && kept == sent);
         assert_eq!(pair.receiver.message().await, Ok(None));
+    }
+}
+
+#[tokio::test]
+async fn an_open_link_packs_from_level_four_on_whichever_thread_writes() {
+    let member = |zone: &str| Member {
+        zone: Zone { region: "r".to_owned(), name: zone.to_owned() },
+        peer_address: format!("{zone}:1"),
+        client_address: format!("{zone}:2"),
+    };
+    let members = vec![member("a"), member("b"), member("c")];
+    let birth =
+        Birth { cluster: uuid::Uuid::new_v4(), name: "c".to_owned(), vnode_bits: VnodeBits::new(4).unwrap(), members };
+    let mut pair = Pair::holding(1 << 10).await;
+    pair.outbox.allow_packed_frames();
+
+    for (level, setting, is_packed) in [
+        (Level::THREE, LinkCompression::Always, false),
+        (Level::FOUR, LinkCompression::Always, true),
+        (Level::FOUR, LinkCompression::Off, false),
+        (Level::FOUR, LinkCompression::Always, true),
+    ] {
+        pair.outbox.locate(&birth_at(&birth, level).unwrap(), NodeId(1), NodeId(2), setting);
+        // The task finishes the compression of the larger one. Only a packed one fits the connection in one write.
+        for bytes in [2_000, 200_000] {
+            pair.take_calls();
+            let outbox = pair.outbox.clone();
+            std::thread::spawn(move || eager::gather(|| outbox.operation(write(7, bytes)).unwrap())).join().unwrap();
+            assert!(pair.receive(1).await == [write(7, bytes)]);
+            assert_eq!(pair.take_calls() == [1, 1], is_packed, "{setting:?} at level {level}, {bytes} bytes");
+        }
     }
 }
 

@@ -1,0 +1,139 @@
+//! Decides whether and how the messages of a link are compressed.
+
+use tokio::sync::{Semaphore, SemaphorePermit};
+use trefoil::metadata::Level;
+
+use crate::metrics::zones::Destination;
+
+/// The zstd streams that this process may write at once. Each takes 305 KiB here and 222 KiB on its peer.
+static STREAMS: Semaphore = Semaphore::const_new(128);
+
+/// A link gives up its stream after this many heartbeats without a request or a reply: ten seconds.
+const IDLE_PINGS_MAX: u32 = 20;
+
+/// Which of its links a node compresses.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum LinkCompression {
+    /// Those to other regions, and those to other zones while their lane has idle time.
+    #[default]
+    Auto,
+    /// Those to other regions and zones.
+    Always,
+    /// Those to other regions.
+    Regions,
+    /// None.
+    Off,
+}
+
+impl LinkCompression {
+    pub(crate) const ALL: [Self; 4] = [Self::Auto, Self::Always, Self::Regions, Self::Off];
+
+    /// The value of the setting.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            LinkCompression::Auto => "auto",
+            LinkCompression::Always => "always",
+            LinkCompression::Regions => "regions",
+            LinkCompression::Off => "off",
+        }
+    }
+}
+
+/// How a message is compressed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Method {
+    Plain,
+    /// By itself, with lz4.
+    Block,
+    /// By the writer of a framed link, with zstd.
+    Stream,
+}
+
+/// The choice for one direction of a link. Links that carry only heartbeats and reports, as most do, have no stream.
+#[derive(Default)]
+pub(super) struct Choice {
+    /// Whether the link is framed, and its peer reads packed frames.
+    pub(super) is_stream_accepted: bool,
+    wants_stream: bool,
+    wants_blocks: bool,
+    stream: Option<SemaphorePermit<'static>>,
+    idle_pings: u32,
+}
+
+impl Choice {
+    /// Called with every heartbeat.
+    pub(super) fn review(&mut self, setting: LinkCompression, to: Option<Destination>, level: Level, is_busy: bool) {
+        let is_wanted = match to {
+            Some(Destination::OtherRegion) => setting != LinkCompression::Off,
+            Some(Destination::OtherZone) if setting == LinkCompression::Auto => !is_busy,
+            Some(Destination::OtherZone) => setting == LinkCompression::Always,
+            Some(Destination::SameZone) | None => false,
+        };
+        self.wants_stream = is_wanted && level >= Level::FOUR;
+        self.wants_blocks = is_wanted && level >= Level::TWO && to == Some(Destination::OtherRegion);
+
+        self.idle_pings = self.idle_pings.saturating_add(1);
+        if !self.wants_stream || self.idle_pings > IDLE_PINGS_MAX {
+            self.stream = None;
+        }
+    }
+
+    /// The method for the next message. Replies count as requests.
+    pub(super) fn method(&mut self, has_requests: bool) -> Method {
+        if has_requests && self.wants_stream && self.is_stream_accepted {
+            self.idle_pings = 0;
+            self.stream = self.stream.take().or_else(|| STREAMS.try_acquire().ok());
+        }
+
+        match self.stream {
+            Some(_) => Method::Stream,
+            None if self.wants_blocks => Method::Block,
+            None => Method::Plain,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Destination::{OtherRegion, OtherZone, SameZone};
+    use super::LinkCompression::{Always, Auto, Off, Regions};
+    use super::Method::{Block, Plain, Stream};
+    use super::{Choice, IDLE_PINGS_MAX, Level};
+
+    #[test]
+    fn an_open_link_follows_the_setting_the_level_and_the_load() {
+        let mut choice = Choice { is_stream_accepted: true, ..Choice::default() };
+        for (setting, level, is_busy, expected) in [
+            (Always, 1, false, [Plain, Plain, Plain]),
+            (Always, 3, false, [Plain, Plain, Block]),
+            (Always, 4, true, [Plain, Stream, Stream]),
+            (Auto, 4, false, [Plain, Stream, Stream]),
+            (Auto, 4, true, [Plain, Plain, Stream]),
+            (Regions, 4, false, [Plain, Plain, Stream]),
+            (Off, 4, false, [Plain, Plain, Plain]),
+        ] {
+            let methods = [SameZone, OtherZone, OtherRegion].map(|to| {
+                choice.review(setting, Some(to), Level(level), is_busy);
+                choice.method(true)
+            });
+            assert_eq!(methods, expected, "{setting:?} at level {level}, busy: {is_busy}");
+        }
+    }
+
+    #[test]
+    fn a_stream_needs_a_peer_that_accepts_it_and_recent_requests() {
+        let review = |choice: &mut Choice| choice.review(Auto, Some(OtherRegion), Level::FOUR, false);
+        let mut choice = Choice::default();
+        review(&mut choice);
+        assert_eq!(choice.method(true), Block);
+
+        choice.is_stream_accepted = true;
+        assert_eq!([choice.method(false), choice.method(true)], [Block, Stream]);
+        for _ in 0..=IDLE_PINGS_MAX {
+            assert_eq!(choice.method(false), Stream);
+            review(&mut choice);
+        }
+        assert_eq!(choice.method(false), Block);
+    }
+}
