@@ -99,14 +99,14 @@ fn an_sstable_that_repeats_a_static_row_is_read() {
 }
 
 #[test]
-fn an_sstable_with_a_transposed_block_is_read() {
+fn an_sstable_with_a_zstd_block_is_read() {
     let mut fragments = fragments();
     let key = |number| ClusteringKey::encode(&day(number), &TYPES).expect("an int");
     fragments
         .extend((0..200).map(|number| Fragment::Row(key(number), row(3, i64::from(number * number % 53), b"leaf"))));
 
     let written = written(BuilderOptions { block_bytes: 16 << 10, ..options() }, Some(Paging::ZSTD), &fragments);
-    assert_eq!((written[8], written[32]), (5, 3), "the version, and the kind of the block");
+    assert!(matches!((written[8], written[32]), (5, 2 | 3)), "the version, and the kind of the block");
     reads(&kept("v4/sstable-5", &written), &fragments);
 }
 

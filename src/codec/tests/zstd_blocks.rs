@@ -12,9 +12,10 @@ fn random(seed: u32) -> [u8; 8] {
     Token::of(&seed.to_le_bytes()).0.to_le_bytes()
 }
 
-/// Rows of eight small integers, as cells.
+/// Rows of eight integer cells, which grow at different rates.
 fn numbers() -> Vec<Vec<u8>> {
-    (0..200).map(|row| random(row).into_iter().flat_map(|low| [1, 8, 4, 0, 0, 0, low]).collect()).collect()
+    let cell = |row: u32, column: u32| [1, 8, 4, 0, 0, column as u8, (row / (1 + column % 2) + column) as u8];
+    (0..200).map(|row| (0..8).flat_map(|column| cell(row, column)).collect()).collect()
 }
 
 /// Checks that the block reads back.
