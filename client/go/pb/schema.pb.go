@@ -1904,6 +1904,7 @@ type TableOptions struct {
 	// Which write timestamps the table accepts.
 	Timestamps Timestamps `protobuf:"varint,150,opt,name=timestamps,proto3,enum=trefoil.v1.Timestamps" json:"timestamps,omitempty"`
 	// Options of Cassandra or ScyllaDB that are stored but have no effect, by name. They need cluster level 2.
+	// Also holds `compression` and `space_goal`, which have an effect from level 4. Alter them through Cql.ApplySchema.
 	Inert map[string]*InertValue `protobuf:"bytes,120,rep,name=inert,proto3" json:"inert,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// The declared indexes, sorted by name. Ignored in CreateTable; use CREATE INDEX through Cql.ApplySchema.
 	Indexes []*Index `protobuf:"bytes,121,rep,name=indexes,proto3" json:"indexes,omitempty"`
