@@ -443,9 +443,9 @@ PLANTS = [
         "|node| !crate::planted(103) && !exchange.confirms(")]),
     (120, "reads in Joint ask only the old replicas", [(
         "src/requests/read/mod.rs",
-        "        session.commands += 1;\n",
+        "        let limit_bytes = session.begin_command(",
         "        let route = super::route::Route { new: if crate::planted(120) { route.old } else { route.new }, ..route };\n"
-        "        session.commands += 1;\n")]),
+        "        let limit_bytes = session.begin_command(")]),
     (121, "a move ends without the barrier", [(
         "src/topology/driver.rs",
         "        let mut has_passed = true;\n",
@@ -571,8 +571,8 @@ PLANTS = [
         "(Some(failure), _) if crate::planted(153) => Err(failure),\n(Some(failure), Effect::NotApplied) =>")]),
     (154, "proposals are never purged", [(
         "src/compaction/purge.rs",
-        "let goes = is_candidate &&",
-        "let goes = is_candidate && !(self.keeps_values && crate::planted(154)) &&")]),
+        "Ok((!goes).then_some(Cell {",
+        "Ok((!goes || (self.keeps_values && crate::planted(154))).then_some(Cell {")]),
     (155, "a write does not see the earlier writes of its round", [(
         "src/requests/serial/combine.rs",
         "if !is_full {",
