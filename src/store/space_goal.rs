@@ -101,12 +101,16 @@ pub(super) fn merge_for_space(store: &Store, now_s: i64, pace: &dyn Pace) -> Res
 
 fn choose(store: &Store, table: &Table, busy: &Busy, now_s: i64) -> Option<WastefulRange> {
     let spec = table.spec();
+    // A restore lists the files that it has loaded.
+    if spec.content == Content::Loading || spec.compaction.window_s().is_some() {
+        return None;
+    }
+
     let goal_percent = store.space_goals.lock().get(&spec.id).copied();
     let goal_percent = goal_percent.unwrap_or_else(|| TableOptions::default().space_goal_percent())?;
 
     let is_ready = table.space_merges.pause.try_lock().is_some_and(|pause| pause.is_over(table));
-    // A restore lists the files that it has loaded.
-    if !is_ready || spec.content == Content::Loading {
+    if !is_ready {
         return None;
     }
 
