@@ -75,27 +75,40 @@ impl Sample {
 struct RowCopy {
     hash: u64,
     first_stamp: Stamp,
-    /// The size of 1,024 average rows of its file.
+    /// The size of 1,024 average rows of its file, unless rows are counted.
     weight: u128,
 }
 
-/// The weight that remains when the copies of one row are merged.
-type Remains = fn(&[RowCopy]) -> u128;
-
-fn largest(copies: &[RowCopy]) -> u128 {
-    copies.iter().map(|copy| copy.weight).max().unwrap_or(0)
+/// How large a row is taken to be once its copies are merged.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RowSize {
+    /// As its largest copy.
+    Largest,
+    /// As its oldest copy, since old files and merges with them are compressed better; at least half the largest.
+    Recompressed,
+    /// As every other row, so that rows are counted.
+    Uniform,
 }
 
-/// Old files are compressed better than flushes, and so is a merge with them. That explains up to half a row's size.
-fn recompressed(copies: &[RowCopy]) -> u128 {
-    copies.first().map_or(0, |oldest| oldest.weight).max(largest(copies) / 2)
+impl RowSize {
+    fn weight_in(self, file: &Sstable) -> u128 {
+        if self == RowSize::Uniform { 1 } else { (u128::from(file.bytes) << 10) / u128::from(file.stats.rows.max(1)) }
+    }
+
+    fn merged_weight(self, copies: &[RowCopy]) -> u128 {
+        let largest = copies.iter().map(|copy| copy.weight).max().unwrap_or(0);
+        match copies.first() {
+            Some(oldest) if self == RowSize::Recompressed => oldest.weight.max(largest / 2),
+            _ => largest,
+        }
+    }
 }
 
 /// The estimated bytes that merging `files` frees. Zero if deleted rows can explain all duplicates: those are reclaimed
 /// when their tombstones can be purged.
 pub(crate) fn overwritten_bytes(files: &[&Sstable]) -> u64 {
     let bytes: u64 = files.iter().map(|file| file.bytes).sum();
-    let freed_bytes = bytes.saturating_sub(merged_bytes(files.iter().copied(), recompressed));
+    let freed_bytes = bytes.saturating_sub(merged_bytes(files, RowSize::Recompressed));
 
     let mut deleted_bytes: u64 = 0;
     for file in files {
@@ -107,36 +120,42 @@ pub(crate) fn overwritten_bytes(files: &[&Sstable]) -> u64 {
 }
 
 /// The estimated size in bytes of `files` if every row were in only one of them.
-pub(crate) fn distinct_bytes<'a>(files: impl IntoIterator<Item = &'a Sstable>) -> u64 {
-    merged_bytes(files, largest)
+pub(crate) fn distinct_bytes(files: &[&Sstable]) -> u64 {
+    let has_zstd = files.iter().any(|file| file.may_have_zstd());
+    merged_bytes(files, if has_zstd { RowSize::Recompressed } else { RowSize::Largest })
 }
 
-fn merged_bytes<'a>(files: impl IntoIterator<Item = &'a Sstable>, remains: Remains) -> u64 {
+/// The size of `files` in bytes, divided by the estimated number of copies of a row.
+pub(crate) fn bytes_per_copy(files: &[&Sstable]) -> u64 {
+    merged_bytes(files, RowSize::Uniform)
+}
+
+fn merged_bytes(files: &[&Sstable], size: RowSize) -> u64 {
     let (mut resident, mut paged) = (Vec::new(), Vec::new());
-    for file in files {
+    for &file in files {
         match &file.index {
             FileIndex::Resident(_) => resident.push(file),
             FileIndex::Paged(sections) => paged.push((file, &sections.summary.sample)),
         }
     }
-    by_filters(resident) + by_samples(&paged, remains)
+    by_filters(resident) + by_samples(&paged, size)
 }
 
-fn by_samples(files: &[(&Sstable, &Sample)], remains: Remains) -> u64 {
+fn by_samples(files: &[(&Sstable, &Sample)], size: RowSize) -> u64 {
     let total_bytes: u64 = files.iter().map(|(file, _)| file.bytes).sum();
     let rows = files.iter().map(|(file, _)| file.stats.rows).fold(1, u64::saturating_add);
     let limits = files.iter().map(|(_, sample)| sample.limit());
     let limit = limits.fold((u64::MAX / rows).saturating_mul(COMPARED_HASHES), u64::min);
     let mut sampled: Vec<RowCopy> = Vec::new();
     for (file, sample) in files {
-        let weight = (u128::from(file.bytes) << 10) / u128::from(file.stats.rows.max(1));
+        let weight = size.weight_in(file);
         let hashes = sample.0.iter().take_while(|hash| **hash <= limit);
         sampled.extend(hashes.map(|hash| RowCopy { hash: *hash, first_stamp: file.stats.stamps.0, weight }));
     }
     sampled.sort_unstable();
     let all: u128 = sampled.iter().map(|copy| copy.weight).sum();
-    let duplicates = all - sampled.chunk_by(|a, b| a.hash == b.hash).map(remains).sum::<u128>();
-    total_bytes - (u128::from(total_bytes) * duplicates / all.max(1)) as u64
+    let merged: u128 = sampled.chunk_by(|a, b| a.hash == b.hash).map(|copies| size.merged_weight(copies)).sum();
+    total_bytes - (u128::from(total_bytes) * (all - merged) / all.max(1)) as u64
 }
 
 fn by_filters(mut files: Vec<&Sstable>) -> u64 {

@@ -72,7 +72,7 @@ use uuid::Uuid;
 pub use self::builder::Builder;
 pub use self::cache::BlockCache;
 pub use self::copy::BlockCopy;
-pub(crate) use self::duplicates::{distinct_bytes, overwritten_bytes};
+pub(crate) use self::duplicates::{bytes_per_copy, distinct_bytes, overwritten_bytes};
 pub(crate) use self::entries::{Entries, EntryReader};
 pub use self::filter::RowHash;
 pub(crate) use self::held::VnodeContents;

@@ -87,7 +87,7 @@ impl TableCensus {
 
         let counted = (vnodes < bits.count()).then_some(&is_counted[..]);
         let mut parts: Vec<Part> = view.files.iter().filter_map(|file| Part::of(file, counted)).collect();
-        let copies = survey.space_amplification().max(1.0);
+        let copies = survey.row_copies().max(1.0);
         let distinct = |count: fn(&Part) -> u64| (parts.iter().map(count).sum::<u64>() as f64 / copies).round() as u64;
         let (mut rows, mut partitions) = (distinct(|part| part.rows), distinct(|part| part.partitions));
         let mut unflushed: BTreeMap<Token, PartitionSize> = BTreeMap::new();

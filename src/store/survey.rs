@@ -16,7 +16,7 @@ use super::table::Table;
 use super::view::{LiveFile, View};
 use crate::compaction::{self, Choice, FileFacts, Terms};
 use crate::model::{CompactionOptions, Stamp, VnodeBits};
-use crate::sstable::distinct_bytes;
+use crate::sstable::{Sstable, bytes_per_copy, distinct_bytes};
 
 /// Space amplification is costly to estimate. It is renewed once about one in this many of a table's files, or of its
 /// bytes, has changed.
@@ -28,8 +28,12 @@ pub(super) struct Surveyed {
     outline: Memo<u64, Arc<Outline>>,
     choices: Memo<Inputs, Arc<Vec<Choice>>>,
     depth: Memo<Inputs, usize>,
-    space: Memo<([u64; 4], Option<NonZeroU32>), f64>,
+    space: Duplication,
+    copies: Duplication,
 }
+
+/// A ratio, by how far the files have changed and by the length of a time window.
+type Duplication = Memo<([u64; 4], Option<NonZeroU32>), f64>;
 
 /// What depends on the files alone.
 struct Outline {
@@ -125,14 +129,26 @@ impl<'a> Survey<'a> {
     /// The size of the files relative to their estimated size after a major compaction, which merges each time window
     /// separately.
     pub(super) fn space_amplification(&self) -> f64 {
+        self.duplication(&self.table.surveyed.space, distinct_bytes)
+    }
+
+    /// The estimated number of files of a time window that hold a row.
+    pub(super) fn row_copies(&self) -> f64 {
+        self.duplication(&self.table.surveyed.copies, bytes_per_copy)
+    }
+
+    fn duplication(&self, memo: &Duplication, merged_bytes: fn(&[&Sstable]) -> u64) -> f64 {
         let (files, options) = (&self.view.files, &self.spec.compaction);
         let step = 1 + files.len() as u64 / SPACE_RENEWED_PER;
         let step_bytes = (files.bytes() / SPACE_RENEWED_PER).next_power_of_two();
         let changes = [step, files.version() / step, step_bytes, files.changed_bytes() / step_bytes];
-        self.table.surveyed.space.get((changes, options.window_s()), |_| {
+        memo.get((changes, options.window_s()), |_| {
             let by_id: BTreeMap<_, _> = files.iter().map(|file| (file.meta.id, &*file.sstable)).collect();
             let windows = compaction::windows(&self.outline.facts().collect::<Vec<_>>(), options);
-            let sizes = windows.iter().map(|window| distinct_bytes(window.files.iter().map(|file| by_id[&file.id])));
+            let sizes = windows.iter().map(|window| {
+                let sstables: Vec<&Sstable> = window.files.iter().map(|file| by_id[&file.id]).collect();
+                merged_bytes(&sstables)
+            });
             ratio(self.outline.bytes, sizes.sum())
         })
     }

@@ -67,6 +67,22 @@ fn the_goal_is_relative_to_the_size_of_old_rows() {
 }
 
 #[test]
+fn with_zstd_the_reported_amplification_is_what_the_goal_is_compared_with() {
+    let mut node = patient_node(1);
+    node.store.set_compression(std::iter::empty());
+    flush_values(&mut node, 0..50, ColumnId(1), 800);
+    node.store.compact_table(TABLE, 0, &Unpaced).unwrap();
+    flush_values(&mut node, 0..50, ColumnId(1), 800);
+
+    let percent = (node.store.compaction_status(0).tables[0].space_amplification * 100.0) as u32;
+    assert!(percent > 220, "{percent}");
+    for (goal_percent, is_due) in [(percent + 2, false), (percent - 2, true)] {
+        node.store.set_space_goals([(TABLE, Some(goal_percent))].into());
+        assert_eq!(merges(&node), is_due, "{goal_percent}");
+    }
+}
+
+#[test]
 fn inserts_and_tiny_tables_are_not_merged_for_space() {
     for (target_size_mib, stride) in [(1, 50), (256, 0)] {
         let mut node = patient_node(target_size_mib);
