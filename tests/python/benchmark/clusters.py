@@ -70,6 +70,10 @@ class Trefoil(Cluster):
     def flush(self, table=None):
         self.dev.trefoil("flush", *([table] if table else []))
 
+    def compact(self, table: str) -> None:
+        """Starts a major compaction, without waiting for it."""
+        self.dev.trefoil("compaction", "run", table)
+
     def empty_memtables(self):
         def is_backed_up(node):
             return re.search(r'^trefoil_backup_jobs_total{end="complete"} [1-9]', self.dev.metrics(node), re.MULTILINE)
@@ -102,6 +106,9 @@ class Cassandra(Cluster):
     def flush(self, table=None):
         self.nodetool("flush", *(table or "bench").split("."))
 
+    def compact(self, table: str) -> None:
+        self.nodetool("compact", *table.split("."))
+
     def backlog(self):
         """Yields the thread pools that have active or pending tasks on a node."""
         for pools in self.nodetool("tpstats"):
@@ -116,13 +123,13 @@ class Cassandra(Cluster):
 
 
 @contextlib.contextmanager
-def trefoil(durability, options, binaries=None):
+def trefoil(durability, options, binaries=None, **variables):
     sizes = {
         "TREFOIL_STORAGE_MEMTABLE_MIB": str(options.memtable_mib),
         "TREFOIL_STORAGE_CACHE_MIB": str(options.cache_mib),
     }
     binaries = (binaries or options.binaries).absolute()
-    with dev("--zones", str(options.nodes), binaries=binaries, **sizes) as running:
+    with dev("--zones", str(options.nodes), binaries=binaries, **sizes, **variables) as running:
         running.until_alive(options.nodes, among=range(1, options.nodes + 1))
         yield Trefoil(running, options.nodes, durability)
 

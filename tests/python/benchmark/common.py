@@ -1,14 +1,21 @@
-"""What the measurements of overload and of moves share: options, the build, and the output."""
+"""What the measurements of overload, moves, repairs and bytes share: options, the build, clusters and the output."""
 
 import argparse
+import contextlib
 import signal
 import sys
 import tempfile
+from collections.abc import Iterator
 from pathlib import Path
 
 from support.manual import TARGET
 
 from .__main__ import build, positive
+from .clients import Driver
+from .clusters import STARTERS
+
+# A heading, and its cells by the heading of their row.
+Column = tuple[str, dict[str, str]]
 
 
 def parser(name, description, numbers):
@@ -41,6 +48,15 @@ def prepare(parser):
     # Stop the nodes also when this process is terminated.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
     return options
+
+
+@contextlib.contextmanager
+def started(system: str, options: argparse.Namespace, nodes: int, **variables: str) -> Iterator[Driver]:
+    """The driver of a new cluster, each of whose nodes is a zone with a replica of the keyspace."""
+    sized = argparse.Namespace(**vars(options), nodes=nodes)
+    with STARTERS[system]("periodic", sized, **variables) as cluster, Driver(options.generator, cluster) as driver:
+        driver.create_keyspace()
+        yield driver
 
 
 def failed(run):
