@@ -11,7 +11,7 @@ use crate::model::{NodeId, PurgeBy, Stamp, TableId, Timestamp, Vnode};
 use crate::received::ReceivedSet;
 use crate::received::told::Floors;
 use crate::store::change::Change;
-use crate::store::files::Edit;
+use crate::store::files::{Age, Edit};
 use crate::store::horizon::Horizon;
 use crate::store::invariants::{assert_log_is_pinned, assert_rewritable};
 use crate::store::manifest;
@@ -99,7 +99,7 @@ fn a_compaction_cannot_share_an_input_or_omit_an_output() {
     assert_fires(&node, "two compactions", claim);
 
     let mut new = store.files.begin();
-    new.create(&store.manifest, &table.spec(), inputs[0].meta.stamps, (1, 1)).unwrap();
+    new.create(&store.manifest, &table.spec(), inputs[0].meta.stamps, (1, 1), Age::Young).unwrap();
     assert_fires(&node, "but publishes 0", || store.replace_files(&table, &inputs, new, Vec::new(), None));
 }
 

@@ -9,7 +9,7 @@ use uuid::Uuid;
 use super::Node;
 use crate::Result;
 use crate::model::naive::{TABLE, rows, value};
-use crate::store::files::{Edit, NewFiles};
+use crate::store::files::{Age, Edit, NewFiles};
 use crate::store::table::Table;
 use crate::store::view::LiveFile;
 use crate::vfs::faulty::{Fault, FaultyVfs, Operation};
@@ -32,7 +32,7 @@ fn table(node: &Node) -> Arc<Table> {
 /// Copies the table's first file to a new one.
 fn write(node: &Node, new: &mut NewFiles) -> Result<Vec<Arc<LiveFile>>> {
     let source = table(node).view().files[0].clone();
-    let mut builder = new.create(&node.store.manifest, &table(node).spec(), source.meta.stamps, (1, 1))?;
+    let mut builder = new.create(&node.store.manifest, &table(node).spec(), source.meta.stamps, (1, 1), Age::Young)?;
     let mut fragments = source.sstable.read_through()?;
     while let Some(fragment) = fragments.next()? {
         builder.add(&fragment)?;
