@@ -22,6 +22,9 @@ const FILE_HASHES_MAX: usize = 64;
 /// About so many hashes of all paged files together are compared for one estimate, at most.
 const COMPARED_HASHES: u64 = 1_024;
 
+/// From so many expected hashes on, a file's sample is scaled to the file's size.
+const SCALED_HASHES_MIN: u128 = 8;
+
 /// Keys sampled for one estimate, shared among the files by size. Of more files than this, only so many are
 /// examined, and each stands for its neighbours in size.
 const SAMPLES: u64 = 256;
@@ -75,7 +78,7 @@ impl Sample {
 struct RowCopy {
     hash: u64,
     first_stamp: Stamp,
-    /// The size of 1,024 average rows of its file, unless rows are counted.
+    /// About the size of 1,024 average rows of its file, unless rows are counted.
     weight: u128,
 }
 
@@ -91,8 +94,18 @@ enum RowSize {
 }
 
 impl RowSize {
-    fn weight_in(self, file: &Sstable) -> u128 {
-        if self == RowSize::Uniform { 1 } else { (u128::from(file.bytes) << 10) / u128::from(file.stats.rows.max(1)) }
+    /// The weight of each of the `sampled` rows of a file, whose hashes are those up to `limit`.
+    fn weight_in(self, file: &Sstable, sampled: usize, limit: u64) -> u128 {
+        let rows = u128::from(file.stats.rows.max(1));
+        let expected = (rows * (u128::from(limit) + 1)) >> u64::BITS;
+        let average = (u128::from(file.bytes) << 10) / rows;
+
+        match self {
+            RowSize::Uniform => 1,
+            // Otherwise a file of overwrites that happens to have few low hashes would seem small.
+            RowSize::Recompressed if expected >= SCALED_HASHES_MIN => average * expected / sampled.max(1) as u128,
+            _ => average,
+        }
     }
 
     fn merged_weight(self, copies: &[RowCopy]) -> u128 {
@@ -148,8 +161,8 @@ fn by_samples(files: &[(&Sstable, &Sample)], size: RowSize) -> u64 {
     let limit = limits.fold((u64::MAX / rows).saturating_mul(COMPARED_HASHES), u64::min);
     let mut sampled: Vec<RowCopy> = Vec::new();
     for (file, sample) in files {
-        let weight = size.weight_in(file);
         let hashes = sample.0.iter().take_while(|hash| **hash <= limit);
+        let weight = size.weight_in(file, hashes.clone().count(), limit);
         sampled.extend(hashes.map(|hash| RowCopy { hash: *hash, first_stamp: file.stats.stamps.0, weight }));
     }
     sampled.sort_unstable();
