@@ -99,14 +99,12 @@ impl Inquiry {
     }
 }
 
-/// Whether this replica refuses a tied offer. It does not if it is a new holder, which has only a copy of another. Nor
+/// Whether this replica refuses a tied offer. It does not if it is a learner, which has only a copy of another. Nor
 /// does it after a loss of mutation IDs below level 4, where the vnode would stop purging and moving without an alarm.
 pub(super) fn refuses_ties(local: &Local<'_>, scope: &Scope) -> bool {
-    let (keyspace, vnode) = scope.slice;
-    let is_established = local.state.keyspace(keyspace).is_some_and(|keyspace| {
-        let holders = local.state.ring().holders_of(keyspace, vnode);
-        holders.among(holders.old).any(|replica| replica.node == local.node)
-    });
+    let (_, vnode) = scope.slice;
+    // From Joint on, a new holder counts for reads, and its copy is about to replace its source's.
+    let is_established = !local.state.is_learner(local.node, scope.slice);
     let has_conflict = local.state.conflicts().all().iter().any(|it| it.table == scope.table && it.vnode == vnode);
     has_conflict || (is_established && (local.state.level() >= Level::FOUR || local.state.names_tell(scope.slice)))
 }

@@ -1,14 +1,17 @@
 //! Audits of replicas that hold different values under one timestamp.
 
 use trefoil::codec::{CheckedRecord, RecordKind};
-use trefoil::metadata::{ClusterState, Entry, Level};
+use trefoil::metadata::{ClusterState, Entry, Level, Plan, PlanStart, Target, TopologyChange};
 use trefoil::model::{Mutation, MutationName, NodeId, Stamp, Vnode};
+use trefoil::repair::audit::Limits;
 use trefoil::repair::outcome::{AuditTask, Unproven};
+use trefoil::ring::Phase;
+use trefoil::vfs::memory::MemoryVfs;
 
 use super::cases::summary;
 use super::data::{KEYSPACE, Kind, ROWS, damaged, partition};
 use super::kept::golden;
-use super::world::{VNODES, World};
+use super::world::{Replica, VNODES, World};
 
 /// Two regions, in which node 5 has a damaged copy of the write that is returned.
 fn with_odd_replica(level: Level, kind: Kind, change: i8) -> (World, Mutation) {
@@ -20,6 +23,48 @@ fn with_odd_replica(level: Level, kind: Kind, change: i8) -> (World, Mutation) {
         replica.write(if at == 4 { &wrong } else { &right });
     }
     (world, right)
+}
+
+/// The same with a greater odd value, while all vnodes of node 3 are in Joint with node 7, which has copied them.
+fn with_odd_replica_in_joint(level: Level) -> World {
+    let (mut world, right) = with_odd_replica(level, Kind::Update, 1);
+    let zone = world.state.ring().node(NodeId(3)).unwrap().zone.clone();
+    let new = world.state.add_node(zone.clone(), "new:7441".to_owned(), "new:7440".to_owned());
+    world.replicas.push(Replica::open(MemoryVfs::new(), 6, &world.state, Limits::default()));
+
+    let mut target = Target { owners: world.state.ring().owners().clone(), ..Target::default() };
+    target.owners.get_mut(&zone).unwrap().fill(new);
+    let start = PlanStart { plan: Plan::default(), target, ring_version: world.state.ring().version() };
+    world.commit(&Entry::Topology(TopologyChange::Start(Box::new(start))));
+
+    advance(&mut world, Phase::Learn);
+    world.replicas[6].write(&right);
+    advance(&mut world, Phase::Joint);
+    world
+}
+
+fn advance(world: &mut World, phase: Phase) {
+    let vnodes = (0..VNODES).map(Vnode).map(|vnode| (vnode, world.state.ring().placement(vnode))).collect();
+    world.commit(&Entry::Topology(TopologyChange::Advance { phase, vnodes }));
+    assert_eq!(world.state.ring().phase(Vnode(0)), phase);
+}
+
+#[test]
+fn a_new_holder_in_joint_keeps_its_value() {
+    for level in [Level::THREE, Level::FOUR] {
+        let mut world = with_odd_replica_in_joint(level);
+        let (differing, healed, _) = summary(&world.heal());
+        assert_eq!((differing, healed, world.cost.records_logged), (1, 0, 0), "level {level}");
+    }
+}
+
+#[test]
+fn after_a_return_from_joint_the_greater_value_wins_only_below_level_4() {
+    for (level, expected) in [(Level::THREE, (1, 1, vec![])), (Level::FOUR, (1, 0, vec![Unproven::Conflict]))] {
+        let mut world = with_odd_replica_in_joint(level);
+        advance(&mut world, Phase::Pending);
+        assert_eq!(summary(&world.heal()), expected);
+    }
 }
 
 #[test]
