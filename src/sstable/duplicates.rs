@@ -23,7 +23,7 @@ const FILE_HASHES_MAX: usize = 64;
 const COMPARED_HASHES: u64 = 1_024;
 
 /// From so many expected hashes on, a file's sample is scaled to the file's size.
-const SCALED_HASHES_MIN: u128 = 8;
+const SCALED_HASHES_MIN: f64 = 3.0;
 
 /// Keys sampled for one estimate, shared among the files by size. Of more files than this, only so many are
 /// examined, and each stands for its neighbours in size.
@@ -96,14 +96,15 @@ enum RowSize {
 impl RowSize {
     /// The weight of each of the `sampled` rows of a file, whose hashes are those up to `limit`.
     fn weight_in(self, file: &Sstable, sampled: usize, limit: u64) -> u128 {
-        let rows = u128::from(file.stats.rows.max(1));
-        let expected = (rows * (u128::from(limit) + 1)) >> u64::BITS;
-        let average = (u128::from(file.bytes) << 10) / rows;
+        let average = (u128::from(file.bytes) << 10) / u128::from(file.stats.rows.max(1));
+        let expected = file.stats.rows as f64 * (limit as f64 / u64::MAX as f64);
 
         match self {
             RowSize::Uniform => 1,
             // Otherwise a file of overwrites that happens to have few low hashes would seem small.
-            RowSize::Recompressed if expected >= SCALED_HASHES_MIN => average * expected / sampled.max(1) as u128,
+            RowSize::Recompressed if expected >= SCALED_HASHES_MIN => {
+                (average as f64 * (expected / sampled.max(1) as f64)) as u128
+            }
             _ => average,
         }
     }
