@@ -29,6 +29,7 @@ use trefoil::received::ReceivedSet;
 use trefoil::received::report::Report;
 use trefoil::received::told::Reconciled;
 use trefoil::store::Stopped;
+use trefoil::unstable::prune::{LastRun, PruneRecord, unseal};
 use trefoil::vfs::Vfs;
 use trefoil::vfs::memory::MemoryVfs;
 use trefoil::{cql, snapshot};
@@ -123,6 +124,7 @@ pub const TARGETS: &[Decoder] = &[
             "src/backup/condemned.rs",
             "src/backup/origin.rs",
             "src/backup/layout.rs",
+            "src/backup/maintenance.rs",
         ],
         backup_object,
     ),
@@ -436,6 +438,12 @@ pub fn backup_object(data: &[u8]) {
         read_backup_object(&object);
     }
     let _ = std::str::from_utf8(data).map(layout::Key::parse);
+
+    let text = String::from_utf8_lossy(data);
+    let record = PruneRecord::decode(&text);
+    assert_eq!(PruneRecord::decode(&record.encode()), record);
+    let _ = LastRun::decode(&text);
+    let _ = unseal(data);
 }
 
 fn read_backup_object(object: &Bytes) {
