@@ -22,7 +22,7 @@ pub(crate) struct ConflictGuard {
     pub(crate) has_all_ids: bool,
     /// Otherwise, every replica has received all writes with a lower timestamp.
     pub(crate) settled_below: Option<Timestamp>,
-    /// Whether an audit records a tie that stays. If not, only a merge ends one whose mutation ID is lost.
+    /// Whether an audit reports a tie that stays. If not, only a merge ends one whose mutation ID is lost.
     pub(crate) is_audited: bool,
 }
 

@@ -12,7 +12,7 @@ const KINDS: [Kind; 4] = [Kind::Put, Kind::Static, Kind::Element, Kind::Incremen
 /// A world whose founders have one write, and that write with a greater value.
 fn with_write(kind: Kind) -> (World, Mutation) {
     let mut world = World::new(1);
-    world.commit(&Entry::LevelRaised(Level::FOUR));
+    world.commit(&Entry::LevelRaised(Level::THREE));
     let written = world.mutation(kind, 1, 1);
     world.write(&written, &[1, 2, 3], true);
     (world, damaged(written, 1))

@@ -15,7 +15,7 @@ use super::plan::Scope;
 use super::session::Local;
 use crate::Result;
 use crate::codec::wire::{wire_as, wire_struct};
-use crate::metadata::{ClusterState, Conflict, Conflicts, Entry, Level, RepairChange};
+use crate::metadata::{ClusterState, Conflict, Conflicts, Entry, RepairChange};
 use crate::model::tie::{CellId, Tie, with_hashed_values};
 use crate::model::{NodeId, Row};
 use crate::received::ReceivedSet;
@@ -99,14 +99,13 @@ impl Inquiry {
     }
 }
 
-/// Whether this replica refuses a tied offer. It does not if it is a learner, which has only a copy of another. Nor
-/// does it after a loss of mutation IDs below level 4, where the vnode would stop purging and moving without an alarm.
+/// Whether this replica refuses a tied offer. It does not if it is a learner, which has only a copy of another.
 pub(super) fn refuses_ties(local: &Local<'_>, scope: &Scope) -> bool {
     let (_, vnode) = scope.slice;
     // From Joint on, a new holder counts for reads, and its copy is about to replace its source's.
     let is_established = !local.state.is_learner(local.node, scope.slice);
     let has_conflict = local.state.conflicts().all().iter().any(|it| it.table == scope.table && it.vnode == vnode);
-    has_conflict || (is_established && (local.state.level() >= Level::FOUR || local.state.names_tell(scope.slice)))
+    has_conflict || is_established
 }
 
 /// The conflicts that one audit has found.

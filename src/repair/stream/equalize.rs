@@ -21,7 +21,7 @@ use super::message::{PageReply, Question, Scope};
 use crate::codec::{CheckedRecord, RecordKind};
 use crate::coordinator::conflicts::withhold_ties;
 use crate::coordinator::{Digest, read_repair};
-use crate::metadata::{ClusterState, Level};
+use crate::metadata::ClusterState;
 use crate::model::cold::ColdSort;
 use crate::model::{KeyspaceId, NodeId, Page, PageEnd, PagePosition, ReadCommand, TableId};
 use crate::repair::{
@@ -269,7 +269,7 @@ impl Walk {
         let command = self.command(context);
         let mut merged = read_repair::merge(&command, &pages).map_err(|at| invalid(context.ready.sources[at].0))?;
 
-        let is_audited = context.state.level() >= Level::FOUR && !command.table.is_internal();
+        let is_audited = !command.table.is_internal();
         let kind = RecordKind::Nameless { composer: context.local.node, known_through: context.ready.known_through };
         let (keyspace, made_at) = (context.keyspace, context.local.wall);
         for lacking in &mut merged.differences {

@@ -491,6 +491,6 @@ fn conflict_guard(
         known: view.state.conflicts().cells_of(command.table),
         has_all_ids,
         settled_below: below,
-        is_audited: view.state.level() >= Level::FOUR,
+        is_audited: view.state.level() >= Level::TWO,
     }
 }

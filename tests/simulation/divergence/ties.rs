@@ -49,6 +49,18 @@ fn advance(world: &mut World, phase: Phase) {
     assert_eq!(world.state.ring().phase(Vnode(0)), phase);
 }
 
+/// Audits a conflict. Below level 4 it is reported, but not recorded.
+fn assert_both_values_stay(mut world: World) {
+    let (differing, healed, unproven) = summary(&world.heal());
+    assert_eq!((differing, healed, world.cost.records_logged), (1, 0, 0));
+
+    if world.state.level() >= Level::FOUR {
+        assert_eq!(unproven, [Unproven::Conflict]);
+    } else {
+        assert!(unproven[0].to_string().contains("under the same timestamp"), "{unproven:?}");
+    }
+}
+
 #[test]
 fn a_new_holder_in_joint_keeps_its_value() {
     for level in [Level::THREE, Level::FOUR] {
@@ -59,11 +71,11 @@ fn a_new_holder_in_joint_keeps_its_value() {
 }
 
 #[test]
-fn after_a_return_from_joint_the_greater_value_wins_only_below_level_4() {
-    for (level, expected) in [(Level::THREE, (1, 1, vec![])), (Level::FOUR, (1, 0, vec![Unproven::Conflict]))] {
+fn after_a_return_from_joint_both_values_stay() {
+    for level in [Level::THREE, Level::FOUR] {
         let mut world = with_odd_replica_in_joint(level);
         advance(&mut world, Phase::Pending);
-        assert_eq!(summary(&world.heal()), expected);
+        assert_both_values_stay(world);
     }
 }
 
@@ -113,15 +125,14 @@ fn a_real_tie_is_no_conflict_and_ends_when_the_write_arrives() {
 }
 
 #[test]
-fn after_a_loss_of_mutation_ids_the_greater_value_wins_only_below_level_4() {
+fn after_a_loss_of_mutation_ids_both_values_stay() {
     for (level, is_known) in [(Level::THREE, false), (Level::FOUR, false), (Level::FOUR, true)] {
-        let expected = if level == Level::THREE { (1, 1, vec![]) } else { (1, 0, vec![Unproven::Conflict]) };
         let (mut world, _) = with_odd_replica(level, Kind::Update, 1);
         if is_known {
             world.heal();
         }
         world.commit(&Entry::Withdrawn { node: NodeId(2), vnodes: (0..VNODES).map(|it| (Vnode(it), 1)).collect() });
-        assert_eq!(summary(&world.heal()), expected);
+        assert_both_values_stay(world);
     }
 }
 
