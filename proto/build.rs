@@ -12,6 +12,7 @@ const FILES: &[&str] = &[
     "trefoil/v1/cql.proto",
     "trefoil/v1/data.proto",
     "trefoil/v1/routing.proto",
+    "trefoil/v1/changes.proto",
     "trefoil/v1/cluster.proto",
     "trefoil/v1/clock.proto",
     "trefoil/v1/events.proto",
