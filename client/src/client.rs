@@ -1,6 +1,7 @@
 //! The client: its connections to a cluster, and the retry loop that every request goes through.
 
 mod builder;
+mod gateways;
 mod local_region;
 mod measuring;
 mod topology_watch;

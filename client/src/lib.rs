@@ -47,6 +47,7 @@
 // nodes); node; pipe.
 mod admin;
 mod backup;
+pub mod changes;
 mod client;
 mod clock;
 mod condition;

@@ -150,6 +150,22 @@ impl Topology {
         plan
     }
 
+    /// All nodes of the client's region, best first for a change stream. Consecutive values of `turn` spread evenly
+    /// over nodes that are equally good.
+    pub(crate) fn gateways(&self, home: &Home, turn: u64) -> Vec<NodeId> {
+        let rank =
+            |node: &Node| (self.dead.contains(&node.id), node.state != NodeState::Serving, home.distance(&node.zone));
+        let local = self.ring.nodes().filter(|node| home.distance(&node.zone) < 2);
+        let mut nodes: Vec<_> = local.map(|node| (rank(node), node.id)).collect();
+        nodes.sort_unstable();
+
+        for equal in nodes.chunk_by_mut(|left, right| left.0 == right.0) {
+            let first = (turn % equal.len() as u64) as usize;
+            equal.rotate_left(first);
+        }
+        nodes.into_iter().map(|(_, id)| id).collect()
+    }
+
     /// Moves the leader of a partition's conditional writes to the front of a plan that has it, which saves a hop. The
     /// leader is the first live replica, of `region` if one is given.
     pub(crate) fn put_leader_first(&self, plan: &mut Order, (keyspace, token): (&str, Token), region: Option<&str>) {
@@ -287,6 +303,13 @@ mod tests {
         assert_eq!(plan_within(Reach::Region, &home, "one", &ALL, 0), [7], "it passes the request on");
         assert!(plan_within(Reach::Region, &home, "everywhere", &[1, 2, 3], 0).is_empty());
         assert_eq!(plan(&home, "everywhere", &[1, 2, 3], 0).len(), 3);
+    }
+
+    #[test]
+    fn gateways_take_turns_within_the_region() {
+        let topology = Topology::new(message()).unwrap();
+        assert_eq!(topology.gateways(&home(Some("eu"), Some("b")), 1), [4, 3, 2, 5, 6, 1].map(NodeId));
+        assert_eq!(topology.gateways(&home(Some("us"), None), 1), [NodeId(7)]);
     }
 
     #[test]

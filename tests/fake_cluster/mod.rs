@@ -7,6 +7,7 @@
 mod admin;
 mod store;
 
+use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -59,6 +60,10 @@ pub struct Cluster {
     pub describes_lost: AtomicU64,
     /// Counts calls of `Pipe`.
     pub pipes: AtomicU64,
+    /// The answers to the next calls of `ReadChanges`.
+    pub feeds: Mutex<VecDeque<Answers<v1::ChangeBatch>>>,
+    /// Every such call so far, with the id of its node.
+    pub feed_requests: Mutex<Vec<(u32, v1::ChangesRequest)>>,
 }
 
 #[derive(Clone)]
@@ -84,6 +89,8 @@ impl Cluster {
             describes: AtomicU64::new(0),
             describes_lost: AtomicU64::new(0),
             pipes: AtomicU64::new(0),
+            feeds: Mutex::default(),
+            feed_requests: Mutex::default(),
         });
         for (id, zone) in (1..).zip(zones) {
             Node { id, cluster: cluster.clone() }.start(zone).await;
@@ -134,6 +141,7 @@ impl Node {
             .initial_stream_window_size(4 << 20)
             .initial_connection_window_size(16 << 20)
             .add_service(v1::data_server::DataServer::new(self.clone()))
+            .add_service(v1::changes_server::ChangesServer::new(self.clone()))
             .add_service(v1::cluster_server::ClusterServer::new(self.clone()))
             .add_service(v1::schema_server::SchemaServer::new(self));
         tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
@@ -167,6 +175,20 @@ impl Node {
 }
 
 type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+
+#[tonic::async_trait]
+impl v1::changes_server::Changes for Node {
+    type ReadChangesStream = Answers<v1::ChangeBatch>;
+
+    async fn read_changes(
+        &self,
+        request: Request<v1::ChangesRequest>,
+    ) -> Result<Response<Self::ReadChangesStream>, Status> {
+        self.cluster.feed_requests.lock().push((self.id, request.into_inner()));
+        let feed = self.cluster.feeds.lock().pop_front();
+        feed.map(Response::new).ok_or_else(|| Status::failed_precondition("the table has no change stream"))
+    }
+}
 
 #[tonic::async_trait]
 impl v1::data_server::Data for Node {

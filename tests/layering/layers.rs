@@ -49,6 +49,7 @@ const SERVER: Layers = &[
 const CLIENT: Layers = &[
     (&["bin", "cli"], "the command line, which is built on the library's public API"),
     (&["recipes"], "locks, uniqueness and objects, built on conditional writes"),
+    (&["changes"], "change streams"),
     (&["partition_rewind"], "the call that rewinds partitions"),
     (&["tokens", "revocations"], "calls about join tokens and certificates"),
     (&["settings"], "calls about settings, and for support bundles"),
@@ -112,7 +113,7 @@ const COMMAND_LINE: Layers = &[
 
 const WORLD: Layers = &[
     (&["main", "runner", "history"], "run seeds"),
-    (&["operator", "clients", "faults"], "act on the cluster"),
+    (&["operator", "clients", "consumers", "faults"], "act on the cluster"),
     (&["cluster", "wait", "simulator"], "the environment"),
     (&["ledger", "tables"], "the oracle, which sees only requests and their results"),
     (&["reach", "swarm", "trace"], "what a seed chooses, and what it records"),

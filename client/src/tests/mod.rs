@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+mod changes;
 #[path = "../../../tests/fake_cluster/mod.rs"]
 mod fake_cluster;
 mod overload;
