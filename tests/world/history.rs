@@ -14,6 +14,7 @@ use tokio::time::sleep;
 
 use crate::clients::{self, Clients};
 use crate::cluster::{Cluster, Setup};
+use crate::consumers::Consumers;
 use crate::faults::Faults;
 use crate::operator::{self, Operator, Shift};
 use crate::swarm::Switch;
@@ -28,8 +29,9 @@ pub async fn run(setup: Setup) {
     let cluster = Cluster::start(setup).await;
     let ledger = clients::new_ledger(&swarm);
     let clients = Clients::start(&cluster, &ledger);
+    let consumers = Consumers::start(&cluster, &ledger);
     let faults = Faults::start(&cluster);
-    let operator = Operator::new(&cluster, &ledger, &clients, &faults);
+    let operator = Operator::new(&cluster, &ledger, &clients, &consumers, &faults);
 
     let calm = faults.calm().await;
     operator::create_tables(&operator).await;
@@ -56,11 +58,13 @@ pub async fn run(setup: Setup) {
     clients.stop().await;
     operator::settle(&operator).await;
     clients::check_all(&cluster, &ledger).await;
+    consumers.check().await;
     operator::prove_health(&operator).await;
 
     if swarm.is_on(Switch::Backups) {
         operator::restore_last_backup(&operator).await;
         clients::check_all(&cluster, &ledger).await;
+        consumers.check().await;
     }
     cluster.lose();
 }

@@ -4,6 +4,7 @@
 //!   runner/      runs each seed in a process of its own, shrinks failures, and reports which pairs met
 //!   history.rs   one seed, from the start of the cluster to the final checks
 //!   operator/    commands                 clients/   requests                 faults/   what goes wrong
+//!   consumers/   mirrors that change streams feed
 //!   ledger/      what the manual promises about the data                      tables.rs the schema
 //!   cluster/     nodes, links, disks and the bucket
 //!   swarm.rs     what a seed switches on  reach.rs   what met                 trace.rs  what happened
@@ -17,6 +18,7 @@
 
 mod clients;
 mod cluster;
+mod consumers;
 mod faults;
 mod history;
 mod ledger;

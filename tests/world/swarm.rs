@@ -77,6 +77,8 @@ switches! {
         Deletes 75,
         /// Consistency levels below a quorum.
         WeakLevels 50,
+        /// Tables have change streams, and consumers mirror them.
+        Changes 75,
     }
     Operation {
         Alter 50,

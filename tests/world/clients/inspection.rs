@@ -49,6 +49,13 @@ pub async fn check_once(cluster: &Arc<Cluster>, ledger: &Ledger, name: &str) {
     drop(Application::new(cluster, ledger).read(Route::over_grpc(node, Consistency::Quorum), &query).await);
 }
 
+/// Reads a table from all replicas.
+pub async fn scan(cluster: &Arc<Cluster>, ledger: &Ledger, table: &Table) -> Read {
+    let everywhere = Route::over_grpc(cluster.nodes()[0].clone(), Consistency::All);
+    let query = Query { table, view: None, selection: Selection::Table, page_rows: PAGE_ROWS };
+    read(&Application::new(cluster, ledger), &everywhere, &query).await
+}
+
 async fn check_rows(application: &Application, table: &Table) {
     let cluster = &application.cluster;
     let everywhere = Route::over_grpc(cluster.nodes()[0].clone(), Consistency::All);

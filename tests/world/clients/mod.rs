@@ -20,7 +20,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::Instant;
 
 use self::application::Application;
-pub use self::inspection::{check_all, check_once};
+pub use self::inspection::{check_all, check_once, scan};
 use self::workload::Request;
 use crate::cluster::Cluster;
 use crate::ledger::{Ledger, SECOND_US, Tolerance};

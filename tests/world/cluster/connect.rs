@@ -49,6 +49,15 @@ impl Cluster {
         }
     }
 
+    /// The application's gRPC client in a region.
+    pub fn application_builder(&self, region: &str) -> ClientBuilder {
+        let builder = Client::builder(self.endpoints(Some(region))).region(region);
+        match &self.security {
+            Some(security) => builder.tls(Tls::from_pem(security.authority())).password(ROLE, PASSWORD),
+            None => builder,
+        }
+    }
+
     /// The operator's gRPC client, which has all rights.
     pub fn admin_builder(&self) -> ClientBuilder {
         let builder = Client::builder(self.endpoints(None));

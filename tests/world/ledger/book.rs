@@ -189,6 +189,11 @@ impl Book {
         &self.entries[id.0]
     }
 
+    /// The writes that began after `time`, newest first.
+    pub fn entries_after(&self, time: i64) -> impl Iterator<Item = &Entry> {
+        self.entries.iter().rev().take_while(move |entry| entry.span.from > time)
+    }
+
     /// The writes that are applied together with this one, itself included. None if it can be applied in part.
     pub fn atomic_unit(&self, id: WriteId) -> impl Iterator<Item = &Entry> {
         let unit = self.entry(id).write.atomic_unit;

@@ -12,7 +12,6 @@ use crate::tables::{Column, Table};
 /// The model of one row, for one read.
 pub(super) struct Cells<'a> {
     pub versions: Vec<Version<'a>>,
-    /// The time of the read, with the errors of both clocks and the rounding of expiry times.
     expiry_clock: Span,
     table: &'a Table,
 }
@@ -21,7 +20,7 @@ impl<'a> Cells<'a> {
     pub fn new(book: &'a Book, read: &'a Read, key: Key) -> Cells<'a> {
         Cells {
             versions: contents::versions(book, Viewpoint::of_read(book, &read.table, read.span, read.replicas), key),
-            expiry_clock: read.span.widened(2 * book.tolerance.clock_error_us + SECOND_US),
+            expiry_clock: expiry_clock(book, read.span),
             table: &book.timelines[&read.table].table,
         }
     }
@@ -66,6 +65,15 @@ impl<'a> Cells<'a> {
         causes
     }
 
+    /// Whether a value may have arrived after a tombstone that hides it was purged.
+    pub fn may_have_late_write(&self) -> bool {
+        self.versions.iter().any(|version| {
+            let Some(cell) = version.action.written_cell() else { return false };
+            let others = self.versions.iter().filter(|it| it.entry.id != version.entry.id && it.action.covers(cell));
+            self.may_outlive(version, version, &others.collect::<Vec<_>>())
+        })
+    }
+
     /// The least and the greatest value of the counter.
     pub fn count(&self) -> std::ops::RangeInclusive<i64> {
         let sum = |least: Presence| {
@@ -99,6 +107,11 @@ impl<'a> Cells<'a> {
         let is_delayed = self.table.accepts_any_timestamp && entry.span.to - entry.span.from > SECOND_US;
         entry.write.timestamp.is_some() && (self.table.timestamps.are_old() || is_delayed)
     }
+}
+
+/// The time of a read, with the errors of both clocks and the rounding of expiry times.
+pub(super) fn expiry_clock(book: &Book, read: Span) -> Span {
+    read.widened(2 * book.tolerance.clock_error_us + SECOND_US)
 }
 
 /// Whether `winner` is sure to hide another version of the same cell.

@@ -8,6 +8,7 @@ mod book;
 mod cells;
 mod command;
 mod contents;
+mod mirrors;
 mod oracle;
 mod reads;
 mod report;
@@ -26,6 +27,7 @@ use parking_lot::Mutex;
 
 pub use book::{Tolerance, WriteId};
 pub use command::{CommandId, Effect, Merge, Point};
+pub use mirrors::Sending;
 pub use request::{Action, Cell, Change, Condition, Key, Outcome, Read, Replicas, Row, Selection, Write};
 pub use time::{SECOND_US, Span, now_us};
 pub use viewpoint::Presence;

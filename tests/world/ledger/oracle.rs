@@ -11,7 +11,7 @@ use crate::tables::Column;
 pub(super) struct Oracle {
     pub book: Book,
     pub last_value: i64,
-    reads: Reads,
+    pub reads: Reads,
     serial_reads: SerialReads,
 }
 

@@ -30,6 +30,12 @@ impl Reads {
         self.shown.contains(&write)
     }
 
+    /// Checks one row against the model, but not against other reads.
+    pub fn check_alone(&mut self, book: &Book, read: &Read, key: Key) -> Result<(), Violation> {
+        self.shown.extend(RowCheck::new(book, read, key).explain(None)?);
+        Ok(())
+    }
+
     pub fn check(&mut self, book: &Book, read: &Read) -> Result<(), Violation> {
         let mut keys: BTreeSet<Key> = book.keys(&read.table).filter(|key| is_selected(read, *key)).collect();
         keys.extend(read.rows.keys());

@@ -319,3 +319,24 @@ fn a_logged_batch_must_reach_each_of_its_tables() {
         assert_eq!(reads::check_batches(&history.oracle.book, &scans).is_ok(), is_whole);
     }
 }
+
+#[test]
+fn a_mirror_has_the_writes_before_its_watermark_and_none_that_failed() {
+    let mut history = History::new();
+    history.write(put(&[A], 1));
+    let early = history.tick();
+    history.write(put(&[A], 2));
+    let refused = history.begin(put(&[A], 3));
+    history.end(refused, Outcome::NotApplied).unwrap();
+    let late = history.tick();
+
+    let mut check = |value: i64, watermark: i64| {
+        let mut mirror = history.scan(&[(A, value)]);
+        mirror.span.from = watermark;
+        history.oracle.check_mirror(&mirror, early, &Default::default()).map_err(|(_, violation)| violation.promise)
+    };
+    assert_eq!(check(1, early), Ok(()));
+    assert_eq!(check(2, early), Ok(()));
+    assert_eq!(check(1, late), Err(Promise::LastWriteWins));
+    assert_eq!(check(3, late), Err(Promise::NoRemovedData));
+}

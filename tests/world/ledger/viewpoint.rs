@@ -33,7 +33,7 @@ pub(super) struct Version<'a> {
 }
 
 /// A coordinator pauses for at least this many microseconds before it retries a write.
-const RETRY_US_MIN: i64 = 20_000;
+pub(super) const RETRY_US_MIN: i64 = 20_000;
 
 #[derive(Clone, Copy)]
 enum Source {

@@ -4,7 +4,7 @@ use serde_json::Value as Json;
 
 use super::restore::Target;
 use super::terminal::{self, Reply, items};
-use super::{Operator, backups, disaster, inquiry, ring, schema};
+use super::{Operator, backups, disaster, inquiry, ring, schema, streams};
 use crate::swarm::Switch;
 use crate::tables::KEYSPACE;
 use crate::wait::until;
@@ -17,6 +17,7 @@ pub async fn settle(operator: &Operator<'_>) {
 
     inquiry::agree_on_metadata(operator).await;
     terminal::watch(operator, "every restore has finished", "restore status", |reply| reply.lines.is_empty()).await;
+    Box::pin(streams::turn_all_on(operator)).await;
     ring::await_rest(operator).await;
     until("every node has caught up", async || operator.cluster.check_caught_up().await).await;
 

@@ -1,8 +1,8 @@
 //! Flushes, compactions, repair jobs and the rise of the cluster level.
 
-use super::Operator;
 use super::refusals::{self, RECOVERY};
 use super::terminal::{self, items};
+use super::{Operator, streams};
 use crate::swarm::Switch;
 
 pub async fn compact(operator: &Operator<'_>) {
@@ -50,4 +50,5 @@ pub async fn raise_level(operator: &Operator<'_>) {
     operator.cluster.before_command.notify_waiters();
     terminal::insist(operator, "upgrade finish").await;
     operator.is_level_old.set(false);
+    streams::change_one(operator).await;
 }

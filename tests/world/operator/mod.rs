@@ -16,6 +16,7 @@ mod rewind;
 mod ring;
 mod schema;
 mod shift;
+mod streams;
 mod terminal;
 mod undo;
 
@@ -35,6 +36,7 @@ pub use self::schema::create_tables;
 pub use self::shift::Shift;
 use crate::clients::Clients;
 use crate::cluster::Cluster;
+use crate::consumers::Consumers;
 use crate::faults::Faults;
 use crate::ledger::Ledger;
 use crate::reach::During;
@@ -46,12 +48,14 @@ pub struct Operator<'a> {
     cluster: &'a Arc<Cluster>,
     ledger: &'a Ledger,
     clients: &'a Clients,
+    consumers: &'a Consumers,
     faults: &'a Faults,
     catalog: Catalog,
     is_level_old: Cell<bool>,
     /// The damaged objects whose loss a command has accepted.
     skipped: RefCell<BTreeSet<String>>,
     random: RefCell<Random>,
+    stream_random: RefCell<Random>,
 }
 
 impl<'a> Operator<'a> {
@@ -59,6 +63,7 @@ impl<'a> Operator<'a> {
         cluster: &'a Arc<Cluster>,
         ledger: &'a Ledger,
         clients: &'a Clients,
+        consumers: &'a Consumers,
         faults: &'a Faults,
     ) -> Operator<'a> {
         let swarm = &cluster.setup.swarm;
@@ -66,11 +71,13 @@ impl<'a> Operator<'a> {
             cluster,
             ledger,
             clients,
+            consumers,
             faults,
             catalog: Catalog::new(tables::draw(swarm)),
             is_level_old: Cell::new(swarm.is_on(Switch::LevelRise)),
             skipped: RefCell::default(),
             random: RefCell::new(swarm.random("operator")),
+            stream_random: RefCell::new(swarm.random("streams")),
         }
     }
 

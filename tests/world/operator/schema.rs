@@ -1,10 +1,10 @@
 //! CREATE, ALTER, TRUNCATE and DROP.
 
-use super::Operator;
 use super::catalog::{Entry, Locked, Mark, Notes};
 use super::change::{Change, Done};
 use super::inquiry::{self, Evidence};
 use super::terminal::{self, text};
+use super::{Operator, streams};
 use crate::cluster::ZONES;
 use crate::ledger::{Effect, Presence, now_us};
 use crate::tables::{CREATE_TYPE, KEYSPACE, Part};
@@ -25,7 +25,7 @@ pub async fn note_readiness(operator: &Operator<'_>) {
     *ready_us = now_us();
 }
 
-async fn apply(operator: &Operator<'_>, statement: &str, effects: Vec<Effect>, evidence: Evidence) -> Done {
+pub async fn apply(operator: &Operator<'_>, statement: &str, effects: Vec<Effect>, evidence: Evidence) -> Done {
     let change = Change::new(format!("schema apply - <<< {statement}"), effects, evidence);
     change.carry_out(operator).await.unwrap_or_else(|| panic!("`{statement}` was refused"))
 }
@@ -44,9 +44,17 @@ pub async fn create(operator: &Operator<'_>, entry: &mut Entry) {
         written.columns.sort_by_key(|column| column.name());
     }
 
-    let statements = format!("{CREATE_TYPE}; {}", written.create());
+    let mut statements = format!("{CREATE_TYPE}; {}", written.create());
+    let kept_s = streams::initial_retention_s(operator);
+    statements.extend(kept_s.map(|kept_s| format!(" AND changes_kept_s = {kept_s}")));
     apply(operator, &statements, vec![Effect::Create(entry.table.clone())], Evidence::Schema).await;
     entry.appear();
+
+    if let Some(kept_s) = kept_s {
+        let causes = operator.consumers.causes(&entry.table.name);
+        causes.begin_setting(kept_s);
+        causes.end_setting(kept_s);
+    }
 
     for part in &entry.table.parts {
         add_part(operator, entry, *part).await;

@@ -1,13 +1,16 @@
 //! Chooses the operator's commands. Several strands work at once, each on one command at a time.
 
 use std::ops::Range;
+use std::time::Duration;
 
+use rand::RngExt;
 use rand::seq::SliceRandom;
 use tokio::sync::watch;
+use tokio::time::timeout;
 
 use super::catalog::{Locked, Mark};
 use super::restore::Target;
-use super::{Operator, backups, maintenance, restore, rewind, ring, schema, undo};
+use super::{Operator, backups, maintenance, restore, rewind, ring, schema, streams, undo};
 use crate::swarm::Switch;
 
 /// Those that need an earlier command are listed more often.
@@ -64,7 +67,19 @@ impl Shift {
             maintain(ON_RING, 2_000..60_000),
             maintain(ON_BUCKET, 2_000..25_000),
             maintain(ON_NODES, 1_000..15_000),
+            self.change_streams(operator),
         );
+    }
+
+    async fn change_streams(&self, operator: &Operator<'_>) {
+        let mut has_ended = self.has_ended.subscribe();
+        while operator.may(Switch::Changes) {
+            let pause = Duration::from_millis(operator.stream_random.borrow_mut().random_range(1_000..12_000));
+            if timeout(pause, has_ended.wait_for(|has_ended| *has_ended)).await.is_ok() {
+                return;
+            }
+            Box::pin(streams::change_one(operator)).await;
+        }
     }
 
     /// Pauses before one of `operations`. Returns whether the shift goes on.

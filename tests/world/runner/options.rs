@@ -81,3 +81,9 @@ impl Options {
         Swarm { seed, on: Switches(&on - &self.off.0), meet: self.meet.clone() }
     }
 }
+
+#[test]
+fn a_default_seed_has_change_streams_from_its_start() {
+    let mut swarms = (1..=SEEDS_DEFAULT).map(Swarm::draw);
+    assert!(swarms.any(|swarm| swarm.is_on(Switch::Changes) && !swarm.is_on(Switch::LevelRise)));
+}
