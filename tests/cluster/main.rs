@@ -53,6 +53,7 @@ mod bucket;
 mod bucket_size;
 mod bucket_throttling;
 mod cassandra;
+mod changes;
 mod chaos;
 mod chosen_coordinator;
 mod client_examples;
