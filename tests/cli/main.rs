@@ -4,6 +4,7 @@
 
 mod bench;
 mod bench_modes;
+mod changes;
 mod completions;
 mod connect;
 #[path = "../fake_cluster/mod.rs"]

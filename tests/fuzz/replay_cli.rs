@@ -17,6 +17,8 @@ macro_rules! fuzz_target {
     };
 }
 
+#[path = "cli_targets/cursor_file.rs"]
+mod cursor_file;
 #[path = "cli_targets/import_file.rs"]
 mod import_file;
 #[path = "cli_targets/import_parquet.rs"]
@@ -27,10 +29,11 @@ mod import_value;
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut arguments = std::env::args().skip(1);
     let run = match arguments.next().as_deref() {
+        Some("cursor_file") => cursor_file::run,
         Some("import_file") => import_file::run,
         Some("import_parquet") => import_parquet::run,
         Some("import_value") => import_value::run,
-        _ => return Err("expected import_file, import_parquet or import_value, and then files".into()),
+        _ => return Err("expected cursor_file, import_file, import_parquet or import_value, and then files".into()),
     };
     for path in arguments {
         run(&std::fs::read(path)?);

@@ -8,7 +8,8 @@ use clap::Command;
 #[rustfmt::skip]
 pub const GROUPS: &[(&str, &[&str])] = &[
     ("Schema and query commands", &["cql", "shell", "schema"]),
-    ("Data commands", &["put", "get", "delete", "element", "increment", "scan", "import", "export", "object"]),
+    ("Data commands",
+     &["put", "get", "delete", "element", "increment", "scan", "import", "export", "changes", "object"]),
     #[cfg(feature = "migrate")]
     ("Migration commands", &["migrate"]),
     ("Monitoring commands", &["status", "events", "history", "top", "clients", "traces", "tables", "replicas", "doctor"]),

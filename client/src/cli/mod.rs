@@ -98,6 +98,8 @@ enum Command {
     Import(import::Import),
     /// Write a table to a CSV, JSON Lines or Parquet file
     Export(export::Export),
+    /// Follow the changes of a table, or feed them to Kafka or another command
+    Changes(data::changes::Changes),
     /// Move from a live Cassandra or ScyllaDB cluster: check, copy and compare
     #[cfg(feature = "migrate")]
     #[command(subcommand)]
@@ -248,6 +250,7 @@ impl Command {
             Command::Element(command) => command.run(global).boxed_local(),
             Command::Increment(command) => command.run(global).boxed_local(),
             Command::Scan(command) => command.run(global).boxed_local(),
+            Command::Changes(command) => command.run(global).boxed_local(),
             Command::Import(command) => command.run(global).boxed_local(),
             Command::Export(command) => command.run(global).boxed_local(),
             #[cfg(feature = "migrate")]

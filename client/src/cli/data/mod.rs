@@ -1,5 +1,6 @@
 //! The commands that read and write schemas and rows.
 
+pub(crate) mod changes;
 pub(crate) mod cql;
 pub(crate) mod delete;
 pub(crate) mod element;

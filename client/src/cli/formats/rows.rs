@@ -180,7 +180,8 @@ impl Stored {
     }
 }
 
-fn stored(row: &Row, name: &str, ty: &Type) -> Result<Stored> {
+/// The content of the column `name`, which has the type `ty`.
+pub fn stored(row: &Row, name: &str, ty: &Type) -> Result<Stored> {
     let Some(bytes) = row.bytes(name)? else { return Ok(Stored::Null) };
     match Value::decode(ty, &bytes) {
         Ok(Some(value)) => Ok(Stored::Value(value)),

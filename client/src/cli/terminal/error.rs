@@ -90,6 +90,10 @@ pub enum Error {
     #[error("{0}")]
     Cql(String),
 
+    /// `trefoil changes` cannot use its cursor, or cannot deliver an event.
+    #[error("{0}")]
+    Changes(String),
+
     /// A file, or the standard input or output.
     #[error("cannot {operation} {what}: {source}")]
     Io {

@@ -10,6 +10,7 @@ use trefoil::model::{Column, ColumnId, ColumnKind, Field, KeyspaceId, Table, Tab
 use super::csv_file::{CsvFile, CsvOptions};
 use super::json_file::JsonFile;
 use super::source::Records;
+use crate::cli::data::changes::cursor_file::{parse, print};
 use crate::cli::formats::csv::Dialect;
 use crate::cli::formats::spelling::{Conventions, Spelling};
 
@@ -44,6 +45,13 @@ pub fn import_file(data: &[u8]) {
         for (place, value) in row.map(|row| row.cells).unwrap_or_default() {
             assert!(value.is_none_or(|value| value.encode(&table.columns[place].ty).is_ok()), "line {line}");
         }
+    }
+}
+
+/// Reads the cursor file of `trefoil changes`.
+pub fn cursor_file(data: &[u8]) {
+    if let Some(position) = parse(data) {
+        assert_eq!(parse(print(&position).as_bytes()), Some(position));
     }
 }
 
@@ -158,6 +166,7 @@ mod tests {
         let mut random = StdRng::seed_from_u64(1);
         for round in 0..4_000 {
             import_file(&mutated(FILES[round % FILES.len()], &mut random));
+            cursor_file(&mutated("trefoil changes cursor 1\ncursor b25l\nreplay YQ==\n0\n", &mut random)[1..]);
             import_value(&mutated(VALUES[round % VALUES.len()], &mut random));
         }
     }

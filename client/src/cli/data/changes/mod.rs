@@ -1,0 +1,161 @@
+//! `trefoil changes`: prints a table's change stream, or delivers it to a command.
+//!
+//! Row keys cannot express a reset, and a topic starts empty, so the resets of the first snapshot are dropped. But a
+//! vnode's snapshot may start over after a failure, and then omits a delivered row that has been deleted since. So a
+//! cursor from before the snapshot is saved first. After such a failure the stream returns to it, once the snapshot is
+//! complete, and thus delivers the deletion.
+
+pub(crate) mod cursor_file;
+mod envelope;
+mod exec;
+mod lines;
+mod relay;
+
+use std::path::PathBuf;
+
+use bytes::Bytes;
+use clap::{Args, ValueEnum};
+use tonic::Code;
+use trefoil_client::Client;
+use trefoil_client::changes::ChangeView;
+
+use self::cursor_file::{CursorFile, Position};
+use self::exec::Exec;
+use self::lines::{Form, Lines};
+use self::relay::{Relay, Until};
+use crate::cli::args::part::PartOf;
+use crate::cli::args::table_name::TableName;
+use crate::cli::connection::global::Global;
+use crate::cli::terminal::error::{Error, Result};
+use crate::cli::terminal::interrupt::Interrupt;
+
+/// Arguments of `trefoil changes`.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+The table needs the option changes_kept_s. Without a saved cursor, the stream starts with a snapshot.
+Events may repeat after a failure. If the command of --exec fails, this one exits with 1, and its next
+run delivers those events again. docs/cli.md describes the events. For Kafka, use
+--exec 'env --block-signal kcat -P -b BROKER -t TOPIC -K \"\\t\" -Z -X enable.idempotence=true'
+
+Examples:
+  trefoil cql 'CREATE TABLE demo.gates (gate int PRIMARY KEY) WITH changes_kept_s = 86400'
+  trefoil changes demo.gates --part 2/64 --until-caught-up --cursor gates.cursor --exec 'cat >> gates.tsv'")]
+pub struct Changes {
+    /// The table
+    #[arg(value_name = "KS.TABLE")]
+    table: TableName,
+    /// What the events contain
+    #[arg(long, default_value = "rows")]
+    view: View,
+    /// Follow only one of N shares of the table, like 2/8
+    #[arg(long, value_name = "I/N", default_value = "1/1")]
+    part: PartOf,
+    /// Without a saved cursor, omit the rows that exist already
+    #[arg(long)]
+    skip_snapshot: bool,
+    /// This consumer's name in the status and the metrics [default: the role]
+    #[arg(long, value_name = "NAME")]
+    consumer: Option<String>,
+    /// Exit once every write that was acknowledged before the start has been delivered
+    #[arg(long)]
+    until_caught_up: bool,
+    /// Continue from this file if it exists, and save the position in it after each delivery
+    #[arg(long, value_name = "FILE")]
+    cursor: Option<PathBuf>,
+    /// Start from these files unless that of --cursor exists; to change the number of parts, name all earlier ones
+    #[arg(long, value_name = "FILE", num_args = 1..)]
+    from_cursor: Vec<PathBuf>,
+    /// Run this shell command for each group of events, with a key, a tab and JSON in each line of its stdin
+    #[arg(long, value_name = "COMMAND", requires = "cursor")]
+    exec: Option<String>,
+    /// The key of those lines [default: vnode]
+    #[arg(long, requires = "exec")]
+    key: Option<Key>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum View {
+    /// The current row after each write
+    Rows,
+    /// The cells and deletions of each write, with their timestamps
+    Mutations,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Key {
+    /// Keeps resets and deletions in order with their rows; the topic must not be compacted
+    Vnode,
+    /// The primary key, for compacted topics; stops at a reset or the deletion of a range or partition
+    Row,
+}
+
+impl Changes {
+    /// Runs the command.
+    pub async fn run(self, global: &Global) -> Result<()> {
+        if self.key == Some(Key::Row) && self.view == View::Mutations {
+            return Err(Error::Usage("--key row needs --view rows: compaction would keep only a row's last mutation"));
+        }
+
+        let file = self.cursor.as_deref().map(CursorFile::open).transpose()?;
+        let position = cursor_file::start(file.as_ref(), &self.from_cursor)?;
+        let exec = match (&self.exec, &file) {
+            (Some(command), Some(file)) => Some(Exec::open(command, file.events_path()).await?),
+            _ => None,
+        };
+        let client = global.connect().await?;
+
+        let form = match (self.key, &exec) {
+            (Some(Key::Row), _) => Form::RowKeys,
+            (_, Some(_)) => Form::VnodeKeys,
+            _ if global.json => Form::Json,
+            _ => Form::Readable,
+        };
+        let lines = Lines::new(&self.table, form, self.view == View::Mutations);
+        let following = self.follow(&client, Relay { lines, exec, file, position, json: global.json });
+
+        // Only a running command needs cleaning up, and a write to a full pipe could not be interrupted.
+        let ended = match self.exec {
+            Some(_) => Interrupt::catch()?.unless_raised(following).await,
+            None => Some(following.await),
+        };
+        match ended {
+            Some(Err(Error::Client(error))) if error.code() == Code::OutOfRange => Err(Error::Changes(format!(
+                "{error}; for a new snapshot, name a new cursor file and, with --key row, an empty topic"
+            ))),
+            Some(result) => result,
+            None if self.until_caught_up => Err(Error::Changes("interrupted before catching up".to_owned())),
+            None => Ok(()),
+        }
+    }
+
+    async fn follow(&self, client: &Client, mut relay: Relay) -> Result<()> {
+        let is_new = relay.position == Position::default();
+        if is_new && self.key == Some(Key::Row) && !self.skip_snapshot {
+            relay.save_replay_cursor(self.request(client, &[]).skip_snapshot().batches()).await?;
+        }
+
+        if relay.position.replay.is_some() {
+            let batches = self.request(client, &relay.position.cursors).batches();
+            relay.first_snapshot(batches, !is_new).await?;
+        }
+
+        let mut request = self.request(client, &relay.position.cursors);
+        if is_new && self.skip_snapshot {
+            request = request.skip_snapshot();
+        }
+        relay.run(request.batches(), if self.until_caught_up { Until::CaughtUp } else { Until::Failure }).await
+    }
+
+    fn request(&self, client: &Client, cursors: &[Bytes]) -> trefoil_client::changes::Changes {
+        let view = match self.view {
+            View::Rows => ChangeView::Rows,
+            View::Mutations => ChangeView::Mutations,
+        };
+        let request = client.changes(self.table.to_string()).view(view).part(self.part.number - 1, self.part.of);
+        let request = request.consumer(self.consumer.clone().unwrap_or_default());
+        cursors.iter().fold(request, |request, cursor| request.cursor(cursor.clone()))
+    }
+}
+
+#[cfg(test)]
+mod tests;

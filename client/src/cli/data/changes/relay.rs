@@ -1,0 +1,167 @@
+//! Gathers batches into groups, delivers one group at a time, and saves its cursor afterwards.
+
+use std::io::{self, Write};
+use std::mem;
+use std::pin::pin;
+
+use bytes::Bytes;
+use futures_util::TryStreamExt;
+use trefoil_client::changes::{ChangeBatch, ChangeBatches};
+
+use super::cursor_file::{CursorFile, Position};
+use super::exec::Exec;
+use super::lines::{FirstSnapshot, Lines};
+use crate::cli::terminal::error::{Error, Result};
+use crate::cli::terminal::output;
+
+/// The stream is not read while this much waits for delivery.
+const GROUP_BYTES_MAX: usize = 16 << 20;
+
+/// When a run ends.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Until {
+    /// Only with an error.
+    Failure,
+    /// At the first cursor with a watermark. A call's watermarks lie after its start, so no clocks are compared.
+    CaughtUp,
+}
+
+/// Where events and cursors go.
+pub struct Relay {
+    /// Formats the events.
+    pub lines: Lines,
+    /// Gets the lines; without it they are printed.
+    pub exec: Option<Exec>,
+    /// Gets the position.
+    pub file: Option<CursorFile>,
+    /// Everything before it has been delivered.
+    pub position: Position,
+    /// Whether warnings are JSON.
+    pub json: bool,
+}
+
+impl Relay {
+    /// Delivers a stream. If that fails, the batches before the failure are still delivered.
+    pub async fn run(&mut self, batches: ChangeBatches, until: Until) -> Result<()> {
+        let mut inbox = Inbox::new(batches, until, self.json);
+        loop {
+            while inbox.text.is_empty() && inbox.cursor.is_none() {
+                if let Some(end) = inbox.end.take() {
+                    return end;
+                }
+                inbox.receive(&mut self.lines).await;
+            }
+
+            let cursor = inbox.cursor.take();
+            let mut delivery = pin!(deliver(self.exec.as_ref(), mem::take(&mut inbox.text)));
+            loop {
+                let has_room = inbox.end.is_none() && inbox.text.len() < GROUP_BYTES_MAX;
+                tokio::select! {
+                    biased;
+                    delivered = &mut delivery => break delivered?,
+                    () = inbox.receive(&mut self.lines), if has_room => {}
+                }
+            }
+
+            if let Some(cursor) = cursor {
+                self.position.cursors = vec![cursor];
+                self.save()?;
+            }
+        }
+    }
+
+    /// Saves the first cursor of a stream without a snapshot as [`Position::replay`].
+    pub async fn save_replay_cursor(&mut self, batches: ChangeBatches) -> Result<()> {
+        let mut inbox = Inbox::new(batches, Until::Failure, self.json);
+        while inbox.cursor.is_none() {
+            inbox.receive(&mut self.lines).await;
+            inbox.end.take().transpose()?;
+        }
+
+        self.position.replay = inbox.cursor;
+        self.save()
+    }
+
+    /// Completes the first snapshot, and returns to [`Position::replay`] if a vnode may have started over.
+    pub async fn first_snapshot(&mut self, batches: ChangeBatches, is_resumed: bool) -> Result<()> {
+        self.lines.first_snapshot = Some(FirstSnapshot::default());
+        self.run(batches, Until::CaughtUp).await?;
+
+        let has_started_over = self.lines.first_snapshot.take().is_some_and(|snapshot| snapshot.has_started_over);
+        if let Some(replay) = self.position.replay.take().filter(|_| is_resumed || has_started_over) {
+            self.position.cursors = vec![replay];
+        }
+        self.save()
+    }
+
+    fn save(&self) -> Result<()> {
+        self.file.as_ref().map_or(Ok(()), |file| file.save(&self.position))
+    }
+}
+
+async fn deliver(exec: Option<&Exec>, text: String) -> Result<()> {
+    if text.is_empty() {
+        return Ok(());
+    }
+    if let Some(exec) = exec {
+        return exec.deliver(&text).await;
+    }
+
+    // A slow reader must not block the connection's thread.
+    let printing = tokio::task::spawn_blocking(move || {
+        let mut stdout = output::stdout();
+        stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush())
+    });
+    printing.await.unwrap_or_else(|error| Err(io::Error::other(error))).map_err(Error::stdout)
+}
+
+/// A stream, and the group that has arrived since the last delivery began.
+struct Inbox {
+    batches: ChangeBatches,
+    until: Until,
+    json: bool,
+    text: String,
+    /// The group's last cursor. Some of its lines may lie after it.
+    cursor: Option<Bytes>,
+    end: Option<Result<()>>,
+    waiting_for: Option<String>,
+}
+
+impl Inbox {
+    fn new(batches: ChangeBatches, until: Until, json: bool) -> Inbox {
+        Inbox { batches, until, json, text: String::new(), cursor: None, end: None, waiting_for: None }
+    }
+
+    /// Adds the next batch. Cancel-safe.
+    async fn receive(&mut self, lines: &mut Lines) {
+        let added = match self.batches.try_next().await {
+            Ok(Some(batch)) => self.add(batch, lines),
+            Ok(None) => Err(Error::Changes("the change stream has ended; run the command again".to_owned())),
+            Err(error) => Err(Error::Client(error)),
+        };
+        if added.is_err() {
+            self.end = Some(added);
+        }
+    }
+
+    fn add(&mut self, batch: ChangeBatch, lines: &mut Lines) -> Result<()> {
+        self.text += &lines.of(&batch, jiff::Timestamp::now().as_millisecond())?;
+
+        if batch.cursor.is_some() {
+            self.cursor = batch.cursor;
+            if self.until == Until::CaughtUp && batch.complete_through_us.is_some() {
+                self.end = Some(Ok(()));
+            }
+        }
+
+        if let Some(reason) = &batch.waiting_for
+            && batch.waiting_for != self.waiting_for
+        {
+            let text = format!("the stream is waiting: {reason}");
+            let text = if self.json { serde_json::json!({ "warning": text }).to_string() } else { text };
+            output::note(&text);
+        }
+        self.waiting_for = batch.waiting_for;
+        Ok(())
+    }
+}
