@@ -366,6 +366,7 @@ impl Node {
         self.tasks.push(spawn(jobs::catch_up::suspend_purging(cluster.clone())));
         self.tasks.push(spawn_on(self.replicating.handle(), jobs::catch_up::watch_purging(cluster.clone())));
         self.tasks.push(spawn_on(self.replicating.handle(), jobs::catch_up::resume_purging(cluster.clone())));
+        self.tasks.push(spawn_on(self.replicating.handle(), jobs::catch_up::confirm_change_streams(cluster.clone())));
         self.tasks.push(spawn_on(self.replicating.handle(), jobs::catch_up::run(cluster)));
     }
 

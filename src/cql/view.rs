@@ -124,6 +124,7 @@ fn options(parser: &mut Parser, is_new: bool) -> Parsed<Options> {
             "clustering" | "id" | "durability" | "lateness" | "timestamps" | "purge_by" | "space_goal" => {
                 return Err(place.error(format!("the option {name} of a view cannot be changed")));
             }
+            "changes_kept_s" => return Err(place.error("a view has no change stream; set the option on its table")),
             _ => changes.option(parser, name, place)?,
         }
         Ok(())

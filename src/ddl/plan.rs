@@ -6,7 +6,7 @@ use crate::cql::classes::{has_simple_strategy, without_classes};
 use crate::cql::{Item, Replication, Statement};
 use crate::metadata::{self, ClusterState, Entry, Level, Reason, Refusal};
 use crate::model::inert::{GC_GRACE, STRATEGY, gc_grace_s};
-use crate::model::storage_options::{COMPRESSION, SPACE_GOAL, is_understood};
+use crate::model::storage_options::{CHANGES_KEPT, COMPRESSION, SPACE_GOAL, is_understood};
 use crate::model::{
     AlterTable, AlterType, CreateIndex, CreateKeyspace, DdlStatement, Field, IndexKind, InertOptions, InertValue,
     Keyspace, PurgeBy, TableId, Timestamps, Type,
@@ -54,7 +54,7 @@ impl Plan {
         let has_effect = |name: &str| match name {
             GC_GRACE => has_grace_effect,
             COMPRESSION => self.sets_compression,
-            _ => name == SPACE_GOAL,
+            _ => name == SPACE_GOAL || name == CHANGES_KEPT,
         };
         item.inert.iter().filter(|name| !has_effect(name.as_str())).cloned().collect()
     }
@@ -143,7 +143,13 @@ pub fn entry(statement: DdlStatement, id: TableId) -> Entry {
         DdlStatement::DropKeyspace(drop) => Entry::DropKeyspace(drop),
         DdlStatement::CreateTable(table) => Entry::CreateTable { id, table },
         DdlStatement::DropTable(drop) => Entry::DropTable(drop),
-        DdlStatement::AlterTable(alter) => Entry::AlterTable(alter),
+        DdlStatement::AlterTable(mut alter) => match alter.set.changes_kept_s.take() {
+            Some(kept_s) => {
+                let inert = [(CHANGES_KEPT.to_owned(), InertValue::Scalar(kept_s.to_string()))].into();
+                Entry::AlterTableWith { alter, inert }
+            }
+            None => Entry::AlterTable(alter),
+        },
         DdlStatement::TruncateTable(table) => Entry::TruncateTable { id, table },
         DdlStatement::CreateType(create) => Entry::CreateType(create),
         DdlStatement::AlterType(alter) => Entry::AlterType(alter),
@@ -155,6 +161,7 @@ pub fn entry(statement: DdlStatement, id: TableId) -> Entry {
 fn feature(entry: &Entry) -> String {
     let inert = match entry {
         _ if table_option(entry, SPACE_GOAL).is_some() => return SPACE_GOAL.to_owned(),
+        _ if table_option(entry, CHANGES_KEPT).is_some() => return CHANGES_KEPT.to_owned(),
         Entry::AlterTable(alter) | Entry::AlterTableWith { alter, .. } if alter.set.affects_purging() => {
             return "changing lateness, timestamps or purge_by".to_owned();
         }

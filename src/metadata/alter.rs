@@ -74,6 +74,7 @@ fn put_option_changes(out: &mut Vec<u8>, set: &OptionChanges) {
         timestamps,
         purge_by,
         dropped_at_us,
+        changes_kept_s: _,
     } = set;
     let flag = |is_set: bool, flag: u8| if is_set { flag } else { 0 };
     out.push(
@@ -132,6 +133,7 @@ fn option_changes(reader: &mut Reader) -> Result<OptionChanges> {
         timestamps,
         purge_by,
         dropped_at_us,
+        changes_kept_s: None,
     })
 }
 

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use super::entry::{Birth, Entry, Member};
 use super::refusal::{Reason, Refusal};
 use super::validate::{KEYSPACES_MAX, TABLES_MAX};
-use super::{ClusterState, Epoch, KnownTable, Level, Voters, validate, views};
+use super::{ClusterState, Epoch, KnownTable, Level, Voters, change_streams, validate, views};
 use crate::model::cold::CollectMap;
 use crate::model::{
     Column, ColumnDefinition, ColumnId, CreateKeyspace, CreateTable, DropKeyspace, DropTable, InertOptions, Keyspace,
@@ -71,6 +71,7 @@ pub fn birth_at(birth: &Birth, level: Level) -> Result<ClusterState, Refusal> {
         compared: BTreeSet::new(),
         suspensions: BTreeMap::new(),
         rule_changes: BTreeMap::new(),
+        change_streams: Arc::default(),
         repairs: Arc::default(),
         audit_cycle: Arc::default(),
         next_keyspace: 1,
@@ -136,6 +137,7 @@ pub fn apply(state: &ClusterState, epoch: Epoch, entry: &Entry) -> (ClusterState
         Entry::PurgeSuspended { table, until } => next.suspend_purging(*table, *until),
         Entry::ReplicasMerged(merged) => next.replicas_merged(merged),
         Entry::PurgeRuleConfirmed { node, epoch, at } => next.confirm_purge_rules(*node, *epoch, *at),
+        Entry::ChangeStreamsConfirmed { node, epoch, at } => Ok(change_streams::confirm(&mut next, *node, *epoch, *at)),
         Entry::LevelRaised(level) => next.raise_level(*level),
     };
     if verdict == Ok(Applied::Changed) {
@@ -154,6 +156,7 @@ pub fn apply(state: &ClusterState, epoch: Epoch, entry: &Entry) -> (ClusterState
         let ClusterState { compared, keyspaces, keyspace_options, .. } = &mut next;
         keyspace_options.retain(|keyspace, _| keyspaces.contains_key(keyspace));
         compared.retain(|(keyspace, _)| keyspaces.contains_key(keyspace));
+        change_streams::update(state, &mut next);
     }
 
     super::transition::assert_valid(state, &next, &verdict);

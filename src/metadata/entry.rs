@@ -11,6 +11,7 @@
 //!       28 voters   36-44 topology   48 level raised   53-55 traffic limits   64-68 roles   81-87 repair jobs
 //!       69 created by   96 purge rule confirmed   108 undo begun   100 rewind begun
 //!       112 service restored   130 view   146 settings   150-155 roles   156-159 certificates
+//!       210 change streams confirmed
 //!  reserved: 18-31 nodes and their states, 45-47 topology, 49 and 56-63 settings, 70-79 roles,
 //!            80 generation
 //! ```
@@ -38,7 +39,8 @@ use super::undo::{self, UndoBegun};
 use super::undo_notice::{self, UndoNotice};
 use super::voters::{self, Voters};
 use super::{
-    Epoch, Level, alter, creator, indexes, inert, instant, parts, purge_rule, sections, service, types, views,
+    Epoch, Level, alter, change_streams, creator, indexes, inert, instant, parts, purge_rule, sections, service, types,
+    views,
 };
 use crate::Result;
 use crate::codec::varint::{Reader, put_varint};
@@ -213,6 +215,15 @@ pub enum Entry {
         /// The entry that creates the keyspace or table.
         creation: Box<Entry>,
     },
+    /// A node stores changes as the metadata of an epoch says, and the other replicas have all its earlier writes.
+    ChangeStreamsConfirmed {
+        /// The node.
+        node: NodeId,
+        /// The metadata that it serves by.
+        epoch: Epoch,
+        /// A time at which it did so.
+        at: Stamp,
+    },
 }
 
 /// How a cluster begins. Not an entry: whoever decides it hands the first state itself to the others.
@@ -301,6 +312,9 @@ impl Entry {
             Entry::PurgeSuspended { table, until } => suspension::put_suspended(&mut out, *table, *until),
             Entry::ReplicasMerged(merged) => suspension::put_merged(&mut out, merged),
             Entry::PurgeRuleConfirmed { node, epoch, at } => purge_rule::put_confirmed(&mut out, *node, *epoch, *at),
+            Entry::ChangeStreamsConfirmed { node, epoch, at } => {
+                change_streams::put_entry(&mut out, *node, *epoch, *at)
+            }
             Entry::LevelRaised(level) => put_varint(begin(&mut out, 48), u64::from(level.0)),
         }
         out
@@ -361,6 +375,7 @@ impl Entry {
             34 => suspension::suspended(&mut reader)?,
             35 => Entry::ReplicasMerged(suspension::merged(&mut reader)?),
             purge_rule::KIND => purge_rule::confirmed(&mut reader)?,
+            change_streams::KIND => change_streams::read_entry(&mut reader)?,
             48 => Entry::LevelRaised(sections::level(&mut reader)?),
             kind if repairs::KINDS.contains(&kind) => Entry::Repair(repairs::read_change(kind, &mut reader)?),
             kind if topology::KINDS.contains(&kind) => Entry::Topology(topology::read_change(kind, &mut reader)?),

@@ -1,8 +1,8 @@
-//! The two internal tables that every keyspace has from cluster level 2 on.
+//! The two internal tables that every keyspace has from cluster level 2 on, and the change logs of its tables.
 //!
 //! They are derived from the keyspace and never stored in the metadata. Their rows are replicated, moved and rebuilt like
 //! any others, but they have no name that a statement could use. Snapshots omit them, except that a backup has
-//! the batches from level 3 on. A partition key is that of the user's partition, so both have the same replicas.
+//! the batches from level 3 on. A row lies in the vnode of the user's partition, so both have the same replicas.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use std::sync::Arc;
 use super::{ClusterState, KnownTable, Level};
 use crate::model::cold::CollectMap;
 use crate::model::{
-    Column, ColumnId, ColumnKind, InternalTable, KeyspaceId, Order, Table, TableId, TableOptions, Type,
+    Column, ColumnId, ColumnKind, InternalTable, KeyspaceId, Order, Table, TableId, TableOptions, Type, change_log,
 };
 
 /// The lateness of both tables, in seconds. It must exceed the commit window of a proposal.
@@ -35,9 +35,13 @@ impl ClusterState {
         let keyspaces = self.keyspaces.keys().filter(|_| self.level >= Level::TWO);
         let tables =
             keyspaces.flat_map(|id| [InternalTable::Proposals, InternalTable::Batches].map(|it| table(*id, it)));
-        tables
-            .map(|table| (table.id, KnownTable { table: Arc::new(table), next_column: VALUE_COLUMN.0 + 1 }))
-            .collect_map()
+        let logs = self.change_streams().filter_map(|(id, it)| Some(change_log::table(it.log(), self.table(id)?)));
+
+        let known = |table: Table| {
+            let next_column = table.columns.iter().map(|column| column.id.0).max().unwrap_or(0) + 1;
+            (table.id, KnownTable { table: Arc::new(table), next_column })
+        };
+        tables.chain(logs).map(known).collect_map()
     }
 }
 

@@ -8,8 +8,8 @@ use std::fmt;
 use super::{Applied, ClusterState, Entry, Reason, Refusal, RestoreBegun, Verdict, validate};
 use crate::model::decimal::has_decimal;
 use crate::model::inert::{CLASS, COMPACTION};
-use crate::model::storage_options::SPACE_GOAL;
-use crate::model::{ColumnKind, Index, InertValue, PurgeBy, TableOptions, Timestamps, Type};
+use crate::model::storage_options::{CHANGES_KEPT, SPACE_GOAL};
+use crate::model::{ColumnKind, Index, InertOptions, InertValue, PurgeBy, TableOptions, Timestamps, Type};
 
 /// A set of metadata entries and stored formats. Each level includes those below it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -41,7 +41,7 @@ impl fmt::Display for Level {
 
 /// The lowest cluster level at which a table may have these options.
 pub(super) fn of_options(options: &TableOptions) -> Level {
-    if options.inert.contains_key(SPACE_GOAL) {
+    if needs_level_four(&options.inert) {
         return Level::FOUR;
     }
     if options.purge_by != PurgeBy::Timestamp
@@ -52,6 +52,10 @@ pub(super) fn of_options(options: &TableOptions) -> Level {
     }
     let is_plain = options.timestamps == Timestamps::Bounded && options.inert.is_empty() && options.indexes.is_empty();
     if is_plain { Level::ONE } else { Level::TWO }
+}
+
+fn needs_level_four(inert: &InertOptions) -> bool {
+    inert.contains_key(SPACE_GOAL) || inert.contains_key(CHANGES_KEPT)
 }
 
 fn has_class(options: &TableOptions) -> bool {
@@ -71,7 +75,7 @@ impl Entry {
                 of_options(&table.options).max(Level::THREE)
             }
             Entry::CreateTable { table, .. } => of_options(&table.options),
-            Entry::AlterTableWith { inert, .. } if inert.contains_key(SPACE_GOAL) => Level::FOUR,
+            Entry::AlterTableWith { inert, .. } if needs_level_four(inert) => Level::FOUR,
             Entry::AlterTable(alter) | Entry::AlterTableWith { alter, .. }
                 if alter.set.affects_purging() || alter.set.dropped_at_us.is_some() =>
             {
@@ -86,7 +90,7 @@ impl Entry {
             | Entry::RestoreSwitched { .. }
             | Entry::View(_) => Level::THREE,
             Entry::ServiceRestored(parts) => parts.iter().map(Entry::level).fold(Level::THREE, Level::max),
-            Entry::UndoAnnounced(_) | Entry::CreatedBy { .. } => Level::FOUR,
+            Entry::UndoAnnounced(_) | Entry::CreatedBy { .. } | Entry::ChangeStreamsConfirmed { .. } => Level::FOUR,
             Entry::RestoreBegun(begun) => of_restore(begun),
             Entry::RestoreBegunWith { begun, .. } => of_restore(begun).max(Level::TWO),
             Entry::CreateKeyspaceWith { .. }

@@ -35,6 +35,7 @@ mod addresses;
 mod alter;
 mod apply;
 mod catch_up;
+mod change_streams;
 mod creator;
 mod dropped_columns;
 mod entry;
@@ -79,6 +80,8 @@ mod witness;
 pub use addresses::NodeAddresses;
 pub use apply::{Applied, Verdict, apply, birth, birth_at};
 pub use catch_up::CatchUp;
+#[doc(hidden)]
+pub use change_streams::{ChangeStream, Resets};
 #[doc(hidden)]
 pub use dropped_columns::DroppedColumn;
 pub use entry::{Birth, Entry, Member};
@@ -161,6 +164,7 @@ pub struct ClusterState {
     compared: BTreeSet<(KeyspaceId, Vnode)>,
     suspensions: BTreeMap<TableId, suspension::Suspension>,
     rule_changes: BTreeMap<TableId, purge_rule::RuleChange>,
+    change_streams: Arc<change_streams::ChangeStreams>,
     voters: Voters,
     recoveries: recovery::History,
     next_keyspace: u32,
@@ -178,7 +182,7 @@ pub struct ClusterState {
     next_node: u32,
     /// Derived from `keyspaces` and `tables`.
     names: BTreeMap<String, KeyspaceNames>,
-    /// Derived from `keyspaces` and `level`.
+    /// Derived from `keyspaces`, `change_streams` and `level`.
     internal: BTreeMap<TableId, KnownTable>,
 }
 
@@ -284,7 +288,9 @@ impl ClusterState {
     /// Whether a table of this id once was and is no more: what arrives for it is received without effect, whereas an
     /// id that is neither here nor dropped is one that this node has yet to hear of.
     pub fn is_dropped(&self, id: TableId) -> bool {
-        self.dropped.contains(&id) || id.internal_keyspace().is_some_and(|keyspace| self.is_keyspace_dropped(keyspace))
+        self.dropped.contains(&id)
+            || id.internal_keyspace().is_some_and(|keyspace| self.is_keyspace_dropped(keyspace))
+            || change_streams::has_ended(self, id)
     }
 
     /// Whether `node` has ever started with a directory of its own. Its directory must never be empty again.
@@ -341,6 +347,7 @@ impl ClusterState {
         self.check_dropped_columns()?;
         self.check_indexes()?;
         self.check_views()?;
+        change_streams::check(self)?;
         self.check_roles().and_then(|()| self.check_limits()).or_else(|refusal| broken(refusal.to_string()))?;
         if let Some(node) = self.started.iter().find(|node| self.ring.node(**node).is_none()) {
             return broken(format!("{node} is recorded as started but does not exist"));

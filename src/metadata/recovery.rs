@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::{Applied, ClusterState, Epoch, Level, Voters};
+use super::{Applied, ClusterState, Epoch, Level, Voters, change_streams};
 use crate::codec::frame::{Framed, put_frame, read_frame};
 use crate::codec::varint::Reader;
 use crate::codec::wire::{Wire, wire_struct};
@@ -186,6 +186,7 @@ fn next_generation(latest: &ClusterState, survivors: BTreeSet<NodeId>) -> Result
     state.voters = Voters::settled(voters);
     state.recoveries.ends.insert(latest.epoch.generation, latest.epoch.index);
     state.recoveries.survivors = survivors;
+    change_streams::update(latest, &mut state);
     Ok(state)
 }
 

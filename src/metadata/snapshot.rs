@@ -140,6 +140,7 @@ impl ClusterState {
             compared: BTreeSet::new(),
             suspensions: BTreeMap::new(),
             rule_changes: BTreeMap::new(),
+            change_streams: Arc::default(),
             repairs: Arc::default(),
             audit_cycle: Arc::default(),
             topology: Arc::default(),

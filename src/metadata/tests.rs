@@ -22,6 +22,7 @@ mod access;
 mod alter;
 mod cassandra;
 mod catch_up;
+mod change_streams;
 mod instant;
 mod level;
 mod limits;

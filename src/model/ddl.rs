@@ -134,6 +134,9 @@ pub struct OptionChanges {
     /// When the same statement drops its columns, in microseconds since 1970. The node sets it. Needs cluster level 3.
     #[doc(hidden)]
     pub dropped_at_us: Option<i64>,
+    /// See [`TableOptions::changes_kept_s`]. Needs cluster level 4. Only for statements: a metadata entry has it among
+    /// the inert options.
+    pub changes_kept_s: Option<u32>,
 }
 
 impl OptionChanges {

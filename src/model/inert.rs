@@ -1,11 +1,11 @@
 //! Inert options: options of Cassandra and ScyllaDB that are stored and described, but have no effect.
 //!
 //! The lists of known options are checked when a statement is read, never when a metadata entry is applied, so a later
-//! release may extend them. The two options of `storage_options.rs` are stored here too, and do have an effect.
+//! release may extend them. The options of `storage_options.rs` are stored here too, and do have an effect.
 
 use std::collections::BTreeMap;
 
-use super::storage_options::{COMPRESSION, SPACE_GOAL, is_space_goal};
+use super::storage_options::{CHANGES_KEPT, COMPRESSION, SPACE_GOAL, is_space_goal, retention_s};
 
 /// The inert options of a keyspace or table, by name. Storing any needs cluster level 2.
 pub type InertOptions = BTreeMap<String, InertValue>;
@@ -49,6 +49,7 @@ enum Shape {
     Boolean,
     Count,
     Fraction,
+    Retention,
     SpaceGoal,
     Text,
     /// A map with these keys; with any keys if none is listed.
@@ -70,6 +71,7 @@ const TABLE_OPTIONS: &[(&str, Shape)] = &[
     ("bloom_filter_fp_chance", Shape::Fraction),
     ("caching", Shape::MapOrScalar(&["enabled", "keys", "rows_per_partition"])),
     ("cdc", Shape::MapOrScalar(&["delta", "enabled", "postimage", "preimage", "ttl"])),
+    (CHANGES_KEPT, Shape::Retention),
     (COMPACTION, Shape::Map(COMPACTION_KEYS)),
     (COMPRESSION, Shape::Map(COMPRESSION_KEYS)),
     ("crc_check_chance", Shape::Fraction),
@@ -150,7 +152,7 @@ const COMPACTION_KEYS: &[&str] = &[
 /// Checks the name and value of an inert table option. The error says what is expected.
 pub fn check_table_option(name: &str, value: &InertValue) -> Result<(), String> {
     let effective = "comment, compaction, compression, default_time_to_live, durability, lateness, purge_by, \
-                     space_goal, timestamps, CLUSTERING ORDER BY";
+                     space_goal, timestamps, changes_kept_s, CLUSTERING ORDER BY";
     check(TABLE_OPTIONS, effective, name, value)
 }
 
@@ -197,6 +199,7 @@ fn check(known: &[(&str, Shape)], effective: &str, name: &str, value: &InertValu
         (Shape::Boolean, InertValue::Scalar(text)) => {
             ["true", "false", "yes", "no", "1", "0"].iter().any(|word| text.eq_ignore_ascii_case(word))
         }
+        (Shape::Retention, InertValue::Scalar(text)) => retention_s(text).is_some(),
         (Shape::SpaceGoal, InertValue::Scalar(text)) => is_space_goal(text),
         (Shape::Count, InertValue::Scalar(text)) => text.parse::<u32>().is_ok(),
         (Shape::Fraction, InertValue::Scalar(text)) => text.parse().is_ok_and(|x: f64| (0.0..=1.0).contains(&x)),
@@ -205,6 +208,7 @@ fn check(known: &[(&str, Shape)], effective: &str, name: &str, value: &InertValu
         Shape::Boolean => "true or false",
         Shape::Count => "a whole number from 0 to 4294967295",
         Shape::Fraction => "a number from 0 to 1",
+        Shape::Retention => "a number of seconds from 5 to 2592000 (30 days), or 0 for no change stream",
         Shape::SpaceGoal => "a number from 1.1 to 10, or 'off'",
         Shape::Text => "a string",
         Shape::Map(_) | Shape::MapOrScalar(_) => "a map, as in {'key': 'value'}",

@@ -32,6 +32,9 @@ pub enum InternalTable {
 /// The first bytes of an internal table's ID. They make it a UUID of version 8, which no other table has.
 const INTERNAL_PREFIX: [u8; 7] = *b"trefoi\x80";
 
+/// The high four bits of the byte that follows [`INTERNAL_PREFIX`] in the ID of a change log.
+const CHANGE_LOG_KIND: u8 = 0x30;
+
 impl TableId {
     /// The ID of an internal table.
     pub fn internal(keyspace: KeyspaceId, kind: InternalTable) -> TableId {
@@ -40,6 +43,31 @@ impl TableId {
         (id[7], id[8]) = (kind as u8, 0x80);
         id[12..].copy_from_slice(&keyspace.0.to_be_bytes());
         TableId(Uuid::from_bytes(id))
+    }
+
+    /// The ID of the internal table that holds the changes of the stream with this number.
+    #[doc(hidden)]
+    pub fn change_log(keyspace: KeyspaceId, number: u32) -> TableId {
+        let [high, low @ ..] = number.to_be_bytes();
+        let mut id = [0; 16];
+        id[..7].copy_from_slice(&INTERNAL_PREFIX);
+        id[7] = CHANGE_LOG_KIND | (high >> 4);
+        id[8] = 0x80 | (high & 0x0f);
+        id[9..12].copy_from_slice(&low);
+        id[12..].copy_from_slice(&keyspace.0.to_be_bytes());
+        TableId(Uuid::from_bytes(id))
+    }
+
+    /// Whether this is a change log, which is one kind of internal table.
+    #[doc(hidden)]
+    pub fn is_change_log(self) -> bool {
+        self.is_internal() && (self.0.as_bytes()[7] & 0xf0) == CHANGE_LOG_KIND
+    }
+
+    /// The stream number of a change log.
+    pub(crate) fn change_log_number(self) -> Option<u32> {
+        let id = self.0.as_bytes();
+        self.is_change_log().then(|| u32::from_be_bytes([(id[7] << 4) | (id[8] & 0x0f), id[9], id[10], id[11]]))
     }
 
     /// Whether this is an internal table. Statements do not see those, and no restore creates one.
@@ -195,7 +223,7 @@ pub struct TableOptions {
     pub compaction: CompactionOptions,
     /// Which write timestamps it accepts.
     pub timestamps: Timestamps,
-    /// Options that are stored as they were given. Only `compression` and `space_goal` have an effect.
+    /// Options that are stored as given. Only `changes_kept_s`, `compression` and `space_goal` have an effect.
     pub inert: InertOptions,
     /// Its declared indexes, by ascending name. Empty when a table is created.
     pub indexes: Vec<Index>,

@@ -1,6 +1,6 @@
-//! The table options `compression` and `space_goal`, which trade CPU time for disk space.
+//! The table options `compression` and `space_goal`, which trade CPU time for disk space, and `changes_kept_s`.
 //!
-//! Both are kept as they were given, among the inert options, where releases already store `compression`.
+//! All are kept as they were given, among the inert options, where releases already store `compression`.
 
 use std::ops::RangeInclusive;
 
@@ -11,6 +11,12 @@ pub(crate) const COMPRESSION: &str = "compression";
 
 /// Can be set from cluster level 4.
 pub(crate) const SPACE_GOAL: &str = "space_goal";
+
+/// Can be set from cluster level 4.
+pub(crate) const CHANGES_KEPT: &str = "changes_kept_s";
+
+/// The values of [`CHANGES_KEPT`] other than 0. Applying metadata entries depends on them.
+const CHANGES_KEPT_S: RangeInclusive<u32> = 5..=30 * 86_400;
 
 const SPACE_GOAL_DEFAULT_PERCENT: u32 = 150;
 const SPACE_GOALS: RangeInclusive<f64> = 1.1..=10.0;
@@ -58,6 +64,14 @@ impl TableOptions {
         }
     }
 
+    /// How long the table's change stream keeps a change, in seconds; 0 if it has no stream.
+    pub fn changes_kept_s(&self) -> u32 {
+        match self.inert.get(CHANGES_KEPT) {
+            Some(InertValue::Scalar(text)) => retention_s(text).unwrap_or(0),
+            _ => 0,
+        }
+    }
+
     /// `None` if the table leaves the choice to the store.
     pub(crate) fn compression(&self) -> Option<Compression> {
         Compression::chosen_by(self.inert.get(COMPRESSION)?)
@@ -67,6 +81,11 @@ impl TableOptions {
 /// Whether this is a valid value of [`SPACE_GOAL`].
 pub(super) fn is_space_goal(text: &str) -> bool {
     text.eq_ignore_ascii_case("off") || goal_percent(text).is_some()
+}
+
+/// A value of [`CHANGES_KEPT`], if it is valid.
+pub(super) fn retention_s(text: &str) -> Option<u32> {
+    text.parse::<u32>().ok().filter(|kept_s| *kept_s == 0 || CHANGES_KEPT_S.contains(kept_s))
 }
 
 fn goal_percent(text: &str) -> Option<u32> {

@@ -41,6 +41,8 @@ pub use lacking::Lacking;
 pub use losses::{Demand, Failure, Losses, Setback, Waiting};
 pub use merges::{MergeTask, Merges};
 pub use pages::{PageAnswer, PageRound};
+#[doc(hidden)]
+pub use readiness::Readiness;
 pub use sources::{Found, Sources, to_renumber};
 
 pub mod audit;
@@ -54,6 +56,7 @@ mod losses;
 mod merges;
 pub mod outcome;
 mod pages;
+mod readiness;
 mod sources;
 pub mod stream;
 #[cfg(test)]

@@ -1013,7 +1013,9 @@ type OptionChanges struct {
 	// See TableOptions. Needs cluster level 3.
 	Timestamps *Timestamps `protobuf:"varint,471,opt,name=timestamps,proto3,enum=trefoil.v1.Timestamps,oneof" json:"timestamps,omitempty"`
 	// See TableOptions. Needs cluster level 3.
-	PurgeBy       *PurgeBy `protobuf:"varint,472,opt,name=purge_by,json=purgeBy,proto3,enum=trefoil.v1.PurgeBy,oneof" json:"purge_by,omitempty"`
+	PurgeBy *PurgeBy `protobuf:"varint,472,opt,name=purge_by,json=purgeBy,proto3,enum=trefoil.v1.PurgeBy,oneof" json:"purge_by,omitempty"`
+	// The retention of the change stream in seconds, from 5 to 2,592,000; 0 turns it off. Needs cluster level 4.
+	ChangesKeptS  *uint32 `protobuf:"varint,660,opt,name=changes_kept_s,json=changesKeptS,proto3,oneof" json:"changes_kept_s,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1095,6 +1097,13 @@ func (x *OptionChanges) GetPurgeBy() PurgeBy {
 		return *x.PurgeBy
 	}
 	return PurgeBy_PURGE_BY_TIMESTAMP
+}
+
+func (x *OptionChanges) GetChangesKeptS() uint32 {
+	if x != nil && x.ChangesKeptS != nil {
+		return *x.ChangesKeptS
+	}
+	return 0
 }
 
 // A table's compaction options.
@@ -1905,6 +1914,7 @@ type TableOptions struct {
 	Timestamps Timestamps `protobuf:"varint,150,opt,name=timestamps,proto3,enum=trefoil.v1.Timestamps" json:"timestamps,omitempty"`
 	// Options of Cassandra or ScyllaDB that are stored but have no effect, by name. They need cluster level 2.
 	// Also holds `compression` and `space_goal`, which have an effect from level 4. Alter them through Cql.ApplySchema.
+	// It holds `changes_kept_s` too; see OptionChanges.
 	Inert map[string]*InertValue `protobuf:"bytes,120,rep,name=inert,proto3" json:"inert,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// The declared indexes, sorted by name. Ignored in CreateTable; use CREATE INDEX through Cql.ApplySchema.
 	Indexes []*Index `protobuf:"bytes,121,rep,name=indexes,proto3" json:"indexes,omitempty"`
@@ -2376,7 +2386,7 @@ const file_trefoil_v1_schema_proto_rawDesc = "" +
 	"\tif_exists\x18\b \x01(\bR\bifExists\"2\n" +
 	"\fRenameColumn\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\tR\x04from\x12\x0e\n" +
-	"\x02to\x18\x02 \x01(\tR\x02to\"\xc0\x03\n" +
+	"\x02to\x18\x02 \x01(\tR\x02to\"\xff\x03\n" +
 	"\rOptionChanges\x12'\n" +
 	"\rdefault_ttl_s\x18\x01 \x01(\rH\x00R\vdefaultTtlS\x88\x01\x01\x12\x1d\n" +
 	"\acomment\x18\x03 \x01(\tH\x01R\acomment\x88\x01\x01\x126\n" +
@@ -2391,13 +2401,15 @@ const file_trefoil_v1_schema_proto_rawDesc = "" +
 	"\n" +
 	"timestamps\x18\xd7\x03 \x01(\x0e2\x16.trefoil.v1.TimestampsH\x03R\n" +
 	"timestamps\x88\x01\x01\x124\n" +
-	"\bpurge_by\x18\xd8\x03 \x01(\x0e2\x13.trefoil.v1.PurgeByH\x04R\apurgeBy\x88\x01\x01B\x10\n" +
+	"\bpurge_by\x18\xd8\x03 \x01(\x0e2\x13.trefoil.v1.PurgeByH\x04R\apurgeBy\x88\x01\x01\x12*\n" +
+	"\x0echanges_kept_s\x18\x94\x05 \x01(\rH\x05R\fchangesKeptS\x88\x01\x01B\x10\n" +
 	"\x0e_default_ttl_sB\n" +
 	"\n" +
 	"\b_commentB\r\n" +
 	"\v_lateness_sB\r\n" +
 	"\v_timestampsB\v\n" +
-	"\t_purge_byJ\x04\b\x02\x10\x03J\x04\b\x05\x10\x06J\x04\b\x0f\x10\x10\"\x89\x01\n" +
+	"\t_purge_byB\x11\n" +
+	"\x0f_changes_kept_sJ\x04\b\x02\x10\x03J\x04\b\x05\x10\x06J\x04\b\x0f\x10\x10\"\x89\x01\n" +
 	"\x0fCompactionWords\x12<\n" +
 	"\x05words\x18\x01 \x03(\v2&.trefoil.v1.CompactionWords.WordsEntryR\x05words\x1a8\n" +
 	"\n" +

@@ -13,8 +13,8 @@ use trefoil::model::types::UnknownType;
 use trefoil::model::usertype::UserTypes;
 use trefoil::model::{
     Column as ModelColumn, ColumnId, ColumnKind as ModelKind, CompactionOptions, Durability as ModelDurability,
-    Keyspace as ModelKeyspace, KeyspaceId, Order, PurgeBy, Table as ModelTable, TableId, TableOptions as ModelOptions,
-    Timestamps,
+    InertValue, Keyspace as ModelKeyspace, KeyspaceId, Order, PurgeBy, Table as ModelTable, TableId,
+    TableOptions as ModelOptions, Timestamps,
 };
 use uuid::Uuid;
 
@@ -286,6 +286,7 @@ fn option_changes(set: &OptionChanges) -> v1::OptionChanges {
         lateness_s: *lateness_s,
         timestamps: timestamps.map(timestamps_to_proto),
         purge_by: purge_by.map(purge_by_to_proto),
+        changes_kept_s: set.changes_kept_s,
     }
 }
 
@@ -362,6 +363,10 @@ fn alter_table_to_model(alter: v1::AlterTable) -> Result<DdlStatement> {
 }
 
 fn option_changes_to_model(set: v1::OptionChanges) -> Result<OptionChanges> {
+    if let Some(kept_s) = set.changes_kept_s {
+        check_table_option("changes_kept_s", &InertValue::Scalar(kept_s.to_string())).map_err(InvalidDetail::new)?;
+    }
+
     Ok(OptionChanges {
         default_ttl_s: set.default_ttl_s,
         durability: durability_to_model(set.durability)?,
@@ -371,6 +376,7 @@ fn option_changes_to_model(set: v1::OptionChanges) -> Result<OptionChanges> {
         timestamps: set.timestamps.map(timestamps_to_model).transpose()?,
         purge_by: set.purge_by.map(purge_by_to_model).transpose()?,
         dropped_at_us: None,
+        changes_kept_s: set.changes_kept_s,
     })
 }
 

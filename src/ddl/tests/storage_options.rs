@@ -1,8 +1,9 @@
-//! The table options `compression` and `space_goal`, at and below cluster level 4.
+//! The table options `compression`, `space_goal` and `changes_kept_s`, at and below cluster level 4.
 
 use super::{applied, assert_refused, cluster_at, shown, table};
-use crate::metadata::{ClusterState, Level};
+use crate::metadata::{ClusterState, Level, apply};
 use crate::model::storage_options::Compression;
+use crate::model::{AlterTable, DdlStatement, OptionChanges};
 
 fn with_table(level: Level) -> ClusterState {
     applied(&cluster_at(level, &["local/a"]), "CREATE KEYSPACE k; CREATE TABLE k.t (p int PRIMARY KEY)").state
@@ -47,4 +48,39 @@ fn a_space_goal_needs_level_4_and_is_described() {
     for start in ["ALTER TABLE k.t", "CREATE TABLE k.u (p int PRIMARY KEY)"] {
         assert_refused(&with_table(Level::THREE), &format!("{start} WITH space_goal = 2"), "needs cluster level 4");
     }
+}
+
+#[test]
+fn a_change_stream_needs_level_4_and_is_described() {
+    let state = applied(&with_table(Level::FOUR), "ALTER TABLE k.t WITH cdc = true").state;
+    assert_eq!(state.change_streams().count(), 0);
+
+    for kept_s in [0, 5, 2_592_000] {
+        let run = applied(&state, &format!("ALTER TABLE k.t WITH changes_kept_s = {kept_s}"));
+        assert!(run.notices.is_empty(), "{:?}", run.notices);
+
+        let copy = applied(&cluster_at(Level::FOUR, &["local/a"]), &shown(&run.state)).state;
+        let stream = copy.change_stream(table(&copy, "k.t").id);
+        assert_eq!(stream.map(|it| (it.kept_s(), it.is_ready())), (kept_s > 0).then_some((kept_s, true)));
+    }
+
+    for value in ["4", "2592001", "1.5", "'on'", "{'a': 'b'}"] {
+        assert_refused(&state, &format!("ALTER TABLE k.t WITH changes_kept_s = {value}"), "from 5 to 2592000");
+    }
+    for start in ["ALTER TABLE k.t", "CREATE TABLE k.u (p int PRIMARY KEY)"] {
+        assert_refused(&with_table(Level::THREE), &format!("{start} WITH changes_kept_s = 5"), "needs cluster level 4");
+    }
+    assert_refused(&state, "ALTER MATERIALIZED VIEW k.v WITH changes_kept_s = 5", "a view has no change stream");
+}
+
+#[test]
+fn a_typed_alteration_sets_the_retention() {
+    let state = with_table(Level::FOUR);
+    let id = table(&state, "k.t").id;
+    let set = OptionChanges { changes_kept_s: Some(60), ..OptionChanges::default() };
+    let alter = AlterTable { keyspace: "k".into(), name: "t".into(), set, ..AlterTable::default() };
+
+    let entry = crate::ddl::entry(DdlStatement::AlterTable(alter), id);
+    assert_eq!(entry.level(), Level::FOUR);
+    assert_eq!(table(&apply(&state, state.epoch(), &entry).0, "k.t").options.changes_kept_s(), 60);
 }

@@ -13,6 +13,7 @@
 //!
 //! It runs on one thread, at a lower priority than the lanes. Its state is in [`crate::replication`].
 
+mod change_streams;
 mod compare;
 mod copy;
 mod fetch;
@@ -39,6 +40,7 @@ use crate::replication::{Replication, off_runtime};
 use fetch::Fetching;
 use rebuild::Rebuilding;
 
+pub(crate) use change_streams::confirm_change_streams;
 pub(crate) use compare::compare;
 pub(crate) use copy::{accept_records, serve_page};
 pub(crate) use purging::{resume_purging, suspend_purging, watch_purging};

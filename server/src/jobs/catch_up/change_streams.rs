@@ -1,0 +1,53 @@
+//! Confirms new change streams and raised retentions in the metadata log. [`Readiness`] decides when.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use trefoil::model::Stamp;
+use trefoil::repair::Readiness;
+
+use crate::clock;
+use crate::cluster::Cluster;
+use crate::replication::off_runtime;
+
+/// How long the metadata log may take.
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Runs until it is dropped.
+pub(crate) async fn confirm_change_streams(cluster: Arc<Cluster>) {
+    loop {
+        tokio::time::sleep(cluster.shared.replication.settings.report).await;
+        if let Err(reason) = confirm(&cluster).await {
+            tracing::warn!(reason, "cannot confirm a change of changes_kept_s; retrying");
+        }
+    }
+}
+
+/// Returns once the streams that wait for this node now are confirmed, or need a new attempt.
+async fn confirm(cluster: &Cluster) -> Result<(), String> {
+    let replication = &cluster.shared.replication;
+    let own = cluster.node();
+    let state = cluster.state();
+    if !Readiness::is_owed(own, &state) {
+        return Ok(());
+    }
+
+    let store = replication.store.clone();
+    let now = cluster.shared.naming.seen().max(Stamp(clock::stamp_us()));
+    let copy = move || store.sync().map(|_| Readiness::new(own, &state, now, &|slice| store.received_of(slice)));
+    let copied = off_runtime(copy).await.ok_or("the task was aborted")?;
+    let mut readiness = copied.map_err(|error| format!("cannot sync the commit log: {error}"))?;
+
+    loop {
+        let state = cluster.state();
+        if !readiness.is_current(&state) {
+            return Ok(());
+        }
+
+        let due = readiness.due(&state, &replication.exchange.lock());
+        if let Some(entry) = due {
+            return cluster.log.propose(entry, PROPOSE_TIMEOUT).await.map(|_| ()).map_err(|error| error.to_string());
+        }
+        tokio::time::sleep(replication.settings.report).await;
+    }
+}
