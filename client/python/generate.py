@@ -10,4 +10,5 @@ HERE = Path(__file__).resolve().parent
 if __name__ == "__main__":
     output = sys.argv[1] if sys.argv[1:] else HERE / "src/trefoil_client/descriptors.binpb"
     options = [f"-I{HERE.parents[1] / 'proto'}", "--include_imports", f"--descriptor_set_out={output}"]
-    sys.exit(protoc.main(["protoc", *options, "trefoil/v1/data.proto", "trefoil/v1/routing.proto"]))
+    files = [f"trefoil/v1/{name}.proto" for name in ("data", "routing", "changes")]
+    sys.exit(protoc.main(["protoc", *options, *files]))

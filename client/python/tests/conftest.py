@@ -28,6 +28,18 @@ class Blocking:
 
         return call if inspect.iscoroutinefunction(member) else member
 
+    def changes(self, table, **options):
+        return Blocking(self.wrapped.changes(table, **options), self.loop)
+
+    def __iter__(self):
+        return self
+
+    def __next__(self):
+        try:
+            return self.__anext__()
+        except StopAsyncIteration:
+            raise StopIteration from None
+
 
 @pytest.fixture(scope="session")
 def loop():

@@ -31,9 +31,10 @@ def until(holds):
 
 class FakeCluster:
     def __init__(self):
-        # The errors of the next calls, or HANG.
-        self.plan = {"execute": [], "prepare": []}
-        self.received = {"execute": [], "prepare": []}
+        # The errors of the next calls, or HANG. For "changes", the steps of each call.
+        self.plan = {"execute": [], "prepare": [], "changes": []}
+        self.received = {"execute": [], "prepare": [], "changes": []}
+        self.open_streams = set()
         self.nodes = [FakeNode(self, number) for number in range(3)]
         self.endpoints = [node.address for node in self.nodes]
         self.members = list(self.nodes)
@@ -59,9 +60,10 @@ class FakeNode:
             "Execute": grpc.unary_unary_rpc_method_handler(self.execute, _proto.ExecuteRequest.FromString),
             "Prepare": grpc.unary_unary_rpc_method_handler(self.prepare, _proto.PrepareRequest.FromString),
             "Pipe": grpc.stream_stream_rpc_method_handler(self.pipe, _proto.PipeRequest.FromString),
+            "ReadChanges": grpc.unary_stream_rpc_method_handler(self.changes, _proto.ChangesRequest.FromString),
             "WatchRoutes": grpc.unary_stream_rpc_method_handler(self.watch, _proto.RoutesRequest.FromString),
         }
-        names = [f"trefoil.v1.{name}" for name in ("Cql", "Data", "Routing")]
+        names = [f"trefoil.v1.{name}" for name in ("Changes", "Cql", "Data", "Routing")]
         services = [grpc.method_handlers_generic_handler(name, handlers) for name in names]
         self.server = grpc.server(ThreadPoolExecutor(16), services)
         self.address = f"127.0.0.1:{self.server.add_insecure_port('127.0.0.1:0')}"
@@ -110,6 +112,21 @@ class FakeNode:
                 if result is not HANG:
                     response.answers.add(id=operation.id, **{field: result})
             yield response.SerializeToString()
+
+    def changes(self, request, context):
+        """A step is a batch's fields, a status code, an event to wait for, or HANG."""
+        self.cluster.received["changes"].append(request)
+        context.add_callback(lambda: self.cluster.open_streams.discard(context))
+        self.cluster.open_streams.add(context)
+        for step in self.cluster.plan["changes"].pop(0):
+            if step is HANG:
+                until(lambda: not context.is_active())
+            elif isinstance(step, threading.Event):
+                step.wait(PATIENCE_S)
+            elif isinstance(step, grpc.StatusCode):
+                context.abort(step, "planned")
+            else:
+                yield _proto.ChangeBatch(**step).SerializeToString()
 
     def watch(self, request, context):
         self.watches += 1

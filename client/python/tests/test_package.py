@@ -2,11 +2,13 @@
 
 import json
 import re
+import shlex
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
+import sqlite_copy
 import trefoil_client as trefoil
 from google.protobuf.descriptor_pb2 import FileDescriptorSet
 from trefoil_client.testing import WAIT_S_MAX, Cluster
@@ -48,9 +50,12 @@ print(trefoil_client.connect({trefoil_cluster.endpoints}).execute(request.text).
 
 
 def test_the_programs_of_the_manual_and_the_readme(tmp_path):
-    def run(program):
+    def for_cluster(program):
         assert program.count('"127.0.0.1:9440"') == 1
-        return python(tmp_path, "-c", program.replace("127.0.0.1:9440", cluster.endpoints[0])).splitlines()
+        return program.replace("127.0.0.1:9440", cluster.endpoints[0])
+
+    def run(program):
+        return python(tmp_path, "-c", for_cluster(program)).splitlines()
 
     threads, tasks, test = blocks("docs/python.md", "python")
     (tmp_path / "schema.cql").write_text(*blocks("docs/python.md", "sql"))
@@ -68,6 +73,12 @@ def test_the_programs_of_the_manual_and_the_readme(tmp_path):
         rows = list(map(json.loads, cluster.run("cql", "--json", select).splitlines()))
         assert len(rows) == 3
         assert run(program) == ["{time_hour:.10} {carrier} {flight} {dest}".format_map(row) for row in rows]
+
+        turn_on = blocks("docs/changes.md", "sh")[0].splitlines()[0]
+        cluster.run(*shlex.split(turn_on)[1:])
+        [program] = blocks("docs/changes.md", "python")
+        with cluster.connect(keyspace="demo") as client:
+            sqlite_copy.check(client, for_cluster(program), tmp_path)
     assert not cluster.directory.exists()
 
 

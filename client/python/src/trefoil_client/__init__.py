@@ -1,8 +1,10 @@
 """The Python client of Trefoil. Start with `connect` or `connect_async`; docs/python.md is the manual."""
 
 from ._async_client import AsyncClient, AsyncResult, connect_async
+from ._change_events import ChangeBatch, ChangedCell, ChangeEvent, ChangeKind, ChangeRange, ChangeSchema
+from ._changes import AsyncChangeStream, ChangeStream
 from ._client import Client, Result, connect
-from ._options import BatchKind, ConnectOptions, Consistency, Options, SerialConsistency, Values
+from ._options import BatchKind, ChangeOptions, ConnectOptions, Consistency, Options, SerialConsistency, Values
 from ._rows import Row
 from .errors import (
     AuthenticationError,
@@ -16,8 +18,9 @@ from .errors import (
 from .values import EMPTY, UNSET, Date, Duration, Pairs, Time, Timestamp
 
 __all__ = [
-    "EMPTY", "UNSET", "AsyncClient", "AsyncResult", "AuthenticationError", "BatchKind", "Client", "ConfigurationError",
-    "ConnectOptions", "Consistency", "Date", "Duration", "Error", "InvalidRequestError", "Options", "Pairs",
-    "PermissionDeniedError", "Result", "Row", "SerialConsistency", "Time", "Timestamp", "UnavailableError",
-    "UnknownOutcomeError", "Values", "connect", "connect_async",
+    "EMPTY", "UNSET", "AsyncChangeStream", "AsyncClient", "AsyncResult", "AuthenticationError", "BatchKind",
+    "ChangeBatch", "ChangeEvent", "ChangeKind", "ChangeOptions", "ChangeRange", "ChangeSchema", "ChangeStream",
+    "ChangedCell", "Client", "ConfigurationError", "ConnectOptions", "Consistency", "Date", "Duration", "Error",
+    "InvalidRequestError", "Options", "Pairs", "PermissionDeniedError", "Result", "Row", "SerialConsistency", "Time",
+    "Timestamp", "UnavailableError", "UnknownOutcomeError", "Values", "connect", "connect_async",
 ]  # fmt: skip

@@ -9,7 +9,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from typing import TYPE_CHECKING, Any, TypeVar, cast, overload
 
 from ._attempts import Send, Steps
-from ._options import BatchKind, ConnectOptions, Options, Values
+from ._changes import AsyncChangeStream, ChangeStream
+from ._options import BatchKind, ChangeOptions, ConnectOptions, Options, Values
 from ._page import Page
 from ._pipe import Pipes
 from ._request import Request
@@ -68,6 +69,10 @@ class AsyncClient:
     async def token(self, cql: str, values: Values = ()) -> int | None:
         """The token of a statement's partition key. None if the key is not bound, or contains a set or a map."""
         return await self._drive(Request.single(self._session, cql, values, {}).bind())
+
+    def changes(self, table: str, **options: Unpack[ChangeOptions]) -> AsyncChangeStream:
+        """Follows the changes of `table` or `keyspace.table`; see docs/changes.md. The iteration opens the stream."""
+        return AsyncChangeStream(ChangeStream(self, self._session, table, options))
 
     async def close(self) -> None:
         """Closes all connections. Requests in progress fail."""

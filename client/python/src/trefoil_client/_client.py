@@ -9,7 +9,8 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, TypeVar, cast, overload
 
 from ._attempts import Send, Steps
-from ._options import BatchKind, ConnectOptions, Options, Values
+from ._changes import ChangeStream
+from ._options import BatchKind, ChangeOptions, ConnectOptions, Options, Values
 from ._page import Page
 from ._request import Request
 from ._rows import Row
@@ -67,6 +68,10 @@ class Client:
     def token(self, cql: str, values: Values = ()) -> int | None:
         """The token of a statement's partition key. None if the key is not bound, or contains a set or a map."""
         return self._drive(Request.single(self._session, cql, values, {}).bind())
+
+    def changes(self, table: str, **options: Unpack[ChangeOptions]) -> ChangeStream:
+        """Follows the changes of `table` or `keyspace.table`; see docs/changes.md. The iteration opens the stream."""
+        return ChangeStream(self, self._session, table, options)
 
     def close(self) -> None:
         """Closes all connections. Requests in progress fail."""

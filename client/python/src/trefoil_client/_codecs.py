@@ -16,8 +16,8 @@ LENGTH = struct.Struct(">i")
 BY_NUMBER = {number: SCALARS[name] for name, number in _proto.enum("Scalar", "SCALAR_").items()}
 
 
-def codec_of(column: Message) -> Codec:
-    """The codec of a ResultColumn."""
+def codec_of(column: Message, part: Message = None, hashable: bool = False) -> Codec:
+    """The codec of a ResultColumn, or of a type within it."""
     user_types = {user_type.name: user_type.fields for user_type in column.user_types}
 
     def build(of: Message, hashable: bool) -> Codec:
@@ -38,7 +38,7 @@ def codec_of(column: Message) -> Codec:
                 return _vector(build(of.vector.element, hashable), of.vector.dimension, hashable)
         raise ConfigurationError(f"the type of {column.name} is unknown to this client; upgrade trefoil-client")
 
-    return build(column.type, False)
+    return build(column.type if part is None else part, hashable)
 
 
 def _join(codecs: Iterable[Codec], items: Iterable[Any]) -> bytes:

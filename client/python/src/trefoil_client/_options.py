@@ -48,6 +48,25 @@ class Options(TypedDict, total=False):
     """Records a trace on the server."""
 
 
+class ChangeOptions(TypedDict, total=False):
+    """The options of a change stream."""
+
+    view: Literal["rows", "mutations"]
+    """The current row after each write, which is the default, or the write's cells."""
+    cursor: bytes | Sequence[bytes] | None
+    """Continues after the batch that had this cursor. After a change of `parts`, the cursors of all consumers."""
+    skip_snapshot: bool
+    """Without a cursor: delivers only the writes that begin after the first cursor has arrived."""
+    part: int
+    """This consumer's number, from 0."""
+    parts: int
+    """The number of consumers that divide the table."""
+    consumer: str
+    """The name in the status and the metrics; by default the role."""
+    retry_timeout: float
+    """Seconds for which failures are retried before the last one is raised; 300 by default."""
+
+
 class ConnectOptions(TypedDict, total=False):
     """The settings of a client."""
 

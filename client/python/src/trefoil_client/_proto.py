@@ -46,6 +46,8 @@ def enum(name: str, prefix: str) -> dict[str, int]:
     return {value.name.removeprefix(prefix): value.number for value in values if "UNSPECIFIED" not in value.name}
 
 
+ChangeBatch = message("ChangeBatch")
+ChangesRequest = message("ChangesRequest")
 ErrorDetail = message("ErrorDetail")
 ExecuteRequest = message("ExecuteRequest")
 ExecuteResponse = message("ExecuteResponse")

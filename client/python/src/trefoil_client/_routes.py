@@ -67,6 +67,18 @@ class Routes:
                 return node
         return min(doubtful, key=lambda node: (not node.is_connected, node in self._avoided), default=None)
 
+    def for_stream(self, part: int | None) -> list[str]:
+        """The region's addresses, the best first. Parts take the nodes in turn; a whole stream prefers the zone."""
+        nodes = [node for node in self._local if node not in self._avoided]
+        if part is None:
+            nodes.sort(key=lambda node: (node not in self._near.values(), random.random()))
+        elif nodes:
+            first = part % len(nodes)
+            nodes = nodes[first:] + nodes[:first]
+
+        nodes += [node for node in self._local if node in self._avoided]
+        return [node.address for node in nodes]
+
     def _groups(self, keyspace: str, token: int | None, is_local: bool) -> Iterator[list[Node]]:
         if token is not None and keyspace in self._layouts:
             factor, owners = self._layouts[keyspace]

@@ -2,6 +2,7 @@
 
 import os
 import threading
+import weakref
 from collections.abc import Callable, Iterable
 from typing import Any
 
@@ -61,6 +62,8 @@ class Session:
         self.statements = StatementCache()
         self.timestamps = Timestamps()
         self.budget = Budget()
+        # The change streams by their `id`. They close with the client.
+        self.streams: weakref.WeakValueDictionary[int, Any] = weakref.WeakValueDictionary()
 
         # The Prepare calls in progress, and the class of the events that announce their results.
         self.preparing: dict[object, Any] = {}
@@ -84,6 +87,9 @@ class Session:
         if os.getpid() == self._pid:
             self.is_closed = True
             self.discovery.stop()
+            for reference in self.streams.valuerefs():
+                if stream := reference():
+                    stream.close()
             close_connections()
             self.discovery.join()
             OPEN_SESSIONS.discard(self)
