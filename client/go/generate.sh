@@ -12,4 +12,4 @@ python3 -m grpc_tools.protoc -I"$root/proto" \
     --plugin="protoc-gen-go-grpc=$(go -C "$root/tests/go" tool -n protoc-gen-go-grpc)" \
     --go_out="module=$module:$output" --go-grpc_out="module=$module:$output" \
     trefoil/v1/types.proto trefoil/v1/errors.proto trefoil/v1/cql.proto trefoil/v1/routing.proto \
-    trefoil/v1/data.proto trefoil/v1/schema.proto
+    trefoil/v1/data.proto trefoil/v1/schema.proto trefoil/v1/changes.proto

@@ -56,7 +56,8 @@ type Config struct {
 	// AllowPlaintextPassword sends the password without TLS even to other hosts.
 	AllowPlaintextPassword bool
 
-	// OnWarning receives each warning of the server, in the goroutine and with the context of its request.
+	// OnWarning receives each warning of the server, in the goroutine and with the context of its request. It also
+	// receives the failures that a change stream retries.
 	OnWarning func(ctx context.Context, warning string)
 	// TracerProvider replaces OpenTelemetry's global provider.
 	TracerProvider trace.TracerProvider

@@ -36,9 +36,14 @@ type fakeCluster struct {
 	prepares atomic.Int32
 	// received has the Execute operations, which the test answers.
 	received chan operation
+	// feeds has the scripts of the next calls of ReadChanges.
+	feeds        chan feed
+	feedRequests chan *pb.ChangesRequest
+	openFeeds    atomic.Int32
 }
 
 type fakeNode struct {
+	pb.UnimplementedChangesServer
 	pb.UnimplementedDataServer
 	pb.UnimplementedRoutingServer
 	cluster *fakeCluster
@@ -65,12 +70,15 @@ func (o operation) fail(code codes.Code, outcome pb.Outcome) {
 // startFake starts a node for each of the regions.
 func startFake(t *testing.T, regions ...string) *fakeCluster {
 	c := &fakeCluster{received: make(chan operation, 4096)}
+	c.feeds = make(chan feed, 16)
+	c.feedRequests = make(chan *pb.ChangesRequest, 16)
 	for index, region := range regions {
 		listener, err := net.Listen("tcp", "127.0.0.1:0")
 		succeed(t, err)
 
 		route := &pb.RouteNode{Id: uint32(index + 1), Region: region, Address: listener.Addr().String()}
 		node := &fakeNode{cluster: c, route: route, server: grpc.NewServer()}
+		pb.RegisterChangesServer(node.server, node)
 		pb.RegisterDataServer(node.server, node)
 		pb.RegisterRoutingServer(node.server, node)
 		go node.server.Serve(listener)

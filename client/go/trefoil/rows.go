@@ -41,6 +41,8 @@ type Rows struct {
 	values  [][]byte
 	hasRow  bool
 	err     error
+	// isChange is set for the row of a change event, which a struct may take only some columns of.
+	isChange bool
 }
 
 // start fetches the first page.

@@ -82,11 +82,18 @@ func (r *Rows) scanRow(pointer any) error {
 	if mapping.isValue {
 		return r.Scan(pointer)
 	}
-	if err := cmp.Or(mapping.conflict, mapping.missingField); err != nil {
+	err := mapping.conflict
+	if err == nil && !r.isChange {
+		err = mapping.missingField
+	}
+	if err != nil {
 		return fmt.Errorf("trefoil: %w", err)
 	}
 
 	for index, path := range mapping.paths {
+		if path == nil {
+			continue
+		}
 		if err := decodeField(r.columns.types[index], r.values[index], target, path); err != nil {
 			return r.columnError(index, err)
 		}

@@ -93,6 +93,11 @@ func (c *Cluster) Pick(
 	return node, failure
 }
 
+// PickForStream returns the best untried node for a change stream, connected or not, or nil if the region has none.
+func (c *Cluster) PickForStream(part, parts int, tried []*transport.Node) *transport.Node {
+	return c.view.Load().pickForStream(part, parts, tried)
+}
+
 // unreachable explains why no node is connected.
 func (v *view) unreachable() *transport.Failure {
 	failure := transport.Failf(codes.Unavailable, "no node of the region %s is connected", v.routes.Region)

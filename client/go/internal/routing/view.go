@@ -73,6 +73,29 @@ func (v *view) pick(target Target, tried []*transport.Node) *transport.Node {
 	return best
 }
 
+// pickForStream gives the parts of a stream the healthy nodes in turn. A whole stream prefers the client's zone.
+func (v *view) pickForStream(part, parts int, tried []*transport.Node) *transport.Node {
+	ids := v.ids
+	prefer := func(holds func(*member) bool) {
+		kept := slices.DeleteFunc(slices.Clone(ids), func(id uint32) bool { return !holds(v.members[id]) })
+		if len(kept) > 0 {
+			ids = kept
+		}
+	}
+
+	prefer(func(m *member) bool { return !slices.Contains(tried, m.Node) })
+	prefer(func(m *member) bool { return !m.avoid && !m.Stalled() && m.ConnectFailure() == nil })
+	if parts <= 1 {
+		prefer(func(m *member) bool { return m.inZone })
+		part = rand.Int()
+	}
+
+	if len(ids) == 0 {
+		return nil
+	}
+	return v.members[ids[part%len(ids)]].Node
+}
+
 func (m *member) cost(tried []*transport.Node) (cost int) {
 	if !m.inZone {
 		cost += costOtherZone
