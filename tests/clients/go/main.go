@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"iter"
 	"log"
 	"os"
 	"sync"
@@ -17,7 +18,7 @@ import (
 
 type request struct {
 	ID                             int
-	Op, CQL, Kind                  string
+	Op, CQL, Kind, Table           string
 	Endpoint, Zone, User, Password string
 	TLSDir                         string `json:"tls_dir"`
 	PageRows                       int    `json:"page_rows"`
@@ -29,10 +30,14 @@ var batchKinds = map[string]trefoil.BatchKind{
 	"logged": trefoil.Logged, "unlogged": trefoil.Unlogged, "counter": trefoil.Counter,
 }
 
-type driver struct{ client *trefoil.Client }
+type driver struct {
+	client    *trefoil.Client
+	nextBatch func() (trefoil.ChangeBatch, error, bool)
+	unfollow  func()
+}
 
 func main() {
-	var d driver
+	d := driver{unfollow: func() {}}
 	var tasks sync.WaitGroup
 	output := log.New(os.Stdout, "", 0)
 
@@ -90,6 +95,24 @@ func (d *driver) serve(ctx context.Context, r request, answer map[string]any) (e
 			answer["token"] = fmt.Sprint(token)
 		}
 		return err
+	case "follow":
+		d.unfollow()
+		d.nextBatch, d.unfollow = iter.Pull2(d.client.Changes(ctx, r.Table, trefoil.ChangeOptions{}))
+		return nil
+	case "next_batch":
+		batch, err, _ := d.nextBatch()
+		events := []any{}
+		for _, event := range batch.Events {
+			events = append(events, []any{event.Kind.String(), plain(event.Row)})
+		}
+		answer["events"] = events
+		answer["has_cursor"] = batch.Cursor != nil
+		answer["complete_through_us"] = max(0, batch.CompleteThrough.UnixMicro())
+		answer["node"] = batch.Node
+		return err
+	case "unfollow":
+		d.unfollow()
+		return nil
 	}
 	panic("unknown op " + r.Op)
 }

@@ -109,6 +109,7 @@ def statement(request: dict) -> tuple[str, list]:
 
 class Driver:
     client = None
+    stream = None
 
     async def connect(self, request: dict) -> dict:
         options = {name: request[name] for name in ("zone", "user", "password")}
@@ -126,6 +127,25 @@ class Driver:
 
     async def token(self, request: dict) -> dict:
         return {"token": plain(await call(self.client.token, *statement(request)))}
+
+    async def follow(self, request: dict) -> dict:
+        await self.unfollow(request)
+        self.stream = self.client.changes(request["table"])
+        return {}
+
+    async def next_batch(self, _: dict) -> dict:
+        batch = await call(next if IS_SYNC else anext, self.stream)
+        return {
+            "events": [[event.kind, plain(event.row)] for event in batch.events],
+            "has_cursor": batch.cursor is not None,
+            "complete_through_us": batch.complete_through_us,
+            "node": batch.node,
+        }
+
+    async def unfollow(self, _: dict) -> dict:
+        if self.stream:
+            await call(self.stream.close)
+        return {}
 
     async def answer(self, request: dict) -> None:
         try:

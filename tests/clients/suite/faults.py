@@ -3,7 +3,7 @@
 from collections import Counter
 from collections.abc import Callable
 
-from suite import routing
+from suite import changes, routing
 from suite.driver import Driver, each, integer
 from suite.load import IDEMPOTENT, PROGRESS_REQUESTS, UNUSED_KEYS, Load, Worker, running
 from support.dev import Cluster
@@ -23,12 +23,14 @@ def kill(cluster: Cluster, drivers: list[Driver]) -> None:
     """The node is cut off just before, so it dies with writes that it has applied but not acknowledged."""
 
     def fault(load: Load) -> set[Worker]:
+        mirrors = changes.open_on(cluster, drivers, VICTIM)
         before = {worker: worker.outcomes["unknown_outcome"] for worker in load.of("increment")}
         cluster.chaos("cut", VICTIM)
         held = held_workers(load)
         cluster.chaos("kill", VICTIM)
         each(prepare_new_statement, drivers)
         load.progress()
+        changes.check_failover(drivers[0], mirrors)
         return held - {worker for worker in before if worker.outcomes["unknown_outcome"] == before[worker]}
 
     repeat_until_met(cluster, drivers, fault, "was held by the killed node (an increment must end as unknown_outcome)")
