@@ -10,6 +10,7 @@ use trefoil::model::Instant;
 use trefoil::overload::{Charge, Claim, Limit, Quotas, Refusal, Running, SMALL_BYTES, Shares, Tenant};
 use trefoil_proto::v1;
 
+use super::consumers::Consumers;
 use super::live_guardrails::LiveGuardrails;
 use super::top::Sampler;
 use super::workload::{Ledgers, Origin};
@@ -34,6 +35,8 @@ pub struct Admission {
     pub(super) guardrails: LiveGuardrails,
     sampler: Arc<Sampler>,
     ledgers: Ledgers,
+    /// The open change streams.
+    pub(crate) consumers: Consumers,
     memory: Arc<Memory>,
 }
 
@@ -76,6 +79,7 @@ impl Admission {
             guardrails: LiveGuardrails::default(),
             sampler: Arc::default(),
             ledgers: Ledgers::default(),
+            consumers: Consumers::default(),
             memory: Memory::new(usize::try_from(bytes_max).unwrap_or(usize::MAX)),
         }
     }

@@ -21,7 +21,7 @@ use trefoil_proto::v1;
 use super::admission::{Permit, refuse};
 use super::lane::Lane;
 use super::workload::Origin;
-use super::{cql, grpc};
+use super::{cql, fragments, grpc};
 use crate::clock;
 use crate::memory::Account;
 use crate::metrics::labels::Kind;
@@ -73,6 +73,7 @@ pub(super) struct Entrance<'a> {
 pub(super) enum Job {
     Grpc(grpc::Admitted),
     Cql(cql::Admitted),
+    Fragments(fragments::Admitted),
 }
 
 /// The jobs that wait for a lane.
@@ -212,7 +213,7 @@ impl Lane {
 
     /// Runs a further step of a scan that has started. The lane serves its sockets and its queue between any two such
     /// steps, however many scans are running.
-    pub(super) async fn continue_scan(&self, step: impl FnOnce()) {
+    pub(crate) async fn continue_scan(&self, step: impl FnOnce()) {
         let _turn = self.queue.scan_turn.lock().await;
         yield_now().await;
         let began = clock::now();
@@ -257,15 +258,21 @@ impl Lane {
 
     fn start_jobs(&self, jobs: impl Iterator<Item = Job>) {
         let (state, mut statements) = (self.shared.cluster.load(), Vec::new());
+        let mut stream_reads = Vec::new();
         let operations = jobs.filter_map(|job| match job {
             Job::Grpc(operation) => Some(operation),
             Job::Cql(statement) => {
                 statements.push(statement);
                 None
             }
+            Job::Fragments(reads) => {
+                stream_reads.push(reads);
+                None
+            }
         });
         self.start_operations(&state, operations);
         self.start_statements(&state, statements.into_iter());
+        stream_reads.into_iter().for_each(|reads| reads.start(self));
     }
 }
 
@@ -274,6 +281,7 @@ impl Job {
         match self {
             Job::Grpc(operation) => operation.kind(),
             Job::Cql(statement) => statement.kind(),
+            Job::Fragments(_) => Kind::Read,
         }
     }
 
@@ -281,6 +289,7 @@ impl Job {
         match self {
             Job::Grpc(operation) => &mut operation.permit,
             Job::Cql(statement) => &mut statement.permit,
+            Job::Fragments(reads) => &mut reads.permit,
         }
     }
 
@@ -288,6 +297,7 @@ impl Job {
         match self {
             Job::Grpc(operation) => operation.fail(&lane.shared.cluster.load(), error),
             Job::Cql(statement) => statement.fail(&lane.shared, error),
+            Job::Fragments(reads) => reads.fail(&error),
         }
     }
 }

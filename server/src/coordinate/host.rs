@@ -26,6 +26,7 @@ use uuid::Uuid;
 
 use super::blocking::PageReceiver;
 use super::cql;
+use super::fragments::FragmentReceiver;
 use super::grpc::{self, Forwarded};
 use super::lane::Lane;
 use super::peer_wire::{self, PeerCaller};
@@ -54,6 +55,7 @@ pub(super) enum Reader {
     Grpc(grpc::Reader),
     Cql(cql::Reader),
     Blocking(PageReceiver),
+    Fragments(Box<FragmentReceiver>),
 }
 
 impl Callers for NodeCallers {
@@ -224,6 +226,7 @@ impl Host for LaneHost<'_> {
             Some(Reader::Grpc(reader)) => reader.allowance(),
             Some(Reader::Cql(reader)) => reader.allowance(),
             Some(Reader::Blocking(_)) => None,
+            Some(Reader::Fragments(receiver)) => receiver.allowance(),
             None => Some(Allowance { budget: self.0.shared.admission.memory().serial.clone(), held: None }),
         }
     }
@@ -325,6 +328,7 @@ impl Host for LaneHost<'_> {
             Reader::Grpc(reader) => reader.finish(&self.0.shared.guardrails(), request, &cost, result),
             Reader::Cql(reader) => reader.finish(self.0, request, cost, result),
             Reader::Blocking(receiver) => receiver.finish(result),
+            Reader::Fragments(receiver) => receiver.finish(result),
         }
     }
 
@@ -349,8 +353,10 @@ impl Host for LaneHost<'_> {
     }
 
     fn on_command_answered(&mut self, reader: &Reader, _: &ReadCommand, answer: &ReadAnswer) {
-        if let Reader::Blocking(receiver) = reader {
-            receiver.observe(answer);
+        match reader {
+            Reader::Blocking(receiver) => receiver.observe(answer),
+            Reader::Fragments(receiver) => receiver.observe(answer),
+            Reader::Grpc(_) | Reader::Cql(_) => {}
         }
     }
 

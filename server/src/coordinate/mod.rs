@@ -4,7 +4,8 @@
 //!   grpc/         protobuf requests ─► resolved operations; results ─► protobuf
 //!   cql/          prepared statements ─► resolved operations; results ─► native protocol or protobuf
 //!   blocking.rs   the reads and writes of a job, from its own threads
-//!   entrance.rs   admits the requests of both, and starts those that wait in the fair queue
+//!   fragments.rs  the reads of a change stream
+//!   entrance.rs   admits the requests of clients, and starts those that wait in the fair queue
 //!   lane.rs       one request thread: its operations in flight, its links, its sweep
 //!   host.rs       the core's `Host`: where its actions reach replica, peers and hints
 //!   peer_wire.rs  the core's messages ◄─► the peer protocol
@@ -15,8 +16,10 @@
 mod admission;
 mod blocking;
 mod client_timestamps;
+pub(crate) mod consumers;
 pub(crate) mod cql;
 mod entrance;
+pub(crate) mod fragments;
 mod grpc;
 mod guardrails;
 mod hint_sender;

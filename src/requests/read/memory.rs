@@ -119,9 +119,14 @@ impl<C: Callers> ReadSession<C> {
         }
     }
 
+    /// Whether it is one of several commands that fill a page side by side.
+    fn is_one_command(&self) -> bool {
+        matches!(self.reader, Receiver::Ahead(_)) || self.fragments_of.is_some()
+    }
+
     /// Starts to count a command, and returns the size at which replicas end its pages.
     pub(super) fn begin_command(&mut self, host: &impl Host<Callers = C>) -> u32 {
-        let share = if matches!(self.reader, Receiver::Ahead(_)) { self.request.page_bytes } else { u32::MAX };
+        let share = if self.is_one_command() { self.request.page_bytes } else { u32::MAX };
         let bytes_max = host.limits().page_bytes_max.min(share);
         self.memory.command = match self.memory.command {
             Command::Reserved => Command::Admitted,
@@ -140,7 +145,7 @@ impl<C: Callers> ReadSession<C> {
     /// Counts a replica's page, and returns whether it may be kept.
     pub(super) fn keep_page(&mut self, bytes: usize, host: &impl Host<Callers = C>) -> bool {
         let received = self.memory.received + bytes;
-        let sessions = if matches!(self.reader, Receiver::Ahead(_)) { WIDTH_MAX } else { 1 };
+        let sessions = if self.is_one_command() { WIDTH_MAX } else { 1 };
         if received * sessions >= SMALL_BYTES {
             let Some(allowance) = self.allowance(host) else { return true };
             let memory = &mut self.memory;

@@ -10,6 +10,7 @@
 
 mod ahead;
 mod catching_up;
+mod fragments;
 mod memory;
 mod round;
 pub(super) mod search;
@@ -186,7 +187,10 @@ impl<H: Host> Coordinator<'_, H> {
         node.put_probation_last(&mut order, replicas);
         let asked = if session.asks_all.is_some() { Consistency::All } else { *level };
         let (requirement, mut actions) = (node.requirement(asked, &table.state, &route), Vec::new());
-        let requirement = session.reader.with_nominators(requirement, &route);
+        let requirement = match session.fragments_of {
+            Some(replica) => fragments::including(requirement, &route, replica),
+            None => session.reader.with_nominators(requirement, &route),
+        };
         match ReadOp::start(command, requirement, &order, purged_below, table.table.options.durability, &mut actions) {
             Ok(mut op) => {
                 op.keeps_plain_rows = has_all_columns
@@ -251,6 +255,11 @@ impl<H: Host> Coordinator<'_, H> {
         if let Receiver::Ahead(parent) = &session.reader {
             let answered = Answered { command: round.command().clone(), answer, bytes: session.memory.received() };
             self.end_read_ahead(parent, session.cost, Some(answered));
+            return None;
+        }
+
+        if session.fragments_of.is_some() {
+            self.answer_fragments(session, round.command(), &answer);
             return None;
         }
 

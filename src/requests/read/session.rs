@@ -71,6 +71,8 @@ pub(in crate::requests) struct ReadSession<C: Callers> {
     pub(super) needs_static_row: bool,
     /// See [`super::StepRead::is_early`].
     pub(super) is_early: bool,
+    /// Set for a read of fragments: the replica that must take part.
+    pub(super) fragments_of: Option<NodeId>,
     pub(super) commands: u32,
     pub(super) ahead: ReadAhead,
     /// The current command.
@@ -136,6 +138,7 @@ impl<C: Callers> ReadSession<C> {
             is_split: false,
             needs_static_row: false,
             is_early: false,
+            fragments_of: None,
             commands: 0,
             ahead: ReadAhead::default(),
             round: None,
@@ -161,7 +164,7 @@ impl<C: Callers> ReadSession<C> {
     /// Routes by `state` from now on. A client's read also follows a TRUNCATE; a serial one starts again as a whole.
     pub(super) fn refresh(&mut self, state: &Arc<ClusterState>) {
         self.request.table.refresh(state);
-        if !matches!(self.reader, Receiver::Step(_)) {
+        if !matches!(self.reader, Receiver::Step(_)) && self.fragments_of.is_none() {
             self.request.table.follow_truncation(state);
         }
     }

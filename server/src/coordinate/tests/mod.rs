@@ -5,6 +5,7 @@
 mod asking;
 mod early_close;
 mod entrance;
+mod fragments;
 mod late;
 mod outcomes;
 mod retries;
