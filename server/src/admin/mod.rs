@@ -11,6 +11,7 @@ pub(crate) mod availability;
 mod backup;
 mod before_event;
 pub(crate) mod certificates;
+mod change_streams;
 mod clock;
 mod commit;
 mod compaction;
@@ -94,7 +95,7 @@ use crate::settings::Catalog;
 
 /// The entry point of a node's administrative operations.
 pub struct Admin {
-    cluster: Arc<Cluster>,
+    pub(crate) cluster: Arc<Cluster>,
     /// Set before the client port opens.
     joining: OnceLock<join::JoinContext>,
     /// Likewise.

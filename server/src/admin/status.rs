@@ -22,7 +22,7 @@ use super::names::members;
 use super::nodes::{membership, vnodes_served};
 use super::repair_report::verifications;
 use super::topology::node;
-use super::{Admin, alarms, availability, indexes, region_lag};
+use super::{Admin, alarms, availability, change_streams, indexes, region_lag};
 use crate::disk_space::DiskSpace;
 use crate::jobs::repair;
 use crate::jobs::timekeeping::stalled_below;
@@ -137,6 +137,7 @@ impl Admin {
         };
         report_host(&mut report, self.shared().replica.store().directory());
         indexes::report(&mut report, &state, self.shared().replica.store());
+        change_streams::report(&mut report, self.shared());
         self.report_hints(&mut report);
         self.report_replication(&mut report, &asked_for.vnodes_of).await;
         self.report_backup(&mut report);

@@ -1,5 +1,6 @@
 //! `trefoil status`: the state of each node, and problems that need attention.
 
+mod change_streams;
 pub mod drills;
 mod indexes;
 mod links;
@@ -128,6 +129,7 @@ fn show(status: &StatusResponse, local_region: Option<&str>) -> Result<()> {
         .iter()
         .chain(&ring_lines(status))
         .chain(&indexes::lines(status))
+        .chain(&change_streams::lines(status))
         .try_for_each(|line| output::line(line))
 }
 
@@ -339,6 +341,7 @@ pub fn as_json(status: &StatusResponse, local_region: Option<&str>) -> Json {
         "ring": status.ring.as_ref().map(ring::report::status_json),
         "tables": verifications::as_json(&status.verifications),
         "audit_cycle_nights": status.audit_cycle_nights,
+        "change_streams": change_streams::as_json(status),
         "nodes": status.nodes.iter().map(|node| node_json(node, status)).collect::<Vec<_>>(),
     })
 }

@@ -13,7 +13,7 @@ use trefoil::metadata::ClusterState;
 use trefoil::store::{CompactionStatus, ScrubStatus};
 
 use super::names::table_name;
-use super::{alarms, indexes};
+use super::{alarms, change_streams, indexes};
 use crate::clock;
 use crate::coordinate::Shared;
 use crate::disk_space::DiskSpace;
@@ -152,6 +152,7 @@ fn look_at_objects(shared: &Shared) {
     repair::look_at(shared);
     backup::look_at(shared.archive.as_deref());
     drill::look_at(shared);
+    change_streams::collect_metrics(shared);
     look_at_compaction(&state, &replica.store().compaction_status(replica.trusted_clock().now_s()));
     look_at_peers(shared);
 }
@@ -321,6 +322,7 @@ fn describe() {
     ring::describe();
     backup::describe();
     drill::describe();
+    change_streams::describe_metrics();
     crate::metrics::describe();
     describe_compaction();
     describe_hints();

@@ -14,7 +14,7 @@ const TABLES: [(&str, &[&str]); 7] = [
     ("requests", &["batch_", "paxos_", "request", "read", "guardrail_", "auth_", "cql_"]),
     ("compaction", &["compaction", "scrub_", "secondary_index_", "table_"]),
     ("storage", &["cache_", "flushes", "large_", "log_", "memtable", "snapshot", "sstable", "storage_", "tables_"]),
-    ("replication", &["repair_", "replication_", "keyspace_replication_"]),
+    ("replication", &["changes_", "repair_", "replication_", "keyspace_replication_"]),
     ("hints", &["hint"]),
     ("backup", &["backup_"]),
     (
