@@ -28,7 +28,7 @@ use crate::{Corrupt, Error, Result};
 /// clustering key can be twice as long, where its values are full of zeros.
 pub const KEY_MAX_BYTES: usize = 65_535;
 
-const KEY_END: u8 = 0x38;
+pub(super) const KEY_END: u8 = 0x38;
 const BEFORE: u8 = 0x20;
 const AFTER: u8 = 0x60;
 
@@ -259,6 +259,21 @@ impl Bound {
             check_count(SUBJECT, prefix.len(), types.len())?;
         }
         Ok(Bound(encode_ordered(SUBJECT, prefix, types, end)?))
+    }
+
+    /// The prefix, as CQL bytes in key order, and whether the bound lies after its rows.
+    #[doc(hidden)]
+    pub fn decode(&self, types: &[(Type, Order)]) -> Result<(Vec<Bytes>, bool)> {
+        let components = self.0.slice(..self.0.len() - 1);
+        let mut prefix = Vec::new();
+        let mut at = 0;
+        while at < components.len() {
+            let start = at;
+            let (ty, order) = types.get(prefix.len()).ok_or_else(|| corrupt("bound", "too many components", start))?;
+            let component = ordered::take(&components, &mut at, ty, *order);
+            prefix.push(component.map_err(|reason| corrupt("bound", reason, start))?);
+        }
+        Ok((prefix, self.0.last() == Some(&AFTER)))
     }
 
     /// Before all rows.

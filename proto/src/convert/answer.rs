@@ -151,7 +151,8 @@ fn expiry(cell: &ModelCell) -> Option<(u32, i64)> {
 }
 
 /// How a request names the element that lies at a path; `None` of a field that this node does not know yet.
-pub(super) fn path_value(path: &Bytes, ty: &Type, form: ValueForm) -> Option<Value> {
+#[doc(hidden)]
+pub fn path_value(path: &Bytes, ty: &Type, form: ValueForm) -> Option<Value> {
     match ty {
         Type::Map { key: named, .. } | Type::Set { element: named, .. } => {
             Some(value::from_bytes(path.clone(), named, form))

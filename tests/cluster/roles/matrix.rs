@@ -52,6 +52,7 @@ fn cells() -> Vec<(&'static str, Vec<u8>, &'static str)> {
     let delete = v1::BatchedStatement { text: "DELETE FROM app.kv WHERE k = -1".to_owned(), ..Default::default() };
     let statements = Some(v1::StatementBatch { statements: vec![delete], ..Default::default() });
     let batched = v1::ExecuteRequest { batch: statements, ..Default::default() };
+    let changes = v1::ChangesRequest { keyspace: "app".to_owned(), table: "kv".to_owned(), ..Default::default() };
     let mut cells = vec![
         // It needs `read` and `write` on the table besides `restore`.
         ("PartitionRewind/Run", rewind.encode_to_vec(), ""),
@@ -63,6 +64,7 @@ fn cells() -> Vec<(&'static str, Vec<u8>, &'static str)> {
         ("Cql/Prepare", prepare.encode_to_vec(), "read write schema repair"),
         ("Data/Read", read.encode_to_vec(), "read"),
         ("Data/ReadStream", read.encode_to_vec(), "read"),
+        ("Changes/ReadChanges", changes.encode_to_vec(), "read"),
         ("Data/Mutate", write.encode_to_vec(), "write"),
         ("Data/Batch", batch.encode_to_vec(), "write"),
         ("Data/LoggedBatch", batch.encode_to_vec(), "write"),

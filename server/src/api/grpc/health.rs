@@ -74,6 +74,12 @@ impl HealthService {
         let _ = tokio::time::timeout(WATCHER_PATIENCE, self.state.closed()).await;
     }
 
+    /// Waits until the node begins to stop.
+    pub(super) async fn stopping(&self) {
+        // This cannot fail, because `self` is a sender.
+        let _ = self.state.subscribe().wait_for(|state| *state == State::Stopping).await;
+    }
+
     fn set(&self, new: State) {
         self.state.send_if_modified(|state| *state != State::Stopping && std::mem::replace(state, new) != new);
     }

@@ -1,7 +1,7 @@
 //! The gRPC services of the client port.
 //!
 //! ```text
-//!   Data, statements on stored tables          ─► the lane of the connection's runtime
+//!   Data, Changes, statements on stored tables ─► the lane of the connection's runtime
 //!   the other services of trefoil.v1           ─► Admin
 //!   health, reflection                         answered here
 //! ```
@@ -12,6 +12,7 @@ mod backup;
 mod bound_values;
 mod buffers;
 mod certificates;
+mod changes;
 mod clock;
 mod cluster;
 mod cql;
@@ -57,6 +58,7 @@ use trefoil_proto::v1::backup_damage_server::BackupDamageServer;
 use trefoil_proto::v1::backup_server::BackupServer;
 use trefoil_proto::v1::bundle_server::BundleServer;
 use trefoil_proto::v1::certificates_server::CertificatesServer;
+use trefoil_proto::v1::changes_server::ChangesServer;
 use trefoil_proto::v1::clock_server::ClockServer;
 use trefoil_proto::v1::cluster_server::ClusterServer;
 use trefoil_proto::v1::cql_server::CqlServer;
@@ -103,6 +105,7 @@ const SERVICES: &[&str] = &[
     "trefoil.v1.Cql",
     "trefoil.v1.Statements",
     "trefoil.v1.Routing",
+    "trefoil.v1.Changes",
     "trefoil.v1.Cluster",
     "trefoil.v1.Ring",
     "trefoil.v1.Roles",
@@ -152,6 +155,7 @@ pub(crate) fn routes(
     let memory = lane.shared().admission.memory().clone();
     let cql = cql::CqlService { lane: lane.clone(), admin: admin.clone(), prepared };
     let partitions = partition_rewind::PartitionRewindService(admin.clone(), lane.clone());
+    let changes = changes::ChangesService { lane: lane.clone(), admin: admin.clone(), health: health.clone() };
     let undo = undo::UndoService(admin.clone(), lane);
     let mut routes = RoutesBuilder::default();
     routes
@@ -160,6 +164,7 @@ pub(crate) fn routes(
         .add_service(limited!(StatementsServer::new(cql.clone())))
         .add_service(limited!(RoutingServer::new(routing::RoutingService(admin.clone()))))
         .add_service(limited!(CqlServer::new(cql)))
+        .add_service(limited!(ChangesServer::new(changes)))
         .add_service(limited!(PartitionRewindServer::new(partitions)))
         .add_service(limited!(RolesServer::new(roles::RolesService(admin.clone()))))
         .add_service(limited!(RoleAccessServer::new(roles::RolesService(admin.clone()))))

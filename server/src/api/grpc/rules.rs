@@ -47,6 +47,8 @@ const RULES: &[Rule] = &[
     plain("trefoil.v1.Cql/Execute", Need::PerObject),
     plain("trefoil.v1.Statements/ExecuteIdempotent", Need::PerObject),
     plain("trefoil.v1.Statements/ExecuteStream", Need::PerObject).stream(),
+    // `read` on the table, for as long as the call lasts.
+    audited("trefoil.v1.Changes/ReadChanges", Need::PerObject).stream(),
     // Any right on the data of each table.
     plain("trefoil.v1.Cql/Prepare", Need::PerObject),
     // `schema` on the keyspace or table.

@@ -1,0 +1,229 @@
+//! The gRPC service `Changes`: checks a request, and sends the batches of its feed.
+//!
+//! ```text
+//!   jobs::feed ─► reader ─┬─► rereads  the changed rows, for the view of rows ─┬─► encoder ─► events
+//!                         └─► pages    snapshots, and pulled mutations ────────┘
+//! ```
+//!
+//! A task drives the feed, so that a revocation or a shutdown ends it even while its consumer does not read.
+
+mod encoder;
+mod pages;
+mod reader;
+mod rereads;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::{self, BoxStream};
+use prost::Message;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status};
+use trefoil::metadata::{Object, Right};
+use trefoil::model::{TableId, Type};
+use trefoil_proto::v1::changes_server::Changes;
+use trefoil_proto::v1::{self, ChangeView, ValueForm};
+
+use super::guard;
+use super::health::HealthService;
+use super::service::{apply, service};
+use crate::admin::Admin;
+use crate::admin::availability::client_obstacle;
+use crate::auth::Call;
+use crate::clock;
+use crate::coordinate::Lane;
+use crate::coordinate::consumers::{CONSUMERS_MAX, Consumer};
+use crate::coordinate::fragments::FragmentReader;
+use crate::jobs::feed::{Feed, FeedOptions};
+use crate::memory::{Account, Buffered};
+use crate::runtime::erased::spawn;
+
+use reader::{TableReader, newest_epoch};
+
+/// The longest name of a consumer.
+const NAME_BYTES_MAX: usize = 64;
+
+/// How long a call waits for metadata that other nodes have, and how often it looks.
+const METADATA_PATIENCE: Duration = Duration::from_secs(2);
+const METADATA_POLL: Duration = Duration::from_millis(10);
+
+type Batches = BoxStream<'static, Result<v1::ChangeBatch, Status>>;
+
+/// A batch that the connection has not taken, with the count of its memory.
+type Unsent = (v1::ChangeBatch, Buffered);
+
+/// The service, for the connections of one lane.
+pub(super) struct ChangesService {
+    pub(super) lane: Arc<Lane>,
+    pub(super) admin: Arc<Admin>,
+    pub(super) health: HealthService,
+}
+
+#[apply(service!)]
+impl Changes for ChangesService {
+    type ReadChangesStream = Batches;
+
+    async fn read_changes(&self, request: Request<v1::ChangesRequest>) -> Result<Response<Batches>, Status> {
+        let (call, mut request) = guard::open(request)?;
+        let object = Object::Table(&request.keyspace, &request.table);
+        call.about(object);
+        call.require(Right::Read, object)?;
+
+        validate(&request)?;
+        self.await_metadata().await?;
+        let (sender, receiver) = mpsc::channel::<Unsent>(1);
+        let delivery = self.open(&call, &mut request, sender)?;
+
+        let task = spawn(delivery.run(call, request, self.health.clone()));
+        let end = stream::once(async move { Err(task.await.unwrap_or_else(|_| stopping())) });
+        let batches: Batches = ReceiverStream::new(receiver).map(|(batch, _)| Ok(batch)).chain(end).boxed();
+        Ok(Response::new(batches))
+    }
+}
+
+impl ChangesService {
+    /// Clients give up at a missing table or stream, so that answer must not rest on old metadata.
+    async fn await_metadata(&self) -> Result<(), Status> {
+        let cluster = &self.admin.cluster;
+        let newest = newest_epoch(&cluster.shared).max(cluster.log.state().epoch());
+
+        let deadline = clock::after(METADATA_PATIENCE);
+        while cluster.state().epoch() < newest {
+            if clock::now() >= deadline {
+                return Err(Status::unavailable("this node's metadata is behind; call another node"));
+            }
+            tokio::time::sleep(METADATA_POLL).await;
+        }
+        Ok(())
+    }
+
+    /// Opens the feed, which takes the request's cursors.
+    fn open(
+        &self,
+        call: &Call,
+        request: &mut v1::ChangesRequest,
+        sender: mpsc::Sender<Unsent>,
+    ) -> Result<Delivery, Status> {
+        let table = self.find_table(request)?;
+
+        let admission = &self.lane.shared().admission;
+        if request.consumer.is_empty() {
+            request.consumer = call.role().map_or_else(|| "anonymous".to_owned(), |role| role.to_string());
+        }
+        let consumer = admission.consumers.add(request, clock::wall_us()).ok_or_else(|| {
+            Status::resource_exhausted(format!(
+                "this node serves its maximum of {CONSUMERS_MAX} change streams; call another node, or close one that \
+                 `trefoil status` lists"
+            ))
+        })?;
+
+        let account = call.meter.account(admission.memory()).clone();
+        let fragments = FragmentReader { lane: self.lane.clone(), caller: call.sender(), account: account.clone() };
+        let reader = TableReader { fragments, view: request.view(), form: request.value_form() };
+        let options = FeedOptions {
+            table,
+            view: request.view(),
+            cursors: std::mem::take(&mut request.cursors),
+            skip_snapshot: request.skip_snapshot,
+            part: request.part,
+            parts: request.parts.max(1),
+        };
+        let feed = Feed::open(self.admin.cluster.clone(), Arc::new(reader), options)?;
+        Ok(Delivery { feed, consumer, account, sender })
+    }
+
+    fn find_table(&self, request: &v1::ChangesRequest) -> Result<TableId, Status> {
+        let state = self.admin.cluster.state();
+        let table = state.table_named(&request.keyspace, &request.table);
+        // A node that is cut off may have missed the CREATE or ALTER.
+        if table.is_none_or(|table| state.change_stream(table.id).is_none())
+            && let Some(obstacle) = client_obstacle(self.lane.shared())
+        {
+            return Err(Status::unavailable(obstacle));
+        }
+
+        let object = Object::Table(&request.keyspace, &request.table);
+        let Some(table) = table else {
+            return Err(v1::Error::not_found(v1::InvalidDetail::new(format!("there is no {object}"))).into_status());
+        };
+        if request.view() == ChangeView::Mutations && table.columns.iter().any(|column| column.ty == Type::Counter) {
+            return Err(invalid(format!(
+                "{object} has counters, so it has no view of mutations; use the view of rows"
+            )));
+        }
+        Ok(table.id)
+    }
+}
+
+/// Passes the batches of a feed to its connection.
+struct Delivery {
+    feed: Feed,
+    consumer: Arc<Consumer>,
+    account: Arc<Account>,
+    sender: mpsc::Sender<Unsent>,
+}
+
+impl Delivery {
+    /// Returns the status that ends the call.
+    async fn run(mut self, call: Arc<Call>, request: v1::ChangesRequest, health: HealthService) -> Status {
+        let sender = self.sender.clone();
+        let check = move |call: &Call| call.require(Right::Read, Object::Table(&request.keyspace, &request.table));
+        tokio::select! {
+            biased;
+            denial = call.revoked(check), if !call.is_unrestricted() => Status::from(denial),
+            () = health.stopping() => stopping(),
+            () = sender.closed() => consumer_gone(),
+            status = self.send_batches() => status,
+        }
+    }
+
+    async fn send_batches(&mut self) -> Status {
+        loop {
+            // The feed starts no work while a batch is unsent.
+            let Ok(slot) = self.sender.reserve().await else { return consumer_gone() };
+            drop(self.account.turn().await);
+
+            let batch = match self.feed.next().await {
+                Ok(batch) => batch,
+                Err(status) => return status,
+            };
+            self.consumer.advance(batch.complete_through_us, self.feed.snapshots_left());
+
+            let mut unsent = self.account.output();
+            unsent.resize(batch.encoded_len());
+            slot.send((batch, unsent));
+        }
+    }
+}
+
+/// The checks that need no metadata.
+fn validate(request: &v1::ChangesRequest) -> Result<(), Status> {
+    let reason = if request.keyspace.is_empty() || request.table.is_empty() {
+        "the request must name a keyspace and a table".to_owned()
+    } else if ChangeView::try_from(request.view).is_err() {
+        format!("this node knows no view with the number {}", request.view)
+    } else if ValueForm::try_from(request.value_form).is_err() {
+        format!("this node knows no value form with the number {}", request.value_form)
+    } else if request.consumer.len() > NAME_BYTES_MAX || request.consumer.contains(char::is_control) {
+        format!("the name of a consumer must have at most {NAME_BYTES_MAX} bytes, and no control characters")
+    } else {
+        return Ok(());
+    };
+    Err(invalid(reason))
+}
+
+fn invalid(reason: String) -> Status {
+    v1::Error::invalid(v1::InvalidDetail::new(reason)).into_status()
+}
+
+fn stopping() -> Status {
+    Status::unavailable("the node is stopping; call another node with the last cursor")
+}
+
+fn consumer_gone() -> Status {
+    Status::cancelled("the consumer has ended the call")
+}

@@ -1,0 +1,195 @@
+//! Produces the pages of events that a feed asks for: those of pulled mutations, and those of snapshots.
+
+use std::sync::Arc;
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use tonic::{Code, Status};
+use trefoil::codec::mutation::decode_mutation;
+use trefoil::metadata::{ClusterState, Epoch};
+use trefoil::model::{PageEnd, Slice, TableId, Target};
+use trefoil::overload::SMALL_BYTES;
+use trefoil::requests::{ReadTarget, TableView};
+use trefoil::unstable::feed::pull::Change;
+use trefoil_proto::v1::{self, ChangeView, ValueForm};
+
+use super::encoder::{self, Encoder, schema_behind, undecodable};
+use super::pages::{self, Position};
+use super::rereads::{self, Reread};
+use crate::clock;
+use crate::coordinate::Shared;
+use crate::coordinate::fragments::{FragmentPage, FragmentRead, FragmentReader};
+use crate::jobs::feed::{EventPage, EventRead, EventReader};
+
+/// The reads of a vnode that run side by side before the size of its rows is known, and afterwards.
+const FIRST_WIDTH: usize = 4;
+const WIDTH_MAX: usize = 32;
+
+/// A page starts no further reads after this many microseconds.
+const PAGE_US_MAX: u64 = 100_000;
+
+/// Reads for one call.
+#[derive(Clone)]
+pub(super) struct TableReader {
+    pub(super) fragments: FragmentReader,
+    pub(super) view: ChangeView,
+    pub(super) form: ValueForm,
+}
+
+impl EventReader for TableReader {
+    fn schema(&self, state: &ClusterState, table: TableId) -> Result<v1::ChangeSchema, Status> {
+        let table = state.table(table).ok_or_else(schema_behind)?;
+        Ok(encoder::schema(table))
+    }
+
+    fn changes(&self, read: EventRead, changes: Arc<[Change]>) -> BoxFuture<'static, Result<EventPage, Status>> {
+        self.clone().page_of_changes(read, changes).boxed()
+    }
+
+    fn snapshot(&self, read: EventRead) -> BoxFuture<'static, Result<EventPage, Status>> {
+        self.clone().page_of_snapshot(read).boxed()
+    }
+}
+
+impl TableReader {
+    async fn page_of_changes(self, read: EventRead, changes: Arc<[Change]>) -> Result<EventPage, Status> {
+        let table = TableView::of(&read.state, read.table).ok_or_else(schema_behind)?;
+        let position = Position::decode(&read.position)?;
+        let mut encoder = self.encoder(&table, &read);
+
+        let mut mutations = Vec::with_capacity(changes.len());
+        for change in changes.iter() {
+            mutations.push(decode_mutation(change.mutation.clone()).map_err(undecodable)?);
+        }
+
+        let next = match self.view {
+            ChangeView::Mutations => pages::add_mutations(&mut encoder, &mutations, position.done, read.bytes_max)?,
+            ChangeView::Rows => {
+                let plan = rereads::plan(&table.table, mutations)?;
+                self.reread(&table, &read, &plan, position, &mut encoder).await?
+            }
+        };
+        Ok(EventPage { events: encoder.events, next: next.map(Position::encode) })
+    }
+
+    /// Follows `plan` from `position` until the page is full. Returns where to continue.
+    async fn reread(
+        &self,
+        table: &TableView,
+        read: &EventRead,
+        plan: &[Reread],
+        mut position: Position,
+        encoder: &mut Encoder<'_>,
+    ) -> Result<Option<Position>, Status> {
+        let began = clock::now();
+        let first = position.done;
+        // An earlier page may have ended because the rows are large.
+        let mut width = if read.position.is_empty() { FIRST_WIDTH } else { 1 };
+
+        while position.done < plan.len() {
+            let group = &plan[position.done..plan.len().min(position.done + width)];
+            let share = (read.bytes_max.saturating_sub(encoder.bytes) / group.len()).max(SMALL_BYTES);
+            let mut after = position.after.clone();
+            let mut commands = Vec::with_capacity(group.len());
+            for reread in group {
+                commands.push(reread.command(after.take(), share / encoder.overhead_bytes(), share));
+            }
+
+            let answers = match self.read(table, read, commands).await {
+                Ok(answers) => answers,
+                // Under a tight quota, a page that needs several requests would never be finished.
+                Err(_) if position.done > first => return Ok(Some(position)),
+                Err(error) => return Err(error),
+            };
+
+            for (reread, mut page) in group.iter().zip(answers) {
+                pages::shorten(&mut page.answer, encoder.overhead_bytes(), share);
+                position.after = reread.add_events(encoder, position.after.as_ref(), &page)?;
+                position.done += usize::from(position.after.is_none());
+                if position.after.is_some() || encoder.bytes >= read.bytes_max {
+                    return Ok((position.done < plan.len()).then_some(position));
+                }
+            }
+            if clock::now().since_us(began) > PAGE_US_MAX {
+                break;
+            }
+
+            let usual_bytes = encoder.bytes / (position.done - first) + 1;
+            width = ((read.bytes_max - encoder.bytes) / (2 * usual_bytes)).clamp(1, WIDTH_MAX);
+        }
+        Ok((position.done < plan.len()).then_some(position))
+    }
+
+    async fn page_of_snapshot(self, read: EventRead) -> Result<EventPage, Status> {
+        let table = TableView::of(&read.state, read.table).ok_or_else(schema_behind)?;
+        let tokens = read.state.ring().vnode_bits().range(read.vnode);
+        let after = Position::decode(&read.position)?.after;
+        let continued = after.as_ref().map(|after| after.partition.clone());
+        if continued.as_ref().is_some_and(|key| !tokens.contains(key.token())) {
+            return Err(pages::damaged_position());
+        }
+
+        let mut encoder = self.encoder(&table, &read);
+        let target = ReadTarget { target: Target::Scan(tokens), slices: vec![Slice::all()] };
+        // Half of the page is for the stored bytes, and half for what events add to them.
+        let bytes_max = read.bytes_max.div_ceil(2);
+        let command = FragmentRead { target, after, rows_max: bytes_max / encoder.overhead_bytes(), bytes_max };
+        let mut page = self.read(&table, &read, vec![command]).await?.remove(0);
+
+        // The conversion takes as long as the read, so it too yields to other requests.
+        let mut converted: Result<(), Status> = Ok(());
+        let convert = || {
+            pages::shorten(&mut page.answer, encoder.overhead_bytes(), read.bytes_max);
+            converted = match self.view {
+                ChangeView::Rows => pages::add_visible(&mut encoder, &page, continued.as_ref()),
+                ChangeView::Mutations => pages::add_stored(&mut encoder, &page.answer, continued.as_ref()),
+            };
+        };
+        self.fragments.lane.continue_scan(convert).await;
+        converted?;
+
+        let next = match page.answer.end {
+            PageEnd::At(end) => Some(Position { done: 0, after: Some(end) }.encode()),
+            PageEnd::Complete => None,
+        };
+        encoder.events.iter_mut().for_each(|event| event.snapshot = true);
+        Ok(EventPage { events: encoder.events, next })
+    }
+
+    /// One page for each command.
+    async fn read(
+        &self,
+        table: &TableView,
+        read: &EventRead,
+        commands: Vec<FragmentRead>,
+    ) -> Result<Vec<FragmentPage>, Status> {
+        let answers = self.fragments.read(table, read.replica, commands).await;
+
+        // A column that was dropped meanwhile would appear as null, which it may never have been.
+        let state = self.fragments.lane.shared().cluster.load_full();
+        if state.table(read.table).is_none_or(|current| current.version != table.table.version) {
+            return Err(schema_behind());
+        }
+
+        answers.map_err(|error| match error.status_code() {
+            // A row is too large. In a stream, that code means an expired cursor.
+            Code::OutOfRange => Status::failed_precondition(format!("{}: {}", table.name(), error.message)),
+            _ => error.into_status(),
+        })
+    }
+
+    fn encoder<'a>(&self, table: &'a TableView, read: &EventRead) -> Encoder<'a> {
+        // After a forced recovery of the metadata, rows may have columns that no node will ever know.
+        let epoch = read.state.epoch();
+        let omits_unknown = epoch.generation > 0 && newest_epoch(self.fragments.lane.shared()) <= epoch;
+
+        let next_column = read.state.next_column(read.table).filter(|_| !omits_unknown);
+        Encoder::new(&table.table, next_column, self.form, read.vnode)
+    }
+}
+
+/// The latest epoch of this node and the live others.
+pub(super) fn newest_epoch(shared: &Shared) -> Epoch {
+    let own = shared.cluster.load().epoch();
+    shared.peers.alive().iter().filter_map(|node| shared.peers.epoch_of(*node)).fold(own, Ord::max)
+}
