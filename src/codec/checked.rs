@@ -150,6 +150,11 @@ impl CheckedRecord {
         self.token
     }
 
+    /// The bytes of the mutation.
+    pub(crate) fn encoded_mutation(&self) -> &[u8] {
+        &self.bytes[self.mutation_at..]
+    }
+
     /// The mutation, to be read off its bytes.
     pub fn mutation(&self) -> Result<MutationView<'_>> {
         MutationView::new(&self.bytes[self.mutation_at..])

@@ -294,6 +294,15 @@ pub(super) fn put_row(out: &mut Vec<u8>, row: &Row) {
     debug_assert_eq!(RowView::check(&out[start..]).err().map(|error| error.to_string()), None, "{row:?}");
 }
 
+/// Appends the encoding of a row that has one value without a TTL, and no marker.
+pub(crate) fn put_single_value(out: &mut Vec<u8>, column: ColumnId, timestamp: Timestamp, value: &[u8]) {
+    put_head(out, timestamp, None, None, false);
+    put_varint(out, 1);
+    put_varint(out, u64::from(column.0));
+    out.push(LIVE | BASE);
+    put_bytes(out, value);
+}
+
 /// Appends everything before the number of cells.
 fn put_head(
     out: &mut Vec<u8>,

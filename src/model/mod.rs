@@ -15,6 +15,7 @@
 #[cfg(test)]
 pub(crate) mod arbitrary;
 pub mod cell;
+pub(crate) mod change_log;
 pub(crate) mod cold;
 pub mod collection;
 pub(crate) mod column_match;

@@ -16,6 +16,7 @@ use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 
 use super::Store;
+use super::change_logs::source_of;
 use super::survey::Survey;
 use super::table::Table;
 use crate::Error;
@@ -43,6 +44,8 @@ struct Backlog {
     depth: usize,
     /// The table is held above this depth.
     limit: usize,
+    /// For a change log, the table that is held with it.
+    source: Option<TableId>,
 }
 
 impl Backpressure {
@@ -53,19 +56,23 @@ impl Backpressure {
         let mut backlogs = BTreeMap::new();
         for (id, table) in store.memory.tables.load_full().iter() {
             let Some(depth) = store.urgent_depth(table, now_s) else { continue };
-            // Internal tables are written on behalf of all tables of their keyspace.
-            let limit = match before.get(id).filter(|_| !id.is_internal() && !failing.contains_key(id)) {
+            let source = source_of(&table.spec());
+
+            // Other internal tables are written on behalf of all tables of their keyspace.
+            let can_hold = !id.is_internal() || source.is_some();
+            let limit = match before.get(id).filter(|_| can_hold && !failing.contains_key(id)) {
                 Some(before) => before.limit.min(depth + INPUTS_MAX),
                 None => depth,
             };
-            backlogs.insert(*id, Backlog { depth, limit: limit.max(OVERLAP_MAX) });
+            backlogs.insert(*id, Backlog { depth, limit: limit.max(OVERLAP_MAX), source });
         }
         self.backlogs.store(Arc::new(backlogs));
     }
 
     /// Whether new writes to the table must be refused. Never blocks.
     pub fn holds(&self, table: TableId) -> bool {
-        self.backlogs.load().get(&table).is_some_and(|backlog| backlog.depth > backlog.limit)
+        let backlogs = self.backlogs.load();
+        backlogs.iter().any(|(id, it)| it.depth > it.limit && (*id == table || it.source == Some(table)))
     }
 
     /// Whether a table is behind, or halfway there.

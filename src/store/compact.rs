@@ -19,7 +19,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use uuid::Uuid;
 
-use super::Store;
 use super::change::Change;
 use super::compacting::{Busy, Claim, Job, Running};
 use super::files::{Age, NewFiles};
@@ -30,6 +29,7 @@ use super::space_goal::merge_for_space;
 use super::survey::Survey;
 use super::table::Table;
 use super::view::{LiveFile, View};
+use super::{Store, change_logs};
 use crate::compaction::{self, Action, Choice, Cut, FileFacts, Outputs, Pace, Proceed, Purging, Steps};
 use crate::model::{KeyspaceId, Stamp, TableId, Vnode};
 use crate::sstable::SstableMeta;
@@ -47,6 +47,10 @@ impl Store {
     /// After an error, which names the file if one is damaged, the inputs stay, and others are chosen for a while.
     /// [`Error::Stopped`] if `pace` said so, the table was dropped, or a rebuild needs the files.
     pub fn compact_next(&self, now_s: i64, pace: &dyn Pace) -> Result<bool> {
+        if change_logs::expire(self, now_s)? {
+            return Ok(true);
+        }
+
         while let Some(claim) = self.compacting.claim(now_s, |busy| self.most_urgent(now_s, busy)) {
             if self.carry_out(&claim, now_s, pace)? {
                 return Ok(true);

@@ -2,13 +2,14 @@
 //! share it.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 
+use super::change_logs::{self, ChangeLogs, Deriver};
 use super::names::Names;
 use super::ownership::Marks;
 use super::steps;
@@ -17,7 +18,7 @@ use super::unflushed::Unflushed;
 use crate::codec::CheckedRecord;
 use crate::commitlog::Position;
 use crate::memtable::PREFETCHED;
-use crate::model::{TableId, Token, VnodeBits};
+use crate::model::{PartitionKey, TableId, Token, VnodeBits};
 use crate::received::Slice;
 use crate::{Error, Result};
 
@@ -26,6 +27,10 @@ pub(super) type Tables = BTreeMap<TableId, Arc<Table>>;
 
 pub(super) struct Memory {
     pub(super) tables: ArcSwap<Tables>,
+    /// The change logs among them. Locked throughout an insert, and while `tables` is replaced.
+    pub(super) change_logs: Mutex<ChangeLogs>,
+    /// The partition key of each vnode in a change log.
+    pub(super) change_partitions: OnceLock<Vec<PartitionKey>>,
     /// Tables that are gone, whose data is to follow.
     pub(super) leaving: Mutex<Tables>,
     pub(super) unflushed: Arc<Unflushed>,
@@ -55,6 +60,17 @@ impl Memory {
         holders
     }
 
+    /// Replaces the tables between two inserts.
+    pub(super) fn set_tables(&self, tables: Tables) {
+        let next_logs = change_logs::by_source(&tables);
+        let tables = Arc::new(tables);
+
+        let mut logs = self.change_logs.lock();
+        *logs = next_logs;
+        self.tables.store(tables.clone());
+        self.names.lock().arrivals.retain(&tables);
+    }
+
     /// Applies a logged record, in log order. One of an unknown table has no effect, but its name is received.
     pub(super) fn insert(&self, record: &CheckedRecord, end: Position) -> Result<()> {
         self.insert_all(&[record], &[end]).pop().map_or(Ok(()), |(_, error)| Err(error))
@@ -62,6 +78,7 @@ impl Memory {
 
     /// The same with records that were logged together; answers which of them failed, by their places.
     pub(super) fn insert_all<R: AsRef<CheckedRecord>>(&self, records: &[R], ends: &[Position]) -> Vec<(usize, Error)> {
+        let change_logs = self.change_logs.lock();
         let tables = self.tables.load();
         let mut begin = self.names.lock().inserted();
         let (mut failed, mut last_stamp) = (Vec::new(), i64::MIN);
@@ -70,8 +87,11 @@ impl Memory {
         for group in of_one_table.flat_map(|records| records.chunks(PREFETCHED)) {
             let tokens: SmallVec<[Token; PREFETCHED]> = group.iter().map(|record| record.as_ref().token()).collect();
             let mut writer = tables.get(&group[0].as_ref().table()).map(|table| table.writer(&tokens, &self.unflushed));
+            let mut deriver = change_logs.get(&group[0].as_ref().table()).map(|logs| Deriver::new(self, logs));
             for (record, (at, end)) in group.iter().map(AsRef::as_ref).zip(&mut ends_left) {
-                match writer.as_mut().map_or(Ok(()), |writer| writer.insert(record, Span { begin, end: *end })) {
+                let span = Span { begin, end: *end };
+                let inserted = writer.as_mut().map_or(Ok(()), |writer| writer.insert(record, span));
+                match inserted.and_then(|()| deriver.as_mut().map_or(Ok(()), |deriver| deriver.insert(record, span))) {
                     Ok(()) => last_stamp = last_stamp.max(record.stamp().0),
                     Err(error) => failed.push((at, error)),
                 }
@@ -86,6 +106,10 @@ impl Memory {
         for (at, (record, end)) in records.iter().map(AsRef::as_ref).zip(ends).enumerate() {
             if failed.iter().all(|(failed, _)| *failed != at) {
                 names.on_inserted(*end, record.name(self.vnode_bits));
+            }
+            if let Some(logs) = change_logs.get(&record.table()) {
+                let vnode = self.vnode_bits.vnode(record.token());
+                logs.keys().for_each(|log| names.arrivals.on_derived(*log, vnode, *end));
             }
         }
         failed

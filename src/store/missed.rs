@@ -37,6 +37,8 @@ impl Store {
         let mut floors = BTreeMap::new();
         for (id, table) in self.memory.tables.load_full().iter().filter(|(_, table)| table.spec().keyspace == slice.0) {
             if let Some(floor) = self.missed_floor(table, slice.1, watermark, adopted)? {
+                // The timestamps of a change log are the HLC timestamps of its mutations.
+                let floor = if id.is_change_log() { floor.max(watermark.timestamp()) } else { floor };
                 floors.insert(*id, floor);
             }
         }

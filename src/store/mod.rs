@@ -26,6 +26,7 @@ pub use backpressure::{Backpressure, OVERLAP_MAX};
 pub(crate) use base::{Base, BaseFiles, Extent, tokens_between};
 #[doc(hidden)]
 pub use census::{PartitionSize, TableCensus, TableEstimate};
+pub(crate) use change_logs::{Activity, ChangeReader, Changes};
 pub use check::CheckReport;
 use compacting::Compacting;
 use files::Files;
@@ -65,6 +66,7 @@ mod backpressure;
 mod base;
 mod census;
 mod change;
+mod change_logs;
 mod check;
 mod cleanup;
 mod compact;
@@ -231,8 +233,8 @@ pub struct StoreStatus {
 
 /// All tables of a node.
 ///
-/// Locks, in the order in which they nest: `snapshots.changing`, `flushing` or `compacting`, `manifest`, `memory.leaving`, a
-/// table's, `names`; `compacting`, `log`, `names`.
+/// Locks, in the order in which they nest: `snapshots.changing`, `flushing` or `compacting`, `manifest`, `memory.leaving`,
+/// `memory.change_logs`, a table's, its change log's, `names`; `compacting`, `log`, `names`.
 pub struct Store {
     vfs: Arc<dyn Vfs>,
     options: StoreOptions,

@@ -15,6 +15,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::change::{Change, State};
+use super::change_logs::Arrivals;
 use super::missed::NO_FLOOR;
 use super::ownership::Foreign;
 use crate::commitlog::Position;
@@ -59,6 +60,8 @@ pub(super) struct Names {
     /// The slices that got IDs without their records in this run: the closed timestamp when that last happened, and a
     /// floor of the write timestamps of all these mutations.
     pub(super) adoptions: BTreeMap<Slice, (Stamp, Timestamp)>,
+    /// The vnodes that got changes for a change log.
+    pub(super) arrivals: Arrivals,
     /// Groups of records that are about to be logged, or are logged and not all told yet; in log order.
     unsettled: VecDeque<Unsettled>,
 }
@@ -97,6 +100,11 @@ impl Names {
     /// Where the last record that was logged in this run ends.
     pub(super) fn appended(&self) -> Position {
         self.appended
+    }
+
+    /// Up to where the log is durable.
+    pub(super) fn synced(&self) -> Position {
+        self.synced
     }
 
     /// Records were logged, up to `end`.
@@ -177,6 +185,7 @@ impl Names {
     fn note_adoption(&mut self, slice: Slice, floor: Timestamp) {
         let floor = self.adoptions.get(&slice).map_or(floor, |(_, earlier)| floor.min(*earlier));
         self.adoptions.insert(slice, (self.closed_through, floor));
+        self.arrivals.on_adopted(slice);
     }
 
     /// Leaves out the runs that are settled: nothing is left to be said of them.

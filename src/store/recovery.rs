@@ -66,7 +66,9 @@ impl Store {
         let are_all_present = files.are_all_present(&manifest)?;
         let opened = files.open_all(manifest.state(), helpers)?;
         let memory = Memory {
-            tables: ArcSwap::from_pointee(open_tables(&files, manifest.state(), &all, opened)),
+            tables: ArcSwap::default(),
+            change_logs: Mutex::default(),
+            change_partitions: Default::default(),
             leaving: Mutex::default(),
             unflushed: Arc::default(),
             names: Mutex::new(Names::new(manifest.state())),
@@ -75,6 +77,7 @@ impl Store {
             last_stamp: AtomicI64::new(last_stamp(manifest.state())),
             vnode_bits: identity.vnode_bits,
         };
+        memory.set_tables(open_tables(&files, manifest.state(), &all, opened));
         let log = replay(vfs.clone(), &options, identity, manifest.state(), &memory)?;
         // Only now: if the manifest had lost an edit, this would destroy the evidence.
         manifest.settle()?;

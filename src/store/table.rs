@@ -21,6 +21,7 @@ use super::view::{Frozen, LiveFile, View};
 use super::{TableSpec, VnodeEstimate, steps};
 use crate::Result;
 use crate::codec::CheckedRecord;
+use crate::codec::mutation::view::MutationView;
 use crate::commitlog::Position;
 use crate::memtable::Intent;
 use crate::model::{PurgeBy, Stamp, Token, Vnode};
@@ -134,17 +135,33 @@ impl Writer<'_> {
     /// Inserts a record, in log order. What ends at the last position or before is in already: replay meets records that
     /// were flushed.
     pub(super) fn insert(&mut self, record: &CheckedRecord, span: Span) -> Result<()> {
-        let (active, memtable) = (&mut *self.active, &self.view.active);
-        if span.end <= active.last || active.is_closed {
+        if !self.takes(span) {
             return Ok(());
         }
-        let (token, mutation) = (record.token(), record.mutation()?);
-        memtable.insert(token, &mutation)?;
+        self.insert_mutation(record.token(), &record.mutation()?, record.stamp(), span)
+    }
+
+    /// Whether the table is open, and lacks the record at `span`.
+    #[inline]
+    pub(super) fn takes(&self, span: Span) -> bool {
+        span.end > self.active.last && !self.active.is_closed
+    }
+
+    /// Inserts a mutation on behalf of a record that the table [takes](Writer::takes).
+    #[inline]
+    pub(super) fn insert_mutation(
+        &mut self,
+        token: Token,
+        mutation: &MutationView<'_>,
+        stamp: Stamp,
+        span: Span,
+    ) -> Result<()> {
+        let (active, memtable) = (&mut *self.active, &self.view.active);
+        memtable.insert(token, mutation)?;
         active.last = span.end;
         if memtable.is_empty() {
             return Ok(());
         }
-        let stamp = record.stamp();
         match active.begin {
             Some(_) => active.stamps = (active.stamps.0.min(stamp), active.stamps.1.max(stamp)),
             None => {
@@ -155,7 +172,7 @@ impl Writer<'_> {
                 }
             }
         }
-        memtable.add_terms(token, &mutation);
+        memtable.add_terms(token, mutation);
         Ok(())
     }
 }

@@ -45,7 +45,7 @@ impl Store {
         }
         // Before they are missed among the others: at each moment the log is held for what they hold.
         leaving.extend(present.iter().filter(|(id, _)| !next.contains_key(id)).map(|(id, table)| (*id, table.clone())));
-        self.memory.tables.store(Arc::new(next));
+        self.memory.set_tables(next);
         leaving.values().for_each(|table| table.close());
         Ok(())
     }

@@ -225,7 +225,8 @@ pub(crate) async fn upload_missing(
     known: &mut BTreeSet<[u8; 32]>,
     presence: Presence,
 ) -> Result<(), StepError> {
-    let live: Vec<(SstableMeta, PathBuf)> = store.live_files();
+    let mut live: Vec<(SstableMeta, PathBuf)> = store.live_files();
+    live.retain(|(meta, _)| !meta.table.is_change_log());
     let hashes: BTreeSet<[u8; 32]> = live.iter().map(|(meta, _)| meta.hash).collect();
     known.retain(|hash| hashes.contains(hash));
     let missing: Vec<SstableMeta> =

@@ -64,8 +64,10 @@ impl Files {
     pub(super) fn paging(&self, table: TableId, age: Age) -> Option<Paging> {
         let paging = self.layout.lock().paging?;
         let choices = self.compression.lock();
-        // The rows of internal tables are short-lived.
-        let Some(choices) = choices.as_ref().filter(|_| !table.is_internal()) else { return Some(paging) };
+        // The rows of proposals and batches are short-lived.
+        let Some(choices) = choices.as_ref().filter(|_| !table.is_internal() || table.is_change_log()) else {
+            return Some(paging);
+        };
 
         let compression = match (choices.get(&table).copied(), age) {
             (Some(Compression::Zstd), Age::Flushed) | (None, Age::Flushed | Age::Young) => Compression::Lz4,

@@ -55,7 +55,9 @@ impl NewFiles {
     ) -> Result<Builder> {
         let options = self.allocate(manifest, table, stamps, keys);
         let builder = Builder::create_with(&*self.files.data.vfs, options, self.files.paging(table.id, age))?;
-        Ok(builder.watched(self.files.partitions.clone()))
+
+        // The partitions of a change log are large by design.
+        Ok(if table.id.is_change_log() { builder } else { builder.watched(self.files.partitions.clone()) })
     }
 
     /// Creates an SSTable for the blocks that a peer streams of `tokens`.

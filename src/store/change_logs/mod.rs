@@ -1,0 +1,150 @@
+//! Keeps the [change logs](crate::model::change_log): derives their rows, and removes their expired files.
+//!
+//! ```text
+//!   a record with a mutation ID ─► its table's memtable ─► its change log's memtable ─► the received set
+//! ```
+//!
+//! No second record is logged. A change log has its own flushed position and pins the commit log like any table, so
+//! replay derives exactly the rows that its files lack.
+//!
+//! **Invariant:** once [`Store::set_tables`] has added a change log, no mutation ID of its table is inserted without
+//! its rows.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use smallvec::SmallVec;
+
+use super::compacting::{Busy, Job};
+use super::memory::{Memory, Tables};
+use super::table::{Span, Table, Writer};
+use super::view::LiveFile;
+use super::{Store, TableSpec};
+use crate::Result;
+use crate::codec::mutation::view::MutationView;
+use crate::codec::row::put_single_value;
+use crate::codec::varint::{put_bytes, put_prefixed, put_varint};
+use crate::codec::{CheckedRecord, RecordKind};
+use crate::compaction::Action;
+use crate::model::change_log::{self, PART_BYTES, PartKey, VALUE_COLUMN};
+use crate::model::{PartitionKey, Stamp, TableId, Timestamp, Vnode};
+pub(crate) use activity::Activity;
+pub(super) use activity::Arrivals;
+pub(crate) use read::{ChangeReader, Changes};
+
+mod activity;
+mod read;
+
+/// What a row adds to its part of a mutation is less than this many bytes.
+const ROW_OVERHEAD_BYTES: usize = 80;
+
+/// The change logs of each table that has any. Only replay can find more than one.
+pub(super) type ChangeLogs = BTreeMap<TableId, Tables>;
+
+pub(super) fn by_source(tables: &Tables) -> ChangeLogs {
+    let mut logs = ChangeLogs::new();
+    for (id, table) in tables {
+        if let Some(source) = source_of(&table.spec()) {
+            logs.entry(source).or_default().insert(*id, table.clone());
+        }
+    }
+    logs
+}
+
+/// If this is a change log, the table whose writes it holds.
+pub(super) fn source_of(spec: &TableSpec) -> Option<TableId> {
+    if spec.id.is_change_log() { change_log::source_of(&spec.label.table) } else { None }
+}
+
+fn partition_of(memory: &Memory, vnode: Vnode) -> Option<&PartitionKey> {
+    memory.change_partitions.get_or_init(|| change_log::partitions(memory.vnode_bits)).get(vnode.0 as usize)
+}
+
+/// Inserts the change rows of consecutive records of one table.
+pub(super) struct Deriver<'a> {
+    memory: &'a Memory,
+    writers: SmallVec<[Writer<'a>; 1]>,
+    encoded: Vec<u8>,
+}
+
+impl<'a> Deriver<'a> {
+    pub(super) fn new(memory: &'a Memory, logs: &'a Tables) -> Deriver<'a> {
+        let writers = logs.values().map(|log| log.writer(&[], &memory.unflushed)).collect();
+        Deriver { memory, writers, encoded: Vec::new() }
+    }
+
+    /// Like [`Writer::insert`]. A record without a mutation ID is no change.
+    #[inline(never)]
+    pub(super) fn insert(&mut self, record: &CheckedRecord, span: Span) -> Result<()> {
+        let RecordKind::Named(id) = record.kind() else { return Ok(()) };
+        let vnode = self.memory.vnode_bits.vnode(record.token());
+        let key = partition_of(self.memory, vnode).expect("every token has a vnode");
+        let timestamp = record.stamp().timestamp().max(Timestamp::MIN);
+        let mutation = record.encoded_mutation();
+        let parts = u16::try_from(mutation.len().div_ceil(PART_BYTES)).expect("a logged record is far below 4 GiB");
+
+        // A mutation with only rows. Memtables ignore its table.
+        let out = &mut self.encoded;
+        out.clear();
+        out.reserve(mutation.len() + usize::from(parts) * ROW_OVERHEAD_BYTES);
+        out.extend_from_slice(record.table().0.as_bytes());
+        put_bytes(out, key.bytes());
+        out.push(0);
+        put_varint(out, u64::from(parts));
+        for (part, value) in (0..parts).zip(mutation.chunks(PART_BYTES)) {
+            put_bytes(out, &PartKey { id, part, parts }.encode());
+            put_prefixed(out, |out| put_single_value(out, VALUE_COLUMN, timestamp, value));
+        }
+        put_varint(out, 0);
+
+        let rows = MutationView::new(&self.encoded)?;
+        for writer in self.writers.iter_mut().filter(|writer| writer.takes(span)) {
+            writer.insert_mutation(key.token(), &rows, record.stamp(), span)?;
+        }
+        Ok(())
+    }
+}
+
+/// Removes the expired files of one change log, and returns whether it did anything. Change logs have no tombstones, so
+/// this needs no watermark and goes on while replicas are down.
+pub(super) fn expire(store: &Store, now_s: i64) -> Result<bool> {
+    let tables = store.memory.tables.load_full();
+    for (_, log) in tables.iter().filter(|(id, _)| id.is_change_log()) {
+        let kept_from_s = now_s.saturating_sub(i64::from(log.spec().lateness_s));
+        let is_expired = |file: &LiveFile| newest(file).seconds() < kept_from_s;
+        let choose = |busy: &Busy| expired_files(log, busy, &is_expired);
+
+        if log.view().files.last().is_some_and(|oldest| is_expired(oldest))
+            && let Some(claim) = store.compacting.claim(now_s, choose)
+        {
+            let removed = store.replace_files(log, &claim.running.inputs, store.files.begin(), Vec::new(), None);
+            return removed.inspect_err(|error| store.set_aside(&claim.running, error, now_s));
+        }
+
+        // Otherwise the changes of a quiet table would stay in memory.
+        if log.oldest_active().is_some_and(|oldest| oldest.seconds() < kept_from_s) && log.view().frozen.is_empty() {
+            store.flush_table(log)?;
+            return store.release_log().map(|()| true);
+        }
+    }
+    Ok(false)
+}
+
+fn expired_files(log: &Arc<Table>, busy: &Busy, is_expired: &dyn Fn(&LiveFile) -> bool) -> Option<Job> {
+    let mut files = log.view().files.to_vec();
+    files.retain(|file| is_expired(file) && !busy.files.contains(&file.meta.id));
+    (!files.is_empty()).then(|| (Action::Drop, log.clone(), files))
+}
+
+/// The HLC timestamp of a file's latest change. The stamps of its records may be those of a repair.
+fn newest(file: &LiveFile) -> Stamp {
+    Stamp(file.sstable.stats().timestamps.map_or(i64::MIN, |(_, newest)| newest.0))
+}
+
+impl Store {
+    /// The size of a table's SSTables; 0 for an unknown table.
+    #[doc(hidden)]
+    pub fn table_disk_bytes(&self, table: TableId) -> u64 {
+        self.memory.tables.load().get(&table).map_or(0, |table| table.view().files.bytes())
+    }
+}
