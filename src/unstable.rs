@@ -1,5 +1,6 @@
 //! Internals that other crates of this workspace need. They may change in any release.
 
+pub use crate::model::change_log::PartKey;
 pub use crate::model::invariant::BROKEN_INVARIANT;
 
 /// The decisions of archiving and of backups.

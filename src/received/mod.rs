@@ -69,6 +69,12 @@ impl ReceivedSet {
         add(self.runs.of((name.origin, name.incarnation)), name.sequence)
     }
 
+    /// Adds consecutive mutation IDs of one incarnation.
+    pub(crate) fn add_interval(&mut self, origin: NodeId, incarnation: u64, interval: Interval) {
+        let ours = self.runs.of((origin, incarnation));
+        *ours = united(ours, &[interval]);
+    }
+
     /// Whether the set has the name.
     pub fn contains(&self, name: MutationName) -> bool {
         let intervals =

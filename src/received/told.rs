@@ -34,6 +34,11 @@ impl Floors {
         self.0.get(&origin).copied().unwrap_or(0)
     }
 
+    /// The origins that have a floor, ascending, each with it.
+    pub(crate) fn by_origin(&self) -> impl Iterator<Item = (NodeId, u64)> {
+        self.0.iter().map(|(origin, below)| (*origin, *below))
+    }
+
     /// Raises the floor of an origin. A lower one than before changes nothing.
     pub fn raise(&mut self, origin: NodeId, below: u64) {
         if below > self.of(origin) {

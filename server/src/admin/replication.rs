@@ -15,7 +15,7 @@ use trefoil_proto::v1::replication_call::Call;
 
 use super::Admin;
 use crate::clock;
-use crate::jobs::catch_up;
+use crate::jobs::{catch_up, change_pull};
 use crate::replication::{Other, Summary, age_s, off_runtime};
 use crate::runtime::on_own_thread;
 
@@ -82,6 +82,9 @@ impl Admin {
                 }
                 let answers = self.shared().replication.imports.load(Ordering::Relaxed);
                 Ok(v1::Imports { answers }.encode_to_vec().into())
+            }
+            None if !call.change_pull.is_empty() => {
+                change_pull::serve(&self.cluster, call.change_pull).await.map_err(Status::unavailable)
             }
             None => Err(Status::unimplemented("the call is empty or comes from a newer release")),
         }

@@ -6,6 +6,7 @@ pub(crate) mod backup;
 pub(crate) mod batches;
 pub(crate) mod catch_up;
 pub(crate) mod certificates;
+pub(crate) mod change_pull;
 pub(crate) mod drill;
 pub(crate) mod events;
 pub(crate) mod history;

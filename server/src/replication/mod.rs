@@ -40,6 +40,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::Semaphore;
 use trefoil::codec::{CheckedRecord, RecordKind};
 use trefoil::metadata::{ClusterState, Epoch};
 use trefoil::model::{Identity, Instant, NodeId, ReadCommand, Stamp};
@@ -70,6 +71,9 @@ const REPORT_SLICES_BYTES_MAX: usize = ITEM_BYTES_MAX - (1 << 10);
 
 /// The keyspace vnodes whose status is computed while the exchange stays locked. The log thread may need that lock.
 const STATUS_BATCH_VNODES: usize = 512;
+
+/// The most pulls of changes that a node reads at once, each on a blocking thread.
+const PULLS_MAX: usize = 8;
 
 /// How replicas keep each other informed.
 #[derive(Debug, Clone)]
@@ -168,6 +172,8 @@ pub struct Replication {
     /// Memory and read turns for the tables of instant restores, whose pages may wait for a bucket.
     bucket_throttle: Throttle,
     streaming: OnceLock<Streaming>,
+    /// The turns of pulls of changes.
+    pub(crate) pulls: Arc<Semaphore>,
     /// Answers with records or pages from other regions. Neighbours wait for this node while the count rises.
     pub(crate) imports: AtomicU64,
     wanted_suspensions: suspensions::WantedSuspensions,
@@ -210,6 +216,7 @@ impl Replication {
             throttle: Throttle::new(settings.fetch_bytes_per_s),
             bucket_throttle: Throttle::new(settings.fetch_bytes_per_s),
             streaming: OnceLock::new(),
+            pulls: Arc::new(Semaphore::new(PULLS_MAX)),
             imports: AtomicU64::new(0),
             settings,
             exchange,

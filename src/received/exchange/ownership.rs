@@ -6,6 +6,7 @@ use super::{Exchange, Standing};
 use crate::model::{NodeId, Stamp};
 use crate::received::Slice;
 use crate::received::report::SliceReport;
+use crate::received::told::Told;
 
 /// Notice to a peer that this node's reports no longer cover a keyspace vnode. A peer with older metadata would otherwise
 /// take the last reported set for current, and raise its reconciled watermark with this node's closed timestamp.
@@ -85,6 +86,17 @@ impl Exchange {
     /// The placement version of a keyspace vnode that this node holds.
     pub(crate) fn placement(&self, slice: Slice) -> Option<u64> {
         self.slices.get(&slice).map(|state| state.placement).filter(|placement| *placement > 0)
+    }
+
+    /// This replica's reported state if it counts for reads under this placement version, or else why it does not.
+    pub(crate) fn readable(&self, slice: Slice, placement: u64) -> Result<&Told, &'static str> {
+        match self.slices.get(&slice).filter(|state| state.placement > 0) {
+            None => Err("it does not hold the vnode"),
+            Some(state) if state.placement != placement => Err("it has a different placement version of the vnode"),
+            Some(state) if state.standing != Standing::Whole => Err("it is rebuilding the vnode"),
+            Some(state) if !state.has_what_it_wanted() => Err("it is catching up"),
+            Some(state) => Ok(&state.own),
+        }
     }
 
     /// The keyspace vnodes that this node holds and that await a rebuild.

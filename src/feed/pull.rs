@@ -1,0 +1,139 @@
+//! The messages of a pull, by which a gateway gets changes from a replica. Cluster level 4.
+//!
+//! A replica keeps no state per consumer. A pull without vnodes is a poll: it only asks which vnodes have changed.
+
+use bytes::Bytes;
+
+use crate::Result;
+use crate::codec::wire::{Wire, wire_enum, wire_struct};
+use crate::metadata::Epoch;
+pub use crate::model::change_log::Change;
+use crate::model::{MutationName, Stamp, TableId, Vnode};
+use crate::received::told::Told;
+
+/// A higher [`Pull::bytes_max`] counts as this.
+pub const PULL_BYTES_MAX: u64 = 4 << 20;
+
+/// The request.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Pull {
+    /// The metadata that the replica must have.
+    pub epoch: Epoch,
+    /// The stream's change log.
+    pub log: TableId,
+    /// Return each vnode's whole received set, and no changes. Every write that the replica gets later has a change.
+    pub sets_only: bool,
+    /// The size of the answer's changes. The last change may exceed it.
+    pub bytes_max: u64,
+    /// A [`Pulled::mark`] of this replica and change log; see [`Pulled::changed`].
+    pub since: Option<Mark>,
+    /// They are served in this order, each with a share of the bytes.
+    pub vnodes: Vec<VnodePull>,
+}
+
+/// What a consumer has of one vnode.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct VnodePull {
+    /// The vnode.
+    pub vnode: Vnode,
+    /// The placement version that the replica must have.
+    pub placement: u64,
+    /// The mutation IDs that need no delivery.
+    pub told: Told,
+    /// No change up to this HLC timestamp needs delivery: the [`VnodeChanges::reconciled`] of a complete answer, or 0.
+    pub settled: Stamp,
+}
+
+/// A moment in the life of one replica.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Mark {
+    /// The replica's incarnation.
+    pub incarnation: u64,
+    /// Increases with the changes that it gets.
+    pub count: u64,
+}
+
+/// The answer.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Pulled {
+    /// The replica's metadata after the read.
+    pub epoch: Epoch,
+    /// Its clock after the read.
+    pub wall: Stamp,
+    /// The moment before the read. Every write that the replica acknowledged before the pull arrived precedes it.
+    pub mark: Mark,
+    /// The vnodes that may have got changes between [`Pull::since`] and `mark`, ascending; `None` if any may have.
+    ///
+    /// A vnode that was complete at `since` and is not listed is complete at `mark`. Its placement version is not
+    /// checked: compare `epoch`.
+    pub changed: Option<Vec<Vnode>>,
+    /// One for each vnode of the request, in that order. The error says why the replica does not count for the vnode.
+    pub vnodes: Vec<(Vnode, Result<VnodeChanges, String>)>,
+}
+
+/// What a replica has of one vnode and the consumer lacks.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct VnodeChanges {
+    /// The changes, merged by HLC timestamp.
+    pub changes: Vec<Change>,
+    /// Join it into the cursor once the changes are delivered. If the answer is complete, it is the replica's whole set.
+    pub told: Told,
+    /// Whether changes are left.
+    pub rest: Rest,
+    /// The reconciled watermark. The replica's whole set has every mutation up to it.
+    pub reconciled: Stamp,
+}
+
+/// The changes of a vnode that did not fit in an answer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Rest {
+    /// There are none: the vnode is complete at [`Pulled::mark`].
+    Nothing,
+    /// There are some.
+    From {
+        /// Their lowest HLC timestamp.
+        stamp: Stamp,
+    },
+    /// The answer was full before this vnode was read.
+    Unread,
+}
+
+wire_struct!(Pull { epoch, log, sets_only, bytes_max, since, vnodes });
+wire_struct!(VnodePull { vnode, placement, told, settled });
+wire_struct!(Mark { incarnation, count });
+wire_struct!(Pulled { epoch, wall, mark, changed, vnodes });
+wire_struct!(VnodeChanges { changes, told, rest, reconciled });
+wire_enum!(Rest { 0 => Nothing {}, 1 => From { stamp }, 2 => Unread {} });
+wire_struct!(Change { id, stamp, mutation });
+wire_struct!(MutationName { origin, incarnation, sequence });
+
+impl Pull {
+    /// The encoding (docs/formats.md, "Pulls").
+    pub fn encode(&self) -> Bytes {
+        self.to_wire().into()
+    }
+
+    /// Reads what [`Pull::encode`] wrote.
+    pub fn decode(bytes: Bytes) -> Result<Pull> {
+        Pull::from_wire("pull of changes", bytes)
+    }
+}
+
+impl Pulled {
+    /// The encoding (docs/formats.md, "Pulls").
+    pub fn encode(&self) -> Bytes {
+        self.to_wire().into()
+    }
+
+    /// Reads what [`Pulled::encode`] wrote.
+    pub fn decode(bytes: Bytes) -> Result<Pulled> {
+        Pulled::from_wire("pulled changes", bytes)
+    }
+}
+
+impl VnodeChanges {
+    /// Whether the vnode is complete at [`Pulled::mark`].
+    pub fn is_complete(&self) -> bool {
+        self.rest == Rest::Nothing
+    }
+}
