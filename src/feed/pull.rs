@@ -76,7 +76,7 @@ pub struct Pulled {
 pub struct VnodeChanges {
     /// The changes, merged by HLC timestamp.
     pub changes: Vec<Change>,
-    /// Join it into the cursor once the changes are delivered. If the answer is complete, it is the replica's whole set.
+    /// Join it into the cursor once the changes are delivered. A complete answer has the replica's whole set.
     pub told: Told,
     /// Whether changes are left.
     pub rest: Rest,

@@ -1,6 +1,6 @@
 //! The layout of a change log: the internal table in which replicas keep the recent writes of one table.
 //!
-//! It has one partition per vnode, ordered by mutation ID. A row holds a part of the encoded mutation, and its timestamp
+//! It has one partition per vnode, ordered by mutation ID. A row holds a part of the mutation, and its timestamp
 //! is the HLC timestamp of the write. So all replicas derive equal rows. Rows have no TTL: whole files expire.
 
 use std::num::NonZeroU32;
@@ -47,7 +47,7 @@ pub struct Change {
     pub mutation: Bytes,
 }
 
-/// The change log of `source`. It tells the store everything: its name ends with the ID of `source`, and its lateness is
+/// The change log of `source`. For the store, its name ends with the ID of `source`, and its lateness is
 /// the age up to which it keeps rows.
 pub(crate) fn table(id: TableId, source: &Table) -> Table {
     let lateness_s = source.options.changes_kept_s().saturating_add(MARGIN_S);

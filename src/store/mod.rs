@@ -233,7 +233,7 @@ pub struct StoreStatus {
 
 /// All tables of a node.
 ///
-/// Locks, in the order in which they nest: `snapshots.changing`, `flushing` or `compacting`, `manifest`, `memory.leaving`,
+/// Locks, in nesting order: `snapshots.changing`, `flushing` or `compacting`, `manifest`, `memory.leaving`,
 /// `memory.change_logs`, a table's, its change log's, `names`; `compacting`, `log`, `names`.
 pub struct Store {
     vfs: Arc<dyn Vfs>,
