@@ -56,7 +56,7 @@ pub struct Changes {
     /// This consumer's name in the status and the metrics [default: the role]
     #[arg(long, value_name = "NAME")]
     consumer: Option<String>,
-    /// Exit once every write that was acknowledged before the start has been delivered
+    /// Exit once every write that was acknowledged before the start, by this host's clock, has been delivered
     #[arg(long)]
     until_caught_up: bool,
     /// Continue from this file if it exists, and save the position in it after each delivery
@@ -129,6 +129,9 @@ impl Changes {
     }
 
     async fn follow(&self, client: &Client, mut relay: Relay) -> Result<()> {
+        let start_us = jiff::Timestamp::now().as_microsecond();
+        let until = if self.until_caught_up { Until::Watermark(start_us) } else { Until::Failure };
+
         let is_new = relay.position == Position::default();
         if is_new && self.key == Some(Key::Row) && !self.skip_snapshot {
             relay.save_replay_cursor(self.request(client, &[]).skip_snapshot().batches()).await?;
@@ -143,7 +146,7 @@ impl Changes {
         if is_new && self.skip_snapshot {
             request = request.skip_snapshot();
         }
-        relay.run(request.batches(), if self.until_caught_up { Until::CaughtUp } else { Until::Failure }).await
+        relay.run(request.batches(), until).await
     }
 
     fn request(&self, client: &Client, cursors: &[Bytes]) -> trefoil_client::changes::Changes {

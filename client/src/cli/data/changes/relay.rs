@@ -18,12 +18,12 @@ use crate::cli::terminal::output;
 const GROUP_BYTES_MAX: usize = 16 << 20;
 
 /// When a run ends.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy)]
 pub enum Until {
     /// Only with an error.
     Failure,
-    /// At the first cursor with a watermark. A call's watermarks lie after its start, so no clocks are compared.
-    CaughtUp,
+    /// At the first cursor with a watermark of at least this time, in microseconds since 1970.
+    Watermark(i64),
 }
 
 /// Where events and cursors go.
@@ -85,7 +85,7 @@ impl Relay {
     /// Completes the first snapshot, and returns to [`Position::replay`] if a vnode may have started over.
     pub async fn first_snapshot(&mut self, batches: ChangeBatches, is_resumed: bool) -> Result<()> {
         self.lines.first_snapshot = Some(FirstSnapshot::default());
-        self.run(batches, Until::CaughtUp).await?;
+        self.run(batches, Until::Watermark(0)).await?;
 
         let has_started_over = self.lines.first_snapshot.take().is_some_and(|snapshot| snapshot.has_started_over);
         if let Some(replay) = self.position.replay.take().filter(|_| is_resumed || has_started_over) {
@@ -149,7 +149,7 @@ impl Inbox {
 
         if batch.cursor.is_some() {
             self.cursor = batch.cursor;
-            if self.until == Until::CaughtUp && batch.complete_through_us.is_some() {
+            if matches!(self.until, Until::Watermark(goal_us) if batch.complete_through_us >= Some(goal_us)) {
                 self.end = Some(Ok(()));
             }
         }

@@ -35,7 +35,7 @@ fn reset(reason: ResetReason) -> v1::ChangeEvent {
     v1::ChangeEvent { reason: reason.into(), ..event(Kind::Reset, &[]) }
 }
 
-/// Of the table `(p text, c text, s text STATIC, m map<text, text>)`. Only the cursor "end" has a watermark.
+/// Of the table `(p text, c text, s text STATIC, m map<text, text>)`. Only the cursor "end" has the watermark 2.
 fn batch(events: Vec<v1::ChangeEvent>, cursor: &'static str) -> ChangeBatch {
     let map = Type::Map { key: Arc::new(Type::Text), value: Arc::new(Type::Text), frozen: false };
     let mut columns = ["p", "c", "s"].map(|name| result_column(name, &Type::Text)).to_vec();
@@ -52,7 +52,7 @@ fn batch(events: Vec<v1::ChangeEvent>, cursor: &'static str) -> ChangeBatch {
         schema: Some(schema),
         events,
         cursor: cursor.into(),
-        complete_through_us: i64::from(cursor == "end"),
+        complete_through_us: if cursor == "end" { 2 } else { 1 },
         ..v1::ChangeBatch::default()
     };
     ChangeBatch::from_wire(wire, None).unwrap()
@@ -196,7 +196,7 @@ async fn a_command_that_fails_or_does_not_read_leaves_the_cursor() {
         let mut relay = relay(directory.path(), command).await;
         let batches = vec![batch(Vec::new(), "one"), batch(vec![event(Kind::DeleteRow, &["a", "b"])], "end")];
 
-        let error = relay.run(scripted(batches), Until::CaughtUp).await.unwrap_err().to_string();
+        let error = relay.run(scripted(batches), Until::Watermark(2)).await.unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
         assert_eq!(saved(&relay), at("one"));
     }
@@ -210,7 +210,7 @@ async fn batches_are_gathered_up_to_an_event_without_a_row_key() {
         let mut batches = vec![batch(vec![event(Kind::DeleteRow, &["a", "b"])], "one"); 50];
         batches.push(batch(vec![last], "end"));
 
-        let error = relay.run(scripted(batches), Until::CaughtUp).await.unwrap_err().to_string();
+        let error = relay.run(scripted(batches), Until::Watermark(2)).await.unwrap_err().to_string();
         assert!(error.contains("an empty topic with a new cursor file"), "{error}");
         assert_eq!(saved(&relay), at("one"));
 
