@@ -35,6 +35,7 @@ pub mod ddl;
 mod drill;
 mod error;
 pub mod events;
+mod feed;
 pub mod hints;
 mod index;
 pub mod liveness;

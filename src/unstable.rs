@@ -65,6 +65,13 @@ pub mod events {
     pub use crate::events::removal::{Before, ListedEvent, Removal, Removed, WARNED_US};
 }
 
+/// The change stream.
+pub mod feed {
+    pub use crate::feed::{
+        Action, FeedError, Gateway, Now, Outlook, PullTicket, ReadTicket, Subscription, cursor, pull, source,
+    };
+}
+
 /// Predicates, and the commands that carry them to replicas.
 pub mod index {
     pub use crate::index::{Analyzer, Like, Limit, NominateCommand, Predicate, Ranking, Similarity, Test};

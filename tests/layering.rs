@@ -107,6 +107,11 @@ const ARROWS: &[(&str, &[&str], &str)] = &[
         "decides what a restore loads and when tables open; reads the entries of logged batches; makes no requests",
     ),
     (
+        "feed",
+        &["model", "codec", "received", "ring", "metadata", "store"],
+        "the change stream: a replica reads its store, and the gateway tracks what a consumer has",
+    ),
+    (
         "drill",
         &[
             "model",
@@ -126,8 +131,8 @@ const ARROWS: &[(&str, &[&str], &str)] = &[
     (
         "unstable",
         &[
-            "archive", "backup", "codec", "cql", "drill", "events", "index", "liveness", "model", "pacer", "restore",
-            "vfs",
+            "archive", "backup", "codec", "cql", "drill", "events", "feed", "index", "liveness", "model", "pacer",
+            "restore", "vfs",
         ],
         "re-exports internals for the other crates",
     ),

@@ -17,6 +17,7 @@
 //! | metadata entry (without magic), cluster state | `TRFLMET1` | 1 | [`crate::metadata`] |
 //! | log of the metadata voters | `TRFLMLG1` | 1 | the server's `metadata_log` |
 //! | objects of a backup | `TRFLBKP1` | 1 | [`crate::backup`] |
+//! | cursor of a change stream | `TRFLCUR1` | 1 | `feed` |
 //! | ceiling of the clock | `TRFLCLK1` | 1 | the server's `ceiling` |
 //! | notes of a restore | `TRFLRST1` | 1 | the server's `restore` |
 

@@ -103,6 +103,7 @@ fn samples(target: &str) -> Vec<Vec<u8>> {
         "join_token" => kept(&["join-token-"]).into_iter().flat_map(|token| [token[9..].to_vec(), token]).collect(),
         "repair_job" => [kept(&["repair-job-"]), payloads("repair-job-ledgers", 8)].concat(),
         "drill_ledger" => payloads("drill-ledger", 8),
+        "change_cursor" => payloads("change-cursor", 8),
         "change_pull" => [kept(&["change-pull"]), vec![[vec![0x40; 28], vec![0x38]].concat()]].concat(),
         "topology" => kept(&["topology-"]),
         "events" => [kept(&["event-log"]), payloads("event-log", 8)].concat(),

@@ -58,6 +58,9 @@ pub use repair_job::repair_job;
 mod drill_ledger;
 pub use drill_ledger::drill_ledger;
 
+#[path = "change_cursor.rs"]
+mod change_cursor;
+pub use change_cursor::change_cursor;
 #[path = "change_pull.rs"]
 mod change_pull;
 pub use change_pull::change_pull;
@@ -143,6 +146,7 @@ pub const TARGETS: &[Decoder] = &[
     ("join_token", &["src/metadata/join/token.rs"], join_token),
     ("repair_job", &["src/repair/job/messages.rs", "src/repair/job/ledger.rs"], repair_job),
     ("drill_ledger", &["src/drill/ledger.rs"], drill_ledger),
+    ("change_cursor", &["src/feed/cursor.rs"], change_cursor),
     ("change_pull", &["src/feed/pull.rs", "src/model/change_log.rs"], change_pull),
     ("topology", &["src/topology/observation.rs", "src/topology/progress.rs"], topology),
     ("events", &["src/events/mod.rs"], events),

@@ -4,6 +4,7 @@ mod access;
 mod addresses;
 mod backup;
 mod bytes;
+mod change_cursor;
 mod change_logs;
 mod change_streams;
 mod drills;

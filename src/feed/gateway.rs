@@ -1,0 +1,385 @@
+//! The state machine of one consumer's call. The caller runs its [`Action`]s and reports their results.
+//!
+//! ```text
+//!   Due ──a replica's received set; send the reset──► Scanning ──last page──► Following: pull, read, join the IDs
+//!    ▲                                                                           │
+//!    └───────────────── a new stream, other reset counters, a gap ───────────────┘
+//! ```
+//!
+//! **Invariants:**
+//!
+//! - The cursor and the watermark advance only in the call that hands the caller the events that they stand for.
+//! - Every reset follows from the cursor, the metadata and the time. A consumer that returns to an earlier cursor
+//!   therefore gets it again.
+//! - No answer counts whose replica has newer metadata than the gateway.
+//! - Work starts only in [`Gateway::poll`], and each replica has its own limits, so a slow one delays no other.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::cursor::{Cursor, Progress, Stage, View};
+use super::pull::{Change, Pull};
+use super::{FeedError, Outlook, Subscription};
+use crate::model::cold::CollectMap;
+use crate::model::{Instant, NodeId, Stamp, Vnode};
+use crate::received::catch_up::CatchUp;
+
+mod pulls;
+mod reads;
+mod replica;
+mod snapshots;
+
+pub use pulls::PullTicket;
+use reads::Delivery;
+pub use reads::ReadTicket;
+use replica::Replica;
+use snapshots::Snapshots;
+
+/// How often the nearest replica of each vnode is asked, in microseconds.
+const TICK_US: u64 = 100_000;
+/// The same after [`IDLE_ROUNDS`] without an event.
+const IDLE_TICK_US: u64 = 250_000;
+const IDLE_ROUNDS: u64 = 15;
+/// How often all replicas of the region are asked, in microseconds.
+const ROUND_US: u64 = 1_000_000;
+/// The time from the start of a round to its cursor and watermark, in microseconds.
+const ROUND_ANSWERED_US: u64 = 150_000;
+/// Vnodes without changes are pulled once in so many rounds, for their reconciled and incarnation watermarks.
+const REFRESH_ROUNDS: u64 = 30;
+/// The call ends after so many rounds in which a quorum was out of reach for all vnodes.
+const CUT_OFF_ROUNDS: u32 = 5;
+/// The same for any vnode.
+const PARTLY_CUT_OFF_ROUNDS: u32 = 30;
+/// The call ends if the wall clock steps back by more than this, in microseconds.
+const STEP_BACK_MAX_US: i64 = 200_000;
+
+/// The gateway's clocks.
+#[derive(Debug, Clone, Copy)]
+pub struct Now {
+    /// The monotonic time.
+    pub instant: Instant,
+    /// The wall clock.
+    pub wall: Stamp,
+    /// How HLC timestamps relate to the wall clock.
+    pub catch_up: CatchUp,
+}
+
+/// Work for the caller. Each action must get one result, if need be a timeout.
+#[derive(Debug)]
+pub enum Action {
+    /// Send a pull, and call [`Gateway::on_pulled`].
+    Pull {
+        /// Names the replica.
+        ticket: PullTicket,
+        /// The request.
+        pull: Pull,
+    },
+    /// Read one page of events, and call [`Gateway::on_page`].
+    Read {
+        /// Names the vnode, and the replica that the read must include.
+        ticket: ReadTicket,
+        /// The changes to turn into events; `None` for the vnode's snapshot.
+        changes: Option<Arc<[Change]>>,
+        /// Where the previous page ended; empty for the first.
+        position: Bytes,
+    },
+}
+
+/// The state of one call.
+pub struct Gateway {
+    outlook: Outlook,
+    view: View,
+    vnodes: BTreeMap<Vnode, VnodeState>,
+    replicas: BTreeMap<NodeId, Replica>,
+    snapshots: Snapshots,
+    /// The nodes that are a last choice.
+    on_probation: BTreeSet<NodeId>,
+    /// The vnodes that continue at a later time.
+    paused: BTreeMap<Vnode, Instant>,
+    /// The consumer wants no snapshot, and has not got its first cursor.
+    is_skipping: bool,
+    next_tick: Instant,
+    next_round: Instant,
+    next_cursor: Option<Instant>,
+    rounds: u64,
+    /// The rounds since the last read.
+    idle_rounds: u64,
+    /// The successive rounds in which some vnode's quorum was out of reach.
+    cut_off_rounds: u32,
+    latest_wall: Stamp,
+    watermark: Stamp,
+    waiting_for: String,
+}
+
+struct VnodeState {
+    progress: Progress,
+    /// Rises when the work in flight becomes void.
+    generation: u64,
+    /// The replica that is pulled in every tick.
+    nearest: Option<NodeId>,
+    /// At most one per replica. Only the first is being read.
+    deliveries: VecDeque<Delivery>,
+    /// The watermark that this call has proven.
+    proven: Stamp,
+}
+
+impl Gateway {
+    /// Starts at the subscription's cursors.
+    pub fn open(outlook: Outlook, subscription: &Subscription, now: Now) -> Result<Gateway, FeedError> {
+        let state = |progress: Progress| VnodeState {
+            progress,
+            generation: 0,
+            nearest: None,
+            deliveries: VecDeque::new(),
+            proven: Stamp(0),
+        };
+        let resumed = subscription.resume(&outlook, now.wall)?;
+
+        let mut gateway = Gateway {
+            waiting_for: outlook.obstacle.clone().unwrap_or_default(),
+            outlook,
+            view: subscription.view,
+            vnodes: resumed.into_iter().map(|(vnode, progress)| (vnode, state(progress))).collect_map(),
+            replicas: BTreeMap::new(),
+            snapshots: Snapshots::default(),
+            on_probation: BTreeSet::new(),
+            paused: BTreeMap::new(),
+            is_skipping: subscription.skip_snapshot && subscription.cursors.is_empty(),
+            next_tick: now.instant,
+            next_round: now.instant,
+            next_cursor: None,
+            rounds: 0,
+            idle_rounds: 0,
+            cut_off_rounds: 0,
+            latest_wall: now.wall,
+            watermark: Stamp(0),
+        };
+        for vnode in gateway.part() {
+            gateway.restart(vnode);
+        }
+        Ok(gateway)
+    }
+
+    /// The metadata in use.
+    pub fn outlook(&self) -> &Outlook {
+        &self.outlook
+    }
+
+    /// Adopts later metadata.
+    pub fn update(&mut self, outlook: Outlook) {
+        let old = std::mem::replace(&mut self.outlook, outlook);
+        if old.log != self.outlook.log {
+            self.replicas.values_mut().for_each(|replica| replica.mark = None);
+        }
+        if old.obstacle != self.outlook.obstacle {
+            self.waiting_for = self.outlook.obstacle.clone().unwrap_or_default();
+        }
+
+        let stream = self.outlook.stream.clone();
+        for vnode in self.part() {
+            let resets = self.outlook.resets[vnode.0 as usize];
+            let is_reset = self.vnode(vnode).progress.adapt(&old.stream, &stream, resets);
+            if is_reset || old.route(vnode) != self.outlook.route(vnode) {
+                self.restart(vnode);
+            }
+        }
+    }
+
+    /// Sets the nodes to avoid while others answer.
+    pub fn set_probation(&mut self, nodes: BTreeSet<NodeId>) {
+        self.on_probation = nodes;
+    }
+
+    /// Returns the work to start. Call it after results and at [`Gateway::wake_at`], while the consumer wants more.
+    pub fn poll(&mut self, now: Now) -> Result<Vec<Action>, FeedError> {
+        if now.wall.0 < self.latest_wall.0.saturating_sub(STEP_BACK_MAX_US) {
+            return Err(FeedError::Unavailable("this node's clock has stepped back; call again".to_owned()));
+        }
+        self.latest_wall = self.latest_wall.max(now.wall);
+
+        if now.instant >= self.next_tick {
+            self.tick(now.instant);
+        }
+        if now.instant >= self.next_round {
+            self.start_round(now.instant)?;
+        }
+
+        let mut actions = Vec::new();
+        self.start_snapshots(now, &mut actions);
+        self.start_pulls(now, &mut actions);
+        self.start_reads(&mut actions);
+        Ok(actions)
+    }
+
+    /// When [`Gateway::poll`] has work even without a result.
+    pub fn wake_at(&self) -> Instant {
+        self.next_tick
+    }
+
+    /// Whether the consumer should get a cursor now. That is the case about once a second.
+    pub fn is_cursor_due(&self, now: Instant) -> bool {
+        self.next_cursor.is_some_and(|at| now >= at)
+    }
+
+    /// Returns the position after all events so far, and brings the watermark up to date. A consumer that skips the
+    /// snapshot has no position until every vnode's start is known.
+    pub fn take_cursor(&mut self, now: Instant) -> Option<Bytes> {
+        self.next_cursor = None;
+        self.waiting_for = self.outlook.obstacle.clone().or_else(|| self.missing_quorum(now)).unwrap_or_default();
+        if self.is_skipping && self.snapshots_left() > 0 {
+            return None;
+        }
+        self.is_skipping = false;
+
+        for (vnode, state) in &mut self.vnodes {
+            let reached = self.outlook.route(*vnode).quorum_time(&|node| self.replicas[&node].through(*vnode));
+            state.proven = state.proven.max(reached);
+            state.progress.through = state.progress.through.max(reached);
+        }
+        self.watermark = self.vnodes.values().map(|state| state.proven).min().unwrap_or_default();
+
+        let vnodes = self.vnodes.iter().map(|(vnode, state)| (*vnode, state.progress.clone())).collect_map();
+        let stream = self.outlook.stream.clone();
+        Some(Cursor { stream, view: self.view, epoch: self.outlook.epoch, vnodes }.encode())
+    }
+
+    /// The events so far reflect every write that a quorum had acknowledged by this time. It is 0 during snapshots.
+    pub fn watermark(&self) -> Stamp {
+        self.watermark
+    }
+
+    /// Why the stream makes no progress; usually empty.
+    pub fn waiting_for(&self) -> &str {
+        &self.waiting_for
+    }
+
+    /// The number of vnodes whose snapshot is incomplete.
+    pub fn snapshots_left(&self) -> usize {
+        self.vnodes.values().filter(|state| state.progress.stage != Stage::Following).count()
+    }
+
+    /// Whether more events are about to follow.
+    pub fn is_reading(&self) -> bool {
+        self.snapshots.is_running() || self.replicas.values().any(|replica| replica.reads > 0)
+    }
+
+    fn part(&self) -> Vec<Vnode> {
+        self.vnodes.keys().copied().collect()
+    }
+
+    fn vnode(&mut self, vnode: Vnode) -> &mut VnodeState {
+        self.vnodes.get_mut(&vnode).expect("tickets name only vnodes of the part")
+    }
+
+    fn replica(&mut self, node: NodeId) -> &mut Replica {
+        self.replicas.entry(node).or_default()
+    }
+
+    /// Voids a vnode's work in flight and all that its replicas have said. It continues from its progress.
+    fn restart(&mut self, vnode: Vnode) {
+        self.paused.remove(&vnode);
+        self.replicas.values_mut().for_each(|replica| replica.remove(vnode));
+        for node in &self.outlook.route(vnode).nodes {
+            self.replicas.entry(*node).or_default().add(vnode);
+        }
+
+        let state = self.vnode(vnode);
+        state.generation += 1;
+        state.nearest = None;
+        state.deliveries.clear();
+        if state.progress.stage != Stage::Following {
+            state.proven = Stamp(0);
+            self.watermark = Stamp(0);
+            self.snapshots.enqueue(vnode);
+        }
+    }
+
+    /// Leaves a vnode alone until `until`. Its snapshot gives way to others.
+    fn pause(&mut self, vnode: Vnode, until: Instant) {
+        self.snapshots.remove(vnode);
+        self.paused.insert(vnode, until);
+    }
+
+    /// The nearest of the vnode's replicas that work best.
+    fn best_replica(&self, vnode: Vnode, now: Instant) -> NodeId {
+        let nodes = &self.outlook.route(vnode).nodes;
+        let faults = |node: &NodeId| {
+            let replica = &self.replicas[node];
+            (
+                replica.failure.is_some(),
+                replica.failed_at(vnode),
+                replica.is_slow(now),
+                self.on_probation.contains(node),
+            )
+        };
+        if faults(&nodes[0]) == (false, None, false, false) {
+            return nodes[0];
+        }
+        nodes.iter().copied().min_by_key(faults).unwrap_or(nodes[0])
+    }
+
+    fn tick(&mut self, now: Instant) {
+        self.next_tick = now.plus_us(if self.idle_rounds > IDLE_ROUNDS { IDLE_TICK_US } else { TICK_US });
+
+        for vnode in self.part() {
+            let nearest = self.best_replica(vnode, now);
+            let state = self.vnode(vnode);
+            state.nearest = Some(nearest);
+            let is_following = state.progress.stage == Stage::Following;
+            if is_following {
+                self.replica(nearest).on_tick();
+            }
+
+            if self.paused.get(&vnode).is_some_and(|until| now >= *until) {
+                self.paused.remove(&vnode);
+                if is_following {
+                    self.deliver_next(vnode);
+                } else {
+                    self.snapshots.enqueue(vnode);
+                }
+            }
+        }
+    }
+
+    fn start_round(&mut self, now: Instant) -> Result<(), FeedError> {
+        self.rounds += 1;
+        self.idle_rounds += 1;
+        self.next_round = now.plus_us(ROUND_US);
+        self.next_cursor.get_or_insert(now.plus_us(ROUND_ANSWERED_US));
+        self.replicas.values_mut().for_each(Replica::on_round);
+
+        if self.rounds.is_multiple_of(REFRESH_ROUNDS) {
+            for vnode in self.part() {
+                let nearest = self.best_replica(vnode, now);
+                self.replica(nearest).note_change(vnode);
+            }
+        }
+
+        let is_reached = |node: NodeId| self.replicas[&node].failure.is_none();
+        let cut_off = self.vnodes.keys().filter(|vnode| !self.outlook.route(**vnode).has_quorum(&is_reached)).count();
+        self.cut_off_rounds = if cut_off == 0 { 0 } else { self.cut_off_rounds + 1 };
+
+        let rounds_max = if cut_off == self.vnodes.len() { CUT_OFF_ROUNDS } else { PARTLY_CUT_OFF_ROUNDS };
+        if self.cut_off_rounds < rounds_max {
+            return Ok(());
+        }
+        let cause = self.missing_quorum(now).unwrap_or_default();
+        Err(FeedError::Unavailable(format!("{cause}; this node may be cut off, so call another one")))
+    }
+
+    /// Describes the first vnode of which too few replicas work.
+    fn missing_quorum(&self, now: Instant) -> Option<String> {
+        self.vnodes.keys().find_map(|vnode| {
+            let route = self.outlook.route(*vnode);
+            if route.has_quorum(&|node| self.replicas[&node].trouble(*vnode, now).is_none()) {
+                return None;
+            }
+
+            let describe = |node: &NodeId| self.replicas[node].trouble(*vnode, now).map(|why| format!("{node}: {why}"));
+            let troubles: Vec<String> = route.nodes.iter().filter_map(describe).collect();
+            Some(format!("no quorum of replicas answers for vnode {} ({})", vnode.0, troubles.join("; ")))
+        })
+    }
+}

@@ -1,0 +1,220 @@
+//! Sends pulls, and judges their answers: whether they count, and whether changes may have expired unseen.
+//!
+//! Replicas keep changes for an hour beyond the retention. The limits here divide that hour.
+
+use bytes::Bytes;
+
+use super::{Action, Delivery, Gateway, Now};
+use crate::feed::FeedError;
+use crate::feed::cursor::{ResetReason, Stage};
+use crate::feed::pull::{Pull, Pulled, Rest, VnodeChanges, VnodePull};
+use crate::model::{NodeId, Stamp, TableId, Vnode};
+use crate::received::namer::AHEAD_MAX_US;
+use crate::received::told::Told;
+
+/// How far a running call may fall behind the retention, in seconds.
+const LAG_GRACE_S: i64 = 1_200;
+/// How far the reconciled watermark may be behind the retention without a gap, in seconds.
+pub(super) const GAP_GRACE_S: i64 = 2_400;
+/// How far a replica's clock may be ahead, in microseconds.
+const CLOCK_LEAD_MAX_US: i64 = 600_000_000;
+/// The time from finding a gap to its reset, in microseconds. By then, other gateways find it by their clocks too.
+const GAP_DELAY_US: u64 = 2_000_000;
+
+/// The size of one pull from every replica together.
+const ALL_PULLS_BYTES: u64 = 6 << 20;
+const PULL_BYTES_MIN: u64 = 64 << 10;
+const PULL_BYTES_MAX: u64 = 1 << 20;
+/// A replica is not pulled while its deliveries amount to so many full answers.
+const QUEUED_PULLS_MAX: u64 = 3;
+
+/// Identifies a pull in flight.
+#[derive(Debug)]
+pub struct PullTicket {
+    /// The replica.
+    pub node: NodeId,
+    log: TableId,
+    sets_only: bool,
+    pub(super) began: Stamp,
+    /// The vnodes of the request, with their generations.
+    vnodes: Vec<(Vnode, u64)>,
+}
+
+impl Gateway {
+    /// Takes the result of a pull. The caller must send the returned resets before any further event or cursor.
+    pub fn on_pulled(
+        &mut self,
+        ticket: &PullTicket,
+        result: Result<Pulled, String>,
+        now: Now,
+    ) -> Result<Vec<(Vnode, ResetReason)>, FeedError> {
+        if !ticket.sets_only {
+            self.replica(ticket.node).pulling_since = None;
+        }
+        if ticket.log != self.outlook.log {
+            return Ok(Vec::new());
+        }
+
+        let result = result.and_then(|pulled| self.usable(ticket, pulled, now));
+        self.replica(ticket.node).failure = result.as_ref().err().cloned();
+        let Ok(pulled) = result else {
+            for (vnode, generation) in &ticket.vnodes {
+                if ticket.sets_only && self.vnodes[vnode].generation == *generation {
+                    self.retry_later(*vnode, now);
+                }
+            }
+            return Ok(Vec::new());
+        };
+        if !ticket.sets_only {
+            self.replica(ticket.node).on_mark(pulled.mark, pulled.changed.as_deref(), ticket.began);
+        }
+
+        let mut resets = Vec::new();
+        for ((vnode, answer), (_, generation)) in pulled.vnodes.into_iter().zip(&ticket.vnodes) {
+            if self.vnodes[&vnode].generation != *generation {
+                continue;
+            }
+            match answer {
+                Ok(set) if ticket.sets_only && self.awaits_reconciliation(&set, pulled.mark, now) => {
+                    self.retry_later(vnode, now);
+                }
+                Ok(set) if ticket.sets_only => resets.extend(self.on_set(ticket, vnode, set).map(|why| (vnode, why))),
+                Ok(changes) => self.on_changes(ticket, vnode, changes, now)?,
+                Err(reason) => {
+                    self.replica(ticket.node).on_failure(vnode, reason, now.instant);
+                    if ticket.sets_only {
+                        self.retry_later(vnode, now);
+                    }
+                }
+            }
+        }
+        Ok(resets)
+    }
+
+    pub(super) fn start_pulls(&mut self, now: Now, actions: &mut Vec<Action>) {
+        let queued_bytes_max = QUEUED_PULLS_MAX * self.pull_bytes();
+        let may_follow = !self.is_skipping && self.outlook.obstacle.is_none();
+        let states = &self.vnodes;
+        let is_followed = |vnode: Vnode| may_follow && states[&vnode].progress.stage == Stage::Following;
+
+        let mut pulls = Vec::new();
+        for (node, replica) in self.replicas.iter_mut().filter(|(_, it)| it.queued_bytes < queued_bytes_max) {
+            let is_nearest = |vnode: Vnode| states[&vnode].nearest == Some(*node);
+            pulls.extend(replica.start_pull(now.instant, &is_followed, &is_nearest).map(|vnodes| (*node, vnodes)));
+        }
+        actions.extend(pulls.iter().map(|(node, vnodes)| self.pull(*node, vnodes, false, now)));
+    }
+
+    pub(super) fn pull(&self, node: NodeId, vnodes: &[Vnode], sets_only: bool, now: Now) -> Action {
+        let request = |vnode: &Vnode| {
+            let progress = &self.vnodes[vnode].progress;
+            let placement = self.outlook.route(*vnode).placement;
+            VnodePull { vnode: *vnode, placement, told: progress.told.clone(), settled: progress.settled }
+        };
+        let pull = Pull {
+            epoch: self.outlook.epoch,
+            log: self.outlook.log,
+            sets_only,
+            bytes_max: self.pull_bytes(),
+            since: self.replicas[&node].mark.filter(|_| !sets_only),
+            vnodes: vnodes.iter().map(request).collect(),
+        };
+
+        let vnodes = vnodes.iter().map(|vnode| (*vnode, self.vnodes[vnode].generation)).collect();
+        Action::Pull { ticket: PullTicket { node, log: pull.log, sets_only, began: now.wall, vnodes }, pull }
+    }
+
+    fn pull_bytes(&self) -> u64 {
+        (ALL_PULLS_BYTES / self.replicas.len() as u64).clamp(PULL_BYTES_MIN, PULL_BYTES_MAX)
+    }
+
+    fn usable(&self, ticket: &PullTicket, pulled: Pulled, now: Now) -> Result<Pulled, String> {
+        // The replica may know of a TRUNCATE, a move or a new column.
+        if pulled.epoch > self.outlook.epoch {
+            return Err("it has newer metadata than the serving node".to_owned());
+        }
+        if now.catch_up.wall_us(pulled.wall).saturating_sub(now.wall.0) > CLOCK_LEAD_MAX_US {
+            return Err("its clock is far ahead of the serving node's".to_owned());
+        }
+        if !pulled.vnodes.iter().map(|(vnode, _)| vnode).eq(ticket.vnodes.iter().map(|(vnode, _)| vnode)) {
+            return Err("it answered for other vnodes".to_owned());
+        }
+        Ok(pulled)
+    }
+
+    fn on_changes(
+        &mut self,
+        ticket: &PullTicket,
+        vnode: Vnode,
+        answer: VnodeChanges,
+        now: Now,
+    ) -> Result<(), FeedError> {
+        let VnodeChanges { mut changes, told, rest, reconciled } = answer;
+        let progress = &self.vnodes[&vnode].progress;
+        self.outlook.check_age(progress, LAG_GRACE_S, now.wall)?;
+
+        let (through, mut settled) = match rest {
+            Rest::Nothing => (ticket.began, reconciled),
+            Rest::From { stamp } => {
+                // A write is acknowledged after it got its timestamp, but by another clock.
+                let earliest = Stamp(now.catch_up.wall_us(stamp).saturating_sub(2 * AHEAD_MAX_US));
+                (ticket.began.min(earliest), reconciled.min(Stamp(stamp.0.saturating_sub(1))))
+            }
+            Rest::Unread => {
+                self.replica(ticket.node).hurry();
+                return Ok(());
+            }
+        };
+
+        // A replica that was away for longer than the retention may have brought writes whose changes had expired.
+        let oldest = if rest == Rest::Nothing { oldest_possible(&told) } else { Stamp(0) };
+        if !self.outlook.keeps(progress.settled.max(oldest), GAP_GRACE_S, now.wall) {
+            // One snapshot suffices once every replica has all of them.
+            if rest == Rest::Nothing && self.outlook.keeps(reconciled, LAG_GRACE_S, now.wall) {
+                self.on_gap(vnode, reconciled, now);
+                return Ok(());
+            }
+            settled = progress.settled;
+        }
+
+        // A slow vnode must neither keep the whole answer in memory, nor use up the replica's limit by itself.
+        changes.iter_mut().for_each(|change| change.mutation = Bytes::copy_from_slice(&change.mutation));
+        let bytes: usize = changes.iter().map(|change| size_of_val(change) + change.mutation.len()).sum();
+        let bytes = self.pull_bytes().min(bytes as u64);
+        self.replica(ticket.node).on_queued(vnode, rest, bytes);
+
+        let deliveries = &mut self.vnode(vnode).deliveries;
+        deliveries.push_back(Delivery {
+            replica: ticket.node,
+            changes: changes.into(),
+            position: Bytes::new(),
+            failures: 0,
+            is_complete: rest == Rest::Nothing,
+            told,
+            through,
+            settled,
+        });
+        if deliveries.len() == 1 {
+            self.deliver_next(vnode);
+        }
+        Ok(())
+    }
+
+    fn on_gap(&mut self, vnode: Vnode, reconciled: Stamp, now: Now) {
+        let progress = &mut self.vnode(vnode).progress;
+        progress.reset(ResetReason::Gap);
+        progress.settled = reconciled;
+
+        self.restart(vnode);
+        self.pause(vnode, now.instant.plus_us(GAP_DELAY_US));
+    }
+}
+
+/// A lower bound of the HLC timestamps in a replica's whole set. No mutation is older than its incarnation.
+fn oldest_possible(told: &Told) -> Stamp {
+    if !told.floors().is_empty() {
+        return Stamp(0);
+    }
+    let starts = told.set().runs().map(|(_, incarnation, _)| i64::try_from(incarnation).unwrap_or(0));
+    Stamp(starts.min().unwrap_or(i64::MAX))
+}
