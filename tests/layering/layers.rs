@@ -30,6 +30,7 @@ const SERVER: Layers = &[
     (&["jobs::history"], "samples of the last hours"),
     (&["jobs::events"], "the event log"),
     (&["jobs::certificates"], "issues and renews the certificates of joined nodes"),
+    (&["jobs::feed"], "runs a change stream for one consumer"),
     (&["jobs::change_pull"], "pulls changes from a replica"),
     (&["cluster"], "handles that jobs share"),
     (&["coordinate"], "requests in flight"),
