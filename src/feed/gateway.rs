@@ -106,6 +106,8 @@ pub struct Gateway {
     rounds: u64,
     /// The rounds since the last read.
     idle_rounds: u64,
+    /// Halves in each round.
+    largest_page_bytes: usize,
     /// The successive rounds in which some vnode's quorum was out of reach.
     cut_off_rounds: u32,
     latest_wall: Stamp,
@@ -152,6 +154,7 @@ impl Gateway {
             next_cursor: None,
             rounds: 0,
             idle_rounds: 0,
+            largest_page_bytes: 0,
             cut_off_rounds: 0,
             latest_wall: now.wall,
             watermark: Stamp(0),
@@ -346,6 +349,7 @@ impl Gateway {
     fn start_round(&mut self, now: Instant) -> Result<(), FeedError> {
         self.rounds += 1;
         self.idle_rounds += 1;
+        self.largest_page_bytes /= 2;
         self.next_round = now.plus_us(ROUND_US);
         self.next_cursor.get_or_insert(now.plus_us(ROUND_ANSWERED_US));
         self.replicas.values_mut().for_each(Replica::on_round);

@@ -15,7 +15,7 @@ use crate::received::told::Told;
 /// How far a running call may fall behind the retention, in seconds.
 const LAG_GRACE_S: i64 = 1_200;
 /// How far the reconciled watermark may be behind the retention without a gap, in seconds.
-pub(super) const GAP_GRACE_S: i64 = 2_400;
+const GAP_GRACE_S: i64 = 2_400;
 /// How far a replica's clock may be ahead, in microseconds.
 const CLOCK_LEAD_MAX_US: i64 = 600_000_000;
 /// The time from finding a gap to its reset, in microseconds. By then, other gateways find it by their clocks too.
@@ -75,7 +75,7 @@ impl Gateway {
                 continue;
             }
             match answer {
-                Ok(set) if ticket.sets_only && self.awaits_reconciliation(&set, pulled.mark, now) => {
+                Ok(set) if ticket.sets_only && self.awaits_reconciliation(&set) => {
                     self.retry_later(vnode, now);
                 }
                 Ok(set) if ticket.sets_only => resets.extend(self.on_set(ticket, vnode, set).map(|why| (vnode, why))),

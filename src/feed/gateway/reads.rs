@@ -14,6 +14,8 @@ use crate::received::told::Told;
 const ALL_READS: usize = 96;
 const REPLICA_READS_MIN: usize = 4;
 const REPLICA_READS_MAX: usize = 32;
+/// Fewer reads run if as many of the largest recent page would exceed this.
+const ALL_PAGES_BYTES: usize = 32 << 20;
 /// How often a later page is retried before its delivery is given up, which repeats the earlier pages.
 const PAGE_RETRIES_MAX: u32 = 8;
 /// The pause after a failure, in microseconds.
@@ -86,6 +88,11 @@ impl Gateway {
         is_read
     }
 
+    /// Takes the size of a page. One large row can make it far larger than was asked for.
+    pub fn note_page_bytes(&mut self, bytes: usize) {
+        self.largest_page_bytes = self.largest_page_bytes.max(bytes);
+    }
+
     pub(super) fn retry_later(&mut self, vnode: Vnode, now: Now) {
         self.pause(vnode, now.instant.plus_us(RETRY_US));
     }
@@ -97,6 +104,7 @@ impl Gateway {
 
     pub(super) fn start_reads(&mut self, actions: &mut Vec<Action>) {
         let reads_max = (ALL_READS / self.replicas.len()).clamp(REPLICA_READS_MIN, REPLICA_READS_MAX);
+        let reads_max = (ALL_PAGES_BYTES / self.replicas.len() / self.largest_page_bytes.max(1)).clamp(1, reads_max);
 
         for replica in self.replicas.values_mut() {
             while replica.reads < reads_max {

@@ -6,10 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::pulls::GAP_GRACE_S;
 use super::{Action, Gateway, Now, PullTicket, ReadTicket};
 use crate::feed::cursor::{ResetReason, Stage};
-use crate::feed::pull::{Mark, VnodeChanges};
+use crate::feed::pull::VnodeChanges;
 use crate::model::{NodeId, Stamp, Vnode};
 use crate::received::told::Told;
 
@@ -20,7 +19,7 @@ const RUNNING_MAX: usize = 64;
 /// The same for snapshots that are skipped.
 const SKIPPING_MAX: usize = 1_024;
 /// For how many rounds a call waits for the first reconciled watermark of a keyspace.
-const FIRST_RECONCILIATION_ROUNDS: u64 = 5;
+const FIRST_RECONCILIATION_ROUNDS: u64 = 4;
 
 /// The vnodes that need a snapshot and are not paused.
 #[derive(Default)]
@@ -71,13 +70,10 @@ impl Gateway {
         actions.extend(by_replica.iter().map(|(node, vnodes)| self.pull(*node, vnodes, true, now)));
     }
 
-    /// Whether to ask for a set again. In an old cluster, the first reconciled watermark of a new keyspace would look
-    /// like the end of a long outage, and cause a second snapshot.
-    pub(super) fn awaits_reconciliation(&self, set: &VnodeChanges, mark: Mark, now: Now) -> bool {
-        let started = Stamp(i64::try_from(mark.incarnation).unwrap_or(0));
-        set.reconciled <= Stamp(0)
-            && self.rounds <= FIRST_RECONCILIATION_ROUNDS
-            && !self.outlook.keeps(started, GAP_GRACE_S, now.wall)
+    /// Whether to ask for a set again. The first reconciled watermark of a new keyspace could look like the end of a
+    /// long outage, and cause a second snapshot.
+    pub(super) fn awaits_reconciliation(&self, set: &VnodeChanges) -> bool {
+        set.reconciled <= Stamp(0) && self.rounds <= FIRST_RECONCILIATION_ROUNDS
     }
 
     /// Starts or continues a snapshot with the replica that has sent its set. Returns the reset to send.

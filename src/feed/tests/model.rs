@@ -98,7 +98,7 @@ impl Model {
             gateway: Gateway::open(outlook.clone(), &subscription(&[]), now).unwrap(),
             outlook,
             nodes: Default::default(),
-            reconciled: Stamp(0),
+            reconciled: Stamp(START_US - 60_000_000),
             written: BTreeMap::new(),
             acknowledged: BTreeSet::new(),
             sequences: BTreeMap::new(),
