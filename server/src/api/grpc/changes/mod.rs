@@ -7,6 +7,7 @@
 //!
 //! A task drives the feed, so that a revocation or a shutdown ends it even while its consumer does not read.
 
+mod backlog;
 mod encoder;
 mod pages;
 mod reader;
@@ -19,6 +20,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
+use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -42,6 +44,7 @@ use crate::jobs::feed::{Feed, FeedOptions};
 use crate::memory::{Account, Buffered};
 use crate::runtime::erased::spawn;
 
+use backlog::Backlog;
 use reader::{TableReader, newest_epoch};
 
 /// The longest name of a consumer.
@@ -123,7 +126,9 @@ impl ChangesService {
 
         let account = call.meter.account(admission.memory()).clone();
         let fragments = FragmentReader { lane: self.lane.clone(), caller: call.sender(), account: account.clone() };
-        let reader = TableReader { fragments, view: request.view(), form: request.value_form() };
+        let backlog = Arc::new(Mutex::new(Backlog::new(account.output())));
+        let reader =
+            TableReader { fragments, backlog: backlog.clone(), view: request.view(), form: request.value_form() };
         let options = FeedOptions {
             table,
             view: request.view(),
@@ -133,7 +138,7 @@ impl ChangesService {
             parts: request.parts.max(1),
         };
         let feed = Feed::open(self.admin.cluster.clone(), Arc::new(reader), options)?;
-        Ok(Delivery { feed, consumer, account, sender })
+        Ok(Delivery { feed, consumer, account, backlog, sender })
     }
 
     fn find_table(&self, request: &v1::ChangesRequest) -> Result<TableId, Status> {
@@ -164,6 +169,7 @@ struct Delivery {
     feed: Feed,
     consumer: Arc<Consumer>,
     account: Arc<Account>,
+    backlog: Arc<Mutex<Backlog>>,
     sender: mpsc::Sender<Unsent>,
 }
 
@@ -185,16 +191,16 @@ impl Delivery {
         loop {
             // The feed starts no work while a batch is unsent.
             let Ok(slot) = self.sender.reserve().await else { return consumer_gone() };
-            drop(self.account.turn().await);
-
             let batch = match self.feed.next().await {
                 Ok(batch) => batch,
                 Err(status) => return status,
             };
             self.consumer.advance(batch.complete_through_us, self.feed.snapshots_left());
 
+            let bytes = batch.encoded_len();
+            self.backlog.lock().remove_batch(bytes);
             let mut unsent = self.account.output();
-            unsent.resize(batch.encoded_len());
+            unsent.resize(bytes);
             slot.send((batch, unsent));
         }
     }

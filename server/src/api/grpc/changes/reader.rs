@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use tonic::{Code, Status};
 use trefoil::codec::mutation::decode_mutation;
 use trefoil::metadata::{ClusterState, Epoch};
@@ -13,6 +14,7 @@ use trefoil::requests::{ReadTarget, TableView};
 use trefoil::unstable::feed::pull::Change;
 use trefoil_proto::v1::{self, ChangeView, ValueForm};
 
+use super::backlog::Backlog;
 use super::encoder::{self, Encoder, schema_behind, undecodable};
 use super::pages::{self, Position};
 use super::rereads::{self, Reread};
@@ -32,6 +34,7 @@ const PAGE_US_MAX: u64 = 100_000;
 #[derive(Clone)]
 pub(super) struct TableReader {
     pub(super) fragments: FragmentReader,
+    pub(super) backlog: Arc<Mutex<Backlog>>,
     pub(super) view: ChangeView,
     pub(super) form: ValueForm,
 }
@@ -69,7 +72,7 @@ impl TableReader {
                 self.reread(&table, &read, &plan, position, &mut encoder).await?
             }
         };
-        Ok(EventPage { events: encoder.events, next: next.map(Position::encode) })
+        Ok(self.finish(encoder, next))
     }
 
     /// Follows `plan` from `position` until the page is full. Returns where to continue.
@@ -149,11 +152,16 @@ impl TableReader {
         converted?;
 
         let next = match page.answer.end {
-            PageEnd::At(end) => Some(Position { done: 0, after: Some(end) }.encode()),
+            PageEnd::At(end) => Some(Position { done: 0, after: Some(end) }),
             PageEnd::Complete => None,
         };
         encoder.events.iter_mut().for_each(|event| event.snapshot = true);
-        Ok(EventPage { events: encoder.events, next })
+        Ok(self.finish(encoder, next))
+    }
+
+    fn finish(&self, encoder: Encoder<'_>, next: Option<Position>) -> EventPage {
+        self.backlog.lock().add_page(encoder.bytes);
+        EventPage { events: encoder.events, next: next.map(Position::encode) }
     }
 
     /// One page for each command.
