@@ -78,6 +78,11 @@ PLANTS = [
     fault(10, "audits and reads spread the value of an odd replica",
           ("src/model/tie.rs", "if opponents(winner) == 0", "@ || PLANTED"),
           ("src/model/tie.rs", "is_none_or(|held| *held == hash)", "@ || PLANTED")),
+    fault(11, "the watermark of a change stream rests on one replica",
+          ("src/feed/outlook.rs", "times[(times.len() - 1) / 2]", "if PLANTED { times[times.len() - 1] } else { @ }")),
+    fault(12, "a cursor moves past changes whose rows could not be read",
+          ("src/feed/gateway/reads.rs", "state.deliveries.pop_front();",
+           "if PLANTED { state.progress.told.join(&delivery.told); } @")),
 ]
 
 # The soak keys with which each fault is searched.
@@ -91,6 +96,8 @@ FOCUS = {
     8: "only=ShortLateness,Batches,Blackout,SlowLinks meet=Blackout+SlowLinks",
     9: "only=Backups,RewindTable,DamagedObject meet=RewindTable+DamagedObject",
     10: "only=Deletes,OddReplica meet=Deletes+OddReplica",
+    11: "only=Changes,CutNode,CutPair meet=Changes+CutNode",
+    12: "only=Changes,WeakLevels,CutNode,FlappingLinks,BrokenConnections meet=Changes+CutNode",
 }
 
 

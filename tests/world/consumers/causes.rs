@@ -103,17 +103,19 @@ impl Causes {
                 self.had(since_us, |it| matches!(it, Effect::DropPart { part: Part::Column, .. }))
             }
             ResetReason::Gap => {
-                !self.is_on_since(since_us) || self.may_have_lost_ids() || self.may_have_suspended_purging()
+                !self.is_on_since(since_us) || self.may_have_healed_rows() || self.may_have_suspended_purging()
             }
         }
     }
 
-    fn may_have_lost_ids(&self) -> bool {
+    /// Whether an audit may have copied rows without their mutation IDs.
+    fn may_have_healed_rows(&self) -> bool {
         let Cluster { incidents, setup, .. } = &*self.cluster;
         let may_abort_moves =
             setup.swarm.on.0.iter().any(|it| it.kind() == Kind::Fault || *it == Switch::Interruptions);
         incidents.any_since(LOST_COPIES, Duration::ZERO)
             || (may_abort_moves && incidents.any_since(&[Switch::Moves], Duration::ZERO))
+            || (setup.swarm.is_on(Switch::Repair) && self.had_faults(0))
     }
 
     /// The replicas are merged when that ends.
