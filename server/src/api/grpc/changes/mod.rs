@@ -10,6 +10,7 @@
 mod backlog;
 mod encoder;
 mod pages;
+mod prepared;
 mod reader;
 mod rereads;
 #[cfg(test)]
@@ -127,8 +128,7 @@ impl ChangesService {
         let account = call.meter.account(admission.memory()).clone();
         let fragments = FragmentReader { lane: self.lane.clone(), caller: call.sender(), account: account.clone() };
         let backlog = Arc::new(Mutex::new(Backlog::new(account.output())));
-        let reader =
-            TableReader { fragments, backlog: backlog.clone(), view: request.view(), form: request.value_form() };
+        let reader = TableReader::new(fragments, backlog.clone(), request);
         let options = FeedOptions {
             table,
             view: request.view(),

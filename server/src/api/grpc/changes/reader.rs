@@ -5,8 +5,8 @@ use std::sync::Arc;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 use tonic::{Code, Status};
-use trefoil::codec::mutation::decode_mutation;
 use trefoil::metadata::{ClusterState, Epoch};
 use trefoil::model::{PageEnd, Slice, TableId, Target};
 use trefoil::overload::SMALL_BYTES;
@@ -15,9 +15,10 @@ use trefoil::unstable::feed::pull::Change;
 use trefoil_proto::v1::{self, ChangeView, ValueForm};
 
 use super::backlog::Backlog;
-use super::encoder::{self, Encoder, schema_behind, undecodable};
+use super::encoder::{self, Encoder, schema_behind};
 use super::pages::{self, Position};
-use super::rereads::{self, Reread};
+use super::prepared::{Prepared, Unfinished};
+use super::rereads::Reread;
 use crate::clock;
 use crate::coordinate::Shared;
 use crate::coordinate::fragments::{FragmentPage, FragmentRead, FragmentReader};
@@ -27,16 +28,22 @@ use crate::jobs::feed::{EventPage, EventRead, EventReader};
 const FIRST_WIDTH: usize = 4;
 const WIDTH_MAX: usize = 32;
 
+/// The reads beyond [`FIRST_WIDTH`] that all vnodes of a call share. Without this limit, two consumers with a backlog
+/// could fill the read queue of a replica.
+const EXTRA_READS_MAX: usize = 256;
+
 /// A page starts no further reads after this many microseconds.
 const PAGE_US_MAX: u64 = 100_000;
 
 /// Reads for one call.
 #[derive(Clone)]
 pub(super) struct TableReader {
-    pub(super) fragments: FragmentReader,
-    pub(super) backlog: Arc<Mutex<Backlog>>,
-    pub(super) view: ChangeView,
-    pub(super) form: ValueForm,
+    fragments: FragmentReader,
+    backlog: Arc<Mutex<Backlog>>,
+    view: ChangeView,
+    form: ValueForm,
+    unfinished: Arc<Unfinished>,
+    extra_reads: Arc<Semaphore>,
 }
 
 impl EventReader for TableReader {
@@ -55,23 +62,45 @@ impl EventReader for TableReader {
 }
 
 impl TableReader {
+    pub(super) fn new(fragments: FragmentReader, backlog: Arc<Mutex<Backlog>>, request: &v1::ChangesRequest) -> Self {
+        TableReader {
+            fragments,
+            backlog,
+            view: request.view(),
+            form: request.value_form(),
+            unfinished: Arc::default(),
+            extra_reads: Arc::new(Semaphore::new(EXTRA_READS_MAX)),
+        }
+    }
+
     async fn page_of_changes(self, read: EventRead, changes: Arc<[Change]>) -> Result<EventPage, Status> {
         let table = TableView::of(&read.state, read.table).ok_or_else(schema_behind)?;
         let position = Position::decode(&read.position)?;
         let mut encoder = self.encoder(&table, &read);
 
-        let mut mutations = Vec::with_capacity(changes.len());
-        for change in changes.iter() {
-            mutations.push(decode_mutation(change.mutation.clone()).map_err(undecodable)?);
-        }
+        let prepared = match self.unfinished.take(&changes) {
+            Some(prepared) => prepared,
+            None => Prepared::new(&table.table, self.view, &changes)?,
+        };
 
-        let next = match self.view {
-            ChangeView::Mutations => pages::add_mutations(&mut encoder, &mutations, position.done, read.bytes_max)?,
-            ChangeView::Rows => {
-                let plan = rereads::plan(&table.table, mutations)?;
-                self.reread(&table, &read, &plan, position, &mut encoder).await?
+        let next = match &prepared {
+            Prepared::Rows(plan) => self.reread(&table, &read, plan, position, &mut encoder).await?,
+            Prepared::Mutations(mutations) => {
+                let mut next = pages::add_mutations(&mut encoder, mutations, position.done, SMALL_BYTES)?;
+                // The rest of a large page yields to other requests, as a scan does.
+                if let Some(done) = next.as_ref().map(|next| next.done) {
+                    let mut rest: Result<Option<Position>, Status> = Ok(None);
+                    let convert = || rest = pages::add_mutations(&mut encoder, mutations, done, read.bytes_max);
+                    self.fragments.lane.continue_scan(convert).await;
+                    next = rest?;
+                }
+                next
             }
         };
+
+        if next.is_some() {
+            self.unfinished.keep(&changes, prepared);
+        }
         Ok(self.finish(encoder, next))
     }
 
@@ -90,7 +119,13 @@ impl TableReader {
         let mut width = if read.position.is_empty() { FIRST_WIDTH } else { 1 };
 
         while position.done < plan.len() {
-            let group = &plan[position.done..plan.len().min(position.done + width)];
+            width = width.min(plan.len() - position.done);
+            let extra_reads = self.extra_reads.try_acquire_many(width.saturating_sub(FIRST_WIDTH) as u32);
+            if extra_reads.is_err() {
+                width = width.min(FIRST_WIDTH);
+            }
+
+            let group = &plan[position.done..position.done + width];
             let share = (read.bytes_max.saturating_sub(encoder.bytes) / group.len()).max(SMALL_BYTES);
             let mut after = position.after.clone();
             let mut commands = Vec::with_capacity(group.len());

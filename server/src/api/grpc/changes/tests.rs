@@ -10,9 +10,9 @@ use trefoil::codec::EncodedRow;
 use trefoil::codec::mutation::MutationParts;
 use trefoil::coordinator::ReadAnswer;
 use trefoil::model::{
-    Bound, Cell, CellKind, ClusteringKey, Column, ColumnId, ColumnKind, Complex, Counter, Deletion, Fragment,
+    Bound, Cell, CellKind, ClusteringKey, Column, ColumnId, ColumnKind, Complex, Counter, Deletion, Field, Fragment,
     KeyspaceId, Liveness, LivenessKind, NodeId, Order, PageEnd, PagePosition, PartitionHeader, PartitionKey,
-    RangeDeletion, Row, RowPosition, Shard, Table, TableId, TableOptions, Timestamp, Type, Vnode,
+    RangeDeletion, Row, RowPosition, Shard, Table, TableId, TableOptions, Timestamp, Type, UserType, Vnode,
 };
 use trefoil_proto::v1;
 use trefoil_proto::v1::value::Kind;
@@ -116,6 +116,10 @@ fn show_values(values: &[v1::Value]) -> String {
         Kind::Null(_) => "-".to_owned(),
         Kind::Integer(value) => value.to_string(),
         Kind::Set(set) => format!("<{}>", show_values(&set.items)),
+        Kind::List(parts) | Kind::Tuple(parts) => format!("({})", show_values(&parts.items)),
+        Kind::Map(map) => format!("<{}:{}>", show_values(&map.keys), show_values(&map.values)),
+        Kind::Text(text) => text.clone(),
+        Kind::Uuid(bytes) => format!("#{}", bytes[0]),
         other => format!("{other:?}"),
     };
     values.iter().map(show).collect::<Vec<_>>().join(",")
@@ -281,6 +285,75 @@ fn an_unknown_column_is_never_omitted() {
     let table = table();
     assert_eq!(add_visible(&mut encoder(&table), &page, None).unwrap_err().code(), Code::Unavailable);
     assert_eq!(add_stored(&mut encoder(&table), &page.answer, None).unwrap_err().code(), Code::Unavailable);
+}
+
+/// The events of both views for a row whose last column has the type `ty`.
+fn both_views(ty: Type, row: &EncodedRow) -> [Result<String, Code>; 2] {
+    let mut table = table();
+    table.columns[4].ty = ty;
+    let page = page(None, vec![Fragment::Row(key(1), row.clone())]);
+
+    let mut encoder = encoder(&table);
+    let rows = add_visible(&mut encoder, &page, None).map(|()| take(&mut encoder).concat());
+    let mutations = add_stored(&mut encoder, &page.answer, None).map(|()| take(&mut encoder).concat());
+    [rows, mutations].map(|result| result.map_err(|status| status.code()))
+}
+
+/// A row whose last column has the values 7 and 8 at these paths.
+fn elements_at(paths: [Bytes; 2]) -> EncodedRow {
+    let cells = paths.into_iter().zip([7, 8].map(|value| cell(CellKind::Live(number(value))))).collect();
+    EncodedRow::encode(&Row { complex: vec![(SET, Complex { deletion: None, cells })], ..Row::default() })
+}
+
+#[test]
+fn maps_and_lists_are_whole_in_rows_and_divided_in_mutations() {
+    let part = || Arc::new(Type::BigInt);
+    let map = Type::Map { key: part(), value: part(), frozen: false };
+    let events = both_views(map, &elements_at([1, 2].map(number))).map(Result::unwrap);
+    assert_eq!(events, ["Row 1,1,-,-,<1,2:7,8>", "Write 1,1 4/1=7@9~0 4/2=8@9~0"]);
+
+    // The first path has the lower bytes, but the later time.
+    let paths = ["01000000-0002-1000-8000-000000000000", "02000000-0001-1000-8000-000000000000"];
+    let row = elements_at(paths.map(|path| Bytes::copy_from_slice(Uuid::parse_str(path).unwrap().as_bytes())));
+    let events = both_views(Type::List { element: part(), frozen: false }, &row).map(Result::unwrap);
+    assert_eq!(events, ["Row 1,1,-,-,(8,7)", "Write 1,1 4/#1=7@9~0 4/#2=8@9~0"]);
+}
+
+#[test]
+fn a_field_of_a_user_type_is_null_if_it_is_new_and_awaited_if_it_is_unknown() {
+    let user = |names: &str, frozen| {
+        let fields = names.chars().map(|name| Field { name: name.to_string(), ty: Type::BigInt }).collect();
+        Type::User { definition: Arc::new(UserType { fields, ..UserType::named("k", "u") }), frozen }
+    };
+    let fields = elements_at([Bytes::from_static(&[0, 0]), Bytes::from_static(&[0, 1])]);
+    let length = || Bytes::from_static(&[0, 0, 0, 8]);
+    let whole = row_with(SET, cell(CellKind::Live([length(), number(7), length(), number(8)].concat().into())));
+
+    for (row, frozen, write) in
+        [(fields, false, "Write 1,1 4/x=7@9~0 4/y=8@9~0"), (whole, true, "Write 1,1 4/=(7,8,-)@9~0")]
+    {
+        assert_eq!(both_views(user("xyz", frozen), &row).map(Result::unwrap), ["Row 1,1,-,-,(7,8,-)", write]);
+        assert_eq!(both_views(user("x", frozen), &row).map(Result::unwrap_err), [Code::Unavailable; 2]);
+    }
+}
+
+#[test]
+fn a_write_of_static_columns_sends_no_other_row() {
+    let statics = MutationParts { static_row: Some(seven(STATIC)), ..writes(&[]) };
+    let page = shortest(page(Some(seven(STATIC)), vec![stored(2), stored(1)]));
+    assert_eq!(reread(&table(), vec![statics], &[page]), ["StaticRow 1,-,7,-,-"]);
+}
+
+#[test]
+fn the_bounds_of_a_range_may_be_prefixes() {
+    let mut table = table();
+    table.columns[2].kind = ColumnKind::Clustering(Order::Ascending);
+    let types = table.clustering_types();
+    let start = Bound::after(&[number(8), number(2)], &types).unwrap();
+    let end = Bound::after(&[number(6)], &types).unwrap();
+
+    let deletes = MutationParts { ranges: range(start, end), ..writes(&[]) };
+    assert_eq!(reread(&table, vec![deletes], &[page(None, Vec::new())]), ["DeleteRange 1 (8,2..6]"]);
 }
 
 #[test]
