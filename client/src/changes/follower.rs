@@ -39,11 +39,13 @@ const HEALTHY_CURSORS: u32 = 3;
 const BATCH_BYTES_MAX: usize = 256 << 20;
 
 /// The state of a change stream between two batches.
-pub(super) struct Follower {
+pub(crate) struct Follower {
     client: Client,
     /// The request of the next call, with the last cursor.
     request: ChangesRequest,
     retry_for: Option<Duration>,
+    /// The longest wait for a batch.
+    pub(crate) silence_max: Duration,
     call: Option<Call>,
     schema: Option<Arc<ChangeSchema>>,
     /// The wait since a node sent a batch.
@@ -70,11 +72,12 @@ struct Call {
 }
 
 impl Follower {
-    pub(super) fn new(client: Client, request: ChangesRequest, retry_for: Option<Duration>) -> Follower {
+    pub(crate) fn new(client: Client, request: ChangesRequest, retry_for: Option<Duration>) -> Follower {
         Follower {
             client,
             request,
             retry_for,
+            silence_max: SILENCE_MAX,
             call: None,
             schema: None,
             stopwatch: Stopwatch::default(),
@@ -86,7 +89,7 @@ impl Follower {
     }
 
     /// The step of `try_unfold`, which keeps this future when the application cancels a wait.
-    pub(super) async fn next(mut self) -> Result<Option<(ChangeBatch, Follower)>> {
+    pub(crate) async fn next(mut self) -> Result<Option<(ChangeBatch, Follower)>> {
         loop {
             let error = match self.receive().await {
                 Ok(batch) => return Ok(Some((batch, self))),
@@ -111,7 +114,7 @@ impl Follower {
             Some(call) => call,
             None => self.open().await?,
         };
-        let message = self.stopwatch.within(SILENCE_MAX, call.batches.message()).await;
+        let message = self.stopwatch.within(self.silence_max, call.batches.message()).await;
         let message = message.ok_or_else(|| self.silent())?.map_err(|status| self.failed(&status))?;
         let message = message.ok_or_else(|| self.lost("the node closed the stream"))?;
 

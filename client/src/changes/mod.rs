@@ -24,7 +24,7 @@
 mod batch;
 mod columns;
 mod decode;
-mod follower;
+pub(crate) mod follower;
 mod stopwatch;
 
 use std::pin::Pin;

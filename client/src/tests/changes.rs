@@ -14,6 +14,7 @@ use trefoil_proto::v1::change_event::Kind;
 
 use super::fake_cluster::Cluster;
 use super::{all_up, connect, insert, start, written};
+use crate::changes::follower::Follower;
 use crate::changes::{Change, ChangeBatch, ChangeBatches};
 use crate::{Client, Type, Value};
 
@@ -77,20 +78,18 @@ async fn another_node_continues_from_the_last_cursor_although_waits_are_cancelle
 #[tokio::test]
 async fn a_silent_gateway_is_abandoned() {
     let (cluster, client) = scripted(vec![vec![Ok(batch("one"))], vec![Ok(batch("two"))]]).await;
-    let mut batches = client.changes("ks.t").batches();
-    next(&mut batches).await;
+    let follower = Follower::new(client, v1::ChangesRequest::default(), None);
+    let (_, mut follower) = follower.next().await.unwrap().unwrap();
 
-    // Small steps leave time for the pings of the connection.
-    tokio::time::pause();
-    let notice = loop {
-        if let Ok(batch) = tokio::time::timeout(Duration::from_millis(5), next(&mut batches)).await {
-            break batch.waiting_for.unwrap();
-        }
-    };
-    tokio::time::resume();
+    // Only the wait that must fail is short. A paused clock would outrun the pings of the connections.
+    let usual = std::mem::replace(&mut follower.silence_max, Duration::from_millis(1));
+    let (notice, mut follower) = follower.next().await.unwrap().unwrap();
+    let reason = notice.waiting_for.unwrap();
+    assert!(reason.ends_with("the node is silent"), "{reason}");
 
-    assert!(notice.ends_with("the node is silent"), "{notice}");
-    assert_eq!(next(&mut batches).await.cursor.unwrap(), "two");
+    follower.silence_max = usual;
+    let (continued, _) = follower.next().await.unwrap().unwrap();
+    assert_eq!(continued.cursor.unwrap(), "two");
     assert!(matches!(called(&cluster)[..], [2, 1 | 3]));
 }
 
