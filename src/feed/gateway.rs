@@ -327,6 +327,7 @@ impl Gateway {
         self.next_tick = now.plus_us(if self.idle_rounds > IDLE_ROUNDS { IDLE_TICK_US } else { TICK_US });
 
         for vnode in self.part() {
+            self.bypass_slow_replica(vnode, now);
             let nearest = self.best_replica(vnode, now);
             let state = self.vnode(vnode);
             state.nearest = Some(nearest);

@@ -10,7 +10,6 @@ use crate::feed::cursor::{ResetReason, Stage};
 use crate::feed::pull::{Pull, Pulled, Rest, VnodeChanges, VnodePull};
 use crate::model::{NodeId, Stamp, TableId, Vnode};
 use crate::received::namer::AHEAD_MAX_US;
-use crate::received::told::Told;
 
 /// How far a running call may fall behind the retention, in seconds.
 const LAG_GRACE_S: i64 = 1_200;
@@ -69,17 +68,18 @@ impl Gateway {
             self.replica(ticket.node).on_mark(pulled.mark, pulled.changed.as_deref(), ticket.began);
         }
 
+        let lead_us = now.catch_up.wall_us(pulled.wall).saturating_sub(ticket.began.0).max(0);
         let mut resets = Vec::new();
         for ((vnode, answer), (_, generation)) in pulled.vnodes.into_iter().zip(&ticket.vnodes) {
             if self.vnodes[&vnode].generation != *generation {
                 continue;
             }
             match answer {
-                Ok(set) if ticket.sets_only && self.awaits_reconciliation(&set) => {
+                Ok(set) if ticket.sets_only && self.awaits_reconciliation(vnode, &set) => {
                     self.retry_later(vnode, now);
                 }
                 Ok(set) if ticket.sets_only => resets.extend(self.on_set(ticket, vnode, set).map(|why| (vnode, why))),
-                Ok(changes) => self.on_changes(ticket, vnode, changes, now)?,
+                Ok(changes) => self.on_changes(ticket, vnode, changes, lead_us, now)?,
                 Err(reason) => {
                     self.replica(ticket.node).on_failure(vnode, reason, now.instant);
                     if ticket.sets_only {
@@ -142,11 +142,13 @@ impl Gateway {
         Ok(pulled)
     }
 
+    /// The replica's clock is at most `lead_us` ahead of the gateway's.
     fn on_changes(
         &mut self,
         ticket: &PullTicket,
         vnode: Vnode,
         answer: VnodeChanges,
+        lead_us: i64,
         now: Now,
     ) -> Result<(), FeedError> {
         let VnodeChanges { mut changes, told, rest, reconciled } = answer;
@@ -156,8 +158,9 @@ impl Gateway {
         let (through, mut settled) = match rest {
             Rest::Nothing => (ticket.began, reconciled),
             Rest::From { stamp } => {
-                // A write is acknowledged after it got its timestamp, but by another clock.
-                let earliest = Stamp(now.catch_up.wall_us(stamp).saturating_sub(2 * AHEAD_MAX_US));
+                // A replica refuses timestamps that are further ahead of its clock. They may run at half speed.
+                let accepted_us = now.catch_up.wall_us(stamp).saturating_sub(2 * AHEAD_MAX_US);
+                let earliest = Stamp(accepted_us.saturating_sub(lead_us));
                 (ticket.began.min(earliest), reconciled.min(Stamp(stamp.0.saturating_sub(1))))
             }
             Rest::Unread => {
@@ -167,8 +170,8 @@ impl Gateway {
         };
 
         // A replica that was away for longer than the retention may have brought writes whose changes had expired.
-        let oldest = if rest == Rest::Nothing { oldest_possible(&told) } else { Stamp(0) };
-        if !self.outlook.keeps(progress.settled.max(oldest), GAP_GRACE_S, now.wall) {
+        // Only the cursor and the time decide that, so that a call from an earlier cursor repeats the reset.
+        if !self.outlook.keeps(progress.settled, GAP_GRACE_S, now.wall) {
             // One snapshot suffices once every replica has all of them.
             if rest == Rest::Nothing && self.outlook.keeps(reconciled, LAG_GRACE_S, now.wall) {
                 self.on_gap(vnode, reconciled, now);
@@ -208,13 +211,4 @@ impl Gateway {
         self.restart(vnode);
         self.pause(vnode, now.instant.plus_us(GAP_DELAY_US));
     }
-}
-
-/// A lower bound of the HLC timestamps in a replica's whole set. No mutation is older than its incarnation.
-fn oldest_possible(told: &Told) -> Stamp {
-    if !told.floors().is_empty() {
-        return Stamp(0);
-    }
-    let starts = told.set().runs().map(|(_, incarnation, _)| i64::try_from(incarnation).unwrap_or(0));
-    Stamp(starts.min().unwrap_or(i64::MAX))
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::{Action, Gateway, Now};
 use crate::feed::cursor::Stage;
 use crate::feed::pull::Change;
-use crate::model::{NodeId, Stamp, Vnode};
+use crate::model::{Instant, NodeId, Stamp, Vnode};
 use crate::received::told::Told;
 
 /// The reads in flight. They are divided among the replicas, within the next two limits.
@@ -144,6 +144,27 @@ impl Gateway {
             }
             self.finish_delivery(vnode);
         }
+    }
+
+    /// Gives up a delivery whose replica has stopped answering, if others wait for it and none of its events is sent.
+    pub(super) fn bypass_slow_replica(&mut self, vnode: Vnode, now: Instant) {
+        let deliveries = &self.vnodes[&vnode].deliveries;
+        if deliveries.len() < 2 || !deliveries[0].position.is_empty() {
+            return;
+        }
+
+        // The next attempt runs to its end, because the replica may be the only one with a write.
+        let slow = deliveries[0].replica;
+        let is_retry = self.replicas[&slow].failed_at(vnode).is_some();
+        let is_prompt = |node: NodeId| self.replicas[&node].failure.is_none() && !self.replicas[&node].is_slow(now);
+        if is_retry || is_prompt(slow) || !self.outlook.route(vnode).has_quorum(&is_prompt) {
+            return;
+        }
+
+        self.vnode(vnode).generation += 1;
+        self.vnode(vnode).deliveries.pop_front();
+        self.replica(slow).on_failure(vnode, "it is slow".to_owned(), now);
+        self.deliver_next(vnode);
     }
 
     fn finish_delivery(&mut self, vnode: Vnode) {

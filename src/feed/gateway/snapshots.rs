@@ -19,7 +19,9 @@ const RUNNING_MAX: usize = 64;
 /// The same for snapshots that are skipped.
 const SKIPPING_MAX: usize = 1_024;
 /// For how many rounds a call waits for the first reconciled watermark of a keyspace.
-const FIRST_RECONCILIATION_ROUNDS: u64 = 4;
+const FIRST_RECONCILIATION_ROUNDS: u64 = 15;
+/// The same while a replica fails.
+const DEGRADED_RECONCILIATION_ROUNDS: u64 = 4;
 
 /// The vnodes that need a snapshot and are not paused.
 #[derive(Default)]
@@ -72,8 +74,10 @@ impl Gateway {
 
     /// Whether to ask for a set again. The first reconciled watermark of a new keyspace could look like the end of a
     /// long outage, and cause a second snapshot.
-    pub(super) fn awaits_reconciliation(&self, set: &VnodeChanges) -> bool {
-        set.reconciled <= Stamp(0) && self.rounds <= FIRST_RECONCILIATION_ROUNDS
+    pub(super) fn awaits_reconciliation(&self, vnode: Vnode, set: &VnodeChanges) -> bool {
+        let is_degraded = self.outlook.route(vnode).nodes.iter().any(|node| self.replicas[node].failure.is_some());
+        let rounds_max = if is_degraded { DEGRADED_RECONCILIATION_ROUNDS } else { FIRST_RECONCILIATION_ROUNDS };
+        self.vnodes[&vnode].progress.settled.max(set.reconciled) <= Stamp(0) && self.rounds <= rounds_max
     }
 
     /// Starts or continues a snapshot with the replica that has sent its set. Returns the reset to send.

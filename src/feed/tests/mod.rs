@@ -10,7 +10,7 @@ use uuid::Uuid;
 use super::cursor::{Cursor, ResetReason, View};
 use super::outlook::Route;
 use super::{FeedError, Subscription};
-use crate::model::{NodeId, Stamp, Vnode};
+use crate::model::{MutationName, NodeId, Stamp, Vnode};
 
 mod model;
 
@@ -50,6 +50,36 @@ fn writes_arrive_promptly_whichever_replica_is_down_or_hangs() {
 }
 
 #[test]
+fn a_replica_that_hangs_between_a_pull_and_its_read_is_bypassed() {
+    let mut model = Model::following(1);
+    model.write(0, ALL);
+    model.pulled_vnodes = 0;
+    while model.pulled_vnodes == 0 {
+        model.run(10);
+    }
+
+    model.nodes[0].health = Health::Hanging;
+    model.run(600);
+    model.assert_mirrored();
+    model.run(3_000);
+    assert_eq!(model.events, 1);
+}
+
+#[test]
+fn a_cursor_does_not_grow_with_the_restarts_of_a_node() {
+    let mut model = Model::following(1);
+    for incarnation in 1..=20 {
+        model.other_ids.add(MutationName { origin: NodeId(2), incarnation, sequence: 1 });
+        model.floors.raise(NodeId(2), incarnation);
+        model.run(31_000);
+
+        let cursor = Cursor::decode(model.cursor()).unwrap();
+        let listed: Vec<u64> = cursor.vnodes[&Vnode(0)].told.set().runs().map(|run| run.1).collect();
+        assert_eq!(listed, [incarnation]);
+    }
+}
+
+#[test]
 fn many_small_vnodes_take_few_round_trips_a_small_cursor_and_no_idle_pulls() {
     let mut model = Model::new(1_024);
     for vnode in 0..1_024 {
@@ -69,6 +99,8 @@ fn many_small_vnodes_take_few_round_trips_a_small_cursor_and_no_idle_pulls() {
 #[test]
 fn a_backlog_raises_the_watermark_and_delays_no_other_vnode() {
     let mut model = Model::following(2);
+    // The model checks that the watermark is by the gateway's clock.
+    model.lead_us = 30_000_000;
     let start = model.now.wall;
     for _ in 0..600 {
         model.write(0, ALL);
@@ -162,6 +194,28 @@ fn reconciliation_after_more_than_the_retention_is_a_gap() {
         model.run(70_000);
         assert_eq!(model.resets, vec![(Vnode(0), ResetReason::Gap); gaps]);
         model.assert_mirrored();
+    }
+}
+
+#[test]
+fn a_snapshot_awaits_the_first_reconciliation_or_is_repeated_whichever_replica_answers() {
+    for (health, gaps) in [(Health::Up, 0), (Health::Down, 1)] {
+        let mut model = Model::new(1);
+        model.reconciled = Stamp(0);
+        model.nodes[2].health = health;
+        model.run(8_000);
+        let before = subscription(&[model.cursor()]);
+
+        model.nodes[2].health = Health::Up;
+        model.reconciled = model.now.wall;
+        model.floors.raise(NodeId(2), 1);
+        model.run(35_000);
+
+        // Replicas raise their incarnation watermarks at different times.
+        model.floors = Default::default();
+        model.open(&before).unwrap();
+        model.run(3_000);
+        assert_eq!(model.resets.iter().filter(|(_, reason)| *reason == ResetReason::Gap).count(), 2 * gaps);
     }
 }
 

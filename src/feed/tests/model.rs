@@ -54,6 +54,12 @@ pub(super) struct Model {
     pub(super) outlook: Outlook,
     pub(super) nodes: [Node; 3],
     pub(super) reconciled: Stamp,
+    /// How far the replicas' clocks are ahead of the gateway's.
+    pub(super) lead_us: i64,
+    /// The incarnation watermarks that the replicas report.
+    pub(super) floors: Floors,
+    /// Mutation IDs of other tables, which every replica has in every vnode.
+    pub(super) other_ids: ReceivedSet,
     /// The time of each write since the last TRUNCATE.
     pub(super) written: BTreeMap<Write, Stamp>,
     acknowledged: BTreeSet<Write>,
@@ -99,6 +105,9 @@ impl Model {
             outlook,
             nodes: Default::default(),
             reconciled: Stamp(START_US - 60_000_000),
+            lead_us: 0,
+            floors: Floors::default(),
+            other_ids: ReceivedSet::default(),
             written: BTreeMap::new(),
             acknowledged: BTreeSet::new(),
             sequences: BTreeMap::new(),
@@ -262,7 +271,7 @@ impl Model {
         let arrivals = &self.nodes[node].arrivals;
         Pulled {
             epoch: self.outlook.epoch,
-            wall: self.now.wall,
+            wall: Stamp(self.now.wall.0 + self.lead_us),
             mark: Mark { incarnation: START_US as u64, count: arrivals.len() as u64 },
             changed: pull.since.map(|since| arrivals[since.count as usize..].to_vec()),
             vnodes: pull.vnodes.iter().map(|it| (it.vnode, Ok(self.changes(node, it, pull.sets_only)))).collect(),
@@ -271,12 +280,12 @@ impl Model {
 
     fn changes(&self, node: usize, asked: &VnodePull, sets_only: bool) -> VnodeChanges {
         let mut changes = Vec::new();
-        let mut set = ReceivedSet::default();
+        let mut set = self.other_ids.clone();
         let mut rest = Rest::Nothing;
 
         for sequence in self.held(node, asked.vnode) {
             if !sets_only && !asked.told.lists(id(sequence)) {
-                let stamp = self.written[&(asked.vnode.0, sequence)];
+                let stamp = Stamp(self.written[&(asked.vnode.0, sequence)].0 + self.lead_us);
                 if changes.len() == PULL_CHANGES {
                     rest = Rest::From { stamp };
                     break;
@@ -285,6 +294,6 @@ impl Model {
             }
             set.add(id(sequence));
         }
-        VnodeChanges { changes, told: Told::new(set, Floors::default()), rest, reconciled: self.reconciled }
+        VnodeChanges { changes, told: Told::new(set, self.floors.clone()), rest, reconciled: self.reconciled }
     }
 }
