@@ -6,8 +6,9 @@ use std::rc::Rc;
 use bytes::Bytes;
 use rand::RngExt;
 use tonic::Code;
+use trefoil::unstable::feed::cursor::{Cursor, Stage};
 use trefoil_client::Error;
-use trefoil_client::changes::{Change, ChangeBatch, ChangeEvent, ChangeView, ChangedCell};
+use trefoil_client::changes::{Change, ChangeBatch, ChangeEvent, ChangeView, ChangedCell, ResetReason};
 
 use super::causes::Causes;
 use super::mirror::{Mirror, integer, key_of};
@@ -19,6 +20,8 @@ use crate::trace::{elapsed, trace};
 /// Outside snapshots, cursors are saved this often.
 const SAVE_INTERVAL_US: i64 = 4 * SECOND_US;
 const SAVES_MAX: usize = 4;
+/// A vnode may be reset when its reconciled watermark resumes from this age.
+const UNRECONCILED_US: i64 = 2_400 * SECOND_US;
 const REPORTED_LINES_MAX: usize = 40;
 
 pub struct Checker {
@@ -38,6 +41,8 @@ struct Progress {
     mirror: Mirror,
     /// One for each part.
     cursors: Vec<Option<Bytes>>,
+    /// Each vnode's reconciled watermark, from the last cursor in which it awaited no reset.
+    settled_us: BTreeMap<u32, i64>,
     first_watermark_us: Option<i64>,
     /// The latest watermark, or else the time of the start.
     position_us: i64,
@@ -117,6 +122,11 @@ impl Checker {
         }
 
         if let Some(cursor) = &batch.cursor {
+            for (vnode, progress) in Cursor::decode(cursor.clone()).unwrap().vnodes {
+                if !matches!(progress.stage, Stage::Due { .. }) {
+                    self.progress.settled_us.insert(vnode.0, progress.settled.0);
+                }
+            }
             self.progress.cursors[part] = Some(cursor.clone());
             self.save_if_due();
         }
@@ -150,7 +160,9 @@ impl Checker {
         match &event.change {
             Change::Reset { reason, .. } => {
                 let Progress { first_watermark_us, position_us, .. } = self.progress;
-                if !self.causes.explain_reset(*reason, first_watermark_us, position_us) {
+                let settled_us = self.progress.settled_us.get(&event.vnode).copied().unwrap_or(0);
+                let ends_outage = *reason == ResetReason::Gap && settled_us < now_us() - UNRECONCILED_US;
+                if !ends_outage && !self.causes.explain_reset(*reason, first_watermark_us, position_us) {
                     self.fail(None, &format!("nothing explains the reset {reason:?} of vnode {}", event.vnode));
                 }
                 self.progress.following_us = None;
