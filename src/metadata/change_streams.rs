@@ -5,8 +5,8 @@
 //!   ALTER TABLE turns it on ──► pending ──ChangeStreamsConfirmed, by every holder ──► ready
 //! ```
 //!
-//! Only confirmations have an entry (`confirmations.rs`). Everything else is derived from the states before and after
-//! each entry (`derive.rs`).
+//! Only confirmations (`confirmations.rs`) and healed vnodes have entries. Everything else is derived from the states
+//! before and after each entry (`derive.rs`).
 //!
 //! **Invariants:**
 //!
@@ -15,10 +15,11 @@
 //! - The [`Resets`] of a stream never decrease.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use uuid::Uuid;
 
-use super::{ClusterState, Epoch, Level};
+use super::{Applied, ClusterState, Epoch, Level};
 use crate::codec::varint::Reader;
 use crate::codec::wire::{Wire, wire_struct};
 use crate::model::{KeyspaceId, NodeId, Stamp, TableId, Vnode};
@@ -49,6 +50,10 @@ pub struct ChangeStream {
     round: Option<Round>,
     /// Those that concern all vnodes.
     resets: Resets,
+    /// How often repair jobs have healed each vnode.
+    healed: BTreeMap<Vnode, u64>,
+    /// By open repair job, the number of healed rows that `healed` accounts for.
+    located_rows: BTreeMap<u64, u64>,
 }
 
 /// Counters that rise when rows may have changed without a change row. A consumer needs a new snapshot of a vnode when
@@ -94,7 +99,19 @@ pub(super) struct ChangeStreams {
     losses: BTreeMap<Vnode, u64>,
 }
 
-wire_struct!(ChangeStream { keyspace, number, lineage, kept_s, former, is_pending, is_closed, round, resets });
+wire_struct!(ChangeStream {
+    keyspace,
+    number,
+    lineage,
+    kept_s,
+    former,
+    is_pending,
+    is_closed,
+    round,
+    resets,
+    healed,
+    located_rows
+});
 wire_struct!(Resets { loaded, column_dropped, gap });
 wire_struct!(FormerRetention { kept_s, until });
 wire_struct!(Round { since, at, awaited });
@@ -153,7 +170,8 @@ impl ChangeStream {
         // Above any count that a cursor has from entries that a forced recovery discarded.
         let recoveries = u64::from(state.epoch.generation) << 32;
 
-        let gap = [losses, audited, recoveries].into_iter().fold(self.resets.gap, u64::saturating_add);
+        let healed = self.healed.get(&vnode).copied().unwrap_or(0);
+        let gap = [losses, audited, recoveries, healed].into_iter().fold(self.resets.gap, u64::saturating_add);
         Resets { gap, ..self.resets }
     }
 
@@ -179,6 +197,22 @@ impl ClusterState {
     pub fn change_streams(&self) -> impl Iterator<Item = (TableId, &ChangeStream)> {
         self.change_streams.streams.iter().map(|(table, stream)| (*table, stream))
     }
+}
+
+/// Resets the vnodes in which a repair job has healed rows.
+pub(super) fn reset_healed(state: &mut ClusterState, job: u64, rows: &BTreeMap<(TableId, Vnode), u64>) -> Applied {
+    let mut applied = Applied::AlreadySo;
+    let streams = &mut Arc::make_mut(&mut state.change_streams).streams;
+
+    for ((table, vnode), count) in rows {
+        let Some(stream) = streams.get_mut(table) else { continue };
+        let times = stream.healed.entry(*vnode).or_default();
+        *times = times.saturating_add(1);
+        let located = stream.located_rows.entry(job).or_default();
+        *located = located.saturating_add(*count);
+        applied = Applied::Changed;
+    }
+    applied
 }
 
 /// Whether `id` is the change log of a stream that has ended.

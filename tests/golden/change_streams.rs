@@ -1,9 +1,9 @@
 //! The entries that start and confirm a change stream, and a state with every part of its section.
 
-use trefoil::metadata::{Applied, ClusterState, Entry, Epoch, Level, apply};
+use trefoil::metadata::{Applied, ClusterState, Entry, Epoch, Level, RepairChange, apply};
 use trefoil::model::{
     AlterTable, ColumnDefinition, ColumnKind, CreateTable, InertOptions, InertValue, KeyspaceId, NodeId, Stamp,
-    TableId, TableOptions, Type,
+    TableId, TableOptions, Type, Vnode,
 };
 use uuid::Uuid;
 
@@ -12,6 +12,10 @@ use crate::kept::{golden, kept};
 pub fn kept_confirmation() -> Entry {
     let epoch = Epoch { generation: 1, index: 300 };
     Entry::ChangeStreamsConfirmed { node: NodeId(1), epoch, at: Stamp(1_700_000_000_000_000) }
+}
+
+pub fn kept_healing() -> Entry {
+    Entry::Repair(RepairChange::Healed { job: 7, rows: [((TableId(Uuid::from_u128(0x6601)), Vnode(1)), 300)].into() })
 }
 
 fn option(kept_s: u32) -> InertOptions {
@@ -39,6 +43,8 @@ fn change_streams_are_kept() {
     let entry = kept_confirmation();
     let sample = golden("v4/metadata-change-streams-confirmed", &entry.encode());
     assert_eq!(Entry::decode(sample).expect("an entry"), entry);
+    let sample = golden("v4/metadata-change-streams-healed", &kept_healing().encode());
+    assert_eq!(Entry::decode(sample).expect("an entry"), kept_healing());
 
     let mut state = ClusterState::decode(kept("v2/cluster-state-level", &[])).expect("a state");
     let vnodes = state.ring().vnodes().map(|vnode| (vnode, state.ring().placement(vnode))).collect();
@@ -48,6 +54,7 @@ fn change_streams_are_kept() {
         create(0x6602, "unfollowed"),
         keep("followed", 600),
         keep("unfollowed", 0),
+        kept_healing(),
         Entry::Withdrawn { node: NodeId(1), vnodes },
     ] {
         let (next, verdict) = apply(&state, Epoch { generation: 0, index: state.epoch().index + 1 }, &entry);

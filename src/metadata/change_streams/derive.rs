@@ -107,6 +107,8 @@ impl<'a> Step<'a> {
             is_closed: false,
             round: None,
             resets: Resets::default(),
+            healed: BTreeMap::new(),
+            located_rows: BTreeMap::new(),
         }
     }
 
@@ -125,21 +127,26 @@ impl<'a> Step<'a> {
 
         // Also if the merge copied nothing: a consumer may hold a tombstone that all replicas had purged.
         let is_merged = before.suspended(id).is_some() && after.suspended(id).is_none();
-        count(&mut stream.resets.gap, is_merged || self.has_healed(table) || self.has_seeded(table.keyspace));
+        let has_gap = is_merged || self.has_healed(table, &stream) || self.has_seeded(table.keyspace);
+        count(&mut stream.resets.gap, has_gap);
+
+        stream.located_rows.retain(|job, _| after.open_repairs().any(|open| open.id == *job));
         stream
     }
 
-    /// Whether a repair job has ended that may have healed rows of the table. A consumer may have read damaged ones.
-    fn has_healed(&self, table: &Table) -> bool {
+    /// Whether a repair job has ended that may have healed rows of the table in unknown vnodes.
+    fn has_healed(&self, table: &Table, stream: &ChangeStream) -> bool {
         let Some(keyspace) = self.after.keyspace(table.keyspace) else { return false };
         let jobs = self.before.open_repairs().filter(|job| job.tables.contains(&table.id));
-        let mut ends = jobs.filter_map(|job| self.after.repair_job(job.id)?.end.as_ref());
+        let mut ends = jobs.filter_map(|job| Some((job.id, &self.after.repair_job(job.id)?.end.as_ref()?.1)));
 
         // A summary lists only the tables with the most differences.
-        ends.any(|(_, summary)| {
+        ends.any(|(job, summary)| {
             let name = format!("{}.{}", keyspace.name, table.name);
-            let others = summary.differences.iter().filter(|(listed, _)| *listed != name);
-            summary.counts.healed > others.map(|(_, counts)| counts.healed).fold(0, u64::saturating_add)
+            let listed = &summary.differences;
+            let unlisted = listed.iter().map(|(_, it)| it.healed).fold(summary.counts.healed, u64::saturating_sub);
+            let healed = listed.iter().find(|(other, _)| *other == name).map_or(unlisted, |(_, it)| it.healed);
+            healed > stream.located_rows.get(&job).copied().unwrap_or(0)
         })
     }
 

@@ -7,7 +7,7 @@
 //!
 //! **Invariants:**
 //!
-//! - Every change can be repeated without effect, so a proposer may retry after an unknown outcome.
+//! - Every change but `Healed` can be repeated without effect, so a proposer may retry after an unknown outcome.
 //! - A result counts only under the placement versions that it was reached under.
 //! - Each vnode of a table was proven in all its regions by an audit that started at or after its `verified_at`.
 
@@ -16,11 +16,11 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use super::apply::no_keyspace;
-use super::{Applied, ClusterState, Level, Reason, Refusal, Verdict};
+use super::{Applied, ClusterState, Level, Reason, Refusal, Verdict, change_streams};
 use crate::Result;
 use crate::codec::varint::Reader;
 use crate::codec::wire::{Wire, wire_enum, wire_struct};
-use crate::model::{Stamp, TableId};
+use crate::model::{Stamp, TableId, Vnode};
 use conflicts::{Conflict, Conflicts};
 
 pub use coverage::AuditCoverage;
@@ -36,7 +36,7 @@ mod job;
 mod schedule;
 
 /// The entry kinds of [`RepairChange`].
-pub(super) const KINDS: RangeInclusive<u8> = 81..=88;
+pub(super) const KINDS: RangeInclusive<u8> = 81..=89;
 
 /// The most jobs that are active or paused at once.
 pub const OPEN_REPAIRS_MAX: usize = 16;
@@ -130,6 +130,14 @@ pub enum RepairChange {
         /// The table and the cell of each that has ended.
         resolved: Vec<(TableId, u64)>,
     },
+    /// Resets the vnodes of change streams in which one batch of an audit has healed rows. Level 4.
+    #[doc(hidden)]
+    Healed {
+        /// The job.
+        job: u64,
+        /// The number of healed rows.
+        rows: BTreeMap<(TableId, Vnode), u64>,
+    },
 }
 
 impl RepairChange {
@@ -137,7 +145,7 @@ impl RepairChange {
     pub(super) fn level(&self) -> Level {
         match self {
             RepairChange::ScheduleWithWindow { .. } | RepairChange::EndNight { .. } => Level::THREE,
-            RepairChange::Conflicts { .. } => Level::FOUR,
+            RepairChange::Conflicts { .. } | RepairChange::Healed { .. } => Level::FOUR,
             _ => Level::TWO,
         }
     }
@@ -164,6 +172,7 @@ wire_enum!(RepairChange {
     86 => ScheduleWithWindow { schedule, window_s, at },
     87 => EndNight { job, state, at, placement_sum, unproven, summary, coverage },
     88 => Conflicts { found, resolved },
+    89 => Healed { job, rows },
 });
 wire_struct!(Repairs { schedule, served_through, last_id, jobs, tables });
 
@@ -233,6 +242,7 @@ impl ClusterState {
                 let stays = |it: &Conflict| self.tables.contains_key(&it.table) && !resolved.contains(&it.id());
                 Ok(self.conflicts.update(found, stays))
             }
+            RepairChange::Healed { job, rows } => Ok(change_streams::reset_healed(self, *job, rows)),
             RepairChange::Observe { at } => self.observe_tables(*at),
             RepairChange::ScheduleWithWindow { schedule, window_s, at } => {
                 self.set_audit_window(*schedule, *window_s, *at)

@@ -192,15 +192,27 @@ fn each_audit_after_losses_resets_its_vnode_once() {
 }
 
 #[test]
-fn a_repair_resets_only_the_tables_that_it_may_have_healed() {
+fn a_repair_resets_only_the_vnodes_that_it_may_have_healed() {
     let mut state = ready();
     let counts = |healed| RepairCounts { compared: 9, differing: 9, healed };
 
-    for (job, listed, total, gap) in [(1, "ks.b", 1, 0), (2, "ks.a", 1, 1), (3, "ks.b", 2, 1)] {
+    for (job, listed, total, located, gap) in [
+        (1, "ks.b", 1, None, 0),
+        (2, "ks.a", 2, Some(Vnode(0)), 0),
+        (3, "ks.a", 1, Some(Vnode(1)), 0),
+        (4, "ks.a", 1, None, 1),
+        (5, "ks.b", 2, None, 1),
+        (6, "ks.b", 3, Some(Vnode(1)), 1),
+    ] {
         let (scope, mode) = (RepairScope::All, RepairMode::Audit);
         let spec = RepairSpec { scope, regions: BTreeSet::new(), mode, dry_run: false, give_up_after_s: 1 };
         let start = RepairChange::Start { key: format!("{job}"), spec, scheduled: false, at: Stamp(1) };
         commit(&mut state, &Entry::Repair(start));
+
+        if let Some(vnode) = located {
+            let healed = Entry::Repair(RepairChange::Healed { job, rows: [((live(&state).id, vnode), 1)].into() });
+            assert_eq!(rise(&mut state, &healed), [0, 0, u64::from(vnode == Vnode(0))], "job {job}");
+        }
 
         let differences = vec![(listed.to_owned(), counts(1))];
         let end = RepairChange::End {
