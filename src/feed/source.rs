@@ -56,6 +56,7 @@ impl Source<'_> {
         let incarnation = self.exchange.lock().incarnation();
         let since = pull.since.filter(|since| since.incarnation == incarnation).map(|since| since.count);
         let activity = Activity::of(self.store, pull.log, since).map_err(|_| "the change stream has ended there")?;
+        // A write can be unsynced if it was admitted while the table was still `periodic`.
         if pull.sets_only || (activity.needs_sync && !pull.vnodes.is_empty()) {
             self.store.sync().map_err(|error| format!("it cannot sync its commit log: {error}"))?;
         }

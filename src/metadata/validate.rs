@@ -6,7 +6,9 @@ use super::entry::Birth;
 use super::inert;
 use super::refusal::{Reason, Refusal};
 use crate::model::usertype::FIELDS_MAX;
-use crate::model::{ColumnDefinition, ColumnKind, CreateTable, TableOptions, Type, UserType, time::TTL_MAX_S};
+use crate::model::{
+    ColumnDefinition, ColumnKind, CreateTable, Durability, TableOptions, Type, UserType, time::TTL_MAX_S,
+};
 use crate::ring::{Owners, Ring};
 
 /// Most keyspaces of a cluster.
@@ -258,6 +260,11 @@ fn key(subject: &str, columns: &[ColumnDefinition]) -> Result<(), Refusal> {
 fn options(subject: String, options: &TableOptions) -> Result<(), Refusal> {
     if options.default_ttl_s > TTL_MAX_S {
         let explanation = format!("default_time_to_live is {} s; the limit is {TTL_MAX_S} s", options.default_ttl_s);
+        return Err(Refusal::new(Reason::BadOption, subject, explanation));
+    }
+    if options.changes_kept_s() > 0 && options.durability == Durability::Periodic {
+        let explanation = "a change stream needs durability = 'commit', because a power loss could undo a 'periodic' \
+                           write that a consumer has seen; set that, or changes_kept_s = 0";
         return Err(Refusal::new(Reason::BadOption, subject, explanation));
     }
     if options.comment.len() > COMMENT_MAX_BYTES {

@@ -74,6 +74,23 @@ fn a_change_stream_needs_level_4_and_is_described() {
 }
 
 #[test]
+fn a_change_stream_excludes_periodic_durability() {
+    let refusal = "a change stream needs durability = 'commit'";
+    let [stream, periodic] = ["changes_kept_s = 60", "durability = 'periodic'"];
+    let state = with_table(Level::FOUR);
+    assert_refused(&state, &format!("CREATE TABLE k.u (p int PRIMARY KEY) WITH {stream} AND {periodic}"), refusal);
+
+    for [first, second, undo] in [[stream, periodic, "changes_kept_s = 0"], [periodic, stream, "durability = 'commit'"]]
+    {
+        let state = applied(&state, &format!("ALTER TABLE k.t WITH {first}")).state;
+        assert_refused(&state, &format!("ALTER TABLE k.t WITH {second}"), refusal);
+
+        let state = applied(&state, &format!("ALTER TABLE k.t WITH {second} AND {undo}")).state;
+        assert_eq!(state.change_streams().count(), usize::from(second == stream));
+    }
+}
+
+#[test]
 fn a_typed_alteration_sets_the_retention() {
     let state = with_table(Level::FOUR);
     let id = table(&state, "k.t").id;

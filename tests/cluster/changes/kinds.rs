@@ -12,12 +12,11 @@ use super::{run, start};
 use crate::accidents::ledger::now_us;
 use crate::cluster::ZONES;
 
-const SCHEMA: [&str; 4] = [
+const SCHEMA: [&str; 3] = [
     "CREATE TYPE shop.size (width int, unit text)",
     "CREATE TABLE shop.t (p int, c int, s int STATIC, v int, l list<int>, m map<text, int>, tags set<text>, u size, \
      PRIMARY KEY (p, c)) WITH CLUSTERING ORDER BY (c DESC) AND changes_kept_s = 3600",
     "CREATE TABLE shop.hits (p int PRIMARY KEY, n counter) WITH changes_kept_s = 3600",
-    "CREATE TABLE shop.views (p int PRIMARY KEY, v int) WITH durability = 'periodic' AND changes_kept_s = 3600",
 ];
 
 /// A statement, and its events in the views of rows and of mutations, separated by semicolons.
@@ -55,7 +54,7 @@ async fn every_kind_of_write_has_its_events_in_both_views() {
     assert!(message.contains("counter"), "{message}");
 
     let mut consumers = Vec::from(Consumer::of_both_views(client.changes("shop.t").skip_snapshot()));
-    consumers.extend(["shop.hits", "shop.views"].map(|table| Consumer::new(client.changes(table).skip_snapshot())));
+    consumers.push(Consumer::new(client.changes("shop.hits").skip_snapshot()));
     join_all(consumers.iter_mut().map(Consumer::cursor)).await;
 
     run(&client, "ALTER TABLE shop.t ADD added int").await;
@@ -64,7 +63,6 @@ async fn every_kind_of_write_has_its_events_in_both_views() {
     }
     run(&client, "UPDATE shop.hits SET n = n + 3 WHERE p = 1").await;
     run(&client, "UPDATE shop.hits SET n = n + 4 WHERE p = 1").await;
-    run(&client, "INSERT INTO shop.views (p, v) VALUES (1, 7)").await;
     catch_up(&mut consumers).await;
 
     let lines =
@@ -75,7 +73,6 @@ async fn every_kind_of_write_has_its_events_in_both_views() {
         assert_eq!(BTreeSet::from_iter(lines(view)), BTreeSet::from_iter(expected));
     }
     assert_eq!(lines(2).last().unwrap(), "row p=1 n=7");
-    assert_eq!(lines(3), ["row p=1 v=7"]);
 }
 
 fn describe(change: &Change) -> String {

@@ -36,7 +36,6 @@ def parse_options() -> argparse.Namespace:
         ("--cache-mib", 256, "of each node"),
     ]
     parser = common.parser("changes", __doc__, numbers)
-    parser.add_argument("--durability", choices=["commit", "periodic"], default="commit", help="of both tables")
     return common.prepare(parser)
 
 
@@ -144,7 +143,7 @@ def main() -> None:
     plain, streamed = (Table(f"bench.{name}", options.keys, 100) for name in ("plain", "streamed"))
     with common.started("Trefoil", options, 3) as driver:
         cluster = driver.cluster
-        cluster.table_options = [f"durability = '{options.durability}'"]
+        cluster.table_options = ["durability = 'commit'"]
         for table, extra in [(plain, []), (streamed, ["changes_kept_s = 3600"])]:
             driver.create_table(table.name, "key bigint PRIMARY KEY, value blob", extra)
             driver.sustain(table, "write", options.rate, lambda: time.sleep(1))
@@ -164,7 +163,7 @@ def main() -> None:
 
     print()
     common.print_table(delays)
-    print(f"\n{options.rate} writes/s at QUORUM, {options.durability}")
+    print(f"\n{options.rate} writes/s at QUORUM")
 
 
 if __name__ == "__main__":
