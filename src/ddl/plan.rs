@@ -248,7 +248,10 @@ fn change_replication(
 
 fn alter_table(state: &ClusterState, mut alter: AlterTable, inert: &InertOptions, conditional: bool) -> Plan {
     if sets_options_of_cdc_log(state, &alter) {
-        let notice = format!("the CDC log {}.{} is skipped: changes are not captured", alter.keyspace, alter.name);
+        let notice = format!(
+            "the CDC log {}.{} is skipped: for a change stream, set changes_kept_s on its base table",
+            alter.keyspace, alter.name
+        );
         return Plan { notice: Some(notice), ..Plan::default() };
     }
     if conditional && let Some(table) = state.table_named(&alter.keyspace, &alter.name) {

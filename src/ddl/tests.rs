@@ -382,7 +382,10 @@ fn vector_indexes_and_the_extras_of_a_scylla_dump_apply() {
         let text = format!("CREATE INDEX ON k.t (e) USING 'sai' WITH OPTIONS = {{'source_model': '{model}'}}");
         assert_refused(&run.state, &text, "index options must have at most 512 bytes");
     }
-    assert_eq!(run.notices.last().unwrap(), "the CDC log k.t_scylla_cdc_log is skipped: changes are not captured");
+    assert_eq!(
+        run.notices.last().unwrap(),
+        "the CDC log k.t_scylla_cdc_log is skipped: for a change stream, set changes_kept_s on its base table"
+    );
     let text = shown(&run.state);
     assert!(text.contains("(e) USING 'sai' WITH OPTIONS = {'similarity_function': 'dot_product'};"), "{text}");
     assert_eq!(shown(&applied(&cluster(), &text).state), text);

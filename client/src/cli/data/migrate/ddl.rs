@@ -161,7 +161,8 @@ impl Plan {
             column.table_name.strip_suffix("_scylla_cdc_log").is_some_and(|base| table.is(&column.keyspace_name, base))
         });
         if has_log || table.cdc.as_ref().and_then(serde_json::Value::as_bool) == Some(true) {
-            self.findings.push(Finding::new(Level::Omitted, table.name(), "change data capture is not supported"));
+            let text = "the option cdc has no effect; set changes_kept_s, and move its consumers to the change stream";
+            self.findings.push(Finding::new(Level::Omitted, table.name(), text));
         }
     }
 }

@@ -83,6 +83,7 @@ fn a_schema_becomes_statements_and_findings() {
     let (compact, mask, compaction) =
         ((Level::Problem, "app.old"), (Level::Problem, "app.t"), (Level::Warning, "app.t"));
     assert_eq!(found, [compact, mask, compaction, (Level::Omitted, "app.t"), (Level::Omitted, "app.twice")]);
+    assert!(plan.findings[3].text.contains("set changes_kept_s"));
 }
 
 #[test]
