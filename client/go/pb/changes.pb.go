@@ -345,7 +345,9 @@ type ChangeBatch struct {
 	// write that a quorum of this region had acknowledged by then. It is 0 while any snapshot is incomplete.
 	CompleteThroughUs int64 `protobuf:"zigzag64,4,opt,name=complete_through_us,json=completeThroughUs,proto3" json:"complete_through_us,omitempty"`
 	// Why the stream makes no progress, for people; usually empty.
-	WaitingFor    string `protobuf:"bytes,5,opt,name=waiting_for,json=waitingFor,proto3" json:"waiting_for,omitempty"`
+	WaitingFor string `protobuf:"bytes,5,opt,name=waiting_for,json=waitingFor,proto3" json:"waiting_for,omitempty"`
+	// When this call began, by the watermark's clock. The consumer has caught up once the watermark reaches this time.
+	StartedAtUs   int64 `protobuf:"zigzag64,6,opt,name=started_at_us,json=startedAtUs,proto3" json:"started_at_us,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -413,6 +415,13 @@ func (x *ChangeBatch) GetWaitingFor() string {
 		return x.WaitingFor
 	}
 	return ""
+}
+
+func (x *ChangeBatch) GetStartedAtUs() int64 {
+	if x != nil {
+		return x.StartedAtUs
+	}
+	return 0
 }
 
 // The columns of a table.
@@ -724,14 +733,15 @@ const file_trefoil_v1_changes_proto_rawDesc = "" +
 	"\x05parts\x18\a \x01(\rR\x05parts\x12\x1a\n" +
 	"\bconsumer\x18\b \x01(\tR\bconsumer\x124\n" +
 	"\n" +
-	"value_form\x18\t \x01(\x0e2\x15.trefoil.v1.ValueFormR\tvalueForm\"\xd9\x01\n" +
+	"value_form\x18\t \x01(\x0e2\x15.trefoil.v1.ValueFormR\tvalueForm\"\xfd\x01\n" +
 	"\vChangeBatch\x120\n" +
 	"\x06schema\x18\x01 \x01(\v2\x18.trefoil.v1.ChangeSchemaR\x06schema\x12/\n" +
 	"\x06events\x18\x02 \x03(\v2\x17.trefoil.v1.ChangeEventR\x06events\x12\x16\n" +
 	"\x06cursor\x18\x03 \x01(\fR\x06cursor\x12.\n" +
 	"\x13complete_through_us\x18\x04 \x01(\x12R\x11completeThroughUs\x12\x1f\n" +
 	"\vwaiting_for\x18\x05 \x01(\tR\n" +
-	"waitingFor\"\xe5\x01\n" +
+	"waitingFor\x12\"\n" +
+	"\rstarted_at_us\x18\x06 \x01(\x12R\vstartedAtUs\"\xe5\x01\n" +
 	"\fChangeSchema\x122\n" +
 	"\acolumns\x18\x01 \x03(\v2\x18.trefoil.v1.ResultColumnR\acolumns\x12+\n" +
 	"\x11partition_columns\x18\x02 \x01(\rR\x10partitionColumns\x12-\n" +

@@ -24,6 +24,9 @@ pub struct ChangeBatch {
     /// The watermark, in microseconds since 1970 by the serving node's clock. This and the earlier batches reflect
     /// every write that a quorum of the region had acknowledged by then. `None` during a snapshot or a failover.
     pub complete_through_us: Option<i64>,
+    /// When that node began to serve the stream, by the same clock. The consumer has caught up once the watermark
+    /// reaches this time. `None` during a failover.
+    pub started_at_us: Option<i64>,
     /// Why the stream makes no progress, for people.
     pub waiting_for: Option<String>,
 }

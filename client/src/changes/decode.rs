@@ -29,6 +29,7 @@ impl ChangeBatch {
             // A slice would keep the whole message in memory.
             cursor: (!wire.cursor.is_empty()).then(|| Bytes::copy_from_slice(&wire.cursor)),
             complete_through_us: unless_zero(wire.complete_through_us),
+            started_at_us: unless_zero(wire.started_at_us),
             waiting_for: Some(wire.waiting_for).filter(|reason| !reason.is_empty()),
         })
     }

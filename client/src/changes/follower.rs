@@ -101,8 +101,14 @@ impl Follower {
 
             if let Some(schema) = self.schema.clone() {
                 let waiting_for = Some(format!("a node that serves the stream: {error}"));
-                let notice =
-                    ChangeBatch { schema, events: Vec::new(), cursor: None, complete_through_us: None, waiting_for };
+                let notice = ChangeBatch {
+                    schema,
+                    events: Vec::new(),
+                    cursor: None,
+                    complete_through_us: None,
+                    started_at_us: None,
+                    waiting_for,
+                };
                 return Ok(Some((notice, self)));
             }
         }

@@ -55,6 +55,7 @@ pub(crate) struct Feed {
     cluster: Arc<Cluster>,
     reader: Arc<dyn EventReader>,
     gateway: Gateway,
+    started_at: Stamp,
     /// The metadata that `gateway` and `schema` are from.
     state: Arc<ClusterState>,
     schema: Arc<v1::ChangeSchema>,
@@ -129,7 +130,8 @@ impl Feed {
 
         let state = cluster.state();
         let outlook = Outlook::of(&state, cluster.node(), table).map_err(status)?;
-        let gateway = Gateway::open(outlook, &subscription, read_clocks(&cluster)).map_err(status)?;
+        let now = read_clocks(&cluster);
+        let gateway = Gateway::open(outlook, &subscription, now).map_err(status)?;
         let schema = Arc::new(reader.schema(&state, table)?);
 
         let (sender, outcomes) = mpsc::unbounded_channel();
@@ -137,6 +139,7 @@ impl Feed {
             cluster,
             reader,
             gateway,
+            started_at: now.wall,
             state,
             schema,
             is_schema_sent: false,
@@ -310,6 +313,7 @@ impl Feed {
             events,
             cursor: cursor.unwrap_or_default(),
             complete_through_us: self.gateway.watermark().0,
+            started_at_us: self.started_at.0,
             waiting_for: self.gateway.waiting_for().to_owned(),
         }
     }
