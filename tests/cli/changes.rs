@@ -27,7 +27,9 @@ fn script(cli: &Cli, key: &'static str) {
         schema: Some(v1::ChangeSchema { columns, partition_columns: 1, ..v1::ChangeSchema::default() }),
         events: vec![v1::ChangeEvent { kind: Kind::Row.into(), vnode: 3, values, ..v1::ChangeEvent::default() }],
         cursor: key.into(),
-        complete_through_us: i64::MAX,
+        // The node's clock is far behind this host's.
+        started_at_us: 1,
+        complete_through_us: 2,
         ..v1::ChangeBatch::default()
     };
     let answers = stream::iter([Ok::<_, tonic::Status>(batch)]).chain(stream::pending());

@@ -10,6 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use trefoil::model::Token;
 
+use super::first_snapshot::Keys;
 use crate::cli::terminal::error::{Error, Result};
 
 const HEADER: &str = "trefoil changes cursor 1";
@@ -25,8 +26,8 @@ const TEMPORARY_SUFFIX: &str = ".tmp";
 pub struct Position {
     /// None at the start, and several when the number of parts changes.
     pub cursors: Vec<Bytes>,
-    /// During the first snapshot with row keys: a cursor from before it.
-    pub replay: Option<Bytes>,
+    /// During the first snapshot with row keys: the rows that a repeated reset must remove.
+    pub keys: Keys,
 }
 
 /// A cursor file that only this process writes.
@@ -105,7 +106,7 @@ pub fn start(own: Option<&CursorFile>, earlier: &[PathBuf]) -> Result<Position> 
         }
 
         let position = read(path)?;
-        if position.replay.is_some() {
+        if !position.keys.is_empty() {
             return Err(Error::Changes(format!(
                 "the first snapshot of {} is incomplete; finish it with its own --part and --until-caught-up",
                 path.display()
@@ -113,7 +114,7 @@ pub fn start(own: Option<&CursorFile>, earlier: &[PathBuf]) -> Result<Position> 
         }
         cursors.extend(position.cursors);
     }
-    Ok(Position { cursors, replay: None })
+    Ok(Position { cursors, keys: Keys::new() })
 }
 
 fn read(path: &Path) -> Result<Position> {
@@ -134,8 +135,8 @@ pub fn print(position: &Position) -> String {
     for cursor in &position.cursors {
         text += &format!("cursor {}\n", STANDARD.encode(cursor));
     }
-    if let Some(replay) = &position.replay {
-        text += &format!("replay {}\n", STANDARD.encode(replay));
+    for (vnode, key) in &position.keys {
+        text += &format!("key {vnode} {}\n", STANDARD.encode(key));
     }
     format!("{text}{:016x}\n", Token::of(text.as_bytes()).0)
 }
@@ -143,14 +144,17 @@ pub fn print(position: &Position) -> String {
 /// The content of a file, unless it is damaged. An editor may have changed its white space and encoding.
 pub fn parse(bytes: &[u8]) -> Option<Position> {
     let (text, _, _) = encoding_rs::UTF_8.decode(bytes);
-    let decoded = |word: &str| STANDARD.decode(word).ok().map(Bytes::from);
+    let decoded = |word: &str| STANDARD.decode(word).ok();
 
     let mut position = Position::default();
     let mut words = text.split_whitespace().skip(HEADER.split(' ').count());
     loop {
         match words.next()? {
-            "cursor" => position.cursors.push(decoded(words.next()?)?),
-            "replay" => position.replay = Some(decoded(words.next()?)?),
+            "cursor" => position.cursors.push(Bytes::from(decoded(words.next()?)?)),
+            "key" => {
+                let vnode = words.next()?.parse().ok()?;
+                position.keys.insert((vnode, String::from_utf8(decoded(words.next()?)?).ok()?));
+            }
             _ => break,
         }
     }

@@ -1,10 +1,9 @@
 //! Turns events into lines, for people, as JSON, or with the key of a Kafka message.
 
-use std::collections::BTreeSet;
-
 use trefoil_client::changes::{Change, ChangeBatch, ChangeEvent, ChangeSchema, ResetReason};
 
 use super::envelope::{Envelope, columns};
+use super::first_snapshot::FirstSnapshot;
 use crate::cli::args::table_name::TableName;
 use crate::cli::terminal::error::{Error, Result};
 
@@ -21,31 +20,25 @@ pub enum Form {
     RowKeys,
 }
 
-/// The resets that row keys have dropped.
-#[derive(Default)]
-pub struct FirstSnapshot {
-    started: BTreeSet<u32>,
-    /// Whether any vnode had two.
-    pub has_started_over: bool,
-}
-
 /// Formats the events of one stream.
 pub struct Lines {
     table: TableName,
     form: Form,
     has_timestamps: bool,
-    /// While this is set, row keys drop the resets with which a stream starts.
-    pub first_snapshot: Option<FirstSnapshot>,
+    /// Only row keys use it.
+    pub first_snapshot: FirstSnapshot,
 }
 
 impl Lines {
     /// Deletions have timestamps only in the view of mutations.
     pub fn new(table: &TableName, form: Form, has_timestamps: bool) -> Lines {
-        Lines { table: table.clone(), form, has_timestamps, first_snapshot: None }
+        Lines { table: table.clone(), form, has_timestamps, first_snapshot: FirstSnapshot::default() }
     }
 
     /// The lines of a batch that has arrived at `now_ms`.
     pub fn of(&mut self, batch: &ChangeBatch, now_ms: i64) -> Result<String> {
+        self.first_snapshot.on_batch(batch.started_at_us);
+
         let mut text = String::new();
         for event in &batch.events {
             let envelope = Envelope::new(event, &batch.schema, self.has_timestamps)?;
@@ -53,8 +46,13 @@ impl Lines {
                 Form::Readable => text += &envelope.readable(),
                 Form::Json => text += &envelope.json(&self.table, now_ms),
                 Form::VnodeKeys => text += &format!("{}\t{}", event.vnode, envelope.json(&self.table, now_ms)),
+                Form::RowKeys if matches!(event.change, Change::Reset { reason: ResetReason::Start, .. }) => {
+                    text += &self.first_snapshot.on_reset(event.vnode);
+                    continue;
+                }
                 Form::RowKeys => {
-                    let Some(key) = self.row_key(event, &batch.schema, &envelope)? else { continue };
+                    let key = self.row_key(event, &batch.schema, &envelope)?;
+                    self.first_snapshot.on_row(event.vnode, &key);
                     text += &key;
                     text.push('\t');
                     if !matches!(event.change, Change::DeleteRow { .. }) {
@@ -64,20 +62,19 @@ impl Lines {
             }
             text.push('\n');
         }
+
+        if batch.cursor.is_some() {
+            self.first_snapshot.on_cursor();
+        }
         Ok(text)
     }
 
-    /// `None` if the event is dropped.
-    fn row_key(&mut self, event: &ChangeEvent, schema: &ChangeSchema, envelope: &Envelope) -> Result<Option<String>> {
-        match (&event.change, &mut self.first_snapshot) {
-            (Change::Row { row, .. } | Change::DeleteRow { key: row, .. }, _) => {
-                columns(row, &|at| at < schema.partition_columns + schema.clustering_columns).map(Some)
+    fn row_key(&self, event: &ChangeEvent, schema: &ChangeSchema, envelope: &Envelope) -> Result<String> {
+        match &event.change {
+            Change::Row { row, .. } | Change::DeleteRow { key: row, .. } => {
+                columns(row, &|at| at < schema.partition_columns + schema.clustering_columns)
             }
-            (Change::StaticRow { row, .. }, _) => columns(row, &|at| at < schema.partition_columns).map(Some),
-            (Change::Reset { reason: ResetReason::Start, .. }, Some(snapshot)) => {
-                snapshot.has_started_over |= !snapshot.started.insert(event.vnode);
-                Ok(None)
-            }
+            Change::StaticRow { row, .. } => columns(row, &|at| at < schema.partition_columns),
             _ => Err(Error::Changes(format!(
                 "--key row cannot express this event of {}, which removes rows without naming them: {}. To go on, \
                  export into an empty topic with a new cursor file; if such events recur, use --key vnode and a topic \

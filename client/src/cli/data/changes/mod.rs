@@ -1,25 +1,20 @@
 //! `trefoil changes`: prints a table's change stream, or delivers it to a command.
-//!
-//! Row keys cannot express a reset, and a topic starts empty, so the resets of the first snapshot are dropped. But a
-//! vnode's snapshot may start over after a failure, and then omits a delivered row that has been deleted since. So a
-//! cursor from before the snapshot is saved first. After such a failure the stream returns to it, once the snapshot is
-//! complete, and thus delivers the deletion.
 
 pub(crate) mod cursor_file;
 mod envelope;
 mod exec;
+mod first_snapshot;
 mod lines;
 mod relay;
 
 use std::path::PathBuf;
 
-use bytes::Bytes;
 use clap::{Args, ValueEnum};
 use tonic::Code;
 use trefoil_client::Client;
 use trefoil_client::changes::ChangeView;
 
-use self::cursor_file::{CursorFile, Position};
+use self::cursor_file::CursorFile;
 use self::exec::Exec;
 use self::lines::{Form, Lines};
 use self::relay::{Relay, Until};
@@ -56,7 +51,7 @@ pub struct Changes {
     /// This consumer's name in the status and the metrics [default: the role]
     #[arg(long, value_name = "NAME")]
     consumer: Option<String>,
-    /// Exit once every write that was acknowledged before the start, by this host's clock, has been delivered
+    /// Exit once every write that was acknowledged before the start has been delivered
     #[arg(long)]
     until_caught_up: bool,
     /// Continue from this file if it exists, and save the position in it after each delivery
@@ -129,34 +124,21 @@ impl Changes {
     }
 
     async fn follow(&self, client: &Client, mut relay: Relay) -> Result<()> {
-        let start_us = jiff::Timestamp::now().as_microsecond();
-        let until = if self.until_caught_up { Until::Watermark(start_us) } else { Until::Failure };
-
-        let is_new = relay.position == Position::default();
-        if is_new && self.key == Some(Key::Row) && !self.skip_snapshot {
-            relay.save_replay_cursor(self.request(client, &[]).skip_snapshot().batches()).await?;
-        }
-
-        if relay.position.replay.is_some() {
-            let batches = self.request(client, &relay.position.cursors).batches();
-            relay.first_snapshot(batches, !is_new).await?;
-        }
-
-        let mut request = self.request(client, &relay.position.cursors);
-        if is_new && self.skip_snapshot {
-            request = request.skip_snapshot();
-        }
-        relay.run(request.batches(), until).await
-    }
-
-    fn request(&self, client: &Client, cursors: &[Bytes]) -> trefoil_client::changes::Changes {
         let view = match self.view {
             View::Rows => ChangeView::Rows,
             View::Mutations => ChangeView::Mutations,
         };
         let request = client.changes(self.table.to_string()).view(view).part(self.part.number - 1, self.part.of);
-        let request = request.consumer(self.consumer.clone().unwrap_or_default());
-        cursors.iter().fold(request, |request, cursor| request.cursor(cursor.clone()))
+        let mut request = request.consumer(self.consumer.clone().unwrap_or_default());
+        for cursor in &relay.position.cursors {
+            request = request.cursor(cursor.clone());
+        }
+        if self.skip_snapshot && relay.position.cursors.is_empty() && relay.position.keys.is_empty() {
+            request = request.skip_snapshot();
+        }
+
+        let until = if self.until_caught_up { Until::CaughtUp } else { Until::Failure };
+        relay.run(request.batches(), until).await
     }
 }
 

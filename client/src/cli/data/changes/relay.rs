@@ -10,7 +10,7 @@ use trefoil_client::changes::{ChangeBatch, ChangeBatches};
 
 use super::cursor_file::{CursorFile, Position};
 use super::exec::Exec;
-use super::lines::{FirstSnapshot, Lines};
+use super::lines::Lines;
 use crate::cli::terminal::error::{Error, Result};
 use crate::cli::terminal::output;
 
@@ -22,8 +22,8 @@ const GROUP_BYTES_MAX: usize = 16 << 20;
 pub enum Until {
     /// Only with an error.
     Failure,
-    /// At the first cursor with a watermark of at least this time, in microseconds since 1970.
-    Watermark(i64),
+    /// At the first cursor whose watermark has reached the start of its call.
+    CaughtUp,
 }
 
 /// Where events and cursors go.
@@ -43,6 +43,8 @@ pub struct Relay {
 impl Relay {
     /// Delivers a stream. If that fails, the batches before the failure are still delivered.
     pub async fn run(&mut self, batches: ChangeBatches, until: Until) -> Result<()> {
+        self.lines.first_snapshot.keys.clone_from(&self.position.keys);
+
         let mut inbox = Inbox::new(batches, until, self.json);
         loop {
             while inbox.text.is_empty() && inbox.cursor.is_none() {
@@ -52,7 +54,13 @@ impl Relay {
                 inbox.receive(&mut self.lines).await;
             }
 
-            let cursor = inbox.cursor.take();
+            if !self.lines.first_snapshot.unsaved.is_empty() {
+                self.position.keys.append(&mut self.lines.first_snapshot.unsaved);
+                self.save()?;
+            }
+
+            let keys = &self.lines.first_snapshot.keys;
+            let next = inbox.cursor.take().map(|cursor| Position { cursors: vec![cursor], keys: keys.clone() });
             let mut delivery = pin!(deliver(self.exec.as_ref(), mem::take(&mut inbox.text)));
             loop {
                 let has_room = inbox.end.is_none() && inbox.text.len() < GROUP_BYTES_MAX;
@@ -63,35 +71,11 @@ impl Relay {
                 }
             }
 
-            if let Some(cursor) = cursor {
-                self.position.cursors = vec![cursor];
+            if let Some(next) = next {
+                self.position = next;
                 self.save()?;
             }
         }
-    }
-
-    /// Saves the first cursor of a stream without a snapshot as [`Position::replay`].
-    pub async fn save_replay_cursor(&mut self, batches: ChangeBatches) -> Result<()> {
-        let mut inbox = Inbox::new(batches, Until::Failure, self.json);
-        while inbox.cursor.is_none() {
-            inbox.receive(&mut self.lines).await;
-            inbox.end.take().transpose()?;
-        }
-
-        self.position.replay = inbox.cursor;
-        self.save()
-    }
-
-    /// Completes the first snapshot, and returns to [`Position::replay`] if a vnode may have started over.
-    pub async fn first_snapshot(&mut self, batches: ChangeBatches, is_resumed: bool) -> Result<()> {
-        self.lines.first_snapshot = Some(FirstSnapshot::default());
-        self.run(batches, Until::Watermark(0)).await?;
-
-        let has_started_over = self.lines.first_snapshot.take().is_some_and(|snapshot| snapshot.has_started_over);
-        if let Some(replay) = self.position.replay.take().filter(|_| is_resumed || has_started_over) {
-            self.position.cursors = vec![replay];
-        }
-        self.save()
     }
 
     fn save(&self) -> Result<()> {
@@ -149,7 +133,8 @@ impl Inbox {
 
         if batch.cursor.is_some() {
             self.cursor = batch.cursor;
-            if matches!(self.until, Until::Watermark(goal_us) if batch.complete_through_us >= Some(goal_us)) {
+            let is_caught_up = batch.complete_through_us.is_some() && batch.complete_through_us >= batch.started_at_us;
+            if is_caught_up && matches!(self.until, Until::CaughtUp) {
                 self.end = Some(Ok(()));
             }
         }

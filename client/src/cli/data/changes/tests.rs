@@ -16,8 +16,12 @@ use trefoil_proto::v1::change_event::Kind;
 
 use super::cursor_file::{CursorFile, Position, parse, print, start};
 use super::exec::Exec;
+use super::first_snapshot::Keys;
 use super::lines::{Form, Lines};
 use super::relay::{Relay, Until};
+
+/// A cursor file of version 1. Later releases must read it, so never change it.
+const GOLDEN: &str = "trefoil changes cursor 1\ncursor b25l\nkey 7 eyJwIjoxfQ==\nbd4c84f2e5a1f1c5\n";
 
 fn text(text: &'static str) -> v1::Value {
     value::raw(text.into())
@@ -35,7 +39,7 @@ fn reset(reason: ResetReason) -> v1::ChangeEvent {
     v1::ChangeEvent { reason: reason.into(), ..event(Kind::Reset, &[]) }
 }
 
-/// Of the table `(p text, c text, s text STATIC, m map<text, text>)`. Only the cursor "end" has the watermark 2.
+/// Of the table `(p text, c text, s text STATIC, m map<text, text>)`. Only the cursor "end" has caught up.
 fn batch(events: Vec<v1::ChangeEvent>, cursor: &'static str) -> ChangeBatch {
     let map = Type::Map { key: Arc::new(Type::Text), value: Arc::new(Type::Text), frozen: false };
     let mut columns = ["p", "c", "s"].map(|name| result_column(name, &Type::Text)).to_vec();
@@ -53,6 +57,7 @@ fn batch(events: Vec<v1::ChangeEvent>, cursor: &'static str) -> ChangeBatch {
         events,
         cursor: cursor.into(),
         complete_through_us: if cursor == "end" { 2 } else { 1 },
+        started_at_us: 2,
         ..v1::ChangeBatch::default()
     };
     ChangeBatch::from_wire(wire, None).unwrap()
@@ -67,7 +72,7 @@ fn lines(form: Form) -> Lines {
 }
 
 fn at(cursor: &'static str) -> Position {
-    Position { cursors: vec![cursor.into()], replay: None }
+    Position { cursors: vec![cursor.into()], keys: Keys::new() }
 }
 
 async fn relay(directory: &Path, command: &str) -> Relay {
@@ -135,9 +140,9 @@ fn a_readable_line_has_no_control_characters() {
 
 #[test]
 fn a_cursor_file_survives_an_editor_but_no_damage() {
-    let position = Position { replay: Some("before".into()), ..at("one") };
+    let position = Position { keys: Keys::from([(7, r#"{"p":1}"#.to_owned())]), ..at("one") };
     let text = print(&position);
-    assert!(text.starts_with("trefoil changes cursor 1\ncursor b25l\nreplay YmVmb3Jl\n"), "{text}");
+    assert_eq!(text, GOLDEN);
 
     let windows = format!("\u{feff}{}\r\n", text.replace('\n', " \r\n"));
     let utf16: Vec<u8> = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
@@ -168,7 +173,7 @@ fn cursor_files_are_checked_locked_and_joined() {
     let _running = CursorFile::open(&path("running")).unwrap();
     fs::write(path("empty"), "").unwrap();
     fs::write(path("other"), "text").unwrap();
-    fs::write(path("early"), print(&Position { replay: Some("x".into()), ..at("y") })).unwrap();
+    fs::write(path("early"), GOLDEN).unwrap();
     for (name, expected) in [
         ("running", "is in use"),
         ("empty", "is empty"),
@@ -196,7 +201,7 @@ async fn a_command_that_fails_or_does_not_read_leaves_the_cursor() {
         let mut relay = relay(directory.path(), command).await;
         let batches = vec![batch(Vec::new(), "one"), batch(vec![event(Kind::DeleteRow, &["a", "b"])], "end")];
 
-        let error = relay.run(scripted(batches), Until::Watermark(2)).await.unwrap_err().to_string();
+        let error = relay.run(scripted(batches), Until::CaughtUp).await.unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
         assert_eq!(saved(&relay), at("one"));
     }
@@ -204,13 +209,13 @@ async fn a_command_that_fails_or_does_not_read_leaves_the_cursor() {
 
 #[tokio::test]
 async fn batches_are_gathered_up_to_an_event_without_a_row_key() {
-    for last in [event(Kind::DeletePartition, &["a"]), reset(ResetReason::Replaced), reset(ResetReason::Start)] {
+    for last in [event(Kind::DeletePartition, &["a"]), reset(ResetReason::Replaced)] {
         let directory = tempfile::tempdir().unwrap();
         let mut relay = relay(directory.path(), "cat >> out; echo >> runs").await;
         let mut batches = vec![batch(vec![event(Kind::DeleteRow, &["a", "b"])], "one"); 50];
         batches.push(batch(vec![last], "end"));
 
-        let error = relay.run(scripted(batches), Until::Watermark(2)).await.unwrap_err().to_string();
+        let error = relay.run(scripted(batches), Until::CaughtUp).await.unwrap_err().to_string();
         assert!(error.contains("an empty topic with a new cursor file"), "{error}");
         assert_eq!(saved(&relay), at("one"));
 
@@ -222,15 +227,27 @@ async fn batches_are_gathered_up_to_an_event_without_a_row_key() {
 }
 
 #[tokio::test]
-async fn row_keys_replay_only_after_a_disturbed_first_snapshot() {
-    for (resets, is_resumed, expected) in [(1, false, "end"), (2, false, "before"), (1, true, "before")] {
-        let directory = tempfile::tempdir().unwrap();
-        let mut relay = relay(directory.path(), "false").await;
-        relay.save_replay_cursor(scripted(vec![batch(Vec::new(), ""), batch(Vec::new(), "before")])).await.unwrap();
-        assert_eq!(saved(&relay), Position { cursors: Vec::new(), replay: Some("before".into()) });
+async fn a_repeated_first_reset_removes_the_rows_that_were_delivered() {
+    let directory = tempfile::tempdir().unwrap();
+    let snapshot = |c, cursor| batch(vec![reset(ResetReason::Start), event(Kind::Row, &["a", c])], cursor);
+    let key = |c: &str| format!(r#"{{"p":"a","c":"{c}"}}"#);
 
-        let snapshot = scripted(vec![batch(vec![reset(ResetReason::Start); resets], "end")]);
-        relay.first_snapshot(snapshot, is_resumed).await.unwrap();
-        assert_eq!(saved(&relay), at(expected));
-    }
+    let mut relay = relay(directory.path(), "cat >> out; test -e healthy").await;
+    relay.run(scripted(vec![snapshot("1", "one")]), Until::CaughtUp).await.unwrap_err();
+    assert_eq!(saved(&relay), Position { cursors: Vec::new(), keys: Keys::from([(7, key("1"))]) });
+
+    // After a restart, one call fails before its cursor. The next has a cursor before it reaches the vnode.
+    fs::write(directory.path().join("healthy"), "").unwrap();
+    relay.lines = lines(Form::RowKeys);
+    let mut failed = snapshot("2", "");
+    failed.started_at_us = Some(1);
+    let batches = vec![failed, batch(Vec::new(), "two"), snapshot("3", "end")];
+    relay.run(scripted(batches), Until::CaughtUp).await.unwrap();
+    assert_eq!(saved(&relay), at("end"));
+
+    let out = fs::read_to_string(directory.path().join("out")).unwrap();
+    let messages = out.lines().map(|line| line.split_once('\t').unwrap());
+    let has_value: Vec<_> = messages.map(|(key, value)| (key.to_owned(), !value.is_empty())).collect();
+    let expected = [("1", true), ("1", false), ("2", true), ("1", false), ("2", false), ("3", true)];
+    assert_eq!(has_value, expected.map(|(c, has_value)| (key(c), has_value)));
 }

@@ -166,7 +166,7 @@ mod tests {
         let mut random = StdRng::seed_from_u64(1);
         for round in 0..4_000 {
             import_file(&mutated(FILES[round % FILES.len()], &mut random));
-            cursor_file(&mutated("trefoil changes cursor 1\ncursor b25l\nreplay YQ==\n0\n", &mut random)[1..]);
+            cursor_file(&mutated("trefoil changes cursor 1\ncursor b25l\nkey 7 YQ==\n0\n", &mut random)[1..]);
             import_value(&mutated(VALUES[round % VALUES.len()], &mut random));
         }
     }
