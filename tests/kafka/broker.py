@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import shlex
 import shutil
 import subprocess
 import sys
@@ -9,7 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from support.cql_cluster import HOST, must
-from support.manual import TARGET, until
+from support.manual import TARGET, blocks, until
 from support.maven import JVM_OPTIONS, libraries
 from support.ports import free_ports
 
@@ -86,7 +87,9 @@ class Broker:
 
     def producer(self, topic: str) -> str:
         """The command of the manual."""
-        return f'env --block-signal kcat -P -b {self.address} -t {topic} -K "\\t" -Z -X enable.idempotence=true'
+        command = shlex.split(*blocks("changes.md", "Kafka", "sh"))[-1]
+        assert "-b BROKER -t flights" in command
+        return command.replace("-b BROKER -t flights", f"-b {self.address} -t {topic}")
 
     def partitions(self, topic: str) -> list[list[tuple[str, str | None]]]:
         """The keys and values in each partition."""

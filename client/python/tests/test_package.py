@@ -74,11 +74,21 @@ def test_the_programs_of_the_manual_and_the_readme(tmp_path):
         assert len(rows) == 3
         assert run(program) == ["{time_hour:.10} {carrier} {flight} {dest}".format_map(row) for row in rows]
 
-        turn_on = blocks("docs/changes.md", "sh")[0].splitlines()[0]
+        # tests/kafka runs the third block.
+        turn_on, whole, part = "".join(blocks("docs/changes.md", "sh")[:2]).splitlines()
         cluster.run(*shlex.split(turn_on)[1:])
         [program] = blocks("docs/changes.md", "python")
         with cluster.connect(keyspace="demo") as client:
             sqlite_copy.check(client, for_cluster(program), tmp_path)
+
+        def follow(command, *options):
+            _, *arguments, cursor = shlex.split(command)
+            return cluster.run(*arguments, str(tmp_path / cursor), "--until-caught-up", *options)
+
+        assert 'reason="start"' not in follow(whole, "--skip-snapshot")
+        assert (tmp_path / "flights.cursor").read_text().startswith("trefoil changes cursor 1\n")
+        started = re.findall(r'vnode (\d+): reset reason="start"', follow(part))
+        assert set(map(int, started)) == set(range(256, 512))
     assert not cluster.directory.exists()
 
 
