@@ -116,7 +116,7 @@ const COMMAND_LINE: Layers = &[
 
 const WORLD: Layers = &[
     (&["main", "runner", "history"], "run seeds"),
-    (&["operator", "clients", "consumers", "faults"], "act on the cluster"),
+    (&["operator", "consumers", "clients", "faults"], "act on the cluster"),
     (&["cluster", "wait", "simulator"], "the environment"),
     (&["ledger", "tables"], "the oracle, which sees only requests and their results"),
     (&["reach", "swarm", "trace"], "what a seed chooses, and what it records"),
