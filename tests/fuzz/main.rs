@@ -459,7 +459,7 @@ fn every_decoder_has_a_target() {
 }
 
 /// Sources that only call decoders of others, or are the reader itself that all of them use.
-const ELSEWHERE: [&str; 15] = [
+const ELSEWHERE: [&str; 17] = [
     "src/archive/batches.rs",
     "src/codec/varint.rs",
     "src/coordinator/assemble.rs",
@@ -470,6 +470,8 @@ const ELSEWHERE: [&str; 15] = [
     "src/restore/log_tail.rs",
     "src/restore/overlap/open.rs",
     "server/src/api/cql/input.rs",
+    "server/src/api/grpc/changes/encoder.rs",
+    "server/src/api/grpc/changes/pages.rs",
     "server/src/auth/imported.rs",
     "server/src/coordinate/grpc/outcome.rs",
     "server/src/coordinate/peer_wire.rs",

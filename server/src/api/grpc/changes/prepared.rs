@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn decoded_changes_are_kept_only_for_their_own_next_page() {
+    fn prepared_changes_are_kept_only_for_their_own_next_page() {
         let [kept, abandoned, other] = [(); 3].map(|()| Arc::<[Change]>::from(Vec::<Change>::new()));
         let unfinished = Unfinished::default();
         unfinished.keep(&abandoned, Prepared::Mutations(Vec::new()));
