@@ -100,7 +100,7 @@ impl Follower {
             }
 
             if let Some(schema) = self.schema.clone() {
-                let waiting_for = Some(format!("a node that serves the stream: {error}"));
+                let waiting_for = Some(format!("reconnecting after an error: {error}"));
                 let notice = ChangeBatch {
                     schema,
                     events: Vec::new(),

@@ -67,7 +67,7 @@ async fn another_node_continues_from_the_last_cursor_although_waits_are_cancelle
     }
     let cursors: Vec<Bytes> = found.iter().map(|batch| batch.cursor.clone().unwrap_or_default()).collect();
     assert_eq!(cursors, ["one", "", "", "two"]);
-    assert_eq!(found[2].waiting_for.as_deref(), Some("a node that serves the stream: stopping"));
+    assert_eq!(found[2].waiting_for.as_deref(), Some("reconnecting after an error: stopping"));
 
     assert!(matches!(called(&cluster)[..], [2, 1 | 3]), "the own zone comes first");
     let requests = cluster.feed_requests.lock();

@@ -44,7 +44,7 @@ async fn a_stream_outlives_its_nodes_and_delivers_what_only_a_returning_replica_
     cluster.door(3).execute(lone).await.unwrap();
     rows.read_until("node 3 says that it waits", |batch| {
         assert!(batch.complete_through_us <= lost_at, "the watermark advances without a quorum");
-        batch.waiting_for.as_ref().is_some_and(|reason| !reason.starts_with("a node that serves the stream"))
+        batch.waiting_for.as_ref().is_some_and(|reason| !reason.starts_with("reconnecting after an error"))
     })
     .await;
 
