@@ -60,7 +60,8 @@ pub async fn work_until_disaster(operator: &Operator<'_>, length: Duration) {
 
     if operator.one_in(2) {
         drop(calm);
-        return recover(operator, loss).await;
+        recover(operator, loss).await;
+        return;
     }
 
     // The new cluster is lost too, as soon as its archive must have the restore. A dead node delays its first backup.
@@ -68,10 +69,10 @@ pub async fn work_until_disaster(operator: &Operator<'_>, length: Duration) {
         destroy_a_node(operator);
         operator.cluster.incidents.begin(Switch::ClusterLoss)
     });
-    recover(operator, loss).await;
+    let is_restored = recover(operator, loss).await;
     sleep(recovery_point(operator)).await;
 
-    let mut loss = lose(operator);
+    let mut loss = Loss { never_had_keyspaces: !is_restored, ..lose(operator) };
     drop(incident);
     found_anew(operator, &mut loss).await;
     drop(calm);
@@ -102,6 +103,8 @@ struct Loss {
     archived_us: i64,
     /// The options that name a mirror, if the restore uses one.
     mirror: Option<String>,
+    /// Such a cluster takes no backup.
+    never_had_keyspaces: bool,
 }
 
 fn lose(operator: &Operator) -> Loss {
@@ -121,10 +124,11 @@ fn lose(operator: &Operator) -> Loss {
         entry.rewinds.clear();
     }
     operator.catalog.lost_clusters.borrow_mut().push(notes.cluster_id.clone());
-    Loss { cluster_id: notes.cluster_id, archived_us, mirror: None }
+    Loss { cluster_id: notes.cluster_id, archived_us, mirror: None, never_had_keyspaces: false }
 }
 
-async fn recover(operator: &Operator<'_>, loss: Loss) {
+/// Returns whether anything was restored.
+async fn recover(operator: &Operator<'_>, loss: Loss) -> bool {
     operator.ledger.settled();
     let bucket = loss.mirror.as_deref().unwrap_or_default();
     let scope = format!("--all --with-roles --with-settings --cluster {} {bucket}", loss.cluster_id);
@@ -136,7 +140,8 @@ async fn recover(operator: &Operator<'_>, loss: Loss) {
     }
     if result.is_none() {
         let _during = operator.during(Switch::Salvage);
-        result = restore_all(operator, &scope, Target::open("--salvage"), &["had no keyspaces"]).await;
+        let excuse = if loss.never_had_keyspaces { "no keyspaces" } else { "had no keyspaces" };
+        result = restore_all(operator, &scope, Target::open("--salvage"), &[excuse]).await;
     }
 
     let is_damaged = operator.ever_had(&[Switch::DamagedObject]);
@@ -150,6 +155,7 @@ async fn recover(operator: &Operator<'_>, loss: Loss) {
         operator.cluster.create_application_role().await;
     }
     schema::note_readiness(operator).await;
+    result.is_some()
 }
 
 /// Restores every table of a time, checks which came back, and returns the command's result.
