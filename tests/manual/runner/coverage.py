@@ -1,0 +1,61 @@
+"""Says which tests run the commands of each page that the README lists under Start and Operate."""
+
+import re
+
+from support.manual import ROOT
+
+from runner.page import read_commands
+
+# Paths are relative to tests/. A page without commands has none. If a page has a module in tests/manual/, that module
+# must run every command, except in the sections that its `ELSEWHERE` assigns to another test of this list.
+TESTS = {
+    "concepts": [],
+    "tutorial": ["python/tutorial.py"],
+    "install": ["python/real_hosts.py"],
+    "migration": ["migration/servers.py"],
+    "operations": ["manual/operations.py"],
+    "diagnosis": ["cluster/diagnosis/mod.rs"],
+    "sizing": [],
+    "console": ["manual/console.py"],
+    "security": ["manual/security.py"],
+    "roles": ["manual/roles.py"],
+    "topology": ["manual/topology.py"],
+    "regions": ["manual/regions.py"],
+    "backup": ["manual/backup.py"],
+    "object-stores": ["manual/object_stores.py"],
+    "restore": ["cluster/examples/runbooks.rs"],
+    "repair": ["manual/repair.py"],
+    "recovery": ["manual/recovery.py"],
+    "upgrading": ["manual/upgrading.py"],
+    "overload": ["manual/overload.py"],
+    "load-testing": ["manual/load_testing.py"],
+}
+
+
+def module_of(page: str) -> str:
+    return page.replace("-", "_")
+
+
+def listed_pages() -> set[str]:
+    pages = set()
+    readme = (ROOT / "README.md").read_text()
+    for group in ("Start", "Operate"):
+        rows = re.search(rf"^\| \*\*{group}\*\*.*\n(?:\| (?!\*\*).*\n)*", readme, re.MULTILINE)
+        linked = rows and re.findall(r"\(docs/([\w-]+)\.md", rows[0])
+        assert linked, f"the README's table has no pages under {group}"
+        pages.update(linked)
+    return pages
+
+
+def gaps() -> list[str]:
+    """What is wrong with `TESTS`."""
+    found = [f"{page}.md is missing from tests/manual/runner/coverage.py" for page in listed_pages() - TESTS.keys()]
+    for page, tests in TESTS.items():
+        if not tests and read_commands((ROOT / f"docs/{page}.md").read_text()):
+            found.append(f"no test runs the commands of {page}.md")
+
+        for test in tests:
+            path = ROOT / "tests" / test
+            if not path.exists() or f"{page}.md" not in path.read_text():
+                found.append(f"tests/{test} does not exist, or does not name {page}.md")
+    return sorted(found)
