@@ -31,6 +31,7 @@ use uuid::Uuid;
 use crate::metadata_log::{Files, MetadataLog, ProposeError, RaftLog, Timing};
 use crate::net::rpc::{CallError, PeerRpc};
 use crate::peers::Addresses;
+use crate::systemd;
 use messages::{Hello, Introduction, first_difference, witness_difference, witness_name};
 
 pub(crate) mod certificate;
@@ -258,6 +259,8 @@ pub async fn enter(
 }
 
 /// Like [`enter`], for a caller that calls [`MetadataLog::directory_checked`] itself.
+///
+/// The start is reported to systemd after the last local check, and before the first wait for another node.
 pub(crate) async fn enter_unchecked(
     handler: &BootstrapHandler,
     vfs: Arc<dyn Vfs>,
@@ -271,6 +274,8 @@ pub(crate) async fn enter_unchecked(
         None => {
             check_listed(&handler.config)?;
             certificate::check_founder(handler)?;
+            systemd::report_started();
+
             handler.empty.get_or_init(|| ());
             let (id, state) = be_born(handler, &*rpc, timing).await?;
             files.begin(id, &state)?;
@@ -281,6 +286,8 @@ pub(crate) async fn enter_unchecked(
     };
     check_identity(handler, saved.node, &saved.state)?;
     certificate::check_directory(handler, saved.node)?;
+    systemd::report_started();
+
     handler.identity.get_or_init(|| (saved.state.cluster(), saved.node));
     handler.check_move(&*rpc, saved.node, &saved.state).await?;
     let is_founding = saved.state.epoch() == Epoch::default() && saved.node == FOUNDER;

@@ -61,6 +61,7 @@ pub mod serve;
 mod settings;
 pub mod signal;
 mod sstable_file;
+mod systemd;
 #[doc(hidden)]
 pub mod version;
 

@@ -39,7 +39,7 @@ use crate::node::{Node, NodeSettings, StartError};
 use crate::runtime::erased::spawn;
 use crate::settings::{Catalog, on_log_level};
 use crate::signal::StopSignals;
-use crate::{huge_pages, recover, sstable_file};
+use crate::{huge_pages, recover, sstable_file, systemd};
 
 pub(crate) use input::Note;
 pub use options::ServeOptions;
@@ -174,7 +174,14 @@ async fn run(
     let console = Arc::new(Console::new(health.clone(), settings.auth.clone(), config.network.http_address.clone()));
     let stop_http = start_http(config, &transport, &settings.auth, handle, &health, &parts, &console).await?;
     let _lock = recover::lock_metadata(&config.node.data_dir).map_err(StartError::from)?;
-    health.set(Condition::Starting("contacting the other members, then replaying the commit log".to_owned()));
+    // The default is inside the data directory, which may not exist yet.
+    if config.auth.audit_dir.is_some() {
+        settings.auth.open_audit_log().map_err(StartError::Audit)?;
+    }
+
+    let progress = "contacting the other members, then replaying the commit log";
+    health.set(Condition::Starting(progress.to_owned()));
+    systemd::report_status(progress);
     let started = tokio::select! {
         started = Node::launch(transport, settings, vfs) => started?,
         signal = signals.next_signal() => {
@@ -188,6 +195,7 @@ async fn run(
     let _ = parts.set(started.shared().clone());
     started.console_backend().into_iter().for_each(|backend| console.attach(backend));
     health.set(Condition::Serving);
+    systemd::report_status("serving");
     tracing::info!(
         node = started.shared().identity.node.0,
         client_address = %config.advertised_client_address(),
@@ -201,12 +209,14 @@ async fn run(
         reason = removal::expelled(&config.node.data_dir) => tracing::error!("stopping: {reason}"),
     }
     health.set(Condition::Stopping);
+    systemd::report_status("stopping");
     tokio::select! {
         stopped = started.stop() => stopped.map_err(ServeError::Stop)?,
         _ = signals.next_signal() => return Err(ServeError::Hurried),
     }
     // The HTTP port is gone already if nobody listens.
     let _ = stop_http.send(());
+    systemd::report_status("stopped");
     tracing::info!("stopped");
     Ok(())
 }

@@ -43,6 +43,7 @@ const SERVER: Layers = &[
     (&["clients"], "what is known about each open connection"),
     (&["sstable_file"], "reads of SSTables that do not wait for the disk"),
     (&["log_output"], "writes the log without waiting for its reader"),
+    (&["systemd"], "reports the node's state to the service manager"),
     (&["version"], "the commit of this program"),
     (&["disk_space"], "the size and free space of a file system"),
     (&["foreground", "runtime", "metrics", "priority", "signal", "allocator", "clock"], "the process"),

@@ -102,7 +102,7 @@ impl Auth {
 
     /// Opens the audit log, and follows the roles in `log` from now on.
     pub(crate) fn start(&self, log: Arc<dyn MetadataLog>) -> io::Result<()> {
-        self.audit.iter().try_for_each(Audit::start)?;
+        self.open_audit_log()?;
         let state = log.state();
         let has_admin = state.roles().any(|(name, _)| can_administer(&state, name));
         if self.is_required() && self.settings.superusers.is_empty() && !has_admin {
@@ -113,6 +113,11 @@ impl Auth {
         // A node starts once.
         let _ = self.log.set(log);
         Ok(())
+    }
+
+    /// Opens the audit log, unless it is open. An early call finds an unusable directory before any wait for peers.
+    pub(crate) fn open_audit_log(&self) -> io::Result<()> {
+        self.audit.iter().try_for_each(Audit::start)
     }
 
     /// Writes the queued audit records. Blocks.
