@@ -378,6 +378,7 @@ impl Node {
         let closed_behind = settings.replication.closed_behind;
         self.tasks.push(spawn(jobs::verify::compare_lost(admin.verifier.clone(), closed_behind)));
         self.tasks.push(spawn(admin.auditor.clone().expire_sessions()));
+        self.tasks.push(spawn(admin.auditor.healer.clone().reset_streams()));
         let sampled = admin.clone();
         self.tasks.push(spawn(admin.history.clone().run(move || sampled.current_activity())));
         self.tasks.push(spawn(admin.driver.clone().run()));

@@ -5,8 +5,8 @@
 //!   ALTER TABLE turns it on ──► pending ──ChangeStreamsConfirmed, by every holder ──► ready
 //! ```
 //!
-//! Only confirmations (`confirmations.rs`) and healed vnodes have entries. Everything else is derived from the states
-//! before and after each entry (`derive.rs`).
+//! Only confirmations (`confirmations.rs`) and healed vnodes (`healing.rs`) have entries. Everything else is derived
+//! from the states before and after each entry (`derive.rs`).
 //!
 //! **Invariants:**
 //!
@@ -15,11 +15,10 @@
 //! - The [`Resets`] of a stream never decrease.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use uuid::Uuid;
 
-use super::{Applied, ClusterState, Epoch, Level};
+use super::{ClusterState, Epoch, Level};
 use crate::codec::varint::Reader;
 use crate::codec::wire::{Wire, wire_struct};
 use crate::model::{KeyspaceId, NodeId, Stamp, TableId, Vnode};
@@ -27,9 +26,11 @@ use crate::{Error, Result};
 
 mod confirmations;
 mod derive;
+mod healing;
 
 pub(super) use confirmations::{KIND, confirm, put_entry, read_entry};
 pub(super) use derive::update;
+pub(super) use healing::mark_healing;
 
 /// The end of a former retention that some holder may still use.
 const UNCONFIRMED: Stamp = Stamp(i64::MAX);
@@ -50,10 +51,10 @@ pub struct ChangeStream {
     round: Option<Round>,
     /// Those that concern all vnodes.
     resets: Resets,
-    /// How often repair jobs have healed each vnode.
+    /// How often audits have healed each vnode.
     healed: BTreeMap<Vnode, u64>,
-    /// By open repair job, the number of healed rows that `healed` accounts for.
-    located_rows: BTreeMap<u64, u64>,
+    /// The replicas that may be writing healed rows to a vnode, each with the epoch of its latest mark.
+    healing: BTreeMap<(NodeId, Vnode), Epoch>,
 }
 
 /// Counters that rise when rows may have changed without a change row. A consumer needs a new snapshot of a vnode when
@@ -110,7 +111,7 @@ wire_struct!(ChangeStream {
     round,
     resets,
     healed,
-    located_rows
+    healing
 });
 wire_struct!(Resets { loaded, column_dropped, gap });
 wire_struct!(FormerRetention { kept_s, until });
@@ -197,22 +198,6 @@ impl ClusterState {
     pub fn change_streams(&self) -> impl Iterator<Item = (TableId, &ChangeStream)> {
         self.change_streams.streams.iter().map(|(table, stream)| (*table, stream))
     }
-}
-
-/// Resets the vnodes in which a repair job has healed rows.
-pub(super) fn reset_healed(state: &mut ClusterState, job: u64, rows: &BTreeMap<(TableId, Vnode), u64>) -> Applied {
-    let mut applied = Applied::AlreadySo;
-    let streams = &mut Arc::make_mut(&mut state.change_streams).streams;
-
-    for ((table, vnode), count) in rows {
-        let Some(stream) = streams.get_mut(table) else { continue };
-        let times = stream.healed.entry(*vnode).or_default();
-        *times = times.saturating_add(1);
-        let located = stream.located_rows.entry(job).or_default();
-        *located = located.saturating_add(*count);
-        applied = Applied::Changed;
-    }
-    applied
 }
 
 /// Whether `id` is the change log of a stream that has ended.

@@ -23,7 +23,7 @@ async fn differing(cluster: &Cluster) -> (BTreeSet<i64>, u64) {
 }
 
 /// Runs an audit job to its end.
-async fn heal(cluster: &Cluster) -> RepairJob {
+pub async fn heal(cluster: &Cluster) -> RepairJob {
     let mut client = RepairClient::new(cluster.door(1).channel());
     let request = StartRepairRequest { mode: RepairMode::Audit.into(), ..StartRepairRequest::default() };
     let mut job = client.start(request).await.unwrap().into_inner().job.unwrap();

@@ -15,7 +15,12 @@ pub fn kept_confirmation() -> Entry {
 }
 
 pub fn kept_healing() -> Entry {
-    Entry::Repair(RepairChange::Healed { job: 7, rows: [((TableId(Uuid::from_u128(0x6601)), Vnode(1)), 300)].into() })
+    healing(Some(Epoch { generation: 1, index: 300 }))
+}
+
+fn healing(ended: Option<Epoch>) -> Entry {
+    let vnodes = [(TableId(Uuid::from_u128(0x6601)), Vnode(1))].into();
+    Entry::Repair(RepairChange::Healing { node: NodeId(1), vnodes, ended })
 }
 
 fn option(kept_s: u32) -> InertOptions {
@@ -54,7 +59,9 @@ fn change_streams_are_kept() {
         create(0x6602, "unfollowed"),
         keep("followed", 600),
         keep("unfollowed", 0),
+        healing(None),
         kept_healing(),
+        healing(None),
         Entry::Withdrawn { node: NodeId(1), vnodes },
     ] {
         let (next, verdict) = apply(&state, Epoch { generation: 0, index: state.epoch().index + 1 }, &entry);

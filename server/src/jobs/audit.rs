@@ -20,7 +20,8 @@ use trefoil_s3::ByteRate;
 
 use crate::clock;
 use crate::cluster::Cluster;
-use crate::replication::{Replication, off_runtime};
+use crate::jobs::healing::Healer;
+use crate::replication::off_runtime;
 
 /// How often abandoned sessions are looked for.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
@@ -32,24 +33,25 @@ const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) struct Auditor {
     cluster: Arc<Cluster>,
     sessions: Arc<Sessions>,
+    pub(crate) healer: Arc<Healer>,
     disk: ByteRate,
     wan: ByteRate,
 }
 
 /// Keeps the purge watermarks of some vnodes from rising.
-struct Pins<'a>(&'a Replication, Vec<Slice>);
+struct Pins(Arc<Cluster>, Vec<Slice>);
 
-impl Pins<'_> {
+impl Pins {
     fn add(&mut self, slices: Vec<Slice>) {
-        let mut exchange = self.0.exchange.lock();
+        let mut exchange = self.0.shared.replication.exchange.lock();
         slices.iter().for_each(|slice| exchange.pin(*slice));
         self.1.extend(slices);
     }
 }
 
-impl Drop for Pins<'_> {
+impl Drop for Pins {
     fn drop(&mut self) {
-        self.1.iter().for_each(|slice| self.0.exchange.lock().unpin(*slice));
+        self.1.iter().for_each(|slice| self.0.shared.replication.exchange.lock().unpin(*slice));
     }
 }
 
@@ -57,7 +59,8 @@ impl Auditor {
     /// The limits hold for all audits of this node together.
     pub(crate) fn new(cluster: Arc<Cluster>, disk_mib_per_s: u64, wan_mib_per_s: u64) -> Auditor {
         let [disk, wan] = [disk_mib_per_s, wan_mib_per_s].map(|mib| ByteRate::new(mib.max(1).saturating_mul(1 << 20)));
-        Auditor { cluster, sessions: Arc::default(), disk, wan }
+        let healer = Arc::new(Healer::new(cluster.clone()));
+        Auditor { cluster, sessions: Arc::default(), healer, disk, wan }
     }
 
     /// Changes those limits, also for audits that are running.
@@ -140,7 +143,7 @@ impl Auditor {
     async fn serve(&self, body: Bytes) -> Result<Bytes, String> {
         const ABORTED: &str = "the task was aborted";
         let mut serving = off_runtime(move || Serving::new(body)).await.ok_or(ABORTED)??;
-        let mut pins = Pins(&self.cluster.shared.replication, Vec::new());
+        let mut pins = Pins(self.cluster.clone(), Vec::new());
         let mut input = Input::Continue;
         loop {
             let (cluster, sessions) = (self.cluster.clone(), self.sessions.clone());
@@ -157,8 +160,9 @@ impl Auditor {
                 Action::Pin(slices) => pins.add(slices),
                 Action::Call(calls) => input = Input::Replies(self.call_all(calls).await),
                 Action::Log(records) => {
-                    let replica = &self.cluster.shared.replica;
-                    input = Input::Logged(self.cluster.intake.log_all(records, |job| replica.submit(job)).await);
+                    let mut kept = Pins(self.cluster.clone(), Vec::new());
+                    kept.add(pins.1.clone());
+                    input = Input::Logged(self.healer.write(records, kept).await);
                 }
                 Action::Reply(answer) => return Ok(answer),
             }

@@ -10,6 +10,7 @@ pub(crate) mod change_pull;
 pub(crate) mod drill;
 pub(crate) mod events;
 pub(crate) mod feed;
+pub(crate) mod healing;
 pub(crate) mod history;
 pub(crate) mod partition_rewind;
 pub(crate) mod repair;

@@ -108,7 +108,7 @@ impl<'a> Step<'a> {
             round: None,
             resets: Resets::default(),
             healed: BTreeMap::new(),
-            located_rows: BTreeMap::new(),
+            healing: BTreeMap::new(),
         }
     }
 
@@ -127,33 +127,18 @@ impl<'a> Step<'a> {
 
         // Also if the merge copied nothing: a consumer may hold a tombstone that all replicas had purged.
         let is_merged = before.suspended(id).is_some() && after.suspended(id).is_none();
-        let has_gap = is_merged || self.has_healed(table, &stream) || self.has_seeded(table.keyspace);
+        let has_gap = is_merged || self.has_seeded(table.keyspace);
         count(&mut stream.resets.gap, has_gap);
 
-        stream.located_rows.retain(|job, _| after.open_repairs().any(|open| open.id == *job));
+        stream.end_abandoned_healing(after);
         stream
     }
 
-    /// Whether a repair job has ended that may have healed rows of the table in unknown vnodes.
-    fn has_healed(&self, table: &Table, stream: &ChangeStream) -> bool {
-        let Some(keyspace) = self.after.keyspace(table.keyspace) else { return false };
-        let jobs = self.before.open_repairs().filter(|job| job.tables.contains(&table.id));
-        let mut ends = jobs.filter_map(|job| Some((job.id, &self.after.repair_job(job.id)?.end.as_ref()?.1)));
-
-        // A summary lists only the tables with the most differences.
-        ends.any(|(job, summary)| {
-            let name = format!("{}.{}", keyspace.name, table.name);
-            let listed = &summary.differences;
-            let unlisted = listed.iter().map(|(_, it)| it.healed).fold(summary.counts.healed, u64::saturating_sub);
-            let healed = listed.iter().find(|(other, _)| *other == name).map_or(unlisted, |(_, it)| it.healed);
-            healed > stream.located_rows.get(&job).copied().unwrap_or(0)
-        })
-    }
-
-    /// Whether a plan has ended that loaded replicas from a backup. They have mutation IDs without change rows, and may
-    /// pass them on to any region. After the plan's barriers, every holder has those IDs.
+    /// Whether a plan that loaded replicas from a backup has ended or was reversed. They have mutation IDs without
+    /// change rows, and may pass them on to any region. After the plan's barriers, every holder has those IDs.
     fn has_seeded(&self, keyspace: KeyspaceId) -> bool {
-        let Some(plan) = self.before.plan().filter(|_| self.after.plan().is_none()) else { return false };
+        let is_over = self.after.plan().is_none_or(|plan| plan.is_reversed);
+        let Some(plan) = self.before.plan().filter(|_| is_over) else { return false };
         let Some(factors) = self.after.keyspace(keyspace).map(|it| &it.replication) else { return false };
         plan.seeded.iter().any(|region| factors.is_empty() || factors.contains_key(region))
     }

@@ -7,7 +7,7 @@
 //!
 //! **Invariants:**
 //!
-//! - Every change but `Healed` can be repeated without effect, so a proposer may retry after an unknown outcome.
+//! - A proposer may retry any change after an unknown outcome. Only a repeated `Healing` has an effect: one more reset.
 //! - A result counts only under the placement versions that it was reached under.
 //! - Each vnode of a table was proven in all its regions by an audit that started at or after its `verified_at`.
 
@@ -16,11 +16,11 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use super::apply::no_keyspace;
-use super::{Applied, ClusterState, Level, Reason, Refusal, Verdict, change_streams};
+use super::{Applied, ClusterState, Epoch, Level, Reason, Refusal, Verdict, change_streams};
 use crate::Result;
 use crate::codec::varint::Reader;
 use crate::codec::wire::{Wire, wire_enum, wire_struct};
-use crate::model::{Stamp, TableId, Vnode};
+use crate::model::{NodeId, Stamp, TableId, Vnode};
 use conflicts::{Conflict, Conflicts};
 
 pub use coverage::AuditCoverage;
@@ -130,13 +130,15 @@ pub enum RepairChange {
         /// The table and the cell of each that has ended.
         resolved: Vec<(TableId, u64)>,
     },
-    /// Resets the vnodes of change streams in which one batch of an audit has healed rows. Level 4.
+    /// A replica begins or ends writing healed rows to tables with change streams. The end resets the vnodes. Level 4.
     #[doc(hidden)]
-    Healed {
-        /// The job.
-        job: u64,
-        /// The number of healed rows.
-        rows: BTreeMap<(TableId, Vnode), u64>,
+    Healing {
+        /// The replica.
+        node: NodeId,
+        /// Where it writes.
+        vnodes: BTreeSet<(TableId, Vnode)>,
+        /// `None` to begin. Otherwise the writes that began by this epoch have ended.
+        ended: Option<Epoch>,
     },
 }
 
@@ -145,7 +147,7 @@ impl RepairChange {
     pub(super) fn level(&self) -> Level {
         match self {
             RepairChange::ScheduleWithWindow { .. } | RepairChange::EndNight { .. } => Level::THREE,
-            RepairChange::Conflicts { .. } | RepairChange::Healed { .. } => Level::FOUR,
+            RepairChange::Conflicts { .. } | RepairChange::Healing { .. } => Level::FOUR,
             _ => Level::TWO,
         }
     }
@@ -172,7 +174,7 @@ wire_enum!(RepairChange {
     86 => ScheduleWithWindow { schedule, window_s, at },
     87 => EndNight { job, state, at, placement_sum, unproven, summary, coverage },
     88 => Conflicts { found, resolved },
-    89 => Healed { job, rows },
+    89 => Healing { node, vnodes, ended },
 });
 wire_struct!(Repairs { schedule, served_through, last_id, jobs, tables });
 
@@ -242,7 +244,9 @@ impl ClusterState {
                 let stays = |it: &Conflict| self.tables.contains_key(&it.table) && !resolved.contains(&it.id());
                 Ok(self.conflicts.update(found, stays))
             }
-            RepairChange::Healed { job, rows } => Ok(change_streams::reset_healed(self, *job, rows)),
+            RepairChange::Healing { node, vnodes, ended } => {
+                Ok(change_streams::mark_healing(self, *node, vnodes, *ended))
+            }
             RepairChange::Observe { at } => self.observe_tables(*at),
             RepairChange::ScheduleWithWindow { schedule, window_s, at } => {
                 self.set_audit_window(*schedule, *window_s, *at)

@@ -191,39 +191,89 @@ fn each_audit_after_losses_resets_its_vnode_once() {
     assert_eq!(stream(&state).resets(&state, Vnode(1)), other);
 }
 
+fn healing(node: u32, vnode: u32, ended: Option<Epoch>) -> Entry {
+    Entry::Repair(RepairChange::Healing { node: NodeId(node), vnodes: [(TABLE, Vnode(vnode))].into(), ended })
+}
+
 #[test]
-fn a_repair_resets_only_the_vnodes_that_it_may_have_healed() {
+fn healing_resets_its_vnode_when_each_replica_ends_even_after_the_job() {
     let mut state = ready();
-    let counts = |healed| RepairCounts { compared: 9, differing: 9, healed };
+    let (scope, mode) = (RepairScope::All, RepairMode::Audit);
+    let spec = RepairSpec { scope, regions: BTreeSet::new(), mode, dry_run: false, give_up_after_s: 1 };
+    let start = RepairChange::Start { key: "job".into(), spec, scheduled: false, at: Stamp(1) };
+    let cancel = RepairChange::End {
+        job: 1,
+        state: RepairState::Cancelled,
+        at: Stamp(2),
+        placement_sum: state.placement_sum(),
+        unproven: BTreeSet::new(),
+        summary: RepairSummary::default(),
+    };
+    for entry in
+        [Entry::Repair(start), healing(2, 0, None), healing(2, 1, None), Entry::Repair(cancel), healing(3, 0, None)]
+    {
+        assert_eq!(rise(&mut state, &entry), [0; 3]);
+    }
+    assert_eq!(stream(&state).healing_on(NodeId(2)).collect::<Vec<_>>(), [Vnode(0), Vnode(1)]);
 
-    for (job, listed, total, located, gap) in [
-        (1, "ks.b", 1, None, 0),
-        (2, "ks.a", 2, Some(Vnode(0)), 0),
-        (3, "ks.a", 1, Some(Vnode(1)), 0),
-        (4, "ks.a", 1, None, 1),
-        (5, "ks.b", 2, None, 1),
-        (6, "ks.b", 3, Some(Vnode(1)), 1),
-    ] {
-        let (scope, mode) = (RepairScope::All, RepairMode::Audit);
-        let spec = RepairSpec { scope, regions: BTreeSet::new(), mode, dry_run: false, give_up_after_s: 1 };
-        let start = RepairChange::Start { key: format!("{job}"), spec, scheduled: false, at: Stamp(1) };
-        commit(&mut state, &Entry::Repair(start));
+    let ended = Some(state.epoch());
+    for (node, vnode, gap) in [(2, 1, 0), (2, 0, 1), (3, 0, 1)] {
+        assert_eq!(rise(&mut state, &healing(node, vnode, ended)), [0, 0, gap]);
+        assert_eq!(after(&mut state, &healing(node, vnode, ended)), Ok(Applied::AlreadySo));
+    }
+}
 
-        if let Some(vnode) = located {
-            let healed = Entry::Repair(RepairChange::Healed { job, rows: [((live(&state).id, vnode), 1)].into() });
-            assert_eq!(rise(&mut state, &healed), [0, 0, u64::from(vnode == Vnode(0))], "job {job}");
+#[test]
+fn a_delayed_end_of_healing_leaves_a_later_mark() {
+    let mut state = ready();
+    commit(&mut state, &healing(2, 0, None));
+    let delayed = healing(2, 0, Some(state.epoch()));
+
+    commit(&mut state, &healing(2, 0, None));
+    assert_eq!(after(&mut state, &delayed), Ok(Applied::AlreadySo));
+    assert_eq!(stream(&state).healing_on(NodeId(2)).count(), 1);
+}
+
+#[test]
+fn the_removal_of_a_healing_replica_resets_its_vnode() {
+    let mut state = ready();
+    commit(&mut state, &healing(5, 0, None));
+
+    let removal = Entry::Topology(TopologyChange::Remove { node: NodeId(5), spare: None });
+    assert_eq!(rise(&mut state, &removal), [0, 0, 1]);
+    assert_eq!(stream(&state).healing_on(NodeId(5)).count(), 0);
+}
+
+/// A plan with the ID `LOAD` has moved all vnodes into a new region.
+fn with_new_region(is_seeded: bool, has_keyspace: bool) -> ClusterState {
+    let mut state = ready();
+    let zone = Zone { region: "asia".into(), name: "a".into() };
+    let node = state.add_node(zone.clone(), "10.0.0.6:9441".into(), "10.0.0.6:9440".into());
+
+    let mut target = Target { owners: state.ring().owners().clone(), ..Target::default() };
+    target.owners.insert(zone, state.ring().vnodes().map(|_| node).collect());
+    if has_keyspace {
+        target.replication.insert(KEYSPACE, [("eu".to_owned(), 3), ("asia".to_owned(), 1)].into());
+    }
+    let seeded = is_seeded.then(|| "asia".to_owned()).into_iter().collect();
+    let plan = Plan { id: LOAD, seeded, ..Plan::default() };
+    let start = PlanStart { plan, target, ring_version: state.ring().version() };
+    commit(&mut state, &Entry::Topology(TopologyChange::Start(Box::new(start))));
+
+    for phase in [Phase::Learn, Phase::Joint, Phase::Done] {
+        let vnodes = state.ring().vnodes().map(|vnode| (vnode, state.ring().placement(vnode))).collect();
+        assert_eq!(rise(&mut state, &Entry::Topology(TopologyChange::Advance { phase, vnodes })), [0; 3]);
+    }
+    state
+}
+
+#[test]
+fn seeding_a_region_resets_its_keyspaces_when_the_plan_ends_or_is_reversed() {
+    for (is_seeded, has_keyspace, gap) in [(true, true, 1), (true, false, 0), (false, true, 0)] {
+        for end in [TopologyChange::Finish { plan: LOAD }, TopologyChange::Abort { plan: LOAD }].map(Entry::Topology) {
+            let mut state = with_new_region(is_seeded, has_keyspace);
+            assert_eq!(rise(&mut state, &end), [0, 0, gap], "{end:?}, {is_seeded}, {has_keyspace}");
         }
-
-        let differences = vec![(listed.to_owned(), counts(1))];
-        let end = RepairChange::End {
-            job,
-            state: RepairState::Differing,
-            at: Stamp(2),
-            placement_sum: state.placement_sum(),
-            unproven: BTreeSet::new(),
-            summary: RepairSummary { counts: counts(total), differences, ..RepairSummary::default() },
-        };
-        assert_eq!(rise(&mut state, &Entry::Repair(end)), [0, 0, gap], "job {job}");
     }
 }
 

@@ -3,6 +3,7 @@
 mod consumer;
 mod cursors;
 mod failures;
+mod healed;
 mod kinds;
 mod secured;
 mod stalled;

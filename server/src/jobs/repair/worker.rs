@@ -1,16 +1,15 @@
 //! A replica's part in repair jobs: runs one batch of an audit at a time, and confirms its writes for a reconcile job.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
-use trefoil::metadata::{Entry, RepairChange, RepairJob};
+use trefoil::metadata::RepairJob;
 use trefoil::model::NodeId;
 use trefoil::repair::job::{Answer, Batch, Confirmation, driver_of};
-use trefoil::repair::outcome::{AuditOutcome, AuditTask};
+use trefoil::repair::outcome::AuditTask;
 
 use super::Repairs;
 use super::ledger_file::LedgerFile;
@@ -30,9 +29,6 @@ const DRIVER_LAG: Duration = Duration::from_secs(5);
 
 /// How long a batch waits for its results to be saved, in case the disk hangs.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// How long a batch waits for the metadata log.
-const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 const ABORTED: &str = "the task was aborted, or the disk does not respond";
 
@@ -97,7 +93,6 @@ impl Worker {
         let (vnodes, regions) = (vnodes.iter().collect(), job.spec.regions.iter().cloned().collect());
         let outcome =
             self.auditor.audit(AuditTask { keyspace, vnodes, tables, regions, heal: !job.spec.dry_run }).await;
-        let resets = self.stream_resets(job.id, &outcome);
 
         let worker = self.clone();
         let saved = off_runtime(move || {
@@ -106,22 +101,7 @@ impl Worker {
             file.save();
             Answer::Audited { ledger: file.ledgers.of(&job), gaps }
         });
-        let answer = tokio::time::timeout(SAVE_TIMEOUT, saved).await.ok().flatten();
-
-        if let Some(entry) = resets
-            && let Err(error) = self.cluster.log.propose(entry, PROPOSE_TIMEOUT).await
-        {
-            tracing::warn!(%error, "cannot record the healed vnodes; their change streams will reset all vnodes");
-        }
-        answer
-    }
-
-    /// The entry that resets the healed vnodes of change streams, if there are any.
-    fn stream_resets(&self, job: u64, outcome: &AuditOutcome) -> Option<Entry> {
-        let state = self.cluster.state();
-        let healed = outcome.findings.iter().filter(|it| it.healed > 0 && state.change_stream(it.table).is_some());
-        let rows: BTreeMap<_, _> = healed.map(|it| ((it.table, it.vnode), it.healed)).collect();
-        (!rows.is_empty()).then_some(Entry::Repair(RepairChange::Healed { job, rows }))
+        tokio::time::timeout(SAVE_TIMEOUT, saved).await.ok().flatten()
     }
 
     pub(super) async fn reconcile(self: &Arc<Self>, job: RepairJob) -> Result<Answer, String> {

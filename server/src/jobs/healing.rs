@@ -1,0 +1,121 @@
+//! Writes the rows that audits heal on this replica, and has the change streams of their vnodes reset afterwards.
+//!
+//! **Invariant:** while such a row is being written, the metadata has this node's mark on its vnode, and no entry that
+//! has been proposed can remove that mark. The reset thus follows the row, whatever becomes of the audit or this node.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::Mutex;
+use trefoil::codec::CheckedRecord;
+use trefoil::metadata::{ClusterState, Entry, Epoch, RepairChange};
+use trefoil::model::{Instant, TableId, Vnode};
+
+use crate::clock;
+use crate::cluster::Cluster;
+
+/// A vnode is reset after this long without a healed row, so that one snapshot covers many rows.
+const QUIET_PERIOD: Duration = Duration::from_secs(10);
+
+/// How often due resets are looked for.
+const POLL: Duration = Duration::from_secs(1);
+
+/// How long the metadata log may take.
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The most vnodes that one entry resets.
+const RESETS_MAX: usize = 1_024;
+
+/// One table in one vnode.
+type Unit = (TableId, Vnode);
+
+/// This replica's writes for audits.
+pub(crate) struct Healer {
+    cluster: Arc<Cluster>,
+    /// The marks whose removal has not been proposed, and when it is due. Locked while their rows are being written.
+    marks: Arc<Mutex<BTreeMap<Unit, Instant>>>,
+}
+
+impl Healer {
+    pub(super) fn new(cluster: Arc<Cluster>) -> Healer {
+        Healer { cluster, marks: Arc::default() }
+    }
+
+    /// Returns when the records are durable and readable. `pins` is kept while they are being written.
+    pub(super) async fn write(&self, records: Vec<CheckedRecord>, pins: impl Send + 'static) -> Result<(), String> {
+        let cluster = self.cluster.clone();
+        let state = cluster.state();
+        let mut units = BTreeSet::new();
+        for record in records.iter().filter(|record| state.change_stream(record.table()).is_some()) {
+            units.insert((record.table(), record.slice(state.ring().vnode_bits()).1));
+        }
+        if units.is_empty() {
+            return log(&cluster, records).await;
+        }
+
+        let mut marks = self.marks.clone().lock_owned().await;
+        if !units.iter().all(|unit| marks.contains_key(unit)) || !units.is_subset(&self.marked(&cluster.state())) {
+            self.propose(units.clone(), None).await?;
+        }
+
+        let latest = cluster.state();
+        if units.iter().any(|(_, vnode)| latest.ring().placement(*vnode) != state.ring().placement(*vnode)) {
+            return Err("the vnode's placement changed during the audit".to_owned());
+        }
+
+        // Queued records are written even if this call is dropped, so the lock must outlive the call.
+        let writing = tokio::spawn(async move {
+            let _pins = pins;
+            let result = log(&cluster, records).await;
+            marks.extend(units.into_iter().map(|unit| (unit, clock::after(QUIET_PERIOD))));
+            result
+        });
+        writing.await.map_err(|error| error.to_string())?
+    }
+
+    /// Removes this node's marks when they are due, and those from before a restart at once. Runs until it is dropped.
+    pub(crate) async fn reset_streams(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(POLL).await;
+
+            let (due, epoch) = self.take_due().await;
+            if !due.is_empty()
+                && let Err(error) = self.propose(due, Some(epoch)).await
+            {
+                tracing::warn!(%error, "the reset of healed vnodes is delayed; retrying");
+                tokio::time::sleep(QUIET_PERIOD).await;
+            }
+        }
+    }
+
+    /// The marks to remove, and an epoch that precedes the mark of any later write to their vnodes.
+    async fn take_due(&self) -> (BTreeSet<Unit>, Epoch) {
+        let mut marks = self.marks.lock().await;
+        marks.retain(|_, due| *due > clock::now());
+
+        let state = self.cluster.state();
+        let due = self.marked(&state).into_iter().filter(|unit| !marks.contains_key(unit)).take(RESETS_MAX).collect();
+        (due, state.epoch())
+    }
+
+    fn marked(&self, state: &ClusterState) -> BTreeSet<Unit> {
+        let mut units = BTreeSet::new();
+        for (table, stream) in state.change_streams() {
+            units.extend(stream.healing_on(self.cluster.node()).map(|vnode| (table, vnode)));
+        }
+        units
+    }
+
+    async fn propose(&self, vnodes: BTreeSet<Unit>, ended: Option<Epoch>) -> Result<(), String> {
+        let entry = Entry::Repair(RepairChange::Healing { node: self.cluster.node(), vnodes, ended });
+        match self.cluster.log.propose(entry, PROPOSE_TIMEOUT).await {
+            Ok(_) => Ok(()),
+            Err(error) => Err(format!("healing a table with a change stream needs the metadata log: {error}")),
+        }
+    }
+}
+
+async fn log(cluster: &Cluster, records: Vec<CheckedRecord>) -> Result<(), String> {
+    cluster.intake.log_all(records, |job| cluster.shared.replica.submit(job)).await
+}

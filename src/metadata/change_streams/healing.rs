@@ -1,0 +1,56 @@
+//! Resets the vnodes in which an audit writes rows, because those rows have no changes.
+//!
+//! A replica marks a vnode before it writes, and removes the mark afterwards, if need be after a restart. The removal
+//! resets the vnode. So does the end of the replica's membership.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::ChangeStream;
+use crate::metadata::{Applied, ClusterState, Epoch};
+use crate::model::{NodeId, TableId, Vnode};
+
+impl ChangeStream {
+    /// The vnodes that `node` has marked as being healed.
+    pub fn healing_on(&self, node: NodeId) -> impl Iterator<Item = Vnode> {
+        self.healing.range((node, Vnode(0))..=(node, Vnode(u32::MAX))).map(|((_, vnode), _)| *vnode)
+    }
+
+    /// Removes the marks of the nodes that can no longer do so.
+    pub(super) fn end_abandoned_healing(&mut self, state: &ClusterState) {
+        let abandoned: Vec<_> = self.healing.keys().copied().filter(|(node, _)| !state.ring.is_member(*node)).collect();
+        for (node, vnode) in abandoned {
+            self.end_healing(node, vnode);
+        }
+    }
+
+    fn end_healing(&mut self, node: NodeId, vnode: Vnode) {
+        self.healing.remove(&(node, vnode));
+        let times = self.healed.entry(vnode).or_default();
+        *times = times.saturating_add(1);
+    }
+}
+
+/// Sets the marks of `node`, or removes those that it had set by the epoch `ended`.
+pub(in crate::metadata) fn mark_healing(
+    state: &mut ClusterState,
+    node: NodeId,
+    vnodes: &BTreeSet<(TableId, Vnode)>,
+    ended: Option<Epoch>,
+) -> Applied {
+    let mut applied = Applied::AlreadySo;
+    let streams = &mut Arc::make_mut(&mut state.change_streams).streams;
+
+    for (table, vnode) in vnodes {
+        let Some(stream) = streams.get_mut(table) else { continue };
+        match (ended, stream.healing.get(&(node, *vnode)).copied()) {
+            (None, _) => {
+                stream.healing.insert((node, *vnode), state.epoch);
+            }
+            (Some(ended), Some(marked)) if marked <= ended => stream.end_healing(node, *vnode),
+            (Some(_), _) => continue,
+        }
+        applied = Applied::Changed;
+    }
+    applied
+}
