@@ -85,10 +85,10 @@ def test_the_programs_of_the_manual_and_the_readme(tmp_path):
             _, *arguments, cursor = shlex.split(command)
             return cluster.run(*arguments, str(tmp_path / cursor), "--until-caught-up", *options)
 
-        assert 'reason="start"' not in follow(whole, "--skip-snapshot")
+        assert '"reason":"start"' not in follow(whole, "--skip-snapshot", "--json")
         assert (tmp_path / "flights.cursor").read_text().startswith("trefoil changes cursor 1\n")
-        started = re.findall(r'vnode (\d+): reset reason="start"', follow(part))
-        assert set(map(int, started)) == set(range(256, 512))
+        events = map(json.loads, follow(part, "--json").splitlines())
+        assert {event["source"]["vnode"] for event in events if event.get("reason") == "start"} == set(range(256, 512))
     assert not cluster.directory.exists()
 
 

@@ -1,5 +1,7 @@
 //! Turns events into lines, for people, as JSON, or with the key of a Kafka message.
 
+use std::collections::BTreeSet;
+
 use trefoil_client::changes::{Change, ChangeBatch, ChangeEvent, ChangeSchema, ResetReason};
 
 use super::envelope::{Envelope, columns};
@@ -25,6 +27,8 @@ pub struct Lines {
     table: TableName,
     form: Form,
     has_timestamps: bool,
+    /// The vnodes that have had a readable line.
+    shown: BTreeSet<u32>,
     /// Only row keys use it.
     pub first_snapshot: FirstSnapshot,
 }
@@ -32,7 +36,13 @@ pub struct Lines {
 impl Lines {
     /// Deletions have timestamps only in the view of mutations.
     pub fn new(table: &TableName, form: Form, has_timestamps: bool) -> Lines {
-        Lines { table: table.clone(), form, has_timestamps, first_snapshot: FirstSnapshot::default() }
+        Lines {
+            table: table.clone(),
+            form,
+            has_timestamps,
+            shown: BTreeSet::new(),
+            first_snapshot: FirstSnapshot::default(),
+        }
     }
 
     /// The lines of a batch that has arrived at `now_ms`.
@@ -42,11 +52,17 @@ impl Lines {
         let mut text = String::new();
         for event in &batch.events {
             let envelope = Envelope::new(event, &batch.schema, self.has_timestamps)?;
+            let is_start = matches!(event.change, Change::Reset { reason: ResetReason::Start, .. });
             match self.form {
-                Form::Readable => text += &envelope.readable(),
+                // The reader has nothing to discard yet.
+                Form::Readable if is_start && !self.shown.contains(&event.vnode) => continue,
+                Form::Readable => {
+                    self.shown.insert(event.vnode);
+                    text += &envelope.readable();
+                }
                 Form::Json => text += &envelope.json(&self.table, now_ms),
                 Form::VnodeKeys => text += &format!("{}\t{}", event.vnode, envelope.json(&self.table, now_ms)),
-                Form::RowKeys if matches!(event.change, Change::Reset { reason: ResetReason::Start, .. }) => {
+                Form::RowKeys if is_start => {
                     text += &self.first_snapshot.on_reset(event.vnode);
                     continue;
                 }

@@ -251,3 +251,16 @@ async fn a_repeated_first_reset_removes_the_rows_that_were_delivered() {
     let expected = [("1", true), ("1", false), ("2", true), ("1", false), ("2", false), ("3", true)];
     assert_eq!(has_value, expected.map(|(c, has_value)| (key(c), has_value)));
 }
+
+#[test]
+fn people_see_a_first_reset_only_if_it_discards_earlier_lines() {
+    let start = || reset(ResetReason::Start);
+    let resets = |form, events| {
+        let text = lines(form).of(&batch(events, ""), 0).unwrap();
+        text.lines().map(|line| line.contains("reset")).collect::<Vec<_>>()
+    };
+
+    assert_eq!(resets(Form::Readable, vec![start(), start(), event(Kind::Row, &["a", "b"]), start()]), [false, true]);
+    assert_eq!(resets(Form::Readable, vec![start(), reset(ResetReason::Replaced)]), [true]);
+    assert_eq!(resets(Form::Json, vec![start()]), [true]);
+}
