@@ -26,6 +26,7 @@ const SERVER: Layers = &[
         &["jobs::restore", "jobs::backup", "jobs::verify", "jobs::audit", "jobs::catch_up", "jobs::timekeeping"],
         "background work",
     ),
+    (&["jobs::healing"], "writes the rows that audits heal"),
     (&["jobs::batches"], "replays logged batches"),
     (&["jobs::history"], "samples of the last hours"),
     (&["jobs::events"], "the event log"),
