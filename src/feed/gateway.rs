@@ -100,6 +100,7 @@ pub struct Gateway {
     paused: BTreeMap<Vnode, Instant>,
     /// The consumer wants no snapshot, and has not got its first cursor.
     is_skipping: bool,
+    is_short_of_memory: bool,
     next_tick: Instant,
     next_round: Instant,
     next_cursor: Option<Instant>,
@@ -149,6 +150,7 @@ impl Gateway {
             on_probation: BTreeSet::new(),
             paused: BTreeMap::new(),
             is_skipping: subscription.skip_snapshot && subscription.cursors.is_empty(),
+            is_short_of_memory: false,
             next_tick: now.instant,
             next_round: now.instant,
             next_cursor: None,
@@ -193,6 +195,16 @@ impl Gateway {
     /// Sets the nodes to avoid while others answer.
     pub fn set_probation(&mut self, nodes: BTreeSet<NodeId>) {
         self.on_probation = nodes;
+    }
+
+    /// While this is set, pulls have the smallest size, and so have the queues of their changes.
+    pub fn set_short_of_memory(&mut self, is_short: bool) {
+        self.is_short_of_memory = is_short;
+    }
+
+    /// The size of the changes that are pulled and not yet delivered. Visits every vnode.
+    pub fn queued_bytes(&self) -> usize {
+        self.vnodes.values().flat_map(|state| &state.deliveries).map(|delivery| delivery.bytes).sum()
     }
 
     /// Returns the work to start. Call it after results and at [`Gateway::wake_at`], while the consumer wants more.
@@ -325,6 +337,7 @@ impl Gateway {
 
     fn tick(&mut self, now: Instant) {
         self.next_tick = now.plus_us(if self.idle_rounds > IDLE_ROUNDS { IDLE_TICK_US } else { TICK_US });
+        self.move_hanging_snapshots(now);
 
         for vnode in self.part() {
             self.bypass_slow_replica(vnode, now);

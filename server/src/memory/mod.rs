@@ -5,6 +5,7 @@
 //!          ├─ results (1/2) ─── one connection (1/4): rows being read, and unsent answers
 //!          ├─ expansions (1/2)
 //!          ├─ serial (1/4)
+//!          ├─ changes (1/6)
 //!          └─ peers (1/2)
 //! ```
 //!
@@ -12,6 +13,7 @@
 
 mod account;
 mod body;
+mod changes;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,6 +27,7 @@ use crate::metrics;
 
 pub(crate) use account::{Account, Buffered, Meter, OpenSocket};
 pub(crate) use body::count_response;
+pub(crate) use changes::{ChangeCharge, ChangeMemory, ChangePool};
 
 /// Bytes of expanded writes that are with the replicas at a time. They must fit the queues of a link and of the log.
 pub(crate) const WRITE_WINDOW_BYTES: usize = 8 << 20;
@@ -38,6 +41,9 @@ const PARSERS_MAX: usize = 2;
 /// Reads of system tables and DESCRIBE statements that run at a time.
 const SYSTEM_READS_MAX: usize = 8;
 
+/// Reads in flight that all change streams share. This is an eighth of the read queue of a replica.
+const CHANGE_READS_MAX: usize = 512;
+
 /// The budgets of a node.
 pub(crate) struct Memory {
     pub(crate) total: Arc<Budget>,
@@ -48,6 +54,9 @@ pub(crate) struct Memory {
     pub(crate) serial: Arc<Budget>,
     /// Pages that wait to be sent to other nodes.
     pub(crate) peers: Arc<Budget>,
+    /// The mutations that change streams have pulled.
+    pub(crate) changes: Arc<ChangePool>,
+    pub(crate) change_reads: Arc<Semaphore>,
     /// Held by the expanded statement whose writes are entering the window.
     pub(crate) write_turn: tokio::sync::Mutex<()>,
     pub(crate) write_window: Arc<Semaphore>,
@@ -71,6 +80,8 @@ impl Memory {
             expansions: total.part(2),
             serial: total.part(4),
             peers: total.part(2),
+            changes: ChangePool::new(&total),
+            change_reads: Arc::new(Semaphore::new(CHANGE_READS_MAX)),
             total,
             write_turn: tokio::sync::Mutex::new(()),
             write_window: Arc::new(Semaphore::new(WRITE_WINDOW_BYTES)),

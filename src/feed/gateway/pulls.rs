@@ -125,6 +125,9 @@ impl Gateway {
     }
 
     fn pull_bytes(&self) -> u64 {
+        if self.is_short_of_memory {
+            return PULL_BYTES_MIN;
+        }
         (ALL_PULLS_BYTES / self.replicas.len() as u64).clamp(PULL_BYTES_MIN, PULL_BYTES_MAX)
     }
 
@@ -151,7 +154,7 @@ impl Gateway {
         lead_us: i64,
         now: Now,
     ) -> Result<(), FeedError> {
-        let VnodeChanges { mut changes, told, rest, reconciled } = answer;
+        let VnodeChanges { changes, told, rest, reconciled } = answer;
         let progress = &self.vnodes[&vnode].progress;
         self.outlook.check_age(progress, LAG_GRACE_S, now.wall)?;
 
@@ -180,16 +183,16 @@ impl Gateway {
             settled = progress.settled;
         }
 
-        // A slow vnode must neither keep the whole answer in memory, nor use up the replica's limit by itself.
-        changes.iter_mut().for_each(|change| change.mutation = Bytes::copy_from_slice(&change.mutation));
+        // A slow vnode must not use up the replica's limit by itself.
         let bytes: usize = changes.iter().map(|change| size_of_val(change) + change.mutation.len()).sum();
-        let bytes = self.pull_bytes().min(bytes as u64);
-        self.replica(ticket.node).on_queued(vnode, rest, bytes);
+        let counted_bytes = self.pull_bytes().min(bytes as u64);
+        self.replica(ticket.node).on_queued(vnode, rest, counted_bytes);
 
         let deliveries = &mut self.vnode(vnode).deliveries;
         deliveries.push_back(Delivery {
             replica: ticket.node,
             changes: changes.into(),
+            bytes,
             position: Bytes::new(),
             failures: 0,
             is_complete: rest == Rest::Nothing,

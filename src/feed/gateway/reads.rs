@@ -35,6 +35,8 @@ pub struct ReadTicket {
 pub(super) struct Delivery {
     pub(super) replica: NodeId,
     pub(super) changes: Arc<[Change]>,
+    /// Their size when they were pulled.
+    pub(super) bytes: usize,
     /// Where the next page starts.
     pub(super) position: Bytes,
     /// How often that page has failed.

@@ -10,6 +10,8 @@ use crate::model::{Instant, Stamp, Vnode};
 
 /// The next replica is pulled too once a pull has taken this long, in microseconds.
 const SLOW_US: u64 = 150_000;
+/// Snapshots leave a replica once a pull has taken this long, in microseconds.
+const HANGING_US: u64 = 500_000;
 /// A replica is reported to the consumer once a pull has taken this long, in microseconds.
 const SILENT_US: u64 = 2_000_000;
 /// For how long a replica is not asked for a vnode that has failed there, in microseconds.
@@ -103,6 +105,10 @@ impl Replica {
 
     pub(super) fn is_slow(&self, now: Instant) -> bool {
         self.pulling_since.is_some_and(|since| now.since_us(since) > SLOW_US)
+    }
+
+    pub(super) fn is_hanging(&self, now: Instant) -> bool {
+        self.pulling_since.is_some_and(|since| now.since_us(since) > HANGING_US)
     }
 
     pub(super) fn failed_at(&self, vnode: Vnode) -> Option<Instant> {

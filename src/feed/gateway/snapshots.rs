@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::{Action, Gateway, Now, PullTicket, ReadTicket};
 use crate::feed::cursor::{ResetReason, Stage};
 use crate::feed::pull::VnodeChanges;
-use crate::model::{NodeId, Stamp, Vnode};
+use crate::model::{Instant, NodeId, Stamp, Vnode};
 use crate::received::told::Told;
 
 /// The snapshots of large vnodes that run at once. They are few, because each must end within the retention.
@@ -28,6 +28,10 @@ const DEGRADED_RECONCILIATION_ROUNDS: u64 = 4;
 pub(super) struct Snapshots {
     waiting: BTreeSet<Vnode>,
     running: BTreeSet<Vnode>,
+    /// The replica with which each vnode's snapshot last started.
+    replicas: BTreeMap<Vnode, NodeId>,
+    /// The vnodes that have left a hanging replica.
+    moved: BTreeSet<Vnode>,
     /// The number of successive pages that have ended a snapshot.
     last_pages: usize,
 }
@@ -67,9 +71,29 @@ impl Gateway {
 
         let mut by_replica: BTreeMap<NodeId, Vec<Vnode>> = BTreeMap::new();
         for vnode in self.snapshots.admit(self.is_skipping) {
-            by_replica.entry(self.best_replica(vnode, now.instant)).or_default().push(vnode);
+            let replica = self.best_replica(vnode, now.instant);
+            self.snapshots.replicas.insert(vnode, replica);
+            by_replica.entry(replica).or_default().push(vnode);
         }
         actions.extend(by_replica.iter().map(|(node, vnodes)| self.pull(*node, vnodes, true, now)));
+    }
+
+    /// Continues the snapshots of a hanging replica with another, without waiting for the timeout. Each moves only
+    /// once, because a slow consumer makes replicas seem to hang, and a move discards a page.
+    pub(super) fn move_hanging_snapshots(&mut self, now: Instant) {
+        let is_prompt = |node: NodeId| self.replicas[&node].failure.is_none() && !self.replicas[&node].is_slow(now);
+        let should_move = |vnode: &Vnode| {
+            self.snapshots.replicas.get(vnode).is_some_and(|node| self.replicas[node].is_hanging(now))
+                && self.outlook.route(*vnode).has_quorum(&is_prompt)
+        };
+        let unmoved = self.snapshots.running.difference(&self.snapshots.moved);
+        let moving: Vec<Vnode> = unmoved.copied().filter(should_move).collect();
+
+        for vnode in moving {
+            self.snapshots.moved.insert(vnode);
+            self.vnode(vnode).generation += 1;
+            self.snapshots.enqueue(vnode);
+        }
     }
 
     /// Whether to ask for a set again. The first reconciled watermark of a new keyspace could look like the end of a

@@ -9,7 +9,8 @@ use uuid::Uuid;
 
 use super::cursor::{Cursor, ResetReason, View};
 use super::outlook::Route;
-use super::{FeedError, Subscription};
+use super::pull::Change;
+use super::{Action, FeedError, Subscription};
 use crate::model::{MutationName, NodeId, Stamp, Vnode};
 
 mod model;
@@ -137,6 +138,39 @@ fn a_snapshot_that_fails_over_still_gets_what_only_its_first_replica_has() {
     model.run(1_500);
     model.assert_mirrored();
     assert_eq!(model.resets, [(Vnode(0), ResetReason::Start)]);
+}
+
+#[test]
+fn a_snapshot_leaves_a_hanging_replica_before_its_read_times_out() {
+    let mut model = Model::new(1);
+    for _ in 0..15 {
+        model.write(0, ALL);
+    }
+    model.run(40);
+    assert_eq!(model.gateway.snapshots_left(), 1);
+
+    model.nodes[0].health = Health::Hanging;
+    model.run(1_900);
+    model.assert_mirrored();
+    model.run(3_000);
+    assert_eq!((model.events, model.resets.len()), (15, 1));
+}
+
+#[test]
+fn pulled_changes_count_until_they_are_delivered_and_pulls_shrink_without_memory() {
+    let mut model = Model::following(1);
+    model.write(0, &[0]);
+    let mut most_bytes = 0;
+    for _ in 0..30 {
+        model.run(10);
+        most_bytes = model.gateway.queued_bytes().max(most_bytes);
+    }
+    assert_eq!((most_bytes, model.gateway.queued_bytes()), (size_of::<Change>(), 0));
+
+    model.gateway.set_short_of_memory(true);
+    model.stall(1_000);
+    let actions = model.gateway.poll(model.now).unwrap();
+    assert!(matches!(&actions[0], Action::Pull { pull, .. } if pull.bytes_max == 64 << 10));
 }
 
 #[test]

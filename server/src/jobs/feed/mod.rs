@@ -22,8 +22,10 @@ use trefoil_proto::v1;
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::jobs::change_pull;
+use crate::memory::{ChangeCharge, ChangeMemory};
 use crate::runtime::erased;
 
+mod intake;
 mod reader;
 
 pub(crate) use reader::{EventPage, EventRead, EventReader};
@@ -55,6 +57,9 @@ pub(crate) struct Feed {
     cluster: Arc<Cluster>,
     reader: Arc<dyn EventReader>,
     gateway: Gateway,
+    memory: ChangeMemory,
+    /// The changes that `gateway` held after the last pull or batch.
+    queued: ChangeCharge,
     started_at: Stamp,
     /// The metadata that `gateway` and `schema` are from.
     state: Arc<ClusterState>,
@@ -72,7 +77,7 @@ pub(crate) struct Feed {
 
 /// The result of an action.
 enum Outcome {
-    Pulled { ticket: PullTicket, result: Result<Pulled, String> },
+    Pulled { ticket: PullTicket, result: Result<Pulled, String>, charge: Option<ChangeCharge> },
     Page { ticket: ReadTicket, schema: Arc<v1::ChangeSchema>, result: Result<EventPage, Status> },
 }
 
@@ -121,6 +126,7 @@ impl Feed {
     pub(crate) fn open(
         cluster: Arc<Cluster>,
         reader: Arc<dyn EventReader>,
+        memory: ChangeMemory,
         options: FeedOptions,
     ) -> Result<Feed, Status> {
         check_node(&cluster)?;
@@ -139,6 +145,8 @@ impl Feed {
             cluster,
             reader,
             gateway,
+            queued: memory.charge(0),
+            memory,
             started_at: now.wall,
             state,
             schema,
@@ -189,6 +197,7 @@ impl Feed {
             }
 
             let now = read_clocks(&self.cluster);
+            self.gateway.set_short_of_memory(self.memory.is_full());
             for action in self.gateway.poll(now).map_err(status)? {
                 self.start(action);
             }
@@ -238,13 +247,15 @@ impl Feed {
     fn on_outcome(&mut self, outcome: Outcome) -> Result<(), Status> {
         let now = read_clocks(&self.cluster);
         match outcome {
-            Outcome::Pulled { ticket, result } => {
+            Outcome::Pulled { ticket, result, charge } => {
                 if let Some(pulled) = result.as_ref().ok().filter(|pulled| pulled.epoch > self.state.epoch()) {
                     self.cluster.log.heard(ticket.node, pulled.epoch);
                 }
                 for (vnode, reason) in self.gateway.on_pulled(&ticket, result, now).map_err(status)? {
                     self.batch.push(reset_event(vnode, reason), now);
                 }
+                self.queued.resize(self.gateway.queued_bytes());
+                drop(charge);
             }
             Outcome::Page { ticket, schema, .. } if !Arc::ptr_eq(&schema, &self.schema) => {
                 self.gateway.on_page(ticket, Err("the table's columns changed during a read".to_owned()), now);
@@ -269,10 +280,12 @@ impl Feed {
         let work: BoxFuture<'static, Outcome> = match action {
             Action::Pull { ticket, pull } => {
                 let cluster = Arc::clone(&self.cluster);
+                let memory = self.memory.clone();
                 let timeout = if pull.sets_only { SETS_TIMEOUT } else { PULL_TIMEOUT };
                 Box::pin(async move {
-                    let result = change_pull::pull(&cluster, ticket.node, pull, timeout).await;
-                    Outcome::Pulled { ticket, result }
+                    let mut result = change_pull::pull(&cluster, ticket.node, pull, timeout).await;
+                    let charge = result.as_mut().ok().map(|pulled| intake::admit(&memory, pulled));
+                    Outcome::Pulled { ticket, result, charge }
                 })
             }
             Action::Read { ticket, changes, position } => {
@@ -301,6 +314,8 @@ impl Feed {
     }
 
     fn take_batch(&mut self) -> v1::ChangeBatch {
+        self.queued.resize(self.gateway.queued_bytes());
+
         let now = clock::now();
         let events = self.batch.take();
         let has_cursor = !self.batch.is_remainder && (self.end.is_some() || self.gateway.is_cursor_due(now));

@@ -11,6 +11,7 @@ mod backlog;
 mod encoder;
 mod pages;
 mod prepared;
+mod read_slots;
 mod reader;
 mod rereads;
 #[cfg(test)]
@@ -42,7 +43,7 @@ use crate::coordinate::Lane;
 use crate::coordinate::consumers::{CONSUMERS_MAX, Consumer};
 use crate::coordinate::fragments::FragmentReader;
 use crate::jobs::feed::{Feed, FeedOptions};
-use crate::memory::{Account, Buffered};
+use crate::memory::{Account, Buffered, ChangeMemory};
 use crate::runtime::erased::spawn;
 
 use backlog::Backlog;
@@ -128,7 +129,8 @@ impl ChangesService {
         let account = call.meter.account(admission.memory()).clone();
         let fragments = FragmentReader { lane: self.lane.clone(), caller: call.sender(), account: account.clone() };
         let backlog = Arc::new(Mutex::new(Backlog::new(account.output())));
-        let reader = TableReader::new(fragments, backlog.clone(), request);
+        let memory = account.memory.changes.open();
+        let reader = Arc::new(TableReader::new(fragments, backlog.clone(), memory.clone(), request));
         let options = FeedOptions {
             table,
             view: request.view(),
@@ -137,8 +139,8 @@ impl ChangesService {
             part: request.part,
             parts: request.parts.max(1),
         };
-        let feed = Feed::open(self.admin.cluster.clone(), Arc::new(reader), options)?;
-        Ok(Delivery { feed, consumer, account, backlog, sender })
+        let feed = Feed::open(self.admin.cluster.clone(), reader.clone(), memory.clone(), options)?;
+        Ok(Delivery { feed, reader, memory, consumer, account, backlog, sender })
     }
 
     fn find_table(&self, request: &v1::ChangesRequest) -> Result<TableId, Status> {
@@ -167,6 +169,8 @@ impl ChangesService {
 /// Passes the batches of a feed to its connection.
 struct Delivery {
     feed: Feed,
+    reader: Arc<TableReader>,
+    memory: ChangeMemory,
     consumer: Arc<Consumer>,
     account: Arc<Account>,
     backlog: Arc<Mutex<Backlog>>,
@@ -190,12 +194,19 @@ impl Delivery {
     async fn send_batches(&mut self) -> Status {
         loop {
             // The feed starts no work while a batch is unsent.
-            let Ok(slot) = self.sender.reserve().await else { return consumer_gone() };
+            let slot = tokio::select! {
+                biased;
+                slot = self.sender.reserve() => slot,
+                () = self.memory.until_needed() => return stalled(),
+            };
+            let Ok(slot) = slot else { return consumer_gone() };
+
             let batch = match self.feed.next().await {
                 Ok(batch) => batch,
                 Err(status) => return status,
             };
             self.consumer.advance(batch.complete_through_us, self.feed.snapshots_left());
+            self.reader.free_abandoned();
 
             let bytes = batch.encoded_len();
             self.backlog.lock().remove_batch(bytes);
@@ -228,6 +239,10 @@ fn invalid(reason: String) -> Status {
 
 fn stopping() -> Status {
     Status::unavailable("the node is stopping; call another node with the last cursor")
+}
+
+fn stalled() -> Status {
+    Status::unavailable("the consumer stopped reading, and others needed its memory; call again with the last cursor")
 }
 
 fn consumer_gone() -> Status {

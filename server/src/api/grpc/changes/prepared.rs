@@ -11,6 +11,7 @@ use trefoil_proto::v1::ChangeView;
 
 use super::encoder::undecodable;
 use super::rereads::{self, Reread};
+use crate::memory::ChangeCharge;
 
 /// Pulled changes, in the form that their view needs.
 pub(super) enum Prepared {
@@ -30,6 +31,17 @@ impl Prepared {
             ChangeView::Mutations => Prepared::Mutations(mutations),
         })
     }
+
+    /// Its size, without the bytes that it shares with the changes.
+    pub(super) fn bytes(&self) -> usize {
+        let size = |parts: &MutationParts| {
+            size_of_val(parts) + size_of_val(parts.rows.as_slice()) + size_of_val(parts.ranges.as_slice())
+        };
+        match self {
+            Prepared::Rows(plan) => plan.iter().map(Reread::bytes).sum(),
+            Prepared::Mutations(mutations) => mutations.iter().map(size).sum(),
+        }
+    }
 }
 
 /// The changes of one call that have a further page.
@@ -39,18 +51,23 @@ pub(super) struct Unfinished(Mutex<Vec<Entry>>);
 struct Entry {
     changes: Weak<[Change]>,
     prepared: Prepared,
+    _charge: ChangeCharge,
 }
 
 impl Unfinished {
-    pub(super) fn keep(&self, changes: &Arc<[Change]>, prepared: Prepared) {
-        self.0.lock().push(Entry { changes: Arc::downgrade(changes), prepared });
+    pub(super) fn keep(&self, changes: &Arc<[Change]>, prepared: Prepared, charge: ChangeCharge) {
+        self.0.lock().push(Entry { changes: Arc::downgrade(changes), prepared, _charge: charge });
+    }
+
+    pub(super) fn free_abandoned(&self) {
+        self.0.lock().retain(|entry| entry.changes.strong_count() > 0);
     }
 
     /// Also frees the changes that the feed has given up.
     pub(super) fn take(&self, changes: &Arc<[Change]>) -> Option<Prepared> {
-        let mut entries = self.0.lock();
-        entries.retain(|entry| entry.changes.strong_count() > 0);
+        self.free_abandoned();
 
+        let mut entries = self.0.lock();
         let wanted = Arc::downgrade(changes);
         let index = entries.iter().position(|entry| entry.changes.ptr_eq(&wanted))?;
         Some(entries.swap_remove(index).prepared)
@@ -60,17 +77,21 @@ impl Unfinished {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::memory::Memory;
 
     #[test]
     fn prepared_changes_are_kept_only_for_their_own_next_page() {
         let [kept, abandoned, other] = [(); 3].map(|()| Arc::<[Change]>::from(Vec::<Change>::new()));
+        let memory = Memory::new(1 << 20);
         let unfinished = Unfinished::default();
-        unfinished.keep(&abandoned, Prepared::Mutations(Vec::new()));
-        unfinished.keep(&kept, Prepared::Rows(Vec::new()));
+        unfinished.keep(&abandoned, Prepared::Mutations(Vec::new()), memory.changes.open().charge(1));
+        unfinished.keep(&kept, Prepared::Rows(Vec::new()), memory.changes.open().charge(2));
         assert!(unfinished.take(&other).is_none());
+        assert_eq!(memory.total.used(), 3);
 
         drop(abandoned);
         assert!(matches!(unfinished.take(&kept), Some(Prepared::Rows(_))));
         assert!(unfinished.0.lock().is_empty());
+        assert_eq!(memory.total.used(), 0);
     }
 }

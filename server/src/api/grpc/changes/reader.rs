@@ -5,7 +5,6 @@ use std::sync::Arc;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
 use tonic::{Code, Status};
 use trefoil::metadata::{ClusterState, Epoch};
 use trefoil::model::{PageEnd, Slice, TableId, Target};
@@ -18,19 +17,17 @@ use super::backlog::Backlog;
 use super::encoder::{self, Encoder, schema_behind};
 use super::pages::{self, Position};
 use super::prepared::{Prepared, Unfinished};
+use super::read_slots::ReadSlots;
 use super::rereads::Reread;
 use crate::clock;
 use crate::coordinate::Shared;
 use crate::coordinate::fragments::{FragmentPage, FragmentRead, FragmentReader};
 use crate::jobs::feed::{EventPage, EventRead, EventReader};
+use crate::memory::ChangeMemory;
 
 /// The reads of a vnode that run side by side before the size of its rows is known, and afterwards.
 const FIRST_WIDTH: usize = 4;
 const WIDTH_MAX: usize = 32;
-
-/// The reads beyond [`FIRST_WIDTH`] that all vnodes of a call share. Without this limit, two consumers with a backlog
-/// could fill the read queue of a replica.
-const EXTRA_READS_MAX: usize = 256;
 
 /// A page starts no further reads after this many microseconds.
 const PAGE_US_MAX: u64 = 100_000;
@@ -43,7 +40,8 @@ pub(super) struct TableReader {
     view: ChangeView,
     form: ValueForm,
     unfinished: Arc<Unfinished>,
-    extra_reads: Arc<Semaphore>,
+    memory: ChangeMemory,
+    slots: Arc<ReadSlots>,
 }
 
 impl EventReader for TableReader {
@@ -62,15 +60,27 @@ impl EventReader for TableReader {
 }
 
 impl TableReader {
-    pub(super) fn new(fragments: FragmentReader, backlog: Arc<Mutex<Backlog>>, request: &v1::ChangesRequest) -> Self {
+    pub(super) fn new(
+        fragments: FragmentReader,
+        backlog: Arc<Mutex<Backlog>>,
+        memory: ChangeMemory,
+        request: &v1::ChangesRequest,
+    ) -> Self {
+        let slots = Arc::new(ReadSlots::new(fragments.account.memory.change_reads.clone()));
         TableReader {
             fragments,
             backlog,
             view: request.view(),
             form: request.value_form(),
             unfinished: Arc::default(),
-            extra_reads: Arc::new(Semaphore::new(EXTRA_READS_MAX)),
+            memory,
+            slots,
         }
+    }
+
+    /// Frees the decoded form of the changes that the feed has given up.
+    pub(super) fn free_abandoned(&self) {
+        self.unfinished.free_abandoned();
     }
 
     async fn page_of_changes(self, read: EventRead, changes: Arc<[Change]>) -> Result<EventPage, Status> {
@@ -82,6 +92,7 @@ impl TableReader {
             Some(prepared) => prepared,
             None => Prepared::new(&table.table, self.view, &changes)?,
         };
+        let charge = self.memory.charge(prepared.bytes());
 
         let next = match &prepared {
             Prepared::Rows(plan) => self.reread(&table, &read, plan, position, &mut encoder).await?,
@@ -99,7 +110,7 @@ impl TableReader {
         };
 
         if next.is_some() {
-            self.unfinished.keep(&changes, prepared);
+            self.unfinished.keep(&changes, prepared, charge);
         }
         Ok(self.finish(encoder, next))
     }
@@ -119,13 +130,8 @@ impl TableReader {
         let mut width = if read.position.is_empty() { FIRST_WIDTH } else { 1 };
 
         while position.done < plan.len() {
-            width = width.min(plan.len() - position.done);
-            let extra_reads = self.extra_reads.try_acquire_many(width.saturating_sub(FIRST_WIDTH) as u32);
-            if extra_reads.is_err() {
-                width = width.min(FIRST_WIDTH);
-            }
-
-            let group = &plan[position.done..position.done + width];
+            let slots = self.slots.take(read.replica, width.min(plan.len() - position.done)).await;
+            let group = &plan[position.done..position.done + slots.num_permits()];
             let share = (read.bytes_max.saturating_sub(encoder.bytes) / group.len()).max(SMALL_BYTES);
             let mut after = position.after.clone();
             let mut commands = Vec::with_capacity(group.len());
@@ -172,7 +178,9 @@ impl TableReader {
         // Half of the page is for the stored bytes, and half for what events add to them.
         let bytes_max = read.bytes_max.div_ceil(2);
         let command = FragmentRead { target, after, rows_max: bytes_max / encoder.overhead_bytes(), bytes_max };
+        let slot = self.slots.take(read.replica, 1).await;
         let mut page = self.read(&table, &read, vec![command]).await?.remove(0);
+        drop(slot);
 
         // The conversion takes as long as the read, so it too yields to other requests.
         let mut converted: Result<(), Status> = Ok(());

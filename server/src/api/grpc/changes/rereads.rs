@@ -96,6 +96,12 @@ impl Touched {
 }
 
 impl Reread {
+    /// Its size, without the bytes that it shares with the mutations.
+    pub(super) fn bytes(&self) -> usize {
+        let key_bytes = if let Rows::Keys(keys) = &self.rows { size_of_val(keys.as_slice()) } else { 0 };
+        size_of::<Reread>() + key_bytes
+    }
+
     /// The command for its next page.
     pub(super) fn command(&self, after: Option<PagePosition>, rows_max: usize, bytes_max: usize) -> FragmentRead {
         let (slices, rows_max, bytes_max) = match &self.rows {
