@@ -169,6 +169,17 @@ fn unsynced_writes_arrive_once_and_a_late_one_follows() {
 }
 
 #[test]
+fn a_late_change_in_a_memtable_hides_no_later_one_in_a_file() {
+    let replica = Replica::new();
+    replica.write(id(1, 5, 2), 11);
+    replica.store.flush(None).unwrap();
+    replica.write(id(1, 5, 1), 10);
+    replica.write(id(1, 5, 3), 12);
+
+    assert_eq!(replica.all(), [10, 11, 12]);
+}
+
+#[test]
 fn pulls_resume_wherever_incarnations_are_forgotten() {
     let ids = [id(1, 5, 1), id(2, 5, 1), id(1, 5, 3), id(1, 6, 1), id(1, 6, 2), id(2, 5, 2), id(1, 7, 1), id(1, 7, 2)];
     let mut floors = Floors::default();

@@ -62,7 +62,16 @@ impl<'a> ChangeReader<'a> {
         for memtable in self.view.memtables() {
             sources.extend(memtable.partition(self.key, &slices, Direction::Forward)?);
         }
-        if self.view.files.first().is_none_or(|file| newest(file) <= settled) {
+        let needs_files = |settled: Stamp| self.view.files.first().is_some_and(|file| newest(file) > settled);
+
+        // Usually a memtable has the first ID, and no later change of its incarnation is older.
+        if let Some(first) = first_of_one_incarnation(ids).filter(|_| needs_files(settled)) {
+            let first = [rows_of(&(first..=first))?];
+            for memtable in self.view.memtables() {
+                raise(&mut settled, memtable.partition(self.key, &first, Direction::Forward)?)?;
+            }
+        }
+        if !needs_files(settled) {
             return Ok(sources);
         }
 
@@ -93,13 +102,16 @@ impl<'a> ChangeReader<'a> {
     }
 }
 
-/// If all of `ids` are of one incarnation, its IDs before them.
-fn preceding(ids: &[RangeInclusive<MutationName>]) -> Option<RangeInclusive<MutationName>> {
+/// The first of `ids`, if all are of one incarnation.
+fn first_of_one_incarnation(ids: &[RangeInclusive<MutationName>]) -> Option<MutationName> {
     let first = *ids.first()?.start();
     let last = *ids.last()?.end();
-    if (first.origin, first.incarnation) != (last.origin, last.incarnation) || first.sequence <= 1 {
-        return None;
-    }
+    ((first.origin, first.incarnation) == (last.origin, last.incarnation)).then_some(first)
+}
+
+/// If all of `ids` are of one incarnation, its IDs before them.
+fn preceding(ids: &[RangeInclusive<MutationName>]) -> Option<RangeInclusive<MutationName>> {
+    let first = first_of_one_incarnation(ids).filter(|first| first.sequence > 1)?;
     Some(MutationName { sequence: 1, ..first }..=MutationName { sequence: first.sequence - 1, ..first })
 }
 
