@@ -24,6 +24,8 @@ from .scenarios import Table
 
 # The extra writes have negative keys: their start, in microseconds.
 PROBE_INTERVAL_S = 0.02
+# They overlap, so that one slow write does not delay the later ones.
+PROBE_THREADS = 16
 
 
 def parse_options() -> argparse.Namespace:
@@ -119,10 +121,16 @@ def measure_delays(
     def probe() -> None:
         # A write that starts late counts from when it was due.
         start = now_us()
-        for due in range(start, start + int(options.seconds * 1e6), int(PROBE_INTERVAL_S * 1e6)):
-            time.sleep(max(0, due - now_us()) / 1e6)
-            if view == "rows":
-                client.execute(f"INSERT INTO {table.name} (key) VALUES (?)", [-due])
+        insert = f"INSERT INTO {table.name} (key) VALUES (?)"
+        writes = []
+        with ThreadPoolExecutor(PROBE_THREADS) as threads:
+            for due in range(start, start + int(options.seconds * 1e6), int(PROBE_INTERVAL_S * 1e6)):
+                time.sleep(max(0, due - now_us()) / 1e6)
+                if view == "rows":
+                    writes.append(threads.submit(client.execute, insert, [-due]))
+
+        for write in writes:
+            write.result()
 
     with following(client, table, view) as delays:
         run = driver.sustain(table, "write", options.rate, probe)
