@@ -1,4 +1,4 @@
-//! The `trefoil` command-line tool. Each command has its own file; `docs/cli.md` is the user's reference.
+//! The `trefoil` command-line tool. Each command has its own file; `docs/commands.md` is made from its help.
 //!
 //! ```text
 //! commands    testing, backups, security, inspect, cluster, data
@@ -100,7 +100,7 @@ enum Command {
     Export(export::Export),
     /// Follow the changes of a table, or feed them to Kafka or another command
     Changes(data::changes::Changes),
-    /// Move from a live Cassandra or ScyllaDB cluster: check, copy and compare
+    /// Move from a live Cassandra cluster: check, copy and compare
     #[cfg(feature = "migrate")]
     #[command(subcommand)]
     Migrate(Box<data::migrate::MigrateCommand>),

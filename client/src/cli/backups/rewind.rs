@@ -25,6 +25,9 @@ Tables serve requests while the nodes load their earlier contents, and then swit
 nodes continue if this command is interrupted. `trefoil restore status` and `trefoil restore cancel`
 take the ID of a rewind. See docs/restore.md.
 
+`table` and `undo` wait up to five minutes for the archive to reach a TRUNCATE, DROP or switch.
+`list` shows up to 64 running and recent rewinds, and only these can be undone.
+
 Examples:
   trefoil rewind list")]
 pub enum RewindCommand {

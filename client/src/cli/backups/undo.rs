@@ -22,6 +22,9 @@ into the table of the same name, which stays open; later updates and deletions w
 conflict with old ones stay as they are, and are listed. A table that does not exist is restored.
 The nodes continue if this command is interrupted. See docs/restore.md.
 
+The command waits up to five minutes for the archive to reach the event. `trefoil restore status`
+shows a running undo as `catching up`.
+
 Examples (find the event, and follow an undo):
   trefoil events --topic command
   trefoil restore status")]

@@ -16,6 +16,13 @@ use crate::cli::terminal::output::Align::Left;
 /// Arguments of `trefoil events`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
+Lists nodes that start, fail, join or are replaced, ring plans, repair jobs, backups, restores, each
+TRUNCATE and DROP, and administrative calls with their role, address and start time. `trefoil undo`
+and --before-event take the ID of an event.
+
+The voters keep the newest 10,000 events, also while the metadata log has no quorum. A node that is
+killed may lose its last second of events. The audit log is the complete record of calls.
+
 Examples:
   trefoil events
   trefoil events --topic node,ring --since 2026-01-31T12:00:00Z --limit 0 --json")]

@@ -31,6 +31,8 @@ longest time of a commit log sync, and `disk read` and `read max` those of a par
 the disk. `backlog` is that of compaction. A node's history outlives its restart or death, because
 another node keeps a copy.
 
+The samples are ten seconds apart and are kept in memory, so they are lost if both nodes stop.
+
 Examples:
   trefoil history
   trefoil history --last 10m --step 10s --node 1 --json")]

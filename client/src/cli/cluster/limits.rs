@@ -22,6 +22,9 @@ use crate::cli::terminal::output::{self, Align};
 Without a command, shows the limits. Every node enforces them on its own, so all numbers are per
 node. A change is in force on all live nodes when the command returns; see docs/overload.md.
 
+A cluster has at most 1,000 quotas. The role or table of a quota must exist. Limits survive a
+TRUNCATE, restarts and a forced recovery, and a restore with --with-settings brings them back.
+
 Examples:
   trefoil limits set --table demo.flights --rate 50000 --concurrency 2000
   trefoil limits adaptive --target-delay 5ms

@@ -16,6 +16,9 @@ use crate::cli::terminal::output::Align::Left;
 Without a command, shows each value with its source: default, derived, file, environment, flag or
 cluster, each of which overrides those before it. `set` accepts the settings marked `live`.
 
+`set` and `reset` change up to 16 settings, all or none, and name the nodes that have not confirmed
+the change. The values of auth.superusers and backup.kms_key_id are numbered instead of shown.
+
 Examples:
   trefoil settings
   trefoil settings --diff

@@ -37,6 +37,8 @@ vnodes that lack any, and `unreadable` the vnodes that serve no reads until they
 `reconciled` is the time up to which all replicas hold every write, and `purgeable` the time up to
 which tombstones may be purged.
 
+With --coordinator, only that node is asked. At most 50 indexes are shown for each node.
+
 Examples:
   trefoil status
   trefoil status --links

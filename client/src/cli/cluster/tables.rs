@@ -26,6 +26,17 @@ Sizes and SSTables are sums over all replicas. Rows and partitions are estimates
 are those of the last 5 to 10 minutes. Partitions of 64 KiB or more are listed with their size before
 compression; their keys need the read right on the table. No rows are read.
 
+Deleted and expired rows count until compaction removes them, and a row that a memtable overwrites
+counts twice. If nodes are missing and no zone reports a whole copy, the estimates are extrapolated.
+
+Rates, latency and errors are measured on the coordinators, and percentiles are interpolated in
+coarse buckets. A CQL or logged batch counts for its first table. SSTables and tombstones per read
+are counted per page, and summed over the replicas that were asked.
+
+A partition's size covers the SSTables and memtables of one replica, and may be 32 KiB too low per
+SSTable. In large SSTables, a partition needs a few MiB to be seen. A node samples the SSTables'
+indexes for at most about eight seconds. After a warning, run the command again or name a table.
+
 Examples:
   trefoil tables
   trefoil tables demo.flights --partitions 10 --node 1 --json")]

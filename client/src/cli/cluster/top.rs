@@ -32,6 +32,21 @@ a role or, for clients without one, an address. A node that does not answer caus
 
 Statements are always counted, so their lists look back. They are shown without their values.
 
+A table counts the pages read and the mutations written, and a view counts like a scan. Requests
+that a limit refused are counted separately. A key of over 256 bytes is shown by its start, size and
+token. With over 256 partitions on a node, counts may be too low, and the output says by how much.
+They are never too high. A node runs up to eight samplings at once.
+
+A batch is shown by its first statement, and a call of the gRPC service Data as `Read k.t`. Each
+page is a call. Statements on the schema, roles and system tables are not counted. Rows read are the
+row versions on all replicas asked, including those that a filter rejects. They are divided by the
+rows returned, or by the calls if those are more. Conditional writes and serial reads count only
+their merged rows.
+
+The window of --since may begin a minute early, or 15 minutes if it is longer than that. A restart
+loses a node's counts. Each request thread keeps 128 statements per period, and the output says how
+many calls that leaves out.
+
 Examples:
   trefoil top --statements --since 1h
   trefoil top --duration 1s

@@ -25,6 +25,8 @@ Each problem is printed with its file and offset. A `note` is a harmless leftove
 the next start cleans up. `not checked` names a file that was not fully verified. The exit code is 1
 if there are problems, or if the directory cannot be checked.
 
+A damaged hint file that a node has set aside counts as a problem until `trefoil hints drop`.
+
 Examples:
   # Stop the cluster first.
   trefoil check --dir trefoil-dev/node-1/data")]

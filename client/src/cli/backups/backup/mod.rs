@@ -40,6 +40,10 @@ use crate::cli::terminal::error::Result;
 commands access the bucket directly, with AWS credentials from the environment, a profile or the
 instance role; given --bucket and --cluster, they need no running cluster. See docs/backup.md.
 
+`create --wait` tolerates ten minutes without an answer from the cluster. If the bucket is
+unreachable, `status` shows the last known state and each node's archive lag, and exits with 0.
+`cancel` then takes effect at once, and is recorded in the bucket later.
+
 Examples:
   trefoil backup create --name before-upgrade --tag keep --wait
   trefoil backup status

@@ -41,6 +41,9 @@ Everything written to it since is discarded. A node reads the bucket with its ow
 node fails, the command waits or continues on another one. It prints how to undo the rewind; if
 you repeat it, keep the first undo time. See docs/restore.md.
 
+The command takes up to 250,000 keys and shows up to 100 changed rows. It exits with 1 if a
+partition is refused.
+
 Examples (CUT_TIME is a `cut` from the list):
   export AWS_ACCESS_KEY_ID=trefoil AWS_SECRET_ACCESS_KEY=trefoil-dev
   trefoil backup create --wait

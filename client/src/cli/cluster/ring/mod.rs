@@ -20,6 +20,9 @@ use follow::Awaited;
 #[command(after_help = "\
 docs/topology.md has the procedures.
 
+With --wait, the commands under `ring` and `node` tolerate ten minutes without an answer from the
+cluster, and exit with 1 if the plan is aborted. Those under `region` always wait in this way.
+
 Examples:
   trefoil ring
   trefoil ring status")]

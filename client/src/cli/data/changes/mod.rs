@@ -30,7 +30,21 @@ use crate::cli::terminal::interrupt::Interrupt;
 The table needs the option changes_kept_s. Without a saved cursor, the stream starts with a snapshot.
 Events may repeat after a failure. If the command of --exec fails, this one exits with 1, and its next
 run delivers those events again. docs/cli.md describes the events. For Kafka, use
---exec 'env --block-signal kcat -P -b BROKER -t TOPIC -K \"\\t\" -Z -X enable.idempotence=true'
+`--exec 'env --block-signal kcat -P -b BROKER -t TOPIC -K \"\\t\" -Z -X enable.idempotence=true'`
+
+The cursor is saved about once a second, and FILE.lock keeps a second exporter out. An empty or
+damaged cursor is an error. Printed events count as delivered even if a pipe's reader loses them.
+The exporter exits after five minutes without a node, or 30 seconds at the start, so run it under a
+supervisor.
+
+--exec loses no events: the cursor is saved once the command has read all input and exited with 0.
+Each run gets the events that arrived during the last one, up to about 16 MiB. The input is the file
+FILE.events, so put `cat |` before a program that opens /dev/stdin. The command has no time limit,
+and cannot prompt. With --key row, the key is JSON, a static row has its partition key, and a
+deletion has no value.
+
+Ctrl-C and SIGTERM kill the command. The exit code is then 0, or 1 with --until-caught-up. After
+SIGKILL the command finishes, and the next exporter waits for it.
 
 Examples:
   trefoil cql 'CREATE TABLE demo.gates (gate int PRIMARY KEY) WITH changes_kept_s = 86400'

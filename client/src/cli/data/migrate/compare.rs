@@ -48,7 +48,16 @@ const ROUNDS_MAX: u32 = 6;
 Prints each row that differs. It exits with 0 only if it read all rows and found none, so run it again
 after --correct. The verdict counts the rows that may differ later, because CQL hides how long they last.
 Correct only while the source is still the primary: rows that only this cluster has are deleted.
-docs/migration.md describes the whole procedure.")]
+docs/migration.md describes the whole procedure.
+
+A difference counts if two reads, --settle apart, find it unchanged. Cells that expire within
+--expiry-tolerance may be missing. Clock times of lists, and times that the source hides, are not
+compared. Clustering decimals are compared by number.
+
+--correct refuses to read the source at ONE or LOCAL_ONE. A correction wins by at most two
+microseconds. A row that lacks a marker gets the one that a copy would give it. A counter that the
+source lacks is set to 0, which counts as equal. With --undelete, --settle must also cover the skew
+of the application's clocks.")]
 pub struct CompareCommand {
     #[command(flatten)]
     source: SourceOptions,

@@ -38,7 +38,11 @@ const LOOKUPS_IN_FLIGHT: usize = 16;
 #[command(after_help = "\
 Run it with --schema-only, make the application write to both clusters, and then run it with --progress.
 It only reads from the source. After a failure or a kill, the same command resumes. It exits with 1 if
-a row, a partition or a table was not copied. docs/migration.md describes the whole procedure.")]
+a row, a partition or a table was not copied. docs/migration.md describes the whole procedure.
+
+A copy resumes at the start of a partition. Each of the --parallel ranges holds two pages of about 2
+MiB. Finding an unreadable partition takes up to 64 failing pages. After 100 such partitions in one
+range, wider ranges are skipped.")]
 pub struct CopyCommand {
     #[command(flatten)]
     source: SourceOptions,

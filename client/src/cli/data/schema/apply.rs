@@ -21,7 +21,11 @@ use crate::cli::terminal::output;
 #[command(after_help = "\
 Accepts CREATE, ALTER, DROP, TRUNCATE and USE as Cassandra and ScyllaDB write them, including the
 output of DESCRIBE; docs/data-model.md has the syntax. The whole file is first checked against the
-current schema. If it has mistakes, all are reported and nothing is applied.
+current schema. If it has mistakes, up to 100 are reported and nothing is applied.
+
+The command notes what differs from Cassandra, and warns about nodes that have not applied the
+changes after ten seconds. A file is not atomic: if the cluster fails midway, the error says how
+many statements were applied. After a lost connection, check with `trefoil schema show`.
 
 Examples:
   echo 'CREATE TABLE IF NOT EXISTS kv (key int PRIMARY KEY, value text);' > kv.cql
