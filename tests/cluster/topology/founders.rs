@@ -73,9 +73,7 @@ async fn all_three_founders_are_replaced_in_turn_under_load() {
 
 /// The scripts of the runbook, in their order.
 fn runbook() -> Vec<String> {
-    let page = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/recovery.md")).unwrap();
-    let section = page.split("\n## ").find(|section| section.starts_with("Most voters are lost\n")).unwrap();
-    section.split("```sh\n").skip(1).map(|rest| rest.split("```").next().unwrap().to_owned()).collect()
+    super::scripts("recovery.md", "Most voters are lost")
 }
 
 /// Runs `trefoild recover` in `directory`, expecting it to fail with `reason`.

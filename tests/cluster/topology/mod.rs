@@ -87,18 +87,34 @@ pub async fn status_where(client: &Client, what: &str, holds: impl Fn(&RingStatu
     .await
 }
 
-/// Runs the commands under a heading of `docs/topology.md`, word for word. `block` counts its `sh` blocks from 0. Returns
-/// their standard output.
+/// Runs the commands under a heading of `docs/topology.md`, word for word. `block` is an index into [`scripts`].
+/// Returns their standard output.
 pub async fn runbook(cluster: &Cluster, heading: &str, block: usize) -> String {
     runbook_in(cluster, "topology.md", heading, block).await
 }
 
 /// The same for any page of the manual.
 pub async fn runbook_in(cluster: &Cluster, page: &str, heading: &str, block: usize) -> String {
+    shell(cluster, &scripts(page, heading)[block]).await
+}
+
+/// The `sh` and `console` blocks of a section, without the output that they show. The soak `manual` compares that.
+pub fn scripts(page: &str, heading: &str) -> Vec<String> {
     let page = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs").join(page)).unwrap();
     let section = page.split("\n## ").find(|section| section.lines().next() == Some(heading)).expect(heading);
-    let script = section.split("```sh\n").nth(block + 1).and_then(|rest| rest.split("```").next()).expect(heading);
-    shell(cluster, script).await
+
+    let mut scripts = Vec::new();
+    for block in section.split("```").skip(1).step_by(2) {
+        match block.split_once('\n') {
+            Some(("sh", body)) => scripts.push(body.to_owned()),
+            Some(("console", body)) => {
+                let commands: Vec<_> = body.lines().filter_map(|line| line.trim_start().strip_prefix("$ ")).collect();
+                scripts.push(commands.join("\n"));
+            }
+            _ => {}
+        }
+    }
+    scripts
 }
 
 /// Runs a bash script that uses `trefoil`, like [`operate`].
