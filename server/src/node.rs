@@ -375,8 +375,7 @@ impl Node {
         let certificates = admin.allow_joins(&settings.shared_settings, &settings.data_directory);
         self.tasks.extend(certificates.map(|job| spawn(job.run())));
         self.tasks.push(spawn(jobs::restore::run(admin.restores.clone())));
-        let closed_behind = settings.replication.closed_behind;
-        self.tasks.push(spawn(jobs::verify::compare_lost(admin.verifier.clone(), closed_behind)));
+        self.tasks.push(spawn(jobs::verify::compare_lost(admin.verifier.clone(), settings.replication.closed_behind)));
         self.tasks.push(spawn(admin.auditor.clone().expire_sessions()));
         self.tasks.push(spawn(admin.auditor.healer.clone().reset_streams()));
         let sampled = admin.clone();

@@ -7,13 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, OwnedMutexGuard};
 use trefoil::codec::CheckedRecord;
 use trefoil::metadata::{ClusterState, Entry, Epoch, RepairChange};
 use trefoil::model::{Instant, TableId, Vnode};
 
 use crate::clock;
 use crate::cluster::Cluster;
+use crate::runtime::erased::spawn;
 
 /// A vnode is reset after this long without a healed row, so that one snapshot covers many rows.
 const QUIET_PERIOD: Duration = Duration::from_secs(10);
@@ -30,11 +31,14 @@ const RESETS_MAX: usize = 1_024;
 /// One table in one vnode.
 type Unit = (TableId, Vnode);
 
+/// The marks whose removal has not been proposed, and when it is due.
+type Marks = BTreeMap<Unit, Instant>;
+
 /// This replica's writes for audits.
 pub(crate) struct Healer {
     cluster: Arc<Cluster>,
-    /// The marks whose removal has not been proposed, and when it is due. Locked while their rows are being written.
-    marks: Arc<Mutex<BTreeMap<Unit, Instant>>>,
+    /// Locked while their rows are being written.
+    marks: Arc<Mutex<Marks>>,
 }
 
 impl Healer {
@@ -45,33 +49,38 @@ impl Healer {
     /// Returns when the records are durable and readable. `pins` is kept while they are being written.
     pub(super) async fn write(&self, records: Vec<CheckedRecord>, pins: impl Send + 'static) -> Result<(), String> {
         let cluster = self.cluster.clone();
+        let healing = cluster.intake.healing.clone().read_owned().await;
         let state = cluster.state();
         let mut units = BTreeSet::new();
         for record in records.iter().filter(|record| state.change_stream(record.table()).is_some()) {
             units.insert((record.table(), record.slice(state.ring().vnode_bits()).1));
         }
-        if units.is_empty() {
-            return log(&cluster, records).await;
-        }
+        let marks = if units.is_empty() { None } else { Some(self.mark(&units, &state).await?) };
 
-        let mut marks = self.marks.clone().lock_owned().await;
-        if !units.iter().all(|unit| marks.contains_key(unit)) || !units.is_subset(&self.marked(&cluster.state())) {
-            self.propose(units.clone(), None).await?;
-        }
-
-        let latest = cluster.state();
-        if units.iter().any(|(_, vnode)| latest.ring().placement(*vnode) != state.ring().placement(*vnode)) {
-            return Err("the vnode's placement changed during the audit".to_owned());
-        }
-
-        // Queued records are written even if this call is dropped, so the lock must outlive the call.
-        let writing = tokio::spawn(async move {
-            let _pins = pins;
+        // Queued records are written even if this call is dropped, so the locks must outlive the call.
+        let writing = spawn(async move {
+            let _held = (pins, healing);
             let result = log(&cluster, records).await;
-            marks.extend(units.into_iter().map(|unit| (unit, clock::after(QUIET_PERIOD))));
+            if let Some(mut marks) = marks {
+                marks.extend(units.into_iter().map(|unit| (unit, clock::after(QUIET_PERIOD))));
+            }
             result
         });
         writing.await.map_err(|error| error.to_string())?
+    }
+
+    /// Marks `units`, which stay marked while the lock is held. Fails if their placement is no longer that of `state`.
+    async fn mark(&self, units: &BTreeSet<Unit>, state: &ClusterState) -> Result<OwnedMutexGuard<Marks>, String> {
+        let marks = self.marks.clone().lock_owned().await;
+        if !units.iter().all(|unit| marks.contains_key(unit)) || !units.is_subset(&self.marked(&self.cluster.state())) {
+            self.propose(units.clone(), None).await?;
+        }
+
+        let latest = self.cluster.state();
+        if units.iter().any(|(_, vnode)| latest.ring().placement(*vnode) != state.ring().placement(*vnode)) {
+            return Err("the vnode's placement changed during the audit".to_owned());
+        }
+        Ok(marks)
     }
 
     /// Removes this node's marks when they are due, and those from before a restart at once. Runs until it is dropped.

@@ -8,10 +8,11 @@
 //! the same, during the next call. Names are taken over by what a call answers, so no call may take the completions of
 //! another for its own.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::Mutex;
 use tokio::sync::mpsc::UnboundedReceiver;
+use tokio::sync::{Mutex, RwLock};
 use trefoil::codec::CheckedRecord;
 use trefoil::model::Durability;
 
@@ -26,6 +27,8 @@ pub struct Intake {
     /// Where their completions come, behind those of the lanes.
     lane: usize,
     turn: Mutex<Turn>,
+    /// Shared by the writes of audits, from before they look for change streams until their rows are readable.
+    pub(crate) healing: Arc<RwLock<()>>,
 }
 
 struct Turn {
@@ -37,7 +40,7 @@ struct Turn {
 impl Intake {
     /// An intake whose `completions` come under the number `lane`.
     pub fn new(lane: usize, completions: UnboundedReceiver<Vec<Completion>>) -> Intake {
-        Intake { lane, turn: Mutex::new(Turn { completions, call: 0 }) }
+        Intake { lane, turn: Mutex::new(Turn { completions, call: 0 }), healing: Arc::default() }
     }
 
     /// Hands all records to `submit`, and waits until they are durable and visible: in a `periodic` table, too, since

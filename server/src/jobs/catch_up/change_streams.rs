@@ -32,6 +32,9 @@ async fn confirm(cluster: &Cluster) -> Result<(), String> {
         return Ok(());
     }
 
+    // Healed rows from before a stream cause no reset, so its first snapshot must find them.
+    drop(cluster.intake.healing.write().await);
+
     let store = replication.store.clone();
     let now = cluster.shared.naming.seen().max(Stamp(clock::stamp_us()));
     let copy = move || store.sync().map(|_| Readiness::new(own, &state, now, &|slice| store.received_of(slice)));
