@@ -5,6 +5,7 @@ usage: soak.py [pages=PAGE[:SCENARIO],...] [binaries=DIR]
 The module tests/manual/PAGE.py follows docs/PAGE.md. Each of its functions `scenario_NAME(reader)` gets a new
 runner.reader.Reader, causes a situation, follows sections of the page, and checks the result. A page fails if one of
 its commands has never run. The module's `ELSEWHERE` maps a heading to another test that runs that section.
+Its `NOT_RUN` lists the headings that no test runs, which a page under Start or Operate cannot have.
 
 Standard output is a transcript with the default addresses, from which a page can be updated.
 """
@@ -28,7 +29,7 @@ HERE = Path(__file__).parent
 def follow_page(page: str, only: str, binaries: Path) -> list[str]:
     """Runs one or all scenarios of a page, and returns the failures."""
     module = importlib.import_module(coverage.module_of(page))
-    commands = read_commands((ROOT / f"docs/{page}.md").read_text())
+    commands = read_commands(coverage.text_of(page))
     names = [name.removeprefix("scenario_") for name in vars(module) if name.startswith("scenario_")]
     if only and only not in names:
         return [f"{page} has no scenario {only}; it has {', '.join(names)}"]
@@ -51,8 +52,13 @@ def follow_page(page: str, only: str, binaries: Path) -> list[str]:
         if test not in coverage.TESTS.get(page, []) or heading not in (ROOT / "tests" / test).read_text():
             failures.append(f"{page}: tests/{test} is not listed in runner/coverage.py, or does not name {heading!r}")
 
+    not_run = getattr(module, "NOT_RUN", [])
+    if not_run and page in coverage.listed_pages():
+        failures.append(f"{page}: a page under Start or Operate must run all its commands; remove NOT_RUN")
+
     if not only:
-        missed = [command for command in commands if not command.has_run and command.heading not in elsewhere]
+        excused = {*elsewhere, *not_run}
+        missed = [command for command in commands if not command.has_run and command.heading not in excused]
         failures += [f"{page}: never ran, under {command.heading!r}: {command.text}" for command in missed]
     return failures
 
@@ -64,7 +70,7 @@ def main() -> None:
             sys.exit(__doc__)
         keys[key] = value
 
-    pages = sorted(path.stem for path in ROOT.glob("docs/*.md"))
+    pages = ["README", *sorted(path.stem for path in ROOT.glob("docs/*.md"))]
     known = [page for page in pages if (HERE / f"{coverage.module_of(page)}.py").exists()]
     chosen = [entry.partition(":") for entry in (keys["pages"].split(",") if keys["pages"] else known)]
     if unknown := [page for page, _, _ in chosen if page not in known]:

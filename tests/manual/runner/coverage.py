@@ -9,12 +9,15 @@ from runner.page import read_commands
 # Paths are relative to tests/. A page without commands has none. If a page has a module in tests/manual/, that module
 # must run every command, except in the sections that its `ELSEWHERE` assigns to another test of this list.
 TESTS = {
+    "README": ["cluster/examples.rs", "manual/readme.py"],
     "concepts": [],
-    "tutorial": ["python/tutorial.py"],
-    "install": ["python/real_hosts.py"],
-    "migration": ["migration/servers.py"],
+    "tutorial": ["python/tutorial.py", "manual/tutorial.py"],
+    "install": ["python/real_hosts.py", "systemd/soak.py"],
+    "migration": ["migration/page.py", "migration/servers.py"],
+    "changes": ["manual/changes.py", "kafka/broker.py"],
+    "import-export": ["manual/import_export.py", "spark/soak.py"],
     "operations": ["manual/operations.py"],
-    "diagnosis": ["cluster/diagnosis/mod.rs"],
+    "diagnosis": ["cluster/diagnosis/mod.rs", "manual/diagnosis.py"],
     "sizing": [],
     "console": ["manual/console.py"],
     "security": ["manual/security.py"],
@@ -22,8 +25,8 @@ TESTS = {
     "topology": ["manual/topology.py"],
     "regions": ["manual/regions.py"],
     "backup": ["manual/backup.py"],
-    "object-stores": ["manual/object_stores.py"],
-    "restore": ["cluster/examples/runbooks.rs"],
+    "object-stores": [],
+    "restore": ["cluster/examples/runbooks.rs", "manual/restore.py"],
     "repair": ["manual/repair.py"],
     "recovery": ["manual/recovery.py"],
     "upgrading": ["manual/upgrading.py"],
@@ -33,7 +36,11 @@ TESTS = {
 
 
 def module_of(page: str) -> str:
-    return page.replace("-", "_")
+    return page.replace("-", "_").lower()
+
+
+def text_of(page: str) -> str:
+    return (ROOT / ("README.md" if page == "README" else f"docs/{page}.md")).read_text()
 
 
 def listed_pages() -> set[str]:
@@ -51,7 +58,7 @@ def gaps() -> list[str]:
     """What is wrong with `TESTS`."""
     found = [f"{page}.md is missing from tests/manual/runner/coverage.py" for page in listed_pages() - TESTS.keys()]
     for page, tests in TESTS.items():
-        if not tests and read_commands((ROOT / f"docs/{page}.md").read_text()):
+        if not tests and read_commands(text_of(page)):
             found.append(f"no test runs the commands of {page}.md")
 
         for test in tests:
