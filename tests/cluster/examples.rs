@@ -85,13 +85,19 @@ fn script(path: &str, text: &str) -> Script {
     Script { source: path.to_owned(), examples }
 }
 
-/// The README's commands for the first cluster, and those from the start of the cluster with spares on.
-fn readme() -> (Script, Vec<Example>) {
+/// The README's commands for the cluster of its "Quick start".
+///
+/// Their output has IDs and depends on untouched data. tests/manual/readme.py compares it, and runs the second cluster.
+fn readme() -> Script {
     let mut readme = page("README.md");
-    let has_spares = |example: &Example| example.dev_arguments().is_some_and(|words| words.contains(&"--spares"));
-    let at = readme.examples.iter().position(has_spares).expect("the README starts a cluster with spares");
-    let doubling = readme.examples.split_off(at);
-    (readme, doubling)
+    let has_regions = |example: &Example| example.dev_arguments().is_some_and(|words| words.contains(&"--regions"));
+    let at = readme.examples.iter().position(has_regions).expect("the README starts a cluster with regions");
+    readme.examples.truncate(at);
+
+    for example in &mut readme.examples {
+        example.shown.clear();
+    }
+    readme
 }
 
 /// The indented lines under a heading of a help text.
@@ -133,14 +139,8 @@ struct DevCluster {
 impl DevCluster {
     /// Runs `trefoild` with its `--port` and `--dir` replaced, and waits until it is ready.
     async fn start(arguments: &[&str]) -> DevCluster {
-        DevCluster::start_with(arguments, &[]).await
-    }
-
-    /// The same with further environment variables.
-    async fn start_with(arguments: &[&str], variables: &[(&str, &str)]) -> DevCluster {
         let (directory, port) = (tempfile::tempdir().unwrap(), free_run(PORTS));
         let mut command = Command::new(TREFOILD);
-        command.envs(variables.iter().copied());
         let mut words = arguments.iter();
         while let Some(&word) = words.next() {
             match word {
@@ -257,12 +257,12 @@ impl Shell {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_documented_commands_work_on_the_demo_cluster() {
-    let (reference, (readme, _)) = (page("docs/cli.md"), readme());
+    let (reference, readme) = (page("docs/cli.md"), readme());
     let helps: Vec<Script> = ["trefoil", "trefoild"].into_iter().flat_map(help_texts).collect();
     let found = (readme.examples.len(), reference.examples.len(), helps.len());
     assert!(found.0 >= 5 && found.1 >= 30 && found.2 >= 20, "too few examples were extracted: {found:?}");
     let demo = readme.examples.iter().find_map(Example::dev_arguments).expect("the README starts a cluster");
-    // The reference shows output, so it runs on untouched data. The README truncates the table, so it runs last.
+    // The reference shows output, so it runs on untouched data. The README drops the table, so it runs last.
     let scripts: Vec<&Script> = [&reference].into_iter().chain(&helps).chain([&readme]).collect();
 
     let mut cluster = DevCluster::start(&demo).await;
@@ -284,20 +284,4 @@ async fn the_documented_commands_work_on_the_demo_cluster() {
     for arguments in clusters.filter(|arguments| *arguments != demo) {
         DevCluster::start(&arguments).await.stop().await;
     }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs as a soak: .ci/run soak runbooks"]
-async fn soak_only_the_readme_doubles_a_dev_cluster() {
-    let (_, examples) = readme();
-    // A shorter wait at the end of each move only saves time.
-    let variables = [("TREFOIL_REPLICATION_CLOSED_BEHIND_S", "3")];
-    let mut cluster = DevCluster::start_with(&examples[0].dev_arguments().unwrap(), &variables).await;
-    let mut shell = Shell::open("README.md", &cluster);
-    shell.run_all(&examples).await;
-    let nodes = shell.run("trefoil node list --json").await;
-    let nodes: Vec<Json> = nodes.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-    assert!(nodes.len() == 6 && nodes.iter().all(|node| node["vnodes"] == 512), "{nodes:?}");
-    assert_eq!(shell.run("trefoil scan demo.flights --count --consistency QUORUM").await.trim(), "3007");
-    cluster.stop().await;
 }

@@ -1,7 +1,7 @@
 """Follows docs/tutorial.md against `trefoild dev`: saves its files, runs its commands and compares their output.
 
-Only the ports and the timeouts are substituted. The `sh` blocks, which start the cluster and install packages, are not
-run. Where the page kills one node, the test kills each in turn.
+Only the ports and the timeouts are substituted. Where the page kills one node, the test kills each in turn. The slow
+steps, which install the client and double the cluster, are left to tests/manual/tutorial.py.
 """
 
 import json
@@ -53,7 +53,7 @@ def follow(cluster: Cluster, directory: Path, heading: str, substitutions: dict[
     examples = [example.split("\n", 1) for example in re.split(r"^\$ ", text, flags=re.MULTILINE)[1:]]
     assert examples, f"{heading} has no commands"
     for command, shown in examples:
-        output = run(cluster, directory, command)
+        output = run(cluster, directory, adapt(command, cluster))
         if command.startswith("trefoil chaos heal"):
             until_all_alive(cluster)
         elif not command.startswith("trefoil chaos kill"):

@@ -13,6 +13,7 @@ TESTS = {
     "concepts": [],
     "tutorial": ["python/tutorial.py", "manual/tutorial.py"],
     "install": ["python/real_hosts.py", "systemd/soak.py"],
+    "kubernetes": ["kubernetes/soak.py"],
     "migration": ["migration/page.py", "migration/servers.py"],
     "changes": ["manual/changes.py", "kafka/broker.py"],
     "import-export": ["manual/import_export.py", "spark/soak.py"],
