@@ -230,6 +230,18 @@ async fn a_stopped_import_of_counters_names_the_doubtful_lines_and_resumes_witho
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn an_import_offers_to_skip_a_line_only_if_the_line_is_at_fault() {
+    let invalid = counting(|line, _| (line == 3).then_some((Code::InvalidArgument, Outcome::NotApplied))).await;
+    let denied = counting(|line, _| (line == 3).then_some((Code::PermissionDenied, Outcome::NotApplied))).await;
+
+    for (cli, is_at_fault) in [(invalid, true), (denied, false)] {
+        let (is_ok, said) = import(&cli, "n.hits", "a.csv", &counters(3), "--in-flight 1").await;
+        assert!(!is_ok && said.contains("resume with --skip-lines 2"), "{said}");
+        assert_eq!(said.contains("skip it"), is_at_fault, "{said}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn an_increment_that_was_certainly_not_applied_is_retried() {
     let cli = counting(|_, nth| (nth < 12).then_some((Code::Unavailable, Outcome::NotApplied))).await;
     let (is_ok, said) = import(&cli, "n.hits", "a.csv", &counters(2), "").await;

@@ -16,7 +16,7 @@ use trefoil::model::{ColumnKind, Table, Type, Value};
 use trefoil::unstable::cold::ColdSort;
 use trefoil_client::{Error as ClientError, Outcome};
 
-use super::load::{Loaded, PAUSE, RETRY_TIME_MAX, Target, is_retryable};
+use super::load::{Loaded, PAUSE, RETRY_TIME_MAX, Target, blamed, is_retryable};
 use super::source::{Chunk, NumberedRow, Position, Records};
 use crate::cli::terminal::fault::{Fault, Stopped};
 use crate::cli::terminal::progress::Progress;
@@ -205,8 +205,8 @@ impl Tally {
     /// Resuming after the last line that had an effect adds nothing twice.
     fn stopped(mut self) -> Stopped {
         let done_through = self.last_effect;
-        let cause = self.failed.first().map(|(line, error)| (*line, error.to_string()));
-        let (line, mut reason) = cause.map_or((None, "interrupted".to_owned()), |(line, error)| (Some(line), error));
+        let cause = self.failed.first().map(|(line, error)| (blamed(*line, error), error.to_string()));
+        let (line, mut reason) = cause.unwrap_or((None, "interrupted".to_owned()));
         self.failed.cold_sort_by_key(|(line, _)| *line);
         for (was_refused, label) in [
             (false, "lines that may or may not have been added (check their counters)"),

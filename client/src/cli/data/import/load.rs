@@ -166,7 +166,8 @@ impl<'a> Load<'a> {
         let done = |undone: u64| undone.min(not_begun.unwrap_or(u64::MAX)).saturating_sub(1);
         let all_taken = done(self.last_line + 1);
         if let Some(Refusal { undone, line, error }) = self.refusal {
-            return Err(Stopped { line: Some(line), reason: error.to_string(), done_through: done(undone), rows });
+            let line = blamed(line, &error);
+            return Err(Stopped { line, reason: error.to_string(), done_through: done(undone), rows });
         }
         if interrupted {
             return Err(Stopped { line: None, reason: "interrupted".to_owned(), done_through: all_taken, rows });
@@ -339,6 +340,12 @@ async fn send_batches(target: &Target<'_>, rows: &[NumberedRow]) -> Result<(), C
 
 fn now_s() -> i64 {
     jiff::Timestamp::now().as_second()
+}
+
+/// The line that the user should fix or skip, unless the fault lies with the cluster or the login.
+pub fn blamed(line: u64, error: &ClientError) -> Option<u64> {
+    let is_denied = matches!(error.code(), Code::Unauthenticated | Code::PermissionDenied);
+    (!is_retryable(error) && !is_denied).then_some(line)
 }
 
 /// Whether the same request may succeed later.
