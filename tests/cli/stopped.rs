@@ -31,7 +31,8 @@ const CLUSTERING: [(Type, Order); 1] = [(Type::Int, Order::Ascending)];
 
 /// What a node has beside its store and its hints: each file as the samples of its format have it, and a byte of it
 /// that its checksum covers.
-const BESIDE: [(&str, &str, usize); 6] = [
+const BESIDE: [(&str, &str, usize); 7] = [
+    ("events", include_str!("../golden/data/v2/event-log.hex"), 20),
     ("metadata/state", include_str!("../golden/data/v1/metadata-state.hex"), 9),
     ("metadata/vote", include_str!("../golden/data/v1/metadata-vote.hex"), 9),
     ("metadata/log", include_str!("../golden/data/v1/metadata-log.hex"), 20),
@@ -94,6 +95,9 @@ impl Node {
             let path = self.path(name);
             std::fs::create_dir_all(path.parent().unwrap()).unwrap();
             std::fs::write(path, from_hex(hex)).unwrap();
+        }
+        for without_checksum in ["joined.toml", "restore/gap_1_2", "restore/unprotected_1_2"] {
+            std::fs::write(self.path(without_checksum), "").unwrap();
         }
         std::fs::create_dir_all(self.path("untold")).unwrap();
         std::fs::write(self.path(UNTOLD), untold(3)).unwrap();

@@ -75,6 +75,7 @@ fn check_folder(directory: &Path, folder: &str, report: &mut CheckReport, framed
                 Err(error) => report.findings.push(error),
             },
             None if folder.is_empty() && NO_FILES.contains(&name.as_str()) => {}
+            None if has_no_checksum(folder, &name) => {}
             None if (folder, name.as_str()) == ("metadata", "recovering") => {
                 report.notes.push(format!("{}: the node recovers its metadata log at its next start", path.display()));
             }
@@ -83,6 +84,15 @@ fn check_folder(directory: &Path, folder: &str, report: &mut CheckReport, framed
         }
     }
     Ok(())
+}
+
+/// Whether this is one of a node's markers, or the settings or certificates that it got when it joined.
+fn has_no_checksum(folder: &str, name: &str) -> bool {
+    match folder {
+        "" => ["joined.toml", "removed", "tls"].contains(&name),
+        "restore" => ["gap_", "covered_gap_", "unprotected_"].iter().any(|prefix| name.starts_with(prefix)),
+        _ => false,
+    }
 }
 
 fn unfinished(path: &Path) -> String {
@@ -155,6 +165,7 @@ impl Layout {
             ("", "closed") => Layout::new("closed timestamp of a backup", &["TRFLCLK1"], Some(1)),
             ("", "heard") => Layout::new("clocks of other nodes", &["TRFLHRD1"], Some(2)),
             ("", "drills") => Layout::new("results of drills", &["TRFLDRL1"], Some(4)),
+            ("", "events") => Layout::new("event log", &["TRFLEVT1"], Some(4)),
             ("", "repair-progress") => Layout::new("repair progress", &["TRFLRPR1"], Some(3)),
             ("metadata", "state") => Layout::new("metadata state", &[""], Some(u64::from_le_bytes(*b"metastat"))),
             ("metadata", "vote") => Layout::new("metadata vote", &[""], Some(u64::from_le_bytes(*b"metavote"))),
