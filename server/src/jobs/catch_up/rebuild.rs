@@ -35,7 +35,7 @@ use super::seed::seed;
 use super::stream::receive;
 use crate::clock;
 use crate::cluster::Cluster;
-use crate::replication::off_runtime;
+use crate::replication::{off_runtime, wait_for_epoch};
 use crate::runtime::erased::spawn;
 
 /// How long the metadata log may take to give vnodes their next number.
@@ -158,10 +158,7 @@ async fn announce(cluster: &Cluster) -> Result<(), String> {
     }
     let entry = Entry::Withdrawn { node: cluster.shared.identity.node, vnodes };
     let proposed = cluster.log.propose(entry, PROPOSE_TIMEOUT).await.map_err(|error| error.to_string())?;
-    if cluster.shared.cluster.load().epoch() < proposed.epoch {
-        return Err("this node has not applied the metadata entry yet".to_owned());
-    }
-    Ok(())
+    wait_for_epoch(&cluster.shared.cluster, proposed.epoch).await
 }
 
 async fn rebuild_keyspace(
