@@ -12,7 +12,7 @@ import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from support.dev import Cluster, dev
+from support.dev import LOG_LINES, Cluster, dev
 from support.manual import until
 from support.ports import free_ports
 
@@ -36,7 +36,7 @@ def replace_words(text: str, replacements: Mapping[str, object]) -> str:
     """Replaces in one pass, the longest key first, and never a part of a word."""
 
     def pattern(key: str) -> str:
-        return (r"\b" if key[0].isalnum() else "") + re.escape(key) + (r"\b" if key[-1].isalnum() else "")
+        return (r"\b" if key[0].isalnum() else "") + re.escape(key) + (r"(?![\w-])" if key[-1].isalnum() else "")
 
     patterns = "|".join(map(pattern, sorted(replacements, key=len, reverse=True)))
     return re.sub(patterns, lambda found: str(replacements[found[0]]), text) if replacements else text
@@ -188,7 +188,12 @@ class Reader(contextlib.ExitStack):
             command.has_run = True
             command = re.sub(r" +# .*", "", command.text)
 
+        def print_log(failure: type | None, *_: object) -> None:
+            if failure:
+                print(f"== {log}", *(self.directory / log).read_text().splitlines()[-LOG_LINES:], sep="\n")
+
         process = self.bash(f"{command} {arguments}", self.directory / log)
+        self.push(print_log)
         self.callback(end, process)
         return process
 
