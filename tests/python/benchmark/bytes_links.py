@@ -155,5 +155,7 @@ def peak(system: str, options: Namespace) -> Iterator[Column]:
         if name != "off":
             pairs = zip(own, runs["off"], strict=True)
             low, middle, high = quantiles(run["writes a second"] / off["writes a second"] for run, off in pairs)
-            cells["throughput ÷ off (quartiles)"] = f"{middle:.2f} ({low:.2f} to {high:.2f})"
+            cells["throughput ÷ `off` in the same round"] = f"{middle:.2f}"
+            cells["its lower quartile"] = f"{low:.2f}"
+            cells["its upper quartile"] = f"{high:.2f}"
         yield f"link compression {name}", cells

@@ -110,7 +110,9 @@ def measure_costs(
         ratios = [cost / base for cost, base in zip(runs, costs["no stream"], strict=True)]
         cells = {
             "CPU of all nodes per write, µs": f"{statistics.median(runs):.0f}",
-            "÷ no stream (goal 1.5)": f"{statistics.median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})",
+            "÷ no stream (goal 1.5)": f"{statistics.median(ratios):.2f}",
+            "lowest ratio": f"{min(ratios):.2f}",
+            "highest ratio": f"{max(ratios):.2f}",
         }
         yield name, cells
 
@@ -139,9 +141,11 @@ def measure_delays(
     percentiles = statistics.quantiles(delays, n=100, method="inclusive")
     return {
         "p99 delay, ms (goal 500)": f"{percentiles[98] / 1000:.0f}",
-        "median, longest delay, ms": f"{percentiles[49] / 1000:.0f}, {max(delays) / 1000:.0f}",
+        "median delay, ms": f"{percentiles[49] / 1000:.0f}",
+        "longest delay, ms": f"{max(delays) / 1000:.0f}",
         "timed events": str(len(delays)),
-        "writes served, not served": f"{run['ops']}, {common.failed(run)}",
+        "writes served": str(run["ops"]),
+        "writes not served": str(common.failed(run)),
         "p99 of a write, ms": f"{common.p99_ms(run):.1f}",
     }
 

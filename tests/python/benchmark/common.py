@@ -68,6 +68,16 @@ def p99_ms(run):
     return run["p99_us"] / 1000 if run["ops"] else float("inf")
 
 
+def before_and_during(before, during):
+    """The cells that compare the requests beside some background work with those before it."""
+    return {
+        "p99 before, ms": f"{p99_ms(before):.1f}",
+        "p99 during, ms": f"{p99_ms(during):.1f}",
+        "not served before": str(failed(before)),
+        "not served during": str(failed(during)),
+    }
+
+
 def print_table(columns):
     """Prints a Markdown table. `columns` maps each heading to its cells, by the heading of their row."""
     print("| figure |", " | ".join(columns), "|")

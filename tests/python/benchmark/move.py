@@ -16,7 +16,7 @@ from support.manual import until
 from . import common
 from .clients import Driver
 from .clusters import Trefoil, cpu_seconds
-from .common import failed, p99_ms
+from .common import p99_ms
 from .measure import bare_fsyncs, note, wait_until_idle
 from .scenarios import Table
 
@@ -79,13 +79,12 @@ def observe(cluster, driver, table, rate, action):
 
 
 def figures(before, during):
-    both = (before, during)
     return {
         "seconds of the move": f"{during['seconds']:.0f}",
         "p99 during ÷ before (goal 3)": f"{p99_ms(during) / p99_ms(before):.2f}",
-        "p99 before, during, ms": ", ".join(f"{p99_ms(run):.1f}" for run in both),
-        "p99 of a bare fsync before, during, ms": ", ".join(f"{run['fsync_p99_us'] / 1000:.1f}" for run in both),
-        "not served before, during": ", ".join(str(failed(run)) for run in both),
+        **common.before_and_during(before, during),
+        "p99 of a bare fsync before, ms": f"{before['fsync_p99_us'] / 1000:.1f}",
+        "p99 of a bare fsync during, ms": f"{during['fsync_p99_us'] / 1000:.1f}",
         "share of a core before": before["threads"],
         "share of a core during": during["threads"],
         "slowest request of each second, ms": " ".join(f"{us / 1000:.0f}" for us in during["max_us_by_second"]),

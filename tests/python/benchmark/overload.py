@@ -144,14 +144,16 @@ class Part:
             "refused": Counters(self.cluster, self.cores)["refused"] - first["refused"],
             "nodes_cpu_us": (end.cpu_seconds - begin.cpu_seconds) * 1e6 / max(end["served"] - begin["served"], 1),
             "busy": end.busy(begin),
-            "backlog": f"{begin['queued']:,}; {begin['in flight'] - begin['queued']:,}",
+            "queued": begin["queued"],
+            "started": begin["in flight"] - begin["queued"],
             "beside": other,
         }
 
     def record_cost(self, label, run):
-        cost = f"{run['nodes_cpu_us']:.0f}, {run['cpu_us_per_op']:.0f}"
-        self.record(f"{label}: CPU per served request of nodes, generator, µs", cost)
-        self.record(f"{label}: busy core of nodes, generator", ", ".join(f"{share:.0%}" for share in run["busy"]))
+        costs = (run["nodes_cpu_us"], run["cpu_us_per_op"])
+        for name, cost, busy in zip(("nodes", "generator"), costs, run["busy"], strict=True):
+            self.record(f"{label}: CPU of the {name} per served request, µs", f"{cost:.0f}")
+            self.record(f"{label}: busy core of the {name}", f"{busy:.0%}")
 
     def offer(self, load, beside=None):
         return self.load(beside, rate=max(1, round(load * self.capacity)))
@@ -173,7 +175,8 @@ class Part:
 
     def below_capacity(self, load, label=""):
         run = self.offer(load)
-        self.record(f"{load}×{label}: refused; not served (goal 0)", f"{run['refused']:,}; {failed(run):,}")
+        self.record(f"{load}×{label}: refused (goal 0)", f"{run['refused']:,}")
+        self.record(f"{load}×{label}: not served (goal 0)", f"{failed(run):,}")
         self.record(f"{load}×{label}: p99, ms", f"{p99_ms(run):.1f}")
 
     def above_capacity(self, load):
@@ -181,7 +184,8 @@ class Part:
         self.record(f"{load}×: answered ÷ capacity", self.reached(load, run))
         self.record(f"{load}×: goodput ÷ capacity (goal 0.9)", f"{run['served'] / self.capacity:.2f}")
         self.record(f"{load}×: p99 of the served, ms", f"{p99_ms(run):.1f}")
-        self.record(f"{load}×: requests queued; started, at one moment", run["backlog"])
+        self.record(f"{load}×: requests queued at one moment", f"{run['queued']:,}")
+        self.record(f"{load}×: requests started at one moment", f"{run['started']:,}")
         self.record_cost(f"{load}×", run)
         self.record(f"{load}×: largest node, MiB", f"{self.cluster.memory_mib():.0f}")
 
@@ -192,7 +196,8 @@ class Part:
             noisy = self.offer(NOISY, beside=lambda: driver.run(scenario, self.options.seconds))
         quiet = noisy["beside"]
         self.record(f"quiet tenant beside {NOISY}×: answered ÷ capacity", self.reached(NOISY, noisy))
-        self.record("quiet tenant: p99 alone, beside, ms", f"{p99_ms(alone):.1f}, {p99_ms(quiet):.1f}")
+        self.record("quiet tenant: p99 alone, ms", f"{p99_ms(alone):.1f}")
+        self.record(f"quiet tenant: p99 beside {NOISY}×, ms", f"{p99_ms(quiet):.1f}")
         self.record("quiet tenant: p99 beside ÷ alone (goal 5)", f"{p99_ms(quiet) / p99_ms(alone):.2f}")
         self.record("quiet tenant: not served", f"{failed(quiet):,} of {failed(quiet) + quiet['ops']:,}")
 

@@ -19,7 +19,6 @@ from support.manual import until
 from . import common
 from .clients import Driver
 from .clusters import CASSANDRA_TOOLS
-from .common import failed, p99_ms
 from .measure import note, wait_until_idle
 from .repair_clusters import LOCAL, REMOTE, STARTERS, Regions, connect, replication
 from .scenarios import Table
@@ -146,15 +145,15 @@ def measure_cost(cluster: Regions, table: Table, rows: int, options: Namespace) 
 
 
 def figures(cluster: Regions, cost: Cost, before: dict, during: dict) -> dict[str, str]:
-    both = (before, during)
     return {
         "seconds": f"{cost.seconds:.1f}",
-        "CPU seconds (total − idle)": f"{cost.cpu.net:.2f} ({cost.cpu.total:.2f} − {cost.cpu.idle:.2f})",
-        "WAN bytes (total − idle)": f"{cost.wan.net:,.0f} ({cost.wan.total:,.0f} − {cost.wan.idle:,.0f})",
+        "CPU seconds": f"{cost.cpu.net:.2f}",
+        "idle CPU seconds, already subtracted": f"{cost.cpu.idle:.2f}",
+        "kB between the regions": f"{cost.wan.net / 1000:,.1f}",
+        "idle kB, already subtracted": f"{cost.wan.idle / 1000:,.1f}",
         "differences found": f"{cost.differences:,} {cluster.difference}",
         "seconds under load": f"{during['ops'] / during['ops_per_s']:.1f}" if during["ops"] else "unknown",
-        "p99 before, during, ms": ", ".join(f"{p99_ms(run):.1f}" for run in both),
-        "not served before, during": ", ".join(str(failed(run)) for run in both),
+        **common.before_and_during(before, during),
     }
 
 

@@ -15,6 +15,7 @@ KEPT_UP = 0.95
 # A figure that is worse than before by more than this share is marked.
 WORSE = 0.05
 CPU_RATIO = "CPU, Cassandra ÷ Trefoil"
+SCAN_RATIO = "CPU, Trefoil ÷ its filtering scan"
 
 
 def render(runs, options):
@@ -23,17 +24,20 @@ def render(runs, options):
         if run["phase"] == "measured":
             measured[run["scenario"]].append(run)
     figures, ratios, changes = [], [], []
+    summaries = collections.defaultdict(list)
     for scenario in options.scenarios:
         series = collections.defaultdict(list)
         for run in measured[scenario.name]:
             series[run["system"], run["client"]].append(run)
         figures += [figures_row(scenario, *subject, own) for subject, own in series.items()]
+        summaries[scenario.family].append(summary_row(scenario, series))
         ratios += ratio_rows(scenario, series)
         changes += change_rows(scenario, series)
     return "\n\n".join(
         [
             *dict.fromkeys(run["setup"] for run in runs),
             heading(options),
+            *(table("|".join(rows[0]), [row.values() for row in rows]) for rows in summaries.values()),
             table("scenario|system|ops/s|servers' CPU, µs/op|p50, ms|p99, ms|MiB per node|notes|flaws", figures),
             table("scenario|ratio|measured|goal", ratios),
             *(comparison(changes) if changes else []),
@@ -73,6 +77,34 @@ def extremes(ratios, scenarios):
     summary = f"{CPU_RATIO}: best {valid[best]:.1f} ({best}), weakest {valid[weakest]:.2f} ({weakest})."
     others = [scenario.name for scenario in scenarios if scenario.name not in valid]
     return summary + (f"\nWithout a valid ratio: {'; '.join(others)}." if others else "")
+
+
+def summary_row(scenario, series):
+    """The scenario's row in docs/performance.md, by heading. Each cell has one figure."""
+    ratios = {name: text for _, name, text, _ in ratio_rows(scenario, series)}
+
+    def both(label, key, unit=1):
+        cells = {}
+        for system in ("Trefoil", "Cassandra"):
+            values = [run[key] / unit for run in series[system, "CQL"] if run.get(key) is not None]
+            cells[f"{system}, {label}"] = three_digits(median(values)) if values else ""
+        return cells
+
+    cpu = both("CPU µs", CPU) | {"CPU ratio": ratios.get(CPU_RATIO, "")}
+    match scenario.family:
+        case "everyday":
+            cells = cpu
+        case "stale":
+            cells = {"CPU ÷ filtering scan": ratios.get(SCAN_RATIO, "")}
+        case "vectors":
+            cells = both("CPU ms", CPU, 1000) | both("p50 ms", "p50_us", 1000) | both("recall", "recall")
+        case _:
+            cells = both("ops/s", "ops_per_s") | cpu | both("p99 ms", P99, 1000)
+    return {"workload": scenario.name.removeprefix(f"{scenario.family}: "), **cells}
+
+
+def three_digits(value):
+    return f"{float(f'{value:.3g}'):,.12g}"
 
 
 def figures_row(scenario, system, client, runs):
