@@ -1,4 +1,4 @@
-//! Each limiter gives both answers (BUGBANK B119). `tests/simulation/overload` tests them together under load.
+//! Each limiter both admits and refuses. `tests/simulation/overload` tests them together under load.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::num::NonZeroU32;

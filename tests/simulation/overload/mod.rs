@@ -30,7 +30,7 @@ fn reads(role: &'static str, phases: &[(f64, f64)]) -> Source {
     Source { is_read: true, ..source(role, phases) }
 }
 
-/// BUGBANK B052.
+/// A node that starts requests after their deadline does useless work, and stays overloaded when the load has ended.
 #[test]
 fn overload_keeps_goodput_and_latency_and_ends_quickly() {
     for (seed, load) in SEEDS.flat_map(|seed| [(seed, 2.0), (seed, 10.0)]) {

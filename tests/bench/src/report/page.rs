@@ -58,15 +58,15 @@ impl Report {
     pub fn markdown(&self) -> String {
         let mut text = self.heading();
         if !self.ratios.is_empty() {
-            text += "\n| ratio, within one round | measured | goal | reached | goal of 1.0 | reached |\n|---|---|---|---|---|---|\n";
+            text += "\n| ratio, within one round | measured | goal | reached |\n|---|---|---|---|\n";
         }
         for ratio in &self.ratios {
-            let [first, later] = [ratio.goal, ratio.later_goal].map(|goal| match goal {
+            let goal = match ratio.goal {
                 Some(goal) if goal.is_reached_by(ratio.value.median) => format!("{goal} | yes"),
                 Some(goal) => format!("{goal} | **no**"),
                 None => " | ".to_owned(),
-            });
-            let _ = writeln!(text, "| {} | {} | {first} | {later} |", ratio.what, spread(&ratio.value, two_digits));
+            };
+            let _ = writeln!(text, "| {} | {} | {goal} |", ratio.what, spread(&ratio.value, two_digits));
         }
         if !self.facts.is_empty() {
             text.push('\n');
