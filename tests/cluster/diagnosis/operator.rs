@@ -37,8 +37,9 @@ impl<'a> Operator<'a> {
         operate(cluster, &format!("role grant {ROLE} monitor")).await;
         operate(cluster, &format!("role grant {ROLE} read --on *")).await;
         let with_commands = |section: &'static str| {
-            let blocks = section.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next());
-            (section.lines().next().unwrap(), blocks.flat_map(str::lines).collect::<Vec<_>>())
+            let blocks = section.split("```console\n").skip(1).filter_map(|rest| rest.split("```").next());
+            let commands = blocks.flat_map(str::lines).filter_map(|line| line.strip_prefix("$ "));
+            (section.lines().next().unwrap(), commands.collect::<Vec<_>>())
         };
         let sections = PAGE.split("\n## ").map(with_commands).filter(|(_, commands)| !commands.is_empty()).collect();
         Operator { cluster, sections }

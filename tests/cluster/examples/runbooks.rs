@@ -1,7 +1,7 @@
 //! Causes the accident of each runbook in docs/restore.md, runs its commands as written, and checks the rows.
 //!
 //! Only IDs and the time are substituted. The lost cluster's backups are a mirror of this one's, made before its
-//! keyspace is dropped.
+//! keyspace is dropped. tests/manual/restore.py compares the output that the page shows.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -23,7 +23,10 @@ const PAGE: &str = include_str!("../../../docs/restore.md");
 const SCHEMA_FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/data/flights.cql");
 
 /// The page's time before the accident.
-const TIME: &str = "2026-03-01T12:00:00Z";
+const TIME: &str = "2027-01-01T16:05:12.871Z";
+
+/// The runbooks that only tests/manual/restore.py follows.
+const NIGHTLY: [&str; 2] = ["Monitor a restore", "Skip damaged blocks"];
 
 /// Each stands for the first UUID that the latest command with one has printed.
 const UUID_PLACEHOLDERS: [&str; 4] = ["BACKUP_ID", "CLUSTER_ID", "RESTORE_ID", "REWIND_ID"];
@@ -222,5 +225,5 @@ async fn each_restore_runbook_brings_the_rows_back() {
     reader.mirror().await;
     Box::pin(reader.recover_from_mistakes(&good)).await;
     Box::pin(reader.recover_from_disasters(&mirrored)).await;
-    assert!(reader.runbooks.is_empty(), "not tried: {:?}", reader.runbooks.keys());
+    assert_eq!(reader.runbooks.keys().copied().collect::<Vec<_>>(), NIGHTLY, "the runbooks that were not tried");
 }
