@@ -20,7 +20,7 @@ use crate::cli::terminal::output;
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Accepts CREATE, ALTER, DROP, TRUNCATE and USE as Cassandra and ScyllaDB write them, including the
-output of DESCRIBE; docs/data-model.md has the syntax. The whole file is first checked against the
+output of DESCRIBE; docs/cql.md has the syntax. The whole file is first checked against the
 current schema. If it has mistakes, up to 100 are reported and nothing is applied.
 
 The command notes what differs from Cassandra, and warns about nodes that have not applied the
