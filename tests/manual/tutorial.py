@@ -34,6 +34,10 @@ def scenario_chat(reader):
         reader.check(command)
     reader.check(read_at_all, eventually=True)
 
-    reader.follow("Double the cluster")
+    apply, list_nodes, read = reader.commands("Double the cluster")
+    reader.check(apply)
+    # The node that answers may not have applied the end of the plan yet.
+    reader.check(list_nodes, eventually=True)
+    reader.check(read)
     assert [node["vnodes"] for node in cluster.trefoil("node", "list")] == [512] * 6
     assert reader.run("trefoil scan demo.flights --count --consistency QUORUM").strip() == "3007"

@@ -4,6 +4,7 @@ import contextlib
 import json
 import logging
 import os
+import re
 import shlex
 import signal
 import ssl
@@ -151,5 +152,6 @@ def start_script(usage, **defaults):
 
 
 def manual(heading):
-    """The commands under a heading of the manual."""
-    return "".join(blocks("migration.md", heading, "sh")).splitlines()
+    """The commands under a heading of the manual: first those that are shown with their output."""
+    prompted = re.findall(r"^\$ (.*)", "".join(blocks("migration.md", heading, "console")), re.MULTILINE)
+    return prompted + "".join(blocks("migration.md", heading, "sh")).splitlines()

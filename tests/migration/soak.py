@@ -73,7 +73,7 @@ class Migration:
         self.reader = Reader(self.source, ["shop", "stats"], is_cassandra_5)
 
     def check(self):
-        check, create, prepare = manual("Check")
+        _, check, create, prepare = manual("Check")
         refused = self.migrate.run(check, status=1, TREFOIL_SOURCE_PASSWORD="wrong password")
         assert "password" in refused.errors and "wrong password" not in refused.errors, refused
         refused = self.with_other_ca.run(check, status=1, TREFOIL_SOURCE_PASSWORD=PASSWORD)
