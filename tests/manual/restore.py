@@ -8,8 +8,7 @@ from pathlib import Path
 
 from runner.bucket import use_buckets
 from runner.output import UUID
-from runner.reader import Reader
-from support.dev import Cluster
+from runner.reader import PATIENCE_S, Reader
 from support.manual import until
 
 # The page's time before the accident.
@@ -22,8 +21,16 @@ INSERT = (
 )
 
 
-def rows(cluster: Cluster, consistency: str = "ALL") -> set[str]:
-    return set(map(str, cluster.trefoil("scan", "demo.flights", "--consistency", consistency)))
+def rows(reader: Reader, consistency: str = "ALL") -> set[str]:
+    """Repeats only a scan that has timed out, as it can on a busy machine."""
+
+    def scan() -> tuple[int, str] | None:
+        status, output = reader.attempt(f"trefoil scan demo.flights --consistency {consistency}")
+        return None if "did not respond in time" in output else (status, output)
+
+    status, output = until("a scan is answered", scan, PATIENCE_S)
+    assert status == 0, output[-500:]
+    return {line for line in output.splitlines() if line.startswith("{")}
 
 
 def wait_for_archive(reader: Reader) -> None:
@@ -40,26 +47,26 @@ def scenario_mistakes(reader: Reader) -> None:
     use_buckets(reader, cluster)
     reader.run("trefoil backup create --wait")
     reader.substitutions[TIME] = datetime.now(UTC).strftime("%FT%T.%f")[:-3] + "Z"
-    good = rows(cluster)
+    good = rows(reader)
 
     for heading in ("Rewind partitions", "Restore a table", "Rewind a table"):
         cluster.cql(DELETE_JFK)
-        wrong = rows(cluster)
+        wrong = rows(reader)
         assert wrong < good
         wait_for_archive(reader)
         reader.follow(heading)
-        assert rows(cluster) == good, heading
+        assert rows(reader) == good, heading
 
     reader.substitutions["REWIND_ID"] = first_id(reader.follow("Undo a rewind", only="list"))
     reader.follow("Undo a rewind", only="REWIND_ID")
-    assert rows(cluster) == wrong
+    assert rows(reader) == wrong
 
     cluster.cql("TRUNCATE demo.flights", INSERT.format(1))
-    [later] = rows(cluster)
+    [later] = rows(reader)
     events = reader.follow("Undo a TRUNCATE or DROP", only="events", eventually=True, varies=[r"\b\w{12}$"])
     reader.substitutions["EVENT_ID"] = re.search(r"was truncated.* (\w+)\n", events)[1]
     reader.follow("Undo a TRUNCATE or DROP", only="EVENT_ID")
-    assert rows(cluster) == wrong | {later}
+    assert rows(reader) == wrong | {later}
 
 
 def lose_a_cluster(reader: Reader) -> tuple[Path, set[str], set[str]]:
@@ -69,13 +76,13 @@ def lose_a_cluster(reader: Reader) -> tuple[Path, set[str], set[str]]:
     reader.until_prints("trefoil backup status", "scheduled +complete")
     reader.run("trefoil role create analyst")
     lost.cql(INSERT.format(1))
-    good = rows(lost)
+    good = rows(reader)
     wait_for_archive(reader)
 
     # With a node down, the consistent time stays behind the archived logs.
     lost.chaos("kill", 3)
     lost.cql(INSERT.format(2))
-    archived = rows(lost, "QUORUM")
+    archived = rows(reader, "QUORUM")
     assert good < archived
     reader.until_prints("trefoil restore plan --table demo.flights --as unused --salvage", r"about [1-9]\d* later")
 
@@ -105,13 +112,13 @@ def scenario_disasters(reader: Reader) -> None:
 
     cluster = reader.dev(*OPTIONS, AWS_ENDPOINT_URL_S3=reader.variables["TREFOIL_BACKUP_ENDPOINT"])
     reader.follow("Restore a cluster", block=1)
-    assert rows(cluster) == good
+    assert rows(reader) == good
     assert "analyst" in reader.run("trefoil role list")
 
     for heading, expected in {"Salvage the last writes": archived, "Restore from one region": good}.items():
         cluster.cql("DROP KEYSPACE demo")
         reader.follow(heading, varies=[r"\d+ (later write|log chunk)s?"])
-        assert rows(cluster) == expected, heading
+        assert rows(reader) == expected, heading
 
     cluster.cql("DROP KEYSPACE demo")
     damage_a_block(bucket)
@@ -119,7 +126,7 @@ def scenario_disasters(reader: Reader) -> None:
     reader.until_prints("trefoil status", "restore_load_stalled")
     reader.follow("Instant restore", block=1)
     reader.until_prints("trefoil restore status", "no restore is in progress")
-    assert rows(cluster) == good
+    assert rows(reader) == good
 
     # Only unknown damage stalls a restore. Recorded damage refuses it.
     cluster.cql("DROP KEYSPACE demo")
@@ -132,5 +139,5 @@ def scenario_disasters(reader: Reader) -> None:
     reader.until_prints("trefoil restore status", "no restore is in progress")
 
     reader.follow("Skip damaged blocks", varies=[r"(?<=obj/)\w\w", r"-?\d+ to -?\d+"])
-    saved = rows(cluster)
+    saved = rows(reader)
     assert saved < good and len(saved) > 0.9 * len(good), len(saved)
