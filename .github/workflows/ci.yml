@@ -37,6 +37,11 @@ jobs:
         with:
           distribution: temurin
           java-version: "17"
+      # The Kubernetes soak gets its control plane from conda-forge.
+      - uses: mamba-org/setup-micromamba@v2
+        if: env.COMMAND == 'nightly'
+        with:
+          init-shell: none
       - uses: taiki-e/install-action@v2
         with:
           tool: cargo-nextest@0.9.132,cargo-deny@0.19.0

@@ -8,6 +8,7 @@ import csv
 import json
 import os
 import re
+import shlex
 import shutil
 import subprocess
 import sys
@@ -18,6 +19,7 @@ from pathlib import Path
 import yaml
 from support.hosts import Host, isolate
 from support.manual import BINARIES, ROOT, blocks, until
+from support.transcript import matches, read_block
 
 FLIGHTS = 3007
 PASSWORD = "only-for-this-test"
@@ -50,11 +52,15 @@ def flights(path, null):
 
 
 def form_cluster(workstation, hosts):
-    hand_out, on_each_host, load, add_role = blocks("install.md", "Forming a cluster", "sh")
+    hand_out, on_each_host, add_role = blocks("install.md", "Forming a cluster", "sh")
     workstation.run(hand_out)
     for host, zone in zip(hosts, "abc", strict=True):
         host.run(f"N={host.number} ZONE={zone}\n{on_each_host}")
-    output = workstation.run(load + add_role)
+
+    (transcript,) = blocks("install.md", "Forming a cluster", "console")
+    load = read_block("Forming a cluster", 2, "console", transcript)
+    output = workstation.run("\n".join(["exec 2>&1", *(command.text for command in load), add_role]))
+    assert matches("\n".join(line for command in load for line in command.shown), output), output
     assert f"\n{FLIGHTS}\n" in output and not re.search("^ *failed", output, re.MULTILINE), output
     assert flights(workstation.home / "flights.csv", "") == flights(ROOT / "tests/data/flights-sample.csv", "NA")
 
@@ -167,7 +173,7 @@ def start_pod(host, manifest):
     mounts = {mount["name"]: mount["mountPath"] for mount in container["volumeMounts"]}
     (host.home / "node.toml").write_text(manifest["ConfigMap"]["data"]["node.toml"])
     host.run(f"install -D -t {mounts['config']} node.toml && install -D -t {mounts['tls']} secret/*")
-    return host.start(f"exec trefoild {' '.join(container['args'])} >>/run/trefoil.log 2>&1", variables)
+    return host.start(f"exec {shlex.join(container['command'] + container['args'])} >>/run/trefoil.log 2>&1", variables)
 
 
 def is_ready(workstation, host, manifest):
@@ -185,7 +191,7 @@ def run_stateful_set(workstation, hosts):
     """Forms a cluster under DNS names, then restarts all pods with new IP addresses."""
     text = workstation.run("cat /usr/share/trefoil/examples/kubernetes.yaml")
     manifest = {document["kind"]: document for document in yaml.safe_load_all(text)}
-    (commands,) = blocks("install.md", "Containers and Kubernetes", "sh")
+    (commands,) = blocks("kubernetes.md", "Form a cluster", "sh")
     workstation.run("mkdir pods && cd pods\n" + re.sub("^kubectl .*", "", commands, flags=re.MULTILINE))
     client = {"TREFOIL_ENDPOINT": "trefoil-1.trefoil.default.svc:9440", "TREFOIL_TLS_DIR": "pods/certs/admin"}
     for host in hosts:
