@@ -78,13 +78,15 @@ def scenario_full_disk(reader):
 
 
 def scenario_damage(reader):
-    # The snapshot of a scheduled backup would share the damaged file, and count as a second problem.
-    cluster = reader.dev(*SMALL_DEMO, **QUICK, TREFOIL_BACKUP_EVERY_H="0")
+    cluster = reader.dev(*SMALL_DEMO, **QUICK)
     rows = flights(reader)
 
     damage(cluster, 2)
     reader.variables["DATA_DIR"] = str(data_directory(cluster, 2))
-    reader.follow("A node does not start", status=1, varies=[r"at byte \d+", r"(stored|computed) \w+"])
+    # The first backup may have flushed a second file, and its snapshot may share one.
+    varies = [r"at byte \d+", r"(stored|computed) \w+", r"\d+ problems?"]
+    printed = reader.follow("A node does not start", status=1, varies=varies)
+    assert all(f"corrupt in {file}" in printed for file in data_directory(cluster, 2).glob("store/data/*.sst"))
 
     cluster.chaos("heal", 2)
     reader.until_prints("trefoil snapshot list", "withdrawn-")
@@ -177,6 +179,8 @@ def scenario_diverged_schemas(reader):
     put_back("first", 3)
     serve(reader, 3)
     reader.until_prints("trefoil status", "metadata_mismatch")
+    for node in cluster.nodes:
+        flights(reader, f"ALL --coordinator {node}")
 
     reader.follow("Nodes disagree about the schema")
     assert reader.run("grep -l first schema-?.cql") == "schema-3.cql\n"
