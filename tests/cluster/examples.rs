@@ -26,8 +26,8 @@ const TREFOILD: &str = env!("CARGO_BIN_EXE_trefoild");
 /// The only commands that are not run: they build or test the workspace, which has built and is running this test.
 const NOT_RUN: [&str; 5] = ["cargo build", "cargo install", "cargo test", "tests/run", ".ci/run"];
 
-/// The quick start's first command, up to the arguments of `trefoild`.
-const BUILD_AND_RUN: &str = "cargo build && target/debug/trefoild ";
+/// The ways in which examples call `trefoild`, up to its arguments.
+const SERVER_CALLS: [&str; 3] = ["trefoild ", "target/debug/trefoild ", "cargo build && target/debug/trefoild "];
 
 /// The comment that precedes examples for a stopped node.
 const STOP: &str = "# Stop the cluster first.";
@@ -59,7 +59,7 @@ impl Example {
     /// The arguments of `trefoild`, if this example starts a `dev` cluster.
     fn dev_arguments(&self) -> Option<Vec<&str>> {
         let command = self.command.split(" #").next()?;
-        let arguments = command.strip_prefix("trefoild ").or_else(|| command.strip_prefix(BUILD_AND_RUN))?;
+        let arguments = SERVER_CALLS.into_iter().find_map(|call| command.strip_prefix(call))?;
         arguments.starts_with("dev").then(|| arguments.split_whitespace().collect())
     }
 }
