@@ -60,7 +60,8 @@ def form_cluster(workstation, hosts):
     (transcript,) = blocks("install.md", "Forming a cluster", "console")
     load = read_block("Forming a cluster", 2, "console", transcript)
     output = workstation.run("\n".join(["exec 2>&1", *(command.text for command in load), add_role]))
-    assert matches("\n".join(line for command in load for line in command.shown), output), output
+    shown = "\n".join(line for command in load for line in command.shown)
+    assert matches(shown, re.sub(r", \S+ requests? retried", "", output)), output
     assert f"\n{FLIGHTS}\n" in output and not re.search("^ *failed", output, re.MULTILINE), output
     assert flights(workstation.home / "flights.csv", "") == flights(ROOT / "tests/data/flights-sample.csv", "NA")
 
