@@ -46,8 +46,9 @@ pub fn level_2(prefix: &str) -> Vec<Bytes> {
     names.filter(|name| name.starts_with(prefix)).map(|name| kept(&format!("v2/{name}"), &[])).collect()
 }
 
+/// Tests run in their package's directory. With an absolute path, `.ci/cache` could not keep their programs.
 fn data() -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/golden/data")
+    PathBuf::from("tests/golden/data")
 }
 
 /// Pairs of digits, 32 to a line, which is how they are kept.
