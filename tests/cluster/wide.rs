@@ -1,7 +1,7 @@
 //! One partition with very many rows: written, sliced both ways, paged, deleted by range, compacted, within a bound of
 //! memory that is measured.
 //!
-//! The ordinary suite writes 20,000 rows. `.ci/run soak wide` writes a million, for the table of docs/performance.md.
+//! The ordinary suite writes 20,000 rows. `.ci/run soak wide` writes a million.
 
 use std::time::Instant;
 
@@ -90,6 +90,8 @@ impl Measured {
         let settings = Settings { vnodes: 8, storage, limits, ..Settings::default() };
         let text = settings_text(&place, std::slice::from_ref(&place), &settings);
         let mut node = Process::new(directory.join("node"), place, &text);
+        // Otherwise the figures include freed memory, which each thread's allocator keeps for reuse.
+        node.set_variable("MIMALLOC_PURGE_DELAY", "0");
         node.start();
         node.ready().await;
         let door = Door::new(node.place.client);
