@@ -17,7 +17,7 @@ use crate::restore_refusals::{expect, trefoil};
 use crate::wait::until;
 
 /// Gives node 2 the value 900 and the others 100, in a cell of this age.
-async fn plant(cluster: &Cluster, key: i64, age_s: i64) {
+pub async fn plant(cluster: &Cluster, key: i64, age_s: i64) {
     plant_values(cluster, key, age_s, [100, 900, 100]).await;
 }
 
@@ -58,7 +58,7 @@ async fn assert_own_values(cluster: &Cluster, values: &[(u32, i64)], key: i64) {
     }
 }
 
-async fn await_alarm(cluster: &Cluster, is_raised: bool) {
+pub async fn await_alarm(cluster: &Cluster, is_raised: bool) {
     let client = cluster.client().await;
     until("all nodes agree on the alarm", async || {
         let status = client.status().await.map_err(|error| error.to_string())?;

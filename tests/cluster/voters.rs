@@ -19,13 +19,13 @@ async fn status(cluster: &Cluster, node: u32) -> StatusResponse {
     Client::connect(cluster.node(node).place.client.to_string()).await.unwrap().status().await.unwrap()
 }
 
-fn image(cluster: &Cluster, node: u32) -> TempDir {
+pub fn image(cluster: &Cluster, node: u32) -> TempDir {
     let image = tempfile::tempdir().unwrap();
     copy(&cluster.node(node).data_directory(), image.path());
     image
 }
 
-fn put_back(cluster: &Cluster, node: u32, image: &TempDir) {
+pub fn put_back(cluster: &Cluster, node: u32, image: &TempDir) {
     std::fs::remove_dir_all(cluster.node(node).data_directory()).unwrap();
     copy(image.path(), &cluster.node(node).data_directory());
 }

@@ -14,6 +14,7 @@ use trefoil::model::{Instant, TableId, Vnode};
 
 use crate::clock;
 use crate::cluster::Cluster;
+use crate::replication::stream_resets::RESETS_MAX;
 use crate::runtime::erased::spawn;
 
 /// A vnode is reset after this long without a healed row, so that one snapshot covers many rows.
@@ -24,9 +25,6 @@ const POLL: Duration = Duration::from_secs(1);
 
 /// How long the metadata log may take.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The most vnodes that one entry resets.
-const RESETS_MAX: usize = 1_024;
 
 /// One table in one vnode.
 type Unit = (TableId, Vnode);

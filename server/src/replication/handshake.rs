@@ -20,7 +20,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use prost::Message;
 use trefoil::metadata::{ClusterState, Entry};
-use trefoil::model::{KeyspaceId, NodeId, Stamp, Vnode};
+use trefoil::model::{Keyspace, KeyspaceId, NodeId, Stamp, Vnode};
 use trefoil::received::Slice;
 use trefoil::received::exchange::Greeted;
 use trefoil::received::report::Report;
@@ -30,7 +30,7 @@ use trefoil_proto::convert::replication as convert;
 use trefoil_proto::v1;
 
 use super::heard::HeardClocks;
-use super::{Replication, WithoutOthers, off_runtime};
+use super::{Replication, WithoutOthers, off_runtime, stream_resets};
 use crate::clock;
 use crate::metadata_log::MetadataLog;
 use crate::net::rpc::PeerRpc;
@@ -90,6 +90,14 @@ pub async fn learn_metadata(
     let mut epochs = log.watch();
     // The log does not end before the node does.
     drop(epochs.wait_for(|epoch| *epoch >= decided).await);
+
+    // This precedes the new clock ceiling, so the next start repeats it after a crash.
+    let state = log.state();
+    let is_lost = |keyspace: &Keyspace, vnode: Vnode| stream_resets::is_only_copy(&state, own, keyspace, vnode);
+    while let Err(error) = stream_resets::request(log, &is_lost).await {
+        tracing::warn!(%error, "cannot reset the change streams of vnodes with one copy; retrying");
+        tokio::time::sleep(AGAIN).await;
+    }
     Ok(())
 }
 

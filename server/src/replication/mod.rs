@@ -24,6 +24,7 @@ mod purge_stalls;
 mod region_lag;
 mod save;
 mod status;
+pub(crate) mod stream_resets;
 mod streaming;
 mod suspensions;
 #[cfg(test)]

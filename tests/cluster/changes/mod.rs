@@ -5,6 +5,7 @@ mod cursors;
 mod failures;
 mod healed;
 mod kinds;
+mod losses;
 mod secured;
 mod stalled;
 

@@ -26,6 +26,7 @@ use trefoil::unstable::pacing::backoff;
 
 use super::Verifier;
 use crate::clock;
+use crate::replication::stream_resets;
 
 /// From one look at the metadata to the next.
 const LOOK: Duration = Duration::from_secs(2);
@@ -62,6 +63,8 @@ struct Due {
     at: Instant,
     /// The pause after the next comparison, if replicas differ.
     pause: Duration,
+    /// Whether its change streams were reset without waiting for a proof.
+    is_reset: bool,
 }
 
 impl Comparer {
@@ -77,6 +80,8 @@ impl Comparer {
             let due: BTreeSet<Vnode> = lost.filter(|vnode| self.is_due(&state, keyspace, *vnode)).collect();
             let unproven = self.verifier.unproven_vnodes(&state, keyspace, &due).await;
             self.postpone(keyspace, &unproven);
+            self.reset_streams(keyspace, &unproven).await;
+
             let equal = due.into_iter().filter(|vnode| !unproven.contains_key(vnode));
             let equal: BTreeMap<Vnode, u64> = equal.map(|vnode| (vnode, state.ring().placement(vnode))).collect_map();
             if !equal.is_empty() {
@@ -105,10 +110,33 @@ impl Comparer {
         }
     }
 
+    /// A proof resets the change streams of its vnode. Where a lasting difference in any table prevents it, this does.
+    async fn reset_streams(&mut self, keyspace: &Keyspace, unproven: &BTreeMap<Vnode, Option<Unproven>>) {
+        let mut stuck: BTreeSet<Slice> = BTreeSet::new();
+        for (vnode, reason) in unproven {
+            let slice = (keyspace.id, *vnode);
+            let is_lasting = matches!(reason, Some(Unproven::Conflict | Unproven::MaybeDeleted | Unproven::Suspended));
+            if is_lasting && self.due.get(&slice).is_some_and(|due| !due.is_reset) {
+                stuck.insert(slice);
+            }
+        }
+        if stuck.is_empty() {
+            return;
+        }
+
+        let is_stuck = |keyspace: &Keyspace, vnode: Vnode| stuck.contains(&(keyspace.id, vnode));
+        if let Err(error) = stream_resets::request(&*self.verifier.cluster.log, &is_stuck).await {
+            return tracing::warn!(%error, "cannot reset the change streams of vnodes that lost data; retrying");
+        }
+        for slice in stuck {
+            self.due.entry(slice).and_modify(|due| due.is_reset = true);
+        }
+    }
+
     /// Whether the pause of a keyspace vnode is over and all its replicas are alive.
     fn is_due(&mut self, state: &ClusterState, keyspace: &Keyspace, vnode: Vnode) -> bool {
         let placement = state.ring().placement(vnode);
-        let first = Due { placement, at: clock::after(self.behind), pause: self.behind };
+        let first = Due { placement, at: clock::after(self.behind), pause: self.behind, is_reset: false };
         let due = self.due.entry((keyspace.id, vnode)).or_insert(first);
         let replicas = state.ring().replicas_of(keyspace, vnode);
         // Comparisons with an unfilled heir would fail, and lengthen the pause for a plan that waits.

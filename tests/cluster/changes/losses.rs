@@ -1,0 +1,70 @@
+//! A loss resets its vnodes even if no audit can prove their replicas equal.
+
+use std::time::Duration;
+
+use trefoil::model::{PartitionKey, VnodeBits};
+use trefoil_client::changes::ResetReason;
+
+use super::consumer::{Consumer, catch_up, expect_copies, resets, stored};
+use super::{CREATE_LEDGER, fill};
+use crate::accidents::ledger::TABLE;
+use crate::cluster::Cluster;
+use crate::conflicts::{await_alarm, plant};
+use crate::damaged::file_of;
+use crate::plant::bigint;
+use crate::process::Settings;
+use crate::replication::fast;
+use crate::voters::{image, put_back};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_conflict_in_another_table_does_not_hold_back_the_reset_after_a_loss() {
+    let mut cluster = Cluster::start_with(1, Settings { vnodes: 8, ..fast() }).await;
+    cluster.door(1).apply(&CREATE_LEDGER.replace("shop.", "app.")).await.unwrap();
+    let client = cluster.client().await;
+    let mut consumers = [Consumer::new(client.changes("app.ledger").retry_for(Duration::MAX))];
+    catch_up(&mut consumers).await;
+    consumers[0].cursor().await;
+
+    plant(&cluster, 7, 0).await;
+    cluster.door(3).flush(3).await;
+    cluster.kill(3);
+    std::fs::remove_file(file_of(&cluster, 3)).unwrap();
+    cluster.start_one(3).await;
+    await_alarm(&cluster, true).await;
+
+    let vnode = VnodeBits::new(3).unwrap().vnode(PartitionKey::from_bytes(bigint(7)).token());
+    let reset = (vnode.0, ResetReason::Gap);
+    consumers[0].read_until("the vnode is reset", |batch| resets(&batch.events).contains(&reset)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rows_that_the_only_copy_loses_in_a_rollback_leave_the_consumer() {
+    let mut cluster = Cluster::prepare_in(&["a", "a", "a"], Settings { vnodes: 8, ..fast() });
+    cluster.start_all().await;
+    for statement in ["CREATE KEYSPACE shop WITH replication = {'local': 1}", CREATE_LEDGER] {
+        cluster.door(1).apply(statement).await.unwrap();
+    }
+    cluster.kill(3);
+    let empty = image(&cluster, 3);
+    cluster.start_one(3).await;
+
+    let client = cluster.client().await;
+    let mut consumers = Consumer::of_both_views(client.changes(TABLE).retry_for(Duration::MAX));
+    fill(&client, 0..20).await;
+    expect_copies(&client, &mut consumers, 20).await;
+    for consumer in &mut consumers {
+        consumer.cursor().await;
+    }
+
+    cluster.kill(3);
+    put_back(&cluster, 3, &empty);
+    cluster.start_one(3).await;
+    assert!(cluster.node(3).log().contains("is an older copy"), "node 3 has not noticed the rollback");
+    let left = stored(&client).await.len();
+    assert!((1..20).contains(&left), "{left} rows are left");
+
+    for consumer in &mut consumers {
+        consumer.read_until("a vnode is reset", |batch| !resets(&batch.events).is_empty()).await;
+    }
+    expect_copies(&client, &mut consumers, left).await;
+}
