@@ -49,6 +49,9 @@ nextest == "ended" { next }
 
 !nextest && /^---- .* stdout ----$/ { open_cause(substr($0, 6, length($0) - 17)); state = "test"; next }
 !nextest && /^(failures:|test result: )/ { state = ""; next }
+
+# Soaks do not capture their output, so only the name of the thread tells the test.
+state == "" && /^thread .* panicked at / && name[steps] ~ /^soak / { open_cause($2); state = "test" }
 state == "test" || state == "panic" {
     if (/^thread .* panicked at /) {
         sub(/^thread .* panicked at /, "")
