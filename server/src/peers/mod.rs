@@ -29,6 +29,7 @@ mod serve;
 mod target;
 pub(crate) mod trace;
 mod transfer;
+mod turns;
 mod wan;
 mod wire;
 

@@ -18,6 +18,7 @@ use uuid::Uuid;
 use super::compression::LinkCompression;
 use super::heartbeat::{Heartbeats, in_step, padding};
 use super::queue::{Outbox, OutgoingReplies, ReplyQueue};
+use super::turns::Turns;
 use super::wan::count_call;
 use super::wire::Incoming;
 use super::{PROTOCOL_MAX, PROTOCOL_MIN, epoch_from_proto, expulsion, frames, level, link, target};
@@ -291,8 +292,9 @@ async fn serve_operations<E: PeerEvents>(
     };
     locate();
     let mut pings = in_step(link::PING_INTERVAL);
+    let mut turns = Turns::new();
     let (mut closes_at, mut grace_ends) = (None::<Instant>, None);
-    let mut stopped = pin!(stop.wait_for(|stop| *stop));
+    let mut stopped = pin!(async { stop.wait_for(|stop| *stop).await.map(drop) });
     loop {
         tokio::select! {
             // What comes all the time is looked at first; even a busy link pauses between its reads.
@@ -319,7 +321,7 @@ async fn serve_operations<E: PeerEvents>(
                         events.reported(peer, message.report);
                     }
                     outbox.opened(message.operations.len());
-                    events.operations(peer, message.operations, &replies);
+                    turns.serve(message.operations, |operations| events.operations(peer, operations, &replies)).await;
                 }
                 Ok(None) => return outbox.end(),
                 Err(reason) => {
