@@ -53,6 +53,12 @@ pub async fn partitions(operator: &Operator<'_>, entry: &Locked<'_>) {
     }
 }
 
+/// Whether an undo, or a write that took longer than the table's lateness, may have suspended its purging.
+fn may_be_suspended(operator: &Operator<'_>, entry: &Locked<'_>) -> bool {
+    let had_undo = operator.ledger.had_effect(&entry.name(), 0, |effect| matches!(effect, Effect::Undo { .. }));
+    entry.table.accepts_any_timestamp && (had_undo || operator.may(Switch::ShortLateness))
+}
+
 /// Returns the time that undoes it. This command leaves no job behind: an interrupted one is finished by repeating it.
 async fn rewind_keys(
     operator: &Operator<'_>,
@@ -77,7 +83,10 @@ async fn rewind_keys(
 
         if let Some(result) = reply.lines.last() {
             for refused in items(&result["refused"]) {
-                let is_plausible = table.timestamps != Timestamps::Server || operator.may(Switch::ClockStep);
+                let names_suspension = refused["reason"].as_str().unwrap().contains("after a recent undo");
+                let is_plausible = table.timestamps != Timestamps::Server
+                    || operator.may(Switch::ClockStep)
+                    || (names_suspension && may_be_suspended(operator, entry));
                 assert!(is_plausible, "`{command}` refused a partition without a reason: {refused}");
                 keys.remove(&refused["key"]["p"].as_i64().unwrap());
             }

@@ -115,7 +115,11 @@ impl<'a> Rewinder<'a> {
         let is_suspended = table.options.timestamps != Timestamps::Bounded
             && self.order.table.state.allows_backdated(table.id, self.session.lane.now());
         let backdating = Backdating { is_suspended, has_lagging_writes: old.has_lagging_writes() };
-        let doubt = doubt.or_else(|| clock.doubt_if_backdated(backdating, old_times, self.at));
+
+        // An undo suspends purging too, and backdated writes then leave no trace in the metadata.
+        let caveat =
+            if backdating.has_lagging_writes { "" } else { " (or may get them unnoticed after a recent undo)" };
+        let doubt = doubt.or_else(|| Some(clock.doubt_if_backdated(backdating, old_times, self.at)? + caveat));
         Ok(Comparison { progress, size, clock, doubt })
     }
 
