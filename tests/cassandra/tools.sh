@@ -56,7 +56,8 @@ install() {
         mvn --quiet --batch-mode dependency:copy -DoutputDirectory=. \
             -Dartifact=com.datastax.oss:dsbulk-distribution:1.11.0
         python3 -m venv python
-        python/bin/pip install --quiet 'cqlsh==6.2.2'
+        # The Python soaks have a cqlsh on their path, which pip would take for installed.
+        PYTHONPATH='' python/bin/pip install --quiet 'cqlsh==6.2.2'
     fi
     touch installed
 }
