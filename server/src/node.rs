@@ -11,6 +11,7 @@
 //! metadata that can be had · the store knows a table before a request can name it.
 
 mod address_book;
+mod background;
 mod backups;
 mod catch_up;
 mod client_port;
@@ -55,10 +56,9 @@ use crate::config::{Config, CqlAddresses};
 use crate::coordinate::{Admission, CounterTurns, Guardrails, Lane, LanePostman, Limits, Shared};
 use crate::foreground::Foreground;
 use crate::hints::{Ground, HintSettings, Hints};
-use crate::jobs;
 use crate::jobs::audit::Auditor;
 use crate::jobs::restore::task::{RestoreTasks, S3Buckets, TaskContext};
-use crate::jobs::timekeeping::{CeilingFile, Timekeeper, keep_raised};
+use crate::jobs::timekeeping::{CeilingFile, Timekeeper};
 use crate::metadata_log::{MetadataLog, RaftLog, Timing};
 use crate::net::accept::Acceptor;
 use crate::net::transport::{Transport, TransportError, TransportSettings};
@@ -68,13 +68,13 @@ use crate::priority::Behind;
 use crate::replica::{CompactionSettings, Completion, Completions, Replica, ScrubSettings};
 use crate::replication::{HeardClocks, Intake, Replication, ReplicationSettings, handshake};
 use crate::runtime::ThreadRuntime;
-use crate::runtime::erased::{spawn, spawn_blocking, spawn_on};
+use crate::runtime::erased::{spawn, spawn_blocking};
 use crate::settings::Catalog;
 use client_port::{Claimed, ClientPort};
 use incarnation::{Before, Begun};
 use live_settings::LiveSettings;
 use peer_port::{PeerPort, serve_peers};
-use tasks::{Follower, run_lane, watch_peers};
+use tasks::run_lane;
 
 pub use address_book::AddressBook;
 
@@ -344,50 +344,6 @@ impl Node {
     /// What the node's parts share.
     pub fn shared(&self) -> &Arc<Shared> {
         &self.shared
-    }
-
-    /// The tasks that follow the metadata, the peers and the clock.
-    fn keep_up(
-        &mut self,
-        ceiling: Arc<CeilingFile>,
-        timekeeper: Timekeeper,
-        cluster: Arc<Cluster>,
-        live: LiveSettings,
-    ) {
-        self.tasks.push(spawn(crate::admin::settings::watch_agreement(live.admin.clone())));
-        let runtimes = self.runtimes.iter().map(|runtime| runtime.handle().clone()).collect();
-        let follower = Follower::new(self.shared.clone(), self.log.clone(), self.lanes.clone(), runtimes, live);
-        self.tasks.push(spawn(follower.run()));
-        self.tasks.push(spawn(watch_peers(self.shared.clone(), self.log.clone())));
-        self.tasks.push(spawn(readiness::watch(self.lanes.clone(), self.log.clone())));
-        self.tasks.push(spawn(timekeeper.run(self.shared.clone())));
-        self.tasks.push(spawn(keep_raised(ceiling, self.shared.clone())));
-        self.tasks.push(spawn_on(self.runtimes[0].handle(), jobs::batches::replay(self.lanes[0].clone())));
-        self.tasks.push(spawn(jobs::catch_up::suspend_purging(cluster.clone())));
-        self.tasks.push(spawn_on(self.replicating.handle(), jobs::catch_up::watch_purging(cluster.clone())));
-        self.tasks.push(spawn_on(self.replicating.handle(), jobs::catch_up::resume_purging(cluster.clone())));
-        self.tasks.push(spawn_on(self.replicating.handle(), jobs::catch_up::confirm_change_streams(cluster.clone())));
-        self.tasks.push(spawn_on(self.replicating.handle(), jobs::catch_up::run(cluster)));
-    }
-
-    /// The jobs that administrative operations control.
-    fn start_jobs(&mut self, admin: &Arc<Admin>, settings: &NodeSettings, vfs: Arc<dyn Vfs>) {
-        let certificates = admin.allow_joins(&settings.shared_settings, &settings.data_directory);
-        self.tasks.extend(certificates.map(|job| spawn(job.run())));
-        self.tasks.push(spawn(jobs::restore::run(admin.restores.clone())));
-        self.tasks.push(spawn(jobs::verify::compare_lost(admin.verifier.clone(), settings.replication.closed_behind)));
-        self.tasks.push(spawn(admin.auditor.clone().expire_sessions()));
-        self.tasks.push(spawn(admin.auditor.healer.clone().reset_streams()));
-        let sampled = admin.clone();
-        self.tasks.push(spawn(admin.history.clone().run(move || sampled.current_activity())));
-        self.tasks.push(spawn(admin.driver.clone().run()));
-        let (directory, background) = (settings.data_directory.clone(), self.replicating.handle().clone());
-        let queues = admin.backups.iter().map(|backups| backups.events.clone());
-        let queues = queues.chain([settings.auth.events.clone(), admin.driver.events.clone()]);
-        let events = jobs::events::run(admin.events.clone(), queues.collect(), vfs.clone(), directory.clone());
-        self.tasks.push(spawn_on(&background, events));
-        self.tasks.push(spawn(jobs::drill::run(admin.drills.clone(), vfs.clone(), directory.clone())));
-        self.tasks.push(spawn(jobs::repair::run(admin.repairs.clone(), vfs, directory, background)));
     }
 
     /// Stops taking requests, finishes what is under way, writes memtables to files and ends all threads.

@@ -5,8 +5,8 @@
 //!   ALTER TABLE turns it on ──► pending ──ChangeStreamsConfirmed, by every holder ──► ready
 //! ```
 //!
-//! Only confirmations (`confirmations.rs`) and healed vnodes (`healing.rs`) have entries. Everything else is derived
-//! from the states before and after each entry (`derive.rs`).
+//! Only confirmations (`confirmations.rs`), healed vnodes (`healing.rs`) and losses without an audit have entries.
+//! Everything else is derived from the states before and after each entry (`derive.rs`).
 //!
 //! **Invariants:**
 //!
@@ -15,10 +15,11 @@
 //! - The [`Resets`] of a stream never decrease.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use uuid::Uuid;
 
-use super::{ClusterState, Epoch, Level};
+use super::{Applied, ClusterState, Epoch, Level};
 use crate::codec::varint::Reader;
 use crate::codec::wire::{Wire, wire_struct};
 use crate::model::{KeyspaceId, NodeId, Stamp, TableId, Vnode};
@@ -204,6 +205,22 @@ impl ClusterState {
 pub(super) fn has_ended(state: &ClusterState, id: TableId) -> bool {
     id.change_log_number().is_some_and(|number| number <= state.change_streams.last_number)
         && !state.internal.contains_key(&id)
+}
+
+/// Resets `vnodes` in all streams.
+pub(super) fn count_loss(state: &mut ClusterState, vnodes: &BTreeSet<Vnode>) -> Applied {
+    let mut applied = Applied::AlreadySo;
+    if state.change_streams.streams.is_empty() {
+        return applied;
+    }
+
+    let losses = &mut Arc::make_mut(&mut state.change_streams).losses;
+    for vnode in vnodes.range(..Vnode(state.ring.vnode_bits().count())) {
+        let times = losses.entry(*vnode).or_default();
+        *times = times.saturating_add(1);
+        applied = Applied::Changed;
+    }
+    applied
 }
 
 /// Checks that the streams match the tables.

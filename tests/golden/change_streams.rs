@@ -18,6 +18,10 @@ pub fn kept_healing() -> Entry {
     healing(Some(Epoch { generation: 1, index: 300 }))
 }
 
+pub fn kept_loss() -> Entry {
+    Entry::Repair(RepairChange::Lost { vnodes: [Vnode(1), Vnode(300)].into() })
+}
+
 fn healing(ended: Option<Epoch>) -> Entry {
     let vnodes = [(TableId(Uuid::from_u128(0x6601)), Vnode(1))].into();
     Entry::Repair(RepairChange::Healing { node: NodeId(1), vnodes, ended })
@@ -50,6 +54,8 @@ fn change_streams_are_kept() {
     assert_eq!(Entry::decode(sample).expect("an entry"), entry);
     let sample = golden("v4/metadata-change-streams-healed", &kept_healing().encode());
     assert_eq!(Entry::decode(sample).expect("an entry"), kept_healing());
+    let sample = golden("v4/metadata-change-streams-lost", &kept_loss().encode());
+    assert_eq!(Entry::decode(sample).expect("an entry"), kept_loss());
 
     let mut state = ClusterState::decode(kept("v2/cluster-state-level", &[])).expect("a state");
     let vnodes = state.ring().vnodes().map(|vnode| (vnode, state.ring().placement(vnode))).collect();

@@ -14,11 +14,13 @@ use trefoil::model::{Instant, TableId, Vnode};
 
 use crate::clock;
 use crate::cluster::Cluster;
-use crate::replication::stream_resets::RESETS_MAX;
 use crate::runtime::erased::spawn;
 
 /// A vnode is reset after this long without a healed row, so that one snapshot covers many rows.
 const QUIET_PERIOD: Duration = Duration::from_secs(10);
+
+/// The most vnodes that one entry resets.
+const RESETS_MAX: usize = 1_024;
 
 /// How often due resets are looked for.
 const POLL: Duration = Duration::from_secs(1);

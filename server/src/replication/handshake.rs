@@ -19,8 +19,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use prost::Message;
-use trefoil::metadata::{ClusterState, Entry};
-use trefoil::model::{Keyspace, KeyspaceId, NodeId, Stamp, Vnode};
+use trefoil::metadata::ClusterState;
+use trefoil::model::{KeyspaceId, NodeId, Stamp, Vnode};
 use trefoil::received::Slice;
 use trefoil::received::exchange::Greeted;
 use trefoil::received::report::Report;
@@ -30,7 +30,8 @@ use trefoil_proto::convert::replication as convert;
 use trefoil_proto::v1;
 
 use super::heard::HeardClocks;
-use super::{Replication, WithoutOthers, off_runtime, stream_resets};
+use super::stream_resets::{self, DeferredReset};
+use super::{Replication, WithoutOthers, off_runtime};
 use crate::clock;
 use crate::metadata_log::MetadataLog;
 use crate::net::rpc::PeerRpc;
@@ -40,9 +41,6 @@ const ASK_PATIENCE: Duration = Duration::from_secs(2);
 
 /// How soon those are asked again of whom none has answered.
 const AGAIN: Duration = Duration::from_millis(300);
-
-/// How long one attempt may take to have a quorum of the metadata log say what is in it.
-const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Behind every slice: whoever is asked from there on tells of the clock alone.
 const LAST: Slice = (KeyspaceId(u32::MAX), Vnode(u32::MAX));
@@ -76,26 +74,14 @@ pub async fn learn_metadata(
         return Ok(());
     }
     tracing::warn!("the data directory is an older copy; fetching the latest metadata before using it");
-    // The log has this entry already. Once a quorum has it again, this node has what was decided before.
-    let decided = loop {
-        match log.propose(Entry::NodeStarted(log.me()), PROPOSE_TIMEOUT).await {
-            Ok(proposed) => break proposed.epoch,
-            Err(error) if without_others == WithoutOthers::Start => {
-                tracing::warn!(%error, "starting alone, with the outdated metadata of the data directory");
-                return Ok(());
-            }
-            Err(error) => tracing::warn!(%error, "cannot fetch the latest metadata; retrying"),
-        }
-    };
-    let mut epochs = log.watch();
-    // The log does not end before the node does.
-    drop(epochs.wait_for(|epoch| *epoch >= decided).await);
 
     // This precedes the new clock ceiling, so the next start repeats it after a crash.
-    let state = log.state();
-    let is_lost = |keyspace: &Keyspace, vnode: Vnode| stream_resets::is_only_copy(&state, own, keyspace, vnode);
-    while let Err(error) = stream_resets::request(log, &is_lost).await {
-        tracing::warn!(%error, "cannot reset the change streams of vnodes with one copy; retrying");
+    while let Err(error) = stream_resets::after_rollback(log).await {
+        if without_others == WithoutOthers::Start {
+            tracing::warn!(%error, "starting alone, with the outdated metadata of the data directory");
+            return DeferredReset::new(heard.vfs.clone(), &heard.directory).schedule();
+        }
+        tracing::warn!(%error, "cannot fetch the latest metadata; retrying");
         tokio::time::sleep(AGAIN).await;
     }
     Ok(())

@@ -27,8 +27,8 @@ const ENTRY_BYTES: usize = 12;
 
 /// The file, and what it says.
 pub struct HeardClocks {
-    vfs: Arc<dyn Vfs>,
-    directory: PathBuf,
+    pub(super) vfs: Arc<dyn Vfs>,
+    pub(super) directory: PathBuf,
     clocks: Mutex<BTreeMap<NodeId, Stamp>>,
 }
 

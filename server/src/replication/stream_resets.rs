@@ -1,39 +1,110 @@
 //! Resets change streams after the losses that no proven audit follows.
 
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use trefoil::metadata::{ClusterState, Entry, RepairChange};
-use trefoil::model::{Keyspace, NodeId, TableId, Vnode};
+use trefoil::model::{Keyspace, KeyspaceId, NodeId, Vnode};
+use trefoil::vfs::Vfs;
 
+use super::off_runtime;
 use crate::metadata_log::MetadataLog;
-
-/// The most vnodes that one entry resets.
-pub(crate) const RESETS_MAX: usize = 1_024;
 
 /// How long the metadata log may take.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Marks the chosen vnodes of all streams as healed by this node. Its healer removes the marks, which resets them.
+/// The pause between two attempts at a deferred reset.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// The empty file in the data directory that stands for a deferred reset.
+const MARKER: &str = "reset-streams";
+
+/// Resets the vnodes that are chosen in any keyspace with a stream. All streams share one counter per vnode.
 pub(crate) async fn request(
     log: &dyn MetadataLog,
     is_chosen: &(dyn Fn(&Keyspace, Vnode) -> bool + Sync),
 ) -> Result<(), String> {
     let state = log.state();
-    let mut units: Vec<(TableId, Vnode)> = Vec::new();
-    for (table, stream) in state.change_streams() {
-        let Some(keyspace) = state.keyspace(stream.keyspace()) else { continue };
-        let vnodes = (0..state.ring().vnode_bits().count()).map(Vnode);
-        units.extend(vnodes.filter(|vnode| is_chosen(keyspace, *vnode)).map(|vnode| (table, vnode)));
+    let keyspaces: BTreeSet<KeyspaceId> = state.change_streams().map(|(_, stream)| stream.keyspace()).collect();
+
+    let mut vnodes = BTreeSet::new();
+    for keyspace in state.keyspaces().filter(|keyspace| keyspaces.contains(&keyspace.id)) {
+        vnodes.extend(state.ring().vnodes().filter(|vnode| is_chosen(keyspace, *vnode)));
+    }
+    if vnodes.is_empty() {
+        return Ok(());
     }
 
-    for chunk in units.chunks(RESETS_MAX) {
-        let change = RepairChange::Healing { node: log.me(), vnodes: chunk.iter().copied().collect(), ended: None };
-        log.propose(Entry::Repair(change), PROPOSE_TIMEOUT).await.map_err(|error| error.to_string())?;
-    }
+    let count = vnodes.len();
+    let entry = Entry::Repair(RepairChange::Lost { vnodes });
+    log.propose(entry, PROPOSE_TIMEOUT).await.map_err(|error| error.to_string())?;
+    tracing::warn!(vnodes = count, "reset the change streams of vnodes that may have lost rows");
     Ok(())
 }
 
-/// Whether `node` has the only copy of a vnode. Such a vnode is neither rebuilt nor audited after a rollback.
-pub(super) fn is_only_copy(state: &ClusterState, node: NodeId, keyspace: &Keyspace, vnode: Vnode) -> bool {
+/// Fetches the latest metadata for a rolled-back data directory, and resets the vnodes of which it has the only copy.
+/// Those are neither rebuilt nor audited.
+pub(super) async fn after_rollback(log: &dyn MetadataLog) -> Result<(), String> {
+    let (state, own) = (latest_state(log).await?, log.me());
+    request(log, &|keyspace, vnode| is_only_copy(&state, own, keyspace, vnode)).await
+}
+
+fn is_only_copy(state: &ClusterState, node: NodeId, keyspace: &Keyspace, vnode: Vnode) -> bool {
     state.ring().replicas_of(keyspace, vnode).nodes.iter().map(|replica| replica.node).eq([node])
+}
+
+async fn latest_state(log: &dyn MetadataLog) -> Result<Arc<ClusterState>, String> {
+    // The log has this entry already. Once a quorum has it again, this node has what was decided before.
+    let proposed = log.propose(Entry::NodeStarted(log.me()), PROPOSE_TIMEOUT).await;
+    let decided = proposed.map_err(|error| error.to_string())?.epoch;
+
+    // The log does not end before the node does.
+    drop(log.watch().wait_for(|epoch| *epoch >= decided).await);
+    Ok(log.state())
+}
+
+/// The reset that a rolled-back node owes after it has started without a quorum of the metadata log.
+pub(crate) struct DeferredReset {
+    vfs: Arc<dyn Vfs>,
+    directory: PathBuf,
+}
+
+impl DeferredReset {
+    pub(crate) fn new(vfs: Arc<dyn Vfs>, directory: &Path) -> DeferredReset {
+        DeferredReset { vfs, directory: directory.to_owned() }
+    }
+
+    /// Records durably that the reset is due. Blocks.
+    pub(super) fn schedule(&self) -> trefoil::Result<()> {
+        trefoil::vfs::replace(&*self.vfs, &self.directory, MARKER, &[])
+    }
+
+    /// Makes the reset if it is due, as soon as the log has a quorum.
+    pub(crate) async fn run(self, log: Arc<dyn MetadataLog>) {
+        while let Err(error) = self.attempt(&*log).await {
+            tracing::warn!(%error, "cannot reset the change streams after a rollback yet; retrying");
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    async fn attempt(&self, log: &dyn MetadataLog) -> Result<(), String> {
+        if !self.on_marker(|vfs, path| vfs.exists(path)).await? {
+            return Ok(());
+        }
+
+        // Vnodes may have moved since the rollback, so the ring no longer tells which ones this node had.
+        latest_state(log).await?;
+        request(log, &|_, _| true).await?;
+
+        // A removal that a power loss undoes only repeats the reset.
+        self.on_marker(|vfs, path| vfs.remove(path)).await
+    }
+
+    async fn on_marker<T: Send + 'static>(&self, call: fn(&dyn Vfs, &Path) -> trefoil::Result<T>) -> Result<T, String> {
+        let (vfs, path) = (self.vfs.clone(), self.directory.join(MARKER));
+        let result = off_runtime(move || call(&*vfs, &path)).await;
+        result.unwrap_or(Err(trefoil::Error::Stopped)).map_err(|error| error.to_string())
+    }
 }

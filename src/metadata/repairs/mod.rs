@@ -7,7 +7,7 @@
 //!
 //! **Invariants:**
 //!
-//! - A proposer may retry any change after an unknown outcome. Only a repeated `Healing` has an effect: one more reset.
+//! - A proposer may retry any change after an unknown outcome. A repeated `Healing` or `Lost` is one more reset.
 //! - A result counts only under the placement versions that it was reached under.
 //! - Each vnode of a table was proven in all its regions by an audit that started at or after its `verified_at`.
 
@@ -36,7 +36,7 @@ mod job;
 mod schedule;
 
 /// The entry kinds of [`RepairChange`].
-pub(super) const KINDS: RangeInclusive<u8> = 81..=89;
+pub(super) const KINDS: RangeInclusive<u8> = 81..=90;
 
 /// The most jobs that are active or paused at once.
 pub const OPEN_REPAIRS_MAX: usize = 16;
@@ -140,6 +140,12 @@ pub enum RepairChange {
         /// `None` to begin. Otherwise the writes that began by this epoch have ended.
         ended: Option<Epoch>,
     },
+    /// Resets vnodes in all change streams, after a loss that no proven audit follows. Level 4.
+    #[doc(hidden)]
+    Lost {
+        /// Those that may have lost rows.
+        vnodes: BTreeSet<Vnode>,
+    },
 }
 
 impl RepairChange {
@@ -147,7 +153,7 @@ impl RepairChange {
     pub(super) fn level(&self) -> Level {
         match self {
             RepairChange::ScheduleWithWindow { .. } | RepairChange::EndNight { .. } => Level::THREE,
-            RepairChange::Conflicts { .. } | RepairChange::Healing { .. } => Level::FOUR,
+            RepairChange::Conflicts { .. } | RepairChange::Healing { .. } | RepairChange::Lost { .. } => Level::FOUR,
             _ => Level::TWO,
         }
     }
@@ -175,6 +181,7 @@ wire_enum!(RepairChange {
     87 => EndNight { job, state, at, placement_sum, unproven, summary, coverage },
     88 => Conflicts { found, resolved },
     89 => Healing { node, vnodes, ended },
+    90 => Lost { vnodes },
 });
 wire_struct!(Repairs { schedule, served_through, last_id, jobs, tables });
 
@@ -247,6 +254,7 @@ impl ClusterState {
             RepairChange::Healing { node, vnodes, ended } => {
                 Ok(change_streams::mark_healing(self, *node, vnodes, *ended))
             }
+            RepairChange::Lost { vnodes } => Ok(change_streams::count_loss(self, vnodes)),
             RepairChange::Observe { at } => self.observe_tables(*at),
             RepairChange::ScheduleWithWindow { schedule, window_s, at } => {
                 self.set_audit_window(*schedule, *window_s, *at)

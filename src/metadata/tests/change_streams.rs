@@ -191,6 +191,17 @@ fn each_audit_after_losses_resets_its_vnode_once() {
     assert_eq!(stream(&state).resets(&state, Vnode(1)), other);
 }
 
+#[test]
+fn a_loss_without_an_audit_resets_only_its_vnodes() {
+    let mut state = ready();
+    let lost = |vnode| Entry::Repair(RepairChange::Lost { vnodes: [Vnode(vnode)].into() });
+
+    for (vnode, gap) in [(0, 1), (1, 0), (0, 1)] {
+        assert_eq!(rise(&mut state, &lost(vnode)), [0, 0, gap]);
+    }
+    assert_eq!(after(&mut state, &lost(u32::MAX)), Ok(Applied::AlreadySo));
+}
+
 fn healing(node: u32, vnode: u32, ended: Option<Epoch>) -> Entry {
     Entry::Repair(RepairChange::Healing { node: NodeId(node), vnodes: [(TABLE, Vnode(vnode))].into(), ended })
 }

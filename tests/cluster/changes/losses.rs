@@ -12,7 +12,7 @@ use crate::cluster::Cluster;
 use crate::conflicts::{await_alarm, plant};
 use crate::damaged::file_of;
 use crate::plant::bigint;
-use crate::process::Settings;
+use crate::process::{Settings, settings_text};
 use crate::replication::fast;
 use crate::voters::{image, put_back};
 
@@ -39,14 +39,39 @@ async fn a_conflict_in_another_table_does_not_hold_back_the_reset_after_a_loss()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rows_that_the_only_copy_loses_in_a_rollback_leave_the_consumer() {
-    let mut cluster = Cluster::prepare_in(&["a", "a", "a"], Settings { vnodes: 8, ..fast() });
+    roll_back_last_node(3, async |cluster| cluster.start_one(3).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rollback_without_a_metadata_quorum_resets_when_the_quorum_returns() {
+    roll_back_last_node(4, async |cluster| {
+        cluster.kill(1);
+        cluster.kill(2);
+        let mut settings = Settings { vnodes: 8, ..fast() };
+        settings.replication.push_str("start_alone = true\n");
+        cluster.node(4).configure(&settings_text(&cluster.node(4).place, &cluster.places(), &settings));
+        cluster.start_one(4).await;
+        assert!(cluster.node(4).log().contains("starting alone"), "node 4 has found a quorum");
+
+        // The next start no longer sees a rollback.
+        cluster.kill(4);
+        for node in [1, 2, 4] {
+            cluster.start_one(node).await;
+        }
+    })
+    .await;
+}
+
+/// Rolls back the last node of a cluster with one copy, which `start` then starts. Consumers must drop the lost rows.
+async fn roll_back_last_node(last: u32, start: impl AsyncFnOnce(&mut Cluster)) {
+    let mut cluster = Cluster::prepare_in(&vec!["a"; last as usize], Settings { vnodes: 8, ..fast() });
     cluster.start_all().await;
     for statement in ["CREATE KEYSPACE shop WITH replication = {'local': 1}", CREATE_LEDGER] {
         cluster.door(1).apply(statement).await.unwrap();
     }
-    cluster.kill(3);
-    let empty = image(&cluster, 3);
-    cluster.start_one(3).await;
+    cluster.kill(last);
+    let empty = image(&cluster, last);
+    cluster.start_one(last).await;
 
     let client = cluster.client().await;
     let mut consumers = Consumer::of_both_views(client.changes(TABLE).retry_for(Duration::MAX));
@@ -56,10 +81,10 @@ async fn rows_that_the_only_copy_loses_in_a_rollback_leave_the_consumer() {
         consumer.cursor().await;
     }
 
-    cluster.kill(3);
-    put_back(&cluster, 3, &empty);
-    cluster.start_one(3).await;
-    assert!(cluster.node(3).log().contains("is an older copy"), "node 3 has not noticed the rollback");
+    cluster.kill(last);
+    put_back(&cluster, last, &empty);
+    start(&mut cluster).await;
+    assert!(cluster.node(last).log().contains("is an older copy"), "node {last} has not noticed the rollback");
     let left = stored(&client).await.len();
     assert!((1..20).contains(&left), "{left} rows are left");
 

@@ -79,6 +79,9 @@ fn check_folder(directory: &Path, folder: &str, report: &mut CheckReport, framed
             None if (folder, name.as_str()) == ("metadata", "recovering") => {
                 report.notes.push(format!("{}: the node recovers its metadata log at its next start", path.display()));
             }
+            None if (folder, name.as_str()) == ("", "reset-streams") => {
+                report.notes.push(format!("{}: the node has yet to reset the change streams", path.display()));
+            }
             None if name.ends_with(".new") => report.notes.push(unfinished(&path)),
             None => report.unknown.push(path),
         }

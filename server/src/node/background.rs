@@ -1,0 +1,65 @@
+//! Starts the background jobs of a node.
+
+use std::sync::Arc;
+
+use trefoil::vfs::Vfs;
+
+use super::live_settings::LiveSettings;
+use super::tasks::{Follower, watch_peers};
+use super::{Node, NodeSettings, readiness};
+use crate::admin::Admin;
+use crate::cluster::Cluster;
+use crate::jobs;
+use crate::jobs::timekeeping::{CeilingFile, Timekeeper, keep_raised};
+use crate::replication::stream_resets::DeferredReset;
+use crate::runtime::erased::{spawn, spawn_on};
+
+impl Node {
+    /// The tasks that follow the metadata, the peers and the clock.
+    pub(super) fn keep_up(
+        &mut self,
+        ceiling: Arc<CeilingFile>,
+        timekeeper: Timekeeper,
+        cluster: Arc<Cluster>,
+        live: LiveSettings,
+    ) {
+        self.tasks.push(spawn(crate::admin::settings::watch_agreement(live.admin.clone())));
+        let runtimes = self.runtimes.iter().map(|runtime| runtime.handle().clone()).collect();
+        let follower = Follower::new(self.shared.clone(), self.log.clone(), self.lanes.clone(), runtimes, live);
+        self.tasks.push(spawn(follower.run()));
+        self.tasks.push(spawn(watch_peers(self.shared.clone(), self.log.clone())));
+        self.tasks.push(spawn(readiness::watch(self.lanes.clone(), self.log.clone())));
+        self.tasks.push(spawn(timekeeper.run(self.shared.clone())));
+        self.tasks.push(spawn(keep_raised(ceiling, self.shared.clone())));
+
+        self.tasks.push(spawn_on(self.runtimes[0].handle(), jobs::batches::replay(self.lanes[0].clone())));
+        self.tasks.push(spawn(jobs::catch_up::suspend_purging(cluster.clone())));
+        self.tasks.push(spawn_on(self.replicating.handle(), jobs::catch_up::watch_purging(cluster.clone())));
+        self.tasks.push(spawn_on(self.replicating.handle(), jobs::catch_up::resume_purging(cluster.clone())));
+        self.tasks.push(spawn_on(self.replicating.handle(), jobs::catch_up::confirm_change_streams(cluster.clone())));
+        self.tasks.push(spawn_on(self.replicating.handle(), jobs::catch_up::run(cluster)));
+    }
+
+    /// The jobs that administrative operations control.
+    pub(super) fn start_jobs(&mut self, admin: &Arc<Admin>, settings: &NodeSettings, vfs: Arc<dyn Vfs>) {
+        let certificates = admin.allow_joins(&settings.shared_settings, &settings.data_directory);
+        self.tasks.extend(certificates.map(|job| spawn(job.run())));
+        self.tasks.push(spawn(jobs::restore::run(admin.restores.clone())));
+        self.tasks.push(spawn(jobs::verify::compare_lost(admin.verifier.clone(), settings.replication.closed_behind)));
+        self.tasks.push(spawn(admin.auditor.clone().expire_sessions()));
+        self.tasks.push(spawn(admin.auditor.healer.clone().reset_streams()));
+        self.tasks.push(spawn(DeferredReset::new(vfs.clone(), &settings.data_directory).run(self.log.clone())));
+
+        let sampled = admin.clone();
+        self.tasks.push(spawn(admin.history.clone().run(move || sampled.current_activity())));
+        self.tasks.push(spawn(admin.driver.clone().run()));
+
+        let (directory, background) = (settings.data_directory.clone(), self.replicating.handle().clone());
+        let queues = admin.backups.iter().map(|backups| backups.events.clone());
+        let queues = queues.chain([settings.auth.events.clone(), admin.driver.events.clone()]);
+        let events = jobs::events::run(admin.events.clone(), queues.collect(), vfs.clone(), directory.clone());
+        self.tasks.push(spawn_on(&background, events));
+        self.tasks.push(spawn(jobs::drill::run(admin.drills.clone(), vfs.clone(), directory.clone())));
+        self.tasks.push(spawn(jobs::repair::run(admin.repairs.clone(), vfs, directory, background)));
+    }
+}
