@@ -15,6 +15,7 @@ use trefoil::requests::{Context, Coordinator, InFlight, OpenBatch, Reply};
 use trefoil_proto::v1;
 
 use super::entrance::JobQueue;
+use super::group_turns::GroupTurns;
 use super::host::{CounterTurns, LaneHost, NodeCallers};
 use super::peer_wire;
 use super::shared::Shared;
@@ -41,6 +42,7 @@ pub struct Lane {
     /// Notified when the lane stops being idle.
     busy: Notify,
     pub(super) queue: JobQueue,
+    pub(crate) group_turns: GroupTurns,
     pub(super) ledger: Arc<Ledger>,
     pub(super) links: RwLock<BTreeMap<NodeId, Arc<Link>>>,
 }
@@ -63,6 +65,7 @@ impl Lane {
             in_flight: Mutex::default(),
             busy: Notify::new(),
             queue: JobQueue::default(),
+            group_turns: GroupTurns::default(),
             links: RwLock::default(),
         })
     }

@@ -20,6 +20,7 @@ pub(crate) mod consumers;
 pub(crate) mod cql;
 mod entrance;
 pub(crate) mod fragments;
+mod group_turns;
 mod grpc;
 mod guardrails;
 mod hint_sender;

@@ -87,7 +87,7 @@ async fn read_requests(
     loop {
         outbox.room().await;
         let end = take_group(&mut input, &mut session, outbox).await;
-        session.start_group();
+        session.start_group().await;
         match end {
             GroupEnd::Full => tokio::task::yield_now().await,
             GroupEnd::NeedsInput => match input.fill(&mut socket).await {

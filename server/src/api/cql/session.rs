@@ -78,8 +78,8 @@ impl Session {
     }
 
     /// Starts the statements that have gathered.
-    pub(super) fn start_group(&mut self) {
-        self.dispatcher.start_group();
+    pub(super) async fn start_group(&mut self) {
+        self.dispatcher.start_group().await;
     }
 
     async fn resolve(&mut self, envelope: &Envelope, warnings: &mut Vec<String>) -> Result<Resolved> {

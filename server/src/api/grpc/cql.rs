@@ -61,7 +61,7 @@ impl CqlService {
         let (sender, receiver) = oneshot::channel();
         let mut executor = self.executor(headers.call.clone(), accepts);
         executor.execute(request, bytes, headers.timeout(), Reply::Unary(sender)).await;
-        executor.start_group();
+        executor.start_group().await;
 
         match answer_of(receiver).await? {
             Answer::Executed(response) => Ok(*response),

@@ -188,7 +188,8 @@ async fn begin_all(
         call.meter.client.count_requests(together.len());
         waiting.resize(bytes);
         answers.open(together.len()).await;
-        waiting.resize(0);
+
+        let (count, group_bytes) = (together.len(), together.iter().flatten().map(|(bytes, _)| bytes).sum());
         let mut statements = Vec::new();
         let operations = together.into_iter().filter_map(|operation| {
             let incoming = asked(call, operation.ok()?, answers)?;
@@ -198,7 +199,11 @@ async fn begin_all(
             }
             Some(incoming)
         });
-        service.begin(call, operations);
+        let begin = || {
+            waiting.resize(0);
+            service.begin(call, operations);
+        };
+        service.0.lane.group_turns.run(count, group_bytes, begin).await;
         begin_statements(executor, statements).await;
         if let Some(Err(error)) = fault {
             return Err(error);
@@ -222,7 +227,7 @@ async fn begin_statements(executor: &mut Executor, statements: Vec<Incoming>) {
             _ => unreachable!("other operations have gone to the lane"),
         }
     }
-    executor.start_group();
+    executor.start_group().await;
 }
 
 /// An operation of a Pipe as a lane takes it; none if it was refused.

@@ -92,15 +92,15 @@ impl Executor {
             Err(error) => return reply.fail(error.into()),
         };
         if matches!(bound, Bound::Admin(..)) {
-            self.start_group();
+            self.start_group().await;
             reply.permit = self.tasks.clone().acquire_owned().await.ok();
         }
         self.dispatcher.start(bound, bytes, Reply::grpc(reply, warnings));
     }
 
     /// Starts the statements that have gathered.
-    pub(super) fn start_group(&mut self) {
-        self.dispatcher.start_group();
+    pub(super) async fn start_group(&mut self) {
+        self.dispatcher.start_group().await;
     }
 
     async fn bind(

@@ -168,11 +168,15 @@ impl Dispatcher {
     }
 
     /// Starts the statements that have gathered.
-    pub(crate) fn start_group(&mut self) {
-        if !self.group.is_empty() {
-            let account = self.call.meter.account(self.lane.shared().admission.memory());
-            self.lane.begin_statements(&self.call.sender(), account, self.group.drain(..));
+    pub(crate) async fn start_group(&mut self) {
+        let Dispatcher { lane, call, group, .. } = self;
+        if group.is_empty() {
+            return;
         }
+
+        let account = call.meter.account(lane.shared().admission.memory());
+        let (requests, bytes) = (group.len(), group.iter().map(|statement| statement.bytes).sum());
+        lane.group_turns.run(requests, bytes, || lane.begin_statements(&call.sender(), account, group.drain(..))).await;
     }
 
     fn account(&self) -> &Arc<Account> {
@@ -205,7 +209,7 @@ impl Dispatcher {
         self.parsed_bytes += text.len();
         if self.parsed_bytes > PARSED_ON_LANE_BYTES {
             self.parsed_bytes = 0;
-            self.start_group();
+            self.start_group().await;
             yield_now().await;
         }
         let (state, call) = (self.shared().cluster.load_full(), self.call.clone());

@@ -90,7 +90,7 @@ async fn run(backend: Backend, call: Arc<Call>, query: Query) -> Result<v1::Exec
     reply.form = v1::RowForm::Raw;
     reply.recording = recording;
     dispatcher.start(bound, query.text.len(), Reply::grpc(reply, warnings));
-    dispatcher.start_group();
+    dispatcher.start_group().await;
     match receiver.await {
         Ok(Answer::Executed(response)) => Ok(*response),
         Ok(Answer::Error(error)) => Err((*error).into()),
