@@ -49,7 +49,7 @@ impl Session {
         Session { service, dispatcher, call, outbox, described, missed, keyspace: None, registered }
     }
 
-    /// Answers a request, starts a task that will, or adds it to the group. Waits only for the parsing of long texts.
+    /// Answers a request, starts a task that will, or adds it to the group. Only parsing much text makes it wait.
     pub(super) async fn handle(&mut self, envelope: &Envelope) {
         self.call.meter.client.count_requests(1);
         let (mut reply, mut warnings) = (self.outbox.open(envelope.stream), Vec::new());

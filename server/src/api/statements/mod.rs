@@ -176,7 +176,14 @@ impl Dispatcher {
 
         let account = call.meter.account(lane.shared().admission.memory());
         let (requests, bytes) = (group.len(), group.iter().map(|statement| statement.bytes).sum());
-        lane.group_turns.run(requests, bytes, || lane.begin_statements(&call.sender(), account, group.drain(..))).await;
+        let mut waiting = (bytes >= SMALL_BYTES).then(|| account.input());
+        waiting.iter_mut().for_each(|waiting| waiting.resize(bytes));
+
+        let begin = || {
+            drop(waiting);
+            lane.begin_statements(&call.sender(), account, group.drain(..));
+        };
+        lane.group_turns.run(requests, bytes, begin).await;
     }
 
     fn account(&self) -> &Arc<Account> {
