@@ -4,9 +4,9 @@
 //! margin. By then no request uses a former rule, and the startup handshake detects a data directory that is rolled back
 //! to before the change. A restart repeats the wait.
 
-use super::merges::ROLLBACK_MARGIN_US;
 use crate::metadata::{ClusterState, Entry, Epoch};
 use crate::model::{NodeId, Stamp};
+use crate::received::exchange::ROLLBACK_MARGIN_US;
 
 /// The confirmation that a node owes.
 #[doc(hidden)]

@@ -21,14 +21,8 @@ use super::{Copying, Found, Ground, Obstacle, Purpose, Sources};
 use crate::metadata::{ClusterState, Entry, ReplicasMerged};
 use crate::model::{NodeId, Stamp, TableId, TokenRange, Vnode};
 use crate::received::Slice;
-use crate::received::exchange::Exchange;
-use crate::received::namer::{AHEAD_MAX_US, CEILING_STEP_US_MAX};
+use crate::received::exchange::{Exchange, ROLLBACK_MARGIN_US};
 use crate::ring::Phase;
-
-/// A merge counts once the vnode is reconciled this many microseconds past its end. Copied rows have no mutation IDs, so
-/// only the clock reveals a data directory that is rolled back to before the merge: by then each replica has reported a
-/// closed timestamp above the clock bound in any such directory.
-pub(super) const ROLLBACK_MARGIN_US: i64 = CEILING_STEP_US_MAX + 2 * AHEAD_MAX_US;
 
 /// The merge of one vnode of one table, and the facts that it relies on.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -121,6 +115,7 @@ fn is_awaited_by_move(own: NodeId, state: &ClusterState, table: TableId, vnode: 
 
 /// Whether a merge that ended `at` can no longer be lost to an unnoticed rollback.
 fn counts(task: &MergeTask, at: Stamp, exchange: &Exchange) -> bool {
+    // Copied rows have no mutation IDs, so only the clock reveals a rollback to before the merge.
     exchange.reconciled(task.slice).0 > at.0.saturating_add(ROLLBACK_MARGIN_US)
 }
 

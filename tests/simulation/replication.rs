@@ -24,7 +24,7 @@ const REPORT_US: u64 = 1_000_000;
 /// What a node knows when it starts: what it has saved, and nothing of the others.
 pub fn start(node: &Node, incarnation: u64, closed: Stamp, store: &Store, sim: &Sim) -> Result<Exchange> {
     let (own, now) = (node.id(), Instant(sim.now_us));
-    let exchange = Exchange::new(own, incarnation, closed, sim.shape.settling.purge_after_us);
+    let exchange = Exchange::new(own, incarnation, closed, sim.shape.settling.purge_after_us).awaiting_stable();
     let mut exchange = exchange.in_parts_of(sim.shape.report_bytes_max);
     let (mut sets, mut reconciled) = (store.received(), store.saved_reconciled());
     let purged = store.saved_purged_through();
@@ -76,10 +76,11 @@ impl Node {
 
     /// Saves what is reconciled, and purges by what was saved long ago.
     pub fn save_reconciled(&mut self, sim: &mut Sim) {
-        let (now, at) = (Instant(sim.now_us), self.at);
+        let (now, wall, at) = (Instant(sim.now_us), Stamp(self.wall_us(sim)), self.at);
         let process = self.process.as_mut().unwrap();
         let peers = sim.network.peers(at).map(node_id);
         self.heard.extend(peers.filter_map(|node| Some((node, process.exchange.clock_of(node)?))));
+        process.exchange.raise_stable(wall);
         let raised = process.exchange.raised();
         if process.store.save_reconciled(&raised).is_ok() {
             process.exchange.saved(&raised, now);

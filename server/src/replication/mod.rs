@@ -192,8 +192,9 @@ impl Replication {
         settings: ReplicationSettings,
     ) -> Replication {
         let purge_after_us = u64::try_from(settings.purge_after.as_micros()).unwrap_or(u64::MAX);
-        let mut exchange =
-            Exchange::new(identity.node, incarnation, closed, purge_after_us).in_parts_of(REPORT_SLICES_BYTES_MAX);
+        let mut exchange = Exchange::new(identity.node, incarnation, closed, purge_after_us)
+            .in_parts_of(REPORT_SLICES_BYTES_MAX)
+            .awaiting_stable();
         let (mut reconciled, purged) = (store.saved_reconciled(), store.saved_purged_through());
         let known = Mutex::new(LaggedWatermarks::new(&reconciled));
         purged.iter().for_each(|(slice, purged)| known.lock().include_purged(*slice, *purged));

@@ -95,7 +95,9 @@ impl Observed<'_> {
     fn cause(&self, table: &Table, awaited: Option<NodeId>) -> Option<Cause<'_>> {
         let has_counters = table.columns.iter().any(|column| column.ty == Type::Counter);
         let summary = self.summaries.get(&table.keyspace).filter(|_| !has_counters)?;
-        let usual_lag = self.settings.purge_after.saturating_add(self.settings.closed_behind);
+        // With a long `closed_behind`, the stable watermark is the slower limit.
+        let delay = self.settings.purge_after.max(self.settings.closed_behind);
+        let usual_lag = delay.saturating_add(self.settings.closed_behind);
         // After a suspension, purging still waits until the watermark has passed the gate.
         let is_gated = age_s(self.state.purge_gate(table.id), self.now_us) <= summary.purge_lag_s;
         if let Some(node) = awaited {

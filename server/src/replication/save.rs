@@ -6,6 +6,7 @@ use trefoil::model::{Instant, KeyspaceId, NodeId, Stamp};
 use trefoil::received::Slice;
 
 use super::Replication;
+use crate::clock;
 
 impl Replication {
     /// Answers what may be purged from the next call on: by then nothing is under way that was judged before.
@@ -22,6 +23,12 @@ impl Replication {
             tracing::error!(%error, "cannot save the purge watermarks in the manifest; retrying");
             return raising.into_iter().map(|(keyspace, vnode, stamp)| ((keyspace, vnode), stamp)).collect();
         }
+
+        match self.keep_clocks() {
+            Ok(()) => self.exchange.lock().raise_stable(Stamp(clock::stamp_us())),
+            Err(error) => tracing::warn!(%error, "cannot save the latest timestamps of the other nodes; retrying"),
+        }
+
         let raised = self.exchange.lock().raised();
         match self.store.save_reconciled(&raised) {
             Ok(()) => self.exchange.lock().saved(&raised, now),
@@ -33,21 +40,18 @@ impl Replication {
             tracing::debug!(%error, "cannot seal the commit log after a failed write; retrying");
         }
         self.release_log();
-        self.keep_clocks();
         let with_proposals = self.store.keyspaces_with_proposals();
         self.exchange.lock().purgeable_except(held, &with_proposals, now)
     }
 
     /// What other nodes' clocks had come to, for when they start again.
-    fn keep_clocks(&self) {
+    fn keep_clocks(&self) -> trefoil::Result<()> {
         let heard: Vec<NodeId> = self.heard.lock().keys().copied().collect();
         let clocks: Vec<_> = {
             let exchange = self.exchange.lock();
             heard.into_iter().filter_map(|node| Some((node, exchange.clock_of(node)?))).collect()
         };
-        if let Err(error) = self.heard_clocks.learn(clocks) {
-            tracing::warn!(%error, "cannot save the latest timestamps of the other nodes; retrying");
-        }
+        self.heard_clocks.learn(clocks)
     }
 
     fn release_log(&self) {

@@ -125,7 +125,7 @@ impl Exchange {
 
     /// What a peer's clock had reached for certain, by its reports: what is to be kept on disk for its next greeting. That it
     /// promises from a distance behind its clock is left out of account, since the distance is a setting that may change from run
-    /// to run: a disk that is older by less than that lacks nothing that anybody has purged or forgotten.
+    /// to run. The stable watermark protects a disk that is older by less than that.
     pub fn clock_of(&self, peer: NodeId) -> Option<Stamp> {
         let known = self.peers.get(&peer);
         // A mutation may reveal an incarnation before any report does. The peer's next one must be later, or the

@@ -36,6 +36,7 @@ use pace::Pace;
 pub use region_lag::{NodeRegions, RegionLag};
 use slice::SliceState;
 pub use slice::Standing;
+pub(crate) use stable::ROLLBACK_MARGIN_US;
 pub use whereabouts::Whereabouts;
 
 mod confirm;
@@ -46,6 +47,7 @@ mod pace;
 mod purging;
 mod region_lag;
 mod slice;
+mod stable;
 #[cfg(test)]
 mod tests;
 mod whereabouts;
@@ -83,6 +85,8 @@ pub struct Exchange {
     separations: BTreeMap<NodeId, BTreeMap<Slice, Separation>>,
     draining: Draining,
     purge_after_us: u64,
+    /// See [`Exchange::awaiting_stable`].
+    awaits_stable: bool,
     /// What the manifest saved, and when; oldest first.
     aging: VecDeque<(Instant, Vec<(Slice, Stamp)>)>,
     /// Old enough, and pinned.
@@ -176,6 +180,7 @@ impl Exchange {
             separations: BTreeMap::new(),
             draining: Draining::default(),
             purge_after_us,
+            awaits_stable: false,
             aging: VecDeque::new(),
             pinned: BTreeMap::new(),
         }
@@ -399,7 +404,9 @@ impl Exchange {
         let latest = |origin: NodeId| self.incarnation_of(origin);
         let placed = self.slices.iter().filter(|(_, state)| state.placement > 0);
         placed
-            .map(|(slice, state)| (*slice, state.reconciled(self.low(*slice), latest), &state.saved))
+            .map(|(slice, state)| {
+                (*slice, state.reconciled(self.low(*slice), self.awaits_stable, latest), &state.saved)
+            })
             .filter(|(_, reconciled, saved)| reconciled != *saved)
             .map(|(slice, reconciled, _)| (slice, reconciled))
             .collect()

@@ -41,7 +41,7 @@ impl Exchange {
             }
         }
 
-        let mut raised = Vec::new();
+        let (mut raised, awaits_stable) = (Vec::new(), self.purging_awaits_stable());
         self.pinned.retain(|slice, aged| {
             let Some(state) = self.slices.get_mut(slice) else { return false };
             if state.pins > 0 || state.awaits_comparison || held.contains(&slice.0) {
@@ -52,6 +52,7 @@ impl Exchange {
                 true => after_late_commits(state, NextPurged { through: *aged, closed: self.published }),
                 false => *aged,
             };
+            let through = if awaits_stable { through.min(state.stable.through) } else { through };
             if through > state.purged {
                 state.purged = through;
                 raised.push((*slice, through));

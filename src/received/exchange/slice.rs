@@ -37,6 +37,7 @@ pub(super) struct SliceState {
     pub(super) changed: u64,
     /// What the manifest has.
     pub(super) saved: Reconciled,
+    pub(super) stable: super::stable::Stable,
     /// What stamped so or before arrives is not applied, as deletions so old may be gone.
     pub(super) purged: Stamp,
     /// How many sessions forbid that `purged` rises.
@@ -232,13 +233,14 @@ impl SliceState {
 
     /// What the manifest may be told: `through`, and the floors that follow from it and from what others say. `latest`:
     /// the latest run known of an origin.
-    pub(super) fn reconciled(&self, low: Stamp, latest: impl Fn(NodeId) -> u64) -> Reconciled {
+    pub(super) fn reconciled(&self, low: Stamp, awaits_stable: bool, latest: impl Fn(NodeId) -> u64) -> Reconciled {
         let through = self.through(low);
         if self.standing != Standing::Whole {
             return Reconciled { through, floors: self.own.floors().clone() };
         }
         let mut floors = self.floors();
-        let below = u64::try_from(through.0).unwrap_or(0);
+        let settled = if awaits_stable { through.min(self.stable.through) } else { through };
+        let below = u64::try_from(settled.0).unwrap_or(0);
         let mut earlier: Option<NodeId> = None;
         for (origin, incarnation, _) in self.own.set().runs() {
             if earlier == Some(origin) && incarnation <= below {

@@ -471,3 +471,47 @@ fn frequent_checks_visit_only_incomplete_vnodes() {
         assert_eq!(rest, slices().skip(6).collect::<Vec<_>>());
     }
 }
+
+/// Node 1 saves at the time `now`. Returns its incarnation watermark for itself, and its purge watermark much later.
+fn save_at(all: &mut [Exchange], closed: i64, now: i64) -> (u64, Stamp) {
+    close(all, closed);
+    tell_all(all);
+
+    let exchange = &mut all[0];
+    exchange.raise_stable(Stamp(now));
+    exchange.saved(&exchange.raised(), START);
+    exchange.purgeable(START.plus_us(PURGE_AFTER_US));
+    (exchange.slices[&SLICE].own.floors().of(NodeId(1)), exchange.purged(SLICE))
+}
+
+fn three_with_two_incarnations() -> Vec<Exchange> {
+    let mut all: Vec<_> = three().into_iter().map(Exchange::awaiting_stable).collect();
+    all.iter_mut().for_each(|exchange| exchange.own_changed(SLICE, &set(&[(1, 1, 1), (1, 90, 1)]), START));
+    all
+}
+
+#[test]
+fn nothing_is_dropped_or_purged_until_a_rollback_would_be_detected() {
+    let mut all = three_with_two_incarnations();
+    let due = 60_000_000 + ROLLBACK_MARGIN_US;
+
+    assert_eq!(save_at(&mut all, 500, 60_000_000), (0, Stamp(0)));
+    for closed in [due, due, due + 1] {
+        assert_eq!(save_at(&mut all, closed, 9 * due), (0, Stamp(0)));
+    }
+    assert_eq!(save_at(&mut all, due + 1, 9 * due), (90, Stamp(500)));
+
+    all[0].awaits_stable = false;
+    assert_eq!(save_at(&mut all, due + 1, 9 * due), (90, Stamp(due + 1)));
+}
+
+#[test]
+fn a_clock_that_was_ahead_does_not_hold_back_the_stable_watermark() {
+    let mut all = three_with_two_incarnations();
+    let later = 2 * ROLLBACK_MARGIN_US;
+
+    for (closed, now) in [(500, i64::MAX), (500, 600), (later, later)] {
+        assert_eq!(save_at(&mut all, closed, now), (0, Stamp(0)));
+    }
+    assert_eq!(save_at(&mut all, later, later), (90, Stamp(500)));
+}

@@ -1,0 +1,58 @@
+//! The stable watermark: a reconciled watermark that no undetected rollback of a replica can undo.
+//!
+//! After its peers have restarted, only its clock reveals that a data directory is an older copy. A copy that is a
+//! minute old passes that check, but lacks whatever the replica fetched in that minute, however old those mutations
+//! are. It can fetch them again only while its peers list their IDs and keep their tombstones.
+
+use super::Exchange;
+use crate::model::Stamp;
+use crate::received::namer::{AHEAD_MAX_US, CEILING_STEP_US_MAX};
+
+/// Once a replica has reported a closed timestamp this many microseconds after some moment, that exceeds the clock
+/// bound in any copy of its data directory from before the moment.
+pub(crate) const ROLLBACK_MARGIN_US: i64 = CEILING_STEP_US_MAX + 2 * AHEAD_MAX_US;
+
+/// The stable watermark of one keyspace vnode.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Stable {
+    pub(super) through: Stamp,
+    /// The next value; equal to `through` if none waits.
+    next: Stamp,
+    /// `next` counts once the saved reconciled watermark is above this.
+    due: Stamp,
+}
+
+impl Exchange {
+    /// Makes incarnation watermarks and purging wait for [`Exchange::raise_stable`].
+    #[doc(hidden)]
+    pub fn awaiting_stable(self) -> Exchange {
+        Exchange { awaits_stable: true, ..self }
+    }
+
+    /// Raises the stable watermarks. Call it before [`Exchange::raised`], and only if every peer's
+    /// [`Exchange::clock_of`] has been persisted since the last [`Exchange::saved`].
+    #[doc(hidden)]
+    pub fn raise_stable(&mut self, now: Stamp) {
+        let due = Stamp(now.0.saturating_add(ROLLBACK_MARGIN_US));
+        let reconciled: Vec<Stamp> = self.slices.keys().map(|slice| self.reconciled(*slice)).collect();
+
+        for (state, reconciled) in self.slices.values_mut().zip(reconciled) {
+            // The clock may have been ahead.
+            let stable = &mut state.stable;
+            stable.due = stable.due.min(due);
+            if state.saved.through > stable.due {
+                stable.through = stable.next;
+            }
+
+            // A watermark from the manifest may precede a rollback, so only one that has risen counts.
+            if stable.next == stable.through && reconciled > state.saved.through.max(stable.through) {
+                (stable.next, stable.due) = (reconciled, due);
+            }
+        }
+    }
+
+    /// A purge delay within the margin is for tests, which waive the protection.
+    pub(super) fn purging_awaits_stable(&self) -> bool {
+        self.awaits_stable && self.purge_after_us > ROLLBACK_MARGIN_US.unsigned_abs()
+    }
+}
