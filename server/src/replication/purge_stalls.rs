@@ -13,11 +13,14 @@ use trefoil::unstable::cold::CollectMap;
 use super::{Replication, ReplicationSettings, Summary, age_s};
 use crate::clock;
 
-/// A pause raises the alarm after this many times `replication.purge_after_s`. One backdated write needs about three.
+/// A pause raises the alarm after this many purge delays. One backdated write needs about three.
 const PATIENCE_PURGE_DELAYS: u32 = 6;
 
 /// It takes at least this long.
 const PATIENCE_MIN: Duration = Duration::from_secs(600);
+
+/// A step of the stable watermark takes about this much longer than `replication.closed_behind_s`.
+const STABLE_STEP_EXTRA: Duration = Duration::from_secs(15);
 
 /// Why a table does not purge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -70,7 +73,7 @@ impl Replication {
 impl PurgeStalls {
     fn update(&mut self, observed: &Observed<'_>, now: Instant) {
         let state = observed.state;
-        let patience = observed.settings.purge_after.saturating_mul(PATIENCE_PURGE_DELAYS).max(PATIENCE_MIN);
+        let patience = observed.purge_delay().saturating_mul(PATIENCE_PURGE_DELAYS).max(PATIENCE_MIN);
         let awaited: BTreeMap<TableId, &BTreeSet<NodeId>> = state.unconfirmed_rules().collect_map();
         let before = std::mem::take(&mut self.since);
         let mut stalled: BTreeMap<Cause<'_>, Vec<String>> = BTreeMap::new();
@@ -91,13 +94,17 @@ impl PurgeStalls {
 }
 
 impl Observed<'_> {
+    /// `replication.purge_after_s`, or three steps of the stable watermark if those take longer.
+    fn purge_delay(&self) -> Duration {
+        let step = self.settings.closed_behind.saturating_add(STABLE_STEP_EXTRA);
+        self.settings.purge_after.max(step.saturating_mul(3))
+    }
+
     /// Why a table of this node does not purge at present. `awaited` has not confirmed its options.
     fn cause(&self, table: &Table, awaited: Option<NodeId>) -> Option<Cause<'_>> {
         let has_counters = table.columns.iter().any(|column| column.ty == Type::Counter);
         let summary = self.summaries.get(&table.keyspace).filter(|_| !has_counters)?;
-        // With a long `closed_behind`, the stable watermark is the slower limit.
-        let delay = self.settings.purge_after.max(self.settings.closed_behind);
-        let usual_lag = delay.saturating_add(self.settings.closed_behind);
+        let usual_lag = self.purge_delay().saturating_add(self.settings.closed_behind);
         // After a suspension, purging still waits until the watermark has passed the gate.
         let is_gated = age_s(self.state.purge_gate(table.id), self.now_us) <= summary.purge_lag_s;
         if let Some(node) = awaited {

@@ -48,11 +48,12 @@ impl Exchange {
                 return true;
             }
 
+            let stable = if awaits_stable { state.stable.through } else { Stamp(i64::MAX) };
             let through = match with_proposals.contains(&slice.0) {
-                true => after_late_commits(state, NextPurged { through: *aged, closed: self.published }),
+                true => after_late_commits(state, NextPurged { through: *aged, closed: self.published }, stable),
                 false => *aged,
             };
-            let through = if awaits_stable { through.min(state.stable.through) } else { through };
+            let through = through.min(stable);
             if through > state.purged {
                 state.purged = through;
                 raised.push((*slice, through));
@@ -64,8 +65,8 @@ impl Exchange {
 }
 
 /// The purge watermark that is safe now. `latest` begins to wait unless an earlier value still does.
-fn after_late_commits(state: &mut SliceState, latest: NextPurged) -> Stamp {
-    let ready = state.next_purged.take_if(|next| next.closed < state.saved.through);
+fn after_late_commits(state: &mut SliceState, latest: NextPurged, stable: Stamp) -> Stamp {
+    let ready = state.next_purged.take_if(|next| next.closed < state.saved.through.min(stable));
     state.next_purged.get_or_insert(latest);
     ready.map_or(state.purged, |next| next.through.min(latest.through))
 }

@@ -33,11 +33,11 @@ impl Exchange {
     /// [`Exchange::clock_of`] has been persisted since the last [`Exchange::saved`].
     #[doc(hidden)]
     pub fn raise_stable(&mut self, now: Stamp) {
-        let due = Stamp(now.0.saturating_add(ROLLBACK_MARGIN_US));
         let reconciled: Vec<Stamp> = self.slices.keys().map(|slice| self.reconciled(*slice)).collect();
 
         for (state, reconciled) in self.slices.values_mut().zip(reconciled) {
-            // The clock may have been ahead.
+            // The clock may be behind, or may have been ahead.
+            let due = Stamp(now.max(reconciled).0.saturating_add(ROLLBACK_MARGIN_US));
             let stable = &mut state.stable;
             stable.due = stable.due.min(due);
             if state.saved.through > stable.due {

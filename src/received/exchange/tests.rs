@@ -515,3 +515,21 @@ fn a_clock_that_was_ahead_does_not_hold_back_the_stable_watermark() {
     }
     assert_eq!(save_at(&mut all, later, later), (90, Stamp(500)));
 }
+
+#[test]
+fn purging_waits_until_late_commits_are_stable() {
+    let mut all = three_with_two_incarnations();
+    let (period, with_proposals) = (2 * ROLLBACK_MARGIN_US, BTreeSet::from([SLICE.0]));
+
+    // The first value is stable from step 3 on, and a later one from step 5 on.
+    for (step, purged) in [(1, 0), (2, 0), (3, 0), (4, 0), (5, period)] {
+        close(&mut all, step * period);
+        tell_all(&mut all);
+
+        let exchange = &mut all[0];
+        exchange.raise_stable(Stamp(step * period));
+        exchange.saved(&exchange.raised(), START);
+        exchange.purgeable_except(&BTreeSet::new(), &with_proposals, START.plus_us(PURGE_AFTER_US));
+        assert_eq!(exchange.purged(SLICE), Stamp(purged), "step {step}");
+    }
+}
