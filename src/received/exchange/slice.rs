@@ -238,9 +238,16 @@ impl SliceState {
         if self.standing != Standing::Whole {
             return Reconciled { through, floors: self.own.floors().clone() };
         }
-        let mut floors = self.floors();
+
         let settled = if awaits_stable { through.min(self.stable.through) } else { through };
         let below = u64::try_from(settled.0).unwrap_or(0);
+
+        // A peer's floor waits until it is stable here too: this node may be the only one that a rollback meets.
+        let mut floors = self.own.floors().clone();
+        for (origin, floor) in self.floors().by_origin().filter(|(_, floor)| !awaits_stable || *floor <= below) {
+            floors.raise(origin, floor);
+        }
+
         let mut earlier: Option<NodeId> = None;
         for (origin, incarnation, _) in self.own.set().runs() {
             if earlier == Some(origin) && incarnation <= below {

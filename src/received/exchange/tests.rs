@@ -506,6 +506,18 @@ fn nothing_is_dropped_or_purged_until_a_rollback_would_be_detected() {
 }
 
 #[test]
+fn a_floor_of_a_peer_is_adopted_only_once_it_is_stable_here() {
+    let mut all: Vec<_> = three().into_iter().map(Exchange::awaiting_stable).collect();
+    let mut floors = Floors::default();
+    floors.raise(NodeId(1), 90);
+    all[1].saved(&[(SLICE, Reconciled { through: Stamp(100), floors })], START);
+    let later = 2 * ROLLBACK_MARGIN_US;
+
+    let adopted = [500, later, later].map(|time| save_at(&mut all, time, time).0);
+    assert_eq!(adopted, [0, 0, 90]);
+}
+
+#[test]
 fn a_clock_that_was_ahead_does_not_hold_back_the_stable_watermark() {
     let mut all = three_with_two_incarnations();
     let later = 2 * ROLLBACK_MARGIN_US;
