@@ -1,11 +1,13 @@
 //! Commits a metadata entry that every node enforces, and waits until the live nodes have applied it.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use trefoil::metadata::{Applied, Entry};
+use trefoil::metadata::{Applied, ClusterState, Entry};
 use trefoil_proto::v1;
 
 use super::{Admin, schema};
+use crate::metadata_log::latest_state;
 
 /// How long the metadata log may take to decide.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -14,6 +16,12 @@ const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
 const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Admin {
+    /// The state for a command that omits what is already so, or builds its entry from present values.
+    pub(super) async fn latest_state(&self) -> Result<Arc<ClusterState>, v1::Error> {
+        let latest = latest_state(&*self.cluster.log, PROPOSE_TIMEOUT).await;
+        latest.map_err(|error| schema::refused(error, &self.log().state()))
+    }
+
     /// Returns whether `entry` changed anything, and the nodes that have not confirmed it. `feature` names the entry if
     /// the cluster's level is too low.
     pub(super) async fn commit_everywhere(&self, entry: Entry, feature: &str) -> Result<(bool, Vec<u32>), v1::Error> {

@@ -144,7 +144,7 @@ impl Admin {
         &self,
         request: v1::SetRepairScheduleRequest,
     ) -> Result<v1::RepairSchedule, Status> {
-        let old = self.log().state().repair_schedule();
+        let old = self.latest_state().await.map_err(v1::Error::into_status)?.repair_schedule();
         let schedule = RepairSchedule {
             enabled: request.enabled.unwrap_or(old.enabled),
             mode: mode_of(request.mode)?.unwrap_or(old.mode),

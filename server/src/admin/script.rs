@@ -7,7 +7,7 @@ use tonic::Code;
 use trefoil::cql::{Item, Problem, Script, Statement};
 use trefoil::ddl::{self, DryRun, RegionMap, RemovalFence, RingPlan};
 use trefoil::metadata::{Applied, ClusterState, Entry, Object, Permission, Refusal};
-use trefoil::model::{DdlStatement, TableId};
+use trefoil::model::{DdlStatement, TableId, ViewAction};
 use trefoil_proto::v1;
 use uuid::Uuid;
 
@@ -53,6 +53,9 @@ impl Admin {
         let (as_creator, script, regions) = tried.await.map_err(|error| internal(error.to_string()))?;
         authorize_script(call, &script, &as_creator, &self.log().state())?;
         call.about(if is_dry_run { "dry run of a script" } else { "script" });
+        if !is_dry_run && script.items.iter().any(|item| self.may_skip_work(&item.statement, &regions)) {
+            self.latest_state().await?;
+        }
 
         let admin = self.clone();
         let checked = spawn_blocking(move || {
@@ -107,6 +110,21 @@ impl Admin {
             }
         }
         Ok(response)
+    }
+
+    /// Whether planning leaves out the parts of a statement that this node's schema shows to be done. The metadata log
+    /// never sees those, so the schema must be current.
+    pub(super) fn may_skip_work(&self, statement: &Statement, regions: &RegionMap) -> bool {
+        match statement {
+            Statement::AlterKeyspace { .. } => true,
+            Statement::AlterTable { conditional, .. } => *conditional,
+            Statement::AlterType { if_exists, conditional, .. } => *if_exists || *conditional,
+            Statement::View(change) => change.is_conditional && !matches!(change.action, ViewAction::Create { .. }),
+            Statement::CreateKeyspace { .. } => {
+                ddl::plan(statement, &self.log().state(), regions, new_id()).is_ok_and(|plan| plan.entry.is_none())
+            }
+            _ => false,
+        }
     }
 
     /// The notices about the ring plan that a script starts, or why the plan is unsafe. A keyspace that the script itself

@@ -34,6 +34,7 @@ mod files;
 pub mod foreign;
 mod gate;
 mod held;
+mod latest;
 mod log_store;
 mod machine;
 mod membership;
@@ -51,6 +52,7 @@ mod voters;
 mod wire;
 
 pub(crate) use files::Files;
+pub(crate) use latest::latest_state;
 pub use raft_log::RaftLog;
 pub(crate) use retired::RetiredTypes;
 pub use voters::voters;

@@ -10,7 +10,7 @@ use trefoil::model::{Keyspace, KeyspaceId, NodeId, Vnode};
 use trefoil::vfs::Vfs;
 
 use super::off_runtime;
-use crate::metadata_log::MetadataLog;
+use crate::metadata_log::{MetadataLog, latest_state};
 
 /// How long the metadata log may take.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -47,22 +47,12 @@ pub(crate) async fn request(
 /// Fetches the latest metadata for a rolled-back data directory, and resets the vnodes of which it has the only copy.
 /// Those are neither rebuilt nor audited.
 pub(super) async fn after_rollback(log: &dyn MetadataLog) -> Result<(), String> {
-    let (state, own) = (latest_state(log).await?, log.me());
+    let (state, own) = (latest_state(log, PROPOSE_TIMEOUT).await.map_err(|error| error.to_string())?, log.me());
     request(log, &|keyspace, vnode| is_only_copy(&state, own, keyspace, vnode)).await
 }
 
 fn is_only_copy(state: &ClusterState, node: NodeId, keyspace: &Keyspace, vnode: Vnode) -> bool {
     state.ring().replicas_of(keyspace, vnode).nodes.iter().map(|replica| replica.node).eq([node])
-}
-
-async fn latest_state(log: &dyn MetadataLog) -> Result<Arc<ClusterState>, String> {
-    // The log has this entry already. Once a quorum has it again, this node has what was decided before.
-    let proposed = log.propose(Entry::NodeStarted(log.me()), PROPOSE_TIMEOUT).await;
-    let decided = proposed.map_err(|error| error.to_string())?.epoch;
-
-    // The log does not end before the node does.
-    drop(log.watch().wait_for(|epoch| *epoch >= decided).await);
-    Ok(log.state())
 }
 
 /// The reset that a rolled-back node owes after it has started without a quorum of the metadata log.
@@ -95,7 +85,7 @@ impl DeferredReset {
         }
 
         // Vnodes may have moved since the rollback, so the ring no longer tells which ones this node had.
-        latest_state(log).await?;
+        latest_state(log, PROPOSE_TIMEOUT).await.map_err(|error| error.to_string())?;
         request(log, &|_, _| true).await?;
 
         // A removal that a power loss undoes only repeats the reset.

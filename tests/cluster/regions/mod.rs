@@ -8,6 +8,7 @@ mod latency;
 mod levels;
 mod links;
 mod local_region;
+mod outdated_metadata;
 mod removals;
 mod repair;
 mod scale;

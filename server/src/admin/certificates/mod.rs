@@ -93,8 +93,10 @@ impl CertificateAdmin {
         call: &Call,
         request: v1::ReinstateCertificateRequest,
     ) -> Result<v1::CertificateChanged, Status> {
-        let (named, state) = (Named::read(request.name)?, self.0.log().state());
+        let named = Named::read(request.name)?;
         call.about(&named);
+
+        let state = self.0.latest_state().await.map_err(v1::Error::into_status)?;
         let all = state.revocations().all().iter();
         let matching = all.filter(|(target, revocation)| named.matches(target, revocation));
         let mut found: Vec<_> =

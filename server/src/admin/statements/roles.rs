@@ -143,7 +143,7 @@ impl Admin {
         if !is_own(call, name) || options.superuser.is_some() || options.login.is_some() {
             self.require_admin(call)?;
         }
-        let state = self.log().state();
+        let state = self.latest_state().await.map_err(|error| self.cql_error(error))?;
         let is_inherited = !call.is_unrestricted() && call.inherits(name);
         if options.superuser.is_some() && (is_own(call, name) || is_inherited) {
             return Err(Error::unauthorized("a role cannot change its own superuser status, or that of its roles"));
@@ -195,7 +195,7 @@ impl Admin {
     /// As in Cassandra, revoking a permission that was not granted is only worth a warning.
     async fn revoke_from_role(&self, call: &Call, name: &str, permits: Vec<Permit>) -> Result<Vec<String>> {
         self.require_admin(call)?;
-        let state = self.log().state();
+        let state = self.latest_state().await.map_err(|error| self.cql_error(error))?;
         let (held, mut warnings) = held_by(name, state.role(name).ok_or_else(|| unknown(name))?, permits);
         if !held.is_empty() {
             warnings.extend(self.role_warnings(self.change_permits(call, name, RoleAction::revoking, held).await)?);

@@ -27,8 +27,13 @@ impl Admin {
         let Some(item) = off_lane(move || ddl::parse(&text, keyspace.as_deref())).await? else {
             return Ok(StatementResult::Void.into());
         };
-        let (statement, regions, before) = (&item.statement, RegionMap::new(), self.log().state());
+        let (statement, regions) = (&item.statement, RegionMap::new());
         call.about(statement.title());
+
+        let before = match self.may_skip_work(statement, &regions) {
+            true => self.latest_state().await.map_err(|error| self.cql_error(error))?,
+            false => self.log().state(),
+        };
         authorize(call, statement, &before).map_err(|denial| self.denied(denial))?;
         ddl::check_subject(statement, &before)?;
         let plan = plan(statement, &before, &regions, new_id()).map_err(|mut refusal| {

@@ -1,0 +1,67 @@
+//! A node that has missed changes never concludes from its own metadata that a command has nothing to do.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use trefoil_proto::v1::Consistency::LocalQuorum;
+
+use super::Regions;
+use crate::door::{Door, statement};
+use crate::process::Place;
+use crate::topology::shell;
+use crate::wait::until;
+
+const BEFORE_THE_CUT: [&str; 4] = [
+    "CREATE ROLE IF NOT EXISTS ann",
+    "CREATE KEYSPACE IF NOT EXISTS near WITH replication = {'us': 1}",
+    "CREATE KEYSPACE IF NOT EXISTS gone WITH replication = {'us': 1}",
+    "CREATE TABLE IF NOT EXISTS near.t (k int PRIMARY KEY, v int)",
+];
+
+/// A change that node 3 misses, and a statement that has nothing to do without that change.
+const CASES: [(&str, &str); 7] = [
+    (
+        "CREATE MATERIALIZED VIEW IF NOT EXISTS near.by_v AS SELECT * FROM near.t \
+         WHERE v IS NOT NULL AND k IS NOT NULL PRIMARY KEY (v, k)",
+        "DROP MATERIALIZED VIEW IF EXISTS near.by_v",
+    ),
+    ("CREATE TYPE IF NOT EXISTS near.spot (x int)", "ALTER TYPE IF EXISTS near.spot ADD y int"),
+    ("CREATE KEYSPACE IF NOT EXISTS later", "ALTER KEYSPACE IF EXISTS later WITH durable_writes = true"),
+    ("DROP KEYSPACE IF EXISTS gone", "CREATE KEYSPACE IF NOT EXISTS gone WITH replication = {'mars': 1}"),
+    ("GRANT SELECT ON KEYSPACE near TO ann", "REVOKE SELECT ON KEYSPACE near FROM ann"),
+    ("ALTER ROLE ann WITH SUPERUSER = true", "ALTER ROLE ann WITH SUPERUSER = false"),
+    ("CREATE ROLE IF NOT EXISTS bob", "ALTER ROLE IF EXISTS bob WITH LOGIN = false"),
+];
+
+const REFUSAL: &str = "the metadata log has no quorum";
+
+async fn execute(door: &Door, text: &str) -> Result<(), String> {
+    door.execute(statement(text, LocalQuorum)).await.map(drop).map_err(|error| error.message)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_is_cut_off_acknowledges_no_statement_from_its_own_metadata() {
+    let places = ["us", "eu", "ap"].iter().map(|region| Place::in_region(region, "a")).collect();
+    let mut regions = Regions::prepare(places, Duration::ZERO, Regions::settings());
+    regions.cluster.begin().await;
+    let (current, outdated) = (regions.cluster.door(1), regions.cluster.door(3));
+    for text in BEFORE_THE_CUT {
+        until(text, async || execute(&outdated, text).await).await;
+    }
+
+    regions.cut_off("ap").await;
+    for (missed, _) in CASES {
+        until(missed, async || execute(&current, missed).await).await;
+    }
+
+    let drop_view = CASES[0].1;
+    let script = format!("echo '{drop_view}' | trefoil schema apply - --coordinator 3 2>&1 || true");
+    let attempts = join_all(CASES.map(|(_, text)| execute(&outdated, text)));
+    let (results, printed) = tokio::join!(attempts, shell(&regions.cluster, &script));
+    assert!(results.iter().all(|result| result.as_ref().is_err_and(|it| it.contains(REFUSAL))), "{results:?}");
+    assert!(printed.contains(REFUSAL), "{printed}");
+
+    regions.wan.mend();
+    until(drop_view, async || execute(&outdated, drop_view).await).await;
+    until("the table has no view", async || execute(&current, "DROP TABLE IF EXISTS near.t").await).await;
+}
