@@ -39,6 +39,22 @@ impl Client {
         answer(self.ring_service().await?.abort(request(AbortRingRequest { plan_id: plan_id.to_owned() })).await)
     }
 
+    /// As [`Client::ring_status`], but fails rather than report no plan from a node that may have missed its start.
+    #[doc(hidden)]
+    pub async fn ring_status_for_abort(&self) -> Result<RingStatus> {
+        let mut service = self.ring_service().await?;
+        let status = answer(service.status(request(RingStatusRequest {})).await)?;
+        if status.running.is_some() {
+            return Ok(status);
+        }
+
+        // No plan has the empty ID, but the node catches up before it says so. Below level 2 there are no plans.
+        match answer(service.abort(request(AbortRingRequest::default())).await) {
+            Err(error) if !matches!(error.code(), Code::NotFound | Code::FailedPrecondition) => Err(error),
+            _ => answer(service.status(request(RingStatusRequest {})).await),
+        }
+    }
+
     async fn ring_service(&self) -> Result<RingClient<Channel>> {
         Ok(RingClient::new(self.any_channel().await?))
     }

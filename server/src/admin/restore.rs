@@ -196,6 +196,9 @@ impl Admin {
         request: v1::RestoreRequest,
     ) -> Result<v1::RestoreBegan, Status> {
         let service = ServiceRestore::new(self, caller, &request).map_err(v1::Error::into_status)?.for_result();
+        if request.with_roles || request.with_settings {
+            self.latest_state().await.map_err(v1::Error::into_status)?;
+        }
         let mut planned = self.plan(caller, request).await.map_err(v1::Error::into_status)?;
         planned.check_complete("pass --accept-incomplete to restore the rest").map_err(v1::Error::into_status)?;
         require_hold(&self.restores, planned.begun.restore, &planned.begun.plan)

@@ -59,7 +59,8 @@ impl Admin {
     }
 
     pub(crate) async fn abort_ring(&self, call: &Call, id: &str) -> Result<v1::RingStatus, Status> {
-        let state = self.planner(false).await?.state;
+        self.planner(false).await?;
+        let state = self.latest_state().await.map_err(v1::Error::into_status)?;
         let mut known = state.plan().into_iter().chain(state.ended_plan().map(|ended| &ended.plan));
         let Some(plan) = known.find(|plan| plan.id.to_string() == id) else {
             return Err(Status::not_found("no plan with this ID is running; see `trefoil ring status`"));

@@ -61,6 +61,9 @@ async fn a_node_that_is_cut_off_acknowledges_no_statement_from_its_own_metadata(
     assert!(results.iter().all(|result| result.as_ref().is_err_and(|it| it.contains(REFUSAL))), "{results:?}");
     assert!(printed.contains(REFUSAL), "{printed}");
 
+    let printed = shell(&regions.cluster, "trefoil ring abort --yes --coordinator 3 2>&1 || echo refused").await;
+    assert!(printed.contains(REFUSAL) && printed.contains("refused"), "{printed}");
+
     regions.wan.mend();
     until(drop_view, async || execute(&outdated, drop_view).await).await;
     until("the table has no view", async || execute(&current, "DROP TABLE IF EXISTS near.t").await).await;

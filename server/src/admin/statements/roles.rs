@@ -77,7 +77,9 @@ impl Admin {
                 self.grant_to_role(call, &grant.role, roles::permits_to_grant(grant, keyspace)?).await?
             }
             RoleStatement::Revoke(grant) => {
-                self.revoke_from_role(call, &grant.role, to_revoke(&state, grant, keyspace)?).await?
+                self.require_admin(call)?;
+                let state = self.latest_state().await.map_err(|error| self.cql_error(error))?;
+                self.revoke_from_role(call, &state, &grant.role, to_revoke(&state, grant, keyspace)?).await?
             }
             RoleStatement::GrantRole { role, grantee } => {
                 self.change_as_admin(call, grantee, Change::GrantRole(role.clone())).await?
@@ -163,7 +165,7 @@ impl Admin {
         match options.superuser {
             Some(true) => warnings.extend(self.grant_to_role(call, name, vec![SUPERUSER]).await?),
             Some(false) if role.holds(&SUPERUSER) || call.auth().is_superuser(name) => {
-                warnings.extend(self.revoke_from_role(call, name, vec![SUPERUSER]).await?);
+                warnings.extend(self.revoke_from_role(call, &state, name, vec![SUPERUSER]).await?);
             }
             _ => {}
         }
@@ -184,6 +186,12 @@ impl Admin {
 
     async fn grant_to_role(&self, call: &Call, name: &str, permits: Vec<Permit>) -> Result<Vec<String>> {
         self.require_admin(call)?;
+        let is_on_view = |it: &Permit| matches!(&it.scope, Scope::Table(keyspace, name) if self.log().state().view_named(keyspace, name).is_some());
+        if permits.iter().any(is_on_view) {
+            // A table may have taken the view's name.
+            self.latest_state().await.map_err(|error| self.cql_error(error))?;
+        }
+
         let reasons: Option<Vec<String>> = permits.iter().map(|it| why_ineffective(&self.log().state(), it)).collect();
         if let Some([reason, ..]) = reasons.as_deref() {
             self.log().state().role(name).ok_or_else(|| unknown(name))?;
@@ -193,9 +201,14 @@ impl Admin {
     }
 
     /// As in Cassandra, revoking a permission that was not granted is only worth a warning.
-    async fn revoke_from_role(&self, call: &Call, name: &str, permits: Vec<Permit>) -> Result<Vec<String>> {
+    async fn revoke_from_role(
+        &self,
+        call: &Call,
+        state: &ClusterState,
+        name: &str,
+        permits: Vec<Permit>,
+    ) -> Result<Vec<String>> {
         self.require_admin(call)?;
-        let state = self.latest_state().await.map_err(|error| self.cql_error(error))?;
         let (held, mut warnings) = held_by(name, state.role(name).ok_or_else(|| unknown(name))?, permits);
         if !held.is_empty() {
             warnings.extend(self.role_warnings(self.change_permits(call, name, RoleAction::revoking, held).await)?);
