@@ -30,9 +30,11 @@ impl Replica {
         let failures = self.store.compaction_failures(self.clock.now_s());
         let (id, error) = failures.first_key_value()?;
         let next = match error {
-            _ if error.is_disk_full() => "free space (see `trefoil snapshot list`)",
+            _ if error.is_disk_full() => {
+                "free space (see `trefoil snapshot list`), and repeat an unfinished `trefoil compaction run`"
+            }
             trefoil::Error::Invalid { .. } => "delete that data, restart the node, and use `trefoil compaction run`",
-            _ => "check the disk",
+            _ => "check the disk, and repeat an unfinished `trefoil compaction run`",
         };
         Some(format!("compaction of {} failed: {error}; {next}", name(state, *id, failures.len())?))
     }

@@ -124,7 +124,7 @@ impl Pool {
             pause = match self.work(number) {
                 Ok(()) | Err(Error::Stopped) => (IDLE, Hear::Calls),
                 Err(error) => {
-                    tracing::error!(%error, "a compaction failed; will retry, and other compactions continue");
+                    tracing::error!(%error, "a compaction failed; others continue, and only automatic ones are retried");
                     (AFTER_FAILURE, Hear::Nothing)
                 }
             };

@@ -57,9 +57,25 @@ pub async fn prove_health(operator: &Operator<'_>) {
         let status = terminal::attempt(operator, "status").await?;
         let reports = items(&status.result()["nodes"]).iter().map(|node| &node["report"]);
         let mut troubled = reports.filter(|report| report.is_null() || !items(&report["alarms"]).is_empty());
-        troubled.next().map_or(Ok(()), |report| Err(report["alarms"].to_string()))
+        let Some(report) = troubled.next() else { return Ok(()) };
+
+        for alarm in items(&report["alarms"]) {
+            repeat_major_compaction(operator, alarm).await;
+        }
+        Err(report["alarms"].to_string())
     })
     .await;
+}
+
+/// Follows the advice of `compaction_failing`, which otherwise lasts an hour after a major compaction has failed.
+async fn repeat_major_compaction(operator: &Operator<'_>, alarm: &Json) {
+    if alarm["name"] != "compaction_failing" || !operator.cluster.setup.swarm.is_on(Switch::Compaction) {
+        return;
+    }
+
+    let mut words = alarm["message"].as_str().unwrap().split([' ', ',']);
+    let table = words.find(|word| word.starts_with(&format!("{KEYSPACE}."))).unwrap();
+    terminal::run(operator, &format!("compaction run {table}")).await;
 }
 
 /// Drops everything, and restores the backup of [`prove_health`].
