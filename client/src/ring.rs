@@ -6,7 +6,7 @@ use trefoil_proto::v1::{
     AbortRingRequest, ApplyRingRequest, ListNodesRequest, RingGoal, RingMember, RingPlan, RingStatus, RingStatusRequest,
 };
 
-use crate::admin::request;
+use crate::admin::{latest_request, request};
 use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::transport::Channel;
@@ -39,20 +39,16 @@ impl Client {
         answer(self.ring_service().await?.abort(request(AbortRingRequest { plan_id: plan_id.to_owned() })).await)
     }
 
-    /// As [`Client::ring_status`], but fails rather than report no plan from a node that may have missed its start.
+    /// Like [`Client::ring_status`], but never outdated. Needs a quorum of the metadata log.
     #[doc(hidden)]
-    pub async fn ring_status_for_abort(&self) -> Result<RingStatus> {
-        let mut service = self.ring_service().await?;
-        let status = answer(service.status(request(RingStatusRequest {})).await)?;
-        if status.running.is_some() {
-            return Ok(status);
-        }
+    pub async fn latest_ring_status(&self) -> Result<RingStatus> {
+        answer(self.ring_service().await?.status(latest_request(RingStatusRequest {})).await)
+    }
 
-        // No plan has the empty ID, but the node catches up before it says so. Below level 2 there are no plans.
-        match answer(service.abort(request(AbortRingRequest::default())).await) {
-            Err(error) if !matches!(error.code(), Code::NotFound | Code::FailedPrecondition) => Err(error),
-            _ => answer(service.status(request(RingStatusRequest {})).await),
-        }
+    /// Like [`Client::nodes`], but never outdated. Needs a quorum of the metadata log.
+    #[doc(hidden)]
+    pub async fn latest_nodes(&self) -> Result<Vec<RingMember>> {
+        answer(self.ring_service().await?.list_nodes(latest_request(ListNodesRequest {})).await).map(|list| list.nodes)
     }
 
     async fn ring_service(&self) -> Result<RingClient<Channel>> {

@@ -3,9 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use trefoil::metadata::{Applied, ClusterState, Entry};
+use tonic::Code;
+use trefoil::metadata::{Applied, ClusterState, Entry, Level};
 use trefoil_proto::v1;
 
+use super::availability::missing_voters;
 use super::{Admin, schema};
 use crate::metadata_log::latest_state;
 
@@ -20,6 +22,19 @@ impl Admin {
     pub(super) async fn latest_state(&self) -> Result<Arc<ClusterState>, v1::Error> {
         let latest = latest_state(&*self.cluster.log, PROPOSE_TIMEOUT).await;
         latest.map_err(|error| schema::refused(error, &self.log().state()))
+    }
+
+    /// Updates this node's metadata for a report. A node that is cut off fails at once, so that clients try another.
+    pub(crate) async fn catch_up_metadata(&self) -> Result<(), v1::Error> {
+        if let Some(text) = missing_voters(&self.log().state(), &self.shared().peers.alive()) {
+            return Err(v1::Error::new(Code::Unavailable, text, v1::Outcome::NotApplied));
+        }
+        self.latest_state().await.map(drop)
+    }
+
+    /// Whether the cluster is at `level`, for a command that does less below it. A level never falls.
+    pub(super) async fn has_level(&self, level: Level) -> Result<bool, v1::Error> {
+        Ok(self.log().state().level() >= level || self.latest_state().await?.level() >= level)
     }
 
     /// Returns whether `entry` changed anything, and the nodes that have not confirmed it. `feature` names the entry if

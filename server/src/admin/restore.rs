@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use prost::Message;
 use rustix::process::{Resource, getrlimit};
 use tonic::{Code, Status};
-use trefoil::metadata::{ClusterState, Entry, Level, Refusal, UndoNotice};
+use trefoil::metadata::{Applied, ClusterState, Entry, Level, Refusal, UndoNotice};
 use trefoil::model::{NodeId, TableId};
 use trefoil_proto::v1;
 use trefoil_s3::repository::{REQUESTS_AT_ONCE, describe_clusters};
@@ -252,15 +252,27 @@ impl Admin {
         request: v1::CancelRestoreRequest,
     ) -> Result<v1::CancelRestoreResponse, Status> {
         let restore = id("restore", &request.restore).map_err(v1::Error::into_status)?;
+        let not_running = || {
+            let text = "no restore with this ID is running; see `trefoil restore status`";
+            v1::Error::not_found(v1::InvalidDetail::new(text)).into_status()
+        };
+        // A node whose disk is full cannot catch up, so it does so only if the entry has changed nothing.
+        let latest = || async { self.latest_state().await.map_err(v1::Error::into_status) };
+
         let state = self.state();
         if let Some(undo) = state.catch_up(restore).filter(|_| state.is_undo(restore)) {
             access::check_cancel(caller, &state, &undo.tables)?;
-            self.commit_everywhere(Entry::RestoreGivenUp(restore), "an undo").await.map_err(v1::Error::into_status)?;
+            let committed = self.commit_everywhere(Entry::RestoreGivenUp(restore), "an undo").await;
+            let (is_changed, _) = committed.map_err(v1::Error::into_status)?;
+            if !is_changed && !state.is_undo_cancelled(restore) && !latest().await?.is_undo_cancelled(restore) {
+                return Err(not_running());
+            }
             if let Some(release) = UndoNotice::release(&state, restore).filter(|_| request.accept_lost_writes) {
                 self.commit_everywhere(release, "an undo").await.map_err(v1::Error::into_status)?;
             }
             return Ok(v1::CancelRestoreResponse {});
         }
+
         let too_late = || {
             let advice = match state.rewind(restore) {
                 Some(_) => "see `trefoil rewind undo`",
@@ -270,19 +282,19 @@ impl Admin {
             v1::Error::new(Code::FailedPrecondition, text, v1::Outcome::NotApplied).into_status()
         };
         let Some(known) = state.restores().get(&restore) else {
-            let unknown = v1::Error::not_found(v1::InvalidDetail::new(
-                "no restore with this ID is running; see `trefoil restore status`",
-            ));
-            return Err(if state.catch_up(restore).is_some() { too_late() } else { unknown.into_status() });
+            return Err(if state.catch_up(restore).is_some() { too_late() } else { not_running() });
         };
         access::check_cancel(caller, &state, &known.tables)?;
         let proposed = self.log().propose(Entry::RestoreGivenUp(restore), PROPOSE_TIMEOUT).await;
         let proposed = proposed.map_err(|error| schema::refused(error, &self.log().state()).into_status())?;
         self.applied_everywhere(proposed.epoch, APPLY_TIMEOUT).await;
-        let after = self.state();
-        // It finished before the entry was applied.
-        if after.epoch() >= proposed.epoch && known.tables.iter().any(|table| after.table(*table).is_some()) {
-            return Err(too_late());
+
+        // It had finished, or had been cancelled, before the entry was applied.
+        if proposed.applied == Applied::AlreadySo {
+            let after = latest().await?;
+            if known.tables.iter().any(|table| after.table(*table).is_some()) {
+                return Err(too_late());
+            }
         }
         Ok(v1::CancelRestoreResponse {})
     }

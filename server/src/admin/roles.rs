@@ -79,7 +79,7 @@ impl Admin {
                  auth.superusers on all nodes, and restart them"
             )));
         }
-        if self.shared().peers.transport().tls().is_none() || self.log().state().level() < Level::THREE {
+        if self.shared().peers.transport().tls().is_none() || !self.has_level(Level::THREE).await? {
             return self.change_role(call, role, RoleAction::Drop { if_exists }).await;
         }
         let at_s = now_s();

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tonic::Code;
 use trefoil::cql::{Item, Problem, Script, Statement};
 use trefoil::ddl::{self, DryRun, RegionMap, RemovalFence, RingPlan};
-use trefoil::metadata::{Applied, ClusterState, Entry, Object, Permission, Refusal};
+use trefoil::metadata::{Applied, ClusterState, Entry, Level, Object, Permission, Refusal};
 use trefoil::model::{DdlStatement, TableId, ViewAction};
 use trefoil_proto::v1;
 use uuid::Uuid;
@@ -112,12 +112,14 @@ impl Admin {
         Ok(response)
     }
 
-    /// Whether planning leaves out the parts of a statement that this node's schema shows to be done. The metadata log
-    /// never sees those, so the schema must be current.
+    /// Whether planning leaves out the parts of a statement that this node's metadata shows to be done, or to need a
+    /// higher cluster level. The metadata log never sees those, so the metadata must be current.
     pub(super) fn may_skip_work(&self, statement: &Statement, regions: &RegionMap) -> bool {
         match statement {
             Statement::AlterKeyspace { .. } => true,
-            Statement::AlterTable { conditional, .. } => *conditional,
+            Statement::AlterTable { conditional, inert, .. } => {
+                *conditional || (!inert.is_empty() && self.log().state().level() < Level::THREE)
+            }
             Statement::AlterType { if_exists, conditional, .. } => *if_exists || *conditional,
             Statement::View(change) => change.is_conditional && !matches!(change.action, ViewAction::Create { .. }),
             Statement::CreateKeyspace { .. } => {

@@ -245,15 +245,23 @@ impl Call {
         Ok(())
     }
 
-    /// Denies the call unless the caller may change the schema of, or truncate, any object at all.
-    pub(crate) fn require_any_ddl(&self) -> Result<(), Denial> {
+    /// Whether the caller may change the schema of, or truncate, any object at all.
+    pub(crate) fn may_any_ddl(&self) -> bool {
+        self.test_any_ddl().unwrap_or(false)
+    }
+
+    fn test_any_ddl(&self) -> Result<bool, Denial> {
         let suffices = |right: Right| {
             right.includes(Right::Schema) || (right == Right::Write && self.auth.settings.cassandra_rights)
         };
-        let allowed = self.test(|rights, _| {
+        self.test(|rights, _| {
             rights.roles().flat_map(|(_, role)| role.permits()).any(|it| suffices(it.permission.right()))
-        });
-        self.conclude(allowed, Right::Schema.name(), &"any keyspace or table")
+        })
+    }
+
+    /// Denies the call unless [`Call::may_any_ddl`] holds.
+    pub(crate) fn require_any_ddl(&self) -> Result<(), Denial> {
+        self.conclude(self.test_any_ddl(), Right::Schema.name(), &"any keyspace or table")
     }
 
     /// As [`Call::require`], for a table that is named by its ID.

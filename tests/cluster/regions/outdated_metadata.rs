@@ -1,14 +1,17 @@
 //! A node that has missed changes never concludes from its own metadata that a command has nothing to do.
 
+use std::process::Stdio;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use tokio::io::{AsyncBufReadExt, BufReader};
+use trefoil_client::Client;
 use trefoil_proto::v1::Consistency::LocalQuorum;
 
 use super::Regions;
 use crate::door::{Door, statement};
 use crate::process::Place;
-use crate::topology::shell;
+use crate::topology::{command, shell};
 use crate::wait::until;
 
 const BEFORE_THE_CUT: [&str; 4] = [
@@ -61,10 +64,23 @@ async fn a_node_that_is_cut_off_acknowledges_no_statement_from_its_own_metadata(
     assert!(results.iter().all(|result| result.as_ref().is_err_and(|it| it.contains(REFUSAL))), "{results:?}");
     assert!(printed.contains(REFUSAL), "{printed}");
 
-    let printed = shell(&regions.cluster, "trefoil ring abort --yes --coordinator 3 2>&1 || echo refused").await;
-    assert!(printed.contains(REFUSAL) && printed.contains("refused"), "{printed}");
+    for words in ["ring abort --yes", "region add eu --yes"] {
+        let printed = shell(&regions.cluster, &format!("trefoil {words} --coordinator 3 2>&1 || echo refused")).await;
+        assert!(printed.contains(REFUSAL) && printed.contains("refused"), "{words}: {printed}");
+    }
+
+    let client = Client::builder(regions.cluster.endpoints()).coordinator(3).connect().await.unwrap();
+    assert!(client.schema().await.unwrap().keyspaces.iter().any(|keyspace| keyspace.name == "gone"));
+    assert!(client.latest_schema().await.is_err_and(|error| error.to_string().contains(REFUSAL)));
+
+    let mut waiting =
+        command(&regions.cluster, "ring status --wait --coordinator 3").stderr(Stdio::piped()).spawn().unwrap();
+    let mut notes = BufReader::new(waiting.stderr.take().unwrap()).lines();
+    let note = notes.next_line().await.unwrap().unwrap_or_default();
+    assert!(note.contains(REFUSAL), "{note}");
 
     regions.wan.mend();
+    assert!(waiting.wait().await.unwrap().success());
     until(drop_view, async || execute(&outdated, drop_view).await).await;
     until("the table has no view", async || execute(&current, "DROP TABLE IF EXISTS near.t").await).await;
 }

@@ -97,7 +97,7 @@ impl RegionCommand {
 
 /// Follows the plan with this purpose if it is running. Returns whether it was.
 async fn resume(client: &Client, global: &Global, purpose: &str) -> Result<bool> {
-    let status = change::retried(|| client.ring_status()).await?;
+    let status = change::retried(|| client.latest_ring_status()).await?;
     let Some(plan) = status.running.as_ref().filter(|plan| plan.purpose == purpose) else { return Ok(false) };
     let id = plan.id.clone();
     change::follow_plan(client, global, status, id).await.map(|()| true)
@@ -112,7 +112,7 @@ impl Add {
     async fn run(self, client: &Client, global: &Global) -> Result<()> {
         if !resume(client, global, &format!("add region {}", self.name)).await? {
             let is_serving = |node: &RingMember| node.region == self.name && node.membership() == Membership::Serving;
-            if !change::retried(|| client.nodes()).await?.iter().any(is_serving) {
+            if !change::retried(|| client.latest_nodes()).await?.iter().any(is_serving) {
                 self.await_nodes(client).await?;
                 let keyspaces = self.keyspace.iter().cloned().collect_map();
                 let add = AddRegion { name: self.name.clone(), keyspaces, stream: self.stream };
@@ -198,7 +198,7 @@ impl Remove {
         if !self.accept_loss && resume(client, global, &purpose).await? {
             return Ok(());
         }
-        let ended = change::retried(|| client.ring_status()).await?.ended;
+        let ended = change::retried(|| client.latest_ring_status()).await?.ended;
         if ended.is_some_and(|plan| plan.purpose == purpose && !plan.aborted) {
             let text = format!("region {} has been removed", escaped(&self.name));
             return output::line(&if global.json { json!({ "removed": self.name }).to_string() } else { text });

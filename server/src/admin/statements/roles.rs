@@ -119,7 +119,8 @@ impl Admin {
         let login = match (password.is_some(), options.login) {
             (true, Some(true)) => None,
             (true, _) => Some(false),
-            (false, login) if self.log().state().level() >= Level::THREE => login,
+            (false, None) => None,
+            (false, login) if self.has_level(Level::THREE).await.map_err(|error| self.cql_error(error))? => login,
             (false, login) => {
                 let text = format!("LOGIN = false needs cluster level 3, so a certificate can still log in as {name}");
                 warnings.extend((login == Some(false)).then_some(text));
@@ -186,7 +187,10 @@ impl Admin {
 
     async fn grant_to_role(&self, call: &Call, name: &str, permits: Vec<Permit>) -> Result<Vec<String>> {
         self.require_admin(call)?;
-        let is_on_view = |it: &Permit| matches!(&it.scope, Scope::Table(keyspace, name) if self.log().state().view_named(keyspace, name).is_some());
+        let is_on_view = |it: &Permit| match &it.scope {
+            Scope::Table(keyspace, name) => self.log().state().view_named(keyspace, name).is_some(),
+            _ => false,
+        };
         if permits.iter().any(is_on_view) {
             // A table may have taken the view's name.
             self.latest_state().await.map_err(|error| self.cql_error(error))?;

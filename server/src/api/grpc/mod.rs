@@ -27,6 +27,7 @@ mod health;
 mod history;
 mod instant_restore;
 mod join;
+mod latest;
 mod limits;
 mod partition_rewind;
 mod repair;

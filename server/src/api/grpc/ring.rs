@@ -6,8 +6,8 @@ use tonic::{Request, Response, Status};
 use trefoil_proto::v1;
 use trefoil_proto::v1::ring_server::Ring;
 
-use super::guard;
 use super::service::{apply, service};
+use super::{guard, latest};
 use crate::admin::Admin;
 
 pub(super) struct RingService(pub(super) Arc<Admin>);
@@ -16,7 +16,8 @@ type Answer<T> = Result<Response<T>, Status>;
 
 #[apply(service!)]
 impl Ring for RingService {
-    async fn list_nodes(&self, _: Request<v1::ListNodesRequest>) -> Answer<v1::ListNodesResponse> {
+    async fn list_nodes(&self, request: Request<v1::ListNodesRequest>) -> Answer<v1::ListNodesResponse> {
+        latest::catch_up_if_asked(&self.0, request.metadata()).await?;
         Ok(Response::new(self.0.list_nodes().await))
     }
 
@@ -29,7 +30,8 @@ impl Ring for RingService {
         self.0.apply_ring(&call, request).await.map(Response::new)
     }
 
-    async fn status(&self, _: Request<v1::RingStatusRequest>) -> Answer<v1::RingStatus> {
+    async fn status(&self, request: Request<v1::RingStatusRequest>) -> Answer<v1::RingStatus> {
+        latest::catch_up_if_asked(&self.0, request.metadata()).await?;
         Ok(Response::new(self.0.ring_status().await))
     }
 

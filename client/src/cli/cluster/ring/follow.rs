@@ -53,9 +53,12 @@ impl Awaited {
 }
 
 /// The status, as soon as any node answers.
-pub(super) async fn poll(client: &Client, global: &Global) -> Result<RingStatus> {
+pub(super) async fn poll<F>(global: &Global, ask: impl Fn() -> F) -> Result<RingStatus>
+where
+    F: Future<Output = trefoil_client::Result<RingStatus>>,
+{
     // One failure is normal when a node retires.
-    if let Ok(status) = client.ring_status().await {
+    if let Ok(status) = ask().await {
         return Ok(status);
     }
     let mut retry = PollRetry::default();
@@ -66,7 +69,7 @@ pub(super) async fn poll(client: &Client, global: &Global) -> Result<RingStatus>
     };
     loop {
         let is_final = |code| matches!(code, Code::FailedPrecondition | Code::PermissionDenied);
-        match client.ring_status().await {
+        match ask().await {
             Err(error) if is_final(error.code()) => return Err(error.into()),
             answered => match retry.answer(answered, note)? {
                 Some(status) => return Ok(status),
@@ -97,7 +100,7 @@ pub(super) async fn wait(client: &Client, global: &Global, mut status: RingStatu
         }
         sleep(POLL_INTERVAL).await;
         // A node that lags may not know the plan yet.
-        let polled = poll(client, global).await.inspect_err(|_| bar.clear())?;
+        let polled = poll(global, || client.ring_status()).await.inspect_err(|_| bar.clear())?;
         if epoch(&polled) >= epoch(&status) {
             status = polled;
         }

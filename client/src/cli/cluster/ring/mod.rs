@@ -113,7 +113,7 @@ impl Ring {
             }
             Some(RingCommand::Status { wait: true }) => {
                 let client = global.connect().await?;
-                let status = follow::poll(&client, global).await?;
+                let status = follow::poll(global, || client.latest_ring_status()).await?;
                 let plan = status.running.as_ref().map(|plan| plan.id.clone());
                 follow::wait(&client, global, status, Awaited::Everything { plan }).await
             }
@@ -124,7 +124,7 @@ impl Ring {
 
 async fn abort(global: &Global, confirmation: &Confirmation) -> Result<()> {
     let client = global.connect().await?;
-    let status = change::retried(|| client.ring_status_for_abort()).await?;
+    let status = change::retried(|| client.latest_ring_status()).await?;
     let Some(plan) = status.running.as_ref().map(|plan| plan.id.clone()) else { return report::show(global, &status) };
     if !confirmation.yes {
         output::note(&report::status_text(&status));

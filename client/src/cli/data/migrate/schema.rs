@@ -27,7 +27,7 @@ impl Review {
     /// Asks the target, without changing it.
     pub async fn new(clusters: &Clusters, options: &SchemaOptions) -> Result<Review> {
         let Clusters { client, catalog, .. } = clusters;
-        let (present, mut review) = (client.schema().await?, Review::default());
+        let (present, mut review) = (client.latest_schema().await?, Review::default());
         for table in &catalog.tables {
             let masking = clusters.masking(table).await?;
             review.findings.extend(masking.map(|text| Finding::new(Level::Problem, table.name(), text)));
