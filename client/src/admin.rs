@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use futures_util::{Stream, TryStreamExt};
 use tonic::Request;
-use tonic::metadata::MetadataValue;
 use trefoil::model::ddl::DdlStatement;
 use trefoil::model::{InertOptions, Keyspace, Table, UserTypes};
 use trefoil::unstable::cold::CollectMap;
+use trefoil_proto::MESSAGE_BYTES_MAX;
 use trefoil_proto::convert::options::inert_to_model;
 use trefoil_proto::convert::schema::{ddl, keyspace_to_model, table_to_model};
 use trefoil_proto::convert::types::user_types_to_model;
@@ -22,7 +22,6 @@ use trefoil_proto::v1::{
     RemoveSnapshotRequest, RingRequest, StatusRequest, StatusResponse, TableRef, Topology, VerifyProgress,
     VerifyRequest,
 };
-use trefoil_proto::{LATEST_HEADER, MESSAGE_BYTES_MAX};
 
 use crate::client::Client;
 use crate::error::{Error, Result};
@@ -75,28 +74,7 @@ impl Client {
 
     /// Like [`Client::schema`], and also returns the inert options of the keyspaces that have any, by name.
     pub async fn schema_with_options(&self) -> Result<(Schema, BTreeMap<String, InertOptions>)> {
-        self.describe(request(DescribeRequest::default())).await
-    }
-
-    /// Like [`Client::schema`], but never outdated for a role with a schema right. Needs a metadata quorum.
-    #[doc(hidden)]
-    pub async fn latest_schema(&self) -> Result<Schema> {
-        Ok(self.describe(latest_request(DescribeRequest::default())).await?.0)
-    }
-
-    async fn describe(&self, asked: Request<DescribeRequest>) -> Result<(Schema, BTreeMap<String, InertOptions>)> {
-        let mut client = SchemaClient::new(self.any_channel().await?).max_decoding_message_size(MESSAGE_BYTES_MAX);
-        let response = client.describe(asked).await;
-        let described = response.map_err(|status| Error::from_status(&status))?.into_inner();
-        let types = user_types_to_model(described.types)?;
-        let tables = described.tables.into_iter().map(|table| {
-            let keyspace = table.keyspace.clone();
-            table_to_model(table, &types).map(|table| (keyspace, table))
-        });
-        let keyspaces = described.keyspaces.into_iter().map(keyspace_to_model).collect();
-        let tables = tables.collect::<Result<_, _>>()?;
-        let options = described.keyspace_options.into_iter().map(|(name, of)| (name, inert_to_model(of.inert)));
-        Ok((Schema { keyspaces, tables, types }, options.collect_map()))
+        describe(self.any_channel().await?, request(DescribeRequest::default())).await
     }
 
     /// Lists the nodes, each with its status report.
@@ -229,9 +207,20 @@ pub(crate) fn request<T>(message: T) -> Request<T> {
     request
 }
 
-/// A request that the node answers from current metadata.
-pub(crate) fn latest_request<T>(message: T) -> Request<T> {
-    let mut request = request(message);
-    request.metadata_mut().insert(LATEST_HEADER, MetadataValue::from_static("true"));
-    request
+pub(crate) async fn describe(
+    channel: Channel,
+    asked: Request<DescribeRequest>,
+) -> Result<(Schema, BTreeMap<String, InertOptions>)> {
+    let mut client = SchemaClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
+    let response = client.describe(asked).await;
+    let described = response.map_err(|status| Error::from_status(&status))?.into_inner();
+    let types = user_types_to_model(described.types)?;
+    let tables = described.tables.into_iter().map(|table| {
+        let keyspace = table.keyspace.clone();
+        table_to_model(table, &types).map(|table| (keyspace, table))
+    });
+    let keyspaces = described.keyspaces.into_iter().map(keyspace_to_model).collect();
+    let tables = tables.collect::<Result<_, _>>()?;
+    let options = described.keyspace_options.into_iter().map(|(name, of)| (name, inert_to_model(of.inert)));
+    Ok((Schema { keyspaces, tables, types }, options.collect_map()))
 }

@@ -202,6 +202,13 @@ impl Client {
         plan.nodes().find_map(|(_, node)| node.channel()).ok_or_else(|| self.shared.unreachable())
     }
 
+    /// The channels of all connected nodes, the best first.
+    pub(crate) async fn connected_channels(&self) -> Result<Vec<Channel>> {
+        let deadline = Instant::now() + self.shared.settings.timeout;
+        let plan = self.shared.plan(None, Reach::Anywhere, deadline).await?;
+        Ok(plan.nodes().filter_map(|(_, node)| node.channel()).collect())
+    }
+
     /// A channel to one node, if it is connected within `patience`.
     pub(crate) async fn channel_to(&self, node: NodeId, patience: Duration) -> Option<Channel> {
         self.await_channel(node, patience, |_| false).await
@@ -428,7 +435,7 @@ impl Shared {
         Some(Error::Unreachable { tried, reason: format!("node {id} was chosen as the coordinator: {cause}") })
     }
 
-    fn unreachable(&self) -> Error {
+    pub(crate) fn unreachable(&self) -> Error {
         let reason = match self.view.load().as_ref() {
             Some(view) => {
                 let failure = view.nodes.values().find_map(|node| node.failure());

@@ -60,6 +60,7 @@ mod elements;
 mod error;
 mod events;
 mod increment;
+mod latest;
 mod limits;
 mod logged_batch;
 mod metrics;

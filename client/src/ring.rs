@@ -6,7 +6,7 @@ use trefoil_proto::v1::{
     AbortRingRequest, ApplyRingRequest, ListNodesRequest, RingGoal, RingMember, RingPlan, RingStatus, RingStatusRequest,
 };
 
-use crate::admin::{latest_request, request};
+use crate::admin::request;
 use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::transport::Channel;
@@ -39,24 +39,12 @@ impl Client {
         answer(self.ring_service().await?.abort(request(AbortRingRequest { plan_id: plan_id.to_owned() })).await)
     }
 
-    /// Like [`Client::ring_status`], but never outdated. Needs a quorum of the metadata log.
-    #[doc(hidden)]
-    pub async fn latest_ring_status(&self) -> Result<RingStatus> {
-        answer(self.ring_service().await?.status(latest_request(RingStatusRequest {})).await)
-    }
-
-    /// Like [`Client::nodes`], but never outdated. Needs a quorum of the metadata log.
-    #[doc(hidden)]
-    pub async fn latest_nodes(&self) -> Result<Vec<RingMember>> {
-        answer(self.ring_service().await?.list_nodes(latest_request(ListNodesRequest {})).await).map(|list| list.nodes)
-    }
-
     async fn ring_service(&self) -> Result<RingClient<Channel>> {
         Ok(RingClient::new(self.any_channel().await?))
     }
 }
 
-fn answer<T>(response: Result<Response<T>, Status>) -> Result<T> {
+pub(crate) fn answer<T>(response: Result<Response<T>, Status>) -> Result<T> {
     response.map(Response::into_inner).map_err(|status| match status.code() {
         Code::Unimplemented => Error::from_status(&Status::failed_precondition(
             "ring changes need cluster level 2; upgrade all nodes, then run `trefoil upgrade finish`",

@@ -35,7 +35,8 @@ pub const MESSAGE_BYTES_MAX: usize = 20 << 20;
 pub const CATCH_UP_HEADER: &str = "trefoil-catch-up-end-us";
 
 /// With this request header, `Ring.Status`, `Ring.ListNodes` and `Schema.Describe` reflect every committed change, or
-/// fail. It costs an entry of the metadata log. Released nodes ignore it.
+/// fail. It costs an entry of the metadata log. Released nodes ignore it, and so does `Describe` for a role without
+/// a schema right.
 #[doc(hidden)]
 pub const LATEST_HEADER: &str = "trefoil-latest-metadata";
 

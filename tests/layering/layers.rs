@@ -64,6 +64,7 @@ const CLIENT: Layers = &[
     (&["limits", "top", "workload"], "calls about traffic and its limits"),
     (&["survey"], "the status from all nodes"),
     (&["undo"], "calls that undo a TRUNCATE or DROP"),
+    (&["latest"], "reports from current metadata"),
     (&["backup", "restores", "repair", "ring", "roles", "events", "clock", "upgrade", "admin"], "administrative calls"),
     (
         &["query", "select", "increment", "conditional", "condition", "logged_batch", "write", "elements", "place"],

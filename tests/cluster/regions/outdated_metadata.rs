@@ -73,6 +73,11 @@ async fn a_node_that_is_cut_off_acknowledges_no_statement_from_its_own_metadata(
     assert!(client.schema().await.unwrap().keyspaces.iter().any(|keyspace| keyspace.name == "gone"));
     assert!(client.latest_schema().await.is_err_and(|error| error.to_string().contains(REFUSAL)));
 
+    let client = Client::builder(regions.cluster.endpoints()).region("ap").connect().await.unwrap();
+    let latest =
+        until("a distant node answers", async || client.latest_schema().await.map_err(|it| it.to_string())).await;
+    assert!(latest.keyspaces.iter().all(|keyspace| keyspace.name != "gone"));
+
     let mut waiting =
         command(&regions.cluster, "ring status --wait --coordinator 3").stderr(Stdio::piped()).spawn().unwrap();
     let mut notes = BufReader::new(waiting.stderr.take().unwrap()).lines();

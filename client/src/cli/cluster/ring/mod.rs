@@ -113,7 +113,12 @@ impl Ring {
             }
             Some(RingCommand::Status { wait: true }) => {
                 let client = global.connect().await?;
-                let status = follow::poll(global, || client.latest_ring_status()).await?;
+                let mut status = follow::poll(global, || client.ring_status()).await?;
+                if status.running.is_none() {
+                    // The node may have missed the start of a plan.
+                    status = follow::poll(global, || client.latest_ring_status()).await?;
+                }
+
                 let plan = status.running.as_ref().map(|plan| plan.id.clone());
                 follow::wait(&client, global, status, Awaited::Everything { plan }).await
             }
