@@ -29,7 +29,7 @@ impl Admin {
         if let Some(text) = missing_voters(&self.log().state(), &self.shared().peers.alive()) {
             return Err(v1::Error::new(Code::Unavailable, text, v1::Outcome::NotApplied));
         }
-        self.latest_state().await.map(drop)
+        self.catch_ups.join(async { self.latest_state().await.map(drop) }).await
     }
 
     /// Whether the cluster is at `level`, for a command that does less below it. A level never falls.

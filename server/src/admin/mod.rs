@@ -10,6 +10,7 @@ pub(crate) mod alarms;
 pub(crate) mod availability;
 mod backup;
 mod before_event;
+mod catch_ups;
 pub(crate) mod certificates;
 mod change_streams;
 mod clock;
@@ -102,6 +103,7 @@ pub struct Admin {
     pub(crate) catalog: OnceLock<Catalog>,
     system: statements::SystemCache,
     accepted_losses: accepted_losses::AcceptedLosses,
+    catch_ups: catch_ups::CatchUps,
     /// Drives plans and replacements.
     pub(crate) driver: Arc<Driver>,
     /// `None` if the node makes no backups.
@@ -136,6 +138,7 @@ impl Admin {
             auditor,
             drills,
             accepted_losses: accepted_losses::AcceptedLosses::default(),
+            catch_ups: catch_ups::CatchUps::default(),
             joining: OnceLock::new(),
             catalog: OnceLock::new(),
             system: statements::SystemCache::default(),

@@ -245,23 +245,15 @@ impl Call {
         Ok(())
     }
 
-    /// Whether the caller may change the schema of, or truncate, any object at all.
-    pub(crate) fn may_any_ddl(&self) -> bool {
-        self.test_any_ddl().unwrap_or(false)
-    }
-
-    fn test_any_ddl(&self) -> Result<bool, Denial> {
+    /// Denies the call unless the caller may change the schema of, or truncate, any object at all.
+    pub(crate) fn require_any_ddl(&self) -> Result<(), Denial> {
         let suffices = |right: Right| {
             right.includes(Right::Schema) || (right == Right::Write && self.auth.settings.cassandra_rights)
         };
-        self.test(|rights, _| {
+        let allowed = self.test(|rights, _| {
             rights.roles().flat_map(|(_, role)| role.permits()).any(|it| suffices(it.permission.right()))
-        })
-    }
-
-    /// Denies the call unless [`Call::may_any_ddl`] holds.
-    pub(crate) fn require_any_ddl(&self) -> Result<(), Denial> {
-        self.conclude(self.test_any_ddl(), Right::Schema.name(), &"any keyspace or table")
+        });
+        self.conclude(allowed, Right::Schema.name(), &"any keyspace or table")
     }
 
     /// As [`Call::require`], for a table that is named by its ID.

@@ -12,10 +12,10 @@ use trefoil_proto::v1::pipe_answer::Result as Answer;
 
 use super::data::{answer_of, mixed_up};
 use super::execute::Executor;
-use super::guard;
 use super::headers::Headers;
 use super::restriction::Accepts;
 use super::service::{apply, service};
+use super::{guard, latest};
 use crate::admin::Admin;
 use crate::admin::script::ScriptOptions;
 use crate::api::statements::{Dispatcher, PreparedCache};
@@ -86,8 +86,10 @@ impl Cql for CqlService {
         &self,
         request: Request<v1::ApplySchemaRequest>,
     ) -> Result<Response<v1::ApplySchemaResponse>, Status> {
+        latest::catch_up_if_asked(&self.admin, request.metadata()).await?;
         let (call, request) = guard::open(request)?;
         call.require_any_ddl()?;
+
         let v1::ApplySchemaRequest { text, keyspace, regions, any_timestamps, dry_run, drop_masks, accept_loss } =
             request;
         let mut settings = Settings::default();
