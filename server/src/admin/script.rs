@@ -7,7 +7,7 @@ use tonic::Code;
 use trefoil::cql::{Item, Problem, Script, Statement};
 use trefoil::ddl::{self, DryRun, RegionMap, RemovalFence, RingPlan};
 use trefoil::metadata::{Applied, ClusterState, Entry, Level, Object, Permission, Refusal};
-use trefoil::model::{DdlStatement, TableId, ViewAction};
+use trefoil::model::{DdlStatement, InertOptions, TableId, ViewAction};
 use trefoil_proto::v1;
 use uuid::Uuid;
 
@@ -115,15 +115,18 @@ impl Admin {
     /// Whether planning leaves out the parts of a statement that this node's metadata shows to be done, or to need a
     /// higher cluster level. The metadata log never sees those, so the metadata must be current.
     pub(super) fn may_skip_work(&self, statement: &Statement, regions: &RegionMap) -> bool {
+        let state = self.log().state();
+        let may_drop = |inert: &InertOptions| !inert.is_empty() && state.level() < Level::THREE;
+
         match statement {
+            Statement::Plain(DdlStatement::CreateTable(create)) => may_drop(&create.options.inert),
             Statement::AlterKeyspace { .. } => true,
-            Statement::AlterTable { conditional, inert, .. } => {
-                *conditional || (!inert.is_empty() && self.log().state().level() < Level::THREE)
-            }
+            Statement::AlterTable { conditional, inert, .. } => *conditional || may_drop(inert),
             Statement::AlterType { if_exists, conditional, .. } => *if_exists || *conditional,
             Statement::View(change) => change.is_conditional && !matches!(change.action, ViewAction::Create { .. }),
-            Statement::CreateKeyspace { .. } => {
-                ddl::plan(statement, &self.log().state(), regions, new_id()).is_ok_and(|plan| plan.entry.is_none())
+            Statement::CreateKeyspace { inert, .. } => {
+                may_drop(inert)
+                    || ddl::plan(statement, &state, regions, new_id()).is_ok_and(|plan| plan.entry.is_none())
             }
             _ => false,
         }
