@@ -59,12 +59,7 @@ impl Client {
     /// Checks CQL schema statements, as Cassandra and ScyllaDB write them, and applies them in order. It is never
     /// retried. Mistakes in the text are not an `Err`: check `problems` and `failure` in the response.
     pub async fn apply_cql(&self, script: ApplySchemaRequest) -> Result<ApplySchemaResponse> {
-        let seconds = script.text.matches(';').count().min(SCRIPT_SECONDS_MAX);
-        let mut request = Request::new(script);
-        request.set_timeout(CALL_TIMEOUT + Duration::from_secs(seconds as u64));
-        let mut client = CqlClient::new(self.any_channel().await?).max_decoding_message_size(MESSAGE_BYTES_MAX);
-        let response = client.apply_schema(request).await;
-        response.map(tonic::Response::into_inner).map_err(|status| Error::from_status(&status))
+        apply_script(self.any_channel().await?, Request::new(script)).await
     }
 
     /// Fetches all keyspaces, tables and types.
@@ -205,6 +200,15 @@ pub(crate) fn request<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.set_timeout(CALL_TIMEOUT);
     request
+}
+
+pub(crate) async fn apply_script(
+    channel: Channel,
+    mut script: Request<ApplySchemaRequest>,
+) -> Result<ApplySchemaResponse> {
+    let seconds = script.get_ref().text.matches(';').count().min(SCRIPT_SECONDS_MAX);
+    script.set_timeout(CALL_TIMEOUT + Duration::from_secs(seconds as u64));
+    answer(CqlClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX).apply_schema(script).await)
 }
 
 pub(crate) async fn describe(

@@ -2,13 +2,16 @@
 //!
 //! They need a quorum of the metadata log. [`LATEST_HEADER`] has the exceptions.
 
+use tokio::time::Instant;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Request};
 use trefoil_proto::LATEST_HEADER;
 use trefoil_proto::v1::ring_client::RingClient;
-use trefoil_proto::v1::{RingMember, RingStatus};
+use trefoil_proto::v1::{
+    AbortRingRequest, ApplySchemaRequest, ApplySchemaResponse, RingMember, RingStatus, RingStatusRequest,
+};
 
-use crate::admin::{Schema, describe, request};
+use crate::admin::{CALL_TIMEOUT, Schema, apply_script, describe, request};
 use crate::client::Client;
 use crate::error::Result;
 use crate::ring::answer;
@@ -21,10 +24,23 @@ impl Client {
         Ok(self.ask_current_node(describe).await?.0)
     }
 
+    /// A dry run of [`Client::apply_cql`] on current metadata.
+    #[doc(hidden)]
+    pub async fn latest_dry_run(&self, script: &ApplySchemaRequest) -> Result<ApplySchemaResponse> {
+        let dry_run = |()| ApplySchemaRequest { dry_run: true, ..script.clone() };
+        self.ask_current_node(|channel, asked: Request<()>| apply_script(channel, asked.map(dry_run))).await
+    }
+
     /// Like [`Client::ring_status`], but from current metadata.
     #[doc(hidden)]
     pub async fn latest_ring_status(&self) -> Result<RingStatus> {
         self.ask_current_node(|channel, asked| async { answer(RingClient::new(channel).status(asked).await) }).await
+    }
+
+    /// Like [`Client::latest_ring_status`], and also current on released nodes. It needs the right to abort a plan.
+    #[doc(hidden)]
+    pub async fn ring_status_for_abort(&self) -> Result<RingStatus> {
+        self.ask_current_node(status_for_abort).await
     }
 
     /// Like [`Client::nodes`], but from current metadata.
@@ -34,12 +50,13 @@ impl Client {
         Ok(self.ask_current_node(list).await?.nodes)
     }
 
-    /// Tries the nodes in turn, because the nearest may be cut off or have a full disk.
+    /// Tries the nodes in turn, because the nearest may be cut off or have a full disk. No attempt begins after
+    /// [`CALL_TIMEOUT`].
     async fn ask_current_node<M: Default, T, F>(&self, call: impl Fn(Channel, Request<M>) -> F) -> Result<T>
     where
         F: Future<Output = Result<T>>,
     {
-        let mut first_error = None;
+        let (began, mut first_error) = (Instant::now(), None);
         for channel in self.connected_channels().await? {
             let mut asked = request(M::default());
             asked.metadata_mut().insert(LATEST_HEADER, MetadataValue::from_static("true"));
@@ -48,7 +65,24 @@ impl Client {
                 Err(error) if error.code() == Code::Unavailable => first_error = first_error.or(Some(error)),
                 result => return result,
             }
+            if began.elapsed() >= CALL_TIMEOUT {
+                break;
+            }
         }
         Err(first_error.unwrap_or_else(|| self.shared.unreachable()))
+    }
+}
+
+async fn status_for_abort(channel: Channel, asked: Request<RingStatusRequest>) -> Result<RingStatus> {
+    let mut service = RingClient::new(channel);
+    let status = answer(service.status(asked).await)?;
+    if status.running.is_some() {
+        return Ok(status);
+    }
+
+    // No plan has the empty ID, but a released node catches up before it says so. Below level 2 there are no plans.
+    match answer(service.abort(request(AbortRingRequest::default())).await) {
+        Err(error) if !matches!(error.code(), Code::NotFound | Code::FailedPrecondition) => Err(error),
+        _ => answer(service.status(request(RingStatusRequest {})).await),
     }
 }

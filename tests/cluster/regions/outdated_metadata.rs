@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use trefoil_client::Client;
+use trefoil_proto::v1::ApplySchemaRequest;
 use trefoil_proto::v1::Consistency::LocalQuorum;
 
 use super::Regions;
@@ -14,15 +15,16 @@ use crate::process::Place;
 use crate::topology::{command, shell};
 use crate::wait::until;
 
-const BEFORE_THE_CUT: [&str; 4] = [
+const BEFORE_THE_CUT: [&str; 5] = [
     "CREATE ROLE IF NOT EXISTS ann",
     "CREATE KEYSPACE IF NOT EXISTS near WITH replication = {'us': 1}",
     "CREATE KEYSPACE IF NOT EXISTS gone WITH replication = {'us': 1}",
     "CREATE TABLE IF NOT EXISTS near.t (k int PRIMARY KEY, v int)",
+    "GRANT MODIFY ON KEYSPACE near TO ann",
 ];
 
 /// A change that node 3 misses, and a statement that has nothing to do without that change.
-const CASES: [(&str, &str); 7] = [
+const CASES: [(&str, &str); 8] = [
     (
         "CREATE MATERIALIZED VIEW IF NOT EXISTS near.by_v AS SELECT * FROM near.t \
          WHERE v IS NOT NULL AND k IS NOT NULL PRIMARY KEY (v, k)",
@@ -32,6 +34,7 @@ const CASES: [(&str, &str); 7] = [
     ("CREATE KEYSPACE IF NOT EXISTS later", "ALTER KEYSPACE IF EXISTS later WITH durable_writes = true"),
     ("DROP KEYSPACE IF EXISTS gone", "CREATE KEYSPACE IF NOT EXISTS gone WITH replication = {'mars': 1}"),
     ("GRANT SELECT ON KEYSPACE near TO ann", "REVOKE SELECT ON KEYSPACE near FROM ann"),
+    ("REVOKE MODIFY ON KEYSPACE near FROM ann", "GRANT MODIFY ON KEYSPACE near TO ann"),
     ("ALTER ROLE ann WITH SUPERUSER = true", "ALTER ROLE ann WITH SUPERUSER = false"),
     ("CREATE ROLE IF NOT EXISTS bob", "ALTER ROLE IF EXISTS bob WITH LOGIN = false"),
 ];
@@ -64,7 +67,7 @@ async fn a_node_that_is_cut_off_acknowledges_no_statement_from_its_own_metadata(
     assert!(results.iter().all(|result| result.as_ref().is_err_and(|it| it.contains(REFUSAL))), "{results:?}");
     assert!(printed.contains(REFUSAL), "{printed}");
 
-    for words in ["ring abort --yes", "region add eu --yes"] {
+    for words in ["ring abort --yes", "region add eu --yes", "region remove mars --yes"] {
         let printed = shell(&regions.cluster, &format!("trefoil {words} --coordinator 3 2>&1 || echo refused")).await;
         assert!(printed.contains(REFUSAL) && printed.contains("refused"), "{words}: {printed}");
     }
@@ -77,6 +80,10 @@ async fn a_node_that_is_cut_off_acknowledges_no_statement_from_its_own_metadata(
     let latest =
         until("a distant node answers", async || client.latest_schema().await.map_err(|it| it.to_string())).await;
     assert!(latest.keyspaces.iter().all(|keyspace| keyspace.name != "gone"));
+
+    let script = ApplySchemaRequest { text: "CREATE TABLE later.t (k int PRIMARY KEY)".into(), ..Default::default() };
+    let tried = until("a dry run", async || client.latest_dry_run(&script).await.map_err(|it| it.to_string())).await;
+    assert!(tried.problems.is_empty() && tried.results[0].applied, "{tried:?}");
 
     let mut waiting =
         command(&regions.cluster, "ring status --wait --coordinator 3").stderr(Stdio::piped()).spawn().unwrap();

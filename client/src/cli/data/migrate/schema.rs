@@ -72,7 +72,7 @@ impl Review {
             }
             let regions = options.map_region.iter().cloned().collect_map();
             let script = ApplySchemaRequest { text, regions, any_timestamps: true, ..ApplySchemaRequest::default() };
-            let response = client.apply_cql(ApplySchemaRequest { dry_run: true, ..script.clone() }).await?;
+            let response = client.latest_dry_run(&script).await?;
             if response.problems.is_empty() {
                 let notices = response.notices.into_iter();
                 self.findings.extend(notices.map(|notice| Finding::new(Level::Note, keyspace, notice)));
