@@ -49,6 +49,8 @@ impl CatchUps {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+
     use std::cell::RefCell;
 
     use futures_util::future::join_all;
