@@ -69,7 +69,7 @@ class Driver:
 
         for step in table.fill:
             if step is not FLUSH:
-                require_success(table, self.send_once(table, step, in_flight))
+                require_success(table, self.send_once(table, step, table.fill_in_flight or in_flight))
             elif table.is_flushed:
                 self.flush()  # All tables, since Cassandra stores a view as one.
 

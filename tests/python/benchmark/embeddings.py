@@ -46,7 +46,8 @@ def search(rows: int) -> Work:
     insert = Step("INSERT INTO {table} (key, value) VALUES (?, ?)", range(rows), lambda n: [n, vector(QUERIES + n)])
     columns = f"key bigint PRIMARY KEY, value vector<float, {DIMENSIONS}>"
     index = "CREATE INDEX ON {table} (value) USING 'sai'"
-    table = Dataset(f"bench.embeddings_{rows}", rows, columns, [insert, FLUSH], derived=index, is_flushed=True)
+    name = f"bench.embeddings_{rows}"
+    table = Dataset(name, rows, columns, [insert, FLUSH], derived=index, is_flushed=True, fill_in_flight=8)
 
     select = f"SELECT key FROM {{table}} ORDER BY value ANN OF ? LIMIT {NEIGHBOURS}"
     read = Step(select, range(QUERIES), lambda n: [vector(n)], lambda n: [[key] for key in neighbours()[n]], "nearest")
