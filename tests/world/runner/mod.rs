@@ -21,6 +21,9 @@ use crate::swarm::Swarm;
 /// No seed starts after so many failures, each of which keeps its files.
 const FAILURES_MAX: usize = 20;
 
+/// With `reach`, a slow machine runs beyond `seconds` while pairs are missing, until so many seeds have passed.
+const REACH_SEEDS: u64 = 80;
+
 #[derive(Default)]
 struct Results {
     passed: u64,
@@ -42,7 +45,9 @@ pub fn run_seeds() {
     let seeds = Mutex::new(options.seeds.clone());
     let next_seed = || {
         let has_time = options.duration.is_none_or(|duration| began.elapsed() < duration);
-        seeds.lock().next().filter(|_| has_time && results.lock().failures.len() < FAILURES_MAX)
+        let Results { passed, failures, matrix } = &*results.lock();
+        let lacks_reach = options.requires_reach && *passed < REACH_SEEDS && !matrix.missing().is_empty();
+        seeds.lock().next().filter(|_| (has_time || lacks_reach) && failures.len() < FAILURES_MAX)
     };
     let work = |cpu| {
         while let Some(seed) = next_seed() {

@@ -14,7 +14,7 @@ const SEEDS_DEFAULT: u64 = 2;
 pub struct Options {
     /// `seed`, or `seeds` of them from `first` on.
     pub seeds: Range<u64>,
-    /// `seconds`: no seed starts after this real time. Without `seeds`, it is the only limit.
+    /// `seconds`: no seed starts after this real time, except for `reach`. Without `seeds`, it is the only limit.
     pub duration: Option<Duration>,
     /// `threads`: how many seeds run at once.
     pub threads: u64,
