@@ -98,7 +98,9 @@ pub mod pacing {
 /// The decisions about half-working nodes.
 pub mod probation {
     pub use crate::liveness::backlog::Backlogs;
-    pub use crate::liveness::probation::{Candidacy, Fault, LinkWatch, OwnCondition, Probation, Report, Succession};
+    pub use crate::liveness::probation::{
+        Candidacy, Fault, LinkWatch, LossWatch, OwnCondition, Probation, Report, Segments, Succession,
+    };
 }
 
 /// The decisions of a prune.

@@ -211,7 +211,7 @@ pub(crate) async fn ask_health_on(transport: &Transport, address: SocketAddr) ->
 /// The whole answer to a question.
 async fn ask(transport: &Transport, address: SocketAddr, path: &str) -> io::Result<String> {
     let uri = format!("http://{address}").parse().map_err(io::Error::other)?;
-    let mut stream = dial::connect(transport, uri, None).await.map_err(io::Error::other)?;
+    let (mut stream, _) = dial::connect(transport, uri, None).await.map_err(io::Error::other)?;
     let request = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await?;
     let mut answer = Vec::new();

@@ -15,6 +15,7 @@ use tower::{ServiceExt, service_fn};
 use trefoil::model::NodeId;
 
 use super::connections::Io;
+use super::segments::SegmentCounter;
 use super::tls::refusal::{Reason, explain, tls_error};
 use super::transport::Transport;
 use super::{CONNECTION_WINDOW, STREAM_WINDOW};
@@ -55,22 +56,29 @@ pub(crate) fn connector(
     let transport = transport.clone();
     BoxCloneService::new(service_fn(move |uri| {
         let transport = transport.clone();
-        async move { connect(&transport, uri, node).await.map(TokioIo::new) }
+        async move { connect(&transport, uri, node).await.map(|(stream, _)| TokioIo::new(stream)) }
     }))
 }
 
 /// Opens one connection, as [`connector`] does.
-pub(crate) async fn connect(transport: &Transport, uri: Uri, node: Option<NodeId>) -> Result<Box<dyn Io>, DialError> {
-    let socket = connect_tcp(uri.clone()).await?;
-    let Some(tls) = transport.tls() else { return Ok(Box::new(socket)) };
+pub(crate) async fn connect(
+    transport: &Transport,
+    uri: Uri,
+    node: Option<NodeId>,
+) -> Result<(Box<dyn Io>, SegmentCounter), DialError> {
+    let (socket, counter) = connect_tcp(uri.clone()).await?;
+    let Some(tls) = transport.tls() else { return Ok((Box::new(socket), counter)) };
     let error = match timeout(HANDSHAKE_TIMEOUT, tls.connect(socket, node)).await {
-        Ok(Ok(stream)) => return Ok(Box::new(stream)),
+        Ok(Ok(stream)) => return Ok((Box::new(stream), counter)),
         Ok(Err(error)) => error,
         Err(_) => return Err("the TLS handshake timed out".into()),
     };
     match tls_error(&error).map(explain) {
         // A node without TLS answers in HTTP/2, or closes the connection.
-        None | Some((Reason::Protocol, _)) if tls.allows_plaintext() => Ok(Box::new(connect_tcp(uri).await?)),
+        None | Some((Reason::Protocol, _)) if tls.allows_plaintext() => {
+            let (socket, counter) = connect_tcp(uri).await?;
+            Ok((Box::new(socket), counter))
+        }
         None | Some((Reason::Protocol, _)) => {
             Err(format!("the TLS handshake failed ({error}); check that the other node has [tls] settings").into())
         }
@@ -78,9 +86,12 @@ pub(crate) async fn connect(transport: &Transport, uri: Uri, node: Option<NodeId
     }
 }
 
-async fn connect_tcp(uri: Uri) -> Result<TcpStream, DialError> {
+async fn connect_tcp(uri: Uri) -> Result<(TcpStream, SegmentCounter), DialError> {
     let mut tcp = HttpConnector::new();
     tcp.set_nodelay(true);
     tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
-    Ok(tcp.oneshot(uri).await?.into_inner())
+
+    let socket = tcp.oneshot(uri).await?.into_inner();
+    let counter = SegmentCounter::of(&socket);
+    Ok((socket, counter))
 }

@@ -7,6 +7,7 @@
 //!   connections   limits the connections of each port
 //!   probation     lets a full port close connections that have not authenticated
 //!   dial          opens channels to other nodes
+//!   segments      reads the packet counts of such a connection
 //!   seed          connects a joining node to a member
 //!   transport     whether a node uses TLS
 //!   tls           its certificates, their reloading, and the checks of the other side
@@ -23,6 +24,7 @@ pub(crate) mod probation;
 pub(crate) mod remote;
 pub(crate) mod rpc;
 pub(crate) mod seed;
+pub(crate) mod segments;
 pub(crate) mod tls;
 pub(crate) mod transport;
 

@@ -17,7 +17,7 @@ use trefoil::liveness::LinkId;
 use trefoil::metadata::{ClusterState, Level};
 use trefoil::model::NodeId;
 use trefoil::unstable::pacing::backoff;
-use trefoil::unstable::probation::{Fault, LinkWatch};
+use trefoil::unstable::probation::{Fault, LinkWatch, LossWatch};
 use trefoil_proto::v1;
 use trefoil_proto::v1::peer_operation::Op;
 
@@ -27,6 +27,7 @@ use super::queue::{Outbox, Outgoing, Refused, is_last};
 use super::wire::{Dialled, Incoming};
 use super::{Peers, epoch_from_proto, level, serve};
 use crate::clock;
+use crate::net::segments::SegmentCounter;
 
 /// Time from the connection to the other side's hello.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -90,6 +91,7 @@ struct Receiving {
     outbox: Arc<Outbox>,
     heartbeats: Arc<Heartbeats>,
     replies: Incoming,
+    segments: Option<SegmentCounter>,
 }
 
 /// What a lane does with what comes over a link.
@@ -285,6 +287,7 @@ async fn connect(link: &Link, peers: &Peers, events: &dyn LinkEvents) -> Result<
     // Every build that supports this level accepts frames, even before it has learned of the level.
     let is_framed = Level::announced(events.hello().level) >= Level::THREE;
     let dialled = Dialled::open(peers.transport(), &address, link.node, is_framed).await?;
+    let segments = dialled.segment_counter();
     link.locate(peers, events);
     let queued = link.open.lock().as_ref().map(|queued| queued.outbox.clone());
     let outbox = queued.clone().unwrap_or_default();
@@ -332,7 +335,15 @@ async fn connect(link: &Link, peers: &Peers, events: &dyn LinkEvents) -> Result<
     if let Some(epoch) = hello.epoch {
         peers.told(link.node, epoch_from_proto(&epoch));
     }
-    Ok(Receiving { id, level_max: hello.level_max, incarnation: hello.incarnation, outbox, heartbeats, replies })
+    Ok(Receiving {
+        id,
+        level_max: hello.level_max,
+        incarnation: hello.incarnation,
+        outbox,
+        heartbeats,
+        replies,
+        segments,
+    })
 }
 
 /// Sends a large heartbeat on a new link, and returns whether it is echoed in time.
@@ -358,11 +369,11 @@ async fn receive(
     link: &Link,
     peers: &Peers,
     events: &dyn LinkEvents,
-    Receiving { id, level_max, incarnation, outbox, heartbeats, mut replies }: Receiving,
+    Receiving { id, level_max, incarnation, outbox, heartbeats, mut replies, segments }: Receiving,
 ) -> Result<(), String> {
     let (mut looks, mut pings) = (in_step(LOOK), in_step(PING_INTERVAL));
     let mut large_reply = Reassembly::default();
-    let mut stalls = LinkWatch::default();
+    let (mut stalls, mut losses) = (LinkWatch::default(), LossWatch::default());
     let mut probed = peers.health.last_probe(link.node);
     let blame = |fault: Fault| peers.health.probation().failed(link.node, incarnation, fault, clock::now());
     let check = || peers.fault(link.node, id).inspect(|_| blame(Fault::TimedOut)).map_or(Ok(()), Err);
@@ -381,6 +392,9 @@ async fn receive(
                     return Ok(());
                 }
                 link.locate(peers, events);
+                if let Some(counts) = segments.and_then(SegmentCounter::read) {
+                    losses.look(counts).into_iter().for_each(blame);
+                }
 
                 let wanted = peers.health.last_probe(link.node);
                 let padding = if std::mem::replace(&mut probed, wanted) == wanted { Bytes::new() } else { padding() };

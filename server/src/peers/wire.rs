@@ -11,12 +11,13 @@ use super::frames::{self, FrameReader, FrameWriter};
 use super::queue::Outgoing;
 use super::rpc;
 use crate::net::dial;
+use crate::net::segments::SegmentCounter;
 use crate::net::transport::Transport;
 
 /// A connection on which no message has been sent yet.
 pub(super) enum Dialled {
     Grpc(Channel),
-    Frames(FrameReader, FrameWriter),
+    Frames(FrameReader, FrameWriter, SegmentCounter),
 }
 
 /// The messages of the other side.
@@ -38,8 +39,17 @@ impl Dialled {
             return connected.map(Dialled::Grpc).map_err(|error| chain(&error));
         }
         let connected = dial::connect(transport, endpoint.uri().clone(), Some(node)).await;
-        let (reader, writer) = frames::split(connected.map_err(|error| chain(&*error))?);
-        Ok(Dialled::Frames(reader, writer))
+        let (stream, counter) = connected.map_err(|error| chain(&*error))?;
+        let (reader, writer) = frames::split(stream);
+        Ok(Dialled::Frames(reader, writer, counter))
+    }
+
+    /// It is valid for as long as this connection's [`Incoming`] exists. A gRPC channel hides its socket.
+    pub(super) fn segment_counter(&self) -> Option<SegmentCounter> {
+        match self {
+            Dialled::Grpc(_) => None,
+            Dialled::Frames(.., counter) => Some(*counter),
+        }
     }
 
     /// Starts to send `outgoing`, and waits for the other side's first message.
@@ -51,7 +61,7 @@ impl Dialled {
                 let first = replies.message().await.map_err(reason)?.unwrap_or_default();
                 Ok((Incoming::Grpc(Box::new(replies)), first))
             }
-            Dialled::Frames(mut reader, writer) => {
+            Dialled::Frames(mut reader, writer, _) => {
                 reader.spawn_writer(async move { writer.send(&mut outgoing).await });
                 let first = reader.first().await?;
                 if first.refusal.is_empty() { Ok((Incoming::Frames(reader), first)) } else { Err(first.refusal) }

@@ -12,6 +12,7 @@
 //! owners that are alive and not suspect · refusals and slow answers are no evidence, because overload causes them.
 
 mod groups;
+mod losses;
 mod record;
 mod stalls;
 mod succession;
@@ -24,6 +25,7 @@ use crate::metadata::ClusterState;
 use crate::model::{Instant, NodeId};
 
 use groups::{Groups, is_majority};
+pub use losses::{LossWatch, Segments};
 pub use record::Fault;
 use record::{PERSISTENT_FAULTS, Record};
 pub use stalls::LinkWatch;

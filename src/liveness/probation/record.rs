@@ -28,7 +28,7 @@ const EXCUSE_US: u64 = 3_000_000;
 /// Evidence that a node has not delivered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
-    /// A link carried no heartbeat there and back in time.
+    /// A link carried no heartbeat there and back in time, or lost many packets.
     Stalled,
     /// A link was given up for its silence.
     TimedOut,
