@@ -4,11 +4,14 @@
 
 use super::Fault;
 
-/// A link may lose one segment in this many. Congestion control keeps the losses of a full link below that.
+/// A link may lose one segment in this many. A link that is merely full usually loses far fewer.
 const SEGMENTS_PER_LOSS: i64 = 5;
 
-/// This many losses beyond that allowance are a fault.
-const EXCESS_LOSSES: i64 = 4;
+/// The debt of a fault: four losses beyond that allowance.
+const DEBT_MAX: i64 = 4 * SEGMENTS_PER_LOSS;
+
+/// A fault also needs this many looks with losses. One burst can span two, and duplicates are reported a look later.
+const LOSSY_LOOKS: u32 = 3;
 
 /// The counts of data segments since a TCP connection was opened. They wrap around.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -27,18 +30,23 @@ pub struct LossWatch {
     last: Segments,
     /// The segments that must arrive to make up for the losses.
     debt: i64,
+    /// The looks with losses beyond the allowance since there was no debt.
+    lossy_looks: u32,
 }
 
 impl LossWatch {
-    /// Takes in the present counts. Returns a fault for each further period of heavy loss.
+    /// Takes in the present counts. Returns a fault for each further period of heavy loss. Call it twice a second.
     pub fn look(&mut self, counts: Segments) -> Option<Fault> {
         let last = std::mem::replace(&mut self.last, counts);
         let growth = |now: u32, before: u32| i64::from(now.wrapping_sub(before));
         let lost = growth(counts.retransmitted, last.retransmitted) - growth(counts.duplicates, last.duplicates);
-        self.debt = (self.debt + lost * SEGMENTS_PER_LOSS - growth(counts.sent, last.sent)).max(0);
+        let excess = lost * SEGMENTS_PER_LOSS - growth(counts.sent, last.sent);
 
-        (self.debt >= EXCESS_LOSSES * SEGMENTS_PER_LOSS).then(|| {
-            self.debt = 0;
+        self.debt = (self.debt + excess).clamp(0, DEBT_MAX);
+        self.lossy_looks = if self.debt == 0 { 0 } else { self.lossy_looks + u32::from(excess > 0) };
+
+        (self.debt == DEBT_MAX && self.lossy_looks >= LOSSY_LOOKS).then(|| {
+            (self.debt, self.lossy_looks) = (0, 0);
             Fault::Stalled
         })
     }
@@ -48,26 +56,32 @@ impl LossWatch {
 mod tests {
     use super::*;
 
-    /// The faults in ten looks, between which the counts grow by these numbers.
-    fn faults(watch: &mut LossWatch, sent: u32, retransmitted: u32, duplicates: u32) -> usize {
-        let look = |_| {
+    /// The faults in twelve rounds of `looks`, each with the segments sent, retransmitted and duplicated since the last.
+    fn faults(watch: &mut LossWatch, looks: &[[u32; 3]]) -> usize {
+        let look = |[sent, retransmitted, duplicates]: [u32; 3]| {
             watch.look(Segments {
                 sent: watch.last.sent.wrapping_add(sent),
                 retransmitted: watch.last.retransmitted.wrapping_add(retransmitted),
                 duplicates: watch.last.duplicates.wrapping_add(duplicates),
             })
         };
-        (0..10).filter_map(look).count()
+        looks.repeat(12).into_iter().filter_map(look).count()
     }
 
     #[test]
-    fn only_heavy_loss_is_a_fault_however_well_the_link_worked_before() {
+    fn heavy_loss_is_a_fault_however_well_the_link_worked_before() {
         let watch = &mut LossWatch::default();
-        assert_eq!(faults(watch, 0, 0, 0), 0);
-        assert_eq!(faults(watch, 3_000_000_000, 500_000_000, 0), 0, "the counts wrap around");
-        assert_eq!(faults(watch, 20, 10, 10), 0, "needless retransmissions");
-        assert_eq!(faults(watch, 20, 6, 0), 5);
-        assert_eq!(faults(watch, 2000, 600, 0), 10);
-        assert_eq!(faults(watch, 20, 2, 0), 0);
+        assert_eq!(faults(watch, &[[3_000_000_000, 500_000_000, 0]]), 0, "the counts wrap around");
+        assert_eq!(faults(watch, &[[10, 3, 0]]), 3);
+        assert_eq!(faults(watch, &[[2000, 600, 0]]), 4);
+        assert_eq!(faults(watch, &[[20, 2, 0]]), 0);
+    }
+
+    #[test]
+    fn bursts_and_needless_retransmissions_are_no_faults() {
+        let watch = &mut LossWatch::default();
+        assert_eq!(faults(watch, &[[200, 100, 0], [200, 100, 0], [0, 0, 0], [20, 0, 0]]), 0);
+        assert_eq!(faults(watch, &[[20, 10, 10]]), 0);
+        assert_eq!(faults(watch, &[[20, 10, 0], [1, 0, 10]]), 0);
     }
 }
