@@ -8,6 +8,7 @@
 //! the same, during the next call. Names are taken over by what a call answers, so no call may take the completions of
 //! another for its own.
 
+use std::panic::UnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,6 +31,9 @@ pub struct Intake {
     /// Shared by the writes of audits, from before they look for change streams until their rows are readable.
     pub(crate) healing: Arc<RwLock<()>>,
 }
+
+// Part of the released API. The shared lock guards no data.
+impl UnwindSafe for Intake {}
 
 struct Turn {
     completions: UnboundedReceiver<Vec<Completion>>,
