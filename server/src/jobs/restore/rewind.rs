@@ -62,27 +62,36 @@ pub(crate) struct PlannedRewind {
     pub(crate) load: v1::RestorePlan,
     /// Where the logs record the removal of the loaded tables, if their final contents are loaded.
     pub(crate) removal: Option<RemovalTimes>,
-    /// The backup from which it would be undone.
-    undo_base: Option<Reached>,
+    undo_base: Option<UndoBase>,
     /// What it and its undo read.
     pub(crate) objects: RewindObjects,
+}
+
+/// The backup from which a rewind would be undone, and the logs after it.
+struct UndoBase {
+    reached: Reached,
+    /// When the read of the logs began. The archive's lag is measured then, because planning can take minutes.
+    read_at: Stamp,
 }
 
 impl PlannedRewind {
     /// Fails if the rewind is to be undoable, and would not be if it began in the state `begun`.
     pub(crate) fn check_undoable(&self, begun: &ClusterState, archive: &Archive) -> Result<(), v1::Error> {
-        let Some(base) = &self.undo_base else { return Ok(()) };
+        let Some(UndoBase { reached: base, read_at }) = &self.undo_base else { return Ok(()) };
         base.check_undo_quorums(&self.rewind, begun).map_err(no_undo)?;
-        let (now, latest) = (Stamp(clock::wall_us()), base.latest());
-        if now.0.saturating_sub(latest.0) > archive.rpo_max().as_micros() as i64 {
+
+        let latest = base.latest();
+        if read_at.0.saturating_sub(latest.0) > archive.rpo_max().as_micros() as i64 {
             return Err(no_undo(format!("the archive reaches only {latest}; see `trefoil status`")));
         }
-        base.check_undo_tables(&self.rewind, begun, &archive.unprotected().tables(now)).map_err(no_undo)
+
+        let unprotected = archive.unprotected().tables(Stamp(clock::wall_us()));
+        base.check_undo_tables(&self.rewind, begun, &unprotected).map_err(no_undo)
     }
 
     /// A warning if a move has ended between that check and the rewind's entry, which `state` includes.
     pub(crate) fn outdated_undo(&self, state: &ClusterState) -> Option<String> {
-        self.undo_base.as_ref()?.check_undo_quorums(&self.rewind, state).err()?;
+        self.undo_base.as_ref()?.reached.check_undo_quorums(&self.rewind, state).err()?;
         let id = self.rewind.id;
         Some(format!("vnodes have just moved, so this rewind cannot be undone; `trefoil restore cancel {id}` stops it"))
     }
@@ -233,7 +242,7 @@ impl RewindPlanner {
         let mut objects = RewindObjects::default();
         let undo_base = if goal.no_undo { None } else { Some(self.undo_base(&goal, &mut objects).await?) };
         self.add_loaded(&goal, &moment, &mut objects).await?;
-        let undo_backup = undo_base.as_ref().map(|base| base.manifest.backup);
+        let undo_backup = undo_base.as_ref().map(|base| base.reached.manifest.backup);
         let undoes = if let Contents::ReplacedBy(undone, _) = &goal.contents { Some(undone.id) } else { None };
         let (id, began_at) = (Uuid::new_v4(), Stamp(clock::wall_us()));
         let rewind = Rewind { id, began_at, at: moment.at, undoes, undo_backup, tables: rewound };
@@ -255,8 +264,9 @@ impl RewindPlanner {
 
     /// The backup from which the rewind would be undone. Fills the empty `objects` with its own, and fails if one of
     /// them is known to be damaged.
-    async fn undo_base(&self, goal: &RewindGoal, objects: &mut RewindObjects) -> Result<Reached, v1::Error> {
+    async fn undo_base(&self, goal: &RewindGoal, objects: &mut RewindObjects) -> Result<UndoBase, v1::Error> {
         let repository = &self.repository;
+        let read_at = Stamp(clock::wall_us());
         let base = repository.newest_base(&goal.wanted()).await.map_err(|error| no_undo(error.to_string()))?;
         objects.add_files(repository, (&base.manifest, &goal.tables_in(&self.state)), true).await?;
         for log in &base.logs {
@@ -270,7 +280,7 @@ impl RewindPlanner {
         if !loaded.is_empty() {
             self.add_undo_origins(goal, &loaded, objects).await?;
         }
-        Ok(base)
+        Ok(UndoBase { reached: base, read_at })
     }
 
     /// The same for the origins of `tables`. Nodes check only this cluster's objects, so others are not added.
