@@ -2,7 +2,6 @@
 //!
 //! ```text
 //!   cargo run --release -p trefoil-bench -- report            the log, the memtable and the store
-//!   cargo run --release -p trefoil-bench --features fjall,rocksdb -- engine   the store beside other engines
 //!   cargo run --release -p trefoil-bench -- backup            the cost and speed of backups and restores
 //!   valgrind --tool=callgrind target/release/trefoil-bench fixed write     instructions, which repeat exactly
 //! ```
@@ -22,7 +21,6 @@ mod cluster;
 mod cpu;
 mod data;
 mod engine;
-mod engines;
 mod fixed;
 mod machine;
 mod measure;
@@ -66,26 +64,6 @@ enum Command {
     /// Runs the training workload of server/packaging/build-pgo, which takes a few minutes.
     #[command(hide = true)]
     Train,
-    /// Measures the store beside other storage engines, and rewrites their part of tests/bench/results.md.
-    Engine {
-        /// How many rows.
-        #[arg(long, default_value_t = 1_000_000)]
-        rows: u64,
-        /// Each engine is measured so many times, in turn; fewer if a round takes longer than its share of ten minutes for
-        /// each million of rows.
-        #[arg(long, default_value_t = 3)]
-        rounds: usize,
-        /// Only these, the first named first; all that are built in unless given.
-        #[arg(long, value_enum, value_delimiter = ',')]
-        engines: Vec<engines::Kind>,
-        /// Also write everything as JSON into this file.
-        #[arg(long)]
-        json: Option<PathBuf>,
-        /// Rewrite the marked part of this file. By default, three rounds of 1,000,000 or 10,000,000 rows with all
-        /// engines rewrite tests/bench/results.md.
-        #[arg(long)]
-        docs: Option<PathBuf>,
-    },
     /// Measures what backups cost and how fast they and restores are, prints tables, and rewrites their part of
     /// tests/bench/results.md.
     Backup {
@@ -108,16 +86,6 @@ enum Command {
         /// Each directory in it is a bucket.
         directory: PathBuf,
     },
-    /// What `engine` starts: one measurement in a process of its own, which prints JSON.
-    #[command(hide = true)]
-    Alone {
-        /// An empty directory.
-        #[arg(long)]
-        directory: PathBuf,
-        /// Which measurement.
-        #[command(subcommand)]
-        what: engines::Alone,
-    },
     /// A fixed amount of work on one thread without sockets, to count instructions.
     Fixed {
         /// Which.
@@ -130,13 +98,8 @@ fn main() -> ExitCode {
     let outcome = match Arguments::parse().command {
         Command::Report { short, json, docs } => report(short, json, docs),
         Command::Train => train::run(),
-        Command::Engine { rows, rounds, engines, json, docs } => {
-            let options = engines::Options { rows, rounds, engines };
-            engine(&options, json, docs)
-        }
         Command::Backup { short, json, docs, only } => backup(short, json, docs, only),
         Command::Bucket { directory } => backup::bucket::serve(&directory),
-        Command::Alone { directory, what } => engines::run_alone(&what, &directory),
         Command::Fixed { work } => fixed::run(work),
     };
     match outcome {
@@ -158,19 +121,6 @@ fn report(short: bool, json: Option<PathBuf>, docs: Option<PathBuf>) -> Result<(
     match docs {
         Some(file) => report.rewrite(&file, &Marks::of_report()),
         None if !short => report.publish(&Marks::of_report()),
-        None => Ok(()),
-    }
-}
-
-fn engine(options: &engines::Options, json: Option<PathBuf>, docs: Option<PathBuf>) -> Result<()> {
-    let report = engines::run(options)?;
-    println!("{}", report.markdown());
-    if let Some(file) = json {
-        std::fs::write(file, format!("{:#}\n", report.json()))?;
-    }
-    match docs {
-        Some(file) => report.rewrite(&file, &Marks::of_engines(options.rows)),
-        None if options.is_for_the_page() => report.publish(&Marks::of_engines(options.rows)),
         None => Ok(()),
     }
 }

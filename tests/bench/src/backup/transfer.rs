@@ -15,7 +15,7 @@ use super::bucket::{Bucket, Stored};
 use super::plain::Plain;
 use super::{KEYSPACE, LOOK_AGAIN, Options, Side, TABLE, await_backup, begin_backup, foreground};
 use crate::cluster::load::{Load, LoopPlan};
-use crate::report::{Digits, Goal, Grid, Report};
+use crate::report::{Goal, Grid, Report};
 use crate::sample::Spread;
 use crate::{Result, cpu, data};
 
@@ -205,13 +205,7 @@ fn enough(mut objects: Vec<Stored>, bytes: u64) -> Vec<Stored> {
 }
 
 fn list(title: &str, what: &str, all: &[Transfer], report: &mut Report) {
-    let columns = vec![
-        ("MB a second", Digits::Two),
-        ("plain, MB a second", Digits::Two),
-        ("MB", Digits::Two),
-        ("seconds", Digits::Two),
-        ("CPU of the nodes, seconds", Digits::Two),
-    ];
+    let columns = vec!["MB a second", "plain, MB a second", "MB", "seconds", "CPU of the nodes, seconds"];
     let of = |figure: fn(&Transfer) -> f64| Spread::of(all.iter().map(figure));
     let figures = vec![
         of(Transfer::rate),

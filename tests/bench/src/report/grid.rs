@@ -5,29 +5,20 @@ use std::fmt::Write;
 
 use serde_json::{Value, json};
 
-use super::page::{spread, thousands, two_digits};
+use super::page::{spread, two_digits};
 use crate::sample::Spread;
 
 /// See the module.
 #[derive(Debug)]
 pub struct Grid {
     title: String,
-    columns: Vec<(&'static str, Digits)>,
+    columns: Vec<&'static str>,
     rows: Vec<(String, Vec<Spread>)>,
-}
-
-/// How a column's numbers are shown.
-#[derive(Debug, Clone, Copy)]
-pub enum Digits {
-    /// Two that count.
-    Two,
-    /// In thousands where they are large.
-    Thousands,
 }
 
 impl Grid {
     /// An empty one.
-    pub fn new(title: String, columns: Vec<(&'static str, Digits)>) -> Grid {
+    pub fn new(title: String, columns: Vec<&'static str>) -> Grid {
         Grid { title, columns, rows: Vec::new() }
     }
 
@@ -37,16 +28,12 @@ impl Grid {
     }
 
     pub(super) fn markdown(&self, text: &mut String) {
-        let heads: String = self.columns.iter().map(|(head, _)| format!(" {head} |")).collect();
+        let heads: String = self.columns.iter().map(|head| format!(" {head} |")).collect();
         let _ = write!(text, "\n| {} |{heads}\n|---|{}\n", self.title, "---|".repeat(self.columns.len()));
         for (what, figures) in &self.rows {
             let _ = write!(text, "| {what} |");
-            for (at, (figure, (_, digits))) in figures.iter().zip(&self.columns).enumerate() {
-                let number = match digits {
-                    Digits::Two => two_digits,
-                    Digits::Thousands => thousands,
-                };
-                let shown = if at == 0 { spread(figure, number) } else { number(figure.median) };
+            for (at, figure) in figures.iter().enumerate() {
+                let shown = if at == 0 { spread(figure, two_digits) } else { two_digits(figure.median) };
                 let _ = write!(text, " {shown} |");
             }
             text.push('\n');
@@ -55,7 +42,7 @@ impl Grid {
 
     pub(super) fn json(&self) -> Value {
         let row = |(what, figures): &(String, Vec<Spread>)| {
-            let figures = figures.iter().zip(&self.columns).map(|(figure, (head, _))| {
+            let figures = figures.iter().zip(&self.columns).map(|(figure, head)| {
                 let Spread { median, min, max } = figure;
                 ((*head).to_owned(), json!({ "median": median, "min": min, "max": max }))
             });

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use crate::machine::Machine;
 use crate::sample::{Series, Spread};
 
-pub use grid::{Digits, Grid};
+pub use grid::Grid;
 pub use page::Marks;
 
 /// A run.

@@ -20,11 +20,6 @@ impl Marks {
         Marks::of("measured", "report")
     }
 
-    /// Those of `engine` for so many rows.
-    pub fn of_engines(rows: u64) -> Marks {
-        Marks::of(&format!("engines, {rows} rows"), "engine")
-    }
-
     /// Those of `backup`.
     pub fn of_backup() -> Marks {
         Marks::of("backup", "backup")
@@ -140,7 +135,7 @@ pub(super) fn two_digits(number: f64) -> String {
     }
 }
 
-pub(super) fn thousands(number: f64) -> String {
+fn thousands(number: f64) -> String {
     match number {
         0.0..10_000.0 => format!("{number:.0}"),
         _ => format!("{:.0}k", number / 1e3),
@@ -154,15 +149,14 @@ mod tests {
     #[test]
     fn the_results_have_the_marks_that_runs_rewrite() {
         let results = include_str!("../../results.md");
-        let engines = [1_000_000, 10_000_000].map(Marks::of_engines);
-        for marks in [Marks::of_report(), Marks::of_backup()].iter().chain(&engines) {
+        for marks in &[Marks::of_report(), Marks::of_backup()] {
             assert!(between_marks(results, marks, "").is_some(), "{marks:?}");
         }
     }
 
     #[test]
     fn only_what_is_between_the_marks_changes() {
-        let marks = Marks::of_engines(1000);
+        let marks = Marks::of_backup();
         let Marks { begin, end } = &marks;
         let page = format!("# Title\n{begin}\nold\n{end}\nbehind\n");
         assert_eq!(between_marks(&page, &marks, "new"), Some(format!("# Title\n{begin}\nnew\n{end}\nbehind\n")));
