@@ -21,6 +21,7 @@ from cassandra.cqlengine import connection as mapper
 from support import cql_frames as cql
 from support.cql_cluster import must
 from support.cql_frames import Connection, frame, parameters, sized
+from support.launcher import launch
 from support.manual import BINARIES, until
 from support.ports import free_ports
 
@@ -41,19 +42,10 @@ def dev_command(directory, port, *options):
 @contextlib.contextmanager
 def dev(directory, port, *options):
     """Runs one node, and yields what `dev` has printed until it was ready."""
-    environment = {**os.environ, "AWS_EC2_METADATA_DISABLED": "true", "TREFOIL_GUARDRAILS_TOMBSTONES_MAX": "1000"}
-    command = dev_command(directory, port, *options)
-    with subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, text=True) as process:
-        try:
-            said = ""
-            while (line := process.stdout.readline()) != "ready\n":
-                assert line, f"dev has ended: {said}"
-                said += line
-            yield said
-        finally:
-            process.terminate()
-            process.communicate()
-    assert process.returncode == 0
+    guardrail = {"TREFOIL_GUARDRAILS_TOMBSTONES_MAX": "1000"}
+    with launch("--zones", 1, "--port", port, *options, directory=directory, **guardrail) as launched:
+        yield launched.output.read_text().partition("\nready\n")[0] + "\n"
+    assert launched.process.returncode == 0
 
 
 def started(address, version=4):

@@ -13,14 +13,12 @@ import pathlib
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 import duckdb
-from support.ports import free_ports
+from support.dev import dev
+from support.manual import BINARIES, ROOT
 
-ROOT = pathlib.Path(__file__).resolve().parents[2]
-BINARIES = pathlib.Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")) / "debug"
 TIMEOUT_S = 1800
 PARTS = 4
 TIMESTAMP = "TIMESTAMP WITH TIME ZONE"
@@ -55,9 +53,9 @@ EVERY_TYPE = {
 class Cluster:
     """Runs `trefoil` against a development cluster."""
 
-    def __init__(self, port: int) -> None:
+    def __init__(self, endpoint: str) -> None:
         self.environment = {
-            "TREFOIL_ENDPOINT": f"http://127.0.0.1:{port}",
+            "TREFOIL_ENDPOINT": endpoint,
             "TREFOIL_CONNECT_WAIT": "120",
             "AWS_ACCESS_KEY_ID": "trefoil",
             "AWS_SECRET_ACCESS_KEY": "trefoil-dev",
@@ -72,18 +70,6 @@ class Cluster:
         )
         assert done.returncode == code, f"trefoil {line}: exit code {done.returncode}: {done.stderr}"
         return done.stdout + done.stderr
-
-
-@contextlib.contextmanager
-def development_cluster() -> Iterator[Cluster]:
-    port = free_ports(10)
-    cluster = Cluster(port)
-    command = [BINARIES / "trefoild", "dev", "--zones", "1", "--port", str(port)]
-    with subprocess.Popen(command, env=cluster.environment, stdout=subprocess.DEVNULL) as server:
-        try:
-            yield cluster
-        finally:
-            server.terminate()
 
 
 def types_of(db: duckdb.DuckDBPyConnection, files: str) -> dict[str, str]:
@@ -223,7 +209,8 @@ def main() -> None:
     flights = pathlib.Path(sys.argv[1] if len(sys.argv) > 1 else ROOT / "tests/data/flights-sample.csv").resolve()
     offline = {"autoinstall_known_extensions": False, "autoload_known_extensions": False}
     with tempfile.TemporaryDirectory() as directory, contextlib.chdir(directory):
-        with development_cluster() as cluster, duckdb.connect(config=offline) as db:
+        with dev("--zones", "1") as running, duckdb.connect(config=offline) as db:
+            cluster = Cluster(running.nodes[1]["grpc"])
             figures = check_backup(cluster, db, flights)
             check_flights_from_duckdb(cluster, db)
             check_every_type(cluster, db)

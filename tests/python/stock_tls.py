@@ -3,21 +3,19 @@
 The arguments choose among `python`, `go` and `node`; the default is all. Node.js also runs tests/node/checks.js.
 """
 
-import contextlib
 import json
 import os
 import shutil
-import socket
 import subprocess
 import sys
 import tempfile
 from pathlib import Path
 
+from support.launcher import launch
 from support.manual import BINARIES, ROOT, TARGET, blocks, until
+from support.ports import free_ports
 
 PASSWORD = "correct: horse battery stäple"
-# `dev` uses ports up to this far above the first.
-PORTS = 23
 # The commands of the released manual, with the package as a variable.
 RELEASED_GO = """
 opt=
@@ -37,15 +35,6 @@ def must(command, directory, variables=None, text=None):
     done = run(command, directory, variables, text)
     assert done.returncode == 0, f"{command}: {done.stdout}{done.stderr}"
     return done.stdout
-
-
-def free_ports():
-    for first in range(10_000, 11_000, 50):
-        with contextlib.suppress(OSError), contextlib.ExitStack() as stack:
-            for port in range(first, first + PORTS):
-                stack.enter_context(socket.socket()).bind(("127.0.0.1", port))
-            return first
-    raise AssertionError("no free ports")
 
 
 def project(directory, heading, language, name):
@@ -123,12 +112,9 @@ def set_up(directory, port):
 
 def main():
     with tempfile.TemporaryDirectory() as directory:
-        directory, port = Path(directory), free_ports()
+        directory, port = Path(directory), free_ports(30)
         programs = {name: RECIPES[name][0](directory / name) for name in sys.argv[1:] or RECIPES}
-        arguments = [BINARIES / "trefoild", "dev", "--tls", "--dir", directory / "dev", "--port", str(port)]
-        environment = {**os.environ, "AWS_EC2_METADATA_DISABLED": "true"}
-        dev = subprocess.Popen(arguments, env=environment, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL)
-        try:
+        with launch("--tls", "--port", port, directory=directory / "dev"):
             identities = set_up(directory, port)
             for name, program in programs.items():
                 check(program, RECIPES[name][1], directory / name, identities)
@@ -141,9 +127,6 @@ def main():
                 must(kill, directory)
             for name, program in programs.items():
                 assert must(program, directory / name, identities[0]) == f"{RECIPES[name][1]}\n"
-        finally:
-            dev.terminate()
-            dev.wait(timeout=120)
     print(json.dumps({"programs": len(programs), "checks": "passed"}))
 
 

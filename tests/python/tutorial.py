@@ -12,7 +12,8 @@ import sys
 import tempfile
 from pathlib import Path
 
-from support.dev import PATIENCE_S, Cluster, dev
+from support.dev import Cluster, dev
+from support.launcher import PATIENCE_S
 from support.manual import BINARIES, ROOT, blocks, until
 
 PAGE = "tutorial.md"

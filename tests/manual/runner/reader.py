@@ -12,7 +12,8 @@ import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from support.dev import LOG_LINES, Cluster, dev
+from support.dev import Cluster, dev
+from support.launcher import LOG_LINES
 from support.manual import until
 from support.ports import free_ports
 

@@ -6,13 +6,12 @@ import re
 import signal
 import subprocess
 import sys
-import tempfile
 import urllib.request
-from pathlib import Path
 
 from cassandra import ConsistencyLevel, Unavailable
 from cassandra.cluster import EXEC_PROFILE_DEFAULT, Cluster, ExecutionProfile, NoHostAvailable
 from cassandra.policies import DCAwareRoundRobinPolicy, TokenAwarePolicy
+from support.launcher import launch
 from support.manual import BINARIES, until
 from support.ports import free_ports
 
@@ -33,9 +32,9 @@ def must(command, **options):
 class Dev:
     """A running cluster. Node N serves CQL at 127.0.0.N."""
 
-    def __init__(self, directory, port, binaries):
-        self.directory, self.port, self.cql_port, self.binaries = directory, port, port + 3, binaries
-        self.output = directory / "dev.out"
+    def __init__(self, launched, port, binaries):
+        self.directory, self.output = launched.directory.parent, launched.output
+        self.port, self.cql_port, self.binaries = port, port + 3, binaries
 
     def pid(self, node):
         return int(re.search(rf"^node {node}: pid (\d+),", self.output.read_text(), re.MULTILINE)[1])
@@ -77,27 +76,11 @@ class Dev:
 
 @contextlib.contextmanager
 def dev(*options, binaries=BINARIES, nodes=4, **variables):
-    """A cluster of up to `nodes` nodes. The ends of their logs are printed if the test fails."""
-    with tempfile.TemporaryDirectory() as directory:
-        cluster = Dev(Path(directory), free_ports(10 * nodes), binaries)
-        ports = ["--port", str(cluster.port), "--cql-port", str(cluster.cql_port)]
-        command = [binaries / "trefoild", "dev", "--dir", cluster.directory / "dev", *ports, *options]
-        with cluster.output.open("w") as output:
-            streams = {"stdin": subprocess.DEVNULL, "stdout": output, "stderr": output}
-            process = subprocess.Popen(command, env={**os.environ, **VARIABLES, **variables}, **streams)
-        try:
-            # The sample is loaded after "ready".
-            line = "\ndemo: " if "--demo" in options else "\nready\n"
-            until("the cluster serves", lambda: process.poll() is not None or line in cluster.output.read_text())
-            assert process.poll() is None, "trefoild dev has ended"
-            yield cluster
-        except BaseException:
-            for log in [cluster.output, *sorted(cluster.directory.glob("dev/*/*.log"))]:
-                print(f"== {log}", *log.read_text().splitlines()[-5:], sep="\n", file=sys.stderr)
-            raise
-        finally:
-            process.terminate()
-            process.wait(timeout=120)
+    """A cluster of up to `nodes` nodes."""
+    port = free_ports(10 * nodes)
+    ports = ["--port", port, "--cql-port", port + 3]
+    with launch(*ports, *options, binaries=binaries, **VARIABLES | variables) as launched:
+        yield Dev(launched, port, binaries)
 
 
 def unavailable_keys(session, table, keys):

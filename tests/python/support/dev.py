@@ -2,19 +2,14 @@
 
 import contextlib
 import json
-import os
-import select
 import ssl
 import subprocess
-import sys
 import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
 
+from support.launcher import JSON_LINE, PATIENCE_S, launch
 from support.manual import BINARIES
-
-PATIENCE_S = 180
-LOG_LINES = 8
 
 
 class Cluster:
@@ -59,20 +54,6 @@ class Cluster:
 
 @contextlib.contextmanager
 def dev(*options: str, binaries: Path = BINARIES, **settings: str) -> Iterator[Cluster]:
-    """A cluster that never outlives this process. The ends of its logs are printed if the test fails."""
-    command = [binaries / "trefoild", "dev", "--port", "0", "--temporary", "--json", "--exit-with-stdin", *options]
-    variables = {**os.environ, "AWS_EC2_METADATA_DISABLED": "true", **settings}
-    process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=variables)
-    try:
-        line = select.select([process.stdout], [], [], PATIENCE_S)[0] and process.stdout.readline()
-        assert line, "trefoild dev did not start"
-        cluster = Cluster(json.loads(line), binaries)
-
-        try:
-            yield cluster
-        except Exception:
-            for log in sorted(cluster.directory.glob("*/*.log")):
-                print(f"== {log}", *log.read_text().splitlines()[-LOG_LINES:], sep="\n", file=sys.stderr)
-            raise
-    finally:
-        process.communicate(timeout=PATIENCE_S)
+    """The nodes get the `settings` as variables."""
+    with launch("--port", 0, "--json", *options, binaries=binaries, **settings) as launched:
+        yield Cluster(json.loads(launched.find(JSON_LINE)[0]), binaries)

@@ -2,18 +2,15 @@
 
 import collections
 import contextlib
-import os
-import pathlib
 import subprocess
 import tempfile
 import time
 
+from support.launcher import launch
+from support.manual import ROOT
 from support.ports import free_ports
 
 from .wire import ALREADY_EXISTS, READ_FAILURE, SYNTAX_ERROR, Connection
-
-ROOT = pathlib.Path(__file__).resolve().parents[4]
-BINARIES = pathlib.Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")) / "debug"
 
 # How long a server may fail to start, or to finish one seed.
 PATIENCE_S = 900
@@ -90,30 +87,24 @@ class Cassandra(Server):
 
 
 @contextlib.contextmanager
-def running(kind, command, address, **options):
-    with subprocess.Popen(command, stdout=subprocess.DEVNULL, **options) as process:
-        try:
-            yield kind(address, process)
-        finally:
-            process.terminate()
-
-
-@contextlib.contextmanager
 def cassandra():
     tools, address = ROOT / "tests/cassandra/tools.sh", ("127.0.1.1", 9042)
     subprocess.run([tools, "install"], check=True)
-    with tempfile.TemporaryDirectory() as directory, running(Cassandra, [tools, "serve", directory], address) as server:
-        subprocess.run([tools, "wait", directory], check=True)
-        yield server
-        server.process.kill()  # An orderly stop would flush every table.
+    with (
+        tempfile.TemporaryDirectory() as directory,
+        subprocess.Popen([tools, "serve", directory], stdout=subprocess.DEVNULL) as process,
+    ):
+        try:
+            subprocess.run([tools, "wait", directory], check=True)
+            yield Cassandra(address, process)
+        finally:
+            process.kill()  # An orderly stop would flush every table.
 
 
 @contextlib.contextmanager
 def trefoil(nodes, port):
     """One zone. With several nodes, writes are forwarded, and each scan takes hundreds of reads."""
     port = port or free_ports(10 * nodes)
-    options = f"dev --region datacenter1 --zones 1 --nodes-per-zone {nodes} --port {port} --cql-port {port + 3}"
-    with tempfile.TemporaryDirectory() as directory:
-        command, environment = [BINARIES / "trefoild", *options.split()], {"AWS_EC2_METADATA_DISABLED": "true"}
-        with running(Server, command, ("127.0.0.1", port + 3), cwd=directory, env=environment) as server:
-            yield server
+    options = f"--region datacenter1 --zones 1 --nodes-per-zone {nodes} --port {port} --cql-port {port + 3}"
+    with launch(*options.split()) as launched:
+        yield Server(("127.0.0.1", port + 3), launched.process)
