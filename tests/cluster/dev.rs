@@ -25,6 +25,11 @@ pub struct Dev {
 
 impl Dev {
     pub fn start(directory: &Path, port: u16, more: &[&str]) -> Dev {
+        Dev::start_with(directory, port, more, &[])
+    }
+
+    /// The nodes inherit the `variables`.
+    pub fn start_with(directory: &Path, port: u16, more: &[&str], variables: &[(&str, &str)]) -> Dev {
         let output = directory.join("output.txt");
         let file = std::fs::File::create(&output).unwrap();
         let child = Command::new(env!("CARGO_BIN_EXE_trefoild"))
@@ -32,6 +37,7 @@ impl Dev {
             .arg(directory.join("dev"))
             .args(["--port", &port.to_string()])
             .args(more)
+            .envs(variables.iter().copied())
             .stdin(Stdio::null())
             .stdout(file.try_clone().unwrap())
             .stderr(file)

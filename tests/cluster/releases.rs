@@ -1,7 +1,9 @@
 //! Data that a release has stored opens in this build. `tests/releases/make.sh` describes the fixtures.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::UNIX_EPOCH;
 
 use serde_json::Value;
 use tempfile::TempDir;
@@ -12,9 +14,10 @@ use crate::dev::Dev;
 use crate::loss::copy;
 use crate::ports::lock_fixed;
 use crate::process::get;
-use crate::wait::until;
+use crate::wait::{SOAK_PATIENCE, until};
 
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/releases");
+const RELEASES: [&str; 4] = ["0ae2ea8", "24c24626", "48f3a47e", "fe99cf10"];
 const TABLES: [&str; 3] = ["events", "users", "hits"];
 
 /// The first port of the fixtures' clusters; a node keeps its addresses.
@@ -24,10 +27,7 @@ pub const PORT: u16 = 11_440;
 fn releases() -> Vec<String> {
     let name = |path: PathBuf| Some(path.file_name()?.to_str()?.strip_suffix(".tar.gz")?.to_owned());
     let names: Vec<String> = entries(Path::new(FIXTURES)).into_iter().filter_map(name).collect();
-    assert!(
-        ["0ae2ea8", "24c24626", "48f3a47e"].iter().all(|release| names.iter().any(|name| name == release)),
-        "{names:?}"
-    );
+    assert!(RELEASES.iter().all(|release| names.iter().any(|name| name == release)), "{names:?}");
     names
 }
 
@@ -83,19 +83,54 @@ async fn check_level_2_table(fixture: &TempDir, endpoint: &str) {
     }
 }
 
+/// Repeats the queries that the release has answered in `expected/{level}`.
+async fn check_queries(fixture: &TempDir, level: &str, endpoint: &str) {
+    let queries = fixture.path().join(format!("expected/{level}/queries.cql"));
+    let arguments = ["cql", "-f", queries.to_str().unwrap(), "--json", "--consistency", "ALL"];
+    let answers = until("all replicas answer", async || trefoil(endpoint, &arguments).await).await;
+    assert_eq!(answers, expected(fixture, level, "answers"));
+}
+
 fn is_level_3(fixture: &TempDir) -> bool {
     fixture.path().join("expected/level-3").exists()
 }
 
 /// Checks the view, the index, the recovered tables and the live setting that a fixture has from level 3 on.
 async fn check_level_3(fixture: &TempDir, endpoint: &str) {
-    let queries = fixture.path().join("expected/level-3/queries.cql");
-    let arguments = ["cql", "-f", queries.to_str().unwrap(), "--json", "--consistency", "ALL"];
-    let answers = until("all replicas answer", async || trefoil(endpoint, &arguments).await).await;
-    assert_eq!(answers, expected(fixture, "level-3", "answers"));
+    check_queries(fixture, "level-3", endpoint).await;
 
     let settings = trefoil(endpoint, &["settings"]).await.unwrap();
     assert!(settings.lines().any(|line| line.contains("log.slow_ms") && line.contains("777")), "{settings}");
+}
+
+fn is_level_4(fixture: &TempDir) -> bool {
+    fixture.path().join("expected/level-4").exists()
+}
+
+/// Checks the vector index and the table options that a fixture has from level 4 on.
+async fn check_level_4(fixture: &TempDir, endpoint: &str) {
+    check_queries(fixture, "level-4", endpoint).await;
+
+    let schema = trefoil(endpoint, &["schema", "show"]).await.unwrap();
+    for part in ["changes_kept_s = 2592000", "space_goal = 2", "ZstdCompressor"] {
+        assert!(schema.contains(part), "{part}: {schema}");
+    }
+}
+
+/// Starts the fixture's cluster. The caller holds the lock of [`PORT`].
+async fn start(fixture: &TempDir, variables: &[(&str, &str)]) -> Dev {
+    std::fs::rename(fixture.path().join("cluster"), fixture.path().join("dev")).unwrap();
+    let dev = Dev::start_with(fixture.path(), PORT, &[], variables);
+    dev.says("ready").await;
+    dev
+}
+
+async fn end(dev: Dev) {
+    drop(dev);
+    until("the ports are free for the next fixture", async || {
+        (PORT..PORT + 23).try_for_each(|port| std::net::TcpListener::bind(("127.0.0.1", port)).map(drop))
+    })
+    .await;
 }
 
 /// Raises the cluster level, and compacts the release's SSTables into the newest format.
@@ -140,9 +175,8 @@ async fn the_killed_cluster_of_each_release_starts_with_all_its_rows() {
     let _ports = lock_fixed(PORT).await;
     for release in &releases() {
         let fixture = unpack(release);
-        std::fs::rename(fixture.path().join("cluster"), fixture.path().join("dev")).unwrap();
-        let (dev, endpoint) = (Dev::start(fixture.path(), PORT, &[]), format!("127.0.0.1:{PORT}"));
-        dev.says("ready").await;
+        let dev = start(&fixture, &[]).await;
+        let endpoint = format!("127.0.0.1:{PORT}");
         for http in [PORT + 2, PORT + 12] {
             // They are delivered for a year after the fixture was written, and expire later.
             until("the hints are read and done with", async || {
@@ -165,6 +199,9 @@ async fn the_killed_cluster_of_each_release_starts_with_all_its_rows() {
         if has_cql(&fixture) {
             assert!(trefoil(&endpoint, &["limits"]).await.unwrap().contains("app.accounts"));
         }
+        if is_level_4(&fixture) {
+            check_level_4(&fixture, &endpoint).await;
+        }
         if is_level_3(&fixture) {
             check_level_3(&fixture, &endpoint).await;
         } else if has_cql(&fixture) {
@@ -179,11 +216,38 @@ async fn the_killed_cluster_of_each_release_starts_with_all_its_rows() {
         let apply = ["schema", "apply", statement.to_str().unwrap()];
         until("the schema changes", async || trefoil(&endpoint, &apply).await).await;
         finish_upgrade_and_rewrite(&fixture, &endpoint).await;
-        drop(dev);
-        until("the ports are free for the next fixture", async || {
-            (PORT..PORT + 23).try_for_each(|port| std::net::TcpListener::bind(("127.0.0.1", port)).map(drop))
-        })
-        .await;
+        end(dev).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_change_cursors_of_each_release_resume_without_a_reset() {
+    let _ports = lock_fixed(PORT).await;
+    let endpoint = format!("127.0.0.1:{PORT}");
+    let fixtures: Vec<TempDir> = releases().iter().map(|release| unpack(release)).filter(is_level_4).collect();
+    assert!(!fixtures.is_empty());
+
+    for fixture in &fixtures {
+        let read = |name: &str| std::fs::read_to_string(fixture.path().join("expected").join(name)).unwrap();
+
+        // A cursor lasts for 30 days at most, so the nodes' clocks continue a minute after the kill.
+        let killed_at_ms: i64 = read("killed-at-ms").trim().parse().unwrap();
+        let offset_ms = killed_at_ms + 60_000 - UNIX_EPOCH.elapsed().unwrap().as_millis() as i64;
+        let dev = start(fixture, &[("TREFOIL_CLOCK_OFFSET_MS", &offset_ms.to_string())]).await;
+
+        for view in ["rows", "mutations"] {
+            let cursor = fixture.path().join(format!("expected/level-4/{view}.cursor"));
+            let cursor = cursor.to_str().unwrap();
+            let arguments = ["changes", "app.places", "--view", view, "--cursor", cursor, "--until-caught-up"];
+            let events = tokio::time::timeout(SOAK_PATIENCE, trefoil(&endpoint, &arguments)).await.unwrap().unwrap();
+
+            // Partitions have no order, and an event may repeat.
+            let released = read(&format!("level-4/{view}.txt"));
+            let released: BTreeSet<&str> = released.lines().collect();
+            assert_eq!(released.len(), 3, "{released:?}");
+            assert_eq!(events.lines().collect::<BTreeSet<_>>(), released, "{view}");
+        }
+        end(dev).await;
     }
 }
 
@@ -206,6 +270,9 @@ async fn the_backup_of_each_release_is_restored_at_its_cut_and_from_its_logs() {
             check_level_2_table(&fixture, &endpoint).await;
             let roles = std::fs::read_to_string(fixture.path().join("expected/level-2/roles.json")).unwrap();
             assert_eq!(trefoil(&endpoint, &["role", "list", "--json"]).await.unwrap(), roles);
+        }
+        if is_level_4(&fixture) {
+            check_level_4(&fixture, &endpoint).await;
         }
         if is_level_3(&fixture) {
             check_level_3(&fixture, &endpoint).await;

@@ -26,7 +26,9 @@ from support.hosts import ip, isolate
 from support.manual import BINARIES, ROOT, until
 
 MANIFEST = "server/packaging/kubernetes.yaml"
-RELEASES = ["24c24626", "48f3a47e"]
+RELEASES = ["24c24626", "48f3a47e", "fe99cf10"]
+# The last release whose manifest lets a rolling update break a quorum.
+UNSAFE_RELEASE = "48f3a47e"
 ROLL_OUT = "Roll out a change"
 S3_PORT = 19000
 
@@ -56,8 +58,8 @@ def earlier_manifests_differ_in_no_immutable_field(site):
 
 
 def released_rolling_update_breaks_quorum(site):
-    page = subprocess.check_output(["git", "-C", ROOT, "show", f"{RELEASES[-1]}:docs/install.md"], text=True)
-    site.manifest.write_text(released_manifest(RELEASES[-1]))
+    page = subprocess.check_output(["git", "-C", ROOT, "show", f"{UNSAFE_RELEASE}:docs/install.md"], text=True)
+    site.manifest.write_text(released_manifest(UNSAFE_RELEASE))
     site.service = "trefoil"
     for command in read_commands(page):
         if command.heading == "Containers and Kubernetes":

@@ -8,6 +8,8 @@
 # One with CQL gets conditional writes, logged batches, more types and a quota; see `expected/cql`.
 # One with level 3 gets a view, a SASI index, a rewound table, an undone TRUNCATE and a live setting; see
 # `expected/level-3`.
+# One with level 4 gets a vector index, zstd files, an imported password hash, and a change stream with a cursor for each
+# view and the events after it; see `expected/level-4`.
 # tests/cluster/releases.rs opens every fixture in this directory.
 # A committed fixture is never written again.
 set -euo pipefail
@@ -120,10 +122,50 @@ CQL
         "SELECT * FROM app.people WHERE name LIKE 'b%';" >expected/level-3/queries.cql
     trefoil cql -f expected/level-3/queries.cql --json --consistency ALL >expected/level-3/answers.jsonl
 }
+has_level_4() { trefoil changes --help >/dev/null 2>&1; }
+# Leaves a table with a vector index in zstd files, and saves a cursor of each view of its change stream.
+level_4() {
+    local view
+    cat >level-4.cql <<'CQL'
+CREATE TABLE app.places (k int PRIMARY KEY, at vector<float, 2>, note text)
+    WITH changes_kept_s = 2592000 AND space_goal = 2 AND compression = {'class': 'ZstdCompressor'};
+CREATE CUSTOM INDEX ON app.places (at) USING 'StorageAttachedIndex';
+CREATE ROLE imported WITH HASHED PASSWORD = '$2a$06$If6bvum7DFjUnE9p2uDeDu0YHzrHM6tf.iqN8.yx.jNN1ILEf7h0i' AND LOGIN = true;
+INSERT INTO app.places (k, at) VALUES (1, [1, 0]);
+INSERT INTO app.places (k, at) VALUES (2, [0, 1]);
+CQL
+    trefoil cql -f level-4.cql --consistency ALL
+    trefoil role list --json >expected/level-2/roles.json
+    trefoil put app.places "{\"k\":3,\"at\":[1,1],\"note\":\"$(printf 'compressible %.0s' {1..40})\"}" --consistency ALL
+
+    mkdir -p expected/level-4
+    for view in rows mutations; do
+        trefoil changes app.places --view "$view" --cursor "expected/level-4/$view.cursor" --until-caught-up >/dev/null
+    done
+    trefoil cql --consistency ALL "INSERT INTO app.places (k, at, note) VALUES (4, [1, 2], 'flushed')"
+    trefoil cql --consistency ALL "DELETE FROM app.places WHERE k = 2"
+    trefoil flush
+    trefoil compaction run app.places
+
+    echo "SELECT * FROM app.places ORDER BY at ANN OF [0, 1] LIMIT 2;" >expected/level-4/queries.cql
+    trefoil cql -f expected/level-4/queries.cql --json --consistency ALL >expected/level-4/answers.jsonl
+}
+# Adds a change that node 3 misses, and records the events after each saved cursor.
+expect_changes() {
+    local view
+    trefoil cql --consistency QUORUM "INSERT INTO app.places (k, note) VALUES (5, 'only in two commit logs')"
+    for view in rows mutations; do
+        cp "expected/level-4/$view.cursor" .
+        trefoil changes app.places --view "$view" --cursor "$view.cursor" --until-caught-up >"expected/level-4/$view.txt"
+    done
+}
 statements 1
 round 1 ALL
 if trefoil undo --help >/dev/null 2>&1; then
     recoveries
+fi
+if has_level_4; then
+    level_4
 fi
 trefoil flush
 statements 2
@@ -140,9 +182,13 @@ kill -STOP "$dev"
 kill -9 "$(pid_of 3)"
 round 4 QUORUM
 expect live
+if has_level_4; then
+    expect_changes
+fi
 until [ "$(trefoil status --json | grep -c '"hint_bytes":[1-9]')" = 1 ]; do sleep 0.2; done
 sleep 2 # Hints are synced in the background.
 kill -9 "$(pid_of 1)" "$(pid_of 2)" "$dev"
+date +%s%3N >expected/killed-at-ms
 rm cluster/node-*/node.log
 tar --create --owner=0 --group=0 --numeric-owner --sort=name cluster expected | gzip -9n >"$fixture"
 rm -r "$work"

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use prost::Message;
 use serde_json::json;
+use trefoil::metadata::Level;
 use trefoil_client::{Client, Consistency};
 use trefoil_proto::v1::peer_client::PeerClient;
 use trefoil_proto::v1::{CallKind, CallRequest, PinLevelCall};
@@ -27,10 +28,14 @@ use crate::wait::{SOAK_PATIENCE, until};
 
 const THIS_BUILD: &str = env!("CARGO_BIN_EXE_trefoild");
 
-/// The releases of cluster levels 1, 2 and 3.
+/// The releases of cluster levels 1 to 4.
 const FIRST: &str = "0ae2ea8";
 const SECOND: &str = "24c24626";
-const LATEST: &str = "48f3a47e";
+const THIRD: &str = "48f3a47e";
+const LATEST: &str = "fe99cf10";
+
+/// The level of this build.
+const NEWEST: u32 = Level::NEWEST.0;
 
 /// The directory of a release's binaries, which are built if they are not there.
 fn release(commit: &str) -> PathBuf {
@@ -167,7 +172,7 @@ async fn upgrade_roll_back_upgrade_and_finish_under_load() {
     expect(&rolling.cluster, "upgrade status", 1, &["all reachable nodes run the first release"]).await;
     // Node 1 drives backups and restores: first as the only upgraded node, later as the only one that is not.
     rolling.replace(1, new).await;
-    assert_eq!(rolling.levels().await, json!([1, [4, 1, 1, 1]]));
+    assert_eq!(rolling.levels().await, json!([1, [NEWEST, 1, 1, 1]]));
     expect(&rolling.cluster, "upgrade finish --down 2", 1, &["node 2 supports only level 1", "node 4 supports"]).await;
     level_2_features_are_refused(&rolling.cluster).await;
     rolling.back_up_and_restore("mixed").await;
@@ -188,9 +193,9 @@ async fn upgrade_roll_back_upgrade_and_finish_under_load() {
     for id in [4, 3, 2, 1] {
         rolling.replace(id, new).await;
     }
-    assert_eq!(rolling.levels().await, json!([1, [4, 4, 4, 4]]));
+    assert_eq!(rolling.levels().await, json!([1, vec![NEWEST; 4]]));
     level_2_features_are_refused(&rolling.cluster).await;
-    expect(&rolling.cluster, "upgrade finish", 0, &["now at level 4"]).await;
+    expect(&rolling.cluster, "upgrade finish", 0, &[&format!("now at level {NEWEST}")]).await;
     level_2_features_work(&rolling.cluster).await;
     assert!(rolling.released_cli("schema show").await.contains("app.history"));
     rolling.back_up_and_restore("finished").await;
@@ -204,7 +209,13 @@ async fn upgrade_roll_back_upgrade_and_finish_under_load() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the binaries of a release: .ci/run soak upgrade"]
 async fn upgrade_from_the_latest_release_roll_back_and_finish_under_load() {
-    upgrade_roll_back_and_finish(LATEST, 3).await;
+    upgrade_roll_back_and_finish(LATEST, 4).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the binaries of a release: .ci/run soak upgrade"]
+async fn upgrade_from_the_third_release_roll_back_and_finish_under_load() {
+    upgrade_roll_back_and_finish(THIRD, 3).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -217,7 +228,7 @@ async fn upgrade_roll_back_and_finish(commit: &str, level: u32) {
     let bucket = Bucket::serve().await;
     let mut rolling = Rolling::start(&bucket, commit).await;
     let (old, new) = (rolling.release.join("trefoild"), Path::new(THIS_BUILD));
-    for (name, program, level_max) in [("upgraded", new, 4), ("rolled_back", &old, level)] {
+    for (name, program, level_max) in [("upgraded", new, NEWEST), ("rolled_back", &old, level)] {
         // Node 1 drives backups and restores, as the only node of its build.
         rolling.replace(1, program).await;
         rolling.back_up_and_restore(&format!("partly_{name}")).await;
@@ -231,11 +242,19 @@ async fn upgrade_roll_back_and_finish(commit: &str, level: u32) {
     for id in [3, 1, 4, 2] {
         rolling.replace(id, new).await;
     }
-    expect(&rolling.cluster, "upgrade finish", 0, &["now at level 4"]).await;
+
+    let is_raised = level < NEWEST;
+    let outcome = format!("{} at level {NEWEST}", if is_raised { "now" } else { "already" });
+    expect(&rolling.cluster, "upgrade finish", 0, &[&outcome]).await;
     rolling.restore("before_finished").await;
     rolling.back_up_and_restore("finished").await;
-    assert!(rolling.cluster.terminate(2).await.success());
-    refuses_its_directory(&mut rolling.cluster, 2, &old, "cluster level 4").await;
+
+    if is_raised {
+        assert!(rolling.cluster.terminate(2).await.success());
+        refuses_its_directory(&mut rolling.cluster, 2, &old, &format!("cluster level {NEWEST}")).await;
+    } else {
+        rolling.replace(2, &old).await;
+    }
     check_results(rolling).await;
 }
 
@@ -293,7 +312,8 @@ async fn a_pinned_directory_and_a_node_that_was_left_out_keep_the_release_out() 
     cluster.kill(3);
     cluster.settled().await;
     apply_when_possible(&cluster, 1, "CREATE KEYSPACE IF NOT EXISTS third").await;
-    expect(&cluster, "upgrade finish --down 3", 0, &["now at level 4", "refused until upgraded: node 3"]).await;
+    let raised = format!("now at level {NEWEST}");
+    expect(&cluster, "upgrade finish --down 3", 0, &[&raised, "refused until upgraded: node 3"]).await;
     cluster.node_mut(3).start();
     logs(&cluster, 1, "refusing a peer: node 3 runs a build that supports cluster level 1").await;
     cluster.sees_alive(1, &[1, 2].into()).await;
