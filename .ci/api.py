@@ -179,7 +179,7 @@ def lint(tool, name, release, current):
         old, new = Path(directory, "release.json"), Path(directory, "current.json")
         old.write_text(release.with_reexports(name))
         new.write_text(current.with_reexports(name))
-        # The version is the same in both trees. A minor release may add to the API, and must not break it.
+        # Whatever its version, a release may add to the API, and must not break it.
         options = ["--baseline-rustdoc", old, "--current-rustdoc", new, "--release-type", "minor", "--color", "never"]
         run = subprocess.run([tool, "semver-checks", *options], capture_output=True, text=True)
     sections = re.findall(r"^--- \w+ (\w+):.*?^Failed in:\n((?:  [^\n]*\n)+)", run.stdout, re.MULTILINE | re.DOTALL)

@@ -5,19 +5,35 @@ on:
     tags: ["v[0-9]+.[0-9]+.[0-9]+"]
 
 permissions:
-  contents: write
+  contents: read
 
 jobs:
+  checks:
+    strategy:
+      fail-fast: false
+      matrix:
+        arguments: [full, nightly api, nightly upgrade]
+    uses: ./.github/workflows/checks.yml
+    with:
+      arguments: ${{ matrix.arguments }}
+      no-skips: true
+
   packages:
-    # The packages need a glibc at least as new as this image's. That of 24.04 would exclude Debian 12.
-    runs-on: ubuntu-22.04
+    runs-on: ubuntu-24.04
+    # The packages need a glibc at least as new as this image's. The runner's would exclude Debian 12 and Ubuntu 22.04.
+    container:
+      image: buildpack-deps:jammy
+      options: --init
     timeout-minutes: 150
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - name: Install Rust
-        run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
+      - name: Trust the checkout, which the runner's user owns
+        run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: dtolnay/rust-toolchain@v1
+        with:
+          toolchain: "1.95"
       - name: Compare the tag with the version
         run: |
           id=$(cargo pkgid -p trefoil-server)
@@ -29,9 +45,25 @@ jobs:
         run: .ci/run dist
       - name: Run the demos from a tarball
         run: .ci/installed binaries=target/dist
+      - uses: actions/upload-artifact@v6
+        with:
+          name: packages
+          path: target/packages
+          if-no-files-found: error
+
+  publish:
+    needs: [checks, packages]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/download-artifact@v7
+        with:
+          name: packages
       - name: Attach the packages and their checksums
-        working-directory: target/packages
         env:
+          GH_REPO: ${{ github.repository }}
           GH_TOKEN: ${{ github.token }}
         run: |
           sha256sum -- *.deb *.tar.gz >SHA256SUMS

@@ -25,7 +25,7 @@ pub struct SmallDisk {
 }
 
 impl SmallDisk {
-    /// Creates `directory` and mounts a file system of `bytes` on it. `can_mount` in `.ci/run` tries the same commands.
+    /// Creates `directory` and mounts a file system of `bytes` on it. `can_mount` in `.ci/lib` tries the same commands.
     pub fn mount(directory: &Path, bytes: u64) -> SmallDisk {
         fs::create_dir_all(directory).unwrap();
         let namespaces: &[&[&str]] = &[&["--mount"], &["--user", "--map-root-user", "--mount"]];

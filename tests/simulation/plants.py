@@ -4,9 +4,11 @@
     tests/simulation/plants.py                  every fault, up to 300 seeds each
     tests/simulation/plants.py 3 17             these
     tests/simulation/plants.py seeds=3000 28    with more seeds
+    tests/simulation/plants.py part=2/4         the second of every four faults
 
 For faults in conditional writes, the scripted scenarios that fail are listed in brackets. Where 300 seeds do not find
 a fault, the brackets name the suite and the test that guards against it; this script does not run those.
+The exit code is 1 if any other fault is not found.
 
 The copy is made in target/plants and built once. Every fault is in it, and the environment variable PLANT says which one is
 awake; with none the seeds must pass. A line that is not where a fault is to be planted stops the script: it has to follow the code.
@@ -730,6 +732,8 @@ SHARING_PLANTS = range(240, 250)
 INDEX_PLANTS = range(280, 290)
 # The faults in the drained watermark.
 DRAIN_PLANTS = range(250, 260)
+# Seeds need not find these. Their descriptions name the test that does.
+GUARDED_ELSEWHERE = {76, 201, 203}
 
 
 def copy_tree():
@@ -767,7 +771,7 @@ def build():
 
 def run(binary, number, what):
     begun = time.monotonic()
-    soak = "\n".join(["seeds=300", *(pair for pair in sys.argv[1:] if "=" in pair)])
+    soak = "\n".join(["seeds=300", *(pair for pair in sys.argv[1:] if "=" in pair and not pair.startswith("part="))])
     env = {**os.environ, "TREFOIL_SOAK": soak, "PLANT": str(number), "RUST_BACKTRACE": "0"}
     suites = [(AUDIT_PLANTS, "divergence::"), (JOB_PLANTS, "repair_job::"), (MOVE_PLANTS, "changing_ring"),
               (SERIAL_PLANTS, "conditional_writes"), (BACKUP_PLANTS, "backups_and_restores"),
@@ -783,18 +787,26 @@ def run(binary, number, what):
     if number in INDEX_PLANTS and "test result: FAILED" in told.stdout:
         found = "scripted"
     print(f"{number:>3}  {found:>12}  {time.monotonic() - begun:5.0f} s  {what}: {why[1][:160] if why else ''}", flush=True)
+    return told.returncode != 0 or number in SERIAL_PLANTS and scripted.returncode != 0
 
 
 def main():
     wanted = {int(number) for number in sys.argv[1:] if "=" not in number}
+    keys = dict(pair.split("=", 1) for pair in sys.argv[1:] if "=" in pair)
+    part, parts = map(int, keys.get("part", "1/1").split("/"))
+    chosen = [entry for entry in PLANTS if not wanted or entry[0] in wanted][part - 1::parts]
+    if not 1 <= part <= parts or wanted - {0, *(number for number, _, _ in PLANTS)}:
+        sys.exit(f"no such fault or part\n\n{__doc__}")
+
     copy_tree()
     plant()
     binary = build()
-    for number, what, _ in PLANTS:
-        if not wanted or number in wanted:
-            run(binary, number, what)
-    if 0 in wanted:
-        run(binary, 0, "nothing")
+
+    missed = [number for number, what, _ in chosen if not run(binary, number, what) and number not in GUARDED_ELSEWHERE]
+    if 0 in wanted and run(binary, 0, "nothing"):
+        sys.exit("the seeds fail without a fault")
+    if missed:
+        sys.exit(f"these faults were not found: {missed}")
 
 
 if __name__ == "__main__":

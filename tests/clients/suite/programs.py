@@ -16,7 +16,7 @@ def driver(name: str) -> list:
     if name == "rust":
         path = BINARIES / "examples/suite_driver"
         if not path.exists():
-            sys.exit(f"{path} is missing; build it with `cargo test --no-run`")
+            sys.exit(f"{path} is missing; build it with `cargo build --workspace --example suite_driver`")
         return [path]
     return python("driver.py", name)
 

@@ -1,0 +1,130 @@
+# shellcheck shell=bash
+# The nightly run: a short form of every soak, and the checks that take too long for a change.
+
+# The rows that are no soaks.
+NIGHTLY_CHECKS=(
+    full api plants-world plants-simulation-{1..4} build-times build-times-release configurations installed
+    fuzz-targets go-vet
+)
+
+NIGHTLY_BUDGET_MINUTES=60
+ROW_LIMIT=180m
+
+# One file for each row, with the time at which its last run ended, that run's seconds, its result and its commit.
+nightly_records=${cache:-$PWD/target/ci}/nightly
+
+nightly_names() {
+    printf '%s\n' "${NIGHTLY_CHECKS[@]}"
+    soak_table | cut -d '|' -f 1
+}
+
+# Prints each row's name and record, the oldest first. A row that failed takes its turn, so it cannot block the others.
+nightly_queue() {
+    local name
+    for name in $(nightly_names); do
+        echo "$name $(grep -sE '^[0-9]+ [0-9]+ ' "$nightly_records/$name" || echo 0 0 never)"
+    done | sort --stable --key 2,2n
+}
+
+nightly_status() {
+    local name ended seconds result commit
+    while read -r name ended seconds result commit; do
+        if ((ended)); then
+            printf '%-20s %-7s %5d s  %(%F %R)T  %s\n' "$name" "$result" "$seconds" "$ended" "$commit"
+        else
+            printf '%-20s has not run\n' "$name"
+        fi
+    done < <(nightly_queue)
+}
+
+row_step() {
+    step "$1" timeout --verbose --kill-after 1m "$ROW_LIMIT" "${@:2}"
+}
+
+nightly_soak() {
+    local description short keys
+    IFS='|' read -r _ _ _ description short < <(soak_table | grep "^$1|")
+    read -ra keys <<<"$short"
+
+    if [[ $description == *"needs Java"* ]] && ! has_java; then
+        skip "$1" "needs a JDK and Maven"
+    elif [[ $description == *"and micromamba"* ]] && ! hash micromamba 2>/dev/null; then
+        skip "$1" "needs micromamba"
+    elif [[ $description == *"needs root"* ]] && ! can_make_hosts; then
+        skip "$1" "needs $HOSTS_NEED"
+    else
+        row_step "soak $1 $short" .ci/run soak "$1" "${keys[@]}"
+    fi
+}
+
+nightly_row() {
+    local plants=(env CARGO_INCREMENTAL=0 python3 -B)
+    case $1 in
+    full) row_step "$1" .ci/run full ;;
+    api) row_step "$1" .ci/api ;;
+    plants-world) row_step "$1" "${plants[@]}" tests/world/plants.py ;;
+    plants-simulation-*) row_step "$1" "${plants[@]}" tests/simulation/plants.py "part=${1##*-}/4" ;;
+    build-times) row_step "$1" env -u CARGO_TARGET_DIR -u CARGO_INCREMENTAL .ci/build-times ;;
+    build-times-release) row_step "$1" env -u CARGO_TARGET_DIR .ci/build-times --release ;;
+    configurations) other_configurations ;;
+    installed) row_step "$1" .ci/installed ;;
+    fuzz-targets) step "$1" fuzz_targets ;;
+    go-vet) row_step "$1" go -C tests/temporal vet -buildvcs=false . ;;
+    *) nightly_soak "$1" ;;
+    esac
+}
+
+# An interrupted row keeps its record, so the next run begins with it.
+run_and_record() {
+    local begun=$SECONDS result=passed failed skipped commit
+    failed=$(count_steps FAILED)
+    skipped=$(count_steps SKIPPED)
+    commit=$(git rev-parse --short=8 HEAD)
+
+    nightly_row "$1"
+
+    [ "$(count_steps SKIPPED)" = "$skipped" ] || result=SKIPPED
+    [ "$(count_steps FAILED)" = "$failed" ] || result=FAILED
+    mkdir -p "$nightly_records"
+    echo "$EPOCHSECONDS $((SECONDS - begun)) $result $commit" >"$nightly_records/$1"
+}
+
+# Runs the oldest row, and the next ones while their last durations fit into $1 minutes. No row is cut short.
+run_oldest_rows() {
+    local queue name seconds ran
+    mapfile -t queue < <(nightly_queue)
+    for ((ran = 0; ran < ${#queue[@]}; ran++)); do
+        read -r name _ seconds _ <<<"${queue[ran]}"
+        if ((ran > 0 && SECONDS + seconds >= $1 * 60)); then
+            echo "== $((${#queue[@]} - ran)) rows are left for later runs; the next is $name"
+            return
+        fi
+        run_and_record "$name"
+    done
+}
+
+# nightly [minutes=N | NAME...]
+nightly() {
+    local name before minutes=$NIGHTLY_BUDGET_MINUTES
+    if [[ $* =~ ^minutes=([0-9]{1,6})$ ]]; then
+        minutes=$((10#${BASH_REMATCH[1]}))
+        shift
+    fi
+    for name; do
+        grep -qxF -e "$name" <<<"$(nightly_names)" ||
+            usage_error "unknown row '$name'; give either minutes=NUMBER or rows from: .ci/run nightly --status"
+    done
+
+    before=$(tree_state)
+    begin nightly
+    [ $# -gt 0 ] || run_oldest_rows "$minutes"
+    for name; do
+        run_and_record "$name"
+    done
+
+    # The soak `golden` writes missing samples.
+    step "the soaks left the tree unchanged" diff <(echo "$before") <(tree_state)
+    echo "== rows whose last run failed"
+    nightly_status | grep FAILED || echo none
+    finish
+}

@@ -1,0 +1,32 @@
+# shellcheck shell=bash
+# Installs the Python packages of all checks into target/ci.
+
+# Of moto, only S3 and Flask are needed: its extra `server` adds a hundred packages. ruff is pinned, so that a new
+# release cannot fail an unchanged tree.
+PYTHON_REQUIREMENTS=(
+    'grpcio>=1.70' 'grpcio-tools>=1.70' 'protobuf>=5' 'moto[s3]>=5' 'flask>=3' 'flask-cors>=5' 'ruff==0.17.8'
+    'pyyaml>=6' 'duckdb>=2' 'cqlsh==6.2.2' 'cassandra-driver==3.30.1' 'lz4>=4' 'python-snappy>=0.7'
+    'playwright==1.65.2' 'grpcio-status>=1.70' 'pytest==9.2.0' 'flit_core==4.2.0' 'mypy==2.5.0'
+    'types-grpcio==1.85.0.20261028' 'types-protobuf==7.37.0.20261227' 'opentelemetry-sdk==1.46.1'
+    'opentelemetry-instrumentation-grpc==0.67b1' 'griffe==2.5.0'
+)
+
+python_packages=$PWD/target/ci/python
+
+has_python() {
+    python3 -c 'import sys, pip; sys.exit(sys.version_info < (3, 11))' 2>/dev/null
+}
+
+install_python_packages() {
+    local wanted
+    wanted="$(python3 --version) ${PYTHON_REQUIREMENTS[*]}"
+    [ "$(cat "$python_packages/installed" 2>/dev/null)" != "$wanted" ] || return 0
+    rm -rf "$python_packages"
+    PIP_ROOT_USER_ACTION=ignore python3 -m pip install --quiet --disable-pip-version-check --no-warn-conflicts \
+        --no-compile --target "$python_packages" "${PYTHON_REQUIREMENTS[@]}" &&
+        echo "$wanted" >"$python_packages/installed"
+}
+
+with_python_packages() {
+    PYTHONPATH=$python_packages PYTHONDONTWRITEBYTECODE=1 "$@"
+}
