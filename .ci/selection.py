@@ -1,7 +1,7 @@
 """Selects the tests of the second tier for .ci/run, by the rules in selection.toml.
 
     selection.py gate|full SCRATCH HISTORY    reads the tests from SCRATCH/second, and writes the selection beside it
-    selection.py passed SCRATCH HISTORY       records that the selection has passed
+    selection.py record SCRATCH HISTORY       records the results, from the run's output on standard input
 
 A test's name is its program and its path, as in `cluster::restore::NAME`, or `python::SCRIPT`.
 """
@@ -26,13 +26,15 @@ from typing import Self
 # Without a better base, the change consists of the commits of so many hours before the newest.
 RECENT_HOURS = 6
 
-# Places in the rotation before any time at which a group has passed.
-UNFINISHED = -1
-NEVER_RUN = 0
+# Lines of nextest's output, and of the summary of .ci/run.
+PASSED_TEST = re.compile(r"^ +(?:PASS|LEAK) \[.* (\S+ \S+)$", re.MULTILINE)
+PASSED_SCRIPT = re.compile(r"^passed .* tests/python/(\w+)\.py$", re.MULTILINE)
+FAILED_STEP = re.compile(r"^FAILED ", re.MULTILINE)
 
 
 class Reason(enum.Enum):
     ALWAYS = "always"
+    UNPROVEN = "failed or skipped in the last run"
     CHANGED = "by changed path"
     ROTATION = "in rotation"
 
@@ -67,6 +69,7 @@ class Area:
 @dataclasses.dataclass
 class Rules:
     always: list[str]
+    product: list[str]
     changed_budget_s: float
     rotation_budget_s: float
     cost_s: dict[str, float]
@@ -83,17 +86,23 @@ class Rules:
 
     def unused_patterns(self, tests: list[Test], files: list[str]) -> list[str]:
         of_tests = [*self.always, *self.cost_s, *(pattern for area in self.areas for pattern in area.tests)]
-        of_files = [pattern for area in self.areas for pattern in area.paths]
+        of_files = [*self.product, *(pattern for area in self.areas for pattern in area.paths)]
         unused = [pattern for pattern in of_tests if not any(fnmatchcase(test.name, pattern) for test in tests)]
         return unused + [pattern for pattern in of_files if not any(fnmatchcase(file, pattern) for file in files)]
 
 
 @dataclasses.dataclass
 class History:
-    """The last commit that passed on this machine, and the time at which each group did."""
+    """The results of earlier runs on this machine."""
 
+    # The last commit that passed.
     commit: str = ""
-    passed_at: dict[str, int] = dataclasses.field(default_factory=dict)
+    # When each group last ran, in seconds since 1970.
+    ran_at: dict[str, int] = dataclasses.field(default_factory=dict)
+    # The tests that were selected and did not pass. They run again, beyond any budget.
+    unproven: list[str] = dataclasses.field(default_factory=list)
+    # The tests that a change affected, but that exceeded the budget. They count as affected until they run.
+    deferred: list[str] = dataclasses.field(default_factory=list)
 
     @classmethod
     def read(cls, file: Path) -> Self:
@@ -144,14 +153,35 @@ def promised_tests(page: str) -> list[str]:
     return [f"*::{name}" for cell in rows for name in re.findall(r"`(\w+)`", cell)]
 
 
-def tests_in(file: str) -> list[str]:
-    """Patterns for the tests that a file defines. The root of a module stands for all tests in it."""
-    found = re.search(r"(?:^|/)tests/(.+?)(?:/mod)?\.(?:rs|py)$", file)
-    return [found[1].replace("/", "::") + rest for rest in ("", "::*")] if found else []
+def tests_in(file: str, tests: list[Test]) -> set[Test]:
+    """The tests that a file defines. For a helper, they are those of the nearest module above it that has any."""
+    found = re.search(r"(?:^|/)tests/(.+)\.(?:rs|py|c)$", file)
+    module = found[1].split("/") if found else []
+    while module:
+        prefix = "::".join([*module, ""])
+        if within := {test for test in tests if f"{test.name}::".startswith(prefix)}:
+            return within
+        module.pop()
+    return set()
 
 
-def select(tests: list[Test], rules: Rules, changed: list[str], history: History, seed: str) -> dict[Test, Reason]:
-    selected = {test: Reason.ALWAYS for test in tests if matches(test.name, rules.always)}
+def affected_by(changed: list[str], tests: list[Test], rules: Rules) -> list[set[Test]]:
+    """The tests of each changed test file, the smallest set first, and then those of the changed areas."""
+    patterns = set()
+    for file in changed:
+        of_areas = {pattern for area in rules.areas if matches(file, area.paths) for pattern in area.tests}
+        patterns |= of_areas or ({"*"} if matches(file, rules.product) else set())
+
+    edited = sorted(filter(None, (tests_in(file, tests) for file in changed)), key=len)
+    return [*edited, {test for test in tests if matches(test.name, patterns)}]
+
+
+def select(
+    tests: list[Test], rules: Rules, affected: list[set[Test]], history: History, seed: str
+) -> dict[Test, Reason]:
+    selected = {test: Reason.UNPROVEN for test in tests if test.name in history.unproven}
+    selected |= {test: Reason.ALWAYS for test in tests if matches(test.name, rules.always)}
+
     groups = collections.defaultdict(list)
     for test in tests:
         if test not in selected:
@@ -159,10 +189,10 @@ def select(tests: list[Test], rules: Rules, changed: list[str], history: History
 
     # The seed orders groups of equal age, so machines without a history rotate too.
     def place(group: str) -> tuple[int, bytes]:
-        return history.passed_at.get(group, NEVER_RUN), hashlib.sha256(f"{seed} {group}".encode()).digest()
+        return history.ran_at.get(group, 0), hashlib.sha256(f"{seed} {group}".encode()).digest()
 
-    def oldest_first(patterns: list[str]) -> list[str]:
-        return sorted((name for name in groups if any(matches(it.name, patterns) for it in groups[name])), key=place)
+    def oldest_first(wanted: Iterable[Test]) -> list[str]:
+        return sorted({test.group for test in wanted}, key=place)
 
     # The last group may exceed the budget, or a long one would never run.
     def take(queue: list[str], budget_s: float, reason: Reason) -> None:
@@ -173,12 +203,8 @@ def select(tests: list[Test], rules: Rules, changed: list[str], history: History
                 selected[test] = reason
                 budget_s -= rules.cost(test)
 
-    edited = [pattern for file in changed for pattern in tests_in(file)]
-    areas = [area for area in rules.areas if any(matches(file, area.paths) for file in changed)]
-    affected = [pattern for area in areas for pattern in area.tests]
-
-    take(oldest_first(edited) + oldest_first(affected), rules.changed_budget_s, Reason.CHANGED)
-    take(oldest_first(["*"]), rules.rotation_budget_s, Reason.ROTATION)
+    take([group for wanted in affected for group in oldest_first(wanted)], rules.changed_budget_s, Reason.CHANGED)
+    take(oldest_first(tests), rules.rotation_budget_s, Reason.ROTATION)
     return selected
 
 
@@ -217,18 +243,21 @@ def write_selection(scratch: Path, history: History, is_full: bool) -> None:
     base = find_base(history)
     changed = changed_files(base)
     head = git("rev-parse", "HEAD")
-    selected = select(tests, rules, changed, history, seed=head)
+    affected = [*affected_by(changed, tests, rules), {test for test in tests if test.name in history.deferred}]
+    selected = select(tests, rules, affected, history, seed=head)
     left_out = [test for test in tests if test not in selected]
 
     print(f"{len(changed)} files changed since {base[:8] or 'the start'}; {len(selected)} of {len(tests)} tests run")
-    for reason in (Reason.CHANGED, Reason.ROTATION):
+    for reason in (Reason.UNPROVEN, Reason.CHANGED, Reason.ROTATION):
         print(describe(reason.value, [test for test in selected if selected[test] == reason]))
 
-    # If this run does not pass, the next one begins with the same groups.
     groups = {test.group for test in selected} - {test.group for test in left_out}
-    history.passed_at |= dict.fromkeys(groups, UNFINISHED)
-    commit = history.commit if git("status", "--porcelain") else head
-    History(commit, history.passed_at | dict.fromkeys(groups, int(time.time()))).write(scratch / "if-passed")
+    History(
+        commit=history.commit if git("status", "--porcelain") else head,
+        ran_at=history.ran_at | dict.fromkeys(groups, int(time.time())),
+        unproven=[test.name for test in selected],
+        deferred=[test.name for test in left_out if any(test in wanted for wanted in affected)],
+    ).write(scratch / "next-history")
 
     outputs = {
         "changed": changed,
@@ -240,14 +269,26 @@ def write_selection(scratch: Path, history: History, is_full: bool) -> None:
         (scratch / name).write_text("".join(f"{line}\n" for line in lines))
 
 
+def record(scratch: Path, earlier: History, output: str) -> History:
+    passed = {Test.of_nextest(line).name for line in PASSED_TEST.findall(output)}
+    passed |= {f"python::{script}" for script in PASSED_SCRIPT.findall(output)}
+
+    history = History.read(scratch / "next-history")
+    history.unproven = [name for name in history.unproven if name not in passed]
+    if FAILED_STEP.search(output):
+        history.commit = earlier.commit
+
+    print(f"{len(passed)} tests of the second tier passed; {len(history.unproven)} failed or were skipped")
+    return history
+
+
 def main() -> None:
     match sys.argv[1:]:
         case ["gate" | "full" as command, scratch, file]:
-            history = History.read(Path(file))
-            write_selection(Path(scratch), history, is_full=command == "full")
-            history.write(Path(file))
-        case ["passed", scratch, file]:
-            History.read(Path(scratch, "if-passed")).write(Path(file))
+            write_selection(Path(scratch), History.read(Path(file)), is_full=command == "full")
+        case ["record", scratch, file]:
+            output = sys.stdin.buffer.read().decode(errors="replace")
+            record(Path(scratch), History.read(Path(file)), output).write(Path(file))
         case _:
             sys.exit(__doc__)
 

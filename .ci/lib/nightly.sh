@@ -9,20 +9,22 @@ NIGHTLY_CHECKS=(
 
 NIGHTLY_BUDGET_MINUTES=60
 ROW_LIMIT=180m
+# The assumed duration of a row that has never ended.
+NEW_ROW_SECONDS=600
 
 # One file for each row, with the time at which its last run ended, that run's seconds, its result and its commit.
 nightly_records=${cache:-$PWD/target/ci}/nightly
 
 nightly_names() {
-    printf '%s\n' "${NIGHTLY_CHECKS[@]}"
     soak_table | cut -d '|' -f 1
+    printf '%s\n' "${NIGHTLY_CHECKS[@]}"
 }
 
 # Prints each row's name and record, the oldest first. A row that failed takes its turn, so it cannot block the others.
 nightly_queue() {
     local name
     for name in $(nightly_names); do
-        echo "$name $(grep -sE '^[0-9]+ [0-9]+ ' "$nightly_records/$name" || echo 0 0 never)"
+        echo "$name $(grep -sE '^[0-9]+ [0-9]+ ' "$nightly_records/$name" || echo "0 $NEW_ROW_SECONDS never")"
     done | sort --stable --key 2,2n
 }
 
@@ -32,7 +34,7 @@ nightly_status() {
         if ((ended)); then
             printf '%-20s %-7s %5d s  %(%F %R)T  %s\n' "$name" "$result" "$seconds" "$ended" "$commit"
         else
-            printf '%-20s has not run\n' "$name"
+            printf '%-20s has not finished yet\n' "$name"
         fi
     done < <(nightly_queue)
 }
@@ -60,7 +62,10 @@ nightly_soak() {
 nightly_row() {
     local plants=(env CARGO_INCREMENTAL=0 python3 -B)
     case $1 in
-    full) row_step "$1" .ci/run full ;;
+    full)
+        row_step "$1" .ci/run full
+        grep ^SKIPPED target/ci/times/full.txt >>"$summary" || true
+        ;;
     api) row_step "$1" .ci/api ;;
     plants-world) row_step "$1" "${plants[@]}" tests/world/plants.py ;;
     plants-simulation-*) row_step "$1" "${plants[@]}" tests/simulation/plants.py "part=${1##*-}/4" ;;
@@ -74,18 +79,26 @@ nightly_row() {
     esac
 }
 
-# An interrupted row keeps its record, so the next run begins with it.
+# The record stays if the row is interrupted. It keeps its place once, and after that moves to the end of the queue.
+record_start() {
+    local ended seconds result
+    read -r _ ended seconds result _ < <(nightly_queue | grep "^$1 ")
+    [ "$result" != STARTED ] || ended=$EPOCHSECONDS
+    mkdir -p "$nightly_records"
+    echo "$ended $seconds STARTED" >"$nightly_records/$1"
+}
+
 run_and_record() {
     local begun=$SECONDS result=passed failed skipped commit
     failed=$(count_steps FAILED)
     skipped=$(count_steps SKIPPED)
     commit=$(git rev-parse --short=8 HEAD)
 
+    record_start "$1"
     nightly_row "$1"
 
     [ "$(count_steps SKIPPED)" = "$skipped" ] || result=SKIPPED
     [ "$(count_steps FAILED)" = "$failed" ] || result=FAILED
-    mkdir -p "$nightly_records"
     echo "$EPOCHSECONDS $((SECONDS - begun)) $result $commit" >"$nightly_records/$1"
 }
 
@@ -117,6 +130,7 @@ nightly() {
 
     before=$(tree_state)
     begin nightly
+    require_tools
     [ $# -gt 0 ] || run_oldest_rows "$minutes"
     for name; do
         run_and_record "$name"

@@ -14,8 +14,6 @@ begin() {
     summary=$PWD/target/ci/times/$1.txt
     printf '%-7s %7s %7s  %s\n' result wall CPU step >"$summary"
     trap '[ -z "$background" ] || kill -- "-$background" 2>/dev/null || true; rm -rf "$scratch"' EXIT
-    step "toolchain" toolchain
-    require_success
 }
 
 # step NAME COMMAND...: runs the command without cargo's line per crate, and records its result. A failure does not end

@@ -47,6 +47,7 @@ install_without_conda() {
 # No linter is ever skipped, so this fails if one cannot be installed.
 install_tools() {
     local tool
+    toolchain || return
     has_python || from_conda python=3.11 python3 || return
     has_node || from_conda nodejs=22 node npm || return
     hash go 2>/dev/null || from_conda go-nocgo=1.26 go gofmt || return
@@ -58,6 +59,11 @@ install_tools() {
             install_without_conda "${tool%=*}" "${tool#*=}" || return
         fi
     done
+}
+
+require_tools() {
+    step "tools" install_tools
+    require_success
 }
 
 has_node() {

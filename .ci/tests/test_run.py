@@ -12,7 +12,7 @@ from conftest import ROOT
 
 # The rows a, b and c, which run the command in the variable ROW.
 ROWS = """
-toolchain() { true; }
+install_tools() { true; }
 nightly_names() { printf '%s\\n' a b c; }
 nightly_row() { echo "row $1"; eval "$ROW"; }
 """
@@ -34,6 +34,10 @@ def nightly(repository):
 def test_a_run_resumes_with_the_interrupted_row(nightly):
     assert nightly(row="[ $1 != b ] || kill $$") == ("ab", -15)
     assert nightly() == ("bca", 0)
+
+
+def test_a_row_that_is_always_interrupted_blocks_no_other(nightly):
+    assert [nightly(row="kill $$")[0] for _ in range(3)] == ["a", "a", "b"]
 
 
 def test_a_failed_row_is_remembered_and_blocks_no_other(nightly):

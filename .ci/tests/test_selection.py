@@ -7,30 +7,35 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
 import selection
 from conftest import ROOT, commit
 from selection import Area, History, Reason, Rules
 
 LINES = [f"server::cluster {module}::{name}" for module in "abcdef" for name in ("one", "two")]
 TESTS = [*map(selection.Test.of_nextest, LINES), selection.Test("python::long")]
-RULES = Rules(["cluster::a::one"], 100, 0, {"python::*": 1000, "*": 1}, [Area(["src/b/*"], ["cluster::[bc]::*"])])
+AREAS = [Area(["src/b/*"], ["cluster::[bc]::*"])]
+RULES = Rules(["cluster::a::one"], ["src/*"], 2000, 0, {"python::*": 1000, "*": 1}, AREAS)
 
 
-def groups(reason, changed=(), seed="", **rules):
-    selected = selection.select(TESTS, dataclasses.replace(RULES, **rules), changed, History(), seed)
+def groups(reason, changed=(), seed="", **fields):
+    rules = dataclasses.replace(RULES, **fields)
+    selected = selection.select(TESTS, rules, selection.affected_by(changed, TESTS, rules), History(), seed)
     return {test.group for test in selected if selected[test] == reason}
 
 
 def test_a_change_selects_its_area_and_the_tests_that_it_edits():
-    assert groups(Reason.CHANGED, ["src/other.rs"]) == set()
+    assert groups(Reason.CHANGED, ["LICENSE"]) == set()
+    assert groups(Reason.CHANGED, ["src/other.rs"]) == {test.group for test in TESTS}
     assert groups(Reason.CHANGED, ["src/b/deep/file.rs"]) == {"cluster::b", "cluster::c"}
-    assert groups(Reason.CHANGED, ["tests/cluster/d.rs", "tests/cluster/e/mod.rs"]) == {"cluster::d", "cluster::e"}
+    assert groups(Reason.CHANGED, ["tests/cluster/d.rs", "tests/cluster/e/util.rs"]) == {"cluster::d", "cluster::e"}
     assert groups(Reason.CHANGED, ["tests/python/long.py"]) == {"python::long"}
 
 
 def test_edited_tests_come_first_within_the_budget():
+    changed = ["src/b/x.rs", "tests/cluster/harness.rs", "tests/cluster/f.rs"]
     for seed in "0123456789":
-        assert groups(Reason.CHANGED, ["src/b/x.rs", "tests/cluster/f.rs"], seed, changed_budget_s=2) == {"cluster::f"}
+        assert groups(Reason.CHANGED, changed, seed, changed_budget_s=2) == {"cluster::f"}
 
 
 def test_commits_rotate_without_a_history():
@@ -69,26 +74,51 @@ def test_the_base_is_the_given_commit_the_upstream_the_last_pass_or_an_old_commi
     assert selection.changed_files(pushed) == ["local", "passed", "né w"]
 
 
-def test_the_rotation_repeats_a_failure_and_reaches_every_test_and_full_omits_none(repository, tmp_path):
-    scripts = {f"tests/python/{name}.py" for name in "abcd"}
-    commit(*scripts, "docs/guarantees.md")
+SCRIPTS = {f"tests/python/{name}.py" for name in "abcdefgh"}
+
+
+@pytest.fixture
+def run(repository, tmp_path):
+    """Runs a new commit with these budgets, in numbers of scripts, and returns the selected scripts."""
+    commit(*SCRIPTS, "docs/guarantees.md")
     Path("docs/guarantees.md").write_text("| `kept` | A promise. | `promised` |\n")
-    Path(".ci/selection.toml").write_text(
-        "always = []\nchanged_budget_s = 0\nrotation_budget_s = 1\ncost_s = { '*' = 9 }\nareas = {}"
-    )
     (tmp_path / "second").write_text("server::cluster a::promised\n")
     (tmp_path / "history").write_text('{"torn')
 
-    def run(command):
-        commit("file")
-        subprocess.run([sys.executable, ".ci/selection.py", command, tmp_path, tmp_path / "history"], check=True)
-        assert (tmp_path / "filter").read_text() == "not (none())\n"
-        return set((tmp_path / "scripts").read_text().split())
+    def call(command, output=""):
+        arguments = [sys.executable, ".ci/selection.py", command, tmp_path, tmp_path / "history"]
+        subprocess.run(arguments, input=output, text=True, check=True)
 
-    seen = set()
-    for _ in scripts:
-        failed = run("gate")
-        assert run("gate") == failed
-        assert ": 3 tests" in (tmp_path / "left-out").read_text()
-        seen |= run("passed")
-    assert seen == scripts == run("full")
+    def run(command="gate", changed=0, rotation=0, failing=()):
+        budgets = f"changed_budget_s = {changed}\nrotation_budget_s = {rotation}\n"
+        Path(".ci/selection.toml").write_text(budgets + "always = []\nproduct = []\ncost_s = { '*' = 1 }\nareas = {}")
+        commit("file")
+        call(command)
+
+        scripts = set((tmp_path / "scripts").read_text().split())
+        assert (tmp_path / "filter").read_text() == "not (none())\n"
+        assert f": {len(SCRIPTS - scripts)} tests" in (tmp_path / "left-out").read_text()
+
+        steps = "".join(f"{'FAILED' if script in failing else 'passed'}  1 s  1 s  {script}\n" for script in scripts)
+        call("record", f"    PASS [   1.5s] ( 1/10) server::cluster a::promised\n{steps}")
+        assert len(History.read(tmp_path / "history").unproven) == len(failing)
+        return scripts
+
+    return run
+
+
+def test_the_rotation_reaches_every_test(run):
+    assert run(rotation=3) | run(rotation=3) | run(rotation=2) == SCRIPTS
+
+
+def test_affected_tests_beyond_the_budget_run_next_time(run):
+    assert run(changed=5) ^ run(changed=5) == SCRIPTS
+    assert run(changed=5) == set()
+
+
+def test_full_omits_nothing_and_a_failed_test_runs_until_it_passes(run):
+    failing = {"tests/python/c.py"}
+    assert run("full", failing=failing) == SCRIPTS
+    assert run(failing=failing) == failing
+    assert run() == failing
+    assert run() == set()

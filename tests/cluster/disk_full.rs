@@ -1,7 +1,7 @@
 //! A node whose disk is full: it refuses writes and says why, reads go on, the others serve quorums, and once there is
 //! room everything goes on without a restart.
 //!
-//! These tests mount a tmpfs, which needs root or user namespaces, so plain `cargo test` ignores them. `.ci/run` runs
+//! These tests mount a tmpfs, which needs root or user namespaces, so plain `cargo test` ignores them. CI runs
 //! them, or reports the whole module as skipped.
 
 use trefoil_proto::v1::Consistency::{All, One, Quorum};

@@ -787,7 +787,15 @@ def run(binary, number, what):
     if number in INDEX_PLANTS and "test result: FAILED" in told.stdout:
         found = "scripted"
     print(f"{number:>3}  {found:>12}  {time.monotonic() - begun:5.0f} s  {what}: {why[1][:160] if why else ''}", flush=True)
-    return told.returncode != 0 or number in SERIAL_PLANTS and scripted.returncode != 0
+
+    # A failure counts only if the same test passes without the fault.
+    control = {**env, "PLANT": "0", "TREFOIL_SOAK": soak + (f"\nseed={seed[1]}" if seed else "")}
+    for result in [told, scripted] if number in SERIAL_PLANTS else [told]:
+        if seed or "test result: FAILED" in result.stdout:
+            if subprocess.run(result.args, env=control, cwd=COPY, capture_output=True).returncode == 0:
+                return True
+            sys.exit(f"the tests of fault {number} also fail without it")
+    return False
 
 
 def main():
@@ -803,8 +811,8 @@ def main():
     binary = build()
 
     missed = [number for number, what, _ in chosen if not run(binary, number, what) and number not in GUARDED_ELSEWHERE]
-    if 0 in wanted and run(binary, 0, "nothing"):
-        sys.exit("the seeds fail without a fault")
+    if 0 in wanted:
+        run(binary, 0, "nothing")
     if missed:
         sys.exit(f"these faults were not found: {missed}")
 

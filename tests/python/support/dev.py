@@ -8,7 +8,7 @@ import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
 
-from support.launcher import JSON_LINE, PATIENCE_S, launch
+from support.launcher import PATIENCE_S, launch
 from support.manual import BINARIES
 
 
@@ -55,5 +55,5 @@ class Cluster:
 @contextlib.contextmanager
 def dev(*options: str, binaries: Path = BINARIES, **settings: str) -> Iterator[Cluster]:
     """The nodes get the `settings` as variables."""
-    with launch("--port", 0, "--json", *options, binaries=binaries, **settings) as launched:
-        yield Cluster(json.loads(launched.find(JSON_LINE)[0]), binaries)
+    with launch("--port", 0, "--temporary", "--json", *options, binaries=binaries, **settings) as launched:
+        yield Cluster(launched.description(), binaries)

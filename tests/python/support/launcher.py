@@ -2,6 +2,7 @@
 
 import contextlib
 import dataclasses
+import json
 import os
 import re
 import subprocess
@@ -29,6 +30,10 @@ class Launched:
         """The first complete line of the output that matches."""
         return re.search(f"^{pattern}\n", self.output.read_text(), re.MULTILINE)
 
+    def description(self) -> dict:
+        """The output of --json."""
+        return json.loads(self.find(JSON_LINE)[0])
+
 
 def ready_line(options: list[str]) -> str:
     if "--json" in options:
@@ -43,7 +48,7 @@ def launch(
 ) -> Iterator[Launched]:
     """A cluster that serves, and never outlives this process. The ends of its logs are printed if the test fails.
 
-    Without a `directory`, its files are in `dev` within a temporary directory, which the test may use too.
+    Without `directory` or --temporary, its files are in `dev` within a temporary directory, which the test may use too.
     """
     words = list(map(str, options))
     environment = {**os.environ, "AWS_EC2_METADATA_DISABLED": "true", **variables}
@@ -52,7 +57,9 @@ def launch(
         directory = directory or Path(scratch, "dev")
         output = Path(scratch, "dev.out")
         # The benchmark also starts releases, which know only this name of --exit-with-stdin.
-        command = [binaries / "trefoild", "dev", "--until-input-ends", "--dir", directory, *words]
+        command = [binaries / "trefoild", "dev", "--until-input-ends", *words]
+        if "--temporary" not in words:
+            command += ["--dir", directory]
         with output.open("w") as file:
             process = subprocess.Popen(command, env=environment, stdin=subprocess.PIPE, stdout=file, stderr=file)
 
@@ -61,9 +68,11 @@ def launch(
             ready = ready_line(words)
             until("the cluster serves", lambda: process.poll() is not None or launched.find(ready), PATIENCE_S)
             assert process.poll() is None, "trefoild dev has ended"
+            if "--json" in words:
+                launched.directory = Path(launched.description()["dir"])
             yield launched
         except BaseException:
-            for log in [output, *sorted(directory.glob("*/*.log"))]:
+            for log in [output, *sorted(launched.directory.glob("*/*.log"))]:
                 print(f"== {log}", *log.read_text().splitlines()[-LOG_LINES:], sep="\n", file=sys.stderr)
             raise
         finally:
