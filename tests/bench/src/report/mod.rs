@@ -50,8 +50,6 @@ struct Ratio {
     what: String,
     value: Spread,
     goal: Option<Goal>,
-    /// The stricter one of release 1.0.
-    later_goal: Option<Goal>,
 }
 
 /// Where a ratio should lie.
@@ -86,17 +84,12 @@ impl Report {
 
     /// Adds a comparison without a goal.
     pub fn ratio(&mut self, what: String, value: Spread) {
-        self.ratios.push(Ratio { what, value, goal: None, later_goal: None });
+        self.ratios.push(Ratio { what, value, goal: None });
     }
 
     /// Adds a comparison with a goal.
     pub fn goal(&mut self, what: String, value: Spread, goal: Goal) {
-        self.ratios.push(Ratio { what, value, goal: Some(goal), later_goal: None });
-    }
-
-    /// Adds a comparison with the goals of the first release and of 1.0.
-    pub fn goals(&mut self, what: String, value: Spread, [first, later]: [Goal; 2]) {
-        self.ratios.push(Ratio { what, value, goal: Some(first), later_goal: Some(later) });
+        self.ratios.push(Ratio { what, value, goal: Some(goal) });
     }
 
     /// Adds what was seen beside the figures, as a sentence without its full stop.
@@ -114,9 +107,8 @@ impl Report {
         let table =
             |table: &Table| json!({ "title": table.title, "rows": table.rows.iter().map(row).collect::<Value>() });
         let ratio = |ratio: &Ratio| {
-            let goal = |goal: Option<Goal>| goal.map(|goal| goal.json(ratio.value.median));
-            json!({ "what": ratio.what, "value": spread(&ratio.value), "goal": goal(ratio.goal),
-                    "goal_of_1_0": goal(ratio.later_goal) })
+            let goal = ratio.goal.map(|goal| goal.json(ratio.value.median));
+            json!({ "what": ratio.what, "value": spread(&ratio.value), "goal": goal, "goal_of_1_0": null })
         };
         json!({
             "machine": { "cores": self.machine.cores, "processor": self.machine.processor,
