@@ -102,6 +102,11 @@ async fn rejected_metadata_is_not_fetched_again_at_once() {
     let nodes = Nodes::new(&["a", "b", "c", "a"]);
     nodes.start().await;
     let log = nodes.sites[3].log();
+
+    // An answer is skipped unread while the node applies another, so its own fetches must be over.
+    nodes.stop().await;
+    drop(log.held().proposing.write().await);
+
     let (announcer, heard) = tokio::sync::mpsc::channel(1);
     announcer.try_send((NodeId(1), Epoch { index: u64::MAX, ..log.state().epoch() })).unwrap();
     drop(announcer);
@@ -109,5 +114,4 @@ async fn rejected_metadata_is_not_fetched_again_at_once() {
     let began = Instant::now();
     pull::follow(log.held().clone(), Arc::new(Garbling), Timing::default(), heard).await;
     assert!(began.elapsed() >= pull::REJECTION_PAUSE);
-    nodes.stop().await;
 }
