@@ -456,6 +456,19 @@ async fn expired_credentials_are_let_go_and_others_fetched_at_once() {
     assert_eq!(provider.0.load(Ordering::Relaxed), 3, "asked again after each refusal");
 }
 
+#[tokio::test]
+async fn a_token_that_expires_at_a_head_is_renewed_or_named() {
+    let expiring = async |times| {
+        let (hook, _) = first(times, HttpFault::Answers(400, "ExpiredToken"), |_| true);
+        let (real, provider) = (Real::serve(Some(hook)).await, Provider::default());
+        let store = S3::new(real.location.clone(), limits(), provider.clone()).unwrap();
+        (store.head("a").await.map_err(|error| error.reason), provider.0.load(Ordering::Relaxed))
+    };
+
+    assert_eq!(expiring(1).await, (Ok(None), 2));
+    assert!(expiring(usize::MAX).await.0.unwrap_err().contains("token has expired"));
+}
+
 /// Where everything fails a request is not made five times: all retries together stay within a budget, and are counted.
 #[tokio::test]
 async fn retries_of_all_requests_together_have_a_budget() {

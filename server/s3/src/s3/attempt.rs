@@ -104,14 +104,22 @@ impl S3 {
         };
         let status = response.status().as_u16();
         let (code, message) = (failed.code().unwrap_or_default(), failed.message().unwrap_or_default());
-        if matches!(code, "ExpiredToken" | "ExpiredTokenException") {
+        let other_region = response.headers().get("x-amz-bucket-region").filter(|at| *at != self.location.region);
+
+        // The response to a HEAD has no body, and so no code.
+        let may_be_expired = call == "HEAD" && status == 400 && code.is_empty() && other_region.is_none();
+        if may_be_expired || matches!(code, "ExpiredToken" | "ExpiredTokenException") {
             self.credentials.forget();
         }
+
         let mut reason = format!("{status} {code} {message}").trim().to_owned();
+        if may_be_expired {
+            reason.push_str(", which usually means that the session token has expired; renew the credentials");
+        }
         if code.is_empty() && response.status().is_success() {
             reason.push_str(&format!(", but the response is malformed: {}", causes(failed)));
         }
-        if let Some(region) = response.headers().get("x-amz-bucket-region").filter(|at| *at != self.location.region) {
+        if let Some(region) = other_region {
             reason.push_str(&format!("; the bucket is in region {region}"));
         }
         if let Some(id) = response.request_id() {
@@ -121,10 +129,8 @@ impl S3 {
             return Error::archived(call, self.place(key), &reason);
         }
         let retry_after = response.headers().get("retry-after").and_then(|value| value.trim().parse().ok());
-        Error {
-            retry_after: retry_after.map(Duration::from_secs),
-            ..Error::new(class_of(status, code), call, self.place(key), reason)
-        }
+        let class = if may_be_expired { Class::Retry } else { class_of(status, code) };
+        Error { retry_after: retry_after.map(Duration::from_secs), ..Error::new(class, call, self.place(key), reason) }
     }
 }
 
