@@ -508,7 +508,10 @@ impl Shared {
         let node = |(id, address): (NodeId, &str)| {
             let kept = before.as_ref().and_then(|view| view.nodes.get(&id)).filter(|node| node.address == address);
             let ClientBuilder { transport, in_flight_max, .. } = &self.settings;
-            let start = || Node::start(address.to_owned(), transport.clone(), *in_flight_max, self.changed.clone());
+            let start = || {
+                let cluster = topology.cluster.clone();
+                Node::start(address.to_owned(), cluster, transport.clone(), *in_flight_max, self.changed.clone())
+            };
             (id, kept.cloned().unwrap_or_else(|| Arc::new(start())))
         };
         let nodes = topology.addresses().map(node).collect_map();

@@ -50,6 +50,7 @@ mod backup;
 pub mod changes;
 mod client;
 mod clock;
+mod cluster_check;
 mod condition;
 mod conditional;
 mod coordinator;

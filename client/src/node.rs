@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
+use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
@@ -10,6 +11,7 @@ use trefoil_proto::MESSAGE_BYTES_MAX;
 use trefoil_proto::v1::data_client::DataClient;
 use trefoil_proto::v1::{PipeResponse, pipe_operation};
 
+use crate::cluster_check;
 use crate::pipe::{Answer, Deadlines, Pipe};
 use crate::retry::{Failure, backoff};
 use crate::transport::{Broken, CONNECT_TIMEOUT, Channel, Transport};
@@ -39,15 +41,17 @@ struct Up {
 }
 
 impl Node {
-    /// Begins to connect, and goes on whenever the connection ends. `changed` is told of every change.
+    /// Connects to a node of `cluster`, and again whenever the connection ends. `changed` is notified of every change.
     pub(crate) fn start(
         address: String,
+        cluster: Bytes,
         transport: Transport,
         in_flight_max: usize,
         changed: watch::Sender<()>,
     ) -> Node {
         let state = Arc::new(State::default());
-        let task = tokio::spawn(stay_connected(address.clone(), transport, in_flight_max, state.clone(), changed));
+        let connecting = stay_connected(address.clone(), cluster, transport, in_flight_max, state.clone(), changed);
+        let task = tokio::spawn(connecting);
         Node { address, state, task }
     }
 
@@ -86,6 +90,7 @@ impl Drop for Node {
 
 async fn stay_connected(
     address: String,
+    cluster: Bytes,
     transport: Transport,
     in_flight_max: usize,
     state: Arc<State>,
@@ -93,7 +98,7 @@ async fn stay_connected(
 ) {
     let mut failures = 0;
     loop {
-        match connect(&address, &transport, in_flight_max).await {
+        match connect(&address, &cluster, &transport, in_flight_max).await {
             Ok((connection, answers)) => {
                 failures = 0;
                 let pipe = connection.pipe.clone();
@@ -119,15 +124,19 @@ async fn stay_connected(
 
 async fn connect(
     address: &str,
+    cluster: &[u8],
     transport: &Transport,
     in_flight_max: usize,
 ) -> Result<(Up, tonic::Streaming<PipeResponse>), Broken> {
-    let channel = transport.connect(address).await?;
+    let channel = transport.connect(address, Some(cluster)).await?;
     let pipe = Pipe::new(in_flight_max);
     let mut client = DataClient::new(channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
     let opened = timeout(CONNECT_TIMEOUT, client.pipe(pipe.outgoing())).await;
     let answers = opened.map_err(|_| Broken::Transient("timed out opening the request stream".to_owned()))?;
-    Ok((Up { channel, pipe }, answers.map_err(Broken::of_status)?.into_inner()))
+    let answers = answers.map_err(Broken::of_status)?;
+
+    cluster_check::confirm(&channel, answers.metadata(), cluster).await?;
+    Ok((Up { channel, pipe }, answers.into_inner()))
 }
 
 /// Hands out answers until the stream ends; why it did.

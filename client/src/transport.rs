@@ -1,4 +1,4 @@
-//! Channels to nodes: TCP, optionally TLS, and the credentials that every call carries.
+//! Channels to nodes: TCP, optionally TLS, and the headers that every call carries.
 
 use std::error::Error as StdError;
 use std::io;
@@ -17,6 +17,7 @@ use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Endpoint, Uri};
 use tonic::{Code, Request, Status};
+use trefoil_proto::CLUSTER_HEADER;
 
 use crate::error::{Error, causes};
 use crate::tls::{self, Tls};
@@ -32,8 +33,8 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The time limit for connecting, and separately for opening a stream.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A connection to one node, whose calls carry the client's credentials.
-pub(crate) type Channel = InterceptedService<tonic::transport::Channel, Credentials>;
+/// A connection to one node.
+pub(crate) type Channel = InterceptedService<tonic::transport::Channel, Headers>;
 
 /// How a client connects and authenticates.
 #[derive(Debug, Clone, Default)]
@@ -48,6 +49,14 @@ pub(crate) struct Transport {
 /// The `authorization` header, if any. It is marked sensitive, so Debug output does not show it.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Credentials(Option<AsciiMetadataValue>);
+
+/// The headers of every call on a channel.
+#[derive(Debug, Clone)]
+pub(crate) struct Headers {
+    credentials: Credentials,
+    /// The value of [`CLUSTER_HEADER`]. A channel reconnects by itself, so one check at its start is not enough.
+    cluster: Option<AsciiMetadataValue>,
+}
 
 /// Why a connection or a stream failed.
 #[derive(Debug)]
@@ -74,18 +83,21 @@ impl Credentials {
     }
 }
 
-impl Interceptor for Credentials {
+impl Interceptor for Headers {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        if let Some(value) = &self.0 {
+        if let Some(value) = &self.credentials.0 {
             request.metadata_mut().insert("authorization", value.clone());
+        }
+        if let Some(value) = &self.cluster {
+            request.metadata_mut().insert(CLUSTER_HEADER, value.clone());
         }
         Ok(request)
     }
 }
 
 impl Transport {
-    /// Connects to `host:port`, or to a URL.
-    pub(crate) async fn connect(&self, address: &str) -> Result<Channel, Broken> {
+    /// Connects to `host:port`, or to a URL. With the ID of a `cluster`, nodes of any other refuse the channel's calls.
+    pub(crate) async fn connect(&self, address: &str, cluster: Option<&[u8]>) -> Result<Channel, Broken> {
         let authority = address.split_once("://").map_or(address, |(_, rest)| rest);
         // Not https: if the application enables tonic's own TLS, tonic would add a second layer.
         let endpoint = Endpoint::from_shared(format!("http://{authority}"))
@@ -109,7 +121,11 @@ impl Transport {
                 endpoint.origin(origin).connect_with_connector(connector).await
             }
         };
-        Ok(InterceptedService::new(connected.map_err(|error| Broken::of(&error))?, self.credentials.clone()))
+
+        let hex = cluster.map(|id| id.iter().map(|byte| format!("{byte:02x}")).collect::<String>());
+        // Hex digits are always a valid header value.
+        let headers = Headers { credentials: self.credentials.clone(), cluster: hex.and_then(|hex| hex.parse().ok()) };
+        Ok(InterceptedService::new(connected.map_err(|error| Broken::of(&error))?, headers))
     }
 }
 

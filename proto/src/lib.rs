@@ -40,6 +40,10 @@ pub const CATCH_UP_HEADER: &str = "trefoil-catch-up-end-us";
 #[doc(hidden)]
 pub const LATEST_HEADER: &str = "trefoil-latest-metadata";
 
+/// A request header with the ID of the cluster that a call is meant for, in hex. A node of another cluster fails
+/// the call with UNAVAILABLE, and any other repeats the header in its response. Nodes before 0.1.2 ignore it.
+pub const CLUSTER_HEADER: &str = "trefoil-cluster";
+
 /// The largest mutation of one partition, in bytes as encoded by the core.
 pub const MUTATION_BYTES_MAX: usize = 16 << 20;
 

@@ -103,6 +103,7 @@ mod monitoring;
 mod nightly_audit;
 mod observed;
 mod origins;
+mod other_cluster;
 mod overload;
 mod own;
 mod partial;

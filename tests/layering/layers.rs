@@ -75,10 +75,8 @@ const CLIENT: Layers = &[
     (&["client"], "routing and retries of one request"),
     (&["telemetry", "metrics"], "the spans and counters of requests"),
     (&["wrong_port"], "explains why an endpoint does not answer"),
-    (
-        &["schema", "timestamps", "routing", "coordinator", "node", "pipe", "retry", "transport", "tls"],
-        "the client's state and connections",
-    ),
+    (&["schema", "timestamps", "routing", "coordinator", "node", "pipe", "retry"], "the client's state"),
+    (&["cluster_check", "transport", "tls"], "connections"),
     (&["derived", "row", "value", "error"], "data types"),
 ];
 

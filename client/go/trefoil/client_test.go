@@ -125,6 +125,33 @@ func TestInvalidSettings(t *testing.T) {
 	failWith(t, err, "refusing to send a password without TLS")
 }
 
+func TestAnotherClusterAtAnAdvertisedAddressGetsNoRequest(t *testing.T) {
+	cluster := startFake(t, "eu", "eu")
+	tunnel, advertised := cluster.nodes[1], cluster.nodes[0]
+	cluster.publish(1, advertised)
+	advertised.foreign.Store(true)
+
+	until(t, "connecting fails with the cause", func() bool {
+		_, err := Connect(t.Context(), Config{Endpoints: []string{tunnel.route.Address}, Timeout: time.Second})
+		equal(t, err != nil, true)
+		return strings.Contains(err.Error(), "belongs to another cluster")
+	})
+	equal(t, advertised.addressed.Load().([]string), []string{"ab"})
+
+	// These calls have connections of their own.
+	node := transport.Node{Address: advertised.route.Address, Cluster: []byte{0xab}, Dialer: &transport.Dialer{}}
+
+	_, failure := node.ExecuteAlone(t.Context(), time.Now().Add(time.Minute), &pb.ExecuteRequest{})
+	equal(t, strings.Contains(failure.Message, "another cluster") && !failure.Sent, true)
+
+	cluster.feeds <- feed{`cursor: "1"`}
+	failure = node.ReadChanges(t.Context(), &pb.ChangesRequest{}, time.Minute, func(*pb.ChangeBatch) bool {
+		t.Error("a batch of the other cluster was delivered")
+		return false
+	})
+	equal(t, strings.Contains(failure.Message, "another cluster"), true)
+}
+
 func TestDamagedResponsesAreErrors(t *testing.T) {
 	cluster := startFake(t, "eu")
 	client := cluster.connect(t, Config{})

@@ -50,6 +50,10 @@ type fakeNode struct {
 	route   *pb.RouteNode
 	server  *grpc.Server
 	pipes   atomic.Int32
+	// foreign makes it a node of another cluster. Like one of 0.1.1, it does not check the header trefoil-cluster.
+	foreign atomic.Bool
+	// addressed has that header of the latest Pipe.
+	addressed atomic.Value
 }
 
 type operation struct {
@@ -90,7 +94,7 @@ func startFake(t *testing.T, regions ...string) *fakeCluster {
 }
 
 func (c *fakeCluster) publish(epoch uint64, nodes ...*fakeNode) {
-	routes := &pb.Routes{Epoch: &pb.Epoch{Index: epoch}}
+	routes := &pb.Routes{ClusterId: []byte{0xab}, Epoch: &pb.Epoch{Index: epoch}}
 	for _, node := range nodes {
 		routes.Nodes = append(routes.Nodes, node.route)
 	}
@@ -113,6 +117,9 @@ func (n *fakeNode) WatchRoutes(request *pb.RoutesRequest, stream pb.Routing_Watc
 		if routes.Region = request.Region; routes.Region == "" {
 			routes.Region = n.route.Region
 		}
+		if n.foreign.Load() {
+			routes.ClusterId = []byte{0xcd}
+		}
 		if err := stream.Send(routes); err != nil {
 			return err
 		}
@@ -120,6 +127,7 @@ func (n *fakeNode) WatchRoutes(request *pb.RoutesRequest, stream pb.Routing_Watc
 }
 
 func (n *fakeNode) Pipe(stream pb.Data_PipeServer) error {
+	n.addressed.Store(metadata.ValueFromIncomingContext(stream.Context(), "trefoil-cluster"))
 	stream.SendHeader(metadata.MD{})
 	n.pipes.Add(1)
 	defer n.pipes.Add(-1)

@@ -55,6 +55,8 @@ class FakeNode:
         self.cluster_id = b"ours"
         self.executed = 0
         self.watches = 0
+        # The header trefoil-cluster of each call but WatchRoutes. Like a node of 0.1.1, this one does not check it.
+        self.addressed = set()
 
         handlers = {
             "Execute": grpc.unary_unary_rpc_method_handler(self.execute, _proto.ExecuteRequest.FromString),
@@ -88,7 +90,11 @@ class FakeNode:
             idempotent_with_request_id=request.text != INCREMENT,
         )
 
+    def note_headers(self, context):
+        self.addressed.add(dict(context.invocation_metadata()).get("trefoil-cluster"))
+
     def execute(self, request, context, kind="execute"):
+        self.note_headers(context)
         field, result = self.answer(kind, request)
         if result is HANG:
             until(lambda: not context.is_active())
@@ -103,7 +109,8 @@ class FakeNode:
     def prepare(self, request, context):
         return self.execute(request, context, "prepare")
 
-    def pipe(self, messages, _):
+    def pipe(self, messages, context):
+        self.note_headers(context)
         for message in messages:
             response = _proto.PipeResponse()
             for operation in message.operations:
@@ -115,6 +122,7 @@ class FakeNode:
 
     def changes(self, request, context):
         """A step is a batch's fields, a status code, an event to wait for, or HANG."""
+        self.note_headers(context)
         self.cluster.received["changes"].append(request)
         context.add_callback(lambda: self.cluster.open_streams.discard(context))
         self.cluster.open_streams.add(context)

@@ -2,7 +2,7 @@
 
 import pytest
 import trefoil_client as trefoil
-from fake_cluster import READ, until
+from fake_cluster import INCREMENT, READ, until
 
 
 def test_local_levels_stay_in_the_region_of_a_dead_first_endpoint(connect, fake):
@@ -62,5 +62,24 @@ def test_foreign_and_old_routes_are_ignored(fake, monkeypatch, cluster_id, epoch
         fake.members = fake.nodes[2:]
 
         until(lambda: fake.nodes[1].watches >= 2)
+        fake.epoch = 0
+        fake.nodes[1].cluster_id = b"ours"
         client.execute(READ)
     assert fake.nodes[2].executed == 0
+
+
+def test_another_cluster_at_an_advertised_address_gets_no_request(connect, fake):
+    fake.members = fake.nodes[1:]
+    for node in fake.members:
+        node.cluster_id = b"theirs"
+    client = connect(fake.endpoints[0])
+
+    with pytest.raises(trefoil.UnavailableError, match="belongs to another cluster"):
+        client.execute(INCREMENT, timeout=5)
+    with pytest.raises(trefoil.UnavailableError, match="belongs to another cluster"):
+        next(client.changes("app.t", retry_timeout=0.2))
+    assert not any(fake.received.values())
+
+    fake.nodes[2].cluster_id = b"ours"
+    client.execute(INCREMENT)
+    assert [node.addressed for node in fake.nodes] == [set(), set(), {b"ours".hex()}]

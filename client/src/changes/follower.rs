@@ -15,6 +15,7 @@ use super::batch::ChangeBatch;
 use super::columns::ChangeSchema;
 use super::stopwatch::Stopwatch;
 use crate::client::Client;
+use crate::cluster_check;
 use crate::error::{Error, Result, causes};
 use crate::retry::backoff;
 use crate::transport::Channel;
@@ -151,18 +152,23 @@ impl Follower {
 
         let shared = self.client.shared.clone();
         let chosen = self.stopwatch.within(SILENCE_MAX, shared.choose_gateway(&self.request, &self.tried)).await;
-        let (node, address) = chosen.ok_or_else(|| self.silent())??;
-        self.tried.retain(|tried| *tried != node);
-        self.tried.push(node);
-        self.address = address;
+        let gateway = chosen.ok_or_else(|| self.silent())??;
+        self.tried.retain(|tried| *tried != gateway.node);
+        self.tried.push(gateway.node);
+        self.address = gateway.address;
 
         // On a shared connection, a few unread streams would use up the flow-control window of all requests.
-        let connected = self.stopwatch.within(SILENCE_MAX, shared.transport().connect(&self.address)).await;
+        let connecting = shared.transport().connect(&self.address, Some(&gateway.cluster));
+        let connected = self.stopwatch.within(SILENCE_MAX, connecting).await;
         let channel = connected.ok_or_else(|| self.silent())?.map_err(|broken| self.lost(broken.reason()))?;
 
         let mut service = ChangesClient::new(channel.clone()).max_decoding_message_size(BATCH_BYTES_MAX);
         let response = self.stopwatch.within(SILENCE_MAX, service.read_changes(self.request.clone())).await;
-        let batches = response.ok_or_else(|| self.silent())?.map_err(|status| self.failed(&status))?.into_inner();
+        let response = response.ok_or_else(|| self.silent())?.map_err(|status| self.failed(&status))?;
+        let confirmed = cluster_check::confirm(&channel, response.metadata(), &gateway.cluster).await;
+        confirmed.map_err(|broken| self.lost(broken.reason()))?;
+
+        let batches = response.into_inner();
         Ok(Call { batches, _connection: channel, cursors: 0, complete_through_us: None, waiting: Duration::ZERO })
     }
 

@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
+use bytes::Bytes;
 use tokio::time::Instant;
 use trefoil::model::NodeId;
 use trefoil_proto::v1::ChangesRequest;
@@ -11,9 +12,17 @@ use crate::error::Result;
 use crate::routing::{Home, Reach};
 use crate::transport::{CONNECT_TIMEOUT, Transport};
 
+/// The node to ask.
+pub(crate) struct Gateway {
+    pub(crate) node: NodeId,
+    pub(crate) address: String,
+    /// The ID of its cluster.
+    pub(crate) cluster: Bytes,
+}
+
 impl Shared {
-    /// A node of the local region, and its address. It is one of `tried`, the earliest, only if no other is left.
-    pub(crate) async fn choose_gateway(&self, request: &ChangesRequest, tried: &[NodeId]) -> Result<(NodeId, String)> {
+    /// A node of the local region. It is one of `tried`, the earliest, only if no other is left.
+    pub(crate) async fn choose_gateway(&self, request: &ChangesRequest, tried: &[NodeId]) -> Result<Gateway> {
         let plan = self.plan(None, Reach::Region, Instant::now() + CONNECT_TIMEOUT).await?;
         let order = match self.home.get().filter(|_| self.settings.coordinator.is_none()) {
             Some(home) if request.parts > 1 => {
@@ -30,7 +39,8 @@ impl Shared {
         let nodes = order.iter().filter_map(|id| plan.view.nodes.get_key_value(id));
         let usable = nodes.filter(|(_, node)| node.failure().is_none());
         let chosen = usable.min_by_key(|(id, _)| tried.iter().position(|tried| tried == *id));
-        chosen.map(|(id, node)| (*id, node.address.clone())).ok_or_else(|| self.unreachable())
+        let (id, node) = chosen.ok_or_else(|| self.unreachable())?;
+        Ok(Gateway { node: *id, address: node.address.clone(), cluster: plan.view.topology.cluster.clone() })
     }
 
     pub(crate) fn transport(&self) -> &Transport {

@@ -10,6 +10,7 @@ use trefoil_proto::v1::cluster_client::ClusterClient;
 use trefoil_proto::{MESSAGE_BYTES_MAX, v1};
 
 use super::Shared;
+use crate::cluster_check::OTHER_CLUSTER;
 use crate::routing::Topology;
 use crate::transport::{Broken, CONNECT_TIMEOUT};
 use crate::wrong_port::diagnose;
@@ -71,7 +72,8 @@ async fn watch_in_turn(shared: &Shared) {
 /// Watches one node's topology until that fails.
 async fn watch(shared: &Shared, address: &str) -> Result<Infallible, Broken> {
     let ended = |reason: &str| Broken::Transient(reason.to_owned());
-    let channel = shared.settings.transport.connect(address).await?;
+    let cluster = shared.view.load().as_ref().map(|view| view.topology.cluster.clone());
+    let channel = shared.settings.transport.connect(address, cluster.as_deref()).await?;
     let mut client = ClusterClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
     let response = timeout(CONNECT_TIMEOUT, client.watch(v1::WatchRequest {})).await;
     let response = match response.map_err(|_| ended("timed out requesting the topology"))? {
@@ -79,8 +81,7 @@ async fn watch(shared: &Shared, address: &str) -> Result<Infallible, Broken> {
         Err(status) => return Err(classify(shared, address, status).await),
     };
     shared.rejection.store(None);
-    shared.timestamps.learn(response.metadata());
-    let mut topologies = response.into_inner();
+    let (headers, mut topologies, _) = response.into_parts();
     let mut deadline = Instant::now() + WATCH_SILENCE_MAX;
     loop {
         let message = timeout_at(deadline, topologies.message()).await;
@@ -92,8 +93,9 @@ async fn watch(shared: &Shared, address: &str) -> Result<Infallible, Broken> {
         let topology =
             Topology::new(message).map_err(|reason| ended(&format!("the node sent an invalid topology: {reason}")))?;
         if shared.is_of_another_cluster(&topology) {
-            return Err(ended("the address now belongs to a different cluster"));
+            return Err(ended(OTHER_CLUSTER));
         }
+        shared.timestamps.learn(&headers);
         shared.learn_local_region(address, &topology).await;
         let is_behind = shared.view.load().as_ref().is_some_and(|view| view.topology.epoch > topology.epoch);
         deadline = match is_behind || is_on_probation || topology.is_from_minority() {

@@ -5,6 +5,7 @@
 mod changes;
 #[path = "../../../tests/fake_cluster/mod.rs"]
 mod fake_cluster;
+mod other_cluster;
 mod overload;
 mod query;
 mod telemetry;

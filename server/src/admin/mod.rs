@@ -175,6 +175,10 @@ impl Admin {
         &self.cluster.shared
     }
 
+    pub(crate) fn cluster_id(&self) -> uuid::Uuid {
+        self.state().cluster()
+    }
+
     fn log(&self) -> &dyn MetadataLog {
         &*self.cluster.log
     }

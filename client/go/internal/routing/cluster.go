@@ -156,7 +156,7 @@ func (c *Cluster) apply(routes *pb.Routes, source *transport.Node) {
 		if known := old.members[node.Id]; known != nil && known.Address == node.Address {
 			m = *known
 		} else {
-			m = c.start(node.Address)
+			m = c.start(node.Address, routes.ClusterId)
 		}
 		m.inZone = node.Zone == c.settings.Zone
 		m.avoid = node.Avoid
@@ -177,9 +177,9 @@ func (c *Cluster) apply(routes *pb.Routes, source *transport.Node) {
 	}
 }
 
-func (c *Cluster) start(address string) member {
+func (c *Cluster) start(address string, cluster []byte) member {
 	ctx, stop := context.WithCancel(c.lifetime)
-	node := &transport.Node{Address: address, Dialer: c.settings.Dialer}
+	node := &transport.Node{Address: address, Cluster: cluster, Dialer: c.settings.Dialer}
 	c.tasks.Go(func() { node.Run(ctx, c.notify) })
 	return member{Node: node, stop: stop}
 }

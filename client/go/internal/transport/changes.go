@@ -22,13 +22,16 @@ func (n *Node) ReadChanges(
 		return failure
 	}
 	defer conn.Close()
-	ctx, cancel := context.WithCancel(ctx)
+	ctx, cancel := context.WithCancel(n.addressed(ctx))
 	defer cancel()
 	// This also closes it while accept runs.
 	context.AfterFunc(ctx, func() { conn.Close() })
 
 	timer := time.AfterFunc(silenceMax, cancel)
 	stream, err := pb.NewChangesClient(conn).ReadChanges(ctx, in)
+	if err == nil {
+		err = n.confirm(ctx, conn, stream)
+	}
 	for err == nil {
 		var batch *pb.ChangeBatch
 		if batch, err = stream.Recv(); err != nil || !timer.Stop() {

@@ -26,6 +26,8 @@ const (
 // Node is the connection to one node.
 type Node struct {
 	Address string
+	// Cluster is the ID of the cluster that the node must belong to.
+	Cluster []byte
 	Dialer  *Dialer
 
 	pipe           atomic.Pointer[pipe]
@@ -79,11 +81,11 @@ func (n *Node) serve(ctx context.Context, connected func()) *Failure {
 
 	var sender sync.WaitGroup
 	defer sender.Wait()
-	ctx, cancel := context.WithCancel(ctx)
+	ctx, cancel := context.WithCancel(n.addressed(ctx))
 	defer cancel()
 
 	timer := time.AfterFunc(ConnectTimeout, cancel)
-	stream, err := openPipe(ctx, conn)
+	stream, err := n.openPipe(ctx, conn)
 	if !timer.Stop() {
 		return Failf(codes.Unavailable, "the node did not respond within %v", ConnectTimeout)
 	}
@@ -103,16 +105,12 @@ func (n *Node) serve(ctx context.Context, connected func()) *Failure {
 	return nil
 }
 
-// openPipe waits for the response headers, so that nothing is sent to a node that is paused or refuses the login.
-func openPipe(ctx context.Context, conn *grpc.ClientConn) (grpc.ClientStream, error) {
+func (n *Node) openPipe(ctx context.Context, conn *grpc.ClientConn) (grpc.ClientStream, error) {
 	stream, err := pb.NewDataClient(conn).Pipe(ctx, grpc.ForceCodecV2(rawCodec{}))
 	if err != nil {
 		return nil, err
 	}
-	if headers, _ := stream.Header(); headers == nil {
-		err = stream.RecvMsg(new([]byte))
-	}
-	return stream, err
+	return stream, n.confirm(ctx, conn, stream)
 }
 
 // Prepare makes one attempt to prepare a statement.
@@ -144,8 +142,11 @@ func (n *Node) ExecuteAlone(ctx context.Context, until time.Time, in *pb.Execute
 		return nil, failure
 	}
 	defer conn.Close()
-	ctx, cancel := context.WithDeadline(ctx, until)
+	ctx, cancel := context.WithDeadline(n.addressed(ctx), until)
 	defer cancel()
+	if err := n.askForCluster(ctx, conn); err != nil {
+		return nil, FromStatus(err)
+	}
 
 	page := new(Page)
 	if err := conn.Invoke(ctx, pb.Cql_Execute_FullMethodName, in, &page.ExecuteResponse); err != nil {

@@ -8,7 +8,7 @@ from typing import Any, TypeAlias, TypeVar
 
 from grpc import StatusCode
 
-from ._failures import NO_ANSWER, Failure, not_sent
+from ._failures import NO_ANSWER, NO_ANSWER_TO_CHECK, Failure, not_sent
 from ._options import Profile
 from ._proto import Message
 from ._routes import PENALTY_S, Node
@@ -88,7 +88,7 @@ class Attempts:
         if isinstance(answer, Failure) and answer.is_transient:
             node.is_connected = answer.is_answer
             node.penalty_ends = monotonic() + PENALTY_S
-            if answer is NO_ANSWER:
+            if answer is NO_ANSWER or answer is NO_ANSWER_TO_CHECK:
                 self.session.discovery.suspect(node.address)
         else:
             node.is_connected = True

@@ -8,6 +8,7 @@ import threading
 from collections.abc import Iterator
 from concurrent.futures import Future
 from time import monotonic
+from typing import Any
 
 import grpc
 from grpc import StatusCode
@@ -15,7 +16,8 @@ from grpc import StatusCode
 from . import _proto
 from ._change_events import ChangeBatch, Decoder
 from ._channels import LOG, Channels
-from ._failures import LOST, NO_ANSWER, REFUSED_CALL, Failure, of_call
+from ._cluster_check import check_cluster
+from ._failures import LOST, NO_ANSWER, NO_ANSWER_TO_CHECK, REFUSED_CALL, Failure, of_call
 from ._options import ChangeOptions, check_names, choice, seconds
 from ._proto import ChangesRequest, Message
 from ._session import Session
@@ -72,10 +74,9 @@ class _Call:
         self._has_expired = False
 
         self.channel = channels.open(address)
-        method = self.channel.unary_stream(
-            "/trefoil.v1.Changes/ReadChanges", ChangesRequest.SerializeToString, _proto.ChangeBatch.FromString
-        )
-        self._messages: Iterator[Message] = method(request, metadata=channels.metadata)
+        self._channels = channels
+        self._request = request
+        self._messages: Iterator[Message] | None = None
 
     def read(self) -> ChangeBatch | Failure:
         """Only the time in here counts as silence."""
@@ -83,6 +84,10 @@ class _Call:
         timer.daemon = True
         timer.start()
         try:
+            if self._messages is None:
+                if failure := check_cluster(self.channel, self._channels, SILENCE_S_MAX):
+                    return failure
+                self._messages = self._open()
             message = next(self._messages)
         except grpc.RpcError as error:
             return NO_ANSWER if self._has_expired else of_call(error)
@@ -100,6 +105,12 @@ class _Call:
             raise
         except Exception as error:
             raise Error(f"{self.address} sent a malformed batch of changes: {error!r}") from error
+
+    def _open(self) -> Any:
+        method = self.channel.unary_stream(
+            "/trefoil.v1.Changes/ReadChanges", ChangesRequest.SerializeToString, _proto.ChangeBatch.FromString
+        )
+        return method(self._request, metadata=self._channels.metadata)
 
     def _expire(self) -> None:
         self._has_expired = True
@@ -210,7 +221,7 @@ class ChangeStream:
             raise InvalidRequestError(failure.reason, failure.code)
         if failure.code in REFUSED_CALL:
             raise failure.error()
-        if failure is NO_ANSWER:
+        if failure is NO_ANSWER or failure is NO_ANSWER_TO_CHECK:
             self._session.discovery.suspect(address)
 
         pause_s = max(failure.retry_after_s, self._backoff_s * random.uniform(0.5, 1))

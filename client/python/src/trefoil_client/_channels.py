@@ -80,10 +80,16 @@ class Channels:
         if (user is None) != (password is None):
             raise ConfigurationError("give both user and password, or neither")
         login = base64.b64encode(f"{user}:{password}".encode()).decode()
-        self.metadata = None if user is None else (("authorization", f"Basic {login}"),)
+        self.metadata: tuple[tuple[str, str], ...] = () if user is None else (("authorization", f"Basic {login}"),)
+        self.cluster_id = b""
         self._only_loopback = user is not None and not self.has_tls and not options.get("allow_plaintext_password")
         for endpoint in self.endpoints:
             self.check_password_is_safe(endpoint)
+
+    def bind(self, cluster_id: bytes) -> None:
+        """Makes the nodes of other clusters refuse all further calls."""
+        self.cluster_id = cluster_id
+        self.metadata += (("trefoil-cluster", cluster_id.hex()),)
 
     def open(self, address: str, library: Any = grpc) -> Any:
         """A channel of `grpc` or `grpc.aio`."""

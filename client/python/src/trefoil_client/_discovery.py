@@ -13,6 +13,7 @@ import grpc
 
 from . import _failures, _proto
 from ._channels import LOG, Channels, split_address
+from ._cluster_check import OTHER_CLUSTER, watch_routes
 from ._routes import Routes
 from ._wrong_port import diagnose
 from .errors import AuthenticationError, ConfigurationError, Error, UnavailableError
@@ -128,14 +129,12 @@ class Discovery:
         return UnavailableError("the node closed the stream of routes")
 
     def _read(self, address: str, channel: Any) -> None:
-        watch = channel.unary_stream(
-            "/trefoil.v1.Routing/WatchRoutes", _proto.RoutesRequest.SerializeToString, _proto.Routes.FromString
-        )
+        watch = watch_routes(channel)
         doubt_ends = math.inf
         for message in watch(_proto.RoutesRequest(region=self._region), metadata=self._channels.metadata):
             previous = self.routes
             if previous.cluster_id and message.cluster_id != previous.cluster_id:
-                raise UnavailableError("the address now belongs to another cluster")
+                raise OTHER_CLUSTER.error()
             self._region = self._region or self._region_of_first_endpoint(address, message)
             if message.region != self._region:
                 raise UnavailableError(f"the routes are not those of the region {self._region}")
@@ -149,6 +148,8 @@ class Discovery:
             # A node that is cut off reports all others as down.
             if is_behind or (message.doubtful and previous.cluster_id and routes.epoch == previous.epoch):
                 continue
+            if not previous.cluster_id:
+                self._channels.bind(message.cluster_id)
             self.catch_up_end_us = max(self.catch_up_end_us, message.catch_up_end_us)
             self.routes = routes
             self._decided.set()

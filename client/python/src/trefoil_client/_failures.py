@@ -1,6 +1,6 @@
 """Classifies a failed attempt."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from grpc import StatusCode
@@ -46,6 +46,7 @@ class Failure:
 
 
 NO_ANSWER = Failure(StatusCode.DEADLINE_EXCEEDED, "the node did not respond in time")
+NO_ANSWER_TO_CHECK = replace(NO_ANSWER, may_be_applied=False, was_sent=False)
 LOST = Failure(StatusCode.UNAVAILABLE, "the connection was lost")
 
 

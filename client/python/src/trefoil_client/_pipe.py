@@ -14,6 +14,7 @@ import grpc
 from grpc import ChannelConnectivity, StatusCode
 
 from ._attempts import Send
+from ._cluster_check import check_cluster_async
 from ._failures import CODES, LOST, NO_ANSWER, Failure, not_sent, of_answer, of_call
 from ._proto import ExecuteRequest, Message, PipeRequest, PipeResponse
 from ._routes import Node
@@ -89,6 +90,10 @@ class Pipe:
                 if state is ChannelConnectivity.TRANSIENT_FAILURE:
                     return
                 await channel.wait_for_state_change(state)
+
+            if refusal := await check_cluster_async(channel, self._session.channels, self._session.answer_s):
+                self._failure = refusal
+                return
 
             pipe = channel.stream_stream(
                 "/trefoil.v1.Data/Pipe", PipeRequest.SerializeToString, PipeResponse.FromString

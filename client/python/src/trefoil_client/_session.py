@@ -57,8 +57,9 @@ class Session:
 
         self.attempt_share = 0 if "attempt_timeout" in options else ATTEMPT_SHARE
         self.channels = Channels(endpoints, options)
-        answer_s = max(self.attempt_timeout, ATTEMPT_TIMEOUT_S)
-        self.discovery = Discovery(self.channels, options.get("region"), options.get("zone"), answer_s)
+        # The time for a node's first routes.
+        self.answer_s = max(self.attempt_timeout, ATTEMPT_TIMEOUT_S)
+        self.discovery = Discovery(self.channels, options.get("region"), options.get("zone"), self.answer_s)
         self.statements = StatementCache()
         self.timestamps = Timestamps()
         self.budget = Budget()

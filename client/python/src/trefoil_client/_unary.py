@@ -1,11 +1,13 @@
 """The connections of the sync client. Each request is a unary call on its caller's thread."""
 
 import threading
+from time import monotonic
 
 import grpc
 
-from ._attempts import Send
+from ._attempts import NOT_TRIED, Send
 from ._channels import Channels
+from ._cluster_check import check_cluster
 from ._failures import LOST, Failure, not_sent, of_call
 from ._proto import ExecuteRequest, ExecuteResponse, Message, PrepareRequest, PrepareResponse
 from ._session import Session
@@ -22,6 +24,7 @@ class Connection:
             for name, request, response in METHODS
         }
         self.calls = 0
+        self.is_checked = False
 
 
 class Connections:
@@ -46,11 +49,10 @@ class Connections:
 
         is_outdated = False
         try:
-            method = connection.methods[type(step.message)]
-            return method(step.message, timeout=step.timeout, metadata=channels.metadata)
-        except grpc.RpcError as error:
-            is_outdated = connection.credentials is not channels.credentials()
-            return of_call(error)
+            answer = self._call(connection, step)
+            if isinstance(answer, Failure):
+                is_outdated = connection.credentials is not channels.credentials()
+            return answer
         except ValueError:
             # This is how gRPC reports a closed channel.
             if not self._session.is_closed:
@@ -76,6 +78,25 @@ class Connections:
             self._open.clear()
         for connection in connections:
             connection.channel.close()
+
+    def _call(self, connection: Connection, step: Send) -> Message | Failure:
+        channels = self._session.channels
+        timeout = step.timeout
+        if not connection.is_checked:
+            if failure := check_cluster(connection.channel, channels, min(timeout, self._session.answer_s)):
+                return failure
+            connection.is_checked = True
+            timeout = min(timeout, step.deadline - monotonic())
+            if timeout <= 0:
+                return NOT_TRIED
+
+        try:
+            return connection.methods[type(step.message)](step.message, timeout=timeout, metadata=channels.metadata)
+        except grpc.RpcError as error:
+            failure = of_call(error)
+            # Without an answer, the channel may have to connect again.
+            connection.is_checked &= failure.is_answer
+            return failure
 
     def _retire(self, address: str, connection: Connection) -> None:
         if self._open.get(address) is connection:

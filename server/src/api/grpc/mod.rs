@@ -6,7 +6,7 @@
 //!   health, reflection                         answered here
 //! ```
 //!
-//! Every call first passes `guard`, which applies the table in `rules`.
+//! Every call first passes `cluster_check`, and then `guard`, which applies the table in `rules`.
 
 mod backup;
 mod bound_values;
@@ -15,6 +15,7 @@ mod certificates;
 mod changes;
 mod clock;
 mod cluster;
+mod cluster_check;
 mod cql;
 mod data;
 mod deadline;
@@ -153,6 +154,7 @@ pub(crate) fn routes(
                 .accept_compressed(CompressionEncoding::Gzip)
         };
     }
+    let cluster_id = admin.cluster_id();
     let memory = lane.shared().admission.memory().clone();
     let cql = cql::CqlService { lane: lane.clone(), admin: admin.clone(), prepared };
     let partitions = partition_rewind::PartitionRewindService(admin.clone(), lane.clone());
@@ -202,7 +204,7 @@ pub(crate) fn routes(
         }
         (Err(error), _) | (_, Err(error)) => tracing::error!(%error, "cannot start gRPC reflection"),
     }
-    guard::protect(buffers::count(routes.routes(), memory), auth)
+    cluster_check::protect(guard::protect(buffers::count(routes.routes(), memory), auth), cluster_id)
 }
 
 fn reflection() -> tonic_reflection::server::Builder<'static> {

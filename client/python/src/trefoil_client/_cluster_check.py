@@ -1,0 +1,64 @@
+"""Makes sure that a connection leads to the client's cluster, before it carries a request.
+
+Behind a tunnel or after a restore, a node of another cluster may listen at an address that this one advertises. A node
+also checks the header of each call, which covers a channel that has reconnected, but only from version 0.1.2 on.
+"""
+
+from dataclasses import replace
+from typing import Any
+
+import grpc
+
+from ._channels import Channels
+from ._failures import NO_ANSWER, NO_ANSWER_TO_CHECK, Failure, not_sent, of_call
+from ._proto import Routes, RoutesRequest
+
+OTHER_CLUSTER = Failure(
+    grpc.StatusCode.UNAVAILABLE,
+    "this address belongs to another cluster; check the addresses that the nodes advertise, or reconnect if the "
+    "cluster was replaced",
+    may_be_applied=False,
+    was_sent=False,
+    is_answer=True,
+)
+
+
+def watch_routes(channel: Any) -> Any:
+    return channel.unary_stream("/trefoil.v1.Routing/WatchRoutes", RoutesRequest.SerializeToString, Routes.FromString)
+
+
+def check_cluster(channel: Any, channels: Channels, timeout: float) -> Failure | None:
+    call = watch_routes(channel)(RoutesRequest(), timeout=timeout, metadata=channels.metadata)
+    try:
+        return _judge(next(call, None), channels)
+    except grpc.RpcError as error:
+        return _unsent(error)
+    finally:
+        # A call that an interceptor wraps cannot be cancelled, and ends with its timeout.
+        if hasattr(call, "cancel"):
+            call.cancel()
+
+
+async def check_cluster_async(channel: Any, channels: Channels, timeout: float) -> Failure | None:
+    call = watch_routes(channel)(RoutesRequest(), timeout=timeout, metadata=channels.metadata)
+    try:
+        return _judge(await call.read(), channels)
+    except grpc.RpcError as error:
+        return _unsent(error)
+    finally:
+        call.cancel()
+
+
+def _judge(first: object, channels: Channels) -> Failure | None:
+    if not isinstance(first, Routes):
+        return not_sent("the node closed the stream of routes")
+    return None if first.cluster_id == channels.cluster_id else OTHER_CLUSTER
+
+
+def _unsent(error: Any) -> Failure:
+    failure = of_call(error)
+    if failure is NO_ANSWER:
+        return NO_ANSWER_TO_CHECK
+    if failure.code is grpc.StatusCode.UNAUTHENTICATED:
+        return failure
+    return replace(failure, code=grpc.StatusCode.UNAVAILABLE, may_be_applied=False, was_sent=False)
