@@ -88,6 +88,11 @@ pub mod keys {
     pub use crate::model::decimal::normal_form;
 }
 
+/// Changes that would discard the last copy of a moving vnode.
+pub mod last_copies {
+    pub use crate::topology::last_copies::{LastCopies, RollForward};
+}
+
 /// Rate limits, backoff, and the pacing of background work.
 pub mod pacing {
     pub use crate::model::pacing::{Rate, RateLimiter, backoff};

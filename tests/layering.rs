@@ -132,7 +132,7 @@ const ARROWS: &[(&str, &[&str], &str)] = &[
         "unstable",
         &[
             "archive", "backup", "codec", "cql", "drill", "events", "feed", "index", "liveness", "model", "pacer",
-            "restore", "vfs",
+            "restore", "topology", "vfs",
         ],
         "re-exports internals for the other crates",
     ),

@@ -5,7 +5,7 @@
 //! | Learn | no restore runs, all holders are reachable, the vnode has no heir or unverified loss, and its learners have room |
 //! | Joint | all holders are filled; a region that is loaded from a backup has passed its audits |
 //! | Done | all holders are filled, and reconciled beyond a barrier that was set after all had applied Joint; none awaits a backup |
-//! | Pending | a new holder has been unreachable for too long |
+//! | Pending | a new holder has been unreachable for too long, and an old replica of each keyspace answers |
 //! | Finish | all vnodes are Done; leaving nodes have delivered their hints and do not vote |
 //! | Filled, Retire | an heir is filled; a dead node has no unfilled heir and does not vote |
 //!
@@ -115,7 +115,7 @@ impl Driver {
         };
         // A region that is loaded from a backup would need another one.
         let learning = round.vnodes_in(Phase::Learn).filter(|_| plan.seeded.is_empty());
-        let moving = learning.chain(round.vnodes_in(Phase::Joint));
+        let moving = learning.chain(round.vnodes_in(Phase::Joint)).filter(|vnode| round.has_old_copies(*vnode));
         let stranded: BTreeSet<Vnode> =
             moving.filter(|vnode| round.parties(*vnode).learners.iter().any(is_lost)).collect();
         round.propose_phase(Phase::Pending, stranded.iter().copied());
@@ -190,6 +190,15 @@ impl<'a> Round<'a> {
             parties.learners.extend(new.nodes.iter().map(|replica| replica.node).filter(|node| !old.contains(*node)));
         }
         parties
+    }
+
+    /// Whether an old replica of each keyspace answers. Otherwise the new ones may have the last copies.
+    fn has_old_copies(&self, vnode: Vnode) -> bool {
+        self.keyspaces.iter().all(|keyspace| {
+            let ring = self.state.ring();
+            let (old, new) = (ring.old_replicas_of(keyspace, vnode), ring.new_replicas_of(keyspace, vnode));
+            old == new || old.nodes.iter().any(|replica| self.observations.contains_key(&replica.node))
+        })
     }
 
     /// A node's progress in a vnode, if it is filled under the present placement version. Otherwise notes the wait.
@@ -341,7 +350,7 @@ impl<'a> Round<'a> {
 }
 
 /// One keyspace for each distinct pair of present and target replication. The others have the same holders.
-fn distinct_keyspaces(state: &ClusterState) -> Vec<&Keyspace> {
+pub(super) fn distinct_keyspaces(state: &ClusterState) -> Vec<&Keyspace> {
     let by_replication = state.keyspaces().map(|it| ((&it.replication, state.ring().target_replication(it)), &**it));
     by_replication.collect_map().into_values().collect()
 }

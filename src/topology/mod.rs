@@ -5,6 +5,7 @@
 
 mod driver;
 mod duties;
+pub(crate) mod last_copies;
 mod limits;
 mod observation;
 mod observe;

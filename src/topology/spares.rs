@@ -4,11 +4,12 @@
 //! [`Limits::replace_after_ms`]. It is replaced only if that loses no data that a rebuild could otherwise keep:
 //!
 //! - each of its vnodes has another replica in its region, and all other replicas answer and are intact;
-//! - no other replacement and no restore is unfinished;
+//! - no other replacement and no restore is unfinished, and no move that it undoes holds a last copy;
 //! - a spare in its zone answers.
 
 use std::collections::BTreeSet;
 
+use super::last_copies::LastCopies;
 use super::{Limits, Observations, Wait, Waiting};
 use crate::metadata::{ClusterState, Entry, TopologyChange, apply};
 use crate::model::{Keyspace, NodeId};
@@ -55,7 +56,10 @@ fn replace(
     // A spare that dies while it rebuilds is replaced in turn.
     let is_alone = state.heirs().all(|(_, heir, _)| heir == dead.id);
     let change = TopologyChange::Remove { node: dead.id, spare: Some(spare) };
-    let is_accepted = || apply(state, state.epoch(), &Entry::Topology(change.clone())).1.is_ok();
+    let is_accepted = || {
+        let (entry, alive) = (Entry::Topology(change.clone()), observations.keys().copied().collect());
+        apply(state, state.epoch(), &entry).1.is_ok() && LastCopies::discarded_by(state, &entry, &alive).is_none()
+    };
     if is_alone && partners.iter().all(is_intact) && is_accepted() { Ok(change) } else { Err(Wait::Safety) }
 }
 

@@ -1,10 +1,13 @@
 //! The steps that the plans of restores, undos and rewinds share.
 
+use std::sync::Arc;
+
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tonic::Code;
 use trefoil::metadata::{ClusterState, Entry, apply};
 use trefoil::model::{NodeId, Stamp};
+use trefoil::unstable::last_copies::LastCopies;
 use trefoil_proto::v1;
 use trefoil_s3::repository::Connect;
 use uuid::Uuid;
@@ -68,6 +71,13 @@ impl Admin {
         check_size(entry.encode().len(), tables)?;
         let (begun, verdict) = apply(state, state.epoch(), entry);
         verdict.map_err(|refusal| schema::refused(refusal.into(), state))?;
+
+        // The entry pauses a running plan.
+        let alive = Arc::clone(&self.shared().peers.alive());
+        if let Some(last) = LastCopies::discarded_by(state, entry, &alive) {
+            return Err(schema::refused(last.refusal("restore").into(), state));
+        }
+
         let mut warnings = self.down_nodes(&begun, restore);
         warnings.extend(ring_status::pause_warning(state));
         Ok((begun, warnings))

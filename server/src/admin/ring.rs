@@ -11,6 +11,7 @@ use tonic::Status;
 use trefoil::metadata::{ClusterState, Entry, Epoch, Level, Refusal, TopologyChange};
 use trefoil::model::Stamp;
 use trefoil::topology::Goal;
+use trefoil::unstable::last_copies::LastCopies;
 use trefoil_proto::v1;
 
 use super::Admin;
@@ -24,9 +25,12 @@ use crate::clock;
 /// How long this node may take to reach an epoch that another node has.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Attempts at each entry that rolls vnodes forward.
+const FORWARD_ATTEMPTS_MAX: u32 = 3;
+
 impl Admin {
     pub(crate) async fn plan_ring(&self, goal: v1::RingGoal) -> Result<v1::RingPlan, Status> {
-        Ok(self.planner(true).await?.plan(&goal).map_err(refusal)?.preview)
+        Ok(self.planner(true).await?.plan(&goal).map_err(refusal)?.1.preview)
     }
 
     pub(crate) async fn apply_ring(
@@ -43,7 +47,7 @@ impl Admin {
                 None => Ok(self.ring_status().await),
             };
         }
-        let Planned { mut change, preview } = planner.plan(&goal).map_err(refusal)?;
+        let (forward, Planned { mut change, preview }) = planner.plan(&goal).map_err(refusal)?;
         call.about(&preview.purpose);
         if !expected.is_empty() && expected != preview.id {
             return Err(Status::failed_precondition(
@@ -55,18 +59,27 @@ impl Admin {
         if let TopologyChange::Start(start) = &mut change {
             start.plan.skips_backup = goal.skip_backup;
         }
+
+        for entry in forward {
+            self.insist_on(entry).await?;
+        }
         self.change(change).await
     }
 
     pub(crate) async fn abort_ring(&self, call: &Call, id: &str) -> Result<v1::RingStatus, Status> {
-        self.planner(false).await?;
+        let alive = self.planner(false).await?.live_members();
         let state = self.latest_state().await.map_err(v1::Error::into_status)?;
         let mut known = state.plan().into_iter().chain(state.ended_plan().map(|ended| &ended.plan));
         let Some(plan) = known.find(|plan| plan.id.to_string() == id) else {
             return Err(Status::not_found("no plan with this ID is running; see `trefoil ring status`"));
         };
         call.about(&plan.purpose);
-        self.change(TopologyChange::Abort { plan: plan.id }).await
+
+        let abort = TopologyChange::Abort { plan: plan.id };
+        if let Some(last) = LastCopies::discarded_by(&state, &Entry::Topology(abort.clone()), &alive) {
+            return Err(refusal(last.refusal("abort")));
+        }
+        self.change(abort).await
     }
 
     /// The cost of the plan for an ALTER KEYSPACE, or why it is unsafe.
@@ -90,10 +103,26 @@ impl Admin {
     }
 
     async fn change(&self, change: TopologyChange) -> Result<v1::RingStatus, Status> {
-        let proposed = self.log().propose(Entry::Topology(change), PROPOSE_TIMEOUT).await;
-        let proposed = proposed.map_err(|error| refused(error, &self.log().state()).into_status())?;
-        self.state_at(proposed.epoch).await?;
+        self.propose_entry(Entry::Topology(change)).await?;
         Ok(self.ring_status().await)
+    }
+
+    /// Retries an entry that depends on placement versions. A repeated call would not plan it again, once the vnodes
+    /// have advanced.
+    async fn insist_on(&self, entry: Entry) -> Result<(), Status> {
+        for _ in 1..FORWARD_ATTEMPTS_MAX {
+            if self.propose_entry(entry.clone()).await.is_ok() {
+                return Ok(());
+            }
+        }
+        self.propose_entry(entry).await
+    }
+
+    /// Returns once this node has applied `entry`.
+    async fn propose_entry(&self, entry: Entry) -> Result<(), Status> {
+        let proposed = self.log().propose(entry, PROPOSE_TIMEOUT).await;
+        let proposed = proposed.map_err(|error| refused(error, &self.log().state()).into_status())?;
+        self.state_at(proposed.epoch).await.map(drop)
     }
 
     /// A state that contains `epoch`.

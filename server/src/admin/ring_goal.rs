@@ -1,12 +1,14 @@
 //! Resolves an operator's goal to a metadata entry and a preview of its effect.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use ring::digest::{Context, SHA256};
 use trefoil::metadata::{Entry, Plan, PlanStart, Reason, Refusal, TopologyChange, apply};
 use trefoil::model::NodeId;
 use trefoil::ring::{Node, NodeState, Zone};
 use trefoil::topology::{self, Goal};
+use trefoil::unstable::last_copies::LastCopies;
 use trefoil_proto::v1;
 use trefoil_proto::v1::ring_goal::Change;
 use uuid::Uuid;
@@ -28,7 +30,32 @@ fn refuse_node<T>(id: NodeId, explanation: impl Into<String>) -> Result<T, Refus
 }
 
 impl Planner {
-    pub(super) fn plan(&self, goal: &v1::RingGoal) -> Result<Planned, Refusal> {
+    /// Also returns the entries that must precede the change, because it would otherwise discard last copies.
+    pub(super) fn plan(&self, goal: &v1::RingGoal) -> Result<(Vec<Entry>, Planned), Refusal> {
+        let planned = self.resolve(goal)?;
+        let (entry, alive) = (Entry::Topology(planned.change.clone()), self.live_members());
+        let Some(last) = LastCopies::discarded_by(&self.state, &entry, &alive) else {
+            return Ok((Vec::new(), planned));
+        };
+
+        // A dead region is removed only with consent.
+        let accepts_loss = goal.accept_loss || matches!(planned.change, TopologyChange::CutRegion { .. });
+        let forward = last.roll_forward(&self.observations, accepts_loss)?;
+
+        let mut planned = Planner { state: Arc::new(forward.state), ..self.clone() }.resolve(goal)?;
+        planned.preview.warnings.extend(forward.warnings);
+        if self.has_bucket && !forward.entries.is_empty() {
+            let text = "those moves wait for no backup, so the times until the next one may not be restorable";
+            planned.preview.warnings.push(text.to_owned());
+        }
+        Ok((forward.entries, planned))
+    }
+
+    pub(super) fn live_members(&self) -> BTreeSet<NodeId> {
+        self.state.ring().members().map(|node| node.id).filter(|id| self.is_alive(*id)).collect()
+    }
+
+    fn resolve(&self, goal: &v1::RingGoal) -> Result<Planned, Refusal> {
         match &goal.change {
             None => self.resize(&v1::ResizeRing::default()),
             Some(Change::Resize(resize)) => self.resize(resize),

@@ -16,6 +16,7 @@ use super::nodes::vnodes_served;
 const LISTED_MAX: usize = 4;
 
 /// Everything that planning depends on.
+#[derive(Clone)]
 pub(super) struct Planner {
     pub(super) state: Arc<ClusterState>,
     pub(super) observations: Observations,

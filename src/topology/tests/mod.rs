@@ -4,6 +4,7 @@
 
 mod driver;
 mod histories;
+mod last_copies;
 mod planner;
 mod restores;
 mod spares;

@@ -111,7 +111,7 @@ pub async fn restored(cluster: &Cluster, name: &str, when: &str) -> Model {
     scan(cluster, &format!("app.{name} --consistency QUORUM")).await
 }
 
-fn refuse_manifests(bucket: &Bucket) {
+pub fn refuse_manifests(bucket: &Bucket) {
     bucket.fail(|request| {
         (request.method == "PUT" && request.path.contains("/backup/"))
             .then_some(HttpFault::Answers(403, "AccessDenied"))

@@ -5,6 +5,7 @@ mod backups;
 mod driver;
 mod founders;
 mod holders;
+mod last_copies;
 mod region;
 mod replace;
 mod replication;

@@ -12,7 +12,7 @@ use crate::load::KV;
 use crate::upgrade::apply_when_possible;
 use crate::wait::until;
 
-async fn alter(cluster: &Cluster, keyspace: &str, copies: u32) -> String {
+pub async fn alter(cluster: &Cluster, keyspace: &str, copies: u32) -> String {
     let statement = format!("ALTER KEYSPACE {keyspace} WITH replication = {{'local': {copies}}};");
     shell(cluster, &format!("until echo \"{statement}\" | trefoil schema apply - 2>&1; do :; done")).await
 }

@@ -33,6 +33,9 @@ rebuilds its data from the other replicas. See docs/topology.md.")]
         /// The spare that takes its place [default: any live spare in its zone]
         #[arg(long, value_name = "SPARE", value_parser = clap::value_parser!(u32).range(1..))]
         with: Option<u32>,
+        /// Proceed even if that may lose writes of moving vnodes; the plan's warnings say which
+        #[arg(long)]
+        accept_loss: bool,
         #[command(flatten)]
         options: Options,
     },
@@ -41,6 +44,9 @@ rebuilds its data from the other replicas. See docs/topology.md.")]
     Remove {
         /// The dead node
         node: u32,
+        /// Proceed even if that may lose writes of moving vnodes; the plan's warnings say which
+        #[arg(long)]
+        accept_loss: bool,
         #[command(flatten)]
         options: Options,
     },
@@ -70,17 +76,20 @@ pub struct Options {
 impl NodeCommand {
     /// Runs the command.
     pub async fn run(self, global: &Global) -> Result<()> {
-        let (change, options) = match self {
+        let (change, accept_loss, options) = match self {
             NodeCommand::List => return list(global).await,
-            NodeCommand::Replace { node, with, options } => {
-                (Change::Replace(ReplaceNode { node, spare: with.unwrap_or(0) }), options)
+            NodeCommand::Replace { node, with, accept_loss, options } => {
+                (Change::Replace(ReplaceNode { node, spare: with.unwrap_or(0) }), accept_loss, options)
             }
-            NodeCommand::Remove { node, options } => (Change::Remove(RemoveNode { node }), options),
+            NodeCommand::Remove { node, accept_loss, options } => {
+                (Change::Remove(RemoveNode { node }), accept_loss, options)
+            }
             NodeCommand::Decommission { nodes, keep_as_spares, options } => {
-                (Change::Resize(ResizeRing { remove: nodes, keep_as_spares, ..ResizeRing::default() }), options)
+                (Change::Resize(ResizeRing { remove: nodes, keep_as_spares, ..ResizeRing::default() }), false, options)
             }
         };
-        let goal = RingGoal { change: Some(change), skip_backup: false };
+
+        let goal = RingGoal { change: Some(change), accept_loss, ..RingGoal::default() };
         match options.dry_run {
             true => change::preview(global, goal).await,
             false => change::apply(global, goal, None, &options.confirmation, "--dry-run").await,

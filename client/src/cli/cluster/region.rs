@@ -104,7 +104,7 @@ async fn resume(client: &Client, global: &Global, purpose: &str) -> Result<bool>
 }
 
 async fn start(global: &Global, change: Change, yes: bool) -> Result<()> {
-    let goal = RingGoal { change: Some(change), skip_backup: false };
+    let goal = RingGoal { change: Some(change), ..RingGoal::default() };
     change::apply(global, goal, None, &Confirmation { yes, wait: true }, "trefoil node list").await
 }
 

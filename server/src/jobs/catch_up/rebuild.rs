@@ -27,6 +27,7 @@ use trefoil::repair::stream::{Limits, Task};
 use trefoil::repair::{COPIES_MAX, Copying, Demand, Ground, Obstacle, Sources, to_renumber};
 use trefoil::store::Cleared;
 use trefoil::unstable::cold::CollectMap;
+use trefoil::unstable::last_copies::LastCopies;
 use uuid::Uuid;
 
 use super::compare::found;
@@ -153,10 +154,17 @@ async fn announce(cluster: &Cluster) -> Result<(), String> {
     let state = cluster.shared.cluster.load_full();
     let mut vnodes = to_renumber(state.ring(), &withdrawn);
     vnodes.extend(state.unrecorded_losses(cluster.node(), withdrawn.keys()));
+
+    // The entry returns moving vnodes to Pending, so those without a live old replica wait for one, or its replacement.
+    let (node, alive) = (cluster.node(), Arc::clone(&cluster.shared.peers.alive()));
+    if let Some(last) = LastCopies::discarded_by(&state, &Entry::Withdrawn { node, vnodes: vnodes.clone() }, &alive) {
+        vnodes.retain(|vnode, _| !last.contains(*vnode));
+    }
     if vnodes.is_empty() {
         return Ok(());
     }
-    let entry = Entry::Withdrawn { node: cluster.shared.identity.node, vnodes };
+
+    let entry = Entry::Withdrawn { node, vnodes };
     let proposed = cluster.log.propose(entry, PROPOSE_TIMEOUT).await.map_err(|error| error.to_string())?;
     wait_for_epoch(&cluster.shared.cluster, proposed.epoch).await
 }

@@ -94,7 +94,7 @@ impl From<Goal> for RingGoal {
     fn from(Goal { add, remove, remove_zone: remove_zones, keep_as_spares }: Goal) -> RingGoal {
         let is_default = add.is_empty() && remove.is_empty() && remove_zones.is_empty();
         let resize = ResizeRing { add, remove, remove_zones, keep_as_spares, ..ResizeRing::default() };
-        RingGoal { change: (!is_default).then_some(Change::Resize(resize)), skip_backup: false }
+        RingGoal { change: (!is_default).then_some(Change::Resize(resize)), ..RingGoal::default() }
     }
 }
 

@@ -1,0 +1,235 @@
+//! Keeps a change from discarding the last live copy of a moving vnode.
+//!
+//! An abort, a restore, a loss of data and the removal of a node return moving vnodes to Pending, and the new replicas
+//! then drop their copies. If no old replica of a keyspace is alive, those were the last ones. Such a change waits or is
+//! refused, or the vnodes first advance to Done. They pass no barrier on that way, so it needs consent wherever a
+//! replica that may have more writes would leave.
+//!
+//! The proposer decides this, because it takes liveness, and because a released entry must keep its effect.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::Observations;
+use super::driver::distinct_keyspaces;
+use crate::metadata::{ClusterState, Entry, Reason, Refusal, TopologyChange, apply};
+use crate::model::cold::CollectMap;
+use crate::model::{Keyspace, NodeId, Stamp, Vnode};
+use crate::ring::Phase;
+
+/// A message lists at most this many nodes or keyspaces.
+const LISTED_MAX: usize = 4;
+
+/// The old and the new replicas of a keyspace vnode.
+type Sides = (BTreeSet<NodeId>, BTreeSet<NodeId>);
+
+/// The moving vnodes whose last live copies an entry would discard.
+#[derive(Debug)]
+pub struct LastCopies<'a> {
+    state: &'a ClusterState,
+    /// The state after the entry.
+    after: ClusterState,
+    alive: &'a BTreeSet<NodeId>,
+    vnodes: BTreeSet<Vnode>,
+    /// The names of the keyspaces in which they have no live old replica.
+    keyspaces: BTreeSet<&'a str>,
+    /// Those old replicas.
+    dead: BTreeSet<NodeId>,
+}
+
+/// The entries that must precede a change, so that it keeps the last copies.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct RollForward {
+    /// In the order in which they must be applied.
+    pub entries: Vec<Entry>,
+    /// The state after them.
+    pub state: ClusterState,
+    /// The data that is lost even so.
+    pub warnings: Vec<String>,
+}
+
+impl<'a> LastCopies<'a> {
+    /// `None` if `entry` discards no last copy.
+    pub fn discarded_by(state: &'a ClusterState, entry: &Entry, alive: &'a BTreeSet<NodeId>) -> Option<LastCopies<'a>> {
+        state.plan()?;
+        let (ring, after) = (state.ring(), apply(state, state.epoch(), entry).0);
+        let returns = |vnode: &Vnode| ring.phase(*vnode).is_moving() && !after.ring().phase(*vnode).is_moving();
+        let returned: Vec<Vnode> = ring.vnodes().filter(returns).collect();
+
+        let mut last = LastCopies {
+            state,
+            after,
+            alive,
+            vnodes: BTreeSet::new(),
+            keyspaces: BTreeSet::new(),
+            dead: BTreeSet::new(),
+        };
+        for keyspace in state.keyspaces() {
+            for vnode in &returned {
+                last.note(keyspace, *vnode);
+            }
+        }
+        (!last.vnodes.is_empty()).then_some(last)
+    }
+
+    /// A new replica that is down counts too, because it may return.
+    fn note(&mut self, keyspace: &'a Keyspace, vnode: Vnode) {
+        let (old, new) = self.replicas(keyspace, vnode);
+        if old.is_disjoint(self.alive) && new.difference(&old).any(|node| !self.is_lost(*node)) {
+            self.vnodes.insert(vnode);
+            self.keyspaces.insert(&keyspace.name);
+            self.dead.extend(old);
+        }
+    }
+
+    /// Whether `vnode` is one of them.
+    pub fn contains(&self, vnode: Vnode) -> bool {
+        self.vnodes.contains(&vnode)
+    }
+
+    /// The refusal of a change that cannot roll forward.
+    pub fn refusal(&self, subject: &str) -> Refusal {
+        let advice = "start the old replica, or declare it lost with `trefoil node replace`, which keeps those copies";
+        Refusal::new(Reason::InUse, subject, format!("{}; {advice}", self.danger()))
+    }
+
+    /// Plans the way to Done. With `accepts_loss`, a vnode that has no safe way takes the one that keeps more data.
+    pub fn roll_forward(&self, observations: &Observations, accepts_loss: bool) -> Result<RollForward, Refusal> {
+        let keyspaces = distinct_keyspaces(self.state);
+        let (mut forward, mut back) = (BTreeSet::new(), 0);
+        let mut is_unproven = false;
+        for vnode in &self.vnodes {
+            if self.is_safe(&keyspaces, *vnode, observations) {
+                forward.insert(*vnode);
+            } else if !accepts_loss {
+                let advice = "its move cannot be shown to be complete, so start the nodes that are down, or pass \
+                              --accept-loss and review the warnings of that plan";
+                return Err(Refusal::new(Reason::InUse, "plan", format!("{}; {advice}", self.danger())));
+            } else if self.is_caught_up(&keyspaces, *vnode, observations) {
+                forward.insert(*vnode);
+                is_unproven = true;
+            } else {
+                back += 1;
+            }
+        }
+
+        let (keyspaces, dead) = self.names();
+        let mut warnings = Vec::new();
+        if !forward.is_empty() {
+            warnings.push(format!(
+                "{} moving vnodes switch to their new replicas now, which have the last copies of keyspace \
+                 {keyspaces}; writes that reached only node {dead} are lost",
+                forward.len()
+            ));
+        }
+        if is_unproven {
+            warnings.push("in any keyspace, a write that has reached only the old replicas is lost".to_owned());
+        }
+        if back > 0 {
+            warnings.push(format!(
+                "{back} moving vnodes are not copied completely and return to their old replicas; their copies of \
+                 keyspace {keyspaces} on the new ones are discarded"
+            ));
+        }
+
+        let (entries, state) = self.entries(&forward);
+        Ok(RollForward { entries, state, warnings })
+    }
+
+    /// Whether only lost nodes are old replicas wherever the replicas change, and a new one can fill the others.
+    fn is_safe(&self, keyspaces: &[&Keyspace], vnode: Vnode, observations: &Observations) -> bool {
+        self.changes(keyspaces, vnode).iter().all(|(old, new)| {
+            let remaining = new.iter().filter(|node| !self.is_lost(**node));
+            let copies: Vec<Option<bool>> = remaining.map(|node| self.has_copy(*node, vnode, observations)).collect();
+
+            // A learner that does not know of the move has not withdrawn its leftovers.
+            let is_usable = copies.is_empty() || (copies.contains(&Some(true)) && !copies.contains(&None));
+            old.iter().all(|node| self.is_lost(*node)) && is_usable
+        })
+    }
+
+    /// Whether the new replicas were complete, and still replace every live old one.
+    fn is_caught_up(&self, keyspaces: &[&Keyspace], vnode: Vnode, observations: &Observations) -> bool {
+        let has_live_copies = |(old, new): &Sides| {
+            let mut live = new.intersection(self.alive);
+            (old.is_disjoint(self.alive) || !new.is_disjoint(self.alive))
+                && live.all(|node| self.has_copy(*node, vnode, observations) == Some(true))
+        };
+        self.state.ring().phase(vnode) == Phase::Joint && self.changes(keyspaces, vnode).iter().all(has_live_copies)
+    }
+
+    /// Whether a new replica has copied the vnode; `None` if that is unknown. In Joint, each has done so once.
+    fn has_copy(&self, node: NodeId, vnode: Vnode, observations: &Observations) -> Option<bool> {
+        let ring = self.state.ring();
+        let progress = observations.get(&node).and_then(|seen| seen.vnodes.get(&vnode));
+        match progress.filter(|progress| progress.placement == ring.placement(vnode)) {
+            // A write that only the dead node has keeps it from being filled. Without a copy it has no watermark.
+            Some(progress) => Some(progress.is_filled || progress.reconciled > Stamp::default()),
+            None => (ring.phase(vnode) == Phase::Joint).then_some(true),
+        }
+    }
+
+    /// The replicas in those `keyspaces` in which they change.
+    fn changes(&self, keyspaces: &[&Keyspace], vnode: Vnode) -> Vec<Sides> {
+        keyspaces.iter().map(|keyspace| self.replicas(keyspace, vnode)).filter(|(old, new)| old != new).collect()
+    }
+
+    /// Advances `vnodes` to Done and records their loss, so that the replicas are compared and change streams reset.
+    fn entries(&self, vnodes: &BTreeSet<Vnode>) -> (Vec<Entry>, ClusterState) {
+        let (mut entries, mut state) = (Vec::new(), self.state.clone());
+        for (from, phase) in [(Phase::Learn, Phase::Joint), (Phase::Joint, Phase::Done)] {
+            let due = vnodes.iter().filter(|vnode| state.ring().phase(**vnode) == from);
+            let vnodes = due.map(|vnode| (*vnode, state.ring().placement(*vnode))).collect_map();
+            if !vnodes.is_empty() {
+                let entry = Entry::Topology(TopologyChange::Advance { phase, vnodes });
+                state = apply(&state, state.epoch(), &entry).0;
+                entries.push(entry);
+            }
+        }
+
+        // The entry must name an owner, but has the same effect for each.
+        let mut by_owner: BTreeMap<NodeId, BTreeMap<Vnode, u64>> = BTreeMap::new();
+        for vnode in vnodes {
+            if let Some(owner) = state.ring().members().find(|node| state.ring().owns(node.id, *vnode)) {
+                by_owner.entry(owner.id).or_default().insert(*vnode, state.ring().placement(*vnode));
+            }
+        }
+        for (node, vnodes) in by_owner {
+            let entry = Entry::Withdrawn { node, vnodes };
+            state = apply(&state, state.epoch(), &entry).0;
+            entries.push(entry);
+        }
+        (entries, state)
+    }
+
+    fn is_lost(&self, node: NodeId) -> bool {
+        !self.after.ring().is_member(node)
+    }
+
+    fn replicas(&self, keyspace: &Keyspace, vnode: Vnode) -> Sides {
+        let ring = self.state.ring();
+        let sides = [ring.old_replicas_of(keyspace, vnode), ring.new_replicas_of(keyspace, vnode)];
+        sides.map(|side| side.nodes.iter().map(|replica| replica.node).collect::<BTreeSet<_>>()).into()
+    }
+
+    fn danger(&self) -> String {
+        let (keyspaces, dead) = self.names();
+        format!(
+            "node {dead} is down, so the new replicas of {} moving vnodes have the last copies of keyspace \
+             {keyspaces}, which this would discard",
+            self.vnodes.len()
+        )
+    }
+
+    /// The keyspaces and the dead nodes, for a message.
+    fn names(&self) -> (String, String) {
+        let keyspaces = self.keyspaces.iter().map(|name| (*name).to_owned()).collect();
+        (listed(keyspaces), listed(self.dead.iter().map(|node| node.0.to_string()).collect()))
+    }
+}
+
+fn listed(names: Vec<String>) -> String {
+    let (named, others) = names.split_at(names.len().min(LISTED_MAX));
+    let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
+    format!("{}{more}", named.join(", "))
+}

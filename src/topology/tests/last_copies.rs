@@ -1,0 +1,191 @@
+//! No change of a plan discards the last live copy of a vnode.
+
+use super::{Goal, VNODES, World, factors, ids};
+use crate::metadata::{Entry, Refusal, TopologyChange};
+use crate::model::{KeyspaceId, NodeId, Stamp, Vnode};
+use crate::ring::Phase;
+use crate::topology::Observations;
+use crate::topology::last_copies::LastCopies;
+
+const ONE: KeyspaceId = KeyspaceId(2);
+
+/// Nodes 1 to 3, their spares 4 to 6, and the keyspace `one`. All vnodes that `goal` affects are in `phase`.
+fn moving(goal: &Goal, phase: Phase) -> World {
+    let mut world = World::new(&["a", "b", "c"], &["a", "b", "c"]);
+    world.create_keyspace("one", &[("eu", 1)]).unwrap();
+    advance(&mut world, goal, phase);
+    world
+}
+
+fn advance(world: &mut World, goal: &Goal, phase: Phase) {
+    world.start(goal);
+    for next in [Phase::Learn, Phase::Joint].into_iter().filter(|next| *next <= phase) {
+        let ring = world.state.ring();
+        let vnodes = ring.vnodes().map(|vnode| (vnode, ring.placement(vnode))).collect();
+        world.change(TopologyChange::Advance { phase: next, vnodes }).unwrap();
+    }
+    assert_eq!(world.count(phase), VNODES);
+}
+
+fn to_three_replicas() -> Goal {
+    Goal { replication: [(ONE, factors(&[("eu", 3)]))].into(), ..Goal::default() }
+}
+
+/// Moves both keyspaces from node 1 to node 4.
+fn handing_over() -> Goal {
+    Goal { add: ids([4]), remove: ids([1]), ..Goal::default() }
+}
+
+fn only_on_node_1(world: &World) -> Vec<Vnode> {
+    let (ring, keyspace) = (world.state.ring(), world.state.keyspace(ONE).unwrap());
+    let vnodes: Vec<_> = ring.vnodes().filter(|it| ring.old_replicas_of(keyspace, *it).contains(NodeId(1))).collect();
+    assert!(!vnodes.is_empty() && vnodes.len() < VNODES);
+    vnodes
+}
+
+/// Removes node 1 as the server does, and returns the warnings.
+fn remove_node_1(
+    world: &mut World,
+    spare: Option<u32>,
+    accepts_loss: bool,
+    edit: impl FnOnce(&mut Observations),
+) -> Result<Vec<String>, Refusal> {
+    world.absent.insert(NodeId(1));
+    let mut observations = world.observations();
+    edit(&mut observations);
+
+    let removal = Entry::Topology(TopologyChange::Remove { node: NodeId(1), spare: spare.map(NodeId) });
+    let alive = observations.keys().copied().collect();
+    let last = LastCopies::discarded_by(&world.state, &removal, &alive).unwrap();
+    let forward = last.roll_forward(&observations, accepts_loss)?;
+
+    for entry in forward.entries.iter().chain([&removal]) {
+        world.apply(entry).unwrap();
+    }
+    Ok(forward.warnings)
+}
+
+/// Whether `node` holds these vnodes of `one` with the data that it has copied.
+fn keeps(world: &World, node: u32, vnodes: &[Vnode]) -> bool {
+    let (state, node) = (&world.state, NodeId(node));
+    vnodes.iter().all(|vnode| {
+        state.ring().is_replica(state.keyspace(ONE).unwrap(), *vnode, node)
+            && state.unfilled_since(node, (ONE, *vnode)).is_none()
+    })
+}
+
+#[test]
+fn the_new_replicas_keep_their_copies_when_the_only_old_one_is_replaced() {
+    for phase in [Phase::Learn, Phase::Joint] {
+        let mut world = moving(&to_three_replicas(), phase);
+        let vnodes = only_on_node_1(&world);
+
+        let warnings = remove_node_1(&mut world, Some(4), false, |_| {}).unwrap();
+        assert!(keeps(&world, 2, &vnodes) && keeps(&world, 3, &vnodes));
+        assert_eq!((world.count(Phase::Done), warnings.len()), (vnodes.len(), 1));
+        assert!(warnings[0].ends_with("keyspace one; writes that reached only node 1 are lost"), "{warnings:?}");
+
+        world.settle();
+        assert_eq!(world.copies(ONE.0), 3);
+    }
+}
+
+#[test]
+fn a_learner_that_has_not_begun_its_copy_does_not_become_a_replica() {
+    let mut world = moving(&to_three_replicas(), Phase::Learn);
+    let lag = |observations: &mut Observations| observations.get_mut(&NodeId(2)).unwrap().vnodes.clear();
+    assert!(remove_node_1(&mut world, Some(4), false, lag).is_err());
+}
+
+#[test]
+fn vnodes_that_no_learner_has_copied_return_to_their_heir() {
+    let mut world = moving(&to_three_replicas(), Phase::Learn);
+    let vnodes = only_on_node_1(&world);
+
+    // The first is not copied. The second is, but lacks a write that the dead node has reported.
+    let unfilled = |observations: &mut Observations| {
+        for seen in observations.values_mut() {
+            for (vnode, reconciled) in [(vnodes[0], Stamp::default()), (vnodes[1], Stamp(1))] {
+                seen.vnodes.entry(vnode).and_modify(|it| (it.is_filled, it.reconciled) = (false, reconciled));
+            }
+        }
+    };
+    assert!(remove_node_1(&mut world, Some(4), false, unfilled).is_err());
+    remove_node_1(&mut world, Some(4), true, unfilled).unwrap();
+
+    assert_eq!(world.state.ring().phase(vnodes[0]), Phase::Pending);
+    assert!(keeps(&world, 2, &vnodes[1..]));
+}
+
+#[test]
+fn no_vnode_advances_from_live_replicas_to_a_dead_one() {
+    let mut world = World::new(&["a", "b", "c"], &["a"]);
+    world.create_keyspace("one", &[("eu", 1)]).unwrap();
+    let mut goal = to_three_replicas();
+    goal.replication.insert(KeyspaceId(1), factors(&[("eu", 1)]));
+    advance(&mut world, &goal, Phase::Joint);
+
+    remove_node_1(&mut world, Some(4), true, |_| {}).unwrap();
+    assert_eq!(world.count(Phase::Done), 0, "keyspace `all` would be left on node 1 alone");
+}
+
+#[test]
+fn a_move_that_other_keyspaces_share_needs_consent_and_complete_copies() {
+    let mut world = moving(&handing_over(), Phase::Joint);
+    let vnodes = only_on_node_1(&world);
+    let refusal = remove_node_1(&mut world, None, false, |_| {}).unwrap_err().to_string();
+    assert!(refusal.contains("keyspace one,") && refusal.contains("--accept-loss"), "{refusal}");
+
+    let lag = |observations: &mut Observations| {
+        observations.get_mut(&NodeId(4)).unwrap().vnodes.get_mut(&vnodes[0]).unwrap().is_filled = false;
+    };
+    let warnings = remove_node_1(&mut world, None, true, lag).unwrap();
+    assert!(keeps(&world, 4, &vnodes[1..]) && !keeps(&world, 4, &vnodes[..1]));
+    assert!(warnings[2].starts_with("1 moving vnodes are not copied completely"), "{warnings:?}");
+
+    // Node 1 no longer owned them when it was removed, and their replicas must be compared all the same.
+    assert!(vnodes.iter().all(|vnode| !world.state.may_move(*vnode)));
+    world.settle();
+}
+
+#[test]
+fn an_abort_discards_last_copies_only_if_all_old_replicas_of_a_keyspace_are_down() {
+    let world = moving(&handing_over(), Phase::Joint);
+    let abort = Entry::Topology(TopologyChange::Abort { plan: world.state.plan().unwrap().id });
+    let refusal = |dead| {
+        let alive = &ids(1..=6) - &ids([dead]);
+        LastCopies::discarded_by(&world.state, &abort, &alive).map(|last| last.refusal("abort").to_string())
+    };
+
+    assert_eq!((refusal(2), refusal(4)), (None, None));
+    assert!(refusal(1).unwrap().contains("node 1 is down"));
+}
+
+#[test]
+fn the_driver_returns_no_vnode_whose_old_replicas_are_down() {
+    let mut world = moving(&to_three_replicas(), Phase::Joint);
+    let vnodes = only_on_node_1(&world);
+    world.limits.replace_after_ms = 0;
+    world.absent = ids([1, 3]);
+
+    world.step();
+    world.now_ms += world.limits.abort_after_ms;
+    world.step();
+
+    assert!(world.count(Phase::Pending) > 0);
+    assert!(vnodes.iter().all(|vnode| world.state.ring().phase(*vnode) == Phase::Joint));
+}
+
+#[test]
+fn no_spare_replaces_a_dead_learner_while_the_old_replicas_are_down() {
+    let mut world = World::new(&["a", "b", "c"], &["a", "b", "a"]);
+    world.create_keyspace("one", &[("eu", 1)]).unwrap();
+    world.start(&Goal { add: ids([4, 5]), remove: ids([1, 2]), ..Goal::default() });
+    world.run_until(|world| world.count(Phase::Joint) >= 3);
+
+    // Node 4 replicates nothing yet, but its removal would return the vnodes that node 5 has copied from node 2.
+    world.absent = ids([2, 4]);
+    world.now_ms += world.limits.replace_after_ms;
+    world.step();
+    assert!(world.state.ring().is_member(NodeId(4)));
+}
