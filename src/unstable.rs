@@ -120,6 +120,7 @@ pub mod prune {
 
 /// The decisions of a restore.
 pub mod restore {
+    pub use crate::restore::differences::replication_differences;
     pub use crate::restore::{
         Action, BASE_WINDOW_BYTES, BaseBucket, CHOICE_VERSION, CatchUpAction, CatchUpTask, Checkpoint, CheckpointFile,
         Driver, Extract, Findings, Forecast, Hydration, HydrationStep, LogTail, Owned, PointInTime, Reached, Refusal,

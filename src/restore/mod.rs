@@ -6,6 +6,7 @@
 //!   final_contents      where the logs record a TRUNCATE, a DROP or a rewind's swap
 //!   origins             the earlier loads whose data the backup lacks
 //!   plan                the keyspaces and tables to create ─► RestoreBegun in the metadata
+//!   differences         how the resulting schema differs from the backup's
 //!   forecast            the predicted times to open and to finish
 //!   service             the roles and settings to bring back with them
 //!   driver              starts a task on every node, and opens the tables ─► Restored
@@ -27,6 +28,7 @@ mod borrowed;
 mod catch_up;
 mod checkpoint;
 mod copies;
+pub(crate) mod differences;
 mod driver;
 pub(crate) mod extra_load;
 mod final_contents;

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use super::point_in_time::PointInTime;
 use crate::metadata::{ClusterState, RestoredTable};
-use crate::model::cold::CollectMap;
 use crate::model::{Keyspace, Table, TableId, Type, UserType};
 
 /// What is asked for, as it was called at the time.
@@ -147,16 +146,24 @@ impl Selection {
         Selection { keyspaces: Vec::new(), are_whole: false, tables, sources, left_out: Vec::new() }
     }
 
-    /// The keyspaces, with copies in the regions as they are called here.
+    /// The keyspaces, with their replication in the regions as they are called here. A region into which several are
+    /// mapped gets the highest factor that a mapping names, or else the highest of the backup.
     pub fn keyspaces(&self, regions: &[RegionMapping]) -> Vec<(String, BTreeMap<String, u32>)> {
         let mut all: BTreeMap<String, BTreeMap<String, u32>> = BTreeMap::new();
         for keyspace in &self.keyspaces {
-            let here = keyspace.replication.iter().map(|(region, copies)| {
-                let known = regions.iter().find(|known| known.old == *region);
-                let copies = known.map(|known| known.copies).filter(|copies| *copies > 0).unwrap_or(*copies);
-                (known.map_or_else(|| region.clone(), |known| known.new.clone()), copies)
-            });
-            all.insert(keyspace.name.clone(), here.collect_map());
+            let (mut inherited, mut named) = (BTreeMap::new(), BTreeMap::new());
+            for (region, copies) in &keyspace.replication {
+                let mapping = regions.iter().find(|mapping| mapping.old == *region);
+                let (factors, copies) = match mapping {
+                    Some(mapping) if mapping.copies > 0 => (&mut named, mapping.copies),
+                    _ => (&mut inherited, *copies),
+                };
+                let highest = factors.entry(mapping.map_or(region, |mapping| &mapping.new).clone()).or_insert(copies);
+                *highest = copies.max(*highest);
+            }
+
+            inherited.append(&mut named);
+            all.insert(keyspace.name.clone(), inherited);
         }
         all.into_iter().collect()
     }
@@ -185,4 +192,24 @@ fn name_types(ty: &Type, named: &mut BTreeSet<(String, String)>) {
         named.insert((definition.keyspace.clone(), definition.name.clone()));
     }
     ty.parts().into_iter().for_each(|part| name_types(part, named));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::KeyspaceId;
+
+    #[test]
+    fn regions_that_are_mapped_into_one_keep_the_highest_factor_unless_one_is_named() {
+        let mapped = |[eu, us]: [u32; 2], copies: u32| {
+            let replication = [("eu".to_owned(), eu), ("us".to_owned(), us)].into();
+            let keyspaces = vec![Arc::new(Keyspace { id: KeyspaceId(1), name: "k".into(), replication })];
+            let selection = Selection { keyspaces, ..Selection::of_sources(Vec::new()) };
+            let mapping = RegionMapping { old: "us".into(), new: "eu".into(), copies };
+            selection.keyspaces(&[mapping]).remove(0).1
+        };
+        let in_eu = |copies: u32| BTreeMap::from([("eu".to_owned(), copies)]);
+
+        assert_eq!([mapped([3, 1], 0), mapped([1, 3], 0), mapped([3, 1], 2)], [3, 3, 2].map(in_eu));
+    }
 }

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use uuid::Uuid;
 
 use super::adapter::Adaptation;
+use super::differences::definition_differences;
 use super::overlap::PurgeRisk;
 use crate::events::removal::{ListedEvent, Removal};
 use crate::metadata::{
@@ -77,6 +78,7 @@ impl UndoPlan {
             warnings.extend(
                 matched.dropped.iter().map(|it| format!("table {name}: column {it} was dropped, and stays so")),
             );
+            warnings.extend(definition_differences(&old.table, live).iter().map(|it| format!("table {name}: {it}")));
             renumbered.extend(adaptation.map(|adaptation| (live.id, adaptation)));
             merges.insert(live.id, live.version);
             targets.insert(old.table.id, live.id);

@@ -283,7 +283,11 @@ async fn a_restore_goes_by_placement_and_regions_may_be_called_otherwise() {
     let refused = client.run_restore(request.clone()).await.unwrap_err();
     assert!(refused.to_string().contains("region \"local\" does not exist"), "{refused}");
     let region = RestoreRegion { old: "local".to_owned(), new: "far".to_owned(), copies: 2 };
-    restore(&far, RestoreRequest { regions: vec![region], ..request }).await;
+    let request = RestoreRequest { regions: vec![region], ..request };
+    let warning =
+        "each of the keyspaces app, placed gets the replication {'far': 2}, and had {'local': 3} in the backup";
+    assert_eq!(client.plan_restore(request.clone()).await.unwrap().warnings, [warning]);
+    restore(&far, request).await;
     assert!(rows(&far).await == past.model);
 }
 

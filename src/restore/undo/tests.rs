@@ -14,8 +14,8 @@ use crate::metadata::{
     ReplicasMerged, Rewind, RewoundTable, Right, TopologyChange, UndoNotice, Verdict, apply, birth_at,
 };
 use crate::model::{
-    AlterTable, ColumnDefinition, ColumnKind, CreateKeyspace, CreateTable, DropKeyspace, DropTable, NodeId,
-    TableOptions, Timestamp, TruncateTable, Vnode, VnodeBits,
+    AlterTable, ColumnDefinition, ColumnKind, CreateIndex, CreateKeyspace, CreateTable, DropKeyspace, DropTable,
+    IndexKind, IndexTarget, NodeId, TableOptions, Timestamp, TruncateTable, Vnode, VnodeBits,
 };
 use crate::restore::overlap::Claims;
 use crate::ring::Zone;
@@ -99,6 +99,33 @@ fn loaded(node: u32) -> Entry {
 
 fn merged() -> Entry {
     Entry::ReplicasMerged(ReplicasMerged { table: LIVE, until: AT, at: AT, vnodes: BTreeSet::from([Vnode(0)]) })
+}
+
+#[test]
+fn the_plan_names_what_a_recreated_table_does_not_get_back() {
+    let index = |name: &str| {
+        Entry::CreateIndex(CreateIndex {
+            keyspace: "ks".into(),
+            table: "t".into(),
+            name: Some(name.into()),
+            column: "v".into(),
+            target: IndexTarget::Column,
+            kind: IndexKind::Plain,
+            options: BTreeMap::new(),
+            if_not_exists: false,
+        })
+    };
+    let before = after(&with_table(&[("v", Type::Text)]), &[index("by_v")]);
+
+    let Entry::CreateTable { id, mut table } = create(LIVE, &[("v", Type::Text)]) else { unreachable!() };
+    table.options.default_ttl_s = 60;
+    let recreated = after(&before, &[drop_table(), Entry::CreateTable { id, table }]);
+    let expected = [
+        "table ks.t: index by_v on v does not come back; create it again",
+        "table ks.t: these options differ from the backup's, and stay so: default_time_to_live",
+    ];
+    assert_eq!(planned(&before, &recreated).unwrap().warnings, expected);
+    assert_eq!(planned(&before, &after(&recreated, &[index("renamed")])).unwrap().warnings, expected[1..]);
 }
 
 #[test]

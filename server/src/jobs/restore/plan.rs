@@ -12,7 +12,9 @@ use trefoil::metadata::{ClusterState, Entry, Level, RestoreBegun};
 use trefoil::model::{InertOptions, Keyspace, KeyspaceId, NodeId, Stamp, TableId, Vnode};
 use trefoil::unstable::archive::EMPTY_BACKUP;
 use trefoil::unstable::cold::CollectMap;
-use trefoil::unstable::restore::{Forecast, Refusal, RegionMapping, Selection, Source, Wanted};
+use trefoil::unstable::restore::{
+    Forecast, Refusal, RegionMapping, Selection, Source, Wanted, replication_differences,
+};
 use trefoil_proto::convert::schema as convert;
 use trefoil_proto::v1;
 use trefoil_proto::v1::restore_request::{What, When};
@@ -134,6 +136,7 @@ pub async fn plan(
     let keyspaces = wanted.keyspaces(&Vec::from_iter(request.regions.iter().map(region_mapping)));
     let mut told = told(&moment, &wanted, &files, &state, &request, &keyspaces);
     told.warnings = moment.missing().into_iter().chain(left_out).chain(origins.warnings).collect();
+    told.warnings.extend(replication_differences(&wanted.keyspaces, &keyspaces, &moment.state, &state));
     extras::describe(&repository, &moment, (&asked(&what), &wanted), &mut told).await.map_err(failed)?;
     if request.instant {
         told.warnings.extend(repository.index_warnings(&moment.manifest, &wanted).await.map_err(failed)?);
