@@ -5,8 +5,9 @@
 //!                     scope backed up since; a partial backup displaces only older partial ones
 //!     checkpoints     for 48 hours, and the newest until there is a newer full backup; they displace nothing
 //!     their objects   manifest, parts, SSTables, log chunks up to the cut
-//!     their logs      every later chunk, for point-in-time restore (not for backups retained only by a tag); "later"
-//!                     by both the cut and the upload time, because the nodes' clocks may have been wrong
+//!     their logs      every later chunk, for point-in-time restore (not for backups retained only by a tag, nor for
+//!                     those of a table or keyspace that precede all counted full ones); "later" by both the cut and
+//!                     the upload time, because the nodes' clocks may have been wrong
 //!   being restored    the same, for any backup that a restore holds
 //!   in progress       the objects listed by the parts of a running or paused backup, and the logs after them
 //!   recent            objects created within the grace period, which may be uploaded but not yet listed
@@ -46,7 +47,7 @@ pub struct Retention {
 pub enum Kept {
     /// By age or count, or as the newest: with the logs behind it.
     Whole,
-    /// For its tag, as an origin or in thinned history: as of its cut.
+    /// For its tag, as an origin, in thinned history, or by count from before all full backups: as of its cut.
     AtItsCut,
 }
 
@@ -124,9 +125,14 @@ impl Retention {
             let young = |days: u32| now.0.saturating_sub(time(manifest).0) <= i64::from(days).saturating_mul(DAY_US);
             let by_age = self.days.is_some_and(young);
             let by_count = self.count.is_some_and(|count| rank < count as usize);
-            if !is_held_by_newer || by_age || by_count || all {
+
+            // The logs are those of all tables, and the count of a scope that is backed up once is never reached.
+            let newer_full = newer.get(&Scope::All).copied().unwrap_or(0);
+            let keeps_logs =
+                manifest.scope == Scope::All || self.count.is_some_and(|count| newer_full < count as usize);
+            if !is_held_by_newer || by_age || (by_count && keeps_logs) || all {
                 kept.insert(manifest.backup, Kept::Whole);
-            } else if self.tags.contains(&manifest.tag) {
+            } else if by_count || self.tags.contains(&manifest.tag) {
                 kept.insert(manifest.backup, Kept::AtItsCut);
             }
         }
@@ -160,7 +166,11 @@ impl Facts {
         let is_young = |key: String| now.0.saturating_sub(uploaded_at(key).0) < grace_us;
         let mut kept = retention.kept(&self.manifests, now);
         let by_upload = retention.kept_by(&self.manifests, now, |manifest| uploaded_at(manifest.key()));
-        kept.extend(by_upload.into_iter().filter(|(_, how)| *how == Kept::Whole));
+        for (backup, how) in by_upload {
+            if how == Kept::Whole || !kept.contains_key(&backup) {
+                kept.insert(backup, how);
+            }
+        }
         let young = self.manifests.iter().filter(|manifest| is_young(manifest.key()));
         kept.extend(young.map(|manifest| (manifest.backup, Kept::Whole)));
         for hold in self.holds.iter().filter(|hold| hold.until > now || is_young(hold.key())) {

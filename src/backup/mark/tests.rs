@@ -145,6 +145,19 @@ fn backups_of_a_table_do_not_push_out_those_of_everything() {
 }
 
 #[test]
+fn an_old_backup_of_a_table_stays_without_the_logs_after_it() {
+    let mut facts = two();
+    facts.manifests[0].scope = Scope::Table(TableId(Uuid::from_u128(5)));
+    let newest = |count| Retention { count: Some(count), ..Retention::default() };
+
+    let as_by_a_tag = [vec![file(3).key()], [4, 7].map(|number| layout::piece(NodeId(1), number)).into()].concat();
+    assert_eq!(unneeded(&facts, &newest(1)), as_by_a_tag);
+
+    // Until the count of full backups is reached, their logs would be kept too.
+    assert_eq!(facts.kept(&newest(2), NOW).into_values().collect::<Vec<_>>(), [Kept::Whole; 2]);
+}
+
+#[test]
 fn a_tag_keeps_a_backup_as_of_its_cut_and_not_the_logs_behind() {
     let mut facts = two();
     facts.manifests[0].tag = "yearly".to_owned();
@@ -278,7 +291,10 @@ proptest! {
                     prop_assert!(!gone.contains(key.as_str()), "{} of {}", key, manifest.backup);
                 }
             }
-            if whole {
+            let full = newer().filter(|other| other.scope == Scope::All).count();
+            let is_before_counted_full = full > 0 && count.is_some_and(|count| full >= count as usize);
+            let is_young = keep_days.is_some_and(|days| days_old <= i64::from(days));
+            if whole && (manifest.scope == Scope::All || is_young || !is_before_counted_full) {
                 for number in part.first_piece..30 {
                     prop_assert!(!gone.contains(layout::piece(part.node, number).as_str()));
                 }
