@@ -11,7 +11,8 @@ use uuid::Uuid;
 use crate::bucket::Bucket;
 use crate::cluster::Cluster;
 use crate::restore::{Past, over, text};
-use crate::restore_refusals::expect;
+use crate::restore_refusals::{expect, trefoil};
+use crate::topology::{has_events, prints};
 use crate::wait::until;
 
 /// Waits until the health check of node 1 has all of `present` and none of `absent`.
@@ -113,6 +114,48 @@ async fn backups_complete_while_all_tables_are_being_restored() {
     health_shows(&fresh, &["restore_unprotected", "app.kv"], &[]).await;
     past.bucket.fail(|_| None);
     health_shows(&fresh, &[], &["restore_unprotected"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_emptied_bucket_raises_an_alarm_until_a_new_backup_has_the_rows() {
+    let mut past = with_unreadable_backup().await;
+    health_shows(&past.cluster, &[], &["backups_lost"]).await;
+
+    past.bucket.fail(|request| deny(request, "PUT", "/part/"));
+    let id = Uuid::from_slice(&past.cluster.door(1).ring().await.unwrap().cluster_id).unwrap();
+    for object in past.bucket.objects(&id.to_string()) {
+        // An upload may have renamed its temporary file meanwhile.
+        let _ = std::fs::remove_file(object);
+    }
+    health_shows(&past.cluster, &["backups_lost"], &[]).await;
+    prints(&past.cluster, "doctor", &["the bucket has lost its backups"]).await;
+    has_events(&past.cluster, &[["the bucket has lost its backups", "node 1"]]).await;
+
+    until("the log continues", async || past.bucket.objects("/log/").pop().ok_or("it has no chunk")).await;
+    past.cluster.kill(1);
+    past.cluster.start_one(1).await;
+    health_shows(&past.cluster, &["backups_lost"], &[]).await;
+
+    past.bucket.fail(|_| None);
+    health_shows(&past.cluster, &[], &["backups_lost", "archive_behind"]).await;
+    expect(&past.cluster, "backup export app.kv --latest", 0, &["4711"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_mirror_of_a_cluster_that_has_stopped_archiving_warns_or_fails() {
+    let bucket = Bucket::serve().await;
+    let mut cluster = Cluster::prepare_in(&["a"], bucket.settings());
+    cluster.node_mut(1).set_variable("TREFOIL_CLOCK_OFFSET_MS", &(-150 * 60_000).to_string());
+    cluster.begin().await;
+    until("a chunk is archived", async || bucket.objects("/log/").pop().ok_or("there is none")).await;
+
+    let endpoint = bucket.place().endpoint;
+    let mirror = format!("backup mirror --to backups --to-prefix copy --to-endpoint {endpoint} --to-path-style");
+    expect(&cluster, &mirror, 0, &["copied", "warning: cluster", "has archived nothing since"]).await;
+    expect(&cluster, &format!("{mirror} --max-age-h 2"), 1, &["copied", "new cluster's ID"]).await;
+
+    let (code, printed) = trefoil(&cluster, &format!("{mirror} --max-age-h 3")).await;
+    assert!(code == 0 && !printed.contains("archived nothing"), "{printed}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -100,6 +100,8 @@ def fire(machine):
 
     machine.trefoil("backup create --name new --wait")
     machine.run("systemctl stop trefoil")
+    # Days pass without a node, which would fail the mirror.
+    machine.run("echo TREFOIL_MIRROR_MAX_AGE_H=0 >>/etc/trefoil/mirror.env")
     taken = backups(machine, SOURCE)
     stored = objects(machine, SOURCE)
     assert taken.keys() == {"old", "new"}

@@ -44,6 +44,7 @@ const ALARMS: &[(&str, Check)] = &[
     ("repair_overdue", repair::overdue_alarm),
     ("archive_behind", backup::alarms::archive_behind),
     ("backup_stalled", backup::alarms::backup_stalled),
+    ("backups_lost", backup::alarms::backups_lost),
     ("backup_damaged", |shared| shared.archive.as_ref()?.damage.alarm.lock().clone()),
     ("prune_overdue", |shared| shared.archive.as_ref()?.overdue.lock().prune.clone()),
     ("mirror_overdue", |shared| shared.archive.as_ref()?.overdue.lock().mirror.clone()),

@@ -141,6 +141,8 @@ pub struct Archive {
     /// The results of this node's restore drills.
     pub(crate) drills: Mutex<DrillLedger>,
     pub(crate) damage: damage::DamageState,
+    /// Whether the bucket has neither a backup nor the start of this node's log.
+    pub(crate) is_emptied: AtomicBool,
     /// The alarms for prune and mirror, on the node that watches them.
     pub(crate) overdue: Mutex<Overdue>,
     opened: Instant,
@@ -210,6 +212,7 @@ impl Archive {
             seeded_bytes: AtomicU64::default(),
             drills: Mutex::default(),
             damage: damage::DamageState::default(),
+            is_emptied: AtomicBool::default(),
             overdue: Mutex::default(),
             opened: Instant::now(),
             parts: Mutex::default(),

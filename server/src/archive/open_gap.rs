@@ -56,7 +56,7 @@ impl OpenGap {
     }
 
     /// Records a gap before this chunk. A full disk must not stop the archiving, so an error is only logged. Blocks.
-    pub(super) fn record(&self, chunk: u64) {
+    pub(crate) fn record(&self, chunk: u64) {
         *self.latest.lock() = Some((LogGap { chunk, found_at: Stamp(clock::wall_us()) }, false));
         if let Err(error) = self.save() {
             tracing::warn!(%error, "cannot save the archive's gap; after a restart, run `trefoil backup create`");

@@ -126,6 +126,19 @@ pub enum Error {
     #[error(transparent)]
     Bucket(#[from] trefoil_s3::Error),
 
+    /// The source of a mirror no longer grows.
+    #[cfg(feature = "backup")]
+    #[error(
+        "cluster {cluster} has archived nothing since {last}; if it was restored, give the mirror and prune jobs the \
+         new cluster's ID from `trefoil status`"
+    )]
+    SourceStopped {
+        /// The cluster's ID.
+        cluster: uuid::Uuid,
+        /// When its newest log chunk was made.
+        last: trefoil::model::Stamp,
+    },
+
     /// A directory contains no SSTables.
     #[error("there is no .sst file in {directory}")]
     NoSstables {

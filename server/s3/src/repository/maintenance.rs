@@ -4,7 +4,9 @@ use bytes::Bytes;
 use trefoil::model::Stamp;
 use trefoil::unstable::prune::{LastRun, PRUNE_JOB, RUNS, UNPRUNED_DAYS, needs_prune, seal, unseal};
 
-use super::{Repository, layout};
+use super::damage::is_damage;
+use super::{AT_ONCE, Repository, layout};
+use crate::concurrent::try_all;
 use crate::{Class, Error, Result};
 
 /// What is read of the record of a run, and of any other, in bytes.
@@ -82,6 +84,20 @@ impl Maintenance<'_> {
             overdue.prune = Some(text.to_owned());
         }
         Ok(overdue)
+    }
+
+    /// When the cluster last archived a log chunk, by its nodes' clocks. Takes a few requests for each node.
+    pub async fn last_archived(self) -> Result<Option<Stamp>> {
+        let last_of = |node| async move {
+            let Some(number) = self.0.last_piece(node, 0).await? else { return Ok(None) };
+            match self.0.head(node, number).await {
+                Err(error) if is_damage(&error) || error.is_archived() => Ok(None),
+                head => head.map(|head| Some(head.made_at)),
+            }
+        };
+
+        let nodes = self.0.nodes_with_logs().await?;
+        Ok(try_all(AT_ONCE, nodes.into_iter().map(last_of)).await?.into_iter().flatten().max())
     }
 
     async fn is_unpruned(self, keep_days: u64, keep_count: u64, now: Stamp) -> Result<bool> {

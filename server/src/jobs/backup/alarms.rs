@@ -1,5 +1,7 @@
 //! The alarms for data that the bucket does not protect. None of them makes a request.
 
+use std::sync::atomic::Ordering;
+
 use trefoil::backup::{Phase, Scope};
 use trefoil::model::Stamp;
 
@@ -28,6 +30,13 @@ pub(crate) fn archive_behind(shared: &Shared) -> Option<String> {
     }
     let gap = "the commit log archive has a gap after the newest backup; another follows, see `trefoil backup status`";
     archive.has_open_gap().then(|| gap.to_owned())
+}
+
+/// The bucket has lost everything, and no new backup is complete yet.
+pub(crate) fn backups_lost(shared: &Shared) -> Option<String> {
+    let text = "the bucket has lost its backups and archived logs, so nothing can be restored from it; a new backup \
+                follows, but find out what deleted them, and protect the mirror";
+    shared.archive.as_ref()?.is_emptied.load(Ordering::Relaxed).then(|| text.to_owned())
 }
 
 /// The last full backup has failed or is paused.

@@ -11,6 +11,7 @@
 //!   moves           every node   starts the backups that a change of the ring needs
 //!   after_restore   every node   starts backups until one holds the restored tables
 //!   after_gap       every node   starts backups until one covers a gap in its archived log
+//!   emptied         every node   raises an alarm and records a gap when the bucket has lost everything
 //!   origins         every node   starts a first backup when a load begins; renews the holds on what was loaded
 //!   damage          every node   uploads damaged SSTables again, or starts a backup that does without them
 //!   overdue         one node     raises an alarm when prune or a mirror has stopped
@@ -33,6 +34,7 @@ mod damage;
 mod drain;
 mod driver;
 mod early_close;
+mod emptied;
 mod index_files;
 mod moves;
 mod origins;

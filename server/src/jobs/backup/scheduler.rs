@@ -11,7 +11,7 @@ use trefoil::unstable::archive::GAP_TAG;
 use uuid::Uuid;
 
 use super::driver::driven_every;
-use super::{BackupContext, is_all_restoring, part};
+use super::{BackupContext, emptied, is_all_restoring, part};
 use crate::archive::{JobError, NewJob};
 use crate::clock;
 
@@ -51,6 +51,11 @@ enum Check {
 impl BackupContext {
     async fn check_backups(self: &Arc<Self>, check: Check) -> Result<(), JobError> {
         let index = self.archive.index().await?;
+        // Before a backup that is due would hide it. A failure must not prevent that backup.
+        if let Err(error) = emptied::check(self, &index).await {
+            tracing::warn!(%error, "cannot check whether the bucket still has this node's log; retrying");
+        }
+
         let mut intents = self.archive.intents().await?;
         for intent in intents.iter().filter(|intent| !intent.phase.is_over()) {
             if self.is_to_be_driven_here(intent) && self.take_over(intent).await? {

@@ -15,6 +15,7 @@ use super::bucket::{Bucket, explain, now};
 use super::damage;
 use super::other_clusters::OtherClusters;
 use super::schedule::Schedule;
+use super::source_age::SourceAge;
 use crate::cli::connection::global::Global;
 use crate::cli::terminal::error::{Error, Result};
 use crate::cli::terminal::output::{self, bytes, count};
@@ -123,6 +124,8 @@ pub struct MirrorBackups {
     /// AWS profile with the target's credentials [default: the source's credentials]
     #[arg(long, value_name = "NAME")]
     to_profile: Option<String>,
+    #[command(flatten)]
+    source_age: SourceAge,
     #[command(flatten)]
     schedule: Schedule,
     #[command(flatten)]
@@ -315,11 +318,13 @@ impl MirrorBackups {
 
         let (copied, there) = (done.copied, done.there);
         if global.json {
-            return output::line(&json!({ "copied": copied, "there": there, "backups": done.backups }).to_string());
+            output::line(&json!({ "copied": copied, "there": there, "backups": done.backups }).to_string())?;
+        } else {
+            let (backups, objects) = (count(done.backups, "backup"), count(copied.0, "object"));
+            let text = format!("{backups}: {objects} copied, {}", bytes(copied.1));
+            output::line(&format!("{text}; {} already present, {}", there.0, bytes(there.1)))?;
         }
-        let text =
-            format!("{}: {} copied, {}", count(done.backups, "backup"), count(copied.0, "object"), bytes(copied.1));
-        output::line(&format!("{text}; {} already present, {}", there.0, bytes(there.1)))
+        self.source_age.check(&from).await
     }
 }
 

@@ -24,6 +24,8 @@ mod maintenance;
 mod other_clusters;
 #[cfg(feature = "backup")]
 mod schedule;
+#[cfg(feature = "backup")]
+mod source_age;
 
 use clap::{Args, Subcommand};
 use trefoil_client::SnapshotOf;
