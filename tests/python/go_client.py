@@ -17,6 +17,8 @@ COMMAND_S_MAX = 900
 ENVIRONMENT = {
     **os.environ,
     "AWS_EC2_METADATA_DISABLED": "true",
+    # Go keeps an index of each module version's files, but the client changes while its version stays.
+    "GODEBUG": "goindex=0",
     "GOFLAGS": "-buildvcs=false",
     "PATH": f"{BINARIES.absolute()}{os.pathsep}{os.environ['PATH']}",
     "TREFOILD": "",
