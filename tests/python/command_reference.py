@@ -18,10 +18,16 @@ INTRODUCTION = f"""# Command reference
 <!-- Do not edit this page. Change the help text, and run: {REWRITE} -->
 
 This page is generated from the `--help` of [`trefoil`](#trefoil), the command line, and [`trefoild`](#trefoild), the
-server. The global options are listed once, under `trefoil`. [The command line](cli.md) has a tour and describes the
-output."""
+server. The global options are listed once, under `trefoil`. Where commands share other options, each names them and
+links to their description. [The command line](cli.md) has a tour and describes the output."""
 
 GLOBAL_OPTIONS = "Global options"
+
+# Shared options with a shorter description in total are repeated, because a link would save the reader nothing.
+MIN_LINKED_WORDS = 20
+
+# The name and description of an option.
+Option = tuple[str, str]
 
 # A heading and the indented lines below it, which the long form of help separates by blank lines.
 SECTION = re.compile(r"^([A-Z].*):\n((?:  .*\n|\n(?=  ))+)", re.MULTILINE)
@@ -94,26 +100,66 @@ def paragraph(text: str) -> str:
     return inline(text)
 
 
-def section(command: str, heading: str, body: str) -> str:
+def is_option_list(body: str) -> bool:
+    return re.match(r" +--?\w", body) is not None
+
+
+def unwrapped(option: Option) -> Option:
+    """The long form of help breaks a description into other lines than the short form does."""
+    name, description = option
+    return name, " ".join(description.split())
+
+
+def option_homes(texts: dict[str, str]) -> dict[Option, str]:
+    """The command under which each option is described: the least nested one that has it, then the first by name."""
+    homes: dict[Option, str] = {}
+    for command in sorted(texts, key=lambda command: (command.count(" "), command)):
+        for _, body in SECTION.findall(texts[command]):
+            if is_option_list(body):
+                for option in entries(body):
+                    homes.setdefault(unwrapped(option), command)
+    return homes
+
+
+def option_table(command: str, heading: str, options: list[Option], homes: dict[Option, str]) -> str:
+    """Leaves out the global options, and gives the options that another command describes one row with a link."""
+    if heading == GLOBAL_OPTIONS and command != "trefoil":
+        options = [option for option in options if homes[unwrapped(option)] != "trefoil"]
+
+    shared: dict[str, list[Option]] = {}
+    for option in options:
+        if (home := homes[unwrapped(option)]) != command:
+            shared.setdefault(home, []).append(option)
+
+    links = []
+    for home, group in shared.items():
+        if sum(len(description.split()) for _, description in group) >= MIN_LINKED_WORDS:
+            options = [option for option in options if option not in group]
+            names = ", ".join(f"`{name}`" for name, _ in group)
+            links.append((names, f"As for [`{home}`](#{home.replace(' ', '-')})"))
+    return table(heading, [(f"`{name}`", description) for name, description in options] + links)
+
+
+def section(command: str, heading: str, body: str, homes: dict[Option, str]) -> str:
     if lists_commands(heading):
         anchor = command.replace(" ", "-")
         return table(heading, [(f"[`{name}`](#{anchor}-{name})", text) for name, text in entries(body)])
     if heading.lower().startswith("example"):
         return f"{heading.replace('EXAMPLES', 'Examples')}:\n\n" + code("sh", body)
-    if heading == "Arguments" or re.match(r" +--?\w", body):
+    if is_option_list(body):
+        return option_table(command, heading, entries(body), homes)
+    if heading == "Arguments":
         return table(heading, [(f"`{name}`", text) for name, text in entries(body)])
     return f"{heading}:\n\n" + code("text", body)
 
 
-def describe(command: str, text: str, global_options: list[tuple[str, str]]) -> list[str]:
+def describe(command: str, text: str, homes: dict[Option, str]) -> list[str]:
     """The Markdown blocks of one command."""
     blocks = [f"{'#' * (command.count(' ') + 2)} {command}"]
     while text := text.lstrip("\n"):
         if match := SECTION.match(text):
             heading, body = match.groups()
-            is_repeated = heading == GLOBAL_OPTIONS and " " in command and set(entries(body)) <= set(global_options)
-            if not is_repeated:
-                blocks.append(section(command, heading, body))
+            blocks.append(section(command, heading, body, homes))
             text = text[match.end() :]
         else:
             first, _, text = text.partition("\n\n")
@@ -122,10 +168,10 @@ def describe(command: str, text: str, global_options: list[tuple[str, str]]) -> 
 
 
 def generate(texts: dict[str, str]) -> str:
-    global_options = entries(dict(SECTION.findall(texts["trefoil"]))[GLOBAL_OPTIONS])
+    homes = option_homes(texts)
     blocks = [INTRODUCTION]
     for command in sorted(texts):
-        blocks += describe(command, texts[command], global_options)
+        blocks += describe(command, texts[command], homes)
     return "\n\n".join(blocks) + "\n"
 
 
