@@ -46,7 +46,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long an exchange of issuer keys may take. A start waits for one.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The refusal of a node without an issuer's file.
+/// The refusal of a node without an issuer's file. Released nodes send and compare this text.
 const NO_KEY: &str = "it has no issuing key";
 
 /// The certificate job of a node with TLS.
@@ -98,7 +98,7 @@ impl Certificates {
             };
             match answer {
                 Ok(pem) => return Ok(String::from_utf8_lossy(&pem).into_owned()),
-                Err(CallError::Refused(reason)) if reason == NO_KEY => {}
+                Err(error) if lacks_issuer(&error) => {}
                 Err(error) => {
                     may_pass |= !matches!(error, CallError::Refused(_));
                     problems += &format!(" (node {} is {error})", node.0);
@@ -233,7 +233,7 @@ impl Certificates {
             {
                 Ok(answer) => self.add_keys(IssuerKeys::decode(answer).ok()?).await,
                 // An earlier release. The node asks by itself after its upgrade.
-                Err(CallError::Refused(reason)) if reason == NO_KEY => {}
+                Err(error) if lacks_issuer(&error) => {}
                 Err(_) => return None,
             }
             Some(node)
@@ -293,6 +293,11 @@ impl Certificates {
     }
 }
 
+/// Whether the called node has no issuer's file. The released reply has no code, only the text.
+fn lacks_issuer(error: &CallError) -> bool {
+    matches!(error, CallError::Refused(reason) if reason == NO_KEY)
+}
+
 fn call(action: Option<Action>) -> Bytes {
     CertificateCall { action, ..CertificateCall::default() }.encode_to_vec().into()
 }
@@ -300,4 +305,15 @@ fn call(action: Option<Action>) -> Bytes {
 async fn write(file: PathBuf, text: String) -> Result<(), String> {
     let written = spawn_blocking(move || write_private(&file, &text)).await.map_err(|error| error.to_string())?;
     written.map_err(|error| format!("cannot write {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_refusal_of_a_released_node_without_an_issuer_is_recognized() {
+        assert!(lacks_issuer(&Status::failed_precondition("it has no issuing key").into()));
+        assert!(!lacks_issuer(&Status::failed_precondition("cannot use issuer.pem").into()));
+    }
 }

@@ -9,7 +9,7 @@ use super::items::{Item, Span, Sum};
 use super::message::{Answers, Problems, Pushed, Request};
 use super::plan::{Plan, Unit, plan};
 use super::round::{Job, Round};
-use super::ties::{Conclusion, Evidence, Found, TIED};
+use super::ties::{Conclusion, Evidence, Found, TIED, is_tie};
 use super::tree::Branches;
 use super::wire::{Body, Hash, Runs};
 use super::{Call, Replies};
@@ -328,7 +328,7 @@ impl Audit {
                 };
                 let pushed = self.usable(unit, part).and_then(|mut pushed| pushed.pop());
                 let mut answered = targets.iter().zip(pushed.iter().flat_map(|(_, pushed)| &pushed.verdicts));
-                if let Some((node, _)) = answered.find(|(_, it)| it.as_ref().is_err_and(|reason| reason == TIED)) {
+                if let Some((node, _)) = answered.find(|(_, it)| is_tie(it)) {
                     match self.state.level() >= Level::FOUR {
                         true => self.cases[at].on_tied(*node),
                         false => self.leave_tied(at, undecided_tie(*node)),
