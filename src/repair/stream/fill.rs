@@ -62,6 +62,7 @@ pub struct Fill {
     /// Where the next chunk begins.
     from: Option<Position>,
     accepts_ties: bool,
+    is_tied: bool,
     stage: Stage,
 }
 
@@ -107,6 +108,7 @@ impl Fill {
             floor: Timestamp(i64::MAX),
             from: None,
             accepts_ties: true,
+            is_tied: false,
             stage: Stage::Start,
         }
     }
@@ -115,6 +117,12 @@ impl Fill {
     #[must_use]
     pub fn accepting_ties(self, accepts_ties: bool) -> Fill {
         Fill { accepts_ties, ..self }
+    }
+
+    /// Whether a step has failed with [`Fill::TIED`].
+    #[doc(hidden)]
+    pub fn is_tied(&self) -> bool {
+        self.is_tied
     }
 
     /// The table that is being compared.
@@ -261,7 +269,7 @@ impl Fill {
 
     /// The watermark was reconciled before the source read its data, so the source had every tombstone up to it.
     fn records(
-        &self,
+        &mut self,
         local: &Local<'_>,
         chunk: &Chunk,
         packed: Bytes,
@@ -277,6 +285,7 @@ impl Fill {
 
             let Some(mut mutation) = state.conflicts().withhold(mutation) else { continue };
             if !self.accepts_ties && held.withhold_ties(&mut mutation) {
+                self.is_tied = true;
                 return Err(Fill::TIED.to_owned());
             }
             for piece in pieces(mutation) {

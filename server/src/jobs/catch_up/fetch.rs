@@ -11,14 +11,13 @@ use tokio::task::{Id, JoinSet};
 use trefoil::metadata::Level;
 use trefoil::model::NodeId;
 use trefoil::received::{ReceivedSet, ReceivedSets, Slice};
-use trefoil::repair::stream::Fill;
 use trefoil::repair::{COPIES_MAX, FetchOutcome, FetchTask, FetchTiming, Fetcher, Lacking};
 use trefoil_proto::v1;
 use trefoil_proto::v1::replication_call::Call;
 
 use super::compare::compare;
 use super::copy::{ask, count_import};
-use super::fill::fill_differences;
+use super::fill::{FillError, fill_differences};
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::replication::{ANSWER_BYTES_MAX, wanted};
@@ -37,7 +36,7 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(30);
 /// The fetcher and its running tasks.
 pub(super) struct Fetching {
     fetcher: Fetcher,
-    running: JoinSet<Result<FetchOutcome, String>>,
+    running: JoinSet<Result<FetchOutcome, FillError>>,
     tasks: HashMap<Id, FetchTask>,
 }
 
@@ -77,9 +76,9 @@ impl Fetching {
     pub(super) async fn work(&mut self, cluster: &Arc<Cluster>) {
         loop {
             let Some(ended) = self.running.join_next_with_id().await else { return std::future::pending().await };
-            let (id, outcome) = ended.unwrap_or_else(|error| (error.id(), Err(error.to_string())));
+            let (id, outcome) = ended.unwrap_or_else(|error| (error.id(), Ok(FetchOutcome::Failed)));
             if let Some(task) = self.tasks.remove(&id) {
-                if outcome.as_ref().is_err_and(|reason| reason == Fill::TIED) {
+                if matches!(outcome, Err(FillError::Tied)) {
                     self.fetcher.on_tie(&task);
                 }
                 self.fetcher.finish(task, outcome.unwrap_or(FetchOutcome::Failed), clock::now());
@@ -89,13 +88,14 @@ impl Fetching {
     }
 }
 
-async fn execute(cluster: Arc<Cluster>, task: FetchTask, accepts_ties: bool) -> Result<FetchOutcome, String> {
+async fn execute(cluster: Arc<Cluster>, task: FetchTask, accepts_ties: bool) -> Result<FetchOutcome, FillError> {
     match task {
         FetchTask::Fetch(node, wanted) => {
-            fetch(&cluster, node, &wanted).await.map(FetchOutcome::Found).inspect_err(|reason| {
+            let found = fetch(&cluster, node, &wanted).await.inspect_err(|reason| {
                 tracing::info!(peer = node.0, reason, "cannot fetch missing mutations; retrying");
                 wanted.keys().for_each(|slice| note_failure(&cluster, node, *slice, reason));
-            })
+            });
+            Ok(found.map_or(FetchOutcome::Failed, FetchOutcome::Found))
         }
         FetchTask::Fill(node, slice) => fill(&cluster, node, slice, accepts_ties).await,
         FetchTask::AskProgress(node) => {
@@ -146,17 +146,23 @@ async fn fetch(cluster: &Cluster, node: NodeId, wanted: &ReceivedSets) -> Result
     Ok(found)
 }
 
-async fn fill(cluster: &Arc<Cluster>, node: NodeId, slice: Slice, accepts_ties: bool) -> Result<FetchOutcome, String> {
+async fn fill(
+    cluster: &Arc<Cluster>,
+    node: NodeId,
+    slice: Slice,
+    accepts_ties: bool,
+) -> Result<FetchOutcome, FillError> {
     let (keyspace, vnode) = (cluster.keyspace_name(slice.0), slice.1.0);
     let is_by_pages = cluster.state().level() < Level::THREE;
     let filled = match is_by_pages {
-        true => compare(cluster, slice, node).await,
+        true => compare(cluster, slice, node).await.map_err(FillError::Other),
         false => fill_differences(cluster, slice, node, accepts_ties).await,
     };
-    if let Err(reason) = filled {
+    if let Err(error) = filled {
+        let reason = error.to_string();
         tracing::warn!(peer = node.0, keyspace, vnode, reason, "cannot repair the vnode from the peer; retrying");
         note_failure(cluster, node, slice, &reason);
-        return Err(reason);
+        return Err(error);
     }
     tracing::debug!(peer = node.0, keyspace, vnode, "repaired a vnode from a peer");
     cluster.shared.replication.counts.adopted.fetch_add(1, Ordering::Relaxed);

@@ -22,13 +22,28 @@ use crate::replication::wait_for_epoch;
 /// How long the source may take to answer.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// Why a fill has failed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum FillError {
+    #[error("{}", Fill::TIED)]
+    Tied,
+    #[error("{0}")]
+    Other(String),
+}
+
+impl From<String> for FillError {
+    fn from(reason: String) -> FillError {
+        FillError::Other(reason)
+    }
+}
+
 /// Copies the data of a vnode that only `source` has, and adopts its mutation IDs.
 pub(super) async fn fill_differences(
     cluster: &Arc<Cluster>,
     slice: Slice,
     source: NodeId,
     accepts_ties: bool,
-) -> Result<(), String> {
+) -> Result<(), FillError> {
     let replication = &cluster.shared.replication;
     let _pin = Pin::new(replication, slice);
     let mut fill = Fill::new(slice, source, Fill::CHUNK_BYTES).accepting_ties(accepts_ties);
@@ -42,7 +57,10 @@ pub(super) async fn fill_differences(
             (fill, action)
         });
         let action;
-        (fill, action) = stepped.await.ok_or(ABORTED)?;
+        (fill, action) = stepped.await.ok_or_else(|| ABORTED.to_owned())?;
+        if fill.is_tied() {
+            return Err(FillError::Tied);
+        }
         let throttle = throttle_of(&fill);
         match action? {
             FillAction::Call(request) => {
