@@ -11,12 +11,40 @@ use trefoil::ring::NodeState;
 /// Marks a status that tells the caller to stop.
 const EXPELLED: &str = "trefoil-expelled";
 
-/// Ends the explanation of a refusal that is final.
+/// Accompanies [`EXPELLED`]: "1" if the node can never return, else "0". Releases up to 0.1.1 do not send it.
+const FINAL: &str = "trefoil-expelled-final";
+
+/// Ends the explanation of a refusal that is final. Releases up to 0.1.1 send and compare this text.
 pub(crate) const CANNOT_RETURN: &str =
     "it cannot return; to reuse the host, empty the data directory and run `trefoild serve --join`";
 
 /// The first such refusal that this process has received.
-static REASON: SetOnce<String> = SetOnce::const_new();
+static FIRST: SetOnce<Expulsion> = SetOnce::const_new();
+
+/// A peer's refusal that tells this node to stop.
+pub(crate) struct Expulsion {
+    pub(crate) reason: String,
+    /// False for a node that has only missed a forced recovery, and can return.
+    pub(crate) is_final: bool,
+}
+
+impl Expulsion {
+    fn to_status(&self) -> Status {
+        let mut status = Status::failed_precondition(&self.reason);
+        status.metadata_mut().insert(EXPELLED, MetadataValue::from_static("1"));
+        status.metadata_mut().insert(FINAL, MetadataValue::from_static(if self.is_final { "1" } else { "0" }));
+        status
+    }
+
+    fn of_status(status: &Status) -> Option<Expulsion> {
+        status.metadata().get(EXPELLED)?;
+        let is_final = match status.metadata().get(FINAL) {
+            Some(value) => value.as_bytes() == b"1",
+            None => status.message().ends_with(CANNOT_RETURN),
+        };
+        Some(Expulsion { reason: status.message().to_owned(), is_final })
+    }
+}
 
 /// Checks a caller of this cluster. `generation` is that of its metadata; it sends none before it has opened them.
 pub(super) fn check(state: &ClusterState, caller: NodeId, generation: Option<u32>) -> Result<(), Status> {
@@ -26,7 +54,8 @@ pub(super) fn check(state: &ClusterState, caller: NodeId, generation: Option<u32
         return Err(Status::failed_precondition("it has missed a forced recovery of the metadata log"));
     }
     let is_retired = state.ring().node(caller).is_some_and(|node| node.state == NodeState::Gone);
-    let reason = match (generation < own, state.is_expelled(caller) || state.ring().node(caller).is_none()) {
+    let is_lost = state.is_expelled(caller) || state.ring().node(caller).is_none();
+    let reason = match (generation < own, is_lost) {
         (true, true) => {
             format!("node {node} was declared lost in a forced recovery of the cluster, and {CANNOT_RETURN}")
         }
@@ -38,9 +67,7 @@ pub(super) fn check(state: &ClusterState, caller: NodeId, generation: Option<u32
         _ if state.is_expelled(caller) => format!("node {node} has been declared down, and {CANNOT_RETURN}"),
         _ => return Ok(()),
     };
-    let mut status = Status::failed_precondition(reason);
-    status.metadata_mut().insert(EXPELLED, MetadataValue::from_static("1"));
-    Err(status)
+    Err(Expulsion { reason, is_final: generation == own || is_lost }.to_status())
 }
 
 /// Whether the latest plan has retired `node`, which handed over its data and may still have clients.
@@ -51,13 +78,32 @@ pub(super) fn has_just_retired(state: &ClusterState, node: NodeId) -> bool {
 
 /// Looks at the failure of a call that this node made.
 pub(super) fn notice(status: &Status) {
-    if status.metadata().contains_key(EXPELLED) {
-        // The first reason is kept.
-        drop(REASON.set(status.message().to_owned()));
+    if let Some(expulsion) = Expulsion::of_status(status) {
+        // The first one is kept.
+        drop(FIRST.set(expulsion));
     }
 }
 
-/// Waits until a peer has said that this node is no longer part of the cluster, and returns its explanation.
-pub(crate) async fn expelled() -> &'static str {
-    REASON.wait().await
+/// Waits until a peer has said that this node is no longer part of the cluster.
+pub(crate) async fn expelled() -> &'static Expulsion {
+    FIRST.wait().await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_metadata_says_whether_an_expulsion_is_final_or_else_the_text_of_a_release() {
+        let is_final = |status: &Status| Expulsion::of_status(status).map(|expulsion| expulsion.is_final);
+        let removed = "node 3 has been removed from the cluster, and it cannot return; to reuse the host, empty the \
+                       data directory and run `trefoild serve --join`";
+        for (reason, by_text) in [(removed, true), ("node 3 has missed a forced recovery of the cluster", false)] {
+            let mut status = Expulsion { reason: reason.to_owned(), is_final: !by_text }.to_status();
+            assert_eq!(is_final(&status), Some(!by_text));
+            status.metadata_mut().remove(FINAL);
+            assert_eq!(is_final(&status), Some(by_text));
+        }
+        assert_eq!(is_final(&Status::failed_precondition(removed)), None);
+    }
 }

@@ -25,9 +25,10 @@ pub(super) fn check(directory: &Path) -> Result<(), ServeError> {
 
 /// Waits until a peer expels this node, and returns its explanation.
 pub(super) async fn expelled(directory: &Path) -> &'static str {
-    let reason = peers::expelled().await;
-    // A node that has only missed a recovery can return, and an empty directory can still join.
-    if reason.ends_with(peers::CANNOT_RETURN)
+    let expulsion = peers::expelled().await;
+    let reason = expulsion.reason.as_str();
+    // An empty directory can still join.
+    if expulsion.is_final
         && join::has_identity(directory)
         && let Err(error) = write_private(&directory.join(FILE), &format!("{reason}\n"))
     {
