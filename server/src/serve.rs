@@ -27,7 +27,7 @@ use trefoil::vfs::disk::DiskVfs;
 use crate::admin::availability::{UNAVAILABLE, WAITING, client_obstacle, restart_obstacle};
 use crate::admin::{alarms, metrics};
 use crate::api::http::console::Console;
-use crate::api::http::{self, Condition, Health, Trouble};
+use crate::api::http::{self, Check, Condition, Diagnosis, Health};
 use crate::auth::Auth;
 use crate::config::{Config, ConfigError, LogConfig, LogFormat};
 use crate::coordinate::Shared;
@@ -247,8 +247,8 @@ async fn start_http(
     let (stop, stopped) = oneshot::channel::<()>();
     let (asked, shown, looked) = (handle.clone(), parts.clone(), parts.clone());
     let render = Arc::new(move || metrics::render(&asked, &shown));
-    let look = Arc::new(move || looked.get().map(|shared| trouble(shared)).unwrap_or_default());
-    let pages = http::protected_pages(health.clone(), look, render, auth.clone());
+    let diagnosis = Arc::new(move || looked.get().map(|shared| diagnose(shared)).unwrap_or_default());
+    let pages = http::protected_pages(health.clone(), diagnosis, render, auth.clone());
     let pages = if config.network.is_console_off { pages } else { console.clone().add_to(pages) };
     let served = http::serve_on(transport.clone(), listener, pages, async { drop(stopped.await) });
     spawn(async move {
@@ -260,7 +260,7 @@ async fn start_http(
 }
 
 /// What is wrong with a node that serves.
-fn trouble(shared: &Shared) -> Trouble {
+fn diagnose(shared: &Shared) -> Diagnosis {
     let store = shared.replica.store();
     let quarantined = store.quarantined().into_iter().map(|file| {
         let TableLabel { keyspace, table, .. } = &file.label;
@@ -274,9 +274,11 @@ fn trouble(shared: &Shared) -> Trouble {
         let ms = off_us.unsigned_abs() / 1_000;
         format!("the clock differs from the other nodes' by {ms} ms, so this node coordinates no writes; correct it")
     });
-    let warnings = shared.replication.catch_up_warning().into_iter().chain(waiting).chain(clock).chain(alarms);
-    Trouble {
-        fatal,
-        warnings: warnings.chain(shared.storage_failure()).chain(quarantined).chain(unavailable).collect(),
-    }
+
+    let lagging = shared.replication.catch_up_warning().into_iter().chain(waiting);
+    let others = clock.into_iter().chain(alarms).chain(shared.storage_failure()).chain(quarantined);
+    let mut warnings: Vec<_> = lagging.map(|line| (Some(Check::CaughtUp), line)).collect();
+    warnings.extend(others.map(|line| (None, line)));
+    warnings.extend(unavailable.map(|line| (Some(Check::Quorum), line)));
+    Diagnosis { fatal, warnings }
 }

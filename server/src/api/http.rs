@@ -75,10 +75,36 @@ pub struct Trouble {
 /// Where a node's trouble is seen; asked anew each time.
 pub type Look = Arc<dyn Fn() -> Trouble + Send + Sync>;
 
+/// What a query of `/healthz` can require of a node that serves.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Check {
+    CaughtUp,
+    Quorum,
+}
+
+/// A node's [`Trouble`], with the check that each warning fails, if any.
+#[derive(Default)]
+pub(crate) struct Diagnosis {
+    pub(crate) fatal: Option<String>,
+    pub(crate) warnings: Vec<(Option<Check>, String)>,
+}
+
+/// Where a node's diagnosis comes from; called for each request.
+pub(crate) type Diagnose = Arc<dyn Fn() -> Diagnosis + Send + Sync>;
+
+/// Only for callers of the released [`serve`], which mark a warning by its first words.
+impl From<Trouble> for Diagnosis {
+    fn from(Trouble { fatal, warnings }: Trouble) -> Diagnosis {
+        let starts = [(CATCHING_UP, Check::CaughtUp), (WAITING, Check::CaughtUp), (UNAVAILABLE, Check::Quorum)];
+        let check_of = |line: &str| starts.iter().find(|(start, _)| line.starts_with(*start)).map(|(_, check)| *check);
+        Diagnosis { fatal, warnings: warnings.into_iter().map(|line| (check_of(&line), line)).collect() }
+    }
+}
+
 #[derive(Clone)]
 struct Page {
     health: Arc<Health>,
-    look: Look,
+    diagnose: Diagnose,
     render: Render,
 }
 
@@ -108,12 +134,13 @@ pub async fn serve(
     render: Render,
     stop: impl Future<Output = ()> + Send + 'static,
 ) -> io::Result<()> {
-    serve_on(Transport::default(), listener, router(health, look, render), stop).await
+    let diagnose: Diagnose = Arc::new(move || Diagnosis::from(look()));
+    serve_on(Transport::default(), listener, router(health, diagnose, render), stop).await
 }
 
 /// The pages, behind `auth`.
-pub(crate) fn protected_pages(health: Arc<Health>, look: Look, render: Render, auth: Arc<Auth>) -> Router {
-    guard::protect(router(health, look, render), auth)
+pub(crate) fn protected_pages(health: Arc<Health>, diagnose: Diagnose, render: Render, auth: Arc<Auth>) -> Router {
+    guard::protect(router(health, diagnose, render), auth)
 }
 
 /// As [`serve`], with TLS if `transport` has it.
@@ -153,10 +180,10 @@ impl Connected<IncomingStream<'_, HttpPort>> for Remote {
     }
 }
 
-fn router(health: Arc<Health>, look: Look, render: Render) -> Router {
+fn router(health: Arc<Health>, diagnose: Diagnose, render: Render) -> Router {
     Router::new().route("/healthz", get(healthz)).route("/metrics", get(metrics)).with_state(Page {
         health,
-        look,
+        diagnose,
         render,
     })
 }
@@ -164,26 +191,32 @@ fn router(health: Arc<Health>, look: Look, render: Render) -> Router {
 /// A node that is catching up or lacks its peers serves what it can, so it is healthy unless the query asks for more.
 async fn healthz(State(page): State<Page>, uri: Uri) -> (StatusCode, String) {
     let asks = |check: &str| uri.query().is_some_and(|query| query.split(['&', '=']).any(|word| word == check));
-    let is_obstacle = |line: &String| {
-        (asks("caught-up") && (line.starts_with(CATCHING_UP) || line.starts_with(WAITING)))
-            || (asks("quorum") && line.starts_with(UNAVAILABLE))
+    let is_obstacle = |warning: &(Option<Check>, String)| match warning.0 {
+        Some(Check::CaughtUp) => asks("caught-up"),
+        Some(Check::Quorum) => asks("quorum"),
+        None => false,
     };
 
     match page.health.condition() {
         Condition::Serving => {
-            let Trouble { fatal, mut warnings } = (page.look)();
+            let Diagnosis { fatal, mut warnings } = (page.diagnose)();
             let (status, first) = match (fatal, warnings.iter().position(is_obstacle)) {
                 (Some(reason), _) => (StatusCode::SERVICE_UNAVAILABLE, format!("failed: {reason}")),
-                (None, Some(at)) => (StatusCode::SERVICE_UNAVAILABLE, warnings.remove(at)),
+                (None, Some(at)) => (StatusCode::SERVICE_UNAVAILABLE, warnings.remove(at).1),
                 (None, None) => (StatusCode::OK, "serving".to_owned()),
             };
 
-            let lines: String = warnings.iter().map(|line| format!("warning: {line}\n")).collect();
+            let lines: String = warnings.iter().map(|(_, line)| format!("warning: {line}\n")).collect();
             (status, format!("{first}\n{lines}"))
         }
         Condition::Starting(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("starting: {reason}\n")),
         Condition::Stopping => (StatusCode::SERVICE_UNAVAILABLE, "stopping\n".to_owned()),
     }
+}
+
+/// Whether this text of `/healthz` warns that the node waits, as it does until it reaches its peers.
+pub(crate) fn is_waiting(text: &str) -> bool {
+    text.contains(&format!("\nwarning: {WAITING}"))
 }
 
 async fn metrics(State(page): State<Page>) -> impl IntoResponse {
@@ -246,6 +279,18 @@ mod tests {
         trouble.store(Arc::new(Trouble { fatal: None, warnings: vec!["a file".to_owned(), "another".to_owned()] }));
         let body = "serving\nwarning: a file\nwarning: another".to_owned();
         assert_eq!(ask_health(address).await.unwrap(), (200, body));
+        for (warning, fails, passes, waits) in [
+            ("catching up, 1 of 2 vnodes done", "caught-up", "quorum", false),
+            ("waiting: for node 2", "caught-up", "quorum", true),
+            ("unavailable: no peers", "quorum", "caught-up", false),
+        ] {
+            trouble.store(Arc::new(Trouble { fatal: None, warnings: vec![warning.to_owned()] }));
+            for (check, start) in [(fails, "HTTP/1.1 503"), (passes, "HTTP/1.1 200")] {
+                let answer = ask(&Transport::default(), address, &format!("/healthz?{check}")).await.unwrap();
+                assert!(answer.starts_with(start), "{answer}");
+            }
+            assert_eq!(is_waiting(&ask_health(address).await.unwrap().1), waits);
+        }
         trouble.store(Arc::new(Trouble { fatal: Some("the log".to_owned()), warnings: Vec::new() }));
         assert_eq!(ask_health(address).await.unwrap(), (503, "failed: the log".to_owned()));
         health.set(Condition::Stopping);

@@ -18,7 +18,6 @@ use super::child::{self, Action, Child, Ended, Join};
 use super::shape::Place;
 use super::tls::Access;
 use super::{DevError, READY_POLL, START_TIMEOUT, Wan, io_error, next_steps, program, refusal, say, spares, warn};
-use crate::admin::availability::WAITING;
 use crate::api::http;
 use crate::net::transport::Transport;
 use crate::signal::StopSignals;
@@ -175,7 +174,7 @@ impl Cluster {
                 let reason = match http::ask_health_on(&transport, place.http_address()).await {
                     Ok((200, text)) => {
                         let linked_by = *linked_by.get_or_insert_with(|| Instant::now() + LINK_PATIENCE);
-                        if !text.contains(&format!("warning: {WAITING}")) || Instant::now() >= linked_by.min(deadline) {
+                        if !http::is_waiting(&text) || Instant::now() >= linked_by.min(deadline) {
                             break;
                         }
                         text

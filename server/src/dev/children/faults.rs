@@ -7,7 +7,6 @@ use futures_util::future::join_all;
 use tokio::time::{Instant, timeout};
 
 use super::{Cluster, LINK_PATIENCE};
-use crate::admin::availability::WAITING;
 use crate::api::http;
 use crate::clock;
 use crate::dev::chaos::{NodeView, Order, State, Verb, View};
@@ -269,9 +268,7 @@ impl Cluster {
             Some(_) if fault.is_paused || fault.stutters => (State::Paused, None),
             Some(_) => {
                 match timeout(HEALTH_TIMEOUT, http::ask_health_on(&self.transport(), place.http_address())).await {
-                    Ok(Ok((200, text)))
-                        if self.faults.expects_links(place.number) && text.contains(&format!("warning: {WAITING}")) =>
-                    {
+                    Ok(Ok((200, text))) if self.faults.expects_links(place.number) && http::is_waiting(&text) => {
                         (State::Unready, Some("it is connecting to the other nodes".to_owned()))
                     }
                     Ok(Ok((200, _))) => (State::Up, None),
