@@ -17,7 +17,7 @@ impl From<Denial> for v1::Error {
     fn from(denial: Denial) -> v1::Error {
         let (text, outcome) = (denial.to_string(), v1::Outcome::NotApplied);
         match denial {
-            Denial::Unauthenticated(_) => v1::Error::new(Code::Unauthenticated, text, outcome),
+            Denial::Unauthenticated(_) | Denial::WrongLogin => v1::Error::new(Code::Unauthenticated, text, outcome),
             Denial::Forbidden(_) => v1::Error::new(Code::PermissionDenied, text, outcome),
             Denial::Starting => v1::Error::new(Code::Unavailable, text, outcome),
             Denial::Throttled => {

@@ -35,9 +35,6 @@ use passwords::Passwords;
 pub(crate) use call::{Call, remedy};
 pub(crate) use credentials::{Login, Secret};
 
-/// The denial of a password, which does not tell whether the role exists.
-pub(crate) const WRONG_LOGIN: &str = "wrong user name or password";
-
 const JOIN_OPERATION: &str = "trefoil.v1.Join/Join";
 
 /// The settings of [`Auth`].
@@ -61,6 +58,9 @@ pub(crate) enum Denial {
     /// The caller has no identity, or no longer has one.
     #[error("{0}")]
     Unauthenticated(String),
+    /// Its password is wrong or its role does not exist. It must not learn which.
+    #[error("wrong user name or password")]
+    WrongLogin,
     /// Its role lacks a right.
     #[error("{0}")]
     Forbidden(String),
@@ -85,7 +85,7 @@ pub struct Auth {
 impl Denial {
     fn kind(&self) -> DenialKind {
         match self {
-            Denial::Unauthenticated(_) => DenialKind::Unauthenticated,
+            Denial::Unauthenticated(_) | Denial::WrongLogin => DenialKind::Unauthenticated,
             Denial::Forbidden(_) => DenialKind::Forbidden,
             Denial::Throttled => DenialKind::Throttled,
             Denial::Starting => DenialKind::Starting,
@@ -207,7 +207,7 @@ impl Auth {
         let is_right = self.passwords.verify(remote.address, role, password, stored.as_ref()).await?;
         match stored {
             Some(stored) if is_right => self.accept(Identity::Password { role: role.into(), hash: stored }),
-            _ => Err(unauthenticated(WRONG_LOGIN)),
+            _ => Err(Denial::WrongLogin),
         }
     }
 

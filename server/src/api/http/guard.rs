@@ -51,7 +51,7 @@ async fn first_word(response: Response) -> Response {
 pub(super) fn refuse(denial: &Denial) -> Response {
     let text = format!("{denial}\n");
     match denial {
-        Denial::Unauthenticated(_) => {
+        Denial::Unauthenticated(_) | Denial::WrongLogin => {
             (StatusCode::UNAUTHORIZED, [(WWW_AUTHENTICATE, "Basic realm=\"trefoil\"")], text).into_response()
         }
         Denial::Forbidden(_) => (StatusCode::FORBIDDEN, text).into_response(),

@@ -4,7 +4,7 @@ use trefoil::metadata::{ClusterState, Object, Right};
 use trefoil_cql::statement::{self, Plan, Statement};
 use trefoil_cql::{Error, ErrorKind, syntax, system};
 
-use crate::auth::{Call, Denial, WRONG_LOGIN};
+use crate::auth::{Call, Denial};
 
 /// What the caller wants with a statement.
 #[derive(Debug, Clone, Copy)]
@@ -117,7 +117,7 @@ pub(super) fn omission(call: &Call, keyspace: &str) -> Option<String> {
 /// The error of a refused statement.
 fn refused(denial: Denial) -> Error {
     let kind = match denial {
-        Denial::Unauthenticated(_) | Denial::Forbidden(_) => ErrorKind::Unauthorized,
+        Denial::Unauthenticated(_) | Denial::WrongLogin | Denial::Forbidden(_) => ErrorKind::Unauthorized,
         Denial::Throttled => ErrorKind::Overloaded,
         Denial::Starting => ErrorKind::Bootstrapping,
     };
@@ -128,9 +128,7 @@ fn refused(denial: Denial) -> Error {
 pub(crate) fn refused_login(denial: Denial) -> Error {
     match denial {
         // Unlike Cassandra's message, it does not repeat the name, which may be a password in the wrong field.
-        Denial::Unauthenticated(message) if message == WRONG_LOGIN => {
-            Error::new(ErrorKind::BadCredentials, "Username and/or password are incorrect")
-        }
+        Denial::WrongLogin => Error::new(ErrorKind::BadCredentials, "Username and/or password are incorrect"),
         Denial::Unauthenticated(message) => Error::new(ErrorKind::BadCredentials, message),
         denial => refused(denial),
     }
