@@ -66,6 +66,10 @@ pub enum Edge {
 }
 
 impl PartitionKey {
+    /// What precedes a key in a message. The slow log and support bundles cut messages here, also those of releases.
+    #[doc(hidden)]
+    pub const MESSAGE_PREFIX: &str = "partition (";
+
     /// The key of these components (CQL bytes, in key order), checked against their types and limits. A single
     /// component shares the memory it is given in.
     pub fn encode<'a, T>(components: &[Bytes], types: T) -> Result<PartitionKey>

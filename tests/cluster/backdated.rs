@@ -112,7 +112,9 @@ async fn old_write_times_are_kept_and_purging_is_suspended_and_resumes() {
     all_gone(&door).await;
 
     let warnings = door.mutate(write_at(1, i64::MAX, Quorum)).await.unwrap().warnings;
-    assert!(matches!(&warnings[..], [only] if only.contains("more than three days ahead")), "{warnings:?}");
+    // The slow log finds the client's timestamp by the words around it, and removes it.
+    let start = format!("timestamp {} µs is more than three days ahead", i64::MAX);
+    assert!(matches!(&warnings[..], [only] if only.starts_with(&start)), "{warnings:?}");
     flush_and_compact(&door).await;
     assert_eq!(write_time(&door, "kv", 1, All).await, Some(i64::MAX));
 }

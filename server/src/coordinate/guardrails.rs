@@ -169,16 +169,16 @@ impl Guardrails {
             warn(warnings, Guardrail::Tombstones, &subject, self.tombstones_warn, "tombstones_warn");
         }
         if let Some(large) = &page.large_row {
-            let (table, partition) = (read.table.name(), show_key(&large.partition, &read.table.table));
-            let subject = format!("{table}: a row of {} bytes in partition {partition}", large.bytes);
+            let (table, partition) = (read.table.name(), show_partition(&large.partition, &read.table.table));
+            let subject = format!("{table}: a row of {} bytes in {partition}", large.bytes);
             warn(warnings, Guardrail::Row, &subject, self.row_bytes_warn, "row_kib_warn");
         }
     }
 
     /// Counts a read that scanned too many tombstones and returns its error message.
     pub(super) fn refuse_tombstones(&self, view: &TableView, partition: &PartitionKey, found: u64) -> String {
-        let partition = show_key(partition, &view.table);
-        let subject = format!("{}: a page with {found} tombstones, the last in partition {partition},", view.name());
+        let partition = show_partition(partition, &view.table);
+        let subject = format!("{}: a page with {found} tombstones, the last in {partition},", view.name());
         let refused = refuse(Guardrail::Tombstones, &subject, self.tombstones_max, "tombstones_max");
         format!("{}; read fewer rows at a time, or a narrower slice", refused.reason)
     }
@@ -248,8 +248,17 @@ fn value_bytes(cell: &Cell) -> u64 {
     }
 }
 
-/// A partition key for a message.
+/// Names a partition for a message, in the form that the slow log and support bundles redact.
+pub(crate) fn show_partition(partition: &PartitionKey, table: &Table) -> String {
+    format!("{}{})", PartitionKey::MESSAGE_PREFIX, show_components(partition, table))
+}
+
+/// A partition key for a message that is not logged. Redaction does not recognize it; see [`show_partition`].
 pub(crate) fn show_key(partition: &PartitionKey, table: &Table) -> String {
+    format!("({})", show_components(partition, table))
+}
+
+fn show_components(partition: &PartitionKey, table: &Table) -> String {
     let components = partition.decode(table.partition_types()).unwrap_or_default();
     let one = |(bytes, column): (Bytes, &Column)| match Value::decode(&column.ty, &bytes) {
         Ok(Some(Value::Text(text))) => format!("{} = {text:?}", column.name),
@@ -260,7 +269,7 @@ pub(crate) fn show_key(partition: &PartitionKey, table: &Table) -> String {
     let all: Vec<String> = components.into_iter().zip(table.partition_key()).map(one).collect();
     let all = all.join(", ");
     match all.len() > KEY_SHOWN_BYTES_MAX {
-        true => format!("({}...)", &all[..all.floor_char_boundary(KEY_SHOWN_BYTES_MAX)]),
-        false => format!("({all})"),
+        true => format!("{}...", &all[..all.floor_char_boundary(KEY_SHOWN_BYTES_MAX)]),
+        false => all,
     }
 }

@@ -45,7 +45,7 @@ pub(crate) use entrance::{SLOW_VARIABLE, slowed_alarm};
 pub(crate) use grpc::options_of;
 pub use grpc::{AnswerQueue, Answers, Incoming, Reply};
 pub use guardrails::Guardrails;
-pub(crate) use guardrails::show_key;
+pub(crate) use guardrails::{show_key, show_partition};
 pub use hint_sender::LanePostman;
 pub use host::CounterTurns;
 pub use lane::{Lane, LaneHandle};

@@ -2,7 +2,7 @@
 
 use parking_lot::Mutex;
 use tonic::Code;
-use trefoil::model::{Instant, ReadCost};
+use trefoil::model::{Instant, PartitionKey, ReadCost};
 
 use super::traceparent::TraceParent;
 use super::workload::Attribution;
@@ -90,11 +90,12 @@ fn without_values(code: Code, messages: &[String]) -> String {
     if code == Code::InvalidArgument {
         return String::new();
     }
-    let without_value = |message: &String| match (message.split_once(" partition ("), message.split_once(" µs ")) {
-        (Some((start, _)), _) => format!("{start} partition ?"),
-        (None, Some((start, end))) if start.starts_with("timestamp ") => format!("timestamp ? µs {end}"),
-        _ => message.clone(),
-    };
+    let without_value =
+        |message: &String| match (message.split_once(PartitionKey::MESSAGE_PREFIX), message.split_once(" µs ")) {
+            (Some((start, _)), _) => format!("{start}partition ?"),
+            (None, Some((start, end))) if start.starts_with("timestamp ") => format!("timestamp ? µs {end}"),
+            _ => message.clone(),
+        };
     messages.iter().map(without_value).collect::<Vec<_>>().join("; ")
 }
 

@@ -17,7 +17,7 @@ use super::outcome::encode_failure;
 use super::pipe::ANSWER_BYTES_MAX;
 use super::request::{Arrival, Reply, Request};
 use super::{position, table};
-use crate::coordinate::guardrails::{Guardrails, KEY_SHOWN_BYTES_MAX, show_key};
+use crate::coordinate::guardrails::{Guardrails, KEY_SHOWN_BYTES_MAX, show_partition};
 use crate::coordinate::workload::Rpc;
 use crate::metrics::labels::Kind;
 
@@ -253,13 +253,13 @@ pub(in crate::coordinate) fn too_many_tombstones(
 fn page_too_large(page: &v1::ReadPage, results: &[ResultRow], view: &TableView) -> v1::Error {
     let largest = page.rows.iter().map(Message::encoded_len).zip(results).max_by_key(|(bytes, _)| *bytes);
     let (bytes, partition) =
-        largest.map_or_else(Default::default, |(bytes, row)| (bytes, show_key(&row.partition, &view.table)));
+        largest.map_or_else(Default::default, |(bytes, row)| (bytes, show_partition(&row.partition, &view.table)));
     let advice = match bytes > ANSWER_BYTES_MAX {
         true => "Select only its smaller columns, or delete or overwrite the large ones",
         false => "Ask for fewer rows per page, or select fewer columns",
     };
     let message = format!(
-        "{}: a row of {bytes} bytes in partition {partition} makes the answer exceed the {ANSWER_BYTES_MAX} bytes of a \
+        "{}: a row of {bytes} bytes in {partition} makes the answer exceed the {ANSWER_BYTES_MAX} bytes of a \
          message. {advice}",
         view.name()
     );

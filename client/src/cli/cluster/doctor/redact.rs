@@ -4,11 +4,9 @@
 //! too little. Names of keyspaces, tables and roles, and addresses, stay.
 
 use serde_json::Value as Json;
+use trefoil::model::PartitionKey;
 
 const REMOVED: &str = "<removed>";
-
-/// What precedes a partition key in a message. The key can contain any character, so its end cannot be found.
-const BEFORE_KEY: &str = "partition (";
 
 /// The length of an AWS access key ID, and its beginnings.
 const ACCESS_KEY_CHARS: usize = 20;
@@ -26,7 +24,8 @@ pub(super) fn strings(json: &mut Json, clean: fn(&str) -> String) {
 
 /// A message without partition keys, quoted text, tokens, blobs and credentials.
 pub(super) fn message(text: &str) -> String {
-    let text = match text.split_once(BEFORE_KEY) {
+    // A key can contain any character, so its end cannot be found.
+    let text = match text.split_once(PartitionKey::MESSAGE_PREFIX) {
         Some((before, _)) => without_quoted(before) + "partition " + REMOVED,
         None => without_quoted(text),
     };

@@ -19,7 +19,7 @@ use trefoil_proto::convert::value::{from_bytes, null};
 use trefoil_proto::v1::change_event::Kind;
 use trefoil_proto::v1::{self, ChangeEvent, ChangedCell, Value, ValueForm};
 
-use crate::coordinate::show_key;
+use crate::coordinate::show_partition;
 
 /// The largest event. The rest of a message is for the schema, the cursor and other events.
 const EVENT_BYTES_MAX: usize = MESSAGE_BYTES_MAX - (3 << 20);
@@ -284,9 +284,9 @@ impl<'a> Encoder<'a> {
         let bytes = event.encoded_len();
         if bytes > EVENT_BYTES_MAX {
             return Err(Status::failed_precondition(format!(
-                "a row of {bytes} bytes in partition {} of table {} exceeds the {EVENT_BYTES_MAX} bytes of an event; \
+                "a row of {bytes} bytes in {} of table {} exceeds the {EVENT_BYTES_MAX} bytes of an event; \
                  delete or overwrite its large values, and continue from the last cursor",
-                show_key(partition, self.table),
+                show_partition(partition, self.table),
                 self.table.name
             )));
         }
