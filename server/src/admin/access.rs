@@ -96,7 +96,7 @@ pub(crate) fn hide_keyspaces(call: &Call, mut topology: v1::Topology) -> v1::Top
 /// Removes the purpose of the running plan from a refusal, unless the caller may see plans. It can name a keyspace.
 pub(super) fn hide_plan(call: &Call, state: &ClusterState, message: &mut String) {
     if let Some(plan) = state.plan().filter(|_| !call.may(Right::Monitor, Object::Cluster)) {
-        *message = message.replace(&format!(" ({})", plan.purpose.escape_debug()), "");
+        *message = message.replace(&plan.purpose_in_refusal(), "");
     }
 }
 

@@ -14,13 +14,33 @@ use crate::ring::{Factors, Move, NodeState, Phase};
 /// Longest author or purpose of a plan, in bytes.
 const TEXT_MAX_BYTES: usize = 1_024;
 
+impl Plan {
+    /// The purpose of a plan that adds a region. It is stored, and command lines of any release find the plan by it.
+    #[doc(hidden)]
+    pub fn purpose_of_adding(region: &str) -> String {
+        format!("add region {region}")
+    }
+
+    /// Like [`Plan::purpose_of_adding`], for a plan that removes a region.
+    #[doc(hidden)]
+    pub fn purpose_of_removing(region: &str) -> String {
+        format!("remove region {region}")
+    }
+
+    /// The part of a refusal that reveals the purpose, and is removed for callers that may not see plans.
+    #[doc(hidden)]
+    pub fn purpose_in_refusal(&self) -> String {
+        format!(" ({})", self.purpose.escape_debug())
+    }
+}
+
 impl ClusterState {
     /// Refuses `subject` while a plan is running.
     pub fn no_plan(&self, subject: &str) -> Result<(), Refusal> {
         let Some(plan) = self.plan() else { return Ok(()) };
         let explanation = format!(
-            "a plan is running ({}); wait for it with `trefoil ring status`, or stop it with `trefoil ring abort`",
-            plan.purpose.escape_debug()
+            "a plan is running{}; wait for it with `trefoil ring status`, or stop it with `trefoil ring abort`",
+            plan.purpose_in_refusal()
         );
         Err(Refusal::new(Reason::InUse, subject, explanation))
     }
@@ -193,5 +213,16 @@ impl ClusterState {
             });
             self.skip_unaffected_vnodes();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_purposes_of_region_plans_keep_their_released_words() {
+        assert_eq!(Plan::purpose_of_adding("us"), "add region us");
+        assert_eq!(Plan::purpose_of_removing("us"), "remove region us");
     }
 }

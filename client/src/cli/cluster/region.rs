@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand, value_parser};
 use serde_json::json;
+use trefoil::metadata::Plan;
 use trefoil::unstable::cold::CollectMap;
 use trefoil_client::Client;
 use trefoil_proto::v1::ring_goal::Change;
@@ -110,7 +111,7 @@ async fn start(global: &Global, change: Change, yes: bool) -> Result<()> {
 
 impl Add {
     async fn run(self, client: &Client, global: &Global) -> Result<()> {
-        if !resume(client, global, &format!("add region {}", self.name)).await? {
+        if !resume(client, global, &Plan::purpose_of_adding(&self.name)).await? {
             let is_serving = |node: &RingMember| node.region == self.name && node.membership() == Membership::Serving;
             if !change::retried(|| client.latest_nodes()).await?.iter().any(is_serving) {
                 self.await_nodes(client).await?;
@@ -194,7 +195,7 @@ impl Add {
 
 impl Remove {
     async fn run(self, client: &Client, global: &Global) -> Result<()> {
-        let purpose = format!("remove region {}", self.name);
+        let purpose = Plan::purpose_of_removing(&self.name);
         if !self.accept_loss && resume(client, global, &purpose).await? {
             return Ok(());
         }
