@@ -24,6 +24,8 @@ use crate::transport::{CONNECT_TIMEOUT, connect_tls, host};
 /// The HTTP/2 preface and an empty SETTINGS frame.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
+const USE_GRPC_PORT: &str = "use a node's gRPC port (its client_address, 9440 by default)";
+
 /// The first bytes of an answer, which in a CQL frame end with its opcode.
 type Prefix = [u8; 5];
 
@@ -58,9 +60,16 @@ async fn probe(uri: &Uri, tls: Option<&Tls>) -> Option<String> {
     }
 }
 
-/// The command line recognizes the words "gRPC port".
 fn advice(kind: &str) -> String {
-    format!("this is {kind}; use a node's gRPC port (its client_address, 9440 by default)")
+    format!("this is {kind}; {USE_GRPC_PORT}")
+}
+
+impl crate::error::Error {
+    /// Whether an endpoint is the port of another protocol. The released variant has no field for that.
+    #[doc(hidden)]
+    pub fn is_wrong_port(&self) -> bool {
+        matches!(self, Self::Unreachable { reason, .. } if reason.contains(USE_GRPC_PORT))
+    }
 }
 
 async fn first_bytes(uri: &Uri, tls: Option<&Tls>) -> io::Result<Prefix> {

@@ -77,9 +77,9 @@ impl Credentials {
     /// Adds the option that most likely helps to an error from connecting.
     pub fn explain(&self, error: trefoil_client::Error) -> Error {
         use trefoil_client::Error::Unreachable;
+        let tls_may_help = self.tls_dir.is_none() && !error.is_wrong_port();
         Error::Client(match error {
-            // TLS does not help at the wrong port.
-            Unreachable { tried, reason } if self.tls_dir.is_none() && !reason.contains("gRPC port") => {
+            Unreachable { tried, reason } if tls_may_help => {
                 Unreachable { tried, reason: format!("{reason}; if the cluster uses TLS, pass --tls-dir") }
             }
             other => other,
