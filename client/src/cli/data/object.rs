@@ -169,7 +169,7 @@ impl Get {
         let result = watched(objects, self.in_flight, &progress).download(&manifest, &mut sink).await;
         progress.clear();
         match result {
-            Err(RecipeError::Io { source, .. }) => return Err(Error::io("write to", "the output", source)),
+            Err(RecipeError::Io { source, .. }) => return Err(Error::write("the output", source)),
             result => result?,
         }
         let is_file = sink.0.is_file();

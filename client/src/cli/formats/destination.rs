@@ -52,7 +52,7 @@ impl Destination {
         let Some(path) = path.filter(|path| *path != Path::new("-")) else {
             return Ok(Destination { writer: Writer::Plain(Box::new(output::stdout())), temporary: None });
         };
-        let failed = |source| Error::file("write to", path, source);
+        let failed = |source| Error::write(path.display(), source);
         let (output, temporary): (Box<dyn Write + Send>, _) = match fs::metadata(path).ok() {
             Some(found) if metadata_of(io::stdout()).is_some_and(|stdout| is_same_file(&stdout, &found)) => {
                 (Box::new(output::stdout()), None)
@@ -88,12 +88,12 @@ impl Destination {
             Writer::Gzip(gzip) => gzip.finish().and_then(|mut output| output.flush()),
         };
         let Some(mut temporary) = self.temporary else {
-            return flushed.map_err(|source| Error::io("write to", "the output", source));
+            return flushed.map_err(|source| Error::write("the output", source));
         };
         let synced = flushed.and_then(|()| temporary.file.sync_all());
         let renamed = synced.and_then(|()| fs::rename(&temporary.path, &temporary.target));
         temporary.is_renamed = renamed.is_ok();
-        renamed.map_err(|source| Error::file("write to", &temporary.target, source))
+        renamed.map_err(|source| Error::write(temporary.target.display(), source))
     }
 }
 

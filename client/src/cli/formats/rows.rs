@@ -156,7 +156,7 @@ impl<'a, W: Write> Printer<'a, W> {
 }
 
 fn failed(source: std::io::Error) -> Error {
-    Error::io("write to", "the output", source)
+    Error::write("the output", source)
 }
 
 /// The content of a column of a row.

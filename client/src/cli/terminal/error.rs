@@ -105,6 +105,15 @@ pub enum Error {
         source: io::Error,
     },
 
+    /// Output cannot be written.
+    #[error("cannot write to {what}: {source}")]
+    Write {
+        /// The file or stream.
+        what: String,
+        /// What the system said.
+        source: io::Error,
+    },
+
     /// Conflicting or missing options.
     #[error("{0}")]
     Usage(&'static str),
@@ -311,14 +320,19 @@ impl Error {
         Error::io(operation, path.display().to_string(), source)
     }
 
+    /// A failure to write to a file or a stream.
+    pub fn write(what: impl ToString, source: io::Error) -> Error {
+        Error::Write { what: what.to_string(), source }
+    }
+
     /// A failure to write to the standard output.
     pub fn stdout(source: io::Error) -> Error {
-        Error::io("write to", "the standard output", source)
+        Error::write("the standard output", source)
     }
 
     /// Whether the reader of the standard output has gone.
     pub fn is_broken_pipe(&self) -> bool {
-        matches!(self, Error::Io { operation: "write to", source, .. } if source.kind() == io::ErrorKind::BrokenPipe)
+        matches!(self, Error::Write { source, .. } if source.kind() == io::ErrorKind::BrokenPipe)
     }
 
     /// The exit code: 2 for a usage error, otherwise 1.

@@ -77,7 +77,7 @@ pub fn confirm(question: &str, preview: &str) -> Result<()> {
     }
     let mut stderr = io::stderr();
     let asked = write!(stderr, "{} [y/N] ", escaped_lines(question)).and_then(|()| stderr.flush());
-    asked.map_err(|source| Error::io("write to", "the standard error", source))?;
+    asked.map_err(|source| Error::write("the standard error", source))?;
     let mut answer = String::new();
     io::stdin().read_line(&mut answer).map_err(|source| Error::io("read from", "the standard input", source))?;
     if matches!(answer.trim(), "y" | "Y" | "yes") {

@@ -159,6 +159,6 @@ impl Bundle {
 
     fn write(&mut self, part: &str, data: &Json) -> Result<()> {
         let line = format!("{{\"part\":\"{part}\",\"data\":{data}}}\n");
-        self.out.write_all(line.as_bytes()).map_err(|source| Error::io("write to", self.name.as_str(), source))
+        self.out.write_all(line.as_bytes()).map_err(|source| Error::write(self.name.as_str(), source))
     }
 }

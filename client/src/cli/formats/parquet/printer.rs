@@ -55,5 +55,5 @@ impl<W: Write + Send> Printer<W> {
 }
 
 fn failed(source: io::Error) -> Error {
-    Error::io("write to", "the output", source)
+    Error::write("the output", source)
 }

@@ -36,7 +36,7 @@ impl ReportFile {
     pub fn write(self, run: &Summary) -> Result<()> {
         let mut file = Destination::open_uncompressed(Some(&self.path))?;
         let page = page::render(run, self.earlier.as_ref());
-        file.write_all(page.as_bytes()).map_err(|source| Error::file("write to", &self.path, source))?;
+        file.write_all(page.as_bytes()).map_err(|source| Error::write(self.path.display(), source))?;
         file.finish()?;
         output::note(&format!("wrote the report to {}", self.path.display()));
         Ok(())
