@@ -4,7 +4,7 @@ use std::fmt;
 
 use super::wording::{count, escaped};
 
-/// Ends the reason of a fault that also puts the earlier lines in doubt.
+/// Part of the reason of a fault that also puts the earlier lines in doubt.
 pub const START_AGAIN: &str = "and start again at line 1: earlier numbers may have been misread";
 
 /// The longest name in a message, in characters. A column's name is shorter, but a file may name anything.
@@ -44,7 +44,8 @@ impl std::error::Error for Fault {}
 
 /// Whether the import can neither skip the line with this fault nor be resumed after it.
 pub fn needs_restart(reason: &str) -> bool {
-    reason.ends_with(START_AGAIN)
+    // The name of a Parquet file may follow.
+    reason.contains(START_AGAIN)
 }
 
 /// Why an import stopped, and where to resume.
@@ -78,3 +79,14 @@ impl fmt::Display for Stopped {
 }
 
 impl std::error::Error for Stopped {}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restart_is_needed_also_if_the_file_is_named() {
+        assert!(needs_restart(&format!("1,5 is ambiguous, {START_AGAIN} (in rows/part-1.parquet)")));
+        assert!(!needs_restart("1,5 is ambiguous (in rows/part-1.parquet)"));
+    }
+}
