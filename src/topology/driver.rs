@@ -5,7 +5,7 @@
 //! | Learn | no restore runs, all holders are reachable, the vnode has no heir or unverified loss, and its learners have room |
 //! | Joint | all holders are filled; a region that is loaded from a backup has passed its audits |
 //! | Done | all holders are filled, and reconciled beyond a barrier that was set after all had applied Joint; none awaits a backup |
-//! | Pending | a new holder has been unreachable for too long, and an old replica of each keyspace answers |
+//! | Pending | a new holder has been unreachable for too long, and an old replica of each keyspace has its copy |
 //! | Finish | all vnodes are Done; leaving nodes have delivered their hints and do not vote |
 //! | Filled, Retire | an heir is filled; a dead node has no unfilled heir and does not vote |
 //!
@@ -14,6 +14,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::last_copies::has_lost;
 use super::seeding::{self, Audits};
 use super::{Limits, Observations, VnodeProgress, Wait, Waiting, spares};
 use crate::metadata::{ClusterState, Entry, Plan, TopologyChange};
@@ -192,12 +193,14 @@ impl<'a> Round<'a> {
         parties
     }
 
-    /// Whether an old replica of each keyspace answers. Otherwise the new ones may have the last copies.
+    /// Whether an old replica of each keyspace has its copy. Otherwise the new ones may have the last ones.
     fn has_old_copies(&self, vnode: Vnode) -> bool {
+        let has_copy =
+            |node: NodeId| self.observations.contains_key(&node) && !has_lost(self.observations, node, vnode);
         self.keyspaces.iter().all(|keyspace| {
             let ring = self.state.ring();
             let (old, new) = (ring.old_replicas_of(keyspace, vnode), ring.new_replicas_of(keyspace, vnode));
-            old == new || old.nodes.iter().any(|replica| self.observations.contains_key(&replica.node))
+            old == new || old.nodes.iter().any(|replica| has_copy(replica.node))
         })
     }
 

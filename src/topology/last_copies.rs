@@ -49,12 +49,29 @@ pub struct RollForward {
 }
 
 impl<'a> LastCopies<'a> {
-    /// `None` if `entry` discards no last copy.
-    pub fn discarded_by(state: &'a ClusterState, entry: &Entry, alive: &'a BTreeSet<NodeId>) -> Option<LastCopies<'a>> {
+    /// `None` if `entry` discards no last copy. The `observations` show which live nodes have lost their own.
+    pub fn discarded_by(
+        state: &'a ClusterState,
+        entry: &Entry,
+        alive: &'a BTreeSet<NodeId>,
+        observations: &Observations,
+    ) -> Option<LastCopies<'a>> {
         state.plan()?;
-        let (ring, after) = (state.ring(), apply(state, state.epoch(), entry).0);
-        let returns = |vnode: &Vnode| ring.phase(*vnode).is_moving() && !after.ring().phase(*vnode).is_moving();
-        let returned: Vec<Vnode> = ring.vnodes().filter(returns).collect();
+        let after = apply(state, state.epoch(), entry).0;
+        LastCopies::entering(&[Phase::Pending, Phase::Done], state, after, alive, observations)
+    }
+
+    /// The moving vnodes that are in one of `phases` afterwards, and of which only new replicas have copies.
+    fn entering(
+        phases: &[Phase],
+        state: &'a ClusterState,
+        after: ClusterState,
+        alive: &'a BTreeSet<NodeId>,
+        observations: &Observations,
+    ) -> Option<LastCopies<'a>> {
+        let ring = state.ring();
+        let enters = |vnode: &Vnode| ring.phase(*vnode).is_moving() && phases.contains(&after.ring().phase(*vnode));
+        let entered: Vec<Vnode> = ring.vnodes().filter(enters).collect();
 
         let mut last = LastCopies {
             state,
@@ -65,31 +82,28 @@ impl<'a> LastCopies<'a> {
             dead: BTreeSet::new(),
         };
         for keyspace in state.keyspaces() {
-            for vnode in &returned {
-                last.note(keyspace, *vnode);
+            for vnode in &entered {
+                last.note(keyspace, *vnode, observations);
             }
         }
         (!last.vnodes.is_empty()).then_some(last)
     }
 
     /// A new replica that is down counts too, because it may return.
-    fn note(&mut self, keyspace: &'a Keyspace, vnode: Vnode) {
+    fn note(&mut self, keyspace: &'a Keyspace, vnode: Vnode, observations: &Observations) {
         let (old, new) = self.replicas(keyspace, vnode);
-        if old.is_disjoint(self.alive) && new.difference(&old).any(|node| !self.is_lost(*node)) {
+        let has_old_copy = old.intersection(self.alive).any(|node| !has_lost(observations, *node, vnode));
+        if !has_old_copy && new.difference(&old).any(|node| !self.is_lost(*node)) {
             self.vnodes.insert(vnode);
             self.keyspaces.insert(&keyspace.name);
             self.dead.extend(old);
         }
     }
 
-    /// Whether `vnode` is one of them.
-    pub fn contains(&self, vnode: Vnode) -> bool {
-        self.vnodes.contains(&vnode)
-    }
-
     /// The refusal of a change that cannot roll forward.
     pub fn refusal(&self, subject: &str) -> Refusal {
-        let advice = "start the old replica, or declare it lost with `trefoil node replace`, which keeps those copies";
+        let advice = "start the old replica, or declare it lost with `trefoil node replace`, which keeps those \
+                      copies; if it has lost data, see `trefoil rebuild`";
         Refusal::new(Reason::InUse, subject, format!("{}; {advice}", self.danger()))
     }
 
@@ -132,7 +146,7 @@ impl<'a> LastCopies<'a> {
             ));
         }
 
-        let (entries, state) = self.entries(&forward);
+        let (entries, state) = advance_to_done(self.state, &forward);
         Ok(RollForward { entries, state, warnings })
     }
 
@@ -174,34 +188,6 @@ impl<'a> LastCopies<'a> {
         keyspaces.iter().map(|keyspace| self.replicas(keyspace, vnode)).filter(|(old, new)| old != new).collect()
     }
 
-    /// Advances `vnodes` to Done and records their loss, so that the replicas are compared and change streams reset.
-    fn entries(&self, vnodes: &BTreeSet<Vnode>) -> (Vec<Entry>, ClusterState) {
-        let (mut entries, mut state) = (Vec::new(), self.state.clone());
-        for (from, phase) in [(Phase::Learn, Phase::Joint), (Phase::Joint, Phase::Done)] {
-            let due = vnodes.iter().filter(|vnode| state.ring().phase(**vnode) == from);
-            let vnodes = due.map(|vnode| (*vnode, state.ring().placement(*vnode))).collect_map();
-            if !vnodes.is_empty() {
-                let entry = Entry::Topology(TopologyChange::Advance { phase, vnodes });
-                state = apply(&state, state.epoch(), &entry).0;
-                entries.push(entry);
-            }
-        }
-
-        // The entry must name an owner, but has the same effect for each.
-        let mut by_owner: BTreeMap<NodeId, BTreeMap<Vnode, u64>> = BTreeMap::new();
-        for vnode in vnodes {
-            if let Some(owner) = state.ring().members().find(|node| state.ring().owns(node.id, *vnode)) {
-                by_owner.entry(owner.id).or_default().insert(*vnode, state.ring().placement(*vnode));
-            }
-        }
-        for (node, vnodes) in by_owner {
-            let entry = Entry::Withdrawn { node, vnodes };
-            state = apply(&state, state.epoch(), &entry).0;
-            entries.push(entry);
-        }
-        (entries, state)
-    }
-
     fn is_lost(&self, node: NodeId) -> bool {
         !self.after.ring().is_member(node)
     }
@@ -215,8 +201,8 @@ impl<'a> LastCopies<'a> {
     fn danger(&self) -> String {
         let (keyspaces, dead) = self.names();
         format!(
-            "node {dead} is down, so the new replicas of {} moving vnodes have the last copies of keyspace \
-             {keyspaces}, which this would discard",
+            "node {dead} is down or has lost data, so the new replicas of {} moving vnodes have the last copies of \
+             keyspace {keyspaces}, which this would discard",
             self.vnodes.len()
         )
     }
@@ -226,6 +212,40 @@ impl<'a> LastCopies<'a> {
         let keyspaces = self.keyspaces.iter().map(|name| (*name).to_owned()).collect();
         (listed(keyspaces), listed(self.dead.iter().map(|node| node.0.to_string()).collect()))
     }
+}
+
+/// Whether `node` answers, but awaits a rebuild of a moving vnode.
+pub(super) fn has_lost(observations: &Observations, node: NodeId, vnode: Vnode) -> bool {
+    let progress = observations.get(&node).filter(|seen| seen.withdrawn > 0).and_then(|seen| seen.vnodes.get(&vnode));
+    progress.is_some_and(|progress| !progress.is_filled && progress.reconciled == Stamp::default())
+}
+
+/// Advances `vnodes` to Done and records their loss. Returns these entries, and the state after them.
+pub(super) fn advance_to_done(state: &ClusterState, vnodes: &BTreeSet<Vnode>) -> (Vec<Entry>, ClusterState) {
+    let (mut entries, mut state) = (Vec::new(), state.clone());
+    for (from, phase) in [(Phase::Learn, Phase::Joint), (Phase::Joint, Phase::Done)] {
+        let due = vnodes.iter().filter(|vnode| state.ring().phase(**vnode) == from);
+        let vnodes = due.map(|vnode| (*vnode, state.ring().placement(*vnode))).collect_map();
+        if !vnodes.is_empty() {
+            let entry = Entry::Topology(TopologyChange::Advance { phase, vnodes });
+            state = apply(&state, state.epoch(), &entry).0;
+            entries.push(entry);
+        }
+    }
+
+    // The replicas are then compared, and change streams reset. The entry has the same effect for each owner.
+    let mut by_owner: BTreeMap<NodeId, BTreeMap<Vnode, u64>> = BTreeMap::new();
+    for vnode in vnodes {
+        if let Some(owner) = state.ring().members().find(|node| state.ring().owns(node.id, *vnode)) {
+            by_owner.entry(owner.id).or_default().insert(*vnode, state.ring().placement(*vnode));
+        }
+    }
+    for (node, vnodes) in by_owner {
+        let entry = Entry::Withdrawn { node, vnodes };
+        state = apply(&state, state.epoch(), &entry).0;
+        entries.push(entry);
+    }
+    (entries, state)
 }
 
 fn listed(names: Vec<String>) -> String {

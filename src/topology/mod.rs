@@ -15,6 +15,7 @@ mod seeding;
 mod spares;
 #[cfg(test)]
 mod tests;
+pub(crate) mod withdrawal;
 
 pub use driver::{Driver, Step};
 pub use duties::{Duties, lost_while_withdrawn};

@@ -58,7 +58,8 @@ fn replace(
     let change = TopologyChange::Remove { node: dead.id, spare: Some(spare) };
     let is_accepted = || {
         let (entry, alive) = (Entry::Topology(change.clone()), observations.keys().copied().collect());
-        apply(state, state.epoch(), &entry).1.is_ok() && LastCopies::discarded_by(state, &entry, &alive).is_none()
+        apply(state, state.epoch(), &entry).1.is_ok()
+            && LastCopies::discarded_by(state, &entry, &alive, observations).is_none()
     };
     if is_alone && partners.iter().all(is_intact) && is_accepted() { Ok(change) } else { Err(Wait::Safety) }
 }

@@ -62,7 +62,7 @@ impl Admin {
 
     /// Fails if the metadata log would refuse the entry that begins to load so many tables. Returns the state after it,
     /// and warnings about nodes that are down and about the running plan.
-    pub(super) fn try_entry(
+    pub(super) async fn try_entry(
         &self,
         state: &ClusterState,
         entry: &Entry,
@@ -73,8 +73,9 @@ impl Admin {
         verdict.map_err(|refusal| schema::refused(refusal.into(), state))?;
 
         // The entry pauses a running plan.
+        let observations = if state.plan().is_some() { self.driver.observe(false).await } else { Default::default() };
         let alive = Arc::clone(&self.shared().peers.alive());
-        if let Some(last) = LastCopies::discarded_by(state, entry, &alive) {
+        if let Some(last) = LastCopies::discarded_by(state, entry, &alive, &observations) {
             return Err(schema::refused(last.refusal("restore").into(), state));
         }
 

@@ -95,7 +95,7 @@ impl Admin {
         let refused = |refusal: Refusal| schema::refused(refusal.into(), &state);
         planned.told.warnings.extend(state.check_restored_types(&planned.begun.types).map_err(refused)?);
         let (_, warnings) =
-            self.try_entry(&state, &planned.entry(), (planned.begun.restore, planned.begun.tables.len()))?;
+            self.try_entry(&state, &planned.entry(), (planned.begun.restore, planned.begun.tables.len())).await?;
         planned.told.warnings.extend(warnings);
         Ok(planned)
     }

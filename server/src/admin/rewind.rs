@@ -135,7 +135,7 @@ impl Rewinds {
         }
         instant.apply(&mut planned.record, &mut planned.load);
         let loaded = (planned.rewind.id, planned.rewind.tables.len());
-        let (begun, warnings) = self.0.try_entry(&self.0.state(), &entry(&planned), loaded)?;
+        let (begun, warnings) = self.0.try_entry(&self.0.state(), &entry(&planned), loaded).await?;
         planned.check_undoable(&begun, archive)?;
         planned.load.warnings.extend(warnings);
         Ok(planned)

@@ -67,7 +67,7 @@ impl Admin {
     }
 
     pub(crate) async fn abort_ring(&self, call: &Call, id: &str) -> Result<v1::RingStatus, Status> {
-        let alive = self.planner(false).await?.live_members();
+        let planner = self.planner(false).await?;
         let state = self.latest_state().await.map_err(v1::Error::into_status)?;
         let mut known = state.plan().into_iter().chain(state.ended_plan().map(|ended| &ended.plan));
         let Some(plan) = known.find(|plan| plan.id.to_string() == id) else {
@@ -76,7 +76,8 @@ impl Admin {
         call.about(&plan.purpose);
 
         let abort = TopologyChange::Abort { plan: plan.id };
-        if let Some(last) = LastCopies::discarded_by(&state, &Entry::Topology(abort.clone()), &alive) {
+        let (entry, alive) = (Entry::Topology(abort.clone()), planner.live_members());
+        if let Some(last) = LastCopies::discarded_by(&state, &entry, &alive, &planner.observations) {
             return Err(refusal(last.refusal("abort")));
         }
         self.change(abort).await

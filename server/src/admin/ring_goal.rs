@@ -34,7 +34,7 @@ impl Planner {
     pub(super) fn plan(&self, goal: &v1::RingGoal) -> Result<(Vec<Entry>, Planned), Refusal> {
         let planned = self.resolve(goal)?;
         let (entry, alive) = (Entry::Topology(planned.change.clone()), self.live_members());
-        let Some(last) = LastCopies::discarded_by(&self.state, &entry, &alive) else {
+        let Some(last) = LastCopies::discarded_by(&self.state, &entry, &alive, &self.observations) else {
             return Ok((Vec::new(), planned));
         };
 

@@ -1,11 +1,15 @@
 //! No change of a plan discards the last live copy of a vnode.
 
+use std::collections::BTreeMap;
+
 use super::{Goal, VNODES, World, factors, ids};
 use crate::metadata::{Entry, Refusal, TopologyChange};
 use crate::model::{KeyspaceId, NodeId, Stamp, Vnode};
+use crate::repair::Setback;
 use crate::ring::Phase;
 use crate::topology::Observations;
 use crate::topology::last_copies::LastCopies;
+use crate::topology::withdrawal::{Copies, Decision, Withdrawal};
 
 const ONE: KeyspaceId = KeyspaceId(2);
 
@@ -56,7 +60,7 @@ fn remove_node_1(
 
     let removal = Entry::Topology(TopologyChange::Remove { node: NodeId(1), spare: spare.map(NodeId) });
     let alive = observations.keys().copied().collect();
-    let last = LastCopies::discarded_by(&world.state, &removal, &alive).unwrap();
+    let last = LastCopies::discarded_by(&world.state, &removal, &alive, &observations).unwrap();
     let forward = last.roll_forward(&observations, accepts_loss)?;
 
     for entry in forward.entries.iter().chain([&removal]) {
@@ -154,7 +158,8 @@ fn an_abort_discards_last_copies_only_if_all_old_replicas_of_a_keyspace_are_down
     let abort = Entry::Topology(TopologyChange::Abort { plan: world.state.plan().unwrap().id });
     let refusal = |dead| {
         let alive = &ids(1..=6) - &ids([dead]);
-        LastCopies::discarded_by(&world.state, &abort, &alive).map(|last| last.refusal("abort").to_string())
+        LastCopies::discarded_by(&world.state, &abort, &alive, &Observations::new())
+            .map(|last| last.refusal("abort").to_string())
     };
 
     assert_eq!((refusal(2), refusal(4)), (None, None));
@@ -188,4 +193,117 @@ fn no_spare_replaces_a_dead_learner_while_the_old_replicas_are_down() {
     world.now_ms += world.limits.replace_after_ms;
     world.step();
     assert!(world.state.ring().is_member(NodeId(4)));
+}
+
+/// The decision of `node`, which has lost `keyspace` in these vnodes. `has_copy` gives the answers of the others.
+fn withdraw(
+    world: &World,
+    (node, keyspace, vnodes): (u32, KeyspaceId, &[Vnode]),
+    has_copy: impl Fn(u32) -> Option<bool>,
+    is_accepted: bool,
+) -> Decision {
+    let ring = world.state.ring();
+    let withdrawn: BTreeMap<_, _> = vnodes.iter().map(|vnode| ((keyspace, *vnode), ring.placement(*vnode))).collect();
+    let withdrawal = Withdrawal::new(&world.state, NodeId(node), &withdrawn);
+
+    let questions = withdrawal.questions().into_iter();
+    let copies: Copies = questions.filter_map(|(node, slice)| Some(((node, slice), has_copy(node.0)?))).collect();
+    withdrawal.decide(&copies, |_| is_accepted)
+}
+
+fn commit(world: &mut World, entries: &[Entry]) {
+    for entry in entries {
+        world.apply(entry).unwrap();
+    }
+}
+
+fn await_comparison(world: &World, vnodes: &[Vnode]) -> bool {
+    vnodes.iter().all(|vnode| !world.state.names_tell((ONE, *vnode)))
+}
+
+#[test]
+fn the_only_old_replica_completes_a_switch_when_it_loses_its_data() {
+    let mut world = moving(&to_three_replicas(), Phase::Joint);
+    let vnodes = only_on_node_1(&world);
+    let decision = withdraw(&world, (1, ONE, &vnodes[..]), |_| Some(true), false);
+    assert!(decision.held.is_empty());
+
+    // The node crashes after the first entry. Its store has withdrawn the vnodes under the earlier placement version.
+    let withdrawn: BTreeMap<_, _> = vnodes.iter().map(|it| ((ONE, *it), world.state.ring().placement(*it))).collect();
+    commit(&mut world, &decision.entries[..1]);
+    let again = Withdrawal::new(&world.state, NodeId(1), &withdrawn).decide(&Copies::new(), |_| false);
+    assert_eq!(again.entries, decision.entries[1..]);
+
+    commit(&mut world, &again.entries);
+    assert!(keeps(&world, 2, &vnodes) && keeps(&world, 3, &vnodes) && await_comparison(&world, &vnodes));
+}
+
+#[test]
+fn other_moves_from_a_replica_without_data_are_held_until_the_loss_is_accepted() {
+    for (goal, phase, learner) in
+        [(to_three_replicas(), Phase::Learn, 2), (handing_over(), Phase::Learn, 4), (handing_over(), Phase::Joint, 4)]
+    {
+        let mut world = moving(&goal, phase);
+        let vnodes = only_on_node_1(&world);
+        let lost = (1, ONE, &vnodes[..]);
+
+        let blocked = withdraw(&world, lost, |_| Some(true), false);
+        assert!(blocked.entries.is_empty() && blocked.held.len() == vnodes.len());
+        assert!(blocked.held.values().all(|setback| matches!(setback, Setback::Sources(_))));
+
+        // Consent does not help while the new replicas are down.
+        let silent = withdraw(&world, lost, |_| None, true);
+        assert!(silent.entries.is_empty() && matches!(silent.held[&(ONE, vnodes[0])], Setback::Error(_)));
+
+        let accepted = withdraw(&world, lost, |_| Some(true), true);
+        commit(&mut world, &accepted.entries);
+        assert!(accepted.held.is_empty() && keeps(&world, learner, &vnodes) && await_comparison(&world, &vnodes));
+    }
+}
+
+#[test]
+fn a_loss_returns_the_vnodes_that_no_learner_has_copied() {
+    let mut world = moving(&to_three_replicas(), Phase::Learn);
+    let vnodes = only_on_node_1(&world);
+    let decision = withdraw(&world, (1, ONE, &vnodes[..]), |_| Some(false), false);
+
+    commit(&mut world, &decision.entries);
+    assert_eq!(world.count(Phase::Pending), vnodes.len());
+}
+
+#[test]
+fn a_loss_on_another_node_waits_for_the_only_old_replica() {
+    for copy_of_node_1 in [None, Some(false)] {
+        let mut world = moving(&to_three_replicas(), Phase::Joint);
+        let (vnodes, all) = (only_on_node_1(&world), Vec::from_iter(world.state.ring().vnodes()));
+        let has_copy = |node: u32| if node == 1 { copy_of_node_1 } else { Some(true) };
+        let decision = withdraw(&world, (2, KeyspaceId(1), &all[..]), has_copy, false);
+
+        commit(&mut world, &decision.entries);
+        assert_eq!(Vec::from_iter(decision.held.keys().map(|slice| slice.1)), vnodes);
+        assert_eq!(world.count(Phase::Pending), VNODES - vnodes.len());
+    }
+}
+
+#[test]
+fn neither_an_abort_nor_the_driver_relies_on_an_old_replica_without_data() {
+    let mut world = moving(&to_three_replicas(), Phase::Joint);
+    let vnode = only_on_node_1(&world)[0];
+    let lose = |observations: &mut Observations| {
+        let seen = observations.get_mut(&NodeId(1)).unwrap();
+        seen.withdrawn = 1;
+        seen.vnodes.entry(vnode).and_modify(|it| (it.is_filled, it.reconciled) = (false, Stamp::default()));
+    };
+
+    let mut observations = world.observations();
+    lose(&mut observations);
+    let abort = Entry::Topology(TopologyChange::Abort { plan: world.state.plan().unwrap().id });
+    assert!(LastCopies::discarded_by(&world.state, &abort, &ids(1..=6), &observations).is_some());
+
+    world.limits.replace_after_ms = 0;
+    world.absent = ids([3]);
+    world.step_with(lose);
+    world.now_ms += world.limits.abort_after_ms;
+    world.step_with(lose);
+    assert!(world.count(Phase::Pending) > 0 && world.state.ring().phase(vnode) == Phase::Joint);
 }

@@ -1,13 +1,14 @@
-//! The only old replica dies while its vnodes are switching. A bucket that takes no manifests keeps them in that phase.
+//! The only old replica fails while its vnodes are switching. A bucket that takes no manifests keeps them there.
 
 use trefoil_proto::v1::Consistency::{All, One};
 
 use super::backups::{refuse_manifests, settings};
 use super::replication::alter;
-use super::{connect, operate, refused, status_where};
+use super::{connect, operate, prints, refused, status_where};
 use crate::bucket::Bucket;
 use crate::cluster::{Cluster, SCHEMA};
 use crate::upgrade::apply_when_possible;
+use crate::voters::{image, put_back};
 use crate::wait::until;
 
 const ROWS: i64 = 100;
@@ -75,5 +76,22 @@ async fn a_node_that_dies_while_it_hands_over_is_removed_with_consent() {
     refused(&cluster, "node remove 3 --dry-run", "--accept-loss").await;
     let printed = operate(&cluster, "node remove 3 --accept-loss --yes").await;
     assert!(printed.contains("in any keyspace") && !printed.contains("discarded"), "{printed}");
+    has_all_rows(&cluster, 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_keyspace_that_gains_replicas_survives_an_old_directory_on_its_only_old_one() {
+    let bucket = Bucket::serve().await;
+    let mut cluster = with_one_replica(&bucket).await;
+    cluster.kill(3);
+    let old = image(&cluster, 3);
+    cluster.start_one(3).await;
+    alter(&cluster, "app", 3).await;
+    kill_while_switching(&mut cluster, 3).await;
+
+    put_back(&cluster, 3, &old);
+    cluster.start_one(3).await;
+    assert!(cluster.node(3).log().contains("is an older copy"), "node 3 has not noticed the rollback");
+    prints(&cluster, "rebuild", &["node 3: no vnodes await a rebuild"]).await;
     has_all_rows(&cluster, 1).await;
 }

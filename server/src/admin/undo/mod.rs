@@ -169,21 +169,21 @@ impl Undoing<'_> {
             withholds: false,
             told,
         };
-        let warnings = self.try_entries(&planned)?;
+        let warnings = self.try_entries(&planned).await?;
         planned.told.restore.get_or_insert_default().warnings.extend(warnings);
         Ok(planned)
     }
 
     /// Fails if the metadata log would refuse the undo now, and otherwise returns warnings.
-    fn try_entries(&self, Planned { plan, creating, .. }: &Planned) -> Result<Vec<String>, v1::Error> {
+    async fn try_entries(&self, Planned { plan, creating, .. }: &Planned) -> Result<Vec<String>, v1::Error> {
         let mut state = Arc::new(as_announced(&self.admin.state(), &plan.begun));
         if let Some(creating) = creating {
             let entry = Entry::RestoreBegun(creating.clone());
-            state = self.admin.try_entry(&state, &entry, (creating.restore, creating.tables.len()))?.0.into();
+            state = self.admin.try_entry(&state, &entry, (creating.restore, creating.tables.len())).await?.0.into();
         }
 
         let (begun, entry) = (&plan.begun.restore, Entry::UndoBegun(Box::new(plan.begun.clone())));
-        Ok(self.admin.try_entry(&state, &entry, (begun.restore, begun.tables.len() + plan.targets.len()))?.1)
+        Ok(self.admin.try_entry(&state, &entry, (begun.restore, begun.tables.len() + plan.targets.len())).await?.1)
     }
 
     /// Plans what depends on the rows, and fails if the undo cannot begin.
@@ -218,7 +218,7 @@ impl Undoing<'_> {
         if let Some(reason) = self.level_obstacle(planned) {
             return Err(precondition(reason));
         }
-        self.try_entries(planned)?;
+        self.try_entries(planned).await?;
         announcement.check()
     }
 

@@ -20,14 +20,14 @@ use futures_util::future::join_all;
 use futures_util::{FutureExt, StreamExt, stream};
 use tokio::task::JoinHandle;
 use trefoil::compaction::Unpaced;
-use trefoil::metadata::{Entry, Level};
+use trefoil::metadata::Level;
 use trefoil::model::{Instant, KeyspaceId, NodeId, Table, Vnode};
 use trefoil::received::Slice;
 use trefoil::repair::stream::{Limits, Task};
-use trefoil::repair::{COPIES_MAX, Copying, Demand, Ground, Obstacle, Sources, to_renumber};
+use trefoil::repair::{COPIES_MAX, Copying, Demand, Ground, Obstacle, Sources};
 use trefoil::store::Cleared;
 use trefoil::unstable::cold::CollectMap;
-use trefoil::unstable::last_copies::LastCopies;
+use trefoil::unstable::last_copies::{Copies, Withdrawal};
 use uuid::Uuid;
 
 use super::compare::found;
@@ -73,8 +73,8 @@ impl Rebuilding {
 
 /// One attempt at every vnode that awaits a rebuild. Returns whether there were any, and none has failed.
 async fn attempt(cluster: Arc<Cluster>) -> bool {
-    let quarantined = match withdraw(&cluster).await {
-        Ok(quarantined) => quarantined,
+    let (quarantined, held) = match withdraw(&cluster).await {
+        Ok(withdrawn) => withdrawn,
         Err(reason) => {
             tracing::warn!(reason, "cannot mark lost vnodes for a rebuild; retrying");
             let replication = &cluster.shared.replication;
@@ -85,9 +85,10 @@ async fn attempt(cluster: Arc<Cluster>) -> bool {
     };
     let slices = cluster.shared.replica.store().withdrawn();
     cluster.shared.replication.losses.lock().keep(&slices);
-    let keyspaces: BTreeSet<KeyspaceId> = slices.keys().map(|(keyspace, _)| *keyspace).collect();
+    let due: Vec<Slice> = slices.keys().copied().filter(|slice| !held.contains(slice)).collect();
+    let keyspaces: BTreeSet<KeyspaceId> = due.iter().map(|(keyspace, _)| *keyspace).collect();
     for keyspace in keyspaces {
-        let own = || slices.keys().filter(|slice| slice.0 == keyspace);
+        let own = || due.iter().filter(|slice| slice.0 == keyspace);
         let Err(reason) =
             rebuild_keyspace(&cluster, keyspace, own().map(|slice| slice.1).collect(), &quarantined).await
         else {
@@ -104,11 +105,10 @@ async fn attempt(cluster: Arc<Cluster>) -> bool {
 }
 
 /// On the own disk first: a node that ends in between must not tell what it lost under the next number. Answers the
-/// quarantined files of which everything is withdrawn.
-async fn withdraw(cluster: &Cluster) -> Result<BTreeSet<Uuid>, String> {
+/// quarantined files of which everything is withdrawn, and the keyspace vnodes that are held back.
+async fn withdraw(cluster: &Cluster) -> Result<(BTreeSet<Uuid>, BTreeSet<Slice>), String> {
     let quarantined = withdraw_quarantined(cluster).await?;
-    announce(cluster).await?;
-    Ok(quarantined)
+    Ok((quarantined, announce(cluster).await?))
 }
 
 /// Withdraws the vnodes that quarantined files may hold, where others have them too; these files. A table that is being
@@ -148,25 +148,38 @@ async fn withdraw_quarantined(cluster: &Cluster) -> Result<BTreeSet<Uuid>, Strin
     Ok(files)
 }
 
-/// Has the metadata log give the next number to the placements under which withdrawn slices were told.
-async fn announce(cluster: &Cluster) -> Result<(), String> {
+/// Records this node's losses in the metadata log. Returns the keyspace vnodes that are held back instead, because that
+/// would discard their last copies.
+async fn announce(cluster: &Cluster) -> Result<BTreeSet<Slice>, String> {
     let withdrawn = cluster.shared.replica.store().withdrawn();
     let state = cluster.shared.cluster.load_full();
-    let mut vnodes = to_renumber(state.ring(), &withdrawn);
-    vnodes.extend(state.unrecorded_losses(cluster.node(), withdrawn.keys()));
+    let withdrawal = Withdrawal::new(&state, cluster.node(), &withdrawn);
 
-    // The entry returns moving vnodes to Pending, so those without a live old replica wait for one, or its replacement.
-    let (node, alive) = (cluster.node(), Arc::clone(&cluster.shared.peers.alive()));
-    if let Some(last) = LastCopies::discarded_by(&state, &Entry::Withdrawn { node, vnodes: vnodes.clone() }, &alive) {
-        vnodes.retain(|vnode, _| !last.contains(*vnode));
-    }
-    if vnodes.is_empty() {
-        return Ok(());
+    let alive = Arc::clone(&cluster.shared.peers.alive());
+    let mut questions = withdrawal.questions();
+    questions.retain(|(node, _)| alive.contains(node));
+    let ask = |(node, slice): (NodeId, Slice)| async move { (node, slice, found(cluster, node, slice).await) };
+    let mut asked = stream::iter(questions).map(ask).buffer_unordered(COPIES_MAX);
+    let mut copies = Copies::new();
+    while let Some((node, slice, answer)) = asked.next().await {
+        let current = answer.ok().filter(|answer| answer.placement == state.ring().placement(slice.1));
+        copies.extend(current.map(|answer| ((node, slice), answer.told.is_some())));
     }
 
-    let entry = Entry::Withdrawn { node, vnodes };
-    let proposed = cluster.log.propose(entry, PROPOSE_TIMEOUT).await.map_err(|error| error.to_string())?;
-    wait_for_epoch(&cluster.shared.cluster, proposed.epoch).await
+    let losses = &cluster.shared.replication.losses;
+    let decision = withdrawal.decide(&copies, |slice| losses.lock().demand(slice) == Demand::WhatIsLeft);
+    for (slice, setback) in &decision.held {
+        losses.lock().set_back(*slice, setback);
+    }
+    if let Some(setback) = decision.held.values().next() {
+        tracing::warn!(vnodes = decision.held.len(), reason = %setback, "cannot rebuild moving vnodes yet; retrying");
+    }
+
+    for entry in decision.entries {
+        let proposed = cluster.log.propose(entry, PROPOSE_TIMEOUT).await.map_err(|error| error.to_string())?;
+        wait_for_epoch(&cluster.shared.cluster, proposed.epoch).await?;
+    }
+    Ok(decision.held.into_keys().collect())
 }
 
 async fn rebuild_keyspace(
