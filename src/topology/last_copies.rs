@@ -214,6 +214,24 @@ impl<'a> LastCopies<'a> {
     }
 }
 
+/// The entries that complete a roll-forward for `entry`, if an earlier attempt ended before it had recorded the loss.
+/// Such vnodes look like those whose move ended before their old replicas died, so those are compared too.
+pub fn unrecorded_before(state: &ClusterState, entry: &Entry, alive: &BTreeSet<NodeId>) -> Vec<Entry> {
+    if !matches!(entry, Entry::Topology(TopologyChange::Remove { .. })) {
+        return Vec::new();
+    }
+
+    let (ring, after, keyspaces) = (state.ring(), apply(state, state.epoch(), entry).0, distinct_keyspaces(state));
+    let has_left_dead_nodes = |keyspace: &Keyspace, vnode: Vnode| {
+        let old = ring.old_replicas_of(keyspace, vnode);
+        old != ring.new_replicas_of(keyspace, vnode) && old.nodes.iter().all(|replica| !alive.contains(&replica.node))
+    };
+    let uncompared = ring.vnodes().filter(|vnode| ring.phase(*vnode) == Phase::Done && after.may_move(*vnode));
+    let vnodes: BTreeSet<Vnode> =
+        uncompared.filter(|vnode| keyspaces.iter().any(|keyspace| has_left_dead_nodes(keyspace, *vnode))).collect();
+    advance_to_done(state, &vnodes).0
+}
+
 /// Whether `node` answers, but awaits a rebuild of a moving vnode.
 pub(super) fn has_lost(observations: &Observations, node: NodeId, vnode: Vnode) -> bool {
     let progress = observations.get(&node).filter(|seen| seen.withdrawn > 0).and_then(|seen| seen.vnodes.get(&vnode));

@@ -108,8 +108,7 @@ impl Admin {
         Ok(self.ring_status().await)
     }
 
-    /// Retries an entry that depends on placement versions. A repeated call would not plan it again, once the vnodes
-    /// have advanced.
+    /// Retries an entry that depends on placement versions, so that a roll-forward rarely stops halfway.
     async fn insist_on(&self, entry: Entry) -> Result<(), Status> {
         for _ in 1..FORWARD_ATTEMPTS_MAX {
             if self.propose_entry(entry.clone()).await.is_ok() {

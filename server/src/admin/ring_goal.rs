@@ -8,7 +8,7 @@ use trefoil::metadata::{Entry, Plan, PlanStart, Reason, Refusal, TopologyChange,
 use trefoil::model::NodeId;
 use trefoil::ring::{Node, NodeState, Zone};
 use trefoil::topology::{self, Goal};
-use trefoil::unstable::last_copies::LastCopies;
+use trefoil::unstable::last_copies::{LastCopies, unrecorded_before};
 use trefoil_proto::v1;
 use trefoil_proto::v1::ring_goal::Change;
 use uuid::Uuid;
@@ -34,8 +34,9 @@ impl Planner {
     pub(super) fn plan(&self, goal: &v1::RingGoal) -> Result<(Vec<Entry>, Planned), Refusal> {
         let planned = self.resolve(goal)?;
         let (entry, alive) = (Entry::Topology(planned.change.clone()), self.live_members());
+        let unrecorded = unrecorded_before(&self.state, &entry, &alive);
         let Some(last) = LastCopies::discarded_by(&self.state, &entry, &alive, &self.observations) else {
-            return Ok((Vec::new(), planned));
+            return Ok((unrecorded, planned));
         };
 
         // A dead region is removed only with consent.
@@ -48,7 +49,7 @@ impl Planner {
             let text = "those moves wait for no backup, so the times until the next one may not be restorable";
             planned.preview.warnings.push(text.to_owned());
         }
-        Ok((forward.entries, planned))
+        Ok(([unrecorded, forward.entries].concat(), planned))
     }
 
     pub(super) fn live_members(&self) -> BTreeSet<NodeId> {

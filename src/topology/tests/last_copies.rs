@@ -8,7 +8,7 @@ use crate::model::{KeyspaceId, NodeId, Stamp, Vnode};
 use crate::repair::Setback;
 use crate::ring::Phase;
 use crate::topology::Observations;
-use crate::topology::last_copies::LastCopies;
+use crate::topology::last_copies::{LastCopies, unrecorded_before};
 use crate::topology::withdrawal::{Copies, Decision, Withdrawal};
 
 const ONE: KeyspaceId = KeyspaceId(2);
@@ -306,4 +306,21 @@ fn neither_an_abort_nor_the_driver_relies_on_an_old_replica_without_data() {
     world.now_ms += world.limits.abort_after_ms;
     world.step_with(lose);
     assert!(world.count(Phase::Pending) > 0 && world.state.ring().phase(vnode) == Phase::Joint);
+}
+
+#[test]
+fn a_repeated_removal_records_the_loss_that_an_interrupted_one_has_not() {
+    let mut world = moving(&handing_over(), Phase::Joint);
+    let vnodes = only_on_node_1(&world);
+    let (removal, alive) = (Entry::Topology(TopologyChange::Remove { node: NodeId(1), spare: None }), ids(2..=6));
+    assert!(unrecorded_before(&world.state, &removal, &alive).is_empty());
+
+    let observations = world.observations();
+    let last = LastCopies::discarded_by(&world.state, &removal, &alive, &observations).unwrap();
+    let entries = last.roll_forward(&observations, true).unwrap().entries;
+    commit(&mut world, &entries[..1]);
+    assert_eq!(unrecorded_before(&world.state, &removal, &alive), entries[1..]);
+
+    commit(&mut world, &entries[1..]);
+    assert!(await_comparison(&world, &vnodes) && unrecorded_before(&world.state, &removal, &alive).is_empty());
 }
