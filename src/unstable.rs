@@ -90,7 +90,7 @@ pub mod keys {
 
 /// Changes that would discard the last copy of a moving vnode.
 pub mod last_copies {
-    pub use crate::topology::last_copies::{LastCopies, RollForward, unrecorded_before};
+    pub use crate::topology::last_copies::{LastCopies, RollForward, check_recovery, unrecorded_before};
     pub use crate::topology::withdrawal::{Copies, Decision, Withdrawal};
 }
 

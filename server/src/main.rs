@@ -57,8 +57,13 @@ enum Command {
     /// Restart the metadata log after a majority of its voters was lost for good.
     ///
     /// Works on the data directories of stopped nodes. Follow "Most voters are lost" in docs/recovery.md.
-    #[command(subcommand)]
-    Recover(RecoverCommand),
+    Recover {
+        /// Let `plan` discard the last copies of vnodes whose move cannot be completed.
+        #[arg(long)]
+        accept_loss: bool,
+        #[command(subcommand)]
+        command: RecoverCommand,
+    },
     /// Print a shell completion script.
     #[command(after_help = "EXAMPLES:\n  source <(trefoild completions bash)")]
     Completions {
@@ -88,7 +93,7 @@ fn main() -> ExitCode {
         Command::Dev { options, extra, command: None } => {
             dev::run_with(&options, &extra).map_err(|error| error.to_string())
         }
-        Command::Recover(command) => command.run().map_err(|error| error.to_string()),
+        Command::Recover { accept_loss, command } => command.run_with(accept_loss).map_err(|error| error.to_string()),
         Command::Completions { shell } => print_completions(shell),
     };
     match done {

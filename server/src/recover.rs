@@ -12,6 +12,7 @@ use trefoil::metadata::{Applied, ClusterState, ForcedRecovery, Survivor};
 use trefoil::model::NodeId;
 use trefoil::ring::NodeState;
 use trefoil::store::Stopped;
+use trefoil::unstable::last_copies::check_recovery;
 use trefoil::vfs::disk::{DiskVfs, ReadOnlyDiskVfs};
 use trefoil::vfs::{Lock, Vfs};
 use trefoil::{Error, Result};
@@ -63,9 +64,15 @@ pub enum RecoverCommand {
 impl RecoverCommand {
     /// Runs the step, and prints its result.
     pub fn run(&self) -> Result<()> {
+        self.run_with(false)
+    }
+
+    /// The same. With `accepts_loss`, a plan may discard the last copies of moving vnodes.
+    #[doc(hidden)]
+    pub fn run_with(&self, accepts_loss: bool) -> Result<()> {
         match self {
             RecoverCommand::Inspect { data_dir, output } => inspect(data_dir, output.as_deref()),
-            RecoverCommand::Plan { survivors, output } => plan(survivors, output),
+            RecoverCommand::Plan { survivors, output } => plan(survivors, output, accepts_loss),
             RecoverCommand::Apply { recovery, data_dir, dry_run, yes } => apply(recovery, data_dir, *dry_run, *yes),
         }
     }
@@ -116,11 +123,17 @@ fn inspect(data_dir: &Path, output: Option<&Path>) -> Result<()> {
     output.map_or(Ok(()), |output| write(output, &survivor.encode()))
 }
 
-fn plan(files: &[PathBuf], output: &Path) -> Result<()> {
+fn plan(files: &[PathBuf], output: &Path, accepts_loss: bool) -> Result<()> {
     let survivors = files.iter().map(|file| read(file, Survivor::decode)).collect::<Result<Vec<_>>>()?;
     let recovery = ForcedRecovery::plan(&survivors)?;
     say(&summary(&recovery))?;
     let latest = survivors.iter().map(|survivor| &survivor.state).max_by_key(|state| state.epoch());
+    if let Some(latest) = latest {
+        for warning in check_recovery(latest, &recovery, accepts_loss)? {
+            say(&format!("warning: {warning}"))?;
+        }
+    }
+
     let voters = latest.map(|state| state.voters().clone()).unwrap_or_default();
     if 2 * voters.intersection(recovery.survivors()).count() > voters.len() {
         say("warning: a majority of the voters has survived; start them and use `trefoil node replace` instead")?;

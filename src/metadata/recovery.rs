@@ -176,6 +176,7 @@ fn next_generation(latest: &ClusterState, survivors: BTreeSet<NodeId>) -> Result
     // Every survivor applies the recovery with a build that supports level 2, and no other node returns.
     let (epoch, level) = (Epoch { generation, ..latest.epoch }, latest.level.max(Level::TWO));
     let mut state = ClusterState { epoch, level, next_node, ..latest.clone() };
+    state.keep_last_copies(&survivors);
     for lost in latest.ring.nodes().filter(|node| !survivors.contains(&node.id)) {
         state.declare_down(lost.id);
     }

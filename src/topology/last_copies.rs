@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Observations;
 use super::driver::distinct_keyspaces;
-use crate::metadata::{ClusterState, Entry, Reason, Refusal, TopologyChange, apply};
+use crate::metadata::{ClusterState, Entry, ForcedRecovery, Reason, Refusal, TopologyChange, apply};
 use crate::model::cold::CollectMap;
 use crate::model::{Keyspace, NodeId, Stamp, Vnode};
 use crate::ring::Phase;
@@ -230,6 +230,44 @@ pub fn unrecorded_before(state: &ClusterState, entry: &Entry, alive: &BTreeSet<N
     let vnodes: BTreeSet<Vnode> =
         uncompared.filter(|vnode| keyspaces.iter().any(|keyspace| has_left_dead_nodes(keyspace, *vnode))).collect();
     advance_to_done(state, &vnodes).0
+}
+
+/// The warnings of a `recovery` that continues from `latest`. It is refused if it may discard last copies, unless the
+/// operator `accepts_loss`.
+pub fn check_recovery(
+    latest: &ClusterState,
+    recovery: &ForcedRecovery,
+    accepts_loss: bool,
+) -> crate::Result<Vec<String>> {
+    let (survivors, observations) = (recovery.survivors(), Observations::new());
+    let mut warnings = Vec::new();
+    if let Some(last) = LastCopies::entering(&[Phase::Done], latest, recovery.state().clone(), survivors, &observations)
+    {
+        warnings.push(format!(
+            "{} moving vnodes switch to their new replicas, which have the last copies of keyspace {}; in any \
+             keyspace, a write that has reached only the old replicas is lost",
+            last.vnodes.len(),
+            last.names().0
+        ));
+    }
+
+    if let Some(last) =
+        LastCopies::entering(&[Phase::Pending], latest, recovery.state().clone(), survivors, &observations)
+    {
+        let (keyspaces, dead) = last.names();
+        let loss = format!(
+            "{} moving vnodes return to node {dead}, which is lost, and the survivors discard what they have copied of \
+             keyspace {keyspaces}; only a backup then has that data",
+            last.vnodes.len()
+        );
+        if !accepts_loss {
+            let advice = "add that node as a survivor if a copy of its directory exists; otherwise keep copies of the \
+                          survivors' directories, and repeat this as `trefoild recover --accept-loss plan`";
+            return Err(crate::Error::invalid("forced recovery", format!("{loss}; {advice}")));
+        }
+        warnings.push(loss);
+    }
+    Ok(warnings)
 }
 
 /// Whether `node` answers, but awaits a rebuild of a moving vnode.

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::Heir;
+use super::{Heir, enter};
 use crate::metadata::{Applied, ClusterState, Reason, Refusal, Verdict};
 use crate::model::{KeyspaceId, NodeId, Vnode};
-use crate::ring::{Factors, Node, NodeState, Owners, Phase};
+use crate::ring::{Factors, Node, NodeState, Owners, Phase, Replicas};
 
 impl ClusterState {
     /// Declares a node down and returns its moving vnodes to Pending. It keeps its vnodes until heirs are named.
@@ -24,6 +24,30 @@ impl ClusterState {
         }
         self.loads.excuse(|pending| pending == node);
         self.forget_finished_catch_ups();
+    }
+
+    /// For a forced recovery: advances the vnodes in Joint of which only new replicas survive in some keyspace, unless
+    /// only old ones survive in another. A vnode in Learn may not be copied yet.
+    pub(in crate::metadata) fn keep_last_copies(&mut self, survivors: &BTreeSet<NodeId>) {
+        let ring = Arc::clone(&self.ring);
+        let survives = |side: Replicas| side.nodes.iter().any(|replica| survivors.contains(&replica.node));
+
+        let mut vnodes = BTreeSet::new();
+        for vnode in ring.vnodes().filter(|vnode| ring.phase(*vnode) == Phase::Joint) {
+            let (mut needs_new, mut needs_old) = (false, false);
+            for keyspace in self.keyspaces() {
+                let has_old = survives(ring.old_replicas_of(keyspace, vnode));
+                let has_new = survives(ring.new_replicas_of(keyspace, vnode));
+                needs_new |= has_new && !has_old;
+                needs_old |= has_old && !has_new;
+            }
+            if needs_new && !needs_old {
+                vnodes.insert(vnode);
+            }
+        }
+
+        self.edit_ring(|layout| vnodes.iter().for_each(|vnode| enter(layout, *vnode, Phase::Done)));
+        self.record_loss(&vnodes);
     }
 
     /// Whether a node that is down has no vnodes left, and all its heirs are filled.

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use super::{Goal, VNODES, World, factors, ids};
-use crate::metadata::{Entry, Refusal, TopologyChange};
+use crate::metadata::{Entry, ForcedRecovery, Refusal, Survivor, TopologyChange};
 use crate::model::{KeyspaceId, NodeId, Stamp, Vnode};
 use crate::repair::Setback;
 use crate::ring::Phase;
 use crate::topology::Observations;
-use crate::topology::last_copies::{LastCopies, unrecorded_before};
+use crate::topology::last_copies::{LastCopies, check_recovery, unrecorded_before};
 use crate::topology::withdrawal::{Copies, Decision, Withdrawal};
 
 const ONE: KeyspaceId = KeyspaceId(2);
@@ -323,4 +323,32 @@ fn a_repeated_removal_records_the_loss_that_an_interrupted_one_has_not() {
 
     commit(&mut world, &entries[1..]);
     assert!(await_comparison(&world, &vnodes) && unrecorded_before(&world.state, &removal, &alive).is_empty());
+}
+
+fn recover_without_node_1(world: &World) -> ForcedRecovery {
+    ForcedRecovery::plan(&[2, 3, 4].map(|node| Survivor { node: NodeId(node), state: world.state.clone() })).unwrap()
+}
+
+#[test]
+fn a_forced_recovery_completes_the_switches_to_the_last_copies() {
+    for (goal, learner) in [(to_three_replicas(), 2), (handing_over(), 4)] {
+        let mut world = moving(&goal, Phase::Joint);
+        let (vnodes, recovery) = (only_on_node_1(&world), recover_without_node_1(&world));
+        let warnings = check_recovery(&world.state, &recovery, false).unwrap();
+        assert!(warnings.len() == 1 && warnings[0].contains("last copies of keyspace one;"), "{warnings:?}");
+
+        world.state = recovery.state().clone();
+        assert_eq!(world.count(Phase::Done), vnodes.len());
+        assert!(keeps(&world, learner, &vnodes) && await_comparison(&world, &vnodes));
+    }
+}
+
+#[test]
+fn a_forced_recovery_discards_the_copies_of_learners_only_with_consent() {
+    let world = moving(&to_three_replicas(), Phase::Learn);
+    let recovery = recover_without_node_1(&world);
+
+    let refusal = check_recovery(&world.state, &recovery, false).unwrap_err().to_string();
+    assert!(refusal.contains("keyspace one;") && refusal.contains("--accept-loss"), "{refusal}");
+    assert!(check_recovery(&world.state, &recovery, true).unwrap()[0].contains("discard"));
 }
