@@ -62,6 +62,7 @@ pub mod drill {
 
 /// The events that record a TRUNCATE or DROP.
 pub mod events {
+    pub use crate::events::aftermath::Aftermath;
     pub use crate::events::removal::{Before, ListedEvent, Removal, Removed, WARNED_US};
 }
 
@@ -122,6 +123,7 @@ pub mod prune {
 /// The decisions of a restore.
 pub mod restore {
     pub use crate::restore::differences::replication_differences;
+    pub use crate::restore::outage_level::level_in_outage;
     pub use crate::restore::{
         Action, BASE_WINDOW_BYTES, BaseBucket, CHOICE_VERSION, CatchUpAction, CatchUpTask, Checkpoint, CheckpointFile,
         Driver, Extract, Findings, Forecast, Hydration, HydrationStep, LogTail, Owned, PointInTime, Reached, Refusal,

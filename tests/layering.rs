@@ -102,6 +102,7 @@ const ARROWS: &[(&str, &[&str], &str)] = &[
             "sstable",
             "store",
             "backup",
+            "coordinator",
             "requests",
         ],
         "decides what a restore loads and when tables open; reads the entries of logged batches; makes no requests",

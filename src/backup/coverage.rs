@@ -87,7 +87,11 @@ impl Holding {
 
 /// The holdings of the nodes with a part in one backup. A node that is not listed is judged by the given state alone.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Coverage(BTreeMap<NodeId, Holding>);
+pub struct Coverage {
+    holdings: BTreeMap<NodeId, Holding>,
+    /// If these nodes are half of a region's replicas, the other half suffices: it has every quorum write.
+    down: BTreeSet<NodeId>,
+}
 
 /// The quorum of one vnode in one region.
 pub(super) struct Quorum {
@@ -101,19 +105,25 @@ pub(super) struct Quorum {
 
 impl FromIterator<Holding> for Coverage {
     fn from_iter<I: IntoIterator<Item = Holding>>(holdings: I) -> Coverage {
-        Coverage(holdings.into_iter().map(|holding| (holding.node, holding)).collect_map())
+        let holdings = holdings.into_iter().map(|holding| (holding.node, holding)).collect_map();
+        Coverage { holdings, down: BTreeSet::new() }
     }
 }
 
 impl Coverage {
+    /// The same, without waiting for the nodes that are `down`.
+    pub(crate) fn despite(self, down: BTreeSet<NodeId>) -> Coverage {
+        Coverage { down, ..self }
+    }
+
     /// Applies [`Holding::observe`] to every holding.
     pub fn observe(&mut self, state: &ClusterState) {
-        self.0.values_mut().for_each(|holding| holding.observe(state));
+        self.holdings.values_mut().for_each(|holding| holding.observe(state));
     }
 
     /// The holding of a node with a part.
     pub fn holding(&self, node: NodeId) -> Option<&Holding> {
-        self.0.get(&node)
+        self.holdings.get(&node)
     }
 
     /// The replicas whose acknowledgements count in `state`, each with whether its part, if it has one, is a copy.
@@ -127,7 +137,7 @@ impl Coverage {
     /// For a node that holds the slice in `state`.
     fn is_copy(&self, state: &ClusterState, node: NodeId, slice: Slice) -> bool {
         state.unfilled_since(node, slice).is_none()
-            && self.0.get(&node).and_then(|holding| holding.has(slice)).unwrap_or(true)
+            && self.holdings.get(&node).and_then(|holding| holding.has(slice)).unwrap_or(true)
     }
 
     /// Whether the nodes in `closed` are a quorum of the vnode in every region.
@@ -151,13 +161,22 @@ impl Coverage {
         let quorum = |mask: u64, region: RegionNumber, time: &dyn Fn(NodeId) -> Option<Stamp>| {
             let local: Vec<&Replica> = holders.among(mask).filter(|replica| replica.region == region).collect();
             let copies = local.iter().filter(|replica| self.is_copy(state, replica.node, (keyspace.id, vnode)));
-            let mut times: Vec<Stamp> = copies.filter_map(|replica| time(replica.node)).collect();
+            let mut times: Vec<Stamp> = copies.clone().filter_map(|replica| time(replica.node)).collect();
             times.sort_unstable_by(|one, other| other.cmp(one));
-            let (needed, reach) = (local.len() / 2 + 1, times.get(local.len() / 2).copied());
+            let (mut needed, mut reach) = (local.len() / 2 + 1, times.get(local.len() / 2).copied());
+
+            if 2 * local.iter().filter(|replica| self.down.contains(&replica.node)).count() == local.len() {
+                let survivors = copies.filter(|replica| !self.down.contains(&replica.node));
+                let ends: Vec<Stamp> = survivors.filter_map(|replica| time(replica.node)).collect();
+                if 2 * ends.len() == local.len() {
+                    (needed, reach) = (ends.len(), reach.max(ends.iter().copied().min()));
+                }
+            }
             (!local.is_empty()).then_some(Quorum { region, needed, present: times.len(), reach })
         };
         let log_end = |node: NodeId| closed.get(&node).copied();
-        let is_joint_part = |node: NodeId| self.0.get(&node)?.is_current(state, vnode).then_some(Stamp::default());
+        let is_joint_part =
+            |node: NodeId| self.holdings.get(&node)?.is_current(state, vnode).then_some(Stamp::default());
         let regions: BTreeSet<RegionNumber> = holders.among(holders.old).map(|replica| replica.region).collect();
         let of_region = |region: RegionNumber| {
             let old = quorum(holders.old, region, &log_end)?;

@@ -13,22 +13,37 @@ use crate::model::{Keyspace, KeyspaceId, NodeId, Stamp, Vnode};
 
 /// The regions whose archives must reach the point in time of a restore. By default, all of them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct RequiredRegions(BTreeSet<String>);
+pub struct RequiredRegions {
+    names: BTreeSet<String>,
+    /// The nodes that are known to be down.
+    down: BTreeSet<NodeId>,
+}
 
 impl RequiredRegions {
     /// Only these regions; all if there are none.
     pub fn only(names: impl IntoIterator<Item = String>) -> RequiredRegions {
-        RequiredRegions(names.into_iter().collect())
+        RequiredRegions { names: names.into_iter().collect(), down: BTreeSet::new() }
+    }
+
+    /// Does not wait for the logs of nodes that are `down`, where the other replicas have every quorum write.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn despite(self, down: BTreeSet<NodeId>) -> RequiredRegions {
+        RequiredRegions { down, ..self }
+    }
+
+    pub(crate) fn down(&self) -> &BTreeSet<NodeId> {
+        &self.down
     }
 
     /// The regions that were named; empty by default.
     pub fn named(&self) -> &BTreeSet<String> {
-        &self.0
+        &self.names
     }
 
     /// Whether the region is required.
     pub fn includes(&self, region: &str) -> bool {
-        self.0.is_empty() || self.0.contains(region)
+        self.names.is_empty() || self.names.contains(region)
     }
 }
 

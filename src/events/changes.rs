@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 
 use uuid::Uuid;
 
-use super::{Event, Topic, removal};
+use super::removal::Removal;
+use super::{Event, Topic};
 use crate::metadata::{
     ClusterState, Epoch, Level, Plan, PlanOutcome, RepairJob, RepairMode, RepairScope, RepairSpec, RepairState,
-    RewindPhase,
+    RewindPhase, removals_between,
 };
 use crate::model::{NodeId, Stamp};
 use crate::ring::NodeState;
@@ -226,8 +227,9 @@ fn undos(before: &ClusterState, after: &ClusterState, found: &mut Vec<Change>) {
 
 fn removals(before: &ClusterState, after: &ClusterState, found: &mut Vec<Change>) {
     if after.level() >= Level::THREE {
-        let texts = removal::describe(before, after);
-        found.extend(texts.into_iter().map(|text| (Topic::Command, text, "a command".to_owned())));
+        let records = removals_between(before, after, Stamp::default());
+        let events = records.iter().filter_map(Removal::of_record);
+        found.extend(events.map(|(_, event)| (event.topic, event.text, event.cause)));
     }
 }
 

@@ -2,10 +2,14 @@
 //!
 //! Events are not in the metadata log, because the most important ones happen while it has no quorum. Each node keeps a
 //! [`Journal`], and journals are merged. Every node derives the same events from a change of the metadata
-//! ([`changes`]); merging keeps one of each.
+//! ([`changes`]); merging keeps one of each. The metadata has its own history of what undos and restores decide by.
 
+pub(crate) mod aftermath;
 mod changes;
+mod older_records;
 pub(crate) mod removal;
+
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
@@ -18,7 +22,7 @@ use crate::model::{NodeId, Stamp};
 use crate::{Corrupt, Result};
 
 pub use changes::changes;
-use removal::ListedEvent;
+use removal::{ListedEvent, Removal};
 
 /// A journal keeps this many events, the newest.
 pub const EVENTS_MAX: usize = 10_000;
@@ -91,7 +95,7 @@ impl Event {
     /// Twelve hex digits that name the event on every node. That of a TRUNCATE or DROP never changes. That of another
     /// change of the metadata can, if the node that saw it first skipped epochs.
     pub fn id(&self) -> String {
-        let digest = match (self.epochs, removal::removed_id(&self.text)) {
+        let digest = match (self.epochs, older_records::removed_id(&self.text)) {
             (Some(_), Some(removed)) => Sha256::of(removed),
             (Some((_, through)), None) => Sha256::of(format!("{through} {}", self.text)),
             (None, _) => Sha256::of(self.to_wire()),
@@ -119,10 +123,35 @@ impl Journal {
         &self.0
     }
 
-    /// The events, as restores need them.
+    /// The events, oldest first, with the removals that only the history in `state` still has.
     #[doc(hidden)]
-    pub fn listed(&self) -> Vec<ListedEvent> {
-        self.0.iter().map(|event| ListedEvent { id: event.id(), at: event.at, text: event.text.clone() }).collect()
+    pub fn with_history(&self, state: &ClusterState) -> Vec<(Event, Option<Removal>)> {
+        let mut recorded = BTreeMap::new();
+        for (removal, event) in state.history().records().iter().filter_map(Removal::of_record) {
+            recorded.insert(removal.event.clone(), (event, Some(removal)));
+        }
+
+        let mut all = Vec::new();
+        for event in &self.0 {
+            let id = (event.epochs.is_some() && event.topic == Topic::Command).then(|| event.id());
+            let removal = id.and_then(|id| match recorded.remove(&id) {
+                Some((_, removal)) => removal.map(|removal| Removal { at: event.at, ..removal }),
+                None => older_records::removal(&id, event.at, &event.text),
+            });
+            all.push((event.clone(), removal));
+        }
+
+        all.extend(recorded.into_values());
+        all.cold_sort_by_key(|(event, _)| event.at);
+        all
+    }
+
+    /// The same, as restores need them.
+    #[doc(hidden)]
+    pub fn listed(&self, state: &ClusterState) -> Vec<ListedEvent> {
+        let listed =
+            |(event, removal): (Event, _)| ListedEvent { id: event.id(), at: event.at, text: event.text, removal };
+        self.with_history(state).into_iter().map(listed).collect()
     }
 
     /// Adds events. Of several records of one occurrence the earliest stays. Returns whether anything changed.

@@ -5,8 +5,10 @@
 
 use std::fmt;
 
-use crate::metadata::{ClusterState, RewindPhase};
-use crate::model::{KeyspaceId, Stamp, Table, TableId};
+use super::{Event, Topic, older_records};
+pub use crate::metadata::Removed;
+use crate::metadata::{ClusterState, Epoch, Fact, HistoryRecord};
+use crate::model::Stamp;
 
 /// How far the clocks of two nodes may be apart, in microseconds.
 const CLOCKS_APART_US: i64 = 500_000;
@@ -15,31 +17,13 @@ const CLOCKS_APART_US: i64 = 500_000;
 const COMMAND_US_MAX: i64 = 30_000_000;
 
 /// A node records a change of the metadata within this many microseconds, by any node's clock.
-const RECORDING_US_MAX: i64 = 5_000_000;
+pub(super) const RECORDING_US_MAX: i64 = 5_000_000;
 
 /// A restore to at most this many microseconds after a removal gets a warning.
 pub const WARNED_US: i64 = 600_000_000;
 
-const BEFORE_ID: &str = "; its ID was ";
-
-/// What a TRUNCATE or DROP has removed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Removed {
-    /// One table ID. After a TRUNCATE the table continues under another.
-    Table(TableId),
-    /// A keyspace with its tables.
-    Keyspace(KeyspaceId),
-}
-
-impl Removed {
-    /// Whether `state` is from after the removal.
-    pub fn is_gone(self, state: &ClusterState) -> bool {
-        match self {
-            Removed::Table(table) => state.is_dropped(table),
-            Removed::Keyspace(keyspace) => state.is_keyspace_dropped(keyspace),
-        }
-    }
-}
+/// Precedes the removed ID in the text of an event.
+pub(super) const BEFORE_ID: &str = "; its ID was ";
 
 /// An event, as far as nodes list it and restores need it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -50,6 +34,8 @@ pub struct ListedEvent {
     pub at: Stamp,
     /// What happened.
     pub text: String,
+    /// The removal that it records, if any.
+    pub removal: Option<Removal>,
 }
 
 /// A TRUNCATE or DROP. It is displayed as its statement.
@@ -79,40 +65,9 @@ pub enum Before {
 }
 
 impl ListedEvent {
-    /// The removal that this event records, if any.
-    pub fn removal(&self) -> Option<Removal> {
-        let (what, id) = self.text.split_once(BEFORE_ID)?;
-        let (subject, verb) = what.split_once(" was ")?;
-        let (removed, (keyspace, table)) = match subject.split_once(' ')? {
-            ("table", name) => (Removed::Table(TableId(id.parse().ok()?)), name.split_once('.')?),
-            ("keyspace", name) => (Removed::Keyspace(KeyspaceId(id.parse().ok()?)), (name, "")),
-            _ => return None,
-        };
-        let (keyspace, table, is_truncation) = (keyspace.to_owned(), table.to_owned(), verb == "truncated");
-        Some(Removal { event: self.id.clone(), at: self.at, removed, keyspace, table, is_truncation })
-    }
-
-    /// Whether this event records the start of a rewind of partitions of a table, given as `keyspace.name`, to a time
-    /// that may follow the `removal`.
-    pub(crate) fn rewinds_partitions_after(&self, table: &str, removal: &Removal, events: &[ListedEvent]) -> bool {
-        let target = self.text.split_once(&format!(": partitions of table {table} to "));
-        let Some((target, rest)) = target.and_then(|(_, rest)| rest.split_once(" (keys: ")) else { return false };
-
-        let before = match target.strip_prefix("before event ") {
-            Some(id) => Before::event(events, id).ok(),
-            None => target.parse::<jiff::Timestamp>().ok().map(|time| Before::Time(Stamp(time.as_microsecond()))),
-        };
-        let is_earlier = before.is_some_and(|before| match before {
-            Before::Removal(other) => other.removed == removal.removed,
-            Before::Time(time) => time.0 < removal.at.0.saturating_sub(RECORDING_US_MAX),
-        });
-        self.at > removal.at && rest.contains("; undo with --at ") && !is_earlier
-    }
-
-    /// Whether this event records the start of an undo of the removal.
-    pub(crate) fn undoes(&self, removal: &Removal) -> bool {
-        let event = self.text.strip_prefix("Undo/RunUndo: event ").and_then(|rest| rest.split_once(' '));
-        event.is_some_and(|(id, _)| id == removal.event)
+    /// An event that the history in the metadata does not describe.
+    pub fn of_text(id: String, at: Stamp, text: String) -> ListedEvent {
+        ListedEvent { removal: older_records::removal(&id, at, &text), id, at, text }
     }
 
     /// Whether this event records a call that may have caused the removal.
@@ -130,10 +85,10 @@ impl Before {
         let Some(event) = events.iter().find(|event| event.id == id) else {
             return Err(format!("there is no event with the ID {id:.40?}; see `trefoil events`"));
         };
-        if let Some(removal) = event.removal() {
+        if let Some(removal) = event.removal.clone() {
             return Ok(Before::Removal(removal));
         }
-        let removals = events.iter().filter_map(ListedEvent::removal);
+        let removals = events.iter().filter_map(|event| event.removal.clone());
         let mut caused: Vec<Removal> = removals.filter(|removal| event.commands(removal)).collect();
         if caused.len() > 1 {
             let ids: Vec<String> = caused.iter().map(|it| format!("{} at {}", it.event, it.at)).collect();
@@ -148,6 +103,21 @@ impl Before {
 }
 
 impl Removal {
+    /// The removal that a record of the history states, if any, and its event.
+    pub(super) fn of_record(record: &HistoryRecord) -> Option<(Removal, Event)> {
+        let Fact::Removal { removed, is_truncation } = record.fact else { return None };
+        let HistoryRecord { epoch, at, keyspace, table, .. } = record.clone();
+        let text = match removed {
+            Removed::Keyspace(id) => format!("keyspace {keyspace} was dropped{BEFORE_ID}{}", id.0),
+            Removed::Table(id) if is_truncation => format!("table {keyspace}.{table} was truncated{BEFORE_ID}{}", id.0),
+            Removed::Table(id) => format!("table {keyspace}.{table} was dropped{BEFORE_ID}{}", id.0),
+        };
+
+        let before = Epoch { index: epoch.index.saturating_sub(1), ..epoch };
+        let event = Event { epochs: Some((before, epoch)), ..Event::new(at, Topic::Command, &text, "a command") };
+        Some((Removal { event: event.id(), at, removed, keyspace, table, is_truncation }, event))
+    }
+
     /// Whether it concerns a table, a keyspace if the table's name is empty, or the cluster if both are.
     pub fn concerns(&self, (keyspace, table): (&str, &str)) -> bool {
         (keyspace.is_empty() || keyspace == self.keyspace)
@@ -164,7 +134,7 @@ impl Removal {
     ) -> Vec<Removal> {
         let is_close =
             |event: &&ListedEvent| (-RECORDING_US_MAX..=WARNED_US).contains(&at.0.saturating_sub(event.at.0));
-        let removals = events.iter().filter(is_close).filter_map(ListedEvent::removal);
+        let removals = events.iter().filter(is_close).filter_map(|event| event.removal.clone());
         removals.filter(|it| it.concerns(wanted) && state.is_none_or(|state| it.removed.is_gone(state))).collect()
     }
 
@@ -187,34 +157,4 @@ impl fmt::Display for Removal {
             Removed::Table(_) => write!(f, "DROP TABLE {keyspace}.{table}"),
         }
     }
-}
-
-/// The texts of the events for all that was removed between two states.
-pub(super) fn describe(before: &ClusterState, after: &ClusterState) -> Vec<String> {
-    let mut texts = Vec::new();
-    let is_swapped = |id: TableId| {
-        let mut complete = after.rewinds().iter().filter(|(_, phase)| *phase == RewindPhase::Complete);
-        complete.any(|(rewind, _)| rewind.tables.iter().any(|table| table.old == id))
-    };
-    for keyspace in before.keyspaces() {
-        if after.keyspace(keyspace.id).is_none() {
-            texts.push(format!("keyspace {} was dropped{BEFORE_ID}{}", keyspace.name, keyspace.id.0));
-            continue;
-        }
-        // The tables of a cancelled restore were never open. A rewind has its own event, and its own undo.
-        let is_removed = |table: &Table| {
-            after.is_dropped(table.id) && before.restore_of(table.id).is_none() && !is_swapped(table.id)
-        };
-        for table in before.tables_in(keyspace).filter(|table| is_removed(table)) {
-            let continues = after.table_named(&keyspace.name, &table.name).is_some_and(|it| it.version > table.version);
-            let verb = if continues { "truncated" } else { "dropped" };
-            texts.push(format!("table {}.{} was {verb}{BEFORE_ID}{}", keyspace.name, table.name, table.id.0));
-        }
-    }
-    texts
-}
-
-/// The removed ID in the text of such an event.
-pub(super) fn removed_id(text: &str) -> Option<&str> {
-    text.split_once(BEFORE_ID).map(|(_, id)| id)
 }

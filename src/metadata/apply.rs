@@ -10,7 +10,7 @@ use std::sync::Arc;
 use super::entry::{Birth, Entry, Member};
 use super::refusal::{Reason, Refusal};
 use super::validate::{KEYSPACES_MAX, TABLES_MAX};
-use super::{ClusterState, Epoch, KnownTable, Level, Voters, change_streams, validate, views};
+use super::{ClusterState, Epoch, KnownTable, Level, Voters, change_streams, history, outage, validate, views};
 use crate::model::cold::CollectMap;
 use crate::model::{
     Column, ColumnDefinition, ColumnId, CreateKeyspace, CreateTable, DropKeyspace, DropTable, InertOptions, Keyspace,
@@ -66,6 +66,7 @@ pub fn birth_at(birth: &Birth, level: Level) -> Result<ClusterState, Refusal> {
         loads: Default::default(),
         undo_notices: BTreeMap::new(),
         rewinds: Arc::default(),
+        history: Arc::default(),
         started: BTreeSet::new(),
         address_versions: BTreeMap::new(),
         compared: BTreeSet::new(),
@@ -95,11 +96,38 @@ pub fn apply(state: &ClusterState, epoch: Epoch, entry: &Entry) -> (ClusterState
     if let Err(refusal) = state.require_level(entry.level(), "this change") {
         return (next, Err(refusal));
     }
-    let verdict = match entry {
+    let verdict = apply_alone(&mut next, entry);
+    if verdict == Ok(Applied::Changed) {
+        next.finish_rewinds();
+        next.index_names();
+        next.forget_finished_catch_ups();
+        next.forget_orphaned_grants();
+        next.index_changed_roles(state);
+        next.forget_orphaned_quotas();
+        next.forget_dropped_suspensions();
+        super::undo_notice::forget_ended(&mut next);
+        next.update_rule_changes();
+        next.forget_dropped_verifications();
+        next.forget_dropped_moves();
+        next.forget_columns_of_dropped_tables();
+        let ClusterState { compared, keyspaces, keyspace_options, .. } = &mut next;
+        keyspace_options.retain(|keyspace, _| keyspaces.contains_key(keyspace));
+        compared.retain(|(keyspace, _)| keyspaces.contains_key(keyspace));
+        change_streams::update(state, &mut next);
+        history::update(state, &mut next, if let Entry::Recorded(recorded) = entry { Some(&**recorded) } else { None });
+    }
+
+    super::transition::assert_valid(state, &next, &verdict);
+    (next, verdict)
+}
+
+/// The effect of the entry itself, without what is derived from it.
+fn apply_alone(next: &mut ClusterState, entry: &Entry) -> Verdict {
+    match entry {
         Entry::CreateKeyspace(ask) => next.create_keyspace(ask),
         Entry::DropKeyspace(ask) => next.drop_keyspace(ask),
         Entry::CreateTable { id, table } => next.create_table(*id, table),
-        Entry::CreatedBy { role, creation } => super::creator::create(&mut next, role, creation),
+        Entry::CreatedBy { role, creation } => super::creator::create(next, role, creation),
         Entry::DropTable(ask) => next.drop_table(ask),
         Entry::AlterTable(ask) => next.alter_table(ask, &InertOptions::new()),
         Entry::TruncateTable { id, table } => next.truncate_table(*id, table),
@@ -114,7 +142,7 @@ pub fn apply(state: &ClusterState, epoch: Epoch, entry: &Entry) -> (ClusterState
         Entry::DropIndex(ask) => next.drop_index(ask),
         Entry::RestoreBegunWith { begun, keyspace_options } => next.begin_restore_with(begun, keyspace_options),
         Entry::UndoBegun(undo) => next.begin_undo(undo),
-        Entry::UndoAnnounced(notices) => Ok(super::undo_notice::announce(&mut next, notices)),
+        Entry::UndoAnnounced(notices) => Ok(super::undo_notice::announce(next, notices)),
         Entry::RewindBegun { rewind, plan } => next.begin_rewind(rewind, plan),
         Entry::RestoreOpened(restore) => next.open_restore(*restore),
         Entry::RestoreSwitched { restore, plan } => next.switch_restore(*restore, plan),
@@ -137,30 +165,12 @@ pub fn apply(state: &ClusterState, epoch: Epoch, entry: &Entry) -> (ClusterState
         Entry::PurgeSuspended { table, until } => next.suspend_purging(*table, *until),
         Entry::ReplicasMerged(merged) => next.replicas_merged(merged),
         Entry::PurgeRuleConfirmed { node, epoch, at } => next.confirm_purge_rules(*node, *epoch, *at),
-        Entry::ChangeStreamsConfirmed { node, epoch, at } => Ok(change_streams::confirm(&mut next, *node, *epoch, *at)),
+        Entry::ChangeStreamsConfirmed { node, epoch, at } => Ok(change_streams::confirm(next, *node, *epoch, *at)),
+        Entry::Recorded(recorded) => apply_alone(next, &recorded.entry),
+        Entry::History(change) => history::change(next, change),
+        Entry::RestoreOpenedInOutage(restore) => outage::open(next, *restore),
         Entry::LevelRaised(level) => next.raise_level(*level),
-    };
-    if verdict == Ok(Applied::Changed) {
-        next.finish_rewinds();
-        next.index_names();
-        next.forget_finished_catch_ups();
-        next.forget_orphaned_grants();
-        next.index_changed_roles(state);
-        next.forget_orphaned_quotas();
-        next.forget_dropped_suspensions();
-        super::undo_notice::forget_ended(&mut next);
-        next.update_rule_changes();
-        next.forget_dropped_verifications();
-        next.forget_dropped_moves();
-        next.forget_columns_of_dropped_tables();
-        let ClusterState { compared, keyspaces, keyspace_options, .. } = &mut next;
-        keyspace_options.retain(|keyspace, _| keyspaces.contains_key(keyspace));
-        compared.retain(|(keyspace, _)| keyspaces.contains_key(keyspace));
-        change_streams::update(state, &mut next);
     }
-
-    super::transition::assert_valid(state, &next, &verdict);
-    (next, verdict)
 }
 
 /// Each step changes nothing unless it answers [`Applied::Changed`].

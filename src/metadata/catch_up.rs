@@ -14,7 +14,7 @@
 //! - Nodes only ever leave the pending set, so a late or repeated entry cannot make a node load twice. The
 //!   exception is an undo (`undo.rs`), whose task IDs therefore change with every loss.
 //! - The nodes that have loaded an open table form a quorum of every vnode in each region, as for a write at
-//!   EACH_QUORUM.
+//!   EACH_QUORUM, unless it has opened in an outage (`outage.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -11,7 +11,7 @@
 //!       28 voters   36-44 topology   48 level raised   53-55 traffic limits   64-68 roles   81-90 repair
 //!       69 created by   96 purge rule confirmed   108 undo begun   100 rewind begun
 //!       112 service restored   130 view   146 settings   150-155 roles   156-159 certificates
-//!       210 change streams confirmed
+//!       210 change streams confirmed   136 restore opened in an outage   220 recorded   221-223 history
 //!  reserved: 18-31 nodes and their states, 45-47 topology, 49 and 56-63 settings, 70-79 roles,
 //!            80 generation
 //! ```
@@ -25,6 +25,7 @@ use bytes::Bytes;
 use uuid::Uuid;
 
 use super::addresses::{self, NodeAddresses};
+use super::history::{self, HistoryChange, RecordedEntry};
 use super::join::{self, JoinChange};
 use super::limits::{self, LimitChange};
 use super::repairs::{self, RepairChange};
@@ -39,8 +40,8 @@ use super::undo::{self, UndoBegun};
 use super::undo_notice::{self, UndoNotice};
 use super::voters::{self, Voters};
 use super::{
-    Epoch, Level, alter, change_streams, creator, indexes, inert, instant, parts, purge_rule, sections, service, types,
-    views,
+    Epoch, Level, alter, change_streams, creator, indexes, inert, instant, outage, parts, purge_rule, sections,
+    service, types, views,
 };
 use crate::Result;
 use crate::codec::varint::{Reader, put_varint};
@@ -224,6 +225,12 @@ pub enum Entry {
         /// A time at which it did so.
         at: Stamp,
     },
+    /// An entry that removes data or begins to undo that, with what the history needs to know about it.
+    Recorded(Box<RecordedEntry>),
+    /// Partitions are rewound, or data is lost.
+    History(HistoryChange),
+    /// The tables of a restore open although a region, or half of its replicas, has not loaded them.
+    RestoreOpenedInOutage(Uuid),
 }
 
 /// How a cluster begins. Not an entry: whoever decides it hands the first state itself to the others.
@@ -315,6 +322,9 @@ impl Entry {
             Entry::ChangeStreamsConfirmed { node, epoch, at } => {
                 change_streams::put_entry(&mut out, *node, *epoch, *at)
             }
+            Entry::Recorded(recorded) => recorded.put(&mut out),
+            Entry::History(change) => change.put(&mut out),
+            Entry::RestoreOpenedInOutage(restore) => restore::put_end(&mut out, outage::KIND, *restore),
             Entry::LevelRaised(level) => put_varint(begin(&mut out, 48), u64::from(level.0)),
         }
         out
@@ -376,6 +386,9 @@ impl Entry {
             35 => Entry::ReplicasMerged(suspension::merged(&mut reader)?),
             purge_rule::KIND => purge_rule::confirmed(&mut reader)?,
             change_streams::KIND => change_streams::read_entry(&mut reader)?,
+            outage::KIND => Entry::RestoreOpenedInOutage(parts::uuid(&mut reader)?),
+            history::RECORDED_KIND => RecordedEntry::read(&mut reader)?,
+            kind if history::CHANGE_KINDS.contains(&kind) => history::read_change(kind, &mut reader)?,
             48 => Entry::LevelRaised(sections::level(&mut reader)?),
             kind if repairs::KINDS.contains(&kind) => Entry::Repair(repairs::read_change(kind, &mut reader)?),
             kind if topology::KINDS.contains(&kind) => Entry::Topology(topology::read_change(kind, &mut reader)?),

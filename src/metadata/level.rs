@@ -24,8 +24,10 @@ impl Level {
     pub const THREE: Level = Level(3);
     /// Adds the entries and formats that `docs/formats.md` marks as level 4.
     pub const FOUR: Level = Level(4);
+    /// Adds the entries and formats that `docs/formats.md` marks as level 5.
+    pub const FIVE: Level = Level(5);
     /// The highest level that this build supports.
-    pub const NEWEST: Level = Level::FOUR;
+    pub const NEWEST: Level = Level::FIVE;
 
     /// The level in a protocol message. The first release sends none, which reads as 0.
     pub fn announced(number: u32) -> Level {
@@ -91,6 +93,7 @@ impl Entry {
             | Entry::View(_) => Level::THREE,
             Entry::ServiceRestored(parts) => parts.iter().map(Entry::level).fold(Level::THREE, Level::max),
             Entry::UndoAnnounced(_) | Entry::CreatedBy { .. } | Entry::ChangeStreamsConfirmed { .. } => Level::FOUR,
+            Entry::Recorded(_) | Entry::History(_) | Entry::RestoreOpenedInOutage(_) => Level::FIVE,
             Entry::RestoreBegun(begun) => of_restore(begun),
             Entry::RestoreBegunWith { begun, .. } => of_restore(begun).max(Level::TWO),
             Entry::CreateKeyspaceWith { .. }

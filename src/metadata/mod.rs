@@ -39,6 +39,7 @@ mod change_streams;
 mod creator;
 mod dropped_columns;
 mod entry;
+mod history;
 mod indexes;
 mod inert;
 mod instant;
@@ -47,6 +48,7 @@ mod join;
 mod level;
 mod limits;
 mod loads;
+mod outage;
 mod parts;
 mod purge_rule;
 mod recovery;
@@ -85,10 +87,15 @@ pub use change_streams::{ChangeStream, Resets};
 #[doc(hidden)]
 pub use dropped_columns::DroppedColumn;
 pub use entry::{Birth, Entry, Member};
+pub(crate) use history::{Fact, HistoryRecord, removals_between};
+#[doc(hidden)]
+pub use history::{HistoryChange, Loss, LossCause, RecordedEntry, Removed, UndoOf, UndoOutcome};
 pub(crate) use internal::VALUE_COLUMN;
 pub use join::{Fingerprint, JOIN_TOKENS_MAX, JoinChange, JoinToken, PinnedAuthority, TokenRecord};
 pub use level::Level;
 pub use limits::{AdaptiveLimit, LimitChange, Quota, Subject, TrafficLimits};
+#[doc(hidden)]
+pub use outage::Outage;
 pub use recovery::{ForcedRecovery, Survivor};
 pub use refusal::{Reason, Refusal};
 #[doc(hidden)]
@@ -157,6 +164,7 @@ pub struct ClusterState {
     undo_notices: BTreeMap<TableId, UndoNotice>,
     /// The running and the recent rewinds. A record outlives its load, so that the rewind can be undone.
     rewinds: Arc<Vec<(Rewind, RewindPhase)>>,
+    history: Arc<history::DataHistory>,
     started: BTreeSet<NodeId>,
     /// The version of the addresses of each node that has moved.
     address_versions: BTreeMap<NodeId, u64>,

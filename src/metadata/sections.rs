@@ -7,8 +7,8 @@
 //! Tags ascend, and a section with nothing to say is left out, so that equal states have equal bytes.
 
 use super::{
-    ClusterState, Level, addresses, change_streams, dropped_columns, inert, instant, join, limits, purge_rule, repairs,
-    revocations, rewind, roles, settings, suspension, topology, undo, undo_notice, uploads, voters, witness,
+    ClusterState, Level, addresses, change_streams, dropped_columns, history, inert, instant, join, limits, purge_rule,
+    repairs, revocations, rewind, roles, settings, suspension, topology, undo, undo_notice, uploads, voters, witness,
 };
 use crate::Result;
 use crate::codec::varint::{Reader, put_bytes, put_varint};
@@ -48,6 +48,7 @@ const SECTIONS: &[Section] = &[
     Section { tag: 44, put: uploads::put_archiving, read: uploads::read_archiving },
     Section { tag: 50, put: repairs::conflicts::put_section, read: repairs::conflicts::read_section },
     Section { tag: 66, put: change_streams::put_section, read: change_streams::read_section },
+    Section { tag: 70, put: history::put_section, read: history::read_section },
 ];
 
 pub(super) fn put(out: &mut Vec<u8>, state: &ClusterState) {

@@ -137,6 +137,7 @@ impl ClusterState {
             loads: Default::default(),
             undo_notices: BTreeMap::new(),
             rewinds: Arc::default(),
+            history: Arc::default(),
             compared: BTreeSet::new(),
             suspensions: BTreeMap::new(),
             rule_changes: BTreeMap::new(),

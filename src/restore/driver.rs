@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use uuid::Uuid;
 
-use crate::metadata::ClusterState;
+use crate::metadata::{ClusterState, Entry, Outage};
 use crate::model::{Instant, NodeId, TableId};
 
 /// The pause before a stopped task is started again: if a retry may help, and if something must be repaired first.
@@ -72,13 +72,12 @@ pub enum Action {
     Start(Uuid, NodeId, Option<String>),
     /// Propose `Entry::Restored`.
     Open(Uuid),
-    /// Propose `Entry::task_restored` for each loaded node, up to the first failure. The entry that completes a quorum
-    /// opens the tables.
+    /// Propose the entries, up to the first failure. They record the loaded nodes, and open the tables.
     OpenOnQuorum {
         /// The restore.
         restore: Uuid,
-        /// The nodes that are done.
-        loaded: Vec<NodeId>,
+        /// The entries.
+        entries: Vec<Entry>,
         /// The nodes that will catch up.
         absent: BTreeSet<NodeId>,
     },
@@ -159,7 +158,7 @@ impl Driver {
         state: &ClusterState,
         restore: Uuid,
         answers: Vec<(NodeId, Result<TaskProgress, String>)>,
-        is_alive: impl Fn(NodeId) -> bool,
+        outage: &Outage,
         now: Instant,
     ) -> Vec<Action> {
         let (mut actions, mut loaded, mut absent, mut waits) = (Vec::new(), Vec::new(), BTreeSet::new(), false);
@@ -176,15 +175,19 @@ impl Driver {
                     actions.extend(self.start(key, task, now));
                     self.may_recover(key, now)
                 }
-                Err(_) => is_alive(node) && self.may_recover(key, now),
+                Err(_) => !outage.down().contains(&node) && self.may_recover(key, now),
             };
             absent.insert(node);
         }
         let Some(known) = state.restores().get(&restore).filter(|_| !waits) else { return actions };
         if absent.is_empty() {
             actions.push(Action::Open(restore));
-        } else if state.needed_for_restore(&known.tables, &absent).is_empty() {
-            actions.push(Action::OpenOnQuorum { restore, loaded, absent });
+        } else if outage.needed(state, &known.tables, &absent).is_empty() {
+            let mut entries: Vec<Entry> = loaded.into_iter().map(|node| Entry::task_restored(restore, node)).collect();
+            if !state.needed_for_restore(&known.tables, &absent).is_empty() {
+                entries.push(Entry::RestoreOpenedInOutage(restore));
+            }
+            actions.push(Action::OpenOnQuorum { restore, entries, absent });
         }
         actions
     }
@@ -211,10 +214,10 @@ impl Driver {
     }
 
     /// The message of the alarm for a restore that cannot finish without a node that is down or failing.
-    pub fn alarm(&self, state: &ClusterState) -> Option<String> {
+    pub fn alarm(&self, state: &ClusterState, outage_of: impl Fn(Uuid) -> Outage) -> Option<String> {
         state.restores().iter().filter(|_| !self.errors.is_empty()).find_map(|(restore, known)| {
             let failing = self.errors.keys().filter(|(of, _)| of == restore).map(|(_, node)| *node).collect();
-            let needed = state.needed_for_restore(&known.tables, &failing);
+            let needed = outage_of(*restore).needed(state, &known.tables, &failing);
             let (node, error) = needed.iter().find_map(|node| Some((node.0, self.errors.get(&(*restore, *node))?)))?;
             Some(format!(
                 "a restore waits for node {node}: {error}; fix that, or run `trefoil restore cancel {restore}`"

@@ -61,7 +61,7 @@ impl Reached {
             }
             false => {
                 let nodes = list(&lagging);
-                let advice = "try again in a minute";
+                let advice = format!("try again in a minute{}", self.outage_advice());
                 (format!("the archive does not reach the {REMOVAL} yet (waiting for {nodes}); {advice}"), true)
             }
         })

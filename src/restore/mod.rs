@@ -39,6 +39,7 @@ pub(crate) mod later_loads;
 mod log_tail;
 mod open_files;
 pub(crate) mod origins;
+pub(crate) mod outage_level;
 pub(crate) mod overlap;
 pub(crate) mod partitions;
 mod plan;

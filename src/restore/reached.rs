@@ -28,7 +28,7 @@ pub struct Reached {
     /// The data that is asked for; at first, all that the backup has.
     pub scope: Scope,
     state_chunk: Option<(NodeId, u64)>,
-    required: RequiredRegions,
+    pub(super) required: RequiredRegions,
     pub(super) coverage: Coverage,
     pub(super) loading: BTreeSet<TableId>,
     pub(super) loads: Loads,
@@ -57,6 +57,7 @@ impl Reached {
             }
         }
         let coverage: Coverage = logs.iter().map(|log| log.holding.clone()).collect();
+        let coverage = coverage.despite(required.down().clone());
         if loads.are_tracked() {
             loading = loads.settle(&state, &coverage);
         }
@@ -194,16 +195,47 @@ impl Reached {
         let (lagging, others): (Vec<&LogTail>, Vec<&LogTail>) = self.logs.iter().partition(|log| log.is_open());
         let reason = if self.may_become_complete() {
             let nodes: Vec<String> = lagging.iter().map(|log| log.part.node.to_string()).collect();
-            format!("the archive {reach} {at} (waiting for {}); {WAIT_ADVICE}", nodes.join(", "))
+            format!(
+                "the archive {reach} {at} (waiting for {}); {WAIT_ADVICE}{}",
+                nodes.join(", "),
+                self.outage_advice()
+            )
         } else {
             let gaps = others.iter().filter_map(|log| log.chain.as_ref().err());
             let mut causes: Vec<String> = [&no_quorum].into_iter().chain(gaps).map(Incomplete::to_string).collect();
             if self.is_outdated() {
                 causes.push("replicas that received a vnode after the backup was taken do not count".to_owned());
             }
-            format!("the archive {reach} {at}: {}; choose an earlier time or another backup", causes.join("; "))
+            format!(
+                "the archive {reach} {at}: {}; choose an earlier time or another backup{}",
+                causes.join("; "),
+                self.outage_advice()
+            )
         };
         Err(reason)
+    }
+
+    /// Names the regions that reach the point in time, if the others have nodes that are down.
+    pub(super) fn outage_advice(&self) -> String {
+        let keyspaces = self.keyspaces(self.scope);
+        let behind: BTreeSet<&str> =
+            keyspaces.iter().flat_map(|it| it.regions_before(self.at)).map(|it| it.0).collect();
+        let regions = keyspaces.iter().flat_map(|it| it.regions.keys()).map(String::as_str);
+        let others: BTreeSet<&str> = regions.filter(|region| !behind.contains(region)).collect();
+
+        let mut down = self.required.down().iter().filter_map(|node| self.state.ring().node(*node));
+        if others.is_empty() || !down.any(|node| behind.contains(node.zone.region.as_str())) {
+            return String::new();
+        }
+        let (behind, others) = (Vec::from_iter(behind).join(", "), Vec::from_iter(others).join(","));
+        format!("; to do without region {behind}, whose last writes may then be lost, pass --from-regions {others}")
+    }
+
+    /// A time to try if the logs do not reach the one that they were read for, because replicas were lost before it.
+    pub fn before_loss(&self) -> Option<Stamp> {
+        // Once the lost replicas are replaced, the backup has no quorum. Their logs end at a time when it still had.
+        let last_end = || self.closed().into_values().filter(|end| *end < self.at).max();
+        if self.has_required_quorums() { Some(self.latest()).filter(|latest| *latest < self.at) } else { last_end() }
     }
 
     /// Whether there would be a quorum if the logs that only lag had arrived.

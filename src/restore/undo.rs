@@ -9,7 +9,8 @@ use uuid::Uuid;
 use super::adapter::Adaptation;
 use super::differences::definition_differences;
 use super::overlap::PurgeRisk;
-use crate::events::removal::{ListedEvent, Removal};
+use crate::events::aftermath::Aftermath;
+use crate::events::removal::Removal;
 use crate::metadata::{
     ClusterState, Level, Permit, RestoreBegun, RestoredTable, RoleAction, RoleChange, Scope, Subject, UndoBegun,
 };
@@ -37,6 +38,8 @@ pub struct UndoPlan {
     pub warnings: Vec<String>,
     /// The tables that were removed again, by removals that nobody has undone.
     removed_again: Vec<RemovedAgain>,
+    /// The tables that may have been, as far as the history tells.
+    without_history: Vec<String>,
 }
 
 /// A later removal took the deletions and overwrites that would have hidden old rows of a table.
@@ -92,7 +95,15 @@ impl UndoPlan {
             format!("{reason}, and is left as it is; {advice}")
         }));
         let begun = UndoBegun { restore, keyspace_options, merges, until, grants: Vec::new(), quotas: BTreeMap::new() };
-        Ok(UndoPlan { begun, targets, renumbered, purging: BTreeMap::new(), warnings, removed_again: Vec::new() })
+        Ok(UndoPlan {
+            begun,
+            targets,
+            renumbered,
+            purging: BTreeMap::new(),
+            warnings,
+            removed_again: Vec::new(),
+            without_history: Vec::new(),
+        })
     }
 
     /// Moves the tables that a merge would create into a restore of their own, which must begin first. The tables of a
@@ -181,6 +192,7 @@ impl UndoPlan {
         let mut names: Vec<String> = purged.map(|table| format!("{}.{}", removal.keyspace, table.name)).collect();
 
         names.extend(self.with_lost_writes().map(|it| it.name.clone()));
+        names.extend(self.without_history.iter().cloned());
         names.sort();
         names.dedup();
         names
@@ -200,6 +212,11 @@ impl UndoPlan {
         self.with_lost_writes().map(|it| &it.by).max_by_key(|removal| removal.at)
     }
 
+    /// Whether it is unknown what has happened to the tables since the removal.
+    pub fn lacks_history(&self) -> bool {
+        !self.without_history.is_empty()
+    }
+
     /// The logs are searched only for the writes of tables that still exist.
     fn with_lost_writes(&self) -> impl Iterator<Item = &RemovedAgain> {
         let was_written = |live: TableId| self.purging.get(&live).is_some_and(|risk| risk.has_former_writes);
@@ -215,17 +232,14 @@ impl UndoPlan {
 
     /// Notes and warns of the later removals of its tables that nobody has undone. Call it before
     /// [`UndoPlan::take_created_tables`].
-    pub fn find_later_removals(&mut self, removal: &Removal, events: &[ListedEvent], here: &ClusterState) {
-        let later = events.iter().filter(|event| event.at > removal.at && event.id != removal.event);
-        let later = later.filter_map(ListedEvent::removal).filter(|it| it.keyspace == removal.keyspace);
-        let open: Vec<Removal> = later.filter(|it| !events.iter().any(|event| event.undoes(it))).collect();
-
+    pub fn find_later_removals(&mut self, removal: &Removal, aftermath: &Aftermath<'_>, here: &ClusterState) {
         let merged = self.begun.merges.keys().filter_map(|id| here.table(*id)).map(|it| (&it.name, Some(it.id)));
         // Old counts are never merged with later ones, so the order of their undos does not matter.
         let created = self.begun.restore.tables.iter().filter(|it| !has_counters(it)).map(|it| (&it.table.name, None));
         for (table, live) in merged.chain(created) {
-            let concerning = open.iter().filter(|it| it.concerns((&removal.keyspace, table)));
-            let Some(by) = concerning.max_by_key(|it| it.at).cloned() else { continue };
+            let name = format!("{}.{table}", removal.keyspace);
+            self.without_history.extend(aftermath.is_forgotten().then(|| name.clone()));
+            let Some(by) = aftermath.open_removal(table) else { continue };
 
             let warning = format!(
                 "{by} followed at {} and has not been undone, so the writes and deletions before it stay lost; run \
@@ -235,7 +249,14 @@ impl UndoPlan {
             if !self.warnings.contains(&warning) {
                 self.warnings.push(warning);
             }
-            self.removed_again.push(RemovedAgain { name: format!("{}.{table}", removal.keyspace), live, by });
+            self.removed_again.push(RemovedAgain { name, live, by });
+        }
+
+        if self.lacks_history() {
+            self.warnings.push(format!(
+                "the cluster no longer knows what has followed {removal}: deleted rows may return, and rewound \
+                 partitions may get no old rows"
+            ));
         }
     }
 
@@ -244,20 +265,18 @@ impl UndoPlan {
     pub fn find_rewound_tables(
         &mut self,
         removal: &Removal,
-        events: &[ListedEvent],
+        aftermath: &Aftermath<'_>,
         here: &ClusterState,
     ) -> Vec<String> {
         let mut names = Vec::new();
         for table in self.begun.merges.keys().filter_map(|id| here.table(*id)) {
             let name = format!("{}.{}", removal.keyspace, table.name);
-            let Some(event) = events.iter().find(|it| it.rewinds_partitions_after(&name, removal, events)) else {
-                continue;
-            };
+            let Some(at) = aftermath.partition_rewind(&table.name) else { continue };
 
             self.warnings.push(format!(
-                "partitions of {name} were rewound since (event {}), and get no old rows; read those with `trefoil \
+                "partitions of {name} were rewound since (at {at}), and get no old rows; read those with `trefoil \
                  backup get --before-event {}`",
-                event.id, removal.event
+                removal.event
             ));
             names.push(name);
         }

@@ -31,7 +31,8 @@ impl Reached {
         coverage.observe(begun);
         for keyspace in begun.keyspaces() {
             let is_judged = self.scope == Scope::All || rewind.tables.iter().any(|table| table.keyspace == keyspace.id);
-            if is_judged && KeyspaceReach::covered(begun, keyspace, &closed, &coverage).through().is_none() {
+            let reach = || KeyspaceReach::covered(begun, keyspace, &closed, &coverage);
+            if is_judged && reach().required(&self.required).any(|reach| reach.is_none()) {
                 let reason = "the newest backup lacks a quorum of the present replicas; run `trefoil backup create`";
                 return Err(reason.to_owned());
             }

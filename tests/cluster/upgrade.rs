@@ -5,6 +5,7 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 use tonic::Code;
+use trefoil::metadata::Level;
 use trefoil_client::Client;
 
 use crate::bucket::Bucket;
@@ -16,6 +17,9 @@ use crate::releases::{PORT, unpack};
 use crate::restore::text;
 use crate::restore_refusals::{expect, trefoil};
 use crate::wait::until;
+
+/// The level of this build.
+pub const NEWEST: u32 = Level::NEWEST.0;
 
 /// The newest format of the cluster state that the first release reads.
 const STATE_VERSION_MAX: u8 = 4;
@@ -144,13 +148,13 @@ async fn a_released_cluster_stays_at_level_1_until_the_upgrade_is_finished() {
     let status = json_of(&cluster, "upgrade status").await;
     let levels = |node: &Value| json!([node["level_max"], node["level_pinned"]]);
     let nodes: Vec<Value> = status["nodes"].as_array().unwrap().iter().map(levels).collect();
-    assert_eq!(json!([status["level"], nodes]), json!([1, [[4, 1], [4, 1], [null, null]]]));
+    assert_eq!(json!([status["level"], nodes]), json!([1, [[NEWEST, 1], [NEWEST, 1], [null, null]]]));
     assert!(has_only_level_1_files(&cluster, &bucket));
 
     let finished = json_of(&cluster, "upgrade finish --down 3").await;
-    assert_eq!(finished, json!({ "level": 4, "raised": true, "left_out": [3] }));
+    assert_eq!(finished, json!({ "level": NEWEST, "raised": true, "left_out": [3] }));
     assert!(!has_only_level_1_files(&cluster, &bucket));
-    expect(&cluster, "upgrade finish", 0, &["already at level 4"]).await;
+    expect(&cluster, "upgrade finish", 0, &[&format!("already at level {NEWEST}")]).await;
     level_2_features_work(&cluster).await;
     until("the restore finishes on a quorum", async || {
         let report = client.restore_report(None).await.map_err(text)?;
@@ -162,7 +166,8 @@ async fn a_released_cluster_stays_at_level_1_until_the_upgrade_is_finished() {
     cluster.start_all().await;
     until("node 3 has the level and the restored table", async || {
         let status = client.upgrade_status().await.map_err(text)?;
-        let pinned = status.nodes.iter().filter(|node| node.build.as_ref().is_some_and(|it| it.level_pinned == 4));
+        let builds = status.nodes.iter().filter_map(|node| node.build.as_ref());
+        let pinned = builds.filter(|build| build.level_pinned == NEWEST);
         let (_, rows) = trefoil(&cluster, "scan app.restored --consistency ALL").await;
         if pinned.count() == 3 && rows == "{\"page\":\"home\",\"count\":10}\n" { Ok(()) } else { Err(rows) }
     })
@@ -173,7 +178,7 @@ async fn a_released_cluster_stays_at_level_1_until_the_upgrade_is_finished() {
 async fn a_new_cluster_has_nothing_to_finish() {
     let mut cluster = Cluster::prepare_in(&["a"], Settings::default());
     cluster.start_all().await;
-    expect(&cluster, "upgrade status", 0, &["cluster level 4", "no upgrade is in progress"]).await;
-    assert_eq!(json_of(&cluster, "upgrade finish").await, json!({ "level": 4, "raised": false, "left_out": [] }));
-    assert_eq!(json_of(&cluster, "status").await["level"], 4);
+    expect(&cluster, "upgrade status", 0, &[&format!("cluster level {NEWEST}"), "no upgrade is in progress"]).await;
+    assert_eq!(json_of(&cluster, "upgrade finish").await, json!({ "level": NEWEST, "raised": false, "left_out": [] }));
+    assert_eq!(json_of(&cluster, "status").await["level"], NEWEST);
 }

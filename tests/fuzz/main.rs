@@ -32,9 +32,9 @@ fn root() -> PathBuf {
 
 /// Kept samples whose names begin with one of these.
 fn kept(prefixes: &[&str]) -> Vec<Vec<u8>> {
-    let entries =
-        ["v1", "v2", "v3", "v4"].map(|level| fs::read_dir(root().join("tests/golden/data").join(level)).unwrap());
-    let mut paths: Vec<_> = entries.into_iter().flatten().map(|entry| entry.unwrap().path()).collect();
+    let levels = fs::read_dir(root().join("tests/golden/data")).unwrap();
+    let entries = levels.flat_map(|level| fs::read_dir(level.unwrap().path()).unwrap());
+    let mut paths: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
     paths.sort();
     let is_one = |path: &&PathBuf| {
         let name = path.file_stem().unwrap().to_str().unwrap();

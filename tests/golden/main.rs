@@ -10,6 +10,7 @@ mod change_streams;
 mod drills;
 mod events;
 mod hints;
+mod history;
 mod indexes;
 mod instant;
 mod joins;

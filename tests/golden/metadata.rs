@@ -160,6 +160,7 @@ fn there_is_an_entry_of_every_kind() {
     kept.insert(crate::change_streams::kept_confirmation().encode()[1]);
     kept.insert(crate::change_streams::kept_healing().encode()[1]);
     kept.insert(crate::change_streams::kept_loss().encode()[1]);
+    kept.extend(crate::history::kept_entries().iter().map(|(_, entry)| entry.encode()[1]));
     kept.insert(crate::service::kept_entry().encode()[1]);
     kept.extend(crate::access::entries().iter().map(|(_, entry)| entry.encode()[1]));
     kept.insert(crate::undo::kept_undo().encode()[1]);

@@ -2,6 +2,8 @@
 
 from runner.nodes import QUICK, SMALL_DEMO, await_down, await_states, flights, join
 
+ELSEWHERE = {"Recover from a lost region": "cluster/accidents/losses.rs"}
+
 
 def scenario_cut_and_loss(reader):
     heading = "Trying it on one machine"

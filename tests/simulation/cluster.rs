@@ -65,7 +65,7 @@ pub fn run(seed: u64, is_traced: bool) -> Report {
         shape.settling.closed_behind_us = 8_000_000;
     }
     if seed.is_multiple_of(3) || is_draining || seed > SHARING_FROM {
-        let level = if seed.is_multiple_of(4) { Level::THREE } else { Level::FOUR };
+        let level = if seed.is_multiple_of(4) { Level::THREE } else { Level::NEWEST };
         shape.state = Arc::new(applied(&shape.state, &Entry::LevelRaised(level)).0);
     }
     let is_purging = is_serial(seed) && seed % 4 == 1;

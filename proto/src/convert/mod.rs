@@ -31,6 +31,8 @@ pub mod mutation;
 pub mod options;
 pub mod peer;
 pub mod read;
+#[doc(hidden)]
+pub mod removal;
 pub mod replication;
 pub mod role;
 #[doc(hidden)]

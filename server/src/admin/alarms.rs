@@ -10,6 +10,7 @@ use crate::coordinate::{Shared, slowed_alarm};
 use crate::jobs::{backup, drill, repair, restore, timekeeping};
 use crate::log_output::LOG;
 use crate::net::connections;
+use crate::replication::rollback_loss;
 
 /// Returns the message of an alarm while its condition holds: the cause, and what to do.
 type Check = fn(&Shared) -> Option<String>;
@@ -55,6 +56,7 @@ const ALARMS: &[(&str, Check)] = &[
     ("restore_load_stalled", |shared| shared.replication.stalled_load.lock().clone()),
     ("restore_catch_up", restore::catch_up_alarm),
     ("ring_stuck", ring_status::stuck_alarm),
+    ("data_lost", |shared| rollback_loss::alarm(&shared.cluster.load(), shared.identity.node)),
     ("rebuild_stuck", |shared| shared.replication.stuck_rebuild(&shared.cluster.load())),
 ];
 

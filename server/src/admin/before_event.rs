@@ -4,19 +4,20 @@ use tonic::Code;
 use trefoil::metadata::{ClusterState, Level};
 use trefoil::model::Stamp;
 use trefoil::unstable::events::{Before, ListedEvent, Removal};
+use trefoil_proto::convert::removal::removed_to_proto;
 use trefoil_proto::v1;
 use trefoil_proto::v1::restore_request::{What, When};
 use trefoil_s3::repository::When as AsOf;
 
 use super::{Admin, schema};
-use crate::jobs::restore::{RewindTarget, invalid, removed_to_proto};
+use crate::jobs::restore::{RewindTarget, invalid};
 
 impl Admin {
     /// All events, and where a restore to just before the one with this ID ends.
     pub(super) async fn find_event(&self, id: &str) -> Result<(Vec<ListedEvent>, Before), v1::Error> {
         let state = self.state();
         state.require_level(Level::TWO, "the event log").map_err(|refusal| schema::refused(refusal.into(), &state))?;
-        let events = self.events.gather().await.0.listed();
+        let events = self.listed_events().await;
         let before = Before::event(&events, id).map_err(|reason| invalid(&reason))?;
         Ok((events, before))
     }
@@ -34,7 +35,7 @@ impl Admin {
             });
         }
         let has_events = at_us.is_some() && self.state().level() >= Level::THREE;
-        let events = if has_events { self.events.gather().await.0.listed() } else { Vec::new() };
+        let events = if has_events { self.listed_events().await } else { Vec::new() };
         Ok(RewindTarget::At(at_us.map_or(AsOf::Cut, |at| AsOf::At(Stamp(at))), events))
     }
 
@@ -71,8 +72,13 @@ impl Admin {
             Some(What::Keyspace(name)) => (name.as_str(), ""),
             Some(What::All(_)) | None => ("", ""),
         };
-        let events = self.events.gather().await.0.listed();
+        let events = self.listed_events().await;
         Removal::shortly_before(&events, wanted, Stamp(at), source).iter().map(Removal::warning).collect()
+    }
+
+    async fn listed_events(&self) -> Vec<ListedEvent> {
+        let journal = self.events.gather().await.0;
+        journal.listed(&self.log().state())
     }
 
     fn is_of_this_cluster(&self, request: &v1::RestoreRequest) -> bool {

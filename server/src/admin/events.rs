@@ -3,6 +3,8 @@
 use tonic::Status;
 use trefoil::events::{Event, Topic};
 use trefoil::metadata::Level;
+use trefoil::unstable::events::Removal;
+use trefoil_proto::convert::removal::removal_to_proto;
 use trefoil_proto::v1;
 
 use super::Admin;
@@ -17,19 +19,19 @@ impl Admin {
             return Err(Status::invalid_argument(format!("unknown topic {unknown:.40?}; use {}", known.join(", "))));
         }
         let (journal, absent) = self.events.gather().await;
-        let is_wanted = |event: &&Event| {
+        let is_wanted = |(event, _): &(Event, Option<Removal>)| {
             event.at.0 >= request.since_us
                 && (request.topics.is_empty() || request.topics.iter().any(|topic| topic == event.topic.name()))
         };
         let limit = if request.limit == 0 { usize::MAX } else { request.limit as usize };
-        let newest = journal.events().iter().rev().filter(is_wanted).take(limit);
+        let newest = journal.with_history(&self.log().state()).into_iter().rev().filter(is_wanted).take(limit);
         let mut events: Vec<v1::ClusterEvent> = newest.map(to_proto).collect();
         events.reverse();
         Ok(v1::EventList { events, unreachable: absent.iter().map(|node| node.0).collect() })
     }
 }
 
-fn to_proto(event: &Event) -> v1::ClusterEvent {
+fn to_proto((event, removal): (Event, Option<Removal>)) -> v1::ClusterEvent {
     let (topic, text, cause) = (event.topic.name().to_owned(), event.text.clone(), event.cause.clone());
-    v1::ClusterEvent { at_us: event.at.0, topic, text, cause, id: event.id() }
+    v1::ClusterEvent { at_us: event.at.0, topic, text, cause, id: event.id(), removal: removal.map(removal_to_proto) }
 }

@@ -29,6 +29,7 @@ pub(crate) mod instant_restore;
 mod join;
 mod limits;
 mod load_plan;
+mod lost_region;
 pub(crate) mod metrics;
 pub(crate) mod metrics_text;
 mod names;

@@ -1,11 +1,14 @@
 //! Checks a request to rewind partitions, and starts its job.
 
+use std::sync::Arc;
+
 use futures_util::stream::{self, BoxStream, StreamExt};
+use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
-use trefoil::metadata::{Level, Object, Right};
-use trefoil::model::Stamp;
+use trefoil::metadata::{Applied, Entry, HistoryChange, Level, Object, Right, apply};
+use trefoil::model::{Stamp, TableId};
 use trefoil::requests::TableView;
 use trefoil::unstable::partitions::check_rewindable;
 use trefoil_proto::convert::schema::fits;
@@ -17,7 +20,8 @@ use crate::auth::Call;
 use crate::clock;
 use crate::coordinate::{BlockingLane, Shared};
 use crate::jobs::backup::alarms::archive_behind;
-use crate::jobs::partition_rewind::{Order, start};
+use crate::jobs::partition_rewind::{Order, RecordRewind, start};
+use crate::jobs::restore::outage::required_regions;
 use crate::jobs::restore::{failed, invalid};
 
 const NEW_TIMESTAMPS: &str = "rewound rows get the present as their write time, so writes with older timestamps lose";
@@ -28,7 +32,7 @@ const BYPASSES_PAXOS: &str =
 impl Admin {
     /// Plans or runs a rewind. Returns once the point in time is resolved; the work ends when the stream is dropped.
     pub(crate) async fn rewind_partitions(
-        &self,
+        self: &Arc<Admin>,
         caller: &Call,
         request: v1::PartitionRewindRequest,
         lane: BlockingLane,
@@ -64,7 +68,7 @@ impl Admin {
     }
 
     async fn partition_order(
-        &self,
+        self: &Arc<Admin>,
         caller: &Call,
         request: v1::PartitionRewindRequest,
         named: &v1::TableRef,
@@ -98,7 +102,32 @@ impl Admin {
         }
         let target = self.rewind_target(&request.before_event, Some(request.at_us)).await;
         let target = target.map_err(v1::Error::into_status)?;
-        Ok(Order { request, target, table, location, connect: self.connect_for(caller), is_plan, warnings })
+        let (required, record) =
+            (required_regions(self.shared(), &request.from_regions), self.recorder(table.table.id));
+        Ok(Order {
+            request,
+            target,
+            table,
+            location,
+            connect: self.connect_for(caller),
+            required,
+            record,
+            is_plan,
+            warnings,
+        })
+    }
+
+    /// Below level 5, an undo finds the rewind by the event of the call instead.
+    fn recorder(self: &Arc<Admin>, table: TableId) -> RecordRewind {
+        let (admin, runtime) = (self.clone(), Handle::current());
+        Box::new(move |to| {
+            let state = admin.state();
+            let entry = Entry::History(HistoryChange::PartitionsRewound { at: Stamp(clock::wall_us()), table, to });
+            if state.level() < Level::FIVE || apply(&state, state.epoch(), &entry).1 == Ok(Applied::AlreadySo) {
+                return Ok(());
+            }
+            runtime.block_on(admin.commit_everywhere(entry, "rewinding partitions")).map(drop)
+        })
     }
 }
 

@@ -1,19 +1,23 @@
 //! Rebuild operations: show the lost vnodes that cannot be rebuilt yet, and accept their loss.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use futures_util::FutureExt;
 use prost::Message;
 use tonic::Status;
-use trefoil::metadata::ClusterState;
-use trefoil::model::{KeyspaceId, NodeId};
+use trefoil::metadata::{ClusterState, Entry, HistoryChange, Level, Loss, LossCause};
+use trefoil::model::{KeyspaceId, NodeId, Stamp};
 use trefoil::repair::{Demand, Failure, Waiting};
 use trefoil_proto::v1;
 
 use super::Admin;
 use super::fan_out::REPORT_TIMEOUT;
+use crate::clock;
 use crate::jobs::repair;
+use crate::replication::rollback_loss::unaccepted;
+
+const FEATURE: &str = "recording a loss";
 
 impl Admin {
     /// Shows the vnodes that await a rebuild, or accepts their loss, on the named nodes or on all.
@@ -26,7 +30,36 @@ impl Admin {
         }
         let nodes = self.nodes(nodes)?;
         let call = v1::RebuildCall { action, keyspace };
+        if call.action() == v1::RebuildAction::AcceptLoss && self.state().level() >= Level::FIVE {
+            self.record_acceptance(&nodes, &call.keyspace).await.map_err(v1::Error::into_status)?;
+        }
         Ok(v1::RebuildResponse { nodes: self.rebuild_on(&nodes, call).await })
+    }
+
+    /// Records in the cluster's history what these nodes are about to give up, and what they have lost already.
+    async fn record_acceptance(&self, nodes: &[NodeId], keyspace: &str) -> Result<(), v1::Error> {
+        let question = v1::RebuildCall { keyspace: keyspace.to_owned(), ..v1::RebuildCall::default() };
+        let answers = self.rebuild_on(nodes, question).await;
+        let state = self.state();
+
+        let mut keyspaces = BTreeMap::new();
+        for waiting in answers.iter().flat_map(|answer| &answer.waiting) {
+            let is_given_up = !waiting.accepted && (waiting.found > 0 || waiting.needed == 0);
+            let keyspace = state.keyspace_named(&waiting.keyspace).filter(|_| is_given_up);
+            keyspaces.extend(keyspace.map(|keyspace| (keyspace.id, keyspace.name.clone())));
+        }
+        if !keyspaces.is_empty() {
+            let loss = Loss { at: Stamp(clock::stamp_us()), cause: LossCause::Rebuild, keyspaces, is_accepted: true };
+            self.commit_everywhere(Entry::History(HistoryChange::Lost { loss }), FEATURE).await?;
+        }
+
+        let asked = state.keyspace_named(keyspace).map(|keyspace| keyspace.id);
+        let times: BTreeSet<Stamp> =
+            nodes.iter().flat_map(|node| unaccepted(&state, *node, asked)).map(|(at, _)| at).collect();
+        if !times.is_empty() {
+            self.commit_everywhere(Entry::History(HistoryChange::LossesAccepted { times }), FEATURE).await?;
+        }
+        Ok(())
     }
 
     /// What waits for more replicas than there are on each of these nodes, in their order, after the loss was accepted
@@ -95,7 +128,14 @@ impl Admin {
         let withdrawn = self.shared().replica.store().withdrawn();
         let withdrawn = withdrawn.keys().filter(|slice| is_asked(slice.0) && !replication.is_learning(**slice)).count();
         let failing = group_failures(failures, &state);
-        Ok(v1::NodeRebuild { waiting: told, failing, withdrawn: withdrawn as u64, ..v1::NodeRebuild::default() })
+        let losses = unaccepted(&state, self.cluster.node(), keyspace).into_iter().map(|(_, text)| text).collect();
+        Ok(v1::NodeRebuild {
+            waiting: told,
+            failing,
+            losses,
+            withdrawn: withdrawn as u64,
+            ..v1::NodeRebuild::default()
+        })
     }
 }
 

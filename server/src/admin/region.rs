@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trefoil::metadata::{Entry, Refusal, TopologyChange, apply};
+use trefoil::metadata::{Entry, Plan, Refusal, TopologyChange, apply};
 use trefoil::model::KeyspaceId;
 use trefoil::ring::{Factors, Node};
 use trefoil::topology::Goal;
@@ -41,7 +41,7 @@ impl Planner {
         let replication = self.replication_with(add, zones)?;
         let goal = Goal { add: spares.iter().map(|node| node.id).collect(), replication, ..Goal::default() };
         let seeded = (!add.stream).then(|| name.clone()).into_iter().collect();
-        let mut planned = self.plan_move(&goal, seeded)?.with_purpose(format!("add region {name}"));
+        let mut planned = self.plan_move(&goal, seeded)?.with_purpose(Plan::purpose_of_adding(name));
         if add.stream {
             planned.preview.warnings.push("every replica of the new region is copied across the WAN".to_owned());
         }
@@ -102,7 +102,7 @@ impl Planner {
                 let remove_zones = ring.owners().keys().filter(|zone| zone.region == *name).cloned().collect();
                 let remove = alive.iter().map(|node| node.id).collect();
                 let goal = Goal { remove, remove_zones, retire: true, ..Goal::default() };
-                let mut planned = self.plan_move(&goal, BTreeSet::new())?.with_purpose(format!("remove region {name}"));
+                let mut planned = self.plan_move(&goal, BTreeSet::new())?.with_purpose(Plan::purpose_of_removing(name));
                 planned
                     .preview
                     .warnings

@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use prost::Message;
 use rustix::process::{Resource, getrlimit};
 use tonic::{Code, Status};
-use trefoil::metadata::{Applied, ClusterState, Entry, Level, Refusal, UndoNotice};
+use trefoil::metadata::{Applied, ClusterState, Entry, Level, Outage, Refusal, UndoNotice, UndoOutcome};
 use trefoil::model::{NodeId, TableId};
 use trefoil_proto::v1;
 use trefoil_s3::repository::{REQUESTS_AT_ONCE, describe_clusters};
@@ -22,6 +22,7 @@ use super::restore_service::ServiceRestore;
 use super::{Admin, access, schema};
 use crate::auth::Call;
 use crate::jobs::restore::instant::require_hold;
+use crate::jobs::restore::outage::{down_nodes, outage};
 use crate::jobs::restore::{Plan, PlanError, call, failed, id, invalid, location, place, plan, report_refusal};
 use crate::metadata_log::ENTRY_BYTES_MAX;
 
@@ -60,7 +61,8 @@ impl Admin {
         let bucket: Arc<dyn ObjectStore> =
             Arc::new(S3::connect(location(&place), plan_limits()).await.map_err(failed)?.patient());
         let (state, from, connect) = (self.state(), place.clone(), Some(self.connect_for(caller)));
-        let mut planned = match on_own_thread(move || plan((bucket, connect), from, request, state)).await? {
+        let down = down_nodes(self.shared());
+        let mut planned = match on_own_thread(move || plan((bucket, connect), from, request, state, down)).await? {
             Ok(planned) => planned,
             Err(PlanError::Nothing(mut reason)) => {
                 reason.extend(self.removal_warnings(&asked, None).await.iter().map(|warning| format!("; {warning}")));
@@ -105,16 +107,45 @@ impl Admin {
         let alive = self.shared().peers.alive();
         let down: BTreeSet<NodeId> =
             state.ring().data_nodes().map(|node| node.id).filter(|id| !alive.contains(id)).collect();
-        let needed = state.loads().get(restore).map(|load| state.needed_for_restore(load.tables(), &down));
+        let Some(load) = state.loads().get(restore) else { return Vec::new() };
+        let needed = outage(self.shared(), state, restore).needed(state, load.tables(), &down);
         let warn = |node: &NodeId| {
-            let effect = match needed.as_ref().is_some_and(|needed| needed.contains(node)) {
+            let effect = match needed.contains(node) {
                 true if state.level() < Level::TWO => "at cluster level 1, the restore waits until it is back",
                 true => "some vnodes have no quorum without it, so the restore waits until it is back",
                 false => "the restore finishes without it, and it loads its copy when it is back",
             };
             format!("node {} is down: {effect}", node.0)
         };
-        down.iter().map(warn).collect()
+        let mut warnings: Vec<String> = down.iter().map(warn).collect();
+
+        if state.is_undo(restore) && needed.is_empty() && !state.needed_for_quorum(load.tables(), &down).is_empty() {
+            let until = "until these nodes are back or removed, the tables cannot be rewound";
+            warnings.push(format!(
+                "{until}, and refuse writes that old rows could override; change streams lack those rows"
+            ));
+        }
+
+        // The regions for which only the operator's consent decides whether they are waited for.
+        let needed_with = |outage: Outage| outage.needed(state, load.tables(), &down);
+        let is_alive = |node: NodeId| alive.contains(&node);
+        let by_default = needed_with(Outage::of(state, restore, &[], is_alive));
+        let regions: BTreeSet<&str> =
+            by_default.iter().filter_map(|node| Some(state.ring().node(*node)?.zone.region.as_str())).collect();
+        let others: Vec<String> =
+            state.ring().region_names().filter(|it| !regions.contains(it)).map(From::from).collect();
+        if !regions.is_empty() && needed_with(Outage::of(state, restore, &others, is_alive)).is_empty() {
+            let (regions, others) = (Vec::from_iter(regions).join(", "), others.join(","));
+            let advice = if needed.is_empty() {
+                String::new()
+            } else {
+                format!("; to accept that, pass --from-regions {others}")
+            };
+            warnings.push(format!(
+                "if region {regions} is only cut off, the writes that it acknowledges until it is back may be lost{advice}"
+            ));
+        }
+        warnings
     }
 
     /// How far these nodes are with a restore.
@@ -130,7 +161,8 @@ impl Admin {
             let is_stopped = share.as_ref().map_or(true, |share| share.state() == v1::RestoreShareState::Stopped);
             is_stopped && !state.has_loaded(restore, **node) && !state.is_instant(restore)
         });
-        let waits_for = state.needed_for_restore(tables, &stalled.map(|(node, _)| *node).collect());
+        let stalled = stalled.map(|(node, _)| *node).collect();
+        let waits_for = outage(self.shared(), state, restore).needed(state, tables, &stalled);
         let shares = nodes.iter().zip(shares).map(|(node, share)| match share {
             Ok(share) => v1::NodeRestore { node: node.0, share: Some(share), error: String::new() },
             Err(error) => v1::NodeRestore { node: node.0, share: None, error },
@@ -233,7 +265,9 @@ impl Admin {
         let is_asked = |restore: Uuid| asked.is_none_or(|asked| asked == restore);
         let state = self.state();
         let nodes: BTreeSet<NodeId> = state.ring().data_nodes().map(|node| node.id).collect();
-        let mut response = v1::RestoreStatusResponse::default();
+        let outcome = asked.and_then(|asked| state.history().outcome_of(asked));
+        let undo_abandoned = outcome.map(|outcome| outcome == UndoOutcome::Abandoned);
+        let mut response = v1::RestoreStatusResponse { undo_abandoned, ..v1::RestoreStatusResponse::default() };
         for (restore, known) in state.restores() {
             if is_asked(*restore) {
                 response.restores.push(self.progress(&state, (*restore, &known.plan, &known.tables), &nodes).await);

@@ -24,6 +24,7 @@ use super::{Admin, access};
 use crate::archive::Archive;
 use crate::auth::Call;
 use crate::jobs::restore::instant::require_hold;
+use crate::jobs::restore::outage::{chosen_regions, is_left_out, required_regions};
 use crate::jobs::restore::precheck::Precheck;
 use crate::jobs::restore::rewind::{PlannedRewind, RewindGoal, RewindPlanner, UNDO_WINDOW, hold_for_undo};
 use crate::jobs::restore::{failed, place, report_refusal};
@@ -69,14 +70,15 @@ impl Rewinds {
         let (mut rewinds, mut fences) = (Vec::new(), BTreeMap::new());
         for (rewind, phase) in state.rewinds() {
             let switch = self.0.shared().peers.removals.lock().switch_of(rewind.id).unwrap_or(state.epoch());
-            let mut unconfirmed = BTreeSet::new();
+            let (mut unconfirmed, chosen) = (BTreeSet::new(), chosen_regions(&state, rewind.id));
             for table in rewind.tables.iter().filter(|_| *phase == RewindPhase::Complete) {
                 let fence = fences.entry(table.keyspace).or_insert_with(|| {
                     let mut fence = RemovalFence::default();
                     fence.cover(&state, table.keyspace);
                     fence
                 });
-                unconfirmed.extend(gap_at(&self.0.cluster, fence, switch).iter().map(|node| node.0));
+                let gap = gap_at(&self.0.cluster, fence, switch).into_iter();
+                unconfirmed.extend(gap.filter(|node| !is_left_out(self.0.shared(), &chosen, *node)).map(|node| node.0));
             }
             rewinds.push(info(rewind, *phase, unconfirmed));
         }
@@ -123,6 +125,7 @@ impl Rewinds {
         let (place, state) = (place(&location), self.0.state());
         let bucket = Arc::new(S3::connect(location, plan_limits()).await.map_err(failed)?.patient());
         let repository = Repository::new(bucket, state.cluster()).summarizing();
+        let repository = repository.with_required_regions(required_regions(self.0.shared(), &request.from_regions));
         let repository = repository.with_connect(Some(self.0.connect_for(caller)));
         let planner = RewindPlanner { repository, place: place.clone(), state, target };
         let planned = on_own_thread(move || planner.plan(goal)).await?;

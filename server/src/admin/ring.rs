@@ -16,6 +16,7 @@ use trefoil_proto::v1;
 
 use super::Admin;
 use super::availability::missing_voters;
+use super::lost_region::archive_warning;
 use super::ring_goal::Planned;
 use super::ring_preview::Planner;
 use super::schema::{PROPOSE_TIMEOUT, refused};
@@ -30,7 +31,12 @@ const FORWARD_ATTEMPTS_MAX: u32 = 3;
 
 impl Admin {
     pub(crate) async fn plan_ring(&self, goal: v1::RingGoal) -> Result<v1::RingPlan, Status> {
-        Ok(self.planner(true).await?.plan(&goal).map_err(refusal)?.1.preview)
+        let planner = self.planner(true).await?;
+        let Planned { change, mut preview } = planner.plan(&goal).map_err(refusal)?.1;
+        if let (TopologyChange::CutRegion { region }, Some(archive)) = (&change, &self.shared().archive) {
+            preview.warnings.extend(archive_warning(archive, &planner.state, region).await);
+        }
+        Ok(preview)
     }
 
     pub(crate) async fn apply_ring(

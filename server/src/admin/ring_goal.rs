@@ -30,8 +30,16 @@ fn refuse_node<T>(id: NodeId, explanation: impl Into<String>) -> Result<T, Refus
 }
 
 impl Planner {
-    /// Also returns the entries that must precede the change, because it would otherwise discard last copies.
+    /// Also returns the entries that must precede the change.
     pub(super) fn plan(&self, goal: &v1::RingGoal) -> Result<(Vec<Entry>, Planned), Refusal> {
+        match &goal.change {
+            Some(Change::RemoveRegion(remove)) if remove.accept_loss => self.plan_lost_region(goal, remove),
+            _ => self.plan_keeping_copies(goal),
+        }
+    }
+
+    /// The same with only those without which the change would discard last copies.
+    pub(super) fn plan_keeping_copies(&self, goal: &v1::RingGoal) -> Result<(Vec<Entry>, Planned), Refusal> {
         let planned = self.resolve(goal)?;
         let (entry, alive) = (Entry::Topology(planned.change.clone()), self.live_members());
         let unrecorded = unrecorded_before(&self.state, &entry, &alive);
@@ -76,7 +84,7 @@ impl Planner {
     /// Whether an earlier call has applied the plan `id` for `goal`.
     pub(super) fn is_applied(&self, goal: &v1::RingGoal, id: &str) -> bool {
         let mut plans = self.state.plan().into_iter().chain(self.state.ended_plan().map(|ended| &ended.plan));
-        if let Some(Change::RemoveRegion(v1::RemoveRegion { name, accept_loss: true })) = &goal.change {
+        if let Some(Change::RemoveRegion(v1::RemoveRegion { name, accept_loss: true, .. })) = &goal.change {
             return self.state.ring().region(name).is_none();
         }
         let dead = match goal.change {

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use tonic::Code;
 use trefoil::cql::Statement;
-use trefoil::metadata::{Applied, ClusterState, Entry, Epoch, Reason, Refusal};
+use trefoil::metadata::{Applied, ClusterState, Entry, Epoch, Reason, RecordedEntry, Refusal};
 use trefoil::model::ddl::DdlStatement;
-use trefoil::model::{NodeId, TableId};
+use trefoil::model::{NodeId, Stamp, TableId};
 use trefoil::unstable::cold::{ColdSort, CollectMap};
 use trefoil_proto::convert::options::inert;
 use trefoil_proto::convert::schema as convert;
@@ -64,9 +64,10 @@ impl Admin {
         })
     }
 
-    /// The entry with the present time, if it drops columns.
+    /// The entry with the present time, if it removes data or drops columns.
     pub(super) fn dated(&self, entry: Entry) -> Entry {
-        self.log().state().with_drop_time(entry, clock::wall_us())
+        let (state, now_us) = (self.log().state(), clock::wall_us());
+        RecordedEntry::of_statement(state.with_drop_time(entry, now_us), &state, Stamp(now_us))
     }
 
     /// Describes the keyspaces, tables and types that the request names, or all that the caller may see.

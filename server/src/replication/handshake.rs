@@ -76,7 +76,7 @@ pub async fn learn_metadata(
     tracing::warn!("the data directory is an older copy; fetching the latest metadata before using it");
 
     // This precedes the new clock ceiling, so the next start repeats it after a crash.
-    while let Err(error) = stream_resets::after_rollback(log).await {
+    while let Err(error) = stream_resets::after_rollback(log, heard.of(own)).await {
         if without_others == WithoutOthers::Start {
             tracing::warn!(%error, "starting alone, with the outdated metadata of the data directory");
             return DeferredReset::new(heard.vfs.clone(), &heard.directory).schedule();

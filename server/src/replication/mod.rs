@@ -22,6 +22,7 @@ mod ownership;
 mod pacer;
 mod purge_stalls;
 mod region_lag;
+pub(crate) mod rollback_loss;
 mod save;
 mod status;
 pub(crate) mod stream_resets;

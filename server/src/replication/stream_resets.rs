@@ -5,11 +5,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use trefoil::metadata::{ClusterState, Entry, RepairChange};
-use trefoil::model::{Keyspace, KeyspaceId, NodeId, Vnode};
+use trefoil::metadata::{Entry, RepairChange};
+use trefoil::model::{Keyspace, KeyspaceId, Stamp, Vnode};
 use trefoil::vfs::Vfs;
 
 use super::off_runtime;
+use super::rollback_loss::{self, is_only_copy};
 use crate::metadata_log::{MetadataLog, latest_state};
 
 /// How long the metadata log may take.
@@ -44,15 +45,12 @@ pub(crate) async fn request(
     Ok(())
 }
 
-/// Fetches the latest metadata for a rolled-back data directory, and resets the vnodes of which it has the only copy.
-/// Those are neither rebuilt nor audited.
-pub(super) async fn after_rollback(log: &dyn MetadataLog) -> Result<(), String> {
+/// Fetches the latest metadata for a rolled-back data directory, records the loss of the vnodes of which it has the
+/// only copy, and resets them. Those are neither rebuilt nor audited.
+pub(super) async fn after_rollback(log: &dyn MetadataLog, last_heard: Stamp) -> Result<(), String> {
     let (state, own) = (latest_state(log, PROPOSE_TIMEOUT).await.map_err(|error| error.to_string())?, log.me());
+    rollback_loss::record(log, Some(last_heard)).await?;
     request(log, &|keyspace, vnode| is_only_copy(&state, own, keyspace, vnode)).await
-}
-
-fn is_only_copy(state: &ClusterState, node: NodeId, keyspace: &Keyspace, vnode: Vnode) -> bool {
-    state.ring().replicas_of(keyspace, vnode).nodes.iter().map(|replica| replica.node).eq([node])
 }
 
 /// The reset that a rolled-back node owes after it has started without a quorum of the metadata log.
@@ -86,6 +84,7 @@ impl DeferredReset {
 
         // Vnodes may have moved since the rollback, so the ring no longer tells which ones this node had.
         latest_state(log, PROPOSE_TIMEOUT).await.map_err(|error| error.to_string())?;
+        rollback_loss::record(log, None).await?;
         request(log, &|_, _| true).await?;
 
         // A removal that a power loss undoes only repeats the reset.

@@ -108,3 +108,36 @@ fn the_part_of_a_node_that_caught_up_during_a_backup_does_not_count() {
     assert!(!lacks(2, Scope::All, 20), "it had loaded");
     assert!(!lacks(3, Scope::Table(TableId(Uuid::from_u128(1))), 20), "another table");
 }
+
+#[test]
+fn in_an_outage_half_of_a_region_suffices_and_other_regions_may_be_down() {
+    let restore = begun().restore;
+    let needed = |replication: &[(&str, u32)], level: Level, down: &[u32], failing: &[u32]| {
+        let state = after(&loaded(replication, &[]), 3, &Entry::LevelRaised(level));
+        let outage = Outage::of(&state, restore, &[], |node| !down.contains(&node.0));
+        outage.needed(&state, &BTreeSet::from([T]), &nodes(&[down, failing].concat()))
+    };
+    let both = [("eu", 3), ("us", 1)];
+
+    assert_eq!(needed(&both, Level::FOUR, &[4], &[]), nodes(&[4]));
+    assert_eq!(needed(&both, Level::FIVE, &[3, 4], &[]), nodes(&[]));
+    assert_eq!(needed(&both, Level::FIVE, &[2, 3], &[]), nodes(&[]));
+    assert_eq!(needed(&both, Level::FIVE, &[], &[4]), nodes(&[4]), "a live node is waited for");
+    assert_eq!(needed(&both, Level::FIVE, &[2, 3, 4], &[]), nodes(&[2, 3, 4]), "no region has the data");
+    assert_eq!(needed(&[("eu", 2)], Level::FIVE, &[2], &[]), nodes(&[]));
+    assert_eq!(needed(&[("eu", 2)], Level::FIVE, &[], &[2]), nodes(&[2]));
+}
+
+#[test]
+fn a_restore_opens_in_an_outage_only_if_some_region_has_loaded_it() {
+    let (restore, both) = (begun().restore, [("eu", 3), ("us", 1)]);
+    let open = |by: &[u32]| {
+        let state = after(&loaded(&both, by), 10, &Entry::LevelRaised(Level::FIVE));
+        apply(&state, at(11), &Entry::RestoreOpenedInOutage(restore))
+    };
+    assert_eq!(open(&[1, 2]).1.unwrap_err().reason, Reason::InUse);
+
+    let (state, verdict) = open(&[1, 2, 5]);
+    assert_eq!((verdict, state.restore_of(T)), (Ok(Applied::Changed), None));
+    assert!(state.is_catching_up(NodeId(4), T) && !state.loads().may_read(NodeId(4), T));
+}

@@ -7,7 +7,7 @@ use std::num::NonZeroU32;
 use uuid::Uuid;
 
 use super::*;
-use crate::events::removal::{Before, Removed};
+use crate::events::removal::{Before, ListedEvent, Removed};
 use crate::events::{Event, Journal, Topic, changes};
 use crate::metadata::{
     Applied, Birth, Entry, Epoch, Grant, Level, LimitChange, Member, OldTimestamps, Permission, Quota, Reason,
@@ -19,6 +19,8 @@ use crate::model::{
 };
 use crate::restore::overlap::Claims;
 use crate::ring::Zone;
+
+mod history;
 
 const UNDO: Uuid = Uuid::from_u128(0xdd);
 const OLD: TableId = TableId(Uuid::from_u128(1));
@@ -74,11 +76,11 @@ fn drop_table() -> Entry {
 }
 
 fn listed(before: &ClusterState, after: &ClusterState, at: Stamp) -> Vec<ListedEvent> {
-    Journal::from_iter(changes(before, after, at)).listed()
+    Journal::from_iter(changes(before, after, at)).listed(after)
 }
 
 fn removal(before: &ClusterState, after: &ClusterState) -> Removal {
-    listed(before, after, AT)[0].removal().unwrap()
+    listed(before, after, AT)[0].removal.clone().unwrap()
 }
 
 fn planned(before: &ClusterState, here: &ClusterState) -> Result<UndoPlan, String> {
@@ -199,10 +201,10 @@ fn a_later_removal_of_writes_must_be_undone_first() {
     for (again, is_searched) in [(truncate(LIVE), true), (drop_table(), false)] {
         let here = after(&truncated, &[again]);
         let mut events = listed(&truncated, &here, Stamp(AT.0 + 1));
-        let second = events[0].removal().unwrap();
+        let second = events[0].removal.clone().unwrap();
         let plan = |events: &[ListedEvent], has_former_writes| {
             let mut plan = planned(&before, &here).unwrap();
-            plan.find_later_removals(&first, events, &here);
+            plan.find_later_removals(&first, &Aftermath::of(&first, &here, events), &here);
             plan.purging.insert(LIVE, PurgeRisk { has_former_writes, ..PurgeRisk::default() });
             plan
         };
@@ -214,9 +216,12 @@ fn a_later_removal_of_writes_must_be_undone_first() {
         assert_eq!(written.purged_tables(&first, &here, AT, 600 * SECOND), ["ks.t"]);
 
         let text = format!("Undo/RunUndo: event {} ({second})", second.event);
-        events.push(ListedEvent { id: "undo".into(), at: Stamp(AT.0 + 2), text });
+        events.push(ListedEvent::of_text("undo".into(), Stamp(AT.0 + 2), text));
         let undone = plan(&events, true);
         assert!(undone.must_follow().is_none() && undone.warnings.is_empty());
+
+        events.push(ListedEvent::of_text("end".into(), Stamp(AT.0 + 3), format!("undo {UNDO} was cancelled")));
+        assert_eq!(plan(&events, true).must_follow(), Some(&second));
     }
 }
 
@@ -425,7 +430,7 @@ fn a_removal_has_one_id_on_all_nodes_and_its_command_stands_for_it() {
     let commands = ["Schema/Apply: truncate table ks.t", "Cql/Execute: TRUNCATE ks.t", "Cql/Execute: TRUNCATE ks.u"];
     let commands = commands.map(command);
     let mut journal: Journal = changes(&before, &truncated, AT).into_iter().chain(commands.clone()).collect();
-    let resolved = |journal: &Journal, id: &str| Before::event(&journal.listed(), id);
+    let resolved = |journal: &Journal, id: &str| Before::event(&journal.listed(&before), id);
     for id in [found.event.clone(), commands[0].id(), commands[1].id()] {
         assert_eq!(resolved(&journal, &id), Ok(Before::Removal(found.clone())));
     }
@@ -457,8 +462,11 @@ fn partitions_that_were_rewound_to_a_time_after_the_removal_are_found() {
         let text =
             format!("PartitionRewind/Run: partitions of table ks.{table} to {target} (keys: 1); undo with --at 7");
         let mut events = listed(&before, &here, AT);
-        events.push(ListedEvent { id: "e".into(), at: Stamp(AT.0 + after_us), text });
-        planned(&before, &here).unwrap().find_rewound_tables(&removal, &events, &here).len()
+        events.push(ListedEvent::of_text("e".into(), Stamp(AT.0 + after_us), text));
+        planned(&before, &here)
+            .unwrap()
+            .find_rewound_tables(&removal, &Aftermath::of(&removal, &here, &events), &here)
+            .len()
     };
 
     assert_eq!(
@@ -494,7 +502,7 @@ fn a_swap_is_not_a_removal_but_a_truncate_after_a_cancelled_rewind_is() {
     let loading = after(&before, &[rewind(&before)]);
     let removals = |from: &ClusterState, entries: &[Entry]| -> Vec<String> {
         let events = listed(from, &after(&loading, entries), AT);
-        events.iter().filter_map(ListedEvent::removal).map(|removal| removal.to_string()).collect()
+        events.iter().filter_map(|event| event.removal.as_ref()).map(|removal| removal.to_string()).collect()
     };
     // A node may skip the state in which the rewind loads.
     for from in [&before, &loading] {

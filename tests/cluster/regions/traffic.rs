@@ -48,15 +48,15 @@ async fn a_write_crosses_once_from_level_2_on_and_once_after_a_cut() {
 
     let burst = Burst { writes, value_bytes: ORDINARY_BYTES, level: LocalQuorum, is_compressible: false };
     check(meter.measure("level 1", Burst { writes: 200, is_compressible: true, ..burst }).await, 2.8..4.5);
-    expect(&regions.cluster, "upgrade finish", 0, &["now at level 4"]).await;
+    expect(&regions.cluster, "upgrade finish", 0, &[&format!("now at level {}", Level::NEWEST)]).await;
     // The metadata reaches all nodes, and their links notice it with the next heartbeat.
     regions.cluster.door(1).apply("CREATE KEYSPACE later").await.unwrap();
     meter.measure_idle().await;
 
-    check(meter.measure("level 4", burst).await, 0.9..1.1);
-    check(meter.measure("level 4", Burst { writes: writes / 2, level: EachQuorum, ..burst }).await, 0.9..1.3);
-    check(meter.measure("level 4", Burst { value_bytes: SMALL_BYTES, ..burst }).await, 0.1..2.5);
-    check(meter.measure("level 4", Burst { writes: writes / 3, is_compressible: true, ..burst }).await, 0.0..0.4);
+    check(meter.measure("upgraded", burst).await, 0.9..1.1);
+    check(meter.measure("upgraded", Burst { writes: writes / 2, level: EachQuorum, ..burst }).await, 0.9..1.3);
+    check(meter.measure("upgraded", Burst { value_bytes: SMALL_BYTES, ..burst }).await, 0.1..2.5);
+    check(meter.measure("upgraded", Burst { writes: writes / 3, is_compressible: true, ..burst }).await, 0.0..0.4);
 
     let (counted, carried) = (sum(&regions.cluster, US, SENT_TO_EU).await, regions.wan.bytes("us", "eu") as f64);
     assert!((0.7..1.05).contains(&(counted / carried)), "the metric has {counted} of {carried} bytes");

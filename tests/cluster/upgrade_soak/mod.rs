@@ -9,7 +9,6 @@ use std::sync::Arc;
 
 use prost::Message;
 use serde_json::json;
-use trefoil::metadata::Level;
 use trefoil_client::{Client, Consistency};
 use trefoil_proto::v1::peer_client::PeerClient;
 use trefoil_proto::v1::{CallKind, CallRequest, PinLevelCall};
@@ -22,7 +21,7 @@ use crate::process::Settings;
 use crate::restore::{Model, text};
 use crate::restore_refusals::expect;
 use crate::soak;
-use crate::upgrade::{apply_when_possible, json_of, level_2_features_are_refused, level_2_features_work};
+use crate::upgrade::{NEWEST, apply_when_possible, json_of, level_2_features_are_refused, level_2_features_work};
 use crate::verify::become_equal;
 use crate::wait::{SOAK_PATIENCE, until};
 
@@ -33,9 +32,6 @@ const FIRST: &str = "0ae2ea8";
 const SECOND: &str = "24c24626";
 const THIRD: &str = "48f3a47e";
 const LATEST: &str = "fe99cf10";
-
-/// The level of this build.
-const NEWEST: u32 = Level::NEWEST.0;
 
 /// The directory of a release's binaries, which are built if they are not there.
 fn release(commit: &str) -> PathBuf {
@@ -243,18 +239,13 @@ async fn upgrade_roll_back_and_finish(commit: &str, level: u32) {
         rolling.replace(id, new).await;
     }
 
-    let is_raised = level < NEWEST;
-    let outcome = format!("{} at level {NEWEST}", if is_raised { "now" } else { "already" });
-    expect(&rolling.cluster, "upgrade finish", 0, &[&outcome]).await;
+    expect(&rolling.cluster, "upgrade finish", 0, &[&format!("now at level {NEWEST}")]).await;
+    assert_eq!(rolling.levels().await, json!([NEWEST, vec![NEWEST; 4]]));
     rolling.restore("before_finished").await;
     rolling.back_up_and_restore("finished").await;
 
-    if is_raised {
-        assert!(rolling.cluster.terminate(2).await.success());
-        refuses_its_directory(&mut rolling.cluster, 2, &old, &format!("cluster level {NEWEST}")).await;
-    } else {
-        rolling.replace(2, &old).await;
-    }
+    assert!(rolling.cluster.terminate(2).await.success());
+    refuses_its_directory(&mut rolling.cluster, 2, &old, &format!("cluster level {NEWEST}")).await;
     check_results(rolling).await;
 }
 
@@ -330,7 +321,7 @@ async fn a_new_cluster_of_this_build_waits_for_a_member_of_the_release_to_be_upg
     let (old, mut cluster) = (release(FIRST).join("trefoild"), Cluster::prepare(1, Settings::default()));
     cluster.node_mut(3).set_program(old);
     cluster.ids().for_each(|id| cluster.node_mut(id).start());
-    logs(&cluster, 3, "but the cluster is at level 4; upgrade that node").await;
+    logs(&cluster, 3, &format!("but the cluster is at level {NEWEST}; upgrade that node")).await;
     cluster.kill(3);
     cluster.node_mut(3).set_program(THIS_BUILD.into());
     cluster.begin().await;

@@ -24,7 +24,7 @@ TESTS = {
     "security": ["manual/security.py"],
     "roles": ["manual/roles.py"],
     "topology": ["manual/topology.py"],
-    "regions": ["manual/regions.py"],
+    "regions": ["cluster/accidents/losses.rs", "manual/regions.py"],
     "backup": ["manual/backup.py"],
     "object-stores": [],
     "restore": ["cluster/examples/runbooks.rs", "manual/restore.py"],

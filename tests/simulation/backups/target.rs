@@ -282,16 +282,16 @@ impl World<'_> {
                 }
                 Action::Poll(restore, nodes) => {
                     let answers = nodes.into_iter().map(|node| (node, self.nodes[place_of(node)].progress())).collect();
-                    actions
-                        .extend(driver.on_progress(&state, restore, answers, is_alive, self.now()).into_iter().rev());
+                    let outage = trefoil::metadata::Outage::of(&state, restore, &[], is_alive);
+                    actions.extend(driver.on_progress(&state, restore, answers, &outage, self.now()).into_iter().rev());
                 }
                 Action::Start(restore, node, _) if self.is_unlucky(8) => {
                     driver.on_started((restore, node), (self.now(), self.now()), Some("the call was lost".to_owned()))
                 }
                 Action::Start(_, node, _) => self.start_task(place_of(node)),
                 Action::Open(restore) => drop(self.propose(&Entry::Restored(restore))),
-                Action::OpenOnQuorum { restore, loaded, .. } => {
-                    if loaded.into_iter().all(|node| self.propose(&Entry::task_restored(restore, node))) {
+                Action::OpenOnQuorum { entries, .. } => {
+                    if entries.iter().all(|entry| self.propose(entry)) {
                         self.sim.count("restores opened on a quorum");
                     }
                 }

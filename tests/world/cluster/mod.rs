@@ -149,7 +149,8 @@ impl Cluster {
         for node in &nodes {
             node.configure(&settings::of_founder(self, node, vnodes));
             if is_old {
-                node.set_variable("TREFOIL_FOUNDING_LEVEL", &(Level::NEWEST.0 - 1).to_string());
+                // The operator and the exception `old-level` describe what this level lacks.
+                node.set_variable("TREFOIL_FOUNDING_LEVEL", &Level::THREE.to_string());
             }
             node.start();
         }

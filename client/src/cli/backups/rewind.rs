@@ -75,6 +75,9 @@ pub struct Undo {
 struct RunOptions {
     #[command(flatten)]
     load: LoadOptions,
+    /// Require only these regions; writes that other regions acknowledge, before or after the time, may be lost
+    #[arg(long, value_name = "REGION,...", value_delimiter = ',')]
+    from_regions: Vec<String>,
     /// Run even if the archive lacks the present contents; this cannot be undone
     #[arg(long)]
     no_undo: bool,
@@ -119,6 +122,7 @@ impl RunOptions {
         let request = RewindRequest {
             no_undo: self.no_undo,
             no_check: self.no_check,
+            from_regions: self.from_regions,
             skip_damaged: self.skip_damaged,
             bytes_per_s: self.load.bytes_per_s(),
             instant,

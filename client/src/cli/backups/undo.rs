@@ -162,6 +162,7 @@ impl Undo {
 
 /// An undo is under way until all live nodes, and a quorum, have loaded it.
 async fn look(client: &Client, restore: Uuid, since_us: i64) -> trefoil_client::Result<Found> {
+    let ended = |is_abandoned| if is_abandoned { Found::Missing("the old rows".to_owned()) } else { Found::Made };
     for _ in 0..POLLS_WITHOUT_RESTORE {
         let mut report = client.restore_report(Some(restore)).await?;
         let open = report.catching_up.pop();
@@ -169,13 +170,16 @@ async fn look(client: &Client, restore: Uuid, since_us: i64) -> trefoil_client::
         if let Some(found) = report.restores.pop().or(open) {
             return Ok(Found::UnderWay(found));
         }
+        if let Some(is_abandoned) = report.undo_abandoned {
+            return Ok(ended(is_abandoned));
+        }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    // A cancelled undo leaves its tables in place, so only the event log tells the two ends apart.
+
+    // A cancelled undo leaves its tables in place. Below cluster level 5, only the event log tells the two ends apart.
     let events = client.events(ListEventsRequest { since_us, topics: vec!["restore".to_owned()], limit: 0 }).await?;
     let cancelled = format!("{restore} was cancelled");
-    let is_cancelled = events.events.iter().any(|event| event.text.ends_with(&cancelled));
-    Ok(if is_cancelled { Found::Missing("the old rows".to_owned()) } else { Found::Made })
+    Ok(ended(events.events.iter().any(|event| event.text.ends_with(&cancelled))))
 }
 
 fn warnings(plan: &UndoPlan) -> Vec<String> {

@@ -60,7 +60,7 @@ impl Events {
 
 /// The output of `--json`.
 pub fn as_json(list: &EventList) -> Json {
-    let event = |ClusterEvent { at_us, topic, text, cause, id }: &ClusterEvent| {
+    let event = |ClusterEvent { at_us, topic, text, cause, id, .. }: &ClusterEvent| {
         json!({
             "id": id, "at_us": at_us, "topic": topic, "text": text, "cause": cause,
         })

@@ -40,10 +40,13 @@ impl Rebuild {
         let keyspace = self.keyspace.as_deref().unwrap_or_default();
         let mut nodes = client.rebuild(RebuildAction::Unspecified, &self.node, keyspace).await?;
         let may_go_on = |waiting: &WaitingVnodes| (waiting.found > 0 || waiting.needed == 0) && !waiting.accepted;
-        if self.accept_loss && nodes.iter().flat_map(|node| &node.waiting).any(may_go_on) {
+        let is_blocked = nodes.iter().flat_map(|node| &node.waiting).any(may_go_on);
+        if self.accept_loss && (is_blocked || nodes.iter().any(|node| !node.losses.is_empty())) {
             if !self.yes {
                 show(&nodes)?;
-                output::line(MEANING)?;
+                if is_blocked {
+                    output::line(MEANING)?;
+                }
                 output::confirm("Accept the loss?", "trefoil rebuild")?;
             }
             nodes = client.rebuild(RebuildAction::AcceptLoss, &self.node, keyspace).await?;
@@ -68,7 +71,7 @@ fn show(nodes: &[NodeRebuild]) -> Result<()> {
 }
 
 fn lines(rebuild: &NodeRebuild) -> Vec<String> {
-    let NodeRebuild { node, error, waiting, failing, withdrawn } = rebuild;
+    let NodeRebuild { node, error, waiting, failing, withdrawn, losses } = rebuild;
     if !error.is_empty() {
         return vec![format!("node {node}: {error}")];
     }
@@ -76,7 +79,8 @@ fn lines(rebuild: &NodeRebuild) -> Vec<String> {
         let which = named(*node, keyspace, vnodes);
         format!("{which} not rebuilt after {}, retrying: {reason}", count(attempts, "attempt"))
     });
-    let lines: Vec<String> = waiting.iter().map(|waiting| shown(*node, waiting)).chain(failed).collect();
+    let lost = losses.iter().map(|loss| format!("node {node}: {loss}"));
+    let lines: Vec<String> = waiting.iter().map(|waiting| shown(*node, waiting)).chain(failed).chain(lost).collect();
     match (lines.is_empty(), withdrawn) {
         (true, 0) => vec![format!("node {node}: no vnodes await a rebuild")],
         (true, _) => vec![format!("node {node}: rebuilding {}", count(withdrawn, "vnode"))],
@@ -127,5 +131,9 @@ fn as_json(node: &NodeRebuild) -> Json {
         })
     });
     let (waiting, failing): (Vec<_>, Vec<_>) = (waiting.collect(), failing.collect());
-    json!({ "node": node.node, "error": null, "waiting": waiting, "failing": failing, "withdrawn": node.withdrawn })
+    let mut all = json!({ "node": node.node, "error": null, "waiting": waiting, "failing": failing, "withdrawn": node.withdrawn });
+    if !node.losses.is_empty() {
+        all["losses"] = json!(node.losses);
+    }
+    all
 }

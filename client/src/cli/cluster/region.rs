@@ -71,6 +71,9 @@ pub struct Remove {
     /// The region is lost for good: give up the writes that never left it
     #[arg(long)]
     accept_loss: bool,
+    /// Also drop the keyspaces that exist only there; the plan shows how to restore them
+    #[arg(long, requires = "accept_loss")]
+    drop_keyspaces: bool,
     /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
@@ -204,7 +207,8 @@ impl Remove {
             let text = format!("region {} has been removed", escaped(&self.name));
             return output::line(&if global.json { json!({ "removed": self.name }).to_string() } else { text });
         }
-        start(global, Change::RemoveRegion(RemoveRegion { name: self.name, accept_loss: self.accept_loss }), self.yes)
-            .await
+        let remove =
+            RemoveRegion { name: self.name, accept_loss: self.accept_loss, drop_keyspaces: self.drop_keyspaces };
+        start(global, Change::RemoveRegion(remove), self.yes).await
     }
 }

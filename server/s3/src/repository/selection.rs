@@ -256,8 +256,8 @@ fn none_holds(wanted: &Wanted, at: Option<Stamp>, entries: &[IndexEntry]) -> Err
         }
         _ if entries.iter().any(IndexEntry::is_partial) => {
             "no backup has the requested data with all of its regions, and the archived logs alone do not suffice; if \
-             the cluster is running, retry once every region has caught up (see `trefoil backup list`); only a restore \
-             or an export can choose regions with --from-regions"
+             the cluster is running, retry once every region has caught up (see `trefoil backup list`), or name the \
+             regions to rely on with --from-regions"
                 .to_owned()
         }
         _ => "no complete backup contains the requested data; see `trefoil backup list`".to_owned(),

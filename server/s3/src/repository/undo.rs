@@ -1,6 +1,6 @@
 //! Reads what the comparison before an undo needs: the old tables of its plan, and the conditional writes since.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -9,7 +9,7 @@ use tokio::runtime::Handle;
 use trefoil::backup::{PieceHead, Scope};
 use trefoil::codec::mutation::view::MutationView;
 use trefoil::metadata::ClusterState;
-use trefoil::model::{Keyspace, Stamp, Table, TableId, TokenRange};
+use trefoil::model::{Keyspace, KeyspaceId, NodeId, Stamp, Table, TableId, TokenRange};
 use trefoil::unstable::adapt::{Claims, TimestampSurvey};
 use trefoil::unstable::extras::BatchParts;
 use trefoil::unstable::restore::vnodes_in;
@@ -26,6 +26,9 @@ const CHUNKS_AT_ONCE: usize = 8;
 
 /// No write to a new table is dated this much before the first log that records the removal, in microseconds.
 const CLOCK_SLACK_US: i64 = 60_000_000;
+
+/// Log chunks, by node and number.
+type Chunks = BTreeSet<(NodeId, u64)>;
 
 /// The objects that a planned undo would load.
 #[doc(hidden)]
@@ -59,26 +62,8 @@ impl UndoSource {
     /// The rows that conditional writes have changed in the `live` tables of `keyspace`, from the removal up to
     /// `through`. Fails with [`Class::Retry`] until the archive reaches that time.
     pub async fn claims(&self, keyspace: &Keyspace, live: &[&Table], through: Stamp) -> Result<Claims> {
-        let mut reached = self.repository.reach(self.plan.backup, Some(through)).await?;
-        // The logs have all tables, whatever the backup's scope.
-        reached.scope = Scope::Keyspace(keyspace.id);
-        let complete = match reached.state.keyspace(keyspace.id) {
-            Some(_) => reached.check_complete(),
-            None => Err("the archive does not have the keyspace yet".to_owned()),
-        };
-        if complete.is_err() && reached.may_become_complete() {
-            self.repository.check_awaited(&reached).await?;
-        }
-        complete.map_err(|reason| match reached.may_become_complete() {
-            true => Error::new(Class::Retry, AWAIT, layout::backup(self.plan.backup), reason),
-            false => refused(self.plan.backup, reason),
-        })?;
-
-        let since = Stamp(self.plan.record.before_removal_us.unwrap_or(0).saturating_sub(CLOCK_SLACK_US));
-        let is_recent =
-            |head: &&PieceHead| head.made_at > since || head.stamps.is_some_and(|(_, highest)| highest > since);
-        let heads = reached.logs.iter().flat_map(|log| &log.pieces).filter(is_recent);
-        let fetches = heads.map(|head| self.repository.piece(head.node, head.number));
+        let chunks = self.chunks_through(keyspace.id, through).await?;
+        let fetches = chunks.into_iter().map(|(node, number)| self.repository.piece(node, number));
         let mut pieces = stream::iter(fetches).buffered(CHUNKS_AT_ONCE);
 
         let mut claims = Claims::default();
@@ -104,6 +89,63 @@ impl UndoSource {
             decoded(&piece.head.key(), read)?;
         }
         Ok(claims)
+    }
+
+    /// Log chunks that have every quorum write to the keyspace from the removal up to `through`.
+    async fn chunks_through(&self, keyspace: KeyspaceId, through: Stamp) -> Result<Chunks> {
+        match self.chunks_after(self.plan.backup, keyspace, (through, true)).await {
+            Err(error) if error.class == Class::Invalid => {}
+            result => return result,
+        }
+
+        // Only a later backup leads to the logs of nodes that have got vnodes since. Each covers the time to the next.
+        let (mut found, mut end) = (Chunks::new(), through);
+        for entry in self.repository.index().await?.entries.iter().rev() {
+            if entry.cut >= end || entry.cut <= self.moment.manifest.cut {
+                continue;
+            }
+            match self.chunks_after(entry.backup, keyspace, (end, end == through)).await {
+                Ok(chunks) => found.extend(chunks),
+                Err(error) if error.class == Class::Invalid => continue,
+                Err(error) => return Err(error),
+            }
+            end = entry.cut;
+        }
+
+        found.extend(self.chunks_after(self.plan.backup, keyspace, (end, end == through)).await?);
+        Ok(found)
+    }
+
+    /// Those after one backup, if a quorum of its logs reaches `end`. The keyspace must exist then if that `is_present`.
+    async fn chunks_after(
+        &self,
+        backup: Uuid,
+        keyspace: KeyspaceId,
+        (end, is_present): (Stamp, bool),
+    ) -> Result<Chunks> {
+        let mut reached = self.repository.reach(backup, Some(end)).await?;
+        // The logs have all tables, whatever the backup's scope.
+        reached.scope = Scope::Keyspace(keyspace);
+        let complete = match reached.state.keyspace(keyspace) {
+            Some(_) => reached.check_complete(),
+            None if !is_present => Ok(()),
+            None => Err("the archive does not have the keyspace yet".to_owned()),
+        };
+
+        match complete {
+            Ok(()) => {}
+            Err(reason) if !reached.may_become_complete() => return Err(refused(backup, reason)),
+            Err(reason) => {
+                self.repository.check_awaited(&reached).await?;
+                return Err(Error::new(Class::Retry, AWAIT, layout::backup(backup), reason));
+            }
+        }
+
+        let since = Stamp(self.plan.record.before_removal_us.unwrap_or(0).saturating_sub(CLOCK_SLACK_US));
+        let is_recent =
+            |head: &&PieceHead| head.made_at > since || head.stamps.is_some_and(|(_, highest)| highest > since);
+        let heads = reached.logs.iter().flat_map(|log| &log.pieces).filter(is_recent);
+        Ok(heads.map(|head| (head.node, head.number)).collect())
     }
 }
 

@@ -12,6 +12,7 @@ use trefoil_proto::v1;
 use super::{Admin, FEATURE, precondition};
 use crate::admin::removals::names;
 use crate::clock;
+use crate::jobs::restore::outage::is_left_out;
 
 /// How long an announcement lasts, and how much of that must be left to commit the next entry, in microseconds.
 const NOTICE_US: i64 = 120_000_000;
@@ -45,17 +46,22 @@ impl<'a> Announcement<'a> {
         self.notices.is_empty()
     }
 
-    /// Makes the nodes refuse the writes that the old data could override. Fails if some would not.
-    pub(super) async fn add_timestamps(&mut self, mut old: BTreeMap<TableId, OldTimestamps>) -> Result<(), v1::Error> {
+    /// Makes the nodes refuse the writes that the old data could override. Fails if some would not, unless they are
+    /// down in a region that was not `chosen`.
+    pub(super) async fn add_timestamps(
+        &mut self,
+        mut old: BTreeMap<TableId, OldTimestamps>,
+        chosen: &[String],
+    ) -> Result<(), v1::Error> {
         for (table, notice) in &mut self.notices {
             notice.old = old.remove(table).unwrap_or_default();
         }
 
-        let mut unaware = self.able_to_write(&self.renew().await?);
+        let mut unaware = self.able_to_write(&self.renew().await?, chosen);
         for _ in 0..RETRIES_MAX {
             if !unaware.is_empty() {
                 tokio::time::sleep(RETRY_PAUSE).await;
-                unaware = self.able_to_write(&self.renew().await?);
+                unaware = self.able_to_write(&self.renew().await?, chosen);
             }
         }
         if unaware.is_empty() {
@@ -71,7 +77,7 @@ impl<'a> Announcement<'a> {
     }
 
     /// Those of the nodes `behind` that are alive, or that form a quorum of an announced table.
-    fn able_to_write(&self, behind: &[u32]) -> BTreeSet<NodeId> {
+    fn able_to_write(&self, behind: &[u32], chosen: &[String]) -> BTreeSet<NodeId> {
         let (state, mut fence) = (self.admin.state(), RemovalFence::default());
         // The tables of an undo share one keyspace.
         if let Some(table) = self.notices.keys().find_map(|id| state.table(*id)) {
@@ -79,7 +85,7 @@ impl<'a> Announcement<'a> {
         }
 
         let alive = self.admin.shared().peers.alive();
-        let mut nodes = fence.gap(|node| !behind.contains(&node.0));
+        let mut nodes = fence.gap(|node| !behind.contains(&node.0) || is_left_out(self.admin.shared(), chosen, node));
         nodes.extend(behind.iter().copied().map(NodeId).filter(|node| alive.contains(node)));
         nodes
     }
@@ -105,10 +111,10 @@ impl<'a> Announcement<'a> {
         if is_held { Ok(()) } else { Err(interrupted()) }
     }
 
-    /// Begins the undo. If the outcome is unknown, the announcement stays until it lapses.
-    pub(super) async fn begin(&mut self, begun: UndoBegun) -> Result<(), v1::Error> {
+    /// Commits the entry that begins the undo. If the outcome is unknown, the announcement stays until it lapses.
+    pub(super) async fn begin(&mut self, entry: Entry) -> Result<(), v1::Error> {
         let notices = std::mem::take(&mut self.notices);
-        let result = self.admin.commit_everywhere(Entry::UndoBegun(Box::new(begun)), FEATURE).await;
+        let result = self.admin.commit_everywhere(entry, FEATURE).await;
         if result.as_ref().is_err_and(|error| error.outcome() == v1::Outcome::NotApplied) {
             self.notices = notices;
         }

@@ -10,12 +10,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message;
 use tonic::Code;
-use trefoil::metadata::{ClusterState, Entry, Level, Object, OldTimestamps, Refusal, RestoreBegun, Right};
+use trefoil::metadata::{
+    ClusterState, Entry, Level, Object, OldTimestamps, RecordedEntry, Refusal, RestoreBegun, Right, UndoOf,
+};
 use trefoil::model::{PartitionKey, PurgeBy, Stamp, TableId};
 use trefoil::requests::TableView;
 use trefoil::unstable::adapt::{Adaptation, PurgeRisk};
-use trefoil::unstable::events::{Before, Removal};
+use trefoil::unstable::events::{Aftermath, Before, Removal};
 use trefoil::unstable::restore::UndoPlan;
+use trefoil_proto::convert::removal::removed_to_proto;
 use trefoil_proto::convert::schema as convert;
 use trefoil_proto::v1;
 use trefoil_proto::v1::restore_request::What;
@@ -26,7 +29,7 @@ use crate::auth::Call;
 use crate::clock;
 use crate::coordinate::BlockingLane;
 use crate::jobs::restore::instant::record_in;
-use crate::jobs::restore::{Plan, invalid, removed_to_proto};
+use crate::jobs::restore::{Plan, invalid};
 use crate::jobs::undo_comparison::{Order, compare, later_writes, survey};
 use announcement::{Announcement, as_announced};
 
@@ -91,15 +94,21 @@ impl Undoing<'_> {
         let keeps_claims = matches!(self.request.merge(), v1::UndoMerge::Plain | v1::UndoMerge::None);
         let old_through = planned.told.restore.as_ref().filter(|_| keeps_claims).map(|restore| Stamp(restore.at_us));
         let mut announcement = Announcement::publish(self.admin, &planned.plan.begun, old_through).await?;
+        self.check_recent_rewinds(&mut planned)?;
         self.complete_plan(&mut planned, &mut announcement, lane).await?;
 
         let id = |begun: &RestoreBegun| Bytes::copy_from_slice(begun.restore.as_bytes());
         let restore = id(&planned.plan.begun.restore);
         let creating_restore = planned.creating.as_ref().map(id).unwrap_or_default();
+
+        let Removal { removed, keyspace, table, .. } = planned.removal;
+        let undo = UndoOf { undo: planned.plan.begun.restore.restore, removed, keyspace, table };
+        let recorded =
+            |entry| RecordedEntry::of_undo(entry, undo.clone(), &self.admin.state(), Stamp(clock::wall_us()));
         if let Some(creating) = planned.creating {
-            self.admin.commit_everywhere(Entry::RestoreBegun(creating), FEATURE).await?;
+            self.admin.commit_everywhere(recorded(Entry::RestoreBegun(creating)), FEATURE).await?;
         }
-        announcement.begin(planned.plan.begun).await?;
+        announcement.begin(recorded(Entry::UndoBegun(Box::new(planned.plan.begun)))).await?;
         Ok(v1::UndoBegan { restore, plan: Some(planned.told), creating_restore })
     }
 
@@ -130,8 +139,9 @@ impl Undoing<'_> {
             let restore = format!("trefoil restore run --table KS.TABLE --as NAME --before-event {}", removal.event);
             precondition(format!("{reason}; restore it beside the live table with `{restore}`"))
         })?;
-        plan.find_later_removals(&removal, &events, &state);
-        let rewound_tables = plan.find_rewound_tables(&removal, &events, &state);
+        let aftermath = Aftermath::of(&removal, &state, &events);
+        plan.find_later_removals(&removal, &aftermath, &state);
+        let rewound_tables = plan.find_rewound_tables(&removal, &aftermath, &state);
         add_rights(caller, &mut plan, &removal, (&source, &state));
 
         let mut creating = plan.take_created_tables(Uuid::new_v4());
@@ -205,7 +215,7 @@ impl Undoing<'_> {
             }
         } else if !old.is_empty() {
             self.check_blocked(&old, lane.now())?;
-            announcement.add_timestamps(old).await?;
+            announcement.add_timestamps(old, &self.request.from_regions).await?;
             tokio::time::sleep(COMMITS_AWAITED).await;
             let undo = planned.plan.begun.restore.restore;
             planned.open = announcement.during(open_writes::wait(self.admin, undo, lane.now())).await?;
@@ -370,6 +380,15 @@ impl Undoing<'_> {
         )))
     }
 
+    /// Checks for partitions that were rewound during the planning. From the announcement on, none can be.
+    fn check_recent_rewinds(&self, Planned { removal, plan, told, .. }: &mut Planned) -> Result<(), v1::Error> {
+        let state = self.admin.log().state();
+        let mut recent = plan.find_rewound_tables(removal, &Aftermath::of(removal, &state, &[]), &state);
+        recent.retain(|table| !told.rewound_tables.contains(table));
+        told.rewound_tables.append(&mut recent);
+        self.check_skipped(told)
+    }
+
     fn check_skipped(&self, told: &v1::UndoPlan) -> Result<(), v1::Error> {
         if !told.rewound_tables.is_empty() && !self.request.skip_rewound {
             return Err(precondition(format!(
@@ -401,6 +420,14 @@ impl Undoing<'_> {
                 "{later} may have removed writes and deletions that followed the event, so rows that they had replaced \
                  or deleted could return; run `trefoil undo {}` first, or pass --accept-purged-deletes",
                 later.event
+            )));
+        }
+        if planned.plan.lacks_history() {
+            return Err(precondition(format!(
+                "the cluster no longer knows which removals and rewinds have followed {}, so rows that were deleted \
+                 since may return; pass --accept-purged-deletes to undo anyway, or restore a copy with `trefoil restore \
+                 run --table KS.TABLE --as NAME --before-event {}`",
+                planned.removal, planned.removal.event
             )));
         }
         Err(planned.refusal(format!(

@@ -14,7 +14,7 @@ pub(super) struct LiveRows<'a> {
     session: &'a Session,
     table: &'a TableView,
     key: &'a PartitionKey,
-    level: Consistency,
+    level: &'a dyn Fn() -> Consistency,
     page: std::vec::IntoIter<KeyedRow>,
     paging: Option<PagingState>,
     is_last_page: bool,
@@ -29,14 +29,14 @@ impl<'a> LiveRows<'a> {
         session: &'a Session,
         table: &'a TableView,
         key: &'a PartitionKey,
-        level: Consistency,
+        level: &'a dyn Fn() -> Consistency,
     ) -> LiveRows<'a> {
         let (page, times) = (Vec::new().into_iter(), WriteTimes::default());
         LiveRows { session, table, key, level, page, paging: None, is_last_page: false, has_rows: false, times }
     }
 
     fn read_page(&mut self) -> Result<(), v1::Error> {
-        let read = || self.session.lane.read(self.table, self.key, self.paging.clone(), self.level);
+        let read = || self.session.lane.read(self.table, self.key, self.paging.clone(), (self.level)());
         let PartitionPage { page, times, .. } = self.session.retrying(RETRY_MAX, read)?;
         let (columns, now_s) = (LiveColumns::of(&self.table.table), page.now_s);
         let mut rows: Vec<KeyedRow> = Vec::with_capacity(page.rows.len() + 1);

@@ -27,7 +27,8 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc};
 use tonic::Code;
-use trefoil::metadata::ClusterState;
+use trefoil::backup::RequiredRegions;
+use trefoil::metadata::{ClusterState, Epoch};
 use trefoil::model::Stamp;
 use trefoil::received::namer::AHEAD_MAX_US;
 use trefoil::requests::TableView;
@@ -54,6 +55,9 @@ const WORKERS: usize = 16;
 /// Messages that wait for the caller.
 const UPDATES_QUEUED: usize = 16;
 
+/// Records in the cluster's history that partitions return to a time with this metadata. Blocks.
+pub(crate) type RecordRewind = Box<dyn Fn(Epoch) -> Result<(), v1::Error> + Send + Sync>;
+
 /// A plan or a rewind that the caller may run.
 pub(crate) struct Order {
     pub(crate) request: v1::PartitionRewindRequest,
@@ -63,6 +67,8 @@ pub(crate) struct Order {
     pub(crate) location: Location,
     /// Opens the locations of origins that the caller may read.
     pub(crate) connect: Connect,
+    pub(crate) required: RequiredRegions,
+    pub(crate) record: RecordRewind,
     pub(crate) is_plan: bool,
     /// The warnings so far.
     pub(crate) warnings: Vec<String>,
@@ -100,8 +106,12 @@ fn run(mut order: Order, session: &Session) -> Result<(), v1::Error> {
     let partitions = keys.len() as u64;
     let mut done = order.request.skip.min(partitions);
     let keys = keys.into_iter().skip(done as usize).collect();
-    let Source { mut reader, columns, backup, at, warnings } =
+    let Source { mut reader, columns, backup, at, epoch, warnings } =
         runtime.handle().block_on(session.unless_abandoned(Source::open(&order, keys)))?;
+    if !order.is_plan {
+        (order.record)(epoch)?;
+    }
+
     // Every write that is acknowledged by now is earlier, whichever node's clock dated it.
     let undo_at = Stamp(session.lane.now().0 + AHEAD_MAX_US);
     let backup = Bytes::copy_from_slice(backup.as_bytes());

@@ -12,6 +12,7 @@ use trefoil::model::{Deletion, LiveColumns, PartitionKey, Stamp, Timestamps};
 use trefoil::unstable::partitions::{
     Backdating, Rewrite, RewriteClock, RewriteSize, RowChange, VisibleRows, WriteTimes, compare,
 };
+use trefoil::unstable::restore::level_in_outage;
 use trefoil_proto::convert::row_change;
 use trefoil_proto::v1;
 use trefoil_s3::repository::PartitionAt;
@@ -41,7 +42,6 @@ pub(super) struct Rewinder<'a> {
     columns: LiveColumns,
     /// The point in time.
     at: Stamp,
-    level: Consistency,
     record_bytes_max: usize,
     /// The changed rows that were found so far.
     changes_found: AtomicUsize,
@@ -65,7 +65,6 @@ impl<'a> Rewinder<'a> {
             session,
             columns,
             at,
-            level: if order.request.quorum { Consistency::EachQuorum } else { Consistency::All },
             record_bytes_max: session.lane.shared().limits.mutation_bytes_max,
             changes_found: AtomicUsize::new(0),
             empty_found: AtomicUsize::new(0),
@@ -93,8 +92,23 @@ impl<'a> Rewinder<'a> {
         Ok(progress)
     }
 
+    /// The level for a partition's next request.
+    fn level(&self, key: &PartitionKey) -> Consistency {
+        if !self.order.request.quorum {
+            return Consistency::All;
+        }
+
+        let shared = self.session.lane.shared();
+        let (state, alive) = (shared.cluster.load(), shared.peers.alive());
+        let (replicas, vnode) =
+            ((&**state.ring(), &*self.order.table.keyspace), state.ring().vnode_bits().vnode(key.token()));
+        let level = level_in_outage(replicas, &[vnode], &self.order.required, |node| alive.contains(&node));
+        level.unwrap_or(Consistency::EachQuorum)
+    }
+
     fn compare(&self, old: &PartitionAt, now_s: i64) -> Result<Comparison, v1::Error> {
-        let mut live = LiveRows::new(self.session, &self.order.table, old.key(), self.level);
+        let level = || self.level(old.key());
+        let mut live = LiveRows::new(self.session, &self.order.table, old.key(), &level);
         let mut size = RewriteSize::new(old.key(), self.record_bytes_max);
         let mut old_times = WriteTimes::default();
         let old_rows = VisibleRows::new(old_times.watch(old.read().map_err(core_error)?), &self.columns, now_s);
@@ -188,21 +202,21 @@ impl<'a> Rewinder<'a> {
         let mut rewrite = Rewrite::new(self.order.table.table.id, old.key().clone(), deletion, self.record_bytes_max);
         for row in VisibleRows::new(old.read().map_err(core_error)?, &self.columns, now_s) {
             if let Some(full) = rewrite.push(row.map_err(core_error)?) {
-                self.write_mutation(&full, now)?;
+                self.write_mutation(old.key(), &full, now)?;
             }
         }
-        self.write_mutation(&rewrite.finish(), now)
+        self.write_mutation(old.key(), &rewrite.finish(), now)
     }
 
     /// Retries under the same timestamp, but only well within the table's lateness. After that the caller starts the
     /// partition again with a new one.
-    fn write_mutation(&self, mutation: &Bytes, deleted_at: Stamp) -> Result<(), v1::Error> {
+    fn write_mutation(&self, key: &PartitionKey, mutation: &Bytes, deleted_at: Stamp) -> Result<(), v1::Error> {
         let (view, lane) = (&self.order.table, &self.session.lane);
         let lateness_s = view.table.options.lateness_s;
         let valid_until = Stamp(deleted_at.0 + i64::from(lateness_s) * 1_000_000 / 2);
         let write = || {
             // The rows are one microsecond later than the deletion, and so must later writes be.
-            (lane.now() <= valid_until).then(|| lane.write(mutation.clone(), Stamp(deleted_at.0 + 1), self.level))
+            (lane.now() <= valid_until).then(|| lane.write(mutation.clone(), Stamp(deleted_at.0 + 1), self.level(key)))
         };
         self.session.retrying(RETRY_MAX, || write().transpose())?.ok_or_else(|| {
             let text = format!(

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use tokio::runtime::Handle;
 use tonic::Code;
-use trefoil::backup::{Coverage, RequiredRegions};
-use trefoil::metadata::ClusterState;
+use trefoil::backup::Coverage;
+use trefoil::metadata::{ClusterState, Epoch};
 use trefoil::model::{KeyspaceId, LiveColumns, NodeId, PartitionKey, Stamp, Vnode};
 use trefoil::requests::TableView;
 use trefoil::unstable::adapt::Adaptation;
@@ -27,6 +27,8 @@ pub(super) struct Source {
     pub(super) columns: LiveColumns,
     pub(super) backup: Uuid,
     pub(super) at: Stamp,
+    /// Of the metadata at that time.
+    pub(super) epoch: Epoch,
     pub(super) warnings: Vec<String>,
 }
 
@@ -52,8 +54,8 @@ impl Source {
         let (name, named) = (view.name(), (view.keyspace.name.clone(), view.table.name.clone()));
         let backup = if request.backup.is_empty() { None } else { Some(id("backup", &request.backup)?) };
         let bucket = S3::connect(location.clone(), Limits::default()).await.map_err(failed)?.patient();
-        let required = RequiredRegions::only(request.from_regions.iter().cloned());
-        let repository = Repository::new(Arc::new(bucket), view.state.cluster()).with_required_regions(required);
+        let repository =
+            Repository::new(Arc::new(bucket), view.state.cluster()).with_required_regions(order.required.clone());
         let repository = repository.with_connect(Some(order.connect.clone()));
         let repository = repository.avoiding_known_damage().await.map_err(failed)?;
         let wanted = Wanted::Table(named.0.clone(), named.1.clone());
@@ -90,6 +92,7 @@ impl Source {
             columns: matched.shared,
             backup,
             at,
+            epoch: plan.state.epoch(),
             warnings,
         })
     }

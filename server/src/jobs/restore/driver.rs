@@ -15,6 +15,7 @@ use trefoil_proto::v1;
 use uuid::Uuid;
 
 use super::calls::progress;
+use super::outage::outage;
 use super::plan::order_in;
 use super::{RestoreContext, call, instant};
 use crate::clock;
@@ -40,7 +41,9 @@ pub async fn run(context: Arc<RestoreContext>) {
     loop {
         host.round().await;
         let cluster = &host.context.cluster;
-        *cluster.shared.replication.stalled_restore.lock() = host.driver.alarm(&cluster.state());
+        let state = cluster.state();
+        let alarm = host.driver.alarm(&state, |restore| outage(&cluster.shared, &state, restore));
+        *cluster.shared.replication.stalled_restore.lock() = alarm;
         tokio::select! {
             changed = epochs.changed() => match changed {
                 Ok(()) => pause = LOOK_FIRST,
@@ -84,8 +87,8 @@ impl Host {
                     instant::open(&self.context, restore).await
                 }
                 Action::Open(restore) => self.finish(restore).await,
-                Action::OpenOnQuorum { restore, loaded, absent } => {
-                    self.finish_on_quorum(restore, &loaded, &absent).await
+                Action::OpenOnQuorum { restore, entries, absent } => {
+                    self.finish_on_quorum(restore, entries, &absent).await
                 }
             }
         }
@@ -114,8 +117,8 @@ impl Host {
             }
             answers.push((node, answer.map(progress_to_open)));
         }
-        let is_alive = |node| self.context.cluster.shared.peers.alive().contains(&node);
-        self.driver.on_progress(state, restore, answers, is_alive, clock::now())
+        let outage = outage(&self.context.cluster.shared, state, restore);
+        self.driver.on_progress(state, restore, answers, &outage, clock::now())
     }
 
     async fn start(&mut self, state: &ClusterState, restore: Uuid, node: NodeId, error: Option<String>) {
@@ -140,12 +143,10 @@ impl Host {
         }
     }
 
-    /// Records the nodes that have loaded. The entry that completes a quorum opens the tables.
-    async fn finish_on_quorum(&self, restore: Uuid, loaded: &[NodeId], absent: &BTreeSet<NodeId>) {
-        for node in loaded {
-            if let Err(error) =
-                self.context.cluster.log.propose(Entry::task_restored(restore, *node), PROPOSE_TIMEOUT).await
-            {
+    /// Records the nodes that have loaded, and so opens the tables.
+    async fn finish_on_quorum(&self, restore: Uuid, entries: Vec<Entry>, absent: &BTreeSet<NodeId>) {
+        for entry in entries {
+            if let Err(error) = self.context.cluster.log.propose(entry, PROPOSE_TIMEOUT).await {
                 return tracing::warn!(%restore, %error, "cannot record in the metadata log that a quorum has loaded a restore; retrying");
             }
         }

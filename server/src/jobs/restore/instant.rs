@@ -12,6 +12,7 @@ use trefoil::metadata::{ClusterState, Entry};
 use trefoil::model::{Instant, NodeId, Stamp, TableId};
 use trefoil::unstable::archive::EMPTY_BACKUP;
 use trefoil::unstable::cold::CollectMap;
+use trefoil_proto::convert::removal::removed_from_proto;
 use trefoil_proto::v1;
 use trefoil_s3::repository::{BadFile, Repository};
 use trefoil_s3::{Limits, S3};
@@ -20,7 +21,6 @@ use uuid::Uuid;
 use super::RestoreContext;
 use super::hold::hold;
 use super::plan::{failed, id, invalid, location};
-use super::removed::removed_from_proto;
 use crate::clock;
 use crate::runtime::erased::spawn_blocking;
 

@@ -22,10 +22,11 @@ mod extras;
 mod hold;
 pub(crate) mod instant;
 mod lapsed_undos;
+mod losses;
 mod origins;
+pub(crate) mod outage;
 mod plan;
 pub(crate) mod precheck;
-mod removed;
 pub(crate) mod rewind;
 mod target;
 pub(crate) mod task;
@@ -41,7 +42,6 @@ pub(crate) use calls::call;
 pub(crate) use catch_up::alarm as catch_up_alarm;
 pub(crate) use damage_reports::report_refusal;
 pub(crate) use plan::{Plan, PlanError, failed, id, invalid, location, place, plan};
-pub(crate) use removed::removed_to_proto;
 pub(crate) use target::RewindTarget;
 
 /// The handles that this node's restore jobs share.

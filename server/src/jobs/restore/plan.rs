@@ -15,6 +15,7 @@ use trefoil::unstable::cold::CollectMap;
 use trefoil::unstable::restore::{
     Forecast, Refusal, RegionMapping, Selection, Source, Wanted, replication_differences,
 };
+use trefoil_proto::convert::removal::{removed_from_proto, removed_to_proto};
 use trefoil_proto::convert::schema as convert;
 use trefoil_proto::v1;
 use trefoil_proto::v1::restore_request::{What, When};
@@ -22,8 +23,7 @@ use trefoil_s3::repository::{BadFile, Connect, FileCounts, Moment, Repository, W
 use trefoil_s3::{Class, Location, ObjectStore};
 use uuid::Uuid;
 
-use super::removed::{removed_from_proto, removed_to_proto};
-use super::{damage_plan, extras, origins};
+use super::{damage_plan, extras, losses, origins};
 use crate::clock;
 
 /// About how many bytes one request for a part of a file gets.
@@ -86,12 +86,14 @@ impl From<v1::Error> for PlanError {
     }
 }
 
-/// Plans a restore from `place` into the cluster of `state`. `connect` opens the places of origins.
+/// Plans a restore from `place` into the cluster of `state`, whose nodes `down` are not waited for. `connect` opens the
+/// places of origins.
 pub async fn plan(
     (bucket, connect): (Arc<dyn ObjectStore>, Option<Connect>),
     place: v1::BackupPlace,
-    request: v1::RestoreRequest,
+    mut request: v1::RestoreRequest,
     state: Arc<ClusterState>,
+    down: BTreeSet<NodeId>,
 ) -> Result<Plan, PlanError> {
     if request.what.is_none() && (request.with_roles || request.with_settings) {
         return Ok(plan_without_data(bucket, &request, &state).await?);
@@ -107,8 +109,10 @@ pub async fn plan(
     }
     let cluster = if request.cluster.is_empty() { state.cluster() } else { id("cluster", &request.cluster)? };
     let required = RequiredRegions::only(request.from_regions.iter().cloned());
+    let required = if cluster == state.cluster() { required.despite(down) } else { required };
     let repository =
         Repository::new(bucket, cluster).with_required_regions(required).summarizing().with_connect(connect);
+    let lost = losses::resolve_lost_keyspace(&repository, &mut request, &asked(&what), &state).await?;
     let source = format!("cluster {cluster}{}", if cluster == state.cluster() { " (this one)" } else { "" });
     check_base(&repository, &request, &source).await?;
     extras::check_request(&request, &state)?;
@@ -135,7 +139,8 @@ pub async fn plan(
     let order = order(place, cluster, &moment, &wanted, request.bytes_per_s);
     let keyspaces = wanted.keyspaces(&Vec::from_iter(request.regions.iter().map(region_mapping)));
     let mut told = told(&moment, &wanted, &files, &state, &request, &keyspaces);
-    told.warnings = moment.missing().into_iter().chain(left_out).chain(origins.warnings).collect();
+    told.warnings = moment.missing().into_iter().chain(left_out).chain(lost).chain(origins.warnings).collect();
+    told.warnings.extend(losses::warnings(&repository, &moment, (&asked(&what), &wanted)).await);
     told.warnings.extend(replication_differences(&wanted.keyspaces, &keyspaces, &moment.state, &state));
     extras::describe(&repository, &moment, (&asked(&what), &wanted), &mut told).await.map_err(failed)?;
     if request.instant {
@@ -229,12 +234,12 @@ pub(super) async fn plan_load(
     moment: &Moment,
     wanted: &Selection,
     state: &ClusterState,
-    bytes_per_s: u64,
+    (bytes_per_s, from_regions): (u64, Vec<String>),
 ) -> Result<(Bytes, v1::RestorePlan), v1::Error> {
     let mut files = check_objects(repository, moment, wanted).await?;
     let origins = origins::plan((repository, &place), moment, wanted, &mut files).await?;
     origins.check_level(moment, state)?;
-    let request = v1::RestoreRequest { bytes_per_s, ..v1::RestoreRequest::default() };
+    let request = v1::RestoreRequest { bytes_per_s, from_regions, ..v1::RestoreRequest::default() };
     let mut told = v1::RestorePlan { warnings: moment.missing(), ..told(moment, wanted, &files, state, &request, &[]) };
     told.warnings.extend(origins.warnings);
     extras::describe(repository, moment, (&Wanted::All, wanted), &mut told).await.map_err(failed)?;
@@ -366,6 +371,7 @@ fn record(
         instant: false,
         no_hold: false,
         adaptations: Bytes::new(),
+        from_regions: if level >= Level::FIVE { plan.from_regions.clone() } else { Vec::new() },
         origins,
     }
 }

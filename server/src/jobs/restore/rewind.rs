@@ -43,6 +43,7 @@ pub(crate) struct RewindGoal {
     is_instant: bool,
     skips_damage: bool,
     bytes_per_s: u64,
+    from_regions: Vec<String>,
 }
 
 /// What the tables will hold.
@@ -82,7 +83,8 @@ impl PlannedRewind {
 
         let latest = base.latest();
         if read_at.0.saturating_sub(latest.0) > archive.rpo_max().as_micros() as i64 {
-            return Err(no_undo(format!("the archive reaches only {latest}; see `trefoil status`")));
+            let advice = "see `trefoil status`, and if a region is down, name the others with --from-regions";
+            return Err(no_undo(format!("the archive reaches only {latest}; {advice}")));
         }
 
         let unprotected = archive.unprotected().tables(Stamp(clock::wall_us()));
@@ -121,6 +123,9 @@ impl RewindGoal {
         if request.skip_damaged {
             check_skipping(request.instant, state)?;
         }
+        if !request.from_regions.is_empty() {
+            state.require_level(Level::FIVE, "choosing regions for a rewind of tables").map_err(refused)?;
+        }
         Ok(RewindGoal {
             names,
             contents,
@@ -128,6 +133,7 @@ impl RewindGoal {
             is_instant: request.instant,
             skips_damage: request.skip_damaged,
             bytes_per_s: request.bytes_per_s,
+            from_regions: request.from_regions.clone(),
         })
     }
 
@@ -234,8 +240,15 @@ impl RewindPlanner {
         warnings.extend(self.repository.index_warnings(&moment.manifest, &remote).await.map_err(failed)?);
         let selection = Selection::of_sources(loads);
         let source = (&self.repository, goal.skips_damage);
-        let (record, mut load) =
-            plan_load(source, self.place.clone(), &moment, &selection, state, goal.bytes_per_s).await?;
+        let (record, mut load) = plan_load(
+            source,
+            self.place.clone(),
+            &moment,
+            &selection,
+            state,
+            (goal.bytes_per_s, goal.from_regions.clone()),
+        )
+        .await?;
         let record = with_adaptations(&record, adaptations);
         load.warnings.extend(warnings);
         // Read last, so that it includes the backups that a running plan has waited for meanwhile.

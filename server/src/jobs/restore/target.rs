@@ -53,7 +53,7 @@ mod tests {
 
     #[test]
     fn each_recent_removal_of_a_rewound_table_is_warned_of_once() {
-        let event = |id: &str, text: String| ListedEvent { id: id.to_owned(), at: Stamp(1_000_000_000), text };
+        let event = |id: &str, text: String| ListedEvent::of_text(id.to_owned(), Stamp(1_000_000_000), text);
         let events = vec![
             event("e1", format!("table ks.a was truncated; its ID was {}", Uuid::from_u128(1))),
             event("e2", format!("table ks.other was truncated; its ID was {}", Uuid::from_u128(2))),

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tonic::Code;
-use trefoil::backup::RequiredRegions;
 use trefoil::coordinator::{Consistency, PagingState};
 use trefoil::model::{Table, TableId};
 use trefoil::requests::TableView;
 use trefoil::unstable::adapt::{Adapter, Claims, LiveBatch};
+use trefoil::unstable::restore::level_in_outage;
 use trefoil_proto::v1;
 use trefoil_s3::repository::{Repository, TableAt, UndoSource};
 use trefoil_s3::{Limits, S3};
@@ -18,6 +18,7 @@ use super::{Order, no_thread, unreadable};
 use crate::clock;
 use crate::coordinate::BlockingLane;
 use crate::jobs::restore::failed;
+use crate::jobs::restore::outage::required_regions;
 use crate::priority::Behind;
 use crate::runtime::ThreadRuntime;
 
@@ -61,13 +62,12 @@ impl<'a> Inputs<'a> {
         view: &TableView,
         mut paging: Option<PagingState>,
     ) -> Result<(LiveBatch, Option<PagingState>), v1::Error> {
-        let is_regional = !self.order.request.from_regions.is_empty();
-        let quorum = if is_regional { Consistency::LocalQuorum } else { Consistency::EachQuorum };
         // A write at ONE may be on any replica, but one that is down must not stop the undo.
         let mut level = Consistency::All;
         let mut batch = LiveBatch::default();
         loop {
-            let mut scan = || self.lane.scan(view, paging.clone(), level).inspect_err(|_| level = quorum);
+            let mut scan =
+                || self.lane.scan(view, paging.clone(), level).inspect_err(|_| level = self.quorum_level(view));
             let page = self.retrying(PAGE_PATIENCE, || scan().or_else(|_| scan())).map_err(|error| {
                 let text = format!("cannot compare {} with its old rows: {}", view.name(), error.message);
                 v1::Error::new(error.status_code(), text, v1::Outcome::NotApplied)
@@ -78,6 +78,18 @@ impl<'a> Inputs<'a> {
             if paging.is_none() || batch.is_full() {
                 return Ok((batch, paging));
             }
+        }
+    }
+
+    /// A level that finds every quorum write of the required regions, with the replicas that are alive now.
+    fn quorum_level(&self, view: &TableView) -> Consistency {
+        let (shared, chosen) = (self.lane.shared(), &self.order.request.from_regions);
+        let (state, alive) = (shared.cluster.load(), shared.peers.alive());
+        let (required, vnodes) = (required_regions(shared, chosen), Vec::from_iter(state.ring().vnodes()));
+
+        match level_in_outage((state.ring(), &view.keyspace), &vnodes, &required, |node| alive.contains(&node)) {
+            None | Some(Consistency::EachQuorum) if !chosen.is_empty() => Consistency::LocalQuorum,
+            level => level.unwrap_or(Consistency::EachQuorum),
         }
     }
 
@@ -116,7 +128,7 @@ impl<'a> Inputs<'a> {
         let Order { undo: (id, plan), request, location, connect, .. } = self.order;
         let bucket = self.block_on(S3::connect(location.clone(), Limits::default()))?.patient();
         let repository = Repository::new(Arc::new(bucket), self.lane.shared().identity.cluster)
-            .with_required_regions(RequiredRegions::only(request.from_regions.iter().cloned()))
+            .with_required_regions(required_regions(self.lane.shared(), &request.from_regions))
             .with_connect(Some(connect.clone()));
         let repository = self.block_on(repository.avoiding_known_damage())?;
         let source = self.block_on(UndoSource::open(repository, *id, plan))?;

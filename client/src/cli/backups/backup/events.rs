@@ -2,7 +2,8 @@
 
 use trefoil::model::Stamp;
 use trefoil::unstable::events::{Before, ListedEvent, WARNED_US};
-use trefoil_proto::v1::{ClusterEvent, ListEventsRequest};
+use trefoil_proto::convert::removal::listed_event;
+use trefoil_proto::v1::ListEventsRequest;
 
 use crate::cli::connection::global::Global;
 use crate::cli::terminal::error::{Error, Result};
@@ -19,6 +20,5 @@ pub async fn shortly_before(global: &Global, at: Stamp) -> Vec<ListedEvent> {
 
 async fn list(global: &Global, since_us: i64) -> Result<Vec<ListedEvent>> {
     let list = global.connect().await?.events(ListEventsRequest { since_us, ..ListEventsRequest::default() }).await?;
-    let listed = |ClusterEvent { id, at_us, text, .. }| ListedEvent { id, at: Stamp(at_us), text };
-    Ok(list.events.into_iter().map(listed).collect())
+    Ok(list.events.into_iter().map(listed_event).collect())
 }

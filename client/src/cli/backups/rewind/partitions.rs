@@ -62,7 +62,7 @@ pub struct RewindPartitions {
     /// Just before this entry of `trefoil events`
     #[arg(long, value_name = "EVENT_ID", value_parser = NonEmptyStringValueParser::new(), conflicts_with = "at")]
     before_event: Option<String>,
-    /// Require only these regions of the backup to reach that time; writes acknowledged elsewhere may be missing
+    /// Require only these regions of the backup and, with --quorum, of the cluster; writes acknowledged elsewhere may be missing
     #[arg(long, value_name = "REGION,...", value_delimiter = ',')]
     from_regions: Vec<String>,
     /// The base backup [default: the newest suitable one]
@@ -161,9 +161,15 @@ async fn call(
     tally: &mut Tally,
     progress: &Progress,
 ) -> trefoil_client::Result<()> {
+    let advice = match (request.quorum, request.from_regions.is_empty()) {
+        (false, _) => "; if a node stays down, pass --quorum",
+        (true, true) => "; if a region stays down, name the others with --from-regions",
+        (true, false) => "",
+    };
+
     let mut updates = client.rewind_partitions(request, tally.is_plan()).await?;
     while let Some(update) = updates.try_next().await? {
-        tally.add(update, progress);
+        tally.add(update, progress, advice);
         if tally.is_complete() {
             return Ok(());
         }

@@ -12,11 +12,11 @@ use trefoil::unstable::cold::CollectMap;
 use trefoil::unstable::events::Removed;
 use trefoil::unstable::extras::ChunkRun;
 use trefoil::unstable::restore::Owned;
+use trefoil_proto::convert::removal::removed_from_proto;
 use trefoil_proto::v1;
 use trefoil_s3::Location;
 use uuid::Uuid;
 
-use crate::jobs::restore::removed::removed_from_proto;
 use crate::jobs::restore::{location, place};
 
 /// What is restored, and from where; the same for every node.

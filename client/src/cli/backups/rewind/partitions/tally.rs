@@ -52,14 +52,15 @@ impl Tally {
         self.sum.partitions_changed > 0
     }
 
-    pub fn add(&mut self, update: PartitionRewindProgress, progress: &Progress) {
+    /// `advice` follows the cause of a retry.
+    pub fn add(&mut self, update: PartitionRewindProgress, progress: &Progress, advice: &str) {
         if let Some(start) = update.start.filter(|_| !self.has_started()) {
             self.announce(&start, progress);
             self.sum.start = Some(start);
         }
         let sum = &mut self.sum;
         if !update.retrying.is_empty() && update.retrying != sum.retrying {
-            progress.note(&format!("retrying: {}; if a node stays down, pass --quorum", update.retrying));
+            progress.note(&format!("retrying: {}{advice}", update.retrying));
             sum.retrying = update.retrying;
         }
         sum.done = sum.done.max(update.done);
@@ -196,11 +197,11 @@ mod tests {
         let group = |done: u64| PartitionRewindProgress { done, refused: refused.clone(), ..Default::default() };
         let waiting = PartitionRewindProgress { retrying: "a node is down".to_owned(), ..Default::default() };
         for update in [start(10, 0), group(150), waiting] {
-            tally.add(update, &progress);
+            tally.add(update, &progress, "");
         }
         assert_eq!((tally.done(), tally.is_complete()), (150, false));
         for update in [start(20, 150), group(300)] {
-            tally.add(update, &progress);
+            tally.add(update, &progress, "");
         }
         assert_eq!(tally.sum.start.as_ref().map(|start| start.undo_at_us), Some(10));
         assert_eq!((tally.is_complete(), tally.refused, tally.sum.refused.len()), (true, 300, LISTED_MAX));

@@ -105,10 +105,12 @@ impl Tried {
             ..v1::RestoreRequest::default()
         };
         let state = Arc::new(ONE.born(Uuid::from_u128(0xdd)));
-        plan((bucket, None), v1::BackupPlace::default(), request, state).await.map(drop).map_err(|error| match error {
-            PlanError::Nothing(reason) => invalid(&reason),
-            PlanError::Failed(error) => error,
-        })
+        plan((bucket, None), v1::BackupPlace::default(), request, state, Default::default()).await.map(drop).map_err(
+            |error| match error {
+                PlanError::Nothing(reason) => invalid(&reason),
+                PlanError::Failed(error) => error,
+            },
+        )
     }
 
     /// A restore with `key` damaged: refused by name, or stopped by name and whole once the object is, or whole all the same.

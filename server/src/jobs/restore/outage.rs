@@ -1,0 +1,41 @@
+//! Tells the plans and the progress of loads which nodes are down.
+
+use std::collections::BTreeSet;
+
+use trefoil::backup::RequiredRegions;
+use trefoil::metadata::{ClusterState, Level, Outage};
+use trefoil::model::NodeId;
+use uuid::Uuid;
+
+use super::instant::record_in;
+use crate::coordinate::Shared;
+
+/// The nodes whose logs a plan need not wait for. Below level 5 no load could end without them.
+pub(crate) fn down_nodes(shared: &Shared) -> BTreeSet<NodeId> {
+    let (state, alive) = (shared.cluster.load(), shared.peers.alive());
+    let nodes = state.ring().nodes().map(|node| node.id);
+    nodes.filter(|node| state.level() >= Level::FIVE && !alive.contains(node)).collect()
+}
+
+/// What a plan requires of this cluster's archive, if the operator has `chosen` these regions or none.
+pub(crate) fn required_regions(shared: &Shared, chosen: &[String]) -> RequiredRegions {
+    RequiredRegions::only(chosen.iter().cloned()).despite(down_nodes(shared))
+}
+
+/// The regions that were chosen for a running load.
+pub(crate) fn chosen_regions(state: &ClusterState, load: Uuid) -> Vec<String> {
+    state.loads().get(load).map(|load| record_in(load.plan()).from_regions).unwrap_or_default()
+}
+
+/// The present outage, as a running load sees it.
+pub(crate) fn outage(shared: &Shared, state: &ClusterState, load: Uuid) -> Outage {
+    let alive = shared.peers.alive();
+    Outage::of(state, load, &chosen_regions(state, load), |node| alive.contains(&node))
+}
+
+/// Whether a node is down, and the operator has `chosen` to do without its region.
+pub(crate) fn is_left_out(shared: &Shared, chosen: &[String], node: NodeId) -> bool {
+    let state = shared.cluster.load();
+    let is_elsewhere = state.ring().node(node).is_some_and(|node| !chosen.contains(&node.zone.region));
+    state.level() >= Level::FIVE && !chosen.is_empty() && is_elsewhere && !shared.peers.alive().contains(&node)
+}
