@@ -12,6 +12,7 @@ use trefoil::unstable::damage::{CLOSED, RECORDS, check_object, object_of, record
 use uuid::Uuid;
 
 use super::layout::{self, Key};
+use super::verify::Verifier;
 use super::{AT_ONCE, Repository, Thoroughness, damaged, off_runtime};
 use crate::concurrent::{concurrently, try_all};
 use crate::{Class, Error, Listed, Result, Source};
@@ -65,7 +66,9 @@ impl DamageRecords<'_> {
             return off_runtime(key, move || check_object(&owned, &bytes).err().map(|error| error.to_string())).await;
         };
         match self.0.store.head_readable(key).await? {
-            Some(meta) => self.0.verify_file(key, meta.bytes, &hash, Thoroughness::Bytes).await,
+            Some(meta) => {
+                Verifier { repository: self.0, how: Thoroughness::Bytes }.verify_file(key, meta.bytes, &hash).await
+            }
             None => Ok(Some(MISSING.to_owned())),
         }
     }

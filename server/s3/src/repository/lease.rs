@@ -20,14 +20,14 @@ pub(super) const LEASE_US: i64 = 15 * 60 * 1_000_000;
 /// How often it says so: several times before the right ends.
 const RENEWED: Duration = Duration::from_secs(4 * 60);
 
-/// How far a clock may differ from the bucket's, in microseconds: the limit that S3 sets for signed requests. Two runs that
-/// err in opposite directions stay within the margin of [`super::CONDEMNED_US`].
+/// How far a clock may differ from the bucket's, in microseconds: the limit that S3 sets for signed requests. Two runs
+/// that err in opposite directions stay within the margin of [`super::CONDEMNED_US`].
 const CLOCK_SKEW_MAX_US: i64 = 15 * 60 * 1_000_000;
 
 /// Tells the time.
 pub(super) type Clock<'a> = &'a (dyn Fn() -> Stamp + Sync);
 
-/// The right, as a run has it.
+/// The lease, as a run holds it.
 pub(super) struct LeaseGuard<'a> {
     repository: &'a Repository,
     pub(super) run: Uuid,
@@ -38,67 +38,40 @@ pub(super) struct LeaseGuard<'a> {
     until: Mutex<Stamp>,
 }
 
-impl Repository {
-    /// Takes the right for a run; refused while another one has it.
-    pub(super) async fn right_to_prune<'a>(&'a self, run: Uuid, clock: Clock<'a>) -> Result<LeaseGuard<'a>> {
+impl<'a> LeaseGuard<'a> {
+    /// Takes the lease for a run; refused while another run has it.
+    pub(super) async fn acquire(
+        repository: &'a Repository,
+        run: Uuid,
+        clock: Clock<'a>,
+        checks_clock: bool,
+    ) -> Result<LeaseGuard<'a>> {
         // The reading that is checked is the one that the lease starts from: a later jump ahead ends the lease.
         let now = clock();
-        if self.checks_clock {
-            self.check_clock(now).await?;
+        if checks_clock {
+            check_clock(repository, now).await?;
         }
-        let (present, tag) = self.lease().await?;
-        let lease = Lease::taken(self.cluster, present, run, now, LEASE_US).map_err(refused)?;
-        self.store.replace(layout::LEASE, lease.encode(), tag.as_ref()).await?;
-        Ok(LeaseGuard { repository: self, run, clock, since: now, until: Mutex::new(lease.until) })
+        let (present, tag) = read_lease(repository).await?;
+        let lease = Lease::taken(repository.cluster, present, run, now, LEASE_US).map_err(refused)?;
+        repository.store.replace(layout::LEASE, lease.encode(), tag.as_ref()).await?;
+        Ok(LeaseGuard { repository, run, clock, since: now, until: Mutex::new(lease.until) })
     }
 
-    /// Refuses a time that disagrees with the bucket's clock, which is read as the modification time of the lease after
-    /// writing it again. The lease keeps its holder, so a wrong clock neither takes it over nor blocks later runs.
-    async fn check_clock(&self, now: Stamp) -> Result<()> {
-        let (present, tag) = self.lease().await?;
-        let lease = present.unwrap_or(Lease { cluster: self.cluster, holder: Uuid::nil(), until: Stamp(0) });
-        // A store may ignore a write of identical bytes.
-        let touched = Lease { until: Stamp(lease.until.0 ^ 1), ..lease };
-        self.store.replace(layout::LEASE, touched.encode(), tag.as_ref()).await?;
-        let written = self.store.head(layout::LEASE).await?;
-        let missing =
-            || Error::new(Class::Retry, "HEAD", layout::LEASE, "the lease was not found right after it was written");
-        let bucket_now = Stamp(written.ok_or_else(missing)?.modified_at_s.saturating_mul(1_000_000));
-        let skew_us = now.0.saturating_sub(bucket_now.0);
-        if skew_us.saturating_abs() <= CLOCK_SKEW_MAX_US {
-            return Ok(());
-        }
-        let reason = format!(
-            "this machine's clock ({now}) is {} s {} the bucket's ({bucket_now}), and at most {} s are allowed; no backup \
-             was changed; correct the clock that is wrong and run the command again",
-            skew_us.saturating_abs() / 1_000_000,
-            if skew_us > 0 { "ahead of" } else { "behind" },
-            CLOCK_SKEW_MAX_US / 1_000_000,
-        );
-        Err(Error::new(Class::Invalid, "check", "the clock", reason))
-    }
-
-    /// Whether `run` has the lease here. An unreadable lease counts as another run's.
-    pub(super) async fn is_leased_by(&self, run: Uuid) -> bool {
-        self.lease().await.is_ok_and(|(lease, _)| lease.is_some_and(|lease| lease.holder == run))
-    }
-
-    async fn lease(&self) -> Result<(Option<Lease>, Option<Tag>)> {
-        let found = self.store.find(layout::LEASE).await?;
-        let present = found.as_ref().map(|object| decoded(layout::LEASE, Lease::decode(&object.bytes))).transpose()?;
-        Ok((present, found.map(|object| object.tag)))
-    }
-}
-
-impl LeaseGuard<'_> {
     /// An error if it has ended. The clock tells; the bucket is not asked.
     pub(super) fn check(&self) -> Result<()> {
         let lease = Lease { cluster: self.repository.cluster, holder: self.run, until: *self.until.lock() };
         Lease::kept(Some(lease), self.run, (self.clock)(), LEASE_US).map(drop).map_err(refused)
     }
 
-    /// Renews it for as long as this is waited for. Answers why that failed: then it is lost.
-    pub(super) async fn keep(&self) -> Error {
+    /// Renews it while `work` runs. A failed renewal ends the work.
+    pub(super) async fn renew_during<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
+        tokio::select! {
+            outcome = work => outcome,
+            lost = self.keep() => Err(lost),
+        }
+    }
+
+    async fn keep(&self) -> Error {
         loop {
             tokio::time::sleep(RENEWED).await;
             if let Err(error) = self.renew().await {
@@ -109,21 +82,64 @@ impl LeaseGuard<'_> {
 
     async fn renew(&self) -> Result<()> {
         let now = (self.clock)();
-        let (present, tag) = self.repository.lease().await?;
+        let (present, tag) = read_lease(self.repository).await?;
         let lease = Lease::kept(present, self.run, now, LEASE_US).map_err(refused)?;
         self.repository.store.replace(layout::LEASE, lease.encode(), tag.as_ref()).await?;
         *self.until.lock() = lease.until;
         Ok(())
     }
 
-    /// Gives it back. Whoever else has it by now keeps it.
-    pub(super) async fn end(self) -> Result<()> {
-        let (present, tag) = self.repository.lease().await?;
+    /// Releases it after work with this `outcome`, whose error takes precedence.
+    pub(super) async fn release<T>(self, outcome: Result<T>) -> Result<T> {
+        let ended = self.end().await;
+        outcome.and_then(|done| ended.map(|()| done))
+    }
+
+    /// Another run that has taken it meanwhile keeps it.
+    async fn end(self) -> Result<()> {
+        let (present, tag) = read_lease(self.repository).await?;
         let Some(lease) = present.filter(|lease| lease.holder == self.run) else { return Ok(()) };
         // Expired by every clock, however this one has jumped.
         let over = Lease { until: Stamp(0), ..lease };
         self.repository.store.replace(layout::LEASE, over.encode(), tag.as_ref()).await.map(drop)
     }
+}
+
+/// Refuses a time that disagrees with the bucket's clock, which is read as the modification time of the lease after
+/// writing it again. The lease keeps its holder, so a wrong clock neither takes it over nor blocks later runs.
+async fn check_clock(repository: &Repository, now: Stamp) -> Result<()> {
+    let (present, tag) = read_lease(repository).await?;
+    let lease = present.unwrap_or(Lease { cluster: repository.cluster, holder: Uuid::nil(), until: Stamp(0) });
+    // A store may ignore a write of identical bytes.
+    let touched = Lease { until: Stamp(lease.until.0 ^ 1), ..lease };
+    repository.store.replace(layout::LEASE, touched.encode(), tag.as_ref()).await?;
+    let written = repository.store.head(layout::LEASE).await?;
+    let missing =
+        || Error::new(Class::Retry, "HEAD", layout::LEASE, "the lease was not found right after it was written");
+    let bucket_now = Stamp(written.ok_or_else(missing)?.modified_at_s.saturating_mul(1_000_000));
+    let skew_us = now.0.saturating_sub(bucket_now.0);
+    if skew_us.saturating_abs() <= CLOCK_SKEW_MAX_US {
+        return Ok(());
+    }
+    let reason = format!(
+        "this machine's clock ({now}) is {} s {} the bucket's ({bucket_now}), and at most {} s are allowed; no backup \
+             was changed; correct the clock that is wrong and run the command again",
+        skew_us.saturating_abs() / 1_000_000,
+        if skew_us > 0 { "ahead of" } else { "behind" },
+        CLOCK_SKEW_MAX_US / 1_000_000,
+    );
+    Err(Error::new(Class::Invalid, "check", "the clock", reason))
+}
+
+/// Whether `run` has the lease here. An unreadable lease counts as another run's.
+pub(super) async fn is_leased_by(repository: &Repository, run: Uuid) -> bool {
+    read_lease(repository).await.is_ok_and(|(lease, _)| lease.is_some_and(|lease| lease.holder == run))
+}
+
+async fn read_lease(repository: &Repository) -> Result<(Option<Lease>, Option<Tag>)> {
+    let found = repository.store.find(layout::LEASE).await?;
+    let present = found.as_ref().map(|object| decoded(layout::LEASE, Lease::decode(&object.bytes))).transpose()?;
+    Ok((present, found.map(|object| object.tag)))
 }
 
 fn refused(error: trefoil::Error) -> Error {

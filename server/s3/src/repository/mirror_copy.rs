@@ -15,9 +15,9 @@ use uuid::Uuid;
 
 use super::layout::{self, Key};
 use super::listing::Listing;
-use super::mirror::another;
 use super::mirror_damage::{Losses, repair_each_other};
 use super::mirror_logs::{Entry, LogWalk};
+use super::mirror_object::{self, another, check_same};
 use super::mirror_plan::{MirrorPlan, Need};
 use super::{AT_ONCE, Mirrored, Repository};
 use crate::concurrent::{concurrently, try_all};
@@ -144,7 +144,7 @@ impl<'a> Copier<'a> {
         }
 
         if let Some(chunk) = last_common {
-            self.source.is_same(self.target, &chunk.key, chunk.bytes).await?;
+            check_same(self.source, self.target, &chunk.key, chunk.bytes).await?;
         }
         Ok(log)
     }
@@ -152,7 +152,7 @@ impl<'a> Copier<'a> {
     async fn compare_parts(&self, manifest: &Manifest, suspects: &BTreeSet<String>) -> Result<()> {
         let mut parts = self.parts_of(manifest).await?;
         parts.retain(|part| part.there.is_some() && !suspects.contains(&part.key));
-        let compared = try_all(AT_ONCE, parts.iter().map(|it| self.source.is_same(self.target, &it.key, it.bytes)));
+        let compared = try_all(AT_ONCE, parts.iter().map(|it| check_same(self.source, self.target, &it.key, it.bytes)));
         compared.await?;
         Ok(())
     }
@@ -237,6 +237,6 @@ impl<'a> Copier<'a> {
 }
 
 async fn copy(source: &Repository, target: &Repository, entry: Entry) -> (Entry, Result<()>) {
-    let outcome = source.copy(target, &entry.key, entry.bytes).await;
+    let outcome = mirror_object::copy(source, target, &entry.key, entry.bytes).await;
     (entry, outcome)
 }

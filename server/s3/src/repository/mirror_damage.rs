@@ -9,6 +9,7 @@ use trefoil::unstable::damage::object_named_in;
 use uuid::Uuid;
 
 use super::damage::is_damage;
+use super::mirror_object::{checked, large_file};
 use super::{Repository, damaged, layout};
 use crate::{Error, Result};
 
@@ -35,9 +36,9 @@ pub(super) async fn repair_each_other(
 
 async fn repair(broken: &Repository, intact: &Repository, key: &str) -> Result<()> {
     let bytes = intact.store.head(key).await?.map_or(0, |meta| meta.bytes);
-    let original = match intact.large_file(key, bytes) {
+    let original = match large_file(intact, key, bytes) {
         Some(file) => file,
-        None => Arc::new(intact.checked(key).await?),
+        None => Arc::new(checked(intact, key).await?),
     };
     broken.damage().repair(key, original).await
 }

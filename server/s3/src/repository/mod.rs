@@ -17,21 +17,24 @@
 //!     partitions      a list of its partitions
 //!     origins         the earlier loads whose data a backup lacks; origin_plan finds their objects
 //!     origin_damage   their damaged log chunks
-//!     markers         which origins must be kept, and the holds on them
 //!     undo            the old tables of a planned undo, and the conditional writes since
 //!     seed            one replica's copy, for loading a new region
 //!     sizes           what the SSTables and logs in the bucket take
-//!     verify          checks that a backup is intact; file_pass divides its SSTables into passes
-//!     damage          records and repairs damaged objects; bypass reads around them
 //!     inventory       the objects that a restore of some tables may read
-//!     prune           deletes objects that no retained backup needs
-//!     pruned          what it has given up, for restores and mirrors
-//!     sweep           its walk over the listing; prune_report collects the result
-//!     mirror          copies all backups to another bucket; mirror_damage repairs each from the other
-//!     mirror_plan     what it copies; mirror_copy, mirror_logs and listing walk both buckets
-//!     lease           allows one prune or mirror run at a time
-//!     maintenance     when prune and the mirrors last ran
+//!     pruned          what prunes have given up, for restores and mirrors
 //!     discovery       finds the clusters that have backups in a bucket
+//!     jobs            its public methods that start the jobs below
+//!
+//!   Verifier          verify: checks that a backup is intact; file_pass divides its SSTables into passes
+//!   Pruner            prune: deletes objects that no retained backup needs
+//!     sweep           its walk over the listing; prune_report collects the result
+//!   MirrorRun         mirror: copies all backups to another bucket; mirror_damage repairs each from the other
+//!     mirror_plan     what it copies; mirror_copy, mirror_logs and listing walk both buckets
+//!     mirror_object   the copy of one object
+//!   LeaseGuard        lease: allows one prune or mirror run at a time
+//!   Markers           markers: which origins must be kept, and the holds on backups
+//!   DamageRecords     damage: records and repairs damaged objects; bypass reads around them
+//!   Maintenance       maintenance: when prune and the mirrors last ran
 //! ```
 //!
 //! **Invariant:** an object that is damaged, belongs to another cluster or has a newer format is never used, and the
@@ -49,6 +52,7 @@ mod file_window;
 mod follow;
 mod index_files;
 mod inventory;
+mod jobs;
 mod lease;
 mod listing;
 mod log_tail;
@@ -58,6 +62,7 @@ mod mirror;
 mod mirror_copy;
 mod mirror_damage;
 mod mirror_logs;
+mod mirror_object;
 mod mirror_plan;
 mod origin_damage;
 mod origin_plan;
@@ -100,6 +105,7 @@ pub use self::discovery::{Discovery, FoundCluster, Overview, Restorable, describ
 pub use self::file_check::{BadFile, FileCounts};
 #[doc(hidden)]
 pub use self::inventory::BackupFile;
+use self::jobs::JobOptions;
 #[doc(hidden)]
 pub use self::maintenance::{Maintenance, Overdue};
 pub use self::mirror::{Mirror, Mirrored};
@@ -119,6 +125,7 @@ pub use self::sizes::Sizes;
 #[doc(hidden)]
 pub use self::undo::UndoSource;
 pub use self::verify::{Thoroughness, Verified};
+use crate::concurrent::try_all;
 use crate::{Below, Class, Error, ObjectStore, Result};
 
 /// What is got of a piece to read its head: nearly always enough.
@@ -132,6 +139,9 @@ pub(crate) const AT_ONCE: usize = 16;
 #[doc(hidden)]
 pub const REQUESTS_AT_ONCE: usize = 128;
 
+/// Decodes the object at a key.
+type Decode<T> = fn(&str, &Bytes) -> trefoil::Result<T>;
+
 /// The objects of one cluster.
 #[derive(Clone)]
 pub struct Repository {
@@ -141,8 +151,8 @@ pub struct Repository {
     connect: Option<Connect>,
     cluster: Uuid,
     bypass: Arc<Bypass>,
-    checks_clock: bool,
-    keep_log_days: u32,
+    /// Only passed on to jobs; no read depends on them.
+    job_options: JobOptions,
     summarizes: bool,
     is_lean: bool,
     /// SSTables of one pass of verify or mirror.
@@ -161,21 +171,13 @@ impl Repository {
             connect: None,
             cluster,
             bypass: Arc::default(),
-            checks_clock: false,
-            keep_log_days: 0,
+            job_options: JobOptions::default(),
             summarizes: false,
             is_lean: false,
             files_max: file_pass::FILES_MAX,
             required: RequiredRegions::default(),
             removed: None,
         }
-    }
-
-    /// Makes [`Repository::prune`], and [`Repository::mirror`] into this repository, refuse a clock that disagrees with the
-    /// bucket's. Without this they trust the clock that they are given, which suits only a simulated one.
-    #[must_use]
-    pub fn with_clock_check(self) -> Repository {
-        Repository { checks_clock: true, ..self }
     }
 
     /// Makes [`Repository::moment_of`] accept a time that only the archives of these regions reach.
@@ -346,6 +348,23 @@ impl Repository {
                 other => return other.map(drop),
             }
         }
+    }
+
+    /// Every object of a kind, in any order.
+    async fn read_all<T: Send + 'static>(&self, prefix: &str, decode: Decode<T>) -> Result<Vec<T>> {
+        let keys = self.keys_below(prefix).await?;
+        let reads = try_all(AT_ONCE, keys.into_iter().map(|key| self.read_if_present(key, decode)));
+        Ok(reads.await?.into_iter().flatten().collect())
+    }
+
+    async fn keys_below(&self, prefix: &str) -> Result<Vec<String>> {
+        let listed = self.store.list_all(prefix).await?;
+        Ok(listed.into_iter().map(|listed| listed.key).filter(|key| layout::Key::parse(key).is_some()).collect())
+    }
+
+    async fn read_if_present<T>(&self, key: String, decode: Decode<T>) -> Result<Option<T>> {
+        let Some(object) = self.store.find(&key).await? else { return Ok(None) };
+        decoded(&key, decode(&key, &object.bytes)).map(Some)
     }
 
     async fn get(&self, key: &str) -> Result<Bytes> {

@@ -164,7 +164,6 @@ impl Repository {
     /// The objects of `cluster` in `bucket`, read in the same way as these.
     fn like(&self, bucket: Arc<dyn ObjectStore>, cluster: Uuid) -> Repository {
         Repository {
-            checks_clock: self.checks_clock,
             summarizes: self.summarizes,
             is_lean: self.is_lean,
             files_max: self.files_max,

@@ -9,6 +9,7 @@
 //! checked again before deletion, so a concurrent backup either is complete or has failed (tests `b080_*`). Nothing is
 //! deleted after the lease has expired; a run that was suspended for that long starts over.
 
+use std::collections::BTreeSet;
 use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::task::Poll;
@@ -16,7 +17,7 @@ use std::task::Poll;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use trefoil::backup::mark::{Facts, Marks, Retention, Seen};
-use trefoil::backup::{Hold, IndexEntry, Intent, LASTS_MAX_US, Manifest, Part};
+use trefoil::backup::{IndexEntry, Intent, LASTS_MAX_US, Manifest, Part};
 use trefoil::model::Stamp;
 use trefoil::unstable::damage::object_of;
 use trefoil::unstable::origins::{HoldObject, LoadMarker};
@@ -25,10 +26,12 @@ use uuid::Uuid;
 
 use super::layout::{self, Key};
 use super::lease::{Clock, LeaseGuard};
-use super::prune_report::{PruneCounts, Report};
+use super::markers::Markers;
+use super::prune_report::Report;
+use super::pruned::record_pruned;
 use super::sweep::{Sweep, seen};
-use super::{AT_ONCE, Repository, decoded};
-use crate::concurrent::{concurrently, try_all};
+use super::{AT_ONCE, JobOptions, Repository};
+use crate::concurrent::concurrently;
 use crate::{Class, Error, Result, UnfinishedUpload};
 
 /// How long what is condemned stays: longer than a backup may last, by an hour for clocks that differ.
@@ -73,89 +76,77 @@ pub(super) struct Bounds {
     pub(super) list_keys_max: usize,
 }
 
-const COUNTING: Bounds = Bounds { lists_objects: false, files_max: 1 << 24, list_keys_max: 10_000 };
-const LISTING: Bounds = Bounds { lists_objects: true, ..COUNTING };
+pub(super) const COUNTING: Bounds = Bounds { lists_objects: false, files_max: 1 << 24, list_keys_max: 10_000 };
+pub(super) const LISTING: Bounds = Bounds { lists_objects: true, ..COUNTING };
 
-/// Decodes the object at a key.
-type Decode<T> = fn(&str, &Bytes) -> trefoil::Result<T>;
+/// One run of prune, or a dry run.
+pub(super) struct Pruner<'a> {
+    pub(super) repository: &'a Repository,
+    pub(super) prune: &'a Prune,
+    pub(super) options: JobOptions,
+    pub(super) bounds: Bounds,
+}
 
-impl Repository {
-    /// Looks what a run would do; changes nothing.
-    pub async fn look(&self, prune: &Prune, now: Stamp) -> Result<Pruned> {
-        self.run_prune(None, prune, now, LISTING).await.map(Report::into_pruned)
+impl Pruner<'_> {
+    /// Reports what a run would do at `now`.
+    pub(super) async fn dry_run(self, now: Stamp) -> Result<Report> {
+        self.all_steps(None, now).await
     }
 
-    /// Does what is to be done now; `clock` tells the time. The same call again goes on with it. With a wall clock,
-    /// call this on a repository [with the clock check](Repository::with_clock_check).
-    pub async fn prune(&self, prune: &Prune, clock: &(dyn Fn() -> Stamp + Sync)) -> Result<Pruned> {
-        self.prune_within(prune, clock, LISTING).await.map(Report::into_pruned)
-    }
+    /// Prunes under the lease.
+    pub(super) async fn run(self, clock: Clock<'_>) -> Result<Report> {
+        let lease = LeaseGuard::acquire(self.repository, self.prune.id, clock, self.options.checks_clock).await?;
 
-    /// As [`Repository::look`], but counts the unneeded objects instead of listing them, so its memory is bounded.
-    pub async fn look_counting(&self, prune: &Prune, now: Stamp) -> Result<PruneCounts> {
-        Ok(self.run_prune(None, prune, now, COUNTING).await?.counts)
-    }
-
-    /// As [`Repository::prune`], but counts the unneeded objects instead of listing them, so its memory is bounded.
-    pub async fn prune_counting(&self, prune: &Prune, clock: &(dyn Fn() -> Stamp + Sync)) -> Result<PruneCounts> {
-        Ok(self.prune_within(prune, clock, COUNTING).await?.counts)
-    }
-
-    pub(super) async fn prune_within(&self, prune: &Prune, clock: Clock<'_>, bounds: Bounds) -> Result<Report> {
-        let right = self.right_to_prune(prune.id, clock).await?;
         let outcome = {
-            let mut pruning = pin!(self.run_prune(Some(&right), prune, right.since, bounds));
-            // Whenever it goes on: a request is made again, too, by a run that was held up in its midst.
-            let checked = poll_fn(|context| match right.check() {
+            let mut pruning = pin!(self.all_steps(Some(&lease), lease.since));
+            // At every poll, because a run that was suspended during a request retries it.
+            let checked = poll_fn(|context| match lease.check() {
                 Ok(()) => pruning.as_mut().poll(context),
                 Err(lost) => Poll::Ready(Err(lost)),
             });
-            tokio::select! {
-                outcome = checked => outcome,
-                lost = right.keep() => Err(lost),
-            }
+            lease.renew_during(checked).await
         };
-        let back = right.end().await;
-        outcome.and_then(|report| back.map(|()| report))
+
+        lease.release(outcome).await
     }
 
     /// Without a lease, a dry run. An unreadable manifest or part ends it before any change, because nobody can tell
     /// what that needs.
-    async fn run_prune(
-        &self,
-        lease: Option<&LeaseGuard<'_>>,
-        prune: &Prune,
-        now: Stamp,
-        bounds: Bounds,
-    ) -> Result<Report> {
+    async fn all_steps(&self, lease: Option<&LeaseGuard<'_>>, now: Stamp) -> Result<Report> {
+        let Pruner { repository, prune, options, bounds } = *self;
         let mut report = Report::new(bounds.lists_objects);
         let (facts, markers) = self.facts(&mut report).await?;
         let mut needed = Needed::new(&facts, &prune.retention, now, prune.grace_us, bounds.files_max);
-        if self.keep_log_days > 0 {
+        if options.keep_log_days > 0 {
             let damaged = self.damaged_backups(&facts.manifests).await?;
-            needed.thin(&facts, &prune.retention, self.keep_log_days, &damaged);
+            needed.thin(&facts, &prune.retention, options.keep_log_days, &damaged);
         }
-        self.keep_origins(&mut needed, markers, &facts.manifests).await?;
+        Markers::of(repository).keep_origins(&mut needed, markers, &facts.manifests).await?;
+
         let kept = needed.kept();
         let mut expired: Vec<Uuid> =
             facts.manifests.iter().map(|manifest| manifest.backup).filter(|backup| !kept.contains(backup)).collect();
         expired.sort_unstable();
+
         let entries = self.add_manifests(&mut needed).await?;
         self.add_parts(&mut needed).await?;
         for spare in needed.spares() {
-            let last = self.last_piece(spare, 0).await?;
+            let last = repository.last_piece(spare, 0).await?;
             needed.add_chunk(spare, last.unwrap_or(0));
         }
-        let mut uploads = self.store.unfinished_uploads("").await?;
+
+        let mut uploads = repository.store.unfinished_uploads("").await?;
         let age_min_us = prune.grace_us.max(LASTS_MAX_US);
         uploads.retain(|upload| now.0.saturating_sub(upload.begun_at_s.saturating_mul(1_000_000)) >= age_min_us);
-        let mut sweep = Sweep::new(self, lease, (prune.id, now), bounds.list_keys_max, report);
+
+        let mut sweep = Sweep::new(repository, lease, (prune.id, now), bounds.list_keys_max, report);
         sweep.find_lists(&facts.objects).await?;
         if let Some(lease) = lease {
             lease.check()?;
-            self.record_pruned(&needed, &facts.manifests).await?;
+            record_pruned(repository, &needed, &facts.manifests).await?;
             self.update_index(&entries, &expired).await?;
         }
+
         sweep.metadata(&needed, facts.objects).await?;
         sweep.logs(&needed).await?;
         sweep.files(&needed).await?;
@@ -163,10 +154,11 @@ impl Repository {
             self.add_parts(&mut needed).await?;
             sweep.files(&needed).await?;
         }
+
         let mut report = sweep.finish().await?;
         if lease.is_some() {
             for upload in &uploads {
-                self.store.give_up_upload(upload).await?;
+                repository.store.give_up_upload(upload).await?;
             }
         }
         (report.counts.backups, report.counts.uploads) = (expired, uploads);
@@ -177,7 +169,7 @@ impl Repository {
     async fn facts(&self, report: &mut Report) -> Result<(Facts, Vec<LoadMarker>)> {
         let (mut objects, mut after) = (Vec::new(), None::<String>);
         loop {
-            let page = self.store.list("", after.as_deref()).await?;
+            let page = self.repository.store.list("", after.as_deref()).await?;
             // `0` follows `/`, so this skips the rest of the directory.
             after = page.objects.last().map(|last| match swept_directory(&last.key) {
                 Some(directory) => directory.replace('/', "0"),
@@ -196,21 +188,22 @@ impl Repository {
             }
         }
         // Intents before manifests: one that has become complete meanwhile is known by its manifest.
-        let intents = self.read_all(layout::INTENTS, Intent::decode).await?;
+        let intents = self.repository.read_all(layout::INTENTS, Intent::decode).await?;
         let (mut holds, mut markers) = (Vec::new(), Vec::new());
-        for object in self.read_all(layout::HOLDS, HoldObject::decode).await? {
+        for object in self.repository.read_all(layout::HOLDS, HoldObject::decode).await? {
             match object {
                 HoldObject::Hold(hold) => holds.push(hold),
                 HoldObject::Marker(marker) => markers.push(marker),
             }
         }
-        let manifests = self.read_all(layout::BACKUPS, manifest_outline).await?;
+        let manifests = self.repository.read_all(layout::BACKUPS, manifest_outline).await?;
         Ok((Facts { objects, manifests, intents, holds, parts: Vec::new() }, markers))
     }
 
     /// Reads the kept manifests in full. Returns their entries for the index.
     async fn add_manifests(&self, needed: &mut Needed) -> Result<Vec<IndexEntry>> {
-        let mut manifests = concurrently(AT_ONCE, needed.kept().into_iter().map(|backup| self.manifest(backup)));
+        let mut manifests =
+            concurrently(AT_ONCE, needed.kept().into_iter().map(|backup| self.repository.manifest(backup)));
         let mut entries = Vec::new();
         while let Some(manifest) = manifests.next().await {
             let manifest = manifest?;
@@ -224,8 +217,9 @@ impl Repository {
     async fn add_parts(&self, needed: &mut Needed) -> Result<()> {
         for backup in needed.kept_or_running() {
             let prefix = format!("{}{backup}/", layout::PARTS);
-            let keys = self.keys_below(&prefix).await?;
-            let mut parts = concurrently(AT_ONCE, keys.into_iter().map(|key| self.read_if_present(key, Part::decode)));
+            let keys = self.repository.keys_below(&prefix).await?;
+            let mut parts =
+                concurrently(AT_ONCE, keys.into_iter().map(|key| self.repository.read_if_present(key, Part::decode)));
             let mut missing = needed.listed_nodes(backup);
             while let Some(part) = parts.next().await {
                 let Some(part) = part? else { continue };
@@ -241,37 +235,24 @@ impl Repository {
         Ok(())
     }
 
-    /// Every object of a kind, in any order.
-    pub(super) async fn read_all<T: Send + 'static>(&self, prefix: &str, decode: Decode<T>) -> Result<Vec<T>> {
-        let keys = self.keys_below(prefix).await?;
-        let reads = try_all(AT_ONCE, keys.into_iter().map(|key| self.read_if_present(key, decode)));
-        Ok(reads.await?.into_iter().flatten().collect())
-    }
+    /// Those of the backups that need an object with an open damage record.
+    async fn damaged_backups(&self, manifests: &[Manifest]) -> Result<BTreeSet<Uuid>> {
+        let mut by_cut: Vec<(Stamp, Uuid)> = manifests.iter().map(|it| (it.cut, it.backup)).collect();
+        by_cut.sort_unstable();
+        let backups: Vec<Uuid> = by_cut.into_iter().map(|(_, backup)| backup).collect();
 
-    async fn keys_below(&self, prefix: &str) -> Result<Vec<String>> {
-        let listed = self.store.list_all(prefix).await?;
-        Ok(listed.into_iter().map(|listed| listed.key).filter(|key| Key::parse(key).is_some()).collect())
-    }
-
-    pub(super) async fn read_if_present<T>(&self, key: String, decode: Decode<T>) -> Result<Option<T>> {
-        let Some(object) = self.store.find(&key).await? else { return Ok(None) };
-        decoded(&key, decode(&key, &object.bytes)).map(Some)
+        let known = self.repository.damage().known().await?;
+        Ok(self.repository.damage().affected(&known, &backups).await?.into_keys().collect())
     }
 
     /// Takes expired backups out of the index, and adds kept ones that it lacks.
     async fn update_index(&self, kept: &[IndexEntry], expired: &[Uuid]) -> Result<()> {
-        self.change_index(|index| {
-            index.entries.retain(|entry| !expired.contains(&entry.backup));
-            kept.iter().for_each(|entry| index.add(entry.clone()));
-        })
-        .await
-    }
-
-    /// Sees to it that no prune removes what a restore reads, until then.
-    pub async fn hold(&self, restore: Uuid, backup: Uuid, until: Stamp) -> Result<()> {
-        let hold = Hold { cluster: self.cluster, restore, backup, until };
-        let found = self.store.find(&hold.key()).await?;
-        self.store.replace(&hold.key(), hold.encode(), found.map(|object| object.tag).as_ref()).await.map(drop)
+        self.repository
+            .change_index(|index| {
+                index.entries.retain(|entry| !expired.contains(&entry.backup));
+                kept.iter().for_each(|entry| index.add(entry.clone()));
+            })
+            .await
     }
 }
 

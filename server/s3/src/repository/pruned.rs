@@ -19,12 +19,6 @@ use crate::Result;
 const CUT_PRECISION_US: i64 = 1_000;
 
 impl Repository {
-    /// Makes prunes keep the logs for only this many days, and before that one backup a week. 0 thins nothing.
-    #[must_use]
-    pub fn with_keep_log_days(self, keep_log_days: u32) -> Repository {
-        Repository { keep_log_days, ..self }
-    }
-
     /// The time before which only the cuts of backups can be restored, if a prune has thinned the history.
     pub async fn thinned_before(&self) -> Result<Option<Stamp>> {
         Ok(self.maintenance().read(HORIZON).await?.trim().parse().ok().map(Stamp))
@@ -65,51 +59,45 @@ impl Repository {
         }
         Ok(false)
     }
+}
 
-    /// Those of the backups that need an object with an open damage record.
-    pub(super) async fn damaged_backups(&self, manifests: &[Manifest]) -> Result<BTreeSet<Uuid>> {
-        let mut by_cut: Vec<(Stamp, Uuid)> = manifests.iter().map(|it| (it.cut, it.backup)).collect();
-        by_cut.sort_unstable();
-        let backups: Vec<Uuid> = by_cut.into_iter().map(|(_, backup)| backup).collect();
-
-        let known = self.damage().known().await?;
-        Ok(self.damage().affected(&known, &backups).await?.into_keys().collect())
+/// Records the decisions of a prune on these manifests. The horizon never moves back: its logs are gone.
+pub(super) async fn record_pruned(repository: &Repository, needed: &Needed, manifests: &[Manifest]) -> Result<()> {
+    if let Some(horizon) = needed.horizon()
+        && repository.thinned_before().await? < Some(horizon)
+    {
+        repository.maintenance().write(HORIZON, seal(&format!("{}\n", horizon.0))).await?;
     }
 
-    /// Records the decisions of a prune on these manifests. The horizon never moves back: its logs are gone.
-    pub(super) async fn record_pruned(&self, needed: &Needed, manifests: &[Manifest]) -> Result<()> {
-        if let Some(horizon) = needed.horizon()
-            && self.thinned_before().await? < Some(horizon)
-        {
-            self.maintenance().write(HORIZON, seal(&format!("{}\n", horizon.0))).await?;
-        }
+    let judged: BTreeSet<Uuid> = manifests.iter().map(|manifest| manifest.backup).collect();
+    let earlier = prune_record(repository).await?;
+    let mut record = needed.record(&judged);
+    record.inherit(earlier.clone(), &judged);
+    if record == earlier { Ok(()) } else { repository.maintenance().write(PRUNED, seal(&record.encode())).await }
+}
 
-        let judged: BTreeSet<Uuid> = manifests.iter().map(|manifest| manifest.backup).collect();
-        let earlier = self.prune_record().await?;
-        let mut record = needed.record(&judged);
-        record.inherit(earlier.clone(), &judged);
-        if record == earlier { Ok(()) } else { self.maintenance().write(PRUNED, seal(&record.encode())).await }
+pub(super) async fn prune_record(repository: &Repository) -> Result<PruneRecord> {
+    Ok(PruneRecord::decode(&repository.maintenance().read(PRUNED).await?))
+}
+
+/// Removes from `listed` the backups that were pruned in `to`. The result says which logs to copy for the others.
+pub(super) async fn pruned_for_mirror(
+    source: &Repository,
+    to: &Repository,
+    listed: &mut Vec<IndexEntry>,
+) -> Result<PruneRecord> {
+    if listed.is_empty() {
+        return Ok(PruneRecord::default());
     }
 
-    pub(super) async fn prune_record(&self) -> Result<PruneRecord> {
-        Ok(PruneRecord::decode(&self.maintenance().read(PRUNED).await?))
-    }
+    let mut record = prune_record(to).await?;
+    let mut gone: BTreeSet<Uuid> = record.expired.iter().copied().collect();
+    // An origin stays listed, and the run may have to repair it.
+    gone.retain(|backup| !record.without_logs.contains(backup));
+    listed.retain(|entry| !gone.contains(&entry.backup));
 
-    /// Removes from `listed` the backups that were pruned in `to`. The result says which logs to copy for the others.
-    pub(super) async fn pruned_for_mirror(&self, to: &Repository, listed: &mut Vec<IndexEntry>) -> Result<PruneRecord> {
-        if listed.is_empty() {
-            return Ok(PruneRecord::default());
-        }
-
-        let mut record = to.prune_record().await?;
-        let mut gone: BTreeSet<Uuid> = record.expired.iter().copied().collect();
-        // An origin stays listed, and the run may have to repair it.
-        gone.retain(|backup| !record.without_logs.contains(backup));
-        listed.retain(|entry| !gone.contains(&entry.backup));
-
-        // Logs that the source is deleting would look like damage.
-        let own = self.prune_record().await?;
-        record.without_logs.extend(own.without_logs);
-        Ok(record)
-    }
+    // Logs that the source is deleting would look like damage.
+    let own = prune_record(source).await?;
+    record.without_logs.extend(own.without_logs);
+    Ok(record)
 }

@@ -12,6 +12,7 @@ use trefoil_proto::v1;
 use uuid::Uuid;
 
 use super::log_tail::undecodable;
+use super::markers::Markers;
 use super::origin_plan::OriginPlan;
 use super::point_in_time::refused;
 use super::{AT_ONCE, Moment, Repository, When};
@@ -65,7 +66,7 @@ impl Repository {
             self.survey(&mut salvage, node, 1, Some(moment.manifest.cut)).await?;
             surveyed.insert(node);
         }
-        for marker in self.markers().await? {
+        for marker in Markers::of(self).all().await? {
             salvage.add_marker(marker);
         }
 

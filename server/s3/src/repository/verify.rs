@@ -49,20 +49,37 @@ impl Verified {
     fn fault(&mut self, key: impl Into<String>, reason: impl Into<String>) {
         self.faults.push((key.into(), reason.into()));
     }
+
+    /// The value, or a fault; an error stays one where it says nothing of the object.
+    fn unless_faulty<T>(&mut self, key: String, outcome: Result<T>) -> Result<Option<T>> {
+        match outcome {
+            Ok(value) => Ok(Some(value)),
+            Err(error) if error.class == Class::NotFound => {
+                self.fault(key, "the object is missing");
+                Ok(None)
+            }
+            Err(error) if error.class == Class::Damaged => {
+                self.fault(key, error.reason);
+                Ok(None)
+            }
+            Err(error) => Err(error),
+        }
+    }
 }
 
-impl Repository {
-    /// Looks at a backup; `progress` is told of the objects done and those there are. An error only if the bucket does not
-    /// answer: what is wrong with the backup is in the answer.
-    pub async fn verify(
-        &self,
-        backup: Uuid,
-        how: Thoroughness,
-        progress: &(dyn Fn(u64, u64) + Sync),
-    ) -> Result<Verified> {
+/// Verifies the objects of one repository.
+pub(super) struct Verifier<'a> {
+    pub(super) repository: &'a Repository,
+    pub(super) how: Thoroughness,
+}
+
+impl Verifier<'_> {
+    /// Verifies a backup. Its faults are in the result; an error means that the bucket could not be read.
+    pub(super) async fn run(self, backup: Uuid, progress: &(dyn Fn(u64, u64) + Sync)) -> Result<Verified> {
         let mut found = Verified::default();
         found.count(0);
-        let Some(manifest) = self.told(&mut found, layout::backup(backup), self.manifest(backup).await)? else {
+        let Some(manifest) = found.unless_faulty(layout::backup(backup), self.repository.manifest(backup).await)?
+        else {
             return Ok(found);
         };
         for listed in &manifest.parts {
@@ -71,10 +88,10 @@ impl Repository {
         for piece in &manifest.pieces {
             self.verify_piece(&mut found, piece).await?;
         }
-        self.verify_files(&mut found, &manifest, None, how, progress).await?;
+        self.verify_files(&mut found, &manifest, None, progress).await?;
 
         // The logs and the quorums, by the same code that a restore goes by.
-        let reached = self.summarizing().reach(backup, None).await;
+        let reached = self.repository.summarizing().reach(backup, None).await;
         match reached
             .and_then(|reached| reached.check_cut().map(|()| reached).map_err(|reason| refused(backup, reason)))
         {
@@ -84,7 +101,7 @@ impl Repository {
                         format!("table {table} was being restored, so its data is missing; use a later backup");
                     found.fault(layout::backup(backup), reason);
                 }
-                self.verify_origins(&mut found, &reached.resolve(), how).await?;
+                self.verify_origins(&mut found, &reached.resolve()).await?;
             }
             Err(error) if error.class == Class::Retry || error.class == Class::Denied => return Err(error),
             Err(error) if found.faults.is_empty() => found.fault(error.place, error.reason),
@@ -94,17 +111,17 @@ impl Repository {
         Ok(found)
     }
 
-    async fn verify_origins(&self, found: &mut Verified, resolved: &Resolved, how: Thoroughness) -> Result<()> {
+    async fn verify_origins(&self, found: &mut Verified, resolved: &Resolved) -> Result<()> {
         let Resolved { manifest, state, findings, .. } = resolved;
         let mut tables: BTreeSet<TableId> = findings.loads.recoverable.clone();
         tables.retain(|id| {
             manifest.scope.covers(Scope::Table(*id), state) && state.table(*id).is_some_and(|table| !table.is_staged())
         });
-        let repository = self.summarizing();
+        let repository = self.repository.summarizing();
         match repository.origins(findings, &tables).await {
             Ok(origins) => {
                 for origin in &origins {
-                    origin.repository.verify_origin(found, origin, how).await?;
+                    Verifier { repository: &origin.repository, how: self.how }.verify_origin(found, origin).await?;
                 }
             }
             Err(error) if error.class == Class::Retry || error.class == Class::Denied => return Err(error),
@@ -114,10 +131,10 @@ impl Repository {
     }
 
     /// Checks the SSTables and log chunks of an origin in this repository. Faults have its cluster's ID in their keys.
-    async fn verify_origin(&self, found: &mut Verified, origin: &Origin, how: Thoroughness) -> Result<()> {
+    async fn verify_origin(&self, found: &mut Verified, origin: &Origin) -> Result<()> {
         let known_faults = found.faults.len();
         let tables: Vec<TableId> = origin.tables.iter().map(|table| table.source).collect();
-        self.verify_files(found, &origin.moment.manifest, Some(tables.as_slice()), how, &|_, _| {}).await?;
+        self.verify_files(found, &origin.moment.manifest, Some(tables.as_slice()), &|_, _| {}).await?;
 
         let mut runs: BTreeSet<(NodeId, u64, u64)> = BTreeSet::new();
         runs.extend(origin.plan.salvage.iter().map(|run| (run.node, run.first, run.last)));
@@ -131,15 +148,15 @@ impl Repository {
             for number in first..=last {
                 if Some((node, number)) > highest {
                     highest = Some((node, number));
-                    let piece = self.piece(node, number).await;
-                    let piece = self.told(found, layout::piece(node, number), piece)?;
+                    let piece = self.repository.piece(node, number).await;
+                    let piece = found.unless_faulty(layout::piece(node, number), piece)?;
                     found.count(piece.map_or(0, |piece| piece.bytes()));
                 }
             }
         }
 
         for (key, _) in &mut found.faults[known_faults..] {
-            *key = format!("{}/{key}", layout::cluster_prefix(self.cluster));
+            *key = format!("{}/{key}", layout::cluster_prefix(self.repository.cluster));
         }
         Ok(())
     }
@@ -150,16 +167,15 @@ impl Repository {
         found: &mut Verified,
         manifest: &Manifest,
         tables: Option<&[TableId]>,
-        how: Thoroughness,
         progress: &(dyn Fn(u64, u64) + Sync),
     ) -> Result<()> {
         let mut intact = manifest.parts.clone();
-        let mut pass = FilePass::new(self.files_max);
+        let mut pass = FilePass::new(self.repository.files_max);
         loop {
             let listed = std::mem::take(&mut intact);
             let mut parts = concurrently(AT_ONCE, listed.into_iter().map(|it| self.listed_part(manifest.backup, it)));
             while let Some((listed, part)) = parts.next().await {
-                let Some(mut part) = self.told(found, layout::part(manifest.backup, listed.node), part)? else {
+                let Some(mut part) = found.unless_faulty(layout::part(manifest.backup, listed.node), part)? else {
                     continue;
                 };
                 part.files.retain(|file| tables.is_none_or(|tables| tables.contains(&file.meta.table)));
@@ -169,7 +185,7 @@ impl Repository {
 
             let all = found.objects + pass.count();
             progress(found.objects, all);
-            let mut checks = concurrently(AT_ONCE, from_fn(|| pass.pop()).map(|file| self.verify_stored(file, how)));
+            let mut checks = concurrently(AT_ONCE, from_fn(|| pass.pop()).map(|file| self.verify_stored(file)));
             while let Some(checked) = checks.next().await {
                 let (file, fault) = checked?;
                 found.count(file.bytes);
@@ -185,19 +201,19 @@ impl Repository {
     }
 
     async fn listed_part(&self, backup: Uuid, listed: ListedPart) -> (ListedPart, Result<Part>) {
-        let part = self.part(backup, &listed).await;
+        let part = self.repository.part(backup, &listed).await;
         (listed, part)
     }
 
-    async fn verify_stored(&self, file: PassFile, how: Thoroughness) -> Result<(PassFile, Option<String>)> {
-        let fault = self.verify_file(&file.key, file.bytes, &file.hash, how).await?;
+    async fn verify_stored(&self, file: PassFile) -> Result<(PassFile, Option<String>)> {
+        let fault = self.verify_file(&file.key, file.bytes, &file.hash).await?;
         Ok((file, fault))
     }
 
     async fn verify_piece(&self, found: &mut Verified, listed: &ListedPiece) -> Result<()> {
         let key = layout::piece(listed.node, listed.number);
         found.count(listed.object.bytes);
-        let Some(bytes) = self.told(found, key.clone(), self.get(&key).await)? else { return Ok(()) };
+        let Some(bytes) = found.unless_faulty(key.clone(), self.repository.get(&key).await)? else { return Ok(()) };
         if Listed::of(&bytes) != listed.object {
             found.fault(key, "the log chunk does not match the manifest");
             return Ok(());
@@ -205,19 +221,13 @@ impl Repository {
         let piece = decoded(&key, trefoil::backup::Piece::decode(&key, &bytes));
         let whole =
             piece.and_then(|piece| decoded(&key, piece.for_each(|logged| logged.record.mutation()?.check().map(drop))));
-        self.told(found, key, whole)?;
+        found.unless_faulty(key, whole)?;
         Ok(())
     }
 
     /// What is wrong with a file, if anything is.
-    pub(super) async fn verify_file(
-        &self,
-        key: &str,
-        bytes: u64,
-        hash: &[u8; 32],
-        how: Thoroughness,
-    ) -> Result<Option<String>> {
-        let meta = match self.store.head_readable(key).await {
+    pub(super) async fn verify_file(&self, key: &str, bytes: u64, hash: &[u8; 32]) -> Result<Option<String>> {
+        let meta = match self.repository.store.head_readable(key).await {
             Err(error) if error.is_archived() => return Ok(Some(error.reason)),
             meta => meta?,
         };
@@ -225,7 +235,7 @@ impl Repository {
         if meta.bytes != bytes {
             return Ok(Some(format!("size is {} bytes, expected {bytes}", meta.bytes)));
         }
-        if how == Thoroughness::Lengths {
+        if self.how == Thoroughness::Lengths {
             return Ok(None);
         }
         let mut hasher = Sha256::new();
@@ -233,7 +243,7 @@ impl Repository {
         while at < bytes {
             let window = at..(at + WINDOW_BYTES).min(bytes);
             at = window.end;
-            let read = self.store.get(key, Some(window)).await?.bytes;
+            let read = self.repository.store.get(key, Some(window)).await?.bytes;
             let update = move || {
                 hasher.update(&read);
                 hasher
@@ -242,21 +252,5 @@ impl Repository {
         }
         let fits = hasher.finish()[..] == hash[..];
         Ok((!fits).then(|| "SHA-256 mismatch: the object is damaged".to_owned()))
-    }
-
-    /// The value, or a fault; an error stays one where it says nothing of the object.
-    fn told<T>(&self, found: &mut Verified, key: String, outcome: Result<T>) -> Result<Option<T>> {
-        match outcome {
-            Ok(value) => Ok(Some(value)),
-            Err(error) if error.class == Class::NotFound => {
-                found.fault(key, "the object is missing");
-                Ok(None)
-            }
-            Err(error) if error.class == Class::Damaged => {
-                found.fault(key, error.reason);
-                Ok(None)
-            }
-            Err(error) => Err(error),
-        }
     }
 }

@@ -176,7 +176,7 @@ async fn a_prune_holds_a_bounded_number_of_keys_and_deletes_in_batches() {
         let (store, repository) = behind(&fleet, LATENCY);
         let (objects, expired) = (keys(&fleet, "").await.len() as u64, expired_objects(nodes, days - days / 3));
         for (id, now) in [(1, day(days)), (2, when_due(day(days)))] {
-            let report = repository.prune_within(&keeping(id, days / 3), &move || now, bounds).await.unwrap();
+            let report = repository.pruner(&keeping(id, days / 3), bounds).run(&move || now).await.unwrap();
             let (counts, cost) = (&report.counts, store.take_cost());
             if id == 1 {
                 assert_eq!((counts.unneeded.0, counts.waiting.0, counts.removed.0), (expired, expired, 0));
@@ -225,11 +225,11 @@ async fn marking_that_stops_anywhere_has_marked_manifests_first_and_continues_un
     for fails_at in [0, 1, 2, 5, 12] {
         let (fleet, now) = (Fleet::new(3, 3), day(3));
         let broken = Repository::new(failing(fleet.bucket.clone(), Call::Create, fails_at), CLUSTER);
-        assert!(broken.prune_within(&keeping(1, 1), &move || now, bounds).await.is_err());
+        assert!(broken.pruner(&keeping(1, 1), bounds).run(&move || now).await.is_err());
         let written = lists(&fleet).await;
         assert!(written.first().is_none_or(|list| list.keys.contains(&layout::backup(backup_of(0)))));
         let repository = direct(&fleet);
-        repository.prune_within(&keeping(1, 1), &move || now, bounds).await.unwrap();
+        repository.pruner(&keeping(1, 1), bounds).run(&move || now).await.unwrap();
         let marks: usize = lists(&fleet).await.iter().map(|list| list.keys.len()).sum();
         assert_eq!(marks as u64, expired_objects(3, 2), "each once");
         let due = repository.prune_counting(&keeping(2, 1), &move || when_due(now)).await.unwrap();

@@ -17,6 +17,7 @@ use super::fleet::{CHUNKS, Fleet, backup_of, day};
 use super::{CLUSTER, DAY_US, prune};
 use crate::Memory;
 use crate::repository::origin_plan::OriginPlan;
+use crate::repository::pruned::prune_record;
 use crate::repository::{Mirror, Overdue, Repository, Wanted, When};
 
 fn month() -> Retention {
@@ -182,11 +183,11 @@ async fn a_damaged_record_is_ignored_until_the_next_prune_replaces_it() {
         fleet.put(key, bytes.into());
     }
     assert_eq!(repository.thinned_before().await.unwrap(), None);
-    assert_eq!(repository.prune_record().await.unwrap(), PruneRecord::default());
+    assert_eq!(prune_record(&repository).await.unwrap(), PruneRecord::default());
 
     prune_on(&fleet.bucket, 5, month(), 1).await;
     assert_eq!(repository.thinned_before().await.unwrap(), Some(Stamp(day(2).0 + 1)));
-    assert_eq!(repository.prune_record().await.unwrap().expired, [backup_of(0), backup_of(1)]);
+    assert_eq!(prune_record(&repository).await.unwrap().expired, [backup_of(0), backup_of(1)]);
 }
 
 #[tokio::test]

@@ -1,0 +1,89 @@
+//! The public methods of [`Repository`] that start a job. Each job is a type that reads through the repository.
+//!
+//! **Invariant:** no other method of the repository uses a pruner, a mirror run, a verifier or the lease.
+
+use trefoil::model::Stamp;
+use uuid::Uuid;
+
+use super::markers::Markers;
+use super::mirror::MirrorRun;
+use super::prune::{Bounds, COUNTING, LISTING, Pruner};
+use super::prune_report::Report;
+use super::verify::Verifier;
+use super::{Mirror, Mirrored, Prune, PruneCounts, Pruned, Repository, Thoroughness, Verified};
+use crate::{Error, Result};
+
+/// The options of prune and mirror that callers set on a repository.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct JobOptions {
+    pub(super) checks_clock: bool,
+    pub(super) keep_log_days: u32,
+}
+
+impl Repository {
+    /// Makes [`Repository::prune`], and [`Repository::mirror`] into this repository, refuse a clock that disagrees with
+    /// the bucket's. Without this they trust the clock that they are given, which suits only a simulated one.
+    #[must_use]
+    pub fn with_clock_check(self) -> Repository {
+        Repository { job_options: JobOptions { checks_clock: true, ..self.job_options }, ..self }
+    }
+
+    /// Makes prunes keep the logs for only this many days, and before that one backup a week. 0 thins nothing.
+    #[must_use]
+    pub fn with_keep_log_days(self, keep_log_days: u32) -> Repository {
+        Repository { job_options: JobOptions { keep_log_days, ..self.job_options }, ..self }
+    }
+
+    /// Reports what a prune would do, and changes nothing.
+    pub async fn look(&self, prune: &Prune, now: Stamp) -> Result<Pruned> {
+        self.pruner(prune, LISTING).dry_run(now).await.map(Report::into_pruned)
+    }
+
+    /// Prunes; `clock` returns the time. Repeating the call continues an interrupted run. With a wall clock, call this
+    /// on a repository [with the clock check](Repository::with_clock_check).
+    pub async fn prune(&self, prune: &Prune, clock: &(dyn Fn() -> Stamp + Sync)) -> Result<Pruned> {
+        self.pruner(prune, LISTING).run(clock).await.map(Report::into_pruned)
+    }
+
+    /// As [`Repository::look`], but counts the unneeded objects instead of listing them, so its memory is bounded.
+    pub async fn look_counting(&self, prune: &Prune, now: Stamp) -> Result<PruneCounts> {
+        Ok(self.pruner(prune, COUNTING).dry_run(now).await?.counts)
+    }
+
+    /// As [`Repository::prune`], but counts the unneeded objects instead of listing them, so its memory is bounded.
+    pub async fn prune_counting(&self, prune: &Prune, clock: &(dyn Fn() -> Stamp + Sync)) -> Result<PruneCounts> {
+        Ok(self.pruner(prune, COUNTING).run(clock).await?.counts)
+    }
+
+    pub(super) fn pruner<'a>(&'a self, prune: &'a Prune, bounds: Bounds) -> Pruner<'a> {
+        Pruner { repository: self, prune, options: self.job_options, bounds }
+    }
+
+    /// Copies all complete backups, the logs after them and their origins to `to`, which is of the same cluster.
+    pub async fn mirror(&self, to: &Repository, run: &Mirror<'_>) -> Result<Mirrored> {
+        MirrorRun { source: self, target: to, mirror: run, checks_clock: to.job_options.checks_clock }.run().await
+    }
+
+    /// Verifies a backup; `progress` gets the number of objects done and of all. Faults of the backup are in the
+    /// result. An error means that the bucket could not be read.
+    pub async fn verify(
+        &self,
+        backup: Uuid,
+        how: Thoroughness,
+        progress: &(dyn Fn(u64, u64) + Sync),
+    ) -> Result<Verified> {
+        Verifier { repository: self, how }.run(backup, progress).await
+    }
+
+    /// Keeps prunes from removing what a restore reads, until the given time.
+    pub async fn hold(&self, restore: Uuid, backup: Uuid, until: Stamp) -> Result<()> {
+        Markers::of(self).hold(restore, backup, until).await
+    }
+
+    /// Renews the holds on the origins that the listed backups need from other clusters or locations. Returns an error
+    /// for each that could not be renewed.
+    #[doc(hidden)]
+    pub async fn hold_origins(&self, now: Stamp) -> Result<Vec<Error>> {
+        Markers::of(self).hold_origins(now).await
+    }
+}
