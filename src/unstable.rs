@@ -44,8 +44,8 @@ pub mod cold {
 /// Damaged objects in a bucket.
 pub mod damage {
     pub use crate::backup::damage::{
-        CLOSED, DAMAGE_TAG, RECORDS, check_object, is_backup_object, may_replace, newest_bases, object_named_in,
-        object_of, record_of, replacement_id,
+        CLOSED, DAMAGE_TAG, RECORDS, check_object, is_backup_object, may_replace, newest_bases, object_of, record_of,
+        replacement_id,
     };
     pub use crate::restore::precheck::{
         RewindObject, has_pin_expired, needs_pin, objects_to_read, pin_name, rewind_of_pin,

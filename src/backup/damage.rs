@@ -8,7 +8,7 @@
 use bytes::Bytes;
 use uuid::Uuid;
 
-use super::layout::{self, Key};
+use super::layout::Key;
 use super::{IndexEntry, Intent, Manifest, Part, Piece, Scope};
 use crate::codec::sha256::Sha256;
 use crate::model::Stamp;
@@ -36,14 +36,6 @@ pub fn record_of(object: &str) -> String {
 /// The object that a record is about; `None` if the key is no record's.
 pub fn object_of(record: &str) -> Option<&str> {
     record.strip_prefix(RECORDS).filter(|key| is_backup_object(key))
-}
-
-/// The object that an error message names. Errors cross threads and nodes as text.
-pub fn object_named_in(message: &str) -> Option<&str> {
-    let directories = [layout::OBJECTS, layout::LOGS, layout::PARTS, layout::BACKUPS];
-    let starts = directories.into_iter().flat_map(|directory| message.match_indices(directory));
-    let ends_key = |c: char| !c.is_ascii_alphanumeric() && c != '/' && c != '-';
-    starts.filter_map(|(at, _)| message[at..].split(ends_key).next()).find(|key| is_backup_object(key))
 }
 
 /// Fails if these are not the bytes that were stored under `key`. An intact object of a newer format passes.
@@ -87,19 +79,16 @@ pub fn may_replace(intents: &[Intent], now: Stamp, pause_us: u64) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::{layout, object_named_in, object_of, record_of};
+    use super::{object_of, record_of};
+    use crate::backup::layout;
     use crate::model::NodeId;
 
     #[test]
-    fn keys_are_found_in_messages_and_records() {
+    fn keys_are_found_in_records() {
         for key in [layout::file(&[7; 32], None), layout::file(&[7; 32], Some(9)), layout::piece(NodeId(2), 3)] {
-            for message in [format!("corrupt in {key} at byte 4"), format!("GET s3://log/obj/é/{key}: 404")] {
-                assert_eq!(object_named_in(&message), Some(key.as_str()));
-            }
             assert_eq!(object_of(&record_of(&key)), Some(key.as_str()));
             assert!(layout::Key::parse(&record_of(&key)).is_none(), "releases must take a record for a foreign key");
         }
-        assert_eq!(object_named_in("log/00000002/ has a gap in obj/"), None);
         assert_eq!(object_of("damage/index"), None);
     }
 }

@@ -1,15 +1,30 @@
 //! The error type of object store operations.
+//!
+//! [`Error`] and [`Class`] are released and can gain nothing. The finer kinds of `Cause` are therefore encoded in
+//! existing fields, by the constructors here, and only `Error::cause` decodes them.
 
 use std::time::Duration;
 
 /// The result of everything here that can fail.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// How the reason begins when an object is archived.
+/// How the reason begins when an object is archived. Other implementations of the store have no other way to say so.
 const ARCHIVED: &str = "the object is archived";
 
 /// The call of an error that passes once the nodes have archived more of their logs.
 pub(crate) const AWAIT: &str = "waiting for the logs after";
+
+/// The call of an upload whose source was stopped.
+const STOPPED: &str = "cancelled PUT";
+
+/// A kind of error within a [`Class`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Cause {
+    Archived,
+    /// The store has answered, but the archived logs lag.
+    AwaitsLogs,
+    Stopped,
+}
 
 /// What to do about an [`Error`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -59,9 +74,23 @@ impl Error {
         Error::new(Class::Damaged, call, place, reason)
     }
 
+    /// The error for an upload whose source was stopped. It may be repeated later.
+    pub(crate) fn stopped(place: String) -> Error {
+        Error::new(Class::Retry, STOPPED, place, trefoil::Error::Stopped.to_string())
+    }
+
+    fn cause(&self) -> Option<Cause> {
+        match (self.class, self.call) {
+            (Class::Retry, AWAIT) => Some(Cause::AwaitsLogs),
+            (Class::Retry, STOPPED) => Some(Cause::Stopped),
+            (Class::Damaged, _) if self.reason.starts_with(ARCHIVED) => Some(Cause::Archived),
+            _ => None,
+        }
+    }
+
     /// Whether the object exists but is archived, so that it cannot be read until the store has restored it.
     pub fn is_archived(&self) -> bool {
-        self.class == Class::Damaged && self.reason.starts_with(ARCHIVED)
+        self.cause() == Some(Cause::Archived)
     }
 
     /// Whether the object is not there.
@@ -76,8 +105,7 @@ impl Error {
 
     fn advice(&self) -> &'static str {
         match self.class {
-            // The store has answered, and the archive is only behind.
-            Class::Retry if self.call == AWAIT => "",
+            Class::Retry if matches!(self.cause(), Some(Cause::AwaitsLogs | Cause::Stopped)) => "",
             Class::Retry => "; if this persists, check the endpoint and the network path to it",
             Class::Denied => "; check the credentials and the role's policy",
             Class::NotFound | Class::Conflict | Class::Damaged | Class::Invalid => "",

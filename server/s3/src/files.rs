@@ -28,7 +28,7 @@ use trefoil::unstable::cold::CollectMap;
 use trefoil::vfs::{File, Lock, Vfs};
 use trefoil::{Corrupt, Error, Result};
 
-use crate::{Class, Object, ObjectStore};
+use crate::{Object, ObjectStore};
 
 /// What is read at least where a read has no neighbour.
 const WINDOW_BYTES_MIN: u64 = 64 << 10;
@@ -279,7 +279,7 @@ impl ObjectFile {
 
     /// The bytes that came, if they are of the object that is known.
     fn came(&self, got: crate::Result<Object>) -> Result<Bytes> {
-        let object = got.map_err(|error| self.failed(&error))?;
+        let object = got.map_err(|error| error.reading(&self.path))?;
         if object.whole_bytes != self.object.bytes {
             let reason = format!("size is {} bytes, expected {}", object.whole_bytes, self.object.bytes);
             return Err(Corrupt::new("object", reason).at(&self.path, 0).into());
@@ -287,16 +287,6 @@ impl ObjectFile {
         self.fetched.bytes.fetch_add(object.bytes.len() as u64, Ordering::Relaxed);
         self.fetched.requests.fetch_add(1, Ordering::Relaxed);
         Ok(object.bytes)
-    }
-
-    /// What is not there, or is not what it should be, is damage; everything else may be better later.
-    fn failed(&self, error: &crate::Error) -> Error {
-        match error.class {
-            Class::NotFound | Class::Damaged => Corrupt::new("object", error.to_string()).at(&self.path, 0).into(),
-            Class::Retry | Class::Denied | Class::Conflict | Class::Invalid => {
-                Error::io("read", &self.path, std::io::Error::other(error.to_string()))
-            }
-        }
     }
 }
 

@@ -37,6 +37,7 @@ pub mod local;
 mod location;
 mod memory;
 mod prefixed;
+mod read_error;
 pub mod repository;
 mod s3;
 mod store;
@@ -53,6 +54,8 @@ pub use limits::Limits;
 pub use location::Location;
 pub use memory::Memory;
 pub use prefixed::Below;
+#[doc(hidden)]
+pub use read_error::Damage;
 pub use s3::{Asked, S3, Traffic};
 pub use store::{
     Creation, Found, KEYS_PER_PAGE, KeyPage, Listed, Object, ObjectMeta, ObjectStore, Source, Tag, UnfinishedUpload,

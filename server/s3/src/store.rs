@@ -238,10 +238,18 @@ impl InOrder {
     }
 }
 
-/// Why a source was not uploaded that did not read: damage is told from what may heal.
+/// The error of an upload whose source could not be read. A source in another bucket keeps its own error.
 pub(crate) fn unread(place: impl Into<String>, failed: &trefoil::Error) -> Error {
-    let class = if failed.class() == trefoil::Class::Corrupt { Class::Damaged } else { Class::Invalid };
-    Error::new(class, "PUT", place, failed.to_string())
+    match (Error::behind(failed), failed) {
+        // A conflict would mean that the target has the object.
+        (Some(cause), _) if cause.is_conflict() => Error { class: Class::Retry, ..cause.clone() },
+        (Some(cause), _) => cause.clone(),
+        (None, trefoil::Error::Stopped) => Error::stopped(place.into()),
+        (None, _) => {
+            let class = if failed.class() == trefoil::Class::Corrupt { Class::Damaged } else { Class::Invalid };
+            Error::new(class, "PUT", place, failed.to_string())
+        }
+    }
 }
 
 impl Source for Bytes {

@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 mod deleting;
-mod emulated;
+pub(crate) mod emulated;
 mod environment;
 mod leaves;
 mod responses;
@@ -54,7 +54,7 @@ impl Real {
 }
 
 /// Little patience, small parts.
-fn limits() -> Limits {
+pub(crate) fn limits() -> Limits {
     Limits {
         pause: Duration::from_millis(1),
         pause_max: Duration::from_millis(20),

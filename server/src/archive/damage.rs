@@ -5,15 +5,15 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tonic::Code;
 use trefoil::backup::layout::Key;
 use trefoil::model::TableId;
 use trefoil::sstable::SstableMeta;
 use trefoil::store::{PinnedIndexes, Store};
-use trefoil::unstable::damage::{newest_bases, object_named_in};
+use trefoil::unstable::damage::newest_bases;
 use trefoil_proto::v1;
 use trefoil_s3::repository::Repository;
 
+use super::errors::damaged_object;
 use super::{Archive, StepError};
 
 /// What the repair job shares with the rest of the node.
@@ -69,9 +69,9 @@ impl<'a> LocalFiles<'a> {
 impl Archive {
     /// Records the damage at which a command has failed, if any, in the background.
     pub(crate) fn report_failure(self: &Arc<Self>, error: &v1::Error) {
-        if error.status_code() == Code::DataLoss {
-            let (archive, message) = (self.clone(), error.message.clone());
-            self.start(async move { archive.report_damage(&message).await });
+        if let Some(key) = damaged_object(error) {
+            let (archive, key) = (self.clone(), key.to_owned());
+            self.start(async move { archive.report_damage(&key).await });
         }
     }
 
@@ -94,9 +94,8 @@ impl Archive {
         Ok(None)
     }
 
-    /// Records the object that an error message names, if it is damaged.
-    pub(crate) async fn report_damage(&self, message: &str) {
-        let Some(key) = object_named_in(message) else { return };
+    /// Reads a suspect object, and records it if it is damaged.
+    pub(crate) async fn report_damage(&self, key: &str) {
         match self.repository.damage().update(key).await {
             Ok(_) => self.damage.recorded.notify_one(),
             Err(error) => tracing::warn!(key, %error, "cannot record a damaged object in the backup bucket"),

@@ -22,6 +22,7 @@
 mod checkpoints;
 pub(crate) mod damage;
 mod drills;
+pub(crate) mod errors;
 pub(crate) mod files;
 mod intents;
 pub(crate) mod log;

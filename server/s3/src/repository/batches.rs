@@ -14,7 +14,7 @@ use trefoil::model::{Direction, Merge, NodeId, ScanRange, Slice, Stamp, TableId}
 use trefoil::sstable::{Access, BlockCache, Sstable};
 use trefoil::unstable::extras::{BatchParts, BatchSearch};
 
-use super::{Moment, Repository, damaged, decoded, layout};
+use super::{Moment, Repository, decoded, layout};
 use crate::concurrent::concurrently;
 use crate::{Class, Error, ObjectFiles, Result, Whereabouts};
 
@@ -105,8 +105,7 @@ impl Repository {
         let read = move || repository.search_files(&files, runtime, &mut search).map(|()| search);
         match tokio::task::spawn_blocking(read).await {
             Ok(Ok(search)) => Ok((node, search)),
-            Ok(Err(error)) if error.damage().is_some() => Err(damaged(&key, error.to_string())),
-            Ok(Err(error)) => Err(Error::new(Class::Retry, "read", key, error.to_string())),
+            Ok(Err(error)) => Err(Error::of_read(&key, &error)),
             Err(error) => Err(Error::new(Class::Retry, "read", key, error.to_string())),
         }
     }

@@ -103,7 +103,9 @@ impl Repository {
             // Intact blocks under a wrong hash may be those of another file.
             Ok(_) => Ok(Vec::from_iter(self.damage().check(&file.key).await?.map(|_| file.tokens))),
             Err(trefoil::Error::Corrupt(_)) => Ok(vec![file.tokens]),
-            Err(error) => Err(Error::new(Class::Retry, "read", &file.key, error.to_string())),
+            Err(error) => Err(Error::behind(&error)
+                .cloned()
+                .unwrap_or_else(|| Error::new(Class::Retry, "read", &file.key, error.to_string()))),
         }
     }
 }

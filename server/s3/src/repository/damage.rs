@@ -15,17 +15,13 @@ use super::layout::{self, Key};
 use super::verify::Verifier;
 use super::{AT_ONCE, Repository, Thoroughness, damaged, off_runtime};
 use crate::concurrent::{concurrently, try_all};
-use crate::{Class, Error, Listed, Result, Source};
+pub(super) use crate::read_error::is_damage;
+use crate::{Class, Listed, Result, Source};
 
 /// Objects that are read concurrently. Each takes up to one log chunk of memory.
 const CHECKS_AT_ONCE: usize = 8;
 
 const MISSING: &str = "the object is missing";
-
-/// Whether an error says that an object is damaged or missing. An archived one is neither.
-pub(super) fn is_damage(error: &Error) -> bool {
-    matches!(error.class, Class::Damaged | Class::NotFound) && !error.is_archived()
-}
 
 /// The damage records of a repository.
 #[doc(hidden)]

@@ -17,11 +17,11 @@ use super::layout::{self, Key};
 use super::listing::Listing;
 use super::mirror_damage::{Losses, repair_each_other};
 use super::mirror_logs::{Entry, LogWalk};
-use super::mirror_object::{self, another, check_same};
+use super::mirror_object::{self, CopyError, another, check_same};
 use super::mirror_plan::{MirrorPlan, Need};
 use super::{AT_ONCE, Mirrored, Repository};
+use crate::Result;
 use crate::concurrent::{concurrently, try_all};
-use crate::{Error, Result};
 
 /// Objects that wait to be copied.
 const QUEUE_MAX: usize = 1_000;
@@ -214,9 +214,9 @@ impl<'a> Copier<'a> {
         Ok(())
     }
 
-    fn count(&mut self, entry: &Entry, outcome: Result<()>) -> Result<()> {
+    fn count(&mut self, entry: &Entry, outcome: Result<(), CopyError>) -> Result<()> {
         // A prune of the source may have removed it since the listing.
-        if entry.need == Need::Salvage && outcome.as_ref().is_err_and(Error::is_not_found) {
+        if entry.need == Need::Salvage && matches!(&outcome, Err(CopyError::Source(error)) if error.is_not_found()) {
             return Ok(());
         }
 
@@ -236,7 +236,7 @@ impl<'a> Copier<'a> {
     }
 }
 
-async fn copy(source: &Repository, target: &Repository, entry: Entry) -> (Entry, Result<()>) {
+async fn copy(source: &Repository, target: &Repository, entry: Entry) -> (Entry, Result<(), CopyError>) {
     let outcome = mirror_object::copy(source, target, &entry.key, entry.bytes).await;
     (entry, outcome)
 }

@@ -5,13 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use trefoil::backup::Manifest;
-use trefoil::unstable::damage::object_named_in;
 use uuid::Uuid;
 
-use super::damage::is_damage;
-use super::mirror_object::{checked, large_file};
+use super::mirror_object::{CopyError, checked, large_file};
 use super::{Repository, damaged, layout};
-use crate::{Error, Result};
+use crate::{Damage, Error, Result};
 
 /// Replaces a suspect object with the other bucket's copy where it is damaged. The run may be allowed only to read the
 /// source.
@@ -27,20 +25,20 @@ pub(super) async fn repair_each_other(
 
     losses.reasons.remove(key);
     if source.damage().check(key).await?.is_some()
-        && let Err(error) = repair(source, target, key).await
+        && let Err(CopyError::Source(error) | CopyError::Target(error)) = repair(source, target, key).await
     {
         tracing::warn!(%error, "cannot repair an object of the source from its mirror");
     }
     Ok(())
 }
 
-async fn repair(broken: &Repository, intact: &Repository, key: &str) -> Result<()> {
+async fn repair(broken: &Repository, intact: &Repository, key: &str) -> Result<(), CopyError> {
     let bytes = intact.store.head(key).await?.map_or(0, |meta| meta.bytes);
     let original = match large_file(intact, key, bytes) {
         Some(file) => file,
         None => Arc::new(checked(intact, key).await?),
     };
-    broken.damage().repair(key, original).await
+    broken.damage().repair(key, original).await.map_err(CopyError::of_write)
 }
 
 /// The objects that could not be copied.
@@ -60,14 +58,20 @@ impl Losses {
     }
 
     /// `None` if `outcome` reports damage to `key`, or to an object that it lists.
-    pub(super) fn unless_damaged<T>(&mut self, key: String, outcome: Result<T>) -> Result<Option<T>> {
-        match outcome {
-            Err(error) if is_damage(&error) && !(error.is_not_found() && error.call == "PUT") => {
-                self.reasons.insert(object_named_in(&error.place).map_or(key, str::to_owned), error.reason);
-                Ok(None)
-            }
-            other => other.map(Some),
-        }
+    pub(super) fn unless_damaged<T>(
+        &mut self,
+        key: String,
+        outcome: Result<T, impl Into<CopyError>>,
+    ) -> Result<Option<T>> {
+        let error = match outcome.map_err(Into::into) {
+            Ok(value) => return Ok(Some(value)),
+            Err(CopyError::Target(error)) => return Err(error),
+            Err(CopyError::Source(error)) => error,
+        };
+
+        let Some(damage) = Damage::of(&error) else { return Err(error) };
+        self.reasons.insert(damage.object.unwrap_or(key), error.reason);
+        Ok(None)
     }
 
     /// Removes the backups that need a lost part or SSTable.

@@ -21,6 +21,25 @@ const WHOLE_BYTES: u64 = 8 << 20;
 /// What is fetched of a larger one at once, however little is asked for.
 const PART_BYTES: u64 = 16 << 20;
 
+/// The side on which a copy has failed.
+pub(super) enum CopyError {
+    Source(Error),
+    Target(Error),
+}
+
+impl CopyError {
+    /// A write reports damage to the data that it was given. Anything else, such as a missing bucket, is no loss.
+    pub(super) fn of_write(error: Error) -> CopyError {
+        if error.class == Class::Damaged { CopyError::Source(error) } else { CopyError::Target(error) }
+    }
+}
+
+impl From<Error> for CopyError {
+    fn from(error: Error) -> CopyError {
+        CopyError::Source(error)
+    }
+}
+
 /// Refuses an object in `to` that differs from the source's, which has a length of `bytes`.
 pub(super) async fn check_same(source: &Repository, to: &Repository, key: &str, bytes: u64) -> Result<()> {
     let found = to.store.head(key).await?.map(|found| found.bytes);
@@ -31,15 +50,15 @@ pub(super) async fn check_same(source: &Repository, to: &Repository, key: &str, 
     if is_same { Ok(()) } else { Err(another(key)) }
 }
 
-pub(super) async fn copy(source: &Repository, to: &Repository, key: &str, bytes: u64) -> Result<()> {
+pub(super) async fn copy(source: &Repository, to: &Repository, key: &str, bytes: u64) -> Result<(), CopyError> {
     let creation = match large_file(source, key, bytes) {
-        Some(file) => to.store.upload(key, file).await?,
-        None => to.store.create(key, checked(source, key).await?).await?,
+        Some(file) => to.store.upload(key, file).await,
+        None => to.store.create(key, checked(source, key).await?).await,
     };
-    match creation {
+    match creation.map_err(CopyError::of_write)? {
         Creation::New => Ok(()),
         // An attempt whose answer was lost, or somebody else's.
-        Creation::AlreadyThere => check_same(source, to, key, bytes).await,
+        Creation::AlreadyThere => Ok(check_same(source, to, key, bytes).await?),
     }
 }
 

@@ -86,7 +86,7 @@ mod undo;
 mod verify;
 mod wide;
 
-use std::path::PathBuf;
+use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -394,15 +394,7 @@ fn damaged(key: &str, reason: impl Into<String>) -> Error {
     Error::new(Class::Damaged, "read", key, reason)
 }
 
-/// A failure of the store, for whoever reads through the core: damage stays damage, everything else may heal.
+/// A failure of the store as an error of the core's readers.
 fn core_error(error: &Error) -> trefoil::Error {
-    let place = PathBuf::from(&error.place);
-    match error.class {
-        Class::NotFound | Class::Damaged => {
-            trefoil::Corrupt { file: Some(place), ..trefoil::Corrupt::new("object", error.to_string()) }.into()
-        }
-        Class::Retry | Class::Denied | Class::Conflict | Class::Invalid => {
-            trefoil::Error::io("read", &place, std::io::Error::other(error.to_string()))
-        }
-    }
+    error.clone().reading(Path::new(&error.place))
 }

@@ -13,8 +13,18 @@ use super::damage::is_damage;
 use super::{Moment, Origin, Repository, damaged, layout};
 use crate::{Error, Result};
 
-/// In an error, this precedes the key under which the chunk can be skipped.
-const SKIP_ADVICE: &str = "or restore, undo or rewind with --skip-damaged, and lose the writes that are only in ";
+/// Why an origin cannot be read.
+pub(super) struct OriginError {
+    pub(super) error: Error,
+    /// The key under which the damaged log chunk can be [skipped](Repository::skipping), if that would help.
+    pub(super) skippable: Option<String>,
+}
+
+impl From<Error> for OriginError {
+    fn from(error: Error) -> OriginError {
+        OriginError { error, skippable: None }
+    }
+}
 
 impl Origin {
     /// The chunks that the load salvaged after its point in time.
@@ -25,7 +35,7 @@ impl Origin {
     /// Fails if loading it would stop at a log chunk that is known to be damaged.
     pub async fn check_logs(&self) -> Result<()> {
         let Err(error) = self.read_suspect_chunks().await else { return Ok(()) };
-        Err(self.explain(self.repository.advise_on_origin_chunk(error).await))
+        Err(self.explain(self.repository.advise_on_origin_chunk(error).await.error))
     }
 
     async fn read_suspect_chunks(&self) -> Result<()> {
@@ -67,27 +77,31 @@ impl Origin {
 
 impl Repository {
     /// Adds the ways out to an error about a damaged log chunk of an origin in this repository.
-    pub(super) async fn advise_on_origin_chunk(&self, error: Error) -> Error {
+    pub(super) async fn advise_on_origin_chunk(&self, error: Error) -> OriginError {
         let Some((node, number)) = layout::parse_piece(&error.place).filter(|_| is_damage(&error)) else {
-            return error;
+            return error.into();
         };
-        let last_resort = match self.head(node, number).await {
-            Ok(_) => format!("{SKIP_ADVICE}{}/{}", self.cluster, error.place),
-            Err(other) if is_damage(&other) => "or restore the other tables by themselves".to_owned(),
-            Err(other) => return other,
+        let skippable = match self.head(node, number).await {
+            Ok(_) => Some(format!("{}/{}", self.cluster, error.place)),
+            Err(other) if is_damage(&other) => None,
+            Err(other) => return other.into(),
         };
 
+        let last_resort = match &skippable {
+            Some(key) => {
+                format!("or restore, undo or rewind with --skip-damaged, and lose the writes that are only in {key}")
+            }
+            None => "or restore the other tables by themselves".to_owned(),
+        };
         let advice = "use a mirror, or a backup from after the load";
         let reason = format!("{}; the origin of a table is damaged; {advice}, {last_resort}", error.reason);
-        Error { reason, ..error }
+        OriginError { error: Error { reason, ..error }, skippable }
     }
 
     /// The key to [skip](Repository::skipping) next, if a log chunk keeps an origin of `tables` from being resolved.
     #[doc(hidden)]
     pub async fn blocking_origin_chunk(&self, moment: &Moment, tables: &BTreeSet<TableId>) -> Option<String> {
-        let failure = self.origins(&moment.findings, tables).await.err().map(|error| error.reason);
-        let not_followed = moment.salvage().into_iter().flat_map(|salvage| salvage.loads.unreadable.values());
-        let (_, rest) = failure.iter().chain(not_followed).find_map(|reason| reason.split_once(SKIP_ADVICE))?;
-        rest.split(' ').next().map(str::to_owned)
+        let failure = self.try_origins(&moment.findings, tables).await.err();
+        failure.and_then(|failure| failure.skippable).or_else(|| moment.blocking_chunk.clone())
     }
 }

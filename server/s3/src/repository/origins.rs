@@ -23,6 +23,7 @@ use trefoil::unstable::origins::{holds_token, overlap};
 use trefoil::unstable::restore::Findings;
 use trefoil_proto::v1;
 
+use super::origin_damage::OriginError;
 use super::origin_plan::OriginPlan;
 use super::point_in_time::refused;
 use super::{Moment, Repository, TableAt, damaged, decoded};
@@ -67,6 +68,15 @@ impl Repository {
     /// The origins of `tables` at a moment of this repository, which was resolved from all logs.
     #[doc(hidden)]
     pub async fn origins(&self, findings: &Findings, tables: &BTreeSet<TableId>) -> Result<Vec<Origin>> {
+        self.try_origins(findings, tables).await.map_err(|failure| failure.error)
+    }
+
+    /// The same, with a failure that says whether skipping a log chunk would help.
+    pub(super) async fn try_origins(
+        &self,
+        findings: &Findings,
+        tables: &BTreeSet<TableId>,
+    ) -> Result<Vec<Origin>, OriginError> {
         let all = |table: &TableId| OriginTable {
             table: *table,
             source: *table,
@@ -92,9 +102,9 @@ impl Repository {
         wanted: &[OriginTable],
         location: Option<&Location>,
         room: usize,
-    ) -> Result<Vec<Origin>> {
+    ) -> Result<Vec<Origin>, OriginError> {
         let unreadable =
-            |reason: String| Error::new(Class::Invalid, "read", format!("cluster {}", self.cluster), reason);
+            |reason: String| Error::new(Class::Invalid, "read", format!("cluster {}", self.cluster), reason).into();
         for OriginTable { source, .. } in wanted {
             if findings.loading.contains(source) && !findings.loads.recoverable.contains(source) {
                 return Err(unreadable(format!("the backup lacks the data that was loaded into table {source}")));
@@ -114,19 +124,20 @@ impl Repository {
             for table in &mut tables {
                 let Some(source) = plan.sources.get(&table.source) else {
                     let reason = format!("its plan lacks table {}", table.source);
-                    return Err(damaged(&format!("restore {}", needed.restore), reason));
+                    return Err(damaged(&format!("restore {}", needed.restore), reason).into());
                 };
                 table.source = *source;
                 table.adapter = plan.adapters.get(source).cloned().unwrap_or_default().then(&table.adapter);
             }
-            let (repository, elsewhere, moment) = self.read_plan(&plan).await.map_err(|error| plan.explain(error))?;
+            let explain = |failure: OriginError| OriginError { error: plan.explain(failure.error), ..failure };
+            let (repository, elsewhere, moment) = self.read_plan(&plan).await.map_err(explain)?;
             let location = elsewhere.or_else(|| location.cloned());
             origins.push(Origin { repository, location, moment: Arc::new(moment), tables, plan });
         }
         Ok(origins)
     }
 
-    async fn read_plan(&self, plan: &OriginPlan) -> Result<(Repository, Option<Location>, Moment)> {
+    async fn read_plan(&self, plan: &OriginPlan) -> Result<(Repository, Option<Location>, Moment), OriginError> {
         let (repository, location) = self.locate(plan).await?;
         let repository = repository.before(plan.removed).skipping(plan.record.skipped_objects.clone());
         let read = match plan.logs.is_empty() {

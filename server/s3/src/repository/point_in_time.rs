@@ -36,6 +36,8 @@ pub struct Moment {
     /// If it has the final contents of something removed: that, and where the logs record it.
     pub(super) removal: Option<(Removed, RemovalTimes)>,
     pub(super) salvage: Option<Box<Salvage>>,
+    /// The key of a damaged log chunk that keeps the salvage from following a later load, unless it is skipped.
+    pub(super) blocking_chunk: Option<String>,
 }
 
 /// The ends of the archived logs.
@@ -184,6 +186,7 @@ impl Repository {
             ends: None,
             removal: None,
             salvage: None,
+            blocking_chunk: None,
         };
         Ok(self.bypass.apply(moment))
     }

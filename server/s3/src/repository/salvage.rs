@@ -7,12 +7,13 @@ use futures_util::future::join_all;
 use trefoil::metadata::ClusterState;
 use trefoil::model::{NodeId, Stamp, TableId};
 use trefoil::unstable::extras::{Salvage, SalvagedLoads};
-use trefoil::unstable::restore::{Findings, Wanted};
+use trefoil::unstable::restore::Wanted;
 use trefoil_proto::v1;
 use uuid::Uuid;
 
 use super::log_tail::undecodable;
 use super::markers::Markers;
+use super::origin_damage::OriginError;
 use super::origin_plan::OriginPlan;
 use super::point_in_time::refused;
 use super::{AT_ONCE, Moment, Repository, When};
@@ -70,19 +71,20 @@ impl Repository {
             salvage.add_marker(marker);
         }
 
-        salvage.loads = repository.find_later_origins(&salvage, wanted, &mut moment.findings).await?;
+        salvage.loads = repository.find_later_origins(&salvage, wanted, &mut moment).await?;
         moment.state = salvage.newest_state.clone();
         moment.salvage = Some(Box::new(salvage));
         Ok(moment)
     }
 
-    /// Adds to `findings` the later loads into the `wanted` tables whose origins can be read.
+    /// Adds to `moment` the later loads into the `wanted` tables whose origins can be read.
     async fn find_later_origins(
         &self,
         salvage: &Salvage,
         wanted: &Wanted,
-        findings: &mut Findings,
+        moment: &mut Moment,
     ) -> Result<SalvagedLoads> {
+        let Moment { findings, blocking_chunk, .. } = moment;
         let state = &salvage.newest_state;
         let is_wanted = |id: &TableId| state.table(*id).is_some_and(|table| wanted.includes(table, state));
         let mut loads = SalvagedLoads { cancelled: findings.accept_cancelled_undos(), ..SalvagedLoads::default() };
@@ -104,13 +106,14 @@ impl Repository {
             }
 
             findings.add_later_load(*restore, load.plan.clone(), &tables);
-            match self.origins(findings, &tables).await {
+            match self.try_origins(findings, &tables).await {
                 Ok(_) => {
                     loads.followed.insert(*restore, load.plan.clone());
                     readable.append(&mut findings.loads.origins);
                 }
-                Err(error) if error.class == Class::Retry => return Err(error),
-                Err(error) => {
+                Err(OriginError { error, .. }) if error.class == Class::Retry => return Err(error),
+                Err(OriginError { error, skippable }) => {
+                    *blocking_chunk = blocking_chunk.take().or(skippable);
                     loads.unreadable.extend(tables.into_iter().map(|table| (table, error.to_string())));
                     findings.loads.origins.clear();
                 }

@@ -9,14 +9,12 @@ use aws_smithy_runtime_api::client::orchestrator::HttpResponse;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::S3;
+use super::failure::{Attempted, Failure, Origin};
 use super::patience::BACKOFF_MAX;
 use crate::{Class, Error, Result};
 
 /// Longest delay that is granted to a store that asks for one.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
-
-/// What precedes the store's request id in a reason.
-const REQUEST_ID: &str = " (request ";
 
 /// What is asked.
 #[derive(Clone, Copy)]
@@ -32,50 +30,60 @@ impl S3 {
     /// there were before.
     pub(super) async fn attempts<T, F>(&self, ask: Request<'_>, once: impl FnMut(u32) -> F) -> Result<T>
     where
-        F: Future<Output = Result<T>>,
+        F: Future<Output = Attempted<T>>,
+    {
+        Ok(self.try_attempts(ask, once).await?)
+    }
+
+    /// As [`S3::attempts`], for a caller that decides by the store's response.
+    pub(super) async fn try_attempts<T, F>(&self, ask: Request<'_>, once: impl FnMut(u32) -> F) -> Attempted<T>
+    where
+        F: Future<Output = Attempted<T>>,
     {
         self.attempts_within(self.limits.deadline(ask.bytes), ask, once).await
     }
 
-    /// As [`S3::attempts`], with this deadline for each attempt.
+    /// As [`S3::try_attempts`], with this deadline for each attempt.
     pub(super) async fn attempts_within<T, F>(
         &self,
         deadline: Duration,
         ask: Request<'_>,
         mut once: impl FnMut(u32) -> F,
-    ) -> Result<T>
+    ) -> Attempted<T>
     where
-        F: Future<Output = Result<T>>,
+        F: Future<Output = Attempted<T>>,
     {
         let (mut attempt, mut first) = (0, None);
         let mut failing_since: Option<Instant> = None;
         self.budget.earn();
         loop {
             let done = self.attempt(deadline, ask, once(attempt)).await;
-            self.traffic.note(ask, attempt, done.as_ref().err());
+            self.traffic.note(ask, attempt, done.as_ref().err().map(|failure| &failure.error));
             self.patience.observe(done.as_ref().err(), self.limits.pause);
-            let error = match done {
+            let failure = match done {
                 Ok(done) => return Ok(done),
-                Err(error) => error,
+                Err(failure) => failure,
             };
 
             attempt += 1;
-            let is_patient = self.patience.allows(&error, failing_since.get_or_insert_with(Instant::now).elapsed());
-            if !is_patient && (error.class != Class::Retry || attempt >= self.limits.attempts) {
-                return Err(with_first(error, first));
+            let is_patient = self.patience.allows(&failure, failing_since.get_or_insert_with(Instant::now).elapsed());
+            if !is_patient && (!failure.is_transient() || attempt >= self.limits.attempts) {
+                return Err(failure.after(first));
             }
             if !is_patient && !self.budget.spend() {
-                let error = with_first(error, first);
-                let reason = format!("{}; not retried, because too many requests are failing", error.reason);
-                return Err(Error { reason, ..error });
+                let mut failure = failure.after(first);
+                failure.error.reason.push_str("; not retried, because too many requests are failing");
+                return Err(failure);
             }
 
-            tracing::debug!(%error, attempt, "retrying a request to the object store");
-            first.get_or_insert_with(|| error.reason.clone());
+            tracing::debug!(error = %failure.error, attempt, "retrying a request to the object store");
+            let retry_after = failure.error.retry_after;
+            first.get_or_insert(failure);
+
             let chance = rand::random::<f64>();
             let pause = self.limits.pause_before(attempt, chance);
             let pause = if is_patient { pause.min(BACKOFF_MAX.mul_f64(0.5 + chance / 2.0)) } else { pause };
-            sleep(error.retry_after.map_or(pause, |asked| pause.max(asked.min(RETRY_AFTER_MAX)))).await;
+            sleep(retry_after.map_or(pause, |asked| pause.max(asked.min(RETRY_AFTER_MAX)))).await;
         }
     }
 
@@ -83,24 +91,24 @@ impl S3 {
         &self,
         deadline: Duration,
         ask: Request<'_>,
-        once: impl Future<Output = Result<T>>,
-    ) -> Result<T> {
+        once: impl Future<Output = Attempted<T>>,
+    ) -> Attempted<T> {
         let _permit = self.gate.enter(ask.bytes).await;
         self.patience.pace().await;
         timeout(deadline, once).await.unwrap_or_else(|_| {
             let reason = format!("no response within {} s", deadline.as_secs_f64());
-            Err(Error::new(Class::Retry, ask.call, self.place(ask.key), reason))
+            Err(Error::new(Class::Retry, ask.call, self.place(ask.key), reason).into())
         })
     }
 
     /// What the library says of a request that failed.
-    pub(super) fn failed<E>(&self, call: &'static str, key: &str, failed: &SdkError<E, HttpResponse>) -> Error
+    pub(super) fn failed<E>(&self, call: &'static str, key: &str, failed: &SdkError<E, HttpResponse>) -> Failure
     where
         E: ProvideErrorMetadata + Debug + std::error::Error + 'static,
     {
         let Some(response) = failed.raw_response() else {
             let class = if matches!(failed, SdkError::ConstructionFailure(_)) { Class::Invalid } else { Class::Retry };
-            return Error::new(class, call, self.place(key), causes(failed));
+            return Error::new(class, call, self.place(key), causes(failed)).into();
         };
         let status = response.status().as_u16();
         let (code, message) = (failed.code().unwrap_or_default(), failed.message().unwrap_or_default());
@@ -123,24 +131,18 @@ impl S3 {
             reason.push_str(&format!("; the bucket is in region {region}"));
         }
         if let Some(id) = response.request_id() {
-            reason.push_str(&format!("{REQUEST_ID}{id})"));
+            reason.push_str(&format!(" (request {id})"));
         }
+
+        let origin = Origin::Response { status, code: code.to_owned() };
         if code == "InvalidObjectState" {
-            return Error::archived(call, self.place(key), &reason);
+            return Failure { error: Error::archived(call, self.place(key), &reason), origin };
         }
         let retry_after = response.headers().get("retry-after").and_then(|value| value.trim().parse().ok());
         let class = if may_be_expired { Class::Retry } else { class_of(status, code) };
-        Error { retry_after: retry_after.map(Duration::from_secs), ..Error::new(class, call, self.place(key), reason) }
+        let error = Error::new(class, call, self.place(key), reason);
+        Failure { error: Error { retry_after: retry_after.map(Duration::from_secs), ..error }, origin }
     }
-}
-
-/// The last error, with the reason of the first attempt if that was another: it is often the cause of the later ones.
-fn with_first(mut error: Error, first: Option<String>) -> Error {
-    let differs = |first: &String| first.split(REQUEST_ID).next() != error.reason.split(REQUEST_ID).next();
-    if let Some(first) = first.filter(differs) {
-        error.reason.push_str(&format!("; the first attempt failed with: {first}"));
-    }
-    error
 }
 
 /// What a status means, together with the code that comes with it.

@@ -7,6 +7,7 @@ use bytes::BytesMut;
 use tokio::time::timeout;
 
 use super::S3;
+use super::failure::{Attempted, Failure};
 use crate::{Class, Error, Object, ObjectMeta, Result, Tag};
 
 /// Most bytes for which there is room before they have come.
@@ -20,8 +21,8 @@ pub(super) struct Head {
 }
 
 impl S3 {
-    pub(super) async fn get_once(&self, key: &str, range: Range<u64>) -> Result<Object> {
-        let fail = |reason: String| Error::new(Class::Retry, "GET", self.place(key), reason);
+    pub(super) async fn get_once(&self, key: &str, range: Range<u64>) -> Attempted<Object> {
+        let fail = |reason: String| Failure::from(Error::new(Class::Retry, "GET", self.place(key), reason));
         let request = self.client.get_object().bucket(&self.location.bucket).key(self.location.key(key));
         let request = request.range(format!("bytes={}-{}", range.start, range.end.saturating_sub(1)));
         let answer = request.send().await.map_err(|failed| self.failed("GET", key, &failed))?;
@@ -47,7 +48,7 @@ impl S3 {
         Ok(Object { bytes: body.freeze(), whole_bytes: whole.unwrap_or(came), tag })
     }
 
-    pub(super) async fn head_once(&self, key: &str) -> Result<Head> {
+    pub(super) async fn head_once(&self, key: &str) -> Attempted<Head> {
         let request = self.client.head_object().bucket(&self.location.bucket).key(self.location.key(key));
         let answer = request.send().await.map_err(|failed| self.failed("HEAD", key, &failed))?;
         let no_length = || Error::new(Class::Retry, "HEAD", self.place(key), "the store sent no valid Content-Length");
@@ -60,12 +61,12 @@ impl S3 {
         Ok(Head { meta, is_in_archive: is_glacier || answer.archive_status.is_some() })
     }
 
-    pub(super) async fn delete_once(&self, key: &str) -> Result<()> {
+    pub(super) async fn delete_once(&self, key: &str) -> Attempted<()> {
         let request = self.client.delete_object().bucket(&self.location.bucket).key(self.location.key(key));
         request.send().await.map(drop).map_err(|failed| self.failed("DELETE", key, &failed))
     }
 
-    pub(super) async fn give_up_once(&self, key: &str, id: &str) -> Result<()> {
+    pub(super) async fn give_up_once(&self, key: &str, id: &str) -> Attempted<()> {
         let request = self.client.abort_multipart_upload().bucket(&self.location.bucket);
         let request = request.key(self.location.key(key)).upload_id(id);
         request.send().await.map(drop).map_err(|failed| self.failed("DELETE", key, &failed))

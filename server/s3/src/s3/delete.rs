@@ -14,6 +14,7 @@ use md5::{Digest, Md5};
 
 use super::S3;
 use super::attempt::Request;
+use super::failure::Attempted;
 use crate::store::{KEYS_PER_DELETE, delete_each};
 use crate::{Class, Error, Result};
 
@@ -41,7 +42,7 @@ impl S3 {
         })
     }
 
-    async fn delete_batch_once(&self, keys: &[String]) -> Result<BTreeSet<String>> {
+    async fn delete_batch_once(&self, keys: &[String]) -> Attempted<BTreeSet<String>> {
         let first = keys.first().map_or("", String::as_str);
         let invalid = |error: BuildError| Error::new(Class::Invalid, "DELETE", self.place(first), error.to_string());
         let body = self.batch_body(keys).map_err(invalid)?;

@@ -95,9 +95,9 @@ impl S3 {
         let mut markers = Markers::<(String, Option<String>)>::default();
         loop {
             let send = || async { request.clone().send().await.map_err(|failed| self.failed("LIST", prefix, &failed)) };
-            let answer = match self.attempts(ask, |_| send()).await {
+            let answer = match self.try_attempts(ask, |_| send()).await {
                 // The store has no such listing.
-                Err(error) if error.reason.starts_with("501") => return Ok(uploads),
+                Err(failure) if failure.status() == Some(501) => return Ok(uploads),
                 answer => answer?,
             };
             // An upload without a date is left out: it may be in progress.

@@ -16,6 +16,7 @@ mod conditional;
 mod credentials;
 mod delete;
 mod environment;
+mod failure;
 mod list;
 mod patience;
 mod put;

@@ -10,7 +10,8 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
 use super::S3;
-use crate::{Class, Error};
+use super::failure::Failure;
+use crate::Class;
 
 /// How long a request of a long job is retried. Renewing the prune lease takes two, and must end before it expires.
 const LONG: Duration = Duration::from_secs(300);
@@ -42,28 +43,23 @@ impl Patience {
     }
 
     /// Records the outcome of an attempt. If it was throttled, no other one starts for `pause`.
-    pub(super) fn observe(&self, error: Option<&Error>, pause: Duration) {
-        if error.is_none_or(|error| error.class != Class::Retry) {
+    pub(super) fn observe(&self, failure: Option<&Failure>, pause: Duration) {
+        if failure.is_none_or(|failure| failure.error.class != Class::Retry) {
             self.has_answered.store(true, Ordering::Relaxed);
-        } else if error.is_some_and(is_throttled) && !self.throttled.is_zero() {
+        } else if failure.is_some_and(Failure::is_throttled) && !self.throttled.is_zero() {
             *self.paused_until.lock() = Some(Instant::now() + pause);
         }
     }
 
     /// Whether a request that has been failing for this long is retried.
-    pub(super) fn allows(&self, error: &Error, failing_for: Duration) -> bool {
-        let limit = match is_throttled(error) {
+    pub(super) fn allows(&self, failure: &Failure, failing_for: Duration) -> bool {
+        let limit = match failure.is_throttled() {
             true => self.throttled,
             false if self.has_answered.load(Ordering::Relaxed) => self.failing,
             false => Duration::ZERO,
         };
-        error.class == Class::Retry && failing_for < limit && !self.has_ended.load(Ordering::Relaxed)
+        failure.is_transient() && failing_for < limit && !self.has_ended.load(Ordering::Relaxed)
     }
-}
-
-/// The response to a HEAD has no error code, so the status decides.
-fn is_throttled(error: &Error) -> bool {
-    ["503", "429"].iter().any(|status| error.reason.starts_with(status))
 }
 
 impl S3 {
@@ -90,19 +86,25 @@ impl S3 {
 
 #[cfg(test)]
 mod tests {
-    use super::{BRIEF, Class, Duration, Error, LONG, Patience};
+    use super::{BRIEF, Class, Duration, Failure, LONG, Patience};
+    use crate::Error;
+    use crate::s3::failure::Origin;
+
+    fn response(class: Class, status: u16) -> Failure {
+        Failure { error: Error::new(class, "GET", "a", ""), origin: Origin::Response { status, code: String::new() } }
+    }
 
     #[test]
     fn only_transient_errors_of_a_reachable_store_are_retried_for_minutes() {
         let patience = Patience { throttled: LONG, failing: LONG, ..Patience::default() };
-        let throttled = Error::new(Class::Retry, "GET", "a", "503 SlowDown");
-        let unreachable = Error::new(Class::Retry, "GET", "a", "connection refused");
+        let throttled = response(Class::Retry, 503);
+        let unreachable = Failure::from(Error::new(Class::Retry, "GET", "a", "connection refused"));
         assert!(patience.allows(&throttled, Duration::from_secs(240)) && !patience.allows(&throttled, LONG));
         assert!(!patience.allows(&unreachable, Duration::ZERO));
 
         patience.observe(None, BRIEF);
         assert!(patience.allows(&unreachable, BRIEF) && patience.paused_until.lock().is_none());
-        assert!(!patience.allows(&Error::new(Class::Denied, "GET", "a", "403"), Duration::ZERO));
+        assert!(!patience.allows(&response(Class::Denied, 403), Duration::ZERO));
         patience.observe(Some(&throttled), BRIEF);
         assert!(patience.paused_until.lock().is_some());
     }

@@ -12,6 +12,7 @@ use trefoil::codec::sha256::Sha256;
 
 use super::S3;
 use super::attempt::Request;
+use super::failure::Attempted;
 use super::streamed::SignedAs;
 use crate::{Class, Encryption, Error, Result, Tag};
 
@@ -36,11 +37,6 @@ enum Checksum<'a> {
     Sha256([u8; 32]),
 }
 
-/// Stores share no error code for an unsupported checksum. The status tells a rejection from a failed read.
-pub(super) fn may_reject_checksum(error: &Error) -> bool {
-    error.class == Class::Invalid && ["400", "501"].iter().any(|status| error.reason.starts_with(status))
-}
-
 impl S3 {
     /// Writes the object, with retries. A condition that does not hold is [`Class::Conflict`].
     pub(super) async fn put(&self, key: &str, body: &Bytes, condition: Condition<'_>) -> Result<Tag> {
@@ -49,9 +45,10 @@ impl S3 {
         if body.len() > HASHED_INLINE_BYTES_MAX && !self.needs_md5.load(Ordering::Relaxed) {
             let hashed = body.clone();
             let sha256 = self.off_runtime(key, move || Ok(Sha256::of(hashed))).await?;
-            match self.attempts(ask, |_| self.put_once(key, body.clone(), Checksum::Sha256(sha256), condition)).await {
-                Err(error) if may_reject_checksum(&error) => rejection = Some(error),
-                done => return done,
+            let put = |_| self.put_once(key, body.clone(), Checksum::Sha256(sha256), condition);
+            match self.try_attempts(ask, put).await {
+                Err(failure) if failure.may_reject_checksum() => rejection = Some(failure.error),
+                done => return Ok(done?),
             }
         }
         let md5 = self.content_md5(key, body).await?;
@@ -69,7 +66,13 @@ impl S3 {
         }
     }
 
-    async fn put_once(&self, key: &str, body: Bytes, checksum: Checksum<'_>, condition: Condition<'_>) -> Result<Tag> {
+    async fn put_once(
+        &self,
+        key: &str,
+        body: Bytes,
+        checksum: Checksum<'_>,
+        condition: Condition<'_>,
+    ) -> Attempted<Tag> {
         let request = self.put_request(key, condition).body(ByteStream::from(body));
         let request = match checksum {
             Checksum::Md5(md5) => request.content_md5(md5).customize(),
@@ -78,17 +81,19 @@ impl S3 {
             }
         };
         let answer = request.send().await.map_err(|failed| {
-            let error = self.failed("PUT", key, &failed);
+            let mut failure = self.failed("PUT", key, &failed);
             // The object to be replaced was deleted, which is a conflict like any other change.
-            let is_gone = matches!(condition, Condition::Matches(_)) && error.reason.contains("NoSuchKey");
-            if is_gone { Error { class: Class::Conflict, ..error } } else { error }
+            if matches!(condition, Condition::Matches(_)) && failure.has_code("NoSuchKey") {
+                failure.error.class = Class::Conflict;
+            }
+            failure
         })?;
         if self.encryption != Encryption::BucketDefault && answer.server_side_encryption != self.encryption_header() {
             let reason = format!(
                 "the store did not confirm the server-side encryption {}; enable it in the store, or use bucket-default",
                 self.encryption.mode()
             );
-            return Err(Error::new(Class::Invalid, "PUT", self.place(key), reason));
+            return Err(Error::new(Class::Invalid, "PUT", self.place(key), reason).into());
         }
         Ok(Tag(answer.e_tag.unwrap_or_default()))
     }

@@ -25,7 +25,8 @@ use tokio::task::{JoinError, spawn_blocking};
 use trefoil::unstable::cold::ColdSort;
 
 use super::attempt::Request;
-use super::put::{Condition, may_reject_checksum};
+use super::failure::{Attempted, Failure, Origin};
+use super::put::Condition;
 use super::streamed::{SignedAs, Streamed, while_it_moves};
 use super::{S3, created};
 use crate::store::{InOrder, unread};
@@ -47,13 +48,13 @@ impl S3 {
             return self.upload_buffered(key, source, condition).await;
         };
         let ask = Request { call: "PUT", key, bytes };
-        match self.attempts(ask, |_| self.stream_once(key, source.clone(), sha256, condition)).await {
-            Err(error) if may_reject_checksum(&error) => {
+        match self.try_attempts(ask, |_| self.stream_once(key, source.clone(), sha256, condition)).await {
+            Err(failure) if failure.may_reject_checksum() => {
                 let made = self.upload_buffered(key, source, condition).await?;
-                self.fall_back_to_md5(&error);
+                self.fall_back_to_md5(&failure.error);
                 Ok(made)
             }
-            sent => created(sent),
+            sent => created(sent.map_err(Error::from)),
         }
     }
 
@@ -69,13 +70,15 @@ impl S3 {
         let made = match done {
             Ok(parts) => {
                 let complete = |before| self.complete_once(key, &id, parts.clone(), condition, before);
-                created(self.attempts_within(self.limits.completion_deadline(), ask, complete).await)
+                let completed = self.attempts_within(self.limits.completion_deadline(), ask, complete).await;
+                created(completed.map_err(Error::from))
             }
             Err(error) => Err(error),
         };
         let abort = Request { call: "DELETE", ..ask };
         if !matches!(made, Ok(Creation::New))
-            && let Err(error) = self.attempt(self.limits.attempt, abort, self.give_up_once(key, &id)).await
+            && let Err(Failure { error, .. }) =
+                self.attempt(self.limits.attempt, abort, self.give_up_once(key, &id)).await
             && !error.is_not_found()
         {
             tracing::warn!(%error, "cannot abort a multipart upload; its parts remain until a prune removes them");
@@ -89,7 +92,7 @@ impl S3 {
         source: Arc<dyn Source>,
         sha256: [u8; 32],
         condition: Condition<'_>,
-    ) -> Result<()> {
+    ) -> Attempted<()> {
         let (body, left, unread) = Streamed::begin(source, self.place(key));
         let request = self.put_request(key, condition).checksum_sha256(base64::encode(sha256));
         let request = request.body(ByteStream::from_body_1_x(body));
@@ -97,10 +100,13 @@ impl S3 {
         // The time that an attempt may take grows with its bytes; a transfer that has stopped is not waited for so long.
         let stopped = || Error::new(Class::Retry, "PUT", self.place(key), "the upload stalled");
         let sent = while_it_moves(sent, &left, self.limits.attempt).await.ok_or_else(stopped)?;
-        sent.map(drop).map_err(|failed| unread.lock().take().unwrap_or_else(|| self.failed("PUT", key, &failed)))
+        sent.map(drop).map_err(|failed| match unread.lock().take() {
+            Some(error) => Failure { error, origin: Origin::Source },
+            None => self.failed("PUT", key, &failed),
+        })
     }
 
-    async fn begin_once(&self, key: &str) -> Result<String> {
+    async fn begin_once(&self, key: &str) -> Attempted<String> {
         let request = self.client.create_multipart_upload().bucket(&self.location.bucket).key(self.location.key(key));
         let request = request.set_server_side_encryption(self.encryption_header());
         let request = request.set_ssekms_key_id(self.encryption.kms_key_id().map(str::to_owned));
@@ -113,7 +119,7 @@ impl S3 {
                 "the store started a multipart upload without an upload ID",
             )
         };
-        answer.upload_id.ok_or_else(none)
+        Ok(answer.upload_id.ok_or_else(none)?)
     }
 
     async fn send_parts(&self, key: &str, id: &str, source: Arc<dyn Source>) -> Result<Vec<CompletedPart>> {
@@ -136,7 +142,7 @@ impl S3 {
         Ok(CompletedPart::builder().part_number(number).e_tag(tag).build())
     }
 
-    async fn part_once(&self, key: &str, id: &str, number: i32, body: Bytes, md5: &str) -> Result<String> {
+    async fn part_once(&self, key: &str, id: &str, number: i32, body: Bytes, md5: &str) -> Attempted<String> {
         let request = self.client.upload_part().bucket(&self.location.bucket).key(self.location.key(key));
         let request = request.upload_id(id).part_number(number).content_md5(md5).body(ByteStream::from(body));
         let answer = request.send().await.map_err(|failed| self.failed("PUT", key, &failed))?;
@@ -150,28 +156,28 @@ impl S3 {
         parts: Vec<CompletedPart>,
         condition: Condition<'_>,
         attempts_before: u32,
-    ) -> Result<()> {
+    ) -> Attempted<()> {
         let parts = CompletedMultipartUpload::builder().set_parts(Some(parts)).build();
         let request = self.client.complete_multipart_upload().bucket(&self.location.bucket);
         let request = request.key(self.location.key(key)).upload_id(id).multipart_upload(parts);
         let request = request.set_if_none_match(matches!(condition, Condition::Absent).then(|| "*".to_owned()));
-        let error = match request.send().await.map_err(|failed| self.failed("PUT", key, &failed)) {
-            Ok(_) => return Ok(()),
-            Err(error) => error,
-        };
+        let Err(failed) = request.send().await else { return Ok(()) };
+        let mut failure = self.failed("PUT", key, &failed);
+
         // An attempt before may have completed it, and its answer was lost: then the object is there, and the upload gone, which
         // some stores call denied.
-        let is_denied_now = error.class == Class::Denied && attempts_before > 0;
-        if !error.is_not_found() && !is_denied_now {
-            return Err(error);
+        let is_denied_now = failure.error.class == Class::Denied && attempts_before > 0;
+        if !failure.error.is_not_found() && !is_denied_now {
+            return Err(failure);
         }
         match self.head_once(key).await {
-            Ok(_) => Err(Error { class: Class::Conflict, ..error }),
-            Err(unseen) if !unseen.is_not_found() => Err(unseen),
-            Err(_) if is_denied_now => Err(error),
-            // The store has let go of the parts, and of nothing else: all of it can be sent anew.
-            Err(_) => Err(Error { class: Class::Retry, ..error }),
+            Ok(_) => failure.error.class = Class::Conflict,
+            Err(unseen) if !unseen.error.is_not_found() => return Err(unseen),
+            Err(_) if is_denied_now => {}
+            // The store has dropped only the parts, so the upload can be repeated.
+            Err(_) => failure.error.class = Class::Retry,
         }
+        Err(failure)
     }
 
     /// Reads the next part; answers its number too.

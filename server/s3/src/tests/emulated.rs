@@ -10,14 +10,14 @@ use tokio::net::TcpListener;
 use crate::local::{Exchange, LocalS3};
 use crate::{Limits, Location, S3};
 
-pub(super) struct Emulated {
+pub(crate) struct Emulated {
     directory: TempDir,
     server: LocalS3,
     exchanges: Arc<Mutex<Vec<Exchange>>>,
 }
 
 impl Emulated {
-    pub(super) async fn serve(emulation: impl Fn(&mut Exchange) + Send + Sync + 'static) -> Emulated {
+    pub(crate) async fn serve(emulation: impl Fn(&mut Exchange) + Send + Sync + 'static) -> Emulated {
         let directory = tempfile::tempdir().unwrap();
         LocalS3::make_bucket(directory.path(), "backups").unwrap();
         let exchanges = Arc::<Mutex<Vec<Exchange>>>::default();
@@ -31,38 +31,38 @@ impl Emulated {
         Emulated { directory, server, exchanges }
     }
 
-    pub(super) fn endpoint(&self) -> String {
+    pub(crate) fn endpoint(&self) -> String {
         self.server.endpoint()
     }
 
     /// A store that probes, like that of a node.
-    pub(super) fn store(&self) -> S3 {
+    pub(crate) fn store(&self) -> S3 {
         self.store_with(super::limits())
     }
 
-    pub(super) fn store_with(&self, limits: Limits) -> S3 {
+    pub(crate) fn store_with(&self, limits: Limits) -> S3 {
         let credentials = Credentials::new("key", "secret", None, None, "tests");
         S3::new(location(Some(self.endpoint())), limits, credentials).unwrap().with_probe()
     }
 
     /// Stores an object without a request.
-    pub(super) fn put(&self, key: &str, body: &[u8]) {
+    pub(crate) fn put(&self, key: &str, body: &[u8]) {
         let path = self.directory.path().join("backups/p").join(key);
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
         std::fs::write(path, body).unwrap();
     }
 
     /// The exchanges so far that match.
-    pub(super) fn seen(&self, matches: impl Fn(&Exchange) -> bool) -> Vec<Exchange> {
+    pub(crate) fn seen(&self, matches: impl Fn(&Exchange) -> bool) -> Vec<Exchange> {
         self.exchanges.lock().iter().filter(|exchange| matches(exchange)).cloned().collect()
     }
 }
 
-pub(super) fn location(endpoint: Option<String>) -> Location {
+pub(crate) fn location(endpoint: Option<String>) -> Location {
     let (region, bucket, prefix) = ("us-east-1".to_owned(), "backups".to_owned(), "p".to_owned());
     Location { endpoint, region, bucket, prefix, path_style: true }
 }
 
-pub(super) fn is_write(exchange: &Exchange) -> bool {
+pub(crate) fn is_write(exchange: &Exchange) -> bool {
     exchange.request.method != "GET" && exchange.request.method != "HEAD"
 }

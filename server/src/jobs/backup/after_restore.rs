@@ -3,14 +3,18 @@
 //! Restored data is in no commit log, so a backup holds it only if it began after the restore ended. Until
 //! then the tables depend on their origins.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::runtime::Handle;
 use tokio::time::sleep;
 use trefoil::backup::{Intent, Phase, RESTORED_TAG, Scope};
 use trefoil::metadata::ClusterState;
 use trefoil::model::{Stamp, TableId};
 use trefoil::unstable::origins::ORIGIN_TAG;
+use trefoil_s3::Class;
+use uuid::Uuid;
 
 use super::BackupContext;
 use super::backoff::back_off;
@@ -29,8 +33,8 @@ const NEXT_NODE: Duration = Duration::from_secs(5);
 /// The interval between two checks. The bucket is read only while a table awaits its backup.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// In the reason of a backup that overlapped a restore, before the names of the tables.
-pub(super) const LACKS_TABLES: &str = "it lacks the tables that were being restored";
+/// Whether each complete backup that was examined holds all tables of its scope.
+type Verdicts = BTreeMap<Uuid, bool>;
 
 /// Whether the scope has tables, and restores are loading all of them.
 pub(crate) fn is_all_restoring(scope: Scope, state: &ClusterState) -> bool {
@@ -48,10 +52,11 @@ pub(super) fn tables_in(scope: Scope, state: &ClusterState) -> Vec<TableId> {
 pub(super) async fn run(context: Arc<BackupContext>) {
     const WHAT: &str = "repeating the backup after a restore";
     let mut checks_due = 0;
+    let mut verdicts = Verdicts::new();
     loop {
         sleep(CHECK_INTERVAL).await;
         let checked = async {
-            checks_due = if context.check_restored().await? { checks_due + 1 } else { 0 };
+            checks_due = if context.check_restored(&mut verdicts).await? { checks_due + 1 } else { 0 };
             // One check is left to the first attempt, and one to each node before this one.
             if checks_due > 1 + context.turn(None) {
                 context.begin(job()).await?;
@@ -110,15 +115,14 @@ impl BackupContext {
     }
 
     /// Forgets the restored tables that were backed up or dropped. Returns whether the others need a new backup now.
-    async fn check_restored(&self) -> Result<bool, StepError> {
+    async fn check_restored(&self, verdicts: &mut Verdicts) -> Result<bool, StepError> {
         let now = Stamp(clock::wall_us());
         let tables = self.archive.unprotected().tables(now);
         if tables.is_empty() {
+            verdicts.clear();
             return Ok(false);
         }
         let (intents, state) = (self.archive.intents().await?, self.shared.cluster.load_full());
-        // While another restore runs, every backup lacks that one's tables.
-        let is_whole = |it: &Intent| !it.reason.contains(LACKS_TABLES) || !state.loading_tables().is_empty();
         let pause_us = self.archive.settings.absent_after.as_micros() as u64;
         let is_recent = |it: &Intent| it.phase != Phase::Complete && now.0.abs_diff(it.driven_at.0) < pause_us;
         let mut is_due = false;
@@ -127,7 +131,16 @@ impl BackupContext {
                 .iter()
                 .filter(|it| began_after(it, ended) && it.scope.covers(Scope::Table(table), &state))
                 .collect();
-            if state.table(table).is_none() || later.iter().any(|it| it.phase == Phase::Complete && is_whole(it)) {
+
+            let mut is_settled = state.table(table).is_none();
+            for complete in later.iter().filter(|it| it.phase == Phase::Complete) {
+                // While another restore runs, every backup lacks that one's tables.
+                is_settled = is_settled
+                    || !state.loading_tables().is_empty()
+                    || self.holds_all_tables(complete, verdicts).await?;
+            }
+
+            if is_settled {
                 let archive = self.archive.clone();
                 off_runtime(move || archive.unprotected().remove(table)).await?;
             } else {
@@ -135,5 +148,27 @@ impl BackupContext {
             }
         }
         Ok(is_due)
+    }
+
+    /// Whether a complete backup holds all tables of its scope. One that cannot be restored does not.
+    async fn holds_all_tables(&self, intent: &Intent, verdicts: &mut Verdicts) -> Result<bool, StepError> {
+        // A backup without a remark lacks nothing. That saves each node from decoding all parts.
+        if intent.reason.is_empty() {
+            return Ok(true);
+        }
+        if let Some(verdict) = verdicts.get(&intent.backup) {
+            return Ok(*verdict);
+        }
+
+        let (repository, backup, runtime) = (self.archive.repository.clone(), intent.backup, Handle::current());
+        let unloaded = async move { repository.unloaded_tables(&repository.manifest(backup).await?).await };
+        let verdict = match off_runtime(move || Ok(runtime.block_on(unloaded))).await? {
+            Ok(unloaded) => unloaded.is_empty(),
+            Err(error) if matches!(error.class, Class::Retry | Class::Denied) => return Err(error.into()),
+            Err(_) => false,
+        };
+
+        verdicts.insert(backup, verdict);
+        Ok(verdict)
     }
 }

@@ -36,7 +36,7 @@ use trefoil_s3::{Class, Creation};
 use uuid::Uuid;
 
 use super::BackupContext;
-use super::after_restore::{LACKS_TABLES, tables_in};
+use super::after_restore::tables_in;
 use super::alarms::some_of;
 use super::backoff::back_off;
 use super::calls::about;
@@ -424,7 +424,8 @@ impl Job {
         let (repository, read, runtime) =
             (self.context.archive.repository.clone(), manifest.clone(), Handle::current());
         let unloaded = off_runtime(move || Ok(runtime.block_on(repository.unloaded_tables(&read)))).await??;
-        let (count, text) = (unloaded.len(), format!("{LACKS_TABLES}: {}", some_of(unloaded)));
+        let count = unloaded.len();
+        let text = format!("it lacks the tables that were being restored: {}", some_of(unloaded));
         Ok(match count {
             0 => Step::Complete(String::new()),
             _ if count < tables_in(manifest.scope, state).len() => Step::Complete(text),

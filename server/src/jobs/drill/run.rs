@@ -16,7 +16,7 @@ use trefoil::unstable::drill::{
 };
 use trefoil::unstable::restore::{Owned, TableLoad};
 use trefoil_proto::v1;
-use trefoil_s3::Class;
+use trefoil_s3::Damage;
 use trefoil_s3::repository::{Moment, Repository};
 use uuid::Uuid;
 
@@ -45,21 +45,26 @@ const EXPIRY_MARGIN_S: i64 = 60;
 /// Why a drill ended early.
 enum Abort {
     /// An object of the backup is missing or damaged.
-    Damage(String),
+    Damage(Damage, String),
     Other(String),
 }
 
 impl From<trefoil::Error> for Abort {
     fn from(error: trefoil::Error) -> Abort {
-        Abort::Other(if matches!(error, trefoil::Error::Stopped) { INTERRUPTED.to_owned() } else { error.to_string() })
+        match Damage::of_read(&error) {
+            // Corruption in an unknown file may be that of the reference.
+            Some(damage) if damage.object.is_some() => Abort::Damage(damage, error.to_string()),
+            _ if matches!(error, trefoil::Error::Stopped) => Abort::Other(INTERRUPTED.to_owned()),
+            _ => Abort::Other(error.to_string()),
+        }
     }
 }
 
 impl From<trefoil_s3::Error> for Abort {
     fn from(error: trefoil_s3::Error) -> Abort {
-        match error.class {
-            Class::NotFound | Class::Damaged => Abort::Damage(error.to_string()),
-            Class::Retry | Class::Denied | Class::Conflict | Class::Invalid => Abort::Other(error.to_string()),
+        match Damage::of(&error) {
+            Some(damage) => Abort::Damage(damage, error.to_string()),
+            None => Abort::Other(error.to_string()),
         }
     }
 }
@@ -79,9 +84,9 @@ pub(super) fn drill(drills: &Drills, archive: &Archive, plan: &Plan, directory: 
     let budget = Budget::new(&drills.cluster.foreground, &drills.is_stopping, directory, plan.disk_bytes);
     let mut run = Run { drills, archive, plan, runtime, budget, outcome: Outcome { summary, ..Outcome::default() } };
     let ended = if plan.samples.is_empty() { Ok(()) } else { run.in_scratch(directory) };
-    if let Err(Abort::Damage(reason)) = &ended {
+    if let Err(Abort::Damage(Damage { object: Some(key), .. }, _)) = &ended {
         // This fails only if the drill is stopped.
-        drop(run.request(archive.report_damage(reason).map(Ok)));
+        drop(run.request(archive.report_damage(key).map(Ok)));
     }
     let Run { mut outcome, budget, .. } = run;
     outcome.summary.failure = match ended {
@@ -90,7 +95,7 @@ pub(super) fn drill(drills: &Drills, archive: &Archive, plan: &Plan, directory: 
             outcome.is_over_budget = true;
             Some("the samples exceeded backup.drill_disk_mib or the free space; the next ones are smaller".to_owned())
         }
-        Err(Abort::Damage(reason)) => {
+        Err(Abort::Damage(_, reason)) => {
             outcome.is_damaged = true;
             Some(reason)
         }
@@ -229,14 +234,15 @@ impl<'a> Run<'a> {
             drills.show("restoring", progress.steps_done, progress.steps);
             self.budget.check().is_ok() && began.elapsed() < LOAD_MAX
         });
+        let (loaded, damage) = (loaded.progress, loaded.damage);
         self.outcome.summary.fetched_bytes = loaded.bytes_fetched;
         self.budget.check()?;
         let (took, bytes_per_s) = (began.elapsed(), self.archive.rates.drill_bytes_per_s());
         if loaded.state() == v1::RestoreShareState::Done {
             self.outcome.restore_s = Some(self.plan.restore_s(loaded.bytes_fetched, took.as_secs_f64(), bytes_per_s));
             Ok(())
-        } else if !loaded.retry {
-            Err(Abort::Damage(loaded.error))
+        } else if let Some(damage) = damage {
+            Err(Abort::Damage(damage, loaded.error))
         } else if took >= LOAD_MAX {
             let advice = "raise backup.drill_mib_per_s, or back up more often so that the logs are shorter";
             Err(Abort::Other(format!("the samples were not restored within {} s; {advice}", LOAD_MAX.as_secs())))
@@ -246,7 +252,9 @@ impl<'a> Run<'a> {
     }
 
     fn judge(&mut self, scratch: &Scratch, moment: &Moment, incomplete: &BTreeSet<Slice>) -> Result<(), Abort> {
-        let (now, at_backup) = (self.drills.cluster.state(), ClusterState::decode(moment.manifest.state.clone())?);
+        let in_manifest = |error: trefoil::Error| error.in_file(Path::new(&moment.manifest.key()), 0);
+        let at_backup = ClusterState::decode(moment.manifest.state.clone()).map_err(in_manifest)?;
+        let now = self.drills.cluster.state();
         let began_at = moment.manifest.began_at;
         let judge = Judge { point: moment.point(), began_at, at_backup: &at_backup, now: &now, incomplete };
         let now_s = moment.at.max(Stamp(clock::wall_us())).seconds() + EXPIRY_MARGIN_S;

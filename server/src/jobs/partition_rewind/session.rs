@@ -8,6 +8,7 @@ use trefoil::model::Stamp;
 use trefoil_proto::v1;
 
 use super::lease::Lease;
+use crate::archive::errors::read_failed;
 use crate::clock;
 use crate::coordinate::BlockingLane;
 
@@ -99,10 +100,5 @@ fn abandoned() -> v1::Error {
 
 /// A failure to read old rows. Earlier partitions may have been written.
 pub(super) fn core_error(error: trefoil::Error) -> v1::Error {
-    let code = match error {
-        trefoil::Error::Io { .. } | trefoil::Error::Stopped => Code::Unavailable,
-        trefoil::Error::Corrupt(_) => Code::DataLoss,
-        _ => Code::FailedPrecondition,
-    };
-    v1::Error::new(code, error.to_string(), v1::Outcome::Unknown)
+    read_failed(&error, error.to_string(), v1::Outcome::Unknown)
 }

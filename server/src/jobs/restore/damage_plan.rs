@@ -10,7 +10,6 @@ use trefoil::metadata::{ClusterState, Level};
 use trefoil::model::{TableId, Vnode};
 use trefoil::unstable::archive::EMPTY_BACKUP;
 use trefoil::unstable::cold::CollectMap;
-use trefoil::unstable::damage::object_named_in;
 use trefoil::unstable::extras::ChunkRun;
 use trefoil::unstable::restore::{Selection, TableCopies};
 use trefoil_proto::v1;
@@ -19,6 +18,7 @@ use trefoil_s3::repository::{BackupFile, Moment, Repository};
 use uuid::Uuid;
 
 use super::plan::{failed, invalid};
+use crate::archive::errors::{blaming, damaged_object};
 
 /// A larger backup is searched for damage only if none of its objects has a record, in bytes.
 const SEARCH_BYTES_MAX: u64 = 64 << 30;
@@ -61,7 +61,7 @@ pub(super) async fn skip_damage(
             }
             Err(error) => error,
         };
-        let key = object_named_in(&error.message).unwrap_or_default().to_owned();
+        let key = damaged_object(&error).unwrap_or_default().to_owned();
         let Some((node, number)) = layout::parse_piece(&key) else { return Err(error) };
         let is_new = met.len() < SKIPPED_MAX && met.insert(key.clone());
         if !is_new || repository.damage().check(&key).await.map_err(failed)?.is_none() {
@@ -291,10 +291,11 @@ pub(super) async fn refusal(repository: &Repository, key: &str, damage: &str) ->
         0 => named.join(", "),
         more => format!("{} and {more} later ones", named.join(", ")),
     };
-    data_loss(format!(
+    let refusal = data_loss(format!(
         "{damage}; this affects {backups}; retry in a minute, in case a node can upload it again, or restore from \
          another backup or a mirror, or let a restore, undo or rewind lose its unreadable blocks with --skip-damaged"
-    ))
+    ));
+    blaming(refusal, Some(key.to_owned()))
 }
 
 fn data_loss(text: String) -> v1::Error {

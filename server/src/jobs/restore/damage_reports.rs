@@ -6,13 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use tonic::Code;
-use trefoil::unstable::damage::object_named_in;
 use trefoil_proto::v1;
 
+use super::RestoreContext;
 use super::hold::open_for_writing;
 use super::plan::{failed, order_in, origins_in};
-use super::{RestoreContext, call};
+use crate::archive::errors::damaged_object;
 
 /// How often the errors of this node's tasks are checked. That makes no request.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -30,16 +29,11 @@ pub(super) async fn run(context: Arc<RestoreContext>) {
         let state = context.cluster.state();
         let plans: Vec<_> = state.loads().iter().map(|(id, load)| (id, load.plan())).collect();
         for (restore, plan) in plans {
-            let Ok(share) =
-                context.call_task(context.cluster.node(), call(restore, v1::RestoreAction::Look, None)).await
-            else {
-                continue;
-            };
-            let Some(key) = object_named_in(&share.error).filter(|_| !share.retry) else { continue };
-            let Entry::Vacant(entry) = reported.entry((restore, key.to_owned())) else { continue };
+            let Some(key) = context.tasks.damaged_object(restore) else { continue };
+            let Entry::Vacant(entry) = reported.entry((restore, key.clone())) else { continue };
             entry.insert(Instant::now());
             for order in order_in(plan).into_iter().chain(origins_in(plan)) {
-                report(&context, &order, key).await;
+                report(&context, &order, &key).await;
             }
         }
     }
@@ -52,8 +46,7 @@ pub(crate) async fn report_refusal(
     cluster: &[u8],
     error: &v1::Error,
 ) {
-    let is_damage = matches!(error.status_code(), Code::DataLoss | Code::NotFound);
-    let Some(key) = object_named_in(&error.message).filter(|_| is_damage) else { return };
+    let Some(key) = damaged_object(error) else { return };
     let own = context.cluster.state().cluster();
     let cluster = if cluster.is_empty() { own.as_bytes().to_vec() } else { cluster.to_vec() };
     let order = v1::RestoreOrder { place: Some(place), cluster: cluster.into(), ..v1::RestoreOrder::default() };

@@ -15,12 +15,13 @@ use trefoil::unstable::cold::CollectMap;
 use trefoil_proto::convert::removal::removed_from_proto;
 use trefoil_proto::v1;
 use trefoil_s3::repository::{BadFile, Repository};
-use trefoil_s3::{Limits, S3};
+use trefoil_s3::{Class, Limits, S3};
 use uuid::Uuid;
 
 use super::RestoreContext;
 use super::hold::hold;
 use super::plan::{failed, id, invalid, location};
+use crate::archive::errors::refuse_unless_transient;
 use crate::clock;
 use crate::runtime::erased::spawn_blocking;
 
@@ -52,17 +53,17 @@ pub(super) async fn open(context: &RestoreContext, restore: Uuid) {
 pub(crate) async fn require_hold(context: &RestoreContext, restore: Uuid, plan: &Bytes) -> Result<(), v1::Error> {
     let record = record_in(plan);
     let Some(order) = record.order.filter(|_| record.instant && !record.no_hold) else { return Ok(()) };
-    let refused = |reason: &str| {
+    let refused = |reason: String| {
         precondition(format!(
             "cannot protect the backup from pruning: {reason}; or pass --no-hold, and do not prune the bucket until \
              the tables are loaded"
         ))
     };
-    let repository = hold(context, restore, &order).await.map_err(|error| refused(&error.message))?;
+    let repository = hold(context, restore, &order).await.map_err(|error| refuse_unless_transient(error, refused))?;
     // A prune unlists a backup a day before it deletes any of it, and every later run sees the hold.
     let (backup, index) = (id("backup", &order.backup)?, repository.index().await.map_err(failed)?);
     if backup != EMPTY_BACKUP && !index.entries.iter().any(|entry| entry.backup == backup) {
-        return Err(refused(&format!("backup {backup} is marked for deletion; choose another")));
+        return Err(refused(format!("backup {backup} is marked for deletion; choose another")));
     }
     Ok(())
 }
@@ -78,7 +79,11 @@ pub(crate) async fn check_source(record: v1::RestoreRecord, limits: Limits) -> R
         precondition(format!("that bucket cannot take over: {reason}; complete it with `trefoil backup mirror`"))
     };
     let moment = repository.moment_again(Stamp(order.through_us), id("backup", &order.backup)?, &ends).await;
-    let moment = moment.map_err(|error| incomplete(error.to_string()))?;
+    let moment = moment.map_err(|error| match error.class {
+        Class::Retry | Class::Denied => failed(error),
+        _ if error.is_archived() => failed(error),
+        _ => incomplete(error.to_string()),
+    })?;
     // With other chunks, the nodes could choose other copies than those that they have begun to load.
     if moment.logs() != ends {
         return Err(incomplete("it lacks log chunks of the restore".to_owned()));

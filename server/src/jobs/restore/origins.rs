@@ -12,6 +12,7 @@ use trefoil_proto::v1;
 use trefoil_s3::repository::{BadFile, FileCounts, Moment, Origin, Repository};
 
 use super::plan::{failed, place};
+use crate::archive::errors::blaming;
 
 /// Tables that one warning names, at most.
 const NAMED_MAX: usize = 5;
@@ -94,7 +95,7 @@ async fn check_files(origin: &Origin) -> Result<FileCounts, v1::Error> {
              `trefoil restore run --skip-damaged` restores the rest",
             manifest.cluster, manifest.backup
         );
-        v1::Error::new(Code::DataLoss, text, v1::Outcome::NotApplied)
+        blaming(v1::Error::new(Code::DataLoss, text, v1::Outcome::NotApplied), Some(key))
     })
 }
 

@@ -20,10 +20,11 @@ use trefoil_proto::convert::schema as convert;
 use trefoil_proto::v1;
 use trefoil_proto::v1::restore_request::{What, When};
 use trefoil_s3::repository::{BadFile, Connect, FileCounts, Moment, Repository, When as AsOf};
-use trefoil_s3::{Class, Location, ObjectStore};
+use trefoil_s3::{Location, ObjectStore};
 use uuid::Uuid;
 
 use super::{damage_plan, extras, losses, origins};
+pub(crate) use crate::archive::errors::failed;
 use crate::clock;
 
 /// About how many bytes one request for a part of a file gets.
@@ -492,18 +493,6 @@ pub fn location(place: &v1::BackupPlace) -> Location {
 pub fn place(location: &Location) -> v1::BackupPlace {
     let Location { endpoint, region, bucket, prefix, path_style } = location.clone();
     v1::BackupPlace { endpoint: endpoint.unwrap_or_default(), region, bucket, prefix, path_style }
-}
-
-/// What went wrong with the bucket, as an answer.
-pub fn failed(error: trefoil_s3::Error) -> v1::Error {
-    let code = match error.class {
-        Class::Retry => Code::Unavailable,
-        Class::NotFound => Code::NotFound,
-        Class::Conflict | Class::Invalid => Code::FailedPrecondition,
-        Class::Denied => Code::PermissionDenied,
-        Class::Damaged => Code::DataLoss,
-    };
-    v1::Error::new(code, error.to_string(), v1::Outcome::NotApplied)
 }
 
 pub fn invalid(text: &str) -> v1::Error {

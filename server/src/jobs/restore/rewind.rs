@@ -23,6 +23,7 @@ use super::plan::{failed, id, invalid, plan_load};
 use super::precheck::RewindObjects;
 use super::target::RewindTarget;
 use crate::archive::Archive;
+use crate::archive::errors::refuse_unless_transient;
 use crate::clock;
 
 /// For how long after a rewind no prune removes what its undo needs.
@@ -280,7 +281,7 @@ impl RewindPlanner {
     async fn undo_base(&self, goal: &RewindGoal, objects: &mut RewindObjects) -> Result<UndoBase, v1::Error> {
         let repository = &self.repository;
         let read_at = Stamp(clock::wall_us());
-        let base = repository.newest_base(&goal.wanted()).await.map_err(|error| no_undo(error.to_string()))?;
+        let base = repository.newest_base(&goal.wanted()).await.map_err(undo_failed)?;
         objects.add_files(repository, (&base.manifest, &goal.tables_in(&self.state)), true).await?;
         for log in &base.logs {
             objects.add_chunks(repository, (log.part.node, log.part.first_piece..=log.next()), true).await?;
@@ -304,7 +305,7 @@ impl RewindPlanner {
         objects: &mut RewindObjects,
     ) -> Result<(), v1::Error> {
         let findings = self.repository.newest_base(&goal.wanted()).await.map_err(failed)?.resolve().findings;
-        let origins = self.repository.origins(&findings, tables).await.map_err(|error| no_undo(error.to_string()))?;
+        let origins = self.repository.origins(&findings, tables).await.map_err(undo_failed)?;
         for origin in origins {
             let (repository, moment) = (&origin.repository, &origin.moment);
             let sources: BTreeSet<TableId> = origin.tables.iter().map(|table| table.source).collect();
@@ -394,7 +395,7 @@ pub(crate) async fn hold_for_undo(archive: &Archive, rewind: &Rewind) -> Result<
     // The rewind's own ID names the hold on the backup that it loads.
     let hold = Uuid::from_u128(!rewind.id.as_u128());
     let repository = archive.patient_repository(None).await.map_err(failed)?;
-    repository.hold(hold, backup, until).await.map_err(|error| no_undo(error.to_string()))
+    repository.hold(hold, backup, until).await.map_err(undo_failed)
 }
 
 fn with_adaptations(plan: &Bytes, adaptations: BTreeMap<TableId, Adaptation>) -> Bytes {
@@ -404,6 +405,10 @@ fn with_adaptations(plan: &Bytes, adaptations: BTreeMap<TableId, Adaptation>) ->
 fn find(state: &ClusterState, (keyspace, name): &(String, String), missing: &str) -> Result<Arc<Table>, v1::Error> {
     let table = state.table_named(keyspace, name).cloned();
     table.ok_or_else(|| v1::Error::not_found(v1::InvalidDetail::new(missing).table(keyspace, name)))
+}
+
+fn undo_failed(error: trefoil_s3::Error) -> v1::Error {
+    refuse_unless_transient(failed(error), no_undo)
 }
 
 fn no_undo(cause: String) -> v1::Error {

@@ -27,6 +27,7 @@ use trefoil_s3::Location;
 use trefoil_s3::repository::{Connect, PartitionAt, PartitionReader, TableAt};
 use uuid::Uuid;
 
+use crate::archive::errors::read_failed;
 use crate::clock;
 use crate::coordinate::{BlockingLane, show_key};
 use crate::priority::{Behind, step_back};
@@ -254,10 +255,5 @@ fn no_thread(error: impl std::fmt::Display) -> v1::Error {
 }
 
 fn unreadable(error: trefoil::Error) -> v1::Error {
-    let code = match error {
-        trefoil::Error::Io { .. } | trefoil::Error::Stopped => Code::Unavailable,
-        trefoil::Error::Corrupt(_) => Code::DataLoss,
-        _ => Code::FailedPrecondition,
-    };
-    v1::Error::new(code, format!("cannot compare the old rows with the live ones: {error}"), v1::Outcome::NotApplied)
+    read_failed(&error, format!("cannot compare the old rows with the live ones: {error}"), v1::Outcome::NotApplied)
 }

@@ -22,8 +22,14 @@ const CLUSTERS_AT_ONCE: usize = 4;
 /// How long the archived logs of one cluster are followed to find its latest restorable time.
 const LATEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The reason after that. It is no fault: a large cluster has that many log chunks.
-const TIMED_OUT: &str = "reading its logs timed out after 60 s; use `trefoil restore plan --latest`";
+/// Why a cluster's overview or latest restorable time is unknown.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Unknown {
+    #[error("reading its logs timed out after 60 s; use `trefoil restore plan --latest`")]
+    TimedOut,
+    #[error(transparent)]
+    Bucket(#[from] trefoil_s3::Error),
+}
 
 /// One cluster, as far as it could be read.
 struct Summary {
@@ -31,7 +37,7 @@ struct Summary {
     overview: Option<Overview>,
     restorable: Restorable,
     /// Why the overview or the latest time is missing.
-    error: Option<String>,
+    error: Option<Unknown>,
 }
 
 /// Prints the clusters at or below the prefix of `location`.
@@ -47,7 +53,7 @@ pub async fn list(location: &Location, global: &Global) -> Result<()> {
         output::line(&output::table(&columns, summaries.iter().map(Summary::cells).collect()))?;
         for Summary { found, error, restorable, .. } in &summaries {
             let uneven = restorable.keyspaces.iter().filter(|keyspace| is_uneven(keyspace, restorable.latest));
-            for line in error.iter().cloned().chain(uneven.map(keyspace_line)) {
+            for line in error.iter().map(Unknown::to_string).chain(uneven.map(keyspace_line)) {
                 output::note(&format!("cluster {}: {line}", found.cluster));
             }
         }
@@ -56,7 +62,7 @@ pub async fn list(location: &Location, global: &Global) -> Result<()> {
         }
         output::note("add --cluster ID, and the cluster's --prefix, to list its backups");
     }
-    match summaries.iter().filter(|summary| summary.error.as_deref().is_some_and(|error| error != TIMED_OUT)).count() {
+    match summaries.iter().filter(|summary| matches!(summary.error, Some(Unknown::Bucket(_)))).count() {
         0 => Ok(()),
         faults => Err(Error::Faults(faults)),
     }
@@ -72,9 +78,9 @@ fn as_option(latest: Stamp) -> String {
 pub(super) async fn restorable(
     repository: &Repository,
     overview: &Overview,
-) -> std::result::Result<Restorable, String> {
+) -> std::result::Result<Restorable, Unknown> {
     let found = tokio::time::timeout(LATEST_TIMEOUT, repository.latest_restorable(overview)).await;
-    found.map_err(|_| TIMED_OUT.to_owned())?.map_err(|error| error.to_string())
+    found.map_err(|_| Unknown::TimedOut)?.map_err(Unknown::Bucket)
 }
 
 /// Whether the keyspace, or one of its regions, reaches another time than the cluster.
@@ -105,17 +111,14 @@ impl Summary {
         let overview = match repository.overview().await {
             Ok(overview) => overview,
             Err(error) => {
-                return Summary {
-                    found,
-                    overview: None,
-                    restorable: Restorable::default(),
-                    error: Some(error.to_string()),
-                };
+                return Summary { found, overview: None, restorable: Restorable::default(), error: Some(error.into()) };
             }
         };
-        let read = restorable(&repository, &overview).await;
-        let error = read.as_ref().err().cloned();
-        Summary { found, overview: Some(overview), restorable: read.unwrap_or_default(), error }
+        let (restorable, error) = match restorable(&repository, &overview).await {
+            Ok(restorable) => (restorable, None),
+            Err(error) => (Restorable::default(), Some(error)),
+        };
+        Summary { found, overview: Some(overview), restorable, error }
     }
 
     fn cells(&self) -> Vec<String> {
@@ -143,7 +146,7 @@ impl Summary {
             "latest_restorable": self.restorable.latest.map(as_option),
             "latest_restorable_us": self.restorable.latest.map(|latest| latest.0),
             "keyspaces": self.restorable.keyspaces.iter().map(keyspace_json).collect::<Json>(),
-            "error": self.error,
+            "error": self.error.as_ref().map(Unknown::to_string),
             "search_complete": is_search_complete,
         })
     }

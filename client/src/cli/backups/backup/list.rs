@@ -123,7 +123,7 @@ impl List {
         }
         let restorable = match repository.overview().await {
             Ok(overview) => clusters::restorable(&repository, &overview).await,
-            Err(error) => Err(error.to_string()),
+            Err(error) => Err(error.into()),
         };
         match restorable {
             Ok(found) => found.keyspaces.iter().for_each(|keyspace| output::note(&clusters::keyspace_line(keyspace))),

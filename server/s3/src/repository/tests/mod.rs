@@ -4,6 +4,7 @@
 mod checkpoints;
 mod clocks;
 mod discovering;
+mod error_kinds;
 mod fleet;
 mod following;
 mod heap;

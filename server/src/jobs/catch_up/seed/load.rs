@@ -51,6 +51,9 @@ pub(super) enum Failure {
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Failure {
+        if let Some(cause) = trefoil_s3::Error::behind(&error) {
+            return cause.clone().into();
+        }
         match error {
             Error::Corrupt(_) | Error::Version { .. } => Failure::Unusable(error.to_string()),
             _ => Failure::Transient(error.to_string()),

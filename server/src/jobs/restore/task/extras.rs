@@ -12,7 +12,8 @@ use trefoil::unstable::extras::{BatchParts, ChunkRun, ExtraLoad, salvage_chunk};
 use trefoil::unstable::restore::{Owned, Replay, TableLoad};
 use trefoil_s3::repository::{Moment, Repository};
 
-use super::job::{Failure, Job};
+use super::failure::Failure;
+use super::job::Job;
 use super::order::PlannedLogs;
 use crate::clock;
 
@@ -89,7 +90,7 @@ impl Extras<'_> {
         let mut pieces = stream::iter(run.first..=run.last).map(fetch).buffered(CHUNKS_AT_ONCE);
         while let Some(fetched) = runtime.block_on(pieces.next()) {
             job.proceed(&mut since)?;
-            let piece = fetched.map_err(|error| Failure { reason: error.to_string(), retry: true })??;
+            let piece = fetched.map_err(|error| Failure::transient(error.to_string()))??;
             salvage_chunk(&piece, self.moment.manifest.cut, load)?;
             progress.bytes_fetched.fetch_add(piece.bytes(), Ordering::Relaxed);
             progress.bytes_loaded.fetch_add(load.take_loaded_bytes(), Ordering::Relaxed);

@@ -23,8 +23,9 @@ use trefoil_s3::{Limits, ObjectFiles, Whereabouts};
 
 use super::budget::LARGE_STEPS;
 use super::extras::Extras;
+use super::failure::{Cause, Failure};
 use super::files::Files;
-use super::job::{Failure, Job, Work};
+use super::job::{Job, Work};
 use super::logs::Logs;
 use crate::disk_space::DiskSpace;
 
@@ -47,11 +48,15 @@ pub(super) struct InstantProgress {
     is_attached: AtomicBool,
     /// See [`Hydration::bytes`].
     bytes: Mutex<(u64, u64)>,
-    /// The damaged object that was met last, so that each one gets reported and repaired.
+    /// The damaged or archived object that was met last, so that each one gets reported and repaired.
     damage: Mutex<Option<Failure>>,
 }
 
 impl InstantProgress {
+    pub(super) fn damaged_object(&self) -> Option<String> {
+        self.damage.lock().as_ref()?.damaged_object().map(str::to_owned)
+    }
+
     pub(super) fn describe(&self, share: &mut v1::RestoreShare) {
         share.attached = self.is_attached.load(Ordering::Relaxed);
         (share.bytes_local, share.bytes_total) = *self.bytes.lock();
@@ -115,7 +120,7 @@ fn check_space(data_bytes: u64, free_bytes: Option<u64>) -> Result<(), Failure> 
     let Some(free) = free_bytes.filter(|free| *free < needed) else { return Ok(()) };
     let (needed, free) = (needed.div_ceil(1 << 20), free >> 20);
     let reason = format!("the restore needs about {needed} MiB on this node, but {free} MiB are free; free some space");
-    Err(Failure { reason, retry: true })
+    Err(Failure::transient(reason))
 }
 
 /// Runs `work` on so many threads, including this one; on fewer if the system has no more.
@@ -144,14 +149,15 @@ impl Steps<'_> {
     fn work(&self) {
         while !self.job.has_failed.load(Ordering::Relaxed) {
             let Some(step) = self.hydration.lock().next_step() else { return };
-            match self.carry_out(step) {
+            match self.carry_out(step).map_err(Failure::from) {
                 Ok(()) => {}
-                Err(error @ (Error::Corrupt(_) | Error::Version { .. })) => {
-                    tracing::error!(restore = %self.job.task.restore, %error, "cannot load a damaged object of a restore");
-                    *self.job.task.progress.instant.damage.lock() = Some(error.into());
+                Err(failure) if matches!(failure.cause, Cause::Damage(_) | Cause::Archived) => {
+                    let (restore, error) = (self.job.task.restore, &failure.reason);
+                    tracing::error!(%restore, error, "cannot load an object of a restore");
+                    *self.job.task.progress.instant.damage.lock() = Some(failure);
                 }
-                Err(error) => {
-                    self.failure.lock().get_or_insert(error.into());
+                Err(failure) => {
+                    self.failure.lock().get_or_insert(failure);
                     self.job.has_failed.store(true, Ordering::Relaxed);
                 }
             }

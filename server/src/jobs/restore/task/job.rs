@@ -20,13 +20,13 @@ use trefoil::metadata::ClusterState;
 use trefoil::model::{Instant, TableId};
 use trefoil::store::Staged;
 use trefoil::unstable::adapt::Adapter;
-use trefoil::unstable::damage::object_named_in;
 use trefoil::unstable::restore::{Checkpoint, CheckpointFile, Owned, Step, TableLoad, chunks_to_replay};
+use trefoil_s3::Limits;
 use trefoil_s3::repository::{Moment, Repository};
-use trefoil_s3::{Class, Limits};
 
 use super::budget::{Budget, STEP_BYTES_MAX, STEPS_MAX};
 use super::extras::Extras;
+use super::failure::{Cause, Failure};
 use super::files::Files;
 use super::logs::Logs;
 use super::order::{Order, PlannedLogs};
@@ -38,30 +38,6 @@ const REQUESTS_AT_ONCE: usize = 48;
 
 const DAMAGE_ADVICE: &str = "; unless a node repairs the object within minutes, cancel and repeat the command; as a \
     last resort, restore, undo or rewind with --skip-damaged";
-
-/// Why a task has stopped.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Failure {
-    /// For people; names the object, if one is to blame.
-    pub(super) reason: String,
-    /// Whether going on may help.
-    pub(super) retry: bool,
-}
-
-impl From<Error> for Failure {
-    fn from(error: Error) -> Failure {
-        let retry = !matches!(error, Error::Corrupt(_) | Error::Version { .. } | Error::Invalid { .. });
-        Failure { reason: error.to_string(), retry }
-    }
-}
-
-impl From<trefoil_s3::Error> for Failure {
-    fn from(error: trefoil_s3::Error) -> Failure {
-        // Who is denied may be let in a moment later, by whoever reads this.
-        let retry = matches!(error.class, Class::Retry | Class::Denied | Class::Conflict);
-        Failure { reason: error.to_string(), retry }
-    }
-}
 
 /// What a task has to do.
 pub(super) struct Job {
@@ -95,8 +71,12 @@ impl Job {
                 tracing::info!(%restore, "this node's restore task is complete");
                 Standing::Done
             }
+            Err(failure) if failure.cause == Cause::Cancelled => {
+                tracing::info!(%restore, "this node's restore task was interrupted");
+                Standing::Stopped(failure)
+            }
             Err(mut failure) => {
-                if !failure.retry && !self.is_instant() && object_named_in(&failure.reason).is_some() {
+                if !self.is_instant() && failure.damaged_object().is_some() {
                     failure.reason.push_str(DAMAGE_ADVICE);
                 }
                 tracing::error!(%restore, reason = failure.reason, "this node's restore task stopped");
@@ -149,9 +129,8 @@ impl Job {
         let (point, Order { backup, through, .. }) = (moment.point(), &self.order);
         let extras = Extras { job: self, repository, moment };
         let (tables, owned) = extras.tables_at_time();
-        let mut loads = TableLoad::all(point, &tables, &owned).map_err(|source| Failure {
-            reason: format!("backup {backup} has no table with ID {source} at {through}"),
-            retry: false,
+        let mut loads = TableLoad::all(point, &tables, &owned).map_err(|source| {
+            Failure::permanent(format!("backup {backup} has no table with ID {source} at {through}"))
         })?;
         loads.iter_mut().for_each(|load| load.adapter = self.adapter(load.source));
         if self.is_undo {

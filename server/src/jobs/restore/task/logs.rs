@@ -12,7 +12,8 @@ use trefoil::unstable::archive::CHUNK_BYTES;
 use trefoil::unstable::restore::{PointInTime, Replay, TableLoad, has_records_through, spanned_bytes};
 use trefoil_s3::repository::Repository;
 
-use super::job::{Failure, Job};
+use super::failure::Failure;
+use super::job::Job;
 use crate::clock;
 
 /// Chunks that are fetched while one is applied, at most. Small ones only wait for the bucket.
@@ -111,7 +112,7 @@ impl<'a, I: Iterator<Item = &'a PieceHead>> Pieces<'a, I> {
         self.ask();
         match self.runtime.block_on(coming) {
             Ok(piece) => Ok(Some(piece?)),
-            Err(error) => Err(Failure { reason: error.to_string(), retry: true }),
+            Err(error) => Err(Failure::transient(error.to_string())),
         }
     }
 }

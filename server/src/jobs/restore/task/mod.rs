@@ -20,6 +20,7 @@
 
 mod budget;
 mod extras;
+mod failure;
 mod files;
 mod instant;
 mod job;
@@ -52,7 +53,8 @@ use uuid::Uuid;
 use crate::foreground::Foreground;
 
 pub use self::order::Order;
-use job::{Failure, Job};
+use failure::Failure;
+use job::Job;
 use order::planned_logs;
 
 /// Connects restore tasks to buckets.
@@ -201,6 +203,15 @@ impl RestoreTasks {
         self.all.lock().get(&restore).map(|task| task.tell()).unwrap_or_default()
     }
 
+    /// The key of the damaged object that has stopped a task, or that a running instant restore has met last.
+    pub(super) fn damaged_object(&self, restore: Uuid) -> Option<String> {
+        let task = self.all.lock().get(&restore).cloned()?;
+        match &*task.standing.lock() {
+            Standing::Stopped(failure) => failure.damaged_object().map(str::to_owned),
+            Standing::Running | Standing::Done => task.progress.instant.damaged_object(),
+        }
+    }
+
     /// Stops a task if it is running, and removes its checkpoint. Blocks until its threads have ended.
     pub fn end(&self, restore: Uuid) -> Result<(), String> {
         let task = self.all.lock().get(&restore).cloned();
@@ -251,7 +262,7 @@ impl Task {
             Standing::Done => told.set_state(v1::RestoreShareState::Done),
             Standing::Stopped(failure) => {
                 told.set_state(v1::RestoreShareState::Stopped);
-                (told.error, told.retry) = (failure.reason.clone(), failure.retry);
+                (told.error, told.retry) = (failure.reason.clone(), failure.may_retry());
             }
         }
         told

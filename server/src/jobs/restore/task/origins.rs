@@ -20,7 +20,8 @@ use trefoil_s3::{Limits, Location};
 use uuid::Uuid;
 
 use super::TaskContext;
-use super::job::{Failure, Job};
+use super::failure::Failure;
+use super::job::Job;
 use super::order::{Order, PlannedLogs};
 use crate::clock;
 
@@ -96,7 +97,7 @@ impl<'a> Origins<'a> {
         // Only what the load read carries over, not how it ran.
         let (salvage, before_removal_us) = (origin.record().salvage.clone(), origin.record().before_removal_us);
         let record = v1::RestoreRecord { salvage, before_removal_us, ..v1::RestoreRecord::default() };
-        let planned = PlannedLogs::of(&record).map_err(|reason| Failure { reason, retry: false })?;
+        let planned = PlannedLogs::of(&record).map_err(Failure::permanent)?;
         let logs = PlannedLogs { ends: origin.moment.logs(), only, adapters, ..planned };
         let file = checkpoint_file(&outer.context, outer.task.restore, number);
         let notes = Mutex::new(resume(file.read()?, order.digest(&owned, Some(&logs.ends)), true));

@@ -11,17 +11,26 @@ use parking_lot::Mutex;
 use trefoil::store::Store;
 use trefoil::unstable::restore::{Checkpoint, Owned, TableLoad, chunks_to_replay};
 use trefoil_proto::v1;
+use trefoil_s3::Damage;
 use trefoil_s3::repository::{Moment, Repository};
 use uuid::Uuid;
 
+use super::failure::Failure;
 use super::files::Files;
-use super::job::{Failure, Job, Work};
+use super::job::{Job, Work};
 use super::logs::Logs;
 use super::{Order, Progress, RestoreTasks, Standing, Task, TaskContext};
 use crate::jobs::restore::location;
 
 /// How often the caller sees the progress.
 const WATCH_EVERY: Duration = Duration::from_millis(100);
+
+/// How the load of samples has ended.
+pub(crate) struct LoadedSamples {
+    pub(crate) progress: v1::RestoreShare,
+    /// The damage to the backup that has stopped it.
+    pub(crate) damage: Option<Damage>,
+}
 
 impl RestoreTasks {
     /// Carries out `loads` in `store`, and returns the final progress. Stops early once `may_continue` returns false.
@@ -32,7 +41,7 @@ impl RestoreTasks {
         (repository, moment): (&Repository, &Arc<Moment>),
         loads: &[TableLoad],
         mut may_continue: impl FnMut(&v1::RestoreShare) -> bool,
-    ) -> v1::RestoreShare {
+    ) -> LoadedSamples {
         let job = self.scratch_job(store, moment);
         let loaded = std::thread::scope(|scope| {
             let worker = scope.spawn(|| load(&job, repository, moment, loads));
@@ -42,10 +51,12 @@ impl RestoreTasks {
                 }
                 std::thread::sleep(WATCH_EVERY);
             }
-            worker.join().unwrap_or_else(|_| Err(Failure { reason: "the loader crashed".to_owned(), retry: true }))
+            worker.join().unwrap_or_else(|_| Err(Failure::transient("the loader crashed".to_owned())))
         });
+
+        let damage = loaded.as_ref().err().and_then(Failure::damage).cloned();
         *job.task.standing.lock() = loaded.map_or_else(Standing::Stopped, |()| Standing::Done);
-        job.task.tell()
+        LoadedSamples { progress: job.task.tell(), damage }
     }
 
     fn scratch_job(&self, store: Arc<Store>, moment: &Moment) -> Job {

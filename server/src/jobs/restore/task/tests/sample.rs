@@ -33,7 +33,9 @@ async fn load(source: &Source, bucket: Arc<dyn ObjectStore>) -> (v1::RestoreShar
     let loads = [TableLoad::all(moment.point(), &tables, &owned).unwrap().remove(0).within(tokens())];
     let (tasks, store) = (target.nodes[0].shares(bucket), target.nodes[0].store.clone());
     let ended = tokio::task::block_in_place(|| tasks.load_samples(store, (&repository, &moment), &loads, |_| true));
-    (ended, target.rows(), loads[0].steps(moment.point(), &Checkpoint::default()))
+    let is_final = ended.progress.state() == State::Stopped && !ended.progress.retry;
+    assert_eq!(ended.damage.is_some_and(|damage| damage.object.is_some()), is_final);
+    (ended.progress, target.rows(), loads[0].steps(moment.point(), &Checkpoint::default()))
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -54,7 +56,7 @@ async fn parts_of_vnodes_are_copied_merged_and_replayed_exactly() {
     assert!(all_steps.iter().any(|step| matches!(step, Step::Merge(_))));
 }
 
-/// A drill raises its alarm for a failure that is not worth a retry.
+/// A drill raises its alarm only for damage.
 #[tokio::test(flavor = "multi_thread")]
 async fn only_missing_and_damaged_objects_are_final_failures() {
     let source = Source::new(THREE, 9).await;
