@@ -16,7 +16,7 @@ use crate::topology::{has_events, prints};
 use crate::wait::until;
 
 /// Waits until the health check of node 1 has all of `present` and none of `absent`.
-async fn health_shows(cluster: &Cluster, present: &[&str], absent: &[&str]) {
+pub(crate) async fn health_shows(cluster: &Cluster, present: &[&str], absent: &[&str]) {
     until(&format!("health has {present:?} and not {absent:?}"), async || {
         let page = cluster.node(1).get("/healthz").await.map_err(text)?;
         let is_so = present.iter().all(|it| page.contains(it)) && !absent.iter().any(|it| page.contains(it));

@@ -12,6 +12,7 @@ use trefoil_proto::v1::Consistency::All;
 use trefoil_s3::local::{Exchange, LocalS3};
 use uuid::Uuid;
 
+use crate::backup_alarms::health_shows;
 use crate::cluster::Cluster;
 use crate::process::Settings;
 
@@ -130,6 +131,37 @@ async fn a_store_without_conditional_writes_refuses_a_backup_by_name() {
     })
     .await;
     site.fails("backup create --wait", "does not support conditional writes").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn locks_that_cannot_be_extended_raise_an_alarm_and_fail_no_backup() {
+    let (is_allowed, extended_files) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+    let (allows, count) = (is_allowed.clone(), extended_files.clone());
+    let site = Site::start("", move |exchange| {
+        let until = if exchange.request.path.contains("/backup/") { "2100-01-01" } else { "2001-01-01" };
+        exchange.response_headers.push(("x-amz-object-lock-mode", "GOVERNANCE".to_owned()));
+        exchange.response_headers.push(("x-amz-object-lock-retain-until-date", format!("{until}T00:00:00Z")));
+        if !exchange.request.query.contains("retention") {
+            return;
+        }
+        if !allows.load(Relaxed) {
+            return exchange.refuse(403, "AccessDenied");
+        }
+        count.fetch_add(u64::from(exchange.request.path.contains("/obj/")), Relaxed);
+        exchange.reply = Some((200, String::new()));
+    })
+    .await;
+
+    site.back_up().await;
+    health_shows(&site.cluster, &["backup_unlocked", "s3:PutObjectRetention"], &[]).await;
+    let mirror = format!("backup mirror --to copy --to-endpoint {} --to-path-style", site.server.endpoint());
+    assert!(site.succeeds(&mirror).await.contains("s3:PutObjectRetention"));
+
+    is_allowed.store(true, Relaxed);
+    site.back_up().await;
+    health_shows(&site.cluster, &[], &["backup_unlocked"]).await;
+    assert!(extended_files.load(Relaxed) > 0);
+    assert!(!site.succeeds(&mirror).await.contains("s3:PutObjectRetention"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

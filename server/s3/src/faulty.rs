@@ -8,7 +8,9 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 
-use crate::{Class, Creation, Error, KeyPage, Object, ObjectMeta, ObjectStore, Result, Source, Tag, UnfinishedUpload};
+use crate::{
+    Class, Creation, Error, KeyPage, Object, ObjectLock, ObjectMeta, ObjectStore, Result, Source, Tag, UnfinishedUpload,
+};
 
 /// What was asked of a store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -127,6 +129,18 @@ impl ObjectStore for Faulty {
     /// A batch is one call, under its first key.
     fn delete_many<'a>(&'a self, keys: &'a [String]) -> BoxFuture<'a, Result<()>> {
         Box::pin(self.run(Call::Delete, keys.first().map_or("", String::as_str), self.store.delete_many(keys)))
+    }
+
+    fn lock_of<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<Option<ObjectLock>>> {
+        Box::pin(self.run(Call::Head, key, self.store.lock_of(key)))
+    }
+
+    fn extend_lock<'a>(&'a self, key: &'a str, lock: ObjectLock) -> BoxFuture<'a, Result<()>> {
+        Box::pin(self.run(Call::Replace, key, self.store.extend_lock(key, lock)))
+    }
+
+    fn check_lock_visible<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<()>> {
+        Box::pin(self.run(Call::Get, key, self.store.check_lock_visible(key)))
     }
 
     fn unfinished_uploads<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<Vec<UnfinishedUpload>>> {

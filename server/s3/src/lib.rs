@@ -57,6 +57,8 @@ pub use prefixed::Below;
 #[doc(hidden)]
 pub use read_error::Damage;
 pub use s3::{Asked, S3, Traffic};
+#[doc(hidden)]
+pub use store::ObjectLock;
 pub use store::{
     Creation, Found, KEYS_PER_PAGE, KeyPage, Listed, Object, ObjectMeta, ObjectStore, Source, Tag, UnfinishedUpload,
 };

@@ -11,7 +11,8 @@ use parking_lot::Mutex;
 
 use crate::store::{InOrder, KEYS_PER_PAGE, unread};
 use crate::{
-    Class, Creation, Error, KeyPage, Listed, Object, ObjectMeta, ObjectStore, Result, Source, Tag, UnfinishedUpload,
+    Class, Creation, Error, KeyPage, Listed, Object, ObjectLock, ObjectMeta, ObjectStore, Result, Source, Tag,
+    UnfinishedUpload,
 };
 
 /// Objects in memory, with a clock that stands until it is set.
@@ -21,6 +22,8 @@ pub struct Memory {
     now_s: AtomicI64,
     /// Versions are numbered over all objects.
     versions: AtomicI64,
+    /// The default retention of Object Lock, or 0.
+    retention_s: AtomicI64,
 }
 
 #[derive(Clone)]
@@ -28,6 +31,7 @@ struct Stored {
     body: Bytes,
     version: i64,
     modified_at_s: i64,
+    lock: Option<ObjectLock>,
 }
 
 impl Stored {
@@ -42,6 +46,12 @@ impl Memory {
         self.now_s.store(now_s, Ordering::Relaxed);
     }
 
+    /// Locks new objects for this long. As in a versioned bucket, they can still be deleted and replaced.
+    #[doc(hidden)]
+    pub fn set_retention_s(&self, retention_s: i64) {
+        self.retention_s.store(retention_s, Ordering::Relaxed);
+    }
+
     /// Puts an object in place of whatever is there: damage, for instance.
     pub fn put(&self, key: &str, body: Bytes) {
         let stored = self.stored(body);
@@ -50,7 +60,11 @@ impl Memory {
 
     fn stored(&self, body: Bytes) -> Stored {
         let version = self.versions.fetch_add(1, Ordering::Relaxed);
-        Stored { body, version, modified_at_s: self.now_s.load(Ordering::Relaxed) }
+        let now_s = self.now_s.load(Ordering::Relaxed);
+        let retention_s = self.retention_s.load(Ordering::Relaxed);
+
+        let lock = (retention_s > 0).then(|| ObjectLock { until_s: now_s + retention_s, is_compliance: true });
+        Stored { body, version, modified_at_s: now_s, lock }
     }
 
     fn make(&self, key: &str, body: Bytes) -> Creation {
@@ -154,6 +168,24 @@ impl ObjectStore for Memory {
     fn delete<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             self.objects.lock().remove(key);
+            Ok(())
+        })
+    }
+
+    fn lock_of<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<Option<ObjectLock>>> {
+        let lock = self.objects.lock().get(key).map(|stored| stored.lock);
+        Box::pin(async move { lock.ok_or_else(|| error(Class::NotFound, "HEAD", key, "no such object")) })
+    }
+
+    fn extend_lock<'a>(&'a self, key: &'a str, lock: ObjectLock) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let mut objects = self.objects.lock();
+            let stored = objects.get_mut(key).ok_or_else(|| error(Class::NotFound, "PUT", key, "no such object"))?;
+            if stored.lock.is_some_and(|present| present.until_s > lock.until_s) {
+                return Err(error(Class::Denied, "PUT", key, "a lock cannot be shortened"));
+            }
+
+            stored.lock = Some(lock);
             Ok(())
         })
     }

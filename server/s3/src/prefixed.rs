@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
-use crate::{Creation, KeyPage, Object, ObjectMeta, ObjectStore, Result, Source, Tag, UnfinishedUpload};
+use crate::{Creation, KeyPage, Object, ObjectLock, ObjectMeta, ObjectStore, Result, Source, Tag, UnfinishedUpload};
 
 /// Everything below a prefix of another store; keys are told without it.
 pub struct Below {
@@ -77,6 +77,18 @@ impl ObjectStore for Below {
     fn delete_many<'a>(&'a self, keys: &'a [String]) -> BoxFuture<'a, Result<()>> {
         let keys: Vec<String> = keys.iter().map(|key| self.key(key)).collect();
         Box::pin(async move { self.store.delete_many(&keys).await })
+    }
+
+    fn lock_of<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<Option<ObjectLock>>> {
+        Box::pin(async move { self.store.lock_of(&self.key(key)).await })
+    }
+
+    fn extend_lock<'a>(&'a self, key: &'a str, lock: ObjectLock) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move { self.store.extend_lock(&self.key(key), lock).await })
+    }
+
+    fn check_lock_visible<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move { self.store.check_lock_visible(&self.key(key)).await })
     }
 
     fn unfinished_uploads<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<Vec<UnfinishedUpload>>> {

@@ -80,6 +80,25 @@ pub trait ObjectStore: Send + Sync + 'static {
 
     /// Gives such an upload up and frees what it holds.
     fn give_up_upload<'a>(&'a self, upload: &'a UnfinishedUpload) -> BoxFuture<'a, Result<()>>;
+
+    /// The object's retention under Object Lock. An object that is not there is [`crate::Class::NotFound`], but a store
+    /// without locks need not look.
+    #[doc(hidden)]
+    fn lock_of<'a>(&'a self, _key: &'a str) -> BoxFuture<'a, Result<Option<ObjectLock>>> {
+        Box::pin(async { Ok(None) })
+    }
+
+    /// Sets the object's retention. Shortening it is [`crate::Class::Denied`].
+    #[doc(hidden)]
+    fn extend_lock<'a>(&'a self, key: &'a str, _lock: ObjectLock) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move { Err(Error::new(Class::Invalid, "PUT", key, "the store has no Object Lock")) })
+    }
+
+    /// For an object that shows no lock: an error if the bucket is known to lock objects, and may not show this one's.
+    #[doc(hidden)]
+    fn check_lock_visible<'a>(&'a self, _key: &'a str) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async { Ok(()) })
+    }
 }
 
 /// Removes the objects with one request each.
@@ -140,6 +159,16 @@ pub struct ObjectMeta {
     pub tag: Tag,
     /// When it was made, by the store's clock: seconds since 1970.
     pub modified_at_s: i64,
+}
+
+/// The retention of an object under Object Lock.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ObjectLock {
+    /// Its end, in seconds since 1970.
+    pub until_s: i64,
+    /// Whether it is in compliance mode, and not in governance mode.
+    pub is_compliance: bool,
 }
 
 /// Which version of an object this is. Only to be compared: it is no hash of anything (B085).

@@ -5,6 +5,7 @@ mod deleting;
 pub(crate) mod emulated;
 mod environment;
 mod leaves;
+mod object_lock;
 mod responses;
 mod stores;
 

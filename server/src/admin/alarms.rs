@@ -47,6 +47,7 @@ const ALARMS: &[(&str, Check)] = &[
     ("backup_stalled", backup::alarms::backup_stalled),
     ("backups_lost", backup::alarms::backups_lost),
     ("backup_damaged", |shared| shared.archive.as_ref()?.damage.alarm.lock().clone()),
+    ("backup_unlocked", |shared| shared.archive.as_ref()?.lock_alarm.lock().clone()),
     ("prune_overdue", |shared| shared.archive.as_ref()?.overdue.lock().prune.clone()),
     ("mirror_overdue", |shared| shared.archive.as_ref()?.overdue.lock().mirror.clone()),
     ("drill_different", drill::results::different_alarm),

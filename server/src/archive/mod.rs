@@ -146,6 +146,8 @@ pub struct Archive {
     pub(crate) is_emptied: AtomicBool,
     /// The alarms for prune and mirror, on the node that watches them.
     pub(crate) overdue: Mutex<Overdue>,
+    /// The message of the alarm `backup_unlocked`, on the node that extends Object Lock.
+    pub(crate) lock_alarm: Mutex<Option<String>>,
     opened: Instant,
     pub(crate) parts: Mutex<BTreeMap<Uuid, PartProgress>>,
     /// Intents as they were last read or written. Those that are over do not change any more.
@@ -215,6 +217,7 @@ impl Archive {
             damage: damage::DamageState::default(),
             is_emptied: AtomicBool::default(),
             overdue: Mutex::default(),
+            lock_alarm: Mutex::default(),
             opened: Instant::now(),
             parts: Mutex::default(),
             known: Mutex::default(),

@@ -12,6 +12,7 @@ use trefoil::unstable::damage::{CLOSED, RECORDS, check_object, object_of, record
 use uuid::Uuid;
 
 use super::layout::{self, Key};
+use super::locker::extend_repaired;
 use super::verify::Verifier;
 use super::{AT_ONCE, Repository, Thoroughness, damaged, off_runtime};
 use crate::concurrent::{concurrently, try_all};
@@ -115,6 +116,10 @@ impl DamageRecords<'_> {
     /// Overwrites a damaged object with its original bytes, reads it back, and closes its record.
     pub async fn repair(self, key: &str, original: Arc<dyn Source>) -> Result<()> {
         self.0.store.overwrite(key, original).await?;
+        if let Err(error) = extend_repaired(&*self.0.store, key).await {
+            tracing::warn!(%error, "cannot extend the lock of a repaired object");
+        }
+
         match self.update(key).await? {
             true => Err(damaged(key, "the object is still damaged after it was uploaded again; check the store")),
             false => Ok(()),

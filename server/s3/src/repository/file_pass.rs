@@ -53,6 +53,13 @@ impl FilePass {
         }
     }
 
+    /// Leaves out the files of a part. Call it after the last [`FilePass::add`] of each pass.
+    pub(super) fn remove(&mut self, part: &Part) {
+        for file in &part.files {
+            self.files.remove(&(file.meta.hash, file.suffix));
+        }
+    }
+
     /// The number of files that are left.
     pub(super) fn count(&self) -> u64 {
         self.files.len() as u64

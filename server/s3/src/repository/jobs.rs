@@ -5,6 +5,7 @@
 use trefoil::model::Stamp;
 use uuid::Uuid;
 
+use super::locker::{Locks, extend_all};
 use super::markers::Markers;
 use super::mirror::MirrorRun;
 use super::prune::{Bounds, COUNTING, LISTING, Pruner};
@@ -60,8 +61,16 @@ impl Repository {
     }
 
     /// Copies all complete backups, the logs after them and their origins to `to`, which is of the same cluster.
+    /// If `to` has Object Lock, it also extends the locks there, and only logs a warning if that fails.
     pub async fn mirror(&self, to: &Repository, run: &Mirror<'_>) -> Result<Mirrored> {
         MirrorRun { source: self, target: to, mirror: run, checks_clock: to.job_options.checks_clock }.run().await
+    }
+
+    /// Locks what each backup depends on at least as long as its manifest. An error means that it is unknown whether
+    /// the bucket has Object Lock.
+    #[doc(hidden)]
+    pub async fn extend_locks(&self, now: Stamp) -> Result<Locks> {
+        extend_all(self, now).await
     }
 
     /// Verifies a backup; `progress` gets the number of objects done and of all. Faults of the backup are in the

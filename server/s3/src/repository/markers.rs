@@ -27,7 +27,7 @@ use crate::{Error, Result};
 const HOLD_US: i64 = 7 * 24 * 3_600 * 1_000_000;
 
 /// A retained backup: its start, its ID, and whether the logs after it are retained.
-type Retained = (Stamp, Uuid, Kept);
+pub(super) type Retained = (Stamp, Uuid, Kept);
 
 /// The markers of a repository's loads, and its holds.
 #[derive(Clone, Copy)]
@@ -151,7 +151,7 @@ impl<'a> Markers<'a> {
     }
 
     /// The markers that one of `backups` needs, or that a future one may need.
-    async fn needed(self, markers: Vec<LoadMarker>, mut backups: Vec<Retained>) -> Result<Vec<LoadMarker>> {
+    pub(super) async fn needed(self, markers: Vec<LoadMarker>, mut backups: Vec<Retained>) -> Result<Vec<LoadMarker>> {
         backups.cold_sort_by_key(|(began_at, ..)| *began_at);
         // Each with the cut of the first backup from after its load. No backup that began later needs it.
         let mut open: Vec<(LoadMarker, Option<Stamp>)> = markers.into_iter().map(|marker| (marker, None)).collect();

@@ -17,7 +17,9 @@ use trefoil::unstable::archive::EMPTY_BACKUP;
 use trefoil::unstable::origins::LoadMarker;
 use uuid::Uuid;
 
+use super::damage::is_damage;
 use super::lease::{LeaseGuard, is_leased_by};
+use super::locker::{Locks, extend_all};
 use super::markers::Markers;
 use super::mirror_copy::Copier;
 use super::mirror_damage::Losses;
@@ -64,7 +66,15 @@ impl<'a> MirrorRun<'a> {
     pub(super) async fn run(self) -> Result<Mirrored> {
         let lease = self.acquire_lease().await?;
         let outcome = lease.renew_during(self.copy_with_origins(&lease)).await;
-        lease.release(outcome).await
+        let outcome = lease.release(outcome).await;
+
+        // A run that ends with damage has still copied the intact backups.
+        if outcome.as_ref().err().is_none_or(is_damage)
+            && let Ok(Locks::Lapsing(error)) | Err(error) = extend_all(self.target, (self.mirror.clock)()).await
+        {
+            tracing::warn!(%error, "cannot extend Object Lock in the mirror");
+        }
+        outcome
     }
 
     async fn acquire_lease(self) -> Result<LeaseGuard<'a>> {

@@ -31,6 +31,7 @@
 //!   MirrorRun         mirror: copies all backups to another bucket; mirror_damage repairs each from the other
 //!     mirror_plan     what it copies; mirror_copy, mirror_logs and listing walk both buckets
 //!     mirror_object   the copy of one object
+//!   Locker            locker: extends Object Lock on the objects that backups depend on
 //!   LeaseGuard        lease: allows one prune or mirror run at a time
 //!   Markers           markers: which origins must be kept, and the holds on backups
 //!   DamageRecords     damage: records and repairs damaged objects; bypass reads around them
@@ -55,6 +56,7 @@ mod inventory;
 mod jobs;
 mod lease;
 mod listing;
+mod locker;
 mod log_tail;
 mod maintenance;
 mod markers;
@@ -106,6 +108,8 @@ pub use self::file_check::{BadFile, FileCounts};
 #[doc(hidden)]
 pub use self::inventory::BackupFile;
 use self::jobs::JobOptions;
+#[doc(hidden)]
+pub use self::locker::Locks;
 #[doc(hidden)]
 pub use self::maintenance::{Maintenance, Overdue};
 pub use self::mirror::{Mirror, Mirrored};

@@ -2,13 +2,13 @@
 
 use std::ops::Range;
 
-use aws_sdk_s3::types::StorageClass;
+use aws_sdk_s3::types::{ObjectLockMode, StorageClass};
 use bytes::BytesMut;
 use tokio::time::timeout;
 
 use super::S3;
 use super::failure::{Attempted, Failure};
-use crate::{Class, Error, Object, ObjectMeta, Result, Tag};
+use crate::{Class, Error, Object, ObjectLock, ObjectMeta, Result, Tag};
 
 /// Most bytes for which there is room before they have come.
 const ROOM_BYTES_MAX: u64 = 64 << 20;
@@ -18,6 +18,8 @@ pub(super) struct Head {
     pub meta: ObjectMeta,
     /// Whether the object is in a storage class or tier that can be read only after RestoreObject.
     pub is_in_archive: bool,
+    /// Shown only to credentials with `s3:GetObjectRetention`.
+    pub lock: Option<ObjectLock>,
 }
 
 impl S3 {
@@ -58,7 +60,13 @@ impl S3 {
             tag: Tag(answer.e_tag.unwrap_or_default()),
             modified_at_s: answer.last_modified.map_or(0, |at| at.secs()),
         };
-        Ok(Head { meta, is_in_archive: is_glacier || answer.archive_status.is_some() })
+
+        let is_compliance = answer.object_lock_mode == Some(ObjectLockMode::Compliance);
+        let lock = answer.object_lock_retain_until_date.map(|until| {
+            // Rounded up, so that a lock which ends at this second or later is never a shorter one.
+            ObjectLock { until_s: until.secs().saturating_add(i64::from(until.has_subsec_nanos())), is_compliance }
+        });
+        Ok(Head { meta, is_in_archive: is_glacier || answer.archive_status.is_some(), lock })
     }
 
     pub(super) async fn delete_once(&self, key: &str) -> Attempted<()> {

@@ -62,7 +62,7 @@ impl S3 {
 }
 
 /// The SDK sends a CRC32 of the body, but older stores require this header.
-fn add_content_md5(request: &mut HttpRequest) {
+pub(super) fn add_content_md5(request: &mut HttpRequest) {
     if let Some(md5) = request.body().bytes().map(|body| base64::encode(Md5::digest(body))) {
         request.headers_mut().insert("content-md5", md5);
     }

@@ -18,6 +18,7 @@ mod delete;
 mod environment;
 mod failure;
 mod list;
+mod object_lock;
 mod patience;
 mod put;
 mod streamed;
@@ -50,8 +51,8 @@ use self::traffic::Budget;
 pub use self::traffic::{Asked, Traffic};
 use crate::limits::Gate;
 use crate::{
-    Class, Creation, Encryption, Error, KeyPage, Limits, Location, Object, ObjectMeta, ObjectStore, Result, Source,
-    Tag, UnfinishedUpload,
+    Class, Creation, Encryption, Error, KeyPage, Limits, Location, Object, ObjectLock, ObjectMeta, ObjectStore, Result,
+    Source, Tag, UnfinishedUpload,
 };
 
 /// The door to one location.
@@ -266,6 +267,18 @@ impl ObjectStore for S3 {
 
     fn delete_many<'a>(&'a self, keys: &'a [String]) -> BoxFuture<'a, Result<()>> {
         Box::pin(self.delete_in_batches(keys))
+    }
+
+    fn lock_of<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<Option<ObjectLock>>> {
+        Box::pin(self.read_lock(key))
+    }
+
+    fn extend_lock<'a>(&'a self, key: &'a str, lock: ObjectLock) -> BoxFuture<'a, Result<()>> {
+        Box::pin(self.put_retention(key, lock))
+    }
+
+    fn check_lock_visible<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<()>> {
+        Box::pin(self.check_retention_readable(key))
     }
 
     fn unfinished_uploads<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<Vec<UnfinishedUpload>>> {

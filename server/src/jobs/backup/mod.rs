@@ -14,6 +14,7 @@
 //!   emptied         every node   raises an alarm and records a gap when the bucket has lost everything
 //!   origins         every node   starts a first backup when a load begins; renews the holds on what was loaded
 //!   damage          every node   uploads damaged SSTables again, or starts a backup that does without them
+//!   locks           one node     extends Object Lock on the objects that backups reuse
 //!   overdue         one node     raises an alarm when prune or a mirror has stopped
 //!   drain           one node     advances the drained watermark, which log chunks may claim
 //!   recovery_point  every node   the restorable time of each keyspace; one node reads the bucket for all
@@ -36,6 +37,7 @@ mod driver;
 mod early_close;
 mod emptied;
 mod index_files;
+mod locks;
 mod moves;
 mod origins;
 mod overdue;
@@ -110,6 +112,7 @@ pub(crate) fn run_uploading_on(context: &Arc<BackupContext>, files: &Handle, log
     archive.start(origins::renew_holds(context.clone()));
     archive.start(moves::run(context.clone()));
     archive.start(damage::run(context.clone()));
+    archive.start(locks::run(context.clone()));
     archive.start(overdue::run(context.clone()));
     archive.start(drain::run(context.clone()));
     archive.start(recovery_point::run(context.clone()));

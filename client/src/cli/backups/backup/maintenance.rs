@@ -7,7 +7,7 @@ use serde_json::json;
 use trefoil::backup::mark::Retention;
 use trefoil::unstable::prune::{PRUNE_JOB, mirror_job};
 use trefoil_proto::v1::BackupLocation;
-use trefoil_s3::repository::{Mirror, Prune, PruneCounts, Repository, Thoroughness};
+use trefoil_s3::repository::{Locks, Mirror, Prune, PruneCounts, Repository, Thoroughness};
 use trefoil_s3::{Encryption, Limits, Location, S3};
 use uuid::Uuid;
 
@@ -312,6 +312,11 @@ impl MirrorBackups {
         let run = Mirror { id: Uuid::now_v7(), clock: &now, progress: &report };
         let done = from.mirror(&to, &run).await?;
         progress.clear();
+
+        // The run only logs such a failure. If it had none, this finds nothing to do.
+        if let Ok(Locks::Lapsing(error)) = to.extend_locks(now()).await {
+            output::note(&format!("warning: the mirror's backups reuse objects that are not locked as long: {error}"));
+        }
 
         let job = mirror_job(location.endpoint.as_deref().unwrap_or_default(), &location.to_string());
         self.schedule.record(&from, &job, &location).await;

@@ -9,6 +9,7 @@ mod fleet;
 mod following;
 mod heap;
 mod index_files;
+mod locking;
 mod memory_use;
 mod mirroring;
 mod moments;

@@ -8,6 +8,7 @@ use trefoil::unstable::archive::EMPTY_BACKUP;
 use trefoil::unstable::origins::LoadMarker;
 use trefoil_proto::v1;
 
+use super::locking::{RETENTION_S, exposed, extend, until_s};
 use super::*;
 use crate::Location;
 
@@ -269,6 +270,29 @@ fn another_clusters_objects_are_held_only_while_a_backup_needs_them() {
         });
         assert_eq!(world.keys().contains(&world.manifest.key()), !is_loaded);
         assert_eq!(second.read(&world, &second.repository).unwrap(), model(&second.records));
+    }
+}
+
+#[test]
+fn an_origin_is_locked_only_while_a_locked_backup_needs_it() {
+    for is_loaded in [false, true] {
+        let world = world(37, 100);
+        let first = History::first(&world);
+        world.bucket.set_retention_s(RETENTION_S);
+        let second = first.restored(&world, (&world.bucket, THREE), |_, _| is_loaded);
+
+        world.runtime.block_on(async {
+            extend(&second.repository, Stamp(BASE)).await;
+            assert_eq!(extend(&second.repository, Stamp(BASE)).await, 0);
+            let own_s = until_s(&second.repository, &layout::backup(second.backup)).await;
+            let expected_s = if is_loaded { 0 } else { own_s };
+
+            assert_eq!(until_s(&first.repository, &world.manifest.key()).await, expected_s);
+            for (node, last) in first.repository.moment(first.at, first.backup).await.unwrap().logs() {
+                assert_eq!(until_s(&first.repository, &layout::piece(node, last)).await, expected_s);
+            }
+            assert!(is_loaded || exposed(&first.repository, first.backup).await.is_empty());
+        });
     }
 }
 

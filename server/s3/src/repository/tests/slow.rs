@@ -12,7 +12,9 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use crate::repository::REQUESTS_AT_ONCE;
-use crate::{Call, Creation, Faulty, KeyPage, Object, ObjectMeta, ObjectStore, Result, Source, Tag, UnfinishedUpload};
+use crate::{
+    Call, Creation, Faulty, KeyPage, Object, ObjectLock, ObjectMeta, ObjectStore, Result, Source, Tag, UnfinishedUpload,
+};
 
 pub(super) struct Slow {
     store: Faulty,
@@ -90,6 +92,18 @@ impl ObjectStore for Slow {
 
     fn delete_many<'a>(&'a self, keys: &'a [String]) -> BoxFuture<'a, Result<()>> {
         self.late(self.store.delete_many(keys))
+    }
+
+    fn lock_of<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<Option<ObjectLock>>> {
+        self.late(self.store.lock_of(key))
+    }
+
+    fn extend_lock<'a>(&'a self, key: &'a str, lock: ObjectLock) -> BoxFuture<'a, Result<()>> {
+        self.late(self.store.extend_lock(key, lock))
+    }
+
+    fn check_lock_visible<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<()>> {
+        self.late(self.store.check_lock_visible(key))
     }
 
     fn unfinished_uploads<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<Vec<UnfinishedUpload>>> {

@@ -1,0 +1,62 @@
+//! Reads and extends the retention of objects under Object Lock.
+
+use aws_sdk_s3::primitives::DateTime;
+use aws_sdk_s3::types::{ObjectLockRetention, ObjectLockRetentionMode};
+
+use super::S3;
+use super::attempt::Request;
+use super::delete::add_content_md5;
+use crate::{Class, Error, ObjectLock, Result};
+
+impl S3 {
+    pub(super) async fn read_lock(&self, key: &str) -> Result<Option<ObjectLock>> {
+        let ask = Request { call: "HEAD", key, bytes: 0 };
+        Ok(self.attempts(ask, |_| self.head_once(key)).await?.lock)
+    }
+
+    pub(super) async fn put_retention(&self, key: &str, lock: ObjectLock) -> Result<()> {
+        let mode =
+            if lock.is_compliance { ObjectLockRetentionMode::Compliance } else { ObjectLockRetentionMode::Governance };
+        let retention = ObjectLockRetention::builder().mode(mode).retain_until_date(DateTime::from_secs(lock.until_s));
+        let request = self.client.put_object_retention().bucket(&self.location.bucket).key(self.location.key(key));
+        let request = request.retention(retention.build());
+
+        let send = || async {
+            let sent = request.clone().customize().mutate_request(add_content_md5).send().await;
+            sent.map(drop).map_err(|failed| self.failed("PUT", key, &failed))
+        };
+        let ask = Request { call: "PUT", key, bytes: 0 };
+        self.attempts(ask, |_| send()).await.map_err(|error| needing("s3:PutObjectRetention", error))
+    }
+
+    /// A HEAD omits the lock without the permission, whereas GetObjectRetention is denied.
+    pub(super) async fn check_retention_readable(&self, key: &str) -> Result<()> {
+        if !self.has_default_retention().await {
+            return Ok(());
+        }
+
+        let request = self.client.get_object_retention().bucket(&self.location.bucket).key(self.location.key(key));
+        let send = || async { request.clone().send().await.map_err(|failed| self.failed("GET", key, &failed)) };
+        match self.attempts(Request { call: "GET", key, bytes: 0 }, |_| send()).await {
+            Err(error) if error.class == Class::Denied => Err(needing("s3:GetObjectRetention", error)),
+            _ => Ok(()),
+        }
+    }
+
+    /// One attempt, whose failure means no: stores without Object Lock answer in many ways, some seemingly transient.
+    async fn has_default_retention(&self) -> bool {
+        let request = self.client.get_object_lock_configuration().bucket(&self.location.bucket);
+        let send = async { request.send().await.map_err(|failed| self.failed("GET", "", &failed)) };
+
+        let answer = self.attempt(self.limits.attempt, Request { call: "GET", key: "", bytes: 0 }, send).await;
+        answer.ok().and_then(|answer| answer.object_lock_configuration?.rule?.default_retention).is_some()
+    }
+}
+
+/// Names the permission in a denial.
+fn needing(permission: &str, mut error: Error) -> Error {
+    if error.class == Class::Denied {
+        error.reason.push_str(&format!("; extending Object Lock needs {permission}"));
+    }
+    error
+}
