@@ -47,6 +47,18 @@ impl Stamp {
     }
 }
 
+impl Stamp {
+    /// A text that `--at` reads as exactly this time. It takes a time in milliseconds for the end of that millisecond,
+    /// which the archived logs may not cover.
+    #[doc(hidden)]
+    pub fn exact(self) -> String {
+        match jiff::Timestamp::from_microsecond(self.0) {
+            Ok(timestamp) if self.0 % 1_000 != 0 => format!("{timestamp:.6}"),
+            _ => self.0.to_string(),
+        }
+    }
+}
+
 /// For people: the moment in UTC, to the millisecond.
 impl fmt::Display for Stamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

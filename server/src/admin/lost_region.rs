@@ -101,7 +101,8 @@ pub(super) async fn archive_warning(archive: &Archive, state: &ClusterState, reg
     Some(match reach {
         Ok(Ok(Some(at))) => format!(
             "the bucket has the writes of {region} up to {at}, also those that never left it; they do not return by \
-             themselves, but `trefoil restore run --table KS.TABLE --as NAME --at {at}` restores a copy that has them"
+             themselves, but `trefoil restore run --table KS.TABLE --as NAME --at {}` restores a copy that has them",
+            at.exact()
         ),
         _ => format!(
             "the bucket may have writes that never left {region}, but does not show up to when; see `trefoil backup list`"

@@ -12,7 +12,7 @@ use crate::restore_refusals::trefoil;
 use crate::topology::{operate, prints, refused, scripts, shell};
 use crate::voters::{image, put_back};
 
-/// Three nodes, and a backup of five rows of `shop.t`, whose only replica is node 3.
+/// Three nodes, and a backup of five rows of `shop.t`, which has one replica.
 async fn with_one_replica(bucket: &Bucket) -> Cluster {
     let mut cluster = Cluster::prepare(1, settings(bucket));
     cluster.start_all().await;
@@ -73,7 +73,7 @@ async fn restores_name_an_accepted_loss_of_the_only_replica() {
     cluster.kill(3);
     cluster.settled().await;
     operate(&cluster, "node replace 3 --yes").await;
-    prints(&cluster, "rebuild", &["8 vnodes", "--accept-loss continues"]).await;
+    prints(&cluster, "rebuild", &["shop: 2 vnodes", "--accept-loss continues"]).await;
     operate(&cluster, "rebuild --accept-loss --yes").await;
     operate(&cluster, "ring status --wait").await;
 

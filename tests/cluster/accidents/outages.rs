@@ -73,10 +73,21 @@ async fn restores_undos_and_rewinds_finish_while_one_of_three_regions_is_down() 
     all_replicas_have(cluster, &tables.map(|(table, keys)| (table, keys.collect()))).await;
 }
 
+async fn key_without_quorum(cluster: &Cluster) -> i64 {
+    for key in 100..200 {
+        let read = statement(&format!("SELECT * FROM shop.t WHERE k = {key}"), Quorum);
+        if cluster.door(1).execute(read).await.is_err() {
+            return key;
+        }
+    }
+    panic!("the dead node is no replica");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn with_one_of_two_replicas_dead_removals_are_undone_and_tables_rewound() {
     let bucket = Bucket::serve().await;
-    let mut cluster = Cluster::start_with(1, settings(&bucket)).await;
+    let mut cluster = Cluster::prepare(1, settings(&bucket));
+    cluster.start_all().await;
     for table in ["shop.t", "shop.dropped"] {
         create(&cluster, table, "{'local': 2}").await;
         insert(&cluster, (1, Quorum), table, 0..5).await;
@@ -86,8 +97,7 @@ async fn with_one_of_two_replicas_dead_removals_are_undone_and_tables_rewound() 
 
     cluster.kill(3);
     cluster.settled().await;
-    let read = statement("SELECT * FROM shop.t WHERE k = 1", Quorum);
-    assert!(cluster.door(1).execute(read).await.is_err(), "node 3 is no replica");
+    let lone = key_without_quorum(&cluster).await;
     let truncated = remove(&cluster, "TRUNCATE shop.t").await;
     let dropped = remove(&cluster, "DROP TABLE shop.dropped").await;
     execute(&cluster, (1, One), "INSERT INTO shop.t (k) VALUES (1)").await;
@@ -98,8 +108,9 @@ async fn with_one_of_two_replicas_dead_removals_are_undone_and_tables_rewound() 
     operate(&cluster, &format!("undo {dropped} --yes")).await;
 
     let at = insert(&cluster, (1, One), "shop.dropped", 5..6).await;
-    insert(&cluster, (1, One), "shop.dropped", 6..8).await;
-    succeeds(&cluster, &format!(r#"rewind partitions shop.dropped {{"k":7}} --at {at} --quorum --no-undo --yes"#))
+    insert(&cluster, (1, One), "shop.dropped", 6..7).await;
+    insert(&cluster, (1, One), "shop.dropped", lone..lone + 1).await;
+    succeeds(&cluster, &format!(r#"rewind partitions shop.dropped {{"k":{lone}}} --at {at} --quorum --no-undo --yes"#))
         .await;
     assert_eq!(keys(&cluster, "shop.dropped --consistency one").await, Vec::from_iter(0..7));
     operate(&cluster, &format!("rewind table shop.dropped --at {at} --yes")).await;

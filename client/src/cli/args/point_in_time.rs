@@ -15,25 +15,15 @@ pub fn parse(text: &str) -> Result<Stamp, String> {
     Ok(if us.rem_euclid(1_000) == 0 { Stamp::last_of_ms(us.div_euclid(1_000)) } else { Stamp(us) })
 }
 
-/// A text that [`parse`] reads as exactly `time`. Rounded to the millisecond, a backup's cut would name a later time,
-/// which the archived logs may not cover yet.
-#[cfg(feature = "backup")]
-pub fn exact(time: Stamp) -> String {
-    match jiff::Timestamp::from_microsecond(time.0) {
-        Ok(timestamp) if time.0 % 1_000 != 0 => format!("{timestamp:.6}"),
-        _ => time.0.to_string(),
-    }
-}
-
-#[cfg(all(test, feature = "backup"))]
+#[cfg(test)]
 mod tests {
-    use super::{Stamp, exact, parse};
+    use super::{Stamp, parse};
 
     #[test]
     fn an_exact_time_is_parsed_back_unchanged() {
-        assert_eq!(exact(Stamp(1_767_225_600_250_840)), "2026-01-01T00:00:00.250840Z");
+        assert_eq!(Stamp(1_767_225_600_250_840).exact(), "2026-01-01T00:00:00.250840Z");
         for time in [1_767_225_600_250_840, 1_767_225_600_250_000].map(Stamp) {
-            assert_eq!(parse(&exact(time)), Ok(time));
+            assert_eq!(parse(&time.exact()), Ok(time));
         }
     }
 }

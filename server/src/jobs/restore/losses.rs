@@ -51,7 +51,7 @@ pub(super) async fn warnings(
         let Some(((_, keyspace, table), others)) = tables.split_first() else { continue };
         let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
         let advice = match whole_at {
-            Some(at) => format!("the last time that has everything is --at {at}"),
+            Some(at) => format!("the last time that has everything is --at {}", at.exact()),
             None => "only a time before the failure has everything; see `trefoil backup list`".to_owned(),
         };
         warnings.push(format!(

@@ -128,7 +128,7 @@ impl ExportBackup {
         if self.moment.latest && self.options.part.of > 1 {
             return Err(Error::Arguments(format!(
                 "with --latest each part would choose its own time; pass --at {} to all of them",
-                point_in_time::exact(at)
+                at.exact()
             )));
         }
         let is_json = global.json;

@@ -13,7 +13,6 @@ use uuid::Uuid;
 use super::bucket::Bucket;
 use super::clusters;
 use super::damage::Affected;
-use crate::cli::args::point_in_time;
 use crate::cli::connection::global::Global;
 use crate::cli::terminal::error::Result;
 use crate::cli::terminal::output::{self, Align, bytes};
@@ -89,7 +88,7 @@ impl List {
         ];
         let rows = index.entries.iter().map(|entry| {
             vec![
-                point_in_time::exact(entry.cut),
+                entry.cut.exact(),
                 entry.name.clone(),
                 entry.tag.clone(),
                 of(&entry.scope).to_owned(),
@@ -102,7 +101,7 @@ impl List {
         output::line(&output::table(&columns, rows.collect()))?;
         affected.print()?;
         if let Some(horizon) = horizon.filter(|_| index.entries.iter().any(is_thinned)) {
-            let horizon = point_in_time::exact(horizon);
+            let horizon = horizon.exact();
             output::note(&format!("history is thinned: before {horizon}, only the listed cuts can be restored"));
         }
         if index.entries.is_empty() {
@@ -118,7 +117,7 @@ impl List {
             output::note(&repository.sizes().await.map_or_else(unknown, sizes_line));
         }
         if let Some(newest) = hidden.last() {
-            let (number, cut) = (output::count(hidden.len(), "checkpoint"), point_in_time::exact(newest.cut));
+            let (number, cut) = (output::count(hidden.len(), "checkpoint"), newest.cut.exact());
             output::note(&format!("{number}, the newest from {cut}; list them with --checkpoints"));
         }
         let restorable = match repository.overview().await {
