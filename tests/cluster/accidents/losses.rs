@@ -8,7 +8,7 @@ use super::rows::{advised_time, create, insert, keys, settings, succeeds};
 use crate::bucket::Bucket;
 use crate::cluster::Cluster;
 use crate::regions::{EU, Regions};
-use crate::restore_refusals::trefoil;
+use crate::restore_refusals::{expect, trefoil};
 use crate::topology::{operate, prints, refused, scripts, shell};
 use crate::voters::{image, put_back};
 
@@ -34,6 +34,7 @@ async fn check_restores(cluster: &Cluster, cause: &str) {
     let printed = succeeds(cluster, "restore run --table shop.t --as latest --latest --yes").await;
     assert!(printed.contains(&format!("table shop.t may lack writes and deletions, because {cause}")), "{printed}");
     assert_ne!(keys(cluster, "shop.latest").await, Vec::from_iter(0..10));
+    expect(cluster, r#"backup get shop.t {"k":5} --latest"#, 0, &[cause, advised_time(&printed)]).await;
 
     let whole = format!("restore run --table shop.t --as whole --at {} --yes", advised_time(&printed));
     assert!(!succeeds(cluster, &whole).await.contains("may lack"));

@@ -7,7 +7,7 @@
 //!     point_in_time   the backup, logs and replica copies that make up a point in time
 //!     log_tail        one node's commit log after its part of the backup
 //!     removal         the moment just before a TRUNCATE, a DROP or a rewind's swap
-//!     before_loss     the last complete time before replicas were lost
+//!     losses          the losses that a point in time shows, and the last complete time before each
 //!     batches         the logged batches that were open at that time
 //!     salvage         the log chunks beyond the latest consistent time
 //!     file_check      whether the SSTables of a backup exist, for a plan and before a manifest is written
@@ -42,7 +42,6 @@
 //! error names it.
 
 mod batches;
-mod before_loss;
 mod bypass;
 mod damage;
 mod discovery;
@@ -58,6 +57,7 @@ mod lease;
 mod listing;
 mod locker;
 mod log_tail;
+mod losses;
 mod maintenance;
 mod markers;
 mod mirror;

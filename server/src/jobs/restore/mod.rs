@@ -22,7 +22,7 @@ mod extras;
 mod hold;
 pub(crate) mod instant;
 mod lapsed_undos;
-mod losses;
+mod lost_keyspace;
 mod origins;
 pub(crate) mod outage;
 mod plan;

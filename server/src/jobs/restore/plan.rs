@@ -23,7 +23,7 @@ use trefoil_s3::repository::{BadFile, Connect, FileCounts, Moment, Repository, W
 use trefoil_s3::{Location, ObjectStore};
 use uuid::Uuid;
 
-use super::{damage_plan, extras, losses, origins};
+use super::{damage_plan, extras, lost_keyspace, origins};
 pub(crate) use crate::archive::errors::failed;
 use crate::clock;
 
@@ -113,7 +113,7 @@ pub async fn plan(
     let required = if cluster == state.cluster() { required.despite(down) } else { required };
     let repository =
         Repository::new(bucket, cluster).with_required_regions(required).summarizing().with_connect(connect);
-    let lost = losses::resolve_lost_keyspace(&repository, &mut request, &asked(&what), &state).await?;
+    let lost = lost_keyspace::resolve(&repository, &mut request, &asked(&what), &state).await?;
     let source = format!("cluster {cluster}{}", if cluster == state.cluster() { " (this one)" } else { "" });
     check_base(&repository, &request, &source).await?;
     extras::check_request(&request, &state)?;
@@ -141,7 +141,8 @@ pub async fn plan(
     let keyspaces = wanted.keyspaces(&Vec::from_iter(request.regions.iter().map(region_mapping)));
     let mut told = told(&moment, &wanted, &files, &state, &request, &keyspaces);
     told.warnings = moment.missing().into_iter().chain(left_out).chain(lost).chain(origins.warnings).collect();
-    told.warnings.extend(losses::warnings(&repository, &moment, (&asked(&what), &wanted)).await);
+    let sources: Vec<TableId> = wanted.sources.iter().map(|(table, ..)| *table).collect();
+    told.warnings.extend(moment.losses(&repository, &asked(&what), &sources).await);
     told.warnings.extend(replication_differences(&wanted.keyspaces, &keyspaces, &moment.state, &state));
     extras::describe(&repository, &moment, (&asked(&what), &wanted), &mut told).await.map_err(failed)?;
     if request.instant {

@@ -259,6 +259,7 @@ impl At {
                     let warnings: Vec<String> = removals.iter().map(Removal::warning).collect();
                     let mut source = Source::new(&repository, &moment, name).await.inspect_err(|_| warn(&warnings))?;
                     source.warnings.extend(warnings);
+                    source.warnings.extend(losses(&repository, &moment, name, names).await);
                     if let Some(first) = first_pass.iter().find(|first| contains(first, name)) {
                         source.warnings.extend(first.left_out(at)?);
                     }
@@ -268,6 +269,17 @@ impl At {
         }
         Ok((at, sources))
     }
+}
+
+/// The losses that the `names` of one keyspace show. Their search reads logs, so only the first name gets them.
+async fn losses(repository: &Repository, moment: &Moment, name: &TableName, names: &[TableName]) -> Vec<String> {
+    let in_keyspace = names.iter().filter(|other| other.keyspace == name.keyspace);
+    if in_keyspace.clone().next().is_none_or(|first| first.table != name.table) {
+        return Vec::new();
+    }
+
+    let tables = in_keyspace.filter_map(|it| moment.state.table_named(&it.keyspace, &it.table)).map(|table| table.id);
+    moment.losses(repository, &Wanted::Keyspace(name.keyspace.clone()), &Vec::from_iter(tables)).await
 }
 
 /// Whether the base backup of a point in time has all data of the table.
