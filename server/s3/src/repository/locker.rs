@@ -7,6 +7,9 @@
 //! Later log chunks need no extension, because they were locked later. Checkpoints are left out: restores can do
 //! without them.
 //!
+//! A lock cannot be taken back, so none is extended beyond the boundary after the bucket's default retention. The index
+//! shows that retention, because it is written after each manifest and never extended.
+//!
 //! **Invariant:** a manifest or a load's marker is extended last. If its lock ends on a boundary, all that it depends
 //! on is locked as long, so no other record is needed and a run can stop anywhere.
 
@@ -19,6 +22,7 @@ use trefoil::backup::{IndexEntry, Manifest, Part};
 use trefoil::model::{NodeId, Stamp};
 use trefoil::unstable::archive::EMPTY_BACKUP;
 use trefoil::unstable::origins::LoadMarker;
+use uuid::Uuid;
 
 use super::damage::is_damage;
 use super::file_pass::FilePass;
@@ -80,9 +84,13 @@ pub(super) async fn extend_all(repository: &Repository, now: Stamp) -> Result<Lo
 }
 
 async fn extend_locked(repository: &Repository, entries: Vec<IndexEntry>, now: Stamp) -> Result<u64> {
+    let Some(default) = repository.store.lock_of(layout::INDEX).await? else { return Ok(0) };
+    let is_followed =
+        move |lock: &ObjectLock| lock.until_s > now.seconds() && lock.until_s <= to_boundary(default).until_s;
+
     let reads = entries.into_iter().map(|entry| async move {
         let lock = unless_damaged(repository.store.lock_of(&layout::backup(entry.backup)).await)?.flatten();
-        Ok(lock.filter(|lock| lock.until_s > now.seconds()).map(|lock| Locked { entry, lock }))
+        Ok(lock.filter(is_followed).map(|lock| Locked { entry, lock }))
     });
     let mut backups: Vec<Locked> = try_all(AT_ONCE, reads).await?.into_iter().flatten().collect();
     backups.sort_unstable_by_key(|backup| (to_boundary(backup.lock).until_s, backup.entry.cut));
@@ -90,14 +98,16 @@ async fn extend_locked(repository: &Repository, entries: Vec<IndexEntry>, now: S
 
     // The latest boundary comes first, so that no object is extended twice.
     let mut extended = 0;
-    let mut covering: Option<Manifest> = None;
+    let mut sealed: Option<Uuid> = None;
     for group in backups.chunk_by(|one, other| to_boundary(one.lock).until_s == to_boundary(other.lock).until_s).rev() {
         let (done, pending): (Vec<&Locked>, Vec<&Locked>) =
             group.iter().partition(|it| it.lock == to_boundary(it.lock));
+        sealed = done.iter().rfind(|backup| backup.entry.is_full()).map(|backup| backup.entry.backup).or(sealed);
         let Some(last) = pending.last() else { continue };
-        if let Some(full) = done.iter().rfind(|backup| backup.entry.is_full()) {
-            covering = unless_damaged(repository.manifest(full.entry.backup).await)?;
-        }
+        let covering = match sealed {
+            Some(backup) => unless_damaged(repository.manifest(backup).await)?,
+            None => None,
+        };
 
         let mut locker = Locker::new(repository, to_boundary(last.lock), now);
         let mut manifests = Vec::new();
@@ -108,11 +118,16 @@ async fn extend_locked(repository: &Repository, entries: Vec<IndexEntry>, now: S
         extended += locker.extended;
     }
 
-    Ok(extended + extend_origins(repository, &backups, longest, now).await?)
+    Ok(extended + extend_origins(repository, &backups, (longest, default), now).await?)
 }
 
 /// Locks the origins that `backups` or the logs after them need, as far as they are under the same prefix.
-async fn extend_origins(repository: &Repository, backups: &[Locked], lock: ObjectLock, now: Stamp) -> Result<u64> {
+async fn extend_origins(
+    repository: &Repository,
+    backups: &[Locked],
+    (lock, default): (ObjectLock, ObjectLock),
+    now: Stamp,
+) -> Result<u64> {
     let mut pending: Vec<LoadMarker> = Vec::new();
     for marker in Markers::of(repository).all().await? {
         let present = unless_damaged(repository.store.lock_of(&marker.key()).await)?.flatten();
@@ -120,7 +135,21 @@ async fn extend_origins(repository: &Repository, backups: &[Locked], lock: Objec
             pending.push(marker);
         }
     }
-    let retained = backups.iter().map(|it| (it.entry.began_at, it.entry.backup, Kept::Whole)).collect();
+    if pending.is_empty() {
+        return Ok(0);
+    }
+
+    // A backup that is locked only as an origin would otherwise keep itself locked for ever.
+    let index = repository.store.head(layout::INDEX).await?;
+    let retention_s = default.until_s.saturating_sub(index.map_or(0, |meta| meta.modified_at_s));
+    let mut retained = Vec::new();
+    for Locked { entry, .. } in backups {
+        let manifest = repository.store.head(&layout::backup(entry.backup)).await?;
+        let own_end_s = manifest.map(|meta| meta.modified_at_s.saturating_add(retention_s));
+        if own_end_s.is_none_or(|end_s| end_s.saturating_add(PERIOD_S) > now.seconds()) {
+            retained.push((entry.began_at, entry.backup, Kept::Whole));
+        }
+    }
     let needed = unless_damaged(Markers::of(repository).needed(pending.clone(), retained).await)?;
 
     let mut extended = 0;
@@ -328,6 +357,10 @@ async fn extend(store: &dyn ObjectStore, key: String, wanted: ObjectLock, now: S
 
     // Changing the mode of a lock that is in force is refused, or needs a further permission.
     let in_force = present.filter(|lock| lock.until_s > now.seconds());
+    if in_force.is_some_and(|lock| lock.is_compliance) && !wanted.is_compliance {
+        let reason = "its lock is in compliance mode, and is not extended for a backup in governance mode";
+        return Err(Error::new(Class::Conflict, "lock", key, reason));
+    }
     let lock = ObjectLock { is_compliance: in_force.unwrap_or(wanted).is_compliance, ..wanted };
     match store.extend_lock(&key, lock).await {
         // Another run may have extended it further meanwhile.

@@ -103,6 +103,17 @@ async fn reused_sstables_cost_requests_once_a_week() {
 }
 
 #[tokio::test]
+async fn a_longer_lock_that_an_operator_has_set_is_not_passed_on() {
+    let fleet = locking_fleet(3);
+    reuse_first(&fleet, 1).await;
+    let (_, repository) = counted(&fleet);
+    let years = crate::ObjectLock { until_s: day(3_650).seconds(), is_compliance: true };
+    repository.store().extend_lock(&layout::backup(backup_of(1)), years).await.unwrap();
+
+    assert_eq!(extend(&repository, day(1)).await, 0);
+}
+
+#[tokio::test]
 async fn a_bucket_without_locks_costs_three_requests() {
     for nodes in [3, 24] {
         let (store, repository) = counted(&Fleet::new(nodes, 5));
