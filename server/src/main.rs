@@ -59,7 +59,7 @@ enum Command {
     /// Works on the data directories of stopped nodes. Follow "Most voters are lost" in docs/recovery.md.
     Recover {
         /// Let `plan` discard the last copies of vnodes whose move cannot be completed.
-        #[arg(long)]
+        #[arg(long, global = true)]
         accept_loss: bool,
         #[command(subcommand)]
         command: RecoverCommand,

@@ -40,10 +40,13 @@ impl Planner {
 
     /// The same with only those without which the change would discard last copies.
     pub(super) fn plan_keeping_copies(&self, goal: &v1::RingGoal) -> Result<(Vec<Entry>, Planned), Refusal> {
-        let planned = self.resolve(goal)?;
+        let mut planned = self.resolve(goal)?;
         let (entry, alive) = (Entry::Topology(planned.change.clone()), self.live_members());
         let unrecorded = unrecorded_before(&self.state, &entry, &alive);
         let Some(last) = LastCopies::discarded_by(&self.state, &entry, &alive, &self.observations) else {
+            let text =
+                "vnodes whose former replicas are down are compared afterwards, which resets their change streams";
+            planned.preview.warnings.extend((!unrecorded.is_empty()).then(|| text.to_owned()));
             return Ok((unrecorded, planned));
         };
 

@@ -47,7 +47,7 @@ pub struct Undo {
     /// Which live rows may gain old values; the others stay as they are
     #[arg(long, value_enum, value_name = "ROWS", default_value = "plain")]
     merge: Merge,
-    /// Require only these regions to have archived the event; writes acknowledged elsewhere may be missing
+    /// Require only these regions; writes that others acknowledge may be missing, or overridden by old rows
     #[arg(long, value_name = "REGION,...", value_delimiter = ',')]
     from_regions: Vec<String>,
     /// Last resort: skip the unreadable blocks of damaged objects, and report the token ranges that lose data
