@@ -107,12 +107,12 @@ async fn an_absent_node_catches_up_and_until_then_counts_for_no_read_and_hides_n
 async fn a_node_copies_from_replicas_what_the_bucket_has_lost_and_without_a_quorum_is_waited_for() {
     let mut past = Past::begin().await;
     let door = past.cluster.door(1);
-    door.apply("CREATE KEYSPACE two WITH replication = {'local': 2}").await.unwrap();
-    door.apply("CREATE TABLE two.t (k bigint PRIMARY KEY, v bigint)").await.unwrap();
+    door.apply("CREATE KEYSPACE one WITH replication = {'local': 1}").await.unwrap();
+    door.apply("CREATE TABLE one.t (k bigint PRIMARY KEY, v bigint)").await.unwrap();
     restore_without_node_3(&mut past).await;
 
     let warning = "node 3 is down: some vnodes have no quorum without it";
-    expect(&past.cluster, "restore run --table two.t --as u --yes --no-wait", 0, &[warning]).await;
+    expect(&past.cluster, "restore run --table one.t --as u --yes --no-wait", 0, &[warning]).await;
     expect(&past.cluster, "restore status", 0, &["waiting for node 3"]).await;
     past.bucket.fail(|request| {
         (request.method == "GET" && request.path.contains("/obj/")).then_some(HttpFault::Answers(404, "NoSuchKey"))

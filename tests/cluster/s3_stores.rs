@@ -138,7 +138,8 @@ async fn locks_that_cannot_be_extended_raise_an_alarm_and_fail_no_backup() {
     let (is_allowed, extended_files) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
     let (allows, count) = (is_allowed.clone(), extended_files.clone());
     let site = Site::start("", move |exchange| {
-        let until = if exchange.request.path.contains("/backup/") { "2100-01-01" } else { "2001-01-01" };
+        let is_recent = exchange.request.path.contains("/backup/") || exchange.request.path.ends_with("/index");
+        let until = if is_recent { "2100-01-01" } else { "2001-01-01" };
         exchange.response_headers.push(("x-amz-object-lock-mode", "GOVERNANCE".to_owned()));
         exchange.response_headers.push(("x-amz-object-lock-retain-until-date", format!("{until}T00:00:00Z")));
         if !exchange.request.query.contains("retention") {

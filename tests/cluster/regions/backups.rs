@@ -234,7 +234,7 @@ async fn the_scheduler_backs_up_the_surviving_region_even_without_an_earlier_bac
 
     let fresh = archive.new_cluster().await;
     let restore = |words: &str| format!("restore run --all --latest --yes {words}{INTO_ONE_NODE} {}", archive.options);
-    expect(&fresh, &restore(""), 1, &["choose regions with --from-regions"]).await;
+    expect(&fresh, &restore(""), 1, &["the regions to rely on with --from-regions"]).await;
     let warnings = ["keyspace far: its tables are left out", "keyspace app: writes acknowledged only in region us"];
     expect(&fresh, &restore("--from-regions eu "), 0, &warnings).await;
     assert_eq!((scan(&fresh, "app.kv").await, scan(&fresh, "near.kv").await), (expected.app.clone(), expected.near));
@@ -242,7 +242,7 @@ async fn the_scheduler_backs_up_the_surviving_region_even_without_an_earlier_bac
 
     // Once the region is back, the logs alone hold that time, and the partial backup must not stand in their way.
     let export = format!("export app.kv --at {during_the_outage}");
-    assert!(archive.run(&export).await.2.contains("choose regions with --from-regions"));
+    assert!(archive.run(&export).await.2.contains("the regions to rely on with --from-regions"));
     // Without a schedule, no full backup follows.
     cluster.node(1).configure(&file);
     cluster.start_all().await;

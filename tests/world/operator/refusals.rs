@@ -85,7 +85,7 @@ pub fn is_final(operator: &Operator, reply: &Reply) -> bool {
         ("is missing", is_damaged),
         ("--latest would lose data", operator.had_faults_since(Duration::ZERO)),
         ("has a gap", has_gaps),
-        ("choose regions with --from-regions", has_gaps),
+        ("the regions to rely on with --from-regions", has_gaps),
         ("lacks a quorum of replicas in this backup", has_gaps),
         ("choose an earlier time or another backup", has_gaps),
         ("an undo into it was cancelled", may_cancel && !reply.command.contains("--salvage")),

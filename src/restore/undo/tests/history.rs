@@ -130,7 +130,8 @@ fn a_busy_table_evicts_only_its_own_records_and_a_guard_without_history_refuses(
     let quiet = TruncateTable { keyspace: "ks".into(), name: "u".into() };
     state = removing(&state, Entry::TruncateTable { id: BETWEEN, table: quiet });
     state = removing(&state, truncate(LIVE));
-    let [of_quiet, of_busy] = &removals(&state)[..] else { panic!("two removals") };
+    let of = |table: &str| removals(&state).into_iter().find(|removal| removal.table == table).unwrap();
+    let (of_quiet, of_busy) = (&of("u"), &of("t"));
 
     let mut sizes = Vec::new();
     for number in 0..1_300 {

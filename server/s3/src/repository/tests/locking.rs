@@ -92,7 +92,11 @@ async fn reused_sstables_cost_requests_once_a_week() {
             days_with_requests.extend((on_files > 0).then_some(today));
 
             assert_eq!(extend(&repository, day(today)).await, 0);
-            assert_eq!(store.take_calls().len() as u64, today + 4, "the manifests, the index and the markers");
+            assert_eq!(
+                store.take_calls().len() as u64,
+                today + 5,
+                "the manifests, the index, its lock and the markers"
+            );
             assert_eq!(exposed(&repository, backup_of(today)).await, [""; 0]);
             let slack_s =
                 until_s(&repository, &layout::backup(backup_of(today))).await - day(today).seconds() - RETENTION_S;
