@@ -28,7 +28,7 @@ def scenario_rolling(reader: Reader) -> None:
     assert rows, "demo.flights is empty"
 
     reader.follow("Upgrade")
-    new_feature = NEW_FEATURE.format(backup=reader.json("trefoil backup list")[0]["id"])
+    new_feature = NEW_FEATURE.format(backup=reader.json("trefoil backup create --wait")[-1]["backup"])
     leave_the_package_to_systemd(reader)
 
     for node, addresses in cluster.nodes.items():
