@@ -57,7 +57,9 @@ async fn an_undo_and_its_guards_need_no_event_log() {
     cluster.start_all().await;
 
     assert_eq!(removals(&cluster).await, std::slice::from_ref(&event));
-    expect(&cluster, &format!(r#"backup get shop.t {{"k":0}} --before-event {event}"#), 0, &[r#""v":0"#]).await;
+    // The archive may not have reached the TRUNCATE before the nodes stopped.
+    let old_row = succeeds(&cluster, &format!(r#"backup get shop.t {{"k":0}} --before-event {event}"#)).await;
+    assert!(old_row.contains(r#""v":0"#), "{old_row}");
     refused(&cluster, &format!("undo {event} --yes"), "--skip-rewound").await;
     operate(&cluster, &format!("undo {event} --yes --skip-rewound")).await;
     assert_eq!(keys(&cluster, "shop.t --consistency all").await, [1, 2, 3, 4, 9]);
