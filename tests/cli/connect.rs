@@ -46,6 +46,7 @@ async fn a_wait_ends_and_leaves_json_output_parseable() {
     assert!(started.elapsed() >= Duration::from_secs(1), "{:?}", started.elapsed());
     let error = json(&texts(&output).1);
     assert!(error["error"].as_str().unwrap().contains(&endpoint) && error["exit_code"] == 1, "{error}");
+    assert_eq!(error["code"], "UNAVAILABLE");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

@@ -56,7 +56,8 @@ impl Global {
     /// Prints an error, as JSON with `--json`, and returns its exit code.
     pub fn report(&self, error: &Error) -> ExitCode {
         let text = if self.json {
-            serde_json::json!({ "error": error.to_string(), "exit_code": error.exit_code() }).to_string()
+            let code = error.code_name();
+            serde_json::json!({ "error": error.to_string(), "code": code, "exit_code": error.exit_code() }).to_string()
         } else {
             format!("error: {error}")
         };

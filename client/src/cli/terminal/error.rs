@@ -3,7 +3,10 @@
 use std::io;
 use std::path::Path;
 
+use tonic::Code;
 use trefoil_client::recipes::RecipeError;
+#[cfg(feature = "backup")]
+use trefoil_s3::Class;
 
 use super::fault::{Fault, Stopped};
 use super::wording::count;
@@ -333,6 +336,37 @@ impl Error {
     /// Whether the reader of the standard output has gone.
     pub fn is_broken_pipe(&self) -> bool {
         matches!(self, Error::Write { source, .. } if source.kind() == io::ErrorKind::BrokenPipe)
+    }
+
+    /// The gRPC status of the failure, if a single request or a name has caused it.
+    fn code(&self) -> Option<Code> {
+        match self {
+            Error::Client(error) => Some(error.code()),
+            Error::Interrupted(error) | Error::Statement { error, .. } => Some(error.code()),
+            Error::NotListening { .. } => Some(Code::Unavailable),
+            Error::Missing { .. } | Error::NoObject { .. } | Error::NoSnapshot { .. } => Some(Code::NotFound),
+            #[cfg(feature = "backup")]
+            Error::Bucket(error) => Some(match error.class {
+                Class::Retry => Code::Unavailable,
+                Class::NotFound => Code::NotFound,
+                Class::Denied => Code::PermissionDenied,
+                Class::Damaged if !error.is_archived() => Code::DataLoss,
+                Class::Damaged | Class::Conflict | Class::Invalid => Code::FailedPrecondition,
+            }),
+            _ => None,
+        }
+    }
+
+    /// The name that gRPC gives to that status, such as `NOT_FOUND`.
+    pub fn code_name(&self) -> Option<String> {
+        let mut name = String::new();
+        for letter in format!("{:?}", self.code()?).chars() {
+            if letter.is_ascii_uppercase() && !name.is_empty() {
+                name.push('_');
+            }
+            name.push(letter.to_ascii_uppercase());
+        }
+        Some(name)
     }
 
     /// The exit code: 2 for a usage error, otherwise 1.
