@@ -25,6 +25,7 @@ mod peer_port;
 mod readiness;
 mod revocations;
 mod sstables;
+pub(crate) mod tiny_store;
 mod tasks;
 #[cfg(test)]
 mod tests;
@@ -159,7 +160,7 @@ impl NodeSettings {
             seeds: config.network.seeds.clone(),
             shared_settings: config.shared_settings(),
             witness: config.network.witness.map(|index| NodeId(index as u32 + 1)),
-            store: config.store(),
+            store: tiny_store::shrink(config.store()),
             compaction: config.compaction.of_threads(),
             scrub: config.scrub.of_thread(),
             replication: config.replication.of_nodes(),

@@ -3,6 +3,8 @@
 use trefoil::metadata::{ClusterState, Level};
 use trefoil::store::Store;
 
+use super::tiny_store;
+
 /// Opening a file waits for a few small reads, so more threads than cores are useful.
 const OPENING_THREADS_MAX: usize = 32;
 
@@ -27,7 +29,7 @@ pub(super) fn follow_level(store: &Store, state: &ClusterState) {
     store.set_space_goals(state.tables().map(|table| (table.id, table.options.space_goal_percent())).collect());
 
     if state.level() >= Level::THREE {
-        store.use_paged_sstables();
+        if tiny_store::is_on() { store.use_tiny_paged_sstables() } else { store.use_paged_sstables() }
     }
     if state.level() >= Level::FOUR {
         store.set_compression(state.tables());

@@ -7,15 +7,17 @@ use crate::clock;
 use crate::config::Config;
 use crate::coordinate::SLOW_VARIABLE;
 use crate::net::dial;
+use crate::node::tiny_store;
 use crate::settings::risk;
 
 /// The environment variables for tests, and their effects.
-const TEST_HOOKS: [(&str, &str); 5] = [
+const TEST_HOOKS: [(&str, &str); 6] = [
     (CHECKPOINT_VARIABLE, "changes the interval between checkpoints"),
     (FOUNDING_LEVEL, "lowers the level of a new cluster"),
     (SLOW_VARIABLE, "delays every request"),
     (clock::OFFSET, "shifts this node's clock"),
     (dial::ROUTES, "redirects connections to other nodes"),
+    (tiny_store::VARIABLE, "shrinks memtables, log segments and blocks"),
 ];
 
 pub(super) fn log(config: &Config, auth: &Auth) {
