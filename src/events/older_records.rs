@@ -1,6 +1,8 @@
 //! Reads removals, rewinds and undos from the texts of events, where the history in the metadata does not have them:
 //! below cluster level 5, and for removals from before it. The words are those that the releases have written.
 
+use uuid::Uuid;
+
 use super::removal::{BEFORE_ID, Before, ListedEvent, RECORDING_US_MAX, Removal, Removed};
 use crate::model::{KeyspaceId, Stamp, TableId};
 
@@ -41,6 +43,12 @@ pub(super) fn partition_rewind(events: &[ListedEvent], table: &str, removal: &Re
         event.at > removal.at && rest.contains("; undo with --at ") && !is_earlier
     };
     events.iter().find(is_match).map(|event| event.at)
+}
+
+/// Whether an event records that this rewind has replaced its tables.
+pub(super) fn has_complete_rewind(events: &[ListedEvent], rewind: Uuid) -> bool {
+    let text = format!("rewind {rewind} is complete");
+    events.iter().any(|event| event.text.starts_with(&text))
 }
 
 /// Whether the `removal` is known to be undone. Events do not say to which undo an outcome belongs, so any load that

@@ -301,6 +301,11 @@ impl ClusterState {
             || change_streams::has_ended(self, id)
     }
 
+    /// The IDs of all user tables that were ever dropped, truncated or replaced.
+    pub(crate) fn dropped_table_ids(&self) -> impl Iterator<Item = TableId> {
+        self.dropped.iter().copied()
+    }
+
     /// Whether `node` has ever started with a directory of its own. Its directory must never be empty again.
     pub fn has_started(&self, node: NodeId) -> bool {
         self.started.contains(&node)

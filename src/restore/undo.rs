@@ -40,6 +40,17 @@ pub struct UndoPlan {
     removed_again: Vec<RemovedAgain>,
     /// The tables that may have been, as far as the history tells.
     without_history: Vec<String>,
+    /// The tables that may have been, because the event log has a gap.
+    in_gap: Vec<InGap>,
+}
+
+/// A table whose later removals may be missing from the event log.
+#[derive(Debug)]
+struct InGap {
+    /// With its keyspace.
+    name: String,
+    /// `None` if the undo creates the table.
+    live: Option<TableId>,
 }
 
 /// A later removal took the deletions and overwrites that would have hidden old rows of a table.
@@ -103,6 +114,7 @@ impl UndoPlan {
             warnings,
             removed_again: Vec::new(),
             without_history: Vec::new(),
+            in_gap: Vec::new(),
         })
     }
 
@@ -192,7 +204,7 @@ impl UndoPlan {
         let mut names: Vec<String> = purged.map(|table| format!("{}.{}", removal.keyspace, table.name)).collect();
 
         names.extend(self.with_lost_writes().map(|it| it.name.clone()));
-        names.extend(self.without_history.iter().cloned());
+        names.extend(self.with_unknown_history().cloned());
         names.sort();
         names.dedup();
         names
@@ -204,7 +216,8 @@ impl UndoPlan {
         let mut merged = self.begun.merges.keys().filter_map(|id| here.table(*id));
         let is_undecided = merged.any(|table| !purged.contains(&format!("{}.{}", removal.keyspace, table.name)));
 
-        is_undecided && (removal.at < watermark_max(now, purge_after_us) || !self.removed_again.is_empty())
+        let may_be_removed_again = !self.removed_again.is_empty() || !self.in_gap.is_empty();
+        is_undecided && (removal.at < watermark_max(now, purge_after_us) || may_be_removed_again)
     }
 
     /// The newest removal that must be undone before this one, or else deleted rows may return.
@@ -214,13 +227,22 @@ impl UndoPlan {
 
     /// Whether it is unknown what has happened to the tables since the removal.
     pub fn lacks_history(&self) -> bool {
-        !self.without_history.is_empty()
+        self.with_unknown_history().next().is_some()
+    }
+
+    /// A gap in the events is harmless if the commit logs show that no removal can have taken a write.
+    fn with_unknown_history(&self) -> impl Iterator<Item = &String> {
+        let in_gap = self.in_gap.iter().filter(move |it| self.may_have_lost_writes(it.live));
+        self.without_history.iter().chain(in_gap.map(|it| &it.name))
+    }
+
+    fn with_lost_writes(&self) -> impl Iterator<Item = &RemovedAgain> {
+        self.removed_again.iter().filter(move |it| self.may_have_lost_writes(it.live))
     }
 
     /// The logs are searched only for the writes of tables that still exist.
-    fn with_lost_writes(&self) -> impl Iterator<Item = &RemovedAgain> {
-        let was_written = |live: TableId| self.purging.get(&live).is_some_and(|risk| risk.has_former_writes);
-        self.removed_again.iter().filter(move |it| it.live.is_none_or(was_written))
+    fn may_have_lost_writes(&self, live: Option<TableId>) -> bool {
+        live.is_none_or(|live| self.purging.get(&live).is_some_and(|risk| risk.has_former_writes))
     }
 
     /// Whether a table has received a write that is dated before the `removal`, and not above its `old` timestamps.
@@ -239,6 +261,7 @@ impl UndoPlan {
         for (table, live) in merged.chain(created) {
             let name = format!("{}.{table}", removal.keyspace);
             self.without_history.extend(aftermath.is_forgotten().then(|| name.clone()));
+            self.in_gap.extend(aftermath.has_gap().then(|| InGap { name: name.clone(), live }));
             let Some(by) = aftermath.open_removal(table) else { continue };
 
             let warning = format!(

@@ -76,7 +76,7 @@ impl Admin {
         Removal::shortly_before(&events, wanted, Stamp(at), source).iter().map(Removal::warning).collect()
     }
 
-    async fn listed_events(&self) -> Vec<ListedEvent> {
+    pub(super) async fn listed_events(&self) -> Vec<ListedEvent> {
         let journal = self.events.gather().await.0;
         journal.listed(&self.log().state())
     }

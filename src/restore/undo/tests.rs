@@ -20,6 +20,7 @@ use crate::model::{
 use crate::restore::overlap::Claims;
 use crate::ring::Zone;
 
+mod gaps;
 mod history;
 
 const UNDO: Uuid = Uuid::from_u128(0xdd);
@@ -204,7 +205,7 @@ fn a_later_removal_of_writes_must_be_undone_first() {
         let second = events[0].removal.clone().unwrap();
         let plan = |events: &[ListedEvent], has_former_writes| {
             let mut plan = planned(&before, &here).unwrap();
-            plan.find_later_removals(&first, &Aftermath::of(&first, &here, events), &here);
+            plan.find_later_removals(&first, &Aftermath::of(&first, (&before, &here), events), &here);
             plan.purging.insert(LIVE, PurgeRisk { has_former_writes, ..PurgeRisk::default() });
             plan
         };
@@ -465,7 +466,7 @@ fn partitions_that_were_rewound_to_a_time_after_the_removal_are_found() {
         events.push(ListedEvent::of_text("e".into(), Stamp(AT.0 + after_us), text));
         planned(&before, &here)
             .unwrap()
-            .find_rewound_tables(&removal, &Aftermath::of(&removal, &here, &events), &here)
+            .find_rewound_tables(&removal, &Aftermath::of(&removal, (&before, &here), &events), &here)
             .len()
     };
 

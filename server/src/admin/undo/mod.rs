@@ -51,6 +51,8 @@ struct Planned {
     plan: UndoPlan,
     /// The restore of the tables that do not exist, if others are merged.
     creating: Option<RestoreBegun>,
+    /// The metadata before the removal.
+    source: Box<ClusterState>,
     /// The metadata before the announcement.
     state: Arc<ClusterState>,
     /// The partitions with interrupted writes.
@@ -118,7 +120,7 @@ impl Undoing<'_> {
         let refused = |refusal: Refusal| schema::refused(refusal.into(), &admin.state());
         admin.state().require_level(Level::THREE, FEATURE).map_err(refused)?;
         v1::UndoMerge::try_from(request.merge).map_err(|_| invalid("the request has an unknown value of `merge`"))?;
-        let (events, Before::Removal(removal)) = admin.find_event(&request.event).await? else {
+        let (mut events, Before::Removal(removal)) = admin.find_event(&request.event).await? else {
             let id = &request.event;
             return Err(invalid(&format!(
                 "event {id} is not a TRUNCATE or DROP; see `trefoil events --topic command`"
@@ -139,7 +141,15 @@ impl Undoing<'_> {
             let restore = format!("trefoil restore run --table KS.TABLE --as NAME --before-event {}", removal.event);
             precondition(format!("{reason}; restore it beside the live table with `{restore}`"))
         })?;
-        let aftermath = Aftermath::of(&removal, &state, &events);
+
+        // Tables that were removed during the planning are missing from the first list.
+        if Aftermath::of(&removal, (&source, &state), &events).has_gap() {
+            let mut recent = admin.listed_events().await;
+            let known: BTreeSet<String> = events.iter().map(|event| event.id.clone()).collect();
+            recent.retain(|event| !known.contains(&event.id));
+            events.append(&mut recent);
+        }
+        let aftermath = Aftermath::of(&removal, (&source, &state), &events);
         plan.find_later_removals(&removal, &aftermath, &state);
         let rewound_tables = plan.find_rewound_tables(&removal, &aftermath, &state);
         add_rights(caller, &mut plan, &removal, (&source, &state));
@@ -172,6 +182,7 @@ impl Undoing<'_> {
             removal,
             plan,
             creating,
+            source: Box::new(source),
             state,
             open: BTreeSet::new(),
             claimed: Vec::new(),
@@ -381,9 +392,10 @@ impl Undoing<'_> {
     }
 
     /// Checks for partitions that were rewound during the planning. From the announcement on, none can be.
-    fn check_recent_rewinds(&self, Planned { removal, plan, told, .. }: &mut Planned) -> Result<(), v1::Error> {
+    fn check_recent_rewinds(&self, planned: &mut Planned) -> Result<(), v1::Error> {
+        let Planned { removal, plan, source, told, .. } = planned;
         let state = self.admin.log().state();
-        let mut recent = plan.find_rewound_tables(removal, &Aftermath::of(removal, &state, &[]), &state);
+        let mut recent = plan.find_rewound_tables(removal, &Aftermath::of(removal, (&**source, &state), &[]), &state);
         recent.retain(|table| !told.rewound_tables.contains(table));
         told.rewound_tables.append(&mut recent);
         self.check_skipped(told)
@@ -423,7 +435,7 @@ impl Undoing<'_> {
             )));
         }
         if planned.plan.lacks_history() {
-            return Err(precondition(format!(
+            return Err(planned.refusal(format!(
                 "the cluster no longer knows which removals and rewinds have followed {}, so rows that were deleted \
                  since may return; pass --accept-purged-deletes to undo anyway, or restore a copy with `trefoil restore \
                  run --table KS.TABLE --as NAME --before-event {}`",
