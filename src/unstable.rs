@@ -2,6 +2,7 @@
 
 pub use crate::model::change_log::PartKey;
 pub use crate::model::invariant::BROKEN_INVARIANT;
+pub use crate::model::time::CLOCKS_APART_US;
 
 /// The decisions of archiving and of backups.
 pub mod archive {

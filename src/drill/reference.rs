@@ -16,15 +16,12 @@ use super::{FRAGMENTS_PER_PACE, Pace};
 use crate::codec::{EncodedRow, RecordKind};
 use crate::commitlog::{Logged, Position, Since};
 use crate::memtable::Memtable;
+use crate::model::time::CLOCKS_APART_US;
 use crate::model::{Direction, Fragment, ScanRange, Slice, Stamp, Stream, TableId};
 use crate::received;
 use crate::restore::holds_token;
 use crate::store::{Expected, Store};
 use crate::{Error, Result};
-
-/// T is this much later than anything seen, in microseconds. Repaired data may be newer than its record by the
-/// difference between two clocks.
-const CLOCKS_APART_US: i64 = 1_000_000;
 
 /// The log is read in batches of this size.
 const BATCH_BYTES: usize = 4 << 20;
@@ -80,6 +77,7 @@ impl<'a> Reference<'a> {
     /// Chooses T, after the last copy. `now` is the node's clock.
     pub fn seal(&mut self, now: Stamp) -> Stamp {
         let seen = now.max(self.highest).max(self.store.last_stamp());
+        // Repaired data may be newer than its record by the difference between two clocks.
         *self.at.insert(Stamp(seen.0.saturating_add(CLOCKS_APART_US)))
     }
 

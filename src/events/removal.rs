@@ -10,8 +10,8 @@ pub use crate::metadata::Removed;
 use crate::metadata::{ClusterState, Epoch, Fact, HistoryRecord};
 use crate::model::Stamp;
 
-/// How far the clocks of two nodes may be apart, in microseconds.
-const CLOCKS_APART_US: i64 = 500_000;
+/// How far an event's time may be from another node's clock, in microseconds. A margin would cost a restore writes.
+const EVENT_SKEW_US_MAX: i64 = 500_000;
 
 /// A command takes effect within this many microseconds of its start.
 const COMMAND_US_MAX: i64 = 30_000_000;
@@ -75,7 +75,7 @@ impl ListedEvent {
         let Some((_, object)) = self.text.split_once(": ") else { return false };
         let statement = object.to_ascii_uppercase().replace("TRUNCATE TABLE ", "TRUNCATE ");
         statement.eq_ignore_ascii_case(&removal.to_string())
-            && (-CLOCKS_APART_US..=COMMAND_US_MAX).contains(&removal.at.0.saturating_sub(self.at.0))
+            && (-EVENT_SKEW_US_MAX..=COMMAND_US_MAX).contains(&removal.at.0.saturating_sub(self.at.0))
     }
 }
 
@@ -97,7 +97,7 @@ impl Before {
                 ids.join(", ")
             ));
         }
-        let time = Stamp(event.at.0.saturating_sub(CLOCKS_APART_US + 1));
+        let time = Stamp(event.at.0.saturating_sub(EVENT_SKEW_US_MAX + 1));
         Ok(caused.pop().map_or(Before::Time(time), Before::Removal))
     }
 }

@@ -26,6 +26,11 @@ pub(crate) const COMMIT_WINDOW_US: i64 = 10_000_000;
 /// have finished the write, and its proposal might be purged.
 pub(crate) const DOUBT_US_MAX: i64 = 60_000_000;
 
+/// The margin for comparing times from the clocks of two nodes, in microseconds. It is twice the 500 ms by which those
+/// clocks may differ.
+#[doc(hidden)]
+pub const CLOCKS_APART_US: i64 = 1_000_000;
+
 /// Microseconds of an origin's hybrid logical clock, strictly rising with the sequence of the mutations it names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Stamp(pub i64);

@@ -27,6 +27,7 @@ use crate::backup::{
 use crate::commitlog::Logged;
 use crate::events::removal::Removed;
 use crate::metadata::ClusterState;
+use crate::model::time::CLOCKS_APART_US;
 use crate::model::{KeyspaceId, Stamp, TableId};
 use crate::received::ReceivedSets;
 use crate::{Error, Result};
@@ -43,9 +44,6 @@ pub struct Undecodable {
 pub(super) fn decoded<T>(key: &str, outcome: Result<T>) -> Result<T, Undecodable> {
     outcome.map_err(|error| Undecodable { key: key.to_owned(), error })
 }
-
-/// How far the clocks of two nodes may be apart, in microseconds, and some more.
-const CLOCKS_APART_US: i64 = 1_000_000;
 
 /// A node has stopped acknowledging writes to a table this long after it recorded the table's removal, in microseconds.
 /// It serves by the former metadata until that record is on its disk.

@@ -29,12 +29,10 @@ use crate::codec::mutation::view::MutationView;
 use crate::codec::{CheckedRecord, Record, RecordKind};
 use crate::commitlog::Position;
 use crate::metadata::ClusterState;
+use crate::model::time::CLOCKS_APART_US;
 use crate::model::{KeyspaceId, NodeId, Stamp};
 use crate::received::ReceivedSets;
 use crate::requests::archived_parts;
-
-/// How far a chunk's timestamps may lie below those of an earlier one, in microseconds.
-const CLOCKS_APART_US: i64 = 1_000_000;
 
 /// Consecutive chunks of one log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -88,6 +86,7 @@ impl Salvage {
     /// Whether a chunk, and therefore all earlier ones of its log, were made before a backup's cut.
     pub fn precedes(head: &PieceHead, cut: Stamp) -> bool {
         let latest = head.stamps.map_or(head.made_at, |(_, highest)| highest.max(head.made_at)).max(head.told);
+        // A chunk's timestamps may lie below those of an earlier one.
         latest.0.saturating_add(CLOCKS_APART_US) <= cut.0
     }
 

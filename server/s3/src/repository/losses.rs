@@ -6,6 +6,7 @@ use tokio::time::{Instant, timeout_at};
 use trefoil::backup::RequiredRegions;
 use trefoil::metadata::{ClusterState, Loss, LossCause};
 use trefoil::model::{Stamp, Table, TableId};
+use trefoil::unstable::CLOCKS_APART_US;
 use trefoil::unstable::restore::Wanted;
 
 use super::{Moment, Repository, When};
@@ -19,9 +20,6 @@ const SEARCH_PATIENCE: Duration = Duration::from_secs(20);
 
 /// How many times are tried for one loss. Each reads the headers of the logs after one backup.
 const TIMES_MAX: usize = 6;
-
-/// By another node's clock, a region's removal may precede the record of its loss by this many microseconds.
-const CLOCKS_APART_US: i64 = 1_000_000;
 
 impl Moment {
     /// A warning for each recent loss that the `tables` of `wanted` show at this time.
@@ -74,6 +72,7 @@ impl Repository {
         let at = match loss.cause {
             LossCause::OldDirectory { last_heard: None, .. } => return Ok(None),
             LossCause::OldDirectory { .. } | LossCause::Rebuild => loss.at,
+            // By another node's clock, the region's removal may precede the record of its loss.
             LossCause::Region { .. } => Stamp(loss.at.0.saturating_sub(CLOCKS_APART_US)),
         };
         let repository = self.summarizing().with_required_regions(RequiredRegions::default());

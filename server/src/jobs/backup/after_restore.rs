@@ -12,6 +12,7 @@ use tokio::time::sleep;
 use trefoil::backup::{Intent, Phase, RESTORED_TAG, Scope};
 use trefoil::metadata::ClusterState;
 use trefoil::model::{Stamp, TableId};
+use trefoil::unstable::CLOCKS_APART_US;
 use trefoil::unstable::origins::ORIGIN_TAG;
 use trefoil_s3::Class;
 use uuid::Uuid;
@@ -20,9 +21,6 @@ use super::BackupContext;
 use super::backoff::back_off;
 use crate::archive::{JobError, NewJob, StepError, off_runtime};
 use crate::clock;
-
-/// How much later than a restore's end a backup must begin, by another node's clock, in microseconds.
-const CLOCKS_APART_US: i64 = 1_000_000;
 
 /// The pause between the end of a restore and the next backup.
 const AFTER_RESTORE: Duration = Duration::from_secs(2);
