@@ -64,6 +64,12 @@ second_tier() {
         tee "$scratch/nextest-$1" | grep --line-buffered -av '^ *PASS \['
 }
 
+# Virtual time cannot show a data race. The switches add kills and undos beside conditional writes and batches.
+world_in_real_time() {
+    local keys=(real=true seeds=2 "on=ConditionalWrites,Batches,Kill,Backups,Truncate,Undo,RewindTable,RewindUndo")
+    TREFOIL_SOAK=$(printf '%s\n' "${keys[@]}") limited cargo test --workspace --locked --test world random_histories
+}
+
 record_test_times() {
     sed -nE 's/^ +PASS \[ *([0-9]+\.[0-9])[0-9]*s\] (\([^)]*\) )?/\1 s /p' "$scratch/nextest-default" |
         sort -rn >target/ci/times/tests.txt
