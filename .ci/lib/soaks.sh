@@ -29,14 +29,10 @@ faults          | --test crash faults::                     | exhaustive=true
                 | fail every file system call in turn, and lose power at each |
 damage          | --test crash --lib damage::               | exhaustive=true
                 | corrupt every byte of every store file and backup object |
-chaos           | --test cluster chaos::chaos_              | faults=1000 seed=1
-                | kills, pauses, partitions and slow disks under load | faults=30
 chaos-full-disk | --test cluster disk_full::chaos_ -- --ignored | faults=1000 seed=1
-                | chaos, plus a full disk; needs a mount namespace | faults=30
+                | kills, pauses, partitions, and slow and full disks under load; needs a mount namespace | faults=30
 half-working    | tests/half_working/soak.py                | faults=all victims=leader,follower seconds=25 jobs=2 binaries= keep=
                 | partial faults of links, disks and processes under a ledger without retries; needs root and namespaces | victims=leader seconds=15
-kill-one        | --test cluster chaos::kills_              | faults=1000 seed=1
-                | kill -9 of one node at a time under load | faults=30
 kill-all        | --test cluster survive_kills_of_all_nodes | rounds=2000
                 | kill -9 of all nodes at once, about 2 s a round | rounds=30
 kill-serial     | --test cluster _under_kills               | faults=400

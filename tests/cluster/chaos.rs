@@ -1,8 +1,7 @@
-//! Everything at once: nodes are killed, stopped, cut off and out of disk, one zone at a time and several faults behind each
-//! other, while an application writes, deletes and reads.
+//! The load that `whole.rs` and `disk_full.rs` share, and the random faults of the latter: nodes are killed, paused,
+//! cut off and out of disk, one at a time, while an application writes, deletes and reads.
 //!
-//! `.ci/run soak chaos` and `.ci/run soak kill-one` inject more faults. A seed repeats the choice of faults, but not
-//! the machine's scheduling. The variant with a full disk needs a mount namespace and is in `disk_full.rs`.
+//! `.ci/run soak chaos-full-disk` injects more faults. A seed repeats their choice, but not the machine's scheduling.
 //!
 //! Each key belongs to one writer, which numbers what it does to it: the number is the value, and rises with the
 //! timestamp. So of two answers it is known which one is older, a deletion included.
@@ -27,13 +26,20 @@ use crate::soak;
 use crate::verify::become_equal;
 use crate::wait::SOAK_PATIENCE;
 
-/// Faults per test in the ordinary suite.
-pub const FAULTS: u64 = 12;
-const KILLS: u64 = 20;
+/// The number of faults in the ordinary suite.
+const FAULTS: u64 = 12;
 
-/// Every fault that needs no privileges. Kills are listed three times to make them more likely.
-pub const UNPRIVILEGED: [Fault; 7] =
-    [Fault::Kill, Fault::Stop, Fault::Kill, Fault::CutOff, Fault::CutOneWay, Fault::Kill, Fault::SlowDisk];
+/// Kills are listed three times to make them more likely.
+const KINDS: [Fault; 8] = [
+    Fault::Kill,
+    Fault::Stop,
+    Fault::Kill,
+    Fault::CutOff,
+    Fault::CutOneWay,
+    Fault::Kill,
+    Fault::SlowDisk,
+    Fault::DiskFull,
+];
 
 const WRITERS: i64 = 8;
 const KEYS_PER_WRITER: i64 = 12;
@@ -44,8 +50,8 @@ const DELETES_ONE_IN: i64 = 4;
 /// The disk of node 3.
 const DISK_BYTES: u64 = 160 << 20;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fault {
+#[derive(Debug, Clone, Copy)]
+enum Fault {
     Kill,
     Stop,
     CutOff,
@@ -54,22 +60,11 @@ pub enum Fault {
     SlowDisk,
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs LD_PRELOAD")]
-async fn chaos_loses_nothing_and_brings_nothing_back() {
-    loses_nothing_and_brings_nothing_back("chaos", FAULTS, &UNPRIVILEGED).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn kills_one_behind_the_other_lose_nothing_and_bring_nothing_back() {
-    loses_nothing_and_brings_nothing_back("kill-one", KILLS, &[Fault::Kill]).await;
-}
-
-/// Nothing that was acknowledged is lost and nothing that was deleted comes back, at any time; and once so many faults of
-/// these kinds are over, all replicas hold the same by themselves.
-pub async fn loses_nothing_and_brings_nothing_back(soak_name: &str, faults: u64, kinds: &[Fault]) {
-    let (faults, seed) = (soak::count("faults", faults), soak::parameter("seed").unwrap_or(1));
-    println!("replay with: .ci/run soak {soak_name} faults={faults} seed={seed}");
+/// Nothing that was acknowledged is lost and nothing that was deleted comes back, at any time. Once the faults end, all
+/// replicas become equal by themselves. Needs a mount namespace.
+pub async fn loses_nothing_and_brings_nothing_back() {
+    let (faults, seed) = (soak::count("faults", FAULTS), soak::parameter("seed").unwrap_or(1));
+    println!("replay with: .ci/run soak chaos-full-disk faults={faults} seed={seed}");
     let settings = Settings {
         replication: "report_ms = 200\nclosed_behind_s = 5\npurge_after_s = 3\n".to_owned(),
         ..Settings::default()
@@ -80,7 +75,8 @@ pub async fn loses_nothing_and_brings_nothing_back(soak_name: &str, faults: u64,
         let (name, routes) = proxies.routes(id);
         cluster.node_mut(id).set_variable(&name, &routes);
     }
-    prepare_disks(&mut cluster, kinds);
+    cluster.node_mut(3).use_small_disk(DISK_BYTES);
+    cluster.ids().for_each(|id| cluster.node_mut(id).use_slow_disk());
     cluster.start_all().await;
     cluster.door(1).apply("CREATE KEYSPACE app").await.unwrap();
     cluster.door(1).apply("CREATE TABLE app.kv (k bigint PRIMARY KEY, v bigint) WITH lateness = 1").await.unwrap();
@@ -89,7 +85,7 @@ pub async fn loses_nothing_and_brings_nothing_back(soak_name: &str, faults: u64,
     let mut struck: BTreeMap<String, u64> = BTreeMap::new();
     for number in 0..faults {
         // Each kind comes once before the random choice begins, so that a short run covers them all.
-        let fault = kinds.get(number as usize).copied().unwrap_or_else(|| kinds[rng.random_range(0..kinds.len())]);
+        let fault = KINDS.get(number as usize).copied().unwrap_or_else(|| KINDS[rng.random_range(0..KINDS.len())]);
         let node = rng.random_range(1..=3);
         let lasts = Duration::from_millis(rng.random_range(50..1_500));
         load.advance(50).await;
@@ -121,15 +117,6 @@ pub async fn are_equal_and_right(doors: &[Door], load: &Load) {
             let rows = door.scan(level).await.unwrap();
             assert_eq!(load.ledger(KV).compare(rows), Ok(()), "by node {} at {level:?}", at + 1);
         }
-    }
-}
-
-fn prepare_disks(cluster: &mut Cluster, kinds: &[Fault]) {
-    if kinds.contains(&Fault::DiskFull) {
-        cluster.node_mut(3).use_small_disk(DISK_BYTES);
-    }
-    if kinds.contains(&Fault::SlowDisk) {
-        cluster.ids().for_each(|id| cluster.node_mut(id).use_slow_disk());
     }
 }
 

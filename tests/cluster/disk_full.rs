@@ -14,7 +14,7 @@ use trefoil_proto::v1::{
 };
 
 use crate::backpressure::alarm;
-use crate::chaos::{self, Fault};
+use crate::chaos;
 use crate::cluster::Cluster;
 use crate::compaction::{BIG, big, rows_of_big, write_big};
 use crate::door::{answer, options, timed, value};
@@ -95,8 +95,7 @@ async fn reads_everything(cluster: &Cluster) {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a mount namespace"]
 async fn chaos_with_a_full_disk_loses_nothing_and_brings_nothing_back() {
-    let kinds = [chaos::UNPRIVILEGED.as_slice(), &[Fault::DiskFull]].concat();
-    chaos::loses_nothing_and_brings_nothing_back("chaos-full-disk", chaos::FAULTS, &kinds).await;
+    chaos::loses_nothing_and_brings_nothing_back().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -8,6 +8,7 @@
 //!   partial.rs     a table of which parts of rows are written
 //!   system_clock.rs  a system clock that can be stepped
 //!   identity.rs    TLS connections with any certificate
+//!   chaos.rs       a load of writes and deletions, and random faults under it
 //!   load/          requests in the background, and the ledger that checks their results
 //!   accidents/     a secured cluster with an application that keeps a ledger, and recoveries from accidents
 //!   regions/       clusters in several regions, and their tests
