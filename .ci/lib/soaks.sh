@@ -36,7 +36,7 @@ half-working    | tests/half_working/soak.py                | faults=all victims
 kill-all        | --test cluster survive_kills_of_all_nodes | rounds=2000
                 | kill -9 of all nodes at once, about 2 s a round | rounds=30
 kill-serial     | --test cluster _under_kills               | faults=400
-                | linearizable conditional writes and atomic logged batches under kill -9 | faults=20
+                | linearizable conditional writes with rising timestamps under kill -9 | faults=20
 in-process      | --test cluster whole_nodes_               | seeds=40 first=1 seed=
                 | whole nodes in one process, with bad links and power losses, about 30 s a seed | seeds=3
 backup-steps    | --test cluster steps::                    | exhaustive=true

@@ -1,7 +1,6 @@
 //! Conditional writes, serial reads and logged batches on real processes.
 
 mod api;
-mod batches;
 mod history;
 #[path = "../../linearizability/mod.rs"]
 #[allow(dead_code, reason = "shared with the simulation")]
