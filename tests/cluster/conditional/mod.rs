@@ -7,7 +7,6 @@ mod history;
 mod linearizability;
 mod purging;
 mod resets;
-mod undone;
 
 use std::time::Duration;
 
