@@ -183,7 +183,7 @@ fn show(job: &RepairJob, global: &Global) -> Result<()> {
 /// Waits for the end of a job, across failures of nodes, and prints its report. With `prints_updates`, each update is a
 /// line of output.
 async fn follow(client: &Client, mut job: RepairJob, prints_updates: bool, global: &Global) -> Result<()> {
-    let (bar, mut retry, mut noted) = (Progress::vnodes(), PollRetry::default(), String::new());
+    let (bar, mut retry, mut noted) = (Progress::vnodes(), PollRetry::of_known_job(), String::new());
     let reconnecting = |reason: &str| bar.note(&format!("cannot watch the job; retrying: {reason}"));
     while job.ended_at_us.is_none() {
         let mut updates = retry.answer(client.watch_repair(job.id).await, reconnecting)?;
