@@ -5,25 +5,25 @@
 #      | description | keys that shorten it for the nightly run
 # Tests read the keys through tests/soak/mod.rs.
 SOAKS='
-world           | --test world random_histories             | seconds=7200 seeds= first=1 threads=2 seed= only= on= off= meet= all= shrink= reach= trace= keep= real= binaries=
+world           | --test world random_histories             | seconds=7200 seeds= first=1 threads=2 seed= only= on= off= meet= all= shrink= reach= trace= keep= real= binaries= profile=soak
                 | the whole product on virtual time; tests/world/runner/options.rs explains the keys | seconds=3600 reach=true
 world-real      | tests/python/other_s3.py                  | real=true seeds=20 first=1 threads=2 seed= on=CqlDriver,Backups off= trace= keep=
                 | the same histories in real time, with TLS, roles, a CQL driver and moto as the S3 server | seeds=4
-simulation      | --test simulation seeds                   | seeds=10000 first=1 seconds= threads= seed= trace=80 all= backdated= regions=
+simulation      | --test simulation seeds                   | seeds=10000 first=1 seconds= threads= seed= trace=80 all= backdated= regions= profile=soak
                 | simulated clusters, until the seeds or the seconds run out | seeds=600
-moves           | --test simulation changing_ring           | seeds=10000 first=1 seconds= threads= seed= trace=80 all= regions=
+moves           | --test simulation changing_ring           | seeds=10000 first=1 seconds= threads= seed= trace=80 all= regions= profile=soak
                 | the same with plans, aborts and replacements of dead nodes | seeds=200
-conditional     | --test simulation conditional_writes      | seeds=2500 first=1 seconds= threads= seed= trace=80 all=
+conditional     | --test simulation conditional_writes      | seeds=2500 first=1 seconds= threads= seed= trace=80 all= profile=soak
                 | the same with conditional writes and logged batches; eight histories per seed must be linearizable | seeds=100
-restores        | --test simulation backups_and_restores    | seeds=2000 first=1 seconds= threads= seed= trace=80 all=
+restores        | --test simulation backups_and_restores    | seeds=2000 first=1 seconds= threads= seed= trace=80 all= profile=soak
                 | the same with backups, which are restored into clusters of other shapes | seeds=100
-divergence      | --test simulation random_damage           | seeds=2000 first=1 seed=
+divergence      | --test simulation random_damage           | seeds=2000 first=1 seed= profile=soak
                 | audits of replicas that silently lose writes | seeds=200
-model           | --test model                              | steps=1000000 first=1 seed=
+model           | --test model                              | steps=1000000 first=1 seed= profile=soak
                 | the store against a naive model | steps=100000
-received        | --test received random_histories          | seeds=10000 first=1 seed=
+received        | --test received random_histories          | seeds=10000 first=1 seed= profile=soak
                 | received sets against an oracle | seeds=1000
-cql-fuzz        | --test cql fuzz::mutated                  | seconds=600 seeds=1000000000 first=1 seed=
+cql-fuzz        | --test cql fuzz::mutated                  | seconds=600 seeds=1000000000 first=1 seed= profile=soak
                 | mutated CQL statements and frames never cause a panic | seconds=60
 faults          | --test crash faults::                     | exhaustive=true
                 | fail every file system call in turn, and lose power at each |
@@ -134,8 +134,8 @@ list_soaks() {
         printf '%-16s %s\n%-16s   %s\n' "$name" "$description" "" "$defaults"
     done < <(soak_table)
     echo
-    echo "Keys are shown with their defaults. seed=N replays one seed. Every soak also takes profile=dev (the default,"
-    echo "with assertions and overflow checks) or profile=release."
+    echo "Keys are shown with their defaults. seed=N replays one seed. Every soak also takes profile=dev (the default"
+    echo "unless another is shown), profile=soak (optimized, with assertions and overflow checks) or profile=release."
 }
 
 # Gathers the rows that tests have printed through tests/size/report.rs into one table, also after a failure.
@@ -154,7 +154,10 @@ soak() {
     [ -n "$row" ] || usage_error "unknown soak '$name'; list them with: .ci/run soak"
     IFS='|' read -r _ arguments defaults _ <<<"$row"
     for pair in $defaults; do
-        [[ $pair == *= ]] || pairs+=$pair$'\n'
+        case $pair in
+        profile=*) profile=${pair#*=} ;;
+        *=?*) pairs+=$pair$'\n' ;;
+        esac
     done
     # A later pair overrides an earlier one.
     for pair in "$@"; do
@@ -164,7 +167,7 @@ soak() {
             profile=$value
             continue
         fi
-        [[ " $defaults" == *" $key="* ]] || usage_error "soak $name has no key '$key'; it takes: $defaults profile=dev"
+        [[ " $defaults" == *" $key="* ]] || usage_error "soak $name has no key '$key'; it takes: ${defaults% profile=*} profile=$profile"
         if [ "$key" = file ]; then
             [[ $value == /* ]] || value=$caller/$value
             [ -f "$value" ] || usage_error "no such file: $value"
