@@ -3,31 +3,36 @@
 //! ```text
 //!   create ──► clients, faults and commands ──► calm ──► check ──► back up, drop, restore ──► check
 //!                 ▲                    │
-//!                 └── restore ◄── lose the cluster
+//!                 ├── restore ◄── lose the cluster
+//!                 └── prune ◄── two days pass
 //! ```
 
 use std::ops::Range;
 use std::time::Duration;
 
 use rand::RngExt;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::clients::{self, Clients};
 use crate::cluster::{Cluster, Setup};
 use crate::consumers::Consumers;
 use crate::faults::Faults;
 use crate::operator::{self, Operator, Shift};
+use crate::simulator;
 use crate::swarm::Switch;
 use crate::trace::trace;
 
 /// How long the operator starts new commands in one cluster.
-const SHIFT_S: Range<u64> = 50..100;
+const SHIFT_S: Range<u64> = 30..70;
+
+/// How much longer the last shift may last, until every switch that is wanted by itself has been exercised.
+const OVERTIME_MAX: Duration = Duration::from_secs(600);
 
 pub async fn run(setup: Setup) {
     let swarm = setup.swarm.clone();
     let mut random = swarm.random("history");
     let cluster = Cluster::start(setup).await;
-    let ledger = clients::new_ledger(&swarm);
+    let ledger = clients::new_ledger(&cluster);
     let clients = Clients::start(&cluster, &ledger);
     let consumers = Consumers::start(&cluster, &ledger);
     let faults = Faults::start(&cluster);
@@ -43,12 +48,25 @@ pub async fn run(setup: Setup) {
         operator::work_until_disaster(&operator, length).await;
     }
 
+    if operator.may(Switch::Days) && simulator::is_active() {
+        length /= 2;
+        let shift = Shift::default();
+        tokio::join!(shift.work(&operator), async {
+            sleep(length).await;
+            shift.end();
+        });
+        operator::pass_days(&operator).await;
+    }
+
     let shift = Shift::default();
     let end_faults = async {
         sleep(length).await;
-        if Switch::ALL.iter().any(|switch| cluster.setup.reach.wants(*switch)) {
+        let reach = &cluster.setup.reach;
+        if Switch::ALL.iter().any(|switch| reach.wants(*switch)) {
             sleep(length / 2).await;
         }
+        drop(timeout(OVERTIME_MAX, reach.until_each_is_used()).await);
+
         trace!("history: the faults end");
         shift.end();
         faults.calm().await

@@ -6,8 +6,9 @@
 //!   operator/    commands                 clients/   requests                 faults/   what goes wrong
 //!   consumers/   mirrors that change streams feed
 //!   ledger/      what the manual promises about the data                      tables.rs the schema
-//!   cluster/     nodes, links, disks and the bucket
+//!   cluster/     nodes, links, disks and the bucket                           shape.rs  regions and keyspaces
 //!   swarm.rs     what a seed switches on  reach.rs   what met                 trace.rs  what happened
+//!   excuses.rs   why a check was waived
 //!   simulator/   one order of all threads per seed, on virtual time
 //! ```
 //!
@@ -19,12 +20,14 @@
 mod clients;
 mod cluster;
 mod consumers;
+mod excuses;
 mod faults;
 mod history;
 mod ledger;
 mod operator;
 mod reach;
 mod runner;
+mod shape;
 mod simulator;
 #[path = "../soak/mod.rs"]
 mod soak;

@@ -37,6 +37,7 @@ def fault(number: int, what: str, *edits: Edit) -> tuple[int, str, list[Edit]]:
 
 
 PROPOSER = "src/requests/serial/proposer.rs"
+UPLOAD = "server/src/jobs/backup/upload.rs"
 WRITE_TIMES = "src/restore/partitions/write_times.rs"
 
 PLANTS = [
@@ -83,6 +84,59 @@ PLANTS = [
     fault(12, "a cursor moves past changes whose rows could not be read",
           ("src/feed/gateway/reads.rs", "state.deliveries.pop_front();",
            "if PLANTED { state.progress.told.join(&delivery.told); } @")),
+
+    # These lie just outside an excuse of excuses.rs.
+    fault(13, "reads fail while one of three replicas is down",
+          ("src/coordinator/read.rs", "if !requirement.met_by(live) {\n            let (required, alive)",
+           "if !requirement.met_by(live) || (PLANTED && live.count_ones() == 2) { let (required, alive)")),
+    fault(14, "a node that has run for a while stops archiving for 45 s when it loses a peer",
+          (UPLOAD, "/// Ships the log, until it is dropped.",
+           "pub(crate) static PEER_LOST: parking_lot::Mutex<Option<Instant>> = parking_lot::Mutex::new(None);\n@"),
+          (UPLOAD, "let is_resuming = archive.end().is_none();",
+           """static START: std::sync::LazyLock<Instant> = std::sync::LazyLock::new(Instant::now);
+              let settled = *START + Duration::from_secs(20);
+              let is_stalled = PEER_LOST.lock().is_some_and(|at| at > settled && at.elapsed().as_secs() < 45);
+              if PLANTED && is_stalled { tokio::time::sleep(LOOK).await; continue; } @"""),
+          ("server/src/jobs/backup/mod.rs", "mod upload;", "pub(crate) @"),
+          ("server/src/peers/link.rs", "peers.health.probation().lost(link.node, incarnation);",
+           "@ *crate::jobs::backup::upload::PEER_LOST.lock() = Some(tokio::time::Instant::now());")),
+    fault(15, "an undo with --accept-purged-deletes brings no values back",
+          ("server/src/admin/undo/mod.rs", "adapt(&mut plan.begun.restore, plan.renumbered.clone());",
+           """if PLANTED && request.accept_purged_deletes {
+                  plan.renumbered = plan.begun.merges.keys().map(|id| (*id, trefoil::no_columns())).collect();
+              } @"""),
+          ("src/restore/adapter.rs", "/// What is left out of one old partition.",
+           "impl Adaptation { pub(crate) fn of_none() -> Self { Self { columns: Some([].into()), ..Self::default() } } }\n@"),
+          ("src/lib.rs", "pub mod unstable;",
+           "@ #[doc(hidden)] pub fn no_columns() -> restore::adapter::Adaptation { restore::adapter::Adaptation::of_none() }")),
+    fault(16, "--skip-damaged does not list the ranges that it loses",
+          ("server/src/jobs/restore/damage_plan.rs", "plan.lost_ranges.push(", "if PLANTED { continue; } @")),
+    fault(17, "a cluster is said to have had no keyspaces",
+          ("server/src/jobs/restore/plan.rs", "if moment.state.keyspaces().next().is_none()",
+           "@ || (PLANTED && matches!(what, What::All(_)))")),
+    fault(18, "a load fails with an internal error while a node is down",
+          ("server/src/admin/load_plan.rs", "let mut warnings = self.down_nodes(&begun, restore);",
+           """if PLANTED && alive.len() < state.ring().nodes().count() {
+                  return Err(v1::Error::new(Code::Internal, "planted", v1::Outcome::NotApplied));
+              } @""")),
+    fault(19, "SELECT * with a filter omits a column that was added later",
+          ("server/cql/src/select/selection.rs", "{ wildcard(table) }",
+           """{ let mut all = wildcard(table);
+                all.retain(|it| !(PLANTED && tree.allow_filtering && format!("{it:?}").contains("extra"))); all }""")),
+    fault(20, "an undo does not list the rows that it leaves out",
+          ("server/src/jobs/undo_comparison/report.rs", "if *bytes >= bytes_max", "@ || PLANTED")),
+
+    # These need few replicas, a lost region or a cancelled undo.
+    fault(21, "replacing a dead node discards the last copies of moving vnodes",
+          ("src/topology/last_copies.rs", "state.plan()?;\n        let after", "state.plan().filter(|_| !PLANTED)?; let after")),
+    fault(22, "an old directory of the only replica raises no alarm",
+          ("server/src/replication/rollback_loss.rs", "if keyspaces.is_empty()", "@ || PLANTED")),
+    fault(23, "a restore does not name an earlier loss",
+          ("server/s3/src/repository/losses.rs", "&& self.at.0.saturating_sub(loss.at.0) < NAMED_US", "@ && !PLANTED")),
+    fault(24, "a cancelled undo counts as complete",
+          ("src/events/aftermath.rs", "undo != id || outcome == UndoOutcome::Complete", "@ || PLANTED")),
+    fault(25, "a restore waits for a dead region, and for one of two replicas",
+          ("src/metadata/outage.rs", "if state.level < Level::FIVE", "@ || PLANTED")),
 ]
 
 # The soak keys with which each fault is searched.
@@ -98,6 +152,19 @@ FOCUS = {
     10: "only=Deletes,OddReplica meet=Deletes+OddReplica",
     11: "only=Changes,CutNode,CutPair meet=Changes+CutNode",
     12: "only=Changes,WeakLevels,CutNode,FlappingLinks,BrokenConnections meet=Changes+CutNode",
+    13: "only=Kill",
+    14: "only=Backups,Drop,ClusterLoss,BrokenConnections,Kill",
+    15: "only=Backups,ShortLateness,Deletes,Purging,Truncate,Undo",
+    16: "only=Backups,FullBackup,Restore,RewindTable,DamagedObject meet=Restore+DamagedObject",
+    17: "only=Backups,Drop,ClusterLoss",
+    18: "only=Backups,Restore,Kill meet=Restore+Kill",
+    19: "only=Alter",
+    20: "only=Backups,ConditionalWrites,Truncate,Undo",
+    21: "only=Backups,Factors,Replication,LastCopy",
+    22: "only=Backups,Factors,LastCopy",
+    23: "only=Backups,Factors,LastCopy",
+    24: "only=Backups,Truncate,Undo,Interruptions",
+    25: "only=Backups,TwoRegions,Factors,Outage",
 }
 
 
@@ -106,11 +173,11 @@ def build() -> tuple[Path, Path]:
     copy_tree()
     plant(COPY, PLANTS)
 
-    options = ["--workspace", "--locked", "--target-dir", str(TARGET)]
+    options = ["--workspace", "--locked", "--profile", "soak", "--target-dir", str(TARGET)]
     subprocess.run(["cargo", "build", *options], cwd=COPY, check=True)
     command = ["cargo", "test", *options, "--test", "world", "--no-run", "--message-format=json-render-diagnostics"]
     messages = subprocess.check_output(command, cwd=COPY, text=True)
-    return Path(re.findall(r'"executable":"([^"]*/world-\w+)"', messages)[0]), TARGET / "debug"
+    return Path(re.findall(r'"executable":"([^"]*/world-\w+)"', messages)[0]), TARGET / "soak"
 
 
 def failure(world: Path, keys: dict[str, str], seed: int, number: int) -> str | None:

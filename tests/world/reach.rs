@@ -64,12 +64,13 @@ impl Reach {
 
     pub fn during(&self, switch: Switch) -> During {
         self.0.send_if_modified(|record| {
+            let wanted = record.wanted.len();
             record.uses.entry(switch).or_default().running += 1;
             for pair in Vec::from_iter(record.meetings(switch)) {
                 record.pairs.insert(pair);
                 record.wanted.remove(&pair);
             }
-            record.wanted.iter().any(|&(one, other)| one == switch || other == switch)
+            record.wanted.len() < wanted || record.wanted.iter().any(|&(one, other)| one == switch || other == switch)
         });
         During { reach: self.clone(), switch }
     }
@@ -87,6 +88,11 @@ impl Reach {
     pub fn wants(&self, switch: Switch) -> bool {
         let needs = |wanted: Switch| wanted == switch || wanted.prerequisites().contains(&switch);
         self.0.borrow().wanted.iter().any(|&(one, other)| needs(one) || needs(other))
+    }
+
+    /// Returns when no switch is left that is wanted as a pair with itself.
+    pub async fn until_each_is_used(&self) {
+        self.0.subscribe().wait_for(|record| record.wanted.iter().all(|(one, other)| one != other)).await.unwrap();
     }
 
     /// Returns as soon as a wanted pair would meet if one of `switches` were exercised.

@@ -50,9 +50,18 @@ macro_rules! switches {
 // Each number is the percentage of seeds that have the switch on.
 switches! {
     Feature {
-        TwoRegions 30,
+        TwoRegions 28,
+        ThreeRegions 20,
+        /// 24 nodes.
+        ManyNodes 2,
+        /// One to five replicas in a region, instead of three.
+        Factors 55,
+        /// Two keyspaces, each with its own regions and factors.
+        Keyspaces 40,
+        /// Memtables, log segments and blocks fill with a few rows.
+        TinyStore 50,
         /// TLS, roles and passwords.
-        Security 30,
+        Security 20,
         /// Nodes upload to a bucket.
         Backups 85,
 
@@ -72,6 +81,8 @@ switches! {
         ShortLateness 50,
 
         CqlDriver 50,
+        /// Statements are prepared, and failed writes are sent again where that is safe.
+        Prepared 50,
         ConditionalWrites 50,
         Batches 50,
         Deletes 75,
@@ -86,13 +97,24 @@ switches! {
         Drop 50,
         Moves 40,
         Replacement 30,
+        /// ALTER KEYSPACE.
+        Replication 40,
+        /// A restore while a node or a region stays down.
+        Outage 30,
+        /// The only replica of a keyspace dies, or starts from an old directory.
+        LastCopy 70,
+        /// A region is lost for good.
+        RegionLoss 40,
         Repair 50,
         Compaction 50,
-        /// The first cluster is founded one level below the newest.
+        /// The first cluster is founded at level 3 or 4.
         LevelRise 20,
         FullBackup 50,
         Checkpoints 50,
         Prune 50,
+        /// Two days pass, after which prune removes objects of the running cluster.
+        Days 20,
+        Mirror 40,
         Drills 50,
         Restore 50,
         InstantRestore 50,
@@ -151,7 +173,10 @@ impl Switch {
                 &[Backups]
             }
             ClusterLoss | BucketOutage | BucketSlowDown | SlowBucket | DamagedObject => &[Backups],
-            CutRegion => &[TwoRegions],
+            Outage | Days | Mirror => &[Backups],
+            LastCopy => &[Backups, Factors],
+            Replication => &[Factors],
+            CutRegion | ThreeRegions | RegionLoss => &[TwoRegions],
             _ => &[],
         }
     }
@@ -232,6 +257,11 @@ impl Swarm {
 
     pub fn is_on(&self, switch: Switch) -> bool {
         self.on.0.contains(&switch)
+    }
+
+    /// Whether it is on, and so are all its prerequisites.
+    pub fn can_use(&self, switch: Switch) -> bool {
+        self.is_on(switch) && switch.prerequisites().iter().all(|other| self.is_on(*other))
     }
 
     /// The stream of random numbers with this name, from its start.

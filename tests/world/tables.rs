@@ -6,12 +6,8 @@ use std::ops::Range;
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 
+use crate::shape::{KEYSPACES, Shape};
 use crate::swarm::{Random, Swarm, Switch};
-
-pub const KEYSPACE: &str = "app";
-
-/// It must precede the tables.
-pub const CREATE_TYPE: &str = "CREATE TYPE IF NOT EXISTS app.pair (f0 int, f1 int)";
 
 /// Writes collide here.
 pub const HOT_PARTITIONS: Range<i64> = 0..4;
@@ -129,13 +125,18 @@ pub fn draw(swarm: &Swarm) -> Vec<Table> {
     if swarm.is_on(Switch::Counters) {
         tables.push(Table::of_counters("counts"));
     }
+    tables[1].name = format!("{}.t1", Shape::keyspace_names(swarm).last().unwrap());
     tables
+}
+
+pub fn keyspace_of(table: &str) -> &'static str {
+    KEYSPACES.into_iter().rfind(|keyspace| table.starts_with(keyspace)).unwrap()
 }
 
 impl Table {
     pub fn plain(name: &str) -> Table {
         Table {
-            name: format!("{KEYSPACE}.{name}"),
+            name: format!("{}.{name}", KEYSPACES[0]),
             is_counter: false,
             // DESCRIBE prints them in another order.
             columns: vec![Column::Group, Column::B, Column::A],
@@ -192,6 +193,15 @@ impl Table {
     /// The name without the keyspace.
     pub fn short_name(&self) -> &str {
         self.name.split_once('.').map_or(&self.name, |(_, name)| name)
+    }
+
+    pub fn keyspace(&self) -> &'static str {
+        keyspace_of(&self.name)
+    }
+
+    /// It must precede the table.
+    pub fn create_type(&self) -> String {
+        format!("CREATE TYPE IF NOT EXISTS {}.pair (f0 int, f1 int)", self.keyspace())
     }
 
     pub fn create(&self) -> String {

@@ -2,7 +2,7 @@
 
 use std::fmt::Arguments;
 use std::sync::LazyLock;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 /// Adds a line to the trace, formatted as by `println!`. It must contain no process ID and no path.
 macro_rules! trace {
@@ -14,6 +14,11 @@ pub(crate) use trace;
 pub fn elapsed() -> Duration {
     static START: LazyLock<Instant> = LazyLock::new(Instant::now);
     START.elapsed()
+}
+
+/// Converts a time of the trace into microseconds since 1970.
+pub fn unix_us(time: Duration) -> i64 {
+    (UNIX_EPOCH.elapsed().unwrap() - (elapsed() - time)).as_micros() as i64
 }
 
 pub fn line(text: Arguments) {

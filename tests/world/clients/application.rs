@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+use super::availability::{self, Failed};
 use super::call::{Answer, Call, Failure, Object};
 use super::driver::Driver;
 use super::grpc::Grpc;
@@ -13,9 +14,10 @@ use super::rows;
 use super::statements::restriction;
 use crate::cluster::Cluster;
 use crate::ledger::{Key, Ledger, Outcome, Read, Selection, Span, Write, now_us};
+use crate::shape::KEYSPACES;
 use crate::swarm::Switch;
-use crate::tables::{Column, KEYSPACE, Table, VIEW_COLUMNS};
-use crate::trace::trace;
+use crate::tables::{Column, Table, VIEW_COLUMNS};
+use crate::trace::{elapsed, trace, unix_us};
 
 /// A read of a table, or of one of its views.
 pub struct Query<'a> {
@@ -62,7 +64,8 @@ impl Application {
     pub async fn write(&self, call: &Call, parts: &[Write]) -> Outcome {
         let write = &parts[0];
         let ids: Vec<_> = parts.iter().map(|part| self.ledger.begin_write(part.clone())).collect();
-        let result = self.send(call).await;
+        let tables: Vec<&str> = parts.iter().map(|part| part.table.as_str()).collect();
+        let result = self.send(call, &tables).await;
         let outcome = match &result {
             Ok(answer) if write.condition.is_some() && !is_applied(&answer.rows[0]) => {
                 Outcome::Rejected(answer.rows[0].get(Column::A.name()).and_then(|value| value.as_i64()))
@@ -71,7 +74,7 @@ impl Application {
             Err(Failure { may_be_applied: true, .. }) => Outcome::Unknown,
             Err(_) => Outcome::NotApplied,
         };
-        trace!("client: {call}: {outcome:?} {}", result.err().map(|failure| failure.message).unwrap_or_default());
+        trace!("client: {call}: {outcome:?}");
         ids.into_iter().for_each(|id| self.ledger.end_write(id, outcome));
 
         if write.condition.is_some() {
@@ -93,16 +96,18 @@ impl Application {
     pub async fn read(&self, route: Route, query: &Query<'_>) -> Result<Read, Failure> {
         let call = Call { page_rows: query.page_rows, ..Call::new(route, query.text()) };
         let from = now_us();
-        let answer = self.send(&call).await.inspect_err(|failure| trace!("client: {call}: {failure}"))?;
+        let answer = self.send(&call, &[&query.table.name]).await?;
         trace!("client: {call}: {} rows", answer.rows.len());
 
+        let lacks_extra = query.view.is_none() && answer.rows.iter().any(|row| !row.contains_key(Column::Extra.name()));
+        let known_us = || unix_us(availability::known_since(&self.cluster, &call.route.node)).min(from);
         let read = Read {
             table: query.table.name.clone(),
             description: call.to_string(),
             selection: query.selection,
             columns: query.view.map(|_| VIEW_COLUMNS),
-            lacks_extra: answer.rows.iter().any(|row| !row.contains_key(Column::Extra.name())),
-            replicas: call.route.replicas(&self.cluster),
+            lacks_extra_since_us: lacks_extra.then(known_us),
+            replicas: call.route.replicas(&self.cluster, query.table.keyspace()),
             span: Span { from, to: now_us() },
             rows: rows::parse(query.table, &answer.rows).unwrap_or_else(|fault| panic!("{call}: {fault}")),
         };
@@ -110,17 +115,18 @@ impl Application {
         Ok(read)
     }
 
-    /// The rows of a table of `system_schema` that describe the application's keyspace.
+    /// The rows of a table of `system_schema` that describe the application's keyspaces.
     pub async fn describe(&self, route: Route, system_table: &str) -> Result<Vec<Object>, Failure> {
-        let text = format!("SELECT * FROM system_schema.{system_table} WHERE keyspace_name = '{KEYSPACE}'");
-        Ok(self.send(&Call::new(route, text)).await?.rows)
+        let names = KEYSPACES.join("', '");
+        let text = format!("SELECT * FROM system_schema.{system_table} WHERE keyspace_name IN ('{names}')");
+        Ok(self.send(&Call::new(route, text), &[]).await?.rows)
     }
 
     /// The name of a view of `table`, if it has any. A restore may have renamed it.
     pub async fn view_of(&self, route: Route, table: &Table) -> Result<Option<String>, Failure> {
         let views = self.describe(route, "views").await?;
         let view = views.iter().find(|view| view["base_table_name"] == table.short_name());
-        Ok(view.map(|view| format!("{KEYSPACE}.{}", view["view_name"].as_str().unwrap())))
+        Ok(view.map(|view| format!("{}.{}", table.keyspace(), view["view_name"].as_str().unwrap())))
     }
 
     /// Records the features of a request that has succeeded.
@@ -129,11 +135,17 @@ impl Application {
         switches.into_iter().filter(|switch| setup.swarm.is_on(*switch)).for_each(|switch| setup.reach.met(switch));
     }
 
-    async fn send(&self, call: &Call) -> Result<Answer, Failure> {
-        match call.route.protocol {
+    async fn send(&self, call: &Call, tables: &[&str]) -> Result<Answer, Failure> {
+        let began = elapsed();
+        let result = match call.route.protocol {
             Protocol::Grpc => self.grpc.run(&self.cluster, call).await,
             Protocol::Cql => self.driver.run(&self.cluster, call).await,
-        }
+        };
+
+        result.inspect_err(|failure| {
+            trace!("client: {call}: {failure}");
+            Failed { cluster: &self.cluster, ledger: &self.ledger, call, tables, began }.judge(failure);
+        })
     }
 }
 

@@ -3,6 +3,8 @@
 use std::fmt;
 use std::time::Duration;
 
+use tonic::Code;
+
 use super::route::Route;
 
 /// The nodes' default timeout.
@@ -16,7 +18,7 @@ pub const PAGE_ROWS: u32 = 1_000;
 /// A row, as `SELECT JSON` prints it.
 pub type Object = serde_json::Map<String, serde_json::Value>;
 
-/// It is sent once, and never retried.
+/// It is sent once. A retry is another call.
 pub struct Call {
     pub route: Route,
     pub text: String,
@@ -31,6 +33,35 @@ impl Call {
 
     pub fn is_read(&self) -> bool {
         self.text.starts_with("SELECT")
+    }
+
+    pub fn is_logged_batch(&self) -> bool {
+        self.text.starts_with("BEGIN BATCH")
+    }
+
+    pub fn has_own_timestamp(&self) -> bool {
+        self.default_timestamp.is_some() || self.text.contains("USING TIMESTAMP")
+    }
+
+    /// The text with markers in place of its `int` values, and those values, if it is to be prepared.
+    pub fn as_prepared(&self) -> Option<(String, Vec<i32>)> {
+        let mut text = String::new();
+        let mut values = Vec::new();
+        let mut depth = 0;
+
+        for word in self.text.split_inclusive([' ', ',', '(', ')', ';']) {
+            let number = word.trim_end_matches([' ', ',', ')', ';']);
+            let is_value = depth == 0 && ["= ", "(", ", "].iter().any(|before| text.ends_with(before));
+            match number.parse() {
+                Ok(value) if is_value => {
+                    text += &word.replacen(number, "?", 1);
+                    values.push(value);
+                }
+                _ => text += word,
+            }
+            depth = depth + word.matches(['[', '{']).count() - word.matches([']', '}']).count();
+        }
+        self.route.is_prepared.then_some((text, values))
     }
 }
 
@@ -53,12 +84,16 @@ pub struct Answer {
 }
 
 pub struct Failure {
+    /// The errors of the CQL port have the code that gRPC would give them.
+    pub code: Code,
+    /// The CQL driver has no connection to the node.
+    pub is_from_driver: bool,
     pub may_be_applied: bool,
     pub message: String,
 }
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.message)
+        write!(f, "{:?}: {}", self.code, self.message)
     }
 }

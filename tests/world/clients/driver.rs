@@ -1,5 +1,6 @@
 //! Runs statements on the CQL port, through the `scylla` driver.
 
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -9,27 +10,62 @@ use scylla::policies::load_balancing::{NodeIdentifier, SingleTargetLoadBalancing
 use scylla::policies::retry::FallthroughRetryPolicy;
 use scylla::response::PagingState;
 use scylla::response::query_result::QueryRowsResult;
+use scylla::statement::prepared::PreparedStatement;
 use scylla::statement::{Consistency, SerialConsistency, Statement};
 use scylla::value::{CqlValue, Row};
 use serde_json::Value;
 use tokio::sync::Mutex;
+use tokio::time::timeout;
+use tonic::Code;
 use trefoil_proto::v1;
 
 use super::call::{Answer, Call, Failure, Object, PATIENCE};
 use crate::cluster::{CQL_PORT, Cluster};
 
-/// A session, and the generation of the cluster that it belongs to.
+/// Gives a plain or a prepared statement the options of a call. The two types share no trait.
+macro_rules! configured {
+    ($statement:expr, $call:expr) => {{
+        let mut statement = $statement;
+        let coordinator = NodeIdentifier::NodeAddress(($call.route.node.place.host, CQL_PORT).into());
+        statement.set_load_balancing_policy(Some(SingleTargetLoadBalancingPolicy::new(coordinator, None)));
+        statement.set_retry_policy(Some(Arc::new(FallthroughRetryPolicy::new())));
+        statement.set_request_timeout(Some(PATIENCE));
+        statement.set_page_size($call.page_rows as i32);
+        statement.set_timestamp($call.default_timestamp);
+
+        let (level, serial) = levels($call);
+        statement.set_consistency(level);
+        statement.set_serial_consistency(serial);
+        statement
+    }};
+}
+
 #[derive(Default)]
-pub struct Driver(Mutex<Option<(u32, Arc<Session>)>>);
+pub struct Driver(Mutex<Option<Arc<Connected>>>);
+
+struct Connected {
+    generation: u32,
+    session: Session,
+    prepared: parking_lot::Mutex<BTreeMap<String, PreparedStatement>>,
+}
 
 impl Driver {
     pub async fn run(&self, cluster: &Cluster, call: &Call) -> Result<Answer, Failure> {
-        let session = self.session(cluster).await.map_err(|message| Failure { may_be_applied: false, message })?;
+        let connected = timeout(PATIENCE, self.connect(cluster)).await.map_err(unconnected)??;
+        let session = &connected.session;
+        let prepared = match call.as_prepared() {
+            Some((text, values)) => Some((connected.prepare(text, call).await?, values)),
+            None => None,
+        };
 
         let mut position = PagingState::start();
         let mut answer = Answer::default();
         loop {
-            let result = session.query_single_page(statement(call), (), position).await;
+            let result = match &prepared {
+                Some((statement, values)) => session.execute_single_page(statement, values, position).await,
+                None => session.query_single_page(configured!(statement(&call.text), call), (), position).await,
+            };
+
             let (page, next) = result.map_err(|error| failure(&error))?;
             if page.is_rows() {
                 answer.rows.extend(objects(&page.into_rows_result().unwrap()));
@@ -41,31 +77,41 @@ impl Driver {
         }
     }
 
-    async fn session(&self, cluster: &Cluster) -> Result<Arc<Session>, String> {
-        let mut current = self.0.try_lock().map_err(|_| "the driver is connecting")?;
+    async fn connect(&self, cluster: &Cluster) -> Result<Arc<Connected>, Failure> {
+        let mut current = self.0.lock().await;
         let generation = cluster.generation();
-        if let Some((_, session)) = current.as_ref().filter(|(own, _)| *own == generation) {
-            return Ok(session.clone());
+        if let Some(connected) = current.as_ref().filter(|it| it.generation == generation) {
+            return Ok(connected.clone());
         }
 
-        let builder = cluster.session(cluster.regions()[0]);
-        let result = tokio::time::timeout(PATIENCE, builder.build()).await.map_err(|_| "the driver cannot connect")?;
-        let session = Arc::new(result.map_err(|error| error.to_string())?);
-        *current = Some((generation, session.clone()));
-        Ok(session)
+        let session = cluster.session(cluster.shape.regions[0]).build().await.map_err(unconnected)?;
+        Ok(current.insert(Arc::new(Connected { generation, session, prepared: Default::default() })).clone())
     }
 }
 
-fn statement(call: &Call) -> Statement {
-    let coordinator = NodeIdentifier::NodeAddress((call.route.node.place.host, CQL_PORT).into());
-    let mut statement = Statement::new(call.text.replacen("SELECT", "SELECT JSON", 1));
-    statement.set_load_balancing_policy(Some(SingleTargetLoadBalancingPolicy::new(coordinator, None)));
-    statement.set_retry_policy(Some(Arc::new(FallthroughRetryPolicy::new())));
-    statement.set_request_timeout(Some(PATIENCE));
-    statement.set_page_size(call.page_rows as i32);
-    statement.set_timestamp(call.default_timestamp);
+impl Connected {
+    /// Each text is prepared once, so statements outlive restarts and changes of their tables.
+    async fn prepare(&self, text: String, call: &Call) -> Result<PreparedStatement, Failure> {
+        let known = self.prepared.lock().get(&text).cloned();
+        let prepared = match known {
+            Some(prepared) => prepared,
+            None => timeout(PATIENCE, self.session.prepare(statement(&text)))
+                .await
+                .map_err(unconnected)?
+                .map_err(unconnected)?,
+        };
 
-    statement.set_consistency(match call.route.level {
+        self.prepared.lock().insert(text, prepared.clone());
+        Ok(configured!(prepared, call))
+    }
+}
+
+fn statement(text: &str) -> Statement {
+    Statement::new(text.replacen("SELECT", "SELECT JSON", 1))
+}
+
+fn levels(call: &Call) -> (Consistency, Option<SerialConsistency>) {
+    let level = match call.route.level {
         v1::Consistency::One => Consistency::One,
         v1::Consistency::Two => Consistency::Two,
         v1::Consistency::Three => Consistency::Three,
@@ -74,17 +120,14 @@ fn statement(call: &Call) -> Statement {
         v1::Consistency::EachQuorum => Consistency::EachQuorum,
         v1::Consistency::LocalOne => Consistency::LocalOne,
         v1::Consistency::LocalQuorum | v1::Consistency::Unspecified => Consistency::LocalQuorum,
-    });
+    };
     match (call.route.serial, call.is_read()) {
-        (None, _) => {}
-        (Some(v1::SerialConsistency::LocalSerial), true) => statement.set_consistency(Consistency::LocalSerial),
-        (Some(_), true) => statement.set_consistency(Consistency::Serial),
-        (Some(v1::SerialConsistency::LocalSerial), false) => {
-            statement.set_serial_consistency(Some(SerialConsistency::LocalSerial));
-        }
-        (Some(_), false) => statement.set_serial_consistency(Some(SerialConsistency::Serial)),
+        (None, _) => (level, None),
+        (Some(v1::SerialConsistency::LocalSerial), true) => (Consistency::LocalSerial, None),
+        (Some(_), true) => (Consistency::Serial, None),
+        (Some(v1::SerialConsistency::LocalSerial), false) => (level, Some(SerialConsistency::LocalSerial)),
+        (Some(_), false) => (level, Some(SerialConsistency::Serial)),
     }
-    statement
 }
 
 /// The rows of a `SELECT JSON`, or the booleans and integers in the answer to a conditional write.
@@ -103,20 +146,29 @@ fn objects(result: &QueryRowsResult) -> Vec<Object> {
     result.rows::<Row>().unwrap().map(|row| object(row.unwrap())).collect()
 }
 
+fn unconnected(error: impl ToString) -> Failure {
+    Failure { code: Code::Unavailable, is_from_driver: true, may_be_applied: false, message: error.to_string() }
+}
+
 /// Follows the table of errors in docs/cql.md.
 fn failure(error: &ExecutionError) -> Failure {
-    let is_refusal = match error {
-        ExecutionError::EmptyPlan | ExecutionError::ConnectionPoolError(_) => true,
-        ExecutionError::LastAttemptError(RequestAttemptError::DbError(error, _)) => matches!(
-            error,
-            DbError::Unavailable { .. }
-                | DbError::Overloaded
-                | DbError::IsBootstrapping
-                | DbError::Invalid
-                | DbError::Unauthorized
-                | DbError::WriteTimeout { write_type: WriteType::BatchLog, .. }
-        ),
-        _ => false,
+    let (code, may_be_applied) = match error {
+        ExecutionError::EmptyPlan | ExecutionError::ConnectionPoolError(_) => return unconnected(error),
+        ExecutionError::LastAttemptError(RequestAttemptError::DbError(error, _)) => match error {
+            DbError::Unavailable { .. } | DbError::IsBootstrapping => (Code::Unavailable, false),
+            DbError::Overloaded => (Code::ResourceExhausted, false),
+            DbError::Invalid => (Code::InvalidArgument, false),
+            DbError::Unprepared { .. } => (Code::NotFound, false),
+            DbError::Unauthorized => (Code::PermissionDenied, false),
+            DbError::WriteTimeout { write_type: WriteType::BatchLog, .. } => (Code::DeadlineExceeded, false),
+            DbError::WriteTimeout { .. } | DbError::ReadTimeout { .. } => (Code::DeadlineExceeded, true),
+            DbError::WriteFailure { .. } | DbError::ReadFailure { .. } => (Code::Aborted, true),
+            _ => (Code::Internal, true),
+        },
+        ExecutionError::LastAttemptError(RequestAttemptError::RepreparedIdChanged { .. }) => (Code::NotFound, false),
+        ExecutionError::LastAttemptError(RequestAttemptError::BrokenConnectionError(_)) => (Code::Unavailable, true),
+        ExecutionError::RequestTimeout(_) => (Code::DeadlineExceeded, true),
+        _ => (Code::Internal, true),
     };
-    Failure { may_be_applied: !is_refusal, message: error.to_string() }
+    Failure { code, is_from_driver: false, may_be_applied, message: error.to_string() }
 }

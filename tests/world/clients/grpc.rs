@@ -5,28 +5,44 @@
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
-use tonic::Status;
 use tonic::transport::Channel;
+use tonic::{Code, Status};
 use trefoil::model::fingerprint;
 use trefoil_proto::v1::cql_client::CqlClient;
 use trefoil_proto::v1::statement_batch::Kind;
 use trefoil_proto::v1::statements_client::StatementsClient;
-use trefoil_proto::v1::{BatchedStatement, Error, ExecuteRequest, ExecuteResponse, Outcome, RowForm, StatementBatch};
+use trefoil_proto::v1::{
+    BatchedStatement, Error, ExecuteRequest, ExecuteResponse, Outcome, PrepareRequest, RowForm, StatementBatch, Value,
+    value,
+};
 
 use super::call::{Answer, Call, DEADLINE, Failure, PATIENCE};
 use crate::cluster::Cluster;
 
-/// One connection to each node.
 #[derive(Default)]
-pub struct Grpc(Mutex<BTreeMap<Ipv4Addr, Channel>>);
+pub struct Grpc {
+    /// One connection to each node.
+    channels: Mutex<BTreeMap<Ipv4Addr, Channel>>,
+    /// The ID of each text. It is sent to all nodes, together with the text for those that do not know it.
+    prepared: Mutex<BTreeMap<String, Bytes>>,
+}
 
 impl Grpc {
     pub async fn run(&self, cluster: &Cluster, call: &Call) -> Result<Answer, Failure> {
         let node = &call.route.node;
-        let channel = self.0.lock().entry(node.place.host).or_insert_with(|| cluster.client_channel(node)).clone();
+        let channel =
+            self.channels.lock().entry(node.place.host).or_insert_with(|| cluster.client_channel(node)).clone();
 
         let mut message = message(call);
+        if let Some((text, values)) = call.as_prepared() {
+            message.prepared_id = self.prepare(cluster, channel.clone(), &text).await?;
+            message.values =
+                values.into_iter().map(|it| Value { kind: Some(value::Kind::Integer(it.into())) }).collect();
+            message.text = text;
+        }
+
         let id = fingerprint(call.to_string().as_bytes());
         let is_varied = id.is_multiple_of(2);
         if is_varied && call.is_read() {
@@ -34,7 +50,8 @@ impl Grpc {
         }
         if is_varied {
             message.request_id = id.to_be_bytes().to_vec().into();
-            message.batch = split_batch(&call.text).inspect(|_| message.text.clear());
+            message.batch =
+                split_batch(&call.text).filter(|_| !call.route.is_prepared).inspect(|_| message.text.clear());
         }
 
         let mut answer = Answer::default();
@@ -53,6 +70,18 @@ impl Grpc {
             }
             message.paging_state = page.paging_state;
         }
+    }
+
+    async fn prepare(&self, cluster: &Cluster, channel: Channel, text: &str) -> Result<Bytes, Failure> {
+        if let Some(id) = self.prepared.lock().get(text) {
+            return Ok(id.clone());
+        }
+
+        let request = cluster.application_request(PrepareRequest { text: text.to_owned(), ..Default::default() });
+        let response = patiently(CqlClient::new(channel).prepare(request)).await;
+        let id = response.map_err(|failure| Failure { may_be_applied: false, ..failure })?.into_inner().id;
+        self.prepared.lock().insert(text.to_owned(), id.clone());
+        Ok(id)
     }
 }
 
@@ -112,8 +141,12 @@ fn message(call: &Call) -> ExecuteRequest {
 }
 
 fn failure(status: &Status) -> Failure {
+    // Only a failure of the transport has a source.
+    let is_broken = std::error::Error::source(status).is_some() || status.code() == Code::Cancelled;
     Failure {
+        code: if is_broken { Code::Unavailable } else { status.code() },
+        is_from_driver: false,
         may_be_applied: Error::from_status(status).outcome() != Outcome::NotApplied,
-        message: format!("{:?}: {}", status.code(), status.message()),
+        message: status.message().to_owned(),
     }
 }

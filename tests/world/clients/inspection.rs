@@ -12,7 +12,7 @@ use super::route::{Protocol, Route};
 use super::workload::Request;
 use crate::cluster::{Cluster, Node};
 use crate::ledger::{Ledger, Presence, Read, Selection};
-use crate::tables::{Column, GROUPS, KEYSPACE, Part, Table};
+use crate::tables::{Column, GROUPS, Part, Table};
 use crate::wait::until;
 
 /// The manual promises a replay within this time.
@@ -63,7 +63,9 @@ async fn check_rows(application: &Application, table: &Table) {
     let query = |selection| Query { table, view: None, selection, page_rows: PAGE_ROWS };
 
     // Single replicas come first, because any higher level would repair them.
-    let replicas = cluster.nodes().into_iter().map(|node| Route::over_grpc(node, Consistency::LocalOne));
+    let regions = cluster.replication.regions(table.keyspace());
+    let nodes = cluster.nodes().into_iter().filter(|node| regions.contains(&&*node.place.region));
+    let replicas = nodes.map(|node| Route::over_grpc(node, Consistency::LocalOne));
     for (route, group) in replicas.chain([everywhere.clone()]).zip(GROUPS.cycle()) {
         read(application, &route, &query(Selection::Table)).await;
         if application.ledger.has(&table.name, Part::VectorIndex) == Presence::Must {
@@ -80,7 +82,8 @@ async fn check_rows(application: &Application, table: &Table) {
 
     let mut random = cluster.setup.swarm.random("inspection");
     for key in application.ledger.undecided_rows(&table.name) {
-        let route = Route::draw(cluster, &mut random, Some(key.partition)).expect("every node runs");
+        // The partition's region may be lost.
+        let Some(route) = Route::draw(cluster, table.keyspace(), &mut random, Some(key.partition)) else { continue };
         read(application, &Route { protocol: Protocol::Grpc, ..route }, &query(Selection::SerialRow(key))).await;
     }
 
@@ -128,7 +131,7 @@ impl Schema {
 
     /// Returns the tables that exist.
     fn check(&self, ledger: &Ledger) -> Vec<Table> {
-        let qualified = |row: &Object| format!("{KEYSPACE}.{}", row["table_name"].as_str().unwrap());
+        let qualified = |row: &Object| ["keyspace_name", "table_name"].map(|key| row[key].as_str().unwrap()).join(".");
         let found: BTreeSet<String> = self.tables.iter().map(qualified).collect();
         let mut tables = ledger.tables();
         for name in found.iter().chain(tables.iter().map(|table| &table.name)) {

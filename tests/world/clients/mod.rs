@@ -1,6 +1,7 @@
 //! The application: random reads and writes that go on through all faults and commands. The ledger checks each answer.
 
 mod application;
+mod availability;
 mod call;
 mod driver;
 mod grpc;
@@ -18,13 +19,14 @@ use rand::RngExt;
 use rand::seq::IndexedRandom;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::Instant;
+use trefoil::metadata::Level;
 
 use self::application::Application;
 pub use self::inspection::{check_all, check_once, scan};
 use self::workload::Request;
 use crate::cluster::Cluster;
 use crate::ledger::{Ledger, SECOND_US, Tolerance};
-use crate::swarm::{Swarm, Switch};
+use crate::swarm::Switch;
 use crate::tables::Table;
 use crate::trace::trace;
 
@@ -35,7 +37,7 @@ const PAUSE_MAX_MS: u64 = 1_500;
 const BURST_PAUSE_MAX_MS: u64 = 80;
 
 /// The pauses double after each such number of requests, which bounds the cost of a long history.
-const SLOWDOWN_REQUESTS: usize = 500;
+const SLOWDOWN_REQUESTS: usize = 400;
 const DOUBLINGS_MAX: usize = 3;
 
 /// A race has so many writers, each with so many writes. That outlasts the round trips of a schema change.
@@ -45,14 +47,18 @@ const RACE_WRITES: usize = 8;
 const WRITES_PER_FAULT: usize = 12;
 const IN_FLIGHT_MAX: usize = 32;
 
-/// A ledger that allows for the faults of `swarm`, and no others.
-pub fn new_ledger(swarm: &Swarm) -> Ledger {
+/// A ledger that allows for the faults that are switched on, and no others.
+pub fn new_ledger(cluster: &Cluster) -> Ledger {
+    let swarm = &cluster.setup.swarm;
     let any = |switches: &[Switch]| switches.iter().any(|switch| swarm.is_on(*switch));
     Ledger::new(Tolerance {
         clock_error_us: if any(&[Switch::ClockStep]) { SECOND_US } else { SECOND_US / 10 },
         delay_us: 60 * SECOND_US,
-        has_old_level: swarm.is_on(Switch::LevelRise),
-        loses_replicas: any(&[Switch::DamagedFile, Switch::RevertedDisk, Switch::Replacement]),
+        has_old_level: cluster.settings.founding_level < Level::FOUR,
+        loses_replicas: cluster.shape.has_spare_copy
+            && any(&[Switch::DamagedFile, Switch::RevertedDisk, Switch::Replacement])
+            || swarm.can_use(Switch::LastCopy)
+            || swarm.can_use(Switch::RegionLoss),
     })
 }
 

@@ -59,7 +59,7 @@ impl<'a> Request<'a> {
     }
 
     pub async fn scan(mut self) -> Option<()> {
-        let route = Route::draw(&self.application.cluster, &mut self.random, None)?;
+        let route = self.route(None)?;
         self.read(Selection::Table, route).await
     }
 
@@ -72,7 +72,7 @@ impl<'a> Request<'a> {
 
         let key =
             Key { partition: self.random.random_range(COLD_PARTITIONS) + offset, row: self.random.random_range(ROWS) };
-        let route = Route::draw(cluster, &mut self.random, is_serial.then_some(key.partition))?;
+        let route = self.route(is_serial.then_some(key.partition))?;
         self.write(kind, key, route).await
     }
 
@@ -87,7 +87,7 @@ impl<'a> Request<'a> {
             None => (if has_batches { Kind::Batch } else { Kind::Write }, draw_key(&mut self.random)),
         };
 
-        let route = Route::draw(cluster, &mut self.random, claimed.map(|key| key.partition))?;
+        let route = self.route(claimed.map(|key| key.partition))?;
         self.write(kind, key, route).await
     }
 
@@ -121,7 +121,7 @@ impl<'a> Request<'a> {
             // It completes the write that was interrupted there.
             key = *self.application.ledger.undecided_rows(&self.table.name).choose(&mut self.random).unwrap_or(&key);
         }
-        let route = Route::draw(&self.application.cluster, &mut self.random, is_serial.then_some(key.partition))?;
+        let route = self.route(is_serial.then_some(key.partition))?;
 
         let selection = match kind {
             Kind::Write | Kind::Batch | Kind::ConditionalWrite => return self.write(kind, key, route).await,
@@ -143,6 +143,10 @@ impl<'a> Request<'a> {
     pub async fn write_once(mut self, route: Route) -> Option<()> {
         let key = draw_key(&mut self.random);
         self.write(Kind::Write, key, route).await
+    }
+
+    fn route(&mut self, serial_partition: Option<i64>) -> Option<Route> {
+        Route::draw(&self.application.cluster, self.table.keyspace(), &mut self.random, serial_partition)
     }
 
     async fn read(&mut self, selection: Selection, route: Route) -> Option<()> {
@@ -194,19 +198,26 @@ impl<'a> Request<'a> {
         };
 
         let default_timestamp = timestamp.filter(|_| table.timestamps == Timestamps::Driver);
-        let call = Call { default_timestamp, ..Call::new(route, text) };
-        let write = Write {
+        let mut call = Call { default_timestamp, ..Call::new(route, text) };
+        let mut write = Write {
             table: table.name.clone(),
             description: call.to_string(),
             changes: composer.changes,
             condition,
             atomic_unit: is_atomic.then_some(self.number),
-            replicas: call.route.replicas(&application.cluster),
+            replicas: call.route.replicas(&application.cluster, table.keyspace()),
             timestamp,
             ttl_s,
         };
 
-        let outcome = application.write(&call, std::slice::from_ref(&write)).await;
+        let mut outcome = application.write(&call, std::slice::from_ref(&write)).await;
+        if call.route.is_prepared && may_retry(&write, outcome) {
+            call.route = self.route(condition.map(|_| key.partition))?;
+            write.description = call.to_string();
+            write.replicas = call.route.replicas(&application.cluster, table.keyspace());
+            outcome = application.write(&call, std::slice::from_ref(&write)).await;
+        }
+
         matches!(outcome, Outcome::Acknowledged(_))
             .then(|| application.exercised(self.switches(kind, &write).into_iter().chain(call.route.switches())))
     }
@@ -236,7 +247,7 @@ impl<'a> Request<'a> {
             changes: composer.changes,
             condition: None,
             atomic_unit: Some(batch),
-            replicas: route.replicas(cluster),
+            replicas: route.replicas(cluster, composer.table.keyspace()),
             timestamp,
             ttl_s: None,
         }
@@ -297,6 +308,12 @@ impl<'a> Request<'a> {
         }
         switches
     }
+}
+
+/// Whether a second attempt can have no other effect than the first.
+fn may_retry(write: &Write, outcome: Outcome) -> bool {
+    let changes_list = write.changes.iter().any(|it| matches!(it.action, Action::Put(Cell(Column::List, _), _)));
+    outcome == Outcome::NotApplied || (outcome == Outcome::Unknown && write.timestamp.is_some() && !changes_list)
 }
 
 fn draw_key(random: &mut Random) -> Key {

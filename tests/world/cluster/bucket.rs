@@ -29,6 +29,8 @@ pub struct Bucket {
     pub prefix: String,
     pub requests: Arc<Direction>,
     pub responses: Arc<Direction>,
+    /// The keys of the objects that faults have damaged or deleted.
+    pub damaged: Mutex<Vec<String>>,
     proxy: SocketAddr,
     server: SocketAddr,
     faults: Arc<Mutex<Vec<BucketFault>>>,
@@ -63,6 +65,7 @@ impl Bucket {
             prefix,
             requests: Arc::default(),
             responses: Arc::default(),
+            damaged: Mutex::default(),
             proxy,
             server,
             faults: Arc::default(),
@@ -102,6 +105,15 @@ impl Bucket {
     pub fn end(&self, fault: BucketFault) {
         self.faults.lock().retain(|other| *other != fault);
         self.requests.break_connections();
+    }
+
+    pub fn has_damaged_log(&self) -> bool {
+        self.damaged.lock().iter().any(|key| key.contains("/log/"))
+    }
+
+    /// Whether a message has the last part of a damaged object's key.
+    pub fn is_blamed_for_damage(&self, message: &str) -> bool {
+        self.damaged.lock().iter().any(|key| message.contains(key.rsplit('/').next().unwrap()))
     }
 
     pub fn endpoint(&self) -> String {

@@ -15,6 +15,7 @@ mod links;
 mod machine;
 mod network;
 mod node;
+mod replication;
 mod security;
 mod settings;
 
@@ -27,26 +28,36 @@ use parking_lot::Mutex;
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 use tokio::sync::{Notify, OwnedMutexGuard};
-use trefoil::metadata::Level;
 
 pub use self::bucket::{Bucket, BucketFault};
-pub use self::incidents::{Incidents, Ongoing};
+pub use self::incidents::{Extent, Health, Incidents, Ongoing};
 pub use self::links::{Direction, Links};
 pub use self::machine::{Knob, compile_preload};
 pub use self::network::CQL_PORT;
 use self::network::Network;
-pub use self::node::{Node, Place};
+pub use self::node::{Node, Place, entries};
+use self::replication::Replication;
 pub use self::security::Security;
 pub use self::settings::Settings;
 use crate::reach::{During, Reach};
+use crate::shape::Shape;
 use crate::swarm::{Swarm, Switch};
 use crate::trace::trace;
 use crate::wait::until;
 
-pub const ZONES: [&str; 3] = ["a", "b", "c"];
-
-const REGIONS: [&str; 2] = ["us", "eu"];
 const NAME: &str = "world";
+
+/// These are exercised all the time.
+const FEATURES: [Switch; 8] = [
+    Switch::TwoRegions,
+    Switch::ThreeRegions,
+    Switch::ManyNodes,
+    Switch::Factors,
+    Switch::Keyspaces,
+    Switch::TinyStore,
+    Switch::Security,
+    Switch::Backups,
+];
 
 /// How often the processes are checked for panics and exits.
 const SUPERVISION_INTERVAL: Duration = Duration::from_millis(500);
@@ -69,6 +80,8 @@ pub struct Setup {
 pub struct Cluster {
     pub setup: Setup,
     pub settings: Settings,
+    pub shape: Shape,
+    pub replication: Replication,
     pub links: Links,
     /// Nodes use it only with [`Switch::Backups`].
     pub bucket: Bucket,
@@ -98,8 +111,8 @@ impl Cluster {
         let Setup { swarm, reach, directory, .. } = &setup;
         let network = Network::reserve();
         let settings = Settings::draw(swarm);
-        let features = [Switch::TwoRegions, Switch::Security, Switch::Backups];
-        trace!("cluster: {settings:?}");
+        let shape = Shape::draw(swarm);
+        trace!("cluster: {settings:?} {shape:?}");
 
         let cluster = Arc::new(Cluster {
             links: Links::new(settings.wan_delay),
@@ -111,7 +124,9 @@ impl Cluster {
             node_added: Notify::new(),
             generation: Mutex::default(),
             spare_copy: Arc::default(),
-            _features: features.into_iter().filter(|it| swarm.is_on(*it)).map(|it| reach.during(it)).collect(),
+            _features: FEATURES.into_iter().filter(|it| swarm.can_use(*it)).map(|it| reach.during(it)).collect(),
+            replication: Replication::new(&shape),
+            shape,
             settings,
             network,
             setup,
@@ -127,6 +142,7 @@ impl Cluster {
     pub fn lose(&self) {
         trace!("cluster: all nodes end");
         self.nodes().iter().for_each(|node| node.destroy());
+        self.shape.keyspaces.keys().for_each(|keyspace| self.replication.forget(keyspace));
     }
 
     /// Starts the next generation: an empty cluster in the same regions, with its own numbers of nodes and vnodes. The
@@ -135,10 +151,11 @@ impl Cluster {
         assert!(self.nodes().is_empty(), "the previous generation is still there");
         let number = self.generation() + 1;
         let mut random = self.setup.swarm.random(&format!("generation {number}"));
-        let vnodes = *[4, 8, 16].choose(&mut random).unwrap();
-        let is_old = number == 1 && self.setup.swarm.is_on(Switch::LevelRise);
+        let Shape { regions, zones, nodes_per_zone, .. } = self.shape;
+        let vnodes = if nodes_per_zone > 1 { 16 } else { *[4, 8, 16].choose(&mut random).unwrap() };
 
-        let mut zones: Vec<_> = self.regions().iter().flat_map(|region| ZONES.map(|zone| (*region, zone))).collect();
+        let zones = regions.iter().flat_map(|region| zones.iter().map(|zone| (*region, *zone)));
+        let mut zones = zones.collect::<Vec<_>>().repeat(nodes_per_zone);
         if random.random_ratio(1, 4) {
             zones.push(*zones.choose(&mut random).unwrap());
         }
@@ -148,9 +165,8 @@ impl Cluster {
         let nodes: Vec<_> = zones.into_iter().map(|(region, zone)| self.add_node(region, zone)).collect();
         for node in &nodes {
             node.configure(&settings::of_founder(self, node, vnodes));
-            if is_old {
-                // The operator and the exception `old-level` describe what this level lacks.
-                node.set_variable("TREFOIL_FOUNDING_LEVEL", &Level::THREE.to_string());
+            if number == 1 {
+                node.set_variable("TREFOIL_FOUNDING_LEVEL", &self.settings.founding_level.to_string());
             }
             node.start();
         }
@@ -191,6 +207,9 @@ impl Cluster {
         let node = Arc::new(Node::new(id, place, directory, &self.setup));
         node.set_variable("TREFOIL_PEER_ROUTES", &links::routes(&node, &hosts));
         node.set_variable("TREFOIL_CHECKPOINT_EVERY_S", &self.settings.checkpoint_every_s.to_string());
+        if let Some(kib) = self.settings.tiny_store_kib {
+            node.set_variable("TREFOIL_TINY_STORE_KIB", &kib.to_string());
+        }
         generation.nodes.iter().for_each(|other| self.links.connect(&node, other));
         generation.nodes.push(node.clone());
         self.node_added.notify_waiters();
@@ -200,10 +219,6 @@ impl Cluster {
     /// Counts from 1. Connections work only within their generation.
     pub fn generation(&self) -> u32 {
         self.generation.lock().number
-    }
-
-    pub fn regions(&self) -> &'static [&'static str] {
-        if self.setup.swarm.is_on(Switch::TwoRegions) { &REGIONS } else { &REGIONS[..1] }
     }
 
     /// The nodes that have neither retired nor been destroyed, whether they are running or not.
@@ -228,8 +243,9 @@ impl Cluster {
         self.spare_copy.clone().lock_owned().await
     }
 
+    /// `None` also if a keyspace has too few replicas.
     pub fn try_spare_copy(&self) -> Option<OwnedMutexGuard<()>> {
-        self.spare_copy.clone().try_lock_owned().ok()
+        self.spare_copy.clone().try_lock_owned().ok().filter(|_| self.shape.has_spare_copy)
     }
 
     pub fn is_lost(&self, generation: u32) -> bool {

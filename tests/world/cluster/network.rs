@@ -14,8 +14,8 @@ const LOCK_PORT: u16 = 7445;
 /// Plus the ID of the node that dials.
 pub const PROXY_PORTS: u16 = 7500;
 
-const NODES_PER_GENERATION_MAX: u32 = 24;
-const GENERATIONS_MAX: u32 = 10;
+const NODES_PER_GENERATION_MAX: u32 = 50;
+const GENERATIONS_MAX: u32 = 5;
 
 /// The addresses 127.77.`subnet`.x, which no other history uses.
 pub struct Network {

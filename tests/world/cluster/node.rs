@@ -5,10 +5,11 @@ use std::fmt;
 use std::fs::{self, File};
 use std::io::Read;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use parking_lot::Mutex;
+use tempfile::TempDir;
 use tokio::sync::watch;
 
 use super::Setup;
@@ -120,6 +121,21 @@ impl Node {
         self.directory.join("data")
     }
 
+    /// Kills the process, and copies its directory.
+    pub fn take_image(&self) -> TempDir {
+        let image = tempfile::tempdir_in(&self.directory).unwrap();
+        self.kill();
+        copy(&self.data_directory(), image.path());
+        image
+    }
+
+    /// Kills the process, and replaces its directory.
+    pub fn put_back(&self, image: TempDir) {
+        self.kill();
+        fs::remove_dir_all(self.data_directory()).unwrap();
+        fs::rename(image.keep(), self.data_directory()).unwrap();
+    }
+
     /// Starts the process unless it is running, and returns at once. It ends with this process, however that ends.
     pub fn start(&self) {
         if self.is_running() || self.is_gone() {
@@ -202,6 +218,22 @@ impl Node {
         let log = String::from_utf8_lossy(&log);
         let lines: Vec<&str> = log.lines().collect();
         lines[lines.len().saturating_sub(LOG_LINES_SHOWN)..].join("\n")
+    }
+}
+
+/// In the order of their names.
+pub fn entries(directory: &Path) -> Vec<PathBuf> {
+    let mut paths: Vec<_> = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()).collect();
+    paths.sort();
+    paths
+}
+
+fn copy(from: &Path, to: &Path) {
+    if from.is_dir() {
+        fs::create_dir_all(to).unwrap();
+        entries(from).iter().for_each(|entry| copy(entry, &to.join(entry.file_name().unwrap())));
+    } else {
+        fs::copy(from, to).unwrap();
     }
 }
 

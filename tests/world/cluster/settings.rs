@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use rand::seq::IndexedRandom;
+use trefoil::metadata::Level;
 
 use super::network::{CLIENT_PORT, CQL_PORT, HTTP_PORT, PEER_PORT};
 use super::{Cluster, NAME, Node, Place, bucket};
@@ -19,6 +20,9 @@ pub struct Settings {
     pub give_up_s: u64,
     pub checkpoint_every_s: u64,
     pub upload: &'static str,
+    pub tiny_store_kib: Option<u64>,
+    /// That of the first generation.
+    pub founding_level: Level,
     /// One way between the regions.
     pub wan_delay: Duration,
     /// How far [`Switch::ClockSkew`] moves a node's clock from the true time, in either direction.
@@ -28,9 +32,12 @@ pub struct Settings {
 impl Settings {
     pub(super) fn draw(swarm: &Swarm) -> Settings {
         let choose = |name: &str, values: &[u64]| *values.choose(&mut swarm.random(name)).unwrap();
+        // After a jump of the clocks, `purge_stalled` is raised for as long as `purge_after_s`.
+        let purges_soon = swarm.is_on(Switch::Purging) || swarm.is_on(Switch::Days);
+
         Settings {
             closed_behind_s: choose("closed_behind_s", &[3, 5, 10]),
-            purge_after_s: if swarm.is_on(Switch::Purging) { choose("purge_after_s", &[6, 15]) } else { 600 },
+            purge_after_s: if purges_soon { choose("purge_after_s", &[6, 15]) } else { 600 },
             hint_window_s: choose("hint_window_s", &[1, 10_800]),
             log_every_s: 5,
             absent_after_s: choose("absent_after_s", &[5, 20, 60]),
@@ -41,9 +48,19 @@ impl Settings {
                 0
             },
             upload: ["one-zone", "one-zone", "all"].choose(&mut swarm.random("upload")).unwrap(),
+            tiny_store_kib: swarm.is_on(Switch::TinyStore).then(|| choose("tiny_store_kib", &[128, 256])),
+            founding_level: match swarm.is_on(Switch::LevelRise) {
+                true => *[Level::THREE, Level::FOUR].choose(&mut swarm.random("level")).unwrap(),
+                false => Level::NEWEST,
+            },
             wan_delay: Duration::from_millis(choose("wan_delay", &[2, 15, 40])),
             clock_skew_max: Duration::from_millis(if swarm.is_on(Switch::ClockSkew) { 50 } else { 0 }),
         }
+    }
+
+    /// How far the archive may lag, even with a node down.
+    pub fn recovery_point(&self) -> Duration {
+        Duration::from_secs(self.closed_behind_s + 2 * self.log_every_s + 2)
     }
 }
 

@@ -22,7 +22,8 @@ const METADATA_LAG_US: i64 = SECOND_US;
 const METADATA_FAULT_LAG_US: i64 = 50 * SECOND_US;
 
 /// These lose mutation IDs. The audit that follows can wait for the rest of the history.
-const LOST_COPIES: &[Switch] = &[Switch::DamagedFile, Switch::RevertedDisk, Switch::Replacement];
+const LOST_COPIES: &[Switch] =
+    &[Switch::DamagedFile, Switch::RevertedDisk, Switch::Replacement, Switch::LastCopy, Switch::RegionLoss];
 
 /// The history of one table's stream.
 pub struct Causes {
@@ -75,10 +76,10 @@ impl Causes {
 
     /// Whether a fault or a node's retirement can have disturbed anything from `time_us` on.
     pub(super) fn had_faults(&self, time_us: i64) -> bool {
-        let faults = Switch::ALL.iter().copied().filter(|it| it.kind() == Kind::Fault && *it != Switch::ClockSkew);
-        let switches: Vec<_> = faults.chain([Switch::Moves, Switch::Replacement, Switch::ClusterLoss]).collect();
         let age = Duration::from_micros(now_us().abs_diff(time_us - FAULT_DELAY_US));
-        self.cluster.incidents.any_since(&switches, elapsed().saturating_sub(age))
+        let since = elapsed().saturating_sub(age);
+        let incidents = &self.cluster.incidents;
+        incidents.health_since(since).has_faults() || incidents.any_since(&[Switch::Moves], since)
     }
 
     /// The time of the oldest cause that a consumer with this watermark may still have to learn of.
@@ -96,9 +97,7 @@ impl Causes {
                 self.had(since_us, |it| matches!(it, Effect::Truncate { .. } | Effect::Rewind { .. }))
             }
             // The last node can finish a load long after its command.
-            ResetReason::Loaded => {
-                self.had(0, |it| matches!(it, Effect::Undo { .. } | Effect::Rewind { .. } | Effect::Restore { .. }))
-            }
+            ResetReason::Loaded => self.had(0, Effect::is_load),
             ResetReason::ColumnDropped => {
                 self.had(since_us, |it| matches!(it, Effect::DropPart { part: Part::Column, .. }))
             }

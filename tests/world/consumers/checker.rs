@@ -75,8 +75,8 @@ struct Line {
 
 impl Checker {
     pub fn new(causes: Rc<Causes>, view: ChangeView, region: usize) -> Checker {
-        let replicas =
-            if causes.cluster.regions().len() == 1 { Replicas::Quorum } else { Replicas::LocalQuorum(region) };
+        let is_in_one_region = causes.cluster.shape.keyspaces[causes.table.keyspace()].len() == 1;
+        let replicas = if is_in_one_region { Replicas::Quorum } else { Replicas::LocalQuorum(region) };
         Checker {
             causes,
             view,
@@ -232,7 +232,7 @@ impl Checker {
             description: format!("the mirror of {:?} at {:?}", self.view, self.replicas),
             selection: Selection::Table,
             columns: None,
-            lacks_extra: false,
+            lacks_extra_since_us: None,
             replicas: self.replicas,
             span,
             rows: self.progress.mirror.rows(span.to),

@@ -14,7 +14,7 @@ use trefoil_client::changes::ChangeView;
 
 use super::causes::Causes;
 use super::checker::Checker;
-use crate::cluster::ZONES;
+use crate::cluster::Cluster;
 use crate::swarm::{Random, Switch};
 use crate::trace::trace;
 
@@ -39,20 +39,24 @@ pub struct Consumer {
     pub checker: RefCell<Checker>,
     pub mode: Cell<Mode>,
     view: ChangeView,
-    region: &'static str,
+    region: Cell<&'static str>,
 }
 
 impl Consumer {
     pub fn new(causes: Causes, view: ChangeView) -> Consumer {
         let causes = Rc::new(causes);
-        let regions = causes.cluster.regions();
-        let mut random = causes.cluster.setup.swarm.random(&format!("region of consumer {}", causes.table.name));
-        let region = random.random_range(0..regions.len());
+        let Cluster { setup, shape, replication, .. } = &*causes.cluster;
+        let mut regions = replication.regions(causes.table.keyspace());
+        if regions.len() > 1 && setup.swarm.is_on(Switch::RegionLoss) {
+            regions.retain(|region| *region != shape.last_region());
+        }
+        let mut random = setup.swarm.random(&format!("region of consumer {}", causes.table.name));
+        let region = *regions.choose(&mut random).unwrap();
 
         Consumer {
-            checker: RefCell::new(Checker::new(causes.clone(), view, region)),
+            checker: RefCell::new(Checker::new(causes.clone(), view, shape.region_number(region))),
             mode: Cell::new(Mode::Unreliable),
-            region: regions[region],
+            region: Cell::new(region),
             causes,
             view,
         }
@@ -68,6 +72,7 @@ impl Consumer {
                 tokio::select! {
                     biased;
                     () = cluster.until_lost(cluster.generation()) => {}
+                    () = self.leave_lost_region() => {}
                     () = self.connect_and_follow(&mut random) => {}
                 }
             }
@@ -75,9 +80,18 @@ impl Consumer {
         }
     }
 
+    /// Returns when its table has moved to another region.
+    async fn leave_lost_region(&self) {
+        let regions = || self.causes.cluster.replication.regions(self.causes.table.keyspace());
+        while regions().contains(&self.region.get()) {
+            sleep(RESTART_PAUSE).await;
+        }
+        self.region.set(regions()[0]);
+    }
+
     async fn connect_and_follow(&self, random: &mut Random) {
-        let zone = *ZONES.choose(random).unwrap();
-        match self.causes.cluster.application_builder(self.region).zone(zone).connect().await {
+        let zone = *self.causes.cluster.shape.zones.choose(random).unwrap();
+        match self.causes.cluster.application_builder(self.region.get()).zone(zone).connect().await {
             Ok(client) => self.follow(&client, random).await,
             Err(error) => trace!("consumer: {}: cannot connect: {error}", self.causes.table.name),
         }

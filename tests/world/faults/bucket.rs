@@ -7,10 +7,10 @@ use rand::RngExt;
 use rand::seq::IndexedRandom;
 
 use super::injector::Injector;
-use crate::cluster::BucketFault;
+use crate::cluster::{BucketFault, Extent};
 
 pub async fn refuse(injector: &mut Injector, fault: BucketFault) -> Option<()> {
-    let _fault = injector.begin(format!("{fault:?}"));
+    let _fault = injector.begin(Extent::Bucket, format!("{fault:?}"));
 
     injector.cluster.bucket.begin(fault);
     injector.hold().await;
@@ -25,7 +25,7 @@ pub async fn outage(injector: &mut Injector) -> Option<()> {
         1 => ("responses are held back", bucket.responses.clone()),
         _ => return refuse(injector, BucketFault::ClosesConnections).await,
     };
-    let _fault = injector.begin(name);
+    let _fault = injector.begin(Extent::Bucket, name);
 
     direction.cut();
     injector.hold().await;
@@ -37,7 +37,7 @@ pub async fn slow(injector: &mut Injector) -> Option<()> {
     let bucket = &injector.cluster.bucket;
     let directions = [bucket.requests.clone(), bucket.responses.clone()];
     let delay = injector.draw_ms(&[10..100, 100..1_000]);
-    let _fault = injector.begin(format!("{delay:?} each way"));
+    let _fault = injector.begin(Extent::Bucket, format!("{delay:?} each way"));
 
     directions.iter().for_each(|direction| *direction.delay.lock() += delay);
     injector.hold_ms(&[2_000..15_000, 15_000..60_000]).await;
@@ -56,13 +56,14 @@ pub async fn damage_object(injector: &mut Injector) -> Option<()> {
     let key = &objects.sample(&mut injector.random, 3).max_by_key(|object| object.modified_at_s)?.key;
     let mut bytes = store.get(key, None).await.ok()?.bytes.to_vec();
 
+    injector.cluster.bucket.damaged.lock().push(key.clone());
     let _fault;
     if !is_log && injector.random.random_ratio(1, 5) {
-        _fault = injector.begin(format!("{key} is deleted"));
+        _fault = injector.begin(Extent::Nothing, format!("{key} is deleted"));
         store.delete(key).await.unwrap();
     } else {
         let offset = injector.random.random_range(0..bytes.len());
-        _fault = injector.begin(format!("{key} at byte {offset} of {}", bytes.len()));
+        _fault = injector.begin(Extent::Nothing, format!("{key} at byte {offset} of {}", bytes.len()));
         bytes[offset] ^= 1 << injector.random.random_range(0..8);
         store.overwrite(key, Arc::new(Bytes::from(bytes))).await.unwrap();
     }

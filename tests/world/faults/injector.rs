@@ -10,13 +10,13 @@ use rand::seq::IndexedRandom;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use crate::cluster::{Cluster, Node, Ongoing};
+use crate::cluster::{Cluster, Extent, Node, Ongoing};
 use crate::reach::During;
 use crate::swarm::{Random, Switch};
 use crate::trace::trace;
 
 /// The longest rest between two faults of one kind. A seed chooses one, so some histories are much rougher than others.
-const REST_MS_MAX: [u64; 3] = [40_000, 80_000, 160_000];
+const REST_MS_MAX: [u64; 3] = [30_000, 60_000, 120_000];
 
 /// The rest before a fault that would complete a wanted pair.
 const REST_MS_MIN: [Range<u64>; 2] = [500..2_000, 2_000..12_000];
@@ -111,11 +111,11 @@ impl Injector {
         Calm::begin(&self.activity, 1).await
     }
 
-    pub fn begin(&self, details: impl Display) -> InEffect {
+    pub fn begin(&self, extent: Extent, details: impl Display) -> InEffect {
         trace!("fault: {} begins: {details}", self.switch);
         InEffect {
             switch: self.switch,
-            _incident: self.cluster.incidents.begin(self.switch),
+            _incident: self.cluster.incidents.begin(self.switch, extent),
             _reach: self.cluster.setup.reach.during(self.switch),
         }
     }

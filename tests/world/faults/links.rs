@@ -7,7 +7,7 @@ use rand::seq::IndexedRandom;
 use tokio::sync::watch;
 
 use super::injector::Injector;
-use crate::cluster::{Direction, Node};
+use crate::cluster::{Direction, Extent, Node};
 
 #[derive(Debug, Clone, Copy)]
 pub enum Scope {
@@ -20,6 +20,7 @@ pub enum Scope {
 
 struct Chosen {
     name: String,
+    extent: Extent,
     directions: Vec<Arc<Direction>>,
 }
 
@@ -27,28 +28,35 @@ fn choose(injector: &mut Injector, scopes: &[Scope]) -> Option<Chosen> {
     let nodes = injector.cluster.nodes();
     let [one, other] = &nodes.sample_array(&mut injector.random)?;
     let pairs = nodes.iter().flat_map(|from| nodes.iter().map(move |to| (from, to)));
-    let select = |name: String, includes: &dyn Fn(&Node, &Node) -> bool| {
+    let select = |name: String, extent: Extent, includes: &dyn Fn(&Node, &Node) -> bool| {
         let pairs = pairs.filter(|(from, to)| from.id != to.id && includes(from, to));
-        Chosen { name, directions: pairs.map(|(from, to)| injector.cluster.links.direction(from, to)).collect() }
+        let directions = pairs.map(|(from, to)| injector.cluster.links.direction(from, to)).collect();
+        Chosen { name, extent, directions }
     };
     let is_in_pair = |node: &Node| node.id == one.id || node.id == other.id;
+    let node = Extent::node(one);
+    let link = Extent::Link(one.place.clone(), other.place.clone());
 
     Some(match scopes.choose(&mut injector.random)? {
-        Scope::Node => select(format!("from and to {one}"), &|from, to| from.id == one.id || to.id == one.id),
-        Scope::Pair => select(format!("between {one} and {other}"), &|from, to| is_in_pair(from) && is_in_pair(to)),
+        Scope::Node => select(format!("from and to {one}"), node, &|from, to| from.id == one.id || to.id == one.id),
+        Scope::Pair => {
+            select(format!("between {one} and {other}"), link, &|from, to| is_in_pair(from) && is_in_pair(to))
+        }
         Scope::OneWay => match injector.random.random_range(0..3) {
-            0 => select(format!("from {one}"), &|from, _| from.id == one.id),
-            1 => select(format!("to {one}"), &|_, to| to.id == one.id),
-            _ => select(format!("from {one} to {other}"), &|from, to| from.id == one.id && to.id == other.id),
+            0 => select(format!("from {one}"), node, &|from, _| from.id == one.id),
+            1 => select(format!("to {one}"), node, &|_, to| to.id == one.id),
+            _ => select(format!("from {one} to {other}"), link, &|from, to| from.id == one.id && to.id == other.id),
         },
-        Scope::Region => select("between the regions".to_owned(), &|from, to| from.place.region != to.place.region),
-        Scope::All => select("between all nodes".to_owned(), &|_, _| true),
+        Scope::Region => {
+            select("between the regions".to_owned(), Extent::Wan, &|from, to| from.place.region != to.place.region)
+        }
+        Scope::All => select("between all nodes".to_owned(), Extent::Everything, &|_, _| true),
     })
 }
 
 pub async fn cut(injector: &mut Injector, scope: Scope) -> Option<()> {
-    let Chosen { name, directions } = choose(injector, &[scope])?;
-    let _fault = injector.begin(name);
+    let Chosen { name, extent, directions } = choose(injector, &[scope])?;
+    let _fault = injector.begin(extent, name);
 
     directions.iter().for_each(|direction| direction.cut());
     injector.hold().await;
@@ -62,8 +70,8 @@ pub async fn cut(injector: &mut Injector, scope: Scope) -> Option<()> {
 }
 
 pub async fn break_connections(injector: &mut Injector) -> Option<()> {
-    let Chosen { name, directions } = choose(injector, &[Scope::Node, Scope::Pair, Scope::OneWay, Scope::All])?;
-    let _fault = injector.begin(name);
+    let Chosen { name, extent, directions } = choose(injector, &[Scope::Node, Scope::Pair, Scope::OneWay, Scope::All])?;
+    let _fault = injector.begin(extent, name);
 
     for _ in 0..injector.random.random_range(1..10) {
         directions.iter().for_each(|direction| direction.break_connections());
@@ -84,8 +92,8 @@ pub async fn flap(injector: &mut Injector) -> Option<()> {
 }
 
 async fn impair(injector: &mut Injector, dropped: &str, faults: fn(&Direction) -> &watch::Sender<u32>) -> Option<()> {
-    let Chosen { name, directions } = choose(injector, &[Scope::OneWay])?;
-    let _fault = injector.begin(format!("no {dropped} {name}"));
+    let Chosen { name, extent, directions } = choose(injector, &[Scope::OneWay])?;
+    let _fault = injector.begin(extent, format!("no {dropped} {name}"));
 
     for direction in &directions {
         faults(direction).send_modify(|count| *count += 1);
@@ -97,8 +105,8 @@ async fn impair(injector: &mut Injector, dropped: &str, faults: fn(&Direction) -
 }
 
 async fn cut_repeatedly(injector: &mut Injector) -> Option<()> {
-    let Chosen { name, directions } = choose(injector, &[Scope::Node, Scope::Pair, Scope::OneWay])?;
-    let _fault = injector.begin(name);
+    let Chosen { name, extent, directions } = choose(injector, &[Scope::Node, Scope::Pair, Scope::OneWay])?;
+    let _fault = injector.begin(extent, name);
 
     for _ in 0..injector.random.random_range(2..8) {
         directions.iter().for_each(|direction| direction.cut());
@@ -116,9 +124,10 @@ pub async fn slow(injector: &mut Injector) -> Option<()> {
         true => ([Scope::All, Scope::All, Scope::Node], [5..30, 30..80], [10_000..40_000, 40_000..120_000]),
         false => ([Scope::Node, Scope::Pair, Scope::OneWay], [80..400, 400..1_500], [1_000..5_000, 5_000..30_000]),
     };
-    let Chosen { name, directions } = choose(injector, &scopes)?;
+    let Chosen { name, extent, directions } = choose(injector, &scopes)?;
     let delay = injector.draw_ms(&delays_ms);
-    let _fault = injector.begin(format!("{delay:?} {name}"));
+    let extent = if matches!(extent, Extent::Everything) { Extent::Latency } else { extent };
+    let _fault = injector.begin(extent, format!("{delay:?} {name}"));
 
     directions.iter().for_each(|direction| *direction.delay.lock() += delay);
     injector.hold_ms(&durations_ms).await;

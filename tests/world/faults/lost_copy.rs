@@ -2,14 +2,13 @@
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 
 use super::injector::Injector;
-use crate::cluster::{Cluster, Node};
+use crate::cluster::{Cluster, Extent, Node, entries};
 use crate::swarm::Switch;
 use crate::trace::trace;
 use crate::wait::{until, within};
@@ -31,7 +30,7 @@ pub async fn damage_file(injector: &mut Injector) -> Option<()> {
     let file = File::options().read(true).write(true).open(path).ok()?;
     let size = file.metadata().unwrap().len();
     let offset = injector.random.random_range(0..=size.checked_sub(1)?);
-    let _fault = injector.begin(format!("{} at byte {offset} of {size}", path.display()));
+    let _fault = injector.begin(Extent::node(&node), format!("{} at byte {offset} of {size}", path.display()));
 
     let mut byte = [0];
     file.read_exact_at(&mut byte, offset).unwrap();
@@ -56,14 +55,11 @@ pub async fn damage_file(injector: &mut Injector) -> Option<()> {
 /// Starts a node from an older copy of its directory, as `docs/recovery.md` describes it.
 pub async fn revert_disk(injector: &mut Injector) -> Option<()> {
     let cluster = injector.cluster.clone();
-    let node = injector.free_node()?;
-    let data = node.data_directory();
-    let image = tempfile::tempdir_in(&node.directory).unwrap();
+    let node = injector.free_node().filter(|_| cluster.shape.has_spare_copy)?;
 
     trace!("fault: {node} is restarted to copy its directory");
-    let restart = cluster.incidents.begin(Switch::Kill);
-    node.kill();
-    copy(&data, image.path());
+    let restart = cluster.incidents.begin(Switch::Kill, Extent::node(&node));
+    let image = node.take_image();
     node.start();
     drop(restart);
 
@@ -80,11 +76,9 @@ pub async fn revert_disk(injector: &mut Injector) -> Option<()> {
     let control = node.control.try_lock().ok().filter(|_| node.is_member())?;
     within(CATCH_UP_MAX, async || cluster.check_caught_up().await).await.ok()?;
 
-    let _fault = injector.begin(&node);
-    node.kill();
-    fs::remove_dir_all(&data).unwrap();
-    fs::rename(image.keep(), &data).unwrap();
-    fs::write(data.join("metadata/recovering"), "").unwrap();
+    let _fault = injector.begin(Extent::node(&node), &node);
+    node.put_back(image);
+    fs::write(node.data_directory().join("metadata/recovering"), "").unwrap();
     node.start();
     until_healthy(&cluster, &node, "/healthz").await;
     drop((control, calm));
@@ -100,19 +94,4 @@ async fn until_rebuilt(cluster: &Cluster, node: &Node) {
 async fn until_healthy(cluster: &Cluster, node: &Node, path: &str) {
     let check = async || if node.is_gone() { Ok(()) } else { cluster.http(node, path).await.map(drop) };
     until(&format!("{node} has recovered from its loss of data"), check).await;
-}
-
-fn entries(directory: &Path) -> Vec<PathBuf> {
-    let mut paths: Vec<_> = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()).collect();
-    paths.sort();
-    paths
-}
-
-fn copy(from: &Path, to: &Path) {
-    if from.is_dir() {
-        fs::create_dir_all(to).unwrap();
-        entries(from).iter().for_each(|entry| copy(entry, &to.join(entry.file_name().unwrap())));
-    } else {
-        fs::copy(from, to).unwrap();
-    }
 }

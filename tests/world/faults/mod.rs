@@ -33,10 +33,8 @@ impl Faults {
         let activity = watch::Sender::default();
         let swarm = &cluster.setup.swarm;
 
-        for &switch in swarm.on.0.iter().filter(|switch| switch.kind() == Kind::Fault) {
-            if switch.prerequisites().iter().all(|feature| swarm.is_on(*feature)) {
-                tokio::task::spawn_local(repeat(Injector::new(cluster.clone(), switch, activity.clone())));
-            }
+        for &switch in swarm.on.0.iter().filter(|switch| switch.kind() == Kind::Fault && swarm.can_use(**switch)) {
+            tokio::task::spawn_local(repeat(Injector::new(cluster.clone(), switch, activity.clone())));
         }
         Faults(activity)
     }

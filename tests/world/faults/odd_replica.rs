@@ -19,7 +19,7 @@ use trefoil_proto::v1;
 use trefoil_proto::v1::peer_client::PeerClient;
 
 use super::injector::Injector;
-use crate::cluster::{Cluster, Node};
+use crate::cluster::{Cluster, Extent, Node};
 use crate::trace::trace;
 use crate::wait::until;
 
@@ -68,7 +68,7 @@ pub async fn corrupt(injector: &mut Injector) -> Option<()> {
 
     let timestamp = now_us();
     target.write_right_value(timestamp).await.ok()?;
-    let _fault = injector.begin(format!("key {} on {}", target.key, replicas[0]));
+    let _fault = injector.begin(Extent::Nothing, format!("key {} on {}", target.key, replicas[0]));
     target.plant(&replicas[1], &replicas[0], timestamp).await;
 
     injector.hold_ms(&[0..2_000, 2_000..20_000]).await;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use rand::RngExt;
 
 use super::injector::Injector;
-use crate::cluster::{Knob, Node};
+use crate::cluster::{Extent, Knob, Node};
 use crate::simulator::Signal;
 use crate::swarm::Switch;
 use crate::trace::trace;
@@ -19,7 +19,7 @@ pub async fn crash(injector: &mut Injector) -> Option<()> {
     let one = injector.free_node()?;
     let nodes = if injector.random.random_ratio(1, 6) { injector.free_nodes() } else { vec![one] };
     let _controls: Vec<_> = nodes.iter().map(|node| node.control.try_lock().unwrap()).collect();
-    let _fault = injector.begin(names(&nodes));
+    let _fault = injector.begin(Extent::nodes(&nodes), names(&nodes));
 
     // The second crash interrupts the recovery from the first.
     let crashes = if injector.random.random_ratio(1, 4) { 2 } else { 1 };
@@ -47,7 +47,7 @@ pub async fn black_out(injector: &mut Injector) -> Option<()> {
     injector.free_node()?;
     let nodes = injector.free_nodes();
     let _controls: Vec<_> = nodes.iter().map(|node| node.control.try_lock().unwrap()).collect();
-    let _fault = injector.begin(names(&nodes));
+    let _fault = injector.begin(Extent::nodes(&nodes), names(&nodes));
 
     nodes.iter().for_each(|node| node.kill());
     tokio::time::sleep(Duration::from_secs(injector.random.random_range(BLACKOUT_S))).await;
@@ -75,7 +75,7 @@ pub async fn restart(injector: &mut Injector) -> Option<()> {
     let node = injector.free_node()?;
     let _control = node.control.lock().await;
     injector.cluster.http(&node, "/healthz").await.ok()?;
-    let _fault = injector.begin(&node);
+    let _fault = injector.begin(Extent::node(&node), &node);
 
     node.stop().await;
     injector.hold().await;
@@ -86,7 +86,7 @@ pub async fn restart(injector: &mut Injector) -> Option<()> {
 pub async fn pause(injector: &mut Injector) -> Option<()> {
     let node = injector.free_node()?;
     let _control = node.control.lock().await;
-    let _fault = injector.begin(&node);
+    let _fault = injector.begin(Extent::node(&node), &node);
 
     node.signal(Signal::Stop);
     injector.hold().await;

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use super::loss::Loss;
+use super::request::Key;
 use super::time::Span;
 use crate::tables::{Part, Table};
 
@@ -35,6 +37,8 @@ pub enum Effect {
         table: String,
         removal: CommandId,
         merge: Merge,
+        /// The keys whose old rows it has listed as left out, once they are known.
+        kept: Option<BTreeSet<Key>>,
     },
     /// Replaces the rows and keeps the schema. The undo of a rewind is a rewind to [`Point::Before`] it.
     Rewind {
@@ -52,10 +56,10 @@ pub enum Effect {
         source: String,
         to: Point,
     },
-    /// The operator has accepted that any write or deletion so far may be lost, as with `--skip-damaged`,
-    /// `--accept-purged-deletes` or `rebuild --accept-loss`. List it after the command's other effects.
+    /// List it after the command's other effects.
     AcceptLoss {
         table: String,
+        loss: Loss,
     },
 }
 
@@ -89,6 +93,12 @@ pub(super) struct Step {
     pub is_done: bool,
 }
 
+impl Step {
+    pub fn rewinds_partition(&self, key: Key) -> bool {
+        matches!(self.effect, Effect::RewindPartitions { .. }) && self.effect.changes(key.partition)
+    }
+}
+
 impl Effect {
     pub fn table(&self) -> &str {
         match self {
@@ -101,8 +111,13 @@ impl Effect {
             | Effect::Rewind { table, .. }
             | Effect::RewindPartitions { table, .. }
             | Effect::Restore { table, .. }
-            | Effect::AcceptLoss { table } => table,
+            | Effect::AcceptLoss { table, .. } => table,
         }
+    }
+
+    /// Whether nodes load rows from the bucket for it.
+    pub fn is_load(&self) -> bool {
+        matches!(self, Effect::Undo { .. } | Effect::Rewind { .. } | Effect::Restore { .. })
     }
 
     /// Whether none of the table's rows stay.
@@ -116,6 +131,7 @@ impl Effect {
             Effect::Create(_) | Effect::AddPart { .. } => false,
             Effect::DropPart { part, .. } => *part == Part::Column,
             Effect::RewindPartitions { partitions, .. } => partitions.contains(&partition),
+            Effect::AcceptLoss { loss, .. } => loss.may_concern(partition),
             _ => true,
         }
     }

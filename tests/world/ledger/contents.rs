@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use super::book::{Book, Entry};
 use super::command::{CommandId, Effect, Point, Step};
+use super::loss;
 use super::request::{Action, Cell, Key};
 use super::undo::Undo;
 use super::viewpoint::{Presence, Version, Viewpoint};
@@ -56,15 +57,6 @@ pub(super) fn positions(book: &Book, entry: &Entry) -> Vec<usize> {
         }
     }
     positions
-}
-
-/// If so, rows may hold parts of a write, and data that a command has only covered with newer data can reappear.
-pub(super) fn has_accepted_loss(book: &Book, table: &str) -> bool {
-    book.family_steps(table).any(|step| matches!(step.effect, Effect::AcceptLoss { .. }))
-}
-
-fn rewinds_partition(step: &Step, key: Key) -> bool {
-    matches!(step.effect, Effect::RewindPartitions { .. }) && step.effect.changes(key.partition)
 }
 
 /// An action, supposing that its write took effect after the first `position` steps of its table.
@@ -128,7 +120,11 @@ impl<'a> Replay<'a> {
         match &step.effect {
             Effect::Create(_) | Effect::AddPart { .. } => before.to_vec(),
             Effect::Truncate { .. } | Effect::Drop { .. } => vec![Presence::Never; before.len()],
-            Effect::AcceptLoss { .. } => doubted(before),
+            Effect::AcceptLoss { loss, .. } if loss.concerns_row(self.book, step, self.key) => {
+                let cases = self.cases.iter().zip(before);
+                cases.map(|(case, old)| if loss.concerns_write(case.entry) { old.doubted() } else { *old }).collect()
+            }
+            Effect::AcceptLoss { .. } => before.to_vec(),
             Effect::DropPart { .. } => self.limit_optional_column(before, Presence::Never),
             Effect::Restore { source, to, .. } => self.load(step, source, *to),
             // A partition that shows the same rows is not written. Its tombstones stay, and hide backdated writes.
@@ -137,12 +133,12 @@ impl<'a> Replay<'a> {
             {
                 self.load(step, table, *to).into_iter().zip(before).map(|(loaded, live)| loaded.or(*live)).collect()
             }
-            Effect::RewindPartitions { table, to, .. } if has_accepted_loss(self.book, table) => {
+            Effect::RewindPartitions { table, to, .. } if self.has_accepted_loss(table) => {
                 let loaded = self.load(step, table, *to);
                 loaded.into_iter().zip(before).map(|(loaded, covered)| loaded.max(covered.doubted())).collect()
             }
             Effect::Rewind { table, to } | Effect::RewindPartitions { table, to, .. } => self.load(step, table, *to),
-            Effect::Undo { table, removal, merge } => {
+            Effect::Undo { table, removal, merge, kept } => {
                 let old = self.load(step, table, Point::Before(*removal));
                 let steps = &self.book.timelines[table].steps[..index];
                 let since = &steps[steps.partition_point(|step| step.command < *removal)..];
@@ -150,25 +146,32 @@ impl<'a> Replay<'a> {
                     removal: &since[0],
                     step,
                     merge: *merge,
+                    may_be_listed: kept.as_ref().is_none_or(|kept| kept.contains(&self.key)),
                     has_old_level: self.book.tolerance.has_old_level,
                     live: self.combine(before, index),
                 };
 
                 // A rewind of the partition counts as a later deletion, if it has written anything.
-                let is_rewound = self.book.family_steps(table).any(|step| rewinds_partition(step, self.key));
+                let is_rewound = self.book.family_steps(table).any(|step| step.rewinds_partition(self.key));
                 let may_keep_row = is_rewound || undo.may_keep_row(&self.combine(&old, usize::MAX));
                 let old = if may_keep_row { doubted(&old) } else { old };
 
-                let is_lossy = has_accepted_loss(self.book, table);
+                let is_lossy = self.has_accepted_loss(table);
                 let mut merged = before.to_vec();
                 for ((case, presence), old) in self.cases.iter().zip(&mut merged).zip(old) {
-                    if old > *presence && (is_lossy || !undo.supersedes(case.entry, case.action)) {
+                    if old > *presence && !undo.supersedes(case.entry, case.action) {
                         *presence = old;
+                    } else if is_lossy {
+                        *presence = old.doubted().max(*presence);
                     }
                 }
                 merged
             }
         }
+    }
+
+    fn has_accepted_loss(&self, table: &str) -> bool {
+        loss::last_accepted_us(self.book, table, self.key).is_some()
     }
 
     fn load(&mut self, step: &Step, table: &'a str, point: Point) -> State {

@@ -8,6 +8,7 @@ mod book;
 mod cells;
 mod command;
 mod contents;
+mod loss;
 mod mirrors;
 mod oracle;
 mod reads;
@@ -27,6 +28,7 @@ use parking_lot::Mutex;
 
 pub use book::{Tolerance, WriteId};
 pub use command::{CommandId, Effect, Merge, Point};
+pub use loss::Loss;
 pub use mirrors::Sending;
 pub use request::{Action, Cell, Change, Condition, Key, Outcome, Read, Replicas, Row, Selection, Write};
 pub use time::{SECOND_US, Span, now_us};
@@ -87,6 +89,14 @@ impl Ledger {
 
     pub fn has(&self, table: &str, part: Part) -> Presence {
         self.schema(table, Some(part))
+    }
+
+    /// Whether a restore to any time between these two must bring back some table.
+    pub fn must_restore_a_table(&self, from_us: i64, to_us: i64) -> bool {
+        let book = &self.0.lock().book;
+        let point = Point::Between(from_us, to_us - 2 * book.tolerance.clock_error_us);
+        let viewpoint = |table| Viewpoint::of_restore(book, table, point, CommandId(usize::MAX));
+        book.timelines.keys().any(|table| schema::presence(book, viewpoint(table), None) == Presence::Must)
     }
 
     fn schema(&self, table: &str, part: Option<Part>) -> Presence {

@@ -53,7 +53,7 @@ impl Oracle {
             description: format!("the condition of {}", write.description),
             selection: Selection::SerialRow(key),
             columns: Some(&[Column::A]),
-            lacks_extra: true,
+            lacks_extra_since_us: None,
             replicas: write.replicas,
             span: entry.span,
             rows: found.map(|value| (key, Row::from([(Cell::of(Column::A), value)]))).into_iter().collect(),

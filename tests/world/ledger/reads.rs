@@ -8,7 +8,8 @@ use super::report::{Promise, Violation};
 use super::request::{Action, Cell, Key, Read, Replicas, Row, Selection};
 use super::time::Span;
 use super::viewpoint::{Presence, Viewpoint};
-use super::{contents, schema};
+use super::{loss, schema};
+use crate::excuses::Excuse;
 use crate::tables::{Column, Part};
 
 /// A read has shown the effect of these writes on a row.
@@ -37,6 +38,10 @@ impl Reads {
     }
 
     pub fn check(&mut self, book: &Book, read: &Read) -> Result<(), Violation> {
+        if let Some(since_us) = read.lacks_extra_since_us {
+            check_missing_column(book, read, since_us)?;
+        }
+
         let mut keys: BTreeSet<Key> = book.keys(&read.table).filter(|key| is_selected(read, *key)).collect();
         keys.extend(read.rows.keys());
 
@@ -48,8 +53,11 @@ impl Reads {
             let doubtful = row.cells.doubtful_writes();
             writes.retain(|write| doubtful.contains(write));
             self.shown.extend(&writes);
-            if doubtful.is_empty() || contents::has_accepted_loss(book, &read.table) {
+            if doubtful.is_empty() {
                 continue;
+            }
+            if let Some(loss_us) = loss::last_accepted_us(book, &read.table, key) {
+                writes.retain(|write| book.entry(*write).span.from > loss_us);
             }
 
             if !book.is_disturbed(&read.table, key.partition, book.effective_span(read.span, read.replicas)) {
@@ -68,10 +76,28 @@ impl Reads {
     }
 }
 
+/// The exception `stale-schema`: `SELECT *` omits a column only if its coordinator may not have learned of it.
+fn check_missing_column(book: &Book, read: &Read, since_us: i64) -> Result<(), Violation> {
+    if !must_have_extra(book, read, read.span) {
+        return Ok(());
+    }
+    if must_have_extra(book, read, Span { from: since_us, ..read.span }) {
+        return Err(Violation::new(Promise::Columns, format!("{:?} {}", read.span, read.description)));
+    }
+
+    Excuse::StaleSchema.apply();
+    Ok(())
+}
+
+fn must_have_extra(book: &Book, read: &Read, span: Span) -> bool {
+    let viewpoint = Viewpoint::of_read(book, &read.table, span, read.replicas);
+    schema::presence(book, viewpoint, Some(Part::Column)) == Presence::Must
+}
+
 /// Checks that scans which show part of a batch show all of it. That holds once open batches have been replayed.
 pub(super) fn check_batches(book: &Book, scans: &[Read]) -> Result<(), Violation> {
     let mut rows = Vec::new();
-    for scan in scans.iter().filter(|scan| !contents::has_accepted_loss(book, &scan.table)) {
+    for scan in scans {
         rows.extend(book.keys(&scan.table).map(|key| RowCheck::new(book, scan, key)));
     }
 
@@ -155,8 +181,8 @@ impl<'a> RowCheck<'a> {
         let is_observable = |cell: &Cell| match cell.0 {
             Column::Marker => row.is_empty(),
             // The exception `stale-schema` covers the column, but not a row that exists by it.
-            Column::Extra if self.read.lacks_extra && !row.is_empty() => false,
-            Column::Extra if !self.must_know_extra() => false,
+            Column::Extra if self.read.lacks_extra_since_us.is_some() && !row.is_empty() => false,
+            Column::Extra if !must_have_extra(self.book, self.read, self.read.span) => false,
             column => self.read.columns.is_none_or(|columns| columns.contains(&column)),
         };
         let cells: BTreeSet<Cell> = self.cells.written().filter(is_observable).chain(row.keys().copied()).collect();
@@ -174,12 +200,6 @@ impl<'a> RowCheck<'a> {
             }
         }
         Ok(writes)
-    }
-
-    /// `SELECT *` omits a column that its coordinator has not learned of yet.
-    fn must_know_extra(&self) -> bool {
-        let viewpoint = Viewpoint::of_read(self.book, &self.read.table, self.read.span, self.read.replicas);
-        schema::presence(self.book, viewpoint, Some(Part::Column)) == Presence::Must
     }
 
     fn check_counter(&self, row: &Row) -> Result<(), Violation> {

@@ -17,6 +17,7 @@ pub(super) enum Promise {
     AtomicRows,
     AtomicBatches,
     Selections,
+    Columns,
     Counters,
     Linearizability,
 }
@@ -40,6 +41,7 @@ impl Promise {
             Promise::Selections => {
                 "`indexed`: a query, also of an index or a view, returns exactly the rows that match"
             }
+            Promise::Columns => "`schema`: `SELECT *` through a node that does not lag lists every column",
             Promise::Counters => "`counted`: an acknowledged increment counts exactly once",
             Promise::Linearizability => "`linearizable`: conditional writes and serial reads are linearizable",
         }

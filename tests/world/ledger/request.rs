@@ -170,8 +170,9 @@ pub struct Read {
     pub selection: Selection,
     /// `None` for all columns.
     pub columns: Option<&'static [Column]>,
-    /// Whether the result does not even list [`Column::Extra`] as null.
-    pub lacks_extra: bool,
+    /// Set if the result of `SELECT *` does not even list [`Column::Extra`] as null. Its coordinator must know all
+    /// schema changes that had ended at this time.
+    pub lacks_extra_since_us: Option<i64>,
     pub replicas: Replicas,
     pub span: Span,
     pub rows: BTreeMap<Key, Row>,

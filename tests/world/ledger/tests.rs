@@ -49,7 +49,7 @@ impl History {
     }
 
     fn undo(&mut self, removal: CommandId) {
-        self.command(Effect::Undo { table: TABLE.into(), removal, merge: Merge::Plain });
+        self.command(Effect::Undo { table: TABLE.into(), removal, merge: Merge::Plain, kept: None });
     }
 
     fn begin(&mut self, write: Write) -> WriteId {
@@ -74,7 +74,7 @@ impl History {
             description: String::new(),
             selection: Selection::Table,
             columns: None,
-            lacks_extra: false,
+            lacks_extra_since_us: None,
             replicas: Replicas::Quorum,
             span: Span::at(self.tick()),
             rows: (!row.is_empty()).then_some((KEY, row)).into_iter().collect(),
@@ -339,4 +339,66 @@ fn a_mirror_has_the_writes_before_its_watermark_and_none_that_failed() {
     assert_eq!(check(2, early), Ok(()));
     assert_eq!(check(1, late), Err(Promise::LastWriteWins));
     assert_eq!(check(3, late), Err(Promise::NoRemovedData));
+}
+
+#[test]
+fn an_accepted_loss_puts_only_its_own_rows_and_earlier_writes_in_doubt() {
+    let since_us = 5 * SECOND_US;
+    for (loss, is_doubted) in [
+        (Loss::Partitions(None), true),
+        (Loss::Partitions(Some([KEY.partition].into())), true),
+        (Loss::Partitions(Some([KEY.partition + 1].into())), false),
+        (Loss::Deletions { since_us: 0 }, false),
+        (Loss::Writes { since_us: 0 }, true),
+        (Loss::Writes { since_us }, false),
+        (Loss::Region { number: 1, since_us: 0 }, true),
+    ] {
+        let mut history = History::new();
+        history.write(put(&[A], 1));
+        history.command(Effect::AcceptLoss { table: TABLE.into(), loss: loss.clone() });
+        assert_eq!(history.read(&[]).is_ok(), is_doubted, "{loss:?}");
+
+        history.begin(put(&[A, B], 2));
+        assert_eq!(history.read(&[(A, 2)]), Err(Promise::AtomicRows), "{loss:?}");
+    }
+}
+
+#[test]
+fn purged_deletions_let_only_deleted_rows_return() {
+    let mut history = History::new();
+    history.write(put(&[A], 1));
+    let removal = history.truncate();
+    let since_us = history.now;
+    history.write(change([Action::DeleteRow]));
+    history.undo(removal);
+    assert!(history.read(&[(A, 1)]).is_err());
+
+    history.command(Effect::AcceptLoss { table: TABLE.into(), loss: Loss::Deletions { since_us } });
+    assert_eq!(history.read(&[(A, 1)]), Ok(()));
+}
+
+#[test]
+fn an_undo_leaves_out_only_the_rows_that_it_lists() {
+    for (kept, expected) in [(vec![KEY], Ok(())), (vec![], Err(Promise::Durability))] {
+        let mut history = History::new();
+        history.write(put(&[B], 1));
+        let removal = history.truncate();
+        history.write(Write { condition: Some(Condition::NotExists), ..put(&[A], 2) });
+
+        let kept = Some(kept.into_iter().collect());
+        history.command(Effect::Undo { table: TABLE.into(), removal, merge: Merge::Conditional, kept });
+        assert_eq!(history.read(&[(A, 2)]), expected);
+    }
+}
+
+#[test]
+fn only_a_node_that_lags_may_omit_a_new_column() {
+    let mut history = History::new();
+    history.write(put(&[A], 1));
+    let before_us = history.tick();
+    history.command(Effect::AddPart { table: TABLE.into(), part: Part::Column });
+
+    let scan = history.scan(&[(A, 1)]);
+    assert_eq!(history.check(&Read { lacks_extra_since_us: Some(before_us), ..scan.clone() }), Ok(()));
+    assert_eq!(history.check(&Read { lacks_extra_since_us: Some(scan.span.from), ..scan }), Err(Promise::Columns));
 }

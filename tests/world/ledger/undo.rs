@@ -10,6 +10,8 @@ pub(super) struct Undo<'a> {
     pub removal: &'a Step,
     pub step: &'a Step,
     pub merge: Merge,
+    /// Whether the row is among those that it has listed as kept, or that list is unknown.
+    pub may_be_listed: bool,
     /// If so, it does not protect the claims that are made while it runs.
     pub has_old_level: bool,
     /// The row before the undo, with the writes that overlap it.
@@ -19,7 +21,12 @@ pub(super) struct Undo<'a> {
 impl Undo<'_> {
     /// Whether the undo may leave the old row out.
     pub fn may_keep_row(&self, old: &[Version<'_>]) -> bool {
-        self.live.iter().any(|live| {
+        // The exception `undo-claim`.
+        let is_late_claim = |live: &Version<'_>| {
+            live.entry.write.condition == Some(Condition::NotExists) && !live.entry.span.precedes(self.step.span)
+        };
+
+        self.live.iter().filter(|live| self.may_be_listed || is_late_claim(live)).any(|live| {
             let mut others = old.iter().filter(|old| old.entry.id != live.entry.id);
             match self.merge {
                 // A claim during any undo replaces the old row.
@@ -32,6 +39,10 @@ impl Undo<'_> {
 
     /// Whether the undo must leave out an old action, so that a later write wins or a new claim stays unmixed.
     pub fn supersedes(&self, old: &Entry, action: Action) -> bool {
+        // A claimed row that is not listed must look the same whether it is merged or left out. A model holds only one
+        // of the two, so they take turns.
+        let may_be_left_out = self.may_be_listed || self.step.command.0.is_multiple_of(2);
+
         let is_later = |live: &&Version<'_>| self.removal.span.precedes(live.entry.span) && live.entry.id != old.id;
         self.live.iter().filter(|live| live.presence == Presence::Must).filter(is_later).any(|live| {
             // A value with a TTL may have become a tombstone.
@@ -43,7 +54,8 @@ impl Undo<'_> {
             let is_compared = live.entry.span.precedes(self.step.span);
             let overrides = collides && is_compared;
             let is_claim = live.entry.write.condition == Some(Condition::NotExists);
-            let mixes_claims = value.is_some() && is_claim && (is_compared || !self.has_old_level);
+            let mixes_claims =
+                value.is_some() && is_claim && if is_compared { may_be_left_out } else { !self.has_old_level };
 
             match self.merge {
                 Merge::All => false,

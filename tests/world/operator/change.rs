@@ -1,16 +1,19 @@
 //! Carries out a command that changes tables, and keeps the ledger informed of every attempt.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde_json::Value as Json;
 use tokio::time::{Instant, timeout};
+use trefoil::metadata::Level;
 
 use super::inquiry::{self, Evidence, Finding};
-use super::refusals::{self, Failure};
+use super::refusals::{self, Failure, Refusal};
 use super::terminal::{self, Reply, items};
-use super::{Operator, backups};
+use super::{Operator, backups, omissions};
 use crate::clients;
-use crate::ledger::{CommandId, Effect, Ledger, now_us};
+use crate::cluster::Extent;
+use crate::ledger::{CommandId, Effect, Ledger, Loss, now_us};
 use crate::swarm::Switch;
 use crate::trace::trace;
 use crate::wait::PATIENCE;
@@ -19,7 +22,7 @@ use crate::wait::PATIENCE;
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// How long the clients concentrate on a table before and after its change.
-pub const BURST: Duration = Duration::from_millis(700);
+pub const BURST: Duration = Duration::from_millis(400);
 
 pub struct Change {
     pub command: String,
@@ -27,8 +30,10 @@ pub struct Change {
     pub evidence: Evidence,
     /// Texts of final refusals that the manual states and the history makes plausible.
     pub excuses: Vec<&'static str>,
-    /// Options that accept a loss. One is added only after a refusal has named it.
-    pub consents: Vec<&'static str>,
+    /// Options that accept a loss, with what that puts in doubt. One is added only after a refusal has named it.
+    pub consents: Vec<(&'static str, Option<Loss>)>,
+    /// With [`Switch::Interruptions`], a load is interrupted once in so many times.
+    pub interruption_odds: Option<u32>,
     /// Corrects the effects by the command's result.
     pub refine: fn(&mut [Effect], &Json),
 }
@@ -54,7 +59,9 @@ impl<'a> Pending<'a> {
         burst(operator, effects);
         operator.cluster.before_command.notify_waiters();
         operator.pause_ms(100..300).await;
-        if let Some(Effect::Truncate { table } | Effect::Drop { table }) = effects.first() {
+        if let Some(Effect::Truncate { table } | Effect::Drop { table } | Effect::Rewind { table, .. }) =
+            effects.first()
+        {
             operator.clients.race(table);
         }
 
@@ -87,7 +94,15 @@ fn burst(operator: &Operator, effects: &[Effect]) {
 
 impl Change {
     pub fn new(command: String, effects: Vec<Effect>, evidence: Evidence) -> Change {
-        Change { command, effects, evidence, excuses: Vec::new(), consents: Vec::new(), refine: |_, _| () }
+        Change {
+            command,
+            effects,
+            evidence,
+            excuses: Vec::new(),
+            consents: Vec::new(),
+            interruption_odds: Some(5),
+            refine: |_, _| (),
+        }
     }
 
     /// Repeats the command until it has taken effect. Returns `None` if it was refused with an excuse, or if it may
@@ -106,7 +121,15 @@ impl Change {
             let pending = Pending::begin(operator, &self.effects).await;
             let mut done = Done { command: pending.command, began_us: now_us(), id: None, result: Json::Null };
 
-            match self.run(operator).await {
+            // A load explains some refusals of other commands, but not its own.
+            let incidents = &operator.cluster.incidents;
+            let mut load = self.evidence.is_load().then(|| incidents.begin(Switch::Restore, Extent::Nothing));
+            let reply = self.run(operator).await;
+            if reply.as_ref().is_some_and(|reply| Refusal::all_in(reply).next().is_some()) {
+                load.take().into_iter().for_each(|load| load.withdraw());
+            }
+
+            match reply {
                 Some(reply) if reply.error.is_none() => {
                     done.result = reply.result().clone();
                     done.id = inquiry::attribute_load(operator, &done.result);
@@ -143,16 +166,24 @@ impl Change {
 
     /// Returns `None` if the operator has interrupted the command, and perhaps cancelled its load.
     async fn run(&self, operator: &Operator<'_>) -> Option<Reply> {
-        let running = terminal::run(operator, &self.command);
-        if !self.evidence.is_load() || !operator.picks(Switch::Interruptions, 5) {
-            return timeout(WAIT_MAX, running).await.ok();
+        let odds = self.interruption_odds.filter(|_| self.evidence.is_load());
+        if !odds.is_some_and(|odds| operator.picks(Switch::Interruptions, odds)) {
+            return timeout(WAIT_MAX, terminal::run(operator, &self.command)).await.ok();
         }
 
-        let patience = Duration::from_millis(1 << operator.draw(5..14));
-        let reply = timeout(patience, running).await.ok();
+        // A load of a few rows ends too soon to be cancelled at a random time.
+        let cancels = operator.one_in(2);
+        let reply = if cancels {
+            let reply = timeout(WAIT_MAX, terminal::run(operator, &format!("{} --no-wait", self.command))).await;
+            reply.ok().filter(|reply| reply.error.is_some())
+        } else {
+            let patience = Duration::from_millis(1 << operator.draw(5..14));
+            timeout(patience, terminal::run(operator, &self.command)).await.ok()
+        };
+
         if reply.is_none() {
             let _during = operator.during(Switch::Interruptions);
-            if operator.one_in(2) {
+            if cancels || operator.one_in(3) {
                 inquiry::cancel(operator, &self.evidence).await;
             }
         }
@@ -162,25 +193,26 @@ impl Change {
     /// Adds the option that a refusal names, if the history explains the need for it.
     fn consent(&mut self, operator: &Operator, reply: &Reply) -> bool {
         let is_conflict = operator.ever_had(&[Switch::OddReplica]) && reply.fails_with("the replicas were in conflict");
-        let may_skip = is_conflict || (operator.ever_had(&[Switch::DamagedObject]) && !operator.is_level_old.get());
-        let mut options = self.consents.iter().copied().chain(may_skip.then_some("--skip-damaged"));
-        let Some(option) = options.find(|option| reply.fails_with(option) && !self.command.contains(option)) else {
+        let is_damaged = operator.ever_had(&[Switch::DamagedObject]) && operator.level.get() >= Level::FOUR;
+        let skip = (is_conflict || is_damaged).then_some(("--skip-damaged", Some(Loss::Partitions(None))));
+        let mut options = self.consents.iter().cloned().chain(skip);
+        let Some((option, loss)) = options.find(|(it, _)| reply.fails_with(it) && !self.command.contains(it)) else {
             return false;
         };
 
         if option == "--skip-damaged" {
             self.command = self.command.replace(" --instant", "");
         }
-        if ["--skip-damaged", "--accept-purged-deletes"].contains(&option) {
-            let tables: Vec<String> = self.effects.iter().map(|effect| effect.table().to_owned()).collect();
-            self.effects.extend(tables.into_iter().map(|table| Effect::AcceptLoss { table }));
+        if let Some(loss) = loss {
+            let tables: BTreeSet<String> = self.effects.iter().map(|effect| effect.table().to_owned()).collect();
+            self.effects.extend(tables.into_iter().map(|table| Effect::AcceptLoss { table, loss: loss.clone() }));
         }
         self.command += &format!(" {option}");
         true
     }
 
     fn is_excused(&self, operator: &Operator, reply: &Reply) -> bool {
-        self.excuses.iter().any(|excuse| reply.fails_with(excuse)) || refusals::is_final(operator, reply)
+        refusals::is_excused(operator, reply, &self.excuses)
     }
 
     async fn finish(mut self, operator: &Operator<'_>, pending: Pending<'_>, done: Done) -> Done {
@@ -191,6 +223,7 @@ impl Change {
         }
 
         (self.refine)(&mut self.effects, &done.result);
+        omissions::refine(&mut self.effects, &done.result);
         burst(operator, &self.effects);
         pending.done(self.effects.clone());
 

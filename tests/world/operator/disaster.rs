@@ -4,22 +4,35 @@ use std::time::Duration;
 
 use serde_json::Value as Json;
 use tokio::time::sleep;
+use trefoil::metadata::Level;
 
+use super::catalog::Locked;
 use super::change::Change;
 use super::inquiry::{self, Evidence};
-use super::refusals::RECOVERY;
+use super::refusals::{self, RECOVERY};
 use super::restore::{self, Target};
-use super::{Operator, Shift, backups, schema, shift};
+use super::{Operator, Shift, retention, schema, shift};
+use crate::cluster::{Extent, Ongoing};
+use crate::excuses::Excuse;
 use crate::ledger::{Effect, Presence, now_us};
+use crate::shape::KEYSPACES;
 use crate::swarm::Switch;
-use crate::tables::KEYSPACE;
-use crate::trace::{elapsed, trace};
+use crate::trace::{elapsed, trace, unix_us};
+
+/// How long a node takes to resume archiving after its start, or to reach its peers again.
+const RESUMPTION: Duration = Duration::from_secs(5);
+
+/// The same after a fault of the bucket: one attempt, and the longest pause.
+const BUCKET_RESUMPTION: Duration = RECOVERY.saturating_add(Duration::from_secs(10));
 
 /// Works for `length`, loses the cluster in the middle of whatever is running, and restores it.
 pub async fn work_until_disaster(operator: &Operator<'_>, length: Duration) {
+    let recovery_point = operator.cluster.settings.recovery_point();
+    operator.is_doomed.set(true);
+
     // Until then, there may be nothing to restore.
     let calm = operator.faults.calm().await;
-    sleep(recovery_point(operator)).await;
+    sleep(recovery_point).await;
     drop(calm);
 
     let shift = Shift::default();
@@ -34,8 +47,7 @@ pub async fn work_until_disaster(operator: &Operator<'_>, length: Duration) {
         sleep(length).await;
         if operator.one_in(2) {
             let spare_copy = operator.cluster.spare_copy().await;
-            first_loss = Some((spare_copy, operator.cluster.incidents.begin(Switch::ClusterLoss)));
-            destroy_a_node(operator);
+            first_loss = Some((spare_copy, destroy_a_node(operator)));
             operator.pause_ms(3_000..15_000).await;
         }
         shift.end();
@@ -54,6 +66,7 @@ pub async fn work_until_disaster(operator: &Operator<'_>, length: Duration) {
 
     let _during = operator.during(Switch::ClusterLoss);
     let mut loss = lose(operator);
+    operator.is_doomed.set(false);
     drop(first_loss);
     let calm = operator.faults.calm().await;
     found_anew(operator, &mut loss).await;
@@ -65,14 +78,12 @@ pub async fn work_until_disaster(operator: &Operator<'_>, length: Duration) {
     }
 
     // The new cluster is lost too, as soon as its archive must have the restore. A dead node delays its first backup.
-    let incident = (!operator.one_in(4)).then(|| {
-        destroy_a_node(operator);
-        operator.cluster.incidents.begin(Switch::ClusterLoss)
-    });
-    let is_restored = recover(operator, loss).await;
-    sleep(recovery_point(operator)).await;
+    let has_quorums = *operator.cluster.shape.factors.start() >= 3;
+    let incident = (has_quorums && !operator.one_in(4)).then(|| destroy_a_node(operator));
+    recover(operator, loss).await;
+    sleep(recovery_point).await;
 
-    let mut loss = Loss { never_had_keyspaces: !is_restored, ..lose(operator) };
+    let mut loss = lose(operator);
     drop(incident);
     found_anew(operator, &mut loss).await;
     drop(calm);
@@ -80,43 +91,61 @@ pub async fn work_until_disaster(operator: &Operator<'_>, length: Duration) {
 }
 
 async fn found_anew(operator: &Operator<'_>, loss: &mut Loss) {
-    loss.mirror = backups::mirror(operator, &loss.cluster_id).await.filter(|_| operator.one_in(3));
-    backups::prune_for_days(operator).await;
+    loss.mirror = retention::mirror(operator, &loss.cluster_id).await.filter(|_| operator.one_in(3));
+    retention::prune_for_days(operator).await;
     operator.cluster.found().await;
 }
 
-/// How far the archive may lag, even with a node down.
-fn recovery_point(operator: &Operator) -> Duration {
-    let settings = &operator.cluster.settings;
-    Duration::from_secs(settings.closed_behind_s + 2 * settings.log_every_s + 2)
-}
-
-fn destroy_a_node(operator: &Operator) {
+fn destroy_a_node(operator: &Operator) -> Ongoing {
     let node = operator.choose(operator.cluster.nodes().into_iter().filter(|node| node.is_member())).unwrap();
     trace!("operator: {node} dies");
     node.destroy();
+    operator.cluster.incidents.begin(Switch::ClusterLoss, Extent::node(&node))
 }
 
 struct Loss {
     cluster_id: String,
     /// The archive must reach this time.
     archived_us: i64,
+    /// Whether every table may have been missing at some time since.
+    may_be_empty: bool,
     /// The options that name a mirror, if the restore uses one.
     mirror: Option<String>,
-    /// Such a cluster takes no backup.
-    never_had_keyspaces: bool,
+}
+
+/// The start of the last period in which a quorum of every keyspace could archive for as long as the recovery point.
+fn last_archived_us(operator: &Operator, ready_us: i64) -> i64 {
+    let cluster = operator.cluster;
+    let period = cluster.settings.recovery_point();
+    let is_blocked = |start: Duration| {
+        let health = cluster.incidents.health(start.saturating_sub(RESUMPTION), start + period);
+        let mut factors = cluster.shape.keyspaces.keys().flat_map(|it| cluster.replication.possible(it)).flatten();
+        factors.any(|(region, factor)| 2 * health.replicas(region, factor) <= factor)
+            || health.is_wan_cut
+            || cluster.incidents.health(start.saturating_sub(BUCKET_RESUMPTION), start + period).is_bucket_faulty
+    };
+
+    let latest = elapsed().saturating_sub(period);
+    let mut start = latest;
+    while unix_us(start) > ready_us && is_blocked(start) {
+        start -= Duration::from_secs(1);
+    }
+    if start < latest {
+        Excuse::ArchiveBlocked.apply();
+    }
+    unix_us(start)
 }
 
 fn lose(operator: &Operator) -> Loss {
     let notes = operator.catalog.notes.take();
-    let is_healthy = !operator.had_faults_since(elapsed().saturating_sub(2 * RECOVERY));
-    let archived_us = if is_healthy { now_us() - recovery_point(operator).as_micros() as i64 } else { notes.ready_us };
+    let archived_us = last_archived_us(operator, notes.ready_us);
+    let may_be_empty = !operator.ledger.must_restore_a_table(archived_us.max(notes.ready_us), now_us());
 
     let drops = operator.ledger.tables().into_iter().map(|table| Effect::Drop { table: table.name });
     let command = operator.ledger.begin(drops.collect());
     operator.cluster.lose();
     operator.ledger.done(command);
-    operator.is_level_old.set(false);
+    operator.level.set(Level::NEWEST);
 
     for mut entry in operator.catalog.lock_idle() {
         entry.exists_since_us = None;
@@ -124,56 +153,66 @@ fn lose(operator: &Operator) -> Loss {
         entry.rewinds.clear();
     }
     operator.catalog.lost_clusters.borrow_mut().push(notes.cluster_id.clone());
-    Loss { cluster_id: notes.cluster_id, archived_us, mirror: None, never_had_keyspaces: false }
+    Loss { cluster_id: notes.cluster_id, archived_us, may_be_empty, mirror: None }
 }
 
-/// Returns whether anything was restored.
-async fn recover(operator: &Operator<'_>, loss: Loss) -> bool {
+async fn recover(operator: &Operator<'_>, loss: Loss) {
     operator.ledger.settled();
     let bucket = loss.mirror.as_deref().unwrap_or_default();
-    let scope = format!("--all --with-roles --with-settings --cluster {} {bucket}", loss.cluster_id);
+    let options = format!("--all --with-roles --with-settings --cluster {} {bucket}", loss.cluster_id);
+    let scope = (options.as_str(), "");
+    let mut entries = operator.catalog.lock_all().await;
 
     let mut result = None;
     if !operator.may(Switch::Salvage) || operator.one_in(3) {
         // This is refused if an outage has stranded later writes.
-        result = restore_all(operator, &scope, Target::open("--latest"), &["nothing to restore"]).await;
+        result = restore_all(operator, &mut entries, scope, Target::open("--latest"), &["nothing to restore"]).await;
     }
     if result.is_none() {
         let _during = operator.during(Switch::Salvage);
-        let excuse = if loss.never_had_keyspaces { "no keyspaces" } else { "had no keyspaces" };
-        result = restore_all(operator, &scope, Target::open("--salvage"), &[excuse]).await;
+        let excuses: &[_] = if loss.may_be_empty { &["no keyspaces"] } else { &[] };
+        result = restore_all(operator, &mut entries, scope, Target::open("--salvage"), excuses).await;
     }
 
-    let is_damaged = operator.ever_had(&[Switch::DamagedObject]);
-    assert!(result.is_some() || is_damaged || operator.may(Switch::Drop), "restored: the cluster cannot be restored");
-    if let Some(at_us) = result.as_ref().and_then(|result| result["at_us"].as_i64()) {
-        let Loss { archived_us, .. } = loss;
-        assert!(at_us >= archived_us || is_damaged, "recovery-point: restored {at_us}, but expected {archived_us}");
+    if result.is_some() || !loss.may_be_empty {
+        check_recovery_point(operator, result.as_ref(), loss.archived_us);
     }
-
     if result.is_none() {
         operator.cluster.create_application_role().await;
     }
     schema::note_readiness(operator).await;
-    result.is_some()
 }
 
-/// Restores every table of a time, checks which came back, and returns the command's result.
+/// `result` is that of a restore of the latest time, unless it was refused.
+pub fn check_recovery_point(operator: &Operator, result: Option<&Json>, archived_us: i64) {
+    let Some(result) = result else {
+        return assert!(operator.ever_had(&[Switch::DamagedObject]), "restored: the latest time cannot be restored");
+    };
+
+    if let Some(at_us) = result["at_us"].as_i64().filter(|at_us| *at_us < archived_us) {
+        let is_excused = Excuse::apply_first(&[(Excuse::ArchiveGap, refusals::may_have_gaps(operator))]);
+        assert!(is_excused, "recovery-point: restored {at_us}, but expected {archived_us}");
+    }
+}
+
+/// Restores every table of a time, checks which came back, and returns the command's result. The scope has the options,
+/// and the name of the keyspace unless they name all.
 pub async fn restore_all(
     operator: &Operator<'_>,
-    scope: &str,
+    entries: &mut [Locked<'_>],
+    (scope, keyspace): (&str, &str),
     target: Target,
     excuses: &[&'static str],
 ) -> Option<Json> {
     let ledger = operator.ledger;
-    let mut entries = operator.catalog.lock_all().await;
+    let prefix = if keyspace.is_empty() { KEYSPACES[0].to_owned() } else { format!("{keyspace}.") };
     let copies = operator.catalog.copies.borrow().clone();
-    let names: Vec<String> = entries.iter().map(|entry| entry.name()).chain(copies.clone()).collect();
+    let mut names: Vec<String> = entries.iter().map(|entry| entry.name()).chain(copies.clone()).collect();
+    names.retain(|name| name.starts_with(&prefix));
 
     let effect = |name: &String| Effect::Restore { table: name.clone(), source: name.clone(), to: target.point };
     let command = format!("restore run --yes {scope} {}", target.option);
-    let mut change =
-        Change::new(command, names.iter().map(effect).collect(), Evidence::Restore(format!("{KEYSPACE}.")));
+    let mut change = Change::new(command, names.iter().map(effect).collect(), Evidence::Restore(prefix));
     change.excuses = excuses.to_vec();
     change.refine = restore::refine;
     let _instant = (!operator.may(Switch::DamagedObject)).then(|| restore::perhaps_instant(operator, &mut change));

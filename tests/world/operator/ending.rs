@@ -5,8 +5,8 @@ use serde_json::Value as Json;
 use super::restore::Target;
 use super::terminal::{self, Reply, items};
 use super::{Operator, backups, disaster, inquiry, ring, schema, streams};
+use crate::shape::KEYSPACES;
 use crate::swarm::Switch;
-use crate::tables::KEYSPACE;
 use crate::wait::until;
 
 /// Waits until every job has finished, and every replica has every write. Nothing is repaired by hand.
@@ -74,17 +74,22 @@ async fn repeat_major_compaction(operator: &Operator<'_>, alarm: &Json) {
     }
 
     let mut words = alarm["message"].as_str().unwrap().split([' ', ',']);
-    let table = words.find(|word| word.starts_with(&format!("{KEYSPACE}."))).unwrap();
+    let table = words.find(|word| word.starts_with(KEYSPACES[0]) && word.contains('.')).unwrap();
     terminal::run(operator, &format!("compaction run {table}")).await;
 }
 
 /// Drops everything, and restores the backup of [`prove_health`].
 pub async fn restore_last_backup(operator: &Operator<'_>) {
     let backup = operator.catalog.notes.borrow().backups.last().cloned().unwrap();
-    schema::drop_keyspace(operator, operator.catalog.lock_all().await).await;
 
-    let target = Target { option: format!("--backup {}", backup.id), ..Target::at(backup.cut_us) };
-    let result = disaster::restore_all(operator, &format!("--keyspace {KEYSPACE}"), target, &[]).await;
-    assert!(result.is_some(), "restored: the last backup cannot be restored");
+    for keyspace in operator.cluster.shape.keyspaces.keys() {
+        schema::drop_keyspace(operator, keyspace, operator.catalog.lock_all().await).await;
+
+        let mut entries = operator.catalog.lock_all().await;
+        let target = Target { option: format!("--backup {}", backup.id), ..Target::at(backup.cut_us) };
+        let scope = format!("--keyspace {keyspace}");
+        let result = disaster::restore_all(operator, &mut entries, (&scope, keyspace), target, &[]).await;
+        assert!(result.is_some(), "restored: the last backup cannot be restored");
+    }
     settle(operator).await;
 }

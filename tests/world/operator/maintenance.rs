@@ -1,5 +1,7 @@
 //! Flushes, compactions, repair jobs and the rise of the cluster level.
 
+use trefoil::metadata::Level;
+
 use super::refusals::{self, RECOVERY};
 use super::terminal::{self, items};
 use super::{Operator, streams};
@@ -42,13 +44,13 @@ pub async fn repair(operator: &Operator<'_>) {
 
 pub async fn raise_level(operator: &Operator<'_>) {
     // Most histories should spend some time at the old level.
-    if !operator.is_level_old.get() || !operator.picks(Switch::LevelRise, 2) {
+    if operator.level.get() == Level::NEWEST || !operator.picks(Switch::LevelRise, 2) {
         return;
     }
 
     let _during = operator.during(Switch::LevelRise);
     operator.cluster.before_command.notify_waiters();
     terminal::insist(operator, "upgrade finish").await;
-    operator.is_level_old.set(false);
+    operator.level.set(Level::NEWEST);
     streams::change_one(operator).await;
 }

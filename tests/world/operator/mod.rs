@@ -9,38 +9,46 @@ mod change;
 mod disaster;
 mod ending;
 mod inquiry;
+mod last_copy;
 mod maintenance;
+mod omissions;
+mod outage;
 mod refusals;
+mod replication;
 mod restore;
+mod retention;
 mod rewind;
 mod ring;
 mod schema;
 mod shift;
+mod standstill;
 mod streams;
 mod terminal;
 mod undo;
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use rand::RngExt;
 use rand::seq::IndexedRandom;
+use trefoil::metadata::Level;
 
 use self::catalog::Catalog;
 pub use self::disaster::work_until_disaster;
 pub use self::ending::{prove_health, restore_last_backup, settle};
+pub use self::retention::pass_days;
 pub use self::schema::create_tables;
 pub use self::shift::Shift;
 use crate::clients::Clients;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, Setup};
 use crate::consumers::Consumers;
 use crate::faults::Faults;
 use crate::ledger::Ledger;
 use crate::reach::During;
-use crate::swarm::{Kind, Random, Switch};
+use crate::swarm::{Random, Switch};
 use crate::tables;
 
 /// What the strands of a [`Shift`] share. They all run in one task.
@@ -51,7 +59,11 @@ pub struct Operator<'a> {
     consumers: &'a Consumers,
     faults: &'a Faults,
     catalog: Catalog,
-    is_level_old: Cell<bool>,
+    level: Cell<Level>,
+    /// Whether all nodes will be lost. The next cluster needs all regions of this one.
+    is_doomed: Cell<bool>,
+    /// See [`terminal::Reply::failing_since`].
+    failing_since: RefCell<BTreeMap<String, Duration>>,
     /// The damaged objects whose loss a command has accepted.
     skipped: RefCell<BTreeSet<String>>,
     random: RefCell<Random>,
@@ -74,18 +86,26 @@ impl<'a> Operator<'a> {
             consumers,
             faults,
             catalog: Catalog::new(tables::draw(swarm)),
-            is_level_old: Cell::new(swarm.is_on(Switch::LevelRise)),
+            level: Cell::new(cluster.settings.founding_level),
+            is_doomed: Cell::new(false),
+            failing_since: RefCell::default(),
             skipped: RefCell::default(),
             random: RefCell::new(swarm.random("operator")),
             stream_random: RefCell::new(swarm.random("streams")),
         }
     }
 
-    /// Whether an operation is switched on, and the cluster has a bucket if it needs one.
+    /// Whether an operation is switched on, and the cluster has what it needs.
     pub fn may(&self, operation: Switch) -> bool {
-        let swarm = &self.cluster.setup.swarm;
-        let needs_bucket = operation != Switch::Interruptions && operation.prerequisites().contains(&Switch::Backups);
-        swarm.is_on(operation) && (swarm.is_on(Switch::Backups) || !needs_bucket)
+        let Cluster { setup: Setup { swarm, .. }, shape, .. } = &**self.cluster;
+        let is_possible = match operation {
+            Switch::Interruptions => true,
+            Switch::Replacement => shape.has_spare_copy,
+            Switch::LastCopy => *shape.factors.start() == 1 && swarm.can_use(operation),
+            Switch::Replication | Switch::RegionLoss => swarm.can_use(operation),
+            _ => swarm.is_on(Switch::Backups) || !operation.prerequisites().contains(&Switch::Backups),
+        };
+        swarm.is_on(operation) && is_possible
     }
 
     /// Whether a command gets this variant: once in so many `times`, or more often if a wanted pair has it.
@@ -110,9 +130,8 @@ impl<'a> Operator<'a> {
 
     /// Whether any fault was in effect, or a node dead, at that time of the trace or later.
     fn had_faults_since(&self, since: Duration) -> bool {
-        let faults = Switch::ALL.iter().copied().filter(|it| it.kind() == Kind::Fault && *it != Switch::ClockSkew);
-        let switches: Vec<_> = faults.chain([Switch::Replacement, Switch::ClusterLoss]).collect();
-        self.cluster.incidents.any_since(&switches, since)
+        let health = self.cluster.incidents.health_since(since);
+        health.has_faults() || health.is_bucket_faulty
     }
 
     fn ever_had(&self, incidents: &[Switch]) -> bool {

@@ -9,7 +9,6 @@ use super::{Operator, schema};
 use crate::ledger::{Effect, Point, now_us};
 use crate::reach::During;
 use crate::swarm::Switch;
-use crate::tables::KEYSPACE;
 
 /// More than the clocks differ.
 const MARGIN_US: i64 = 500_000;
@@ -112,18 +111,23 @@ fn restore_as(operator: &Operator, entry: &Locked, table: &str, target: &Target)
 
 /// Restores a copy of a table, lets the clients use it for a while, and drops it.
 pub async fn beside(operator: &Operator<'_>, entry: &Locked<'_>, target: Target) {
-    let copy = format!("{KEYSPACE}.copy{:03}", operator.catalog.copies.borrow().len());
-    let mut change = restore_as(operator, entry, &copy, &target);
-
-    // A restore of the cluster asks the ledger about every name in the catalog.
-    operator.ledger.refused(operator.ledger.begin(change.effects.clone()));
-    operator.catalog.copies.borrow_mut().push(copy.clone());
-
+    let (copy, mut change) = plan_copy(operator, entry, &target);
     let _instant = perhaps_instant(operator, &mut change);
     if change.carry_out(operator).await.is_some() {
         operator.pause_ms(2_000..8_000).await;
         schema::drop_copy(operator, &copy).await;
     }
+}
+
+/// The name of a new copy of a table, and the command that restores it.
+pub fn plan_copy(operator: &Operator, entry: &Locked, target: &Target) -> (String, Change) {
+    let copy = format!("{}.copy{:03}", entry.table.keyspace(), operator.catalog.copies.borrow().len());
+    let change = restore_as(operator, entry, &copy, target);
+
+    // A restore of the cluster asks the ledger about every name in the catalog.
+    operator.ledger.refused(operator.ledger.begin(change.effects.clone()));
+    operator.catalog.copies.borrow_mut().push(copy.clone());
+    (copy, change)
 }
 
 /// Restores a dropped table under its own name.

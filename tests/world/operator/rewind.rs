@@ -99,7 +99,7 @@ async fn rewind_keys(
         if !reply.notes.contains("undo_at_us") {
             pending.refused();
         }
-        if excuses.iter().any(|excuse| reply.fails_with(excuse)) || refusals::is_final(operator, &reply) {
+        if refusals::is_excused(operator, &reply, &excuses) {
             return None;
         }
 

@@ -6,25 +6,28 @@ use serde_json::Value as Json;
 
 use super::terminal::{self, Reply, items};
 use super::{Operator, inquiry};
-use crate::cluster::{Node, ZONES};
+use crate::cluster::{Extent, Node};
+use crate::shape::Shape;
 use crate::swarm::Switch;
 use crate::trace::trace;
 use crate::wait::until;
 
-/// Beyond one node in each zone. Each costs CPU time.
+/// Beyond those of the shape. Each costs CPU time.
 const EXTRA_NODES_MAX: usize = 2;
 
 /// Adds a node to a zone, or takes one from a zone that has several.
 pub async fn resize(operator: &Operator<'_>) {
     let cluster = operator.cluster;
     let _during = operator.during(Switch::Moves);
-    let _incident = cluster.incidents.begin(Switch::Moves);
+    let _incident = cluster.incidents.begin(Switch::Moves, Extent::Nothing);
     let serving = nodes_in_state(operator, "serving").await;
-    let is_full = cluster.nodes().len() >= cluster.regions().len() * ZONES.len() + EXTRA_NODES_MAX;
+    let Shape { regions, zones, nodes_per_zone, .. } = cluster.shape;
+    let is_full = cluster.nodes().len() >= regions.len() * zones.len() * nodes_per_zone + EXTRA_NODES_MAX;
 
     let surplus = operator.choose(serving.iter().filter(|node| neighbour(&serving, node).is_some()));
     if let Some(node) = surplus.filter(|_| is_full || operator.one_in(2)) {
         let (option, goal) = if operator.one_in(3) { ("--keep-as-spares", Some("spare")) } else { ("", None) };
+        let _leaving = cluster.incidents.begin(Switch::Moves, Extent::node(node));
         return move_or_abort(operator, &format!("node decommission {} --yes {option}", node.id), node, goal).await;
     }
 
@@ -38,7 +41,7 @@ pub async fn resize(operator: &Operator<'_>) {
 pub async fn replace(operator: &Operator<'_>) {
     let cluster = operator.cluster;
     let _during = operator.during(Switch::Replacement);
-    let _incident = cluster.incidents.begin(Switch::Moves);
+    let _incident = cluster.incidents.begin(Switch::Moves, Extent::Nothing);
     let serving = nodes_in_state(operator, "serving").await;
     let Some(node) = operator.choose(&serving) else { return };
 
@@ -51,7 +54,7 @@ pub async fn replace(operator: &Operator<'_>) {
 
     // Even a live node is declared lost if a fault makes it seem dead.
     let _spare_copy = cluster.spare_copy().await;
-    let _loss = cluster.incidents.begin(Switch::Replacement);
+    let _loss = cluster.incidents.begin(Switch::Replacement, Extent::node(node));
     if is_dead {
         trace!("operator: {node} dies");
         node.destroy();
@@ -61,18 +64,18 @@ pub async fn replace(operator: &Operator<'_>) {
 }
 
 /// Another of `nodes` in the same zone.
-fn neighbour<'a>(nodes: &'a [Arc<Node>], node: &Node) -> Option<&'a Arc<Node>> {
+pub fn neighbour<'a>(nodes: &'a [Arc<Node>], node: &Node) -> Option<&'a Arc<Node>> {
     nodes.iter().find(|it| it.id != node.id && it.place.region == node.place.region && it.place.zone == node.place.zone)
 }
 
-async fn spare_beside(operator: &Operator<'_>, node: &Node) -> Arc<Node> {
+pub async fn spare_beside(operator: &Operator<'_>, node: &Node) -> Arc<Node> {
     match neighbour(&nodes_in_state(operator, "spare").await, node) {
         Some(spare) => spare.clone(),
         None => operator.cluster.join(&node.place.region, &node.place.zone).await,
     }
 }
 
-async fn nodes_in_state(operator: &Operator<'_>, state: &str) -> Vec<Arc<Node>> {
+pub async fn nodes_in_state(operator: &Operator<'_>, state: &str) -> Vec<Arc<Node>> {
     inquiry::agree_on_metadata(operator).await;
     let list = terminal::insist(operator, "node list").await;
     operator.cluster.nodes().into_iter().filter(|node| state_of(&list, node) == Some(state)).collect()
@@ -85,12 +88,17 @@ fn state_of<'a>(list: &'a Reply, node: &Node) -> Option<&'a str> {
 
 async fn move_or_abort(operator: &Operator<'_>, command: &str, node: &Node, goal: Option<&str>) {
     if operator.picks(Switch::Interruptions, 2) && start(operator, command).await.is_ok() {
-        operator.pause_ms(0..10_000).await;
-        let _during = operator.during(Switch::Interruptions);
-        terminal::run(operator, "ring abort --yes").await;
+        abort(operator).await;
         await_rest(operator).await;
     }
     pursue(operator, command, node, goal).await;
+}
+
+/// It may come too late.
+pub async fn abort(operator: &Operator<'_>) {
+    operator.pause_ms(0..10_000).await;
+    let _during = operator.during(Switch::Interruptions);
+    terminal::run(operator, "ring abort --yes").await;
 }
 
 async fn start(operator: &Operator<'_>, command: &str) -> Result<Reply, String> {
@@ -117,7 +125,7 @@ async fn pursue(operator: &Operator<'_>, command: &str, node: &Node, goal: Optio
     }
 }
 
-fn is_at_rest(status: &Json) -> bool {
+pub fn is_at_rest(status: &Json) -> bool {
     status["running"].is_null() && items(&status["lost"]).is_empty() && status["vnodes_to_rebuild"] == 0
 }
 

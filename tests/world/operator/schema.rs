@@ -5,9 +5,9 @@ use super::change::{Change, Done};
 use super::inquiry::{self, Evidence};
 use super::terminal::{self, text};
 use super::{Operator, streams};
-use crate::cluster::ZONES;
 use crate::ledger::{Effect, Presence, now_us};
-use crate::tables::{CREATE_TYPE, KEYSPACE, Part};
+use crate::shape::replication;
+use crate::tables::{Part, keyspace_of};
 use crate::wait::until;
 
 /// Creates the schema in an empty cluster.
@@ -31,11 +31,12 @@ pub async fn apply(operator: &Operator<'_>, statement: &str, effects: Vec<Effect
 }
 
 pub async fn create(operator: &Operator<'_>, entry: &mut Entry) {
-    if !operator.ledger.tables().iter().any(|table| operator.ledger.exists(&table.name) == Presence::Must) {
-        let factors = operator.cluster.regions().iter().map(|region| format!("'{region}': {}", ZONES.len()));
-        let factors = factors.collect::<Vec<_>>().join(", ");
-        let keyspace = format!("CREATE KEYSPACE IF NOT EXISTS {KEYSPACE} WITH replication = {{{factors}}}");
-        apply(operator, &keyspace, Vec::new(), Evidence::Schema).await;
+    let keyspace = entry.table.keyspace();
+    let mut neighbours = operator.ledger.tables().into_iter().filter(|table| table.keyspace() == keyspace);
+    if !neighbours.any(|table| operator.ledger.exists(&table.name) == Presence::Must) {
+        let factors = replication(&operator.cluster.replication.latest(keyspace));
+        let statement = format!("CREATE KEYSPACE IF NOT EXISTS {keyspace} WITH replication = {factors}");
+        apply(operator, &statement, Vec::new(), Evidence::Schema).await;
     }
 
     // As from the output of DESCRIBE, which has another order of columns.
@@ -44,7 +45,7 @@ pub async fn create(operator: &Operator<'_>, entry: &mut Entry) {
         written.columns.sort_by_key(|column| column.name());
     }
 
-    let mut statements = format!("{CREATE_TYPE}; {}", written.create());
+    let mut statements = format!("{}; {}", written.create_type(), written.create());
     let kept_s = streams::initial_retention_s(operator);
     statements.extend(kept_s.map(|kept_s| format!(" AND changes_kept_s = {kept_s}")));
     apply(operator, &statements, vec![Effect::Create(entry.table.clone())], Evidence::Schema).await;
@@ -114,14 +115,17 @@ pub async fn drop_table(operator: &Operator<'_>, entry: &mut Entry) {
     entry.exists_since_us = None;
 }
 
-pub async fn drop_keyspace(operator: &Operator<'_>, mut all: Vec<Locked<'_>>) {
+/// `all` must have every table of the keyspace.
+pub async fn drop_keyspace(operator: &Operator<'_>, keyspace: &str, mut all: Vec<Locked<'_>>) {
+    all.retain(|entry| entry.table.keyspace() == keyspace);
     let effects: Vec<_> = all.iter().filter(|it| it.exists()).map(|it| Effect::Drop { table: it.name() }).collect();
     if effects.is_empty() {
         return;
     }
 
-    let event = format!("keyspace {KEYSPACE} was dropped");
-    let mark = remove(operator, &format!("DROP KEYSPACE {KEYSPACE}"), effects, &event).await;
+    operator.cluster.replication.forget(keyspace);
+    let event = format!("keyspace {keyspace} was dropped");
+    let mark = remove(operator, &format!("DROP KEYSPACE {keyspace}"), effects, &event).await;
     operator.catalog.notes.borrow_mut().keyspace_dropped_us = mark.began_us;
     for entry in all.iter_mut().filter(|entry| entry.exists()) {
         entry.removals.push(mark.clone());
@@ -136,7 +140,8 @@ pub async fn drop_copy(operator: &Operator<'_>, table: &str) {
         let views =
             terminal::insist(operator, "cql <<< SELECT base_table_name, view_name FROM system_schema.views").await;
         for view in views.lines.iter().filter(|view| table.ends_with(&text(&view["base_table_name"]))) {
-            let statement = format!("DROP MATERIALIZED VIEW IF EXISTS {KEYSPACE}.{}", text(&view["view_name"]));
+            let statement =
+                format!("DROP MATERIALIZED VIEW IF EXISTS {}.{}", keyspace_of(table), text(&view["view_name"]));
             apply(operator, &statement, vec![drop_view.clone()], Evidence::Schema).await;
         }
 

@@ -10,7 +10,10 @@ use tokio::time::timeout;
 
 use super::catalog::{Locked, Mark};
 use super::restore::Target;
-use super::{Operator, backups, maintenance, restore, rewind, ring, schema, streams, undo};
+use super::{
+    Operator, backups, last_copy, maintenance, outage, replication, restore, retention, rewind, ring, schema, streams,
+    undo,
+};
 use crate::swarm::Switch;
 
 /// Those that need an earlier command are listed more often.
@@ -30,8 +33,9 @@ pub const ON_TABLES: &[Switch] = &[
 ];
 pub const LOADS: &[Switch] = &[Switch::Undo, Switch::RewindTable, Switch::RewindUndo];
 const VARIANTS: &[Switch] = &[Switch::InstantRestore, Switch::UndoMerges, Switch::Interruptions];
-const ON_RING: &[Switch] = &[Switch::Moves, Switch::Replacement];
-const ON_BUCKET: &[Switch] = &[Switch::FullBackup, Switch::Checkpoints, Switch::Prune, Switch::Drills];
+const ON_RING: &[Switch] =
+    &[Switch::Moves, Switch::Replacement, Switch::Replication, Switch::Outage, Switch::LastCopy, Switch::RegionLoss];
+const ON_BUCKET: &[Switch] = &[Switch::FullBackup, Switch::Checkpoints, Switch::Prune, Switch::Mirror, Switch::Drills];
 const ON_NODES: &[Switch] = &[Switch::Compaction, Switch::Compaction, Switch::Repair, Switch::LevelRise];
 
 /// A period in which the operator starts commands.
@@ -64,7 +68,7 @@ impl Shift {
         tokio::join!(
             change_tables(),
             change_tables(),
-            maintain(ON_RING, 2_000..60_000),
+            maintain(ON_RING, 2_000..30_000),
             maintain(ON_BUCKET, 2_000..25_000),
             maintain(ON_NODES, 1_000..15_000),
             self.change_streams(operator),
@@ -104,9 +108,14 @@ async fn maintain(operator: &Operator<'_>, operation: Switch) {
     match operation {
         Switch::Moves => ring::resize(operator).await,
         Switch::Replacement => ring::replace(operator).await,
+        Switch::Replication => replication::change(operator).await,
+        Switch::Outage => outage::restore_during(operator).await,
+        Switch::LastCopy => last_copy::endanger(operator).await,
+        Switch::RegionLoss => outage::lose_region(operator).await,
+        Switch::Mirror => retention::restore_from_mirror(operator).await,
         Switch::FullBackup => backups::create_and_verify(operator).await,
         Switch::Checkpoints => backups::note_checkpoints(operator).await,
-        Switch::Prune => backups::prune(operator).await,
+        Switch::Prune => retention::prune(operator).await,
         Switch::Drills => backups::drill(operator).await,
         Switch::Compaction => maintenance::compact(operator).await,
         Switch::Repair => maintenance::repair(operator).await,
@@ -161,7 +170,7 @@ pub async fn change_table(operator: &Operator<'_>, operations: &[Switch]) {
             rewind::tables(operator, idle).await;
         }
         (Switch::Drop, ..) if idle.len() == operator.catalog.tables.len() && operator.one_in(4) => {
-            schema::drop_keyspace(operator, idle).await;
+            schema::drop_keyspace(operator, idle[0].table.keyspace(), idle).await;
         }
         _ => {
             idle.truncate(1);

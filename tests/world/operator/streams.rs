@@ -2,6 +2,7 @@
 
 use rand::RngExt;
 use rand::seq::IndexedRandom;
+use trefoil::metadata::Level;
 
 use super::catalog::Entry;
 use super::change::BURST;
@@ -13,7 +14,7 @@ use crate::swarm::Switch;
 const RETENTIONS_S: [u32; 5] = [30, 3_600, 7_200, 86_400, 2_592_000];
 
 fn are_possible(operator: &Operator) -> bool {
-    operator.may(Switch::Changes) && !operator.is_level_old.get()
+    operator.may(Switch::Changes) && operator.level.get() >= Level::FOUR
 }
 
 fn draw_retention_s(operator: &Operator) -> u32 {

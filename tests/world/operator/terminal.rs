@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use serde_json::Value as Json;
+use trefoil::metadata::Level;
 
 use super::{Operator, refusals};
 use crate::trace::elapsed;
@@ -12,11 +13,40 @@ pub struct Reply {
     pub command: String,
     /// A time of the trace.
     pub began: Duration,
+    /// When the first of the failures in a row of this command began.
+    pub failing_since: Duration,
     pub was_level_old: bool,
     pub lines: Vec<Json>,
     /// Everything on standard error.
     pub notes: String,
     pub error: Option<String>,
+    pub status: Status,
+}
+
+/// What the key `code` of an error says.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Status {
+    /// A node or the bucket did not answer, or had too few peers.
+    Transient,
+    Refused,
+    Internal,
+    /// There is no code, because the command has summed up several answers, or has succeeded.
+    Summary,
+}
+
+impl Status {
+    fn of(report: &Json) -> Status {
+        match report["code"].as_str() {
+            None => Status::Summary,
+            Some("UNAVAILABLE" | "DEADLINE_EXCEEDED" | "ABORTED" | "RESOURCE_EXHAUSTED") => Status::Transient,
+            // gRPC gives a broken connection any of these.
+            Some("UNKNOWN" | "CANCELLED" | "INTERNAL") if text(&report["error"]).contains("the node did not answer") => {
+                Status::Transient
+            }
+            Some("UNKNOWN" | "CANCELLED" | "INTERNAL" | "UNIMPLEMENTED") => Status::Internal,
+            Some(_) => Status::Refused,
+        }
+    }
 }
 
 impl Reply {
@@ -35,7 +65,7 @@ pub async fn run(operator: &Operator<'_>, command: &str) -> Reply {
     let (words, input) = command.split_once(" <<< ").unwrap_or((command, ""));
     let arguments: Vec<&str> = words.split_whitespace().chain(["--json"]).collect();
     let began = elapsed();
-    let was_level_old = operator.is_level_old.get();
+    let was_level_old = operator.level.get() < Level::NEWEST;
     let output = operator.cluster.trefoil_with_input(&arguments, input).await;
     assert_ne!(output.code, 2, "`{command}` is a usage error: {output}");
 
@@ -43,8 +73,17 @@ pub async fn run(operator: &Operator<'_>, command: &str) -> Reply {
         line.parse().unwrap_or_else(|_| panic!("`{command}` printed a line that is not JSON: {output}"))
     };
     let lines = output.stdout.lines().map(parse).collect();
-    let error = (output.code != 0).then(|| text(&parse(output.stderr.lines().last().unwrap_or_default())["error"]));
-    Reply { command: command.to_owned(), began, was_level_old, lines, notes: output.stderr, error }
+    let report = if output.code == 0 { Json::Null } else { parse(output.stderr.lines().last().unwrap_or_default()) };
+    let status = Status::of(&report);
+    assert_ne!(status, Status::Internal, "`{command}` has met an internal error: {output}");
+
+    let mut failing = operator.failing_since.borrow_mut();
+    let failing_since = failing.remove(command).unwrap_or(began);
+    let error = (output.code != 0).then(|| text(&report["error"]));
+    failing.extend(error.is_some().then(|| (command.to_owned(), failing_since)));
+
+    let command = command.to_owned();
+    Reply { command, began, failing_since, was_level_old, lines, notes: output.stderr, error, status }
 }
 
 /// Runs a command once. A failure must have a reason.

@@ -4,10 +4,13 @@ use super::catalog::{Locked, Mark};
 use super::change::Change;
 use super::inquiry::{self, Evidence};
 use super::restore::Target;
+use super::terminal::{self, items, text};
 use super::{Operator, restore};
-use crate::ledger::{Effect, Merge, Presence};
+use crate::ledger::{Effect, Loss, Merge, Presence};
 use crate::swarm::Switch;
 use crate::tables::Timestamps;
+
+const ACCEPT_PURGED: &str = "--accept-purged-deletes";
 
 const MERGES: [(Merge, &str); 3] = [(Merge::None, "none"), (Merge::Conditional, "conditional"), (Merge::All, "all")];
 
@@ -28,7 +31,7 @@ pub async fn undo(operator: &Operator<'_>, removal: Mark, mut entries: Vec<Locke
 
     let (counters, mut entries): (Vec<_>, Vec<_>) =
         entries.into_iter().partition(|it| it.table.is_counter && it.exists());
-    let effect = |entry: &Locked| Effect::Undo { table: entry.name(), removal: removal.command, merge };
+    let effect = |entry: &Locked| Effect::Undo { table: entry.name(), removal: removal.command, merge, kept: None };
     let evidence = match entries.iter().find(|entry| entry.exists()).or(counters.first().filter(|_| entries.is_empty()))
     {
         Some(live) => Evidence::Undo(live.name()),
@@ -37,33 +40,37 @@ pub async fn undo(operator: &Operator<'_>, removal: Mark, mut entries: Vec<Locke
 
     let mut change = Change::new(command, entries.iter().map(effect).collect(), evidence);
     change.excuses = restore::excuses(operator, &Target::before(&removal), &entries);
+    if entries.iter().any(|entry| !entry.removals.is_empty()) {
+        // A cancelled undo matters most to that of an older removal.
+        change.interruption_odds = Some(1);
+    }
     if entries.is_empty() {
         change.excuses.push("counter");
     } else if !counters.is_empty() {
-        change.consents.push("--skip-counters");
+        change.consents.push(("--skip-counters", None));
     }
     if swarm.is_on(Switch::RewindPartitions) {
-        change.consents.push("--skip-rewound");
+        change.consents.push(("--skip-rewound", None));
     }
-    if swarm.is_on(Switch::Purging) {
-        let answers = if operator.one_in(3) { &mut change.consents } else { &mut change.excuses };
-        answers.push("--accept-purged-deletes");
+    if swarm.is_on(Switch::Purging) || swarm.is_on(Switch::Days) {
+        if operator.one_in(3) {
+            change.consents.push((ACCEPT_PURGED, Some(Loss::Deletions { since_us: removal.began_us })));
+        } else {
+            change.excuses.push(ACCEPT_PURGED);
+        }
     }
-    if operator.ever_had(&[
-        Switch::Interruptions,
-        Switch::Kill,
-        Switch::PowerLoss,
-        Switch::Blackout,
-        Switch::RevertedDisk,
-    ]) {
-        // The event of an undo is lost with its call or its node.
-        change.excuses.push("first, or pass --accept-purged-deletes");
+    // Below level 5 the guards read the event log. That loses events with a call or a node, and names no table that a
+    // cancelled load or a DROP KEYSPACE has removed.
+    let causes =
+        [Switch::Interruptions, Switch::Drop, Switch::Kill, Switch::PowerLoss, Switch::Blackout, Switch::RevertedDisk];
+    if swarm.is_on(Switch::LevelRise) && causes.into_iter().any(|cause| swarm.is_on(cause)) {
+        change.excuses.push(ACCEPT_PURGED);
     }
     if operator.catalog.notes.borrow().keyspace_dropped_us > removal.began_us {
-        change.excuses.push("DROP KEYSPACE app may have removed");
+        change.excuses.push("may have removed");
     }
     if entries.iter().any(|it| it.table.purges_by_deletion_time || it.table.timestamps != Timestamps::Server) {
-        change.consents.push("--block-writes");
+        change.consents.push(("--block-writes", None));
     }
 
     if change.carry_out(operator).await.is_some() {
@@ -72,6 +79,9 @@ pub async fn undo(operator: &Operator<'_>, removal: Mark, mut entries: Vec<Locke
     }
 
     // Older removals can only be undone after this one.
+    if let Some(older) = entries.iter().filter(|it| !it.table.is_counter).find_map(|entry| entry.removals.last()) {
+        check_guard(operator, older).await;
+    }
     entries.iter_mut().for_each(|entry| entry.removals.clear());
 
     // The undo of a keyspace restores the missing tables even if its merge is cancelled.
@@ -81,4 +91,14 @@ pub async fn undo(operator: &Operator<'_>, removal: Mark, mut entries: Vec<Locke
             entry.appear();
         }
     }
+}
+
+/// A later removal has not been undone, so it has taken the deletions that would hide some rows of this one.
+async fn check_guard(operator: &Operator<'_>, older: &Mark) {
+    inquiry::agree_on_metadata(operator).await;
+    let plan = terminal::run(operator, &format!("undo {} --plan", older.id)).await;
+
+    let warnings = items(&plan.result()["warnings"]);
+    let warns = warnings.iter().any(|warning| text(warning).contains("has not been undone"));
+    assert!(warns || plan.error.is_some(), "deleted: the undo of {} ignores a later removal: {warnings:?}", older.id);
 }

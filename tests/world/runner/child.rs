@@ -12,6 +12,7 @@ use tempfile::TempDir;
 use super::host;
 use super::options::Options;
 use crate::cluster::{Bucket, Setup, compile_preload};
+use crate::excuses::Tally;
 use crate::reach::Reach;
 use crate::simulator::Simulator;
 use crate::swarm::{Pairs, Swarm};
@@ -26,6 +27,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 const TRACE_FILE: &str = "trace.txt";
 const PAIRS_FILE: &str = "pairs.txt";
+const EXCUSES_FILE: &str = "excuses.txt";
 const FAILURE_FILE: &str = "failure.txt";
 
 pub struct Launcher<'a> {
@@ -40,6 +42,7 @@ pub struct Outcome {
     /// Its first line is the place of the panic.
     pub failure: Option<String>,
     pub pairs: Pairs,
+    pub excuses: Tally,
     pub trace: String,
     pub directory: TempDir,
 }
@@ -87,7 +90,8 @@ impl Launcher<'_> {
             Some(status) => read(FAILURE_FILE).or(Some(format!("the history ended with {status}\n{last_line}"))),
             None => Some(format!("the history exceeded its limit of real time\n{last_line}")),
         };
-        Outcome { failure, pairs: pairs.unwrap_or_default().parse().unwrap(), trace, directory }
+        let excuses = read(EXCUSES_FILE).unwrap_or_default().parse().unwrap();
+        Outcome { failure, pairs: pairs.unwrap_or_default().parse().unwrap(), excuses, trace, directory }
     }
 }
 
@@ -144,6 +148,7 @@ pub fn run_as_child() {
     let tasks = tokio::task::LocalSet::new();
     tasks.block_on(&runtime, Box::pin(history::run(setup)));
 
+    fs::write(EXCUSES_FILE, Tally::of_this_process().to_string()).unwrap();
     fs::write(PAIRS_FILE, reach.pairs().to_string()).unwrap();
     trace!("passed");
     std::process::exit(0);

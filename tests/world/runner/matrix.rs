@@ -12,12 +12,12 @@ const WANTED_PAIRS_MAX: usize = 32;
 const ADDED_SWITCHES_MAX: usize = 14;
 
 /// These multiply the CPU time of a history, so a steered seed has them only if it needs them.
-const COSTLY: [Switch; 2] = [Switch::TwoRegions, Switch::Security];
+const COSTLY: [Switch; 4] = [Switch::TwoRegions, Switch::ThreeRegions, Switch::ManyNodes, Switch::Security];
 
 /// Within each group, no two can be in effect together.
 const EXCLUSIVE: &[&[Switch]] = &[
     // Only one copy is lost at a time.
-    &[Switch::DamagedFile, Switch::RevertedDisk, Switch::OddReplica, Switch::Replacement],
+    &[Switch::DamagedFile, Switch::RevertedDisk, Switch::OddReplica, Switch::Replacement, Switch::LastCopy],
 ];
 
 #[derive(Default)]

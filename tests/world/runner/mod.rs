@@ -1,13 +1,14 @@
 //! Runs seeds, and reports their failures and their reach.
 
 mod child;
+mod gate;
 mod host;
 mod matrix;
 mod options;
 mod shrink;
 
 use std::thread;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use rustix::thread::sched_getcpu;
@@ -16,7 +17,8 @@ use self::child::Launcher;
 pub use self::child::run_as_child;
 use self::matrix::Matrix;
 use self::options::Options;
-use crate::swarm::Swarm;
+use crate::excuses::Tally;
+use crate::swarm::{Pairs, Swarm};
 
 /// No seed starts after so many failures, each of which keeps its files.
 const FAILURES_MAX: usize = 20;
@@ -29,6 +31,9 @@ struct Results {
     passed: u64,
     failures: Vec<Failure>,
     matrix: Matrix,
+    excuses: Tally,
+    /// The real time that each seed which passed has taken.
+    durations: Vec<Duration>,
 }
 
 struct Failure {
@@ -45,7 +50,7 @@ pub fn run_seeds() {
     let seeds = Mutex::new(options.seeds.clone());
     let next_seed = || {
         let has_time = options.duration.is_none_or(|duration| began.elapsed() < duration);
-        let Results { passed, failures, matrix } = &*results.lock();
+        let Results { passed, failures, matrix, .. } = &*results.lock();
         let lacks_reach = options.requires_reach && *passed < REACH_SEEDS && !matrix.missing().is_empty();
         seeds.lock().next().filter(|_| (has_time || lacks_reach) && failures.len() < FAILURES_MAX)
     };
@@ -60,9 +65,16 @@ pub fn run_seeds() {
         }
     });
 
-    let Results { passed, failures, matrix } = results.into_inner();
+    let Results { passed, failures, matrix, excuses, mut durations } = results.into_inner();
     if passed > 1 {
         println!("{matrix}");
+    }
+    println!("excuses: {excuses}");
+
+    durations.sort();
+    if let Some(median) = durations.get(durations.len() / 2) {
+        let mean = durations.iter().sum::<Duration>() / durations.len() as u32;
+        println!("a seed took {median:.1?} in the median, and {mean:.1?} on average");
     }
     println!("{passed} seeds passed and {} failed in {:.0?}", failures.len(), began.elapsed());
 
@@ -88,13 +100,17 @@ fn run_seed(seed: u64, cpu: usize, options: &Options, launcher: &Launcher, resul
     let outcome = launcher.run(&swarm, cpu);
 
     let mut results = results.lock();
-    match outcome.failure.clone() {
+    let unused = Pairs(&swarm.meet.0 - &outcome.pairs.0);
+    let misses_coverage = options.is_gate && !unused.0.is_empty();
+    match outcome.failure.clone().or_else(|| misses_coverage.then(|| format!("it has not exercised {unused}"))) {
         Some(message) => {
             println!("seed {seed} FAILED after {:.0?} with {swarm}\n{message}", began.elapsed());
             results.failures.push(Failure { swarm, message });
         }
         None => {
-            println!("seed {seed} passed in {:.0?}", began.elapsed());
+            println!("seed {seed} passed in {:.1?}", began.elapsed());
+            results.durations.push(began.elapsed());
+            results.excuses.add(&outcome.excuses);
             results.passed += 1;
             results.matrix.add(&outcome.pairs.0);
         }
@@ -125,7 +141,7 @@ pub fn run_twice() {
     }
 
     let launcher = Launcher::new(&options);
-    let swarm = options.swarm(options.seeds.start);
+    let swarm = if options.is_gate { gate::short_swarm() } else { options.swarm(options.seeds.start) };
     let [first, second] = [(); 2].map(|()| launcher.run(&swarm, sched_getcpu()));
     assert!(first.trace.contains("schedule: "), "the simulation did not end: {:?}", first.failure);
 

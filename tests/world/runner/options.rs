@@ -5,13 +5,13 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use super::gate;
 use crate::swarm::{Pairs, Swarm, Switch, Switches};
 use crate::{simulator, soak};
 
-/// The number of seeds in the ordinary suite.
-const SEEDS_DEFAULT: u64 = 2;
-
 pub struct Options {
+    /// No key chooses seeds or all switches, so those of [`gate`] run.
+    pub is_gate: bool,
     /// `seed`, or `seeds` of them from `first` on.
     pub seeds: Range<u64>,
     /// `seconds`: no seed starts after this real time, except for `reach`. Without `seeds`, it is the only limit.
@@ -48,8 +48,10 @@ impl Options {
         let all = soak::is_set("all").then(|| Switches(Switch::ALL.iter().copied().collect()));
         let own_binaries = Path::new(env!("CARGO_BIN_EXE_trefoild")).parent().unwrap();
 
+        let is_given = |key| soak::parameter::<String>(key).is_some();
         let options = Options {
-            seeds: soak::seeds(if duration.is_some() { u32::MAX.into() } else { SEEDS_DEFAULT }),
+            is_gate: !["seed", "seeds", "first", "seconds", "only", "all"].into_iter().any(is_given),
+            seeds: soak::seeds(if duration.is_some() { u32::MAX.into() } else { gate::SEED_COUNT }),
             duration,
             threads: soak::count("threads", 1),
             only: soak::parameter("only").or(all),
@@ -75,15 +77,10 @@ impl Options {
     }
 
     pub fn swarm(&self, seed: u64) -> Swarm {
-        let Switches(mut on) = self.only.clone().unwrap_or_else(|| Swarm::draw(seed).on);
+        let drawn = if self.is_gate { gate::swarm(seed) } else { Swarm::draw(seed) };
+        let Switches(mut on) = self.only.clone().unwrap_or(drawn.on);
         on.extend(&self.on.0);
         on.extend(self.is_real.then_some(Switch::Security));
-        Swarm { seed, on: Switches(&on - &self.off.0), meet: self.meet.clone() }
+        Swarm { seed, on: Switches(&on - &self.off.0), meet: Pairs(&drawn.meet.0 | &self.meet.0) }
     }
-}
-
-#[test]
-fn a_default_seed_has_change_streams_from_its_start() {
-    let mut swarms = (1..=SEEDS_DEFAULT).map(Swarm::draw);
-    assert!(swarms.any(|swarm| swarm.is_on(Switch::Changes) && !swarm.is_on(Switch::LevelRise)));
 }

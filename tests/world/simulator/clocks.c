@@ -52,6 +52,12 @@ void replace_clocks(void)
     REAL(close)(memory);
 }
 
+/* For all processes at once, as if their hosts had been suspended. */
+void simulator_skip(int64_t duration)
+{
+    world->now += duration;
+}
+
 int64_t time_after(int64_t start, const struct timespec *duration)
 {
     if (!duration || duration->tv_sec >= (NEVER - start) / SECOND)

@@ -7,8 +7,10 @@
 //! The root starts its children with `std::process::Command`, and these start none. A thread that blocks in a call
 //! which the library does not replace stops the whole simulation.
 
+use std::ffi::{c_char, c_void};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 use std::{env, fs};
 
 mod tests;
@@ -74,6 +76,15 @@ pub enum Signal {
 #[allow(unsafe_code, reason = "rustix would bypass the C library, and with it the simulator")]
 unsafe extern "C" {
     safe fn kill(pid: i32, signal: i32) -> i32;
+    fn dlsym(library: *mut c_void, name: *const c_char) -> Option<extern "C" fn(i64)>;
+}
+
+/// Moves all clocks forward, without running what is due on the way. It needs a simulation.
+#[allow(unsafe_code, reason = "the function is in a preloaded library")]
+pub fn skip(duration: Duration) {
+    // SAFETY: the name ends with a null byte, and clocks.c defines the function with this signature.
+    let skip = unsafe { dlsym(std::ptr::null_mut(), c"simulator_skip".as_ptr()) };
+    skip.expect("the simulator is loaded")(duration.as_nanos() as i64);
 }
 
 /// Signals a child that has not been reaped, in a simulation or outside.

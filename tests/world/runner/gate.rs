@@ -1,0 +1,28 @@
+//! The histories that run when no seed is named. Each lasts until it has exercised the switches that it requires.
+
+use crate::swarm::Swarm;
+
+/// The required switches of each seed, and its other ones.
+const SEEDS: [(&str, &str); 2] = [
+    (
+        "Counters,Ttls,Views,ConditionalWrites,Batches,Prepared,Changes,Undo,RewindTable,RewindPartitions,Kill",
+        "Backups,TinyStore,Indexes,Collections,Deletes,Truncate,RewindUndo,CutNode",
+    ),
+    (
+        "CqlDriver,Moves,Replication,Restore,ClusterLoss,Alter,PowerLoss",
+        "Backups,Security,Factors,Keyspaces,Statics,UserTypes,Deletes,WeakLevels,Drop,Repair,SlowLinks",
+    ),
+];
+
+pub const SEED_COUNT: u64 = SEEDS.len() as u64;
+
+/// Seeds count from 1.
+pub fn swarm(seed: u64) -> Swarm {
+    let (required, others) = SEEDS[seed as usize - 1];
+    Swarm { seed, on: format!("{required},{others}").parse().unwrap(), meet: required.parse().unwrap() }
+}
+
+/// For the test of determinism: it uses every kind of thread and connection, but costs little.
+pub fn short_swarm() -> Swarm {
+    Swarm { seed: 1, on: "Backups,Security,CqlDriver,Changes,Restore,Kill".parse().unwrap(), meet: Default::default() }
+}
