@@ -25,10 +25,10 @@ mod peer_port;
 mod readiness;
 mod revocations;
 mod sstables;
-pub(crate) mod tiny_store;
 mod tasks;
 #[cfg(test)]
 mod tests;
+pub(crate) mod tiny_store;
 
 use std::io;
 use std::path::PathBuf;
