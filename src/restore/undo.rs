@@ -274,13 +274,6 @@ impl UndoPlan {
             }
             self.removed_again.push(RemovedAgain { name, live, by });
         }
-
-        if self.lacks_history() {
-            self.warnings.push(format!(
-                "the cluster no longer knows what has followed {removal}: deleted rows may return, and rewound \
-                 partitions may get no old rows"
-            ));
-        }
     }
 
     /// Warns of each merged table whose partitions were rewound to a time after the `removal`, and returns their names.

@@ -75,6 +75,17 @@ impl Planned {
             None => reason,
         })
     }
+
+    /// Call it after the logs have been read, because they decide whether a gap in the history matters.
+    fn warn_of_unknown_history(&mut self) {
+        if self.plan.lacks_history() {
+            self.told.restore.get_or_insert_default().warnings.push(format!(
+                "the cluster no longer knows what has followed {}: deleted rows may return, and rewound partitions \
+                 may get no old rows",
+                self.removal
+            ));
+        }
+    }
 }
 
 impl Undoing<'_> {
@@ -82,6 +93,7 @@ impl Undoing<'_> {
         let mut planned = self.prepare().await?;
         let now = lane.now();
         self.read_logs(&mut planned, now, lane.clone()).await?;
+        planned.warn_of_unknown_history();
         self.survey(&mut planned, lane.clone()).await?;
         self.compare(&mut planned, lane).await?;
         planned.told.purged_tables = self.purged_tables(&planned, now);
@@ -218,6 +230,7 @@ impl Undoing<'_> {
         let now = lane.now();
         announcement.during(self.read_logs(planned, now, lane.clone())).await?;
         self.check_purged(planned, now)?;
+        planned.warn_of_unknown_history();
 
         let old = announcement.during(self.survey(planned, lane.clone())).await?;
         if announcement.is_empty() {
