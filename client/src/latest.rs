@@ -5,11 +5,14 @@
 use tokio::time::Instant;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Request};
-use trefoil_proto::LATEST_HEADER;
+use trefoil_proto::v1::restore_client::RestoreClient;
 use trefoil_proto::v1::ring_client::RingClient;
 use trefoil_proto::v1::{
-    AbortRingRequest, ApplySchemaRequest, ApplySchemaResponse, RingMember, RingStatus, RingStatusRequest,
+    AbortRingRequest, ApplySchemaRequest, ApplySchemaResponse, RestoreStatusRequest, RestoreStatusResponse, RingMember,
+    RingStatus, RingStatusRequest,
 };
+use trefoil_proto::{LATEST_HEADER, MESSAGE_BYTES_MAX};
+use uuid::Uuid;
 
 use crate::admin::{CALL_TIMEOUT, Schema, apply_script, describe, request};
 use crate::client::Client;
@@ -48,6 +51,17 @@ impl Client {
     pub async fn latest_nodes(&self) -> Result<Vec<RingMember>> {
         let list = |channel, asked| async { answer(RingClient::new(channel).list_nodes(asked).await) };
         Ok(self.ask_current_node(list).await?.nodes)
+    }
+
+    /// Like [`Client::restore_report`], but from current metadata.
+    #[doc(hidden)]
+    pub async fn latest_restore_report(&self, restore: Uuid) -> Result<RestoreStatusResponse> {
+        let named = |()| RestoreStatusRequest { restore: restore.as_bytes().to_vec().into() };
+        let report = |channel, asked: Request<()>| async {
+            let mut service = RestoreClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
+            answer(service.restore_status(asked.map(named)).await)
+        };
+        self.ask_current_node(report).await
     }
 
     /// Tries the nodes in turn, because the nearest may be cut off or have a full disk. No attempt begins after

@@ -34,9 +34,9 @@ pub const MESSAGE_BYTES_MAX: usize = 20 << 20;
 /// The response header of `Cluster.Watch` that holds the end of a catch-up, in microseconds since 1970 (`clock.proto`).
 pub const CATCH_UP_HEADER: &str = "trefoil-catch-up-end-us";
 
-/// With this request header, `Ring.Status`, `Ring.ListNodes`, `Schema.Describe` and `Cql.ApplySchema` reflect every
-/// committed change, or fail. A node adds at most four entries a second to the metadata log for such requests.
-/// Released nodes ignore it.
+/// With this request header, `Ring.Status`, `Ring.ListNodes`, `Schema.Describe`, `Cql.ApplySchema` and
+/// `Restore.RestoreStatus` reflect every committed change, or fail. A node adds at most four entries a second to the
+/// metadata log for such requests. Older nodes may ignore it.
 #[doc(hidden)]
 pub const LATEST_HEADER: &str = "trefoil-latest-metadata";
 

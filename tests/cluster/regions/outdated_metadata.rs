@@ -8,6 +8,7 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use trefoil_client::Client;
 use trefoil_proto::v1::ApplySchemaRequest;
 use trefoil_proto::v1::Consistency::LocalQuorum;
+use uuid::Uuid;
 
 use super::Regions;
 use crate::door::{Door, statement};
@@ -75,6 +76,11 @@ async fn a_node_that_is_cut_off_acknowledges_no_statement_from_its_own_metadata(
     let client = Client::builder(regions.cluster.endpoints()).coordinator(3).connect().await.unwrap();
     assert!(client.schema().await.unwrap().keyspaces.iter().any(|keyspace| keyspace.name == "gone"));
     assert!(client.latest_schema().await.is_err_and(|error| error.to_string().contains(REFUSAL)));
+
+    // A command that follows a restore or an undo takes its absence for its end.
+    let restore = Uuid::new_v4();
+    assert!(client.restores(Some(restore)).await.unwrap().is_empty());
+    assert!(client.latest_restore_report(restore).await.is_err_and(|error| error.to_string().contains(REFUSAL)));
 
     let client = Client::builder(regions.cluster.endpoints()).region("ap").connect().await.unwrap();
     let latest =

@@ -39,8 +39,8 @@ mod salvage;
 /// The polling interval.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Consecutive polls that must miss the restore before it counts as ended. Each asks another node, and one node may not
-/// know of the restore yet.
+/// Consecutive polls that must miss the restore before it counts as ended. Each asks another node, because an older one
+/// answers from its own metadata, which may lack the restore.
 pub(super) const POLLS_WITHOUT_RESTORE: usize = 3;
 
 /// Every live node has applied a metadata change within this time.
@@ -355,12 +355,24 @@ pub(super) enum Found {
 }
 
 async fn look(client: &Client, restore: Uuid, plan: &RestorePlan) -> trefoil_client::Result<Found> {
-    for _ in 0..POLLS_WITHOUT_RESTORE {
-        if let Some(found) = client.restores(Some(restore)).await?.pop() {
+    for misses in 0..POLLS_WITHOUT_RESTORE {
+        if let Some(found) = poll(client, restore, misses).await?.restores.pop() {
             return Ok(Found::UnderWay(found));
         }
     }
-    Ok(missing(plan, &client.schema().await?).map_or(Found::Made, Found::Missing))
+    Ok(missing(plan, &client.latest_schema().await?).map_or(Found::Made, Found::Missing))
+}
+
+/// Reports a restore that the preceding `misses` polls have not found. The last poll uses current metadata.
+pub(super) async fn poll(
+    client: &Client,
+    restore: Uuid,
+    misses: usize,
+) -> trefoil_client::Result<RestoreStatusResponse> {
+    match misses + 1 < POLLS_WITHOUT_RESTORE {
+        true => client.restore_report(Some(restore)).await,
+        false => client.latest_restore_report(restore).await,
+    }
 }
 
 /// The first thing that a plan makes and the schema does not have.

@@ -177,7 +177,11 @@ async fn look(client: &Client, rewind: Uuid, awaited: &mut Vec<u32>) -> trefoil_
     Ok(match listed.map(|info| info.state()) {
         Some(RewindState::Complete) => Found::Made,
         Some(RewindState::Loading) => Found::UnderWay(client.restores(Some(rewind)).await?.pop().unwrap_or_default()),
-        _ => Found::Missing("the earlier contents".to_owned()),
+        // The node that has listed the rewinds may lag.
+        _ => match client.latest_restore_report(rewind).await?.restores.pop() {
+            Some(found) => Found::UnderWay(found),
+            None => Found::Missing("the earlier contents".to_owned()),
+        },
     })
 }
 

@@ -9,7 +9,7 @@ use uuid::Uuid;
 
 use super::live_load::{LoadOptions, once_archived, show_download};
 use super::overlaps::Overlaps;
-use super::restore::{Found, POLL_INTERVAL, POLLS_WITHOUT_RESTORE, catching_up, lost_ranges, plan_json, wait};
+use super::restore::{Found, POLL_INTERVAL, POLLS_WITHOUT_RESTORE, catching_up, lost_ranges, plan_json, poll, wait};
 use crate::cli::connection::global::Global;
 use crate::cli::terminal::error::Result;
 use crate::cli::terminal::output::{self, Align, bytes, count};
@@ -163,8 +163,8 @@ impl Undo {
 /// An undo is under way until all live nodes, and a quorum, have loaded it.
 async fn look(client: &Client, restore: Uuid, since_us: i64) -> trefoil_client::Result<Found> {
     let ended = |is_abandoned| if is_abandoned { Found::Missing("the old rows".to_owned()) } else { Found::Made };
-    for _ in 0..POLLS_WITHOUT_RESTORE {
-        let mut report = client.restore_report(Some(restore)).await?;
+    for misses in 0..POLLS_WITHOUT_RESTORE {
+        let mut report = poll(client, restore, misses).await?;
         let open = report.catching_up.pop();
         let open = open.filter(|it| !it.waits_for.is_empty() || it.nodes.iter().any(|node| node.share.is_some()));
         if let Some(found) = report.restores.pop().or(open) {

@@ -7,8 +7,8 @@ use trefoil_proto::v1;
 use trefoil_proto::v1::restore_server::Restore;
 use uuid::Uuid;
 
-use super::guard;
 use super::service::{apply, service};
+use super::{guard, latest};
 use crate::admin::Admin;
 
 pub(super) struct RestoreService(pub(super) Arc<Admin>);
@@ -29,6 +29,7 @@ impl Restore for RestoreService {
         &self,
         request: Request<v1::RestoreStatusRequest>,
     ) -> Result<Response<v1::RestoreStatusResponse>, Status> {
+        latest::catch_up_if_asked(&self.0, request.metadata()).await?;
         self.0.restore_status(request.into_inner()).await.map(Response::new)
     }
 
