@@ -49,7 +49,9 @@ impl Shape {
             _ => &[3],
         };
         let zone_count = *zone_counts.choose(&mut random).unwrap();
+        let needs_only_replica = swarm.meet.0.iter().any(|(one, other)| [*one, *other].contains(&Switch::LastCopy));
         let factors = match swarm.is_on(Switch::Factors) {
+            true if needs_only_replica => 1..=zone_count,
             true => *[1, 1, 2, 2, 3].choose(&mut random).unwrap()..=zone_count,
             false => 3..=3,
         };
@@ -72,6 +74,9 @@ impl Shape {
             }
             let regions: Vec<&str> = shape.regions.sample(&mut random, count).copied().collect();
             shape.keyspaces.insert(name, shape.draw_factors(regions, &mut random));
+        }
+        if needs_only_replica && *shape.factors.start() == 1 {
+            shape.keyspaces.insert(KEYSPACES[0], [(REGIONS[0], 1)].into());
         }
         shape
     }

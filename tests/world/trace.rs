@@ -21,6 +21,11 @@ pub fn unix_us(time: Duration) -> i64 {
     (UNIX_EPOCH.elapsed().unwrap() - (elapsed() - time)).as_micros() as i64
 }
 
+/// The inverse of [`unix_us`].
+pub fn time_of_trace(time_us: i64) -> Duration {
+    Duration::from_micros((time_us - unix_us(Duration::ZERO)).max(0) as u64)
+}
+
 pub fn line(text: Arguments) {
     println!("{:9.3} {text}", elapsed().as_secs_f64());
 }

@@ -59,7 +59,7 @@ impl Failed<'_> {
         let is_excused = match failure.code {
             Code::Unavailable | Code::DeadlineExceeded | Code::Aborted | Code::ResourceExhausted => {
                 Excuse::apply_first(&[
-                    (Excuse::Coordinator, health.is_faulty(node) || node.is_gone()),
+                    (Excuse::Coordinator, health.is_faulty(node) || node.is_gone() || self.may_await_a_peer(&health)),
                     (Excuse::NoQuorum, !self.has_replicas(&health)),
                     (Excuse::Detection, health.has_worsened),
                     (Excuse::TableChanging, is_changing),
@@ -92,6 +92,14 @@ impl Failed<'_> {
     fn had_effect(&self, before: Duration, matches: fn(&Effect) -> bool) -> bool {
         let since_us = unix_us(self.began.saturating_sub(before));
         self.tables.iter().any(|table| self.ledger.had_effect(table, since_us, matches))
+    }
+
+    /// A node that has been restarted serves nothing until another node with data has answered.
+    fn may_await_a_peer(&self, health: &Health) -> bool {
+        let node = &self.call.route.node;
+        let mut others = self.cluster.nodes().into_iter().filter(|other| other.id != node.id && other.is_member());
+        self.cluster.incidents.health_since(self.cluster.founded()).is_faulty(node)
+            && others.all(|other| health.is_faulty(&other))
     }
 
     fn has_replicas(&self, health: &Health) -> bool {
@@ -136,12 +144,15 @@ fn can_meet(level: Consistency, factors: &Factors, own_region: &str, health: &He
 
 /// The time of the trace up to which a node must know all changes of the metadata.
 pub fn known_since(cluster: &Cluster, node: &Node) -> Duration {
+    let before = |time: Duration| cluster.incidents.health(time.saturating_sub(METADATA_CATCH_UP), time);
+
+    // A new fault of another node may have removed the leader.
     let mut time = elapsed();
-    loop {
-        let health = cluster.incidents.health(time.saturating_sub(METADATA_CATCH_UP), time);
-        if time.is_zero() || !(health.may_lag(node) || health.has_worsened) {
-            return time;
-        }
+    if before(time).has_worsened {
+        time = time.saturating_sub(METADATA_CATCH_UP);
+    }
+    while !time.is_zero() && before(time).may_lag(node) {
         time = time.saturating_sub(METADATA_CATCH_UP / 2);
     }
+    time
 }

@@ -57,7 +57,7 @@ pub fn new_ledger(cluster: &Cluster) -> Ledger {
         has_old_level: cluster.settings.founding_level < Level::FOUR,
         loses_replicas: cluster.shape.has_spare_copy
             && any(&[Switch::DamagedFile, Switch::RevertedDisk, Switch::Replacement])
-            || swarm.can_use(Switch::LastCopy)
+            || (swarm.can_use(Switch::LastCopy) && *cluster.shape.factors.start() == 1)
             || swarm.can_use(Switch::RegionLoss),
     })
 }

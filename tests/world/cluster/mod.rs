@@ -42,7 +42,7 @@ pub use self::settings::Settings;
 use crate::reach::{During, Reach};
 use crate::shape::Shape;
 use crate::swarm::{Swarm, Switch};
-use crate::trace::trace;
+use crate::trace::{elapsed, trace};
 use crate::wait::until;
 
 const NAME: &str = "world";
@@ -101,6 +101,7 @@ pub struct Cluster {
 #[derive(Default)]
 struct Generation {
     number: u32,
+    founded: Duration,
     /// Includes those that are gone.
     nodes: Vec<Arc<Node>>,
 }
@@ -161,7 +162,7 @@ impl Cluster {
         }
         trace!("cluster: generation {number} has {vnodes} vnodes on {zones:?}");
 
-        *self.generation.lock() = Generation { number, nodes: Vec::new() };
+        *self.generation.lock() = Generation { number, founded: elapsed(), nodes: Vec::new() };
         let nodes: Vec<_> = zones.into_iter().map(|(region, zone)| self.add_node(region, zone)).collect();
         for node in &nodes {
             node.configure(&settings::of_founder(self, node, vnodes));
@@ -219,6 +220,11 @@ impl Cluster {
     /// Counts from 1. Connections work only within their generation.
     pub fn generation(&self) -> u32 {
         self.generation.lock().number
+    }
+
+    /// The time of the trace at which this generation began.
+    pub fn founded(&self) -> Duration {
+        self.generation.lock().founded
     }
 
     /// The nodes that have neither retired nor been destroyed, whether they are running or not.

@@ -13,11 +13,14 @@ struct Versions {
     all: Vec<Factors>,
     /// Those from this one on may be in effect.
     first_possible: usize,
+    /// Whether the last one must be in effect once no plan runs.
+    is_pursued: bool,
 }
 
 impl Replication {
     pub(super) fn new(shape: &Shape) -> Replication {
-        let versions = |factors: &Factors| Versions { all: vec![factors.clone()], first_possible: 0 };
+        let versions =
+            |factors: &Factors| Versions { all: vec![factors.clone()], first_possible: 0, is_pursued: false };
         Replication(Mutex::new(shape.keyspaces.iter().map(|(name, factors)| (*name, versions(factors))).collect()))
     }
 
@@ -35,20 +38,32 @@ impl Replication {
     }
 
     pub fn begin_change(&self, keyspace: &str, factors: Factors) {
-        self.0.lock().get_mut(keyspace).unwrap().all.push(factors);
+        let mut keyspaces = self.0.lock();
+        let versions = keyspaces.get_mut(keyspace).unwrap();
+        versions.all.push(factors);
+        versions.is_pursued = true;
+    }
+
+    /// Its plan may be aborted.
+    pub fn doubt_change(&self, keyspace: &str) {
+        self.0.lock().get_mut(keyspace).unwrap().is_pursued = false;
     }
 
     /// No plan runs, and the cluster has reported these factors.
     pub fn confirm(&self, keyspace: &str, factors: Factors) {
         let mut keyspaces = self.0.lock();
         let versions = keyspaces.get_mut(keyspace).unwrap();
-        assert!(versions.all.contains(&factors), "broken promise `schema`: nobody gave {keyspace} {factors:?}");
+        let expected =
+            &versions.all[if versions.is_pursued { versions.all.len() - 1 } else { versions.first_possible }..];
+        assert!(expected.contains(&factors), "broken promise `schema`: {keyspace} has {factors:?}, not {expected:?}");
+
         versions.first_possible = versions.all.len();
         versions.all.push(factors);
     }
 
     /// The keyspace is gone, and may come back from any backup.
     pub fn forget(&self, keyspace: &str) {
+        self.doubt_change(keyspace);
         self.0.lock().get_mut(keyspace).unwrap().first_possible = 0;
     }
 

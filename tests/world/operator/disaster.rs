@@ -17,7 +17,7 @@ use crate::excuses::Excuse;
 use crate::ledger::{Effect, Presence, now_us};
 use crate::shape::KEYSPACES;
 use crate::swarm::Switch;
-use crate::trace::{elapsed, trace, unix_us};
+use crate::trace::{elapsed, time_of_trace, trace, unix_us};
 
 /// How long a node takes to resume archiving after its start, or to reach its peers again.
 const RESUMPTION: Duration = Duration::from_secs(5);
@@ -105,12 +105,50 @@ fn destroy_a_node(operator: &Operator) -> Ongoing {
 
 struct Loss {
     cluster_id: String,
-    /// The archive must reach this time.
-    archived_us: i64,
+    recovery_point: RecoveryPoint,
     /// Whether every table may have been missing at some time since.
     may_be_empty: bool,
     /// The options that name a mirror, if the restore uses one.
     mirror: Option<String>,
+}
+
+/// The time that a restore of the latest state must reach.
+#[derive(Clone, Copy)]
+pub struct RecoveryPoint {
+    archived_us: i64,
+    /// Whether a gap in the archive may end it earlier.
+    may_have_gap: bool,
+}
+
+impl RecoveryPoint {
+    /// Call it before the catalog forgets the backups.
+    pub fn new(operator: &Operator, archived_us: i64) -> RecoveryPoint {
+        // A backup has the data that a node has rebuilt before it.
+        let newest = operator.catalog.notes.borrow().backups.iter().map(|backup| backup.cut_us).max();
+        let covered = newest.filter(|_| !operator.ever_had(&[Switch::DamagedObject])).map(time_of_trace);
+        let since = covered.unwrap_or(operator.cluster.founded());
+        RecoveryPoint { archived_us, may_have_gap: refusals::may_have_gaps(operator, since) }
+    }
+
+    /// `option` is `--latest` or `--salvage`.
+    pub fn target(self, option: &str) -> Target {
+        Target::open_since(option, if self.may_have_gap { 0 } else { self.archived_us })
+    }
+
+    /// `result` is that of the restore, unless it was refused.
+    pub fn check(self, operator: &Operator, result: Option<&Json>) {
+        let Some(result) = result else {
+            return assert!(
+                operator.ever_had(&[Switch::DamagedObject]),
+                "restored: the latest time cannot be restored"
+            );
+        };
+
+        if let Some(at_us) = result["at_us"].as_i64().filter(|at_us| *at_us < self.archived_us) {
+            assert!(self.may_have_gap, "recovery-point: restored {at_us}, but expected {}", self.archived_us);
+            Excuse::ArchiveGap.apply();
+        }
+    }
 }
 
 /// The start of the last period in which a quorum of every keyspace could archive for as long as the recovery point.
@@ -137,8 +175,9 @@ fn last_archived_us(operator: &Operator, ready_us: i64) -> i64 {
 }
 
 fn lose(operator: &Operator) -> Loss {
+    let archived_us = last_archived_us(operator, operator.catalog.notes.borrow().ready_us);
+    let recovery_point = RecoveryPoint::new(operator, archived_us);
     let notes = operator.catalog.notes.take();
-    let archived_us = last_archived_us(operator, notes.ready_us);
     let may_be_empty = !operator.ledger.must_restore_a_table(archived_us.max(notes.ready_us), now_us());
 
     let drops = operator.ledger.tables().into_iter().map(|table| Effect::Drop { table: table.name });
@@ -153,7 +192,7 @@ fn lose(operator: &Operator) -> Loss {
         entry.rewinds.clear();
     }
     operator.catalog.lost_clusters.borrow_mut().push(notes.cluster_id.clone());
-    Loss { cluster_id: notes.cluster_id, archived_us, may_be_empty, mirror: None }
+    Loss { cluster_id: notes.cluster_id, recovery_point, may_be_empty, mirror: None }
 }
 
 async fn recover(operator: &Operator<'_>, loss: Loss) {
@@ -166,33 +205,22 @@ async fn recover(operator: &Operator<'_>, loss: Loss) {
     let mut result = None;
     if !operator.may(Switch::Salvage) || operator.one_in(3) {
         // This is refused if an outage has stranded later writes.
-        result = restore_all(operator, &mut entries, scope, Target::open("--latest"), &["nothing to restore"]).await;
+        let target = loss.recovery_point.target("--latest");
+        result = restore_all(operator, &mut entries, scope, target, &["nothing to restore"]).await;
     }
     if result.is_none() {
         let _during = operator.during(Switch::Salvage);
         let excuses: &[_] = if loss.may_be_empty { &["no keyspaces"] } else { &[] };
-        result = restore_all(operator, &mut entries, scope, Target::open("--salvage"), excuses).await;
+        result = restore_all(operator, &mut entries, scope, loss.recovery_point.target("--salvage"), excuses).await;
     }
 
     if result.is_some() || !loss.may_be_empty {
-        check_recovery_point(operator, result.as_ref(), loss.archived_us);
+        loss.recovery_point.check(operator, result.as_ref());
     }
     if result.is_none() {
         operator.cluster.create_application_role().await;
     }
     schema::note_readiness(operator).await;
-}
-
-/// `result` is that of a restore of the latest time, unless it was refused.
-pub fn check_recovery_point(operator: &Operator, result: Option<&Json>, archived_us: i64) {
-    let Some(result) = result else {
-        return assert!(operator.ever_had(&[Switch::DamagedObject]), "restored: the latest time cannot be restored");
-    };
-
-    if let Some(at_us) = result["at_us"].as_i64().filter(|at_us| *at_us < archived_us) {
-        let is_excused = Excuse::apply_first(&[(Excuse::ArchiveGap, refusals::may_have_gaps(operator))]);
-        assert!(is_excused, "recovery-point: restored {at_us}, but expected {archived_us}");
-    }
 }
 
 /// Restores every table of a time, checks which came back, and returns the command's result. The scope has the options,

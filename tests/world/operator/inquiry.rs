@@ -131,7 +131,7 @@ async fn await_loads(operator: &Operator<'_>, evidence: &Evidence) {
 
         let load = load.to_string();
         let is_damaged = load.contains("damaged") && operator.ever_had(&[Switch::DamagedObject]);
-        let is_final = load.contains("archive has a gap") && refusals::may_have_gaps(operator);
+        let is_final = load.contains("archive has a gap") && refusals::may_have_gaps(operator, Duration::ZERO);
         if (is_damaged || is_final) && began.elapsed() > OBJECT_REPAIR {
             cancel(operator, evidence).await;
         }

@@ -25,13 +25,13 @@ pub async fn endanger(operator: &Operator<'_>) {
         return;
     }
 
-    let _during = operator.during(Switch::LastCopy);
     let standstill = Standstill::begin(operator).await;
     let Some(node) = choose_victim(operator).await else { return };
     let is_on_node = |keyspace| is_single(keyspace) && cluster.replication.regions(keyspace) == [&node.place.region];
     let entries: Vec<&Locked> = standstill.entries.iter().filter(|entry| is_on_node(entry.table.keyspace())).collect();
     let Some(keyspace) = entries.first().map(|entry| entry.table.keyspace()) else { return };
 
+    let _during = operator.during(Switch::LastCopy);
     backups::create(operator).await;
     let is_only_keyspace = entries.iter().all(|entry| entry.table.keyspace() == keyspace);
     if is_only_keyspace && operator.picks(Switch::Replication, 2) {

@@ -6,6 +6,7 @@ use tokio::time::sleep;
 use trefoil::metadata::Level;
 
 use super::change::Pending;
+use super::disaster::RecoveryPoint;
 use super::refusals::RECOVERY;
 use super::restore::{self, Target};
 use super::standstill::Standstill;
@@ -25,8 +26,8 @@ pub async fn restore_during(operator: &Operator<'_>) {
     }
 
     let cluster = operator.cluster;
-    let _during = operator.during(Switch::Outage);
     let standstill = Standstill::begin(operator).await;
+    let _during = operator.during(Switch::Outage);
     let entry = operator.choose(&standstill.entries).unwrap();
     let factors = cluster.replication.latest(entry.table.keyspace());
 
@@ -80,12 +81,13 @@ pub async fn lose_region(operator: &Operator<'_>) {
         return;
     }
 
-    let _during = operator.during(Switch::RegionLoss);
     let mut standstill = Standstill::begin(operator).await;
     let victims = dispensable_region(operator).await;
     if victims.is_empty() {
         return;
     }
+
+    let _during = operator.during(Switch::RegionLoss);
 
     // All earlier writes have time to leave the region.
     let loss = Loss::Region { number: cluster.shape.region_number(region), since_us: now_us() };
@@ -109,6 +111,7 @@ pub async fn lose_region(operator: &Operator<'_>) {
     }
     let losing = Pending::begin(operator, &losses).await;
     let archived_us = now_us() - cluster.settings.recovery_point().as_micros() as i64;
+    let recovery_point = RecoveryPoint::new(operator, archived_us);
     trace!("operator: region {region} is lost");
     victims.iter().for_each(|node| node.destroy());
     operator.pause_ms(4_000..15_000).await;
@@ -131,10 +134,10 @@ pub async fn lose_region(operator: &Operator<'_>) {
         entries.for_each(|entry| entry.exists_since_us = None);
         if operator.cluster.setup.swarm.is_on(Switch::Backups) {
             let scope = format!("--keyspace {keyspace} --region {region}={heir}");
-            let target = Target::open("--latest");
+            let target = recovery_point.target("--latest");
             let result =
                 disaster::restore_all(operator, &mut standstill.entries, (&scope, keyspace), target, &[]).await;
-            disaster::check_recovery_point(operator, result.as_ref(), archived_us);
+            recovery_point.check(operator, result.as_ref());
         }
     }
     standstill.forget_history(operator);

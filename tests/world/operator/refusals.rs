@@ -30,8 +30,8 @@ pub enum Refusal {
     /// The node that made the plan had missed a change of the table.
     StalePlan,
     OpenWrites,
-    /// A removal cannot reach a quorum of some region.
-    Unfenced,
+    /// A removal or an upgrade needs nodes that do not answer.
+    NodesAbsent,
     /// It ends with a backup.
     Unprotected,
 
@@ -70,7 +70,8 @@ const PHRASES: &[(Refusal, &str)] = &[
     (Refusal::PlanRuns, "a plan is running"),
     (Refusal::StalePlan, "after the plan was made"),
     (Refusal::StalePlan, "it changed while the rewind was planned"),
-    (Refusal::Unfenced, "could go on acknowledging writes"),
+    (Refusal::NodesAbsent, "could go on acknowledging writes"),
+    (Refusal::NodesAbsent, "cannot finish the upgrade"),
     (Refusal::OpenWrites, "retry once all nodes have been up for two minutes"),
 ];
 
@@ -151,7 +152,7 @@ fn passes(operator: &Operator, reply: &Reply, refusal: Refusal) -> bool {
             (Excuse::Loading, had(Switch::Restore) || (was_delayed && operator.ever_had(&[Switch::Restore])))
         }
         Refusal::PlanRuns => (Excuse::PlanRuns, had(Switch::Moves)),
-        Refusal::StalePlan | Refusal::Unfenced => (Excuse::Interrupted, was_disturbed(operator, reply)),
+        Refusal::StalePlan | Refusal::NodesAbsent => (Excuse::Interrupted, was_disturbed(operator, reply)),
         Refusal::OpenWrites => {
             (Excuse::Interrupted, operator.had_faults_since(reply.began.saturating_sub(Duration::from_secs(120))))
         }
@@ -174,7 +175,7 @@ fn is_final(operator: &Operator, reply: &Reply) -> bool {
         let cause = match refusal {
             Refusal::OldLevel => (Excuse::OldLevel, reply.was_level_old),
             Refusal::Damage => (Excuse::DamagedObject, names_damage),
-            Refusal::Gap => (Excuse::ArchiveGap, names_damage || may_have_gaps(operator)),
+            Refusal::Gap => (Excuse::ArchiveGap, names_damage || may_have_gaps(operator, Duration::ZERO)),
             Refusal::StrandedWrites => (Excuse::StrandedWrites, operator.had_faults_since(Duration::ZERO)),
             Refusal::CancelledUndo => (Excuse::CancelledUndo, may_cancel && !reply.command.contains("--salvage")),
             _ => return false,
@@ -183,8 +184,9 @@ fn is_final(operator: &Operator, reply: &Reply) -> bool {
     })
 }
 
-pub fn may_have_gaps(operator: &Operator) -> bool {
-    operator.cluster.bucket.has_damaged_log() || operator.ever_had(LOST_COPIES)
+/// Whether the archive may have a gap after this time of the trace.
+pub fn may_have_gaps(operator: &Operator, since: Duration) -> bool {
+    operator.cluster.bucket.has_damaged_log() || operator.cluster.incidents.any_since(LOST_COPIES, since)
 }
 
 /// After these, a node's data has not all passed through its archived log.

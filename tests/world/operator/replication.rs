@@ -25,6 +25,7 @@ pub async fn change(operator: &Operator<'_>) {
     drop(entry);
 
     if operator.picks(Switch::Interruptions, 2) {
+        cluster.replication.doubt_change(keyspace);
         ring::abort(operator).await;
     }
     inquiry::agree_on_metadata(operator).await;

@@ -35,7 +35,12 @@ impl Target {
 
     /// `--latest` or `--salvage`, whose time only the result [tells](refine).
     pub fn open(option: &str) -> Target {
-        Target { option: option.to_owned(), point: Point::Between(0, now_us() + DAY_US), earliest_us: 0 }
+        Target::open_since(option, 0)
+    }
+
+    /// The same, if the archive must reach `archived_us`. That bound also holds for a command that is interrupted.
+    pub fn open_since(option: &str, archived_us: i64) -> Target {
+        Target { option: option.to_owned(), point: Point::Between(archived_us, now_us() + DAY_US), earliest_us: 0 }
     }
 
     /// Any time of this cluster.
@@ -81,10 +86,11 @@ pub fn excuses(operator: &Operator, target: &Target, entries: &[Locked]) -> Vec<
 /// Replaces an [open](Target::open) point in time by the one in a restore's result.
 pub fn refine(effects: &mut [Effect], result: &Json) {
     for effect in effects {
-        let Effect::Restore { to: to @ Point::Between(..), .. } = effect else { continue };
+        let Effect::Restore { to, .. } = effect else { continue };
+        let Point::Between(archived_us, _) = *to else { continue };
         *to = match result["at_us"].as_i64() {
             Some(at_us) if result["salvage"].is_null() => Point::At(at_us),
-            at_us => Point::Between(at_us.unwrap_or(0), now_us()),
+            at_us => Point::Between(at_us.unwrap_or(archived_us), now_us()),
         };
     }
 }

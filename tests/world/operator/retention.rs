@@ -28,8 +28,8 @@ pub async fn prune(operator: &Operator<'_>) {
 /// Lets two days pass beside the running cluster. After the first a prune marks objects, and after the second one
 /// removes them. The commands that follow need what is left.
 pub async fn pass_days(operator: &Operator<'_>) {
-    let _during = operator.during(Switch::Days);
     let mut standstill = Standstill::begin(operator).await;
+    let _during = operator.during(Switch::Days);
     backups::create(operator).await;
 
     let mut removed = 0;

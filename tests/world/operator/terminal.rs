@@ -40,7 +40,9 @@ impl Status {
             None => Status::Summary,
             Some("UNAVAILABLE" | "DEADLINE_EXCEEDED" | "ABORTED" | "RESOURCE_EXHAUSTED") => Status::Transient,
             // gRPC gives a broken connection any of these.
-            Some("UNKNOWN" | "CANCELLED" | "INTERNAL") if text(&report["error"]).contains("the node did not answer") => {
+            Some("UNKNOWN" | "CANCELLED" | "INTERNAL")
+                if text(&report["error"]).contains("the node did not answer") =>
+            {
                 Status::Transient
             }
             Some("UNKNOWN" | "CANCELLED" | "INTERNAL" | "UNIMPLEMENTED") => Status::Internal,

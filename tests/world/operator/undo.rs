@@ -1,14 +1,15 @@
 //! The undo of a TRUNCATE or DROP.
 
 use super::catalog::{Locked, Mark};
-use super::change::Change;
+use super::change::{Change, prepare_retry};
 use super::inquiry::{self, Evidence};
 use super::restore::Target;
 use super::terminal::{self, items, text};
-use super::{Operator, restore};
+use super::{Operator, refusals, restore};
 use crate::ledger::{Effect, Loss, Merge, Presence};
 use crate::swarm::Switch;
 use crate::tables::Timestamps;
+use crate::wait::until;
 
 const ACCEPT_PURGED: &str = "--accept-purged-deletes";
 
@@ -56,15 +57,15 @@ pub async fn undo(operator: &Operator<'_>, removal: Mark, mut entries: Vec<Locke
         if operator.one_in(3) {
             change.consents.push((ACCEPT_PURGED, Some(Loss::Deletions { since_us: removal.began_us })));
         } else {
-            change.excuses.push(ACCEPT_PURGED);
+            change.excuses.push("may have purged tombstones");
         }
     }
     // Below level 5 the guards read the event log. That loses events with a call or a node, and names no table that a
     // cancelled load or a DROP KEYSPACE has removed.
     let causes =
         [Switch::Interruptions, Switch::Drop, Switch::Kill, Switch::PowerLoss, Switch::Blackout, Switch::RevertedDisk];
-    if swarm.is_on(Switch::LevelRise) && causes.into_iter().any(|cause| swarm.is_on(cause)) {
-        change.excuses.push(ACCEPT_PURGED);
+    if !removal.is_recorded && causes.into_iter().any(|cause| swarm.is_on(cause)) {
+        change.excuses.extend(["no longer knows", "may have removed"]);
     }
     if operator.catalog.notes.borrow().keyspace_dropped_us > removal.began_us {
         change.excuses.push("may have removed");
@@ -80,7 +81,7 @@ pub async fn undo(operator: &Operator<'_>, removal: Mark, mut entries: Vec<Locke
 
     // Older removals can only be undone after this one.
     if let Some(older) = entries.iter().filter(|it| !it.table.is_counter).find_map(|entry| entry.removals.last()) {
-        check_guard(operator, older).await;
+        check_guard(operator, older, &restore::excuses(operator, &Target::before(older), &entries)).await;
     }
     entries.iter_mut().for_each(|entry| entry.removals.clear());
 
@@ -94,11 +95,22 @@ pub async fn undo(operator: &Operator<'_>, removal: Mark, mut entries: Vec<Locke
 }
 
 /// A later removal has not been undone, so it has taken the deletions that would hide some rows of this one.
-async fn check_guard(operator: &Operator<'_>, older: &Mark) {
+async fn check_guard(operator: &Operator<'_>, older: &Mark, excuses: &[&str]) {
     inquiry::agree_on_metadata(operator).await;
-    let plan = terminal::run(operator, &format!("undo {} --plan", older.id)).await;
+    let command = format!("undo {} --plan", older.id);
+    let plan = until("the undo of an older removal is planned or refused", async || {
+        let reply = terminal::run(operator, &command).await;
+        let Some(error) = reply.error.clone() else { return Ok(Some(reply)) };
+        if refusals::is_excused(operator, &reply, excuses) {
+            return Ok(None);
+        }
+        prepare_retry(operator, refusals::judge(operator, &reply)).await;
+        Err(error)
+    });
+    let Some(plan) = plan.await else { return };
 
     let warnings = items(&plan.result()["warnings"]);
-    let warns = warnings.iter().any(|warning| text(warning).contains("has not been undone"));
-    assert!(warns || plan.error.is_some(), "deleted: the undo of {} ignores a later removal: {warnings:?}", older.id);
+    let has = |phrase| warnings.iter().any(|warning| text(warning).contains(phrase));
+    let warns = has("has not been undone") || (!older.is_recorded && has("no longer knows"));
+    assert!(warns, "deleted: the undo of {} ignores a later removal: {warnings:?}", older.id);
 }

@@ -18,13 +18,20 @@ const COSTLY: [Switch; 4] = [Switch::TwoRegions, Switch::ThreeRegions, Switch::M
 const EXCLUSIVE: &[&[Switch]] = &[
     // Only one copy is lost at a time.
     &[Switch::DamagedFile, Switch::RevertedDisk, Switch::OddReplica, Switch::Replacement, Switch::LastCopy],
+    // The only replica of all vnodes is alone in its zone.
+    &[Switch::ManyNodes, Switch::LastCopy],
 ];
+
+/// These end all faults before they begin.
+const STANDSTILLS: [Switch; 4] = [Switch::Outage, Switch::LastCopy, Switch::RegionLoss, Switch::Days];
 
 #[derive(Default)]
 pub struct Matrix(BTreeMap<Pair, u32>);
 
 fn is_possible((one, other): Pair) -> bool {
-    one == other || !EXCLUSIVE.iter().any(|group| group.contains(&one) && group.contains(&other))
+    let is_exclusive = EXCLUSIVE.iter().any(|group| group.contains(&one) && group.contains(&other));
+    let is_calmed = STANDSTILLS.contains(&one) && other.kind() == Kind::Fault;
+    one == other || !(is_exclusive || is_calmed)
 }
 
 fn possible_pairs() -> impl Iterator<Item = Pair> {

@@ -81,6 +81,10 @@ impl Options {
         let Switches(mut on) = self.only.clone().unwrap_or(drawn.on);
         on.extend(&self.on.0);
         on.extend(self.is_real.then_some(Switch::Security));
-        Swarm { seed, on: Switches(&on - &self.off.0), meet: Pairs(&drawn.meet.0 | &self.meet.0) }
+
+        let on = &on - &self.off.0;
+        let mut meet = &drawn.meet.0 | &self.meet.0;
+        meet.retain(|(one, other)| on.contains(one) && on.contains(other));
+        Swarm { seed, on: Switches(on), meet: Pairs(meet) }
     }
 }
