@@ -100,6 +100,7 @@ pub mod last_copies {
 pub mod pacing {
     pub use crate::model::pacing::{Rate, RateLimiter, backoff};
     pub use crate::pacer::{Delays, Pacer, WINDOW_US};
+    pub use crate::repair::batch_size::BatchSize;
     pub use crate::vfs::burst::set_burst_bytes;
 }
 

@@ -47,6 +47,7 @@ pub use sources::{Found, Sources, to_renumber};
 
 pub mod audit;
 mod batch_hold;
+pub(crate) mod batch_size;
 mod confirmation;
 mod fetcher;
 mod importers;

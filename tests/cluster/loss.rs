@@ -5,7 +5,10 @@ use std::path::Path;
 use trefoil_proto::v1::Consistency::{All, One, Quorum};
 
 use crate::cluster::{Cluster, SCHEMA};
+use crate::nightly_audit;
+use crate::process::Settings;
 use crate::replication::{all_gone, delete_request, fast, metric, start, until_gone};
+use crate::restore_refusals::trefoil;
 use crate::verify::verify;
 use crate::wait::until;
 
@@ -104,4 +107,39 @@ async fn a_directory_from_before_a_keyspace_was_made_answers_nothing_of_it() {
         rebuilt => Err(format!("{rebuilt} vnodes are")),
     })
     .await;
+}
+
+/// The number of vnodes in each record of a comparison after a loss, from the log of one node.
+fn recorded_by(cluster: &Cluster, node: u32) -> Vec<u32> {
+    let log = cluster.node(node).log();
+    let records = log.lines().filter(|line| line.contains("are identical again"));
+    records.map(|line| line.rsplit_once("vnodes=").unwrap().1.trim().parse().unwrap()).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_audit_after_a_loss_keeps_its_progress_through_a_restart() {
+    let settings =
+        Settings { replication: "report_ms = 100\nclosed_behind_s = 15\n".to_owned(), ..Settings::default() };
+    let mut cluster = nightly_audit::loaded(settings, 24).await;
+    let spare = cluster.join("c").await;
+    cluster.kill(3);
+    let replace = format!("node replace 3 --with {spare} --yes");
+    until(&replace, async || match trefoil(&cluster, &replace).await {
+        (0, _) => Ok(()),
+        (_, printed) => Err(printed),
+    })
+    .await;
+
+    let first = until("node 1 has recorded progress", async || recorded_by(&cluster, 1).pop().ok_or("nothing")).await;
+    assert!(first < 64, "all vnodes were one batch");
+    cluster.kill(1);
+    cluster.start_one(1).await;
+
+    // Node 1 must pause after its start, so node 2 takes over.
+    until("every vnode is proven", async || {
+        let proven: u32 = [1, 2].into_iter().flat_map(|node| recorded_by(&cluster, node)).sum();
+        if proven >= 64 { Ok(()) } else { Err(proven) }
+    })
+    .await;
+    assert!(!recorded_by(&cluster, 2).is_empty());
 }

@@ -16,16 +16,16 @@ use crate::wait::until;
 /// The 64 vnodes of `app.kv` and of `app.blobs`.
 const UNITS: u64 = 128;
 
-/// A cluster with 6 MiB of data, which it audits at 1 MiB/s.
-async fn loaded() -> Cluster {
-    let mut cluster = Cluster::prepare(1, Settings::default());
+/// A cluster with about so many MiB of data, which it audits at 1 MiB/s.
+pub async fn loaded(settings: Settings, mib: usize) -> Cluster {
+    let mut cluster = Cluster::prepare(1, settings);
     cluster.ids().for_each(|id| cluster.node(id).add_settings("[repair]\ndisk_mib_per_s = 1\n"));
     cluster.begin().await;
     let door = cluster.door(1);
     door.apply("CREATE TABLE app.blobs (k bigint PRIMARY KEY, v blob)").await.unwrap();
     for key in 0..128 {
         until("a row is written", async || {
-            let cells = vec![CellWrite::set("v", value(Kind::Blob(vec![7_u8; 48 << 10].into())))];
+            let cells = vec![CellWrite::set("v", value(Kind::Blob(vec![7_u8; mib << 13].into())))];
             let change =
                 Change { op: Some(Op::Insert(RowWrite { clustering: Vec::new(), cells })), ..Change::default() };
             let table = Some(TableRef { keyspace: "app".to_owned(), name: "blobs".to_owned(), ..TableRef::default() });
@@ -66,7 +66,7 @@ async fn start_a_night(cluster: &Cluster) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_night_that_ends_at_its_window_succeeds_and_status_shows_the_cycle() {
-    let cluster = &loaded().await;
+    let cluster = &loaded(Settings::default(), 6).await;
     let schedule = json(cluster, "repair schedule").await;
     assert!(schedule["window_s"] == 4 * 3_600 && schedule["cycle_nights"].is_null(), "{schedule}");
     expect(cluster, "repair schedule --window soon", 2, &["expected a duration"]).await;

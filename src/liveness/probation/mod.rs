@@ -86,6 +86,8 @@ pub struct Probation {
 struct Evidence {
     record: Record,
     incarnation: u64,
+    /// The first handshake with that incarnation.
+    met_at: Option<Instant>,
     /// Set from the end of a link to the next handshake.
     is_lost: bool,
     reconnects: u64,
@@ -115,11 +117,16 @@ impl Probation {
     pub fn greeted(&mut self, node: NodeId, incarnation: u64, now: Instant) {
         let evidence = self.nodes.entry(node).or_default();
         if evidence.incarnation != incarnation {
-            *evidence = Evidence { incarnation, ..Evidence::default() };
+            *evidence = Evidence { incarnation, met_at: Some(now), ..Evidence::default() };
         } else if std::mem::take(&mut evidence.is_lost) {
             evidence.reconnects += 1;
             evidence.record.add(Fault::Reconnected, now);
         }
+    }
+
+    /// When this node first met the latest process of a peer.
+    pub fn met_at(&self, node: NodeId) -> Option<Instant> {
+        self.nodes.get(&node)?.met_at
     }
 
     /// Records the end of a link to an incarnation. It is a fault only if that process turns out to be still running.

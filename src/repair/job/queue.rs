@@ -8,16 +8,11 @@ use std::collections::{BTreeMap, VecDeque};
 use super::{Batch, SECOND_US, VnodeSet};
 use crate::model::pacing::backoff;
 use crate::model::{Instant, KeyspaceId, NodeId, TableId, Vnode};
+use crate::repair::batch_size::BatchSize;
 use crate::repair::outcome::AUDIT_UNITS_MAX;
 
 /// The first batch is this fraction of the vnodes.
 const FIRST_BATCH_DIVISOR: u32 = 32;
-
-/// After a batch that is faster than this, the size quadruples. Few batches keep the traffic of small tables low.
-const FAST_BATCH_US: u64 = 10 * SECOND_US;
-
-/// After a batch that is slower than this, the size halves. A crash or a pause loses the running batch.
-const SLOW_BATCH_US: u64 = 60 * SECOND_US;
 
 /// How many batches in a row must prove nothing before the queue is given up.
 const FAILURES_MIN: u32 = 8;
@@ -42,7 +37,7 @@ pub(super) struct Queue {
     work: VecDeque<Work>,
     /// The vnodes that [`Queue::admit`] has given a second attempt.
     repeated: VnodeSet,
-    batch_vnodes: u32,
+    batch_size: BatchSize,
     /// Since when batches have proven nothing, and how many.
     failing: Option<(Instant, u32)>,
     not_before: Instant,
@@ -50,10 +45,10 @@ pub(super) struct Queue {
 
 impl Queue {
     pub(super) fn new(keyspace: KeyspaceId, replicas: Vec<NodeId>, vnodes: VnodeSet) -> Queue {
-        let batch_vnodes = vnodes.len().div_ceil(FIRST_BATCH_DIVISOR);
+        let batch_size = BatchSize::new(vnodes.len().div_ceil(FIRST_BATCH_DIVISOR));
         let work = VecDeque::from([Work { vnodes: vnodes.clone(), is_retry: false }]);
         let (reasons, repeated, not_before) = (BTreeMap::new(), VnodeSet::default(), Instant(0));
-        Queue { keyspace, replicas, vnodes, reasons, work, repeated, batch_vnodes, failing: None, not_before }
+        Queue { keyspace, replicas, vnodes, reasons, work, repeated, batch_size, failing: None, not_before }
     }
 
     /// A queue that gets its work from [`Queue::admit`].
@@ -113,7 +108,7 @@ impl Queue {
                 tables.extend(vnodes.contains(first).then_some(*table));
                 alike = if vnodes.contains(first) { alike.intersection(vnodes) } else { alike.without(vnodes) };
             }
-            let vnodes = alike.lowest(self.batch_vnodes.min((AUDIT_UNITS_MAX / tables.len()) as u32));
+            let vnodes = alike.lowest(self.batch_size.vnodes().min((AUDIT_UNITS_MAX / tables.len()) as u32));
             let rest = wanted.without(&vnodes);
             if !rest.is_empty() {
                 self.work.push_front(Work { vnodes: rest, is_retry });
@@ -137,13 +132,8 @@ impl Queue {
         (began, now): (Instant, Instant),
         patience_us: u64,
     ) {
-        let took_us = now.since_us(began);
-        // A batch that proved nothing was slow because of a timeout, which smaller batches would only multiply.
-        if took_us > SLOW_BATCH_US && failed != *batch {
-            self.batch_vnodes = self.batch_vnodes.div_ceil(2);
-        } else if took_us < FAST_BATCH_US && failed.is_empty() && batch.len() == self.batch_vnodes {
-            self.batch_vnodes *= 4;
-        }
+        self.batch_size.adapt(now.since_us(began), batch.len(), failed.len());
+
         let half = failed.lowest(failed.len() / 2);
         let halves = [failed.without(&half), half].into_iter().filter(|vnodes| !vnodes.is_empty());
         self.work.extend(halves.map(|vnodes| Work { vnodes, is_retry: true }));

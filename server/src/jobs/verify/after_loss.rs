@@ -11,20 +11,19 @@
 //! comparison, the vnode neither moves nor purges tombstones, and a restore reads all its copies. At cluster level 1 the
 //! comparison heals nothing, and purging does not wait for it.
 //!
-//! The lowest live node runs it. The result is in the metadata; nothing else is stored.
+//! One node runs it, batch by batch, and records its progress in the metadata. Nothing else is stored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use trefoil::metadata::{ClusterState, Entry};
-use trefoil::model::{Instant, Keyspace, Vnode};
+use trefoil::model::{Instant, Keyspace, KeyspaceId, NodeId, Vnode};
 use trefoil::received::Slice;
-use trefoil::repair::outcome::Unproven;
-use trefoil::unstable::cold::CollectMap;
-use trefoil::unstable::pacing::backoff;
+use trefoil::repair::outcome::{AUDIT_UNITS_MAX, Unproven};
+use trefoil::unstable::pacing::{BatchSize, backoff};
 
-use super::Verifier;
+use super::{Verifier, batches};
 use crate::clock;
 use crate::replication::stream_resets;
 
@@ -34,6 +33,9 @@ const LOOK: Duration = Duration::from_secs(2);
 /// How long the metadata log may take.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Results are collected for this many microseconds before they are recorded, because every node stores each new state.
+const RECORD_EVERY_US: u64 = 5_000_000;
+
 /// The longest pause between two comparisons of a vnode whose replicas differ.
 const PAUSE_MAX: Duration = Duration::from_secs(3_600);
 
@@ -42,7 +44,7 @@ const UNAVAILABLE_PAUSE_MAX: Duration = Duration::from_secs(300);
 
 /// Compares what there is to compare, for as long as the node runs. `behind`: longer than a mutation is on its way.
 pub(crate) async fn compare_lost(verifier: Arc<Verifier>, behind: Duration) {
-    let mut comparer = Comparer { verifier, behind, due: BTreeMap::new() };
+    let mut comparer = Comparer { verifier, behind, drained: BTreeMap::new(), due: BTreeMap::new() };
     loop {
         tokio::time::sleep(LOOK).await;
         comparer.step().await;
@@ -52,6 +54,8 @@ pub(crate) async fn compare_lost(verifier: Arc<Verifier>, behind: Duration) {
 struct Comparer {
     verifier: Arc<Verifier>,
     behind: Duration,
+    /// The placement version of each vnode, and when the writes that were in flight before it have ended.
+    drained: BTreeMap<Vnode, (u64, Instant)>,
     due: BTreeMap<Slice, Due>,
 }
 
@@ -67,26 +71,117 @@ struct Due {
     is_reset: bool,
 }
 
+/// One round through the due vnodes of a keyspace.
+struct Pass {
+    size: BatchSize,
+    tried: BTreeSet<Vnode>,
+    /// Replicas that could not take part. Their other vnodes wait for the next pass.
+    unavailable: BTreeSet<NodeId>,
+}
+
+/// Results that have yet to be recorded.
+#[derive(Default)]
+struct Results {
+    /// With their placement versions.
+    proven: BTreeMap<Vnode, u64>,
+    unproven: BTreeMap<Vnode, Option<Unproven>>,
+}
+
 impl Comparer {
     async fn step(&mut self) {
-        if !self.verifier.cluster.is_lowest_alive() {
+        let state = self.verifier.cluster.state();
+        // Every node keeps these times, so that it can take over without a new pause.
+        self.follow_placements(&state);
+        if !self.is_in_charge() {
             return self.due.clear();
         }
-        let state = self.verifier.cluster.state();
+
         self.due.retain(|slice, _| state.keyspace(slice.0).is_some() && !state.names_tell(*slice));
         for keyspace in state.keyspaces() {
-            let vnodes = (0..state.ring().vnode_bits().count()).map(Vnode);
-            let lost = vnodes.filter(|vnode| !state.names_tell((keyspace.id, *vnode)));
-            let due: BTreeSet<Vnode> = lost.filter(|vnode| self.is_due(&state, keyspace, *vnode)).collect();
-            let unproven = self.verifier.unproven_vnodes(&state, keyspace, &due).await;
-            self.postpone(keyspace, &unproven);
-            self.reset_streams(keyspace, &unproven).await;
+            self.compare_keyspace(keyspace.id).await;
+        }
+    }
 
-            let equal = due.into_iter().filter(|vnode| !unproven.contains_key(vnode));
-            let equal: BTreeMap<Vnode, u64> = equal.map(|vnode| (vnode, state.ring().placement(vnode))).collect_map();
-            if !equal.is_empty() {
-                self.tell(keyspace, equal).await;
+    fn follow_placements(&mut self, state: &ClusterState) {
+        let drained_at = clock::after(self.behind);
+        for vnode in (0..state.ring().vnode_bits().count()).map(Vnode) {
+            let placement = state.ring().placement(vnode);
+            if self.drained.get(&vnode).is_none_or(|(known, _)| *known != placement) {
+                self.drained.insert(vnode, (placement, drained_at));
             }
+        }
+    }
+
+    /// Whether this is the lowest live node, apart from those that have just started and must still pause.
+    fn is_in_charge(&self) -> bool {
+        let cluster = &self.verifier.cluster;
+        let behind_us = u64::try_from(self.behind.as_micros()).unwrap_or(u64::MAX);
+        let met_at = |node| cluster.shared.peers.health.probation().met_at(node);
+        let has_paused = |node| met_at(node).is_none_or(|at| clock::now().since_us(at) >= behind_us);
+
+        let mut live = cluster.shared.live_data_nodes().into_iter();
+        live.find(|node| *node == cluster.node() || has_paused(*node)) == Some(cluster.node())
+    }
+
+    async fn compare_keyspace(&mut self, id: KeyspaceId) {
+        let mut pass = Pass { size: BatchSize::new(1), tried: BTreeSet::new(), unavailable: BTreeSet::new() };
+        let (mut results, mut recorded_at) = (Results::default(), clock::now());
+        loop {
+            let state = self.verifier.cluster.state();
+            let Some(keyspace) = state.keyspace(id) else { return };
+            let Some(batch) = self.next_batch(&state, keyspace, &pass).filter(|_| self.is_in_charge()) else {
+                return self.record(keyspace, results).await;
+            };
+
+            let began = clock::now();
+            let mut unproven = self.verifier.unproven_vnodes(&state, keyspace, &batch).await;
+            pass.size.adapt(clock::now().since_us(began), batch.len() as u32, unproven.len() as u32);
+            pass.tried.extend(&batch);
+            for reason in unproven.values() {
+                if let Some(Unproven::Replica { node, .. }) = reason {
+                    pass.unavailable.insert(*node);
+                }
+            }
+
+            let proven = batch.into_iter().filter(|vnode| !unproven.contains_key(vnode));
+            results.proven.extend(proven.map(|vnode| (vnode, state.ring().placement(vnode))));
+            results.unproven.append(&mut unproven);
+            if clock::now().since_us(recorded_at) >= RECORD_EVERY_US {
+                self.record(keyspace, std::mem::take(&mut results)).await;
+                recorded_at = clock::now();
+            }
+        }
+    }
+
+    /// The vnodes that have waited longest come first, so that those which keep failing cannot starve the others.
+    fn next_batch(&mut self, state: &ClusterState, keyspace: &Keyspace, pass: &Pass) -> Option<Vec<Vnode>> {
+        let vnodes = (0..state.ring().vnode_bits().count()).map(Vnode);
+        let mut due: Vec<Vnode> =
+            vnodes.filter(|vnode| !state.names_tell((keyspace.id, *vnode)) && !pass.tried.contains(vnode)).collect();
+        if due.is_empty() {
+            return None;
+        }
+
+        self.follow_placements(state);
+        let alive = self.verifier.cluster.shared.peers.alive();
+        let own = self.verifier.cluster.node();
+        let is_available = |node| (node == own || alive.contains(&node)) && !pass.unavailable.contains(&node);
+        due.retain(|vnode| {
+            let replicas = state.ring().replicas_of(keyspace, *vnode);
+            self.is_due(state, keyspace, *vnode) && replicas.nodes.iter().all(|replica| is_available(replica.node))
+        });
+        due.sort_by_key(|vnode| self.due[&(keyspace.id, *vnode)].at);
+
+        let size = (pass.size.vnodes() as usize).min(AUDIT_UNITS_MAX / state.tables_in(keyspace).count().max(1));
+        let oldest = *due.first()?;
+        batches(state, keyspace, due.into_iter(), size).into_iter().find(|batch| batch[0] == oldest)
+    }
+
+    async fn record(&mut self, keyspace: &Keyspace, Results { proven, unproven }: Results) {
+        self.postpone(keyspace, &unproven);
+        self.reset_streams(keyspace, &unproven).await;
+        if !proven.is_empty() {
+            self.tell(keyspace, proven).await;
         }
     }
 
@@ -133,20 +228,21 @@ impl Comparer {
         }
     }
 
-    /// Whether the pause of a keyspace vnode is over and all its replicas are alive.
+    /// Whether the pause of a keyspace vnode is over.
     fn is_due(&mut self, state: &ClusterState, keyspace: &Keyspace, vnode: Vnode) -> bool {
-        let placement = state.ring().placement(vnode);
-        let first = Due { placement, at: clock::after(self.behind), pause: self.behind, is_reset: false };
+        let (placement, at) = self.drained[&vnode];
+        let first = Due { placement, at, pause: self.behind, is_reset: false };
         let due = self.due.entry((keyspace.id, vnode)).or_insert(first);
-        let replicas = state.ring().replicas_of(keyspace, vnode);
-        // Comparisons with an unfilled heir would fail, and lengthen the pause for a plan that waits.
-        let is_unfilled = |node| state.unfilled_since(node, (keyspace.id, vnode)).is_some();
-        if due.placement != placement || replicas.nodes.iter().any(|replica| is_unfilled(replica.node)) {
+        if due.placement != placement {
             *due = first;
         }
-        let (alive, own) = (self.verifier.cluster.shared.peers.alive(), self.verifier.cluster.node());
-        let are_there = replicas.nodes.iter().all(|replica| replica.node == own || alive.contains(&replica.node));
-        clock::now() >= due.at && are_there
+
+        // Comparisons with an unfilled heir would fail, and lengthen the pause for a plan that waits.
+        let is_unfilled = |node| state.unfilled_since(node, (keyspace.id, vnode)).is_some();
+        if state.ring().replicas_of(keyspace, vnode).nodes.iter().any(|replica| is_unfilled(replica.node)) {
+            *due = Due { at: clock::after(self.behind), ..first };
+        }
+        clock::now() >= due.at
     }
 
     async fn tell(&self, keyspace: &Keyspace, vnodes: BTreeMap<Vnode, u64>) {

@@ -14,7 +14,7 @@ use tokio::sync::Semaphore;
 use tonic::Status;
 use trefoil::metadata::{ClusterState, Level};
 use trefoil::model::{Keyspace, NodeId, Table, Vnode};
-use trefoil::repair::outcome::{AUDIT_UNITS_MAX, AuditTask, Finding, NamedPartition, Unproven};
+use trefoil::repair::outcome::{AuditTask, Finding, NamedPartition, Unproven};
 use trefoil::store::digest::PartitionDigest;
 use trefoil::unstable::cold::CollectMap;
 use trefoil_proto::convert::value;
@@ -93,37 +93,33 @@ impl Verifier {
         compared.buffer_unordered(AT_ONCE).flatten().map(move |found| progress.next(found))
     }
 
-    /// Those of `vnodes` in which the replicas are not proven to hold the same data in every table of the keyspace, each
-    /// with the reason if there is one. From cluster level 2 on, differences are healed.
+    /// The vnodes of a batch in which the replicas are not proven to hold the same data in every table of the keyspace,
+    /// each with the reason if there is one. From cluster level 2 on, differences are healed.
     async fn unproven_vnodes(
         self: &Arc<Self>,
         state: &Arc<ClusterState>,
         keyspace: &Arc<Keyspace>,
-        vnodes: &BTreeSet<Vnode>,
+        batch: &[Vnode],
     ) -> BTreeMap<Vnode, Option<Unproven>> {
         let tables: Vec<Arc<Table>> = state.tables_in(keyspace).cloned().collect();
         if tables.iter().any(|table| state.restore_of(table.id).is_some()) {
-            return vnodes.iter().map(|vnode| (*vnode, Some(Unproven::Restoring))).collect_map();
+            return batch.iter().map(|vnode| (*vnode, Some(Unproven::Restoring))).collect_map();
         }
-        let mut unproven = BTreeMap::new();
-        for batch in batches(state, keyspace, vnodes.iter().copied(), AUDIT_UNITS_MAX / tables.len().max(1)) {
-            if state.level() >= Level::TWO {
-                let outcome = self.auditor.audit(AuditTask { heal: true, ..dry_run(keyspace, &tables, batch) }).await;
-                let findings = outcome.findings.into_iter().filter(|finding| !finding.is_proven());
-                unproven.extend(findings.map(|finding| (finding.vnode, finding.unproven)));
-                continue;
-            }
-            for table in tables.clone() {
-                let verified =
-                    Verified { verifier: self.clone(), state: state.clone(), keyspace: keyspace.clone(), table };
-                let found = verified.compare_digests(batch[0]).await;
-                if found.differing > 0 || !found.missing.is_empty() {
-                    unproven.insert(batch[0], None);
-                    break;
-                }
+
+        if state.level() >= Level::TWO {
+            let task = AuditTask { heal: true, ..dry_run(keyspace, &tables, batch.to_vec()) };
+            let findings = self.auditor.audit(task).await.findings.into_iter().filter(|finding| !finding.is_proven());
+            return findings.map(|finding| (finding.vnode, finding.unproven)).collect_map();
+        }
+
+        for table in tables {
+            let verified = Verified { verifier: self.clone(), state: state.clone(), keyspace: keyspace.clone(), table };
+            let found = verified.compare_digests(batch[0]).await;
+            if found.differing > 0 || !found.missing.is_empty() {
+                return BTreeMap::from([(batch[0], None)]);
             }
         }
-        unproven
+        BTreeMap::new()
     }
 }
 
