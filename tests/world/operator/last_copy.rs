@@ -142,8 +142,7 @@ async fn die(operator: &Operator<'_>, entries: &[&Locked<'_>], node: &Node) {
     terminal::insist(operator, &format!("node replace {} --with {} --yes", node.id, spare.id)).await;
     until("the rebuild has ended", async || {
         terminal::attempt(operator, "rebuild --accept-loss --yes").await?;
-        let status = terminal::attempt(operator, "ring status").await?;
-        if ring::is_at_rest(status.result()) { Ok(()) } else { Err(status.result().to_string()) }
+        ring::check_rest(operator).await
     })
     .await;
     pending.done(effects);

@@ -109,10 +109,11 @@ async fn start(operator: &Operator<'_>, command: &str) -> Result<Reply, String> 
 /// Repeats a command until its plan has brought `node` into the state `goal`.
 async fn pursue(operator: &Operator<'_>, command: &str, node: &Node, goal: Option<&str>) {
     until(&format!("`{command}` has done its work"), async || {
-        let status = terminal::attempt(operator, "ring status").await?;
-        if !is_at_rest(status.result()) {
-            return Err(status.result().to_string());
-        }
+        // A node that lags reports the ring from before the command.
+        check_rest(operator).await?;
+        inquiry::agree_on_metadata(operator).await;
+        check_rest(operator).await?;
+
         if state_of(&terminal::attempt(operator, "node list").await?, node) == goal {
             return Ok(());
         }
@@ -125,10 +126,15 @@ async fn pursue(operator: &Operator<'_>, command: &str, node: &Node, goal: Optio
     }
 }
 
-pub fn is_at_rest(status: &Json) -> bool {
+fn is_at_rest(status: &Json) -> bool {
     status["running"].is_null() && items(&status["lost"]).is_empty() && status["vnodes_to_rebuild"] == 0
 }
 
+pub async fn check_rest(operator: &Operator<'_>) -> Result<(), String> {
+    let status = terminal::attempt(operator, "ring status").await?;
+    if is_at_rest(status.result()) { Ok(()) } else { Err(status.result().to_string()) }
+}
+
 pub async fn await_rest(operator: &Operator<'_>) {
-    terminal::watch(operator, "the ring is at rest", "ring status", |reply| is_at_rest(reply.result())).await;
+    until("the ring is at rest", async || check_rest(operator).await).await;
 }
