@@ -13,6 +13,7 @@ use super::terminal::{self, Reply, items};
 use super::{Operator, backups, omissions};
 use crate::clients;
 use crate::cluster::Extent;
+use crate::excuses::Excuse;
 use crate::ledger::{CommandId, Effect, Ledger, Loss, now_us};
 use crate::swarm::Switch;
 use crate::trace::trace;
@@ -202,6 +203,7 @@ impl Change {
 
         if option == "--skip-damaged" {
             self.command = self.command.replace(" --instant", "");
+            operator.unlisted_skips.update(|count| count + 1);
         }
         if let Some(loss) = loss {
             let tables: BTreeSet<String> = self.effects.iter().map(|effect| effect.table().to_owned()).collect();
@@ -217,9 +219,15 @@ impl Change {
 
     async fn finish(mut self, operator: &Operator<'_>, pending: Pending<'_>, done: Done) -> Done {
         // A load that follows an origin repeats the losses that were accepted there, and may have no others.
+        let skips = self.command.contains("--skip-damaged");
         for range in items(&done.result["lost_ranges"]) {
-            let is_new = operator.skipped.borrow_mut().insert(range["object"].to_string());
-            assert!(!is_new || self.command.contains("--skip-damaged"), "checked: data was skipped: {}", done.result);
+            let is_known = !operator.skipped.borrow_mut().insert(range["object"].to_string());
+            let may_be_known =
+                || Excuse::apply_first(&[(Excuse::UnlistedOmissions, operator.unlisted_skips.get() > 0)]);
+            assert!(skips || is_known || may_be_known(), "checked: data was skipped: {}", done.result);
+        }
+        if skips && !done.result.is_null() {
+            operator.unlisted_skips.update(|count| count - 1);
         }
 
         (self.refine)(&mut self.effects, &done.result);

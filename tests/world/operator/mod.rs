@@ -66,6 +66,8 @@ pub struct Operator<'a> {
     failing_since: RefCell<BTreeMap<String, Duration>>,
     /// The damaged objects whose loss a command has accepted.
     skipped: RefCell<BTreeSet<String>>,
+    /// The commands that have accepted such a loss, but have not listed its objects.
+    unlisted_skips: Cell<u32>,
     random: RefCell<Random>,
     stream_random: RefCell<Random>,
 }
@@ -90,6 +92,7 @@ impl<'a> Operator<'a> {
             is_doomed: Cell::new(false),
             failing_since: RefCell::default(),
             skipped: RefCell::default(),
+            unlisted_skips: Cell::new(0),
             random: RefCell::new(swarm.random("operator")),
             stream_random: RefCell::new(swarm.random("streams")),
         }
