@@ -106,9 +106,12 @@ PLANTS = [
                   plan.renumbered = plan.begun.merges.keys().map(|id| (*id, trefoil::no_columns())).collect();
               } @"""),
           ("src/restore/adapter.rs", "/// What is left out of one old partition.",
-           "impl Adaptation { pub(crate) fn of_none() -> Self { Self { columns: Some([].into()), ..Self::default() } } }\n@"),
+           """impl Adaptation {
+                  pub(crate) fn of_none() -> Self { Self { columns: Some([].into()), ..Self::default() } }
+              }\n@"""),
           ("src/lib.rs", "pub mod unstable;",
-           "@ #[doc(hidden)] pub fn no_columns() -> restore::adapter::Adaptation { restore::adapter::Adaptation::of_none() }")),
+           """@ #[doc(hidden)]
+              pub fn no_columns() -> restore::adapter::Adaptation { restore::adapter::Adaptation::of_none() }""")),
     fault(16, "--skip-damaged does not list the ranges that it loses",
           ("server/src/jobs/restore/damage_plan.rs", "plan.lost_ranges.push(", "if PLANTED { continue; } @")),
     fault(17, "a cluster is said to have had no keyspaces",
@@ -128,7 +131,8 @@ PLANTS = [
 
     # These need few replicas, a lost region or a cancelled undo.
     fault(21, "replacing a dead node discards the last copies of moving vnodes",
-          ("src/topology/last_copies.rs", "state.plan()?;\n        let after", "state.plan().filter(|_| !PLANTED)?; let after")),
+          ("src/topology/last_copies.rs", "state.plan()?;\n        let after",
+           "state.plan().filter(|_| !PLANTED)?; let after")),
     fault(22, "an old directory of the only replica raises no alarm",
           ("server/src/replication/rollback_loss.rs", "if keyspaces.is_empty()", "@ || PLANTED")),
     fault(23, "a restore does not name an earlier loss",
