@@ -11,8 +11,9 @@ use trefoil_proto::v1::{RewindInfo, RewindPlan, RewindRequest, RewindState, Tabl
 use uuid::Uuid;
 
 use super::live_load::{LoadOptions, once_archived, show_download};
+use super::restore::follow::{Found, catching_up, wait};
 use super::restore::instant::{self, InstantOptions};
-use super::restore::{Found, catching_up, lost_ranges, parse_time, plan_json, wait};
+use super::restore::{lost_ranges, parse_time, plan_json};
 use crate::cli::args::table_name::TableName;
 use crate::cli::connection::global::Global;
 use crate::cli::terminal::error::Result;

@@ -9,7 +9,8 @@ use uuid::Uuid;
 
 use super::live_load::{LoadOptions, once_archived, show_download};
 use super::overlaps::Overlaps;
-use super::restore::{Found, POLL_INTERVAL, POLLS_WITHOUT_RESTORE, catching_up, lost_ranges, plan_json, poll, wait};
+use super::restore::follow::{Found, POLL_INTERVAL, POLLS_WITHOUT_RESTORE, catching_up, poll, wait};
+use super::restore::{lost_ranges, plan_json};
 use crate::cli::connection::global::Global;
 use crate::cli::terminal::error::Result;
 use crate::cli::terminal::output::{self, Align, bytes, count};
