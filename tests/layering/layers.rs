@@ -120,7 +120,7 @@ const WORLD: Layers = &[
     (&["operator", "consumers", "clients", "faults"], "act on the cluster"),
     (&["cluster", "wait", "simulator"], "the environment"),
     (&["ledger", "tables"], "the oracle, which sees only requests and their results"),
-    (&["reach", "swarm", "trace"], "what a seed chooses, and what it records"),
+    (&["excuses", "reach", "shape", "swarm", "trace"], "what a seed chooses, and what it records"),
 ];
 
 #[test]
