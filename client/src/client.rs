@@ -1,13 +1,14 @@
 //! The client: its connections to a cluster, and the retry loop that every request goes through.
 
 mod builder;
+mod detours;
 mod gateways;
 mod local_region;
 mod measuring;
 mod topology_watch;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -67,6 +68,10 @@ pub(crate) struct Shared {
     trouble: ArcSwap<String>,
     /// Set while every known address rejects the client, or is rejected by it.
     rejection: ArcSwapOption<Error>,
+    /// The endpoints that have yet to be tried as a [detour](detours).
+    untried_endpoints: AtomicUsize,
+    /// Why the last attempt at one failed, if it did.
+    detour_failure: ArcSwapOption<String>,
     budget: Budget,
     /// One permit per unfinished request.
     admission: Semaphore,
@@ -137,6 +142,8 @@ impl Client {
         let budget = u32::try_from(settings.in_flight_max).unwrap_or(u32::MAX).saturating_mul(2);
         let shared = Arc::new(Shared {
             admission: Semaphore::new(settings.requests_max),
+            untried_endpoints: AtomicUsize::new(settings.endpoints.len()),
+            detour_failure: ArcSwapOption::empty(),
             settings,
             home: OnceLock::new(),
             is_region_assumed: AtomicBool::new(false),
@@ -429,6 +436,7 @@ impl Shared {
     fn coordinator_failure(&self) -> Option<Error> {
         let (id, view) = (self.settings.coordinator?, self.view.load_full()?);
         let (tried, cause) = match view.nodes.get(&NodeId(id)) {
+            Some(_) if self.untried_endpoints.load(Ordering::Relaxed) > 0 => return None,
             Some(node) => (node.address.clone(), node.failure()?),
             None => (self.settings.endpoints.join(", "), "the cluster has no such node".to_owned()),
         };
@@ -439,7 +447,8 @@ impl Shared {
         let reason = match self.view.load().as_ref() {
             Some(view) => {
                 let failure = view.nodes.values().find_map(|node| node.failure());
-                let cause = failure.map(|failure| format!(" ({failure})")).unwrap_or_default();
+                let failures = failure.iter().cloned().chain(self.detour_failure.load().as_deref().cloned());
+                let cause: String = failures.map(|failure| format!(" ({failure})")).collect();
                 format!("the client has no connection to any node that can serve the request{cause}")
             }
             None => self.trouble.load().to_string(),
@@ -481,7 +490,7 @@ impl Shared {
         let mut addresses = Vec::new();
         if let Some(view) = self.view.load().as_ref() {
             let (up, down): (Vec<_>, Vec<_>) = view.nodes.values().partition(|node| node.is_up());
-            addresses.extend(up.iter().chain(&down).map(|node| node.address.clone()));
+            addresses.extend(up.iter().chain(&down).map(|node| node.working_address()));
         }
         for endpoint in &self.settings.endpoints {
             if !addresses.contains(endpoint) {

@@ -3,8 +3,8 @@
 
 use tokio::time::timeout;
 use tonic::metadata::MetadataMap;
-use trefoil_proto::v1::RingRequest;
 use trefoil_proto::v1::cluster_client::ClusterClient;
+use trefoil_proto::v1::{RingRequest, Topology};
 use trefoil_proto::{CLUSTER_HEADER, MESSAGE_BYTES_MAX};
 
 use crate::transport::{Broken, CONNECT_TIMEOUT, Channel};
@@ -19,10 +19,14 @@ pub(crate) async fn confirm(channel: &Channel, response: &MetadataMap, cluster: 
     }
 
     // Nodes before 0.1.2 accept a call that is meant for another cluster.
+    let topology = identify(channel).await?;
+    if topology.cluster_id == cluster { Ok(()) } else { Err(Broken::Transient(OTHER_CLUSTER.to_owned())) }
+}
+
+/// Asks for the topology, which names the node at the other end and its cluster.
+pub(crate) async fn identify(channel: &Channel) -> Result<Topology, Broken> {
     let mut service = ClusterClient::new(channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
     let answer = timeout(CONNECT_TIMEOUT, service.ring(RingRequest {})).await;
     let answer = answer.map_err(|_| Broken::Transient("timed out requesting the cluster's ID".to_owned()))?;
-
-    let topology = answer.map_err(Broken::of_status)?.into_inner();
-    if topology.cluster_id == cluster { Ok(()) } else { Err(Broken::Transient(OTHER_CLUSTER.to_owned())) }
+    Ok(answer.map_err(Broken::of_status)?.into_inner())
 }

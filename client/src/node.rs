@@ -19,7 +19,7 @@ use crate::transport::{Broken, CONNECT_TIMEOUT, Channel, Transport};
 /// A node and its connection. Dropping it ends the connection.
 #[derive(Debug)]
 pub(crate) struct Node {
-    /// Where it is reached.
+    /// The address that it advertises.
     pub(crate) address: String,
     state: Arc<State>,
     task: JoinHandle<()>,
@@ -29,6 +29,8 @@ pub(crate) struct Node {
 #[derive(Debug, Default)]
 struct State {
     up: ArcSwapOption<Up>,
+    /// A connection through an endpoint, for when the node's own address does not work.
+    detour: ArcSwapOption<Up>,
     /// Why the last attempt to connect failed.
     failure: ArcSwapOption<String>,
 }
@@ -36,8 +38,26 @@ struct State {
 /// A connection that works, as far as is known.
 #[derive(Debug)]
 struct Up {
+    address: String,
     channel: Channel,
     pipe: Arc<Pipe>,
+}
+
+/// A new connection, whose answers nobody reads yet.
+pub(crate) struct Connection {
+    up: Arc<Up>,
+    answers: tonic::Streaming<PipeResponse>,
+}
+
+/// Ends a detour when it is dropped.
+struct Lent(Arc<State>);
+
+impl Drop for Lent {
+    fn drop(&mut self) {
+        if let Some(up) = self.0.detour.swap(None) {
+            up.pipe.close("the connection through the endpoint has ended");
+        }
+    }
 }
 
 impl Node {
@@ -55,24 +75,53 @@ impl Node {
         Node { address, state, task }
     }
 
-    /// Why the last attempt to connect failed, if it did.
+    /// Why the last attempt to connect failed, if it did and there is no detour.
     pub(crate) fn failure(&self) -> Option<String> {
-        self.state.failure.load().as_ref().map(|reason| format!("{}: {reason}", self.address))
+        let reason = self.state.failure.load_full().filter(|_| !self.has_detour())?;
+        Some(format!("{}: {reason}", self.address))
     }
 
     /// Whether there is a connection.
     pub(crate) fn is_up(&self) -> bool {
+        self.is_up_directly() || self.has_detour()
+    }
+
+    /// Whether there is one to its own address.
+    pub(crate) fn is_up_directly(&self) -> bool {
         self.state.up.load().is_some()
+    }
+
+    pub(crate) fn has_detour(&self) -> bool {
+        self.state.detour.load().is_some()
+    }
+
+    fn up(&self) -> Option<Arc<Up>> {
+        self.state.up.load_full().or_else(|| self.state.detour.load_full())
+    }
+
+    /// Where a further connection should go.
+    pub(crate) fn working_address(&self) -> String {
+        self.up().map_or_else(|| self.address.clone(), |up| up.address.clone())
     }
 
     /// The channel, for calls beside the pipe.
     pub(crate) fn channel(&self) -> Option<Channel> {
-        self.state.up.load().as_ref().map(|up| up.channel.clone())
+        self.up().map(|up| up.channel.clone())
+    }
+
+    /// Makes `connection` its detour, which it must lack, until that ends or the result is dropped.
+    pub(crate) fn take_detour(&self, Connection { up, answers }: Connection) -> impl Future<Output = String> + use<> {
+        self.state.detour.store(Some(up.clone()));
+        let lent = Lent(self.state.clone());
+        async move {
+            let _lent = lent;
+            read_answers(&up.pipe, answers).await
+        }
     }
 
     /// See [`Pipe::call`].
     pub(crate) async fn call(&self, op: pipe_operation::Op, now: Instant, deadlines: &Deadlines) -> Answer {
-        match self.state.up.load_full() {
+        match self.up() {
             Some(up) => up.pipe.call(op, now, deadlines).await,
             None => Err(Failure::NotSent(format!("no connection to {}", self.address))),
         }
@@ -99,11 +148,11 @@ async fn stay_connected(
     let mut failures = 0;
     loop {
         match connect(&address, &cluster, &transport, in_flight_max).await {
-            Ok((connection, answers)) => {
+            Ok(Connection { up, answers }) => {
                 failures = 0;
-                let pipe = connection.pipe.clone();
+                let pipe = up.pipe.clone();
                 state.failure.store(None);
-                state.up.store(Some(Arc::new(connection)));
+                state.up.store(Some(up));
                 changed.send_replace(());
                 let reason = read_answers(&pipe, answers).await;
                 state.up.store(None);
@@ -122,12 +171,19 @@ async fn stay_connected(
     }
 }
 
-async fn connect(
+impl Connection {
+    pub(crate) fn channel(&self) -> &Channel {
+        &self.up.channel
+    }
+}
+
+/// Connects to a node of `cluster`.
+pub(crate) async fn connect(
     address: &str,
     cluster: &[u8],
     transport: &Transport,
     in_flight_max: usize,
-) -> Result<(Up, tonic::Streaming<PipeResponse>), Broken> {
+) -> Result<Connection, Broken> {
     let channel = transport.connect(address, Some(cluster)).await?;
     let pipe = Pipe::new(in_flight_max);
     let mut client = DataClient::new(channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
@@ -136,7 +192,7 @@ async fn connect(
     let answers = answers.map_err(Broken::of_status)?;
 
     cluster_check::confirm(&channel, answers.metadata(), cluster).await?;
-    Ok((Up { channel, pipe }, answers.into_inner()))
+    Ok(Connection { up: Arc::new(Up { address: address.to_owned(), channel, pipe }), answers: answers.into_inner() })
 }
 
 /// Hands out answers until the stream ends; why it did.

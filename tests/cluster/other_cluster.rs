@@ -44,9 +44,7 @@ async fn a_command_for_one_cluster_does_not_reach_the_other() {
     let arguments = ["--endpoint", &tunnel.to_string(), "cql", "DROP TABLE app.kv"];
     let output = Command::new(program).args(arguments).kill_on_drop(true).output().await.unwrap();
 
-    assert!(has_table(&other).await && has_table(&meant).await, "{output:?}");
-    let printed = String::from_utf8_lossy(&output.stderr);
-    assert!(!output.status.success() && printed.contains("belongs to another cluster"), "{printed}");
+    assert!(output.status.success() && has_table(&other).await && !has_table(&meant).await, "{output:?}");
 }
 
 /// Returns the header of the response.

@@ -37,10 +37,11 @@ impl Shared {
 
         // A new client is still connecting to most nodes, so only a failure rules one out.
         let nodes = order.iter().filter_map(|id| plan.view.nodes.get_key_value(id));
-        let usable = nodes.filter(|(_, node)| node.failure().is_none());
+        let has_only_detours = self.has_only_detours();
+        let usable = nodes.filter(|(_, node)| if has_only_detours { node.is_up() } else { node.failure().is_none() });
         let chosen = usable.min_by_key(|(id, _)| tried.iter().position(|tried| tried == *id));
         let (id, node) = chosen.ok_or_else(|| self.unreachable())?;
-        Ok(Gateway { node: *id, address: node.address.clone(), cluster: plan.view.topology.cluster.clone() })
+        Ok(Gateway { node: *id, address: node.working_address(), cluster: plan.view.topology.cluster.clone() })
     }
 
     pub(crate) fn transport(&self) -> &Transport {

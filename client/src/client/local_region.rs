@@ -89,7 +89,7 @@ impl Shared {
 }
 
 /// The `host:port` of an endpoint, and the socket addresses to which it resolves.
-async fn spellings(endpoint: &str) -> Vec<String> {
+pub(super) async fn spellings(endpoint: &str) -> Vec<String> {
     let authority = endpoint.split_once("://").map_or(endpoint, |(_, rest)| rest).trim_end_matches('/');
     let resolved = timeout(CONNECT_TIMEOUT, lookup_host(authority)).await.into_iter().flatten().flatten();
     resolved.map(|address| address.to_string()).chain([authority.to_owned()]).collect()

@@ -9,7 +9,7 @@ use tonic::Status;
 use trefoil_proto::v1::cluster_client::ClusterClient;
 use trefoil_proto::{MESSAGE_BYTES_MAX, v1};
 
-use super::Shared;
+use super::{Shared, detours};
 use crate::cluster_check::OTHER_CLUSTER;
 use crate::routing::Topology;
 use crate::transport::{Broken, CONNECT_TIMEOUT};
@@ -26,7 +26,7 @@ const WATCH_PAUSE: Duration = Duration::from_millis(200);
 
 /// Runs for as long as the client exists.
 pub(super) async fn follow(shared: Arc<Shared>) {
-    tokio::join!(watch_in_turn(&shared), ask_first_endpoint(&shared));
+    tokio::join!(watch_in_turn(&shared), ask_first_endpoint(&shared), detours::keep(&shared));
 }
 
 /// Retries the first endpoint while other nodes have sent a topology that does not show its region.
@@ -47,6 +47,10 @@ async fn watch_in_turn(shared: &Shared) {
         let addresses = shared.addresses();
         let mut rejections = 0;
         for address in &addresses {
+            if shared.has_only_detours() && !shared.settings.endpoints.contains(address) {
+                continue;
+            }
+
             let Err(broken) = watch(shared, address).await;
             tracing::debug!(address, reason = broken.reason(), "topology watch ended");
             // One node may lag behind on a new role or certificate, so requests fail early only if all reject.
