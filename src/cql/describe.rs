@@ -136,7 +136,8 @@ pub fn index_class(index: &Index) -> String {
     let mut options = index.options.clone();
     // It is the default, and Cassandra would refuse it.
     options.retain(|key, value| key != Index::SEARCH || value.as_str() != Index::EXACT);
-    let using = format!("USING {}", quoted(options.remove(CLASS_OPTION).as_deref().unwrap_or("sai")));
+    let class = options.remove(Index::SPELLING).or(options.remove(CLASS_OPTION));
+    let using = format!("USING {}", quoted(class.as_deref().unwrap_or("sai")));
     if options.is_empty() { using } else { format!("{using} WITH OPTIONS = {}", map(&options)) }
 }
 

@@ -6,7 +6,7 @@ use super::options::{TableChanges, class_name, each_option, map};
 use super::parser::Parser;
 use super::problem::Parsed;
 use super::statement::Statement;
-use crate::model::{CLASS_OPTION, CreateIndex, IndexKind, IndexTarget, SASI_CLASS};
+use crate::model::{CLASS_OPTION, CreateIndex, Index, IndexKind, IndexTarget, SASI_CLASS};
 
 /// The options of a storage-attached index on text, each true or false.
 const TEXT_OPTIONS: [&str; 3] = ["ascii", "case_sensitive", "normalize"];
@@ -43,12 +43,13 @@ pub(super) fn create_index(parser: &mut Parser, is_custom: bool) -> Parsed<State
     }
     let targets_place = parser.place();
     let mut targets = if parser.accept_symbol(')') { Vec::new() } else { parser.elements(')', target)? };
-    let (kind, is_sasi) = kind(parser, is_custom, is_local)?;
+    let Class { kind, is_sasi, spelling } = class(parser, is_custom, is_local)?;
     let (Some((column, target)), true) = (targets.pop(), targets.is_empty()) else {
         return Err(targets_place.error("an index must have exactly one column"));
     };
     let mut options = options(parser, kind, is_sasi)?;
     options.extend(is_sasi.then(|| (CLASS_OPTION.to_owned(), SASI_CLASS.to_owned())));
+    options.extend(spelling.map(|spelling| (Index::SPELLING.to_owned(), spelling)));
     let name = name.map(|(_, name)| name);
     let index = CreateIndex { keyspace, table, name, column, target, kind, options, if_not_exists };
     Ok(Statement::CreateIndex { index, partition_key })
@@ -70,26 +71,37 @@ fn target(parser: &mut Parser) -> Parsed<(String, IndexTarget)> {
     Ok((column, target))
 }
 
-/// `[USING 'class']`, and whether that is SASI.
-fn kind(parser: &mut Parser, is_custom: bool, is_local: bool) -> Parsed<(IndexKind, bool)> {
+/// What `USING` says.
+struct Class {
+    kind: IndexKind,
+    is_sasi: bool,
+    /// The text, if it is to be shown again.
+    spelling: Option<String>,
+}
+
+/// `[USING 'class']`
+fn class(parser: &mut Parser, is_custom: bool, is_local: bool) -> Parsed<Class> {
+    let of = |kind: IndexKind| Class { kind, is_sasi: false, spelling: None };
     if !parser.accept_word("using") {
         return match (is_custom, is_local) {
             (true, _) => Err(parser.unexpected("USING")),
-            (false, true) => Ok((IndexKind::Local, false)),
-            (false, false) => Ok((IndexKind::Plain, false)),
+            (false, true) => Ok(of(IndexKind::Local)),
+            (false, false) => Ok(of(IndexKind::Plain)),
         };
     }
+
     let place = parser.place();
     let class = parser.text("an index class in single quotes")?;
+    let custom = of(IndexKind::StorageAttached);
     match class_name(&class).as_str() {
         _ if is_local => Err(place.error("a local index cannot have a class")),
-        "sai" | "storageattachedindex" => Ok((IndexKind::StorageAttached, false)),
-        "sasiindex" => Ok((IndexKind::StorageAttached, true)),
+        "sai" | "storageattachedindex" => Ok(Class { spelling: Some(class), ..custom }),
+        "sasiindex" => Ok(Class { is_sasi: true, spelling: (class != SASI_CLASS).then_some(class), ..custom }),
         "vector_index" => {
             parser.findings.may_lack_semicolon = true;
-            Ok((IndexKind::StorageAttached, false))
+            Ok(custom)
         }
-        "legacy_local_table" => Ok((IndexKind::Plain, false)),
+        "legacy_local_table" => Ok(of(IndexKind::Plain)),
         _ => Err(place.error(format!("the custom index class {class} is not supported; use 'sai' or none"))),
     }
 }
@@ -117,7 +129,7 @@ fn options(parser: &mut Parser, kind: IndexKind, is_sasi: bool) -> Parsed<BTreeM
         options = map(parser)?;
         if is_sasi {
             // The metadata checks these options, because their rules depend on the column.
-            return match [CLASS_OPTION, "target"].into_iter().find(|key| options.contains_key(*key)) {
+            return match [CLASS_OPTION, Index::SPELLING, "target"].into_iter().find(|key| options.contains_key(*key)) {
                 Some(key) => Err(place.error(format!("{key} cannot be given as an index option"))),
                 None => Ok(()),
             };

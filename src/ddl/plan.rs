@@ -8,8 +8,8 @@ use crate::metadata::{self, ClusterState, Entry, Level, Reason, Refusal};
 use crate::model::inert::{GC_GRACE, STRATEGY, gc_grace_s};
 use crate::model::storage_options::{CHANGES_KEPT, COMPRESSION, SPACE_GOAL, is_understood};
 use crate::model::{
-    AlterTable, AlterType, CreateIndex, CreateKeyspace, DdlStatement, Field, IndexKind, InertOptions, InertValue,
-    Keyspace, PurgeBy, TableId, Timestamps, Type,
+    AlterTable, AlterType, CreateIndex, CreateKeyspace, DdlStatement, Field, Index, IndexKind, InertOptions,
+    InertValue, Keyspace, PurgeBy, TableId, Timestamps, Type,
 };
 use crate::ring::Factors;
 use crate::topology::{self, Goal, Limits, Observations};
@@ -101,7 +101,10 @@ pub fn plan(statement: &Statement, state: &ClusterState, regions: &RegionMap, id
         }
         Statement::CreateIndex { index, partition_key } => {
             check_local_index(state, index, partition_key)?;
-            Plan { notice: useless_index(state, index), ..Entry::CreateIndex(index.clone()).into() }
+            let mut stored = index.clone();
+            // An earlier release would take it for an option.
+            stored.options.retain(|key, _| key != Index::SPELLING || state.level() >= Level::FIVE);
+            Plan { notice: useless_index(state, index), ..Entry::CreateIndex(stored).into() }
         }
         Statement::DropIndex(drop) => Entry::DropIndex(drop.clone()).into(),
         Statement::View(change) => {

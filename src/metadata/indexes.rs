@@ -148,6 +148,7 @@ impl ClusterState {
         };
         let name = ask.name.clone().unwrap_or_else(default_name);
         let mut index = Index { name, column: column.id, target, kind: ask.kind, options: ask.options.clone() };
+        let spelling = index.options.remove_entry(Index::SPELLING).filter(|_| self.level() >= Level::FIVE);
         if index.is_sasi() {
             sasi::check(&index, column).map_err(|why| Refusal::new(Reason::BadOption, subject.as_str(), why))?;
         }
@@ -162,7 +163,7 @@ impl ClusterState {
         // A statement that does not choose the search is satisfied by either kind.
         let is_same = |other: &&Index| {
             let mut other = Index { name: index.name.clone(), ..(*other).clone() };
-            other.options.retain(|key, _| !takes_default || key != Index::SEARCH);
+            other.options.retain(|key, _| key != Index::SPELLING && (!takes_default || key != Index::SEARCH));
             other == index
         };
         if let Some(same) = table.options.indexes.iter().find(is_same) {
@@ -174,6 +175,7 @@ impl ClusterState {
         }
 
         index.options.extend(takes_default.then(|| (Index::SEARCH.to_owned(), Index::EXACT.to_owned())));
+        index.options.extend(spelling);
         self.change_indexes(id, |indexes| indexes.push(index));
         Ok(Applied::Changed)
     }

@@ -24,6 +24,9 @@ pub struct Index {
 }
 
 impl Index {
+    /// The option that keeps the class after `USING` as it was written, because tools compare it. Level 5.
+    #[doc(hidden)]
+    pub const SPELLING: &str = "using";
     /// The option that says how vectors are searched. Level 4. An index without it scans.
     pub(crate) const SEARCH: &str = "search";
     /// Its value for a search over codes, which new indexes get by default.

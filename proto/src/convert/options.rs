@@ -36,7 +36,8 @@ pub(super) fn index(index: &Index) -> v1::Index {
         IndexKind::Local => v1::IndexKind::Local,
         IndexKind::StorageAttached => v1::IndexKind::StorageAttached,
     };
-    let (name, options) = (index.name.clone(), index.options.clone());
+    let (name, mut options) = (index.name.clone(), index.options.clone());
+    options.remove(Index::SPELLING);
     v1::Index { name, column_id: index.column.0, target: target.into(), kind: kind.into(), options }
 }
 

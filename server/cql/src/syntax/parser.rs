@@ -248,6 +248,9 @@ impl<'a> Parser<'a> {
             Kind::Unclosed("\"") => return self.error("this name has no closing \""),
             Kind::Unclosed(mark) => return self.error(&format!("this string has no closing {mark}")),
             Kind::Invalid(reason) => return self.error(reason),
+            Kind::Symbol if ["%s", "%("].iter().any(|marker| self.text[self.token.at..].starts_with(marker)) => {
+                return self.error(&format!("found '%', expected {expected}; a marker is ? or :name, not %s"));
+            }
             Kind::End => "the end of the statement".to_owned(),
             // It may be a password.
             Kind::Literal(Constant::String) => "a string".to_owned(),

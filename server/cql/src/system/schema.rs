@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use trefoil::cql::spelling;
 use trefoil::metadata::ClusterState;
-use trefoil::model::{ColumnKind, IndexKind, InertValue, Order, Table, TableOptions, Type, UserType, Value, View};
+use trefoil::model::{
+    ColumnKind, Index, IndexKind, InertValue, Order, Table, TableOptions, Type, UserType, Value, View,
+};
 
 use super::fields::{Fields, Group, text, text_map, texts};
 use super::options::{self, is_true, scalar, type_text};
@@ -214,7 +216,8 @@ fn indexes(table: &Table) -> Vec<Fields> {
         let (mut map, mut kind) = (index.options.clone(), "COMPOSITES");
         map.insert("target".to_owned(), options::index_target(table, index));
         if index.kind == IndexKind::StorageAttached {
-            map.entry("class_name".to_owned()).or_insert_with(|| options::SAI.to_owned());
+            let class = map.remove(Index::SPELLING).or(map.remove("class_name"));
+            map.insert("class_name".to_owned(), class.unwrap_or_else(|| options::SAI.to_owned()));
             kind = "CUSTOM";
         }
         vec![("index_name", text(&index.name)), ("kind", text(kind)), ("options", text_map(map))]

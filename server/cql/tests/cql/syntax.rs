@@ -124,6 +124,8 @@ fn errors_say_where_and_why() {
     for (text, words) in [
         ("", "line 1:0 found the end of the statement"),
         ("SELECT a\n  FORM t", "line 2:2 found FORM, expected FROM"),
+        ("SELECT a FROM t WHERE k = %s", "a marker is ? or :name, not %s"),
+        ("INSERT INTO t (k) VALUES (%(k)s)", "a marker is ? or :name"),
         ("SELECT a FROM table", "a reserved word needs double quotes"),
         ("SELECT a FROM t WHERE k = 'x", "has no closing '"),
         ("SELECT a FROM t WHERE k = x", "text needs single quotes"),

@@ -19,6 +19,22 @@ fn drop_columns(world: &mut World, names: &[&str]) {
 }
 
 #[test]
+fn the_class_of_an_index_reads_back_as_it_was_written() {
+    let sai = "org.apache.cassandra.index.sai.StorageAttachedIndex";
+    for class in ["sai", "SAI", "StorageAttachedIndex", sai, "SASIIndex"] {
+        let again = if class == "SASIIndex" { "org.apache.cassandra.index.sasi.SASIIndex" } else { "sai" };
+        let world = World::with_schema(&format!(
+            "CREATE TABLE t (k int PRIMARY KEY, v int); CREATE CUSTOM INDEX i ON t (v) USING '{class}';
+             CREATE CUSTOM INDEX IF NOT EXISTS ON t (v) USING '{again}'"
+        ));
+        assert_eq!(world.lines("system_schema.indexes", &["options"]), [format!("class_name: {class}, target: v")]);
+
+        let index = &world.state.tables().next().unwrap().options.indexes[0];
+        assert_eq!(trefoil::cql::spelling::index_class(index), format!("USING '{class}'"));
+    }
+}
+
+#[test]
 fn classes_are_shown_as_they_were_last_given() {
     let mut world = World::with_schema(
         "CREATE TABLE t (k int PRIMARY KEY) WITH compression = {'class': 'SnappyCompressor'}

@@ -70,10 +70,7 @@ fn the_schema_is_shown_in_cassandras_terms() {
     );
     assert_eq!(
         world.lines("system_schema.indexes", &["index_name", "kind", "options"]),
-        [
-            "by_s | CUSTOM | class_name: org.apache.cassandra.index.sai.StorageAttachedIndex, target: s",
-            "t_Map_idx | COMPOSITES | target: keys(\"Map\")",
-        ]
+        ["by_s | CUSTOM | class_name: sai, target: s", "t_Map_idx | COMPOSITES | target: keys(\"Map\")",]
     );
 }
 
