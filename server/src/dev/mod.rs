@@ -27,6 +27,7 @@ mod control;
 mod cql;
 mod demo;
 mod directory;
+mod expose;
 mod log_relay;
 mod next_steps;
 mod ports;
@@ -134,6 +135,10 @@ pub struct ExtraOptions {
     /// Relay the traffic between nodes, and their logs, so that `trefoil chaos` can disturb them. Adds latency.
     #[arg(long)]
     pub chaos: bool,
+    /// Let the first node serve gRPC, CQL and the console on all interfaces, as a container needs. It is then the only
+    /// node with CQL. Without --tls, anyone who reaches these ports has full access.
+    #[arg(long)]
+    pub expose: bool,
     /// Also stop when standard input closes. For programs that start a cluster as a child process.
     #[arg(long = "exit-with-stdin", alias = "until-input-ends")]
     pub until_input_ends: bool,
@@ -354,6 +359,9 @@ async fn launch(
     #[cfg(feature = "dev-s3")]
     let _bucket = bucket::serve(&directory, options.port).await.map_err(explain)?;
     cql::assign(&mut all, options.port, extra.cql_port)?;
+    if extra.expose {
+        expose::first_node(&mut all);
+    }
 
     // Nothing is recorded before this point, so a refused start can be repeated with other ports. The regions come
     // first, because a shape without them means a cluster in one region.

@@ -21,6 +21,9 @@ pub struct ServeOptions {
     /// Variables such as TREFOIL_NODE_PEER_ADDRESS override it. A node that joins needs neither.
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
+    /// Like --config, but the file may be missing.
+    #[arg(long, value_name = "FILE", conflicts_with = "config")]
+    pub config_if_present: Option<PathBuf>,
     /// The directory for the node's data. A node that has joined needs no other option to start again.
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
@@ -68,7 +71,10 @@ fn seed(text: &str) -> Result<String, &'static str> {
 impl ServeOptions {
     /// The sources of the node's settings. Joins the cluster first, if that is asked for and has not been done.
     pub(super) fn prepare(&self) -> Result<Sources, ServeError> {
-        let sources = Sources::read(self.config.as_deref(), self.environment()?)?;
+        // A file that cannot be checked, or a broken link, is reported by reading it.
+        let is_missing = |file: &Path| file.symlink_metadata().is_err_and(|it| it.kind() == io::ErrorKind::NotFound);
+        let optional = self.config_if_present.as_deref().filter(|file| !is_missing(file));
+        let sources = Sources::read(self.config.as_deref().or(optional), self.environment()?)?;
         let joined = match sources.data_dir() {
             Some(directory) if join::has_identity(&directory) => self.check_can_restart(&directory),
             Some(directory) if !self.join.is_empty() => self.join_cluster(&sources, &directory),
