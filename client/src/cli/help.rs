@@ -3,6 +3,7 @@
 use std::fmt::Write;
 
 use clap::Command;
+use clap::error::{ContextKind, ContextValue};
 
 /// The heading and the commands of each group. Every heading ends with "commands", by which scripts find the lists.
 #[rustfmt::skip]
@@ -41,4 +42,15 @@ pub fn grouped(definition: Command) -> Command {
     }
     let _ = write!(template, "\n{header}Global options:{header:#}\n{{options}}{{after-help}}");
     definition.help_template(template)
+}
+
+/// Replaces the tips of an error about a command that belongs to `trefoild`.
+pub fn point_to_server(mut error: clap::Error) -> clap::Error {
+    let Some(ContextValue::String(name)) = error.get(ContextKind::InvalidSubcommand).cloned() else { return error };
+    if ["dev", "serve", "recover"].contains(&name.as_str()) {
+        error.remove(ContextKind::SuggestedSubcommand);
+        let tip = format!("that is a command of the server; run 'trefoild {name}'");
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+    }
+    error
 }

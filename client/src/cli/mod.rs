@@ -224,7 +224,7 @@ pub fn run() -> ExitCode {
 
 fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<CommandLine, clap::Error> {
     let mut definition = help::grouped(CommandLine::command());
-    let mut matches = definition.try_get_matches_from_mut(arguments)?;
+    let mut matches = definition.try_get_matches_from_mut(arguments).map_err(help::point_to_server)?;
     CommandLine::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut definition))
 }
 

@@ -19,7 +19,8 @@ fn the_definition_is_consistent() {
 
 #[test]
 fn wrong_usage_is_refused_before_anything_is_asked() {
-    let cases: [(&[&str], ErrorKind, &str); 16] = [
+    let cases: [(&[&str], ErrorKind, &str); 17] = [
+        (&["dev"], ErrorKind::InvalidSubcommand, "run 'trefoild dev'"),
         (&["changes", "a.b", "--exec", "cat"], ErrorKind::MissingRequiredArgument, "--cursor"),
         (&["changes", "a.b", "--key", "row"], ErrorKind::MissingRequiredArgument, "--exec"),
         (&["get", "flights", "{}"], ErrorKind::ValueValidation, "expected KEYSPACE.TABLE"),

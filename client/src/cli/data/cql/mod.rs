@@ -16,7 +16,7 @@ mod shell;
 pub(crate) mod split;
 
 use std::io::{self, IsTerminal};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 
@@ -48,6 +48,7 @@ impl Cql {
     /// Runs the command.
     pub async fn run(self, global: &Global) -> Result<()> {
         match &self.statements {
+            Some(text) if is_file_name(text) => Err(Error::Usage("that is a file name; run `trefoil cql -f FILE`")),
             Some(text) => script::run(global, &self.options, "the argument", text).await,
             None if is_typed(&self.options) => Err(Error::Usage("pass statements or -f FILE, or run `trefoil shell`")),
             None => script::run_file(global, &self.options).await,
@@ -83,6 +84,13 @@ impl Shell {
         let history = self.history.or_else(|| Some(std::env::home_dir()?.join(".trefoil_history")));
         shell::run(global, &self.options, history.filter(|_| !self.no_history)).await
     }
+}
+
+/// Whether the argument names a file, or is one word that ends like the name of a script.
+fn is_file_name(text: &str) -> bool {
+    let is_word = !text.contains(char::is_whitespace);
+    (is_word && (text.ends_with(".cql") || text.ends_with(".sql")))
+        || (text.contains(['.', '/']) && Path::new(text).is_file())
 }
 
 fn is_typed(options: &Options) -> bool {

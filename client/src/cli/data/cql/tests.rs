@@ -138,3 +138,9 @@ fn a_very_wide_value_is_complete_and_pads_no_other_row() {
     let page = Page { columns: vec![("a\nb", &text)], rows };
     assert_eq!(page.text(false, 7), format!("@ row 8\na\\u000ab  {wide}\n@ row 9\na\\u000ab  null"));
 }
+
+#[test]
+fn a_file_name_is_told_from_a_statement() {
+    let texts = ["schema.cql", "Cargo.toml", "DESCRIBE demo.cql", "USE app", "-- a.cql"];
+    assert_eq!(texts.map(super::is_file_name), [true, true, false, false, false]);
+}
