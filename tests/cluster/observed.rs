@@ -59,8 +59,11 @@ fn assert_documented(metrics: &str) {
 async fn a_slow_operation_is_logged_by_its_name() {
     let cluster = Cluster::start(1).await;
     let door = cluster.door(1);
-    let is_named =
-        |line: &str| ["slow operation", "order-4711", "Mutate app.kv"].iter().all(|part| line.contains(*part));
+    let is_named = |line: &str| {
+        ["slow operation", r#"request_id="order-4711 role=admin""#, "Mutate app.kv"]
+            .iter()
+            .all(|part| line.contains(*part))
+    };
     // An attempt is refused at once, and so is not slow, if a node is already seen as dead when it arrives.
     for _ in 0..10 {
         until("all replicas write", async || {
@@ -68,7 +71,7 @@ async fn a_slow_operation_is_logged_by_its_name() {
         })
         .await;
         let mut request = write_request(1, 1, All);
-        request.options.as_mut().unwrap().request_id = "order-4711".into();
+        request.options.as_mut().unwrap().request_id = "order-4711 role=admin".into();
         cluster.node(2).pause();
         drop(door.mutate(request).await);
         cluster.node(2).resume();

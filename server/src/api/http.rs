@@ -190,7 +190,10 @@ fn router(health: Arc<Health>, diagnose: Diagnose, render: Render) -> Router {
 
 /// A node that is catching up or lacks its peers serves what it can, so it is healthy unless the query asks for more.
 async fn healthz(State(page): State<Page>, uri: Uri) -> (StatusCode, String) {
-    let asks = |check: &str| uri.query().is_some_and(|query| query.split(['&', '=']).any(|word| word == check));
+    // A misspelled check must not pass as the plain one, which would let a rolling restart go on too early.
+    let letters = |word: &str| word.to_ascii_lowercase().replace("%20", "").replace(['-', '_', '+'], "");
+    let words: Vec<String> = uri.query().unwrap_or_default().split(['&', '=']).map(letters).collect();
+    let asks = |check: &str| words.contains(&letters(check));
     let is_obstacle = |warning: &(Option<Check>, String)| match warning.0 {
         Some(Check::CaughtUp) => asks("caught-up"),
         Some(Check::Quorum) => asks("quorum"),
@@ -282,6 +285,8 @@ mod tests {
         for (warning, fails, passes, waits) in [
             ("catching up, 1 of 2 vnodes done", "caught-up", "quorum", false),
             ("waiting: for node 2", "caught-up", "quorum", true),
+            ("waiting: for node 2", "caught_up", "Quorum", true),
+            ("waiting: for node 2", "caughtUp=1", "verbose", true),
             ("unavailable: no peers", "quorum", "caught-up", false),
         ] {
             trouble.store(Arc::new(Trouble { fatal: None, warnings: vec![warning.to_owned()] }));

@@ -64,7 +64,7 @@ pub(super) fn log(
     let ReadCost { sstables_read, blocks_cached, blocks_read, bytes_read, rows, tombstones, .. } = *cost;
     tracing::warn!(
         kind = kind.name(),
-        request_id = %request_id.escape_ascii(),
+        request_id = request_id.escape_ascii().to_string().as_str(),
         elapsed_ms = elapsed_us / 1_000,
         outcome = ?code,
         sstables = sstables_read,
