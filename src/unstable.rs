@@ -7,15 +7,17 @@ pub use crate::model::time::CLOCKS_APART_US;
 /// The decisions of archiving and of backups.
 pub mod archive {
     pub use crate::archive::{
-        CHUNK_BYTES, Completeness, DrainRound, DrainRounds, End, Judgement, Mark, NextChunk, PendingStates, Share,
-        earliest_cut, judge, part_of, precedes,
+        CHUNK_BYTES, Completeness, CutLog, DrainRound, DrainRounds, End, Judgement, Mark, NextChunk, PendingStates,
+        Share, earliest_cut, judge, part_of, precedes,
     };
     pub use crate::backup::batch_checkpoint::{BatchCheckpoint, BatchEntry};
     pub use crate::backup::checkpoints::{
         CHECKPOINT_TAG, CheckpointSchedule, LogGrowth, checkpoint_id, is_checkpoint_id,
     };
     pub use crate::backup::empty::{EMPTY_BACKUP, empty_manifest, empty_part};
+    pub use crate::backup::followed::ReachCache;
     pub use crate::backup::gap::{GAP_TAG, LogGap};
+    pub use crate::backup::log_summary::{LogSummary, SUMMARIES, SUMMARY_CHUNKS, SummarizedChunk, SummaryKey};
     pub use crate::backup::sections::PartSections;
     pub use crate::backup::sharing::{Sharing, Watermarks};
 }
@@ -35,6 +37,16 @@ pub mod adapt {
         Claims, ListedRow, LiveBatch, LivePartition, OpenWrites, Overlap, PartitionOverlap, PurgeRisk, TimestampSurvey,
         Verdict, WITHHELD_BYTES_MAX,
     };
+}
+
+/// How well the zones are aligned.
+pub mod copysets {
+    pub use crate::ring::copysets::{copysets, partners_to_remove};
+}
+
+/// The counter shards that outlast a restart.
+pub mod counters {
+    pub use crate::requests::kept_shards::KeptShards;
 }
 
 /// Sorting and collecting with little machine code.

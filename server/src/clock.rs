@@ -14,6 +14,7 @@ use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rustix::time::{ClockId, clock_gettime};
+use tokio::time::{Interval, MissedTickBehavior};
 use trefoil::model::Instant;
 use trefoil::received::catch_up::CatchUp;
 
@@ -202,4 +203,14 @@ pub fn after(timeout: Duration) -> Instant {
 /// For how long the calling thread has had a processor.
 pub fn thread_cpu() -> Duration {
     clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
+}
+
+/// Ticks at moments that all such timers of the process share, so that an idle thread wakes once for all of them.
+pub(crate) fn in_step(period: Duration) -> Interval {
+    static FIRST: OnceLock<tokio::time::Instant> = OnceLock::new();
+    let first = *FIRST.get_or_init(tokio::time::Instant::now);
+    let passed = first.elapsed().as_nanos() / period.as_nanos();
+    let mut ticks = tokio::time::interval_at(first + period * (passed as u32 + 1), period);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+    ticks
 }

@@ -16,6 +16,7 @@ mod backups;
 mod catch_up;
 mod client_port;
 mod clock_check;
+mod counter_shards;
 mod discovery;
 mod health;
 mod incarnation;
@@ -72,6 +73,7 @@ use crate::runtime::ThreadRuntime;
 use crate::runtime::erased::{spawn, spawn_blocking};
 use crate::settings::Catalog;
 use client_port::{Claimed, ClientPort};
+use counter_shards::ShardFile;
 use incarnation::{Before, Begun};
 use live_settings::LiveSettings;
 use peer_port::{PeerPort, serve_peers};
@@ -238,6 +240,7 @@ pub struct Node {
     port: Arc<PeerPort>,
     tasks: Vec<JoinHandle<()>>,
     discovery: JoinSet<()>,
+    shard_file: ShardFile,
 }
 
 impl Node {
@@ -278,11 +281,14 @@ impl Node {
         let identity = Identity { cluster: state.cluster(), node: log.me(), vnode_bits: state.ring().vnode_bits() };
 
         // Recover the store, check the clock, and begin a new incarnation.
+        let shard_file = ShardFile { vfs: vfs.clone(), directory: settings.data_directory.clone() };
+        let kept_shards = shard_file.take()?;
         let store = open_store(vfs.clone(), &settings, identity, &state).await?;
         let timekeeper = clock_check::start_clock(&*rpc, state.ring(), identity.node, &ceiling).await?;
         let before = Before { identity, store: &store, ceiling: &ceiling, heard };
         let Begun { naming, incarnation, replication } = before.begin(&*rpc, &state, &settings.replication).await?;
         replication.limit_streaming(settings.streaming.mib_per_s << 20);
+        let kept_shards = counter_shards::claim(&*log, kept_shards, incarnation).await;
 
         let foreground = Arc::new(Foreground::new(runtimes.iter().map(|runtime| runtime.handle().clone()).collect()));
         let archive = open_archive(&vfs, &settings, identity, &foreground).await?;
@@ -304,7 +310,7 @@ impl Node {
             limits: settings.limits.clone(),
             guardrails: settings.guardrails.clone(),
             hints: Arc::new(Hints::new(settings.hints).with_clock(timekeeper.trusted())),
-            counters: CounterTurns::default(),
+            counters: CounterTurns::continuing(kept_shards),
             archive,
             dropped_out: log.dropped_out().clone(),
             incarnation,
@@ -329,8 +335,19 @@ impl Node {
         let admin = Arc::new(Admin::with(cluster.clone(), restore_tasks.clone(), backups.clone(), auditor));
         let _ = port.admin.set(admin.clone()); // Set once, here.
 
-        let mut node =
-            Node { shared, restore_tasks, log, lanes, runtimes, replicating, clients, port, tasks, discovery };
+        let mut node = Node {
+            shared,
+            restore_tasks,
+            log,
+            lanes,
+            runtimes,
+            replicating,
+            clients,
+            port,
+            tasks,
+            discovery,
+            shard_file,
+        };
         node.tasks.push(spawn(health::watch(node.shared.clone(), node.log.clone(), ceiling.clone(), rpc)));
         node.keep_up(ceiling, timekeeper, cluster, LiveSettings::new(&settings, &admin));
         node.start_jobs(&admin, &settings, vfs);
@@ -363,6 +380,7 @@ impl Node {
         }
         if let Some(archive) = &self.shared.archive {
             archive.stop();
+            archive.finish_summary().await;
         }
         self.log.shutdown().await;
         // Whoever has not acknowledged by now may have to get it later.
@@ -371,12 +389,13 @@ impl Node {
             (self.shared.replica.clone(), self.shared.hints.clone(), self.restore_tasks.clone());
         let auth = self.clients.auth.clone();
         let drills = self.port.admin.get().map(|admin| admin.drills.clone());
+        let (shard_file, shared) = (self.shard_file, self.shared.clone());
         let stopped = spawn_blocking(move || {
             auth.flush();
             restore_tasks.stop();
             drills.iter().for_each(|drills| drills.stop());
             hints.stop();
-            replica.stop()
+            replica.stop().inspect(|()| shard_file.leave(&shared))
         });
         let stopped = stopped.await;
         let runtimes = (self.runtimes, self.replicating);

@@ -36,7 +36,8 @@ pub struct Judgement {
     pub completeness: Completeness,
 }
 
-/// Judges the cut of a backup with the given scope, tag and start. `logs` has every part with the chunks after it.
+/// Judges the cut of a backup with the given scope, tag and start. `logs` has every part with the later chunks
+/// that record cluster states.
 /// `chains` has the nodes whose logs reach the cut; those that do not count are removed. `None` if there are no parts.
 pub fn judge(
     logs: &[(&Part, &[PieceHead])],

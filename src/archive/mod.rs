@@ -13,6 +13,7 @@
 mod batches;
 mod chunk;
 mod cut;
+mod cut_log;
 mod drain;
 mod part;
 mod sharing;
@@ -20,6 +21,7 @@ mod states;
 
 pub use chunk::{CHUNK_BYTES, End, NextChunk};
 pub use cut::{Completeness, Judgement, earliest_cut, judge};
+pub use cut_log::CutLog;
 pub use drain::{DrainRound, DrainRounds};
 pub use part::{part_of, precedes};
 pub use sharing::{Mark, Share};

@@ -150,6 +150,20 @@ impl Coverage {
         self.quorums(state, vnode, closed).iter().all(|quorum| quorum.reach.is_some())
     }
 
+    /// One vnode of each kind whose [quorums](Coverage::quorums) are equal, whatever the ends of the logs.
+    pub(super) fn distinct_vnodes(&self, state: &ClusterState, keyspace: &Keyspace) -> Vec<Vnode> {
+        let mut kinds = BTreeSet::new();
+        let is_new = |vnode: &Vnode| {
+            let holders = state.ring().holders_of(keyspace, *vnode);
+            let facts = holders.replicas.nodes.iter().map(|Replica { node, .. }| {
+                let is_current = self.holdings.get(node).is_some_and(|holding| holding.is_current(state, *vnode));
+                (*node, self.is_copy(state, *node, (keyspace.id, *vnode)), is_current)
+            });
+            kinds.insert((facts.collect::<Vec<_>>(), holders.old, holders.new, holders.phase == Phase::Joint))
+        };
+        state.ring().vnodes().filter(is_new).collect()
+    }
+
     /// The quorums that a restore of the vnode needs. `closed` has the end of each node's gapless log.
     pub(super) fn quorums(
         &self,

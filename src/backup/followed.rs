@@ -9,9 +9,9 @@ use super::manifest::{Manifest, Scope};
 use super::piece::PieceHead;
 use super::reach::KeyspaceReach;
 use crate::commitlog::Position;
-use crate::metadata::ClusterState;
+use crate::metadata::{ClusterState, Epoch};
 use crate::model::cold::CollectMap;
-use crate::model::{Keyspace, NodeId, Stamp};
+use crate::model::{Keyspace, KeyspaceId, NodeId, Stamp, Vnode};
 
 /// The end of the gapless log after one part, as far as it was read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,15 +60,14 @@ impl FollowedBackup {
 
     /// The reach of a keyspace; `None` unless the backup has all of it, with every quorum.
     pub fn reach(&self, state: &ClusterState, keyspace: &Keyspace) -> Option<KeyspaceReach> {
-        self.covered_reach(state, keyspace, &Coverage::default())
-    }
-
-    fn covered_reach(&self, state: &ClusterState, keyspace: &Keyspace, coverage: &Coverage) -> Option<KeyspaceReach> {
         if !self.scope.covers(Scope::Keyspace(keyspace.id), state) {
             return None;
         }
-        let closed = self.logs.iter().map(|(node, log)| (*node, log.closed)).collect_map();
-        Some(KeyspaceReach::covered(state, keyspace, &closed, coverage)).filter(|reach| reach.through().is_some())
+        Some(KeyspaceReach::of(state, keyspace, &self.closed())).filter(|reach| reach.through().is_some())
+    }
+
+    fn closed(&self) -> BTreeMap<NodeId, Stamp> {
+        self.logs.iter().map(|(node, log)| (*node, log.closed)).collect_map()
     }
 }
 
@@ -79,12 +78,49 @@ pub fn restorable(
     coverage: &BTreeMap<Uuid, Coverage>,
     state: &ClusterState,
 ) -> Vec<KeyspaceReach> {
-    let unknown = Coverage::default();
-    let of_keyspace = |keyspace: &Keyspace| {
-        let found = newest_first
-            .iter()
-            .find_map(|it| it.covered_reach(state, keyspace, coverage.get(&it.backup).unwrap_or(&unknown)));
-        found.unwrap_or_else(|| KeyspaceReach::of(state, keyspace, &BTreeMap::new()))
-    };
-    state.keyspaces().map(|keyspace| of_keyspace(keyspace)).collect()
+    ReachCache::default().restorable(newest_first, coverage, state)
+}
+
+/// Remembers which vnodes stand for all others, so that the cost of a round follows the nodes and not the vnodes.
+#[derive(Default)]
+pub struct ReachCache {
+    epoch: Epoch,
+    /// By backup, or `None` for the lack of one, and keyspace.
+    vnodes: BTreeMap<(Option<Uuid>, KeyspaceId), Vec<Vnode>>,
+}
+
+impl ReachCache {
+    /// The result of [`restorable`]. The coverage of a backup may change only with the epoch of `state`.
+    pub fn restorable(
+        &mut self,
+        newest_first: &[FollowedBackup],
+        coverage: &BTreeMap<Uuid, Coverage>,
+        state: &ClusterState,
+    ) -> Vec<KeyspaceReach> {
+        let is_current = std::mem::replace(&mut self.epoch, state.epoch()) == state.epoch();
+        let is_followed = |id: &Uuid| newest_first.iter().any(|followed| followed.backup == *id);
+        self.vnodes.retain(|(backup, _), _| is_current && backup.as_ref().is_none_or(is_followed));
+
+        let (unknown, nothing) = (Coverage::default(), BTreeMap::new());
+        let mut reach = |backup: Option<Uuid>, keyspace: &Keyspace, closed: &BTreeMap<NodeId, Stamp>| {
+            let coverage = backup.and_then(|id| coverage.get(&id)).unwrap_or(&unknown);
+            let vnodes = self.vnodes.entry((backup, keyspace.id));
+            let vnodes = vnodes.or_insert_with(|| coverage.distinct_vnodes(state, keyspace));
+            KeyspaceReach::among(state, (keyspace, vnodes.iter().copied()), closed, coverage)
+        };
+
+        let ends: Vec<_> = newest_first.iter().map(|followed| (followed, followed.closed())).collect();
+        let of_keyspace = |keyspace: &Keyspace| {
+            let covering = ends.iter().filter(|(it, _)| it.scope.covers(Scope::Keyspace(keyspace.id), state));
+            let mut reaches = covering.map(|(it, closed)| reach(Some(it.backup), keyspace, closed));
+            let found = reaches.find(|reach| reach.through().is_some());
+            found.unwrap_or_else(|| reach(None, keyspace, &nothing))
+        };
+        state.keyspaces().map(|keyspace| &**keyspace).map(of_keyspace).collect()
+    }
+
+    /// The number of vnodes that a round judges.
+    pub fn judged_vnodes(&self) -> usize {
+        self.vnodes.values().map(Vec::len).sum()
+    }
 }

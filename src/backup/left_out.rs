@@ -43,9 +43,14 @@ pub struct LeftOut {
 impl ArchivedWrites {
     /// Records the writes of one chunk.
     pub fn add_chunk(&mut self, head: &PieceHead) {
+        self.add_keyspaces(head, head.names.keys().map(|(keyspace, _)| *keyspace));
+    }
+
+    /// The same for a header without its mutation IDs.
+    pub(crate) fn add_keyspaces(&mut self, head: &PieceHead, keyspaces: impl Iterator<Item = KeyspaceId>) {
         let Some((_, highest)) = head.stamps else { return };
-        for (keyspace, _) in head.names.keys() {
-            let newest = self.newest.entry(*keyspace).or_insert(highest);
+        for keyspace in keyspaces {
+            let newest = self.newest.entry(keyspace).or_insert(highest);
             *newest = highest.max(*newest);
         }
     }

@@ -93,12 +93,12 @@ impl Listed {
         Listed { bytes: bytes.len() as u64, hash: Sha256::of(bytes) }
     }
 
-    fn put(&self, out: &mut Vec<u8>) {
+    pub(super) fn put(&self, out: &mut Vec<u8>) {
         put_varint(out, self.bytes);
         out.extend(self.hash);
     }
 
-    fn read(reader: &mut Reader) -> Result<Listed> {
+    pub(super) fn read(reader: &mut Reader) -> Result<Listed> {
         Ok(Listed { bytes: reader.varint()?, hash: reader.array()? })
     }
 }

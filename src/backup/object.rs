@@ -12,6 +12,7 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use uuid::Uuid;
 
+use super::manifest::Listed;
 use crate::codec::sha256::Sha256;
 use crate::codec::varint::Reader;
 use crate::{Corrupt, Error, Result};
@@ -107,21 +108,30 @@ pub(super) fn seal(kind: Kind, cluster: Uuid, head: &[u8], body: &[u8]) -> Bytes
 
 /// The same in a given version.
 pub(super) fn seal_as(kind: Kind, version: u32, cluster: Uuid, head: &[u8], body: &[u8]) -> Bytes {
+    seal_listed(kind, version, cluster, head, body).0
+}
+
+/// The same with the object's length and hash, which take no second pass over it.
+pub(super) fn seal_listed(kind: Kind, version: u32, cluster: Uuid, head: &[u8], body: &[u8]) -> (Bytes, Listed) {
     let mut out = Vec::with_capacity(PREFACE_BYTES + head.len() + body.len() + 2 * HASH_BYTES);
     out.extend_from_slice(MAGIC);
     out.extend_from_slice(&version.to_le_bytes());
     out.push(kind as u8);
     out.extend_from_slice(cluster.as_bytes());
     out.extend_from_slice(&(head.len() as u64).to_le_bytes());
-    out.extend_from_slice(head);
-    let hash = Sha256::of(&out);
-    out.extend_from_slice(&hash);
-    if !body.is_empty() {
-        out.extend_from_slice(body);
-        let hash = Sha256::of(&out);
-        out.extend_from_slice(&hash);
+
+    let mut hash = Sha256::new();
+    hash.update(&out);
+    for section in [head].into_iter().chain(Some(body).filter(|body| !body.is_empty())) {
+        hash.update(section);
+        let so_far = hash.clone().finish();
+        hash.update(so_far);
+        out.extend_from_slice(section);
+        out.extend_from_slice(&so_far);
     }
-    out.into()
+
+    let listed = Listed { bytes: out.len() as u64, hash: hash.finish() };
+    (out.into(), listed)
 }
 
 /// The head of the object at `key`, of which `bytes` are the first ones.

@@ -4,7 +4,7 @@
 //! that have all their quorums in it, and serves restores from the regions that have. It never replaces a full backup:
 //! not in pruning, not in the schedule once the nodes are back, and not in the age of the newest backup.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::gap::GAP_TAG;
 use super::index::IndexEntry;
@@ -64,6 +64,13 @@ pub fn completes_partially(state: &ClusterState, (scope, tag): (Scope, &str), pr
 
 /// Whether the nodes that are `alive` can make only a partial backup.
 pub fn is_outage(state: &ClusterState, alive: &[NodeId]) -> bool {
+    // The usual case, which every node checks every few seconds.
+    let is_steady = state.plan().is_none() && state.heirs().next().is_none();
+    let owners: BTreeSet<&NodeId> = state.ring().owners().values().flatten().collect();
+    if is_steady && owners.into_iter().all(|node| alive.contains(node)) {
+        return false;
+    }
+
     let closed: BTreeMap<NodeId, Stamp> = alive.iter().map(|node| (*node, Stamp::default())).collect_map();
     let lacks_quorum = |keyspace: &Keyspace| KeyspaceReach::of(state, keyspace, &closed).through().is_none();
     state.level() >= Level::TWO && state.keyspaces().any(|keyspace| lacks_quorum(keyspace))

@@ -17,7 +17,8 @@ use uuid::Uuid;
 
 use super::batch_checkpoint::BatchCheckpoint;
 use super::layout;
-use super::object::{HeadRead, Kind, damaged, open, read_head, seal_as};
+use super::manifest::Listed;
+use super::object::{HeadRead, Kind, damaged, open, read_head, seal_listed};
 use super::part::{put_sets, read_sets};
 use crate::Result;
 use crate::codec::CheckedRecord;
@@ -245,7 +246,13 @@ impl Piece {
 
     /// The object.
     pub fn encode(&self) -> Bytes {
-        seal_as(Kind::Piece, self.version.max(WITH_ENDS), self.head.cluster, &self.head.encode(), &self.body)
+        self.encode_listed().0
+    }
+
+    /// The object, and how a manifest lists it.
+    #[doc(hidden)]
+    pub fn encode_listed(&self) -> (Bytes, Listed) {
+        seal_listed(Kind::Piece, self.version.max(WITH_ENDS), self.head.cluster, &self.head.encode(), &self.body)
     }
 
     /// Reads what [`Piece::encode`] wrote, from the object at `key`.

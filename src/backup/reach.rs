@@ -72,9 +72,19 @@ impl KeyspaceReach {
         closed: &BTreeMap<NodeId, Stamp>,
         coverage: &Coverage,
     ) -> KeyspaceReach {
+        KeyspaceReach::among(state, (keyspace, state.ring().vnodes()), closed, coverage)
+    }
+
+    /// The same, judged by some vnodes.
+    pub(super) fn among(
+        state: &ClusterState,
+        (keyspace, vnodes): (&Keyspace, impl Iterator<Item = Vnode>),
+        closed: &BTreeMap<NodeId, Stamp>,
+        coverage: &Coverage,
+    ) -> KeyspaceReach {
         let ring = state.ring();
         let mut lowest = BTreeMap::new();
-        for vnode in (0..ring.vnode_bits().count()).map(Vnode) {
+        for vnode in vnodes {
             for Quorum { region, reach, .. } in coverage.quorums(state, (keyspace, vnode), closed) {
                 let known = lowest.entry(region).or_insert(reach);
                 *known = reach.min(*known);

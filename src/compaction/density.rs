@@ -16,13 +16,14 @@
 //! written about once per level and a read touches up to three files per level; with L10, a read touches one and each
 //! row is written about five times per level.
 //!
-//! This is the idea of Cassandra's unified compaction strategy. Splitting files at aligned vnode boundaries keeps the
+//! This is the idea of Cassandra's unified compaction strategy. Splitting files at aligned token boundaries keeps the
 //! sets of upper levels small, so several can be compacted in parallel.
 
 use std::collections::BTreeMap;
 
 use crate::model::{Token, VnodeBits};
 
+use super::outputs::SPLIT_BITS_MAX;
 use super::{Action, Choice, FileFacts, INPUTS_MAX, Terms};
 use crate::model::cold::ColdSort;
 
@@ -32,16 +33,28 @@ const LEVELS: usize = 64;
 /// A flush is taken to be no smaller than this: tiny ones are all alike.
 const FLUSH_LEAST_BYTES: u64 = 64 << 10;
 
+/// A smaller file counts as spanning whole vnodes, because the distance of a few tokens is a matter of chance.
+const SHARD_LEAST_BYTES: u64 = 256 << 10;
+
 /// What the files, as if they were one, would take if they went on alike over the whole ring.
 pub fn density<'a>(files: impl IntoIterator<Item = &'a FileFacts>, bits: VnodeBits) -> f64 {
-    let (mut bytes, mut first, mut last) = (0.0, u32::MAX, 0);
+    let (mut bytes, mut first, mut last) = (0, u32::MAX, 0);
+    let (mut lowest, mut highest) = (Token(i64::MAX), Token(i64::MIN));
     for file in files {
-        bytes += file.bytes as f64;
-        first = first.min(file.vnodes.0.0);
-        last = last.max(file.vnodes.1.0);
+        bytes += file.bytes;
+        (first, last) = (first.min(file.vnodes.0.0), last.max(file.vnodes.1.0));
+        (lowest, highest) = (lowest.min(file.tokens.0), highest.max(file.tokens.1));
     }
-    let spanned = last.saturating_sub(first).saturating_add(1);
-    bytes * f64::from(bits.count()) / f64::from(spanned)
+
+    let vnodes = f64::from(bits.count());
+    let spanned = match first == last && lowest < highest && bytes >= SHARD_LEAST_BYTES {
+        true => {
+            let part = highest.0.abs_diff(lowest.0) as f64 / u64::MAX as f64 * vnodes;
+            part.max(1.0 / f64::from(1_u32 << SPLIT_BITS_MAX))
+        }
+        false => f64::from(last.saturating_sub(first).saturating_add(1)),
+    };
+    bytes as f64 * vnodes / spanned
 }
 
 /// How many of the files hold one token, at most.

@@ -145,6 +145,9 @@ fn repairs(before: &ClusterState, after: &ClusterState, found: &mut Vec<Change>)
             RepairState::Active => add("resumed", command()),
             RepairState::Paused => add("paused", command()),
             RepairState::Cancelled => add("was cancelled", command()),
+            RepairState::Proven if after.is_incremental(*id) => {
+                add(&format!("{}, in the rows written since their last proof", proof(spec, false)), result());
+            }
             RepairState::Proven => add(&proof(spec, is_partial), result()),
             RepairState::Differing => add("found differences", result()),
             RepairState::NotProven => add("ended without a proof", result()),

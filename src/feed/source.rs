@@ -128,7 +128,7 @@ fn missing_ids(told: &Told, held: &Told) -> Missing {
         }
     };
 
-    for (origin, floor) in held.floors().by_origin().filter(|(origin, floor)| told.floors().of(*origin) < *floor) {
+    for (origin, floor) in held.floors().higher_than(told.floors()) {
         let id = |incarnation: u64, sequence: u64| MutationName { origin, incarnation, sequence };
         let mut next = id(told.floors().of(origin), 1);
         for (_, incarnation, intervals) in told.set().runs().filter(|run| run.0 == origin && run.1 < floor) {
@@ -192,15 +192,11 @@ fn before(held: &Told, unsent: &[Change]) -> Told {
     }
     let mut set = held.set().difference(&later);
 
-    let mut floors = Floors::default();
-    for (origin, floor) in held.floors().by_origin() {
-        let Some(next) = next_of(origin).filter(|next| next.incarnation < floor) else {
-            floors.raise(origin, floor);
-            continue;
-        };
-
+    let mut floors = held.floors().clone();
+    for next in unsent.iter().map(|change| change.id).filter(|id| id.incarnation < held.floors().of(id.origin)) {
         // The incarnation is settled, so its earlier IDs were read or are void.
-        floors.raise(origin, next.incarnation);
+        let origin = next.origin;
+        floors.lower(origin, next.incarnation);
         if next.sequence > 1 {
             set.add_interval(origin, next.incarnation, Interval { first: 1, last: next.sequence - 1 });
         }

@@ -75,6 +75,8 @@ pub fn birth_at(birth: &Birth, level: Level) -> Result<ClusterState, Refusal> {
         change_streams: Arc::default(),
         repairs: Arc::default(),
         audit_cycle: Arc::default(),
+        counter_claims: Arc::default(),
+        incremental: Arc::default(),
         next_keyspace: 1,
         joins: Arc::default(),
         roles: Arc::default(),
@@ -168,6 +170,9 @@ fn apply_alone(next: &mut ClusterState, entry: &Entry) -> Verdict {
         Entry::ChangeStreamsConfirmed { node, epoch, at } => Ok(change_streams::confirm(next, *node, *epoch, *at)),
         Entry::Recorded(recorded) => apply_alone(next, &recorded.entry),
         Entry::History(change) => history::change(next, change),
+        Entry::CountersClaimed { node, stopped, started } => {
+            super::counter_claims::claim(next, *node, (*stopped, *started))
+        }
         Entry::RestoreOpenedInOutage(restore) => outage::open(next, *restore),
         Entry::LevelRaised(level) => next.raise_level(*level),
     }

@@ -231,6 +231,15 @@ pub enum Entry {
     History(HistoryChange),
     /// The tables of a restore open although a region, or half of its replicas, has not loaded them.
     RestoreOpenedInOutage(Uuid),
+    /// A node continues the counter shards of an earlier run. Refused if another run has done so.
+    CountersClaimed {
+        /// The node.
+        node: NodeId,
+        /// The incarnation of the run that stopped cleanly.
+        stopped: u64,
+        /// That of the run that claims.
+        started: u64,
+    },
 }
 
 /// How a cluster begins. Not an entry: whoever decides it hands the first state itself to the others.
@@ -322,6 +331,9 @@ impl Entry {
             Entry::ChangeStreamsConfirmed { node, epoch, at } => {
                 change_streams::put_entry(&mut out, *node, *epoch, *at)
             }
+            Entry::CountersClaimed { node, stopped, started } => {
+                super::counter_claims::put_entry(&mut out, *node, (*stopped, *started));
+            }
             Entry::Recorded(recorded) => recorded.put(&mut out),
             Entry::History(change) => change.put(&mut out),
             Entry::RestoreOpenedInOutage(restore) => restore::put_end(&mut out, outage::KIND, *restore),
@@ -387,6 +399,7 @@ impl Entry {
             purge_rule::KIND => purge_rule::confirmed(&mut reader)?,
             change_streams::KIND => change_streams::read_entry(&mut reader)?,
             outage::KIND => Entry::RestoreOpenedInOutage(parts::uuid(&mut reader)?),
+            super::counter_claims::KIND => super::counter_claims::read_entry(&mut reader)?,
             history::RECORDED_KIND => RecordedEntry::read(&mut reader)?,
             kind if history::CHANGE_KINDS.contains(&kind) => history::read_change(kind, &mut reader)?,
             48 => Entry::LevelRaised(sections::level(&mut reader)?),

@@ -94,6 +94,7 @@ impl Entry {
             Entry::ServiceRestored(parts) => parts.iter().map(Entry::level).fold(Level::THREE, Level::max),
             Entry::UndoAnnounced(_) | Entry::CreatedBy { .. } | Entry::ChangeStreamsConfirmed { .. } => Level::FOUR,
             Entry::Recorded(_) | Entry::History(_) | Entry::RestoreOpenedInOutage(_) => Level::FIVE,
+            Entry::CountersClaimed { .. } => Level::FIVE,
             Entry::RestoreBegun(begun) => of_restore(begun),
             Entry::RestoreBegunWith { begun, .. } => of_restore(begun).max(Level::TWO),
             Entry::CreateKeyspaceWith { .. }

@@ -36,6 +36,7 @@ mod alter;
 mod apply;
 mod catch_up;
 mod change_streams;
+mod counter_claims;
 mod creator;
 mod dropped_columns;
 mod entry;
@@ -186,6 +187,8 @@ pub struct ClusterState {
     settings: Arc<BTreeMap<String, String>>,
     repairs: Arc<repairs::Repairs>,
     audit_cycle: Arc<repairs::cycle::Cycle>,
+    incremental: Arc<repairs::incremental::Incremental>,
+    counter_claims: Arc<counter_claims::Claims>,
     topology: Arc<topology::Topology>,
     next_node: u32,
     /// Derived from `keyspaces` and `tables`.

@@ -7,8 +7,9 @@
 //! Tags ascend, and a section with nothing to say is left out, so that equal states have equal bytes.
 
 use super::{
-    ClusterState, Level, addresses, change_streams, dropped_columns, history, inert, instant, join, limits, purge_rule,
-    repairs, revocations, rewind, roles, settings, suspension, topology, undo, undo_notice, uploads, voters, witness,
+    ClusterState, Level, addresses, change_streams, counter_claims, dropped_columns, history, inert, instant, join,
+    limits, purge_rule, repairs, revocations, rewind, roles, settings, suspension, topology, undo, undo_notice,
+    uploads, voters, witness,
 };
 use crate::Result;
 use crate::codec::varint::{Reader, put_bytes, put_varint};
@@ -49,6 +50,8 @@ const SECTIONS: &[Section] = &[
     Section { tag: 50, put: repairs::conflicts::put_section, read: repairs::conflicts::read_section },
     Section { tag: 66, put: change_streams::put_section, read: change_streams::read_section },
     Section { tag: 70, put: history::put_section, read: history::read_section },
+    Section { tag: 72, put: repairs::incremental::put_section, read: repairs::incremental::read_section },
+    Section { tag: 73, put: counter_claims::put_section, read: counter_claims::read_section },
 ];
 
 pub(super) fn put(out: &mut Vec<u8>, state: &ClusterState) {

@@ -144,6 +144,8 @@ impl ClusterState {
             change_streams: Arc::default(),
             repairs: Arc::default(),
             audit_cycle: Arc::default(),
+            counter_claims: Arc::default(),
+            incremental: Arc::default(),
             topology: Arc::default(),
             names: BTreeMap::new(),
             internal: BTreeMap::new(),

@@ -1,7 +1,9 @@
 //! The contents of a counter cell: one shard per writer.
 //!
-//! A node increments a counter in its own *shard*, and opens a new shard at each start, because its earlier state may
-//! have been lost with its disk and must never be built upon. A shard is overwritten as a whole with a higher clock,
+//! A node increments a counter in its own *shard*, and opens a new shard after each crash or rebuild, because its
+//! earlier state may have been lost and must never be built upon.
+//!
+//! A shard is overwritten as a whole with a higher clock,
 //! and in a merge the higher (clock, value) wins for each shard. Merging is thus commutative, associative and
 //! idempotent.
 //!

@@ -8,6 +8,7 @@ use proptest::prelude::{Strategy, any, prop_assert, prop_assert_eq, proptest};
 
 use super::gathered::Gathered;
 use super::namer::{AHEAD_MAX_US, CEILING_STEP_US, CEILING_STEP_US_MAX, ClockAhead, HybridClock, Namer, Tick};
+use super::told::Floors;
 use super::{Interval, ReceivedSet};
 use crate::Result;
 use crate::codec::varint::Reader;
@@ -285,4 +286,48 @@ fn names_count_per_slice_of_a_keyspace() {
     assert_eq!(namer.last(KeyspaceId(9), Vnode(0)), 0);
     assert_eq!(namer.incarnation(), 77);
     assert!(Namer::new(NodeId(3), Stamp(-1)).is_err());
+}
+
+/// Watermarks, and the same as one number for each of the origins 1 to 12.
+fn floors() -> impl Strategy<Value = (Floors, [u64; 12])> {
+    proptest::collection::vec((0..3, 1..=12_u32, 0..4_u32), 0..12).prop_map(|steps| {
+        let (mut floors, mut model) = (Floors::default(), [0; 12]);
+        for (kind, origin, number) in steps {
+            let (at, below, last) = (origin as usize - 1, u64::from(number), (origin + number).min(12));
+            if kind == 0 {
+                floors.retire((origin, last));
+                model[at..last as usize].fill(u64::MAX);
+            } else if below >= model[at] || kind == 1 {
+                floors.raise(NodeId(origin), below);
+                model[at] = model[at].max(below);
+            } else {
+                floors.lower(NodeId(origin), below);
+                model[at] = below;
+            }
+        }
+        (floors, model)
+    })
+}
+
+proptest! {
+    #[test]
+    fn ranges_of_retired_nodes_behave_like_the_highest_watermarks((one, ones) in floors(), (other, others) in floors()) {
+        let listed = |floors: &Floors| std::array::from_fn::<u64, 12, _>(|at| floors.of(NodeId(at as u32 + 1)));
+        prop_assert_eq!(listed(&one), ones);
+
+        let higher = (0..12).filter(|at| ones[*at] > others[*at]).map(|at| (NodeId(at as u32 + 1), ones[at]));
+        let higher: BTreeMap<NodeId, u64> = higher.collect();
+        prop_assert_eq!(other.covers(&one), higher.is_empty());
+        prop_assert_eq!(one.higher_than(&other).collect::<BTreeMap<_, _>>(), higher);
+
+        let (mut joined, mut reversed) = (one.clone(), other.clone());
+        joined.join(&other);
+        reversed.join(&one);
+        prop_assert_eq!(listed(&joined), std::array::from_fn(|at| ones[at].max(others[at])));
+        prop_assert_eq!(&joined, &reversed);
+
+        let mut bytes = Vec::new();
+        joined.encode(&mut bytes);
+        prop_assert_eq!(Floors::decode(&mut Reader::new("watermarks", bytes.into())).unwrap(), joined);
+    }
 }

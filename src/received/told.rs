@@ -10,6 +10,9 @@
 //! incarnation are below the reconciled watermark, replicas drop it from their sets. They do so at different times, and
 //! a set that dropped an incarnation must not look like one that missed it, so the watermark records what was dropped.
 //!
+//! From level 5 on, retired nodes whose incarnations are all dropped are listed as ranges of IDs instead. There are at
+//! most as many ranges as nodes that remain, plus one.
+//!
 //! **Invariant:** a set lists no incarnation below its own watermarks, so replicas with the same data have equal
 //! values.
 
@@ -24,54 +27,117 @@ use crate::model::{MutationName, NodeId, Stamp};
 /// Bytes of one floor.
 const FLOOR_BYTES: usize = 12;
 
+/// In place of an origin, which is never 0, this begins a range of retired ones.
+const RANGE_MARK: u32 = 0;
+
 /// Per origin, the incarnation before which every run is settled: each of its names is in all replicas or void.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Floors(BTreeMap<NodeId, u64>);
+pub struct Floors {
+    /// None of these origins is among `retired`.
+    each: BTreeMap<NodeId, u64>,
+    /// The origins whose runs are all settled: ascending ranges that do not touch.
+    retired: Vec<Origins>,
+}
+
+/// The first and the last of consecutive node IDs.
+pub(crate) type Origins = (u32, u32);
 
 impl Floors {
     /// The floor of an origin; 0 if none of its runs is settled.
     pub fn of(&self, origin: NodeId) -> u64 {
-        self.0.get(&origin).copied().unwrap_or(0)
+        if self.has_retired((origin.0, origin.0)) { u64::MAX } else { self.each.get(&origin).copied().unwrap_or(0) }
     }
 
-    /// The origins that have a floor, ascending, each with it.
+    /// The origins that have a floor of their own, ascending, each with it.
     pub(crate) fn by_origin(&self) -> impl Iterator<Item = (NodeId, u64)> {
-        self.0.iter().map(|(origin, below)| (*origin, *below))
+        self.each.iter().map(|(origin, below)| (*origin, *below))
+    }
+
+    /// The origins whose floors are higher here than in `other`, each with that floor.
+    pub(crate) fn higher_than(&self, other: &Floors) -> impl Iterator<Item = (NodeId, u64)> {
+        let ranges = self.retired.iter().filter(|origins| !other.has_retired(**origins));
+        let retired = ranges.flat_map(|(first, last)| *first..=*last).map(|origin| (NodeId(origin), u64::MAX));
+        self.by_origin().chain(retired).filter(|(origin, below)| other.of(*origin) < *below)
+    }
+
+    fn has_retired(&self, (first, last): Origins) -> bool {
+        let at = self.retired.partition_point(|(_, end)| *end < first);
+        self.retired.get(at).is_some_and(|(start, end)| *start <= first && last <= *end)
+    }
+
+    /// Whether any of these origins has a floor.
+    pub(crate) fn has_any_of(&self, (first, last): Origins) -> bool {
+        self.each.range(NodeId(first)..=NodeId(last)).next().is_some()
+            || self.retired.iter().any(|(start, end)| *start <= last && first <= *end)
     }
 
     /// Raises the floor of an origin. A lower one than before changes nothing.
     pub fn raise(&mut self, origin: NodeId, below: u64) {
         if below > self.of(origin) {
-            self.0.insert(origin, below);
+            self.each.insert(origin, below);
         }
+    }
+
+    /// Sets the floor of an origin, which was higher, to `below`.
+    pub(crate) fn lower(&mut self, origin: NodeId, below: u64) {
+        if let Some(at) = self.retired.iter().position(|(first, last)| (*first..=*last).contains(&origin.0)) {
+            let (first, last) = self.retired[at];
+            let before = (first < origin.0).then(|| (first, origin.0 - 1));
+            let after = (origin.0 < last).then(|| (origin.0 + 1, last));
+            self.retired.splice(at..=at, before.into_iter().chain(after));
+        }
+
+        self.each.remove(&origin);
+        self.raise(origin, below);
+    }
+
+    /// Settles all runs of these origins. Needs cluster level 5.
+    pub(crate) fn retire(&mut self, (first, last): Origins) {
+        let start = self.retired.partition_point(|(_, end)| end.saturating_add(1) < first);
+        let end = self.retired.partition_point(|(start, _)| *start <= last.saturating_add(1));
+        let touching = &self.retired[start..end];
+        let merged = touching.iter().fold((first, last), |all, one| (all.0.min(one.0), all.1.max(one.1)));
+
+        self.retired.splice(start..end, [merged]);
+        self.each.retain(|origin, _| !(first..=last).contains(&origin.0));
     }
 
     /// Raises every floor to that of `other`.
     pub fn join(&mut self, other: &Floors) {
-        other.0.iter().for_each(|(origin, below)| self.raise(*origin, *below));
+        for origins in &other.retired {
+            if !self.has_retired(*origins) {
+                self.retire(*origins);
+            }
+        }
+        other.each.iter().for_each(|(origin, below)| self.raise(*origin, *below));
     }
 
     /// Whether no floor of `other` is higher.
     pub fn covers(&self, other: &Floors) -> bool {
-        other.0.iter().all(|(origin, below)| self.of(*origin) >= *below)
+        other.each.iter().all(|(origin, below)| self.of(*origin) >= *below)
+            && other.retired.iter().all(|origins| self.has_retired(*origins))
     }
 
     /// Lets a set go of the runs that are settled.
     pub fn settle(&self, set: &mut ReceivedSet) {
-        self.0.iter().for_each(|(origin, below)| {
-            set.forget(*origin, *below);
-        });
+        let settled = set.runs().filter(|(origin, incarnation, _)| *incarnation < self.of(*origin));
+        for origin in settled.map(|(origin, ..)| origin).collect::<Vec<NodeId>>() {
+            set.forget(origin, self.of(origin));
+        }
     }
 
     /// Whether no run of anybody is settled.
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.each.is_empty() && self.retired.is_empty()
     }
 
     /// Appends the encoding (docs/formats.md, "told").
     pub fn encode(&self, out: &mut Vec<u8>) {
-        put_varint(out, self.0.len() as u64);
-        for (origin, below) in &self.0 {
+        put_varint(out, (self.retired.len() + self.each.len()) as u64);
+        for (first, last) in &self.retired {
+            out.extend([RANGE_MARK, *first, *last].into_iter().flat_map(u32::to_le_bytes));
+        }
+        for (origin, below) in &self.each {
             out.extend_from_slice(&origin.0.to_le_bytes());
             out.extend_from_slice(&below.to_le_bytes());
         }
@@ -79,17 +145,25 @@ impl Floors {
 
     /// Reads what [`Floors::encode`] wrote.
     pub fn decode(reader: &mut Reader) -> Result<Floors> {
-        let mut floors = BTreeMap::new();
-        let mut previous = None;
+        let mut floors = Floors::default();
         for _ in 0..reader.count(FLOOR_BYTES)? {
-            let (origin, below) = (NodeId(reader.u32()?), reader.u64()?);
-            if previous >= Some(origin) || below == 0 {
+            let origin = NodeId(reader.u32()?);
+            let is_valid = if origin.0 == RANGE_MARK {
+                let (first, last) = (reader.u32()?, reader.u32()?);
+                let is_apart = floors.retired.last().is_none_or(|(_, end)| end.saturating_add(1) < first);
+                floors.retired.push((first, last));
+                is_apart && floors.each.is_empty() && (1..=last).contains(&first)
+            } else {
+                let (below, is_next) = (reader.u64()?, floors.each.keys().next_back() < Some(&origin));
+                let is_new = below > floors.of(origin);
+                floors.each.insert(origin, below);
+                is_next && is_new
+            };
+            if !is_valid {
                 return Err(reader.corrupt("incarnation watermarks are 0 or not in ascending order of origin").into());
             }
-            previous = Some(origin);
-            floors.insert(origin, below);
         }
-        Ok(Floors(floors))
+        Ok(floors)
     }
 }
 

@@ -1,7 +1,11 @@
 //! How many vnodes one audit takes. An interruption loses the running batch, and each batch costs round trips.
 
-/// After a batch that is faster than this many microseconds, the size quadruples.
+/// After a batch that is faster than this many microseconds, the size grows.
 const FAST_US: u64 = 10_000_000;
+
+/// It grows by the factor that would have made the batch twice that long, within these limits. Vnodes are alike in size.
+const GROWTH_MIN: u64 = 4;
+const GROWTH_MAX: u64 = 32;
 
 /// After a batch that is slower than this, the size halves.
 const SLOW_US: u64 = 60_000_000;
@@ -27,7 +31,8 @@ impl BatchSize {
         if took_us > SLOW_US && failed < tried {
             self.0 = self.0.div_ceil(2);
         } else if took_us < FAST_US && failed == 0 && tried == self.0 {
-            self.0 *= 4;
+            let factor = (2 * FAST_US / took_us.max(1)).clamp(GROWTH_MIN, GROWTH_MAX);
+            self.0 = self.0.saturating_mul(factor as u32);
         }
     }
 }
@@ -50,8 +55,8 @@ mod tests {
 
     #[test]
     fn small_vnodes_take_few_batches_and_large_ones_go_alone() {
-        assert_eq!([100, 1_000].map(|vnodes| audit(vnodes, 1_000).0), [5, 6]);
-        assert_eq!([100, 1_000].map(|vnodes| audit(vnodes, 1_000_000).1), [16_000_000; 2]);
+        assert_eq!([100, 1_000].map(|vnodes| audit(vnodes, 1_000).0), [3, 3]);
+        assert_eq!([100, 1_000].map(|vnodes| audit(vnodes, 1_000_000).1), [20_000_000; 2]);
         assert_eq!([100, 1_000].map(|vnodes| audit(vnodes, 250_000_000).1), [250_000_000; 2]);
     }
 }

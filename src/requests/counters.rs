@@ -4,13 +4,13 @@
 //!   lock the partition ─► read this node's shard ─► log its next state ─► unlock ─► send it to the other replicas
 //! ```
 //!
-//! Each incarnation of a replica adds to a shard of its own, so replicas never contend for one. A replica
-//! that has given up a vnode and copied it again starts another shard: the copy may lack the last state of its old one.
+//! Each replica adds to a shard of its own, so replicas never contend for one. It starts another shard after a crash, or
+//! when it has given up a vnode and copied it again: it may then lack the last state of its old one.
 //!
 //! **Invariants:** between reading the shard and inserting its next state no other increment of the partition runs on
 //! this node, so no shard clock is used twice · no other replica sees a state that this one has not logged · an
-//! incarnation never writes a shard of an earlier one (B029) · an increment that may have been applied is never repeated
-//! (B011).
+//! incarnation writes a shard of an earlier one only if it was [kept](super::kept_shards) (B029) · an increment that may
+//! have been applied is never repeated (B011).
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
@@ -24,6 +24,7 @@ use super::dispatch::{Deferred, DeferredWork};
 use super::failure::{Cause, Failure, RETRY_AFTER_MS};
 use super::host::{Callers, Host, Writer};
 use super::in_flight::Op;
+use super::kept_shards::{KeptShards, shard_incarnation};
 use super::messages::Reply;
 use super::operation::{TableView, WriteBody, WriteRequest, WriteResult};
 use super::recipient::Recipient;
@@ -52,15 +53,29 @@ type Queue<C> = VecDeque<(<C as Callers>::Lane, Box<CounterWrite<C>>)>;
 /// A node's locks on counter partitions. A partition is locked while it has an entry.
 pub struct CounterLocks<C: Callers> {
     partitions: Mutex<BTreeMap<Partition, Queue<C>>>,
+    /// The shards of an earlier run that this one continues.
+    kept: Option<KeptShards>,
 }
 
 impl<C: Callers> Default for CounterLocks<C> {
     fn default() -> CounterLocks<C> {
-        CounterLocks { partitions: Mutex::default() }
+        CounterLocks::continuing(None)
     }
 }
 
 impl<C: Callers> CounterLocks<C> {
+    /// For a run that has claimed the shards of an earlier one, if any.
+    #[doc(hidden)]
+    pub fn continuing(kept: Option<KeptShards>) -> CounterLocks<C> {
+        CounterLocks { partitions: Mutex::default(), kept }
+    }
+
+    /// The shards that it continues.
+    #[doc(hidden)]
+    pub fn kept(&self) -> Option<&KeptShards> {
+        self.kept.as_ref()
+    }
+
     /// Whether no partition is locked.
     pub fn is_empty(&self) -> bool {
         self.partitions.lock().is_empty()
@@ -131,7 +146,7 @@ impl<H: Host> Coordinator<'_, H> {
         }
     }
 
-    /// Reads what this incarnation has added so far. The increment holds the lock.
+    /// Reads what this replica has added so far. The increment holds the lock.
     pub(super) fn read_shard(&mut self, mut counter: Box<CounterWrite<H::Callers>>) {
         if self.current_route(&mut counter).is_none() {
             return self.forward_increment(counter);
@@ -230,8 +245,8 @@ impl<H: Host> Coordinator<'_, H> {
             Err(no_stamp) => return self.abort_increment(counter, no_stamp.into()),
         };
         let (host, vnode) = (&mut self.node.host, route.replicas.vnode);
-        // Incarnations are microseconds and lie a clock bound apart, so the sum is unique.
-        let incarnation = host.incarnation() + host.withdrawals((table.keyspace, vnode));
+        let slice = (table.keyspace, vnode);
+        let incarnation = shard_incarnation(self.counters.kept(), host.incarnation(), slice, host.withdrawals(slice));
         let shard = Shard { node: host.id(), incarnation, clock: 0, value: 0 };
         let mutation = counter.increment().mutation(shard, guard.stamp.timestamp(), &static_row, &row);
         let name = guard.name(table.keyspace, vnode);

@@ -47,7 +47,7 @@ impl<'a, H: Host> Context<'a, H> {
     /// clock can have issued are ignored.
     #[doc(hidden)]
     pub fn now_or_seen(&self) -> Stamp {
-        self.now_or(self.stamper.seen())
+        self.now_or(self.stamper.latest())
     }
 
     /// The current time, or `seen` if that is later and a correct clock can have issued it.

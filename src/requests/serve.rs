@@ -209,7 +209,7 @@ impl<H: Host> Coordinator<'_, H> {
                 match unseen.map(|unseen| digest(&page, unseen)) {
                     None => {
                         let AdmittedRead { reconciled, is_catching_up, .. } = served.read;
-                        let watermarks = Watermarks { reconciled, seen: self.node.stamper.seen(), is_catching_up };
+                        let watermarks = Watermarks { reconciled, seen: self.node.stamper.latest(), is_catching_up };
                         Reply::Page(page, cost, Some(watermarks))
                     }
                     Some(Ok(digest)) => Reply::Digest(digest, cost),

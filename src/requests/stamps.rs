@@ -1,6 +1,6 @@
 //! HLC timestamps and mutation IDs for the mutations that a node coordinates.
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use crate::model::{KeyspaceId, MutationName, Stamp, Vnode};
 use crate::received::namer::{CEILING_STEP_US_MAX, ClockAhead, HybridClock, Namer, Tick};
@@ -9,11 +9,19 @@ use crate::received::namer::{CEILING_STEP_US_MAX, ClockAhead, HybridClock, Namer
 /// refuse them, so that clients try another node.
 const BOUND_WAIT_US: i64 = 1_000_000;
 
-/// A node's clock and its source of mutation IDs. One lock covers both, so timestamps rise with the sequence numbers.
+/// Plain writes to different stripes of vnodes are encoded and queued side by side.
+const STRIPES: usize = 64;
+
+/// A node's clock and its source of mutation IDs.
 ///
-/// Methods take the physical time as a closure and call it under the lock: an earlier reading could be far behind a
-/// timestamp that another thread has issued since.
+/// Methods take the physical time as a closure and call it under the clock's lock: an earlier reading could be far
+/// behind a timestamp that another thread has issued since. The locks are taken in the order of the fields.
 pub struct Stamper {
+    /// Held from a timestamp until its mutation is queued for the log: shared by plain writes, and else exclusively.
+    queueing: RwLock<()>,
+    /// One is held with a share of `queueing`, so that in each vnode timestamps rise with the sequence numbers.
+    stripes: [Mutex<()>; STRIPES],
+    /// Held only for a few instructions.
     state: Mutex<State>,
 }
 
@@ -40,25 +48,53 @@ pub enum NoStamp {
 /// A timestamp, and the lock that blocks later ones. Hold it until the mutation is queued for the log: a thread that
 /// sees the clock past this timestamp may then rely on finding the mutation in the queue.
 pub struct StampGuard<'a> {
-    state: MutexGuard<'a, State>,
+    state: &'a Mutex<State>,
+    _held: Held<'a>,
     /// The timestamp.
     pub stamp: Stamp,
+}
+
+enum Held<'a> {
+    All { _queueing: RwLockWriteGuard<'a, ()> },
+    Stripe { _stripe: MutexGuard<'a, ()>, _queueing: RwLockReadGuard<'a, ()> },
 }
 
 impl Stamper {
     /// Issues timestamps from `clock` and IDs from `namer`.
     pub fn new(clock: HybridClock, namer: Namer) -> Stamper {
-        Stamper { state: Mutex::new(State { clock, namer, obstacle: None }) }
+        let state = Mutex::new(State { clock, namer, obstacle: None });
+        Stamper { queueing: RwLock::new(()), stripes: std::array::from_fn(|_| Mutex::new(())), state }
     }
 
     /// Issues the next timestamp, later than `observed` if that is credible.
     pub fn next(&self, observed: Stamp, time_us: impl FnOnce() -> i64) -> Result<StampGuard<'_>, NoStamp> {
+        self.issue(Held::All { _queueing: self.queueing.write() }, observed, time_us)
+    }
+
+    /// The same for a mutation of `vnode`. It does not block such timestamps for most other vnodes.
+    pub(super) fn next_in(
+        &self,
+        vnode: Vnode,
+        observed: Stamp,
+        time_us: impl FnOnce() -> i64,
+    ) -> Result<StampGuard<'_>, NoStamp> {
+        let _queueing = self.queueing.read();
+        let _stripe = self.stripes[vnode.0 as usize % STRIPES].lock();
+        self.issue(Held::Stripe { _stripe, _queueing }, observed, time_us)
+    }
+
+    fn issue<'a>(
+        &'a self,
+        held: Held<'a>,
+        observed: Stamp,
+        time_us: impl FnOnce() -> i64,
+    ) -> Result<StampGuard<'a>, NoStamp> {
         let mut state = self.state.lock();
         let time_us = time_us();
         // A client's timestamp that is too far ahead may come from a node with a wrong clock: ignore it.
         let _ = state.clock.observe(observed, time_us);
         match state.clock.next(time_us) {
-            Tick::Stamp(stamp) => Ok(StampGuard { state, stamp }),
+            Tick::Stamp(stamp) => Ok(StampGuard { state: &self.state, _held: held, stamp }),
             Tick::Raise(_) => Err(match &state.obstacle {
                 Some(reason) => NoStamp::Stuck(reason.clone()),
                 None if time_us.saturating_sub(state.clock.ceiling().0) < BOUND_WAIT_US => NoStamp::Soon,
@@ -86,8 +122,14 @@ impl Stamper {
         }
     }
 
-    /// The latest timestamp issued or seen.
+    /// The latest timestamp issued or seen. The node's own mutations up to it are queued for the log.
     pub fn seen(&self) -> Stamp {
+        let _queueing = self.queueing.write();
+        self.latest()
+    }
+
+    /// The same without waiting for mutations that are being queued.
+    pub(super) fn latest(&self) -> Stamp {
         self.state.lock().clock.last()
     }
 
@@ -99,6 +141,7 @@ impl Stamper {
     /// The closed timestamp that the node may publish now. Later mutations get later timestamps, and earlier ones are
     /// already queued for the log.
     pub fn closable(&self, time_us: impl FnOnce() -> i64) -> Stamp {
+        let _queueing = self.queueing.write();
         self.state.lock().clock.closable(time_us())
     }
 
@@ -129,13 +172,39 @@ impl Stamper {
 impl StampGuard<'_> {
     /// Assigns the mutation ID that belongs to this timestamp.
     pub fn name(&mut self, keyspace: KeyspaceId, vnode: Vnode) -> MutationName {
-        self.state.namer.name(keyspace, vnode)
+        self.state.lock().namer.name(keyspace, vnode)
     }
 
     /// Ends the incarnation, as a restart would, if it has assigned IDs in a keyspace vnode that `has_left` this node.
     /// The new holders can then drop it from their received sets. Pass the result to
     /// [`crate::received::exchange::Exchange::renew`].
-    pub fn renew(mut self, has_left: impl Fn((KeyspaceId, Vnode)) -> bool) -> Option<u64> {
-        self.state.namer.renew(self.stamp, has_left)
+    pub fn renew(self, has_left: impl Fn((KeyspaceId, Vnode)) -> bool) -> Option<u64> {
+        self.state.lock().namer.renew(self.stamp, has_left)
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "tests")]
+mod tests {
+    use super::*;
+    use crate::model::NodeId;
+
+    #[test]
+    fn a_write_that_is_being_encoded_blocks_only_its_stripe_and_the_closing_of_timestamps() {
+        let mut clock = HybridClock::new(Stamp(0), Stamp(0));
+        clock.raised(Stamp(2_000_000));
+        let stamper = Stamper::new(clock, Namer::new(NodeId(1), Stamp(1)).unwrap());
+        let next_in = |vnode: u32| stamper.next_in(Vnode(vnode), Stamp(0), || 1_000_000).unwrap();
+
+        let mut guards: Vec<StampGuard<'_>> = (0..STRIPES as u32).map(next_in).collect();
+        assert!(guards.is_sorted_by(|one, next| one.stamp < next.stamp));
+        assert_eq!(guards[7].name(KeyspaceId(1), Vnode(7)).sequence, 1);
+        stamper.observe(Stamp(1_000_500), || 1_000_000).unwrap();
+        assert_eq!(stamper.latest(), Stamp(1_000_500));
+
+        guards.truncate(1);
+        assert!(stamper.stripes[0].is_locked() && stamper.queueing.try_write().is_none());
+        guards.clear();
+        assert_eq!(stamper.seen(), Stamp(1_000_500));
     }
 }

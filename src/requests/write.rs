@@ -154,7 +154,8 @@ impl<H: Host> Coordinator<'_, H> {
             };
         }
         let WriteBody::Changes(changes) = &mut request.body else { return self.increment(request, writer, &route) };
-        let mut guard = match self.node.next_stamp(request.observed) {
+        let stamper = self.node.stamper;
+        let mut guard = match stamper.next_in(route.replicas.vnode, request.observed, || self.node.stamp_us()) {
             Ok(guard) => guard,
             Err(NoStamp::Soon) => {
                 let deadline = request.deadline;

@@ -12,7 +12,7 @@
 //! **Invariant:** the mutation IDs and states come from the retained chunks and no others.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
@@ -20,13 +20,14 @@ use bytes::Bytes;
 use super::forecast::LogSize;
 use super::origins::Loads;
 use super::replay::has_records_through;
+use crate::backup::log_summary::LogSummary;
 use crate::backup::sections::PartSections;
 use crate::backup::{
     ArchivedWrites, Chain, Holding, Incomplete, Manifest, Part, Piece, PieceHead, SAMPLE_CHUNKS, StateAt,
 };
 use crate::commitlog::Logged;
 use crate::events::removal::Removed;
-use crate::metadata::ClusterState;
+use crate::metadata::{ClusterState, Level};
 use crate::model::time::CLOCKS_APART_US;
 use crate::model::{KeyspaceId, Stamp, TableId};
 use crate::received::ReceivedSets;
@@ -96,6 +97,8 @@ pub struct LogTail {
     pub writes: ArchivedWrites,
     /// The size of the chunks that were taken.
     pub(super) size: LogSize,
+    /// Whether the node wrote [`LogSummary`]s at the time of the part.
+    pub has_summaries: bool,
     is_summarized: bool,
     /// If it is lean: runs of chunk numbers that hold all records up to the time.
     pub(super) lean_runs: Option<Vec<RangeInclusive<u64>>>,
@@ -127,6 +130,7 @@ impl LogTail {
             chain: Err(Incomplete::NotClosed { node: part.node, told: None }),
             writes: ArchivedWrites::default(),
             size: LogSize::default(),
+            has_summaries: state.level() >= Level::FIVE,
             is_summarized: false,
             lean_runs: None,
             taken: 0,
@@ -207,10 +211,42 @@ impl LogTail {
         Ok(())
     }
 
+    /// Whether all chunks of a summary would be taken, with all of their mutation IDs. It has only their union.
+    pub fn can_take(&self, summary: &LogSummary, span: Span) -> bool {
+        let chunks = summary.chunks();
+        let is_near_removal =
+            self.removed_at().is_some() || (span.removed.is_some() && chunks.iter().any(|chunk| chunk.has_states));
+        let is_earlier = chunks.iter().all(|chunk| chunk.head.told < span.at && !has_later(&chunk.head, span.at));
+
+        self.is_open() && self.is_continued_by(summary.first()) && is_earlier && !is_near_removal
+    }
+
+    /// Has the effect of [`LogTail::take`] on the chunks of a summary that it [can take](LogTail::can_take).
+    /// `with_states` has the headers of those that record cluster states, by number.
+    pub fn take_summary(
+        &mut self,
+        summary: &LogSummary,
+        mut with_states: BTreeMap<u64, PieceHead>,
+        span: Span,
+    ) -> Result<(), Undecodable> {
+        summary.names().iter().for_each(|(slice, set)| self.names.entry(*slice).or_default().union(set));
+
+        let mut heads = Vec::with_capacity(summary.chunks().len());
+        for chunk in summary.chunks() {
+            self.writes.add_keyspaces(&chunk.head, chunk.keyspaces.iter().copied());
+            heads.push(with_states.remove(&chunk.head.number).unwrap_or_else(|| chunk.head.clone()));
+        }
+        self.take(heads, span)
+    }
+
+    fn is_continued_by(&self, head: &PieceHead) -> bool {
+        let follows = self.pieces.last().map_or(head.from <= self.part.position, |last| last.to == head.from);
+        follows && head.number == self.next()
+    }
+
     fn take_next(&mut self, mut head: PieceHead, span: Span) -> Result<(), Undecodable> {
         let (node, position) = (self.part.node, self.part.position);
-        let follows = self.pieces.last().map_or(head.from <= position, |last| last.to == head.from);
-        if head.number != self.next() || !follows {
+        if !self.is_continued_by(&head) {
             self.chain = Err(Incomplete::Gap { node, piece: self.next() });
             return Ok(());
         }

@@ -21,6 +21,7 @@ use smallvec::SmallVec;
 use crate::model::{Keyspace, NodeId, Token, TokenRange, Vnode, VnodeBits};
 use crate::{Error, Result};
 
+pub(crate) mod copysets;
 mod layout;
 mod moves;
 mod node;

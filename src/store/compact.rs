@@ -218,7 +218,9 @@ impl Store {
         let cut = running.intermediate.get().map_or(cut, |(cut, _)| *cut);
         let age = Age::of_merge(inputs, &table.view().files, &spec.compaction);
         let mut begin = |first: Vnode| {
-            let builder = new.create(&self.manifest, &spec, stamps, expected(inputs, &cut.shard(first)), age);
+            let ((partitions, rows), shards) = (expected(inputs, &cut.shard(first)), cut.shards_per_vnode());
+            let keys = (partitions.div_ceil(shards), rows.div_ceil(shards));
+            let builder = new.create(&self.manifest, &spec, stamps, keys, age);
             if let Some((_, reservation)) = running.intermediate.get() {
                 reservation.lock().extend(new.ids());
             }

@@ -123,6 +123,9 @@ impl<'a> Duties<'a> {
         for node in ring.nodes().filter(|node| node.state == NodeState::Gone) {
             exchange.retire(node.id, Stamp(time.0.saturating_add(RETIREMENT_MARGIN_US)));
         }
+        if self.state.level() >= Level::FIVE {
+            exchange.list_retired_as_ranges();
+        }
         Ok(())
     }
 

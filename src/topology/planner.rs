@@ -10,7 +10,7 @@ use uuid::Uuid;
 use super::{Limits, Observations};
 use crate::metadata::{ClusterState, Entry, Plan, PlanStart, Reason, Refusal, Target, TopologyChange, apply};
 use crate::model::{KeyspaceId, NodeId, Vnode};
-use crate::ring::{Factors, NodeState, Owners, Ring, Zone, assign};
+use crate::ring::{Factors, NodeState, Owners, Replicas, Ring, Zone, assign};
 
 /// What an operator asks for. The default only balances each zone over its present nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -61,6 +61,10 @@ pub struct NodeChange {
     pub bytes_in: u64,
     /// The bytes that it frees when the plan ends.
     pub bytes_out: u64,
+    /// The bytes that it sends.
+    pub bytes_sent: u64,
+    /// Its bytes, before or afterwards, in the vnodes that move. A backup borrows none of them from another replica.
+    pub bytes_moving: u64,
 }
 
 impl Proposal {
@@ -201,6 +205,17 @@ fn measure(proposal: &mut Proposal, started: &ClusterState, observations: &Obser
                 node.bytes_out = node.bytes_out.saturating_add(size_on(replica.node).unwrap_or(size));
             }
         }
+        let holders: BTreeSet<NodeId> = old.nodes.iter().chain(&new.nodes).map(|replica| replica.node).collect();
+        for holder in holders {
+            let node = nodes.entry(holder).or_default();
+            node.bytes_moving = node.bytes_moving.saturating_add(size);
+
+            let senders = if old.contains(holder) { Vec::new() } else { senders(ring, &old, holder) };
+            for sender in &senders {
+                let node = nodes.entry(*sender).or_default();
+                node.bytes_sent = node.bytes_sent.saturating_add(size / senders.len() as u64);
+            }
+        }
         if old.len() != new.len() {
             proposal.copies.insert(keyspace.id, (old.len() as u32, new.len() as u32));
         }
@@ -208,9 +223,20 @@ fn measure(proposal: &mut Proposal, started: &ClusterState, observations: &Obser
     let received = || nodes.values().map(|node| node.bytes_in);
     proposal.vnodes = affected.len() as u32;
     proposal.bytes = received().fold(0, u64::saturating_add);
-    // Nodes receive in parallel, and only the last barrier does not overlap with copying.
-    let copying_s = received().max().unwrap_or(0).div_ceil(limits.stream_bytes_per_s.max(1));
+    // Nodes work in parallel, and only the last barrier does not overlap with copying.
+    let most_bytes = nodes.values().map(|node| node.bytes_in.max(node.bytes_sent)).max().unwrap_or(0);
+    let copying_s = most_bytes.div_ceil(limits.stream_bytes_per_s.max(1));
     proposal.seconds = if affected.is_empty() { 0 } else { copying_s.saturating_add(limits.barrier_s) };
+}
+
+/// The `old` replicas among which a new holder chooses its source: those in its zone, or else in its region, or all.
+fn senders(ring: &Ring, old: &Replicas, receiver: NodeId) -> Vec<NodeId> {
+    let zone = |node: NodeId| ring.node(node).map(|node| &node.zone);
+    let distance = |node: NodeId| (zone(node) != zone(receiver), ring.region_of(node) != ring.region_of(receiver));
+
+    let all = || old.nodes.iter().map(|replica| replica.node);
+    let nearest = all().map(distance).min();
+    all().filter(|node| Some(distance(*node)) == nearest).collect()
 }
 
 /// A node frees space only when the plan ends, so its peak is its present use plus all that it receives.

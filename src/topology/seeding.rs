@@ -55,6 +55,7 @@ fn audit(state: &ClusterState, plan: &Plan, regions: &BTreeSet<String>, at: Stam
         let RepairSpec { scope, regions: audited, mode, .. } = &job.spec;
         own.first().is_some_and(|first| first.id <= job.id)
             && (job.state, scope, *mode) == (RepairState::Proven, &RepairScope::All, RepairMode::Audit)
+            && !state.is_incremental(job.id)
             && (audited.is_empty() || audited == regions)
             && job.end.as_ref().is_some_and(|(_, summary)| state.deferred_vnodes(summary) == 0)
     };

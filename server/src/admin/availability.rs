@@ -54,6 +54,10 @@ pub(super) fn missing_voters(state: &ClusterState, alive: &BTreeSet<NodeId>) -> 
 pub(crate) fn cut_off(ring: &Ring, own: NodeId, alive: &BTreeSet<NodeId>) -> Option<String> {
     let region = &ring.node(own)?.zone.region;
     let is_alive = |node: &&Node| alive.contains(&node.id);
+    if ring.nodes().all(|node| node.state == NodeState::Gone || is_alive(&node)) {
+        return None;
+    }
+
     let local =
         || ring.data_nodes().filter(|node| node.zone.region == *region && ring.owners().contains_key(&node.zone));
     let zones = BTreeSet::from_iter(local().map(|node| &node.zone)).len();

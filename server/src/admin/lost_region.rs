@@ -76,7 +76,7 @@ impl Planner {
     }
 
     fn drop_warning(&self, Keyspace { name, .. }: &Keyspace, region: &str) -> String {
-        let other = self.state.ring().region_names().find(|other| *other != region).filter(|_| self.has_bucket);
+        let other = self.state.ring().region_names().find(|other| *other != region).filter(|_| self.uploads.is_some());
         let fate = match other {
             Some(other) => {
                 format!("bring it back with `trefoil restore run --keyspace {name} --latest --region {region}={other}`")

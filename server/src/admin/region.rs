@@ -33,7 +33,7 @@ impl Planner {
                 name,
                 format!("its node {id} is not running; start it, or use `trefoil node remove {id}`"),
             );
-        } else if !add.stream && !self.has_bucket {
+        } else if !add.stream && self.uploads.is_none() {
             let advice = "add a [backup] section to every node, or pass --stream to copy all data across the WAN";
             return refuse_region(name, format!("the cluster has no backup bucket to load it from; {advice}"));
         }

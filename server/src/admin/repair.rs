@@ -34,7 +34,8 @@ impl Admin {
         &self,
         request: v1::StartRepairRequest,
     ) -> Result<v1::StartRepairResponse, Status> {
-        let v1::StartRepairRequest { key, keyspace, table, regions, mode, dry_run, give_up_after_s } = request;
+        let v1::StartRepairRequest { key, keyspace, table, regions, mode, dry_run, give_up_after_s, incremental } =
+            request;
         let scope = match (keyspace.is_empty(), table.is_empty()) {
             (true, true) => RepairScope::All,
             (true, false) => return Err(invalid("a table needs its keyspace".to_owned())),
@@ -49,7 +50,11 @@ impl Admin {
             give_up_after_s: if give_up_after_s == 0 { GIVE_UP_AFTER_S } else { give_up_after_s },
         };
         let key = if key.is_empty() { Uuid::new_v4().to_string() } else { key };
-        let start = RepairChange::Start { key: key.clone(), spec, scheduled: false, at: time(self.shared()) };
+        let at = time(self.shared());
+        let start = match incremental {
+            true => RepairChange::StartIncremental { key: key.clone(), spec, at },
+            false => RepairChange::Start { key: key.clone(), spec, scheduled: false, at },
+        };
         let (applied, state) = self.change_repairs(start).await?;
         let job = state.repair_jobs().iter().find(|job| job.key == key).ok_or_else(not_applied_here)?;
         Ok(v1::StartRepairResponse {
@@ -165,6 +170,7 @@ impl Admin {
         let failed = |error| failure(error, Default::default(), &self.log().state()).into_status();
         let (level, feature) = match change {
             RepairChange::ScheduleWithWindow { .. } => (Level::THREE, "the window of the nightly audit"),
+            RepairChange::StartIncremental { .. } => (Level::FIVE, "incremental audits"),
             _ => (Level::TWO, "repair jobs"),
         };
         self.log().state().require_level(level, feature).map_err(|refusal| failed(refusal.into()))?;

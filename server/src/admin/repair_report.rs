@@ -10,6 +10,9 @@ const UNRECORDED: &str = "this result is provisional: the metadata log cannot re
 /// Clients of earlier releases and the console show no `vnodes_deferred`, and would report a complete proof.
 const DEFERRED: &str = "this result covers only the vnodes that fit into the window of the nightly audit";
 
+/// The same for `parameters.incremental`.
+const INCREMENTAL: &str = "this result covers only the rows written since each table's last proof";
+
 /// A job. `progress` is used only while it is open.
 pub(super) fn job_message(state: &ClusterState, job: &RepairJob, progress: &Progress, now: Stamp) -> v1::RepairJob {
     let summary = job.end.as_ref().map_or(&progress.summary, |(_, summary)| summary);
@@ -40,10 +43,14 @@ pub(super) fn job_message(state: &ClusterState, job: &RepairJob, progress: &Prog
         reason,
     };
     let vnodes_deferred = state.deferred_vnodes(summary);
-    let caveat = if vnodes_deferred > 0 { DEFERRED } else { "" };
+    let caveat = match state.is_incremental(job.id) {
+        true => INCREMENTAL,
+        false if vnodes_deferred > 0 => DEFERRED,
+        false => "",
+    };
     v1::RepairJob {
         id: job.id,
-        parameters: Some(parameters(job)),
+        parameters: Some(parameters(state, job)),
         scheduled: job.scheduled,
         state: job_state.into(),
         started_at_us: job.started_at.0,
@@ -65,7 +72,7 @@ pub(super) fn job_message(state: &ClusterState, job: &RepairJob, progress: &Prog
     }
 }
 
-fn parameters(job: &RepairJob) -> v1::StartRepairRequest {
+fn parameters(state: &ClusterState, job: &RepairJob) -> v1::StartRepairRequest {
     let (keyspace, table) = match job.spec.scope.clone() {
         RepairScope::All => (String::new(), String::new()),
         RepairScope::Keyspace { keyspace } => (keyspace, String::new()),
@@ -79,6 +86,7 @@ fn parameters(job: &RepairJob) -> v1::StartRepairRequest {
         mode: mode_message(job.spec.mode).into(),
         dry_run: job.spec.dry_run,
         give_up_after_s: job.spec.give_up_after_s,
+        incremental: state.is_incremental(job.id),
     }
 }
 
@@ -104,6 +112,7 @@ pub(super) fn verifications(state: &ClusterState, now: Stamp) -> Vec<v1::TableVe
                 table: table.name.clone(),
                 verified_at_us: record.and_then(|record| record.verified_at).map(|at| at.0),
                 reconciled_at_us: record.and_then(|record| record.reconciled_at).map(|at| at.0),
+                changes_verified_at_us: state.changes_verified_at(table.id).map(|at| at.0),
                 overdue: state.is_verification_overdue(table.id, now),
             }
         }));

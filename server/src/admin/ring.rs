@@ -18,7 +18,7 @@ use super::Admin;
 use super::availability::missing_voters;
 use super::lost_region::archive_warning;
 use super::ring_goal::Planned;
-use super::ring_preview::Planner;
+use super::ring_preview::{Planner, Uploads};
 use super::schema::{PROPOSE_TIMEOUT, refused};
 use crate::auth::Call;
 use crate::clock;
@@ -105,8 +105,11 @@ impl Admin {
         if let Some(text) = missing_voters(&state, &alive.iter().chain(observations.keys()).copied().collect()) {
             return Err(v1::Error::new(tonic::Code::Unavailable, text, v1::Outcome::NotApplied).into_status());
         }
-        let has_bucket = self.shared().archive.is_some();
-        Ok(Planner { state, observations, alive, limits: self.driver.limits(), has_bucket })
+        let uploads = self.shared().archive.as_ref().map(|archive| Uploads {
+            bytes_per_s: archive.rates.bytes_per_s().map_or(u64::MAX, u64::from),
+            is_one_zone: archive.is_one_zone(),
+        });
+        Ok(Planner { state, observations, alive, limits: self.driver.limits(), uploads })
     }
 
     async fn change(&self, change: TopologyChange) -> Result<v1::RingStatus, Status> {

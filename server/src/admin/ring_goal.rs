@@ -56,7 +56,7 @@ impl Planner {
 
         let mut planned = Planner { state: Arc::new(forward.state), ..self.clone() }.resolve(goal)?;
         planned.preview.warnings.extend(forward.warnings);
-        if self.has_bucket && !forward.entries.is_empty() {
+        if self.uploads.is_some() && !forward.entries.is_empty() {
             let text = "those moves wait for no backup, so the times until the next one may not be restorable";
             planned.preview.warnings.push(text.to_owned());
         }
@@ -68,6 +68,14 @@ impl Planner {
     }
 
     fn resolve(&self, goal: &v1::RingGoal) -> Result<Planned, Refusal> {
+        let mut planned = self.resolve_change(goal)?;
+        if goal.skip_backup {
+            planned.preview.estimated_s -= std::mem::take(&mut planned.preview.backup_s);
+        }
+        Ok(planned)
+    }
+
+    fn resolve_change(&self, goal: &v1::RingGoal) -> Result<Planned, Refusal> {
         match &goal.change {
             None => self.resize(&v1::ResizeRing::default()),
             Some(Change::Resize(resize)) => self.resize(resize),

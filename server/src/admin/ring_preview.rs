@@ -8,6 +8,7 @@ use trefoil::model::NodeId;
 use trefoil::received::Slice;
 use trefoil::ring::Owners;
 use trefoil::topology::{Goal, Limits, Observations, Proposal};
+use trefoil::unstable::copysets::copysets;
 use trefoil_proto::v1;
 
 use super::nodes::vnodes_served;
@@ -23,8 +24,25 @@ pub(super) struct Planner {
     /// The nodes whose heartbeats arrive.
     pub(super) alive: Arc<BTreeSet<NodeId>>,
     pub(super) limits: Limits,
-    /// Whether backups are configured.
-    pub(super) has_bucket: bool,
+    /// `None` unless backups are configured.
+    pub(super) uploads: Option<Uploads>,
+}
+
+/// How the nodes upload SSTables, judging by this one.
+#[derive(Clone, Copy)]
+pub(super) struct Uploads {
+    pub(super) bytes_per_s: u64,
+    /// Whether most replicas borrow the files of another, which they cannot in moving vnodes.
+    pub(super) is_one_zone: bool,
+}
+
+impl Uploads {
+    /// The duration of the backup that a move waits for.
+    fn seconds(self, proposal: &Proposal) -> u64 {
+        let bytes =
+            proposal.nodes.values().map(|node| if self.is_one_zone { node.bytes_moving } else { node.bytes_in });
+        bytes.max().unwrap_or(0).div_ceil(self.bytes_per_s.max(1))
+    }
 }
 
 impl Planner {
@@ -98,15 +116,19 @@ pub(super) fn start_preview(planner: &Planner, plan: &Plan, proposal: &Proposal)
             state.keyspace(*id)?.name
         ))
     });
+    let backup_s = planner.uploads.map_or(0, |uploads| uploads.seconds(proposal));
+    let target = &proposal.target.owners;
+    let layout = uneven_regions(target).into_iter().chain(misaligned(state.ring().owners(), target));
     v1::RingPlan {
         id: plan.id.to_string(),
         purpose: plan.purpose.clone(),
         nodes: listed.into_iter().map(node).filter(is_changed).collect(),
         vnodes: proposal.vnodes,
         bytes: proposal.bytes,
-        estimated_s: proposal.seconds,
+        estimated_s: proposal.seconds.saturating_add(backup_s),
+        backup_s,
         declared_lost: 0,
-        warnings: dead.chain(silent).chain(copies).chain(uneven_regions(&proposal.target.owners)).collect(),
+        warnings: dead.chain(silent).chain(copies).chain(layout).collect(),
     }
 }
 
@@ -123,6 +145,18 @@ fn uneven_regions(owners: &Owners) -> Vec<String> {
         })
     };
     counts.into_iter().filter_map(warning).collect()
+}
+
+/// Warns if zones of equal size get more copysets than they need, and than they had.
+fn misaligned(before: &Owners, after: &Owners) -> Option<String> {
+    let sizes: BTreeSet<usize> = after.values().map(|by_vnode| BTreeSet::from_iter(by_vnode).len()).collect();
+    let (had, gets) = (copysets(before), copysets(after));
+    (sizes.len() == 1 && sizes.last() < Some(&gets) && had < gets).then(|| {
+        format!(
+            "the sets of nodes that hold the same data grow from {had} to {gets}, so two failures are more likely to \
+             break a quorum; `trefoil node decommission --count` chooses nodes that keep the zones aligned"
+        )
+    })
 }
 
 /// The preview of declaring `dead` lost, which leads to the state `after`. It has no ID and no purpose yet.
@@ -162,7 +196,8 @@ pub(super) fn rebuild_preview(planner: &Planner, after: &ClusterState, dead: Nod
         nodes: received.iter().map(node).collect(),
         vnodes,
         bytes: received.values().fold(0, |sum, bytes| sum.saturating_add(*bytes)),
-        estimated_s: most.div_ceil(planner.limits.stream_bytes_per_s.max(1)),
+        // The sources read everything twice: to compare it, and to send it.
+        estimated_s: most.saturating_mul(2).div_ceil(planner.limits.stream_bytes_per_s.max(1)),
         declared_lost: dead.0,
         warnings,
         ..v1::RingPlan::default()

@@ -4,12 +4,20 @@
 //!   start:  the last piece in the bucket ─► its end ─► go on from there          nothing local says how far it is
 //!   piece:  told := what is closed now ─► log from the last end on ─► create log/<node>/<number> ─► the log may go
 //! ```
+//!
+//! While there is a backlog, the next chunks are read and compressed during an upload. The uploads stay in order, so
+//! that a crash leaves no hole before the last chunk.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use tokio::sync::mpsc;
+use tokio::task::JoinError;
 use tokio::time::Instant;
-use trefoil::backup::{PieceHead, layout};
+use trefoil::backup::{Listed, PieceHead, layout};
+use trefoil::commitlog::Position;
 use trefoil::model::{NodeId, Stamp};
 use trefoil::store::Store;
 pub use trefoil::unstable::archive::End;
@@ -18,6 +26,7 @@ use trefoil_s3::{Class, Creation};
 
 use super::{Archive, StepError, off_runtime};
 use crate::clock;
+use crate::runtime::erased::spawn_blocking;
 
 /// With more unarchived log than this, in bytes, SSTables are uploaded one at a time.
 const BACKLOG_BYTES: u64 = 4 * CHUNK_BYTES as u64;
@@ -27,6 +36,32 @@ const PAUSE_PER_CHECKPOINT: u32 = 30;
 
 /// What goes to the bucket here, as it is told.
 pub(crate) const WHAT: &str = "archiving the commit log";
+
+/// The most chunks of one call of [`Archive::ship`]. Its caller checks the alarms in between.
+const CHUNKS_PER_CALL: usize = 32;
+
+/// A chunk that has been read, and awaits its upload.
+struct Prepared {
+    end: End,
+    /// If log is missing before it: where the archive ends, and where the chunk begins.
+    gap: Option<(Position, Position)>,
+    /// The number of metadata versions that it records.
+    states: usize,
+    record_bytes: u64,
+    has_more: bool,
+    encoded: BoxFuture<'static, Result<Encoded, JoinError>>,
+}
+
+struct Encoded {
+    head: PieceHead,
+    body: Bytes,
+    object: Listed,
+}
+
+/// How many chunks are compressed while one is uploaded. Each takes a core and up to twice [`CHUNK_BYTES`].
+fn chunks_ahead() -> usize {
+    (std::thread::available_parallelism().map_or(1, usize::from) / 4).clamp(1, 8)
+}
 
 impl Archive {
     /// The last piece, once the bucket has told.
@@ -97,53 +132,118 @@ impl Archive {
         self.has_log_backlog.store(bytes > BACKLOG_BYTES, Ordering::Relaxed);
     }
 
-    /// Ships one piece behind `end`. Answers whether there is more to be shipped at once.
+    /// Uploads the chunks after `end` that are due, at least one. Returns whether more are due at once.
     pub(crate) async fn ship(&self, store: &Arc<Store>, end: End) -> Result<bool, StepError> {
-        self.set_log_backlog(store.status().log_unarchived_bytes);
-        let chunk = self.next_chunk(store, end).await?;
-        let NextChunk { end: next, is_after_gap, has_more, .. } = chunk;
-        if is_after_gap {
-            let states = self.states.clone();
-            off_runtime(move || {
-                states.open_gap.record(next.number);
-                Ok(())
-            })
-            .await?;
+        let (sender, mut prepared) = mpsc::channel(chunks_ahead());
+        let reading = async move {
+            let mut end = end;
+            for _ in 0..CHUNKS_PER_CALL {
+                let Ok(slot) = sender.reserve().await else { break };
+                let chunk = self.prepare(store, end).await;
+
+                // The next chunk would repeat the metadata of one that is not uploaded yet.
+                let followed = chunk.as_ref().ok().filter(|chunk| chunk.has_more && chunk.states == 0);
+                let next = followed.map(|chunk| chunk.end);
+                slot.send(chunk);
+                let Some(next) = next else { break };
+                end = next;
+            }
+
+            drop(sender);
+            std::future::pending().await
+        };
+        let uploading = async {
+            let mut has_more = false;
+            while let Some(chunk) = prepared.recv().await {
+                let chunk = chunk?;
+                has_more = chunk.has_more;
+                if self.upload_chunk(store, chunk).await? == Creation::AlreadyThere {
+                    return Ok(true);
+                }
+            }
+            Ok(has_more)
+        };
+
+        tokio::select! {
+            biased;
+            uploaded = uploading => uploaded,
+            never = reading => never,
         }
-        // Once, however often the piece behind it is tried.
-        if is_after_gap && self.gap_before.swap(end.number + 1, Ordering::Relaxed) != end.number + 1 {
-            self.counts.gaps.fetch_add(1, Ordering::Relaxed);
-            tracing::error!(
-                archived = ?end.to, begins = ?chunk.range.from,
-                "the commit log archive has a gap: segments were removed or damaged before their upload; a \
-                 point in time within the gap cannot be restored"
-            );
+    }
+
+    /// Reads the chunk after `end`, and starts to compress it on another thread.
+    async fn prepare(&self, store: &Arc<Store>, end: End) -> Result<Prepared, StepError> {
+        let chunk = self.next_chunk(store, end).await?;
+        let (identity, made_at) = (self.identity, Stamp(clock::wall_us()));
+        Ok(Prepared {
+            end: chunk.end,
+            gap: chunk.is_after_gap.then_some((end.to, chunk.range.from)),
+            states: chunk.states.len(),
+            record_bytes: chunk.range.records.iter().map(|logged| logged.record.bytes().len() as u64).sum(),
+            has_more: chunk.has_more,
+            encoded: spawn_blocking(move || {
+                let piece = chunk.into_piece(identity, made_at);
+                let (body, object) = piece.encode_listed();
+                Encoded { head: piece.head, body, object }
+            }),
+        })
+    }
+
+    /// Creates the next chunk. After [`Creation::AlreadyThere`], the archive may end elsewhere than `chunk` does.
+    async fn upload_chunk(&self, store: &Arc<Store>, chunk: Prepared) -> Result<Creation, StepError> {
+        let Prepared { end, gap, states: archived_states, record_bytes, encoded, .. } = chunk;
+        self.set_log_backlog(store.status().log_unarchived_bytes);
+        if let Some(gap) = gap {
+            self.record_gap(end.number, gap).await?;
         }
         self.mark_loads().await?;
-        let (told_states, identity, made_at) = (chunk.states.len(), self.identity, Stamp(clock::wall_us()));
-        let key = layout::piece(identity.node, next.number);
-        let record_bytes: u64 = chunk.range.records.iter().map(|logged| logged.record.bytes().len() as u64).sum();
-        let body = off_runtime(move || Ok(chunk.into_piece(identity, made_at).encode())).await?;
-        let length = body.len() as u64;
-        let creation = self.log_bucket.create(&key, body).await?;
+
+        let Encoded { head, body, object } = encoded.await.map_err(|error| StepError::Panicked(error.to_string()))?;
+        let creation = self.log_bucket.create(&head.key(), body).await?;
         self.log_growth.lock().on_archived(record_bytes);
         if creation == Creation::AlreadyThere {
             // An attempt of ours whose answer was lost, or one before a restart: either way it is what comes next.
-            let number = end.number + 1;
+            let number = end.number;
             let head = self.piece_head(self.identity.node, number).await?.ok_or(StepError::PieceGone(number))?;
             self.advance(store, End { number, to: head.to, told: head.told }).await?;
-            return Ok(true);
+            return Ok(creation);
         }
+
         let states = self.states.clone();
         off_runtime(move || {
-            states.pending.told(told_states);
+            states.pending.told(archived_states);
             Ok(())
         })
         .await?;
         self.counts.pieces.fetch_add(1, Ordering::Relaxed);
-        self.counts.piece_bytes.fetch_add(length, Ordering::Relaxed);
-        self.advance(store, next).await?;
-        Ok(has_more)
+        self.counts.piece_bytes.fetch_add(object.bytes, Ordering::Relaxed);
+
+        // First, so that a driver which learns of the new end also gets the chunk's hash.
+        self.summarize(&head, object).await;
+        self.advance(store, end).await?;
+        Ok(creation)
+    }
+
+    /// Records the gap before chunk `number`.
+    async fn record_gap(&self, number: u64, (archived, begins): (Position, Position)) -> Result<(), StepError> {
+        let states = self.states.clone();
+        off_runtime(move || {
+            states.open_gap.record(number);
+            Ok(())
+        })
+        .await?;
+
+        // Once, however often the chunk is tried.
+        if self.gap_before.swap(number, Ordering::Relaxed) != number {
+            self.counts.gaps.fetch_add(1, Ordering::Relaxed);
+            tracing::error!(
+                ?archived,
+                ?begins,
+                "the commit log archive has a gap: segments were removed or damaged before their upload; a \
+                 point in time within the gap cannot be restored"
+            );
+        }
+        Ok(())
     }
 
     /// Writes the markers of the loads that the next chunk may record, so that no prune removes their origins.

@@ -4,6 +4,7 @@
 //! ```text
 //!   files     obj/<hash>              each SSTable once
 //!   log       log/<node>/<number>     the commit log, in chunks
+//!   summaries summary/<node>/..       the headers and hashes of those chunks
 //!   intents   one object per backup, and the index of complete backups
 //!   part      the list of this node's files for one backup
 //!   states    metadata versions that no log chunk has recorded yet
@@ -32,6 +33,7 @@ mod rates;
 mod settings;
 mod states;
 mod status;
+mod summaries;
 mod unprotected;
 mod upload_pace;
 
@@ -49,7 +51,7 @@ use tokio::time::Instant;
 use trefoil::backup::{BackedUp, Intent, KeyspaceReach, Phase};
 use trefoil::metadata::{ClusterState, Level};
 use trefoil::model::{Identity, Stamp};
-use trefoil::unstable::archive::LogGrowth;
+use trefoil::unstable::archive::{LogGrowth, LogSummary};
 use trefoil::unstable::drill::DrillLedger;
 use trefoil_s3::repository::{Overdue, Repository};
 use trefoil_s3::{Limits, Location, ObjectStore, S3, Traffic};
@@ -128,6 +130,10 @@ pub struct Archive {
     drained: AtomicI64,
     /// From when the next log chunk gets a checkpoint of logged batches; `None` below cluster level 3.
     checkpoint_due: Mutex<Option<Instant>>,
+    /// Whether the cluster's level allows log summaries.
+    writes_summaries: AtomicBool,
+    /// The uploaded chunks that are in no uploaded summary yet.
+    summary: Mutex<Option<LogSummary>>,
     /// The log that the next checkpoint would save a restore from replaying.
     pub(crate) log_growth: Mutex<LogGrowth>,
     states: Arc<States>,
@@ -207,6 +213,8 @@ impl Archive {
             wanted: AtomicI64::default(),
             drained: AtomicI64::default(),
             checkpoint_due: Mutex::default(),
+            writes_summaries: AtomicBool::default(),
+            summary: Mutex::default(),
             log_growth: Mutex::default(),
             states: Arc::new(states),
             newest: Mutex::default(),
@@ -265,6 +273,7 @@ impl Archive {
     /// After an error it must not be. Blocks.
     pub fn learned(&self, state: &ClusterState, applied_at: Stamp) -> trefoil::Result<()> {
         self.is_one_zone.store(self.settings.upload.is_one_zone(state), Ordering::Relaxed);
+        self.writes_summaries.store(state.level() >= Level::FIVE, Ordering::Relaxed);
         self.emptiness.lock().observe(state);
         if state.level() >= Level::THREE {
             self.checkpoint_due.lock().get_or_insert_with(Instant::now);

@@ -10,6 +10,7 @@ use trefoil_s3::{Encryption, Limits, Location};
 use super::Problem;
 use super::section::Section;
 use super::settings::{Number, number};
+use super::sizing::Sizing;
 use super::write::{commented_line, line, quoted};
 use crate::archive::{BackupSettings, Bucket, CheckpointSettings, DrillSettings, Upload};
 
@@ -315,7 +316,7 @@ fn encryption_text(encryption: &Encryption) -> String {
 }
 
 /// The section as text.
-pub(super) fn text(config: &BackupConfig) -> String {
+pub(super) fn text(config: &BackupConfig, sizing: &Sizing) -> String {
     let endpoint = config.endpoint.as_ref().map(|endpoint| format!("endpoint = {}\n", quoted(endpoint)));
     format!(
         "[backup]\n\
@@ -340,7 +341,7 @@ pub(super) fn text(config: &BackupConfig) -> String {
         + &line(&KEEP_DAYS, config.keep_days)
         + &line(&KEEP_COUNT, config.keep_count)
         + &line(&KEEP_LOG_DAYS, config.keep_log_days)
-        + &line(&MIB_PER_S, config.mib_per_s)
+        + &sizing.rate_line("backup", &MIB_PER_S, config.mib_per_s)
         + &line(&REQUESTS_AT_ONCE, config.requests_at_once)
         + &line(&ATTEMPT_S, config.attempt_s)
         + &line(&ABSENT_AFTER_S, config.absent_after_s)
@@ -361,7 +362,7 @@ pub(super) fn absent_text() -> String {
         prefix: "trefoil".to_owned(),
         path_style: false,
     };
-    let lines = text(&BackupConfig::to(example));
+    let lines = text(&BackupConfig::to(example), &Sizing::default());
     let commented =
         lines.lines().map(|line| if line.starts_with('#') { format!("{line}\n") } else { format!("#{line}\n") });
     "# Backups are disabled without this section.\n".to_owned() + &commented.collect::<String>()

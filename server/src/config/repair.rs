@@ -3,6 +3,7 @@
 use super::Problem;
 use super::section::Section;
 use super::settings::{Number, number};
+use super::sizing::Sizing;
 use super::write::line;
 
 pub(super) const DISK_MIB_PER_S: Number =
@@ -33,8 +34,8 @@ pub(super) fn load(mut section: Section) -> Result<RepairConfig, Problem> {
     Ok(RepairConfig { disk_mib_per_s, wan_mib_per_s })
 }
 
-pub(super) fn text(repair: &RepairConfig) -> String {
+pub(super) fn text(repair: &RepairConfig, sizing: &Sizing) -> String {
     "[repair]\n".to_owned()
-        + &line(&DISK_MIB_PER_S, repair.disk_mib_per_s)
+        + &sizing.rate_line("repair", &DISK_MIB_PER_S, repair.disk_mib_per_s)
         + &line(&WAN_MIB_PER_S, repair.wan_mib_per_s)
 }

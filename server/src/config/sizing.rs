@@ -63,6 +63,14 @@ const DERIVED: [(&str, &str); 7] = [
     ("limits", "request_mib_in_flight"),
 ];
 
+/// The rates of background work whose defaults are for [`RATE_CORES`] cores, and grow in proportion on a larger host.
+const RATES: [&str; 4] =
+    ["streaming.mib_per_s", "backup.mib_per_s", "repair.disk_mib_per_s", "replication.fetch_mib_per_s"];
+const RATE_CORES: u64 = 4;
+
+/// More cores than this seldom come with a faster network or disk.
+const RATE_CORES_MAX: u64 = 32;
+
 /// The memory budget, and which sizes were derived.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -97,6 +105,8 @@ impl Sizing {
             let found = self.derived.iter().find(|(name, _)| *name == key);
             values.extend(found.map(|(_, value)| (format!("{section}.{key}"), value.to_string())));
         }
+        let rates = self.derived.iter().filter(|(name, _)| RATES.contains(name));
+        values.extend(rates.map(|(name, value)| ((*name).to_owned(), value.to_string())));
         let budget = self.budget_mib().filter(|_| self.memory_mib.is_none());
         values.extend(budget.map(|mib| ("storage.memory_mib".to_owned(), mib.to_string())));
         values
@@ -107,6 +117,13 @@ impl Sizing {
         let number = Number { default: 0, ..*number };
         if self.derived.contains(&(number.key, value)) { commented_line(&number, value) } else { line(&number, value) }
     }
+
+    /// The same for one of the [`RATES`], in `section`.
+    pub(super) fn rate_line(&self, section: &str, number: &Number, value: u64) -> String {
+        let name = format!("{section}.{}", number.key);
+        let is_derived = self.derived.contains(&(name.as_str(), value));
+        if is_derived { commented_line(number, value) } else { line(number, value) }
+    }
 }
 
 /// The settings that can be derived, and that neither the file nor a variable gives.
@@ -114,7 +131,10 @@ pub(super) fn unset(table: &Table, environment: &Environment) -> Vec<&'static st
     let is_given = |section: &str, key: &str| {
         table.get(section).is_some_and(|section| section.get(key).is_some()) || environment.get(section, key).is_some()
     };
-    DERIVED.into_iter().filter(|(section, key)| !is_given(section, key)).map(|(_, key)| key).collect()
+    let sizes = DERIVED.into_iter().filter(|(section, key)| !is_given(section, key)).map(|(_, key)| key);
+    let rates =
+        RATES.into_iter().filter(|name| name.split_once('.').is_some_and(|(section, key)| !is_given(section, key)));
+    sizes.chain(rates).collect()
 }
 
 impl Config {
@@ -124,6 +144,7 @@ impl Config {
         self.sizing = Sizing { memory_mib, host, derived: Vec::new() };
         let (Some(host), Some(budget)) = (host, self.sizing.budget_mib()) else { return Ok(()) };
         self.derive_threads(unset, host.cores.min(budget / CORE_MIB));
+        self.derive_rates(unset, host.cores.min(budget / CORE_MIB));
         self.derive_memory(unset, budget);
         let of_disk = host.disk_mib.map_or(0, |mib| mib / LOG_KEPT_DISK_DIVISOR);
         let kept = of_disk.min(budget * LOG_KEPT_PER_BUDGET).min(LOG_KEPT_MIB_MAX).max(self.storage.log_kept_mib);
@@ -147,6 +168,22 @@ impl Config {
         let threads = (cores / 2).clamp(2, 16);
         self.sizing.derive(unset, "threads", &mut self.compaction.threads, threads);
         self.sizing.derive(unset, "mib_per_s", &mut self.compaction.mib_per_s, threads * COMPACTION_MIB_PER_S);
+    }
+
+    /// The pacer protects requests, so these limits only need to leave room on the disk and the network.
+    fn derive_rates(&mut self, unset: &[&str], cores: u64) {
+        let settings = [
+            Some(&mut self.streaming.mib_per_s),
+            self.backup.as_mut().map(|backup| &mut backup.mib_per_s),
+            Some(&mut self.repair.disk_mib_per_s),
+            Some(&mut self.replication.fetch_mib_per_s),
+        ];
+        for (name, setting) in RATES.into_iter().zip(settings) {
+            if let Some(setting) = setting.filter(|_| cores > RATE_CORES) {
+                let value = *setting * cores.min(RATE_CORES_MAX) / RATE_CORES;
+                self.sizing.derive(unset, name, setting, value);
+            }
+        }
     }
 
     fn derive_memory(&mut self, unset: &[&str], budget: u64) {

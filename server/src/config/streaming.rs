@@ -3,7 +3,7 @@
 use super::Problem;
 use super::section::Section;
 use super::settings::{Number, number};
-use super::write::line;
+use super::sizing::Sizing;
 
 pub(super) const MIB_PER_S: Number = number(
     "mib_per_s",
@@ -33,6 +33,6 @@ pub(super) fn load(mut section: Section) -> Result<StreamingConfig, Problem> {
     Ok(StreamingConfig { mib_per_s })
 }
 
-pub(super) fn text(streaming: &StreamingConfig) -> String {
-    "[streaming]\n".to_owned() + &line(&MIB_PER_S, streaming.mib_per_s)
+pub(super) fn text(streaming: &StreamingConfig, sizing: &Sizing) -> String {
+    "[streaming]\n".to_owned() + &sizing.rate_line("streaming", &MIB_PER_S, streaming.mib_per_s)
 }

@@ -32,13 +32,13 @@ impl Config {
             self.storage_text(),
             compaction_text(&self.compaction, &self.sizing),
             scrub_text(&self.scrub),
-            replication_text(&self.replication),
-            super::repair::text(&self.repair),
+            replication_text(&self.replication, &self.sizing),
+            super::repair::text(&self.repair, &self.sizing),
             super::topology::text(&self.topology),
-            super::streaming::text(&self.streaming),
+            super::streaming::text(&self.streaming, &self.sizing),
             snapshots_text(&self.snapshots),
             hints_text(&self.hints),
-            self.backup.as_ref().map_or_else(backup::absent_text, backup::text),
+            self.backup.as_ref().map_or_else(backup::absent_text, |config| backup::text(config, &self.sizing)),
             limits_text(&self.limits, &self.sizing),
             guardrails_text(&self.guardrails),
             auth::text(&self.auth),
@@ -138,14 +138,14 @@ impl Config {
     }
 }
 
-fn replication_text(replication: &ReplicationConfig) -> String {
+fn replication_text(replication: &ReplicationConfig, sizing: &Sizing) -> String {
     // Earlier releases refuse a file that has this setting.
     let comment = if replication.link_compression == LinkCompression::default() { "#" } else { "" };
     "[replication]\n".to_owned()
         + &line(&settings::REPORT_MS, replication.report_ms)
         + &line(&settings::CLOSED_BEHIND_S, replication.closed_behind_s)
         + &line(&settings::PURGE_AFTER_S, replication.purge_after_s)
-        + &line(&settings::FETCH_MIB_PER_S, replication.fetch_mib_per_s)
+        + &sizing.rate_line("replication", &settings::FETCH_MIB_PER_S, replication.fetch_mib_per_s)
         + "# Start and vote without the nodes that do not answer; only if they are lost permanently (default false).\n"
         + &format!("start_alone = {}\n", replication.start_alone)
         + "# Compression of links to other zones and regions: auto, always, regions or off (default auto).\n"

@@ -22,6 +22,7 @@ use trefoil::requests::{
     WriteRequest, WriteResult,
 };
 use trefoil::ring::Replicas;
+use trefoil::unstable::counters::KeptShards;
 use uuid::Uuid;
 
 use super::blocking::PageReceiver;
@@ -36,6 +37,17 @@ use crate::{clock, metrics};
 /// A node's queues per partition: those of counters, and those of conditional writes with their promises.
 #[derive(Default)]
 pub struct CounterTurns(pub(super) CounterLocks<NodeCallers>, pub(super) SerialPartitions<NodeCallers>);
+
+impl CounterTurns {
+    /// For a run that continues these counter shards.
+    pub(crate) fn continuing(kept: Option<KeptShards>) -> CounterTurns {
+        CounterTurns(CounterLocks::continuing(kept), SerialPartitions::default())
+    }
+
+    pub(crate) fn kept(&self) -> Option<&KeptShards> {
+        self.0.kept()
+    }
+}
 
 /// Receives the result of a conditional write, a serial read or a logged batch. It runs within a call into the core, so
 /// it must not start another.

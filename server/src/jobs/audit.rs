@@ -4,6 +4,7 @@
 //! Every step runs on a blocking thread, never on a lane. Work happens only while a call is being answered, so dropping
 //! an audit stops it on all replicas.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join_all};
 use tonic::Status;
-use trefoil::model::Stamp;
+use trefoil::model::{Stamp, TableId, Timestamp};
 use trefoil::received::Slice;
 use trefoil::repair::audit::{Action, Audit, Call, Input, Local, Replies, Serving, Sessions, Standing};
 use trefoil::repair::outcome::{AuditOutcome, AuditTask};
@@ -76,9 +77,18 @@ impl Auditor {
 
     /// The same, and describes the first `names` differing partitions.
     pub(crate) async fn audit_naming(&self, task: AuditTask, names: usize) -> AuditOutcome {
+        self.run(task, |audit| audit.naming(names)).await
+    }
+
+    /// Runs one audit that leaves out the data of these tables below their floors.
+    pub(crate) async fn audit_above(&self, task: AuditTask, floors: &BTreeMap<TableId, Timestamp>) -> AuditOutcome {
+        self.run(task, |audit| audit.above(floors)).await
+    }
+
+    async fn run(&self, task: AuditTask, adapt: impl Fn(Audit) -> Audit) -> AuditOutcome {
         let plan = || {
             let wall = Stamp(self.cluster.shared.peers.wall_us());
-            Audit::new(self.cluster.node(), &self.cluster.state(), &task, rand::random(), wall).naming(names)
+            adapt(Audit::new(self.cluster.node(), &self.cluster.state(), &task, rand::random(), wall))
         };
         let (mut audit, mut replies) = (plan(), Replies::new());
         loop {

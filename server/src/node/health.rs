@@ -17,7 +17,7 @@ const INTERVAL: Duration = Duration::from_millis(100);
 /// Runs until it is dropped. The clock bound is rewritten every second, so it shows a hung disk on an idle node too.
 pub(super) async fn watch(shared: Arc<Shared>, log: Arc<RaftLog>, bound: Arc<CeilingFile>, rpc: Arc<AddressBook>) {
     let health = &shared.peers.health;
-    let mut succession = Succession::default();
+    let (mut succession, mut ticks) = (Succession::default(), clock::in_step(INTERVAL));
     loop {
         let condition = OwnCondition {
             write_failure: shared.write_failure(),
@@ -31,6 +31,6 @@ pub(super) async fn watch(shared: Arc<Shared>, log: Arc<RaftLog>, bound: Arc<Cei
         let candidacy = succession.decide(&health.probation(), leader, clock::now());
         log.set_candidacy(candidacy).await;
 
-        tokio::time::sleep(INTERVAL).await;
+        ticks.tick().await;
     }
 }

@@ -24,6 +24,7 @@ const METADATA_LAG_MAX_US: u64 = 10_000_000;
 pub(super) async fn watch(lanes: Vec<Arc<Lane>>, log: Arc<RaftLog>) {
     let shared = lanes[0].shared();
     let (mut previous, mut progressed) = (Epoch::default(), clock::now());
+    let mut ticks = clock::in_step(INTERVAL);
     loop {
         let served = shared.cluster.load().epoch();
         let behind = behind(shared, served, log.state().epoch());
@@ -36,7 +37,7 @@ pub(super) async fn watch(lanes: Vec<Arc<Lane>>, log: Arc<RaftLog>) {
             obstacle = unlinked(&lanes).or(behind);
         }
         shared.peers.set_readiness(obstacle, lag);
-        tokio::time::sleep(INTERVAL).await;
+        ticks.tick().await;
     }
 }
 

@@ -128,8 +128,7 @@ impl Follower {
 
 /// Looks who is alive, and tells the metadata log who is ahead.
 pub(super) async fn watch_peers(shared: Arc<Shared>, log: Arc<RaftLog>) {
-    let mut ticks = tokio::time::interval(REFRESH);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
+    let mut ticks = clock::in_step(REFRESH);
     let mut changes = shared.peers.changes();
     loop {
         tokio::select! {

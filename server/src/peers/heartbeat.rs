@@ -11,12 +11,11 @@
 //! as the first heartbeat that it has not heard.
 
 use std::collections::VecDeque;
-use std::sync::OnceLock;
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::time::{Interval, MissedTickBehavior};
+use tokio::time::Interval;
 use trefoil::liveness::Heartbeat;
 use trefoil::model::Instant;
 use trefoil_proto::v1;
@@ -39,12 +38,7 @@ pub(super) fn padding() -> Bytes {
 /// Ticks from the next of those moments on that all streams of this process share: a node with a hundred peers wakes once for all of
 /// them, not once for each.
 pub fn in_step(period: Duration) -> Interval {
-    static FIRST: OnceLock<tokio::time::Instant> = OnceLock::new();
-    let first = *FIRST.get_or_init(tokio::time::Instant::now);
-    let passed = first.elapsed().as_nanos() / period.as_nanos();
-    let mut ticks = tokio::time::interval_at(first + period * (passed as u32 + 1), period);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
-    ticks
+    clock::in_step(period)
 }
 
 /// One side of a stream.

@@ -44,8 +44,8 @@ const BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from
 /// How often each side says that it is there.
 pub(super) const PING_INTERVAL: Duration = Duration::from_micros(trefoil::liveness::HEARTBEAT_US);
 
-/// How often it is looked whether the peer is still there.
-const LOOK: Duration = Duration::from_millis(100);
+/// How often a link checks whether its peer is still there. Every second check coincides with a heartbeat.
+const LOOK: Duration = Duration::from_millis(250);
 
 /// A link that is not standing disconnects after this many heartbeats without an operation: a minute.
 const IDLE_PINGS_MAX: u32 = 120;

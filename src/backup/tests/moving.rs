@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 
 use uuid::Uuid;
 
-use super::{applied, cluster};
-use crate::backup::{BackedUp, Coverage, Holding, KeyspaceReach};
-use crate::metadata::{ClusterState, Entry, Level, Plan, PlanStart, Target, TopologyChange};
-use crate::model::{KeyspaceId, NodeId, Stamp, Vnode};
+use super::{BACKUP, CLUSTER, applied, cluster};
+use crate::backup::followed::ReachCache;
+use crate::backup::{BackedUp, Coverage, FollowedBackup, Holding, KeyspaceReach, LogCursor, Scope};
+use crate::metadata::{Birth, ClusterState, Entry, Level, Member, Plan, PlanStart, Target, TopologyChange, birth_at};
+use crate::model::{CreateKeyspace, KeyspaceId, NodeId, Stamp, Vnode, VnodeBits};
 use crate::received::Slice;
 use crate::ring::{Node, NodeState, Phase, Zone, assign, members_by_zone};
 
@@ -75,6 +76,49 @@ fn a_new_region_loads_only_a_part_that_was_taken_in_learn() {
     assert!(!old.is_outdated(node, &pending) && !fresh.is_outdated(node, &learn));
     let streamed = advance(&start(&founded(), &nodes, Plan::default()), Phase::Learn);
     assert!(!old.is_outdated(node, &streamed));
+}
+
+#[test]
+fn the_recovery_point_judges_one_vnode_of_each_kind_and_equals_that_of_all() {
+    let judged = [6, 10].map(|bits| {
+        let member = |id: u32| Member {
+            zone: Zone { region: "us".into(), name: (id % 3).to_string() },
+            peer_address: format!("n{id}:1"),
+            client_address: format!("n{id}:2"),
+        };
+        let (vnode_bits, members) = (VnodeBits::new(bits).unwrap(), (1..=6).map(member).collect());
+        let born = birth_at(&Birth { cluster: CLUSTER, name: "c".into(), vnode_bits, members }, Level::TWO).unwrap();
+        let keyspace = CreateKeyspace { name: "ks".into(), replication: BTreeMap::new(), if_not_exists: false };
+        let taken = applied(&born, &Entry::CreateKeyspace(keyspace));
+
+        // Only the last vnode loses two of its replicas.
+        let last = Vnode(vnode_bits.count() - 1);
+        let withdraw = |state: ClusterState, owners: &Vec<NodeId>| {
+            let vnodes = BTreeMap::from([(last, state.ring().placement(last))]);
+            applied(&state, &Entry::Withdrawn { node: owners[last.0 as usize], vnodes })
+        };
+        let withdrawn = taken.ring().owners().values().take(2).fold(taken.clone(), withdraw);
+        let shrinking = start(&taken, &[1, 2, 3], Plan::default());
+        let vnodes = BTreeMap::from([(last, shrinking.ring().placement(last))]);
+        let learning = applied(&shrinking, &Entry::Topology(TopologyChange::Advance { phase: Phase::Learn, vnodes }));
+
+        [&taken, &withdrawn, &learning].map(|state| {
+            let (mut cache, coverage) = (ReachCache::default(), coverage(&taken, state));
+            for closed in [[1, 2, 3, 4, 5, 6], [9, 7, 8, 9, 9, 6], [20, 20, 20, 10, 11, 12]] {
+                let closed: BTreeMap<NodeId, Stamp> = (1..).map(NodeId).zip(closed.map(Stamp)).collect();
+                let cursor =
+                    |(node, closed): (&NodeId, &Stamp)| (*node, LogCursor { next: None, from: None, closed: *closed });
+                let followed =
+                    FollowedBackup { backup: BACKUP, scope: Scope::All, logs: closed.iter().map(cursor).collect() };
+
+                let found = cache.restorable(&[followed], &[(BACKUP, coverage.clone())].into(), state);
+                let all = KeyspaceReach::covered(state, state.keyspace(SLICE.0).unwrap(), &closed, &coverage);
+                assert_eq!(found[0].through(), all.through());
+            }
+            cache.judged_vnodes()
+        })
+    });
+    assert!(judged[0] == judged[1] && judged[0][0] == 2, "{judged:?}");
 }
 
 #[test]

@@ -184,10 +184,12 @@ fn pulls_resume_wherever_incarnations_are_forgotten() {
     let ids = [id(1, 5, 1), id(2, 5, 1), id(1, 5, 3), id(1, 6, 1), id(1, 6, 2), id(2, 5, 2), id(1, 7, 1), id(1, 7, 2)];
     let mut floors = Floors::default();
     floors.raise(NodeId(1), 7);
+    let mut with_range = floors.clone();
     floors.raise(NodeId(2), u64::MAX);
-    let settled = [(SLICE, Reconciled { through: Stamp(6), floors })];
+    with_range.retire((2, 4));
 
-    for forgotten_at in 1..=7 {
+    for (floors, forgotten_at) in [floors, with_range].iter().flat_map(|floors| (1..=7).map(move |at| (floors, at))) {
+        let settled = [(SLICE, Reconciled { through: Stamp(6), floors: floors.clone() })];
         let replica = Replica::new();
         for (id, stamp) in ids.into_iter().zip(1_i64..) {
             replica.write(id, stamp);

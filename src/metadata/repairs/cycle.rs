@@ -69,6 +69,11 @@ impl Cycle {
     pub(super) fn advanced_at(&self, table: TableId) -> Option<Stamp> {
         self.tables.get(&table)?.advanced_at
     }
+
+    /// The start of the last night, if the table took part in it.
+    pub(super) fn last_night_of(&self, table: TableId) -> Option<Stamp> {
+        self.starts.get(&self.night).copied().filter(|_| self.tables.contains_key(&table))
+    }
 }
 
 impl ClusterState {
@@ -95,7 +100,7 @@ impl ClusterState {
     /// Whether a job is an audit that obeys the window and advances the cycle.
     pub(crate) fn is_part_of_cycle(&self, job: &RepairJob) -> bool {
         let is_full_audit = job.spec.mode == RepairMode::Audit && job.spec.regions.is_empty() && !job.spec.dry_run;
-        self.level >= Level::THREE && job.scheduled && is_full_audit
+        self.level >= Level::THREE && job.scheduled && is_full_audit && !self.is_incremental(job.id)
     }
 
     /// For each vnode: the night of its last turn, and of the oldest proof that any table has in it.

@@ -32,11 +32,12 @@ pub use schedule::{RepairSchedule, Verification};
 pub(super) mod conflicts;
 mod coverage;
 pub(super) mod cycle;
+pub(super) mod incremental;
 mod job;
 mod schedule;
 
 /// The entry kinds of [`RepairChange`].
-pub(super) const KINDS: RangeInclusive<u8> = 81..=90;
+pub(super) const KINDS: RangeInclusive<u8> = 81..=91;
 
 /// The most jobs that are active or paused at once.
 pub const OPEN_REPAIRS_MAX: usize = 16;
@@ -146,6 +147,22 @@ pub enum RepairChange {
         /// Those that may have lost rows.
         vnodes: BTreeSet<Vnode>,
     },
+    /// Starts an incremental audit, unless a job with this key is known. Level 5.
+    StartIncremental {
+        /// The idempotency key.
+        key: String,
+        /// The parameters.
+        spec: RepairSpec,
+        /// The proposer's time.
+        at: Stamp,
+    },
+}
+
+/// Who asks for a job.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Starter {
+    Schedule,
+    Operator { is_incremental: bool },
 }
 
 impl RepairChange {
@@ -154,6 +171,7 @@ impl RepairChange {
         match self {
             RepairChange::ScheduleWithWindow { .. } | RepairChange::EndNight { .. } => Level::THREE,
             RepairChange::Conflicts { .. } | RepairChange::Healing { .. } | RepairChange::Lost { .. } => Level::FOUR,
+            RepairChange::StartIncremental { .. } => Level::FIVE,
             _ => Level::TWO,
         }
     }
@@ -182,6 +200,7 @@ wire_enum!(RepairChange {
     88 => Conflicts { found, resolved },
     89 => Healing { node, vnodes, ended },
     90 => Lost { vnodes },
+    91 => StartIncremental { key, spec, at },
 });
 wire_struct!(Repairs { schedule, served_through, last_id, jobs, tables });
 
@@ -227,7 +246,13 @@ impl ClusterState {
 
     pub(super) fn change_repairs(&mut self, change: &RepairChange) -> Verdict {
         match change {
-            RepairChange::Start { key, spec, scheduled, at } => self.start_repair(key, spec, *scheduled, *at),
+            RepairChange::Start { key, spec, scheduled, at } => {
+                let starter = if *scheduled { Starter::Schedule } else { Starter::Operator { is_incremental: false } };
+                self.start_repair(key, spec, starter, *at)
+            }
+            RepairChange::StartIncremental { key, spec, at } => {
+                self.start_repair(key, spec, Starter::Operator { is_incremental: true }, *at)
+            }
             RepairChange::Pause { job, paused } => {
                 let state = if *paused { RepairState::Paused } else { RepairState::Active };
                 match self.open_position(*job).filter(|at| self.repairs.jobs[*at].state != state) {
@@ -244,6 +269,7 @@ impl ClusterState {
                     self.record_proofs(position, unproven, *at);
                 }
                 Arc::make_mut(&mut self.repairs).end(position, *state, *at, summary.clone());
+                self.trim_incremental();
                 Ok(Applied::Changed)
             }
             RepairChange::Schedule { schedule, at } => self.set_repair_schedule(*schedule, *at),
@@ -264,6 +290,7 @@ impl ClusterState {
                 let Some(position) = self.open_position(*job).filter(|_| counts) else { return Ok(Applied::AlreadySo) };
                 self.record_night(position, unproven, coverage, *at)?;
                 Arc::make_mut(&mut self.repairs).end(position, *state, *at, summary.clone());
+                self.trim_incremental();
                 Ok(Applied::Changed)
             }
         }
@@ -273,16 +300,23 @@ impl ClusterState {
         self.repairs.jobs.iter().position(|job| job.id == id && job.state.is_open())
     }
 
-    fn start_repair(&mut self, key: &str, spec: &RepairSpec, scheduled: bool, at: Stamp) -> Verdict {
+    fn start_repair(&mut self, key: &str, spec: &RepairSpec, starter: Starter, at: Stamp) -> Verdict {
+        let scheduled = starter == Starter::Schedule;
+        let is_incremental = starter == Starter::Operator { is_incremental: true };
         let refuse = |reason, explanation: String| Err(Refusal::new(reason, "cannot start the repair", explanation));
         if key.is_empty() || key.len() > KEY_BYTES_MAX {
             return refuse(Reason::BadOption, format!("the key must have 1 to {KEY_BYTES_MAX} bytes"));
+        }
+        if is_incremental && spec.mode != RepairMode::Audit {
+            return refuse(Reason::BadOption, "only an audit can be incremental".to_owned());
         }
         if scheduled && !self.is_repair_due(at) {
             return Ok(Applied::AlreadySo);
         }
         match self.repairs.jobs.iter().find(|job| job.key == key && !scheduled) {
-            Some(job) if job.spec == *spec => return Ok(Applied::AlreadySo),
+            Some(job) if job.spec == *spec && self.is_incremental(job.id) == is_incremental => {
+                return Ok(Applied::AlreadySo);
+            }
             Some(job) => {
                 let explanation = format!("job {} has the key {key:?} and other parameters; use another key", job.id);
                 return refuse(Reason::Exists, explanation);
@@ -290,11 +324,15 @@ impl ClusterState {
             None => {}
         }
         let tables = self.tables_to_repair(spec)?;
-        let mut jobs = vec![(key.to_owned(), spec.clone())];
+        let mut jobs = Vec::new();
         if scheduled && spec.mode == RepairMode::Audit && self.level >= Level::THREE {
             // The audit may not reach every vnode tonight. It stays the newest job, which commands show by default.
-            jobs.insert(0, (format!("{key} reconcile"), RepairSpec { mode: RepairMode::Reconcile, ..spec.clone() }));
+            jobs.push((format!("{key} reconcile"), RepairSpec { mode: RepairMode::Reconcile, ..spec.clone() }, false));
+            if self.needs_incremental_audit() && self.open_repairs().count() + 3 <= OPEN_REPAIRS_MAX {
+                jobs.push((format!("{key} incremental"), spec.clone(), true));
+            }
         }
+        jobs.push((key.to_owned(), spec.clone(), is_incremental));
         if self.open_repairs().count() + jobs.len() > OPEN_REPAIRS_MAX {
             let explanation = format!("{OPEN_REPAIRS_MAX} jobs are open, which is the limit; wait, or cancel one");
             return refuse(Reason::TooMany, explanation);
@@ -306,10 +344,14 @@ impl ClusterState {
         if scheduled {
             repairs.served_through = Some(at);
         }
-        for (key, spec) in jobs {
+        for (key, spec, is_incremental) in jobs {
+            let repairs = Arc::make_mut(&mut self.repairs);
             repairs.last_id = repairs.last_id.saturating_add(1);
             let (id, state, tables) = (repairs.last_id, RepairState::Active, tables.clone());
             repairs.jobs.push(RepairJob { id, key, spec, scheduled, started_at: at, state, tables, end: None });
+            if is_incremental {
+                self.mark_incremental(id);
+            }
         }
         Ok(Applied::Changed)
     }
@@ -360,9 +402,12 @@ impl ClusterState {
         };
         let proven: Vec<TableId> = job.tables.difference(unproven).filter(is_covered).copied().collect();
         let (mode, started_at) = (job.spec.mode, job.started_at);
-        let repairs = Arc::make_mut(&mut self.repairs);
+        let is_incremental = self.is_incremental(job.id);
         for table in proven {
-            repairs.record_proof(table, mode, started_at, ended_at);
+            match is_incremental {
+                true => self.record_incremental_proof(table, started_at),
+                false => Arc::make_mut(&mut self.repairs).record_proof(table, mode, started_at, ended_at),
+            }
         }
     }
 
@@ -372,6 +417,7 @@ impl ClusterState {
         if repairs.tables.keys().any(|table| !tables.contains_key(table)) {
             Arc::make_mut(repairs).tables.retain(|table, _| tables.contains_key(table));
         }
+        self.trim_incremental();
     }
 }
 

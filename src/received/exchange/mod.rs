@@ -81,6 +81,8 @@ pub struct Exchange {
     latest: BTreeMap<NodeId, u64>,
     /// Nodes that have left the cluster for good.
     retired: BTreeSet<NodeId>,
+    /// Whether incarnation watermarks may list them as ranges.
+    has_retired_ranges: bool,
     /// By peer: the keyspace vnodes that it no longer shares with this node, until it has acknowledged that.
     separations: BTreeMap<NodeId, BTreeMap<Slice, Separation>>,
     draining: Draining,
@@ -177,6 +179,7 @@ impl Exchange {
             part_bytes: usize::MAX,
             latest: BTreeMap::from([(own, incarnation)]),
             retired: BTreeSet::new(),
+            has_retired_ranges: false,
             separations: BTreeMap::new(),
             draining: Draining::default(),
             purge_after_us,
@@ -401,11 +404,11 @@ impl Exchange {
 
     /// What the manifest does not know yet, of all slices. Worth asking once a minute; it looks at every slice.
     pub fn raised(&self) -> Vec<(Slice, Reconciled)> {
-        let latest = |origin: NodeId| self.incarnation_of(origin);
+        let (latest, retired) = (|origin: NodeId| self.incarnation_of(origin), self.retired_ranges());
         let placed = self.slices.iter().filter(|(_, state)| state.placement > 0);
         placed
             .map(|(slice, state)| {
-                (*slice, state.reconciled(self.low(*slice), self.awaits_stable, latest), &state.saved)
+                (*slice, state.reconciled(self.low(*slice), self.awaits_stable, latest, &retired), &state.saved)
             })
             .filter(|(_, reconciled, saved)| reconciled != *saved)
             .map(|(slice, reconciled, _)| (slice, reconciled))

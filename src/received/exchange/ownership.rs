@@ -6,7 +6,7 @@ use super::{Exchange, Standing};
 use crate::model::{NodeId, Stamp};
 use crate::received::Slice;
 use crate::received::report::SliceReport;
-use crate::received::told::Told;
+use crate::received::told::{Origins, Told};
 
 /// Notice to a peer that this node's reports no longer cover a keyspace vnode. A peer with older metadata would otherwise
 /// take the last reported set for current, and raise its reconciled watermark with this node's closed timestamp.
@@ -16,6 +16,14 @@ pub(super) struct Separation {
     placement: u64,
     /// Every report from this number on has the notice.
     first_report: u64,
+}
+
+/// The nodes that have left the cluster, as ranges of IDs.
+#[derive(Default)]
+pub(super) struct Retired {
+    pub(super) ranges: Vec<Origins>,
+    /// An HLC timestamp above all of their mutations.
+    pub(super) by: u64,
 }
 
 impl Separation {
@@ -64,6 +72,23 @@ impl Exchange {
         if node != self.own && self.retired.insert(node) {
             super::raise(&mut self.latest, node, u64::try_from(by.0).unwrap_or(0));
         }
+    }
+
+    /// From now on, retired nodes share their incarnation watermarks. Needs cluster level 5.
+    pub(crate) fn list_retired_as_ranges(&mut self) {
+        self.has_retired_ranges = true;
+    }
+
+    pub(super) fn retired_ranges(&self) -> Retired {
+        let mut retired = Retired::default();
+        for node in self.retired.iter().filter(|_| self.has_retired_ranges) {
+            retired.by = retired.by.max(self.incarnation_of(*node));
+            match retired.ranges.last_mut() {
+                Some((_, last)) if *last + 1 == node.0 => *last = node.0,
+                _ => retired.ranges.push((node.0, node.0)),
+            }
+        }
+        retired
     }
 
     /// Stops or resumes the purge watermark of a keyspace vnode that this node holds.

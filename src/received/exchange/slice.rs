@@ -17,6 +17,7 @@
 
 use std::borrow::Cow;
 
+use super::ownership::Retired;
 use crate::model::{Instant, MutationName, NodeId, Stamp};
 use crate::received::ReceivedSet;
 use crate::received::report::SliceReport;
@@ -233,7 +234,13 @@ impl SliceState {
 
     /// What the manifest may be told: `through`, and the floors that follow from it and from what others say. `latest`:
     /// the latest run known of an origin.
-    pub(super) fn reconciled(&self, low: Stamp, awaits_stable: bool, latest: impl Fn(NodeId) -> u64) -> Reconciled {
+    pub(super) fn reconciled(
+        &self,
+        low: Stamp,
+        awaits_stable: bool,
+        latest: impl Fn(NodeId) -> u64,
+        retired: &Retired,
+    ) -> Reconciled {
         let through = self.through(low);
         if self.standing != Standing::Whole {
             return Reconciled { through, floors: self.own.floors().clone() };
@@ -244,7 +251,8 @@ impl SliceState {
 
         // A peer's floor waits until it is stable here too: this node may be the only one that a rollback meets.
         let mut floors = self.own.floors().clone();
-        for (origin, floor) in self.floors().by_origin().filter(|(_, floor)| !awaits_stable || *floor <= below) {
+        let known = self.floors();
+        for (origin, floor) in known.by_origin().filter(|(_, floor)| !awaits_stable || *floor <= below) {
             floors.raise(origin, floor);
         }
 
@@ -257,6 +265,13 @@ impl SliceState {
                 floors.raise(origin, latest(origin));
             }
             earlier = Some(origin);
+        }
+
+        // A range would only add bytes where none of its nodes has coordinated.
+        for origins in retired.ranges.iter().filter(|_| retired.by <= below) {
+            if floors.has_any_of(*origins) || known.has_any_of(*origins) {
+                floors.retire(*origins);
+            }
         }
         Reconciled { through, floors }
     }

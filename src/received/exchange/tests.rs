@@ -261,6 +261,39 @@ fn a_run_is_forgotten_by_one_after_the_other_and_nobody_misses_it() {
     assert_eq!(all[1].raised()[0].1.floors.of(NodeId(1)), 90);
 }
 
+#[test]
+fn reports_do_not_grow_with_the_nodes_that_have_retired() {
+    let report_bytes = [10, 100].map(|retired: u32| {
+        let mut all = three();
+        let names = set(&Vec::from_iter((4..4 + retired).map(|origin| (origin, 5, 1))));
+        for exchange in &mut all {
+            exchange.list_retired_as_ranges();
+            exchange.own_changed(SLICE, &names, START);
+            (4..4 + retired).for_each(|node| exchange.retire(NodeId(node), Stamp(100)));
+        }
+        tell_all(&mut all);
+        close(&mut all, 99);
+        tell_all(&mut all);
+        assert!(all[0].raised()[0].1.floors.is_empty(), "they may still have writes in flight");
+
+        close(&mut all, 500);
+        tell_all(&mut all);
+        let raised = all[0].raised();
+        all[0].saved(&raised, START);
+        all[0].own_changed(SLICE, &names, START);
+        let bytes = all[0].report_for(NodeId(2)).encode().len();
+
+        tell_all(&mut all);
+        assert!(all.iter().all(|exchange| exchange.holes(SLICE).is_empty()));
+        assert_eq!(
+            [3, 4, 3 + retired, 4 + retired].map(|id| raised[0].1.floors.of(NodeId(id)) > 0),
+            [false, true, true, false]
+        );
+        bytes
+    });
+    assert_eq!(report_bytes[0], report_bytes[1]);
+}
+
 /// A keyspace that is gone here, and of which another replica told once more, would be looked after for ever.
 #[test]
 fn nothing_is_missing_of_what_is_not_placed() {

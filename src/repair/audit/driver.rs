@@ -16,7 +16,7 @@ use super::{Call, Replies};
 use crate::codec::wire::Wire;
 use crate::metadata::{ClusterState, Entry, Level};
 use crate::model::cold::{ColdSort, CollectMap};
-use crate::model::{NodeId, PartitionKey, Stamp};
+use crate::model::{NodeId, PartitionKey, Stamp, TableId, Timestamp};
 use crate::repair::outcome::{AuditOutcome, AuditTask, Finding, NamedPartition, Unproven};
 use crate::store::digest::PartitionDigest;
 
@@ -115,6 +115,14 @@ impl Audit {
         Audit { names_left: limit, ..self }
     }
 
+    /// Compares only the data of these tables whose write timestamps reach their floors. Needs cluster level 5.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn above(mut self, floors: &BTreeMap<TableId, Timestamp>) -> Audit {
+        self.plan.floors = floors.iter().map(|(table, floor)| (*table, floor.0)).collect();
+        self
+    }
+
     /// Takes the replies to the previous calls, none at first, and returns the calls to make next, all at once.
     pub fn step(&mut self, mut replies: Replies) -> Vec<Call> {
         loop {
@@ -155,7 +163,10 @@ impl Audit {
             links.filter_map(|((from, to), bytes)| Some(((name(*from)?, name(*to)?), *bytes))).collect_map();
 
         let has_all = self.witnesses.iter().all(|node| self.present.contains(node));
-        let is_compared = |unit: &&Finding| has_all && matches!(unit.unproven, None | Some(Unproven::Conflict));
+        let is_compared = |unit: &&Finding| {
+            let is_whole = has_all && !self.plan.floors.contains_key(&unit.table);
+            is_whole && matches!(unit.unproven, None | Some(Unproven::Conflict))
+        };
         let entry = self.conflicts.entry(self.state.conflicts(), self.outcome.findings.iter().filter(is_compared));
         (AuditOutcome { streamed_bytes: self.round.traffic.streamed, ..self.outcome }, entry)
     }

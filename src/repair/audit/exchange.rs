@@ -17,10 +17,13 @@ use super::wire::{Body, Hash};
 use crate::codec::{CheckedRecord, RecordKind};
 use crate::coordinator::Unseen;
 use crate::coordinator::read_repair::pieces;
-use crate::model::{NodeId, Stamp};
+use crate::model::{NodeId, Stamp, Timestamps};
 
 /// The pauses after which a receiver looks again for a write that may be in flight, in microseconds.
 const GRACE_US: [u64; 4] = [100_000, 400_000, 1_000_000, 1_500_000];
+
+/// A write with a timestamp that is older than this many microseconds gets only the first pause.
+const SETTLED_US: i64 = 10_000_000;
 
 /// The last pause is repeated at most this often while the replica knows that mutations are on their way to it.
 const EXTRA_PAUSES_MAX: usize = 4;
@@ -208,7 +211,13 @@ impl Receiving {
         let compared = compared.map_err(|error| error.to_string())?;
         let mut verdict = Verdict { has_more: compared.has_more, ..Verdict::default() };
         let Some(missing) = compared.missing else { return Ok(verdict) };
-        let pauses = GRACE_US.len() + if standing.is_behind { EXTRA_PAUSES_MAX } else { 0 };
+        let is_bounded = local.state.table(scope.table).is_some_and(|it| it.options.timestamps == Timestamps::Bounded);
+        let is_old = content.newest().is_some_and(|newest| newest.0 < local.wall.0.saturating_sub(SETTLED_US));
+        let pauses = match standing.is_behind {
+            true => GRACE_US.len() + EXTRA_PAUSES_MAX,
+            false if is_bounded && is_old => 1,
+            false => GRACE_US.len(),
+        };
         if self.pauses < pauses && content.newest() >= unseen.below {
             self.later.push_back(at);
             return Ok(verdict);

@@ -3,6 +3,9 @@
 //!
 //! Hashes cover the normal form, without expired values and without tombstones below the plan's purge bound, so they do
 //! not depend on compaction. They are added up, so the sum of a range does not depend on how it is divided.
+//!
+//! With a floor, older files are not read, and older parts of rows are left out. A tombstone is never older than what it
+//! covers, so the rest does not depend on compaction either.
 
 use std::cmp::Ordering;
 use std::ops::AddAssign;
@@ -12,10 +15,11 @@ use bytes::Bytes;
 use super::plan::{Scope, Unit};
 use super::wire::{Body, Hash};
 use crate::Result;
+use crate::codec::EncodedRow;
 use crate::codec::varint::Reader;
 use crate::codec::wire::{Wire, wire_struct};
 use crate::model::tie::RowKey;
-use crate::model::{Bound, ClusteringKey, Deletion, Fragment, PartitionKey, Slice, fingerprint};
+use crate::model::{Bound, ClusteringKey, Deletion, Fragment, PartitionKey, Row, Slice, Step, Timestamp, fingerprint};
 use crate::store::Store;
 use crate::store::digest::Walk;
 
@@ -179,13 +183,15 @@ pub(super) fn scan(
     let slices = Vec::from_iter(span.after.as_ref().and_then(|after| rows_from(&after.place)));
     let first = span.after.as_ref().map(|after| (&after.partition, &slices[..]));
     let walk = Walk { table: scope.table, tokens: scope.tokens, first, continues: true, now_s: scope.unseen.now_s };
-    let (unseen, mut open) = (scope.unseen, None);
-    store.walk(&walk, |fragment| {
-        let normal = |row| Ok::<_, crate::Error>(unseen.row(row)?.map(|row| row.bytes().clone()));
+    let (floor, mut open) = (scope.floor.unwrap_or(Timestamp(i64::MIN)), None);
+    let compared = |deletion| scope.unseen.deletion(deletion).filter(|deletion| deletion.timestamp >= floor);
+    store.walk_from_floor(&walk, floor, |step| {
+        let Step::Fragment(fragment) = step else { return Ok(true) };
+        let normal = |row| normal_row(scope, row);
         Ok(match (fragment, &mut open) {
             (Fragment::Partition(header), open) => {
                 let partition = open.insert(Partition::new(scope, header.key));
-                let deletion = unseen.deletion(header.deletion).map(|deletion| deletion.encode());
+                let deletion = compared(header.deletion).map(|deletion| deletion.encode());
                 (header.deletion.is_none() || visit(partition, Place::Deletion, 0, deletion))
                     && match header.static_row {
                         Some(row) => visit(partition, Place::Static, row.bytes().len(), normal(row)?),
@@ -196,7 +202,7 @@ pub(super) fn scan(
                 visit(partition, Place::Row(key), row.bytes().len(), normal(row)?)
             }
             (Fragment::Change(bound, deletion), Some(partition)) => {
-                let deletion = unseen.deletion(deletion);
+                let deletion = compared(deletion);
                 let changes = std::mem::replace(&mut partition.in_force, deletion) != deletion;
                 visit(partition, Place::Bound(bound), 0, changes.then(|| deletion.encode()))
             }
@@ -204,6 +210,29 @@ pub(super) fn scan(
         })
     })?;
     Ok(cut)
+}
+
+/// The bytes of a row that are hashed, if any.
+fn normal_row(scope: &Scope, row: EncodedRow) -> Result<Option<Bytes>> {
+    let row = match scope.floor {
+        None => row,
+        Some(floor) if row.newest_timestamp()? < floor => return Ok(None),
+        Some(floor) => EncodedRow::encode(&since(row.decode()?, floor)),
+    };
+    Ok(scope.unseen.row(row)?.map(|row| row.bytes().clone()))
+}
+
+/// The parts of a row with a timestamp at or above `floor`.
+fn since(mut row: Row, floor: Timestamp) -> Row {
+    row.marker.take_if(|marker| marker.timestamp < floor);
+    row.deletion.take_if(|deletion| deletion.timestamp < floor);
+    row.cells.retain(|(_, cell)| cell.timestamp >= floor);
+    row.complex.retain_mut(|(_, complex)| {
+        complex.deletion.take_if(|deletion| deletion.timestamp < floor);
+        complex.cells.retain(|(_, cell)| cell.timestamp >= floor);
+        complex.deletion.is_some() || !complex.cells.is_empty()
+    });
+    row
 }
 
 /// The rows to read in order to continue after a place. They include the place, so that the bound at which the read

@@ -124,7 +124,8 @@ impl Wire for Request {
         }
         match self {
             Request::Watermarks(body) => tagged(out, 1, body),
-            Request::Begin(body) => tagged(out, 2, body),
+            Request::Begin(plan) if plan.floors.is_empty() => tagged(out, 2, plan),
+            Request::Begin(plan) => tagged(out, 13, &(plan.clone(), plan.floors.clone())),
             Request::Scan => out.push(3),
             Request::Counts => out.push(4),
             Request::Sums(body) => tagged(out, 5, body),
@@ -152,6 +153,10 @@ impl Wire for Request {
             10 => Wire::read(reader).map(Request::Describe),
             11 => Ok(Request::End),
             12 => Wire::read(reader).map(Request::Evidence),
+            13 => match <(Plan, BTreeMap<_, _>)>::read(reader)? {
+                (_, floors) if floors.is_empty() => Err(reader.corrupt("an incremental audit has no floors").into()),
+                (plan, floors) => Ok(Request::Begin(Plan { floors, ..plan })),
+            },
             kind => Err(reader.corrupt(format!("unknown kind of request {kind}")).into()),
         }
     }

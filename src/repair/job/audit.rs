@@ -22,6 +22,12 @@ struct Pending {
     since: Instant,
     /// The index of the queue and the vnodes of the batch; `None` if the call only collects the ledger.
     batch: Option<(usize, VnodeSet)>,
+    /// The sum of the placement versions of those vnodes. They only rise, so it changes whenever one of them does.
+    placements: u64,
+}
+
+fn placements_of(view: &View, vnodes: &VnodeSet) -> u64 {
+    vnodes.iter().map(|vnode| view.state.ring().placement(vnode)).fold(0, u64::wrapping_add)
 }
 
 /// The driver's view of one replica.
@@ -71,7 +77,7 @@ impl Audit {
             if !view.alive.contains(&node) {
                 worker.fail(format!("node {} {DOWN}", node.0), view.now);
             } else if !worker.is_collected && worker.pending.is_none() && worker.not_before <= view.now {
-                worker.pending = Some(Pending { since: view.now, batch: None });
+                worker.pending = Some(Pending { since: view.now, batch: None, placements: 0 });
                 calls.push((node, Request::Collect));
             }
             if let Some((since, _)) = worker.trouble.as_mut().filter(|_| !is_running) {
@@ -85,10 +91,10 @@ impl Audit {
         calls
     }
 
-    /// Plans from the current placements. Running batches are abandoned, and vnodes that have moved are audited again.
+    /// Plans from the current placements. Vnodes that have moved are audited again, and their batches are abandoned.
     fn plan(&mut self, view: &View, job: &RepairJob) {
         self.planned_for = Some(view.state.placement_sum());
-        self.queues.clear();
+        let old = std::mem::take(&mut self.queues);
         if view.state.is_part_of_cycle(job) {
             self.rotation = Some(Rotation::new(view.state, job, &mut self.queues));
         } else {
@@ -104,7 +110,16 @@ impl Audit {
         for worker in self.workers.values_mut() {
             worker.ledger.follow(view.state.ring());
             self.checked.add(&worker.ledger);
-            worker.is_collected &= worker.pending.take().is_none();
+
+            let Some(Pending { batch: Some((at, vnodes)), placements, .. }) = &mut worker.pending else { continue };
+            let is_successor = |queue: &Queue| {
+                (queue.keyspace, &queue.replicas) == (old[*at].keyspace, &old[*at].replicas)
+                    && vnodes.without(&queue.vnodes).is_empty()
+            };
+            match self.queues.iter().position(is_successor).filter(|_| *placements == placements_of(view, vnodes)) {
+                Some(successor) => *at = successor,
+                None => (worker.pending, worker.is_collected) = (None, false),
+            }
         }
     }
 
@@ -115,7 +130,7 @@ impl Audit {
             worker.is_collected = false;
             pending.batch.into_iter().for_each(|(queue, vnodes)| self.queues[queue].put_back(vnodes));
         }
-        let Some(Pending { since, batch }) = &worker.pending else { return };
+        let Some(Pending { since, batch, .. }) = &worker.pending else { return };
         let (needed, limit_us) = match batch {
             Some((queue, _)) => (self.queues[*queue].replicas.clone(), BATCH_US_MAX),
             None => (vec![node], CALL_US_MAX),
@@ -184,7 +199,8 @@ impl Audit {
         if let Some(rotation) = &mut self.rotation {
             rotation.on_start(at, view.now);
         }
-        let pending = Pending { since: view.now, batch: Some((at, batch.vnodes.clone())) };
+        let placements = placements_of(view, &batch.vnodes);
+        let pending = Pending { since: view.now, batch: Some((at, batch.vnodes.clone())), placements };
         self.workers.entry(node).or_default().pending = Some(pending);
         Some((node, Request::Audit { driver: view.own, batch }))
     }

@@ -105,7 +105,8 @@ impl Rotation {
     pub(super) fn advance(&mut self, view: &View, job: &RepairJob, queues: &mut [Queue], situation: &Situation) {
         let window_s = view.state.audit_window_s().filter(|seconds| *seconds > 0);
         let window_us = window_s.map_or(u64::MAX, |seconds| u64::from(seconds) * SECOND_US);
-        let elapsed_us = u64::try_from(view.time.0.saturating_sub(job.started_at.0)).unwrap_or(0);
+        let elapsed_us =
+            u64::try_from(view.time.0.saturating_sub(view.state.window_start(job, window_us).0)).unwrap_or(0);
         self.is_closed |= situation.has_begun && elapsed_us >= window_us;
         let mut incomplete = None;
         for group in &mut self.groups {

@@ -4,8 +4,9 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Limits;
-use super::message::Status;
-use crate::model::{NodeId, Stamp, Vnode};
+use super::message::{Scope, Status};
+use crate::metadata::ClusterState;
+use crate::model::{NodeId, Stamp, TableId, Vnode};
 use crate::received::told::Told;
 use crate::repair::{Demand, Found, Setback, Sources};
 use crate::ring::{Replicas, Ring};
@@ -47,6 +48,13 @@ pub(super) struct Ready {
 }
 
 impl Ready {
+    /// The versions under which the source `node` reads or writes a table in this vnode.
+    pub(super) fn scope(&self, state: &ClusterState, table: TableId, node: NodeId) -> Scope {
+        let incarnation = self.sources.iter().find(|(source, _)| *source == node).map_or(0, |(_, run)| *run);
+        let (placement, suspensions) = (self.replicas.placement, state.suspension_count(table));
+        Scope { table, vnode: self.vnode, placement, incarnation, suspensions }
+    }
+
     /// Whether both have the same placement version, and the same runs of the same sources.
     pub(super) fn has_sources_of(&self, other: &Ready) -> bool {
         self.replicas.placement == other.replicas.placement

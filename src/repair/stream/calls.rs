@@ -70,6 +70,11 @@ impl Calls {
         T::from_wire(WHAT, self.take_bytes(id)?).map_err(|error| error.to_string())
     }
 
+    /// Discards the replies to these calls.
+    pub(super) fn forget(&mut self, calls: &[(NodeId, u64)]) {
+        calls.iter().for_each(|(_, id)| drop(self.awaited.remove(id)));
+    }
+
     /// Discards the replies to all calls so far.
     pub(super) fn abandon(&mut self) {
         self.awaited.clear();

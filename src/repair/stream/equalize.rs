@@ -5,25 +5,28 @@
 //!            └─ different ─► large page: again, small ─► the pages ─► merged ─► each source gets what it lacks
 //! ```
 //!
+//! From level 5 on, only the spans that the sieve finds are walked in this way (`sieve.rs`).
+//!
 //! Mutation IDs cannot replace this comparison: a read repair has no ID, and may be the last copy of a write.
 //!
 //! From level 4 on, [ties](crate::model::tie) stay. Catch-up ends a real one, and the audit after the rebuild reports a
 //! conflict.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 
-use super::Local;
 use super::batch::Ready;
 use super::calls::Calls;
-use super::message::{PageReply, Question, Scope};
+use super::message::{Cut, PageReply, Position, Question, Scope};
+use super::sieve::{Sieve, Sifted, Span};
+use super::{Local, Task};
 use crate::codec::{CheckedRecord, RecordKind};
 use crate::coordinator::conflicts::withhold_ties;
 use crate::coordinator::{Digest, read_repair};
-use crate::metadata::ClusterState;
+use crate::metadata::{ClusterState, Level};
 use crate::model::cold::ColdSort;
-use crate::model::{KeyspaceId, NodeId, Page, PageEnd, PagePosition, ReadCommand, TableId};
+use crate::model::{Bound, KeyspaceId, NodeId, Page, PageEnd, PagePosition, ReadCommand, RowPosition, TableId};
 use crate::repair::{
     COPIES_MAX, Obstacle, PAGE_BYTES, PageAnswer, PageRound, page_command, record_batches, repeated_static_bytes,
 };
@@ -34,20 +37,30 @@ const DIGEST_PAGE_BYTES_MAX: u32 = 2 << 20;
 /// Differing pages are fetched while their sizes add up to at most this many bytes.
 const WINDOW_BYTES: u64 = 16 << 20;
 
+/// The sieve pauses while this many spans wait for a walk.
+const WAITING_MAX: usize = 1_024;
+
+/// A stretch of the sieve is as long as this many pieces, and at least so many bytes.
+const STRETCH_PIECES: u64 = 2;
+const STRETCH_BYTES_MIN: u64 = 1 << 10;
+
 /// The comparison of one batch.
 pub(super) struct Equalizer {
     keyspace: KeyspaceId,
-    tables: Vec<TableId>,
-    /// Positions in the batch.
-    waiting: VecDeque<usize>,
+    /// The positions in the batch of the vnodes that have no result yet.
+    open: BTreeSet<usize>,
+    sieve: Sieve,
+    waiting: VecDeque<Walk>,
     walks: Vec<Walk>,
 }
 
-/// The comparison of one vnode.
+/// The comparison of one vnode, or of a span of it.
 struct Walk {
     position: usize,
     /// The tables that are left; the last one is being compared.
     tables: Vec<TableId>,
+    /// The walk may end once it has passed this.
+    until: Option<Position>,
     after: Option<PagePosition>,
     page_bytes: u32,
     /// The size of the static row that the next page repeats.
@@ -79,9 +92,15 @@ struct Context<'a> {
 
 impl Equalizer {
     /// Compares `tables` in those of `vnodes` that need it.
-    pub(super) fn new(keyspace: KeyspaceId, tables: Vec<TableId>, vnodes: &[Ready]) -> Equalizer {
-        let waiting = (0..vnodes.len()).filter(|position| !vnodes[*position].is_equalized).collect();
-        Equalizer { keyspace, tables, waiting, walks: Vec::new() }
+    pub(super) fn new(local: &Local<'_>, task: &Task, tables: &[TableId], vnodes: &[Ready]) -> Equalizer {
+        let open: BTreeSet<usize> = (0..vnodes.len()).filter(|position| !vnodes[*position].is_equalized).collect();
+        let (sifted, walked): (Vec<usize>, Vec<usize>) =
+            open.iter().partition(|_| (local.state)().level() >= Level::FIVE);
+
+        let stretch_bytes = task.limits.piece_bytes.saturating_mul(STRETCH_PIECES).max(STRETCH_BYTES_MIN);
+        let sieve = Sieve::new(tables.to_vec(), sifted.into_iter(), stretch_bytes);
+        let waiting = walked.into_iter().map(|position| Walk::new(position, tables.to_vec())).collect();
+        Equalizer { keyspace: task.keyspace, open, sieve, waiting, walks: Vec::new() }
     }
 
     /// Uses the replies so far, and makes the calls that follow. Returns the result of each vnode that has ended.
@@ -91,31 +110,70 @@ impl Equalizer {
         calls: &mut Calls,
         vnodes: &mut [Ready],
     ) -> Vec<(usize, Result<(), String>)> {
-        while self.walks.len() < COPIES_MAX
-            && let Some(position) = self.waiting.pop_front()
-        {
-            self.walks.push(Walk::new(position, self.tables.clone()));
+        let state = (local.state)();
+        let Sifted { spans, mut failures } = self.sieve.collect(&state, calls, vnodes);
+        self.waiting.extend(spans.into_iter().map(Walk::of_span));
+
+        // Every walk that runs after this awaits a reply, or room that another one holds.
+        let mut ended = Vec::new();
+        loop {
+            for (position, reason) in failures {
+                self.give_up(position, calls);
+                ended.extend(self.open.take(&position).map(|position| (position, Err(reason))));
+            }
+            let room = COPIES_MAX.saturating_sub(self.walks.len()).min(self.waiting.len());
+            self.walks.extend(self.waiting.drain(..room));
+
+            failures = self.advance_walks(local, &state, calls, vnodes);
+            if failures.is_empty() && (self.waiting.is_empty() || self.walks.len() == COPIES_MAX) {
+                break;
+            }
         }
-        let (state, keyspace, mut ended) = ((local.state)(), self.keyspace, Vec::new());
+        if self.waiting.len() < WAITING_MAX {
+            self.sieve.begin(local, &state, calls, vnodes);
+        }
+
+        let walked = self.waiting.iter().chain(&self.walks).map(|walk| walk.position);
+        let busy: BTreeSet<usize> = self.sieve.open().chain(walked).collect();
+        ended.extend(self.open.extract_if(.., |position| !busy.contains(position)).map(|position| (position, Ok(()))));
+        ended
+    }
+
+    /// Removes the walks that end. Returns the positions of those that have failed, and why.
+    fn advance_walks(
+        &mut self,
+        local: &Local<'_>,
+        state: &ClusterState,
+        calls: &mut Calls,
+        vnodes: &mut [Ready],
+    ) -> Vec<(usize, String)> {
+        let (keyspace, mut failures) = (self.keyspace, Vec::new());
         // Walks that hold a share of the window come first, so that none waits for a share that was just released.
         self.walks.cold_sort_by_key(|walk| walk.reserved_bytes == 0);
         let mut reserved_bytes: u64 = self.walks.iter().map(|walk| walk.reserved_bytes).sum();
         self.walks.retain_mut(|walk| {
             reserved_bytes -= walk.reserved_bytes;
             let ready = &mut vnodes[walk.position];
-            let result = walk.advance(&mut Context { local, state: &state, keyspace, calls, ready, reserved_bytes });
+            let result = walk.advance(&mut Context { local, state, keyspace, calls, ready, reserved_bytes });
             if result == Ok(false) {
                 reserved_bytes += walk.reserved_bytes;
                 return true;
             }
-            ended.push((walk.position, result.map(drop)));
+            failures.extend(result.err().map(|reason| (walk.position, reason)));
             false
         });
-        ended
+        failures
+    }
+
+    /// Drops the remaining work of a vnode.
+    fn give_up(&mut self, position: usize, calls: &mut Calls) {
+        self.sieve.give_up(position, calls);
+        self.waiting.retain(|walk| walk.position != position);
+        self.walks.extract_if(.., |walk| walk.position == position).for_each(|walk| calls.forget(&walk.awaited));
     }
 
     pub(super) fn is_done(&self) -> bool {
-        self.waiting.is_empty() && self.walks.is_empty()
+        self.open.is_empty()
     }
 }
 
@@ -125,6 +183,7 @@ impl Walk {
         Walk {
             position,
             tables,
+            until: None,
             after: None,
             page_bytes: PAGE_BYTES,
             static_bytes: 0,
@@ -134,7 +193,16 @@ impl Walk {
         }
     }
 
-    /// Whether the vnode is finished.
+    /// It begins one fragment early, because a page cannot begin just before a partition's header.
+    fn of_span(Span { position, table, from, to }: Span) -> Walk {
+        let after = from.map(|Cut { last: Position { partition, bound }, .. }| {
+            let row = if bound == Bound::bottom() { RowPosition::Header } else { RowPosition::At(bound) };
+            PagePosition { partition, row }
+        });
+        Walk { until: to, after, ..Walk::new(position, vec![table]) }
+    }
+
+    /// Whether the walk is finished.
     fn advance(&mut self, context: &mut Context<'_>) -> Result<bool, String> {
         while context.calls.have_ended(&self.awaited) {
             let awaited = std::mem::take(&mut self.awaited);
@@ -191,10 +259,7 @@ impl Walk {
     }
 
     fn scope(&self, context: &Context<'_>, node: NodeId) -> Scope {
-        let (Ready { vnode, replicas, sources, .. }, table) = (&*context.ready, self.table());
-        let incarnation = sources.iter().find(|(source, _)| *source == node).map_or(0, |(_, incarnation)| *incarnation);
-        let suspensions = context.state.suspension_count(table);
-        Scope { table, vnode: *vnode, placement: replicas.placement, incarnation, suspensions }
+        context.ready.scope(context.state, self.table(), node)
     }
 
     fn ask(&mut self, context: &mut Context<'_>, nodes: &[NodeId], known: Option<Vec<Digest>>) {
@@ -298,11 +363,23 @@ impl Walk {
 
     /// Continues after `end`, or with the next table.
     fn move_to(&mut self, end: Option<PagePosition>, static_bytes: u32) {
+        let end = end.filter(|end| self.until.as_ref().is_none_or(|until| !has_passed(end, until)));
         if end.is_none() {
             self.tables.pop();
         }
         (self.after, self.static_bytes) = (end, static_bytes);
     }
+}
+
+/// Whether the pages up to `end` have all data before `until`.
+fn has_passed(end: &PagePosition, until: &Position) -> bool {
+    let is_later = match &end.row {
+        RowPosition::Header => false,
+        RowPosition::After(key) => key.before() >= until.bound,
+        RowPosition::At(bound) => *bound >= until.bound,
+        RowPosition::End => true,
+    };
+    end.partition > until.partition || (end.partition == until.partition && is_later)
 }
 
 fn invalid(node: NodeId) -> String {

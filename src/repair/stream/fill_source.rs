@@ -70,7 +70,7 @@ impl Source<'_> {
 /// The timestamp below which a fill leaves a table's tombstones out, given this node's purge watermark. Otherwise each
 /// one that only one side has purged would be a difference. It trails the horizon, because a conditional deletion from
 /// [`COMMIT_WINDOW_US`] below the watermark can still be adopted, and is then committed with its old timestamp.
-fn purgeable_below(state: &ClusterState, table: TableId, purged: Stamp) -> Option<i64> {
+pub(super) fn purgeable_below(state: &ClusterState, table: TableId, purged: Stamp) -> Option<i64> {
     let settled = Stamp(purged.0.saturating_sub(COMMIT_WINDOW_US));
     state.purged_below(state.table(table)?, settled).map(|bound| bound.0)
 }

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::Local;
-use super::message::{Chunk, Filter, Position};
+use super::message::{Chunk, Cut, Filter, Position};
 use crate::codec::EncodedRow;
 use crate::codec::entry::put_deletion;
 use crate::coordinator::Unseen;
@@ -94,6 +94,20 @@ impl Scanned {
 /// Reads a chunk until it ends, or until `limit_bytes` of rows were read, items or not. A chunk that begins within a
 /// partition includes that partition's tombstone and static row. Blocks.
 pub(super) fn scan(local: &Local<'_>, chunk: &Chunk) -> Result<Scanned> {
+    let mut scanner = Scanner::new(chunk.filter, None);
+    let (cut, _) = walk(local, chunk, &mut scanner)?;
+    Ok(Scanned { cut: cut.map(|cut| cut.next), ..scanner.scanned })
+}
+
+/// Reads a chunk in the same way, but only adds up hashes of whole rows. Returns their sum, where it stopped early, and
+/// the bytes that it read.
+pub(super) fn sum(local: &Local<'_>, chunk: &Chunk) -> Result<(u64, Option<Cut>, u64)> {
+    let mut scanner = Scanner::new(chunk.filter, Some(0));
+    let (cut, read_bytes) = walk(local, chunk, &mut scanner)?;
+    Ok((scanner.sum.unwrap_or(0), cut, read_bytes))
+}
+
+fn walk(local: &Local<'_>, chunk: &Chunk, scanner: &mut Scanner) -> Result<(Option<Cut>, u64)> {
     let tokens = (local.state)().ring().vnode_bits().range(chunk.scope.vnode);
     if chunk.from.as_ref().is_some_and(|from| !tokens.contains(from.partition.token())) {
         return Err(Error::invalid("chunk of a fill", "it begins outside its vnode"));
@@ -102,8 +116,7 @@ pub(super) fn scan(local: &Local<'_>, chunk: &Chunk) -> Result<Scanned> {
     let slices: Vec<Slice> = rest.filter(|slice| !slice.is_empty()).collect();
     let first = chunk.from.as_ref().map(|from| (&from.partition, &slices[..]));
     let walk = Walk { table: chunk.scope.table, tokens, first, continues: true, now_s: 0 };
-    let mut scanner = Scanner::new(chunk.filter);
-    let (mut last, mut read_bytes) = (chunk.from.clone(), 0_u64);
+    let (mut last, mut cut, mut read_bytes) = (chunk.from.clone(), None, 0_u64);
     local.store.walk_from_floor(&walk, scanner.floor, |step| {
         let Some((position, bytes)) = locate(&step, last.as_ref()) else { return Ok(true) };
         if let Some(to) = chunk.to.as_ref().filter(|to| position >= **to) {
@@ -113,7 +126,7 @@ pub(super) fn scan(local: &Local<'_>, chunk: &Chunk) -> Result<Scanned> {
         let is_further = Some(&position) > last.as_ref();
         if is_further && read_bytes >= chunk.limit_bytes.max(1) {
             scanner.change(&position.partition, &position.bound, None);
-            scanner.scanned.cut = Some(position);
+            cut = Some(Cut { last: last.clone().unwrap_or_else(|| position.clone()), next: position });
             return Ok(false);
         }
         // A repeated header is free. Otherwise a large static row would leave room for only one row per chunk.
@@ -128,7 +141,7 @@ pub(super) fn scan(local: &Local<'_>, chunk: &Chunk) -> Result<Scanned> {
         }
         Ok(true)
     })?;
-    Ok(scanner.scanned)
+    Ok((cut, read_bytes))
 }
 
 /// The position just before a step, and its size. `last` is a position in the current partition.
@@ -155,12 +168,17 @@ struct Scanner {
     /// The start of the range tombstone that is in force.
     open: Option<(Bound, Deletion)>,
     scanned: Scanned,
+    /// If set, hashes are added to it instead, and rows are not split into items.
+    sum: Option<u64>,
+    /// Reused for the input of each hash.
+    buffer: Vec<u8>,
 }
 
 impl Scanner {
-    fn new(Filter { floor_us, purgeable_us, now_s }: Filter) -> Scanner {
+    fn new(Filter { floor_us, purgeable_us, now_s }: Filter, sum: Option<u64>) -> Scanner {
         let unseen = Unseen { now_s, below: purgeable_us.map(Timestamp) };
-        Scanner { floor: Timestamp(floor_us), unseen, seed: [0; 16], open: None, scanned: Scanned::default() }
+        let (scanned, buffer) = (Scanned::default(), Vec::new());
+        Scanner { floor: Timestamp(floor_us), unseen, seed: [0; 16], open: None, scanned, sum, buffer }
     }
 
     fn take(&mut self, partition: &PartitionKey, fragment: Fragment<EncodedRow>) -> Result<()> {
@@ -200,6 +218,13 @@ impl Scanner {
         if row.newest_timestamp()? < self.floor {
             return Ok(());
         }
+        if self.sum.is_some() {
+            if let Some(normal) = self.unseen.row(row.clone())? {
+                self.add(partition, normal.bytes(), Part::Row(key.cloned(), Row::default()));
+            }
+            return Ok(());
+        }
+
         for ((timestamp, _), part) in split(row.decode()?, self.unseen.now_s) {
             // An expired value is hashed as if compaction had removed it, but sent as it is stored.
             if timestamp >= self.floor
@@ -218,11 +243,23 @@ impl Scanner {
             Part::Row(Some(key), _) => (2, &key.bytes()[..]),
             Part::Range(range) => (3, &range.start.bytes()[..]),
         };
-        let place = fingerprint(&[&self.seed[..], &[kind], key].concat()).to_le_bytes();
-        let hash = fingerprint(&[&place[..], content].concat()) as u64;
+        let place = hash_of(&mut self.buffer, &[&self.seed, &[kind], key]).to_le_bytes();
+        let hash = hash_of(&mut self.buffer, &[&place, content]) as u64;
+        if let Some(sum) = &mut self.sum {
+            *sum = sum.wrapping_add(hash);
+            return;
+        }
+
         self.scanned.bytes += (partition.bytes().len() + key.len() + content.len()) as u64;
         self.scanned.items.push(Item { hash, partition: partition.clone(), part });
     }
+}
+
+/// The fingerprint of the concatenated `parts`.
+fn hash_of(buffer: &mut Vec<u8>, parts: &[&[u8]]) -> u128 {
+    buffer.clear();
+    parts.iter().for_each(|part| buffer.extend_from_slice(part));
+    fingerprint(buffer)
 }
 
 /// The items of a row, by their timestamp and a number that is 0 for all but large values.

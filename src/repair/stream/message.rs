@@ -51,6 +51,9 @@ pub(super) enum Question {
     Measure { chunk: Chunk, watermark: Stamp },
     /// Answered with [`Missing`].
     Compare { chunk: Chunk, summary: Summary },
+    /// Hashes tables of one vnode in turn, from a position in the first up to one in the last, until `limit_bytes` are
+    /// read. Answered with [`Sums`]. Needs cluster level 5.
+    Sum { tables: Vec<(Scope, Filter)>, from: Option<Position>, to: Option<Position>, limit_bytes: u64 },
 }
 
 /// One table in one vnode, and the versions under which a source may read or write it.
@@ -169,6 +172,25 @@ pub(super) struct Measure {
     pub(super) deletions: Bytes,
 }
 
+/// The hash of each table that a source has reached.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub(super) struct Sums {
+    pub(super) sums: Vec<u64>,
+    /// Where it has stopped, if that is within the last of those tables.
+    pub(super) cut: Option<Cut>,
+    /// The bytes that it has read.
+    pub(super) bytes: u64,
+}
+
+/// Where a scan has stopped early.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Cut {
+    /// The position before the last fragment that it has read.
+    pub(super) last: Position,
+    /// The position before the first that it has not.
+    pub(super) next: Position,
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Missing {
     /// The summary is too small for the differences.
@@ -188,6 +210,7 @@ wire_enum!(Question {
     6 => Survey { vnode, placement, watermark },
     7 => Measure { chunk, watermark },
     8 => Compare { chunk, summary },
+    9 => Sum { tables, from, to, limit_bytes },
 });
 wire_struct!(Scope { table, vnode, placement, incarnation, suspensions });
 wire_struct!(Status { epoch, incarnation, closed, vnodes });
@@ -203,6 +226,8 @@ wire_struct!(Filter { floor_us, purgeable_us, now_s });
 wire_struct!(Position { partition, bound });
 wire_struct!(Chunk { scope, filter, from, to, limit_bytes });
 wire_struct!(Measure { cut, tally, bytes, deletions });
+wire_struct!(Sums { sums, cut, bytes });
+wire_struct!(Cut { last, next });
 wire_enum!(Missing { 0 => TooMany {}, 1 => Items { cut, mutations } });
 wire_struct!(Digest { 0 });
 wire_as!(PagePosition, |position, out| put_position(out, position), |reader| read_position(reader));
@@ -217,6 +242,7 @@ impl Request {
         match &self.question {
             Question::Page { scope, .. } => Some(scope.table),
             Question::Measure { chunk, .. } | Question::Compare { chunk, .. } => Some(chunk.scope.table),
+            Question::Sum { tables, .. } => tables.first().map(|(scope, _)| scope.table),
             _ => None,
         }
     }
@@ -238,7 +264,7 @@ impl Request {
 
     /// Whether it reads table data. A receiver makes many such calls at once, and the source should run only a few.
     pub fn is_read(&self) -> bool {
-        matches!(self.question, Question::Page { .. } | Question::Piece { .. }) || self.is_fill()
+        matches!(self.question, Question::Page { .. } | Question::Piece { .. } | Question::Sum { .. }) || self.is_fill()
     }
 
     /// Whether it belongs to a [`super::Fill`].
@@ -288,7 +314,7 @@ pub fn reencode(bytes: &Bytes) -> Vec<Vec<u8>> {
     if let Ok(Request { question: Question::Compare { summary, .. }, .. }) = Request::decode(bytes.clone()) {
         drop(summary.missing(&BTreeSet::from([1])));
     }
-    let streaming = [again::<Request>, again::<Status>, again::<PageReply>, again::<Offer>];
+    let streaming = [again::<Request>, again::<Status>, again::<PageReply>, again::<Offer>, again::<Sums>];
     let filling = [again::<Survey>, again::<Measure>, again::<Missing>];
     streaming.iter().chain(&filling).filter_map(|again| again(bytes)).collect()
 }

@@ -5,7 +5,8 @@
 //!   verify     only if the disk cannot keep the old files: equalize all vnodes, then ask again        room.rs
 //!   clear      the vnodes with enough sources leave this node's files
 //!   then, for one batch of vnodes after the other:
-//!     equalize   the sources compare digests of pages, and each gets the rows that it lacks            equalize.rs
+//!     sift       the sources compare hashes of long stretches                                          sieve.rs
+//!     equalize   where those differ, they compare pages, and each gets the rows that it lacks          equalize.rs
 //!     open       the nearest source takes its IDs, flushes, and pins its files                         source.rs
 //!     pull       their blocks, several pieces at a time, into new files                                pull.rs
 //!     commit     one manifest edit adds the files and adopts the IDs
@@ -57,6 +58,7 @@ mod message;
 mod pull;
 mod receiver;
 mod room;
+mod sieve;
 mod sketch;
 mod source;
 

@@ -208,7 +208,7 @@ impl Receiver {
     fn clear(&mut self, local: &Local<'_>) -> Transition {
         let is_verified = self.requeue_verified();
         let redundant = match room::to_discard(local, &self.task, &self.queue) {
-            Ok(Some(_)) if !is_verified => return self.begin_verifying(),
+            Ok(Some(_)) if !is_verified => return self.begin_verifying(local),
             Ok(redundant) => redundant,
             Err(reason) => {
                 self.give_up(&reason);
@@ -231,7 +231,7 @@ impl Receiver {
     }
 
     /// Equalizes all queued vnodes, which makes every source read its copy, even a sole one. Batches then skip this.
-    fn begin_verifying(&mut self) -> Transition {
+    fn begin_verifying(&mut self, local: &Local<'_>) -> Transition {
         let mut vnodes: Vec<Ready> = std::mem::take(&mut self.queue).into_values().collect();
         vnodes
             .iter_mut()
@@ -240,7 +240,7 @@ impl Receiver {
             vnodes = vnodes.len(),
             "the disk cannot keep the previous data of lost vnodes; verifying the other replicas before discarding it"
         );
-        let equalizer = Equalizer::new(self.task.keyspace, self.tables.clone(), &vnodes);
+        let equalizer = Equalizer::new(local, &self.task, &self.tables, &vnodes);
         (Phase::Verifying(vnodes, equalizer), None)
     }
 
@@ -292,7 +292,7 @@ impl Receiver {
             self.fail(batch.numbers(), &reason);
             return (Phase::NextBatch, None);
         }
-        let equalizer = Equalizer::new(self.task.keyspace, self.tables.clone(), &batch.vnodes);
+        let equalizer = Equalizer::new(local, &self.task, &self.tables, &batch.vnodes);
         (Phase::Copying(batch, Stage::Equalizing(equalizer)), None)
     }
 

@@ -119,6 +119,10 @@ pub fn answer(local: &Local<'_>, sessions: &Sessions, request: Request) -> Resul
         Question::Survey { vnode, placement, watermark } => Ok(Reply::of(&source.survey(vnode, placement, watermark)?)),
         Question::Measure { chunk, watermark } => Ok(Reply::of(&source.measure(chunk, watermark)?)),
         Question::Compare { chunk, summary } => Ok(Reply::of(&source.compare(chunk, &summary)?)),
+        Question::Sum { tables, from, to, limit_bytes } => {
+            let sums = source.sum(&tables, (from, to), limit_bytes)?;
+            Ok(Reply { read_bytes: sums.bytes, ..Reply::of(&sums) })
+        }
     }
 }
 

@@ -132,7 +132,11 @@ pub fn open_batches(store: &Store, state: &ClusterState, node: NodeId, now: Stam
     let (ring, mut scan) = (state.ring(), Scan { store, open: Vec::new(), bytes: 0 });
     for keyspace in state.keyspaces() {
         let table = TableId::internal(keyspace.id, InternalTable::Batches);
-        for vnode in ring.vnodes().filter(|_| store.has_rows(table)) {
+        if !store.has_rows(table) {
+            continue;
+        }
+
+        for vnode in ring.vnodes() {
             let replicas = ring.replicas_of(keyspace, vnode);
             let Some(rank) = replicas.nodes.iter().position(|replica| replica.node == node) else { continue };
             let logged_before = Stamp(now.0.saturating_sub(REPLAY_AFTER_US + STAGGER_US * rank as i64));

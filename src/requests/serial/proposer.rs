@@ -179,7 +179,7 @@ impl<H: Host> Coordinator<'_, H> {
             _ => true,
         };
         let longest_us = backoff(BACKOFF_US, proposer.failed_ballots, BACKOFF_US_MAX);
-        let until = self.node.host.now().plus_us(scatter(self.node.stamper.seen(), self.node.host.id()) % longest_us);
+        let until = self.node.host.now().plus_us(scatter(self.node.stamper.latest(), self.node.host.id()) % longest_us);
         if is_final || until >= proposer.deadline() {
             return self.fail_round(proposer, &as_contention(failure));
         }

@@ -143,6 +143,29 @@ fn b049_outputs_are_cut_between_partitions_and_keep_their_deletions() {
     assert_eq!(node.files().len(), 2);
 }
 
+#[test]
+fn the_files_of_a_vnode_stay_near_their_target_size_however_large_it_grows() {
+    for mib in [2, 20] {
+        let identity = Identity { vnode_bits: VnodeBits::new(0).unwrap(), ..identity() };
+        let options = CompactionOptions::new(vec![Scaling::Tiered(3)], 1, None).unwrap();
+        let mut node = Node::opened(Arc::new(MemoryVfs::new()), tables(|it| it.compaction = options.clone()), identity);
+
+        for number in 0..mib * 256_u64 {
+            let noise = (0..256).map(|at| format!("{:016x}", (number << 10 | at).wrapping_mul(0x9e37_79b9_7f4a_7c15)));
+            let key = PartitionKey::from_bytes(Bytes::from(number.to_string()));
+            node.write(&Mutation { key, ..rows(0, [(0, value(&noise.collect::<String>(), 1))]) });
+            if number % 256 == 255 {
+                node.flush();
+                assert!((0..100).any(|_| !node.store.compact_next(0, &Unpaced).unwrap()), "compaction does not settle");
+            }
+        }
+
+        let sizes: Vec<u64> = node.files().iter().map(|file| file.meta.bytes).collect();
+        assert!(sizes.iter().all(|bytes| *bytes < 2 << 20) && sizes.len() as u64 <= 2 * mib, "{sizes:?}");
+        assert_eq!(node.files().iter().map(|file| file.sstable.stats().partitions).sum::<u64>(), mib * 256);
+    }
+}
+
 /// B116, B049: every call of a compaction with several outputs fails in turn, or the power goes there. Either all outputs
 /// are live or all inputs are.
 #[test]

@@ -88,7 +88,8 @@ fn a_stream_is_cut_where_a_compaction_would_cut_it() {
     let node = node_on(Arc::new(MemoryVfs::new()));
     let mutations: Vec<_> = (0..40).map(|partition| put(partition, 1, 5)).collect();
     assert_eq!(made(&node.store, &mutations, 1.0).unwrap().len(), 1);
-    let files = made(&node.store, &mutations, 1e15).unwrap();
+    assert_eq!(made(&node.store, &mutations, 1e15).unwrap().len(), 40, "also within a vnode");
+    let files = made(&node.store, &mutations, f64::from(1 << 30)).unwrap();
     assert_eq!(files.len(), 4);
     node.store.load(TABLE, files).unwrap();
     for file in &node.store.memory.tables.load()[&TABLE].view().files {

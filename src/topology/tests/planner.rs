@@ -53,6 +53,18 @@ fn a_doubling_moves_half_and_a_shrink_parks_the_nodes_for_the_next() {
 }
 
 #[test]
+fn the_estimate_of_a_shrink_follows_the_node_that_sends_everything() {
+    for nodes in [2, 8] {
+        let world = World::new(&vec!["a"; nodes], &[]);
+        let goal = Goal { remove: ids([1]), ..Goal::default() };
+        let proposal = plan(&world.state, &goal, &sized(&world, 0), &world.limits).unwrap();
+
+        let vnodes = (VNODES / nodes) as u64;
+        assert_eq!((proposal.nodes[&NodeId(1)].bytes_sent, proposal.seconds), (vnodes * 64 * MIB, vnodes + 60));
+    }
+}
+
+#[test]
 fn copies_change_by_the_same_mechanism() {
     let mut world = World::new(&["a", "b", "c"], &[]);
     world.create_keyspace("ks", &[("eu", 1)]).unwrap();

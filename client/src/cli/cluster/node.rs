@@ -2,8 +2,11 @@
 
 use clap::{Args, Subcommand};
 use serde_json::{Value as Json, json};
+use trefoil::model::NodeId;
+use trefoil::ring::Zone;
+use trefoil::unstable::copysets::partners_to_remove;
 use trefoil_proto::v1::ring_goal::Change;
-use trefoil_proto::v1::{Membership, RemoveNode, ReplaceNode, ResizeRing, RingGoal, RingMember};
+use trefoil_proto::v1::{Membership, RemoveNode, ReplaceNode, ResizeRing, RingGoal, RingMember, ZoneOwners};
 
 use super::ring::change::{self, Confirmation};
 use crate::cli::connection::global::Global;
@@ -53,8 +56,11 @@ rebuilds its data from the other replicas. See docs/topology.md.")]
     /// Move all vnodes of live nodes to the other nodes of their zones, and retire them
     Decommission {
         /// The nodes, separated by commas or spaces
-        #[arg(value_name = "NODE", required = true, value_delimiter = ',')]
+        #[arg(value_name = "NODE", required_unless_present = "count", value_delimiter = ',')]
         nodes: Vec<u32>,
+        /// Choose this many nodes of every zone, such that the zones stay aligned
+        #[arg(long, value_name = "N", conflicts_with = "nodes", value_parser = clap::value_parser!(u32).range(1..))]
+        count: Option<u32>,
         /// Keep them as spares instead of retiring them
         #[arg(long)]
         keep_as_spares: bool,
@@ -84,8 +90,12 @@ impl NodeCommand {
             NodeCommand::Remove { node, accept_loss, options } => {
                 (Change::Remove(RemoveNode { node }), accept_loss, options)
             }
-            NodeCommand::Decommission { nodes, keep_as_spares, options } => {
-                (Change::Resize(ResizeRing { remove: nodes, keep_as_spares, ..ResizeRing::default() }), false, options)
+            NodeCommand::Decommission { nodes, count, keep_as_spares, options } => {
+                let remove = match count {
+                    Some(count) => partners(global, count).await?,
+                    None => nodes,
+                };
+                (Change::Resize(ResizeRing { remove, keep_as_spares, ..ResizeRing::default() }), false, options)
             }
         };
 
@@ -95,6 +105,15 @@ impl NodeCommand {
             false => change::apply(global, goal, None, &options.confirmation, "--dry-run").await,
         }
     }
+}
+
+/// `count` nodes of every zone that hold the same data.
+async fn partners(global: &Global, count: u32) -> Result<Vec<u32>> {
+    let zones = global.connect().await?.ring().await?.zones.into_iter();
+    let owners = zones.map(|ZoneOwners { region, zone, owners }| {
+        (Zone { region, name: zone }, owners.into_iter().map(NodeId).collect())
+    });
+    Ok(partners_to_remove(&owners.collect(), count as usize).into_iter().map(|node| node.0).collect())
 }
 
 async fn list(global: &Global) -> Result<()> {

@@ -28,12 +28,14 @@ mod rejects;
 mod source;
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use clap::Args;
 use serde_json::json;
 use trefoil::model::{Table, Type};
+use trefoil_proto::v1::ZoneOwners;
 
 use crate::cli::args::table_name::TableName;
 use crate::cli::connection::global::Global;
@@ -47,8 +49,11 @@ use load::{Load, Loaded, Target};
 use rejects::RejectFile;
 use source::{Rejects, Source};
 
-/// Requests in flight, unless said otherwise.
-const IN_FLIGHT: &str = "64";
+/// The default of requests in flight for one node per zone, and for counters.
+const IN_FLIGHT: usize = 64;
+
+/// The highest default.
+const IN_FLIGHT_MAX: usize = 8_192;
 
 /// Arguments of `trefoil import`.
 #[derive(Debug, Args)]
@@ -87,9 +92,16 @@ pub struct Import {
     /// Copy bad lines to this file; with --skip-lines, append to it
     #[arg(long, value_name = "FILE", requires = "max_errors")]
     reject: Option<PathBuf>,
-    /// Maximum number of concurrent requests
-    #[arg(long, value_name = "N", default_value = IN_FLIGHT, value_parser = clap::value_parser!(u32).range(1..=100_000))]
-    in_flight: u32,
+    /// Maximum number of concurrent requests [default: 64, and up to 8192 in a large cluster]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    in_flight: Option<u32>,
+}
+
+/// The default of requests in flight. Nodes batch the rows that they have at one time, so each needs as many as it would
+/// have in a small cluster. The rows that replace one batch are spread over all nodes, so larger zones need more still.
+fn default_in_flight(zones: &[ZoneOwners]) -> usize {
+    let nodes = zones.iter().map(|zone| BTreeSet::from_iter(&zone.owners).len()).max().unwrap_or(1);
+    (IN_FLIGHT * nodes * nodes.min(4)).clamp(IN_FLIGHT, IN_FLIGHT_MAX)
 }
 
 impl Import {
@@ -107,7 +119,8 @@ impl Import {
                 return Err(Error::Usage("bad Parquet rows are written as JSON Lines; name the --reject file *.jsonl"));
             }
         }
-        let client = global.connect_with(load::TIMEOUT, self.in_flight as usize).await?;
+        let given = self.in_flight.map(|in_flight| in_flight as usize);
+        let client = global.connect_with(load::TIMEOUT, given.unwrap_or(IN_FLIGHT_MAX)).await?;
         let name = self.table.to_string();
         let view = client.table(&name).await?;
         if self.reject.is_some() && counters::has_static_counters(&view.table) {
@@ -128,11 +141,15 @@ impl Import {
         let position = source.position();
         let (chunks, thread) = source.start(rejects, progress.clone());
         let target = Target { client: &client, name, view, has_warned: Cell::new(false) };
-        let (in_flight, skip_lines) = (self.in_flight as usize, self.skip_lines);
+        let skip_lines = self.skip_lines;
         let loaded = if counters::has_counters(&target.view.table) {
-            let (progress, position) = (progress.clone(), position.clone());
+            let (in_flight, progress, position) = (given.unwrap_or(IN_FLIGHT), progress.clone(), position.clone());
             CounterLoad { target, in_flight, skip_lines, progress, position }.run(chunks).await
         } else {
+            let in_flight = match given {
+                Some(given) => given,
+                None => client.ring().await.map_or(IN_FLIGHT, |ring| default_in_flight(&ring.zones)),
+            };
             Load::new(target, in_flight, skip_lines, progress.clone(), position.clone()).run(chunks).await
         };
         progress.clear();

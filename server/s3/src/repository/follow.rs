@@ -56,11 +56,12 @@ impl Repository {
                     continued(new, known, &entries[..place])
                 }
             };
-            lacking.retain(|keyspace| base.reach(state, keyspace).is_none());
-            bases.push(base);
             if entry.is_full_or_checkpoint() {
+                bases.push(base);
                 break;
             }
+            lacking.retain(|keyspace| base.reach(state, keyspace).is_none());
+            bases.push(base);
         }
         Ok(bases)
     }

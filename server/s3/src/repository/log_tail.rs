@@ -1,7 +1,7 @@
 //! Fetches the chunk headers that make up the [`LogTail`]s of a backup.
 //!
-//! Only its own header shows that a chunk continues the one before, and which metadata it records, so every header
-//! between the part and the time is read. They are fetched by number: a log is listed only where one is missing.
+//! A chunk's header shows that it continues the one before, and which metadata it records. So every header between the
+//! part and the time is needed. Most come from summaries; the others are fetched by number.
 
 use std::collections::BTreeMap;
 
@@ -13,6 +13,7 @@ use trefoil::unstable::cold::{ColdSort, CollectMap};
 use trefoil::unstable::restore::{LogTail, Span, Undecodable};
 use uuid::Uuid;
 
+use super::summaries::Summaries;
 use super::{AT_ONCE, Repository, damaged, layout};
 use crate::concurrent::{concurrently, try_all};
 use crate::{Error, Result};
@@ -101,8 +102,24 @@ impl Repository {
         let avoided = self.bypass.avoided.range((node, tail.next())..).next();
         let avoided = avoided.filter(|(of, number)| *of == node && *number <= end.number && !end.is_planned);
         end.number = avoided.map_or(end.number, |(_, number)| number.saturating_sub(1));
+        let mut summaries = Summaries::of(self, node);
         while tail.is_open() && tail.next() <= end.number {
-            let numbers = tail.next()..=end.number.min(tail.next().saturating_add(batch - 1));
+            let mut last = end.number.min(tail.next().saturating_add(batch - 1));
+            if tail.has_summaries
+                && batch > FIRST_HEADS
+                && let Some(summary) = summaries.reaching(tail.next()).await?
+            {
+                let numbers = summary.key().numbers;
+                if *numbers.end() <= end.number && tail.can_take(summary, span) {
+                    let with_states = self.heads_with_states(summary.chunks()).await?;
+                    tail.take_summary(summary, with_states, span).map_err(undecodable)?;
+                    continue;
+                }
+                // The headers stop where the next summary may begin.
+                last = last.min(if *numbers.start() > tail.next() { numbers.start() - 1 } else { *numbers.end() });
+            }
+
+            let numbers = tail.next()..=last;
             let reads: Vec<_> = numbers.map(|number| self.head_within(node, number, bytes)).collect();
             let (mut heads, mut longer, mut failure) = (Vec::new(), 0, None);
             for answer in join_all(reads).await {

@@ -19,7 +19,7 @@ use super::mirror_damage::{Losses, repair_each_other};
 use super::mirror_logs::{Entry, LogWalk};
 use super::mirror_object::{self, CopyError, another, check_same};
 use super::mirror_plan::{MirrorPlan, Need};
-use super::{AT_ONCE, Mirrored, Repository};
+use super::{AT_ONCE, Mirrored, Repository, summaries};
 use crate::Result;
 use crate::concurrent::{concurrently, try_all};
 
@@ -97,7 +97,12 @@ impl<'a> Copier<'a> {
                 self.add(part).await?;
             }
         }
-        self.flush().await
+        self.flush().await?;
+
+        let (buckets, plan) = ((self.source, self.target), &*plan);
+        let copy = |node: NodeId| summaries::mirror(buckets, node, move |number| plan.need_of(node, number).is_some());
+        let copies: Vec<_> = plan.logs.keys().copied().map(copy).collect();
+        try_all(AT_ONCE, copies.into_iter()).await.map(drop)
     }
 
     /// The manifests and parts in the target that have a damage record. What the source has pruned is neither repaired

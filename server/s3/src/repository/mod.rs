@@ -6,6 +6,8 @@
 //!     empty_backup    the base of times before the first backup
 //!     point_in_time   the backup, logs and replica copies that make up a point in time
 //!     log_tail        one node's commit log after its part of the backup
+//!     cut_log         the same for the driver of a backup, with the hashes of the chunks
+//!     summaries       the summaries of log chunks, which spare both most requests
 //!     removal         the moment just before a TRUNCATE, a DROP or a rewind's swap
 //!     losses          the losses that a point in time shows, and the last complete time before each
 //!     batches         the logged batches that were open at that time
@@ -43,6 +45,7 @@
 
 mod batches;
 mod bypass;
+mod cut_log;
 mod damage;
 mod discovery;
 mod empty_backup;
@@ -81,6 +84,7 @@ mod salvage;
 mod seed;
 mod selection;
 mod sizes;
+mod summaries;
 mod sweep;
 #[cfg(test)]
 mod tests;

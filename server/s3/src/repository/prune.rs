@@ -19,6 +19,7 @@ use futures_util::StreamExt;
 use trefoil::backup::mark::{Facts, Marks, Retention, Seen};
 use trefoil::backup::{IndexEntry, Intent, LASTS_MAX_US, Manifest, Part};
 use trefoil::model::Stamp;
+use trefoil::unstable::archive::SUMMARIES;
 use trefoil::unstable::damage::object_of;
 use trefoil::unstable::origins::{HoldObject, LoadMarker};
 use trefoil::unstable::prune::{MAINTENANCE, Needed};
@@ -29,9 +30,10 @@ use super::lease::{Clock, LeaseGuard};
 use super::markers::Markers;
 use super::prune_report::Report;
 use super::pruned::record_pruned;
+use super::summaries;
 use super::sweep::{Sweep, seen};
 use super::{AT_ONCE, JobOptions, Repository};
-use crate::concurrent::concurrently;
+use crate::concurrent::{concurrently, try_all};
 use crate::{Class, Error, Result, UnfinishedUpload};
 
 /// How long what is condemned stays: longer than a backup may last, by an hour for clocks that differ.
@@ -149,6 +151,11 @@ impl Pruner<'_> {
 
         sweep.metadata(&needed, facts.objects).await?;
         sweep.logs(&needed).await?;
+        if let Some(lease) = lease {
+            let starts = needed.record(&BTreeSet::new()).log_starts;
+            let logs = starts.into_iter().map(|(node, first)| summaries::prune(repository, lease, node, first));
+            try_all(AT_ONCE, logs).await?;
+        }
         sweep.files(&needed).await?;
         while needed.next_pass() {
             self.add_parts(&mut needed).await?;
@@ -256,9 +263,9 @@ impl Pruner<'_> {
     }
 }
 
-/// The directory of a key, if it is one of the two that are too large to hold.
+/// The directory of a key, if it is one of those that are too large to hold.
 fn swept_directory(key: &str) -> Option<&'static str> {
-    [layout::LOGS, layout::OBJECTS].into_iter().find(|directory| key.starts_with(directory))
+    [layout::LOGS, layout::OBJECTS, SUMMARIES].into_iter().find(|directory| key.starts_with(directory))
 }
 
 /// A manifest without its state and chunks, which are most of its size.

@@ -7,6 +7,8 @@
 //! A partial backup that lacks a region of the data is only a fallback. An older full backup also has that region's
 //! copy and logs, so it is preferred whenever its logs reach as far.
 //!
+//! A checkpoint that lacks a node cannot use that node's later log. An older backup is preferred if it reaches further.
+//!
 //! The empty backup is the last resort.
 
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -130,7 +132,7 @@ impl Repository {
         // A caller who names no time means the newest backup that was asked for or scheduled.
         let older = older.filter(|entry| when != When::Cut || !entry.is_checkpoint());
         let (mut resolved, mut fallback): (Option<(Scope, ClusterState)>, Option<Reached>) = (None, None);
-        let mut outdated: Vec<Reached> = Vec::new();
+        let (mut outdated, mut lacking): (Vec<Reached>, Option<Reached>) = (Vec::new(), None);
         for entry in older.filter(|entry| may_be_in(wanted, entry.scope)) {
             if outdated.len() == OUTDATED_MAX {
                 break;
@@ -141,10 +143,20 @@ impl Repository {
             if self.follows_removal(entry.backup).await? {
                 continue;
             }
+            if lacking.is_some() && entry.is_checkpoint() && !self.manifest(entry.backup).await?.absent.is_empty() {
+                continue;
+            }
             match self.fit(wanted, entry).await? {
                 Fit::AllRegions => match self.reach_for(wanted, entry.backup, at).await? {
                     Ok(whole) if whole.is_outdated() => outdated.push(whole),
-                    Ok(whole) => return Ok(better(whole, fallback, when)),
+                    Ok(whole) if self.lacks_longer_log(&whole, when).await? => lacking = Some(whole),
+                    Ok(whole) => {
+                        let whole = match lacking {
+                            Some(checkpoint) => better(checkpoint, Some(whole), when),
+                            None => whole,
+                        };
+                        return Ok(better(whole, fallback, when));
+                    }
                     Err(other) => resolved = Some(*other),
                 },
                 Fit::RequiredRegions if fallback.is_none() => {
@@ -154,11 +166,30 @@ impl Repository {
                 Fit::RequiredRegions | Fit::None => {}
             }
         }
-        match (outdated.into_iter().next(), fallback) {
+        match (lacking.or(outdated.into_iter().next()), fallback) {
             (Some(newest), fallback) => Ok(better(newest, fallback, when)),
             (None, Some(partial)) => Ok(partial),
             (None, None) => self.empty_base(wanted, at, &index.entries).await,
         }
+    }
+
+    /// Whether a checkpoint falls short of `when`, and lacks a node whose log goes further.
+    async fn lacks_longer_log(&self, base: &Reached, when: When) -> Result<bool> {
+        let is_reached = || when != When::Latest && base.check_complete().is_ok();
+        if !base.manifest.is_checkpoint() || base.manifest.absent.is_empty() || is_reached() {
+            return Ok(false);
+        }
+
+        let needed = if when == When::Latest { ragged_end(base) } else { base.at() };
+        for absent in &base.manifest.absent {
+            if let Some(last) = self.last_piece(absent.node, 0).await?
+                && (self.bypass.avoided.contains(&(absent.node, last))
+                    || self.head(absent.node, last).await?.told >= needed)
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// The empty backup and the logs after it, when none of the `listed` backups fits.
@@ -233,19 +264,22 @@ enum Fit {
     None,
 }
 
-/// Chooses between a backup with all regions and a newer one with only the required regions.
-fn better(whole: Reached, partial: Option<Reached>, when: When) -> Reached {
-    let is_better = |partial: &Reached| match when {
+/// Chooses the `preferred` backup, unless only the `other` reaches `when`: one with fewer regions, or an older one.
+fn better(preferred: Reached, other: Option<Reached>, when: When) -> Reached {
+    let is_better = |other: &Reached| match when {
         When::Cut => true,
-        When::At(_) => whole.check_complete().is_err(),
-        // A few more seconds are not worth the copy of a whole region.
-        When::Latest => {
-            let mut pace = ArchivedWrites::default();
-            whole.logs.iter().for_each(|log| pace.add_pace(&log.pieces));
-            partial.latest() > pace.ragged_end(whole.latest())
-        }
+        When::At(_) => preferred.check_complete().is_err(),
+        // A few more seconds are not worth the copy of a whole region, or a longer log.
+        When::Latest => other.latest() > ragged_end(&preferred),
     };
-    partial.filter(is_better).unwrap_or(whole)
+    other.filter(is_better).unwrap_or(preferred)
+}
+
+/// The latest time that a log may reach if all nodes stopped when those of `base` did.
+fn ragged_end(base: &Reached) -> Stamp {
+    let mut pace = ArchivedWrites::default();
+    base.logs.iter().for_each(|log| pace.add_pace(&log.pieces));
+    pace.ragged_end(base.latest())
 }
 
 fn none_holds(wanted: &Wanted, at: Option<Stamp>, entries: &[IndexEntry]) -> Error {

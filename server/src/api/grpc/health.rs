@@ -1,6 +1,9 @@
 //! The service `grpc.health.v1.Health`: NOT_SERVING whenever `/healthz` answers 503. The service names
 //! `caught-up` and `quorum` follow `/healthz?caught-up` and `/healthz?quorum`.
 //!
+//! Unlike load balancers, gRPC's clients send nothing when no node is healthy. So a node that refuses writes fails
+//! `quorum` only while it is on probation, which it is as long as enough other nodes are healthy.
+//!
 //! The service of `tonic-health` never ends a `Watch`, so a stopping node could not know that its watchers were told.
 
 use std::sync::Arc;
@@ -33,7 +36,9 @@ enum State {
         is_caught_up: bool,
         has_quorum: bool,
     },
-    Failed,
+    Failed {
+        has_quorum: bool,
+    },
     /// Final.
     Stopping,
 }
@@ -55,15 +60,17 @@ pub(crate) struct HealthService {
 impl HealthService {
     /// Keeps the status in line with the node, until the task is dropped.
     pub(crate) async fn follow(self, shared: Arc<Shared>) {
+        let mut ticks = crate::clock::in_step(POLL);
         loop {
+            let has_quorum = client_obstacle(&shared).is_none();
             self.set(match shared.write_failure() {
-                Some(_) => State::Failed,
+                Some(_) => State::Failed { has_quorum },
                 None => State::Serving {
                     is_caught_up: shared.replication.catching_up().is_none() && restart_obstacle(&shared).is_none(),
-                    has_quorum: client_obstacle(&shared).is_none(),
+                    has_quorum,
                 },
             });
-            tokio::time::sleep(POLL).await;
+            ticks.tick().await;
         }
     }
 
@@ -90,8 +97,8 @@ impl State {
         let is_serving = match (self, check) {
             (State::Starting | State::Serving { .. }, Check::Plain) => true,
             (State::Serving { is_caught_up, .. }, Check::CaughtUp) => is_caught_up,
-            (State::Serving { has_quorum, .. }, Check::Quorum) => has_quorum,
-            (State::Starting | State::Failed | State::Stopping, _) => false,
+            (State::Serving { has_quorum, .. } | State::Failed { has_quorum }, Check::Quorum) => has_quorum,
+            (State::Starting | State::Failed { .. } | State::Stopping, _) => false,
         };
         let status = if is_serving { ServingStatus::Serving } else { ServingStatus::NotServing };
         HealthCheckResponse { status: status.into() }
@@ -101,7 +108,7 @@ impl State {
 /// The check that the request names. The empty name stands for the whole server.
 fn check_of(request: &HealthCheckRequest) -> Result<Check, Status> {
     match request.service.as_str() {
-        "caught-up" => Ok(Check::CaughtUp),
+        "caught-up" | "caught_up" => Ok(Check::CaughtUp),
         "quorum" => Ok(Check::Quorum),
         name if name.is_empty() || SERVICES.contains(&name) => Ok(Check::Plain),
         _ => Err(Status::not_found("service not registered")),

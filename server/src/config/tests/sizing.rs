@@ -117,6 +117,21 @@ fn the_manual_shows_the_sizes_that_hosts_get() {
 }
 
 #[test]
+fn the_rates_of_background_work_follow_the_cores_unless_they_are_set() {
+    let rates = |cores: u64, lines: &str| {
+        let config = on(host(256, cores, 100), &format!("{lines}[backup]\nregion = 'r'\nbucket = 'backups'\n"));
+        let Config { streaming, backup, repair, replication, .. } = config;
+        [streaming.mib_per_s, backup.unwrap().mib_per_s, repair.disk_mib_per_s, replication.fetch_mib_per_s]
+    };
+    let page = include_str!("../../../../docs/sizing.md");
+    for (name, cores) in [("up to 4", 2), ("up to 4", 4), ("8", 8), ("32 or more", 32), ("32 or more", 64)] {
+        let row = format!("| {name} | {} |\n", rates(cores, "").map(|rate| rate.to_string()).join(" | "));
+        assert!(page.contains(&row), "docs/sizing.md lacks {row}");
+    }
+    assert_eq!(rates(8, "[streaming]\nmib_per_s = 128\n"), [128, 128, 128, 32]);
+}
+
+#[test]
 fn derived_sizes_fit_every_budget_and_are_valid_settings() {
     for budget in (512_u64..2_048).step_by(97).chain([4_096, 65_536, 1 << 22]) {
         for (cores, backup) in [(1, ""), (4, "[backup]\nregion = 'r'\nbucket = 'backups'\n"), (256, "")] {

@@ -29,10 +29,11 @@ impl BackupContext {
     pub async fn answer(&self, call: v1::BackupCall) -> Result<v1::BackupPart, Status> {
         let backup =
             Uuid::from_slice(&call.backup).map_err(|_| Status::invalid_argument("the call has no valid backup ID"))?;
-        let mut drained_us = 0;
+        let (mut drained_us, mut cut_us) = (0, 0);
         let progress = match call.call {
             Some(Call::Make(make)) => {
-                self.archive.want(Stamp(make.cut_us));
+                cut_us = make.cut_us;
+                self.archive.want(Stamp(cut_us));
                 drained_us = self.approach_cut(&make).await.0;
                 let peers = make.sharing.as_ref().map(sharing::peers_of);
                 Some(part::start_among(&self.archive, &self.shared, (backup, scope(&make)?), peers))
@@ -51,7 +52,11 @@ impl BackupContext {
         };
         let wait_ends = self.driving.lock().get(&backup).copied().flatten();
         let wait_left = wait_ends.map_or(Duration::ZERO, |end| end.saturating_duration_since(Instant::now()));
-        Ok(v1::BackupPart { drained_us, wait_left_ms: wait_left.as_millis() as u64, ..self.told(progress) })
+        let mut part = v1::BackupPart { drained_us, wait_left_ms: wait_left.as_millis() as u64, ..self.told(progress) };
+        if part.stage() == v1::BackupPartStage::Ready && (1..=part.log_told_us).contains(&cut_us) {
+            part.log_summary = self.archive.recent_summary();
+        }
+        Ok(part)
     }
 
     /// Drains this node's writes through the cut, and closes it if the driver says so. Returns the cut once it is

@@ -1,17 +1,18 @@
 //! Starts checkpoints. Each node judges its own log, from the index and intents that the scheduler has read anyway.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use trefoil::backup::{Index, Intent};
-use trefoil::metadata::Level;
-use trefoil::model::Stamp;
+use trefoil::backup::{Chain, Index, Intent, Scope, check};
+use trefoil::metadata::{ClusterState, Level};
+use trefoil::model::{NodeId, Stamp};
 
 use super::BackupContext;
 use crate::archive::JobError;
 use crate::clock;
 
 impl BackupContext {
-    /// Starts a checkpoint if one is due and can have every node's part.
+    /// Starts a checkpoint if one is due and can be completed.
     pub(super) async fn check_checkpoint(self: &Arc<Self>, index: &Index, intents: &[Intent]) -> Result<(), JobError> {
         let Some(schedule) = self.archive.checkpoint_schedule() else { return Ok(()) };
         let growth = *self.archive.log_growth.lock();
@@ -31,8 +32,32 @@ impl BackupContext {
         let (state, alive) = (self.shared.cluster.load_full(), self.shared.live_data_nodes());
         state.level() >= Level::THREE
             && alive.contains(&self.own())
-            && alive.len() == state.ring().data_nodes().count()
+            && self.has_enough_nodes(&state, &alive)
             && state.loads().is_empty()
             && self.archive.unprotected().tables(Stamp(clock::wall_us())).is_empty()
+    }
+
+    /// Whether all nodes are alive, or those that are not have [long been down](BackupContext::long_down) and leave
+    /// every quorum.
+    fn has_enough_nodes(&self, state: &ClusterState, alive: &[NodeId]) -> bool {
+        let down: BTreeSet<NodeId> =
+            state.ring().data_nodes().map(|it| it.id).filter(|id| !alive.contains(id)).collect();
+        if down.is_empty() {
+            return true;
+        }
+
+        let present = alive.iter().map(|node| (*node, Chain { pieces: 0 })).collect();
+        down.is_subset(&self.long_down()) && check(state, Scope::All.keyspaces(state), &present).is_ok()
+    }
+
+    /// The nodes that have been down for a whole interval between checkpoints. None below level 5, because older
+    /// releases would restore from a checkpoint without them even if an older backup reaches further.
+    pub(super) fn long_down(&self) -> BTreeSet<NodeId> {
+        let allowed = self.archive.checkpoint_schedule().filter(|_| self.shared.cluster.load().level() >= Level::FIVE);
+        let Some(schedule) = allowed else { return BTreeSet::new() };
+
+        let (views, alive) = (self.shared.peers.views(), self.shared.peers.alive());
+        let down = views.into_iter().filter(|view| !alive.contains(&view.node) && view.for_us >= schedule.every_us);
+        down.map(|view| view.node).collect()
     }
 }

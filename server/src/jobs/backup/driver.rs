@@ -7,10 +7,12 @@
 //!     ─► every log archived and closed through the cut ─► complete? every object there? ─► manifest ─► index ─► intent: complete
 //! ```
 
+mod checkpoint;
+mod logs;
 mod sharing;
 mod waiting;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -21,13 +23,13 @@ use futures_util::future::join_all;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 use trefoil::backup::{
-    Absent, Chain, Incomplete, IndexEntry, Intent, Listed, ListedPart, ListedPiece, Manifest, PARTIAL_TAG, Part, Phase,
-    PieceHead, Scope, layout,
+    Absent, Chain, Incomplete, IndexEntry, Intent, Listed, ListedPart, Manifest, PARTIAL_TAG, Part, Phase, Scope,
+    layout,
 };
 use trefoil::events::Topic;
 use trefoil::metadata::ClusterState;
 use trefoil::model::{NodeId, Stamp};
-use trefoil::unstable::archive::{Completeness, Judgement, earliest_cut, is_checkpoint_id, judge};
+use trefoil::unstable::archive::{Completeness, CutLog, Judgement, earliest_cut, is_checkpoint_id, judge};
 use trefoil_proto::convert::schema as convert;
 use trefoil_proto::v1;
 use trefoil_proto::v1::backup_call::Call;
@@ -70,6 +72,8 @@ struct Seen {
     answer: Option<v1::BackupPart>,
     /// Since when it does not answer.
     silent_since: Option<Instant>,
+    /// Whether it counts as absent as soon as it is silent.
+    is_excused: bool,
 }
 
 /// A part of the bucket.
@@ -85,7 +89,10 @@ struct Job {
     backup: Uuid,
     nodes: BTreeMap<NodeId, Seen>,
     parts: BTreeMap<NodeId, Read>,
-    heads: BTreeMap<NodeId, Vec<PieceHead>>,
+    /// The log after each part.
+    logs: BTreeMap<NodeId, CutLog>,
+    /// The nodes that a checkpoint does without, because they were down long before it.
+    excused: BTreeSet<NodeId>,
     /// Until the next look.
     pause: Duration,
 }
@@ -98,7 +105,8 @@ pub(super) async fn drive(context: Arc<BackupContext>, backup: Uuid) {
         backup,
         nodes: BTreeMap::new(),
         parts: BTreeMap::new(),
-        heads: BTreeMap::new(),
+        logs: BTreeMap::new(),
+        excused: if is_checkpoint_id(backup) { context.long_down() } else { BTreeSet::new() },
         pause: STEP_FIRST,
     };
     let mut failures = 0;
@@ -200,8 +208,9 @@ impl Job {
             return Ok(Step::Waits("waiting for all nodes to archive their commit logs".to_owned()));
         };
         let (mut chains, mut gaps) = (BTreeMap::new(), BTreeMap::new());
-        for node in self.parts.keys().copied().collect::<Vec<_>>() {
-            match self.chain(node, cut).await? {
+        self.read_logs(cut).await?;
+        for (node, log) in self.logs.iter().map(|(node, log)| (*node, log)) {
+            match log.chain(cut) {
                 Ok(chain) => drop(chains.insert(node, chain)),
                 Err(gap @ Incomplete::Gap { .. }) => drop(gaps.insert(node, gap.to_string())),
                 Err(late) if self.nodes.get(&node).is_none_or(|seen| seen.is_absent(patience)) => {
@@ -213,7 +222,7 @@ impl Job {
                 }
             }
         }
-        let heads = |node| self.heads.get(node).map_or(&[][..], Vec::as_slice);
+        let heads = |node| self.logs.get(node).map_or(&[][..], |log| log.with_states.as_slice());
         let logs: Vec<_> = self.parts.iter().map(|(node, read)| (&read.part, heads(node))).collect();
         let Judgement { state, unloaded, completeness } =
             judge(&logs, &mut chains, (intent.scope, &intent.tag, intent.began_at), cut)?.ok_or_else(|| {
@@ -243,7 +252,8 @@ impl Job {
     fn wait_left(&self, intent: &Intent) -> Option<Duration> {
         let BackupSettings { absent_after, closed_behind, .. } = self.context.archive.settings;
         let away = self.nodes.values().filter(|seen| seen.is_away());
-        let until_absent = away.map(|seen| absent_after.saturating_sub(seen.away_for())).max();
+        let patience = |seen: &Seen| if seen.is_excused { Duration::ZERO } else { absent_after };
+        let until_absent = away.map(|seen| patience(seen).saturating_sub(seen.away_for())).max();
         let closes_early =
             intent.cut.map_or(until_absent.is_none(), |cut| self.are_drained(self.nodes.keys().copied(), cut));
         let cut_us = intent.cut.map_or(intent.began_at.0, |cut| clock::catch_up().wall_us(cut));
@@ -291,6 +301,7 @@ impl Job {
                 Ok(answer) => (seen.answer, seen.silent_since) = (Some(answer), None),
                 Err(_) => drop(seen.silent_since.get_or_insert_with(Instant::now)),
             }
+            seen.is_excused = self.excused.contains(&node);
         }
     }
 
@@ -311,45 +322,23 @@ impl Job {
                 let same = self.parts.values().map(|read| &read.part.state).find(|state| **state == part.state);
                 let state = same.cloned().unwrap_or_else(|| Bytes::copy_from_slice(&part.state));
                 let part = Part { tables: Vec::new(), files: Vec::new(), received: BTreeMap::new(), state, ..part };
+                self.logs.insert(*node, CutLog::after(&part));
                 self.parts.insert(*node, Read { part, listed, files: by_node });
             }
         }
         Ok(())
     }
 
-    /// Reads what the log of a node has got since the last look, and how far it goes.
-    async fn chain(&mut self, node: NodeId, cut: Stamp) -> Result<Result<Chain, Incomplete>, StepError> {
-        let Some(Read { part, .. }) = self.parts.get(&node) else {
-            return Ok(Err(Incomplete::NotClosed { node, told: None }));
-        };
-        let heads = self.heads.entry(node).or_default();
-        let told = self.nodes.get(&node).and_then(|seen| seen.answer.as_ref()).map_or(0, |answer| answer.log_told_us);
-        let is_silent = self.nodes.get(&node).is_none_or(|seen| seen.silent_since.is_some());
-        // While the node says that it is not so far, the bucket need not be asked.
-        if told >= cut.0 || is_silent {
-            loop {
-                let done = heads.last().is_some_and(|head| head.told >= cut && head.to >= part.position);
-                let next = part.first_piece + heads.len() as u64;
-                let head = if done { None } else { self.context.archive.piece_head(node, next).await? };
-                match head {
-                    Some(head) => heads.push(PieceHead { names: BTreeMap::new(), ..head }),
-                    None => break,
-                }
-            }
-        }
-        Ok(Chain::of(part, heads, cut))
-    }
-
     /// Writes the manifest, once everything that it lists is seen to be there, and then lists it.
     async fn finish(
-        &self,
+        &mut self,
         intent: &Intent,
         cut: Stamp,
         state: &ClusterState,
         chains: &BTreeMap<NodeId, Chain>,
         gaps: &BTreeMap<NodeId, String>,
     ) -> Result<Step, StepError> {
-        let archive = &self.context.archive;
+        let archive = self.context.archive.clone();
         let mut manifest = Manifest {
             cluster: intent.cluster,
             backup: intent.backup,
@@ -363,18 +352,14 @@ impl Job {
             pieces: Vec::new(),
             absent: self.absent(chains, gaps),
         };
-        // Restores would prefer it to an older backup, which tolerates the loss of one more log.
-        if let Some(Absent { node, reason }) = manifest.absent.first().filter(|_| intent.is_checkpoint()) {
+        let unexpected = manifest.absent.iter().find(|absent| !self.excused.contains(&absent.node));
+        if let Some(Absent { node, reason }) = unexpected.filter(|_| intent.is_checkpoint()) {
             return Ok(Step::Fails(format!("a checkpoint needs every node; node {}: {reason}", node.0)));
         }
-        for (node, chain) in chains {
-            let Some(Read { part, listed, .. }) = self.parts.get(node) else { continue };
-            manifest.parts.push(listed.clone());
-            for number in (part.first_piece..).take(chain.pieces) {
-                let object = archive.bucket.get(&layout::piece(*node, number), None).await?;
-                manifest.pieces.push(ListedPiece { node: *node, number, object: Listed::of(&object.bytes) });
-            }
-        }
+
+        let parts = chains.keys().filter_map(|node| self.parts.get(node));
+        manifest.parts = parts.map(|read| read.listed.clone()).collect();
+        manifest.pieces = self.list_chunks(chains).await?;
         self.count_borrowed(&mut manifest);
         // A node does not look at the files of a finished part again, so waiting would not help.
         let missing = match self.first_missing(&manifest).await {
@@ -414,7 +399,7 @@ impl Job {
     async fn judge_tables(&self, manifest: &Manifest, state: &ClusterState) -> Result<Step, StepError> {
         let is_loading = |state: &ClusterState| !state.loading_tables().is_empty();
         let mut has_restore = is_loading(state);
-        for known in self.heads.values().flatten().flat_map(|head| &head.states) {
+        for known in self.logs.values().flat_map(|log| &log.with_states).flat_map(|head| &head.states) {
             has_restore = has_restore || is_loading(&ClusterState::decode(known.state.clone())?);
         }
         if !has_restore {
@@ -484,7 +469,8 @@ impl Seen {
 
     /// Whether it has been out of reach for so long, or the bucket for it.
     fn is_absent(&self, patience: Duration) -> bool {
-        self.silent_since.is_some_and(|since| since.elapsed() >= patience) || self.failing() >= patience
+        self.silent_since.is_some_and(|since| self.is_excused || since.elapsed() >= patience)
+            || self.failing() >= patience
     }
 
     fn away_for(&self) -> Duration {

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use trefoil::backup::{Coverage, FollowedBackup, Holding, KeyspaceReach, has_moved, restorable};
+use trefoil::backup::{Coverage, FollowedBackup, Holding, KeyspaceReach, has_moved};
 use trefoil::metadata::ClusterState;
+use trefoil::unstable::archive::ReachCache;
 use uuid::Uuid;
 
 use crate::archive::{Archive, StepError};
@@ -13,6 +14,7 @@ use crate::archive::{Archive, StepError};
 pub(super) struct Restorable {
     /// By followed backup: the vnodes of which each node's part and log are a copy. Empty until a vnode has moved.
     coverage: BTreeMap<Uuid, Coverage>,
+    cache: ReachCache,
     keyspaces: Vec<KeyspaceReach>,
 }
 
@@ -33,7 +35,7 @@ impl Restorable {
             }
         }
         self.coverage.values_mut().for_each(|coverage| coverage.observe(state));
-        let mut keyspaces = restorable(backups, &self.coverage, state);
+        let mut keyspaces = self.cache.restorable(backups, &self.coverage, state);
         // Once a backup has no quorum of the present replicas, the times before the move remain restorable from it.
         for reach in keyspaces.iter_mut().filter(|reach| reach.through().is_none() && !self.coverage.is_empty()) {
             if let Some(before) =

@@ -91,8 +91,9 @@ impl Worker {
     async fn run_batch(self: Arc<Self>, job: RepairJob, Batch { keyspace, vnodes, tables }: Batch) -> Option<Answer> {
         let _slot = self.slot.lock().await;
         let (vnodes, regions) = (vnodes.iter().collect(), job.spec.regions.iter().cloned().collect());
-        let outcome =
-            self.auditor.audit(AuditTask { keyspace, vnodes, tables, regions, heal: !job.spec.dry_run }).await;
+        let floors = self.cluster.state().audit_floors(&job, &tables);
+        let task = AuditTask { keyspace, vnodes, tables, regions, heal: !job.spec.dry_run };
+        let outcome = self.auditor.audit_above(task, &floors).await;
 
         let worker = self.clone();
         let saved = off_runtime(move || {

@@ -43,8 +43,7 @@ const JUDGED_FROM: usize = 3;
 /// Keeps the ceiling on disk ahead of the clock.
 pub async fn keep_raised(file: Arc<CeilingFile>, shared: Arc<Shared>) {
     let naming = &shared.naming;
-    let mut ticks = tokio::time::interval(LOOK);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
+    let mut ticks = clock::in_step(LOOK);
     let mut jumps = Jumps::default();
     loop {
         ticks.tick().await;

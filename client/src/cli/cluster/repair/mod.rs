@@ -69,6 +69,9 @@ pub struct Start {
     /// How to prove equality
     #[arg(long, value_enum, default_value = "audit")]
     mode: Mode,
+    /// Compare only the rows written since each table's last proof
+    #[arg(long)]
+    incremental: bool,
     /// Find differences without healing them
     #[arg(long)]
     dry_run: bool,
@@ -155,6 +158,7 @@ impl Start {
             regions: self.regions,
             mode: self.mode.number(),
             dry_run: self.dry_run,
+            incremental: self.incremental,
             give_up_after_s: self.give_up_after.unwrap_or(0),
         };
         let client = global.connect().await?;

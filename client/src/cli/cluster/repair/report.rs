@@ -37,6 +37,8 @@ fn state_name(job: &RepairJob) -> &'static str {
 /// The state as a phrase.
 pub(super) fn verdict(job: &RepairJob) -> String {
     let (rows, parameters) = (job.rows.unwrap_or_default(), job.parameters.clone().unwrap_or_default());
+    let healing =
+        if rows.healed == 0 { String::new() } else { format!(" after healing {}", count(rows.healed, "row")) };
     match job.state() {
         RepairState::Queued => "queued behind an earlier job".to_owned(),
         RepairState::Proven if !parameters.regions.is_empty() => {
@@ -49,16 +51,16 @@ pub(super) fn verdict(job: &RepairJob) -> String {
         RepairState::Proven if parameters.mode() == RepairMode::Reconcile => {
             "proven: every replica has every write".to_owned()
         }
+        RepairState::Proven if parameters.incremental => {
+            format!("proven: the replicas are equal{healing} in the rows written since the last proof")
+        }
         RepairState::Proven if job.vnodes_deferred > 0 => {
-            let healing =
-                if rows.healed == 0 { String::new() } else { format!(" after healing {}", count(rows.healed, "row")) };
             format!(
                 "proven: the replicas are equal{healing} in the {} that fit into the window",
                 count(job.vnodes, "vnode")
             )
         }
-        RepairState::Proven if rows.healed == 0 => "proven: all replicas are equal".to_owned(),
-        RepairState::Proven => format!("proven: all replicas are equal after healing {}", count(rows.healed, "row")),
+        RepairState::Proven => format!("proven: all replicas are equal{healing}"),
         RepairState::Differing => {
             let advice = if parameters.dry_run { "; to heal them, run it without --dry-run" } else { "" };
             format!("replicas differ in {}{advice}", count(rows.differing.saturating_sub(rows.healed), "row"))
@@ -81,7 +83,8 @@ fn scope(parameters: &StartRepairRequest) -> String {
 }
 
 fn kind(parameters: &StartRepairRequest) -> String {
-    format!("{}{}", mode_name(parameters.mode()), if parameters.dry_run { " (dry run)" } else { "" })
+    let extent = if parameters.incremental { "incremental " } else { "" };
+    format!("{extent}{}{}", mode_name(parameters.mode()), if parameters.dry_run { " (dry run)" } else { "" })
 }
 
 fn elapsed(job: &RepairJob) -> String {
@@ -214,6 +217,7 @@ pub(super) fn as_json(job: &RepairJob) -> Json {
         "table": text(&parameters.table),
         "regions": parameters.regions,
         "dry_run": parameters.dry_run,
+        "incremental": parameters.incremental,
         "scheduled": job.scheduled,
         "state": state_name(job),
         "proven": is_proven(job),

@@ -19,11 +19,15 @@ pub fn show(tables: &[TableVerification]) -> Result<()> {
     let mut tables: Vec<&TableVerification> = tables.iter().collect();
     tables.cold_sort_by_key(|table| (!table.overdue, table.verified_at_us));
     let time = |at_us: Option<i64>| at_us.map_or("never".to_owned(), |at_us| Stamp(at_us).to_string());
+    let has_incremental = tables.iter().any(|table| table.changes_verified_at_us.is_some());
     let cells = |table: &&TableVerification| {
         let verified = time(table.verified_at_us) + if table.overdue { " (overdue)" } else { "" };
-        vec![format!("{}.{}", table.keyspace, table.table), verified, time(table.reconciled_at_us)]
+        let mut cells = vec![format!("{}.{}", table.keyspace, table.table), verified, time(table.reconciled_at_us)];
+        cells.extend(has_incremental.then(|| time(table.changes_verified_at_us)));
+        cells
     };
-    let columns = ["table", "verified at", "reconciled at"].map(|name| (name, Align::Left));
+    let mut columns = Vec::from(["table", "verified at", "reconciled at"].map(|name| (name, Align::Left)));
+    columns.extend(has_incremental.then_some(("changes verified at", Align::Left)));
     output::line(&format!("\n{}", output::table(&columns, tables.iter().take(SHOWN_MAX).map(cells).collect())))?;
     match tables.len().saturating_sub(SHOWN_MAX) {
         0 => Ok(()),
@@ -38,13 +42,14 @@ pub fn cycle_line(nights: u32) -> String {
 
 /// All tables.
 pub fn as_json(tables: &[TableVerification]) -> Json {
-    let one = |TableVerification { keyspace, table, verified_at_us, reconciled_at_us, overdue }: &TableVerification| {
+    let one = |table: &TableVerification| {
         json!({
-            "keyspace": keyspace,
-            "table": table,
-            "verified_at_us": verified_at_us,
-            "reconciled_at_us": reconciled_at_us,
-            "overdue": overdue,
+            "keyspace": table.keyspace,
+            "table": table.table,
+            "verified_at_us": table.verified_at_us,
+            "changes_verified_at_us": table.changes_verified_at_us,
+            "reconciled_at_us": table.reconciled_at_us,
+            "overdue": table.overdue,
         })
     };
     tables.iter().map(one).collect()

@@ -30,8 +30,12 @@ pub(super) fn plan_text(plan: &RingPlan) -> String {
             afterwards(node).to_owned(),
         ]
     };
+    let backup = match plan.backup_s {
+        0..60 => String::new(),
+        seconds => format!(", of which a backup takes {}", HumanDuration(Duration::from_secs(seconds))),
+    };
     let mut text = format!(
-        "plan {}: {}\n{} {} and about {}, in about {}\n\n{}",
+        "plan {}: {}\n{} {} and about {}, in about {}{backup}\n\n{}",
         plan.id,
         escaped(&plan.purpose),
         if plan.declared_lost == 0 { "moves" } else { "rebuilds" },
@@ -72,6 +76,7 @@ pub(super) fn plan_json(plan: &RingPlan) -> Json {
         "vnodes": plan.vnodes,
         "bytes": plan.bytes,
         "estimated_s": plan.estimated_s,
+        "backup_s": plan.backup_s,
         "declared_lost": (plan.declared_lost != 0).then_some(plan.declared_lost),
         "nodes": plan.nodes.iter().map(node).collect::<Vec<_>>(),
         "warnings": plan.warnings,

@@ -30,6 +30,8 @@ pub const PAUSE: Duration = Duration::from_millis(200);
 const GROUP_ROWS_MAX: usize = 64;
 /// Rows in flight for each request that may be, at most. A small row takes 2 kB of memory until it is acknowledged.
 const ROWS_PER_REQUEST: usize = 32;
+/// Rows in flight, at most, unless more requests are.
+const IN_FLIGHT_ROWS_MAX: usize = 32_768;
 /// Writes in one request of rows with write times, at most.
 const BATCH_WRITES_MAX: usize = 512;
 /// Bytes of lines in flight, at most (one request is always let through).
@@ -210,7 +212,7 @@ impl<'a> Load<'a> {
             let Some(group) = self.ready.front() else { return };
             let bytes: usize = group.iter().map(|row| row.bytes).sum();
             let is_full = self.pending_bytes + bytes > IN_FLIGHT_BYTES_MAX
-                || self.pending_rows >= self.in_flight * ROWS_PER_REQUEST;
+                || self.pending_rows >= (self.in_flight * ROWS_PER_REQUEST).min(IN_FLIGHT_ROWS_MAX.max(self.in_flight));
             if !self.pending.is_empty() && is_full {
                 return;
             }

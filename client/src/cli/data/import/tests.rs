@@ -159,3 +159,11 @@ fn a_stop_says_how_to_go_on() {
     let stopped = Stopped { line: None, reason: "interrupted".to_owned(), done_through: 3, rows: 2 };
     assert_eq!(stopped.to_string(), "interrupted\n2 rows written; resume with --skip-lines 3");
 }
+
+#[test]
+fn every_node_of_a_larger_cluster_gets_at_least_as_many_requests_at_a_time() {
+    let zones =
+        |nodes: u32| [ZoneOwners { owners: (0..1_024).map(|vnode| vnode % nodes).collect(), ..Default::default() }];
+    assert_eq!([1, 2, 8, 96].map(|nodes| default_in_flight(&zones(nodes))), [64, 256, 2_048, 8_192]);
+    assert_eq!(default_in_flight(&[]), 64);
+}

@@ -167,6 +167,7 @@ impl Layout {
             ("", "clock-catch-up") => Layout::new("end of the catch-up", &["TRFLCLK1"], Some(1)),
             ("", "closed") => Layout::new("closed timestamp of a backup", &["TRFLCLK1"], Some(1)),
             ("", "heard") => Layout::new("clocks of other nodes", &["TRFLHRD1"], Some(2)),
+            ("", "counters") => Layout::new("kept counter shards", &["TRFLCNT1"], Some(5)),
             ("", "drills") => Layout::new("results of drills", &["TRFLDRL1"], Some(4)),
             ("", "events") => Layout::new("event log", &["TRFLEVT1"], Some(4)),
             ("", "repair-progress") => Layout::new("repair progress", &["TRFLRPR1"], Some(3)),

@@ -10,7 +10,7 @@ use trefoil::backup::{
 };
 use trefoil::codec::sha256::Sha256;
 use trefoil::commitlog::Position;
-use trefoil::metadata::{Birth, ClusterState, Entry, Epoch, Member, apply, birth};
+use trefoil::metadata::{Birth, ClusterState, Entry, Epoch, Level, Member, apply, birth_at};
 use trefoil::model::{CreateKeyspace, KeyspaceId, NodeId, Stamp, VnodeBits};
 use trefoil::received::ReceivedSets;
 use trefoil::ring::Zone;
@@ -78,13 +78,17 @@ fn file(node: u32, number: u64) -> StoredFile {
 impl Fleet {
     /// The bucket's clock is left at the end of the last day.
     pub(super) fn new(nodes: u32, days: u64) -> Fleet {
+        Fleet::at(Level::ONE, nodes, days)
+    }
+
+    pub(super) fn at(level: Level, nodes: u32, days: u64) -> Fleet {
         let member = |node: u32| Member {
             zone: Zone { region: "eu".to_owned(), name: format!("z{}", node % 3) },
             peer_address: format!("n{node}:9441"),
             client_address: format!("n{node}:9440"),
         };
         let (vnode_bits, members) = (VnodeBits::new(5).unwrap(), (0..nodes).map(member).collect());
-        let born = birth(&Birth { cluster: CLUSTER, name: "demo".to_owned(), vnode_bits, members }).unwrap();
+        let born = birth_at(&Birth { cluster: CLUSTER, name: "demo".to_owned(), vnode_bits, members }, level).unwrap();
         let fleet = Fleet { bucket: Arc::default(), state: with_keyspace(&born, "ks"), nodes };
         let entries = (0..days).map(|today| IndexEntry::of(&fleet.live(today))).collect();
         fleet.put(layout::INDEX, Index { cluster: CLUSTER, entries }.encode());

@@ -20,6 +20,7 @@ mod removals;
 mod scaling;
 mod sizes;
 mod slow;
+mod summaries;
 mod thinning;
 mod undoing;
 mod verifying;

@@ -21,21 +21,21 @@ use crate::repository::prune::Bounds;
 use crate::repository::{BadFile, CONDEMNED_US, FileCounts, Prune, Repository, Wanted, When};
 use crate::{Call, Faulty};
 
-const LATENCY: Duration = Duration::from_millis(25);
+pub(super) const LATENCY: Duration = Duration::from_millis(25);
 
 /// Nodes and days.
 const SIZES: [(u32, u64); 2] = [(3, 3), (30, 30)];
 
-fn behind(fleet: &Fleet, latency: Duration) -> (Arc<Slow>, Repository) {
+pub(super) fn behind(fleet: &Fleet, latency: Duration) -> (Arc<Slow>, Repository) {
     let store = Arc::new(Slow::new(fleet.bucket.clone(), latency));
     (store.clone(), Repository::new(store, CLUSTER))
 }
 
-fn direct(fleet: &Fleet) -> Repository {
+pub(super) fn direct(fleet: &Fleet) -> Repository {
     Repository::new(fleet.bucket.clone(), CLUSTER)
 }
 
-async fn keys(fleet: &Fleet, prefix: &str) -> Vec<String> {
+pub(super) async fn keys(fleet: &Fleet, prefix: &str) -> Vec<String> {
     let repository = direct(fleet);
     let listed = repository.store().list_all(prefix).await.unwrap();
     listed.into_iter().map(|listed| listed.key).collect()

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trefoil::backup::{Intent, ListedPart, Manifest, Part};
+use trefoil::backup::{ListedPart, Manifest, Part};
 use trefoil::model::NodeId;
 use trefoil::unstable::archive::PartSections;
 use trefoil_proto::v1;
@@ -44,18 +44,9 @@ impl Job {
         Some(v1::ShareFiles { through_us: if are_marked { sharing.through_us } else { 0 }, ..sharing })
     }
 
-    fn is_left_out(&self, seen: &Seen) -> bool {
+    pub(super) fn is_left_out(&self, seen: &Seen) -> bool {
         let has_failed = seen.answer.as_ref().is_some_and(|answer| answer.stage() == v1::BackupPartStage::Failed);
         has_failed || seen.is_absent(self.context.archive.settings.absent_after)
-    }
-
-    /// Why a checkpoint is skipped, if so: without one node, the other replicas would upload all of their SSTables.
-    pub(super) fn reason_to_skip(&self, intent: &Intent) -> Option<String> {
-        if !intent.is_checkpoint() || intent.cut.is_some() || !self.context.archive.is_one_zone() {
-            return None;
-        }
-        let (node, seen) = self.nodes.iter().find(|(_, seen)| self.is_left_out(seen))?;
-        Some(format!("skipped, because every replica would upload its SSTables; node {}: {}", node.0, seen.trouble()))
     }
 
     /// Counts the SSTables of each supplier that the manifest lacks, with the first part that borrows them.

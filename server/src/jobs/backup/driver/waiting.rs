@@ -35,12 +35,12 @@ mod tests {
             let nodes = BTreeMap::from([(NodeId(1), Seen::default()), (NodeId(3), third)]);
             reason(&nodes, Duration::from_secs(patience_s), NodeId(1), "upload")
         };
-        let silent = || Seen { answer: None, silent_since: Some(Instant::now()) };
+        let silent = || Seen { silent_since: Some(Instant::now()), ..Seen::default() };
         let answer = Some(v1::BackupPart { failing_ms: 1, ..v1::BackupPart::default() });
 
         assert_eq!(with(Seen::default(), 600), "waiting for node 1 to upload");
         assert!(with(silent(), 600).starts_with("waiting for node 3, which does not answer"));
         assert!(with(silent(), 0).starts_with("node 3 does not answer and is left out"));
-        assert!(with(Seen { answer, silent_since: None }, 600).starts_with("waiting for node 3, which cannot upload"));
+        assert!(with(Seen { answer, ..Seen::default() }, 600).starts_with("waiting for node 3, which cannot upload"));
     }
 }

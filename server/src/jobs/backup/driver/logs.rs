@@ -1,0 +1,58 @@
+//! The driver's reading of all logs between the parts and the cut.
+
+use std::collections::BTreeMap;
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use trefoil::backup::{Chain, ListedPiece};
+use trefoil::model::{NodeId, Stamp};
+use trefoil::unstable::archive::LogSummary;
+
+use super::Job;
+use crate::archive::StepError;
+
+/// Logs whose headers are read concurrently.
+const LOGS_AT_ONCE: usize = 16;
+
+/// Logs whose chunks are downloaded concurrently.
+const DOWNLOADS_AT_ONCE: usize = 4;
+
+impl Job {
+    /// Reads what the logs have gained since the last look, up to the cut.
+    pub(super) async fn read_logs(&mut self, cut: Stamp) -> Result<(), StepError> {
+        let (repository, mut reads) = (&self.context.archive.repository, Vec::new());
+        for (node, log) in &mut self.logs {
+            // While a node says that it is not so far, the bucket need not be asked.
+            let heard = self.nodes.get(node).filter(|seen| seen.silent_since.is_none());
+            let answer = heard.and_then(|seen| seen.answer.as_ref());
+            if log.reaches(cut) || (heard.is_some() && answer.is_none_or(|answer| answer.log_told_us < cut.0)) {
+                continue;
+            }
+
+            let recent = answer.and_then(|answer| LogSummary::decode("", &answer.log_summary).ok());
+            let recent = recent.filter(|summary| summary.first().node == *node);
+            reads.push(async move { repository.extend_log(log, cut, recent.as_ref()).await });
+        }
+
+        Ok(stream::iter(reads).buffer_unordered(LOGS_AT_ONCE).try_collect().await?)
+    }
+
+    /// The chunks of the logs that reach the cut, as the manifest lists them.
+    pub(super) async fn list_chunks(
+        &mut self,
+        chains: &BTreeMap<NodeId, Chain>,
+    ) -> Result<Vec<ListedPiece>, StepError> {
+        let repository = &self.context.archive.repository;
+        let counted = self.logs.values_mut().filter(|log| chains.contains_key(&log.node()));
+        let downloads: Vec<_> = counted.map(|log| repository.hash_log(log)).collect();
+        stream::iter(downloads).buffer_unordered(DOWNLOADS_AT_ONCE).try_collect::<()>().await?;
+
+        let mut pieces = Vec::new();
+        for log in self.logs.values().filter(|log| chains.contains_key(&log.node())) {
+            for (object, number) in log.objects.iter().zip(log.first()..) {
+                let object = object.expect("every chunk has just been hashed");
+                pieces.push(ListedPiece { node: log.node(), number, object });
+            }
+        }
+        Ok(pieces)
+    }
+}

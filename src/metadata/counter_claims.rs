@@ -1,0 +1,66 @@
+//! Lets a node continue its counter shards after a clean stop. Level 5.
+//!
+//! An older copy of a data directory looks like a cleanly stopped one, and peers that know better may be down. So a node
+//! *claims* its shards here before it adds to them again.
+//!
+//! **Invariant:** of all runs that start from the same stopped directory, at most one gets its shards.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::{Applied, ClusterState, Entry, Level, Reason, Refusal, Verdict};
+use crate::Result;
+use crate::codec::varint::Reader;
+use crate::codec::wire::Wire;
+use crate::model::NodeId;
+
+/// The kind of [`Entry::CountersClaimed`].
+pub(super) const KIND: u8 = 224;
+
+/// The incarnation of each member's last claim.
+pub(super) type Claims = BTreeMap<NodeId, u64>;
+
+/// Run `started` of a node claims the shards that run `stopped` has left.
+pub(super) fn claim(state: &mut ClusterState, node: NodeId, (stopped, started): (u64, u64)) -> Verdict {
+    let refuse = |reason, explanation| Err(Refusal::new(reason, format!("counters of node {}", node.0), explanation));
+    let last = state.counter_claims.get(&node).copied().unwrap_or(0);
+    if !state.ring.is_member(node) {
+        return refuse(Reason::UnknownNode, "it is not a member of the cluster");
+    }
+    if last == started && stopped < started {
+        return Ok(Applied::AlreadySo);
+    }
+    if last > stopped || started <= stopped {
+        return refuse(Reason::InUse, "a later run has continued them, so this data directory is an older copy");
+    }
+
+    let ClusterState { counter_claims, ring, .. } = state;
+    let claims = Arc::make_mut(counter_claims);
+    claims.retain(|other, _| ring.is_member(*other));
+    claims.insert(node, started);
+    Ok(Applied::Changed)
+}
+
+pub(super) fn put_entry(out: &mut Vec<u8>, node: NodeId, runs: (u64, u64)) {
+    out.push(KIND);
+    (node, runs).put(out);
+}
+
+pub(super) fn read_entry(reader: &mut Reader) -> Result<Entry> {
+    let (node, (stopped, started)) = Wire::read(reader)?;
+    Ok(Entry::CountersClaimed { node, stopped, started })
+}
+
+pub(super) fn put_section(out: &mut Vec<u8>, state: &ClusterState) {
+    if !state.counter_claims.is_empty() {
+        Claims::put(&state.counter_claims, out);
+    }
+}
+
+pub(super) fn read_section(reader: &mut Reader, state: &mut ClusterState) -> Result<()> {
+    if state.level < Level::FIVE {
+        return Err(reader.corrupt("claims of counters need cluster level 5").into());
+    }
+    state.counter_claims = Arc::new(Claims::read(reader)?);
+    Ok(())
+}
