@@ -133,7 +133,7 @@ const ARROWS: &[(&str, &[&str], &str)] = &[
         "unstable",
         &[
             "archive", "backup", "codec", "cql", "drill", "events", "feed", "index", "liveness", "model", "pacer",
-            "repair", "restore", "topology", "vfs",
+            "repair", "requests", "restore", "ring", "topology", "vfs",
         ],
         "re-exports internals for the other crates",
     ),

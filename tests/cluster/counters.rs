@@ -1,6 +1,8 @@
 //! Counters: nothing is counted twice, and nothing that was acknowledged is lost.
 
+use std::fs;
 use std::path::Path;
+use std::process::Command;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
@@ -115,6 +117,69 @@ async fn b029_a_counter_survives_kills_of_every_node() {
             assert_eq!(cluster.door(id).read(1, level).await.unwrap(), Some(first), "by {id}");
         }
     }
+}
+
+/// Adds 1 to each of 50 counters through every node. Returns the size of their SSTable on node 1.
+async fn add_everywhere(cluster: &Cluster) -> u64 {
+    cluster.whole().await;
+    for (id, key) in cluster.ids().flat_map(|id| (0..50).map(move |key| (id, key))) {
+        increment(&cluster.door(id), request(key, 1, All)).await.unwrap();
+    }
+
+    cluster.door(1).flush(1).await;
+    expect(cluster, "compaction run app.kv", 0, &[]).await;
+    until("the inputs are deleted", async || {
+        let files: Vec<_> = fs::read_dir(cluster.node(1).data_directory().join("store/data")).unwrap().collect();
+        let [Ok(file)] = &files[..] else { return Err(format!("{files:?}")) };
+        file.metadata().map(|file| file.len()).map_err(|error| error.to_string())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn counters_grow_after_crashes_but_not_after_clean_restarts() {
+    let mut cluster = start(1).await;
+    let mut sizes = vec![add_everywhere(&cluster).await];
+    for is_clean in [true, true, true, false] {
+        for id in cluster.ids() {
+            if is_clean {
+                assert!(cluster.terminate(id).await.success())
+            } else {
+                cluster.kill(id)
+            }
+            cluster.start_one(id).await;
+        }
+        sizes.push(add_everywhere(&cluster).await);
+    }
+
+    let grown = |at: usize| sizes[at].saturating_sub(sizes[0]);
+    assert!(grown(3) * 4 < grown(4), "{sizes:?}");
+    assert_eq!(cluster.door(2).read(7, All).await.unwrap(), Some(15));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_older_copy_of_a_stopped_node_does_not_continue_its_shards() {
+    let (mut cluster, image) = (start(1).await, tempfile::tempdir().unwrap());
+    let directory = cluster.node(1).data_directory();
+    let copy =
+        |from: &Path, to: &Path| assert!(Command::new("cp").arg("-rT").args([from, to]).status().unwrap().success());
+    increment(&cluster.door(1), request(1, 1, All)).await.unwrap();
+
+    cluster.terminate(1).await;
+    copy(&directory, image.path());
+    cluster.start_one(1).await;
+    cluster.whole().await;
+    increment(&cluster.door(1), request(1, 10, All)).await.unwrap();
+    assert!(!cluster.node(1).log().contains("beginning new counter shards"));
+
+    cluster.terminate(1).await;
+    fs::remove_dir_all(&directory).unwrap();
+    copy(image.path(), &directory);
+    cluster.start_one(1).await;
+    cluster.whole().await;
+    increment(&cluster.door(1), request(1, 100, All)).await.unwrap();
+    assert!(cluster.node(1).log().contains("a later run has continued them"));
+    assert_eq!(cluster.door(2).read(1, All).await.unwrap(), Some(111));
 }
 
 /// Starts the node of a place in this process, on a disk of memory, whether or not another one is there to tell it what
@@ -270,6 +335,6 @@ async fn an_increment_of_a_deleted_counter_gets_a_warning() {
     expect(&cluster, r#"increment app.hits {"k":0,"c":1} n=1"#, 0, &["deleted counter"]).await;
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("hits.csv");
-    std::fs::write(&file, "k,c,n\n0,1,5\n").unwrap();
+    fs::write(&file, "k,c,n\n0,1,5\n").unwrap();
     expect(&cluster, &format!("import app.hits {}", file.display()), 0, &["deleted counter"]).await;
 }

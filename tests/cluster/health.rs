@@ -6,7 +6,7 @@ use tonic::{Code, Streaming};
 use tonic_health::pb::health_check_response::ServingStatus::{self, NotServing, Serving};
 use tonic_health::pb::health_client::HealthClient;
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
-use trefoil_proto::v1::Consistency::One;
+use trefoil_proto::v1::Consistency::{All, One};
 use trefoil_proto::v1::change::Op;
 use trefoil_proto::v1::value::Kind;
 use trefoil_proto::v1::{CellWrite, MutateRequest};
@@ -75,6 +75,29 @@ async fn a_node_that_cannot_persist_its_clock_bound_is_unhealthy_until_it_can() 
     fs::remove_dir(&obstacle).unwrap();
     becomes(&cluster, &mut stream, Serving).await;
     cluster.door(1).write(1, 1, One).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_refuses_writes_keeps_stock_clients_unless_other_nodes_are_better() {
+    let cluster = Cluster::start(1).await;
+    cluster.door(1).write(1, 1, All).await.unwrap();
+    let is = async |name: &str, expected: ServingStatus| {
+        until(&format!("node 1 is {expected:?} as {name:?}"), async || {
+            let status = HealthClient::new(cluster.door(1).channel()).check(request(name)).await.unwrap();
+            let status = status.into_inner().status();
+            if status == expected { Ok(()) } else { Err(format!("{status:?}")) }
+        })
+        .await;
+    };
+
+    for (nodes, expected) in [(1..=1, NotServing), (2..=3, Serving)] {
+        for obstacle in nodes.map(|id| cluster.node(id).data_directory().join("clock.new")) {
+            until("a directory has the name of the temporary file", async || fs::create_dir(&obstacle)).await;
+        }
+        is("", NotServing).await;
+        is("quorum", expected).await;
+    }
+    assert_eq!(cluster.door(1).read(1, All).await.unwrap(), Some(1));
 }
 
 fn blob(key: i64) -> MutateRequest {

@@ -62,6 +62,18 @@ fn what_is_reconciled_is_kept() {
 }
 
 #[test]
+fn a_range_of_retired_nodes_is_kept() {
+    let entries = [0_u32, 4, 6, 1, 90, 0].into_iter().flat_map(u32::to_le_bytes);
+    let bytes: Vec<u8> = [100, 2].into_iter().chain(entries).collect();
+    let reconciled = Reconciled::decode(&mut Reader::new("reconciled", bytes.into())).expect("valid");
+    assert_eq!([1, 3, 4, 6, 7].map(|id| reconciled.floors.of(NodeId(id))), [90, 0, u64::MAX, u64::MAX, 0]);
+
+    let mut encoded = Vec::new();
+    reconciled.encode(&mut encoded);
+    golden("v5/reconciled-retired", &encoded);
+}
+
+#[test]
 fn the_example_of_the_documentation_is_the_kept_report() {
     let page = include_str!("../../docs/formats.md");
     let (_, example) = page.split_once("The sample `report`").expect("the example");

@@ -168,3 +168,25 @@ fn the_audit_cycle_is_kept() {
         assert!(ClusterState::decode(bytes.slice(..at)).ok().is_none_or(|other| other != cycle), "{at}");
     }
 }
+
+#[test]
+fn an_incremental_audit_is_kept() {
+    let mut state = ClusterState::decode(kept("v2/cluster-state-purge-resumed", &[])).expect("a state");
+    let (scope, regions, mode) = (RepairScope::All, BTreeSet::new(), RepairMode::Audit);
+    let spec = RepairSpec { scope, regions, mode, dry_run: false, give_up_after_s: 120 };
+    let start = Entry::Repair(RepairChange::StartIncremental { key: "changes".to_owned(), spec, at: AT });
+    assert_eq!(Entry::decode(golden("v5/metadata-repair-incremental", &start.encode())).expect("an entry"), start);
+
+    let (placement_sum, unproven) = (state.placement_sum(), BTreeSet::new());
+    let end =
+        RepairChange::End { job: 1, state: RepairState::Proven, at: AT, placement_sum, unproven, summary: summary() };
+    let levels = [Level::THREE, Level::FOUR, Level::FIVE].map(Entry::LevelRaised);
+    for entry in levels.into_iter().chain([start, Entry::Repair(end)]) {
+        let (next, verdict) = apply(&state, Epoch { generation: 0, index: state.epoch().index + 1 }, &entry);
+        assert_eq!(verdict, Ok(Applied::Changed), "{entry:?}");
+        state = next;
+    }
+
+    assert!(state.is_incremental(1) && state.tables().all(|table| state.changes_verified_at(table.id) == Some(AT)));
+    assert_eq!(ClusterState::decode(golden("v5/cluster-state-incremental", &state.encode())).expect("a state"), state);
+}

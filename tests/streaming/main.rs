@@ -23,6 +23,7 @@ mod kept;
 #[allow(dead_code, reason = "shared with the model tests")]
 mod random;
 mod room;
+mod sieve;
 #[path = "../soak/mod.rs"]
 mod soak;
 mod ties;

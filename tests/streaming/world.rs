@@ -44,6 +44,7 @@ pub const PIECE: u8 = 4;
 pub const SURVEY: u8 = 6;
 pub const MEASURE: u8 = 7;
 pub const COMPARE: u8 = 8;
+pub const SUM: u8 = 9;
 
 pub fn applied(state: &ClusterState, entry: &Entry) -> (ClusterState, Applied) {
     let (next, verdict) = apply(state, Epoch { index: state.epoch().index + 1, ..state.epoch() }, entry);
@@ -158,6 +159,10 @@ pub struct World {
     pub in_flight_max: usize,
     /// The answer with this position in `calls` gets a bit flipped.
     pub damaged_answer: Option<usize>,
+    /// The calls to this node arrive together, once no other call is in flight.
+    pub far_node: Option<u32>,
+    /// How often the last attempt has waited for that.
+    pub far_round_trips: u32,
     nodes: Vec<Node>,
     /// Has every write.
     model: Node,
@@ -192,6 +197,8 @@ impl World {
             calls: Vec::new(),
             in_flight_max: 0,
             damaged_answer: None,
+            far_node: None,
+            far_round_trips: 0,
             nodes,
             sequences: BTreeMap::new(),
             clock: START,
@@ -358,16 +365,17 @@ impl World {
             limits: self.limits,
         };
         let (mut receiver, mut in_flight, mut failed) = (Receiver::new(NodeId(id), task), Vec::new(), BTreeMap::new());
-        (self.calls, self.in_flight_max) = (Vec::new(), 0);
+        (self.calls, self.in_flight_max, self.far_round_trips) = (Vec::new(), 0, 0);
         loop {
             match self.node(id).with_local(&self.state, self.now, |local| receiver.step(local)) {
                 Action::Call(calls) => in_flight.extend(calls),
                 Action::Await => {
                     assert!(!in_flight.is_empty(), "the receiver waits for nothing");
                     self.in_flight_max = self.in_flight_max.max(in_flight.len());
-                    let call: Call = in_flight.remove(self.random.below(in_flight.len() as u64) as usize);
-                    hook(self, call.to.0, kind(&call));
-                    receiver.reply(call.id, self.deliver(&call));
+                    for call in self.next_arrivals(&mut in_flight) {
+                        hook(self, call.to.0, kind(&call));
+                        receiver.reply(call.id, self.deliver(&call));
+                    }
                 }
                 Action::Sleep(micros) => self.now = self.now.plus_us(micros),
                 Action::Failed(all) => failed.extend(all.into_iter().map(|(slice, why)| (slice.1, why.to_string()))),
@@ -383,6 +391,15 @@ impl World {
         }
         in_flight.iter().for_each(|call| drop(self.deliver(call)));
         failed
+    }
+
+    fn next_arrivals(&mut self, in_flight: &mut Vec<Call>) -> Vec<Call> {
+        let near: Vec<usize> = (0..in_flight.len()).filter(|at| Some(in_flight[*at].to.0) != self.far_node).collect();
+        if near.is_empty() {
+            self.far_round_trips += 1;
+            return std::mem::take(in_flight);
+        }
+        vec![in_flight.remove(*self.random.pick(&near))]
     }
 
     fn deliver(&mut self, call: &Call) -> Result<Bytes, String> {

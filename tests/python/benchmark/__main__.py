@@ -98,16 +98,20 @@ def parse_options():
     return options
 
 
+def build_programs(options: argparse.Namespace) -> None:
+    if "Trefoil" in options.systems and not options.binaries:
+        packages = ["-p", "trefoil-server", "-p", "trefoil-client"]
+        subprocess.run(["cargo", "build", "--locked", "--profile", options.profile, *packages], check=True, cwd=ROOT)
+        options.binaries = TARGET / ("debug" if options.profile == "dev" else options.profile)
+
+
 def build(options):
     """Builds and downloads everything first, so that nothing else runs during a measurement."""
     if "Cassandra" in options.systems:
         subprocess.run([clusters.CASSANDRA_TOOLS, "install"], check=True, stdout=sys.stderr)
         if os.geteuid() != 0:
             measure.note("warning: only root can raise the priority of the JIT compiler; Cassandra warms up slowly")
-    if "Trefoil" in options.systems and not options.binaries:
-        packages = ["-p", "trefoil-server", "-p", "trefoil-client"]
-        subprocess.run(["cargo", "build", "--locked", "--profile", options.profile, *packages], check=True, cwd=ROOT)
-        options.binaries = TARGET / ("debug" if options.profile == "dev" else options.profile)
+    build_programs(options)
     if options.generator:
         return options.generator.absolute()
     measure.note("building the load generator")

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from support.manual import TARGET
 
-from .__main__ import build, positive
+from .__main__ import build, build_programs, positive
 from .clients import Driver
 from .clusters import STARTERS
 
@@ -33,7 +33,7 @@ def parser(name, description, numbers):
     return parser
 
 
-def prepare(parser):
+def prepare(parser, needs_generator=True):
     """Parses the options, and builds the programs that they do not name."""
     options = parser.parse_args()
     if options.generator and not options.binaries:
@@ -41,7 +41,9 @@ def prepare(parser):
     given = [options.binaries / name for name in ("trefoild", "trefoil")] if options.binaries else []
     if missing := [str(path) for path in [*given, options.generator] if path and not path.is_file()]:
         parser.error(f"cannot find {', '.join(missing)}")
-    options.generator = (options.generator or build(options)).absolute()
+    build_programs(options)
+    if needs_generator:
+        options.generator = (options.generator or build(options)).absolute()
     options.binaries = options.binaries.absolute()
     options.dir.mkdir(parents=True, exist_ok=True)
     tempfile.tempdir = str(options.dir.absolute())

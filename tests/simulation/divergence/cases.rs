@@ -17,7 +17,7 @@ impl World {
     }
 
     /// Writes to these replicas only.
-    fn plant(&mut self, nodes: Range<usize>, kind: Kind, key: u16, row: u16) {
+    pub fn plant(&mut self, nodes: Range<usize>, kind: Kind, key: u16, row: u16) {
         self.now_us += 2;
         let mutation = kind.at(key, row, self.wall());
         self.replicas[nodes].iter().for_each(|replica| replica.write(&mutation));

@@ -29,6 +29,7 @@ use world::{Hook, Replica, VNODES, World};
 
 mod cases;
 mod data;
+mod incremental;
 #[allow(dead_code, reason = "shared with the golden suite")]
 #[path = "../../golden/kept.rs"]
 mod kept;

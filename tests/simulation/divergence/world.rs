@@ -9,7 +9,7 @@ use trefoil::codec::varint::put_bytes;
 use trefoil::codec::{CheckedRecord, RecordKind};
 use trefoil::compaction::Unpaced;
 use trefoil::metadata::{ClusterState, Entry, Level};
-use trefoil::model::{Identity, Instant, Mutation, NodeId, Stamp, Vnode};
+use trefoil::model::{Identity, Instant, Mutation, NodeId, Stamp, TableId, Timestamp, Vnode};
 use trefoil::repair::audit::{Action, Audit, Call, Input, Limits, Local, Serving, Sessions, Standing};
 use trefoil::repair::outcome::{AuditOutcome, AuditTask};
 use trefoil::store::{Store, StoreOptions};
@@ -78,6 +78,8 @@ pub struct World {
     pub state: ClusterState,
     pub replicas: Vec<Replica>,
     pub reconciled: Stamp,
+    /// The floors of an incremental audit.
+    pub floors: BTreeMap<TableId, Timestamp>,
     /// One in this many messages is held up for many seconds; 0 for none.
     pub stalls: u64,
     /// Runs before the audit's step with this number.
@@ -105,6 +107,7 @@ impl World {
             replicas: (0..places.len()).map(|at| Replica::open(MemoryVfs::new(), at, &state, limits)).collect(),
             state,
             reconciled: Stamp(0),
+            floors: BTreeMap::new(),
             stalls: 0,
             at_step: None,
             cost: Cost::default(),
@@ -185,7 +188,7 @@ impl World {
     pub fn audit(&mut self, node: usize, task: &AuditTask) -> Option<AuditOutcome> {
         self.cost = Cost::default();
         let audit = Audit::new(node_id(node), &self.state, task, self.random.next(), self.wall()).naming(100);
-        let id = self.spawn(node, Work::Driving(Box::new(audit)));
+        let id = self.spawn(node, Work::Driving(Box::new(audit.above(&self.floors))));
         while self.tasks.contains_key(&id) {
             assert!(self.cost.steps < 1_000_000, "the audit does not end");
             let ((at_us, _), event) = self.queue.pop_first().expect("the audit waits for nothing");

@@ -2,6 +2,7 @@
 //!
 //! In every history, `world.rs` checks that a table counts as proven only if it is, and that no node is in two batches.
 
+mod incremental;
 mod nights;
 mod schedule;
 mod world;
@@ -163,6 +164,23 @@ fn b071_a_placement_change_replans_the_audit() {
     assert_eq!((world.job(job).state, verified(&world)), (RepairState::Active, [false; 3]));
     assert_eq!(world.finish(job).state, RepairState::Proven);
     assert_eq!((world.audits.len() as u64, verified(&world)), (UNITS + repeated, [true; 3]));
+}
+
+#[test]
+fn a_move_abandons_only_the_batches_of_its_vnodes() {
+    for changes_per_batch in [2, 20] {
+        let mut world = damaged(1);
+        world.vnode_us = 100 * SECOND;
+        let job = world.start_job(spec(Audit));
+        let others = |world: &World| world.audits.iter().filter(|(_, vnode, _)| *vnode != Vnode(15)).count() as u64;
+
+        while others(&world) < UNITS - 3 {
+            assert!(world.now.0 < 4 * u64::from(VNODES) * world.vnode_us, "{} units", others(&world));
+            renumber(&mut world, 15);
+            world.run(100 / changes_per_batch);
+        }
+        assert_eq!((world.finish(job).state, others(&world)), (RepairState::Proven, UNITS - 3));
+    }
 }
 
 #[test]

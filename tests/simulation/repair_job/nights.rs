@@ -17,7 +17,7 @@ use crate::soak;
 const HOUR_US: i64 = 3_600 * SECOND as i64;
 const DAY_US: i64 = 24 * HOUR_US;
 
-fn set_window(world: &mut World, window_s: u32) -> Result<Applied, Reason> {
+pub(super) fn set_window(world: &mut World, window_s: u32) -> Result<Applied, Reason> {
     let change = RepairChange::ScheduleWithWindow { schedule: RepairSchedule::default(), window_s, at: world.time() };
     world.commit(Entry::Repair(change)).map_err(|refusal| refusal.reason)
 }
@@ -36,7 +36,7 @@ fn newest_job(state: &ClusterState) -> u64 {
 }
 
 /// Runs until the next nightly audit has started.
-fn begin_night(world: &mut World) -> u64 {
+pub(super) fn begin_night(world: &mut World) -> u64 {
     let (known, deadline) = (newest_job(&world.state), world.time().0 + 2 * DAY_US);
     world.tick_us = 600 * SECOND;
     while newest_job(&world.state) == known {
@@ -60,7 +60,7 @@ fn night(world: &mut World) -> RepairJob {
 }
 
 /// Whether each table is overdue after this many more hours without a job.
-fn overdue(world: &World, hours: i64) -> [bool; 3] {
+pub(super) fn overdue(world: &World, hours: i64) -> [bool; 3] {
     [0, 1, 2].map(|index| world.state.is_verification_overdue(table_id(index), Stamp(world.time().0 + hours * HOUR_US)))
 }
 

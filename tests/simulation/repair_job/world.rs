@@ -71,7 +71,7 @@ pub struct World {
     pub is_lossy: bool,
     /// Differing rows.
     pub damage: BTreeMap<(TableId, Vnode), u64>,
-    /// The time that a batch takes for each of its vnodes.
+    /// The time that a batch takes for each of its vnodes. Above floors it takes a hundredth.
     pub vnode_us: u64,
     /// Differences that no audit may heal.
     pub undecidable: BTreeSet<(TableId, Vnode)>,
@@ -83,7 +83,7 @@ pub struct World {
     pub stuck: Option<NodeId>,
     /// Each completed comparison since the last job was started, with its placement version.
     pub audits: Vec<(TableId, Vnode, u64)>,
-    /// When a comparison last left the replicas equal.
+    /// When a full comparison last left the replicas equal.
     pub proofs: BTreeMap<(TableId, Vnode), Stamp>,
     /// The acknowledged writes, each with the number of the jobs that had been started before.
     writes: Vec<(Slice, MutationName, u64)>,
@@ -387,7 +387,9 @@ impl World {
             return Err("the batch was stopped".to_owned());
         }
         let began_under = flight.began_under.get_or_insert_with(|| {
-            flight.due = self.now.plus_us(self.vnode_us * batch.vnodes.iter().count() as u64);
+            let has_floors = state.audit_floors(job, &batch.tables).len() == batch.tables.len();
+            let vnode_us = if has_floors { self.vnode_us / 100 } else { self.vnode_us };
+            flight.due = self.now.plus_us(vnode_us * batch.vnodes.iter().count() as u64);
             state.clone()
         });
         if self.now < flight.due || self.hangs && batch.vnodes.iter().any(|vnode| self.bad.contains(&vnode)) {
@@ -416,7 +418,7 @@ impl World {
                 differing = self.damage.get(&(table, vnode)).copied().unwrap_or(0);
                 healed = if job.spec.dry_run { 0 } else { self.damage.remove(&(table, vnode)).unwrap_or(0) };
                 let proof = (differing == healed).then_some(((table, vnode), self.time()));
-                self.proofs.extend(proof);
+                self.proofs.extend(proof.filter(|_| !state.is_incremental(job.id)));
             }
             let (partitions, compared, differing_partitions) = (10, 10, differing);
             let finding = Finding {
