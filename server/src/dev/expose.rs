@@ -22,5 +22,6 @@ pub(super) fn variables(place: &Place) -> Vec<(String, String)> {
     let variable = |(name, address): (&str, Option<SocketAddr>)| {
         Some((format!("TREFOIL_NODE_{name}_LISTEN"), format!("{}:{}", Ipv4Addr::UNSPECIFIED, address?.port())))
     };
-    ports.into_iter().filter(|_| place.is_exposed).filter_map(variable).collect()
+    let consent = ("TREFOIL_NODE_ALLOW_INSECURE".to_owned(), "true".to_owned());
+    ports.into_iter().filter_map(variable).chain([consent]).filter(|_| place.is_exposed).collect()
 }
