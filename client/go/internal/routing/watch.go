@@ -19,7 +19,7 @@ const (
 	silenceMax = 75 * time.Second
 	// How long a node may report that its routes are doubtful.
 	doubtMax = 3 * time.Second
-	// How often the watched node is checked for requests that have timed out.
+	// How often the watched node is checked for a stall.
 	stallCheckInterval = time.Second
 )
 

@@ -41,13 +41,14 @@ func (n *Node) Connected() bool { return n.pipe.Load() != nil }
 // ConnectFailure returns why the latest attempt to connect failed, or nil.
 func (n *Node) ConnectFailure() *Failure { return n.connectFailure.Load() }
 
-// Stalled reports whether the node has sent nothing since an operation timed out.
+// Stalled reports whether the node has sent nothing since an operation timed out, or for too long after a
+// cancelled one.
 func (n *Node) Stalled() bool {
 	p := n.pipe.Load()
 	return p != nil && p.stalled.Load()
 }
 
-// JustFailed reports whether an operation has recently had a transient failure.
+// JustFailed reports whether an operation has recently had a transient failure, or was cancelled after a long wait.
 func (n *Node) JustFailed() bool {
 	at := n.failedAt.Load()
 	return at != nil && time.Since(*at) < penalty
@@ -168,8 +169,10 @@ func (n *Node) do(ctx context.Context, until time.Time, field protowire.Number, 
 	if p == nil {
 		return nil, Failf(codes.Unavailable, "the connection was lost")
 	}
-	result, failure := p.do(ctx, &call{field: field, request: request, deadline: until})
-	if failure != nil && failure.Transient() {
+
+	c := &call{field: field, request: request, begun: time.Now(), deadline: until}
+	result, failure := p.do(ctx, c)
+	if failure != nil && c.deservesPenalty(failure) {
 		n.failedAt.Store(new(time.Now()))
 	}
 	return result, failure

@@ -29,6 +29,8 @@ type call struct {
 	id       uint64
 	field    protowire.Number
 	request  []byte
+	begun    time.Time
+	sent     time.Time
 	deadline time.Time
 	done     chan answer
 }
@@ -40,13 +42,17 @@ type pipe struct {
 	// ended is closed after cause is set.
 	ended chan struct{}
 	cause error
-	// stalled is set from a timeout until the next answer. A working node answers even abandoned operations.
+	// stalled is set by suspect, and lasts until the next answer. A working node answers even abandoned operations.
 	stalled atomic.Bool
 
 	mutex      sync.Mutex
 	lastID     uint64
 	queue      []*call
 	unanswered map[uint64]chan answer
+	// answered is the time of the latest answer.
+	answered time.Time
+	// suspicion is the timer that stalls the node, unless an answer comes first.
+	suspicion *time.Timer
 }
 
 func newPipe(stream grpc.ClientStream) *pipe {
@@ -67,14 +73,9 @@ func (p *pipe) do(ctx context.Context, c *call) ([]byte, *Failure) {
 		return nil, Failf(codes.ResourceExhausted, "%d requests already wait for the node; send fewer", InFlightMax)
 	}
 
-	c.done = make(chan answer, 1)
 	p.mutex.Lock()
-	p.queue = append(p.queue, c)
+	p.enqueue(c)
 	p.mutex.Unlock()
-	select {
-	case p.queued <- struct{}{}:
-	default:
-	}
 
 	var failure *Failure
 	select {
@@ -108,6 +109,17 @@ func (p *pipe) acquire(ctx context.Context, expired <-chan time.Time) bool {
 	return false
 }
 
+// enqueue passes a call that has a slot to the sender. The caller holds the mutex.
+func (p *pipe) enqueue(c *call) {
+	c.done = make(chan answer, 1)
+	p.queue = append(p.queue, c)
+
+	select {
+	case p.queued <- struct{}{}:
+	default:
+	}
+}
+
 // abandon ends the wait for a call. If it was sent, it keeps its slot until the node answers.
 func (p *pipe) abandon(c *call, failure *Failure) ([]byte, *Failure) {
 	p.mutex.Lock()
@@ -122,9 +134,7 @@ func (p *pipe) abandon(c *call, failure *Failure) ([]byte, *Failure) {
 		return nil, failure
 	}
 
-	if time.Until(c.deadline) <= 0 {
-		p.stalled.Store(true)
-	}
+	p.suspect(c)
 	return nil, failure.afterSending()
 }
 
@@ -164,6 +174,7 @@ func (p *pipe) nextMessage() []byte {
 	for _, c := range p.queue[:count] {
 		p.lastID++
 		c.id = p.lastID
+		c.sent = now
 		p.unanswered[c.id] = c.done
 
 		left := c.deadline.Sub(now)
@@ -198,7 +209,7 @@ func (p *pipe) deliver(a answer) bool {
 	done, found := p.unanswered[a.id]
 	if found {
 		delete(p.unanswered, a.id)
-		p.stalled.Store(false)
+		p.noteAnswer()
 		<-p.slots
 		done <- a
 	}
