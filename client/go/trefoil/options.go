@@ -52,18 +52,21 @@ type (
 	Page []byte
 	// Trace is an [Option] that makes the server record a trace; see Result.TraceID.
 	Trace bool
+	// SkipUnknownColumns is an [Option] that replaces Config.SkipUnknownColumns.
+	SkipUnknownColumns bool
 )
 
 // Unpaged fetches all rows in one message, as ORDER BY with IN on the partition key requires.
 const Unpaged PageSize = -1
 
-func (Consistency) isOption()       {}
-func (SerialConsistency) isOption() {}
-func (Timeout) isOption()           {}
-func (WriteTime) isOption()         {}
-func (PageSize) isOption()          {}
-func (Page) isOption()              {}
-func (Trace) isOption()             {}
+func (Consistency) isOption()        {}
+func (SerialConsistency) isOption()  {}
+func (Timeout) isOption()            {}
+func (WriteTime) isOption()          {}
+func (PageSize) isOption()           {}
+func (Page) isOption()               {}
+func (Trace) isOption()              {}
+func (SkipUnknownColumns) isOption() {}
 
 type options struct {
 	consistency Consistency
@@ -74,6 +77,7 @@ type options struct {
 	pagingState []byte
 	singlePage  bool
 	trace       bool
+	skipUnknown bool
 }
 
 func (o *options) set(option Option) error {
@@ -99,6 +103,8 @@ func (o *options) set(option Option) error {
 		o.singlePage = true
 	case Trace:
 		o.trace = bool(option)
+	case SkipUnknownColumns:
+		o.skipUnknown = bool(option)
 	default:
 		return fmt.Errorf("%T is not an option; pass options by value", option)
 	}

@@ -16,6 +16,8 @@ type structMapping struct {
 	paths [][]int
 	// isValue is set if the struct stands for the only column of a row, and not for the row.
 	isValue bool
+	// hasMatch is set if any name has a field.
+	hasMatch bool
 
 	conflict     error
 	missingField error
@@ -38,6 +40,7 @@ func (h *heading) mapTo(structType reflect.Type) *structMapping {
 				m.conflict = fmt.Errorf("%s does not match exactly one field of %v; add `cql` tags", name, structType)
 			}
 			m.paths[index] = field.Index
+			m.hasMatch = true
 		}
 		if matches == 0 {
 			m.spareField = fmt.Errorf("%v.%s matches none of %v; give it a `cql` tag", structType, field.Name, h.names)
@@ -120,7 +123,7 @@ func (t *cqlType) fieldPaths(structType reflect.Type) (paths [][]int, err error)
 	if t.kind == kindUser {
 		mapping := t.mapTo(structType)
 		err = cmp.Or(mapping.conflict, mapping.spareField)
-		if err == nil && !slices.ContainsFunc(mapping.paths, func(path []int) bool { return path != nil }) {
+		if err == nil && !mapping.hasMatch {
 			err = fmt.Errorf("%v has no exported fields", structType)
 		}
 		return mapping.paths, err

@@ -49,8 +49,9 @@ func Iter[T any](ctx context.Context, client *Client, cql string, args ...any) i
 
 // ScanRow returns the current row as a struct, a pointer to one, a map[string]any, or the value of its only column.
 //
-// Every column needs an exported field of the struct or of an embedded one. A field matches by its tag, `cql:"name"`,
-// or else by its name, ignoring case and underscores. The tag `cql:"-"` excludes a field.
+// Every column needs an exported field of the struct or of an embedded one; with [SkipUnknownColumns], at least one
+// column does. A field matches by its tag, `cql:"name"`, or else by its name, ignoring case and underscores. The tag
+// `cql:"-"` excludes a field.
 func ScanRow[T any](rows *Rows) (row T, err error) {
 	if !rows.hasRow {
 		return row, cmp.Or(rows.err, errNoCurrentRow)
@@ -82,11 +83,7 @@ func (r *Rows) scanRow(pointer any) error {
 	if mapping.isValue {
 		return r.Scan(pointer)
 	}
-	err := mapping.conflict
-	if err == nil && !r.isChange {
-		err = mapping.missingField
-	}
-	if err != nil {
+	if err := r.checkMapping(mapping); err != nil {
 		return fmt.Errorf("trefoil: %w", err)
 	}
 
@@ -99,4 +96,19 @@ func (r *Rows) scanRow(pointer any) error {
 		}
 	}
 	return nil
+}
+
+// checkMapping returns why a struct cannot hold these rows, or nil.
+func (r *Rows) checkMapping(mapping *structMapping) error {
+	switch {
+	case mapping.conflict != nil:
+		return mapping.conflict
+	case mapping.missingField == nil || r.isChange:
+		return nil
+	case !mapping.hasMatch:
+		return mapping.missingField
+	case r.request.options.skipUnknown:
+		return nil
+	}
+	return fmt.Errorf("%w, or set SkipUnknownColumns", mapping.missingField)
 }
