@@ -49,7 +49,7 @@ type Duration struct {
 	Nanoseconds  int64
 }
 
-// Date is a day of the Gregorian calendar, without a time zone.
+// Date is a day of the Gregorian calendar, without a time zone. Its JSON is an object; see [JSONDate].
 type Date struct {
 	Year  int
 	Month time.Month
@@ -92,7 +92,7 @@ func (u *UUID) UnmarshalText(text []byte) (err error) {
 	return err
 }
 
-// Decimal is the number Unscaled × 10^-Scale. The zero value is 0.
+// Decimal is the number Unscaled × 10^-Scale. The zero value is 0. Its JSON is an object; see [JSONDecimal].
 type Decimal struct {
 	Unscaled *big.Int
 	Scale    int32

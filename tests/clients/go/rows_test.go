@@ -3,6 +3,7 @@
 package main
 
 import (
+	"encoding/json"
 	"testing"
 
 	"trefoil.example/trefoil.git/client/go/trefoil"
@@ -42,4 +43,33 @@ func TestAStructSurvivesANewColumn(t *testing.T) {
 	failWith(t, errorOf(trefoil.Get[item](ctx, strict, all)), "SkipUnknownColumns")
 	failWith(t, errorOf(trefoil.Get[item](ctx, lenient, all, trefoil.SkipUnknownColumns(false))), "column color")
 	failWith(t, errorOf(trefoil.Get[item](ctx, lenient, "SELECT count(*) FROM app.items")), "no exported field")
+}
+
+func TestDecimalsAndDatesAsJSON(t *testing.T) {
+	type invoice struct {
+		ID     int                  `json:"id"`
+		Due    trefoil.JSONDate     `json:"due"`
+		Rebate *trefoil.JSONDecimal `json:"rebate"`
+		Tax    json.Number          `json:"tax"`
+		Total  trefoil.JSONDecimal  `json:"total"`
+
+		Paid map[trefoil.JSONDate]trefoil.JSONDecimal `json:"paid"`
+	}
+	ctx := t.Context()
+	db := cluster.Connect(t)
+	must(db.Exec(ctx, `CREATE TABLE app.invoices (
+		id int PRIMARY KEY, due date, rebate decimal, tax decimal, total decimal, paid map<date, decimal>)`))
+
+	var in invoice
+	body := `{"id":1,"due":"2024-02-29","rebate":null,"tax":0.10,"total":"12.50","paid":{"2024-03-01":"2.00"}}`
+	equal(t, json.Unmarshal([]byte(body), &in), nil)
+	insert := "INSERT INTO app.invoices (id, due, rebate, tax, total, paid) VALUES (?, ?, ?, ?, ?, ?)"
+	must(db.Exec(ctx, insert, in.ID, in.Due, in.Rebate, in.Tax, in.Total, in.Paid))
+
+	asJSON := func(value any) string { return string(must(json.Marshal(value))) }
+	equal(t, asJSON(must(trefoil.Get[invoice](ctx, db, "SELECT * FROM app.invoices"))), body)
+	equal(t, asJSON(must(trefoil.Get[trefoil.JSONDate](ctx, db, "SELECT due FROM app.invoices"))), `"2024-02-29"`)
+
+	rows := must(trefoil.Select[map[string]any](ctx, db, "SELECT due, paid, total FROM app.invoices"))
+	equal(t, asJSON(trefoil.ForJSON(rows)), `[{"due":"2024-02-29","paid":{"2024-03-01":"2.00"},"total":"12.50"}]`)
 }
