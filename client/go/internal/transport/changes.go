@@ -7,6 +7,7 @@ import (
 	"io"
 	"time"
 
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 
 	"trefoil.example/trefoil.git/client/go/pb"
@@ -28,10 +29,7 @@ func (n *Node) ReadChanges(
 	context.AfterFunc(ctx, func() { conn.Close() })
 
 	timer := time.AfterFunc(silenceMax, cancel)
-	stream, err := pb.NewChangesClient(conn).ReadChanges(ctx, in)
-	if err == nil {
-		err = n.confirm(ctx, conn, stream)
-	}
+	stream, err := n.openChanges(ctx, conn, in)
 	for err == nil {
 		var batch *pb.ChangeBatch
 		if batch, err = stream.Recv(); err != nil || !timer.Stop() {
@@ -50,4 +48,21 @@ func (n *Node) ReadChanges(
 		return Failf(codes.Unavailable, "the node closed the stream")
 	}
 	return FromStatus(err)
+}
+
+func (n *Node) openChanges(
+	ctx context.Context, conn *grpc.ClientConn, in *pb.ChangesRequest,
+) (pb.Changes_ReadChangesClient, error) {
+	// A node of another region would refuse the cursor before confirm runs, and that error ends a stream for good.
+	if n.Region != "" {
+		if err := n.checkIdentity(ctx, conn); err != nil {
+			return nil, err
+		}
+	}
+
+	stream, err := pb.NewChangesClient(conn).ReadChanges(ctx, in)
+	if err != nil {
+		return nil, err
+	}
+	return stream, n.confirm(ctx, conn, stream)
 }

@@ -1,5 +1,5 @@
 // Makes sure that a connection leads to the client's cluster. Behind a tunnel or after a restore, a node of another
-// cluster may listen at an address that this one advertises.
+// cluster may listen at an address that this one advertises. An endpoint may also lead to another region.
 
 package transport
 
@@ -29,20 +29,21 @@ func (n *Node) addressed(ctx context.Context) context.Context {
 }
 
 // confirm waits for the response headers of a stream, so that nothing is sent to a node that is paused or refuses the
-// call, and then checks the node's cluster.
+// call, and then checks the node's cluster and region.
 func (n *Node) confirm(ctx context.Context, conn *grpc.ClientConn, stream grpc.ClientStream) error {
 	headers, _ := stream.Header()
 	switch {
 	case headers == nil:
 		// The stream has ended, so this decodes nothing.
 		return stream.RecvMsg(new([]byte))
-	case len(headers.Get(clusterHeader)) > 0:
+	case len(headers.Get(clusterHeader)) > 0 && n.Region == "":
 		return nil
 	}
-	return n.askForCluster(ctx, conn)
+	return n.checkIdentity(ctx, conn)
 }
 
-func (n *Node) askForCluster(ctx context.Context, conn *grpc.ClientConn) error {
+// checkIdentity asks for routes without naming a region, so that the node reports its own.
+func (n *Node) checkIdentity(ctx context.Context, conn *grpc.ClientConn) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
@@ -51,8 +52,14 @@ func (n *Node) askForCluster(ctx context.Context, conn *grpc.ClientConn) error {
 		return err
 	}
 	routes, err := stream.Recv()
-	if err == nil && !bytes.Equal(routes.ClusterId, n.Cluster) {
+	switch {
+	case err != nil:
+		return err
+	case !bytes.Equal(routes.ClusterId, n.Cluster):
 		return errOtherCluster
+	case n.Region != "" && routes.Region != n.Region:
+		return status.Errorf(codes.Unavailable, "this endpoint leads to the region %s; use one in %s, or change "+
+			"Config.Region", routes.Region, n.Region)
 	}
-	return err
+	return nil
 }

@@ -28,7 +28,11 @@ type Node struct {
 	Address string
 	// Cluster is the ID of the cluster that the node must belong to.
 	Cluster []byte
-	Dialer  *Dialer
+	// Region is set if the address does not identify a node. Every connection must then lead to a node of that region.
+	Region string
+	Dialer *Dialer
+	// StandBy, if set, delays each attempt to connect until it returns.
+	StandBy func(context.Context)
 
 	pipe           atomic.Pointer[pipe]
 	connectFailure atomic.Pointer[Failure]
@@ -56,7 +60,14 @@ func (n *Node) JustFailed() bool {
 
 // Run connects and reconnects until the context ends. It calls changed after every attempt.
 func (n *Node) Run(ctx context.Context, changed func()) {
-	for retries := 0; ctx.Err() == nil; retries++ {
+	for retries := 0; ; retries++ {
+		if n.StandBy != nil {
+			n.StandBy(ctx)
+		}
+		if ctx.Err() != nil {
+			return
+		}
+
 		begun := time.Now()
 		failure := n.serve(ctx, changed)
 		if failure == nil && time.Since(begun) > backoffMax {
@@ -145,7 +156,7 @@ func (n *Node) ExecuteAlone(ctx context.Context, until time.Time, in *pb.Execute
 	defer conn.Close()
 	ctx, cancel := context.WithDeadline(n.addressed(ctx), until)
 	defer cancel()
-	if err := n.askForCluster(ctx, conn); err != nil {
+	if err := n.checkIdentity(ctx, conn); err != nil {
 		return nil, FromStatus(err)
 	}
 
