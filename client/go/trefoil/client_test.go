@@ -131,11 +131,9 @@ func TestAnotherClusterAtAnAdvertisedAddressGetsNoRequest(t *testing.T) {
 	cluster.publish(1, advertised)
 	advertised.foreign.Store(true)
 
-	until(t, "connecting fails with the cause", func() bool {
-		_, err := Connect(t.Context(), Config{Endpoints: []string{tunnel.route.Address}, Timeout: time.Second})
-		equal(t, err != nil, true)
-		return strings.Contains(err.Error(), "belongs to another cluster")
-	})
+	client := cluster.connect(t, Config{})
+	until(t, "the other cluster was tried", func() bool { return advertised.addressed.Load() != nil })
+	equal(t, servingNode(t, cluster, client), tunnel)
 	equal(t, advertised.addressed.Load().([]string), []string{"ab"})
 
 	// These calls have connections of their own.

@@ -28,7 +28,8 @@ const (
 
 // Config holds the settings for [Connect]. Only Endpoints is required.
 type Config struct {
-	// Endpoints are the gRPC addresses of some nodes, as "host:port".
+	// Endpoints are the gRPC addresses of some nodes, as "host:port". While the client can reach no address that
+	// the nodes of its region advertise, as behind a forwarded port, requests go through the endpoints.
 	Endpoints []string
 	// Keyspace qualifies the names that have none.
 	Keyspace string

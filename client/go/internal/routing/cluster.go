@@ -3,6 +3,7 @@ package routing
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -32,6 +33,12 @@ type Cluster struct {
 	view     atomic.Pointer[view]
 	// changed is closed and replaced when a connection or the view changes.
 	changed atomic.Pointer[chan struct{}]
+
+	endpoints []*transport.Node
+	// forwarded is set while only endpoints are connected. It keeps its value while nothing is.
+	forwarded atomic.Bool
+	// noting orders the updates of forwarded.
+	noting sync.Mutex
 }
 
 // Connect returns once a node of the region is connected.
@@ -47,13 +54,25 @@ func Connect(ctx context.Context, deadline time.Time, settings Settings) (*Clust
 	c.lifetime, c.stop = context.WithCancel(context.Background())
 	c.changed.Store(new(make(chan struct{})))
 	c.view.Store(&view{})
+	for _, address := range settings.Endpoints {
+		c.endpoints = append(c.endpoints, &transport.Node{
+			Address: address, Cluster: routes.ClusterId, Region: routes.Region, Dialer: settings.Dialer,
+		})
+	}
 	c.apply(routes, nil)
+	for _, node := range c.endpoints {
+		c.startEndpoint(node)
+	}
 	c.tasks.Go(c.watch)
 
 	if _, failure := c.Pick(ctx, deadline, Target{}, nil); failure != nil {
 		c.Close()
-		failure.Message += "; the client must be able to connect to the addresses that the nodes advertise"
+		failure.Message += "; the client must reach a node of its region, at an endpoint or an advertised address"
 		return nil, failure
+	}
+
+	if !c.view.Load().isDirect() {
+		return c, nil
 	}
 
 	settled := time.Now().Add(settleWaitMax)
@@ -72,8 +91,8 @@ func (c *Cluster) Close() {
 // Lifetime ends with Close.
 func (c *Cluster) Lifetime() context.Context { return c.lifetime }
 
-// Size returns the number of nodes in the region.
-func (c *Cluster) Size() int { return len(c.view.Load().ids) }
+// Size returns the number of nodes in the region, or of endpoints while the client depends on those.
+func (c *Cluster) Size() int { return len(c.candidates(c.view.Load())) }
 
 // CatchUpEnd returns Routes.catch_up_end_us.
 func (c *Cluster) CatchUpEnd() int64 { return c.view.Load().routes.CatchUpEndUs }
@@ -86,7 +105,7 @@ func (c *Cluster) Pick(
 		current := c.view.Load()
 		failure = nil
 		if node = current.pick(target, tried); node == nil {
-			failure = current.unreachable()
+			failure = c.unreachable(current)
 		}
 		return failure == nil || !failure.Transient()
 	})
@@ -95,27 +114,43 @@ func (c *Cluster) Pick(
 
 // PickForStream returns the best untried node for a change stream, connected or not, or nil if the region has none.
 func (c *Cluster) PickForStream(part, parts int, tried []*transport.Node) *transport.Node {
-	return c.view.Load().pickForStream(part, parts, tried)
+	current := c.view.Load()
+	if c.isForwarded(current) {
+		return pickForStream(prefer(current.fallbacks, (*member).Connected), part, parts, tried)
+	}
+	return pickForStream(current.advertised, part, parts, tried)
 }
 
-// unreachable explains why no node is connected.
-func (v *view) unreachable() *transport.Failure {
+// unreachable explains why no node is connected. The failure is lasting once all candidates refuse the client, and
+// every endpoint has been tried.
+func (c *Cluster) unreachable(v *view) *transport.Failure {
 	failure := transport.Failf(codes.Unavailable, "no node of the region %s is connected", v.routes.Region)
-	reason := ""
-	refusals := 0
-	for _, id := range v.ids {
-		if cause := v.members[id].ConnectFailure(); cause != nil {
-			reason = " (" + v.members[id].Address + ": " + cause.Message + ")"
-			if !cause.Transient() {
-				refusals++
-			}
-			if refusals == len(v.ids) {
-				failure.Code = cause.Code
-			}
+	failure.Message += lastReason(v.advertised)
+	for index := range v.fallbacks {
+		failure.Message += lastReason(v.fallbacks[index : index+1])
+	}
+
+	code := codes.Unavailable
+	for _, m := range c.candidates(v) {
+		cause := m.ConnectFailure()
+		if cause == nil || cause.Transient() {
+			return failure
+		}
+		code = cause.Code
+	}
+	if haveAllFailed(v.fallbacks) {
+		failure.Code = code
+	}
+	return failure
+}
+
+func lastReason(members []*member) string {
+	for _, m := range slices.Backward(members) {
+		if cause := m.ConnectFailure(); cause != nil {
+			return " (" + m.Address + ": " + cause.Message + ")"
 		}
 	}
-	failure.Message += reason
-	return failure
+	return ""
 }
 
 // await checks a condition after every change, until it holds or the time is up.
@@ -164,11 +199,12 @@ func (c *Cluster) apply(routes *pb.Routes, source *transport.Node) {
 		if routes.Doubtful {
 			m.avoid = m.Node == source
 		}
-		next.ids = append(next.ids, node.Id)
+		next.advertised = append(next.advertised, &m)
 		next.members[node.Id] = &m
 	}
+	next.fallbacks = c.fallbacks(routes, source)
 	c.view.Store(next)
-	c.notify()
+	c.noteConnections()
 
 	for id, m := range old.members {
 		if kept := next.members[id]; kept == nil || kept.Node != m.Node {
@@ -180,6 +216,6 @@ func (c *Cluster) apply(routes *pb.Routes, source *transport.Node) {
 func (c *Cluster) start(address string, cluster []byte) member {
 	ctx, stop := context.WithCancel(c.lifetime)
 	node := &transport.Node{Address: address, Cluster: cluster, Dialer: c.settings.Dialer}
-	c.tasks.Go(func() { node.Run(ctx, c.notify) })
+	c.tasks.Go(func() { node.Run(ctx, c.noteConnections) })
 	return member{Node: node, stop: stop}
 }

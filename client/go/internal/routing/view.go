@@ -35,9 +35,12 @@ type member struct {
 
 type view struct {
 	routes  *pb.Routes
-	ids     []uint32
 	members map[uint32]*member
 	layouts map[string]*pb.RouteLayout
+	// advertised has the members in the order of their IDs.
+	advertised []*member
+	// fallbacks has the endpoints that are no advertised address.
+	fallbacks []*member
 }
 
 // pick returns the best connected node, or nil. Equal nodes share the load.
@@ -46,54 +49,60 @@ func (v *view) pick(target Target, tried []*transport.Node) *transport.Node {
 	lowest := math.MaxInt
 	equals := 0
 
-	consider := func(ids []uint32, base int) {
-		for _, id := range ids {
-			m := v.members[id]
-			if m == nil || !m.Connected() {
-				continue
-			}
+	consider := func(m *member, base int) {
+		if m == nil || !m.Connected() {
+			return
+		}
 
-			cost := base + m.cost(tried)
-			if cost < lowest {
-				lowest = cost
-				equals = 0
-			}
-			if cost == lowest {
-				if equals++; rand.N(equals) == 0 {
-					best = m.Node
-				}
+		cost := base + m.cost(tried)
+		if cost < lowest {
+			lowest = cost
+			equals = 0
+		}
+		if cost == lowest {
+			if equals++; rand.N(equals) == 0 {
+				best = m.Node
 			}
 		}
 	}
 
-	consider(v.replicas(target), 0)
+	for _, id := range v.replicas(target) {
+		consider(v.members[id], 0)
+	}
 	if lowest >= costNoReplica {
-		consider(v.ids, costNoReplica)
+		for _, m := range v.advertised {
+			consider(m, costNoReplica)
+		}
+	}
+	if best == nil {
+		for _, m := range v.fallbacks {
+			consider(m, costNoReplica)
+		}
 	}
 	return best
 }
 
 // pickForStream gives the parts of a stream the healthy nodes in turn. A whole stream prefers the client's zone.
-func (v *view) pickForStream(part, parts int, tried []*transport.Node) *transport.Node {
-	ids := v.ids
-	prefer := func(holds func(*member) bool) {
-		kept := slices.DeleteFunc(slices.Clone(ids), func(id uint32) bool { return !holds(v.members[id]) })
-		if len(kept) > 0 {
-			ids = kept
-		}
-	}
-
-	prefer(func(m *member) bool { return !slices.Contains(tried, m.Node) })
-	prefer(func(m *member) bool { return !m.avoid && !m.Stalled() && m.ConnectFailure() == nil })
+func pickForStream(members []*member, part, parts int, tried []*transport.Node) *transport.Node {
+	members = prefer(members, func(m *member) bool { return !slices.Contains(tried, m.Node) })
+	members = prefer(members, func(m *member) bool { return !m.avoid && !m.Stalled() && m.ConnectFailure() == nil })
 	if parts <= 1 {
-		prefer(func(m *member) bool { return m.inZone })
+		members = prefer(members, func(m *member) bool { return m.inZone })
 		part = rand.Int()
 	}
 
-	if len(ids) == 0 {
+	if len(members) == 0 {
 		return nil
 	}
-	return v.members[ids[part%len(ids)]].Node
+	return members[part%len(members)].Node
+}
+
+// prefer returns the members for which a condition holds, or all if there are none.
+func prefer(members []*member, holds func(*member) bool) []*member {
+	if kept := slices.DeleteFunc(slices.Clone(members), func(m *member) bool { return !holds(m) }); len(kept) > 0 {
+		return kept
+	}
+	return members
 }
 
 func (m *member) cost(tried []*transport.Node) (cost int) {

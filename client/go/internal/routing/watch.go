@@ -8,6 +8,7 @@ import (
 	"context"
 	"math/rand/v2"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"trefoil.example/trefoil.git/client/go/internal/transport"
@@ -48,9 +49,10 @@ func (c *Cluster) anySource() *transport.Node {
 		address = nodes[rand.N(len(nodes))].Address
 	}
 
-	isThere := func(id uint32) bool { return current.members[id].Address == address }
-	if index := slices.IndexFunc(current.ids, isThere); index >= 0 {
-		return current.members[current.ids[index]].Node
+	for _, m := range slices.Concat(current.advertised, current.fallbacks) {
+		if m.Address == address {
+			return m.Node
+		}
 	}
 	return &transport.Node{Address: address}
 }
@@ -62,9 +64,13 @@ func (c *Cluster) follow(source *transport.Node) {
 	timer := time.AfterFunc(transport.ConnectTimeout, cancel)
 	defer timer.Stop()
 
+	var hasAnswered atomic.Bool
 	c.tasks.Go(func() {
 		for transport.Sleep(ctx, stallCheckInterval) {
-			if source.Stalled() {
+			// Behind a tunnel, an advertised address may stay silent until the timer ends the call.
+			current := c.view.Load()
+			isSilent := !hasAnswered.Load() && !source.Connected()
+			if source.Stalled() || isSilent && c.isForwarded(current) && anyConnected(current.fallbacks) {
 				cancel()
 			}
 		}
@@ -75,6 +81,7 @@ func (c *Cluster) follow(source *transport.Node) {
 		if !mayReplace(routes, c.view.Load().routes) {
 			return false
 		}
+		hasAnswered.Store(true)
 		c.apply(routes, source)
 
 		if !routes.Doubtful {
