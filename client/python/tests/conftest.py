@@ -5,10 +5,12 @@ import contextlib
 import inspect
 import threading
 import uuid
+from collections.abc import Iterator
 
 import pytest
 import trefoil_client as trefoil
 from fake_cluster import PATIENCE_S, FakeCluster
+from trefoil_client.testing import Cluster
 
 
 class Blocking:
@@ -64,6 +66,12 @@ def connect(request, loop):
 @pytest.fixture
 def client(connect, trefoil_cluster):
     return connect(trefoil_cluster.endpoints, keyspace="app")
+
+
+@pytest.fixture
+def three_nodes() -> Iterator[Cluster]:
+    with Cluster(nodes=3) as cluster:
+        yield cluster
 
 
 @pytest.fixture

@@ -8,10 +8,11 @@ from typing import Any, TypeAlias, TypeVar
 
 from grpc import StatusCode
 
-from ._failures import NO_ANSWER, NO_ANSWER_TO_CHECK, Failure, not_sent
+from ._failures import Failure, not_sent
+from ._health import record_cancellation, record_result
 from ._options import Profile
 from ._proto import Message
-from ._routes import PENALTY_S, Node
+from ._routes import Node
 from ._session import Session
 from .errors import ConfigurationError, Error, UnavailableError
 
@@ -29,6 +30,8 @@ class Send:
     message: Message
     timeout: float
     deadline: float
+    # Set by the connection while the call waits for the node, as opposed to a queue in the client.
+    waiting_since: float = 0
 
 
 @dataclass(slots=True)
@@ -84,15 +87,15 @@ class Attempts:
         if is_limited and len(self.session.discovery.routes.nodes) > 1:
             timeout = min(timeout, max(self.session.attempt_timeout, self.session.attempt_share * self.profile.timeout))
 
-        answer = yield Send(node, message, timeout, self._deadline)
-        if isinstance(answer, Failure) and answer.is_transient:
-            node.is_connected = answer.is_answer
-            node.penalty_ends = monotonic() + PENALTY_S
-            if answer is NO_ANSWER or answer is NO_ANSWER_TO_CHECK:
-                self.session.discovery.suspect(node.address)
-        else:
-            node.is_connected = True
-            node.penalty_ends = 0
+        step = Send(node, message, timeout, self._deadline)
+        try:
+            answer = yield step
+        except GeneratorExit:
+            if step.waiting_since:
+                record_cancellation(self.session.discovery, node, step.waiting_since)
+            raise
+
+        record_result(self.session.discovery, node, answer)
         return answer
 
     def retry(self, node: Node, failure: Failure) -> Steps[None]:

@@ -36,6 +36,8 @@ class Failure:
     # The node sent this error, so the connection works.
     is_answer: bool = False
     retry_after_s: float = 0
+    # The client itself delayed the request, so the failure says nothing about the node.
+    is_local: bool = False
 
     @property
     def is_transient(self) -> bool:

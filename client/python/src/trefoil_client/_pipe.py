@@ -16,6 +16,7 @@ from grpc import ChannelConnectivity, StatusCode
 from ._attempts import Send
 from ._cluster_check import check_cluster_async
 from ._failures import CODES, LOST, NO_ANSWER, Failure, not_sent, of_answer, of_call
+from ._health import record_answer, record_result
 from ._proto import ExecuteRequest, Message, PipeRequest, PipeResponse
 from ._routes import Node
 from ._session import Session
@@ -29,7 +30,9 @@ RECONNECT_PAUSE_S = 0.1
 NODE_TIME_SHARE = 0.95
 
 NOT_CONNECTED = not_sent("cannot connect; check that the node runs and accepts the client's certificate")
-OVERLOADED = not_sent("too many requests wait for the node; send fewer at once", StatusCode.RESOURCE_EXHAUSTED)
+OVERLOADED = replace(
+    not_sent("too many requests wait for the node; send fewer at once", StatusCode.RESOURCE_EXHAUSTED), is_local=True
+)
 
 
 @dataclass(slots=True)
@@ -39,11 +42,6 @@ class Operation:
     timer: asyncio.TimerHandle
     # Set when it is sent.
     expires: float = 0
-
-    def finish(self, result: Message | Failure) -> None:
-        self.timer.cancel()
-        if not self.future.done():
-            self.future.set_result(result)
 
 
 class Pipe:
@@ -58,6 +56,7 @@ class Pipe:
         self._queued: OrderedDict[int, Operation] = OrderedDict()
         self._sent: dict[int, Operation] = {}
         self._changed = asyncio.Event()
+        self._is_open = False
         self._is_retired = False
         self._failure = LOST
 
@@ -71,6 +70,9 @@ class Pipe:
         if self.ended_at or len(self._queued) >= QUEUED_MAX:
             future.set_result(NOT_CONNECTED if self.ended_at else OVERLOADED)
             return future
+
+        if not self._is_open:
+            step.waiting_since = monotonic()
 
         number = next(self._ids)
         timer = self._loop.call_later(min(step.timeout, self._session.attempt_timeout), self._expire, number)
@@ -95,6 +97,7 @@ class Pipe:
                 self._failure = refusal
                 return
 
+            self._mark_open()
             pipe = channel.stream_stream(
                 "/trefoil.v1.Data/Pipe", PipeRequest.SerializeToString, PipeResponse.FromString
             )
@@ -109,6 +112,15 @@ class Pipe:
         finally:
             self._end()
             await channel.close()
+
+    def _mark_open(self) -> None:
+        """From now on, the queued operations wait for the client instead of the node."""
+        self._is_open = True
+        if self._node.silent_since:
+            record_answer(self._node)
+
+        for operation in self._queued.values():
+            operation.step.waiting_since = 0
 
     async def _messages(self) -> AsyncIterator[Message]:
         while not self.ended_at:
@@ -132,10 +144,11 @@ class Pipe:
             del self._queued[number]
             timeout = min(step.timeout, step.deadline - now)
             if operation.future.cancelled() or timeout <= 0:
-                operation.finish(OVERLOADED)
+                self._finish(operation, OVERLOADED)
                 continue
 
             operation.expires = now + timeout
+            step.waiting_since = now
             self._sent[number] = operation
             added = message.operations.add(id=number, timeout_ms=int(timeout * NODE_TIME_SHARE * 1000) + 1)
             (added.execute if type(step.message) is ExecuteRequest else added.prepare).CopyFrom(step.message)
@@ -148,17 +161,26 @@ class Pipe:
                 result = getattr(answer, kind)
                 if kind == "error":
                     result = of_answer(CODES.get(result.code, StatusCode.UNKNOWN), result.message, result.detail)
-                operation.finish(result)
+                self._finish(operation, result)
         self._advance()
 
     def _expire(self, number: int) -> None:
         if number in self._queued:
-            self._queued.pop(number).finish(OVERLOADED if self._sent else NOT_CONNECTED)
+            self._finish(self._queued.pop(number), OVERLOADED if self._sent else NOT_CONNECTED)
         elif (left := self._sent[number].expires - monotonic()) > 0:
             self._sent[number].timer = self._loop.call_later(left, self._expire, number)
         else:
-            self._sent.pop(number).finish(NO_ANSWER)
+            self._finish(self._sent.pop(number), NO_ANSWER)
         self._advance()
+
+    def _finish(self, operation: Operation, result: Message | Failure) -> None:
+        operation.timer.cancel()
+        operation.step.waiting_since = 0
+        if operation.future.cancelled():
+            # No request is left to record it.
+            record_result(self._session.discovery, self._node, result)
+        else:
+            operation.future.set_result(result)
 
     def _advance(self) -> None:
         if self._queued:
@@ -174,7 +196,7 @@ class Pipe:
         unsent = NOT_CONNECTED if self._failure.may_be_applied else self._failure
         for operations, failure in ((self._sent, self._failure), (self._queued, unsent)):
             for operation in operations.values():
-                operation.finish(failure)
+                self._finish(operation, failure)
             operations.clear()
 
 

@@ -19,6 +19,10 @@ class Node:
     is_connected: bool = False
     # 0 unless its latest request failed.
     penalty_ends: float = 0
+    # The time of its latest answer, other than a transient error.
+    answered_at: float = 0
+    # The start of the first call that was cancelled since that answer, or 0.
+    silent_since: float = 0
 
 
 class Routes:

@@ -48,6 +48,7 @@ class Connections:
             connection.calls += 1
 
         is_outdated = False
+        step.waiting_since = monotonic()
         try:
             answer = self._call(connection, step)
             if isinstance(answer, Failure):
