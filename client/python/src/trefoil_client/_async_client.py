@@ -5,24 +5,27 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import weakref
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterable
 from typing import TYPE_CHECKING, Any, TypeVar, cast, overload
 
 from ._attempts import Send, Steps
 from ._changes import AsyncChangeStream, ChangeStream
+from ._many import CONCURRENCY, Many
 from ._options import BatchKind, ChangeOptions, ConnectOptions, Options, Values
 from ._page import Page
 from ._pipe import Pipes
 from ._request import Request
 from ._rows import Row
 from ._session import Session
+from ._statements import snapshot
 from ._tracing import span_of
-from .errors import ConfigurationError
+from .errors import ConfigurationError, Error
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
 
 T = TypeVar("T")
+V = TypeVar("V", bound=Values)
 
 
 async def connect_async(endpoints: str | Iterable[str], **options: Unpack[ConnectOptions]) -> AsyncClient:
@@ -59,6 +62,29 @@ class AsyncClient:
     ) -> AsyncResult[Any]:
         """Runs a statement with values by position or by name. `row_type` is called with the columns that it names."""
         return await self._fetch(Request.single(self._session, cql, values, options), row_type)
+
+    async def execute_many(
+        self,
+        cql: str,
+        values: Iterable[V] | AsyncIterable[V],
+        *,
+        concurrency: int = CONCURRENCY,
+        on_result: Callable[[V, AsyncResult[Row]], object] | None = None,
+        on_error: Callable[[V, Error], object] | None = None,
+        **options: Unpack[Options],
+    ) -> int:
+        """Runs a statement once for each item of `values`, in no fixed order, and returns the number of successes.
+
+        At most `concurrency` requests are in progress, each with its own timeout. The callbacks get an item and its
+        outcome. Without `on_error`, the first error stops the run, and is raised once the other requests have ended.
+        Whatever the error, other items may have been applied.
+        """
+        profile = self._session.profile.override(options)
+
+        async def execute(item: Values) -> AsyncResult[Row]:
+            return await self._fetch(Request(self._session, profile, [(cql, snapshot(item))], None), None)
+
+        return await Many(execute, concurrency, on_result, on_error).run(values)
 
     async def batch(
         self, statements: Iterable[tuple[str, Values]], kind: BatchKind = "logged", **options: Unpack[Options]
@@ -101,15 +127,16 @@ class AsyncClient:
 
         answer = None
         try:
-            while True:
-                step = steps.send(answer)
-                if isinstance(step, Send):
-                    answer = await self._pipes.send(step)
-                elif step.event:
-                    with contextlib.suppress(asyncio.TimeoutError):
-                        await asyncio.wait_for(step.event.wait(), step.seconds)
-                else:
-                    await asyncio.sleep(step.seconds)
+            with self._session.stalls:
+                while True:
+                    step = steps.send(answer)
+                    if isinstance(step, Send):
+                        answer = await self._pipes.send(step)
+                    elif step.event:
+                        with contextlib.suppress(asyncio.TimeoutError):
+                            await asyncio.wait_for(step.event.wait(), step.seconds)
+                    else:
+                        await asyncio.sleep(step.seconds)
         except StopIteration as end:
             return cast(T, end.value)
         finally:

@@ -2,13 +2,13 @@
 
 import random
 from collections.abc import Generator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from time import monotonic
 from typing import Any, TypeAlias, TypeVar
 
 from grpc import StatusCode
 
-from ._failures import Failure, not_sent
+from ._failures import BUSY, Failure, not_sent
 from ._health import record_cancellation, record_result
 from ._options import Profile
 from ._proto import Message
@@ -52,7 +52,9 @@ class Attempts:
     def __init__(self, session: Session, profile: Profile) -> None:
         self.session = session
         self.profile = profile
-        self._deadline = monotonic() + profile.timeout
+        now = monotonic()
+        self._deadline = now + profile.timeout
+        self._earlier_stalls_s = session.stalls.total_s(now)
         self._tried: set[Node] = set()
         self._failures = 0
         self._backoff_s = BACKOFF_S_MIN
@@ -64,8 +66,13 @@ class Attempts:
         """Raises the request's error if it must end."""
         if self.session.is_closed:
             raise ConfigurationError("the client is closed")
-        left = self._deadline - monotonic()
+
+        now = monotonic()
+        left = self._deadline - now
         if left <= 0:
+            stalled_s = self.session.stalls.total_s(now) - self._earlier_stalls_s
+            if self._last is NOT_TRIED and stalled_s > self.profile.timeout / 2:
+                self._last = replace(BUSY, code=NOT_TRIED.code)
             raise self._give_up(f"timed out after {self.profile.timeout} s")
         return left
 
@@ -106,7 +113,7 @@ class Attempts:
         # A node's answer says more than the refused connections that follow it.
         if failure.is_answer or not self._last.is_answer:
             self._last = failure
-            self._context = f"{node.address}: "
+            self._context = "" if failure.is_local else f"{node.address}: "
         self._tried.add(node)
 
         if failure.was_sent:

@@ -50,6 +50,15 @@ class Failure:
 NO_ANSWER = Failure(StatusCode.DEADLINE_EXCEEDED, "the node did not respond in time")
 NO_ANSWER_TO_CHECK = replace(NO_ANSWER, may_be_applied=False, was_sent=False)
 LOST = Failure(StatusCode.UNAVAILABLE, "the connection was lost")
+BUSY = Failure(
+    StatusCode.RESOURCE_EXHAUSTED,
+    "the request waited too long in this process; send fewer at once, as execute_many does, and do not block the "
+    "event loop",
+    may_be_applied=False,
+    was_sent=False,
+    is_local=True,
+)
+SENT_LATE = replace(BUSY, code=StatusCode.DEADLINE_EXCEEDED, may_be_applied=True, was_sent=True)
 
 
 def not_sent(reason: str, code: StatusCode = StatusCode.UNAVAILABLE) -> Failure:

@@ -15,7 +15,18 @@ from grpc import ChannelConnectivity, StatusCode
 
 from ._attempts import Send
 from ._cluster_check import check_cluster_async
-from ._failures import CODES, LOST, NO_ANSWER, Failure, not_sent, of_answer, of_call
+from ._failures import (
+    BUSY,
+    CODES,
+    LOST,
+    NO_ANSWER,
+    NO_ANSWER_TO_CHECK,
+    SENT_LATE,
+    Failure,
+    not_sent,
+    of_answer,
+    of_call,
+)
 from ._health import record_answer, record_result
 from ._proto import ExecuteRequest, Message, PipeRequest, PipeResponse
 from ._routes import Node
@@ -30,9 +41,6 @@ RECONNECT_PAUSE_S = 0.1
 NODE_TIME_SHARE = 0.95
 
 NOT_CONNECTED = not_sent("cannot connect; check that the node runs and accepts the client's certificate")
-OVERLOADED = replace(
-    not_sent("too many requests wait for the node; send fewer at once", StatusCode.RESOURCE_EXHAUSTED), is_local=True
-)
 
 
 @dataclass(slots=True)
@@ -40,8 +48,16 @@ class Operation:
     step: Send
     future: asyncio.Future[Any]
     timer: asyncio.TimerHandle
-    # Set when it is sent.
-    expires: float = 0
+    # The time limit of its current wait, in the queue or for its answer. The loop's stalls do not count.
+    limit_s: float
+    # The start of that wait, by `Pipe._clock`.
+    since: float
+    # The start of its time in the pipe, apart from the wait for the connection.
+    queued_at: float
+
+    def is_delayed_locally(self, node_s: float) -> bool:
+        """Whether it has spent more time in the client than the given time with the node."""
+        return monotonic() - self.queued_at - node_s > node_s
 
 
 class Pipe:
@@ -68,15 +84,17 @@ class Pipe:
     def send(self, step: Send) -> asyncio.Future[Any]:
         future = self._loop.create_future()
         if self.ended_at or len(self._queued) >= QUEUED_MAX:
-            future.set_result(NOT_CONNECTED if self.ended_at else OVERLOADED)
+            future.set_result(NOT_CONNECTED if self.ended_at and self._failure is not BUSY else BUSY)
             return future
 
+        now = monotonic()
         if not self._is_open:
-            step.waiting_since = monotonic()
+            step.waiting_since = now
 
         number = next(self._ids)
-        timer = self._loop.call_later(min(step.timeout, self._session.attempt_timeout), self._expire, number)
-        self._queued[number] = Operation(step, future, timer)
+        limit_s = min(step.timeout, self._session.attempt_timeout)
+        timer = self._loop.call_later(limit_s, self._expire, number)
+        self._queued[number] = Operation(step, future, timer, limit_s, since=self._clock(now), queued_at=now)
         self._changed.set()
         return future
 
@@ -93,8 +111,10 @@ class Pipe:
                     return
                 await channel.wait_for_state_change(state)
 
+            begun = self._clock(monotonic())
             if refusal := await check_cluster_async(channel, self._session.channels, self._session.answer_s):
-                self._failure = refusal
+                was_stalled = self._clock(monotonic()) - begun < self._session.answer_s / 2
+                self._failure = BUSY if refusal is NO_ANSWER_TO_CHECK and was_stalled else refusal
                 return
 
             self._mark_open()
@@ -119,8 +139,10 @@ class Pipe:
         if self._node.silent_since:
             record_answer(self._node)
 
+        clock = self._clock(monotonic())
         for operation in self._queued.values():
             operation.step.waiting_since = 0
+            operation.queued_at += clock - operation.since
 
     async def _messages(self) -> AsyncIterator[Message]:
         while not self.ended_at:
@@ -133,6 +155,7 @@ class Pipe:
     def _take_group(self) -> Message:
         message = PipeRequest()
         now = monotonic()
+        clock = self._clock(now)
         size = 0
         while self._queued and len(self._sent) < IN_FLIGHT_MAX:
             number, operation = next(iter(self._queued.items()))
@@ -144,10 +167,11 @@ class Pipe:
             del self._queued[number]
             timeout = min(step.timeout, step.deadline - now)
             if operation.future.cancelled() or timeout <= 0:
-                self._finish(operation, OVERLOADED)
+                self._finish(operation, BUSY)
                 continue
 
-            operation.expires = now + timeout
+            operation.limit_s = timeout
+            operation.since = clock
             step.waiting_since = now
             self._sent[number] = operation
             added = message.operations.add(id=number, timeout_ms=int(timeout * NODE_TIME_SHARE * 1000) + 1)
@@ -161,17 +185,35 @@ class Pipe:
                 result = getattr(answer, kind)
                 if kind == "error":
                     result = of_answer(CODES.get(result.code, StatusCode.UNKNOWN), result.message, result.detail)
+                    if result.code is StatusCode.DEADLINE_EXCEEDED and self._was_cut_short(operation):
+                        result = replace(result, reason=BUSY.reason, is_local=True)
                 self._finish(operation, result)
         self._advance()
 
     def _expire(self, number: int) -> None:
-        if number in self._queued:
-            self._finish(self._queued.pop(number), OVERLOADED if self._sent else NOT_CONNECTED)
-        elif (left := self._sent[number].expires - monotonic()) > 0:
-            self._sent[number].timer = self._loop.call_later(left, self._expire, number)
+        operation = self._queued.get(number) or self._sent[number]
+        now = monotonic()
+        waited_s = self._clock(now) - operation.since
+        if (left := min(operation.limit_s - waited_s, operation.step.deadline - now)) > 0:
+            operation.timer = self._loop.call_later(left, self._expire, number)
+            return
+
+        is_delayed = operation.is_delayed_locally(waited_s)
+        if self._sent.pop(number, None):
+            self._finish(operation, SENT_LATE if is_delayed else NO_ANSWER)
         else:
-            self._finish(self._sent.pop(number), NO_ANSWER)
+            # If the node has stopped, the operations that were sent show it.
+            is_in_line = self._is_open and (self._sent or self._node.answered_at > operation.queued_at)
+            self._finish(self._queued.pop(number), BUSY if is_delayed or is_in_line else NOT_CONNECTED)
         self._advance()
+
+    def _was_cut_short(self, operation: Operation) -> bool:
+        """Whether the wait in the queue left the node less than half of the attempt's time."""
+        return operation.limit_s < operation.step.timeout / 2 and operation.is_delayed_locally(operation.limit_s)
+
+    def _clock(self, now: float) -> float:
+        """A time that stands still while the loop is stalled, because no answer can be read then."""
+        return now - self._session.stalls.total_s(now)
 
     def _finish(self, operation: Operation, result: Message | Failure) -> None:
         operation.timer.cancel()

@@ -9,6 +9,7 @@ from typing import Any
 from ._channels import Channels
 from ._discovery import Discovery
 from ._options import LEVELS, ConnectOptions, Profile, check_names, choice, seconds
+from ._stalls import Stalls
 from ._statements import StatementCache
 from ._timestamps import Timestamps
 from .errors import ConfigurationError, InvalidRequestError
@@ -63,6 +64,7 @@ class Session:
         self.statements = StatementCache()
         self.timestamps = Timestamps()
         self.budget = Budget()
+        self.stalls = Stalls()
         # The change streams by their `id`. They close with the client.
         self.streams: weakref.WeakValueDictionary[int, Any] = weakref.WeakValueDictionary()
 
