@@ -6,3 +6,7 @@ CREATE TABLE app.kinds (
     k uuid PRIMARY KEY, at timestamp, day date, clock time, span duration, price decimal, ratio float, host inet,
     number int, words list<text>, groups set<frozen<set<int>>>, zeros map<double, int>, place frozen<point>
 );
+CREATE TYPE app.stop (zipCode text, at frozen<point>);
+CREATE TABLE app.trips (
+    k uuid PRIMARY KEY, start stop, stops list<frozen<stop>>, seen set<frozen<point>>, named map<text, frozen<stop>>
+);

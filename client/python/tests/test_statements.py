@@ -1,11 +1,12 @@
 """Values, rows and options in their Python forms. The shared suite in tests/clients covers every type's extremes."""
 
 import pickle
+import uuid
 from dataclasses import dataclass
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from ipaddress import ip_address
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import pytest
 import trefoil_client as trefoil
@@ -155,3 +156,16 @@ def test_the_cache_keeps_the_latest_statements_and_no_passwords(fake, monkeypatc
 def test_warnings_are_returned_and_logged(connect, fake, caplog):
     assert connect(fake.endpoints).execute(READ, trace=True).warnings == ["careful"]
     assert "careful" in caplog.text
+
+
+@pytest.mark.filterwarnings("error::RuntimeWarning")
+def test_the_truth_of_a_result_warns(client: Any, key: uuid.UUID) -> None:
+    def warning_of(result: Any) -> str:
+        with pytest.warns(RuntimeWarning, match="always true") as caught:
+            assert getattr(result, "wrapped", result)
+        assert caught[0].filename == __file__
+        return str(caught[0].message)
+
+    assert "result.one() is not None" in warning_of(client.execute(SELECT, [key]))
+    assert "result.applied" in warning_of(client.execute(INSERT + " IF NOT EXISTS", [key, 1, "Ada"]))
+    assert len(client.execute(SELECT, [key], page_rows=1).all()) == 1

@@ -4,6 +4,7 @@ from ._async_client import AsyncClient, AsyncResult, connect_async
 from ._change_events import ChangeBatch, ChangedCell, ChangeEvent, ChangeKind, ChangeRange, ChangeSchema
 from ._changes import AsyncChangeStream, ChangeStream
 from ._client import Client, Result, connect
+from ._nested import nested_dict
 from ._options import BatchKind, ChangeOptions, ConnectOptions, Consistency, Options, SerialConsistency, Values
 from ._rows import Row
 from .errors import (
@@ -22,5 +23,5 @@ __all__ = [
     "ChangeBatch", "ChangeEvent", "ChangeKind", "ChangeOptions", "ChangeRange", "ChangeSchema", "ChangeStream",
     "ChangedCell", "Client", "ConfigurationError", "ConnectOptions", "Consistency", "Date", "Duration", "Error",
     "InvalidRequestError", "Options", "Pairs", "PermissionDeniedError", "Result", "Row", "SerialConsistency", "Time",
-    "Timestamp", "UnavailableError", "UnknownOutcomeError", "Values", "connect", "connect_async",
+    "Timestamp", "UnavailableError", "UnknownOutcomeError", "Values", "connect", "connect_async", "nested_dict",
 ]  # fmt: skip

@@ -150,7 +150,7 @@ class AsyncResult(Page[T]):
 
     async def __aiter__(self) -> AsyncIterator[T]:
         result: AsyncResult[T] | None = self
-        while result:
+        while result is not None:
             for row in result.page:
                 yield row
             result = await result._next() if result._next else None

@@ -116,7 +116,7 @@ class Result(Page[T]):
 
     def __iter__(self) -> Iterator[T]:
         result: Result[T] | None = self
-        while result:
+        while result is not None:
             yield from result.page
             result = result._next() if result._next else None
 

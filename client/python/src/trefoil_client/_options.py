@@ -21,7 +21,12 @@ class Dataclass(Protocol):
     __dataclass_fields__: ClassVar[dict[str, Any]]
 
 
-Values: TypeAlias = Sequence[Any] | Mapping[str, Any] | Dataclass
+class PydanticModel(Protocol):
+    @property
+    def model_extra(self) -> dict[str, Any] | None: ...
+
+
+Values: TypeAlias = Sequence[Any] | Mapping[str, Any] | Dataclass | PydanticModel
 Consistency: TypeAlias = Literal["ONE", "TWO", "THREE", "QUORUM", "ALL", "LOCAL_ONE", "LOCAL_QUORUM", "EACH_QUORUM"]
 SerialConsistency: TypeAlias = Literal["SERIAL", "LOCAL_SERIAL"]
 BatchKind: TypeAlias = Literal["logged", "unlogged", "counter"]

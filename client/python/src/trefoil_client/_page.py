@@ -2,10 +2,12 @@
 
 import functools
 import inspect
+import warnings
 from collections.abc import Callable, Iterable
 from typing import Any, Generic, TypeVar
 
 from ._codecs import codec_of
+from ._nested import build
 from ._proto import Message, ResultColumn
 from ._rows import ROW_CLASSES_MAX, Row, row_class
 
@@ -65,6 +67,13 @@ class Page(Generic[T]):
         self._row_type = row_type
         self._rows: list[T] | None = None
 
+    def __bool__(self) -> bool:
+        """Always true. It warns, because the Cassandra driver's result is false if it has no rows."""
+        one = "await result.one()" if hasattr(self, "__aiter__") else "result.one()"
+        advice = "test `result.applied`" if self.columns[:1] == ("[applied]",) else f"test `{one} is not None`"
+        warnings.warn(f"a result is always true, even without rows; {advice}", RuntimeWarning, stacklevel=2)
+        return True
+
     @property
     def page(self) -> list[T]:
         """The rows of this page alone. It can be short or empty even if more pages follow."""
@@ -72,7 +81,7 @@ class Page(Generic[T]):
             rows: list[Any] = self._columns.decode(self._response.rows)
             if self._row_type and rows:
                 arguments = _arguments(self._row_type, self.columns)
-                rows = [self._row_type(**{name: row[at] for name, at in arguments}) for row in map(tuple, rows)]
+                rows = [build(self._row_type, {name: row[at] for name, at in arguments}) for row in map(tuple, rows)]
             self._rows = rows
         return self._rows
 

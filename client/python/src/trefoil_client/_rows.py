@@ -4,7 +4,7 @@ import collections
 import dataclasses
 import functools
 from collections.abc import Collection, Mapping
-from typing import Any, ClassVar, SupportsIndex
+from typing import Any, ClassVar, SupportsIndex, cast
 
 ROW_CLASSES_MAX = 1024
 
@@ -53,12 +53,16 @@ def row_class(names: tuple[str, ...]) -> type[Row]:
 
 
 def named_fields(value: Any) -> Mapping[str, Any] | None:
-    """The fields of a mapping, dataclass, named tuple or row. None for other values."""
+    """The fields of a mapping, dataclass, named tuple, row or pydantic model. None for other values."""
     if isinstance(value, Mapping):
         return value
     if dataclasses.is_dataclass(type(value)):
         return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
-    return value._asdict() if hasattr(value, "_asdict") else None
+    if hasattr(value, "_asdict"):
+        return cast("Mapping[str, Any]", value._asdict())
+    if isinstance(value, Collection) or not hasattr(type(value), "model_fields"):
+        return None
+    return {name: getattr(value, name) for name in type(value).model_fields} | (value.model_extra or {})
 
 
 def by_name(given: Mapping[str, Any], known: Collection[str], noun: str) -> dict[str, Any]:
