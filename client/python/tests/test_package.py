@@ -3,27 +3,13 @@
 import json
 import re
 import shlex
-import subprocess
-import sys
-from pathlib import Path
 
 import pytest
 import sqlite_copy
 import trefoil_client as trefoil
 from google.protobuf.descriptor_pb2 import FileDescriptorSet
-from trefoil_client.testing import WAIT_S_MAX, Cluster
-
-PACKAGE = Path(__file__).resolve().parents[1]
-
-
-def python(directory, *arguments):
-    done = subprocess.run([sys.executable, *arguments], cwd=directory, capture_output=True, timeout=WAIT_S_MAX)
-    assert done.returncode == 0, (done.stdout + done.stderr).decode()
-    return done.stdout.decode()
-
-
-def blocks(page, language):
-    return re.findall(rf"^```{language}\n(.*?)^```", (PACKAGE.parents[1] / page).read_text(), re.MULTILINE | re.DOTALL)
+from programs import PACKAGE, blocks, python
+from trefoil_client.testing import Cluster
 
 
 def test_the_descriptors_are_current(tmp_path):
@@ -57,7 +43,8 @@ def test_the_programs_of_the_manual_and_the_readme(tmp_path):
     def run(program):
         return python(tmp_path, "-c", for_cluster(program)).splitlines()
 
-    threads, tasks, test = blocks("docs/python.md", "python")
+    # test_web.py runs the two recipes.
+    threads, tasks, _, _, test = blocks("docs/python.md", "python")
     (tmp_path / "schema.cql").write_text(*blocks("docs/python.md", "sql"))
     (tmp_path / "pytest.ini").write_text(*blocks("docs/python.md", "ini"))
     (tmp_path / "test_users.py").write_text(test)

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast, overload
 
 from ._attempts import Send, Steps
 from ._changes import AsyncChangeStream, ChangeStream
+from ._greenlets import adapt_to_greenlets
 from ._many import CONCURRENCY, Many
 from ._options import BatchKind, ChangeOptions, ConnectOptions, Options, Values
 from ._page import Page
@@ -30,6 +31,7 @@ V = TypeVar("V", bound=Values)
 
 async def connect_async(endpoints: str | Iterable[str], **options: Unpack[ConnectOptions]) -> AsyncClient:
     """Connects to a cluster. The endpoints are the `host:port` of some nodes, in a list or separated by commas."""
+    adapt_to_greenlets(is_async=True)
     session = Session(endpoints, options, asyncio.Event)
     client = AsyncClient(session)
     try:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast, overload
 
 from ._attempts import Send, Steps
 from ._changes import ChangeStream
+from ._greenlets import adapt_to_greenlets
 from ._options import BatchKind, ChangeOptions, ConnectOptions, Options, Values
 from ._page import Page
 from ._request import Request
@@ -26,6 +27,7 @@ T = TypeVar("T")
 
 def connect(endpoints: str | Iterable[str], **options: Unpack[ConnectOptions]) -> Client:
     """Connects to a cluster. The endpoints are the `host:port` of some nodes, in a list or separated by commas."""
+    adapt_to_greenlets(is_async=False)
     session = Session(endpoints, options, threading.Event)
     client = Client(session)
     try:

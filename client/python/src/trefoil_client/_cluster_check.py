@@ -5,6 +5,7 @@ also checks the header of each call, which covers a channel that has reconnected
 """
 
 from dataclasses import replace
+from time import monotonic
 from typing import Any
 
 import grpc
@@ -12,6 +13,10 @@ import grpc
 from ._channels import Channels
 from ._failures import NO_ANSWER, NO_ANSWER_TO_CHECK, Failure, not_sent, of_call
 from ._proto import Routes, RoutesRequest
+from .errors import ConfigurationError, Error
+
+# A deadline that expires within this time, though it was at least a second away, shows a wrong clock.
+AT_ONCE_S_MAX = 0.3
 
 OTHER_CLUSTER = Failure(
     grpc.StatusCode.UNAVAILABLE,
@@ -23,16 +28,32 @@ OTHER_CLUSTER = Failure(
 )
 
 
+class _WrongClock(Failure):
+    def error(self, context: str = "") -> Error:
+        return ConfigurationError(self.reason)
+
+
+# gRPC computes a deadline from `time.time`, and compares it with the system's clock.
+WRONG_CLOCK = _WrongClock(
+    grpc.StatusCode.FAILED_PRECONDITION,
+    "gRPC's deadlines expire at once, because time.time() is behind the system's clock; with freezegun, pass "
+    'ignore=["grpc", "trefoil_client"]',
+    may_be_applied=False,
+    was_sent=False,
+)
+
+
 def watch_routes(channel: Any) -> Any:
     return channel.unary_stream("/trefoil.v1.Routing/WatchRoutes", RoutesRequest.SerializeToString, Routes.FromString)
 
 
 def check_cluster(channel: Any, channels: Channels, timeout: float) -> Failure | None:
+    begun = monotonic()
     call = watch_routes(channel)(RoutesRequest(), timeout=timeout, metadata=channels.metadata)
     try:
         return _judge(next(call, None), channels)
     except grpc.RpcError as error:
-        return _unsent(error)
+        return _unsent(error, begun, timeout)
     finally:
         # A call that an interceptor wraps cannot be cancelled, and ends with its timeout.
         if hasattr(call, "cancel"):
@@ -40,11 +61,12 @@ def check_cluster(channel: Any, channels: Channels, timeout: float) -> Failure |
 
 
 async def check_cluster_async(channel: Any, channels: Channels, timeout: float) -> Failure | None:
+    begun = monotonic()
     call = watch_routes(channel)(RoutesRequest(), timeout=timeout, metadata=channels.metadata)
     try:
         return _judge(await call.read(), channels)
     except grpc.RpcError as error:
-        return _unsent(error)
+        return _unsent(error, begun, timeout)
     finally:
         call.cancel()
 
@@ -55,10 +77,10 @@ def _judge(first: object, channels: Channels) -> Failure | None:
     return None if first.cluster_id == channels.cluster_id else OTHER_CLUSTER
 
 
-def _unsent(error: Any) -> Failure:
+def _unsent(error: Any, begun: float, timeout: float) -> Failure:
     failure = of_call(error)
     if failure is NO_ANSWER:
-        return NO_ANSWER_TO_CHECK
+        return WRONG_CLOCK if timeout >= 1 and monotonic() - begun < AT_ONCE_S_MAX else NO_ANSWER_TO_CHECK
     if failure.code is grpc.StatusCode.UNAUTHENTICATED:
         return failure
     return replace(failure, code=grpc.StatusCode.UNAVAILABLE, may_be_applied=False, was_sent=False)
