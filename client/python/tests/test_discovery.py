@@ -69,10 +69,10 @@ def test_foreign_and_old_routes_are_ignored(fake, monkeypatch, cluster_id, epoch
 
 
 def test_another_cluster_at_an_advertised_address_gets_no_request(connect, fake):
-    fake.members = fake.nodes[1:]
-    for node in fake.members:
+    fake.nodes[0].region = "west"
+    for node in fake.nodes[1:]:
         node.cluster_id = b"theirs"
-    client = connect(fake.endpoints[0])
+    client = connect(fake.endpoints[0], region="east")
 
     with pytest.raises(trefoil.UnavailableError, match="belongs to another cluster"):
         client.execute(INCREMENT, timeout=5)

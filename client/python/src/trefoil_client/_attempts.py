@@ -91,7 +91,7 @@ class Attempts:
             self.session.channels.check_password_is_safe(node.address)
 
         timeout = self.time_left()
-        if is_limited and len(self.session.discovery.routes.nodes) > 1:
+        if is_limited and self._count(is_local=False) > 1:
             timeout = min(timeout, max(self.session.attempt_timeout, self.session.attempt_share * self.profile.timeout))
 
         step = Send(node, message, timeout, self._deadline)
@@ -122,14 +122,20 @@ class Attempts:
                 raise self._give_up(f"{ATTEMPTS_MAX} attempts failed")
             if not self.session.budget.withdraw():
                 raise self._give_up("too many requests are failing to retry this one")
-        elif len(self._tried) < self.session.discovery.routes.count(self.profile.is_local):
+        elif len(self._tried) < self._count(self.profile.is_local):
             return
 
         yield Wait(min(self.time_left(), max(failure.retry_after_s, self._backoff_s * random.random())))
         self._backoff_s = min(2 * self._backoff_s, BACKOFF_S_MAX)
 
     def _untried(self, keyspace: str, token: int | None) -> Node | None:
-        return self.session.discovery.routes.choose(keyspace, token, self.profile.is_local, self._tried, monotonic())
+        discovery = self.session.discovery
+        detour = discovery.reachability.detour
+        return discovery.routes.choose(keyspace, token, self.profile.is_local, self._tried, monotonic(), detour)
+
+    def _count(self, is_local: bool) -> int:
+        discovery = self.session.discovery
+        return discovery.routes.count(is_local, discovery.reachability.detour)
 
     def _give_up(self, why: str) -> Error:
         where = f" in the region {self.session.discovery.routes.region}" if self.profile.is_local else ""

@@ -20,6 +20,7 @@ from ._cluster_check import check_cluster
 from ._failures import LOST, NO_ANSWER, NO_ANSWER_TO_CHECK, REFUSED_CALL, Failure, of_call
 from ._options import ChangeOptions, check_names, choice, seconds
 from ._proto import ChangesRequest, Message
+from ._routes import Node
 from ._session import Session
 from .errors import ConfigurationError, Error, InvalidRequestError, UnavailableError
 
@@ -66,14 +67,15 @@ def _request(default_keyspace: str, table: str, options: ChangeOptions) -> Messa
 class _Call:
     """One call. It has its own connection, so that a slow consumer delays no other request."""
 
-    def __init__(self, channels: Channels, address: str, request: Message) -> None:
-        self.address = address
+    def __init__(self, channels: Channels, node: Node, request: Message) -> None:
+        self.address = node.address
         self.cursors = 0
         self.stalled_s = 0.0
         self._decoder: Decoder | None = None
         self._has_expired = False
 
-        self.channel = channels.open(address)
+        self.channel = channels.open(node.address)
+        self._required_region = node.required_region
         self._channels = channels
         self._request = request
         self._messages: Iterator[Message] | None = None
@@ -85,7 +87,7 @@ class _Call:
         timer.start()
         try:
             if self._messages is None:
-                if failure := check_cluster(self.channel, self._channels, SILENCE_S_MAX):
+                if failure := check_cluster(self.channel, self._channels, SILENCE_S_MAX, self._required_region):
                     return failure
                 self._messages = self._open()
             message = next(self._messages)
@@ -190,15 +192,16 @@ class ChangeStream:
             self._back_off(call.address, answer, monotonic() - begun)
         return None
 
-    def _choose(self) -> str:
+    def _choose(self) -> Node:
         routes = self._session.discovery.routes
-        addresses = routes.for_stream(self._request.part if self._request.parts > 1 else None)
-        if not addresses:
+        part = self._request.part if self._request.parts > 1 else None
+        nodes = routes.for_stream(part, self._session.discovery.reachability.detour)
+        if not nodes:
             raise UnavailableError(f"the region {routes.region} has no nodes")
 
-        if set(addresses).issubset(self._tried):
+        if all(node.address in self._tried for node in nodes):
             self._tried.clear()
-        return next(address for address in addresses if address not in self._tried)
+        return next(node for node in nodes if node.address not in self._tried)
 
     def _advance(self, call: _Call, batch: ChangeBatch, waited_s: float) -> None:
         is_stalled = batch.waiting_for and not batch.events
@@ -221,6 +224,8 @@ class ChangeStream:
             raise InvalidRequestError(failure.reason, failure.code)
         if failure.code in REFUSED_CALL:
             raise failure.error()
+        if not failure.is_answer or not failure.was_sent:
+            self._session.discovery.reachability.report_failure()
         if failure is NO_ANSWER or failure is NO_ANSWER_TO_CHECK:
             self._session.discovery.suspect(address)
 

@@ -12,7 +12,7 @@ import grpc
 
 from ._channels import Channels
 from ._failures import NO_ANSWER, NO_ANSWER_TO_CHECK, Failure, not_sent, of_call
-from ._proto import Routes, RoutesRequest
+from ._proto import Message, Routes, RoutesRequest
 from .errors import ConfigurationError, Error
 
 # A deadline that expires within this time, though it was at least a second away, shows a wrong clock.
@@ -26,6 +26,7 @@ OTHER_CLUSTER = Failure(
     was_sent=False,
     is_answer=True,
 )
+OTHER_REGION = replace(OTHER_CLUSTER, reason="this endpoint now leads to another region; use one in the local region")
 
 
 class _WrongClock(Failure):
@@ -47,7 +48,8 @@ def watch_routes(channel: Any) -> Any:
     return channel.unary_stream("/trefoil.v1.Routing/WatchRoutes", RoutesRequest.SerializeToString, Routes.FromString)
 
 
-def check_cluster(channel: Any, channels: Channels, timeout: float) -> Failure | None:
+def first_routes(channel: Any, channels: Channels, timeout: float) -> Message | Failure:
+    """The routes of the answering node's own region, if it belongs to the client's cluster."""
     begun = monotonic()
     call = watch_routes(channel)(RoutesRequest(), timeout=timeout, metadata=channels.metadata)
     try:
@@ -60,21 +62,32 @@ def check_cluster(channel: Any, channels: Channels, timeout: float) -> Failure |
             call.cancel()
 
 
-async def check_cluster_async(channel: Any, channels: Channels, timeout: float) -> Failure | None:
+def check_cluster(channel: Any, channels: Channels, timeout: float, region: str) -> Failure | None:
+    """Also checks the node's region, unless `region` is empty."""
+    return _check_region(first_routes(channel, channels, timeout), region)
+
+
+async def check_cluster_async(channel: Any, channels: Channels, timeout: float, region: str) -> Failure | None:
     begun = monotonic()
     call = watch_routes(channel)(RoutesRequest(), timeout=timeout, metadata=channels.metadata)
     try:
-        return _judge(await call.read(), channels)
+        return _check_region(_judge(await call.read(), channels), region)
     except grpc.RpcError as error:
         return _unsent(error, begun, timeout)
     finally:
         call.cancel()
 
 
-def _judge(first: object, channels: Channels) -> Failure | None:
+def _judge(first: object, channels: Channels) -> Message | Failure:
     if not isinstance(first, Routes):
         return not_sent("the node closed the stream of routes")
-    return None if first.cluster_id == channels.cluster_id else OTHER_CLUSTER
+    return first if first.cluster_id == channels.cluster_id else OTHER_CLUSTER
+
+
+def _check_region(answer: Message | Failure, region: str) -> Failure | None:
+    if isinstance(answer, Failure):
+        return answer
+    return OTHER_REGION if region and answer.region != region else None
 
 
 def _unsent(error: Any, begun: float, timeout: float) -> Failure:

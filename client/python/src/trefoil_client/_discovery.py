@@ -14,7 +14,8 @@ import grpc
 from . import _failures, _proto
 from ._channels import LOG, Channels, split_address
 from ._cluster_check import OTHER_CLUSTER, watch_routes
-from ._routes import Routes
+from ._reachability import Reachability
+from ._routes import Node, Routes
 from ._wrong_port import diagnose
 from .errors import AuthenticationError, ConfigurationError, Error, UnavailableError
 
@@ -34,8 +35,9 @@ class Discovery:
     def __init__(self, channels: Channels, region: str | None, zone: str | None, answer_s: float) -> None:
         self.routes = Routes(_proto.Routes(), zone, {})
         self.catch_up_end_us = 0
-        # Called on the thread when nodes have left the routes.
+        # Called on a background thread when nodes may have left the routes or the detour.
         self.on_removal: Callable[[], object] = lambda: None
+        self.reachability = Reachability(channels, answer_s, lambda: self.routes, lambda: self.on_removal())
 
         self._channels = channels
         self._region = region
@@ -51,10 +53,12 @@ class Discovery:
         self._expiry_changed = threading.Condition()
 
     def connect(self, timeout: float) -> None:
-        """Starts the thread, and waits for the first routes."""
+        """Starts the threads, and waits for the first routes and for a way to reach their nodes."""
+        deadline = time.monotonic() + timeout
         self._thread.start()
         self._decided.wait(timeout)
         if self.routes.cluster_id:
+            self.reachability.start(deadline - time.monotonic())
             return
 
         problems = dict(self._problems)
@@ -63,6 +67,13 @@ class Discovery:
                 raise problem
         reasons = "; ".join(f"{address}: {problems.get(address, 'no answer')}" for address in self._channels.endpoints)
         raise UnavailableError(f"cannot connect within {timeout} s; check that the nodes run: {reasons}")
+
+    def uses(self, node: Node) -> bool:
+        """Whether the node's connection is still needed."""
+        if self.routes.nodes.get(node.address) is node:
+            return True
+        detour = self.reachability.detour
+        return detour is not None and node in detour.nodes(is_local=False)
 
     def suspect(self, address: str) -> None:
         """Leaves a node that does not answer requests, because it would not report its own failure."""
@@ -73,15 +84,19 @@ class Discovery:
         self._stopped.set()
         self._decided.set()
         self._expire_at(0)
+        self.reachability.stop()
 
     def join(self) -> None:
-        if self._thread.is_alive() and self._thread is not threading.current_thread():
-            self._thread.join(STOP_S_MAX)
+        for thread in (self._thread, self.reachability.thread):
+            if thread.is_alive() and thread is not threading.current_thread():
+                thread.join(STOP_S_MAX)
 
     def _run(self) -> None:
         while not self._stopped.is_set():
             was_connected = bool(self.routes.cluster_id)
-            nodes = sorted(self.routes.nodes.values(), key=lambda node: (node.penalty_ends, random.random()))
+            detour = self.reachability.detour
+            usable = detour.nodes(is_local=False) if detour else self.routes.nodes.values()
+            nodes = sorted(usable, key=lambda node: (node.penalty_ends, random.random()))
             addresses = dict.fromkeys([node.address for node in nodes] + self._channels.endpoints)
 
             for address in sorted(addresses, key=lambda address: was_connected and address == self._watched):
@@ -90,11 +105,16 @@ class Discovery:
                 if not self.routes.cluster_id:
                     self._problems[address] = problem
                 elif not was_connected:
+                    self.reachability.report_failure()
                     break
 
                 is_refused = was_connected and isinstance(problem, AuthenticationError)
+                if was_connected and not is_refused:
+                    self.reachability.report_failure()
                 if self._stopped.wait(REFUSED_PAUSE_S if is_refused else NODE_PAUSE_S):
                     return
+                if self.reachability.detour and not detour:
+                    break
 
             # One node may lag behind on a new role, so a refusal counts only once every endpoint has been tried.
             if not all(isinstance(problem, UnavailableError) for problem in self._problems.values()):

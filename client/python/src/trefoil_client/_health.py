@@ -17,6 +17,8 @@ def record_result(discovery: Discovery, node: Node, result: Message | Failure) -
     elif not result.is_local:
         node.is_connected = result.is_answer
         node.penalty_ends = monotonic() + PENALTY_S
+        if not result.is_answer or not result.was_sent:
+            discovery.reachability.report_failure()
         if result is NO_ANSWER or result is NO_ANSWER_TO_CHECK:
             discovery.suspect(node.address)
 

@@ -112,7 +112,8 @@ class Pipe:
                 await channel.wait_for_state_change(state)
 
             begun = self._clock(monotonic())
-            if refusal := await check_cluster_async(channel, self._session.channels, self._session.answer_s):
+            region = self._node.required_region
+            if refusal := await check_cluster_async(channel, self._session.channels, self._session.answer_s, region):
                 was_stalled = self._clock(monotonic()) - begun < self._session.answer_s / 2
                 self._failure = BUSY if refusal is NO_ANSWER_TO_CHECK and was_stalled else refusal
                 return
@@ -267,9 +268,9 @@ class Pipes:
             self.loop.call_soon_threadsafe(self._prune)
 
     def _prune(self) -> None:
-        nodes = self._session.discovery.routes.nodes
-        for node in self._open.keys() - nodes.values():
-            self._open.pop(node).retire()
+        for node in list(self._open):
+            if not self._session.discovery.uses(node):
+                self._open.pop(node).retire()
         if self._session.is_closed:
             for task in self.tasks:
                 task.cancel()

@@ -7,9 +7,10 @@ import grpc
 
 from ._attempts import NOT_TRIED, Send
 from ._channels import Channels
-from ._cluster_check import check_cluster
+from ._cluster_check import OTHER_REGION, check_cluster
 from ._failures import LOST, Failure, not_sent, of_call
 from ._proto import ExecuteRequest, ExecuteResponse, Message, PrepareRequest, PrepareResponse
+from ._routes import Node
 from ._session import Session
 
 METHODS = [("Execute", ExecuteRequest, ExecuteResponse), ("Prepare", PrepareRequest, PrepareResponse)]
@@ -32,19 +33,19 @@ class Connections:
 
     def __init__(self, session: Session) -> None:
         self._session = session
-        self._open: dict[str, Connection] = {}
+        self._open: dict[Node, Connection] = {}
         # The garbage collector may close a client on a thread that is in `prune`.
         self._lock = threading.RLock()
 
     def send(self, step: Send) -> Message | Failure:
         channels = self._session.channels
-        address = step.node.address
+        node = step.node
         with self._lock:
             if self._session.is_closed:
                 return not_sent("the client is closed")
-            if address not in self._open:
-                self._open[address] = Connection(channels, address)
-            connection = self._open[address]
+            if node not in self._open:
+                self._open[node] = Connection(channels, node.address)
+            connection = self._open[node]
             connection.calls += 1
 
         is_outdated = False
@@ -52,7 +53,8 @@ class Connections:
         try:
             answer = self._call(connection, step)
             if isinstance(answer, Failure):
-                is_outdated = connection.credentials is not channels.credentials()
+                # Behind a load balancer, a new connection may lead to the right region.
+                is_outdated = answer is OTHER_REGION or connection.credentials is not channels.credentials()
             return answer
         except ValueError:
             # This is how gRPC reports a closed channel.
@@ -62,16 +64,16 @@ class Connections:
         finally:
             with self._lock:
                 connection.calls -= 1
-                is_replaced = self._open.get(address) is not connection
-                if is_outdated or is_replaced or address not in self._session.discovery.routes.nodes:
-                    self._retire(address, connection)
+                is_replaced = self._open.get(node) is not connection
+                if is_outdated or is_replaced or not self._session.discovery.uses(node):
+                    self._retire(node, connection)
 
     def prune(self) -> None:
         """Closes the channels of removed nodes, each after its last call."""
         with self._lock:
-            for address, connection in list(self._open.items()):
-                if address not in self._session.discovery.routes.nodes:
-                    self._retire(address, connection)
+            for node, connection in list(self._open.items()):
+                if not self._session.discovery.uses(node):
+                    self._retire(node, connection)
 
     def close(self) -> None:
         with self._lock:
@@ -84,7 +86,8 @@ class Connections:
         channels = self._session.channels
         timeout = step.timeout
         if not connection.is_checked:
-            if failure := check_cluster(connection.channel, channels, min(timeout, self._session.answer_s)):
+            check_s = min(timeout, self._session.answer_s)
+            if failure := check_cluster(connection.channel, channels, check_s, step.node.required_region):
                 return failure
             connection.is_checked = True
             timeout = min(timeout, step.deadline - monotonic())
@@ -99,8 +102,8 @@ class Connections:
             connection.is_checked &= failure.is_answer
             return failure
 
-    def _retire(self, address: str, connection: Connection) -> None:
-        if self._open.get(address) is connection:
-            del self._open[address]
+    def _retire(self, node: Node, connection: Connection) -> None:
+        if self._open.get(node) is connection:
+            del self._open[node]
         if not connection.calls:
             connection.channel.close()
