@@ -99,7 +99,8 @@ spec:
       labels:
         app.kubernetes.io/name: trefoil
     spec:
-      terminationGracePeriodSeconds: 120
+      # Includes the 30 seconds of preStop.
+      terminationGracePeriodSeconds: 150
       enableServiceLinks: false
       automountServiceAccountToken: false
       securityContext:
@@ -170,6 +171,11 @@ spec:
             tcpSocket: { port: https }
             initialDelaySeconds: 10
             failureThreshold: 6
+          # An evicted pod leaves trefoil-client at once, but keeps serving while DNS caches may hold its address. This
+          # also paces a rollout, so that clients learn a new address before the last old one stops working.
+          lifecycle:
+            preStop:
+              sleep: { seconds: 30 }
           resources:
             requests: { cpu: "2", memory: 4Gi }
             limits: { memory: 4Gi }

@@ -1,12 +1,14 @@
 """A pod without a container runtime: its command, variables, volumes, user and probes, in namespaces of its own."""
 
 import base64
+import contextlib
 import http.client
 import json
 import re
 import shlex
 import socket
 import ssl
+import subprocess
 import time
 
 from support.manual import ROOT
@@ -14,7 +16,7 @@ from support.manual import ROOT
 # The last of each instruction in the Containerfile.
 IMAGE = dict(re.findall(r"^([A-Z]+) (.*)", (ROOT / "server/packaging/Containerfile").read_text(), re.MULTILINE))
 
-# Probes run this many times as often as the manifest says.
+# Probes and the preStop hook run this many times as fast as the manifest says.
 PROBE_SPEEDUP = 5
 
 RESTART_PAUSE_S = 3
@@ -155,6 +157,15 @@ class Pod:
             status = {"phase": phase, "podIP": self.host.address, "conditions": [ready]}
             self.api.call("PATCH", f"pods/{self.name}/status", {"status": status})
 
+    def stop(self):
+        """Lets the container run until its preStop hook ends, and then terminates it."""
+        if hook := self.container.get("lifecycle", {}).get("preStop"):
+            with contextlib.suppress(subprocess.TimeoutExpired):
+                self.process.wait(hook["sleep"]["seconds"] / PROBE_SPEEDUP)
+
+        self.process.terminate()
+        self.process.wait(self.spec["terminationGracePeriodSeconds"])
+
     def run(self, may_start):
         """Runs the container by the pod's restart policy, and removes the pod once it is deleted."""
         self.report("Pending", False)
@@ -170,8 +181,7 @@ class Pod:
             time.sleep(RESTART_PAUSE_S)
 
         if self.process:
-            self.process.terminate()
-            self.process.wait(self.spec["terminationGracePeriodSeconds"])
+            self.stop()
         self.is_ready = False
         self.host.process.kill()
         self.api.call("DELETE", f"pods/{self.name}", {"gracePeriodSeconds": 0})
