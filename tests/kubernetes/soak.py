@@ -16,6 +16,7 @@ from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "manual"))
 
+import yaml
 from control_plane import GATEWAY, ControlPlane, install
 from installation import PATIENCE_S, Installation
 from kubelet import NODES, Kubelet
@@ -52,7 +53,13 @@ def roll_out(site):
 
 def earlier_manifests_differ_in_no_immutable_field(site):
     for commit in RELEASES:
-        site.manifest.write_text(released_manifest(commit).replace("replicas: 3", "replicas: 0"))
+        # No pod may start, because the secrets do not exist yet.
+        objects = list(yaml.safe_load_all(released_manifest(commit)))
+        for each in objects:
+            if each["kind"] in ("StatefulSet", "Deployment"):
+                each["spec"]["replicas"] = 0
+        site.manifest.write_text(yaml.safe_dump_all(objects))
+
         site.reader.run(f"kubectl apply -f kubernetes.yaml; kubectl apply --dry-run=server -f {ROOT / MANIFEST}")
         site.reader.run("kubectl delete -f kubernetes.yaml")
 
