@@ -1,9 +1,9 @@
 """A client made with nothing but stock grpcio: the proto files say all that is needed.
 
 Generates stubs from proto/, starts a cluster of three nodes with the trefoild that cargo has built, and goes through
-health, reflection, schema, unary writes and reads, values of every kind of type and their elements, the Pipe, CQL, and
-an error whose details are decoded. Ends with exit code 0 if all of it holds; whatever is missing (Python packages,
-trefoild) ends it with another.
+health, reflection, schema, unary writes and reads, values of every kind of type and their elements, the Pipe, CQL, an
+error whose details are decoded, and reads with the service config while all nodes refuse writes. Ends with exit code 0
+if all of it holds; whatever is missing (Python packages, trefoild) ends it with another.
 """
 
 import contextlib
@@ -504,6 +504,41 @@ def check_error(channel):
         raise AssertionError("text was taken for a double")
 
 
+def check_reads_while_writes_are_refused(cluster, channels):
+    """With the service config, a channel sends nothing if no node is healthy. Full disks must not cause that."""
+    from grpc.health.v1 import health_pb2, health_pb2_grpc
+    from trefoil.v1 import data_pb2_grpc
+
+    def all_are(status, service):
+        request = health_pb2.HealthCheckRequest(service=service)
+        answers = [health_pb2_grpc.HealthStub(channel).Check(request, timeout=PATIENCE_S) for channel in channels]
+        return all(answer.status == status for answer in answers)
+
+    def is_created(directory):
+        with contextlib.suppress(FileExistsError):
+            directory.mkdir()
+        return directory.is_dir()
+
+    # A node cannot persist its clock bound while a directory has the name of the temporary file.
+    obstacles = [cluster.directory / f"node-{zone}/data/clock.new" for zone in ZONES]
+    for obstacle in obstacles:
+        wait_until(f"{obstacle} is a directory", lambda: is_created(obstacle))
+    wait_until("all nodes refuse writes", lambda: all_are(health_pb2.HealthCheckResponse.NOT_SERVING, ""))
+    # The node that failed first may still be on probation.
+    wait_until("all nodes pass the check `quorum`", lambda: all_are(health_pb2.HealthCheckResponse.SERVING, "quorum"))
+
+    target = "ipv4:" + ",".join(f"127.0.0.1:{client}" for client, _, _ in cluster.nodes)
+    config = (ROOT / "proto/service-config.json").read_text()
+    settings = [("grpc.service_config", config), ("grpc.default_authority", "trefoil")]
+    with grpc.insecure_channel(target, settings) as channel:
+        for _ in range(10):
+            page = data_pb2_grpc.DataStub(channel).Read(read("unary"), timeout=PATIENCE_S)
+            assert len(page.rows) == 25, page
+
+    for obstacle in obstacles:
+        obstacle.rmdir()
+
+
 def main():
     with tempfile.TemporaryDirectory() as directory:
         directory = pathlib.Path(directory)
@@ -519,6 +554,7 @@ def main():
             check_types(channels[0], channels[1])
             check_cql(channels[0], channels[1])
             check_error(channels[0])
+            check_reads_while_writes_are_refused(cluster, channels)
             for channel in channels:
                 channel.close()
     print(json.dumps({"stock grpcio": grpc.__version__, "checks": "passed"}))
