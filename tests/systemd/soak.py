@@ -72,8 +72,9 @@ def main():
                     raise
                 print(f"== {step.__module__}.{step.__name__} passed in {time.monotonic() - started:.0f} s", flush=True)
 
-    # tests/python/real_hosts.py runs all commands of the sections that need several hosts.
-    missed = [command for command in machine.page if not command.has_run]
+    # tests/python/real_hosts.py runs all commands of the sections that need several hosts, and
+    # tests/python/container.py those about containers.
+    missed = [command for command in machine.page if not command.has_run and not command.text.startswith("podman ")]
     assert {command.heading for command in missed} <= {"Forming a cluster", "Adding a host"}, missed
 
 
