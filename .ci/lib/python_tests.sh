@@ -24,7 +24,7 @@ python_test() {
         ;;
     cql_jaeger.py) hash micromamba 2>/dev/null || missing=micromamba ;;
     prometheus.py) { provide promtool install_prometheus && hash prometheus; } || missing="prometheus and promtool" ;;
-    real_hosts.py) can_make_hosts || missing=$HOSTS_NEED ;;
+    container.py | real_hosts.py) can_make_hosts || missing=$HOSTS_NEED ;;
     esac
 
     if [ -n "$missing" ]; then

@@ -104,7 +104,7 @@ can_mount() {
     command -v nsenter && { unshare "${mount[@]}" || unshare --user --map-root-user "${mount[@]}"; }
 } >/dev/null 2>&1
 
-# The hosts of tests/python/real_hosts.py need root, overlay mounts and a few Debian programs, which are installed if
+# The hosts of tests/python/support/hosts.py need root, overlay mounts and a few Debian programs, which are installed if
 # they are missing.
 can_make_hosts() {
     [ "$(id -u)" = 0 ] && command -v dpkg-deb && grep -qw overlay /proc/filesystems &&

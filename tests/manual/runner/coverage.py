@@ -12,7 +12,7 @@ TESTS = {
     "README": ["cluster/examples.rs", "manual/readme.py"],
     "concepts": [],
     "tutorial": ["python/tutorial.py", "manual/tutorial.py"],
-    "install": ["python/real_hosts.py", "systemd/soak.py"],
+    "install": ["python/real_hosts.py", "python/container.py", "systemd/soak.py"],
     "kubernetes": ["kubernetes/soak.py"],
     "migration": ["migration/page.py", "migration/servers.py"],
     "changes": ["manual/changes.py", "kafka/broker.py"],
