@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::log_relay::LogRelay;
 use super::shape::Place;
-use super::{DevError, Wan, expose, io_error};
+use super::{DevError, Wan, io_error};
 use crate::runtime::erased::spawn;
 
 /// What a node finds in its environment beside that of the parent.
@@ -100,7 +100,7 @@ pub(super) fn start(
     relays_log: bool,
 ) -> Result<(Child, impl Future<Output = Ended> + use<>), DevError> {
     let own = VARIABLES.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-    let ports = place.cql.variable().into_iter().chain(expose::variables(&place));
+    let ports = place.cql.variable().into_iter().chain(place.variables.iter().cloned());
     let variables: Vec<(String, String)> = own.chain(wan.map(|wan| wan.routes(place.number))).chain(ports).collect();
     let log_file = place.log();
     let open = || OpenOptions::new().create(true).append(true).open(&log_file);

@@ -360,7 +360,7 @@ async fn launch(
     let _bucket = bucket::serve(&directory, options.port).await.map_err(explain)?;
     cql::assign(&mut all, options.port, extra.cql_port)?;
     if extra.expose {
-        expose::first_node(&mut all);
+        expose::first_node(&mut all, extra.tls);
     }
 
     // Nothing is recorded before this point, so a refused start can be repeated with other ports. The regions come

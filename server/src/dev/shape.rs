@@ -64,8 +64,8 @@ pub(super) struct Place {
     /// Its client port.
     pub port: u16,
     pub cql: CqlPort,
-    /// Whether it listens on all interfaces in this run.
-    pub is_exposed: bool,
+    /// Further variables that override its settings in this run.
+    pub variables: Vec<(String, String)>,
     directory: PathBuf,
 }
 
@@ -176,7 +176,7 @@ impl Shape {
             // `check_ports` has ruled out an overflow.
             port: self.port + (index * PORT_STEP) as u16,
             cql: CqlPort::default(),
-            is_exposed: false,
+            variables: Vec::new(),
         }
     }
 }
