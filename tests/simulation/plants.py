@@ -478,8 +478,8 @@ PLANTS = [
         "src/requests/route.rs", "if phase == Phase::Learn {", "if phase == Phase::Learn && !crate::planted(126) {")]),
     (129, "a replica continues its counter shard after copying the vnode again", [(
         "src/requests/counters.rs",
-        "+ host.withdrawals((table.keyspace, vnode));",
-        "+ host.withdrawals((table.keyspace, vnode)) * u64::from(!crate::planted(129));")]),
+        "host.withdrawals(slice));",
+        "host.withdrawals(slice) * u64::from(!crate::planted(129)));")]),
     (130, "a replica acknowledges a write although the placement has changed since its arrival", [(
         "src/requests/admission.rs",
         "self.state.ring().placement(vnode) > placement",

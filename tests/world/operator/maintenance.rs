@@ -27,6 +27,9 @@ pub async fn compact(operator: &Operator<'_>) {
 pub async fn repair(operator: &Operator<'_>) {
     let _during = operator.during(Switch::Repair);
     let options = operator.choose(["", "", "--dry-run", "--mode reconcile"]).unwrap();
+    let is_incremental =
+        options.is_empty() && operator.level.get() >= Level::FIVE && operator.choose([true, false]).unwrap();
+    let options = if is_incremental { "--incremental" } else { options };
     let command = format!("repair start --wait --give-up-after {}s {options}", RECOVERY.as_secs());
 
     operator.cluster.before_command.notify_waiters();
