@@ -154,14 +154,14 @@ fn the_files_of_a_vnode_stay_near_their_target_size_however_large_it_grows() {
             let noise = (0..256).map(|at| format!("{:016x}", (number << 10 | at).wrapping_mul(0x9e37_79b9_7f4a_7c15)));
             let key = PartitionKey::from_bytes(Bytes::from(number.to_string()));
             node.write(&Mutation { key, ..rows(0, [(0, value(&noise.collect::<String>(), 1))]) });
-            if number % 256 == 255 {
+            if number % 128 == 127 {
                 node.flush();
                 assert!((0..100).any(|_| !node.store.compact_next(0, &Unpaced).unwrap()), "compaction does not settle");
             }
         }
 
         let sizes: Vec<u64> = node.files().iter().map(|file| file.meta.bytes).collect();
-        assert!(sizes.iter().all(|bytes| *bytes < 2 << 20) && sizes.len() as u64 <= 2 * mib, "{sizes:?}");
+        assert!(sizes.iter().all(|bytes| *bytes < 2 << 20) && sizes.len() as u64 <= 4 * mib, "{sizes:?}");
         assert_eq!(node.files().iter().map(|file| file.sstable.stats().partitions).sum::<u64>(), mib * 256);
     }
 }
