@@ -33,7 +33,7 @@ CONFIRMED = ["--yes", "--wait"]
 def parse_options() -> argparse.Namespace:
     numbers = [
         ("--nodes-per-zone", 4, "before the cluster is doubled"),
-        ("--mib", 128, "incompressible data of each of those nodes"),
+        ("--mib", 48, "incompressible data of each of those nodes"),
         ("--rate", 2, "MiB/s of each node's streaming, uploads, audits and downloads"),
         ("--vnodes", 64, "vnodes of the ring"),
         ("--rtt", 400, "milliseconds between two regions, in the last measurement"),
@@ -96,12 +96,13 @@ def growth(cluster: Dev, name: str, before: dict[int, float]) -> list[float]:
     return [value - before.get(node, 0) for node, value in metric(cluster, name).items()]
 
 
-def timed(name: str, action: Callable[[], float]) -> common.Column:
-    """`action` returns its estimate in seconds."""
-    note(name)
+def timed(name: str, action: Callable[[], float | None]) -> common.Column:
+    """`action` returns its estimate in seconds, if it has one."""
     started = time.monotonic()
     estimate = action()
-    return name, {"seconds": f"{time.monotonic() - started:.0f}", "estimate": f"{estimate:.0f}"}
+    cells = {"seconds": f"{time.monotonic() - started:.0f}", "estimate": "" if estimate is None else f"{estimate:.0f}"}
+    note(f"{name}: {cells}")
+    return name, cells
 
 
 def change_ring(cluster: Dev, *words: object) -> float:
@@ -122,10 +123,14 @@ def back_up(cluster: Dev, options: argparse.Namespace) -> float:
     return max(growth(cluster, "backup_file_bytes_total", before)) / (options.rate << 20)
 
 
-def audit(cluster: Dev, options: argparse.Namespace, *flags: str) -> float:
+def audit_changes(cluster: Dev) -> None:
+    cluster.trefoil("repair", "start", "--wait", "--incremental")
+
+
+def audit(cluster: Dev, options: argparse.Namespace) -> float:
     """The estimate is the time in which the largest node reads everything."""
     estimate = max(metric(cluster, "sstable_bytes").values()) / (options.rate << 20)
-    cluster.trefoil("repair", "start", "--wait", *flags)
+    cluster.trefoil("repair", "start", "--wait")
     return estimate
 
 
@@ -175,7 +180,7 @@ def costs(cluster: Dev) -> dict[str, str]:
 def started(options: argparse.Namespace, nodes: int, spares: int, *shape: object) -> Iterator[Dev]:
     rates = {f"TREFOIL_{name}": str(options.rate) for name in RATE_SETTINGS}
     words = [*shape, "--spares", spares, "--vnodes", options.vnodes]
-    with dev(*words, binaries=options.binaries, nodes=2 * (nodes + spares), **rates) as cluster:
+    with dev(*words, binaries=options.binaries, nodes=nodes + spares, **rates) as cluster:
         until("all nodes are alive", lambda: len(live_nodes(cluster)) == nodes + spares)
         cluster.trefoil("cql", "CREATE KEYSPACE fleet")
         yield cluster
@@ -190,7 +195,7 @@ def operate(cluster: Dev, options: argparse.Namespace, ledger: Ledger) -> Iterat
     backed_up = ledger.acknowledged.copy()
     yield timed("back up", lambda: back_up(cluster, options))
     yield timed("audit", lambda: audit(cluster, options))
-    yield timed("audit what has changed", lambda: 0 * audit(cluster, options, "--incremental"))
+    yield timed("audit what has changed", lambda: audit_changes(cluster))
 
     yield timed("restore", lambda: restore(cluster, options, "bench.kv"))
     restore(cluster, options, "fleet.ledger")
@@ -208,9 +213,6 @@ def replace_in_two_regions(options: argparse.Namespace, rtt_ms: int) -> common.C
 def main() -> None:
     options = parse_options()
     nodes, per_zone = ZONES * options.nodes_per_zone, options.nodes_per_zone
-    with started(options, ZONES, 0) as cluster:
-        by_size = {f"{ZONES} nodes": costs(cluster)}
-
     with started(options, nodes, nodes + 1, "--nodes-per-zone", per_zone) as cluster, ledger_of(cluster) as ledger:
         fill(cluster, options.mib * per_zone)
         cluster.trefoil("backup", "create", "--wait")
@@ -219,8 +221,11 @@ def main() -> None:
         shrink = ["node", "decommission", "--count", per_zone]
         steps.update([timed(f"shrink to {nodes} nodes", lambda: change_ring(cluster, *shrink))])
 
-    with started(options, 2 * nodes, 0, "--nodes-per-zone", 2 * per_zone) as cluster:
-        by_size[f"{2 * nodes} nodes"] = costs(cluster)
+    by_size = {}
+    for size in (ZONES, 2 * nodes):
+        with started(options, size, 0, "--nodes-per-zone", size // ZONES) as cluster:
+            by_size[f"{size} nodes"] = costs(cluster)
+            note(f"{size} nodes: {by_size[f'{size} nodes']}")
     steps.update(replace_in_two_regions(options, rtt_ms) for rtt_ms in (0, options.rtt))
 
     print(f"{options.mib} MiB per node, {options.rate} MiB/s; no write of {len(ledger.acknowledged)} was lost,")
