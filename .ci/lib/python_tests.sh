@@ -23,6 +23,7 @@ python_test() {
         if has_java; then arguments+=(java java_v3); else skip "the Java drivers" "need a JDK and Maven"; fi
         ;;
     cql_jaeger.py) hash micromamba 2>/dev/null || missing=micromamba ;;
+    cql_one_address.py) can_make_network || missing="iproute2, and root or user namespaces" ;;
     prometheus.py) { provide promtool install_prometheus && hash prometheus; } || missing="prometheus and promtool" ;;
     container.py | real_hosts.py) can_make_hosts || missing=$HOSTS_NEED ;;
     esac

@@ -110,3 +110,10 @@ can_make_hosts() {
     [ "$(id -u)" = 0 ] && command -v dpkg-deb && grep -qw overlay /proc/filesystems &&
         unshare --net --mount --pid --fork true && { hash ip nft curl || install_debian_packages iproute2 nftables curl; }
 } >/dev/null 2>&1
+
+# Tries the namespace of tests/python/cql_one_address.py.
+can_make_network() {
+    local user=()
+    [ "$(id -u)" = 0 ] || user=(--map-root-user)
+    { hash ip || install_debian_packages iproute2; } && unshare --net "${user[@]}" ip link set lo up
+} >/dev/null 2>&1
