@@ -19,7 +19,13 @@ jobs:
       no-skips: true
 
   packages:
-    runs-on: ubuntu-24.04
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - { architecture: amd64, runner: ubuntu-24.04 }
+          - { architecture: arm64, runner: ubuntu-24.04-arm }
+    runs-on: ${{ matrix.runner }}
     # The packages need a glibc at least as new as this image's. The runner's would exclude Debian 12 and Ubuntu 22.04.
     container:
       image: buildpack-deps:jammy
@@ -47,7 +53,7 @@ jobs:
         run: .ci/installed binaries=target/dist
       - uses: actions/upload-artifact@v6
         with:
-          name: packages
+          name: packages-${{ matrix.architecture }}
           path: target/packages
           if-no-files-found: error
 
@@ -60,7 +66,8 @@ jobs:
     steps:
       - uses: actions/download-artifact@v7
         with:
-          name: packages
+          pattern: packages-*
+          merge-multiple: true
       - name: Attach the packages and their checksums
         env:
           GH_REPO: ${{ github.repository }}
