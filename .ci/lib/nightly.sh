@@ -4,7 +4,7 @@
 # The rows that are no soaks.
 NIGHTLY_CHECKS=(
     full api plants-world plants-simulation-{1..4} build-times build-times-release configurations installed
-    fuzz-targets go-vet
+    fuzz-targets go-vet arm
 )
 
 NIGHTLY_BUDGET_MINUTES=60
@@ -75,6 +75,7 @@ nightly_row() {
     installed) row_step "$1" .ci/installed ;;
     fuzz-targets) step "$1" fuzz_targets ;;
     go-vet) row_step "$1" go -C tests/temporal vet -buildvcs=false . ;;
+    arm) if can_emulate_arm; then row_step "$1" .ci/arm; else skip "$1" "needs $ARM_NEEDS"; fi ;;
     *) nightly_soak "$1" ;;
     esac
 }

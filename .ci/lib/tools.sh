@@ -4,7 +4,9 @@
 # Packages of conda-forge, each with a program of its name. Other versions have other lints.
 PINNED_TOOLS=(cargo-nextest=0.9.132 cargo-deny=0.19.0 shellcheck=0.11.0 actionlint=1.7.12)
 
+# shellcheck disable=SC2034 # .ci/arm, which also sources this file, does not use it.
 HOSTS_NEED="root, namespaces, overlay mounts, dpkg, iproute2, nftables and curl"
+ARM_NEEDS="Linux on x86-64 with the packages gcc-aarch64-linux-gnu, libc6-dev-arm64-cross and qemu-user"
 
 prometheus=$PWD/target/ci/prometheus
 tools=$PWD/target/ci/tools
@@ -116,4 +118,11 @@ can_make_network() {
     local user=()
     [ "$(id -u)" = 0 ] || user=(--map-root-user)
     { hash ip || install_debian_packages iproute2; } && unshare --net "${user[@]}" ip link set lo up
+} >/dev/null 2>&1
+
+# The cross compiler and the emulator of .ci/arm, which are installed if they are missing.
+can_emulate_arm() {
+    [ "$(uname -sm)" = "Linux x86_64" ] || return
+    { hash aarch64-linux-gnu-gcc qemu-aarch64 && [ -e /usr/aarch64-linux-gnu/lib/libc.so ]; } ||
+        install_debian_packages gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user
 } >/dev/null 2>&1
