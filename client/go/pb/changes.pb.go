@@ -208,7 +208,7 @@ func (x ChangeEvent_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ChangeEvent_Kind.Descriptor instead.
 func (ChangeEvent_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_trefoil_v1_changes_proto_rawDescGZIP(), []int{3, 0}
+	return file_trefoil_v1_changes_proto_rawDescGZIP(), []int{4, 0}
 }
 
 // The request of Changes.ReadChanges.
@@ -233,7 +233,12 @@ type ChangesRequest struct {
 	// Names the consumer in the status and the metrics; at most 64 bytes. Defaults to the role.
 	Consumer string `protobuf:"bytes,8,opt,name=consumer,proto3" json:"consumer,omitempty"`
 	// How values are encoded.
-	ValueForm     ValueForm `protobuf:"varint,9,opt,name=value_form,json=valueForm,proto3,enum=trefoil.v1.ValueForm" json:"value_form,omitempty"`
+	ValueForm ValueForm `protobuf:"varint,9,opt,name=value_form,json=valueForm,proto3,enum=trefoil.v1.ValueForm" json:"value_form,omitempty"`
+	// Deliver only writes, for an audit trail or an outbox. ChangeBatch.gaps replaces all resets and snapshots. Implies
+	// `skip_snapshot`. Nodes of version 0.1.1 ignore it.
+	HistoryOnly bool `protobuf:"varint,10,opt,name=history_only,json=historyOnly,proto3" json:"history_only,omitempty"`
+	// Set ChangeEvent.ordered. Nodes of version 0.1.1 ignore it.
+	OrderedKeys   bool `protobuf:"varint,11,opt,name=ordered_keys,json=orderedKeys,proto3" json:"ordered_keys,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -331,6 +336,20 @@ func (x *ChangesRequest) GetValueForm() ValueForm {
 	return ValueForm_VALUE_FORM_TYPED
 }
 
+func (x *ChangesRequest) GetHistoryOnly() bool {
+	if x != nil {
+		return x.HistoryOnly
+	}
+	return false
+}
+
+func (x *ChangesRequest) GetOrderedKeys() bool {
+	if x != nil {
+		return x.OrderedKeys
+	}
+	return false
+}
+
 // About 1 MiB of events at most, unless a single one is larger.
 type ChangeBatch struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -347,7 +366,14 @@ type ChangeBatch struct {
 	// Why the stream makes no progress, for people; usually empty.
 	WaitingFor string `protobuf:"bytes,5,opt,name=waiting_for,json=waitingFor,proto3" json:"waiting_for,omitempty"`
 	// When this call began, by the watermark's clock. The consumer has caught up once the watermark reaches this time.
-	StartedAtUs   int64 `protobuf:"zigzag64,6,opt,name=started_at_us,json=startedAtUs,proto3" json:"started_at_us,omitempty"`
+	StartedAtUs int64 `protobuf:"zigzag64,6,opt,name=started_at_us,json=startedAtUs,proto3" json:"started_at_us,omitempty"`
+	// The watermark of the changes alone, which advances during snapshots too. Every write that a quorum of this region
+	// had acknowledged between the stream's start and this time has been sent. It is 0 until the call has proven one.
+	FollowedThroughUs int64 `protobuf:"zigzag64,7,opt,name=followed_through_us,json=followedThroughUs,proto3" json:"followed_through_us,omitempty"`
+	// The vnodes whose snapshot is complete after these events, and was not before.
+	CompletedSnapshots []uint32 `protobuf:"varint,8,rep,packed,name=completed_snapshots,json=completedSnapshots,proto3" json:"completed_snapshots,omitempty"`
+	// With `history_only`: the vnodes in which rows may have changed without an event.
+	Gaps          []*ChangeGap `protobuf:"bytes,9,rep,name=gaps,proto3" json:"gaps,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -424,6 +450,82 @@ func (x *ChangeBatch) GetStartedAtUs() int64 {
 	return 0
 }
 
+func (x *ChangeBatch) GetFollowedThroughUs() int64 {
+	if x != nil {
+		return x.FollowedThroughUs
+	}
+	return 0
+}
+
+func (x *ChangeBatch) GetCompletedSnapshots() []uint32 {
+	if x != nil {
+		return x.CompletedSnapshots
+	}
+	return nil
+}
+
+func (x *ChangeBatch) GetGaps() []*ChangeGap {
+	if x != nil {
+		return x.Gaps
+	}
+	return nil
+}
+
+// Takes the place of a reset and its snapshot.
+type ChangeGap struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The vnode.
+	Vnode uint32 `protobuf:"varint,1,opt,name=vnode,proto3" json:"vnode,omitempty"`
+	// The cause.
+	Reason        ResetReason `protobuf:"varint,2,opt,name=reason,proto3,enum=trefoil.v1.ResetReason" json:"reason,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ChangeGap) Reset() {
+	*x = ChangeGap{}
+	mi := &file_trefoil_v1_changes_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ChangeGap) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ChangeGap) ProtoMessage() {}
+
+func (x *ChangeGap) ProtoReflect() protoreflect.Message {
+	mi := &file_trefoil_v1_changes_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ChangeGap.ProtoReflect.Descriptor instead.
+func (*ChangeGap) Descriptor() ([]byte, []int) {
+	return file_trefoil_v1_changes_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *ChangeGap) GetVnode() uint32 {
+	if x != nil {
+		return x.Vnode
+	}
+	return 0
+}
+
+func (x *ChangeGap) GetReason() ResetReason {
+	if x != nil {
+		return x.Reason
+	}
+	return ResetReason_RESET_REASON_UNSPECIFIED
+}
+
 // The columns of a table.
 type ChangeSchema struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -443,7 +545,7 @@ type ChangeSchema struct {
 
 func (x *ChangeSchema) Reset() {
 	*x = ChangeSchema{}
-	mi := &file_trefoil_v1_changes_proto_msgTypes[2]
+	mi := &file_trefoil_v1_changes_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -455,7 +557,7 @@ func (x *ChangeSchema) String() string {
 func (*ChangeSchema) ProtoMessage() {}
 
 func (x *ChangeSchema) ProtoReflect() protoreflect.Message {
-	mi := &file_trefoil_v1_changes_proto_msgTypes[2]
+	mi := &file_trefoil_v1_changes_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -468,7 +570,7 @@ func (x *ChangeSchema) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeSchema.ProtoReflect.Descriptor instead.
 func (*ChangeSchema) Descriptor() ([]byte, []int) {
-	return file_trefoil_v1_changes_proto_rawDescGZIP(), []int{2}
+	return file_trefoil_v1_changes_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *ChangeSchema) GetColumns() []*ResultColumn {
@@ -527,14 +629,18 @@ type ChangeEvent struct {
 	// The event belongs to a snapshot.
 	Snapshot bool `protobuf:"varint,8,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
 	// For KIND_RESET: the cause.
-	Reason        ResetReason `protobuf:"varint,9,opt,name=reason,proto3,enum=trefoil.v1.ResetReason" json:"reason,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Reason ResetReason `protobuf:"varint,9,opt,name=reason,proto3,enum=trefoil.v1.ResetReason" json:"reason,omitempty"`
+	// With `ordered_keys`, for every kind but KIND_RESET.
+	Ordered *OrderedKeys `protobuf:"bytes,10,opt,name=ordered,proto3" json:"ordered,omitempty"`
+	// For KIND_ROW and KIND_STATIC_ROW: the non-frozen columns whose elements expire at different times.
+	ElementExpiries []*ElementExpiries `protobuf:"bytes,11,rep,name=element_expiries,json=elementExpiries,proto3" json:"element_expiries,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *ChangeEvent) Reset() {
 	*x = ChangeEvent{}
-	mi := &file_trefoil_v1_changes_proto_msgTypes[3]
+	mi := &file_trefoil_v1_changes_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -546,7 +652,7 @@ func (x *ChangeEvent) String() string {
 func (*ChangeEvent) ProtoMessage() {}
 
 func (x *ChangeEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_trefoil_v1_changes_proto_msgTypes[3]
+	mi := &file_trefoil_v1_changes_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -559,7 +665,7 @@ func (x *ChangeEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeEvent.ProtoReflect.Descriptor instead.
 func (*ChangeEvent) Descriptor() ([]byte, []int) {
-	return file_trefoil_v1_changes_proto_rawDescGZIP(), []int{3}
+	return file_trefoil_v1_changes_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *ChangeEvent) GetKind() ChangeEvent_Kind {
@@ -625,6 +731,150 @@ func (x *ChangeEvent) GetReason() ResetReason {
 	return ResetReason_RESET_REASON_UNSPECIFIED
 }
 
+func (x *ChangeEvent) GetOrdered() *OrderedKeys {
+	if x != nil {
+		return x.Ordered
+	}
+	return nil
+}
+
+func (x *ChangeEvent) GetElementExpiries() []*ElementExpiries {
+	if x != nil {
+		return x.ElementExpiries
+	}
+	return nil
+}
+
+// The keys of an event as bytes, with which a consumer finds the rows of a deleted range without knowing their types.
+// They are the same on every node, and across changes of the schema.
+type OrderedKeys struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Equal for the events of one partition. Its order has no meaning.
+	Partition []byte `protobuf:"bytes,1,opt,name=partition,proto3" json:"partition,omitempty"`
+	// For the events of one row. Compared as unsigned bytes, it follows the table's clustering order. Never empty.
+	Row []byte `protobuf:"bytes,2,opt,name=row,proto3" json:"row,omitempty"`
+	// For KIND_DELETE_RANGE: it deletes the rows for which `after` < `row` < `before`.
+	After []byte `protobuf:"bytes,3,opt,name=after,proto3" json:"after,omitempty"`
+	// See `after`.
+	Before        []byte `protobuf:"bytes,4,opt,name=before,proto3" json:"before,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OrderedKeys) Reset() {
+	*x = OrderedKeys{}
+	mi := &file_trefoil_v1_changes_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OrderedKeys) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OrderedKeys) ProtoMessage() {}
+
+func (x *OrderedKeys) ProtoReflect() protoreflect.Message {
+	mi := &file_trefoil_v1_changes_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OrderedKeys.ProtoReflect.Descriptor instead.
+func (*OrderedKeys) Descriptor() ([]byte, []int) {
+	return file_trefoil_v1_changes_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *OrderedKeys) GetPartition() []byte {
+	if x != nil {
+		return x.Partition
+	}
+	return nil
+}
+
+func (x *OrderedKeys) GetRow() []byte {
+	if x != nil {
+		return x.Row
+	}
+	return nil
+}
+
+func (x *OrderedKeys) GetAfter() []byte {
+	if x != nil {
+		return x.After
+	}
+	return nil
+}
+
+func (x *OrderedKeys) GetBefore() []byte {
+	if x != nil {
+		return x.Before
+	}
+	return nil
+}
+
+// When the elements of one column expire.
+type ElementExpiries struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The index in ChangeSchema.columns.
+	Column uint32 `protobuf:"varint,1,opt,name=column,proto3" json:"column,omitempty"`
+	// In seconds since 1970, or 0 for never. One for each element of a list or set, entry of a map, or field of a user
+	// type, in the order of the value.
+	ExpiresAtS    []int64 `protobuf:"zigzag64,2,rep,packed,name=expires_at_s,json=expiresAtS,proto3" json:"expires_at_s,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ElementExpiries) Reset() {
+	*x = ElementExpiries{}
+	mi := &file_trefoil_v1_changes_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ElementExpiries) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ElementExpiries) ProtoMessage() {}
+
+func (x *ElementExpiries) ProtoReflect() protoreflect.Message {
+	mi := &file_trefoil_v1_changes_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ElementExpiries.ProtoReflect.Descriptor instead.
+func (*ElementExpiries) Descriptor() ([]byte, []int) {
+	return file_trefoil_v1_changes_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *ElementExpiries) GetColumn() uint32 {
+	if x != nil {
+		return x.Column
+	}
+	return 0
+}
+
+func (x *ElementExpiries) GetExpiresAtS() []int64 {
+	if x != nil {
+		return x.ExpiresAtS
+	}
+	return nil
+}
+
 // A written or deleted cell. The higher timestamp wins; see docs/data-model.md for equal ones.
 type ChangedCell struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -647,7 +897,7 @@ type ChangedCell struct {
 
 func (x *ChangedCell) Reset() {
 	*x = ChangedCell{}
-	mi := &file_trefoil_v1_changes_proto_msgTypes[4]
+	mi := &file_trefoil_v1_changes_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -659,7 +909,7 @@ func (x *ChangedCell) String() string {
 func (*ChangedCell) ProtoMessage() {}
 
 func (x *ChangedCell) ProtoReflect() protoreflect.Message {
-	mi := &file_trefoil_v1_changes_proto_msgTypes[4]
+	mi := &file_trefoil_v1_changes_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -672,7 +922,7 @@ func (x *ChangedCell) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangedCell.ProtoReflect.Descriptor instead.
 func (*ChangedCell) Descriptor() ([]byte, []int) {
-	return file_trefoil_v1_changes_proto_rawDescGZIP(), []int{4}
+	return file_trefoil_v1_changes_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ChangedCell) GetColumn() uint32 {
@@ -722,7 +972,7 @@ var File_trefoil_v1_changes_proto protoreflect.FileDescriptor
 const file_trefoil_v1_changes_proto_rawDesc = "" +
 	"\n" +
 	"\x18trefoil/v1/changes.proto\x12\n" +
-	"trefoil.v1\x1a\x14trefoil/v1/cql.proto\x1a\x16trefoil/v1/types.proto\"\xa9\x02\n" +
+	"trefoil.v1\x1a\x14trefoil/v1/cql.proto\x1a\x16trefoil/v1/types.proto\"\xef\x02\n" +
 	"\x0eChangesRequest\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\tR\x05table\x12*\n" +
@@ -733,7 +983,10 @@ const file_trefoil_v1_changes_proto_rawDesc = "" +
 	"\x05parts\x18\a \x01(\rR\x05parts\x12\x1a\n" +
 	"\bconsumer\x18\b \x01(\tR\bconsumer\x124\n" +
 	"\n" +
-	"value_form\x18\t \x01(\x0e2\x15.trefoil.v1.ValueFormR\tvalueForm\"\xfd\x01\n" +
+	"value_form\x18\t \x01(\x0e2\x15.trefoil.v1.ValueFormR\tvalueForm\x12!\n" +
+	"\fhistory_only\x18\n" +
+	" \x01(\bR\vhistoryOnly\x12!\n" +
+	"\fordered_keys\x18\v \x01(\bR\vorderedKeys\"\x89\x03\n" +
 	"\vChangeBatch\x120\n" +
 	"\x06schema\x18\x01 \x01(\v2\x18.trefoil.v1.ChangeSchemaR\x06schema\x12/\n" +
 	"\x06events\x18\x02 \x03(\v2\x17.trefoil.v1.ChangeEventR\x06events\x12\x16\n" +
@@ -741,7 +994,13 @@ const file_trefoil_v1_changes_proto_rawDesc = "" +
 	"\x13complete_through_us\x18\x04 \x01(\x12R\x11completeThroughUs\x12\x1f\n" +
 	"\vwaiting_for\x18\x05 \x01(\tR\n" +
 	"waitingFor\x12\"\n" +
-	"\rstarted_at_us\x18\x06 \x01(\x12R\vstartedAtUs\"\xe5\x01\n" +
+	"\rstarted_at_us\x18\x06 \x01(\x12R\vstartedAtUs\x12.\n" +
+	"\x13followed_through_us\x18\a \x01(\x12R\x11followedThroughUs\x12/\n" +
+	"\x13completed_snapshots\x18\b \x03(\rR\x12completedSnapshots\x12)\n" +
+	"\x04gaps\x18\t \x03(\v2\x15.trefoil.v1.ChangeGapR\x04gaps\"R\n" +
+	"\tChangeGap\x12\x14\n" +
+	"\x05vnode\x18\x01 \x01(\rR\x05vnode\x12/\n" +
+	"\x06reason\x18\x02 \x01(\x0e2\x17.trefoil.v1.ResetReasonR\x06reason\"\xe5\x01\n" +
 	"\fChangeSchema\x122\n" +
 	"\acolumns\x18\x01 \x03(\v2\x18.trefoil.v1.ResultColumnR\acolumns\x12+\n" +
 	"\x11partition_columns\x18\x02 \x01(\rR\x10partitionColumns\x12-\n" +
@@ -749,7 +1008,7 @@ const file_trefoil_v1_changes_proto_rawDesc = "" +
 	"\x0estatic_columns\x18\x04 \x01(\rR\rstaticColumns\x12\x1e\n" +
 	"\n" +
 	"descending\x18\x05 \x03(\bR\n" +
-	"descending\"\x9d\x04\n" +
+	"descending\"\x98\x05\n" +
 	"\vChangeEvent\x120\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x1c.trefoil.v1.ChangeEvent.KindR\x04kind\x12\x14\n" +
 	"\x05vnode\x18\x02 \x01(\rR\x05vnode\x12)\n" +
@@ -760,7 +1019,10 @@ const file_trefoil_v1_changes_proto_rawDesc = "" +
 	"\x05cells\x18\x06 \x03(\v2\x17.trefoil.v1.ChangedCellR\x05cells\x12!\n" +
 	"\ftimestamp_us\x18\a \x01(\x12R\vtimestampUs\x12\x1a\n" +
 	"\bsnapshot\x18\b \x01(\bR\bsnapshot\x12/\n" +
-	"\x06reason\x18\t \x01(\x0e2\x17.trefoil.v1.ResetReasonR\x06reason\"\xa6\x01\n" +
+	"\x06reason\x18\t \x01(\x0e2\x17.trefoil.v1.ResetReasonR\x06reason\x121\n" +
+	"\aordered\x18\n" +
+	" \x01(\v2\x17.trefoil.v1.OrderedKeysR\aordered\x12F\n" +
+	"\x10element_expiries\x18\v \x03(\v2\x1b.trefoil.v1.ElementExpiriesR\x0felementExpiries\"\xa6\x01\n" +
 	"\x04Kind\x12\x14\n" +
 	"\x10KIND_UNSPECIFIED\x10\x00\x12\x0e\n" +
 	"\n" +
@@ -771,7 +1033,16 @@ const file_trefoil_v1_changes_proto_rawDesc = "" +
 	"KIND_WRITE\x10\x04\x12\x13\n" +
 	"\x0fKIND_DELETE_ROW\x10\x05\x12\x15\n" +
 	"\x11KIND_DELETE_RANGE\x10\x06\x12\x19\n" +
-	"\x15KIND_DELETE_PARTITION\x10\a\"\xe4\x01\n" +
+	"\x15KIND_DELETE_PARTITION\x10\a\"k\n" +
+	"\vOrderedKeys\x12\x1c\n" +
+	"\tpartition\x18\x01 \x01(\fR\tpartition\x12\x10\n" +
+	"\x03row\x18\x02 \x01(\fR\x03row\x12\x14\n" +
+	"\x05after\x18\x03 \x01(\fR\x05after\x12\x16\n" +
+	"\x06before\x18\x04 \x01(\fR\x06before\"K\n" +
+	"\x0fElementExpiries\x12\x16\n" +
+	"\x06column\x18\x01 \x01(\rR\x06column\x12 \n" +
+	"\fexpires_at_s\x18\x02 \x03(\x12R\n" +
+	"expiresAtS\"\xe4\x01\n" +
 	"\vChangedCell\x12\x1b\n" +
 	"\x06column\x18\x01 \x01(\rH\x00R\x06column\x88\x01\x01\x12%\n" +
 	"\x04path\x18\x02 \x01(\v2\x11.trefoil.v1.ValueR\x04path\x12'\n" +
@@ -808,41 +1079,48 @@ func file_trefoil_v1_changes_proto_rawDescGZIP() []byte {
 }
 
 var file_trefoil_v1_changes_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_trefoil_v1_changes_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
+var file_trefoil_v1_changes_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
 var file_trefoil_v1_changes_proto_goTypes = []any{
 	(ChangeView)(0),         // 0: trefoil.v1.ChangeView
 	(ResetReason)(0),        // 1: trefoil.v1.ResetReason
 	(ChangeEvent_Kind)(0),   // 2: trefoil.v1.ChangeEvent.Kind
 	(*ChangesRequest)(nil),  // 3: trefoil.v1.ChangesRequest
 	(*ChangeBatch)(nil),     // 4: trefoil.v1.ChangeBatch
-	(*ChangeSchema)(nil),    // 5: trefoil.v1.ChangeSchema
-	(*ChangeEvent)(nil),     // 6: trefoil.v1.ChangeEvent
-	(*ChangedCell)(nil),     // 7: trefoil.v1.ChangedCell
-	(ValueForm)(0),          // 8: trefoil.v1.ValueForm
-	(*ResultColumn)(nil),    // 9: trefoil.v1.ResultColumn
-	(*Value)(nil),           // 10: trefoil.v1.Value
-	(*ClusteringRange)(nil), // 11: trefoil.v1.ClusteringRange
+	(*ChangeGap)(nil),       // 5: trefoil.v1.ChangeGap
+	(*ChangeSchema)(nil),    // 6: trefoil.v1.ChangeSchema
+	(*ChangeEvent)(nil),     // 7: trefoil.v1.ChangeEvent
+	(*OrderedKeys)(nil),     // 8: trefoil.v1.OrderedKeys
+	(*ElementExpiries)(nil), // 9: trefoil.v1.ElementExpiries
+	(*ChangedCell)(nil),     // 10: trefoil.v1.ChangedCell
+	(ValueForm)(0),          // 11: trefoil.v1.ValueForm
+	(*ResultColumn)(nil),    // 12: trefoil.v1.ResultColumn
+	(*Value)(nil),           // 13: trefoil.v1.Value
+	(*ClusteringRange)(nil), // 14: trefoil.v1.ClusteringRange
 }
 var file_trefoil_v1_changes_proto_depIdxs = []int32{
 	0,  // 0: trefoil.v1.ChangesRequest.view:type_name -> trefoil.v1.ChangeView
-	8,  // 1: trefoil.v1.ChangesRequest.value_form:type_name -> trefoil.v1.ValueForm
-	5,  // 2: trefoil.v1.ChangeBatch.schema:type_name -> trefoil.v1.ChangeSchema
-	6,  // 3: trefoil.v1.ChangeBatch.events:type_name -> trefoil.v1.ChangeEvent
-	9,  // 4: trefoil.v1.ChangeSchema.columns:type_name -> trefoil.v1.ResultColumn
-	2,  // 5: trefoil.v1.ChangeEvent.kind:type_name -> trefoil.v1.ChangeEvent.Kind
-	10, // 6: trefoil.v1.ChangeEvent.values:type_name -> trefoil.v1.Value
-	11, // 7: trefoil.v1.ChangeEvent.range:type_name -> trefoil.v1.ClusteringRange
-	7,  // 8: trefoil.v1.ChangeEvent.cells:type_name -> trefoil.v1.ChangedCell
-	1,  // 9: trefoil.v1.ChangeEvent.reason:type_name -> trefoil.v1.ResetReason
-	10, // 10: trefoil.v1.ChangedCell.path:type_name -> trefoil.v1.Value
-	10, // 11: trefoil.v1.ChangedCell.value:type_name -> trefoil.v1.Value
-	3,  // 12: trefoil.v1.Changes.ReadChanges:input_type -> trefoil.v1.ChangesRequest
-	4,  // 13: trefoil.v1.Changes.ReadChanges:output_type -> trefoil.v1.ChangeBatch
-	13, // [13:14] is the sub-list for method output_type
-	12, // [12:13] is the sub-list for method input_type
-	12, // [12:12] is the sub-list for extension type_name
-	12, // [12:12] is the sub-list for extension extendee
-	0,  // [0:12] is the sub-list for field type_name
+	11, // 1: trefoil.v1.ChangesRequest.value_form:type_name -> trefoil.v1.ValueForm
+	6,  // 2: trefoil.v1.ChangeBatch.schema:type_name -> trefoil.v1.ChangeSchema
+	7,  // 3: trefoil.v1.ChangeBatch.events:type_name -> trefoil.v1.ChangeEvent
+	5,  // 4: trefoil.v1.ChangeBatch.gaps:type_name -> trefoil.v1.ChangeGap
+	1,  // 5: trefoil.v1.ChangeGap.reason:type_name -> trefoil.v1.ResetReason
+	12, // 6: trefoil.v1.ChangeSchema.columns:type_name -> trefoil.v1.ResultColumn
+	2,  // 7: trefoil.v1.ChangeEvent.kind:type_name -> trefoil.v1.ChangeEvent.Kind
+	13, // 8: trefoil.v1.ChangeEvent.values:type_name -> trefoil.v1.Value
+	14, // 9: trefoil.v1.ChangeEvent.range:type_name -> trefoil.v1.ClusteringRange
+	10, // 10: trefoil.v1.ChangeEvent.cells:type_name -> trefoil.v1.ChangedCell
+	1,  // 11: trefoil.v1.ChangeEvent.reason:type_name -> trefoil.v1.ResetReason
+	8,  // 12: trefoil.v1.ChangeEvent.ordered:type_name -> trefoil.v1.OrderedKeys
+	9,  // 13: trefoil.v1.ChangeEvent.element_expiries:type_name -> trefoil.v1.ElementExpiries
+	13, // 14: trefoil.v1.ChangedCell.path:type_name -> trefoil.v1.Value
+	13, // 15: trefoil.v1.ChangedCell.value:type_name -> trefoil.v1.Value
+	3,  // 16: trefoil.v1.Changes.ReadChanges:input_type -> trefoil.v1.ChangesRequest
+	4,  // 17: trefoil.v1.Changes.ReadChanges:output_type -> trefoil.v1.ChangeBatch
+	17, // [17:18] is the sub-list for method output_type
+	16, // [16:17] is the sub-list for method input_type
+	16, // [16:16] is the sub-list for extension type_name
+	16, // [16:16] is the sub-list for extension extendee
+	0,  // [0:16] is the sub-list for field type_name
 }
 
 func init() { file_trefoil_v1_changes_proto_init() }
@@ -852,14 +1130,14 @@ func file_trefoil_v1_changes_proto_init() {
 	}
 	file_trefoil_v1_cql_proto_init()
 	file_trefoil_v1_types_proto_init()
-	file_trefoil_v1_changes_proto_msgTypes[4].OneofWrappers = []any{}
+	file_trefoil_v1_changes_proto_msgTypes[7].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trefoil_v1_changes_proto_rawDesc), len(file_trefoil_v1_changes_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   5,
+			NumMessages:   8,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -34,8 +34,10 @@ func (k ChangeKind) String() string {
 	return strings.ToLower(strings.TrimPrefix(pb.ChangeEvent_Kind(k).String(), "KIND_"))
 }
 
-// ChangeBatch holds some events, or none, and the position after them.
+// ChangeBatch holds some events, or none, and the position after them. See also [DetailedChangeBatch].
 type ChangeBatch struct {
+	// Any new field would break the unkeyed literals of applications. Add it to DetailedChangeBatch.
+
 	Events []ChangeEvent
 	// Cursor is set about once a second, and is otherwise nil. Save it once the events are processed.
 	Cursor []byte
@@ -47,6 +49,29 @@ type ChangeBatch struct {
 	Schema *ChangeSchema
 	// Node is the address of the node that sent the batch.
 	Node string
+}
+
+// DetailedChangeBatch is a batch of [Client.DetailedChanges]. Nodes of version 0.1.1 set only its ChangeBatch.
+type DetailedChangeBatch struct {
+	_ struct{} // Forbids unkeyed literals, so that fields can be added.
+
+	ChangeBatch
+	// FollowedThrough is the watermark of the changes alone, which advances during snapshots too. Every write that a
+	// quorum of this region had acknowledged between the stream's start and this time has been delivered. It is zero
+	// until the node has established one, also after a failover.
+	FollowedThrough time.Time
+	// CompletedSnapshots has the vnodes whose snapshot is complete after these events, and was not before.
+	CompletedSnapshots []int
+	// Gaps replace resets and their snapshots if ChangeOptions.HistoryOnly is set.
+	Gaps []ChangeGap
+}
+
+// ChangeGap says that rows of a vnode may have changed without an event.
+type ChangeGap struct {
+	_ struct{} // Forbids unkeyed literals, so that fields can be added.
+
+	Vnode  int
+	Reason pb.ResetReason
 }
 
 // ChangeSchema has the names of a table's columns.
@@ -66,6 +91,9 @@ type ChangeEvent struct {
 	Row map[string]any
 	// ExpiresAt has the columns of Row that expire. Expiry sends no event.
 	ExpiresAt map[string]time.Time
+	// ElementExpiries has the non-frozen columns of Row whose elements expire at different times. Each has one item per
+	// element, entry or field, in the order of the value. Nodes of version 0.1.1 send none.
+	ElementExpiries map[string][]ElementExpiry
 	// Range has the rows of a ChangeDeleteRange.
 	Range ChangeRange
 	// Cells are those of a ChangeWrite.
@@ -79,6 +107,17 @@ type ChangeEvent struct {
 
 	columns *heading
 	values  [][]byte
+}
+
+// ElementExpiry says when one element of a collection, or one field of a user-defined value, expires.
+type ElementExpiry struct {
+	_ struct{} // Forbids unkeyed literals, so that fields can be added.
+
+	// Key identifies the element even in a Go map, which has no order. It is a map's key or a set's element, as if
+	// scanned into an any, a list element's index as an int, or a field's name.
+	Key any
+	// ExpiresAt is zero if the element does not expire.
+	ExpiresAt time.Time
 }
 
 // ChangeRange lies between two prefixes of the clustering key, in the table's order. An empty prefix is no bound.

@@ -54,6 +54,10 @@ type ChangeOptions struct {
 	EarlierCursors [][]byte
 	// SkipSnapshot starts a stream without a cursor at the writes that begin after its first cursor has arrived.
 	SkipSnapshot bool
+	// HistoryOnly delivers only writes, for an audit trail or an outbox: gaps replace all resets and snapshots, so it
+	// needs [Client.DetailedChanges]. It implies SkipSnapshot. Nodes of version 0.1.1 still send the later resets and
+	// their snapshots.
+	HistoryOnly bool
 	// Parts consumers divide the table, and Part is the number of this one, from 0.
 	Part, Parts int
 	// Consumer names the stream in the status and the metrics. The default is the role.
@@ -71,9 +75,28 @@ type ChangeOptions struct {
 // repeat.
 func (c *Client) Changes(ctx context.Context, table string, options ChangeOptions) iter.Seq2[ChangeBatch, error] {
 	return func(yield func(ChangeBatch, error) bool) {
+		if options.HistoryOnly {
+			err := errors.New("Changes cannot report the gaps of ChangeOptions.HistoryOnly; use DetailedChanges")
+			yield(ChangeBatch{}, publicError(invalid(err), nil))
+			return
+		}
+
+		for batch, err := range c.DetailedChanges(ctx, table, options) {
+			if !yield(batch.ChangeBatch, err) {
+				return
+			}
+		}
+	}
+}
+
+// DetailedChanges is like [Client.Changes], but its batches also report gaps and the progress during snapshots.
+func (c *Client) DetailedChanges(
+	ctx context.Context, table string, options ChangeOptions,
+) iter.Seq2[DetailedChangeBatch, error] {
+	return func(yield func(DetailedChangeBatch, error) bool) {
 		request, err := options.request(c.keyspace, table)
 		if err != nil {
-			yield(ChangeBatch{}, publicError(invalid(err), nil))
+			yield(DetailedChangeBatch{}, publicError(invalid(err), nil))
 			return
 		}
 
@@ -83,7 +106,7 @@ func (c *Client) Changes(ctx context.Context, table string, options ChangeOption
 
 		s := changeStream{client: c, ctx: ctx, options: options, request: request, yield: yield}
 		if failure := s.run(); failure != nil {
-			yield(ChangeBatch{}, publicError(failure, s.interruption()))
+			yield(DetailedChangeBatch{}, publicError(failure, s.interruption()))
 		}
 	}
 }
@@ -106,8 +129,10 @@ func (o ChangeOptions) request(keyspace, table string) (*pb.ChangesRequest, erro
 
 	request := &pb.ChangesRequest{
 		Keyspace: keyspace, Table: table, View: pb.ChangeView(o.View), ValueForm: pb.ValueForm_VALUE_FORM_RAW,
-		Cursors: o.EarlierCursors, SkipSnapshot: o.SkipSnapshot,
-		Part: uint32(o.Part), Parts: uint32(o.Parts), Consumer: o.Consumer,
+		Cursors: o.EarlierCursors, HistoryOnly: o.HistoryOnly,
+		// Nodes of version 0.1.1 ignore HistoryOnly, and would start with a snapshot.
+		SkipSnapshot: o.SkipSnapshot || o.HistoryOnly,
+		Part:         uint32(o.Part), Parts: uint32(o.Parts), Consumer: o.Consumer,
 	}
 	if len(o.Cursor) > 0 {
 		request.Cursors = [][]byte{slices.Clone(o.Cursor)}
@@ -120,7 +145,7 @@ type changeStream struct {
 	ctx     context.Context
 	options ChangeOptions
 	request *pb.ChangesRequest
-	yield   func(ChangeBatch, error) bool
+	yield   func(DetailedChangeBatch, error) bool
 
 	// When the current wait for a batch began.
 	waitingSince time.Time

@@ -19,7 +19,8 @@ import (
 const keyColumns = `partition_columns: 1 clustering_columns: 1
 	columns {name: "k" type {scalar: SCALAR_TEXT}} columns {name: "c" type {scalar: SCALAR_TINY_INT}}`
 
-// feed scripts one call with batches in text form, codes that end it, and channels to wait for. Then it is silent.
+// feed scripts one call with batches in text form, codes that end it, channels to wait for, and functions to call.
+// Then it is silent.
 type feed []any
 
 func (n *fakeNode) ReadChanges(request *pb.ChangesRequest, stream pb.Changes_ReadChangesServer) error {
@@ -33,6 +34,8 @@ func (n *fakeNode) ReadChanges(request *pb.ChangesRequest, stream pb.Changes_Rea
 			return status.Error(step, "planned")
 		case chan struct{}:
 			<-step
+		case func():
+			step()
 		case string:
 			batch := new(pb.ChangeBatch)
 			if err := prototext.Unmarshal([]byte(step), batch); err != nil {
@@ -45,7 +48,7 @@ func (n *fakeNode) ReadChanges(request *pb.ChangesRequest, stream pb.Changes_Rea
 	return nil
 }
 
-func take(t *testing.T, count int, stream iter.Seq2[ChangeBatch, error]) (batches []ChangeBatch) {
+func take[B any](t *testing.T, count int, stream iter.Seq2[B, error]) (batches []B) {
 	t.Helper()
 	for batch, err := range stream {
 		succeed(t, err)

@@ -25,19 +25,29 @@ type changeDecoder struct {
 	prefixes []*heading
 }
 
-func (d *changeDecoder) batch(message *pb.ChangeBatch, node string) (batch ChangeBatch, err error) {
+func (d *changeDecoder) batch(message *pb.ChangeBatch, node string) (batch DetailedChangeBatch, err error) {
 	if message.Schema != nil || d.schema == nil {
 		if err := d.setSchema(message.Schema); err != nil {
 			return batch, err
 		}
 	}
 
-	batch = ChangeBatch{WaitingFor: message.WaitingFor, Schema: d.schema, Node: node}
+	batch.ChangeBatch = ChangeBatch{WaitingFor: message.WaitingFor, Schema: d.schema, Node: node}
 	if len(message.Cursor) > 0 {
 		batch.Cursor = message.Cursor
 	}
 	if message.CompleteThroughUs != 0 {
 		batch.CompleteThrough = time.UnixMicro(message.CompleteThroughUs).UTC()
+	}
+	if message.FollowedThroughUs != 0 {
+		batch.FollowedThrough = time.UnixMicro(message.FollowedThroughUs).UTC()
+	}
+
+	for _, vnode := range message.CompletedSnapshots {
+		batch.CompletedSnapshots = append(batch.CompletedSnapshots, int(vnode))
+	}
+	for _, gap := range message.Gaps {
+		batch.Gaps = append(batch.Gaps, ChangeGap{Vnode: int(gap.Vnode), Reason: gap.Reason})
 	}
 
 	batch.Events = make([]ChangeEvent, len(message.Events))
@@ -106,6 +116,20 @@ func (d *changeDecoder) event(message *pb.ChangeEvent) (ChangeEvent, error) {
 		}
 	}
 
+	if len(message.ElementExpiries) > 0 {
+		event.ElementExpiries = map[string][]ElementExpiry{}
+	}
+	for _, encoded := range message.ElementExpiries {
+		if encoded.Column >= uint32(len(values)) {
+			return event, errMalformedBatch
+		}
+		name := d.columns.names[encoded.Column]
+		keys := elementKeys(d.columns.types[encoded.Column], values[encoded.Column])
+		if event.ElementExpiries[name], err = elementExpiries(keys, encoded.ExpiresAtS); err != nil {
+			return event, fmt.Errorf("column %s: %w", name, err)
+		}
+	}
+
 	for _, encoded := range message.Cells {
 		cell, err := d.cell(encoded)
 		if err != nil {
@@ -121,6 +145,43 @@ func (d *changeDecoder) event(message *pb.ChangeEvent) (ChangeEvent, error) {
 		err = cmp.Or(startErr, endErr)
 	}
 	return event, err
+}
+
+// elementKeys returns the ElementExpiry.Key of each element of a decoded value, in the order in which it was sent.
+func elementKeys(t *cqlType, value any) (keys []any) {
+	switch value := value.(type) {
+	case Map:
+		for _, entry := range value {
+			keys = append(keys, entry.Key)
+		}
+	case map[string]any:
+		for _, name := range t.names {
+			keys = append(keys, name)
+		}
+	case []any:
+		if t.kind == kindSet {
+			return value
+		}
+		for index := range value {
+			keys = append(keys, index)
+		}
+	}
+	return keys
+}
+
+func elementExpiries(keys []any, expiresAtS []int64) ([]ElementExpiry, error) {
+	if len(keys) != len(expiresAtS) {
+		return nil, fmt.Errorf("the node sent %d expiry times for %d elements", len(expiresAtS), len(keys))
+	}
+
+	expiries := make([]ElementExpiry, len(keys))
+	for index, seconds := range expiresAtS {
+		expiries[index].Key = keys[index]
+		if seconds != 0 {
+			expiries[index].ExpiresAt = time.Unix(seconds, 0).UTC()
+		}
+	}
+	return expiries, nil
 }
 
 // values decodes consecutive columns.

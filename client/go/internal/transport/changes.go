@@ -13,12 +13,16 @@ import (
 	"trefoil.example/trefoil.git/client/go/pb"
 )
 
+// The unread bytes of a call. A new write waits for this much of a snapshot. gRPC exceeds the window only for the batch
+// that is being received, and the next one is not received until accept has returned.
+const changesWindowBytes = 256 << 10
+
 // ReadChanges passes batches to accept, until that returns false or the call fails. The time in accept does not count
 // as silence. The call has its own connection, so that a slow consumer delays no other request.
 func (n *Node) ReadChanges(
 	ctx context.Context, in *pb.ChangesRequest, silenceMax time.Duration, accept func(*pb.ChangeBatch) bool,
 ) *Failure {
-	conn, failure := n.Dialer.Dial(n.Address)
+	conn, failure := n.Dialer.dialWithWindow(n.Address, changesWindowBytes)
 	if failure != nil {
 		return failure
 	}

@@ -47,6 +47,11 @@ type Dialer struct {
 
 // Dial returns a channel that connects at its first call.
 func (d *Dialer) Dial(address string) (*grpc.ClientConn, *Failure) {
+	return d.dialWithWindow(address, windowBytes)
+}
+
+// dialWithWindow is like Dial, where each call may have streamWindowBytes unread.
+func (d *Dialer) dialWithWindow(address string, streamWindowBytes int32) (*grpc.ClientConn, *Failure) {
 	// The files are invalid halfway through a renewal. The previous ones then stay in use.
 	_ = d.LoadTLSDir()
 
@@ -63,7 +68,7 @@ func (d *Dialer) Dial(address string) (*grpc.ClientConn, *Failure) {
 		grpc.WithUserAgent("trefoil-go"),
 		grpc.WithNoProxy(),
 		grpc.WithDisableRetry(),
-		grpc.WithStaticStreamWindowSize(windowBytes),
+		grpc.WithStaticStreamWindowSize(streamWindowBytes),
 		grpc.WithStaticConnWindowSize(windowBytes),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: keepaliveInterval, Timeout: keepaliveInterval}),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(messageBytesMax)),
