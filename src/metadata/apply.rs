@@ -76,6 +76,7 @@ pub fn birth_at(birth: &Birth, level: Level) -> Result<ClusterState, Refusal> {
         repairs: Arc::default(),
         audit_cycle: Arc::default(),
         counter_claims: Arc::default(),
+        stream_losses: Arc::default(),
         incremental: Arc::default(),
         next_keyspace: 1,
         joins: Arc::default(),
@@ -305,7 +306,7 @@ impl ClusterState {
         if raised.is_empty() {
             return Ok(Applied::AlreadySo);
         }
-        self.record_loss(&raised);
+        self.record_loss(change_streams::losses::Lost::Node(node), &raised);
         self.repeat_undos(node);
         Ok(Applied::Changed)
     }

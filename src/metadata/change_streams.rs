@@ -6,13 +6,13 @@
 //! ```
 //!
 //! Only confirmations (`confirmations.rs`), healed vnodes (`healing.rs`) and losses without an audit have entries.
-//! Everything else is derived from the states before and after each entry (`derive.rs`).
+//! Everything else is derived from the states before and after each entry (`derive.rs`, and `losses.rs` at level 5).
 //!
 //! **Invariants:**
 //!
 //! - A table has a stream exactly while it has the option.
 //! - A stream has one table ID and one change log for life, and its number is never reused.
-//! - The [`Resets`] of a stream never decrease.
+//! - The [`Resets`] of a stream never decrease, except that the count of [`REREAD`] wraps.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,6 +28,7 @@ use crate::{Error, Result};
 mod confirmations;
 mod derive;
 mod healing;
+pub(super) mod losses;
 
 pub(super) use confirmations::{KIND, confirm, put_entry, read_entry};
 pub(super) use derive::update;
@@ -35,6 +36,10 @@ pub(super) use healing::mark_healing;
 
 /// The end of a former retention that some holder may still use.
 const UNCONFIRMED: Stamp = Stamp(i64::MAX);
+
+/// What [`Resets::gap`] rises by, from level 5 on, if only the rows that replicas have noted may have changed. Other
+/// causes count in the bits below.
+pub(crate) const REREAD: u64 = 1 << 48;
 
 /// The change stream of one table.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -119,6 +124,14 @@ wire_struct!(FormerRetention { kept_s, until });
 wire_struct!(Round { since, at, awaited });
 wire_struct!(ChangeStreams { last_number, streams, ended, losses });
 
+impl Resets {
+    /// Whether rereading the noted rows takes a copy from these counters to `later`.
+    pub(crate) fn allows_rereads(self, later: Resets) -> bool {
+        let of_snapshots = |resets: Resets| Resets { gap: resets.gap % REREAD, ..resets };
+        of_snapshots(self) == of_snapshots(later)
+    }
+}
+
 impl ChangeStream {
     /// The ID of its change log.
     pub fn log(&self) -> TableId {
@@ -165,16 +178,28 @@ impl ChangeStream {
 
     /// The counters of one vnode. `state` is the one that this stream is from.
     pub fn resets(&self, state: &ClusterState, vnode: Vnode) -> Resets {
-        // A loss raises `losses` and clears `audited`, so their sum rises only when its audit ends.
+        // Below level 5, a loss raises `losses` and clears `audited`, so their sum rises only when its audit ends.
+        let slice = (self.keyspace, vnode);
         let losses = state.change_streams.losses.get(&vnode).copied().unwrap_or(0);
-        let audited = u64::from(state.names_tell((self.keyspace, vnode)));
+        let audited = u64::from(state.level >= Level::FIVE || state.names_tell(slice));
 
         // Above any count that a cursor has from entries that a forced recovery discarded.
         let recoveries = u64::from(state.epoch.generation) << 32;
 
         let healed = self.healed.get(&vnode).copied().unwrap_or(0);
-        let gap = [losses, audited, recoveries, healed].into_iter().fold(self.resets.gap, u64::saturating_add);
-        Resets { gap, ..self.resets }
+        let parts = [losses, audited, recoveries, healed, state.stream_losses.gaps(slice)];
+        Resets { gap: parts.into_iter().fold(self.resets.gap, u64::wrapping_add), ..self.resets }
+    }
+
+    /// The vnodes of the stream of `table` whose counter is yet to rise by [`REREAD`].
+    pub(crate) fn vnodes_in_doubt(&self, state: &ClusterState, table: TableId) -> BTreeSet<Vnode> {
+        if state.level < Level::FIVE {
+            return BTreeSet::new();
+        }
+        if state.suspended(table).is_some() {
+            return state.ring.vnodes().collect();
+        }
+        self.healing.keys().map(|(_, vnode)| *vnode).chain(state.stream_losses.unaudited(self.keyspace)).collect()
     }
 
     /// Whether it would count if `node` confirmed the metadata of `epoch`.
@@ -199,6 +224,11 @@ impl ClusterState {
     pub fn change_streams(&self) -> impl Iterator<Item = (TableId, &ChangeStream)> {
         self.change_streams.streams.iter().map(|(table, stream)| (*table, stream))
     }
+}
+
+/// Counts an event after which only noted rows may differ.
+fn count_reread(gaps: &mut u64, level: Level) {
+    *gaps = gaps.wrapping_add(if level >= Level::FIVE { REREAD } else { 1 });
 }
 
 /// Whether `id` is the change log of a stream that has ended.

@@ -189,6 +189,8 @@ pub struct ClusterState {
     audit_cycle: Arc<repairs::cycle::Cycle>,
     incremental: Arc<repairs::incremental::Incremental>,
     counter_claims: Arc<counter_claims::Claims>,
+    /// What losses of data mean for the change streams.
+    stream_losses: Arc<change_streams::losses::Losses>,
     topology: Arc<topology::Topology>,
     next_node: u32,
     /// Derived from `keyspaces` and `tables`.

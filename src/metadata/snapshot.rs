@@ -145,6 +145,7 @@ impl ClusterState {
             repairs: Arc::default(),
             audit_cycle: Arc::default(),
             counter_claims: Arc::default(),
+            stream_losses: Arc::default(),
             incremental: Arc::default(),
             topology: Arc::default(),
             names: BTreeMap::new(),

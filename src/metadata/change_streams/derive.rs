@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use uuid::Uuid;
 
-use super::{ChangeStream, ChangeStreams, FormerRetention, Resets, Round, UNCONFIRMED};
-use crate::metadata::ClusterState;
+use super::{ChangeStream, ChangeStreams, FormerRetention, Resets, Round, UNCONFIRMED, count_reread, losses};
+use crate::metadata::{ClusterState, Level};
 use crate::model::{KeyspaceId, NodeId, Stamp, Table, TableId, Vnode};
 
 /// The most former retentions of a stream. Beyond that, the shortest one takes over the period of the next.
@@ -23,6 +23,7 @@ pub(in crate::metadata) fn update(before: &ClusterState, after: &mut ClusterStat
         after.change_streams = Arc::new(streams);
         after.internal = after.derive_internal_tables();
     }
+    losses::update(before, after);
 }
 
 /// The difference that one entry has made.
@@ -127,8 +128,14 @@ impl<'a> Step<'a> {
 
         // Also if the merge copied nothing: a consumer may hold a tombstone that all replicas had purged.
         let is_merged = before.suspended(id).is_some() && after.suspended(id).is_none();
-        let has_gap = is_merged || self.has_seeded(table.keyspace);
-        count(&mut stream.resets.gap, has_gap);
+        // The cursors and notes of level 4 do not suffice for rereads.
+        let is_in_doubt = after.suspended(id).is_some() || !stream.healing.is_empty();
+        let is_upgraded_in_doubt = before.level < Level::FIVE && after.level >= Level::FIVE && is_in_doubt;
+        if is_upgraded_in_doubt || self.has_seeded(table.keyspace) {
+            count(&mut stream.resets.gap, true);
+        } else if is_merged {
+            count_reread(&mut stream.resets.gap, after.level);
+        }
 
         stream.end_abandoned_healing(after);
         stream
@@ -157,6 +164,9 @@ impl<'a> Step<'a> {
     fn losses(&self) -> BTreeMap<Vnode, u64> {
         let keyspaces: BTreeSet<KeyspaceId> = self.before.change_streams().map(|(_, it)| it.keyspace).collect();
         let mut losses = self.after.change_streams.losses.clone();
+        if self.after.level >= Level::FIVE {
+            return losses;
+        }
 
         for vnode in &self.replaced {
             let mut slices = keyspaces.iter().map(|keyspace| (*keyspace, *vnode));

@@ -1,13 +1,13 @@
-//! Resets the vnodes in which an audit writes rows, because those rows have no changes.
+//! Counts a gap for the vnodes in which an audit writes rows, because those rows have no changes.
 //!
 //! A replica marks a vnode before it writes, and removes the mark afterwards, if need be after a restart. The removal
-//! resets the vnode. So does the end of the replica's membership.
+//! counts. So does the end of the replica's membership.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::ChangeStream;
-use crate::metadata::{Applied, ClusterState, Epoch};
+use super::{ChangeStream, count_reread};
+use crate::metadata::{Applied, ClusterState, Epoch, Level};
 use crate::model::{NodeId, TableId, Vnode};
 
 impl ChangeStream {
@@ -20,14 +20,13 @@ impl ChangeStream {
     pub(super) fn end_abandoned_healing(&mut self, state: &ClusterState) {
         let abandoned: Vec<_> = self.healing.keys().copied().filter(|(node, _)| !state.ring.is_member(*node)).collect();
         for (node, vnode) in abandoned {
-            self.end_healing(node, vnode);
+            self.end_healing(node, vnode, state.level);
         }
     }
 
-    fn end_healing(&mut self, node: NodeId, vnode: Vnode) {
+    fn end_healing(&mut self, node: NodeId, vnode: Vnode, level: Level) {
         self.healing.remove(&(node, vnode));
-        let times = self.healed.entry(vnode).or_default();
-        *times = times.saturating_add(1);
+        count_reread(self.healed.entry(vnode).or_default(), level);
     }
 }
 
@@ -47,7 +46,7 @@ pub(in crate::metadata) fn mark_healing(
             (None, _) => {
                 stream.healing.insert((node, *vnode), state.epoch);
             }
-            (Some(ended), Some(marked)) if marked <= ended => stream.end_healing(node, *vnode),
+            (Some(ended), Some(marked)) if marked <= ended => stream.end_healing(node, *vnode, state.level),
             (Some(_), _) => continue,
         }
         applied = Applied::Changed;

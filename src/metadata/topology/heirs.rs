@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::{Heir, enter};
+use crate::metadata::change_streams::losses::Lost;
 use crate::metadata::{Applied, ClusterState, Reason, Refusal, Verdict};
 use crate::model::{KeyspaceId, NodeId, Vnode};
 use crate::ring::{Factors, Node, NodeState, Owners, Phase, Replicas};
@@ -14,7 +15,7 @@ impl ClusterState {
         if !self.ring.is_member(node) {
             return;
         }
-        self.record_loss(&self.vnodes_of(node));
+        self.record_loss(Lost::Node(node), &self.vnodes_of(node));
         self.edit_ring(|layout| {
             layout.nodes.entry(node).and_modify(|node| node.state = NodeState::Down);
             layout.witness = layout.witness.filter(|witness| *witness != node);
@@ -47,7 +48,7 @@ impl ClusterState {
         }
 
         self.edit_ring(|layout| vnodes.iter().for_each(|vnode| enter(layout, *vnode, Phase::Done)));
-        self.record_loss(&vnodes);
+        self.record_loss(Lost::Several, &vnodes);
     }
 
     /// Whether a node that is down has no vnodes left, and all its heirs are filled.
@@ -90,7 +91,7 @@ impl ClusterState {
             self.check_spare(&node, spare, is_owner)?;
         }
         if !self.ring.is_member(id) {
-            self.record_loss(&self.vnodes_of(id));
+            self.record_loss(Lost::Node(id), &self.vnodes_of(id));
         }
         // First, because returning vnodes to Pending can take them from this node.
         self.declare_down(id);
@@ -195,7 +196,7 @@ impl ClusterState {
             self.declare_down(*node);
         }
         // Also where the region's nodes were down before, or were yet to receive the vnode.
-        self.record_loss(&self.ring.vnodes().collect());
+        self.record_loss(Lost::NewReplicas, &self.ring.vnodes().collect());
         self.topology_mut().heirs.retain(|(_, heir), _| !nodes.contains(heir));
         if let Some(plan) = &mut self.topology_mut().plan {
             plan.seeded.remove(region);

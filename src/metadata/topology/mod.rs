@@ -17,6 +17,7 @@ use std::sync::Arc;
 
 use uuid::Uuid;
 
+use super::change_streams::losses::{self, Lost};
 use super::{Applied, ClusterState, Level, Reason, Refusal, Verdict};
 use crate::model::cold::CollectMap;
 use crate::model::{Keyspace, KeyspaceId, NodeId, Stamp, Vnode};
@@ -274,7 +275,8 @@ impl ClusterState {
     }
 
     /// Records that a holder of these vnodes has lost data. Their moves start over, after a comparison of the replicas.
-    pub(super) fn record_loss(&mut self, vnodes: &BTreeSet<Vnode>) {
+    pub(super) fn record_loss(&mut self, lost: Lost, vnodes: &BTreeSet<Vnode>) {
+        losses::record(self, lost, vnodes);
         self.compared.retain(|(_, vnode)| !vnodes.contains(vnode));
         self.topology_mut().clean.retain(|vnode| !vnodes.contains(vnode));
         self.edit_ring(|layout| {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use uuid::Uuid;
 
 use super::{EndedPlan, Plan, PlanOutcome, PlanStart, Target, enter};
+use crate::metadata::change_streams::losses::{self, Lost};
 use crate::metadata::{Applied, ClusterState, Reason, Refusal, Verdict, validate};
 use crate::model::{Keyspace, KeyspaceId, NodeId, Vnode};
 use crate::ring::{Factors, Move, NodeState, Phase};
@@ -109,6 +110,7 @@ impl ClusterState {
         // some of the old replicas, so its ID is lost when the new ones leave.
         let loses_ids = |vnode: &Vnode| phase == Phase::Pending && self.ring.phase(*vnode) == Phase::Joint;
         let (in_doubt, clean): (BTreeSet<Vnode>, BTreeSet<Vnode>) = vnodes.iter().copied().partition(loses_ids);
+        losses::record(self, Lost::NewReplicas, &in_doubt);
         self.edit_ring(|layout| vnodes.iter().for_each(|vnode| enter(layout, *vnode, phase)));
         self.compared.retain(|(_, vnode)| !vnodes.contains(vnode));
         self.topology_mut().clean.retain(|vnode| !in_doubt.contains(vnode));
