@@ -82,7 +82,7 @@ pub mod events {
 /// The change stream.
 pub mod feed {
     pub use crate::feed::{
-        Action, FeedError, Gateway, Now, Outlook, PullTicket, ReadTicket, Subscription, cursor, pull, source,
+        Action, FeedError, Gateway, Notices, Now, Outlook, PullTicket, ReadTicket, Subscription, cursor, pull, source,
     };
 }
 

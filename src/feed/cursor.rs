@@ -65,9 +65,9 @@ pub enum View {
 pub struct Progress {
     /// Whether it has the snapshot.
     pub stage: Stage,
-    /// The counters for which the snapshot is valid.
+    /// The counters for which its copy is valid. They stay behind the stream's until the noted rows are reread.
     pub resets: Resets,
-    /// The watermark, or the start of the snapshot if that is later. The retention counts from here.
+    /// The changes up to this time are delivered, and the retention counts from here. It is 0 until `told` is known.
     pub through: Stamp,
     /// No mutation up to this HLC timestamp needs delivery, whichever replica has it.
     pub settled: Stamp,
@@ -78,7 +78,7 @@ pub struct Progress {
 /// The state of a vnode's snapshot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Stage {
-    /// The consumer must still be told to discard the vnode.
+    /// The consumer must still be told to discard the vnode. Its changes are delivered meanwhile.
     Due {
         /// Why.
         reason: ResetReason,
@@ -123,16 +123,25 @@ impl Progress {
         matches!(self.stage, Stage::Due { .. })
     }
 
-    /// Asks for a new snapshot. `settled` stays, because every replica has the mutations up to it.
-    pub(super) fn reset(&mut self, reason: ResetReason) {
+    /// Whether `told` says which changes the consumer lacks.
+    pub(super) fn has_position(&self) -> bool {
+        self.through > Stamp(0)
+    }
+
+    /// Asks for a new snapshot, which will be valid for these counters. The position stays, so that no change is skipped.
+    pub(super) fn reset(&mut self, reason: ResetReason, resets: Resets) {
+        self.resets = resets;
         if !self.is_due() {
             self.stage = Stage::Due { reason };
         }
-        self.told = Told::default();
     }
 
-    /// Moves from the stream `old` to `new` with its counters. Returns whether that takes a new snapshot.
-    pub(super) fn adapt(&mut self, old: &StreamId, new: &StreamId, resets: Resets) -> bool {
+    /// Moves from the stream `old` to `new` with its counters, unless the consumer `may_reread` and that suffices.
+    pub(super) fn adapt(&mut self, old: &StreamId, new: &StreamId, resets: Resets, may_reread: bool) {
+        if may_reread && !self.is_due() && old == new && self.resets.allows_rereads(resets) {
+            return;
+        }
+
         let causes = [
             (old.table != new.table, ResetReason::Replaced),
             (old.number != new.number, ResetReason::Gap),
@@ -140,11 +149,15 @@ impl Progress {
             (self.resets.column_dropped != resets.column_dropped, ResetReason::ColumnDropped),
             (self.resets != resets, ResetReason::Gap),
         ];
-        let Some((_, reason)) = causes.into_iter().find(|(applies, _)| *applies) else { return false };
+        let Some((_, reason)) = causes.into_iter().find(|(applies, _)| *applies) else { return };
 
-        self.resets = resets;
-        self.reset(reason);
-        true
+        // The stream was off, and the new one may be pending for longer than the retention.
+        if old.table == new.table && old.number != new.number {
+            self.through = Stamp(0);
+            self.told = Told::default();
+        }
+
+        self.reset(reason, resets);
     }
 }
 

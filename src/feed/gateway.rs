@@ -1,10 +1,12 @@
 //! The state machine of one consumer's call. The caller runs its [`Action`]s and reports their results.
 //!
 //! ```text
-//!   Due ──a replica's received set; send the reset──► Scanning ──last page──► Following: pull, read, join the IDs
+//!   Due ──its turn, and no backlog; send the reset──► Scanning ──last page──► Following
 //!    ▲                                                                           │
 //!    └───────────────── a new stream, other reset counters, a gap ───────────────┘
 //! ```
+//!
+//! In every stage, the gateway pulls the vnode's changes, reads their events, and joins their IDs into the cursor.
 //!
 //! **Invariants:**
 //!
@@ -19,23 +21,26 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::cursor::{Cursor, Progress, Stage, View};
+use super::cursor::{Cursor, Progress, ResetReason, Stage, View};
 use super::pull::{Change, Pull};
 use super::{FeedError, Outlook, Subscription};
 use crate::model::cold::CollectMap;
-use crate::model::{Instant, NodeId, Stamp, Vnode};
+use crate::model::{Instant, MutationName, NodeId, Stamp, Vnode};
 use crate::received::catch_up::CatchUp;
+use crate::received::told::Told;
 
 mod pulls;
 mod reads;
 mod replica;
+mod rereads;
+mod schedule;
 mod snapshots;
 
 pub use pulls::PullTicket;
-use reads::Delivery;
 pub use reads::ReadTicket;
+use reads::{Delivery, Work};
 use replica::Replica;
-use snapshots::Snapshots;
+use schedule::Schedule;
 
 /// How often the nearest replica of each vnode is asked, in microseconds.
 const TICK_US: u64 = 100_000;
@@ -87,19 +92,31 @@ pub enum Action {
     },
 }
 
+/// What has happened to vnodes since the last batch, besides their events.
+#[derive(Debug, Default)]
+pub struct Notices {
+    /// Those whose snapshot has ended, and that were not reset again.
+    pub completed: BTreeSet<Vnode>,
+    /// The resets that a consumer of the history does not get.
+    pub gaps: BTreeMap<Vnode, ResetReason>,
+}
+
 /// The state of one call.
 pub struct Gateway {
     outlook: Outlook,
     view: View,
     vnodes: BTreeMap<Vnode, VnodeState>,
     replicas: BTreeMap<NodeId, Replica>,
-    snapshots: Snapshots,
+    snapshots: Schedule,
+    notices: Notices,
     /// The nodes that are a last choice.
     on_probation: BTreeSet<NodeId>,
-    /// The vnodes that continue at a later time.
+    /// The vnodes whose changes continue at a later time.
     paused: BTreeMap<Vnode, Instant>,
     /// The consumer wants no snapshot, and has not got its first cursor.
     is_skipping: bool,
+    is_history_only: bool,
+    may_reread: bool,
     is_short_of_memory: bool,
     next_tick: Instant,
     next_round: Instant,
@@ -113,43 +130,85 @@ pub struct Gateway {
     cut_off_rounds: u32,
     latest_wall: Stamp,
     watermark: Stamp,
+    followed_through: Stamp,
     waiting_for: String,
 }
 
 struct VnodeState {
     progress: Progress,
-    /// Rises when the work in flight becomes void.
-    generation: u64,
+    /// The IDs in `progress` whose rows the consumer may get only from the snapshot.
+    in_snapshot: Told,
+    /// The replicas whose notes are yet to be reread, each with the next ID.
+    unread_notes: BTreeMap<NodeId, MutationName>,
+    /// Rises when the work in flight for its changes becomes void.
+    changes_generation: u64,
+    /// The same for its snapshot.
+    snapshot_generation: u64,
+    /// What its only read is for, while that waits or runs.
+    reading: Option<Work>,
+    /// What its last page was for. Changes and the snapshot take turns.
+    last_read: Work,
     /// The replica that is pulled in every tick.
     nearest: Option<NodeId>,
     /// At most one per replica. Only the first is being read.
     deliveries: VecDeque<Delivery>,
-    /// The watermark that this call has proven.
+    /// The watermark of its changes that this call has proven.
     proven: Stamp,
+}
+
+impl VnodeState {
+    fn new(progress: Progress) -> VnodeState {
+        let is_scanning = matches!(progress.stage, Stage::Scanning { .. });
+        VnodeState {
+            in_snapshot: if is_scanning { progress.told.clone() } else { Told::default() },
+            progress,
+            unread_notes: BTreeMap::new(),
+            changes_generation: 0,
+            snapshot_generation: 0,
+            reading: None,
+            last_read: Work::Snapshot,
+            nearest: None,
+            deliveries: VecDeque::new(),
+            proven: Stamp(0),
+        }
+    }
+
+    fn generation(&self, work: Work) -> u64 {
+        match work {
+            Work::Changes => self.changes_generation,
+            Work::Snapshot => self.snapshot_generation,
+        }
+    }
+
+    /// Makes the results of the pulls and the read in flight void.
+    fn cancel(&mut self, work: Work) {
+        match work {
+            Work::Changes => self.changes_generation += 1,
+            Work::Snapshot => self.snapshot_generation += 1,
+        }
+        self.reading.take_if(|reading| *reading == work);
+    }
 }
 
 impl Gateway {
     /// Starts at the subscription's cursors.
     pub fn open(outlook: Outlook, subscription: &Subscription, now: Now) -> Result<Gateway, FeedError> {
-        let state = |progress: Progress| VnodeState {
-            progress,
-            generation: 0,
-            nearest: None,
-            deliveries: VecDeque::new(),
-            proven: Stamp(0),
-        };
         let resumed = subscription.resume(&outlook, now.wall)?;
+        let Subscription { skip_snapshot, history_only, .. } = *subscription;
 
         let mut gateway = Gateway {
             waiting_for: outlook.obstacle.clone().unwrap_or_default(),
             outlook,
             view: subscription.view,
-            vnodes: resumed.into_iter().map(|(vnode, progress)| (vnode, state(progress))).collect_map(),
+            vnodes: resumed.into_iter().map(|(vnode, progress)| (vnode, VnodeState::new(progress))).collect_map(),
             replicas: BTreeMap::new(),
-            snapshots: Snapshots::default(),
+            snapshots: Schedule::default(),
+            notices: Notices::default(),
             on_probation: BTreeSet::new(),
             paused: BTreeMap::new(),
-            is_skipping: subscription.skip_snapshot && subscription.cursors.is_empty(),
+            is_skipping: (skip_snapshot || history_only) && subscription.cursors.is_empty(),
+            is_history_only: history_only,
+            may_reread: subscription.may_reread(),
             is_short_of_memory: false,
             next_tick: now.instant,
             next_round: now.instant,
@@ -160,6 +219,7 @@ impl Gateway {
             cut_off_rounds: 0,
             latest_wall: now.wall,
             watermark: Stamp(0),
+            followed_through: Stamp(0),
         };
         for vnode in gateway.part() {
             gateway.restart(vnode);
@@ -182,11 +242,13 @@ impl Gateway {
             self.waiting_for = self.outlook.obstacle.clone().unwrap_or_default();
         }
 
-        let stream = self.outlook.stream.clone();
+        let (stream, may_reread) = (self.outlook.stream.clone(), self.may_reread);
         for vnode in self.part() {
             let resets = self.outlook.resets[vnode.0 as usize];
-            let is_reset = self.vnode(vnode).progress.adapt(&old.stream, &stream, resets);
-            if is_reset || old.route(vnode) != self.outlook.route(vnode) {
+            self.vnode(vnode).progress.adapt(&old.stream, &stream, resets, may_reread);
+
+            let has_gap = old.stream != stream || old.resets[vnode.0 as usize] != resets;
+            if has_gap || old.route(vnode) != self.outlook.route(vnode) {
                 self.restart(vnode);
             }
         }
@@ -248,12 +310,14 @@ impl Gateway {
         }
         self.is_skipping = false;
 
-        for (vnode, state) in &mut self.vnodes {
-            let reached = self.outlook.route(*vnode).quorum_time(&|node| self.replicas[&node].through(*vnode));
+        for vnode in self.part() {
+            let reached = self.delivered_through(vnode);
+            let state = self.vnode(vnode);
             state.proven = state.proven.max(reached);
             state.progress.through = state.progress.through.max(reached);
         }
-        self.watermark = self.vnodes.values().map(|state| state.proven).min().unwrap_or_default();
+        self.followed_through = self.vnodes.values().map(|state| state.proven).min().unwrap_or_default();
+        self.watermark = if self.snapshots_left() == 0 { self.followed_through } else { Stamp(0) };
 
         let vnodes = self.vnodes.iter().map(|(vnode, state)| (*vnode, state.progress.clone())).collect_map();
         let stream = self.outlook.stream.clone();
@@ -263,6 +327,22 @@ impl Gateway {
     /// The events so far reflect every write that a quorum had acknowledged by this time. It is 0 during snapshots.
     pub fn watermark(&self) -> Stamp {
         self.watermark
+    }
+
+    /// The watermark of the changes alone, which advances during snapshots too.
+    pub fn followed_through(&self) -> Stamp {
+        self.followed_through
+    }
+
+    /// The time from which the cursor's retention counts; `None` until any vnode has a position.
+    pub fn position(&self) -> Option<Stamp> {
+        let positioned = self.vnodes.values().filter(|state| state.progress.has_position());
+        positioned.map(|state| state.progress.through).min()
+    }
+
+    /// The caller must send them after the events so far, and no later than the next cursor.
+    pub fn take_notices(&mut self) -> Notices {
+        std::mem::take(&mut self.notices)
     }
 
     /// Why the stream makes no progress; usually empty.
@@ -292,8 +372,19 @@ impl Gateway {
         self.replicas.entry(node).or_default()
     }
 
-    /// Voids a vnode's work in flight and all that its replicas have said. It continues from its progress.
+    /// The writes that a quorum had acknowledged by this time are delivered.
+    fn delivered_through(&self, vnode: Vnode) -> Stamp {
+        self.outlook.route(vnode).quorum_time(&|node| self.replicas[&node].through(vnode))
+    }
+
+    /// Voids a vnode's work in flight. It continues from its progress.
     fn restart(&mut self, vnode: Vnode) {
+        self.restart_changes(vnode);
+        self.restart_snapshot(vnode);
+    }
+
+    /// Voids the pulls and reads of a vnode's changes, and all that its replicas have said.
+    fn restart_changes(&mut self, vnode: Vnode) {
         self.paused.remove(&vnode);
         self.replicas.values_mut().for_each(|replica| replica.remove(vnode));
         for node in &self.outlook.route(vnode).nodes {
@@ -301,20 +392,13 @@ impl Gateway {
         }
 
         let state = self.vnode(vnode);
-        state.generation += 1;
+        state.cancel(Work::Changes);
         state.nearest = None;
         state.deliveries.clear();
-        if state.progress.stage != Stage::Following {
+        if !state.progress.has_position() {
             state.proven = Stamp(0);
-            self.watermark = Stamp(0);
-            self.snapshots.enqueue(vnode);
         }
-    }
-
-    /// Leaves a vnode alone until `until`. Its snapshot gives way to others.
-    fn pause(&mut self, vnode: Vnode, until: Instant) {
-        self.snapshots.remove(vnode);
-        self.paused.insert(vnode, until);
+        self.restart_rereads(vnode);
     }
 
     /// The nearest of the vnode's replicas that work best.
@@ -338,24 +422,22 @@ impl Gateway {
     fn tick(&mut self, now: Instant) {
         self.next_tick = now.plus_us(if self.idle_rounds > IDLE_ROUNDS { IDLE_TICK_US } else { TICK_US });
         self.move_hanging_snapshots(now);
+        for vnode in self.snapshots.take_rested(now) {
+            self.restart_snapshot(vnode);
+        }
 
         for vnode in self.part() {
             self.bypass_slow_replica(vnode, now);
             let nearest = self.best_replica(vnode, now);
             let state = self.vnode(vnode);
             state.nearest = Some(nearest);
-            let is_following = state.progress.stage == Stage::Following;
-            if is_following {
+            if state.progress.has_position() {
                 self.replica(nearest).on_tick();
             }
 
             if self.paused.get(&vnode).is_some_and(|until| now >= *until) {
                 self.paused.remove(&vnode);
-                if is_following {
-                    self.deliver_next(vnode);
-                } else {
-                    self.snapshots.enqueue(vnode);
-                }
+                self.read_next(vnode);
             }
         }
     }

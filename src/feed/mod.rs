@@ -21,6 +21,6 @@ pub mod source;
 mod tests;
 
 pub use error::FeedError;
-pub use gateway::{Action, Gateway, Now, PullTicket, ReadTicket};
+pub use gateway::{Action, Gateway, Notices, Now, PullTicket, ReadTicket};
 pub use outlook::Outlook;
 pub use resume::Subscription;

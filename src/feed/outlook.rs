@@ -1,5 +1,6 @@
 //! What one state of the metadata says about a stream, as one gateway needs it.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::FeedError;
@@ -25,6 +26,8 @@ pub struct Outlook {
     pub(super) routes: Vec<Route>,
     /// By vnode.
     pub(super) resets: Vec<Resets>,
+    /// The vnodes whose noted rows must be reread once an audit, a healing or a merge has ended.
+    pub(super) in_doubt: BTreeSet<Vnode>,
 }
 
 /// The replicas of one vnode in the gateway's region.
@@ -73,6 +76,7 @@ impl Outlook {
             obstacle: obstacle(&stream),
             routes,
             resets: ring.vnodes().map(|vnode| stream.resets(state, vnode)).collect(),
+            in_doubt: stream.vnodes_in_doubt(state, id),
             kept_s_since: Arc::new(move |since| stream.kept_s_since(since)),
         })
     }
@@ -107,7 +111,7 @@ impl Outlook {
 
     /// Fails if the consumer is further behind than the retention and `grace_s`.
     pub(super) fn check_age(&self, progress: &Progress, grace_s: i64, wall: Stamp) -> Result<(), FeedError> {
-        if progress.is_due() || self.keeps(progress.through, grace_s, wall) {
+        if !progress.has_position() || self.keeps(progress.through, grace_s, wall) {
             return Ok(());
         }
         Err(FeedError::Expired(format!(

@@ -2,12 +2,16 @@
 //!
 //! A replica keeps no state per consumer. A pull without vnodes is a poll: it only asks which vnodes have changed.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 
 use crate::Result;
+use crate::codec::varint::Reader;
 use crate::codec::wire::{Wire, wire_enum, wire_struct};
 use crate::metadata::Epoch;
 pub use crate::model::change_log::Change;
+use crate::model::change_log::NOTE_ORIGIN;
 use crate::model::{MutationName, Stamp, TableId, Vnode};
 use crate::received::told::Told;
 
@@ -29,6 +33,8 @@ pub struct Pull {
     pub since: Option<Mark>,
     /// They are served in this order, each with a share of the bytes.
     pub vnodes: Vec<VnodePull>,
+    /// For some of them, the ID from which the replica's notes follow the changes. Cluster level 5.
+    pub notes: BTreeMap<Vnode, MutationName>,
 }
 
 /// What a consumer has of one vnode.
@@ -74,7 +80,7 @@ pub struct Pulled {
 /// What a replica has of one vnode and the consumer lacks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VnodeChanges {
-    /// The changes, merged by HLC timestamp.
+    /// The changes, merged by HLC timestamp, and then the notes that were requested.
     pub changes: Vec<Change>,
     /// Join it into the cursor once the changes are delivered. A complete answer has the replica's whole set.
     pub told: Told,
@@ -98,7 +104,6 @@ pub enum Rest {
     Unread,
 }
 
-wire_struct!(Pull { epoch, log, sets_only, bytes_max, since, vnodes });
 wire_struct!(VnodePull { vnode, placement, told, settled });
 wire_struct!(Mark { incarnation, count });
 wire_struct!(Pulled { epoch, wall, mark, changed, vnodes });
@@ -106,6 +111,39 @@ wire_struct!(VnodeChanges { changes, told, rest, reconciled });
 wire_enum!(Rest { 0 => Nothing {}, 1 => From { stamp }, 2 => Unread {} });
 wire_struct!(Change { id, stamp, mutation });
 wire_struct!(MutationName { origin, incarnation, sequence });
+
+impl Wire for Pull {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.epoch.put(out);
+        self.log.put(out);
+        self.sets_only.put(out);
+        self.bytes_max.put(out);
+        self.since.put(out);
+        self.vnodes.put(out);
+        if !self.notes.is_empty() {
+            self.notes.put(out);
+        }
+    }
+
+    fn read(reader: &mut Reader) -> Result<Pull> {
+        let mut pull = Pull {
+            epoch: Wire::read(reader)?,
+            log: Wire::read(reader)?,
+            sets_only: Wire::read(reader)?,
+            bytes_max: Wire::read(reader)?,
+            since: Wire::read(reader)?,
+            vnodes: Wire::read(reader)?,
+            notes: BTreeMap::new(),
+        };
+        if reader.remaining() > 0 {
+            pull.notes = Wire::read(reader)?;
+            if pull.notes.is_empty() || pull.notes.values().any(|id| id.origin != NOTE_ORIGIN) {
+                return Err(reader.corrupt("its list of notes is empty, or has the ID of a mutation").into());
+            }
+        }
+        Ok(pull)
+    }
+}
 
 impl Pull {
     /// The encoding (docs/formats.md, "Pulls").

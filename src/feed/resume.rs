@@ -18,6 +18,8 @@ pub struct Subscription {
     pub cursors: Vec<Bytes>,
     /// Without a cursor, omit the first snapshot.
     pub skip_snapshot: bool,
+    /// Omit all snapshots, and report gaps instead of resets.
+    pub history_only: bool,
     /// Its number, from 0.
     pub part: u32,
     /// The number of consumers; 0 means 1.
@@ -39,7 +41,7 @@ impl Subscription {
             for (vnode, mut progress) in saved.into_iter().filter(|(vnode, _)| vnodes.binary_search(vnode).is_ok()) {
                 outlook.check_age(&progress, 0, wall)?;
                 progress.through = progress.through.min(wall);
-                progress.adapt(&stream, &outlook.stream, resets(vnode));
+                progress.adapt(&stream, &outlook.stream, resets(vnode), self.may_reread());
 
                 // Where cursors overlap, the earlier position is the safe one.
                 if joined.get(&vnode).is_none_or(|other| progress.through < other.through) {
@@ -56,6 +58,11 @@ impl Subscription {
                 vnode.0
             ))),
         }
+    }
+
+    /// Whether a row event can correct its copy. No event retracts a mutation.
+    pub(super) fn may_reread(&self) -> bool {
+        self.view == View::Rows && !self.history_only
     }
 
     /// The vnodes of the part, ascending, in a cluster that has `count`.

@@ -95,23 +95,29 @@ impl Source<'_> {
 
         let reader = ChangeReader::open(self.store, pull.log, asked.vnode).map_err(|error| error.to_string())?;
         let missing = if pull.sets_only { Missing::new() } else { missing_ids(&asked.told, &held) };
-        if missing.is_empty() {
+        let first_note = pull.notes.get(&asked.vnode);
+        if missing.is_empty() && first_note.is_none() {
             return Ok(VnodeChanges { changes: Vec::new(), told: held, rest: Rest::Nothing, reconciled });
         }
         if bytes_max == 0 {
             return Ok(VnodeChanges { changes: Vec::new(), told: Told::default(), rest: Rest::Unread, reconciled });
         }
 
-        let (changes, unsent) =
+        let (mut changes, unsent) =
             merge(&reader, &missing, asked.settled, bytes_max).map_err(|error| error.to_string())?;
+        let mut left_from = unsent.iter().map(|change| change.stamp).min();
+
+        if let Some(first) = first_note {
+            let room_bytes = bytes_max.saturating_sub(changes.iter().map(size).sum()).max(bytes_max.div_ceil(4));
+            let (notes, next) = notes(&reader, *first, room_bytes).map_err(|error| error.to_string())?;
+            changes.extend(notes);
+            left_from = left_from.into_iter().chain(next).min();
+        }
         self.exchange.lock().readable(slice, asked.placement)?;
 
-        Ok(match unsent.iter().map(|change| change.stamp).min() {
-            None => VnodeChanges { changes, told: held, rest: Rest::Nothing, reconciled },
-            Some(stamp) => {
-                VnodeChanges { changes, told: before(&held, &unsent), rest: Rest::From { stamp }, reconciled }
-            }
-        })
+        let told = if unsent.is_empty() { held } else { before(&held, &unsent) };
+        let rest = left_from.map_or(Rest::Nothing, |stamp| Rest::From { stamp });
+        Ok(VnodeChanges { changes, told, rest, reconciled })
     }
 }
 
@@ -177,6 +183,15 @@ fn merge(
         changes.push(change);
     }
     Ok((changes, origins.into_iter().map(|(next, _)| next).collect()))
+}
+
+/// Reads the notes from `first` on until they take `bytes_max`. Also returns the HLC timestamp of the next one.
+fn notes(reader: &ChangeReader<'_>, first: MutationName, bytes_max: u64) -> Result<(Vec<Change>, Option<Stamp>)> {
+    let last = MutationName { incarnation: u64::MAX, sequence: u64::MAX, ..first };
+    let earlier = Stamp(i64::try_from(first.incarnation).unwrap_or(i64::MAX) - 1);
+
+    let (notes, unsent) = merge(reader, &Missing::from([(first.origin, vec![first..=last])]), earlier, bytes_max)?;
+    Ok((notes, unsent.first().map(|next| next.stamp)))
 }
 
 /// `held` without the `unsent` changes and the later IDs of their origins.

@@ -2,6 +2,9 @@
 //!
 //! It has one partition per vnode, ordered by mutation ID. A row holds a part of the mutation, and its timestamp
 //! is the HLC timestamp of the write. So all replicas derive equal rows. Rows have no TTL: whole files expire.
+//!
+//! A record without a mutation ID leaves a *note*: the same rows under an ID of [`NOTE_ORIGIN`]. Notes differ between
+//! replicas, and are read only after a gap.
 
 use std::num::NonZeroU32;
 use std::ops::RangeInclusive;
@@ -26,6 +29,9 @@ pub(crate) const VALUE_COLUMN: ColumnId = ColumnId(6);
 /// The most bytes of a mutation in one row.
 pub(crate) const PART_BYTES: usize = 64 << 10;
 
+/// The origin in the IDs of notes, which no node has. Their incarnation is the record's HLC timestamp.
+pub(crate) const NOTE_ORIGIN: NodeId = NodeId(u32::MAX);
+
 /// The number of time windows that a change log spans.
 const WINDOWS: u32 = 24;
 
@@ -45,6 +51,16 @@ pub struct Change {
     pub stamp: Stamp,
     /// The encoded mutation; not validated.
     pub mutation: Bytes,
+}
+
+/// The ID of the note of a record.
+pub(crate) fn note_id(stamp: Stamp, mutation: &[u8]) -> MutationName {
+    MutationName { sequence: Token::of(mutation).0 as u64, ..first_note(stamp) }
+}
+
+/// The lowest ID that a note from this HLC timestamp on can have.
+pub(crate) fn first_note(stamp: Stamp) -> MutationName {
+    MutationName { origin: NOTE_ORIGIN, incarnation: stamp.0.max(0) as u64, sequence: 0 }
 }
 
 /// The change log of `source`. For the store, its name ends with the ID of `source`, and its lateness is

@@ -84,7 +84,7 @@ fn pulls_keep_their_bytes() {
 
     let vnodes = vec![VnodePull { vnode: Vnode(4), placement: 2, told: told.clone(), settled: Stamp(1_900) }];
     let log = TableId::change_log(KEYSPACE, 1);
-    let pull = Pull { epoch, log, sets_only: false, bytes_max: 1 << 20, since: Some(mark), vnodes };
+    let pull = Pull { epoch, log, sets_only: false, bytes_max: 1 << 20, since: Some(mark), vnodes, notes: [].into() };
     assert_eq!(Pull::decode(golden("v4/change-pull", &pull.encode())).expect("valid"), pull);
 
     let change = Change { id: ID, stamp: Stamp(2_000), mutation: Bytes::from_static(b"mutation") };

@@ -4,10 +4,11 @@
 
 use bytes::Bytes;
 
-use super::{Action, Delivery, Gateway, Now};
+use super::{Action, Delivery, Gateway, Now, Work};
 use crate::feed::FeedError;
-use crate::feed::cursor::{ResetReason, Stage};
+use crate::feed::cursor::ResetReason;
 use crate::feed::pull::{Pull, Pulled, Rest, VnodeChanges, VnodePull};
+use crate::model::cold::CollectMap;
 use crate::model::{NodeId, Stamp, TableId, Vnode};
 use crate::received::namer::AHEAD_MAX_US;
 
@@ -33,7 +34,8 @@ pub struct PullTicket {
     /// The replica.
     pub node: NodeId,
     log: TableId,
-    sets_only: bool,
+    /// A snapshot asks only for received sets.
+    work: Work,
     pub(super) began: Stamp,
     /// The vnodes of the request, with their generations.
     vnodes: Vec<(Vnode, u64)>,
@@ -47,7 +49,7 @@ impl Gateway {
         result: Result<Pulled, String>,
         now: Now,
     ) -> Result<Vec<(Vnode, ResetReason)>, FeedError> {
-        if !ticket.sets_only {
+        if ticket.work == Work::Changes {
             self.replica(ticket.node).pulling_since = None;
         }
         if ticket.log != self.outlook.log {
@@ -58,33 +60,32 @@ impl Gateway {
         self.replica(ticket.node).failure = result.as_ref().err().cloned();
         let Ok(pulled) = result else {
             for (vnode, generation) in &ticket.vnodes {
-                if ticket.sets_only && self.vnodes[vnode].generation == *generation {
-                    self.retry_later(*vnode, now);
+                if ticket.work == Work::Snapshot && self.vnodes[vnode].generation(ticket.work) == *generation {
+                    self.retry_later(*vnode, ticket.work, now);
                 }
             }
             return Ok(Vec::new());
         };
-        if !ticket.sets_only {
+        if ticket.work == Work::Changes {
             self.replica(ticket.node).on_mark(pulled.mark, pulled.changed.as_deref(), ticket.began);
         }
 
         let lead_us = now.catch_up.wall_us(pulled.wall).saturating_sub(ticket.began.0).max(0);
         let mut resets = Vec::new();
         for ((vnode, answer), (_, generation)) in pulled.vnodes.into_iter().zip(&ticket.vnodes) {
-            if self.vnodes[&vnode].generation != *generation {
+            if self.vnodes[&vnode].generation(ticket.work) != *generation {
                 continue;
             }
-            match answer {
-                Ok(set) if ticket.sets_only && self.awaits_reconciliation(vnode, &set) => {
-                    self.retry_later(vnode, now);
+            match (ticket.work, answer) {
+                (Work::Changes, Ok(changes)) => self.on_changes(ticket, vnode, changes, lead_us, now)?,
+                (Work::Changes, Err(reason)) => self.replica(ticket.node).on_failure(vnode, reason, now.instant),
+                (Work::Snapshot, Ok(set)) if self.awaits_reconciliation(vnode, &set) => {
+                    self.retry_later(vnode, ticket.work, now);
                 }
-                Ok(set) if ticket.sets_only => resets.extend(self.on_set(ticket, vnode, set).map(|why| (vnode, why))),
-                Ok(changes) => self.on_changes(ticket, vnode, changes, lead_us, now)?,
-                Err(reason) => {
-                    self.replica(ticket.node).on_failure(vnode, reason, now.instant);
-                    if ticket.sets_only {
-                        self.retry_later(vnode, now);
-                    }
+                (Work::Snapshot, Ok(set)) => resets.extend(self.on_set(ticket, vnode, set).map(|why| (vnode, why))),
+                (Work::Snapshot, Err(reason)) => {
+                    self.replica(ticket.node).note_failure(vnode, reason, now.instant);
+                    self.retry_later(vnode, ticket.work, now);
                 }
             }
         }
@@ -95,22 +96,24 @@ impl Gateway {
         let queued_bytes_max = QUEUED_PULLS_MAX * self.pull_bytes();
         let may_follow = !self.is_skipping && self.outlook.obstacle.is_none();
         let states = &self.vnodes;
-        let is_followed = |vnode: Vnode| may_follow && states[&vnode].progress.stage == Stage::Following;
+        let is_followed = |vnode: Vnode| may_follow && states[&vnode].progress.has_position();
 
         let mut pulls = Vec::new();
         for (node, replica) in self.replicas.iter_mut().filter(|(_, it)| it.queued_bytes < queued_bytes_max) {
             let is_nearest = |vnode: Vnode| states[&vnode].nearest == Some(*node);
             pulls.extend(replica.start_pull(now.instant, &is_followed, &is_nearest).map(|vnodes| (*node, vnodes)));
         }
-        actions.extend(pulls.iter().map(|(node, vnodes)| self.pull(*node, vnodes, false, now)));
+        actions.extend(pulls.iter().map(|(node, vnodes)| self.pull(*node, vnodes, Work::Changes, now)));
     }
 
-    pub(super) fn pull(&self, node: NodeId, vnodes: &[Vnode], sets_only: bool, now: Now) -> Action {
+    pub(super) fn pull(&self, node: NodeId, vnodes: &[Vnode], work: Work, now: Now) -> Action {
+        let sets_only = work == Work::Snapshot;
         let request = |vnode: &Vnode| {
             let progress = &self.vnodes[vnode].progress;
             let placement = self.outlook.route(*vnode).placement;
             VnodePull { vnode: *vnode, placement, told: progress.told.clone(), settled: progress.settled }
         };
+        let next_note = |vnode: &Vnode| Some((*vnode, *self.vnodes[vnode].unread_notes.get(&node)?));
         let pull = Pull {
             epoch: self.outlook.epoch,
             log: self.outlook.log,
@@ -118,10 +121,11 @@ impl Gateway {
             bytes_max: self.pull_bytes(),
             since: self.replicas[&node].mark.filter(|_| !sets_only),
             vnodes: vnodes.iter().map(request).collect(),
+            notes: vnodes.iter().filter(|_| !sets_only).filter_map(next_note).collect_map(),
         };
 
-        let vnodes = vnodes.iter().map(|vnode| (*vnode, self.vnodes[vnode].generation)).collect();
-        Action::Pull { ticket: PullTicket { node, log: pull.log, sets_only, began: now.wall, vnodes }, pull }
+        let vnodes = vnodes.iter().map(|vnode| (*vnode, self.vnodes[vnode].generation(work))).collect();
+        Action::Pull { ticket: PullTicket { node, log: pull.log, work, began: now.wall, vnodes }, pull }
     }
 
     fn pull_bytes(&self) -> u64 {
@@ -174,12 +178,12 @@ impl Gateway {
 
         // A replica that was away for longer than the retention may have brought writes whose changes had expired.
         // Only the cursor and the time decide that, so that a call from an earlier cursor repeats the reset.
-        if !self.outlook.keeps(progress.settled, GAP_GRACE_S, now.wall) {
-            // One snapshot suffices once every replica has all of them.
-            if rest == Rest::Nothing && self.outlook.keeps(reconciled, LAG_GRACE_S, now.wall) {
-                self.on_gap(vnode, reconciled, now);
-                return Ok(());
-            }
+        let has_gap = !self.outlook.keeps(progress.settled, GAP_GRACE_S, now.wall);
+        // One snapshot suffices once every replica has all of them.
+        let is_reconciled = rest == Rest::Nothing && self.outlook.keeps(reconciled, LAG_GRACE_S, now.wall);
+        let ends_gap = has_gap && is_reconciled && !self.expects_rereads(vnode);
+        let needs_notes = self.expects_rereads(vnode) || !self.vnodes[&vnode].unread_notes.is_empty();
+        if (has_gap || needs_notes) && !ends_gap {
             settled = progress.settled;
         }
 
@@ -188,8 +192,7 @@ impl Gateway {
         let counted_bytes = self.pull_bytes().min(bytes as u64);
         self.replica(ticket.node).on_queued(vnode, rest, counted_bytes);
 
-        let deliveries = &mut self.vnode(vnode).deliveries;
-        deliveries.push_back(Delivery {
+        self.vnode(vnode).deliveries.push_back(Delivery {
             replica: ticket.node,
             changes: changes.into(),
             bytes,
@@ -199,19 +202,9 @@ impl Gateway {
             told,
             through,
             settled,
+            reset_at: ends_gap.then(|| now.instant.plus_us(GAP_DELAY_US)),
         });
-        if deliveries.len() == 1 {
-            self.deliver_next(vnode);
-        }
+        self.read_next(vnode);
         Ok(())
-    }
-
-    fn on_gap(&mut self, vnode: Vnode, reconciled: Stamp, now: Now) {
-        let progress = &mut self.vnode(vnode).progress;
-        progress.reset(ResetReason::Gap);
-        progress.settled = reconciled;
-
-        self.restart(vnode);
-        self.pause(vnode, now.instant.plus_us(GAP_DELAY_US));
     }
 }

@@ -1,11 +1,14 @@
-//! Turns pulled changes into events, one page at a time per vnode, and then adds their mutation IDs to the cursor.
+//! Turns pulled changes into events, and then adds their mutation IDs to the cursor.
+//!
+//! **Invariant:** a vnode has one read at a time, for its changes or its snapshot, so no event has an older row than
+//! the one before it.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::{Action, Gateway, Now};
-use crate::feed::cursor::Stage;
+use crate::feed::cursor::{ResetReason, Stage};
 use crate::feed::pull::Change;
 use crate::model::{Instant, NodeId, Stamp, Vnode};
 use crate::received::told::Told;
@@ -21,6 +24,13 @@ const PAGE_RETRIES_MAX: u32 = 8;
 /// The pause after a failure, in microseconds.
 const RETRY_US: u64 = 300_000;
 
+/// What a pull or a read is for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Work {
+    Changes,
+    Snapshot,
+}
+
 /// Identifies a read.
 #[derive(Debug, Clone, Copy)]
 pub struct ReadTicket {
@@ -28,7 +38,15 @@ pub struct ReadTicket {
     pub vnode: Vnode,
     /// The replica that the read must include, because it may be the only one with a write.
     pub replica: NodeId,
+    pub(super) work: Work,
     generation: u64,
+}
+
+impl ReadTicket {
+    /// Whether it is for a page of a snapshot, which may wait for the results of other reads.
+    pub fn is_snapshot(&self) -> bool {
+        self.work == Work::Snapshot
+    }
 }
 
 /// One replica's answer for one vnode, on its way to the consumer.
@@ -47,6 +65,8 @@ pub(super) struct Delivery {
     pub(super) told: Told,
     pub(super) through: Stamp,
     pub(super) settled: Stamp,
+    /// Set if earlier changes may have expired unseen.
+    pub(super) reset_at: Option<Instant>,
 }
 
 impl Gateway {
@@ -54,40 +74,45 @@ impl Gateway {
     ///
     /// If it returns true, the caller must send the page before any further event or cursor, and otherwise discard it.
     pub fn on_page(&mut self, ticket: ReadTicket, result: Result<Option<Bytes>, String>, now: Now) -> bool {
-        let ReadTicket { vnode, replica, generation } = ticket;
-        self.replica(replica).reads -= 1;
+        let ReadTicket { vnode, replica, work, generation } = ticket;
+        self.replica(replica).end_read(work);
 
         let state = self.vnode(vnode);
-        if state.generation != generation {
+        if state.generation(work) != generation {
             return false;
         }
+        state.reading = None;
+        state.last_read = work;
+
         let is_read = result.is_ok();
-        let Some(delivery) = state.deliveries.front_mut() else {
-            self.on_snapshot_page(ticket, result, now);
-            return is_read;
-        };
+        match work {
+            Work::Changes => self.on_page_of_changes(ticket, result, now),
+            Work::Snapshot => self.on_snapshot_page(ticket, result, now),
+        }
+        self.read_next(vnode);
+        is_read
+    }
+
+    fn on_page_of_changes(&mut self, ticket: ReadTicket, result: Result<Option<Bytes>, String>, now: Now) {
+        let ReadTicket { vnode, replica, .. } = ticket;
+        let deliveries = &mut self.vnode(vnode).deliveries;
+        let delivery = deliveries.front_mut().expect("a delivery outlasts its valid read");
 
         match result {
             Ok(Some(position)) => {
                 delivery.position = position;
                 delivery.failures = 0;
-                self.queue_read(vnode, replica);
             }
-            Ok(None) => {
-                self.finish_delivery(vnode);
-                self.deliver_next(vnode);
-            }
+            Ok(None) => self.finish_delivery(vnode),
             Err(_) if !delivery.position.is_empty() && delivery.failures < PAGE_RETRIES_MAX => {
                 delivery.failures += 1;
-                self.retry_later(vnode, now);
+                self.retry_later(vnode, Work::Changes, now);
             }
             Err(reason) => {
-                state.deliveries.pop_front();
+                deliveries.pop_front();
                 self.replica(replica).on_failure(vnode, reason, now.instant);
-                self.deliver_next(vnode);
             }
         }
-        is_read
     }
 
     /// Takes the size of a page. One large row can make it far larger than was asked for.
@@ -95,54 +120,70 @@ impl Gateway {
         self.largest_page_bytes = self.largest_page_bytes.max(bytes);
     }
 
-    pub(super) fn retry_later(&mut self, vnode: Vnode, now: Now) {
-        self.pause(vnode, now.instant.plus_us(RETRY_US));
-    }
-
-    pub(super) fn queue_read(&mut self, vnode: Vnode, replica: NodeId) {
-        let generation = self.vnode(vnode).generation;
-        self.replica(replica).waiting_reads.push_back(ReadTicket { vnode, replica, generation });
+    pub(super) fn retry_later(&mut self, vnode: Vnode, work: Work, now: Now) {
+        let until = now.instant.plus_us(RETRY_US);
+        match work {
+            Work::Changes => drop(self.paused.insert(vnode, until)),
+            Work::Snapshot => self.snapshots.rest(vnode, until),
+        }
     }
 
     pub(super) fn start_reads(&mut self, actions: &mut Vec<Action>) {
         let reads_max = (ALL_READS / self.replicas.len()).clamp(REPLICA_READS_MIN, REPLICA_READS_MAX);
         let reads_max = (ALL_PAGES_BYTES / self.replicas.len() / self.largest_page_bytes.max(1)).clamp(1, reads_max);
 
+        let is_valid = |ticket: &ReadTicket| self.vnodes[&ticket.vnode].generation(ticket.work) == ticket.generation;
         for replica in self.replicas.values_mut() {
-            while replica.reads < reads_max {
-                let Some(ticket) = replica.waiting_reads.pop_front() else { break };
+            while let Some(ticket) = replica.start_read(reads_max, &is_valid) {
                 let state = &self.vnodes[&ticket.vnode];
-                if state.generation != ticket.generation {
-                    continue;
-                }
-
-                let (changes, position) = match (state.deliveries.front(), &state.progress.stage) {
-                    (Some(delivery), _) => (Some(Arc::clone(&delivery.changes)), delivery.position.clone()),
-                    (None, Stage::Scanning { position }) => (None, position.clone()),
-                    (None, _) => continue,
+                let (changes, position) = match (ticket.work, state.deliveries.front(), &state.progress.stage) {
+                    (Work::Changes, Some(delivery), _) => (Some(Arc::clone(&delivery.changes)), &delivery.position),
+                    (Work::Snapshot, _, Stage::Scanning { position }) => (None, position),
+                    _ => unreachable!("a read is cancelled together with its delivery or snapshot"),
                 };
                 self.idle_rounds = 0;
-                replica.reads += 1;
-                actions.push(Action::Read { ticket, changes, position });
+                actions.push(Action::Read { ticket, changes, position: position.clone() });
             }
         }
     }
 
-    /// Starts to read the vnode's first delivery that has news, and finishes those before it.
-    pub(super) fn deliver_next(&mut self, vnode: Vnode) {
+    /// Queues the vnode's next read, unless it has one.
+    pub(super) fn read_next(&mut self, vnode: Vnode) {
+        if self.vnodes[&vnode].reading == Some(Work::Changes) {
+            return;
+        }
+        let supplier = if self.paused.contains_key(&vnode) { None } else { self.next_delivery(vnode) };
+        let scanner = self.snapshots.scanner(vnode);
+
+        let state = self.vnode(vnode);
+        let (work, replica) = match (supplier, scanner) {
+            _ if state.reading.is_some() => return,
+            (Some(_), Some(scanner)) if state.last_read == Work::Changes => (Work::Snapshot, scanner),
+            (Some(supplier), _) => (Work::Changes, supplier),
+            (None, Some(scanner)) => (Work::Snapshot, scanner),
+            (None, None) => return,
+        };
+        state.reading = Some(work);
+
+        let generation = state.generation(work);
+        self.replica(replica).queue_read(ReadTicket { vnode, replica, work, generation });
+    }
+
+    /// Finishes the vnode's deliveries up to the first that has news, and returns the replica of that one.
+    fn next_delivery(&mut self, vnode: Vnode) -> Option<NodeId> {
         loop {
             let state = self.vnode(vnode);
-            let Some(delivery) = state.deliveries.front_mut() else { return };
+            let delivery = state.deliveries.front_mut()?;
 
             // Another replica may have supplied the same changes since the pull began.
-            let told = &state.progress.told;
-            let is_new = |it: &&Change| !told.lists(it.id) && it.id.incarnation >= told.floors().of(it.id.origin);
-            delivery.changes = delivery.changes.iter().filter(is_new).cloned().collect();
+            if delivery.position.is_empty() {
+                let told = &state.progress.told;
+                let is_new = |it: &&Change| !told.lists(it.id) && it.id.incarnation >= told.floors().of(it.id.origin);
+                delivery.changes = delivery.changes.iter().filter(is_new).cloned().collect();
+            }
 
             if !delivery.changes.is_empty() {
-                let replica = delivery.replica;
-                self.queue_read(vnode, replica);
-                return;
+                return Some(delivery.replica);
             }
             self.finish_delivery(vnode);
         }
@@ -163,10 +204,10 @@ impl Gateway {
             return;
         }
 
-        self.vnode(vnode).generation += 1;
+        self.vnode(vnode).cancel(Work::Changes);
         self.vnode(vnode).deliveries.pop_front();
         self.replica(slow).on_failure(vnode, "it is slow".to_owned(), now);
-        self.deliver_next(vnode);
+        self.read_next(vnode);
     }
 
     fn finish_delivery(&mut self, vnode: Vnode) {
@@ -174,11 +215,21 @@ impl Gateway {
         let Some(delivery) = state.deliveries.pop_front() else { return };
         state.progress.told.join(&delivery.told);
         state.progress.settled = state.progress.settled.max(delivery.settled);
+        self.advance_rereads(vnode, &delivery);
 
         let replica = self.replica(delivery.replica);
         replica.on_delivered(vnode, delivery.through, !delivery.is_complete && !delivery.changes.is_empty());
         if !delivery.is_complete {
             replica.hurry();
+        }
+
+        if let Some(at) = delivery.reset_at {
+            let resets = self.outlook.resets[vnode.0 as usize];
+            self.vnode(vnode).progress.reset(ResetReason::Gap, resets);
+            self.restart(vnode);
+            if !self.is_history_only {
+                self.snapshots.rest(vnode, at);
+            }
         }
     }
 }

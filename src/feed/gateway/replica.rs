@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::ReadTicket;
+use super::{ReadTicket, Work};
 use crate::feed::pull::{Mark, Rest};
 use crate::model::{Instant, Stamp, Vnode};
 
@@ -38,10 +38,14 @@ pub(super) struct Replica {
     pub(super) queued_bytes: u64,
     /// The number of deliveries that it has supplied.
     turns: u64,
-    /// The reads that must include it, and wait for their turn.
-    pub(super) waiting_reads: VecDeque<ReadTicket>,
-    /// The number of such reads in flight.
+    /// The reads of changes that must include it, and wait for their turn.
+    waiting_changes: VecDeque<ReadTicket>,
+    /// The same for pages of snapshots.
+    waiting_scans: VecDeque<ReadTicket>,
+    /// The number of reads in flight that include it.
     pub(super) reads: usize,
+    /// The pages of snapshots among them.
+    scans: usize,
 }
 
 /// The state of one vnode on the replica.
@@ -215,7 +219,14 @@ impl Replica {
         }
     }
 
-    /// The replica has refused `vnode`, or a read that included it has failed. Its delivery is discarded.
+    /// Makes the replica a last choice for `vnode`.
+    pub(super) fn note_failure(&mut self, vnode: Vnode, reason: String, now: Instant) {
+        if let Some(holding) = self.vnodes.get_mut(&vnode) {
+            holding.failure = Some((now, reason));
+        }
+    }
+
+    /// The replica has refused `vnode`, or a read of its changes has failed. Its delivery is discarded.
     pub(super) fn on_failure(&mut self, vnode: Vnode, reason: String, now: Instant) {
         let Some(holding) = self.vnodes.get_mut(&vnode) else { return };
         self.turns += 1;
@@ -224,5 +235,37 @@ impl Replica {
         holding.turn = self.turns;
         holding.is_changed = true;
         holding.failure = Some((now, reason));
+    }
+
+    pub(super) fn queue_read(&mut self, ticket: ReadTicket) {
+        match ticket.work {
+            Work::Changes => self.waiting_changes.push_back(ticket),
+            Work::Snapshot => self.waiting_scans.push_back(ticket),
+        }
+    }
+
+    /// Starts the next read for which there is room. Changes come first, and snapshots leave them a quarter of
+    /// `reads_max`. One page of a snapshot may always run.
+    pub(super) fn start_read(
+        &mut self,
+        reads_max: usize,
+        is_valid: &dyn Fn(&ReadTicket) -> bool,
+    ) -> Option<ReadTicket> {
+        let next = |queue: &mut VecDeque<ReadTicket>| std::iter::from_fn(|| queue.pop_front()).find(is_valid);
+        let has_room = self.reads < reads_max || self.reads == self.scans;
+        let may_scan = self.scans == 0 || (self.reads < reads_max && self.scans < reads_max * 3 / 4);
+
+        let mut ticket = if has_room { next(&mut self.waiting_changes) } else { None };
+        if ticket.is_none() && may_scan {
+            ticket = next(&mut self.waiting_scans);
+            self.scans += usize::from(ticket.is_some());
+        }
+        self.reads += usize::from(ticket.is_some());
+        ticket
+    }
+
+    pub(super) fn end_read(&mut self, work: Work) {
+        self.reads -= 1;
+        self.scans -= usize::from(work == Work::Snapshot);
     }
 }

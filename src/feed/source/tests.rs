@@ -75,7 +75,15 @@ fn record(table: TableId, vnode: usize, kind: RecordKind, stamp: i64, bytes: usi
 fn request(vnodes: &[u32], told: &Told, bytes_max: u64) -> Pull {
     let vnode = |vnode: &u32| VnodePull { vnode: Vnode(*vnode), placement: 1, told: told.clone(), settled: Stamp(0) };
     let vnodes = vnodes.iter().map(vnode).collect();
-    Pull { epoch: Epoch::default(), log: log(), sets_only: false, bytes_max, since: None, vnodes }
+    Pull {
+        epoch: Epoch::default(),
+        log: log(),
+        sets_only: false,
+        bytes_max,
+        since: None,
+        vnodes,
+        notes: BTreeMap::new(),
+    }
 }
 
 fn stamps(found: &VnodeChanges) -> Vec<i64> {

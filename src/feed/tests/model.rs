@@ -68,13 +68,16 @@ pub(super) struct Model {
     in_flight: Vec<(Instant, Answer)>,
     pub(super) pulled_vnodes: usize,
     pub(super) mirror: BTreeSet<Write>,
+    /// The writes that have come as changes.
+    pub(super) history: BTreeSet<Write>,
     pub(super) events: usize,
     pub(super) resets: Vec<(Vnode, ResetReason)>,
     pub(super) cursors: Vec<Bytes>,
 }
 
 pub(super) fn subscription(cursors: &[Bytes]) -> Subscription {
-    Subscription { view: View::Rows, cursors: cursors.to_vec(), skip_snapshot: false, part: 0, parts: 0 }
+    let cursors = cursors.to_vec();
+    Subscription { view: View::Rows, cursors, skip_snapshot: false, history_only: false, part: 0, parts: 0 }
 }
 
 fn id(sequence: u64) -> MutationName {
@@ -96,6 +99,7 @@ impl Model {
             kept_s_since: Arc::new(|_| KEPT_S),
             routes: vec![Route { placement: 0, sets: vec![nodes.clone()], nodes }; vnodes],
             resets: vec![Resets::default(); vnodes],
+            in_doubt: BTreeSet::new(),
         };
 
         let now = Now { instant: Instant(0), wall: Stamp(START_US), catch_up: CatchUp::default() };
@@ -114,6 +118,7 @@ impl Model {
             in_flight: Vec::new(),
             pulled_vnodes: 0,
             mirror: BTreeSet::new(),
+            history: BTreeSet::new(),
             events: 0,
             resets: Vec::new(),
             cursors: Vec::new(),
@@ -229,6 +234,9 @@ impl Model {
             Answer::Page(ticket, result, events) => {
                 let sent = if self.gateway.on_page(ticket, result, self.now) { events } else { Vec::new() };
                 self.events += sent.len();
+                if !ticket.is_snapshot() {
+                    self.history.extend(sent.iter().map(|sequence| (ticket.vnode.0, *sequence)));
+                }
                 self.mirror.extend(sent.into_iter().map(|sequence| (ticket.vnode.0, sequence)));
             }
         }

@@ -73,11 +73,16 @@ impl<'a> Deriver<'a> {
         Deriver { memory, writers, encoded: Vec::new() }
     }
 
-    /// Like [`Writer::insert`]. A record without a mutation ID is no change.
+    /// Like [`Writer::insert`]. A record without a mutation ID leaves a note, unless it is part of a fill: that
+    /// copies the source's changes and notes too.
     #[inline(never)]
     pub(super) fn insert(&mut self, record: &CheckedRecord, span: Span) -> Result<()> {
-        let RecordKind::Named(id) = record.kind() else { return Ok(()) };
         let vnode = self.memory.vnode_bits.vnode(record.token());
+        let id = match record.kind() {
+            RecordKind::Named(id) => id,
+            _ if self.memory.withdrawn.load().contains_key(&(record.keyspace(), vnode)) => return Ok(()),
+            RecordKind::Nameless { .. } => change_log::note_id(record.stamp(), record.encoded_mutation()),
+        };
         let key = partition_of(self.memory, vnode).expect("every token has a vnode");
         let timestamp = record.stamp().timestamp().max(Timestamp::MIN);
         let mutation = record.encoded_mutation();

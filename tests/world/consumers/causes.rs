@@ -107,6 +107,12 @@ impl Causes {
         }
     }
 
+    /// Whether the change log that the table had at `since_us` may have ended.
+    pub(super) fn may_have_lost_history(&self, since_us: i64) -> bool {
+        !self.is_on_since(since_us)
+            || self.had(since_us, |it| matches!(it, Effect::Truncate { .. } | Effect::Rewind { .. }))
+    }
+
     /// Whether an audit may have copied rows without their mutation IDs.
     fn may_have_healed_rows(&self) -> bool {
         let Cluster { incidents, setup, .. } = &*self.cluster;

@@ -48,6 +48,8 @@ struct Progress {
     position_us: i64,
     /// Since when there has been no snapshot.
     following_us: Option<i64>,
+    /// Since when every mutation must arrive, whatever resets and snapshots there are.
+    history_us: Option<i64>,
     /// The values of [`Column::A`] that mutations have brought. Each identifies a write.
     arrived: BTreeSet<(Key, i64)>,
 }
@@ -59,6 +61,10 @@ struct Run {
     saved_us: i64,
     /// One for each part.
     watermarks_us: Vec<Option<i64>>,
+    /// The same for the changes alone.
+    followed_us: Vec<Option<i64>>,
+    /// The lowest of those at the last check.
+    history_checked_us: i64,
     waiting_for: Option<String>,
     /// The time of the last check, and the partitions that have had events since.
     checked_us: i64,
@@ -97,7 +103,8 @@ impl Checker {
             Some(save) => save,
             None => Progress { position_us: now_us(), ..Progress::default() },
         };
-        self.run = Run { began_us: now_us(), watermarks_us: vec![None; parts], ..Run::default() };
+        let unknown = vec![None; parts];
+        self.run = Run { began_us: now_us(), watermarks_us: unknown.clone(), followed_us: unknown, ..Run::default() };
 
         let cursors = std::mem::replace(&mut self.progress.cursors, vec![None; parts]);
         let origin = format!("{} cursors of {}", cursors.len(), self.progress.position_us);
@@ -119,6 +126,11 @@ impl Checker {
         self.run.watermarks_us[part] = batch.complete_through_us;
         if let Some(watermark_us) = self.watermark_us() {
             self.check_watermark(watermark_us);
+        }
+
+        self.run.followed_us[part] = batch.followed_through_us;
+        if let Some(followed_us) = self.run.followed_us.iter().copied().min().flatten() {
+            self.check_history(followed_us);
         }
 
         if let Some(cursor) = &batch.cursor {
@@ -208,26 +220,33 @@ impl Checker {
             self.fail(Some(key), &format!("as a read since the watermark, the mirror has a {finding}"));
         }
 
-        // The mirror does not show whether an overwritten mutation has arrived.
-        let following_us = *self.progress.following_us.get_or_insert(span.to);
-        if self.view == ChangeView::Mutations {
-            let due = self.causes.ledger.due_values(&read, following_us);
-            if let Some((key, value)) = due.into_iter().find(|write| !self.progress.arrived.contains(write)) {
-                self.fail(
-                    Some(key),
-                    &format!("a = {value} was acknowledged before the watermark, and has not arrived"),
-                );
-            }
-        }
-
+        self.progress.following_us.get_or_insert(span.to);
         self.progress.first_watermark_us.get_or_insert(watermark_us);
         self.progress.position_us = watermark_us;
         self.run.checked_us = span.from;
         self.run.touched.clear();
     }
 
+    /// The mirror does not show whether an overwritten mutation has arrived.
+    fn check_history(&mut self, followed_us: i64) {
+        let span = Span { from: followed_us - self.causes.ledger.clock_error_us(), to: now_us() };
+        if self.view != ChangeView::Mutations || span.from <= self.run.history_checked_us {
+            return;
+        }
+        self.run.history_checked_us = span.from;
+
+        let since_us = match self.progress.history_us {
+            Some(since_us) if !self.causes.may_have_lost_history(since_us) => since_us,
+            _ => *self.progress.history_us.insert(span.to),
+        };
+        let due = self.causes.ledger.due_values(&self.as_read(span), since_us);
+        if let Some((key, value)) = due.into_iter().find(|write| !self.progress.arrived.contains(write)) {
+            self.fail(Some(key), &format!("a = {value} was acknowledged before the watermark, and has not arrived"));
+        }
+    }
+
     fn as_read(&self, span: Span) -> Read {
-        let mut read = Read {
+        Read {
             table: self.causes.table.name.clone(),
             description: format!("the mirror of {:?} at {:?}", self.view, self.replicas),
             selection: Selection::Table,
@@ -236,11 +255,7 @@ impl Checker {
             replicas: self.replicas,
             span,
             rows: self.progress.mirror.rows(span.to),
-        };
-        if self.view == ChangeView::Rows {
-            self.causes.ledger.remove_expired_elements(&mut read);
         }
-        read
     }
 
     pub fn check_error(&mut self, error: &Error) {

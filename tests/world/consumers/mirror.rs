@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use trefoil_client::Value;
-use trefoil_client::changes::{Change, ChangeEvent, ChangeView, ChangedCell, RangeBound};
+use trefoil_client::changes::{Change, ChangeEvent, ChangeView, ChangedCell, ElementExpiries, RangeBound};
 
 use crate::ledger::{Cell, Key, Row, SECOND_US};
 use crate::tables::{Column, ROWS, Table};
@@ -43,7 +43,7 @@ impl Mirror {
         let (deleted, timestamp_us): (Vec<i64>, i64) = match (&event.change, view) {
             (Change::Row { row, expires_at_s, .. } | Change::StaticRow { row, expires_at_s, .. }, ChangeView::Rows) => {
                 let stored = self.row(key, vnode);
-                stored.replace(table, row, expires_at_s);
+                stored.replace(table, row, expires_at_s, &event.element_expiries);
                 return format!("{key:?} is {:?}, expiring {expires_at_s:?}", stored.visible(0));
             }
             (Change::Write { cells, .. }, ChangeView::Mutations) => {
@@ -83,7 +83,13 @@ impl Mirror {
 }
 
 impl StoredRow {
-    fn replace(&mut self, table: &Table, row: &trefoil_client::Row, expiries_s: &[Option<i64>]) {
+    fn replace(
+        &mut self,
+        table: &Table,
+        row: &trefoil_client::Row,
+        expiries_s: &[Option<i64>],
+        parts: &[ElementExpiries],
+    ) {
         self.cells.clear();
         for (index, ((name, _), value)) in row.heading().columns().zip(row.values().unwrap()).enumerate() {
             let (column, cells) = match (name, value) {
@@ -96,8 +102,12 @@ impl StoredRow {
                 }
             };
 
-            let expires_at_s = expiries_s.get(index).copied().flatten();
-            for (element, value) in cells {
+            let of_elements = parts.iter().find(|it| it.column == name);
+            for (place, (element, value)) in cells.into_iter().enumerate() {
+                let expires_at_s = match of_elements {
+                    Some(times) => times.expires_at_s[if column == Column::Pair { element as usize } else { place }],
+                    None => expiries_s.get(index).copied().flatten(),
+                };
                 let version = Version { expires_at_s, value, element, ..Version::default() };
                 self.cells.insert((column, element.to_string()), version);
             }

@@ -93,26 +93,6 @@ impl Ledger {
         values
     }
 
-    /// The exception `silent-expiry`: the view of rows has only one expiry time for a whole collection.
-    pub fn remove_expired_elements(&self, mirror: &mut Read) {
-        let book = &self.0.lock().book;
-        let clock = expiry_clock(book, mirror.span);
-        for (key, row) in &mut mirror.rows {
-            let entries = book.entries(&mirror.table, *key);
-            let expired =
-                entries.filter(|it| it.write.ttl_s.is_some_and(|ttl_s| it.span.to + ttl_s * SECOND_US < clock.from));
-
-            for action in expired.flat_map(|entry| entry.actions(*key)) {
-                if let Action::Put(cell, value) = action
-                    && matches!(cell.0, Column::Map | Column::Set | Column::List | Column::Pair)
-                    && row.get(&cell) == Some(&value)
-                {
-                    row.remove(&cell);
-                }
-            }
-        }
-    }
-
     /// Whether the exception `late-write` or `deletion-time` lets two copies of this row differ.
     pub fn may_have_late_write(&self, scan: &Read, key: Key) -> bool {
         let book = &self.0.lock().book;
