@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use futures_util::StreamExt;
+
 use crate::bucket::Bucket;
 use crate::cluster::Cluster;
 use crate::wait::until;
@@ -19,7 +21,7 @@ fn names(text: &str) -> BTreeSet<&str> {
 
 #[tokio::test]
 async fn every_metric_of_the_alerts_and_the_dashboard_exists() {
-    // Some metrics need TLS, scheduled backups, or a table with an SSTable.
+    // Some metrics need TLS, scheduled backups, a table with an SSTable, or a consumer of changes.
     let bucket = Bucket::serve().await;
     let mut settings = bucket.settings();
     settings.backup = settings.backup.replace("every_h = 0", "every_h = 24");
@@ -28,9 +30,11 @@ async fn every_metric_of_the_alerts_and_the_dashboard_exists() {
     Bucket::give_credentials(cluster.node_mut(1));
     cluster.begin().await;
     let client = cluster.client().await;
-    client.query("CREATE TABLE app.t (k int PRIMARY KEY)").send().await.unwrap();
+    client.query("CREATE TABLE app.t (k int PRIMARY KEY) WITH changes_kept_s = 60").send().await.unwrap();
     client.query("INSERT INTO app.t (k) VALUES (1)").send().await.unwrap();
     client.flush(None).await.unwrap();
+    let mut batches = client.changes("app.t").batches();
+    batches.next().await.unwrap().unwrap();
 
     for (file, text) in FILES {
         let named = names(text);

@@ -19,6 +19,7 @@ from support.ports import free_ports
 MONITORING = ROOT / "server/packaging/monitoring"
 ALERTS = MONITORING / "alerts.yml"
 FAILED, REFUSED = (f'requests_total{{outcome="{code}"}}' for code in ["UNAVAILABLE", "RESOURCE_EXHAUSTED"])
+POSITION = "changes_position_timestamp_seconds"
 FAST, ALL = (f'request_seconds_bucket{{le="{bound}"}}' for bound in ["0.25", "1"])
 
 # For each alert, series as `start+step per minute`: on a healthy node, and then those that differ when it must fire.
@@ -53,6 +54,8 @@ CASES = {
     ),
     "DrillOverdue": ({"backup_drill_tables_overdue": "0+0"}, {"backup_drill_tables_overdue": "2+0"}),
     "ArchiveGap": ({"backup_log_gaps_total": "1+0"}, {"backup_log_gaps_total": "0+1"}),
+    "ChangeConsumerBehind": ({POSITION: "0+60"}, {POSITION: "0+40"}),
+    "ChangeStreamUnread": ({"changes_consumers": "1+0"}, {"changes_consumers": "0+0"}),
 }
 
 # Further series that differ from the healthy ones, and the alerts that they fire.
@@ -63,6 +66,9 @@ VARIANTS = [
     ({LIFETIME: "86400+0", EXPIRY: "18000+60"}, ["CertificateExpiring"]),
     ({LIFETIME: "31536000+0", EXPIRY: "691200+60"}, []),
     ({LIFETIME: "31536000+0", EXPIRY: "518400+60"}, ["CertificateExpiring"]),
+    # A consumer whose call ends after 50 minutes, and one that a person runs for ten.
+    ({POSITION: "0+60 for 50"}, ["ChangeConsumerBehind"]),
+    ({POSITION: "0+60 for 10"}, []),
     ({'requests_total{outcome="INVALID_ARGUMENT"}': "0+20"}, []),
     *(
         ({f'requests_total{{outcome="{code}"}}': "0+20"}, ["RequestsFailing"])
@@ -78,7 +84,9 @@ def rule_test(series, firing):
     def sample(name, values):
         name, _, labels = name.rstrip("}").partition("{")
         name = name if name == "up" else f"trefoil_{name}"
-        return {"series": f'{name}{{job="trefoil",instance="n1",{labels}}}', "values": f"{values}x{minutes // 5}"}
+        values, _, lifetime = values.partition(" for ")
+        values = f"{per_interval(values)}x{int(lifetime or minutes) // 5}"
+        return {"series": f'{name}{{job="trefoil",instance="n1",{labels}}}', "values": values}
 
     def per_interval(values):
         start, sign, step = values.rpartition("+") if "+" in values else values.rpartition("-")
@@ -86,7 +94,7 @@ def rule_test(series, firing):
 
     expected = [{"labels": f'{{alertname="Trefoil{name}"}}', "value": 1} for name in firing]
     query = {"expr": 'count by (alertname) (ALERTS{alertstate="firing"})', "eval_time": f"{minutes}m"}
-    samples = [sample(name, per_interval(values)) for name, values in series.items()]
+    samples = [sample(name, values) for name, values in series.items()]
     return {"interval": "5m", "input_series": samples, "promql_expr_test": [{**query, "exp_samples": expected}]}
 
 

@@ -162,3 +162,27 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} removed commit log before archiving it"
           description: Its log cannot restore to a time in the gap. Run `trefoil backup create`.
+
+  - name: trefoil-changes
+    rules:
+      - alert: TrefoilChangeConsumerBehind
+        # Also for a day after its call has ended, if it had advanced by half an hour.
+        expr: >-
+          time() - max by (job, table, consumer, part) (max_over_time(trefoil_changes_position_timestamp_seconds[1d]))
+            > 600
+          and max by (job, table, consumer, part) (
+            trefoil_changes_position_timestamp_seconds
+            or max_over_time(trefoil_changes_position_timestamp_seconds[1d])
+              - min_over_time(trefoil_changes_position_timestamp_seconds[1d]) > 1800)
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.consumer }} is {{ $value | humanizeDuration }} behind on {{ $labels.table }}"
+          description: Check the consumer and its sink before its cursor is older than changes_kept_s. See changes.md.
+      - alert: TrefoilChangeStreamUnread
+        expr: sum by (job, table) (trefoil_changes_consumers) == 0
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "Nothing reads the changes of {{ $labels.table }}"
+          description: Its exporter has stopped or hangs. If no consumer needs the stream, set changes_kept_s to 0.

@@ -17,6 +17,7 @@ const DISK_BYTES: &str = "trefoil_changes_disk_bytes";
 const KEPT_SECONDS: &str = "trefoil_changes_kept_seconds";
 const LAG_SECONDS: &str = "trefoil_changes_lag_seconds";
 const PENDING: &str = "trefoil_changes_pending";
+const POSITION: &str = "trefoil_changes_position_timestamp_seconds";
 
 pub(super) fn report(report: &mut v1::NodeReport, shared: &Shared) {
     for stream in streams(shared) {
@@ -37,9 +38,14 @@ pub(super) fn describe_metrics() {
     describe_gauge!(
         LAG_SECONDS,
         Unit::Seconds,
-        "Age of the last watermark sent, or else of the call, by `table`, `consumer` and `part` (from 0)"
+        "Age of the last watermark sent, or else of the cursor or the call, by `table`, `consumer` and `part` (from 0)"
     );
     describe_gauge!(PENDING, "1 while consumers wait for all replicas to record changes, by `table`");
+    describe_gauge!(
+        POSITION,
+        Unit::Seconds,
+        "Time up to which changes were sent, also during snapshots, by `table`, `consumer` and `part`"
+    );
 }
 
 /// All streams, by name.
@@ -81,12 +87,14 @@ fn set_gauges(stream: &v1::ChangeStreamReport) {
 
     for consumer in &stream.consumers {
         let equals = stream.consumers.iter().filter(|other| other.name == consumer.name && other.part == consumer.part);
-        let lag_ms = equals.map(|other| other.lag_ms).max().unwrap_or(0);
+        let lag_ms = equals.clone().map(|other| other.lag_ms).max().unwrap_or(0);
+        let position_us = equals.map(|other| other.position_us).min().unwrap_or(0);
 
         // The exporter takes a backslash for an escape, which would make different names equal.
         let name = consumer.name.replace('\\', r"\\");
         let labels = [("table", stream.table.clone()), ("consumer", name), ("part", consumer.part.to_string())];
         gauge!(LAG_SECONDS, &labels).set(lag_ms as f64 / 1e3);
+        gauge!(POSITION, &labels).set(position_us as f64 / 1e6);
     }
 }
 

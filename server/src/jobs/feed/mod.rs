@@ -3,20 +3,22 @@
 //! Work starts only inside [`Feed::next`]. While a consumer is stalled, the pulls and reads in flight finish as tasks
 //! of their own, so they hold nothing but their results.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use prost::Message;
 use tokio::sync::mpsc;
 use tonic::{Code, Status};
 use trefoil::metadata::ClusterState;
-use trefoil::model::{Instant, Stamp, TableId, Vnode};
-use trefoil::unstable::feed::cursor::{ResetReason, View};
+use trefoil::model::{Instant, Stamp, TableId};
+use trefoil::unstable::feed::cursor::View;
 use trefoil::unstable::feed::pull::Pulled;
-use trefoil::unstable::feed::{Action, FeedError, Gateway, Now, Outlook, PullTicket, ReadTicket, Subscription};
+use trefoil::unstable::feed::{
+    Action, FeedError, Gateway, Notices, Now, Outlook, PullTicket, ReadTicket, Subscription,
+};
 use trefoil_proto::v1;
 
 use crate::clock;
@@ -25,9 +27,13 @@ use crate::jobs::change_pull;
 use crate::memory::{ChangeCharge, ChangeMemory};
 use crate::runtime::erased;
 
+mod batch;
 mod intake;
+mod pace;
 mod reader;
 
+use batch::{OpenBatch, reset_event};
+use pace::Pace;
 pub(crate) use reader::{EventPage, EventRead, EventReader};
 
 const PULL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -36,10 +42,6 @@ const SETS_TIMEOUT: Duration = Duration::from_secs(2);
 const PAGE_BYTES: usize = 128 << 10;
 /// A batch of this size takes no further page.
 const BATCH_BYTES: usize = 768 << 10;
-/// Only a batch of one event is larger.
-const BATCH_BYTES_MAX: usize = 1 << 20;
-/// For how long a batch waits for the reads in flight, in microseconds.
-const LINGER_US: u64 = 30_000;
 
 /// What a consumer asks for; see `ChangesRequest`.
 pub(crate) struct FeedOptions {
@@ -48,6 +50,7 @@ pub(crate) struct FeedOptions {
     pub(crate) view: v1::ChangeView,
     pub(crate) cursors: Vec<Bytes>,
     pub(crate) skip_snapshot: bool,
+    pub(crate) history_only: bool,
     pub(crate) part: u32,
     pub(crate) parts: u32,
 }
@@ -70,6 +73,9 @@ pub(crate) struct Feed {
     outcomes: mpsc::UnboundedReceiver<Outcome>,
     /// Taken from `outcomes`, but not yet given to the gateway.
     received: Option<Outcome>,
+    /// The same for the pages of snapshots, which let other results pass.
+    snapshot_pages: VecDeque<Outcome>,
+    pace: Pace,
     batch: OpenBatch,
     /// The error that follows the last batch.
     end: Option<Status>,
@@ -81,46 +87,6 @@ enum Outcome {
     Page { ticket: ReadTicket, schema: Arc<v1::ChangeSchema>, result: Result<EventPage, Status> },
 }
 
-/// The events of the next batch. The gateway's cursor includes them already.
-#[derive(Default)]
-struct OpenBatch {
-    events: Vec<v1::ChangeEvent>,
-    bytes: usize,
-    /// Set by the first event.
-    send_by: Option<Instant>,
-    /// These events did not fit in the last batch.
-    is_remainder: bool,
-}
-
-impl OpenBatch {
-    fn push(&mut self, event: v1::ChangeEvent, now: Now) {
-        self.bytes += event.encoded_len();
-        self.events.push(event);
-        self.send_by.get_or_insert(now.instant.plus_us(LINGER_US));
-    }
-
-    /// Removes as many events as fit in one batch.
-    fn take(&mut self) -> Vec<v1::ChangeEvent> {
-        if self.bytes <= BATCH_BYTES_MAX || self.events.len() == 1 {
-            return std::mem::take(self).events;
-        }
-
-        let mut count = 0;
-        let mut bytes = 0;
-        for size in self.events.iter().map(Message::encoded_len) {
-            if count > 0 && bytes + size > BATCH_BYTES_MAX {
-                break;
-            }
-            count += 1;
-            bytes += size;
-        }
-
-        self.bytes -= bytes;
-        self.is_remainder = true;
-        self.events.drain(..count).collect()
-    }
-}
-
 impl Feed {
     /// Checks the table's option, the part and the cursors.
     pub(crate) fn open(
@@ -130,9 +96,9 @@ impl Feed {
         options: FeedOptions,
     ) -> Result<Feed, Status> {
         check_node(&cluster)?;
-        let FeedOptions { table, view, cursors, skip_snapshot, part, parts } = options;
+        let FeedOptions { table, view, cursors, skip_snapshot, history_only, part, parts } = options;
         let view = if view == v1::ChangeView::Mutations { View::Mutations } else { View::Rows };
-        let subscription = Subscription { view, cursors, skip_snapshot, part, parts };
+        let subscription = Subscription { view, cursors, skip_snapshot, history_only, part, parts };
 
         let state = cluster.state();
         let outlook = Outlook::of(&state, cluster.node(), table).map_err(status)?;
@@ -154,6 +120,8 @@ impl Feed {
             sender,
             outcomes,
             received: None,
+            snapshot_pages: VecDeque::new(),
+            pace: Pace::new(BATCH_BYTES),
             batch: OpenBatch::default(),
             end: None,
         })
@@ -169,8 +137,19 @@ impl Feed {
         self.gateway.snapshots_left()
     }
 
+    /// The time from which the retention of its cursor counts, once it has one.
+    pub(crate) fn position(&self) -> Option<Stamp> {
+        self.gateway.position()
+    }
+
+    /// Whether pages are read and wait for a later batch.
+    pub(crate) fn holds_pages(&self) -> bool {
+        !self.snapshot_pages.is_empty()
+    }
+
     /// The next batch, within about a second. Cancelling the call loses nothing. An error ends the stream.
     pub(crate) async fn next(&mut self) -> Result<v1::ChangeBatch, Status> {
+        self.pace.on_requested(clock::now());
         if self.batch.is_remainder {
             return Ok(self.take_batch());
         }
@@ -203,7 +182,8 @@ impl Feed {
             }
 
             let is_ready = self.batch.send_by.is_some_and(|at| now.instant >= at || !self.gateway.is_reading());
-            if is_ready || self.batch.bytes >= BATCH_BYTES || self.gateway.is_cursor_due(now.instant) {
+            let is_full = self.batch.bytes >= BATCH_BYTES || self.holds_pages();
+            if is_ready || is_full || self.gateway.is_cursor_due(now.instant) {
                 return Ok(());
             }
 
@@ -226,7 +206,18 @@ impl Feed {
 
         while self.batch.bytes < BATCH_BYTES {
             let Some(outcome) = self.received.take().or_else(|| self.outcomes.try_recv().ok()) else { break };
-            self.on_outcome(outcome)?;
+            match &outcome {
+                Outcome::Page { ticket, .. } if ticket.is_snapshot() => self.snapshot_pages.push_back(outcome),
+                Outcome::Page { .. } | Outcome::Pulled { .. } => self.on_outcome(outcome)?,
+            }
+        }
+
+        // Snapshots advance however many changes there are.
+        while self.batch.snapshot_bytes < self.pace.batch_bytes() {
+            let Some(page) = self.snapshot_pages.pop_front() else { break };
+            let bytes_before = self.batch.bytes;
+            self.on_outcome(page)?;
+            self.batch.snapshot_bytes += self.batch.bytes - bytes_before;
         }
         Ok(true)
     }
@@ -295,7 +286,7 @@ impl Feed {
                     vnode: ticket.vnode,
                     replica: ticket.replica,
                     position,
-                    bytes_max: PAGE_BYTES,
+                    bytes_max: if changes.is_some() { PAGE_BYTES } else { self.pace.page_bytes() },
                 };
                 let page = match changes {
                     Some(changes) => self.reader.changes(read, changes),
@@ -317,7 +308,11 @@ impl Feed {
         self.queued.resize(self.gateway.queued_bytes());
 
         let now = clock::now();
+        if self.batch.snapshot_bytes > 0 && !self.batch.is_remainder {
+            self.pace.on_sent(self.batch.bytes, now);
+        }
         let events = self.batch.take();
+        let notices = if self.batch.is_remainder { Notices::default() } else { self.gateway.take_notices() };
         let has_cursor = !self.batch.is_remainder && (self.end.is_some() || self.gateway.is_cursor_due(now));
         let cursor = if has_cursor { self.gateway.take_cursor(now) } else { None };
 
@@ -330,6 +325,9 @@ impl Feed {
             complete_through_us: self.gateway.watermark().0,
             started_at_us: self.started_at.0,
             waiting_for: self.gateway.waiting_for().to_owned(),
+            followed_through_us: self.gateway.followed_through().0,
+            completed_snapshots: notices.completed.into_iter().map(|vnode| vnode.0).collect(),
+            gaps: notices.gaps.into_iter().map(|(vnode, reason)| batch::gap(vnode, reason)).collect(),
         }
     }
 }
@@ -354,16 +352,4 @@ fn status(error: FeedError) -> Status {
         FeedError::Expired(message) => Status::out_of_range(message),
         FeedError::Unavailable(message) => Status::unavailable(message),
     }
-}
-
-fn reset_event(vnode: Vnode, reason: ResetReason) -> v1::ChangeEvent {
-    let reason = match reason {
-        ResetReason::Start => v1::ResetReason::Start,
-        ResetReason::Replaced => v1::ResetReason::Replaced,
-        ResetReason::Loaded => v1::ResetReason::Loaded,
-        ResetReason::ColumnDropped => v1::ResetReason::ColumnDropped,
-        ResetReason::Gap => v1::ResetReason::Gap,
-    };
-    let kind = v1::change_event::Kind::Reset.into();
-    v1::ChangeEvent { kind, vnode: vnode.0, reason: reason.into(), ..v1::ChangeEvent::default() }
 }

@@ -23,8 +23,8 @@ impl Backlog {
         self.memory.resize(self.bytes);
     }
 
-    pub(super) fn remove_batch(&mut self, bytes: usize) {
-        self.bytes = if bytes < FULL_BATCH_BYTES { 0 } else { self.bytes.saturating_sub(bytes) };
+    pub(super) fn remove_batch(&mut self, bytes: usize, holds_pages: bool) {
+        self.bytes = if bytes < FULL_BATCH_BYTES && !holds_pages { 0 } else { self.bytes.saturating_sub(bytes) };
         self.memory.resize(self.bytes);
     }
 }

@@ -9,8 +9,8 @@ use trefoil::codec::EncodedRow;
 use trefoil::model::collection::put_together;
 use trefoil::model::value::validate;
 use trefoil::model::{
-    Bound, Cell, CellKind, ClusteringKey, Column, ColumnId, ColumnKind, Deletion, LivenessKind, Order, PartitionKey,
-    Row, Table, Type, Vnode,
+    Bound, Cell, CellKind, ClusteringKey, Column, ColumnId, ColumnKind, Complex, Deletion, LivenessKind, Order,
+    PartitionKey, Row, Table, Type, Vnode,
 };
 use trefoil_proto::MESSAGE_BYTES_MAX;
 use trefoil_proto::convert::answer::path_value;
@@ -40,6 +40,7 @@ pub(super) struct Encoder<'a> {
     /// The first column that this node has not heard of; `None` if unknown columns and fields are to be omitted.
     next_column: Option<ColumnId>,
     vnode: Vnode,
+    pub(super) has_ordered_keys: bool,
     pub(super) events: Vec<ChangeEvent>,
     /// The encoded size of the events.
     pub(super) bytes: usize,
@@ -75,7 +76,17 @@ impl<'a> Encoder<'a> {
     pub(super) fn new(table: &'a Table, next_column: Option<ColumnId>, form: ValueForm, vnode: Vnode) -> Encoder<'a> {
         let columns = ordered_columns(table);
         let clustering = table.clustering_types();
-        Encoder { table, columns, clustering, form, next_column, vnode, events: Vec::new(), bytes: 0 }
+        Encoder {
+            table,
+            columns,
+            clustering,
+            form,
+            next_column,
+            vnode,
+            has_ordered_keys: false,
+            events: Vec::new(),
+            bytes: 0,
+        }
     }
 
     /// About how many bytes an event takes besides its keys and values.
@@ -116,6 +127,11 @@ impl<'a> Encoder<'a> {
             } else if let Some(complex) = row.complex(column.id) {
                 if let Some((last, _)) = complex.cells.last() {
                     self.path(last, &column.ty)?;
+                }
+                if let Some(expires_at_s) = element_expiries(&column.ty, complex, now_s) {
+                    event
+                        .element_expiries
+                        .push(v1::ElementExpiries { column: event.values.len() as u32, expires_at_s });
                 }
                 let expiry = complex.cells.iter().filter_map(|(_, cell)| live_until(cell, now_s)).max();
                 (put_together(&column.ty, complex, now_s).map_err(undecodable)?, expiry)
@@ -193,6 +209,10 @@ impl<'a> Encoder<'a> {
             to: self.key_values(to, event.values.len())?,
             to_exclusive: !ends_after,
         });
+        if let Some(ordered) = &mut event.ordered {
+            ordered.after = Bytes::copy_from_slice(start.bytes());
+            ordered.before = Bytes::copy_from_slice(end.bytes());
+        }
         self.push(partition, event)
     }
 
@@ -277,7 +297,12 @@ impl<'a> Encoder<'a> {
         }
 
         let values = self.key_values(components, 0)?;
-        Ok(ChangeEvent { kind: kind.into(), vnode: self.vnode.0, values, ..ChangeEvent::default() })
+        let ordered = self.has_ordered_keys.then(|| v1::OrderedKeys {
+            partition: Bytes::copy_from_slice(partition.bytes()),
+            row: key.map_or_else(Bytes::new, |key| Bytes::copy_from_slice(key.bytes())),
+            ..v1::OrderedKeys::default()
+        });
+        Ok(ChangeEvent { kind: kind.into(), vnode: self.vnode.0, values, ordered, ..ChangeEvent::default() })
     }
 
     fn push(&mut self, partition: &PartitionKey, event: ChangeEvent) -> Result<(), Status> {
@@ -305,6 +330,20 @@ fn element_type<'t>(ty: &'t Type, path: &[u8]) -> Option<&'t Type> {
         Type::User { .. } => ty.part(usize::from(u16::from_be_bytes(path.try_into().ok()?))),
         _ => None,
     }
+}
+
+/// When each live element of a non-frozen column expires, unless all do at once.
+fn element_expiries(ty: &Type, complex: &Complex, now_s: i64) -> Option<Vec<i64>> {
+    let mut live = complex.cells.iter().filter_map(|(path, cell)| Some((path, shown(live_until(cell, now_s)?))));
+    let elements = live.clone();
+    let (_, first) = live.next()?;
+    if live.all(|(_, expiry)| expiry == first) {
+        return None;
+    }
+
+    let Type::User { definition, .. } = ty else { return Some(elements.map(|(_, expiry)| expiry).collect()) };
+    let of_field = |index: u16| elements.clone().find(|(path, _)| path[..] == index.to_be_bytes());
+    Some((0..definition.fields.len() as u16).map(|index| of_field(index).map_or(0, |(_, expiry)| expiry)).collect())
 }
 
 /// When a cell expires; `None` if it is not live at `now_s`.

@@ -40,7 +40,7 @@ use crate::admin::availability::client_obstacle;
 use crate::auth::Call;
 use crate::clock;
 use crate::coordinate::Lane;
-use crate::coordinate::consumers::{CONSUMERS_MAX, Consumer};
+use crate::coordinate::consumers::Consumer;
 use crate::coordinate::fragments::FragmentReader;
 use crate::jobs::feed::{Feed, FeedOptions};
 use crate::memory::{Account, Buffered, ChangeMemory};
@@ -119,12 +119,9 @@ impl ChangesService {
         if request.consumer.is_empty() {
             request.consumer = call.role().map_or_else(|| "anonymous".to_owned(), |role| role.to_string());
         }
-        let consumer = admission.consumers.add(request, clock::wall_us()).ok_or_else(|| {
-            Status::resource_exhausted(format!(
-                "this node serves its maximum of {CONSUMERS_MAX} change streams; call another node, or close one that \
-                 `trefoil status` lists"
-            ))
-        })?;
+        let role = call.role().map(ToString::to_string);
+        let added = admission.consumers.add(request, role, clock::wall_us());
+        let consumer = added.map_err(|full| Status::resource_exhausted(full.to_string()))?;
 
         let account = call.meter.account(admission.memory()).clone();
         let fragments = FragmentReader { lane: self.lane.clone(), caller: call.sender(), account: account.clone() };
@@ -136,10 +133,14 @@ impl ChangesService {
             view: request.view(),
             cursors: std::mem::take(&mut request.cursors),
             skip_snapshot: request.skip_snapshot,
+            history_only: request.history_only,
             part: request.part,
             parts: request.parts.max(1),
         };
         let feed = Feed::open(self.admin.cluster.clone(), reader.clone(), memory.clone(), options)?;
+        if let Some(position) = feed.position() {
+            consumer.resume(position.0);
+        }
         Ok(Delivery { feed, reader, memory, consumer, account, backlog, sender })
     }
 
@@ -205,11 +206,11 @@ impl Delivery {
                 Ok(batch) => batch,
                 Err(status) => return status,
             };
-            self.consumer.advance(batch.complete_through_us, self.feed.snapshots_left());
+            self.consumer.advance(&batch, self.feed.snapshots_left());
             self.reader.free_abandoned();
 
             let bytes = batch.encoded_len();
-            self.backlog.lock().remove_batch(bytes);
+            self.backlog.lock().remove_batch(bytes, self.feed.holds_pages());
             let mut unsent = self.account.output();
             unsent.resize(bytes);
             slot.send((batch, unsent));

@@ -39,6 +39,7 @@ pub(super) struct TableReader {
     backlog: Arc<Mutex<Backlog>>,
     view: ChangeView,
     form: ValueForm,
+    has_ordered_keys: bool,
     unfinished: Arc<Unfinished>,
     memory: ChangeMemory,
     slots: Arc<ReadSlots>,
@@ -72,6 +73,7 @@ impl TableReader {
             backlog,
             view: request.view(),
             form: request.value_form(),
+            has_ordered_keys: request.ordered_keys,
             unfinished: Arc::default(),
             memory,
             slots,
@@ -235,7 +237,9 @@ impl TableReader {
         let omits_unknown = epoch.generation > 0 && newest_epoch(self.fragments.lane.shared()) <= epoch;
 
         let next_column = read.state.next_column(read.table).filter(|_| !omits_unknown);
-        Encoder::new(&table.table, next_column, self.form, read.vnode)
+        let mut encoder = Encoder::new(&table.table, next_column, self.form, read.vnode);
+        encoder.has_ordered_keys = self.has_ordered_keys;
+        encoder
     }
 }
 
