@@ -98,12 +98,22 @@ impl Interceptor for Headers {
 impl Transport {
     /// Connects to `host:port`, or to a URL. With the ID of a `cluster`, nodes of any other refuse the channel's calls.
     pub(crate) async fn connect(&self, address: &str, cluster: Option<&[u8]>) -> Result<Channel, Broken> {
+        self.connect_with_window(address, cluster, STREAM_WINDOW_BYTES).await
+    }
+
+    /// The same, where each call may have `window_bytes` unread.
+    pub(crate) async fn connect_with_window(
+        &self,
+        address: &str,
+        cluster: Option<&[u8]>,
+        window_bytes: u32,
+    ) -> Result<Channel, Broken> {
         let authority = address.split_once("://").map_or(address, |(_, rest)| rest);
         // Not https: if the application enables tonic's own TLS, tonic would add a second layer.
         let endpoint = Endpoint::from_shared(format!("http://{authority}"))
             .and_then(|endpoint| endpoint.user_agent(concat!("trefoil-client/", env!("CARGO_PKG_VERSION"))))
             .map_err(|error| Broken::of(&error))?
-            .initial_stream_window_size(STREAM_WINDOW_BYTES)
+            .initial_stream_window_size(window_bytes)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
             .keep_alive_timeout(KEEPALIVE_TIMEOUT)

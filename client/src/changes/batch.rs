@@ -29,6 +29,22 @@ pub struct ChangeBatch {
     pub started_at_us: Option<i64>,
     /// Why the stream makes no progress, for people.
     pub waiting_for: Option<String>,
+    /// The watermark of the changes alone, which advances during snapshots too.
+    pub followed_through_us: Option<i64>,
+    /// The vnodes whose snapshot is complete after these events, and was not before.
+    pub completed_snapshots: Vec<u32>,
+    /// With [`Changes::history_only`](super::Changes::history_only): what takes the place of resets.
+    pub gaps: Vec<ChangeGap>,
+}
+
+/// Says that rows of a vnode may have changed without an event.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ChangeGap {
+    /// The vnode.
+    pub vnode: u32,
+    /// The cause.
+    pub reason: ResetReason,
 }
 
 /// One event of a change stream.
@@ -41,6 +57,18 @@ pub struct ChangeEvent {
     pub snapshot: bool,
     /// What has changed.
     pub change: Change,
+    /// For a row or a static row: the non-frozen columns whose elements expire at different times.
+    pub element_expiries: Vec<ElementExpiries>,
+}
+
+/// When the elements of one column expire.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ElementExpiries {
+    /// The column's name.
+    pub column: String,
+    /// In seconds since 1970, for each element, entry or field in the order of the value.
+    pub expires_at_s: Vec<Option<i64>>,
 }
 
 /// What an event changes. Stop at a variant that you do not know.

@@ -8,7 +8,7 @@ use trefoil::model::{Type, Value};
 use trefoil_proto::v1;
 use trefoil_proto::v1::change_event::Kind;
 
-use super::batch::{Change, ChangeBatch, ChangeEvent, ChangedCell, RangeBound};
+use super::batch::{Change, ChangeBatch, ChangeEvent, ChangeGap, ChangedCell, ElementExpiries, RangeBound};
 use super::columns::{ChangeSchema, malformed};
 use crate::error::{Error, Result};
 use crate::row::{Row, path_type};
@@ -31,6 +31,9 @@ impl ChangeBatch {
             complete_through_us: unless_zero(wire.complete_through_us),
             started_at_us: unless_zero(wire.started_at_us),
             waiting_for: Some(wire.waiting_for).filter(|reason| !reason.is_empty()),
+            followed_through_us: unless_zero(wire.followed_through_us),
+            completed_snapshots: wire.completed_snapshots,
+            gaps: wire.gaps.iter().map(|gap| ChangeGap { vnode: gap.vnode, reason: gap.reason() }).collect(),
         })
     }
 }
@@ -38,6 +41,7 @@ impl ChangeBatch {
 fn event(schema: &ChangeSchema, wire: v1::ChangeEvent) -> Result<ChangeEvent> {
     let kind = wire.kind();
     let reason = wire.reason();
+    let element_expiries = wire.element_expiries.iter().map(|wire| expiries(schema, wire)).collect::<Result<_>>()?;
     let v1::ChangeEvent { vnode, values, expires_at_s, range, cells, timestamp_us, snapshot, .. } = wire;
     let expires_at_s: Vec<Option<i64>> = expires_at_s.into_iter().map(unless_zero).collect();
 
@@ -63,7 +67,13 @@ fn event(schema: &ChangeSchema, wire: v1::ChangeEvent) -> Result<ChangeEvent> {
             Change::DeletePartition { key: Row::of_values(&schema.partition_key, values)?, timestamp_us }
         }
     };
-    Ok(ChangeEvent { vnode, snapshot, change })
+    Ok(ChangeEvent { vnode, snapshot, change, element_expiries })
+}
+
+fn expiries(schema: &ChangeSchema, wire: &v1::ElementExpiries) -> Result<ElementExpiries> {
+    let (name, _) = schema.columns.get(wire.column as usize).ok_or_else(|| malformed("an unknown column's expiry"))?;
+    let expires_at_s = wire.expires_at_s.iter().copied().map(unless_zero).collect();
+    Ok(ElementExpiries { column: name.clone(), expires_at_s })
 }
 
 fn bound(schema: &ChangeSchema, values: &[v1::Value], exclusive: bool) -> Result<RangeBound> {

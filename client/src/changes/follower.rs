@@ -36,6 +36,9 @@ const INTERNAL_ERRORS_MAX: u32 = 8;
 /// A call is healthy after so many cursors. One is too few: a node may send it before the event that always fails.
 const HEALTHY_CURSORS: u32 = 3;
 
+/// The unread bytes of a call. A new change waits behind so much of a snapshot.
+const WINDOW_BYTES: u32 = 256 << 10;
+
 /// An event is never split, and a row can be larger than any write.
 const BATCH_BYTES_MAX: usize = 256 << 20;
 
@@ -109,6 +112,9 @@ impl Follower {
                     complete_through_us: None,
                     started_at_us: None,
                     waiting_for,
+                    followed_through_us: None,
+                    completed_snapshots: Vec::new(),
+                    gaps: Vec::new(),
                 };
                 return Ok(Some((notice, self)));
             }
@@ -158,7 +164,7 @@ impl Follower {
         self.address = gateway.address;
 
         // On a shared connection, a few unread streams would use up the flow-control window of all requests.
-        let connecting = shared.transport().connect(&self.address, Some(&gateway.cluster));
+        let connecting = shared.transport().connect_with_window(&self.address, Some(&gateway.cluster), WINDOW_BYTES);
         let connected = self.stopwatch.within(SILENCE_MAX, connecting).await;
         let channel = connected.ok_or_else(|| self.silent())?.map_err(|broken| self.lost(broken.reason()))?;
 

@@ -38,7 +38,7 @@ use self::follower::Follower;
 use crate::client::Client;
 use crate::error::{Error, Result};
 
-pub use batch::{Change, ChangeBatch, ChangeEvent, ChangedCell, RangeBound};
+pub use batch::{Change, ChangeBatch, ChangeEvent, ChangeGap, ChangedCell, ElementExpiries, RangeBound};
 pub use columns::ChangeSchema;
 pub use trefoil_proto::v1::{ChangeView, ResetReason};
 
@@ -84,6 +84,13 @@ impl Changes {
     pub fn skip_snapshot(mut self) -> Changes {
         self.request.skip_snapshot = true;
         self
+    }
+
+    /// Delivers only writes, for an audit trail or an outbox: [`ChangeBatch::gaps`] replaces all resets and snapshots.
+    /// Implies [`Changes::skip_snapshot`]. Nodes of version 0.1.1 still send the later resets and their snapshots.
+    pub fn history_only(mut self) -> Changes {
+        self.request.history_only = true;
+        self.skip_snapshot()
     }
 
     /// Follows only one of `parts` shares of the table, counted from 0. Parts are spread over the nodes of the local

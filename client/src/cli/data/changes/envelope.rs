@@ -4,7 +4,7 @@
 //! of one vnode, and its `u` would make one replace a row by some of its cells.
 
 use trefoil::model::{Type, Value};
-use trefoil_client::changes::{Change, ChangeEvent, ChangeSchema, ChangedCell, RangeBound};
+use trefoil_client::changes::{Change, ChangeEvent, ChangeGap, ChangeSchema, ChangedCell, RangeBound, ResetReason};
 use trefoil_client::{Row, path_type};
 
 use crate::cli::args::table_name::TableName;
@@ -33,8 +33,7 @@ impl Envelope {
         let mut envelope = Envelope { vnode: event.vnode, snapshot: event.snapshot, ..Envelope::default() };
         envelope.kind = match &event.change {
             Change::Reset { reason, .. } => {
-                let reason = reason.as_str_name().trim_start_matches("RESET_REASON_").to_lowercase();
-                envelope.details.push(("reason", string(&reason)));
+                envelope.set_reason(*reason);
                 "reset"
             }
             Change::Row { row, expires_at_s, .. } => {
@@ -69,7 +68,26 @@ impl Envelope {
             #[allow(unreachable_patterns, reason = "the feature `fuzzing` compiles this into the library")]
             _ => return Err(Error::Changes("the stream has an unknown kind of event; upgrade `trefoil`".to_owned())),
         };
+
+        let times = event.element_expiries.iter();
+        let times: Vec<(&str, String)> =
+            times.map(|times| (times.column.as_str(), serde_json::json!(times.expires_at_s).to_string())).collect();
+        if !times.is_empty() {
+            envelope.details.push(("elements_expire_at_s", object(&times)));
+        }
         Ok(envelope)
+    }
+
+    /// What `--history-only` prints in place of a reset.
+    pub fn of_gap(gap: ChangeGap) -> Envelope {
+        let mut envelope = Envelope { vnode: gap.vnode, kind: "gap", ..Envelope::default() };
+        envelope.set_reason(gap.reason);
+        envelope
+    }
+
+    fn set_reason(&mut self, reason: ResetReason) {
+        let reason = reason.as_str_name().trim_start_matches("RESET_REASON_").to_lowercase();
+        self.details.push(("reason", string(&reason)));
     }
 
     fn set_row(&mut self, row: &Row, expires_at_s: &[Option<i64>], is_wanted: &dyn Fn(usize) -> bool) -> Result<()> {

@@ -79,6 +79,16 @@ impl Lines {
             text.push('\n');
         }
 
+        for gap in &batch.gaps {
+            let envelope = Envelope::of_gap(*gap);
+            text += &match self.form {
+                Form::Readable => envelope.readable(),
+                Form::Json => envelope.json(&self.table, now_ms),
+                Form::VnodeKeys | Form::RowKeys => format!("{}\t{}", gap.vnode, envelope.json(&self.table, now_ms)),
+            };
+            text.push('\n');
+        }
+
         if batch.cursor.is_some() {
             self.first_snapshot.on_cursor();
         }

@@ -29,13 +29,13 @@ use crate::cli::terminal::interrupt::Interrupt;
 #[command(after_help = "\
 The table needs the option changes_kept_s. Without a saved cursor, the stream starts with a snapshot.
 Events may repeat after a failure. If the command of --exec fails, this one exits with 1, and its next
-run delivers those events again. docs/cli.md describes the events. For Kafka, use
-`--exec 'env --block-signal kcat -P -b BROKER -t TOPIC -K \"\\t\" -Z -X enable.idempotence=true'`
+run delivers those events again. docs/cli.md describes the events. For Kafka, use `trefoil-kafka`;
+see docs/kafka.md.
 
 The cursor is saved about once a second, and FILE.lock keeps a second exporter out. An empty or
 damaged cursor is an error. Printed events count as delivered even if a pipe's reader loses them.
 The exporter exits after five minutes without a node, or 30 seconds at the start, so run it under a
-supervisor.
+supervisor. While a delivery takes over ten seconds, it closes its call, so that the metrics show it.
 
 --exec loses no events: the cursor is saved once the command has read all input and exited with 0.
 Each run gets the events that arrived during the last one, up to about 16 MiB. The input is the file
@@ -62,6 +62,9 @@ pub struct Changes {
     /// Without a saved cursor, omit the rows that exist already
     #[arg(long)]
     skip_snapshot: bool,
+    /// Deliver only writes, with a notice of each gap in place of a reset and its snapshot
+    #[arg(long)]
+    history_only: bool,
     /// This consumer's name in the status and the metrics [default: the role]
     #[arg(long, value_name = "NAME")]
     consumer: Option<String>,
@@ -104,6 +107,9 @@ impl Changes {
         if self.key == Some(Key::Row) && self.view == View::Mutations {
             return Err(Error::Usage("--key row needs --view rows: compaction would keep only a row's last mutation"));
         }
+        if self.key == Some(Key::Row) && self.history_only {
+            return Err(Error::Usage("--key row cannot be used with --history-only, whose gaps have no row"));
+        }
 
         let file = self.cursor.as_deref().map(CursorFile::open).transpose()?;
         let position = cursor_file::start(file.as_ref(), &self.from_cursor)?;
@@ -144,6 +150,12 @@ impl Changes {
         };
         let request = client.changes(self.table.to_string()).view(view).part(self.part.number - 1, self.part.of);
         let mut request = request.consumer(self.consumer.clone().unwrap_or_default());
+        if self.history_only {
+            request = request.history_only();
+        }
+        let without_cursor = request.clone();
+        let resume = Box::new(move |cursor| without_cursor.clone().cursor(cursor).batches());
+
         for cursor in &relay.position.cursors {
             request = request.cursor(cursor.clone());
         }
@@ -152,7 +164,7 @@ impl Changes {
         }
 
         let until = if self.until_caught_up { Until::CaughtUp } else { Until::Failure };
-        relay.run(request.batches(), until).await
+        relay.run(request.batches(), resume, until).await
     }
 }
 

@@ -3,6 +3,7 @@
 use std::io::{self, Write};
 use std::mem;
 use std::pin::pin;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::TryStreamExt;
@@ -16,6 +17,12 @@ use crate::cli::terminal::output;
 
 /// The stream is not read while this much waits for delivery.
 const GROUP_BYTES_MAX: usize = 16 << 20;
+
+/// A delivery that takes longer closes the call. Otherwise the node would report a consumer without lag.
+pub(super) const HANGING: Duration = Duration::from_secs(10);
+
+/// Opens a new call that continues from a cursor.
+pub type Resume = Box<dyn Fn(Bytes) -> ChangeBatches + Send + Sync>;
 
 /// When a run ends.
 #[derive(Clone, Copy)]
@@ -42,7 +49,7 @@ pub struct Relay {
 
 impl Relay {
     /// Delivers a stream. If that fails, the batches before the failure are still delivered.
-    pub async fn run(&mut self, batches: ChangeBatches, until: Until) -> Result<()> {
+    pub async fn run(&mut self, batches: ChangeBatches, resume: Resume, until: Until) -> Result<()> {
         self.lines.first_snapshot.keys.clone_from(&self.position.keys);
 
         let mut inbox = Inbox::new(batches, until, self.json);
@@ -62,13 +69,10 @@ impl Relay {
             let keys = &self.lines.first_snapshot.keys;
             let next = inbox.cursor.take().map(|cursor| Position { cursors: vec![cursor], keys: keys.clone() });
             let mut delivery = pin!(deliver(self.exec.as_ref(), mem::take(&mut inbox.text)));
-            loop {
-                let has_room = inbox.end.is_none() && inbox.text.len() < GROUP_BYTES_MAX;
-                tokio::select! {
-                    biased;
-                    delivered = &mut delivery => break delivered?,
-                    () = inbox.receive(&mut self.lines), if has_room => {}
-                }
+            tokio::select! {
+                biased;
+                delivered = &mut delivery => delivered?,
+                () = inbox.read_ahead(&mut self.lines, &resume) => delivery.await?,
             }
 
             if let Some(next) = next {
@@ -107,13 +111,36 @@ struct Inbox {
     text: String,
     /// The group's last cursor. Some of its lines may lie after it.
     cursor: Option<Bytes>,
+    /// The last cursor, unless an event has followed it.
+    boundary: Option<Bytes>,
     end: Option<Result<()>>,
     waiting_for: Option<String>,
 }
 
 impl Inbox {
     fn new(batches: ChangeBatches, until: Until, json: bool) -> Inbox {
-        Inbox { batches, until, json, text: String::new(), cursor: None, end: None, waiting_for: None }
+        Inbox { batches, until, json, text: String::new(), cursor: None, boundary: None, end: None, waiting_for: None }
+    }
+
+    /// Gathers the next group during a delivery. If that hangs, closes the call after a cursor, so that no event is
+    /// repeated. Cancel-safe.
+    async fn read_ahead(&mut self, lines: &mut Lines, resume: &Resume) {
+        let gather = async {
+            while self.end.is_none() && self.text.len() < GROUP_BYTES_MAX {
+                self.receive(lines).await;
+            }
+            std::future::pending::<()>().await;
+        };
+        let _ = tokio::time::timeout(HANGING, gather).await;
+
+        while self.end.is_none() {
+            if let Some(cursor) = self.boundary.clone() {
+                // The new call begins when it is first read.
+                self.batches = resume(cursor);
+                return;
+            }
+            self.receive(lines).await;
+        }
     }
 
     /// Adds the next batch. Cancel-safe.
@@ -131,6 +158,9 @@ impl Inbox {
     fn add(&mut self, batch: ChangeBatch, lines: &mut Lines) -> Result<()> {
         self.text += &lines.of(&batch, jiff::Timestamp::now().as_millisecond())?;
 
+        if batch.cursor.is_some() || !batch.events.is_empty() || !batch.gaps.is_empty() {
+            self.boundary.clone_from(&batch.cursor);
+        }
         if batch.cursor.is_some() {
             self.cursor = batch.cursor;
             let is_caught_up = batch.complete_through_us.is_some() && batch.complete_through_us >= batch.started_at_us;

@@ -6,7 +6,7 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
-use futures_util::stream;
+use futures_util::{StreamExt, stream};
 use trefoil::model::Type;
 use trefoil_client::changes::{ChangeBatch, ChangeBatches, ResetReason};
 use trefoil_proto::convert::types::result_column;
@@ -18,7 +18,7 @@ use super::cursor_file::{CursorFile, Position, parse, print, start};
 use super::exec::Exec;
 use super::first_snapshot::Keys;
 use super::lines::{Form, Lines};
-use super::relay::{Relay, Until};
+use super::relay::{Relay, Resume, Until};
 
 /// A cursor file of version 1. Later releases must read it, so never change it.
 const GOLDEN: &str = "trefoil changes cursor 1\ncursor b25l\nkey 7 eyJwIjoxfQ==\nbd4c84f2e5a1f1c5\n";
@@ -67,6 +67,10 @@ fn scripted(batches: Vec<ChangeBatch>) -> ChangeBatches {
     Box::pin(stream::iter(batches.into_iter().map(Ok::<ChangeBatch, trefoil_client::Error>)))
 }
 
+fn no_resume() -> Resume {
+    Box::new(|_| panic!("the call was closed"))
+}
+
 fn lines(form: Form) -> Lines {
     Lines::new(&"k.t".parse().unwrap(), form, false)
 }
@@ -98,7 +102,12 @@ fn every_kind_of_event_has_its_envelope() {
     let marker = v1::ChangedCell { timestamp_us: 3, ..v1::ChangedCell::default() };
     let cleared = v1::ChangedCell { column: Some(3), deleted: true, ..marker.clone() };
     let element = v1::ChangedCell { column: Some(3), path: Some(text("x")), value: Some(text("y")), ..marker.clone() };
+    let element_expiries = vec![v1::ElementExpiries { column: 3, expires_at_s: vec![9, 0] }];
     let cases = [
+        (
+            v1::ChangeEvent { element_expiries, ..event(Kind::Row, &["a", "b"]) },
+            r#""u","before":null,"after":{"p":"a","c":"b","m":null},"elements_expire_at_s":{"m":[9,null]}"#,
+        ),
         (reset(ResetReason::ColumnDropped), r#""reset","before":null,"after":null,"reason":"column_dropped""#),
         (
             v1::ChangeEvent { expires_at_s: vec![9, 9, 0, 0], ..event(Kind::Row, &["a\t", "b"]) },
@@ -201,10 +210,38 @@ async fn a_command_that_fails_or_does_not_read_leaves_the_cursor() {
         let mut relay = relay(directory.path(), command).await;
         let batches = vec![batch(Vec::new(), "one"), batch(vec![event(Kind::DeleteRow, &["a", "b"])], "end")];
 
-        let error = relay.run(scripted(batches), Until::CaughtUp).await.unwrap_err().to_string();
+        let error = relay.run(scripted(batches), no_resume(), Until::CaughtUp).await.unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
         assert_eq!(saved(&relay), at("one"));
     }
+}
+
+#[tokio::test]
+async fn a_delivery_that_hangs_closes_the_call_at_a_cursor_and_repeats_nothing() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut relay = relay(directory.path(), "cat >> out; until test -e resumed; do sleep 0.01; done").await;
+    let deletion = |c, cursor| batch(vec![event(Kind::DeleteRow, &["a", c])], cursor);
+
+    // The cursor after the second event arrives only when the delivery hangs already.
+    let late = async move {
+        tokio::time::sleep(super::relay::HANGING * 2).await;
+        Ok(deletion("3", "three"))
+    };
+    let first_call = scripted(vec![deletion("1", "one"), deletion("2", "")]).chain(stream::once(late));
+
+    let marker = directory.path().join("resumed");
+    let resume: Resume = Box::new(move |cursor| {
+        assert_eq!(cursor, "three");
+        tokio::time::resume();
+        fs::write(&marker, "").unwrap();
+        scripted(vec![deletion("4", "end")])
+    });
+    tokio::time::pause();
+    relay.run(Box::pin(first_call), resume, Until::CaughtUp).await.unwrap();
+
+    let expected = ["1", "2", "3", "4"].map(|c| format!("{{\"p\":\"a\",\"c\":\"{c}\"}}\t\n")).concat();
+    assert_eq!(fs::read_to_string(directory.path().join("out")).unwrap(), expected);
+    assert_eq!(saved(&relay), at("end"));
 }
 
 #[tokio::test]
@@ -215,7 +252,7 @@ async fn batches_are_gathered_up_to_an_event_without_a_row_key() {
         let mut batches = vec![batch(vec![event(Kind::DeleteRow, &["a", "b"])], "one"); 50];
         batches.push(batch(vec![last], "end"));
 
-        let error = relay.run(scripted(batches), Until::CaughtUp).await.unwrap_err().to_string();
+        let error = relay.run(scripted(batches), no_resume(), Until::CaughtUp).await.unwrap_err().to_string();
         assert!(error.contains("an empty topic with a new cursor file"), "{error}");
         assert_eq!(saved(&relay), at("one"));
 
@@ -233,7 +270,7 @@ async fn a_repeated_first_reset_removes_the_rows_that_were_delivered() {
     let key = |c: &str| format!(r#"{{"p":"a","c":"{c}"}}"#);
 
     let mut relay = relay(directory.path(), "cat >> out; test -e healthy").await;
-    relay.run(scripted(vec![snapshot("1", "one")]), Until::CaughtUp).await.unwrap_err();
+    relay.run(scripted(vec![snapshot("1", "one")]), no_resume(), Until::CaughtUp).await.unwrap_err();
     assert_eq!(saved(&relay), Position { cursors: Vec::new(), keys: Keys::from([(7, key("1"))]) });
 
     // After a restart, one call fails before its cursor. The next has a cursor before it reaches the vnode.
@@ -242,7 +279,7 @@ async fn a_repeated_first_reset_removes_the_rows_that_were_delivered() {
     let mut failed = snapshot("2", "");
     failed.started_at_us = Some(1);
     let batches = vec![failed, batch(Vec::new(), "two"), snapshot("3", "end")];
-    relay.run(scripted(batches), Until::CaughtUp).await.unwrap();
+    relay.run(scripted(batches), no_resume(), Until::CaughtUp).await.unwrap();
     assert_eq!(saved(&relay), at("end"));
 
     let out = fs::read_to_string(directory.path().join("out")).unwrap();
