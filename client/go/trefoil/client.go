@@ -37,7 +37,6 @@ func Connect(ctx context.Context, config Config) (*Client, error) {
 
 	defaults := options{consistency: cmp.Or(config.Consistency, LocalQuorum)}
 	defaults.timeout = cmp.Or(config.Timeout, defaultTimeout)
-	defaults.skipUnknown = config.SkipUnknownColumns
 
 	cluster, failure := routing.Connect(ctx, time.Now().Add(defaults.timeout), settings)
 	if failure != nil {

@@ -39,9 +39,6 @@ type Config struct {
 	Zone string
 	// Consistency is the default level; zero means LocalQuorum.
 	Consistency Consistency
-	// SkipUnknownColumns lets a struct lack fields for some columns, so that SELECT * survives ALTER TABLE ADD.
-	// A misspelled field then stays zero without an error.
-	SkipUnknownColumns bool
 
 	// Timeout limits Connect, and each request or page with all its attempts, unless the context ends earlier. The
 	// default is 15 s.

@@ -52,7 +52,8 @@ type (
 	Page []byte
 	// Trace is an [Option] that makes the server record a trace; see Result.TraceID.
 	Trace bool
-	// SkipUnknownColumns is an [Option] that replaces Config.SkipUnknownColumns.
+	// SkipUnknownColumns is an [Option] that lets a struct lack fields for some columns, so that SELECT * survives
+	// ALTER TABLE ADD. A misspelled field then stays zero without an error.
 	SkipUnknownColumns bool
 )
 

@@ -110,5 +110,5 @@ func (r *Rows) checkMapping(mapping *structMapping) error {
 	case r.request.options.skipUnknown:
 		return nil
 	}
-	return fmt.Errorf("%w, or set SkipUnknownColumns", mapping.missingField)
+	return fmt.Errorf("%w, or pass SkipUnknownColumns(true)", mapping.missingField)
 }

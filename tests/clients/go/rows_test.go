@@ -15,34 +15,31 @@ func TestAStructSurvivesANewColumn(t *testing.T) {
 		Name string
 	}
 	ctx := t.Context()
-	strict := cluster.Connect(t)
-	config := cluster.Config()
-	config.SkipUnknownColumns = true
-	lenient := must(trefoil.Connect(ctx, config))
-	defer lenient.Close()
+	db := cluster.Connect(t)
+	skip := trefoil.SkipUnknownColumns(true)
 
-	must(strict.Exec(ctx, "CREATE TABLE app.items (k int, n int, name text, PRIMARY KEY (k, n))"))
+	must(db.Exec(ctx, "CREATE TABLE app.items (k int, n int, name text, PRIMARY KEY (k, n))"))
 	items := []item{{1, 1, "a"}, {1, 2, "b"}, {1, 3, "c"}}
 	for _, i := range items {
-		must(strict.Exec(ctx, "INSERT INTO app.items (k, n, name) VALUES (?, ?, ?)", i.K, i.N, i.Name))
+		must(db.Exec(ctx, "INSERT INTO app.items (k, n, name) VALUES (?, ?, ?)", i.K, i.N, i.Name))
 	}
 	all := "SELECT * FROM app.items WHERE k = 1"
-	equal(t, must(trefoil.Select[item](ctx, strict, all)), items)
+	equal(t, must(trefoil.Select[item](ctx, db, all)), items)
 
 	// The new column arrives between two pages, and sorts before name.
 	var found []item
-	for row, err := range trefoil.Iter[item](ctx, lenient, all, trefoil.PageSize(1)) {
+	for row, err := range trefoil.Iter[item](ctx, db, all, skip, trefoil.PageSize(1)) {
 		found = append(found, must(row, err))
-		must(strict.Exec(ctx, "ALTER TABLE app.items ADD IF NOT EXISTS color text"))
+		must(db.Exec(ctx, "ALTER TABLE app.items ADD IF NOT EXISTS color text"))
 	}
 	equal(t, found, items)
 
-	must(strict.Exec(ctx, "UPDATE app.items SET color = 'red' WHERE k = 1 AND n = 1"))
-	equal(t, must(trefoil.Select[item](ctx, lenient, all)), items)
-	equal(t, must(trefoil.Get[*item](ctx, strict, all, trefoil.SkipUnknownColumns(true))), &items[0])
-	failWith(t, errorOf(trefoil.Get[item](ctx, strict, all)), "SkipUnknownColumns")
-	failWith(t, errorOf(trefoil.Get[item](ctx, lenient, all, trefoil.SkipUnknownColumns(false))), "column color")
-	failWith(t, errorOf(trefoil.Get[item](ctx, lenient, "SELECT count(*) FROM app.items")), "no exported field")
+	must(db.Exec(ctx, "UPDATE app.items SET color = 'red' WHERE k = 1 AND n = 1"))
+	equal(t, must(trefoil.Select[item](ctx, db, all, skip)), items)
+	equal(t, must(trefoil.Get[*item](ctx, db, all, skip)), &items[0])
+	failWith(t, errorOf(trefoil.Get[item](ctx, db, all)), "SkipUnknownColumns")
+	failWith(t, errorOf(trefoil.Get[item](ctx, db, all, trefoil.SkipUnknownColumns(false))), "column color")
+	failWith(t, errorOf(trefoil.Get[item](ctx, db, "SELECT count(*) FROM app.items", skip)), "no exported field")
 }
 
 func TestDecimalsAndDatesAsJSON(t *testing.T) {
