@@ -84,6 +84,8 @@ pub use addresses::NodeAddresses;
 pub use apply::{Applied, Verdict, apply, birth, birth_at};
 pub use catch_up::CatchUp;
 #[doc(hidden)]
+#[cfg(test)]
+pub(crate) use change_streams::REREAD;
 pub use change_streams::{ChangeStream, Resets};
 #[doc(hidden)]
 pub use dropped_columns::DroppedColumn;

@@ -24,6 +24,16 @@ const ID: MutationName = MutationName { origin: NodeId(2), incarnation: 1_700, s
 
 #[test]
 fn a_change_row_keeps_its_bytes() {
+    golden("v4/change-log-page", &page_of(RecordKind::Named(ID)));
+}
+
+#[test]
+fn a_note_keeps_its_bytes() {
+    golden("v5/change-log-note", &page_of(RecordKind::Nameless { composer: NodeId(2), known_through: Stamp(0) }));
+}
+
+/// The change log after one record.
+fn page_of(kind: RecordKind) -> Bytes {
     let table = TableId(Uuid::from_u128(7));
     let log = TableId::change_log(KEYSPACE, 1);
     let spec = |id: TableId, name: String| TableSpec {
@@ -52,7 +62,7 @@ fn a_change_row_keeps_its_bytes() {
 
     let mut mutation = Mutation::new(table, PartitionKey::from_bytes(Bytes::from_static(b"key")));
     mutation.deletion = Some(Deletion { timestamp: Timestamp(1_900), ldt_s: 1 });
-    let records = [CheckedRecord::encode(RecordKind::Named(ID), KEYSPACE, Stamp(2_000), &mutation)];
+    let records = [CheckedRecord::encode(kind, KEYSPACE, Stamp(2_000), &mutation)];
     let mut ends = Vec::new();
     store.append(&records, &mut ends).expect("logged");
     assert!(store.insert_all(&records, &ends).is_empty());
@@ -69,7 +79,7 @@ fn a_change_row_keeps_its_bytes() {
     };
     let page = store.read(&scan, Access::Disk).expect("a page");
     assert!(page.entries.windows(3).any(|bytes| bytes == b"key"));
-    golden("v4/change-log-page", &page.entries);
+    page.entries
 }
 
 #[test]
@@ -86,6 +96,10 @@ fn pulls_keep_their_bytes() {
     let log = TableId::change_log(KEYSPACE, 1);
     let pull = Pull { epoch, log, sets_only: false, bytes_max: 1 << 20, since: Some(mark), vnodes, notes: [].into() };
     assert_eq!(Pull::decode(golden("v4/change-pull", &pull.encode())).expect("valid"), pull);
+
+    let note = MutationName { origin: NodeId(u32::MAX), incarnation: 1_850, sequence: 3 };
+    let pull = Pull { notes: [(Vnode(4), note)].into(), ..pull };
+    assert_eq!(Pull::decode(golden("v5/change-pull-notes", &pull.encode())).expect("valid"), pull);
 
     let change = Change { id: ID, stamp: Stamp(2_000), mutation: Bytes::from_static(b"mutation") };
     let found = |changes, rest| VnodeChanges { changes, told: told.clone(), rest, reconciled: Stamp(1_950) };

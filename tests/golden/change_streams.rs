@@ -79,3 +79,17 @@ fn change_streams_are_kept() {
     assert_eq!(ClusterState::decode(sample).expect("a state"), state);
     assert_eq!(TableId::change_log(KeyspaceId(9), 0x1234_5678).to_string(), "74726566-6f69-8031-8234-567800000009");
 }
+
+#[test]
+fn the_losses_of_change_streams_are_kept() {
+    let mut state = ClusterState::decode(kept("v4/cluster-state-change-streams", &[])).expect("a state");
+    let vnodes = [(Vnode(1), state.ring().placement(Vnode(1)))].into();
+    for entry in [Entry::LevelRaised(Level::FIVE), Entry::Withdrawn { node: NodeId(1), vnodes }] {
+        let (next, verdict) = apply(&state, Epoch { generation: 0, index: state.epoch().index + 1 }, &entry);
+        assert_eq!(verdict, Ok(Applied::Changed), "{entry:?}");
+        state = next;
+    }
+
+    let sample = golden("v5/cluster-state-stream-losses", &state.encode());
+    assert_eq!(ClusterState::decode(sample).expect("a state"), state);
+}

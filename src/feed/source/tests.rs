@@ -177,6 +177,27 @@ fn unsynced_writes_arrive_once_and_a_late_one_follows() {
 }
 
 #[test]
+fn notes_follow_the_changes_on_request_and_stay_out_of_the_cursor() {
+    let replica = Replica::new();
+    let repair = RecordKind::Nameless { composer: OWN, known_through: Stamp(0) };
+    replica.insert(&[10, 20, 20, 30].map(|stamp| record(TABLE, 0, repair, stamp, 1_000)));
+    replica.store.flush(None).unwrap();
+    replica.insert(&[record(TABLE, 0, repair, 25, 1_000), record(OTHER, 0, repair, 26, 1)]);
+    replica.write(id(1, 5, 1), 40);
+
+    let from = |stamp, told: &Told, bytes_max| {
+        let notes = [(Vnode(0), change_log::first_note(Stamp(stamp)))].into();
+        replica.first(&Pull { notes, ..request(&[0], told, bytes_max) }).unwrap()
+    };
+    let all = from(20, &Told::default(), u64::MAX);
+    assert_eq!((stamps(&all), all.rest, all.told.set().count()), (vec![40, 20, 25, 30], Rest::Nothing, 1));
+
+    let first = from(20, &all.told, 1);
+    assert_eq!((stamps(&first), first.rest), (vec![20], Rest::From { stamp: Stamp(25) }));
+    assert_eq!(replica.all(), [40]);
+}
+
+#[test]
 fn a_late_change_in_a_memtable_hides_no_later_one_in_a_file() {
     let replica = Replica::new();
     replica.write(id(1, 5, 2), 11);

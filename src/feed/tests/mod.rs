@@ -14,6 +14,7 @@ use super::{Action, FeedError, Subscription};
 use crate::model::{MutationName, NodeId, Stamp, Vnode};
 
 mod model;
+mod rereads;
 mod resets;
 
 use model::{ALL, Health, KEPT_S, Model, subscription};

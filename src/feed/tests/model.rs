@@ -11,6 +11,7 @@ use crate::feed::outlook::Route;
 use crate::feed::pull::{Change, Mark, Pull, Pulled, Rest, VnodeChanges, VnodePull};
 use crate::feed::{Action, FeedError, Gateway, Now, Outlook, PullTicket, ReadTicket, Subscription};
 use crate::metadata::{Epoch, Resets};
+use crate::model::change_log::first_note;
 use crate::model::{Instant, MutationName, NodeId, Stamp, TableId, Vnode};
 use crate::received::ReceivedSet;
 use crate::received::catch_up::CatchUp;
@@ -39,6 +40,8 @@ pub(super) enum Health {
 pub(super) struct Node {
     pub(super) health: Health,
     pub(super) writes: BTreeSet<Write>,
+    /// The writes that it got without their IDs, each with the time.
+    notes: BTreeMap<Write, Stamp>,
     /// The vnode of each write, in the order of arrival.
     arrivals: Vec<Vnode>,
 }
@@ -160,6 +163,15 @@ impl Model {
         write
     }
 
+    /// Gives these replicas a row whose change is lost, as a repair does.
+    pub(super) fn heal(&mut self, vnode: u32, nodes: &[usize]) -> Write {
+        let write = self.write(vnode, &[]);
+        for node in nodes {
+            self.nodes[*node].notes.insert(write, self.now.wall);
+        }
+        write
+    }
+
     /// Changes the replicas' metadata, but not the gateway's.
     pub(super) fn truncate(&mut self) {
         self.outlook.epoch.index += 1;
@@ -257,9 +269,9 @@ impl Model {
                 Answer::Pulled(ticket, reached.map(|()| self.answer(node, &pull)))
             }
             Action::Read { ticket, changes, position } => {
-                let all: Vec<u64> = match changes {
+                let all: BTreeSet<u64> = match changes {
                     Some(changes) => changes.iter().map(|change| change.id.sequence).collect(),
-                    None => self.held(node, ticket.vnode),
+                    None => self.rows(node, ticket.vnode),
                 };
                 let after = position.first_chunk::<8>().map_or(0, |bytes| u64::from_le_bytes(*bytes));
                 let page: Vec<u64> = all.into_iter().filter(|sequence| *sequence > after).take(PAGE_EVENTS).collect();
@@ -275,6 +287,11 @@ impl Model {
         self.nodes[node].writes.range((vnode.0, 0)..(vnode.0 + 1, 0)).map(|write| write.1).collect()
     }
 
+    fn rows(&self, node: usize, vnode: Vnode) -> BTreeSet<u64> {
+        let healed = self.nodes[node].notes.keys().filter(|write| write.0 == vnode.0).map(|write| write.1);
+        healed.chain(self.held(node, vnode)).collect()
+    }
+
     fn answer(&self, node: usize, pull: &Pull) -> Pulled {
         let arrivals = &self.nodes[node].arrivals;
         Pulled {
@@ -282,17 +299,17 @@ impl Model {
             wall: Stamp(self.now.wall.0 + self.lead_us),
             mark: Mark { incarnation: START_US as u64, count: arrivals.len() as u64 },
             changed: pull.since.map(|since| arrivals[since.count as usize..].to_vec()),
-            vnodes: pull.vnodes.iter().map(|it| (it.vnode, Ok(self.changes(node, it, pull.sets_only)))).collect(),
+            vnodes: pull.vnodes.iter().map(|it| (it.vnode, Ok(self.changes(node, it, pull)))).collect(),
         }
     }
 
-    fn changes(&self, node: usize, asked: &VnodePull, sets_only: bool) -> VnodeChanges {
+    fn changes(&self, node: usize, asked: &VnodePull, pull: &Pull) -> VnodeChanges {
         let mut changes = Vec::new();
         let mut set = self.other_ids.clone();
         let mut rest = Rest::Nothing;
 
         for sequence in self.held(node, asked.vnode) {
-            if !sets_only && !asked.told.lists(id(sequence)) {
+            if !pull.sets_only && !asked.told.lists(id(sequence)) {
                 let stamp = Stamp(self.written[&(asked.vnode.0, sequence)].0 + self.lead_us);
                 if changes.len() == PULL_CHANGES {
                     rest = Rest::From { stamp };
@@ -301,6 +318,19 @@ impl Model {
                 changes.push(Change { id: id(sequence), stamp, mutation: Bytes::new() });
             }
             set.add(id(sequence));
+        }
+
+        let noted = self.nodes[node].notes.iter().filter(|(write, _)| write.0 == asked.vnode.0);
+        let mut notes = noted
+            .map(|(write, stamp)| (MutationName { sequence: write.1, ..first_note(*stamp) }, *stamp))
+            .filter(|(id, _)| pull.notes.get(&asked.vnode).is_some_and(|first| id >= first));
+        changes.extend(notes.by_ref().take(PULL_CHANGES).map(|(id, stamp)| Change {
+            id,
+            stamp,
+            mutation: Bytes::new(),
+        }));
+        if let Some((_, stamp)) = notes.next().filter(|_| rest == Rest::Nothing) {
+            rest = Rest::From { stamp };
         }
         VnodeChanges { changes, told: Told::new(set, self.floors.clone()), rest, reconciled: self.reconciled }
     }

@@ -6,6 +6,8 @@ use super::*;
 use crate::model::{InertValue, Stamp};
 use crate::ring::Phase;
 
+mod rereads;
+
 const TABLE: TableId = TableId(Uuid::from_u128(1));
 const KEYSPACE: KeyspaceId = KeyspaceId(1);
 const LOAD: Uuid = Uuid::from_u128(0xbeef);
@@ -49,7 +51,11 @@ fn confirm(state: &mut ClusterState, nodes: &[u32], at_s: i64) {
 }
 
 fn ready() -> ClusterState {
-    let mut state = cluster(Level::FOUR);
+    ready_at(Level::FOUR)
+}
+
+fn ready_at(level: Level) -> ClusterState {
+    let mut state = cluster(level);
     commit(&mut state, &keep(60));
     confirm(&mut state, &[1, 2, 3, 5], 0);
     state

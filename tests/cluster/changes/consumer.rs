@@ -9,7 +9,7 @@ use futures_util::{StreamExt, TryStreamExt};
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::Code;
 use trefoil_client::changes::{
-    Change, ChangeBatch, ChangeBatches, ChangeEvent, ChangeView, Changes, RangeBound, ResetReason,
+    Change, ChangeBatch, ChangeBatches, ChangeEvent, ChangeGap, ChangeView, Changes, RangeBound, ResetReason,
 };
 use trefoil_client::{Client, Row, Value};
 
@@ -19,13 +19,14 @@ use crate::wait::{PATIENCE, until};
 pub struct Consumer {
     batches: ChangeBatches,
     pub events: Vec<ChangeEvent>,
+    pub gaps: Vec<ChangeGap>,
     /// The last cursor, unless an event has followed it.
     cursor: Option<Bytes>,
 }
 
 impl Consumer {
     pub fn new(changes: Changes) -> Consumer {
-        Consumer { batches: changes.batches(), events: Vec::new(), cursor: None }
+        Consumer { batches: changes.batches(), events: Vec::new(), gaps: Vec::new(), cursor: None }
     }
 
     /// Consumers with the names `rows` and `mutations`.
@@ -46,6 +47,7 @@ impl Consumer {
                 self.cursor = batch.cursor;
             }
             self.events.extend(batch.events);
+            self.gaps.extend(batch.gaps);
             if is_done {
                 return;
             }
@@ -60,6 +62,12 @@ impl Consumer {
             self.read_until("a cursor arrives", |batch| batch.cursor.is_some()).await;
         }
         self.cursor.clone().unwrap()
+    }
+
+    /// Reads up to a cursor, and returns the number of events so far.
+    pub async fn pause(&mut self) -> usize {
+        self.cursor().await;
+        self.events.len()
     }
 
     /// Reads up to the error that ends the stream, and returns its message.

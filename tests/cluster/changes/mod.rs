@@ -6,7 +6,9 @@ mod failures;
 mod healed;
 mod kinds;
 mod losses;
+mod replacement;
 mod secured;
+mod slow_sink;
 mod stalled;
 
 use std::ops::Range;

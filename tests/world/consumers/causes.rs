@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tonic::Code;
-use trefoil_client::changes::ResetReason;
+use trefoil_client::changes::{ChangeView, ResetReason};
 
 use crate::cluster::Cluster;
 use crate::ledger::{Effect, Ledger, SECOND_US, now_us};
@@ -88,7 +88,13 @@ impl Causes {
     }
 
     /// `first_us` is the consumer's first watermark, and `position_us` its latest.
-    pub(super) fn explain_reset(&self, reason: ResetReason, first_us: Option<i64>, position_us: i64) -> bool {
+    pub(super) fn explain_reset(
+        &self,
+        view: ChangeView,
+        reason: ResetReason,
+        first_us: Option<i64>,
+        position_us: i64,
+    ) -> bool {
         let since_us = self.oldest_cause_us(position_us);
         match reason {
             ResetReason::Unspecified => false,
@@ -101,9 +107,12 @@ impl Causes {
             ResetReason::ColumnDropped => {
                 self.had(since_us, |it| matches!(it, Effect::DropPart { part: Part::Column, .. }))
             }
-            ResetReason::Gap => {
-                !self.is_on_since(since_us) || self.may_have_healed_rows() || self.may_have_suspended_purging()
+            ResetReason::Gap if !self.is_on_since(since_us) => true,
+            // At level 5, healed and merged rows are read again. Only a loss can reset the view of rows.
+            ResetReason::Gap if view == ChangeView::Rows && !self.cluster.setup.swarm.is_on(Switch::LevelRise) => {
+                self.cluster.incidents.any_since(LOST_COPIES, Duration::ZERO)
             }
+            ResetReason::Gap => self.may_have_healed_rows() || self.may_have_suspended_purging(),
         }
     }
 

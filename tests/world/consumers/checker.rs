@@ -174,7 +174,7 @@ impl Checker {
                 let Progress { first_watermark_us, position_us, .. } = self.progress;
                 let settled_us = self.progress.settled_us.get(&event.vnode).copied().unwrap_or(0);
                 let ends_outage = *reason == ResetReason::Gap && settled_us < now_us() - UNRECONCILED_US;
-                if !ends_outage && !self.causes.explain_reset(*reason, first_watermark_us, position_us) {
+                if !ends_outage && !self.causes.explain_reset(self.view, *reason, first_watermark_us, position_us) {
                     self.fail(None, &format!("nothing explains the reset {reason:?} of vnode {}", event.vnode));
                 }
                 self.progress.following_us = None;

@@ -6,8 +6,9 @@ use bytes::Bytes;
 use prost::Message;
 use tonic::Status;
 use trefoil::codec::EncodedRow;
-use trefoil::model::collection::put_together;
-use trefoil::model::value::validate;
+use trefoil::model::collection::{field_path, put_together};
+use trefoil::model::list::compare_list_paths;
+use trefoil::model::value::{compare, validate};
 use trefoil::model::{
     Bound, Cell, CellKind, ClusteringKey, Column, ColumnId, ColumnKind, Complex, Deletion, LivenessKind, Order,
     PartitionKey, Row, Table, Type, Vnode,
@@ -332,18 +333,24 @@ fn element_type<'t>(ty: &'t Type, path: &[u8]) -> Option<&'t Type> {
     }
 }
 
-/// When each live element of a non-frozen column expires, unless all do at once.
+/// When each live element of a non-frozen column expires, in the order of its value, unless all do at once.
 fn element_expiries(ty: &Type, complex: &Complex, now_s: i64) -> Option<Vec<i64>> {
-    let mut live = complex.cells.iter().filter_map(|(path, cell)| Some((path, shown(live_until(cell, now_s)?))));
-    let elements = live.clone();
-    let (_, first) = live.next()?;
-    if live.all(|(_, expiry)| expiry == first) {
+    let live = complex.cells.iter().filter_map(|(path, cell)| Some((path, shown(live_until(cell, now_s)?))));
+    let (_, first) = live.clone().next()?;
+    if live.clone().all(|(_, expiry)| expiry == first) {
         return None;
     }
 
-    let Type::User { definition, .. } = ty else { return Some(elements.map(|(_, expiry)| expiry).collect()) };
-    let of_field = |index: u16| elements.clone().find(|(path, _)| path[..] == index.to_be_bytes());
-    Some((0..definition.fields.len() as u16).map(|index| of_field(index).map_or(0, |(_, expiry)| expiry)).collect())
+    let mut elements: Vec<(&Bytes, i64)> = live.collect();
+    match ty {
+        Type::User { definition, .. } => {
+            let of_field = |index: usize| elements.iter().find(|(path, _)| **path == field_path(index));
+            return Some((0..definition.fields.len()).map(|index| of_field(index).map_or(0, |it| it.1)).collect());
+        }
+        Type::Set { element: key, .. } | Type::Map { key, .. } => elements.sort_by(|a, b| compare(key, a.0, b.0)),
+        _ => elements.sort_by(|a, b| compare_list_paths(a.0, b.0)),
+    }
+    Some(elements.into_iter().map(|(_, expiry)| expiry).collect())
 }
 
 /// When a cell expires; `None` if it is not live at `now_s`.

@@ -199,6 +199,40 @@ fn a_snapshot_of_rows_has_live_values_with_their_expiry() {
 }
 
 #[test]
+fn element_expiries_are_in_the_order_of_the_value() {
+    let table = table();
+    let expiries = |elements: [(i64, i64); 3]| {
+        let cells = elements.map(|(at, expiry_s)| (number(at), expiring(Bytes::new(), expiry_s)));
+        let row = Row { complex: vec![(SET, Complex::replaced(Timestamp(9), 0, cells).unwrap())], ..Row::default() };
+        let mut encoder = encoder(&table);
+        encoder.current_row(&partition(), Some(&key(1)), &row, NOW_S).unwrap();
+        (show_values(&encoder.events[0].values[4..]), encoder.events.remove(0).element_expiries)
+    };
+
+    // The bytes of a negative number sort last.
+    let expected = v1::ElementExpiries { column: 4, expires_at_s: vec![130, 120] };
+    assert_eq!(expiries([(1, 120), (2, NOW_S), (-1, 130)]), ("<-1,1>".to_owned(), vec![expected]));
+    assert_eq!(expiries([(1, 120), (2, NOW_S), (-1, 120)]), ("<-1,1>".to_owned(), Vec::new()));
+}
+
+#[test]
+fn ordered_keys_select_the_rows_of_a_deleted_range() {
+    let table = table();
+    let mut encoder = encoder(&table);
+    encoder.has_ordered_keys = true;
+    encoder.delete_range(&partition(), &key(2).after(), &key(-1).after(), None).unwrap();
+    for value in -3..=3 {
+        encoder.delete(&partition(), Some(&key(value)), None).unwrap();
+    }
+
+    let keys: Vec<v1::OrderedKeys> = encoder.events.into_iter().map(|event| event.ordered.unwrap()).collect();
+    let is_deleted = |it: &v1::OrderedKeys| keys[0].after < it.row && it.row < keys[0].before;
+    let deleted: Vec<i64> = (-3..).zip(&keys[1..]).filter(|(_, it)| is_deleted(it)).map(|(value, _)| value).collect();
+    assert_eq!(deleted, [-1, 0, 1]);
+    assert!(keys.iter().all(|it| it.partition == keys[0].partition));
+}
+
+#[test]
 fn each_changed_row_is_delivered_once() {
     let deletes = MutationParts { ranges: range(key(9).after(), key(6).after()), ..writes(&[]) };
     let statics = MutationParts { static_row: Some(seven(STATIC)), ..writes(&[]) };
