@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use super::Ledger;
-use super::cells::{Cells, expiry_clock};
+use super::cells::Cells;
 use super::command::Effect;
 use super::oracle::Oracle;
 use super::report::Violation;
 use super::request::{Action, Cell, Key, Read};
-use super::time::{SECOND_US, Span};
+use super::time::Span;
 use super::viewpoint::RETRY_US_MIN;
 use crate::tables::Column;
 

@@ -23,7 +23,7 @@ fn the_loss_of_one_replica_asks_for_rereads_after_its_audit() {
 
     for node in [2, 3] {
         assert_eq!((lose(&mut state, node), lose(&mut state, node), is_in_doubt(&state)), (0, 0, true));
-        assert_eq!(ClusterState::decode(state.encode()).unwrap(), state);
+        assert_eq!(ClusterState::decode(state.encode().into()).unwrap(), state);
         assert_eq!((audit(&mut state), is_in_doubt(&state)), (REREAD, false));
     }
     assert!(first.allows_rereads(stream(&state).resets(&state, Vnode(0))));

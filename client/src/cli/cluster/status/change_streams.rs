@@ -101,7 +101,8 @@ mod tests {
             NodeStatus { node: Some(Node { id, ..Node::default() }), report: Some(report), vnodes: 1 }
         };
         let name = "search".to_owned();
-        let consumer = ChangeConsumerReport { name, part: 0, parts: 2, lag_ms: 1_500, snapshots_left: 3 };
+        let consumer =
+            ChangeConsumerReport { name, part: 0, parts: 2, lag_ms: 1_500, snapshots_left: 3, position_us: 0 };
         let nodes = vec![node(1, Vec::new()), node(2, vec![consumer])];
         let status = StatusResponse { nodes, ..StatusResponse::default() };
 
