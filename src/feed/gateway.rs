@@ -154,6 +154,8 @@ struct VnodeState {
     deliveries: VecDeque<Delivery>,
     /// The watermark of its changes that this call has proven.
     proven: Stamp,
+    /// The same, but 0 while changes must come again because the replica of its snapshot lacks them.
+    complete: Stamp,
 }
 
 impl VnodeState {
@@ -170,6 +172,7 @@ impl VnodeState {
             nearest: None,
             deliveries: VecDeque::new(),
             proven: Stamp(0),
+            complete: Stamp(0),
         }
     }
 
@@ -311,13 +314,11 @@ impl Gateway {
         self.is_skipping = false;
 
         for vnode in self.part() {
-            let reached = self.delivered_through(vnode);
-            let state = self.vnode(vnode);
-            state.proven = state.proven.max(reached);
-            state.progress.through = state.progress.through.max(reached);
+            self.record_delivered(vnode);
         }
         self.followed_through = self.vnodes.values().map(|state| state.proven).min().unwrap_or_default();
-        self.watermark = if self.snapshots_left() == 0 { self.followed_through } else { Stamp(0) };
+        let complete = self.vnodes.values().map(|state| state.complete).min();
+        self.watermark = complete.filter(|_| self.snapshots_left() == 0).unwrap_or_default();
 
         let vnodes = self.vnodes.iter().map(|(vnode, state)| (*vnode, state.progress.clone())).collect_map();
         let stream = self.outlook.stream.clone();
@@ -377,6 +378,14 @@ impl Gateway {
         self.outlook.route(vnode).quorum_time(&|node| self.replicas[&node].through(vnode))
     }
 
+    fn record_delivered(&mut self, vnode: Vnode) {
+        let reached = self.delivered_through(vnode);
+        let state = self.vnode(vnode);
+        state.proven = state.proven.max(reached);
+        state.complete = state.complete.max(reached);
+        state.progress.through = state.progress.through.max(reached);
+    }
+
     /// Voids a vnode's work in flight. It continues from its progress.
     fn restart(&mut self, vnode: Vnode) {
         self.restart_changes(vnode);
@@ -396,7 +405,7 @@ impl Gateway {
         state.nearest = None;
         state.deliveries.clear();
         if !state.progress.has_position() {
-            state.proven = Stamp(0);
+            (state.proven, state.complete) = (Stamp(0), Stamp(0));
         }
         self.restart_rereads(vnode);
     }

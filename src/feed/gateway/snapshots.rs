@@ -112,6 +112,7 @@ impl Gateway {
             return self.set_position(vnode, set, ticket.began);
         }
 
+        self.record_delivered(vnode);
         let reset = self.take_reset(vnode);
         let state = self.vnode(vnode);
 
@@ -119,6 +120,9 @@ impl Gateway {
         let lacking = set.told.lacks(&state.in_snapshot);
         for told in [&mut state.progress.told, &mut state.in_snapshot] {
             *told = Told::new(told.set().difference(&lacking), told.floors().clone());
+        }
+        if !lacking.is_empty() {
+            state.complete = Stamp(0);
         }
         if reset.is_some() || !lacking.is_empty() {
             self.restart_changes(vnode);
