@@ -89,7 +89,8 @@ async fn a_plan_needs_two_requests_for_each_summary_and_finds_the_same_without_t
 
 #[tokio::test]
 async fn no_fault_of_a_summary_or_its_chunks_changes_a_plan() {
-    let faults: [(&str, fn(&Fleet, &str)); 4] = [
+    type Fault = fn(&Fleet, &str);
+    let faults: [(&str, Fault); 4] = [
         ("a damaged summary", |fleet, key| fleet.put(key, Bytes::from_static(b"damaged"))),
         ("the summary of other chunks", |fleet, key| {
             let piece = written(fleet, 1, 1);
