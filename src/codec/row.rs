@@ -25,6 +25,7 @@
 
 pub(crate) mod inserted;
 mod merge;
+pub(crate) mod select;
 mod shards;
 pub(crate) mod values;
 pub mod view;

@@ -12,7 +12,7 @@ use crate::Result;
 use crate::codec::EncodedRow;
 use crate::model::{
     ClusteringKey, ColumnId, Fragment, LiveColumns, PageEnd, PagePosition, PartitionHeader, PartitionKey, Row,
-    RowPosition,
+    RowPosition, Target,
 };
 
 /// A row larger than this many bytes begins a new page, so that the rows before it do not overflow its message.
@@ -201,10 +201,11 @@ impl Assembler {
     }
 
     /// The rows that the next command asks for. Only a new command can skip the rest of a partition, so with a limit
-    /// per partition commands stay small among wide partitions, and double among narrow ones.
-    pub(crate) fn command_rows(&self) -> u32 {
+    /// per partition the commands of a scan stay small among wide partitions, and double among narrow ones.
+    pub(crate) fn command_rows(&self, target: &Target) -> u32 {
         let limit = self.limits.rows_per_partition.unwrap_or(u32::MAX);
-        self.wanted().min(limit.saturating_add(SEEK_ROWS).saturating_add(self.narrow_rows))
+        let beyond = if matches!(target, Target::Scan(_)) { SEEK_ROWS.saturating_add(self.narrow_rows) } else { 0 };
+        self.wanted().min(limit.saturating_add(beyond))
     }
 
     /// The rows of the page.

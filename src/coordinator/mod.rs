@@ -33,7 +33,7 @@ pub use consistency::{Consistency, REPLICAS_MAX, ReplicaMask, Requirement, bit, 
 pub use digest::{Digest, Unseen, digest};
 pub use paging::{PagingState, Resume, Start};
 #[doc(hidden)]
-pub use plain::PlainRows;
+pub use plain::{PlainRows, RowDecoder};
 pub use plan::{Distance, Load, Order, best_first, nearest_first};
 pub use read::{ReadAction, ReadAnswer, ReadError, ReadOp, Waiting, Want};
 pub use write::{FailureReason, Unavailable, WriteError, WriteOp};

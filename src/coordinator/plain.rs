@@ -13,12 +13,12 @@ use super::assemble::ResultRow;
 use super::digest::{Digest, Unseen, digest, digest_of_normal};
 use super::read_repair::{Order, is_asked, is_progress};
 use crate::Result;
-use crate::codec::EncodedRow;
 use crate::codec::entry::view::{EntryView, EntryViews};
+use crate::codec::row::select::decode_selected;
 use crate::codec::row::view::{CellView, KindView, Part, RowView};
 use crate::codec::row::{self, inserted};
 use crate::model::{
-    Bound, ClusteringKey, ColumnId, Page, PagePosition, PartitionKey, ReadCommand, RowPosition, Target,
+    Bound, ClusteringKey, ColumnId, Page, PagePosition, PartitionKey, ReadCommand, Row, RowPosition, Target,
 };
 
 /// The checked rows of a plain page, still encoded; at least one is visible.
@@ -194,27 +194,52 @@ impl PlainRows {
 
     /// The decoded rows. They may have cells of dropped columns.
     pub fn to_rows(&self) -> Result<Vec<ResultRow>> {
-        let decode = |row: &[u8]| EncodedRow::trusted(self.entries.slice_ref(row)).decode();
-        let mut rows = Vec::with_capacity(self.count() as usize);
-        let mut partition = self.last_partition.clone();
-        let mut statics = None;
+        let (mut decoder, mut rows) = (self.decoder(None), Vec::with_capacity(self.count() as usize));
+        while let Some(row) = decoder.next_row()? {
+            rows.push(row.clone());
+        }
+        Ok(rows)
+    }
 
-        for entry in EntryViews::new(&self.entries) {
+    /// Decodes one row at a time, with only these ascending `columns`.
+    pub fn decoder<'a>(&'a self, columns: Option<&'a [ColumnId]>) -> RowDecoder<'a> {
+        let partition = self.last_partition.clone();
+        let current = ResultRow { partition, clustering: None, static_row: None, row: Row::default() };
+        RowDecoder { rows: self, entries: EntryViews::new(&self.entries), columns, current }
+    }
+}
+
+/// Decodes each of the [`PlainRows`] into the memory of the one before.
+pub struct RowDecoder<'a> {
+    rows: &'a PlainRows,
+    entries: EntryViews<'a>,
+    columns: Option<&'a [ColumnId]>,
+    current: ResultRow,
+}
+
+impl RowDecoder<'_> {
+    /// The next visible row.
+    pub fn next_row(&mut self) -> Result<Option<&ResultRow>> {
+        let PlainRows { entries: memory, now_s, .. } = self.rows;
+        for entry in &mut self.entries {
             match entry? {
                 EntryView::Partition { key, static_row, .. } => {
-                    partition = PartitionKey::from_bytes(self.entries.slice_ref(key));
-                    statics = static_row.map(decode).transpose()?.map(Arc::new);
+                    let decode = |encoded| {
+                        let mut row = Row::default();
+                        decode_selected(memory, encoded, &self.columns, &mut row).map(|()| Arc::new(row))
+                    };
+                    self.current.partition = PartitionKey::from_bytes(memory.slice_ref(key));
+                    self.current.static_row = static_row.map(decode).transpose()?;
                 }
-                EntryView::Row(key, row) if row::is_visible_at(row, self.now_s)? => rows.push(ResultRow {
-                    partition: partition.clone(),
-                    clustering: Some(ClusteringKey::from_bytes(self.entries.slice_ref(key))?),
-                    static_row: statics.clone(),
-                    row: decode(row)?,
-                }),
+                EntryView::Row(key, row) if row::is_visible_at(row, *now_s)? => {
+                    self.current.clustering = Some(ClusteringKey::from_bytes(memory.slice_ref(key))?);
+                    decode_selected(memory, row, &self.columns, &mut self.current.row)?;
+                    return Ok(Some(&self.current));
+                }
                 EntryView::Row(..) | EntryView::Change(..) => {}
             }
         }
-        Ok(rows)
+        Ok(None)
     }
 }
 

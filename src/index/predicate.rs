@@ -80,11 +80,28 @@ pub enum Like {
 impl Predicate {
     /// Whether a value of the column, whose type is `ty`, passes. A collection is given as one value. Null never passes.
     pub fn accepts(&self, ty: &Type, found: Option<&Bytes>) -> Result<bool> {
-        let Some(found) = found else { return Ok(false) };
-        Ok(match &self.test {
+        found.map_or(Ok(false), |found| self.accepts_value(ty, found, || found.clone()))
+    }
+
+    /// The same for a value that is not null. Only tests that take it apart call `to_owned`.
+    #[inline]
+    pub(crate) fn accepts_value(&self, ty: &Type, found: &[u8], to_owned: impl FnOnce() -> Bytes) -> Result<bool> {
+        let is_within = |limit: &Option<Limit>, side| {
+            limit.as_ref().is_none_or(|limit| limit.admits(compare_numerically(ty, found, &limit.value), side))
+        };
+        match &self.test {
             Test::OneOf(values) if self.analyzer.is_identity(ty) => {
-                values.binary_search_by(|value| compare_numerically(ty, value, found)).is_ok()
+                Ok(values.binary_search_by(|value| compare_numerically(ty, value, found)).is_ok())
             }
+            Test::Range { lower, upper } if self.analyzer.is_identity(ty) => {
+                Ok(is_within(lower, Ordering::Greater) && is_within(upper, Ordering::Less))
+            }
+            _ => self.accepts_pieces(ty, &to_owned()),
+        }
+    }
+
+    fn accepts_pieces(&self, ty: &Type, found: &Bytes) -> Result<bool> {
+        Ok(match &self.test {
             Test::OneOf(values) => values.iter().any(|value| self.equals(ty, found, value)),
             Test::Range { lower, upper } => self.analyzer.pieces(ty, found).iter().any(|piece| {
                 self.is_within(ty, piece, lower.as_ref(), Ordering::Greater)
@@ -138,10 +155,7 @@ impl Predicate {
     }
 
     fn is_within(&self, ty: &Type, piece: &Bytes, limit: Option<&Limit>, side: Ordering) -> bool {
-        limit.is_none_or(|limit| match compare_numerically(ty, piece, &self.analyzer.fold(ty, &limit.value)) {
-            Ordering::Equal => limit.inclusive,
-            order => order == side,
-        })
+        limit.is_none_or(|it| it.admits(compare_numerically(ty, piece, &self.analyzer.fold(ty, &it.value)), side))
     }
 
     fn contains(&self, ty: &Type, found: &Bytes, key: Option<&Bytes>, element: Option<&Bytes>) -> Result<bool> {
@@ -155,6 +169,13 @@ impl Predicate {
         // The parts of a map alternate between keys and values.
         let step = if matches!(ty, Type::Map { .. }) { 2 } else { 1 };
         Ok((0..parts.len()).step_by(step).any(|at| is(at, key) && is(at + step - 1, element)))
+    }
+}
+
+impl Limit {
+    /// Whether a value that compares so with it is in a range that lies on this `side`.
+    fn admits(&self, order: Ordering, side: Ordering) -> bool {
+        order == side || (order.is_eq() && self.inclusive)
     }
 }
 

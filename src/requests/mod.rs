@@ -69,7 +69,7 @@ pub use operation::{Pinned, ReadRequest, ReadTarget, ResultPage, TableView, Writ
 #[doc(hidden)]
 pub use read::Allowance;
 #[doc(hidden)]
-pub use read::search::{Filter, SearchJob, ViewSource};
+pub use read::search::{ElementRange, Filter, Narrowing, SearchJob, ViewSource};
 pub use reencode::reencode;
 pub(crate) use serial::unsettled_write;
 pub use serial::{SerialLevel, SerialPartitions, SerialRequest, SerialResult};

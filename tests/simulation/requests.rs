@@ -81,7 +81,7 @@ impl Node {
         // Every value passes this filter, so the history can hold it to the guarantees of a plain read.
         let test = Test::Range { lower: Some(Limit { value: Bytes::new(), inclusive: true }), upper: None };
         let predicates = vec![Predicate { column: VALUE, test, analyzer: Analyzer::default() }];
-        let filter = Arc::new(Filter { predicates, is_indexed: false, columns: Some(vec![VALUE]) });
+        let filter = Arc::new(Filter { predicates, columns: Some(vec![VALUE]), ..Filter::default() });
         self.coordinate(sim, |coordinator| coordinator.search(request, filter, reader));
     }
 

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::view::{KindView, Part, RowView};
 use super::{inserted, shards};
 use crate::Result;
-use crate::model::{Column, ColumnId, collection};
+use crate::model::{Column, ColumnId, LiveColumns, collection};
 
 /// The values of one row at a time. Each list ascends by column.
 #[derive(Debug, Default)]
@@ -19,6 +19,11 @@ pub struct RowValues<'a> {
     next: usize,
     /// The last counter or collection that was found.
     computed: Option<Bytes>,
+    has_live_marker: bool,
+    /// The deleted and expired elements.
+    dead_elements: u64,
+    /// The same for the row itself, its marker and its cells.
+    other_dead: u64,
 }
 
 impl<'a> RowValues<'a> {
@@ -33,7 +38,7 @@ impl<'a> RowValues<'a> {
         self.cells.clear();
         self.counters.clear();
         self.elements.clear();
-        self.next = 0;
+        (self.next, self.has_live_marker, self.dead_elements, self.other_dead) = (0, row.is_some(), 0, 0);
 
         let Some(row) = row else { return Ok(false) };
         Ok(inserted::visit(row, |column, value| self.cells.push((column, value))) || self.load_parts(row, now_s)?)
@@ -41,8 +46,10 @@ impl<'a> RowValues<'a> {
 
     fn load_parts(&mut self, row: &'a [u8], now_s: i64) -> Result<bool> {
         self.cells.clear();
-        let RowView { marker, parts, .. } = RowView::new(row)?;
+        let RowView { marker, deletion, parts, .. } = RowView::new(row)?;
         let mut is_visible = marker.is_some_and(|marker| marker.is_live_at(now_s));
+        self.has_live_marker = is_visible;
+        self.other_dead = u64::from(deletion.is_some()) + u64::from(marker.is_some() && !is_visible);
 
         for part in parts {
             let (path, cell) = match part? {
@@ -59,11 +66,27 @@ impl<'a> RowValues<'a> {
                     Some(path) => self.elements.push((cell.column, path, value)),
                 },
                 KindView::Counter(shards) => self.counters.push((cell.column, shards)),
-                _ => continue,
+                _ => {
+                    *(if path.is_some() { &mut self.dead_elements } else { &mut self.other_dead }) += 1;
+                    continue;
+                }
             }
             is_visible = true;
         }
         Ok(is_visible)
+    }
+
+    /// Whether the row is visible in a table with these columns.
+    #[inline]
+    pub(crate) fn is_visible_in(&self, live: &LiveColumns) -> bool {
+        let simple = self.cells.iter().chain(&self.counters).map(|(id, _)| *id);
+        self.has_live_marker || simple.chain(self.elements.iter().map(|(id, ..)| *id)).any(|id| live.contains(id))
+    }
+
+    /// What [`crate::coordinator::Assembler::skipped_tombstones`] counts of the row.
+    #[inline]
+    pub(crate) fn skipped_tombstones(&self, is_returned: bool) -> u64 {
+        self.dead_elements + if is_returned { 0 } else { self.other_dead }
     }
 
     /// The value of a column in CQL's serialized form; `None` for null.

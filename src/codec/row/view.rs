@@ -344,6 +344,36 @@ impl<'a> Parts<'a> {
         if matches!(self.stage, Stage::Cells { .. }) { self.left } else { 0 }
     }
 
+    /// Passes over the next elements of the current column while their paths meet a condition. It does not check them.
+    #[inline]
+    pub(crate) fn skip_elements_while(&mut self, mut is_skipped: impl FnMut(&[u8]) -> bool) -> Result<()> {
+        while self.left > 0 && matches!(self.stage, Stage::Elements { .. }) {
+            let mut cursor = self.cursor.clone();
+            if !is_skipped(cursor.bytes()?) {
+                break;
+            }
+
+            let code = cursor.u8()?;
+            let (numbers, has_value) = match code & !BASE {
+                LIVE => (0, true),
+                EXPIRING => (2, true),
+                EXPIRED => (2, false),
+                _ => (1, false),
+            };
+            for _ in 0..numbers + u8::from(code & BASE == 0) {
+                cursor.varint()?;
+            }
+            if has_value {
+                cursor.bytes()?;
+            }
+
+            self.times.base_borne |= code & BASE != 0;
+            self.cursor = cursor;
+            self.left -= 1;
+        }
+        Ok(())
+    }
+
     /// The next cell if it is of the usual kind: a value as late as anything in the row. `None`: it is not, or there is none.
     #[inline]
     fn usual_cell(&mut self) -> Option<CellView<'a>> {

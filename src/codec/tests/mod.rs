@@ -7,6 +7,7 @@ mod entry;
 mod mutation;
 mod record;
 mod row;
+mod select;
 mod types;
 mod varint;
 #[cfg(feature = "zstd")]

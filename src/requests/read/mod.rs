@@ -169,12 +169,12 @@ impl<H: Host> Coordinator<'_, H> {
         let purged_below = self.purged_below(table, &target);
         let command = Arc::new(ReadCommand {
             table: table.table.id,
+            limit_rows: session.assembler.command_rows(&target),
             target,
             slices,
             direction: session.request.direction,
             after: session.after.clone(),
             now_s: session.now_s,
-            limit_rows: session.assembler.command_rows(),
             limit_bytes,
         });
         let replicas = &route.replicas;

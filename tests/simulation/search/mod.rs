@@ -15,6 +15,7 @@ use crate::serial::script::SECOND_US;
 use world::{Query, World};
 
 mod builds;
+mod narrowed;
 mod nearest;
 mod stale;
 mod views;

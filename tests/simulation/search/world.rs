@@ -141,6 +141,13 @@ impl World {
         });
     }
 
+    /// Deletes the column `y` of a row.
+    pub fn unset(&mut self, nodes: &[usize], (k, c): (i64, i64)) {
+        let cell = Cell { timestamp: self.tick(), kind: CellKind::Tombstone { ldt_s: EPOCH_US / 1_000_000 } };
+        let row = Row { cells: vec![(self.column("y"), cell)], ..Row::default() };
+        self.write(nodes, k, |mutation| mutation.rows.push((row_key(c), row)));
+    }
+
     /// Deletes rows by a range tombstone, or each by its own.
     pub fn delete(&mut self, nodes: &[usize], (k, rows): (i64, Range<i64>), is_range: bool) {
         let deletion = Deletion { timestamp: self.tick(), ldt_s: EPOCH_US / 1_000_000 };
@@ -191,7 +198,7 @@ impl World {
         self.announce(&index(column));
     }
 
-    fn announce(&mut self, entry: &Entry) {
+    pub fn announce(&mut self, entry: &Entry) {
         self.script.cluster.sim.propose(entry);
         let epoch = self.script.cluster.sim.metadata.latest().epoch();
         self.script.run_until(|cluster| cluster.nodes.iter().all(|node| node.state.epoch() >= epoch));
@@ -218,7 +225,7 @@ impl World {
         Filter {
             predicates: query.conditions.iter().map(predicate).collect(),
             is_indexed: query.is_indexed,
-            columns: None,
+            ..Filter::default()
         }
     }
 

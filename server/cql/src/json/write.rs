@@ -6,12 +6,14 @@ use bytes::Bytes;
 use trefoil::model::Type;
 use trefoil::model::value::parts;
 
-use crate::values::{Checked, NUMERIC_TYPES, temporal, text};
+use crate::values::{Checked, is_numeric, temporal, text};
 use crate::{Error, Result};
+
+const ROW_USUAL_BYTES: usize = 128;
 
 /// The document of one row of a SELECT JSON, from the name, type and value of each column.
 pub fn row<'a>(columns: impl Iterator<Item = (&'a str, &'a Type, Option<&'a Bytes>)>) -> Result<Bytes> {
-    let mut out = String::new();
+    let mut out = String::with_capacity(ROW_USUAL_BYTES);
     object(&mut out, columns).map_err(|reason| Error::invalid(format!("cannot print a row as JSON: {reason}")))?;
     Ok(out.into())
 }
@@ -61,22 +63,35 @@ fn value(out: &mut String, ty: &Type, bytes: Option<&Bytes>) -> Checked<()> {
 }
 
 fn scalar(out: &mut String, ty: &Type, bytes: &Bytes) -> Checked<()> {
-    if let (Type::Timestamp, Ok(ms)) = (ty, bytes.as_ref().try_into()) {
-        string(out, &temporal::print_timestamp(i64::from_be_bytes(ms), ' '));
+    if let Type::Text | Type::Ascii = ty {
+        string(out, str::from_utf8(bytes).map_err(|error| error.to_string())?);
         return Ok(());
     }
-    match text::print(ty, bytes)? {
-        Some(text) if NUMERIC_TYPES.contains(ty) || *ty == Type::Boolean => {
-            out.push_str(if text == "NaN" || text.ends_with("Infinity") { "null" } else { &text });
-        }
-        text => string(out, &text.unwrap_or_default()),
+
+    // No other type has characters to escape.
+    let is_quoted = bytes.is_empty() || !(is_numeric(ty) || matches!(ty, Type::Boolean));
+    let quote = if is_quoted { "\"" } else { "" };
+    out.push_str(quote);
+    let start = out.len();
+    match (ty, bytes.as_ref().try_into()) {
+        (Type::Timestamp, Ok(ms)) => out.push_str(&temporal::print_timestamp(i64::from_be_bytes(ms), ' ')),
+        _ => _ = text::write(out, ty, bytes)?,
     }
+
+    if matches!(ty, Type::Float | Type::Double) && matches!(&out[start..], "NaN" | "Infinity" | "-Infinity") {
+        out.replace_range(start.., "null");
+    }
+    out.push_str(quote);
     Ok(())
 }
 
 fn object<'a>(out: &mut String, members: impl Iterator<Item = (&'a str, &'a Type, Option<&'a Bytes>)>) -> Checked<()> {
     joined(out, ['{', '}'], members, |out, (name, ty, bytes)| {
-        if name.to_lowercase() == name {
+        if name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_')) {
+            out.push('"');
+            out.push_str(name);
+            out.push('"');
+        } else if name.to_lowercase() == name {
             string(out, name)
         } else {
             string(out, &format!("\"{name}\""))
@@ -104,16 +119,18 @@ fn joined<T>(
 /// Unlike serde_json, Cassandra writes the digits of `\u001F` in upper case.
 fn string(out: &mut String, text: &str) {
     out.push('"');
-    for c in text.chars() {
+    let mut rest = text;
+    while let Some(at) = rest.bytes().position(|byte| matches!(byte, b'"' | b'\\' | ..b' ')) {
+        out.push_str(&rest[..at]);
+        let c = char::from(rest.as_bytes()[at]);
+        rest = &rest[at + 1..];
         match c {
             '"' | '\\' | '\n' | '\r' | '\t' => out.extend(c.escape_default()),
             '\u{8}' => out.push_str("\\b"),
             '\u{c}' => out.push_str("\\f"),
-            ..' ' => {
-                let _ = write!(out, "\\u{:04X}", u32::from(c));
-            }
-            _ => out.push(c),
+            _ => _ = write!(out, "\\u{:04X}", u32::from(c)),
         }
     }
+    out.push_str(rest);
     out.push('"');
 }

@@ -20,7 +20,7 @@ pub(super) struct CellAttribute {
     /// The column's index in the table.
     pub(super) column: usize,
     /// Selects a part of the column's value; `None` for all of it.
-    path: Option<Term>,
+    pub(super) path: Option<Term>,
     ends_in_slice: bool,
     /// Whether several cells are addressed: a column that is not frozen, or a slice of it.
     is_plural: bool,

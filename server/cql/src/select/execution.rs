@@ -11,6 +11,7 @@ use super::page::{PAGE_BYTES_MAX, Page, Taken, Usage};
 use super::plan::Select;
 use super::pushdown::Pushdown;
 use super::read_size::ReadSize;
+use super::row::StoredRows;
 use super::scan::Scan;
 use super::scope::Cursor;
 use crate::execution::{EncodedRows, Options, Rows};
@@ -160,16 +161,18 @@ impl Execution {
     /// Whether its read may be answered with [`PlainRows`], if that is its only one.
     #[doc(hidden)]
     pub fn takes_plain_rows(&self) -> bool {
-        self.page.takes_plain_rows(&self.select)
-            && self.select.base.is_none()
+        self.select.base.is_none()
             && self.serial_target.is_none()
             && !self.pushdown.as_ref().is_some_and(|it| it.is_used)
     }
 
-    /// The complete page, given the result of the read and, separately, its rows. After `None` the caller decodes
-    /// the rows and calls [`Execution::resume`].
+    /// The complete page, given the result of the read and, separately, its rows. After `None` the caller calls
+    /// [`Execution::resume_with`].
     #[doc(hidden)]
     pub fn finish_with(&mut self, read: &ResultPage, rows: &PlainRows) -> Result<Option<EncodedRows>> {
+        if !self.page.takes_plain_rows(&self.select) {
+            return Ok(None);
+        }
         let are_last = read.next.is_none() && self.scan.after(0).is_none();
         self.page.finish_with(&self.select, &self.options, rows, are_last)
     }
@@ -181,7 +184,18 @@ impl Execution {
 
     /// Continues with the results of the reads, in their order. `further` ends before the first read that failed, which
     /// is repeated if the page needs it.
-    pub fn resume_scan(mut self: Box<Self>, first: ResultPage, further: Vec<ResultPage>) -> Result<Step> {
+    pub fn resume_scan(self: Box<Self>, first: ResultPage, further: Vec<ResultPage>) -> Result<Step> {
+        self.resume_with(first, None, further)
+    }
+
+    /// The same, where the rows of the first read may come separately.
+    #[doc(hidden)]
+    pub fn resume_with(
+        mut self: Box<Self>,
+        first: ResultPage,
+        mut plain: Option<&PlainRows>,
+        further: Vec<ResultPage>,
+    ) -> Result<Step> {
         let Execution { select, options, page, size, scan, serial_target, .. } = &mut *self;
         let (meter, mut usage) = (options.meter(), Usage::default());
         let context = options.context(&meter);
@@ -194,7 +208,14 @@ impl Execution {
                 let next = reached.map_or(Cursor::beginning_of(at + 1), |it| Cursor { target: at + it.target, ..it });
                 reached = (next.target < page.scope.targets.len()).then_some(next);
             }
-            match page.take_all(select, &context, &read.rows, read.now_s, reached.is_none(), &mut usage)? {
+
+            let columns = select.needs.columns.as_deref();
+            let mut encoded = plain.take().map(|rows| (rows.decoder(columns), rows.count() as usize));
+            let rows = match &mut encoded {
+                Some((decoder, count)) => StoredRows::Encoded(decoder, *count),
+                None => StoredRows::Decoded(&read.rows),
+            };
+            match page.take_all(select, &context, rows, read.now_s, reached.is_none(), &mut usage)? {
                 Taken::PageFull(next) => return page.finish(select, options, next).map(Step::Done),
                 // The other rows are read again, after the thread has served other requests.
                 Taken::Until(cursor) => reached = Some(cursor),
@@ -247,12 +268,15 @@ impl Execution {
         *serial_target = options.serial_read.map(|_| std::mem::take(&mut cursor.target));
         let is_at_beginning = cursor.target == 0 && cursor.start == Start::Beginning;
         let mut paging = (!is_at_beginning).then(|| Box::new(cursor.into_state(None)));
+        // A search has the limit in its filter.
+        let is_search = pushdown.as_ref().is_some_and(|it| it.is_used);
+        let per_partition_limit = select.pushed_limit(page.per_partition).filter(|_| !is_search);
         let mut request = |targets| ReadRequest {
             table: view.clone(),
             targets,
             direction: select.order.direction,
             limit: None,
-            per_partition_limit: select.pushed_limit(page.per_partition),
+            per_partition_limit,
             page_rows,
             page_bytes: options.page_bytes,
             // Only the first read starts at the cursor.

@@ -11,6 +11,7 @@ use trefoil::model::{
 
 use super::page::{Page, Taken, Usage};
 use super::plan::Select;
+use super::row::StoredRows;
 use super::scope::{Cursor, covers};
 use crate::execution::{Options, Rows};
 use crate::{Error, Result};
@@ -69,7 +70,14 @@ impl Select {
             let (meter, now_s, mut rows) = (options.meter(), options.now_us / 1_000_000, &stored[..]);
             loop {
                 let mut usage = Usage::default();
-                match page.take_all(self, &options.context(&meter), rows, now_s, is_last, &mut usage)? {
+                match page.take_all(
+                    self,
+                    &options.context(&meter),
+                    StoredRows::Decoded(rows),
+                    now_s,
+                    is_last,
+                    &mut usage,
+                )? {
                     Taken::PageFull(next) => return page.finish(self, options, next),
                     Taken::All => break,
                     Taken::Until(_) => rows = &rows[usage.rows as usize..],

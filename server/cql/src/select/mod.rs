@@ -7,7 +7,7 @@
 //! ```
 //!
 //! Keys, ranges, direction and limits go into the read. Filters, groups and selectors apply to the rows it returns.
-//! `pushdown` lets replicas apply the filters first, or look one up in an index.
+//! `pushdown` lets replicas apply the filters, the limit per partition and the `needs` first, or use an index.
 //! `read_size` decides how many rows a read asks for, and `scan` how many reads run at a time.
 //! If one read returns the whole page as plain rows, `encoder` copies their values without decoding the rows.
 //! A page ends between two rows or two groups, so the paging state is only a position and two counts.
@@ -18,6 +18,7 @@ mod execution;
 mod grouping;
 mod memory;
 mod nearest;
+mod needs;
 mod ordering;
 mod padding;
 mod page;

@@ -7,7 +7,7 @@ use trefoil::model::{Bound, Direction, PagePosition, PartitionKey, RowPosition, 
 use super::nearest::NearestRows;
 use super::padding::pad;
 use super::plan::{Grouping, Select};
-use super::row::{RowView, is_per_partition, memory};
+use super::row::{RowView, StoredRows, is_per_partition, memory};
 use super::scope::{Cursor, Scope};
 use super::selection::{RESULT_BYTES_MAX, Totals};
 use crate::execution::{EncodedRows, Options, Rows};
@@ -193,16 +193,17 @@ impl Page {
         &mut self,
         select: &Select,
         context: &Context<'_>,
-        rows: &[ResultRow],
+        mut rows: StoredRows<'_, '_>,
         now_s: i64,
         are_last: bool,
         usage: &mut Usage,
     ) -> Result<Taken> {
+        let count = rows.left();
         if self.takes_every_row(select) {
-            self.values.reserve((rows.len() * select.selection.width()).min(PAGE_BYTES_MAX / size_of::<Bytes>()));
+            self.values.reserve((count * select.selection.width()).min(PAGE_BYTES_MAX / size_of::<Bytes>()));
         }
-        for (at, row) in rows.iter().enumerate() {
-            let is_last = are_last && at + 1 == rows.len();
+        while let Some((row, left)) = rows.next_row()? {
+            let is_last = are_last && left == 0;
             let is_in_stretch = std::mem::take(&mut self.was_unneeded) && usage.rows > 0;
             if let Some(resume) = self.take(select, context, &mut RowView::new(select, row, now_s))? {
                 let is_end = is_last && !self.has_deferred_row && matches!(select.grouping, Grouping::None);
@@ -213,7 +214,7 @@ impl Page {
             usage.unneeded += u32::from(self.was_unneeded);
             usage.stretches += u32::from(self.was_unneeded && !is_in_stretch);
             // Another read would scan for the nearest rows that codes have found already.
-            let is_ranked = are_last && self.nearest.is_some() && Some(rows.len() as u64) <= self.rows_left;
+            let is_ranked = are_last && self.nearest.is_some() && Some(count as u64) <= self.rows_left;
             if context.meter.should_yield() && !is_last && !is_ranked {
                 usage.is_interrupted = true;
                 return Ok(Taken::Until(self.cursor_after(row)));

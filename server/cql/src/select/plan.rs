@@ -11,6 +11,7 @@ use trefoil::model::{ColumnId, ColumnKind, Direction, IndexKind, Table, Token, T
 use super::encoder::RowEncoder;
 use super::grouping::GroupBy;
 use super::nearest::Nearest;
+use super::needs::Needs;
 use super::ordering::OrderBy;
 use super::row::is_per_partition;
 use super::selection::Selection;
@@ -30,6 +31,7 @@ pub struct Select {
     pub(super) base: Option<Base>,
     pub(super) restrictions: Restrictions,
     pub(super) selection: Selection,
+    pub(super) needs: Needs,
     /// Set if the selectors need no decoded rows.
     pub(super) encoder: Option<RowEncoder>,
     pub(super) grouping: Grouping,
@@ -108,7 +110,9 @@ impl Select {
         };
         let filters_rows = restrictions.filtered_columns().any(|column| !is_per_partition(&table.columns[column]));
         let base = base.map(|it| it.bind(table, restrictions.filtered_columns().chain(selection.table_columns())));
+        let tested = restrictions.filtered_columns().chain(nearest.as_ref().map(|nearest| nearest.column));
         let select = Select {
+            needs: Needs::new(table, &selection, tested),
             system,
             base,
             limit: bind_limit(&tree.limit, "[limit]")?,
@@ -225,8 +229,13 @@ impl Select {
 
     /// The most stored rows that the result needs of a partition, given its own limit per partition.
     pub(super) fn rows_per_partition(&self, per_partition: Option<u32>) -> Option<u32> {
+        self.matches_per_partition(per_partition).filter(|_| !self.filters_rows)
+    }
+
+    /// The same for the rows that pass its filters.
+    pub(super) fn matches_per_partition(&self, per_partition: Option<u32>) -> Option<u32> {
         match self.grouping {
-            _ if self.filters_rows => None,
+            _ if self.nearest.is_some() => None,
             _ if self.needs_first_row_only() => Some(1),
             Grouping::None => per_partition,
             Grouping::All | Grouping::By(_) => None,

@@ -1,10 +1,10 @@
-//! Decides what of a SELECT the replicas do: the lookup in an index, filters, and leaving out columns.
+//! Decides what of a SELECT the replicas do: the lookup in an index, filters, limits, and leaving out what is unused.
 
 use std::sync::Arc;
 
 use trefoil::metadata::{ClusterState, Level};
-use trefoil::model::{ColumnId, ColumnKind, Direction};
-use trefoil::requests::Filter;
+use trefoil::model::Direction;
+use trefoil::requests::{Filter, Narrowing};
 use trefoil::unstable::index::Test;
 
 use super::page::Page;
@@ -21,7 +21,7 @@ pub(super) struct Pushdown {
     pub(super) is_exact: bool,
     /// Whether it has all conditions, and room for the predicate of a vector search.
     pub(super) can_rank: bool,
-    /// Whether reads are searches. Without predicates or unneeded columns, that pays only where vnodes have few rows.
+    /// Whether reads are searches. With nothing to leave out, that pays only where vnodes have few rows.
     pub(super) is_used: bool,
 }
 
@@ -36,7 +36,8 @@ impl Pushdown {
         let is_scan = select.is_scan();
         let reads_many_rows =
             is_scan || (select.filters_rows && select.restrictions.clustering_shape() != ClusteringShape::Rows);
-        if !reads_many_rows
+        let may_narrow = state.level() >= Level::FIVE;
+        if !(reads_many_rows || (may_narrow && select.needs.has_ranges()))
             || page.scope.targets.len() != 1
             || select.order.direction != Direction::Forward
             || options.serial_read.is_some()
@@ -53,35 +54,33 @@ impl Pushdown {
             |it: &Predicate| it.is_indexed && (is_scan || !is_per_partition(&select.table().columns[it.column]));
         pushed.sort_by_key(|it| (!can_look_up(it), matches!(it.test.test, Test::Range { .. } | Test::Like(..))));
         pushed.truncate(Filter::PREDICATES_MAX);
-        // Only a new plain read can skip the rest of a partition or group.
-        if pushed.is_empty() && page.nearest.is_none() && (!is_scan || page.may_skip(select)) {
+        let is_complete = pushed.len() == page.predicates.len() + ranges.len();
+
+        let mut narrowing = Narrowing::default();
+        if may_narrow {
+            let may_limit = is_complete && page.may_skip(select);
+            narrowing.rows_per_partition = select.matches_per_partition(page.per_partition).filter(|_| may_limit);
+            narrowing.elements = select.needs.ranges(&options.context(&meter));
+        }
+        let (is_limited, is_narrowed) = (narrowing.rows_per_partition.is_some(), narrowing != Narrowing::default());
+        // Only a new plain read can skip the rest of a group.
+        if pushed.is_empty() && page.nearest.is_none() && !is_narrowed && (!is_scan || page.may_skip(select)) {
             return Ok(None);
         }
-        let is_complete = pushed.len() == page.predicates.len() + ranges.len();
+
         let can_rank = is_complete && pushed.len() < Filter::PREDICATES_MAX;
         let is_exact = is_complete
             && matches!(select.grouping, Grouping::None)
-            && page.per_partition.is_none()
             && page.nearest.is_none()
-            && !select.needs_first_row_only();
+            && (is_limited || (page.per_partition.is_none() && !select.needs_first_row_only()));
         let filter = Filter {
             is_indexed: pushed.first().is_some_and(|first| can_look_up(first)),
             predicates: pushed.iter().map(|predicate| predicate.test.clone()).collect(),
-            columns: needed_columns(select),
+            columns: select.needs.columns.clone(),
+            narrowing,
         };
-        let is_used = !filter.predicates.is_empty() || filter.columns.is_some() || page.nearest.is_some();
+        let is_used =
+            !filter.predicates.is_empty() || filter.columns.is_some() || page.nearest.is_some() || is_narrowed;
         Ok(Some(Pushdown { filter: Arc::new(filter), is_exact, can_rank, is_used }))
     }
-}
-
-/// The static and regular columns that are selected, filtered or scored; `None` if all are.
-fn needed_columns(select: &Select) -> Option<Vec<ColumnId>> {
-    let mut used = select.selection.table_columns();
-    used.extend(select.restrictions.filtered_columns());
-    used.extend(select.nearest.as_ref().map(|nearest| nearest.column));
-    used.sort_unstable();
-    let columns = select.table().columns.iter().enumerate();
-    let stored = columns.filter(|(_, column)| matches!(column.kind, ColumnKind::Static | ColumnKind::Regular));
-    let (needed, others): (Vec<_>, Vec<_>) = stored.partition(|(at, _)| used.binary_search(at).is_ok());
-    (!others.is_empty()).then(|| needed.into_iter().map(|(_, column)| column.id).collect())
 }

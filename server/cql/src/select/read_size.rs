@@ -1,6 +1,6 @@
 //! Decides how many rows each read asks for.
 //!
-//! Replicas cannot skip to the next partition or group: only a new read can. Where the result needs just the first rows
+//! In a plain read, replicas cannot skip to the next partition or group: only a new read can. Where the result needs just the first rows
 //! of each, reads therefore stay small while the unneeded stretches are long, and grow while they are short.
 
 use super::page::{Page, Usage};
@@ -16,10 +16,6 @@ const FIRST_READ_ROWS: u32 = 32;
 
 /// One more read costs about as much as this many rows.
 const SEEK_ROWS: u32 = 64;
-
-/// The coordinator fills a read from one wide partition and drops what exceeds the limit per partition. A read of
-/// listed partitions with such a limit therefore asks for only this many rows, unless the limit is larger.
-const LIMITED_READ_ROWS: u32 = 128;
 
 /// The size of the next read of a page.
 pub(super) struct ReadSize {
@@ -77,7 +73,7 @@ impl ReadSize {
         let rows = match select.pushed_limit(page.per_partition) {
             Some(limit) => {
                 let partitions = (page.scope.targets.len() - cursor.target) as u32;
-                for_page.min(limit.saturating_mul(partitions)).min(limit.max(LIMITED_READ_ROWS))
+                for_page.min(limit.saturating_mul(partitions))
             }
             None if page.may_skip(select) => {
                 let per_result = u32::try_from(self.taken.div_ceil(page.rows.max(1))).unwrap_or(u32::MAX);

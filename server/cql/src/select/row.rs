@@ -1,13 +1,41 @@
 //! Reads the columns of a stored row.
 
 use bytes::Bytes;
-use trefoil::coordinator::ResultRow;
+use trefoil::coordinator::{ResultRow, RowDecoder};
 use trefoil::model::{Column, ColumnKind, Row};
 use trefoil::requests::ViewSource;
 
 use super::plan::Select;
 use crate::restrictions::Restrictions;
 use crate::{Result, conditional};
+
+/// The rows of one read that are still to be taken.
+pub(super) enum StoredRows<'a, 'b> {
+    Decoded(&'a [ResultRow]),
+    /// With their number.
+    Encoded(&'a mut RowDecoder<'b>, usize),
+}
+
+impl StoredRows<'_, '_> {
+    pub(super) fn left(&self) -> usize {
+        match self {
+            StoredRows::Decoded(rows) => rows.len(),
+            StoredRows::Encoded(_, left) => *left,
+        }
+    }
+
+    /// The next row, and the number of those after it.
+    #[inline]
+    pub(super) fn next_row(&mut self) -> Result<Option<(&ResultRow, usize)>> {
+        Ok(match self {
+            StoredRows::Decoded(rows) => rows.split_off_first().map(|row| (row, rows.len())),
+            StoredRows::Encoded(decoder, left) => {
+                *left = left.saturating_sub(1);
+                decoder.next_row()?.map(|row| (row, *left))
+            }
+        })
+    }
+}
 
 /// A row whose keys are decoded when they are first needed.
 pub(super) struct RowView<'a> {

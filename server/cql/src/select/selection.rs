@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use smallvec::{SmallVec, smallvec};
 use trefoil::model::{Column, ColumnKind, Table, Type};
 use trefoil::unstable::cold::ColdSort;
 
@@ -20,6 +21,9 @@ pub const RESULT_BYTES_MAX: usize = 64 << 20;
 
 /// Most selectors of a statement, and most columns and aggregates within them.
 const SELECTORS_MAX: usize = 4_096;
+
+/// The inputs of one row.
+type Values = SmallVec<[Option<Bytes>; 4]>;
 
 /// A value that selectors take from a row or a group.
 #[derive(Debug)]
@@ -55,7 +59,7 @@ pub(super) struct Selection {
 
 /// The inputs of a group so far: the columns of its first row, and the aggregates of all.
 pub(super) struct Totals {
-    inputs: Vec<Option<Bytes>>,
+    inputs: Values,
     accumulators: Vec<Accumulator>,
     rows: i64,
 }
@@ -106,7 +110,13 @@ impl Selection {
         self.inputs.iter().flat_map(Input::table_columns).collect()
     }
 
-    /// The same, if a row of the result consists of just their values.
+    /// The same, each with its first and last key if only those elements are read.
+    pub(super) fn column_uses(&self) -> Vec<(usize, Option<[Term; 2]>)> {
+        let keys_of = |slot| self.outputs.iter().find_map(|(term, _)| term.keys_of(slot));
+        self.inputs.iter().enumerate().flat_map(|(slot, input)| input.column_uses(keys_of(slot))).collect()
+    }
+
+    /// Their indexes, if a row of the result consists of just their values.
     pub(super) fn plain_columns(&self) -> Option<Vec<usize>> {
         let column = |input: &Input| if let Input::Column(column) = input { Some(*column) } else { None };
         if self.is_plain && self.sort_keys == 0 { self.inputs.iter().map(column).collect() } else { None }
@@ -128,7 +138,7 @@ impl Selection {
     /// The totals of a group without rows.
     pub(super) fn start(&self) -> Totals {
         let accumulators = self.aggregates().map(|(aggregate, _)| aggregate.start()).collect();
-        Totals { inputs: vec![None; self.inputs.len()], accumulators, rows: 0 }
+        Totals { inputs: smallvec![None; self.inputs.len()], accumulators, rows: 0 }
     }
 
     /// Adds a row to a group.
@@ -192,6 +202,7 @@ impl RowExpression {
 
     pub(super) fn evaluate(&self, view: &mut RowView<'_>, context: &Context<'_>) -> Result<Option<Bytes>> {
         match &self.inputs[..] {
+            [input] if self.term.input().is_some() => input.read(view, context),
             [input] => self.term.select(context, &[input.read(view, context)?]),
             inputs => self.term.select(context, &read_all(inputs, view, context)?),
         }
@@ -211,6 +222,18 @@ impl Input {
         }
     }
 
+    /// `keys` are those by which its term selects from it.
+    fn column_uses(&self, keys: Option<[Term; 2]>) -> Vec<(usize, Option<[Term; 2]>)> {
+        match self {
+            Input::Column(column) => vec![(*column, keys)],
+            Input::Attribute(it) => vec![(it.column, it.path.as_ref().and_then(|path| path.keys_of(0)))],
+            Input::RowCount => Vec::new(),
+            Input::Aggregate(_, RowExpression { inputs, term }) => {
+                inputs.iter().enumerate().flat_map(|(slot, input)| input.column_uses(term.keys_of(slot))).collect()
+            }
+        }
+    }
+
     /// Its value in one row. That of an aggregate is filled in when its group ends.
     fn read(&self, view: &mut RowView<'_>, context: &Context<'_>) -> Result<Option<Bytes>> {
         let value = match self {
@@ -223,14 +246,14 @@ impl Input {
     }
 }
 
-fn read_all(inputs: &[Input], view: &mut RowView<'_>, context: &Context<'_>) -> Result<Vec<Option<Bytes>>> {
-    let mut values = Vec::with_capacity(inputs.len());
+fn read_all(inputs: &[Input], view: &mut RowView<'_>, context: &Context<'_>) -> Result<Values> {
+    let mut values = Values::with_capacity(inputs.len());
     append(&mut values, inputs.iter().map(|input| input.read(view, context)))?;
     Ok(values)
 }
 
 /// Appends the values of one row. Selectors can repeat a large column, so the size is checked as they are computed.
-fn append(out: &mut Vec<Option<Bytes>>, values: impl Iterator<Item = Result<Option<Bytes>>>) -> Result<()> {
+fn append(out: &mut impl Extend<Option<Bytes>>, values: impl Iterator<Item = Result<Option<Bytes>>>) -> Result<()> {
     let mut bytes = 0;
     for value in values {
         let value = value?;
@@ -239,7 +262,7 @@ fn append(out: &mut Vec<Option<Bytes>>, values: impl Iterator<Item = Result<Opti
             let limit = RESULT_BYTES_MAX >> 20;
             return Err(Error::invalid(format!("a row of the result exceeds {limit} MiB; select fewer columns")));
         }
-        out.push(value);
+        out.extend([value]);
     }
     Ok(())
 }

@@ -137,7 +137,9 @@ impl<'a> Binder<'a> {
             Expr::Element(inner, key) => {
                 let (collection, ty) = self.bind_alone(inner)?;
                 let key = self.bind_key(inner, &ty, Some(key))?;
-                (Arc::new(functions::element(&ty)?), vec![collection, key])
+                let function = functions::element(&ty)?;
+                let result = function.result.clone();
+                return Ok((Node::Element(Arc::new(function), Box::new([collection, key])), result));
             }
             Expr::Slice(inner, from, to) => {
                 let (collection, ty) = self.bind_alone(inner)?;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 use trefoil::model::Type;
 use trefoil::model::value::{compare, parts};
 
@@ -39,6 +40,8 @@ pub(super) enum Node {
     /// A collection, vector, tuple or user-defined type, from its parts.
     Composite(Type, Vec<Node>),
     Call(Arc<Function>, Vec<Node>),
+    /// The function that selects an element, a set or map, and the key.
+    Element(Arc<Function>, Box<[Node; 2]>),
     /// A set or map of this type, and the first and last key to keep. An unset bound is open.
     Slice(Type, Box<[Node; 3]>),
 }
@@ -62,7 +65,8 @@ impl Term {
 
     /// The value of a selector, whose inputs are valid for their types.
     pub fn select(&self, context: &Context, inputs: &[Option<Bytes>]) -> Result<Option<Bytes>> {
-        self.0.value(context, inputs)
+        let Node::Input(slot) = self.0 else { return self.0.value(context, inputs) };
+        Ok(inputs.get(slot).cloned().flatten())
     }
 
     /// The value, if it is written out in the statement.
@@ -79,9 +83,39 @@ impl Term {
     pub fn input(&self) -> Option<usize> {
         if let Node::Input(slot) = self.0 { Some(slot) } else { None }
     }
+
+    /// The first and last key, if the term only selects elements of this input, and the same ones in every row.
+    pub(crate) fn keys_of(&self, slot: usize) -> Option<[Term; 2]> {
+        self.0
+            .keys_of(slot)
+            .filter(|keys| keys.iter().all(|key| key.is_fixed()))
+            .map(|keys| keys.map(|key| Term(key.clone())))
+    }
 }
 
 impl Node {
+    fn keys_of(&self, slot: usize) -> Option<[&Node; 2]> {
+        let is_input = |node: &Node| matches!(node, Node::Input(other) if *other == slot);
+        let children = match self {
+            Node::Element(_, nodes) if is_input(&nodes[0]) => return Some([&nodes[1], &nodes[1]]),
+            Node::Slice(_, nodes) if is_input(&nodes[0]) => return Some([&nodes[1], &nodes[2]]),
+            Node::Element(_, nodes) => &nodes[..],
+            Node::Slice(_, nodes) => &nodes[..],
+            Node::Composite(_, nodes) | Node::Call(_, nodes) => nodes,
+            Node::Constant(_) | Node::Marker(..) | Node::Input(_) => &[],
+        };
+        children.iter().find_map(|child| child.keys_of(slot))
+    }
+
+    /// Whether it has one value in an execution.
+    fn is_fixed(&self) -> bool {
+        match self {
+            Node::Constant(_) | Node::Marker(..) => true,
+            Node::Composite(_, parts) => parts.iter().all(Node::is_fixed),
+            Node::Input(_) | Node::Call(..) | Node::Element(..) | Node::Slice(..) => false,
+        }
+    }
+
     pub(super) fn evaluate(&self, context: &Context, inputs: &[Option<Bytes>]) -> Result<BoundValue> {
         let value = self.compute(context, inputs)?;
         context.meter.count(if let BoundValue::Bytes(bytes) = &value { Some(bytes) } else { None })?;
@@ -99,8 +133,9 @@ impl Node {
                 let fields = fields.iter().map(|field| field.evaluate(context, inputs).map(BoundValue::into_option));
                 Some(assemble(ty, fields.collect::<Result<_>>()?)?)
             }
-            Node::Composite(ty, parts) => Some(assemble(ty, values(parts)?)?),
+            Node::Composite(ty, parts) => Some(assemble(ty, values(parts)?.into_vec())?),
             Node::Call(function, arguments) => function.call(&values(arguments)?, context.now_us)?,
+            Node::Element(function, nodes) => function.call(&values(&**nodes)?, context.now_us)?,
             Node::Slice(ty, nodes) => {
                 let [collection, from, to] = &**nodes;
                 let bounds = [from.evaluate(context, inputs)?, to.evaluate(context, inputs)?];
@@ -121,7 +156,7 @@ impl Node {
     }
 }
 
-fn operands(nodes: &[Node], context: &Context, inputs: &[Option<Bytes>]) -> Result<Vec<Option<Bytes>>> {
+fn operands(nodes: &[Node], context: &Context, inputs: &[Option<Bytes>]) -> Result<SmallVec<[Option<Bytes>; 2]>> {
     let mut total = 0;
     let operand = |node: &Node| {
         let value = node.value(context, inputs)?;

@@ -13,7 +13,7 @@ pub(crate) mod text;
 pub(crate) use canonical::{assemble, canonical, check_size};
 pub(crate) use decimal::{Decimal, Rounding};
 pub(crate) use duration::Duration;
-pub(crate) use number::{NUMERIC_TYPES, Number};
+pub(crate) use number::{NUMERIC_TYPES, Number, is_numeric};
 
 /// Most digits of a varint or a decimal that is parsed, printed or computed with. The cost grows with their square.
 pub const DIGITS_MAX: usize = 10_000;

@@ -1,6 +1,7 @@
 //! Numbers of every type, and Java's conversions between them.
 
 use std::fmt;
+use std::mem::discriminant;
 
 use bytes::Bytes;
 use num_bigint::{BigInt, Sign};
@@ -20,6 +21,11 @@ pub(crate) const NUMERIC_TYPES: [Type; 9] = [
     Type::VarInt,
     Type::Counter,
 ];
+
+/// Whether it is one of these, which have no parameters.
+pub(crate) fn is_numeric(ty: &Type) -> bool {
+    NUMERIC_TYPES.iter().any(|numeric| discriminant(numeric) == discriminant(ty))
+}
 
 /// The encoding of a decimal with the most digits: a digit takes 0.4153 bytes, and the scale four.
 const NUMBER_MAX_BYTES: usize = DIGITS_MAX * 4_153 / 10_000 + 5;

@@ -9,7 +9,7 @@ use trefoil::model::{Type, Value};
 use uuid::Uuid;
 
 use super::decimal::parse_integer;
-use super::{Checked, Decimal, Duration, NUMERIC_TYPES, Number, temporal};
+use super::{Checked, Decimal, Duration, Number, is_numeric, temporal};
 
 /// The value of `text` as a `ty`. A blob is written with `0x`.
 pub(crate) fn parse(ty: &Type, text: &str) -> Checked<Bytes> {
@@ -63,25 +63,46 @@ fn parse_hex(text: &str) -> Option<Bytes> {
 
 /// A scalar value as CAST prints it; `None` if it is empty and its type has no such value.
 pub(crate) fn print(ty: &Type, bytes: &Bytes) -> Checked<Option<String>> {
-    if NUMERIC_TYPES.contains(ty) {
-        return Ok(Number::decode(ty, bytes)?.map(|number| number.to_string()));
+    let mut out = String::new();
+    Ok(write(&mut out, ty, bytes)?.then_some(out))
+}
+
+/// Appends that text, and returns whether there is one.
+pub(crate) fn write(out: &mut String, ty: &Type, bytes: &Bytes) -> Checked<bool> {
+    if is_numeric(ty) {
+        return Ok(Number::decode(ty, bytes)?.is_some_and(|number| write!(out, "{number}").is_ok()));
     }
-    Ok(match (Value::decode(ty, bytes).map_err(|error| error.to_string())?, ty) {
-        (Some(Value::Text(text)), _) => Some(text),
-        (Some(Value::Blob(blob)), _) => Some(blob.iter().fold("0x".to_owned(), |mut text, byte| {
-            let _ = write!(text, "{byte:02x}");
-            text
-        })),
-        (Some(Value::Boolean(value)), _) => Some(value.to_string()),
-        (Some(Value::Integer(days)), Type::Date) => Some(temporal::print_date(days)),
-        (Some(Value::Integer(nanos)), Type::Time) => Some(temporal::print_time(nanos)),
-        (Some(Value::Integer(ms)), _) => Some(temporal::print_timestamp(ms, 'T')),
-        (Some(Value::Uuid(uuid)), _) => Some(uuid.to_string()),
-        (Some(Value::Inet(address)), _) => Some(match address.to_canonical() {
+
+    match (Value::decode(ty, bytes).map_err(|error| error.to_string())?, ty) {
+        (Some(Value::Text(text)), _) => out.push_str(&text),
+        (Some(Value::Blob(blob)), _) => write_hex(out, &blob),
+        (Some(Value::Boolean(value)), _) => out.push_str(if value { "true" } else { "false" }),
+        (Some(Value::Integer(days)), Type::Date) => out.push_str(&temporal::print_date(days)),
+        (Some(Value::Integer(nanos)), Type::Time) => out.push_str(&temporal::print_time(nanos)),
+        (Some(Value::Integer(ms)), _) => out.push_str(&temporal::print_timestamp(ms, 'T')),
+        (Some(Value::Uuid(uuid)), _) => out.push_str(uuid.hyphenated().encode_lower(&mut Uuid::encode_buffer())),
+        (Some(Value::Inet(address)), _) => out.push_str(&match address.to_canonical() {
             IpAddr::V4(address) => address.to_string(),
             IpAddr::V6(address) => address.segments().map(|segment| format!("{segment:x}")).join(":"),
         }),
-        (Some(Value::Duration { .. }), _) => Duration::decode(bytes).map(|duration| duration.to_string()),
-        _ => None,
-    })
+        (Some(Value::Duration { .. }), _) => {
+            return Ok(Duration::decode(bytes).is_some_and(|duration| write!(out, "{duration}").is_ok()));
+        }
+        _ => return Ok(false),
+    }
+    Ok(true)
+}
+
+fn write_hex(out: &mut String, blob: &[u8]) {
+    let digit = |nibble: u8| nibble + if nibble < 10 { b'0' } else { b'a' - 10 };
+    let mut digits = [0; 128];
+    out.reserve(2 * blob.len() + 2);
+    out.push_str("0x");
+
+    for chunk in blob.chunks(digits.len() / 2) {
+        for (pair, byte) in digits.chunks_exact_mut(2).zip(chunk) {
+            pair.copy_from_slice(&[digit(byte >> 4), digit(byte & 15)]);
+        }
+        out.push_str(str::from_utf8(&digits[..2 * chunk.len()]).expect("digits are ASCII"));
+    }
 }

@@ -53,6 +53,15 @@ impl Waiting {
     }
 }
 
+/// What the reads of one step have returned.
+struct Pages<'a> {
+    first: ResultPage,
+    /// Its rows, if they are not decoded.
+    plain: Option<&'a PlainRows>,
+    /// The pages of a scan that follow it.
+    further: Vec<ResultPage>,
+}
+
 /// A statement whose reads run side by side.
 struct Scan {
     request: Request,
@@ -96,22 +105,19 @@ impl Reader {
         let Receiver::Single(mut request, Waiting::Select(mut execution)) = self.0 else {
             unreachable!("only the single read of a SELECT takes plain rows");
         };
-        let decoded = match execution.finish_with(&page, rows) {
+        request.add_cost(cost);
+        match execution.finish_with(&page, rows) {
             Ok(Some(encoded)) => {
                 let mut warnings = Vec::new();
                 lane.shared.guardrails().check_page(read, &page, &mut warnings);
                 request.reply.warn(warnings);
                 request.reply.observe(page.stamp, None);
-                request.add_cost(cost);
-                return request.finish_encoded_rows(encoded);
+                request.finish_encoded_rows(encoded);
             }
-            Ok(None) => rows.to_rows().map_err(Error::from),
-            Err(error) => Err(error),
-        };
-        match decoded {
-            Ok(rows) => {
-                let page = ResultPage { rows, ..page };
-                Reader::single(request, Waiting::Select(execution)).finish(lane, read, cost, Ok(page));
+            Ok(None) => {
+                let pages = Pages { first: page, plain: Some(rows), further: Vec::new() };
+                let action = resume(&lane.shared, &mut request, Waiting::Select(execution), read, pages);
+                continue_with(lane, read, action, request);
             }
             Err(error) => request.fail(error.into()),
         }
@@ -149,36 +155,40 @@ impl Reader {
             }
         };
         let action = match result {
-            Ok(page) => resume(shared, &mut request, waiting, read, page, further),
+            Ok(first) => resume(shared, &mut request, waiting, read, Pages { first, plain: None, further }),
             Err(failure) => Err(read_error(shared, &request, read, failure)),
         };
-        let mut group = Group::default();
-        group.add(shared, action, request);
-        if !group.is_empty()
-            && let Some(lane) = lane.this.upgrade()
-        {
-            let is_scan = read.is_scan();
-            tokio::spawn(async move {
-                if is_scan {
-                    return lane.continue_scan(|| group.start(&lane)).await;
-                }
-                // Lets the runtime poll its sockets: reads of cached data would otherwise keep it from that.
-                tokio::task::yield_now().await;
-                clock::tick();
-                group.start(&lane);
-            });
-        }
+        continue_with(lane, read, action, request);
     }
 }
 
-/// Passes `page` to the plan, and for a scan the `further` pages that follow it.
+/// Carries out the action that follows a read.
+fn continue_with(lane: &Lane, read: &ReadRequest, action: Result<Action, Fault>, request: Request) {
+    let mut group = Group::default();
+    group.add(&lane.shared, action, request);
+    if !group.is_empty()
+        && let Some(lane) = lane.this.upgrade()
+    {
+        let is_scan = read.is_scan();
+        tokio::spawn(async move {
+            if is_scan {
+                return lane.continue_scan(|| group.start(&lane)).await;
+            }
+            // Lets the runtime poll its sockets: reads of cached data would otherwise keep it from that.
+            tokio::task::yield_now().await;
+            clock::tick();
+            group.start(&lane);
+        });
+    }
+}
+
+/// Passes the pages to the plan.
 fn resume(
     shared: &Shared,
     request: &mut Request,
     waiting: Waiting,
     read: &ReadRequest,
-    page: ResultPage,
-    further: Vec<ResultPage>,
+    Pages { first: page, plain, further }: Pages<'_>,
 ) -> Result<Action, Fault> {
     let (mut warnings, mut read_bytes) = (Vec::new(), 0);
     for page in std::iter::once(&page).chain(&further) {
@@ -196,7 +206,7 @@ fn resume(
                 execution.hurry();
             }
             // An aggregate or an unpaged result cannot end early. It may go on while each of its reads is in time.
-            (Action::from(execution.resume_scan(page, further)?), timeout.unwrap_or(limits.timeout_max))
+            (Action::from(execution.resume_with(page, plain, further)?), timeout.unwrap_or(limits.timeout_max))
         }
         Waiting::Modify(execution) => (Action::from(execution.resume(page)?), per_step),
     };

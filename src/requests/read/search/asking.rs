@@ -1,9 +1,9 @@
 //! Sends the commands of a search to replicas, and takes their answers.
 
-use super::Search;
 use super::command::{Found, Method, Scope, SearchCommand};
 use super::inquiry::{Inquiry, Need};
 use super::position::Position;
+use super::{Narrowing, Search};
 use crate::coordinator::{FailureReason, indices};
 use crate::model::{Instant, NodeId, ReadCost, Slice, Timestamp};
 use crate::requests::Coordinator;
@@ -98,7 +98,9 @@ impl<H: Host> Coordinator<'_, H> {
         let share = if method == Method::Nearest { rows_max } else { (rows_max / streams as u32).max(FIRST_ROWS_MIN) };
         let limit_rows = share.max(stream.limit_rows.saturating_mul(4)).min(rows_max);
         let slices = &search.target().slices;
+        let filters = matches!(method, Method::Filter { .. });
         let command = SearchCommand {
+            narrowing: if filters { search.filter.narrowing.clone() } else { Narrowing::default() },
             table: table.table.id,
             scope,
             slices: if *slices == [Slice::all()] { Vec::new() } else { slices.clone() },

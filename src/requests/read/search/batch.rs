@@ -133,7 +133,8 @@ impl<C: Callers> Search<C> {
             targets: vec![target],
             direction,
             limit: None,
-            per_partition_limit: None,
+            // With predicates, the limit counts only the rows that pass them.
+            per_partition_limit: self.filter.narrowing.rows_per_partition.filter(|_| self.filter.predicates.is_empty()),
             page_rows,
             page_bytes,
             paging: start.map(|start| Box::new(PagingState { target: 0, start, rows_left: None })),

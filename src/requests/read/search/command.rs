@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::narrowing::Narrowing;
 use super::position::Position;
 use crate::Result;
-use crate::codec::varint::Reader;
+use crate::codec::varint::{Reader, put_bytes};
 use crate::codec::vnode_set::VnodeSet;
 use crate::codec::wire::{Wire, wire_as, wire_enum, wire_struct};
 use crate::coordinator::{LargeRow, ResultRow};
@@ -30,6 +31,8 @@ pub(in crate::requests) struct SearchCommand {
     pub(super) limit_rows: u32,
     pub(super) limit_bytes: u32,
     pub(super) method: Method,
+    /// Only for [`Method::Filter`]. Level 5.
+    pub(super) narrowing: Narrowing,
 }
 
 /// The part of a target that is left, as far as it lies in some vnodes.
@@ -96,7 +99,6 @@ pub(super) struct SentRow {
     pub(super) row: Option<Row>,
 }
 
-wire_struct!(SearchCommand { table, scope, slices, predicates, now_s, limit_rows, limit_bytes, method });
 wire_as!(Box<SearchCommand>, |command, out| SearchCommand::put(command, out), |reader| SearchCommand::read(reader)
     .map(Box::new));
 wire_enum!(Method {
@@ -123,6 +125,52 @@ impl SearchCommand {
             Method::Fetch { wants_rows: true, .. } => "the rows of candidates",
             Method::Fetch { .. } => "the digests of candidates",
         }
+    }
+}
+
+impl SentRow {
+    /// Appends the next part of one, from the bytes of a key or an encoded row.
+    pub(super) fn put_part(out: &mut Vec<u8>, bytes: Option<&[u8]>) {
+        bytes.is_some().put(out);
+        bytes.into_iter().for_each(|bytes| put_bytes(out, bytes));
+    }
+}
+
+impl Wire for SearchCommand {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.table.put(out);
+        self.scope.put(out);
+        self.slices.put(out);
+        self.predicates.put(out);
+        self.now_s.put(out);
+        self.limit_rows.put(out);
+        self.limit_bytes.put(out);
+        self.method.put(out);
+        if self.narrowing != Narrowing::default() {
+            self.narrowing.put(out);
+        }
+    }
+
+    /// It is the last part of its message.
+    fn read(reader: &mut Reader) -> Result<SearchCommand> {
+        let mut command = SearchCommand {
+            table: Wire::read(reader)?,
+            scope: Wire::read(reader)?,
+            slices: Wire::read(reader)?,
+            predicates: Wire::read(reader)?,
+            now_s: Wire::read(reader)?,
+            limit_rows: Wire::read(reader)?,
+            limit_bytes: Wire::read(reader)?,
+            method: Wire::read(reader)?,
+            narrowing: Narrowing::default(),
+        };
+        if reader.remaining() > 0 {
+            command.narrowing = Wire::read(reader)?;
+            if command.narrowing == Narrowing::default() {
+                return Err(reader.corrupt("a search ends with an empty narrowing").into());
+            }
+        }
+        Ok(command)
     }
 }
 

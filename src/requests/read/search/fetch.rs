@@ -5,12 +5,12 @@
 
 use std::sync::Arc;
 
-use super::Filter;
 use super::batch::{Part, PartResult};
 use super::command::{Found, Method, Scope, SearchCommand};
 use super::inquiry::{Inquiry, Need};
 use super::position::Position;
 use super::streams::{Copyset, is_in};
+use super::{Filter, Narrowing};
 use crate::coordinator::{ResultRow, Start};
 use crate::metadata::Level;
 use crate::model::{Instant, NodeId, PartitionKey, ReadCost, Slice, Stamp, Target, TokenRange};
@@ -167,6 +167,7 @@ impl<H: Host> Coordinator<'_, H> {
             limit_rows: group.reads.iter().map(|read| read.request.page_rows).fold(1, u32::max),
             limit_bytes,
             method,
+            narrowing: Narrowing::default(),
         };
 
         let route = &group.copyset.route;

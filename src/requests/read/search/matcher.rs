@@ -4,9 +4,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::narrowing::Narrowing;
+use crate::codec::row::values::RowValues;
 use crate::coordinator::ResultRow;
 use crate::index::Predicate;
-use crate::model::{ColumnId, ColumnKind, Order, PagePosition, Row, RowPosition, Table, Type, collection};
+use crate::model::{
+    ClusteringKey, ColumnId, ColumnKind, LiveColumns, Order, PagePosition, PartitionKey, Row, RowPosition, Table, Type,
+    collection,
+};
 use crate::{Error, Result};
 
 /// What a search asks of the rows of a read.
@@ -18,6 +23,8 @@ pub struct Filter {
     pub is_indexed: bool,
     /// The static and regular columns that must be returned; `None` for all.
     pub columns: Option<Vec<ColumnId>>,
+    /// It must be the default below cluster level 5.
+    pub narrowing: Narrowing,
 }
 
 impl Filter {
@@ -50,6 +57,9 @@ pub(super) struct Matcher {
     pub(super) table: Arc<Table>,
     /// Each with the index of its column in the table.
     predicates: Vec<(usize, Predicate)>,
+    /// The number of those at the start that test the partition key or a static column.
+    per_partition: usize,
+    pub(super) live: LiveColumns,
     partition_len: usize,
     clustering: Vec<(Type, Order)>,
     pub(super) now_s: i64,
@@ -69,9 +79,21 @@ impl Matcher {
                 false => Err(invalid("a value is too large, or does not have the type of its column")),
             }
         };
-        let predicates = predicates.iter().map(check).collect::<Result<Vec<_>>>()?;
+        let mut predicates = predicates.iter().map(check).collect::<Result<Vec<_>>>()?;
+        let tests_rows = |(at, _): &(usize, Predicate)| !is_per_partition(&table.columns[*at].kind);
+        predicates.sort_by_key(tests_rows);
+        let per_partition = predicates.partition_point(|it| !tests_rows(it));
+
         let (partition_len, clustering) = (table.partition_key().count(), table.clustering_types());
-        Ok(Matcher { table, predicates, partition_len, clustering, now_s })
+        Ok(Matcher {
+            live: LiveColumns::of(&table),
+            table,
+            predicates,
+            per_partition,
+            partition_len,
+            clustering,
+            now_s,
+        })
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -79,23 +101,66 @@ impl Matcher {
     }
 
     pub(super) fn accepts(&self, row: &ResultRow) -> Result<bool> {
-        self.passes(row, |_| true)
+        self.passes(row, &self.predicates)
+    }
+
+    /// Whether a predicate tests a clustering or regular column.
+    pub(super) fn tests_rows(&self) -> bool {
+        self.predicates.len() > self.per_partition
+    }
+
+    /// Applies the other predicates to a key and an encoded static row.
+    pub(super) fn accepts_partition(&self, key: &PartitionKey, statics: &mut RowValues<'_>) -> Result<bool> {
+        let component = |at| Ok(key.decode(self.table.partition_types())?.into_iter().nth(at));
+        self.accepts_encoded(&self.predicates[..self.per_partition], component, statics)
+    }
+
+    /// Applies those on rows to an encoded row, whose key lies in `memory`.
+    #[inline]
+    pub(super) fn accepts_row(&self, memory: &Bytes, key: &[u8], values: &mut RowValues<'_>) -> Result<bool> {
+        let component = |at: usize| {
+            let components = ClusteringKey::from_bytes(memory.slice_ref(key))?.decode(&self.clustering)?;
+            Ok(components.into_iter().nth(at - self.partition_len))
+        };
+        self.accepts_encoded(&self.predicates[self.per_partition..], component, values)
+    }
+
+    #[inline]
+    fn accepts_encoded(
+        &self,
+        predicates: &[(usize, Predicate)],
+        component: impl Fn(usize) -> Result<Option<Bytes>>,
+        values: &mut RowValues<'_>,
+    ) -> Result<bool> {
+        for (at, predicate) in predicates {
+            let column = &self.table.columns[*at];
+            let passes = match column.kind {
+                ColumnKind::Static | ColumnKind::Regular => match values.get(column)? {
+                    Some(value) => predicate.accepts_value(&column.ty, value, || Bytes::copy_from_slice(value))?,
+                    None => false,
+                },
+                _ => predicate.accepts(&column.ty, component(*at)?.as_ref())?,
+            };
+            if !passes {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// Moves the end of a read to the end of its partition, if `last` shows that no row of it can match.
     pub(super) fn skip(&self, last: Option<&ResultRow>, mut end: PagePosition) -> Result<PagePosition> {
         if let Some(last) = last.filter(|last| last.partition == end.partition)
-            && !self.passes(last, |kind| matches!(kind, ColumnKind::PartitionKey | ColumnKind::Static))?
+            && !self.passes(last, &self.predicates[..self.per_partition])?
         {
             end.row = RowPosition::End;
         }
         Ok(end)
     }
 
-    fn passes(&self, row: &ResultRow, is_tested: impl Fn(&ColumnKind) -> bool) -> Result<bool> {
-        for (at, predicate) in &self.predicates {
-            let column = &self.table.columns[*at];
-            if is_tested(&column.kind) && !predicate.accepts(&column.ty, self.value(row, *at)?.as_ref())? {
+    fn passes(&self, row: &ResultRow, predicates: &[(usize, Predicate)]) -> Result<bool> {
+        for (at, predicate) in predicates {
+            if !predicate.accepts(&self.table.columns[*at].ty, self.value(row, *at)?.as_ref())? {
                 return Ok(false);
             }
         }
@@ -121,4 +186,8 @@ impl Matcher {
             (ColumnKind::Regular, _) => among(&row.row),
         }
     }
+}
+
+fn is_per_partition(kind: &ColumnKind) -> bool {
+    matches!(kind, ColumnKind::PartitionKey | ColumnKind::Static)
 }

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use uuid::Uuid;
 
 use super::command::{Found, Method, Scope, SearchCommand, SentRow};
+use super::narrowing::{ElementRange, Narrowing};
 use super::position::Position;
 use crate::codec::wire::Wire;
 use crate::index::{
@@ -38,6 +39,7 @@ fn commands_keep_their_bytes_and_refuse_every_prefix() {
         limit_rows: 4,
         limit_bytes: 5,
         method: Method::Nominate,
+        narrowing: Narrowing::default(),
     };
     let analyzer = Analyzer { ignores_case: true, delimiter: Some(','), ..Analyzer::default() };
     let filter = SearchCommand {
@@ -65,6 +67,13 @@ fn commands_keep_their_bytes_and_refuse_every_prefix() {
     let live = SearchCommand { method: Method::LiveView { hash: 9, range }, ..view.clone() };
     let keys = vec![(key(), Vec::new())];
     let method = Method::Fetch { keys, columns: None, wants_rows: true, purged_below: None, row_bytes_warn: 9 };
+    let elements = vec![ElementRange { column: ColumnId(3), first: Some("a".into()), last: None }];
+    let narrowed = SearchCommand { narrowing: Narrowing { rows_per_partition: Some(2), elements }, ..filter.clone() };
+    let bytes = Bytes::from(narrowed.to_wire());
+    assert_eq!(bytes, [filter.to_wire(), vec![1, 2, 1, 3, 1, 1, b'a', 0]].concat());
+    assert_eq!(SearchCommand::from_wire("search", bytes).ok(), Some(narrowed));
+    assert!(SearchCommand::from_wire("search", [filter.to_wire(), vec![0, 0]].concat().into()).is_err());
+
     let samples = [
         (SearchCommand { method, ..view.clone() }, "01010200 010203 0004 00 00 060405 06 01016b00 00 01 00 09"),
         (live, "01010200 010203 0004 00 00 060405 05 09 0101610162 01"),

@@ -124,15 +124,14 @@ impl Bench {
                 execution.hurry();
             }
             if offers_plain_rows && reads.len() == 1 && execution.takes_plain_rows() {
-                let (mut page, rows) = self.node.read_plain(reads.remove(0))?;
-                if let Some(rows) = rows {
-                    if let Some(encoded) = execution.finish_with(&page, &rows)? {
-                        self.node.encoded_pages += 1;
-                        return Ok(decoded(encoded));
-                    }
-                    page.rows = rows.to_rows()?;
+                let (page, rows) = self.node.read_plain(reads.remove(0))?;
+                if let Some(rows) = &rows
+                    && let Some(encoded) = execution.finish_with(&page, rows)?
+                {
+                    self.node.encoded_pages += 1;
+                    return Ok(decoded(encoded));
                 }
-                step = execution.resume(page)?;
+                step = execution.resume_with(page, rows.as_ref(), Vec::new())?;
                 continue;
             }
             let pages = reads.into_iter().map(|read| match (execution.serial_level(), execution.source()) {

@@ -39,6 +39,8 @@ pub struct Node {
     pub reads: Vec<ReadRequest>,
     /// The rows that those reads returned.
     pub rows_read: usize,
+    /// Their size.
+    pub bytes_read: u64,
     /// Whether SELECT takes plain rows where it can, as on the native port, and the pages that it has made of them.
     pub offers_plain_rows: bool,
     pub encoded_pages: usize,
@@ -95,6 +97,7 @@ impl Node {
             replica_page_bytes: 1 << 20,
             reads: Vec::new(),
             rows_read: 0,
+            bytes_read: 0,
             offers_plain_rows: true,
             encoded_pages: 0,
             pretended: None,
@@ -198,6 +201,7 @@ impl Node {
         self.settle();
         let page = self.output.read.take().unwrap().map_err(error)?;
         self.rows_read += page.rows.len();
+        self.bytes_read += page.bytes;
         Ok(page)
     }
 

@@ -2,6 +2,7 @@
 
 mod costs;
 mod cpu;
+mod growth;
 mod like;
 mod model;
 mod nearest;

@@ -2,27 +2,24 @@
 
 mod keys;
 mod merged;
+mod rows;
 mod terms;
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-
-use super::command::{Found, Method, SearchCommand, SentRow, end_of};
+use super::command::{Found, Method, SearchCommand, end_of};
 use super::fetch::FETCH_READS_MAX;
 use super::matcher::Matcher;
+use super::narrowing::{Narrowing, NeededParts};
 use super::position::Position;
 use crate::Result;
 use crate::codec::wire::Wire;
-use crate::coordinator::{
-    Assembler, Extent, FailureReason, Next, PageLimits, ReadAnswer, ReadGuards, ResultRow, Resume, Unseen, digest,
-    read_repair,
-};
+use crate::coordinator::{FailureReason, Unseen, digest};
 use crate::index::{Shortlist, ShortlistBuilder, Test};
 use crate::metadata::Level;
 use crate::model::{
-    Direction, Instant, LiveColumns, Page, PageEnd, PagePosition, PartitionKey, ReadCommand, ReadCost, Row, Slice,
-    TableId, Target, VnodeBits, fingerprint,
+    Direction, Instant, Page, PageEnd, PagePosition, PartitionKey, ReadCommand, ReadCost, Slice, TableId, Target,
+    VnodeBits, fingerprint,
 };
 use crate::requests::admission::{AdmittedRead, Obstacle};
 use crate::requests::host::{Host, Peer};
@@ -30,6 +27,7 @@ use crate::requests::messages::Reply;
 use crate::requests::serve::Served;
 use crate::requests::{Context, Coordinator};
 use crate::store::{Access, Store};
+use rows::RowFilter;
 use terms::TermSearch;
 
 /// The work of one command, in rows. It bounds the time for which a search holds a thread.
@@ -50,18 +48,15 @@ const LIMIT_BYTES_MAX: u32 = 16 << 20;
 pub struct SearchJob {
     command: SearchCommand,
     matcher: Matcher,
+    needed: NeededParts,
     bits: VnodeBits,
     level: Level,
 }
 
 /// What a filter has done so far.
-#[derive(Default)]
-struct Progress {
-    read_rows: u32,
-    matches: u32,
+struct Progress<'a> {
+    filter: RowFilter<'a>,
     work: u32,
-    rows: Vec<u8>,
-    last_partition: Option<PartitionKey>,
     digests: Vec<u8>,
 }
 
@@ -155,11 +150,9 @@ impl SearchJob {
             }
             bytes += page.entries.len();
 
-            let mut found = Found::nothing(Position::End);
-            let mut progress = Progress::default();
-            self.filter_page(&read, page, &mut found, &mut progress)?;
-            let digest = fingerprint(&progress.digests).to_le_bytes();
-            fetched.push(Found { rows: progress.rows.into(), digest, ..found });
+            let mut progress = self.start(slices);
+            self.filter_page(&read, page, &mut progress)?;
+            fetched.push(progress.finish(Position::End));
             if bytes >= limit_bytes as usize || cost.rows >= u64::from(WORK_ROWS) {
                 break;
             }
@@ -170,104 +163,86 @@ impl SearchJob {
     /// Reads whole pages up to a limit on matches or on work. Replicas with equal data stop at the same place.
     fn filter(&self, store: &Store, access: Access, cost: &mut ReadCost) -> Result<Found> {
         let (limit_rows, limit_bytes) = (self.command.limit_rows, self.command.limit_bytes as usize);
-        let (mut found, mut progress) = (Found::nothing(Position::End), Progress::default());
-        let is_done = |it: &Progress| it.matches >= limit_rows || it.work >= WORK_ROWS || it.rows.len() >= limit_bytes;
+        let is_done = |Progress { filter, work, .. }: &Progress<'_>| {
+            filter.matches >= limit_rows || *work >= WORK_ROWS || filter.rows.len() >= limit_bytes
+        };
+        let mut progress = self.start(&self.command.slices);
+        let mut end = Position::End;
+
         let mut reads = self.reads().peekable();
         'runs: while let Some(read) = reads.next() {
             let mut read = ReadCommand { slices: self.command.slices.clone(), ..read };
             loop {
-                let wanted = limit_rows.saturating_sub(progress.matches);
-                let least = if self.matcher.is_empty() { 1 } else { progress.read_rows.max(READ_ROWS_MIN) };
-                read.limit_rows = wanted.max(least).min(READ_ROWS_MAX);
+                read.limit_rows = self.next_read_rows(&progress.filter);
                 let (page, spent) = store.read_with_cost(&read, access)?;
                 *cost += spent;
-                match self.filter_page(&read, page, &mut found, &mut progress)? {
+                match self.filter_page(&read, page, &mut progress)? {
                     None => break,
                     Some(position) if is_done(&progress) => {
-                        found.end = Position::At(position);
+                        end = Position::At(position);
                         break 'runs;
                     }
                     after => read.after = after,
                 }
             }
             if is_done(&progress) && reads.peek().is_some() {
-                found.end = end_of(&read.target);
+                end = end_of(&read.target);
                 break;
             }
         }
-        found.is_dense = progress.matches > 0 && progress.matches * 2 >= progress.read_rows;
-        if let Method::Filter { wants_rows, .. } = self.command.method {
-            found.end.put(&mut progress.digests);
-            found.digest = fingerprint(&progress.digests).to_le_bytes();
-            found.rows = if wants_rows { progress.rows.into() } else { Bytes::new() };
+
+        let RowFilter { matches, read_rows, .. } = progress.filter;
+        end.put(&mut progress.digests);
+        if matches!(self.command.method, Method::Filter { wants_rows: false, .. }) {
+            progress.filter.rows.clear();
         }
-        Ok(found)
+        Ok(Found { is_dense: matches > 0 && matches * 2 >= read_rows, ..progress.finish(end) })
+    }
+
+    fn start(&self, slices: &[Slice]) -> Progress<'_> {
+        let mut filter = RowFilter::new(&self.matcher, &self.needed);
+        filter.rows_per_partition = self.command.narrowing.rows_per_partition;
+        filter.shows_static_rows = slices.is_empty();
+        if let Method::Filter { row_bytes_warn, .. } | Method::Fetch { row_bytes_warn, .. } = self.command.method {
+            filter.row_bytes_warn = row_bytes_warn;
+        }
+        Progress { filter, work: 0, digests: Vec::new() }
+    }
+
+    fn next_read_rows(&self, filter: &RowFilter<'_>) -> u32 {
+        let wanted = self.command.limit_rows.saturating_sub(filter.matches);
+        let needs_every_row = self.matcher.is_empty() && filter.rows_per_partition.is_none();
+        let least = if needs_every_row { 1 } else { filter.read_rows.max(READ_ROWS_MIN) };
+        wanted.max(least).min(READ_ROWS_MAX).min(filter.stride())
     }
 
     /// Takes in one page, and returns where the read continues.
-    fn filter_page(
-        &self,
-        read: &ReadCommand,
-        page: Page,
-        found: &mut Found,
-        progress: &mut Progress,
-    ) -> Result<Option<PagePosition>> {
-        let (mut guards, mut columns) = (ReadGuards { tombstones_max: u64::MAX, row_bytes_warn: u64::MAX }, None);
-        if let Method::Filter { columns: wanted, purged_below, row_bytes_warn, .. }
-        | Method::Fetch { columns: wanted, purged_below, row_bytes_warn, .. } = &self.command.method
+    fn filter_page(&self, read: &ReadCommand, page: Page, progress: &mut Progress<'_>) -> Result<Option<PagePosition>> {
+        let page_bytes = page.entries.len();
+        let page = self.needed.narrow(page, read.now_s)?;
+        if let Method::Filter { purged_below, wants_digest: true, .. } | Method::Fetch { purged_below, .. } =
+            self.command.method
         {
-            (guards.row_bytes_warn, columns) = (*row_bytes_warn, wanted.as_deref());
-            if !matches!(self.command.method, Method::Filter { wants_digest: false, .. }) {
-                progress.digests.extend(digest(&page, Unseen { now_s: read.now_s, below: *purged_below })?.0);
-            }
+            progress.digests.extend(digest(&page, Unseen { now_s: read.now_s, below: purged_below })?.0);
         }
         if matches!(self.command.method, Method::Fetch { wants_rows: false, .. }) {
             return Ok(None);
         }
 
-        let fragments = read_repair::decode(&page, read)?;
+        let (entries, next) = progress.filter.take(&page)?;
         // Such a page has passed over many deleted rows, or has large ones.
-        let is_short = page.end != PageEnd::Complete && fragments.len() < read.limit_rows as usize;
-        progress.work += READ_WORK_ROWS + (fragments.len() + page.entries.len() / ROW_WORK_BYTES) as u32;
+        let is_short = page.end != PageEnd::Complete && entries < read.limit_rows as usize;
+        progress.work += READ_WORK_ROWS + (entries + page_bytes / ROW_WORK_BYTES) as u32;
         progress.work += if is_short { WORK_ROWS / 4 } else { 0 };
-        let limits = PageLimits { rows: u32::MAX, bytes: u64::MAX, rows_per_partition: None };
-        let mut assembler =
-            Assembler::new(limits, read.now_s, LiveColumns::of(&self.matcher.table), None).guarded(guards);
-        assembler.begin_target(if read.slices.is_empty() { Extent::WholePartitions } else { Extent::Slices });
-        let next = assembler.take(ReadAnswer { fragments, end: page.end, repaired: false })?;
-        found.skipped_tombstones += assembler.skipped_tombstones();
-        found.large_row = found.large_row.take().or_else(|| assembler.large_row().cloned());
-        let rows = assembler.into_rows();
-        let next = match next {
-            Next::ReadAfter(position) | Next::PageFull(Resume { position, .. }) => {
-                Some(self.matcher.skip(rows.last(), position)?)
-            }
-            Next::Complete => None,
-            Next::TooManyTombstones { .. } => unreachable!("there is no limit"),
-        };
-        progress.read_rows += rows.len() as u32;
-        for row in rows {
-            if self.matcher.accepts(&row)? {
-                progress.add(row, columns);
-            }
-        }
         Ok(next)
     }
 }
 
-impl Progress {
-    fn add(&mut self, ResultRow { partition, clustering, static_row, row }: ResultRow, columns: Option<&[u32]>) {
-        let select = |mut row: Row| {
-            if let Some(columns) = columns {
-                row.cells.retain(|(id, _)| columns.binary_search(&id.0).is_ok());
-                row.complex.retain(|(id, _)| columns.binary_search(&id.0).is_ok());
-            }
-            (!row.is_empty()).then_some(row)
-        };
-        let is_new = self.last_partition.replace(partition.clone()).as_ref() != Some(&partition);
-        let partition = is_new.then(|| (partition, static_row.as_deref().cloned().and_then(select)));
-        SentRow { partition, clustering, row: select(row) }.put(&mut self.rows);
-        self.matches += 1;
+impl Progress<'_> {
+    fn finish(self, end: Position) -> Found {
+        let RowFilter { rows, skipped_tombstones, large_row, .. } = self.filter;
+        let digest = fingerprint(&self.digests).to_le_bytes();
+        Found { rows: rows.into(), digest, skipped_tombstones, large_row, ..Found::nothing(end) }
     }
 }
 
@@ -294,7 +269,10 @@ impl<H: Host> Context<'_, H> {
                 keys.len() <= FETCH_READS_MAX && keys.iter().all(|(key, rows)| is_covered(key) && ascend(rows))
             }
         };
+        let may_narrow = level >= Level::FIVE && matches!(command.method, Method::Filter { .. });
         let is_valid = is_allowed
+            && (may_narrow || command.narrowing == Narrowing::default())
+            && command.narrowing.rows_per_partition != Some(0)
             && scope.vnodes.runs().all(|(_, last)| last.0 < bits.count())
             && !matches!(&scope.target, Target::Partition(key) if !is_covered(key))
             && scope.start.within().is_none_or(|start| is_covered(&start.partition))
@@ -302,14 +280,20 @@ impl<H: Host> Context<'_, H> {
             && command.limit_rows > 0
             && (1..=LIMIT_BYTES_MAX).contains(&command.limit_bytes);
         let malformed = |text: String| Some(Reply::Failed(FailureReason::Malformed, text));
-        let matcher = match Matcher::new(table.clone(), &command.predicates, command.now_s) {
-            Ok(matcher) if is_valid => matcher,
+        let columns = match &command.method {
+            Method::Filter { columns, .. } | Method::Fetch { columns, .. } => columns.as_deref(),
+            _ => None,
+        };
+        let checked = Matcher::new(table.clone(), &command.predicates, command.now_s)
+            .and_then(|matcher| Ok((matcher, NeededParts::new(table, columns, &command.narrowing.elements)?)));
+        let (matcher, needed) = match checked {
+            Ok(checked) if is_valid => checked,
             Ok(_) => {
                 return malformed("a search has an invalid range or limit, or is above the cluster level".to_owned());
             }
             Err(error) => return malformed(error.to_string()),
         };
-        Some(match self.host.search(id, Arc::new(SearchJob { command, matcher, bits, level }), deadline)? {
+        Some(match self.host.search(id, Arc::new(SearchJob { command, matcher, needed, bits, level }), deadline)? {
             Ok((page, cost)) => Reply::Page(page, cost, None),
             Err((reason, text)) => Reply::Failed(reason, text),
         })

@@ -17,6 +17,7 @@ use crate::requests::messages::Reply;
 use crate::requests::operation::{ReadRequest, ReadTarget};
 use crate::requests::read::search::command::{Method, Scope, SearchCommand};
 use crate::requests::read::search::inquiry::{Inquiry, Need};
+use crate::requests::read::search::narrowing::Narrowing;
 use crate::requests::read::search::position::Position;
 use crate::requests::read::search::streams::{Copyset, is_in};
 
@@ -179,6 +180,7 @@ impl<H: Host> Coordinator<'_, H> {
             let hash = read.source.keys.hash;
             let wants_live = read.staleness > read.staleness_max && read.request.table.state.level() >= Level::FOUR;
             let command = SearchCommand {
+                narrowing: Narrowing::default(),
                 table: read.request.table.table.id,
                 scope: stream.scope.clone(),
                 slices: Vec::new(),
