@@ -4,7 +4,7 @@
 # The rows that are no soaks.
 NIGHTLY_CHECKS=(
     full api plants-world plants-simulation-{1..4} build-times build-times-release configurations installed
-    fuzz-targets go-vet arm
+    fuzz-targets go-vet arm instructions
 )
 
 NIGHTLY_BUDGET_MINUTES=60
@@ -76,6 +76,13 @@ nightly_row() {
     fuzz-targets) step "$1" fuzz_targets ;;
     go-vet) row_step "$1" go -C tests/temporal vet -buildvcs=false . ;;
     arm) if can_emulate_arm; then row_step "$1" .ci/arm; else skip "$1" "needs $ARM_NEEDS"; fi ;;
+    instructions)
+        if hash valgrind 2>/dev/null || install_debian_packages valgrind; then
+            row_step "$1" .ci/run benchmark instructions --release
+        else
+            skip "$1" "needs valgrind"
+        fi
+        ;;
     *) nightly_soak "$1" ;;
     esac
 }

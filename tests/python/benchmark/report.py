@@ -92,7 +92,7 @@ def summary_row(scenario, series):
 
     cpu = both("CPU µs", CPU) | {"CPU ratio": ratios.get(CPU_RATIO, "")}
     match scenario.family:
-        case "everyday":
+        case "everyday" | "queries":
             cells = cpu
         case "stale":
             cells = {"CPU ÷ filtering scan": ratios.get(SCAN_RATIO, "")}

@@ -2,7 +2,7 @@
 
 from typing import NamedTuple
 
-from . import embeddings, everyday
+from . import embeddings, everyday, queries
 from .script import Dataset, Work
 
 
@@ -23,7 +23,7 @@ class Scenario(NamedTuple):
     cpu_goal: int | None = None  # Cassandra's CPU per operation ÷ Trefoil's, at least
     p99_goal: int | None = None  # Cassandra's p99 ÷ Trefoil's, at least
     work: Work | None = None
-    family: str | None = None  # Of `work`: everyday, stale or vectors
+    family: str | None = None  # Of `work`: everyday, queries, stale or vectors
 
     @property
     def name(self):
@@ -102,6 +102,7 @@ def scenarios(options):
         Scenario("conditional", "commit", commit, writers, cpu_goal=10),
         Scenario("conditional", "commit", hot, writers, cpu_goal=10),
         *scripted("everyday", everyday.workloads(options.everyday_rows), (depth + 3) // 4, cpu_goal=10),
+        *scripted("queries", queries.workloads(), (depth + 3) // 4, cpu_goal=5),
         *scripted("stale", everyday.stale_entries(options.changed_rows), 1),
         *scripted("vectors", searches[:1], 1, cpu_goal=1),
         *scripted("vectors", searches[1:], 1),
