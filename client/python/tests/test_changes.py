@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import trefoil_client as trefoil
-from fake_cluster import HANG, PATIENCE_S, until
+from fake_cluster import HANG, PATIENCE_S, READ, until
 from grpc import StatusCode
 
 INT = {"scalar": "SCALAR_INT"}
@@ -74,6 +74,68 @@ def test_cells_have_the_types_of_their_elements(connect, fake):
     [event] = next(connect(fake.endpoints).changes("app.t", view="mutations")).events
     assert tuple((cell.column, cell.path, cell.value, cell.deleted) for cell in event.cells) == expected
     assert fake.received["changes"][0].view == 1
+
+
+def test_ordered_keys_gaps_and_the_progress_of_snapshots(connect, fake):
+    events = [
+        {"kind": "KIND_RESET"},
+        {"kind": "KIND_DELETE_ROW", "values": [raw(b"a"), raw(1)], "ordered": {"partition": b"p", "row": b"r"}},
+        {"kind": "KIND_DELETE_RANGE", "values": [raw(b"a")], "ordered": {"after": b"a", "before": b"b"}},
+    ]
+    progress = {"followed_through_us": 5, "completed_snapshots": [3, 0], "gaps": [{"vnode": 2, "reason": 5}, {}]}
+    fake.plan["changes"] = [[{"schema": schema(), "events": events, **progress}], [{}]]
+    client = connect(fake.endpoints)
+
+    batch = next(client.changes("app.t", history_only=True, ordered_keys=True))
+    assert (batch.followed_through_us, batch.completed_snapshots) == (5, [3, 0])
+    assert batch.gaps == [trefoil.ChangeGap(vnode=2, reason="gap"), trefoil.ChangeGap(vnode=0, reason=None)]
+    assert [event.ordered for event in batch.events] == [
+        None,
+        trefoil.OrderedKeys(partition=b"p", row=b"r", after=b"", before=b""),
+        trefoil.OrderedKeys(partition=b"", row=b"", after=b"a", before=b"b"),
+    ]
+
+    next(client.changes("app.t"))
+    asked = [(sent.history_only, sent.skip_snapshot, sent.ordered_keys) for sent in fake.received["changes"]]
+    assert asked == [(True, True, True), (False, False, False)]
+
+
+def test_expiring_elements_are_named(connect, fake):
+    def numbers(*items):
+        return raw(b"".join(item.to_bytes(4, "big") for item in items))
+
+    columns = schema(l={"list": INT}, s={"set": INT}, m={"map": {"key": INT, "value": INT}}, p={"udt": "point"})
+    pair = numbers(2, 4, 7, 4, 8)
+    values = [raw(b"a"), raw(1), pair, pair, numbers(2, 4, 5, 4, 50, 4, 6, 4, 60), numbers(4, 1)]
+    times = {2: [0, 9], 3: [9, 0], 4: [8, 9], 5: [9]}
+    expiries = [{"column": column, "expires_at_s": at} for column, at in times.items()]
+    event = {"kind": "KIND_ROW", "values": values, "element_expiries": expiries}
+    fake.plan["changes"] = [[{"schema": columns, "events": [event]}]]
+
+    [event] = next(connect(fake.endpoints).changes("app.t")).events
+    assert event.element_expiries == {"l": {1: 9}, "s": {7: 9}, "m": {5: 8, 6: 9}, "p": {"x": 9}}
+
+
+def test_little_queues_ahead_of_a_consumer(fake):
+    batch_bytes = 64 << 10
+    leads = []
+    taken = 0
+
+    def batches():
+        for sent in range(500):
+            leads.append((sent - taken) * batch_bytes)
+            yield {"waiting_for": "x" * batch_bytes}
+
+    fake.plan["changes"] = [batches()]
+    with trefoil.connect(fake.endpoints) as client:
+        stream = client.changes("app.t")
+        while taken < 500:
+            next(stream)
+            taken += 1
+            # The application's work, during which the node fills the window.
+            for _ in range(4 * (taken > 400)):
+                client.execute(READ)
+    assert max(leads) <= 512 << 10
 
 
 def test_it_continues_from_the_last_cursor_in_its_region(connect, fake, caplog):

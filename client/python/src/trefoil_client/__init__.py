@@ -1,7 +1,16 @@
 """The Python client of Trefoil. Start with `connect` or `connect_async`; docs/python.md is the manual."""
 
 from ._async_client import AsyncClient, AsyncResult, connect_async
-from ._change_events import ChangeBatch, ChangedCell, ChangeEvent, ChangeKind, ChangeRange, ChangeSchema
+from ._change_events import (
+    ChangeBatch,
+    ChangedCell,
+    ChangeEvent,
+    ChangeGap,
+    ChangeKind,
+    ChangeRange,
+    ChangeSchema,
+    OrderedKeys,
+)
 from ._changes import AsyncChangeStream, ChangeStream
 from ._client import Client, Result, connect
 from ._nested import nested_dict
@@ -20,8 +29,9 @@ from .values import EMPTY, UNSET, Date, Duration, Pairs, Time, Timestamp
 
 __all__ = [
     "EMPTY", "UNSET", "AsyncChangeStream", "AsyncClient", "AsyncResult", "AuthenticationError", "BatchKind",
-    "ChangeBatch", "ChangeEvent", "ChangeKind", "ChangeOptions", "ChangeRange", "ChangeSchema", "ChangeStream",
-    "ChangedCell", "Client", "ConfigurationError", "ConnectOptions", "Consistency", "Date", "Duration", "Error",
-    "InvalidRequestError", "Options", "Pairs", "PermissionDeniedError", "Result", "Row", "SerialConsistency", "Time",
-    "Timestamp", "UnavailableError", "UnknownOutcomeError", "Values", "connect", "connect_async", "nested_dict",
+    "ChangeBatch", "ChangeEvent", "ChangeGap", "ChangeKind", "ChangeOptions", "ChangeRange", "ChangeSchema",
+    "ChangeStream", "ChangedCell", "Client", "ConfigurationError", "ConnectOptions", "Consistency", "Date", "Duration",
+    "Error", "InvalidRequestError", "Options", "OrderedKeys", "Pairs", "PermissionDeniedError", "Result", "Row",
+    "SerialConsistency", "Time", "Timestamp", "UnavailableError", "UnknownOutcomeError", "Values", "connect",
+    "connect_async", "nested_dict",
 ]  # fmt: skip

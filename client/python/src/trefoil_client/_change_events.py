@@ -1,11 +1,11 @@
 """The batches and events of a change stream, and their decoding."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Any, Literal, TypeAlias, cast, get_args
 
 from . import _proto
-from ._codecs import codec_of
+from ._codecs import codec_of, elements_of
 from ._proto import Message
 from ._rows import Row, row_class
 from ._scalars import SCALARS
@@ -55,6 +55,28 @@ class ChangedCell:
 
 
 @dataclass(slots=True, kw_only=True)
+class OrderedKeys:
+    """An event's keys as bytes, which find the rows of a deleted range whatever their types."""
+
+    partition: bytes
+    """Equal for the events of one partition."""
+    row: bytes
+    """For the events of one row, and otherwise empty. It sorts in the table's clustering order."""
+    after: bytes
+    """A "delete_range" deletes the rows for which `after < row < before`."""
+    before: bytes
+
+
+@dataclass(slots=True, kw_only=True)
+class ChangeGap:
+    """With `history_only`: rows of this vnode may have changed without an event."""
+
+    vnode: int
+    reason: str | None
+    """As for a "reset"."""
+
+
+@dataclass(slots=True, kw_only=True)
 class ChangeEvent:
     """One change; docs/changes.md explains the kinds."""
 
@@ -74,6 +96,13 @@ class ChangeEvent:
     """In the view of mutations, a deletion removes the cells with timestamps up to this one."""
     reason: str | None = None
     """The cause of a "reset", if known: "start", "replaced", "loaded", "column_dropped" or "gap"."""
+    ordered: OrderedKeys | None = None
+    """With the option `ordered_keys`, for every kind but "reset"."""
+    element_expiries: dict[str, dict[Any, int]] = field(default_factory=dict)
+    """The columns whose elements expire at different times, each with those that expire, in seconds since 1970.
+
+    An element is named by its index in a list, itself in a set, its key in a map, or the name of its field.
+    """
 
 
 @dataclass(slots=True, kw_only=True)
@@ -90,6 +119,12 @@ class ChangeBatch:
     schema: ChangeSchema
     node: str
     """The address of the node that sent the batch."""
+    followed_through_us: int = 0
+    """The watermark of the changes alone, which advances during snapshots too; 0 until the node has proven one."""
+    completed_snapshots: list[int] = field(default_factory=list)
+    """The vnodes whose snapshot ends with these events."""
+    gaps: list[ChangeGap] = field(default_factory=list)
+    """With the option `history_only`, these take the place of resets."""
 
 
 def _value(decode: Decode, value: Message) -> Any:
@@ -105,7 +140,8 @@ class _Column:
         self._fields: dict[str, Decode] = {}
 
         of = column.type
-        match of.WhichOneof("kind"):
+        self._kind = of.WhichOneof("kind")
+        match self._kind:
             case "list":
                 self._path = SCALARS["UUID"].decode
                 self._element = codec_of(column, of.list).decode
@@ -126,6 +162,13 @@ class _Column:
             name = cell.path.text or cell.path.raw.decode()
             return name, _value(self._fields[name], cell.value)
         return _value(self._path, cell.path), _value(self._element, cell.value)
+
+    def element_expiries(self, raw: bytes, expiries: list[int]) -> dict[Any, int]:
+        """Names the elements, because a Python set does not keep the order of the serialized value."""
+        names: Iterable[Any] = self._fields or range(len(expiries))
+        if self._kind in ("set", "map"):
+            names = map(self._path, elements_of(raw)[:: 2 if self._kind == "map" else 1])
+        return {name: at for name, at in zip(names, expiries, strict=False) if at}
 
 
 class Decoder:
@@ -151,6 +194,9 @@ class Decoder:
             waiting_for=message.waiting_for or None,
             schema=self._schema,
             node=node,
+            followed_through_us=message.followed_through_us,
+            completed_snapshots=message.completed_snapshots[:],
+            gaps=[ChangeGap(vnode=gap.vnode, reason=REASONS.get(gap.reason)) for gap in message.gaps],
         )
 
     def _event(self, message: Message) -> ChangeEvent:
@@ -162,6 +208,14 @@ class Decoder:
         event.timestamp_us = message.timestamp_us
         if expiries := message.expires_at_s:
             event.expires_at_s = {name: at for name, at in zip(event.row._fields, expiries, strict=True) if at}
+        for elements in message.element_expiries[:]:
+            column = self._columns[elements.column]
+            raw = message.values[elements.column].raw
+            event.element_expiries[column.name] = column.element_expiries(raw, elements.expires_at_s[:])
+
+        if message.HasField("ordered"):
+            keys = message.ordered
+            event.ordered = OrderedKeys(partition=keys.partition, row=keys.row, after=keys.after, before=keys.before)
 
         if kind == "reset":
             event.reason = REASONS.get(message.reason)

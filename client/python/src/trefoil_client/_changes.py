@@ -15,7 +15,7 @@ from grpc import StatusCode
 
 from . import _proto
 from ._change_events import ChangeBatch, Decoder
-from ._channels import LOG, Channels
+from ._channels import LOG, STREAM_OPTIONS, Channels
 from ._cluster_check import check_cluster
 from ._failures import LOST, NO_ANSWER, NO_ANSWER_TO_CHECK, REFUSED_CALL, Failure, of_call
 from ._options import ChangeOptions, check_names, choice, seconds
@@ -50,7 +50,10 @@ def _request(default_keyspace: str, table: str, options: ChangeOptions) -> Messa
             table=name,
             view=choice("view", options.get("view", "rows"), VIEWS),
             cursors=[bytes(cursor)] if isinstance(cursor, (bytes, bytearray, memoryview)) else cursor,
-            skip_snapshot=options.get("skip_snapshot"),
+            # Nodes of version 0.1.1 do not know that `history_only` implies it.
+            skip_snapshot=options.get("skip_snapshot") or options.get("history_only"),
+            history_only=options.get("history_only"),
+            ordered_keys=options.get("ordered_keys"),
             part=options.get("part"),
             parts=options.get("parts", 1),
             consumer=options.get("consumer"),
@@ -74,7 +77,7 @@ class _Call:
         self._decoder: Decoder | None = None
         self._has_expired = False
 
-        self.channel = channels.open(node.address)
+        self.channel = channels.open(node.address, settings=STREAM_OPTIONS)
         self._required_region = node.required_region
         self._channels = channels
         self._request = request

@@ -6,7 +6,7 @@ import logging
 import re
 import ssl
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -37,6 +37,10 @@ CHANNEL_OPTIONS = {
     # A retry policy from DNS could apply an increment twice.
     "grpc.service_config_disable_resolution": 1,
 }
+
+# gRPC's own window grows to megabytes, which a snapshot would fill ahead of new writes.
+STREAM_WINDOW_BYTES = 256 << 10
+STREAM_OPTIONS = CHANNEL_OPTIONS | {"grpc.http2.bdp_probe": 0, "grpc.http2.lookahead_bytes": STREAM_WINDOW_BYTES}
 
 
 def split_address(address: str) -> tuple[str, int]:
@@ -91,10 +95,10 @@ class Channels:
         self.cluster_id = cluster_id
         self.metadata += (("trefoil-cluster", cluster_id.hex()),)
 
-    def open(self, address: str, library: Any = grpc) -> Any:
+    def open(self, address: str, library: Any = grpc, settings: Mapping[str, int] = CHANNEL_OPTIONS) -> Any:
         """A channel of `grpc` or `grpc.aio`."""
         self.check_password_is_safe(address)
-        options: list[tuple[str, Any]] = list(CHANNEL_OPTIONS.items())
+        options: list[tuple[str, Any]] = list(settings.items())
         credentials = self.credentials()
         if credentials is None:
             return library.insecure_channel(f"dns:///{address}", options=options)

@@ -62,6 +62,11 @@ def _split(codecs: Iterable[Codec], raw: bytes, at: int) -> list[Any]:
     return items
 
 
+def elements_of(raw: bytes) -> list[bytes]:
+    """The serialized elements of a list or set, or the keys and values of a map in turn."""
+    return _split(itertools.repeat(SCALARS["BLOB"]), raw, LENGTH.size)
+
+
 def _elements(value: Any, expected: str, count: int | None = None) -> Collection[Any]:
     """With a `count`, positions matter, so a set is refused."""
     is_unordered = count is not None and isinstance(value, Set)

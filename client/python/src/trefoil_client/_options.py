@@ -70,6 +70,10 @@ class ChangeOptions(TypedDict, total=False):
     """The name in the status and the metrics; by default the role."""
     retry_timeout: float
     """Seconds for which failures are retried before the last one is raised; 300 by default."""
+    history_only: bool
+    """Delivers only writes: a batch's `gaps` replace all resets and snapshots. Nodes of version 0.1.1 still reset."""
+    ordered_keys: bool
+    """Sets each event's `ordered`. Nodes of version 0.1.1 ignore it."""
 
 
 class ConnectOptions(TypedDict, total=False):
