@@ -9,7 +9,7 @@ PYTHON_REQUIREMENTS=(
     'playwright==1.65.2' 'grpcio-status>=1.70' 'pytest==9.2.0' 'flit_core==4.2.0' 'mypy==2.5.0'
     'types-grpcio==1.85.0.20261028' 'types-protobuf==7.37.0.20261227' 'opentelemetry-sdk==1.46.1'
     'opentelemetry-instrumentation-grpc==0.67b1' 'griffe==2.5.0' 'pydantic==2.14.4' 'fastapi==0.170.10'
-    'uvicorn==0.58.0' 'gunicorn==27.0.1' 'gevent==26.9.0' 'freezegun==1.5.5'
+    'uvicorn==0.58.0' 'gunicorn==27.0.1' 'gevent==26.9.0' 'freezegun==1.5.5' 'confluent-kafka==2.16.2'
 )
 
 python_packages=$PWD/target/ci/python

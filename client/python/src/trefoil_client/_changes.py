@@ -70,10 +70,11 @@ def _request(default_keyspace: str, table: str, options: ChangeOptions) -> Messa
 class _Call:
     """One call. It has its own connection, so that a slow consumer delays no other request."""
 
-    def __init__(self, channels: Channels, node: Node, request: Message) -> None:
+    def __init__(self, channels: Channels, node: Node, request: Message, decoder_type: type[Decoder]) -> None:
         self.address = node.address
         self.cursors = 0
         self.stalled_s = 0.0
+        self._decoder_type = decoder_type
         self._decoder: Decoder | None = None
         self._has_expired = False
 
@@ -104,7 +105,7 @@ class _Call:
 
         try:
             if message.HasField("schema") or self._decoder is None:
-                self._decoder = Decoder(message.schema)
+                self._decoder = self._decoder_type(message.schema)
             return self._decoder.batch(message, self.address)
         except Error:
             raise
@@ -127,6 +128,8 @@ class ChangeStream:
 
     When its node fails, it continues on another one from the last cursor, so events can repeat.
     """
+
+    _decoder_type: type[Decoder] = Decoder
 
     def __init__(self, client: object, session: Session, table: str, options: ChangeOptions) -> None:
         check_names(options, ChangeOptions.__optional_keys__)
@@ -181,7 +184,7 @@ class ChangeStream:
         call = self._call
         if call is None:
             # The caller checks for a concurrent `close` before the first read.
-            self._call = _Call(self._session.channels, self._choose(), self._request)
+            self._call = _Call(self._session.channels, self._choose(), self._request, self._decoder_type)
             return None
 
         begun = monotonic()

@@ -67,6 +67,11 @@ def elements_of(raw: bytes) -> list[bytes]:
     return _split(itertools.repeat(SCALARS["BLOB"]), raw, LENGTH.size)
 
 
+def fields_of(raw: bytes) -> list[bytes | None]:
+    """The serialized fields of a tuple or user-defined value. Trailing nulls may be missing."""
+    return _split(itertools.repeat(SCALARS["BLOB"]), raw, 0)
+
+
 def _elements(value: Any, expected: str, count: int | None = None) -> Collection[Any]:
     """With a `count`, positions matter, so a set is refused."""
     is_unordered = count is not None and isinstance(value, Set)

@@ -58,6 +58,7 @@ class Routes:
         self.local = list(self._by_id.values())
         self._near = {node.id: self._by_id[node.id] for node in listed if node.id in self._by_id and node.zone == zone}
 
+        self.vnode_count: int = 1 << message.vnode_bits
         self._shift = 64 - message.vnode_bits
         self._layouts: dict[str, tuple[int, list[int]]] = {}
         for layout in message.layouts:

@@ -1,0 +1,7 @@
+"""Runs `trefoil-kafka` without its installed script."""
+
+import sys
+
+from .cli import main
+
+sys.exit(main())

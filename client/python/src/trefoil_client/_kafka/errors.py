@@ -1,0 +1,13 @@
+"""The exporter's errors and its log."""
+
+import logging
+
+LOG = logging.getLogger("trefoil_client.kafka")
+
+
+class ExportError(Exception):
+    """Ends the export. The message names the cause, and what to do."""
+
+
+class CursorExpiredError(Exception):
+    """The cursor is older than the table's retention."""

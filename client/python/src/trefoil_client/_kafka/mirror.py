@@ -1,0 +1,131 @@
+"""Applies the events of a change stream to the state file, which queues a message for each row that has changed."""
+
+import hashlib
+from collections.abc import Callable
+
+from .. import _proto
+from .._proto import Message
+from .errors import LOG, ExportError
+from .expiry import ExpiringRow, first_expiry
+from .formats import Layout
+from .schema import Schema
+from .settings import Settings
+from .state import STATIC, RowId, State
+
+KINDS = _proto.enum("ChangeEvent.Kind", "KIND_")
+ROW = KINDS["ROW"]
+HASH_BYTES = 8
+SHOWN_KEY_CHARACTERS_MAX = 500
+TOO_OLD = "the node does not send the ordered keys that trefoil-kafka needs; upgrade all nodes to 0.1.2 or later"
+
+
+def hash_of(value: bytes) -> bytes:
+    return hashlib.blake2b(value, digest_size=HASH_BYTES).digest()
+
+
+class Mirror:
+    """Serves one version of the schema. `room` gives the most bytes of key and value that a row's message may have."""
+
+    def __init__(self, state: State, schema: Schema, settings: Settings, room: Callable[[RowId], int]) -> None:
+        self._state = state
+        self._settings = settings
+        self._room = room
+        self._rows = Layout(schema, False, settings.format, settings.columns)
+        self._statics = Layout(schema, True, settings.format, settings.columns)
+
+    def apply(self, batch: Message) -> None:
+        for event in batch.events[:]:
+            self._apply(event)
+        for vnode in batch.completed_snapshots:
+            self._state.end_snapshot(vnode)
+
+    def settle(self, batch: Message) -> None:
+        """Deletes what has not survived, and what has expired. Call it after applying a batch with a cursor."""
+        self._state.delete_marked()
+        if batch.complete_through_us:
+            for vnode in self._state.open_snapshots():
+                self._state.end_snapshot(vnode)
+
+        # By this time instead of the clock, a row whose TTL was renewed has arrived before it would expire.
+        now_s = max(batch.followed_through_us, batch.complete_through_us) // 1_000_000
+        self._state.delete_expired(now_s)
+        while expired := self._state.next_expired(now_s):
+            self._expire(*expired, now_s)
+
+    def _apply(self, event: Message) -> None:
+        kind = event.kind
+        if kind == KINDS["RESET"]:
+            self._state.begin_snapshot(event.vnode)
+            return
+        if not event.HasField("ordered"):
+            raise ExportError(TOO_OLD)
+
+        keys = event.ordered
+        if kind == ROW:
+            self._put(RowId(event.vnode, keys.partition, keys.row), event, self._rows)
+        elif kind == KINDS["STATIC_ROW"]:
+            self._put(RowId(event.vnode, keys.partition, STATIC), event, self._statics)
+        elif kind == KINDS["DELETE_ROW"]:
+            self._state.delete(RowId(event.vnode, keys.partition, keys.row))
+        elif kind == KINDS["DELETE_RANGE"]:
+            self._state.mark_range(event.vnode, keys.partition, keys.after, keys.before)
+        elif kind == KINDS["DELETE_PARTITION"]:
+            self._state.mark_partition(event.vnode, keys.partition)
+        else:
+            raise ExportError(f"the event kind {kind} is unknown to this program; upgrade trefoil-client")
+
+    def _put(self, row: RowId, event: Message, layout: Layout) -> None:
+        values = [raw if (raw := value.raw) or value.HasField("raw") else None for value in event.values[:]]
+        if not layout.is_exported or not layout.exists(values):
+            self._state.delete(row)
+            return
+
+        key = layout.key(values)
+        value = layout.value(values)
+        digest = hash_of(value)
+        published = self._state.published(row)
+        if published and published[0] != key:
+            # A column or field of the primary key was renamed or added.
+            self._state.delete(row)
+        if published != (key, digest) and not self._publish(row, key, value):
+            return
+
+        expires = event.expires_at_s or event.element_expiries
+        expires_at_s, cells = first_expiry(event, values, layout) if expires else (None, None)
+        self._state.put(row, key, digest, expires_at_s, cells)
+
+    def _expire(self, row: RowId, key: bytes, cells: bytes, now_s: int) -> None:
+        layout = self._statics if row.row == STATIC else self._rows
+        expiring = ExpiringRow.load(cells)
+        values = expiring.expire(layout, now_s)
+        if values is None:
+            self._state.delete(row)
+            return
+
+        value = layout.value(values)
+        if self._publish(row, key, value):
+            next_s = expiring.next_expiry_s()
+            self._state.update(row, hash_of(value), next_s, expiring.dump() if next_s else None)
+
+    def _publish(self, row: RowId, key: bytes, value: bytes) -> bool:
+        """Returns False if the row is skipped. It is then deleted, so that the topic keeps no stale value."""
+        size = len(key) + len(value)
+        room = self._room(row)
+        if size <= room:
+            self._state.enqueue(row, key, value)
+            return True
+
+        shown = key.decode().rpartition(',"payload":')[2][:-1] if self._settings.format == "connect" else key.decode()
+        problem = (
+            f"the row {shown[:SHOWN_KEY_CHARACTERS_MAX]} of {self._settings.table} takes {size} bytes, "
+            f"but a message has room for {room}"
+        )
+        if not self._settings.skip_oversized:
+            raise ExportError(
+                f"{problem}; raise the topic's max.message.bytes, leave out large columns with --columns, "
+                "or pass --skip-oversized"
+            )
+
+        LOG.warning("%s; it is left out of the topic", problem)
+        self._state.delete(row)
+        return False
