@@ -5,8 +5,6 @@ import re
 from runner.page import Command
 from runner.reader import PATIENCE_S, Reader
 
-ELSEWHERE = {"Kafka": "kafka/broker.py"}
-
 
 def streamed_rows(reader: Reader, command: Command) -> dict[str, int]:
     """The rows that a `trefoil changes` prints until it has caught up, each with its vnode."""

@@ -61,7 +61,6 @@ def test_the_programs_of_the_manual_and_the_readme(tmp_path):
         assert len(rows) == 3
         assert run(program) == ["{time_hour:.10} {carrier} {flight} {dest}".format_map(row) for row in rows]
 
-        # tests/kafka runs the third block.
         turn_on, whole, part = "".join(blocks("docs/changes.md", "sh")[:2]).splitlines()
         cluster.run(*shlex.split(turn_on)[1:])
         [program] = blocks("docs/changes.md", "python")
