@@ -105,8 +105,8 @@ temporal        | tests/temporal/soak.py                    | kills=3 workflows=
                 | Temporal completes workflows while each node is killed in turn; needs Go, and builds Temporal | kills=1 workflows=10
 zipkin          | tests/zipkin/soak.py                      | traces=40
                 | Zipkin finds traces by annotation, tag and duration; needs Java 17 and Maven |
-kafka           | tests/kafka/soak.py                       | rounds=3 seed=1
-                | topics rebuild their tables after kills of the exporter, the nodes and the broker; needs Java 17 and Maven | rounds=1
+kafka           | tests/kafka/soak.py                       | rounds=3 seed=1 rows=200000 only= binaries=
+                | topics equal their tables after kills, Flink and Connect read them, rows a second; needs Java 17 and Maven | rounds=1 rows=20000
 kubernetes      | tests/kubernetes/soak.py                  | only= binaries=
                 | the manifest under a real control plane: rollouts, backups, a lost volume; needs root and micromamba |
 langchain       | tests/langchain/soak.py                   | texts=2000

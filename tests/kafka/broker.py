@@ -2,20 +2,24 @@
 
 import contextlib
 import os
-import shlex
 import shutil
+import struct
 import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
 
+from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, ResourceType
 from support.cql_cluster import HOST, must
-from support.manual import TARGET, blocks, until
+from support.manual import TARGET, until
 from support.maven import JVM_OPTIONS, libraries
 from support.ports import free_ports
 
 PARTITIONS = 4
 START_S = 600
+# The length and producer ID of a record batch. The length excludes itself and the offset before it.
+BATCH_HEADER = struct.Struct(">8xi31xq")
+UNCOUNTED_BYTES = 12
 SETTINGS = """\
 process.roles=broker,controller
 node.id=1
@@ -26,6 +30,12 @@ controller.quorum.voters=1@{controller}
 log.dirs={directory}/kafka
 num.partitions={partitions}
 log.cleaner.dedupe.buffer.size=2097152
+log.cleaner.backoff.ms=500
+offsets.topic.num.partitions=1
+offsets.topic.replication.factor=1
+transaction.state.log.num.partitions=1
+transaction.state.log.replication.factor=1
+transaction.state.log.min.isr=1
 """
 
 
@@ -59,6 +69,7 @@ class Broker:
         # The only variables, so that no configuration of the user applies.
         self.variables = {**kcat_variables(), "HOME": str(directory)}
         self.settings, self.log = directory / "kafka.properties", directory / "kafka.log"
+        self.logs = directory / "kafka"
         self.process: subprocess.Popen[bytes] | None = None
 
         port = free_ports(2)
@@ -86,13 +97,36 @@ class Broker:
             self.process.wait()
 
     def producer(self, topic: str) -> str:
-        """The command of the manual."""
-        command = shlex.split(*blocks("changes.md", "Kafka", "sh"))[-1]
-        assert "-b BROKER -t flights" in command
-        return command.replace("-b BROKER -t flights", f"-b {self.address} -t {topic}")
+        """A command for --exec. Unless signals are blocked, kcat reports success after SIGTERM without delivering."""
+        return rf'env --block-signal kcat -P -b {self.address} -t {topic} -K "\t" -Z -X enable.idempotence=true'
+
+    def producer_ids(self, topic: str) -> set[int]:
+        """The producers of all batches in the topic's files, aborted ones too."""
+        found = set()
+        for segment in self.logs.glob(f"{topic}-[0-9]/*.log"):
+            content, at = segment.read_bytes(), 0
+            while at < len(content):
+                length, producer_id = BATCH_HEADER.unpack_from(content, at)
+                found.add(producer_id)
+                at += UNCOUNTED_BYTES + length
+        return found
+
+    def configure(self, topic: str, settings: dict[str, str]) -> None:
+        changes = [ConfigEntry(*pair, incremental_operation=AlterConfigOpType.SET) for pair in settings.items()]
+        resource = ConfigResource(ResourceType.TOPIC, topic, incremental_configs=changes)
+        admin = self._admin()
+        admin.incremental_alter_configs([resource])[resource].result(START_S)
+
+    def delete(self, topic: str) -> None:
+        admin = self._admin()
+        admin.delete_topics([topic])[topic].result(START_S)
+        until("the topic is gone", lambda: topic not in admin.list_topics(timeout=START_S).topics)
+
+    def _admin(self) -> AdminClient:
+        return AdminClient({"bootstrap.servers": self.address, "enable.metrics.push": False})
 
     def partitions(self, topic: str) -> list[list[tuple[str, str | None]]]:
-        """The keys and values in each partition."""
+        """The committed keys and values in each partition."""
         command = ["kcat", "-C", "-b", self.address, "-t", topic, "-o", "beginning", "-e", "-f", r"%p\t%k\t%S\t%s\n"]
         # The end of a partition shows only in an empty fetch, which must fit between two writes.
         output = must([*command, "-X", "fetch.wait.max.ms=10"], env=self.variables)

@@ -1,221 +1,63 @@
-"""After kills of the exporter, the nodes and the broker, Kafka topics of several partitions rebuild their tables.
+"""Runs trefoil-kafka and `trefoil changes --exec` on three nodes and a real Kafka broker, and follows docs/kafka.md.
 
-One topic has vnode keys, and its table gets every kind of deletion and a TRUNCATE. The other has row keys.
-Needs Java 17 and Maven, which downloads Kafka, and kcat, which is downloaded on Debian.
+Needs a JDK 17 and Maven, which downloads Kafka and Flink's decoders, and kcat, which is downloaded on Debian.
 
-    rounds=3    how often the exporters, each node and the broker are killed
-    seed=1      selects the writes
+    rounds=3       how often the kills are repeated
+    seed=1         selects the writes
+    rows=200000    the size of the table whose export is timed
+    only=          some of the parts manual, decoders, kills, rate and exec, separated by commas
+    binaries=      the directory of trefoil and trefoild, such as target/release
 """
 
-import contextlib
-import json
-import random
 import signal
-import subprocess
 import sys
-import time
-from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
-from functools import partial
-from typing import Any
+from pathlib import Path
 
-from broker import Broker, kafka
-from support.cql_cluster import HOST, Dev, dev
-from support.manual import until
+import decoding
+import kills
+import page
+import piped
+import rate
+from broker import kafka
+from support.cql_cluster import dev
+from support.manual import BINARIES
 
-NODES = (1, 2, 3)
-PATIENCE_S = 600
-COLUMNS = "(p int, c int, v text, PRIMARY KEY (p, c)) WITH changes_kept_s = 86400"
-
-Rows = dict[tuple[int, int], dict[str, Any]]
+PARTS = ("manual", "decoders", "kills", "rate", "exec")
 
 
-def is_in_range(c: int, event: dict[str, Any]) -> bool:
-    start, end = event["from"], event["to"]
-    is_after_start = not start or c >= start["prefix"][0] + start["exclusive"]
-    return is_after_start and (not end or c <= end["prefix"][0] - end["exclusive"])
-
-
-def applied(messages: list[tuple[str, str | None]]) -> Rows:
-    """The rows of a topic with vnode keys."""
-    vnodes: dict[str, Rows] = {}
-    for vnode, value in messages:
-        assert value, f"vnode {vnode} has a tombstone"
-        event, rows = json.loads(value), vnodes.setdefault(vnode, {})
-        op, row = event["op"], event["after"] or event["before"]
-        if op == "reset":
-            rows.clear()
-        elif op in ("r", "u"):
-            rows[row["p"], row["c"]] = row
-        elif op == "d":
-            rows.pop((row["p"], row["c"]), None)
-        else:
-            assert op in ("delete_partition", "delete_range"), event
-            for p, c in list(rows):
-                if p == row["p"] and (op == "delete_partition" or is_in_range(c, event)):
-                    del rows[p, c]
-    return {key: row for rows in vnodes.values() for key, row in rows.items()}
-
-
-def compacted(messages: list[tuple[str, str | None]]) -> Rows:
-    """The rows of a topic with row keys: the last value of each key."""
-    rows = (json.loads(value)["after"] for value in dict(messages).values() if value is not None)
-    return {(row["p"], row["c"]): row for row in rows}
-
-
-def trefoil(cluster: Dev) -> list[str]:
-    endpoints = ",".join(f"{HOST}:{cluster.port + 10 * (node - 1)}" for node in NODES)
-    return [str(cluster.binaries / "trefoil"), "--endpoint", endpoints]
-
-
-class Exporter:
-    """Exports the table app.by_KEY to the topic KEY."""
-
-    def __init__(self, cluster: Dev, broker: Broker, key: str) -> None:
-        self.cluster, self.broker, self.key = cluster, broker, key
-        self.table = f"app.by_{key}"
-        self.cursor, self.log = cluster.directory / f"{key}.cursor", cluster.directory / f"{key}.log"
-        # The first run is killed by its own command, before it saves a cursor for the first group.
-        self.start(then=" && kill -9 $PPID")
-
-    def start(self, *options: str, then: str = "") -> None:
-        delivery = ["--cursor", self.cursor, "--key", self.key, "--exec", self.broker.producer(self.key) + then]
-        command = [*trefoil(self.cluster), "changes", self.table, *delivery, *options]
-        with self.log.open("a") as log:
-            streams = {"stdin": subprocess.DEVNULL, "stdout": log, "stderr": log}
-            self.process = subprocess.Popen(command, env=self.broker.variables, **streams)
-
-    def kill(self) -> None:
-        assert self.process.poll() is None, f"the exporter of {self.table} has ended"
-        self.process.kill()
-        self.process.wait()
-
-    def close(self) -> None:
-        self.process.terminate()
-        self.process.wait(PATIENCE_S)
-        print(f"== {self.log.name}", *self.log.read_text().splitlines()[-10:], sep="\n", file=sys.stderr)
-
-    def has_delivered(self, marker: str) -> bool:
-        assert self.process.poll() is None, f"the exporter of {self.table} has ended"
-        return any(marker in (value or "") for _, value in self.broker.messages(self.key))
-
-    def check(self) -> int:
-        """Stops, catches up, and compares the topic with the table. Returns the number of messages."""
-        self.process.terminate()
-        assert self.process.wait(PATIENCE_S) == 0
-
-        rows = map(json.loads, self.cluster.trefoil("scan", self.table, "--consistency", "ALL").splitlines())
-        table = {(row["p"], row["c"]): row for row in rows}
-        self.start("--until-caught-up")
-        assert self.process.wait(PATIENCE_S) == 0
-
-        partitions = self.broker.partitions(self.key)
-        assert all(partitions), f"a partition of the topic {self.key} is empty"
-        messages = [message for partition in partitions for message in partition]
-        topic = compacted(messages) if self.key == "row" else applied(messages)
-        differing = [(table.get(key), topic.get(key)) for key in table | topic if table.get(key) != topic.get(key)]
-        assert table and not differing, f"{len(differing)} rows of {self.table} differ in the topic: {differing[:10]}"
-        return len(messages)
-
-
-class Load:
-    """Writes and deletes rows. It moves on to new partitions, so that later writes do not hide a lost event."""
-
-    def __init__(self, cluster: Dev, exporters: list[Exporter], seed: int) -> None:
-        self.cluster, self.exporters, self.random, self.steps = cluster, exporters, random.Random(seed), 0
-
-    def run(self, statements: list[str]) -> None:
-        """Repeats a script until all of it is acknowledged."""
-        run = partial(subprocess.run, [*trefoil(self.cluster), "cql"], text=True, timeout=PATIENCE_S)
-        until("the writes succeed", lambda: run(input=";\n".join(statements)).returncode == 0)
-
-    def statement(self, key: str) -> str:
-        p, c, choice = self.steps + self.random.randrange(4), self.random.randrange(8), self.random.random()
-        if choice < 0.75:
-            return f"INSERT INTO app.by_{key} (p, c, v) VALUES ({p}, {c}, 'é\t\"{choice}\n')"
-        rows = [f"AND c = {c}"] if key == "row" else [f"AND c = {c}", f"AND c > {c}", f"AND c <= {c}", ""]
-        return f"DELETE FROM app.by_{key} WHERE p = {p} {self.random.choice(rows)}"
-
-    def step(self) -> None:
-        self.steps += 1
-        self.run([self.statement(key) for key in ("vnode", "row") * 15])
-
-    def during(self, action: Callable[[], Any]) -> Any:
-        with ThreadPoolExecutor(1) as pool:
-            running = pool.submit(action)
-            until("the step ends", lambda: self.step() or running.done(), 2 * PATIENCE_S)
-            return running.result()
-
-    def until_delivered(self) -> None:
-        """Goes on until each topic has a row that is written now."""
-        for exporter in self.exporters:
-            marker = f"marker {time.monotonic_ns()}"
-            self.run([f"INSERT INTO {exporter.table} (p, c, v) VALUES ({-self.steps}, 0, '{marker}')"])
-            self.during(partial(until, "the marker arrives", partial(exporter.has_delivered, marker), PATIENCE_S))
-
-
-def kill_everything(cluster: Dev, broker: Broker, load: Load) -> None:
-    for node in NODES:
-        for exporter in load.exporters:
-            load.during(exporter.kill)
-            exporter.start()
-        load.until_delivered()
-
-        for action in ("kill", "heal"):
-            load.during(partial(cluster.trefoil, "chaos", action, f"--node={node}", f"--dir={cluster.directory}/dev"))
-            load.until_delivered()
-        cluster.until_alive(len(NODES), among=NODES)
-
-    load.during(broker.kill)
-    for exporter in load.exporters:
-        assert load.during(partial(exporter.process.wait, PATIENCE_S)) == 1
-        assert "the command of --exec failed" in exporter.log.read_text().splitlines()[-1]
-    load.during(broker.start)
-    for exporter in load.exporters:
-        exporter.start()
-    load.until_delivered()
-
-
-def soak(rounds: int, seed: int) -> None:
-    with dev("--vnodes", "64") as cluster, kafka(cluster.directory) as broker, contextlib.ExitStack() as stack:
-        cluster.until_alive(len(NODES), among=NODES)
-        schema = f"CREATE KEYSPACE app; CREATE TABLE app.by_vnode {COLUMNS}; CREATE TABLE app.by_row {COLUMNS};"
-        cluster.trefoil("schema", "apply", "-", input=schema)
-        exporters: list[Exporter] = []
-        load = Load(cluster, exporters, seed)
-        for _ in range(40):
-            load.step()
-
-        for key in ("vnode", "row"):
-            exporters.append(exporter := Exporter(cluster, broker, key))
-            stack.callback(exporter.close)
-            assert exporter.process.wait(PATIENCE_S) == -signal.SIGKILL
-
-        # The repeated snapshot lacks these rows, but the topic has them.
-        delivered = list(compacted(broker.messages("row")))
-        assert delivered
-        load.run([f"DELETE FROM app.by_row WHERE p = {p} AND c = {c}" for p, c in delivered[::2]])
-
-        for _ in range(rounds):
-            for exporter in exporters:
-                exporter.start()
-            load.until_delivered()
-            # It comes first, so that its snapshot cannot hide what a kill has lost.
-            load.during(partial(cluster.trefoil, "cql", "TRUNCATE app.by_vnode"))
-            kill_everything(cluster, broker, load)
-            print(json.dumps({"messages": {exporter.key: exporter.check() for exporter in exporters}}), flush=True)
+def soak(parts: list[str], binaries: Path, rounds: int, seed: int, rows: int) -> None:
+    with dev("--vnodes", "64", "--demo", binaries=binaries) as cluster, kafka(cluster.directory) as broker:
+        cluster.until_alive(len(piped.NODES), among=piped.NODES)
+        cluster.trefoil("cql", "CREATE KEYSPACE app")
+        checks = {
+            "manual": lambda: page.check(cluster, broker),
+            "decoders": lambda: decoding.check(cluster, broker),
+            "kills": lambda: kills.check(cluster, broker, rounds, seed),
+            "rate": lambda: rate.measure(cluster, broker, rows),
+            "exec": lambda: piped.check(cluster, broker, rounds, seed),
+        }
+        for part in parts:
+            print(f"== {part}", flush=True)
+            checks[part]()
 
 
 def main() -> None:
-    options = {"rounds": 3, "seed": 1}
+    numbers = {"rounds": 3, "seed": 1, "rows": 200_000}
+    parts = list(PARTS)
+    binaries = BINARIES
     for key, _, value in (argument.partition("=") for argument in sys.argv[1:]):
-        if key not in options or not value.isdigit() or int(value) == 0:
-            sys.exit(f"expected rounds= or seed= with a positive number, found {key}={value}\n\n{__doc__}")
-        options[key] = int(value)
+        if key in numbers and value.isdigit() and int(value) > 0:
+            numbers[key] = int(value)
+        elif key == "only" and set(value.split(",")) <= set(PARTS):
+            parts = [part for part in PARTS if part in value.split(",")]
+        elif key == "binaries" and Path(value, "trefoild").exists():
+            binaries = Path(value)
+        else:
+            sys.exit(f"cannot use {key}={value}\n\n{__doc__}")
 
     # Stop the servers also when this process is terminated.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
-    soak(**options)
+    soak(parts, binaries.absolute(), **numbers)
 
 
 if __name__ == "__main__":
