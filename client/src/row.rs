@@ -1,15 +1,21 @@
 //! The rows of a result, and access to their columns by name.
 
+pub(crate) mod packed;
+
+use std::borrow::Cow;
+use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use trefoil::model::value::{normalised, validate};
 use trefoil::model::{Column, ColumnKind, Table, Type, Value};
+use trefoil_proto::convert::value::{null, raw};
 use trefoil_proto::v1::value::Kind;
 use trefoil_proto::v1::{self, InvalidDetail};
 
 use crate::error::{Error, Result};
 use crate::value::{FromValue, read};
+use packed::PackedRows;
 
 /// The names and types of the columns of a result.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -77,12 +83,38 @@ pub struct ElementMetadata {
 
 /// A row of a result. A [`Select`](crate::Select) returns the key columns, then the other selected columns; a
 /// [`Query`](crate::Query) returns the columns of its statement.
+#[derive(Clone)]
+pub struct Row(Values);
+
+#[derive(Clone)]
+enum Values {
+    Separate(WireRow),
+    /// `first` is the index of its first value in the page.
+    Packed {
+        page: Arc<PackedRows>,
+        first: usize,
+    },
+}
+
 #[derive(Debug, Clone, PartialEq)]
-pub struct Row {
+struct WireRow {
     heading: Arc<Heading>,
     wire: v1::Row,
     /// The entry of [`v1::ReadPage::row_markers`], if the page has them.
     marker: Option<Box<v1::Cell>>,
+}
+
+impl PartialEq for Row {
+    fn eq(&self, other: &Row) -> bool {
+        self.separate() == other.separate()
+    }
+}
+
+impl fmt::Debug for Row {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let WireRow { heading, wire, marker } = &*self.separate();
+        formatter.debug_struct("Row").field("heading", heading).field("wire", wire).field("marker", marker).finish()
+    }
 }
 
 /// A type that can be built from a row; see [`Row::into_typed`]. Derive it to read columns by name. A tuple of up to 16
@@ -127,7 +159,7 @@ impl Row {
                 format!("a row has {found:?} (partition key, clustering, other) values, expected {expected:?}");
             return Err(Error::Column { column: String::new(), reason });
         }
-        Ok(Row { heading: heading.clone(), wire, marker: None })
+        Ok(Row(Values::Separate(WireRow { heading: heading.clone(), wire, marker: None })))
     }
 
     /// A row of a statement's result. Its values have no metadata, so they are kept like those of a key.
@@ -137,17 +169,24 @@ impl Row {
 
     /// Attaches the row's entry of [`v1::ReadPage::row_markers`].
     pub fn with_marker(self, marker: Option<v1::Cell>) -> Row {
-        Row { marker: marker.map(Box::new), ..self }
+        let row = match self.0 {
+            Values::Separate(row) => row,
+            Values::Packed { .. } => self.separate().into_owned(),
+        };
+        Row(Values::Separate(WireRow { marker: marker.map(Box::new), ..row }))
     }
 
     /// The names and types of the row's columns.
     pub fn heading(&self) -> &Heading {
-        &self.heading
+        match &self.0 {
+            Values::Separate(row) => &row.heading,
+            Values::Packed { page, .. } => &page.heading,
+        }
     }
 
     /// Whether the row holds only the static columns of its partition. Its clustering columns are then null.
     pub fn is_static_only(&self) -> bool {
-        self.wire.static_only
+        self.wire_row().is_some_and(|row| row.wire.static_only)
     }
 
     /// Returns a column as `T`. Null is an error unless `T` is an `Option` or a collection. A stored zero-length value
@@ -157,14 +196,14 @@ impl Row {
     }
 
     fn get_at<T: FromValue>(&self, at: usize) -> Result<T> {
-        let (name, ty) = &self.heading.columns[at];
+        let (name, ty) = &self.heading().columns[at];
         read(Some(ty), self.value_at(at)?).map_err(|reason| Error::Column { column: name.clone(), reason })
     }
 
     /// The indexes of the columns, if there are exactly `N`.
     fn indexes<const N: usize>(&self) -> Result<[usize; N]> {
-        if self.heading.columns.len() != N {
-            let names: Vec<&str> = self.heading.columns().map(|(name, _)| name).collect();
+        if self.heading().columns.len() != N {
+            let names: Vec<&str> = self.heading().columns().map(|(name, _)| name).collect();
             let reason = format!("a tuple of {N} does not match the columns {}", names.join(", "));
             return Err(Error::Column { column: String::new(), reason });
         }
@@ -179,9 +218,7 @@ impl Row {
     /// Returns the write timestamp and TTL of a column. `None` if the column is null or part of the key, or if the read
     /// did not request metadata.
     pub fn metadata(&self, name: &str) -> Result<Option<CellMetadata>> {
-        let keys = self.heading.partition + self.heading.clustering;
-        let cell = self.position(name)?.checked_sub(keys).and_then(|at| self.wire.cells.get(at));
-        Ok(cell.and_then(metadata_of))
+        Ok(self.cell_at(self.position(name)?).and_then(metadata_of))
     }
 
     /// Returns the write timestamp and TTL of the row marker, which an insert leaves so that the row exists without any
@@ -190,16 +227,15 @@ impl Row {
     pub fn marker(&self) -> Result<Option<CellMetadata>> {
         let reason = "the response has no row markers; they need a read with elements and upgraded nodes";
         let missing = || Error::Column { column: "*".to_owned(), reason: reason.to_owned() };
-        self.marker.as_deref().map(metadata_of).ok_or_else(missing)
+        self.wire_row().and_then(|row| row.marker.as_deref()).map(metadata_of).ok_or_else(missing)
     }
 
     /// Returns the metadata of each element of a non-frozen column, in the order of its value, omitting null fields of
     /// a user-defined type. Empty if the column has no elements or the read did not request them.
     pub fn elements(&self, name: &str) -> Result<Vec<ElementMetadata>> {
-        let keys = self.heading.partition + self.heading.clustering;
         let at = self.position(name)?;
-        let Some(cell) = at.checked_sub(keys).and_then(|at| self.wire.cells.get(at)) else { return Ok(Vec::new()) };
-        let ty = path_type(&self.heading.columns[at].1);
+        let Some(cell) = self.cell_at(at) else { return Ok(Vec::new()) };
+        let ty = path_type(&self.heading().columns[at].1);
         let fault = |reason: String| Error::Column { column: name.to_owned(), reason };
         let element = |element: &v1::CellElement| {
             let Some(Kind::Raw(bytes)) = element.path.as_ref().and_then(|path| path.kind.as_ref()) else {
@@ -215,7 +251,7 @@ impl Row {
 
     /// Returns all columns in the order of the heading; `None` is null.
     pub fn values(&self) -> Result<Vec<Option<Value>>> {
-        (0..self.heading.columns.len()).map(|at| self.value_at(at)).collect()
+        (0..self.heading().columns.len()).map(|at| self.value_at(at)).collect()
     }
 
     /// Converts the row with [`FromRow`].
@@ -224,34 +260,67 @@ impl Row {
     }
 
     fn position(&self, name: &str) -> Result<usize> {
-        let found = self.heading.columns.iter().position(|(column, _)| column == name);
+        let found = self.heading().columns.iter().position(|(column, _)| column == name);
         found.ok_or_else(|| Error::Column {
             column: name.to_owned(),
             reason: "not in the result; check its name and the selected columns".to_owned(),
         })
     }
 
+    #[inline]
     fn value_at(&self, at: usize) -> Result<Option<Value>> {
-        let Some(bytes) = self.bytes_at(at) else { return Ok(None) };
-        let (name, ty) = &self.heading.columns[at];
-        Value::decode(ty, &bytes).map_err(|error| Error::Column { column: name.clone(), reason: error.to_string() })
+        let (name, ty) = &self.heading().columns[at];
+        let decoded = match self.raw_at(at) {
+            Some((memory, bytes)) if ty.is_scalar() => Value::decode_within(ty, memory, bytes),
+            _ => self.bytes_at(at).map_or(Ok(None), |bytes| Value::decode(ty, &bytes)),
+        };
+        decoded.map_err(|error| Error::Column { column: name.clone(), reason: error.to_string() })
     }
 
     fn bytes_at(&self, at: usize) -> Option<Bytes> {
-        let (partition, keys) = (self.heading.partition, self.heading.partition + self.heading.clustering);
-        let value = if at < partition {
-            self.wire.partition.get(at)
-        } else if at < keys {
-            self.wire.clustering.get(at - partition)
-        } else {
-            self.wire.cells.get(at - keys).and_then(|cell| cell.value.as_ref())
+        let bytes = self.raw_at(at).map(|(memory, bytes)| memory.slice_ref(bytes))?;
+        // The result of a statement writes out the trailing null fields of user-defined values, which `Value` omits.
+        let ty = &self.heading().columns[at].1;
+        let is_padded = !ty.is_scalar() && validate(ty, &bytes).is_err();
+        is_padded.then(|| normalised(ty, bytes.clone()).ok()).flatten().or(Some(bytes))
+    }
+
+    /// A value as it has arrived, and the memory that holds it.
+    #[inline]
+    fn raw_at(&self, at: usize) -> Option<(&Bytes, &[u8])> {
+        let wire = match &self.0 {
+            Values::Packed { page, first } => return Some((&page.bytes, page.value(first + at)?)),
+            Values::Separate(row) => &row.wire,
+        };
+        let value = match (at.checked_sub(self.heading().partition), self.cell_at(at)) {
+            (None, _) => wire.partition.get(at),
+            (_, Some(cell)) => cell.value.as_ref(),
+            (Some(at), None) => wire.clustering.get(at),
         };
         // The client requests values only in raw form.
         let Kind::Raw(bytes) = value?.kind.as_ref()? else { return None };
-        // The result of a statement writes out the trailing null fields of user-defined values, which `Value` omits.
-        let ty = &self.heading.columns[at].1;
-        let is_padded = !ty.is_scalar() && validate(ty, bytes).is_err();
-        is_padded.then(|| normalised(ty, bytes.clone()).ok()).flatten().or_else(|| Some(bytes.clone()))
+        Some((bytes, bytes))
+    }
+
+    /// The cell of a column that is not part of the key.
+    fn cell_at(&self, at: usize) -> Option<&v1::Cell> {
+        let WireRow { heading, wire, .. } = self.wire_row()?;
+        wire.cells.get(at.checked_sub(heading.partition + heading.clustering)?)
+    }
+
+    fn wire_row(&self) -> Option<&WireRow> {
+        if let Values::Separate(row) = &self.0 { Some(row) } else { None }
+    }
+
+    /// The row in the form in which it is compared and printed.
+    fn separate(&self) -> Cow<'_, WireRow> {
+        let heading = match &self.0 {
+            Values::Separate(row) => return Cow::Borrowed(row),
+            Values::Packed { page, .. } => page.heading.clone(),
+        };
+        let value = |at| self.raw_at(at).map_or_else(null, |(memory, bytes)| raw(memory.slice_ref(bytes)));
+        let wire = v1::Row { partition: (0..heading.columns.len()).map(value).collect(), ..v1::Row::default() };
+        Cow::Owned(WireRow { heading, wire, marker: None })
     }
 }
 

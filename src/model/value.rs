@@ -157,16 +157,23 @@ impl Value {
     /// The value of CQL bytes of a `ty`. Empty bytes are legal in storage for every type; for all but ascii, text and
     /// blob they have no typed value: `Ok(None)`. Sets and maps come in their order, user-defined types with all fields.
     pub fn decode(ty: &Type, bytes: &Bytes) -> Result<Option<Value>> {
+        Value::decode_within(ty, bytes, bytes)
+    }
+
+    /// The same for `bytes` that lie in `memory`, which only blobs and composite values share.
+    #[doc(hidden)]
+    #[inline]
+    pub fn decode_within(ty: &Type, memory: &Bytes, bytes: &[u8]) -> Result<Option<Value>> {
         validate(ty, bytes)?;
         if bytes.is_empty() && !ty.has_empty_value() {
             return Ok(None);
         }
         if !ty.is_scalar() {
-            return Value::decode_parts(ty, bytes);
+            return Value::decode_parts(ty, &memory.slice_ref(bytes));
         }
         Ok(Some(match ty {
-            Type::Ascii | Type::Text => Value::Text(String::from_utf8_lossy(bytes).into_owned()),
-            Type::Blob => Value::Blob(bytes.clone()),
+            Type::Ascii | Type::Text => Value::Text(str::from_utf8(bytes).unwrap_or_default().to_owned()),
+            Type::Blob => Value::Blob(memory.slice_ref(bytes)),
             Type::Boolean => Value::Boolean(bytes[0] != 0),
             Type::TinyInt
             | Type::SmallInt

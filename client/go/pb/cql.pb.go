@@ -29,7 +29,7 @@ type RowForm int32
 const (
 	// In ResultRow.values, in the typed fields; see VALUE_FORM_TYPED.
 	RowForm_ROW_FORM_TYPED RowForm = 0
-	// In ResultRow.values, as `raw` or `null`. This is the cheapest form.
+	// In ResultRow.values, as `raw` or `null`. This is the cheapest form; see also ExecuteRequest.packs_rows.
 	RowForm_ROW_FORM_RAW RowForm = 1
 	// In ResultRow.json.
 	RowForm_ROW_FORM_JSON RowForm = 2
@@ -243,8 +243,11 @@ type ExecuteRequest struct {
 	// The client will retry this write because Prepare called it idempotent. If a schema change has made that untrue, the
 	// call fails with NOT_FOUND and applies nothing; prepare the statement again.
 	ExpectsIdempotent bool `protobuf:"varint,20,opt,name=expects_idempotent,json=expectsIdempotent,proto3" json:"expects_idempotent,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// With ROW_FORM_RAW: return ExecuteResponse.packed_rows, which is cheaper than `rows`. Nodes of version 0.1.1
+	// ignore it.
+	PacksRows     bool `protobuf:"varint,21,opt,name=packs_rows,json=packsRows,proto3" json:"packs_rows,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ExecuteRequest) Reset() {
@@ -424,6 +427,13 @@ func (x *ExecuteRequest) GetExpectsIdempotent() bool {
 	return false
 }
 
+func (x *ExecuteRequest) GetPacksRows() bool {
+	if x != nil {
+		return x.PacksRows
+	}
+	return false
+}
+
 // INSERT, UPDATE and DELETE statements that run like one BEGIN BATCH statement.
 type StatementBatch struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -580,6 +590,9 @@ type ExecuteResponse struct {
 	Stamp int64 `protobuf:"zigzag64,7,opt,name=stamp,proto3" json:"stamp,omitempty"`
 	// After a write: the timestamp used for changes that set none, in microseconds.
 	TimestampUs int64 `protobuf:"zigzag64,8,opt,name=timestamp_us,json=timestampUs,proto3" json:"timestamp_us,omitempty"`
+	// With ExecuteRequest.packs_rows, instead of `rows`: the raw values, row after row. Each follows its length as a
+	// big-endian int32, which is -1 for null.
+	PackedRows []byte `protobuf:"bytes,9,opt,name=packed_rows,json=packedRows,proto3" json:"packed_rows,omitempty"`
 	// With ExecuteRequest.trace: the ID for Traces.GetTrace. Empty below cluster level 3.
 	TraceId       string `protobuf:"bytes,820,opt,name=trace_id,json=traceId,proto3" json:"trace_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -670,6 +683,13 @@ func (x *ExecuteResponse) GetTimestampUs() int64 {
 		return x.TimestampUs
 	}
 	return 0
+}
+
+func (x *ExecuteResponse) GetPackedRows() []byte {
+	if x != nil {
+		return x.PackedRows
+	}
+	return nil
 }
 
 func (x *ExecuteResponse) GetTraceId() string {
@@ -1363,7 +1383,7 @@ var File_trefoil_v1_cql_proto protoreflect.FileDescriptor
 const file_trefoil_v1_cql_proto_rawDesc = "" +
 	"\n" +
 	"\x14trefoil/v1/cql.proto\x12\n" +
-	"trefoil.v1\x1a\x17trefoil/v1/errors.proto\x1a\x16trefoil/v1/types.proto\"\xe7\a\n" +
+	"trefoil.v1\x1a\x17trefoil/v1/errors.proto\x1a\x16trefoil/v1/types.proto\"\x86\b\n" +
 	"\x0eExecuteRequest\x12\x12\n" +
 	"\x04text\x18\x01 \x01(\tR\x04text\x12\x1f\n" +
 	"\vprepared_id\x18\x02 \x01(\fR\n" +
@@ -1390,7 +1410,9 @@ const file_trefoil_v1_cql_proto_rawDesc = "" +
 	"\x05unset\x18\x11 \x03(\rR\x05unset\x120\n" +
 	"\x05batch\x18\x12 \x01(\v2\x1a.trefoil.v1.StatementBatchR\x05batch\x12 \n" +
 	"\vtraceparent\x18\x13 \x01(\tR\vtraceparent\x12-\n" +
-	"\x12expects_idempotent\x18\x14 \x01(\bR\x11expectsIdempotent\x1aQ\n" +
+	"\x12expects_idempotent\x18\x14 \x01(\bR\x11expectsIdempotent\x12\x1d\n" +
+	"\n" +
+	"packs_rows\x18\x15 \x01(\bR\tpacksRows\x1aQ\n" +
 	"\x10NamedValuesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12'\n" +
 	"\x05value\x18\x02 \x01(\v2\x11.trefoil.v1.ValueR\x05value:\x028\x01B\x17\n" +
@@ -1413,7 +1435,7 @@ const file_trefoil_v1_cql_proto_rawDesc = "" +
 	"\x05unset\x18\x05 \x03(\rR\x05unset\x1aQ\n" +
 	"\x10NamedValuesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12'\n" +
-	"\x05value\x18\x02 \x01(\v2\x11.trefoil.v1.ValueR\x05value:\x028\x01\"\xdf\x02\n" +
+	"\x05value\x18\x02 \x01(\v2\x11.trefoil.v1.ValueR\x05value:\x028\x01\"\x80\x03\n" +
 	"\x0fExecuteResponse\x122\n" +
 	"\acolumns\x18\x01 \x03(\v2\x18.trefoil.v1.ResultColumnR\acolumns\x12)\n" +
 	"\x04rows\x18\x02 \x03(\v2\x15.trefoil.v1.ResultRowR\x04rows\x12!\n" +
@@ -1422,7 +1444,9 @@ const file_trefoil_v1_cql_proto_rawDesc = "" +
 	"\bkeyspace\x18\x05 \x01(\tR\bkeyspace\x12=\n" +
 	"\rschema_change\x18\x06 \x01(\v2\x18.trefoil.v1.SchemaChangeR\fschemaChange\x12\x14\n" +
 	"\x05stamp\x18\a \x01(\x12R\x05stamp\x12!\n" +
-	"\ftimestamp_us\x18\b \x01(\x12R\vtimestampUs\x12\x1a\n" +
+	"\ftimestamp_us\x18\b \x01(\x12R\vtimestampUs\x12\x1f\n" +
+	"\vpacked_rows\x18\t \x01(\fR\n" +
+	"packedRows\x12\x1a\n" +
 	"\btrace_id\x18\xb4\x06 \x01(\tR\atraceId\"}\n" +
 	"\fResultColumn\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12$\n" +

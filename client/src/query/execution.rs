@@ -148,6 +148,7 @@ impl Query {
             unpaged: self.is_unpaged,
             paging_state: self.paging_state.clone(),
             row_form: RowForm::Raw.into(),
+            packs_rows: true,
             columns_id: self.prepared.as_ref().map(|prepared| prepared.columns_id.clone()).unwrap_or_default(),
             serial_consistency: self.serial_consistency.into(),
             serial_read: self.serial_read.into(),

@@ -230,7 +230,7 @@ impl Query {
 
     /// Collects all rows in memory. Use [`Query::stream`] for large results.
     pub async fn all(self) -> Result<Vec<Row>> {
-        self.stream().try_collect().await
+        self.collect(Ok).await
     }
 
     /// Like [`Query::one`], but converts the row with [`FromRow`].
@@ -240,7 +240,21 @@ impl Query {
 
     /// Like [`Query::all`], but converts each row with [`FromRow`].
     pub async fn all_as<T: FromRow + Send + 'static>(self) -> Result<Vec<T>> {
-        self.stream_as::<T>().try_collect().await
+        self.collect(Row::into_typed).await
+    }
+
+    async fn collect<T>(mut self, convert: impl Fn(Row) -> Result<T>) -> Result<Vec<T>> {
+        let mut all = Vec::new();
+        loop {
+            let QueryPage { rows, paging_state, .. } = Box::pin(self.fetch()).await?;
+            all.reserve(rows.len());
+            for row in rows {
+                all.push(convert(row)?);
+            }
+
+            let Some(state) = paging_state else { return Ok(all) };
+            self.paging_state = state;
+        }
     }
 
     /// Streams the rows. Each page is a separate request with its own choice of node and its own retries.

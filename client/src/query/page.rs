@@ -7,7 +7,7 @@ use trefoil_proto::convert::types::result_column_to_model;
 use trefoil_proto::v1::{ExecuteResponse, ResultColumn, SchemaChange};
 
 use crate::error::{Error, Result};
-use crate::row::{Heading, Row};
+use crate::row::{Heading, Row, packed};
 
 /// The result of a statement, or one page of it.
 #[derive(Debug, Clone, PartialEq)]
@@ -47,6 +47,10 @@ impl QueryPage {
             response;
         let mut rows = Vec::new();
         let kind = match (heading(columns)?.or_else(|| known.cloned()), schema_change) {
+            (Some(heading), _) if !response.packed_rows.is_empty() => {
+                rows = packed::unpack(&heading, response.packed_rows)?;
+                ResultKind::Rows(heading)
+            }
             (Some(heading), _) => {
                 rows = found.into_iter().map(|row| Row::of_values(&heading, row.values)).collect::<Result<_>>()?;
                 ResultKind::Rows(heading)

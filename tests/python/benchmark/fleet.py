@@ -14,7 +14,7 @@ import time
 from collections.abc import Callable, Iterator
 
 import trefoil_client
-from support.cql_cluster import HOST, Dev, dev
+from support.cql_cluster import HOST, Dev, dev, must
 from support.manual import until
 
 from . import common
@@ -78,7 +78,10 @@ def ledger_of(cluster: Dev) -> Iterator[Ledger]:
 
 
 def json_lines(cluster: Dev, *words: object) -> list[dict]:
-    return [json.loads(line) for line in cluster.trefoil("--json", *map(str, words)).splitlines()]
+    """Asks node 1, or node 2 once that is killed."""
+    endpoints = f"{HOST}:{cluster.port},{HOST}:{cluster.port + 10}"
+    printed = must([cluster.binaries / "trefoil", "--endpoint", endpoints, "--json", *map(str, words)])
+    return [json.loads(line) for line in printed.splitlines()]
 
 
 def live_nodes(cluster: Dev) -> list[dict]:
@@ -121,10 +124,6 @@ def back_up(cluster: Dev, options: argparse.Namespace) -> float:
     before = metric(cluster, "backup_file_bytes_total")
     cluster.trefoil("backup", "create", "--wait")
     return max(growth(cluster, "backup_file_bytes_total", before)) / (options.rate << 20)
-
-
-def audit_changes(cluster: Dev) -> None:
-    cluster.trefoil("repair", "start", "--wait", "--incremental")
 
 
 def audit(cluster: Dev, options: argparse.Namespace) -> float:
@@ -195,7 +194,6 @@ def operate(cluster: Dev, options: argparse.Namespace, ledger: Ledger) -> Iterat
     backed_up = ledger.acknowledged.copy()
     yield timed("back up", lambda: back_up(cluster, options))
     yield timed("audit", lambda: audit(cluster, options))
-    yield timed("audit what has changed", lambda: audit_changes(cluster))
 
     yield timed("restore", lambda: restore(cluster, options, "bench.kv"))
     restore(cluster, options, "fleet.ledger")

@@ -11,6 +11,7 @@ import re
 import shlex
 import shutil
 import subprocess
+import sys
 import tempfile
 import time
 from collections.abc import Iterator
@@ -65,7 +66,8 @@ def counted(binaries: Path) -> Iterator[Counted]:
     with tempfile.TemporaryDirectory() as name:
         scratch = Path(name)
         options = ["--tool=callgrind", "--quiet", "--trace-children=yes", "--instr-atstart=no", "--fair-sched=yes"]
-        command = ["valgrind", *options, f"--callgrind-out-file={scratch}/%p", str(binaries / "trefoild")]
+        valgrind = [sys.executable, "-P", str(Path(__file__).with_name("without_auxv.py")), "valgrind"]
+        command = [*valgrind, *options, f"--callgrind-out-file={scratch}/%p", str(binaries / "trefoild")]
         (scratch / "trefoild").write_text(f'#!/bin/sh\nexec {shlex.join(command)} "$@"\n')
         (scratch / "trefoild").chmod(0o755)
         (scratch / "trefoil").symlink_to(binaries / "trefoil")

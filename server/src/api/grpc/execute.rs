@@ -112,6 +112,7 @@ impl Executor {
     ) -> Result<Bound> {
         let unknown_form = |_| Error::invalid(format!("row_form {} is not a form of rows", request.row_form));
         reply.form = v1::RowForm::try_from(request.row_form).map_err(unknown_form)?;
+        reply.packs_rows = request.packs_rows && reply.form == v1::RowForm::Raw;
 
         let length = request.request_id.len();
         if length > REQUEST_ID_BYTES_MAX {

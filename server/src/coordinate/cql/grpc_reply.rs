@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{BufMut, Bytes};
 use prost::Message;
 use tokio::sync::OwnedSemaphorePermit;
 use tonic::Code;
 use trefoil::model::value::normalised;
 use trefoil::model::{Stamp, Timestamp};
-use trefoil_cql::execution::{ColumnSpec, Rows};
+use trefoil_cql::execution::{ColumnSpec, EncodedRows, Rows};
 use trefoil_cql::system::{ChangeKind, SchemaChange, SchemaObject};
 use trefoil_cql::{Error, ErrorKind, json};
 use trefoil_proto::convert::{types, value};
@@ -32,6 +32,7 @@ pub(crate) struct GrpcReply {
     /// How long the client waits, if it has said so.
     pub(crate) timeout: Option<Duration>,
     pub(crate) form: RowForm,
+    pub(crate) packs_rows: bool,
     /// Whether the client knows the columns of the result.
     pub(crate) omits_columns: bool,
     /// Held until the answer.
@@ -52,6 +53,7 @@ impl GrpcReply {
             reply,
             timeout,
             form,
+            packs_rows: false,
             omits_columns: false,
             permit: None,
             recording: None,
@@ -68,8 +70,19 @@ impl GrpcReply {
     }
 
     pub(super) fn send(self, result: StatementResult, warnings: Vec<String>) {
-        let (stamp, timestamp_us) = (self.stamp, self.timestamp_us.unwrap_or(0));
-        let mut response = v1::ExecuteResponse { warnings, stamp, timestamp_us, ..v1::ExecuteResponse::default() };
+        self.send_with(result, v1::ExecuteResponse { warnings, ..v1::ExecuteResponse::default() });
+    }
+
+    pub(super) fn send_encoded_rows(self, rows: EncodedRows, warnings: Vec<String>) {
+        if !self.packs_rows {
+            return self.send(StatementResult::Rows(rows.into_rows()), warnings);
+        }
+        let response = v1::ExecuteResponse { warnings, packed_rows: rows.values.into(), ..Default::default() };
+        self.send_with(StatementResult::Rows(rows.head), response);
+    }
+
+    fn send_with(self, result: StatementResult, mut response: v1::ExecuteResponse) {
+        (response.stamp, response.timestamp_us) = (self.stamp, self.timestamp_us.unwrap_or(0));
         match result {
             StatementResult::Void => {}
             StatementResult::Keyspace(keyspace) => response.keyspace = keyspace,
@@ -120,8 +133,12 @@ impl GrpcReply {
         if !self.omits_columns {
             response.columns = encode_columns(&rows.columns);
         }
-        let encoded = rows.iter().map(|values| encode_row(&rows.columns, values, self.form));
-        response.rows = encoded.collect::<Result<_, _>>().map_err(encode_error)?;
+        if !self.packs_rows {
+            let encoded = rows.iter().map(|values| encode_row(&rows.columns, values, self.form));
+            response.rows = encoded.collect::<Result<_, _>>().map_err(encode_error)?;
+        } else if !rows.is_empty() {
+            response.packed_rows = pack(&rows.values);
+        }
         response.paging_state = rows.paging_state.unwrap_or_default();
         check_size(response.encoded_len())
     }
@@ -136,6 +153,15 @@ fn check_size(bytes: usize) -> Result<(), v1::Error> {
     let text =
         format!("the result takes {bytes} bytes, but a message holds {limit}; use paging, or select fewer columns");
     Err(v1::Error::new(Code::OutOfRange, text, Outcome::NotApplied))
+}
+
+fn pack(values: &[Option<Bytes>]) -> Bytes {
+    let mut out = Vec::with_capacity(values.iter().map(|value| 4 + value.as_ref().map_or(0, Bytes::len)).sum());
+    for value in values {
+        out.put_i32(value.as_ref().map_or(-1, |bytes| bytes.len() as i32));
+        out.put_slice(value.as_deref().unwrap_or_default());
+    }
+    out.into()
 }
 
 fn encode_row(columns: &[ColumnSpec], values: &[Option<Bytes>], form: RowForm) -> Result<v1::ResultRow, Error> {

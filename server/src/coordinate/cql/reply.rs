@@ -106,11 +106,12 @@ impl Reply {
 
     /// Answers with rows and the warnings.
     pub(super) fn send_encoded_rows(self, mut rows: EncodedRows) {
-        let Reply { destination: Destination::Native(reply), mut warnings } = self else {
-            return self.send(StatementResult::Rows(rows.into_rows()));
-        };
+        let Reply { destination, mut warnings } = self;
         warnings.append(&mut rows.head.warnings);
-        reply.send_encoded_rows(&rows, &warnings);
+        match destination {
+            Destination::Native(reply) => reply.send_encoded_rows(&rows, &warnings),
+            Destination::Grpc(reply) => reply.send_encoded_rows(rows, warnings),
+        }
     }
 
     /// Answers with an error.
