@@ -177,9 +177,11 @@ def costs(cluster: Dev) -> dict[str, str]:
 
 @contextlib.contextmanager
 def started(options: argparse.Namespace, nodes: int, spares: int, *shape: object) -> Iterator[Dev]:
-    rates = {f"TREFOIL_{name}": str(options.rate) for name in RATE_SETTINGS}
+    settings = {f"TREFOIL_{name}": str(options.rate) for name in RATE_SETTINGS}
+    # After a backup, a new replica waits this long once, which would hide the time of its copy.
+    settings["TREFOIL_REPLICATION_CLOSED_BEHIND_S"] = "5"
     words = [*shape, "--spares", spares, "--vnodes", options.vnodes]
-    with dev(*words, binaries=options.binaries, nodes=nodes + spares, **rates) as cluster:
+    with dev(*words, binaries=options.binaries, nodes=nodes + spares, **settings) as cluster:
         until("all nodes are alive", lambda: len(live_nodes(cluster)) == nodes + spares)
         cluster.trefoil("cql", "CREATE KEYSPACE fleet")
         yield cluster

@@ -1,7 +1,8 @@
 """Counts the instructions that three nodes spend on each request, under valgrind's callgrind.
 
-A busy machine does not disturb the counts. They omit the kernel's work, and what idle nodes would have done meanwhile.
-Each node's profile of each workload stays in --dir, for `callgrind_annotate`.
+The counts omit the kernel's work, and what idle nodes would have done meanwhile. They overstate large copies, and
+SHA-256, which valgrind makes the nodes compute in software. Each node's profile of each workload stays in --dir, for
+`callgrind_annotate`.
 """
 
 import argparse
@@ -21,16 +22,19 @@ from support.cql_cluster import dev, must
 from support.manual import ROOT, TARGET
 
 from . import common, everyday, measure, queries
-from .clients import Driver, require_success, script_source
+from .clients import Driver, script_source
 from .clusters import Trefoil
 from .script import Work
 
 NODES = 3
 RELEASE = "fe99cf10"
-IDLE_SAMPLE_S = 2
+IDLE_SAMPLE_S = 1
+WARM_UPS_MAX = 30
+# An upload on a timer would count for whichever workload runs then.
+NO_TIMERS = {"TREFOIL_BACKUP_LOG_EVERY_S": "3600", "TREFOIL_BACKUP_CHECKPOINT_EVERY_MIN": "0"}
 NUMBERS = [
     ("--seconds", 3, "length of the run of each workload"),
-    ("--in-flight", 16, "requests in flight"),
+    ("--in-flight", 8, "requests in flight"),
     ("--everyday-rows", 2000, "rows or map entries in a table of everyday work; a multiple of 1,000"),
 ]
 
@@ -72,7 +76,7 @@ def counted(binaries: Path) -> Iterator[Counted]:
         (scratch / "trefoild").chmod(0o755)
         (scratch / "trefoil").symlink_to(binaries / "trefoil")
 
-        with dev("--zones", str(NODES), binaries=scratch) as running:
+        with dev("--zones", str(NODES), binaries=scratch, **NO_TIMERS) as running:
             running.until_alive(NODES, among=range(1, NODES + 1))
             cluster = Counted(running, NODES, "periodic")
             cluster.dumps = scratch
@@ -84,20 +88,22 @@ def count(driver: Driver, work: Work, profile: Path, options: argparse.Namespace
     cluster: Counted = driver.cluster
     with script_source(work.table, work.step) as source:
 
-        def run(seconds: int) -> int:
-            done = driver.ask(script={"source": source, "in_flight": options.in_flight, "seconds": seconds})
-            require_success(work.table, done)
-            return done["ops"]
+        def run(seconds: int) -> dict:
+            return driver.ask(script={"source": source, "in_flight": options.in_flight, "seconds": seconds})
 
-        run(1)
+        # While valgrind translates new code, nodes can stall for long enough to lose each other.
+        warm_ups = (run(1) for _ in range(WARM_UPS_MAX))
+        next((done for done in warm_ups if not done["errors"] and done["ops"] > 2 * options.in_flight), None)
         cluster.take_count()
         began = time.monotonic()
         time.sleep(IDLE_SAMPLE_S)
         idle_rate = cluster.take_count() / (time.monotonic() - began)
 
         began = time.monotonic()
-        requests = run(options.seconds)
-        return (cluster.take_count(profile) - idle_rate * (time.monotonic() - began)) / requests
+        done = run(options.seconds)
+        if done["errors"]:
+            sys.exit(f"{done['errors']} requests of '{work.kind}' failed, the last with: {done['last_error']}")
+        return (cluster.take_count(profile) - idle_rate * (time.monotonic() - began)) / done["ops"]
 
 
 def name_of(work: Work) -> str:
