@@ -82,8 +82,10 @@ PLANTS = [
     fault(11, "the watermark of a change stream rests on one replica",
           ("src/feed/outlook.rs", "times[(times.len() - 1) / 2]", "if PLANTED { times[times.len() - 1] } else { @ }")),
     fault(12, "a cursor moves past changes whose rows could not be read",
-          ("src/feed/gateway/reads.rs", "state.deliveries.pop_front();",
-           "if PLANTED { state.progress.told.join(&delivery.told); } @")),
+          ("src/feed/gateway/reads.rs", "deliveries.pop_front();\n                self.replica(replica)",
+           """let failed = deliveries.pop_front().expect("it was read");
+              if PLANTED { self.vnode(vnode).progress.told.join(&failed.told); }
+              self.replica(replica)""")),
 
     # These lie just outside an excuse of excuses.rs.
     fault(13, "reads fail while one of three replicas is down",
