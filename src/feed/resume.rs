@@ -8,6 +8,7 @@ use super::cursor::{Cursor, Progress, View};
 use super::{FeedError, Outlook};
 use crate::model::cold::CollectMap;
 use crate::model::{Stamp, Vnode};
+use crate::received::told::Told;
 
 /// What a consumer asks for.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,6 +40,12 @@ impl Subscription {
         for bytes in &self.cursors {
             let Cursor { stream, vnodes: saved, .. } = self.checked(bytes, outlook)?;
             for (vnode, mut progress) in saved.into_iter().filter(|(vnode, _)| vnodes.binary_search(vnode).is_ok()) {
+                // Version 0.1.1 forgot the IDs of a vnode that awaits a reset, and let it wait for any time.
+                let is_forgotten = progress.is_due() && progress.told == Told::default();
+                if is_forgotten && outlook.check_age(&progress, 0, wall).is_err() {
+                    progress.through = Stamp(0);
+                }
+
                 outlook.check_age(&progress, 0, wall)?;
                 progress.through = progress.through.min(wall);
                 progress.adapt(&stream, &outlook.stream, resets(vnode), self.may_reread());

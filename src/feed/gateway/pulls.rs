@@ -181,7 +181,7 @@ impl Gateway {
         let has_gap = !self.outlook.keeps(progress.settled, GAP_GRACE_S, now.wall);
         // One snapshot suffices once every replica has all of them.
         let is_reconciled = rest == Rest::Nothing && self.outlook.keeps(reconciled, LAG_GRACE_S, now.wall);
-        let ends_gap = has_gap && is_reconciled && !self.expects_rereads(vnode);
+        let ends_gap = has_gap && is_reconciled;
         let needs_notes = self.expects_rereads(vnode) || !self.vnodes[&vnode].unread_notes.is_empty();
         if (has_gap || needs_notes) && !ends_gap {
             settled = progress.settled;

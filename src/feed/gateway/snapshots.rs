@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use super::schedule::Step;
 use super::{Action, Gateway, Now, PullTicket, ReadTicket, Work};
-use crate::feed::cursor::{ResetReason, Stage, View};
+use crate::feed::cursor::{ResetReason, Stage};
 use crate::feed::pull::VnodeChanges;
 use crate::model::{Instant, NodeId, Stamp, Vnode};
 use crate::received::told::Told;
@@ -144,8 +144,10 @@ impl Gateway {
             return None;
         }
 
-        // Mutations get their reset when the scan starts, because the tombstones in the set may be purged by then.
-        let reset = if self.view == View::Rows && !self.is_history_only { self.take_reset(vnode) } else { None };
+        // Mutations get their reset when the scan starts, because the tombstones in the set may be purged by then. So
+        // does a consumer that has rows to lose.
+        let is_new = self.vnodes[&vnode].progress.stage == Stage::Due { reason: ResetReason::Start };
+        let reset = if is_new && self.may_reread { self.take_reset(vnode) } else { None };
         self.restart_snapshot(vnode);
         reset
     }

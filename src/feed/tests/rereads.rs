@@ -88,13 +88,14 @@ fn rereads_outlast_the_call_while_a_replica_is_down() {
 }
 
 #[test]
-fn an_audit_that_outlasts_the_notes_ends_in_a_reset() {
+fn a_doubt_that_outlasts_the_notes_causes_one_reset() {
     let mut model = Model::following(1);
     begin_doubt(&mut model);
     model.heal(0, ALL);
     pass(&mut model, 60);
-    assert!(model.resets.is_empty());
+    model.assert_mirrored();
 
+    model.heal(0, ALL);
     end_doubt(&mut model);
     model.run(5_000);
     model.assert_mirrored();

@@ -150,11 +150,33 @@ fn a_consumer_of_the_history_gets_gaps_instead_of_resets_and_snapshots() {
 }
 
 #[test]
-fn a_cursor_that_awaits_a_reset_expires_like_any_other() {
-    let mut model = Model::following(1);
-    open_gaps(&mut model);
-    let saved = subscription(&[model.cursor()]);
+fn a_cursor_that_awaits_a_reset_expires_unless_it_lists_no_ids() {
+    for lists_ids in [true, false] {
+        let mut model = Model::following(1);
+        if lists_ids {
+            model.write(0, ALL);
+            model.run(500);
+        }
+        open_gaps(&mut model);
+        let saved = subscription(&[model.cursor()]);
 
-    model.stall(u64::from(KEPT_S) * 1_000);
-    assert!(matches!(model.open(&saved), Err(FeedError::Expired(_))));
+        model.stall(u64::from(KEPT_S) * 1_000);
+        assert_eq!(matches!(model.open(&saved), Err(FeedError::Expired(_))), lists_ids);
+    }
+}
+
+#[test]
+fn a_stream_that_was_off_resets_only_a_few_vnodes_at_a_time() {
+    let mut model = Model::following(100);
+    write_backlog(&mut model, 100);
+    model.run(5_000);
+
+    model.outlook.stream.number += 1;
+    model.update();
+    while model.resets.is_empty() {
+        model.run(10);
+    }
+    assert!(model.resets.len() <= 64);
+    model.run(10_000);
+    model.assert_mirrored();
 }

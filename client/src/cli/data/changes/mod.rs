@@ -24,6 +24,9 @@ use crate::cli::connection::global::Global;
 use crate::cli::terminal::error::{Error, Result};
 use crate::cli::terminal::interrupt::Interrupt;
 
+/// As for any call that has had a batch.
+const RETRY_AFTER_REOPENING: std::time::Duration = std::time::Duration::from_secs(300);
+
 /// Arguments of `trefoil changes`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -153,7 +156,7 @@ impl Changes {
         if self.history_only {
             request = request.history_only();
         }
-        let without_cursor = request.clone();
+        let without_cursor = request.clone().retry_for(RETRY_AFTER_REOPENING);
         let resume = Box::new(move |cursor| without_cursor.clone().cursor(cursor).batches());
 
         for cursor in &relay.position.cursors {
