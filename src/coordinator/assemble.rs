@@ -201,10 +201,11 @@ impl Assembler {
     }
 
     /// The rows that the next command asks for. Only a new command can skip the rest of a partition, so with a limit
-    /// per partition the commands of a scan stay small among wide partitions, and double among narrow ones.
-    pub(crate) fn command_rows(&self, target: &Target) -> u32 {
+    /// per partition commands stay small among wide partitions, and double among narrow ones. One that
+    /// `starts_partition`, and reads no other, needs nothing beyond the limit.
+    pub(crate) fn command_rows(&self, starts_partition: bool) -> u32 {
         let limit = self.limits.rows_per_partition.unwrap_or(u32::MAX);
-        let beyond = if matches!(target, Target::Scan(_)) { SEEK_ROWS.saturating_add(self.narrow_rows) } else { 0 };
+        let beyond = if starts_partition { 0 } else { SEEK_ROWS.saturating_add(self.narrow_rows) };
         self.wanted().min(limit.saturating_add(beyond))
     }
 
@@ -240,6 +241,16 @@ impl Assembler {
             }
         }
         Ok(self.after_answer(answer.end))
+    }
+
+    /// The same for the answer to a command for `target`. Nothing follows the end of a single partition.
+    pub(crate) fn take_of(&mut self, target: &Target, answer: ReadAnswer) -> Result<Next> {
+        Ok(match (self.take(answer)?, target) {
+            (Next::ReadAfter(PagePosition { row: RowPosition::End, .. }), Target::Partition(_)) => {
+                self.after_answer(PageEnd::Complete)
+            }
+            (next, _) => next,
+        })
     }
 
     /// What [`Assembler::take`] would return for the first answer of a page, if the page would then consist of all

@@ -461,8 +461,9 @@ fn every_decoder_has_a_target() {
 }
 
 /// Sources that only call decoders of others, or are the reader itself that all of them use.
-const ELSEWHERE: [&str; 17] = [
+const ELSEWHERE: [&str; 18] = [
     "src/archive/batches.rs",
+    "src/codec/row/select.rs",
     "src/codec/varint.rs",
     "src/coordinator/assemble.rs",
     "src/index/view_keys.rs",

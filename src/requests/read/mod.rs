@@ -169,7 +169,9 @@ impl<H: Host> Coordinator<'_, H> {
         let purged_below = self.purged_below(table, &target);
         let command = Arc::new(ReadCommand {
             table: table.table.id,
-            limit_rows: session.assembler.command_rows(&target),
+            limit_rows: session
+                .assembler
+                .command_rows(matches!(target, Target::Partition(_)) && session.after.is_none()),
             target,
             slices,
             direction: session.request.direction,
@@ -291,7 +293,7 @@ impl<H: Host> Coordinator<'_, H> {
         if let (Receiver::Host(reader), Ok(answer)) = (&session.reader, &answer) {
             self.node.host.on_command_answered(reader, command, answer);
         }
-        match answer.and_then(|answer| session.assembler.take(answer)) {
+        match answer.and_then(|answer| session.assembler.take_of(&command.target, answer)) {
             Ok(_) if self.misses_row(&session) => self.fail_read(session, Failure::schema_behind()),
             Ok(Next::ReadAfter(position)) => {
                 session.continue_after(position);

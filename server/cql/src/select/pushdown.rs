@@ -62,19 +62,22 @@ impl Pushdown {
             narrowing.rows_per_partition = select.matches_per_partition(page.per_partition).filter(|_| may_limit);
             narrowing.elements = select.needs.ranges(&options.context(&meter));
         }
-        let (is_limited, is_narrowed) = (narrowing.rows_per_partition.is_some(), narrowing != Narrowing::default());
+        let is_narrowed = narrowing != Narrowing::default();
         // Only a new plain read can skip the rest of a group.
         if pushed.is_empty() && page.nearest.is_none() && !is_narrowed && (!is_scan || page.may_skip(select)) {
             return Ok(None);
         }
 
+        let is_indexed = pushed.first().is_some_and(|first| can_look_up(first));
+        // The candidates of an index are not limited.
+        let is_limited = narrowing.rows_per_partition.is_some() && !is_indexed;
         let can_rank = is_complete && pushed.len() < Filter::PREDICATES_MAX;
         let is_exact = is_complete
             && matches!(select.grouping, Grouping::None)
             && page.nearest.is_none()
             && (is_limited || (page.per_partition.is_none() && !select.needs_first_row_only()));
         let filter = Filter {
-            is_indexed: pushed.first().is_some_and(|first| can_look_up(first)),
+            is_indexed,
             predicates: pushed.iter().map(|predicate| predicate.test.clone()).collect(),
             columns: select.needs.columns.clone(),
             narrowing,

@@ -3,16 +3,18 @@
 //! **Invariant:** digests cover all that decides the result. So a narrowed row keeps its deletions and one live cell,
 //! and a row that is not visible stays whole. If narrowed rows are equal, then merging the replicas would give them too.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 
 use crate::codec::EncodedRow;
 use crate::codec::entry::{Entries, Trust, put_entry};
 use crate::codec::row::is_visible_at;
 use crate::codec::row::select::{Selector, put_selected};
-use crate::codec::row::view::{Part, RowView};
+use crate::codec::row::view::{CellView, Part, RowView};
 use crate::codec::wire::wire_struct;
 use crate::model::value::{compare, validate};
-use crate::model::{ColumnId, Fragment, Page, PartitionHeader, Stream, Table, Type};
+use crate::model::{ColumnId, Fragment, LiveColumns, Page, PartitionHeader, Stream, Table, Type};
 use crate::{Error, Result};
 
 /// What a result needs less than whole partitions and columns of.
@@ -58,7 +60,7 @@ pub(super) struct NeededParts {
 }
 
 enum Keys {
-    /// Equal keys have equal bytes.
+    /// For types whose equal keys have equal bytes.
     One(Bytes),
     Between(Type, Option<Bytes>, Option<Bytes>),
 }
@@ -80,12 +82,18 @@ impl NeededParts {
             };
             first.iter().chain(last).try_for_each(|bound| validate(key, bound))?;
             Ok(match first {
-                Some(only) if first == last => (*column, Keys::One(only.clone())),
+                // All NaNs are one key.
+                Some(only) if first == last && !matches!(**key, Type::Float | Type::Double) => {
+                    (*column, Keys::One(only.clone()))
+                }
                 _ => (*column, Keys::Between(Type::clone(key), first.clone(), last.clone())),
             })
         };
+        // A column that the table does not have must not keep a narrowed row visible.
+        let all = || table.columns.iter().map(|column| column.id).collect::<BTreeSet<_>>().into_iter().collect();
+        let listed = columns.map(|ids| ids.iter().copied().map(ColumnId).collect());
         Ok(NeededParts {
-            columns: columns.map(|ids| ids.iter().copied().map(ColumnId).collect()),
+            columns: listed.or_else(|| (!ranges.is_empty()).then(all)),
             ranges: ranges.iter().map(check).collect::<Result<_>>()?,
         })
     }
@@ -95,7 +103,7 @@ impl NeededParts {
     }
 
     /// The page whose digest replicas compare. Without ranges it stays whole, because hashing is cheaper than copying.
-    pub(super) fn narrow(&self, page: Page, now_s: i64) -> Result<Page> {
+    pub(super) fn narrow(&self, page: Page, live: &LiveColumns, now_s: i64) -> Result<Page> {
         if self.ranges.is_empty() {
             return Ok(page);
         }
@@ -105,7 +113,7 @@ impl NeededParts {
         while let Some(mut fragment) = entries.next()? {
             if let Fragment::Row(_, row) | Fragment::Partition(PartitionHeader { static_row: Some(row), .. }) =
                 &mut fragment
-                && let Some(narrowed) = self.narrow_row(row.bytes(), now_s)?
+                && let Some(narrowed) = self.narrow_row(row.bytes(), live, now_s)?
             {
                 *row = EncodedRow::trusted(narrowed.into());
             }
@@ -115,17 +123,18 @@ impl NeededParts {
     }
 
     /// `None` if the row is not visible.
-    fn narrow_row(&self, row: &[u8], now_s: i64) -> Result<Option<Vec<u8>>> {
+    fn narrow_row(&self, row: &[u8], live: &LiveColumns, now_s: i64) -> Result<Option<Vec<u8>>> {
         let mut out = Vec::new();
         put_selected(&mut out, row, self)?;
         if !out.is_empty() && is_visible_at(&out, now_s)? {
             return Ok(Some(out));
         }
 
+        let counts = |cell: &CellView<'_>| cell.is_live_at(now_s) && live.contains(cell.column);
         for part in RowView::new(row)?.parts {
             let with_cell = match part? {
-                Part::Cell(cell) if cell.is_live_at(now_s) => WithCell(self, cell.column, None),
-                Part::Element(path, cell) if cell.is_live_at(now_s) => WithCell(self, cell.column, Some(path)),
+                Part::Cell(cell) if counts(&cell) => WithCell(self, cell.column, None),
+                Part::Element(path, cell) if counts(&cell) => WithCell(self, cell.column, Some(path)),
                 _ => continue,
             };
             out.clear();

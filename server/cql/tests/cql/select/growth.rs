@@ -2,8 +2,9 @@
 
 use proptest::prelude::{ProptestConfig, proptest};
 use trefoil::metadata::Level;
+use trefoil_cql::execution::BoundValue;
 
-use crate::bench::{Bench, Node};
+use crate::bench::{Bench, Node, lines};
 
 const TABLE: &str = "CREATE TABLE t (k int, g int, c int, s int STATIC, v int, m map<int, int>, e set<int>, \
     sm map<int, int> STATIC, PRIMARY KEY (k, g, c))";
@@ -80,6 +81,16 @@ fn a_selection_returns_no_more_from_collections_of_a_hundred_times_the_size() {
             assert!(small == large && large.0 == 1 && large.2 < 150, "{text}: {small:?} and {large:?}");
         }
     }
+}
+
+#[test]
+fn every_nan_selects_the_same_element() {
+    let mut bench = Bench { searches: true, ..Bench::new("CREATE TABLE f (k int PRIMARY KEY, m map<double, int>)") };
+    bench.run("INSERT INTO f (k, m) VALUES (1, {NaN: 7, 1: 8})");
+
+    let nan = BoundValue::Bytes(0xfff8_0000_0000_0001_u64.to_be_bytes().to_vec().into());
+    let rows = bench.execute("SELECT m[?] FROM f WHERE k = 1", bench.options(vec![nan])).unwrap().unwrap();
+    assert_eq!(lines(&rows), ["7"]);
 }
 
 proptest! {

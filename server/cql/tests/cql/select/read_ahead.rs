@@ -18,6 +18,15 @@ fn small_partitions_share_their_round_trips() {
 }
 
 #[test]
+fn a_limit_per_partition_costs_no_further_round_trip() {
+    for rows in [1, 3, 100] {
+        let bench = &mut grid(10, rows);
+        assert_eq!(bench.rows(&select(10, "PER PARTITION LIMIT 1")).len(), 10);
+        assert_eq!(bench.node.command_groups(), [1, 9], "{rows} rows in each");
+    }
+}
+
+#[test]
 fn partitions_beyond_the_limit_are_not_read() {
     let bench = &mut grid(20, 10);
     for (limit, groups) in [(10, &[1][..]), (35, &[1, 3])] {

@@ -219,7 +219,7 @@ impl SearchJob {
     /// Takes in one page, and returns where the read continues.
     fn filter_page(&self, read: &ReadCommand, page: Page, progress: &mut Progress<'_>) -> Result<Option<PagePosition>> {
         let page_bytes = page.entries.len();
-        let page = self.needed.narrow(page, read.now_s)?;
+        let page = self.needed.narrow(page, &self.matcher.live, read.now_s)?;
         if let Method::Filter { purged_below, wants_digest: true, .. } | Method::Fetch { purged_below, .. } =
             self.command.method
         {
