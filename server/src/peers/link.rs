@@ -44,8 +44,8 @@ const BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from
 /// How often each side says that it is there.
 pub(super) const PING_INTERVAL: Duration = Duration::from_micros(trefoil::liveness::HEARTBEAT_US);
 
-/// How often a link checks whether its peer is still there. Every second check coincides with a heartbeat.
-const LOOK: Duration = Duration::from_millis(250);
+/// How often a link checks whether its peer is still there. [`LinkWatch`] takes a gap of 250 ms for its own pause.
+const LOOK: Duration = Duration::from_millis(100);
 
 /// A link that is not standing disconnects after this many heartbeats without an operation: a minute.
 const IDLE_PINGS_MAX: u32 = 120;
