@@ -83,7 +83,7 @@ pub struct ElementMetadata {
 
 /// A row of a result. A [`Select`](crate::Select) returns the key columns, then the other selected columns; a
 /// [`Query`](crate::Query) returns the columns of its statement.
-#[derive(Clone)]
+#[derive(Clone, PartialEq)]
 pub struct Row(Values);
 
 #[derive(Clone)]
@@ -104,15 +104,28 @@ struct WireRow {
     marker: Option<Box<v1::Cell>>,
 }
 
-impl PartialEq for Row {
-    fn eq(&self, other: &Row) -> bool {
+impl Values {
+    /// The form in which a row is compared and printed.
+    fn separate(&self) -> Cow<'_, WireRow> {
+        let (page, first) = match self {
+            Values::Separate(row) => return Cow::Borrowed(row),
+            Values::Packed { page, first } => (page, *first),
+        };
+        let value = |at| page.value(first + at).map_or_else(null, |bytes| raw(page.bytes.slice_ref(bytes)));
+        let wire = v1::Row { partition: (0..page.heading.columns.len()).map(value).collect(), ..v1::Row::default() };
+        Cow::Owned(WireRow { heading: page.heading.clone(), wire, marker: None })
+    }
+}
+
+impl PartialEq for Values {
+    fn eq(&self, other: &Values) -> bool {
         self.separate() == other.separate()
     }
 }
 
 impl fmt::Debug for Row {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let WireRow { heading, wire, marker } = &*self.separate();
+        let WireRow { heading, wire, marker } = &*self.0.separate();
         formatter.debug_struct("Row").field("heading", heading).field("wire", wire).field("marker", marker).finish()
     }
 }
@@ -171,7 +184,7 @@ impl Row {
     pub fn with_marker(self, marker: Option<v1::Cell>) -> Row {
         let row = match self.0 {
             Values::Separate(row) => row,
-            Values::Packed { .. } => self.separate().into_owned(),
+            packed @ Values::Packed { .. } => packed.separate().into_owned(),
         };
         Row(Values::Separate(WireRow { marker: marker.map(Box::new), ..row }))
     }
@@ -310,17 +323,6 @@ impl Row {
 
     fn wire_row(&self) -> Option<&WireRow> {
         if let Values::Separate(row) = &self.0 { Some(row) } else { None }
-    }
-
-    /// The row in the form in which it is compared and printed.
-    fn separate(&self) -> Cow<'_, WireRow> {
-        let heading = match &self.0 {
-            Values::Separate(row) => return Cow::Borrowed(row),
-            Values::Packed { page, .. } => page.heading.clone(),
-        };
-        let value = |at| self.raw_at(at).map_or_else(null, |(memory, bytes)| raw(memory.slice_ref(bytes)));
-        let wire = v1::Row { partition: (0..heading.columns.len()).map(value).collect(), ..v1::Row::default() };
-        Cow::Owned(WireRow { heading, wire, marker: None })
     }
 }
 
