@@ -33,6 +33,7 @@ const FILES: &[&str] = &[
     "trefoil/v1/peer.proto",
     "trefoil/v1/question.proto",
     "trefoil/v1/restore.proto",
+    "trefoil/v1/revert.proto",
     "trefoil/v1/rewind.proto",
     "trefoil/v1/ring.proto",
     "trefoil/v1/settings.proto",

@@ -30,6 +30,15 @@ pub mod partitions {
     };
 }
 
+/// The decisions of a revert.
+pub mod revert {
+    pub use crate::codec::tag::Reversal;
+    pub use crate::requests::compensation::Compensation;
+    pub use crate::restore::revert::{
+        Batches, Collector, Interval, Mutations, Obstacle, PartitionHistory, PartitionLog, RowFix, Survey, Touched,
+    };
+}
+
 /// What a load changes in old data, and how an undo decides that.
 pub mod adapt {
     pub use crate::restore::adapter::{Adaptation, Adapter};

@@ -1,11 +1,12 @@
-//! The call that puts single partitions back as they were at an earlier time.
+//! The calls that put single partitions back as they were at an earlier time, and that revert a window of writes.
 
 use futures_util::{Stream, TryStreamExt, stream};
 use tokio::sync::mpsc;
-use tonic::{Code, Status};
+use tonic::{Code, Response, Status, Streaming};
 use trefoil_proto::MESSAGE_BYTES_MAX;
 use trefoil_proto::v1::partition_rewind_client::PartitionRewindClient;
-use trefoil_proto::v1::{PartitionRewindProgress, PartitionRewindRequest};
+use trefoil_proto::v1::revert_client::RevertClient;
+use trefoil_proto::v1::{PartitionRewindProgress, PartitionRewindRequest, RevertProgress, RevertRequest};
 
 use crate::client::Client;
 use crate::error::{Error, Result};
@@ -28,25 +29,52 @@ impl Client {
             drop(sender.send(PartitionRewindRequest { confirms: true, ..request }));
             service.run(messages(receiver)).await
         };
-        let updates = response.map_err(|status| match status.code() {
-            Code::Unimplemented => Error::from_status(&Status::failed_precondition(
-                "the node is too old to rewind partitions; upgrade all nodes",
-            )),
-            _ => Error::from_status(&status),
-        })?;
-        let confirm = move |update: PartitionRewindProgress| {
-            if update.confirm {
-                // If the call has failed, its next item says so.
-                drop(sender.send(PartitionRewindRequest::default()));
-            }
-            update
+        confirming(response, "rewind partitions", sender, |update| update.confirm)
+    }
+
+    /// The same for a revert.
+    #[doc(hidden)]
+    pub async fn revert(
+        &self,
+        request: RevertRequest,
+        is_plan: bool,
+    ) -> Result<impl Stream<Item = Result<RevertProgress>> + Unpin + use<>> {
+        let mut service = RevertClient::new(self.any_channel().await?).max_decoding_message_size(MESSAGE_BYTES_MAX);
+        let (sender, receiver) = mpsc::unbounded_channel();
+        let response = if is_plan {
+            service.plan(request).await
+        } else {
+            drop(sender.send(request));
+            service.run(messages(receiver)).await
         };
-        Ok(updates.into_inner().map_ok(confirm).map_err(|status| Error::from_status(&status)))
+        confirming(response, "revert writes", sender, |update| update.confirm)
     }
 }
 
-fn messages(
-    mut receiver: mpsc::UnboundedReceiver<PartitionRewindRequest>,
-) -> impl Stream<Item = PartitionRewindRequest> + Send + 'static {
+/// The updates of a call that does `what`. Each that `asks` for a confirmation gets an empty request.
+fn confirming<R: Default, P>(
+    response: std::result::Result<Response<Streaming<P>>, Status>,
+    what: &str,
+    sender: mpsc::UnboundedSender<R>,
+    asks: fn(&P) -> bool,
+) -> Result<impl Stream<Item = Result<P>> + Unpin + use<R, P>> {
+    let updates = response.map_err(|status| match status.code() {
+        Code::Unimplemented => Error::from_status(&Status::failed_precondition(format!(
+            "the node is too old to {what}; upgrade all nodes"
+        ))),
+        _ => Error::from_status(&status),
+    })?;
+
+    let confirm = move |update: P| {
+        if asks(&update) {
+            // If the call has failed, its next item says so.
+            drop(sender.send(R::default()));
+        }
+        update
+    };
+    Ok(updates.into_inner().map_ok(confirm).map_err(|status| Error::from_status(&status)))
+}
+
+fn messages<R: Send + 'static>(mut receiver: mpsc::UnboundedReceiver<R>) -> impl Stream<Item = R> + Send + 'static {
     stream::poll_fn(move |context| receiver.poll_recv(context))
 }

@@ -40,13 +40,13 @@ struct RetryInfo {
 impl Error {
     /// An error without a detail.
     pub fn new(code: Code, message: impl Into<String>, outcome: Outcome) -> Error {
-        let detail = ErrorDetail { outcome: outcome.into(), kind: None };
+        let detail = ErrorDetail { outcome: outcome.into(), ..ErrorDetail::default() };
         Error { code: code as u32, message: message.into(), detail: Some(detail) }
     }
 
     /// An error with a detail.
     pub fn with(code: Code, message: impl Into<String>, outcome: Outcome, kind: Kind) -> Error {
-        let detail = ErrorDetail { outcome: outcome.into(), kind: Some(kind) };
+        let detail = ErrorDetail { outcome: outcome.into(), kind: Some(kind), ..ErrorDetail::default() };
         Error { code: code as u32, message: message.into(), detail: Some(detail) }
     }
 

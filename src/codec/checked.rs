@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::mutation::view::MutationView;
 use super::record::{self, HEADER_BYTES, Head, Record, RecordKind, named_anew};
-use super::tag::{BATCH_PART_TAGS, PaxosTag};
+use super::tag::{BATCH_PART_TAGS, PaxosTag, Reversal};
 use crate::Result;
 use crate::model::{ColumnId, KeyspaceId, Mutation, MutationName, Stamp, TableId, Token, Vnode, VnodeBits};
 
@@ -72,6 +72,24 @@ impl CheckedRecord {
         mutation: &[u8],
     ) -> Result<CheckedRecord> {
         CheckedRecord::trusted(record::around(name, keyspace, stamp, BATCH_PART_TAGS, mutation))
+    }
+
+    /// As [`CheckedRecord::around`], for a write of a revert. Needs cluster level 5.
+    #[doc(hidden)]
+    pub fn of_revert(
+        name: MutationName,
+        keyspace: KeyspaceId,
+        stamp: Stamp,
+        reversal: Reversal,
+        mutation: &[u8],
+    ) -> Result<CheckedRecord> {
+        CheckedRecord::trusted(record::around(name, keyspace, stamp, &reversal.encode(), mutation))
+    }
+
+    /// The revert that has written it, if any.
+    #[doc(hidden)]
+    pub fn reversal(&self) -> Option<Reversal> {
+        Reversal::find(record::tags(&self.bytes))
     }
 
     /// Whether it is tagged as a part of a logged batch.

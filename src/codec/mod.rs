@@ -32,7 +32,7 @@ pub mod row;
 pub mod sha256;
 pub mod sink;
 pub mod skim;
-mod tag;
+pub(crate) mod tag;
 pub mod types;
 pub mod varint;
 pub(crate) mod vnode_set;
@@ -41,7 +41,7 @@ pub(crate) mod wire;
 pub use checked::CheckedRecord;
 pub use record::{Record, RecordKind};
 pub use row::EncodedRow;
-pub(crate) use tag::PaxosTag;
+pub(crate) use tag::{PaxosTag, Reversal};
 
 #[cfg(test)]
 mod tests;

@@ -17,7 +17,7 @@ use super::entry;
 use super::row::{self, EncodedRow};
 use super::varint::{Cursor, put_bytes, put_prefixed, put_varint};
 use crate::Result;
-use crate::model::{ClusteringKey, Deletion, Mutation, PartitionKey, RangeDeletion, TableId, Token};
+use crate::model::{ClusteringKey, Deletion, LiveColumns, Mutation, PartitionKey, RangeDeletion, Row, TableId, Token};
 
 pub mod view;
 
@@ -130,6 +130,23 @@ pub fn decode_mutation(bytes: Bytes) -> Result<MutationParts> {
         rows: view.rows.clone().map(keyed).collect::<Result<_>>()?,
         ranges: view.ranges()?,
     })
+}
+
+/// Decodes a mutation with its rows, and keeps only the `live` columns.
+pub(crate) fn unpack_mutation(bytes: Bytes, live: &LiveColumns) -> Result<Mutation> {
+    let rest_of = |row: EncodedRow| -> Result<Option<Row>> {
+        let mut row = row.decode()?;
+        row.retain_columns(live);
+        Ok(Some(row).filter(|row| !row.is_empty()))
+    };
+
+    let parts = decode_mutation(bytes)?;
+    let mut rest = Mutation { deletion: parts.deletion, ranges: parts.ranges, ..Mutation::new(parts.table, parts.key) };
+    rest.static_row = parts.static_row.map(rest_of).transpose()?.flatten();
+    for (key, row) in parts.rows {
+        rest.rows.extend(rest_of(row)?.map(|row| (key, row)));
+    }
+    Ok(rest)
 }
 
 /// The table of an encoded mutation, without decoding the rest.

@@ -103,6 +103,22 @@ impl Before {
 }
 
 impl Removal {
+    /// The last removal of a table, unless it was dropped with its keyspace: that undo concerns other tables too.
+    pub fn last_of(events: &[ListedEvent], keyspace: &str, table: &str) -> Result<Removal, String> {
+        let removals = events.iter().filter_map(|event| event.removal.as_ref());
+        let is_named = !keyspace.is_empty() && !table.is_empty();
+        match removals.filter(|it| is_named && it.concerns((keyspace, table))).max_by_key(|it| it.at) {
+            Some(removal) if !removal.table.is_empty() => Ok(removal.clone()),
+            Some(removal) => Err(format!(
+                "the last removal was {removal} at {}; to bring back all its tables, run `trefoil undo {}`",
+                removal.at, removal.event
+            )),
+            None => Err(format!(
+                "no TRUNCATE or DROP of {keyspace:.60}.{table:.60} is on record; for a DELETE, see `trefoil revert`"
+            )),
+        }
+    }
+
     /// The removal that a record of the history states, if any, and its event.
     pub(super) fn of_record(record: &HistoryRecord) -> Option<(Removal, Event)> {
         let Fact::Removal { removed, is_truncation } = record.fact else { return None };

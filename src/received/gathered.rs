@@ -56,6 +56,10 @@ impl Gathered {
         self.sets.keys()
     }
 
+    pub(crate) fn contains(&self, slice: (KeyspaceId, Vnode), name: MutationName) -> bool {
+        self.sets.get(&slice).is_some_and(|names| names.contains(name))
+    }
+
     /// Whether one of `names` is among those of the slice.
     pub fn meets(&self, slice: (KeyspaceId, Vnode), names: &ReceivedSet) -> bool {
         self.sets.get(&slice).is_some_and(|ours| names.meets(ours))

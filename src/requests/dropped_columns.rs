@@ -8,11 +8,11 @@ use bytes::Bytes;
 use super::operation::TableView;
 use crate::Result;
 use crate::codec::mutation::view::MutationView;
-use crate::codec::mutation::{decode_mutation, encode_mutation};
+use crate::codec::mutation::{encode_mutation, unpack_mutation};
 use crate::codec::row::view::{CellView, Part, RowView};
-use crate::codec::{CheckedRecord, EncodedRow, RecordKind};
+use crate::codec::{CheckedRecord, RecordKind};
 use crate::metadata::{ClusterState, Level};
-use crate::model::{Column, LiveColumns, Mutation, Row, Table};
+use crate::model::{Column, LiveColumns, Table};
 
 /// Whether replicas with this metadata refuse a coordinator's record.
 pub(super) fn writes_dropped_column(state: &ClusterState, record: &CheckedRecord) -> bool {
@@ -64,20 +64,7 @@ fn has_other_column(mutation: MutationView<'_>, live: &LiveColumns) -> bool {
 }
 
 fn retain(mutation: &Bytes, live: &LiveColumns) -> Result<Bytes> {
-    let rest_of = |row: EncodedRow| -> Result<Option<Row>> {
-        let mut row = row.decode()?;
-        row.retain_columns(live);
-        Ok(Some(row).filter(|row| !row.is_empty()))
-    };
-
-    let parts = decode_mutation(mutation.clone())?;
-    let mut rest = Mutation { deletion: parts.deletion, ranges: parts.ranges, ..Mutation::new(parts.table, parts.key) };
-    rest.static_row = parts.static_row.map(rest_of).transpose()?.flatten();
-    for (key, row) in parts.rows {
-        rest.rows.extend(rest_of(row)?.map(|row| (key, row)));
-    }
-
     let mut out = Vec::new();
-    encode_mutation(&rest, &mut out);
+    encode_mutation(&unpack_mutation(mutation.clone(), live)?, &mut out);
     Ok(out.into())
 }

@@ -216,6 +216,12 @@ impl<H: Host> Coordinator<'_, H> {
                     Err(error) => invalid(error),
                 }
             }
+            Body::Compensation { mutation, level, compensation } => {
+                match Part::check(mutation, level, compensation.reversal.until, deadline) {
+                    Ok(part) => return self.write_part_here(part.compensating(Some(compensation)), caller),
+                    Err(error) => invalid(error),
+                }
+            }
             Body::Prepare { .. } | Body::Search { .. } => unreachable!("prepares and searches are not handed off"),
         };
         self.node.conclude(caller, Err(failure));

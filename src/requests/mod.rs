@@ -20,6 +20,7 @@ mod backdated;
 mod backpressure;
 mod batch;
 pub mod changes;
+pub(crate) mod compensation;
 mod counters;
 mod delegation;
 mod dispatch;

@@ -1,10 +1,11 @@
-//! Writes whose mutation is already encoded: the entry and the parts of a logged batch, and rewound partitions. Their
-//! timestamps, expiries and list positions are fixed, so they can be written any number of times.
+//! Writes whose mutation is already encoded: the entry and the parts of a logged batch, rewound partitions and reverted
+//! rows. Their timestamps, expiries and list positions are fixed, so they can be written any number of times.
 
 use bytes::Bytes;
 
 use super::Coordinator;
 use super::backdated::{lateness_limit, not_suspended};
+use super::compensation::Compensation;
 use super::during_undo::check_timestamps;
 use super::failure::{Cause, Failure, Invalid};
 use super::handoff::Subject;
@@ -38,6 +39,8 @@ pub(super) struct Part {
     is_tagged: bool,
     /// When its batch began, if that is being replayed.
     logged_at: Option<Stamp>,
+    /// Set if it is a write of a revert.
+    compensation: Option<Compensation>,
 }
 
 /// A part that waits for a timestamp or for a suspension of purging.
@@ -62,6 +65,7 @@ impl Part {
             deadline,
             is_tagged: false,
             logged_at: None,
+            compensation: None,
         })
     }
 
@@ -74,6 +78,11 @@ impl Part {
     /// instead of the clock. Needs cluster level 4.
     pub(super) fn replayed(self, logged_at: Stamp) -> Part {
         Part { logged_at: Some(logged_at), ..self }
+    }
+
+    /// The same write as one of a revert. Needs cluster level 5.
+    pub(super) fn compensating(self, compensation: Option<Compensation>) -> Part {
+        Part { compensation, ..self }
     }
 
     /// Makes this a write to another table with the same columns.
@@ -106,7 +115,24 @@ impl<H: Host> Coordinator<'_, H> {
         deadline: Instant,
         caller: <H::Callers as Callers>::Serial,
     ) {
-        let part = Part::check(mutation, level, observed, deadline);
+        self.write_checked(Part::check(mutation, level, observed, deadline), caller);
+    }
+
+    /// The same for a write of a revert. Needs cluster level 5.
+    #[doc(hidden)]
+    pub fn write_compensation(
+        &mut self,
+        mutation: Bytes,
+        level: Consistency,
+        compensation: Compensation,
+        deadline: Instant,
+        caller: <H::Callers as Callers>::Serial,
+    ) {
+        let part = Part::check(mutation, level, compensation.reversal.until, deadline);
+        self.write_checked(part.map(|part| part.compensating(Some(compensation))), caller);
+    }
+
+    fn write_checked(&mut self, part: Result<Part>, caller: <H::Callers as Callers>::Serial) {
         let part = part.map_err(|error| Failure::not_applied(Cause::Invalid(error.into()))).and_then(|part| {
             let table = TableView::of(self.node.state, part.table).ok_or_else(Failure::table_dropped)?;
             self.node.check_size(part.mutation.len()).map_err(|invalid| table.refuse(invalid))?;
@@ -126,16 +152,17 @@ impl<H: Host> Coordinator<'_, H> {
         if self.node.may_coordinate(table.keyspace.id, &route) && self.node.can_stamp() {
             return self.write_part_here(part, caller);
         }
-        let Part { mutation, level, observed, deadline, is_tagged, logged_at, .. } = part;
+        let Part { mutation, level, observed, deadline, is_tagged, logged_at, compensation, .. } = part;
         let candidates = self.candidates(level, &table, &route).into_iter().rev().collect::<Vec<_>>();
         if candidates.is_empty() {
             let failure = self.node.no_coordinator(level, &table, &route);
             return self.node.conclude(caller, Err(failure));
         }
-        let body = match logged_at {
-            Some(logged_at) => Body::ReplayedPart { mutation, level, observed, logged_at },
-            None if is_tagged => Body::BatchPart { mutation, level, observed },
-            None => Body::Write { mutation, level, observed },
+        let body = match (logged_at, compensation) {
+            (Some(logged_at), _) => Body::ReplayedPart { mutation, level, observed, logged_at },
+            (None, Some(compensation)) => Body::Compensation { mutation, level, compensation },
+            (None, None) if is_tagged => Body::BatchPart { mutation, level, observed },
+            (None, None) => Body::Write { mutation, level, observed },
         };
         self.hand_off((body, Subject::Part(table.table.id)), candidates, deadline, caller);
     }
@@ -177,6 +204,11 @@ impl<H: Host> Coordinator<'_, H> {
                 node.report_dropped_part(&table, logged_at);
                 return node.conclude(caller, Ok(SerialResult::of_write(result)));
             }
+        } else if let Some(compensation) = part.compensation {
+            if !compensation.is_safe(state, part.table, oldest, stamp) {
+                let reason = format!("the purging of {} is not suspended for this revert", table.name());
+                return node.conclude(caller, Err(Failure::not_applied(Cause::Unavailable(reason))));
+            }
         } else if options.timestamps == Timestamps::Bounded && oldest < lateness_limit(&table.table, stamp) {
             let reason = "a part of the batch is older than the table's lateness, and might undo a purged deletion";
             return node.conclude(caller, Err(table.refuse(Invalid::new(reason))));
@@ -188,9 +220,10 @@ impl<H: Host> Coordinator<'_, H> {
             }
         }
         let name = guard.name(table.keyspace.id, route.replicas.vnode);
-        let encoded = match part.is_tagged {
-            true => CheckedRecord::batch_part(name, table.keyspace.id, stamp, &part.mutation),
-            false => CheckedRecord::around(name, table.keyspace.id, stamp, None, &part.mutation),
+        let encoded = match part.compensation {
+            Some(it) => CheckedRecord::of_revert(name, table.keyspace.id, stamp, it.reversal, &part.mutation),
+            None if part.is_tagged => CheckedRecord::batch_part(name, table.keyspace.id, stamp, &part.mutation),
+            None => CheckedRecord::around(name, table.keyspace.id, stamp, None, &part.mutation),
         };
         let record = match encoded {
             Ok(record) => record,
@@ -277,6 +310,7 @@ mod tests {
                 deadline: Instant(0),
                 is_tagged: false,
                 logged_at: None,
+                compensation: None,
             };
             assert_eq!(part.is_too_late(&table, logged_at, Stamp(20_000 * SECOND)), is_too_late);
         }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::compensation::Compensation;
 use super::operation::{ReadRequest, ReadTarget, ResultPage, TableView, WriteResult};
 use super::read::search::SearchCommand;
 use super::serial::{SerialLevel, SerialRequest, SerialResult};
@@ -36,6 +37,8 @@ pub(super) enum Body {
     BatchPart { mutation: Bytes, level: Consistency, observed: Stamp },
     /// The same for the replay of a batch from `logged_at`, unless later tombstones may be purged. Needs level 4.
     ReplayedPart { mutation: Bytes, level: Consistency, observed: Stamp, logged_at: Stamp },
+    /// Coordinate this write of a revert. Needs cluster level 5.
+    Compensation { mutation: Bytes, level: Consistency, compensation: Compensation },
     /// Search this replica, and return what is found as a page. Needs cluster level 3.
     Search { command: Box<SearchCommand> },
 }
@@ -89,6 +92,7 @@ wire_enum!(Body {
     4 => Search { command },
     5 => BatchPart { mutation, level, observed },
     6 => ReplayedPart { mutation, level, observed, logged_at },
+    7 => Compensation { mutation, level, compensation },
 });
 wire_struct!(SentRead {
     table,
@@ -243,6 +247,8 @@ mod tests {
             observed: Stamp(4),
         };
         let id = "00000000000000000000000000000007";
+        let reversal =
+            crate::codec::Reversal { since: Stamp(1), until: Stamp(2), only_deletions: true, is_undo: false };
         let samples = [
             (Body::Prepare { table, key, ballot: Stamp(3) }, format!("010201{id}016b06")),
             (
@@ -265,6 +271,14 @@ mod tests {
                     logged_at: Stamp(1),
                 },
                 "010206016d070402".to_owned(),
+            ),
+            (
+                Body::Compensation {
+                    mutation: "m".into(),
+                    level: Consistency::LocalQuorum,
+                    compensation: Compensation { reversal, suspension: 3 },
+                },
+                "010207016d070204010003".to_owned(),
             ),
         ];
         for (body, expected) in samples {

@@ -17,6 +17,7 @@
 //!   catch_up            a node that was down loads the open tables
 //!   undo                merges what a TRUNCATE or DROP removed into the live tables ─► UndoBegun in the metadata
 //!   overlap             the live rows that an undo must not change ─► adapter, which also renumbers columns
+//!   revert              removes the effect of a window of writes from a live table, and keeps all others
 //! ```
 //!
 //! **Invariant:** a restored table holds the merge of the chosen copies and of their log records up to the point in
@@ -47,6 +48,7 @@ mod point_in_time;
 pub(crate) mod precheck;
 mod reached;
 mod replay;
+pub(crate) mod revert;
 pub(crate) mod salvage;
 mod service;
 mod task;

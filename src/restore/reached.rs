@@ -16,6 +16,9 @@ use crate::model::{NodeId, Stamp, TableId};
 /// A time that is further ahead than this is not worth waiting for, in microseconds.
 const SOON_US: i64 = 60_000_000;
 
+/// A healthy cluster archives any time within this many microseconds, even with a node down.
+const RECENT_US: i64 = 180_000_000;
+
 const WAIT_ADVICE: &str = "choose an earlier time or, if the cluster is running, try again in a minute";
 
 /// A backup and the logs behind it, as far as they are needed for a time: whether they suffice is not said yet.
@@ -241,6 +244,11 @@ impl Reached {
     /// Whether there would be a quorum if the logs that only lag had arrived.
     pub fn may_become_complete(&self) -> bool {
         self.may_become_complete_without(&[])
+    }
+
+    /// Whether the time is so recent that the archive of a running cluster may simply not have reached it yet.
+    pub fn is_too_recent(&self, now: Stamp) -> bool {
+        now.0.saturating_sub(self.at.0) < RECENT_US && self.may_become_complete() && self.outage_advice().is_empty()
     }
 
     /// Fails if a quorum needs more log from nodes that a `later` state shows as removed, so that waiting is futile.

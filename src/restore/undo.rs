@@ -290,7 +290,7 @@ impl UndoPlan {
             let Some(at) = aftermath.partition_rewind(&table.name) else { continue };
 
             self.warnings.push(format!(
-                "partitions of {name} were rewound since (at {at}), and get no old rows; read those with `trefoil \
+                "partitions of {name} were rewound or reverted since (at {at}), and get no old rows; read those with `trefoil \
                  backup get --before-event {}`",
                 removal.event
             ));

@@ -4,6 +4,7 @@
 //! no manifest, so a restart removes them.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::view::LiveFile;
 use super::{Expected, Store};
@@ -11,6 +12,9 @@ use crate::Result;
 use crate::codec::EncodedRow;
 use crate::model::{Direction, Merge, ScanRange, Slice, Stream, TableId, TokenRange, Vnode};
 use crate::sstable::{Access, FragmentStream};
+use crate::vfs::File;
+
+const SORT_BYTES_MAX: u64 = 64 << 20;
 
 /// Scratch files of any tables. Dropping this removes them.
 #[doc(hidden)]
@@ -63,6 +67,24 @@ impl<'a> Staged<'a> {
 
     fn files_of(&self, table: TableId) -> impl Iterator<Item = &LiveFile> {
         self.files.iter().map(Arc::as_ref).filter(move |file| file.meta.table == table)
+    }
+}
+
+impl Store {
+    /// A file in the data directory that has no name, and so vanishes with its handle or the process.
+    pub(crate) fn unnamed_file(&self) -> Result<Arc<dyn File>> {
+        static CREATED: AtomicU64 = AtomicU64::new(0);
+
+        let path = self.directory().join(format!("scratch-{}", CREATED.fetch_add(1, Ordering::Relaxed)));
+        // A crash between the next two steps leaves it behind, empty.
+        let file = if self.vfs.exists(&path)? { self.vfs.open(&path)? } else { self.vfs.create(&path)? };
+        self.vfs.remove(&path)?;
+        Ok(file)
+    }
+
+    /// The memory in which a job may sort, in bytes.
+    pub(crate) fn sort_bytes(&self) -> usize {
+        (self.options.memtable_budget_bytes / 8).min(SORT_BYTES_MAX) as usize
     }
 }
 

@@ -4,6 +4,7 @@
 //! The ordinary suite uses a sample of 3,007 flights. `.ci/run soak flights file=flights.csv` loads all 336,776 and
 //! prints the figures of docs/performance.md.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
@@ -13,10 +14,13 @@ use trefoil_proto::v1::restore_request::{What, When};
 use trefoil_proto::v1::{BackupPhase, RestoreRequest, TableRef};
 use uuid::Uuid;
 
+use crate::accidents::ledger::Site;
 use crate::bucket::Bucket;
 use crate::cluster::Cluster;
 use crate::restore::over;
+use crate::restore_refusals::expect;
 use crate::soak;
+use crate::topology::operate;
 use crate::wait::until;
 
 const SAMPLE: &str = include_str!("../data/flights-sample.csv");
@@ -82,6 +86,12 @@ impl Flights {
         })
     }
 
+    /// The WHERE clause for the row of a line.
+    fn condition(&self, line: &[String]) -> String {
+        let quote = |column: &str| if TEXTS.contains(&column) { "'" } else { "" };
+        KEY.map(|column| format!("{column} = {0}{1}{0}", quote(column), self.field(line, column))).join(" AND ")
+    }
+
     /// A row as the line that it came from.
     fn line_of(&self, row: &Row) -> Vec<String> {
         let field = |column: &String| match column.as_str() {
@@ -121,7 +131,7 @@ fn text(error: impl std::fmt::Debug) -> String {
 /// Every row of a table, counted by line.
 async fn rows(client: &Client, table: &str, flights: &Flights) -> BTreeMap<Vec<String>, u64> {
     let mut counted = BTreeMap::new();
-    let mut rows = client.select(table).stream();
+    let mut rows = client.select(table).consistency(Consistency::Quorum).stream();
     while let Some(row) = rows.next().await {
         *counted.entry(flights.line_of(&row.unwrap())).or_default() += 1;
     }
@@ -196,5 +206,64 @@ async fn all_flights_come_back_after_a_wrong_delete() {
         "{} flights: loaded in {loaded:?}, backed up in {backed_up:?}, first correct read {first:?} after the order; {:?}",
         wanted.len(),
         began.plan.map(|plan| (plan.fetched_bytes, plan.requests, plan.objects)),
+    );
+}
+
+/// With TLS and roles, over CQL, and with one node down.
+#[tokio::test(flavor = "multi_thread")]
+async fn one_command_reverts_a_job_that_deleted_a_tenth_while_a_driver_kept_writing() {
+    let (flights, bucket) = (Flights::read(), Bucket::serve().await);
+    let mut site = Site::start(&bucket).await;
+    let client = site.cluster.client().await;
+    for statement in trefoil::cql::parse(SCHEMA).unwrap() {
+        client.apply(&statement).await.unwrap();
+    }
+    operate(&site.cluster, &format!("role grant shop read,write --on {LIVE}")).await;
+
+    // Half of the rows are in the backup, and half only in the logs.
+    for (index, half) in flights.lines.chunks(flights.lines.len() / 2 + 1).enumerate() {
+        let writes = half.iter().map(|line| flights.write(&client, line).consistency(Consistency::Quorum).send());
+        stream::iter(writes).buffer_unordered(IN_FLIGHT).try_for_each(async |_| Ok(())).await.unwrap();
+        if index == 0 {
+            back_up(&client).await;
+        }
+    }
+    site.cluster.kill(3);
+
+    let (is_done, mut ledger) = (Cell::new(false), flights.lines.clone());
+    let delay = flights.columns.iter().position(|name| name == "arr_delay").unwrap();
+    let driver = async {
+        let mut connection = site.log_in(1).await.unwrap();
+        for round in (0..).take_while(|_| !is_done.get()) {
+            // Every second one is a flight that the job deletes.
+            let line = &mut ledger[round * 5 % flights.lines.len()];
+            let update = format!("UPDATE {LIVE} SET arr_delay = {round} WHERE {}", flights.condition(line));
+            until(&update, async || {
+                let id = connection.prepare(&update).await?;
+                connection.execute(&id, &[], now_us()).await
+            })
+            .await;
+            line[delay] = round.to_string();
+        }
+    };
+
+    let accident = async {
+        let (since_us, mut job) = (now_us() - 1_000, site.log_in(2).await.unwrap());
+        for line in flights.lines.iter().step_by(10) {
+            let id = job.prepare(&format!("DELETE FROM {LIVE} WHERE {}", flights.condition(line))).await.unwrap();
+            until("a flight is deleted", async || job.execute(&id, &[], now_us()).await).await;
+        }
+
+        let revert = format!("revert {LIVE} --since {since_us} --until now --only deletions --yes");
+        let selected = format!("selects    {} mutations", flights.lines.len().div_ceil(10));
+        expect(&site.cluster, &revert, 0, &[&selected, "0 removed, 0 skipped", "to undo it: `trefoil revert"]).await;
+        is_done.set(true);
+    };
+    tokio::join!(driver, accident);
+
+    let wanted: BTreeMap<Vec<String>, u64> = ledger.iter().map(|line| (flights.expected(line), 1)).collect();
+    assert!(
+        ledger != flights.lines && rows(&client, LIVE, &flights).await == wanted,
+        "the table differs from the ledger"
     );
 }

@@ -27,6 +27,7 @@ mod origins;
 mod purge_rules;
 mod received;
 mod repairs;
+mod reverts;
 mod rewinds;
 mod roles;
 mod schema_options;

@@ -49,7 +49,7 @@ def scenario_mistakes(reader: Reader) -> None:
     reader.substitutions[TIME] = datetime.now(UTC).strftime("%FT%T.%f")[:-3] + "Z"
     good = rows(reader)
 
-    for heading in ("Rewind partitions", "Restore a table", "Rewind a table"):
+    for heading in ("Revert wrong writes", "Rewind partitions", "Restore a table", "Rewind a table"):
         cluster.cql(DELETE_JFK)
         wrong = rows(reader)
         assert wrong < good
@@ -63,9 +63,7 @@ def scenario_mistakes(reader: Reader) -> None:
 
     cluster.cql("TRUNCATE demo.flights", INSERT.format(1))
     [later] = rows(reader)
-    events = reader.follow("Undo a TRUNCATE or DROP", only="events", eventually=True, varies=[r"\b\w{12}$"])
-    reader.substitutions["EVENT_ID"] = re.search(r"was truncated.* (\w+)\n", events)[1]
-    reader.follow("Undo a TRUNCATE or DROP", only="EVENT_ID")
+    reader.follow("Undo a TRUNCATE or DROP")
     assert rows(reader) == wrong | {later}
 
 

@@ -123,6 +123,7 @@ switches! {
         RewindTable 50,
         RewindPartitions 50,
         RewindUndo 50,
+        Revert 50,
         ClusterLoss 30,
         /// An undo with another `--merge` than the default.
         UndoMerges 30,
@@ -173,7 +174,7 @@ impl Switch {
                 &[Backups]
             }
             ClusterLoss | BucketOutage | BucketSlowDown | SlowBucket | DamagedObject => &[Backups],
-            Outage | Days | Mirror => &[Backups],
+            Outage | Days | Mirror | Revert => &[Backups],
             LastCopy => &[Backups, Factors],
             Replication => &[Factors],
             CutRegion | ThreeRegions | RegionLoss => &[TwoRegions],

@@ -16,7 +16,7 @@ pub const GROUPS: &[(&str, &[&str])] = &[
     ("Monitoring commands", &["status", "events", "history", "top", "clients", "traces", "tables", "replicas", "doctor"]),
     ("Cluster commands", &["ring", "node", "region", "upgrade", "limits", "settings"]),
     ("Maintenance commands", &["repair", "verify", "rebuild", "hints", "flush", "compaction", "clock"]),
-    ("Backup commands", &["snapshot", "backup", "restore", "rewind", "undo"]),
+    ("Backup commands", &["snapshot", "backup", "restore", "revert", "rewind", "undo"]),
     ("Security commands", &["role", "token", "certs"]),
     ("Testing commands", &["bench", "chaos", "demo"]),
     ("Offline commands", &["check", "sstable"]),

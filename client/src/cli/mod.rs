@@ -34,7 +34,7 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use futures_util::FutureExt;
 use trefoil::metadata::Level;
 
-use backups::{backup, restore, rewind, snapshot, undo};
+use backups::{backup, restore, revert, rewind, snapshot, undo};
 use cluster::{
     clients, clock, compaction, doctor, events, flush, hints, limits, node, rebuild, region, repair, ring, status, top,
     traces, upgrade, verify,
@@ -155,6 +155,8 @@ enum Command {
     /// Restore tables from a backup, optionally to a point in time
     #[command(subcommand)]
     Restore(restore::RestoreCommand),
+    /// Revert a wrong DELETE or other writes of some period, and keep all later writes
+    Revert(Box<revert::Revert>),
     /// Put live data back as it was at an earlier time
     #[command(subcommand)]
     Rewind(rewind::RewindCommand),
@@ -277,6 +279,7 @@ impl Command {
             Command::Snapshot(command) => command.run(global).boxed_local(),
             Command::Backup(command) => command.run(global).boxed_local(),
             Command::Restore(command) => command.run(global).boxed_local(),
+            Command::Revert(command) => async move { command.run(global).await }.boxed_local(),
             Command::Rewind(command) => command.run(global).boxed_local(),
             Command::Undo(command) => command.run(global).boxed_local(),
             Command::Role(command) => command.run(global).boxed_local(),

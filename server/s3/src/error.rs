@@ -21,7 +21,7 @@ const STOPPED: &str = "cancelled PUT";
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Cause {
     Archived,
-    /// The store has answered, but the archived logs lag.
+    /// The store has answered, but the archived logs lag. A request for a point in time is `Invalid` meanwhile.
     AwaitsLogs,
     Stopped,
 }
@@ -79,9 +79,15 @@ impl Error {
         Error::new(Class::Retry, STOPPED, place, trefoil::Error::Stopped.to_string())
     }
 
+    /// The same refusal, if it ends once the nodes have archived more of their logs.
+    pub(crate) fn until_archived(self) -> Error {
+        Error { class: Class::Invalid, retry_after: Some(Duration::from_secs(3)), ..self }
+    }
+
     fn cause(&self) -> Option<Cause> {
         match (self.class, self.call) {
             (Class::Retry, AWAIT) => Some(Cause::AwaitsLogs),
+            (Class::Invalid, "read") if self.retry_after.is_some() => Some(Cause::AwaitsLogs),
             (Class::Retry, STOPPED) => Some(Cause::Stopped),
             (Class::Damaged, _) if self.reason.starts_with(ARCHIVED) => Some(Cause::Archived),
             _ => None,
@@ -91,6 +97,12 @@ impl Error {
     /// Whether the object exists but is archived, so that it cannot be read until the store has restored it.
     pub fn is_archived(&self) -> bool {
         self.cause() == Some(Cause::Archived)
+    }
+
+    /// Whether the archived logs do not reach a time yet, and will if their cluster is running.
+    #[doc(hidden)]
+    pub fn awaits_logs(&self) -> bool {
+        self.cause() == Some(Cause::AwaitsLogs)
     }
 
     /// Whether the object is not there.

@@ -22,6 +22,14 @@ impl Admin {
         Ok((events, before))
     }
 
+    /// The same, where `keyspace.table` stands for the last removal of that table.
+    pub(super) async fn find_event_or_removal(&self, name: &str) -> Result<(Vec<ListedEvent>, Before), v1::Error> {
+        let Some((keyspace, table)) = name.split_once('.') else { return self.find_event(name).await };
+        let events = self.listed_events().await;
+        let removal = Removal::last_of(&events, keyspace, table).map_err(|reason| invalid(&reason))?;
+        Ok((events, Before::Removal(removal)))
+    }
+
     /// Where a rewind goes back to: before the event if one is named, or else to the time or to a backup's cut.
     pub(super) async fn rewind_target(
         &self,

@@ -46,6 +46,7 @@ mod replicas;
 mod replication;
 mod restore;
 mod restore_service;
+mod revert;
 pub(crate) mod rewind;
 mod ring;
 mod ring_goal;

@@ -20,9 +20,10 @@ use crate::auth::Call;
 use crate::clock;
 use crate::coordinate::{BlockingLane, Shared};
 use crate::jobs::backup::alarms::archive_behind;
-use crate::jobs::partition_rewind::{Order, RecordRewind, start};
+use crate::jobs::partition_rewind::{Order, start};
 use crate::jobs::restore::outage::required_regions;
 use crate::jobs::restore::{failed, invalid};
+use crate::jobs::session::RecordRewind;
 
 const NEW_TIMESTAMPS: &str = "rewound rows get the present as their write time, so writes with older timestamps lose";
 
@@ -118,7 +119,7 @@ impl Admin {
     }
 
     /// Below level 5, an undo finds the rewind by the event of the call instead.
-    fn recorder(self: &Arc<Admin>, table: TableId) -> RecordRewind {
+    pub(super) fn recorder(self: &Arc<Admin>, table: TableId) -> RecordRewind {
         let (admin, runtime) = (self.clone(), Handle::current());
         Box::new(move |to| {
             let state = admin.state();
@@ -140,6 +141,6 @@ fn undo_obstacle(shared: &Shared, view: &TableView) -> Option<String> {
     }
 }
 
-fn refused(text: String) -> Status {
+pub(super) fn refused(text: String) -> Status {
     v1::Error::new(Code::FailedPrecondition, text, v1::Outcome::NotApplied).into_status()
 }

@@ -17,7 +17,8 @@ pub(crate) fn failed(error: trefoil_s3::Error) -> v1::Error {
         Class::Damaged if !error.is_archived() => Code::DataLoss,
         Class::Damaged | Class::Conflict | Class::Invalid => Code::FailedPrecondition,
     };
-    let answer = v1::Error::new(code, error.to_string(), v1::Outcome::NotApplied);
+    let mut answer = v1::Error::new(code, error.to_string(), v1::Outcome::NotApplied);
+    answer.detail.get_or_insert_default().archive_lags = error.awaits_logs();
     blaming(answer, Damage::of(&error).and_then(|damage| damage.object))
 }
 

@@ -14,6 +14,7 @@ use trefoil::coordinator::{Consistency, PagingState, ReadAnswer, ReadGuards};
 use trefoil::model::{Direction, Fragment, PartitionKey, Slice, Stamp, Target, TokenRange};
 use trefoil::requests::{Failure, ReadRequest, ReadTarget, ResultPage, TableView};
 use trefoil::unstable::partitions::WriteTimes;
+use trefoil::unstable::revert::Compensation;
 use trefoil_proto::v1;
 
 use super::grpc::encode_failure;
@@ -122,10 +123,18 @@ impl BlockingLane {
     /// Writes an encoded mutation under an HLC timestamp after `observed`.
     pub(crate) fn write(&self, mutation: Bytes, observed: Stamp, level: Consistency) -> Answer<()> {
         let deadline = clock::after(self.timeout());
-        self.call(move |lane, sender: Sender<Answer<()>>| {
-            let caller: SerialCallback =
-                Box::new(move |_, result| drop(sender.send(result.map(drop).map_err(encode_failure))));
+        self.call(move |lane, sender| {
+            let caller = acknowledging(sender);
             lane.coordinate(|coordinator| coordinator.write_encoded(mutation, level, observed, deadline, caller));
+        })
+    }
+
+    /// Writes an encoded mutation of a revert.
+    pub(crate) fn compensate(&self, mutation: Bytes, kind: Compensation, level: Consistency) -> Answer<()> {
+        let deadline = clock::after(self.timeout());
+        self.call(move |lane, sender| {
+            let caller = acknowledging(sender);
+            lane.coordinate(|coordinator| coordinator.write_compensation(mutation, level, kind, deadline, caller));
         })
     }
 
@@ -142,6 +151,10 @@ impl BlockingLane {
         let stopped = |_| Err(v1::Error::new(Code::Unavailable, "the node is stopping", v1::Outcome::Unknown));
         receiver.recv_timeout(self.timeout() + STOPPED_AFTER).unwrap_or_else(stopped)
     }
+}
+
+fn acknowledging(sender: Sender<Answer<()>>) -> SerialCallback {
+    Box::new(move |_, result| drop(sender.send(result.map(drop).map_err(encode_failure))))
 }
 
 impl PageReceiver {

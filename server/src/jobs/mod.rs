@@ -15,6 +15,8 @@ pub(crate) mod history;
 pub(crate) mod partition_rewind;
 pub(crate) mod repair;
 pub(crate) mod restore;
+pub(crate) mod revert;
+pub(crate) mod session;
 pub(crate) mod timekeeping;
 pub(crate) mod topology;
 pub(crate) mod undo_comparison;

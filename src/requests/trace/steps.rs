@@ -31,7 +31,8 @@ pub fn request(NodeId(to): NodeId, request: ToPeer<'_>) -> String {
             Ok(Body::Prepare { .. }) => format!("Asking node {to} for a promise"),
             Ok(Body::Lead { .. }) => format!("Forwarding the operation to node {to}, the partition's leader"),
             Ok(Body::Search { command }) => format!("Asking node {to} for {}", command.purpose()),
-            Ok(Body::Write { .. } | Body::BatchPart { .. } | Body::ReplayedPart { .. }) | Err(_) => {
+            Ok(Body::Write { .. } | Body::BatchPart { .. } | Body::ReplayedPart { .. } | Body::Compensation { .. })
+            | Err(_) => {
                 format!("Forwarding the write to node {to}")
             }
         },

@@ -8,7 +8,7 @@ pub fn check_rewindable(table: &Table) -> Result<(), &'static str> {
         return Err("it has counters, which cannot be written again once they are deleted");
     }
     if table.options.purge_by == PurgeBy::DeletionTime {
-        return Err("with purge_by = 'deletion_time' its timestamps may have another unit than those of a rewind");
+        return Err("with purge_by = 'deletion_time' its timestamps need not be times");
     }
     Ok(())
 }

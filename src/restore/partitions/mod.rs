@@ -19,8 +19,9 @@ mod write_times;
 
 pub use crate::model::column_match::ColumnMatch;
 pub use columns::check_rewindable;
-pub(super) use rewrite::newest_timestamp;
 pub use rewrite::{Rewrite, RewriteSize};
+pub(super) use rewrite::{newest_timestamp, room, row_bytes};
 pub(super) use rows::with_timestamp;
 pub use rows::{KeyedRow, RowChange, VisibleRows, compare, visible};
+pub(super) use write_times::time_of;
 pub use write_times::{Backdating, RewriteClock, WriteTimes};

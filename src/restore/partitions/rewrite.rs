@@ -18,12 +18,12 @@ const RECORD_OVERHEAD_BYTES: usize = 256;
 const ROW_OVERHEAD_BYTES: usize = 8;
 
 /// The bytes that rows may take in one record.
-fn room(key: &PartitionKey, record_bytes_max: usize) -> usize {
+pub(in crate::restore) fn room(key: &PartitionKey, record_bytes_max: usize) -> usize {
     record_bytes_max.saturating_sub(key.bytes().len() + RECORD_OVERHEAD_BYTES)
 }
 
 /// The bytes that a row takes in a mutation. They do not depend on its timestamp.
-fn row_bytes(key: Option<&ClusteringKey>, row: &EncodedRow) -> usize {
+pub(in crate::restore) fn row_bytes(key: Option<&ClusteringKey>, row: &EncodedRow) -> usize {
     key.map_or(0, |key| key.bytes().len()) + row.bytes().len() + ROW_OVERHEAD_BYTES
 }
 

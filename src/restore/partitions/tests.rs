@@ -29,16 +29,19 @@ impl Stream<EncodedRow> for Fragments {
     }
 }
 
-pub(crate) fn fragments(model: &Naive) -> Vec<Fragment<EncodedRow>> {
-    let encode = |fragment: Fragment<Row>| match fragment {
+pub(crate) fn encoded(fragment: Fragment<Row>) -> Fragment<EncodedRow> {
+    match fragment {
         Fragment::Partition(PartitionHeader { key, deletion, static_row }) => {
             let static_row = static_row.as_ref().map(EncodedRow::encode);
             Fragment::Partition(PartitionHeader { key, deletion, static_row })
         }
         Fragment::Row(key, row) => Fragment::Row(key, EncodedRow::encode(&row)),
         Fragment::Change(bound, deletion) => Fragment::Change(bound, deletion),
-    };
-    model.partition(&partition_key(0), &[Slice::all()], Direction::Forward).into_iter().map(encode).collect()
+    }
+}
+
+pub(crate) fn fragments(model: &Naive) -> Vec<Fragment<EncodedRow>> {
+    model.partition(&partition_key(0), &[Slice::all()], Direction::Forward).into_iter().map(encoded).collect()
 }
 
 fn rows(model: &Naive, now_s: i64) -> Vec<KeyedRow> {

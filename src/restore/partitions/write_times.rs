@@ -141,7 +141,8 @@ pub struct Backdating {
 impl Backdating {
     /// Whether a client's write is dated long before its arrival.
     pub fn lags(record: &CheckedRecord) -> Result<bool> {
-        if !matches!(record.kind(), RecordKind::Named(_)) || record.paxos_tag().is_some() {
+        let is_plain = record.paxos_tag().is_none() && record.reversal().is_none();
+        if !matches!(record.kind(), RecordKind::Named(_)) || !is_plain {
             return Ok(false);
         }
 
@@ -151,7 +152,7 @@ impl Backdating {
 }
 
 /// The time that a timestamp in milliseconds or microseconds stands for.
-fn time_of(Timestamp(timestamp): Timestamp) -> Stamp {
+pub(in crate::restore) fn time_of(Timestamp(timestamp): Timestamp) -> Stamp {
     Stamp(if MILLISECONDS.contains(&timestamp) { timestamp * 1_000 } else { timestamp })
 }
 

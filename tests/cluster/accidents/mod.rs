@@ -25,6 +25,7 @@ mod partitions;
 mod reader;
 mod recreated;
 mod removals;
+mod reverts;
 mod rows;
 mod scene;
 mod tables;

@@ -54,8 +54,9 @@ fn cells() -> Vec<(&'static str, Vec<u8>, &'static str)> {
     let batched = v1::ExecuteRequest { batch: statements, ..Default::default() };
     let changes = v1::ChangesRequest { keyspace: "app".to_owned(), table: "kv".to_owned(), ..Default::default() };
     let mut cells = vec![
-        // It needs `read` and `write` on the table besides `restore`.
+        // These need `read` and `write` on the table besides `restore`.
         ("PartitionRewind/Run", rewind.encode_to_vec(), ""),
+        ("Revert/Run", v1::RevertRequest { table: table(), ..Default::default() }.encode_to_vec(), ""),
         ("Cql/Execute", execute("SELECT * FROM app.kv"), "read"),
         ("Cql/Execute", execute("DELETE FROM app.kv WHERE k = -1"), "write"),
         ("Statements/ExecuteIdempotent", execute("SELECT * FROM app.kv"), "read"),
@@ -112,7 +113,7 @@ fn cells() -> Vec<(&'static str, Vec<u8>, &'static str)> {
         ("Limits/SetQuota Limits/RemoveQuota Limits/SetAdaptiveLimit", ""),
         ("Top/Sample", ""),
         ("Workload/RankStatements Workload/ListClients", MONITORS),
-        ("PartitionRewind/Plan PartitionRewind/Run", "restore"),
+        ("PartitionRewind/Plan PartitionRewind/Run Revert/Plan Revert/Run", "restore"),
         ("Undo/PlanUndo Undo/RunUndo", "restore"),
         ("Join/Join", ANY),
         ("Clock/ResumeWrites Upgrade/Finish", ""),

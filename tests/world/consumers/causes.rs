@@ -136,7 +136,8 @@ impl Causes {
     fn may_have_suspended_purging(&self) -> bool {
         let Table { timestamps, accepts_any_timestamp, purges_by_deletion_time, .. } = self.table;
         let may_be_delayed = (accepts_any_timestamp || timestamps == Timestamps::Driver) && self.had_faults(0);
-        (!purges_by_deletion_time && (timestamps.are_old() || may_be_delayed)) || self.had(0, is_undo)
+        (!purges_by_deletion_time && (timestamps.are_old() || may_be_delayed))
+            || self.had(0, |it| is_undo(it) || matches!(it, Effect::Revert { .. }))
     }
 
     /// The exception `late-reset`: whether an undo has ended so shortly before a watermark that its reset may follow.

@@ -154,7 +154,11 @@ impl Book {
         let clock_error_us = self.tolerance.clock_error_us;
         for step in self.steps_mut(command) {
             // It is an ordinary write, so the clocks decide which writes come before it.
-            let margin = if matches!(step.effect, Effect::RewindPartitions { .. }) { clock_error_us } else { 0 };
+            let margin = if matches!(step.effect, Effect::RewindPartitions { .. } | Effect::Revert { .. }) {
+                clock_error_us
+            } else {
+                0
+            };
             step.span = Span { to: now, ..step.span }.widened(margin);
             step.is_done = true;
         }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::loss::Loss;
 use super::request::Key;
+use super::revert::Revert;
 use super::time::Span;
 use crate::tables::{Part, Table};
 
@@ -50,6 +51,10 @@ pub enum Effect {
         partitions: BTreeSet<i64>,
         to: Point,
     },
+    Revert {
+        table: String,
+        revert: Revert,
+    },
     /// Creates `table` with the schema and the rows that `source` had, if that existed.
     Restore {
         table: String,
@@ -95,7 +100,8 @@ pub(super) struct Step {
 
 impl Step {
     pub fn rewinds_partition(&self, key: Key) -> bool {
-        matches!(self.effect, Effect::RewindPartitions { .. }) && self.effect.changes(key.partition)
+        matches!(self.effect, Effect::RewindPartitions { .. } | Effect::Revert { .. })
+            && self.effect.changes(key.partition)
     }
 }
 
@@ -110,6 +116,7 @@ impl Effect {
             | Effect::Undo { table, .. }
             | Effect::Rewind { table, .. }
             | Effect::RewindPartitions { table, .. }
+            | Effect::Revert { table, .. }
             | Effect::Restore { table, .. }
             | Effect::AcceptLoss { table, .. } => table,
         }
@@ -131,6 +138,7 @@ impl Effect {
             Effect::Create(_) | Effect::AddPart { .. } => false,
             Effect::DropPart { part, .. } => *part == Part::Column,
             Effect::RewindPartitions { partitions, .. } => partitions.contains(&partition),
+            Effect::Revert { revert, .. } => revert.partitions.as_ref().is_none_or(|it| it.contains(&partition)),
             Effect::AcceptLoss { loss, .. } => loss.may_concern(partition),
             _ => true,
         }

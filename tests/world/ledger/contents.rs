@@ -92,7 +92,7 @@ impl<'a> Replay<'a> {
         let start = viewpoint.steps.iter().rposition(|step| step.effect.replaces_rows() && viewpoint.follows(step));
         for (index, step) in viewpoint.steps.iter().enumerate().skip(start.unwrap_or(0)) {
             if step.effect.changes(self.key.partition) {
-                let after = self.apply(step, index, &state);
+                let after = self.apply(viewpoint, index, &state);
                 if viewpoint.follows(step) {
                     state = after;
                 } else {
@@ -116,7 +116,8 @@ impl<'a> Replay<'a> {
         state
     }
 
-    fn apply(&mut self, step: &'a Step, index: usize, before: &[Presence]) -> State {
+    fn apply(&mut self, viewpoint: Viewpoint<'a>, index: usize, before: &[Presence]) -> State {
+        let step = &viewpoint.steps[index];
         match &step.effect {
             Effect::Create(_) | Effect::AddPart { .. } => before.to_vec(),
             Effect::Truncate { .. } | Effect::Drop { .. } => vec![Presence::Never; before.len()],
@@ -138,6 +139,16 @@ impl<'a> Replay<'a> {
                 loaded.into_iter().zip(before).map(|(loaded, covered)| loaded.max(covered.doubted())).collect()
             }
             Effect::Rewind { table, to } | Effect::RewindPartitions { table, to, .. } => self.load(step, table, *to),
+            Effect::Revert { table, revert } => {
+                let is_lossy = self.has_accepted_loss(table);
+                let presence = |(case, &before): (&Case<'_>, &Presence)| {
+                    let is_own = case.entry.write.table == *table && case.position <= index;
+                    let unreverted = if is_own { viewpoint.sees(self.book, case.entry) } else { before };
+                    let after = revert.presence(self.book, step, (case.entry, self.key), before, unreverted);
+                    if is_lossy { after.or(before.doubted()) } else { after }
+                };
+                self.cases.iter().zip(before).map(presence).collect()
+            }
             Effect::Undo { table, removal, merge, kept } => {
                 let old = self.load(step, table, Point::Before(*removal));
                 let steps = &self.book.timelines[table].steps[..index];

@@ -14,6 +14,7 @@ mod oracle;
 mod reads;
 mod report;
 mod request;
+mod revert;
 mod schema;
 mod serial;
 #[cfg(test)]
@@ -31,6 +32,7 @@ pub use command::{CommandId, Effect, Merge, Point};
 pub use loss::Loss;
 pub use mirrors::Sending;
 pub use request::{Action, Cell, Change, Condition, Key, Outcome, Read, Replicas, Row, Selection, Write};
+pub use revert::Revert;
 pub use time::{SECOND_US, Span, now_us};
 pub use viewpoint::Presence;
 
@@ -85,6 +87,11 @@ impl Ledger {
 
     pub fn exists(&self, table: &str) -> Presence {
         self.schema(table, None)
+    }
+
+    /// After this time no command has changed the table. It is in the future while one may still act.
+    pub fn unchanged_since_us(&self, table: &str) -> i64 {
+        self.0.lock().book.timelines[table].steps.iter().map(|step| step.span.to).max().unwrap_or(0)
     }
 
     pub fn has(&self, table: &str, part: Part) -> Presence {

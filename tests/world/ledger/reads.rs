@@ -8,7 +8,7 @@ use super::report::{Promise, Violation};
 use super::request::{Action, Cell, Key, Read, Replicas, Row, Selection};
 use super::time::Span;
 use super::viewpoint::{Presence, Viewpoint};
-use super::{loss, schema};
+use super::{loss, revert, schema};
 use crate::excuses::Excuse;
 use crate::tables::{Column, Part};
 
@@ -56,7 +56,8 @@ impl Reads {
             if doubtful.is_empty() {
                 continue;
             }
-            if let Some(loss_us) = loss::last_accepted_us(book, &read.table, key) {
+            let reverted_us = revert::last_reverted_us(book, &read.table, key.partition);
+            if let Some(loss_us) = loss::last_accepted_us(book, &read.table, key).max(reverted_us) {
                 writes.retain(|write| book.entry(*write).span.from > loss_us);
             }
 

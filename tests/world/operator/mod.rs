@@ -17,6 +17,7 @@ mod refusals;
 mod replication;
 mod restore;
 mod retention;
+mod revert;
 mod rewind;
 mod ring;
 mod schema;

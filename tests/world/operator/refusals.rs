@@ -129,7 +129,8 @@ pub fn judge(operator: &Operator, reply: &Reply) -> Failure {
 fn was_disturbed(operator: &Operator, reply: &Reply) -> bool {
     let incidents = &operator.cluster.incidents;
     let since = reply.began.saturating_sub(RECONNECTION);
-    let uses_bucket = ["backup", "restore", "undo", "rewind"].iter().any(|verb| reply.command.starts_with(verb));
+    let uses_bucket =
+        ["backup", "restore", "undo", "revert", "rewind"].iter().any(|verb| reply.command.starts_with(verb));
 
     // A node that joins or retires is briefly unreachable.
     incidents.health_since(since).has_faults()

@@ -11,7 +11,7 @@ use crate::reach::During;
 use crate::swarm::Switch;
 
 /// More than the clocks differ.
-const MARGIN_US: i64 = 500_000;
+pub const MARGIN_US: i64 = 500_000;
 
 /// No history lasts as long.
 const DAY_US: i64 = 86_400_000_000;

@@ -55,9 +55,11 @@ pub async fn partitions(operator: &Operator<'_>, entry: &Locked<'_>) {
     }
 }
 
-/// Whether an undo, or a write that took longer than the table's lateness, may have suspended its purging.
+/// Whether an undo, a revert, or a write that took longer than the table's lateness, may have suspended its purging.
 fn may_be_suspended(operator: &Operator<'_>, entry: &Locked<'_>) -> bool {
-    let had_undo = operator.ledger.had_effect(&entry.name(), 0, |effect| matches!(effect, Effect::Undo { .. }));
+    let had_undo = operator
+        .ledger
+        .had_effect(&entry.name(), 0, |effect| matches!(effect, Effect::Undo { .. } | Effect::Revert { .. }));
     entry.table.accepts_any_timestamp && (had_undo || operator.may(Switch::ShortLateness))
 }
 

@@ -11,8 +11,8 @@ use tokio::time::timeout;
 use super::catalog::{Locked, Mark};
 use super::restore::Target;
 use super::{
-    Operator, backups, last_copy, maintenance, outage, replication, restore, retention, rewind, ring, schema, streams,
-    undo,
+    Operator, backups, last_copy, maintenance, outage, replication, restore, retention, revert, rewind, ring, schema,
+    streams, undo,
 };
 use crate::swarm::Switch;
 
@@ -30,6 +30,7 @@ pub const ON_TABLES: &[Switch] = &[
     Switch::RewindUndo,
     Switch::RewindUndo,
     Switch::RewindPartitions,
+    Switch::Revert,
 ];
 pub const LOADS: &[Switch] = &[Switch::Undo, Switch::RewindTable, Switch::RewindUndo];
 const VARIANTS: &[Switch] = &[Switch::InstantRestore, Switch::UndoMerges, Switch::Interruptions];
@@ -185,6 +186,7 @@ async fn change_one_table(operator: &Operator<'_>, operation: Switch, entry: &mu
         Switch::Truncate => schema::truncate(operator, entry).await,
         Switch::Drop => schema::drop_table(operator, entry).await,
         Switch::RewindPartitions => rewind::partitions(operator, entry).await,
+        Switch::Revert => revert::window(operator, entry).await,
         Switch::Salvage => restore::beside(operator, entry, Target::open("--salvage")).await,
         Switch::Restore if !entry.exists() => restore::in_place(operator, entry).await,
         Switch::Restore if operator.one_in(4) => restore::beside(operator, entry, Target::open("--latest")).await,

@@ -50,7 +50,7 @@ pub async fn undo(operator: &Operator<'_>, removal: Mark, mut entries: Vec<Locke
     } else if !counters.is_empty() {
         change.consents.push(("--skip-counters", None));
     }
-    if swarm.is_on(Switch::RewindPartitions) {
+    if swarm.is_on(Switch::RewindPartitions) || swarm.is_on(Switch::Revert) {
         change.consents.push(("--skip-rewound", None));
     }
     if swarm.is_on(Switch::Purging) || swarm.is_on(Switch::Days) {

@@ -9,7 +9,7 @@ const SEEDS: [(&str, &str); 2] = [
         "Backups,TinyStore,Indexes,Collections,Deletes,Truncate,RewindUndo,CutNode",
     ),
     (
-        "CqlDriver,Moves,Replication,Restore,ClusterLoss,Alter,PowerLoss",
+        "CqlDriver,Moves,Replication,Restore,Revert,ClusterLoss,Alter,PowerLoss",
         "Backups,Security,Factors,Keyspaces,Statics,UserTypes,Deletes,WeakLevels,Drop,Repair,SlowLinks",
     ),
 ];

@@ -1,23 +1,49 @@
 //! Parses and prints the points in time that `--at` accepts.
 
+use jiff::{Span, SpanRelativeTo, Timestamp};
 use trefoil::model::Stamp;
 
-/// Parses RFC 3339, or microseconds since 1970 as `--json` prints them. A time with millisecond precision includes that
-/// whole millisecond.
+const EXPECTED: &str = "expected a time like 2026-01-31T12:30:00.250Z, microseconds since 1970, '10m ago' or now";
+
+/// Parses RFC 3339, microseconds since 1970 as `--json` prints them, `now`, or a time like `1h 30m ago`. A time with
+/// millisecond precision includes that whole millisecond.
 pub fn parse(text: &str) -> Result<Stamp, String> {
+    parse_at(text, Timestamp::now()).ok_or_else(|| EXPECTED.to_owned())
+}
+
+fn parse_at(text: &str, now: Timestamp) -> Option<Stamp> {
     if let Ok(us) = text.parse() {
-        return Ok(Stamp(us));
+        return Some(Stamp(us));
     }
-    let time: jiff::Timestamp = text
-        .parse()
-        .map_err(|_| "expected a time like 2026-01-31T12:30:00.250Z, or microseconds since 1970".to_owned())?;
+    if text == "now" {
+        return Some(Stamp(now.as_microsecond()));
+    }
+    if text.ends_with("ago") {
+        let back = text.parse::<Span>().ok()?.to_duration(SpanRelativeTo::days_are_24_hours()).ok()?;
+        return Some(Stamp(now.checked_add(back).ok()?.as_microsecond()));
+    }
+
+    let time: Timestamp = text.parse().ok()?;
     let us = time.as_microsecond();
-    Ok(if us.rem_euclid(1_000) == 0 { Stamp::last_of_ms(us.div_euclid(1_000)) } else { Stamp(us) })
+    Some(if us.rem_euclid(1_000) == 0 { Stamp::last_of_ms(us.div_euclid(1_000)) } else { Stamp(us) })
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Stamp, parse};
+    use super::{Stamp, parse, parse_at};
+
+    #[test]
+    fn a_relative_time_counts_back_from_the_present() {
+        let seconds = |text| parse_at(text, jiff::Timestamp::from_second(1_000_000).unwrap()).map(Stamp::seconds);
+        for (text, back) in
+            [("now", 0), ("90s ago", 90), ("10m ago", 600), ("1h 30m ago", 5_400), ("2 days ago", 172_800)]
+        {
+            assert_eq!(seconds(text), Some(1_000_000 - back), "{text}");
+        }
+        for text in ["10m", "ago", "-10m ago", "1 month ago", "99999999999h ago", "yesterday"] {
+            assert_eq!(seconds(text), None, "{text}");
+        }
+    }
 
     #[test]
     fn an_exact_time_is_parsed_back_unchanged() {

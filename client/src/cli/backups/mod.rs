@@ -1,9 +1,11 @@
 //! The commands for snapshots, backups and restores.
 
 pub(crate) mod backup;
+mod call_retry;
 pub(crate) mod live_load;
 pub(crate) mod overlaps;
 pub(crate) mod restore;
+pub(crate) mod revert;
 pub(crate) mod rewind;
 pub(crate) mod snapshot;
 pub(crate) mod undo;

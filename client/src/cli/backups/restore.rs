@@ -24,6 +24,7 @@ use uuid::Uuid;
 use self::follow::{catching_up, look, wait};
 use self::instant::{InstantOptions, Switch};
 use self::place::Place;
+use super::live_load::{archive_lags, repeat_while};
 use crate::cli::args::point_in_time;
 use crate::cli::args::table_name::TableName;
 use crate::cli::connection::global::Global;
@@ -85,7 +86,7 @@ pub struct RestoreOptions {
     /// Also restore quotas, live settings, the adaptive limit and the repair schedule, unless this cluster has set its own
     #[arg(long)]
     with_settings: bool,
-    /// Restore to this time, inclusive: RFC 3339 (2026-03-01T12:00:00.250Z) or microseconds since 1970
+    /// Restore to this time, inclusive: RFC 3339 (2026-03-01T12:00:00.250Z), microseconds since 1970, or '10m ago'
     #[arg(long, group = "when", value_name = "TIME", value_parser = parse_time)]
     at: Option<i64>,
     /// Restore to the latest time that the archived commit logs cover; refused if an outage stranded later writes
@@ -129,6 +130,9 @@ pub struct RestoreOptions {
 pub struct Run {
     #[command(flatten)]
     options: RestoreOptions,
+    /// The same as `trefoil restore plan`
+    #[arg(long, visible_alias = "dry-run", conflicts_with_all = ["yes", "no_wait"])]
+    plan: bool,
     /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
@@ -158,9 +162,8 @@ impl RestoreCommand {
     /// Runs the command.
     pub async fn run(self, global: &Global) -> Result<()> {
         match self {
-            RestoreCommand::Plan(options) => {
-                let plan = options.plan(&global.connect().await?).await?;
-                if global.json { output::line(&plan_json(&plan).to_string()) } else { show_plan(&plan) }
+            RestoreCommand::Plan(options) | RestoreCommand::Run(Run { options, plan: true, .. }) => {
+                options.show_plan(global).await
             }
             RestoreCommand::Run(run) => run.run(global).await,
             RestoreCommand::Switch(switch) => switch.run(global).await,
@@ -188,7 +191,7 @@ impl RestoreCommand {
 impl RestoreOptions {
     /// Fails if the node ignored `--from-regions`: it would restore an earlier time without a warning.
     async fn plan(&self, client: &Client) -> Result<RestorePlan> {
-        let plan = planning(client.plan_restore(self.request())).await?;
+        let plan = self.once_archived(|| client.plan_restore(self.request())).await?;
         if self.salvage && plan.salvage.is_none() {
             return Err(Error::Usage("the node is too old for --salvage; upgrade the cluster first"));
         }
@@ -204,6 +207,16 @@ impl RestoreOptions {
             ));
         }
         Ok(plan)
+    }
+
+    /// Waits for this cluster's archive. That of a lost cluster would never reach the time.
+    async fn once_archived<T, F: Future<Output = trefoil_client::Result<T>>>(&self, call: impl Fn() -> F) -> Result<T> {
+        repeat_while(|error| self.cluster.is_none() && archive_lags(error), call).await
+    }
+
+    async fn show_plan(&self, global: &Global) -> Result<()> {
+        let plan = self.plan(&global.connect().await?).await?;
+        if global.json { output::line(&plan_json(&plan).to_string()) } else { show_plan(&plan) }
     }
 
     fn request(&self) -> RestoreRequest {
@@ -266,7 +279,7 @@ impl Run {
         } else if self.options.salvage || !self.options.from_regions.is_empty() {
             self.options.plan(&client).await?;
         }
-        let began = planning(client.run_restore(self.options.request())).await?;
+        let began = self.options.once_archived(|| client.run_restore(self.options.request())).await?;
         let restore = Uuid::from_slice(&began.restore).unwrap_or_default();
         let plan = began.plan.unwrap_or_default();
         if self.yes {

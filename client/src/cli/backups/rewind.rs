@@ -26,7 +26,7 @@ Tables serve requests while the nodes load their earlier contents, and then swit
 nodes continue if this command is interrupted. `trefoil restore status` and `trefoil restore cancel`
 take the ID of a rewind. See docs/restore.md.
 
-`table` and `undo` wait up to five minutes for the archive to reach a TRUNCATE, DROP or switch.
+The commands wait up to five minutes for the archive to reach their time or event.
 `list` shows up to 64 running and recent rewinds, and only these can be undone.
 
 Examples:
@@ -49,7 +49,7 @@ pub struct Tables {
     /// The tables; they switch together
     #[arg(required = true, value_name = "KEYSPACE.TABLE")]
     tables: Vec<TableName>,
-    /// Rewind to this time, inclusive: RFC 3339 (2026-03-01T12:00:00.250Z) or microseconds since 1970
+    /// Rewind to this time, inclusive: RFC 3339 (2026-03-01T12:00:00.250Z), microseconds since 1970, or '10m ago'
     #[arg(long, group = "when", value_name = "TIME", value_parser = parse_time)]
     at: Option<i64>,
     /// Rewind to just before this entry of `trefoil events`, such as a TRUNCATE

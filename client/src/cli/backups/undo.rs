@@ -18,10 +18,10 @@ use crate::cli::terminal::output::{self, Align, bytes, count};
 /// Arguments of `trefoil undo`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Takes the ID of a TRUNCATE, DROP TABLE or DROP KEYSPACE from the event log. The old rows are merged
-into the table of the same name, which stays open; later updates and deletions win. Live rows that
-conflict with old ones stay as they are, and are listed. A table that does not exist is restored.
-The nodes continue if this command is interrupted. See docs/restore.md.
+Takes a table for its last TRUNCATE or DROP, or the ID of any removal from the event log. The old rows
+are merged into the table of the same name, which stays open; later updates and deletions win. Live
+rows that conflict with old ones stay as they are, and are listed. A table that does not exist is
+restored. The nodes continue if this command is interrupted. See docs/restore.md.
 
 The command waits up to five minutes for the archive to reach the event. `trefoil restore status`
 shows a running undo as `catching up`.
@@ -30,8 +30,8 @@ Examples (find the event, and follow an undo):
   trefoil events --topic command
   trefoil restore status")]
 pub struct Undo {
-    /// The event's ID, as `trefoil events` shows it
-    #[arg(value_name = "EVENT_ID")]
+    /// The table, or the event's ID as `trefoil events` shows it
+    #[arg(value_name = "KS.TABLE|EVENT_ID")]
     event: String,
     /// Undo even if tombstones written since the event may have been purged, so that deleted rows may return
     #[arg(long)]
@@ -102,6 +102,8 @@ impl Undo {
             if self.load.plan {
                 return Ok(());
             }
+            // The table may be removed again while the question is open.
+            request.event.clone_from(&plan.event);
             let preview = format!("trefoil undo {} --plan", self.event);
             output::confirm("Undo?", &preview)?;
             if !plan.skipped_tables.is_empty() && !request.skip_counters {

@@ -73,7 +73,7 @@ rebuilds its data from the other replicas. See docs/topology.md.")]
 #[derive(Debug, Args)]
 pub struct Options {
     /// Only show the plan
-    #[arg(long, conflicts_with_all = ["yes", "wait"])]
+    #[arg(long, visible_alias = "plan", conflicts_with_all = ["yes", "wait"])]
     dry_run: bool,
     #[command(flatten)]
     confirmation: Confirmation,

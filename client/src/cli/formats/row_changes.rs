@@ -69,6 +69,11 @@ pub fn key(table: &Table, partition: &[Bytes], clustering: &[Bytes]) -> Result<S
     Ok(object(members))
 }
 
+/// What [`json`] or [`key`] has printed, as a value.
+pub fn parsed(text: &str) -> Result<serde_json::Value> {
+    Ok(serde_json::from_str(text).map_err(|error| Fault::new(format!("cannot print a value as JSON: {error}")))?)
+}
+
 fn kind(change: &RowChange) -> (char, &'static str) {
     match (change.exists_before, change.exists_after) {
         (false, _) => ('+', "added"),

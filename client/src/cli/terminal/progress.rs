@@ -65,6 +65,11 @@ impl Progress {
         Progress::new(ProgressBar::new(0), "{wide_bar} {pos}/{len} steps, {eta} left")
     }
 
+    /// Counts the work of one stage after another. The message names the stage.
+    pub fn stages() -> Progress {
+        Progress::new(ProgressBar::new(1), "{msg:24} {wide_bar} {percent}%, {elapsed}")
+    }
+
     /// Counts objects of a bucket.
     #[cfg(feature = "backup")]
     pub fn objects() -> Progress {

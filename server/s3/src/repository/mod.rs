@@ -59,6 +59,7 @@ mod jobs;
 mod lease;
 mod listing;
 mod locker;
+mod log_chunks;
 mod log_tail;
 mod losses;
 mod maintenance;
@@ -115,13 +116,15 @@ use self::jobs::JobOptions;
 #[doc(hidden)]
 pub use self::locker::Locks;
 #[doc(hidden)]
+#[doc(hidden)]
+pub use self::log_chunks::LogChunks;
+#[doc(hidden)]
 pub use self::maintenance::{Maintenance, Overdue};
 pub use self::mirror::{Mirror, Mirrored};
 #[doc(hidden)]
 pub use self::origin_plan::Connect;
 #[doc(hidden)]
 pub use self::origins::{ORIGINS_MAX, Origin, OriginTable};
-#[doc(hidden)]
 pub use self::partitions::{PartitionAt, PartitionReader};
 pub use self::point_in_time::Moment;
 pub use self::prune::{CONDEMNED_US, Prune, Pruned};

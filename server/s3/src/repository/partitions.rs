@@ -228,18 +228,24 @@ impl PartitionAt {
 
     /// Its fragments, tombstones included.
     pub fn read(&self) -> Result<Merge<EncodedRow, FragmentStream>> {
-        let (all, mut cost) = ([Slice::all()], ReadCost::default());
+        self.read_slices(&[Slice::all()])
+    }
+
+    /// Its header, and at least the fragments in `slices`, which ascend and do not touch.
+    #[doc(hidden)]
+    pub fn read_slices(&self, slices: &[Slice]) -> Result<Merge<EncodedRow, FragmentStream>> {
+        let mut cost = ReadCost::default();
         let mut sources: Vec<FragmentStream> = Vec::new();
-        sources.extend(self.logs.partition(&self.key, &all, Direction::Forward)?);
+        sources.extend(self.logs.partition(&self.key, slices, Direction::Forward)?);
         for file in &self.files {
-            let found = file.partition(&self.key, &all, &[], Direction::Forward, Access::Disk, &mut cost)?;
+            let found = file.partition(&self.key, slices, &[], Direction::Forward, Access::Disk, &mut cost)?;
             sources.extend(found.map(|found| found.fragments));
         }
         for file in &self.damaged {
             sources.push(file.partition_intact(&self.key)?);
         }
         for origin in &self.origins {
-            sources.push(Box::new(origin.read()?));
+            sources.push(Box::new(origin.read_slices(slices)?));
         }
         Ok(Merge::new(sources.into_iter().map(|rows| self.adapter.apply(rows)).collect(), Direction::Forward))
     }

@@ -5,6 +5,7 @@
 //! read. Only the keyspaces that are asked for are judged, and only in the required regions.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use trefoil::backup::{ArchivedWrites, KeyspaceReach, Manifest};
 use trefoil::metadata::ClusterState;
@@ -154,7 +155,7 @@ impl Repository {
             if reached.may_become_complete() {
                 self.check_awaited(&reached).await?;
             }
-            return Err(refused(reached.manifest.backup, reason));
+            return Err(unreached(&reached, reason));
         }
         self.load_moment(reached).await
     }
@@ -257,4 +258,14 @@ impl Moment {
 
 pub(super) fn refused(backup: Uuid, reason: String) -> Error {
     Error::new(Class::Invalid, "read", layout::backup(backup), reason)
+}
+
+/// The refusal of a time that the logs do not reach.
+pub(super) fn unreached(reached: &Reached, reason: String) -> Error {
+    let error = refused(reached.manifest.backup, reason);
+    if reached.is_too_recent(now()) { error.until_archived() } else { error }
+}
+
+pub(super) fn now() -> Stamp {
+    Stamp(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros() as i64)
 }

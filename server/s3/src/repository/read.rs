@@ -21,7 +21,8 @@ use tokio::runtime::Handle;
 use trefoil::backup::StoredFile;
 use trefoil::codec::{CheckedRecord, EncodedRow};
 use trefoil::model::{
-    Direction, Fragment, KeyspaceId, Merge, NodeId, ScanRange, Slice, Stream, TableId, TokenRange, Vnode, VnodeBits,
+    Direction, Fragment, KeyspaceId, Merge, NodeId, ScanRange, Slice, Stamp, Stream, TableId, TokenRange, Vnode,
+    VnodeBits,
 };
 use trefoil::sstable::{Access, BlockCache, FragmentStream, Sstable};
 use trefoil::unstable::adapt::Adapter;
@@ -66,6 +67,8 @@ pub struct TableAt {
     pub(super) adapter: Adapter,
     /// The number of tables that share its limits on memory: it and those that it is merged with.
     pub(super) readers: usize,
+    /// Later log records are left out.
+    records_through: Stamp,
 }
 
 /// How much files have of some tokens. The files stay open for as long as this is held.
@@ -107,6 +110,7 @@ impl TableAt {
             only: None,
             adapter: Adapter::default(),
             readers: 1,
+            records_through: moment.at,
         }
     }
 
@@ -116,6 +120,13 @@ impl TableAt {
     pub fn completing(mut self, parts: &BatchParts) -> TableAt {
         self.batch_parts = parts.of_table(self.table);
         self
+    }
+
+    /// Leaves out the log records after the backup's cut, for a caller that reads them itself. Origins stay whole.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn without_later_records(self) -> TableAt {
+        TableAt { records_through: self.moment.manifest.cut, ..self }
     }
 
     /// Sizes the read-ahead for a caller that merges at most `merges` small groups of vnodes at once. Only their files
@@ -246,8 +257,9 @@ impl TableAt {
             let piece = piece.map_err(|error| core_error(&error))?;
             piece
                 .for_each(|logged| {
-                    let is_wanted =
-                        logged.record.table() == self.table && self.copies.includes(self.moment.point(), node, &logged);
+                    let is_wanted = logged.record.table() == self.table
+                        && logged.record.stamp() <= self.records_through
+                        && self.copies.includes(self.moment.point(), node, &logged);
                     if is_wanted { take(logged.record) } else { Ok(()) }
                 })
                 .map_err(|error| error.in_file(Path::new(&piece.head.key()), 0))
@@ -257,7 +269,7 @@ impl TableAt {
             if let Some(runs) = self.moment.findings.lean_runs.get(node) {
                 runs.iter().flat_map(Clone::clone).try_for_each(|number| read(*node, number))?;
             } else {
-                let mut heads = source.pieces.iter().filter(|head| has_records_through(head, self.moment.at));
+                let mut heads = source.pieces.iter().filter(|head| has_records_through(head, self.records_through));
                 heads.try_for_each(|head| read(*node, head.number))?;
             }
         }

@@ -11,15 +11,13 @@
 //!
 //! The empty backup is the last resort.
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
 use trefoil::backup::{ArchivedWrites, IndexEntry, KeyspaceReach, Scope};
 use trefoil::metadata::ClusterState;
 use trefoil::model::{NodeId, Stamp};
 use trefoil::unstable::restore::{Reached, Wanted};
 use uuid::Uuid;
 
-use super::point_in_time::{ArchiveEnds, refused};
+use super::point_in_time::{ArchiveEnds, now, refused, unreached};
 use super::{Moment, Repository, decoded, layout};
 use crate::{Class, Error, Result};
 
@@ -62,13 +60,12 @@ impl Repository {
     pub async fn moment_of(&self, wanted: &Wanted, when: When, backup: Option<Uuid>) -> Result<Moment> {
         if when != When::Latest {
             let base = self.base(wanted, when, backup).await?;
-            let now = Stamp(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros() as i64);
-            base.check_not_future(now).map_err(|reason| refused(base.manifest.backup, reason))?;
+            base.check_not_future(now()).map_err(|reason| refused(base.manifest.backup, reason))?;
             // A named backup may still have its logs, as one that a restore holds.
             if backup.is_none() || base.check_complete().is_err() {
                 self.check_not_thinned(&base.manifest, base.at()).await?;
             }
-            base.check_known_empty().map_err(|reason| refused(base.manifest.backup, reason))?;
+            base.check_known_empty().map_err(|reason| unreached(&base, reason))?;
             return self.complete_moment(base).await;
         }
         let base = self.summarizing().base(wanted, when, backup).await?;

@@ -1,15 +1,14 @@
 //! Reads what the comparison before an undo needs: the old tables of its plan, and the conditional writes since.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::runtime::Handle;
-use trefoil::backup::{PieceHead, Scope};
 use trefoil::codec::mutation::view::MutationView;
 use trefoil::metadata::ClusterState;
-use trefoil::model::{Keyspace, KeyspaceId, NodeId, Stamp, Table, TableId, TokenRange};
+use trefoil::model::{Keyspace, Stamp, Table, TableId, TokenRange};
 use trefoil::unstable::adapt::{Claims, TimestampSurvey};
 use trefoil::unstable::extras::BatchParts;
 use trefoil::unstable::restore::vnodes_in;
@@ -17,18 +16,14 @@ use uuid::Uuid;
 
 use super::origin_plan::OriginPlan;
 use super::point_in_time::refused;
-use super::{AT_ONCE, Moment, Repository, TableAt, decoded, layout};
-use crate::error::AWAIT;
-use crate::{Class, Error, Result};
+use super::{AT_ONCE, Moment, Repository, TableAt, decoded};
+use crate::Result;
 
 /// Log chunks that are fetched concurrently.
 const CHUNKS_AT_ONCE: usize = 8;
 
 /// No write to a new table is dated this much before the first log that records the removal, in microseconds.
 const CLOCK_SLACK_US: i64 = 60_000_000;
-
-/// Log chunks, by node and number.
-type Chunks = BTreeSet<(NodeId, u64)>;
 
 /// The objects that a planned undo would load.
 #[doc(hidden)]
@@ -60,10 +55,11 @@ impl UndoSource {
     }
 
     /// The rows that conditional writes have changed in the `live` tables of `keyspace`, from the removal up to
-    /// `through`. Fails with [`Class::Retry`] until the archive reaches that time.
+    /// `through`. Fails with [`crate::Class::Retry`] until the archive reaches that time.
     pub async fn claims(&self, keyspace: &Keyspace, live: &[&Table], through: Stamp) -> Result<Claims> {
-        let chunks = self.chunks_through(keyspace.id, through).await?;
-        let fetches = chunks.into_iter().map(|(node, number)| self.repository.piece(node, number));
+        let since = Stamp(self.plan.record.before_removal_us.unwrap_or(0).saturating_sub(CLOCK_SLACK_US));
+        let chunks = self.repository.log_chunks(&self.moment.manifest, keyspace.id, (since, through)).await?;
+        let fetches = chunks.into_keys().map(|(node, number)| self.repository.piece(node, number));
         let mut pieces = stream::iter(fetches).buffered(CHUNKS_AT_ONCE);
 
         let mut claims = Claims::default();
@@ -89,63 +85,6 @@ impl UndoSource {
             decoded(&piece.head.key(), read)?;
         }
         Ok(claims)
-    }
-
-    /// Log chunks that have every quorum write to the keyspace from the removal up to `through`.
-    async fn chunks_through(&self, keyspace: KeyspaceId, through: Stamp) -> Result<Chunks> {
-        match self.chunks_after(self.plan.backup, keyspace, (through, true)).await {
-            Err(error) if error.class == Class::Invalid => {}
-            result => return result,
-        }
-
-        // Only a later backup leads to the logs of nodes that have got vnodes since. Each covers the time to the next.
-        let (mut found, mut end) = (Chunks::new(), through);
-        for entry in self.repository.index().await?.entries.iter().rev() {
-            if entry.cut >= end || entry.cut <= self.moment.manifest.cut {
-                continue;
-            }
-            match self.chunks_after(entry.backup, keyspace, (end, end == through)).await {
-                Ok(chunks) => found.extend(chunks),
-                Err(error) if error.class == Class::Invalid => continue,
-                Err(error) => return Err(error),
-            }
-            end = entry.cut;
-        }
-
-        found.extend(self.chunks_after(self.plan.backup, keyspace, (end, end == through)).await?);
-        Ok(found)
-    }
-
-    /// Those after one backup, if a quorum of its logs reaches `end`. The keyspace must exist then if that `is_present`.
-    async fn chunks_after(
-        &self,
-        backup: Uuid,
-        keyspace: KeyspaceId,
-        (end, is_present): (Stamp, bool),
-    ) -> Result<Chunks> {
-        let mut reached = self.repository.reach(backup, Some(end)).await?;
-        // The logs have all tables, whatever the backup's scope.
-        reached.scope = Scope::Keyspace(keyspace);
-        let complete = match reached.state.keyspace(keyspace) {
-            Some(_) => reached.check_complete(),
-            None if !is_present => Ok(()),
-            None => Err("the archive does not have the keyspace yet".to_owned()),
-        };
-
-        match complete {
-            Ok(()) => {}
-            Err(reason) if !reached.may_become_complete() => return Err(refused(backup, reason)),
-            Err(reason) => {
-                self.repository.check_awaited(&reached).await?;
-                return Err(Error::new(Class::Retry, AWAIT, layout::backup(backup), reason));
-            }
-        }
-
-        let since = Stamp(self.plan.record.before_removal_us.unwrap_or(0).saturating_sub(CLOCK_SLACK_US));
-        let is_recent =
-            |head: &&PieceHead| head.made_at > since || head.stamps.is_some_and(|(_, highest)| highest > since);
-        let heads = reached.logs.iter().flat_map(|log| &log.pieces).filter(is_recent);
-        Ok(heads.map(|head| (head.node, head.number)).collect())
     }
 }
 

@@ -132,7 +132,7 @@ impl Undoing<'_> {
         let refused = |refusal: Refusal| schema::refused(refusal.into(), &admin.state());
         admin.state().require_level(Level::THREE, FEATURE).map_err(refused)?;
         v1::UndoMerge::try_from(request.merge).map_err(|_| invalid("the request has an unknown value of `merge`"))?;
-        let (mut events, Before::Removal(removal)) = admin.find_event(&request.event).await? else {
+        let (mut events, Before::Removal(removal)) = admin.find_event_or_removal(&request.event).await? else {
             let id = &request.event;
             return Err(invalid(&format!(
                 "event {id} is not a TRUNCATE or DROP; see `trefoil events --topic command`"

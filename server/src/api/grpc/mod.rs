@@ -34,6 +34,7 @@ mod partition_rewind;
 mod repair;
 mod restore;
 mod restriction;
+mod revert;
 mod rewind;
 mod ring;
 mod roles;
@@ -74,6 +75,7 @@ use trefoil_proto::v1::limits_server::LimitsServer;
 use trefoil_proto::v1::partition_rewind_server::PartitionRewindServer;
 use trefoil_proto::v1::repair_server::RepairServer;
 use trefoil_proto::v1::restore_server::RestoreServer;
+use trefoil_proto::v1::revert_server::RevertServer;
 use trefoil_proto::v1::rewind_server::RewindServer;
 use trefoil_proto::v1::ring_server::RingServer;
 use trefoil_proto::v1::role_access_server::RoleAccessServer;
@@ -123,6 +125,7 @@ const SERVICES: &[&str] = &[
     "trefoil.v1.Restore",
     "trefoil.v1.InstantRestore",
     "trefoil.v1.Rewind",
+    "trefoil.v1.Revert",
     "trefoil.v1.Backup",
     "trefoil.v1.BackupDamage",
     "trefoil.v1.Clock",
@@ -157,6 +160,7 @@ pub(crate) fn routes(
     let cluster_id = admin.cluster_id();
     let memory = lane.shared().admission.memory().clone();
     let cql = cql::CqlService { lane: lane.clone(), admin: admin.clone(), prepared };
+    let revert = revert::RevertService(admin.clone(), lane.clone());
     let partitions = partition_rewind::PartitionRewindService(admin.clone(), lane.clone());
     let changes = changes::ChangesService { lane: lane.clone(), admin: admin.clone(), health: health.clone() };
     let undo = undo::UndoService(admin.clone(), lane);
@@ -169,6 +173,7 @@ pub(crate) fn routes(
         .add_service(limited!(CqlServer::new(cql)))
         .add_service(limited!(ChangesServer::new(changes)))
         .add_service(limited!(PartitionRewindServer::new(partitions)))
+        .add_service(limited!(RevertServer::new(revert)))
         .add_service(limited!(RolesServer::new(roles::RolesService(admin.clone()))))
         .add_service(limited!(RoleAccessServer::new(roles::RolesService(admin.clone()))))
         .add_service(limited!(CertificatesServer::new(CertificatesService(CertificateAdmin(admin.clone())))))

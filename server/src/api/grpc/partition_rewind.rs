@@ -38,7 +38,7 @@ impl PartitionRewind for PartitionRewindService {
 }
 
 /// Passes on each further message as a confirmation, until the caller or the receiver is gone.
-fn forward(mut requests: Requests) -> mpsc::Receiver<()> {
+pub(super) fn forward<R: Send + 'static>(mut requests: Streaming<R>) -> mpsc::Receiver<()> {
     let (sender, receiver) = mpsc::channel(1);
     spawn(async move {
         let pass_on =

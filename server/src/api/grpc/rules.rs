@@ -133,6 +133,8 @@ const RULES: &[Rule] = &[
     // Also `read` and `write` on the table.
     admin("trefoil.v1.PartitionRewind/Plan", Restore).stream(),
     admin("trefoil.v1.PartitionRewind/Run", Restore).stream(),
+    admin("trefoil.v1.Revert/Plan", Restore).stream(),
+    admin("trefoil.v1.Revert/Run", Restore).stream(),
     admin("trefoil.v1.Limits/GetLimits", Monitor),
     admin("trefoil.v1.Limits/SetQuota", Admin),
     admin("trefoil.v1.Limits/RemoveQuota", Admin),

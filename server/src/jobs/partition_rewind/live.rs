@@ -6,8 +6,9 @@ use trefoil::requests::TableView;
 use trefoil::unstable::partitions::{KeyedRow, WriteTimes, visible};
 use trefoil_proto::v1;
 
-use super::session::{RETRY_MAX, Session};
+use super::Session;
 use crate::coordinate::PartitionPage;
+use crate::jobs::session::RETRY_MAX;
 
 /// Yields the static row first, then the others in clustering order.
 pub(super) struct LiveRows<'a> {

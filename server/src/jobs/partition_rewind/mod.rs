@@ -4,8 +4,6 @@
 //!   source      once per call   resolves the point in time, and reads the partitions from the bucket in groups
 //!   partition   each key        compares the old rows with the live ones, and writes them back if they differ
 //!   live                        the present rows of a partition, page by page
-//!   lease                       the caller's confirmations that it still waits for this node
-//!   session                     what these share: the caller's stream, and retries
 //! ```
 //!
 //! The decisions are in the core (`src/restore/partitions`).
@@ -14,49 +12,47 @@
 //! or have the old rows at the consistency level · a repeated call writes with later timestamps, so a late mutation of
 //! an earlier call changes nothing · a call that its caller has left takes no later timestamp.
 
-mod lease;
 mod live;
 mod partition;
-mod session;
 mod source;
 
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc};
-use tonic::Code;
 use trefoil::backup::RequiredRegions;
-use trefoil::metadata::{ClusterState, Epoch};
 use trefoil::model::Stamp;
 use trefoil::received::namer::AHEAD_MAX_US;
 use trefoil::requests::TableView;
-use trefoil::unstable::cold::ColdSort;
 use trefoil_proto::v1;
 use trefoil_s3::Location;
-use trefoil_s3::repository::{Connect, PartitionAt};
+use trefoil_s3::repository::Connect;
 
 use crate::coordinate::BlockingLane;
 use crate::jobs::restore::RewindTarget;
-use crate::priority::{Behind, step_back};
+use crate::jobs::session::keys::sorted_keys;
+use crate::jobs::session::{Progress, RecordRewind, Updates, core_error, no_thread};
+use crate::priority::Behind;
 use crate::runtime::ThreadRuntime;
-use lease::Lease;
 use partition::Rewinder;
-use session::{Session, Update, core_error};
 use source::Source;
 
 /// Plans and rewinds that run at once; others wait. Each holds log records and open SSTables.
 static RUNNING: Semaphore = Semaphore::const_new(2);
 
-/// Partitions that one call handles at once.
-const WORKERS: usize = 16;
+type Session = crate::jobs::session::Session<v1::PartitionRewindProgress>;
 
-/// Messages that wait for the caller.
-const UPDATES_QUEUED: usize = 16;
+impl Progress for v1::PartitionRewindProgress {
+    const JOB: &str = "rewind";
 
-/// Records in the cluster's history that partitions return to a time with this metadata. Blocks.
-pub(crate) type RecordRewind = Box<dyn Fn(Epoch) -> Result<(), v1::Error> + Send + Sync>;
+    fn question() -> Self {
+        Self { confirm: true, ..Self::default() }
+    }
+
+    fn retrying(cause: String) -> Self {
+        Self { retrying: cause, ..Self::default() }
+    }
+}
 
 /// A plan or a rewind that the caller may run.
 pub(crate) struct Order {
@@ -80,29 +76,14 @@ pub(crate) async fn start(
     order: Order,
     lane: BlockingLane,
     confirmations: Option<mpsc::Receiver<()>>,
-) -> Result<mpsc::Receiver<Update>, v1::Error> {
-    let permit = RUNNING.acquire().await.map_err(no_thread)?;
-    let (sender, receiver) = mpsc::channel(UPDATES_QUEUED);
-    let work = move || {
-        step_back(Behind::Short);
-        let session = Session::new(lane, sender, confirmations.map(Lease::new));
-        if let Err(error) = run(order, &session) {
-            session.fail(error);
-        }
-        drop(permit);
-    };
-    std::thread::Builder::new().name("rewind".to_owned()).spawn(work).map_err(no_thread)?;
-    Ok(receiver)
-}
-
-fn no_thread(error: impl std::fmt::Display) -> v1::Error {
-    v1::Error::new(Code::Unavailable, format!("cannot start the rewind's threads: {error}"), v1::Outcome::NotApplied)
+) -> Result<Updates<v1::PartitionRewindProgress>, v1::Error> {
+    Session::start(&RUNNING, lane, confirmations, |session| run(order, session)).await
 }
 
 fn run(mut order: Order, session: &Session) -> Result<(), v1::Error> {
     // The bucket's connections would otherwise run on the lane.
     let runtime = ThreadRuntime::start_behind("rewind-bucket", Behind::Short).map_err(no_thread)?;
-    let keys = source::sorted_keys(std::mem::take(&mut order.request.keys), &order.table)?;
+    let keys = sorted_keys(std::mem::take(&mut order.request.keys), &order.table)?;
     let partitions = keys.len() as u64;
     let mut done = order.request.skip.min(partitions);
     let keys = keys.into_iter().skip(done as usize).collect();
@@ -121,55 +102,21 @@ fn run(mut order: Order, session: &Session) -> Result<(), v1::Error> {
         session.pause(Duration::from_millis(100))?;
     }
     let rewinder = Rewinder::new(&order, session, columns, at);
-    let check = || if session.is_abandoned() { Err(trefoil::Error::Stopped) } else { Ok(()) };
     loop {
-        let group = reader.next_group(&check).map_err(core_error)?;
+        let group = reader.next_group(&|| session.proceed()).map_err(core_error)?;
         if group.is_empty() {
             return Ok(());
         }
         done += group.len() as u64;
-        let progress = rewind_group(&rewinder, &group);
-        check_undisturbed(&session.lane.shared().cluster.load(), &order.table)?;
+        let progress = session.side_by_side(&group, |partition| rewinder.rewind(partition)).map(sum_of);
+        session.check_undisturbed(&order.table)?;
         session.send(v1::PartitionRewindProgress { done, ..progress? })?;
     }
 }
 
-/// Fails if another command has replaced the table, or has begun to: the partitions would not keep their old rows.
-fn check_undisturbed(state: &ClusterState, view: &TableView) -> Result<(), v1::Error> {
-    let reason = match state.not_loading(view.table.id) {
-        Err(refusal) => refusal.explanation,
-        Ok(()) if state.is_dropped(view.table.id) => "it was truncated, dropped or rewound meanwhile".to_owned(),
-        Ok(()) => return Ok(()),
-    };
-    let text = format!("stopped rewinding partitions of {}: {reason}", view.name());
-    Err(v1::Error::new(Code::FailedPrecondition, text, v1::Outcome::Unknown))
-}
-
-/// Handles the partitions side by side, and adds up their results. After an error no further one is started.
-fn rewind_group(rewinder: &Rewinder<'_>, group: &[PartitionAt]) -> Result<v1::PartitionRewindProgress, v1::Error> {
-    let (next, results) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
-    let work = || {
-        loop {
-            let at = next.fetch_add(1, Ordering::Relaxed);
-            let Some(partition) = group.get(at) else { return };
-            let result = rewinder.rewind(partition);
-            if result.is_err() {
-                next.store(group.len(), Ordering::Relaxed);
-            }
-            results.lock().push((at, result));
-        }
-    };
-    std::thread::scope(|scope| {
-        for _ in 1..WORKERS.min(group.len()) {
-            // With fewer threads it only takes longer.
-            drop(std::thread::Builder::new().name("rewind".to_owned()).spawn_scoped(scope, work));
-        }
-        work();
-    });
-    let (mut results, mut sum) = (results.into_inner(), v1::PartitionRewindProgress::default());
-    results.cold_sort_by_key(|(at, _)| *at);
-    for (_, result) in results {
-        let one = result?;
+fn sum_of(results: Vec<v1::PartitionRewindProgress>) -> v1::PartitionRewindProgress {
+    let mut sum = v1::PartitionRewindProgress::default();
+    for one in results {
         sum.partitions_changed += one.partitions_changed;
         sum.partitions_empty += one.partitions_empty;
         sum.rows_added += one.rows_added;
@@ -179,5 +126,5 @@ fn rewind_group(rewinder: &Rewinder<'_>, group: &[PartitionAt]) -> Result<v1::Pa
         sum.empty.extend(one.empty);
         sum.refused.extend(one.refused);
     }
-    Ok(sum)
+    sum
 }

@@ -5,28 +5,22 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use prost::Message;
 use tonic::Code;
 use trefoil::coordinator::Consistency;
 use trefoil::model::{Deletion, LiveColumns, PartitionKey, Stamp, Timestamps};
 use trefoil::unstable::partitions::{
     Backdating, Rewrite, RewriteClock, RewriteSize, RowChange, VisibleRows, WriteTimes, compare,
 };
-use trefoil::unstable::restore::level_in_outage;
-use trefoil_proto::convert::row_change;
 use trefoil_proto::v1;
 use trefoil_s3::repository::PartitionAt;
 
-use super::Order;
 use super::live::LiveRows;
-use super::session::{RETRY_MAX, Session, core_error};
-use crate::clock;
+use super::{Order, Session};
+use crate::jobs::restore::outage::quorum_level;
+use crate::jobs::session::{RETRY_MAX, core_error, shown_change, wall_s};
 
 /// Changed rows that one plan shows.
 const ROWS_SHOWN_MAX: usize = 100;
-
-/// A larger change is shown without its values, in bytes.
-const ROW_SHOWN_BYTES_MAX: usize = 16 << 10;
 
 /// Larger partitions are written one at a time, in bytes.
 const CONCURRENT_BYTES_MAX: usize = 1 << 20;
@@ -98,12 +92,7 @@ impl<'a> Rewinder<'a> {
             return Consistency::All;
         }
 
-        let shared = self.session.lane.shared();
-        let (state, alive) = (shared.cluster.load(), shared.peers.alive());
-        let (replicas, vnode) =
-            ((&**state.ring(), &*self.order.table.keyspace), state.ring().vnode_bits().vnode(key.token()));
-        let level = level_in_outage(replicas, &[vnode], &self.order.required, |node| alive.contains(&node));
-        level.unwrap_or(Consistency::EachQuorum)
+        quorum_level(self.session.lane.shared(), &self.order.table, key, &self.order.required)
     }
 
     fn compare(&self, old: &PartitionAt, now_s: i64) -> Result<Comparison, v1::Error> {
@@ -131,8 +120,11 @@ impl<'a> Rewinder<'a> {
         let backdating = Backdating { is_suspended, has_lagging_writes: old.has_lagging_writes() };
 
         // An undo suspends purging too, and backdated writes then leave no trace in the metadata.
-        let caveat =
-            if backdating.has_lagging_writes { "" } else { " (or may get them unnoticed after a recent undo)" };
+        let caveat = if backdating.has_lagging_writes {
+            ""
+        } else {
+            " (or may get them unnoticed after a recent undo or revert)"
+        };
         let doubt = doubt.or_else(|| Some(clock.doubt_if_backdated(backdating, old_times, self.at)? + caveat));
         Ok(Comparison { progress, size, clock, doubt })
     }
@@ -150,11 +142,7 @@ impl<'a> Rewinder<'a> {
             _ => progress.rows_changed += 1,
         }
         if self.order.is_plan && self.changes_found.fetch_add(1, Ordering::Relaxed) < ROWS_SHOWN_MAX {
-            let mut shown = row_change::to_proto(&self.order.table.table, key, change).map_err(core_error)?;
-            if shown.encoded_len() > ROW_SHOWN_BYTES_MAX {
-                (shown.columns, shown.is_abridged) = (Vec::new(), true);
-            }
-            progress.changes.push(shown);
+            progress.changes.push(shown_change(&self.order.table, key, change)?);
         }
         Ok(())
     }
@@ -227,9 +215,4 @@ impl<'a> Rewinder<'a> {
             v1::Error::new(Code::Aborted, text, v1::Outcome::Unknown)
         })
     }
-}
-
-/// The second by which expiries are judged at an HLC timestamp.
-fn wall_s(stamp: Stamp) -> i64 {
-    clock::catch_up().wall_us(stamp).div_euclid(1_000_000)
 }

@@ -1,17 +1,13 @@
 //! Resolves the point in time of a rewind, and checks that the table's rows of that time fit the present table.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tokio::runtime::Handle;
 use tonic::Code;
-use trefoil::backup::Coverage;
 use trefoil::metadata::{ClusterState, Epoch};
-use trefoil::model::{KeyspaceId, LiveColumns, NodeId, PartitionKey, Stamp, Vnode};
-use trefoil::requests::TableView;
+use trefoil::model::{LiveColumns, PartitionKey, Stamp};
 use trefoil::unstable::adapt::Adaptation;
 use trefoil::unstable::partitions::ColumnMatch;
-use trefoil_proto::convert::key::partition_key;
 use trefoil_proto::v1;
 use trefoil_s3::repository::{PartitionReader, Repository, TableAt, Wanted};
 use trefoil_s3::{Limits, S3};
@@ -19,6 +15,7 @@ use uuid::Uuid;
 
 use super::Order;
 use crate::jobs::restore::{failed, id};
+use crate::jobs::session::keys::replicas;
 
 /// The old partitions.
 pub(super) struct Source {
@@ -30,21 +27,6 @@ pub(super) struct Source {
     /// Of the metadata at that time.
     pub(super) epoch: Epoch,
     pub(super) warnings: Vec<String>,
-}
-
-/// The distinct keys in token order. A repeated call relies on this order for `skip`.
-pub(super) fn sorted_keys(keys: Vec<v1::Key>, view: &TableView) -> Result<Vec<PartitionKey>, v1::Error> {
-    let convert = |(index, key): (usize, v1::Key)| {
-        let converted = match key.clustering.is_empty() {
-            true => partition_key(key.partition, &view.table),
-            false => Err(v1::InvalidDetail::new("only whole partitions can be rewound; omit the clustering values")),
-        };
-        converted.map_err(|detail| v1::Error::invalid(detail.op(index).table(&view.keyspace.name, &view.table.name)))
-    };
-    let mut keys: Vec<PartitionKey> = keys.into_iter().enumerate().map(convert).collect::<Result<_, _>>()?;
-    keys.sort_unstable();
-    keys.dedup();
-    Ok(keys)
 }
 
 impl Source {
@@ -96,12 +78,4 @@ impl Source {
             warnings,
         })
     }
-}
-
-/// The nodes that held any of the keys in `state`.
-fn replicas(state: &ClusterState, keyspace: KeyspaceId, keys: &[PartitionKey]) -> BTreeSet<NodeId> {
-    let Some(keyspace) = state.keyspace(keyspace) else { return BTreeSet::new() };
-    let vnodes: BTreeSet<Vnode> = keys.iter().map(|key| state.ring().vnode_bits().vnode(key.token())).collect();
-    let coverage = Coverage::default();
-    vnodes.into_iter().flat_map(|vnode| coverage.replicas(state, keyspace, vnode)).map(|(node, _)| node).collect()
 }

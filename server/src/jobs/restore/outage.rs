@@ -3,8 +3,12 @@
 use std::collections::BTreeSet;
 
 use trefoil::backup::RequiredRegions;
+use trefoil::coordinator::Consistency;
 use trefoil::metadata::{ClusterState, Level, Outage};
 use trefoil::model::NodeId;
+use trefoil::model::PartitionKey;
+use trefoil::requests::TableView;
+use trefoil::unstable::restore::level_in_outage;
 use uuid::Uuid;
 
 use super::instant::record_in;
@@ -38,4 +42,17 @@ pub(crate) fn is_left_out(shared: &Shared, chosen: &[String], node: NodeId) -> b
     let state = shared.cluster.load();
     let is_elsewhere = state.ring().node(node).is_some_and(|node| !chosen.contains(&node.zone.region));
     state.level() >= Level::FIVE && !chosen.is_empty() && is_elsewhere && !shared.peers.alive().contains(&node)
+}
+
+/// The level at which a job reaches a quorum of each `required` region for a partition, with the live replicas.
+pub(crate) fn quorum_level(
+    shared: &Shared,
+    view: &TableView,
+    key: &PartitionKey,
+    required: &RequiredRegions,
+) -> Consistency {
+    let (state, alive) = (shared.cluster.load(), shared.peers.alive());
+    let vnode = state.ring().vnode_bits().vnode(key.token());
+    let level = level_in_outage((state.ring(), &view.keyspace), &[vnode], required, |node| alive.contains(&node));
+    level.unwrap_or(Consistency::EachQuorum)
 }

@@ -1,4 +1,4 @@
-//! Stops a node's rewind once its caller has switched to another node.
+//! Stops a node's rewind or revert once its caller has switched to another node.
 //!
 //! A caller leaves a frozen or unreachable node within seconds, and finishes on another one. The first node learns of
 //! that much later, and would discard what was written after the command ended. So it uses a timestamp only if the

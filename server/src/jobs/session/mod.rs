@@ -1,16 +1,28 @@
-//! What the threads of one call share: the stream to the caller, the lane, and the retries of its requests.
+//! A job that lasts as long as its call: its threads, the stream to the caller, and the retries of its requests.
 
+pub(super) mod keys;
+mod lease;
+
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use tokio::sync::mpsc;
+use parking_lot::Mutex;
+use prost::Message;
+use tokio::sync::{Semaphore, mpsc};
 use tonic::Code;
-use trefoil::model::Stamp;
+use trefoil::metadata::Epoch;
+use trefoil::model::{PartitionKey, Stamp};
+use trefoil::requests::TableView;
+use trefoil::unstable::cold::ColdSort;
+use trefoil::unstable::partitions::RowChange;
+use trefoil_proto::convert::row_change;
 use trefoil_proto::v1;
 
-use super::lease::Lease;
 use crate::archive::errors::read_failed;
 use crate::clock;
 use crate::coordinate::BlockingLane;
+use crate::priority::{Behind, step_back};
+use lease::Lease;
 
 /// How long a request is retried. A node restarts within that time.
 pub(super) const RETRY_MAX: Duration = Duration::from_secs(300);
@@ -18,37 +30,122 @@ pub(super) const RETRY_MAX: Duration = Duration::from_secs(300);
 /// The pause before a retry.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
+/// Partitions that one call handles at once.
+const WORKERS: usize = 16;
+
+/// A larger change is shown without its values, in bytes.
+const ROW_SHOWN_BYTES_MAX: usize = 16 << 10;
+
+/// Messages that wait for the caller.
+const UPDATES_QUEUED: usize = 16;
+
+/// Records in the cluster's history that partitions return to a time with this metadata. Blocks.
+pub(crate) type RecordRewind = Box<dyn Fn(Epoch) -> Result<(), v1::Error> + Send + Sync>;
+
+/// The messages to the caller. An error is the last one.
+pub(crate) type Updates<P> = mpsc::Receiver<Result<P, v1::Error>>;
+
 /// A message to the caller.
-pub(crate) type Update = Result<v1::PartitionRewindProgress, v1::Error>;
+pub(crate) trait Progress: Send + 'static {
+    /// Names the job in messages, and its threads.
+    const JOB: &str;
+
+    /// Asks whether the caller still waits.
+    fn question() -> Self;
+
+    fn retrying(cause: String) -> Self;
+}
 
 /// One call. Its methods block, except [`Session::unless_abandoned`].
-pub(super) struct Session {
+pub(super) struct Session<P> {
     pub(super) lane: BlockingLane,
-    caller: mpsc::Sender<Update>,
+    caller: mpsc::Sender<Result<P, v1::Error>>,
     lease: Option<Lease>,
 }
 
-impl Session {
-    pub(super) fn new(lane: BlockingLane, caller: mpsc::Sender<Update>, lease: Option<Lease>) -> Session {
-        Session { lane, caller, lease }
+impl<P: Progress> Session<P> {
+    /// Starts `work` on a thread of its own, once `running` has room. It ends when the receiver is dropped.
+    /// `confirmations` has the caller's answers, if it gives any.
+    pub(super) async fn start(
+        running: &'static Semaphore,
+        lane: BlockingLane,
+        confirmations: Option<mpsc::Receiver<()>>,
+        work: impl FnOnce(&Session<P>) -> Result<(), v1::Error> + Send + 'static,
+    ) -> Result<Updates<P>, v1::Error> {
+        let permit = running.acquire().await.map_err(no_thread)?;
+        let (caller, receiver) = mpsc::channel(UPDATES_QUEUED);
+        let work = move || {
+            step_back(Behind::Short);
+            let session = Session { lane, caller, lease: confirmations.map(Lease::new) };
+            if let Err(error) = work(&session) {
+                // The caller may have left.
+                drop(session.caller.blocking_send(Err(error)));
+            }
+            drop(permit);
+        };
+        std::thread::Builder::new().name(P::JOB.to_owned()).spawn(work).map_err(no_thread)?;
+        Ok(receiver)
+    }
+
+    /// Handles the items side by side, and returns their results in order. After an error no further one is started.
+    pub(super) fn side_by_side<T: Sync, R: Send>(
+        &self,
+        items: &[T],
+        handle: impl Fn(&T) -> Result<R, v1::Error> + Sync,
+    ) -> Result<Vec<R>, v1::Error> {
+        let (next, results) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
+        let work = || {
+            loop {
+                let at = next.fetch_add(1, Ordering::Relaxed);
+                let Some(item) = items.get(at) else { return };
+                let result = handle(item);
+                if result.is_err() {
+                    next.store(items.len(), Ordering::Relaxed);
+                }
+                results.lock().push((at, result));
+            }
+        };
+        std::thread::scope(|scope| {
+            for _ in 1..WORKERS.min(items.len()) {
+                // With fewer threads it only takes longer.
+                drop(std::thread::Builder::new().name(P::JOB.to_owned()).spawn_scoped(scope, work));
+            }
+            work();
+        });
+
+        let mut results = results.into_inner();
+        results.cold_sort_by_key(|(at, _)| *at);
+        results.into_iter().map(|(_, result)| result).collect()
+    }
+
+    /// Fails if another command has replaced the table, or has begun to: it would not keep what the job has written.
+    pub(super) fn check_undisturbed(&self, view: &TableView) -> Result<(), v1::Error> {
+        let state = self.lane.shared().cluster.load();
+        let reason = match state.not_loading(view.table.id) {
+            Err(refusal) => refusal.explanation,
+            Ok(()) if state.is_dropped(view.table.id) => "it was truncated, dropped or rewound meanwhile".to_owned(),
+            Ok(()) => return Ok(()),
+        };
+        let text = format!("stopped {}ing partitions of {}: {reason}", P::JOB, view.name());
+        Err(v1::Error::new(Code::FailedPrecondition, text, v1::Outcome::Unknown))
+    }
+
+    /// Fails once the caller has left.
+    pub(super) fn proceed(&self) -> trefoil::Result<()> {
+        if self.is_abandoned() { Err(trefoil::Error::Stopped) } else { Ok(()) }
     }
 
     /// Fails unless the caller was still waiting for this node at about the time `stamp`, which has passed.
     pub(super) fn confirm(&self, stamp: Stamp) -> Result<(), v1::Error> {
-        let ask = || self.send(v1::PartitionRewindProgress { confirm: true, ..Default::default() }).is_ok();
+        let ask = || self.send(P::question()).is_ok();
         if self.lease.as_ref().is_none_or(|lease| lease.covers(stamp, ask)) { Ok(()) } else { Err(abandoned()) }
     }
 
-    pub(super) fn send(&self, progress: v1::PartitionRewindProgress) -> Result<(), v1::Error> {
+    pub(super) fn send(&self, progress: P) -> Result<(), v1::Error> {
         self.caller.blocking_send(Ok(progress)).map_err(|_| abandoned())
     }
 
-    /// Ends the stream with an error, if the caller is still there.
-    pub(super) fn fail(&self, error: v1::Error) {
-        drop(self.caller.blocking_send(Err(error)));
-    }
-
-    pub(super) fn is_abandoned(&self) -> bool {
+    fn is_abandoned(&self) -> bool {
         self.caller.is_closed()
     }
 
@@ -82,7 +179,7 @@ impl Session {
                 result => return result,
             };
             if !std::mem::replace(&mut is_reported, true) {
-                self.send(v1::PartitionRewindProgress { retrying: error.message, ..Default::default() })?;
+                self.send(P::retrying(error.message))?;
             }
             self.pause(RETRY_PAUSE)?;
         }
@@ -94,6 +191,10 @@ fn is_transient(error: &v1::Error) -> bool {
     matches!(error.status_code(), Code::Unavailable | Code::DeadlineExceeded | Code::Aborted | Code::ResourceExhausted)
 }
 
+pub(super) fn no_thread(error: impl std::fmt::Display) -> v1::Error {
+    v1::Error::new(Code::Unavailable, format!("cannot start the command's threads: {error}"), v1::Outcome::NotApplied)
+}
+
 fn abandoned() -> v1::Error {
     v1::Error::new(Code::Cancelled, "the caller has left", v1::Outcome::Unknown)
 }
@@ -101,4 +202,22 @@ fn abandoned() -> v1::Error {
 /// A failure to read old rows. Earlier partitions may have been written.
 pub(super) fn core_error(error: trefoil::Error) -> v1::Error {
     read_failed(&error, error.to_string(), v1::Outcome::Unknown)
+}
+
+/// A change as a plan shows it.
+pub(super) fn shown_change(
+    view: &TableView,
+    key: &PartitionKey,
+    change: &RowChange,
+) -> Result<v1::RowChange, v1::Error> {
+    let mut shown = row_change::to_proto(&view.table, key, change).map_err(core_error)?;
+    if shown.encoded_len() > ROW_SHOWN_BYTES_MAX {
+        (shown.columns, shown.is_abridged) = (Vec::new(), true);
+    }
+    Ok(shown)
+}
+
+/// The second by which expiries are judged at an HLC timestamp.
+pub(super) fn wall_s(stamp: Stamp) -> i64 {
+    clock::catch_up().wall_us(stamp).div_euclid(1_000_000)
 }

@@ -37,7 +37,7 @@ pub struct Drill {
     #[arg(long, value_name = "KS.TABLE")]
     table: Option<TableName>,
     /// Show the samples and the budgets, and start nothing
-    #[arg(long)]
+    #[arg(long, visible_alias = "dry-run")]
     plan: bool,
     /// Show running drills and the latest results, and start nothing
     #[arg(long, conflicts_with_all = ["plan", "keyspace", "table"])]

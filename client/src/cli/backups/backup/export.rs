@@ -88,7 +88,7 @@ pub struct GetBackup {
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("when").args(["at", "latest", "before_event", "backup"]).required(true).multiple(true))]
 struct At {
-    /// The point in time, inclusive: RFC 3339 (2026-03-01T12:00:00.250Z) or microseconds since 1970
+    /// The point in time, inclusive: RFC 3339 (2026-03-01T12:00:00.250Z), microseconds since 1970, or '10m ago'
     #[arg(long, value_name = "TIME", value_parser = point_in_time::parse)]
     at: Option<Stamp>,
     /// The latest time that the archived commit logs cover

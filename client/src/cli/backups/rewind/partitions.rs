@@ -5,33 +5,26 @@
 
 mod tally;
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use futures_util::TryStreamExt;
-use tonic::Code;
 use trefoil::model::Stamp;
-use trefoil_client::{Client, Error as ClientError, Outcome};
+use trefoil_client::Client;
 use trefoil_proto::convert::schema::table_id;
 use trefoil_proto::v1::{PartitionRewindRequest, TableRef};
 use uuid::Uuid;
 
 use crate::cli::args::point_in_time;
 use crate::cli::args::table_name::TableName;
+use crate::cli::backups::call_retry::{CallRetry, ended_early};
 use crate::cli::connection::global::Global;
-use crate::cli::connection::polling::PollRetry;
 use crate::cli::data::import::keys::KeyFile;
 use crate::cli::terminal::error::{Error, Result};
 use crate::cli::terminal::output;
 use crate::cli::terminal::progress::Progress;
 use crate::cli::values::json;
 use tally::Tally;
-
-/// The pause before a failed call is repeated. Clocks differ by less, so the next node dates its writes later,
-/// also than those that the last confirmation allowed.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Arguments of `trefoil rewind partitions`.
 #[derive(Debug, Args)]
@@ -56,7 +49,7 @@ pub struct RewindPartitions {
     /// A full partition key
     #[arg(value_name = "JSON-KEY", value_parser = json::object)]
     keys: Vec<String>,
-    /// The point in time, inclusive: RFC 3339 (2026-03-01T12:00:00.250Z) or microseconds since 1970
+    /// The point in time, inclusive: RFC 3339 (2026-03-01T12:00:00.250Z), microseconds since 1970, or '10m ago'
     #[arg(long, value_name = "TIME", value_parser = point_in_time::parse, required_unless_present = "before_event")]
     at: Option<Stamp>,
     /// Just before this entry of `trefoil events`
@@ -69,7 +62,7 @@ pub struct RewindPartitions {
     #[arg(long, value_name = "ID")]
     backup: Option<Uuid>,
     /// Show the rows that would change, and change nothing
-    #[arg(long, conflicts_with = "yes")]
+    #[arg(long, visible_alias = "dry-run", conflicts_with = "yes")]
     plan: bool,
     /// Do not ask for confirmation
     #[arg(long, short)]
@@ -130,23 +123,15 @@ impl RewindPartitions {
 
 /// Repeats the call until all partitions are done. Gives up after a while without progress.
 async fn follow(client: &Client, mut request: PartitionRewindRequest, tally: &mut Tally) -> Result<()> {
-    let (progress, mut retry) = (Progress::steps(), PollRetry::default());
+    let (progress, mut retry) = (Progress::steps(), CallRetry::default());
     let ended = loop {
         request.skip = tally.done();
         // What has begun must be finished, even if the failure has also held up the archive.
         request.no_undo |= tally.has_started();
         let Err(error) = call(client, request.clone(), tally, &progress).await else { break Ok(()) };
-        if is_final(&error) {
+        if let Err(error) = retry.pause(error, tally.done() > request.skip, &progress).await {
             break Err(error);
         }
-        if tally.done() > request.skip {
-            retry = PollRetry::default();
-        }
-        let note = |reason: &str| progress.note(&format!("retrying: {reason}"));
-        if let Err(error) = retry.answer::<()>(Err(error), note) {
-            break Err(error);
-        }
-        tokio::time::sleep(RETRY_PAUSE).await;
     };
     progress.clear();
     if ended.is_err() {
@@ -174,20 +159,5 @@ async fn call(
             return Ok(());
         }
     }
-    let reason = "the node ended the call early".to_owned();
-    Err(ClientError::NoAnswer { outcome: Outcome::Unknown, waited: Duration::ZERO, attempts: 1, reason })
-}
-
-/// Whether another call would fail in the same way. A lost connection can have any of the other codes.
-fn is_final(error: &ClientError) -> bool {
-    matches!(
-        error.code(),
-        Code::InvalidArgument
-            | Code::NotFound
-            | Code::FailedPrecondition
-            | Code::OutOfRange
-            | Code::PermissionDenied
-            | Code::Unauthenticated
-            | Code::DataLoss
-    )
+    Err(ended_early())
 }

@@ -5,9 +5,8 @@ use trefoil::model::{Stamp, Table};
 use trefoil_proto::v1::{PartitionRewindProgress, PartitionRewindStart};
 use uuid::Uuid;
 
-use crate::cli::formats::row_changes;
+use crate::cli::formats::row_changes::{self, parsed};
 use crate::cli::terminal::error::{Error, Result};
-use crate::cli::terminal::fault::Fault;
 use crate::cli::terminal::output::{self, count};
 use crate::cli::terminal::progress::Progress;
 
@@ -173,11 +172,7 @@ impl Tally {
 }
 
 fn undo(start: &PartitionRewindStart) -> String {
-    format!("to undo it, rewind the same keys with --at {} once the archive has reached that time", start.undo_at_us)
-}
-
-fn parsed(text: &str) -> Result<Json> {
-    Ok(serde_json::from_str(text).map_err(|error| Fault::new(format!("cannot print a value as JSON: {error}")))?)
+    format!("to undo it, rewind the same keys with --at {}", start.undo_at_us)
 }
 
 #[cfg(test)]

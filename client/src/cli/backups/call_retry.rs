@@ -1,0 +1,64 @@
+//! Repeats the calls in which one node does a command's work: `rewind partitions` and `revert`.
+
+use std::time::Duration;
+
+use tonic::Code;
+use trefoil_client::{Error, Outcome, Result};
+
+use super::live_load::{ARCHIVE_POLL_INTERVAL, WAITING, archive_lags};
+use crate::cli::connection::polling::PollRetry;
+use crate::cli::terminal::progress::Progress;
+
+/// The pause before a failed call is repeated. Clocks differ by less, so the next node dates its writes later,
+/// also than those that the last confirmation allowed.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// The failures of a command so far.
+#[derive(Default)]
+pub(super) struct CallRetry {
+    failures: PollRetry,
+    is_waiting: bool,
+}
+
+impl CallRetry {
+    /// Waits until the call may be repeated. Returns its error if that is final, or after a while without progress.
+    pub(super) async fn pause(&mut self, error: Error, has_progressed: bool, progress: &Progress) -> Result<()> {
+        // Nodes say so only for a few minutes.
+        if archive_lags(&error) {
+            if !std::mem::replace(&mut self.is_waiting, true) {
+                progress.note(WAITING);
+            }
+            tokio::time::sleep(ARCHIVE_POLL_INTERVAL).await;
+            return Ok(());
+        }
+
+        if is_final(&error) {
+            return Err(error);
+        }
+        if has_progressed {
+            self.failures = PollRetry::default();
+        }
+        self.failures.answer::<()>(Err(error), |reason| progress.note(&format!("retrying: {reason}")))?;
+        tokio::time::sleep(RETRY_PAUSE).await;
+        Ok(())
+    }
+}
+
+pub(super) fn ended_early() -> Error {
+    let reason = "the node ended the call early".to_owned();
+    Error::NoAnswer { outcome: Outcome::Unknown, waited: Duration::ZERO, attempts: 1, reason }
+}
+
+/// Whether another call would fail in the same way. A lost connection can have any of the other codes.
+fn is_final(error: &Error) -> bool {
+    matches!(
+        error.code(),
+        Code::InvalidArgument
+            | Code::NotFound
+            | Code::FailedPrecondition
+            | Code::OutOfRange
+            | Code::PermissionDenied
+            | Code::Unauthenticated
+            | Code::DataLoss
+    )
+}

@@ -1,0 +1,232 @@
+//! Reads what a revert needs from the bucket: the log chunks, and the partitions of the base backup. All methods block.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{StreamExt, stream};
+use tokio::runtime::Handle;
+use tonic::Code;
+use trefoil::backup::Piece;
+use trefoil::metadata::{ClusterState, Epoch};
+use trefoil::model::{NodeId, PartitionKey, Stamp};
+use trefoil::unstable::revert::{Collector, Survey};
+use trefoil_proto::v1::{self, RevertStep};
+use trefoil_s3::repository::{LogChunks, Moment, PartitionReader, Repository, TableAt, Wanted, When};
+use trefoil_s3::{Limits, S3};
+use uuid::Uuid;
+
+use super::{Order, Session, step};
+use crate::clock;
+use crate::disk_space::DiskSpace;
+use crate::jobs::restore::failed;
+use crate::jobs::session::keys::replicas;
+use crate::jobs::session::{Progress, RETRY_MAX, core_error, no_thread};
+use crate::priority::Behind;
+use crate::runtime::ThreadRuntime;
+
+/// How often the archive is asked whether it has reached a time.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// A longer wait for the archive is reported with its cause.
+const USUAL_WAIT: Duration = Duration::from_secs(30);
+
+/// Log chunks that are fetched concurrently.
+const CHUNKS_AT_ONCE: usize = 4;
+
+pub(super) struct Archive<'a> {
+    bucket: Bucket<'a>,
+    repository: Repository,
+    /// A summary of the window's start.
+    base: Moment,
+    /// The chunks that the collector has.
+    collected: BTreeSet<(NodeId, u64)>,
+    log_bytes: u64,
+}
+
+/// Runs requests to the bucket for a call.
+struct Bucket<'a> {
+    order: &'a Order,
+    session: &'a Session,
+    /// The connections would otherwise run on the lane.
+    runtime: ThreadRuntime,
+}
+
+impl Bucket<'_> {
+    fn run<T>(&self, work: impl Future<Output = trefoil_s3::Result<T>>) -> Result<T, v1::Error> {
+        self.runtime.handle().block_on(self.session.unless_abandoned(async { work.await.map_err(failed) }))
+    }
+
+    /// Repeats a request while the archive has not reached its time.
+    fn once_archived<T>(&self, work: impl AsyncFn() -> trefoil_s3::Result<T>) -> Result<T, v1::Error> {
+        let (mut report_at, give_up) = (Some(clock::after(USUAL_WAIT)), clock::after(RETRY_MAX));
+        loop {
+            let error = match self.run(work()) {
+                Err(error) if error.detail.as_ref().is_some_and(|detail| detail.archive_lags) => error,
+                result => return result,
+            };
+            self.session.check_undisturbed(&self.order.table)?;
+            if clock::now() >= give_up {
+                return Err(self.refusal(&error.message));
+            }
+
+            self.session.send(step(RevertStep::Waiting, 0, 0))?;
+            if report_at.take_if(|at| clock::now() >= *at).is_some() {
+                self.session.send(Progress::retrying(error.message))?;
+            }
+            self.session.pause(POLL_INTERVAL)?;
+        }
+    }
+
+    fn refusal(&self, reason: &str) -> v1::Error {
+        let text = format!("cannot revert writes to {}: {reason}", self.order.table.name());
+        v1::Error::new(Code::FailedPrecondition, text, v1::Outcome::Unknown)
+    }
+}
+
+impl<'a> Archive<'a> {
+    /// Chooses the base backup, and checks that the table is still the one of the window's start.
+    pub(super) fn open(order: &'a Order, session: &'a Session) -> Result<Archive<'a>, v1::Error> {
+        let runtime = ThreadRuntime::start_behind("revert-bucket", Behind::Short).map_err(no_thread)?;
+        let (bucket, view, since) = (Bucket { order, session, runtime }, &order.table, order.reversal.since);
+        let store = bucket.run(S3::connect(order.location.clone(), Limits::default()))?.patient();
+        let repository = Repository::new(Arc::new(store), view.state.cluster())
+            .with_required_regions(order.required.clone())
+            .with_connect(Some(order.connect.clone()));
+        let repository = bucket.run(repository.avoiding_known_damage())?;
+
+        let (summarizing, wanted) =
+            (repository.summarizing(), Wanted::Table(view.keyspace.name.clone(), view.table.name.clone()));
+        let base = bucket.once_archived(async || summarizing.moment_of(&wanted, When::At(since), None).await)?;
+        match base.state.table_named(&view.keyspace.name, &view.table.name) {
+            None => return Err(bucket.refusal(&format!("the table did not exist at {since}; choose a later --since"))),
+            Some(old) if old.id != view.table.id => {
+                return Err(bucket.refusal(&format!(
+                    "the table was truncated, dropped or rewound after {since}; choose a later --since, or use \
+                     `trefoil undo` or `trefoil rewind table`"
+                )));
+            }
+            Some(old) => base.check_restorable(old.id).map_err(failed)?,
+        }
+        Ok(Archive { bucket, repository, base, collected: BTreeSet::new(), log_bytes: 0 })
+    }
+
+    pub(super) fn runtime(&self) -> &Handle {
+        self.bucket.runtime.handle()
+    }
+
+    pub(super) fn backup(&self) -> Uuid {
+        self.base.manifest.backup
+    }
+
+    pub(super) fn cut(&self) -> Stamp {
+        self.base.manifest.cut
+    }
+
+    /// Of the metadata at the window's start.
+    pub(super) fn epoch(&self) -> Epoch {
+        self.base.state.epoch()
+    }
+
+    pub(super) fn warnings(&self) -> Vec<String> {
+        self.base.missing()
+    }
+
+    /// The size of the records that were read so far.
+    pub(super) fn log_bytes(&self) -> u64 {
+        self.log_bytes
+    }
+
+    /// Passes the window's records to `survey`.
+    pub(super) fn survey(&mut self, survey: &mut Survey) -> Result<(), v1::Error> {
+        let (since, until) = (self.bucket.order.reversal.since, self.bucket.order.reversal.until);
+        let mut chunks = self.chunks(since, until)?;
+        chunks.retain(|_, stamps| stamps.is_some_and(|(lowest, highest)| highest > since && lowest <= until));
+
+        self.read(chunks, RevertStep::Surveying, |piece| {
+            let mut bytes = 0;
+            let added = piece.for_each(|logged| {
+                bytes += logged.record.bytes().len();
+                survey.add(&logged.record)
+            });
+            added.map(|()| bytes).map_err(core_error)
+        })
+    }
+
+    /// Passes the records up to `through` to `collector`, except those of chunks that it has had.
+    pub(super) fn collect(
+        &mut self,
+        collector: &mut Collector,
+        through: Stamp,
+        step: RevertStep,
+    ) -> Result<(), v1::Error> {
+        let mut chunks = self.chunks(self.cut(), through)?;
+        chunks.retain(|chunk, _| self.collected.insert(*chunk));
+
+        let (epoch, shared) = (self.epoch(), self.bucket.session.lane.shared());
+        let no_room = self.bucket.refusal(
+            "the records of the touched partitions would fill more than half of this node's free disk space; name fewer \
+             partitions with --keys, or use a node with more space",
+        );
+        self.read(chunks, step, |piece| {
+            collector.check_states(&piece.head, epoch).map_err(core_error)?;
+            let mut bytes = 0;
+            let added = piece.for_each(|logged| {
+                bytes += logged.record.bytes().len();
+                collector.add(piece.head.node, &logged.record)
+            });
+            added.map_err(core_error)?;
+
+            let space = DiskSpace::of(shared.replica.store().directory());
+            if space.is_some_and(|space| space.free_bytes < collector.bytes()) {
+                Err(no_room.clone())
+            } else {
+                Ok(bytes)
+            }
+        })
+    }
+
+    /// Waits for the archive to reach `through`. Summaries of the logs are enough for that.
+    fn chunks(&self, since: Stamp, through: Stamp) -> Result<LogChunks, v1::Error> {
+        let (base, keyspace) = (&self.base.manifest, self.bucket.order.table.keyspace.id);
+        let summarizing = self.repository.summarizing();
+        self.bucket.once_archived(async || {
+            summarizing.log_chunks(base, keyspace, (since, through)).await?;
+            self.repository.log_chunks(base, keyspace, (since, through)).await
+        })
+    }
+
+    /// `take` returns the size of a chunk's records.
+    fn read(
+        &mut self,
+        chunks: LogChunks,
+        current: RevertStep,
+        mut take: impl FnMut(&Piece) -> Result<usize, v1::Error>,
+    ) -> Result<(), v1::Error> {
+        let fetches = chunks.keys().map(|(node, number)| self.repository.piece(*node, *number));
+        let mut pieces = stream::iter(fetches).buffered(CHUNKS_AT_ONCE);
+
+        let mut done = 0;
+        while let Some(piece) = self.bucket.run(async { pieces.next().await.transpose() })? {
+            self.log_bytes += take(&piece)? as u64;
+            done += 1;
+            self.bucket.session.send(step(current, done, chunks.len() as u64))?;
+        }
+        Ok(())
+    }
+
+    /// A reader of these ascending keys as of the cut, with what restores have loaded into the table up to the window.
+    pub(super) fn reader(&self, keys: Vec<PartitionKey>) -> Result<PartitionReader, v1::Error> {
+        let (base, table) = (&self.base, &self.bucket.order.table.table);
+        let (logs, state_chunk) = (base.logs(), base.point().findings.state_chunk);
+
+        // Files and log chunks are listed only for the replicas of the keys.
+        let sources = |state: &ClusterState| replicas(state, table.keyspace, &keys);
+        let moment =
+            self.bucket.run(self.repository.moment_again_of((base.at, self.backup()), &logs, state_chunk, sources))?;
+        let origins = self.bucket.run(self.repository.origins_at(base, table.id, self.runtime().clone()))?;
+
+        let old = TableAt::new(&self.repository, &Arc::new(moment), (table.keyspace, table.id), self.runtime().clone());
+        Ok(PartitionReader::new(Arc::new(old.without_later_records().with_origins(origins)), keys))
+    }
+}

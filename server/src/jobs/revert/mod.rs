@@ -1,0 +1,228 @@
+//! Reverts a window of writes. The node that got the call does all the work, and keeps no state beyond the call.
+//!
+//! ```text
+//!   1. survey    the window's logs ─► the touched partitions
+//!   2. suspend   purging, if the writes will be backdated; the present then is the *horizon*
+//!   3. collect   their records from the base backup up to the horizon
+//!   4. compare   each partition with and without the selection, and write the difference
+//!   5. check     the logs since the horizon for writes that have raced
+//! ```
+//!
+//! The decisions are in the core (`src/restore/revert`). It never reads the live table.
+//!
+//! **Invariant:** when a write arrives, each deletion of its row is in the logs that were read, or has not been purged.
+
+mod archive;
+mod partition;
+mod suspension;
+
+use bytes::Bytes;
+use tokio::sync::{Semaphore, mpsc};
+use trefoil::backup::RequiredRegions;
+use trefoil::metadata::Epoch;
+use trefoil::model::{LiveColumns, Stamp, Token};
+use trefoil::requests::TableView;
+use trefoil::unstable::CLOCKS_APART_US;
+use trefoil::unstable::revert::{Batches, Collector, Compensation, PartitionHistory, Reversal, Survey};
+use trefoil_proto::v1::{self, RevertStep};
+use trefoil_s3::Location;
+use trefoil_s3::repository::Connect;
+
+use crate::coordinate::BlockingLane;
+use crate::jobs::session::keys::sorted_keys;
+use crate::jobs::session::{Progress, RecordRewind, Updates, core_error};
+use archive::Archive;
+use partition::{Reverter, skipped_row};
+use suspension::Suspension;
+
+/// Plans and reverts that run at once; others wait. Each holds log records and open SSTables.
+static RUNNING: Semaphore = Semaphore::const_new(2);
+
+const GOOD_WRITES: &str =
+    "every write in the window is reverted, good ones too; later values that were computed from them stay";
+
+const CONDITIONAL_WRITES: &str =
+    "conditional writes are selected: their revert can revive a lock or lease, so pause the clients that take them";
+
+const RACED: &str =
+    "a conditional write, a removal from a list or another revert met it while it was reverted; check the row";
+
+type Session = crate::jobs::session::Session<v1::RevertProgress>;
+
+impl Progress for v1::RevertProgress {
+    const JOB: &str = "revert";
+
+    fn question() -> Self {
+        Self { confirm: true, ..Self::default() }
+    }
+
+    fn retrying(cause: String) -> Self {
+        Self { retrying: cause, ..Self::default() }
+    }
+}
+
+/// A plan or a revert that the caller may run.
+pub(crate) struct Order {
+    pub(crate) request: v1::RevertRequest,
+    pub(crate) reversal: Reversal,
+    pub(crate) table: TableView,
+    /// The node's backup bucket.
+    pub(crate) location: Location,
+    /// Opens the locations of origins that the caller may read.
+    pub(crate) connect: Connect,
+    pub(crate) required: RequiredRegions,
+    pub(crate) record: RecordRewind,
+    /// Whether each quorum of the table has a node that serves by this metadata.
+    pub(crate) is_known: Box<dyn Fn(Epoch) -> bool + Send + Sync>,
+    pub(crate) is_plan: bool,
+}
+
+/// Starts the work on a thread of its own. It ends when the receiver is dropped.
+pub(crate) async fn start(
+    order: Order,
+    lane: BlockingLane,
+    confirmations: Option<mpsc::Receiver<()>>,
+) -> Result<Updates<v1::RevertProgress>, v1::Error> {
+    Session::start(&RUNNING, lane, confirmations, |session| run(order, session)).await
+}
+
+fn run(mut order: Order, session: &Session) -> Result<(), v1::Error> {
+    let keys = sorted_keys(std::mem::take(&mut order.request.keys), &order.table)?;
+    let (order, lane, reversal) = (&order, &session.lane, order.reversal);
+
+    // A later write has a higher timestamp than the window's, whichever node's clock dates it.
+    let mut horizon = lane.now().max(Stamp(reversal.until.0 + 2 * CLOCKS_APART_US));
+    let mut archive = Archive::open(order, session)?;
+    let mut survey = Survey::new(reversal, &order.table, keys, order.request.accept_lost_writes);
+    archive.survey(&mut survey)?;
+
+    let suspends_purging = survey.needs_suspension(&lane.shared().cluster.load(), &order.table.table, lane.now());
+    let mut report = report_of(order, &archive, &survey, suspends_purging);
+    if survey.selected == 0 {
+        session.send(v1::RevertProgress { survey: Some(report), ..Default::default() })?;
+        return session.send(step(RevertStep::Complete, 0, 0));
+    }
+
+    let suspension = (suspends_purging && !order.is_plan).then(|| Suspension::begin(order, session, archive.runtime()));
+    let suspension = suspension.transpose()?;
+    if suspension.is_some() {
+        horizon = horizon.max(Stamp(lane.now().0 + CLOCKS_APART_US));
+    }
+
+    let store = lane.shared().replica.store();
+    let collector =
+        Collector::new(reversal, &order.table, order.required.clone(), archive.cut(), survey.touched, store);
+    let mut collector = collector.map_err(core_error)?;
+    archive.collect(&mut collector, horizon, RevertStep::Collecting)?;
+
+    (report.log_bytes, report.scratch_bytes) = (archive.log_bytes(), collector.bytes());
+    report.warnings.extend(collector.other_revert().map(|other| {
+        format!(
+            "the window from {} to {} was reverted before, and may have brought back writes of this one; they stay \
+             unless this window and --only include that revert's",
+            other.since, other.until
+        )
+    }));
+    if !order.is_plan {
+        (order.record)(archive.epoch())?;
+    }
+    session.send(v1::RevertProgress { survey: Some(report), ..Default::default() })?;
+
+    let compensation = Compensation { reversal, suspension: suspension.as_ref().map_or(0, |it| it.count) };
+    let batches = collector.batches().map_err(core_error)?;
+    let reverter = Reverter::new(order, session, &collector, compensation);
+    compare(&reverter, &archive, batches, collector.bytes())?;
+    let has_written = reverter.has_written();
+    drop(suspension);
+
+    if !order.is_plan {
+        if has_written || order.request.after_token.is_some() {
+            archive.collect(&mut collector, Stamp(lane.now().0 + CLOCKS_APART_US), RevertStep::Checking)?;
+        }
+        list_raced_rows(order, session, &mut collector, horizon)?;
+    }
+    session.check_undisturbed(&order.table)?;
+    session.send(step(RevertStep::Complete, 0, 0))
+}
+
+fn step(step: RevertStep, done: u64, total: u64) -> v1::RevertProgress {
+    v1::RevertProgress { step: step.into(), done, total, ..Default::default() }
+}
+
+fn report_of(order: &Order, archive: &Archive<'_>, survey: &Survey, suspends_purging: bool) -> v1::RevertSurvey {
+    let Reversal { only_deletions, is_undo, .. } = order.reversal;
+    let mut warnings = archive.warnings();
+    warnings.extend((survey.selected > 0 && !only_deletions && !is_undo).then(|| GOOD_WRITES.to_owned()));
+    warnings.extend(survey.has_conditional.then(|| CONDITIONAL_WRITES.to_owned()));
+
+    let intervals = survey.intervals.iter();
+    v1::RevertSurvey {
+        backup: Bytes::copy_from_slice(archive.backup().as_bytes()),
+        intervals: intervals
+            .map(|it| v1::RevertInterval { since_us: it.since.0, writes: it.writes, deletions: it.deletions })
+            .collect(),
+        selected: survey.selected,
+        first_us: survey.stamps.map(|(first, _)| first.0),
+        last_us: survey.stamps.map(|(_, last)| last.0),
+        log_bytes: archive.log_bytes(),
+        scratch_bytes: 0,
+        suspends_purging,
+        warnings,
+    }
+}
+
+/// Compares and writes all partitions that an earlier call has not finished.
+fn compare(reverter: &Reverter<'_>, archive: &Archive<'_>, mut batches: Batches, total: u64) -> Result<(), v1::Error> {
+    let Reverter { order, session, .. } = reverter;
+    loop {
+        let start = batches.bytes_read();
+        let batch = batches.next_batch(order.request.after_token.map(Token)).map_err(core_error)?;
+        if batch.is_empty() {
+            return Ok(());
+        }
+
+        let mut reader = archive.reader(batch.iter().map(|log| log.key().clone()).collect())?;
+        let mut rest = &batch[..];
+        while !rest.is_empty() {
+            let group = reader.next_group(&|| session.proceed()).map_err(core_error)?;
+            let pairs: Vec<_> = rest.iter().zip(&group).collect();
+            let results = session.side_by_side(&pairs, |(log, base)| reverter.revert(log, base));
+            session.check_undisturbed(&order.table)?;
+            rest = &rest[pairs.len()..];
+
+            let share = (batch.len() - rest.len()) as f64 / batch.len() as f64;
+            let done = start + (share * (batches.bytes_read() - start) as f64) as u64;
+            let mut progress = results?.into_iter().fold(step(RevertStep::Comparing, done, total), partition::add);
+
+            // Two partitions can share a token.
+            let last = group.last().map(|base| base.key().token());
+            progress.done_token =
+                last.filter(|last| rest.first().is_none_or(|next| next.key().token() > *last)).map(|it| it.0);
+            session.send(progress)?;
+        }
+    }
+}
+
+fn list_raced_rows(
+    order: &Order,
+    session: &Session,
+    collector: &mut Collector,
+    horizon: Stamp,
+) -> Result<(), v1::Error> {
+    let (mut batches, columns) = (collector.batches().map_err(core_error)?, LiveColumns::of(&order.table.table));
+    loop {
+        let batch = batches.next_batch(None).map_err(core_error)?;
+        if batch.is_empty() {
+            return Ok(());
+        }
+
+        for log in &batch {
+            let history = PartitionHistory::new(order.reversal, (order.table.table.id, &columns), log, &|_| false);
+            for row in history.map_err(core_error)?.raced_rows(horizon) {
+                let skipped = vec![skipped_row(&order.table, log.key(), row.as_ref(), RACED)?];
+                session.send(v1::RevertProgress { skipped, ..Default::default() })?;
+            }
+        }
+        session.send(step(RevertStep::Checking, batches.bytes_read(), collector.bytes()))?;
+    }
+}

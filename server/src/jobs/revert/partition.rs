@@ -1,0 +1,193 @@
+//! Reverts one partition: compares it with and without the selection, and writes the difference.
+
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+
+use bytes::Bytes;
+use tonic::Code;
+use trefoil::codec::mutation::view::MutationView;
+use trefoil::model::{ClusteringKey, LiveColumns, PartitionKey, Timestamp};
+use trefoil::requests::TableView;
+use trefoil::unstable::partitions::RowChange;
+use trefoil::unstable::revert::{Collector, Compensation, Mutations, Obstacle, PartitionHistory, PartitionLog, RowFix};
+use trefoil_proto::v1;
+use trefoil_s3::repository::PartitionAt;
+
+use super::{Order, Session};
+use crate::jobs::restore::outage::quorum_level;
+use crate::jobs::session::{RETRY_MAX, core_error, shown_change, wall_s};
+
+/// Changed rows that one plan shows, and that it shows of one partition.
+const ROWS_SHOWN_MAX: usize = 20;
+const PARTITION_ROWS_SHOWN_MAX: usize = 5;
+
+const DEPENDENT: &str = "a later conditional write or removal from a list has read it; correct the row yourself";
+
+/// What all partitions of a call have in common.
+pub(super) struct Reverter<'a> {
+    pub(super) order: &'a Order,
+    pub(super) session: &'a Session,
+    collector: &'a Collector,
+    compensation: Compensation,
+    columns: LiveColumns,
+    rows_shown: AtomicUsize,
+    has_written: AtomicBool,
+}
+
+/// Ends the comparison of a partition.
+enum Stop {
+    Failed(v1::Error),
+    Refused(Obstacle),
+}
+
+impl From<trefoil::Error> for Stop {
+    fn from(error: trefoil::Error) -> Stop {
+        Stop::Failed(core_error(error))
+    }
+}
+
+impl From<v1::Error> for Stop {
+    fn from(error: v1::Error) -> Stop {
+        Stop::Failed(error)
+    }
+}
+
+impl<'a> Reverter<'a> {
+    pub(super) fn new(
+        order: &'a Order,
+        session: &'a Session,
+        collector: &'a Collector,
+        compensation: Compensation,
+    ) -> Reverter<'a> {
+        Reverter {
+            order,
+            session,
+            collector,
+            compensation,
+            columns: LiveColumns::of(&order.table.table),
+            rows_shown: AtomicUsize::new(0),
+            has_written: AtomicBool::new(false),
+        }
+    }
+
+    pub(super) fn has_written(&self) -> bool {
+        self.has_written.load(Ordering::Relaxed)
+    }
+
+    /// Returns the partition's share of the progress. A plan writes nothing.
+    pub(super) fn revert(&self, log: &PartitionLog, base: &PartitionAt) -> Result<v1::RevertProgress, v1::Error> {
+        match self.compare(log, base) {
+            Ok(progress) => Ok(progress),
+            Err(Stop::Failed(error)) => Err(error),
+            Err(Stop::Refused(obstacle)) => {
+                let skipped = skipped_row(&self.order.table, log.key(), None, &obstacle.to_string())?;
+                Ok(v1::RevertProgress {
+                    skipped: vec![v1::SkippedRows { is_partition: true, ..skipped }],
+                    ..Default::default()
+                })
+            }
+        }
+    }
+
+    fn compare(&self, log: &PartitionLog, base: &PartitionAt) -> Result<v1::RevertProgress, Stop> {
+        let (view, key, lane) = (&self.order.table, log.key(), &self.session.lane);
+        let is_certain = |record: &_| self.collector.is_certain(record);
+        let history = PartitionHistory::new(self.order.reversal, (view.table.id, &self.columns), log, &is_certain)?;
+        let obstacle = history.obstacle(lane.now(), self.order.request.accept_lost_writes);
+        if let Some(obstacle @ Obstacle::TooLarge) = obstacle {
+            return Err(Stop::Refused(obstacle));
+        }
+
+        let mut progress = v1::RevertProgress::default();
+        let mut mutations = Mutations::new(view.table.id, key.clone(), lane.shared().limits.mutation_bytes_max);
+        history.compare(base.read_slices(&history.slices())?, wall_s(lane.now()), |fix: RowFix| {
+            // The other obstacles matter only if there is something to write.
+            if let Some(obstacle) = obstacle {
+                return Err(Stop::Refused(obstacle));
+            }
+
+            let row = fix.change.clustering.as_ref();
+            if fix.has_dependent {
+                let skipped = vec![skipped_row(view, key, row, DEPENDENT)?];
+                return Ok(self.session.send(v1::RevertProgress { skipped, ..Default::default() })?);
+            }
+
+            self.count(key, &fix.change, &mut progress)?;
+            Ok(mutations.push(row, fix.write).iter().try_for_each(|full| self.write(key, full))?)
+        })?;
+
+        mutations.take().iter().try_for_each(|rest| self.write(key, rest))?;
+        Ok(progress)
+    }
+
+    fn count(
+        &self,
+        key: &PartitionKey,
+        change: &RowChange,
+        progress: &mut v1::RevertProgress,
+    ) -> Result<(), v1::Error> {
+        match (&change.before, &change.after) {
+            (before, after) if before == after => return Ok(()),
+            (None, _) => progress.rows_added += 1,
+            (_, None) => progress.rows_removed += 1,
+            _ => progress.rows_changed += 1,
+        }
+        progress.partitions_changed = 1;
+
+        let has_room = self.order.is_plan && progress.changes.len() < PARTITION_ROWS_SHOWN_MAX;
+        if has_room && self.rows_shown.fetch_add(1, Ordering::Relaxed) < ROWS_SHOWN_MAX {
+            progress.changes.push(shown_change(&self.order.table, key, change)?);
+        }
+        Ok(())
+    }
+
+    /// Retries while the write is safe. After that the caller continues with a new call, which suspends purging.
+    fn write(&self, key: &PartitionKey, mutation: &Bytes) -> Result<(), v1::Error> {
+        if self.order.is_plan {
+            return Ok(());
+        }
+
+        let (view, lane) = (&self.order.table, &self.session.lane);
+        let oldest =
+            MutationView::new(mutation).and_then(|it| it.oldest()).map_err(core_error)?.unwrap_or(Timestamp::MIN);
+        self.has_written.store(true, Ordering::Relaxed);
+        let write = || {
+            self.session.confirm(lane.now())?;
+            let is_safe = self.compensation.is_safe(&lane.shared().cluster.load(), view.table.id, oldest, lane.now());
+            let level = quorum_level(lane.shared(), view, key, &self.order.required);
+            is_safe.then(|| lane.compensate(mutation.clone(), self.compensation, level)).transpose()
+        };
+
+        self.session.retrying(RETRY_MAX, write)?.ok_or_else(|| {
+            let text =
+                format!("the revert must read the logs again, because {} may have purged tombstones", view.name());
+            v1::Error::new(Code::Aborted, text, v1::Outcome::Unknown)
+        })
+    }
+}
+
+/// `None` is the static row.
+pub(super) fn skipped_row(
+    view: &TableView,
+    key: &PartitionKey,
+    row: Option<&ClusteringKey>,
+    reason: &str,
+) -> Result<v1::SkippedRows, v1::Error> {
+    let partition = key.decode(view.table.partition_types()).map_err(core_error)?;
+    let clustering = row.map(|row| row.decode(&view.table.clustering_types())).transpose().map_err(core_error)?;
+    Ok(v1::SkippedRows {
+        partition,
+        clustering: clustering.unwrap_or_default(),
+        is_partition: false,
+        reason: reason.to_owned(),
+    })
+}
+
+pub(super) fn add(mut sum: v1::RevertProgress, one: v1::RevertProgress) -> v1::RevertProgress {
+    sum.partitions_changed += one.partitions_changed;
+    sum.rows_added += one.rows_added;
+    sum.rows_changed += one.rows_changed;
+    sum.rows_removed += one.rows_removed;
+    sum.changes.extend(one.changes);
+    sum.skipped.extend(one.skipped);
+    sum
+}

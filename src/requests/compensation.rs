@@ -1,0 +1,31 @@
+//! The writes of a revert. They are dated just after what they replace, so they are often backdated.
+//!
+//! A revert finds the deletions up to some time in the archive. Later ones must still have their tombstones when its
+//! write arrives. So a backdated one is accepted only under the suspension of purging that began before that time.
+
+use crate::codec::Reversal;
+use crate::codec::wire::wire_struct;
+use crate::metadata::ClusterState;
+use crate::model::{PurgeBy, Stamp, TableId, Timestamp};
+
+/// What a write of a revert carries besides its mutation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Compensation {
+    /// The tag of its record.
+    pub reversal: Reversal,
+    /// The table's suspension count when the revert suspended its purging; 0 if it has not.
+    pub suspension: u32,
+}
+
+wire_struct!(Compensation { reversal, suspension });
+
+impl Compensation {
+    /// Whether a write with this lowest timestamp cannot bring back a row whose deletion was purged.
+    pub fn is_safe(&self, state: &ClusterState, table: TableId, oldest: Timestamp, now: Stamp) -> bool {
+        let Some(known) = state.table(table).filter(|it| it.options.purge_by == PurgeBy::Timestamp) else {
+            return false;
+        };
+        let is_held = state.suspended(table).is_some() && state.suspension_count(table) == self.suspension;
+        is_held || state.backdated_below(known, now).is_some_and(|limit| oldest >= limit)
+    }
+}

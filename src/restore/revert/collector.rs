@@ -1,0 +1,120 @@
+//! Collects the records of the touched partitions from the logs of all replicas, and notes which logs have each.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::batches::Batches;
+use super::spool::Spool;
+use super::survey::Touched;
+use crate::backup::{PieceHead, RequiredRegions};
+use crate::codec::{CheckedRecord, Reversal};
+use crate::metadata::{ClusterState, Epoch};
+use crate::model::{NodeId, Stamp, VnodeBits, fingerprint};
+use crate::received::gathered::Gathered;
+use crate::requests::TableView;
+use crate::store::Store;
+use crate::{Error, Result};
+
+/// The records after a backup's cut.
+pub struct Collector {
+    reversal: Reversal,
+    view: TableView,
+    bits: VnodeBits,
+    required: RequiredRegions,
+    cut: Stamp,
+    touched: Touched,
+    memory_bytes: usize,
+    spool: Spool,
+    /// The keyspace's mutation IDs in any log, and in each.
+    seen: Gathered,
+    seen_by: BTreeMap<NodeId, Gathered>,
+    /// The fingerprints of the versions of the metadata that were checked. Every node archives each version.
+    checked: BTreeSet<u64>,
+    /// A revert of some of the same partitions that this one does not contain.
+    other: Option<Reversal>,
+}
+
+impl Collector {
+    /// Its records go to an unnamed file in the directory of `store`.
+    pub fn new(
+        reversal: Reversal,
+        view: &TableView,
+        required: RequiredRegions,
+        cut: Stamp,
+        touched: Touched,
+        store: &Store,
+    ) -> Result<Collector> {
+        Ok(Collector {
+            reversal,
+            view: view.clone(),
+            bits: view.state.ring().vnode_bits(),
+            required,
+            cut,
+            touched,
+            memory_bytes: store.sort_bytes(),
+            spool: Spool::new(store.unnamed_file()?, store.sort_bytes()),
+            seen: Gathered::default(),
+            seen_by: BTreeMap::new(),
+            checked: BTreeSet::new(),
+            other: None,
+        })
+    }
+
+    /// Fails if a chunk records an undo into the table, in the metadata `since` or later. Its rows are in no log.
+    pub fn check_states(&mut self, head: &PieceHead, since: Epoch) -> Result<()> {
+        for recorded in head.states.iter().filter(|it| self.checked.insert(fingerprint(&it.state) as u64)) {
+            let state = ClusterState::decode(recorded.state.clone())?;
+            if state.epoch() >= since && state.is_under_undo(self.view.table.id) {
+                let reason = format!(
+                    "an undo was loading old rows into it at {}; choose a window after the undo, or use `trefoil rewind \
+                     table`",
+                    recorded.applied_at
+                );
+                return Err(Error::invalid(format!("table {}", self.view.name()), reason));
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes a record of any table from the log of `node`.
+    pub fn add(&mut self, node: NodeId, record: &CheckedRecord) -> Result<()> {
+        let is_wanted = record.keyspace() == self.view.keyspace.id && record.stamp() > self.cut;
+        let Some((slice, name)) = record.name(self.bits).filter(|_| is_wanted) else { return Ok(()) };
+        self.seen_by.entry(node).or_default().add(slice, name);
+        if !self.seen.add(slice, name) || record.table() != self.view.table.id || !self.touched.may_include(record)? {
+            return Ok(());
+        }
+
+        let other =
+            record.reversal().filter(|other| other.until > self.reversal.since && !self.reversal.contains(other));
+        self.other = self.other.or(other);
+        self.spool.push(record)
+    }
+
+    /// Whether the logs of a quorum of each required region have the record. If not, reads may never see it.
+    pub fn is_certain(&self, record: &CheckedRecord) -> bool {
+        let Some((slice, name)) = record.name(self.bits) else { return false };
+        let holders = self.seen_by.iter().filter(|(_, names)| names.contains(slice, name));
+        let zones: BTreeSet<_> =
+            holders.filter_map(|(node, _)| Some(&self.view.state.ring().node(*node)?.zone)).collect();
+
+        let mut regions = self.view.keyspace.replication.iter().filter(|(region, _)| self.required.includes(region));
+        regions.all(|(region, copies)| {
+            *copies == 0 || 2 * zones.iter().filter(|zone| zone.region == *region).count() > *copies as usize
+        })
+    }
+
+    /// The disk space that the records take.
+    pub fn bytes(&self) -> u64 {
+        self.spool.bytes()
+    }
+
+    /// An overlapping or later window that was reverted in the same partitions. Its writes count as ordinary ones.
+    pub fn other_revert(&self) -> Option<Reversal> {
+        self.other
+    }
+
+    /// The records so far, by partition.
+    pub fn batches(&mut self) -> Result<Batches> {
+        Ok(Batches::new(self.reversal, self.spool.sorted()?, self.memory_bytes))
+    }
+}

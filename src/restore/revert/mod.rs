@@ -1,0 +1,77 @@
+//! The decisions of a revert, which removes the effect of a window of writes and keeps all others.
+//!
+//! ```text
+//!   survey      the window's log chunks ─► which partitions it has touched, and when
+//!   collector   all log chunks since the base backup ─► spool: those partitions' records, sorted on disk
+//!   batches     the records, partition by partition
+//!   history     one partition's records, divided into those that stay and those that are removed
+//!   cells       the backup's row and these ─► what to write, one microsecond after what it replaces
+//!   mutations   those rows as mutations of limited size
+//! ```
+//!
+//! Only records with a mutation ID are read. Repair data repeats their cells, and every quorum write is in a quorum of
+//! the logs under its own ID.
+//!
+//! **Invariant:** once the writes of a revert are applied, a row shows the merge of all mutations but the selected
+//! ones, whichever mutations with higher timestamps arrive before or after them.
+
+mod batches;
+mod cells;
+mod collector;
+mod history;
+mod mutations;
+mod spool;
+mod survey;
+#[cfg(test)]
+mod tests;
+
+pub use batches::{Batches, PartitionLog};
+pub use collector::Collector;
+pub use history::{Obstacle, PartitionHistory, RowFix};
+pub use mutations::Mutations;
+pub use survey::{Interval, Survey, Touched};
+
+use crate::Result;
+use crate::codec::row::view::{CellView, KindView, Part, RowView};
+use crate::codec::{CheckedRecord, RecordKind, Reversal};
+use crate::model::Stamp;
+
+impl Reversal {
+    fn spans(&self, stamp: Stamp) -> bool {
+        self.since < stamp && stamp <= self.until
+    }
+
+    /// Whether this selects all that `other` does.
+    fn contains(&self, other: &Reversal) -> bool {
+        self.since <= other.since && other.until <= self.until && (other.only_deletions || !self.only_deletions)
+    }
+
+    /// Whether a record is a write of a revert that this one contains, or of its undo. Both directions replace those.
+    fn supersedes(&self, record: &CheckedRecord) -> bool {
+        record.reversal().is_some_and(|other| self.contains(&other))
+    }
+
+    fn selects(&self, record: &CheckedRecord) -> Result<bool> {
+        let is_write = matches!(record.kind(), RecordKind::Named(_)) && !self.supersedes(record);
+        Ok(is_write && self.spans(record.stamp()) && (!self.only_deletions || is_deletion(record)?))
+    }
+}
+
+/// Whether a record has neither a value nor a row marker.
+fn is_deletion(record: &CheckedRecord) -> Result<bool> {
+    let mutation = record.mutation()?;
+    for row in mutation.static_row.map(Ok).into_iter().chain(mutation.rows.map(|row| row.map(|(_, row)| row))) {
+        let row = RowView::new(row?)?;
+        if row.marker.is_some() {
+            return Ok(false);
+        }
+        for part in row.parts {
+            if let Part::Cell(CellView { kind, .. }) | Part::Element(_, CellView { kind, .. }) = part?
+                && !matches!(kind, KindView::Tombstone { .. })
+            {
+                return Ok(false);
+            }
+        }
+    }
+    Ok(true)
+}

@@ -1,0 +1,27 @@
+//! The record of a revert's write.
+
+use trefoil::codec::CheckedRecord;
+use trefoil::codec::mutation::encode_mutation;
+use trefoil::model::{Deletion, KeyspaceId, Mutation, MutationName, NodeId, PartitionKey, Stamp, TableId, Timestamp};
+use trefoil::unstable::revert::Reversal;
+use uuid::Uuid;
+
+use crate::kept::golden;
+
+#[test]
+fn a_record_names_its_window() {
+    let mut mutation = Mutation::new(TableId(Uuid::from_u128(7)), PartitionKey::from_bytes("k".into()));
+    mutation.deletion = Some(Deletion { timestamp: Timestamp(5), ldt_s: 1 });
+    let mut encoded = Vec::new();
+    encode_mutation(&mutation, &mut encoded);
+
+    let name = MutationName { origin: NodeId(1), incarnation: 2, sequence: 3 };
+    for (sample, only_deletions, is_undo) in [("v5/record-revert", true, false), ("v5/record-revert-undo", false, true)]
+    {
+        let reversal = Reversal { since: Stamp(1 << 50), until: Stamp(1 << 51), only_deletions, is_undo };
+        let record =
+            CheckedRecord::of_revert(name, KeyspaceId(1), Stamp(1 << 52), reversal, &encoded).expect("a record");
+        let (read, _) = CheckedRecord::check(golden(sample, record.bytes())).expect("a record");
+        assert_eq!(read.reversal(), Some(reversal));
+    }
+}
