@@ -96,7 +96,7 @@ impl ScanStream {
             Some(Token(after)) => after.checked_add(1).map(Token),
             None => Some(Token(i64::MIN)),
         };
-        let place = match (range.after, first) {
+        let place = match (range.after, first.filter(|_| !table.is_empty())) {
             (_, None) => Place::End,
             (Some((token, key)), Some(first)) if token >= first => Place::From(token, Some(key)),
             (_, Some(first)) => Place::From(first, None),
@@ -143,7 +143,8 @@ impl ScanStream {
                 return Place::Inside(inside);
             }
         }
-        first_token(inside.shard + 1).map_or(Place::End, |token| Place::From(token, None))
+        let next = first_token(inside.shard + 1).filter(|token| self.up_to.is_none_or(|up_to| *token <= up_to));
+        next.map_or(Place::End, |token| Place::From(token, None))
     }
 }
 
