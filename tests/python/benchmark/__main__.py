@@ -1,7 +1,8 @@
 """Benchmarks Trefoil beside Cassandra 5 through the same driver. docs/performance.md describes the method.
 
+By default it measures the scenarios of that page, in under an hour. --all takes several hours.
 Prints progress to stderr and the tables to stdout. Needs Linux, JDK 17, Maven and an otherwise idle machine.
-Allow 50 GB in --dir, where Trefoil's bucket keeps every write, and twice that with --before.
+Allow 20 GB in --dir, where Trefoil's bucket keeps every write, and 50 GB with --all. --before doubles that.
 The scenarios `vectors:` need the package wordnet-base, and download a model from Hugging Face.
 An operation of the scenario `scan` reads the whole table.
 """
@@ -23,7 +24,7 @@ from support.manual import ROOT, TARGET
 
 from . import clusters, embeddings, measure, report, results
 from .clients import Driver, Pipe, Scripted, script_source
-from .scenarios import WIDE_LAYOUTS, scenarios
+from .scenarios import WIDE_LAYOUTS, published, scenarios
 from .script import Dataset
 
 SYSTEMS = ["Trefoil", "Cassandra"]
@@ -40,31 +41,33 @@ def parse_options():
     parser = argparse.ArgumentParser(".ci/run benchmark", description=__doc__, formatter_class=style)
     add = parser.add_argument
     add("--only", choices=SYSTEMS, help="measure one system")
-    add("--match", action="append", metavar="TEXT", help="run only the scenarios whose name contains this; repeatable")
+    chosen = parser.add_mutually_exclusive_group().add_argument
+    chosen("--all", action="store_true", help="run every scenario")
+    chosen("--match", action="append", metavar="TEXT", help="run the scenarios whose name contains this; repeatable")
     add("--nodes", type=int, choices=[1, 3], default=3, help="nodes, each with a copy of all data")
     for flag, default, meaning in [
-        ("--seconds", 15, "length of a measured run"),
+        ("--seconds", 4, "length of a measured run"),
         ("--runs", 3, "measured runs of each scenario"),
-        ("--warm-up-seconds", 3, "length of a run of the warm-up"),
+        ("--warm-up-seconds", 2, "length of a run of the warm-up"),
         ("--warm-up-limit", 240, "seconds after which a scenario is measured, and marked, although it is not warm"),
         ("--in-flight", 256, "requests in flight at saturation"),
         ("--conditional-in-flight", 64, "conditional writes in flight"),
         ("--rate", 3000, "requests per second of the steady load; the slower workloads run at a third of it"),
         ("--keys", 100_000, "rows of 100 bytes in the table that fits in memory"),
-        ("--large-keys", 2_200_000, "rows of 1,000 bytes in the table that is four times the caches"),
-        ("--indexed-keys", 500_000, "rows of 100 bytes in the table with an index"),
+        ("--large-keys", 550_000, "rows of 1,000 bytes in the table that is four times the caches"),
+        ("--indexed-keys", 100_000, "rows of 100 bytes in the table with an index"),
         ("--vectors", 10_000, "vectors of 768 floats in the table of the vector search"),
         ("--partitions", 2000, "partitions of 200 rows in the time series"),
         ("--wide-keys", 20_000, "rows in the table of 100 columns"),
-        ("--everyday-rows", 20_000, "rows or map entries in a table of everyday work; a multiple of 1,000"),
+        ("--everyday-rows", 5000, "rows or map entries in a table of everyday work; a multiple of 1,000"),
         ("--changed-rows", 60_000, "rows that have left stale entries in an index or a view"),
-        ("--memtable-mib", 256, "memtables of each Trefoil node"),
-        ("--cache-mib", 256, "block cache of each Trefoil node"),
+        ("--memtable-mib", 64, "memtables of each Trefoil node"),
+        ("--cache-mib", 64, "block cache of each Trefoil node"),
         ("--heap-mib", 2048, "heap of each Cassandra node"),
     ]:
         add(flag, type=positive, default=default, metavar="N", help=meaning)
     add("--embeddings", type=positive, nargs="+", default=[10_000, 100_000], metavar="N", help="rows of real vectors")
-    add("--profile", choices=["dist", "release", "dev"], default="dist", help="cargo profile; dev only tests the setup")
+    add("--profile", choices=["dist", "release", "dev"], default="release", help="dev only tests the setup")
     add("--binaries", type=Path, metavar="DIR", help="use this directory's trefoild and trefoil instead of building")
     add("--before", type=Path, metavar="DIR", help="also measure this directory's trefoild and trefoil, and compare")
     add("--at-once", action="store_true", help="load both builds of --before at the same time, for a noisy host")
@@ -82,7 +85,7 @@ def parse_options():
     if options.everyday_rows % 1000:
         parser.error(f"--everyday-rows must be a multiple of 1000, found {options.everyday_rows}")
 
-    known, texts = scenarios(options), options.match or [""]
+    known, texts = scenarios(options), options.match or ([""] if options.all else published(options))
     for text in texts:
         if not any(text in scenario.name for scenario in known):
             parser.error(f"--match {text!r} selects none of: " + "; ".join(scenario.name for scenario in known))

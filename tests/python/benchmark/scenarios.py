@@ -1,5 +1,6 @@
 """The workloads, in the order in which they run, and their goals."""
 
+from argparse import Namespace
 from typing import NamedTuple
 
 from . import embeddings, everyday, queries
@@ -61,6 +62,24 @@ STALE_GOAL = 1  # The CPU of a lookup among stale entries ÷ that of a filtering
 def scripted(family, works, in_flight, cpu_goal=None):
     for work in works:
         yield Scenario(work.kind, "periodic", work.table, in_flight, cpu_goal=cpu_goal, work=work, family=family)
+
+
+def published(options: Namespace) -> list[str]:
+    """Parts of the names of the scenarios in docs/performance.md."""
+    depth = f"{options.in_flight} in flight"
+    return [
+        f"write, periodic, {depth}",
+        f"write, commit, {depth}",
+        f"read, periodic, {depth}",
+        f"read, periodic, large, {depth}",
+        f"mixed, periodic, {options.rate}/s",
+        f"conditional, periodic, {options.conditional_in_flight} in flight",
+        "newest",
+        "view read of 10 rows, SSTables",
+        "counter increment",
+        "logged batch of 3",
+        "queries:",
+    ]
 
 
 def scenarios(options):
