@@ -2,7 +2,7 @@
 # Runs the selected scripts of tests/python.
 
 # These scripts need cargo, so they run after `idle_steps`, which lock the build directories.
-CARGO_SCRIPTS=(tests/python/{clients,cql_drivers,other_s3}.py)
+CARGO_SCRIPTS=(tests/python/{clients,cql_drivers,other_s3,rust_manual}.py)
 
 # provide PROGRAM COMMAND...: succeeds if the program exists, or if this user can install it with the command.
 provide() {
