@@ -75,6 +75,11 @@ impl ClusterState {
         self.loads.of_table(table).any(|load| load.kind == Kind::Undo)
     }
 
+    /// The IDs of those undos.
+    pub(crate) fn undos_into(&self, table: TableId) -> impl Iterator<Item = Uuid> {
+        self.loads.of_kind(Kind::Undo).filter(move |(_, load)| load.tables().contains(&table)).map(|(id, _)| id)
+    }
+
     /// Whether `node` may still load old data into the table.
     pub(crate) fn is_loading_undo(&self, node: NodeId, table: TableId) -> bool {
         self.loads.of_table(table).any(|load| load.kind == Kind::Undo && load.is_pending(node))

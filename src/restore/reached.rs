@@ -17,7 +17,7 @@ use crate::model::{NodeId, Stamp, TableId};
 const SOON_US: i64 = 60_000_000;
 
 /// A healthy cluster archives any time within this many microseconds, even with a node down.
-const RECENT_US: i64 = 180_000_000;
+const RECENT_US: i64 = 300_000_000;
 
 const WAIT_ADVICE: &str = "choose an earlier time or, if the cluster is running, try again in a minute";
 

@@ -140,7 +140,7 @@ async fn add_everywhere(cluster: &Cluster) -> u64 {
 async fn counters_grow_after_crashes_but_not_after_clean_restarts() {
     let mut cluster = start(1).await;
     // How well the timestamps of a run compress would hide the shards.
-    cluster.door(1).apply("ALTER TABLE app.kv WITH compression = {'enabled': false}").await.unwrap();
+    cluster.door(1).execute(statement("ALTER TABLE app.kv WITH compression = {'enabled': false}", All)).await.unwrap();
     let mut sizes = vec![add_everywhere(&cluster).await];
     for is_clean in [true, true, true, false] {
         for id in cluster.ids() {

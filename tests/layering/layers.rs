@@ -86,10 +86,11 @@ const CLIENT: Layers = &[
 const COMMAND_LINE: Layers = &[
     (&["completions", "help"], "describe the commands"),
     (&["testing::demo", "testing::chaos", "testing::bench"], "commands that load and disturb a cluster"),
-    (&["backups::undo", "backups::rewind"], "commands that return live data to an earlier time"),
+    (&["backups::undo", "backups::rewind", "backups::revert"], "commands that return live data to an earlier time"),
     (&["backups::overlaps"], "the rows that an undo finds on both sides"),
-    (&["backups::live_load"], "the options and waits that these share"),
+    (&["backups::live_load", "backups::call_retry"], "the options and retries that these share"),
     (&["backups::restore", "backups::backup", "backups::snapshot"], "commands for backups"),
+    (&["backups::waiting"], "waits for plans and for the archive"),
     (&["security::role", "security::token", "security::certs", "security::revoke"], "commands for access control"),
     (&["cluster::tables", "cluster::replicas", "cluster::history"], "commands that show statistics"),
     (&["inspect::check", "inspect::sstable", "inspect::offline"], "commands on a stopped node's files"),

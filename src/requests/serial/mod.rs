@@ -1,4 +1,4 @@
-//! Conditional writes and serial reads: Paxos per partition. `docs/conditional-writes.md` has the safety argument.
+//! Conditional writes and serial reads: Paxos per partition. `docs/replication.md` has the safety argument.
 //!
 //! ```text
 //!   request ─► the partition's leader ─► queue ─► prepare and read ─► decide ─► accept ─► commit ─► answer

@@ -23,5 +23,5 @@ pub use rewrite::{Rewrite, RewriteSize};
 pub(super) use rewrite::{newest_timestamp, room, row_bytes};
 pub(super) use rows::with_timestamp;
 pub use rows::{KeyedRow, RowChange, VisibleRows, compare, visible};
-pub(super) use write_times::time_of;
 pub use write_times::{Backdating, RewriteClock, WriteTimes};
+pub(super) use write_times::{is_in_microseconds, time_of};

@@ -151,6 +151,10 @@ impl Backdating {
     }
 }
 
+pub(in crate::restore) fn is_in_microseconds(timestamp: Timestamp) -> bool {
+    timestamp.0 >= MILLISECONDS.end
+}
+
 /// The time that a timestamp in milliseconds or microseconds stands for.
 pub(in crate::restore) fn time_of(Timestamp(timestamp): Timestamp) -> Stamp {
     Stamp(if MILLISECONDS.contains(&timestamp) { timestamp * 1_000 } else { timestamp })

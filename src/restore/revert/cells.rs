@@ -80,7 +80,7 @@ impl Versions {
         let mut row = Row::default();
         if let Some((timestamp, kind)) = self.decide(|version| version.marker(now_s)) {
             // A row deletion would hide older cells too.
-            let expired = LivenessKind::Expired { ttl_s: 1, expiry_s: now_s - MARKER_EXPIRED_S };
+            let expired = LivenessKind::Expired { ttl_s: 1, expiry_s: (now_s - MARKER_EXPIRED_S).max(1) };
             row.marker = Some(Liveness { timestamp, kind: kind.unwrap_or(expired) });
         }
 

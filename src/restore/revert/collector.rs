@@ -7,10 +7,11 @@ use super::spool::Spool;
 use super::survey::Touched;
 use crate::backup::{PieceHead, RequiredRegions};
 use crate::codec::{CheckedRecord, Reversal};
-use crate::metadata::{ClusterState, Epoch};
+use crate::metadata::ClusterState;
 use crate::model::{NodeId, Stamp, VnodeBits, fingerprint};
 use crate::received::gathered::Gathered;
 use crate::requests::TableView;
+use crate::restore::partitions::Backdating;
 use crate::store::Store;
 use crate::{Error, Result};
 
@@ -31,6 +32,7 @@ pub struct Collector {
     checked: BTreeSet<u64>,
     /// A revert of some of the same partitions that this one does not contain.
     other: Option<Reversal>,
+    has_lagging_writes: bool,
 }
 
 impl Collector {
@@ -56,14 +58,19 @@ impl Collector {
             seen_by: BTreeMap::new(),
             checked: BTreeSet::new(),
             other: None,
+            has_lagging_writes: false,
         })
     }
 
-    /// Fails if a chunk records an undo into the table, in the metadata `since` or later. Its rows are in no log.
-    pub fn check_states(&mut self, head: &PieceHead, since: Epoch) -> Result<()> {
+    /// Fails if a chunk records an undo into the table that a quorum had not loaded in the metadata `base`. Its rows are
+    /// in no log.
+    pub fn check_states(&mut self, head: &PieceHead, base: &ClusterState) -> Result<()> {
         for recorded in head.states.iter().filter(|it| self.checked.insert(fingerprint(&it.state) as u64)) {
             let state = ClusterState::decode(recorded.state.clone())?;
-            if state.epoch() >= since && state.is_under_undo(self.view.table.id) {
+            let table = self.view.table.id;
+            let is_new =
+                |undo| base.undos_into(table).all(|known| known != undo) || base.loading_tables().contains(&table);
+            if state.epoch() >= base.epoch() && state.undos_into(table).any(is_new) {
                 let reason = format!(
                     "an undo was loading old rows into it at {}; choose a window after the undo, or use `trefoil rewind \
                      table`",
@@ -80,13 +87,16 @@ impl Collector {
         let is_wanted = record.keyspace() == self.view.keyspace.id && record.stamp() > self.cut;
         let Some((slice, name)) = record.name(self.bits).filter(|_| is_wanted) else { return Ok(()) };
         self.seen_by.entry(node).or_default().add(slice, name);
-        if !self.seen.add(slice, name) || record.table() != self.view.table.id || !self.touched.may_include(record)? {
+        if !self.seen.add(slice, name) || record.table() != self.view.table.id {
             return Ok(());
         }
 
-        let other =
-            record.reversal().filter(|other| other.until > self.reversal.since && !self.reversal.contains(other));
-        self.other = self.other.or(other);
+        self.has_lagging_writes = self.has_lagging_writes || Backdating::lags(record)?;
+        if !self.touched.may_include(record)? {
+            return Ok(());
+        }
+
+        self.other = self.other.or(record.reversal().filter(|other| !self.reversal.contains(other)));
         self.spool.push(record)
     }
 
@@ -108,7 +118,12 @@ impl Collector {
         self.spool.bytes()
     }
 
-    /// An overlapping or later window that was reverted in the same partitions. Its writes count as ordinary ones.
+    /// Whether any write to the table is dated long before its arrival.
+    pub fn has_lagging_writes(&self) -> bool {
+        self.has_lagging_writes
+    }
+
+    /// Another window that was reverted in the same partitions. Its writes stay.
     pub fn other_revert(&self) -> Option<Reversal> {
         self.other
     }

@@ -1,38 +1,32 @@
 //! Divides the records of one partition into those that stay and those that are removed, and compares the results.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 
-use super::batches::{PARTITION_BYTES_MAX, PartitionLog};
+use super::batches::PartitionLog;
 use super::cells::{Version, Versions};
+use super::obstacle::Obstacle;
+use super::repeats::{mutation_of, remove_copies, selected};
+use super::times::{RowKey, Times};
 use crate::Result;
-use crate::codec::mutation::{encode_mutation, unpack_mutation};
-use crate::codec::sha256::Sha256;
-use crate::codec::{CheckedRecord, EncodedRow, PaxosTag, Reversal};
-use crate::model::list::has_removal_mark;
+use crate::codec::{CheckedRecord, EncodedRow, Reversal};
 use crate::model::ranges::Ranges;
-use crate::model::{
-    CellKind, ClusteringKey, Deletion, Fragment, LiveColumns, LivenessKind, Mutation, MutationBuilder, Row, Slice,
-    Stamp, Stream, TableId,
-};
-use crate::restore::partitions::{Backdating, RowChange, time_of, visible};
+use crate::model::{Deletion, Fragment, LiveColumns, MutationBuilder, Row, Slice, Stamp, Stream, TableId};
+use crate::restore::partitions::{RowChange, is_in_microseconds, time_of, visible};
 
-/// A write of a revert has reached its quorum this long after its HLC timestamp, in microseconds.
-const WRITE_US_MAX: i64 = 10_000_000;
-
-/// `None` is the static row.
-type RowKey = Option<ClusteringKey>;
-
-/// Why a revert leaves a whole partition as it is.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Obstacle {
-    /// Its records exceed the limit.
-    TooLarge,
-    /// A selected write is dated in the future.
-    Future(Stamp),
-    /// A selected write is dated long before its arrival, so the application's next one may be too.
-    Lagging,
+/// What the comparisons of all partitions have in common.
+pub struct Comparison {
+    /// The revert.
+    pub reversal: Reversal,
+    /// The table.
+    pub table: TableId,
+    /// Its present columns.
+    pub columns: LiveColumns,
+    /// The logs are complete up to this time. Later writes are ignored, except those of reverts.
+    pub horizon: Stamp,
+    /// Whether a write to the table was dated long before its arrival.
+    pub has_lagging_writes: bool,
+    /// Whether the operator accepts that later writes may lose against the revert.
+    pub accepts_lag: bool,
 }
 
 /// What a revert does to one row.
@@ -43,8 +37,8 @@ pub struct RowFix {
     pub change: RowChange,
     /// The cells to write.
     pub write: Row,
-    /// Whether a write that stays has read the row as a removed one left it. The row must then not be changed.
-    pub has_dependent: bool,
+    /// Why they must not be written, if so.
+    pub obstacle: Option<Obstacle>,
 }
 
 /// The merge of some mutations.
@@ -54,28 +48,16 @@ struct Layer {
     rows: BTreeMap<RowKey, Row>,
 }
 
-/// When the writes to a row happened, as far as that decides whether one depends on another.
-#[derive(Default)]
-struct RowTimes {
-    first_removed: Option<Stamp>,
-    /// The conditional writes and removals from lists that stay.
-    reads: Vec<Stamp>,
-    /// The last write of this revert, and of any other.
-    last_own: Option<Stamp>,
-    last_foreign: Option<Stamp>,
-}
-
 /// One partition since the base backup.
 pub struct PartitionHistory<'a> {
-    columns: &'a LiveColumns,
+    comparison: &'a Comparison,
     kept: Layer,
     removed: Layer,
     certain: Layer,
-    times: BTreeMap<RowKey, RowTimes>,
-    /// The removed deletions of ranges, and of the partition as `None`, with their times.
-    wide_deletions: Vec<(Stamp, Option<Slice>)>,
+    /// The part of `kept` up to the end of the window.
+    early: Layer,
+    times: Times,
     is_too_large: bool,
-    is_lagging: bool,
     /// The time of the highest selected timestamp.
     newest: Option<Stamp>,
 }
@@ -83,87 +65,61 @@ pub struct PartitionHistory<'a> {
 impl<'a> PartitionHistory<'a> {
     /// `is_certain` says whether a quorum has a record.
     pub fn new(
-        reversal: Reversal,
-        (table, columns): (TableId, &'a LiveColumns),
+        comparison: &'a Comparison,
         log: &PartitionLog,
         is_certain: &dyn Fn(&CheckedRecord) -> bool,
     ) -> Result<PartitionHistory<'a>> {
+        let Comparison { reversal, table, ref columns, horizon, .. } = *comparison;
+        let is_known = |record: &&CheckedRecord| record.stamp() <= horizon || record.reversal().is_some();
+        let records: Vec<&CheckedRecord> = log.records.iter().filter(is_known).collect();
+        let selection = selected(reversal, &records, columns)?;
+
+        let mut timestamps = BTreeSet::new();
+        for (record, _) in records.iter().zip(&selection).filter(|(_, is_selected)| **is_selected) {
+            let mutation = record.mutation()?;
+            timestamps.extend(mutation.oldest()?.into_iter().chain(mutation.newest()?));
+        }
+
         let empty = || MutationBuilder::new(table, log.key.clone());
-        let (mut kept, mut removed, mut certain) = (empty(), empty(), empty());
-        let mut history = PartitionHistory {
-            columns,
-            kept: Layer::of(empty()),
-            removed: Layer::of(empty()),
-            certain: Layer::of(empty()),
-            times: BTreeMap::new(),
-            wide_deletions: Vec::new(),
-            is_too_large: log.records.is_empty(),
-            is_lagging: false,
-            newest: None,
-        };
-
-        for (record, is_selected) in log.records.iter().zip(selected(reversal, &log.records, columns)?) {
-            if is_selected && reversal.spans(record.stamp()) {
-                history.is_lagging = history.is_lagging || Backdating::lags(record)?;
-                history.newest = history.newest.max(record.mutation()?.newest()?.map(time_of));
-            }
-
-            let mutation = mutation_of(record, columns)?;
+        let [mut kept, mut removed, mut certain, mut early] = [(); 4].map(|()| empty());
+        let mut times = Times::default();
+        for (record, is_selected) in records.into_iter().zip(selection) {
+            let mut mutation = mutation_of(record, columns)?;
             let is_removed = reversal.supersedes(record) || (is_selected && !reversal.is_undo);
-            history.note_times(reversal, record, &mutation, is_removed)?;
+            times.add(reversal, record, &mutation, is_removed)?;
             if is_certain(record) {
                 certain.add(mutation.clone());
             }
-            if is_removed { &mut removed } else { &mut kept }.add(mutation);
+
+            if is_removed {
+                removed.add(mutation);
+                continue;
+            }
+            if record.reversal().is_some() && !reversal.is_undo {
+                remove_copies(&mut mutation, &timestamps);
+            }
+            if record.stamp() <= reversal.until {
+                early.add(mutation.clone());
+            }
+            kept.add(mutation);
         }
 
         Ok(PartitionHistory {
+            comparison,
             kept: Layer::of(kept),
             removed: Layer::of(removed),
             certain: Layer::of(certain),
-            ..history
+            early: Layer::of(early),
+            times,
+            is_too_large: log.records.is_empty(),
+            newest: timestamps.into_iter().map(time_of).max(),
         })
     }
 
-    fn note_times(
-        &mut self,
-        own: Reversal,
-        record: &CheckedRecord,
-        mutation: &Mutation,
-        is_removed: bool,
-    ) -> Result<()> {
-        // Conditional writes are ordered by their ballots. Their commits may be repeated much later.
-        let is_conditional = record.paxos_tag() == Some(PaxosTag::Commit);
-        let ballot = if is_conditional { record.mutation()?.newest()? } else { None };
-        let time = ballot.map_or(record.stamp(), |ballot| Stamp(ballot.0));
-
-        if is_removed {
-            let ranges = mutation.ranges.iter().map(|it| Some(Slice { start: it.start.clone(), end: it.end.clone() }));
-            self.wide_deletions.extend(ranges.chain(mutation.deletion.map(|_| None)).map(|slice| (time, slice)));
-        }
-
-        let rows = mutation.rows.iter().map(|(key, row)| (Some(key.clone()), row));
-        for (key, row) in mutation.static_row.iter().map(|row| (None, row)).chain(rows) {
-            let times = self.times.entry(key).or_default();
-            if is_removed {
-                times.first_removed = Some(times.first_removed.map_or(time, |first| first.min(time)));
-            } else if is_conditional || has_removal_mark(row) {
-                times.reads.push(time);
-            }
-
-            match record.reversal() {
-                Some(reversal) if reversal == own => times.last_own = times.last_own.max(Some(time)),
-                Some(_) => times.last_foreign = times.last_foreign.max(Some(time)),
-                None => {}
-            }
-        }
-        Ok(())
-    }
-
     /// Why the partition must not be written `now`, if so.
-    pub fn obstacle(&self, now: Stamp, accepts_lag: bool) -> Option<Obstacle> {
+    pub fn obstacle(&self, now: Stamp) -> Option<Obstacle> {
         let future = self.newest.filter(|newest| *newest > now).map(Obstacle::Future);
-        let lagging = (self.is_lagging && !accepts_lag).then_some(Obstacle::Lagging);
+        let lagging = (self.comparison.has_lagging_writes && !self.comparison.accepts_lag).then_some(Obstacle::Lagging);
         self.is_too_large.then_some(Obstacle::TooLarge).or(future).or(lagging)
     }
 
@@ -217,7 +173,7 @@ impl<'a> PartitionHistory<'a> {
                 }
             };
             let mut row = row.as_ref().map(EncodedRow::decode).transpose()?.unwrap_or_default();
-            row.retain_columns(self.columns);
+            row.retain_columns(&self.comparison.columns);
             logged.next_if(|next| **next == key);
             fix(&key, Version { row, cover: deletion.max(range) })?;
         }
@@ -228,34 +184,33 @@ impl<'a> PartitionHistory<'a> {
         let wanted = base.with(&self.kept.version(key));
         let (actual, certain) = (wanted.with(&removed), base.with(&self.certain.version(key)));
         let versions = Versions { wanted, removed, actual, certain };
-        let write = Some(versions.compensation(now_s)).filter(|row| !row.is_empty())?;
+        let write = versions.compensation(now_s);
 
-        let before = visible(versions.actual.row, self.columns, now_s);
-        let after = visible(versions.wanted.row, self.columns, now_s);
-        let has_dependent = before != after && self.dependent_reads(key).next().is_some();
-        Some(RowFix { change: RowChange { clustering: key.clone(), before, after }, write, has_dependent })
-    }
+        // An application that writes milliseconds or versions could never again override a value in microseconds.
+        let values = versions.wanted.row.all_cells().map(|(_, cell)| cell.timestamp);
+        let is_other_unit =
+            values.chain(versions.wanted.row.marker.map(|it| it.timestamp)).any(|it| !is_in_microseconds(it));
+        let is_lagging = is_other_unit && write.newest_timestamp().is_some_and(is_in_microseconds);
 
-    /// The times of the writes that have read a row after a removed mutation.
-    fn dependent_reads(&self, key: &RowKey) -> impl Iterator<Item = Stamp> {
-        let contains = move |slice: &Slice| {
-            key.as_ref().is_some_and(|key| slice.start.bytes() < key.bytes() && key.bytes() < slice.end.bytes())
+        let shown = |version: Version| visible(version.row, &self.comparison.columns, now_s);
+        let (before, after) = (shown(versions.actual), shown(versions.wanted));
+        // Such a write may have replaced all that differed, as the claim of a wrongly deleted key does.
+        let has_misread = || {
+            let early = base.with(&self.early.version(key));
+            shown(early.with(&versions.removed)) != shown(early)
         };
+        let has_dependent = self.times.dependent_reads(key).next().is_some() && (before != after || has_misread());
 
-        self.times.get(key).filter(|times| !times.reads.is_empty()).into_iter().flat_map(move |times| {
-            let wide = self.wide_deletions.iter().filter(|(_, slice)| slice.as_ref().is_none_or(contains));
-            let first = wide.map(|(time, _)| *time).chain(times.first_removed).min();
-            times.reads.iter().copied().filter(move |read| first.is_some_and(|first| *read > first))
-        })
+        let change = RowChange { clustering: key.clone(), before, after };
+        let lagging = (is_lagging && !self.comparison.accepts_lag).then_some(Obstacle::Lagging);
+        let obstacle = has_dependent.then_some(Obstacle::Dependent).or(lagging);
+        (has_dependent || !write.is_empty()).then_some(RowFix { change, write, obstacle })
     }
 
     /// The rows that this revert has written while a write read them, or while another revert wrote them. That is any
-    /// revert after `horizon`, up to which this one had read the logs.
+    /// revert after `horizon`, up to which this one had read the logs before its writes.
     pub fn raced_rows(&self, horizon: Stamp) -> impl Iterator<Item = &RowKey> {
-        self.times.iter().filter_map(move |(key, times)| {
-            let arrived = Stamp(times.last_own?.0.saturating_add(WRITE_US_MAX));
-            (times.last_foreign > Some(horizon) || self.dependent_reads(key).any(|read| read <= arrived)).then_some(key)
-        })
+        self.times.raced_rows(horizon)
     }
 }
 
@@ -276,78 +231,5 @@ impl Layer {
     fn version(&self, key: &RowKey) -> Version {
         let range = key.as_ref().and_then(|key| self.ranges.in_force_at(key.bytes()));
         Version { row: self.rows.get(key).cloned().unwrap_or_default(), cover: self.deletion.max(range) }
-    }
-}
-
-/// Whether each record is selected, or repeats a selected one after the window, as a retry does.
-fn selected(reversal: Reversal, records: &[CheckedRecord], columns: &LiveColumns) -> Result<Vec<bool>> {
-    let mut selected: Vec<bool> = records.iter().map(|record| reversal.selects(record)).collect::<Result<_>>()?;
-    let originals: Vec<&CheckedRecord> =
-        records.iter().zip(&selected).filter_map(|(record, is)| is.then_some(record)).collect();
-    let timestamps: BTreeSet<_> = originals.iter().map(|record| record.mutation()?.newest()).collect::<Result<_>>()?;
-
-    let mut digests = BTreeSet::new();
-    for (record, is_selected) in records.iter().zip(&mut selected) {
-        let is_later = record.stamp() > reversal.until && record.reversal().is_none();
-        if is_later && timestamps.contains(&record.mutation()?.newest()?) {
-            if digests.is_empty() {
-                digests = originals.iter().map(|record| digest(record, columns)).collect::<Result<_>>()?;
-            }
-            *is_selected = digests.contains(&digest(record, columns)?);
-        }
-    }
-    Ok(selected)
-}
-
-/// Identifies a mutation apart from what depends on its time of arrival: expiries and local deletion times.
-pub(super) fn digest(record: &CheckedRecord, columns: &LiveColumns) -> Result<[u8; 32]> {
-    let mut mutation = mutation_of(record, columns)?;
-    let mut deletions: Vec<&mut Deletion> = mutation.ranges.iter_mut().map(|range| &mut range.deletion).collect();
-    deletions.extend(&mut mutation.deletion);
-
-    for row in mutation.static_row.iter_mut().chain(mutation.rows.iter_mut().map(|(_, row)| row)) {
-        if let Some(LivenessKind::Expiring { expiry_s, .. }) = row.marker.as_mut().map(|marker| &mut marker.kind) {
-            *expiry_s = 0;
-        }
-        for cell in row.all_cells_mut() {
-            if let CellKind::Expiring { expiry_s: second, .. } | CellKind::Tombstone { ldt_s: second } = &mut cell.kind
-            {
-                *second = 0;
-            }
-        }
-        deletions.extend(row.complex.iter_mut().filter_map(|(_, complex)| complex.deletion.as_mut()));
-        deletions.extend(&mut row.deletion);
-    }
-    deletions.into_iter().for_each(|deletion| deletion.ldt_s = 0);
-
-    let (mut bytes, mut digest) = (Vec::new(), Sha256::new());
-    encode_mutation(&mutation, &mut bytes);
-    digest.update(&bytes);
-    Ok(digest.finish())
-}
-
-/// The record's mutation, without dropped columns.
-fn mutation_of(record: &CheckedRecord, columns: &LiveColumns) -> Result<Mutation> {
-    unpack_mutation(record.bytes().slice_ref(record.encoded_mutation()), columns)
-}
-
-impl fmt::Display for Obstacle {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Obstacle::TooLarge => write!(
-                f,
-                "its writes since the base backup exceed {} MiB; use `trefoil rewind partitions`",
-                PARTITION_BYTES_MAX >> 20
-            ),
-            Obstacle::Future(time) => write!(
-                f,
-                "a selected write is dated {time}, and its revert would hide all writes until then; wait, or use \
-                 `trefoil rewind table`"
-            ),
-            Obstacle::Lagging => f.write_str(
-                "the timestamps of selected writes do not follow the clock, so later writes could lose against the \
-                 revert; use `trefoil rewind table`, or pass --accept-lost-writes",
-            ),
-        }
     }
 }

@@ -4,6 +4,7 @@
 //!   survey      the window's log chunks ─► which partitions it has touched, and when
 //!   collector   all log chunks since the base backup ─► spool: those partitions' records, sorted on disk
 //!   batches     the records, partition by partition
+//!   repeats     the records that repeat a selected one
 //!   history     one partition's records, divided into those that stay and those that are removed
 //!   cells       the backup's row and these ─► what to write, one microsecond after what it replaces
 //!   mutations   those rows as mutations of limited size
@@ -20,15 +21,19 @@ mod cells;
 mod collector;
 mod history;
 mod mutations;
+mod obstacle;
+mod repeats;
 mod spool;
 mod survey;
 #[cfg(test)]
 mod tests;
+mod times;
 
 pub use batches::{Batches, PartitionLog};
 pub use collector::Collector;
-pub use history::{Obstacle, PartitionHistory, RowFix};
+pub use history::{Comparison, PartitionHistory, RowFix};
 pub use mutations::Mutations;
+pub use obstacle::Obstacle;
 pub use survey::{Interval, Survey, Touched};
 
 use crate::Result;
@@ -51,8 +56,9 @@ impl Reversal {
         record.reversal().is_some_and(|other| self.contains(&other))
     }
 
+    /// The writes of another revert are never selected: they would bring its accident back.
     fn selects(&self, record: &CheckedRecord) -> Result<bool> {
-        let is_write = matches!(record.kind(), RecordKind::Named(_)) && !self.supersedes(record);
+        let is_write = matches!(record.kind(), RecordKind::Named(_)) && record.reversal().is_none();
         Ok(is_write && self.spans(record.stamp()) && (!self.only_deletions || is_deletion(record)?))
     }
 }

@@ -108,7 +108,8 @@ impl Survey {
         let is_in_window = record.keyspace() == self.view.keyspace.id && self.reversal.spans(stamp);
         // The tables of a keyspace share their sequence numbers, and only a set without gaps is small.
         let is_new = is_in_window && record.name(self.bits).is_some_and(|(slice, name)| self.seen.add(slice, name));
-        if !is_new || record.table() != self.view.table.id || !self.touched.is_asked_for(record)? {
+        let is_own = record.table() == self.view.table.id && record.reversal().is_none();
+        if !is_new || !is_own || !self.touched.is_asked_for(record)? {
             return Ok(());
         }
 

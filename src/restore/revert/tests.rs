@@ -6,7 +6,7 @@ use std::path::Path;
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use super::history::digest;
+use super::repeats::digest;
 use super::spool::Spool;
 use super::*;
 use crate::codec::PaxosTag;
@@ -17,7 +17,7 @@ use crate::model::{
     Cell, CellKind, ColumnId, Complex, KeyspaceId, LiveColumns, Mutation, MutationName, NodeId, Row, Timestamp,
 };
 use crate::restore::partitions::tests::{Fragments, fragments};
-use crate::restore::partitions::{KeyedRow, VisibleRows};
+use crate::restore::partitions::{Backdating, KeyedRow, VisibleRows};
 use crate::vfs::Vfs;
 use crate::vfs::memory::MemoryVfs;
 
@@ -58,6 +58,7 @@ struct Archive {
     log: Vec<CheckedRecord>,
     /// The HLC timestamps of the records that no quorum has.
     uncertain: Vec<i64>,
+    accepts_lag: bool,
     /// The rows that the last revert has skipped.
     skipped: Vec<KeyedRow>,
 }
@@ -88,7 +89,11 @@ impl Archive {
         self.log.iter().for_each(|record| spool.push(record).unwrap());
         let batch = Batches::new(reversal, spool.sorted().unwrap(), 200).next_batch(None).unwrap();
         let Some(log) = batch.first() else { return T::default() };
-        look(&PartitionHistory::new(reversal, (TABLE, &columns()), log, &|it| self.is_certain(it)).unwrap())
+        let has_lagging_writes = self.log.iter().any(|record| Backdating::lags(record).unwrap());
+        let (horizon, accepts_lag) = (Stamp(i64::MAX), self.accepts_lag);
+        let comparison =
+            Comparison { reversal, table: TABLE, columns: columns(), horizon, has_lagging_writes, accepts_lag };
+        look(&PartitionHistory::new(&comparison, log, &|it| self.is_certain(it)).unwrap())
     }
 
     /// Returns the number of mutations that it has written, each of at most `bytes_max`.
@@ -99,7 +104,7 @@ impl Archive {
             let base: Vec<_> = base.into_iter().map(crate::restore::partitions::tests::encoded).collect();
             let mut mutations = Mutations::new(TABLE, partition_key(0), bytes_max);
             let take = |fix: RowFix| {
-                match fix.has_dependent {
+                match fix.obstacle.is_some() {
                     true => skipped.push((fix.change.clustering, fix.write)),
                     false => written.extend(mutations.push(fix.change.clustering.as_ref(), fix.write)),
                 }
@@ -244,12 +249,17 @@ fn a_row_is_skipped_only_if_a_write_has_read_it_after_the_accident() {
             ),
         ),
         record(31, &removal),
+        conditional(32, &put(5, "claimed again", 32)),
+        conditional(33, &put(6, "new", 33)),
     ];
 
-    let mut archive = Archive::of(&[put(2, "two", 1), put(3, "three", 1), put(4, "four", 1)], log);
+    let mut archive = Archive::of(&[put(2, "two", 1), put(3, "three", 1), put(4, "four", 1), put(5, "five", 1)], log);
     archive.revert(Reversal { only_deletions: true, ..WINDOW });
-    assert_eq!(archive.texts(), ["claimed before", "x", "four"]);
-    assert_eq!(Vec::from_iter(archive.skipped.iter().map(|(key, _)| key.clone())), [2, 3].map(|it| Some(row_key(it))));
+    assert_eq!(archive.texts(), ["claimed before", "x", "four", "claimed again", "new"]);
+    assert_eq!(
+        Vec::from_iter(archive.skipped.iter().map(|(key, _)| key.clone())),
+        [2, 3, 5].map(|it| Some(row_key(it)))
+    );
 }
 
 #[test]
@@ -273,13 +283,33 @@ fn timestamps_that_follow_no_clock_are_refused() {
     const AT: i64 = 1_800_000_000_000_000;
     let obstacle = |timestamp: i64, accepts_lag: bool| {
         let reversal = Reversal { since: Stamp(AT - 1), until: Stamp(AT), ..WINDOW };
-        let archive = Archive::of(&[], vec![record(AT, &delete(timestamp))]);
-        archive.with_history(reversal, |history| history.obstacle(Stamp(AT + 9), accepts_lag))
+        let archive = Archive { accepts_lag, ..Archive::of(&[], vec![record(AT, &delete(timestamp))]) };
+        archive.with_history(reversal, |history| history.obstacle(Stamp(AT + 9)))
     };
 
     assert_eq!([obstacle(AT, false), obstacle(AT / 1_000, false), obstacle(7, true)], [None; 3]);
     assert_eq!([obstacle(7, false), obstacle(AT - 3_600_000_000, false)], [Some(Obstacle::Lagging); 2]);
     assert_eq!(obstacle(AT + 10, true), Some(Obstacle::Future(Stamp(AT + 10))));
+
+    // A shell has deleted the rows of applications that write versions, milliseconds and microseconds.
+    let old = [put(1, "version", 7), put(2, "ms", AT / 1_000 - 5), put(3, "us", AT - 5)];
+    let mut archive = Archive::of(&old, vec![record(15, &delete(AT))]);
+    archive.revert(WINDOW);
+    assert_eq!((archive.texts(), archive.skipped.len()), (vec!["us".into()], 2));
+    archive.accepts_lag = true;
+    archive.revert(WINDOW);
+    assert_eq!(archive.texts(), ["version", "ms", "us"]);
+}
+
+#[test]
+fn a_later_window_keeps_an_earlier_revert_but_not_its_copies_of_selected_writes() {
+    let log = vec![record(15, &delete(15)), record(30, &put(2, "second accident", 30))];
+    let mut archive = Archive { uncertain: vec![30], ..Archive::of(&[put(1, "one", 1)], log) };
+    archive.revert(WINDOW);
+    assert_eq!(archive.texts(), ["one", "second accident"]);
+
+    archive.revert(Reversal { since: Stamp(25), until: Stamp(2_000), ..WINDOW });
+    assert_eq!(archive.texts(), ["one"]);
 }
 
 #[test]

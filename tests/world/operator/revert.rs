@@ -68,7 +68,7 @@ async fn carry_out(operator: &Operator<'_>, table: &Table, mut revert: Revert) -
     if table.is_counter || table.purges_by_deletion_time {
         excuses.push("use `trefoil rewind table`");
     }
-    // The last node can finish an undo long after its command.
+    // A node may learn late that a quorum has loaded an undo.
     if operator.ledger.had_effect(&table.name, 0, |effect| matches!(effect, Effect::Undo { .. })) {
         excuses.push("an undo was loading old rows");
     }

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use tokio::time::Instant;
 use tonic::Code;
 use trefoil_client::{Error, Outcome, Result};
 
-use super::live_load::{ARCHIVE_POLL_INTERVAL, WAITING, archive_lags};
+use super::waiting::{ARCHIVE_POLL_INTERVAL, ARCHIVE_WAIT_MAX, archive_lags, waiting_note};
 use crate::cli::connection::polling::PollRetry;
 use crate::cli::terminal::progress::Progress;
 
@@ -17,16 +18,19 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(super) struct CallRetry {
     failures: PollRetry,
-    is_waiting: bool,
+    /// Since when the archive has lagged.
+    waits_since: Option<Instant>,
 }
 
 impl CallRetry {
     /// Waits until the call may be repeated. Returns its error if that is final, or after a while without progress.
     pub(super) async fn pause(&mut self, error: Error, has_progressed: bool, progress: &Progress) -> Result<()> {
-        // Nodes say so only for a few minutes.
         if archive_lags(&error) {
-            if !std::mem::replace(&mut self.is_waiting, true) {
-                progress.note(WAITING);
+            if self.waits_since.is_none() {
+                progress.note(&waiting_note(&error));
+            }
+            if self.waits_since.get_or_insert_with(Instant::now).elapsed() > ARCHIVE_WAIT_MAX {
+                return Err(error);
             }
             tokio::time::sleep(ARCHIVE_POLL_INTERVAL).await;
             return Ok(());

@@ -1,22 +1,10 @@
 //! What the commands that load into live tables share: `undo`, `rewind table` and `rewind undo`.
 
-use std::time::Duration;
-
 use clap::Args;
-use tokio::time::Instant;
-use tonic::Code;
-use trefoil_client::Error as ClientError;
-use trefoil_proto::v1::{Outcome, RestorePlan};
+use trefoil_proto::v1::RestorePlan;
 
-use super::restore::planning;
 use crate::cli::terminal::error::Result;
 use crate::cli::terminal::output::{self, bytes, count};
-
-/// How long a command waits for the archived commit logs to reach an event, and how often it asks.
-const ARCHIVE_WAIT_MAX: Duration = Duration::from_secs(300);
-pub(super) const ARCHIVE_POLL_INTERVAL: Duration = Duration::from_secs(3);
-
-pub(super) const WAITING: &str = "waiting for the archive to reach that time";
 
 /// How a load is run.
 #[derive(Debug, Args)]
@@ -46,38 +34,6 @@ impl LoadOptions {
             warnings.iter().for_each(|warning| output::note(&format!("warning: {warning}")));
         }
     }
-}
-
-/// Repeats a call that is refused because the archive has not reached its time or event, or for another passing cause.
-pub(super) async fn once_archived<T, F: Future<Output = trefoil_client::Result<T>>>(call: impl Fn() -> F) -> Result<T> {
-    let may_pass = |error: &ClientError| error.code() == Code::Unavailable && error.outcome() == Outcome::NotApplied;
-    repeat_while(|error| archive_lags(error) || may_pass(error), call).await
-}
-
-/// Repeats a call for some minutes, while its error `may_pass`.
-pub(super) async fn repeat_while<T, F: Future<Output = trefoil_client::Result<T>>>(
-    may_pass: impl Fn(&ClientError) -> bool,
-    call: impl Fn() -> F,
-) -> Result<T> {
-    let (give_up, mut noted) = (Instant::now() + ARCHIVE_WAIT_MAX, String::new());
-    loop {
-        match planning(call()).await {
-            Err(error) if may_pass(&error) && Instant::now() < give_up => {
-                let note = if archive_lags(&error) { WAITING.to_owned() } else { format!("retrying: {error}") };
-                if note != noted {
-                    output::note(&note);
-                    noted = note;
-                }
-            }
-            answer => return Ok(answer?),
-        }
-        tokio::time::sleep(ARCHIVE_POLL_INTERVAL).await;
-    }
-}
-
-/// Whether the archived commit logs will reach the time of a refused call, if their cluster is running.
-pub(super) fn archive_lags(error: &ClientError) -> bool {
-    matches!(error, ClientError::Refused { error, .. } if error.detail.as_ref().is_some_and(|it| it.archive_lags))
 }
 
 /// The line of a plan that estimates the download.

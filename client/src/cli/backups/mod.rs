@@ -1,7 +1,7 @@
 //! The commands for snapshots, backups and restores.
 
 pub(crate) mod backup;
-mod call_retry;
+pub(crate) mod call_retry;
 pub(crate) mod live_load;
 pub(crate) mod overlaps;
 pub(crate) mod restore;
@@ -9,3 +9,4 @@ pub(crate) mod revert;
 pub(crate) mod rewind;
 pub(crate) mod snapshot;
 pub(crate) mod undo;
+pub(crate) mod waiting;

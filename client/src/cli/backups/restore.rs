@@ -6,8 +6,6 @@ pub(super) mod lost_ranges;
 mod place;
 mod service;
 
-use std::time::Duration;
-
 use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgGroup, Args, Subcommand};
 use serde_json::{Value as Json, json};
@@ -24,7 +22,7 @@ use uuid::Uuid;
 use self::follow::{catching_up, look, wait};
 use self::instant::{InstantOptions, Switch};
 use self::place::Place;
-use super::live_load::{archive_lags, repeat_while};
+use super::waiting::{archive_lags, repeat_while};
 use crate::cli::args::point_in_time;
 use crate::cli::args::table_name::TableName;
 use crate::cli::connection::global::Global;
@@ -33,9 +31,6 @@ use crate::cli::terminal::output::{self, Align, bytes, count, nodes};
 
 mod forecast;
 mod salvage;
-
-/// The interval between notes that a plan is still being made.
-const PLANNING_NOTE_INTERVAL: Duration = Duration::from_secs(120);
 
 /// Subcommands of `trefoil restore`.
 #[derive(Debug, Subcommand)]
@@ -255,17 +250,6 @@ impl RestoreOptions {
             before_removal: None,
             instant: self.opening.instant,
             no_hold: self.opening.no_hold,
-        }
-    }
-}
-
-/// Waits for a call that plans, which can take minutes for a large cluster.
-pub(super) async fn planning<T>(call: impl Future<Output = T>) -> T {
-    let mut call = std::pin::pin!(call);
-    loop {
-        match tokio::time::timeout(PLANNING_NOTE_INTERVAL, call.as_mut()).await {
-            Ok(answer) => return answer,
-            Err(_) => output::note("still planning: the node is checking the backup's log chunks and SSTables"),
         }
     }
 }

@@ -33,9 +33,11 @@ present. If it fails, the command continues on another one. See docs/restore.md.
 The command prints its window as exact times. Use those to repeat it after an interruption, or with
 --undo. It exits with 1 if it lists rows that it has not reverted.
 
-Examples:
+Examples (CUT_TIME is a `cut` from the list):
+  export AWS_ACCESS_KEY_ID=trefoil AWS_SECRET_ACCESS_KEY=trefoil-dev
   trefoil backup create --wait
-  trefoil revert demo.flights --since '1s ago' --until now --only deletions --plan")]
+  trefoil backup list
+  trefoil revert demo.flights --since CUT_TIME --until now --only deletions --plan")]
 pub struct Revert {
     /// The table
     #[arg(value_name = "KS.TABLE")]

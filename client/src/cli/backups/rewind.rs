@@ -10,10 +10,11 @@ use trefoil_client::Client;
 use trefoil_proto::v1::{RewindInfo, RewindPlan, RewindRequest, RewindState, TableRef};
 use uuid::Uuid;
 
-use super::live_load::{LoadOptions, once_archived, show_download};
+use super::live_load::{LoadOptions, show_download};
 use super::restore::follow::{Found, catching_up, wait};
 use super::restore::instant::{self, InstantOptions};
 use super::restore::{lost_ranges, parse_time, plan_json};
+use super::waiting::once_archived;
 use crate::cli::args::table_name::TableName;
 use crate::cli::connection::global::Global;
 use crate::cli::terminal::error::Result;

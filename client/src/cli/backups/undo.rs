@@ -7,10 +7,11 @@ use trefoil_client::Client;
 use trefoil_proto::v1::{ListEventsRequest, UndoBegan, UndoMerge, UndoPlan, UndoRequest, UndoRowOutcome};
 use uuid::Uuid;
 
-use super::live_load::{LoadOptions, once_archived, show_download};
+use super::live_load::{LoadOptions, show_download};
 use super::overlaps::Overlaps;
 use super::restore::follow::{Found, POLL_INTERVAL, POLLS_WITHOUT_RESTORE, catching_up, poll, wait};
 use super::restore::{lost_ranges, plan_json};
+use super::waiting::once_archived;
 use crate::cli::connection::global::Global;
 use crate::cli::terminal::error::Result;
 use crate::cli::terminal::output::{self, Align, bytes, count};

@@ -116,7 +116,6 @@ use self::jobs::JobOptions;
 #[doc(hidden)]
 pub use self::locker::Locks;
 #[doc(hidden)]
-#[doc(hidden)]
 pub use self::log_chunks::LogChunks;
 #[doc(hidden)]
 pub use self::maintenance::{Maintenance, Overdue};
@@ -125,6 +124,7 @@ pub use self::mirror::{Mirror, Mirrored};
 pub use self::origin_plan::Connect;
 #[doc(hidden)]
 pub use self::origins::{ORIGINS_MAX, Origin, OriginTable};
+#[doc(hidden)]
 pub use self::partitions::{PartitionAt, PartitionReader};
 pub use self::point_in_time::Moment;
 pub use self::prune::{CONDEMNED_US, Prune, Pruned};

@@ -59,7 +59,8 @@ impl Bucket<'_> {
 
     /// Repeats a request while the archive has not reached its time.
     fn once_archived<T>(&self, work: impl AsyncFn() -> trefoil_s3::Result<T>) -> Result<T, v1::Error> {
-        let (mut report_at, give_up) = (Some(clock::after(USUAL_WAIT)), clock::after(RETRY_MAX));
+        let lag_max = self.session.lane.shared().archive.as_ref().map_or(Duration::ZERO, |archive| archive.rpo_max());
+        let (mut report_at, give_up) = (Some(clock::after(USUAL_WAIT)), clock::after(RETRY_MAX.max(lag_max)));
         loop {
             let error = match self.run(work()) {
                 Err(error) if error.detail.as_ref().is_some_and(|detail| detail.archive_lags) => error,
@@ -163,13 +164,13 @@ impl<'a> Archive<'a> {
         let mut chunks = self.chunks(self.cut(), through)?;
         chunks.retain(|chunk, _| self.collected.insert(*chunk));
 
-        let (epoch, shared) = (self.epoch(), self.bucket.session.lane.shared());
+        let (state, shared) = (self.base.state.clone(), self.bucket.session.lane.shared());
         let no_room = self.bucket.refusal(
             "the records of the touched partitions would fill more than half of this node's free disk space; name fewer \
              partitions with --keys, or use a node with more space",
         );
         self.read(chunks, step, |piece| {
-            collector.check_states(&piece.head, epoch).map_err(core_error)?;
+            collector.check_states(&piece.head, &state).map_err(core_error)?;
             let mut bytes = 0;
             let added = piece.for_each(|logged| {
                 bytes += logged.record.bytes().len();

@@ -23,7 +23,9 @@ use trefoil::metadata::Epoch;
 use trefoil::model::{LiveColumns, Stamp, Token};
 use trefoil::requests::TableView;
 use trefoil::unstable::CLOCKS_APART_US;
-use trefoil::unstable::revert::{Batches, Collector, Compensation, PartitionHistory, Reversal, Survey};
+use trefoil::unstable::revert::{
+    Batches, Collector, Comparison, Compensation, Obstacle, PartitionHistory, Reversal, Survey,
+};
 use trefoil_proto::v1::{self, RevertStep};
 use trefoil_s3::Location;
 use trefoil_s3::repository::Connect;
@@ -43,9 +45,6 @@ const GOOD_WRITES: &str =
 
 const CONDITIONAL_WRITES: &str =
     "conditional writes are selected: their revert can revive a lock or lease, so pause the clients that take them";
-
-const RACED: &str =
-    "a conditional write, a removal from a list or another revert met it while it was reverted; check the row";
 
 type Session = crate::jobs::session::Session<v1::RevertProgress>;
 
@@ -118,8 +117,8 @@ fn run(mut order: Order, session: &Session) -> Result<(), v1::Error> {
     (report.log_bytes, report.scratch_bytes) = (archive.log_bytes(), collector.bytes());
     report.warnings.extend(collector.other_revert().map(|other| {
         format!(
-            "the window from {} to {} was reverted before, and may have brought back writes of this one; they stay \
-             unless this window and --only include that revert's",
+            "the window from {} to {} was reverted in these partitions before; if that was the same accident, revert one \
+             window that contains both, or each may bring back the writes of the other",
             other.since, other.until
         )
     }));
@@ -129,8 +128,16 @@ fn run(mut order: Order, session: &Session) -> Result<(), v1::Error> {
     session.send(v1::RevertProgress { survey: Some(report), ..Default::default() })?;
 
     let compensation = Compensation { reversal, suspension: suspension.as_ref().map_or(0, |it| it.count) };
+    let comparison = Comparison {
+        reversal,
+        table: order.table.table.id,
+        columns: LiveColumns::of(&order.table.table),
+        horizon,
+        has_lagging_writes: collector.has_lagging_writes(),
+        accepts_lag: order.request.accept_lost_writes,
+    };
     let batches = collector.batches().map_err(core_error)?;
-    let reverter = Reverter::new(order, session, &collector, compensation);
+    let reverter = Reverter::new(order, session, &collector, &comparison, compensation);
     compare(&reverter, &archive, batches, collector.bytes())?;
     let has_written = reverter.has_written();
     drop(suspension);
@@ -139,7 +146,7 @@ fn run(mut order: Order, session: &Session) -> Result<(), v1::Error> {
         if has_written || order.request.after_token.is_some() {
             archive.collect(&mut collector, Stamp(lane.now().0 + CLOCKS_APART_US), RevertStep::Checking)?;
         }
-        list_raced_rows(order, session, &mut collector, horizon)?;
+        list_raced_rows(order, session, &mut collector, comparison)?;
     }
     session.check_undisturbed(&order.table)?;
     session.send(step(RevertStep::Complete, 0, 0))
@@ -207,9 +214,10 @@ fn list_raced_rows(
     order: &Order,
     session: &Session,
     collector: &mut Collector,
-    horizon: Stamp,
+    mut comparison: Comparison,
 ) -> Result<(), v1::Error> {
-    let (mut batches, columns) = (collector.batches().map_err(core_error)?, LiveColumns::of(&order.table.table));
+    let horizon = std::mem::replace(&mut comparison.horizon, Stamp(i64::MAX));
+    let mut batches = collector.batches().map_err(core_error)?;
     loop {
         let batch = batches.next_batch(None).map_err(core_error)?;
         if batch.is_empty() {
@@ -217,9 +225,9 @@ fn list_raced_rows(
         }
 
         for log in &batch {
-            let history = PartitionHistory::new(order.reversal, (order.table.table.id, &columns), log, &|_| false);
+            let history = PartitionHistory::new(&comparison, log, &|_| false);
             for row in history.map_err(core_error)?.raced_rows(horizon) {
-                let skipped = vec![skipped_row(&order.table, log.key(), row.as_ref(), RACED)?];
+                let skipped = vec![skipped_row(&order.table, log.key(), row.as_ref(), Obstacle::Raced)?];
                 session.send(v1::RevertProgress { skipped, ..Default::default() })?;
             }
         }

@@ -5,10 +5,12 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use bytes::Bytes;
 use tonic::Code;
 use trefoil::codec::mutation::view::MutationView;
-use trefoil::model::{ClusteringKey, LiveColumns, PartitionKey, Timestamp};
+use trefoil::model::{ClusteringKey, PartitionKey, Timestamp};
 use trefoil::requests::TableView;
 use trefoil::unstable::partitions::RowChange;
-use trefoil::unstable::revert::{Collector, Compensation, Mutations, Obstacle, PartitionHistory, PartitionLog, RowFix};
+use trefoil::unstable::revert::{
+    Collector, Comparison, Compensation, Mutations, Obstacle, PartitionHistory, PartitionLog, RowFix,
+};
 use trefoil_proto::v1;
 use trefoil_s3::repository::PartitionAt;
 
@@ -20,15 +22,13 @@ use crate::jobs::session::{RETRY_MAX, core_error, shown_change, wall_s};
 const ROWS_SHOWN_MAX: usize = 20;
 const PARTITION_ROWS_SHOWN_MAX: usize = 5;
 
-const DEPENDENT: &str = "a later conditional write or removal from a list has read it; correct the row yourself";
-
 /// What all partitions of a call have in common.
 pub(super) struct Reverter<'a> {
     pub(super) order: &'a Order,
     pub(super) session: &'a Session,
     collector: &'a Collector,
     compensation: Compensation,
-    columns: LiveColumns,
+    comparison: &'a Comparison,
     rows_shown: AtomicUsize,
     has_written: AtomicBool,
 }
@@ -56,6 +56,7 @@ impl<'a> Reverter<'a> {
         order: &'a Order,
         session: &'a Session,
         collector: &'a Collector,
+        comparison: &'a Comparison,
         compensation: Compensation,
     ) -> Reverter<'a> {
         Reverter {
@@ -63,7 +64,7 @@ impl<'a> Reverter<'a> {
             session,
             collector,
             compensation,
-            columns: LiveColumns::of(&order.table.table),
+            comparison,
             rows_shown: AtomicUsize::new(0),
             has_written: AtomicBool::new(false),
         }
@@ -79,7 +80,7 @@ impl<'a> Reverter<'a> {
             Ok(progress) => Ok(progress),
             Err(Stop::Failed(error)) => Err(error),
             Err(Stop::Refused(obstacle)) => {
-                let skipped = skipped_row(&self.order.table, log.key(), None, &obstacle.to_string())?;
+                let skipped = skipped_row(&self.order.table, log.key(), None, obstacle)?;
                 Ok(v1::RevertProgress {
                     skipped: vec![v1::SkippedRows { is_partition: true, ..skipped }],
                     ..Default::default()
@@ -91,8 +92,8 @@ impl<'a> Reverter<'a> {
     fn compare(&self, log: &PartitionLog, base: &PartitionAt) -> Result<v1::RevertProgress, Stop> {
         let (view, key, lane) = (&self.order.table, log.key(), &self.session.lane);
         let is_certain = |record: &_| self.collector.is_certain(record);
-        let history = PartitionHistory::new(self.order.reversal, (view.table.id, &self.columns), log, &is_certain)?;
-        let obstacle = history.obstacle(lane.now(), self.order.request.accept_lost_writes);
+        let history = PartitionHistory::new(self.comparison, log, &is_certain)?;
+        let obstacle = history.obstacle(lane.now());
         if let Some(obstacle @ Obstacle::TooLarge) = obstacle {
             return Err(Stop::Refused(obstacle));
         }
@@ -106,8 +107,8 @@ impl<'a> Reverter<'a> {
             }
 
             let row = fix.change.clustering.as_ref();
-            if fix.has_dependent {
-                let skipped = vec![skipped_row(view, key, row, DEPENDENT)?];
+            if let Some(obstacle) = fix.obstacle {
+                let skipped = vec![skipped_row(view, key, row, obstacle)?];
                 return Ok(self.session.send(v1::RevertProgress { skipped, ..Default::default() })?);
             }
 
@@ -170,7 +171,7 @@ pub(super) fn skipped_row(
     view: &TableView,
     key: &PartitionKey,
     row: Option<&ClusteringKey>,
-    reason: &str,
+    obstacle: Obstacle,
 ) -> Result<v1::SkippedRows, v1::Error> {
     let partition = key.decode(view.table.partition_types()).map_err(core_error)?;
     let clustering = row.map(|row| row.decode(&view.table.clustering_types())).transpose().map_err(core_error)?;
@@ -178,7 +179,7 @@ pub(super) fn skipped_row(
         partition,
         clustering: clustering.unwrap_or_default(),
         is_partition: false,
-        reason: reason.to_owned(),
+        reason: obstacle.to_string(),
     })
 }
 

@@ -6,7 +6,7 @@ use trefoil_proto::v1::{RestorePlan, RestoreProgress, SwitchRestoreRequest};
 use uuid::Uuid;
 
 use super::place::Place;
-use super::planning;
+use crate::cli::backups::waiting::planning;
 use crate::cli::connection::global::Global;
 use crate::cli::terminal::error::Result;
 use crate::cli::terminal::output::{self, bytes};

@@ -100,7 +100,12 @@ impl<'a> Report<'a> {
     fn selection(&self) -> String {
         let RevertRequest { since_us, until_us, only_deletions, .. } = *self.request;
         let only = if only_deletions { " --only deletions" } else { "" };
-        format!("--since {} --until {}{only}", Stamp(since_us).exact(), Stamp(until_us).exact())
+        let accept = if self.request.accept_lost_writes { " --accept-lost-writes" } else { "" };
+        let regions = match &self.request.from_regions[..] {
+            [] => String::new(),
+            regions => format!(" --from-regions {}", regions.join(",")),
+        };
+        format!("--since {} --until {}{only}{accept}{regions}", Stamp(since_us).exact(), Stamp(until_us).exact())
     }
 
     /// A revert prints its window before the first write, because it may not reach its end.
