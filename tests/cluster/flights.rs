@@ -2,7 +2,7 @@
 //! before is restored under another name and compared with the file, line by line.
 //!
 //! The ordinary suite uses a sample of 3,007 flights. `.ci/run soak flights file=flights.csv` loads all 336,776 and
-//! prints the figures of docs/performance.md.
+//! prints the times.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;

@@ -1,6 +1,6 @@
 """Counts the bytes of real data on disk, between zones and in the bucket, and the servers' CPU time for them.
 
-docs/performance.md describes the method. Prints progress to stderr and the tables to stdout. Needs Linux with `ss`, and
+Prints progress to stderr and the tables to stdout. Needs Linux with `ss`, and
 for CPU times and throughput an otherwise idle machine. The part `peak` needs binaries that can compress links.
 """
 

@@ -1,7 +1,7 @@
 """Times the long operations of a cluster beside their estimates, while a ledger checks every acknowledged write.
 
 The cluster is doubled, loses a node, is backed up, audited and restored, and shrinks again. Low rate limits make its
-megabytes behave like terabytes. docs/performance.md describes the method. Prints progress to stderr and the tables to
+megabytes behave like terabytes. Prints progress to stderr and the tables to
 stdout. Needs Linux, an otherwise idle machine, and about 200 MiB of memory for each node.
 """
 

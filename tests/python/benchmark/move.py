@@ -1,6 +1,6 @@
 """Measures the p99 of a steady load while a ring grows from three nodes to six and shrinks again.
 
-Each move is compared with the time just before it. docs/performance.md describes the method. Prints progress to stderr
+Each move is compared with the time just before it. Prints progress to stderr
 and the table to stdout. Needs Linux, an otherwise idle machine, and free space of about 20 times --mib.
 """
 

@@ -1,6 +1,6 @@
 """Measures Trefoil under overload, with its nodes on one core and the load generators on another.
 
-Each protocol and limit takes about a minute. docs/performance.md has the method. Prints progress to stderr and the
+Each protocol and limit takes about a minute. Prints progress to stderr and the
 table to stdout. Needs Linux and an otherwise idle machine.
 """
 

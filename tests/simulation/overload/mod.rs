@@ -1,4 +1,4 @@
-//! Admission control under open-loop overload. `--nocapture` prints the figures of `docs/performance.md`.
+//! Admission control under open-loop overload. `--nocapture` prints the figures.
 
 mod world;
 
