@@ -143,6 +143,8 @@ PLANTS = [
           ("src/events/aftermath.rs", "undo != id || outcome == UndoOutcome::Complete", "@ || PLANTED")),
     fault(25, "a restore waits for a dead region, and for one of two replicas",
           ("src/metadata/outage.rs", "if state.level < Level::FIVE", "@ || PLANTED")),
+    fault(26, "a revert misses the start of its window",
+          ("client/src/cli/backups/revert.rs", "since_us: self.since.0", "@ + if PLANTED { 1_500_000 } else { 0 }")),
 ]
 
 # The soak keys with which each fault is searched.
@@ -171,6 +173,7 @@ FOCUS = {
     23: "only=Backups,Factors,LastCopy",
     24: "only=Backups,Truncate,Undo,Interruptions",
     25: "only=Backups,TwoRegions,Factors,Outage",
+    26: "only=Backups,Revert,Deletes",
 }
 
 

@@ -171,7 +171,9 @@ type ErrorDetail struct {
 	//	*ErrorDetail_Invalid
 	//	*ErrorDetail_SchemaMismatch
 	//	*ErrorDetail_Limit
-	Kind          isErrorDetail_Kind `protobuf_oneof:"kind"`
+	Kind isErrorDetail_Kind `protobuf_oneof:"kind"`
+	// The archived commit logs do not reach the requested time yet. If their cluster is running, repeat the call.
+	ArchiveLags   bool `protobuf:"varint,9,opt,name=archive_lags,json=archiveLags,proto3" json:"archive_lags,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -281,6 +283,13 @@ func (x *ErrorDetail) GetLimit() *LimitDetail {
 		}
 	}
 	return nil
+}
+
+func (x *ErrorDetail) GetArchiveLags() bool {
+	if x != nil {
+		return x.ArchiveLags
+	}
+	return false
 }
 
 type isErrorDetail_Kind interface {
@@ -894,7 +903,7 @@ const file_trefoil_v1_errors_proto_rawDesc = "" +
 	"\x05Error\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\rR\x04code\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12/\n" +
-	"\x06detail\x18\x03 \x01(\v2\x17.trefoil.v1.ErrorDetailR\x06detail\"\x80\x04\n" +
+	"\x06detail\x18\x03 \x01(\v2\x17.trefoil.v1.ErrorDetailR\x06detail\"\xa3\x04\n" +
 	"\vErrorDetail\x12-\n" +
 	"\aoutcome\x18\x01 \x01(\x0e2\x13.trefoil.v1.OutcomeR\aoutcome\x12A\n" +
 	"\vunavailable\x18\x02 \x01(\v2\x1d.trefoil.v1.UnavailableDetailH\x00R\vunavailable\x125\n" +
@@ -905,7 +914,8 @@ const file_trefoil_v1_errors_proto_rawDesc = "" +
 	"overloaded\x125\n" +
 	"\ainvalid\x18\x06 \x01(\v2\x19.trefoil.v1.InvalidDetailH\x00R\ainvalid\x12K\n" +
 	"\x0fschema_mismatch\x18\a \x01(\v2 .trefoil.v1.SchemaMismatchDetailH\x00R\x0eschemaMismatch\x12/\n" +
-	"\x05limit\x18\b \x01(\v2\x17.trefoil.v1.LimitDetailH\x00R\x05limitB\x06\n" +
+	"\x05limit\x18\b \x01(\v2\x17.trefoil.v1.LimitDetailH\x00R\x05limit\x12!\n" +
+	"\farchive_lags\x18\t \x01(\bR\varchiveLagsB\x06\n" +
 	"\x04kind\"\x80\x01\n" +
 	"\x11UnavailableDetail\x129\n" +
 	"\vconsistency\x18\x01 \x01(\x0e2\x17.trefoil.v1.ConsistencyR\vconsistency\x12\x1a\n" +
