@@ -94,8 +94,11 @@ async fn the_recovery_point_is_recent_no_batch_is_split_and_a_salvage_gets_the_r
     until("the table is created", async || door.apply(create).await.map_err(text)).await;
     batch(&mut past, 1, 2, "late").await;
     write_archived(&mut past, 100, 100).await;
-    let unreached = format!("restore plan --table app.kv --as never --at {after_kill_us} --backup {backup}");
-    expect(&past.cluster, &unreached, 1, &["the archive reaches"]).await;
+    // The command line would wait for the archive.
+    let unreached = past.request(What::Table(app_kv()), When::AtUs(after_kill_us));
+    let unreached = RestoreRequest { table_as: "never".into(), backup: backup.as_bytes().to_vec().into(), ..unreached };
+    let refusal = past.cluster.client().await.plan_restore(unreached).await.unwrap_err();
+    assert!(refusal.to_string().contains("the archive reaches"), "{refusal}");
     past.cluster.kill_all();
     lost.iter().for_each(|file| std::fs::remove_file(file).unwrap());
     salvage(&past, backup).await;

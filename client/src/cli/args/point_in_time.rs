@@ -34,7 +34,7 @@ mod tests {
 
     #[test]
     fn a_relative_time_counts_back_from_the_present() {
-        let seconds = |text| parse_at(text, jiff::Timestamp::from_second(1_000_000).unwrap()).map(Stamp::seconds);
+        let seconds = |text| parse_at(text, jiff::Timestamp::constant(1_000_000, 0)).map(Stamp::seconds);
         for (text, back) in
             [("now", 0), ("90s ago", 90), ("10m ago", 600), ("1h 30m ago", 5_400), ("2 days ago", 172_800)]
         {
