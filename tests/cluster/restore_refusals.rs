@@ -88,8 +88,9 @@ async fn an_empty_replacement_cluster_schedules_no_backup_and_refuses_to_restore
     expect(&fresh, "restore run --all --latest --yes", 1, &["nothing to restore", "no complete backup", &lost]).await;
     expect(&fresh, "backup create --wait", 0, &[]).await;
     expect(&fresh, "restore run --all --latest --yes", 1, &["nothing to restore", "no keyspaces", &lost]).await;
-    // Whether it has a keyspace by then is not known yet.
-    let soon_us = UNIX_EPOCH.elapsed().unwrap().as_micros() + 50_000_000;
-    expect(&fresh, &format!("restore run --all --at {soon_us} --yes"), 1, &["the archive reaches", "try again"]).await;
+    // Whether it has a keyspace by then is not known until the archive reaches that time.
+    let soon_us = UNIX_EPOCH.elapsed().unwrap().as_micros() + 10_000_000;
+    expect(&fresh, &format!("restore run --all --at {soon_us} --yes"), 1, &["waiting for the archive", "no keyspaces"])
+        .await;
     expect(&fresh, &format!("restore run --all --latest --yes {lost}"), 0, &["1 table restored"]).await;
 }

@@ -170,6 +170,8 @@ impl Reader {
     }
 
     async fn recover_from_mistakes(&mut self, good: &Rows) {
+        self.repairs("Revert wrong writes", good).await;
+        self.cql(DELETE_JFK).await;
         self.repairs("Rewind partitions", good).await;
         self.cql(DELETE_JFK).await;
         self.repairs("Restore a table", good).await;
