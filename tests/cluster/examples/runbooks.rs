@@ -82,9 +82,6 @@ impl Reader {
             if let Some(id) = output.split([' ', '\n', ',']).find(|word| Uuid::try_parse(word).is_ok()) {
                 self.shell.substitutions.extend(UUID_PLACEHOLDERS.map(|name| (name.to_owned(), id.to_owned())));
             }
-            let event = output.lines().find(|line| line.contains(TRUNCATED));
-            let event = event.and_then(|line| line.split_whitespace().next_back());
-            self.shell.substitutions.extend(event.map(|id| ("EVENT_ID".to_owned(), id.to_owned())));
         }
     }
 
