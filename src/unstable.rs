@@ -35,8 +35,8 @@ pub mod revert {
     pub use crate::codec::tag::Reversal;
     pub use crate::requests::compensation::Compensation;
     pub use crate::restore::revert::{
-        Batches, Collector, Comparison, Interval, Mutations, Obstacle, PartitionHistory, PartitionLog, RowFix, Survey,
-        Touched,
+        Batches, Collector, Comparison, Interval, Mutations, Obstacle, PartitionHistory, PartitionLog, Place, RowFix,
+        Survey, Touched,
     };
 }
 

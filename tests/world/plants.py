@@ -145,6 +145,8 @@ PLANTS = [
           ("src/metadata/outage.rs", "if state.level < Level::FIVE", "@ || PLANTED")),
     fault(26, "a revert misses the start of its window",
           ("client/src/cli/backups/revert.rs", "since_us: self.since.0", "@ + if PLANTED { 1_500_000 } else { 0 }")),
+    fault(27, "a revert brings back the writes that another one has found hidden",
+          ("src/restore/revert/mutations.rs", "if self.has_rows || is_marked", "@ || PLANTED")),
 ]
 
 # The soak keys with which each fault is searched.
@@ -174,6 +176,7 @@ FOCUS = {
     24: "only=Backups,Truncate,Undo,Interruptions",
     25: "only=Backups,TwoRegions,Factors,Outage",
     26: "only=Backups,Revert,Deletes",
+    27: "only=Backups,Revert",
 }
 
 

@@ -68,6 +68,8 @@ pub(super) struct Versions {
     pub(super) wanted: Version,
     /// Those mutations alone.
     pub(super) removed: Version,
+    /// The selected mutations alone. Only the cells that they touch are written.
+    pub(super) selected: Version,
     /// With all mutations.
     pub(super) actual: Version,
     /// With those that a quorum is known to have. The live row lies between this and `actual`.
@@ -100,7 +102,7 @@ impl Versions {
 
     /// The timestamp and the value to write to one cell, if any.
     fn decide<'a, T: PartialEq>(&'a self, of: impl Fn(&'a Version) -> Decided<T>) -> Option<(Timestamp, Option<T>)> {
-        let removed_at = of(&self.removed).timestamp?;
+        let removed_at = of(&self.selected).timestamp.and(of(&self.removed).timestamp)?;
         let (wanted, actual, certain) = (of(&self.wanted), of(&self.actual), of(&self.certain));
         let is_settled = certain == actual || (certain.value.is_none() && actual.value.is_none());
         if is_settled && actual.value == wanted.value {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::batches::Batches;
+use super::marks::Marks;
 use super::spool::Spool;
 use super::survey::Touched;
 use crate::backup::{PieceHead, RequiredRegions};
@@ -30,8 +31,7 @@ pub struct Collector {
     seen_by: BTreeMap<NodeId, Gathered>,
     /// The fingerprints of the versions of the metadata that were checked. Every node archives each version.
     checked: BTreeSet<u64>,
-    /// A revert of some of the same partitions that this one does not contain.
-    other: Option<Reversal>,
+    marks: Marks,
     has_lagging_writes: bool,
 }
 
@@ -57,9 +57,14 @@ impl Collector {
             seen: Gathered::default(),
             seen_by: BTreeMap::new(),
             checked: BTreeSet::new(),
-            other: None,
+            marks: Marks::default(),
             has_lagging_writes: false,
         })
+    }
+
+    /// An empty one for the same partitions, after an earlier `cut`.
+    pub fn restart(self, cut: Stamp, store: &Store) -> Result<Collector> {
+        Collector::new(self.reversal, &self.view, self.required, cut, self.touched, store)
     }
 
     /// Fails if a chunk records an undo into the table that a quorum had not loaded in the metadata `base`. Its rows are
@@ -96,7 +101,7 @@ impl Collector {
             return Ok(());
         }
 
-        self.other = self.other.or(record.reversal().filter(|other| !self.reversal.contains(other)));
+        self.marks.add(record);
         self.spool.push(record)
     }
 
@@ -123,9 +128,9 @@ impl Collector {
         self.has_lagging_writes
     }
 
-    /// Another window that was reverted in the same partitions. Its writes stay.
-    pub fn other_revert(&self) -> Option<Reversal> {
-        self.other
+    /// A time before the cut that the base backup must precede, because of other reverts of these partitions.
+    pub fn earlier_start(&self) -> Option<Stamp> {
+        Some(self.marks.start(self.reversal)).filter(|start| *start < self.cut)
     }
 
     /// The records so far, by partition.

@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::batches::PartitionLog;
 use super::cells::{Version, Versions};
-use super::obstacle::Obstacle;
-use super::repeats::{mutation_of, remove_copies, selected};
+use super::marks::Marks;
+use super::obstacle::{Obstacle, Place};
+use super::repeats::{mutation_of, selected};
 use super::times::{RowKey, Times};
 use crate::Result;
 use crate::codec::{CheckedRecord, EncodedRow, Reversal};
@@ -21,6 +22,10 @@ pub struct Comparison {
     pub table: TableId,
     /// Its present columns.
     pub columns: LiveColumns,
+    /// Whether it has clustering columns.
+    pub has_clustering: bool,
+    /// The logs begin after this time.
+    pub cut: Stamp,
     /// The logs are complete up to this time. Later writes are ignored, except those of reverts.
     pub horizon: Stamp,
     /// Whether a write to the table was dated long before its arrival.
@@ -52,13 +57,17 @@ struct Layer {
 pub struct PartitionHistory<'a> {
     comparison: &'a Comparison,
     kept: Layer,
+    /// The reverted writes, and those of the reverts that are computed again.
     removed: Layer,
+    selected: Layer,
     certain: Layer,
     /// The part of `kept` up to the end of the window.
     early: Layer,
     times: Times,
+    marks: Marks,
+    is_marked: bool,
     is_too_large: bool,
-    /// The time of the highest selected timestamp.
+    /// The time of the highest selected or reverted timestamp.
     newest: Option<Stamp>,
 }
 
@@ -74,63 +83,85 @@ impl<'a> PartitionHistory<'a> {
         let records: Vec<&CheckedRecord> = log.records.iter().filter(is_known).collect();
         let selection = selected(reversal, &records, columns)?;
 
-        let mut timestamps = BTreeSet::new();
-        for (record, _) in records.iter().zip(&selection).filter(|(_, is_selected)| **is_selected) {
-            let mutation = record.mutation()?;
-            timestamps.extend(mutation.oldest()?.into_iter().chain(mutation.newest()?));
-        }
+        let marks = Marks::of(records.iter().copied());
+        let start = marks.start(reversal);
+        let reverted = marks.reverted(start, &records, columns)?;
+        let certain_marks = Marks::of(records.iter().copied().filter(|it| it.reversal().is_some() && is_certain(it)));
+        let is_settled = |states: &[bool]| {
+            states
+                .iter()
+                .zip(&selection)
+                .all(|(is_reverted, is_selected)| !is_selected || *is_reverted != reversal.is_undo)
+        };
+        let is_marked = is_settled(&reverted) && is_settled(&certain_marks.reverted(start, &records, columns)?);
 
         let empty = || MutationBuilder::new(table, log.key.clone());
-        let [mut kept, mut removed, mut certain, mut early] = [(); 4].map(|()| empty());
-        let mut times = Times::default();
-        for (record, is_selected) in records.into_iter().zip(selection) {
-            let mut mutation = mutation_of(record, columns)?;
-            let is_removed = reversal.supersedes(record) || (is_selected && !reversal.is_undo);
+        let [mut kept, mut removed, mut own, mut certain, mut early] = [(); 5].map(|()| empty());
+        let (mut times, mut newest) = (Times::default(), None);
+        for ((record, is_selected), was_reverted) in records.into_iter().zip(selection).zip(reverted) {
+            let mutation = mutation_of(record, columns)?;
+            let is_reverted = if is_selected { !reversal.is_undo } else { was_reverted };
+            let is_removed = is_reverted || (record.reversal().is_some() && record.stamp() > start);
+
             times.add(reversal, record, &mutation, is_removed)?;
+            if is_selected || is_reverted {
+                let view = record.mutation()?;
+                newest = view.oldest()?.into_iter().chain(view.newest()?).map(time_of).chain(newest).max();
+            }
+
+            if is_selected {
+                own.add(mutation.clone());
+            }
             if is_certain(record) {
                 certain.add(mutation.clone());
             }
-
-            if is_removed {
-                removed.add(mutation);
-                continue;
-            }
-            if record.reversal().is_some() && !reversal.is_undo {
-                remove_copies(&mut mutation, &timestamps);
-            }
-            if record.stamp() <= reversal.until {
+            if !is_removed && record.stamp() <= reversal.until {
                 early.add(mutation.clone());
             }
-            kept.add(mutation);
+            if is_removed { removed.add(mutation) } else { kept.add(mutation) }
         }
 
         Ok(PartitionHistory {
             comparison,
             kept: Layer::of(kept),
             removed: Layer::of(removed),
+            selected: Layer::of(own),
             certain: Layer::of(certain),
             early: Layer::of(early),
             times,
+            marks,
+            is_marked,
             is_too_large: log.records.is_empty(),
-            newest: timestamps.into_iter().map(time_of).max(),
+            newest,
         })
     }
 
-    /// Why the partition must not be written `now`, if so.
+    /// Why the partition cannot be compared, if so.
+    pub fn refusal(&self) -> Option<Obstacle> {
+        let start = self.marks.start(self.comparison.reversal);
+        let unreachable = (start < self.comparison.cut).then_some(Obstacle::EarlierRevert(start));
+        self.is_too_large.then_some(Obstacle::TooLarge).or(unreachable)
+    }
+
+    /// Why the partition's rows must not be written `now`, if so.
     pub fn obstacle(&self, now: Stamp) -> Option<Obstacle> {
-        let future = self.newest.filter(|newest| *newest > now).map(Obstacle::Future);
         let lagging = (self.comparison.has_lagging_writes && !self.comparison.accepts_lag).then_some(Obstacle::Lagging);
-        self.is_too_large.then_some(Obstacle::TooLarge).or(future).or(lagging)
+        self.newest.filter(|newest| *newest > now).map(Obstacle::Future).or(lagging)
+    }
+
+    /// Whether the logs already tell a later revert what has become of the selected writes.
+    pub fn is_marked(&self) -> bool {
+        self.is_marked
     }
 
     /// The rows that [`PartitionHistory::compare`] needs of the backup, besides the static one.
     pub fn slices(&self) -> Vec<Slice> {
-        if self.removed.deletion.is_some() {
+        if self.selected.deletion.is_some() {
             return vec![Slice::all()];
         }
 
-        let ranges = self.removed.ranges.deletions().map(|range| Slice { start: range.start, end: range.end });
-        let mut slices: Vec<Slice> = self.removed.rows.keys().flatten().map(Slice::one).chain(ranges).collect();
+        let ranges = self.selected.ranges.deletions().map(|range| Slice { start: range.start, end: range.end });
+        let mut slices: Vec<Slice> = self.selected.rows.keys().flatten().map(Slice::one).chain(ranges).collect();
         slices.sort_by(|one, other| one.start.cmp(&other.start));
         Slice::joined(&slices)
     }
@@ -142,8 +173,10 @@ impl<'a> PartitionHistory<'a> {
         now_s: i64,
         mut take: impl FnMut(RowFix) -> Result<(), E>,
     ) -> Result<(), E> {
-        let logged: BTreeSet<&RowKey> =
-            [&self.kept, &self.removed, &self.certain].into_iter().flat_map(|it| it.rows.keys()).collect();
+        let logged: BTreeSet<&RowKey> = [&self.kept, &self.removed, &self.selected, &self.certain]
+            .into_iter()
+            .flat_map(|it| it.rows.keys())
+            .collect();
         let mut logged = logged.into_iter().peekable();
         let mut fix = |key: &RowKey, base: Version| self.fix(key, &base, now_s).map_or(Ok(()), &mut take);
 
@@ -180,10 +213,10 @@ impl<'a> PartitionHistory<'a> {
     }
 
     fn fix(&self, key: &RowKey, base: &Version, now_s: i64) -> Option<RowFix> {
-        let removed = Some(self.removed.version(key)).filter(|it| it.cover.is_some() || !it.row.is_empty())?;
-        let wanted = base.with(&self.kept.version(key));
+        let selected = Some(self.selected.version(key)).filter(|it| it.cover.is_some() || !it.row.is_empty())?;
+        let (wanted, removed) = (base.with(&self.kept.version(key)), self.removed.version(key));
         let (actual, certain) = (wanted.with(&removed), base.with(&self.certain.version(key)));
-        let versions = Versions { wanted, removed, actual, certain };
+        let versions = Versions { wanted, removed, selected, actual, certain };
         let write = versions.compensation(now_s);
 
         // An application that writes milliseconds or versions could never again override a value in microseconds.
@@ -207,10 +240,14 @@ impl<'a> PartitionHistory<'a> {
         (has_dependent || !write.is_empty()).then_some(RowFix { change, write, obstacle })
     }
 
-    /// The rows that this revert has written while a write read them, or while another revert wrote them. That is any
-    /// revert after `horizon`, up to which this one had read the logs before its writes.
-    pub fn raced_rows(&self, horizon: Stamp) -> impl Iterator<Item = &RowKey> {
-        self.times.raced_rows(horizon)
+    /// What a concurrent write or revert may have left wrong. The revert had read the logs up to `horizon` before it
+    /// wrote.
+    pub fn doubts(&self, horizon: Stamp) -> impl Iterator<Item = (Place<'_>, Obstacle)> {
+        let Comparison { reversal, has_clustering, .. } = *self.comparison;
+        let rival = self.marks.has_rival(reversal, horizon).then_some((Place::Partition, Obstacle::Rival));
+        let raced = self.times.raced_rows().map(|key| (Place::Row(key.as_ref()), Obstacle::Raced));
+        let guarded = has_clustering.then(|| self.times.guarded_by_others(self.marks.end_of(reversal)));
+        rival.into_iter().chain(raced).chain(guarded.into_iter().flatten().map(|place| (place, Obstacle::Guarded)))
     }
 }
 

@@ -5,6 +5,7 @@
 //!   collector   all log chunks since the base backup ─► spool: those partitions' records, sorted on disk
 //!   batches     the records, partition by partition
 //!   repeats     the records that repeat a selected one
+//!   marks       the records that earlier reverts have removed
 //!   history     one partition's records, divided into those that stay and those that are removed
 //!   cells       the backup's row and these ─► what to write, one microsecond after what it replaces
 //!   mutations   those rows as mutations of limited size
@@ -13,13 +14,14 @@
 //! Only records with a mutation ID are read. Repair data repeats their cells, and every quorum write is in a quorum of
 //! the logs under its own ID.
 //!
-//! **Invariant:** once the writes of a revert are applied, a row shows the merge of all mutations but the selected
+//! **Invariant:** once the writes of a revert are applied, a row shows the merge of all mutations but the reverted
 //! ones, whichever mutations with higher timestamps arrive before or after them.
 
 mod batches;
 mod cells;
 mod collector;
 mod history;
+mod marks;
 mod mutations;
 mod obstacle;
 mod repeats;
@@ -33,7 +35,7 @@ pub use batches::{Batches, PartitionLog};
 pub use collector::Collector;
 pub use history::{Comparison, PartitionHistory, RowFix};
 pub use mutations::Mutations;
-pub use obstacle::Obstacle;
+pub use obstacle::{Obstacle, Place};
 pub use survey::{Interval, Survey, Touched};
 
 use crate::Result;
@@ -44,16 +46,6 @@ use crate::model::Stamp;
 impl Reversal {
     fn spans(&self, stamp: Stamp) -> bool {
         self.since < stamp && stamp <= self.until
-    }
-
-    /// Whether this selects all that `other` does.
-    fn contains(&self, other: &Reversal) -> bool {
-        self.since <= other.since && other.until <= self.until && (other.only_deletions || !self.only_deletions)
-    }
-
-    /// Whether a record is a write of a revert that this one contains, or of its undo. Both directions replace those.
-    fn supersedes(&self, record: &CheckedRecord) -> bool {
-        record.reversal().is_some_and(|other| self.contains(&other))
     }
 
     /// The writes of another revert are never selected: they would bring its accident back.

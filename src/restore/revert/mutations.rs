@@ -17,12 +17,13 @@ pub struct Mutations {
     bytes: usize,
     /// The bytes that the rows of one record may take.
     room: usize,
+    has_rows: bool,
 }
 
 impl Mutations {
     /// No rows yet.
     pub fn new(table: TableId, key: PartitionKey, record_bytes_max: usize) -> Mutations {
-        Mutations { room: room(&key, record_bytes_max), open: Mutation::new(table, key), bytes: 0 }
+        Mutations { room: room(&key, record_bytes_max), open: Mutation::new(table, key), bytes: 0, has_rows: false }
     }
 
     /// Adds the next row; `None` is the static one. Returns the mutations that are full.
@@ -38,6 +39,7 @@ impl Mutations {
 
         let full = if self.bytes + bytes > self.room.min(USUAL_BYTES) { self.take() } else { None };
         self.bytes += bytes;
+        self.has_rows = true;
         match key {
             Some(key) => self.open.rows.push((key.clone(), row)),
             None => self.open.static_row = Some(row),
@@ -45,16 +47,25 @@ impl Mutations {
         Vec::from_iter(full)
     }
 
-    /// The mutation with the remaining rows, if there are any.
-    pub fn take(&mut self) -> Option<Bytes> {
+    /// The mutation with the remaining rows. A partition without any gets an empty one, unless it `is_marked`.
+    pub fn finish(mut self, is_marked: bool) -> Option<Bytes> {
+        if self.has_rows || is_marked { self.take() } else { Some(self.encode()) }
+    }
+
+    fn take(&mut self) -> Option<Bytes> {
         if self.open.is_empty() {
             return None;
         }
 
+        let mutation = self.encode();
+        (self.open.static_row, self.open.rows, self.bytes) = (None, Vec::new(), 0);
+        Some(mutation)
+    }
+
+    fn encode(&self) -> Bytes {
         let mut out = Vec::new();
         encode_mutation(&self.open, &mut out);
-        (self.open.static_row, self.open.rows, self.bytes) = (None, Vec::new(), 0);
-        Some(out.into())
+        out.into()
     }
 }
 

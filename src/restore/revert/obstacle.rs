@@ -3,7 +3,17 @@
 use std::fmt;
 
 use super::batches::PARTITION_BYTES_MAX;
-use crate::model::Stamp;
+use crate::model::{ClusteringKey, Stamp};
+
+/// What is listed of a partition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Place<'a> {
+    /// All of it.
+    Partition,
+    /// One row. `None` is the static one.
+    Row(Option<&'a ClusteringKey>),
+}
 
 /// Why the result of a revert is not promised.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -11,14 +21,20 @@ use crate::model::Stamp;
 pub enum Obstacle {
     /// The partition's records exceed the limit.
     TooLarge,
+    /// The writes after this time were reverted after the window began, and the base backup is newer.
+    EarlierRevert(Stamp),
     /// A selected write is dated in the future.
     Future(Stamp),
     /// The application's next write may have a lower timestamp than the revert's.
     Lagging,
     /// A write that stays has read the row as a removed one left it.
     Dependent,
-    /// The row was written, but such a write or another revert has met it meanwhile.
+    /// The row was written, but such a write has met it meanwhile.
     Raced,
+    /// A conditional write has changed it while another row of the partition was wrong. Logs do not hold conditions.
+    Guarded,
+    /// Another revert has written to the partition at the same time.
+    Rival,
 }
 
 impl fmt::Display for Obstacle {
@@ -29,6 +45,11 @@ impl fmt::Display for Obstacle {
                 "its writes since the base backup exceed {} MiB; use `trefoil rewind partitions`",
                 PARTITION_BYTES_MAX >> 20
             ),
+            Obstacle::EarlierRevert(since) => write!(
+                f,
+                "its writes since {since} were reverted after this window began, and the backups do not reach back that \
+                 far; use `trefoil rewind partitions`"
+            ),
             Obstacle::Future(time) => write!(
                 f,
                 "a selected write is dated {time}, and its revert would hide all writes until then; wait, or use \
@@ -37,9 +58,14 @@ impl fmt::Display for Obstacle {
             Obstacle::Dependent => {
                 f.write_str("a later conditional write or removal from a list has read it; correct the row yourself")
             }
-            Obstacle::Raced => f.write_str(
-                "a conditional write, a removal from a list or another revert met it while it was reverted; check the row",
+            Obstacle::Raced => {
+                f.write_str("a conditional write or a removal from a list met it while it was reverted; check the row")
+            }
+            Obstacle::Guarded => f.write_str(
+                "a conditional write changed it while another row of the partition was wrong; check it if a condition was on \
+                 another row or a static column",
             ),
+            Obstacle::Rival => f.write_str("another revert wrote to it at the same time; run the command again"),
             Obstacle::Lagging => f.write_str(
                 "the table has timestamps that do not follow the clock, or have another unit, so later writes could lose against the \
                  revert; use `trefoil rewind table`, or pass --accept-lost-writes",

@@ -6,7 +6,7 @@ use crate::Result;
 use crate::codec::mutation::{encode_mutation, unpack_mutation};
 use crate::codec::sha256::Sha256;
 use crate::codec::{CheckedRecord, Reversal};
-use crate::model::{CellKind, Deletion, LiveColumns, LivenessKind, Mutation, Row, Timestamp};
+use crate::model::{CellKind, Deletion, LiveColumns, LivenessKind, Mutation};
 
 /// Whether each record is selected, or repeats a selected one after the window, as a retry does.
 pub(super) fn selected(reversal: Reversal, records: &[&CheckedRecord], columns: &LiveColumns) -> Result<Vec<bool>> {
@@ -58,20 +58,4 @@ pub(super) fn digest(record: &CheckedRecord, columns: &LiveColumns) -> Result<[u
 /// The record's mutation, without dropped columns.
 pub(super) fn mutation_of(record: &CheckedRecord, columns: &LiveColumns) -> Result<Mutation> {
     unpack_mutation(record.bytes().slice_ref(record.encoded_mutation()), columns)
-}
-
-/// Removes the cells with these timestamps from the write of another revert, which has repeated them for a quorum.
-pub(super) fn remove_copies(mutation: &mut Mutation, timestamps: &BTreeSet<Timestamp>) {
-    let has_others = |row: &mut Row| {
-        row.marker.take_if(|marker| timestamps.contains(&marker.timestamp));
-        row.cells.retain(|(_, cell)| !timestamps.contains(&cell.timestamp));
-        row.complex.retain_mut(|(_, complex)| {
-            complex.cells.retain(|(_, cell)| !timestamps.contains(&cell.timestamp));
-            !complex.is_empty()
-        });
-        !row.is_empty()
-    };
-
-    mutation.static_row.take_if(|row| !has_others(row));
-    mutation.rows.retain_mut(|(_, row)| has_others(row));
 }

@@ -14,7 +14,8 @@ use crate::codec::mutation::{encode_mutation, unpack_mutation};
 use crate::model::list::removal_mark;
 use crate::model::naive::{self, Naive, TABLE, any_mutation_without_counters, deletion, partition_key, row_key, value};
 use crate::model::{
-    Cell, CellKind, ColumnId, Complex, KeyspaceId, LiveColumns, Mutation, MutationName, NodeId, Row, Timestamp,
+    Cell, CellKind, ClusteringKey, ColumnId, Complex, KeyspaceId, LiveColumns, Mutation, MutationName, NodeId, Row,
+    Timestamp,
 };
 use crate::restore::partitions::tests::{Fragments, fragments};
 use crate::restore::partitions::{Backdating, KeyedRow, VisibleRows};
@@ -59,6 +60,8 @@ struct Archive {
     /// The HLC timestamps of the records that no quorum has.
     uncertain: Vec<i64>,
     accepts_lag: bool,
+    /// The time of the backup.
+    cut: i64,
     /// The rows that the last revert has skipped.
     skipped: Vec<KeyedRow>,
 }
@@ -91,8 +94,17 @@ impl Archive {
         let Some(log) = batch.first() else { return T::default() };
         let has_lagging_writes = self.log.iter().any(|record| Backdating::lags(record).unwrap());
         let (horizon, accepts_lag) = (Stamp(i64::MAX), self.accepts_lag);
-        let comparison =
-            Comparison { reversal, table: TABLE, columns: columns(), horizon, has_lagging_writes, accepts_lag };
+        let (table, columns, cut) = (TABLE, columns(), Stamp(self.cut));
+        let comparison = Comparison {
+            reversal,
+            table,
+            columns,
+            has_clustering: true,
+            cut,
+            horizon,
+            has_lagging_writes,
+            accepts_lag,
+        };
         look(&PartitionHistory::new(&comparison, log, &|it| self.is_certain(it)).unwrap())
     }
 
@@ -111,12 +123,12 @@ impl Archive {
                 Ok::<(), crate::Error>(())
             };
             history.compare(Fragments(base.into_iter()), NOW_S, take).unwrap();
-            written.extend(mutations.take());
+            written.extend(mutations.finish(history.is_marked()));
         });
 
         self.skipped = skipped;
         for mutation in &written {
-            let stamp = Stamp(1_000 + self.log.len() as i64);
+            let stamp = Stamp(1_000.max(reversal.until.0) + self.log.len() as i64);
             let record = CheckedRecord::of_revert(NAME, KEYSPACE, stamp, reversal, mutation).unwrap();
             assert!(record.bytes().len() <= bytes_max && record.reversal() == Some(reversal));
             self.log.push(CheckedRecord::check(record.bytes().clone()).unwrap().0);
@@ -126,6 +138,11 @@ impl Archive {
 
     fn revert(&mut self, reversal: Reversal) -> usize {
         self.revert_in(reversal, 1 << 20)
+    }
+
+    fn doubts(&self, reversal: Reversal, horizon: i64) -> Vec<(Option<ClusteringKey>, Obstacle)> {
+        let row = |place: Place<'_>| if let Place::Row(key) = place { key.cloned() } else { None };
+        self.with_history(reversal, |history| history.doubts(Stamp(horizon)).map(|(it, why)| (row(it), why)).collect())
     }
 
     /// What a quorum shows of the first column of each row.
@@ -192,6 +209,25 @@ proptest! {
         archive.revert(Reversal { since: Stamp(15), only_deletions, ..WINDOW });
         archive.revert(WINDOW);
         prop_assert_eq!(archive.rows(|_| true), wanted);
+    }
+
+    #[test]
+    fn after_any_series_of_windows_the_last_command_that_selects_a_write_decides(
+        mut archive in any_history(),
+        commands in prop::collection::vec((4..24_i64, 1..12_i64, any::<bool>(), prop::bool::weighted(0.3)), 1..6),
+    ) {
+        let mut done: Vec<Reversal> = Vec::new();
+        for (since, length, only_deletions, is_undo) in commands {
+            let reversal = Reversal { since: Stamp(since), until: Stamp(since + length), only_deletions, is_undo };
+            archive.revert(reversal);
+            prop_assert_eq!(archive.revert(reversal), 0);
+
+            done.push(reversal);
+            let stays = |record: &CheckedRecord| {
+                record.reversal().is_none() && done.iter().rfind(|it| it.selects(record).unwrap()).is_none_or(|it| it.is_undo)
+            };
+            prop_assert_eq!(archive.rows(|_| true), archive.rows(stays));
+        }
     }
 
     #[test]
@@ -267,15 +303,71 @@ fn rows_are_listed_if_a_conditional_write_or_another_revert_has_raced() {
     let mut archive = Archive::of(&[1, 2, 3, 4].map(|row| put(row, "old", 1)), vec![record(15, &delete(15))]);
     archive.revert(WINDOW);
 
+    archive
+        .log
+        .extend([conditional(990, &put(1, "racing", 990)), conditional(20_000_000, &put(2, "afterwards", 20_000_000))]);
+    assert_eq!(archive.doubts(WINDOW, 900)[0], (Some(row_key(1)), Obstacle::Raced));
+    assert!(archive.doubts(WINDOW, 900).iter().all(|(row, _)| *row == Some(row_key(1))));
+
     let mut rival = Vec::new();
-    encode_mutation(&put(3, "rival", 16), &mut rival);
-    archive.log.extend([
-        conditional(990, &put(1, "racing", 990)),
-        conditional(20_000_000, &put(2, "afterwards", 20_000_000)),
-        CheckedRecord::of_revert(NAME, KEYSPACE, Stamp(995), Reversal { since: Stamp(2), ..UNDO }, &rival).unwrap(),
-    ]);
-    let raced = archive.with_history(WINDOW, |history| Vec::from_iter(history.raced_rows(Stamp(900)).cloned()));
-    assert_eq!(raced, [1, 3].map(|row| Some(row_key(row))));
+    encode_mutation(&Mutation::new(TABLE, partition_key(0)), &mut rival);
+    let other = Reversal { since: Stamp(2), ..UNDO };
+    archive.log.push(CheckedRecord::of_revert(NAME, KEYSPACE, Stamp(995), other, &rival).unwrap());
+    assert!(archive.doubts(WINDOW, 900).contains(&(None, Obstacle::Rival)));
+    assert!(!archive.doubts(WINDOW, 995).contains(&(None, Obstacle::Rival)));
+}
+
+#[test]
+fn a_conditional_write_is_listed_if_another_row_was_wrong_meanwhile() {
+    let log = vec![
+        conditional(8, &put(2, "before", 8)),
+        record(15, &put(1, "bad", 15)),
+        conditional(30, &put(3, "guarded by row 1", 30)),
+    ];
+    let mut archive = Archive::of(&[put(1, "old", 1)], log);
+    let listed = [(Some(row_key(3)), Obstacle::Guarded)];
+    assert_eq!(archive.doubts(WINDOW, 900), listed, "in the plan");
+
+    archive.revert(WINDOW);
+    archive.log.push(conditional(20_000_000, &put(4, "afterwards", 20_000_000)));
+    assert_eq!(archive.doubts(WINDOW, 900), listed);
+    assert_eq!(archive.texts(), ["old", "before", "guarded by row 1", "afterwards"]);
+
+    let archive = Archive::of(&[], vec![record(15, &put(1, "bad", 15)), conditional(30, &delete(30))]);
+    assert_eq!(archive.doubts(WINDOW, 900), [(None, Obstacle::Guarded)]);
+}
+
+#[test]
+fn separate_windows_do_not_bring_back_each_other() {
+    let later = Reversal { since: Stamp(25), until: Stamp(35), ..WINDOW };
+    let log = vec![record(15, &put(1, "bad 1", 15)), record(30, &put(1, "bad 2", 30))];
+    for (first, shown, second) in [(WINDOW, "bad 2", later), (later, "bad 1", WINDOW)] {
+        let mut archive = Archive::of(&[put(1, "old", 1)], log.clone());
+        assert_eq!((archive.revert(first), archive.texts()), (1, vec![shown.into()]));
+        assert_eq!((archive.revert(second), archive.texts()), (1, vec!["old".into()]));
+    }
+
+    // A mark that no quorum has may be lost with its log.
+    let mut archive = Archive::of(&[put(1, "old", 1)], log);
+    archive.revert(WINDOW);
+    archive.uncertain.push(archive.log[2].stamp().0);
+    assert_eq!((archive.revert(WINDOW), archive.revert(WINDOW)), (1, 0));
+
+    let refusal = |cut| Archive { cut, ..archive.clone() }.with_history(later, |history| history.refusal());
+    assert_eq!([refusal(10), refusal(11)], [None, Some(Obstacle::EarlierRevert(Stamp(10)))]);
+}
+
+#[test]
+fn a_revert_that_ended_before_the_window_needs_no_older_backup() {
+    let mut archive = Archive::of(&[put(1, "old", 1)], vec![record(15, &put(1, "bad 1", 15))]);
+    archive.revert(WINDOW);
+    archive.base.push(mutation_of(&archive.log.remove(0)));
+    archive.cut = 500;
+    archive.log.push(record(2_500, &put(1, "bad 2", 2_500)));
+
+    let later = Reversal { since: Stamp(2_000), until: Stamp(3_000), ..WINDOW };
+    assert_eq!(archive.with_history(later, |history| history.refusal()), None);
+    assert_eq!((archive.revert(later), archive.texts()), (1, vec!["old".into()]));
 }
 
 #[test]

@@ -101,6 +101,44 @@ async fn a_bad_deploy_is_found_reverted_and_undone_and_a_claimed_row_is_listed()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn two_accidents_with_a_backup_between_them_are_reverted_in_either_order() {
+    let bucket = Bucket::serve().await;
+    let site = filled(&bucket, &[]).await;
+    let (cluster, mut wanted) = (&site.cluster, amounts(&site).await);
+    let set = |amount: i64| format!("UPDATE shop.ledger SET amount = {amount} WHERE account = 1 AND entry = 1");
+    let first = accident(&site, &[&set(-1)]).await;
+    operate(cluster, "backup create --wait").await;
+    let second = accident(&site, &[&set(-2)]).await;
+
+    let undo_first = format!("{first} --undo");
+    for (window, amount) in [(&first, -2), (&second, 10), (&undo_first, -1), (&first, 10)] {
+        expect(cluster, &format!("revert {TABLE} {window} --yes"), 0, &[]).await;
+        wanted.insert((1, 1), amount);
+        assert_eq!(amounts(&site).await, wanted, "{window}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_conditional_write_that_may_have_read_another_row_is_listed() {
+    let bucket = Bucket::serve().await;
+    let site = filled(&bucket, &["ALTER TABLE shop.ledger ADD owner text STATIC"]).await;
+    let mut wanted = amounts(&site).await;
+    let statements = [
+        "UPDATE shop.ledger SET owner = 'nobody' WHERE account = 1",
+        "DELETE FROM shop.ledger WHERE account = 1 AND entry = 1",
+    ];
+    let window = accident(&site, &statements).await;
+    run(&site, &["UPDATE shop.ledger SET amount = 0 WHERE account = 1 AND entry = 2 IF owner = 'nobody'"]).await;
+
+    let listed = [r#"skipped row {"account":1,"entry":2}: a conditional write"#, "1 row added", "1 skipped"];
+    for option in ["--plan", "--yes"] {
+        expect(&site.cluster, &format!("revert {TABLE} {window} {option}"), 1, &listed).await;
+    }
+    wanted.insert((1, 2), 0);
+    assert_eq!(amounts(&site).await, wanted);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_later_deletion_stays_in_a_bounded_table_whose_lateness_has_passed() {
     let bucket = Bucket::serve().await;
     let site = filled(&bucket, &["ALTER TABLE shop.ledger WITH lateness = 1 AND timestamps = 'bounded'"]).await;

@@ -10,7 +10,7 @@ use super::viewpoint::Presence;
 use crate::tables::Timestamps;
 
 /// The arguments and the result of `trefoil revert`. No other command may have changed the table since its window
-/// began, except reverts that it contains.
+/// began, except other reverts.
 #[derive(Debug, Clone)]
 pub struct Revert {
     pub window: Span,

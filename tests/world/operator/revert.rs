@@ -16,7 +16,8 @@ use crate::swarm::Switch;
 use crate::tables::{FIRST_CONDITIONAL_PARTITION, HOT_PARTITIONS, ROWS, Table, Timestamps};
 use crate::wait::PATIENCE;
 
-/// Reverts recent writes. Sometimes it first tries a part of them, and sometimes it changes its mind.
+/// Reverts recent writes. Sometimes it first tries a part of them or takes them in two parts, and sometimes it changes
+/// its mind.
 pub async fn window(operator: &Operator<'_>, entry: &Locked<'_>) {
     let changed_us = operator.ledger.unchanged_since_us(&entry.name()).max(operator.catalog.notes.borrow().ready_us);
     operator.pause_ms(1_000..3_000).await;
@@ -27,18 +28,29 @@ pub async fn window(operator: &Operator<'_>, entry: &Locked<'_>) {
 
     operator.clients.burst(&entry.name(), BURST);
     operator.pause_ms(2_000..5_000).await;
+    let middle_us = now_us();
+    operator.pause_ms(500..1_500).await;
+    operator.clients.burst(&entry.name(), BURST);
+    operator.pause_ms(2_000..5_000).await;
     let window = Span { from: since_us, to: now_us() };
     operator.pause_ms(0..12_000).await;
 
     let partitions = operator.one_in(4).then(|| (0..2).map(|_| operator.draw(HOT_PARTITIONS)).collect());
     let wide =
         Revert { window, only_deletions: operator.one_in(3), is_undo: false, partitions, listed: BTreeSet::new() };
-    let mut reverts = vec![wide.clone()];
-    if operator.one_in(4) {
-        let window = Span { from: operator.draw(window.from..window.to), ..window };
-        reverts.insert(0, Revert { window, only_deletions: wide.only_deletions || operator.one_in(2), ..wide.clone() });
-    }
-    let changes_of_mind = [Revert { is_undo: true, ..wide.clone() }, wide];
+    let mut reverts = match operator.draw(0..4) {
+        0 => vec![part(operator, &wide), wide],
+        1 => vec![wide],
+        _ => {
+            let earlier = Revert { window: Span { to: middle_us, ..window }, ..wide.clone() };
+            let later = Revert { window: Span { from: middle_us, ..window }, ..wide };
+            if operator.one_in(2) { vec![earlier, later] } else { vec![later, earlier] }
+        }
+    };
+
+    let chosen = reverts[operator.draw(0..reverts.len() as i64) as usize].clone();
+    let undone = if operator.one_in(3) { part(operator, &chosen) } else { chosen.clone() };
+    let changes_of_mind = [Revert { is_undo: true, ..undone }, chosen];
     reverts.extend(changes_of_mind.into_iter().take_while(|_| operator.one_in(3)));
 
     for revert in reverts {
@@ -48,6 +60,11 @@ pub async fn window(operator: &Operator<'_>, entry: &Locked<'_>) {
         operator.clients.burst(&entry.name(), BURST);
         clients::check_once(operator.cluster, operator.ledger, &entry.name()).await;
     }
+}
+
+fn part(operator: &Operator<'_>, whole: &Revert) -> Revert {
+    let window = Span { from: operator.draw(whole.window.from..whole.window.to), ..whole.window };
+    Revert { window, only_deletions: whole.only_deletions || operator.one_in(2), ..whole.clone() }
 }
 
 fn command(table: &Table, revert: &Revert) -> String {

@@ -54,7 +54,7 @@ pub struct Revert {
     /// Revert only this kind of write
     #[arg(long, value_enum, value_name = "KIND")]
     only: Option<Kind>,
-    /// Undo the reverts within this window; later writes stay
+    /// Bring the selected writes back after a revert; later writes stay
     #[arg(long)]
     undo: bool,
     /// Show the window's writes, some rows and the cost, and change nothing

@@ -37,7 +37,7 @@ const CHUNKS_AT_ONCE: usize = 4;
 pub(super) struct Archive<'a> {
     bucket: Bucket<'a>,
     repository: Repository,
-    /// A summary of the window's start.
+    /// A summary of the window's start, or of an earlier window's.
     base: Moment,
     /// The chunks that the collector has.
     collected: BTreeSet<(NodeId, u64)>,
@@ -79,6 +79,22 @@ impl Bucket<'_> {
         }
     }
 
+    /// Fails if the table at `since` was not the present one.
+    fn base_at(&self, repository: &Repository, since: Stamp) -> Result<Moment, v1::Error> {
+        let (summarizing, view) = (repository.summarizing(), &self.order.table);
+        let wanted = Wanted::Table(view.keyspace.name.clone(), view.table.name.clone());
+        let base = self.once_archived(async || summarizing.moment_of(&wanted, When::At(since), None).await)?;
+
+        match base.state.table_named(&view.keyspace.name, &view.table.name) {
+            None => Err(self.refusal(&format!("the table did not exist at {since}; choose a later --since"))),
+            Some(old) if old.id != view.table.id => Err(self.refusal(&format!(
+                "the table was truncated, dropped or rewound after {since}; choose a later --since, or use `trefoil undo` or \
+                 `trefoil rewind table`"
+            ))),
+            Some(old) => base.check_restorable(old.id).map_err(failed).map(|()| base),
+        }
+    }
+
     fn refusal(&self, reason: &str) -> v1::Error {
         let text = format!("cannot revert writes to {}: {reason}", self.order.table.name());
         v1::Error::new(Code::FailedPrecondition, text, v1::Outcome::Unknown)
@@ -86,7 +102,7 @@ impl Bucket<'_> {
 }
 
 impl<'a> Archive<'a> {
-    /// Chooses the base backup, and checks that the table is still the one of the window's start.
+    /// Chooses the base backup.
     pub(super) fn open(order: &'a Order, session: &'a Session) -> Result<Archive<'a>, v1::Error> {
         let runtime = ThreadRuntime::start_behind("revert-bucket", Behind::Short).map_err(no_thread)?;
         let (bucket, view, since) = (Bucket { order, session, runtime }, &order.table, order.reversal.since);
@@ -96,20 +112,21 @@ impl<'a> Archive<'a> {
             .with_connect(Some(order.connect.clone()));
         let repository = bucket.run(repository.avoiding_known_damage())?;
 
-        let (summarizing, wanted) =
-            (repository.summarizing(), Wanted::Table(view.keyspace.name.clone(), view.table.name.clone()));
-        let base = bucket.once_archived(async || summarizing.moment_of(&wanted, When::At(since), None).await)?;
-        match base.state.table_named(&view.keyspace.name, &view.table.name) {
-            None => return Err(bucket.refusal(&format!("the table did not exist at {since}; choose a later --since"))),
-            Some(old) if old.id != view.table.id => {
-                return Err(bucket.refusal(&format!(
-                    "the table was truncated, dropped or rewound after {since}; choose a later --since, or use \
-                     `trefoil undo` or `trefoil rewind table`"
-                )));
-            }
-            Some(old) => base.check_restorable(old.id).map_err(failed)?,
-        }
+        let base = bucket.base_at(&repository, since)?;
         Ok(Archive { bucket, repository, base, collected: BTreeSet::new(), log_bytes: 0 })
+    }
+
+    /// Chooses a base backup before `start` instead. Returns the reason if the bucket has none that can be used.
+    pub(super) fn step_back(&mut self, start: Stamp) -> Result<Option<String>, v1::Error> {
+        self.base = match self.bucket.base_at(&self.repository, start) {
+            Ok(base) => base,
+            Err(error) if matches!(error.status_code(), Code::FailedPrecondition | Code::NotFound) => {
+                return Ok(Some(error.message));
+            }
+            Err(error) => return Err(error),
+        };
+        self.collected.clear();
+        Ok(None)
     }
 
     pub(super) fn runtime(&self) -> &Handle {
@@ -124,7 +141,7 @@ impl<'a> Archive<'a> {
         self.base.manifest.cut
     }
 
-    /// Of the metadata at the window's start.
+    /// Of the metadata at that start.
     pub(super) fn epoch(&self) -> Epoch {
         self.base.state.epoch()
     }

@@ -3,7 +3,7 @@
 //! ```text
 //!   1. survey    the window's logs ─► the touched partitions
 //!   2. suspend   purging, if the writes will be backdated; the present then is the *horizon*
-//!   3. collect   their records from the base backup up to the horizon
+//!   3. collect   their records from the base backup up to the horizon; an older backup, if other reverts need it
 //!   4. compare   each partition with and without the selection, and write the difference
 //!   5. check     the logs since the horizon for writes that have raced
 //! ```
@@ -23,9 +23,7 @@ use trefoil::metadata::Epoch;
 use trefoil::model::{LiveColumns, Stamp, Token};
 use trefoil::requests::TableView;
 use trefoil::unstable::CLOCKS_APART_US;
-use trefoil::unstable::revert::{
-    Batches, Collector, Comparison, Compensation, Obstacle, PartitionHistory, Reversal, Survey,
-};
+use trefoil::unstable::revert::{Batches, Collector, Comparison, Compensation, PartitionHistory, Reversal, Survey};
 use trefoil_proto::v1::{self, RevertStep};
 use trefoil_s3::Location;
 use trefoil_s3::repository::Connect;
@@ -34,7 +32,7 @@ use crate::coordinate::BlockingLane;
 use crate::jobs::session::keys::sorted_keys;
 use crate::jobs::session::{Progress, RecordRewind, Updates, core_error};
 use archive::Archive;
-use partition::{Reverter, skipped_row};
+use partition::{Reverter, skipped_rows};
 use suspension::Suspension;
 
 /// Plans and reverts that run at once; others wait. Each holds log records and open SSTables.
@@ -114,14 +112,17 @@ fn run(mut order: Order, session: &Session) -> Result<(), v1::Error> {
     let mut collector = collector.map_err(core_error)?;
     archive.collect(&mut collector, horizon, RevertStep::Collecting)?;
 
+    while let Some(start) = collector.earlier_start() {
+        if let Some(reason) = archive.step_back(start)? {
+            report.warnings.push(format!("partitions that were reverted from {start} on are skipped: {reason}"));
+            break;
+        }
+        collector = collector.restart(archive.cut(), store).map_err(core_error)?;
+        archive.collect(&mut collector, horizon, RevertStep::Collecting)?;
+    }
+
+    report.backup = Bytes::copy_from_slice(archive.backup().as_bytes());
     (report.log_bytes, report.scratch_bytes) = (archive.log_bytes(), collector.bytes());
-    report.warnings.extend(collector.other_revert().map(|other| {
-        format!(
-            "the window from {} to {} was reverted in these partitions before; if that was the same accident, revert one \
-             window that contains both, or each may bring back the writes of the other",
-            other.since, other.until
-        )
-    }));
     if !order.is_plan {
         (order.record)(archive.epoch())?;
     }
@@ -132,6 +133,8 @@ fn run(mut order: Order, session: &Session) -> Result<(), v1::Error> {
         reversal,
         table: order.table.table.id,
         columns: LiveColumns::of(&order.table.table),
+        has_clustering: order.table.table.clustering().next().is_some(),
+        cut: archive.cut(),
         horizon,
         has_lagging_writes: collector.has_lagging_writes(),
         accepts_lag: order.request.accept_lost_writes,
@@ -142,12 +145,10 @@ fn run(mut order: Order, session: &Session) -> Result<(), v1::Error> {
     let has_written = reverter.has_written();
     drop(suspension);
 
-    if !order.is_plan {
-        if has_written || order.request.after_token.is_some() {
-            archive.collect(&mut collector, Stamp(lane.now().0 + CLOCKS_APART_US), RevertStep::Checking)?;
-        }
-        list_raced_rows(order, session, &mut collector, comparison)?;
+    if !order.is_plan && (has_written || order.request.after_token.is_some()) {
+        archive.collect(&mut collector, Stamp(lane.now().0 + CLOCKS_APART_US), RevertStep::Checking)?;
     }
+    list_doubts(order, session, &mut collector, comparison)?;
     session.check_undisturbed(&order.table)?;
     session.send(step(RevertStep::Complete, 0, 0))
 }
@@ -210,7 +211,7 @@ fn compare(reverter: &Reverter<'_>, archive: &Archive<'_>, mut batches: Batches,
     }
 }
 
-fn list_raced_rows(
+fn list_doubts(
     order: &Order,
     session: &Session,
     collector: &mut Collector,
@@ -226,8 +227,8 @@ fn list_raced_rows(
 
         for log in &batch {
             let history = PartitionHistory::new(&comparison, log, &|_| false);
-            for row in history.map_err(core_error)?.raced_rows(horizon) {
-                let skipped = vec![skipped_row(&order.table, log.key(), row.as_ref(), Obstacle::Raced)?];
+            for (place, obstacle) in history.map_err(core_error)?.doubts(horizon) {
+                let skipped = vec![skipped_rows(&order.table, log.key(), place, obstacle)?];
                 session.send(v1::RevertProgress { skipped, ..Default::default() })?;
             }
         }

@@ -5,11 +5,11 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use bytes::Bytes;
 use tonic::Code;
 use trefoil::codec::mutation::view::MutationView;
-use trefoil::model::{ClusteringKey, PartitionKey, Timestamp};
+use trefoil::model::PartitionKey;
 use trefoil::requests::TableView;
 use trefoil::unstable::partitions::RowChange;
 use trefoil::unstable::revert::{
-    Collector, Comparison, Compensation, Mutations, Obstacle, PartitionHistory, PartitionLog, RowFix,
+    Collector, Comparison, Compensation, Mutations, Obstacle, PartitionHistory, PartitionLog, Place, RowFix,
 };
 use trefoil_proto::v1;
 use trefoil_s3::repository::PartitionAt;
@@ -80,11 +80,8 @@ impl<'a> Reverter<'a> {
             Ok(progress) => Ok(progress),
             Err(Stop::Failed(error)) => Err(error),
             Err(Stop::Refused(obstacle)) => {
-                let skipped = skipped_row(&self.order.table, log.key(), None, obstacle)?;
-                Ok(v1::RevertProgress {
-                    skipped: vec![v1::SkippedRows { is_partition: true, ..skipped }],
-                    ..Default::default()
-                })
+                let skipped = vec![skipped_rows(&self.order.table, log.key(), Place::Partition, obstacle)?];
+                Ok(v1::RevertProgress { skipped, ..Default::default() })
             }
         }
     }
@@ -93,22 +90,22 @@ impl<'a> Reverter<'a> {
         let (view, key, lane) = (&self.order.table, log.key(), &self.session.lane);
         let is_certain = |record: &_| self.collector.is_certain(record);
         let history = PartitionHistory::new(self.comparison, log, &is_certain)?;
-        let obstacle = history.obstacle(lane.now());
-        if let Some(obstacle @ Obstacle::TooLarge) = obstacle {
+        if let Some(obstacle) = history.refusal() {
             return Err(Stop::Refused(obstacle));
         }
 
+        let obstacle = history.obstacle(lane.now());
         let mut progress = v1::RevertProgress::default();
         let mut mutations = Mutations::new(view.table.id, key.clone(), lane.shared().limits.mutation_bytes_max);
         history.compare(base.read_slices(&history.slices())?, wall_s(lane.now()), |fix: RowFix| {
-            // The other obstacles matter only if there is something to write.
+            // It matters only if there is something to write.
             if let Some(obstacle) = obstacle {
                 return Err(Stop::Refused(obstacle));
             }
 
             let row = fix.change.clustering.as_ref();
             if let Some(obstacle) = fix.obstacle {
-                let skipped = vec![skipped_row(view, key, row, obstacle)?];
+                let skipped = vec![skipped_rows(view, key, Place::Row(row), obstacle)?];
                 return Ok(self.session.send(v1::RevertProgress { skipped, ..Default::default() })?);
             }
 
@@ -116,7 +113,7 @@ impl<'a> Reverter<'a> {
             Ok(mutations.push(row, fix.write).iter().try_for_each(|full| self.write(key, full))?)
         })?;
 
-        mutations.take().iter().try_for_each(|rest| self.write(key, rest))?;
+        mutations.finish(history.is_marked()).iter().try_for_each(|rest| self.write(key, rest))?;
         Ok(progress)
     }
 
@@ -148,11 +145,11 @@ impl<'a> Reverter<'a> {
         }
 
         let (view, lane) = (&self.order.table, &self.session.lane);
-        let oldest =
-            MutationView::new(mutation).and_then(|it| it.oldest()).map_err(core_error)?.unwrap_or(Timestamp::MIN);
+        let oldest = MutationView::new(mutation).and_then(|it| it.oldest()).map_err(core_error)?;
         self.has_written.store(true, Ordering::Relaxed);
         let write = || {
             self.session.confirm(lane.now())?;
+            let oldest = oldest.unwrap_or(lane.now().timestamp());
             let is_safe = self.compensation.is_safe(&lane.shared().cluster.load(), view.table.id, oldest, lane.now());
             let level = quorum_level(lane.shared(), view, key, &self.order.required);
             is_safe.then(|| lane.compensate(mutation.clone(), self.compensation, level)).transpose()
@@ -166,19 +163,20 @@ impl<'a> Reverter<'a> {
     }
 }
 
-/// `None` is the static row.
-pub(super) fn skipped_row(
+pub(super) fn skipped_rows(
     view: &TableView,
     key: &PartitionKey,
-    row: Option<&ClusteringKey>,
+    place: Place<'_>,
     obstacle: Obstacle,
 ) -> Result<v1::SkippedRows, v1::Error> {
-    let partition = key.decode(view.table.partition_types()).map_err(core_error)?;
-    let clustering = row.map(|row| row.decode(&view.table.clustering_types())).transpose().map_err(core_error)?;
+    let clustering = match place {
+        Place::Row(Some(row)) => row.decode(&view.table.clustering_types()).map_err(core_error)?,
+        _ => Vec::new(),
+    };
     Ok(v1::SkippedRows {
-        partition,
-        clustering: clustering.unwrap_or_default(),
-        is_partition: false,
+        partition: key.decode(view.table.partition_types()).map_err(core_error)?,
+        clustering,
+        is_partition: place == Place::Partition,
         reason: obstacle.to_string(),
     })
 }

@@ -78,10 +78,8 @@ impl<'a> Report<'a> {
             self.sum.survey = Some(survey);
         }
         for rows in &update.skipped {
-            if self
-                .skipped
-                .insert(BuildHasherDefault::<DefaultHasher>::default().hash_one((&rows.partition, &rows.clustering)))
-            {
+            let place = (&rows.partition, &rows.clustering, rows.is_partition);
+            if self.skipped.insert(BuildHasherDefault::<DefaultHasher>::default().hash_one(place)) {
                 self.progress.suspend(|| self.print_skipped(rows))?;
             }
         }

@@ -1,0 +1,75 @@
+//! Learns from the tags in the logs which writes earlier reverts have removed.
+//!
+//! A revert leaves a tagged record in each partition whose selected writes change their state, if only an empty one. A
+//! write that another one hides needs no compensation, but must not return when that other one is reverted.
+
+use std::collections::BTreeMap;
+
+use super::repeats::selected;
+use crate::Result;
+use crate::codec::{CheckedRecord, Reversal};
+use crate::model::{LiveColumns, Stamp};
+
+/// The reverts and undos in some records, each with the time of its last write.
+#[derive(Default)]
+pub(super) struct Marks(BTreeMap<Reversal, Stamp>);
+
+impl Marks {
+    pub(super) fn of<'a>(records: impl IntoIterator<Item = &'a CheckedRecord>) -> Marks {
+        let mut marks = Marks::default();
+        records.into_iter().for_each(|record| marks.add(record));
+        marks
+    }
+
+    pub(super) fn add(&mut self, record: &CheckedRecord) {
+        if let Some(reversal) = record.reversal() {
+            let last = self.0.entry(reversal).or_insert(record.stamp());
+            *last = record.stamp().max(*last);
+        }
+    }
+
+    /// The time after which `own` must know the original writes. A revert that has written later may have copied
+    /// selected values, or relied on them, so its window is computed again. Earlier ones count as ordinary writes.
+    pub(super) fn start(&self, own: Reversal) -> Stamp {
+        let mut start = own.since;
+        while let Some(since) = self.after(start).map(|(_, it)| it.since).min().filter(|since| *since < start) {
+            start = since;
+        }
+        start
+    }
+
+    /// Whether each record is reverted. The last command after `start` that selects it decides.
+    pub(super) fn reverted(
+        &self,
+        start: Stamp,
+        records: &[&CheckedRecord],
+        columns: &LiveColumns,
+    ) -> Result<Vec<bool>> {
+        let mut commands: Vec<(Stamp, Reversal)> = self.after(start).collect();
+        commands.sort_unstable();
+
+        let mut reverted = vec![false; records.len()];
+        for (_, reversal) in commands {
+            for (is_reverted, is_selected) in reverted.iter_mut().zip(selected(reversal, records, columns)?) {
+                if is_selected {
+                    *is_reverted = !reversal.is_undo;
+                }
+            }
+        }
+        Ok(reverted)
+    }
+
+    /// The time of the last write of `own`, unless another command has followed.
+    pub(super) fn end_of(&self, own: Reversal) -> Option<Stamp> {
+        self.0.get(&own).copied().filter(|end| self.after(*end).next().is_none())
+    }
+
+    /// Whether `own` has written, and another command did so after `horizon`.
+    pub(super) fn has_rival(&self, own: Reversal, horizon: Stamp) -> bool {
+        self.0.contains_key(&own) && self.after(horizon).any(|(_, other)| other != own)
+    }
+
+    fn after(&self, time: Stamp) -> impl Iterator<Item = (Stamp, Reversal)> {
+        self.0.iter().map(|(reversal, last)| (*last, *reversal)).filter(move |(last, _)| *last > time)
+    }
+}
