@@ -32,6 +32,9 @@ Option = tuple[str, str]
 # A heading and the indented lines below it, which the long form of help separates by blank lines.
 SECTION = re.compile(r"^([A-Z].*):\n((?:  .*\n|\n(?=  ))+)", re.MULTILINE)
 
+# One of the possible values of an argument or option, and its description.
+VALUE = re.compile(r"- ([\w-]+): +(.*)")
+
 
 def help_text(binaries: Path, command: str) -> str:
     """The environment is empty, because help shows the values of variables."""
@@ -79,22 +82,30 @@ def inline(text: str) -> str:
 
 
 def cell(text: str) -> str:
-    values_as_code = re.sub(r"^- ([\w-]+): +", r"`\1`: ", text, flags=re.MULTILINE)
-    return inline(values_as_code).replace("|", r"\|").replace("\n", "<br>")
+    return inline(text).replace("|", r"\|")
 
 
 def table(heading: str, rows: list[tuple[str, str]]) -> str:
     lines = [f"| {cell(name)} | {cell(text)} |" for name, text in rows]
-    return "\n".join([f"| {heading} | Description |", "|---|---|", *lines]) if rows else ""
+    return "\n".join([f"| {heading} | Description |", "|---|---|", *lines])
+
+
+def item(name: str, description: str) -> str:
+    """An argument or option, with its possible values as a list below it."""
+    lines = [line for line in description.splitlines() if line != "Possible values:"]
+    values = [match for line in lines if (match := VALUE.fullmatch(line))]
+    text = " ".join(line for line in lines if not VALUE.fullmatch(line))
+    return "\n".join([f"- `{name}`: {inline(text)}", *(f"  - `{value[1]}`: {inline(value[2])}" for value in values)])
 
 
 def code(language: str, text: str) -> str:
     return f"```{language}\n{textwrap.dedent(text).rstrip()}\n```"
 
 
-def paragraph(text: str) -> str:
+def paragraph(command: str, text: str) -> str:
     if text.startswith("Usage: "):
-        return code("text", text.replace("Usage:", "      "))
+        is_obvious = text.replace(" [OPTIONS]", "").replace(" <COMMAND>", "") == f"Usage: {command}"
+        return "" if is_obvious else code("text", text.replace("Usage:", "      "))
     if re.search(r"  |^[-+>#] ", text, re.MULTILINE):
         return code("text", text)
     return inline(text)
@@ -121,8 +132,8 @@ def option_homes(texts: dict[str, str]) -> dict[Option, str]:
     return homes
 
 
-def option_table(command: str, heading: str, options: list[Option], homes: dict[Option, str]) -> str:
-    """Leaves out the global options, and gives the options that another command describes one row with a link."""
+def option_list(command: str, heading: str, options: list[Option], homes: dict[Option, str]) -> str:
+    """Leaves out the global options, and gives the options that another command describes one line with a link."""
     if heading == GLOBAL_OPTIONS and command != "trefoil":
         options = [option for option in options if homes[unwrapped(option)] != "trefoil"]
 
@@ -135,21 +146,25 @@ def option_table(command: str, heading: str, options: list[Option], homes: dict[
     for home, group in shared.items():
         if sum(len(description.split()) for _, description in group) >= MIN_LINKED_WORDS:
             options = [option for option in options if option not in group]
-            names = ", ".join(f"`{name}`" for name, _ in group)
-            links.append((names, f"As for [`{home}`](#{home.replace(' ', '-')})"))
-    return table(heading, [(f"`{name}`", description) for name, description in options] + links)
+            names = ", ".join(f"`{name.split(' <')[0]}`" for name, _ in group)
+            links.append(f"- {names}: as for [`{home}`](#{home.replace(' ', '-')})")
+
+    items = "\n".join([item(*option) for option in options] + links)
+    return f"{heading}:\n\n{items}" if items and heading != "Options" else items
 
 
 def section(command: str, heading: str, body: str, homes: dict[Option, str]) -> str:
     if lists_commands(heading):
         anchor = command.replace(" ", "-")
-        return table(heading, [(f"[`{name}`](#{anchor}-{name})", text) for name, text in entries(body)])
+        rows = [(f"[`{name}`](#{anchor}-{name})", text) for name, text in entries(body)]
+        # The sections of a command's own subcommands follow it, and begin with the same descriptions.
+        return f"{heading}: {', '.join(link for link, _ in rows)}." if " " in command else table(heading, rows)
     if heading.lower().startswith("example"):
         return f"{heading.replace('EXAMPLES', 'Examples')}:\n\n" + code("sh", body)
     if is_option_list(body):
-        return option_table(command, heading, entries(body), homes)
+        return option_list(command, heading, entries(body), homes)
     if heading == "Arguments":
-        return table(heading, [(f"`{name}`", text) for name, text in entries(body)])
+        return "\n".join(item(*argument) for argument in entries(body))
     return f"{heading}:\n\n" + code("text", body)
 
 
@@ -163,7 +178,7 @@ def describe(command: str, text: str, homes: dict[Option, str]) -> list[str]:
             text = text[match.end() :]
         else:
             first, _, text = text.partition("\n\n")
-            blocks.append(paragraph(first.rstrip()))
+            blocks.append(paragraph(command, first.rstrip()))
     return [block for block in blocks if block]
 
 
@@ -172,7 +187,8 @@ def generate(texts: dict[str, str]) -> str:
     blocks = [INTRODUCTION]
     for command in sorted(texts):
         blocks += describe(command, texts[command], homes)
-    return "\n\n".join(blocks) + "\n"
+    # Arguments and options form one list.
+    return re.sub(r"^( *- `.*\n)\n(?=- `)", r"\1", "\n\n".join(blocks) + "\n", flags=re.MULTILINE)
 
 
 def main() -> None:
