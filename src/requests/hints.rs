@@ -121,7 +121,9 @@ impl<H: Host> Coordinator<'_, H> {
         let whereabouts = host.whereabouts(&hint.record, hint.node);
         let remedy_at = |wall_us: i64| {
             let stamp = Stamp(host.catch_up().stamp_us(wall_us));
-            remedy_by(whereabouts, || state.allows_new_id(table, &hint.record, stamp))
+            // A revert repeats its own writes. With a new HLC timestamp, one could overrule the undo of that revert.
+            let is_ordinary = hint.record.reversal().is_none();
+            remedy_by(whereabouts, || Ok(is_ordinary && state.allows_new_id(table, &hint.record, stamp)?))
                 .map_err(|_| Outcome::Unacceptable)
         };
         match remedy_at(host.wall_us())? {

@@ -2,7 +2,7 @@
 
 use super::spool::Sorted;
 use crate::Result;
-use crate::codec::{CheckedRecord, Reversal};
+use crate::codec::{CheckedRecord, PaxosTag, Reversal};
 use crate::model::{PartitionKey, Token};
 
 /// The most records of one partition, in bytes. They take several times as much while they are compared.
@@ -16,6 +16,8 @@ pub struct PartitionLog {
     pub(super) key: PartitionKey,
     /// Empty if they exceed the limit.
     pub(super) records: Vec<CheckedRecord>,
+    /// Whether one of them has read a row, or is of another revert.
+    pub(super) may_have_races: bool,
     bytes: usize,
     is_selected: bool,
 }
@@ -63,18 +65,28 @@ impl Batches {
         Ok(batch)
     }
 
+    fn may_race(&self, record: &CheckedRecord) -> Result<bool> {
+        match record.reversal() {
+            Some(other) => Ok(other != self.reversal),
+            None => Ok(record.paxos_tag() == Some(PaxosTag::Commit) || record.mutation()?.has_removal_mark()?),
+        }
+    }
+
     fn partitions_of(&mut self, token: Token) -> Result<Vec<PartitionLog>> {
         let mut partitions: Vec<PartitionLog> = Vec::new();
         while let Some(record) = self.records.next_of(token)? {
             let key = record.mutation()?.key;
             let index = partitions.binary_search_by(|known| known.key.bytes()[..].cmp(key)).unwrap_or_else(|index| {
                 let key = PartitionKey::with_token(token, key.to_vec().into());
-                partitions.insert(index, PartitionLog { key, records: Vec::new(), bytes: 0, is_selected: false });
+                let log =
+                    PartitionLog { key, records: Vec::new(), may_have_races: false, bytes: 0, is_selected: false };
+                partitions.insert(index, log);
                 index
             });
 
             let partition = &mut partitions[index];
             partition.is_selected = partition.is_selected || self.reversal.selects(&record)?;
+            partition.may_have_races = partition.may_have_races || self.may_race(&record)?;
             partition.add(record);
         }
         Ok(partitions)

@@ -128,9 +128,10 @@ impl Collector {
         self.has_lagging_writes
     }
 
-    /// A time before the cut that the base backup must precede, because of other reverts of these partitions.
-    pub fn earlier_start(&self) -> Option<Stamp> {
-        Some(self.marks.start(self.reversal)).filter(|start| *start < self.cut)
+    /// The times up to the cut that the base backups of some partitions must precede, because of other reverts. They
+    /// ascend, so the first serves all partitions.
+    pub fn earlier_starts(&self) -> Vec<Stamp> {
+        self.marks.starts_from(self.marks.start(self.reversal)).take_while(|start| *start < self.cut).collect()
     }
 
     /// The records so far, by partition.

@@ -7,7 +7,7 @@ use super::cells::{Version, Versions};
 use super::marks::Marks;
 use super::obstacle::{Obstacle, Place};
 use super::repeats::{mutation_of, selected};
-use super::times::{RowKey, Times};
+use super::times::{Role, RowKey, Times};
 use crate::Result;
 use crate::codec::{CheckedRecord, EncodedRow, Reversal};
 use crate::model::ranges::Ranges;
@@ -44,6 +44,8 @@ pub struct RowFix {
     pub write: Row,
     /// Why they must not be written, if so.
     pub obstacle: Option<Obstacle>,
+    /// Whether the row stays wrong in cells that only an earlier revert has selected.
+    pub is_unfinished: bool,
 }
 
 /// The merge of some mutations.
@@ -67,6 +69,7 @@ pub struct PartitionHistory<'a> {
     marks: Marks,
     is_marked: bool,
     is_too_large: bool,
+    is_unchecked: bool,
     /// The time of the highest selected or reverted timestamp.
     newest: Option<Stamp>,
 }
@@ -101,9 +104,15 @@ impl<'a> PartitionHistory<'a> {
         for ((record, is_selected), was_reverted) in records.into_iter().zip(selection).zip(reverted) {
             let mutation = mutation_of(record, columns)?;
             let is_reverted = if is_selected { !reversal.is_undo } else { was_reverted };
-            let is_removed = is_reverted || (record.reversal().is_some() && record.stamp() > start);
+            let is_recomputed = record.reversal().is_some() && record.stamp() > start;
+            let is_removed = is_reverted || is_recomputed;
+            let role = match (is_removed, if reversal.is_undo { is_recomputed } else { is_selected }) {
+                (false, _) => Role::Kept,
+                (true, true) => Role::Removed,
+                (true, false) => Role::Settled,
+            };
 
-            times.add(reversal, record, &mutation, is_removed)?;
+            times.add(reversal, record, &mutation, role)?;
             if is_selected || is_reverted {
                 let view = record.mutation()?;
                 newest = view.oldest()?.into_iter().chain(view.newest()?).map(time_of).chain(newest).max();
@@ -132,6 +141,7 @@ impl<'a> PartitionHistory<'a> {
             marks,
             is_marked,
             is_too_large: log.records.is_empty(),
+            is_unchecked: log.records.is_empty() && log.may_have_races,
             newest,
         })
     }
@@ -226,7 +236,10 @@ impl<'a> PartitionHistory<'a> {
         let is_lagging = is_other_unit && write.newest_timestamp().is_some_and(is_in_microseconds);
 
         let shown = |version: Version| visible(version.row, &self.comparison.columns, now_s);
+        let written = shown(versions.actual.with(&Version { row: write.clone(), cover: None }));
         let (before, after) = (shown(versions.actual), shown(versions.wanted));
+        let is_unfinished = written != after;
+
         // Such a write may have replaced all that differed, as the claim of a wrongly deleted key does.
         let has_misread = || {
             let early = base.with(&self.early.version(key));
@@ -237,7 +250,12 @@ impl<'a> PartitionHistory<'a> {
         let change = RowChange { clustering: key.clone(), before, after };
         let lagging = (is_lagging && !self.comparison.accepts_lag).then_some(Obstacle::Lagging);
         let obstacle = has_dependent.then_some(Obstacle::Dependent).or(lagging);
-        (has_dependent || !write.is_empty()).then_some(RowFix { change, write, obstacle })
+        (has_dependent || is_unfinished || !write.is_empty()).then_some(RowFix {
+            change,
+            write,
+            obstacle,
+            is_unfinished,
+        })
     }
 
     /// What a concurrent write or revert may have left wrong. The revert had read the logs up to `horizon` before it
@@ -246,8 +264,14 @@ impl<'a> PartitionHistory<'a> {
         let Comparison { reversal, has_clustering, .. } = *self.comparison;
         let rival = self.marks.has_rival(reversal, horizon).then_some((Place::Partition, Obstacle::Rival));
         let raced = self.times.raced_rows().map(|key| (Place::Row(key.as_ref()), Obstacle::Raced));
-        let guarded = has_clustering.then(|| self.times.guarded_by_others(self.marks.end_of(reversal)));
-        rival.into_iter().chain(raced).chain(guarded.into_iter().flatten().map(|place| (place, Obstacle::Guarded)))
+        let guarded = self.times.guarded_by_others(self.marks.end_of(reversal)).filter_map(move |place| match place {
+            _ if has_clustering => Some((place, Obstacle::Guarded)),
+            Place::Partition => Some((place, Obstacle::Dependent)),
+            Place::Row(_) => None,
+        });
+
+        let unchecked = self.is_unchecked.then_some((Place::Partition, Obstacle::Unchecked));
+        rival.into_iter().chain(unchecked).chain(raced).chain(guarded)
     }
 }
 

@@ -38,6 +38,11 @@ impl Marks {
         start
     }
 
+    /// The starts of the windows from `time` on, ascending.
+    pub(super) fn starts_from(&self, time: Stamp) -> impl Iterator<Item = Stamp> {
+        self.0.keys().map(|reversal| reversal.since).filter(move |since| *since >= time)
+    }
+
     /// Whether each record is reverted. The last command after `start` that selects it decides.
     pub(super) fn reverted(
         &self,

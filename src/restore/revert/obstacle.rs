@@ -35,6 +35,10 @@ pub enum Obstacle {
     Guarded,
     /// Another revert has written to the partition at the same time.
     Rival,
+    /// An earlier revert has skipped the row or was interrupted, and this one does not select all that it left.
+    Unfinished,
+    /// With the revert's own records, the partition's exceed the limit, so races cannot be found.
+    Unchecked,
 }
 
 impl fmt::Display for Obstacle {
@@ -66,6 +70,13 @@ impl fmt::Display for Obstacle {
                  another row or a static column",
             ),
             Obstacle::Rival => f.write_str("another revert wrote to it at the same time; run the command again"),
+            Obstacle::Unfinished => f.write_str("an earlier revert has left other columns of it wrong; run that one again"),
+            Obstacle::Unchecked => write!(
+                f,
+                "its writes and those of reverts exceed {} MiB, so races with conditional writes, removals from lists or \
+                 other reverts cannot be found; check its rows",
+                PARTITION_BYTES_MAX >> 20
+            ),
             Obstacle::Lagging => f.write_str(
                 "the table has timestamps that do not follow the clock, or have another unit, so later writes could lose against the \
                  revert; use `trefoil rewind table`, or pass --accept-lost-writes",

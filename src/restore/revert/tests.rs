@@ -62,6 +62,7 @@ struct Archive {
     accepts_lag: bool,
     /// The time of the backup.
     cut: i64,
+    has_one_row: bool,
     /// The rows that the last revert has skipped.
     skipped: Vec<KeyedRow>,
 }
@@ -99,7 +100,7 @@ impl Archive {
             reversal,
             table,
             columns,
-            has_clustering: true,
+            has_clustering: !self.has_one_row,
             cut,
             horizon,
             has_lagging_writes,
@@ -116,9 +117,11 @@ impl Archive {
             let base: Vec<_> = base.into_iter().map(crate::restore::partitions::tests::encoded).collect();
             let mut mutations = Mutations::new(TABLE, partition_key(0), bytes_max);
             let take = |fix: RowFix| {
-                match fix.obstacle.is_some() {
-                    true => skipped.push((fix.change.clustering, fix.write)),
-                    false => written.extend(mutations.push(fix.change.clustering.as_ref(), fix.write)),
+                if fix.obstacle.is_some() || fix.is_unfinished {
+                    skipped.push((fix.change.clustering.clone(), fix.write.clone()));
+                }
+                if fix.obstacle.is_none() && !fix.write.is_empty() {
+                    written.extend(mutations.push(fix.change.clustering.as_ref(), fix.write));
                 }
                 Ok::<(), crate::Error>(())
             };
@@ -220,6 +223,7 @@ proptest! {
         for (since, length, only_deletions, is_undo) in commands {
             let reversal = Reversal { since: Stamp(since), until: Stamp(since + length), only_deletions, is_undo };
             archive.revert(reversal);
+            prop_assert!(archive.skipped.is_empty());
             prop_assert_eq!(archive.revert(reversal), 0);
 
             done.push(reversal);
@@ -335,6 +339,50 @@ fn a_conditional_write_is_listed_if_another_row_was_wrong_meanwhile() {
 
     let archive = Archive::of(&[], vec![record(15, &put(1, "bad", 15)), conditional(30, &delete(30))]);
     assert_eq!(archive.doubts(WINDOW, 900), [(None, Obstacle::Guarded)]);
+    assert_eq!(Archive { has_one_row: true, ..archive }.doubts(WINDOW, 900), [(None, Obstacle::Dependent)]);
+}
+
+#[test]
+fn a_row_that_an_earlier_revert_has_skipped_is_listed_until_that_one_is_repeated() {
+    let both = |text: &str, timestamp: i64| {
+        let mut row = value(text, timestamp);
+        row.cells.push((ColumnId(9), row.cells[0].1.clone()));
+        naive::rows(0, [(1, row)])
+    };
+    let log = vec![record(15, &both("bad", 15)), conditional(30, &put(1, "computed", 30))];
+    let mut archive = Archive::of(&[both("old", 1)], log);
+
+    for (reversal, listed) in [(WINDOW, 1), (Reversal { since: Stamp(25), until: Stamp(35), ..WINDOW }, 1), (WINDOW, 0)]
+    {
+        archive.revert(reversal);
+        assert_eq!(archive.skipped.len(), listed);
+    }
+    assert_eq!(archive.rows(|_| true), archive.rows(|_| false));
+}
+
+#[test]
+fn a_conditional_write_after_a_revert_does_not_stop_the_next_one() {
+    const LATER: i64 = 20_000_000;
+    let mut archive = Archive::of(&[put(1, "old", 1)], vec![record(15, &put(1, "bad", 15))]);
+    archive.revert(WINDOW);
+    archive.log.extend([1, 2].map(|row| conditional(LATER, &put(row, "claimed", LATER))));
+    archive.log.push(record(LATER + 5, &delete(LATER + 5)));
+
+    let deletions = Reversal { since: Stamp(900), until: Stamp(LATER + 9), only_deletions: true, is_undo: false };
+    archive.revert(deletions);
+    assert_eq!(archive.texts(), ["claimed", "claimed"]);
+    assert_eq!(archive.doubts(deletions, LATER + 9), []);
+}
+
+#[test]
+fn a_partition_that_has_outgrown_the_limit_is_listed_only_if_something_may_have_raced() {
+    let large = put(1, &"x".repeat(8 << 20), 16);
+    let mut archive = Archive::of(&[], vec![record(15, &delete(15))]);
+    archive.log.extend(vec![record(40, &large); 17]);
+    assert_eq!(archive.doubts(WINDOW, 900), []);
+
+    archive.log.push(conditional(990, &put(1, "racing", 990)));
+    assert_eq!(archive.doubts(WINDOW, 900), [(None, Obstacle::Unchecked)]);
 }
 
 #[test]

@@ -14,19 +14,31 @@ const WRITE_US_MAX: i64 = 10_000_000;
 /// `None` is the static row.
 pub(super) type RowKey = Option<ClusteringKey>;
 
+/// What a revert does with a record.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Role {
+    Kept,
+    /// It has left its rows wrong until now.
+    Removed,
+    /// An earlier revert has removed it, or has written it.
+    Settled,
+}
+
 /// Those of one partition.
 #[derive(Default)]
 pub(super) struct Times {
     rows: BTreeMap<RowKey, RowTimes>,
-    /// The removed deletions of ranges, and of the partition as `None`, with their times.
-    wide_deletions: Vec<(Stamp, Option<Slice>)>,
+    /// The deletions of ranges, and of the partition as `None`, that do not stay.
+    wide_deletions: Vec<(Damage, Option<Slice>)>,
     /// The conditional deletions of ranges or of the partition that stay.
     wide_conditionals: Vec<Stamp>,
+    /// The last write of any other revert.
+    last_settled: Option<Stamp>,
 }
 
 #[derive(Default)]
 struct RowTimes {
-    first_removed: Option<Stamp>,
+    damage: Damage,
     /// The conditional writes that stay.
     conditionals: Vec<Stamp>,
     /// The removals from lists that stay.
@@ -35,22 +47,36 @@ struct RowTimes {
     last_own: Option<Stamp>,
 }
 
+/// The times of the first records that do not stay, by role.
+#[derive(Default, Clone, Copy)]
+struct Damage {
+    removed: Option<Stamp>,
+    settled: Option<Stamp>,
+}
+
+impl Damage {
+    fn of(role: Role, time: Stamp) -> Damage {
+        Damage { removed: (role == Role::Removed).then_some(time), settled: (role == Role::Settled).then_some(time) }
+    }
+
+    fn with(self, other: Damage) -> Damage {
+        let first = |one: Option<Stamp>, other: Option<Stamp>| one.into_iter().chain(other).min();
+        Damage { removed: first(self.removed, other.removed), settled: first(self.settled, other.settled) }
+    }
+}
+
 impl Times {
-    pub(super) fn add(
-        &mut self,
-        own: Reversal,
-        record: &CheckedRecord,
-        mutation: &Mutation,
-        is_removed: bool,
-    ) -> Result<()> {
+    pub(super) fn add(&mut self, own: Reversal, record: &CheckedRecord, mutation: &Mutation, role: Role) -> Result<()> {
         // Conditional writes are ordered by their ballots. Their commits may be repeated much later.
         let is_conditional = record.paxos_tag() == Some(PaxosTag::Commit);
         let ballot = if is_conditional { record.mutation()?.newest()? } else { None };
         let time = ballot.map_or(record.stamp(), |ballot| Stamp(ballot.0));
+        self.last_settled = self.last_settled.max(record.reversal().filter(|it| *it != own).map(|_| time));
 
-        if is_removed {
+        let damage = Damage::of(role, time);
+        if role != Role::Kept {
             let ranges = mutation.ranges.iter().map(|it| Some(Slice { start: it.start.clone(), end: it.end.clone() }));
-            self.wide_deletions.extend(ranges.chain(mutation.deletion.map(|_| None)).map(|slice| (time, slice)));
+            self.wide_deletions.extend(ranges.chain(mutation.deletion.map(|_| None)).map(|slice| (damage, slice)));
         } else if is_conditional && (mutation.deletion.is_some() || !mutation.ranges.is_empty()) {
             self.wide_conditionals.push(time);
         }
@@ -58,8 +84,8 @@ impl Times {
         let rows = mutation.rows.iter().map(|(key, row)| (Some(key.clone()), row));
         for (key, row) in mutation.static_row.iter().map(|row| (None, row)).chain(rows) {
             let times = self.rows.entry(key).or_default();
-            if is_removed {
-                times.first_removed = Some(times.first_removed.map_or(time, |first| first.min(time)));
+            if role != Role::Kept {
+                times.damage = times.damage.with(damage);
             } else if is_conditional {
                 times.conditionals.push(time);
             } else if has_removal_mark(row) {
@@ -73,7 +99,7 @@ impl Times {
         Ok(())
     }
 
-    /// The times of the writes that have read a row after a removed mutation.
+    /// The times of the writes that have read a row while it showed a mutation that does not stay.
     pub(super) fn dependent_reads(&self, key: &RowKey) -> impl Iterator<Item = Stamp> {
         let contains = move |slice: &Slice| {
             key.as_ref().is_some_and(|key| slice.start.bytes() < key.bytes() && key.bytes() < slice.end.bytes())
@@ -82,9 +108,13 @@ impl Times {
         let has_reads = |times: &&RowTimes| !times.conditionals.is_empty() || !times.removals.is_empty();
         self.rows.get(key).filter(has_reads).into_iter().flat_map(move |times| {
             let wide = self.wide_deletions.iter().filter(|(_, slice)| slice.as_ref().is_none_or(contains));
-            let first = wide.map(|(time, _)| *time).chain(times.first_removed).min();
-            let reads = times.conditionals.iter().chain(&times.removals).copied();
-            reads.filter(move |read| first.is_some_and(|first| *read > first))
+            let Damage { removed, settled } = wide.map(|(damage, _)| *damage).fold(times.damage, Damage::with);
+            times
+                .conditionals
+                .iter()
+                .chain(&times.removals)
+                .copied()
+                .filter(move |read| is_between(*read, removed, None) || is_between(*read, settled, self.last_settled))
         })
     }
 
@@ -98,18 +128,22 @@ impl Times {
 
     /// What conditional writes have changed after a removed mutation of another row, and before the revert's `end`.
     pub(super) fn guarded_by_others(&self, end: Option<Stamp>) -> impl Iterator<Item = Place<'_>> {
-        let rows = self.rows.iter().filter_map(|(key, it)| Some((it.first_removed?, Place::Row(key.as_ref()))));
-        let wide = self.wide_deletions.iter().map(|(time, _)| (*time, Place::Partition));
+        let rows = self.rows.iter().filter_map(|(key, it)| Some((it.damage.removed?, Place::Row(key.as_ref()))));
+        let wide = self.wide_deletions.iter().filter_map(|(damage, _)| Some((damage.removed?, Place::Partition)));
         let mut damage: Vec<(Stamp, Place<'_>)> = rows.chain(wide).collect();
         damage.sort_unstable_by_key(|(time, _)| *time);
 
         let rows = self.rows.iter().map(|(key, times)| (Place::Row(key.as_ref()), &times.conditionals));
         rows.chain([(Place::Partition, &self.wide_conditionals)]).filter_map(move |(place, writes)| {
             let (first, _) = damage.iter().find(|(_, damaged)| *damaged != place || place == Place::Partition)?;
-            let is_between = |write: &Stamp| write > first && end.is_none_or(|end| *write <= arrival(end));
-            writes.iter().any(is_between).then_some(place)
+            writes.iter().any(|write| is_between(*write, Some(*first), end)).then_some(place)
         })
     }
+}
+
+/// Whether `time` follows the first damage, and precedes the arrival of the last write that repairs it.
+fn is_between(time: Stamp, damage: Option<Stamp>, repair: Option<Stamp>) -> bool {
+    damage.is_some_and(|damage| time > damage) && repair.is_none_or(|repair| time <= arrival(repair))
 }
 
 fn arrival(write: Stamp) -> Stamp {

@@ -56,6 +56,11 @@ async fn restores_undos_and_rewinds_finish_while_one_of_three_regions_is_down() 
     operate(cluster, &format!("undo {event} --yes --from-regions eu,us")).await;
     assert_eq!(keys(cluster, &live("shop.emptied")).await, Vec::from_iter(0..6));
 
+    execute(cluster, via, "DELETE FROM shop.t WHERE k = 3").await;
+    let revert = format!("revert shop.t --since {late} --until now --only deletions --yes");
+    refused(cluster, &revert, "--from-regions eu,us").await;
+    expect(cluster, &format!("{revert} --from-regions eu,us"), 0, &["1 row added"]).await;
+
     let partition = format!(r#"rewind partitions shop.t {{"k":19}} --at {late} --quorum --from-regions eu,us --yes"#);
     succeeds(cluster, &partition).await;
     assert_eq!(keys(cluster, &live("shop.t")).await, Vec::from_iter(0..19));

@@ -106,6 +106,7 @@ async fn two_accidents_with_a_backup_between_them_are_reverted_in_either_order()
     let site = filled(&bucket, &[]).await;
     let (cluster, mut wanted) = (&site.cluster, amounts(&site).await);
     let set = |amount: i64| format!("UPDATE shop.ledger SET amount = {amount} WHERE account = 1 AND entry = 1");
+    let early_chunks = bucket.objects("/log/");
     let first = accident(&site, &[&set(-1)]).await;
     operate(cluster, "backup create --wait").await;
     let second = accident(&site, &[&set(-2)]).await;
@@ -116,6 +117,12 @@ async fn two_accidents_with_a_backup_between_them_are_reverted_in_either_order()
         wanted.insert((1, 1), amount);
         assert_eq!(amounts(&site).await, wanted, "{window}");
     }
+
+    // The second backup has the first accident, so it cannot tell what the row was.
+    early_chunks.iter().for_each(|chunk| std::fs::remove_file(chunk).unwrap());
+    let listed = ["partitions that were reverted from", r#"skipped partition {"account":1}"#];
+    expect(cluster, &format!("revert {TABLE} {second} --yes"), 1, &listed).await;
+    assert_eq!(amounts(&site).await, wanted);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -44,14 +44,29 @@ impl Revert {
         let is_backdated = book.timelines[step.effect.table()].table.timestamps == Timestamps::Backdated;
         let is_promised = is_archived && !is_backdated && !self.listed.contains(&key);
 
+        // A write at the edge of an undo certainly returns only if that contains every revert that may have removed it.
+        let earlier = book.timelines[step.effect.table()].steps.iter().take_while(|it| it.command < step.command);
+        let mut reverts = earlier.filter_map(|it| match &it.effect {
+            Effect::Revert { revert, .. } if !revert.is_undo => Some(revert),
+            _ => None,
+        });
+        let is_covering = reverts.all(|it| self.contains(it) || it.selects(entry, arrival, key) == Presence::Never);
+
         match self.selects(entry, arrival, key) {
             Presence::Never if is_archived => before,
             Presence::Never => before.doubted(),
+            Presence::May if self.is_undo && is_promised && !is_covering => unreverted.or(before),
             _ if self.is_undo && is_promised => unreverted,
             _ if self.is_undo => unreverted.doubted(),
             Presence::Must if is_promised => Presence::Never,
             _ => before.doubted(),
         }
+    }
+
+    fn contains(&self, other: &Revert) -> bool {
+        self.window.from <= other.window.from
+            && other.window.to <= self.window.to
+            && (other.only_deletions || !self.only_deletions)
     }
 
     fn selects(&self, entry: &Entry, arrival: Span, key: Key) -> Presence {

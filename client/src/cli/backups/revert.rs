@@ -96,6 +96,7 @@ impl Revert {
             from_regions: self.from_regions.clone(),
             accept_lost_writes: self.accept_lost_writes,
             after_token: None,
+            first_horizon_us: None,
         };
 
         if !self.yes {
@@ -121,9 +122,8 @@ impl Revert {
         let mut retry = CallRetry::default();
         loop {
             let after_token = report.done_token();
-            let Err(error) =
-                call(client, RevertRequest { after_token, ..request.clone() }, is_plan, &mut report).await?
-            else {
+            let rest = RevertRequest { after_token, first_horizon_us: report.horizon_us(), ..request.clone() };
+            let Err(error) = call(client, rest, is_plan, &mut report).await? else {
                 report.print()?;
                 return Ok(report);
             };

@@ -1,6 +1,6 @@
 //! Reads what a revert needs from the bucket: the log chunks, and the partitions of the base backup. All methods block.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -41,6 +41,8 @@ pub(super) struct Archive<'a> {
     base: Moment,
     /// The chunks that the collector has.
     collected: BTreeSet<(NodeId, u64)>,
+    /// Why no base backup before these times can be used.
+    unreachable: BTreeMap<Stamp, String>,
     log_bytes: u64,
 }
 
@@ -113,20 +115,28 @@ impl<'a> Archive<'a> {
         let repository = bucket.run(repository.avoiding_known_damage())?;
 
         let base = bucket.base_at(&repository, since)?;
-        Ok(Archive { bucket, repository, base, collected: BTreeSet::new(), log_bytes: 0 })
+        Ok(Archive { bucket, repository, base, collected: BTreeSet::new(), unreachable: BTreeMap::new(), log_bytes: 0 })
     }
 
-    /// Chooses a base backup before `start` instead. Returns the reason if the bucket has none that can be used.
-    pub(super) fn step_back(&mut self, start: Stamp) -> Result<Option<String>, v1::Error> {
-        self.base = match self.bucket.base_at(&self.repository, start) {
-            Ok(base) => base,
-            Err(error) if matches!(error.status_code(), Code::FailedPrecondition | Code::NotFound) => {
-                return Ok(Some(error.message));
+    /// Chooses a base backup before the first of `starts` from which the bucket has the logs up to `through`. Returns
+    /// whether there is one.
+    pub(super) fn step_back(&mut self, starts: &[Stamp], through: Stamp) -> Result<bool, v1::Error> {
+        for start in starts {
+            let base = self.bucket.base_at(&self.repository, *start);
+            match base.and_then(|base| self.chunks(&base, base.manifest.cut, through).map(|_| base)) {
+                Ok(base) => {
+                    (self.base, self.collected) = (base, BTreeSet::new());
+                    return Ok(true);
+                }
+                Err(error) if matches!(error.status_code(), Code::FailedPrecondition | Code::NotFound) => {
+                    let warning =
+                        format!("partitions that were reverted from {start} on are skipped: {}", error.message);
+                    self.unreachable.insert(*start, warning);
+                }
+                Err(error) => return Err(error),
             }
-            Err(error) => return Err(error),
-        };
-        self.collected.clear();
-        Ok(None)
+        }
+        Ok(false)
     }
 
     pub(super) fn runtime(&self) -> &Handle {
@@ -147,7 +157,7 @@ impl<'a> Archive<'a> {
     }
 
     pub(super) fn warnings(&self) -> Vec<String> {
-        self.base.missing()
+        self.base.missing().into_iter().chain(self.unreachable.values().cloned()).collect()
     }
 
     /// The size of the records that were read so far.
@@ -158,7 +168,7 @@ impl<'a> Archive<'a> {
     /// Passes the window's records to `survey`.
     pub(super) fn survey(&mut self, survey: &mut Survey) -> Result<(), v1::Error> {
         let (since, until) = (self.bucket.order.reversal.since, self.bucket.order.reversal.until);
-        let mut chunks = self.chunks(since, until)?;
+        let mut chunks = self.chunks(&self.base, since, until)?;
         chunks.retain(|_, stamps| stamps.is_some_and(|(lowest, highest)| highest > since && lowest <= until));
 
         self.read(chunks, RevertStep::Surveying, |piece| {
@@ -178,7 +188,7 @@ impl<'a> Archive<'a> {
         through: Stamp,
         step: RevertStep,
     ) -> Result<(), v1::Error> {
-        let mut chunks = self.chunks(self.cut(), through)?;
+        let mut chunks = self.chunks(&self.base, self.cut(), through)?;
         chunks.retain(|chunk, _| self.collected.insert(*chunk));
 
         let (state, shared) = (self.base.state.clone(), self.bucket.session.lane.shared());
@@ -205,8 +215,8 @@ impl<'a> Archive<'a> {
     }
 
     /// Waits for the archive to reach `through`. Summaries of the logs are enough for that.
-    fn chunks(&self, since: Stamp, through: Stamp) -> Result<LogChunks, v1::Error> {
-        let (base, keyspace) = (&self.base.manifest, self.bucket.order.table.keyspace.id);
+    fn chunks(&self, base: &Moment, since: Stamp, through: Stamp) -> Result<LogChunks, v1::Error> {
+        let (base, keyspace) = (&base.manifest, self.bucket.order.table.keyspace.id);
         let summarizing = self.repository.summarizing();
         self.bucket.once_archived(async || {
             summarizing.log_chunks(base, keyspace, (since, through)).await?;

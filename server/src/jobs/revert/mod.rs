@@ -94,8 +94,9 @@ fn run(mut order: Order, session: &Session) -> Result<(), v1::Error> {
     archive.survey(&mut survey)?;
 
     let suspends_purging = survey.needs_suspension(&lane.shared().cluster.load(), &order.table.table, lane.now());
-    let mut report = report_of(order, &archive, &survey, suspends_purging);
+    let mut report = report_of(order, &survey, suspends_purging);
     if survey.selected == 0 {
+        add_archive(&mut report, &archive);
         session.send(v1::RevertProgress { survey: Some(report), ..Default::default() })?;
         return session.send(step(RevertStep::Complete, 0, 0));
     }
@@ -112,17 +113,13 @@ fn run(mut order: Order, session: &Session) -> Result<(), v1::Error> {
     let mut collector = collector.map_err(core_error)?;
     archive.collect(&mut collector, horizon, RevertStep::Collecting)?;
 
-    while let Some(start) = collector.earlier_start() {
-        if let Some(reason) = archive.step_back(start)? {
-            report.warnings.push(format!("partitions that were reverted from {start} on are skipped: {reason}"));
-            break;
-        }
+    while archive.step_back(&collector.earlier_starts(), horizon)? {
         collector = collector.restart(archive.cut(), store).map_err(core_error)?;
         archive.collect(&mut collector, horizon, RevertStep::Collecting)?;
     }
 
-    report.backup = Bytes::copy_from_slice(archive.backup().as_bytes());
-    (report.log_bytes, report.scratch_bytes) = (archive.log_bytes(), collector.bytes());
+    add_archive(&mut report, &archive);
+    (report.scratch_bytes, report.horizon_us) = (collector.bytes(), horizon.0);
     if !order.is_plan {
         (order.record)(archive.epoch())?;
     }
@@ -157,26 +154,30 @@ fn step(step: RevertStep, done: u64, total: u64) -> v1::RevertProgress {
     v1::RevertProgress { step: step.into(), done, total, ..Default::default() }
 }
 
-fn report_of(order: &Order, archive: &Archive<'_>, survey: &Survey, suspends_purging: bool) -> v1::RevertSurvey {
+fn report_of(order: &Order, survey: &Survey, suspends_purging: bool) -> v1::RevertSurvey {
     let Reversal { only_deletions, is_undo, .. } = order.reversal;
-    let mut warnings = archive.warnings();
+    let mut warnings = Vec::new();
     warnings.extend((survey.selected > 0 && !only_deletions && !is_undo).then(|| GOOD_WRITES.to_owned()));
     warnings.extend(survey.has_conditional.then(|| CONDITIONAL_WRITES.to_owned()));
 
     let intervals = survey.intervals.iter();
     v1::RevertSurvey {
-        backup: Bytes::copy_from_slice(archive.backup().as_bytes()),
         intervals: intervals
             .map(|it| v1::RevertInterval { since_us: it.since.0, writes: it.writes, deletions: it.deletions })
             .collect(),
         selected: survey.selected,
         first_us: survey.stamps.map(|(first, _)| first.0),
         last_us: survey.stamps.map(|(_, last)| last.0),
-        log_bytes: archive.log_bytes(),
-        scratch_bytes: 0,
         suspends_purging,
         warnings,
+        ..Default::default()
     }
+}
+
+fn add_archive(report: &mut v1::RevertSurvey, archive: &Archive<'_>) {
+    report.backup = Bytes::copy_from_slice(archive.backup().as_bytes());
+    report.log_bytes = archive.log_bytes();
+    report.warnings.extend(archive.warnings());
 }
 
 /// Compares and writes all partitions that an earlier call has not finished.
@@ -218,6 +219,9 @@ fn list_doubts(
     mut comparison: Comparison,
 ) -> Result<(), v1::Error> {
     let horizon = std::mem::replace(&mut comparison.horizon, Stamp(i64::MAX));
+    // An earlier call has written some partitions, and knew less.
+    let horizon = order.request.first_horizon_us.map_or(horizon, |first| horizon.min(Stamp(first)));
+
     let mut batches = collector.batches().map_err(core_error)?;
     loop {
         let batch = batches.next_batch(None).map_err(core_error)?;

@@ -104,9 +104,12 @@ impl<'a> Reverter<'a> {
             }
 
             let row = fix.change.clustering.as_ref();
-            if let Some(obstacle) = fix.obstacle {
+            if let Some(obstacle) = fix.obstacle.or(fix.is_unfinished.then_some(Obstacle::Unfinished)) {
                 let skipped = vec![skipped_rows(view, key, Place::Row(row), obstacle)?];
-                return Ok(self.session.send(v1::RevertProgress { skipped, ..Default::default() })?);
+                self.session.send(v1::RevertProgress { skipped, ..Default::default() })?;
+            }
+            if fix.obstacle.is_some() || fix.write.is_empty() {
+                return Ok(());
             }
 
             self.count(key, &fix.change, &mut progress)?;

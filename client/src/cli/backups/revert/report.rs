@@ -45,6 +45,11 @@ impl<'a> Report<'a> {
         self.sum.done_token
     }
 
+    /// That of the first call.
+    pub(super) fn horizon_us(&self) -> Option<i64> {
+        self.sum.survey.as_ref().map(|survey| survey.horizon_us)
+    }
+
     /// Even without a change, a run makes sure that a quorum has what an interrupted one wrote.
     pub(super) fn has_selection(&self) -> bool {
         self.sum.survey.as_ref().is_some_and(|survey| survey.selected > 0)
