@@ -113,11 +113,25 @@ fn reversal_of(request: &v1::RevertRequest, now: Stamp) -> Result<Reversal, Stri
     let (since, until) = (Stamp(request.since_us), Stamp(request.until_us));
     if request.keys.len() > REWIND_KEYS_MAX {
         Err(format!("the request has {} keys; give at most {REWIND_KEYS_MAX}", request.keys.len()))
+    } else if request.after_token.is_some() && request.first_horizon_us.is_none() {
+        Err("after_token needs first_horizon_us; pass the horizon_us that the first call has reported".to_owned())
     } else if since.0 < 0 || until <= since {
         Err(format!("the window from {since} to {until} is invalid; --since must be after 1970, and before --until"))
     } else if until.0 > now.0.saturating_add(AHEAD_US_MAX) {
         Err(format!("{until} is in the future (it is {now} now); check its date and time zone"))
     } else {
         Ok(Reversal { since, until, only_deletions: request.only_deletions, is_undo: request.undo })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_call_continues_only_with_the_horizon_of_the_first() {
+        let rest = v1::RevertRequest { since_us: 1, until_us: 2, after_token: Some(7), ..Default::default() };
+        assert!(reversal_of(&rest, Stamp(9)).is_err_and(|reason| reason.contains("first_horizon_us")));
+        assert!(reversal_of(&v1::RevertRequest { first_horizon_us: Some(5), ..rest }, Stamp(9)).is_ok());
     }
 }
