@@ -60,7 +60,7 @@ pub async fn work_unattended(operator: &Operator<'_>, days: u32) {
             let fewest = victims.iter().map(|victim| deaths[victim]).min().unwrap();
             let victim = operator.choose(victims.iter().copied().filter(|it| is_fatal && deaths[it] == fewest));
             let to = Size { nodes, spares: usize::from(operator.one_in(6)) };
-            let changes_mind = (day == 1 && !is_fatal) || operator.one_in(5);
+            let changes_mind = (turns == 0 && !is_fatal) || operator.one_in(5);
 
             let resize = Resize { region, from: size, to, changes_mind, victim };
             let outcome = resize.carry_out(operator).await;

@@ -85,17 +85,17 @@ impl Resize {
         }
 
         let death = self.victim.map(Death::of);
-        let mut watch = Watch { operator, region: self.region, death, losses: BTreeMap::new() };
-        let mut has_turned = false;
+        let mut watch = Watch { operator, region: self.region, death, losses: BTreeMap::new(), has_turned: false };
         watch.declare(self.to).await;
         if self.changes_mind {
             watch.until_plan_or(self.to).await;
-            watch.go_on_for(operator.draw(0..5_000)).await;
+            // After two or three seconds all vnodes are switching, and the plan can no longer be aborted.
+            if operator.one_in(2) {
+                watch.go_on_for(operator.draw(0..5_000)).await;
+            }
             trace!("operator: changes its mind");
             watch.declare(self.from).await;
             watch.go_on_for(operator.draw(0..12_000)).await;
-            has_turned =
-                watch.step().await.is_ok_and(|it| it["running"]["aborting"] == true || it["ended"]["aborted"] == true);
             watch.declare(self.to).await;
         }
         watch.until_reached(self.to).await;
@@ -105,7 +105,7 @@ impl Resize {
             // Other faults may have caused one more replacement.
             watch.until_reached(self.to).await;
         }
-        Outcome { has_died, has_turned }
+        Outcome { has_died, has_turned: self.changes_mind && watch.has_turned }
     }
 }
 
@@ -116,6 +116,8 @@ struct Watch<'a> {
     death: Option<Death>,
     /// The nodes that the cluster has declared lost. A fault can make a live one seem dead.
     losses: BTreeMap<u32, Ongoing>,
+    /// Whether a status has shown an aborted plan.
+    has_turned: bool,
 }
 
 impl Watch<'_> {
@@ -145,6 +147,7 @@ impl Watch<'_> {
         let cluster = operator.cluster;
         operator.pause_ms(500..1_500).await;
         let status = terminal::attempt(operator, "ring status").await?.result().clone();
+        self.has_turned |= status["running"]["aborting"] == true || status["ended"]["aborted"] == true;
 
         for id in items(&status["lost"]).iter().map(|id| id.as_u64().unwrap() as u32) {
             let begin = || cluster.incidents.begin(Switch::Replacement, Extent::node(&cluster.node(id)));
