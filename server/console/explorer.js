@@ -9,6 +9,9 @@ import { definitionOf, showSchema } from "./schema.js";
 /** A longer value is cut, in characters: laying out megabytes of text stalls the page. */
 const VALUE_LENGTH_MAX = 10_000;
 
+/** Run ignores an unchanged form for this long after it was last pressed, in milliseconds. */
+const REPEAT_MS = 500;
+
 /** How the error of a traced statement names its trace. */
 const TRACE_IN_ERROR = /.*`trefoil traces ([\da-f-]{36})`/s;
 
@@ -25,6 +28,8 @@ let visited = [];
 let following = null;
 /** Counts the requests, so that a slow answer does not replace a later one. */
 let requests = 0;
+/** When Run was last pressed, unless the form has changed since. */
+let pressedAt = -Infinity;
 
 /** @param {string | null} value */
 function cell(value) {
@@ -108,16 +113,38 @@ export function refreshSchema() {
   void showSchema(browse);
 }
 
-export function startExplorer() {
+/**
+ * Makes a double click, a doubled shortcut or a held key run the statement once. Disabling Run during the request is
+ * not enough, because a write usually ends before the second press.
+ */
+function listenForRun() {
+  form.addEventListener("input", () => (pressedAt = -Infinity));
   form.addEventListener("submit", (event) => {
     event.preventDefault();
-    void runStatement();
+    const isRepeat = event.timeStamp - pressedAt < REPEAT_MS;
+    pressedAt = event.timeStamp;
+    if (!isRepeat) {
+      void runStatement();
+    }
   });
-  statement.addEventListener("keydown", (event) => {
-    if (event.key === "Enter" && (event.ctrlKey || event.metaKey)) {
+
+  // The system's intervals for a double click and a key's first repeat can be longer than REPEAT_MS.
+  run.addEventListener("click", (event) => event.detail > 1 && event.preventDefault());
+  form.addEventListener("keydown", (event) => {
+    const isNewLine = event.target === statement && !event.ctrlKey && !event.metaKey;
+    if (event.key !== "Enter" || isNewLine) {
+      return;
+    }
+    if (event.repeat) {
+      event.preventDefault();
+    } else if (event.target === statement) {
       run.click();
     }
   });
+}
+
+export function startExplorer() {
+  listenForRun();
   previous.addEventListener("click", () => show(visited.slice(0, -1)));
   next.addEventListener("click", () => following && show([...visited, following]));
 }

@@ -51,11 +51,12 @@ export function showBackups({ window, unprotected, backups, restores }) {
   const rows = backups.map((backup) => {
     const size = format.bytes(backup.bytes);
     const amount = backup.state === "running" ? gauge(backup.bytes_done / backup.bytes, "busy", size) : size;
-    const name = element("span", "", element("bdi", "", backup.name), " ", muted(backup.tag));
+    const id = element("div", "", element("code", "", backup.id));
+    const name = element("div", "", element("bdi", "", backup.name), " ", muted(backup.tag), id);
     return [time(backup.began_at_us), name, backup.scope, amount, state(backup)];
   });
   if (rows.length > 0) {
-    parts.push(table(["Started", "Name and tag", "Scope", "Size", "State"], rows));
+    parts.push(table(["Started", "Name, tag and ID", "Scope", "Size", "State"], rows));
   }
   fill("backups", ...parts);
 }

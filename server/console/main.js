@@ -3,6 +3,7 @@
 import { loadsBetween, total } from "./activity.js";
 import { messageOf, view } from "./api.js";
 import { certificates } from "./certificates.js";
+import { showChangeStreams } from "./changes.js";
 import { clients } from "./clients.js";
 import { fill, find, notice } from "./dom.js";
 import { refreshSchema, startExplorer } from "./explorer.js";
@@ -79,6 +80,7 @@ function showCluster(cluster, session) {
   showRing(cluster, loads);
   showNodes(cluster, loads);
   showLinks(cluster.links);
+  showChangeStreams(cluster.change_streams);
   const zones = grouped(cluster.nodes, "region").flatMap(([region, members]) =>
     grouped(members, "zone").map(([zone, nodes]) => ({ name: `${region}/${zone}`, load: total(nodes, loads) })),
   );

@@ -6,7 +6,26 @@ interface Session {
   may_monitor: boolean;
 }
 
+interface ChangeConsumer {
+  name: string;
+  /** Counted from 0. */
+  part: number;
+  parts: number;
+  node: number;
+  lag_ms: number;
+  snapshots_left: number;
+}
+
+interface ChangeStream {
+  table: string;
+  kept_s: number;
+  pending: boolean;
+  disk_bytes: number;
+  consumers: ChangeConsumer[];
+}
+
 interface Cluster {
+  change_streams: ChangeStream[];
   name: string;
   answered_by: number;
   leader: number;
@@ -309,6 +328,7 @@ interface Backups {
   window: { from_us: number; to_us: number } | null;
   unprotected: string[];
   backups: {
+    id: string;
     name: string;
     tag: string;
     scope: string;

@@ -6,12 +6,14 @@ Needs `chromium` on PATH. `web_console_diagnosis.py` has the views for diagnosis
 import http.server
 import json
 import re
+import subprocess
 import threading
+from subprocess import DEVNULL
 
 from playwright.sync_api import expect
 from support.console import HOSTILE, LITERAL, NAME, address, assert_inert, chromium, console, poison, poisoned, run
 from support.cql_cluster import HOST, dev
-from support.manual import until
+from support.manual import BINARIES, until
 
 ROWS = 45
 
@@ -40,8 +42,60 @@ def the_explorer_pages_through_hostile_rows(browser, cluster):
         expect(page.locator("#result .notice.bad")).to_contain_text("<img src=x onerror=planted=1>")
 
 
+def a_repeated_press_runs_a_statement_once(browser, cluster):
+    """Each second press comes after the response, when Run is enabled again."""
+    cluster.trefoil("cql", "CREATE TABLE demo.clicks (k int PRIMARY KEY, n counter)")
+    with console(browser, address(cluster)) as page:
+        page.get_by_role("link", name="Data").click()
+        button, statement, sent = page.get_by_role("button", name="Run"), page.get_by_label("CQL statement"), []
+        page.on("request", lambda request: request.method == "POST" and sent.append(request.post_data))
+        page.evaluate("Object.defineProperty(Event.prototype, 'timeStamp', { get: () => window.now ?? 0 })")
+
+        def click(count):
+            button.hover()
+            page.mouse.down(click_count=count)
+            page.mouse.up(click_count=count)
+
+        def shortcut(_):
+            statement.press("Control+Enter")
+
+        def hold(count):
+            statement.focus()
+            page.keyboard.down("Control")
+            page.keyboard.down("Enter")
+            if count == 2:
+                page.keyboard.up("Enter")
+                page.keyboard.up("Control")
+
+        for press, pause_ms, requests in [(click, 900, 1), (hold, 900, 1), (shortcut, 100, 1), (shortcut, 900, 2)]:
+            statement.fill("UPDATE demo.clicks SET n = n + 1 WHERE k = 0")
+            for count in (1, 2):
+                press(count)
+                expect(button).to_be_enabled()
+                page.evaluate(f"window.now = (window.now ?? 0) + {pause_ms}")
+            run(page, "SELECT n FROM demo.clicks")
+            assert sum("UPDATE" in body for body in sent) == requests, (press.__name__, pause_ms, sent)
+            sent.clear()
+        expect(page.locator("#result td")).to_have_text("5")
+
+
+def change_streams_show_their_consumers(browser, cluster):
+    with console(browser, address(cluster)) as page:
+        expect(page.locator("#changes")).to_have_text("No table has a change stream.")
+        cluster.trefoil("cql", "CREATE TABLE demo.gates (gate int PRIMARY KEY) WITH changes_kept_s = 7200")
+        row = page.locator("#changes tbody tr")
+        expect(row).to_have_text(re.compile(r"demo\.gates 2 h.*Bnone"))
+
+        options = ["--endpoint", f"{HOST}:{cluster.port}", "--consumer", "<b>search", "--part", "2/4"]
+        with subprocess.Popen([BINARIES / "trefoil", "changes", "demo.gates", *options], stdout=DEVNULL) as consumer:
+            try:
+                expect(row).to_have_text(re.compile(r"demo\.gates 2 h.*B<b>search2/4node \d[\d.]+\s[µm]?s"))
+            finally:
+                consumer.kill()
+
+
 def the_overview_follows_the_cluster(browser, cluster):
-    cluster.trefoil("backup", "create", "--name", HOSTILE, "--wait")
+    created = cluster.trefoil("backup", "create", "--name", HOSTILE, "--wait", "--json")
     cluster.trefoil("repair", "start", "--table", "demo.flights", "--wait")
     with console(browser, address(cluster)) as page:
         expect(page.locator("#ring .badge")).to_have_text(["serving", "spare", "serving", "serving"])
@@ -50,6 +104,8 @@ def the_overview_follows_the_cluster(browser, cluster):
         for end in backups.json()["window"].values():
             cluster.trefoil("restore", "plan", "--table", "demo.flights", "--as", "restored", "--at", str(end))
         expect(page.locator("#backups bdi").filter(has_text=HOSTILE)).to_have_count(1)
+        backup_id = page.locator("#backups tr", has_text=HOSTILE).locator("code").inner_text()
+        assert len(backup_id) == 36 and backup_id in created, (backup_id, created)
         expect(page.locator("#repairs tr", has_text="audit of demo.flights")).to_contain_text("100%0proven")
         expect(page.locator("#repairs table").last).to_contain_text(re.compile(r"demo\.flights2\S+Z"))
         expect(page.locator("#events")).to_contain_text("node 1 started")
@@ -141,7 +197,7 @@ def every_string_of_the_overview_stays_text(browser, cluster):
         page.reload()
         for panel in "cluster-name alarms moves ring throughput latency nodes backups drills repairs events".split():
             expect(page.locator(f"#{panel}")).to_contain_text(HOSTILE)
-        for panel in ["errors", "links", "link-faults"]:
+        for panel in ["errors", "links", "link-faults", "changes"]:
             expect(page.locator(f"#{panel}")).to_contain_text(HOSTILE)
         assert HOSTILE in page.locator("#errors .event-mark").first.get_attribute("title")
         page.unroute_all(behavior="ignoreErrors")
@@ -253,6 +309,8 @@ def a_reader_sees_only_its_table(browser, cluster):
 TESTS = {
     ("--spares", "1"): [
         the_explorer_pages_through_hostile_rows,
+        a_repeated_press_runs_a_statement_once,
+        change_streams_show_their_consumers,
         other_sites_are_shut_out,
         rates_and_percentiles_are_exact,
         the_overview_follows_the_cluster,

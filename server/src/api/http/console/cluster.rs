@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use tonic::Status;
 use trefoil_proto::v1::{self, Membership};
 
-use super::{label, links};
+use super::{change_streams, label, links};
 use crate::admin::Admin;
 use crate::clock;
 
@@ -14,6 +14,7 @@ pub(super) async fn status(admin: Arc<Admin>) -> Result<Value, Status> {
     let status = admin.status.status(v1::StatusRequest::default()).await?;
     let nodes: Vec<Value> = status.nodes.iter().filter_map(|member| node(&status, member)).collect();
     let is_cut_off = links::is_cut_off(&status);
+    let change_streams = change_streams::describe(&status);
 
     let ring = status.ring.unwrap_or_default();
     let plan = ring.running.map(|plan| {
@@ -28,7 +29,7 @@ pub(super) async fn status(admin: Arc<Admin>) -> Result<Value, Status> {
         "name": status.cluster_name, "answered_by": status.answered_by, "leader": status.metadata_leader,
         "now_us": clock::wall_us(), "nodes": nodes, "plan": plan, "vnodes_to_rebuild": ring.vnodes_to_rebuild,
         "waiting": ring.waiting.map(|waiting| waiting.reason),
-        "cut_off": is_cut_off, "links": links::describe(&status.nodes),
+        "cut_off": is_cut_off, "links": links::describe(&status.nodes), "change_streams": change_streams,
     }))
 }
 

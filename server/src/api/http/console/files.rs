@@ -22,6 +22,7 @@ const FILES: &[(&str, &str)] = &[
     embed!("server/console", "activity.js"),
     embed!("server/console", "api.js"),
     embed!("server/console", "certificates.js"),
+    embed!("server/console", "changes.js"),
     embed!("server/console", "charts.js"),
     embed!("server/console", "clients.js"),
     embed!("server/console", "dom.js"),

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use tonic::Status;
 use trefoil::unstable::cold::ColdSort;
 use trefoil_proto::v1::{self, BackupPhase};
+use uuid::Uuid;
 
 use super::label;
 use crate::admin::Admin;
@@ -22,7 +23,8 @@ pub(super) async fn backups(admin: Arc<Admin>) -> Result<Value, Status> {
     let unfinished = jobs.iter().filter(|job| job.phase() != BackupPhase::Complete).map(|job| {
         let sum = |of: fn(&v1::BackupPart) -> u64| job.parts.iter().map(of).sum::<u64>();
         let row = json!({
-            "name": job.name, "tag": job.tag, "scope": job.scope, "began_at_us": job.began_at_us,
+            "id": backup_id(&job.backup), "name": job.name, "tag": job.tag, "scope": job.scope,
+            "began_at_us": job.began_at_us,
             "state": label(job.phase().as_str_name(), "BACKUP_PHASE_"), "reason": job.reason,
             "bytes": sum(|part| part.bytes), "bytes_done": sum(|part| part.bytes_done),
         });
@@ -31,7 +33,8 @@ pub(super) async fn backups(admin: Arc<Admin>) -> Result<Value, Status> {
 
     let finished = restorable.backups.iter().rev().take(JOBS_MAX).map(|backup| {
         let row = json!({
-            "name": backup.name, "tag": backup.tag, "scope": backup.scope, "began_at_us": backup.began_at_us,
+            "id": backup_id(&backup.backup), "name": backup.name, "tag": backup.tag, "scope": backup.scope,
+            "began_at_us": backup.began_at_us,
             "state": "complete", "reason": "", "bytes": backup.bytes, "bytes_done": backup.bytes,
         });
         (backup.began_at_us, row)
@@ -44,6 +47,11 @@ pub(super) async fn backups(admin: Arc<Admin>) -> Result<Value, Status> {
     let window = restorable.window.map(|(from, to)| json!({ "from_us": from.0, "to_us": to.0 }));
     let restores = restores(&admin).await;
     Ok(json!({ "window": window, "unprotected": restorable.unprotected, "backups": newest, "restores": restores }))
+}
+
+/// A backup's ID, as the command line takes it.
+fn backup_id(bytes: &[u8]) -> String {
+    Uuid::from_slice(bytes).map(|id| id.to_string()).unwrap_or_default()
 }
 
 async fn restores(admin: &Admin) -> Vec<Value> {

@@ -9,6 +9,7 @@
 //! An error is an HTTP status with a line of plain text.
 
 mod certificates;
+mod change_streams;
 mod cluster;
 mod files;
 mod jobs;
