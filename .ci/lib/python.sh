@@ -10,6 +10,7 @@ PYTHON_REQUIREMENTS=(
     'types-grpcio==1.85.0.20261028' 'types-protobuf==7.37.0.20261227' 'opentelemetry-sdk==1.46.1'
     'opentelemetry-instrumentation-grpc==0.67b1' 'griffe==2.5.0' 'pydantic==2.14.4' 'fastapi==0.170.10'
     'uvicorn==0.58.0' 'gunicorn==27.0.1' 'gevent==26.9.0' 'freezegun==1.5.5' 'confluent-kafka==2.16.2'
+    'aws-msk-iam-sasl-signer-python==1.0.2'
 )
 
 python_packages=$PWD/target/ci/python

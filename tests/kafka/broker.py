@@ -9,7 +9,16 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, ResourceType
+from confluent_kafka import OFFSET_END, TopicPartition
+from confluent_kafka.admin import (
+    AdminClient,
+    AlterConfigOpType,
+    ConfigEntry,
+    ConfigResource,
+    NewPartitions,
+    NewTopic,
+    ResourceType,
+)
 from support.cql_cluster import HOST, must
 from support.manual import TARGET, until
 from support.maven import JVM_OPTIONS, libraries
@@ -116,6 +125,45 @@ class Broker:
         resource = ConfigResource(ResourceType.TOPIC, topic, incremental_configs=changes)
         admin = self._admin()
         admin.incremental_alter_configs([resource])[resource].result(START_S)
+
+    def settings_of(self, topic: str) -> dict[str, str]:
+        """Those that the topic sets itself."""
+        resource = ConfigResource(ResourceType.TOPIC, topic)
+        admin = self._admin()
+        entries = admin.describe_configs([resource])[resource].result(START_S)
+        return {name: entry.value for name, entry in entries.items() if not entry.is_default}
+
+    def recreate(self, topic: str) -> None:
+        admin = self._admin()
+        admin.delete_topics([topic])[topic].result(START_S)
+        # An exporter may be faster.
+        admin.create_topics([NewTopic(topic, PARTITIONS, config={"cleanup.policy": "compact"})])[topic].exception()
+
+    def add_partition(self, topic: str) -> None:
+        admin = self._admin()
+        admin.create_partitions([NewPartitions(topic, PARTITIONS + 1)])[topic].result(START_S)
+
+    def delete_records(self, topic: str, partition: int) -> None:
+        """Kafka allows that only while the policy includes `delete`."""
+        self.configure(topic, {"cleanup.policy": "compact,delete"})
+        admin = self._admin()
+
+        def has_deleted() -> bool:
+            [answer] = admin.delete_records([TopicPartition(topic, partition, OFFSET_END)]).values()
+            return answer.exception(START_S) is None
+
+        until("the records are deleted", has_deleted)
+        self.configure(topic, {"cleanup.policy": "compact"})
+
+    def segment(self, topic: str, partition: int) -> Path:
+        [path] = self.logs.glob(f"{topic}-{partition}/*.log")
+        return path
+
+    def truncate(self, segment: Path, size: int) -> None:
+        """Leaves the partition of a killed broker as a replica has it that has fallen behind."""
+        os.truncate(segment, size)
+        for derived in (*segment.parent.glob("*index"), *segment.parent.glob("*.snapshot")):
+            derived.unlink()
 
     def delete(self, topic: str) -> None:
         admin = self._admin()

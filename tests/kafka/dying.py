@@ -28,10 +28,10 @@ def main(point: str) -> int:
         commit(state)
         reach("after-saving" if is_saving else "after-clearing")
 
-    def deliver_and_die(sink: KafkaSink, records: Sequence[Record], receipt: str) -> None:
+    def deliver_and_die(sink: KafkaSink, records: Sequence[Record], receipt: str, claim: str) -> None:
         nonlocal has_rows
         has_rows = has_rows or bool(records)
-        deliver(sink, records, receipt)
+        deliver(sink, records, receipt, claim)
         reach("after-transaction")
 
     def persist_or_die(sink: KafkaSink, action: str, call: Callable[[float], object]) -> None:

@@ -16,16 +16,16 @@ LOG_LINES = 15
 class Exporter:
     """The export of one table. As a context manager, it ends its process, and prints its log after a failure."""
 
-    def __init__(self, cluster: Dev, broker: Broker, *arguments: str) -> None:
+    def __init__(self, cluster: Dev, broker: Broker, *arguments: str, name: str = "trefoil-kafka") -> None:
         self._directory = cluster.directory
         self._arguments = [*arguments, f"--brokers={broker.address}", f"--endpoint={HOST}:{cluster.port}"]
-        self.log = cluster.directory / "trefoil-kafka.log"
+        self.log = cluster.directory / f"{name}.log"
         self.log.write_text("")
         self.process: subprocess.Popen[bytes] | None = None
 
     @staticmethod
     def of(cluster: Dev, broker: Broker, table: str, topic: str, *options: str) -> "Exporter":
-        return Exporter(cluster, broker, table, f"--topic={topic}", f"--state={topic}.state", *options)
+        return Exporter(cluster, broker, table, f"--topic={topic}", f"--state={topic}.state", *options, name=topic)
 
     def start(self, *options: str, dies_at: str | None = None) -> subprocess.Popen[bytes]:
         """`dies_at` is one of the points in dying.py."""

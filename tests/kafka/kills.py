@@ -30,7 +30,12 @@ SCHEMA = f"""
         p int, c int, s int STATIC, v text, tags set<int>, spot frozen<point>, PRIMARY KEY (p, c)
     ) WITH changes_kept_s = 86400 AND CLUSTERING ORDER BY (c DESC)
 """
-EAGER_COMPACTION = {"segment.ms": "100", "min.cleanable.dirty.ratio": "0", "delete.retention.ms": "100"}
+EAGER_COMPACTION = {
+    "segment.ms": "100",
+    "min.cleanable.dirty.ratio": "0",
+    "min.compaction.lag.ms": "0",
+    "delete.retention.ms": "100",
+}
 
 
 def without_nulls(value: Any) -> Any:

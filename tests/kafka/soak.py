@@ -5,7 +5,7 @@ Needs a JDK 17 and Maven, which downloads Kafka and Flink's decoders, and kcat, 
     rounds=3       how often the kills are repeated
     seed=1         selects the writes
     rows=200000    the size of the table whose export is timed
-    only=          some of the parts manual, decoders, kills, rate and exec, separated by commas
+    only=          some of the parts manual, decoders, differences, kills, rate and exec, separated by commas
     binaries=      the directory of trefoil and trefoild, such as target/release
 """
 
@@ -14,6 +14,7 @@ import sys
 from pathlib import Path
 
 import decoding
+import differences
 import kills
 import page
 import piped
@@ -22,7 +23,7 @@ from broker import kafka
 from support.cql_cluster import dev
 from support.manual import BINARIES
 
-PARTS = ("manual", "decoders", "kills", "rate", "exec")
+PARTS = ("manual", "decoders", "differences", "kills", "rate", "exec")
 
 
 def soak(parts: list[str], binaries: Path, rounds: int, seed: int, rows: int) -> None:
@@ -32,6 +33,7 @@ def soak(parts: list[str], binaries: Path, rounds: int, seed: int, rows: int) ->
         checks = {
             "manual": lambda: page.check(cluster, broker),
             "decoders": lambda: decoding.check(cluster, broker),
+            "differences": lambda: differences.check(cluster, broker),
             "kills": lambda: kills.check(cluster, broker, rounds, seed),
             "rate": lambda: rate.measure(cluster, broker, rows),
             "exec": lambda: piped.check(cluster, broker, rounds, seed),

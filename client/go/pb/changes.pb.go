@@ -238,9 +238,12 @@ type ChangesRequest struct {
 	// `skip_snapshot`. Nodes of version 0.1.1 ignore it.
 	HistoryOnly bool `protobuf:"varint,10,opt,name=history_only,json=historyOnly,proto3" json:"history_only,omitempty"`
 	// Set ChangeEvent.ordered. Nodes of version 0.1.1 ignore it.
-	OrderedKeys   bool `protobuf:"varint,11,opt,name=ordered_keys,json=orderedKeys,proto3" json:"ordered_keys,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	OrderedKeys bool `protobuf:"varint,11,opt,name=ordered_keys,json=orderedKeys,proto3" json:"ordered_keys,omitempty"`
+	// View of rows: send a row above 17 MiB without its largest values, instead of ending the stream; see
+	// ChangeEvent.omitted_columns. Nodes before version 0.1.3 ignore it.
+	OmitLargeValues bool `protobuf:"varint,12,opt,name=omit_large_values,json=omitLargeValues,proto3" json:"omit_large_values,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *ChangesRequest) Reset() {
@@ -346,6 +349,13 @@ func (x *ChangesRequest) GetHistoryOnly() bool {
 func (x *ChangesRequest) GetOrderedKeys() bool {
 	if x != nil {
 		return x.OrderedKeys
+	}
+	return false
+}
+
+func (x *ChangesRequest) GetOmitLargeValues() bool {
+	if x != nil {
+		return x.OmitLargeValues
 	}
 	return false
 }
@@ -634,8 +644,10 @@ type ChangeEvent struct {
 	Ordered *OrderedKeys `protobuf:"bytes,10,opt,name=ordered,proto3" json:"ordered,omitempty"`
 	// For KIND_ROW and KIND_STATIC_ROW: the non-frozen columns whose elements expire at different times.
 	ElementExpiries []*ElementExpiries `protobuf:"bytes,11,rep,name=element_expiries,json=elementExpiries,proto3" json:"element_expiries,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// With `omit_large_values`: the indexes of the `values` that are null only because the row is too large.
+	OmittedColumns []uint32 `protobuf:"varint,12,rep,packed,name=omitted_columns,json=omittedColumns,proto3" json:"omitted_columns,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *ChangeEvent) Reset() {
@@ -741,6 +753,13 @@ func (x *ChangeEvent) GetOrdered() *OrderedKeys {
 func (x *ChangeEvent) GetElementExpiries() []*ElementExpiries {
 	if x != nil {
 		return x.ElementExpiries
+	}
+	return nil
+}
+
+func (x *ChangeEvent) GetOmittedColumns() []uint32 {
+	if x != nil {
+		return x.OmittedColumns
 	}
 	return nil
 }
@@ -972,7 +991,7 @@ var File_trefoil_v1_changes_proto protoreflect.FileDescriptor
 const file_trefoil_v1_changes_proto_rawDesc = "" +
 	"\n" +
 	"\x18trefoil/v1/changes.proto\x12\n" +
-	"trefoil.v1\x1a\x14trefoil/v1/cql.proto\x1a\x16trefoil/v1/types.proto\"\xef\x02\n" +
+	"trefoil.v1\x1a\x14trefoil/v1/cql.proto\x1a\x16trefoil/v1/types.proto\"\x9b\x03\n" +
 	"\x0eChangesRequest\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\tR\x05table\x12*\n" +
@@ -986,7 +1005,8 @@ const file_trefoil_v1_changes_proto_rawDesc = "" +
 	"value_form\x18\t \x01(\x0e2\x15.trefoil.v1.ValueFormR\tvalueForm\x12!\n" +
 	"\fhistory_only\x18\n" +
 	" \x01(\bR\vhistoryOnly\x12!\n" +
-	"\fordered_keys\x18\v \x01(\bR\vorderedKeys\"\x89\x03\n" +
+	"\fordered_keys\x18\v \x01(\bR\vorderedKeys\x12*\n" +
+	"\x11omit_large_values\x18\f \x01(\bR\x0fomitLargeValues\"\x89\x03\n" +
 	"\vChangeBatch\x120\n" +
 	"\x06schema\x18\x01 \x01(\v2\x18.trefoil.v1.ChangeSchemaR\x06schema\x12/\n" +
 	"\x06events\x18\x02 \x03(\v2\x17.trefoil.v1.ChangeEventR\x06events\x12\x16\n" +
@@ -1008,7 +1028,7 @@ const file_trefoil_v1_changes_proto_rawDesc = "" +
 	"\x0estatic_columns\x18\x04 \x01(\rR\rstaticColumns\x12\x1e\n" +
 	"\n" +
 	"descending\x18\x05 \x03(\bR\n" +
-	"descending\"\x98\x05\n" +
+	"descending\"\xc1\x05\n" +
 	"\vChangeEvent\x120\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x1c.trefoil.v1.ChangeEvent.KindR\x04kind\x12\x14\n" +
 	"\x05vnode\x18\x02 \x01(\rR\x05vnode\x12)\n" +
@@ -1022,7 +1042,8 @@ const file_trefoil_v1_changes_proto_rawDesc = "" +
 	"\x06reason\x18\t \x01(\x0e2\x17.trefoil.v1.ResetReasonR\x06reason\x121\n" +
 	"\aordered\x18\n" +
 	" \x01(\v2\x17.trefoil.v1.OrderedKeysR\aordered\x12F\n" +
-	"\x10element_expiries\x18\v \x03(\v2\x1b.trefoil.v1.ElementExpiriesR\x0felementExpiries\"\xa6\x01\n" +
+	"\x10element_expiries\x18\v \x03(\v2\x1b.trefoil.v1.ElementExpiriesR\x0felementExpiries\x12'\n" +
+	"\x0fomitted_columns\x18\f \x03(\rR\x0eomittedColumns\"\xa6\x01\n" +
 	"\x04Kind\x12\x14\n" +
 	"\x10KIND_UNSPECIFIED\x10\x00\x12\x0e\n" +
 	"\n" +

@@ -59,6 +59,7 @@ class ModelTable:
 
     def __init__(self, seed, steps):
         self.region = "east"
+        self.nodes = ["a:1", "b:1"]
         self.random = random.Random(seed)
         self.steps = 10
         self.now_s = 1000
@@ -70,6 +71,9 @@ class ModelTable:
         while self.steps:
             self.step()
         self.steps = steps
+
+    def addresses(self):
+        return self.nodes
 
     def expected(self, is_static):
         found = {}

@@ -1,5 +1,6 @@
 """trefoil-kafka on random histories: after any kill, the compacted topic equals the table."""
 
+import contextlib
 import itertools
 import random
 import shutil
@@ -7,10 +8,11 @@ import tracemalloc
 from types import SimpleNamespace
 
 import pytest
-from fake_kafka import FakeKafka, Killed
+from fake_kafka import PLACE, FakeKafka, Killed
 from model_stream import SURVIVOR, ModelTable, Row
 from trefoil_client._kafka.settings import Settings
-from trefoil_client._kafka.state import RowId, State
+from trefoil_client._kafka.sink import Mark, Stored
+from trefoil_client._kafka.state import Record, RowId, State
 
 SETTINGS = Settings(table="app.t", topic="t", until_caught_up=True)
 
@@ -62,7 +64,7 @@ def test_a_kill_at_each_commit_point(seed, tmp_path):
             break
         assert run(kafka, table, path)
         check(kafka, table)
-        assert kafka.reads == 1 or point < 3, "the file was rebuilt without need"
+        assert kafka.rebuilds == 1 or point < 3, "the file was rebuilt without need"
 
     assert point > 30
     assert max(kafka.transactions) <= 2
@@ -85,6 +87,49 @@ def test_many_kills_with_lost_and_outdated_files_and_topics(seed, tmp_path):
             case 6:
                 table.region += "ern"
     check(kafka, table)
+
+
+@pytest.mark.parametrize("seed", range(30))
+def test_kafka_loses_messages_at_any_commit_point(seed, tmp_path, monkeypatch):
+    monkeypatch.setattr("trefoil_client._kafka.export.VERIFY_INTERVAL_S", 0 if seed % 2 else 1000)
+    kafka, table, path = FakeKafka(), ModelTable(seed, steps=300), tmp_path / "state"
+    faults = random.Random(seed)
+
+    def at_commit():
+        # A loss after the last check is the next run's to find.
+        match faults.randrange(60) if table.steps else None:
+            case 0 | 1:
+                kafka.truncate(len(kafka.log) - faults.randrange(1, 8))
+            case 2:
+                kafka.start = faults.randint(kafka.start, len(kafka.log))
+            case 3:
+                kafka.recreate()
+            case 4 | 5:
+                kafka.compact()
+            case 6 | 7:
+                # Another part takes offsets.
+                kafka.append(Record(RowId(table.vnode_count, b"", b"other"), b'{"other":0}', None))
+            case 8:
+                raise Killed()
+
+    kafka.at_commit = at_commit
+    while True:
+        with contextlib.suppress(Killed):
+            kafka.export(SETTINGS, table, path)
+            break
+
+    assert kafka.rebuilds > 1
+    for is_static in (False, True):
+        assert kafka.compacted(is_static) == table.expected(is_static)
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_compaction_is_no_damage(seed, tmp_path, monkeypatch):
+    monkeypatch.setattr("trefoil_client._kafka.export.VERIFY_INTERVAL_S", 0)
+    kafka, table = FakeKafka(), ModelTable(seed, steps=300)
+    kafka.at_commit = kafka.compact
+    kafka.export(SETTINGS, table, tmp_path / "state")
+    assert (kafka.rebuilds, kafka.compacted()) == (1, table.expected(False))
 
 
 @pytest.mark.parametrize("cause", ["reset", "expired cursor", "other region", "lost file"])
@@ -117,12 +162,14 @@ def test_memory_does_not_grow_with_a_deletion(tmp_path, monkeypatch):
     assert run(kafka, table, path)
     state = State(path)
     for number in range(20_000):
-        state.put(RowId(0, b"gone", b"%d" % number), b"%0100d" % number, b"", None, None)
+        state.put(RowId(0, b"gone", b"%d" % number), b"%0100d" % number, b"hash", None, None)
     state.commit()
     state.close()
 
     counts = []
-    kafka.deliver = lambda records, receipt: counts.append(len(records))
+    kafka.deliver = lambda records, *_: counts.append(len(records))
+    gone = RowId(0, b"gone", b"")
+    kafka.read = lambda *_: (Stored(PLACE, Mark(0, 0), gone, b"%0100d" % n, None) for n in range(sum(counts)))
     table.log.append(["reset", 0])
     tracemalloc.start()
     try:
@@ -138,7 +185,7 @@ def test_a_cursor_costs_the_same_at_any_size(tmp_path):
     def steps_of_sqlite(rows):
         state = State(tmp_path / str(rows))
         for number in range(rows):
-            state.put(RowId(1, b"p", b"%d" % number), b"key", b"", 2000, None)
+            state.put(RowId(1, b"p", b"%d" % number), b"key", b"hash", 2000, None)
 
         steps = []
         state._db.set_progress_handler(lambda: steps.append(1), 1)
@@ -148,6 +195,7 @@ def test_a_cursor_costs_the_same_at_any_size(tmp_path):
         state.end_snapshot(0)
         state.delete_expired(1000)
         state.next_expired(1000)
+        state.count_skipped()
         state.close()
         return len(steps)
 

@@ -48,10 +48,10 @@ def test_a_slow_delivery_closes_the_call(fake, tmp_path, monkeypatch, caplog):
     kafka = FakeKafka()
     deliver = kafka.deliver
 
-    def deliver_slowly(records, receipt):
+    def deliver_slowly(records, *others):
         if records:
             until(lambda: not fake.open_streams)
-        deliver(records, receipt)
+        deliver(records, *others)
 
     kafka.deliver = deliver_slowly
     slow = [FIRST, {"events": [ordered_row(1)], "cursor": b"1"}, HANG]
@@ -95,7 +95,8 @@ def refusal(tmp_path):
 
     def run(*arguments, table="app.t", status=1, **variables):
         command = [sys.executable, "-m", "trefoil_client._kafka", table, "--topic=t", "--state=state"]
-        inherited = {name: value for name, value in os.environ.items() if not name.startswith("TREFOIL_")}
+        inherited = {name: value for name, value in os.environ.items() if not name.startswith(("TREFOIL_", "AWS_"))}
+        inherited |= {"HOME": str(tmp_path), "AWS_EC2_METADATA_DISABLED": "true"}
         done = subprocess.run(
             [*command, f"--brokers={address}", *arguments],
             cwd=tmp_path,
@@ -133,6 +134,16 @@ def test_wrong_options_are_named_without_their_secrets(refusal, fake, tmp_path):
     assert 'No such configuration property: "sasl.pasword"' in refusal(nodes, "-X", f"sasl.pasword={SECRET}")
     misplaced = ["-X", f"sasl.password={SECRET}", "-X", f"security.protocol={SECRET}"]
     assert 'Invalid value "[hidden]"' in refusal(nodes, *misplaced)
+
+
+def test_msk_needs_its_signer_and_credentials(refusal, fake, tmp_path):
+    nodes = f"--endpoint={fake.endpoints[0]}"
+    assert "like eu-west-1" in refusal("--msk-iam=Ireland", status=2)
+    assert "needs the SASL mechanism OAUTHBEARER" in refusal("--msk-iam=eu-west-1", "-X", "sasl.mechanisms=PLAIN")
+    assert "there are no credentials; give this process" in refusal(nodes, "--msk-iam=eu-west-1")
+
+    (tmp_path / "aws_msk_iam_sasl_signer.py").write_text("raise ImportError")
+    assert "with its extra [msk]" in refusal(nodes, "--msk-iam=eu-west-1")
 
 
 def test_a_file_that_is_in_use_or_no_state_is_left_alone(refusal, tmp_path):

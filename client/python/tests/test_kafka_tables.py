@@ -114,7 +114,7 @@ def test_added_renamed_and_dropped_columns_and_fields(table):
     table.run("ALTER TABLE $t DROP (u, v)")
     table.export()
     assert table.rows() == [{"k": 1, "a": None}, {"k": 3, "a": ""}]
-    assert table.kafka.reads == 1
+    assert table.kafka.rebuilds == 1
 
 
 def test_a_changed_key_replaces_the_old_keys(table):
@@ -129,9 +129,16 @@ def test_a_changed_key_replaces_the_old_keys(table):
     assert (table.export(), table.kafka.live_keys()) == (2, [b'{"id":1,"c":{"x":1,"y":null}}'])
 
     # The old keys may be in a partition that is read later.
-    table.kafka.records.insert(0, table.kafka.records.pop())
+    log = table.kafka.log
+    log.insert(0, log.pop(-2))
     table.path.unlink()
     assert table.export() == 0
+
+    # That partition loses the tombstone.
+    table.kafka.truncate(max(at for at, entry in enumerate(log) if entry.record and entry.record.value is None))
+    assert len(table.kafka.live_keys()) == 2
+    table.export()
+    assert table.kafka.live_keys() == [b'{"id":1,"c":{"x":1,"y":null}}']
 
 
 def test_another_format_is_refused(table):
@@ -162,8 +169,8 @@ def test_a_recreated_table_is_refused_until_the_file_is_deleted(table):
     assert table.rows() == [{"k": 2}]
 
 
-def test_an_oversized_row_stops_the_export_or_is_left_out(table):
-    table.kafka.message_bytes_max = 100
+def test_an_oversized_row_stops_the_export_or_is_left_out(table, caplog):
+    table.kafka.message_bytes_max = 270
     table.create("k int PRIMARY KEY, n int, v text")
     table.run("INSERT INTO $t (k, n, v) VALUES (1, 1, 'small')")
     table.export()
@@ -173,11 +180,34 @@ def test_an_oversized_row_stops_the_export_or_is_left_out(table):
         table.export()
     table.export(skip_oversized=True)
     assert table.rows() == [{"k": 2, "n": None, "v": None}]
+    assert "the topic lacks 1 oversized rows" in caplog.messages[-1]
+
+    # Without the option, success would be untrue. With more room, the row returns although it has not changed.
+    with pytest.raises(ExportError, match="--skip-oversized"):
+        table.export()
+    assert table.export(skip_oversized=True) == 0
+    table.kafka.message_bytes_max = 1000
+    assert (table.export(skip_oversized=True), len(table.rows())) == (1, 2)
 
     table.export(columns=["n"])
     assert table.rows() == [{"k": 1, "n": 1}, {"k": 2, "n": None}]
     with pytest.raises(ExportError, match="has no column m; remove it from --columns. The columns are k, n, v"):
         table.export(columns=["m"])
+
+
+def test_the_advice_works_for_a_row_that_exceeds_an_event(table):
+    table.create("k int PRIMARY KEY, n int, a blob, b blob, c blob")
+    table.run("INSERT INTO $t (k, n) VALUES (1, 1)", "INSERT INTO $t (k, n) VALUES (2, 2)")
+    table.export()
+    for column, size in zip("abc", (6_000_000, 7_000_000, 6_500_000), strict=True):
+        table.client.execute(f"UPDATE {table.name} SET {column} = ? WHERE k = 1", [bytes(size)])
+
+    with pytest.raises(ExportError, match=r'the row \{"k":1\}.*leave out b with --columns, or pass --skip-oversized'):
+        table.export()
+    table.export(skip_oversized=True)
+    assert [row["k"] for row in table.rows()] == [2]
+    table.export(columns=["n"])
+    assert table.rows() == [{"k": 1, "n": 1}, {"k": 2, "n": 2}]
 
 
 def test_parts_divide_the_topic_as_the_nodes_divide_the_table(table):

@@ -48,6 +48,12 @@ def _part(text: str) -> tuple[int, int]:
     return int(match[1]), int(match[2])
 
 
+def _region(text: str) -> str:
+    if not re.fullmatch(r"[a-z]+(-[a-z]+)+-\d+", text):
+        raise argparse.ArgumentTypeError("name the AWS region of the brokers, like eu-west-1")
+    return text
+
+
 def _names(text: str) -> list[str]:
     return sorted({name.strip() for name in text.split(",")} - {""})
 
@@ -61,6 +67,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--format", choices=FORMATS, default="flat", help="plain JSON (the default), or with Kafka Connect's schema")
     add("--columns", type=_names, metavar="A,B", help="export only these columns besides the primary key")
     add("--skip-oversized", action="store_true", help="leave out rows that exceed a message, instead of stopping")
+    add("--take-over", action="store_true", help="replace the rows that another cluster has exported to the topic")
     add("--part", type=_part, default=(1, 1), metavar="I/N", help="export one of N shares of the table, like 2/8")
     add("--consumer", default="kafka", metavar="NAME", help="the name in Trefoil's status and metrics [default: kafka]")
     add("--until-caught-up", action="store_true", help="exit once the topic has every write from before the start")
@@ -69,6 +76,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--brokers", metavar="HOST:PORT", help="the brokers to contact first, separated by commas")
     add("--kafka-config", type=Path, metavar="FILE", help="librdkafka's properties, one NAME=VALUE per line")
     add("-X", dest="properties", action="append", default=[], metavar="NAME=VALUE", help="one more property")
+    add("--msk-iam", type=_region, metavar="REGION", help="log in to Amazon MSK with IAM; needs the extra [msk]")
 
     group = parser.add_argument_group("Trefoil")
     for name, value, meaning in [
@@ -145,6 +153,7 @@ def _export(options: argparse.Namespace, properties: Properties) -> None:
         parts=parts,
         consumer=options.consumer,
         skip_oversized=options.skip_oversized,
+        take_over=options.take_over,
         until_caught_up=options.until_caught_up,
     )
 
@@ -167,7 +176,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     signal.signal(signal.SIGTERM, signal.default_int_handler)
 
     try:
-        properties = Properties(options.brokers, options.kafka_config, options.properties)
+        properties = Properties(options.brokers, options.kafka_config, options.properties, options.msk_iam)
         handler.addFilter(properties)
         _export(options, properties)
     except (ExportError, Error) as error:

@@ -8,7 +8,8 @@ from typing import Any, TypeVar
 
 from confluent_kafka import KafkaError, KafkaException
 
-from .errors import LOG, ExportError
+from .errors import LOG, ExportError, KafkaUnavailableError
+from .msk import MskLogin
 from .properties import Properties
 
 C = TypeVar("C")
@@ -34,9 +35,11 @@ ADVICE = {
     KafkaError.TOPIC_AUTHORIZATION_FAILED: RIGHTS,
     KafkaError.TRANSACTIONAL_ID_AUTHORIZATION_FAILED: RIGHTS,
     KafkaError.MSG_SIZE_TOO_LARGE: "the size limit was lowered; raise it again, or delete the state file",
+    KafkaError.OUT_OF_ORDER_SEQUENCE_NUMBER: "Kafka has lost messages; start again to repair the topic",
     KafkaError._UNKNOWN_PARTITION: "the topic was deleted; start again to export the whole table",
     KafkaError._UNKNOWN_TOPIC: "the topic was deleted; start again to export the whole table",
 }
+DENIALS = {code for code, advice in ADVICE.items() if advice is RIGHTS}
 
 
 class Clients:
@@ -46,13 +49,16 @@ class Clients:
         self.properties = properties
         # The transactional ID, the key of the receipts, and the group of the readers.
         self.identity = properties.get("transactional.id") or identity
+        self._login = MskLogin(properties.msk_region) if properties.msk_region else None
         self._log = LOG.getChild("librdkafka")
         self._log.addFilter(self._is_relevant)
         self._connection_error = ""
         self._next_failure_at = 0.0
 
     def create(self, kind: Callable[[dict[str, Any]], C], defaults: dict[str, Any], fixed: dict[str, Any]) -> C:
-        common = {"allow.auto.create.topics": False, "logger": self._log, "error_cb": self._note}
+        common: dict[str, Any] = {"allow.auto.create.topics": False, "logger": self._log, "error_cb": self._note}
+        if self._login:
+            common["oauth_cb"] = self._login.token
         try:
             return kind(self.properties.merged(defaults, fixed | common))
         except (KafkaException, TypeError, ValueError) as error:
@@ -68,7 +74,8 @@ class Clients:
             advice = ADVICE.get(error.code(), "correct the cause, and start again")
             if error.code() in (KafkaError._TRANSPORT, KafkaError._TIMED_OUT):
                 advice = f"{self._connection_error}; {CONNECTION}" if self._connection_error else CONNECTION
-            raise ExportError(f"cannot {action}: {error.str()}; {advice}") from None
+            kind = ExportError if error.code() in DENIALS else KafkaUnavailableError
+            raise kind(f"cannot {action}: {error.str()}; {advice}") from None
 
     def _note(self, error: KafkaError) -> None:
         if error.code() != KafkaError._ALL_BROKERS_DOWN:

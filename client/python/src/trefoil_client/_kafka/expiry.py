@@ -56,16 +56,19 @@ class ExpiringRow:
         cells = json.loads(stored).items()
         return ExpiringRow({name: Cell(base64.b64decode(raw), at, elements) for name, (raw, at, elements) in cells})
 
-    def dump(self) -> bytes:
+    def plan(self) -> tuple[int | None, bytes | None]:
+        """When the row next changes, and the dump of the cells that outlast that time, if any do."""
+        times = [at for cell in self._cells.values() for at in (cell.expires_at_s, *cell.elements_expire_at_s)]
+        next_s = min((at for at in times if at != NEVER), default=None)
+        if next_s is None:
+            return None, None
+
         cells = {
             name: [base64.b64encode(cell.raw).decode(), cell.expires_at_s, cell.elements_expire_at_s]
             for name, cell in self._cells.items()
+            if cell.expires_at_s != next_s
         }
-        return json.dumps(cells, separators=(",", ":")).encode()
-
-    def next_expiry_s(self) -> int | None:
-        times = [at for cell in self._cells.values() for at in (cell.expires_at_s, *cell.elements_expire_at_s)]
-        return min((at for at in times if at != NEVER), default=None)
+        return next_s, json.dumps(cells, separators=(",", ":")).encode() if cells else None
 
     def expire(self, layout: Layout, now_s: int) -> Values | None:
         """Removes what has expired. Returns the remaining values, or None if the row no longer exists."""
@@ -90,8 +93,7 @@ def first_expiry(event: Message, values: Values, layout: Layout) -> tuple[int | 
         return times[0] or None, None
 
     cells = {column.name: Cell(raw, times[column.index], elements.get(column.index, [])) for column, raw in present}
-    row = ExpiringRow(cells)
-    return row.next_expiry_s(), row.dump()
+    return ExpiringRow(cells).plan()
 
 
 def _join(parts: list[bytes] | list[bytes | None]) -> bytes:

@@ -16,9 +16,15 @@ OVERHEAD_BYTES = 160
 class Header:
     def __init__(self, origin: str) -> None:
         self._origin = hashlib.blake2b(origin.encode(), digest_size=4).hexdigest()
+        self._prefix = f"{self._origin}:".encode()
 
     def encode(self, row: RowId) -> str:
         return f"{self._origin}:{row.vnode}:{row.partition.hex()}:{row.row.hex()}"
+
+    def vnode(self, text: bytes) -> int | None:
+        """A faster `decode`, with which a part passes over the messages of the others."""
+        vnode = text[len(self._prefix) :].partition(b":")[0]
+        return int(vnode) if text.startswith(self._prefix) and vnode.isdigit() and len(vnode) < 10 else None
 
     def decode(self, text: bytes) -> RowId | None:
         """None unless an export of the same origin wrote it."""

@@ -2,17 +2,19 @@
 
 import contextlib
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, TypeAlias
 
 from confluent_kafka import KafkaError, KafkaException, Producer
 
 from . import header
 from .clients import ADVICE, Clients
-from .errors import LOG
+from .errors import LOG, ExportError
 from .properties import Properties
+from .reader import Reader
 from .settings import Settings
-from .state import STATIC, Record, RowId
+from .sink import Mark, Place, Stored, Survey, Traces
+from .state import STATIC, Record
 from .topics import BROKERS_DEFAULT, Topic, Topics
 
 Headers: TypeAlias = list[tuple[str, str]]
@@ -27,22 +29,44 @@ BATCH_BYTES_MAX = 1_000_000
 MESSAGE_BYTES = range(1000, 1_000_000_001)
 # Each start reads the receipts, and Kafka compacts only closed segments.
 RECEIPTS_CONFIG = {"segment.ms": str(4 * 3600 * 1000)}
+# The key of the claim among the receipts, whose keys are transactional IDs.
+CLAIM_KEY = b"(owner)"
+NEW_TOPIC = "export into a new topic, or delete this one first"
 
 
 class KafkaSink:
-    """The `Sink` of export.py."""
+    """The `Sink` of sink.py."""
 
     def __init__(self, settings: Settings, properties: Properties) -> None:
         self._settings = settings
         self._clients = Clients(properties, f"trefoil-kafka.{settings.topic}.{settings.part + 1}")
         self._admin = Topics(self._clients)
+        self._reader = Reader(self._clients, "read_committed")
 
         # That of the rows, and perhaps that of the static rows.
         self._topics: list[Topic] = []
+        self._receipts: Topic | None = None
         self._header = header.Header("")
-        self._message_bytes_max = 0
+        self.message_bytes_max = 0
         self._producer: Any = None
         self._is_in_transaction = False
+        # The claim that this process has committed since `prepare`.
+        self._claim = ""
+        self._grown: set[str] = set()
+
+    def inspect(self) -> Traces:
+        # The claim precedes the first message, so it must be read after the offsets.
+        rows = self._admin.find(self._settings.topic)
+        has_messages = rows is not None and any(self._admin.offsets(rows))
+
+        last: dict[bytes, str] = {}
+        if receipts := self._admin.find(self._settings.receipts_topic):
+            # Waiting for the end of a killed predecessor's transaction would take a minute.
+            with contextlib.closing(Reader(self._clients, "read_uncommitted")) as reader:
+                last = self._last_values(reader, receipts)
+
+        receipt = last.get(self._clients.identity.encode(), "").partition(" ")[0]
+        return Traces(rows.id if rows else "", has_messages, last.get(CLAIM_KEY, ""), receipt)
 
     def prepare(self, origin: str, has_statics: bool) -> str:
         settings = self._settings
@@ -54,28 +78,75 @@ class KafkaSink:
         if has_statics and statics is None:
             config = {"max.message.bytes": str(rows.message_bytes_max)}
             statics = admin.create(settings.static_topic, rows.partitions, config)
-        self._topics = [rows, statics] if statics else [rows]
 
-        # This ends the predecessor's transaction, so the receipt is final afterwards.
-        if self._producer is None:
+        earlier = {topic.name: topic.id for topic in (*self._topics, self._receipts) if topic}
+        self._topics = [rows, statics] if statics else [rows]
+        self._receipts = receipts
+        self._claim = ""
+        is_replaced = any(earlier.get(topic.name, topic.id) != topic.id for topic in (*self._topics, receipts))
+
+        # This ends the predecessor's transaction, so the receipt is final afterwards. Only a replaced topic gets a new
+        # producer, because that would also fence a successor.
+        if self._producer is None or is_replaced:
+            for topic in (*self._topics, receipts):
+                topic.warn_if_unsafe()
+            self._reader.close()
             self._start()
 
-        found = admin.receipt(receipts)
+        found = self._last_values(self._reader, receipts).get(self._clients.identity.encode(), "")
         receipt = found.partition(" ")[0]
         return receipt if found == self._with_topics(receipt) else ""
 
-    def read(self, vnodes: range) -> Iterator[Record]:
-        for topic in self._topics:
-            yield from self._admin.read(topic, self._header, vnodes)
+    def survey(self) -> Survey:
+        assert self._receipts, "it is prepared"
+        # This renews the login of an idle producer.
+        self._producer.poll(0)
 
-    def room(self, row: RowId) -> int:
-        return self._message_bytes_max - header.overhead_bytes(row)
+        survey = Survey({}, {}, min(topic.tombstones_kept_s for topic in self._topics))
+        for prepared in (*self._topics, self._receipts):
+            if (topic := self._admin.find(prepared.name)) is None:
+                continue
+            survey.topic_ids[topic.name] = topic.id
+            if prepared is self._receipts:
+                continue
 
-    def deliver(self, records: Sequence[Record], receipt: str) -> None:
+            survey.offsets.update({Place(topic.name, at): held for at, held in enumerate(self._admin.offsets(topic))})
+            if topic.id == prepared.id and topic.partitions > prepared.partitions and topic.name not in self._grown:
+                self._grown.add(topic.name)
+                LOG.warning("the topic %s has gained partitions, so the next start will need a new topic", topic.name)
+        return survey
+
+    def read(self, offsets: Mapping[Place, range], vnodes: range) -> Iterator[Stored]:
+        topics = {topic.name: topic for topic in self._topics}
+        for message in self._reader.messages(offsets):
+            topic = topics[message.topic()]
+            key = message.key()
+            text = dict(message.headers() or ()).get(header.NAME) or b""
+            vnode = self._header.vnode(text)
+            if vnode is not None and vnode not in vnodes and message.partition() < topic.partitions:
+                continue
+
+            row = self._header.decode(text)
+            if row is None or key is None:
+                raise ExportError(
+                    f"the topic {topic.name} has messages of another program, table, format, key type or number of "
+                    f"vnodes, as at offset {message.offset()} of partition {message.partition()}, which this export "
+                    f"cannot replace; {NEW_TOPIC}"
+                )
+            if message.partition() != topic.partition_of(key):
+                raise ExportError(f"the topic {topic.name} has gained partitions, which moves its keys; {NEW_TOPIC}")
+            yield Stored(Place(topic.name, message.partition()), _mark(message), row, key, message.value())
+
+    def first_from(self, offsets: Mapping[Place, range]) -> dict[Place, tuple[Mark, bytes, bytes | None]]:
+        messages = self._reader.messages(offsets, is_one_each=True)
+        return {Place(it.topic(), it.partition()): (_mark(it), it.key() or b"", it.value()) for it in messages}
+
+    def deliver(self, records: Sequence[Record], receipt: str, claim: str) -> None:
         with self._clients.explaining(f"deliver to the topic {self._settings.topic}"):
             for aborts in range(ABORTS_MAX + 1):
                 try:
-                    self._transact(records, receipt)
+                    self._transact(records, receipt, claim)
+                    self._claim = claim
                     return
                 except KafkaException as exception:
                     error = exception.args[0]
@@ -90,18 +161,23 @@ class KafkaSink:
         if self._is_in_transaction:
             with contextlib.suppress(KafkaException):
                 self._producer.abort_transaction(CALL_S)
+        self._reader.close()
+
+    def _last_values(self, reader: Reader, receipts: Topic) -> dict[bytes, str]:
+        messages = reader.messages({Place(receipts.name, 0): self._admin.offsets(receipts)[0]})
+        return {message.key(): (message.value() or b"").decode(errors="replace") for message in messages}
 
     def _start(self) -> None:
         limit = min(MESSAGE_BYTES[-1], *(topic.message_bytes_max for topic in self._topics))
         defaults = {"message.max.bytes": max(limit, MESSAGE_BYTES[0]), "batch.size": min(limit, BATCH_BYTES_MAX)}
         fixed = {"transactional.id": self._clients.identity, "delivery.report.only.error": True}
         self._producer = self._clients.create(Producer, defaults, fixed)
-        self._message_bytes_max = min(limit, int(self._clients.properties.get("message.max.bytes") or str(limit), 0))
+        self.message_bytes_max = min(limit, int(self._clients.properties.get("message.max.bytes") or str(limit), 0))
 
         with self._clients.explaining(f"start transactions as {self._clients.identity}"):
             self._persist("start transactions", self._producer.init_transactions)
 
-    def _transact(self, records: Sequence[Record], receipt: str) -> None:
+    def _transact(self, records: Sequence[Record], receipt: str, claim: str) -> None:
         producer = self._producer
         producer.begin_transaction()
         self._is_in_transaction = True
@@ -112,6 +188,8 @@ class KafkaSink:
                 headers = [(header.NAME, self._header.encode(record.id))]
                 self._produce(topic.name, topic.partition_of(record.key), record.key, record.value, headers)
 
+            if claim != self._claim:
+                self._produce(self._settings.receipts_topic, 0, CLAIM_KEY, claim.encode(), [])
             key = self._clients.identity.encode()
             self._produce(self._settings.receipts_topic, 0, key, self._with_topics(receipt).encode(), [])
         except KafkaException as error:
@@ -152,3 +230,7 @@ class KafkaSink:
     def _with_topics(self, receipt: str) -> str:
         """A receipt is void once a topic has appeared, was replaced or has gained partitions."""
         return " ".join([receipt, *(f"{topic.id}/{topic.partitions}" for topic in self._topics)])
+
+
+def _mark(message: Any) -> Mark:
+    return Mark(message.offset(), message.leader_epoch())

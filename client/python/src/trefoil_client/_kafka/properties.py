@@ -2,7 +2,6 @@
 
 import logging
 import re
-from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
@@ -15,6 +14,7 @@ DEFAULTS = {
     "linger.ms": "20",
     "log_level": "4",
 }
+MSK_IAM = {"security.protocol": "SASL_SSL", "sasl.mechanism": "OAUTHBEARER"}
 # The exporter's guarantees depend on these.
 RESERVED = {
     "acks", "allow.auto.create.topics", "auto.offset.reset", "delivery.report.only.error", "enable.auto.commit",
@@ -28,14 +28,18 @@ HIDDEN = "[hidden]"
 class Properties(logging.Filter):
     """What the user has set. As a filter, it removes the secrets from a log."""
 
-    def __init__(self, brokers: str | None, file: Path | None, assignments: Iterable[str]) -> None:
+    def __init__(self, brokers: str | None, file: Path | None, assignments: list[str], msk_region: str | None) -> None:
         super().__init__()
-        self._values: dict[str, str] = {}
+        self.msk_region = msk_region
+        self._values: dict[str, str] = dict(MSK_IAM) if msk_region else {}
         for number, line in enumerate(_lines(file) if file else [], 1):
             if line.strip() and not line.lstrip().startswith("#"):
                 self._set(line, f"line {number} of {file}")
         for number, assignment in enumerate(assignments, 1):
             self._set(assignment, f"-X number {number}")
+
+        if msk_region and {self.get("sasl.mechanism"), self.get("sasl.mechanisms")} - {None, "OAUTHBEARER"}:
+            raise ExportError("--msk-iam needs the SASL mechanism OAUTHBEARER; remove that property")
 
         if brokers:
             self._values["bootstrap.servers"] = brokers

@@ -20,6 +20,7 @@ class Settings:
     parts: int = 1
     consumer: str = "kafka"
     skip_oversized: bool = False
+    take_over: bool = False
     until_caught_up: bool = False
 
     @property

@@ -73,6 +73,10 @@ class Source:
         self.region = routes.region
         self.vnode_count = routes.vnode_count
 
+    def addresses(self) -> list[str]:
+        """Those of the nodes in all regions."""
+        return list(self._client._session.discovery.routes.nodes)
+
     @contextlib.contextmanager
     def open(self, cursor: bytes) -> Iterator[Stream]:
         """Without a cursor, the stream begins with a reset of every vnode."""
@@ -85,6 +89,7 @@ class Source:
             ordered_keys=True,
         )
         with _RawStream(self._client, self._client._session, settings.table, options) as stream:
+            stream._request.omit_large_values = True
             yield Stream(self._batches(stream, bool(cursor)), stream.close)
 
     def _batches(self, stream: ChangeStream, has_cursor: bool) -> Iterator[Batch]:

@@ -1,20 +1,21 @@
 """The SQLite file, with the cursor, a hash of each row in the topic, and the outbox of undelivered messages.
 
 The three are committed together and only at a cursor, so the topic followed by the outbox always equals the rows.
+Delivered messages stay in `sent`, as hashes, until they have been read back.
 """
 
 import json
 import os
 import sqlite3
 from collections.abc import Iterable, Iterator
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, field
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from .errors import ExportError
 
 APPLICATION_ID = int.from_bytes(b"TrKf", "big")
-FORMAT_VERSION = 1
+FORMAT_VERSION = 2
 CACHE_KIB = 32 << 10
 WAL_BYTES_KEPT = 64 << 20
 # With less, a loss of power could leave the file behind the topic, and it would have to be rebuilt.
@@ -24,22 +25,32 @@ SYNCHRONOUS = "FULL"
 STATIC = b""
 # The generation of a row that a range or partition deletion has marked.
 DELETED = -1
+# The hash of a row that is too large for a message, and so is not in the topic.
+SKIPPED = b""
 
 # A reset begins a generation. When its snapshot ends, the rows of earlier generations are no longer in the table.
+# A row of over 1,000 bytes would take a further page of `rows`, so the cells of expiring rows have their own table.
 TABLES = f"""
-    BEGIN;
     PRAGMA application_id = {APPLICATION_ID};
     PRAGMA user_version = {FORMAT_VERSION};
-    CREATE TABLE progress (json TEXT NOT NULL);
+    CREATE TABLE IF NOT EXISTS progress (json TEXT NOT NULL);
     CREATE TABLE snapshots (vnode INTEGER PRIMARY KEY, generation INTEGER NOT NULL);
-    CREATE TABLE outbox (number INTEGER PRIMARY KEY, vnode, part, row, key, value);
+    CREATE TABLE outbox (number INTEGER PRIMARY KEY, vnode, part, row, key, value, hash);
+    CREATE TABLE sent (number INTEGER PRIMARY KEY, key, hash);
+    CREATE TABLE cells (id INTEGER PRIMARY KEY, dump);
     CREATE TABLE rows (
         vnode, part, row, key, hash, generation, expires_at_s, cells, PRIMARY KEY (vnode, part, row)
     ) WITHOUT ROWID;
     CREATE INDEX deleted ON rows (generation) WHERE generation = {DELETED};
     CREATE INDEX expiring ON rows (expires_at_s) WHERE expires_at_s IS NOT NULL;
-    COMMIT;
+    CREATE INDEX skipped ON rows (hash) WHERE hash = x'';
+    CREATE TRIGGER cells_deleted AFTER DELETE ON rows WHEN old.cells IS NOT NULL
+        BEGIN DELETE FROM cells WHERE id = old.cells; END;
+    CREATE TRIGGER cells_replaced AFTER UPDATE OF cells ON rows WHEN old.cells IS NOT NULL
+        BEGIN DELETE FROM cells WHERE id = old.cells; END;
 """
+# Version 1 never read the topic back, so it keeps only its progress, and its rows are rebuilt from the topic.
+FROM_VERSION_1 = "DROP TABLE snapshots; DROP TABLE outbox; DROP TABLE rows;"
 ONE_ROW = "vnode = ? AND part = ? AND row = ?"
 
 
@@ -59,6 +70,14 @@ class Record(NamedTuple):
     value: bytes | None
 
 
+class Comparison(NamedTuple):
+    """The numbers of keys in which the messages that were read back differ from those that were sent."""
+
+    # Their last message is missing or is another one.
+    differing: int
+    unsent: int
+
+
 @dataclass
 class Progress:
     """All that the file has besides rows and messages. Bytes are in hexadecimal."""
@@ -76,6 +95,12 @@ class Progress:
     # A random name of the outbox's contents, and the receipt that Kafka had before any of them was delivered.
     outbox_id: str = ""
     receipt: str = ""
+    # The ID of each topic, and the `Position` up to which each of its partitions has been read back.
+    topic_ids: dict[str, str] = field(default_factory=dict)
+    positions: dict[str, list[Any]] = field(default_factory=dict)
+    verified_at_s: float = 0
+    # The size limit with which rows were skipped.
+    message_bytes_max: int = 0
 
 
 class State:
@@ -110,13 +135,14 @@ class State:
         self.progress = self._load()
 
     def clear(self) -> None:
-        for table in ("rows", "snapshots", "outbox"):
+        for table in ("cells", "rows", "snapshots", "outbox", "sent"):
             self._db.execute(f"DELETE FROM {table}")
 
     def load_topic(self, messages: Iterable[tuple[RowId, bytes, bytes | None]]) -> None:
         """Stores the row, key and hash of the last message of each key, unless that is a tombstone.
 
-        After a key column was renamed, a row has messages under two keys, and Kafka keeps no order between them.
+        After a key column was renamed, a row has messages under two keys, and Kafka keeps no order between them. If it
+        has lost the tombstone, both are live. One is then deleted, and the snapshot corrects the choice.
         """
         self._db.execute("CREATE TEMP TABLE IF NOT EXISTS topic (key PRIMARY KEY, vnode, part, row, hash)")
         values = ((key, *row, digest) for row, key, digest in messages)
@@ -124,7 +150,30 @@ class State:
 
         live = "SELECT vnode, part, row, key, hash, 0, NULL, NULL FROM topic WHERE hash IS NOT NULL"
         self._db.execute(f"REPLACE INTO rows {live}")
+        both = "topic JOIN rows USING (vnode, part, row) WHERE topic.hash IS NOT NULL AND topic.key != rows.key"
+        self._db.execute(f"INSERT INTO outbox SELECT NULL, vnode, part, row, topic.key, NULL, NULL FROM {both}")
         self._db.execute("DROP TABLE topic")
+
+    def compare_sent(self, messages: Iterable[tuple[bytes, bytes | None]]) -> Comparison:
+        """Compares keys and hashes with `sent`. Only a key's last message counts, as compaction may remove others."""
+        self._db.execute("CREATE TEMP TABLE IF NOT EXISTS seen (key PRIMARY KEY, hash) WITHOUT ROWID")
+        self._db.executemany("REPLACE INTO seen VALUES (?, ?)", messages)
+
+        last = "(SELECT key, hash, max(number) FROM sent GROUP BY key) AS last"
+        counts = "count(seen.key), count(CASE WHEN seen.key IS NULL OR seen.hash IS NOT last.hash THEN 1 END)"
+        found, differing = self._db.execute(f"SELECT {counts} FROM {last} LEFT JOIN seen USING (key)").fetchone()
+        [seen] = self._db.execute("SELECT count(*) FROM seen").fetchone()
+        self._db.execute("DELETE FROM seen")
+        return Comparison(differing, seen - found)
+
+    def has_sent(self, key: bytes) -> bool:
+        return self._db.execute("SELECT 1 FROM sent WHERE key = ?", [key]).fetchone() is not None
+
+    def clear_sent(self) -> None:
+        self._db.execute("DELETE FROM sent")
+
+    def count_skipped(self) -> int:
+        return int(self._db.execute("SELECT count(*) FROM rows INDEXED BY skipped WHERE hash = x''").fetchone()[0])
 
     def published(self, row: RowId) -> tuple[bytes, bytes] | None:
         """The key and hash of a row's last message."""
@@ -133,13 +182,14 @@ class State:
 
     def put(self, row: RowId, key: bytes, digest: bytes, expires_at_s: int | None, cells: bytes | None) -> None:
         """Stores a row, and clears its marks."""
-        values = (*row, key, digest, self.progress.generation, expires_at_s, cells)
+        values = (*row, key, digest, self.progress.generation, expires_at_s, self._store(cells))
         self._db.execute("REPLACE INTO rows VALUES (?, ?, ?, ?, ?, ?, ?, ?)", values)
 
     def update(self, row: RowId, digest: bytes, expires_at_s: int | None, cells: bytes | None) -> None:
         """Changes a row, and keeps its marks."""
         changes = "hash = ?, expires_at_s = ?, cells = ?"
-        self._db.execute(f"UPDATE rows SET {changes} WHERE {ONE_ROW}", (digest, expires_at_s, cells, *row))
+        values = (digest, expires_at_s, self._store(cells), *row)
+        self._db.execute(f"UPDATE rows SET {changes} WHERE {ONE_ROW}", values)
 
     def delete(self, row: RowId) -> None:
         self._delete_where(ONE_ROW, row)
@@ -173,17 +223,13 @@ class State:
 
     def next_expired(self, now_s: int) -> tuple[RowId, bytes, bytes] | None:
         """The ID, key and cells of a row in which something has expired. Call `delete_expired` first."""
-        select = "SELECT vnode, part, row, key, cells FROM rows WHERE expires_at_s <= ? LIMIT 1"
-        found = self._db.execute(select, [now_s]).fetchone()
+        columns = "vnode, part, row, key, (SELECT dump FROM cells WHERE id = rows.cells)"
+        found = self._db.execute(f"SELECT {columns} FROM rows WHERE expires_at_s <= ? LIMIT 1", [now_s]).fetchone()
         return (RowId(*found[:3]), found[3], found[4]) if found else None
 
-    def forget_cells(self) -> None:
-        """Leaves the rows that expire in parts to the next snapshot."""
-        rows = "expires_at_s IS NOT NULL AND cells IS NOT NULL"
-        self._db.execute(f"UPDATE rows INDEXED BY expiring SET expires_at_s = NULL, cells = NULL WHERE {rows}")
-
-    def enqueue(self, row: RowId, key: bytes, value: bytes) -> None:
-        self._db.execute("INSERT INTO outbox VALUES (NULL, ?, ?, ?, ?, ?)", (*row, key, value))
+    def enqueue(self, record: Record, digest: bytes | None) -> None:
+        values = (*record.id, record.key, record.value, digest)
+        self._db.execute("INSERT INTO outbox VALUES (NULL, ?, ?, ?, ?, ?, ?)", values)
 
     def has_outbox(self) -> bool:
         return self._db.execute("SELECT 1 FROM outbox LIMIT 1").fetchone() is not None
@@ -191,28 +237,48 @@ class State:
     def outbox(self, after: int) -> Iterator[tuple[int, Record]]:
         """The messages whose numbers are above `after`, in order. Numbers start at 1."""
         found = self._db.execute("SELECT * FROM outbox WHERE number > ? ORDER BY number", [after])
-        for number, vnode, partition, row, key, value in found:
+        for number, vnode, partition, row, key, value, _ in found:
             yield number, Record(RowId(vnode, partition, row), key, value)
 
     def clear_outbox(self) -> None:
+        """Call it once the whole outbox is delivered."""
+        self._db.execute("INSERT INTO sent SELECT NULL, key, hash FROM outbox ORDER BY number")
         self._db.execute("DELETE FROM outbox")
 
+    def _store(self, cells: bytes | None) -> int | None:
+        return None if cells is None else self._db.execute("INSERT INTO cells VALUES (NULL, ?)", [cells]).lastrowid
+
     def _delete_where(self, condition: str, values: tuple[object, ...]) -> None:
-        tombstones = f"INSERT INTO outbox SELECT NULL, vnode, part, row, key, NULL FROM rows WHERE {condition}"
-        if self._db.execute(tombstones, values).rowcount:
-            self._db.execute(f"DELETE FROM rows WHERE {condition}", values)
+        tombstones = f"SELECT NULL, vnode, part, row, key, NULL, NULL FROM rows WHERE {condition} AND hash != x''"
+        self._db.execute(f"INSERT INTO outbox {tombstones}", values)
+        self._db.execute(f"DELETE FROM rows WHERE {condition}", values)
 
     def _prepare(self) -> None:
         self._db.execute("PRAGMA locking_mode = EXCLUSIVE")
         is_new = self._db.execute("SELECT 1 FROM sqlite_master").fetchone() is None
-        found = [self._db.execute(f"PRAGMA {name}").fetchone()[0] for name in ("application_id", "user_version")]
-        if not is_new and found != [APPLICATION_ID, FORMAT_VERSION]:
+        [kind] = self._db.execute("PRAGMA application_id").fetchone()
+        [version] = self._db.execute("PRAGMA user_version").fetchone()
+        if not is_new and (kind != APPLICATION_ID or version not in (1, FORMAT_VERSION)):
             raise ExportError(f"{self.path} is not a state file of this version of trefoil-kafka; name another one")
 
-        settings = [f"synchronous = {SYNCHRONOUS}", "journal_mode = WAL", f"journal_size_limit = {WAL_BYTES_KEPT}"]
-        for setting in [*settings, f"cache_size = -{CACHE_KIB}", "temp_store = FILE"]:
+        # A rebuild's temporary files are as large as this one, and /tmp is often small or in memory.
+        directory = str(self.path.absolute().parent).replace("'", "''")
+        settings = [
+            f"synchronous = {SYNCHRONOUS}",
+            "journal_mode = WAL",
+            f"journal_size_limit = {WAL_BYTES_KEPT}",
+            f"cache_size = -{CACHE_KIB}",
+            "temp_store = FILE",
+            f"temp_store_directory = '{directory}'",
+            f"temp.cache_size = -{CACHE_KIB}",
+            # Without it, REPLACE fires no trigger.
+            "recursive_triggers = ON",
+        ]
+        for setting in settings:
             self._db.execute(f"PRAGMA {setting}")
-        self._db.executescript(TABLES if is_new else "BEGIN EXCLUSIVE; COMMIT")
+
+        changes = TABLES if is_new else FROM_VERSION_1 + TABLES if version == 1 else ""
+        self._db.executescript(f"BEGIN EXCLUSIVE; {changes} COMMIT")
 
     def _load(self) -> Progress:
         found = self._db.execute("SELECT json FROM progress").fetchone()

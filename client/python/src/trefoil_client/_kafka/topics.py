@@ -1,37 +1,32 @@
-"""Creates and checks the topics, and reads their receipts and messages."""
+"""Creates and checks the topics."""
 
-import contextlib
 import time
-from collections.abc import Iterator
+from concurrent.futures import Future, wait
 from dataclasses import dataclass
 from typing import Any
 
-from confluent_kafka import (
-    OFFSET_BEGINNING,
-    Consumer,
-    IsolationLevel,
-    KafkaError,
-    KafkaException,
-    TopicCollection,
-    TopicPartition,
-    murmur2,
-)
+from confluent_kafka import IsolationLevel, KafkaError, KafkaException, TopicCollection, TopicPartition, murmur2
 from confluent_kafka import admin as _admin
 
-from . import header
 from .clients import REQUEST_S, Clients
 from .errors import LOG, ExportError
-from .state import Record
 
 # The module has no complete type annotations.
 admin: Any = _admin
 
 BROKERS_DEFAULT = -1
 POLL_S = 0.1
-# Another part's open transaction blocks the reader until it times out, by default after a minute.
-READ_SILENCE_S_MAX = 300
-READ_QUEUE_KIB = 16 << 10
-NEW_TOPIC = "export into a new topic, or delete this one first"
+# Kafka's default of delete.retention.ms.
+TOMBSTONES_KEPT_MS = 86_400_000
+REPLICAS = 3
+IN_SYNC_REPLICAS = 2
+# The lag lets consumers, and the exporter's own check, see a message before compaction can remove it.
+NEW_CONFIG = {
+    "cleanup.policy": "compact",
+    "unclean.leader.election.enable": "false",
+    "min.compaction.lag.ms": str(3600 * 1000),
+}
+REFUSED_SETTINGS = {KafkaError.POLICY_VIOLATION, KafkaError.INVALID_CONFIG, KafkaError.INVALID_REPLICATION_FACTOR}
 
 
 @dataclass(frozen=True)
@@ -41,6 +36,20 @@ class Topic:
     id: str
     partitions: int
     message_bytes_max: int
+    tombstones_kept_s: float
+    replicas: int
+    in_sync_replicas: int
+    allows_unclean_election: bool
+
+    def warn_if_unsafe(self) -> None:
+        if min(self.replicas, self.in_sync_replicas) < IN_SYNC_REPLICAS or self.allows_unclean_election:
+            LOG.warning(
+                "the topic %s can lose messages when a broker fails; give it %d replicas, min.insync.replicas=%d and "
+                "unclean.leader.election.enable=false",
+                self.name,
+                REPLICAS,
+                IN_SYNC_REPLICAS,
+            )
 
     def partition_of(self, key: bytes) -> int:
         """As Java's producer chooses it, but it stays the same if partitions are added."""
@@ -57,29 +66,35 @@ class Topics:
         with self._clients.explaining(f"describe the topic {name}"):
             try:
                 [answer] = self._admin.describe_topics(TopicCollection([name]), request_timeout=REQUEST_S).values()
-                found = answer.result()
+                found = self._result(answer)
             except KafkaException as error:
                 if error.args[0].code() == KafkaError.UNKNOWN_TOPIC_OR_PART:
                     return None
                 raise
-            finally:
-                # This reports why a connection has failed.
-                self._admin.poll(0)
 
             resource = admin.ConfigResource(admin.ResourceType.TOPIC, name)
-            config = self._admin.describe_configs([resource], request_timeout=REQUEST_S)[resource].result()
+            entries = self._result(self._admin.describe_configs([resource], request_timeout=REQUEST_S)[resource])
+            config = {name: entry.value for name, entry in entries.items()}
 
-        if (policy := config["cleanup.policy"].value) != "compact":
+        if (policy := config["cleanup.policy"]) != "compact":
             problem = f"the topic {name} has cleanup.policy={policy}, with which Kafka would delete rows"
             raise ExportError(f"{problem}; set it to compact, or name a new topic")
-        return Topic(name, str(found.topic_id), len(found.partitions), int(config["max.message.bytes"].value))
+        return Topic(
+            name=name,
+            id=str(found.topic_id),
+            partitions=len(found.partitions),
+            message_bytes_max=int(config["max.message.bytes"]),
+            tombstones_kept_s=int(config.get("delete.retention.ms") or TOMBSTONES_KEPT_MS) / 1000,
+            replicas=min((len(partition.replicas) for partition in found.partitions), default=0),
+            in_sync_replicas=int(config.get("min.insync.replicas") or IN_SYNC_REPLICAS),
+            allows_unclean_election=config.get("unclean.leader.election.enable") == "true",
+        )
 
     def create(self, name: str, partitions: int, config: dict[str, str]) -> Topic:
         """Creates a compacted topic. The number of partitions can be BROKERS_DEFAULT."""
-        topic = admin.NewTopic(name, partitions, config={"cleanup.policy": "compact"} | config)
         with self._clients.explaining(f"create the topic {name}"):
             try:
-                self._admin.create_topics([topic], request_timeout=REQUEST_S)[name].result()
+                self._request_creation(name, partitions, config)
                 LOG.info("created the topic %s", name)
             except KafkaException as error:
                 # Another part was faster.
@@ -99,69 +114,39 @@ class Topics:
                 raise ExportError(f"the topic {name} has not appeared {REQUEST_S} s after its creation; check Kafka")
             time.sleep(POLL_S)
 
-    def receipt(self, topic: Topic) -> str:
-        """The last one that this part has committed, or "" if there is none."""
-        key = self._clients.identity.encode()
-        last = b""
-        for message in self._messages(topic):
-            if message.key() == key:
-                last = message.value() or b""
-        return last.decode(errors="replace")
+    def offsets(self, topic: Topic) -> list[range]:
+        """Those of each partition, even if an open transaction hides the last ones from readers so far."""
+        places = [TopicPartition(topic.name, partition) for partition in range(topic.partitions)]
+        options = {"isolation_level": IsolationLevel.READ_UNCOMMITTED, "request_timeout": REQUEST_S}
+        bounds = []
+        with self._clients.explaining(f"list the offsets of the topic {topic.name}"):
+            for spec in (admin.OffsetSpec.earliest(), admin.OffsetSpec.latest()):
+                answers = self._admin.list_offsets(dict.fromkeys(places, spec), **options)
+                bounds.append({place.partition: self._result(answer).offset for place, answer in answers.items()})
+        return [range(bounds[0][partition], bounds[1][partition]) for partition in range(topic.partitions)]
 
-    def read(self, topic: Topic, origin: header.Header, vnodes: range) -> Iterator[Record]:
-        """The committed messages of some vnodes. It fails at any that this export cannot have written."""
-        for message in self._messages(topic):
-            key = message.key()
-            row = origin.decode(dict(message.headers() or ()).get(header.NAME) or b"")
-            if row is None or key is None:
-                raise ExportError(
-                    f"the topic {topic.name} has messages of another program, table, format, key type or number of "
-                    f"vnodes, which this export cannot replace; {NEW_TOPIC}"
-                )
-            if message.partition() != topic.partition_of(key):
-                raise ExportError(f"the topic {topic.name} has gained partitions, which moves its keys; {NEW_TOPIC}")
-            if row.vnode in vnodes:
-                yield Record(row, key, message.value())
+    def _request_creation(self, name: str, partitions: int, config: dict[str, str]) -> None:
+        """The brokers' default is often one replica, so it asks for more if there are enough brokers."""
+        brokers = len(self._result(self._admin.describe_cluster(request_timeout=REQUEST_S)).nodes)
+        replicas = min(brokers, REPLICAS)
+        safe = NEW_CONFIG | ({"min.insync.replicas": str(IN_SYNC_REPLICAS)} if replicas == REPLICAS else {})
 
-    def _messages(self, topic: Topic) -> Iterator[Any]:
-        with self._clients.explaining(f"read the topic {topic.name}"), self._consumer() as consumer:
-            ends = self._ends(topic)
-            consumer.assign([TopicPartition(topic.name, partition, OFFSET_BEGINNING) for partition in ends])
+        # A hosted service may refuse these settings, and has safe ones of its own.
+        choices = [(replicas, safe), (BROKERS_DEFAULT, {"cleanup.policy": "compact"})]
+        for choice in choices:
+            topic = admin.NewTopic(name, partitions, choice[0], config=choice[1] | config)
+            try:
+                self._result(self._admin.create_topics([topic], request_timeout=REQUEST_S)[name])
+                return
+            except KafkaException as error:
+                if error.args[0].code() not in REFUSED_SETTINGS or choice is choices[-1]:
+                    raise
+                LOG.warning("Kafka refuses the settings of %s, which gets its defaults: %s", name, error.args[0].str())
 
-            deadline = time.monotonic() + READ_SILENCE_S_MAX
-            while ends:
-                message = consumer.poll(POLL_S)
-                if message is None:
-                    if time.monotonic() > deadline:
-                        raise KafkaException(KafkaError(KafkaError._TIMED_OUT, "no message has arrived in time"))
-                    continue
-
-                deadline = time.monotonic() + READ_SILENCE_S_MAX
-                error = message.error()
-                if error is None:
-                    yield message
-                elif error.code() != KafkaError._PARTITION_EOF:
-                    raise KafkaException(error)
-
-                partition = message.partition()
-                if partition in ends and message.offset() >= ends[partition]:
-                    del ends[partition]
-
-    def _ends(self, topic: Topic) -> dict[int, int]:
-        """The end of each partition that has messages, even if an open transaction hides it from readers so far."""
-        latest = admin.OffsetSpec.latest()
-        wanted = {TopicPartition(topic.name, partition): latest for partition in range(topic.partitions)}
-        level = IsolationLevel.READ_UNCOMMITTED
-        answers = self._admin.list_offsets(wanted, isolation_level=level, request_timeout=REQUEST_S)
-        return {place.partition: end for place, answer in answers.items() if (end := answer.result().offset)}
-
-    def _consumer(self) -> contextlib.closing[Any]:
-        fixed = {
-            "auto.offset.reset": "earliest",
-            "enable.auto.commit": False,
-            "enable.partition.eof": True,
-            "group.id": self._clients.identity,
-            "isolation.level": "read_committed",
-        }
-        defaults = {"queued.max.messages.kbytes": READ_QUEUE_KIB, "fetch.queue.backoff.ms": 10}
-        return contextlib.closing(self._clients.create(Consumer, defaults, fixed))
+    def _result(self, answer: Future[Any]) -> Any:
+        """Polling renews the login's token, and reports why a connection has failed."""
+        while True:
+            is_done = wait([answer], POLL_S).done
+            self._admin.poll(0)
+            if is_done:
+                return answer.result()

@@ -42,6 +42,7 @@ pub(super) struct Encoder<'a> {
     next_column: Option<ColumnId>,
     vnode: Vnode,
     pub(super) has_ordered_keys: bool,
+    pub(super) omits_large_values: bool,
     pub(super) events: Vec<ChangeEvent>,
     /// The encoded size of the events.
     pub(super) bytes: usize,
@@ -85,6 +86,7 @@ impl<'a> Encoder<'a> {
             next_column,
             vnode,
             has_ordered_keys: false,
+            omits_large_values: false,
             events: Vec::new(),
             bytes: 0,
         }
@@ -307,8 +309,27 @@ impl<'a> Encoder<'a> {
         Ok(ChangeEvent { kind: kind.into(), vnode: self.vnode.0, values, ordered, ..ChangeEvent::default() })
     }
 
-    fn push(&mut self, partition: &PartitionKey, event: ChangeEvent) -> Result<(), Status> {
-        let bytes = event.encoded_len();
+    /// Replaces the largest values outside the primary key with null, until the event fits.
+    fn omit_large_values(&self, event: &mut ChangeEvent) {
+        let key_columns = self.table.partition_key().count() + self.clustering.len();
+        let mut by_size: Vec<usize> = (key_columns..event.values.len()).collect();
+        by_size.sort_by_cached_key(|index| event.values[*index].encoded_len());
+
+        while event.encoded_len() > EVENT_BYTES_MAX
+            && let Some(index) = by_size.pop()
+        {
+            event.values[index] = null();
+            event.element_expiries.retain(|expiries| expiries.column as usize != index);
+            event.omitted_columns.push(index as u32);
+        }
+    }
+
+    fn push(&mut self, partition: &PartitionKey, mut event: ChangeEvent) -> Result<(), Status> {
+        let mut bytes = event.encoded_len();
+        if bytes > EVENT_BYTES_MAX && self.omits_large_values {
+            self.omit_large_values(&mut event);
+            bytes = event.encoded_len();
+        }
         if bytes > EVENT_BYTES_MAX {
             return Err(Status::failed_precondition(format!(
                 "a row of {bytes} bytes in {} of table {} exceeds the {EVENT_BYTES_MAX} bytes of an event; \

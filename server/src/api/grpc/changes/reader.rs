@@ -40,6 +40,7 @@ pub(super) struct TableReader {
     view: ChangeView,
     form: ValueForm,
     has_ordered_keys: bool,
+    omits_large_values: bool,
     unfinished: Arc<Unfinished>,
     memory: ChangeMemory,
     slots: Arc<ReadSlots>,
@@ -74,6 +75,7 @@ impl TableReader {
             view: request.view(),
             form: request.value_form(),
             has_ordered_keys: request.ordered_keys,
+            omits_large_values: request.omit_large_values,
             unfinished: Arc::default(),
             memory,
             slots,
@@ -242,6 +244,7 @@ impl TableReader {
         let next_column = read.state.next_column(read.table).filter(|_| !omits_unknown);
         let mut encoder = Encoder::new(&table.table, next_column, self.form, read.vnode);
         encoder.has_ordered_keys = self.has_ordered_keys;
+        encoder.omits_large_values = self.omits_large_values;
         encoder
     }
 }
