@@ -10,6 +10,7 @@ const FILES: &[&str] = &[
     "trefoil/v1/errors.proto",
     "trefoil/v1/schema.proto",
     "trefoil/v1/cql.proto",
+    "trefoil/v1/query.proto",
     "trefoil/v1/data.proto",
     "trefoil/v1/routing.proto",
     "trefoil/v1/changes.proto",

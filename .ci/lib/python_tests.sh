@@ -25,6 +25,10 @@ python_test() {
     cql_jaeger.py) hash micromamba 2>/dev/null || missing=micromamba ;;
     cql_one_address.py) can_make_network || missing="iproute2, and root or user namespaces" ;;
     prometheus.py) { provide promtool install_prometheus && hash prometheus; } || missing="prometheus and promtool" ;;
+    stock_queries.py)
+        arguments=(typescript)
+        if has_java; then arguments+=(java); else skip "the Java recipe" "needs a JDK and Maven"; fi
+        ;;
     container.py | real_hosts.py) can_make_hosts || missing=$HOSTS_NEED ;;
     esac
 

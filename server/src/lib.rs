@@ -67,6 +67,8 @@ mod systemd;
 #[doc(hidden)]
 pub mod version;
 
+#[doc(hidden)]
+pub use api::grpc::request_memory;
 pub use compat::{backup, birth, ceiling, http, peer_rpc, restore, service};
 
 #[cfg(test)]

@@ -122,6 +122,7 @@ mod plant;
 mod ports;
 mod process;
 mod proxy;
+mod queries;
 mod recipes;
 mod regions;
 mod releases;

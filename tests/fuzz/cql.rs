@@ -88,6 +88,23 @@ pub fn statement_samples() -> Vec<Vec<u8>> {
     STATEMENTS.iter().map(|text| [text.as_bytes(), &values].concat()).collect()
 }
 
+pub fn plain_json_sample() -> Vec<u8> {
+    ROW.replace("0xcafe", "yv4=").replace(r#"\"Zip\""#, "Zip").into()
+}
+
+/// A value that is read from JSON must be written so that it is read back unchanged.
+pub fn plain_json(data: &[u8]) {
+    let Ok(document) = json::plain::parse(&String::from_utf8_lossy(data)) else { return };
+    for column in &CLUSTER.table(TABLE).expect("the table exists").columns {
+        let Ok(value) = json::plain::value(&column.ty, &document[&*column.name]) else { continue };
+
+        let mut text = String::new();
+        json::plain::write_row(&mut text, [("v", &column.ty, value.as_ref())].into_iter()).expect("a valid value");
+        let again = json::plain::parse(&text).and_then(|row| json::plain::value(&column.ty, &row["v"]));
+        assert_eq!(again.expect("what it wrote itself"), value, "{text}");
+    }
+}
+
 /// Prepares a statement, and runs it as far as that needs no storage.
 pub fn cql_statement(data: &[u8]) {
     let mut pieces = data.split(|byte| *byte == SEPARATOR);

@@ -137,6 +137,8 @@ fn samples(target: &str) -> Vec<Vec<u8>> {
         "cql_statement" => targets::language::statement_samples(),
         "cql_frame" => targets::language::frame_samples(),
         "paging_state" => paging_states(),
+        "plain_json" => vec![targets::language::plain_json_sample()],
+        "request_memory" => [requests("read_request"), requests("write_request")].concat(),
         "pipe_message" => vec![pipe_message()],
         "audit_message" => audit_messages(),
         "peer_batch" => batches::samples(),
@@ -474,9 +476,7 @@ fn every_decoder_has_a_target() {
 }
 
 /// Sources that only call decoders of others, or are the reader itself that all of them use.
-const ELSEWHERE: [&str; 23] = [
-    // Walks a request with the readers of prost, and builds nothing from it.
-    "server/src/api/grpc/middleware/methods.rs",
+const ELSEWHERE: [&str; 22] = [
     "src/archive/batches.rs",
     "src/codec/row/select.rs",
     "src/codec/varint.rs",

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use prost::Message;
 use trefoil::codec::mutation::decode_mutation;
+use trefoil::coordinator::PagingState;
 use trefoil::model::{PartitionKey, Stamp};
 use trefoil_proto::{convert, v1};
 
@@ -16,6 +17,20 @@ pub fn pipe_message(data: &[u8]) {
         assert_eq!(again.encoded(), written.encoded());
     }
     let _ = v1::PipeResponse::from_encoded(bytes(data)).decode();
+}
+
+/// The estimate must not refuse a request that the decoder accepts.
+pub fn request_memory(data: &[u8]) {
+    let accepted = [
+        ("Data/Batch", v1::BatchRequest::decode(data).is_ok()),
+        ("Data/Mutate", v1::MutateRequest::decode(data).is_ok()),
+        ("Data/Read", v1::ReadRequest::decode(data).is_ok()),
+        ("Cql/Execute", v1::ExecuteRequest::decode(data).is_ok()),
+    ];
+    for (method, is_accepted) in accepted {
+        let estimate = trefoil_server::request_memory(&format!("/trefoil.v1.{method}"), data);
+        assert!(estimate.is_some() || !is_accepted, "{method}");
+    }
 }
 
 pub fn read_request(data: &[u8]) {
@@ -64,5 +79,16 @@ pub fn peer_read(data: &[u8]) {
         && let Ok((page, _)) = convert::peer::page(page)
     {
         entry(&page.entries);
+    }
+}
+
+/// As it is, and under a right checksum.
+pub fn paging_state(data: &[u8]) {
+    let sealed = [data, &crc32fast::hash(data).to_le_bytes()].concat();
+    let fingerprint = data.get(1..9).map_or(0, |bytes| u64::from_le_bytes(bytes.try_into().expect("eight")));
+    for state in [bytes(data), sealed.into()] {
+        if let Ok(decoded) = PagingState::decode(&state, fingerprint) {
+            assert_eq!(decoded.encode(fingerprint), state, "accepted, and not as it is written");
+        }
     }
 }

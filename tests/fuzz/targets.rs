@@ -18,7 +18,7 @@ use trefoil::codec::position::{put_position, read_position};
 use trefoil::codec::varint::Reader;
 use trefoil::codec::{CheckedRecord, EncodedRow, Record};
 use trefoil::commitlog::{CommitLog, LogOptions, Position, SEGMENT_BYTES_MIN};
-use trefoil::coordinator::{PagingState, PlainRows, read_repair};
+use trefoil::coordinator::{PlainRows, read_repair};
 use trefoil::hints::HintLog;
 use trefoil::metadata::{self, ClusterState, Entry, Refusal};
 use trefoil::model::{
@@ -81,11 +81,14 @@ pub use stream::stream_message;
 
 #[path = "cql.rs"]
 pub mod language;
-pub use language::{cql_frame, cql_statement};
+pub use language::{cql_frame, cql_statement, plain_json};
 
 #[path = "requests.rs"]
 mod requests;
-pub use requests::{increment_request, peer_read, pipe_message, read_request, schema_request, write_request};
+pub use requests::{
+    increment_request, paging_state, peer_read, pipe_message, read_request, request_memory, schema_request,
+    write_request,
+};
 
 // It lies beside this file, whoever has this file for a module.
 #[path = "server.rs"]
@@ -194,6 +197,8 @@ pub const TARGETS: &[Decoder] = &[
     ("cql_frame", &["server/cql/src/native/framing.rs", "server/cql/src/native/request.rs"], cql_frame),
     ("paging_state", &["src/coordinator/paging.rs"], paging_state),
     ("pipe_message", &["proto/src/sequence.rs"], pipe_message),
+    ("request_memory", &["server/src/api/grpc/middleware/methods.rs"], request_memory),
+    ("plain_json", &["server/cql/src/json/plain.rs"], plain_json),
     ("read_request", &["proto/src/convert/read.rs", "proto/src/convert/key.rs"], read_request),
     ("write_request", &["proto/src/convert/mutation.rs", "proto/src/convert/value.rs"], write_request),
     ("schema_request", &["proto/src/convert/schema.rs"], schema_request),
@@ -584,15 +589,4 @@ pub fn cql_text(data: &[u8]) {
     let run = trefoil::ddl::dry_run(&script, &CLUSTER, &Default::default(), new_id, |_, _| Ok(()));
     assert!(run.problems.iter().all(|problem| !problem.message.contains(char::is_control)));
     assert_eq!(ClusterState::decode(run.state.encode().into()).expect("a valid state"), run.state);
-}
-
-/// As it is, and under a right checksum.
-pub fn paging_state(data: &[u8]) {
-    let sealed = [data, &crc32fast::hash(data).to_le_bytes()].concat();
-    let fingerprint = data.get(1..9).map_or(0, |bytes| u64::from_le_bytes(bytes.try_into().expect("eight")));
-    for state in [bytes(data), sealed.into()] {
-        if let Ok(decoded) = PagingState::decode(&state, fingerprint) {
-            assert_eq!(decoded.encode(fingerprint), state, "accepted, and not as it is written");
-        }
-    }
 }

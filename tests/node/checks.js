@@ -1,4 +1,4 @@
-// Checks the Node.js recipe of docs/grpc.md, which tests/python/stock_tls.py saves beside this file as main.mjs.
+// Checks main.mjs; tests/python/stock_tls.py runs it.
 // The arguments are a command that kills one of the three nodes.
 
 import assert from "node:assert/strict";

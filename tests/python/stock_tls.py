@@ -1,4 +1,4 @@
-"""Runs the programs of docs/grpc.md against `trefoild dev --tls`, by certificate and by password.
+"""Runs the programs of docs/grpc.md that use typed values against `trefoild dev --tls`, by certificate and by password.
 
 The arguments choose among `python`, `go` and `node`; the default is all. Node.js also runs tests/node/checks.js.
 """
@@ -67,11 +67,15 @@ def build_go(directory):
     return [directory / "main"]
 
 
-def build_node(directory):
-    project(directory, "Node.js", "js", "main.mjs")
+def install_node_packages(directory):
     shutil.copytree(ROOT / "tests/node", directory, dirs_exist_ok=True)
     options = ["--prefer-offline", "--ignore-scripts", "--no-audit", "--no-fund", "--no-update-notifier"]
     must(["npm", "ci", *options], directory)
+
+
+def build_node(directory):
+    install_node_packages(directory)
+    (directory / "proto").symlink_to(ROOT / "proto")
     return ["node", directory / "main.mjs"]
 
 

@@ -160,6 +160,16 @@ pub fn check_is_cell(column: &Column) -> Result<(), Invalid> {
     }
 }
 
+/// The name of the unit, if `timestamp` is about the time `now` in milliseconds or in seconds.
+pub(super) fn coarser_unit(timestamp: Timestamp, now: Stamp) -> Option<&'static str> {
+    let is_near = |us: i64| us.abs_diff(now.0) <= TIMESTAMP_AHEAD_MAX_US.unsigned_abs();
+    if is_near(timestamp.0) {
+        return None;
+    }
+    let units = [(1_000, "milliseconds"), (1_000_000, "seconds")];
+    units.into_iter().find(|(factor, _)| is_near(timestamp.0.saturating_mul(*factor))).map(|(_, name)| name)
+}
+
 struct Builder<'a> {
     context: &'a WriteContext<'a>,
     now_s: i64,
@@ -287,9 +297,13 @@ impl Builder<'_> {
             )));
         }
         if timestamp.0 < stamp.saturating_sub(i64::from(lateness_s) * 1_000_000) {
+            let advice = match coarser_unit(timestamp, self.context.stamp) {
+                Some(unit) => format!("it is in {unit}, but must be in microseconds"),
+                None => "older writes need a table WITH timestamps = 'any'".to_owned(),
+            };
             return Err(Invalid::new(format!(
                 "timestamp {} µs is more than the table's lateness of {lateness_s} s behind the clock ({stamp} µs); \
-                 older writes need a table WITH timestamps = 'any'",
+                 {advice}",
                 timestamp.0
             )));
         }

@@ -71,10 +71,10 @@ impl<H: Host> Context<'_, H> {
         changes::check_long_elements(self.state, context.table, &changes)?;
 
         let now_s = catch_up.wall_us(context.stamp).div_euclid(1_000_000);
-        let far_ahead = far_ahead_warning(context, &changes);
+        let wrong_unit = unit_warning(context, &changes);
         let mutation = changes::build(context, now_s, key, changes)?;
         let mut warnings = self.host.check_mutation(&mutation, context.table)?;
-        warnings.extend(far_ahead);
+        warnings.extend(wrong_unit);
         Ok((mutation, warnings))
     }
 
@@ -103,20 +103,28 @@ fn check_catch_up(catch_up: CatchUp, context: &WriteContext<'_>, changes: &[Chan
     )))
 }
 
-/// Warns of a timestamp so far ahead that only a table with `timestamps = 'any'` accepts it.
-fn far_ahead_warning(context: &WriteContext<'_>, changes: &[Change]) -> Option<String> {
+/// Warns of a timestamp that is probably not in microseconds, which only a table with `timestamps = 'any'` accepts.
+fn unit_warning(context: &WriteContext<'_>, changes: &[Change]) -> Option<String> {
     let options = &context.table.options;
     if options.timestamps == Timestamps::Bounded || options.purge_by == PurgeBy::DeletionTime {
         return None;
     }
-    let latest = changes.iter().map(|change| change.timestamp.unwrap_or(context.timestamp())).max()?;
-    (latest.0 > context.stamp.0.saturating_add(TIMESTAMP_AHEAD_MAX_US)).then(|| {
-        format!(
+
+    let mut timestamps = changes.iter().map(|change| change.timestamp.unwrap_or(context.timestamp()));
+    let latest = timestamps.clone().max()?;
+    if latest.0 > context.stamp.0.saturating_add(TIMESTAMP_AHEAD_MAX_US) {
+        return Some(format!(
             "timestamp {} µs is more than three days ahead of the clock; until then, ordinary writes cannot overwrite \
              or delete this data",
             latest.0
-        )
-    })
+        ));
+    }
+
+    let unit = timestamps.find_map(|timestamp| changes::coarser_unit(timestamp, context.stamp))?;
+    Some(format!(
+        "the timestamp is the current time in {unit} instead of microseconds, so this write has no effect on data that \
+         has an ordinary timestamp"
+    ))
 }
 
 /// The id of a request that has none. No node issues a timestamp twice.

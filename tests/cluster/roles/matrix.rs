@@ -45,6 +45,7 @@ fn cells() -> Vec<(&'static str, Vec<u8>, &'static str)> {
     let describe = v1::DescribeRequest { keyspace: "app".to_owned(), table: "kv".to_owned() };
     let resume = v1::HintsRequest { action: v1::HintsAction::Resume.into(), ..Default::default() };
     let accept = v1::RebuildRequest { action: v1::RebuildAction::AcceptLoss.into(), ..Default::default() };
+    let query = |text: &str| v1::QueryRequest { text: text.to_owned(), ..Default::default() }.encode_to_vec();
     let execute = |text: &str| v1::ExecuteRequest { text: text.to_owned(), ..Default::default() }.encode_to_vec();
     let prepare = v1::PrepareRequest { text: "SELECT * FROM app.kv".to_owned(), ..Default::default() };
     let rewind = v1::PartitionRewindRequest { table: table(), ..Default::default() };
@@ -59,6 +60,8 @@ fn cells() -> Vec<(&'static str, Vec<u8>, &'static str)> {
         ("Revert/Run", v1::RevertRequest { table: table(), ..Default::default() }.encode_to_vec(), ""),
         ("Cql/Execute", execute("SELECT * FROM app.kv"), "read"),
         ("Cql/Execute", execute("DELETE FROM app.kv WHERE k = -1"), "write"),
+        ("Queries/Query", query("SELECT * FROM app.kv"), "read"),
+        ("Queries/Query", query("DELETE FROM app.kv WHERE k = -1"), "write"),
         ("Statements/ExecuteIdempotent", execute("SELECT * FROM app.kv"), "read"),
         ("Statements/ExecuteStream", execute("SELECT * FROM app.kv"), "read"),
         ("Cql/Execute", batched.encode_to_vec(), "write"),

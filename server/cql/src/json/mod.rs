@@ -1,7 +1,10 @@
 //! JSON as Cassandra reads and writes it: SELECT JSON, INSERT JSON, `to_json` and `from_json`.
 //!
 //! A name in a document stands for its lower-case form, unless it is enclosed in double quotes of its own.
+//! [`plain`] is a second dialect, for applications.
 
+#[doc(hidden)]
+pub mod plain;
 mod read;
 mod write;
 
@@ -9,3 +12,10 @@ pub(crate) use read::from_json;
 pub use read::{VALUES_MAX, columns, from_text};
 pub(crate) use write::to_json;
 pub use write::{display, row};
+
+/// The dialects differ in their scalars and names. Collections have the same form in both.
+#[derive(Clone, Copy, PartialEq)]
+enum Dialect {
+    Cassandra,
+    Plain,
+}

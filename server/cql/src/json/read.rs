@@ -6,6 +6,7 @@ use bytes::Bytes;
 use serde_json::{Deserializer, Map, Value as Json};
 use trefoil::model::{ColumnId, Table, Type};
 
+use super::{Dialect, plain};
 use crate::values::{Checked, Number, assemble, text};
 use crate::{Error, Result};
 
@@ -22,27 +23,32 @@ pub fn columns(document: &[u8], table: &Table) -> Result<Vec<(ColumnId, Option<B
         let unknown = || Error::invalid(format!("the JSON names a column {name}, which table {} lacks", table.name));
         let column = table.column(&name).ok_or_else(unknown)?;
         let invalid = |reason| Error::invalid(format!("invalid JSON for {name} of type {}: {reason}", column.ty));
-        Ok((column.id, value(&column.ty, json).map_err(invalid)?))
+        Ok((column.id, value(Dialect::Cassandra, &column.ty, json).map_err(invalid)?))
     };
     by_name(&members).into_iter().map(column).collect()
 }
 
 /// The value that `text` stands for as a JSON string: a scalar without quotes, or the document of any other value.
 pub fn from_text(ty: &Type, text: &str) -> Result<Bytes> {
-    from_string(ty, text).map_err(Error::invalid)
+    from_string(Dialect::Cassandra, ty, text).map_err(Error::invalid)
 }
 
 pub(crate) fn from_json(ty: &Type, document: &[u8]) -> Checked<Option<Bytes>> {
-    value(ty, &parse(document)?)
+    value(Dialect::Cassandra, ty, &parse(document)?)
 }
 
 /// Parses a document. As in Cassandra, anything after the first value is ignored.
 fn parse(document: &[u8]) -> Checked<Json> {
+    check_size(document)?;
+    let first = Deserializer::from_slice(document).into_iter().next().ok_or("the JSON document is empty")?;
+    first.map_err(|error| format!("the text is not JSON: {error}"))
+}
+
+pub(super) fn check_size(document: &[u8]) -> Checked<()> {
     if document.len() > VALUES_MAX && count_values(document) > VALUES_MAX {
         return Err(format!("a JSON document can have at most {VALUES_MAX} values"));
     }
-    let first = Deserializer::from_slice(document).into_iter().next().ok_or("the JSON document is empty")?;
-    first.map_err(|error| format!("the text is not JSON: {error}"))
+    Ok(())
 }
 
 /// Counts the values of a document without parsing it: every value but the outermost follows a comma or an opening
@@ -70,24 +76,30 @@ fn by_name(members: &Map<String, Json>) -> BTreeMap<String, &Json> {
     members.iter().map(|(key, json)| (name(key), json)).collect()
 }
 
-fn value(ty: &Type, json: &Json) -> Checked<Option<Bytes>> {
+pub(super) fn value(dialect: Dialect, ty: &Type, json: &Json) -> Checked<Option<Bytes>> {
     match json {
         Json::Null => Ok(None),
-        Json::String(text) => from_string(ty, text).map(Some),
-        _ if ty.is_scalar() => scalar(ty, json).map(Some),
-        _ => composite(ty, json).map(Some),
+        Json::String(text) => from_string(dialect, ty, text).map(Some),
+        _ if ty.is_scalar() => scalar(dialect, ty, json).map(Some),
+        _ => composite(dialect, ty, json).map(Some),
     }
 }
 
 /// Every value may be given as a string, and the keys of a map must be.
-fn from_string(ty: &Type, text: &str) -> Checked<Bytes> {
-    if ty.is_scalar() { text::parse(ty, text) } else { composite(ty, &parse(text.as_bytes())?) }
+fn from_string(dialect: Dialect, ty: &Type, text: &str) -> Checked<Bytes> {
+    match dialect {
+        _ if !ty.is_scalar() => composite(dialect, ty, &parse(text.as_bytes())?),
+        Dialect::Cassandra => text::parse(ty, text),
+        Dialect::Plain => plain::read_string(ty, text),
+    }
 }
 
-fn scalar(ty: &Type, json: &Json) -> Checked<Bytes> {
+fn scalar(dialect: Dialect, ty: &Type, json: &Json) -> Checked<Bytes> {
     let number = match (json, ty) {
         (Json::Bool(value), Type::Boolean) => return Ok(Bytes::copy_from_slice(&[u8::from(*value)])),
+        (Json::Number(number), _) if dialect == Dialect::Plain => return plain::read_number(ty, number.as_str()),
         (Json::Number(number), _) => number.as_str(),
+        (_, Type::Blob) if dialect == Dialect::Plain => return Err("expected a string in base64".to_owned()),
         _ => return Err(format!("{} is no value of type {ty}", kind(json))),
     };
 
@@ -102,7 +114,8 @@ fn scalar(ty: &Type, json: &Json) -> Checked<Bytes> {
     }
 }
 
-fn composite(ty: &Type, json: &Json) -> Checked<Bytes> {
+fn composite(dialect: Dialect, ty: &Type, json: &Json) -> Checked<Bytes> {
+    let value = |ty: &Type, json: &Json| value(dialect, ty, json);
     let parts = match (ty, json) {
         (Type::Tuple(types), Json::Array(elements)) if elements.len() != types.len() => {
             return Err(format!("{ty} needs {} elements, not {}", types.len(), elements.len()));
@@ -112,12 +125,17 @@ fn composite(ty: &Type, json: &Json) -> Checked<Bytes> {
             elements.iter().enumerate().map(element).collect::<Checked<_>>()?
         }
         (Type::Map { key, value: inner, .. }, Json::Object(members)) => {
-            let pairs = members.iter().flat_map(|(name, json)| [from_string(key, name).map(Some), value(inner, json)]);
+            let pairs =
+                members.iter().flat_map(|(name, json)| [from_string(dialect, key, name).map(Some), value(inner, json)]);
             pairs.collect::<Checked<_>>()?
         }
         (Type::User { definition, .. }, Json::Object(members)) => {
             let mut fields = vec![None; definition.fields.len()];
-            for (name, json) in by_name(members) {
+            let named = match dialect {
+                Dialect::Cassandra => by_name(members),
+                Dialect::Plain => members.iter().map(|(name, json)| (name.clone(), json)).collect(),
+            };
+            for (name, json) in named {
                 let at = definition.position(&name).ok_or_else(|| format!("type {ty} has no field {name}"))?;
                 fields[at] = value(&definition.fields[at].ty, json)?;
             }

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use trefoil::model::Type;
 use trefoil::model::value::parts;
 
+use super::{Dialect, plain};
 use crate::values::{Checked, is_numeric, temporal, text};
 use crate::{Error, Result};
 
@@ -14,8 +15,12 @@ const ROW_USUAL_BYTES: usize = 128;
 /// The document of one row of a SELECT JSON, from the name, type and value of each column.
 pub fn row<'a>(columns: impl Iterator<Item = (&'a str, &'a Type, Option<&'a Bytes>)>) -> Result<Bytes> {
     let mut out = String::with_capacity(ROW_USUAL_BYTES);
-    object(&mut out, columns).map_err(|reason| Error::invalid(format!("cannot print a row as JSON: {reason}")))?;
+    object(Dialect::Cassandra, &mut out, columns).map_err(unprintable)?;
     Ok(out.into())
+}
+
+pub(super) fn unprintable(reason: String) -> Error {
+    Error::invalid(format!("cannot print a row as JSON: {reason}"))
 }
 
 /// Formats one value for display: a scalar as CAST prints it, and any other as JSON.
@@ -27,49 +32,54 @@ pub fn display(ty: &Type, bytes: &Bytes) -> Result<String> {
 
 pub(crate) fn to_json(ty: &Type, bytes: Option<&Bytes>) -> Checked<String> {
     let mut out = String::new();
-    value(&mut out, ty, bytes)?;
+    value(Dialect::Cassandra, &mut out, ty, bytes)?;
     Ok(out)
 }
 
-fn value(out: &mut String, ty: &Type, bytes: Option<&Bytes>) -> Checked<()> {
+fn value(dialect: Dialect, out: &mut String, ty: &Type, bytes: Option<&Bytes>) -> Checked<()> {
     let Some(bytes) = bytes else {
         out.push_str("null");
         return Ok(());
     };
     if ty.is_scalar() {
-        return scalar(out, ty, bytes);
+        return scalar(dialect, out, ty, bytes);
     }
 
     let parts = parts(ty, bytes).map_err(|error| error.to_string())?;
     let part = |at: usize| parts.get(at).and_then(Option::as_ref);
     match ty {
         Type::User { definition, .. } => {
-            object(out, definition.fields.iter().enumerate().map(|(at, field)| (&*field.name, &field.ty, part(at))))
+            let fields = definition.fields.iter().enumerate();
+            object(dialect, out, fields.map(|(at, field)| (&*field.name, &field.ty, part(at))))
         }
         Type::Map { key, value: inner, .. } => joined(out, ['{', '}'], parts.chunks_exact(2), |out, pair| {
-            let key = to_json(key, pair[0].as_ref())?;
-            if key.starts_with('"') {
-                out.push_str(&key)
+            let mut name = String::new();
+            value(dialect, &mut name, key, pair[0].as_ref())?;
+            if name.starts_with('"') {
+                out.push_str(&name)
             } else {
-                string(out, &key)
+                string(out, &name)
             }
             out.push_str(": ");
-            value(out, inner, pair[1].as_ref())
+            value(dialect, out, inner, pair[1].as_ref())
         }),
         _ => {
             let elements = (0..parts.len()).filter_map(|at| Some((ty.part(at)?, part(at))));
-            joined(out, ['[', ']'], elements, |out, (ty, element)| value(out, ty, element))
+            joined(out, ['[', ']'], elements, |out, (ty, element)| value(dialect, out, ty, element))
         }
     }
 }
 
-fn scalar(out: &mut String, ty: &Type, bytes: &Bytes) -> Checked<()> {
+fn scalar(dialect: Dialect, out: &mut String, ty: &Type, bytes: &Bytes) -> Checked<()> {
     if let Type::Text | Type::Ascii = ty {
         string(out, str::from_utf8(bytes).map_err(|error| error.to_string())?);
         return Ok(());
     }
 
     // No other type has characters to escape.
+    if dialect == Dialect::Plain {
+        return plain::write_scalar(out, ty, bytes);
+    }
     let is_quoted = bytes.is_empty() || !(is_numeric(ty) || matches!(ty, Type::Boolean));
     let quote = if is_quoted { "\"" } else { "" };
     out.push_str(quote);
@@ -79,26 +89,35 @@ fn scalar(out: &mut String, ty: &Type, bytes: &Bytes) -> Checked<()> {
         _ => _ = text::write(out, ty, bytes)?,
     }
 
-    if matches!(ty, Type::Float | Type::Double) && matches!(&out[start..], "NaN" | "Infinity" | "-Infinity") {
+    if matches!(ty, Type::Float | Type::Double) && is_special(&out[start..]) {
         out.replace_range(start.., "null");
     }
     out.push_str(quote);
     Ok(())
 }
 
-fn object<'a>(out: &mut String, members: impl Iterator<Item = (&'a str, &'a Type, Option<&'a Bytes>)>) -> Checked<()> {
+/// Whether this is the text of a floating-point number for which JSON has none.
+pub(super) fn is_special(number: &str) -> bool {
+    matches!(number, "NaN" | "Infinity" | "-Infinity")
+}
+
+pub(super) fn object<'a>(
+    dialect: Dialect,
+    out: &mut String,
+    members: impl Iterator<Item = (&'a str, &'a Type, Option<&'a Bytes>)>,
+) -> Checked<()> {
     joined(out, ['{', '}'], members, |out, (name, ty, bytes)| {
         if name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_')) {
             out.push('"');
             out.push_str(name);
             out.push('"');
-        } else if name.to_lowercase() == name {
+        } else if dialect == Dialect::Plain || name.to_lowercase() == name {
             string(out, name)
         } else {
             string(out, &format!("\"{name}\""))
         }
         out.push_str(": ");
-        value(out, ty, bytes)
+        value(dialect, out, ty, bytes)
     })
 }
 

@@ -44,6 +44,12 @@ pub fn name(number: u16) -> &'static str {
     NAMES.get(usize::from(number)).copied().unwrap_or("UNKNOWN")
 }
 
+/// The number of the level with this name, in any case.
+#[doc(hidden)]
+pub fn named(text: &str) -> Option<u16> {
+    (ANY..=number(Consistency::LocalOne)).find(|number| name(*number).eq_ignore_ascii_case(text))
+}
+
 /// The number of a serial level.
 pub fn serial_number(level: SerialLevel) -> u16 {
     match level {

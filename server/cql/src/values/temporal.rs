@@ -136,6 +136,12 @@ fn print_clock(seconds: i64) -> String {
     format!("{:02}:{:02}:{:02}", seconds / 3_600, seconds / 60 % 60, seconds % 60)
 }
 
+/// `2011-02-03T04:05:06.789Z`, with a sign for the years before 0.
+pub(crate) fn print_iso_timestamp(ms: i64) -> String {
+    let time_ms = ms.rem_euclid(DAY_MS);
+    format!("{}T{}.{:03}Z", print_date(ms.div_euclid(DAY_MS)), print_clock(time_ms / 1_000), time_ms % 1_000)
+}
+
 /// `2011-02-03T04:05:06.789Z`, with `separator` for the T. As in Cassandra, years BC are printed without a sign.
 pub(crate) fn print_timestamp(ms: i64, separator: char) -> String {
     let date = Date::from_days(ms.div_euclid(DAY_MS));

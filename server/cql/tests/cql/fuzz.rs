@@ -25,6 +25,15 @@ fn samples_are_accepted() {
 }
 
 #[test]
+fn values_survive_plain_json() {
+    run(targets::plain_json, |rng| {
+        let mut document = targets::plain_json_sample();
+        damage(&mut document, rng);
+        document
+    });
+}
+
+#[test]
 fn mutated_statements_never_panic() {
     let samples = targets::statement_samples();
     let words = |text: &[u8]| text.split(|byte| *byte == b' ').map(<[u8]>::to_vec).collect::<Vec<_>>();

@@ -43,6 +43,7 @@ use trefoil_proto::v1::instant_restore_server::InstantRestoreServer;
 use trefoil_proto::v1::join_tokens_server::JoinTokensServer;
 use trefoil_proto::v1::limits_server::LimitsServer;
 use trefoil_proto::v1::partition_rewind_server::PartitionRewindServer;
+use trefoil_proto::v1::queries_server::QueriesServer;
 use trefoil_proto::v1::region_salvage_server::RegionSalvageServer;
 use trefoil_proto::v1::repair_server::RepairServer;
 use trefoil_proto::v1::restore_server::RestoreServer;
@@ -73,6 +74,7 @@ use backups::{backup, drill, instant_restore, partition_rewind, region_salvage, 
 use data::cql;
 use diagnosis::{events, history, tables, top, traces, workload};
 pub(crate) use health::HealthService;
+pub use middleware::methods::request_memory;
 use middleware::{buffers, cluster_check, guard};
 use operations::{clock, cluster, limits, repair, ring, routing, schema, settings, upgrade};
 use security::{certificates, join, roles};
@@ -83,6 +85,7 @@ const SERVICES: &[&str] = &[
     "trefoil.v1.Schema",
     "trefoil.v1.Cql",
     "trefoil.v1.Statements",
+    "trefoil.v1.Queries",
     "trefoil.v1.Routing",
     "trefoil.v1.Changes",
     "trefoil.v1.Cluster",
@@ -151,6 +154,7 @@ pub(crate) fn routes(
         .add_service(limited!(DataServer::new(data.clone())))
         .add_service(limited!(SchemaServer::new(schema::SchemaService(admin.clone()))))
         .add_service(limited!(StatementsServer::new(cql.clone())))
+        .add_service(limited!(QueriesServer::new(cql.clone())))
         .add_service(limited!(RoutingServer::new(routing::RoutingService(admin.topology.clone()))))
         .add_service(limited!(CqlServer::new(cql)))
         .add_service(limited!(ChangesServer::new(changes)))

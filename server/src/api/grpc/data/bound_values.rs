@@ -1,10 +1,11 @@
-//! Converts the values of an Execute to the bytes that its statement expects.
+//! Converts the values of an Execute or a Query to the bytes that its statement expects.
 //!
 //! Unlike the service `Data`, Execute also accepts the nearest form that a client can write without knowing the exact
 //! type: text for any type, any number for a numeric type, and a list for a set or a tuple.
 
 use std::collections::{BTreeMap, HashSet};
 
+use serde_json::Value as Json;
 use trefoil::model::Type;
 use trefoil_cql::execution::{BoundValue, ColumnSpec};
 use trefoil_cql::statement::Statement;
@@ -25,7 +26,31 @@ pub(in crate::api::grpc) fn convert(statement: &Statement, given: BatchedStateme
     if !values.is_empty() || !unset.is_empty() {
         return Err(Error::invalid("the request has both positional and named values; use one kind"));
     }
-    by_name(&statement.variables, match_names(&statement.variables, named_values)?)
+    by_name(&statement.variables, match_names(&statement.variables, named_values)?, |variable, value| {
+        bind(variable, value.clone())
+    })
+}
+
+/// One value for each variable of `statement`, from a JSON array or object. An empty document holds no values.
+pub(super) fn from_json(statement: &Statement, document: &str) -> Result<Vec<BoundValue>> {
+    let variables = &statement.variables;
+    let parsed = if document.is_empty() { Ok(Json::Array(Vec::new())) } else { json::plain::parse(document) };
+    match parsed.map_err(|error| Error::invalid(format!("invalid values: {}", error.message)))? {
+        Json::Array(values) => {
+            statement.check_value_count(values.len())?;
+            variables.iter().zip(&values).map(|(variable, value)| bind_json(variable, value)).collect()
+        }
+        Json::Object(named) => by_name(variables, match_names(variables, named)?, bind_json),
+        _ => Err(Error::invalid("values must be a JSON array or object, even for one bind marker")),
+    }
+}
+
+fn bind_json(variable: &ColumnSpec, value: &Json) -> Result<BoundValue> {
+    json::plain::value(&variable.ty, value).map(BoundValue::from).map_err(|error| invalid(variable, &error.message))
+}
+
+fn invalid(ColumnSpec { name, ty, .. }: &ColumnSpec, reason: &str) -> Error {
+    Error::invalid(format!("invalid value for {name} of type {ty}: {reason}"))
 }
 
 fn by_position(statement: &Statement, values: Vec<Value>, unset: Vec<u32>) -> Result<Vec<BoundValue>> {
@@ -45,7 +70,7 @@ fn by_position(statement: &Statement, values: Vec<Value>, unset: Vec<u32>) -> Re
 }
 
 /// Matches each named value to the name of its markers. CQL converts an unquoted name to lower case.
-fn match_names(variables: &[ColumnSpec], named: BTreeMap<String, Value>) -> Result<BTreeMap<&str, Value>> {
+fn match_names<V>(variables: &[ColumnSpec], named: impl IntoIterator<Item = (String, V)>) -> Result<BTreeMap<&str, V>> {
     let markers: HashSet<&str> = variables.iter().map(|variable| variable.name.as_str()).collect();
 
     let mut matched = BTreeMap::new();
@@ -66,7 +91,11 @@ fn match_names(variables: &[ColumnSpec], named: BTreeMap<String, Value>) -> Resu
     Ok(matched)
 }
 
-fn by_name(variables: &[ColumnSpec], named: BTreeMap<&str, Value>) -> Result<Vec<BoundValue>> {
+fn by_name<V>(
+    variables: &[ColumnSpec],
+    named: BTreeMap<&str, V>,
+    bind: impl Fn(&ColumnSpec, &V) -> Result<BoundValue>,
+) -> Result<Vec<BoundValue>> {
     // A name may stand for thousands of markers, which must share the memory of its value.
     let mut converted: BTreeMap<&str, Vec<(&Type, BoundValue)>> = BTreeMap::new();
     let mut bound = Vec::with_capacity(variables.len());
@@ -87,7 +116,7 @@ fn by_name(variables: &[ColumnSpec], named: BTreeMap<&str, Value>) -> Result<Vec
                 )));
             }
             None => {
-                let value = bind(variable, value.clone())?;
+                let value = bind(variable, value)?;
                 known.push((&variable.ty, value.clone()));
                 value
             }
@@ -112,8 +141,9 @@ fn has_raw_bytes(value: &Value) -> bool {
     }
 }
 
-fn bind(ColumnSpec { name, ty, .. }: &ColumnSpec, mut value: Value) -> Result<BoundValue> {
-    let invalid = |reason: String| Error::invalid(format!("invalid value for {name} of type {ty}: {reason}"));
+fn bind(variable: &ColumnSpec, mut value: Value) -> Result<BoundValue> {
+    let ty = &variable.ty;
+    let invalid = |reason: String| invalid(variable, &reason);
     coerce(&mut value, ty).map_err(|error| invalid(error.message))?;
     match (value.kind, ty) {
         // The plan validates it.

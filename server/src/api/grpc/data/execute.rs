@@ -8,7 +8,6 @@ use bytes::Bytes;
 use tokio::sync::Semaphore;
 use trefoil::metadata::Level;
 use trefoil::model::{Stamp, Timestamp};
-use trefoil_cql::execution::Options;
 use trefoil_cql::native::{Parameters, consistency};
 use trefoil_cql::syntax::BatchKind;
 use trefoil_cql::{Error, ErrorKind, Result};
@@ -19,6 +18,7 @@ use trefoil_proto::{REQUEST_ID_BYTES_MAX, v1};
 use super::bound_values;
 use super::restriction::Accepts;
 use crate::api::statements::{Bound, Dispatcher, Prepared, retyped, unprepared};
+use crate::coordinate::Shared;
 use crate::coordinate::cql::{GrpcReply, Reply, Work, encode_columns, encode_error};
 use crate::coordinate::traceparent::TraceParent;
 use crate::coordinate::workload::Shaped;
@@ -116,10 +116,7 @@ impl Executor {
         reply.form = v1::RowForm::try_from(request.row_form).map_err(unknown_form)?;
         reply.packs_rows = request.packs_rows && reply.form == v1::RowForm::Raw;
 
-        let length = request.request_id.len();
-        if length > REQUEST_ID_BYTES_MAX {
-            return Err(Error::invalid(format!("request_id has {length} bytes; the limit is {REQUEST_ID_BYTES_MAX}")));
-        }
+        check_request_id(&request.request_id)?;
         reply.request_id = request.request_id.clone();
 
         let single = v1::BatchedStatement {
@@ -140,9 +137,7 @@ impl Executor {
             }
         };
 
-        if let Bound::Data(_, options, _) | Bound::Admin(_, options, _) = &mut bound {
-            adjust(options, Stamp(request.observed_stamp), reply.timeout);
-        }
+        adjust(&mut bound, Stamp(request.observed_stamp), reply.timeout);
         Ok(bound)
     }
 
@@ -210,12 +205,10 @@ impl Executor {
             return Err(Error::invalid(format!("default_timestamp_us must be above {}", i64::MIN)));
         }
 
-        let limits = &self.dispatcher.shared().limits;
-        let page_rows = if request.page_rows == 0 { limits.page_rows_default } else { request.page_rows };
         Ok(Parameters {
             consistency: serial(request.serial_read)?.unwrap_or(consistency::number(level)),
             serial_consistency: serial(request.serial_consistency)?,
-            page_size: (!request.unpaged).then_some(page_rows.min(PAGE_ROWS_MAX)),
+            page_size: (!request.unpaged).then(|| page_size(self.dispatcher.shared(), request.page_rows)),
             paging_state: Some(request.paging_state.clone()).filter(|state| !state.is_empty()),
             timestamp: request.default_timestamp_us.map(Timestamp),
             keyspace: named(&request.keyspace),
@@ -264,12 +257,26 @@ impl Executor {
     }
 }
 
+pub(super) fn check_request_id(id: &[u8]) -> Result<()> {
+    let length = id.len();
+    if length > REQUEST_ID_BYTES_MAX {
+        return Err(Error::invalid(format!("request_id has {length} bytes; the limit is {REQUEST_ID_BYTES_MAX}")));
+    }
+    Ok(())
+}
+
+/// The page size for a request's `page_rows`.
+pub(super) fn page_size(shared: &Shared, page_rows: u32) -> u32 {
+    if page_rows == 0 { shared.limits.page_rows_default } else { page_rows }.min(PAGE_ROWS_MAX)
+}
+
 fn in_batch(error: Error, index: usize) -> Error {
     Error::new(error.kind, format!("statement {} of the batch: {}", index + 1, error.message))
 }
 
 /// Sets the options that the native protocol lacks.
-fn adjust(options: &mut Options, observed: Stamp, timeout: Option<Duration>) {
+pub(super) fn adjust(bound: &mut Bound, observed: Stamp, timeout: Option<Duration>) {
+    let (Bound::Data(_, options, _) | Bound::Admin(_, options, _)) = bound else { return };
     options.observed = options.observed.max(observed);
     options.full_page_bytes = options.full_page_bytes.min(options.page_bytes as usize).min(FULL_PAGE_BYTES_MAX);
     if let Some(timeout) = timeout {
@@ -277,6 +284,6 @@ fn adjust(options: &mut Options, observed: Stamp, timeout: Option<Duration>) {
     }
 }
 
-fn named(keyspace: &str) -> Option<&str> {
+pub(super) fn named(keyspace: &str) -> Option<&str> {
     Some(keyspace).filter(|name| !name.is_empty())
 }

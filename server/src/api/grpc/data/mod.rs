@@ -1,7 +1,8 @@
 //! The service `Data`: every call becomes operations of the lane.
 //!
 //! `cql` and `statements` are the services for CQL text. All three run statements through `execute`, which converts
-//! their `bound_values` and applies the method's `restriction`. `headers` reads the options of a call.
+//! their `bound_values` and applies the method's `restriction`. `queries` is the service for CQL with JSON, and
+//! `query_result` converts its rows. `headers` reads the options of a call.
 //!
 //! **Invariant:** a caller that disconnects only discards the destination of its answer. An operation that has started
 //! belongs to the lane, which finishes it (B073).
@@ -11,6 +12,8 @@ pub(super) mod cql;
 mod execute;
 mod headers;
 pub(super) mod pipe_route;
+mod queries;
+mod query_result;
 mod restriction;
 mod statements;
 

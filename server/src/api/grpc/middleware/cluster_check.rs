@@ -22,9 +22,7 @@ async fn check(State(cluster): State<Uuid>, request: Request, next: Next) -> Res
     let Some(wanted) = request.headers().get(CLUSTER_HEADER).cloned() else { return next.run(request).await };
     if let Some(error) = refusal(&wanted, cluster) {
         let mut response: Response = error.into_status().into_http();
-        if stock_retries::is_retry(request.headers()) {
-            stock_retries::forget_outcome(response.headers_mut());
-        }
+        stock_retries::report_outcome(response.headers_mut(), stock_retries::is_retry(request.headers()));
         return response;
     }
 

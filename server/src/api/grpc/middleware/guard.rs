@@ -43,9 +43,7 @@ pub(in crate::api::grpc) fn open<T>(request: tonic::Request<T>) -> Result<(Arc<C
 async fn guard(State(auth): State<Arc<Auth>>, request: Request, next: Next) -> Response {
     let is_retry = stock_retries::is_retry(request.headers());
     let mut response = admit(auth, request, next).await.unwrap_or_else(Status::into_http);
-    if is_retry {
-        stock_retries::forget_outcome(response.headers_mut());
-    }
+    stock_retries::report_outcome(response.headers_mut(), is_retry);
     response
 }
 

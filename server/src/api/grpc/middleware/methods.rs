@@ -58,6 +58,11 @@ impl Method {
     }
 }
 
+/// The estimate for a request to the method at `path`; `None` if it is malformed, or there is no such method.
+pub fn request_memory(path: &str, request: &[u8]) -> Option<usize> {
+    Method::of(path)?.decoded_bytes(request)
+}
+
 impl Api {
     fn describe() -> Api {
         let files = FileDescriptorSet::decode(FILE_DESCRIPTOR_SET).expect("the build has written the descriptors").file;

@@ -7,4 +7,4 @@ pub(super) mod guard;
 pub(super) mod messages;
 pub(super) mod methods;
 mod rules;
-mod stock_retries;
+pub(super) mod stock_retries;

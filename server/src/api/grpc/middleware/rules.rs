@@ -45,6 +45,7 @@ const RULES: &[Rule] = &[
     plain("trefoil.v1.Data/ConditionalWrite", Need::PerObject),
     // As above. Statements about the schema or roles are checked and audited like the calls that do the same.
     plain("trefoil.v1.Cql/Execute", Need::PerObject),
+    plain("trefoil.v1.Queries/Query", Need::PerObject),
     plain("trefoil.v1.Statements/ExecuteIdempotent", Need::PerObject),
     plain("trefoil.v1.Statements/ExecuteStream", Need::PerObject).stream(),
     // `read` on the table, for as long as the call lasts.
