@@ -1,4 +1,4 @@
-"""Runs the Go client's tests, and follows docs/go.md in fresh modules: both installations and both programs."""
+"""Runs the Go client's tests, and follows docs/go.md in fresh modules: both installations and all programs."""
 
 import json
 import os
@@ -23,6 +23,38 @@ ENVIRONMENT = {
     "PATH": f"{BINARIES.absolute()}{os.pathsep}{os.environ['PATH']}",
     "TREFOILD": "",
 }
+
+# Follows the manual's `relay`. The application deletes each message at once, and the relay is off meanwhile.
+OUTBOX_TEST = """
+func TestOutbox(t *testing.T) {
+    db := trefoiltest.Start(t, trefoiltest.Options{Schema: []string{"schema.cql", "outbox.cql"}}).Connect(t)
+    published := map[string]bool{}
+    var saved []byte
+    follow := func(isDone func() bool) {
+        ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+        defer cancel()
+        publish := func(body string) error { published[body] = true; return nil }
+        err := relay(ctx, db, saved, publish, func(cursor []byte) {
+            if saved = cursor; isDone() {
+                cancel()
+            }
+        })
+        if !isDone() {
+            t.Fatalf("%d of 100 messages: %v", len(published), err)
+        }
+    }
+
+    follow(func() bool { return saved != nil })
+    for id := range 100 {
+        _, inserted := db.Exec(t.Context(), "INSERT INTO app.outbox (id, body) VALUES (?, ?)", id, fmt.Sprint(id))
+        _, deleted := db.Exec(t.Context(), "DELETE FROM app.outbox WHERE id = ?", id)
+        if inserted != nil || deleted != nil {
+            t.Fatal(inserted, deleted)
+        }
+    }
+    follow(func() bool { return len(published) == 100 })
+}
+"""
 
 
 def run(script: str, directory: Path, **variables: str) -> str:
@@ -84,6 +116,14 @@ def install(commands: str, module: Path, checkout: Path, cache: Path, endpoint: 
     assert output == "Ada [admin]", output
 
 
+def write_outbox_test(module: Path) -> None:
+    [relay] = blocks("go.md", "Relay an outbox", "go")
+    ours = [f"{HOST}/trefoil.git/client/go/{name}" for name in ("trefoil", "trefoiltest")]
+    imports = "".join(f'import "{path}"\n' for path in ["context", "fmt", "log", "testing", "time", *ours])
+    (module / "outbox_test.go").write_text(f"package main\n{imports}{relay}{OUTBOX_TEST}")
+    (module / "outbox.cql").write_text(*blocks("go.md", "Relay an outbox", "sql"))
+
+
 def follow_manual(directory: Path, cache: Path) -> None:
     from_git, from_package = blocks("go.md", "Install", "sh")
     schema = directory / "schema.cql"
@@ -97,7 +137,8 @@ def follow_manual(directory: Path, cache: Path) -> None:
 
     shutil.copy(schema, module)
     (module / "main_test.go").write_text(*blocks("go.md", "Test your application", "go"))
-    assert "--- PASS" in run("go test -v -vet=off -timeout=5m", module, GOPROXY="off")
+    write_outbox_test(module)
+    assert run("go test -v -vet=off -timeout=5m", module, GOPROXY="off").count("--- PASS") == 2
 
 
 def main() -> None:

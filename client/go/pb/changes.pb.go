@@ -234,8 +234,9 @@ type ChangesRequest struct {
 	Consumer string `protobuf:"bytes,8,opt,name=consumer,proto3" json:"consumer,omitempty"`
 	// How values are encoded.
 	ValueForm ValueForm `protobuf:"varint,9,opt,name=value_form,json=valueForm,proto3,enum=trefoil.v1.ValueForm" json:"value_form,omitempty"`
-	// Deliver only writes, for an audit trail or an outbox. ChangeBatch.gaps replaces all resets and snapshots. Implies
-	// `skip_snapshot`. Nodes of version 0.1.1 ignore it.
+	// ChangeBatch.gaps replaces all resets and snapshots. Implies `skip_snapshot`. Nodes of version 0.1.1 ignore it.
+	// An audit trail or an outbox also needs CHANGE_VIEW_MUTATIONS: the view of rows skips values that were overwritten
+	// or deleted before it read them, and the node warns of that.
 	HistoryOnly bool `protobuf:"varint,10,opt,name=history_only,json=historyOnly,proto3" json:"history_only,omitempty"`
 	// Set ChangeEvent.ordered. Nodes of version 0.1.1 ignore it.
 	OrderedKeys bool `protobuf:"varint,11,opt,name=ordered_keys,json=orderedKeys,proto3" json:"ordered_keys,omitempty"`
@@ -383,7 +384,9 @@ type ChangeBatch struct {
 	// The vnodes whose snapshot is complete after these events, and was not before.
 	CompletedSnapshots []uint32 `protobuf:"varint,8,rep,packed,name=completed_snapshots,json=completedSnapshots,proto3" json:"completed_snapshots,omitempty"`
 	// With `history_only`: the vnodes in which rows may have changed without an event.
-	Gaps          []*ChangeGap `protobuf:"bytes,9,rep,name=gaps,proto3" json:"gaps,omitempty"`
+	Gaps []*ChangeGap `protobuf:"bytes,9,rep,name=gaps,proto3" json:"gaps,omitempty"`
+	// Warnings about the request, for people. Set only in the first batch of a call.
+	Warnings      []string `protobuf:"bytes,10,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -477,6 +480,13 @@ func (x *ChangeBatch) GetCompletedSnapshots() []uint32 {
 func (x *ChangeBatch) GetGaps() []*ChangeGap {
 	if x != nil {
 		return x.Gaps
+	}
+	return nil
+}
+
+func (x *ChangeBatch) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
 	}
 	return nil
 }
@@ -1006,7 +1016,7 @@ const file_trefoil_v1_changes_proto_rawDesc = "" +
 	"\fhistory_only\x18\n" +
 	" \x01(\bR\vhistoryOnly\x12!\n" +
 	"\fordered_keys\x18\v \x01(\bR\vorderedKeys\x12*\n" +
-	"\x11omit_large_values\x18\f \x01(\bR\x0fomitLargeValues\"\x89\x03\n" +
+	"\x11omit_large_values\x18\f \x01(\bR\x0fomitLargeValues\"\xa5\x03\n" +
 	"\vChangeBatch\x120\n" +
 	"\x06schema\x18\x01 \x01(\v2\x18.trefoil.v1.ChangeSchemaR\x06schema\x12/\n" +
 	"\x06events\x18\x02 \x03(\v2\x17.trefoil.v1.ChangeEventR\x06events\x12\x16\n" +
@@ -1017,7 +1027,9 @@ const file_trefoil_v1_changes_proto_rawDesc = "" +
 	"\rstarted_at_us\x18\x06 \x01(\x12R\vstartedAtUs\x12.\n" +
 	"\x13followed_through_us\x18\a \x01(\x12R\x11followedThroughUs\x12/\n" +
 	"\x13completed_snapshots\x18\b \x03(\rR\x12completedSnapshots\x12)\n" +
-	"\x04gaps\x18\t \x03(\v2\x15.trefoil.v1.ChangeGapR\x04gaps\"R\n" +
+	"\x04gaps\x18\t \x03(\v2\x15.trefoil.v1.ChangeGapR\x04gaps\x12\x1a\n" +
+	"\bwarnings\x18\n" +
+	" \x03(\tR\bwarnings\"R\n" +
 	"\tChangeGap\x12\x14\n" +
 	"\x05vnode\x18\x01 \x01(\rR\x05vnode\x12/\n" +
 	"\x06reason\x18\x02 \x01(\x0e2\x17.trefoil.v1.ResetReasonR\x06reason\"\xe5\x01\n" +

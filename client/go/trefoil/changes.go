@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"log/slog"
 	"math"
 	"slices"
 	"strings"
@@ -54,9 +55,11 @@ type ChangeOptions struct {
 	EarlierCursors [][]byte
 	// SkipSnapshot starts a stream without a cursor at the writes that begin after its first cursor has arrived.
 	SkipSnapshot bool
-	// HistoryOnly delivers only writes, for an audit trail or an outbox: gaps replace all resets and snapshots, so it
-	// needs [Client.DetailedChanges]. It implies SkipSnapshot. Nodes of version 0.1.1 still send the later resets and
-	// their snapshots.
+	// HistoryOnly makes gaps replace all resets and snapshots, so it needs [Client.DetailedChanges]. It implies
+	// SkipSnapshot. Nodes of version 0.1.1 still send the later resets and their snapshots.
+	//
+	// An audit trail or an outbox also needs [MutationsView]. The default view skips values that were overwritten or
+	// deleted before it read them, and the node warns of that.
 	HistoryOnly bool
 	// Parts consumers divide the table, and Part is the number of this one, from 0.
 	Part, Parts int
@@ -199,6 +202,9 @@ func (s *changeStream) follow(node *transport.Node) (failure *transport.Failure,
 			return false
 		}
 
+		for _, warning := range message.Warnings {
+			s.relayWarning(warning)
+		}
 		if batch.Cursor != nil {
 			s.request.Cursors = [][]byte{slices.Clone(batch.Cursor)}
 			if cursors++; cursors >= recoveryCursors && !isStalled {
@@ -243,6 +249,15 @@ func (s *changeStream) name() string {
 func (s *changeStream) warn(format string, args ...any) {
 	if report := s.client.onWarning; report != nil {
 		report(s.ctx, s.name()+" "+fmt.Sprintf(format, args...))
+	}
+}
+
+// relayWarning reports a node's warning about the request. It may mean lost events, so it is never dropped.
+func (s *changeStream) relayWarning(warning string) {
+	if report := s.client.onWarning; report != nil {
+		report(s.ctx, warning)
+	} else {
+		slog.WarnContext(s.ctx, "trefoil: "+warning)
 	}
 }
 

@@ -58,7 +58,8 @@ type Config struct {
 	AllowPlaintextPassword bool
 
 	// OnWarning receives each warning of the server, in the goroutine and with the context of its request. It also
-	// receives the failures that a change stream retries.
+	// receives the failures that a change stream retries. If it is nil, the server's warnings about a change stream go
+	// to the default logger of log/slog.
 	OnWarning func(ctx context.Context, warning string)
 	// TracerProvider replaces OpenTelemetry's global provider.
 	TracerProvider trace.TracerProvider

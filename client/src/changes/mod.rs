@@ -86,8 +86,11 @@ impl Changes {
         self
     }
 
-    /// Delivers only writes, for an audit trail or an outbox: [`ChangeBatch::gaps`] replaces all resets and snapshots.
-    /// Implies [`Changes::skip_snapshot`]. Nodes of version 0.1.1 still send the later resets and their snapshots.
+    /// Makes [`ChangeBatch::gaps`] replace all resets and snapshots. Implies [`Changes::skip_snapshot`]. Nodes of
+    /// version 0.1.1 still send the later resets and their snapshots.
+    ///
+    /// An audit trail or an outbox also needs [`ChangeView::Mutations`]. The default view skips values that were
+    /// overwritten or deleted before it read them, and the node warns of that in [`ChangeBatch::warnings`].
     pub fn history_only(mut self) -> Changes {
         self.request.history_only = true;
         self.skip_snapshot()

@@ -10,6 +10,7 @@ mod replacement;
 mod secured;
 mod slow_sink;
 mod stalled;
+mod warnings;
 
 use std::ops::Range;
 

@@ -330,6 +330,7 @@ impl Feed {
             followed_through_us: self.gateway.followed_through().0,
             completed_snapshots: notices.completed.into_iter().map(|vnode| vnode.0).collect(),
             gaps: notices.gaps.into_iter().map(|(vnode, reason)| batch::gap(vnode, reason)).collect(),
+            warnings: Vec::new(),
         }
     }
 }

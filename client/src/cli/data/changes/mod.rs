@@ -65,7 +65,7 @@ pub struct Changes {
     /// Without a saved cursor, omit the rows that exist already
     #[arg(long)]
     skip_snapshot: bool,
-    /// Deliver only writes, with a notice of each gap in place of a reset and its snapshot
+    /// Report a gap in place of each reset and its snapshot; an audit trail or an outbox also needs --view mutations
     #[arg(long)]
     history_only: bool,
     /// This consumer's name in the status and the metrics [default: the role]

@@ -144,7 +144,13 @@ impl ChangesService {
         if let Some(position) = feed.position() {
             consumer.resume(position.0);
         }
-        Ok(Delivery { feed, reader, memory, consumer, account, backlog, sender })
+
+        let warning = warning(request);
+        if let Some(warning) = &warning {
+            // Clients of version 0.1.2 do not show it.
+            tracing::warn!(consumer = request.consumer, "{warning}");
+        }
+        Ok(Delivery { feed, reader, memory, consumer, account, backlog, sender, warning })
     }
 
     fn find_table(&self, request: &v1::ChangesRequest) -> Result<TableId, Status> {
@@ -179,6 +185,8 @@ struct Delivery {
     account: Arc<Account>,
     backlog: Arc<Mutex<Backlog>>,
     sender: mpsc::Sender<Unsent>,
+    /// The warning for the first batch.
+    warning: Option<String>,
 }
 
 impl Delivery {
@@ -205,10 +213,11 @@ impl Delivery {
             };
             let Ok(slot) = slot else { return consumer_gone() };
 
-            let batch = match self.feed.next().await {
+            let mut batch = match self.feed.next().await {
                 Ok(batch) => batch,
                 Err(status) => return status,
             };
+            batch.warnings.extend(self.warning.take());
             self.consumer.advance(&batch, self.feed.snapshots_left());
             self.reader.free_abandoned();
 
@@ -235,6 +244,17 @@ fn validate(request: &v1::ChangesRequest) -> Result<(), Status> {
         return Ok(());
     };
     Err(invalid(reason))
+}
+
+/// Warns of a request that is valid, but does not deliver the history that it seems to ask for.
+fn warning(request: &v1::ChangesRequest) -> Option<String> {
+    let v1::ChangesRequest { keyspace, table, .. } = request;
+    (request.history_only && request.view() == ChangeView::Rows).then(|| {
+        format!(
+            "{keyspace}.{table}: a history-only stream with the view `rows` skips values that are overwritten or \
+             deleted before it reads them; an audit trail or an outbox needs the view `mutations`"
+        )
+    })
 }
 
 fn invalid(reason: String) -> Status {
