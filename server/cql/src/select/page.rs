@@ -477,7 +477,9 @@ impl Page {
 
         let mut warnings = Vec::new();
         if options.paging_state.is_none() {
-            warnings = select.warnings(self.is_looked_up, matches!(self.scope.targets[..], [Target::Partition(_), ..]));
+            // An empty range has no target, and reads nothing.
+            let is_cheap = self.is_looked_up || self.scope.targets.is_empty();
+            warnings = select.warnings(is_cheap, matches!(self.scope.targets[..], [Target::Partition(_), ..]));
             warnings.extend(self.caveat.map(|it| format!("{}.{}: {it}", select.keyspace(), select.table().name)));
         }
 

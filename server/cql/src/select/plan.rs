@@ -247,8 +247,8 @@ impl Select {
         }
     }
 
-    /// Warnings about the result or the cost of the statement.
-    pub(super) fn warnings(&self, is_looked_up: bool, names_partitions: bool) -> Vec<String> {
+    /// Warnings about the result or the cost of the statement. It `is_cheap` if it reads by an index, or nothing.
+    pub(super) fn warnings(&self, is_cheap: bool, names_partitions: bool) -> Vec<String> {
         let restrictions = &self.restrictions;
         let is_grouped = !matches!(self.grouping, Grouping::None);
         let is_for_ann = |column: usize| {
@@ -264,7 +264,7 @@ impl Select {
              index; omit it to match other spellings, or write IN instead of = to avoid this warning"
         } else if restrictions.uses_index() && restrictions.restricted_columns().any(is_for_ann) {
             "the index on a vector serves only ANN OF; this condition on it is tested on every row"
-        } else if self.system.is_some() || is_looked_up {
+        } else if self.system.is_some() || is_cheap {
             return Vec::new();
         } else if restrictions.uses_index() && restrictions.is_scan() && !names_partitions {
             "this query scans the table, because an index needs cluster level 3 and a value of at most 64 KiB"

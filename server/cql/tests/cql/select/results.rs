@@ -94,6 +94,9 @@ fn costly_queries_warn() {
     assert!(warnings("SELECT count(*) FROM t").contains("whole table"));
     assert_eq!(warnings("SELECT count(*) FROM t WHERE k = 0 AND v = 1"), "");
     bench.searches = true;
-    let rows = bench.execute("SELECT * FROM t WHERE v = 1", bench.options(Vec::new())).unwrap().unwrap();
-    assert!(rows.warnings.is_empty());
+    for range in ["", "AND token(k) > 5 AND token(k) < 3", "AND g > 5 AND g < 3 ALLOW FILTERING"] {
+        let text = format!("SELECT * FROM t WHERE v = 1 {range}");
+        let rows = bench.execute(&text, bench.options(Vec::new())).unwrap().unwrap();
+        assert!(rows.warnings.is_empty(), "{text}: {:?}", rows.warnings);
+    }
 }
