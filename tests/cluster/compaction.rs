@@ -170,6 +170,42 @@ async fn a_compaction_under_way_shows_its_progress() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_table_that_is_dropped_or_truncated_before_its_compaction_logs_no_error() {
+    let mut cluster = Cluster::prepare(1, Settings::default());
+    cluster.node(1).add_settings("[compaction]\nmib_per_s = 1\nthreads = 1\n");
+    cluster.begin().await;
+    let door = cluster.door(1);
+    door.apply(BIG).await.unwrap();
+    door.apply("CREATE TABLE app.dropped (k int PRIMARY KEY)").await.unwrap();
+    door.apply("CREATE TABLE app.truncated (k int PRIMARY KEY)").await.unwrap();
+    for file in 0..2 {
+        for partition in 0..6 {
+            write_big(&door, 6 * file + partition, None).await;
+        }
+        door.write(1, file, All).await.unwrap();
+        door.flush(1).await;
+    }
+
+    // The requests wait in this order, while `big` occupies the only thread.
+    let mut client = ClusterClient::new(door.channel());
+    for name in ["big", "dropped", "truncated", "kv"] {
+        let table = big().map(|big| TableRef { name: name.to_owned(), ..big });
+        answer(client.compact(timed(CompactRequest { table, nodes: vec![1] })).await).unwrap();
+    }
+    for statement in ["DROP TABLE app.dropped", "TRUNCATE app.truncated", "DROP TABLE app.big"] {
+        door.apply(statement).await.unwrap();
+    }
+
+    until("the last request is done", async || match files(&compaction(&door).await[..1]) {
+        one if one == [1] => Ok(()),
+        more => Err(format!("{more:?} files")),
+    })
+    .await;
+    let log = cluster.node(1).log();
+    assert!(!log.contains("a compaction failed"), "{log}");
+}
+
 /// What is written without a time to live has that of its table, as it is then; what has expired so leaves the files.
 #[tokio::test(flavor = "multi_thread")]
 async fn rows_expire_by_the_default_of_their_table_and_leave_its_files() {

@@ -144,7 +144,11 @@ impl Pool {
 
             let requested = self.requested.lock().pop_front_if(|_| number < self.threads);
             if let Some(table) = requested {
-                self.store.compact_table(table, self.trusted.now_s(), self)?;
+                match self.store.compact_table(table, self.trusted.now_s(), self) {
+                    // The table was dropped or truncated while the request waited.
+                    Err(Error::UnknownTable { .. }) => {}
+                    compacted => compacted?,
+                }
             } else if !self.is_wanted(number) || !self.store.compact_next(self.trusted.now_s(), self)? {
                 break;
             }
