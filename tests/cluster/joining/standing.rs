@@ -66,6 +66,9 @@ async fn a_token_that_expires_is_announced_until_it_is_revoked() {
         warns(&cluster, expected).await;
     }
 
+    cluster.token(3_600, 5).await;
+    warns(&cluster, Some("expired at")).await;
+
     operate(&cluster, &format!("token revoke {}", token["id"].as_str().unwrap())).await;
     warns(&cluster, None).await;
 }

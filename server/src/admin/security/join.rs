@@ -17,7 +17,6 @@ use trefoil::unstable::cold::ColdSort;
 use trefoil_proto::v1;
 
 use super::certificates::seen_certificates;
-use super::standing_token::is_standing;
 use crate::admin::commit::applied_everywhere;
 use crate::admin::schema;
 use crate::auth::{Auth, Call};
@@ -146,7 +145,7 @@ impl JoinAdmin {
             if !role.is_empty() && record.created_by == role && state.check_token(token, now()).is_ok() {
                 let revoked = self.change_joins(JoinChange::RevokeToken { token: *token }).await;
                 revoked.map_err(|error| schema::refused(error, &state))?;
-                if is_standing(record) {
+                if record.is_standing() {
                     tracing::warn!(
                         token = token.id(),
                         role,
@@ -371,7 +370,7 @@ fn describe(token: &Fingerprint, record: &TokenRecord) -> v1::JoinTokenInfo {
         used,
         valid,
         orphaned: false,
-        standing: is_standing(record),
+        standing: record.is_standing(),
     }
 }
 

@@ -11,9 +11,6 @@ use crate::coordinate::Shared;
 
 const DAY_US: i64 = 86_400 * 1_000_000;
 
-/// A token for several nodes is standing if it is valid for longer than this, in microseconds.
-const ORDINARY_LIFE_MAX_US: i64 = 7 * DAY_US;
-
 /// The warning begins with the last quarter of a token's life, but at most this many microseconds before its end.
 const NOTICE_MAX_US: i64 = 30 * DAY_US;
 
@@ -23,17 +20,13 @@ pub(in crate::admin) struct StandingToken<'a> {
     pub(in crate::admin) record: &'a TokenRecord,
 }
 
-pub(super) fn is_standing(record: &TokenRecord) -> bool {
-    record.uses > 1 && life_us(record) > ORDINARY_LIFE_MAX_US
-}
-
 fn life_us(record: &TokenRecord) -> i64 {
     record.expires.0.saturating_sub(record.created.0)
 }
 
 impl StandingToken<'_> {
     pub(in crate::admin) fn of(state: &ClusterState) -> Option<StandingToken<'_>> {
-        let standing = state.join_tokens().iter().filter(|(_, record)| is_standing(record));
+        let standing = state.join_tokens().iter().filter(|(_, record)| record.is_standing());
         standing.max_by_key(|(_, record)| record.created).map(|(token, record)| StandingToken { token, record })
     }
 
@@ -79,7 +72,7 @@ mod tests {
 
     #[test]
     fn a_standing_token_ends_with_its_last_month_or_quarter() {
-        assert!(is_standing(&record(8, 2, 0)) && !is_standing(&record(7, 9, 0)) && !is_standing(&record(99, 1, 0)));
+        assert!(record(8, 2, 0).is_standing() && !record(7, 9, 0).is_standing() && !record(99, 1, 0).is_standing());
 
         for (record, day, expected) in [
             (record(365, 100, 74), 334, None),

@@ -17,7 +17,7 @@ use crate::Result;
 use crate::codec::sha256::Sha256;
 use crate::codec::varint::Reader;
 use crate::codec::wire::{Wire, wire_enum, wire_struct};
-use crate::metadata::{Applied, ClusterState, Member, Reason, Refusal, Verdict, validate};
+use crate::metadata::{Applied, ClusterState, Level, Member, Reason, Refusal, Verdict, validate};
 use crate::model::{NodeId, Stamp};
 use crate::ring::{Ring, Zone};
 
@@ -33,6 +33,9 @@ pub(in crate::metadata) const KINDS: [u8; 3] = [18, 19, 26];
 
 /// The number of leading bytes of a token's hash that form its ID.
 const ID_BYTES: usize = 6;
+
+/// A token for several nodes is standing if it is valid for longer than this, in microseconds.
+const ORDINARY_LIFE_MAX_US: i64 = 7 * 86_400 * 1_000_000;
 
 /// The SHA-256 hash of a token or of a public key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -67,7 +70,7 @@ pub enum JoinChange {
         /// The node's zone and addresses.
         member: Member,
     },
-    /// Adds a token, and forgets expired ones.
+    /// Adds a token, and forgets expired ones. From level 6, the newest standing one stays until it has a successor.
     CreateToken {
         /// The token.
         token: Fingerprint,
@@ -133,6 +136,14 @@ impl Fingerprint {
     }
 }
 
+impl TokenRecord {
+    /// Whether it is meant for nodes that join unattended. The metadata log depends on this, so it must not change.
+    #[doc(hidden)]
+    pub fn is_standing(&self) -> bool {
+        self.uses > 1 && self.expires.0.saturating_sub(self.created.0) > ORDINARY_LIFE_MAX_US
+    }
+}
+
 impl Joins {
     /// The tokens, including expired and used ones that have not been forgotten yet.
     pub(in crate::metadata) fn tokens(&self) -> &BTreeMap<Fingerprint, TokenRecord> {
@@ -161,15 +172,20 @@ impl Joins {
         Err(Refusal::new(Reason::BadMembers, format!("join token {}", token.id()), explanation))
     }
 
-    fn create_token(self: &mut Arc<Self>, token: &Fingerprint, record: &TokenRecord) -> Verdict {
+    fn create_token(self: &mut Arc<Self>, token: &Fingerprint, record: &TokenRecord, level: Level) -> Verdict {
         let mut tokens = self.tokens.clone();
         if tokens.contains_key(token) {
             return Ok(Applied::AlreadySo);
         }
 
-        tokens.retain(|_, other| other.expires > record.created);
+        // Forgetting the newest standing token would end the alarm about its expiry.
+        let standing = self.tokens.iter().filter(|(_, other)| other.is_standing());
+        let newest = standing.max_by_key(|(_, other)| other.created).map(|(hash, _)| hash);
+        let watched = newest.filter(|_| level >= Level::SIX && !record.is_standing());
+
+        tokens.retain(|hash, other| other.expires > record.created || Some(hash) == watched);
         if tokens.len() >= JOIN_TOKENS_MAX {
-            tokens.retain(|_, other| other.used < other.uses);
+            tokens.retain(|_, other| other.expires > record.created && other.used < other.uses);
         }
         if tokens.len() >= JOIN_TOKENS_MAX {
             let explanation = format!(
@@ -188,7 +204,10 @@ impl ClusterState {
     pub(in crate::metadata) fn change_joins(&mut self, change: &JoinChange) -> Verdict {
         match change {
             JoinChange::Admit { token, key, now, member } => self.admit_node(token, key, *now, member),
-            JoinChange::CreateToken { token, record } => self.joins.create_token(token, record),
+            JoinChange::CreateToken { token, record } => {
+                let level = self.level();
+                self.joins.create_token(token, record, level)
+            }
             JoinChange::RevokeToken { token } => match Arc::make_mut(&mut self.joins).tokens.remove(token) {
                 Some(_) => Ok(Applied::Changed),
                 None => Ok(Applied::AlreadySo),
