@@ -277,6 +277,14 @@ async fn random_faults_follow_their_seed_and_are_healed_when_interrupted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_has_retired_meanwhile_is_not_reported_as_healed() {
+    let site = Site::start(&["--spares", "1", "--vnodes", "8"]).await;
+    site.chaos("kill --node 4").await;
+    until("the dead spare is removed", async || site.run("node remove 4 --yes --wait").await).await;
+    site.refuses("chaos heal --node 4 --dir dev", "node 4 has retired").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn chaos_reaches_no_other_cluster() {
     let (mut ours, other) = tokio::join!(Site::start(&["--zones", "1"]), Site::start(&["--zones", "1"]));
     let before = [ours.chaos("status").await, other.chaos("status").await];

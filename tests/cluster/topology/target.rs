@@ -1,6 +1,11 @@
 //! A declared size, and parked spares.
 
+use std::path::Path;
+use std::process::Stdio;
+
 use serde_json::{Value as Json, json};
+use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::process::Command;
 
 use super::{no_alarms, operate, operate_json, prints, refused, settings, states, status_where};
 use crate::accidents::ledger::{Application, Ledger, Site, TABLE, now_us};
@@ -88,6 +93,20 @@ async fn a_target_grows_shrinks_and_heals_a_ring_with_tls_roles_and_backups() {
     operate(&site.cluster, "role grant shop read --on shop.small").await;
     application.ledger = Ledger::of(TABLE, &application.history[..small.1]);
     application.check("shop.small").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_target_says_that_it_waits_for_a_quorum() {
+    let mut cluster = Cluster::start_with(1, settings()).await;
+    cluster.kill(2);
+    cluster.kill(3);
+    cluster.sees_alive(1, &[1].into()).await;
+
+    let mut command = Command::new(Path::new(env!("CARGO_BIN_EXE_trefoild")).with_file_name("trefoil"));
+    command.args(["ring", "target", "--per-zone", "1", "--endpoint", &cluster.node(1).place.client.to_string()]);
+    let mut child = command.stderr(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
+    let first = BufReader::new(child.stderr.take().unwrap()).lines().next_line().await.unwrap().unwrap();
+    assert!(first.contains("retrying") && first.contains("no quorum"), "{first}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

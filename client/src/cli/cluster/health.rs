@@ -9,7 +9,7 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 use tonic::transport::Uri;
 
-use crate::cli::connection::global::Global;
+use crate::cli::connection::global::{DEFAULT_ENDPOINT, Global};
 use crate::cli::terminal::error::{Error, Result};
 use crate::cli::terminal::output;
 
@@ -76,6 +76,14 @@ fn target(text: &str) -> Result<Target, &'static str> {
 impl Health {
     /// Runs the command.
     pub async fn run(self, global: &Global) -> Result<()> {
+        // With --json, scripts parse stderr.
+        if !global.json && self.overlooks(global.endpoints()) {
+            output::note(
+                "warning: TREFOIL_ENDPOINT does not choose the node that is checked, so this checks the one on this \
+                 machine; give another's HTTP port with --address or TREFOIL_HEALTH_ADDRESS",
+            );
+        }
+
         let tls = global.credentials.tls()?;
         let query: Vec<&str> = self.conditions.iter().map(|condition| condition.query()).collect();
         let path = format!("/healthz?{}", query.join("&"));
@@ -100,6 +108,11 @@ impl Health {
         if is_healthy { printed } else { Err(Error::Health("the node fails the check".to_owned())) }
     }
 
+    /// Whether the environment names nodes, but the check goes to its default address.
+    fn overlooks<'a>(&self, mut endpoints: impl Iterator<Item = &'a str>) -> bool {
+        self.address.is_none() && endpoints.any(|endpoint| endpoint != DEFAULT_ENDPOINT)
+    }
+
     async fn ask(&self, path: &str, tls: Option<&trefoil_client::Tls>) -> Result<Answer, String> {
         if let Some(target) = &self.address {
             return target.get(path, tls).await.map_err(|failure| failure.explain(target));
@@ -118,5 +131,21 @@ impl Health {
             Failure::Connect(_) => refusal,
             failure => failure.explain(&own),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_endpoint_is_overlooked_unless_an_address_names_the_node() {
+        let overlooks = |address: Option<&str>, endpoint| {
+            let address = address.and_then(|text| target(text).ok());
+            Health { conditions: Vec::new(), address, wait: 0 }.overlooks([endpoint].into_iter())
+        };
+        assert!(overlooks(None, "db1:9440"));
+        assert!(!overlooks(None, DEFAULT_ENDPOINT));
+        assert!(!overlooks(Some("db1:9442"), "db1:9440"));
     }
 }

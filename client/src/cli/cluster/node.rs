@@ -126,7 +126,7 @@ impl NodeCommand {
 
 async fn park(global: &Global, request: ParkRequest) -> Result<()> {
     let client = global.connect().await?;
-    report::show(global, &change::retried(|| client.park(request.clone())).await?)
+    report::show(global, &change::retried_with_notes(global, || client.park(request.clone())).await?)
 }
 
 /// Chooses `count` nodes of every zone that hold the same data, for removal.

@@ -110,13 +110,35 @@ pub async fn follow_plan(client: &Client, global: &Global, status: RingStatus, p
 
 /// Repeats an idempotent call. Successive calls go to different nodes.
 pub async fn retried<T, F: Future<Output = trefoil_client::Result<T>>>(call: impl Fn() -> F) -> Result<T> {
+    retry(call, |_| ()).await
+}
+
+/// Like [`retried`], but prints each failure. It is for changes that no plan precedes: without a quorum, each of their
+/// attempts takes ten seconds.
+pub async fn retried_with_notes<T, F>(global: &Global, call: impl Fn() -> F) -> Result<T>
+where
+    F: Future<Output = trefoil_client::Result<T>>,
+{
+    let note = |error: &trefoil_client::Error| {
+        if !global.json {
+            output::note(&format!("cannot make the change; retrying: {error}"));
+        }
+    };
+    retry(call, note).await
+}
+
+async fn retry<T, F>(call: impl Fn() -> F, on_failure: impl Fn(&trefoil_client::Error)) -> Result<T>
+where
+    F: Future<Output = trefoil_client::Result<T>>,
+{
     let is_transient =
         |code| matches!(code, Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown);
     for _ in 1..ATTEMPTS_MAX {
         match call().await {
-            Err(error) if is_transient(error.code()) => tokio::time::sleep(RETRY_PAUSE).await,
+            Err(error) if is_transient(error.code()) => on_failure(&error),
             result => return Ok(result?),
         }
+        tokio::time::sleep(RETRY_PAUSE).await;
     }
     Ok(call().await?)
 }

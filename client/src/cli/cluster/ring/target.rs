@@ -74,7 +74,7 @@ impl Target {
 
         let client = global.connect().await?;
         let status = match is_change {
-            true => change::retried(|| client.set_ring_target(self.request())).await?,
+            true => change::retried_with_notes(global, || client.set_ring_target(self.request())).await?,
             false => follow::poll(global, || client.latest_ring_status()).await?,
         };
         show(global, &if waits { self.await_size(&client, global, status).await? } else { status })

@@ -227,7 +227,8 @@ impl DevCluster {
         self.send(Verb::Status, &Target::default()).await
     }
 
-    /// Waits until the target's nodes serve, or all running nodes if it is empty.
+    /// Waits until the target's nodes serve, or all running nodes if it is empty. Fails if a node that it names by
+    /// number has retired.
     pub async fn until_serving(&self, target: &Target) -> Result<View> {
         let mut view = self.status().await?;
         let deadline = Instant::now() + HEAL_TIMEOUT;
@@ -240,6 +241,14 @@ impl DevCluster {
             }
             sleep(POLL_INTERVAL).await;
             view = self.status().await?;
+        }
+
+        // A node that was retired while it was down learns that at its start, and then leaves the view.
+        let is_gone = |number: &&u32| !view.nodes.iter().any(|node| node.node == **number);
+        if let Some(retired) = target.nodes.iter().find(is_gone) {
+            return Err(Error::Chaos(format!(
+                "node {retired} has retired, so it cannot be healed; `trefoild dev --spares N` adds new nodes"
+            )));
         }
         Ok(view)
     }
