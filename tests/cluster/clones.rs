@@ -119,6 +119,32 @@ async fn restores_the_model(past: &mut Past) {
     }
 }
 
+/// A prune and a mirror that name the archive at the top of the bucket are refused, unless they ignore clones.
+async fn named_jobs_are_refused(past: &Past, clone: &str) {
+    let endpoint = past.bucket.place().endpoint;
+    let source = format!("--bucket backups --s3-endpoint {endpoint} --path-style --cluster {}", past.id);
+    let prune = format!("backup prune --run --keep-count 1 {source}");
+    let mirror =
+        format!("backup mirror --to backups --to-prefix copy --to-endpoint {endpoint} --to-path-style {source}");
+
+    until("the bucket shows the clone", async || match trefoil(&past.cluster, &prune).await {
+        (2, _) => Ok(()),
+        (_, printed) => Err(printed),
+    })
+    .await;
+    let owner = past.cluster.node(1).place.peer.to_string();
+    for words in [&prune, &mirror, &format!("{mirror} --follow")] {
+        expect(&past.cluster, words, 2, &[&owner, clone, "--ignore-clones"]).await;
+    }
+    assert!(past.bucket.objects("copy/").is_empty());
+
+    for words in [format!("{prune} --ignore-clones"), format!("{mirror} --ignore-clones"), "backup prune".to_owned()] {
+        expect(&past.cluster, &words, 0, &[]).await;
+    }
+    // No node writes to a mirror.
+    expect(&past.cluster, &format!("{prune} --prefix copy"), 0, &[]).await;
+}
+
 /// The archive has its one backup, and no gap.
 fn is_whole(past: &Past) {
     assert_eq!(past.bucket.objects(&format!("{}/intent/", past.id)).len(), 1);
@@ -193,6 +219,35 @@ async fn a_clone_of_one_node_is_refused_below_level_6() {
 
     is_whole(&past);
     restores_the_model(&mut past).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn jobs_that_name_the_bucket_are_refused_while_a_refused_clone_runs() {
+    let past = production(&["a"], None).await;
+    let mut clone = clone_of(&past.cluster, Addresses::Other, past.bucket.settings());
+
+    clone.start_all().await;
+    named_jobs_are_refused(&past, &clone.node(1).place.peer.to_string()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn jobs_that_name_the_bucket_are_refused_beside_the_archive_of_a_clone_but_not_after_a_move() {
+    let mut past = production(&["a"], None).await;
+    let mut clone = clone_of(&past.cluster, Addresses::Other, past.bucket.settings());
+    clone.node_mut(1).set_variable("TREFOILD_BACKUP_PREFIX", "staging");
+
+    // While the original is down, this is a cluster that has changed its prefix.
+    past.cluster.kill_all();
+    clone.start_all().await;
+    expect(&clone, "backup create --wait", 0, &["complete"]).await;
+    let endpoint = past.bucket.place().endpoint;
+    let prune = format!("backup prune --bucket backups --s3-endpoint {endpoint} --path-style --cluster {}", past.id);
+    for words in [format!("{prune} --prefix staging"), prune] {
+        expect(&clone, &words, 0, &["dry run"]).await;
+    }
+
+    past.cluster.start_all().await;
+    named_jobs_are_refused(&past, "--prefix staging").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

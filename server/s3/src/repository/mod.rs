@@ -21,6 +21,7 @@
 //!     inventory       the objects that a restore of some tables may read
 //!     loss_reports    the records by which an operator acknowledges an emptied bucket
 //!     discovery       finds the clusters that have backups in a bucket
+//!     clones          the traces of another cluster with the same ID
 //!     successors      the clusters that have replaced this one
 //!     jobs            its public methods that start the jobs below
 //!
@@ -37,6 +38,7 @@
 
 mod backup_index;
 mod buckets;
+mod clones;
 mod connect;
 mod damage;
 mod discovery;
@@ -88,6 +90,8 @@ pub use self::backup_index::{FoundIndex, IndexFault};
 use self::buckets::Extent;
 #[doc(hidden)]
 pub use self::buckets::{BucketId, BucketList, Buckets, ListFault, ListedBucket, Stay, StoredList};
+#[doc(hidden)]
+pub use self::clones::Writers;
 #[doc(hidden)]
 pub use self::connect::Connect;
 #[doc(hidden)]

@@ -10,6 +10,7 @@ use trefoil_s3::repository::{Connect, Discovery, REQUESTS_AT_ONCE, Repository, d
 use trefoil_s3::{Class, Encryption, Limits, Location, ObjectStore, S3};
 use uuid::Uuid;
 
+use super::clones::Clones;
 use super::each_bucket::EachBucket;
 use crate::cli::args::point_in_time;
 use crate::cli::connection::global::Global;
@@ -62,14 +63,21 @@ impl Bucket {
         self.open_all(global, S3::briefly_patient).await
     }
 
-    /// Opens the buckets of a job that works on each by itself: the named one, or else all of the cluster. Writes to the
-    /// first request `encryption`, or else the cluster's.
-    pub async fn open_each(&self, global: &Global, encryption: Option<Encryption>) -> Result<EachBucket> {
+    /// Opens the buckets of a job that works on each by itself: the named one, or else all of the cluster. Writes to
+    /// the first request `encryption`, or else the cluster's. Fails if a named one may be meant for a clone.
+    pub async fn open_each(
+        &self,
+        global: &Global,
+        encryption: Option<Encryption>,
+        clones: &Clones,
+    ) -> Result<EachBucket> {
         let Opened { repository, settings, location } = self.open_one(global, encryption, S3::patient).await?;
         if !self.is_named() {
             let repository = repository.spanning(&self.connect(S3::patient)).await?;
             return Ok(EachBucket::all(repository, location, settings));
         }
+
+        clones.check(&repository, &location, &connect_to_root(&location, self.as_of).await?, now()).await?;
 
         let list = repository.stored_list().read().await.or_else(|error| match error.class {
             // S3 denies a missing key to credentials that may not list.

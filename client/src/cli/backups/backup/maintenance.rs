@@ -13,6 +13,7 @@ use trefoil_s3::{Encryption, Limits, Location, S3};
 use uuid::Uuid;
 
 use super::bucket::{Bucket, explain, now};
+use super::clones::Clones;
 use super::each_bucket::Visit;
 use super::following::Following;
 use super::mirror_targets::MirrorTargets;
@@ -89,6 +90,8 @@ pub struct PruneBackups {
     #[command(flatten)]
     schedule: Schedule,
     #[command(flatten)]
+    clones: Clones,
+    #[command(flatten)]
     bucket: Bucket,
 }
 
@@ -139,6 +142,8 @@ pub struct MirrorBackups {
     source_age: SourceAge,
     #[command(flatten)]
     schedule: Schedule,
+    #[command(flatten)]
+    clones: Clones,
     #[command(flatten)]
     bucket: Bucket,
 }
@@ -196,7 +201,7 @@ impl PruneBackups {
     /// Runs the command.
     pub async fn run(self, global: &Global) -> Result<()> {
         let encryption = self.encryption.as_deref().map(|mode| encryption(mode, self.kms_key_id.as_deref()));
-        let buckets = self.bucket.open_each(global, encryption.transpose()?).await?;
+        let buckets = self.bucket.open_each(global, encryption.transpose()?, &self.clones).await?;
         buckets.run(global.json, async |visit| self.prune(visit, buckets.settings.as_ref(), global).await).await
     }
 
@@ -339,7 +344,7 @@ impl MirrorBackups {
     /// Runs the command.
     pub async fn run(self, global: &Global) -> Result<()> {
         let encryption = encryption(&self.to_encryption, self.to_kms_key_id.as_deref())?;
-        let buckets = self.bucket.open_each(global, None).await?;
+        let buckets = self.bucket.open_each(global, None, &self.clones).await?;
         let whole = Location {
             endpoint: self.to_endpoint.clone(),
             region: self.to_region.clone(),

@@ -9,6 +9,8 @@ mod bucket;
 #[cfg(feature = "backup")]
 mod buckets;
 #[cfg(feature = "backup")]
+mod clones;
+#[cfg(feature = "backup")]
 mod clusters;
 #[cfg(feature = "backup")]
 mod damage;
