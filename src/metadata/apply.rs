@@ -17,7 +17,7 @@ use super::refusal::{Reason, Refusal};
 use super::repairs::Repairs;
 use super::roles::Roles;
 use super::schema::Schema;
-use super::{ClusterState, Epoch, Level, Voters, change_streams, history, validate};
+use super::{ClusterState, Epoch, Level, Voters, change_streams, history, lineage, validate};
 use crate::model::cold::CollectMap;
 use crate::model::{InertOptions, NodeId};
 use crate::ring::{Node, NodeState, Ring};
@@ -68,6 +68,7 @@ pub fn birth_at(birth: &Birth, level: Level) -> Result<ClusterState, Refusal> {
         undo_notices: BTreeMap::new(),
         rewinds: Rewinds::default(),
         history: Arc::default(),
+        lineage: Arc::default(),
         started: BTreeSet::new(),
         address_versions: BTreeMap::new(),
         compared: BTreeSet::new(),
@@ -118,6 +119,7 @@ pub fn apply(state: &ClusterState, epoch: Epoch, entry: &Entry) -> (ClusterState
 
         change_streams::update(state, &mut next);
         history::update(state, &mut next, if let Entry::Recorded(recorded) = entry { Some(&**recorded) } else { None });
+        lineage::update(state, &mut next);
     }
 
     super::transition::assert_valid(state, &next, &verdict);

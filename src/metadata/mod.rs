@@ -24,6 +24,7 @@
 //! | `purging` | `Suspensions`, `PurgeRules` | |
 //! | `change_streams` | `ChangeStreams`, `Losses` | |
 //! | `history` | `DataHistory` | |
+//! | `lineage.rs` | `Lineage`: the definitions that entries have replaced | |
 //! | `options` | `TrafficLimits`, `Settings` and the defaults of backups | |
 //!
 //! **Invariants,** checked by [`ClusterState::check`] whenever a state is decoded:
@@ -58,6 +59,7 @@ mod encoding;
 mod entry;
 mod history;
 mod level;
+mod lineage;
 mod loads;
 mod membership;
 mod options;
@@ -156,6 +158,7 @@ pub struct ClusterState {
     undo_notices: BTreeMap<TableId, UndoNotice>,
     rewinds: Rewinds,
     history: Arc<history::DataHistory>,
+    lineage: Arc<lineage::Lineage>,
     started: BTreeSet<NodeId>,
     /// The version of the addresses of each node that has moved.
     address_versions: BTreeMap<NodeId, u64>,

@@ -34,7 +34,16 @@ impl ClusterState {
         if !self.schema.dropped.is_subset(&later.schema.dropped) {
             return Some("the removal of a table".to_owned());
         }
-        (later.next_node < self.next_node).then(|| format!("node {}", self.next_node - 1))
+        if later.next_node < self.next_node {
+            return Some(format!("node {}", self.next_node - 1));
+        }
+
+        let lost = self.unexplained_in(later);
+        let first = lost.first().filter(|_| self.is_traceable_in(later))?;
+        Some(match lost.len() - 1 {
+            0 => format!("this node's version of {first}"),
+            more => format!("this node's version of {first}, and of {more} more"),
+        })
     }
 }
 

@@ -24,9 +24,13 @@ const VOTE_SALT: u64 = u64::from_le_bytes(*b"metavote");
 
 /// A cluster at the last level whose nodes used to continue their counter shards.
 async fn start() -> Cluster {
+    start_at("5").await
+}
+
+async fn start_at(level: &str) -> Cluster {
     let mut cluster = Cluster::prepare(1, Settings::default());
     for id in cluster.ids() {
-        cluster.node_mut(id).set_variable("TREFOIL_FOUNDING_LEVEL", "5");
+        cluster.node_mut(id).set_variable("TREFOIL_FOUNDING_LEVEL", level);
     }
     cluster.begin().await;
 
@@ -108,6 +112,16 @@ async fn roll_back(cluster: &mut Cluster, snapshot: TempDir) {
     assert!(!cluster.node(1).log().contains("older copy"), "the rollback is not hidden");
 }
 
+/// Starts node 3. With the longest log, it would win most elections, so the others first reach a higher term.
+async fn return_as_follower(cluster: &mut Cluster) {
+    stop(cluster, &[1, 2]).await;
+    for id in [1, 2] {
+        raise_term(cluster, id);
+    }
+    start_both(cluster, [1, 2]).await;
+    cluster.start_one(3).await;
+}
+
 async fn add(cluster: &Cluster, amount: i64, times: usize) {
     for _ in 0..times {
         until("an increment is applied", async || {
@@ -158,13 +172,7 @@ async fn restarts_that_a_hidden_rollback_forgets_do_not_split_the_metadata() {
     }
     roll_back(&mut cluster, snapshot).await;
 
-    // With the longest log, node 3 would win most elections. So the others first reach a higher term than it has.
-    stop(&mut cluster, &[1, 2]).await;
-    for id in [1, 2] {
-        raise_term(&cluster, id);
-    }
-    start_both(&mut cluster, [1, 2]).await;
-    cluster.start_one(3).await;
+    return_as_follower(&mut cluster).await;
 
     create(&cluster, 1, &["a", "b", "c", "d", "e"]).await;
     all_have(&cluster, &["app", "a", "b", "c", "d", "e"]).await;
@@ -195,5 +203,22 @@ async fn metadata_from_before_a_hidden_rollback_removes_no_table_and_raises_an_a
     for id in [1, 2] {
         raises(&cluster, id, "metadata_mismatch", "its metadata differs").await;
         cluster.door(id).execute(statement("SELECT * FROM app.later", One)).await.unwrap();
+    }
+}
+
+/// Node 3 returns with a later epoch and all tables, but without an option that the other two have set meanwhile.
+#[tokio::test(flavor = "multi_thread")]
+async fn metadata_from_before_a_hidden_rollback_resets_no_option_and_the_alarm_names_the_table() {
+    let mut cluster = start_at("6").await;
+    let snapshot = restart_with_snapshot(&mut cluster).await;
+    create(&cluster, 1, &["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k", "l", "m", "n", "o", "p"]).await;
+    roll_back(&mut cluster, snapshot).await;
+
+    apply(&cluster, 1, "ALTER TABLE app.kv WITH lateness = 7654321").await;
+    return_as_follower(&mut cluster).await;
+
+    for id in [1, 2] {
+        raises(&cluster, id, "metadata_mismatch", "table app.kv").await;
+        expect(&cluster, &format!("schema show --coordinator {id}"), 0, &["7654321"]).await;
     }
 }

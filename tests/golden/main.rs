@@ -19,6 +19,7 @@ mod kept;
 mod key_types;
 mod levels;
 mod limits;
+mod lineage;
 mod log;
 mod log_summary;
 mod merge;

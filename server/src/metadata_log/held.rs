@@ -116,7 +116,8 @@ impl Held {
         Ok(state)
     }
 
-    /// Rejects a later state that cannot have followed from the held one. The store would delete the tables it lacks.
+    /// Rejects a later state that cannot have followed from the held one. The store would delete the tables it lacks,
+    /// and acknowledged grants and options would vanish.
     fn check_history(&self, later: &ClusterState) -> Result<()> {
         let held = self.state();
         if later.epoch() <= held.epoch() {
@@ -149,6 +150,12 @@ impl Held {
     pub(super) fn replace(&self, state: ClusterState, position: Option<&Position>) -> Result<()> {
         let held = self.state();
         if state.epoch() > held.epoch() {
+            // Below level 6, or after very many changes, `check_history` cannot tell these from ordinary changes.
+            let unexplained = held.unexplained_in(&state);
+            if !unexplained.is_empty() {
+                let replaced = unexplained.join(", ");
+                tracing::warn!(replaced, "adopting later metadata; if a disk was rolled back, check what it replaces");
+            }
             self.retire(retired::between(&held, &state), &state)?;
         }
         self.store(Arc::new(state), None, position)

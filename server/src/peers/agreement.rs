@@ -31,7 +31,7 @@ impl Agreement {
     pub(crate) fn update(&self, state: &ClusterState, recovery: Option<String>) {
         let epoch = Some(epoch_to_proto(state.epoch()));
         let own = self.own().filter(|own| own.epoch == epoch).unwrap_or_else(|| {
-            let digest = Sha256::of(state.encode());
+            let digest = Sha256::of(state.encode_for_comparison());
             StateHash { epoch, hash: u64::from_le_bytes(std::array::from_fn(|at| digest[at])) }
         });
         let mut known = self.0.lock();
@@ -62,9 +62,10 @@ impl Agreement {
         let peers: Vec<String> = differing.collect();
 
         let difference = match &known.fork {
-            _ if !peers.is_empty() => format!("its metadata differs from that of {}", peers.join(" and of ")),
-            Some(fork) => format!("its metadata differs: {fork}"),
-            None => return None,
+            None if peers.is_empty() => return None,
+            None => format!("its metadata differs from that of {}", peers.join(" and of ")),
+            Some(fork) if peers.is_empty() => format!("its metadata differs: {fork}"),
+            Some(fork) => format!("its metadata differs from that of {}: {fork}", peers.join(" and of ")),
         };
         Some(format!("{difference}; make no schema changes, and see docs/recovery.md"))
     }

@@ -14,7 +14,7 @@ use crate::metadata::options::{limits, settings, uploads};
 use crate::metadata::purging::{purge_rule, suspension};
 use crate::metadata::roles::{self, revocations};
 use crate::metadata::schema::{dropped_columns, inert};
-use crate::metadata::{ClusterState, Level, change_streams, history, repairs, topology};
+use crate::metadata::{ClusterState, Level, change_streams, history, lineage, repairs, topology};
 
 /// The encoding of one optional part of the state.
 struct Section {
@@ -57,6 +57,7 @@ const SECTIONS: &[Section] = &[
     Section { tag: 74, put: change_streams::losses::put_section, read: change_streams::losses::read_section },
     Section { tag: 80, put: repairs::results::put_section, read: repairs::results::read_section },
     Section { tag: 84, put: topology::sizing::put_section, read: topology::sizing::read_section },
+    Section { tag: 86, put: lineage::put_section, read: lineage::read_section },
 ];
 
 pub(in crate::metadata) fn put(out: &mut Vec<u8>, state: &ClusterState) {

@@ -162,6 +162,7 @@ impl ClusterState {
             undo_notices: BTreeMap::new(),
             rewinds: Rewinds::default(),
             history: Arc::default(),
+            lineage: Arc::default(),
             compared: BTreeSet::new(),
             suspensions: Suspensions::default(),
             purge_rules: PurgeRules::default(),

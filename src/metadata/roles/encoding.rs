@@ -163,10 +163,21 @@ pub(in crate::metadata) fn put_additions(out: &mut Vec<u8>, state: &ClusterState
     }
     for (name, role) in roles {
         put_text(out, name);
-        (role.login, role.outdated_s).put(out);
-        role.member_of.put(out);
-        role.parts.put(out);
+        put_added_fields(out, role);
     }
+}
+
+fn put_added_fields(out: &mut Vec<u8>, role: &Role) {
+    (role.login, role.outdated_s).put(out);
+    role.member_of.put(out);
+    role.parts.put(out);
+}
+
+/// Appends the fields of one role from both sections.
+pub(in crate::metadata) fn put_role(out: &mut Vec<u8>, role: &Role) {
+    put_password(out, role.password());
+    put_grants(out, role.grants.iter());
+    put_added_fields(out, role);
 }
 
 pub(in crate::metadata) fn read_additions(reader: &mut Reader, state: &mut ClusterState) -> Result<()> {

@@ -26,7 +26,9 @@ use super::apply::{absent, already_exists, check_room_for_one, no_keyspace};
 use super::schema::Schema;
 use super::{Applied, ClusterState, Level, Reason, Refusal, Revocations, Verdict, validate};
 
-pub(super) use encoding::{KINDS, put_additions, put_change, put_section, read_additions, read_change, read_section};
+pub(super) use encoding::{
+    KINDS, put_additions, put_change, put_role, put_section, read_additions, read_change, read_section,
+};
 pub use grant::{BucketPath, Grant, Object, Right, Scope};
 pub use password::PasswordHash;
 pub use permit::{Permission, Permit};
@@ -293,6 +295,10 @@ impl ClusterState {
 }
 
 impl Roles {
+    pub(super) fn by_name(&self) -> &BTreeMap<String, Role> {
+        &self.by_name
+    }
+
     /// All roles, by ascending name.
     pub(super) fn iter(&self) -> impl Iterator<Item = (&str, &Role)> {
         self.by_name.iter().map(|(name, role)| (name.as_str(), role))
