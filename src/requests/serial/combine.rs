@@ -166,7 +166,7 @@ impl<H: Host> Context<'_, H> {
         let request_id = &request_id(self.host.id(), stamp);
         let context = WriteContext { table: &table.table, stamp, default_timestamp: None, request_id };
         let (mutation, warnings) = self.build_mutation(&context, key.clone(), changes).map_err(refuse)?;
-        let mutation = replacing_old_rows(self.state, (&request.read, page), mutation, stamp);
+        let mutation = replacing_old_rows(self.state, (&request.read, page), mutation, stamp)?;
         let mut encoded = Vec::new();
         encode_mutation(&mutation, &mut encoded);
         // The proposal repeats the key.

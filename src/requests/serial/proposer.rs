@@ -42,7 +42,7 @@ pub(in crate::requests) struct Proposer<C: Callers> {
     pub(super) attempts: Vec<(ProposalId, Vec<Outcome>)>,
     /// The ballots under which the round has proposed anything, from its first write on.
     pub(super) ballots: Vec<Ballot>,
-    /// Whether the round has evaluated conditions while no undo was announced.
+    /// Whether the round has evaluated conditions while no undo had announced the bound of its old timestamps.
     pub(super) precedes_undo: bool,
     pub(super) failed_ballots: u32,
     started: Instant,

@@ -3,12 +3,12 @@
 use bytes::Bytes;
 
 use super::SerialResult;
+use super::claims::{is_backdated, replaced_through};
 use super::combine::Outcome;
 use super::proposal::{Proposal, ProposalId, ProposalRows};
 use super::proposer::{Phase, Running};
 use crate::codec::{CheckedRecord, PaxosTag};
 use crate::coordinator::WriteOp;
-use crate::metadata::UndoNotice;
 use crate::model::{COMMIT_WINDOW_US, Durability, InternalTable, TableId};
 use crate::requests::failure::{Cause, Failure};
 use crate::requests::host::Host;
@@ -144,7 +144,16 @@ impl<H: Host> Paxos<'_, '_, H> {
             return self.fail_round(proposer, &Failure::table_dropped());
         }
 
-        proposer.precedes_undo |= UndoNotice::in_force(self.node.state, proposer.partition().0).is_none();
+        let table = &proposer.request.read.table;
+        let replaced = replaced_through(self.node.state, table, proposer.key.token());
+        let stamp = proposer.ballot.stamp;
+        if proposer.request.program.is_some()
+            && replaced.is_some_and(|timestamp| is_backdated(self.node.state, &table.table, timestamp, stamp))
+        {
+            self.node.host.on_backdated(table.table.id, stamp);
+        }
+        proposer.precedes_undo |= replaced.is_none();
+
         match self.node.evaluate(&proposer, page) {
             Ok((proposal, outcomes)) => {
                 let proposed = if proposal.mutation.is_some() { "the write" } else { "no change" };
@@ -187,7 +196,7 @@ impl<H: Host> Paxos<'_, '_, H> {
         // A proposal from before the announcement does not delete the old rows, and the undo may have compared its
         // partition already.
         let is_overtaken = proposer.precedes_undo
-            && UndoNotice::in_force(self.node.state, proposer.partition().0).is_some_and(|it| it.old_through.is_some())
+            && replaced_through(self.node.state, &proposer.request.read.table, proposer.key.token()).is_some()
             && self.node.now_or_seen().0 - id.stamp.0 > UNANNOUNCED_AGE_US_MAX;
         if is_overtaken && proposer.owns(id) {
             let message = "an undo of the table began during this conditional write; retry".to_owned();

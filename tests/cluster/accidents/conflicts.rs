@@ -149,6 +149,8 @@ async fn claims_and_later_writes_stay_and_are_listed_while_plain_updates_merge()
     stage.execute(&IN_FILES.replace("AHEAD", &ahead)).await;
     let backup = stage.back_up().await;
     stage.execute(&IN_LOGS.replace("AHEAD", &ahead)).await;
+    // It is above the old rows, but before the TRUNCATE. The conditional write to its row must not hide it.
+    let lagging = format!("UPDATE app.t USING TIMESTAMP {} SET m = m + {{3}} WHERE k = 12 AND c = 1", now_us());
     stage.execute(SINCE).await;
 
     let undo = format!("undo {}", stage.event("app.t was truncated").await);
@@ -157,6 +159,7 @@ async fn claims_and_later_writes_stay_and_are_listed_while_plain_updates_merge()
     let claim = async {
         gate.hold_from(("GET", "/obj/"), "the undo has begun", is_loading).await;
         stage.execute(DURING).await;
+        stage.execute(&lagging).await;
         for cql in &overridden {
             let refusal = past.cluster.door(1).execute(statement(cql, All)).await.expect_err(cql);
             assert!(refusal.message.contains("retry after the undo"), "{cql}: {refusal:?}");
@@ -176,9 +179,9 @@ async fn claims_and_later_writes_stay_and_are_listed_while_plain_updates_merge()
     let expected = json!([
         updated(1), {"k": 1, "c": 2, "a": 1, "b": 1}, {"k": 2, "c": 1, "a": 2, "b": 1, "m": [1, 2], "s": 2, "z": 1},
         updated(3), updated(4), updated(5), {"k": 5, "c": 9, "a": 1}, updated(6), updated(7),
-        {"k": 8, "c": 1, "m": [2]}, {"k": 9, "s": 2}, {"k": 10, "s": 2}, updated(12), {"k": 13, "s": 2},
-        {"k": 14, "c": 1, "a": 1}, {"k": 16, "c": 1, "a": 2, "s": 2}, {"k": 17, "c": 1, "a": 2, "s": 2},
-        {"k": 18, "c": 1, "s": 2, "z": 1},
+        {"k": 8, "c": 1, "m": [2]}, {"k": 9, "s": 2}, {"k": 10, "s": 2}, {"k": 12, "c": 1, "a": 2, "m": [3]},
+        {"k": 13, "s": 2}, {"k": 14, "c": 1, "a": 1}, {"k": 16, "c": 1, "a": 2, "s": 2},
+        {"k": 17, "c": 1, "a": 2, "s": 2}, {"k": 18, "c": 1, "s": 2, "z": 1},
     ]);
     assert_eq!(stage.rows("app.t").await, expected);
     assert_eq!(listed(&result, Some("timestamps")), [3, 4, 5, 6, 7, 8, 9, 11]);

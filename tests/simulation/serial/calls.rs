@@ -4,7 +4,7 @@ use std::cell::RefCell;
 
 use bytes::Bytes;
 use trefoil::coordinator::Consistency;
-use trefoil::model::Stamp;
+use trefoil::model::{Stamp, Timestamp};
 use trefoil::requests::{
     Cause, Effect, Failure, ReadRequest, ResultPage, SerialLevel, SerialRequest, SerialResult, WriteBody, WriteRequest,
     changes, open_batches,
@@ -148,12 +148,18 @@ impl Node {
 
     /// Deletes the row of partition 0 without a condition, as a batch of one part. Histories omit it.
     pub fn delete(&mut self, sim: &mut Sim) -> usize {
+        self.write_plainly(sim, 0, &Change::Delete, None)
+    }
+
+    /// Like `delete`, for any change of the row of any partition.
+    pub fn write_plainly(&mut self, sim: &mut Sim, partition: u8, change: &Change, at: Option<Timestamp>) -> usize {
         let (number, node, began_us) = (sim.serial.calls.all.len(), self.at, sim.now_us);
         let (request, level) = (Request::Batch(Vec::new()), Consistency::Quorum);
         sim.serial.calls.all.push(Call { request, node, level, began_us, proposed_us: None, leader: None, end: None });
 
-        let body = WriteBody::Changes(vec![tables::change(0, &Change::Delete)]);
-        let part = WriteRequest { body, ..self.part(sim, (0, 0), number as u64, level) };
+        let body = WriteBody::Changes(vec![changes::Change { timestamp: at, ..tables::change(0, change) }]);
+        let part = self.part(sim, (table_of(partition), partition), number as u64, level);
+        let part = WriteRequest { body, key: tables::key(partition), ..part };
         self.coordinate(sim, |coordinator| coordinator.logged_batch(vec![part], number));
         number
     }

@@ -21,7 +21,7 @@ fn truncation(table: usize) -> Entry {
     Entry::TruncateTable { id: TableId(Uuid::from_u128(200)), table }
 }
 
-fn table_drop(table: usize) -> Entry {
+pub fn table_drop(table: usize) -> Entry {
     let (keyspace, name, ..) = TABLES[table];
     Entry::DropTable(DropTable { keyspace: keyspace.to_owned(), name: name.to_owned(), if_exists: false })
 }
