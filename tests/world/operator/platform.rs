@@ -47,6 +47,11 @@ impl Platform {
     pub fn removed_for(&self, id: u32) -> Option<Duration> {
         self.removed.borrow().get(&id).map(|since| elapsed() - *since)
     }
+
+    /// A machine that dies before the cluster has taken it back stays parked, as if it had not been switched on.
+    pub fn count_as_removed(&self, id: u32) {
+        self.removed.borrow_mut().entry(id).or_insert_with(elapsed);
+    }
 }
 
 /// Removes all removable machines, and starts one in each zone that lacks any. `target` is that of `ring status`.

@@ -159,6 +159,9 @@ impl Watch<'_> {
             node.set_spare(spares.contains(&node.id.into()));
         }
 
+        let parked = items(&status["parked"]).iter().map(|id| id.as_u64().unwrap() as u32);
+        parked.filter(|id| cluster.node(*id).is_gone()).for_each(|id| operator.platform.count_as_removed(id));
+
         let is_intact = items(&status["lost"]).is_empty() && status["vnodes_to_rebuild"] == 0;
         if let Some(death) = self.death.as_mut().filter(|_| is_intact)
             && death.strike(operator, self.region).await
