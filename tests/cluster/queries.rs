@@ -15,7 +15,8 @@ const SCHEMA: [&str; 3] = [
     "CREATE TYPE app.address (street text, \"Zip\" bigint)",
     "CREATE TABLE app.everything (k int, c int, \"Name\" text, n bigint, v varint, d decimal, f float, g double, b blob,
         ok boolean, at timestamp, old timestamp, day date, tm time, du duration, u uuid, ip inet, l list<blob>,
-        s set<int>, m map<int, timestamp>, t tuple<int, text>, a address, e vector<float, 2>, z int, PRIMARY KEY (k, c))",
+        s set<int>, m map<int, timestamp>, t tuple<int, text>, a address, e vector<float, 2>, z int,
+        PRIMARY KEY (k, c))",
     "CREATE TABLE app.counts (k int PRIMARY KEY, n counter)",
 ];
 
@@ -63,9 +64,10 @@ async fn statements_run_with_json_and_never_twice() {
 
 async fn every_type_comes_back_unchanged(door: &Door) {
     let row = json!({
-        "k": 1, "c": 1, "Name": "\"é\u{1}", "n": "9007199254740993", "v": "-123456789012345678901234567890", "d": "10.50",
-        "f": 1.5, "g": "NaN", "b": "yv4=", "ok": true, "at": "2024-05-01T12:00:00.123Z", "old": "-0001-01-01T00:00:00.000Z",
-        "day": "2024-05-01", "tm": "08:12:54.123000000", "du": "1mo2d3h", "u": "123e4567-e89b-42d3-a456-426614174000",
+        "k": 1, "c": 1, "Name": "\"é\u{1}", "n": "9007199254740993", "v": "-123456789012345678901234567890",
+        "d": "10.50", "f": 1.5, "g": "NaN", "b": "yv4=", "ok": true,
+        "at": "2024-05-01T12:00:00.123Z", "old": "-0001-01-01T00:00:00.000Z",
+        "day": "2024-05-01", "tm": "08:12:54.123000000", "du": "0s", "u": "123e4567-e89b-42d3-a456-426614174000",
         "ip": "192.0.2.1", "l": ["", "AA=="], "s": [1, 2], "m": {"7": "1970-01-01T00:00:00.000Z"}, "t": [1, null],
         "a": {"street": null, "Zip": "12"}, "e": [0.5, -2.5], "z": null,
     });
@@ -79,7 +81,9 @@ async fn every_type_comes_back_unchanged(door: &Door) {
     let numbers = r#"{"n": 9223372036854775807, "d": 0.12345678901234567890123, "at": 1000}"#.parse().unwrap();
     query(door, "UPDATE everything SET n = ?, d = ?, at = ?, ok = ? WHERE k = 1 AND c = 1", numbers).await;
     let (_, rows) = query(door, "SELECT n, d, at, ok FROM everything WHERE k = 1", json!({})).await;
-    let expected = json!({"n": "9223372036854775807", "d": "0.12345678901234567890123", "at": "1970-01-01T00:00:01.000Z", "ok": true});
+    let expected = json!({
+        "n": "9223372036854775807", "d": "0.12345678901234567890123", "at": "1970-01-01T00:00:01.000Z", "ok": true,
+    });
     assert_eq!(rows, json!([expected]));
 }
 
@@ -123,6 +127,10 @@ async fn mistakes_are_refused(door: &Door) {
         (set("z", json!("")), "send null instead"),
         (set("b", json!({"type": "Buffer", "data": [1]})), "base64"),
         (set("at", json!(1_714_564_800.5)), "expected a timestamp"),
+        (set("at", json!("2023-02-31T10:00:00Z")), "no such day"),
+        (set("f", json!(1e39)), "out of range"),
+        (request("UPDATE kv SET v = ? WHERE k = 3 IF v = ?", json!({"v": 1})), "several markers are for v"),
+        (QueryRequest { timestamp_us: now_us() + 3_600_000_000, ..valid() }, "current time in microseconds"),
         (set("day", json!("20240501")), "expected a date"),
         (set("a", json!({"zip": 1})), "has no field zip"),
         (QueryRequest { values: "[1] [2]".to_owned(), ..valid() }, "not JSON"),

@@ -28,6 +28,8 @@ NAME = "nodes.test"
 
 # Each replaces the end of a recipe. It runs the statements of its input, and prints a line for each.
 TYPESCRIPT_LOOP = """
+const unusual = JSON.stringify([new Map([[1, NaN]]), 2n ** 63n], exact);
+if (unusual !== '[{"1":"NaN"},"9223372036854775808"]') throw new Error(unusual);
 for await (const line of (await import("node:readline")).createInterface({ input: process.stdin })) {
   console.log(await query(line).then(() => "ok", (error) => `${outcome(error)} ${error.message}`));
 }

@@ -39,15 +39,24 @@ pub(super) fn read_string(ty: &Type, text: &str) -> Checked<Bytes> {
         _ if text.is_empty() => Err("the text is empty; send null instead".to_owned()),
         // Cassandra takes a number for the stored form, so 20240501 would be a day five million years ago.
         Type::Date if text.parse::<u32>().is_ok() => Err("expected a date such as 2011-02-03".to_owned()),
+        // It also takes February 31 for the 28th, and 1e39 for infinity.
+        Type::Timestamp if temporal::begins_with_missing_day(text) => Err("the month has no such day".to_owned()),
+        Type::Float | Type::Double if overflows(ty, text) => Err("the number is out of range".to_owned()),
         _ => text::parse(ty, text),
     }
 }
 
 pub(super) fn read_number(ty: &Type, digits: &str) -> Checked<Bytes> {
     if !is_numeric(ty) && *ty != Type::Timestamp {
-        return Err(format!("a number is no value of type {ty}; give it as a string"));
+        return Err(format!("a number is no value of type {ty}"));
     }
-    text::parse(ty, digits)
+    read_string(ty, digits)
+}
+
+fn overflows(ty: &Type, text: &str) -> bool {
+    let is_infinite =
+        |number: f64| if *ty == Type::Float { (number as f32).is_infinite() } else { number.is_infinite() };
+    !text.ends_with("Infinity") && text.trim().parse().is_ok_and(is_infinite)
 }
 
 /// Appends a scalar that is not a text.
@@ -55,6 +64,7 @@ pub(super) fn write_scalar(out: &mut String, ty: &Type, bytes: &Bytes) -> Checke
     let printed = match (ty, bytes.as_ref().try_into()) {
         (Type::Blob, _) => Some(BASE64_STANDARD.encode(bytes)),
         (Type::Timestamp, Ok(ms)) => Some(temporal::print_iso_timestamp(i64::from_be_bytes(ms))),
+        (Type::Duration, _) => text::print(ty, bytes)?.map(|text| if text.is_empty() { "0s".to_owned() } else { text }),
         _ => text::print(ty, bytes)?,
     };
     let Some(printed) = printed else {

@@ -51,6 +51,11 @@ pub(super) fn parse_timestamp(text: &str) -> Option<i64> {
     date.days().checked_mul(DAY_MS)?.checked_add(time_ms - reader.offset_ms()?)
 }
 
+/// Whether a timestamp begins with a day beyond the end of its month.
+pub(crate) fn begins_with_missing_day(text: &str) -> bool {
+    Reader(text).date().is_some_and(|date| Date::from_days(date.days()) != date)
+}
+
 /// Whether the date exists, and `text` has its four digits of the year and two of the month and the day.
 fn is_iso_date(text: &str, date: Date) -> bool {
     print_date(date.days()) == text

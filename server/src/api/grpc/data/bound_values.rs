@@ -9,7 +9,7 @@ use serde_json::Value as Json;
 use trefoil::model::Type;
 use trefoil_cql::execution::{BoundValue, ColumnSpec};
 use trefoil_cql::statement::Statement;
-use trefoil_cql::{Error, Result, json};
+use trefoil_cql::{Error, Result, json, syntax};
 use trefoil_proto::convert::value::{null, to_bytes};
 use trefoil_proto::v1::value::{Entries, Items, Kind};
 use trefoil_proto::v1::{BatchedStatement, Value};
@@ -31,8 +31,8 @@ pub(in crate::api::grpc) fn convert(statement: &Statement, given: BatchedStateme
     })
 }
 
-/// One value for each variable of `statement`, from a JSON array or object. An empty document holds no values.
-pub(super) fn from_json(statement: &Statement, document: &str) -> Result<Vec<BoundValue>> {
+/// One value for each variable of the statement `text`, from a JSON array or object, or from an empty document.
+pub(super) fn from_json(statement: &Statement, text: &str, document: &str) -> Result<Vec<BoundValue>> {
     let variables = &statement.variables;
     let parsed = if document.is_empty() { Ok(Json::Array(Vec::new())) } else { json::plain::parse(document) };
     match parsed.map_err(|error| Error::invalid(format!("invalid values: {}", error.message)))? {
@@ -40,8 +40,29 @@ pub(super) fn from_json(statement: &Statement, document: &str) -> Result<Vec<Bou
             statement.check_value_count(values.len())?;
             variables.iter().zip(&values).map(|(variable, value)| bind_json(variable, value)).collect()
         }
-        Json::Object(named) => by_name(variables, match_names(variables, named)?, bind_json),
+        Json::Object(named) => {
+            check_distinct(variables, text)?;
+            by_name(variables, match_names(variables, named)?, bind_json)
+        }
         _ => Err(Error::invalid("values must be a JSON array or object, even for one bind marker")),
+    }
+}
+
+/// Refuses a `?` that shares its name with another marker, as in `SET v = ? WHERE ... IF v = ?`.
+fn check_distinct(variables: &[ColumnSpec], text: &str) -> Result<()> {
+    let mut seen = HashSet::new();
+    let names = variables.iter().map(|variable| variable.name.as_str());
+    let shared: HashSet<&str> = names.clone().filter(|name| !seen.insert(*name)).collect();
+    if shared.is_empty() {
+        return Ok(());
+    }
+
+    let markers = syntax::parse(text)?.markers;
+    match names.zip(markers).find(|(name, marker)| marker.is_none() && shared.contains(name)) {
+        None => Ok(()),
+        Some((name, _)) => Err(Error::invalid(format!(
+            "several markers are for {name}; name each, as in :new and :old, or send the values as an array"
+        ))),
     }
 }
 

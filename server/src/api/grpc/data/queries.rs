@@ -34,7 +34,7 @@ use crate::coordinate::workload::Shaped;
 use crate::coordinate::{self, Shared};
 
 /// How far `timestamp_us` may be from the node's clock.
-const SKEW_MAX_US: u64 = 24 * 3_600 * 1_000_000;
+const SKEW_MAX_US: u64 = 300_000_000;
 
 #[apply(service!)]
 impl Queries for CqlService {
@@ -126,7 +126,7 @@ fn parameters<'a>(shared: &Shared, statement: &Statement, request: &'a QueryRequ
     let paging_state = BASE64_URL_SAFE_NO_PAD.decode(&request.paging_state);
     let paging_state = paging_state.map_err(|_| Error::invalid("paging_state is not that of an earlier response"))?;
     Ok(Parameters {
-        values: bound_values::from_json(statement, &request.values)?,
+        values: bound_values::from_json(statement, &request.text, &request.values)?,
         consistency: level("consistency", &request.consistency, "LOCAL_QUORUM")?,
         serial_consistency: Some(serial_level),
         page_size: (!request.unpaged).then(|| page_size(shared, request.page_rows)),
@@ -152,8 +152,8 @@ fn timestamp(timestamp_us: i64) -> Result<Option<Timestamp>> {
     let now_us = clock::wall_us();
     if now_us.abs_diff(timestamp_us) > SKEW_MAX_US {
         return Err(Error::invalid(format!(
-            "timestamp_us must be the current time in microseconds, about {now_us}, but is {timestamp_us}; to write at \
-             another time, add USING TIMESTAMP"
+            "timestamp_us must be the current time in microseconds, about {now_us}, but is {timestamp_us}; check its \
+             unit and the clock, or add USING TIMESTAMP to write at another time"
         )));
     }
     Ok(Some(Timestamp(timestamp_us)))
