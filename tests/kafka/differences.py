@@ -169,8 +169,12 @@ def other_cluster(cluster: Dev, broker: Broker) -> None:
             production.until_equal()
             assert production.exporter.process is process, "the refused exporter has fenced the owner's"
 
-            process.terminate()
-            assert process.wait(PATIENCE_S) == 0
+            # Part 2/2 has another transactional ID, so Kafka does not stop the owner's exporter.
+            with Exporter(other, broker, "app.owned", "--topic=owned", "--state=owned.2", name="2") as second:
+                second.catch_up("--part=2/2", "--take-over")
+            assert process.wait(PATIENCE_S) == 1
+            assert "was taken over" in production.log()
+
             staging.exporter.catch_up("--take-over")
             staging.exporter.catch_up()
             assert staging.topic() == {0: 7}

@@ -38,6 +38,8 @@ class FakeKafka:
         self.tombstones_kept_s = 86400
         self.receipt = ""
         self.claim = ""
+        # The claim that the running exporter has seen last.
+        self.known_claim = ""
         self.origin = None
         self.fences = 0
         self.transactions = []
@@ -56,7 +58,12 @@ class FakeKafka:
     def prepare(self, origin, has_statics):
         self.fences += 1
         self.origin = origin
+        self.known_claim = self.claim
         return self.receipt
+
+    def later_claim(self):
+        known, self.known_claim = self.known_claim, self.claim
+        return "" if known == self.claim else self.claim
 
     def survey(self):
         return Survey({PLACE.topic: self.topic_id}, {PLACE: range(self.start, len(self.log))}, self.tombstones_kept_s)
@@ -81,7 +88,7 @@ class FakeKafka:
             self.append(*records)
         self.transactions.append(len(records))
         self.receipt = receipt
-        self.claim = claim
+        self.claim = self.known_claim = claim
         self.at_commit()
 
     def append(self, *records):

@@ -12,6 +12,7 @@ import pytest
 from fake_kafka import FakeKafka
 from model_stream import FOREVER, SCHEMA, VNODES, ModelTable, Row
 from trefoil_client import _proto
+from trefoil_client._kafka.claim import Claim
 from trefoil_client._kafka.errors import ExportError, KafkaUnavailableError
 from trefoil_client._kafka.expiry import Cell, ExpiringRow
 from trefoil_client._kafka.settings import Settings
@@ -193,6 +194,17 @@ def test_another_cluster_must_take_over(trial, tmp_path):
     trial.table, trial.path = production
     assert "start once with --take-over" in trial.refusal()
     trial.export(take_over=True)
+
+
+@pytest.mark.parametrize(("cluster", "nodes"), [("staging", None), ("ours", ["clone:1"]), ("ours", None)])
+def test_a_running_part_notices_a_take_over(trial, cluster, nodes):
+    claim = Claim.of(cluster, "app.t", nodes or [*trial.table.nodes, "new:1"]).encode()
+    trial.write(8)
+    trial.after_the_next_delivery(lambda: setattr(trial.kafka, "claim", claim))
+
+    is_another_part = cluster == "ours" and not nodes
+    with contextlib.nullcontext() if is_another_part else pytest.raises(ExportError, match="was taken over"):
+        trial.export()
 
 
 def test_another_table_is_refused(trial):

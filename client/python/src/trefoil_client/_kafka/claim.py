@@ -67,3 +67,14 @@ def check_claim(ours: Claim, traces: Traces, progress: Progress, topic: str) -> 
         f"the topic {topic} {problem}; check --topic, --brokers and --endpoint. To replace its rows with those of this "
         "cluster, stop its exporters, and start once with --take-over"
     )
+
+
+def check_later_claim(ours: Claim, text: str, topic: str) -> None:
+    """Fails if a claim that has appeared during the export is not that of another of its parts."""
+    theirs = Claim.decode(text)
+    if theirs is None or (theirs.cluster == ours.cluster and set(theirs.nodes) & set(ours.nodes)):
+        return
+    raise ExportError(
+        f"the topic {topic} was taken over by an exporter of other nodes, of the cluster {theirs.cluster}. To take it "
+        "back, stop that exporter, and start once with --take-over"
+    )

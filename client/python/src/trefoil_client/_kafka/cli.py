@@ -70,7 +70,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--take-over", action="store_true", help="replace the rows that another cluster has exported to the topic")
     add("--part", type=_part, default=(1, 1), metavar="I/N", help="export one of N shares of the table, like 2/8")
     add("--consumer", default="kafka", metavar="NAME", help="the name in Trefoil's status and metrics [default: kafka]")
-    add("--until-caught-up", action="store_true", help="exit once the topic has every write from before the start")
+    add("--until-caught-up", action="store_true", help="exit once the topic has this part's earlier writes")
 
     add = parser.add_argument_group("Kafka").add_argument
     add("--brokers", metavar="HOST:PORT", help="the brokers to contact first, separated by commas")

@@ -11,7 +11,7 @@ import time
 
 from .. import _proto
 from .._proto import Message
-from .claim import Claim, check_claim
+from .claim import Claim, check_claim, check_later_claim
 from .errors import LOG, CursorExpiredError, ExportError, KafkaUnavailableError
 from .formats import Layout
 from .mirror import TOO_OLD, Mirror
@@ -119,6 +119,9 @@ class Export:
                 time.sleep(RETRY_PAUSE_S)
 
     def _verify(self, is_running: bool) -> str | None:
+        if claim := self._sink.later_claim():
+            check_later_claim(self._claim(), claim, self._settings.topic)
+
         damage = self._verifier.find_damage(is_running)
         self._verified_at = time.monotonic()
         return damage

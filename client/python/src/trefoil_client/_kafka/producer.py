@@ -52,6 +52,8 @@ class KafkaSink:
         self._is_in_transaction = False
         # The claim that this process has committed since `prepare`.
         self._claim = ""
+        # The receipts before this offset have been searched for claims.
+        self._receipts_end = 0
         self._grown: set[str] = set()
 
     def inspect(self) -> Traces:
@@ -63,7 +65,7 @@ class KafkaSink:
         if receipts := self._admin.find(self._settings.receipts_topic):
             # Waiting for the end of a killed predecessor's transaction would take a minute.
             with contextlib.closing(Reader(self._clients, "read_uncommitted")) as reader:
-                last = self._last_values(reader, receipts)
+                last = _last_values(reader, receipts, self._admin.offsets(receipts)[0])
 
         receipt = last.get(self._clients.identity.encode(), "").partition(" ")[0]
         return Traces(rows.id if rows else "", has_messages, last.get(CLAIM_KEY, ""), receipt)
@@ -93,9 +95,21 @@ class KafkaSink:
             self._reader.close()
             self._start()
 
-        found = self._last_values(self._reader, receipts).get(self._clients.identity.encode(), "")
+        held = admin.offsets(receipts)[0]
+        self._receipts_end = held.stop
+        found = _last_values(self._reader, receipts, held).get(self._clients.identity.encode(), "")
         receipt = found.partition(" ")[0]
         return receipt if found == self._with_topics(receipt) else ""
+
+    def later_claim(self) -> str:
+        if (receipts := self._admin.find(self._settings.receipts_topic)) is None:
+            return ""
+
+        held = self._admin.offsets(receipts)[0]
+        unread = range(max(held.start, self._receipts_end), held.stop)
+        claim = _last_values(self._reader, receipts, unread).get(CLAIM_KEY, "")
+        self._receipts_end = held.stop
+        return "" if claim == self._claim else claim
 
     def survey(self) -> Survey:
         assert self._receipts, "it is prepared"
@@ -163,10 +177,6 @@ class KafkaSink:
                 self._producer.abort_transaction(CALL_S)
         self._reader.close()
 
-    def _last_values(self, reader: Reader, receipts: Topic) -> dict[bytes, str]:
-        messages = reader.messages({Place(receipts.name, 0): self._admin.offsets(receipts)[0]})
-        return {message.key(): (message.value() or b"").decode(errors="replace") for message in messages}
-
     def _start(self) -> None:
         limit = min(MESSAGE_BYTES[-1], *(topic.message_bytes_max for topic in self._topics))
         defaults = {"message.max.bytes": max(limit, MESSAGE_BYTES[0]), "batch.size": min(limit, BATCH_BYTES_MAX)}
@@ -230,6 +240,11 @@ class KafkaSink:
     def _with_topics(self, receipt: str) -> str:
         """A receipt is void once a topic has appeared, was replaced or has gained partitions."""
         return " ".join([receipt, *(f"{topic.id}/{topic.partitions}" for topic in self._topics)])
+
+
+def _last_values(reader: Reader, receipts: Topic, offsets: range) -> dict[bytes, str]:
+    messages = reader.messages({Place(receipts.name, 0): offsets})
+    return {message.key(): (message.value() or b"").decode(errors="replace") for message in messages}
 
 
 def _mark(message: Any) -> Mark:

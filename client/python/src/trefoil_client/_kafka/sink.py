@@ -63,6 +63,9 @@ class Sink(Protocol):
     def prepare(self, origin: str, has_statics: bool) -> str:
         """Creates or checks the topics, and fences the predecessor. Returns their receipt, or "" if they have none."""
 
+    def later_claim(self) -> str:
+        """The newest claim that another process has committed since the last call or `prepare`, or ""."""
+
     def survey(self) -> Survey:
         """Fails if a topic is no longer compacted."""
 
