@@ -10,7 +10,7 @@ use trefoil_s3::repository::{Connect, Discovery, REQUESTS_AT_ONCE, Repository, d
 use trefoil_s3::{Class, Encryption, Limits, Location, ObjectStore, S3};
 use uuid::Uuid;
 
-use super::clones::Clones;
+use super::clones::OnClone;
 use super::each_bucket::EachBucket;
 use crate::cli::args::point_in_time;
 use crate::cli::connection::global::Global;
@@ -64,12 +64,12 @@ impl Bucket {
     }
 
     /// Opens the buckets of a job that works on each by itself: the named one, or else all of the cluster. Writes to
-    /// the first request `encryption`, or else the cluster's. Fails if a named one may be meant for a clone.
+    /// the first request `encryption`, or else the cluster's. A named one is checked for clones.
     pub async fn open_each(
         &self,
         global: &Global,
         encryption: Option<Encryption>,
-        clones: &Clones,
+        on_clone: OnClone,
     ) -> Result<EachBucket> {
         let Opened { repository, settings, location } = self.open_one(global, encryption, S3::patient).await?;
         if !self.is_named() {
@@ -77,7 +77,7 @@ impl Bucket {
             return Ok(EachBucket::all(repository, location, settings));
         }
 
-        clones.check(&repository, &location, &connect_to_root(&location, self.as_of).await?, now()).await?;
+        on_clone.check(&repository, &location, &connect_to_root(&location, self.as_of).await?, now()).await?;
 
         let list = repository.stored_list().read().await.or_else(|error| match error.class {
             // S3 denies a missing key to credentials that may not list.

@@ -1,9 +1,8 @@
-//! Refuses a prune or a mirror whose `--bucket` and `--cluster` may be meant for a clone, which has the same ID.
+//! Refuses a prune, and warns of a mirror, whose `--bucket` and `--cluster` may be meant for a clone, which has the same ID.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use clap::Args;
 use trefoil::model::Stamp;
 use trefoil::unstable::shell_word;
 use trefoil_s3::repository::{Repository, Writers, discover};
@@ -15,25 +14,25 @@ use crate::cli::terminal::output;
 /// How long the search for other archives of the cluster may take.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The option that confirms an ambiguous location.
-#[derive(Debug, Args)]
-pub struct Clones {
-    /// Use the backups that --bucket and --prefix name, although a second cluster with this ID has used the bucket in
-    /// the last 24 hours
-    #[arg(long)]
-    ignore_clones: bool,
+/// What a job does if a second cluster with this ID has used the bucket.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub enum OnClone {
+    Refuse,
+    /// For a job that deletes nothing. Production's mirror must not stop because somebody has made a clone.
+    Warn,
+    Ignore,
 }
 
-impl Clones {
-    /// Fails if the bucket shows that two clusters have the ID of `repository`. `root` is the whole bucket.
+impl OnClone {
+    /// Acts if the bucket shows that two clusters have the ID of `repository`. `root` is the whole bucket.
     pub(super) async fn check(
-        &self,
+        self,
         repository: &Repository,
         location: &Location,
         root: &Arc<dyn ObjectStore>,
         now: Stamp,
     ) -> Result<()> {
-        if self.ignore_clones {
+        if self == OnClone::Ignore {
             return Ok(());
         }
 
@@ -47,12 +46,17 @@ impl Clones {
             },
         };
 
-        Err(Error::Arguments(format!(
+        let finding = format!(
             "two clusters have the ID {}, so one is a clone of the other. The backups in {location} belong to the \
-             cluster with {}; if you mean those, pass --ignore-clones. {other}",
+             cluster with {}. {other}",
             repository.cluster(),
             writers.describe().await?
-        )))
+        );
+        if self == OnClone::Refuse {
+            return Err(Error::Arguments(format!("{finding}. Check --prefix, and then pass --ignore-clones")));
+        }
+        output::note(&format!("warning: {finding}"));
+        Ok(())
     }
 }
 
@@ -93,7 +97,7 @@ async fn find_archive(
         let others = archive.writers().await?;
         if writers.overlap(&others, now).await? {
             return Ok(Some(format!(
-                "For the other, with {}, pass --prefix {} --ignore-clones",
+                "The other, with {}, uses --prefix {}",
                 others.describe().await?,
                 shell_word(&found.prefix)
             )));

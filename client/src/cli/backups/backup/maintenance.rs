@@ -13,7 +13,7 @@ use trefoil_s3::{Encryption, Limits, Location, S3};
 use uuid::Uuid;
 
 use super::bucket::{Bucket, explain, now};
-use super::clones::Clones;
+use super::clones::OnClone;
 use super::each_bucket::Visit;
 use super::following::Following;
 use super::mirror_targets::MirrorTargets;
@@ -89,8 +89,10 @@ pub struct PruneBackups {
     run: bool,
     #[command(flatten)]
     schedule: Schedule,
-    #[command(flatten)]
-    clones: Clones,
+    /// Prune the backups that --bucket and --prefix name, although a second cluster with this ID has used the bucket
+    /// in the last 24 hours
+    #[arg(long)]
+    ignore_clones: bool,
     #[command(flatten)]
     bucket: Bucket,
 }
@@ -142,8 +144,6 @@ pub struct MirrorBackups {
     source_age: SourceAge,
     #[command(flatten)]
     schedule: Schedule,
-    #[command(flatten)]
-    clones: Clones,
     #[command(flatten)]
     bucket: Bucket,
 }
@@ -201,7 +201,8 @@ impl PruneBackups {
     /// Runs the command.
     pub async fn run(self, global: &Global) -> Result<()> {
         let encryption = self.encryption.as_deref().map(|mode| encryption(mode, self.kms_key_id.as_deref()));
-        let buckets = self.bucket.open_each(global, encryption.transpose()?, &self.clones).await?;
+        let on_clone = if self.ignore_clones { OnClone::Ignore } else { OnClone::Refuse };
+        let buckets = self.bucket.open_each(global, encryption.transpose()?, on_clone).await?;
         buckets.run(global.json, async |visit| self.prune(visit, buckets.settings.as_ref(), global).await).await
     }
 
@@ -344,7 +345,7 @@ impl MirrorBackups {
     /// Runs the command.
     pub async fn run(self, global: &Global) -> Result<()> {
         let encryption = encryption(&self.to_encryption, self.to_kms_key_id.as_deref())?;
-        let buckets = self.bucket.open_each(global, None, &self.clones).await?;
+        let buckets = self.bucket.open_each(global, None, OnClone::Warn).await?;
         let whole = Location {
             endpoint: self.to_endpoint.clone(),
             region: self.to_region.clone(),
