@@ -59,6 +59,7 @@ def parse_options():
         ("--vectors", 10_000, "vectors of 768 floats in the table of the vector search"),
         ("--partitions", 2000, "partitions of 200 rows in the time series"),
         ("--wide-keys", 20_000, "rows in the table of 100 columns"),
+        ("--text-keys", 2_000_000, "rows of ten 30-byte texts in the table that compresses"),
         ("--everyday-rows", 5000, "rows or map entries in a table of everyday work; a multiple of 1,000"),
         ("--changed-rows", 60_000, "rows that have left stale entries in an index or a view"),
         ("--memtable-mib", 64, "memtables of each Trefoil node"),

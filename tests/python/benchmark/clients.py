@@ -13,7 +13,7 @@ from support.manual import until
 
 from .clusters import cpu_seconds
 from .measure import wait_until_idle
-from .scenarios import WIDE_COLUMNS
+from .scenarios import TEXT_COLUMNS, WIDE_COLUMNS
 from .script import FLUSH
 
 READ_BACK_WRITES = 100
@@ -84,6 +84,7 @@ class Driver:
             "vectors": (f"value vector<float, {table.value_bytes // 4}>", "value"),
             "series": ("time timestamp, reading double, status int, note text", None),
             "columns": (", ".join(f"c{number:02} bigint" for number in range(1, WIDE_COLUMNS)), None),
+            "texts": (", ".join(f"c{number} text" for number in range(TEXT_COLUMNS)), None),
         }[table.layout]
         key, options = ("key, time", ["CLUSTERING ORDER BY (time DESC)"]) if table.layout == "series" else ("key", [])
         self.create_table(table.name, f"key bigint, {columns}, PRIMARY KEY ({key})", options)

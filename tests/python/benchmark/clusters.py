@@ -51,6 +51,15 @@ class Cluster:
         statuses = (Path(f"/proc/{pid}/status").read_text() for pid in self.pids)
         return max(int(re.search(r"^RssAnon:\s+(\d+)", status, re.MULTILINE)[1]) for status in statuses) / 1024
 
+    def evict_data(self) -> None:
+        """Drops the open data files from the kernel's page cache."""
+        for link in (link for pid in self.pids for link in Path(f"/proc/{pid}/fd").iterdir()):
+            # The node may close the file meanwhile.
+            with contextlib.suppress(FileNotFoundError):
+                if (path := link.readlink()).name.endswith((".sst", "-Data.db")):
+                    with path.open("rb") as file:
+                        os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
     def methods_to_compile(self):
         return 0
 

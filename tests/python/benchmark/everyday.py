@@ -4,7 +4,7 @@ Each function yields work on tables of about `rows` rows or map entries. A fill 
 both systems would compact four SSTables.
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 from .script import FLUSH, Dataset, Row, Step, Work, blob
 
@@ -27,10 +27,12 @@ SELECT_VIEW = "SELECT key, value FROM {table}_view WHERE state = ?"
 
 PARTITION_ROWS, SLICE_ROWS, VERSIONS = 100, 50, 10
 MAP_ENTRIES, COLUMNS, IN_KEYS, VIEW_ROWS = 20, 10, 20, 10
+QUEUE_ROWS, CONSUMED_ROWS, HEAD_ROWS = 500, 480, 10
 
 
 def workloads(rows: int) -> Iterator[Work]:
-    for family in (slices, static_slices, maps, columns, several_partitions, views, counters, batches, plain_writes):
+    reads = (slices, static_slices, queues, maps, columns, several_partitions)
+    for family in (*reads, views, counters, batches, plain_writes):
         yield from family(rows)
 
 
@@ -94,6 +96,26 @@ def static_slices(rows: int) -> Iterator[Work]:
     select = f"SELECT owner, time, value FROM {{table}} WHERE key = ? LIMIT {SLICE_ROWS}"
     for table in data.in_both_places():
         yield Work("slice with a static and a deleted range", table, Step(select, range(keys), by_key, expected))
+
+
+def queues(rows: int) -> Iterator[Work]:
+    """Most rows of each partition are deleted one by one, so a read of its first rows passes their tombstones."""
+    keys = rows // QUEUE_ROWS
+
+    def halves(statement: str, times: int, values: Callable[[int], Row]) -> list[Step]:
+        middle = keys * times // 2
+        return [Step(statement, numbers, values) for numbers in (range(middle), range(middle, keys * times))]
+
+    def expected(key: int) -> list[Row]:
+        return [[time, blob(time * keys + key)] for time in range(CONSUMED_ROWS, CONSUMED_ROWS + HEAD_ROWS)]
+
+    steps = [
+        *halves(INSERT_CLUSTERED, QUEUE_ROWS, lambda n: [n % keys, n // keys, blob(n)]),
+        *halves("DELETE FROM {table} WHERE key = ? AND time = ?", CONSUMED_ROWS, lambda n: [n % keys, n // keys]),
+    ]
+    read = Step(f"SELECT time, value FROM {{table}} WHERE key = ? LIMIT {HEAD_ROWS}", range(keys), by_key, expected)
+    for table in Dataset("bench.queues", rows, CLUSTERED, in_quarters(steps)).in_both_places():
+        yield Work("head of a queue", table, read)
 
 
 def maps(rows: int) -> Iterator[Work]:

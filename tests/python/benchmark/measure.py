@@ -8,6 +8,7 @@ import tempfile
 import threading
 import time
 from argparse import Namespace
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple
 
@@ -17,6 +18,7 @@ from .scenarios import Scenario
 IDLE_CORES_PER_NODE, IDLE_SAMPLE_S, IDLE_LIMIT_S = 0.1, 0.25, 900
 # The cost has stopped falling if none of the last FLAT_RUNS runs is FALL cheaper than the best before them.
 FLAT_RUNS, FALL = 3, 0.03
+EVICTION_INTERVAL_S = 0.25
 FSYNC_INTERVAL_S, FSYNC_BYTES, FSYNC_BLOCKS = 0.01, 4096, 1024
 
 
@@ -105,7 +107,10 @@ def has_stopped_falling(costs):
 
 
 def run_once(phase, scenario, cluster, client, seconds):
-    with bare_fsyncs() if scenario.compares_fsync else contextlib.nullcontext({}) as fsyncs:
+    with (
+        bare_fsyncs() if scenario.compares_fsync else contextlib.nullcontext({}) as fsyncs,
+        evictions(cluster) if scenario.is_from_disk else contextlib.nullcontext(),
+    ):
         before = cluster.cpu_seconds()
         run = client.run(scenario, seconds)
         used = cluster.cpu_seconds() - before
@@ -118,6 +123,25 @@ def run_once(phase, scenario, cluster, client, seconds):
     note(f"{scenario.name}; {client.name}, {phase}: {run['ops_per_s']:,.0f}/s, {cost:,.0f} µs each, {failed} failed")
     usage = {"server_cpu_us_per_op": cost, "memory_mib": cluster.memory_mib()}
     return {"client": client.name, "phase": phase, **run, "failed": failed, **usage, **fsyncs}
+
+
+@contextlib.contextmanager
+def evictions(cluster: Cluster) -> Iterator[None]:
+    """Keeps the cluster's data out of the kernel's page cache during the block."""
+    stop = threading.Event()
+
+    def repeat() -> None:
+        while not stop.wait(EVICTION_INTERVAL_S):
+            cluster.evict_data()
+
+    cluster.evict_data()
+    with ThreadPoolExecutor(1) as thread:
+        evicting = thread.submit(repeat)
+        try:
+            yield
+        finally:
+            stop.set()
+        evicting.result()
 
 
 @contextlib.contextmanager

@@ -25,6 +25,7 @@ class Scenario(NamedTuple):
     p99_goal: int | None = None  # Cassandra's p99 ÷ Trefoil's, at least
     work: Work | None = None
     family: str | None = None  # Of `work`: everyday, queries, stale or vectors
+    is_from_disk: bool = False  # Whether the tables' data is kept out of the kernel's page cache.
 
     @property
     def name(self):
@@ -37,7 +38,7 @@ class Scenario(NamedTuple):
             data = f"wide: {self.table.keys} {WIDE_LAYOUTS[self.table.layout]}, "
         elif self.table.layout != "plain":
             data = f"{self.table.keys} {self.table.layout}, "
-        return f"{self.kind}, {self.durability}, {data}{load}"
+        return f"{self.kind}, {self.durability}, {data}{'from disk, ' if self.is_from_disk else ''}{load}"
 
     @property
     def compares_fsync(self):
@@ -51,8 +52,8 @@ class Scenario(NamedTuple):
 
 LARGE, HOT = "bench.large", "bench.hot"
 # Tables of these layouts are flushed before they are read. The load generator has the same numbers.
-WIDE_LAYOUTS = {"series": "rows of a series", "columns": "rows of 100 columns"}
-PARTITION_ROWS, WIDE_COLUMNS = 200, 100
+WIDE_LAYOUTS = {"series": "rows of a series", "columns": "rows of 100 columns", "texts": "rows of ten texts"}
+PARTITION_ROWS, WIDE_COLUMNS, TEXT_COLUMNS = 200, 100, 10
 LARGE_ROW_BYTES = 1000
 PIPE_GOAL = 1.2  # The servers' CPU per prepared statement ÷ per operation of the Pipe, at most
 FSYNC_GOAL = 5  # The p99 of steady, durable requests ÷ that of a bare fsync, at most
@@ -75,6 +76,8 @@ def published(options: Namespace) -> list[str]:
         f"mixed, periodic, {options.rate}/s",
         f"conditional, periodic, {options.conditional_in_flight} in flight",
         "newest",
+        "rows of ten texts",
+        "head of a queue",
         "view read of 10 rows, SSTables",
         "counter increment",
         "logged batch of 3",
@@ -91,6 +94,7 @@ def scenarios(options):
     vectors = Table("bench.vectors", options.vectors, 4 * 768, "vectors")
     series = Table("bench.series", options.partitions * PARTITION_ROWS, 0, "series")
     columns = Table("bench.columns", options.wide_keys, 0, "columns")
+    texts = Table("bench.texts", options.text_keys, 0, "texts")
     searches = [embeddings.search(rows) for rows in sorted(set(options.embeddings))]
     depth, rate, writers = options.in_flight, options.rate, options.conditional_in_flight
     # Latencies compare only at a rate that both systems sustain.
@@ -101,12 +105,14 @@ def scenarios(options):
         Scenario("mixed", "periodic", periodic, depth, compares_pipe=True),
         Scenario("write", "periodic", periodic, rate=rate),
         Scenario("read", "periodic", periodic, rate=rate),
-        Scenario("mixed", "periodic", periodic, rate=rate, cpu_goal=4, p99_goal=10),
+        Scenario("mixed", "periodic", periodic, rate=rate, cpu_goal=5, p99_goal=10),
         Scenario("conditional", "periodic", periodic, writers, cpu_goal=10),
         Scenario("conditional", "periodic", hot, writers, cpu_goal=10),
         Scenario("newest", "periodic", series, (depth + 3) // 4, cpu_goal=15),
         Scenario("scan", "periodic", series, 2, cpu_goal=15),
         Scenario("read", "periodic", columns, depth, cpu_goal=15),
+        Scenario("read", "periodic", texts, depth, cpu_goal=10),
+        Scenario("read", "periodic", texts, depth, is_from_disk=True),
         Scenario("read", "periodic", large, depth, cpu_goal=10),
         Scenario("write", "periodic", large, depth),
         Scenario("mixed", "periodic", large, depth, cpu_goal=10),

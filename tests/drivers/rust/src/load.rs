@@ -5,6 +5,7 @@
 mod pace;
 mod script;
 mod tally;
+mod texts;
 mod wide;
 mod workload;
 

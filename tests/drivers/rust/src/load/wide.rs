@@ -105,7 +105,7 @@ pub(super) async fn read_wide_row(session: &Session, select: &PreparedStatement,
 }
 
 /// A number that looks random, so that values hardly compress.
-fn noise(key: i64, index: i64) -> i64 {
+pub(super) fn noise(key: i64, index: i64) -> i64 {
     let mixed = (key << 16 | index).wrapping_mul(0x2545_f491_4f6c_dd1d);
     (mixed ^ mixed >> 29).wrapping_mul(0x5851_f42d_4c95_7f2d)
 }

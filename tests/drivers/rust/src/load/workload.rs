@@ -10,6 +10,7 @@ use scylla::statement::prepared::PreparedStatement;
 use serde::Deserialize;
 
 use super::pace::Operations;
+use super::texts;
 use super::wide::{self, NEWEST_ROWS, Series};
 use crate::Result;
 
@@ -41,6 +42,8 @@ enum Layout {
     Series,
     /// Rows of many columns; see [`wide::wide_row`].
     Columns,
+    /// Rows of compressible text; see [`texts`].
+    Texts,
     /// The table of `trefoil bench --columns N`, for reads. The values are not decoded, so a read costs little here.
     Blobs,
 }
@@ -87,6 +90,7 @@ impl Workload {
                 format!("INSERT INTO {} (key, time, reading, status, note) VALUES (?, ?, ?, ?, ?)", table.name)
             }
             (_, Layout::Columns) => wide::wide_insert(&table.name),
+            (_, Layout::Texts) => texts::insert(&table.name),
             (_, Layout::Blobs) => format!("INSERT INTO {} (key, c1) VALUES (?, ?)", table.name),
         };
         let write = session.prepare(write).await?;
@@ -101,7 +105,7 @@ impl Workload {
         let columns = match table.layout {
             Layout::Plain | Layout::Indexed | Layout::Vectors => "key, value",
             Layout::Series => "key, time, reading, status, note",
-            Layout::Columns | Layout::Blobs => "*",
+            Layout::Columns | Layout::Texts | Layout::Blobs => "*",
         };
         let mut select = session.prepare(format!("SELECT {columns} FROM {} {clause}", table.name)).await?;
         if let Kind::Nearest = kind {
@@ -133,6 +137,7 @@ impl Workload {
             Layout::Vectors => self.session.execute_unpaged(&self.write, (key, self.random_vector())).await?,
             Layout::Series => self.session.execute_unpaged(&self.write, Series(self.table.keys).row(key)).await?,
             Layout::Columns => self.session.execute_unpaged(&self.write, Vec::from_iter(wide::wide_row(key))).await?,
+            Layout::Texts => return texts::write(&self.session, &self.write, key).await,
         };
         Ok(())
     }
@@ -159,6 +164,9 @@ impl Workload {
     async fn read(&self, key: i64) -> Result<()> {
         if let Layout::Columns = self.table.layout {
             return wide::read_wide_row(&self.session, &self.select, key).await;
+        }
+        if let Layout::Texts = self.table.layout {
+            return texts::read(&self.session, &self.select, key).await;
         }
         if let Layout::Blobs = self.table.layout {
             return self.read_rows((key,), 1).await;
