@@ -4,11 +4,14 @@
 //! block   kind u8 | uncompressed length varint | data
 //! data    0: the bytes   1: their lz4 block   2: their zstd frame
 //!         3: slices varint | the zstd frame of their transposed form        2 and 3 need cluster level 4
+//!         4: their zstd frame, made with the dictionary of the SSTable      4 needs cluster level 6
 //! ```
 //!
 //! A block does not store its compressed length: the caller knows it, and verifies the checksum first. The encoding is
 //! not canonical, because a compressor can represent the same data in several ways.
 
+mod dictionary;
+mod small_blocks;
 mod transpose;
 mod zstd_frame;
 mod zstd_writer;
@@ -16,6 +19,9 @@ mod zstd_writer;
 use bytes::{Bytes, BytesMut};
 use lz4_flex::block::{compress_into, decompress_into, get_maximum_output_size};
 
+pub(crate) use self::dictionary::Dictionary;
+pub(crate) use self::small_blocks::SmallBlocks;
+use self::small_blocks::{LargeBlock, SmallBlockWriter};
 use self::zstd_writer::ZstdWriter;
 use super::varint::{Cursor, put_varint};
 use crate::Result;
@@ -25,6 +31,7 @@ const STORED: u8 = 0;
 const LZ4: u8 = 1;
 const ZSTD: u8 = 2;
 const TRANSPOSED: u8 = 3;
+const WITH_DICTIONARY: u8 = 4;
 
 /// A body is at most this many times as long as its block. lz4 cannot exceed that, and zstd is not allowed to.
 pub(crate) const RATIO_MAX: usize = 256;
@@ -45,6 +52,7 @@ const SKIPPED_MAX: u32 = 7;
 pub(crate) struct Compressor {
     compression: Compression,
     zstd: ZstdWriter,
+    small: Option<SmallBlockWriter>,
     /// Where the rows of the next block begin.
     starts: Vec<usize>,
     failures: u32,
@@ -56,6 +64,22 @@ impl Compressor {
         Compressor { compression, ..Compressor::default() }
     }
 
+    /// Allows small zstd blocks, with a dictionary that the caller must store.
+    pub(crate) fn with_small_blocks(self, rules: Option<SmallBlocks>) -> Compressor {
+        Compressor { small: rules.map(SmallBlockWriter::new), ..self }
+    }
+
+    /// The size at which the next block is full, if it is to be small.
+    #[inline]
+    pub(crate) fn small_block_bytes(&self) -> Option<usize> {
+        self.small.as_ref()?.block_bytes()
+    }
+
+    /// The dictionary that the blocks so far need.
+    pub(crate) fn dictionary(&self) -> Option<&Bytes> {
+        self.small.as_ref()?.dictionary()
+    }
+
     /// Notes that a row or log record begins at this offset of the next body. Offsets must ascend.
     #[inline]
     pub(crate) fn begin_row(&mut self, offset: usize) {
@@ -64,22 +88,44 @@ impl Compressor {
         }
     }
 
-    /// Whether an encoded block of another file may be copied into this one.
-    pub(crate) fn accepts(&self, block: &[u8]) -> bool {
-        self.compression == Compression::Zstd || matches!(block.first().copied(), Some(STORED | LZ4))
+    /// Whether an encoded block of another file may be copied into this one. If it needs that file's `dictionary`,
+    /// this file takes the dictionary over, unless it already has another.
+    pub(crate) fn accepts(&mut self, block: &[u8], dictionary: Option<&Dictionary>) -> bool {
+        match (block.first().copied(), &mut self.small, dictionary) {
+            (Some(STORED | LZ4), ..) => true,
+            (Some(WITH_DICTIONARY), Some(small), Some(dictionary)) => small.adopt(dictionary.bytes()),
+            (Some(WITH_DICTIONARY), ..) => false,
+            _ => self.compression == Compression::Zstd,
+        }
     }
 
     /// Appends `body` as a block.
     pub(crate) fn put(&mut self, out: &mut Vec<u8>, body: &[u8]) {
+        self.put_indexed(out, body, 0);
+    }
+
+    /// Like `put`, for a file in which each block costs `overhead_bytes` apart from its rows.
+    pub(crate) fn put_indexed(&mut self, out: &mut Vec<u8>, body: &[u8], overhead_bytes: usize) {
+        let start = out.len();
         match self.compression {
             Compression::Off => put_stored(out, body),
             Compression::Lz4 => self.put_lz4(out, body),
-            Compression::Zstd => match self.zstd.block(body, &self.starts) {
-                Some(block) => out.extend_from_slice(&block),
-                None => self.put_lz4(out, body),
-            },
+            Compression::Zstd => self.put_zstd(out, body),
+        }
+
+        // A dictionary does not help data that is incompressible, and saves less than transposition has.
+        if let (Some(small), LZ4 | ZSTD) = (&mut self.small, out[start]) {
+            small.observe(&LargeBlock { body, starts: &self.starts, stored_bytes: out.len() - start, overhead_bytes });
         }
         self.starts.clear();
+    }
+
+    fn put_zstd(&mut self, out: &mut Vec<u8>, body: &[u8]) {
+        let small = self.small.as_mut().and_then(|small| small.block(body));
+        match small.or_else(|| self.zstd.block(body, &self.starts)) {
+            Some(block) => out.extend_from_slice(&block),
+            None => self.put_lz4(out, body),
+        }
     }
 
     fn put_lz4(&mut self, out: &mut Vec<u8>, body: &[u8]) {
@@ -126,7 +172,17 @@ fn put_compressed(out: &mut Vec<u8>, body: &[u8], below_bytes: usize) -> bool {
 
 /// The body of a block, of at most `max_bytes`; stored bodies share the block's memory.
 pub fn read_block(block: Bytes, max_bytes: usize) -> Result<Bytes> {
-    match Packed::read(&block, max_bytes)? {
+    read_block_with(block, None, max_bytes)
+}
+
+/// Whether a block can be read only with the dictionary of its SSTable.
+pub(crate) fn needs_dictionary(block: &[u8]) -> bool {
+    block.first() == Some(&WITH_DICTIONARY)
+}
+
+/// Like `read_block`, for a block that may need a dictionary.
+pub(crate) fn read_block_with(block: Bytes, dictionary: Option<&Dictionary>, max_bytes: usize) -> Result<Bytes> {
+    match Packed::read(&block, dictionary, max_bytes)? {
         Packed::Stored(body) => Ok(block.slice_ref(body)),
         Packed::Compressed(packed) => {
             let mut body = vec![0; packed.length];
@@ -147,7 +203,17 @@ pub(crate) fn decompressed_bytes(block: &[u8]) -> usize {
 
 /// Like `read_block`, but replaces the contents of the existing buffer `body`.
 pub fn read_block_into(block: &[u8], max_bytes: usize, body: &mut BytesMut) -> Result<()> {
-    match Packed::read(block, max_bytes)? {
+    read_block_into_with(block, None, max_bytes, body)
+}
+
+/// Like `read_block_into`, for a block that may need a dictionary.
+pub(crate) fn read_block_into_with(
+    block: &[u8],
+    dictionary: Option<&Dictionary>,
+    max_bytes: usize,
+    body: &mut BytesMut,
+) -> Result<()> {
+    match Packed::read(block, dictionary, max_bytes)? {
         Packed::Stored(stored) => {
             body.clear();
             body.extend_from_slice(stored);
@@ -169,12 +235,13 @@ enum Packed<'a> {
 struct Compressed<'a> {
     kind: u8,
     cursor: Cursor<'a>,
+    dictionary: Option<&'a Dictionary>,
     /// The length of the uncompressed body, in bytes.
     length: usize,
 }
 
-impl Packed<'_> {
-    fn read(block: &[u8], max_bytes: usize) -> Result<Packed<'_>> {
+impl<'a> Packed<'a> {
+    fn read(block: &'a [u8], dictionary: Option<&'a Dictionary>, max_bytes: usize) -> Result<Packed<'a>> {
         let mut cursor = Cursor::new("block", block);
         let kind = cursor.u8()?;
         let length = cursor.varint()?;
@@ -189,13 +256,15 @@ impl Packed<'_> {
             STORED => Err(cursor
                 .corrupt(format!("stored length is {} bytes, but the header says {length}", cursor.remaining()))
                 .into()),
-            ZSTD | TRANSPOSED if length.div_ceil(RATIO_MAX) > block.len() => {
+            WITH_DICTIONARY if dictionary.is_none() => Err(cursor.corrupt("the block's dictionary is missing").into()),
+            ZSTD..=WITH_DICTIONARY if length.div_ceil(RATIO_MAX) > block.len() => {
                 Err(cursor.corrupt(format!("uncompressed length {length} is over {RATIO_MAX} times the block")).into())
             }
-            LZ4..=TRANSPOSED if cursor.remaining() < length => {
-                Ok(Packed::Compressed(Compressed { kind, cursor, length }))
+            LZ4..=WITH_DICTIONARY if cursor.remaining() < length => {
+                let dictionary = dictionary.filter(|_| kind == WITH_DICTIONARY);
+                Ok(Packed::Compressed(Compressed { kind, cursor, dictionary, length }))
             }
-            LZ4..=TRANSPOSED => Err(cursor.corrupt("the compressed block is not smaller than its content").into()),
+            LZ4..=WITH_DICTIONARY => Err(cursor.corrupt("the compressed block is not smaller than its content").into()),
             _ => Err(cursor.corrupt(format!("unknown block kind {kind:02x}")).into()),
         }
     }
@@ -225,7 +294,7 @@ impl Compressed<'_> {
         let data = self.cursor.take(self.cursor.remaining())?;
         let written = match self.kind {
             LZ4 => decompress_into(data, content).map_err(|error| self.cursor.corrupt(format!("lz4: {error}")))?,
-            _ => zstd_frame::decompress(data, content)?,
+            _ => zstd_frame::decompress(data, self.dictionary, content)?,
         };
 
         if written != content.len() {

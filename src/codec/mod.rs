@@ -10,7 +10,7 @@
 //! | persisted kind | magic | format version | written by |
 //! |---|---|---|---|
 //! | log segment | `TRFLLOG1` | 1 | [`crate::commitlog`] |
-//! | SSTable | `TRFLSST1` | 3; 4 from cluster level 3; 5 with zstd; reads 1 to 5 | [`crate::sstable`] |
+//! | SSTable | `TRFLSST1` | 3; 4 from cluster level 3; 5 with zstd, 6 from cluster level 6; reads 1 to 6 | [`crate::sstable`] |
 //! | manifest | `TRFLMAN1` | 1 | [`crate::store`] |
 //! | manifest of a snapshot | `TRFLSNP1` | 1 | [`crate::snapshot`] |
 //! | identity of a data directory | `TRFLIDT1` | 1 | [`crate::store`] |

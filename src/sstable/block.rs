@@ -97,6 +97,11 @@ impl BlockBuilder {
         self.bytes.len() - self.prologue_len
     }
 
+    /// The size of the prologue, in bytes.
+    pub(super) fn prologue_len(&self) -> usize {
+        self.prologue_len
+    }
+
     /// Discards the block's contents.
     pub(super) fn clear(&mut self) {
         self.bytes.clear();
@@ -175,6 +180,11 @@ impl Block {
     /// The bytes that the block was decoded from.
     pub(super) fn into_bytes(self) -> Bytes {
         self.bytes
+    }
+
+    /// The size of the block before compression, in bytes.
+    pub(super) fn body_len(&self) -> usize {
+        self.bytes.len()
     }
 
     /// The memory that the block takes, in bytes.

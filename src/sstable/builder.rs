@@ -39,6 +39,9 @@ const WRITE_BYTES: usize = 256 * 1024;
 /// A static row is repeated in every block of its partition if this many copies of it fit in a block.
 const STATIC_ROWS_IN_A_BLOCK: usize = 8;
 
+/// The bytes of a block's checksum and index entry, without the keys in that entry.
+const BLOCK_OVERHEAD_BYTES: usize = 24;
+
 /// Writes one SSTable, from start to end in key order.
 pub struct Builder {
     options: BuilderOptions,
@@ -69,7 +72,7 @@ impl Builder {
         Builder::create_with(vfs, options, None)
     }
 
-    /// Like `create`, but begins a file of format 4 or 5 if `paging` is given. These formats need no expected counts.
+    /// Like `create`, but begins a file of format 4 or later if `paging` is given. These formats need no expected counts.
     #[doc(hidden)]
     pub fn create_with(vfs: &dyn Vfs, options: BuilderOptions, paging: Option<Paging>) -> Result<Builder> {
         Ok(Builder {
@@ -79,7 +82,8 @@ impl Builder {
             partition: None,
             entry: Vec::new(),
             stored: Vec::new(),
-            compressor: Compressor::new(paging.map(|paging| paging.compression).unwrap_or_default()),
+            compressor: Compressor::new(paging.map(|paging| paging.compression).unwrap_or_default())
+                .with_small_blocks(paging.and_then(|paging| paging.small_blocks)),
             indexer: Indexer::new(&options, paging),
             stats: Stats::new(options.table, options.stamps, options.columns.clone()),
             vnodes: VnodeBuilder::new(options.vnode_bits),
@@ -117,7 +121,7 @@ impl Builder {
         self.leave_partition();
         self.cut_block()?;
 
-        let [first, second] = self.indexer.finish(&mut self.output)?;
+        let [first, second] = self.indexer.finish(self.compressor.dictionary(), &mut self.output)?;
         let parts = [first, second, self.stats.encode(), self.vnodes.finish().encode()];
         self.output.finish(&self.options, parts.each_ref().map(Vec::as_slice))
     }
@@ -138,7 +142,9 @@ impl Builder {
             let reason = format!("a row of {entry_len} bytes is too large for an SSTable");
             return Err(Error::invalid(format!("table {}", self.options.table), reason));
         }
-        if self.block.entries_len() + entry_len > self.options.block_bytes {
+
+        let block_bytes = self.compressor.small_block_bytes().unwrap_or(self.options.block_bytes);
+        if self.block.entries_len() + entry_len > block_bytes {
             self.cut_block()?;
         }
         Ok(())
@@ -191,14 +197,18 @@ impl Builder {
     /// Compresses and writes the current block, unless it is empty.
     fn cut_block(&mut self) -> Result<()> {
         let Some(first) = self.first.take() else { return Ok(()) };
+        let (key, place) = &first;
+        let overhead_bytes = BLOCK_OVERHEAD_BYTES + key.bytes().len() + place.len() + self.block.prologue_len();
+
         self.stored.clear();
-        self.compressor.put(&mut self.stored, self.block.bytes());
-        self.put_stored(first)
+        self.compressor.put_indexed(&mut self.stored, self.block.bytes(), overhead_bytes);
+        self.put_stored(first, self.block.bytes().len())
     }
 
     /// Writes the current compressed block, whose first entry is at `start`.
-    fn put_stored(&mut self, start: Start) -> Result<()> {
+    fn put_stored(&mut self, start: Start, body_len: usize) -> Result<()> {
         let (offset, len) = self.output.put_checked(&mut self.stored)?;
+        self.indexer.count_body(body_len);
         self.vnodes.block_written(self.output.offset);
         self.block.clear();
         self.indexer.block_written(start, offset, len, &mut self.output)
@@ -318,6 +328,11 @@ impl Output {
         let mut output = Output { file, id, version, buffer, offset: 0, synced: 0, hasher: Sha256::new() };
         output.put(&format::header(id, version))?;
         Ok(output)
+    }
+
+    /// The file's format version.
+    pub(super) fn version(&self) -> u32 {
+        self.version
     }
 
     /// The number of bytes appended so far.

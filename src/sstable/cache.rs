@@ -1,12 +1,12 @@
-//! The cache of decoded blocks, and of the roots and leaves of paged files.
+//! The cache of decoded blocks, and of the roots, leaves and dictionaries of paged files.
 //!
 //! All SSTables share one budget. Blocks read once are evicted before blocks read repeatedly, so a full scan does not
 //! evict the working set; compaction bypasses the cache. A block's checksum is verified and its entries are indexed on
 //! insertion, not on each access. Blocks of removed files are never requested again and age out.
 //!
-//! Roots and leaves, together called *pages*, have a share of up to half the budget, from which blocks never evict
-//! them. Blocks use whatever part of that share pages have not needed yet. A file's pages are removed when it is
-//! closed.
+//! Roots, leaves and dictionaries, together called *pages*, have a share of up to half the budget, from which blocks
+//! never evict them. Blocks use whatever part of that share pages have not needed yet. A file's pages are removed when
+//! it is closed.
 //!
 //! Once the cache is full, it admits only a sample of the blocks that point lookups get from the kernel's page cache.
 //! Reading such a block again costs little more than replacing another, and a block that is read often is soon sampled.
@@ -22,15 +22,19 @@ use uuid::Uuid;
 use super::block::Block;
 use super::bloom::mix;
 use super::leaf::{Leaf, Root};
+use crate::codec::compress::Dictionary;
 
 /// Identifies a block by its file's ID and its number in that file.
 pub(super) type BlockId = (Uuid, u32);
 
-/// Identifies a page by its file's ID and the number of a leaf, or [`ROOT_PAGE`].
+/// Identifies a page by its file's ID and the number of a leaf, [`ROOT_PAGE`] or [`DICTIONARY_PAGE`].
 pub(super) type PageId = (Uuid, u32);
 
 /// The page number of a file's root.
 pub(super) const ROOT_PAGE: u32 = u32::MAX;
+
+/// The page number of a file's dictionary.
+pub(super) const DICTIONARY_PAGE: u32 = u32::MAX - 1;
 
 /// Blocks give up their budget in steps of this fraction of the whole.
 const STEPS: u64 = 32;
@@ -49,11 +53,12 @@ const BLOCK_BYTES_TYPICAL: u64 = 16 * 1024;
 /// and eviction queue, and the allocator's rounding.
 pub(super) const CACHED_BLOCK_OVERHEAD_BYTES: u64 = 160;
 
-/// A cached part of a file's index.
+/// A cached part of a file's index, or its dictionary.
 #[derive(Clone)]
 pub(super) enum Page {
     Root(Arc<Root>),
     Leaf(Arc<Leaf>),
+    Dictionary(Arc<Dictionary>),
 }
 
 #[derive(Clone)]
@@ -64,6 +69,7 @@ impl Weighter<PageId, Page> for Bytes {
         let bytes = match page {
             Page::Root(root) => root.weight_bytes(),
             Page::Leaf(leaf) => leaf.weight_bytes(),
+            Page::Dictionary(dictionary) => dictionary.weight_bytes(),
         };
         bytes + CACHED_BLOCK_OVERHEAD_BYTES
     }
@@ -204,9 +210,9 @@ impl BlockCache {
         }
     }
 
-    /// Removes the root and the `leaves` leaves of a file from the cache.
+    /// Removes the root, the dictionary and the `leaves` leaves of a file from the cache.
     pub(super) fn remove_pages(&self, file: Uuid, leaves: u32) {
-        for number in (0..leaves).chain([ROOT_PAGE]) {
+        for number in (0..leaves).chain([ROOT_PAGE, DICTIONARY_PAGE]) {
             self.pages.remove(&(file, number));
         }
     }

@@ -97,7 +97,7 @@ impl BlockCopy {
         BlockCopy::create_with(vfs, source, tokens, options, None)
     }
 
-    /// Like `create`, but writes format 4 or 5 if `paging` is given.
+    /// Like `create`, but writes format 4 or later if `paging` is given.
     #[doc(hidden)]
     pub fn create_with(
         vfs: &dyn Vfs,
@@ -163,7 +163,7 @@ impl BlockCopy {
                         continue; // The block only fills a gap, and its location was never checked.
                     }
                     let (offset, within) = piece.locate(source, index, number)?;
-                    self.wanted.copy_block(source, (number, share), offset, bytes.slice(within), builder)?;
+                    self.wanted.copy_block(source, index, (number, share), offset, bytes.slice(within), builder)?;
                 }
                 Ok(())
             }
@@ -206,7 +206,8 @@ impl Whole {
         let stamps = options.stamps;
         let columns = options.columns.clone();
         let stats = Stats { table, stamps, columns, ..source.stats.clone() }.encode();
-        let ([first, second], vnodes) = (source.index_sections()?, source.read_vnodes()?.encode());
+        let [first, second] = source.index_sections(index, output.version())?;
+        let vnodes = source.read_vnodes()?.encode();
         output.finish(&options, [&first[..], &second[..], &stats[..], &vnodes[..]])
     }
 }
@@ -329,13 +330,14 @@ impl Wanted {
     fn copy_block(
         &self,
         source: &Sstable,
+        index: &mut IndexCursor,
         (number, share): (u32, Share),
         offset: u64,
         stored: Bytes,
         builder: &mut Builder,
     ) -> Result<()> {
         let body = stored.slice(..stored.len().saturating_sub(BLOCK_CRC_BYTES));
-        let block = source.decode_block(stored, offset)?;
+        let block = source.decode_block(index, stored, offset)?;
 
         let is_continued = block.continued().is_some_and(|continued| self.contain(continued.key.token()));
         let fit = if is_continued || share == Share::All { builder.fit(&block) } else { Fit::Anew };
@@ -343,7 +345,9 @@ impl Wanted {
             (Fit::Not, _) => {
                 return Err(source.corrupt(format!("block {number} continues a partition that has no header")));
             }
-            (Fit::AsItStands, Share::All) if source.version >= format::BLOCKS_SINCE => builder.adopt(&block, &body),
+            (Fit::AsItStands, Share::All) if source.version >= format::BLOCKS_SINCE => {
+                builder.adopt(&block, &body, index.dictionary_for(source, &body)?)
+            }
             _ => self.copy_entries(&block, builder),
         };
 

@@ -21,7 +21,10 @@ use crate::codec::varint::Reader;
 use crate::{Corrupt, Error, Result};
 
 /// The newest version.
-pub(super) const VERSION: u32 = ZSTD_VERSION;
+pub(super) const VERSION: u32 = DICTIONARY_VERSION;
+
+/// The version that may have a dictionary for its zstd blocks. It needs cluster level 6.
+pub(super) const DICTIONARY_VERSION: u32 = 6;
 
 /// The version that may have zstd blocks, which older builds would take for damage. It needs cluster level 4.
 pub(super) const ZSTD_VERSION: u32 = 5;

@@ -5,6 +5,7 @@
 //! leaf      filter length varint, filter | index of its blocks | crc32 u32, as of a block
 //! root      number of each leaf's first block u32 ... | index with one entry per leaf
 //! summary   blocks varint | leaves varint | stored bytes of all blocks varint | sample of rows (duplicates.rs)
+//!           in format 6, preceded by: dictionary length varint, dictionary | mean size of a block's body varint
 //! ```
 //!
 //! A leaf describes consecutive blocks. Its entry in the root has the position of its first block, and the leaf's own
@@ -17,9 +18,10 @@ use bytes::Bytes;
 
 use super::duplicates::Sample;
 use super::filter::{Filter, Granularity};
-use super::format::{PAGED_VERSION, ZSTD_VERSION};
+use super::format::{DICTIONARY_VERSION, PAGED_VERSION, ZSTD_VERSION};
 use super::index::{Index, IndexEntry};
 use crate::Result;
+use crate::codec::compress::{Dictionary, SmallBlocks};
 use crate::codec::varint::{Reader, put_bytes, put_varint};
 use crate::model::storage_options::Compression;
 
@@ -32,11 +34,14 @@ pub struct Paging {
     /// Full leaves are written once they have this size together, in bytes.
     pub(super) run_bytes: usize,
     pub(super) compression: Compression,
+    /// Set only with zstd.
+    pub(super) small_blocks: Option<SmallBlocks>,
 }
 
 impl Paging {
     /// The default layout of a node. A run describes about 400 MiB of blocks.
-    pub const DEFAULT: Paging = Paging { leaf_bytes: 16 << 10, run_bytes: 4 << 20, compression: Compression::Lz4 };
+    pub const DEFAULT: Paging =
+        Paging { leaf_bytes: 16 << 10, run_bytes: 4 << 20, compression: Compression::Lz4, small_blocks: None };
 
     /// For tests: about two blocks per leaf, and three leaves per run.
     pub const TINY: Paging = Paging { leaf_bytes: 50, run_bytes: 300, ..Paging::DEFAULT };
@@ -44,13 +49,29 @@ impl Paging {
     /// The layout that a node uses for old data, from cluster level 4.
     pub const ZSTD: Paging = Paging::DEFAULT.with_compression(Compression::Zstd);
 
+    /// For tests: like [`Paging::TINY`], and a file of a few rows has a dictionary.
+    pub const TINY_ZSTD: Paging = Paging::TINY.with_compression(Compression::Zstd).with_small_blocks(SmallBlocks::TINY);
+
+    /// The layout that a node uses for old data, from cluster level 6.
+    pub const SMALL_BLOCKS: Paging = Paging::ZSTD.with_small_blocks(SmallBlocks::DEFAULT);
+
     pub(crate) const fn with_compression(self, compression: Compression) -> Paging {
         Paging { compression, ..self }
     }
 
+    /// Allows small blocks, if the compression is zstd.
+    pub(crate) const fn with_small_blocks(self, rules: SmallBlocks) -> Paging {
+        let is_zstd = matches!(self.compression, Compression::Zstd);
+        Paging { small_blocks: if is_zstd { Some(rules) } else { None }, ..self }
+    }
+
     /// The format version of such a file.
     pub(super) fn version(self) -> u32 {
-        if self.compression == Compression::Zstd { ZSTD_VERSION } else { PAGED_VERSION }
+        match (self.compression, self.small_blocks) {
+            (Compression::Zstd, Some(_)) => DICTIONARY_VERSION,
+            (Compression::Zstd, None) => ZSTD_VERSION,
+            _ => PAGED_VERSION,
+        }
     }
 }
 
@@ -151,12 +172,21 @@ pub(super) struct Summary {
     /// The stored size of all blocks.
     pub(super) block_bytes: u64,
     pub(super) sample: Sample,
+    /// The dictionary is stored in this section, but paged through the cache.
+    pub(super) has_dictionary: bool,
+    /// The mean size of a block before compression, each counted as at most full. Zero below format 6.
+    pub(super) mean_body_bytes: u64,
 }
 
 impl Summary {
-    /// The section's bytes.
-    pub(super) fn encode(&self) -> Vec<u8> {
+    /// The section's bytes in a file of this version.
+    pub(super) fn encode(&self, version: u32, dictionary: Option<&Bytes>) -> Vec<u8> {
         let mut out = Vec::new();
+        if version >= DICTIONARY_VERSION {
+            put_bytes(&mut out, dictionary.map_or(&[], |bytes| bytes));
+            put_varint(&mut out, self.mean_body_bytes);
+        }
+
         for number in [u64::from(self.blocks), u64::from(self.leaves), self.block_bytes] {
             put_varint(&mut out, number);
         }
@@ -165,8 +195,12 @@ impl Summary {
     }
 
     /// Reads a section's bytes, of a file whose root has `root_bytes`.
-    pub(super) fn decode(bytes: Bytes, root_bytes: u64) -> Result<Summary> {
+    pub(super) fn decode(bytes: Bytes, version: u32, root_bytes: u64) -> Result<Summary> {
         let mut reader = Reader::new("SSTable summary", bytes);
+        let has_prefix = version >= DICTIONARY_VERSION;
+        let has_dictionary = has_prefix && !reader.bytes()?.is_empty();
+        let mean_body_bytes = if has_prefix { u64::from(reader.varint_u32()?) } else { 0 };
+
         let blocks = reader.varint_u32()?;
         let leaves = reader.varint_u32()?;
         let block_bytes = reader.varint()?;
@@ -176,6 +210,11 @@ impl Summary {
         if u64::from(leaves) > root_bytes {
             return Err(reader.corrupt(format!("the root is too short for {leaves} leaves")).into());
         }
-        Ok(Summary { blocks, leaves, block_bytes, sample })
+        Ok(Summary { blocks, leaves, block_bytes, sample, has_dictionary, mean_body_bytes })
+    }
+
+    /// Reads only the dictionary from a section's bytes.
+    pub(super) fn decode_dictionary(bytes: Bytes) -> Result<Dictionary> {
+        Dictionary::load(&Reader::new("SSTable summary", bytes).bytes()?)
     }
 }

@@ -13,7 +13,7 @@
 //!
 //! That is format 3, whose index and filter stay in memory. Format 4 divides both into leaves under a root (`leaf.rs`),
 //! which are paged through the block cache. `read/cursor.rs` hides the difference from readers. Format 5 is format 4
-//! that may have zstd blocks.
+//! that may have zstd blocks. Format 6 may also have a dictionary, with which these blocks can be small.
 //!
 //! ```text
 //! partition, scan ──► rows ──► blocks ──► block cache ──► file ◄── read_ahead ◄── sequential    (bypasses the cache)

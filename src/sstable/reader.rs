@@ -20,7 +20,7 @@ use super::sizes::SizeSample;
 use super::stats::Stats;
 use super::vnodes::VnodeDirectory;
 use super::{Access, BLOCK_BYTES_MAX};
-use crate::codec::compress::{decompressed_bytes, read_block};
+use crate::codec::compress::{Dictionary, decompressed_bytes, read_block_with};
 use crate::model::{PartitionKey, ReadCost, Token};
 use crate::vfs::{File, Vfs};
 use crate::{Corrupt, Error, Result};
@@ -57,6 +57,8 @@ pub(super) enum FileIndex {
 /// The sections of a paged file that are read on demand, and its summary.
 pub(super) struct Paged {
     root: Section,
+    /// The summary, which holds the dictionary.
+    dictionary: Section,
     vnodes: Section,
     pub(super) summary: Summary,
     /// The root, once a lookup has found it too large for the cache.
@@ -91,8 +93,8 @@ impl Sstable {
         let blocks_end = first.offset;
         let is_paged = version > format::RESIDENT_VERSION;
         let index = if is_paged {
-            let summary = section(&*file, path, id, second, |bytes| Summary::decode(bytes, first.len))?;
-            FileIndex::Paged(Paged { root: first, vnodes, summary, large_root: OnceLock::new() })
+            let summary = section(&*file, path, id, second, |bytes| Summary::decode(bytes, version, first.len))?;
+            FileIndex::Paged(Paged { root: first, dictionary: second, vnodes, summary, large_root: OnceLock::new() })
         } else {
             let index = section(&*file, path, id, first, |bytes| Index::open(bytes, blocks_end))?;
             let knows = if version > format::OLDEST_VERSION { Granularity::Rows } else { Granularity::Partitions };
@@ -230,13 +232,15 @@ impl Sstable {
         }
     }
 
-    /// The bytes of the first two sections: the index and the filter, or the root and the summary.
-    pub(super) fn index_sections(&self) -> Result<[Cow<'_, [u8]>; 2]> {
+    /// The bytes of the first two sections: the index and the filter, or the root and the summary. They are for a
+    /// copy of this `version`, which is not older.
+    pub(super) fn index_sections(&self, index: &mut IndexCursor, version: u32) -> Result<[Cow<'_, [u8]>; 2]> {
         Ok(match &self.index {
             FileIndex::Resident(leaf) => [Cow::Borrowed(leaf.index.bytes()), Cow::Borrowed(leaf.filter.bytes())],
             FileIndex::Paged(paged) => {
                 let root = self.read_section(paged.root, |bytes| Ok(bytes.to_vec()))?;
-                [Cow::Owned(root), Cow::Owned(paged.summary.encode())]
+                let summary = paged.summary.encode(version, index.dictionary(self)?.map(Dictionary::bytes));
+                [Cow::Owned(root), Cow::Owned(summary)]
             }
         })
     }
@@ -246,6 +250,12 @@ impl Sstable {
         let bytes = self.read_page(paged.root.offset, section_len(&self.path, paged.root)?, access)?;
         let decode = |bytes| Root::decode(bytes, &paged.summary, self.blocks_end);
         decode_section(bytes, &self.path, self.id, paged.root, decode)
+    }
+
+    /// Reads the dictionary from the file.
+    pub(super) fn read_dictionary(&self, paged: &Paged, access: Access) -> Result<Dictionary> {
+        let bytes = self.read_page(paged.dictionary.offset, section_len(&self.path, paged.dictionary)?, access)?;
+        decode_section(bytes, &self.path, self.id, paged.dictionary, Summary::decode_dictionary)
     }
 
     /// Reads a leaf from the file.
@@ -306,12 +316,17 @@ impl Sstable {
                 large_blocks::announce(len as usize);
                 let stored = read_at(&*self.file, offset, len as usize)?;
                 large_blocks::announce(decompressed_bytes(&stored));
-                self.decode_block(stored, offset)?
+                self.decode_block(index, stored, offset)?
             }
             Access::CachedOnly => {
                 let stored = nonblocking::read(&*self.file, offset, len as usize)?;
+                let dictionary = index.dictionary_for(self, &stored)?;
+                if dictionary.is_some() {
+                    nonblocking::count_as_small_block();
+                }
                 // The block is too large or damaged. A thread that may block finds out which.
-                self.try_decode_block(stored, offset, nonblocking::BYTES_MAX).map_err(|_| Error::NotCached)?
+                let block = self.try_decode_block(stored, dictionary, offset, nonblocking::BYTES_MAX);
+                block.map_err(|_| Error::NotCached)?
             }
         });
 
@@ -324,13 +339,20 @@ impl Sstable {
     }
 
     /// Verifies and decodes the stored block from `offset`.
-    pub(super) fn decode_block(&self, stored: Bytes, offset: u64) -> Result<Block> {
-        self.try_decode_block(stored, offset, BLOCK_BYTES_MAX).map_err(|error| self.placed(error, offset))
+    pub(super) fn decode_block(&self, index: &mut IndexCursor, stored: Bytes, offset: u64) -> Result<Block> {
+        let dictionary = index.dictionary_for(self, &stored)?;
+        self.try_decode_block(stored, dictionary, offset, BLOCK_BYTES_MAX).map_err(|error| self.placed(error, offset))
     }
 
-    fn try_decode_block(&self, stored: Bytes, offset: u64, bytes_max: usize) -> Result<Block> {
+    fn try_decode_block(
+        &self,
+        stored: Bytes,
+        dictionary: Option<&Dictionary>,
+        offset: u64,
+        bytes_max: usize,
+    ) -> Result<Block> {
         let body = stored.slice_ref(self.checked_block(&stored, offset)?);
-        Block::decode(read_block(body, bytes_max)?)
+        Block::decode(read_block_with(body, dictionary, bytes_max)?)
     }
 
     /// Verifies the checksum of the stored block from `offset`, and returns its body.

@@ -15,8 +15,6 @@ use super::{Access, BLOCK_BYTES};
 use crate::model::{PartitionKey, Token};
 use crate::{Error, Result};
 
-const FULL_BLOCK_BYTES: u64 = BLOCK_BYTES as u64;
-
 /// If a paged file has more leaves than this, only its root is read.
 const LEAVES_READ_MAX: u32 = 8;
 
@@ -66,7 +64,7 @@ impl Sstable {
             }
         }
 
-        let step_bytes = u64::from(self.blocks()) * FULL_BLOCK_BYTES / sampled.len().max(1) as u64;
+        let step_bytes = u64::from(self.blocks()) * self.full_block_bytes() / sampled.len().max(1) as u64;
         let size = |run: &[(Token, u64)]| (run[0].0, run.iter().map(|(_, len)| step_bytes.max(*len)).sum::<u64>());
         let sizes = keep_some(sampled.chunk_by(|a, b| a.0 == b.0).map(size).collect(), self.id.as_u128() as u64);
         self.size_sample.get_or_init(|| SizeSample { step_bytes, sizes });
@@ -79,6 +77,14 @@ impl Sstable {
         match self.measure_partitions(token, Fetch::Peek) {
             Err(Error::NotCached) => self.measure_partitions(token, Fetch::Bypass),
             measured => measured,
+        }
+    }
+
+    /// The size of a full block. A file with a dictionary has small and large blocks, so their mean is used.
+    fn full_block_bytes(&self) -> u64 {
+        match &self.index {
+            FileIndex::Paged(paged) if paged.summary.has_dictionary => paged.summary.mean_body_bytes,
+            _ => BLOCK_BYTES as u64,
         }
     }
 
@@ -100,10 +106,10 @@ impl Sstable {
             let weighed = blocks.min(BLOCKS_WEIGHED);
             let mut bytes = 0;
             for block in first..first + weighed {
-                bytes += FULL_BLOCK_BYTES.max(u64::from(index.entry(self, block)?.len));
+                bytes += self.full_block_bytes().max(u64::from(index.entry(self, block)?.len));
             }
             // The last block may hold other partitions for the most part.
-            sizes.push((key, bytes / u64::from(weighed) * u64::from(blocks) - FULL_BLOCK_BYTES));
+            sizes.push((key, bytes / u64::from(weighed) * u64::from(blocks) - self.full_block_bytes()));
         }
         Ok(sizes)
     }

@@ -1,7 +1,9 @@
 //! Transfers some token ranges of an SSTable to another node, as pieces of compressed blocks.
 //!
 //! ```text
-//! piece   (length varint | block, compressed as in a file) ... | crc32 u32 over all before it
+//! piece   item ... | crc32 u32 over all before it
+//! item    length varint | block, compressed as in a file
+//!         0 | length varint | the file's dictionary        before the first block of the piece that needs it
 //! ```
 //!
 //! A block with only wanted tokens is sent as it is stored. Of the other blocks the sender keeps the wanted entries and
@@ -24,7 +26,7 @@ use super::copy::{Piece, Share, Wanted};
 use super::read::cursor::{Fetch, IndexCursor};
 use super::reader::Sstable;
 use super::{BLOCK_BYTES, BLOCK_BYTES_MAX, SstableMeta};
-use crate::codec::compress::{RATIO_MAX, put_block, read_block};
+use crate::codec::compress::{Dictionary, RATIO_MAX, needs_dictionary, put_block, read_block_with};
 use crate::codec::varint::{Reader, put_bytes};
 use crate::model::TokenRange;
 use crate::{Corrupt, Result};
@@ -95,10 +97,10 @@ impl Export {
                 let (offset, within) = run.locate(source, &mut index, number)?;
                 let stored = bytes.slice(within);
                 if self.wanted.share(source, &mut index, number)? == Share::All {
-                    let body = source.checked_block(&stored, offset);
-                    packer.add_stored(body.map_err(|error| source.placed(error, offset))?);
+                    let body = source.checked_block(&stored, offset).map_err(|error| source.placed(error, offset))?;
+                    packer.add_stored(body, index.dictionary_for(source, body)?);
                 } else {
-                    let added = packer.add_wanted(&source.decode_block(stored, offset)?, &self.wanted);
+                    let added = packer.add_wanted(&source.decode_block(&mut index, stored, offset)?, &self.wanted);
                     added.map_err(|error| source.placed(error, offset))?;
                 }
             }
@@ -113,11 +115,17 @@ struct Packer {
     piece: Vec<u8>,
     /// Entries of partly wanted blocks.
     block: BlockBuilder,
+    has_dictionary: bool,
 }
 
 impl Packer {
-    fn add_stored(&mut self, body: &[u8]) {
+    fn add_stored(&mut self, body: &[u8], dictionary: Option<&Dictionary>) {
         self.cut_block();
+        if let Some(dictionary) = dictionary.filter(|_| !self.has_dictionary) {
+            put_bytes(&mut self.piece, &[]);
+            put_bytes(&mut self.piece, dictionary.bytes());
+            self.has_dictionary = true;
+        }
         put_bytes(&mut self.piece, body);
     }
 
@@ -181,16 +189,21 @@ impl Import {
         };
 
         let mut reader = Reader::new(WHAT, piece.slice(..blocks.len()));
+        let mut dictionary = None;
         while reader.remaining() > 0 {
-            self.add_block(reader.bytes()?)?;
+            match reader.bytes()? {
+                mark if mark.is_empty() => dictionary = Some(Dictionary::load(&reader.bytes()?)?),
+                body => self.add_block(body, dictionary.as_ref())?,
+            }
         }
         Ok(())
     }
 
-    fn add_block(&mut self, body: Bytes) -> Result<()> {
-        let bytes = read_block(body.clone(), body.len().saturating_mul(RATIO_MAX).min(BLOCK_BYTES_MAX))?;
-        // Small blocks are joined, because each costs an index entry and compresses badly.
-        let is_large = bytes.len() >= BLOCK_BYTES / 2;
+    fn add_block(&mut self, body: Bytes, dictionary: Option<&Dictionary>) -> Result<()> {
+        let bytes_max = body.len().saturating_mul(RATIO_MAX).min(BLOCK_BYTES_MAX);
+        let bytes = read_block_with(body.clone(), dictionary, bytes_max)?;
+        // Other small blocks are joined, because each costs an index entry and compresses badly.
+        let is_kept = needs_dictionary(&body) || bytes.len() >= BLOCK_BYTES / 2;
         let block = Block::decode(bytes)?;
 
         if !block.partition_tokens().all(|token| self.wanted.contain(token)) {
@@ -198,7 +211,7 @@ impl Import {
         }
         match self.builder.fit(&block) {
             Fit::Not => Err(Corrupt::new(WHAT, "a block continues a partition that has no header").into()),
-            Fit::AsItStands if is_large => self.builder.adopt(&block, &body),
+            Fit::AsItStands if is_kept => self.builder.adopt(&block, &body, dictionary),
             _ => (0..block.len()).try_for_each(|entry| self.builder.add(&block.fragment(entry)?)),
         }
     }

@@ -110,6 +110,20 @@ fn an_sstable_with_a_zstd_block_is_read() {
     reads(&kept("v4/sstable-5", &written), &fragments);
 }
 
+#[test]
+fn an_sstable_with_a_dictionary_is_read() {
+    let mut fragments = fragments();
+    let key = |number| ClusteringKey::encode(&day(number), &TYPES).expect("an int");
+    fragments.extend((0..20).map(|number| Fragment::Row(key(number), row(3, 2, b"a leaf of white clover"))));
+
+    let written = written(BuilderOptions { block_bytes: 200, ..options() }, Some(Paging::TINY_ZSTD), &fragments);
+    let sample = kept("v6/sstable-6", &written);
+    // Kind 4, the length of the body, and zstd's magic number.
+    let has_small_block = sample.windows(6).any(|bytes| matches!(bytes, [4, _, 0x28, 0xb5, 0x2f, 0xfd]));
+    assert!(sample[8] == 6 && has_small_block);
+    reads(&sample, &fragments);
+}
+
 /// These samples were made from the specification, by another program.
 #[test]
 fn zstd_blocks_are_read() {

@@ -398,6 +398,8 @@ impl Run {
         let store = Store::open(Arc::new(self.disk.clone()), options, identity, &self.specs())?;
         if self.width.is_paged != (self.incarnation % 3 == 2) {
             store.use_tiny_paged_sstables();
+            store.set_compression([]);
+            store.use_small_blocks();
         }
         Ok(store)
     }

@@ -78,6 +78,8 @@ impl Node {
         let store = Store::open(Arc::new(faults.clone()), options, identity, &specs(state)).unwrap();
         if is_paged {
             store.use_tiny_paged_sstables();
+            store.set_compression([]);
+            store.use_small_blocks();
         }
         let mut exchange = Exchange::new(id, incarnation, Stamp(0), 0);
         store.withdrawn().keys().for_each(|slice| exchange.withdraw(*slice, Instant(0)));

@@ -34,4 +34,7 @@ pub(super) fn follow_level(store: &Store, state: &ClusterState) {
     if state.level() >= Level::FOUR {
         store.set_compression(state.tables());
     }
+    if state.level() >= Level::SIX {
+        store.use_small_blocks();
+    }
 }

@@ -3,7 +3,7 @@
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-use crate::codec::compress::{Compressor, read_block};
+use crate::codec::compress::{Compressor, Dictionary, read_block};
 use crate::codec::varint::put_varint;
 use crate::model::Token;
 use crate::model::storage_options::Compression;
@@ -66,6 +66,7 @@ fn false_lengths_of_zstd_blocks_are_refused() {
         (vec![2, 1 << 29], "over 256 times"),
         (vec![2, 999], "zstd: "),
         (vec![2, 1_001], "decompressed length is 1000"),
+        (vec![4, 1_000], "dictionary is missing"),
         (vec![3, 1_000, u64::MAX], "slices are too many"),
         (vec![3, 990, 10], "do not add up"),
         (vec![3, 800, 200], "do not add up"),
@@ -75,6 +76,16 @@ fn false_lengths_of_zstd_blocks_are_refused() {
         block.extend_from_slice(&frame);
 
         let refusal = read_block(block.into(), 1 << 30).unwrap_err().to_string();
+        assert!(refusal.contains(words), "{words}: {refusal}");
+    }
+}
+
+#[test]
+fn malformed_dictionaries_are_refused() {
+    let bad_tables = [&0xec30_a437_u32.to_le_bytes()[..], &[0xff; 200]].concat();
+    for (bytes, words) in [(Vec::new(), "length 0"), (vec![0; 40_000], "length 40000"), (bad_tables, "entropy tables")]
+    {
+        let refusal = Dictionary::load(&bytes).err().unwrap().to_string();
         assert!(refusal.contains(words), "{words}: {refusal}");
     }
 }

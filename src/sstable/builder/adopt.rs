@@ -6,6 +6,7 @@
 
 use super::Builder;
 use crate::Result;
+use crate::codec::compress::Dictionary;
 use crate::model::Fragment;
 use crate::sstable::block::{Block, Continued};
 
@@ -32,10 +33,15 @@ impl Builder {
         }
     }
 
-    /// Adds a block for which the result was [`Fit::AsItStands`]. `body` is its stored form, without the checksum. A
-    /// zstd block is recompressed if this file's format does not allow zstd.
-    pub(in crate::sstable) fn adopt(&mut self, block: &Block, body: &[u8]) -> Result<()> {
-        if !self.compressor.accepts(body) {
+    /// Adds a block for which the result was [`Fit::AsItStands`]. `body` is its stored form, without the checksum. It
+    /// is recompressed if this file's format does not allow zstd, or if this file cannot have the block's `dictionary`.
+    pub(in crate::sstable) fn adopt(
+        &mut self,
+        block: &Block,
+        body: &[u8],
+        dictionary: Option<&Dictionary>,
+    ) -> Result<()> {
+        if !self.compressor.accepts(body, dictionary) {
             return (0..block.len()).try_for_each(|entry| self.add(&block.fragment(entry)?));
         }
 
@@ -62,7 +68,7 @@ impl Builder {
             let Some(first) = builder.first.take() else { return Ok(()) };
             builder.stored.clear();
             builder.stored.extend_from_slice(body);
-            builder.put_stored(first)
+            builder.put_stored(first, block.body_len())
         })
     }
 }

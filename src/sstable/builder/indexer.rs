@@ -8,13 +8,13 @@ use bytes::Bytes;
 use super::Output;
 use crate::Result;
 use crate::model::{PartitionHeader, PartitionKey};
-use crate::sstable::BuilderOptions;
 use crate::sstable::block::Continued;
 use crate::sstable::bloom::{self, BloomBuilder};
 use crate::sstable::filter::Known;
 use crate::sstable::index::IndexBuilder;
 use crate::sstable::leaf::{Leaf, Paging, Root, Summary};
 use crate::sstable::stats::detached;
+use crate::sstable::{BLOCK_BYTES, BuilderOptions};
 
 /// An index entry counts as at most this many bytes of its leaf. With long keys, leaves would otherwise have few
 /// entries, and the root would be nearly as large as all of them.
@@ -28,6 +28,8 @@ pub(super) struct Indexer {
     known: Known,
     /// The blocks written so far.
     blocks: u32,
+    /// Their size before compression, each counted as at most full.
+    body_bytes: u64,
     /// The index of the whole file, or of the leaf being filled.
     index: IndexBuilder,
     form: Form,
@@ -60,7 +62,7 @@ impl Indexer {
             None => Form::Resident(Box::new(BloomBuilder::new(expected))),
             Some(paging) => Form::Paged(Box::new(Leaves::new(paging))),
         };
-        Indexer { known: Known::default(), blocks: 0, index: IndexBuilder::default(), form }
+        Indexer { known: Known::default(), blocks: 0, body_bytes: 0, index: IndexBuilder::default(), form }
     }
 
     /// The number of the block being filled.
@@ -105,6 +107,11 @@ impl Indexer {
         }
     }
 
+    /// Notes the size of a block before compression.
+    pub(super) fn count_body(&mut self, len: usize) {
+        self.body_bytes += len.min(BLOCK_BYTES) as u64;
+    }
+
     /// Notes that a block of `len` bytes was written at `offset`. This may write leaves after it.
     pub(super) fn block_written(&mut self, start: Start, offset: u64, len: u32, output: &mut Output) -> Result<()> {
         let (key, place) = start;
@@ -128,14 +135,15 @@ impl Indexer {
     }
 
     /// Writes the remaining leaves, and returns the first two sections of the file.
-    pub(super) fn finish(self, output: &mut Output) -> Result<[Vec<u8>; 2]> {
+    pub(super) fn finish(self, dictionary: Option<&Bytes>, output: &mut Output) -> Result<[Vec<u8>; 2]> {
         match self.form {
             Form::Resident(filter) => Ok([self.index.finish(), filter.finish()]),
             Form::Paged(mut leaves) => {
                 leaves.cut(self.index);
                 leaves.write_run(output)?;
-                let Leaves { firsts, root, summary, .. } = *leaves;
-                Ok([Root::encode(&firsts, &root.finish()), summary.encode()])
+                let Leaves { firsts, root, mut summary, .. } = *leaves;
+                summary.mean_body_bytes = self.body_bytes / u64::from(self.blocks.max(1));
+                Ok([Root::encode(&firsts, &root.finish()), summary.encode(output.version(), dictionary)])
             }
         }
     }

@@ -13,9 +13,10 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use crate::codec::compress::{Dictionary, needs_dictionary};
 use crate::model::Token;
 use crate::sstable::Access;
-use crate::sstable::cache::{Page, ROOT_PAGE};
+use crate::sstable::cache::{DICTIONARY_PAGE, Page, ROOT_PAGE};
 use crate::sstable::index::{IndexEntry, Position};
 use crate::sstable::leaf::{Leaf, Root};
 use crate::sstable::reader::{FileIndex, Paged, Sstable};
@@ -36,22 +37,23 @@ pub(in crate::sstable) enum Fetch {
     Bypass,
 }
 
-/// A reader of one file's index. It keeps the root and the leaf that it used last.
+/// A reader of one file's index. It keeps the root, the dictionary and the leaf that it used last.
 pub(in crate::sstable) struct IndexCursor {
     fetch: Fetch,
     root: Option<Arc<Root>>,
     leaf: Option<Arc<Leaf>>,
+    dictionary: Option<Arc<Dictionary>>,
 }
 
 impl IndexCursor {
     /// Creates a cursor without reading anything.
     pub(in crate::sstable) fn new(fetch: Fetch) -> IndexCursor {
-        IndexCursor { fetch, root: None, leaf: None }
+        IndexCursor { fetch, root: None, leaf: None, dictionary: None }
     }
 
-    /// Another cursor of the same file, which shares the root and holds no leaf.
+    /// Another cursor of the same file, which shares the root and the dictionary, and holds no leaf.
     pub(in crate::sstable) fn fork(&self) -> IndexCursor {
-        IndexCursor { fetch: self.fetch, root: self.root.clone(), leaf: None }
+        IndexCursor { fetch: self.fetch, root: self.root.clone(), leaf: None, dictionary: self.dictionary.clone() }
     }
 
     /// Whether its user may wait for the disk.
@@ -148,6 +150,21 @@ impl IndexCursor {
         Ok(Some(root.index.entry(number).map_err(|error| file.placed_in_index(error))?.extent()))
     }
 
+    /// The file's dictionary, if it has one.
+    pub(in crate::sstable) fn dictionary(&mut self, file: &Sstable) -> Result<Option<&Dictionary>> {
+        if let (None, FileIndex::Paged(paged)) = (&self.dictionary, &file.index)
+            && paged.summary.has_dictionary
+        {
+            self.dictionary = Some(self.fetch.dictionary(file, paged)?);
+        }
+        Ok(self.dictionary.as_deref())
+    }
+
+    /// The file's dictionary, if the stored block needs it.
+    pub(in crate::sstable) fn dictionary_for(&mut self, file: &Sstable, stored: &[u8]) -> Result<Option<&Dictionary>> {
+        if needs_dictionary(stored) { self.dictionary(file) } else { Ok(None) }
+    }
+
     /// Adds the file to an error, and the block's offset if that is known without fetching another leaf.
     pub(in crate::sstable) fn placed(&self, file: &Sstable, error: Error, block: u32) -> Error {
         let entry = file.resident().or(self.leaf.as_deref()).and_then(|leaf| leaf.entry(block).ok());
@@ -196,6 +213,15 @@ impl Fetch {
         let leaf = Arc::new(file.read_leaf(root, number, self.access())?);
         self.keep(file, number, Page::Leaf(Arc::clone(&leaf)));
         Ok(leaf)
+    }
+
+    fn dictionary(self, file: &Sstable, paged: &Paged) -> Result<Arc<Dictionary>> {
+        if let Some(Page::Dictionary(dictionary)) = self.look_up(file, DICTIONARY_PAGE)? {
+            return Ok(dictionary);
+        }
+        let dictionary = Arc::new(file.read_dictionary(paged, self.access())?);
+        self.keep(file, DICTIONARY_PAGE, Page::Dictionary(Arc::clone(&dictionary)));
+        Ok(dictionary)
     }
 
     /// A page from the cache; `None` if it must be read from the file.

@@ -13,29 +13,38 @@ use crate::{Error, Result};
 /// The blocks and index pages that one request may read. A longer request is worth a change of threads.
 pub(in crate::sstable) const READS_MAX: u32 = 8;
 
+/// So many small blocks count as one read.
+const SMALL_BLOCKS_PER_READ: u32 = 4;
+
 /// The maximum size of such a block or page, in bytes, both as stored and decompressed.
 pub(in crate::sstable) const BYTES_MAX: usize = 64 << 10;
 
 thread_local! {
-    static READS_LEFT: Cell<u32> = const { Cell::new(0) };
+    /// The allowance that is left, in small blocks.
+    static ALLOWANCE: Cell<u32> = const { Cell::new(0) };
 }
 
 /// Runs one request, in which [`crate::sstable::Access::CachedOnly`] also reads a little from the kernel's page cache.
 pub fn with_nonblocking_reads<T>(request: impl FnOnce() -> T) -> T {
-    READS_LEFT.set(READS_MAX);
+    ALLOWANCE.set(READS_MAX * SMALL_BLOCKS_PER_READ);
     let result = request();
-    READS_LEFT.set(0);
+    ALLOWANCE.set(0);
     result
 }
 
 /// Bytes of a file, or [`Error::NotCached`] if they need the disk or exceed the allowance.
 pub(in crate::sstable) fn read(file: &dyn File, offset: u64, len: usize) -> Result<Bytes> {
-    let left = READS_LEFT.get();
-    if left == 0 || len > BYTES_MAX {
+    let left = ALLOWANCE.get();
+    if left < SMALL_BLOCKS_PER_READ || len > BYTES_MAX {
         return Err(Error::NotCached);
     }
 
-    READS_LEFT.set(left - 1);
+    ALLOWANCE.set(left - SMALL_BLOCKS_PER_READ);
     let mut buffer = vec![0; len];
     if file.try_read_at(&mut buffer, offset) { Ok(buffer.into()) } else { Err(Error::NotCached) }
+}
+
+/// Notes that the last [`read`] was only that of a small block.
+pub(in crate::sstable) fn count_as_small_block() {
+    ALLOWANCE.set(ALLOWANCE.get() + SMALL_BLOCKS_PER_READ - 1);
 }

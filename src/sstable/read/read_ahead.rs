@@ -3,6 +3,7 @@
 //! One read buffer serves the whole file, and one decompression buffer serves all blocks unless a caller still holds a
 //! row of it. Fresh memory would have to be zeroed, and would evict useful data from the CPU caches.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -10,7 +11,7 @@ use bytes::BytesMut;
 
 use super::cursor::{Fetch, IndexCursor};
 use crate::Result;
-use crate::codec::compress::read_block_into;
+use crate::codec::compress::read_block_into_with;
 use crate::sstable::block::Block;
 use crate::sstable::index::IndexEntry;
 use crate::sstable::reader::Sstable;
@@ -48,10 +49,12 @@ impl ReadAhead {
         let file = Arc::clone(&self.file);
         let mut body = std::mem::take(&mut self.body);
         let IndexEntry { offset, len, .. } = self.index.entry(&file, number)?;
-        let stored = self.bytes(offset, len as usize)?;
+        let within = self.fill(offset, len as usize)?;
+        let stored = &self.buffer[within];
+        let dictionary = self.index.dictionary_for(&file, stored)?;
 
         let decoded = file.checked_block(stored, offset).and_then(|stored| {
-            read_block_into(stored, BLOCK_BYTES_MAX, &mut body)?;
+            read_block_into_with(stored, dictionary, BLOCK_BYTES_MAX, &mut body)?;
             Block::decode(body.freeze())
         });
 
@@ -63,12 +66,12 @@ impl ReadAhead {
         decoded.map_err(|error| file.placed(error, offset))
     }
 
-    /// Returns `len` bytes of the file from `offset` on. If they are not buffered, it also reads ahead, but not past
-    /// the last block.
-    fn bytes(&mut self, offset: u64, len: usize) -> Result<&[u8]> {
+    /// Returns where the buffer has `len` bytes of the file from `offset` on. If it has to read them, it also reads
+    /// ahead, but not past the last block.
+    fn fill(&mut self, offset: u64, len: usize) -> Result<Range<usize>> {
         let at = offset.checked_sub(self.begin).and_then(|at| usize::try_from(at).ok());
         if let Some(at) = at.filter(|at| at.checked_add(len).is_some_and(|end| end <= self.filled)) {
-            return Ok(&self.buffer[at..at + len]);
+            return Ok(at..at + len);
         }
 
         let left = self.file.blocks_end.saturating_sub(offset);
@@ -82,6 +85,6 @@ impl ReadAhead {
         self.file.file.read_at(&mut self.buffer[..wanted], offset)?;
         (self.begin, self.filled) = (offset, wanted);
         self.read.fetch_add(wanted as u64, Ordering::Relaxed);
-        Ok(&self.buffer[..len])
+        Ok(0..len)
     }
 }

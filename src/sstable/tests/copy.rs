@@ -95,7 +95,10 @@ fn a_whole_file_is_copied_without_a_look_into_its_blocks() {
     for ((bytes, meta), paging) in sample_files().into_iter().zip([None, Some(Paging::DEFAULT)]) {
         let source = open(&with_bytes(&bytes)).unwrap();
         let (copy, _) = copied(&source, &[TokenRange::ALL], named_anew(3), paging).unwrap().unwrap();
-        assert_eq!(copy.index_sections().unwrap(), source.index_sections().unwrap());
+        let sections = |file: &Sstable| {
+            file.index_sections(&mut IndexCursor::new(Fetch::Bypass), file.version).unwrap().map(|it| it.to_vec())
+        };
+        assert_eq!(sections(&copy), sections(&source));
         let back = disk();
         let mut again =
             BlockCopy::create_with(&back, &copy, &[TokenRange::ALL], options(200), paging).unwrap().unwrap();

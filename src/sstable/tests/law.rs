@@ -5,6 +5,7 @@ use proptest::option;
 use proptest::prelude::*;
 
 use super::*;
+use crate::codec::compress::SmallBlocks;
 use crate::model::storage_options::Compression;
 use crate::model::{TokenRange, Vnode};
 use crate::sstable::Progress;
@@ -39,8 +40,11 @@ fn contents() -> impl Strategy<Value = Contents> {
 /// Any format. Leaves have from one block to about ten, and runs from one leaf to all.
 pub(super) fn any_paging() -> impl Strategy<Value = Option<Paging>> {
     let compression = prop_oneof![Just(Compression::Off), Just(Compression::Lz4), Just(Compression::Zstd)];
-    let parts = (1..300usize, 1..2_000usize, compression);
-    option::of(parts.prop_map(|(leaf_bytes, run_bytes, compression)| Paging { leaf_bytes, run_bytes, compression }))
+    let parts = (1..300usize, 1..2_000usize, compression, any::<bool>());
+    option::of(parts.prop_map(|(leaf_bytes, run_bytes, compression, has_small_blocks)| {
+        let paging = Paging { leaf_bytes, run_bytes, compression, small_blocks: None };
+        if has_small_blocks { paging.with_small_blocks(SmallBlocks::TINY) } else { paging }
+    }))
 }
 
 pub(super) fn data() -> impl Strategy<Value = Data> {

@@ -10,6 +10,7 @@ mod law;
 mod nonblocking;
 mod paged;
 mod point;
+mod small_blocks;
 mod transfer;
 
 use std::collections::BTreeMap;

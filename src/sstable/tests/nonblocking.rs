@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32};
 use super::super::cache::SAMPLED_ONE_IN;
 use super::*;
 use crate::Error;
+use crate::codec::compress::SmallBlocks;
 use crate::model::Glance;
 use crate::sstable::Point;
 use crate::sstable::read::nonblocking::{BYTES_MAX, READS_MAX, with_nonblocking_reads};
@@ -110,6 +111,17 @@ fn a_request_reads_only_a_few_blocks_whatever_its_size() {
         assert!(matches!(on_lane(&file, Slice::all()), Err(Error::NotCached)));
         assert_eq!((kernel.tried.load(Relaxed), kernel.blocking.load(Relaxed)), (READS_MAX, 0));
     }
+}
+
+#[test]
+fn a_request_reads_more_blocks_if_they_are_small() {
+    let mut data = Data { paging: Some(Paging::ZSTD.with_small_blocks(SmallBlocks::TINY)), ..Data::default() };
+    (0..500).for_each(|b| data.at(0).put(1, b, 30));
+    let (_, file) = in_memory(&data, 1 << 20);
+    let rows = |count: i32| Slice { start: before(&[1, 100]), end: before(&[1, 100 + count]) };
+
+    assert_eq!(on_lane(&file, rows(2 * READS_MAX as i32)).unwrap().len() as u32, 1 + 2 * READS_MAX);
+    assert!(matches!(on_lane(&file, rows(200)), Err(Error::NotCached)));
 }
 
 #[test]

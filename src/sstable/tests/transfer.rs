@@ -10,7 +10,7 @@ use super::*;
 use crate::model::TokenRange;
 use crate::sstable::{Export, Import};
 
-fn pieces(source: &Arc<Sstable>, tokens: &[TokenRange], piece_bytes: u64) -> Result<Vec<Bytes>> {
+pub(super) fn pieces(source: &Arc<Sstable>, tokens: &[TokenRange], piece_bytes: u64) -> Result<Vec<Bytes>> {
     let export = Export::new(source, tokens, piece_bytes)?;
     (0..).map_while(|piece| export.read(piece).transpose()).collect()
 }
@@ -19,7 +19,7 @@ fn imported(pieces: Vec<Bytes>, tokens: &[TokenRange], paging: Option<Paging>) -
     all_of(&imported_file(pieces, tokens, paging)?)
 }
 
-fn imported_file(pieces: Vec<Bytes>, tokens: &[TokenRange], paging: Option<Paging>) -> Result<Arc<Sstable>> {
+pub(super) fn imported_file(pieces: Vec<Bytes>, tokens: &[TokenRange], paging: Option<Paging>) -> Result<Arc<Sstable>> {
     let (vfs, options) = (disk(), named_anew(3));
     let path = directory().join(file_name(options.id));
     let mut import = Import::new(Builder::create_with(&vfs, options, paging)?, tokens);

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::Files;
+use super::layout::Layout;
 use crate::compaction::{FileFacts, windows};
 use crate::model::storage_options::Compression;
 use crate::model::{CompactionOptions, Table, TableId};
@@ -15,8 +16,13 @@ use crate::store::tables::view::LiveFile;
 /// window. With the default options, these are roughly the merges into the two highest levels.
 const OLD_SHARE_DIVISOR: f64 = 8.0;
 
-/// The tables that have chosen a compression. `None` below cluster level 4.
-pub(super) type Choices = Option<BTreeMap<TableId, Compression>>;
+/// What the cluster level allows, and what the tables have chosen.
+#[derive(Default)]
+pub(super) struct Choices {
+    /// The tables that have chosen a compression. `None` below cluster level 4.
+    tables: Option<BTreeMap<TableId, Compression>>,
+    allows_small_blocks: bool,
+}
 
 /// How soon a new file will be rewritten.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -62,19 +68,21 @@ impl Age {
 impl Files {
     /// The format of a new SSTable.
     pub(super) fn paging(&self, table: TableId, age: Age) -> Option<Paging> {
-        let paging = self.layout.lock().paging?;
+        let Layout { paging, small_blocks, .. } = *self.layout.lock();
+        let paging = paging?;
         let choices = self.compression.lock();
         // The rows of proposals and batches are short-lived.
-        let Some(choices) = choices.as_ref().filter(|_| !table.is_internal() || table.is_change_log()) else {
+        let Some(tables) = choices.tables.as_ref().filter(|_| !table.is_internal() || table.is_change_log()) else {
             return Some(paging);
         };
 
-        let compression = match (choices.get(&table).copied(), age) {
+        let compression = match (tables.get(&table).copied(), age) {
             (Some(Compression::Zstd), Age::Flushed) | (None, Age::Flushed | Age::Young) => Compression::Lz4,
             (None, Age::Old) => Compression::Zstd,
             (Some(chosen), _) => chosen,
         };
-        Some(paging.with_compression(compression))
+        let paging = paging.with_compression(compression);
+        Some(if choices.allows_small_blocks { paging.with_small_blocks(small_blocks) } else { paging })
     }
 }
 
@@ -85,11 +93,18 @@ impl Store {
     pub fn set_compression<'a>(&self, tables: impl IntoIterator<Item = &'a Arc<Table>>) {
         let mut choices = BTreeMap::new();
         choices.extend(tables.into_iter().filter_map(|table| Some((table.id, table.options.compression()?))));
-        *self.files.compression.lock() = Some(choices);
+        self.files.compression.lock().tables = Some(choices);
+    }
+
+    /// From now on, SSTables with zstd may have small blocks and a dictionary. Call it after each start, and only from
+    /// cluster level 6: earlier builds cannot read these files.
+    #[doc(hidden)]
+    pub fn use_small_blocks(&self) {
+        self.files.compression.lock().allows_small_blocks = true;
     }
 
     /// Whether [`Store::set_compression`] was called.
     pub(crate) fn allows_zstd(&self) -> bool {
-        self.files.compression.lock().is_some()
+        self.files.compression.lock().tables.is_some()
     }
 }

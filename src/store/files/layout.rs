@@ -2,6 +2,7 @@
 //!
 //! The format is not stored. A store opens with format 3, which every release reads, and reads all formats regardless.
 
+use crate::codec::compress::SmallBlocks;
 use crate::sstable::{BLOCK_BYTES, Paging};
 use crate::store::Store;
 
@@ -17,12 +18,18 @@ pub(super) struct Layout {
     pub(super) block_bytes: usize,
     /// Format 4 if set, else format 3.
     pub(super) paging: Option<Paging>,
+    /// The rules for old data, once [`Store::use_small_blocks`] has been called.
+    pub(super) small_blocks: SmallBlocks,
     pub(super) index_segment_bytes: usize,
 }
 
 impl Layout {
-    pub(super) const RESIDENT: Layout =
-        Layout { block_bytes: BLOCK_BYTES, paging: None, index_segment_bytes: INDEX_SEGMENT_BYTES };
+    pub(super) const RESIDENT: Layout = Layout {
+        block_bytes: BLOCK_BYTES,
+        paging: None,
+        small_blocks: SmallBlocks::DEFAULT,
+        index_segment_bytes: INDEX_SEGMENT_BYTES,
+    };
 }
 
 impl Store {
@@ -40,6 +47,7 @@ impl Store {
         *self.files.layout.lock() = Layout {
             block_bytes: TINY_BLOCK_BYTES,
             paging: Some(Paging::TINY),
+            small_blocks: SmallBlocks::TINY,
             index_segment_bytes: 16 * TINY_BLOCK_BYTES,
         };
     }
