@@ -15,7 +15,7 @@ use uuid::Uuid;
 use self::view::MutationView;
 use super::entry;
 use super::row::{self, EncodedRow};
-use super::varint::{Cursor, put_bytes, put_prefixed, put_varint};
+use super::varint::{Cursor, put_bytes, put_varint};
 use crate::Result;
 use crate::model::{ClusteringKey, Deletion, LiveColumns, Mutation, PartitionKey, RangeDeletion, Row, TableId, Token};
 
@@ -53,7 +53,7 @@ pub fn encode_mutation(mutation: &Mutation, out: &mut Vec<u8>) {
     put_varint(out, mutation.rows.len() as u64);
     for (key, row) in &mutation.rows {
         put_bytes(out, key.bytes());
-        put_prefixed(out, |out| row::put_row(out, row));
+        row::put_prefixed_row(out, row);
     }
 
     put_varint(out, mutation.ranges.len() as u64);
@@ -74,7 +74,7 @@ fn put_head(mutation: &Mutation, out: &mut Vec<u8>) {
         entry::put_deletion(out, deletion);
     }
     if let Some(row) = &mutation.static_row {
-        put_prefixed(out, |out| row::put_row(out, row));
+        row::put_prefixed_row(out, row);
     }
 }
 

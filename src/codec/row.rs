@@ -33,7 +33,7 @@ pub mod view;
 use bytes::Bytes;
 
 use self::view::{CellView, KindView, Part, RowView};
-use super::varint::{put_bytes, put_varint};
+use super::varint::{put_bytes, put_prefixed_about, put_varint};
 use crate::Result;
 use crate::model::reconcile::{merge_rows, shadow_row};
 use crate::model::{
@@ -122,16 +122,7 @@ impl EncodedRow {
     /// A replica returns and compacts rows in this form. Cells of a dropped column then neither make a row visible nor
     /// make replicas differ, even if some replicas still have them on disk.
     pub fn without_dropped(self, live: &LiveColumns) -> Result<Option<EncodedRow>> {
-        for part in self.view()?.parts {
-            if let Part::Cell(CellView { column, .. }) | Part::Complex { column, .. } = part?
-                && !live.contains(column)
-            {
-                let mut row = self.decode()?;
-                row.retain_columns(live);
-                return Ok((!row.is_empty()).then(|| EncodedRow::encode(&row)));
-            }
-        }
-        Ok(Some(self))
+        Ok(without_dropped(&self.0, live)?.rest_of(self))
     }
 
     /// The largest timestamp in the row, its deletion's included.
@@ -177,11 +168,7 @@ impl Reconcile for EncodedRow {
     }
 
     fn under(self, deletion: Deletion) -> Result<Option<Self>> {
-        Ok(match touched(&self.0, deletion)? {
-            Touch::Not => Some(self),
-            Touch::Partly(left) => Some(left),
-            Touch::Wholly => None,
-        })
+        Ok(touched(&self.0, deletion)?.rest_of(self))
     }
 }
 
@@ -202,22 +189,27 @@ pub fn merged(held: &[u8], other: &[u8]) -> Result<Merged> {
         return Ok(Merged::Held);
     }
 
-    let views = (RowView::new(held)?, RowView::new(other)?);
-    let (newer, older, winner) = match views.0.newest >= views.1.newest {
-        true => (&views.0, &views.1, Merged::Held),
-        false => (&views.1, &views.0, Merged::Other),
+    let base = |row: &[u8]| row.get(1..)?.first_chunk().map(|base| i64::from_le_bytes(*base));
+    let (newer, older, winner) = match base(held) >= base(other) {
+        true => (held, other, Merged::Held),
+        false => (other, held, Merged::Other),
     };
-    if newer.clone().prevails_over(older.clone())? {
+    if RowView::new(newer)?.prevails_over(RowView::new(older)?)? {
         return Ok(winner);
     }
+    combined(held, other)
+}
 
-    Ok(Merged::Both(match merge::by_timestamps(views.0, views.1, held.len() + other.len())? {
+/// Merges two versions of a row, neither of which prevails as a whole.
+fn combined(held: &[u8], other: &[u8]) -> Result<Merged> {
+    let both = merge::by_timestamps(RowView::new(held)?, RowView::new(other)?, held.len() + other.len())?;
+    Ok(Merged::Both(match both {
         Some(both) => both,
         None => EncodedRow::encode(&merge_rows(unpacked(held)?, unpacked(other)?)),
     }))
 }
 
-/// The effect of an enclosing deletion on a row.
+/// The effect on a row of an enclosing deletion, or of dropped columns.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Touch {
     /// The row is unchanged.
@@ -226,6 +218,30 @@ pub enum Touch {
     Partly(EncodedRow),
     /// Nothing is left.
     Wholly,
+}
+
+impl Touch {
+    fn rest_of(self, row: EncodedRow) -> Option<EncodedRow> {
+        match self {
+            Touch::Not => Some(row),
+            Touch::Partly(left) => Some(left),
+            Touch::Wholly => None,
+        }
+    }
+}
+
+/// As [`EncodedRow::without_dropped`], for the bytes of a row.
+pub(crate) fn without_dropped(row: &[u8], live: &LiveColumns) -> Result<Touch> {
+    for part in RowView::new(row)?.parts {
+        if let Part::Cell(CellView { column, .. }) | Part::Complex { column, .. } = part?
+            && !live.contains(column)
+        {
+            let mut left = unpacked(row)?;
+            left.retain_columns(live);
+            return Ok(if left.is_empty() { Touch::Wholly } else { Touch::Partly(EncodedRow::encode(&left)) });
+        }
+    }
+    Ok(Touch::Not)
 }
 
 /// Applies an enclosing deletion to an encoded row.
@@ -277,6 +293,11 @@ fn usual_cell_bytes(cell: &Cell) -> usize {
         CellKind::Expired { .. } | CellKind::Tombstone { .. } => CELL_USUAL_BYTES,
         CellKind::Counter(counter) => CELL_USUAL_BYTES + counter.shards().len() * shards::SHARD_USUAL_BYTES,
     }
+}
+
+/// Appends the length and the encoding of a row that is not empty.
+pub(super) fn put_prefixed_row(out: &mut Vec<u8>, row: &Row) {
+    put_prefixed_about(out, usual_bytes(row) - ROW_USUAL_BYTES, |out| put_row(out, row));
 }
 
 /// Appends the encoding of a row that is not empty.

@@ -36,27 +36,31 @@ pub fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-/// Appends the output of `body`, prefixed with its length.
-///
-/// The body is written first, after a gap of one byte. A length below 128 fits the gap, so only longer bodies are
-/// moved.
+/// Appends the output of `body`, prefixed with its length. A body of 128 bytes or more is moved afterwards.
 pub fn put_prefixed(out: &mut Vec<u8>, body: impl FnOnce(&mut Vec<u8>)) {
-    let gap = out.len();
-    out.push(0);
+    put_prefixed_about(out, 0, body);
+}
+
+/// Like `put_prefixed`, for a body of about `expected_bytes`. It is moved only if its length needs a longer or a
+/// shorter prefix than the expected one.
+pub(crate) fn put_prefixed_about(out: &mut Vec<u8>, expected_bytes: usize, body: impl FnOnce(&mut Vec<u8>)) {
+    let start = out.len();
+    put_varint(out, expected_bytes as u64);
+    let body_start = out.len();
     body(out);
 
-    let len = out.len() - gap - 1;
-    if len < 0x80 {
-        out[gap] = len as u8;
-        return;
+    let len = out.len() - body_start;
+    let prefix_end = start + varint_len(len);
+    if prefix_end != body_start {
+        out.resize(out.len().max(prefix_end + len), 0);
+        out.copy_within(body_start..body_start + len, prefix_end);
+        out.truncate(prefix_end + len);
     }
 
-    let body_end = out.len();
-    put_varint(out, len as u64);
-    let prefix = out.len() - body_end;
-    // Rotate [gap, body, prefix] into [prefix, gap, body], then remove the gap byte.
-    out[gap..].rotate_right(prefix);
-    out.remove(gap + prefix);
+    for (at, byte) in out[start..prefix_end].iter_mut().enumerate() {
+        *byte = (len >> (7 * at)) as u8 | 0x80;
+    }
+    out[prefix_end - 1] &= 0x7f;
 }
 
 /// The value and length of the varint of several bytes at the start of `bytes`. The length is 0 if it is invalid.
@@ -165,6 +169,17 @@ impl<'a> Cursor<'a> {
 
         self.bytes = &self.bytes[len..];
         Ok(value)
+    }
+
+    /// Like `varint`, for an integer that usually has five bytes, as every time in seconds since 1978 does.
+    #[inline(always)]
+    pub(super) fn varint_of_five(&mut self) -> Result<u64> {
+        let [a @ 0x80..=0xff, b @ 0x80..=0xff, c @ 0x80..=0xff, d @ 0x80..=0xff, e @ 1..0x80, rest @ ..] = self.bytes
+        else {
+            return self.varint();
+        };
+        self.bytes = rest;
+        Ok([e, d, c, b, a].into_iter().fold(0, |value, byte| value << 7 | u64::from(byte & 0x7f)))
     }
 
     /// Moves past an invalid varint, and describes it.

@@ -173,6 +173,15 @@ impl Partition {
         Glance::Lone(Lone { deletion: self.deletion(), static_row, row: row.map(|place| arena.lone_row(place)) })
     }
 
+    /// The rows within `slice`. `None` if the partition has a static row, or a tombstone that encloses any part of the
+    /// slice.
+    pub(super) fn only_rows(&self, slice: &Slice, direction: Direction, arena: &Arena) -> Option<RowsWithin<'_>> {
+        let has_more = self.rare.as_deref().is_some_and(|Rare { deletion, static_row, ranges }| {
+            deletion.is_some() || static_row.is_some() || ranges.changes(slice, direction).next().is_some()
+        });
+        (!has_more).then(|| self.rows.within(slice, direction, arena))
+    }
+
     /// The number of its rows, and their approximate size in bytes.
     pub(super) fn size(&self, arena: &Arena) -> (u64, u64) {
         self.rows.size(arena)
@@ -264,7 +273,7 @@ pub(super) struct Batch {
 
 impl Batch {
     /// The approximate number of fragments per lock acquisition, which takes about 10 µs.
-    const FULL: usize = 64;
+    pub(super) const FULL: usize = 64;
 
     pub(super) fn is_full(&self) -> bool {
         self.fragments.len() >= Batch::FULL

@@ -24,7 +24,7 @@ use crate::Result;
 use crate::backup::layout;
 use crate::codec::CheckedRecord;
 use crate::codec::compress::{Compressor, read_block};
-use crate::codec::varint::{Reader, put_bytes, put_varint};
+use crate::codec::varint::{Reader, put_bytes, put_prefixed_about, put_varint};
 use crate::commitlog::{Logged, Position};
 use crate::model::storage_options::Compression;
 use crate::model::{NodeId, Stamp, VnodeBits};
@@ -194,11 +194,8 @@ impl Piece {
         }
 
         let mut compressor = Compressor::new(compression);
-        let mut packed = Vec::<u8>::new();
-        let mut flush = |compressor: &mut Compressor, block: &mut Vec<u8>, body: &mut Vec<u8>| {
-            packed.clear();
-            compressor.put(&mut packed, block);
-            put_bytes(body, &packed);
+        let flush = |compressor: &mut Compressor, block: &mut Vec<u8>, body: &mut Vec<u8>| {
+            put_prefixed_about(body, block.len(), |body| compressor.put(body, block));
             block.clear();
         };
 

@@ -27,7 +27,7 @@ pub(crate) fn matches(row: &[u8]) -> bool {
 
 /// The timestamp, the number of cells and their bytes, if a row begins like such a row.
 #[inline]
-pub(super) fn split_head(row: &[u8]) -> Option<(Timestamp, usize, &[u8])> {
+fn split_head(row: &[u8]) -> Option<(Timestamp, usize, &[u8])> {
     let ([HAS_MARKER, base @ .., LIVE, 0, count @ 0..0x80], cells) = row.split_first_chunk::<12>()? else {
         return None;
     };

@@ -174,32 +174,8 @@ impl Times {
 
 impl<'a> RowView<'a> {
     /// Parses the fields before the cells.
-    #[inline]
+    #[inline(always)]
     pub fn new(bytes: &'a [u8]) -> Result<RowView<'a>> {
-        match RowView::inserted(bytes) {
-            Some(row) => Ok(row),
-            None => RowView::of_any_kind(bytes),
-        }
-    }
-
-    /// The fast path for a row as an INSERT leaves it: its marker never expires, and has the row's largest timestamp.
-    #[inline]
-    fn inserted(bytes: &'a [u8]) -> Option<RowView<'a>> {
-        let (base, left, cells) = inserted::split_head(bytes)?;
-        if left * CELL_LEAST_BYTES > cells.len() {
-            return None;
-        }
-
-        let marker = Some(Liveness { timestamp: base, kind: LivenessKind::Live });
-        let times = Times { base, floor: None, column_floor: None, base_borne: true };
-        let mut cursor = Cursor::new("row", bytes);
-        cursor.take(bytes.len() - cells.len()).ok()?;
-        let parts =
-            Parts { cursor, times, column: None, path: None, stage: Stage::Cells { complex_follow: false }, left };
-        Some(RowView { newest: base, marker, deletion: None, parts })
-    }
-
-    fn of_any_kind(bytes: &'a [u8]) -> Result<RowView<'a>> {
         let mut cursor = Cursor::new("row", bytes);
         let flags = cursor.u8()?;
         if flags & !(HAS_MARKER | HAS_DELETION | HAS_COMPLEX) != 0 {
@@ -231,7 +207,7 @@ impl<'a> RowView<'a> {
     /// A cheap test of whether merging `other` into this row would change nothing: everything in `other` is also in
     /// this row, with a later timestamp. Returns false if `other` has complex columns or counters, unless this row's
     /// deletion covers it.
-    #[inline]
+    #[inline(always)]
     pub fn prevails_over(self, other: RowView<'_>) -> Result<bool> {
         if other.deletion > self.deletion {
             return Ok(false);
@@ -338,7 +314,7 @@ fn read_expiry(cursor: &mut Cursor<'_>) -> Result<(u32, i64)> {
 /// An expiry or local deletion time.
 #[inline(always)]
 pub(in crate::codec) fn read_seconds(cursor: &mut Cursor<'_>) -> Result<i64> {
-    let seconds = cursor.varint()?;
+    let seconds = cursor.varint_of_five()?;
     match i64::try_from(seconds) {
         Ok(seconds) if seconds <= EXPIRY_MAX_S => Ok(seconds),
         _ => Err(cursor.corrupt(format!("time of {seconds} s since 1970 exceeds the limit of {EXPIRY_MAX_S}")).into()),
@@ -542,12 +518,15 @@ impl<'a> Parts<'a> {
 impl<'a> Iterator for Parts<'a> {
     type Item = Result<Part<'a>>;
 
-    #[inline]
+    #[inline(always)]
     fn next(&mut self) -> Option<Result<Part<'a>>> {
-        if let Some(cell) = self.usual_cell() {
-            return Some(Ok(Part::Cell(cell)));
+        if self.has_ended() {
+            return None;
         }
-        if self.has_ended() { None } else { self.next_of_any_kind() }
+        match self.usual_cell() {
+            Some(cell) => Some(Ok(Part::Cell(cell))),
+            None => self.next_of_any_kind(),
+        }
     }
 }
 

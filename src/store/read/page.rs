@@ -4,8 +4,8 @@ use bytes::Bytes;
 
 use super::kway_merge::KWayMerge;
 use crate::Result;
-use crate::codec::entry::{put_entry, put_header, put_row};
-use crate::codec::{EncodedRow, row};
+use crate::codec::entry::{put_entry, put_header, put_row_bytes};
+use crate::codec::row::{self, EncodedRow, Touch};
 use crate::model::merge::Reserve;
 use crate::model::{
     Bound, ClusteringKey, Deletion, Fragment, LiveColumns, Lone, Merge, PagePosition, PartitionHeader, PartitionKey,
@@ -96,7 +96,7 @@ impl<'a> PageBuilder<'a> {
             let cut = match merged.step_with(reserve)? {
                 Step::Fragment(Fragment::Partition(header)) => self.begin_partition(header)?,
                 Step::Fragment(Fragment::Row(key, row)) => {
-                    let cut = self.row(&key, &row)?;
+                    let cut = self.row(key.bytes(), row.bytes())?;
                     if cut.is_none() && self.takes_entries() {
                         merged.offer_next_rows(&*reserve, &mut |entry: &[u8], row: &[u8]| self.copy(entry, row))?;
                     }
@@ -151,7 +151,7 @@ impl<'a> PageBuilder<'a> {
         self.begin_partition(PartitionHeader { key: key.clone(), deletion, static_row })?;
 
         if let Some((key, row)) = row
-            && let Some(cut) = self.row(&key, &row)?
+            && let Some(cut) = self.row(key.bytes(), row.bytes())?
         {
             return Ok(Some(cut));
         }
@@ -203,21 +203,23 @@ impl<'a> PageBuilder<'a> {
     }
 
     /// Adds a row. Returns the page's end position if the row fills the page.
-    pub(super) fn row(&mut self, key: &ClusteringKey, row: &EncodedRow) -> Result<Option<PagePosition>> {
-        let left = self.live.map(|live| row.clone().without_dropped(live)).transpose()?;
-        let row = match &left {
-            None => row,
-            Some(Some(left)) => left,
-            Some(None) => return Ok(self.skip_dropped_row(key.clone())),
-        };
+    pub(super) fn row(&mut self, key: &[u8], row: &[u8]) -> Result<Option<PagePosition>> {
+        let Some(live) = self.live else { return self.put_row(key, row) };
+        match row::without_dropped(row, live)? {
+            Touch::Not => self.put_row(key, row),
+            Touch::Partly(left) => self.put_row(key, left.bytes()),
+            Touch::Wholly => self.skip_dropped_row(key),
+        }
+    }
 
-        let is_visible = row.is_visible_at(self.command.now_s)?;
+    fn put_row(&mut self, key: &[u8], row: &[u8]) -> Result<Option<PagePosition>> {
+        let is_visible = row::is_visible_at(row, self.command.now_s)?;
         let Some(open) = &mut self.partition else { return Ok(None) };
         open.put_header(&mut self.out);
         open.has_visible_row |= is_visible;
         self.visible_rows += u32::from(is_visible);
-        put_row(&mut self.out, key, row);
-        Ok(if self.is_full() { self.cut(RowPosition::After(key.clone())) } else { None })
+        put_row_bytes(&mut self.out, key, row);
+        if self.is_full() { self.cut_after(key) } else { Ok(None) }
     }
 
     /// Appends the encoded entry of a row that follows another row, unless it would fill the page. Returns whether it
@@ -270,23 +272,19 @@ impl<'a> PageBuilder<'a> {
         open.has_visible_row |= visible > before;
         self.visible_rows = visible;
 
-        if !self.is_full() {
-            return Ok(None);
-        }
-        let last = ClusteringKey::from_bytes(Bytes::copy_from_slice(rows.last_key()))?;
-        Ok(self.cut(RowPosition::After(last)))
+        if self.is_full() { self.cut_after(rows.last_key()) } else { Ok(None) }
     }
 
     /// Counts a row that consisted only of dropped columns. Such rows cost time without filling the page, so the page
     /// ends after `DROPPED_ROWS_MAX` of them.
-    fn skip_dropped_row(&mut self, key: ClusteringKey) -> Option<PagePosition> {
+    fn skip_dropped_row(&mut self, key: &[u8]) -> Result<Option<PagePosition>> {
         self.rows_gone += 1;
-        if self.rows_gone < DROPPED_ROWS_MAX {
-            return None;
-        }
+        let Some(open) = self.partition.as_mut().filter(|_| self.rows_gone >= DROPPED_ROWS_MAX) else {
+            return Ok(None);
+        };
 
-        self.partition.as_mut()?.put_header(&mut self.out);
-        self.cut(RowPosition::After(key))
+        open.put_header(&mut self.out);
+        self.cut_after(key)
     }
 
     /// A full page may also end before a change, so that a run of tombstones ends pages; but not before its first
@@ -302,6 +300,11 @@ impl<'a> PageBuilder<'a> {
         open.in_force = deletion;
         put_entry(&mut self.out, &Fragment::Change(bound, deletion));
         None
+    }
+
+    fn cut_after(&mut self, key: &[u8]) -> Result<Option<PagePosition>> {
+        let key = ClusteringKey::from_bytes(Bytes::copy_from_slice(key))?;
+        Ok(self.cut(RowPosition::After(key)))
     }
 
     /// Ends the page within the open partition, closing the range deletion in force.

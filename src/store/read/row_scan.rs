@@ -8,7 +8,7 @@
 //!
 //! The result equals that of [`crate::model::Merge`], which handles all kinds of fragment but creates one per row. If a
 //! source turns out to hold more than rows, the read restarts on that path. An SSTable reveals this when the read
-//! reaches it, and a memtable when its partition is first examined, unless a deletion arrives later.
+//! reaches it, and a memtable at the start, unless a deletion arrives later.
 
 use std::cmp::Reverse;
 
@@ -17,23 +17,24 @@ use super::lazy_files::PartitionFiles;
 use super::page::PageBuilder;
 use crate::Result;
 use crate::codec::row::{EncodedRow, Merged, merged};
-use crate::model::{ClusteringKey, Direction, Fragment, PagePosition, PartitionHeader, PartitionKey, ReadCost, Slice};
-use crate::sstable::{Access, FragmentStream, Plain, PlainRows, Progress};
+use crate::memtable::MemoryRows;
+use crate::model::{Direction, PagePosition, PartitionHeader, PartitionKey, ReadCost, Slice};
+use crate::sstable::{Access, Plain, PlainRows, Progress};
 use crate::store::TableSpec;
 use crate::store::tables::view::View;
 
 /// The sources of a row-only scan. Each is positioned at a row, and they are kept sorted by these rows while the page
 /// is filled.
 pub(super) struct RowScan<'a> {
-    sources: Vec<Source>,
+    sources: Vec<Source<'a>>,
     files: PartitionFiles<'a>,
     direction: Direction,
     cost: ReadCost,
 }
 
-enum Source {
+enum Source<'a> {
     File(Box<PlainRows>),
-    Memory(FragmentStream, (ClusteringKey, EncodedRow)),
+    Memory(Box<MemoryRows<'a>>),
 }
 
 /// The page's end position, if it is full, and the cost of the scan.
@@ -54,15 +55,11 @@ impl<'a> RowScan<'a> {
         let mut found = RowScan { sources: Vec::new(), files, direction, cost: ReadCost::default() };
 
         for memtable in view.memtables() {
-            let Some(mut stream) = memtable.partition(key, slices, direction)? else { continue };
-            match stream.next()? {
-                Some(Fragment::Partition(header)) if !header.says_something() => {}
-                _ => return Ok(None),
-            }
-            match stream.next()? {
-                Some(Fragment::Row(key, row)) => found.sources.push(Source::Memory(stream, (key, row))),
-                Some(_) => return Ok(None),
-                None => {}
+            let rows = memtable.plain_rows(key, slice, direction);
+            match progress_of(&rows) {
+                Progress::Row => found.sources.push(Source::Memory(Box::new(rows))),
+                Progress::More => return Ok(None),
+                Progress::End => {}
             }
         }
 
@@ -78,7 +75,7 @@ impl<'a> RowScan<'a> {
             match opened {
                 Plain::Absent => {}
                 Plain::Rows(rows) => {
-                    let precedes = |source: &Source| direction.order(source.key().cmp(rows.key())).is_lt();
+                    let precedes = |source: &Source<'_>| direction.order(source.key().cmp(rows.key())).is_lt();
                     let at = self.sources.partition_point(precedes);
                     self.sources.insert(at, Source::File(rows));
                 }
@@ -106,13 +103,13 @@ impl<'a> RowScan<'a> {
 
         while !self.sources.is_empty() {
             let (cut, progress) = match self.ties() {
-                1 => self.copy(page)?,
+                1 if self.sources[0].file().is_some() && page.takes_entries() => self.merge_files(page)?,
                 ties => self.merge(ties, page)?,
             };
             if cut.is_some() {
                 return Ok(Some((cut, self.total_cost())));
             }
-            if progress == Progress::More || !self.open_due()? {
+            if progress == Progress::More || (self.files.fence().is_some() && !self.open_due()?) {
                 return Ok(None);
             }
         }
@@ -131,23 +128,6 @@ impl<'a> RowScan<'a> {
     fn ties(&self) -> usize {
         let first = self.sources[0].key();
         1 + self.sources[1..].iter().take_while(|source| source.key() == first).count()
-    }
-
-    /// Copies the first row, which no other source has. If it comes from a file, as many following rows as possible are
-    /// copied from the current blocks.
-    fn copy(&mut self, page: &mut PageBuilder) -> Result<(Option<PagePosition>, Progress)> {
-        if matches!(self.sources[0], Source::File(_)) && page.takes_entries() {
-            return self.merge_files(page);
-        }
-
-        self.cost.rows += 1;
-        let cut = self.sources[0].put(None, page)?;
-        let progress = if cut.is_none() { self.sources[0].advance()? } else { Progress::Row };
-        if progress == Progress::End {
-            self.remove_source(0);
-        }
-        self.sort();
-        Ok((cut, progress))
     }
 
     /// Copies the rows of all files in key order. Stops at a row that is in several sources, at a row that a row of a
@@ -186,29 +166,32 @@ impl<'a> RowScan<'a> {
 
     /// Merges the row at which the first `ties` sources are positioned, adds it to the page, and advances all of them.
     fn merge(&mut self, ties: usize, page: &mut PageBuilder) -> Result<(Option<PagePosition>, Progress)> {
-        let mut winner = &self.sources[0];
+        let mut winner = self.sources[0].row()?;
         let mut both = None::<EncodedRow>;
         for source in &self.sources[1..ties] {
-            let held = both.as_ref().map_or_else(|| winner.row_bytes(), |both| Ok(both.bytes()))?;
-            match merged(held, source.row_bytes()?)? {
+            let other = source.row()?;
+            match merged(both.as_ref().map_or(winner, |both| both.bytes()), other)? {
                 Merged::Held => {}
-                Merged::Other => (winner, both) = (source, None),
+                Merged::Other => (winner, both) = (other, None),
                 Merged::Both(row) => both = Some(row),
             }
         }
-        let cut = winner.put(both.as_ref(), page)?;
 
         self.cost.rows += ties as u64;
-        let mut worst = Progress::Row;
+        let cut = page.row(self.sources[0].key(), both.as_ref().map_or(winner, |both| both.bytes()))?;
+        if cut.is_some() {
+            return Ok((cut, Progress::Row));
+        }
+
         for at in (0..ties).rev() {
             match self.sources[at].advance()? {
                 Progress::Row => {}
                 Progress::End => self.remove_source(at),
-                Progress::More => worst = Progress::More,
+                Progress::More => return Ok((None, Progress::More)),
             }
         }
         self.sort();
-        Ok((cut, worst))
+        Ok((None, Progress::Row))
     }
 
     /// Removes a source that has ended, and keeps its cost.
@@ -228,64 +211,56 @@ impl<'a> RowScan<'a> {
     }
 }
 
-impl Source {
+impl Source<'_> {
     fn file(&self) -> Option<&PlainRows> {
         match self {
             Source::File(rows) => Some(rows),
-            Source::Memory(..) => None,
+            Source::Memory(_) => None,
         }
     }
 
+    #[inline]
     fn key(&self) -> &[u8] {
         match self {
             Source::File(rows) => rows.key(),
-            Source::Memory(_, (key, _)) => key.bytes(),
+            Source::Memory(rows) => rows.row().0,
         }
     }
 
-    /// The number and size in bytes of the rows that are available without reading another block.
+    #[inline]
+    fn row(&self) -> Result<&[u8]> {
+        match self {
+            Source::File(rows) => Ok(rows.ahead().row()?.0),
+            Source::Memory(rows) => Ok(rows.row().1),
+        }
+    }
+
+    /// The number and size in bytes of the rows that are available without reading another block or batch.
     fn within_reach(&self) -> (usize, usize) {
         match self {
             Source::File(rows) => rows.within_reach(),
-            Source::Memory(_, (key, row)) => (1, key.bytes().len() + row.bytes().len()),
-        }
-    }
-
-    /// Appends its row to the page, or `merged` under that row's key.
-    fn put(&self, merged: Option<&EncodedRow>, page: &mut PageBuilder) -> Result<Option<PagePosition>> {
-        let (key, row) = match self {
-            Source::File(rows) => &rows.row()?,
-            Source::Memory(_, held) => held,
-        };
-        page.row(key, merged.unwrap_or(row))
-    }
-
-    fn row_bytes(&self) -> Result<&[u8]> {
-        match self {
-            Source::File(rows) => Ok(rows.ahead().row()?.0),
-            Source::Memory(_, (_, row)) => Ok(row.bytes()),
+            Source::Memory(rows) => rows.within_reach(),
         }
     }
 
     /// Advances to the next row.
+    #[inline]
     fn advance(&mut self) -> Result<Progress> {
         match self {
             Source::File(rows) => rows.advance(),
-            Source::Memory(stream, held) => Ok(match stream.next()? {
-                Some(Fragment::Row(key, row)) => {
-                    *held = (key, row);
-                    Progress::Row
-                }
-                Some(_) => Progress::More,
-                None => Progress::End,
-            }),
+            Source::Memory(rows) => rows.advance().map(|()| progress_of(rows)),
         }
     }
 
     fn cost(&self) -> ReadCost {
-        match self {
-            Source::File(rows) => rows.cost(),
-            Source::Memory(stream, _) => stream.cost(),
-        }
+        self.file().map(PlainRows::cost).unwrap_or_default()
+    }
+}
+
+fn progress_of(rows: &MemoryRows<'_>) -> Progress {
+    match (rows.has_row(), rows.has_only_rows()) {
+        (true, _) => Progress::Row,
+        (false, true) => Progress::End,
+        (false, false) => Progress::More,
     }
 }
