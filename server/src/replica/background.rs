@@ -183,7 +183,7 @@ fn free_space_if_full(error: Error, store: &Store) -> Error {
     given_up.err().unwrap_or(error)
 }
 
-/// Syncs the records that no write has waited for, those of `periodic` tables. It runs once a second.
+/// Syncs the records that no write has waited for, those of `periodic` tables. It runs at least once a second.
 pub(super) fn sync(_: &Background, store: &Store, _: &TrustedClock) -> Result<(), Error> {
     LOG_SYNCS.time(|| store.sync()).map(|_| ())
 }

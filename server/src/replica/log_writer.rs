@@ -28,6 +28,10 @@ const REFUSAL_REMEMBERED: Duration = Duration::from_secs(10);
 const SLOW_APPEND: Duration = Duration::from_millis(50);
 const SLOW_PAUSE: Duration = Duration::from_secs(2);
 
+/// The log is synced early after this many bytes without a sync. The end of a segment stops all appends until the
+/// segment is synced, so little should be left by then.
+const UNSYNCED_BYTES_MAX: usize = 2 << 20;
+
 /// Records that were appended together.
 pub(super) struct Group {
     pub(super) jobs: Vec<WriteJob>,
@@ -64,6 +68,9 @@ impl LastRefusal {
 pub(super) struct LogWriter {
     store: Arc<Store>,
     flushing: Arc<Background>,
+    syncing: Arc<Background>,
+    /// The bytes that were appended since a sync was last asked for.
+    unsynced_bytes: usize,
     outbox: Outbox,
     /// The last channel of completions belongs to catch-up and repair.
     catch_up_lane: usize,
@@ -78,12 +85,23 @@ impl LogWriter {
     pub(super) fn new(
         store: Arc<Store>,
         flushing: Arc<Background>,
+        syncing: Arc<Background>,
         lanes: Vec<Completions>,
         arrivals: Arc<dyn Arrivals>,
     ) -> LogWriter {
         let catch_up_lane = lanes.len().saturating_sub(1);
         let outbox = Outbox::new(lanes);
-        LogWriter { store, flushing, outbox, catch_up_lane, arrivals, full: None, slow_until: Instant(0) }
+        LogWriter {
+            store,
+            flushing,
+            syncing,
+            unsynced_bytes: 0,
+            outbox,
+            catch_up_lane,
+            arrivals,
+            full: None,
+            slow_until: Instant(0),
+        }
     }
 
     /// Whether `jobs` need no sync, and are expected to reach the page cache without waiting for the disk.
@@ -112,6 +130,7 @@ impl LogWriter {
         if logged.is_err() || jobs.is_empty() {
             return None;
         }
+        self.sync_early_if_due(&jobs);
         let has_request = jobs.iter().any(|job| job.ticket.lane != self.catch_up_lane);
         Some(Group { needs_sync: needs_sync(&jobs), has_request, jobs, ends })
     }
@@ -144,6 +163,16 @@ impl LogWriter {
             }
             self.outbox.send();
             self.flushing.wake_and_wait(BUSY_WAIT);
+        }
+    }
+
+    fn sync_early_if_due(&mut self, appended: &[WriteJob]) {
+        self.unsynced_bytes += appended.iter().map(|job| job.record.bytes().len()).sum::<usize>();
+        if needs_sync(appended) {
+            self.unsynced_bytes = 0;
+        } else if self.unsynced_bytes >= UNSYNCED_BYTES_MAX {
+            self.unsynced_bytes = 0;
+            self.syncing.wake();
         }
     }
 

@@ -182,7 +182,7 @@ impl Replica {
         let compacting = Pool::new(compaction, store.clone(), clock.clone());
         let scrubbing = Scrubber::new(scrub, store.clone());
 
-        let writer = LogWriter::new(store.clone(), flushing.clone(), lanes.clone(), arrivals.clone());
+        let writer = LogWriter::new(store.clone(), flushing.clone(), syncing.clone(), lanes.clone(), arrivals.clone());
         let inserter = Inserter::new(store.clone(), flushing.clone(), lanes.clone());
         let completers = inserter.completers.clone();
         let log = LogQueue::new(writer, inserter);

@@ -15,6 +15,9 @@ const BUFFER_BYTES: usize = 32 << 10;
 /// A read has room for at least this many bytes.
 const ROOM_BYTES_MIN: usize = 2 << 10;
 
+/// The buffer grows by at most this factor at once.
+const GROWTH_MAX: usize = 4;
+
 /// The bytes that have arrived and are not yet split into envelopes.
 #[derive(Default)]
 pub(super) struct Input {
@@ -48,10 +51,14 @@ impl Input {
     pub(super) async fn fill(&mut self, socket: &mut (impl AsyncRead + Unpin)) -> io::Result<bool> {
         let length = self.buffer.len();
         let capacity = self.buffer.capacity();
-        // The buffer grows with the bytes that arrive, not with the length that a header claims, and shrinks when it is
-        // empty.
+        // The buffer grows with the bytes that arrive, not only with the length that a header claims, and shrinks when
+        // it is empty. It takes little of what follows a large request, because that would be copied again.
         if capacity - length < ROOM_BYTES_MIN || (length == 0 && capacity > BUFFER_BYTES) {
-            let mut buffer = BytesMut::with_capacity(BUFFER_BYTES.max(2 * length));
+            let wanted = match self.decoder.incomplete_bytes() {
+                body if body > length => (GROWTH_MAX * length).min(body + 2 * ROOM_BYTES_MIN),
+                _ => 2 * length,
+            };
+            let mut buffer = BytesMut::with_capacity(BUFFER_BYTES.max(wanted));
             buffer.extend_from_slice(&self.buffer);
             self.buffer = buffer;
         }

@@ -57,7 +57,8 @@ impl Log {
     fn new(delay: Duration) -> Log {
         let disk = GatedVfs::on(MemoryVfs::new());
         let (store, (lane, completions)) = (disk.store(1), mpsc::unbounded_channel());
-        let writer = LogWriter::new(store.clone(), Arc::default(), vec![lane.clone()], Arc::new(Delay(delay)));
+        let writer =
+            LogWriter::new(store.clone(), Arc::default(), Arc::default(), vec![lane.clone()], Arc::new(Delay(delay)));
         let queue = LogQueue::new(writer, Inserter::new(store.clone(), Arc::default(), vec![lane]));
         Log { disk, store, queue, completions }
     }
