@@ -15,7 +15,7 @@ use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rustix::time::{ClockId, clock_gettime};
-use tokio::time::{Interval, MissedTickBehavior};
+use tokio::time::{Interval, MissedTickBehavior, Sleep};
 use trefoil::model::Instant;
 use trefoil::received::catch_up::CatchUp;
 
@@ -231,11 +231,29 @@ pub fn thread_cpu() -> Duration {
 /// Returns a timer whose ticks are aligned with all other such timers of the process, so that an idle thread wakes once
 /// for all of them.
 pub(crate) fn in_step(period: Duration) -> Interval {
-    static FIRST: OnceLock<tokio::time::Instant> = OnceLock::new();
-    let first = *FIRST.get_or_init(tokio::time::Instant::now);
+    let first = first_step();
     let passed = first.elapsed().as_nanos() / period.as_nanos();
 
     let mut ticks = tokio::time::interval_at(first + period * (passed as u32 + 1), period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     ticks
+}
+
+/// The pause of a loop that polls. It ends together with the timers of [`in_step`], so it may be up to 75 ms shorter or
+/// 25 ms longer than `pause`, unless that is below 200 ms.
+pub(crate) fn sleep_about(pause: Duration) -> Sleep {
+    const STEP: Duration = Duration::from_millis(100);
+
+    if pause < 2 * STEP {
+        return tokio::time::sleep(pause);
+    }
+
+    let latest = tokio::time::Instant::now() + pause + STEP / 4;
+    let excess_ns = latest.duration_since(first_step()).as_nanos() % STEP.as_nanos();
+    tokio::time::sleep_until(latest - Duration::from_nanos(excess_ns as u64))
+}
+
+fn first_step() -> tokio::time::Instant {
+    static FIRST: OnceLock<tokio::time::Instant> = OnceLock::new();
+    *FIRST.get_or_init(tokio::time::Instant::now)
 }

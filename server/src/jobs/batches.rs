@@ -21,7 +21,7 @@ const PAUSE_PER_SCAN: u64 = 30;
 pub(crate) async fn replay(lane: Arc<Lane>) {
     let mut pause = PAUSE;
     loop {
-        tokio::time::sleep(pause).await;
+        clock::sleep_about(pause).await;
         let shared = lane.shared().clone();
         let started = clock::now();
         let scan = move || {

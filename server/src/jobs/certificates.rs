@@ -24,6 +24,7 @@ use trefoil_certs::{ISSUER_FILE, NodeIssuer, NodeKey, Validity, fingerprint, now
 use trefoil_proto::v1::certificate_call::Action;
 use trefoil_proto::v1::{CallKind, CertificateCall, IssueCertificate, IssuerKeys};
 
+use crate::clock;
 use crate::cluster::Cluster;
 use crate::net::address::Address;
 use crate::net::rpc::CallError;
@@ -231,7 +232,7 @@ impl Certificates {
             due.retain(|node| exchanged.get(node) != Some(&count) && self.is_alive(*node));
             let answered = self.exchange_keys(due).await;
             exchanged.extend(answered.into_iter().map(|node| (node, count)));
-            sleep(POLL).await;
+            clock::sleep_about(POLL).await;
         }
     }
 

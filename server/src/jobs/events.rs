@@ -97,7 +97,7 @@ pub(crate) async fn run(log: Arc<EventLog>, queues: Vec<Arc<EventQueue>>, vfs: A
 
     loop {
         tokio::select! {
-            () = tokio::time::sleep(ROUND) => {}
+            () = clock::sleep_about(ROUND) => {}
             Ok(()) = epochs.changed() => {}
         }
 

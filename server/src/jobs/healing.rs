@@ -102,7 +102,7 @@ impl Healer {
     /// Removes this node's marks when they are due, and those from before a restart at once. Runs until it is dropped.
     pub(crate) async fn reset_streams(self: Arc<Self>) {
         loop {
-            tokio::time::sleep(POLL).await;
+            clock::sleep_about(POLL).await;
 
             let (due, epoch) = self.take_due().await;
             if !due.is_empty()

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use openraft::{ChangeMembers, EmptyNode};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use trefoil::metadata::{ClusterState, Entry, Level, RaftMembers, VoterStep, Voters};
 use trefoil::model::NodeId;
 use trefoil::unstable::cold::CollectMap;
@@ -18,6 +18,7 @@ use super::MetadataLog;
 use super::propose::Reply;
 use super::raft_log::RaftLog;
 use super::types::{Raft, VoterId};
+use crate::clock;
 
 /// How long a candidate may take to report which leader it follows.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -43,7 +44,7 @@ pub(super) async fn keep_voters(log: Arc<RaftLog>, raft: Raft) {
                 }
             },
         }
-        sleep(log.timing().heartbeat).await;
+        clock::sleep_about(log.timing().heartbeat).await;
     }
 }
 

@@ -15,6 +15,7 @@ use trefoil_proto::v1::CallKind;
 
 use super::held::{Held, MetadataUpdate};
 use super::{Timing, retired};
+use crate::clock;
 use crate::net::rpc::PeerRpc;
 use crate::runtime::erased::spawn_blocking;
 
@@ -93,7 +94,7 @@ pub(super) async fn follow(
 /// Merges the types of former columns from each peer in turn, because a node that skips states does not see them all.
 pub(super) async fn follow_retired(held: Arc<Held>, rpc: Arc<dyn PeerRpc>, timing: Timing) {
     for turn in 1.. {
-        tokio::time::sleep(timing.pull).await;
+        clock::sleep_about(timing.pull).await;
         if let Some(peer) = next_peer(&held, turn) {
             fetch_retired(&held, &*rpc, peer, ANSWER_TIMEOUT).await;
         }

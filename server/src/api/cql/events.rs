@@ -14,6 +14,7 @@ use trefoil_cql::system::{self, RingEvent, RingWatcher, SchemaChange, Viewer};
 
 use crate::admin::Admin;
 use crate::auth::{Call, sight};
+use crate::clock;
 use crate::coordinate::Shared;
 use crate::coordinate::cql::Outbox;
 use crate::runtime::erased::spawn_blocking;
@@ -52,7 +53,7 @@ impl Events {
             }
 
             previous = state;
-            tokio::time::sleep(INTERVAL).await;
+            clock::sleep_about(INTERVAL).await;
         }
     }
 

@@ -30,7 +30,7 @@ struct Watcher {
 pub(super) async fn run(context: Arc<BackupContext>) {
     let mut watcher = Watcher { context: context.clone(), has_file: true, checks_due: 0, judged: None };
     loop {
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        clock::sleep_about(CHECK_INTERVAL).await;
         match watcher.check().await {
             Ok(()) => context.archive.succeeded(WHAT),
             Err(error) => context.archive.failed(WHAT, error.to_string()),

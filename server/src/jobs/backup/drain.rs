@@ -38,7 +38,7 @@ pub(super) async fn run(context: Arc<BackupContext>) {
     let pause = ROUND_MIN.max(settings.log_every / ROUNDS_PER_CHUNK);
     let mut rounds = DrainRounds::default();
     loop {
-        tokio::time::sleep(pause).await;
+        clock::sleep_about(pause).await;
 
         let state = context.shared.cluster.load_full();
         let alive = Arc::clone(&context.shared.peers.alive());

@@ -58,7 +58,7 @@ pub(super) async fn run(context: Arc<BackupContext>) {
             Ok(()) => context.archive.succeeded(WHAT),
             Err(error) => context.archive.failed(WHAT, error.to_string()),
         }
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        clock::sleep_about(CHECK_INTERVAL).await;
     }
 }
 

@@ -37,7 +37,7 @@ pub(super) async fn ensure_base(context: Arc<BackupContext>) {
     const WHAT: &str = "starting a backup for tables that are being loaded";
     let mut checks_due = 0_u32;
     while !context.archive.unprotected().has_base() {
-        sleep(CHECK_INTERVAL).await;
+        clock::sleep_about(CHECK_INTERVAL).await;
         let checked = async {
             checks_due = if is_base_due(&context).await? { checks_due + 1 } else { 0 };
             if checks_due > CHECKS_PER_NODE * context.turn() {

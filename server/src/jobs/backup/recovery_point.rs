@@ -27,6 +27,7 @@ use super::BackupContext;
 use super::activity::ReadAt;
 use super::calls::about;
 use super::restorable::Restorable;
+use crate::clock;
 
 /// Rounds per `backup.log_every_s`.
 const ROUNDS_PER_CHUNK: u32 = 3;
@@ -77,7 +78,7 @@ pub(super) async fn run(context: Arc<BackupContext>) {
             (true, false) => tracing::info!("the restorable time has caught up"),
             _ => {}
         }
-        tokio::time::sleep(round).await;
+        clock::sleep_about(round).await;
     }
 }
 

@@ -10,6 +10,7 @@ use trefoil::store::Store;
 use super::backoff::back_off;
 use crate::archive::files::{Presence, upload_missing};
 use crate::archive::{Archive, log};
+use crate::clock;
 
 /// The interval between two checks for new work.
 const LOOK: Duration = Duration::from_millis(500);
@@ -23,7 +24,7 @@ pub(super) async fn files(archive: Arc<Archive>, store: Arc<Store>) {
     while !archive.is_one_zone() {
         let made = store.files_made();
         if seen == Some(made) {
-            tokio::time::sleep(LOOK).await;
+            clock::sleep_about(LOOK).await;
             continue;
         }
 

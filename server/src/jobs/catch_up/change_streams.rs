@@ -28,7 +28,7 @@ enum ConfirmError {
 /// Runs until it is dropped.
 pub(crate) async fn confirm_change_streams(cluster: Arc<Cluster>) {
     loop {
-        tokio::time::sleep(cluster.shared.replication.settings.report).await;
+        clock::sleep_about(cluster.shared.replication.settings.report).await;
         if let Err(error) = confirm(&cluster).await {
             tracing::warn!(reason = error.to_string(), "cannot confirm a change of changes_kept_s; retrying");
         }
@@ -64,6 +64,6 @@ async fn confirm(cluster: &Cluster) -> Result<(), ConfirmError> {
             cluster.log.propose(entry, PROPOSE_TIMEOUT).await?;
             return Ok(());
         }
-        tokio::time::sleep(replication.settings.report).await;
+        clock::sleep_about(replication.settings.report).await;
     }
 }

@@ -36,7 +36,7 @@ pub(crate) async fn watch_purging(cluster: Arc<Cluster>) {
     let mut confirmation = Confirmation::default();
     let mut check_at = clock::now();
     loop {
-        tokio::time::sleep(replication.settings.report).await;
+        clock::sleep_about(replication.settings.report).await;
         let state = cluster.state();
         if clock::now() >= check_at {
             check_at = clock::after(STALL_CHECK_INTERVAL);
@@ -75,7 +75,7 @@ pub(crate) async fn suspend_purging(cluster: Arc<Cluster>) {
 pub(crate) async fn resume_purging(cluster: Arc<Cluster>) {
     let replication = &cluster.shared.replication;
     loop {
-        tokio::time::sleep(replication.settings.report).await;
+        clock::sleep_about(replication.settings.report).await;
         let state = cluster.state();
         if state.suspended_tables().next().is_none() {
             continue;

@@ -19,9 +19,10 @@ use super::Repairs;
 use super::error::JobCallError;
 use super::ledger_file::LedgerFile;
 use super::worker::Worker;
+use crate::clock;
 use crate::cluster::Cluster;
 
-/// The longest time between two steps of the driver.
+/// About the longest time between two steps of the driver.
 const TICK: Duration = Duration::from_millis(250);
 
 /// Longer than any deadline of the driver, which drops its calls itself.
@@ -54,7 +55,8 @@ pub(crate) async fn run(repairs: Arc<Repairs>, vfs: Arc<dyn Vfs>, directory: Pat
         repairs.with_driver(|driver, _| calls.retain(|(job, node), _| driver.is_awaited(*job, *node)));
         while proposals.try_join_next().is_some() {}
 
-        if let Ok(((job, node), answer)) = tokio::time::timeout(TICK, next_answer(&mut calls)).await {
+        let next_step = clock::sleep_about(TICK).deadline();
+        if let Ok(((job, node), answer)) = tokio::time::timeout_at(next_step, next_answer(&mut calls)).await {
             let answer = answer.map_err(|error| error.to_string());
             if let Err(reason) = &answer {
                 tracing::debug!(job, reason, "a call of a repair job failed");

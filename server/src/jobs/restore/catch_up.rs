@@ -68,7 +68,7 @@ pub async fn run(context: Arc<RestoreContext>) {
 
         let stalled = tasks.values().find_map(|task| task.watch.alarm(task.restore));
         *context.cluster.shared.replication.stalled_load.lock() = stalled;
-        tokio::time::sleep(POLL_INTERVAL).await;
+        clock::sleep_about(POLL_INTERVAL).await;
     }
 }
 

@@ -12,6 +12,7 @@ use super::RestoreContext;
 use super::hold::open_for_writing;
 use super::plan::{failed, order_in, origins_in};
 use crate::archive::errors::damaged_object;
+use crate::clock;
 
 /// How often the errors of this node's tasks are checked. That makes no request.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -23,7 +24,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(600);
 pub(super) async fn run(context: Arc<RestoreContext>) {
     let mut reported = BTreeMap::new();
     loop {
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        clock::sleep_about(CHECK_INTERVAL).await;
         reported.retain(|_, at: &mut Instant| at.elapsed() < REPORT_INTERVAL);
 
         let state = context.cluster.state();

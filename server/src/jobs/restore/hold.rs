@@ -78,7 +78,7 @@ pub async fn run(context: Arc<RestoreContext>) {
             changed = epochs.changed() => if changed.is_err() {
                 return; // The log has ended, and the node with it.
             },
-            () = tokio::time::sleep(POLL_INTERVAL) => {}
+            () = clock::sleep_about(POLL_INTERVAL) => {}
         }
     }
 }

@@ -17,7 +17,7 @@ const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) async fn run(context: Arc<RestoreContext>) {
     let log = &context.cluster.log;
     loop {
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        clock::sleep_about(CHECK_INTERVAL).await;
         let withdrawal = UndoNotice::withdrawal(&log.state(), Stamp(clock::stamp_us()));
         let Some(entry) = withdrawal.filter(|_| log.is_leader()) else { continue };
         if let Err(error) = log.propose(entry, PROPOSE_TIMEOUT).await {

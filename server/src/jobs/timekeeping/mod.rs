@@ -9,7 +9,6 @@ mod bound;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{MissedTickBehavior, interval};
 use trefoil::liveness::{PROBATION_US, STEP_HELD_US, StepGuard, StepVerdict, TrustedTime, majority_ahead_us};
 use trefoil::model::Stamp;
 use trefoil::received::catch_up::CatchUp;
@@ -85,15 +84,15 @@ impl Timekeeper {
         let trusted = judge.published.clone();
 
         let judging = async {
-            let mut ticks = ticks();
+            let mut ticks = clock::in_step(TICK);
             loop {
-                ticks.tick().await;
                 judge.tick(&shared);
+                ticks.tick().await;
             }
         };
 
         let saving = async {
-            let mut ticks = ticks();
+            let mut ticks = clock::in_step(TICK);
             let mut attempted = saved_catch_up;
             let mut next = clock::after(SAVE_INTERVAL);
             loop {
@@ -181,12 +180,6 @@ fn follow(shared: &Shared, offset_us: i64, step_us: i64) {
         clock::set_offset(offset_us);
         shared.peers.own_clock_stepped(step_us);
     }
-}
-
-fn ticks() -> tokio::time::Interval {
-    let mut ticks = interval(TICK);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    ticks
 }
 
 fn load(file: &CeilingFile) -> Option<i64> {

@@ -76,7 +76,7 @@ impl Driver {
         let mut sizer = Sizer::default();
         let started = clock::now();
         loop {
-            tokio::time::sleep(TICK).await;
+            clock::sleep_about(TICK).await;
             let state = self.cluster.state();
             if !self.cluster.log.is_leader() || !self.has_work(&state) {
                 (driver, sizer, *self.progress.lock(), *self.size_delay.lock()) = Default::default();

@@ -47,7 +47,7 @@ const UNAVAILABLE_PAUSE_MAX: Duration = Duration::from_secs(300);
 pub(crate) async fn compare_lost(verifier: Arc<Verifier>, behind: Duration) {
     let mut comparer = Comparer { verifier, behind, drained: BTreeMap::new(), due: BTreeMap::new() };
     loop {
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        clock::sleep_about(CHECK_INTERVAL).await;
         comparer.step().await;
     }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::credentials::{Credentials, Files};
 use super::{Tls, TlsError};
+use crate::clock;
 use crate::runtime::erased::spawn_blocking;
 
 /// Interval between two reads of the files.
@@ -23,7 +24,7 @@ pub(super) struct Reloader {
 pub(super) async fn run(tls: Weak<Tls>, loaded: Files) {
     let mut reloader = Reloader::new(loaded);
     loop {
-        tokio::time::sleep(POLL).await;
+        clock::sleep_about(POLL).await;
         let Some(tls) = tls.upgrade() else { return };
         let polled = spawn_blocking(move || {
             reloader.poll(&tls);
