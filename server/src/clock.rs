@@ -257,3 +257,23 @@ fn first_step() -> tokio::time::Instant {
     static FIRST: OnceLock<tokio::time::Instant> = OnceLock::new();
     *FIRST.get_or_init(tokio::time::Instant::now)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn pauses_that_begin_at_any_time_end_with_the_common_timers() {
+        let mut ticks = in_step(Duration::from_millis(100));
+        let tick = ticks.tick().await;
+
+        for pause in [200, 250, 500, 1_000].repeat(5).into_iter().map(Duration::from_millis) {
+            tokio::time::sleep(Duration::from_millis(37)).await;
+            let end = sleep_about(pause).deadline();
+            let paused = end - tokio::time::Instant::now();
+
+            assert_eq!((end - tick).as_nanos() % 100_000_000, 0);
+            assert!(paused + Duration::from_millis(75) >= pause && paused <= pause + Duration::from_millis(25));
+        }
+    }
+}

@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use proptest::prelude::*;
 
-use super::Memtable;
 use super::arena::Arena;
 use super::rows::Rows;
+use super::{MemoryRows, Memtable};
 use crate::codec::EncodedRow;
 use crate::codec::mutation::encode_mutation;
 use crate::codec::mutation::view::MutationView;
@@ -293,6 +293,49 @@ fn a_partition_deleted_in_the_midst_of_a_read_is_deleted_from_there_on() {
         let scanned = table(&before);
         let range = ScanRange { after: None, tokens: TokenRange::ALL };
         goes_on(&scanned, Box::new(scanned.scan(range, &all, direction)));
+    }
+}
+
+/// The clustering bytes and the encodings of up to `count` further rows.
+fn take_rows(reader: &mut MemoryRows<'_>, count: usize) -> Vec<(Vec<u8>, Vec<u8>)> {
+    let mut taken = Vec::new();
+    while reader.has_row() && taken.len() < count {
+        taken.push((reader.row().0.to_vec(), reader.row().1.to_vec()));
+        reader.advance().unwrap();
+    }
+    taken
+}
+
+#[test]
+fn plain_rows_of_any_size_are_read_across_batches() {
+    let row = |number: i32| value(&"x".repeat(number as usize % 7 * 300), 1);
+    let table = table(&[rows(1, (0..300).map(|number| (number, row(number)))), delete_rows(1, 280, 290, 5)]);
+    let key = partition_key(1);
+
+    for last in [10, 73, 74, 137, 279] {
+        let encoded = |number| (row_key(number).bytes().to_vec(), EncodedRow::encode(&row(number)).bytes().to_vec());
+        let mut expected: Vec<_> = (10..=last).map(encoded).collect();
+        for direction in [Direction::Forward, Direction::Reverse] {
+            let mut reader = table.plain_rows(&key, &rows_between(10, last), direction);
+            assert!(take_rows(&mut reader, usize::MAX) == expected, "{direction:?} to {last}");
+            assert!(reader.has_only_rows());
+            expected.reverse();
+        }
+    }
+    assert!(!table.plain_rows(&key, &rows_between(10, 280), Direction::Forward).has_only_rows());
+}
+
+#[test]
+fn a_read_of_plain_rows_notices_a_later_deletion() {
+    for late in [delete_rows(1, 150, 160, 9), Mutation { deletion: Some(deletion(9)), ..rows(1, []) }] {
+        let table = table(&[rows(1, (0..200).map(|number| (number, value("old", 1))))]);
+        let key = partition_key(1);
+        let mut reader = table.plain_rows(&key, &Slice::all(), Direction::Forward);
+        assert_eq!(take_rows(&mut reader, 10).len(), 10);
+
+        insert(&table, &late);
+        assert!(take_rows(&mut reader, usize::MAX).len() < 140);
+        assert!(!reader.has_only_rows());
     }
 }
 

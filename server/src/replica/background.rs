@@ -78,6 +78,11 @@ impl Background {
         self.ready.notify_all();
     }
 
+    #[cfg(test)]
+    pub(super) fn is_woken(&self) -> bool {
+        self.state.lock().woken
+    }
+
     pub(super) fn is_closed(&self) -> bool {
         self.state.lock().closed
     }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-use crate::codec::varint::{Reader, put_bytes, put_prefixed, put_varint, put_zigzag};
+use crate::codec::varint::{Cursor, Reader, put_bytes, put_prefixed, put_prefixed_about, put_varint, put_zigzag};
 
 proptest! {
     #[test]
@@ -25,6 +25,25 @@ proptest! {
         put_prefixed(&mut prefixed, |out| out.extend_from_slice(&body));
         put_bytes(&mut plain, &body);
         prop_assert_eq!(prefixed, plain);
+    }
+
+    #[test]
+    fn the_expected_length_changes_no_byte(body in vec(any::<u8>(), 0..20_000), shift in 0..16u32, expected in 0..30u32) {
+        let body = &body[..body.len() >> shift];
+        let mut prefixed = vec![7];
+        let mut plain = vec![7];
+        put_prefixed_about(&mut prefixed, 1 << expected, |out| out.extend_from_slice(body));
+        put_bytes(&mut plain, body);
+        prop_assert_eq!(prefixed, plain);
+    }
+
+    #[test]
+    fn five_bytes_are_read_like_any_other_number(
+        bytes in vec(prop_oneof![4 => 0x80..=0xffu8, 1 => 0..0x80u8, 1 => Just(0)], 0..8),
+    ) {
+        let mut usual = Cursor::new("test", &bytes);
+        let mut five = usual.clone();
+        prop_assert_eq!((five.varint_of_five().ok(), five.offset()), (usual.varint().ok(), usual.offset()));
     }
 }
 

@@ -12,6 +12,7 @@ use trefoil::vfs::memory::MemoryVfs;
 use super::super::{Arrivals, Completion, Judgement, Outcome, Ticket};
 use super::*;
 use crate::clock;
+use crate::replica::background::Background;
 use crate::replica::empty_store::identity;
 use crate::replica::gated_store::{GatedVfs, command, key, record, table, until};
 
@@ -109,6 +110,22 @@ impl Log {
         self.queue.close();
         threads.into_iter().for_each(|thread| thread.join().unwrap());
     }
+}
+
+#[test]
+fn many_bytes_that_no_write_syncs_wake_the_sync_thread() {
+    let wakes = |durability: Durability, records: u64| {
+        let syncing = Arc::new(Background::default());
+        let (lane, _completions) = mpsc::unbounded_channel();
+        let store = GatedVfs::on(MemoryVfs::new()).store(1);
+        let mut writer =
+            LogWriter::new(store, Arc::default(), syncing.clone(), vec![lane], Arc::new(Delay(Duration::ZERO)));
+        for id in 1..=records {
+            writer.write(vec![job(id, LARGE, durability)], &LastRefusal::default()).unwrap();
+        }
+        syncing.is_woken()
+    };
+    assert_eq!([wakes(Periodic, 40), wakes(Periodic, 60), wakes(Commit, 60)], [false, true, false]);
 }
 
 #[test]

@@ -21,7 +21,8 @@ const POOL_BYTES: usize = 4 << 20;
 const WORDS: f64 = 20_000.0;
 
 /// Letters in about the proportions of English.
-const LETTERS: &[u8] = b"eeeeeeeeeeeetttttttttaaaaaaaaoooooooiiiiiiinnnnnnnsssssshhhhhhrrrrrrddddllllcccuuummwwffggyyppbvk";
+const LETTERS: &[u8] =
+    b"eeeeeeeeeeeetttttttttaaaaaaaaoooooooiiiiiiinnnnnnnsssssshhhhhhrrrrrrddddllllcccuuummwwffggyyppbvk";
 
 static POOL: LazyLock<String> = LazyLock::new(|| {
     let mut pool = String::new();
