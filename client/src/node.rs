@@ -121,6 +121,7 @@ impl Node {
     }
 
     /// See [`Pipe::call`].
+    #[expect(clippy::result_large_err, reason = "an answer is as large as a failure")]
     pub(crate) async fn call(&self, op: pipe_operation::Op, now: Instant, deadlines: &Deadlines) -> Answer {
         match self.up() {
             Some(up) => up.pipe.call(op, now, deadlines).await,

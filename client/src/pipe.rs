@@ -12,6 +12,7 @@
 //! **Invariant:** an operation is either queued, in which case it cannot have had any effect, or sent, in which case
 //! its outcome is unknown until the answer arrives. When a stream ends, every waiting caller learns which of the two
 //! applies. No operation is sent after its deadline.
+#![expect(clippy::result_large_err, reason = "an answer is as large as a failure")]
 
 use std::cell::LazyCell;
 use std::collections::VecDeque;

@@ -135,7 +135,7 @@ impl Budget {
     /// Takes one retry from the budget. Returns false if none is left.
     pub(crate) fn withdraw(&self) -> bool {
         let take = |tenths: i64| (tenths >= 10).then_some(tenths - 10);
-        self.tenths.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
+        self.tenths.try_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
     }
 }
 

@@ -34,7 +34,7 @@ impl Timestamps {
             false => now.max(last.saturating_add(1)),
         };
 
-        match self.last.fetch_update(Relaxed, Relaxed, |last| Some(next(last))) {
+        match self.last.try_update(Relaxed, Relaxed, |last| Some(next(last))) {
             Ok(before) | Err(before) => next(before),
         }
     }

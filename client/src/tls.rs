@@ -150,6 +150,7 @@ fn read_file(directory: &Path, name: &str) -> Result<Option<Vec<u8>>, String> {
 
 impl Pem {
     fn parse(self) -> Result<Loaded, String> {
+        #[expect(deprecated, reason = "all cryptography uses ring; see decision 0004")]
         let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
             .with_safe_default_protocol_versions()
             .map_err(|error| error.to_string())?

@@ -26,8 +26,8 @@ pub fn take_apart(
         Type::List { .. } => parts.into_iter().map(|part| Ok((list_path()?, whole(part)?))).collect(),
         Type::Set { .. } => parts.into_iter().map(|part| Ok((whole(part)?, Bytes::new()))).collect(),
         Type::Map { .. } => {
-            let pairs = parts.chunks_exact(2);
-            pairs.map(|pair| Ok((whole(pair[0].clone())?, whole(pair[1].clone())?))).collect()
+            let (pairs, _) = parts.as_chunks();
+            pairs.iter().map(|[key, value]| Ok((whole(key.clone())?, whole(value.clone())?))).collect()
         }
         Type::User { .. } => {
             let fields = parts.into_iter().enumerate();

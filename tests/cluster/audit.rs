@@ -49,7 +49,7 @@ async fn planted_differences_are_found_and_healed_beside_a_hot_row() {
 
     let writes = async {
         let door = cluster.door(2);
-        for value in 0.. {
+        for value in 0..i64::MAX {
             door.write(HOT_KEY, value, One).await.unwrap();
         }
     };

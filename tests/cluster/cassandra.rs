@@ -132,7 +132,7 @@ impl Cassandra {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Java 17, Maven and Python 3.10 or later; run `.ci/run soak cassandra`"]
+#[ignore = "needs Java, Maven and Python; run `.ci/run soak cassandra`"]
 async fn real_cassandra_gets_its_rows_back() {
     let (cassandra, cluster) = (Cassandra::start().await, Cluster::start(1).await);
     cassandra.create("moved").await;

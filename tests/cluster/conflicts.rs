@@ -76,7 +76,7 @@ async fn an_audit_names_a_conflict_and_both_values_stay_until_the_cell_is_writte
 
     let writes = async {
         let door = cluster.door(3);
-        for value in 0.. {
+        for value in 0..i64::MAX {
             drop(door.write(100 + value % 64, value, Quorum).await);
         }
     };

@@ -22,7 +22,7 @@ const CANARY: i64 = 1_000_000;
 /// Overwrites, deletes and adds expiring rows, until it is dropped.
 async fn keep_writing(cluster: &Cluster) {
     let client = cluster.client().await;
-    for step in 0_i64.. {
+    for step in 0..i64::MAX {
         let door = cluster.door(1 + (step % 3) as u32);
         // A write with an unknown outcome must raise no alarm either.
         drop(door.write(step * 7 % 200, step, Quorum).await);

@@ -103,7 +103,7 @@ impl Drop for Gate {
 }
 
 async fn accept(listener: TcpListener, node: SocketAddr, weather: watch::Receiver<Weather>, seed: u64) {
-    for number in 0.. {
+    for number in 0..u64::MAX {
         let Ok((near, _)) = listener.accept().await else { continue };
         let rng = StdRng::seed_from_u64(seed ^ number);
         tokio::spawn(pass(near, node, weather.clone(), rng));

@@ -249,7 +249,7 @@ impl v1::schema_server::Schema for Node {
     async fn describe(&self, request: Request<v1::DescribeRequest>) -> Result<Response<v1::DescribeResponse>, Status> {
         self.cluster.describes.fetch_add(1, Ordering::Relaxed);
         let lost = &self.cluster.describes_lost;
-        if lost.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok() {
+        if lost.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok() {
             return Err(Status::cancelled("operation was canceled"));
         }
         let wanted = request.into_inner();

@@ -83,6 +83,7 @@ fn the_types_of_jiff_are_converted() {
     corresponds(Timestamp::from_second(-2).unwrap(), &Type::Timestamp, Value::Integer(-2_000));
     assert_eq!(stored(Timestamp::from_nanosecond(-1).unwrap(), &Type::Timestamp), Ok(Value::Integer(-1)));
     unreadable::<Timestamp>(&Type::Timestamp, Value::Integer(i64::MIN), "out of range");
+    corresponds(jiff_0_2::Timestamp::from_second(-2).unwrap(), &Type::Timestamp, Value::Integer(-2_000));
 }
 
 #[cfg(feature = "chrono")]

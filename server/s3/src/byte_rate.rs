@@ -45,7 +45,7 @@ impl ByteRate {
 
     /// Waits until these bytes are within the limit.
     pub async fn pass(&self, bytes: u64) {
-        self.wait(|| Some(self.charge(bytes, self.get(), CREDIT_MAX)?.end).filter(|_| bytes > 0)).await;
+        self.wait(|| (bytes > 0).then_some(self.charge(bytes, self.get(), CREDIT_MAX)?.end)).await;
     }
 
     /// Waits until the time that `schedule` returns, and calls it again if the limit changes.

@@ -69,7 +69,7 @@ impl Limits {
 
     /// How long an attempt to transfer `bytes` may take.
     pub(crate) fn deadline(&self, bytes: u64) -> Duration {
-        self.attempt + Duration::from_secs(bytes / self.slowest_bytes_per_s.get())
+        self.attempt + Duration::from_secs(bytes / self.slowest_bytes_per_s)
     }
 
     /// The part size for an upload of `bytes`, raised if necessary to stay within `PARTS_MAX` parts.

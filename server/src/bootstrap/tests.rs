@@ -96,14 +96,14 @@ async fn a_stranger_is_turned_away() {
 async fn an_emptied_directory_does_not_come_back_as_the_same_node() {
     let mut nodes = Nodes::new(&["a", "b", "c"]);
     nodes.start().await;
-    for at in 0..3 {
-        nodes.sites[at].crash(1).await;
-        let full = std::mem::replace(&mut nodes.sites[at].vfs, MemoryVfs::new());
-        nodes.sites[at].vfs.create_dir(std::path::Path::new("data")).unwrap();
-        let text = refusal(&nodes.sites[at]).await;
+    for site in &mut nodes.sites {
+        site.crash(1).await;
+        let full = std::mem::replace(&mut site.vfs, MemoryVfs::new());
+        site.vfs.create_dir(std::path::Path::new("data")).unwrap();
+        let text = refusal(site).await;
         assert!(text.contains("has been part of cluster demo before, but its data directory is empty"), "{text}");
-        nodes.sites[at].vfs = full;
-        nodes.sites[at].start().await.unwrap();
+        site.vfs = full;
+        site.start().await.unwrap();
     }
     nodes.sites[1].log().propose(keyspace("still_alive"), PATIENCE).await.unwrap();
     nodes.stop().await;

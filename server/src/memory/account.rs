@@ -147,7 +147,9 @@ impl Account {
     /// Counts a call, unless there is no memory for its buffers.
     pub(crate) fn open_call(self: &Arc<Self>) -> Option<OpenCall> {
         let others = self.calls.fetch_add(1, Ordering::Relaxed);
-        Some(OpenCall(self.clone())).filter(|_| others < CRITICAL_CALLS_MAX || !pressure::is_critical())
+        // Dropping a refused call takes it out of the count again.
+        let call = OpenCall(self.clone());
+        (others < CRITICAL_CALLS_MAX || !pressure::is_critical()).then_some(call)
     }
 
     /// An empty count of unsent answers.

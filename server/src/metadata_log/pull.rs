@@ -93,7 +93,7 @@ pub(super) async fn follow(
 
 /// Merges the types of former columns from each peer in turn, because a node that skips states does not see them all.
 pub(super) async fn follow_retired(held: Arc<Held>, rpc: Arc<dyn PeerRpc>, timing: Timing) {
-    for turn in 1.. {
+    for turn in 1..=usize::MAX {
         clock::sleep_about(timing.pull).await;
         if let Some(peer) = next_peer(&held, turn) {
             fetch_retired(&held, &*rpc, peer, ANSWER_TIMEOUT).await;

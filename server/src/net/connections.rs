@@ -113,8 +113,7 @@ impl Port {
         }
 
         let max = self.max();
-        if self.open.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |open| (open < max).then_some(open + 1)).is_ok()
-        {
+        if self.open.try_update(Ordering::Relaxed, Ordering::Relaxed, |open| (open < max).then_some(open + 1)).is_ok() {
             return Some(Slot(self));
         }
 

@@ -67,6 +67,7 @@ fn connector(PinnedAuthority { subject, public_key }: &PinnedAuthority) -> Resul
         subject_public_key_info: public_key.to_vec().into(),
         name_constraints: None,
     };
+    #[expect(deprecated, reason = "all cryptography uses ring; see decision 0004")]
     let mut config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_root_certificates(RootCertStore { roots: vec![anchor] })

@@ -29,7 +29,7 @@ pub(super) fn check(node: u32, level_max: u32, level: u32) -> Result<(), String>
 
     let now_us = clock::now().0;
     let due = |next_us| (now_us >= next_us).then_some(now_us + LOG_INTERVAL_US);
-    if NEXT_LOG_US.fetch_update(Ordering::Relaxed, Ordering::Relaxed, due).is_ok() {
+    if NEXT_LOG_US.try_update(Ordering::Relaxed, Ordering::Relaxed, due).is_ok() {
         tracing::warn!("refusing a peer: {reason}");
     }
     Err(reason)

@@ -73,7 +73,7 @@ async fn a_large_object_keeps_its_sha256_in_bounded_memory_while_nodes_restart()
     let output = put.wait_with_output().await.unwrap();
     assert!(output.status.success());
     let (summary, written) = (serde_json::from_slice::<serde_json::Value>(&output.stdout).unwrap(), written.finalize());
-    assert_eq!((&summary["bytes"], &summary["sha256"]), (&(mib << 20).into(), &format!("{written:x}").into()));
+    assert_eq!((&summary["bytes"], &summary["sha256"]), (&(mib << 20).into(), &hex(&written).into()));
 
     let mut get = spawn(&cluster, "object get app large");
     let (mut output, mut read) = (get.stdout.take().unwrap(), Sha256::new());
@@ -183,7 +183,7 @@ async fn the_command_line_copies_files_exactly_and_keeps_them_when_a_chunk_is_da
     let [source, copy] = ["source", "copy.gz"].map(|name| directory.path().join(name).display().to_string());
     let bytes: Vec<u8> = (0..=255).cycle().take(5_000).collect();
     std::fs::write(&source, &bytes).unwrap();
-    let sha256 = format!("{:x}", Sha256::digest(&bytes));
+    let sha256 = hex(&Sha256::digest(&bytes));
     expect(&cluster, &format!("object put app a/b {copy}"), 1, &["cannot read", "copy.gz"]).await;
     expect(&cluster, &format!("object put nowhere a/b {source}"), 1, &["nowhere"]).await;
     expect(&cluster, &format!("object put app a/b {source} --grace 1ms"), 2, &["grace period"]).await;
@@ -200,4 +200,8 @@ async fn the_command_line_copies_files_exactly_and_keeps_them_when_a_chunk_is_da
     expect(&cluster, "object delete app a/b --grace 0s", 0, &["deleted"]).await;
     expect(&cluster, "object get app a/b", 1, &["there is no object \"a/b\""]).await;
     has_rows(&client, "app.recipe_chunks", 0).await;
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

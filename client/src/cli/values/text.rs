@@ -240,7 +240,7 @@ fn blob(text: &str) -> Option<Value> {
         return None;
     }
     let nibble = |digit: u8| char::from(digit).to_digit(16).map(|value| value as u8);
-    let bytes = hex.chunks_exact(2).map(|pair| Some(nibble(pair[0])? << 4 | nibble(pair[1])?));
+    let bytes = hex.as_chunks().0.iter().map(|[high, low]| Some(nibble(*high)? << 4 | nibble(*low)?));
     bytes.collect::<Option<Vec<u8>>>().map(|bytes| Value::Blob(bytes.into()))
 }
 

@@ -106,7 +106,7 @@ fn now(call: &Call) -> Output {
     let clock = call.now_us.wrapping_mul(10).wrapping_add(UNIX_EPOCH_TICKS);
     let next =
         |last: i64| if (0..LEAD_MAX_TICKS).contains(&last.wrapping_sub(clock)) { last.wrapping_add(1) } else { clock };
-    let (Ok(last) | Err(last)) = LAST_TICKS.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |last| Some(next(last)));
+    let (Ok(last) | Err(last)) = LAST_TICKS.try_update(Ordering::Relaxed, Ordering::Relaxed, |last| Some(next(last)));
     // The variant bits of RFC 9562, and the multicast bit that marks a node ID as random.
     Ok(Some(timeuuid(next(last), rand::random::<u64>() >> 2 | 1 << 63 | 1 << 40)))
 }

@@ -52,7 +52,7 @@ fn value(dialect: Dialect, out: &mut String, ty: &Type, bytes: Option<&Bytes>) -
             let fields = definition.fields.iter().enumerate();
             object(dialect, out, fields.map(|(at, field)| (&*field.name, &field.ty, part(at))))
         }
-        Type::Map { key, value: inner, .. } => joined(out, ['{', '}'], parts.chunks_exact(2), |out, pair| {
+        Type::Map { key, value: inner, .. } => joined(out, ['{', '}'], parts.as_chunks::<2>().0.iter(), |out, pair| {
             let mut name = String::new();
             value(dialect, &mut name, key, pair[0].as_ref())?;
             if name.starts_with('"') {

@@ -100,8 +100,8 @@ fn write_hex(out: &mut String, blob: &[u8]) {
     out.push_str("0x");
 
     for chunk in blob.chunks(digits.len() / 2) {
-        for (pair, byte) in digits.chunks_exact_mut(2).zip(chunk) {
-            pair.copy_from_slice(&[digit(byte >> 4), digit(byte & 15)]);
+        for (pair, byte) in digits.as_chunks_mut().0.iter_mut().zip(chunk) {
+            *pair = [digit(byte >> 4), digit(byte & 15)];
         }
         out.push_str(str::from_utf8(&digits[..2 * chunk.len()]).expect("digits are ASCII"));
     }

@@ -58,7 +58,7 @@ async fn a_bucket_with_object_lock_accepts_every_kind_of_upload() {
     write_in_every_way(&bucket.store()).await;
     // The local server verifies the checksums of objects, but not those of parts.
     let last_part = bucket.seen(|exchange| exchange.request.query.contains("partNumber=2"));
-    let md5 = base64::encode(<Md5 as md5::Digest>::digest(noise((6 << 20) + 1).slice(5 << 20..)));
+    let md5 = base64::encode(Md5::digest(noise((6 << 20) + 1).slice(5 << 20..)));
     assert_eq!(last_part[0].headers["content-md5"], md5);
     assert!(bucket.seen(|exchange| exchange.headers.contains_key("x-amz-trailer")).is_empty());
 }

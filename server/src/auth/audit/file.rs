@@ -66,11 +66,11 @@ impl RotatingFile {
         let mut file = OpenOptions::new().read(true).append(true).create(true).mode(0o600).open(self.path(0))?;
 
         let size = file.metadata()?.len();
-        let mut last = [b'\n'];
+        let mut last = *b"\n";
         if size > 0 {
             file.read_exact_at(&mut last, size - 1)?;
         }
-        if last == [b'\n'] {
+        if last == *b"\n" {
             return Ok((file, size));
         }
 

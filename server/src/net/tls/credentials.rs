@@ -89,6 +89,7 @@ fn read(file: &Path) -> Result<Vec<u8>, String> {
 impl Credentials {
     /// Fails unless the peers of a node of `cluster` with the same CAs would accept these files now.
     pub(super) fn new(files: &Files, config: &TlsConfig, cluster: &str) -> Result<Credentials, TlsError> {
+        #[expect(deprecated, reason = "all cryptography uses ring; see decision 0004")]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let authorities = certs::read_certificates(&files.ca).map_err(|reason| TlsError::ca(config, reason))?;
         let mut roots = RootCertStore::empty();

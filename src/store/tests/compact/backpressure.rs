@@ -93,7 +93,7 @@ impl Pace for Filling {
     }
 
     fn free_bytes(&self) -> u64 {
-        self.0.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |free| Some(free / 10)).unwrap()
+        self.0.try_update(Ordering::SeqCst, Ordering::SeqCst, |free| Some(free / 10)).unwrap()
     }
 }
 

@@ -51,7 +51,8 @@ pub async fn run(global: &Global, options: &Options, history: Option<PathBuf>) -
                 Ok(Flow::Exit) => return Ok(()),
                 Err(error) if error.is_broken_pipe() => return Err(error),
                 Err(error) => {
-                    global.report(&error);
+                    // The shell continues, so the exit code is not used.
+                    let _ = global.report(&error);
                     break;
                 }
             }

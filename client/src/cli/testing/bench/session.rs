@@ -154,7 +154,7 @@ impl<'a> Session<'a> {
 
     /// Learns the zones of nodes that join during the run.
     async fn follow_topology(&self, recorder: Option<&RefCell<Recorder>>) -> Infallible {
-        let Some(recorder) = recorder else { return pending().await };
+        let Some(recorder) = recorder else { pending::<Infallible>().await };
         loop {
             sleep(TOPOLOGY_INTERVAL).await;
             let is_outdated = recorder.borrow().has_unknown_node;

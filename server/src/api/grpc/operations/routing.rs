@@ -92,10 +92,9 @@ fn layouts(topology: &v1::Topology, region: &str) -> Vec<v1::RouteLayout> {
     by_factor.remove(&0);
 
     let layout = |(factor, keyspaces): (usize, Vec<String>)| {
-        let mut replicas = Vec::new();
-        for vnode in 0..1_usize << topology.vnode_bits {
-            replicas.extend((0..factor).map(|turn| zones[(vnode + turn) % zones.len()].owners[vnode]));
-        }
+        let zones = &zones;
+        let replicas_of = |vnode: usize| (0..factor).map(move |turn| zones[(vnode + turn) % zones.len()].owners[vnode]);
+        let replicas = (0..1_usize << topology.vnode_bits).flat_map(replicas_of).collect();
         v1::RouteLayout { keyspaces, replication_factor: factor as u32, replicas }
     };
     by_factor.into_iter().map(layout).collect()

@@ -22,6 +22,7 @@ pub fn config(
     accepts_any_name: bool,
 ) -> Result<Option<Arc<ClientConfig>>, String> {
     // The driver enables a second provider, so there is no default.
+    #[expect(deprecated, reason = "all cryptography uses ring; see decision 0004")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let invalid = |directory: &Path, reason: String| format!("--source-tls-dir {}: {reason}", directory.display());
 

@@ -44,6 +44,7 @@ async fn connect(
     shown: &NodeKey,
     held: &NodeKey,
 ) -> Result<(), String> {
+    #[expect(deprecated, reason = "all cryptography uses ring; see decision 0004")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let key = PrivateKeyDer::from_pem_slice(held.to_pem().as_bytes()).unwrap();
     let key = CertifiedKey::new(vec![certificate(shown)], provider.key_provider.load_private_key(key).unwrap());
