@@ -96,29 +96,29 @@ upgrade         | --test cluster --test cli upgrade_soak:: -- --ignored | releas
 cassandra       | --test cluster --test cli real_cassandra -- --ignored | write=false
                 | move every type from real Cassandra and back, with cqlsh and DSBulk; write=true renews their files |
 cql-differential | tests/python/cql_differential.py         | seeds=150 first=101 statements=700 seed= nodes=1 show=10
-                | random CQL to real Cassandra and to Trefoil, whose answers must agree; needs Java 17 and Maven | seeds=10
+                | random CQL to real Cassandra and to Trefoil, whose answers must agree; needs Java and Maven | seeds=10
 migration       | tests/migration/soak.py                   | rows=2000 seed=1 cassandra=5.0 binaries= measure=
-                | move from real Cassandra under dual writes and kills, then correct 100 planted differences; needs Java 17 and Maven | rows=500
+                | move from real Cassandra under dual writes and kills, then correct 100 planted differences; needs Java and Maven | rows=500
 migration-page  | tests/migration/page.py                   | binaries=
-                | every command of docs/migration.md, and the output that it shows; needs Java 17 and Maven |
+                | every command of docs/migration.md, and the output that it shows; needs Java and Maven |
 migration-cases | tests/migration/cases.py                  | only= binaries=
-                | move rows, schemas and roles that are hard to copy from real Cassandra; needs Java 17 and Maven |
+                | move rows, schemas and roles that are hard to copy from real Cassandra; needs Java and Maven |
 migration-aftermath | tests/migration/aftermath.py          | seed=1 ttl=180 binaries=
-                | move from three Cassandra nodes; after more writes, only guessed rows differ; needs Java 17 and Maven |
+                | move from three Cassandra nodes; after more writes, only guessed rows differ; needs Java and Maven |
 temporal        | tests/temporal/soak.py                    | kills=3 workflows=50 concurrency=8
                 | Temporal completes workflows while each node is killed in turn; needs Go, and builds Temporal | kills=1 workflows=10
 zipkin          | tests/zipkin/soak.py                      | traces=40
-                | Zipkin finds traces by annotation, tag and duration; needs Java 17 and Maven |
+                | Zipkin finds traces by annotation, tag and duration; needs Java and Maven |
 kafka           | tests/kafka/soak.py                       | rounds=3 seed=1 rows=200000 only= binaries=
-                | topics equal their tables after kills, Flink and Connect read them, rows a second; needs Java 17 and Maven | rounds=1 rows=20000
+                | topics equal their tables after kills, Flink and Connect read them, rows a second; needs Java and Maven | rounds=1 rows=20000
 kubernetes      | tests/kubernetes/soak.py                  | only= binaries=
                 | the manifest and the chart under a real control plane: rollouts, resizes, a lost volume; needs root and micromamba |
 langchain       | tests/langchain/soak.py                   | texts=2000
                 | the Cassandra vector store of LangChain returns the nearest texts; installs it with pip | texts=300
 spark           | tests/spark/soak.py                       | rows=20000
-                | Spark writes and reads tables, and reads the export of a backup; needs Java 17 and Maven | rows=2000
+                | Spark writes and reads tables, and reads the export of a backup; needs Java and Maven | rows=2000
 spring          | tests/spring/soak.py                      | customers=2000
-                | Spring Data creates a schema and uses its repositories; needs Java 17 and Maven | customers=200
+                | Spring Data creates a schema and uses its repositories; needs Java and Maven | customers=200
 client-cpu      | tests/clients/cpu.py                      | clients=python,asyncio,go,rust requests=2000 rounds=3 binaries=
                 | CPU time per request of each client beside the Cassandra driver of its language; needs Go | requests=320 rounds=1
 silent-address  | tests/clients/silent_address.py           | clients= rounds=3
@@ -184,7 +184,7 @@ soak() {
     done
     if [[ $arguments == *.py ]]; then
         [ "$profile" = dev ] || usage_error "soak $name runs only with profile=dev"
-        has_python || usage_error "soak $name needs Python 3.11 with pip"
+        has_python || usage_error "soak $name needs Python 3.14 with pip"
         install_python_packages
         cargo build --locked
         mapfile -t keys < <(printf %s "$pairs")

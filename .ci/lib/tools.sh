@@ -50,9 +50,9 @@ install_without_conda() {
 install_tools() {
     local tool
     toolchain || return
-    has_python || from_conda python=3.11 python3 || return
-    has_node || from_conda nodejs=22 node npm || return
-    hash go 2>/dev/null || from_conda go-nocgo=1.26 go gofmt || return
+    has_python || from_conda python=3.14 python3 || return
+    has_node || from_conda nodejs=26 node npm || return
+    hash go 2>/dev/null || from_conda go-nocgo=1.27 go gofmt || return
 
     for tool in "${PINNED_TOOLS[@]}"; do
         if hash micromamba 2>/dev/null; then
@@ -69,7 +69,7 @@ require_tools() {
 }
 
 has_node() {
-    hash npm 2>/dev/null && node -e 'process.exit(Number(parseInt(process.versions.node) < 20))'
+    hash npm 2>/dev/null && node -e 'process.exit(Number(parseInt(process.versions.node) < 26))'
 }
 
 has_java() {

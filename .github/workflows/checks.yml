@@ -26,18 +26,21 @@ jobs:
           persist-credentials: false
       # The rust-version of Cargo.toml. A newer clippy has new lints and could fail an unchanged tree.
       - name: Install Rust
-        run: rustup toolchain install 1.95 --profile minimal --component clippy,rustfmt && rustup default 1.95
+        run: rustup toolchain install 1.100 --profile minimal --component clippy,rustfmt && rustup default 1.100
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - uses: actions/setup-go@v6
         with:
-          go-version: "1.26"
+          go-version: "1.27"
           cache: false
       - uses: actions/setup-java@v5
         with:
           distribution: temurin
-          java-version: "17"
+          java-version: "25"
+      - uses: actions/setup-node@v6
+        with:
+          node-version: "26"
       # With it, .ci/run installs the same linters as on a developer's machine.
       - uses: mamba-org/setup-micromamba@v3
         with:

@@ -34,7 +34,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - name: Install the gate's version of the Cassandra driver, and PyYAML
         run: pip install "$(grep -o 'cassandra-driver==[0-9.]*' .ci/lib/python.sh)" pyyaml
       - name: Build the image and run the commands of docs/install.md

@@ -46,7 +46,7 @@ jobs:
           persist-credentials: false
       - name: Install Rust and cargo-deny
         run: |
-          rustup toolchain install 1.95 --profile minimal && rustup default 1.95
+          rustup toolchain install 1.100 --profile minimal && rustup default 1.100
           cargo install cargo-deny --version 0.19.0 --locked
       - name: Check the dependencies against RustSec
         run: cargo deny --workspace --locked check --config .config/deny.toml advisories
@@ -65,7 +65,7 @@ jobs:
         with:
           persist-credentials: false
       - name: Install Rust
-        run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
+        run: rustup toolchain install 1.100 --profile minimal && rustup default 1.100
       - name: Build
         run: cargo build --locked
       - name: Run the development cluster

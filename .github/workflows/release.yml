@@ -39,7 +39,7 @@ jobs:
         run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - uses: dtolnay/rust-toolchain@v1
         with:
-          toolchain: "1.95"
+          toolchain: "1.100"
       - name: Compare the tag with the version
         run: |
           id=$(cargo pkgid -p trefoil-server)

@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
 # Real Cassandra, cqlsh and DSBulk for the soaks `cassandra`, `cql-differential` and `migration`, and for the benchmark.
-# All traffic is on loopback. With CASSANDRA_SERIES=4.1, `install` and `serve` use that release, and micromamba installs
-# the JDK 11 that it needs.
+# All traffic is on loopback. With CASSANDRA_SERIES=4.1, `install` and `serve` use that release. Cassandra 5 needs
+# Java 17 and 4.1 needs Java 11. Unless /usr/lib/jvm has that JDK, micromamba installs it.
 #
 #   tools.sh install                         download them into $CASSANDRA_TOOLS (default: target/cassandra)
+#   tools.sh jdk                             install only the JDK, and print its directory
 #   tools.sh serve DIR [SETTING...]          run one node in the foreground, with its files in DIR and further lines of
 #                                            cassandra.yaml
 #   tools.sh serve-member DIR N [SETTING...] the same for node N of three, on 127.0.2.N; it can be started again
@@ -20,11 +21,14 @@
 set -euo pipefail
 
 ADDRESS=127.0.1.1
-tools=${CASSANDRA_TOOLS:-$(cd "$(dirname "$0")/../.." && pwd)/target/cassandra}
-java=(java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC)
+root=$(cd "$(dirname "$0")/../.." && pwd)
+tools=${CASSANDRA_TOOLS:-$root/target/cassandra}
+java=("$tools/jdk/bin/java" -XX:TieredStopAtLevel=1 -XX:+UseSerialGC)
 version=5.0.9
+java_version=17
 if [ "${CASSANDRA_SERIES:-}" = 4.1 ]; then
     version=4.1.10
+    java_version=11
     tools+=/4.1
     java[0]=$tools/jdk/bin/java
 fi
@@ -40,9 +44,26 @@ jmx_access=(
     "--add-opens=jdk.management/com.sun.management.internal=ALL-UNNAMED"
 )
 
-install() {
-    [ ! -e "$tools/installed" ] || return 0
+install_jdk() {
+    local release
+    [ ! -x "${java[0]}" ] || return 0
     mkdir -p "$tools"
+    for release in /usr/lib/jvm/*/release; do
+        if grep -qs "^JAVA_VERSION=\"${java_version}[.\"]" "$release"; then
+            ln -sfn "${release%/*}" "$tools/jdk"
+            return
+        fi
+    done
+    if ! hash micromamba 2>/dev/null; then
+        echo "Cassandra $version needs Java $java_version; install that JDK into /usr/lib/jvm, or install micromamba" >&2
+        exit 1
+    fi
+    micromamba create --quiet --yes --prefix "$tools/jdk" --override-channels -c conda-forge "openjdk=$java_version" >&2
+}
+
+install() {
+    install_jdk
+    [ ! -e "$tools/installed" ] || return 0
     cd "$tools"
     echo "<project><modelVersion>4.0.0</modelVersion>
         <groupId>test</groupId><artifactId>test</artifactId><version>0</version>
@@ -50,12 +71,11 @@ install() {
             <groupId>org.apache.cassandra</groupId><artifactId>cassandra-all</artifactId><version>$version</version>
         </dependency></dependencies></project>" >pom.xml
     mvn --quiet --batch-mode dependency:copy-dependencies -DincludeScope=runtime -DoutputDirectory=server
-    if [[ $version == 4.* ]]; then
-        micromamba create --quiet --yes --prefix "$tools/jdk" --channel conda-forge openjdk=11
-    else
+    if [[ $version == 5.* ]]; then
         mvn --quiet --batch-mode dependency:copy -DoutputDirectory=. \
             -Dartifact=com.datastax.oss:dsbulk-distribution:1.11.0
-        python3 -m venv python
+        # The repository's .python-version applies only within it, and $CASSANDRA_TOOLS may be elsewhere.
+        (cd "$root" && python3 -m venv "$tools/python")
         # The Python soaks have a cqlsh on their path, which pip would take for installed.
         PYTHONPATH='' python/bin/pip install --quiet 'cqlsh==6.2.2'
     fi
@@ -139,7 +159,7 @@ YAML
             'phi_convict_threshold: 16' >>cassandra.yaml
     fi
     # On few cores the request threads starve the JIT compiler, unless it has priority. Raising that needs root.
-    run_node java "-Xms$heap" "-Xmx$heap" -XX:ThreadPriorityPolicy=1 -XX:CompilerThreadPriority=-15 -Xss256k \
+    run_node "${java[0]}" "-Xms$heap" "-Xmx$heap" -XX:ThreadPriorityPolicy=1 -XX:CompilerThreadPriority=-15 -Xss256k \
         -XX:+UseG1GC -XX:+ParallelRefProcEnabled -XX:MaxTenuringThreshold=2 -XX:G1HeapRegionSize=16m \
         -XX:+UnlockExperimentalVMOptions -XX:G1NewSizePercent=50 -XX:MaxGCPauseMillis=300 -XX:+PerfDisableSharedMem \
         -XX:+ExitOnOutOfMemoryError -Dio.netty.tryReflectionSetAccessible=true -Djava.net.preferIPv4Stack=true \
@@ -190,6 +210,7 @@ dsbulk() {
 
 case ${1:-} in
 install) install ;;
+jdk) install_jdk && echo "$tools/jdk" ;;
 serve) serve "${@:2}" ;;
 serve-member) serve_member "${@:2}" ;;
 serve-tuned) serve_tuned "${@:2}" ;;
@@ -204,7 +225,7 @@ cqlsh)
     ;;
 dsbulk)
     in_scratch
-    java=(java)
+    java=("${java[0]}")
     dsbulk "${@:2}"
     ;;
 cqlsh-unload)

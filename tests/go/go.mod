@@ -1,7 +1,7 @@
 // The dependencies of the Go program in docs/grpc.md, which tests/python/stock_tls.py builds and runs.
 module example.com/app
 
-go 1.26.0
+go 1.27.0
 
 tool (
 	google.golang.org/grpc/cmd/protoc-gen-go-grpc

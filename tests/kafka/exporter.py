@@ -24,7 +24,7 @@ class Exporter:
         self.process: subprocess.Popen[bytes] | None = None
 
     @staticmethod
-    def of(cluster: Dev, broker: Broker, table: str, topic: str, *options: str) -> "Exporter":
+    def of(cluster: Dev, broker: Broker, table: str, topic: str, *options: str) -> Exporter:
         return Exporter(cluster, broker, table, f"--topic={topic}", f"--state={topic}.state", *options, name=topic)
 
     def start(self, *options: str, dies_at: str | None = None) -> subprocess.Popen[bytes]:
@@ -48,7 +48,7 @@ class Exporter:
         assert self.start("--until-caught-up", *options).wait(PATIENCE_S) == 1
         return self.log.read_text().splitlines()[-1]
 
-    def __enter__(self) -> "Exporter":
+    def __enter__(self) -> Exporter:
         return self
 
     def __exit__(self, error: object, *_: object) -> None:

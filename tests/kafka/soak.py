@@ -1,6 +1,6 @@
 """Runs trefoil-kafka and `trefoil changes --exec` on three nodes and a real Kafka broker, and follows docs/kafka.md.
 
-Needs a JDK 17 and Maven, which downloads Kafka and Flink's decoders, and kcat, which is downloaded on Debian.
+Needs a JDK and Maven, which downloads Kafka and Flink's decoders, and kcat, which is downloaded on Debian.
 
     rounds=3       how often the kills are repeated
     seed=1         selects the writes

@@ -2,7 +2,7 @@
 
 Three Cassandra nodes move under dual writes into three Trefoil nodes with TLS, roles and backups. During the copy one
 Cassandra node restarts, and the copier is killed inside a large partition. Then both clusters get the same further
-writes, all short TTLs pass, and the Python driver compares them. Needs Java 17 and Maven.
+writes, all short TTLs pass, and the Python driver compares them. Needs Java and Maven.
 
     seed=1          chooses the writes
     ttl=180         the short TTL in seconds; if the move outlasts it, the move is repeated with a longer one

@@ -1,6 +1,6 @@
 """Moves small, difficult keyspaces from one real Cassandra node to one Trefoil node, and checks each result.
 
-The cases are in cases_of_*.py. A failed case does not stop the others. Needs Java 17, Maven and openssl.
+The cases are in cases_of_*.py. A failed case does not stop the others. Needs Java, Maven and openssl.
 
     only=WORD,...   run only the cases whose names contain one of these
     binaries=DIR    the programs to use in place of the debug build

@@ -1,6 +1,6 @@
 """Follows docs/migration.md from real Cassandra, and compares the output with what the page shows.
 
-soak.py runs the same commands with hard data and kills. Needs Java 17 and Maven.
+soak.py runs the same commands with hard data and kills. Needs Java and Maven.
 
     binaries=DIR    the programs to use in place of the debug build
 """

@@ -74,7 +74,9 @@ def differences(one, other):
         (value, written, expiries), (other_value, other_written, other_expiries) = one[cell], other[cell]
         if value != other_value:
             found[cell] = "value"
-        elif len(expiries) != len(other_expiries) or not all(map(expire_together, expiries, other_expiries)):
+        elif len(expiries) != len(other_expiries) or not all(
+            map(expire_together, expiries, other_expiries, strict=True)
+        ):
             found[cell] = "expiry"
         elif written != other_written:
             found[cell] = "write_time"

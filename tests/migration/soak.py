@@ -2,7 +2,7 @@
 
 The source demands TLS and a password, and the copier's role may only read. The application writes to both clusters
 while the copier is killed twice. Then `compare` and the Python driver must both find the clusters equal, and `compare`
-must find and correct 100 planted differences. Needs Java 17, Maven and openssl; Cassandra 4.1 also needs micromamba.
+must find and correct 100 planted differences. Needs Java, Maven and openssl; Cassandra 4.1 also needs micromamba.
 
     rows=2000       the rows of the wide partition; the other tables together get about as many
     seed=1          chooses the values and the dual writes

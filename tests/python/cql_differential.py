@@ -6,7 +6,7 @@ Each seed makes a table and statements for it; the seed -1 stands for tests/cass
 first, and are recorded with its answers. Then they go to `trefoild dev`. Without arguments, the recording in
 tests/cassandra is replayed, which needs no Cassandra.
 
-    seeds=N first=1 statements=800   record these seeds from a real Cassandra (needs Java 17 and Maven), then compare
+    seeds=N first=1 statements=800   record these seeds from a real Cassandra (needs Java and Maven), then compare
     file=PATH                        where to keep the recording; without `seeds`, the recording to replay
     seed=N                           compare only this seed
     nodes=1 port=N                   Trefoil's nodes, and their first port; nodes=0 only records

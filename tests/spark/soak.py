@@ -1,7 +1,7 @@
 """Spark, unmodified, writes and reads live tables through the Cassandra connector, and reads the export of a backup.
 
 It first runs the example of docs/import-export.md word for word: the port and Spark's listen address come from Spark's
-own settings file. Needs Java 17 and Maven, which downloads the connector. pip installs Spark.
+own settings file. Needs Java and Maven, which downloads the connector. pip installs Spark.
 
     rows=20000   how many rows Spark writes
 """
@@ -14,7 +14,7 @@ from pathlib import Path
 
 from support import maven, pip
 from support.cql_cluster import HOST, dev, must
-from support.manual import BINARIES, TARGET, blocks
+from support.manual import BINARIES, ROOT, TARGET, blocks
 
 INSTALLED = TARGET.absolute() / "spark"
 REQUIREMENTS = ["pyspark==3.5.10", "py4j==0.10.9.7"]
@@ -78,6 +78,8 @@ def configure(cluster):
     (cluster.directory / "spark-defaults.conf").write_text("".join(lines))
     home = INSTALLED / "python/pyspark"
     os.environ.update(
+        # Spark 3.5, the newest that the connector supports, needs Java 17 as Cassandra does.
+        JAVA_HOME=must([ROOT / "tests/cassandra/tools.sh", "jdk"]).strip(),
         PATH=f"{BINARIES.absolute()}:{home}/bin:{os.environ['PATH']}",
         PYSPARK_PYTHON=sys.executable,
         SPARK_CONF_DIR=str(cluster.directory),

@@ -1,6 +1,6 @@
 """An application on Spring Data creates its schema and uses its repositories on three nodes, and again on two of them.
 
-Main.java has the checks. Needs a JDK 17 and Maven, which downloads Spring.
+Main.java has the checks. Needs a JDK and Maven, which downloads Spring.
 
     customers=2000   how many entities are stored
 """

@@ -1,6 +1,6 @@
 module example.com/temporal
 
-go 1.26.8
+go 1.27.0
 
 tool (
 	go.temporal.io/server/cmd/server

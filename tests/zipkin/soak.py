@@ -1,6 +1,6 @@
 """Zipkin, unmodified and with its own schema, stores traces on three nodes and finds them through its SASI indexes.
 
-Needs Java 17 and Maven, which downloads Zipkin.
+Needs Java and Maven, which downloads Zipkin.
 
     traces=40   how many traces are stored
 """

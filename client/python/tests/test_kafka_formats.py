@@ -4,7 +4,7 @@ import json
 import math
 import struct
 import uuid
-from datetime import date, datetime, timezone
+from datetime import UTC, date, datetime
 from decimal import Decimal
 
 import pytest
@@ -47,7 +47,7 @@ CASES = [
     (scalar("DATE"), trefoil.Date(2**31 - 1), '"+5881580-07-11"', "2147483647"),
     (scalar("DATE"), trefoil.Date(-719_529), '"-0001-12-31"', "-719529"),
     (scalar("TIME"), trefoil.Time(3_723_000_000_004), '"01:02:03.000000004"', "3723000000004"),
-    (scalar("TIMESTAMP"), datetime(1969, 12, 31, 23, 59, 59, 5000, timezone.utc), '"1969-12-31T23:59:59.005Z"', "-995"),
+    (scalar("TIMESTAMP"), datetime(1969, 12, 31, 23, 59, 59, 5000, UTC), '"1969-12-31T23:59:59.005Z"', "-995"),
     (scalar("DURATION"), trefoil.Duration(-1, -2, -3), '{"months":-1,"days":-2,"nanoseconds":-3}', SAME),
     ({"list": scalar("DECIMAL")}, [Decimal("1.0"), Decimal("1.00")], '["1.0","1.00"]', SAME),
     ({"set": TEXT}, [], "[]", SAME),

@@ -3,7 +3,7 @@
 import pickle
 import uuid
 from dataclasses import dataclass
-from datetime import date, datetime, time, timedelta, timezone
+from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from ipaddress import ip_address
 from typing import Any, NamedTuple
@@ -14,7 +14,7 @@ from fake_cluster import INCREMENT, READ, WRITE
 
 INSERT = "INSERT INTO items (k, n, userName) VALUES (:k, :n, :userName)"
 SELECT = "SELECT n, userName, count FROM items WHERE k = ?"
-NOON = datetime(2024, 2, 29, 12, tzinfo=timezone.utc)
+NOON = datetime(2024, 2, 29, 12, tzinfo=UTC)
 
 
 @dataclass

@@ -1,6 +1,6 @@
 module example.com/driver
 
-go 1.26.0
+go 1.27.0
 
 require github.com/gocql/gocql v1.7.0
 

@@ -1,7 +1,7 @@
 """Benchmarks Trefoil beside Cassandra 5 through the same driver. docs/performance.md describes the method.
 
 By default it measures the scenarios of that page, in under an hour. --all takes several hours.
-Prints progress to stderr and the tables to stdout. Needs Linux, JDK 17, Maven and an otherwise idle machine.
+Prints progress to stderr and the tables to stdout. Needs Linux, a JDK, Maven and an otherwise idle machine.
 Allow 20 GB in --dir, where Trefoil's bucket keeps every write, and 50 GB with --all. --before doubles that.
 The scenarios `vectors:` need the package wordnet-base, and download a model from Hugging Face.
 An operation of the scenario `scan` reads the whole table.

@@ -34,10 +34,10 @@ class Usage(NamedTuple):
     wan_bytes: float
 
     @classmethod
-    def of(cls, cluster: Regions) -> "Usage":
+    def of(cls, cluster: Regions) -> Usage:
         return cls(time.monotonic(), cluster.cpu_seconds(), cluster.wan_bytes())
 
-    def since(self, start: "Usage") -> "Usage":
+    def since(self, start: Usage) -> Usage:
         return Usage(*(now - then for now, then in zip(self, start, strict=True)))
 
 

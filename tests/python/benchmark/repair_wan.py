@@ -31,7 +31,7 @@ class Wan:
         self.bytes: Counter[Route] = Counter()
 
     @contextlib.contextmanager
-    def running(self) -> Iterator["Wan"]:
+    def running(self) -> Iterator[Wan]:
         with asyncio.Runner() as runner, contextlib.ExitStack() as stack:
             for node in self.regions:
                 server = runner.run(asyncio.start_server(partial(self.serve, node), f"127.0.3.{node}", self.port))

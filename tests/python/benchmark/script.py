@@ -42,7 +42,7 @@ class Dataset(NamedTuple):
     is_flushed: bool = False
     fill_in_flight: int | None = None  # Replaces --in-flight, for writes so slow that they would time out in a queue.
 
-    def in_both_places(self) -> list["Dataset"]:
+    def in_both_places(self) -> list[Dataset]:
         return [self, self._replace(name=f"{self.name}_flushed", is_flushed=True)]
 
 

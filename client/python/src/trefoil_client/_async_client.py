@@ -1,12 +1,10 @@
 """The client for asyncio."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import weakref
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterable
-from typing import TYPE_CHECKING, Any, TypeVar, cast, overload
+from typing import Any, Unpack, cast, overload
 
 from ._attempts import Send, Steps
 from ._changes import AsyncChangeStream, ChangeStream
@@ -21,12 +19,6 @@ from ._session import Session
 from ._statements import snapshot
 from ._tracing import span_of
 from .errors import ConfigurationError, Error
-
-if TYPE_CHECKING:
-    from typing_extensions import Unpack
-
-T = TypeVar("T")
-V = TypeVar("V", bound=Values)
 
 
 async def connect_async(endpoints: str | Iterable[str], **options: Unpack[ConnectOptions]) -> AsyncClient:
@@ -55,7 +47,7 @@ class AsyncClient:
     async def execute(self, cql: str, values: Values = (), **options: Unpack[Options]) -> AsyncResult[Row]: ...
 
     @overload
-    async def execute(
+    async def execute[T](
         self, cql: str, values: Values = (), *, row_type: Callable[..., T], **options: Unpack[Options]
     ) -> AsyncResult[T]: ...
 
@@ -65,7 +57,7 @@ class AsyncClient:
         """Runs a statement with values by position or by name. `row_type` is called with the columns that it names."""
         return await self._fetch(Request.single(self._session, cql, values, options), row_type)
 
-    async def execute_many(
+    async def execute_many[V: Values](
         self,
         cql: str,
         values: Iterable[V] | AsyncIterable[V],
@@ -114,7 +106,7 @@ class AsyncClient:
     async def __aexit__(self, *_: object) -> None:
         await self.close()
 
-    async def _fetch(self, request: Request, row_type: Callable[..., T] | None) -> AsyncResult[T]:
+    async def _fetch[T](self, request: Request, row_type: Callable[..., T] | None) -> AsyncResult[T]:
         with span_of(request):
             response, columns = await self._drive(request.run())
 
@@ -123,7 +115,7 @@ class AsyncClient:
             result._next = lambda: self._fetch(request.following(state), row_type)
         return result
 
-    async def _drive(self, steps: Steps[T]) -> T:
+    async def _drive[T](self, steps: Steps[T]) -> T:
         if asyncio.get_running_loop() is not self._pipes.loop:
             raise ConfigurationError("the client belongs to another event loop; connect once in each loop")
 
@@ -145,7 +137,7 @@ class AsyncClient:
             steps.close()
 
 
-class AsyncResult(Page[T]):
+class AsyncResult[T](Page[T]):
     """The first page of a result. `async for` yields the rows of all pages, which are fetched as needed."""
 
     _next: Callable[[], Awaitable[AsyncResult[T]]] | None = None

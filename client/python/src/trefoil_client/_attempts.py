@@ -4,7 +4,7 @@ import random
 from collections.abc import Generator
 from dataclasses import dataclass, replace
 from time import monotonic
-from typing import Any, TypeAlias, TypeVar
+from typing import Any
 
 from grpc import StatusCode
 
@@ -46,8 +46,7 @@ class Wait:
     event: Any = None
 
 
-T = TypeVar("T")
-Steps: TypeAlias = Generator[Send | Wait, Any, T]
+type Steps[T] = Generator[Send | Wait, Any, T]
 
 
 class Attempts:

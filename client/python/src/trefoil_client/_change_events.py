@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
-from typing import Any, Literal, TypeAlias, cast, get_args
+from typing import Any, Literal, cast, get_args
 
 from . import _proto
 from ._codecs import codec_of, elements_of
@@ -11,8 +11,8 @@ from ._rows import Row, row_class
 from ._scalars import SCALARS
 from .errors import ConfigurationError
 
-ChangeKind: TypeAlias = Literal["reset", "row", "static_row", "write", "delete_row", "delete_range", "delete_partition"]
-Decode: TypeAlias = Callable[[bytes], Any]
+ChangeKind = Literal["reset", "row", "static_row", "write", "delete_row", "delete_range", "delete_partition"]
+type Decode = Callable[[bytes], Any]
 
 KINDS = {_proto.enum("ChangeEvent.Kind", "KIND_")[kind.upper()]: kind for kind in get_args(ChangeKind)}
 REASONS = {number: name.lower() for name, number in _proto.enum("ResetReason", "RESET_REASON_").items()}

@@ -1,7 +1,5 @@
 """Follows a table's change stream on one node at a time."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import threading
@@ -97,7 +95,7 @@ class _Call:
             message = next(self._messages)
         except grpc.RpcError as error:
             return NO_ANSWER if self._has_expired else of_call(error)
-        except (StopIteration, ValueError):
+        except StopIteration, ValueError:
             # ValueError is how gRPC reports a closed channel.
             return LOST
         finally:

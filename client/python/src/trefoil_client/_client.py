@@ -1,12 +1,10 @@
 """The client for threads."""
 
-from __future__ import annotations
-
 import threading
 import time
 import weakref
 from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING, Any, TypeVar, cast, overload
+from typing import Any, Unpack, cast, overload
 
 from ._attempts import Send, Steps
 from ._changes import ChangeStream
@@ -18,11 +16,6 @@ from ._rows import Row
 from ._session import Session
 from ._tracing import span_of
 from ._unary import Connections
-
-if TYPE_CHECKING:
-    from typing_extensions import Unpack
-
-T = TypeVar("T")
 
 
 def connect(endpoints: str | Iterable[str], **options: Unpack[ConnectOptions]) -> Client:
@@ -51,7 +44,7 @@ class Client:
     def execute(self, cql: str, values: Values = (), **options: Unpack[Options]) -> Result[Row]: ...
 
     @overload
-    def execute(
+    def execute[T](
         self, cql: str, values: Values = (), *, row_type: Callable[..., T], **options: Unpack[Options]
     ) -> Result[T]: ...
 
@@ -85,7 +78,7 @@ class Client:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def _fetch(self, request: Request, row_type: Callable[..., T] | None) -> Result[T]:
+    def _fetch[T](self, request: Request, row_type: Callable[..., T] | None) -> Result[T]:
         with span_of(request):
             response, columns = self._drive(request.run())
 
@@ -94,7 +87,7 @@ class Client:
             result._next = lambda: self._fetch(request.following(state), row_type)
         return result
 
-    def _drive(self, steps: Steps[T]) -> T:
+    def _drive[T](self, steps: Steps[T]) -> T:
         answer = None
         try:
             while True:
@@ -111,7 +104,7 @@ class Client:
             steps.close()
 
 
-class Result(Page[T]):
+class Result[T](Page[T]):
     """The first page of a result. Iterating over it yields the rows of all pages, which are fetched as needed."""
 
     _next: Callable[[], Result[T]] | None = None

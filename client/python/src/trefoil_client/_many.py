@@ -3,7 +3,6 @@
 import asyncio
 import inspect
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterable
-from typing import Generic, TypeVar
 
 from ._options import Values
 from ._statements import snapshot
@@ -11,11 +10,8 @@ from .errors import Error, InvalidRequestError, UnknownOutcomeError
 
 CONCURRENCY = 256
 
-V = TypeVar("V", bound=Values)
-R = TypeVar("R")
 
-
-class Many(Generic[V, R]):
+class Many[V: Values, R]:
     """One call of `execute_many`."""
 
     def __init__(
@@ -98,7 +94,7 @@ def _copy(values: Values) -> Values:
         return values
 
 
-async def _iterate(source: Iterable[V] | AsyncIterable[V]) -> AsyncIterator[V]:
+async def _iterate[V: Values](source: Iterable[V] | AsyncIterable[V]) -> AsyncIterator[V]:
     if isinstance(source, AsyncIterable):
         async for values in source:
             yield values

@@ -6,12 +6,10 @@ import inspect
 import sys
 import typing
 from collections.abc import Callable, Iterator, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 from ._rows import ROW_CLASSES_MAX, Row
 from .values import Pairs
-
-T = TypeVar("T")
 
 
 def nested_dict(row: Row | None = None, /, **columns: Any) -> dict[str, Any]:
@@ -23,7 +21,7 @@ def nested_dict(row: Row | None = None, /, **columns: Any) -> dict[str, Any]:
     return {name: _convert(value, ()) for name, value in named.items()}
 
 
-def build(row_type: Callable[..., T], arguments: dict[str, Any]) -> T:
+def build[T](row_type: Callable[..., T], arguments: dict[str, Any]) -> T:
     """Calls `row_type`. A pydantic field gets dicts only after it has refused rows, which its validator may expect."""
     try:
         return row_type(**arguments)

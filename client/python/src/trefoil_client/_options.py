@@ -2,7 +2,7 @@
 
 import os
 from collections.abc import Mapping, Sequence
-from typing import Any, ClassVar, Literal, Protocol, TypeAlias, TypedDict
+from typing import Any, ClassVar, Literal, Protocol, TypedDict
 
 import grpc
 
@@ -26,10 +26,11 @@ class PydanticModel(Protocol):
     def model_extra(self) -> dict[str, Any] | None: ...
 
 
-Values: TypeAlias = Sequence[Any] | Mapping[str, Any] | Dataclass | PydanticModel
-Consistency: TypeAlias = Literal["ONE", "TWO", "THREE", "QUORUM", "ALL", "LOCAL_ONE", "LOCAL_QUORUM", "EACH_QUORUM"]
-SerialConsistency: TypeAlias = Literal["SERIAL", "LOCAL_SERIAL"]
-BatchKind: TypeAlias = Literal["logged", "unlogged", "counter"]
+# Plain aliases, because applications pass them to `typing.get_args`, which does not see through `type`.
+Values = Sequence[Any] | Mapping[str, Any] | Dataclass | PydanticModel
+Consistency = Literal["ONE", "TWO", "THREE", "QUORUM", "ALL", "LOCAL_ONE", "LOCAL_QUORUM", "EACH_QUORUM"]
+SerialConsistency = Literal["SERIAL", "LOCAL_SERIAL"]
+BatchKind = Literal["logged", "unlogged", "counter"]
 
 
 class Options(TypedDict, total=False):
@@ -148,5 +149,5 @@ class Profile:
                     raise InvalidRequestError(f"invalid {option}: {error}") from None
         self.fields: bytes = message.SerializeToString()
 
-    def override(self, options: Options) -> "Profile":
+    def override(self, options: Options) -> Profile:
         return Profile(self.keyspace, {**self.options, **options}) if options else self

@@ -4,14 +4,12 @@ import functools
 import inspect
 import warnings
 from collections.abc import Callable, Iterable
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from ._codecs import codec_of
 from ._nested import build
 from ._proto import Message, ResultColumn
 from ._rows import ROW_CLASSES_MAX, Row, row_class
-
-T = TypeVar("T")
 
 
 class Columns:
@@ -58,7 +56,7 @@ def _arguments(row_type: Callable[..., Any], names: tuple[str, ...]) -> list[tup
     return arguments
 
 
-class Page(Generic[T]):
+class Page[T]:
     """The part of a result that needs no further request."""
 
     def __init__(self, response: Message, columns: Columns, row_type: Callable[..., T] | None) -> None:

@@ -4,11 +4,11 @@ They live in a private pool, so an application can also load its own stubs of an
 """
 
 from importlib import resources
-from typing import Any, TypeAlias
+from typing import Any
 
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 
-Message: TypeAlias = Any
+type Message = Any
 
 MESSAGE_BYTES_MAX = 20 << 20
 OUTCOME_NOT_APPLIED = 1

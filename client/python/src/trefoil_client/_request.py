@@ -48,18 +48,18 @@ class Request:
         self._statements: dict[str, Statement] = {}
 
     @staticmethod
-    def single(session: Session, cql: str, values: Values, options: Options) -> "Request":
+    def single(session: Session, cql: str, values: Values, options: Options) -> Request:
         return Request(session, session.profile.override(options), [(cql, snapshot(values))], None)
 
     @staticmethod
-    def batch(session: Session, pairs: Iterable[tuple[str, Values]], kind: BatchKind, options: Options) -> "Request":
+    def batch(session: Session, pairs: Iterable[tuple[str, Values]], kind: BatchKind, options: Options) -> Request:
         given = list(pairs)
         if not given or any(isinstance(pair, str) or len(pair) != 2 for pair in given):
             raise InvalidRequestError("a batch takes one or more pairs of a statement and its values")
         parts = [(cql, snapshot(values)) for cql, values in given]
         return Request(session, session.profile.override(options), parts, choice("kind", kind, BATCH_KINDS))
 
-    def following(self, paging_state: bytes) -> "Request":
+    def following(self, paging_state: bytes) -> Request:
         return Request(self._session, self.profile.override({"paging_state": paging_state}), self.parts, None)
 
     def bind(self) -> Steps[int | None]:

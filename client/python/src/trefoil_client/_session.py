@@ -22,7 +22,7 @@ ATTEMPT_SHARE = 0.2
 BUDGET_RETRIES_MAX = 2048
 
 # With one of these open, gRPC cannot prepare for a fork, and a child would share its poller with the parent.
-OPEN_SESSIONS: set["Session"] = set()
+OPEN_SESSIONS: set[Session] = set()
 
 
 class Budget:

@@ -4,7 +4,7 @@ import re
 import threading
 from collections import OrderedDict
 from collections.abc import Sequence
-from typing import Any, TypeAlias
+from typing import Any
 
 from ._codecs import codec_of
 from ._page import columns_of
@@ -25,7 +25,7 @@ PREPARED = {"SELECT", "INSERT", "UPDATE", "DELETE", "BEGIN"}
 READS = {"SELECT", "DESCRIBE", "DESC", "LIST"}
 KEYWORDS = PREPARED | READS | {"CREATE", "ALTER", "DROP", "TRUNCATE", "GRANT", "REVOKE", "USE"}
 
-Snapshot: TypeAlias = tuple[Any, ...] | dict[str, Any]
+type Snapshot = tuple[Any, ...] | dict[str, Any]
 
 
 def keyword(text: str) -> str:

@@ -25,7 +25,7 @@ def span_of(request: Request) -> contextlib.AbstractContextManager[None]:
 
 
 @contextlib.contextmanager
-def _span(tracer: "trace.Tracer", request: Request) -> Iterator[None]:
+def _span(tracer: trace.Tracer, request: Request) -> Iterator[None]:
     """Omits the statement's text and the error's message, because both may contain literals."""
     operation = keyword(request.parts[0][0]).replace("BEGIN", "BATCH") if request.batch_kind is None else "BATCH"
     attributes: dict[str, str | int] = {"db.system.name": "trefoil", "db.operation.name": operation}

@@ -1,7 +1,5 @@
 """A temporary cluster for an application's tests."""
 
-from __future__ import annotations
-
 import json
 import os
 import select
@@ -10,12 +8,9 @@ import subprocess
 import tempfile
 from collections.abc import Iterable
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any, Unpack
 
 from . import AsyncClient, Client, ConnectOptions, connect, connect_async
-
-if TYPE_CHECKING:
-    from typing_extensions import Unpack
 
 __all__ = ["Cluster"]
 

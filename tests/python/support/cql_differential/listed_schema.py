@@ -53,7 +53,7 @@ def cell(name, value):
 
 def rows(answer):
     names = [name for name, _ in answer["columns"]]
-    return [list(map(cell, names, row)) for row in masked(answer)]
+    return [list(map(cell, names, row, strict=True)) for row in masked(answer)]
 
 
 def is_listed(kind, text, expected, found):

@@ -3,8 +3,6 @@
 A clone of a cluster's disks has the same ID, so the claim also has a hash of each node's address.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections.abc import Iterable
@@ -33,7 +31,7 @@ class Claim:
         try:
             fields = json.loads(text)
             return Claim(str(fields["cluster"]), str(fields["table"]), list(map(str, fields["nodes"])))
-        except (ValueError, LookupError, TypeError, RecursionError):
+        except ValueError, LookupError, TypeError, RecursionError:
             return None
 
     def encode(self) -> str:

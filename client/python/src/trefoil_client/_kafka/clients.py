@@ -4,15 +4,13 @@ import contextlib
 import logging
 import time
 from collections.abc import Callable, Iterator
-from typing import Any, TypeVar
+from typing import Any
 
 from confluent_kafka import KafkaError, KafkaException
 
 from .errors import LOG, ExportError, KafkaUnavailableError
 from .msk import MskLogin
 from .properties import Properties
-
-C = TypeVar("C")
 
 # The time limit of a request that is not retried.
 REQUEST_S = 30
@@ -55,7 +53,7 @@ class Clients:
         self._connection_error = ""
         self._next_failure_at = 0.0
 
-    def create(self, kind: Callable[[dict[str, Any]], C], defaults: dict[str, Any], fixed: dict[str, Any]) -> C:
+    def create[C](self, kind: Callable[[dict[str, Any]], C], defaults: dict[str, Any], fixed: dict[str, Any]) -> C:
         common: dict[str, Any] = {"allow.auto.create.topics": False, "logger": self._log, "error_cb": self._note}
         if self._login:
             common["oauth_cb"] = self._login.token

@@ -3,8 +3,6 @@
 An event has the expiry of every cell, so no read is needed. A read could also overtake the stream.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 from dataclasses import dataclass

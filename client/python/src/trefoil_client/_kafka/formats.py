@@ -3,13 +3,13 @@
 import functools
 import json
 from collections.abc import Sequence
-from typing import Any, TypeAlias
+from typing import Any
 
 from .json_values import NULL, decimal_form, form_of, quote, signed
 from .schema import Column, Schema
 
 # The serialized value of each column of an event, or None for null.
-Values: TypeAlias = Sequence[bytes | None]
+type Values = Sequence[bytes | None]
 
 FORMATS = ("flat", "connect")
 CACHED_SCHEMAS_MAX = 256

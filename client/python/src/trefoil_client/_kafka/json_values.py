@@ -9,13 +9,13 @@ import struct
 from collections.abc import Callable
 from datetime import date
 from decimal import Decimal
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from .._codecs import elements_of, fields_of
 from .._scalars import SCALARS, decode_vint
 from .schema import Type
 
-Encode: TypeAlias = Callable[[bytes], str]
+type Encode = Callable[[bytes], str]
 
 NULL = "null"
 QUOTE = '"'

@@ -3,7 +3,7 @@
 import contextlib
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any, TypeAlias
+from typing import Any
 
 from confluent_kafka import KafkaError, KafkaException, Producer
 
@@ -17,7 +17,7 @@ from .sink import Mark, Place, Stored, Survey, Traces
 from .state import STATIC, Record
 from .topics import BROKERS_DEFAULT, Topic, Topics
 
-Headers: TypeAlias = list[tuple[str, str]]
+type Headers = list[tuple[str, str]]
 
 # A call into librdkafka delays signals, so each is short, and is repeated.
 CALL_S = 2

@@ -1,7 +1,5 @@
 """A table's columns and types as plain data, and the comparison of two versions of them."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from .. import _proto

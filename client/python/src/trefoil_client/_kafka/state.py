@@ -286,7 +286,7 @@ class State:
 
 
 def explain(error: sqlite3.Error, path: Path) -> ExportError:
-    # Python 3.10 has no error codes, but damage alone raises the base class.
+    # Damage alone raises the base class.
     if type(error) is sqlite3.DatabaseError:
         advice = "if it is a damaged state file, delete it, and the next run rebuilds it from the topic"
     else:
