@@ -1,11 +1,8 @@
 # shellcheck shell=bash
-# The nightly run: a short form of every soak, and the checks that take too long for a change.
+# The nightly run: a short form of the soaks, and the checks that take too long for a change.
 
 # The rows that are no soaks.
-NIGHTLY_CHECKS=(
-    full api plants-world plants-simulation-{1..4} build-times build-times-release configurations installed
-    fuzz-targets go-vet arm instructions
-)
+NIGHTLY_CHECKS=(full api plants-world plants-simulation-{1..4} configurations installed fuzz-targets go-vet arm)
 
 NIGHTLY_BUDGET_MINUTES=60
 ROW_LIMIT=180m
@@ -16,7 +13,7 @@ NEW_ROW_SECONDS=600
 nightly_records=${cache:-$PWD/target/ci}/nightly
 
 nightly_names() {
-    soak_table | cut -d '|' -f 1
+    soak_table | awk -F '|' '$5 != "-" { print $1 }'
     printf '%s\n' "${NIGHTLY_CHECKS[@]}"
 }
 
@@ -69,20 +66,11 @@ nightly_row() {
     api) row_step "$1" .ci/api ;;
     plants-world) row_step "$1" "${plants[@]}" tests/world/plants.py ;;
     plants-simulation-*) row_step "$1" "${plants[@]}" tests/simulation/plants.py "part=${1##*-}/4" ;;
-    build-times) row_step "$1" env -u CARGO_TARGET_DIR -u CARGO_INCREMENTAL .ci/build-times ;;
-    build-times-release) row_step "$1" env -u CARGO_TARGET_DIR .ci/build-times --release ;;
     configurations) other_configurations ;;
     installed) row_step "$1" .ci/installed ;;
     fuzz-targets) step "$1" fuzz_targets ;;
     go-vet) row_step "$1" go -C tests/temporal vet -buildvcs=false . ;;
     arm) if can_emulate_arm; then row_step "$1" .ci/arm; else skip "$1" "needs $ARM_NEEDS"; fi ;;
-    instructions)
-        if hash valgrind 2>/dev/null || install_debian_packages valgrind; then
-            row_step "$1" .ci/run benchmark instructions --release
-        else
-            skip "$1" "needs valgrind"
-        fi
-        ;;
     *) nightly_soak "$1" ;;
     esac
 }
@@ -144,7 +132,6 @@ nightly() {
         run_and_record "$name"
     done
 
-    # The soak `golden` writes missing samples.
     step "the soaks left the tree unchanged" diff <(echo "$before") <(tree_state)
     echo "== rows whose last run failed"
     nightly_status | grep FAILED || echo none

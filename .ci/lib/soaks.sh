@@ -2,7 +2,7 @@
 # The long runs, and their parameters.
 
 # name | arguments of cargo test, or a Python script | keys with their defaults (empty: optional)
-#      | description | keys that shorten it for the nightly run
+#      | description | keys that shorten it for the nightly run, or - if it only measures or repeats a test
 # Tests read the keys through tests/soak/mod.rs.
 SOAKS='
 world           | --test world random_histories             | seconds=7200 seeds= first=1 threads=2 seed= only= on= off= meet= all= shrink= reach= trace= keep= real= binaries= profile=soak
@@ -56,15 +56,15 @@ memory          | --test cluster overload::memory:: -- --test-threads=1 | reques
 process-memory  | --test cluster overload::process_memory:: -- --test-threads=1 | seconds=120
                 | large rows for so many seconds of writes and of reads, within 1.25 times the memory budget | seconds=10
 regions-latency | --test cluster regions::latency:: -- --ignored | rate=1000 seconds=30 rows=100000 vnodes=1024
-                | LOCAL_QUORUM p50 and p99 in one region, in two, and during audits; use profile=release | rate=100 seconds=5 rows=5000
+                | LOCAL_QUORUM p50 and p99 in one region, in two, and during audits; use profile=release | -
 regions-traffic | --test cluster regions::traffic::         | writes=50000 vnodes=1024
-                | bytes between two regions per write, at level 1, at the newest level and after a cut | writes=5000
+                | bytes between two regions per write, at level 1, at the newest level and after a cut | -
 flights         | --test cluster flights::                  | file=
-                | back up and restore a CSV file of flights, by default the sample |
+                | back up and restore a CSV file of flights, by default the sample | -
 catch-up        | --test cluster regions::catch_up::        | mib=20 vnodes=1024
                 | seconds and WAN bytes of a region that catches up from logs, by fills and by a rebuild | mib=4 vnodes=64
 streaming       | --test cluster streaming::speed_          | mib=1024 value_bytes=4096 vnodes=1024
-                | MiB/s of unthrottled moves and rebuilds against a bulk gRPC echo; use profile=release | mib=32
+                | MiB/s of unthrottled moves and rebuilds against a bulk gRPC echo; use profile=release | -
 streaming-faults | --test streaming                         | seeds=1000 first=1 seed=
                 | copies of random data between real stores, and every fault during one | seeds=50
 object          | --test cluster --test cli recipes::objects::a_large_ | mib=1024
@@ -78,7 +78,7 @@ size            | --test size --test cluster -- --include-ignored --test-threads
 real-size       | --test cluster size::real_size::          | rows=200000000 memory_mib=512
                 | one node loads, compacts, restarts and reads rows within its memory budget; use profile=release | rows=200000
 instant         | --test cluster size::instant:: -- --ignored | mib=5000 link_mib_per_s=100
-                | first read, read latency and rate of restores from a slow bucket, at mib and a tenth; use profile=release | mib=100 link_mib_per_s=10
+                | first read, read latency and rate of restores from a slow bucket, at mib and a tenth; use profile=release | -
 repair          | --test cluster --test cli regions::repair::equal_ | rows=1000000 differences=1000 value_bytes=100
                 | repair jobs in two regions: WAN bytes for equal data, healing of planted differences, and verify | rows=50000 differences=100
 runbooks        | --test cluster --test cli -- --include-ignored topology::repl topology::zones | pause_ms=
@@ -120,13 +120,13 @@ spark           | tests/spark/soak.py                       | rows=20000
 spring          | tests/spring/soak.py                      | customers=2000
                 | Spring Data creates a schema and uses its repositories; needs Java and Maven | customers=200
 client-cpu      | tests/clients/cpu.py                      | clients=python,asyncio,go,rust requests=2000 rounds=3 binaries=
-                | CPU time per request of each client beside the Cassandra driver of its language; needs Go | requests=320 rounds=1
+                | CPU time per request of each client beside the Cassandra driver of its language; needs Go | -
 silent-address  | tests/clients/silent_address.py           | clients= rounds=3
                 | no client fails while nodes move to new addresses and the old ones drop packets; needs root, Go and Node.js | rounds=1
 systemd         | tests/systemd/soak.py                     | suite=trixie binaries=
                 | install, start, upgrade and remove the package and fire its timers, in Debian under QEMU; needs root |
 golden          | --test golden --test streaming --lib      | write=true
-                | write the golden files that are missing; existing ones are never overwritten |
+                | write the golden files that are missing; existing ones are never overwritten | -
 '
 
 # Prints SOAKS with one soak per line and no padding.
