@@ -69,7 +69,7 @@ state == "test" || state == "panic" {
 /^error: (could not (compile|document)|aborting due|(doc)?test failed|[0-9]+ targets? failed)/ { state = ""; next }
 /^error(\[E[0-9]+\])?: / { error = $0; state = "error"; next }
 state == "error" && $1 == "-->" { open_cause($2 ": " error) }
-/process didn.t exit successfully: .*\(signal: / { sub(/.*\/deps\//, ""); open_cause($0) }
+/process didn.t exit successfully: .*\(signal: / { sub(/.*\/out\//, ""); open_cause($0) }
 { state = "" }
 
 # The characters that all causes take if each gets at most `share`.

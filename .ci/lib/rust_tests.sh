@@ -94,14 +94,14 @@ every_test_has_a_tier() {
 # The compiled dependencies that a cargo command uses. A file's name has a hash of its features and profile.
 dependency_files() {
     cargo "$@" --locked --quiet --message-format json | grep '"package_id":"registry+' |
-        grep -oE '/deps/lib[^/"]+\.(rlib|so)' | sort -u
+        grep -oE '/out/lib[^/"]+\.(rlib|so)' | sort -u
 }
 
 # Runs after the tests are built, so it compiles almost nothing unless it fails.
 tests_reuse_the_build() {
     local built tested twice
     built=$(dependency_files build) && tested=$(dependency_files test --workspace --no-run --tests) || return
-    twice=$(comm -23 <(echo "$built") <(echo "$tested") | sed 's,/deps/lib,,; s/-.*//' | xargs)
+    twice=$(comm -23 <(echo "$built") <(echo "$tested") | sed 's,/out/lib,,; s/-.*//' | xargs)
     [ -n "$twice" ] || return 0
     echo "cargo test compiles these again after cargo build: $twice"
     echo "add the features that only tests enable to tests/features/Cargo.toml; see cargo tree -e features -i CRATE"

@@ -73,14 +73,14 @@ def test_a_step_records_the_cpu_time_of_its_children(nightly):
 
 
 def test_an_unfinished_build_is_cached(repository):
-    for name in ("deps/libbytes-1.rlib", "deps/libtrefoil_server-2.rlib", ".fingerprint/trefoil-3/started"):
-        (file := Path("target/debug", name)).parent.mkdir(parents=True, exist_ok=True)
+    for name in ("bytes/1/out/libbytes-1.rlib", "trefoil-server/2/out/lib.rlib", "trefoil/3/fingerprint/started"):
+        (file := Path("target/debug/build", name)).parent.mkdir(parents=True, exist_ok=True)
         file.touch()
 
     subprocess.run([".ci/cache", "save"], check=True)
     shutil.rmtree("target")
     subprocess.run([".ci/cache", "restore"], check=True)
-    assert os.listdir("target/debug/deps") == ["libbytes-1.rlib"]
+    assert os.listdir("target/debug/build") == ["bytes"]
 
 
 @pytest.mark.parametrize("suite", ["simulation", "world"])

@@ -769,7 +769,7 @@ def build():
     command = ["cargo", "test", "-p", "trefoil", "--locked", "--test", "simulation", "--no-run"]
     told = subprocess.run(command, cwd=COPY, env={**os.environ, "CARGO_TARGET_DIR": str(TARGET)},
                           stderr=subprocess.PIPE, text=True)
-    built = re.search(r"\((.*/deps/simulation-[0-9a-f]+)\)", told.stderr)
+    built = re.search(r"\((.*/out/simulation-[0-9a-f]+)\)", told.stderr)
     if told.returncode != 0 or not built:
         sys.exit(told.stderr)
     return TARGET.parent / built[1] if not built[1].startswith("/") else Path(built[1])
