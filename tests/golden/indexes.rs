@@ -19,7 +19,8 @@ use trefoil::vfs::memory::MemoryVfs;
 use trefoil::vfs::{Vfs, read_if_present};
 use uuid::Uuid;
 
-use crate::kept::golden;
+use crate::kept::{golden, kept};
+use crate::sstable::fragments_of;
 
 const TABLE: TableId = TableId(Uuid::from_u128(7));
 const COLUMN: ColumnId = ColumnId(2);
@@ -87,12 +88,15 @@ fn write(store: &Store, number: u8, value: Bytes) {
     store.insert(&record, ends[0]).expect("inserted");
 }
 
-fn check_index_file(vfs: &MemoryVfs, sample: &str) {
+/// The released sample has other bytes than `current`, because its lz4 encoder chose other matches. That also changed the
+/// hash of the SSTable, from which the file's IDs derive.
+fn check_index_file(vfs: &MemoryVfs, released: &str, current: &str) {
     let names = vfs.list(Path::new("node/data")).expect("a directory");
     let name = names.iter().find(|name| name.ends_with(".idx")).expect("an index file");
-    golden(&format!("{sample}-name"), name.as_bytes());
+    golden(&format!("{released}-name"), name.as_bytes());
     let bytes = read_if_present(vfs, &Path::new("node/data").join(name)).expect("readable").expect("listed");
-    golden(sample, &bytes);
+    golden(current, &bytes);
+    assert_eq!(fragments_of(&kept(released, &[])), fragments_of(&bytes));
 }
 
 #[test]
@@ -104,7 +108,7 @@ fn a_file_of_vector_codes_keeps_its_bytes() {
         write(&store, number, vector.into_iter().flat_map(f32::to_be_bytes).collect());
     }
     store.flush(None).expect("flushed");
-    check_index_file(&vfs, "v4/vector-codes");
+    check_index_file(&vfs, "v4/vector-codes", "v6/vector-codes");
 }
 
 #[test]
@@ -114,7 +118,7 @@ fn an_index_file_is_written_and_read_as_it_always_was() {
     (1..=5).for_each(|number| write(&store, number, value(number % 2)));
     store.flush(None).expect("flushed");
     drop(store);
-    check_index_file(&vfs, "v3/index-file");
+    check_index_file(&vfs, "v3/index-file", "v6/index-file");
 
     let command = NominateCommand {
         table: TABLE,

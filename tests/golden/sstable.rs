@@ -156,6 +156,11 @@ fn sstables_of_older_formats_are_read() {
 }
 
 fn reads(bytes: &[u8], fragments: &[Fragment<EncodedRow>]) {
+    assert_eq!(fragments_of(bytes), fragments);
+}
+
+/// Verifies an SSTable, and returns its contents.
+pub fn fragments_of(bytes: &[u8]) -> Vec<Fragment<EncodedRow>> {
     let (vfs, path) = (&MemoryVfs::new(), &Path::new("data").join(file_name(options().id)));
     vfs.create_dir(Path::new("data")).expect("a directory");
     vfs.create(path).and_then(|file| file.write_at(bytes, 0)).expect("written");
@@ -167,5 +172,5 @@ fn reads(bytes: &[u8], fragments: &[Fragment<EncodedRow>]) {
     while let Some(fragment) = stream.next().expect("whole") {
         found.push(fragment);
     }
-    assert_eq!(found, fragments);
+    found
 }
