@@ -286,7 +286,13 @@ def test_temporary_files_are_beside_the_state(tmp_path, monkeypatch):
     monkeypatch.setattr("trefoil_client._kafka.state.CACHE_KIB", 64)
     directory = tmp_path / "it's"
     directory.mkdir()
+
+    def unlinked_files():
+        files = map(os.path.realpath, Path("/proc/self/fd").iterdir())
+        return {file for file in files if file.endswith("(deleted)")}
+
+    others = unlinked_files()
     with contextlib.closing(State(directory / "state")) as state:
         state.load_topic((RowId(0, b"p", b"%d" % n), b"%01000d" % n, b"hash") for n in range(3000))
-        files = [os.path.realpath(path) for path in Path("/proc/self/fd").iterdir()]
-    assert {Path(file).parent for file in files if "etilqs" in file} == {directory.resolve()}
+        files = unlinked_files() - others
+    assert {Path(file).parent for file in files} == {directory.resolve()}
