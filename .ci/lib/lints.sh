@@ -78,9 +78,7 @@ other_configurations() {
     # --examples makes cargo choose the same features as for the lints, so that no dependency is checked again.
     RUSTDOCFLAGS="-D warnings" step "documentation" \
         cargo doc --workspace --lib --bin trefoild --bin trefoil-bench --examples --no-deps --locked
-}
-
-# The crate is outside the workspace. Running the targets needs a nightly compiler, but checking them does not.
-fuzz_targets() {
-    cargo check --manifest-path tests/fuzz/Cargo.toml --bins --target-dir "${CARGO_TARGET_DIR:-target}/ci/fuzz"
+    # The crate is outside the workspace. Running the targets needs a nightly compiler, but checking them does not.
+    step "fuzz targets" \
+        cargo check --manifest-path tests/fuzz/Cargo.toml --bins --target-dir "${CARGO_TARGET_DIR:-target}/ci/fuzz"
 }

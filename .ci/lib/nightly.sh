@@ -2,7 +2,7 @@
 # The nightly run: a short form of the soaks, and the checks that take too long for a change.
 
 # The rows that are no soaks.
-NIGHTLY_CHECKS=(full api plants-world plants-simulation-{1..4} configurations installed fuzz-targets go-vet arm)
+NIGHTLY_CHECKS=(full api plants-world plants-simulation configurations installed arm)
 
 NIGHTLY_BUDGET_MINUTES=60
 ROW_LIMIT=180m
@@ -65,11 +65,14 @@ nightly_row() {
         ;;
     api) row_step "$1" .ci/api ;;
     plants-world) row_step "$1" "${plants[@]}" tests/world/plants.py ;;
-    plants-simulation-*) row_step "$1" "${plants[@]}" tests/simulation/plants.py "part=${1##*-}/4" ;;
+    plants-simulation) row_step "$1" "${plants[@]}" tests/simulation/plants.py ;;
     configurations) other_configurations ;;
     installed) row_step "$1" .ci/installed ;;
-    fuzz-targets) step "$1" fuzz_targets ;;
-    go-vet) row_step "$1" go -C tests/temporal vet -buildvcs=false . ;;
+    temporal)
+        nightly_soak "$1"
+        # Only here, because it compiles Temporal too.
+        row_step "go vet of the Temporal test" go -C tests/temporal vet -buildvcs=false .
+        ;;
     arm) if can_emulate_arm; then row_step "$1" .ci/arm; else skip "$1" "needs $ARM_NEEDS"; fi ;;
     *) nightly_soak "$1" ;;
     esac

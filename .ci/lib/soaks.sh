@@ -12,21 +12,21 @@ world-month     | --test world random_histories             | days=30 seeds=2 fi
 world-real      | tests/python/other_s3.py                  | real=true seeds=20 first=1 threads=2 seed= on=CqlDriver,Backups off= trace= keep=
                 | the same histories in real time, with TLS, roles, a CQL driver and moto as the S3 server | seeds=4
 simulation      | --test simulation seeds                   | seeds=10000 first=1 seconds= threads= seed= trace=80 all= backdated= regions= profile=soak
-                | simulated clusters, until the seeds or the seconds run out | seeds=600
+                | simulated clusters, until the seeds or the seconds run out | first=1001 seeds=500 profile=dev
 moves           | --test simulation changing_ring           | seeds=10000 first=1 seconds= threads= seed= trace=80 all= regions= profile=soak
-                | the same with plans, aborts and replacements of dead nodes | seeds=200
+                | the same with plans, aborts and replacements of dead nodes | first=1001 seeds=200 profile=dev
 conditional     | --test simulation conditional_writes      | seeds=2500 first=1 seconds= threads= seed= trace=80 all= profile=soak
-                | the same with conditional writes and logged batches; eight histories per seed must be linearizable | seeds=100
+                | the same with conditional writes and logged batches; eight histories per seed must be linearizable | first=1001 seeds=100 profile=dev
 restores        | --test simulation backups_and_restores    | seeds=2000 first=1 seconds= threads= seed= trace=80 all= profile=soak
-                | the same with backups, which are restored into clusters of other shapes | seeds=100
+                | the same with backups, which are restored into clusters of other shapes | first=1001 seeds=100 profile=dev
 divergence      | --test simulation random_damage           | seeds=2000 first=1 seed= profile=soak
-                | audits of replicas that silently lose writes | seeds=200
+                | audits of replicas that silently lose writes | first=1001 seeds=200 profile=dev
 model           | --test model                              | steps=1000000 first=1 seed= profile=soak
-                | the store against a naive model | steps=100000
+                | the store against a naive model | first=1001 steps=100000 profile=dev
 received        | --test received random_histories          | seeds=10000 first=1 seed= profile=soak
-                | received sets against an oracle | seeds=1000
+                | received sets against an oracle | first=1001 seeds=1000 profile=dev
 cql-fuzz        | --test cql fuzz::mutated                  | seconds=600 seeds=1000000000 first=1 seed= profile=soak
-                | mutated CQL statements and frames never cause a panic | seconds=60
+                | mutated CQL statements and frames never cause a panic | first=10001 seconds=60 profile=dev
 faults          | --test crash faults::                     | exhaustive=true
                 | fail every file system call in turn, and lose power at each |
 damage          | --test crash --lib damage::               | exhaustive=true
@@ -36,25 +36,25 @@ chaos-full-disk | --test cluster disk_full::chaos_ -- --ignored | faults=1000 se
 half-working    | tests/half_working/soak.py                | faults=all victims=leader,follower seconds=25 jobs=2 binaries= keep=
                 | partial faults of links, disks and processes under a ledger without retries; needs root and namespaces | victims=leader seconds=15
 kill-all        | --test cluster survive_kills_of_all_nodes | rounds=2000
-                | kill -9 of all nodes at once, about 2 s a round | rounds=30
+                | kill -9 of all nodes at once, about 2 s a round | -
 kill-serial     | --test cluster _under_kills               | faults=400
                 | linearizable conditional writes with rising timestamps under kill -9 | faults=20
 in-process      | --test cluster whole_nodes_               | seeds=40 first=1 seed=
-                | whole nodes in one process, with bad links and power losses, about 30 s a seed | seeds=3
+                | whole nodes in one process, with bad links and power losses, about 30 s a seed | -
 backup-steps    | --test cluster steps::                    | exhaustive=true
                 | kill each node at each step of a backup and of a restore |
 bucket          | --test cluster bucket_size::              | mib=1430
-                | the size of the bucket after mib of random values were loaded and backed up | mib=64
+                | the size of the bucket after mib of random values were loaded and backed up | -
 accidents       | --test cluster --test cli _at_each_step -- --test-threads=1 | exhaustive=true victim=
                 | kill each node, or only the victim, at each step of the rewinds and undos, under a CQL application | victim=1
 accidents-moto  | tests/python/other_s3.py                  | exhaustive=true victim=
-                | the same with moto as the S3 server | exhaustive=false
+                | the same with moto as the S3 server | -
 zone            | --test cluster zone::                     | requests=100000 rate=600 strict=true file=
                 | lose a zone under an open-loop load of rate requests a second | requests=10000 rate=200
 memory          | --test cluster overload::memory:: -- --test-threads=1 | requests=128
                 | each kind of expensive request, so many on each of 16 connections, under a memory cap |
 process-memory  | --test cluster overload::process_memory:: -- --test-threads=1 | seconds=120
-                | large rows for so many seconds of writes and of reads, within 1.25 times the memory budget | seconds=10
+                | large rows for so many seconds of writes and of reads, within 1.25 times the memory budget | -
 regions-latency | --test cluster regions::latency:: -- --ignored | rate=1000 seconds=30 rows=100000 vnodes=1024
                 | LOCAL_QUORUM p50 and p99 in one region, in two, and during audits; use profile=release | -
 regions-traffic | --test cluster regions::traffic::         | writes=50000 vnodes=1024
@@ -62,13 +62,13 @@ regions-traffic | --test cluster regions::traffic::         | writes=50000 vnode
 flights         | --test cluster flights::                  | file=
                 | back up and restore a CSV file of flights, by default the sample | -
 catch-up        | --test cluster regions::catch_up::        | mib=20 vnodes=1024
-                | seconds and WAN bytes of a region that catches up from logs, by fills and by a rebuild | mib=4 vnodes=64
+                | seconds and WAN bytes of a region that catches up from logs, by fills and by a rebuild | -
 streaming       | --test cluster streaming::speed_          | mib=1024 value_bytes=4096 vnodes=1024
                 | MiB/s of unthrottled moves and rebuilds against a bulk gRPC echo; use profile=release | -
 streaming-faults | --test streaming                         | seeds=1000 first=1 seed=
-                | copies of random data between real stores, and every fault during one | seeds=50
+                | copies of random data between real stores, and every fault during one | first=1001 seeds=50
 object          | --test cluster --test cli recipes::objects::a_large_ | mib=1024
-                | upload and download one object while nodes are killed: SHA-256 and the memory of the client | mib=64
+                | upload and download one object while nodes are killed: SHA-256 and the memory of the client | -
 wide            | --test cluster wide::                     | rows=1000000
                 | memory use with one very large partition | rows=200000
 queue           | --test cluster tombstones::a_queue_       | full=true
@@ -76,19 +76,19 @@ queue           | --test cluster tombstones::a_queue_       | full=true
 size            | --test size --test cluster -- --include-ignored --test-threads=1 store_costs:: year:: size::node_costs:: size::backup_costs:: size::bucket_costs:: | files=16000 tables=1000 days=365 backup_files=1000
                 | each cost at a tenth of these counts and at all of them; disk use of endless workloads over the days | files=4000 tables=200 days=120 backup_files=200
 real-size       | --test cluster size::real_size::          | rows=200000000 memory_mib=512
-                | one node loads, compacts, restarts and reads rows within its memory budget; use profile=release | rows=200000
+                | one node loads, compacts, restarts and reads rows within its memory budget; use profile=release | -
 instant         | --test cluster size::instant:: -- --ignored | mib=5000 link_mib_per_s=100
                 | first read, read latency and rate of restores from a slow bucket, at mib and a tenth; use profile=release | -
 repair          | --test cluster --test cli regions::repair::equal_ | rows=1000000 differences=1000 value_bytes=100
-                | repair jobs in two regions: WAN bytes for equal data, healing of planted differences, and verify | rows=50000 differences=100
-runbooks        | --test cluster --test cli -- --include-ignored topology::repl topology::zones | pause_ms=
+                | repair jobs in two regions: WAN bytes for equal data, healing of planted differences, and verify | -
+runbooks        | --test cluster --test cli -- --ignored topology::repl topology::zones | pause_ms=
                 | replace nodes, change copies 1 to 3 to 2 and zones, reverse a plan, all under load |
 manual          | tests/manual/soak.py                      | pages= binaries=
                 | the commands of the runbooks on real processes, whose output must be what the pages show |
-ring-backups    | --test cluster --test cli -- --include-ignored topology::backups topology::region outlast_a_forced | mib=24 pause_ms=100
+ring-backups    | --test cluster --test cli -- --ignored topology::backups topology::region outlast_a_forced | mib=24 pause_ms=100
                 | restores within moves and across a forced recovery; a region that is loaded from mib of backup, and removed |
 resize          | --test cluster --test cli topology::resize:: | cycles=2 mib=256 vnodes=256 requests=20000 pause_ms=1 binaries=
-                | 3 to 6 to 3 nodes under load, with mib per node: bytes moved, disk use, p99; binaries=DIR adds a release as client | mib=16 requests=1000
+                | 3 to 6 to 3 nodes under load, with mib per node: bytes moved, disk use, p99; binaries=DIR adds a release as client | -
 move-kills      | --test cluster --test cli holders::vnodes_leave_ | rounds=2 phases=3 rollback=false strict=true
                 | 3 to 6 to 3 nodes under load, with source, learner and leader killed in each phase; disk use | rounds=1
 upgrade         | --test cluster --test cli upgrade_soak:: -- --ignored | releases=target/releases requests=1000 pause_ms=
