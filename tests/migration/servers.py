@@ -53,7 +53,8 @@ def issue_certificates(directory):
     directory.mkdir()
     request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 2"
     for command in [
-        f"{request} -subj /CN=ca -keyout ca.key -out ca.crt",
+        # Python's default context rejects a CA without a key usage.
+        f"{request} -subj /CN=ca -keyout ca.key -out ca.crt -addext keyUsage=critical,keyCertSign",
         f"{request} -subj /CN=node -keyout node.key -out node.crt -CA ca.crt -CAkey ca.key"
         f" -addext subjectAltName=IP:{SOURCE} -addext basicConstraints=CA:FALSE",
         "openssl pkcs12 -export -in node.crt -inkey node.key -out node.p12 -passout pass:keystore",
