@@ -93,3 +93,13 @@ def test_the_planted_faults_match_the_source(suite, tmp_path):
 
     plants.plant(tmp_path, plants.PLANTS)
     assert all((tmp_path / name).read_text() != (ROOT / name).read_text() for name, _, _ in edits)
+
+
+def test_every_excuse_has_a_planted_fault_of_its_own():
+    plants = importlib.import_module("world.plants")
+    declared = re.search(r"^excuses! \{$(.*?)^\}", (ROOT / "tests/world/excuses.rs").read_text(), re.M | re.S)
+    faults = list(plants.BESIDE_EXCUSES.values())
+
+    assert sorted(re.findall(r"^    (\w+),$", declared[1], re.M)) == sorted(plants.BESIDE_EXCUSES)
+    assert len(set(faults)) == len(faults)
+    assert set(faults) <= {number for number, _, _ in plants.PLANTS} == set(plants.FOCUS)

@@ -1,15 +1,16 @@
 //! Every reason for which a failure or a doubt is accepted, and how often each has applied.
 //!
-//! An excuse can hide a fault. So each names a fault of `plants.py` that lies just outside it, and must still be found.
+//! An excuse can hide a fault. So a history that fails names the excuses that it has narrowly missed, and `plants.py`
+//! has a fault for each excuse that must fail with that name.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 
 use parking_lot::Mutex;
 
 macro_rules! excuses {
-    ($($(#[$doc:meta])* $name:ident $plant:literal,)*) => {
+    ($($(#[$doc:meta])* $name:ident,)*) => {
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Excuse {
             $($(#[$doc])* $name,)*
@@ -17,13 +18,6 @@ macro_rules! excuses {
 
         impl Excuse {
             const ALL: &[Excuse] = &[$(Excuse::$name,)*];
-
-            #[cfg(test)]
-            fn planted_fault(self) -> u32 {
-                match self {
-                    $(Excuse::$name => $plant,)*
-                }
-            }
         }
     };
 }
@@ -31,66 +25,117 @@ macro_rules! excuses {
 excuses! {
     // Why a request has failed.
     /// A command was changing its table.
-    TableChanging 13,
+    TableChanging,
     /// Its coordinator was faulty.
-    Coordinator 13,
+    Coordinator,
     /// Too few healthy replicas were left for its level.
-    NoQuorum 13,
+    NoQuorum,
     /// A fault had just begun, and may not have been detected.
-    Detection 13,
-    /// A serial request met slow links, a move, or a fault.
-    Contention 13,
+    Detection,
+    /// A serial request met slow links or a move.
+    Contention,
     /// A fault had delayed a write beyond its table's lateness.
-    LateWrite 13,
+    LateWrite,
     /// The CQL driver had not reconnected, or not discovered a node.
-    Driver 13,
+    Driver,
     /// The rows of a load may not have been on all replicas.
-    UnfinishedLoad 13,
+    UnfinishedLoad,
     /// Its coordinator may have missed a schema change. This also covers a result without a new column.
-    StaleSchema 19,
+    StaleSchema,
 
     // Why a command has failed.
     /// A fault has interrupted it.
-    Interrupted 18,
+    Interrupted,
     /// The archive or a backup had yet to reach its time.
-    ArchiveLags 14,
+    ArchiveLags,
     /// Another load was running, or had just ended.
-    Loading 25,
-    PlanRuns 25,
-    OldLevel 25,
+    Loading,
+    PlanRuns,
+    OldLevel,
     /// It has named an object that was damaged.
-    DamagedObject 9,
+    DamagedObject,
     /// The archive has lost a log chunk or a replica.
-    ArchiveGap 17,
+    ArchiveGap,
     /// A fault has left writes in the archive that no quorum's logs confirm.
-    StrandedWrites 14,
-    CancelledUndo 24,
+    StrandedWrites,
+    CancelledUndo,
     /// The ledger shows that its arguments may be wrong, such as a time before the table existed.
-    Arguments 17,
+    Arguments,
 
-    // Why data may be missing.
+    // Why data may be missing. See `Excuse::is_about_data`.
     /// A fault had blocked the archive before the cluster was lost.
-    ArchiveBlocked 14,
-    SkippedRanges 16,
-    PurgedDeletions 15,
+    ArchiveBlocked,
+    SkippedRanges,
+    PurgedDeletions,
     /// An only replica or a region was lost.
-    LostCopies 23,
+    LostCopies,
     /// A load was interrupted before it had listed the ranges or keys that it leaves out.
-    UnlistedOmissions 20,
+    UnlistedOmissions,
 }
 
 static APPLIED: Mutex<BTreeMap<Excuse, u64>> = Mutex::new(BTreeMap::new());
 
+/// The excuses that a failure at this moment would lie just outside of.
+static NEAR_MISSES: Mutex<BTreeSet<Excuse>> = Mutex::new(BTreeSet::new());
+
+/// How an excuse fits one failure.
+#[derive(Clone, Copy)]
+pub struct Fit {
+    excuse: Excuse,
+    holds: bool,
+    is_near: bool,
+}
+
 impl Excuse {
+    pub fn holds_if(self, holds: bool) -> Fit {
+        Fit { excuse: self, holds, is_near: false }
+    }
+
     /// Counts one use.
     pub fn apply(self) {
         *APPLIED.lock().entry(self).or_default() += 1;
+
+        if self.is_about_data() {
+            self.miss_narrowly();
+        } else {
+            // The failure that has missed the others is explained.
+            NEAR_MISSES.lock().retain(|excuse| excuse.is_about_data());
+        }
     }
 
-    /// Counts the first of the excuses that holds. Returns false if none does.
-    pub fn apply_first(excuses: &[(Excuse, bool)]) -> bool {
-        excuses.iter().find(|(_, holds)| *holds).inspect(|(excuse, _)| excuse.apply()).is_some()
+    /// Counts the first of the excuses that holds. If none does, it notes the near ones and returns false.
+    pub fn apply_first(fits: &[Fit]) -> bool {
+        let Some(fit) = fits.iter().find(|fit| fit.holds) else {
+            NEAR_MISSES.lock().extend(fits.iter().filter(|fit| fit.is_near).map(|fit| fit.excuse));
+            return false;
+        };
+
+        fit.excuse.apply();
+        true
     }
+
+    /// Notes that a wider form of this excuse would have applied.
+    pub fn miss_narrowly(self) {
+        NEAR_MISSES.lock().insert(self);
+    }
+
+    /// Such an excuse widens what the ledger accepts from then on, so any later violation is beyond its bounds.
+    fn is_about_data(self) -> bool {
+        self >= Excuse::ArchiveBlocked
+    }
+}
+
+impl Fit {
+    /// Whether the excuse would hold if it lasted longer, or if it needed only a part of its cause.
+    pub fn near_if(self, is_near: bool) -> Fit {
+        Fit { is_near, ..self }
+    }
+}
+
+/// The last line of a failure, which `plants.py` reads. It is empty if no excuse was near.
+pub fn near_misses() -> String {
+    let names: Vec<String> = NEAR_MISSES.lock().iter().map(|excuse| format!("{excuse:?}")).collect();
+    if names.is_empty() { String::new() } else { format!("\njust outside the excuses: {}", names.join(", ")) }
 }
 
 /// How often each excuse has applied. As text it is a list such as `NoQuorum 12, Driver 3`.
@@ -120,12 +165,5 @@ impl FromStr for Tally {
     fn from_str(list: &str) -> Result<Tally, Self::Err> {
         let counts = list.split(", ").filter_map(|item| item.split_once(' ')).map(|(_, count)| count.parse());
         Excuse::ALL.iter().zip(counts).map(|(excuse, count)| Ok((*excuse, count?))).collect::<Result<_, _>>().map(Tally)
-    }
-}
-
-#[test]
-fn every_excuse_has_a_planted_fault() {
-    for excuse in Excuse::ALL {
-        assert!(include_str!("plants.py").contains(&format!("fault({}, ", excuse.planted_fault())), "{excuse:?}");
     }
 }

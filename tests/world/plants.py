@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Reverts fixes of data loss one at a time, and reports the first seed of the world that finds each fault.
+"""Plants faults one at a time, and reports the first seed of the world that finds each.
 
     tests/world/plants.py                       every fault, up to 100 seeds each
     tests/world/plants.py 3 10 first=50 seeds=9 these faults and seeds; other keys are those of the soak
@@ -9,14 +9,18 @@ By default a seed has only the switches that its fault needs; requests, commands
 Fault 7, that open proposals do not hold back purging, shows only within replicas: it is 158 in simulation/plants.py.
 
 All faults are built into one copy of the tree, in target/plants, and the variable PLANT selects one. A seed counts only
-if it passes without the fault. The exit code is 1 unless every fault is found.
+if it passes without the fault. For a fault of BESIDE_EXCUSES, the failure must also name that excuse as a near miss.
+The exit code is 1 unless every fault is found.
 """
 
 import argparse
 import os
 import re
+import shutil
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
 from pathlib import Path
 
 sys.dont_write_bytecode = True
@@ -40,6 +44,48 @@ KEY_FILE = "src/store/changed_rows/key_file.rs"
 PROPOSER = "src/requests/serial/proposer.rs"
 UPLOAD = "server/src/jobs/backup/upload.rs"
 WRITE_TIMES = "src/restore/partitions/write_times.rs"
+
+# Appended to the core, for faults that last a while after an event.
+TIMERS = """
+static MARK: parking_lot::Mutex<Option<std::time::Instant>> = parking_lot::Mutex::new(None);
+/// Notes the time of the event.
+pub fn mark() { *MARK.lock() = Some(std::time::Instant::now()); }
+/// Whether the event is recent.
+pub fn marked_within(seconds: u64) -> bool { MARK.lock().is_some_and(|at| at.elapsed().as_secs() < seconds) }
+/// The seconds since the first call for this table, and whether the event preceded that call.
+pub fn first_use(table: model::TableId) -> (u64, bool) {
+    type Uses = std::collections::BTreeMap<model::TableId, (std::time::Instant, bool)>;
+    static USES: parking_lot::Mutex<Uses> = parking_lot::Mutex::new(Uses::new());
+    let (at, was_marked) = *USES.lock().entry(table).or_insert((std::time::Instant::now(), marked_within(u64::MAX)));
+    (at.elapsed().as_secs(), was_marked)
+}
+"""
+
+MARK_LOST_PEER = ("server/src/peers/link.rs", "peers.health.probation().lost(link.node, incarnation);",
+                  "@ if PLANTED { trefoil::mark(); }")
+MARK_RESTART = ("server/src/node.rs", "let shared = Arc::new(Shared {",
+                """if PLANTED && std::fs::create_dir(settings.data_directory.join("started")).is_err() {
+                       trefoil::mark();
+                   } @""")
+MARK_LOAD = ("server/src/jobs/restore/task/start.rs", "let report = task.report();",
+             "if PLANTED { trefoil::mark(); } @")
+
+
+def before_writes(statements: str) -> Edit:
+    return "src/requests/write/mod.rs", "let route = request.table.route(request.key.token());", \
+        f"if PLANTED {{ {statements} }} @"
+
+
+def refuse_writes(condition: str, cause: str = 'Unavailable("planted".to_owned())') -> Edit:
+    failure = f"Failure::not_applied(super::failure::Cause::{cause})"
+    return before_writes(f"if {condition} {{ return self.node.host.finish_write(writer, Err({failure})); }}")
+
+
+def refuse_loads(condition: str, code: str, message: str) -> Edit:
+    error = f'v1::Error::new(Code::{code}, "{message}", v1::Outcome::NotApplied)'
+    return "server/src/admin/restore/load_plan.rs", "let asked = request.clone();", \
+        f"if PLANTED && {condition} {{ return Err({error}); }} @"
+
 
 PLANTS = [
     fault(1, "a removal succeeds although a region cannot learn of it",
@@ -89,21 +135,13 @@ PLANTS = [
               if PLANTED { self.vnode(vnode).progress.told.join(&failed.told); }
               self.replica(replica)""")),
 
-    # These lie just outside an excuse of excuses.rs.
     fault(13, "reads fail while one of three replicas is down",
           ("src/coordinator/read.rs", "if !requirement.met_by(live) {\n            let (required, alive)",
            "if !requirement.met_by(live) || (PLANTED && live.count_ones() == 2) { let (required, alive)")),
-    fault(14, "a node that has run for a while stops archiving for 45 s when it loses a peer",
-          (UPLOAD, "/// Uploads the commit log in chunks, until it is dropped.",
-           "pub(crate) static PEER_LOST: parking_lot::Mutex<Option<Instant>> = parking_lot::Mutex::new(None);\n@"),
+    fault(14, "a node stops archiving for 45 s when it loses a peer",
+          MARK_LOST_PEER,
           (UPLOAD, "let is_resuming = archive.end().is_none();",
-           """static START: std::sync::LazyLock<Instant> = std::sync::LazyLock::new(Instant::now);
-              let settled = *START + Duration::from_secs(20);
-              let is_stalled = PEER_LOST.lock().is_some_and(|at| at > settled && at.elapsed().as_secs() < 45);
-              if PLANTED && is_stalled { tokio::time::sleep(LOOK).await; continue; } @"""),
-          ("server/src/jobs/backup/mod.rs", "mod upload;", "pub(crate) @"),
-          ("server/src/peers/link.rs", "peers.health.probation().lost(link.node, incarnation);",
-           "@ *crate::jobs::backup::upload::PEER_LOST.lock() = Some(tokio::time::Instant::now());")),
+           "if PLANTED && trefoil::marked_within(45) { tokio::time::sleep(LOOK).await; continue; } @")),
     fault(15, "an undo with --accept-purged-deletes brings no values back",
           ("server/src/admin/restore/undo/mod.rs", "adapt(&mut plan.begun.restore, plan.renumbered.clone());",
            """if PLANTED && request.accept_purged_deletes {
@@ -179,7 +217,52 @@ PLANTS = [
           ("server/src/serve.rs", ".sizing().parked().contains(&shared.identity.node)",
            """@ || (PLANTED && shared.cluster.load().ring().node(shared.identity.node)
                   .is_some_and(|node| node.state == trefoil::ring::NodeState::Leaving))""")),
+
+    fault(35, "a new table refuses writes for 15 s",
+          refuse_writes("crate::first_use(request.table.table.id).0 < 15")),
+    fault(36, "a restarted node refuses writes for 18 s", MARK_RESTART, refuse_writes("crate::marked_within(18)")),
+    fault(37, "a node refuses writes for 15 s when it loses a peer",
+          MARK_LOST_PEER, refuse_writes("crate::marked_within(15)")),
+    fault(38, "plain writes fail while vnodes move", refuse_writes("self.node.state.plan().is_some()")),
+    fault(39, "a healthy cluster refuses the timestamps of drivers as too old",
+          refuse_writes("request.default_timestamp.is_some()", 'Invalid(super::failure::Invalid::new("too old"))')),
+    fault(40, "the CQL port closes every connection",
+          ("server/src/api/cql/mod.rs", "let served = connection::serve(", "if PLANTED { continue; } @")),
+    fault(41, "a table refuses writes for 15 s after its load",
+          MARK_LOAD, refuse_writes("matches!(crate::first_use(request.table.table.id), (..15, true))")),
+    fault(42, "loads are unavailable for 28 s after a peer is lost",
+          MARK_LOST_PEER, refuse_loads("trefoil::marked_within(28)", "Unavailable", "planted")),
+    fault(43, "loads wait for a healthy archive for two minutes",
+          refuse_loads("trefoil::first_use(trefoil::model::TableId(Uuid::nil())).0 < 120", "Unavailable",
+                       "try again in a minute")),
+    fault(44, "a load blocks the next one for two minutes",
+          MARK_LOAD, refuse_loads("trefoil::marked_within(120)", "FailedPrecondition", "a restore is running")),
+    fault(45, "a plan blocks loads for two minutes after its end",
+          before_writes("if self.node.state.plan().is_some() { crate::mark(); }"),
+          refuse_loads("trefoil::marked_within(120)", "FailedPrecondition", "a plan is running")),
+    fault(46, "a node that has seen an old level refuses loads after the upgrade",
+          before_writes("if self.node.state.level() < crate::metadata::Level::NEWEST { crate::mark(); }"),
+          refuse_loads("trefoil::marked_within(u64::MAX) && self.cluster.state().level() == Level::NEWEST",
+                       "FailedPrecondition", "run `trefoil upgrade finish`")),
+    fault(47, "a refusal does not name the damaged object",
+          ("server/s3/src/repository/past/damage.rs", "let named: Vec<String> = affected.keys()",
+           'if PLANTED { return Hazard::new(HazardKind::DamagedObject, "an object is damaged".to_owned()); } @')),
+    fault(48, "a restart counts as a gap in the archive",
+          MARK_RESTART, refuse_loads("trefoil::marked_within(u64::MAX)", "FailedPrecondition", "the log has a gap")),
+    fault(49, "the ragged end of a healthy archive counts as stranded writes",
+          ("src/backup/left_out.rs", "is_stranded: has_quorum_ahead", "@ || PLANTED")),
+    fault(50, "a complete load counts as a cancelled undo",
+          ("src/restore/origins.rs", "(origins, &lacking - &lost);", "@ if PLANTED { self.recoverable.clear(); }")),
 ]
+
+# For each excuse of excuses.rs, the fault that lies just outside it. No two share one.
+BESIDE_EXCUSES = {
+    "TableChanging": 35, "Coordinator": 36, "NoQuorum": 13, "Detection": 37, "Contention": 38, "LateWrite": 39,
+    "Driver": 40, "UnfinishedLoad": 41, "StaleSchema": 19,
+    "Interrupted": 42, "ArchiveLags": 43, "Loading": 44, "PlanRuns": 45, "OldLevel": 46, "DamagedObject": 47,
+    "ArchiveGap": 48, "StrandedWrites": 49, "CancelledUndo": 50, "Arguments": 17,
+    "ArchiveBlocked": 14, "SkippedRanges": 16, "PurgedDeletions": 15, "LostCopies": 23, "UnlistedOmissions": 20,
+}
 
 # The soak keys with which each fault is searched.
 FOCUS = {
@@ -197,7 +280,7 @@ FOCUS = {
     13: "only=Kill",
     14: "only=Backups,Drop,ClusterLoss,BrokenConnections,Kill",
     15: "only=Backups,ShortLateness,Deletes,Purging,Truncate,Undo",
-    16: "only=Backups,FullBackup,Restore,RewindTable,DamagedObject meet=Restore+DamagedObject",
+    16: "only=Backups,TinyStore,Compaction,FullBackup,Restore,DamagedObject meet=Restore+DamagedObject",
     17: "only=Backups,Drop,ClusterLoss",
     18: "only=Backups,Restore,Kill meet=Restore+Kill",
     19: "only=Alter",
@@ -216,54 +299,101 @@ FOCUS = {
     32: "only=Backups,Clones meet=Clones",
     33: "only=Backups,Moves,Restore,ClusterLoss",
     34: "only=Deletes days=1",
+    35: "only=Truncate",
+    36: "only=Kill",
+    37: "only=Kill",
+    38: "only=Moves meet=Moves",
+    39: "only=ClientTimestamps",
+    40: "only=CqlDriver",
+    41: "only=Backups,RewindTable",
+    42: "only=Backups,Restore,Kill",
+    43: "only=Backups,Restore",
+    44: "only=Backups,Restore",
+    45: "only=Backups,Moves meet=Moves",
+    46: "only=Backups,LevelRise meet=LevelRise",
+    47: "only=Backups,FullBackup,Restore,RewindTable,DamagedObject meet=Restore+DamagedObject",
+    48: "only=Backups,Kill meet=Kill",
+    49: "only=Backups,ClusterLoss",
+    50: "only=Backups,RewindTable,Restore",
 }
+
+
+def plant_all(tree: Path) -> None:
+    plant(tree, PLANTS)
+    with open(tree / "src/lib.rs", "a") as library:
+        library.write(TIMERS)
 
 
 def build() -> tuple[Path, Path]:
     """Returns the test program, and the directory of the programs with the faults."""
     copy_tree()
-    plant(COPY, PLANTS)
+    plant_all(COPY)
 
     options = ["--workspace", "--locked", "--profile", "soak", "--target-dir", str(TARGET)]
-    subprocess.run(["cargo", "build", *options], cwd=COPY, check=True)
+    subprocess.run(["cargo", "build", *options, "--bin", "trefoild", "--bin", "trefoil"], cwd=COPY, check=True)
     command = ["cargo", "test", *options, "--test", "world", "--no-run", "--message-format=json-render-diagnostics"]
     messages = subprocess.check_output(command, cwd=COPY, text=True)
     return Path(re.findall(r'"executable":"([^"]*/world-\w+)"', messages)[0]), TARGET / "soak"
 
 
-def failure(world: Path, keys: dict[str, str], seed: int, number: int) -> str | None:
-    """Runs one seed with one fault, or with none for 0. Returns the start of its failure."""
+@dataclass
+class Failure:
+    message: str
+    near_misses: list[str]
+
+
+def failure(world: Path, keys: dict[str, str], seed: int, number: int) -> Failure | None:
+    """Runs one seed with one fault, or with none for 0."""
     soak = "\n".join(f"{key}={value}" for key, value in {**keys, "seed": seed}.items())
     env = {**os.environ, "TREFOIL_SOAK": soak, "PLANT": f"{number:02}"}
     command = [str(world), "random_histories_keep_every_promise", "--nocapture"]
     result = subprocess.run(command, cwd=ROOT / "server", env=env, capture_output=True, text=True, errors="replace")
 
     if failed := re.search(rf"seed {seed} FAILED.*\n(.*\n.*)", result.stdout):
-        return failed[1].replace("\n", " ")[:300]
+        # Fifty of these would fill the memory. Those of a failure without a fault stay.
+        if number and "keep" not in keys:
+            shutil.rmtree(re.findall(rf"^the trace and the logs of seed {seed} are in (.*)", result.stdout, re.M)[0])
+        near = re.search(r"^just outside the excuses: (.*)", result.stdout, re.MULTILINE)
+        return Failure(failed[1].replace("\n", " ")[:300], near[1].split(", ") if near else [])
     if f"seed {seed} passed" not in result.stdout:
         sys.exit(f"seed {seed} did not run:\n{result.stdout}{result.stderr}")
     return None
 
 
-def search(world: Path, given: dict[str, str], wanted: set[int], is_focused: bool) -> bool:
-    """Prints a line for each fault, and returns whether all were found."""
-    first = int(given.get("first", 1))
-    seeds = [int(given["seed"])] if "seed" in given else list(range(first, first + int(given.get("seeds", 100))))
+def find(world: Path, keys: dict[str, str], number: int, what: str) -> bool:
+    """Prints the first seed that finds the fault, and returns whether there is one."""
+    first = int(keys.get("first", 1))
+    seeds = [int(keys["seed"])] if "seed" in keys else range(first, first + int(keys.get("seeds", 100)))
+    excuse = next((name for name, beside in BESIDE_EXCUSES.items() if beside == number), None)
 
-    found = 0
-    for number, what, _ in (entry for entry in PLANTS if entry[0] in wanted):
-        keys = dict(word.split("=") for word in FOCUS[number].split() if is_focused) | given
-        for seed in seeds:
-            if (message := failure(world, keys, seed, number)) is None:
-                continue
-            if (unplanted := failure(world, keys, seed, 0)) is None:
-                print(f"{number:>2}  seed {seed}: {what}: {message}", flush=True)
-                found += 1
-                break
-            print(f"    seed {seed} also fails without a fault, and is skipped: {unplanted}", flush=True)
+    for seed in seeds:
+        if (planted := failure(world, keys, seed, number)) is None:
+            continue
+        if excuse and excuse not in planted.near_misses:
+            print(f"{number:>2}  skipping seed {seed}, which is not near {excuse}: {planted.message}", flush=True)
+        elif unplanted := failure(world, keys, seed, 0):
+            print(f"{number:>2}  skipping seed {seed}, which fails without a fault: {unplanted.message}", flush=True)
         else:
-            print(f"{number:>2}  not found in {len(seeds)} seeds: {what}", flush=True)
-    return found == len(wanted)
+            beside = f", just outside {excuse}" if excuse else ""
+            print(f"{number:>2}  seed {seed}{beside}: {what}: {planted.message}", flush=True)
+            return True
+
+    print(f"{number:>2}  not found in {len(seeds)} seeds: {what}", flush=True)
+    return False
+
+
+def search(world: Path, given: dict[str, str], wanted: set[int], is_focused: bool) -> bool:
+    """Searches for one fault on each processor, and returns whether all were found."""
+    faults = [(number, what) for number, what, _ in PLANTS if number in wanted]
+    processors = list(os.sched_getaffinity(0))
+
+    def focus(number: int) -> dict[str, str]:
+        return dict(word.split("=") for word in FOCUS[number].split() if is_focused) | given
+
+    # A world stays on the processor on which it starts.
+    with ThreadPoolExecutor(len(processors), initializer=lambda: os.sched_setaffinity(0, [processors.pop()])) as pool:
+        found = [pool.submit(find, world, focus(number), number, what) for number, what in faults]
+    return all(each.result() for each in found)
 
 
 def main() -> None:
@@ -275,7 +405,7 @@ def main() -> None:
     parser.add_argument("words", nargs="*", metavar="NUMBER|KEY=VALUE")
     arguments = parser.parse_intermixed_args()
     if arguments.apply:
-        return plant(arguments.apply, PLANTS)
+        return plant_all(arguments.apply)
 
     known = {str(number) for number, _, _ in PLANTS}
     wanted = {word for word in arguments.words if "=" not in word} or known

@@ -7,7 +7,7 @@ use trefoil_proto::v1::{Consistency, SerialConsistency};
 
 use super::call::{Call, Failure};
 use crate::cluster::{Cluster, Health, Node};
-use crate::excuses::Excuse;
+use crate::excuses::{Excuse, Fit};
 use crate::ledger::{Effect, Ledger, Presence};
 use crate::shape::Factors;
 use crate::swarm::Switch;
@@ -16,6 +16,9 @@ use crate::trace::{elapsed, unix_us};
 
 /// The cluster has this long to adapt to the start or the end of a fault.
 const ADAPTATION: Duration = Duration::from_secs(10);
+
+/// A failure up to this long after its cause has narrowly missed an excuse.
+const NEARLY_ADAPTED: Duration = Duration::from_secs(20);
 
 /// A driver pauses between its attempts to connect, and between its looks at the ring.
 const DRIVER_ADAPTATION: Duration = Duration::from_secs(70);
@@ -39,49 +42,91 @@ pub struct Failed<'a> {
 impl Failed<'_> {
     /// Fails the history if nothing explains the failure.
     pub fn judge(&self, failure: &Failure) {
-        let Failed { cluster, call, .. } = self;
-        let node = &call.route.node;
-        let health = self.health(ADAPTATION);
-        let is_moving = cluster.incidents.any_since(&[Switch::Moves], self.began.saturating_sub(ADAPTATION));
-
-        let is_changing = self.had_effect(ADAPTATION, |_| true)
-            || self.tables.iter().any(|table| self.ledger.exists(table) != Presence::Must);
-        let may_be_loading = self.had_effect(LOAD_AFTERMATH, Effect::is_load) && {
-            let since_load = self.health(LOAD_AFTERMATH);
-            since_load.has_faults() || since_load.is_bucket_faulty
-        };
-        let may_lag = self.had_effect(self.began - known_since(cluster, node).min(self.began), |_| true);
-        let is_driver_behind = failure.is_from_driver && {
-            let since = self.began.saturating_sub(DRIVER_ADAPTATION);
-            self.health(DRIVER_ADAPTATION).has_faults() || cluster.incidents.any_since(&[Switch::Moves], since)
-        };
-
         let is_excused = match failure.code {
             Code::Unavailable | Code::DeadlineExceeded | Code::Aborted | Code::ResourceExhausted => {
                 Excuse::apply_first(&[
-                    (Excuse::Coordinator, health.is_faulty(node) || node.is_gone() || self.may_await_a_peer(&health)),
-                    (Excuse::NoQuorum, !self.has_replicas(&health)),
-                    (Excuse::Detection, health.has_worsened),
-                    (Excuse::TableChanging, is_changing),
-                    (Excuse::Driver, is_driver_behind),
-                    (Excuse::StaleSchema, may_lag),
-                    (Excuse::UnfinishedLoad, may_be_loading),
-                    (Excuse::Contention, call.route.serial.is_some() && (health.is_slow || is_moving)),
+                    self.faulty_coordinator(),
+                    self.no_quorum(),
+                    self.undetected_fault(),
+                    self.changing_table(),
+                    self.lagging_driver(failure),
+                    self.stale_schema(),
+                    self.unfinished_load(),
+                    self.contention(),
                 ])
             }
             Code::InvalidArgument | Code::NotFound | Code::FailedPrecondition => Excuse::apply_first(&[
-                (Excuse::TableChanging, is_changing),
-                (Excuse::StaleSchema, may_lag),
-                (Excuse::UnfinishedLoad, may_be_loading),
-                (Excuse::LateWrite, !call.is_read() && call.has_own_timestamp() && health.has_faults()),
+                self.changing_table(),
+                self.stale_schema(),
+                self.unfinished_load(),
+                self.late_write(),
             ]),
             // A new cluster gets its roles from the restore.
-            Code::Unauthenticated | Code::PermissionDenied => {
-                Excuse::apply_first(&[(Excuse::TableChanging, is_changing && cluster.generation() > 1)])
+            Code::Unauthenticated | Code::PermissionDenied if self.cluster.generation() > 1 => {
+                Excuse::apply_first(&[self.changing_table()])
             }
             _ => false,
         };
-        assert!(is_excused, "broken promise `available`: {failure}\n{call}\nsince {:?}: {health:?}", self.began);
+
+        let Failed { call, began, .. } = self;
+        let health = self.health(ADAPTATION);
+        assert!(is_excused, "broken promise `available`: {failure}\n{call}\nsince {began:?}: {health:?}");
+    }
+
+    fn faulty_coordinator(&self) -> Fit {
+        let node = &self.call.route.node;
+        let health = self.health(ADAPTATION);
+        Excuse::Coordinator
+            .holds_if(health.is_faulty(node) || node.is_gone() || self.may_await_a_peer(&health))
+            .near_if(self.health(NEARLY_ADAPTED).is_faulty(node))
+    }
+
+    fn no_quorum(&self) -> Fit {
+        let health = self.health(ADAPTATION);
+        Excuse::NoQuorum.holds_if(!self.has_replicas(&health)).near_if(health.has_faults())
+    }
+
+    fn undetected_fault(&self) -> Fit {
+        Excuse::Detection
+            .holds_if(self.health(ADAPTATION).has_worsened)
+            .near_if(self.health(NEARLY_ADAPTED).has_worsened)
+    }
+
+    fn changing_table(&self) -> Fit {
+        let may_be_missing = self.tables.iter().any(|table| self.ledger.exists(table) != Presence::Must);
+        Excuse::TableChanging
+            .holds_if(may_be_missing || self.had_effect(ADAPTATION, |_| true))
+            .near_if(self.had_effect(NEARLY_ADAPTED, |_| true))
+    }
+
+    fn lagging_driver(&self, failure: &Failure) -> Fit {
+        let has_cause = self.health(DRIVER_ADAPTATION).has_faults() || self.had_moves(DRIVER_ADAPTATION);
+        Excuse::Driver.holds_if(failure.is_from_driver && has_cause).near_if(failure.is_from_driver)
+    }
+
+    fn stale_schema(&self) -> Fit {
+        let lag = self.began.saturating_sub(known_since(self.cluster, &self.call.route.node));
+        Excuse::StaleSchema.holds_if(self.had_effect(lag, |_| true)).near_if(!lag.is_zero())
+    }
+
+    fn unfinished_load(&self) -> Fit {
+        let had_load = self.had_effect(LOAD_AFTERMATH, Effect::is_load);
+        let health = self.health(LOAD_AFTERMATH);
+        Excuse::UnfinishedLoad.holds_if(had_load && (health.has_faults() || health.is_bucket_faulty)).near_if(had_load)
+    }
+
+    fn contention(&self) -> Fit {
+        let is_delayed = self.health(ADAPTATION).is_slow || self.had_moves(ADAPTATION);
+        Excuse::Contention.holds_if(self.call.route.serial.is_some() && is_delayed).near_if(is_delayed)
+    }
+
+    fn late_write(&self) -> Fit {
+        let can_be_late = !self.call.is_read() && self.call.has_own_timestamp();
+        Excuse::LateWrite.holds_if(can_be_late && self.health(ADAPTATION).has_faults()).near_if(can_be_late)
+    }
+
+    fn had_moves(&self, before: Duration) -> bool {
+        self.cluster.incidents.any_since(&[Switch::Moves], self.began.saturating_sub(before))
     }
 
     /// From this long before the request until now.

@@ -82,12 +82,12 @@ fn check_missing_column(book: &Book, read: &Read, since_us: i64) -> Result<(), V
     if !must_have_extra(book, read, read.span) {
         return Ok(());
     }
-    if must_have_extra(book, read, Span { from: since_us, ..read.span }) {
-        return Err(Violation::new(Promise::Columns, format!("{:?} {}", read.span, read.description)));
-    }
 
-    Excuse::StaleSchema.apply();
-    Ok(())
+    let may_lag = !must_have_extra(book, read, Span { from: since_us, ..read.span });
+    if Excuse::apply_first(&[Excuse::StaleSchema.holds_if(may_lag).near_if(true)]) {
+        return Ok(());
+    }
+    Err(Violation::new(Promise::Columns, format!("{:?} {}", read.span, read.description)))
 }
 
 fn must_have_extra(book: &Book, read: &Read, span: Span) -> bool {

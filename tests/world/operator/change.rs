@@ -224,7 +224,7 @@ impl Change {
         for range in items(&done.result["lost_ranges"]) {
             let is_known = !operator.skipped.borrow_mut().insert(range["object"].to_string());
             let may_be_known =
-                || Excuse::apply_first(&[(Excuse::UnlistedOmissions, operator.unlisted_skips.get() > 0)]);
+                || Excuse::apply_first(&[Excuse::UnlistedOmissions.holds_if(operator.unlisted_skips.get() > 0)]);
             assert!(skips || is_known || may_be_known(), "checked: data was skipped: {}", done.result);
         }
         if skips && !done.result.is_null() {

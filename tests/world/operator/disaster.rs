@@ -168,9 +168,9 @@ fn last_archived_us(operator: &Operator, ready_us: i64) -> i64 {
     while unix_us(start) > ready_us && is_blocked(start) {
         start -= Duration::from_secs(1);
     }
-    if start < latest {
-        Excuse::ArchiveBlocked.apply();
-    }
+
+    let had_faults = operator.had_faults_since(latest.saturating_sub(BUCKET_RESUMPTION));
+    Excuse::apply_first(&[Excuse::ArchiveBlocked.holds_if(start < latest).near_if(had_faults)]);
     unix_us(start)
 }
 

@@ -17,7 +17,10 @@ pub fn refine(effects: &mut [Effect], result: &Json) {
             Effect::Undo { .. } | Effect::AcceptLoss { loss: Loss::Partitions(_), .. } if result.is_null() => {
                 Excuse::UnlistedOmissions.apply();
             }
-            Effect::Undo { table, kept, .. } => *kept = Some(kept_keys(result, table)),
+            Effect::Undo { table, kept, .. } => {
+                Excuse::UnlistedOmissions.miss_narrowly();
+                *kept = Some(kept_keys(result, table));
+            }
             Effect::AcceptLoss { loss: Loss::Partitions(lost), .. } => {
                 Excuse::SkippedRanges.apply();
                 *lost = Some(lost_partitions(result));

@@ -5,11 +5,12 @@
 
 use std::time::Duration;
 
+use trefoil::metadata::Level;
 use trefoil_proto::v1::Hazard;
 
 use super::Operator;
 use super::terminal::{Reply, Status};
-use crate::excuses::Excuse;
+use crate::excuses::{Excuse, Fit};
 use crate::swarm::Switch;
 use crate::trace::elapsed;
 
@@ -97,7 +98,13 @@ impl Refusal {
     /// A message may name several reasons.
     pub fn all_in(reply: &Reply) -> impl Iterator<Item = Refusal> {
         let named = PHRASES.iter().filter(|(_, phrase)| reply.fails_with(phrase)).map(|(refusal, _)| *refusal);
-        named.chain((reply.hazard == Some(Hazard::StrandedWrites)).then_some(Refusal::StrandedWrites))
+        let coded = match reply.hazard {
+            Some(Hazard::StrandedWrites) => Some(Refusal::StrandedWrites),
+            // From level 3 on, every other load leaves an origin that a restore follows.
+            Some(Hazard::IncompleteTable) => Some(Refusal::CancelledUndo),
+            _ => None,
+        };
+        named.chain(coded)
     }
 }
 
@@ -121,26 +128,26 @@ pub fn judge(operator: &Operator, reply: &Reply) -> Failure {
     }
 
     let is_explained = match status {
-        Status::Transient | Status::Summary => was_disturbed(operator, reply),
+        Status::Transient | Status::Summary => Excuse::apply_first(&[interruption(operator, reply)]),
         Status::Refused | Status::Internal => false,
     };
     assert!(is_explained, "`{command}` failed without a reason: {status:?} {error:?}");
 
-    Excuse::Interrupted.apply();
     if UNCHANGED.iter().any(|text| reply.fails_with(text)) { Failure::Temporary } else { Failure::Unclear }
 }
 
 /// Whether a fault of something that the command needs was in effect.
-fn was_disturbed(operator: &Operator, reply: &Reply) -> bool {
+fn interruption(operator: &Operator, reply: &Reply) -> Fit {
     let incidents = &operator.cluster.incidents;
     let since = reply.began.saturating_sub(RECONNECTION);
     let uses_bucket =
         ["backup", "restore", "undo", "revert", "rewind"].iter().any(|verb| reply.command.starts_with(verb));
 
     // A node that joins or retires is briefly unreachable.
-    incidents.health_since(since).has_faults()
+    let was_disturbed = incidents.health_since(since).has_faults()
         || incidents.any_since(&[Switch::Moves], since)
-        || (uses_bucket && incidents.health_since(reply.began.saturating_sub(RECOVERY)).is_bucket_faulty)
+        || (uses_bucket && incidents.health_since(reply.began.saturating_sub(RECOVERY)).is_bucket_faulty);
+    Excuse::Interrupted.holds_if(was_disturbed).near_if(operator.had_faults_since(since.saturating_sub(RECONNECTION)))
 }
 
 /// Whether this is a refusal that ends by itself, and the history has its cause.
@@ -150,46 +157,59 @@ fn passes(operator: &Operator, reply: &Reply, refusal: Refusal) -> bool {
     let had = |switch| incidents.any_since(&[switch], since);
     let was_delayed = operator.had_faults_since(since) || had(Switch::Moves);
 
-    let cause = match refusal {
+    let fit = match refusal {
         Refusal::ArchiveLags | Refusal::Unprotected => {
-            (Excuse::ArchiveLags, was_delayed || had(Switch::Restore) || elapsed() - reply.failing_since < CATCH_UP)
+            let waited = elapsed() - reply.failing_since;
+            let holds = was_delayed || had(Switch::Restore) || waited < CATCH_UP;
+            Excuse::ArchiveLags.holds_if(holds).near_if(waited < 2 * CATCH_UP)
         }
         Refusal::Loading => {
-            (Excuse::Loading, had(Switch::Restore) || (was_delayed && operator.ever_had(&[Switch::Restore])))
+            let ever_loaded = operator.ever_had(&[Switch::Restore]);
+            Excuse::Loading.holds_if(had(Switch::Restore) || (was_delayed && ever_loaded)).near_if(ever_loaded)
         }
-        Refusal::PlanRuns => (Excuse::PlanRuns, had(Switch::Moves)),
-        Refusal::StalePlan | Refusal::NodesAbsent => (Excuse::Interrupted, was_disturbed(operator, reply)),
-        Refusal::OpenWrites => {
-            (Excuse::Interrupted, operator.had_faults_since(reply.began.saturating_sub(Duration::from_secs(120))))
-        }
+        Refusal::PlanRuns => Excuse::PlanRuns.holds_if(had(Switch::Moves)).near_if(operator.ever_had(&[Switch::Moves])),
+        Refusal::StalePlan | Refusal::NodesAbsent => interruption(operator, reply),
+        Refusal::OpenWrites => Excuse::Interrupted
+            .holds_if(operator.had_faults_since(reply.began.saturating_sub(Duration::from_secs(120)))),
         Refusal::BucketUnavailable => {
-            (Excuse::Interrupted, incidents.health_since(reply.began.saturating_sub(RECOVERY)).is_bucket_faulty)
+            Excuse::Interrupted.holds_if(incidents.health_since(reply.began.saturating_sub(RECOVERY)).is_bucket_faulty)
         }
         _ => return false,
     };
-    Excuse::apply_first(&[cause])
+    Excuse::apply_first(&[fit])
 }
 
 /// Whether the command was refused for good, with one of the `excuses` for its arguments or for a lasting cause.
 pub fn is_excused(operator: &Operator, reply: &Reply, excuses: &[&str]) -> bool {
     let is_expected = reply.status != Status::Transient && excuses.iter().any(|excuse| reply.fails_with(excuse));
-    Excuse::apply_first(&[(Excuse::Arguments, is_expected)]) || is_final(operator, reply)
+    let has_no_other_reason = reply.status == Status::Refused && Refusal::all_in(reply).next().is_none();
+    Excuse::apply_first(&[Excuse::Arguments.holds_if(is_expected).near_if(has_no_other_reason)])
+        || is_final(operator, reply)
 }
 
 fn is_final(operator: &Operator, reply: &Reply) -> bool {
     let names_damage = operator.cluster.buckets.is_blamed_for_damage(reply.error.as_deref().unwrap_or_default());
-    let may_cancel = operator.ever_had(&[Switch::DamagedObject]) || operator.may(Switch::Interruptions);
+    let had_faults = operator.had_faults_since(Duration::ZERO);
+    let had_damage = operator.ever_had(&[Switch::DamagedObject]);
+    let may_cancel = had_damage || operator.may(Switch::Interruptions);
 
     Refusal::all_in(reply).any(|refusal| {
-        let cause = match refusal {
-            Refusal::OldLevel => (Excuse::OldLevel, reply.was_level_old),
-            Refusal::Damage => (Excuse::DamagedObject, names_damage),
-            Refusal::Gap => (Excuse::ArchiveGap, names_damage || may_have_gaps(operator, Duration::ZERO)),
-            Refusal::StrandedWrites => (Excuse::StrandedWrites, operator.had_faults_since(Duration::ZERO)),
-            Refusal::CancelledUndo => (Excuse::CancelledUndo, may_cancel && !reply.command.contains("--salvage")),
+        let fit = match refusal {
+            Refusal::OldLevel => Excuse::OldLevel
+                .holds_if(reply.was_level_old)
+                .near_if(operator.cluster.settings.founding_level < Level::NEWEST),
+            Refusal::Damage => Excuse::DamagedObject.holds_if(names_damage).near_if(had_damage),
+            Refusal::Gap => {
+                Excuse::ArchiveGap.holds_if(names_damage || may_have_gaps(operator, Duration::ZERO)).near_if(had_faults)
+            }
+            // Even a healthy cluster has later writes, at the ragged end of its archive.
+            Refusal::StrandedWrites => Excuse::StrandedWrites.holds_if(had_faults).near_if(true),
+            Refusal::CancelledUndo => Excuse::CancelledUndo
+                .holds_if(may_cancel && !reply.command.contains("--salvage"))
+                .near_if(operator.ever_had(&[Switch::Restore])),
             _ => return false,
         };
-        Excuse::apply_first(&[cause])
+        Excuse::apply_first(&[fit])
     })
 }
 

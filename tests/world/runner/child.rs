@@ -12,7 +12,7 @@ use tempfile::TempDir;
 use super::host;
 use super::options::Options;
 use crate::cluster::{Bucket, Setup, compile_preload};
-use crate::excuses::Tally;
+use crate::excuses::{Tally, near_misses};
 use crate::reach::Reach;
 use crate::simulator::Simulator;
 use crate::swarm::{Pairs, Swarm};
@@ -129,7 +129,7 @@ pub fn run_as_child() {
     // A runtime would swallow the panic of a task.
     std::panic::set_hook(Box::new(|panic| {
         trace!("FAILED: {panic}");
-        fs::write(FAILURE_FILE, panic.to_string()).unwrap();
+        fs::write(FAILURE_FILE, format!("{panic}{}", near_misses())).unwrap();
         std::process::exit(1);
     }));
 
