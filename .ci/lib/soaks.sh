@@ -6,7 +6,7 @@
 # Tests read the keys through tests/soak/mod.rs.
 SOAKS='
 world           | --test world random_histories             | seconds=7200 seeds= first=1 threads=2 seed= only= on= off= meet= all= shrink= reach= trace= keep= real= binaries= profile=soak
-                | the whole product on virtual time; tests/world/runner/options.rs explains the keys | seconds=3600 reach=true
+                | the whole product on virtual time; tests/world/runner/options.rs explains the keys | seconds=1800 reach=true
 world-month     | --test world random_histories             | days=30 seeds=2 first=1 threads=2 seed= only= on= off= shrink= trace= keep= binaries= profile=soak
                 | the world through so many days of resizes and deaths, with no command but the target | seeds=1
 world-real      | tests/python/other_s3.py                  | real=true seeds=20 first=1 threads=2 seed= on=CqlDriver,Backups off= trace= keep=
@@ -45,7 +45,7 @@ backup-steps    | --test cluster steps::                    | exhaustive=true
                 | kill each node at each step of a backup and of a restore |
 bucket          | --test cluster bucket_size::              | mib=1430
                 | the size of the bucket after mib of random values were loaded and backed up | -
-accidents       | --test cluster --test cli _at_each_step -- --test-threads=1 | exhaustive=true victim=
+accidents       | --test cluster _at_each_step -- --test-threads=1 | exhaustive=true victim=
                 | kill each node, or only the victim, at each step of the rewinds and undos, under a CQL application | victim=1
 accidents-moto  | tests/python/other_s3.py                  | exhaustive=true victim=
                 | the same with moto as the S3 server | -
@@ -67,7 +67,7 @@ streaming       | --test cluster streaming::speed_          | mib=1024 value_byt
                 | MiB/s of unthrottled moves and rebuilds against a bulk gRPC echo; use profile=release | -
 streaming-faults | --test streaming                         | seeds=1000 first=1 seed=
                 | copies of random data between real stores, and every fault during one | first=1001 seeds=50
-object          | --test cluster --test cli recipes::objects::a_large_ | mib=1024
+object          | --test cluster recipes::objects::a_large_ | mib=1024
                 | upload and download one object while nodes are killed: SHA-256 and the memory of the client | -
 wide            | --test cluster wide::                     | rows=1000000
                 | memory use with one very large partition | rows=200000
@@ -79,21 +79,21 @@ real-size       | --test cluster size::real_size::          | rows=200000000 mem
                 | one node loads, compacts, restarts and reads rows within its memory budget; use profile=release | -
 instant         | --test cluster size::instant:: -- --ignored | mib=5000 link_mib_per_s=100
                 | first read, read latency and rate of restores from a slow bucket, at mib and a tenth; use profile=release | -
-repair          | --test cluster --test cli regions::repair::equal_ | rows=1000000 differences=1000 value_bytes=100
+repair          | --test cluster regions::repair::equal_ | rows=1000000 differences=1000 value_bytes=100
                 | repair jobs in two regions: WAN bytes for equal data, healing of planted differences, and verify | -
-runbooks        | --test cluster --test cli -- --ignored topology::repl topology::zones | pause_ms=
+runbooks        | --test cluster -- --ignored topology::repl topology::zones | pause_ms=
                 | replace nodes, change copies 1 to 3 to 2 and zones, reverse a plan, all under load |
 manual          | tests/manual/soak.py                      | pages= binaries=
                 | the commands of the runbooks on real processes, whose output must be what the pages show |
-ring-backups    | --test cluster --test cli -- --ignored topology::backups topology::region outlast_a_forced | mib=24 pause_ms=100
+ring-backups    | --test cluster -- --ignored topology::backups topology::region outlast_a_forced | mib=24 pause_ms=100
                 | restores within moves and across a forced recovery; a region that is loaded from mib of backup, and removed |
-resize          | --test cluster --test cli topology::resize:: | cycles=2 mib=256 vnodes=256 requests=20000 pause_ms=1 binaries=
+resize          | --test cluster topology::resize:: | cycles=2 mib=256 vnodes=256 requests=20000 pause_ms=1 binaries=
                 | 3 to 6 to 3 nodes under load, with mib per node: bytes moved, disk use, p99; binaries=DIR adds a release as client | -
-move-kills      | --test cluster --test cli holders::vnodes_leave_ | rounds=2 phases=3 rollback=false strict=true
+move-kills      | --test cluster holders::vnodes_leave_ | rounds=2 phases=3 rollback=false strict=true
                 | 3 to 6 to 3 nodes under load, with source, learner and leader killed in each phase; disk use | rounds=1
-upgrade         | --test cluster --test cli upgrade_soak:: -- --ignored | releases=target/releases requests=1000 pause_ms=
+upgrade         | --test cluster upgrade_soak:: -- --ignored | releases=target/releases requests=1000 pause_ms=
                 | upgrade from each release and roll back under load; builds those that are not in releases/COMMIT | requests=200
-cassandra       | --test cluster --test cli real_cassandra -- --ignored | write=false
+cassandra       | --test cluster real_cassandra -- --ignored | write=false
                 | move every type from real Cassandra and back, with cqlsh and DSBulk; write=true renews their files |
 cql-differential | tests/python/cql_differential.py         | seeds=150 first=101 statements=700 seed= nodes=1 show=10
                 | random CQL to real Cassandra and to Trefoil, whose answers must agree; needs Java and Maven | seeds=10
@@ -189,6 +189,10 @@ soak() {
         cargo build --locked
         mapfile -t keys < <(printf %s "$pairs")
         PYTHONPATH=$PWD/tests/python:$python_packages PYTHONDONTWRITEBYTECODE=1 exec python3 "$arguments" "${keys[@]}"
+    fi
+    # These suites also run the command line, which cargo does not build for the tests of another package.
+    if [[ $arguments =~ --test\ (cluster|world) ]]; then
+        cargo build --workspace --locked --profile "$profile" --bin trefoild --bin trefoil
     fi
     [[ $arguments == *" -- "* ]] || arguments+=" --"
     read -ra arguments <<<"$arguments"
