@@ -150,7 +150,9 @@ impl Node {
         }
         let id = *sim.random.pick(&ids);
         let flipped = self.memory.open(&Path::new(DATA_DIRECTORY).join(format!("{id}.sst"))).and_then(|file| {
-            let (at, mut byte) = (sim.random.below(file.len()?), [0]);
+            // A file that was just created is empty, and the read fails.
+            let at = sim.random.below(file.len()?.max(1));
+            let mut byte = [0];
             file.read_at(&mut byte, at)?;
             file.write_at(&[!byte[0]], at)?;
             file.sync()

@@ -221,7 +221,11 @@ impl Shape {
     /// From the last fault or move to the inspection. Merging starts only when everything else has settled.
     pub fn settling_us(&self) -> u64 {
         SETTLING_US
-            * if self.awaits_purge {
+            * if self.awaits_purge && self.settling.closed_behind_us == USUAL.closed_behind_us {
+                // With proposals, each rise of the purge watermark waits for a later stable watermark. It then lags by
+                // up to seven minutes.
+                6
+            } else if self.awaits_purge {
                 4
             } else if self.is_backdating {
                 2
