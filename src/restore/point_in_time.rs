@@ -28,10 +28,10 @@ pub enum IncompleteTable {
         /// The table's name.
         name: String,
     },
-    /// A restore was loading it after the backup began.
+    /// A restore, or an undo that was then cancelled, was loading it after the backup began.
     #[error(
-        "table {name} was restored after this backup was taken, so the backup lacks the restored data; use a later \
-         backup"
+        "table {name} was restored after this backup was taken, or an undo into it was cancelled, so the backup lacks \
+         the loaded data; use a later backup"
     )]
     RestoredLater {
         /// The table's name, or its ID if the metadata lacks it.
