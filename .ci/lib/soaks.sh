@@ -12,13 +12,13 @@ world-month     | --test world random_histories             | days=30 seeds=2 fi
 world-real      | tests/python/other_s3.py                  | real=true seeds=20 first=1 threads=2 seed= on=CqlDriver,Backups off= trace= keep=
                 | the same histories in real time, with TLS, roles, a CQL driver and moto as the S3 server | seeds=4
 simulation      | --test simulation seeds                   | seeds=10000 first=1 seconds= threads= seed= trace=80 all= backdated= regions= profile=soak
-                | simulated clusters, until the seeds or the seconds run out | first=1001 seeds=500 profile=dev
+                | simulated clusters, until the seeds or the seconds run out | first=1001 seeds=150 profile=dev
 moves           | --test simulation changing_ring           | seeds=10000 first=1 seconds= threads= seed= trace=80 all= regions= profile=soak
-                | the same with plans, aborts and replacements of dead nodes | first=1001 seeds=200 profile=dev
+                | the same with plans, aborts and replacements of dead nodes | first=1001 seeds=100 profile=dev
 conditional     | --test simulation conditional_writes      | seeds=2500 first=1 seconds= threads= seed= trace=80 all= profile=soak
-                | the same with conditional writes and logged batches; eight histories per seed must be linearizable | first=1001 seeds=100 profile=dev
+                | the same with conditional writes and logged batches; eight histories per seed must be linearizable | first=1001 seeds=80 profile=dev
 restores        | --test simulation backups_and_restores    | seeds=2000 first=1 seconds= threads= seed= trace=80 all= profile=soak
-                | the same with backups, which are restored into clusters of other shapes | first=1001 seeds=100 profile=dev
+                | the same with backups, which are restored into clusters of other shapes | first=1001 seeds=80 profile=dev
 divergence      | --test simulation random_damage           | seeds=2000 first=1 seed= profile=soak
                 | audits of replicas that silently lose writes | first=1001 seeds=200 profile=dev
 model           | --test model                              | steps=1000000 first=1 seed= profile=soak
