@@ -223,8 +223,8 @@ impl Shape {
         SETTLING_US
             * if self.awaits_purge && self.settling.closed_behind_us == USUAL.closed_behind_us {
                 // With proposals, each rise of the purge watermark waits for a later stable watermark. It then lags by
-                // up to seven minutes.
-                6
+                // over seven minutes, and must pass the proposals by their lateness of two.
+                10
             } else if self.awaits_purge {
                 4
             } else if self.is_backdating {
