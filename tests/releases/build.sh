@@ -8,14 +8,18 @@ commit=$1
 mkdir -p "$2"
 binaries=$(realpath "$2")
 [ ! -x "$binaries/trefoild" ] || [ ! -x "$binaries/trefoil" ] || exit 0
-work=$binaries/build
+
+# All releases share a build directory, because they share most dependencies. Their own crates have the same hashes
+# there, so the sources get the current time, which makes cargo compile them again.
+root=$(realpath "$(dirname "$0")/../..")
+work=$root/target/ci/release-build
+rm -rf "$work/source"
 mkdir -p "$work/source"
-git -C "$(dirname "$0")/../.." archive "$commit" | tar --extract --directory "$work/source"
+git -C "$root" archive "$commit" | tar --extract --touch --directory "$work/source"
 (
     cd "$work/source"
     export CARGO_TARGET_DIR=$work/target CARGO_BUILD_BUILD_DIR=$work/target CARGO_INCREMENTAL=0
     export CARGO_PROFILE_DEV_OPT_LEVEL=0 CARGO_PROFILE_DEV_DEBUG=false
     cargo build --locked --package trefoil-server --package trefoil-client --bins
 )
-mv "$work/target/debug/trefoild" "$work/target/debug/trefoil" "$binaries"
-rm -r "$work"
+cp "$work/target/debug/trefoild" "$work/target/debug/trefoil" "$binaries"
