@@ -6,14 +6,21 @@ usage_error() {
     exit 2
 }
 
-# begin NAME: starts a run, whose summary is also written to target/ci/times/NAME.txt.
+# begin NAME: starts a run. Runs can overlap, so each has its own summary, and copies it to target/ci/times/NAME.txt.
 begin() {
     scratch=$(mktemp -d)
     background=
     mkdir -p "$scratch/failed" target/ci/times
-    summary=$PWD/target/ci/times/$1.txt
+    summary=$scratch/summary
+    kept_summary=$PWD/target/ci/times/$1.txt
     printf '%-7s %7s %7s  %s\n' result wall CPU step >"$summary"
-    trap '[ -z "$background" ] || kill -- "-$background" 2>/dev/null || true; rm -rf "$scratch"' EXIT
+    trap clean_up EXIT
+}
+
+clean_up() {
+    [ -z "$background" ] || kill -- "-$background" 2>/dev/null || true
+    cp "$summary" "$kept_summary" || true
+    rm -rf "$scratch"
 }
 
 # step NAME COMMAND...: runs the command without cargo's line per crate, and records its result. A failure does not end

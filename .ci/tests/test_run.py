@@ -46,6 +46,12 @@ def test_a_failed_row_is_remembered_and_blocks_no_other(nightly):
     assert re.search(rb"\na +FAILED", subprocess.check_output([".ci/run", "nightly", "--status"]))
 
 
+def test_overlapping_runs_keep_their_own_results(nightly):
+    for own, other, status in [("false", "true", 1), ("true", "false", 0)]:
+        row = f"step $1 {own}; ROW='step b {other}' .ci/run nightly b >/dev/null || true"
+        assert nightly("a", row=row) == ("a", status)
+
+
 def test_a_row_that_does_not_fit_the_budget_begins_the_next_run(nightly, tmp_path):
     (records := tmp_path / "cache/nightly").mkdir(parents=True)
     for name, record in {"a": "30 9000", "b": "20 5", "c": "10 5"}.items():
