@@ -6,9 +6,8 @@
     tests/simulation/plants.py seeds=3000 28    with more seeds
     tests/simulation/plants.py part=2/4         the second of every four faults
 
-For faults in conditional writes, the scripted scenarios that fail are listed in brackets. Where 300 seeds do not find
-a fault, the brackets name the suite and the test that guards against it; this script does not run those.
-The exit code is 1 if any other fault is not found.
+For faults in conditional writes, the scripted scenarios that fail are listed in brackets.
+The exit code is 1 if a fault is not found.
 
 The copy is made in target/plants and built once. Every fault is in it, and the environment variable PLANT says which one is
 awake; with none the seeds must pass. A line that is not where a fault is to be planted stops the script: it has to follow the code.
@@ -256,19 +255,10 @@ PLANTS = [
         "src/metadata/purging/purge_rule.rs",
         "pending: Some(_), .. }) => Stamp(i64::MAX),",
         "pending: Some(_), .. }) => Stamp(if crate::planted(200) { 0 } else { i64::MAX }),")]),
-    (201, "a raised lateness reaches below what may be purged"
-          " [unit: a_raised_lateness_reaches_no_further_back_than_what_may_be_purged]", [(
-        "src/metadata/purging/purge_rule.rs",
-        "lateness_s.min(u32::try_from(above_floor_s).unwrap_or(u32::MAX))",
-        "lateness_s.min(u32::try_from(above_floor_s).ok().filter(|_| !crate::planted(201)).unwrap_or(u32::MAX))")]),
     (202, "a raised lateness is used before the nodes have confirmed it", [(
         "src/metadata/purging/purge_rule.rs",
         "|pending| pending.lowest_s)",
         "|pending| if crate::planted(202) { table.options.lateness_s } else { pending.lowest_s })")]),
-    (203, "one confirmation is enough [unit: purging_resumes_once_every_node_has_confirmed_the_last_change]", [(
-        "src/metadata/purging/purge_rule.rs",
-        "            if pending.awaited.is_empty() {",
-        "            if pending.awaited.is_empty() || crate::planted(203) {")]),
     (204, "the exact check of a tombstone ignores data in the same row", [(
         "src/store/compaction/purge_check.rs",
         "Scope::Row(row) => self",
@@ -372,11 +362,6 @@ PLANTS = [
         "src/store/replication/missed.rs",
         "(file.meta.stamps.1 > watermark)",
         "(if crate::planted(75) { file.meta.stamps.0 } else { file.meta.stamps.1 } > watermark)")]),
-    (76, "a fill skips the rows with timestamps up to three seconds above the watermark"
-         " [streaming: bytes_follow_what_was_missed_and_old_files_are_not_read]", [(
-        "src/repair/stream/fill_source.rs",
-        "floor_us: floor.0,",
-        "floor_us: if crate::planted(76) { floor.0.max(watermark.0 + 3_000_000) } else { floor.0 },")]),
     (80, "an audit copies old data from a minority", [(
         "src/repair/audit/cases.rs",
         "let is_attested = 2",
@@ -738,8 +723,6 @@ SHARING_PLANTS = range(240, 250)
 INDEX_PLANTS = range(280, 290)
 # The faults in the drained watermark.
 DRAIN_PLANTS = range(250, 260)
-# Seeds need not find these. Their descriptions name the test that does.
-GUARDED_ELSEWHERE = {76, 201, 203}
 
 
 def copy_tree():
@@ -816,7 +799,7 @@ def main():
     plant()
     binary = build()
 
-    missed = [number for number, what, _ in chosen if not run(binary, number, what) and number not in GUARDED_ELSEWHERE]
+    missed = [number for number, what, _ in chosen if not run(binary, number, what)]
     if 0 in wanted:
         run(binary, 0, "nothing")
     if missed:
