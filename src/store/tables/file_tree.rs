@@ -18,6 +18,9 @@ use super::view::LiveFile;
 use crate::model::{Direction, Slice, Timestamp, Token};
 use crate::store::steps;
 
+/// The room that a search reserves at its first match. It holds about two candidates for each level that it descends.
+const CANDIDATES: usize = 32;
+
 #[derive(Clone, Default)]
 pub(in crate::store) struct FileTree(Option<Arc<Node>>);
 
@@ -234,6 +237,9 @@ impl<'a> Search<'a> {
         let candidate = Candidate { node, is_file, order: self.order };
         let bounds = candidate.bounds();
         if bounds.newest >= self.since && bounds.matches(&self.query) {
+            if self.candidates.capacity() == 0 {
+                self.candidates.reserve_exact(CANDIDATES);
+            }
             self.candidates.push(candidate);
         }
     }
