@@ -28,7 +28,7 @@ excuses! {
     TableChanging,
     /// Its coordinator was faulty.
     Coordinator,
-    /// Too few healthy replicas were left for its level.
+    /// Too few healthy replicas were left for its level, or too few voters for a backdated write.
     NoQuorum,
     /// A fault had just begun, and may not have been detected.
     Detection,

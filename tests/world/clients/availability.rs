@@ -11,7 +11,7 @@ use crate::excuses::{Excuse, Fit};
 use crate::ledger::{Effect, Ledger, Presence};
 use crate::shape::Factors;
 use crate::swarm::Switch;
-use crate::tables::keyspace_of;
+use crate::tables::{Table, keyspace_of};
 use crate::trace::{elapsed, unix_us};
 
 /// The cluster has this long to adapt to the start or the end of a fault.
@@ -83,7 +83,8 @@ impl Failed<'_> {
 
     fn no_quorum(&self) -> Fit {
         let health = self.health(ADAPTATION);
-        Excuse::NoQuorum.holds_if(!self.has_replicas(&health)).near_if(health.has_faults())
+        let lacks_voters = self.is_backdated() && self.health(METADATA_CATCH_UP).may_lack_voters();
+        Excuse::NoQuorum.holds_if(!self.has_replicas(&health) || lacks_voters).near_if(health.has_faults())
     }
 
     fn undetected_fault(&self) -> Fit {
@@ -123,6 +124,14 @@ impl Failed<'_> {
     fn late_write(&self) -> Fit {
         let can_be_late = !self.call.is_read() && self.call.has_own_timestamp();
         Excuse::LateWrite.holds_if(can_be_late && self.health(ADAPTATION).has_faults()).near_if(can_be_late)
+    }
+
+    /// Such a write needs the metadata log, to begin or extend the suspension of purging.
+    fn is_backdated(&self) -> bool {
+        let is_written = |table: &Table| self.tables.contains(&table.name.as_str());
+        self.call.has_own_timestamp()
+            && !self.call.is_read()
+            && self.ledger.tables().iter().any(|table| is_written(table) && table.timestamps.are_old())
     }
 
     fn had_moves(&self, before: Duration) -> bool {

@@ -142,6 +142,11 @@ impl Health {
         self.is_faulty(node) || self.is_wan_cut || self.far_ends.iter().any(|place| place.host == node.place.host)
     }
 
+    /// Whether the metadata log may have lacked a majority. Its three or five voters survive one faulty node.
+    pub fn may_lack_voters(&self) -> bool {
+        self.is_down || self.is_wan_cut || self.faulty.iter().any(|place| place.host != self.faulty[0].host)
+    }
+
     /// How many of a vnode's `factor` replicas in `region` are sure to be healthy. Each is in another zone.
     pub fn replicas(&self, region: &str, factor: usize) -> usize {
         let zones: BTreeSet<&str> = self.faulty.iter().filter(|it| it.region == region).map(|it| &*it.zone).collect();

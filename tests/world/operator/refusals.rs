@@ -30,6 +30,8 @@ pub enum Refusal {
     ArchiveLags,
     Loading,
     PlanRuns,
+    /// A load would abort moves whose only old replica is faulty.
+    LastCopies,
     /// The node that made the plan had missed a change of the table.
     StalePlan,
     OpenWrites,
@@ -72,6 +74,7 @@ const PHRASES: &[(Refusal, &str)] = &[
     (Refusal::Loading, "a restore is running"),
     (Refusal::Loading, "a restore ended while it was taken"),
     (Refusal::PlanRuns, "a plan is running"),
+    (Refusal::LastCopies, "start the old replica"),
     (Refusal::StalePlan, "after the plan was made"),
     (Refusal::StalePlan, "it changed while the rewind was planned"),
     (Refusal::NodesAbsent, "could go on acknowledging writes"),
@@ -168,6 +171,10 @@ fn passes(operator: &Operator, reply: &Reply, refusal: Refusal) -> bool {
             Excuse::Loading.holds_if(had(Switch::Restore) || (was_delayed && ever_loaded)).near_if(ever_loaded)
         }
         Refusal::PlanRuns => Excuse::PlanRuns.holds_if(had(Switch::Moves)).near_if(operator.ever_had(&[Switch::Moves])),
+        Refusal::LastCopies => {
+            let had_faults = incidents.health_since(reply.began.saturating_sub(RECONNECTION)).has_faults();
+            Excuse::PlanRuns.holds_if(had(Switch::Moves) && had_faults)
+        }
         Refusal::StalePlan | Refusal::NodesAbsent => interruption(operator, reply),
         Refusal::OpenWrites => Excuse::Interrupted
             .holds_if(operator.had_faults_since(reply.began.saturating_sub(Duration::from_secs(120)))),
