@@ -5,8 +5,8 @@
 #      | description | keys that shorten it for the nightly run, or - if it only measures or repeats a test
 # Tests read the keys through tests/soak/mod.rs.
 SOAKS='
-world           | --test world random_histories             | seconds=7200 seeds= first=1 threads=2 seed= only= on= off= meet= all= shrink= reach= trace= keep= real= binaries= profile=soak
-                | the whole product on virtual time; tests/world/runner/options.rs explains the keys | seconds=1800 reach=true
+world           | --test world random_histories             | seconds=7200 seeds= first=1 threads=2 seed= only= on= off= meet= all= shrink= steer= reach= trace= keep= real= binaries= profile=soak
+                | the whole product on virtual time; tests/world/runner/options.rs explains the keys | seconds=1800 steer=true
 world-month     | --test world random_histories             | days=30 seeds=2 first=1 threads=2 seed= only= on= off= shrink= trace= keep= binaries= profile=soak
                 | the world through so many days of resizes and deaths, with no command but the target | seeds=1
 world-real      | tests/python/other_s3.py                  | real=true seeds=20 first=1 threads=2 seed= on=CqlDriver,Backups off= trace= keep=

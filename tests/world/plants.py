@@ -291,7 +291,7 @@ FOCUS = {
     24: "only=Backups,Truncate,Undo,Interruptions",
     25: "only=Backups,TwoRegions,Factors,Outage",
     26: "only=Backups,Revert,Deletes",
-    27: "only=Backups,Revert",
+    27: "only=Backups,Revert first=19",
     28: "only=Deletes,Compaction",
     29: "only=Counters,HiddenRollback meet=HiddenRollback",
     30: "only=SilentDamage meet=SilentDamage",

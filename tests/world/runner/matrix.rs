@@ -67,9 +67,10 @@ impl Matrix {
         possible_pairs().filter(|pair| !self.0.contains_key(pair)).collect()
     }
 
-    /// Asks a seed for some of the missing pairs, and switches on what these need.
-    pub fn steer(&self, swarm: &mut Swarm) {
+    /// Asks a seed for some of the missing pairs, other than those of `avoided`, and switches on what these need.
+    pub fn steer(&self, swarm: &mut Swarm, avoided: Option<Switch>) {
         let mut missing = self.missing();
+        missing.retain(|&(one, other)| avoided != Some(one) && avoided != Some(other));
         if missing.is_empty() {
             return;
         }
@@ -123,6 +124,9 @@ fn a_possible_pair_that_never_met_is_missing_and_wanted() {
     assert_eq!(matrix.missing(), [absent]);
 
     let mut swarm = Swarm { on: "Views".parse().unwrap(), ..Swarm::draw(1) };
-    matrix.steer(&mut swarm);
+    matrix.steer(&mut swarm, Some(Switch::Undo));
+    assert_eq!(swarm.on.0, [Switch::Views].into());
+
+    matrix.steer(&mut swarm, None);
     assert_eq!(swarm.to_string(), "seed=1 only=TwoRegions,Backups,Views,Truncate,Undo,CutRegion meet=Undo+CutRegion");
 }

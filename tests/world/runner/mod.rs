@@ -18,7 +18,7 @@ pub use self::child::run_as_child;
 use self::matrix::Matrix;
 use self::options::Options;
 use crate::excuses::Tally;
-use crate::swarm::{Pairs, Swarm};
+use crate::swarm::{Pairs, Swarm, Switch};
 
 /// No seed starts after so many failures, each of which keeps its files.
 const FAILURES_MAX: usize = 20;
@@ -94,8 +94,10 @@ pub fn run_seeds() {
 fn run_seed(seed: u64, cpu: usize, options: &Options, launcher: &Launcher, results: &Mutex<Results>) {
     let began = Instant::now();
     let mut swarm = options.swarm(seed);
-    if options.requires_reach && seed.is_multiple_of(2) {
-        results.lock().matrix.steer(&mut swarm);
+    if options.steers && seed.is_multiple_of(2) {
+        // Such a history takes as long as five others.
+        let avoided = (!options.requires_reach).then_some(Switch::ManyNodes);
+        results.lock().matrix.steer(&mut swarm, avoided);
     }
     let outcome = launcher.run(&swarm, cpu);
 

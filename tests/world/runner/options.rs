@@ -22,7 +22,7 @@ pub struct Options {
     only: Option<Switches>,
     /// `on`: these are on as well.
     on: Switches,
-    /// `off`: these are off, unless `reach` needs them.
+    /// `off`: these are off, unless a steered seed needs them.
     off: Switches,
     /// `meet`: faults and commands are timed so that these pairs meet.
     meet: Pairs,
@@ -40,7 +40,9 @@ pub struct Options {
     pub prints_trace: bool,
     /// `shrink=true`: look for the fewest switches with which the first failure remains.
     pub shrinks: bool,
-    /// `reach=true`: every second seed is steered to pairs that have not met, and the run fails if any never do.
+    /// `steer=true`: every second seed is steered to pairs that have not met, except those that need many nodes.
+    pub steers: bool,
+    /// `reach=true`: the same for all pairs, and the run fails if any never meet.
     pub requires_reach: bool,
 }
 
@@ -67,6 +69,7 @@ impl Options {
             keeps_files: soak::is_set("keep"),
             prints_trace: soak::is_set("trace"),
             shrinks: soak::is_set("shrink"),
+            steers: soak::is_set("steer") || soak::is_set("reach"),
             requires_reach: soak::is_set("reach"),
         };
 
