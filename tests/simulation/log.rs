@@ -2,7 +2,7 @@
 //! that before the acknowledgement, insert, acknowledge. Between append and insert time passes, and power may go.
 
 use trefoil::Error;
-use trefoil::codec::CheckedRecord;
+use trefoil::codec::{CheckedRecord, RecordKind};
 use trefoil::commitlog::Position;
 use trefoil::coordinator::FailureReason;
 use trefoil::model::Durability;
@@ -138,7 +138,20 @@ impl Node {
             sim.note(|| format!("n{} does not log {ticket:?}: {result:?}", self.at));
             self.done(sim, ticket, result.map_err(|(reason, _)| reason));
         }
+        jobs.iter().for_each(|job| self.check_not_stale(sim, &job.record));
         jobs
+    }
+
+    /// Data without a mutation ID must not predate tombstones that this store may have purged. Reads would rarely show
+    /// the row that it brings back, because clients soon overwrite it.
+    fn check_not_stale(&mut self, sim: &mut Sim, record: &CheckedRecord) {
+        let RecordKind::Nameless { known_through, .. } = record.kind() else { return };
+        let slice = (record.keyspace(), sim.shape.schema.bits.vnode(record.token()));
+        let purged = self.running().store.saved_purged_through().get(&slice).copied().unwrap_or_default();
+
+        if known_through < purged {
+            sim.fail(format!("n{} logs data of {slice:?} from {known_through:?}, and purges by {purged:?}", self.at));
+        }
     }
 
     pub fn on_synced(&mut self, sim: &mut Sim) {

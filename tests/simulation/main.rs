@@ -37,6 +37,7 @@
 //! - No HLC timestamp or mutation ID is issued twice.
 //! - A reported received set shrinks only if its replica lost data, and is backed by the log after a power loss.
 //! - A mutation below a reconciled watermark is on all replicas or on none, and never arrives later.
+//! - No replica logs a repair that was read before deletions which it may have purged.
 //! - A minute after the last fault, replicas are equal and know it, and no request, log record or hint is pending.
 //!
 //! A failing seed is run again with its trace, and the failure prints the command that replays it.
