@@ -723,6 +723,9 @@ SHARING_PLANTS = range(240, 250)
 INDEX_PLANTS = range(280, 290)
 # The faults in the drained watermark.
 DRAIN_PLANTS = range(250, 260)
+# The search for a rare fault starts at a seed that finds it. If the histories change, it goes on from there.
+FIRST_SEED = {11: 36, 12: 37, 22: 262, 25: 151, 48: 211, 54: 75, 62: 30, 65: 122, 66: 47, 120: 42, 135: 42, 136: 51,
+              137: 48, 200: 207, 202: 207, 240: 48}
 
 
 def copy_tree():
@@ -760,26 +763,29 @@ def build():
 
 def run(binary, number, what):
     begun = time.monotonic()
-    soak = "\n".join(["seeds=300", *(pair for pair in sys.argv[1:] if "=" in pair and not pair.startswith("part="))])
+    given = [pair for pair in sys.argv[1:] if "=" in pair and not pair.startswith("part=")]
+    soak = "\n".join(["seeds=300", f"first={FIRST_SEED.get(number, 1)}", *given])
     env = {**os.environ, "TREFOIL_SOAK": soak, "PLANT": str(number), "RUST_BACKTRACE": "0"}
     suites = [(AUDIT_PLANTS, "divergence::"), (JOB_PLANTS, "repair_job::"), (MOVE_PLANTS, "changing_ring"),
               (SERIAL_PLANTS, "conditional_writes"), (BACKUP_PLANTS, "backups_and_restores"),
               (SHARING_PLANTS, "from_one_zone"), (INDEX_PLANTS, "search::builds::"), (DRAIN_PLANTS, "to_drained_times")]
     tests = next((name for numbers, name in suites if number in numbers), "seeds")
     told = subprocess.run([binary, tests, "--nocapture"], env=env, cwd=COPY, capture_output=True, text=True, errors="replace")
+    results = [told]
     if number in SERIAL_PLANTS:
         scripted = subprocess.run([binary, "serial::"], env=env, cwd=COPY, capture_output=True, text=True, errors="replace")
         what += "".join(f" [{name}]" for name in re.findall(r"^test \S+::(\w+) ... FAILED", scripted.stdout, re.MULTILINE))
+        results.append(scripted)
     seed = re.search(r"soak \w+ seed=(\d+)", told.stderr + told.stdout)
     why = re.search(r"panicked at .*\n(.*)", told.stderr)
     found = f"seed {seed[1]}" if seed else "not found" if told.returncode == 0 else "ended otherwise"
-    if number in INDEX_PLANTS and "test result: FAILED" in told.stdout:
-        found = "scripted"
+    if not seed and any("test result: FAILED" in result.stdout for result in results):
+        found = "a test"
     print(f"{number:>3}  {found:>12}  {time.monotonic() - begun:5.0f} s  {what}: {why[1][:160] if why else ''}", flush=True)
 
     # A failure counts only if the same test passes without the fault.
     control = {**env, "PLANT": "0", "TREFOIL_SOAK": soak + (f"\nseed={seed[1]}" if seed else "")}
-    for result in [told, scripted] if number in SERIAL_PLANTS else [told]:
+    for result in results:
         if seed or "test result: FAILED" in result.stdout:
             if subprocess.run(result.args, env=control, cwd=COPY, capture_output=True).returncode == 0:
                 return True

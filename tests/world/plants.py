@@ -7,6 +7,7 @@
 
 By default a seed has only the switches that its fault needs; requests, commands, faults and their times are random.
 Fault 7, that open proposals do not hold back purging, shows only within replicas: it is 158 in simulation/plants.py.
+Fault 33, that a restore omits borrowed SSTables, is 244 there.
 
 All faults are built into one copy of the tree, in target/plants, and the variable PLANT selects one. A seed counts only
 if it passes without the fault. For a fault of BESIDE_EXCUSES, the failure must also name that excuse as a near miss.
@@ -210,9 +211,6 @@ PLANTS = [
           ("src/repair/audit/changes.rs", "page.add(Key::whole(unit), Slices::all());", "if !PLANTED { @ }")),
     fault(32, "a clone writes into its original's archive",
           ("server/src/jobs/backup/admission/evidence.rs", "let is_admitted = self.is_restart", "@ || PLANTED")),
-    fault(33, "a restore omits the SSTables that new replicas have borrowed from a former one",
-          ("src/restore/borrowed.rs", "copies.iter().map(source)",
-           "@.filter(|node| !PLANTED || self.state.ring().owns(*node, slice.1))")),
     fault(34, "a node calls itself removable as soon as a plan begins to empty it",
           ("server/src/serve.rs", ".sizing().parked().contains(&shared.identity.node)",
            """@ || (PLANTED && shared.cluster.load().ring().node(shared.identity.node)
@@ -297,7 +295,6 @@ FOCUS = {
     30: "only=SilentDamage meet=SilentDamage",
     31: "only=SilentDamage meet=SilentDamage",
     32: "only=Backups,Clones meet=Clones",
-    33: "only=Backups,Moves,Restore,ClusterLoss",
     34: "only=Deletes days=1",
     35: "only=Truncate",
     36: "only=Kill",
