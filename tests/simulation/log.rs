@@ -82,6 +82,13 @@ impl Node {
         self.wake_log(sim, 50);
     }
 
+    /// Fails every write that waits for the log thread.
+    pub fn refuse_queued(&mut self, sim: &mut Sim, reason: FailureReason) {
+        for job in std::mem::take(&mut self.running().log.queue) {
+            self.done(sim, job.ticket, Err(reason));
+        }
+    }
+
     fn wake_log(&mut self, sim: &mut Sim, delay_us: u64) {
         if !std::mem::replace(&mut self.running().log.is_awake, true) {
             let delay = sim.delay(delay_us, delay_us * 4);

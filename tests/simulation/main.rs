@@ -86,6 +86,7 @@ mod hints;
 mod history;
 mod host;
 mod increments;
+mod late_records;
 #[path = "../linearizability/mod.rs"]
 mod linearizability;
 mod log;

@@ -7,6 +7,7 @@
     tests/simulation/plants.py part=2/4         the second of every four faults
 
 For faults in conditional writes, the scripted scenarios that fail are listed in brackets.
+A few faults are too rare for the seeds; DIRECTED names the test that finds each.
 The exit code is 1 if a fault is not found.
 
 The copy is made in target/plants and built once. Every fault is in it, and the environment variable PLANT says which one is
@@ -726,6 +727,16 @@ DRAIN_PLANTS = range(250, 260)
 # The search for a rare fault starts at a seed that finds it. If the histories change, it goes on from there.
 FIRST_SEED = {11: 36, 12: 37, 22: 262, 25: 151, 48: 211, 54: 75, 62: 30, 65: 122, 66: 47, 120: 42, 135: 42, 136: 51,
               137: 48, 200: 207, 202: 207, 240: 48}
+# The faults that too few seeds find: the test program and the test that finds each.
+DIRECTED = {
+    32: ("trefoil", "what_may_be_lost_where_it_is_is_made_durable_before_it_is_written_back"),
+    38: ("simulation", "a_refused_write_gets_a_new_id_only_within_the_lateness"),
+    39: ("simulation", "the_log_refuses_a_record_that_was_closed_while_it_waited"),
+    75: ("trefoil", "a_fill_includes_a_file_in_which_compaction_has_mixed_missed_rows_with_older_ones"),
+    179: ("trefoil", "a_cursor_stops_for_good_at_a_gap"),
+    206: ("simulation", "a_backdated_record_of_a_bounded_table_is_not_fetched_before_its_suspension_is_known"),
+    243: ("trefoil", "writes_that_the_supplier_missed_are_restored_although_it_died_during_the_backup"),
+}
 
 
 def copy_tree():
@@ -752,16 +763,17 @@ def plant(tree=COPY, plants=PLANTS):
 
 
 def build():
-    command = ["cargo", "test", "-p", "trefoil", "--locked", "--test", "simulation", "--no-run"]
+    """Returns the test programs by name: the simulation, and the unit tests as `trefoil`."""
+    command = ["cargo", "test", "-p", "trefoil", "--locked", "--lib", "--test", "simulation", "--no-run"]
     told = subprocess.run(command, cwd=COPY, env={**os.environ, "CARGO_TARGET_DIR": str(TARGET)},
                           stderr=subprocess.PIPE, text=True)
-    built = re.search(r"\((.*/out/simulation-[0-9a-f]+)\)", told.stderr)
-    if told.returncode != 0 or not built:
+    built = re.findall(r"\((.*/out/(simulation|trefoil)-[0-9a-f]+)\)", told.stderr)
+    if told.returncode != 0 or len(built) != 2:
         sys.exit(told.stderr)
-    return TARGET.parent / built[1] if not built[1].startswith("/") else Path(built[1])
+    return {name: TARGET.parent / path for path, name in built}
 
 
-def run(binary, number, what):
+def run(programs, number, what):
     begun = time.monotonic()
     given = [pair for pair in sys.argv[1:] if "=" in pair and not pair.startswith("part=")]
     soak = "\n".join(["seeds=300", f"first={FIRST_SEED.get(number, 1)}", *given])
@@ -770,6 +782,8 @@ def run(binary, number, what):
               (SERIAL_PLANTS, "conditional_writes"), (BACKUP_PLANTS, "backups_and_restores"),
               (SHARING_PLANTS, "from_one_zone"), (INDEX_PLANTS, "search::builds::"), (DRAIN_PLANTS, "to_drained_times")]
     tests = next((name for numbers, name in suites if number in numbers), "seeds")
+    program, tests = DIRECTED.get(number, ("simulation", tests))
+    binary = programs[program]
     told = subprocess.run([binary, tests, "--nocapture"], env=env, cwd=COPY, capture_output=True, text=True, errors="replace")
     results = [told]
     if number in SERIAL_PLANTS:
@@ -803,11 +817,11 @@ def main():
 
     copy_tree()
     plant()
-    binary = build()
+    programs = build()
 
-    missed = [number for number, what, _ in chosen if not run(binary, number, what)]
+    missed = [number for number, what, _ in chosen if not run(programs, number, what)]
     if 0 in wanted:
-        run(binary, 0, "nothing")
+        run(programs, 0, "nothing")
     if missed:
         sys.exit(f"these faults were not found: {missed}")
 

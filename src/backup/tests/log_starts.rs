@@ -16,6 +16,18 @@ fn a_log_that_may_have_lost_its_start_is_no_part_of_the_empty_backup() {
 }
 
 #[test]
+fn a_cursor_stops_for_good_at_a_gap() {
+    let mut cursor = LogCursor { next: Some(1), from: None, closed: Stamp(0) };
+    cursor.advance(&head(1, 0, 100, 10));
+    cursor.advance(&head(2, 100, 200, 20));
+    assert_eq!((cursor.next, cursor.closed), (Some(3), Stamp(20)));
+
+    cursor.advance(&head(3, 250, 300, 30));
+    cursor.advance(&head(4, 300, 400, 40));
+    assert_eq!((cursor.next, cursor.closed), (None, Stamp(20)));
+}
+
+#[test]
 fn a_backup_that_began_before_a_gap_covers_it_only_with_the_chunk_after_it() {
     let is_covered =
         |found_us, chunk, node| LogGap { found_at: Stamp(found_us), chunk }.is_covered_by(&manifest(), NodeId(node));

@@ -10,7 +10,7 @@ use super::{KEYSPACE, Node, OTHER, identity, options, spec};
 use crate::codec::{CheckedRecord, Record, RecordKind};
 use crate::commitlog::Since;
 use crate::model::naive::{TABLE, rows, value};
-use crate::model::{KeyspaceId, Mutation, MutationName, NodeId, Stamp, Vnode};
+use crate::model::{KeyspaceId, Mutation, MutationName, NodeId, Stamp, Timestamp, Vnode};
 use crate::received::told::{Floors, Reconciled};
 use crate::received::{ReceivedSet, ReceivedSets, Slice};
 use crate::store::{Store, StoreOptions};
@@ -346,4 +346,19 @@ fn nothing_is_known_of_a_keyspace_once_the_data_of_its_last_table_is_gone() {
     let node = node.checked();
     node.store.forget_keyspaces(|_| true).unwrap();
     is_forgotten(&node);
+}
+
+#[test]
+fn a_fill_includes_a_file_in_which_compaction_has_mixed_missed_rows_with_older_ones() {
+    let mut node = keeping(0);
+    for (row, timestamp) in [(1, 10), (2, 20)] {
+        node.write(&rows(1, [(row, value("v", timestamp))]));
+        node.flush();
+    }
+    let floors = |watermark| node.store.stream_sender().missed_floors(slice_of(&node), watermark, Stamp(0)).unwrap();
+    assert_eq!(floors(Stamp(1)), BTreeMap::from([(TABLE, Timestamp(20))]));
+
+    node.compact();
+    assert_eq!(floors(Stamp(1)), BTreeMap::from([(TABLE, Timestamp(10))]));
+    assert_eq!(floors(Stamp(2)), BTreeMap::new());
 }
