@@ -20,7 +20,7 @@ pub trait Reconcile: Sized {
 #[doc(hidden)]
 pub type TakeRow<'a> = dyn FnMut(&[u8], &[u8]) -> Result<bool> + 'a;
 
-/// A source of fragments with the invariants of [`super::fragment`].
+/// A source of fragments with the invariants of [`crate::model::fragment`].
 ///
 /// After `Err` or `Ok(None)` it yields nothing more; an error is never swallowed (tests `b112_*`).
 pub trait Stream<R> {
