@@ -155,9 +155,13 @@ impl Injector {
 }
 
 impl Calm {
-    pub(super) async fn begin(activity: &watch::Sender<Activity>, own_turns: u32) -> Calm {
+    pub(super) fn new(activity: &watch::Sender<Activity>) -> Calm {
         activity.send_modify(|activity| activity.calms += 1);
-        let calm = Calm(activity.clone());
+        Calm(activity.clone())
+    }
+
+    pub(super) async fn begin(activity: &watch::Sender<Activity>, own_turns: u32) -> Calm {
+        let calm = Calm::new(activity);
         activity.subscribe().wait_for(|activity| activity.turns == own_turns).await.unwrap();
         calm
     }

@@ -46,6 +46,11 @@ impl Faults {
         Calm::begin(&self.0, 0).await
     }
 
+    /// Like [`Faults::calm`], but does not wait for the faults to end.
+    pub fn begin_calm(&self) -> Calm {
+        Calm::new(&self.0)
+    }
+
     /// Call it once a lost cluster is restored. Removes the silent damage that the restore has brought back.
     pub async fn after_restore(&self, cluster: &Cluster) {
         if cluster.setup.swarm.is_on(Switch::SilentDamage) {

@@ -17,6 +17,7 @@ mod maintenance;
 mod month;
 mod omissions;
 mod outage;
+mod patience;
 mod platform;
 mod refusals;
 mod replication;

@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde_json::Value as Json;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use super::catalog::Locked;
 use super::change::{self, BURST, Pending};
+use super::patience::Patience;
 use super::restore::MARGIN_US;
 use super::{Operator, refusals, terminal};
 use crate::clients;
@@ -103,7 +104,7 @@ async fn carry_out(operator: &Operator<'_>, table: &Table, mut revert: Revert, o
         operator.pause_ms(1_000..2_000).await;
     }
 
-    let deadline = Instant::now() + PATIENCE;
+    let mut patience = Patience::new(operator.faults);
     loop {
         let pending = Pending::begin(operator, &effects(&revert)).await;
         let reply = terminal::run(operator, &command).await;
@@ -122,7 +123,7 @@ async fn carry_out(operator: &Operator<'_>, table: &Table, mut revert: Revert, o
             return false;
         }
 
-        assert!(Instant::now() < deadline, "`{command}` still fails after {PATIENCE:?}: {:?}", reply.error);
+        assert!(patience.allows_retry(), "`{command}` still fails after {PATIENCE:?}: {:?}", reply.error);
         change::prepare_retry(operator, refusals::judge(operator, &reply)).await;
     }
 }

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use tokio::time::Instant;
 use trefoil::metadata::Level;
 
 use super::Operator;
 use super::catalog::{Locked, Mark};
 use super::change::{self, BURST, Change, Done, Pending};
 use super::inquiry::Evidence;
+use super::patience::Patience;
 use super::refusals;
 use super::restore::{self, Target};
 use super::terminal::{self, items};
@@ -81,7 +81,7 @@ async fn rewind_keys(
         excuses.push("use `trefoil rewind table`");
     }
 
-    let deadline = Instant::now() + PATIENCE;
+    let mut patience = Patience::new(operator.faults);
     loop {
         let pending = Pending::begin(operator, &effects(keys.clone())).await;
         let reply = terminal::run(operator, &command).await;
@@ -110,7 +110,7 @@ async fn rewind_keys(
             return None;
         }
 
-        assert!(Instant::now() < deadline, "`{command}` still fails after {PATIENCE:?}: {:?}", reply.error);
+        assert!(patience.allows_retry(), "`{command}` still fails after {PATIENCE:?}: {:?}", reply.error);
         change::prepare_retry(operator, refusals::judge(operator, &reply)).await;
     }
 }

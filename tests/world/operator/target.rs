@@ -8,6 +8,7 @@ use trefoil::metadata::Level;
 use trefoil_proto::v1::Membership;
 
 use super::deaths::{Death, Victim};
+use super::patience::Patience;
 use super::platform::{self, KEEP_PARKED};
 use super::terminal::{self, items};
 use super::{Operator, maintenance, ring};
@@ -201,14 +202,14 @@ impl Watch<'_> {
 
     /// Unlike [`crate::wait::until`], it keeps its pace, so that deaths meet every phase of a plan.
     async fn until(&mut self, what: &str, check: impl AsyncFn(&Self, &Json) -> Result<(), String>) {
-        let deadline = elapsed() + PATIENCE;
+        let mut patience = Patience::new(self.operator.faults);
         loop {
             let result = match self.step().await {
                 Ok(status) => check(self, &status).await,
                 Err(error) => Err(error),
             };
             let Err(last) = result else { return };
-            assert!(elapsed() < deadline, "waited {PATIENCE:?} until {what}; last: {last}");
+            assert!(patience.allows_retry(), "waited {PATIENCE:?} until {what}; last: {last}");
         }
     }
 
