@@ -22,8 +22,14 @@ const METADATA_LAG_US: i64 = SECOND_US;
 const METADATA_FAULT_LAG_US: i64 = 50 * SECOND_US;
 
 /// These lose mutation IDs. The audit that follows can wait for the rest of the history.
-const LOST_COPIES: &[Switch] =
-    &[Switch::DamagedFile, Switch::RevertedDisk, Switch::Replacement, Switch::LastCopy, Switch::RegionLoss];
+const LOST_COPIES: &[Switch] = &[
+    Switch::DamagedFile,
+    Switch::RevertedDisk,
+    Switch::Replacement,
+    Switch::LastCopy,
+    Switch::RegionLoss,
+    Switch::SiteLoss,
+];
 
 /// The history of one table's stream.
 pub struct Causes {

@@ -59,7 +59,8 @@ pub async fn outlast_absence(operator: &Operator<'_>) {
     backups::create(operator).await;
     backups::create(operator).await;
 
-    let region = operator.choose(cluster.nodes()).unwrap().place.region.clone();
+    let regions = cluster.nodes().into_iter().map(|node| node.place.region.clone());
+    let region = operator.choose(regions.filter(|region| has_data_outside(operator, region))).unwrap();
     trace!("operator: the bucket of {region} is unreachable");
     let absent = cluster.buckets.of(&region);
     let incident = cluster.incidents.begin(Switch::BucketAbsence, Extent::Bucket);
@@ -106,6 +107,12 @@ pub async fn check_residency(operator: &Operator<'_>) {
 pub async fn await_alarm(operator: &Operator<'_>) {
     let has_alarm = |reply: &terminal::Reply| reply.result().to_string().contains("bucket_unavailable");
     terminal::watch(operator, "the cluster reports its unavailable bucket", "status", has_alarm).await;
+}
+
+/// Without such data, no backup can complete while the bucket of `region` is down.
+pub fn has_data_outside(operator: &Operator, region: &str) -> bool {
+    let cluster = operator.cluster;
+    cluster.shape.keyspaces.keys().flat_map(|keyspace| cluster.replication.regions(keyspace)).any(|it| it != region)
 }
 
 /// A region that has nodes, other than `absent`.

@@ -27,7 +27,8 @@ pub async fn work_until_site_loss(operator: &Operator<'_>, length: Duration) {
 
     let standstill = Standstill::begin(operator).await;
     let _during = operator.during(Switch::SiteLoss);
-    let region = operator.choose(cluster.shape.regions.iter().copied()).unwrap();
+    let regions = cluster.shape.regions.iter().copied();
+    let region = operator.choose(regions.filter(|region| buckets::has_data_outside(operator, region))).unwrap();
     let keeps_majority = outage::has_minority_of_voters(operator, region).await;
     let outage = destroy(operator, &standstill, region).await;
 
