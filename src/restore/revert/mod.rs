@@ -5,7 +5,7 @@
 //!   collector   all log chunks since the base backup ─► spool: those partitions' records, sorted on disk
 //!   batches     the records, partition by partition
 //!   scope       the rows that the selected records touch; other records are dropped without decoding
-//!   repeats     the records that repeat a selected one
+//!   repeats     the records that repeat an earlier write
 //!   marks       the records that earlier reverts have removed
 //!   fates       one partition's records, divided into the cells that stay and those that are removed
 //!   layers      the merges of each kind, decoded for a limited range of rows at a time

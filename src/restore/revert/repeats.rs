@@ -1,31 +1,63 @@
-//! Finds the selected writes again in later records.
+//! Finds the records that repeat a write: retries, and further commits of a conditional write.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::Result;
 use crate::codec::mutation::{encode_mutation, unpack_mutation};
 use crate::codec::sha256::Sha256;
 use crate::codec::{CheckedRecord, Reversal};
-use crate::model::{CellKind, Deletion, LiveColumns, LivenessKind, Mutation};
+use crate::model::{CellKind, Deletion, LiveColumns, LivenessKind, Mutation, Timestamp};
 
-/// Whether each record is selected, or repeats a selected one after the window, as a retry does.
+/// Whether each record is selected. One that repeats an earlier write shares that write's place inside or outside the
+/// window.
 pub(super) fn selected(reversal: Reversal, records: &[&CheckedRecord], columns: &LiveColumns) -> Result<Vec<bool>> {
-    let mut selected: Vec<bool> = records.iter().map(|record| reversal.selects(record)).collect::<Result<_>>()?;
-    let originals: Vec<&CheckedRecord> =
-        records.iter().zip(&selected).filter_map(|(record, is)| is.then_some(*record)).collect();
-    let timestamps: BTreeSet<_> = originals.iter().map(|record| record.mutation()?.newest()).collect::<Result<_>>()?;
+    let is_write = |record: &CheckedRecord| record.reversal().is_none();
+    let mut before = Writes::default();
+    for record in records.iter().filter(|record| is_write(record) && record.stamp() <= reversal.since) {
+        before.add(record)?;
+    }
 
-    let mut digests = BTreeSet::new();
+    let mut within = Writes::default();
+    let mut selected = Vec::with_capacity(records.len());
+    for record in records {
+        let is_selected = reversal.selects(record)? && !before.has(record, columns)?;
+        if is_selected {
+            within.add(record)?;
+        }
+        selected.push(is_selected);
+    }
+
     for (record, is_selected) in records.iter().zip(&mut selected) {
-        let is_later = record.stamp() > reversal.until && record.reversal().is_none();
-        if is_later && timestamps.contains(&record.mutation()?.newest()?) {
-            if digests.is_empty() {
-                digests = originals.iter().map(|record| digest(record, columns)).collect::<Result<_>>()?;
-            }
-            *is_selected = digests.contains(&digest(record, columns)?);
+        if is_write(record) && record.stamp() > reversal.until {
+            *is_selected = within.has(record, columns)?;
         }
     }
     Ok(selected)
+}
+
+/// A set of mutations, by their newest timestamp. Few of them share it, so a digest is computed only when needed.
+#[derive(Default)]
+struct Writes<'a>(BTreeMap<Option<Timestamp>, SameTimestamp<'a>>);
+
+#[derive(Default)]
+struct SameTimestamp<'a> {
+    without_digest: Vec<&'a CheckedRecord>,
+    digests: BTreeSet<[u8; 32]>,
+}
+
+impl<'a> Writes<'a> {
+    fn add(&mut self, record: &'a CheckedRecord) -> Result<()> {
+        self.0.entry(record.mutation()?.newest()?).or_default().without_digest.push(record);
+        Ok(())
+    }
+
+    fn has(&mut self, record: &CheckedRecord, columns: &LiveColumns) -> Result<bool> {
+        let Some(group) = self.0.get_mut(&record.mutation()?.newest()?) else { return Ok(false) };
+        for known in group.without_digest.drain(..) {
+            group.digests.insert(digest(known, columns)?);
+        }
+        Ok(group.digests.contains(&digest(record, columns)?))
+    }
 }
 
 /// A digest of a mutation without the fields that depend on its time of arrival: expiries and local deletion times.

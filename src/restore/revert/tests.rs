@@ -272,6 +272,24 @@ fn a_retry_after_the_window_is_reverted_too_but_no_other_write_with_its_timestam
 }
 
 #[test]
+fn a_window_with_only_a_repetition_neither_removes_nor_brings_back_its_write() {
+    let later = Reversal { since: Stamp(20), until: Stamp(30), ..WINDOW };
+    // The next round on a partition may commit the last write again.
+    let claim = put(1, "claimed", 15);
+    let log = vec![conditional(15, &claim), conditional(25, &claim), record(26, &put(2, "later", 26))];
+    let mut archive = Archive::of(&[], log);
+
+    archive.revert(later);
+    assert_eq!(archive.texts(), ["claimed"]);
+    archive.revert(WINDOW);
+    assert!(archive.texts().is_empty());
+    archive.revert(Reversal { is_undo: true, ..later });
+    assert_eq!(archive.texts(), ["later"]);
+    archive.revert(UNDO);
+    assert_eq!(archive.texts(), ["claimed", "later"]);
+}
+
+#[test]
 fn a_row_is_skipped_only_if_a_write_has_read_it_after_the_accident() {
     let mark = Cell { timestamp: Timestamp(31), kind: CellKind::Tombstone { ldt_s: 0 } };
     let list = Complex { deletion: None, cells: vec![(removal_mark(b"v"), mark)] };
