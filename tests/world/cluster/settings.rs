@@ -73,7 +73,12 @@ impl Settings {
 /// A spare copies the other sections from a member, which may be in another region.
 pub fn of_spare(cluster: &Cluster, node: &Node) -> String {
     let mut text = local_sections(cluster, node);
-    if cluster.buckets.is_per_region() {
+    let region = &node.place.region;
+
+    // A change-over leaves the first region without `per_region`, and the nodes of a region must agree in it.
+    if region == cluster.shape.regions[0] && cluster.incidents.any_since(&[Switch::BucketChange], cluster.founded()) {
+        text += &backup_section(cluster, &cluster.buckets.of(region));
+    } else if cluster.buckets.is_per_region() {
         text += &own_backup_section(cluster, node);
     }
     text
