@@ -78,6 +78,10 @@ pub async fn outlast_absence(operator: &Operator<'_>) {
     drop(incident);
     sleep(RECOVERY).await;
 
+    // Without data in that region, the backups were full ones, and prune has ended those days.
+    if !regions_with_data(operator).any(|it| it == region) {
+        times_us.clear();
+    }
     for at_us in times_us {
         let entry = operator.choose(&standstill.entries).unwrap();
         restore::beside(operator, entry, Target::at(at_us)).await;
@@ -111,8 +115,12 @@ pub async fn await_alarm(operator: &Operator<'_>) {
 
 /// Without such data, no backup can complete while the bucket of `region` is down.
 pub fn has_data_outside(operator: &Operator, region: &str) -> bool {
+    regions_with_data(operator).any(|it| it != region)
+}
+
+fn regions_with_data(operator: &Operator) -> impl Iterator<Item = &'static str> {
     let cluster = operator.cluster;
-    cluster.shape.keyspaces.keys().flat_map(|keyspace| cluster.replication.regions(keyspace)).any(|it| it != region)
+    cluster.shape.keyspaces.keys().flat_map(|keyspace| cluster.replication.regions(keyspace))
 }
 
 /// A region that has nodes, other than `absent`.

@@ -158,6 +158,10 @@ impl Repository {
 
         let mut chunks: Vec<(NodeId, u64)> = plan.chunks().iter().map(|run| (run.node, run.last)).collect();
         if plan.backup == EMPTY_BACKUP {
+            // A bucket from a later change-over has no share of it, as of any earlier backup.
+            if list.is_some() && !plan.logs.keys().any(|node| is_here(*node, 1)) {
+                return Ok(false);
+            }
             chunks.extend(plan.logs.keys().map(|node| (*node, 1)));
         }
         chunks.retain(|(node, number)| is_here(*node, *number));

@@ -1,6 +1,11 @@
 //! One cluster in two buckets: node 3 archives to the second.
 
+use prost::Message;
+use trefoil::unstable::archive::EMPTY_BACKUP;
+use trefoil_proto::v1;
+
 use super::*;
+use crate::repository::origins::plan::OriginPlan;
 use crate::{Encryption, Location};
 
 const MOVED: NodeId = NodeId(3);
@@ -144,6 +149,29 @@ fn damage_is_recorded_beside_its_object_and_never_for_an_unavailable_bucket() {
     world.runtime.block_on(second.store.overwrite(&key, Arc::new(Bytes::from_static(b"other bytes")))).unwrap();
     assert!(update(&key).unwrap());
     assert_eq!((known(&world.repository), known(second)), (BTreeSet::new(), BTreeSet::from([key])));
+}
+
+#[tokio::test]
+async fn a_bucket_in_which_no_log_begins_has_no_share_of_the_empty_backup() {
+    let id = |id: Uuid| Bytes::copy_from_slice(id.as_bytes());
+    let place = Some(v1::BackupPlace::default());
+    let order = v1::RestoreOrder { place, cluster: id(CLUSTER), backup: id(EMPTY_BACKUP), ..Default::default() };
+    let logs = (1..=3).map(|node| v1::RestoreLog { node, last_piece: 1 }).collect();
+    let record = v1::RestoreRecord { order: Some(order), logs, ..Default::default() };
+    let plan = OriginPlan::decode(Uuid::nil(), &record.encode_to_vec().into()).unwrap();
+
+    let (mut list, other) = two_buckets();
+    list.add_stay(MOVED, list.own(), 1, Stamp::default(), "eu");
+    list.add_stay(MOVED, other, 3, Stamp(BASE), "eu");
+    let [first, second] = [(); 2].map(|()| Repository::new(Arc::new(Memory::default()), CLUSTER));
+    for node in 1..=3 {
+        first.store.create(&layout::piece(NodeId(node), 1), Bytes::new()).await.unwrap();
+    }
+
+    for (repository, id, expected) in [(first, list.own(), true), (second, other, false)] {
+        repository.stored_list().merge(&list.copy_for(id)).await.unwrap();
+        assert_eq!(repository.as_share().has_origin(&plan).await.unwrap(), expected);
+    }
 }
 
 /// The chunks of a log that a prune would keep, `days` after the first backup.
