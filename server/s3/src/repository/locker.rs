@@ -21,6 +21,7 @@ use trefoil::backup::mark::Kept;
 use trefoil::backup::{IndexEntry, Manifest, Part};
 use trefoil::model::{NodeId, Stamp};
 use trefoil::unstable::archive::EMPTY_BACKUP;
+use trefoil::unstable::extras::ChunkRun;
 use trefoil::unstable::origins::LoadMarker;
 use uuid::Uuid;
 
@@ -63,6 +64,12 @@ struct Chunks {
     first: u64,
     last: u64,
     through_s: i64,
+}
+
+impl Chunks {
+    fn of(run: &ChunkRun) -> Chunks {
+        Chunks { node: run.node, first: run.first, last: run.last, through_s: i64::MIN }
+    }
 }
 
 /// The end of `lock`, moved to the next boundary unless it is on one.
@@ -161,8 +168,11 @@ async fn extend_origins(
         let mut own = Locker::new(repository, lock, now);
         for plan in OriginPlan::decode_all(marker.restore, &marker.plan)? {
             let origin = repository.beside(plan.cluster);
+            let is_own = plan.cluster == repository.cluster;
+            let arrived = if is_own { repository.arrived_chunks(&plan).await? } else { Vec::new() };
+
             let mut locker = Locker::new(&origin, lock, now);
-            locker.origin(&plan).await.map_err(|error| plan.explain(error))?;
+            locker.origin(&plan, arrived).await.map_err(|error| plan.explain(error))?;
             extended += locker.extended;
             own.is_complete &= locker.is_complete;
         }
@@ -225,10 +235,11 @@ impl<'a> Locker<'a> {
         Ok(())
     }
 
-    /// Locks the objects that a load has read, if they are in this repository.
-    async fn origin(&mut self, plan: &OriginPlan) -> Result<()> {
+    /// Locks the objects that a load has read, if they are in this repository. The `arrived` chunks may be here
+    /// without the manifest, or without their node's part.
+    async fn origin(&mut self, plan: &OriginPlan, mut arrived: Vec<ChunkRun>) -> Result<()> {
         if !self.repository.has_origin(plan).await? {
-            return Ok(());
+            return self.chunks(arrived.iter().map(Chunks::of).collect()).await;
         }
         let Some(manifest) = unless_damaged(self.repository.planned_manifest(plan.backup, &plan.logs).await)? else {
             self.is_complete = false;
@@ -236,16 +247,12 @@ impl<'a> Locker<'a> {
         };
 
         let firsts = self.files(std::slice::from_ref(&manifest), None).await?.pop().unwrap_or_default();
+        arrived.retain(|run| !firsts.contains_key(&run.node));
         let mut chunks = self.chunks_of(&manifest, firsts).await?;
         for run in &mut chunks {
             run.last = run.last.max(plan.logs.get(&run.node).copied().unwrap_or(0));
         }
-        chunks.extend(plan.salvage.iter().map(|run| Chunks {
-            node: run.node,
-            first: run.first,
-            last: run.last,
-            through_s: i64::MIN,
-        }));
+        chunks.extend(plan.salvage.iter().chain(&arrived).map(Chunks::of));
         self.chunks(chunks).await?;
 
         if manifest.backup == EMPTY_BACKUP {

@@ -149,10 +149,18 @@ impl<'a> Markers<'a> {
         for marker in markers {
             needed.keep_marker(marker.id());
             for plan in OriginPlan::decode_all(marker.restore, &marker.plan)? {
-                let exists = plan.backup == EMPTY_BACKUP || manifests.iter().any(|it| it.backup == plan.backup);
-                if plan.cluster == self.repository.cluster && exists {
-                    needed.keep_origin(plan.backup, plan.chunks().iter().map(|run| (run.node, run.first..=run.last)));
+                if plan.cluster != self.repository.cluster {
+                    continue;
                 }
+
+                // Without its manifest, only logs are kept, as for the empty backup.
+                let (backup, chunks) = match manifests.iter().any(|it| it.backup == plan.backup) {
+                    false if plan.backup != EMPTY_BACKUP => {
+                        (EMPTY_BACKUP, self.repository.arrived_chunks(&plan).await?)
+                    }
+                    _ => (plan.backup, plan.chunks()),
+                };
+                needed.keep_origin(backup, chunks.iter().map(|run| (run.node, run.first..=run.last)));
             }
         }
         Ok(())

@@ -150,6 +150,16 @@ impl Repository {
         Ok((elsewhere.spanning(connect).await?, Some(plan.location.clone())))
     }
 
+    /// The chunks of a plan that its nodes archived here after a change-over. The manifest may be in the former bucket.
+    pub(in crate::repository) async fn arrived_chunks(&self, plan: &OriginPlan) -> Result<Vec<ChunkRun>> {
+        let Some(list) = self.stored_list().read().await? else { return Ok(Vec::new()) };
+        let arrived = |run: ChunkRun| {
+            let arrival = list.stays_of(run.node).skip(1).find(|stay| stay.bucket == list.own())?;
+            (arrival.first <= run.last).then(|| ChunkRun { first: arrival.first.max(run.first), ..run })
+        };
+        Ok(plan.chunks().into_iter().filter_map(arrived).collect())
+    }
+
     /// Whether the manifest and the chunks of a plan are here. An outdated mirror lacks the last ones.
     pub(in crate::repository) async fn has_origin(&self, plan: &OriginPlan) -> Result<bool> {
         // The other buckets answer for their own nodes.

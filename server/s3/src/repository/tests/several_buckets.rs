@@ -2,8 +2,11 @@
 
 use prost::Message;
 use trefoil::unstable::archive::EMPTY_BACKUP;
+use trefoil::unstable::origins::LoadMarker;
 use trefoil_proto::v1;
 
+use super::fleet::{CHUNKS, Fleet, day};
+use super::locking::{RETENTION_S, extend, until_s};
 use super::*;
 use crate::repository::origins::plan::OriginPlan;
 use crate::{Encryption, Location};
@@ -151,14 +154,64 @@ fn damage_is_recorded_beside_its_object_and_never_for_an_unavailable_bucket() {
     assert_eq!((known(&world.repository), known(second)), (BTreeSet::new(), BTreeSet::from([key])));
 }
 
-#[tokio::test]
-async fn a_bucket_in_which_no_log_begins_has_no_share_of_the_empty_backup() {
+/// The plan of a load from `backup`, which has read each log up to `last_piece`.
+fn plan_of(backup: Uuid, last_piece: u64) -> Bytes {
     let id = |id: Uuid| Bytes::copy_from_slice(id.as_bytes());
     let place = Some(v1::BackupPlace::default());
-    let order = v1::RestoreOrder { place, cluster: id(CLUSTER), backup: id(EMPTY_BACKUP), ..Default::default() };
-    let logs = (1..=3).map(|node| v1::RestoreLog { node, last_piece: 1 }).collect();
-    let record = v1::RestoreRecord { order: Some(order), logs, ..Default::default() };
-    let plan = OriginPlan::decode(Uuid::nil(), &record.encode_to_vec().into()).unwrap();
+    let order = v1::RestoreOrder { place, cluster: id(CLUSTER), backup: id(backup), ..Default::default() };
+    let logs = (1..=3).map(|node| v1::RestoreLog { node, last_piece }).collect();
+    v1::RestoreRecord { order: Some(order), logs, ..Default::default() }.encode_to_vec().into()
+}
+
+/// A bucket that node 3 came to with chunk 5. Its backups need a load that has read up to chunk 10, after a backup
+/// which only the former bucket has.
+async fn bucket_after_a_change_over() -> (Fleet, Repository) {
+    let fleet = Fleet::new(3, 3);
+    let repository = Repository::new(fleet.bucket.clone(), CLUSTER);
+    let (mut list, other) = two_buckets();
+    list.add_stay(MOVED, other, 1, Stamp::default(), "eu");
+    list.add_stay(MOVED, list.own(), 5, day(0), "eu");
+    repository.stored_list().merge(&list).await.unwrap();
+
+    let (restore, epoch) = (Uuid::from_u128(0xe7), Epoch { generation: 0, index: 100 });
+    let marker = LoadMarker { cluster: CLUSTER, restore, epoch, plan: plan_of(Uuid::from_u128(0xa0), 10) };
+    fleet.put(&marker.key(), marker.encode());
+    (fleet, repository)
+}
+
+#[tokio::test]
+async fn a_prune_keeps_the_chunks_of_an_origin_whose_manifest_is_in_the_former_bucket() {
+    let (fleet, repository) = bucket_after_a_change_over().await;
+    for today in [40, 42] {
+        fleet.bucket.set_now_s(day(today).seconds());
+        let rules = prune(today.into(), Retention { days: Some(1), ..Retention::default() });
+        repository.prune(&rules, &move || day(today)).await.unwrap();
+    }
+
+    let mut kept = repository.pieces(MOVED, 0).await.unwrap();
+    kept.retain(|number| *number < CHUNKS);
+    assert_eq!(kept, Vec::from_iter(5..=10));
+}
+
+#[tokio::test]
+async fn the_chunks_of_an_origin_are_locked_although_its_manifest_is_in_the_former_bucket() {
+    let (fleet, repository) = bucket_after_a_change_over().await;
+    fleet.bucket.set_retention_s(RETENTION_S);
+    let entry = IndexEntry::of(&fleet.live(3));
+    repository.change_index(|index| index.add(entry.clone())).await.unwrap();
+    extend(&repository, day(4)).await;
+
+    let needed_s = until_s(&repository, &layout::backup(entry.backup)).await;
+    assert!(needed_s > 0);
+    for number in 4..=11 {
+        let expected_s = if (5..=10).contains(&number) { needed_s } else { 0 };
+        assert_eq!(until_s(&repository, &layout::piece(MOVED, number)).await, expected_s, "chunk {number}");
+    }
+}
+
+#[tokio::test]
+async fn a_bucket_in_which_no_log_begins_has_no_share_of_the_empty_backup() {
+    let plan = OriginPlan::decode(Uuid::nil(), &plan_of(EMPTY_BACKUP, 1)).unwrap();
 
     let (mut list, other) = two_buckets();
     list.add_stay(MOVED, list.own(), 1, Stamp::default(), "eu");
