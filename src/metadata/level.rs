@@ -28,8 +28,10 @@ impl Level {
     pub const FIVE: Level = Level(5);
     /// Adds the entries and formats that `docs/formats.md` marks as level 6.
     pub const SIX: Level = Level(6);
+    /// Adds the entries and formats that `docs/formats.md` marks as level 7.
+    pub const SEVEN: Level = Level(7);
     /// The highest level that this build supports.
-    pub const NEWEST: Level = Level::SIX;
+    pub const NEWEST: Level = Level::SEVEN;
 
     /// The level in a protocol message. The first release sends none, which reads as 0.
     pub fn announced(number: u32) -> Level {
