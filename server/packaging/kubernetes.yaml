@@ -1,5 +1,5 @@
 # Three Trefoil nodes, one per availability zone. Needs Kubernetes 1.31 or later. See docs/kubernetes.md.
-# Replace `trefoil:0.1.3` everywhere with the name under which you pushed the image.
+# Replace `trefoil:0.2.0` everywhere with the name under which you pushed the image.
 apiVersion: v1
 kind: Service
 metadata:
@@ -118,7 +118,7 @@ spec:
                   app.kubernetes.io/name: trefoil
       containers:
         - name: trefoil
-          image: trefoil:0.1.3
+          image: trefoil:0.2.0
           # A pod that has lost its volume joins as a new node once the secret trefoil-join has a token under its name.
           # From then on it uses the certificate that the cluster has issued to it, which is on its volume.
           command:
@@ -228,7 +228,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: admin
-          image: trefoil:0.1.3
+          image: trefoil:0.2.0
           command: [sleep, infinity]
           env:
             # Not trefoil-client: an operator must also reach a cluster in which no pod is ready.
@@ -273,7 +273,7 @@ spec:
               type: RuntimeDefault
           containers:
             - name: prune
-              image: trefoil:0.1.3
+              image: trefoil:0.2.0
               command: [trefoil, backup, prune, --run]
               # The job does not ask the cluster for its settings: state the retention here, and --encryption if the
               # backups have any. A tagged backup expires like any other unless --keep-tag names its tag.

@@ -22,13 +22,13 @@ fn a_witness_owns_nothing_and_the_state_keeps_its_bytes() {
     let state = birth_with_witness(&birth(&["us", "eu", "third"]), NodeId(3)).expect("valid members");
     assert_eq!(state.ring().region_names().collect::<Vec<_>>(), ["eu", "us"]);
     assert_eq!(state.ring().data_nodes().map(|node| node.id.0).collect::<Vec<_>>(), [1, 2]);
-    let decoded = ClusterState::decode(golden("v6/cluster-state-witness", &state.encode())).expect("decoded");
+    let name = |level: Level| format!("v{level}/cluster-state-witness");
+    let decoded = ClusterState::decode(golden(&name(Level::NEWEST), &state.encode())).expect("decoded");
     assert_eq!((decoded.ring().witness(), &decoded), (Some(NodeId(3)), &state));
-    for level in [Level::TWO, Level::THREE, Level::FOUR, Level::FIVE] {
-        let name = format!("v{level}/cluster-state-witness");
-        let released = ClusterState::decode(kept(&name, &[])).expect("decoded");
+    for level in (Level::TWO.0..Level::NEWEST.0).map(Level) {
+        let released = ClusterState::decode(kept(&name(level), &[])).expect("decoded");
         assert_eq!((released.level(), released.ring()), (level, state.ring()));
-        golden(&name, &released.encode());
+        golden(&name(level), &released.encode());
     }
 }
 

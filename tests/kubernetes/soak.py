@@ -28,7 +28,7 @@ from support.hosts import ip, isolate
 from support.manual import BINARIES, ROOT, until
 
 MANIFEST = "server/packaging/kubernetes.yaml"
-RELEASES = ["24c24626", "48f3a47e", "fe99cf10", "c34918fb"]
+RELEASES = ["24c24626", "48f3a47e", "fe99cf10", "c34918fb", "711ec61f"]
 # The last release whose manifest lets a rolling update break a quorum.
 UNSAFE_RELEASE = "48f3a47e"
 ROLL_OUT = "Roll out a change"

@@ -8,7 +8,7 @@ from runner.nodes import QUICK, SMALL_DEMO, await_down
 from runner.page import read_commands
 from runner.reader import Reader
 
-PREVIOUS_LEVEL = {"TREFOIL_FOUNDING_LEVEL": "5"}
+PREVIOUS_LEVEL = {"TREFOIL_FOUNDING_LEVEL": "6"}
 LEVEL_5_FEATURE = "trefoil rewind table demo.flights --backup {backup} --from-regions local --no-undo --plan"
 
 
@@ -64,4 +64,4 @@ def scenario_dead_node(reader: Reader) -> None:
     reader.follow("Finish while a node is down")
 
     cluster.chaos("heal", 3)
-    reader.until_prints("trefoil upgrade status", r"^ +3 .* 6 +6$")
+    reader.until_prints("trefoil upgrade status", r"^ +3 .* 7 +7$")

@@ -27,12 +27,13 @@ use crate::wait::{SOAK_PATIENCE, until};
 
 const THIS_BUILD: &str = env!("CARGO_BIN_EXE_trefoild");
 
-/// The releases of cluster levels 1 to 5.
+/// The releases of cluster levels 1 to 6.
 const FIRST: &str = "0ae2ea8";
 const SECOND: &str = "24c24626";
 const THIRD: &str = "48f3a47e";
 const FOURTH: &str = "fe99cf10";
-const LATEST: &str = "c34918fb";
+const FIFTH: &str = "c34918fb";
+const LATEST: &str = "711ec61f";
 
 /// The directory of a release's binaries, which are built if they are not there.
 fn release(commit: &str) -> PathBuf {
@@ -206,7 +207,13 @@ async fn upgrade_roll_back_upgrade_and_finish_under_load() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the binaries of a release: .ci/run soak upgrade"]
 async fn upgrade_from_the_latest_release_roll_back_and_finish_under_load() {
-    upgrade_roll_back_and_finish(LATEST, 5).await;
+    upgrade_roll_back_and_finish(LATEST, 6).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the binaries of a release: .ci/run soak upgrade"]
+async fn upgrade_from_the_fifth_release_roll_back_and_finish_under_load() {
+    upgrade_roll_back_and_finish(FIFTH, 5).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

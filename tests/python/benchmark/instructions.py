@@ -27,7 +27,7 @@ from .clusters import Trefoil
 from .script import Work
 
 NODES = 3
-RELEASE = "c34918fb"
+RELEASE = "711ec61f"
 IDLE_SAMPLE_S = 1
 IDLE_SAMPLES = 3
 WARM_UPS_MAX = 30

@@ -19,7 +19,7 @@ var validVersion = regexp.MustCompile(`^v[01](\.(0|[1-9]\d*)){2}(-[0-9a-z.]+)?$`
 func main() {
 	log.SetFlags(0)
 	if len(os.Args) != 3 || !validVersion.MatchString(os.Args[1]) || !filepath.IsAbs(os.Args[2]) {
-		log.Fatal("usage: go -C client/go run ./internal/pack v0.1.3 /ABSOLUTE/DIRECTORY")
+		log.Fatal("usage: go -C client/go run ./internal/pack v0.2.0 /ABSOLUTE/DIRECTORY")
 	}
 	version := os.Args[1]
 	manifest, err := os.ReadFile("go.mod")
