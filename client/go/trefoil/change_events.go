@@ -141,7 +141,10 @@ type ChangedCell struct {
 }
 
 // ScanChange returns an event's Row as [ScanRow] would, except that a struct may lack columns, so that ALTER TABLE does
-// not break a running consumer.
+// not break a running consumer. It must not also have a field that matches no column, which may be misspelled.
 func ScanChange[T any](event ChangeEvent) (T, error) {
-	return ScanRow[T](&Rows{columns: event.columns, values: event.values, hasRow: event.columns != nil, isChange: true})
+	return ScanRow[T](&Rows{
+		columns: event.columns, values: event.values, hasRow: event.columns != nil,
+		isChange: true, hasAllColumns: event.Kind == ChangeRow || event.Kind == ChangeStaticRow,
+	})
 }

@@ -91,6 +91,10 @@ func TestChangesHaveValuesByName(t *testing.T) {
 	typed, err := ScanChange[struct{ C int }](row)
 	succeed(t, err)
 	equal(t, typed.C, 1)
+	_, err = ScanChange[struct{ K, Vee string }](row)
+	failWith(t, err, "Vee matches none")
+	_, err = ScanChange[struct{ V string }](batches[1].Events[0])
+	succeed(t, err)
 
 	equal(t, batches[1].Cursor == nil && batches[1].CompleteThrough.IsZero(), true)
 	equal(t, batches[1].Events[0].Range, ChangeRange{Start: []any{int8(5)}, StartExclusive: true, End: []any{}})

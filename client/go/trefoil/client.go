@@ -24,7 +24,7 @@ type Client struct {
 	onWarning      func(context.Context, string)
 	tracer         trace.Tracer
 	statements     statementCache
-	timestamps     timestamps
+	timestamps     *timestamps
 	budget         retryBudget
 }
 
@@ -54,8 +54,11 @@ func Connect(ctx context.Context, config Config) (*Client, error) {
 		attemptTimeout: config.AttemptTimeout,
 		onWarning:      config.OnWarning,
 		tracer:         provider.Tracer(instrumentationName),
+		timestamps:     newTimestamps(),
 	}, nil
 }
+
+func (c *Client) now() int64 { return clusterTime(time.Now(), c.cluster.CatchUpEnd()) }
 
 // Close closes all connections. Running and later requests fail with [ErrClosed].
 func (c *Client) Close() { c.cluster.Close() }

@@ -103,12 +103,14 @@ func decodeScalar(t *cqlType, raw []byte, target reflect.Value) error {
 		target.Set(v.Convert(wanted))
 	case hasTextForm(t.kind) && target.Kind() == reflect.String:
 		target.SetString(fmt.Sprint(value))
-	case (t.kind <= kindBlob || t.kind.isUUID()) && isBytes(target),
+	case (t.kind <= kindBlob || t.kind.isUUID()) && holdsBytesOf(t.kind, target),
 		t.kind == kindInet && wanted == reflect.TypeFor[net.IP]():
 		if target.Kind() == reflect.Slice {
 			target.SetBytes(make([]byte, len(raw)))
 		}
-		fits = target.Len() == len(raw)
+		// A net.IP cannot tell an IPv4-mapped address from an IPv4 address, as which it would be written back.
+		address, _ := value.(netip.Addr)
+		fits = target.Len() == len(raw) && !address.Is4In6()
 		copy(target.Bytes(), raw)
 	case t.kind == kindDate && target.Kind() == reflect.Struct && wanted.ConvertibleTo(reflect.TypeFor[time.Time]()):
 		target.Set(reflect.ValueOf(value.(Date).Time()).Convert(wanted))

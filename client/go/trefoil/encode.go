@@ -94,12 +94,20 @@ func appendValue(out []byte, t *cqlType, v reflect.Value) ([]byte, error) {
 	}
 
 	out = appendFixed(out, int64(len(parts)/len(t.types)), 4)
+	keys := map[string]bool{}
 	for index, part := range parts {
 		start := len(out)
 		if out, err = appendElement(appendFixed(out, 0, 4), t.part(index), part); err != nil {
 			return nil, t.partError(index, err)
 		}
 		binary.BigEndian.PutUint32(out[start:], uint32(len(out)-start-4))
+
+		if t.kind == kindMap && index%2 == 0 {
+			if keys[string(out[start:])] {
+				return nil, errors.New("two keys are equal at the precision of their type")
+			}
+			keys[string(out[start:])] = true
+		}
 	}
 	return out, nil
 }

@@ -35,6 +35,13 @@ func isBytes(v reflect.Value) bool {
 	return (v.Kind() == reflect.Slice || v.Kind() == reflect.Array) && v.Type().Elem() == reflect.TypeFor[byte]()
 }
 
+// holdsBytesOf reports whether a value can stand for the bytes of a kind. An address or an array, such as a UUID, is
+// not the text that it prints as.
+func holdsBytesOf(k kind, v reflect.Value) bool {
+	isBinary := v.Kind() == reflect.Array || v.Type() == reflect.TypeFor[net.IP]()
+	return isBytes(v) && !(k.isText() && isBinary)
+}
+
 // appendBytes appends a string, or a slice or array of bytes.
 func appendBytes(out []byte, v reflect.Value) []byte {
 	switch v.Kind() {
@@ -73,7 +80,7 @@ func appendScalar(out []byte, t *cqlType, v reflect.Value) ([]byte, error) {
 
 	switch t.kind {
 	case kindASCII, kindText, kindBlob, kindUUID, kindTimeUUID:
-		if isBytes(v) || t.kind.isText() && v.Kind() == reflect.String {
+		if holdsBytesOf(t.kind, v) || t.kind.isText() && v.Kind() == reflect.String {
 			extended := appendBytes(out, v)
 			return extended, checkBytes(t.kind, extended[len(out):])
 		}
@@ -191,7 +198,7 @@ func appendFloat(out []byte, t *cqlType, v reflect.Value) ([]byte, error) {
 		return nil, errRounded
 	case t.kind == kindFloat:
 		rounded := float32(f)
-		fits := math.IsInf(f, 0) || !math.IsInf(float64(rounded), 0)
+		fits := float64(rounded) == f || rounded != 0 && !math.IsInf(float64(rounded), 0)
 		return appendFixed(out, int64(math.Float32bits(rounded)), 4), unless(fits, errRange)
 	}
 	return appendFixed(out, int64(math.Float64bits(f)), 8), nil

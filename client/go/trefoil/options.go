@@ -43,8 +43,9 @@ const (
 type (
 	// Timeout is an [Option] that replaces Config.Timeout.
 	Timeout time.Duration
-	// WriteTime is an [Option] that sets the timestamp of a write, in microseconds since 1970. Additions to a list are
-	// then not retried after an unknown outcome.
+	// WriteTime is an [Option] that sets the timestamp of a write that you resend or backdate, in microseconds since
+	// 1970. For a time in the future, write USING TIMESTAMP. Additions to a list are then not retried after an unknown
+	// outcome.
 	WriteTime int64
 	// PageSize is an [Option] that limits the rows per page; 0 uses the node's default.
 	PageSize int

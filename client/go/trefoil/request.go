@@ -67,12 +67,7 @@ func (r *request) fetch() (page *transport.Page, err error) {
 		return nil, publicError(failure, r.interruption())
 	}
 
-	// Counters, conditions and schema changes ignore the timestamp, so their success does not confirm the clock.
-	var written int64
-	if r.options.writeTime == nil && r.policy.idempotent {
-		written = r.message.GetDefaultTimestampUs()
-	}
-	r.client.timestamps.acknowledge(page.Stamp, written)
+	r.client.timestamps.observe(r.client.now(), page.Stamp, page.TimestampUs)
 
 	// No node asks for a new Prepare after a change of the table if other clients have already sent theirs.
 	first := &r.statements[0]
@@ -172,7 +167,7 @@ func (r *request) composeWrite() {
 	if r.options.writeTime != nil {
 		m.DefaultTimestampUs = r.options.writeTime
 	} else if m.DefaultTimestampUs == nil {
-		m.DefaultTimestampUs = new(r.client.timestamps.next(time.Now().UnixMicro(), r.client.cluster.CatchUpEnd()))
+		m.DefaultTimestampUs = new(r.client.timestamps.next(r.client.now()))
 	}
 
 	for _, s := range r.statements {

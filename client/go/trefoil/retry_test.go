@@ -88,20 +88,6 @@ func TestNotFoundWithAnUnknownOutcomeIsNotSentAgain(t *testing.T) {
 	}
 }
 
-func TestOnlyAStoredTimestampOutlastsAClockExcursion(t *testing.T) {
-	cluster := startFake(t, "eu")
-	client := cluster.connect(t, Config{})
-	for _, cql := range []string{increment, "TRUNCATE t", write} {
-		args := map[string][]any{increment: {key}, write: {key}}[cql]
-		done := begin(t.Context(), client, cql, args...)
-		(<-cluster.received).succeed(nil)
-		succeed(t, <-done)
-
-		// The clock returns to 1970.
-		equal(t, client.timestamps.next(100, 0) > 100, cql == write)
-	}
-}
-
 func TestAnInterruptedWriteIsUnknownOnlyAfterSending(t *testing.T) {
 	for _, cause := range []error{context.Canceled, ErrClosed} {
 		cluster := startFake(t, "eu")

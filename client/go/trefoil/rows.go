@@ -43,6 +43,8 @@ type Rows struct {
 	err     error
 	// isChange is set for the row of a change event, which a struct may take only some columns of.
 	isChange bool
+	// hasAllColumns is set if that row is more than a key.
+	hasAllColumns bool
 }
 
 // start fetches the first page.

@@ -103,8 +103,10 @@ func (r *Rows) checkMapping(mapping *structMapping) error {
 	switch {
 	case mapping.conflict != nil:
 		return mapping.conflict
-	case mapping.missingField == nil || r.isChange:
+	case mapping.missingField == nil:
 		return nil
+	case r.isChange:
+		return unless(!r.hasAllColumns, mapping.spareField)
 	case !mapping.hasMatch:
 		return mapping.missingField
 	case r.request.options.skipUnknown:

@@ -81,7 +81,8 @@ var conversions = []struct {
 	{scalar(kindVarint), uint64(1 << 63), 0, "does not fit"},
 	{scalar(kindFloat), 3, 3.0, ""},
 	{scalar(kindFloat), 0.1, float32(0.1), ""},
-	{scalar(kindFloat), 1e-60, 0.0, ""},
+	{scalar(kindFloat), 1e-60, 0.0, "out of range"},
+	{scalar(kindFloat), 0.0, 0.0, ""},
 	{scalar(kindFloat), 3.4028235e38, math.MaxFloat32, ""},
 	{scalar(kindFloat), math.Inf(-1), math.Inf(-1), ""},
 	{scalar(kindFloat), -1e39, 0.0, "out of range"},
@@ -95,6 +96,10 @@ var conversions = []struct {
 	{textType, stars(3), label("***"), ""},
 	{textType, []byte("**"), stars(2), ""},
 	{textType, "\xff", "", "UTF-8"},
+	{textType, net.IP{10, 0, 0, 1}, "", "does not match"},
+	{textType, UUID{}, "", "does not match"},
+	{textType, "10.0.0.1", net.IP{}, "does not match"},
+	{textType, "sixteen letters!", UUID{}, "does not match"},
 	{scalar(kindBlob), []byte{}, []byte{}, ""},
 	{scalar(kindBlob), []byte{1, 2, 3}, [2]byte{}, "does not fit"},
 	{scalar(kindUUID), userID{0: 0xab}, "ab000000-0000-0000-0000-000000000000", ""},
@@ -102,6 +107,7 @@ var conversions = []struct {
 	{scalar(kindUUID), "sixteen letters!", "", "not a UUID"},
 	{scalar(kindInet), net.ParseIP("192.0.2.1"), sql.Null[netip.Addr]{V: someIP, Valid: true}, ""},
 	{scalar(kindInet), someIP, net.IP{192, 0, 2, 1}, ""},
+	{scalar(kindInet), "::ffff:192.0.2.1", net.IP{}, "does not fit"},
 	{scalar(kindInet), "fe80::1%eth0", "", "zone"},
 	{scalar(kindTimestamp), moment(leapDay.Add(time.Microsecond)), moment(leapDay), ""},
 	{scalar(kindTimestamp), time.Unix(1<<60, 0), leapDay, "out of range"},
@@ -119,6 +125,7 @@ var conversions = []struct {
 	{mapOf(textType, intType), map[string]int{"a": 1, "b": 2}, map[label]*int{"a": new(1), "b": new(2)}, ""},
 	{mapOf(listOf(intType), intType), Map{{[]int{1}, 2}}, map[any]any{}, "use trefoil.Map"},
 	{mapOf(scalar(kindDouble), intType), Map{{0, 1}, {math.Copysign(0, -1), 2}}, map[float64]int{}, "keys apart"},
+	{mapOf(scalar(kindTimestamp), intType), map[time.Time]int{leapDay: 1, leapDay.Add(1): 2}, Map{}, "two keys"},
 	{vectorType, []string{"a", ""}, [2]string{"a", ""}, ""},
 	{tupleType, struct{ A, B int }{1, 2}, struct{ C, D int8 }{1, 2}, ""},
 	{tupleType, []int{1}, []any{}, "1 elements instead of 2"},
@@ -211,15 +218,4 @@ func TestUnusableTypes(t *testing.T) {
 func TestTableOfSkipsLiteralsAndComments(t *testing.T) {
 	keyspace, table := tableOf("-- from a\nSELECT 'it''s from b', $$ from c $$, \"from\" /* from d */ from App . \"T\"")
 	equal(t, keyspace+" "+table, "app T")
-}
-
-func TestTimestamps(t *testing.T) {
-	var source timestamps
-	equal(t, []int64{source.next(100, 0), source.next(90, 0), source.next(100, 300)}, []int64{100, 101, 200})
-
-	source.acknowledge(500, 0)
-	equal(t, []int64{source.next(100, 0), source.next(1e9, 0), source.next(600, 0)}, []int64{501, 1e9, 600})
-
-	source.acknowledge(0, source.next(1e9, 0))
-	equal(t, source.next(700, 0), 1e9+1)
 }

@@ -34,6 +34,8 @@ class FakeCluster:
         # The errors of the next calls, or HANG. For "changes", the steps of each call.
         self.plan = {"execute": [], "prepare": [], "changes": []}
         self.received = {"execute": [], "prepare": [], "changes": []}
+        # The times in the answer to a statement.
+        self.times = {"stamp": 7}
         self.open_streams = set()
         self.nodes = [FakeNode(self, number) for number in range(3)]
         self.endpoints = [node.address for node in self.nodes]
@@ -82,7 +84,7 @@ class FakeNode:
         if self.cluster.plan[kind]:
             return "error", self.cluster.plan[kind].pop(0)
         if kind == "execute":
-            return "executed", _proto.ExecuteResponse(stamp=7, warnings=["careful"] * request.trace)
+            return "executed", _proto.ExecuteResponse(**self.cluster.times, warnings=["careful"] * request.trace)
 
         return "prepared", _proto.PrepareResponse(
             id=request.text.encode(),

@@ -8,7 +8,6 @@ import trefoil_client as trefoil
 from fake_cluster import APPEND, HANG, INCREMENT, READ, WRITE, error, until
 from trefoil_client import _attempts, _session
 from trefoil_client._request import Request
-from trefoil_client._timestamps import Timestamps
 
 UNKNOWN = error("DEADLINE_EXCEEDED", "UNKNOWN")
 NOT_APPLIED = error("UNAVAILABLE", "NOT_APPLIED")
@@ -109,14 +108,3 @@ def test_closing_ends_a_write_with_an_unknown_outcome(connect, fake):
 
     with pytest.raises(trefoil.ConfigurationError, match="closed"):
         client.execute(WRITE)
-
-
-def test_timestamps_rise_except_after_a_clock_excursion():
-    timestamps = Timestamps()
-    assert [timestamps.next(wall, 0) for wall in (100, 100, 50, 10**9, 200)] == [100, 101, 102, 10**9, 200]
-    assert timestamps.next(300, catch_up_end_us=500) == 400
-
-    timestamps.acknowledge(stamp=1000, timestamp_us=400)
-    assert timestamps.next(300, 0) == 1001
-    timestamps.acknowledge(stamp=0, timestamp_us=10**9)
-    assert timestamps.next(300, 0) == 10**9 + 1

@@ -8,6 +8,7 @@ from decimal import Decimal
 from ipaddress import ip_address
 from typing import Any, NamedTuple
 
+import pydantic
 import pytest
 import trefoil_client as trefoil
 from fake_cluster import INCREMENT, READ, WRITE
@@ -38,11 +39,30 @@ def test_rows(client, key):
     with pytest.raises(AttributeError, match="it has n, username, count"):
         _ = row.name
 
-    assert client.execute(SELECT, [key], row_type=Item).all() == [Item("Ada", 1)]
+    assert client.execute("SELECT n, userName FROM items WHERE k = ?", [key], row_type=Item).all() == [Item("Ada", 1)]
     assert client.execute(SELECT, [key], row_type=dict).one() == {"n": 1, "username": "Ada", "count": None}
     assert client.execute("SELECT n AS x, count AS y FROM items WHERE k = ?", [key], row_type=Point).one() == (None, 1)
     with pytest.raises(TypeError, match="needs the column y"):
         client.execute(SELECT, [key], row_type=Point).one()
+
+
+def test_no_field_keeps_its_default_while_its_column_is_dropped(client: Any, key: uuid.UUID) -> None:
+    @dataclass
+    class Misspelled:
+        user_name: str | None = None
+
+    class Open(pydantic.BaseModel, extra="allow"):
+        userName: str | None = None
+
+    client.execute(INSERT, [key, 1, "Ada"])
+    with pytest.raises(TypeError, match="no field for the column username, and no column for its field user_name"):
+        client.execute("SELECT userName FROM items WHERE k = ?", [key], row_type=Misspelled).one()
+
+    found = client.execute(SELECT, [key], row_type=Open).one()
+    assert found.model_dump() == {"userName": "Ada", "n": 1, "count": None}
+
+    update = "UPDATE items SET count = 1 WHERE k = ? AND n = 1 IF userName = 'Grace'"
+    assert client.execute(update, [key], row_type=lambda userName, note=0: userName).one() == "Ada"
 
 
 def test_paging(client, key):
@@ -62,6 +82,7 @@ def test_conditions_and_options(client, key):
     assert not client.batch([claim]).applied
     assert client.execute(SELECT, [key], consistency="SERIAL").one().n == 1
 
+    key = uuid.uuid4()
     timestamp = int(datetime.now().timestamp()) * 10**6
     client.execute(INSERT, [key, 2, "Grace"], timestamp_us=timestamp)
     assert client.execute("SELECT writetime(userName) FROM items WHERE k = ? AND n = 2", [key]).one() == (timestamp,)
@@ -76,7 +97,7 @@ def test_conditions_and_options(client, key):
         ("span", -timedelta(days=1, seconds=1), trefoil.Duration(0, -1, -(10**9))),
         ("price", 12, Decimal(12)),
         ("ratio", 2, 2.0),
-        ("ratio", 1e-60, 0.0),
+        ("ratio", 0.0, 0.0),
         ("host", "::1", ip_address("::1")),
         ("words", ("a",), ["a"]),
         ("groups", [[2, 1]], {frozenset({1, 2})}),
@@ -98,7 +119,8 @@ def test_a_value_that_does_not_fit_names_its_marker(trefoil_client, key):
         "clock": [NOON.timetz(), trefoil.Time(-1)],
         "span": [trefoil.Duration(1, -1)],
         "price": [0.1, Decimal("NaN")],
-        "ratio": [2**24 + 1, 1e39, 10**400, "secret"],
+        "ratio": [2**24 + 1, 1e39, 1e-60, 10**400, "secret"],
+        "moments": [{NOON: 1, NOON + timedelta(microseconds=1): 2}],
         "host": ["secret", "fe80::1%eth0"],
         "number": [True, 1.0],
         "words": ["secret", iter("a"), ["secret\ud800"], [trefoil.UNSET]],
@@ -158,14 +180,13 @@ def test_warnings_are_returned_and_logged(connect, fake, caplog):
     assert "careful" in caplog.text
 
 
-@pytest.mark.filterwarnings("error::RuntimeWarning")
-def test_the_truth_of_a_result_warns(client: Any, key: uuid.UUID) -> None:
-    def warning_of(result: Any) -> str:
-        with pytest.warns(RuntimeWarning, match="always true") as caught:
-            assert getattr(result, "wrapped", result)
-        assert caught[0].filename == __file__
-        return str(caught[0].message)
+def test_a_result_is_neither_true_nor_false(client: Any, key: uuid.UUID) -> None:
+    for cql, values, advice in [
+        (SELECT, [key], r"result.one\(\) is not None"),
+        (INSERT + " IF NOT EXISTS", [key, 1, "Ada"], "result.applied"),
+    ]:
+        result = client.execute(cql, values)
+        with pytest.raises(TypeError, match=advice):
+            bool(getattr(result, "wrapped", result))
 
-    assert "result.one() is not None" in warning_of(client.execute(SELECT, [key]))
-    assert "result.applied" in warning_of(client.execute(INSERT + " IF NOT EXISTS", [key, 1, "Ada"]))
     assert len(client.execute(SELECT, [key], page_rows=1).all()) == 1

@@ -111,7 +111,10 @@ def _map(key: Codec, element: Codec, hashable: bool) -> Codec:
         if not isinstance(value, (Mapping, Pairs)):
             raise mismatch("dict", value)
         pairs = value if isinstance(value, Pairs) else value.items()
-        return LENGTH.pack(len(pairs)) + b"".join(_join((key, element), (name, item)) for name, item in pairs)
+        entries = {_join([key], [name]): _join([element], [item]) for name, item in pairs}
+        if len(entries) < len(pairs):
+            raise ValueError("two keys are equal at the precision of their type")
+        return LENGTH.pack(len(entries)) + b"".join(name + item for name, item in entries.items())
 
     def decode(raw: bytes) -> Any:
         items = _split(itertools.cycle((key, element)), raw, LENGTH.size)

@@ -43,7 +43,10 @@ class Options(TypedDict, total=False):
     timeout: float
     """Seconds for all attempts of the request, or of one page."""
     timestamp_us: int | None
-    """The timestamp of a write, in microseconds since 1970."""
+    """The timestamp of a write that you resend or backdate, in microseconds since 1970.
+
+    The node checks it like one from the client's clock. For a time in the future, write USING TIMESTAMP.
+    """
     page_rows: int | None
     """The most rows of a page."""
     paging_state: bytes | None

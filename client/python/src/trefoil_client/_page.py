@@ -2,9 +2,8 @@
 
 import functools
 import inspect
-import warnings
 from collections.abc import Callable, Iterable
-from typing import Any
+from typing import Any, NoReturn
 
 from ._codecs import codec_of
 from ._nested import build
@@ -43,17 +42,31 @@ def _cached_columns(serialized: tuple[bytes, ...]) -> Columns:
 def _arguments(row_type: Callable[..., Any], names: tuple[str, ...]) -> list[tuple[str, int]]:
     """The keyword arguments of `row_type`, each with the index of its column."""
     parameters = [] if row_type is dict else list(inspect.signature(row_type).parameters.values())
-    if not parameters or parameters[-1].kind is inspect.Parameter.VAR_KEYWORD:
-        return [(name, names.index(name)) for name in names]
+    takes_any = not parameters or parameters[-1].kind is inspect.Parameter.VAR_KEYWORD
 
-    arguments = []
+    columns = {}
+    defaulted = []
     for parameter in parameters:
+        if parameter.kind not in (parameter.POSITIONAL_OR_KEYWORD, parameter.KEYWORD_ONLY):
+            continue
         name = parameter.name if parameter.name in names else parameter.name.lower()
         if name in names:
-            arguments.append((parameter.name, names.index(name)))
-        elif parameter.default is parameter.empty:
+            columns[parameter.name] = name
+        elif parameter.default is not parameter.empty:
+            defaulted.append(parameter.name)
+        elif not takes_any:
             raise TypeError(f"{row_type} needs the column {name}, but the result has only {', '.join(names)}")
-    return arguments
+
+    spare = [name for name in names if name not in columns.values()]
+    if takes_any:
+        columns |= {name: name for name in spare}
+    elif defaulted and (dropped := [name for name in spare if name != "[applied]"]):
+        # A misspelled field would keep its default, and the next write of the object would store that.
+        raise TypeError(
+            f"{row_type} has no field for the column {dropped[0]}, and no column for its field {defaulted[0]}; "
+            "correct the name, or select only the columns that it has"
+        )
+    return [(argument, names.index(name)) for argument, name in columns.items()]
 
 
 class Page[T]:
@@ -65,12 +78,11 @@ class Page[T]:
         self._row_type = row_type
         self._rows: list[T] | None = None
 
-    def __bool__(self) -> bool:
-        """Always true. It warns, because the Cassandra driver's result is false if it has no rows."""
+    def __bool__(self) -> NoReturn:
+        """Refused, because only further requests can tell whether there are rows."""
         one = "await result.one()" if hasattr(self, "__aiter__") else "result.one()"
         advice = "test `result.applied`" if self.columns[:1] == ("[applied]",) else f"test `{one} is not None`"
-        warnings.warn(f"a result is always true, even without rows; {advice}", RuntimeWarning, stacklevel=2)
-        return True
+        raise TypeError(f"a result is neither true nor false; {advice}")
 
     @property
     def page(self) -> list[T]:

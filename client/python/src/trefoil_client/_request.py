@@ -16,6 +16,7 @@ from ._proto import MESSAGE_BYTES_MAX, ExecuteRequest, Message, PrepareRequest
 from ._routes import Node
 from ._session import Session
 from ._statements import Snapshot, Statement, snapshot
+from ._timestamps import cluster_time
 from .errors import Error, InvalidRequestError, UnknownOutcomeError
 
 # The rest is room for the envelope of a Pipe, all of whose operations would fail with an oversized message.
@@ -161,8 +162,7 @@ class Request:
             return not unsafe
 
         if not self._timestamp_us:
-            session = self._session
-            self._timestamp_us = session.timestamps.next(time.time_ns() // 1000, session.discovery.catch_up_end_us)
+            self._timestamp_us = self._session.timestamps.next(self._now_us())
         message.default_timestamp_us = self._timestamp_us
 
         if unsafe and all(statement.idempotent_with_id for statement in unsafe):
@@ -170,8 +170,11 @@ class Request:
             return True
         return not unsafe
 
+    def _now_us(self) -> int:
+        return cluster_time(time.time_ns() // 1000, self._session.discovery.catch_up_end_us)
+
     def _finish(self, response: Message) -> Columns:
-        self._session.timestamps.acknowledge(response.stamp, self._timestamp_us if self._is_idempotent else 0)
+        self._session.timestamps.observe(self._now_us(), response.stamp, response.timestamp_us)
         for warning in response.warnings[:]:
             LOG.warning("the server warns: %s", warning)
         if not response.columns:

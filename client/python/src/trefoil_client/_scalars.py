@@ -78,7 +78,8 @@ def _floating(code: str) -> Codec:
             raise mismatch("float", value)
 
         raw = form.pack(float(value))
-        if not is_float and isinstance(value, numbers.Rational) and form.unpack(raw)[0] != value:
+        [stored] = form.unpack(raw)
+        if stored != value and (not stored or (not is_float and isinstance(value, numbers.Rational))):
             raise ValueError(f"a float of {8 * form.size} bits cannot hold the number")
         return raw
 
