@@ -543,7 +543,8 @@ async fn open_store(
     let segment_bytes = segment_bytes(settings.store.segment_bytes, identity.node);
     let options = StoreOptions { segment_bytes, ..settings.store.clone() };
     let specs = own_table_specs(state, identity.node);
-    let open = move || Store::open_in_parallel(vfs, options, identity, &specs, sstables::open_on_threads);
+    let level = state.level();
+    let open = move || Store::open_in_parallel(vfs, options, identity, &specs, level, sstables::open_on_threads);
     let opened = spawn_blocking(open).await;
 
     match opened {

@@ -1,49 +1,14 @@
-//! The cluster level: which metadata entries and stored formats a cluster may use.
+//! Which metadata entries each cluster level allows.
 //!
 //! A cluster stays at its level while its nodes are upgraded, so that every node can still read what the others write
 //! and a rollback is possible. [`Entry::LevelRaised`] ends that.
 
-use std::fmt;
-
 use super::{Applied, ClusterState, Entry, Reason, Refusal, RestoreBegun, Verdict, validate};
 use crate::model::decimal::has_decimal;
 use crate::model::inert::{CLASS, COMPACTION};
+use crate::model::level::Level;
 use crate::model::storage_options::{CHANGES_KEPT, SPACE_GOAL};
 use crate::model::{ColumnKind, Index, InertOptions, InertValue, PurgeBy, TableOptions, Timestamps, Type};
-
-/// A set of metadata entries and stored formats. Each level includes those below it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Level(pub u32);
-
-impl Level {
-    /// The formats of the first release.
-    pub const ONE: Level = Level(1);
-    /// Adds the entries and formats that `docs/formats.md` marks as level 2.
-    pub const TWO: Level = Level(2);
-    /// Adds the entries and formats that `docs/formats.md` marks as level 3.
-    pub const THREE: Level = Level(3);
-    /// Adds the entries and formats that `docs/formats.md` marks as level 4.
-    pub const FOUR: Level = Level(4);
-    /// Adds the entries and formats that `docs/formats.md` marks as level 5.
-    pub const FIVE: Level = Level(5);
-    /// Adds the entries and formats that `docs/formats.md` marks as level 6.
-    pub const SIX: Level = Level(6);
-    /// Adds the entries and formats that `docs/formats.md` marks as level 7.
-    pub const SEVEN: Level = Level(7);
-    /// The highest level that this build supports.
-    pub const NEWEST: Level = Level::SEVEN;
-
-    /// The level in a protocol message. The first release sends none, which reads as 0.
-    pub fn announced(number: u32) -> Level {
-        Level(number).max(Level::ONE)
-    }
-}
-
-impl fmt::Display for Level {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
 
 /// The lowest cluster level at which a table may have these options.
 pub(super) fn of_options(options: &TableOptions) -> Level {

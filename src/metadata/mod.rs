@@ -43,6 +43,7 @@ use std::sync::Arc;
 
 use uuid::Uuid;
 
+pub use crate::model::level::Level;
 use crate::model::{KeyspaceId, NodeId, TableId, Vnode};
 use crate::ring::Ring;
 use crate::{Error, Result};
@@ -85,7 +86,6 @@ pub use entry::{Birth, Entry, Member};
 pub(crate) use history::{Fact, HistoryRecord, removals_between};
 #[doc(hidden)]
 pub use history::{HistoryChange, Loss, LossCause, RecordedEntry, Removed, UndoOf, UndoOutcome};
-pub use level::Level;
 pub use loads::catch_up::CatchUp;
 #[doc(hidden)]
 pub use loads::outage::Outage;

@@ -31,6 +31,7 @@ pub mod index;
 pub mod inert;
 pub(crate) mod invariant;
 pub mod key;
+pub(crate) mod level;
 pub mod list;
 pub mod lone;
 pub mod merge;

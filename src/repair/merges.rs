@@ -202,7 +202,7 @@ mod tests {
             client_address: format!("{name}:2"),
         };
         let (members, vnode_bits) = (vec![member("a"), member("b")], VnodeBits::new(0).unwrap());
-        let first = birth_at(&Birth { cluster: Uuid::nil(), name: "c".into(), vnode_bits, members }, Level::TWO);
+        let first = birth_at(&Birth { cluster: Uuid::nil(), name: "c".into(), vnode_bits, members }, Level::NEWEST);
         let table = CreateTable {
             keyspace: "ks".into(),
             name: "t".into(),

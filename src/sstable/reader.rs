@@ -142,6 +142,10 @@ impl Sstable {
         self.version >= format::ZSTD_VERSION
     }
 
+    pub(crate) fn has_newest_format(&self) -> bool {
+        self.version == format::VERSION
+    }
+
     /// The file's length in bytes.
     pub fn bytes(&self) -> u64 {
         self.bytes

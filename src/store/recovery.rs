@@ -35,6 +35,7 @@ use super::tables::table::Table;
 use super::{LOG_DIRECTORY, SNAPSHOTS_DIRECTORY, Store, StoreOptions, TableSpec, identity};
 use crate::commitlog::{CommitLog, LogOptions};
 use crate::model::cold::CollectMap;
+use crate::model::level::Level;
 use crate::model::{Identity, TableId};
 use crate::snapshot::Directory;
 use crate::vfs::Vfs;
@@ -45,22 +46,24 @@ impl Store {
     /// directory of another node or cluster, reads the manifest, replays and syncs the log, and removes unlisted files.
     ///
     /// Records of tables that are not in `tables` are skipped, unless the manifest knows the table. Such a table was
-    /// dropped meanwhile, and is removed as [`Store::set_tables`] describes.
+    /// dropped meanwhile, and is removed as [`Store::set_tables`] describes. The store writes the newest formats.
     pub fn open(vfs: Arc<dyn Vfs>, options: StoreOptions, identity: Identity, tables: &[TableSpec]) -> Result<Store> {
-        Store::open_in_parallel(vfs, options, identity, tables, |_, _| {})
+        Store::open_in_parallel(vfs, options, identity, tables, Level::NEWEST, |_, _| {})
     }
 
-    /// As [`Store::open`], but other threads may open the SSTables. `helpers` gets the number of files and a function.
-    /// It may run that function on any number of threads at once, and returns when all of them have finished.
+    /// As [`Store::open`], but the store writes the formats of `level`, and other threads may open the SSTables.
+    /// `helpers` gets the number of files and a function. It may run that function on any number of threads at once,
+    /// and returns when all of them have finished.
     #[doc(hidden)]
     pub fn open_in_parallel(
         vfs: Arc<dyn Vfs>,
         options: StoreOptions,
         identity: Identity,
         tables: &[TableSpec],
+        level: Level,
         helpers: impl FnOnce(usize, &(dyn Fn() + Sync)),
     ) -> Result<Store> {
-        let files = Files::new(vfs.clone(), &options.directory, identity, options.cache_bytes);
+        let files = Files::new(vfs.clone(), &options.directory, identity, options.cache_bytes, level);
         vfs.create_dir(files.directory())?;
         let lock = vfs.lock(&identity::lock_path(&options.directory))?;
         let mut manifest = open_manifest(&vfs, &options.directory, &identity)?;

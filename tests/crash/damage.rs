@@ -10,6 +10,8 @@ use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 
+use trefoil::compaction::Unpaced;
+use trefoil::metadata::Level;
 use trefoil::store::{SnapshotScope, Store};
 use trefoil::vfs::Vfs;
 use trefoil::vfs::memory::MemoryVfs;
@@ -38,16 +40,20 @@ enum Ending {
     Killed,
 }
 
-/// Files of both formats from several flushes, a snapshot of them, and a log behind them.
+/// Files of the oldest and the newest formats from flushes and a compaction, a snapshot of them, and a log behind them.
 fn sample(ending: Ending) -> Sample {
     let vfs = MemoryVfs::new();
     let store = open(&vfs).unwrap();
     let (mut random, mut history) = (Random(1), History::default());
+    store.use_formats_of(Level::ONE);
     write_more(&store, &mut random, &mut history, 10);
     store.flush(None).unwrap();
-    store.use_tiny_paged_sstables();
+    store.use_formats_of(Level::NEWEST);
+    store.use_tiny_blocks();
     write_more(&store, &mut random, &mut history, 6);
     store.flush(Some(TABLES[0])).unwrap();
+    store.compact_table(TABLES[0], 0, &Unpaced).unwrap();
+    assert!(store.has_newest_sstable());
     write_more(&store, &mut random, &mut history, 4);
     store.create_snapshot("kept", SnapshotScope::All, 1).unwrap();
     let settled = history.writes.len();

@@ -29,6 +29,8 @@ use uuid::Uuid;
 mod damage;
 mod faults;
 mod kept;
+#[path = "../levels/mod.rs"]
+mod levels;
 #[path = "../soak/mod.rs"]
 mod soak;
 
@@ -120,10 +122,11 @@ fn open(vfs: &MemoryVfs) -> Result<Store> {
     open_on(Arc::new(vfs.clone()), TABLES)
 }
 
-/// Makes a store write format 4, with many leaves, for the odd seeds.
+/// Sets the seed's level. In the odd seeds, files have many blocks and leaves, and compacted ones a dictionary.
 fn in_format_of(seed: u64, store: Store) -> Store {
+    store.use_formats_of(levels::of_seed(seed));
     if !seed.is_multiple_of(2) {
-        store.use_tiny_paged_sstables();
+        store.use_tiny_blocks();
     }
     store
 }
@@ -307,7 +310,8 @@ fn calls(seed: u64) -> u64 {
     vfs.operations()
 }
 
-fn crash(seed: u64) {
+/// Returns whether an SSTable of the newest format has survived a loss of power.
+fn crash(seed: u64) -> bool {
     let mut random = Random(!seed);
     let vfs = MemoryVfs::new();
     let disk = if seed.is_multiple_of(3) { Disk::FailingSyncs } else { Disk::Good };
@@ -336,17 +340,21 @@ fn crash(seed: u64) {
     drop(store);
     vfs.crash(random.below(u64::MAX));
     let store = recover(&vfs, &mut history);
+    let has_newest = store.has_newest_sstable();
     work(&store, &vfs, Disk::Good, &mut random, &mut history, STEPS / 2).unwrap();
     store.flush(None).unwrap();
     assert_eq!(read(&store), history.data(history.writes.len()));
+    has_newest
 }
 
 #[test]
 fn whatever_was_promised_survives_the_loss_of_power_at_any_moment() {
+    let mut with_newest = 0;
     for seed in 0..CRASHES {
-        if let Err(panic) = std::panic::catch_unwind(|| crash(seed)) {
-            let said = panic.downcast_ref::<String>().cloned().unwrap_or_default();
-            panic!("seed {seed}: {said}");
+        match std::panic::catch_unwind(|| crash(seed)) {
+            Ok(has_newest) => with_newest += u64::from(has_newest),
+            Err(panic) => panic!("seed {seed}: {}", panic.downcast_ref::<String>().cloned().unwrap_or_default()),
         }
     }
+    assert!(with_newest > CRASHES / 4, "only {with_newest} histories recovered an SSTable of the newest format");
 }

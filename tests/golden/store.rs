@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use trefoil::codec::{CheckedRecord, RecordKind};
+use trefoil::metadata::Level;
 use trefoil::model::{
     Cell, CellKind, ClusteringKey, ColumnId, CompactionOptions, Durability, Identity, KeyspaceId, Mutation,
     MutationName, NodeId, PartitionKey, Row, Stamp, TableId, Timestamp, Type, Vnode, VnodeBits,
@@ -56,6 +57,7 @@ fn open(vfs: &MemoryVfs) -> Store {
 fn written() -> MemoryVfs {
     let vfs = MemoryVfs::new();
     let store = open(&vfs);
+    store.use_formats_of(Level::ONE);
     let cell = Cell { timestamp: Timestamp(NEW_YEAR_US), kind: CellKind::Live(Bytes::from_static(b"Newark")) };
     let row = Row { cells: vec![(ColumnId(2), cell)], ..Row::default() };
     let key = ClusteringKey::encode(&[], &[]).expect("a key without components");

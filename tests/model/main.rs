@@ -27,6 +27,8 @@ use steps::{History, Step};
 
 #[path = "../collisions/mod.rs"]
 mod collisions;
+#[path = "../levels/mod.rs"]
+mod levels;
 mod naive;
 mod random;
 mod read;
@@ -50,12 +52,13 @@ fn the_store_agrees_with_the_model() {
         Some(seed) => (1, seed),
         None => (soak::count("steps", STEPS), soak::parameter("first").unwrap_or(1)),
     };
-    let (mut done, mut told) = (0, 0);
+    let (mut done, mut told, mut with_newest) = (0, 0, 0);
     let mut seed = first_seed;
     while done < wanted {
         let history = source::history(seed);
-        if let Err(failure) = attempt(&history) {
-            fail(seed, done, history, failure);
+        match attempt(&history) {
+            Ok(has_newest) => with_newest += u64::from(has_newest),
+            Err(failure) => fail(seed, done, history, failure),
         }
         done += history.steps.len() as u64;
         seed += 1;
@@ -65,6 +68,7 @@ fn the_store_agrees_with_the_model() {
         }
     }
     println!("{done} steps, seeds {first_seed} to {}", seed - 1);
+    assert!(wanted < STEPS || with_newest > (seed - first_seed) / 4, "{with_newest} ended with the newest format");
 }
 
 /// Where a history failed, and what was said there.
@@ -73,8 +77,9 @@ struct Failure {
     said: String,
 }
 
-/// Runs a history. Panics of the engine are failures like any other.
-fn attempt(History { width, steps }: &History) -> Result<(), Failure> {
+/// Runs a history, and returns whether it ends with an SSTable of the newest format. Panics of the engine are failures
+/// like any other.
+fn attempt(History { width, steps }: &History) -> Result<bool, Failure> {
     let at = Cell::new(0);
     let all = || {
         let mut run = Run::new(*width);
@@ -83,6 +88,7 @@ fn attempt(History { width, steps }: &History) -> Result<(), Failure> {
             at.set(at.get() + 1);
         }
         run.finish(steps.iter().filter_map(Step::now_s).max().unwrap_or(0));
+        run.store().has_newest_sstable()
     };
     quietly(|| catch_unwind(AssertUnwindSafe(all))).map_err(|panic| {
         let text = panic.downcast_ref::<&str>().map(|text| text.to_string());
@@ -142,7 +148,7 @@ fn shorter(mut history: History, mut failure: Failure) -> (History, Failure) {
                     candidate.steps.truncate(next.step + 1);
                     (history, failure, is_shorter) = (candidate, next, true);
                 }
-                Ok(()) => at += size,
+                Ok(_) => at += size,
             }
         }
         if runs >= SHRINKING_RUNS || (size == 1 && !is_shorter) {

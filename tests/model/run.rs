@@ -396,10 +396,11 @@ impl Run {
         let vnode_bits = VnodeBits::new(VNODES.ilog2() as u8).unwrap();
         let identity = Identity { cluster: Uuid::from_u128(1), node: NODE, vnode_bits };
         let store = Store::open(Arc::new(self.disk.clone()), options, identity, &self.specs())?;
-        if self.width.is_paged != (self.incarnation % 3 == 2) {
-            store.use_tiny_paged_sstables();
-            store.set_compression([]);
-            store.use_small_blocks();
+        if self.incarnation == 0 {
+            store.use_formats_of(self.width.first_level);
+        }
+        if self.width.has_tiny_blocks != (self.incarnation % 3 == 2) {
+            store.use_tiny_blocks();
         }
         Ok(store)
     }

@@ -6,6 +6,7 @@ use super::steps::{
     COLUMNS, COUNTER, COUNTING_TABLE, Ending, History, LATE, Mode, PARTITIONS, Read, SIMPLE, STATIC_COLUMNS, Select,
     Step, Target, Width,
 };
+use trefoil::metadata::Level;
 
 const SECOND_US: i64 = 1_000_000;
 
@@ -19,7 +20,8 @@ const NARROW: Width = Width {
     counts: false,
     lateness_s: 8,
     compaction: 0,
-    is_paged: false,
+    has_tiny_blocks: false,
+    first_level: Level::NEWEST,
 };
 /// Partitions over several blocks, and memtables that sort their rows otherwise.
 const WIDE: Width = Width {
@@ -31,7 +33,8 @@ const WIDE: Width = Width {
     counts: false,
     lateness_s: 8,
     compaction: 0,
-    is_paged: false,
+    has_tiny_blocks: false,
+    first_level: Level::NEWEST,
 };
 
 /// Steps of a history, at least and at most: the model looks at all that was written for each point of an answer.
@@ -46,8 +49,10 @@ pub fn history(seed: u64) -> History {
     let (width, (least, most)) = if is_wide { (WIDE, WIDE_STEPS) } else { (NARROW, STEPS) };
     let counts = random.one_in(3);
     let lateness_s = if random.one_in(4) { 3_600 } else { width.lateness_s };
-    let width =
-        Width { counts, lateness_s, compaction: random.below(4) as usize, is_paged: seed.is_multiple_of(2), ..width };
+    let compaction = random.below(4) as usize;
+    // Files of the oldest format are merged with the newest ones.
+    let first_level = if seed.is_multiple_of(11) { Level::ONE } else { crate::levels::of_seed(seed) };
+    let width = Width { counts, lateness_s, compaction, has_tiny_blocks: seed.is_multiple_of(2), first_level, ..width };
     let steps = random.between(least, most);
     let mut source = Source {
         width,

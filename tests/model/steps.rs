@@ -2,6 +2,7 @@
 //! from which steps were taken out is a history too.
 
 use super::naive::{Columns, Range, Write};
+use trefoil::metadata::Level;
 
 /// Partitions that are written; one more is only read.
 pub const PARTITIONS: u8 = 4;
@@ -141,8 +142,10 @@ pub struct Width {
     pub lateness_s: i64,
     /// One of the ways in which files are compacted.
     pub compaction: usize,
-    /// Whether new files have format 4. Every third run of the process writes the other format, so both are merged.
-    pub is_paged: bool,
+    /// Whether new files have tiny blocks. Every third run of the process writes the other size, so both are merged.
+    pub has_tiny_blocks: bool,
+    /// The level at which the history begins. A restart raises it to the newest.
+    pub first_level: Level,
 }
 
 /// One history.

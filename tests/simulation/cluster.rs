@@ -1,10 +1,8 @@
 //! A whole cluster and its clients: the loop that lets things happen, and what must hold in the end.
 
-use std::sync::Arc;
-
 use trefoil::codec::EncodedRow;
 use trefoil::coordinator::read_repair;
-use trefoil::metadata::{Entry, Level};
+use trefoil::metadata::Level;
 use trefoil::model::{Direction, Fragment, ReadCommand, Slice, Stamp, TableId, Target, Timestamp, Vnode};
 use trefoil::store::Access;
 use trefoil::store::digest::{DigestRange, compare};
@@ -13,14 +11,13 @@ use super::altering::is_altering;
 use super::backdated::is_backdating;
 use super::event::{Answer, Event, Request};
 use super::faults::AHEAD_US;
-use super::metadata::applied;
 use super::node::{Node, Process};
 use super::operator::Operation;
 use super::random::Random;
 use super::scheduler::{EPOCH_US, Sim, Tally};
 use super::schema::COUNTERS;
 use super::serial::SerialEvent;
-use super::shape::{DRAINING_FROM, SHARING_FROM, Shape, is_archiving, is_moving, is_serial, node_id};
+use super::shape::{DRAINING_FROM, SHARING_FROM, Shape, is_archiving, is_moving, is_serial, level_of, node_id};
 use super::workload::Workload;
 
 /// How long after the last fault replicas may take to become equal.
@@ -54,19 +51,16 @@ pub struct Report {
 /// Runs one seed to its end.
 pub fn run(seed: u64, is_traced: bool) -> Report {
     let mut random = Random::new(seed);
+    let level = level_of(seed);
     let mut shape = match is_serial(seed) {
-        _ if is_archiving(seed) => Shape::draw_archiving(&mut random, is_moving(seed)),
-        true => Shape::draw_serial(&mut random, is_moving(seed)),
-        false => Shape::draw(&mut random, is_backdating(seed), is_moving(seed)),
+        _ if is_archiving(seed) => Shape::draw_archiving(&mut random, level, is_moving(seed)),
+        true => Shape::draw_serial(&mut random, level, is_moving(seed)),
+        false => Shape::draw(&mut random, level, is_backdating(seed), is_moving(seed)),
     };
     let is_draining = seed > DRAINING_FROM && seed <= SHARING_FROM;
     if is_draining {
         // Otherwise the closed timestamp would be almost as recent as the watermark.
         shape.settling.closed_behind_us = 8_000_000;
-    }
-    if seed.is_multiple_of(3) || is_draining || seed > SHARING_FROM {
-        let level = if seed.is_multiple_of(4) { Level::THREE } else { Level::NEWEST };
-        shape.state = Arc::new(applied(&shape.state, &Entry::LevelRaised(level)).0);
     }
     let is_purging = is_serial(seed) && seed % 4 == 1;
     if is_purging {
@@ -86,6 +80,9 @@ pub fn run(seed: u64, is_traced: bool) -> Report {
         let Some(Process { exchange, store, .. }) = &node.process else { continue };
         sim.note(|| format!("n{} ends at {}, withdrawn {:?}", node.at, node.state.epoch(), store.withdrawn()));
         exchange.status().for_each(|status| sim.note(|| format!("  {status:?}")));
+    }
+    if level == Level::NEWEST {
+        sim.tally.insert("seeds at the newest level", 1);
     }
     if sim.history.seen_hidden > 0 {
         sim.tally.insert("backdated writes seen hidden", sim.history.seen_hidden);

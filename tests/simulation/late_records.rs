@@ -6,7 +6,7 @@ use trefoil::model::{Deletion, Mutation, MutationName, Stamp, Timestamp};
 use trefoil::requests::admission::screen_group;
 
 use super::history::{Change, Kind};
-use super::serial::script::{SECOND_US, Script, raise_to_level_4};
+use super::serial::script::{SECOND_US, Script};
 
 /// A bounded table with a replica on every node.
 const TABLE: usize = 0;
@@ -71,7 +71,7 @@ fn the_log_refuses_a_record_that_was_closed_while_it_waited() {
 /// Its coordinator may know of an ALTER TABLE and a suspension, while this node would go on purging.
 #[test]
 fn a_backdated_record_of_a_bounded_table_is_not_fetched_before_its_suspension_is_known() {
-    let mut script = Script::start_with(1, false, raise_to_level_4);
+    let mut script = Script::start_with(1, false, |_| {});
     let (now_us, lateness_us) = (now_us(&script), script.cluster.sim.shape.schema.tables[TABLE].lateness_us);
 
     for (age_us, expected) in [(2 * lateness_us, false), (lateness_us / 2, true)] {

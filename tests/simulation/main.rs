@@ -15,7 +15,8 @@
 //! hanging syncs. In half of the seeds the closed timestamp lags by three seconds instead of sixty, so that late
 //! messages exceed every bound. In a third, one disk at a time is corrupted or reverts to an older image. In a
 //! quarter, tables take backdated writes (`backdated.rs`), and in some of these their lateness changes (`altering.rs`).
-//! Every third seed runs at cluster level 3.
+//! One seed in seven runs at the last release's cluster level, and the others at the newest. The few seeds above 900
+//! million run at the older levels, at which the data of earlier releases opens.
 //!
 //! In the seeds above a billion the ring changes as well (`operator.rs`): plans add and remove nodes, zones, a region and
 //! copies, or are aborted, and dead nodes are replaced or removed. `moves.rs` and `fences.rs` have their invariants.
@@ -64,7 +65,7 @@ use std::time::{Duration, Instant};
 
 use cluster::Report;
 use scheduler::Tally;
-use shape::{ARCHIVING_FROM, DRAINING_FROM, MOVING_FROM, SERIAL_FROM, SHARING_FROM};
+use shape::{ARCHIVING_FROM, DRAINING_FROM, MOVING_FROM, OLDER_FROM, SERIAL_FROM, SHARING_FROM};
 
 mod altering;
 mod audit;
@@ -87,6 +88,8 @@ mod history;
 mod host;
 mod increments;
 mod late_records;
+#[path = "../levels/mod.rs"]
+mod levels;
 #[path = "../linearizability/mod.rs"]
 mod linearizability;
 mod log;
@@ -129,7 +132,6 @@ const REACHED: &[&str] = &[
     "filters on replicas",
     "writes forwarded",
     "writes delegated",
-    "writes sent to another region at level 1",
     "failed delegates replaced",
     "slow delegates replaced",
     "delegates bypassed",
@@ -142,7 +144,6 @@ const REACHED: &[&str] = &[
     "columns added",
     "hints delivered",
     "records fetched",
-    "slices compared",
     "slices filled at level 3",
     "rows copied by fills at level 3",
     "importers awaited",
@@ -161,7 +162,6 @@ const REACHED: &[&str] = &[
     "syncs that hang",
     "damaged files",
     "directories that were older",
-    "slices rebuilt by rows at level 1",
     "slices streamed after a loss",
     "units proven by audits",
     "units not proven by audits",
@@ -177,6 +177,16 @@ const REACHED: &[&str] = &[
     "purge_by altered",
     "purge rules confirmed",
 ];
+
+/// Seeds at older levels in the ordinary suite.
+const OLDER_SEEDS: u64 = 20;
+
+/// What only these meet.
+const REACHED_AT_OLDER_LEVELS: &[&str] =
+    &["writes sent to another region at level 1", "slices compared", "slices rebuilt by rows at level 1"];
+
+/// What the seeds of each other kind must have met, however few they are.
+const REACHED_AT_NEWEST_LEVEL: &[&str] = &["seeds at the newest level", "SSTables of the newest format"];
 
 /// Seeds with a changing ring in the ordinary suite.
 const MOVING_SEEDS: u64 = 80;
@@ -278,9 +288,13 @@ const TRACE_LINES: usize = 80;
 
 #[test]
 fn seeds() {
-    // Seeds with backdated writes run at level 2.
-    let expected = REACHED.iter().filter(|what| !(soak::is_set("backdated") && what.ends_with("at level 1")));
-    run(soak::seeds(SEEDS), expected);
+    run(soak::seeds(SEEDS), REACHED.iter());
+}
+
+#[test]
+fn older_levels() {
+    let Range { start, end } = soak::seeds(OLDER_SEEDS);
+    run(OLDER_FROM + start..OLDER_FROM + end, REACHED_AT_OLDER_LEVELS.iter());
 }
 
 #[test]
@@ -383,7 +397,8 @@ fn run<'a>(seeds: Range<u64>, expected: impl Iterator<Item = &'a &'a str>) {
     let reached = reached.into_inner().unwrap();
     println!("{reached:?}");
     assert_eq!(failures.into_inner(), 0, "seeds have failed");
-    let missing: Vec<_> = expected.filter(|what| !reached.contains_key(*what)).collect();
+    let newest = REACHED_AT_NEWEST_LEVEL.iter().filter(|_| !shape::is_older(seeds.start));
+    let missing: Vec<_> = expected.chain(newest).filter(|what| !reached.contains_key(*what)).collect();
     assert!(missing.is_empty(), "what the seeds are to reach and did not: {missing:?}");
 }
 

@@ -122,6 +122,7 @@ impl Node {
     fn take_up(&mut self, sim: &mut Sim, state: &ClusterState) -> trefoil::Result<()> {
         let (own, at, time, before) = (self.id(), self.at, Stamp(self.wall_us(sim)), self.state.clone());
         let Process { store, exchange, .. } = self.running();
+        store.use_formats_of(state.level());
         store.set_purge_rules(|table| state.purge_rule(table));
         store.set_tables(&specs(state))?;
         store.set_indexes(state.tables());

@@ -265,6 +265,9 @@ impl Node {
             }
             false => store.compact_next(now_s, &Unpaced).map(|_| ()),
         };
+        if store.has_newest_sstable() {
+            *sim.tally.entry("SSTables of the newest format").or_default() += 1;
+        }
         // Dropping moved vnodes begins with a flush.
         if store.status().flushes > flushes {
             sim.synced(self.at);

@@ -724,6 +724,8 @@ SHARING_PLANTS = range(240, 250)
 INDEX_PLANTS = range(280, 290)
 # The faults in the drained watermark.
 DRAIN_PLANTS = range(250, 260)
+# The faults that show only at cluster level 1.
+LEVEL_1_PLANTS = [63]
 # The search for a rare fault starts at a seed that finds it. If the histories change, it goes on from there.
 FIRST_SEED = {11: 36, 12: 37, 22: 262, 25: 151, 48: 211, 54: 75, 62: 30, 65: 122, 66: 47, 120: 42, 135: 42, 136: 51,
               137: 48, 200: 207, 202: 207, 240: 48}
@@ -779,6 +781,7 @@ def run(programs, number, what):
     soak = "\n".join(["seeds=300", f"first={FIRST_SEED.get(number, 1)}", *given])
     env = {**os.environ, "TREFOIL_SOAK": soak, "PLANT": str(number), "RUST_BACKTRACE": "0"}
     suites = [(AUDIT_PLANTS, "divergence::"), (JOB_PLANTS, "repair_job::"), (MOVE_PLANTS, "changing_ring"),
+              (LEVEL_1_PLANTS, "older_levels"),
               (SERIAL_PLANTS, "conditional_writes"), (BACKUP_PLANTS, "backups_and_restores"),
               (SHARING_PLANTS, "from_one_zone"), (INDEX_PLANTS, "search::builds::"), (DRAIN_PLANTS, "to_drained_times")]
     tests = next((name for numbers, name in suites if number in numbers), "seeds")

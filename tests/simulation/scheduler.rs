@@ -33,8 +33,8 @@ pub struct Sim {
     pub network: Network,
     pub history: History,
     pub shape: Shape,
-    /// Whether stores write SSTables of format 4, with many leaves: in a third of the seeds, at any level.
-    pub is_paged: bool,
+    /// Whether SSTables have many blocks and leaves, and compacted ones a dictionary: in a third of the seeds.
+    pub has_tiny_blocks: bool,
     /// The outcome of each counter increment.
     pub increments: Vec<Outcome>,
     pub serial: Serial,
@@ -84,7 +84,7 @@ impl Sim {
             suspensions: Suspensions::new(),
             altering: None,
             damaged: None,
-            is_paged: seed.is_multiple_of(3),
+            has_tiny_blocks: seed.is_multiple_of(3),
             shape,
             oracle: Oracle::default(),
             operator: Operator::default(),

@@ -12,9 +12,12 @@ use super::cluster::SETTLING_US;
 use super::copies::{Copies, holders};
 use super::random::Random;
 use super::schema::{Schema, VNODE_BITS};
-use super::serial;
+use super::{levels, serial};
 
 pub const REGIONS: [&str; 2] = ["ada", "bea"];
+
+/// The seeds from here to [`MOVING_FROM`] run at the levels below that of the last release.
+pub const OLDER_FROM: u64 = 900_000_000;
 
 /// In the seeds above this number, the ring changes.
 pub const MOVING_FROM: u64 = 1_000_000_000;
@@ -115,11 +118,7 @@ pub struct Shape {
 }
 
 impl Shape {
-    pub fn draw(random: &mut Random, is_backdating: bool, is_moving: bool) -> Shape {
-        Shape::draw_at(random, Level::ONE, is_backdating, is_moving)
-    }
-
-    fn draw_at(random: &mut Random, lowest: Level, is_backdating: bool, is_moving: bool) -> Shape {
+    pub fn draw(random: &mut Random, level: Level, is_backdating: bool, is_moving: bool) -> Shape {
         let regions = draw_regions(random);
         let nodes_in_zone = if regions == 1 && random.one_in(3) { 2 } else { 1 };
         let mut places = Vec::new();
@@ -128,7 +127,6 @@ impl Shape {
                 places.extend(std::iter::repeat_n((region, region * 3 + zone), nodes_in_zone));
             }
         }
-        let level = if is_backdating || is_moving || (regions == 2 && !random.one_in(4)) { Level::TWO } else { lowest };
         let timestamps = if is_backdating { Timestamps::Any } else { Timestamps::Bounded };
         let mut state = bootstrap(&places, level);
         if is_moving {
@@ -173,11 +171,10 @@ impl Shape {
     }
 
     /// A short run with conditional writes and logged batches, dense faults and one ordinary client.
-    pub fn draw_serial(random: &mut Random, is_moving: bool) -> Shape {
+    pub fn draw_serial(random: &mut Random, level: Level, is_moving: bool) -> Shape {
         let has_regions = !is_moving && random.one_in(4);
         let is_fit = |shape: &Shape| is_moving || shape.regions.contains(&1) == has_regions;
-        let shape =
-            std::iter::repeat_with(|| Shape::draw_at(random, Level::TWO, false, is_moving)).find(is_fit).unwrap();
+        let shape = std::iter::repeat_with(|| Shape::draw(random, level, false, is_moving)).find(is_fit).unwrap();
         let mut state = ClusterState::clone(&shape.state);
         serial::tables::create(&mut state);
         Shape {
@@ -196,8 +193,8 @@ impl Shape {
     }
 
     /// A short run with backups. The closed timestamp lags little, so that many backups complete.
-    pub fn draw_archiving(random: &mut Random, is_moving: bool) -> Shape {
-        let shape = Shape::draw(random, false, is_moving);
+    pub fn draw_archiving(random: &mut Random, level: Level, is_moving: bool) -> Shape {
+        let shape = Shape::draw(random, level, false, is_moving);
         Shape {
             is_archiving: true,
             report_us: 1_000_000,
@@ -242,6 +239,19 @@ impl Shape {
     /// Whether nothing goes wrong while the ring changes, so that no request at QUORUM may fail.
     pub fn is_faultless(&self) -> bool {
         self.is_moving && self.calm_us.is_none() && !self.is_backdating
+    }
+}
+
+pub fn is_older(seed: u64) -> bool {
+    (OLDER_FROM..=MOVING_FROM).contains(&seed)
+}
+
+/// Half of the older seeds run at level 1, whose protocols differ most.
+pub fn level_of(seed: u64) -> Level {
+    match is_older(seed) {
+        false => levels::of_seed(seed),
+        true if seed.is_multiple_of(2) => Level::ONE,
+        true => Level(2 + (seed / 2) as u32 % (levels::RELEASED.0 - 2)),
     }
 }
 

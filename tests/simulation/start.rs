@@ -130,8 +130,9 @@ impl Node {
             snapshots: Default::default(),
         };
         let store = Store::open(vfs, options, self.identity(sim), &specs(&self.state))?;
-        if sim.is_paged {
-            store.use_tiny_paged_sstables();
+        store.use_formats_of(self.state.level());
+        if sim.has_tiny_blocks {
+            store.use_tiny_blocks();
         }
         store.set_indexes(self.state.tables());
         store.set_purge_rules(|table| self.state.purge_rule(table));

@@ -85,7 +85,6 @@ pub fn spec(table: &Table) -> TableSpec {
     }
 }
 
-/// Opens a store that writes the SSTables of cluster level 3.
 pub fn open(vfs: Arc<dyn Vfs>, directory: PathBuf, segment_bytes: u64, identity: Identity, tables: &[Table]) -> Store {
     let options = StoreOptions {
         directory,
@@ -96,9 +95,7 @@ pub fn open(vfs: Arc<dyn Vfs>, directory: PathBuf, segment_bytes: u64, identity:
         snapshots: Default::default(),
     };
     let specs: Vec<TableSpec> = tables.iter().map(spec).collect();
-    let store = Store::open(vfs, options, identity, &specs).unwrap();
-    store.use_paged_sstables();
-    store
+    Store::open(vfs, options, identity, &specs).unwrap()
 }
 
 /// Bytes that do not compress, from Steele and Vigna's splitmix64.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use trefoil::compaction::Unpaced;
-use trefoil::metadata::{Entry, TopologyChange};
+use trefoil::metadata::{Entry, Level, TopologyChange};
 use trefoil::model::{CellKind, CreateKeyspace, NodeId, Stamp, Vnode};
 use trefoil::repair::Demand;
 use trefoil::repair::stream::Limits;
@@ -29,6 +29,7 @@ fn a_learner_gets_exactly_the_data_of_its_vnodes() {
         assert_eq!(world.attempt(SPARE), [].into(), "seed {seed}");
         world.crash(SPARE);
         world.assert_filled(SPARE, &vnodes);
+        assert!(world.node(SPARE).store.has_newest_sstable() || world.state.level() < Level::NEWEST);
         assert!(world.node(SPARE).store.vnode_sizes().keys().all(|(_, vnode)| vnodes.contains(vnode)));
         assert!(world.answered_bytes(PIECE).keys().all(|node| *node == 1), "seed {seed}: not from its own zone");
         assert_eq!(world.node(1).sessions.count(), 0);
@@ -208,7 +209,7 @@ fn the_heir_of_a_single_copy_starts_empty_once_the_loss_is_accepted() {
 /// One call and the largest answer of each kind.
 #[test]
 fn messages_have_their_golden_bytes() {
-    let mut world = World::new(1);
+    let mut world = World::at(Level::TWO, 1);
     for (kind, key, nodes) in [(Kind::Put, 1, &[1, 2][..]), (Kind::DeleteRow, 1, &[1][..]), (Kind::Static, 2, &[2][..])]
     {
         let mutation = world.mutation(kind, key, key);

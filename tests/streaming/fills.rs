@@ -16,12 +16,6 @@ use crate::world::{COMPARE, MEASURE, SURVEY, World, all_vnodes};
 
 const ALL: &[u32] = &[1, 2, 3];
 
-fn new_world(seed: u64) -> World {
-    let mut world = World::new(seed);
-    world.commit(&Entry::LevelRaised(Level::THREE));
-    world
-}
-
 fn flush(world: &World, nodes: &[u32]) {
     nodes.iter().for_each(|id| world.node(*id).store.flush(None).unwrap());
 }
@@ -73,7 +67,7 @@ fn fill_all(world: &mut World, id: u32, source: u32, chunk_bytes: u64) -> usize 
 fn bytes_follow_what_was_missed_and_old_files_are_not_read() {
     let reads = |world: &World, id: u32| world.node(id).faults.calls(Operation::Read);
     let [small, large] = [1_000, 10_000].map(|old| {
-        let mut world = new_world(1);
+        let mut world = World::new(1);
         write_scattered(&mut world, old, ALL);
         flush(&world, ALL);
         world.reconcile();
@@ -101,7 +95,7 @@ fn bytes_follow_what_was_missed_and_old_files_are_not_read() {
 /// The missed writes are far smaller than the data that they change, and old values have expired on one side only.
 #[test]
 fn small_changes_to_large_data_move_little() {
-    let mut world = new_world(1);
+    let mut world = World::new(1);
     for (key, row) in (0..20).flat_map(|key| (0..100).map(move |row| (key, row))) {
         let mutation = world.mutation(if row % 2 == 0 { Kind::Put } else { Kind::Expiring }, key, row);
         write(&mut world, mutation, 500, ALL);
@@ -125,7 +119,7 @@ fn small_changes_to_large_data_move_little() {
 #[test]
 fn a_fill_leaves_exactly_the_data_of_all_writes() {
     for seed in soak::seeds(8) {
-        let mut world = new_world(seed);
+        let mut world = World::new(seed);
         let partitions = *world.random.pick(&[2, 30]);
         world.write_randomly(200, partitions, ALL);
         let mut late = Vec::new();
@@ -151,7 +145,7 @@ fn a_fill_leaves_exactly_the_data_of_all_writes() {
 #[test]
 fn rows_that_the_source_has_itself_copied_are_not_skipped() {
     for has_restarted in [false, true] {
-        let mut world = new_world(1);
+        let mut world = World::new(1);
         write_scattered(&mut world, 50, ALL);
         world.reconcile();
         write_scattered(&mut world, 50, &[1]);
@@ -168,7 +162,7 @@ fn rows_that_the_source_has_itself_copied_are_not_skipped() {
 /// A tombstone covers a counter whatever their timestamps, so it counts although its file is below the floor.
 #[test]
 fn a_counter_under_an_old_tombstone_is_not_copied() {
-    let mut world = new_world(1);
+    let mut world = World::new(1);
     let deletion = world.mutation(Kind::DeletePartition, 1, 0).deletion;
     // A read repair has left it on the source only.
     world.write(&Mutation { deletion, ..Mutation::new(COUNTERS, partition(1)) }, &[1], false);
@@ -186,7 +180,7 @@ fn a_counter_under_an_old_tombstone_is_not_copied() {
 /// An adopted conditional deletion keeps its timestamp, here 10 s below the watermark. The lateness is 1 s.
 #[test]
 fn a_deletion_that_is_committed_below_the_horizon_is_copied() {
-    let mut world = new_world(1);
+    let mut world = World::new(1);
     let row = world.mutation(Kind::Put, 1, 0);
     world.write(&row, ALL, true);
     let deletion = world.mutation(Kind::DeleteRow, 1, 0);
@@ -204,7 +198,7 @@ fn no_id_is_adopted_after_a_restart_or_a_new_placement_version() {
     let faults: [fn(&mut World); 3] =
         [|world| world.crash(1), |world| world.lose(1, &all_vnodes()), |world| world.lose(2, &all_vnodes())];
     for fault in faults {
-        let mut world = new_world(1);
+        let mut world = World::new(1);
         let mutation = world.mutation(Kind::Put, 1, 0);
         let (name, vnode) = (world.write(&mutation, &[1], true).unwrap(), vnode_of(&world, 1));
         let filled = world.fill(3, 1, vnode, Fill::CHUNK_BYTES, |world, kind| {
@@ -219,7 +213,7 @@ fn no_id_is_adopted_after_a_restart_or_a_new_placement_version() {
 /// The missed row is superseded after the survey, by a tombstone whose place the fill has passed.
 #[test]
 fn a_partition_that_is_deleted_during_the_fill_is_deleted_at_the_receiver() {
-    let mut world = new_world(1);
+    let mut world = World::new(1);
     for row in 0..10 {
         let mutation = world.mutation(Kind::Put, 1, row);
         world.write(&mutation, &[1], true);
@@ -239,7 +233,7 @@ fn a_partition_that_is_deleted_during_the_fill_is_deleted_at_the_receiver() {
 /// Otherwise one call would read a deleted partition of any size, and time out in every attempt.
 #[test]
 fn a_chunk_ends_within_a_long_run_of_deleted_rows() {
-    let mut world = new_world(1);
+    let mut world = World::new(1);
     for first in (0..5_000).step_by(500) {
         let mut mutation = world.mutation(Kind::Put, 1, first);
         for row in first + 1..first + 500 {
@@ -266,7 +260,8 @@ fn a_chunk_ends_within_a_long_run_of_deleted_rows() {
 /// The largest call and answer of each kind, for a partition in two chunks.
 #[test]
 fn fill_messages_have_their_golden_bytes() {
-    let mut world = new_world(1);
+    let mut world = World::at(Level::TWO, 1);
+    world.commit(&Entry::LevelRaised(Level::THREE));
     for row in 0..40 {
         let mutation = world.mutation(Kind::Put, 1, row);
         world.write(&mutation, ALL, true);

@@ -19,6 +19,8 @@ mod fills;
 #[path = "../golden/kept.rs"]
 #[allow(dead_code, reason = "shared with the golden tests")]
 mod kept;
+#[path = "../levels/mod.rs"]
+mod levels;
 #[path = "../model/random.rs"]
 #[allow(dead_code, reason = "shared with the model tests")]
 mod random;

@@ -1,4 +1,4 @@
-//! A rebuild at level 5, where the sources compare the sums of stretches before any page.
+//! From level 5, a rebuild lets the sources compare the sums of stretches before any page.
 
 use std::collections::BTreeSet;
 
@@ -11,14 +11,6 @@ use crate::data::{KEYSPACE, Kind, ROWS, partition};
 use crate::kept::golden;
 use crate::soak;
 use crate::world::{PAGE, PIECE, SPARE, SUM, World, all_vnodes};
-
-fn at_level_5(seed: u64) -> World {
-    let mut world = World::new(seed);
-    for level in [Level::THREE, Level::FOUR, Level::FIVE] {
-        world.commit(&Entry::LevelRaised(level));
-    }
-    world
-}
 
 /// Writes rows of 50 kB to one partition, which node 3 then loses. Returns its vnode.
 fn lose_partition(world: &mut World, rows: u16) -> BTreeSet<Vnode> {
@@ -49,14 +41,14 @@ fn far_round_trips(mut world: World, rows: u16) -> u32 {
 
 #[test]
 fn ten_times_the_data_takes_no_more_round_trips_to_a_far_source() {
-    assert_eq!([40, 400].map(|rows| far_round_trips(at_level_5(1), rows)), [2, 2], "its status, and the sums");
-    assert!(far_round_trips(World::new(1), 400) > 10, "page by page");
+    assert_eq!([40, 400].map(|rows| far_round_trips(World::new(1), rows)), [2, 2], "its status, and the sums");
+    assert!(far_round_trips(World::at(Level::FOUR, 1), 400) > 10, "page by page");
 }
 
 #[test]
 fn one_differing_row_costs_the_same_pages_at_ten_times_the_data() {
     for rows in [40, 400] {
-        let mut world = at_level_5(1);
+        let mut world = World::new(1);
         let newer = world.mutation(Kind::Update, 5, rows / 2);
         world.write(&newer, &[2], true);
         let vnodes = lose_partition(&mut world, rows);
@@ -72,7 +64,7 @@ fn one_differing_row_costs_the_same_pages_at_ten_times_the_data() {
 #[test]
 fn an_heir_gets_every_write_that_only_one_source_has() {
     for seed in soak::seeds(24) {
-        let mut world = at_level_5(seed);
+        let mut world = World::new(seed);
         let (partitions, differences) = (*world.random.pick(&[2, 30, 300]), *world.random.pick(&[1, 5, 200]));
         for (nodes, count) in [(&[1, 2, 3][..], 400), (&[1, 2], differences), (&[1, 3], differences), (&[2, 3], 50)] {
             world.write_randomly(count, partitions, nodes);
@@ -89,7 +81,7 @@ fn an_heir_gets_every_write_that_only_one_source_has() {
 
 #[test]
 fn sources_that_have_purged_and_expired_differently_exchange_no_page() {
-    let mut world = at_level_5(1);
+    let mut world = World::new(1);
     for kind in [Kind::Put, Kind::DeleteRow, Kind::Expiring] {
         for key in (0..300).filter(|key| kind == Kind::Put || key % 3 == u16::from(kind == Kind::Expiring)) {
             let mutation = world.mutation(kind, key, 0);
@@ -115,7 +107,7 @@ fn sources_that_have_purged_and_expired_differently_exchange_no_page() {
 #[test]
 fn a_source_that_fails_at_any_sum_loses_no_write() {
     for failing_at in 0.. {
-        let mut world = at_level_5(1);
+        let mut world = World::new(1);
         for nodes in [&[1, 2, 3][..], &[1, 3], &[2, 3]] {
             world.write_randomly(20, 3, nodes);
         }
@@ -141,7 +133,10 @@ fn a_source_that_fails_at_any_sum_loses_no_write() {
 /// The call and the answer in the middle of a partition.
 #[test]
 fn messages_have_their_golden_bytes() {
-    let mut world = at_level_5(1);
+    let mut world = World::at(Level::TWO, 1);
+    for level in [Level::THREE, Level::FOUR, Level::FIVE] {
+        world.commit(&Entry::LevelRaised(level));
+    }
     for row in 0..20 {
         let mutation = world.mutation(Kind::Put, 1, row);
         world.write(&mutation, &[1, 2], true);

@@ -1,6 +1,6 @@
 //! Rebuilds and fills between replicas that hold different values under one timestamp.
 
-use trefoil::metadata::{Entry, Level};
+use trefoil::metadata::Entry;
 use trefoil::model::Mutation;
 use trefoil::repair::stream::Fill;
 
@@ -12,7 +12,6 @@ const KINDS: [Kind; 4] = [Kind::Put, Kind::Static, Kind::Element, Kind::Incremen
 /// A world whose founders have one write, and that write with a greater value.
 fn with_write(kind: Kind) -> (World, Mutation) {
     let mut world = World::new(1);
-    world.commit(&Entry::LevelRaised(Level::THREE));
     let written = world.mutation(kind, 1, 1);
     world.write(&written, &[1, 2, 3], true);
     (world, damaged(written, 1))

@@ -64,7 +64,7 @@ pub struct Node {
 }
 
 impl Node {
-    fn open(id: u32, disk: MemoryVfs, state: &ClusterState, incarnation: u64, is_paged: bool) -> Node {
+    fn open(id: u32, disk: MemoryVfs, state: &ClusterState, incarnation: u64, has_tiny_blocks: bool) -> Node {
         let options = StoreOptions {
             directory: "/node".into(),
             segment_bytes: 1 << 20,
@@ -76,10 +76,8 @@ impl Node {
         let (id, faults) = (NodeId(id), FaultyVfs::new(Arc::new(disk.clone())));
         let identity = Identity { cluster: state.cluster(), node: id, vnode_bits: state.ring().vnode_bits() };
         let store = Store::open(Arc::new(faults.clone()), options, identity, &specs(state)).unwrap();
-        if is_paged {
-            store.use_tiny_paged_sstables();
-            store.set_compression([]);
-            store.use_small_blocks();
+        if has_tiny_blocks {
+            store.use_tiny_blocks();
         }
         let mut exchange = Exchange::new(id, incarnation, Stamp(0), 0);
         store.withdrawn().keys().for_each(|slice| exchange.withdraw(*slice, Instant(0)));
@@ -88,6 +86,7 @@ impl Node {
     }
 
     fn follow(&mut self, state: &ClusterState) {
+        self.store.use_formats_of(state.level());
         self.store.set_tables(&specs(state)).unwrap();
         let duties = Duties::of(state, self.id, &self.store.marks());
         duties.take_up(&self.store, || &mut self.exchange, Instant(0), START).unwrap();
@@ -171,22 +170,26 @@ pub struct World {
     /// The IDs that were assigned in each vnode.
     sequences: BTreeMap<Vnode, u64>,
     clock: Stamp,
-    /// Whether the nodes write format 4, with many leaves: in the even seeds.
-    is_paged: bool,
+    /// Whether files have many blocks and leaves: in the even seeds.
+    has_tiny_blocks: bool,
 }
 
 impl World {
     pub fn new(seed: u64) -> World {
+        World::at(crate::levels::of_seed(seed), seed)
+    }
+
+    pub fn at(level: Level, seed: u64) -> World {
         let zone = |id: u32| Zone { region: "eu".to_owned(), name: format!("z{id}") };
         let member =
             |id| Member { zone: zone(id), peer_address: format!("n{id}:1"), client_address: format!("n{id}:2") };
         let (members, vnode_bits) = ((1..SPARE).map(member).collect(), VnodeBits::new(VNODES.ilog2() as u8).unwrap());
         let birth = Birth { cluster: Uuid::from_u128(1), name: "streaming".to_owned(), vnode_bits, members };
-        let mut state = data::create_tables(birth_at(&birth, Level::TWO).unwrap());
+        let mut state = data::create_tables(birth_at(&birth, level).unwrap());
         state.add_node(zone(1), "spare:1".to_owned(), "spare:2".to_owned());
-        let is_paged = seed.is_multiple_of(2);
+        let has_tiny_blocks = seed.is_multiple_of(2);
         let mut nodes: Vec<Node> =
-            (1..=SPARE).map(|id| Node::open(id, MemoryVfs::new(), &state, 1, is_paged)).collect();
+            (1..=SPARE).map(|id| Node::open(id, MemoryVfs::new(), &state, 1, has_tiny_blocks)).collect();
         nodes.iter_mut().for_each(|node| node.follow(&state));
         World {
             random: Random::new(seed),
@@ -204,7 +207,7 @@ impl World {
             nodes,
             sequences: BTreeMap::new(),
             clock: START,
-            is_paged,
+            has_tiny_blocks,
         }
     }
 
@@ -227,7 +230,7 @@ impl World {
         let disk = self.nodes.remove(id as usize - 1).disk;
         disk.crash(self.random.next());
         self.clock.0 += 1;
-        let mut node = Node::open(id, disk, &self.state, self.clock.0 as u64, self.is_paged);
+        let mut node = Node::open(id, disk, &self.state, self.clock.0 as u64, self.has_tiny_blocks);
         node.follow(&self.state);
         self.nodes.insert(id as usize - 1, node);
     }

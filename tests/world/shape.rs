@@ -50,13 +50,11 @@ impl Shape {
         };
         let zone_count = *zone_counts.choose(&mut random).unwrap();
 
-        // Below level 5, a load waits for one of two replicas, and no node is replaced during a load.
-        let least_with_spare = if swarm.is_on(Switch::LevelRise) { 3 } else { 2 };
         let is_wanted = |switch| swarm.meet.0.iter().any(|(one, other)| [*one, *other].contains(&switch));
         let needs_only_replica = is_wanted(Switch::LastCopy);
         let factors = match swarm.is_on(Switch::Factors) {
             true if needs_only_replica => 1..=zone_count,
-            true if is_wanted(Switch::HiddenRollback) => least_with_spare..=zone_count,
+            true if is_wanted(Switch::HiddenRollback) => 2..=zone_count,
             true => *[1, 1, 2, 2, 3].choose(&mut random).unwrap()..=zone_count,
             false => 3..=3,
         };
@@ -66,7 +64,7 @@ impl Shape {
             zones: &ZONES[..zone_count],
             nodes_per_zone: if swarm.is_on(Switch::ManyNodes) { MANY_NODES / region_count / zone_count } else { 1 },
             keyspaces: BTreeMap::new(),
-            has_spare_copy: *factors.start() >= least_with_spare,
+            has_spare_copy: *factors.start() >= 2,
             factors,
         };
 

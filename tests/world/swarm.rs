@@ -121,7 +121,7 @@ switches! {
         SiteLoss 40,
         Repair 50,
         Compaction 50,
-        /// The first cluster is founded at level 3 or 4.
+        /// The first cluster is founded at the level of the last release.
         LevelRise 20,
         FullBackup 50,
         Checkpoints 50,

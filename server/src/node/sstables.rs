@@ -1,6 +1,6 @@
 //! The node's settings for its store's SSTables: the threads that open them at the start, and the format of new ones.
 
-use trefoil::metadata::{ClusterState, Level};
+use trefoil::metadata::ClusterState;
 use trefoil::store::Store;
 
 use super::tiny_store;
@@ -24,17 +24,13 @@ pub(super) fn open_on_threads(files: usize, open: &(dyn Fn() + Sync)) {
     });
 }
 
-/// Lets the store write the newest format that the cluster level allows, and gives it the space goals.
+/// Lets the store write the newest format that the cluster level allows, and gives it the tables' options.
 pub(super) fn follow_level(store: &Store, state: &ClusterState) {
     store.set_space_goals(state.tables().map(|table| (table.id, table.options.space_goal_percent())).collect());
+    store.set_compression(state.tables());
+    store.use_formats_of(state.level());
 
-    if state.level() >= Level::THREE {
-        if tiny_store::is_on() { store.use_tiny_paged_sstables() } else { store.use_paged_sstables() }
-    }
-    if state.level() >= Level::FOUR {
-        store.set_compression(state.tables());
-    }
-    if state.level() >= Level::SIX {
-        store.use_small_blocks();
+    if tiny_store::is_on() {
+        store.use_tiny_blocks();
     }
 }

@@ -4,7 +4,7 @@
 use futures_util::FutureExt;
 use tokio::sync::mpsc;
 use trefoil::coordinator::FailureReason;
-use trefoil::metadata::{Birth, Entry, Epoch, Member, apply, birth};
+use trefoil::metadata::{Birth, Entry, Epoch, Level, Member, apply, birth_at};
 use trefoil::model::{CreateKeyspace, DropKeyspace, KeyspaceId, Mutation, MutationName, PartitionKey, TableId, Vnode};
 use trefoil::received::report::{ReportNumber, SliceReport};
 use trefoil::received::told::{Floors, Reconciled, Told};
@@ -161,7 +161,8 @@ fn cluster(entries: &[Entry]) -> ClusterState {
     let zone = Zone { region: "eu".into(), name: "a".into() };
     let member = Member { zone, peer_address: "a:1".into(), client_address: "a:2".into() };
     let (cluster, vnode_bits) = (identity().cluster, identity().vnode_bits);
-    let mut state = birth(&Birth { cluster, name: "demo".into(), vnode_bits, members: vec![member] }).unwrap();
+    let mut state =
+        birth_at(&Birth { cluster, name: "demo".into(), vnode_bits, members: vec![member] }, Level::NEWEST).unwrap();
     for entry in entries {
         let epoch = Epoch { index: state.epoch().index + 1, ..state.epoch() };
         let (next, verdict) = apply(&state, epoch, entry);

@@ -332,7 +332,7 @@ fn the_logs_of_spares_and_retired_nodes_are_pruned() {
     let zone = Zone { region: "eu".to_owned(), name: "a".to_owned() };
     let members = vec![Member { zone: zone.clone(), peer_address: "a:1".to_owned(), client_address: "a:2".to_owned() }];
     let born = Birth { cluster: CLUSTER, name: "c".to_owned(), vnode_bits: VnodeBits::new(3).unwrap(), members };
-    let mut state = birth_at(&born, Level::TWO).unwrap();
+    let mut state = birth_at(&born, Level::NEWEST).unwrap();
     let [spare, retired] =
         ["b", "c"].map(|host| state.add_node(zone.clone(), format!("{host}:1"), format!("{host}:2")));
     for change in [TopologyChange::Remove { node: retired, spare: None }, TopologyChange::Retire { node: retired }] {

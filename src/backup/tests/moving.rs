@@ -88,7 +88,7 @@ fn the_recovery_point_judges_one_vnode_of_each_kind_and_equals_that_of_all() {
             client_address: format!("n{id}:2"),
         };
         let (vnode_bits, members) = (VnodeBits::new(bits).unwrap(), (1..=6).map(member).collect());
-        let born = birth_at(&Birth { cluster: CLUSTER, name: "c".into(), vnode_bits, members }, Level::TWO).unwrap();
+        let born = birth_at(&Birth { cluster: CLUSTER, name: "c".into(), vnode_bits, members }, Level::NEWEST).unwrap();
         let keyspace = CreateKeyspace { name: "ks".into(), replication: BTreeMap::new(), if_not_exists: false };
         let taken = applied(&born, &Entry::CreateKeyspace(keyspace));
 

@@ -70,7 +70,7 @@ pub(super) fn cluster(zones: &[(&str, &str)]) -> ClusterState {
         if_not_exists: false,
     };
     let entries = [Entry::CreateKeyspace(keyspace), Entry::CreateTable { id: TABLE, table }];
-    entries.iter().fold(birth_at(&birth, Level::THREE).unwrap(), |state, entry| applied(&state, entry))
+    entries.iter().fold(birth_at(&birth, Level::NEWEST).unwrap(), |state, entry| applied(&state, entry))
 }
 
 fn spec(id: TableId, keyspace: KeyspaceId, live: Option<LiveColumns>) -> TableSpec {

@@ -111,7 +111,6 @@ impl Replica {
         };
         let identity = Identity { cluster: Uuid::from_u128(1), node: OWN, vnode_bits: bits() };
         let store = Store::open(vfs, options, identity, &specs()).unwrap();
-        store.use_paged_sstables();
 
         let mut exchange = Exchange::new(OWN, 9, Stamp(0), 0);
         for vnode in [Vnode(0), Vnode(1)] {

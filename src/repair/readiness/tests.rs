@@ -48,7 +48,7 @@ fn pending() -> ClusterState {
         if_not_exists: false,
     };
     let entries = [Entry::CreateKeyspace(keyspace), Entry::CreateTable { id: TableId(Uuid::nil()), table }, keep(60)];
-    entries.iter().fold(birth_at(&birth, Level::FOUR).unwrap(), |state, entry| after(&state, entry))
+    entries.iter().fold(birth_at(&birth, Level::NEWEST).unwrap(), |state, entry| after(&state, entry))
 }
 
 /// The sets of a node that has the first `count` writes of [`SLICE`].

@@ -75,7 +75,7 @@ fn cluster(copies: u32) -> ClusterState {
         if_not_exists: false,
     };
     let entries = [Entry::CreateKeyspace(keyspace), Entry::CreateTable { id: TABLE, table }];
-    entries.iter().fold(birth_at(&birth, Level::THREE).unwrap(), |state, entry| applied(&state, entry))
+    entries.iter().fold(birth_at(&birth, Level::NEWEST).unwrap(), |state, entry| applied(&state, entry))
 }
 
 fn open(state: &ClusterState, node: NodeId, keyspace: KeyspaceId) -> Store {

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::Files;
-use super::layout::Layout;
 use crate::compaction::{FileFacts, windows};
 use crate::model::storage_options::Compression;
 use crate::model::{CompactionOptions, Table, TableId};
@@ -16,13 +15,8 @@ use crate::store::tables::view::LiveFile;
 /// window. With the default options, these are roughly the merges into the two highest levels.
 const OLD_SHARE_DIVISOR: f64 = 8.0;
 
-/// What the cluster level allows, and what the tables have chosen.
-#[derive(Default)]
-pub(super) struct Choices {
-    /// The tables that have chosen a compression. `None` below cluster level 4.
-    tables: Option<BTreeMap<TableId, Compression>>,
-    allows_small_blocks: bool,
-}
+/// The tables that have chosen a compression.
+pub(super) type Choices = BTreeMap<TableId, Compression>;
 
 /// How soon a new file will be rewritten.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,43 +62,35 @@ impl Age {
 impl Files {
     /// The format of a new SSTable.
     pub(super) fn paging(&self, table: TableId, age: Age) -> Option<Paging> {
-        let Layout { paging, small_blocks, .. } = *self.layout.lock();
-        let paging = paging?;
-        let choices = self.compression.lock();
+        let layout = *self.layout.lock();
+        let paging = layout.paging()?;
         // The rows of proposals and batches are short-lived.
-        let Some(tables) = choices.tables.as_ref().filter(|_| !table.is_internal() || table.is_change_log()) else {
+        if !layout.allows_zstd() || (table.is_internal() && !table.is_change_log()) {
             return Some(paging);
-        };
+        }
 
-        let compression = match (tables.get(&table).copied(), age) {
+        let compression = match (self.compression.lock().get(&table).copied(), age) {
             (Some(Compression::Zstd), Age::Flushed) | (None, Age::Flushed | Age::Young) => Compression::Lz4,
             (None, Age::Old) => Compression::Zstd,
             (Some(chosen), _) => chosen,
         };
         let paging = paging.with_compression(compression);
-        Some(if choices.allows_small_blocks { paging.with_small_blocks(small_blocks) } else { paging })
+        Some(layout.small_blocks().map_or(paging, |rules| paging.with_small_blocks(rules)))
     }
 }
 
 impl Store {
-    /// From now on, old data and archived logs get zstd, and these tables' option `compression` has an effect. Call it
-    /// after each start and schema change, and only from cluster level 4: earlier builds cannot read zstd.
+    /// Takes these tables' option `compression`, which has an effect from cluster level 4. Call it after each start and
+    /// schema change.
     #[doc(hidden)]
     pub fn set_compression<'a>(&self, tables: impl IntoIterator<Item = &'a Arc<Table>>) {
         let mut choices = BTreeMap::new();
         choices.extend(tables.into_iter().filter_map(|table| Some((table.id, table.options.compression()?))));
-        self.files.compression.lock().tables = Some(choices);
+        *self.files.compression.lock() = choices;
     }
 
-    /// From now on, SSTables with zstd may have small blocks and a dictionary. Call it after each start, and only from
-    /// cluster level 6: earlier builds cannot read these files.
-    #[doc(hidden)]
-    pub fn use_small_blocks(&self) {
-        self.files.compression.lock().allows_small_blocks = true;
-    }
-
-    /// Whether [`Store::set_compression`] was called.
+    /// Whether the cluster level allows zstd.
     pub(crate) fn allows_zstd(&self) -> bool {
-        self.files.compression.lock().tables.is_some()
+        self.files.layout.lock().allows_zstd()
     }
 }

@@ -103,7 +103,7 @@ impl IndexFile {
 impl Files {
     /// Whether index files may be written, which is from cluster level 3.
     pub(in crate::store) fn stores_indexes(&self) -> bool {
-        self.layout.lock().paging.is_some()
+        self.layout.lock().paging().is_some()
     }
 
     /// Attaches the index files of earlier runs, and removes those whose SSTable is gone. Only the first call that
@@ -167,7 +167,7 @@ impl Files {
             block_bytes: layout.block_bytes.min(BLOCK_BYTES_MAX),
         };
 
-        let builder = Builder::create_with(&*self.data.vfs, options, layout.paging)?;
+        let builder = Builder::create_with(&*self.data.vfs, options, layout.paging())?;
         Ok((new, TermWriter::new(builder, layout.index_segment_bytes)?))
     }
 

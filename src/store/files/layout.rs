@@ -1,12 +1,13 @@
 //! The format in which a store writes new SSTables, and the cache usage of paged ones.
 //!
-//! The format is not stored. A store opens with format 3, which every release reads, and reads all formats regardless.
+//! The format follows the cluster level, which the store does not keep. It reads all formats regardless.
 
 use crate::codec::compress::SmallBlocks;
+use crate::model::level::Level;
 use crate::sstable::{BLOCK_BYTES, Paging};
 use crate::store::Store;
 
-/// The block size of [`Store::use_tiny_paged_sstables`], in bytes.
+/// The block size of [`Store::use_tiny_blocks`], in bytes.
 const TINY_BLOCK_BYTES: usize = 128;
 
 /// The memory in which the terms of an index are sorted, in bytes: enough for about 500,000.
@@ -15,41 +16,63 @@ const INDEX_SEGMENT_BYTES: usize = 16 << 20;
 /// How new SSTables are laid out.
 #[derive(Clone, Copy)]
 pub(super) struct Layout {
+    level: Level,
     pub(super) block_bytes: usize,
-    /// Format 4 if set, else format 3.
-    pub(super) paging: Option<Paging>,
-    /// The rules for old data, once [`Store::use_small_blocks`] has been called.
-    pub(super) small_blocks: SmallBlocks,
+    paging: Paging,
+    small_blocks: SmallBlocks,
     pub(super) index_segment_bytes: usize,
 }
 
 impl Layout {
-    pub(super) const RESIDENT: Layout = Layout {
-        block_bytes: BLOCK_BYTES,
-        paging: None,
-        small_blocks: SmallBlocks::DEFAULT,
-        index_segment_bytes: INDEX_SEGMENT_BYTES,
-    };
+    pub(super) fn at(level: Level) -> Layout {
+        Layout {
+            level,
+            block_bytes: BLOCK_BYTES,
+            paging: Paging::DEFAULT,
+            small_blocks: SmallBlocks::DEFAULT,
+            index_segment_bytes: INDEX_SEGMENT_BYTES,
+        }
+    }
+
+    /// `None` stands for format 3, whose index and filter stay in memory.
+    pub(super) fn paging(self) -> Option<Paging> {
+        (self.level >= Level::THREE).then_some(self.paging)
+    }
+
+    pub(super) fn allows_zstd(self) -> bool {
+        self.level >= Level::FOUR
+    }
+
+    /// The rules for files with zstd.
+    pub(super) fn small_blocks(self) -> Option<SmallBlocks> {
+        (self.level >= Level::SIX).then_some(self.small_blocks)
+    }
 }
 
 impl Store {
-    /// From now on, writes SSTables whose index and filter are paged through the cache, and index files. Call it after
-    /// each start, and only from cluster level 3: earlier builds cannot read these files.
+    /// From now on, writes the newest formats that a cluster at `level` may use.
     #[doc(hidden)]
-    pub fn use_paged_sstables(&self) {
-        *self.files.layout.lock() = Layout { paging: Some(Paging::DEFAULT), ..Layout::RESIDENT };
+    pub fn use_formats_of(&self, level: Level) {
+        self.files.layout.lock().level = level;
     }
 
-    /// Like `use_paged_sstables`, for tests. Blocks and leaves are so small that a file of a few rows has several of
-    /// each.
+    /// For tests: from now on, blocks and leaves are so small that a file of a few rows has several of each.
     #[doc(hidden)]
-    pub fn use_tiny_paged_sstables(&self) {
-        *self.files.layout.lock() = Layout {
+    pub fn use_tiny_blocks(&self) {
+        let mut layout = self.files.layout.lock();
+        *layout = Layout {
+            level: layout.level,
             block_bytes: TINY_BLOCK_BYTES,
-            paging: Some(Paging::TINY),
+            paging: Paging::TINY,
             small_blocks: SmallBlocks::TINY,
             index_segment_bytes: 16 * TINY_BLOCK_BYTES,
         };
+    }
+
+    /// For tests: whether a live SSTable has the newest format.
+    #[doc(hidden)]
+    pub fn has_newest_sstable(&self) -> bool {
+        self.memory.holders().iter().any(|table| table.view().files.iter().any(|file| file.sstable.has_newest_format()))
     }
 
     /// The bytes of the cache that index pages take, and how many pages have been read into it.

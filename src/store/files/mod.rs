@@ -18,6 +18,7 @@ use uuid::Uuid;
 use super::tables::view::LiveFile;
 use crate::Result;
 use crate::model::Identity;
+use crate::model::level::Level;
 use crate::snapshot::Draft;
 use crate::sstable::{BlockCache, PartitionWatch, SstableMeta};
 use crate::vfs::{File, Vfs};
@@ -56,8 +57,14 @@ pub(super) struct Files {
 
 impl Files {
     /// Creates the file owner for the store in `directory`. Does no I/O.
-    pub(super) fn new(vfs: Arc<dyn Vfs>, directory: &Path, identity: Identity, cache_bytes: u64) -> Files {
-        let layout = Arc::new(Mutex::new(Layout::RESIDENT));
+    pub(super) fn new(
+        vfs: Arc<dyn Vfs>,
+        directory: &Path,
+        identity: Identity,
+        cache_bytes: u64,
+        level: Level,
+    ) -> Files {
+        let layout = Arc::new(Mutex::new(Layout::at(level)));
         let cache = Arc::new(BlockCache::new(cache_bytes));
         let data = SstableDirectory::of_store(vfs, directory);
         Files {

@@ -99,8 +99,8 @@ impl Store {
     }
 
     /// Sets the tables' schemas and indexes, which are not stored. Call it after opening the store and after each
-    /// [`Store::set_tables`]; until then [`Store::nominate`] does not know a table. Index files are written only after
-    /// [`Store::use_paged_sstables`].
+    /// [`Store::set_tables`]; until then [`Store::nominate`] does not know a table. Index files are written only from
+    /// cluster level 3.
     #[doc(hidden)]
     pub fn set_indexes<'a>(&self, schemas: impl IntoIterator<Item = &'a Arc<model::Table>>) {
         self.indexer().set_indexes(schemas)

@@ -10,6 +10,7 @@ use super::TableReader;
 use super::digest::{scan, whole_rows};
 use crate::codec::EncodedRow;
 use crate::commitlog::Position;
+use crate::model::level::Level;
 use crate::model::{Direction, Fragment, Merge, Stream, TableId, TokenRange};
 use crate::sstable::FragmentStream;
 use crate::store::tables::view::View;
@@ -55,7 +56,8 @@ impl Store {
         };
 
         let scratch = Store::open(self.vfs.clone(), options, self.identity, &specs)?;
-        scratch.use_paged_sstables();
+        // Its files are read once, so the zstd of later levels would only cost time.
+        scratch.use_formats_of(Level::THREE);
         Ok(scratch)
     }
 }

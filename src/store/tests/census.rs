@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::{Node, identity};
+use crate::model::level::Level;
 use crate::model::naive::{TABLE, partition_key, rows, value};
 use crate::model::{Mutation, PartitionKey};
 use crate::store::{PartitionSize, TableCensus};
@@ -45,6 +46,7 @@ fn assert_found(found: &PartitionSize, partition: u8, kilobytes: Range<u64>) {
 #[test]
 fn large_partitions_are_found_in_memtables_and_across_files_of_both_formats() {
     let mut node = Node::new();
+    node.store.use_formats_of(Level::ONE);
     write_wide(&mut node, 1, 0..400);
     write_narrow(&mut node, 0..100, 0, 1_000);
     let found = largest(&node, 5);
@@ -55,7 +57,7 @@ fn large_partitions_are_found_in_memtables_and_across_files_of_both_formats() {
     // Partition 2 is the smaller one in every file, and the larger one in all.
     for file in 0..4 {
         if file == 2 {
-            node.store.use_paged_sstables();
+            node.store.use_formats_of(Level::NEWEST);
         }
         write_wide(&mut node, 2, file * 150..(file + 1) * 150);
         write_wide(&mut node, 10 + file as u8, 0..250);
@@ -87,11 +89,9 @@ fn a_census_does_not_keep_a_flushed_memtable_in_memory() {
 /// The same keys begin the blocks of every file, so their samples add up to large sizes.
 #[test]
 fn files_of_equal_layout_have_no_large_partition_and_their_partitions_count_once() {
-    for is_paged in [false, true] {
+    for level in [Level::ONE, Level::NEWEST] {
         let mut node = Node::new();
-        if is_paged {
-            node.store.use_paged_sstables();
-        }
+        node.store.use_formats_of(level);
         for row in 0..10 {
             write_narrow(&mut node, 0..100, row, 1_000);
             node.flush();
@@ -105,7 +105,6 @@ fn files_of_equal_layout_have_no_large_partition_and_their_partitions_count_once
 #[test]
 fn overwritten_rows_count_once_and_other_nodes_vnodes_not_at_all() {
     let mut node = Node::new();
-    node.store.use_paged_sstables();
     for _ in 0..3 {
         write_narrow(&mut node, 0..400, 0, 10);
         node.flush();
@@ -122,7 +121,7 @@ fn the_reads_do_not_grow_with_a_file_and_a_sample_is_taken_once() {
     let reads = [300, 3_000].map(|count| {
         let vfs = Arc::new(FaultyVfs::new(Arc::new(MemoryVfs::new())));
         let mut node = Node::on(vfs.clone());
-        node.store.use_tiny_paged_sstables();
+        node.store.use_tiny_blocks();
         (0..count).for_each(|number| node.write(&rows(1, [(number, value(&"v".repeat(100), 1))])));
         node.flush();
         let reads = || vfs.calls(Operation::Read) + vfs.calls(Operation::Map);

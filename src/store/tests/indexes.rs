@@ -136,7 +136,7 @@ fn equals(column: ColumnId, value: Bytes) -> NominateCommand {
     query(column, Test::OneOf(vec![value]))
 }
 
-/// A store at cluster level 3, with tiny blocks and segments, and its index job.
+/// A store with tiny blocks and segments, and its index job.
 struct Indexed {
     node: Node,
     schema: Arc<Table>,
@@ -149,12 +149,12 @@ impl Indexed {
     }
 
     fn on(vfs: Arc<dyn Vfs>, indexes: Vec<Index>) -> Indexed {
-        let indexed = Indexed::below_level_3(vfs, indexes);
-        indexed.node.store.use_tiny_paged_sstables();
+        let indexed = Indexed::with_large_blocks(vfs, indexes);
+        indexed.node.store.use_tiny_blocks();
         indexed
     }
 
-    fn below_level_3(vfs: Arc<dyn Vfs>, indexes: Vec<Index>) -> Indexed {
+    fn with_large_blocks(vfs: Arc<dyn Vfs>, indexes: Vec<Index>) -> Indexed {
         let schema = schema(indexes);
         let columns = schema.columns.iter().map(|column| (column.id, column.ty.clone())).collect();
         let spec = TableSpec { columns, clustering: CLUSTERING_TYPES.to_vec(), ..spec(TABLE) };
@@ -166,7 +166,7 @@ impl Indexed {
     /// Stops as a killed process does, checks the files, and starts again.
     fn restart(self) -> Indexed {
         let node = self.node.checked();
-        node.store.use_tiny_paged_sstables();
+        node.store.use_tiny_blocks();
         node.store.set_indexes([&self.schema]);
         Indexed { node, schema: self.schema, job: IndexJob::default() }
     }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use super::{KEYSPACE, Node, identity, options, read_partition, scan};
 use crate::compaction::Unpaced;
+use crate::model::level::Level;
 use crate::model::naive::{TABLE, delete_rows, partition_key, rows, value};
 use crate::model::{Direction, Vnode};
 use crate::store::{Access, Cleared, Store};
@@ -41,7 +42,7 @@ pub(super) fn damage_before_root(node: &Node, path: &Path, before: u64) {
 /// A node that has started with one file, whose root or last leaf is damaged.
 fn damaged(before_root: u64) -> (Node, PathBuf) {
     let mut node = Node::new();
-    node.store.use_tiny_paged_sstables();
+    node.store.use_tiny_blocks();
     flush_partitions(&mut node);
     let (_, path) = node.store.live_files().remove(0);
     damage_before_root(&node, &path, before_root);
@@ -55,19 +56,29 @@ fn quarantined(node: &Node) -> Vec<PathBuf> {
 }
 
 #[test]
-fn files_are_paged_only_once_that_is_allowed_and_a_compaction_rewrites_older_ones() {
+fn each_level_writes_its_format_and_a_compaction_rewrites_older_ones() {
+    for (level, compacted) in [(1, 3), (2, 3), (3, 4), (4, 5), (5, 5), (6, 6)] {
+        let mut node = Node::new();
+        node.store.use_formats_of(Level(level));
+        (0..2).for_each(|_| flush_partitions(&mut node));
+        assert_eq!(versions(&node), [compacted.min(4); 2], "level {level}");
+        node.compact();
+        assert_eq!(versions(&node), [compacted], "level {level}");
+    }
+
     let mut node = Node::new();
+    node.store.use_formats_of(Level::ONE);
     flush_partitions(&mut node);
     let expected = node.scan(TABLE);
-    node.store.use_paged_sstables();
+    let mut node = node.checked();
     flush_partitions(&mut node);
     assert_eq!(versions(&node), [3, 4]);
 
     let node = node.checked();
     assert_eq!(node.scan(TABLE), expected);
-    node.store.use_paged_sstables();
     node.compact();
-    assert_eq!((versions(&node), node.store.index_cache_usage().0), (vec![4], 0));
+    assert_eq!((versions(&node).len(), node.store.has_newest_sstable()), (1, true));
+    assert_eq!(node.store.index_cache_usage().0, 0);
     assert_eq!(node.scan(TABLE), expected);
     assert!(node.store.index_cache_usage().0 > 0);
     let view = node.store.memory.tables.load().get(&TABLE).unwrap().view();
@@ -116,7 +127,7 @@ fn a_rebuild_gets_past_a_file_with_a_damaged_root_or_leaf() {
 #[test]
 fn a_scan_of_rows_sees_a_range_tombstone_in_a_later_leaf() {
     let mut node = Node::new();
-    node.store.use_tiny_paged_sstables();
+    node.store.use_tiny_blocks();
     node.write(&rows(0, (0..90).map(|row| (row, value("old", 1)))));
     node.flush();
     node.write(&rows(0, (0..40).chain(50..90).map(|row| (row, value("new", 3)))));
@@ -134,7 +145,6 @@ fn space_amplification_is_estimated_without_reading_a_leaf() {
         [(&[0..100, 100..200], 1.0..1.001), (&[0..200, 0..100], 1.2..1.8), (&[0..200, 0..200, 0..200], 2.7..3.1)];
     for (flushes, expected) in cases {
         let mut node = Node::new();
-        node.store.use_paged_sstables();
         for (timestamp, numbers) in (1..).zip(flushes) {
             node.write(&rows(0, numbers.clone().map(|row| (row, value("v", timestamp)))));
             node.flush();
@@ -149,7 +159,6 @@ fn space_amplification_is_estimated_without_reading_a_leaf() {
 fn stats_of_a_start(files: u8) -> u64 {
     let faulty = FaultyVfs::new(Arc::new(MemoryVfs::new()));
     let mut node = Node::on(Arc::new(faulty.clone()));
-    node.store.use_paged_sstables();
     for number in 0..files {
         node.write(&rows(number, [(1, value("v", 1))]));
         node.flush();
@@ -158,7 +167,7 @@ fn stats_of_a_start(files: u8) -> u64 {
     let Node { vfs, tables, store, sequence } = node;
     drop(store);
     let (before, mut helped) = (faulty.calls(Operation::Exists), (0, 0));
-    let opened = Store::open_in_parallel(vfs.clone(), options(), identity(), &tables, |count, open| {
+    let opened = Store::open_in_parallel(vfs.clone(), options(), identity(), &tables, Level::NEWEST, |count, open| {
         let opens = faulty.calls(Operation::Open);
         std::thread::scope(|scope| {
             for _ in 0..3 {

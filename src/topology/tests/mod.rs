@@ -52,6 +52,10 @@ struct World {
 impl World {
     /// Founders and spares in these zones, numbered in this order, and keyspace 1, which is replicated everywhere.
     fn new(founders: &[&str], spares: &[&str]) -> World {
+        World::at(Level::NEWEST, founders, spares)
+    }
+
+    fn at(level: Level, founders: &[&str], spares: &[&str]) -> World {
         let member = |(at, path): (usize, &&str)| Member {
             zone: zone(path),
             peer_address: format!("n{at}:1"),
@@ -59,7 +63,7 @@ impl World {
         };
         let (members, vnode_bits) = (founders.iter().enumerate().map(member).collect(), VnodeBits::new(4).unwrap());
         let birth = Birth { cluster: Uuid::from_u128(1), name: "c".into(), vnode_bits, members };
-        let mut state = birth_at(&birth, Level::TWO).unwrap();
+        let mut state = birth_at(&birth, level).unwrap();
         for path in spares {
             state.add_node(zone(path), "spare:1".into(), "spare:2".into());
         }

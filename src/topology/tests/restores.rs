@@ -29,9 +29,7 @@ fn begun() -> Entry {
 }
 
 fn world() -> World {
-    let mut world = World::new(&["a", "b", "c"], &["a", "d"]);
-    world.apply(&Entry::LevelRaised(Level::THREE)).unwrap();
-    world
+    World::new(&["a", "b", "c"], &["a", "d"])
 }
 
 fn holders(world: &World) -> Vec<BTreeSet<NodeId>> {
@@ -125,11 +123,11 @@ fn a_learner_that_is_down_pauses_the_plan_until_the_restore_is_cancelled_or_the_
 
 #[test]
 fn a_refused_restore_leaves_the_moves_alone() {
-    let mut world = World::new(&["a", "b", "c"], &["a"]);
+    let mut world = World::at(Level::TWO, &["a", "b", "c"], &["a"]);
     world.start(&adding([4]));
     world.step();
     assert!(world.apply(&begun()).unwrap_err().explanation.contains("at cluster level 3"));
-    world.apply(&Entry::LevelRaised(Level::THREE)).unwrap();
+    world.apply(&Entry::LevelRaised(Level::NEWEST)).unwrap();
     let Entry::RestoreBegun(mut orphan) = begun() else { unreachable!() };
     orphan.tables[0].keyspace = "none".into();
     world.apply(&Entry::RestoreBegun(orphan)).unwrap_err();

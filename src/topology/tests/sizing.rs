@@ -8,7 +8,7 @@ use rand::{RngExt, SeedableRng};
 use uuid::Uuid;
 
 use super::{VNODES, World, adding, ids, zone};
-use crate::metadata::{Applied, DeclaredSize, Entry, Level, Plan, PlanOutcome, SizeChange, TopologyChange, Verdict};
+use crate::metadata::{Applied, DeclaredSize, Entry, Plan, PlanOutcome, SizeChange, TopologyChange, Verdict};
 use crate::model::NodeId;
 use crate::ring::copysets::copysets;
 use crate::ring::{NodeState, Phase};
@@ -29,7 +29,6 @@ fn size(per_zone: u32, spares: u32) -> DeclaredSize {
 impl Site {
     fn new(founders: &[&str], spares: &[&str]) -> Site {
         let mut site = Site { world: World::new(founders, &[]), sizer: Sizer::default() };
-        site.world.apply(&Entry::LevelRaised(Level::SIX)).unwrap();
         for path in spares {
             site.join(path);
         }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use trefoil::backup::{RequiredRegions, StoredFile};
 use trefoil::coordinator::{Consistency, read_repair};
-use trefoil::metadata::{Entry, Level};
+use trefoil::metadata::Level;
 use trefoil::model::{
     Direction, Fragment, Identity, InternalTable, Merge, ReadCommand, ScanRange, Slice, Stamp, TableId, Target,
     TokenRange,
@@ -24,7 +24,6 @@ use super::target::point;
 use super::task::Task;
 use crate::cluster::Cluster;
 use crate::event::Event;
-use crate::metadata::applied;
 use crate::node::DIRECTORY;
 use crate::random::Random;
 use crate::scheduler::{EPOCH_US, Sim};
@@ -78,18 +77,10 @@ fn restores_to_every_timestamp_split_no_logged_batch() {
 /// and batches are completed as in an undo. In seed 5, one zone uploads the SSTables.
 fn start(seed: u64) -> Cluster {
     let mut random = Random::new(seed);
-    let shapes = std::iter::repeat_with(|| Shape::draw_serial(&mut random, false));
+    let shapes = std::iter::repeat_with(|| Shape::draw_serial(&mut random, Level::NEWEST, false));
     let shape = { shapes }.find(|shape| shape.zones == [0, 0, 1, 1, 2, 2]).unwrap();
-    let state = Arc::new(applied(&shape.state, &Entry::LevelRaised(Level::THREE)).0);
-    let shape = Shape {
-        state,
-        is_archiving: true,
-        turmoil_us: 0,
-        strays: 0,
-        settling: HASTY,
-        log_kept_bytes: 1 << 20,
-        ..shape
-    };
+    let shape =
+        Shape { is_archiving: true, turmoil_us: 0, strays: 0, settling: HASTY, log_kept_bytes: 1 << 20, ..shape };
     let mut cluster = Cluster::new(seed, shape, random, false);
     cluster.nodes.iter_mut().for_each(|node| node.skew_us = skew_us(node.at));
     cluster.sim.backups.skips_checkpoints = seed.is_multiple_of(2);

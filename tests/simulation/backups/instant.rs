@@ -13,7 +13,7 @@ use trefoil::backup::StoredFile;
 use trefoil::codec::{CheckedRecord, RecordKind};
 use trefoil::compaction::Unpaced;
 use trefoil::coordinator::read_repair;
-use trefoil::metadata::{ClusterState, Entry, Level};
+use trefoil::metadata::{ClusterState, Entry};
 use trefoil::model::{
     Cell, CellKind, Deletion, Direction, Fragment, Identity, Mutation, MutationName, PageEnd, ReadCommand, Row, Shard,
     Stamp, TableId, Target, TokenRange,
@@ -84,8 +84,7 @@ pub fn instant(sim: &mut Sim, point: PointInTime<'_>) -> Checked {
 
 fn run(sim: &mut Sim, point: PointInTime<'_>) -> Checked {
     let (state, tables) = plan(sim, point)?;
-    let entries = [Entry::LevelRaised(Level::THREE), Entry::RestoreOpened(RESTORE)];
-    let state = entries.iter().fold(state, |state, entry| applied(&state, entry).0);
+    let state = applied(&state, &Entry::RestoreOpened(RESTORE)).0;
     let owned = Owned::of(&tables, &state, node_id(0)).unwrap();
     let loads = TableLoad::all(point, &tables, &owned).unwrap();
     let model_disk = MemoryVfs::new();

@@ -1,6 +1,6 @@
 //! A plan that is half way when a restore begins in the target cluster, and the entries that arrive for it meanwhile.
 
-use trefoil::metadata::{Applied, ClusterState, Entry, Level, Plan, TopologyChange, apply};
+use trefoil::metadata::{Applied, ClusterState, Entry, Plan, TopologyChange, apply};
 use trefoil::model::Vnode;
 use trefoil::ring::Phase;
 use trefoil::topology::{Goal, Limits, Observations, plan};
@@ -19,7 +19,7 @@ fn advance(state: &ClusterState, vnode: Vnode, phase: Phase) -> Entry {
 
 /// Adds a node that shares or takes over the vnodes of the first one, and moves each vnode a random number of phases.
 pub fn start(sim: &mut Sim, state: &ClusterState) -> ClusterState {
-    let mut state = applied(state, &Entry::LevelRaised(Level::THREE)).0;
+    let mut state = state.clone();
     let zone = state.ring().node(node_id(0)).unwrap().zone.clone();
     let spare = state.add_node(zone, "spare:1".to_owned(), "spare:2".to_owned());
     let has_room = state.ring().vnode_bits().count() > 2;

@@ -141,7 +141,7 @@ pub fn plan(sim: &mut Sim, point: PointInTime<'_>) -> Result<(ClusterState, Vec<
         types: Vec::new(),
         tables: selection.tables,
     };
-    let mut state = birth_at(&birth, Level::TWO).unwrap();
+    let mut state = birth_at(&birth, Level::NEWEST).unwrap();
     if sim.backups.is_target_moving {
         state = paused_plan::start(sim, &state);
     }
@@ -190,9 +190,9 @@ impl World<'_> {
         let identity =
             Identity { cluster: self.state.cluster(), node: node_id(at), vnode_bits: self.state.ring().vnode_bits() };
         let store = Store::open(Arc::new(self.nodes[at].disk.clone()), options, identity, &self.specs(at))?;
-        // Each format of a backup is restored into both.
+        // Each block size of a backup is restored into both.
         if at.is_multiple_of(2) {
-            store.use_tiny_paged_sstables();
+            store.use_tiny_blocks();
         }
         Ok(store)
     }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use trefoil::codec::{CheckedRecord, RecordKind};
-use trefoil::metadata::{ClusterState, Entry, Level, RestoreBegun, UndoBegun};
+use trefoil::metadata::{ClusterState, Entry, RestoreBegun, UndoBegun};
 use trefoil::model::{Deletion, Identity, Mutation, MutationName, Stamp, TableId, Timestamp, Vnode};
 use trefoil::store::{Staged, Store, StoreOptions};
 use trefoil::unstable::restore::{
@@ -61,7 +61,7 @@ fn run(sim: &mut Sim, point: PointInTime<'_>) -> Result<(), String> {
         grants: Vec::new(),
         quotas: BTreeMap::new(),
     };
-    let entries = [Entry::Restored(RESTORE), Entry::LevelRaised(Level::THREE), Entry::UndoBegun(Box::new(begun))];
+    let entries = [Entry::Restored(RESTORE), Entry::UndoBegun(Box::new(begun))];
     let state = entries.iter().fold(state, |state, entry| applied(&state, entry).0);
     let loads = TableLoad::all(point, &tables, &Owned::of(&tables, &state, node_id(0)).unwrap()).unwrap();
     let undo = Undo { point, state: &state, loads: &loads };

@@ -24,8 +24,8 @@ const EQUAL: (u64, u64, Vec<Unproven>) = (0, 0, vec![]);
 
 /// A cluster whose audits are incremental jobs.
 fn cluster(seed: u64, regions: u16, limits: Limits) -> World {
-    let mut world = World::new(seed, regions, limits);
-    world.commit(&Entry::LevelRaised(Level::SIX));
+    let mut world = World::at(Level::TWO, seed, regions, limits);
+    world.commit(&Entry::LevelRaised(Level::NEWEST));
     world.is_incremental = Some(true);
     world
 }
@@ -196,7 +196,7 @@ fn a_replica_that_is_rolled_back_to_before_its_healing_is_compared_in_full() {
 
 #[test]
 fn below_level_6_everything_is_compared_and_nothing_is_recorded() {
-    let mut world = World::with_regions(1);
+    let mut world = World::at(Level::FIVE, 1, 1, Limits::default());
     world.is_incremental = Some(true);
     (0..20).for_each(|row| world.plant(0..3, Kind::Put, 1, row));
 

@@ -105,7 +105,7 @@ fn random_damage() {
 fn run(seed: u64) -> Tally {
     let mut random = Random::new(seed);
     let limits = *random.pick(&[TIGHT, Limits::default()]);
-    let mut world = World::new(random.next(), 1 + u16::from(random.one_in(3)), limits);
+    let mut world = World::at(crate::levels::of_seed(seed), random.next(), 1 + u16::from(random.one_in(3)), limits);
     let reference = || Replica::open(MemoryVfs::new(), 0, &world.state, limits);
     let load = Rc::new(RefCell::new(Load {
         damage: *random.pick(&[Damage::None, Damage::OneReplica, Damage::OneReplica, Damage::Anywhere]),

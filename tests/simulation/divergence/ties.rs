@@ -15,7 +15,7 @@ use super::world::{Replica, VNODES, World};
 
 /// Two regions, in which node 5 has a damaged copy of the write that is returned.
 fn with_odd_replica(level: Level, kind: Kind, change: i8) -> (World, Mutation) {
-    let mut world = World::with_regions(2);
+    let mut world = World::at(Level::TWO, 1, 2, Default::default());
     world.commit(&Entry::LevelRaised(level));
     let right = kind.at(1, 1, world.wall());
     let wrong = damaged(right.clone(), change);
@@ -63,7 +63,7 @@ fn assert_both_values_stay(mut world: World) {
 
 #[test]
 fn a_new_holder_in_joint_keeps_its_value() {
-    for level in [Level::THREE, Level::FOUR] {
+    for level in [Level::THREE, Level::NEWEST] {
         let mut world = with_odd_replica_in_joint(level);
         let (differing, healed, _) = summary(&world.heal());
         assert_eq!((differing, healed, world.cost.records_logged), (1, 0, 0), "level {level}");
@@ -72,7 +72,7 @@ fn a_new_holder_in_joint_keeps_its_value() {
 
 #[test]
 fn after_a_return_from_joint_both_values_stay() {
-    for level in [Level::THREE, Level::FOUR] {
+    for level in [Level::THREE, Level::NEWEST] {
         let mut world = with_odd_replica_in_joint(level);
         advance(&mut world, Phase::Pending);
         assert_both_values_stay(world);
@@ -83,7 +83,7 @@ fn after_a_return_from_joint_both_values_stay() {
 fn a_conflict_is_named_and_neither_value_is_overwritten_until_the_row_is_replaced() {
     let kinds = [Kind::Put, Kind::Static, Kind::Element, Kind::Increment];
     for (kind, change, is_old) in kinds.into_iter().flat_map(|it| [(it, 1, false), (it, -1, false), (it, -1, true)]) {
-        let (mut world, right) = with_odd_replica(Level::FOUR, kind, change);
+        let (mut world, right) = with_odd_replica(Level::NEWEST, kind, change);
         if is_old {
             world.age(0..6);
         }
@@ -109,7 +109,6 @@ fn a_conflict_is_named_and_neither_value_is_overwritten_until_the_row_is_replace
 #[test]
 fn a_real_tie_is_no_conflict_and_ends_when_the_write_arrives() {
     let mut world = World::with_regions(1);
-    world.commit(&Entry::LevelRaised(Level::FOUR));
     let loser = Kind::Update.at(1, 1, world.wall());
     world.replicas.iter().for_each(|replica| replica.write(&loser));
     let id = RecordKind::Named(MutationName { origin: NodeId(1), incarnation: 1, sequence: 1 });
@@ -126,7 +125,7 @@ fn a_real_tie_is_no_conflict_and_ends_when_the_write_arrives() {
 
 #[test]
 fn after_a_loss_of_mutation_ids_both_values_stay() {
-    for (level, is_known) in [(Level::THREE, false), (Level::FOUR, false), (Level::FOUR, true)] {
+    for (level, is_known) in [(Level::THREE, false), (Level::NEWEST, false), (Level::NEWEST, true)] {
         let (mut world, _) = with_odd_replica(level, Kind::Update, 1);
         if is_known {
             world.heal();
@@ -139,7 +138,7 @@ fn after_a_loss_of_mutation_ids_both_values_stay() {
 #[test]
 fn a_conflict_is_found_while_purging_is_suspended_and_other_repairs_omit_its_value() {
     for kind in [Kind::Update, Kind::Static, Kind::Element] {
-        let (mut world, right) = with_odd_replica(Level::FOUR, kind, 1);
+        let (mut world, right) = with_odd_replica(Level::NEWEST, kind, 1);
         world.commit(&Entry::PurgeSuspended { table: ROWS, until: Stamp(i64::MAX) });
         assert_eq!(summary(&world.heal()), (1, 0, vec![Unproven::Conflict]));
 

@@ -102,8 +102,12 @@ pub struct World {
 impl World {
     /// Three replicas in each region.
     pub fn new(seed: u64, regions: u16, limits: Limits) -> World {
+        World::at(Level::NEWEST, seed, regions, limits)
+    }
+
+    pub fn at(level: Level, seed: u64, regions: u16, limits: Limits) -> World {
         let places: Vec<(u16, u16)> = (0..3 * regions).map(|zone| (zone / 3, zone)).collect();
-        let state = data::create_tables(bootstrap(&places, Level::TWO));
+        let state = data::create_tables(bootstrap(&places, level));
         World {
             random: Random::new(seed),
             now_us: 0,
@@ -148,6 +152,7 @@ impl World {
     pub fn commit(&mut self, entry: &Entry) {
         self.state = applied(&self.state, entry).0;
         for replica in &self.replicas {
+            replica.store.use_formats_of(self.state.level());
             replica.store.set_tables(&specs(&self.state)).unwrap();
             replica.store.set_purge_gates(|table| self.state.purge_gate(table));
         }
@@ -381,6 +386,7 @@ impl Replica {
         let identity =
             Identity { cluster: Uuid::from_u128(1), node: node_id(at), vnode_bits: state.ring().vnode_bits() };
         let store = Store::open(Arc::new(disk.clone()), options, identity, &specs(state)).unwrap();
+        store.use_formats_of(state.level());
         store.set_purge_gates(|table| state.purge_gate(table));
         let sessions = Sessions::with_limits(limits);
         Replica { disk, store, sessions, purged: Stamp(0), lost: None, is_down: false, is_disk_full: false }

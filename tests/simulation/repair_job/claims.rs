@@ -54,7 +54,7 @@ fn a_table_that_a_rewind_is_loading_is_not_verified() {
 #[test]
 fn a_table_that_is_rewound_during_a_job_is_not_proven() {
     for is_loading_at_start in [false, true] {
-        let mut world = World::new(1, Level::SIX);
+        let mut world = World::new(1, Level::NEWEST);
         if is_loading_at_start {
             begin_rewind(&mut world);
         }
@@ -112,7 +112,7 @@ fn a_job_whose_region_has_lost_all_replicas_proves_nothing() {
 
 #[test]
 fn a_paused_incremental_audit_does_not_replace_a_later_proof() {
-    let mut world = World::new(1, Level::SIX);
+    let mut world = World::new(1, Level::NEWEST);
     let older = start_incremental(&mut world, spec(RepairMode::Audit)).unwrap();
     pause(&mut world, older, true);
     world.run(10);
@@ -132,14 +132,14 @@ fn the_incremental_proofs_of_level_5_are_forgotten() {
     assert_eq!(changes_verified(&world), [Some(job.started_at); 3]);
 
     let open = start_incremental(&mut world, spec(RepairMode::Audit)).unwrap();
-    world.commit(Entry::LevelRaised(Level::SIX)).unwrap();
+    world.commit(Entry::LevelRaised(Level::NEWEST)).unwrap();
     assert_eq!(world.finish(open).state, RepairState::Cancelled);
     assert_eq!(changes_verified(&world), [None; 3]);
 }
 
 #[test]
 fn a_plain_end_of_a_partial_night_verifies_nothing() {
-    let mut world = World::new(1, Level::SIX);
+    let mut world = World::new(1, Level::NEWEST);
     let job = begin_night(&mut world);
     let end = RepairChange::End {
         job,
@@ -155,7 +155,7 @@ fn a_plain_end_of_a_partial_night_verifies_nothing() {
 
 #[test]
 fn a_start_in_the_future_neither_dates_a_proof_nor_silences_the_alarm() {
-    for level in [Level::FIVE, Level::SIX] {
+    for level in [Level::FIVE, Level::NEWEST] {
         let mut world = World::new(1, level);
         world.commit(Entry::Repair(RepairChange::Observe { at: world.time() })).unwrap();
         let at = Stamp(world.time().0 + YEAR_US);
@@ -169,7 +169,7 @@ fn a_start_in_the_future_neither_dates_a_proof_nor_silences_the_alarm() {
 
 #[test]
 fn a_night_that_is_dated_in_the_future_obeys_the_window_and_lends_no_date_to_the_cycle() {
-    let mut world = World::new(1, Level::SIX);
+    let mut world = World::new(1, Level::NEWEST);
     world.vnode_us = 100 * SECOND;
     world.tick_us = 10 * SECOND;
     set_window(&mut world, 2_400).unwrap();

@@ -43,7 +43,7 @@ fn switch(world: &mut World, enabled: bool) -> Result<Applied, Reason> {
 #[test]
 fn a_cluster_whose_cycle_takes_many_nights_proves_all_changes_every_night() {
     for (vnode_s, cycle_nights) in [(120, 3..=4), (1_200, 15..=17)] {
-        let mut world = World::new(1, Level::SIX);
+        let mut world = World::new(1, Level::NEWEST);
         world.vnode_us = vnode_s * SECOND;
         set_window(&mut world, 1_800).unwrap();
         let first = world.start_job(spec(RepairMode::Audit));
@@ -68,13 +68,13 @@ fn a_cluster_whose_cycle_takes_many_nights_proves_all_changes_every_night() {
 
 #[test]
 fn a_small_cluster_needs_none() {
-    let mut world = World::new(1, Level::SIX);
+    let mut world = World::new(1, Level::NEWEST);
     assert_eq!([(); 3].map(|()| night(&mut world).len()), [2; 3]);
 }
 
 #[test]
 fn one_that_does_not_fit_leaves_the_full_audit_its_time_and_its_next_vnodes() {
-    let mut world = large(1, Level::SIX);
+    let mut world = large(1, Level::NEWEST);
     world.vnode_us = 300 * SECOND;
     world.changed_percent = 100;
     night(&mut world);
@@ -105,7 +105,7 @@ fn one_that_does_not_fit_leaves_the_full_audit_its_time_and_its_next_vnodes() {
 
 #[test]
 fn partial_nights_add_up_to_an_incremental_proof() {
-    let mut world = large(1, Level::SIX);
+    let mut world = large(1, Level::NEWEST);
     night(&mut world);
 
     let second = night(&mut world);
@@ -120,7 +120,7 @@ fn partial_nights_add_up_to_an_incremental_proof() {
 
 #[test]
 fn one_that_hangs_is_abandoned_within_the_window() {
-    let mut world = large(1, Level::SIX);
+    let mut world = large(1, Level::NEWEST);
     night(&mut world);
     world.bad = [Vnode(0)].into();
     world.hangs = true;
@@ -133,7 +133,7 @@ fn one_that_hangs_is_abandoned_within_the_window() {
 
 #[test]
 fn a_window_of_a_second_stops_both_audits_of_a_running_night() {
-    let mut world = large(1, Level::SIX);
+    let mut world = large(1, Level::NEWEST);
     night(&mut world);
     let full = begin_night(&mut world);
     world.run(150);
@@ -148,7 +148,7 @@ fn a_window_of_a_second_stops_both_audits_of_a_running_night() {
 #[test]
 fn a_cluster_that_fits_into_its_window_recovers_from_short_nights_at_once() {
     for short_nights in [1, 3] {
-        let mut world = World::new(1, Level::SIX);
+        let mut world = World::new(1, Level::NEWEST);
         world.vnode_us = 150 * SECOND;
         world.changed_percent = 100;
         set_window(&mut world, 1).unwrap();
@@ -165,7 +165,7 @@ fn a_cluster_that_fits_into_its_window_recovers_from_short_nights_at_once() {
 
 #[test]
 fn the_incremental_audit_does_not_keep_itself_necessary() {
-    let mut world = large(1, Level::SIX);
+    let mut world = large(1, Level::NEWEST);
     world.changed_percent = 100;
     night(&mut world);
 
@@ -180,7 +180,7 @@ fn the_incremental_audit_does_not_keep_itself_necessary() {
 
 #[test]
 fn it_can_be_switched_off_and_needs_a_window() {
-    let mut world = large(1, Level::SIX);
+    let mut world = large(1, Level::NEWEST);
     night(&mut world);
     assert_eq!([false, false].map(|on| switch(&mut world, on)), [Ok(Applied::Changed), Ok(Applied::AlreadySo)]);
     assert_eq!((world.state.allows_nightly_incremental(), night(&mut world).len()), (false, 2));
@@ -211,7 +211,7 @@ fn at_level_5_the_nightly_one_is_cancelled_at_once() {
 fn one_that_is_started_by_hand_verifies_only_the_changes_of_the_tables_that_it_proves() {
     let audit = spec(RepairMode::Audit);
     assert_eq!(start_incremental(&mut World::new(1, Level::FOUR), audit.clone()), Err(Reason::Level));
-    let mut world = World::new(1, Level::SIX);
+    let mut world = World::new(1, Level::NEWEST);
     assert_eq!(start_incremental(&mut world, spec(RepairMode::Reconcile)), Err(Reason::BadOption));
 
     let first = start_incremental(&mut world, audit.clone()).unwrap();
@@ -229,7 +229,7 @@ fn one_that_is_started_by_hand_verifies_only_the_changes_of_the_tables_that_it_p
 fn after_random_faults_and_changes_the_nights_prove_the_changes_again() {
     for seed in soak::seeds(8) {
         println!("seed {seed}");
-        let mut world = large(seed, Level::SIX);
+        let mut world = large(seed, Level::NEWEST);
         world.is_lossy = true;
         for first in (10..70).step_by(10) {
             begin_night(&mut world);

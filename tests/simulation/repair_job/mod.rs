@@ -33,7 +33,7 @@ fn spec(mode: RepairMode) -> RepairSpec {
 
 /// A world with differences in the first two tables, and with writes that only one replica has.
 fn damaged(seed: u64) -> World {
-    let mut world = World::new(seed, Level::TWO);
+    let mut world = World::new(seed, crate::levels::of_seed(seed));
     world.damage = (0..4).map(|at| ((table_id(at % 2), Vnode(at as u32 * 5)), DAMAGE / 4)).collect();
     (0..20).for_each(|_| world.write());
     world
@@ -132,9 +132,6 @@ fn random_histories_prove_only_what_is_equal() {
     for seed in soak::seeds(200) {
         println!("seed {seed}");
         let mut world = damaged(seed);
-        if seed % 4 >= 2 {
-            world.commit(Entry::LevelRaised(Level::SIX)).unwrap();
-        }
         let mode = if seed % 2 == 0 { Audit } else { Reconcile };
         let regions = world.random.maybe(4, |_| "eu".to_owned()).into_iter().collect();
         let dry_run = world.random.one_in(4);
@@ -219,7 +216,7 @@ fn a_vnode_that_fails_or_hangs_does_not_hold_up_the_others() {
 #[test]
 fn a_region_that_stays_away_leaves_only_its_keyspaces_unproven() {
     for mode in [Audit, Reconcile] {
-        let mut world = World::new(1, Level::TWO);
+        let mut world = World::new(1, Level::NEWEST);
         (1..=3).for_each(|node| world.crash(NodeId(node)));
         world.has_quorum = false;
         let job = world.start_job(spec(mode));

@@ -18,7 +18,7 @@ fn cancel(world: &mut World, job: u64, summary: RepairSummary) {
 
 #[test]
 fn an_audit_records_its_bytes_the_oldest_proof_that_it_built_on_and_the_largest_tables_in_full() {
-    let mut world = World::new(1, Level::SIX);
+    let mut world = World::new(1, Level::NEWEST);
     world.undecidable.insert((table_id(1), Vnode(3)));
     let full = world.start_job(spec(RepairMode::Audit));
     let full = world.finish(full);
@@ -34,7 +34,7 @@ fn an_audit_records_its_bytes_the_oldest_proof_that_it_built_on_and_the_largest_
 
     world.records.remove(&(table_id(2), Vnode(0)));
     for index in 10..30 {
-        world.commit(create_table(index, ("whole", &format!("t{index}")), Level::SIX)).unwrap();
+        world.commit(create_table(index, ("whole", &format!("t{index}")), Level::NEWEST)).unwrap();
     }
     let changes = start_incremental(&mut world, spec(RepairMode::Audit)).unwrap();
     world.finish(changes);
@@ -46,7 +46,7 @@ fn an_audit_records_its_bytes_the_oldest_proof_that_it_built_on_and_the_largest_
 #[test]
 fn a_vnode_counts_once_as_compared_in_full_however_often_it_is_repeated() {
     for seed in 0..20 {
-        let mut world = World::new(seed, Level::SIX);
+        let mut world = World::new(seed, Level::NEWEST);
         world.is_lossy = true;
         let job = start_incremental(&mut world, spec(RepairMode::Audit)).unwrap();
         for tick in 0..80 {
@@ -85,7 +85,7 @@ fn totals_count_from_level_6_and_outlive_the_history() {
     assert_eq!(run(&mut world, audit.clone()), (RepairState::Proven, 0, 0));
     assert_eq!(world.state.repair_extent(1), None);
 
-    world.commit(Entry::LevelRaised(Level::SIX)).unwrap();
+    world.commit(Entry::LevelRaised(Level::NEWEST)).unwrap();
     world.damage = damage.clone();
     assert_eq!(run(&mut world, RepairSpec { dry_run: true, ..audit.clone() }), (RepairState::Differing, 0, 0));
     world.undecidable.insert((table_id(2), Vnode(3)));

@@ -3,11 +3,13 @@
 //! In the ordinary seeds at level 3, replicas also filter some of the clients' reads, under every kind of fault.
 
 use trefoil::coordinator::Consistency;
+use trefoil::metadata::Level;
 use trefoil::model::{Page, ReadCost, Target, Token, Vnode};
 use trefoil::requests::admission::{self, NOT_WHOLE};
 use trefoil::requests::{Filter, Refusal, SearchJob};
 use trefoil::store::Access;
 
+use crate::levels;
 use crate::node::Node;
 use crate::random::Random;
 use crate::scheduler::Sim;
@@ -239,10 +241,8 @@ fn search_randomly(world: &mut World, random: &mut Random, levels: &[Consistency
 #[test]
 fn random_searches_agree_with_scans_through_crashes_and_a_move() {
     for seed in 1..=6 {
-        let (world, random) = (&mut World::new(seed, true), &mut Random::new(seed));
-        if seed > 3 {
-            world.raise_level();
-        }
+        let level = if seed == 1 { Level::THREE } else { levels::of_seed(seed) };
+        let (world, random) = (&mut World::at(level, seed, true), &mut Random::new(seed));
         for round in 0..12 {
             (0..10).for_each(|_| write_randomly(world, random));
             let victim = world.replicas(0).into_iter().find(|node| *node != A && random.one_in(4));

@@ -1,18 +1,10 @@
 //! Replicas apply limits per partition and select elements, although they differ.
 
-use trefoil::metadata::{Entry, Level};
 use trefoil::requests::{ElementRange, Filter, Narrowing};
 
 use super::world::{Shown, World, number};
 use super::{A, ALL, B, C, query, write_randomly};
 use crate::random::Random;
-
-fn world(seed: u64) -> World {
-    let mut world = World::new(seed, false);
-    world.raise_level();
-    world.announce(&Entry::LevelRaised(Level::FIVE));
-    world
-}
 
 /// The keys of the first rows of each partition, each with whether its set has the element 1.
 fn first(rows: &[Shown], limit: u32) -> Vec<((i64, Option<i64>), bool)> {
@@ -34,7 +26,7 @@ fn search(world: &mut World, conditions: &[(&'static str, i64)], limit: u32, pag
 
 #[test]
 fn equal_replicas_return_only_the_first_rows_and_the_selected_elements() {
-    let world = &mut world(1);
+    let world = &mut World::new(1, false);
     for k in 0..6 {
         (1..4).for_each(|element| world.set(ALL, (k, 0..40), "tags", element));
     }
@@ -46,7 +38,7 @@ fn equal_replicas_return_only_the_first_rows_and_the_selected_elements() {
 
 #[test]
 fn a_first_row_is_not_returned_if_another_replica_has_deleted_it_or_its_only_cell() {
-    let world = &mut world(1);
+    let world = &mut World::new(1, false);
     for k in 1..=2 {
         world.set(ALL, (k, 0..30), "y", 1);
     }
@@ -61,7 +53,7 @@ fn a_first_row_is_not_returned_if_another_replica_has_deleted_it_or_its_only_cel
 
 #[test]
 fn a_row_that_a_search_has_omitted_does_not_return_with_another_quorum() {
-    let world = &mut world(1);
+    let world = &mut World::new(1, false);
     world.set(&[A, C], (1, 0..1), "y", 1);
     world.unset(&[A], (1, 0));
 
@@ -76,7 +68,7 @@ fn a_row_that_a_search_has_omitted_does_not_return_with_another_quorum() {
 #[test]
 fn random_narrowed_searches_agree_with_scans() {
     for seed in 1..=4 {
-        let (world, random) = (&mut world(seed), &mut Random::new(seed));
+        let (world, random) = (&mut World::new(seed, false), &mut Random::new(seed));
         for _ in 0..15 {
             (0..6).for_each(|_| write_randomly(world, random));
             // The first search meets differences, which its scan repairs.

@@ -16,7 +16,6 @@ fn point(x: i64) -> i64 {
 
 /// From now on, searches use codes. Existing memtables and SSTables have none.
 fn index_vectors(world: &mut World) {
-    world.raise_level();
     world.create_index("e");
 }
 

@@ -9,7 +9,6 @@ use super::{A, ALL, B, C, query};
 /// Of 600 rows with `x = 1`, three are left once A and B are merged.
 fn mostly_changed(seed: u64, flushed: &[usize]) -> World {
     let mut world = World::new(seed, false);
-    world.raise_level();
     (0..12).for_each(|k| world.set(ALL, (k, 0..50), "x", 1));
     flushed.iter().for_each(|node| world.flush(*node));
     (0..9).for_each(|k| world.set(ALL, (k, 0..50), "x", 2));
@@ -49,7 +48,6 @@ fn a_view_finds_the_rows_that_only_one_replica_takes_for_stale() {
 #[test]
 fn only_partitions_that_differ_get_reads_of_their_own() {
     let world = &mut World::new(1, false);
-    world.raise_level();
     (0..40).for_each(|k| world.set(ALL, (k, 0..1), "x", 1));
     world.set(&[B, C], (7, 0..1), "x", 2);
     world.set(&[A, C], (8, 0..1), "y", 2);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use trefoil::coordinator::{Consistency, PagingState, ReadGuards, ResultRow};
-use trefoil::metadata::Entry;
+use trefoil::metadata::{Entry, Level};
 use trefoil::model::{
     Bound, Direction, Instant, Order, PartitionKey, Slice, Stamp, Target, TokenRange, Type, View, ViewAction,
     ViewChange, ViewCondition,
@@ -14,6 +14,7 @@ use trefoil::requests::{ReadRequest, ReadTarget, ResultPage, TableView, ViewSour
 use super::world::{Query, TABLE, World, number};
 use super::{A, B, C, PROBE, query, write_randomly};
 use crate::host::Reader;
+use crate::levels;
 use crate::random::Random;
 use crate::requests::TIMEOUT_US;
 use crate::serial::script::SECOND_US;
@@ -168,11 +169,9 @@ fn a_view_has_what_the_replicas_hold_together() {
 
 #[test]
 fn a_row_is_verified_on_the_replica_that_nominated_it() {
-    verify_on_nominators(&mut World::new(3, true));
-
-    let world = &mut World::new(3, true);
-    world.raise_level();
-    verify_on_nominators(world);
+    for level in [Level::THREE, Level::NEWEST] {
+        verify_on_nominators(&mut World::at(level, 3, true));
+    }
 }
 
 fn verify_on_nominators(world: &mut World) {
@@ -231,10 +230,8 @@ fn compare_randomly(world: &mut World, random: &mut Random, levels: &[Consistenc
 fn random_reads_of_views_agree_with_scans_through_crashes_and_a_move() {
     let mut compared = 0;
     for seed in [1, 3, 6] {
-        let (world, random) = (&mut World::new(seed, true), &mut Random::new(seed));
-        if seed > 1 {
-            world.raise_level();
-        }
+        let level = if seed == 1 { Level::THREE } else { levels::of_seed(seed) };
+        let (world, random) = (&mut World::at(level, seed, true), &mut Random::new(seed));
         for round in 0..10 {
             (0..10).for_each(|_| write_randomly(world, random));
             let victim = world.replicas(0).into_iter().find(|node| *node != A && random.one_in(4));

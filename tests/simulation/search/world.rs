@@ -81,7 +81,7 @@ fn create(state: &mut ClusterState) {
         options: TableOptions { lateness_s: 36_000, ..TableOptions::default() },
         if_not_exists: false,
     };
-    let entries = [Entry::LevelRaised(Level::THREE), Entry::CreateTable { id: TABLE, table }];
+    let entries = [Entry::CreateTable { id: TABLE, table }];
     for entry in entries.into_iter().chain(["c", "s", "x", "tags"].map(index)).chain(super::views::entries()) {
         *state = applied(state, &entry).0;
     }
@@ -102,7 +102,11 @@ fn index(column: &str) -> Entry {
 
 impl World {
     pub fn new(seed: u64, has_spares: bool) -> World {
-        let mut script = Script::start_with(seed, has_spares, create);
+        World::at(Level::NEWEST, seed, has_spares)
+    }
+
+    pub fn at(level: Level, seed: u64, has_spares: bool) -> World {
+        let mut script = Script::start_at(level, seed, has_spares, create);
         script.cluster.sim.shape.page_bytes_max = 100_000;
         script.cluster.sim.has_planted_differences = true;
         let table = script.cluster.sim.metadata.latest().table(TABLE).unwrap().clone();
@@ -186,11 +190,6 @@ impl World {
         let cluster = &mut self.script.cluster;
         cluster.nodes[node].running().store.flush(Some(TABLE)).unwrap();
         cluster.sim.synced(node);
-    }
-
-    /// Raises the cluster to level 4, and waits until all nodes know it.
-    pub fn raise_level(&mut self) {
-        self.announce(&Entry::LevelRaised(Level::FOUR));
     }
 
     /// Declares an index, and waits until all nodes know it.

@@ -6,7 +6,7 @@ use trefoil::repair::BatchHold;
 
 use super::calls::Request;
 use super::known_bugs::compact;
-use super::script::{SECOND_US, Script, raise_to_level_4};
+use super::script::{SECOND_US, Script};
 use super::tables::{self, BATCHES, TABLES};
 use crate::linearizability::{Change, Condition, Row, Write};
 use crate::scheduler::EPOCH_US;
@@ -14,7 +14,7 @@ use crate::shape::node_id;
 
 /// Odd seeds purge the table by timestamp, and even ones by deletion time.
 fn with_lateness(seed: u64, table: usize, lateness_s: u32) -> Script {
-    let mut script = Script::start_with(seed, false, raise_to_level_4);
+    let mut script = Script::start_with(seed, false, |_| {});
     let purge_by = seed.is_multiple_of(2).then_some(PurgeBy::DeletionTime);
     let set = OptionChanges { lateness_s: Some(lateness_s), purge_by, ..OptionChanges::default() };
     let (keyspace, name) = (TABLES[table].0.to_owned(), TABLES[table].1.to_owned());
@@ -133,7 +133,7 @@ fn a_batch_is_completed_after_an_outage_that_outlasts_the_lateness() {
 
 #[test]
 fn a_missing_quorum_holds_back_purging_until_batches_could_be_replayed() {
-    let script = Script::start_with(1, true, raise_to_level_4);
+    let script = Script::start_with(1, true, |_| {});
     let (state, mut hold) = (script.cluster.sim.metadata.latest(), BatchHold::default());
     // Node 3 is a spare.
     let (spare, quorum): (&[usize], &[usize]) = (&[3], &[0, 1]);

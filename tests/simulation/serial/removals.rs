@@ -10,7 +10,7 @@ use trefoil::store::Access;
 use uuid::Uuid;
 
 use super::calls::Request;
-use super::script::{SECOND_US, Script, raise_to_level_4};
+use super::script::{SECOND_US, Script};
 use super::tables::{self, BATCHES, TABLES};
 use crate::linearizability::{Change, Condition, Write};
 use crate::metadata::applied;
@@ -60,7 +60,7 @@ fn an_applied_write_was_in_a_quorum_of_the_removed_table() {
 fn a_stale_coordinator_acknowledges_nothing_once_the_fence_holds() {
     for (seed, removal) in (1..).zip([truncation, table_drop, column_drop]) {
         for table in [0, BATCHES] {
-            let mut script = Script::start_with(seed, false, raise_to_level_4);
+            let mut script = Script::start_with(seed, false, |_| {});
             let (stale, mut fence) = (script.leader, RemovalFence::default());
             let view = tables::view(&script.cluster.nodes[stale], table);
             fence.cover(&view.state, view.keyspace.id);
@@ -82,7 +82,7 @@ fn a_stale_coordinator_acknowledges_nothing_once_the_fence_holds() {
 #[test]
 fn a_stale_coordinator_reads_no_dropped_column() {
     for (deaf_us, is_answered) in [(SECOND_US / 10, true), (60 * SECOND_US, false)] {
-        let mut script = Script::start_with(1, false, raise_to_level_4);
+        let mut script = Script::start_with(1, false, |_| {});
         let (stale, write) = (script.leader, script.propose());
         script.finish(write);
 
@@ -103,7 +103,7 @@ fn a_stale_coordinator_reads_no_dropped_column() {
 
 #[test]
 fn a_stale_coordinator_misses_no_row_that_has_only_a_new_column() {
-    let mut script = Script::start_with(1, false, raise_to_level_4);
+    let mut script = Script::start_with(1, false, |_| {});
     let (stale, mut table) = (script.leader, tables::definition(0));
     let (keyspace, name, add) = (table.keyspace.clone(), table.name.clone(), Vec::from_iter(table.columns.pop()));
     commit(&mut script, &table_drop(0));
@@ -128,7 +128,7 @@ fn a_stale_coordinator_misses_no_row_that_has_only_a_new_column() {
 
 #[test]
 fn conditions_are_not_evaluated_without_a_column_that_was_dropped_meanwhile() {
-    let mut script = Script::start_with(1, false, raise_to_level_4);
+    let mut script = Script::start_with(1, false, |_| {});
     let stale = script.leader;
     script.cluster.nodes[stale].deaf_until_us = script.cluster.sim.now_us + SECOND_US / 10;
     commit(&mut script, &column_drop(0));
@@ -140,7 +140,7 @@ fn conditions_are_not_evaluated_without_a_column_that_was_dropped_meanwhile() {
 
 #[test]
 fn open_proposals_and_batches_are_completed_without_their_dropped_columns() {
-    let mut script = Script::start_with(1, false, raise_to_level_4);
+    let mut script = Script::start_with(1, false, |_| {});
     let write = script.propose();
     let batch = script.send(script.leader, Request::Batch(vec![(BATCHES, 0), (BATCHES, 1)]));
     commit(&mut script, &column_drop(0));
@@ -159,7 +159,7 @@ fn open_proposals_and_batches_are_completed_without_their_dropped_columns() {
 #[test]
 fn an_open_batch_is_found_for_replay_although_the_keyspace_of_its_first_part_is_dropped() {
     for seed in 1..=4 {
-        let mut script = Script::start_with(seed, false, raise_to_level_4);
+        let mut script = Script::start_with(seed, false, |_| {});
         let (coordinator, other) = (script.leader, BATCHES + 1);
         let parts = [(BATCHES, 0)].into_iter().chain((0..6).map(|partition| (other, partition)));
         let batch = script.send(coordinator, Request::Batch(parts.collect()));

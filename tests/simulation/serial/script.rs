@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use trefoil::coordinator::Consistency;
-use trefoil::metadata::{ClusterState, Entry, Level, Plan};
+use trefoil::metadata::{ClusterState, Level, Plan};
 use trefoil::model;
 use trefoil::topology::{Goal, Limits, Observations, plan};
 use uuid::Uuid;
@@ -14,7 +14,6 @@ use crate::cluster::Cluster;
 use crate::event::Event;
 use crate::faults::Fault;
 use crate::linearizability::{Change, Condition, Row, Write};
-use crate::metadata::applied;
 use crate::random::Random;
 use crate::shape::{HASTY, Shape, node_id};
 
@@ -41,13 +40,6 @@ pub fn each_timing(timings: u64, has_spares: bool, test: impl Fn(&mut Script)) {
     }
 }
 
-/// For [`Script::start_with`].
-pub fn raise_to_level_4(state: &mut ClusterState) {
-    for level in [Level::THREE, Level::FOUR] {
-        *state = applied(state, &Entry::LevelRaised(level)).0;
-    }
-}
-
 /// Prints the end of the trace if the test fails.
 impl Drop for Script {
     fn drop(&mut self) {
@@ -59,11 +51,15 @@ impl Drop for Script {
 }
 
 impl Script {
-    /// `prepare` changes the metadata that the nodes start with.
+    /// At the newest level. `prepare` changes the metadata that the nodes start with.
     pub fn start_with(seed: u64, has_spares: bool, prepare: fn(&mut ClusterState)) -> Script {
+        Script::start_at(Level::NEWEST, seed, has_spares, prepare)
+    }
+
+    pub fn start_at(level: Level, seed: u64, has_spares: bool, prepare: fn(&mut ClusterState)) -> Script {
         let mut random = Random::new(seed);
         let zones: &[u16] = if has_spares { &[0, 1, 2, 0, 1, 2] } else { &[0, 1, 2] };
-        let shapes = std::iter::repeat_with(|| Shape::draw_serial(&mut random, has_spares));
+        let shapes = std::iter::repeat_with(|| Shape::draw_serial(&mut random, level, has_spares));
         let shape = { shapes }.find(|shape| shape.zones == zones && !shape.is_faultless()).unwrap();
         let mut state = ClusterState::clone(&shape.state);
         prepare(&mut state);

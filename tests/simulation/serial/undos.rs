@@ -9,7 +9,7 @@ use uuid::Uuid;
 
 use super::calls::Request;
 use super::removals::{commit, table_drop};
-use super::script::{SECOND_US, Script, raise_to_level_4};
+use super::script::{SECOND_US, Script};
 use super::tables::{self, BATCHES};
 use crate::linearizability::{Change, Condition, Write};
 use crate::metadata::applied;
@@ -41,7 +41,7 @@ fn open_partitions(script: &mut Script) -> usize {
 
 #[test]
 fn a_coordinator_that_has_missed_the_announcement_acknowledges_nothing() {
-    let mut script = Script::start_with(1, false, raise_to_level_4);
+    let mut script = Script::start_with(1, false, |_| {});
     script.cluster.nodes[script.leader].deaf_until_us = script.cluster.sim.now_us + 60 * SECOND_US;
     announce(&mut script);
     for number in [send_batch(&mut script), script.write(script.leader, Condition::Exists)] {
@@ -52,7 +52,7 @@ fn a_coordinator_that_has_missed_the_announcement_acknowledges_nothing() {
 
 #[test]
 fn a_batch_in_flight_is_not_acknowledged_and_is_open_until_its_replay() {
-    let mut script = Script::start_with(1, false, raise_to_level_4);
+    let mut script = Script::start_with(1, false, |_| {});
     let batch = send_batch(&mut script);
     announce(&mut script);
     assert!(script.finish(batch).is_unknown());
@@ -66,7 +66,7 @@ fn a_batch_in_flight_is_not_acknowledged_and_is_open_until_its_replay() {
 #[test]
 fn a_proposal_in_flight_is_not_acknowledged_and_is_open_until_its_commit() {
     for is_cut_off in [false, true] {
-        let mut script = Script::start_with(1, false, raise_to_level_4);
+        let mut script = Script::start_with(1, false, |_| {});
         let write = script.propose();
         announce(&mut script);
         if is_cut_off {
@@ -85,7 +85,6 @@ fn a_proposal_in_flight_is_not_acknowledged_and_is_open_until_its_commit() {
 
 /// Gives the table of partition 1 a lateness of 200 seconds, which is enough for a plain write with an old timestamp.
 fn with_longer_lateness(state: &mut ClusterState) {
-    raise_to_level_4(state);
     let mut table = tables::definition(1);
     table.options.lateness_s = 200;
     for entry in [table_drop(1), Entry::CreateTable { id: TableId(Uuid::from_u128(200)), table }] {

@@ -20,7 +20,6 @@ use rand::seq::IndexedRandom;
 use tokio::sync::{RwLock, RwLockWriteGuard};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::Instant;
-use trefoil::metadata::Level;
 use trefoil_proto::v1::Consistency;
 
 use self::application::Application;
@@ -60,7 +59,6 @@ pub fn new_ledger(cluster: &Cluster) -> Ledger {
     Ledger::new(Tolerance {
         clock_error_us: if any(&[Switch::ClockStep]) { SECOND_US } else { SECOND_US / 10 },
         delay_us: 60 * SECOND_US,
-        has_old_level: cluster.settings.founding_level < Level::FOUR,
         loses_replicas: cluster.shape.has_spare_copy
             && any(&[Switch::DamagedFile, Switch::RevertedDisk, Switch::Replacement, Switch::Target])
             || (swarm.can_use(Switch::LastCopy) && *cluster.shape.factors.start() == 1)

@@ -41,8 +41,7 @@ impl Buckets {
             homes: (0..count).map(serve).collect(),
             spare: has_several.then(|| serve(count)),
             destroyed: Vec::new(),
-            // A bucket per region needs the newest level.
-            is_per_region: has_several && !swarm.is_on(Switch::BucketChange) && !swarm.is_on(Switch::LevelRise),
+            is_per_region: has_several && !swarm.is_on(Switch::BucketChange),
         };
         Buckets { damaged: Mutex::default(), regions: shape.regions, state: Mutex::new(state) }
     }

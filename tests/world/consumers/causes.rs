@@ -114,8 +114,8 @@ impl Causes {
                 self.had(since_us, |it| matches!(it, Effect::DropPart { part: Part::Column, .. }))
             }
             ResetReason::Gap if !self.is_on_since(since_us) => true,
-            // At level 5, healed and merged rows are read again. Only a loss can reset the view of rows.
-            ResetReason::Gap if view == ChangeView::Rows && !self.cluster.setup.swarm.is_on(Switch::LevelRise) => {
+            // Healed and merged rows are read again. Only a loss can reset the view of rows.
+            ResetReason::Gap if view == ChangeView::Rows => {
                 self.cluster.incidents.any_since(LOST_COPIES, Duration::ZERO)
             }
             ResetReason::Gap => self.may_have_healed_rows() || self.may_have_suspended_purging(),

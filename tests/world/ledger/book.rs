@@ -16,8 +16,6 @@ pub struct Tolerance {
     pub delay_us: i64,
     /// Whether a replica can lose its data, and with it the writes that no quorum has.
     pub loses_replicas: bool,
-    /// Whether the exception `old-level` can apply.
-    pub has_old_level: bool,
 }
 
 /// A write that the ledger has recorded.

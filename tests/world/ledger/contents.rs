@@ -158,7 +158,6 @@ impl<'a> Replay<'a> {
                     step,
                     merge: *merge,
                     may_be_listed: kept.as_ref().is_none_or(|kept| kept.contains(&self.key)),
-                    has_old_level: self.book.tolerance.has_old_level,
                     live: self.combine(before, index),
                 };
 

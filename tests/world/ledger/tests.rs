@@ -25,8 +25,7 @@ impl History {
     }
 
     fn of(table: Table) -> History {
-        let oracle =
-            Oracle::new(Tolerance { clock_error_us: 0, delay_us: 0, loses_replicas: false, has_old_level: false });
+        let oracle = Oracle::new(Tolerance { clock_error_us: 0, delay_us: 0, loses_replicas: false });
         let mut history = History { oracle, now: 0 };
         history.command(Effect::Create(table));
         history

@@ -12,8 +12,6 @@ pub(super) struct Undo<'a> {
     pub merge: Merge,
     /// Whether the row is among those that it has listed as kept, or that list is unknown.
     pub may_be_listed: bool,
-    /// If so, it does not protect the claims that are made while it runs.
-    pub has_old_level: bool,
     /// The row before the undo, with the writes that overlap it.
     pub live: Vec<Version<'a>>,
 }
@@ -54,8 +52,7 @@ impl Undo<'_> {
             let is_compared = live.entry.span.precedes(self.step.span);
             let overrides = collides && is_compared;
             let is_claim = live.entry.write.condition == Some(Condition::NotExists);
-            let mixes_claims =
-                value.is_some() && is_claim && if is_compared { may_be_left_out } else { !self.has_old_level };
+            let mixes_claims = value.is_some() && is_claim && (!is_compared || may_be_left_out);
 
             match self.merge {
                 Merge::All => false,

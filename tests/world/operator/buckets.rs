@@ -2,12 +2,11 @@
 
 use tokio::time::sleep;
 use trefoil::backup::layout;
-use trefoil::metadata::Level;
 
 use super::refusals::RECOVERY;
 use super::restore::{self, Target};
 use super::standstill::Standstill;
-use super::{Operator, backups, maintenance, retention, terminal};
+use super::{Operator, backups, retention, terminal};
 use crate::cluster::{BucketFault, Extent};
 use crate::ledger::now_us;
 use crate::swarm::Switch;
@@ -19,9 +18,6 @@ pub async fn change_over(operator: &Operator<'_>) {
     let cluster = operator.cluster;
     if cluster.buckets.is_per_region() {
         return;
-    }
-    if operator.level.get() < Level::NEWEST {
-        maintenance::finish_upgrade(operator).await;
     }
 
     let _during = operator.during(Switch::BucketChange);

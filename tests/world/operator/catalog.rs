@@ -48,8 +48,6 @@ pub struct Mark {
     pub id: String,
     pub command: CommandId,
     pub began_us: i64,
-    /// Whether the history in the metadata has it, which needs level 5.
-    pub is_recorded: bool,
     /// All that it changed.
     pub tables: Vec<String>,
 }

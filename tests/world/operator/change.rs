@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use serde_json::Value as Json;
 use tokio::time::{Instant, timeout};
-use trefoil::metadata::Level;
 use trefoil_proto::v1::Hazard;
 
 use super::inquiry::{self, Evidence, Finding};
@@ -195,7 +194,7 @@ impl Change {
     /// Adds the option that a refusal names, if the history explains the need for it.
     fn consent(&mut self, operator: &Operator, reply: &Reply) -> bool {
         let is_conflict = operator.ever_had(&[Switch::OddReplica]) && reply.hazard == Some(Hazard::Conflict);
-        let is_damaged = operator.ever_had(&[Switch::DamagedObject]) && operator.level.get() >= Level::FOUR;
+        let is_damaged = operator.ever_had(&[Switch::DamagedObject]);
         let skip = (is_conflict || is_damaged).then_some(("--skip-damaged", Some(Loss::Partitions(None))));
         let mut options = self.consents.iter().cloned().chain(skip);
         let Some((option, loss)) = options.find(|(it, _)| reply.fails_with(it) && !self.command.contains(it)) else {

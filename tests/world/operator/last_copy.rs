@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use serde_json::Value as Json;
-use trefoil::metadata::Level;
 
 use super::catalog::Locked;
 use super::change::Pending;
@@ -21,7 +20,7 @@ use crate::wait::until;
 pub async fn endanger(operator: &Operator<'_>) {
     let cluster = operator.cluster;
     let is_single = |keyspace: &str| cluster.replication.latest(keyspace).values().sum::<usize>() == 1;
-    if operator.level.get() < Level::FIVE || !cluster.shape.keyspaces.keys().any(|keyspace| is_single(keyspace)) {
+    if !cluster.shape.keyspaces.keys().any(|keyspace| is_single(keyspace)) {
         return;
     }
 

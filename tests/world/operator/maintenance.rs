@@ -29,8 +29,7 @@ pub async fn compact(operator: &Operator<'_>) {
 pub async fn repair(operator: &Operator<'_>) {
     let _during = operator.during(Switch::Repair);
     let options = operator.choose(["", "", "--dry-run", "--mode reconcile"]).unwrap();
-    let is_incremental =
-        options.is_empty() && operator.level.get() >= Level::FIVE && operator.choose([true, false]).unwrap();
+    let is_incremental = options.is_empty() && operator.choose([true, false]).unwrap();
     let options = if is_incremental { "--incremental" } else { options };
     let command = format!("repair start --wait --give-up-after {}s {options}", RECOVERY.as_secs());
 
@@ -55,10 +54,7 @@ pub async fn raise_level(operator: &Operator<'_>) {
     if operator.level.get() == Level::NEWEST || !operator.picks(Switch::LevelRise, 2) {
         return;
     }
-    finish_upgrade(operator).await;
-}
 
-pub async fn finish_upgrade(operator: &Operator<'_>) {
     let _during = operator.during(Switch::LevelRise);
     operator.cluster.before_command.notify_waiters();
     terminal::insist(operator, "upgrade finish").await;

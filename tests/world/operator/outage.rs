@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use tokio::time::sleep;
-use trefoil::metadata::Level;
 
 use super::change::Pending;
 use super::disaster::RecoveryPoint;
@@ -21,10 +20,6 @@ use crate::wait::until;
 
 /// A restore must finish without a whole region, and without up to half of the replicas in a region.
 pub async fn restore_during(operator: &Operator<'_>) {
-    if operator.level.get() < Level::FIVE {
-        return;
-    }
-
     let cluster = operator.cluster;
     let standstill = Standstill::begin(operator).await;
     let _during = operator.during(Switch::Outage);
@@ -80,7 +75,7 @@ pub async fn lose_region(operator: &Operator<'_>) {
     let cluster = operator.cluster;
     let region = cluster.shape.last_region();
     let exists = cluster.nodes().iter().any(|node| node.place.region == region);
-    if operator.level.get() < Level::FIVE || operator.is_doomed.get() || !exists {
+    if operator.is_doomed.get() || !exists {
         return;
     }
 

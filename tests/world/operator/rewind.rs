@@ -2,8 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use trefoil::metadata::Level;
-
 use super::Operator;
 use super::catalog::{Locked, Mark};
 use super::change::{self, BURST, Change, Done, Pending};
@@ -38,9 +36,8 @@ async fn switch(operator: &Operator<'_>, command: String, target: &Target, mut e
     change.excuses = restore::excuses(operator, target, &entries);
     let _instant = restore::perhaps_instant(operator, &mut change);
 
-    let is_recorded = operator.level.get() >= Level::FIVE;
     if let Some(Done { command, began_us, id, .. }) = change.carry_out(operator).await {
-        let mark = Mark { id: id.unwrap(), command, began_us, is_recorded, tables };
+        let mark = Mark { id: id.unwrap(), command, began_us, tables };
         entries.iter_mut().for_each(|entry| entry.rewinds.push(mark.clone()));
     }
 }

@@ -1,7 +1,5 @@
 //! CREATE, ALTER, TRUNCATE and DROP.
 
-use trefoil::metadata::Level;
-
 use super::catalog::{Entry, Locked, Mark, Notes};
 use super::change::{Change, Done};
 use super::inquiry::{self, Evidence};
@@ -159,7 +157,6 @@ pub async fn drop_copy(operator: &Operator<'_>, table: &str) {
 
 async fn remove(operator: &Operator<'_>, statement: &str, effects: Vec<Effect>, event: &str) -> Mark {
     let tables = effects.iter().map(|effect| effect.table().to_owned()).collect();
-    let is_recorded = operator.level.get() >= Level::FIVE;
     let Done { command, began_us, id, .. } =
         apply(operator, statement, effects, Evidence::Event(event.to_owned())).await;
 
@@ -168,5 +165,5 @@ async fn remove(operator: &Operator<'_>, statement: &str, effects: Vec<Effect>, 
         Some(id) => id,
         None => until(&format!("`trefoil events` says that {event}"), find).await,
     };
-    Mark { id, command, began_us, is_recorded, tables }
+    Mark { id, command, began_us, tables }
 }

@@ -2,7 +2,6 @@
 
 use rand::RngExt;
 use rand::seq::IndexedRandom;
-use trefoil::metadata::Level;
 
 use super::catalog::Entry;
 use super::change::BURST;
@@ -13,23 +12,19 @@ use crate::swarm::Switch;
 /// With the first, cursors expire in a long fault or pause.
 const RETENTIONS_S: [u32; 5] = [30, 3_600, 7_200, 86_400, 2_592_000];
 
-fn are_possible(operator: &Operator) -> bool {
-    operator.may(Switch::Changes) && operator.level.get() >= Level::FOUR
-}
-
 fn draw_retention_s(operator: &Operator) -> u32 {
     *RETENTIONS_S.choose(&mut *operator.stream_random.borrow_mut()).unwrap()
 }
 
 /// Half of the tables are created with a stream.
 pub fn initial_retention_s(operator: &Operator) -> Option<u32> {
-    let has_stream = are_possible(operator) && operator.stream_random.borrow_mut().random_ratio(1, 2);
+    let has_stream = operator.may(Switch::Changes) && operator.stream_random.borrow_mut().random_ratio(1, 2);
     has_stream.then(|| draw_retention_s(operator))
 }
 
 /// Turns on a stream that may be off. If there is none, it sometimes turns one off or changes its retention.
 pub async fn change_one(operator: &Operator<'_>) {
-    if !are_possible(operator) {
+    if !operator.may(Switch::Changes) {
         return;
     }
 
@@ -55,7 +50,7 @@ pub async fn change_one(operator: &Operator<'_>) {
 /// Every table must exist.
 pub async fn turn_all_on(operator: &Operator<'_>) {
     for entry in operator.catalog.lock_all().await {
-        if are_possible(operator) && !operator.consumers.causes(&entry.table.name).is_on() {
+        if operator.may(Switch::Changes) && !operator.consumers.causes(&entry.table.name).is_on() {
             set_retention(operator, &entry, draw_retention_s(operator)).await;
         }
     }

@@ -4,14 +4,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde_json::Value as Json;
-use trefoil::metadata::Level;
 use trefoil_proto::v1::Membership;
 
 use super::deaths::{Death, Victim};
 use super::patience::Patience;
 use super::platform::{self, KEEP_PARKED};
 use super::terminal::{self, items};
-use super::{Operator, maintenance, ring};
+use super::{Operator, ring};
 use crate::cluster::{Extent, Ongoing, REPLACE_AFTER_S};
 use crate::swarm::Switch;
 use crate::trace::{elapsed, trace};
@@ -46,9 +45,6 @@ pub struct Outcome {
 /// Grows one region and shrinks it again. The target stays on, and the parked spares stay off.
 pub async fn grow_and_shrink(operator: &Operator<'_>) {
     let cluster = operator.cluster;
-    if operator.level.get() < Level::NEWEST {
-        maintenance::finish_upgrade(operator).await;
-    }
 
     let has_nodes = |region: &&str| cluster.nodes().iter().any(|node| node.place.region == *region);
     let region = operator.choose(cluster.shape.regions.iter().copied().filter(has_nodes)).unwrap();

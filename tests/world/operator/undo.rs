@@ -60,13 +60,6 @@ pub async fn undo(operator: &Operator<'_>, removal: Mark, mut entries: Vec<Locke
             change.excuses.push("may have purged tombstones");
         }
     }
-    // Below level 5 the guards read the event log. That loses events with a call or a node, and names no table that a
-    // cancelled load or a DROP KEYSPACE has removed.
-    let causes =
-        [Switch::Interruptions, Switch::Drop, Switch::Kill, Switch::PowerLoss, Switch::Blackout, Switch::RevertedDisk];
-    if !removal.is_recorded && causes.into_iter().any(|cause| swarm.is_on(cause)) {
-        change.excuses.extend(["no longer knows", "may have removed"]);
-    }
     if operator.catalog.notes.borrow().keyspace_dropped_us > removal.began_us {
         change.excuses.push("may have removed");
     }
@@ -110,7 +103,6 @@ async fn check_guard(operator: &Operator<'_>, older: &Mark, excuses: &[&str]) {
     let Some(plan) = plan.await else { return };
 
     let warnings = items(&plan.result()["warnings"]);
-    let has = |phrase| warnings.iter().any(|warning| text(warning).contains(phrase));
-    let warns = has("has not been undone") || (!older.is_recorded && has("no longer knows"));
+    let warns = warnings.iter().any(|warning| text(warning).contains("has not been undone"));
     assert!(warns, "deleted: the undo of {} ignores a later removal: {warnings:?}", older.id);
 }

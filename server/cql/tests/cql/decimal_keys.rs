@@ -85,7 +85,6 @@ fn a_view_can_swap_the_partition_key_and_a_clustering_column() {
             PRIMARY KEY (k, v, d)",
     );
     bench.searches = true;
-    bench.node.store_indexes();
     for (k, d, v) in [("1.0", "12.50", "7.0"), ("1.00", "12.5", "8"), ("0.50", "12.500", "9"), ("1.0", "3", "10.0")] {
         bench.run(&format!("INSERT INTO t (k, d, v) VALUES ({k}, {d}, {v})"));
     }

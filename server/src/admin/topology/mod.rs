@@ -227,7 +227,7 @@ mod tests {
         let members = ["eu/a", "eu/b", "eu/c"].map(member).to_vec();
         let birth =
             Birth { cluster: uuid::Uuid::nil(), name: "c".into(), vnode_bits: VnodeBits::new(2).unwrap(), members };
-        let mut state = birth_at(&birth, Level::TWO).unwrap();
+        let mut state = birth_at(&birth, Level::NEWEST).unwrap();
         for (number, place) in ["eu/a", "eu/d", "us/a"].into_iter().enumerate() {
             state.add_node(zone(place), format!("s{number}:1"), format!("s{number}:2"));
         }

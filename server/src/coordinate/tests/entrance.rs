@@ -5,7 +5,7 @@ use std::num::NonZeroU32;
 
 use futures_util::future::{join, join_all};
 use tonic::Code;
-use trefoil::metadata::{Entry, Level, LimitChange, Quota, Subject};
+use trefoil::metadata::{Entry, LimitChange, Quota, Subject};
 use trefoil_proto::v1;
 use trefoil_proto::v1::Consistency;
 use trefoil_proto::v1::pipe_answer::Result as Answer;
@@ -18,7 +18,6 @@ use super::site::{self, Site, error_of};
 async fn a_batch_above_the_guardrail_counts_as_one_request() {
     let site = Site::new().await;
     let quota = Quota { rate: NonZeroU32::new(10), concurrency: None };
-    site.apply(&Entry::LevelRaised(Level::TWO));
     site.apply(&Entry::Limits(LimitChange::SetQuota(Subject::Table("all".into(), "t".into()), quota)));
     let mutations = vec![site::mutation("all", 1, "v"); site.lane.shared().guardrails.batch_mutations_max as usize + 1];
     let batch = v1::BatchRequest { options: site::options(Consistency::One), mutations };

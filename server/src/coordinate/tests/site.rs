@@ -13,7 +13,7 @@ use tokio_stream::wrappers::TcpListenerStream;
 use tonic::Status;
 use tonic::transport::Server;
 use trefoil::codec::{CheckedRecord, RecordKind};
-use trefoil::metadata::{Birth, ClusterState, Entry, Epoch, Member, apply, birth};
+use trefoil::metadata::{Birth, ClusterState, Entry, Epoch, Level, Member, apply, birth_at};
 use trefoil::model::{
     ColumnDefinition, ColumnKind, CreateKeyspace, CreateTable, Direction, Identity, NodeId, ReadCommand, Slice, Stamp,
     TableId, TableOptions, Target, Timestamp, Type, VnodeBits,
@@ -339,7 +339,7 @@ fn state(cluster: Uuid, addresses: &[String], regions: [&str; 3], keyspaces: &[(
     };
     let members = addresses.iter().zip(regions).zip(["a", "b", "c"]).map(member).collect();
     let seed = Birth { cluster, name: "demo".into(), vnode_bits: VnodeBits::new(4).unwrap(), members };
-    let mut state = birth(&seed).unwrap();
+    let mut state = birth_at(&seed, Level::NEWEST).unwrap();
     for (keyspace, region, copies) in keyspaces {
         let replication = BTreeMap::from([((*region).to_owned(), *copies)]);
         let entry = CreateKeyspace { name: (*keyspace).into(), replication, if_not_exists: false };

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use trefoil::backup::{Condemned, Index, IndexEntry, Piece, Scope, layout};
 use trefoil::codec::{CheckedRecord, Record, RecordKind};
 use trefoil::compaction::Unpaced;
-use trefoil::metadata::{Birth, ClusterState, Entry, Epoch, Member, RestoreBegun, apply, birth};
+use trefoil::metadata::{Birth, ClusterState, Entry, Epoch, Level, Member, RestoreBegun, apply, birth_at};
 use trefoil::model::{
     Cell, CellKind, ClusteringKey, ColumnDefinition, ColumnId, ColumnKind, CreateKeyspace, CreateTable, DropTable,
     Identity, Mutation, MutationName, NodeId, PartitionKey, Row, Stamp, TableId, TableOptions, Timestamp, Type,
@@ -203,7 +203,7 @@ fn cluster() -> ClusterState {
     let keyspace = CreateKeyspace { name: "ks".into(), replication: BTreeMap::new(), if_not_exists: false };
     let (name, options) = ("t".into(), TableOptions::default());
     let table = CreateTable { keyspace: "ks".into(), name, columns, options, if_not_exists: false };
-    let mut state = birth(&born).unwrap();
+    let mut state = birth_at(&born, Level::NEWEST).unwrap();
     for entry in [Entry::CreateKeyspace(keyspace), Entry::CreateTable { id: TABLE, table }] {
         state = applied(&state, &entry);
     }

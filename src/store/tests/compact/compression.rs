@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use crate::compaction::Unpaced;
+use crate::model::level::Level;
 use crate::model::naive::{TABLE, rows, value};
 use crate::model::{InertValue, Table, TableOptions};
 use crate::store::tests::space::noise;
@@ -35,11 +36,12 @@ fn counts(node: &Node) -> [usize; 2] {
 #[test]
 fn a_major_compaction_gives_a_lone_file_the_compression_of_its_table() {
     let mut node = Node::new();
-    node.store.use_paged_sstables();
+    node.store.use_formats_of(Level::THREE);
     flush_rows(&mut node, 0..50);
     node.compact();
     assert_eq!(counts(&node), [1, 0], "below level 4");
     let expected = node.read(scan());
+    node.store.use_formats_of(Level::NEWEST);
 
     for (class, kilobytes) in [(None, 24..36), (Some("none"), 99..110), (Some("lz4"), 45..60), (Some("zstd"), 24..36)] {
         set_class(&node, class);
@@ -57,7 +59,6 @@ fn a_major_compaction_gives_a_lone_file_the_compression_of_its_table() {
 fn flushes_keep_lz4_and_so_do_small_merges_unless_the_table_asks_for_zstd() {
     for (class, merged) in [(None, [1, 1]), (Some("zstd"), [0, 2])] {
         let mut node = Node::new();
-        node.store.use_paged_sstables();
         set_class(&node, class);
         (0..8).for_each(|file| flush_rows(&mut node, 50 * file..50 * (file + 1)));
         assert_eq!(counts(&node), [8, 0]);

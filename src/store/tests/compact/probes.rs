@@ -5,7 +5,7 @@ use super::*;
 /// A file with old rows of `partitions`, which is set aside, and a purgeable tombstone in partition 1 in another file.
 fn node_over(vfs: Arc<dyn Vfs>, partitions: Range<u8>) -> (Node, PathBuf) {
     let mut node = Node::opened(vfs, tables(|spec| spec.lateness_s = LATENESS_S), identity());
-    node.store.use_tiny_paged_sstables();
+    node.store.use_tiny_blocks();
     partitions.for_each(|number| node.write(&put(number, 1, 10)));
     node.flush();
     let outside = node.files()[0].meta.id;

@@ -14,7 +14,6 @@ use crate::store::tests::{Node, scan};
 fn patient_node(target_size_mib: u32) -> Node {
     let options = CompactionOptions::new(vec![Scaling::Tiered(64)], target_size_mib, None).unwrap();
     let node = node_with(|spec| spec.compaction = options.clone());
-    node.store.use_paged_sstables();
     node
 }
 
@@ -69,7 +68,6 @@ fn the_goal_is_relative_to_the_size_of_old_rows() {
 #[test]
 fn with_zstd_the_reported_amplification_is_what_the_goal_is_compared_with() {
     let mut node = patient_node(1);
-    node.store.set_compression(std::iter::empty());
     flush_values(&mut node, 0..50, ColumnId(1), 800);
     node.store.compact_table(TABLE, 0, &Unpaced).unwrap();
     flush_values(&mut node, 0..50, ColumnId(1), 800);

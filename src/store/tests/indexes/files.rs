@@ -10,6 +10,7 @@ use super::{
 };
 use crate::Error;
 use crate::compaction::{Pace, Proceed, Unpaced};
+use crate::model::level::Level;
 use crate::model::naive::TABLE;
 use crate::model::{Direction, Merge, Mutation, ScanRange, Slice, Stamp, Table, Vnode};
 use crate::sstable::{FragmentStream, SstableMeta};
@@ -39,14 +40,15 @@ fn check(vfs: &MemoryVfs) -> CheckReport {
 
 #[test]
 fn nothing_is_stored_below_level_3_and_the_job_catches_up() {
-    let mut indexed = Indexed::below_level_3(Arc::new(MemoryVfs::new()), vec![index(NUMBER)]);
+    let mut indexed = Indexed::with_large_blocks(Arc::new(MemoryVfs::new()), vec![index(NUMBER)]);
+    indexed.node.store.use_formats_of(Level::TWO);
     indexed.fill(0..20);
     indexed.node.flush();
     indexed.node.compact();
     indexed.run_job();
     assert_finds(&indexed, 20);
     assert_eq!((indexed.files("idx").len(), indexed.unindexed_bytes()), (0, indexed.node.store.status().sstable_bytes));
-    indexed.node.store.use_paged_sstables();
+    indexed.node.store.use_formats_of(Level::NEWEST);
     indexed.run_job();
     let (files, status) = (indexed.files("idx"), indexed.node.store.index_status().remove(0));
     assert_eq!((files.len(), status.unindexed_bytes), (1, 0));

@@ -168,8 +168,7 @@ fn a_table_that_is_loading_or_has_a_damaged_sstable_nominates_nothing() {
 #[test]
 fn a_lookup_reads_the_same_at_ten_times_the_rows() {
     for rows in [400, 4_000] {
-        let mut indexed = Indexed::new(vec![index(NUMBER)]);
-        indexed.node.store.use_paged_sstables();
+        let mut indexed = Indexed::with_large_blocks(Arc::new(MemoryVfs::new()), vec![index(NUMBER)]);
         indexed.fill(0..rows);
         indexed.node.flush();
         indexed.node.compact();

@@ -98,8 +98,7 @@ fn pages_are_the_same_before_and_after_the_build_and_after_damage() {
 #[test]
 fn a_lookup_costs_the_same_in_ten_times_the_rows_and_paging_is_linear() {
     let [small, large] = [100, 1_000].map(|rows| {
-        let mut indexed = Indexed::below_level_3(Arc::new(MemoryVfs::new()), Vec::new());
-        indexed.node.store.use_paged_sstables();
+        let mut indexed = Indexed::with_large_blocks(Arc::new(MemoryVfs::new()), Vec::new());
         declare(&mut indexed);
         indexed.fill(0..rows);
         indexed.node.flush();

@@ -19,7 +19,6 @@ use std::time::Duration;
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 use tokio::time::sleep;
-use trefoil::metadata::Level;
 use trefoil::model::{Mutation, Table, Vnode};
 use trefoil_proto::v1::RepairJob;
 
@@ -277,9 +276,7 @@ impl Episode<'_> {
         }
 
         assert_eq!(full, Ok(()), "a full audit has not healed the silent damage");
-        if settings.founding_level >= Level::FIVE {
-            assert_eq!(incremental, Ok(()), "an incremental audit has not healed the silent damage");
-        }
+        assert_eq!(incremental, Ok(()), "an incremental audit has not healed the silent damage");
     }
 }
 

@@ -148,9 +148,11 @@ impl Node {
         self.store.flush(None).unwrap();
     }
 
-    /// Gives the SSTables that are written from now on their index files.
-    pub fn store_indexes(&self) {
-        self.store.use_paged_sstables();
+    /// Moves all data to SSTables without index files, as below level 3.
+    pub fn flush_unindexed(&self) {
+        self.store.use_formats_of(Level::TWO);
+        self.flush();
+        self.store.use_formats_of(Level::NEWEST);
     }
 
     pub fn read_view(&mut self, request: ReadRequest, source: Arc<ViewSource>) -> Result<ResultPage> {

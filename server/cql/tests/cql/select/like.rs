@@ -97,7 +97,6 @@ fn analyzers_fold_and_split_text() {
 fn with_spellings(key: &str, index: &str, spellings: [&str; 2]) -> Bench {
     let mut bench =
         Bench::new(&format!("CREATE TABLE t (k int, name text, c int, n int, PRIMARY KEY ({key})); {index}"));
-    bench.node.store_indexes();
     for (n, name) in spellings.into_iter().chain(["bob"]).enumerate() {
         bench.node.flush();
         bench.run(&format!("INSERT INTO t (k, name, c, n) VALUES (0, '{name}', {n}, {n})"));

@@ -23,7 +23,6 @@ fn line(rows: u32) -> Bench {
 
 fn line_with(search: &str, rows: u32) -> Bench {
     let mut bench = table(&format!("'similarity_function': 'EUCLIDEAN', 'search': '{search}'"));
-    bench.node.store_indexes();
     for k in 0..50 {
         let inserts: String = (k..rows).step_by(50).map(|n| insert(n, n, "")).collect();
         bench.run(&format!("BEGIN UNLOGGED BATCH {inserts} APPLY BATCH"));

@@ -31,9 +31,10 @@ fn every_kind_of_query_answers_as_on_a_table_with_the_same_key() {
                 bench.run(&format!("INSERT INTO {table} (k, c, v, w) VALUES {values} USING TIMESTAMP {round}"));
             }
         }
-        if round < 2 {
-            bench.node.flush();
-            bench.node.store_indexes();
+        match round {
+            0 => bench.node.flush_unindexed(),
+            1 => bench.node.flush(),
+            _ => {}
         }
     }
     bench.run("DELETE FROM t WHERE k = 5");
@@ -65,7 +66,6 @@ fn every_kind_of_query_answers_as_on_a_table_with_the_same_key() {
 #[test]
 fn a_row_has_one_key_whatever_the_timestamps_of_its_changes() {
     let bench = &mut bench_with(BY_V);
-    bench.node.store_indexes();
     for (v, timestamp, expected) in [(1, 10, 1), (2, 20, 2), (1, 30, 1), (2, 30, 2), (1, 30, 2), (3, 5, 2)] {
         bench.run(&format!("UPDATE t USING TIMESTAMP {timestamp} SET v = {v} WHERE k = 0 AND c = 0"));
         assert_eq!(bench.rows("SELECT v FROM mv"), [expected.to_string()]);
@@ -159,7 +159,6 @@ fn a_view_follows_its_table_and_takes_no_writes() {
 fn a_lookup_costs_the_same_in_ten_times_the_rows_and_paging_is_linear() {
     let [small, large] = [3, 30].map(|partitions| {
         let bench = &mut bench_with(BY_V);
-        bench.node.store_indexes();
         let rows = (0..100).map(|c| c.to_string()).collect::<Vec<_>>().join(", ");
         (0..partitions).for_each(|k| bench.run(&format!("UPDATE t SET v = 0 WHERE k = {k} AND c IN ({rows})")));
         bench.run("UPDATE t SET v = 77 WHERE k = 1 AND c = 100");
@@ -179,7 +178,6 @@ fn the_last_unchanged_row_costs_about_the_rows_of_one_scan() {
     let rows = (0..100).map(|c| c.to_string()).collect::<Vec<_>>().join(", ");
     for (partitions, flushes) in [15, 150].into_iter().flat_map(|count| [(count, 0), (count, 1), (count, 2)]) {
         let bench = &mut bench_with(&format!("{BY_V}; CREATE INDEX ON t (v)"));
-        bench.node.store_indexes();
         bench.run("UPDATE t SET v = 0, w = 'last' WHERE k = 7 AND c = -1");
         for v in 0..2 {
             (0..partitions).for_each(|k| bench.run(&format!("UPDATE t SET v = {v} WHERE k = {k} AND c IN ({rows})")));
@@ -212,7 +210,6 @@ fn a_view_over_large_rows_reads_about_as_many_rows_as_an_index() {
     for ((ty, value), partitions) in values.iter().flat_map(|value| [(value, ROWS), (value, 4)]) {
         let bench = &mut Bench::new(&format!("{}; {BY_V}; CREATE INDEX ON t (v)", TABLE.replace("text", ty)));
         bench.searches = true;
-        bench.node.store_indexes();
         for c in 0..ROWS {
             let k = c % partitions;
             bench.run(&format!("UPDATE t SET v = 1, w = {value} WHERE k = {k} AND c = {}", 3 * c));
