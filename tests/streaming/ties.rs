@@ -1,6 +1,5 @@
 //! Rebuilds and fills between replicas that hold different values under one timestamp.
 
-use trefoil::metadata::Entry;
 use trefoil::model::Mutation;
 use trefoil::repair::stream::Fill;
 

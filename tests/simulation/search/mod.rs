@@ -1,6 +1,6 @@
 //! Indexed and filtered queries return what a plain scan returns, while replicas differ, crash and move.
 //!
-//! In the ordinary seeds at level 3, replicas also filter some of the clients' reads, under every kind of fault.
+//! In the ordinary seeds, replicas also filter some of the clients' reads, under every kind of fault.
 
 use trefoil::coordinator::Consistency;
 use trefoil::metadata::Level;

@@ -19,6 +19,7 @@ use crate::model::{
 };
 use crate::store::tests::{KEYSPACE, identity};
 use crate::store::{Access, Content, Store};
+use crate::vfs::memory::MemoryVfs;
 
 /// Runs a check on the memtable, then on an SSTable.
 fn before_and_after_a_flush(indexed: &Indexed, check: impl Fn()) {
