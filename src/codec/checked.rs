@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::mutation::view::MutationView;
 use super::record::{self, HEADER_BYTES, Head, Record, RecordKind, named_anew};
-use super::tag::{BATCH_PART_TAGS, PaxosTag, Reversal};
+use super::tag::{BATCH_PART_TAGS, PaxosTag, RAISED_TAGS, Reversal};
 use crate::Result;
 use crate::model::{ColumnId, KeyspaceId, Mutation, MutationName, Stamp, TableId, Token, Vnode, VnodeBits};
 
@@ -96,6 +96,18 @@ impl CheckedRecord {
     /// Whether it is tagged as a part of a logged batch.
     pub(crate) fn is_batch_part(&self) -> bool {
         record::tags(&self.bytes) == BATCH_PART_TAGS
+    }
+
+    /// The record with another mutation, tagged as a raised write. It needs a new mutation ID before it is logged, and
+    /// cluster level 7.
+    pub(crate) fn raised(&self, mutation: &[u8]) -> Result<CheckedRecord> {
+        CheckedRecord::trusted(record::with_body(&self.bytes, RAISED_TAGS, mutation))
+    }
+
+    /// Whether it is tagged as a raised write.
+    #[inline]
+    pub(crate) fn is_raised(&self) -> bool {
+        self.mutation_at > HEADER_BYTES && record::tags(&self.bytes) == RAISED_TAGS
     }
 
     /// The record's role in a conditional write, if it has one.

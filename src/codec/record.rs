@@ -95,6 +95,14 @@ pub(super) fn around(name: MutationName, keyspace: KeyspaceId, stamp: Stamp, tag
     Bytes::from(out)
 }
 
+/// The bytes of a valid record with another tag list and mutation.
+pub(super) fn with_body(record: &[u8], tags: &[u8], mutation: &[u8]) -> Bytes {
+    let mut out = record[..FIXED_BYTES].to_vec();
+    put_bytes(&mut out, tags);
+    out.extend_from_slice(mutation);
+    Bytes::from(out)
+}
+
 /// The tag list of a valid record.
 pub(super) fn tags(record: &[u8]) -> &[u8] {
     Cursor::new("record", &record[FIXED_BYTES..]).bytes().unwrap_or_default()

@@ -1,10 +1,12 @@
-//! The record tags of conditional writes (cluster level 2), logged batches (level 3) and reverts (level 5).
+//! The record tags of conditional writes (cluster level 2), logged batches (level 3), reverts (level 5) and raised
+//! writes (level 7).
 //!
 //! ```text
 //! tag 2  commit     empty
 //! tag 3  proposal   the user's table, 16 bytes | the ballot's timestamp i64
 //! tag 4  batch part empty
 //! tag 5  revert     since i64 | until i64 | flags u8 (01 only deletions, 02 undo) | column ID varint ... (level 6)
+//! tag 6  raised     empty
 //! ```
 
 use uuid::Uuid;
@@ -26,6 +28,9 @@ const HAS_COLUMNS: u8 = 2;
 
 /// The tag list of a part of a logged batch.
 pub(super) const BATCH_PART_TAGS: &[u8] = &[4, 0];
+
+/// The tag list of a plain write that is repeated with a higher timestamp.
+pub(super) const RAISED_TAGS: &[u8] = &[6, 0];
 
 /// The part that a record plays in Paxos. Such a record is synced in every table, and never gets a second mutation ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -30,6 +30,11 @@ pub enum FailureReason {
     /// The HLC timestamp is at or below the replica's closed timestamp, so the mutation cannot be accepted under its
     /// mutation ID.
     TooLate,
+    /// The replica has stored the write, but its timestamp is not above a conditional write of the row. Its HLC
+    /// timestamp is. Needs cluster level 7.
+    Lagging,
+    /// Like `Lagging`, but the write must not be repeated with its HLC timestamp.
+    Overtaken,
 }
 
 impl FailureReason {
@@ -46,6 +51,8 @@ impl FailureReason {
             FailureReason::Expired => "expired",
             FailureReason::TooLarge => "too large",
             FailureReason::TooLate => "too late",
+            FailureReason::Lagging => "lagging",
+            FailureReason::Overtaken => "overtaken",
         }
     }
 }
@@ -115,6 +122,11 @@ impl WriteOp {
     /// The replicas to send the write to.
     pub fn targets(&self) -> ReplicaMask {
         self.targets
+    }
+
+    /// The replicas that have the mutation.
+    pub(crate) fn acknowledged(&self) -> ReplicaMask {
+        self.acknowledged
     }
 
     /// The targets that have neither acknowledged nor failed.

@@ -11,7 +11,7 @@
 //! it arrived in. Data shadowed by a tombstone is dropped on insertion (see `partition.rs`), so a memtable never yields
 //! a row that one of its own enclosing tombstones covers.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::RwLock;
@@ -22,7 +22,9 @@ use crate::Result;
 use crate::codec::EncodedRow;
 use crate::codec::mutation::view::MutationView;
 use crate::codec::sink::Sink;
-use crate::model::{Deletion, Direction, Glance, PartitionKey, RangeDeletion, ScanRange, Slice, Stream, Token};
+use crate::model::{
+    Deletion, Direction, Glance, PartitionKey, RangeDeletion, ScanRange, Slice, Stream, Timestamp, Token,
+};
 use arena::Arena;
 pub(crate) use codes::CodeList;
 use iter::{PartitionStream, ScanStream};
@@ -68,6 +70,8 @@ pub enum Intent {
 pub struct Memtable {
     shards: [RwLock<Shard>; SHARDS],
     bytes: AtomicU64,
+    /// The highest timestamp that was inserted.
+    newest: AtomicI64,
     /// Set if the table had indexes at the first write.
     terms: OnceLock<Terms>,
 }
@@ -90,6 +94,7 @@ impl Memtable {
         Memtable {
             shards: std::array::from_fn(|_| RwLock::default()),
             bytes: AtomicU64::new(0),
+            newest: AtomicI64::new(i64::MIN),
             terms: OnceLock::new(),
         }
     }
@@ -97,11 +102,10 @@ impl Memtable {
     /// Merges a mutation into the partition with this token, by the rules of `model::reconcile`. Readers see it
     /// atomically. An empty mutation leaves no trace (B106).
     pub fn insert(&self, token: Token, mutation: &MutationView<'_>) -> Result<()> {
-        let ranges = mutation.ranges()?;
-        if mutation.deletion.is_none() && mutation.static_row.is_none() && mutation.rows.is_empty() && ranges.is_empty()
-        {
-            return Ok(());
-        }
+        let mut newest = None;
+        let ranges = mutation.walk(|_, timestamp| newest = newest.max(Some(timestamp)))?;
+        let Some(newest) = newest else { return Ok(()) };
+        self.newest.fetch_max(newest.0, Ordering::Relaxed);
 
         let mut shard = self.shards[shard_of(token)].write();
         let before = shard.arena.held();
@@ -150,6 +154,11 @@ impl Memtable {
     /// The memory used in bytes, including overhead.
     pub fn bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)
+    }
+
+    /// The highest timestamp that was inserted, if any.
+    pub(crate) fn newest_timestamp(&self) -> Option<Timestamp> {
+        Some(Timestamp(self.newest.load(Ordering::Relaxed))).filter(|newest| *newest >= Timestamp::MIN)
     }
 
     /// Whether nothing was ever inserted.

@@ -179,6 +179,7 @@ impl<H: Host> Coordinator<'_, H> {
             }
             Waiting::Forward(forward) => self.writes().forward_after_drop(forward),
             Waiting::Handoff(handoff) => self.handoffs().hand_off_after_drop(*handoff),
+            Waiting::Batch(parts, caller) => self.batches().logged_batch(parts, caller),
             Waiting::Part(waiting) => self.parts().retry_part(*waiting),
             Waiting::Counter(counter) if now < counter.deadline() => self.counters().read_shard(counter),
             Waiting::Counter(counter) => self.counters().abort_increment(counter, NoStamp::Soon.into()),

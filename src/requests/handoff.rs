@@ -228,6 +228,15 @@ impl<H: Host> Handoffs<'_, '_, H> {
                     Err(error) => invalid(error),
                 }
             }
+            Body::TimedPart { mutation, level, observed, timestamp } => {
+                match Part::check(mutation, level, observed, deadline) {
+                    Ok(part) => {
+                        let part = part.after_entry(observed, true).with_clock_reading(Some(timestamp));
+                        return self.parts().write_part_here(part, caller);
+                    }
+                    Err(error) => invalid(error),
+                }
+            }
             Body::Compensation { mutation, level, compensation } => {
                 match Part::check(mutation, level, compensation.reversal.until, deadline) {
                     Ok(part) => return self.parts().write_part_here(part.compensating(Some(compensation)), caller),

@@ -159,6 +159,8 @@ pub trait Host {
     /// Queues a record for the commit log. Unless it is refused here, a reply with `id` follows.
     fn log(&mut self, id: u64, record: CheckedRecord, durability: Durability, deadline: Instant)
     -> Result<(), Refusal>;
+    /// See [`crate::store::Store::newest_timestamp`].
+    fn newest_timestamp(&self, table: TableId) -> Option<Timestamp>;
     /// The number of records that wait for the commit log.
     fn queued_writes(&self) -> usize;
     /// Whether new writes to a table are refused here, because they outrun its compaction.

@@ -21,6 +21,7 @@
 //! | `serial`, `batch`, `handoff` | Paxos and logged batches, and handing their work to another node |
 //! | `replica` | admits, executes and relays the requests of peers |
 //! | `route`, `routing`, `stamps`, `truncation` | replicas, timestamps and the successors of tables, for all of these |
+//! | `timestamp_cache` | tells a replica when a plain write would slip under a conditional one |
 //! | `in_flight`, `recipient`, `trace` | the slab, who gets an operation's result, and its trace |
 //! | `host`, `operation`, `failure`, `messages` | the interface to the node, to front ends and to peers |
 //!
@@ -48,6 +49,7 @@ mod route;
 mod routing;
 mod serial;
 mod stamps;
+mod timestamp_cache;
 #[doc(hidden)]
 pub mod trace;
 mod truncation;
@@ -74,6 +76,7 @@ pub use replica::admission;
 pub(crate) use serial::unsettled_write;
 pub use serial::{SerialLevel, SerialPartitions, SerialRequest, SerialResult};
 pub use stamps::{NoStamp, StampGuard, Stamper};
+pub use write::client_clock::OBSERVED_AHEAD_US;
 pub use write::counters::CounterLocks;
 pub use write::hints::RoutedHint;
 

@@ -102,6 +102,13 @@ pub enum WriteBody {
     Increment(Box<Increment>),
 }
 
+impl WriteBody {
+    /// Whether any change takes the write's default timestamp.
+    pub(super) fn has_default_timestamp(&self) -> bool {
+        matches!(self, WriteBody::Changes(changes) if changes.iter().any(|change| change.timestamp.is_none()))
+    }
+}
+
 /// An acknowledged write.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WriteResult {

@@ -2,6 +2,7 @@
 
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
+use super::timestamp_cache::TimestampCache;
 use crate::model::{KeyspaceId, MutationName, Stamp, Vnode};
 use crate::received::namer::{CEILING_STEP_US_MAX, ClockAhead, HybridClock, Namer, Tick};
 
@@ -26,6 +27,8 @@ pub struct Stamper {
     stripes: [Mutex<()>; STRIPES],
     /// Held only for a few instructions.
     state: Mutex<State>,
+    /// The timestamps that plain writes must exceed on this replica.
+    pub(super) cache: TimestampCache,
 }
 
 struct State {
@@ -65,8 +68,9 @@ enum Held<'a> {
 impl Stamper {
     /// Issues timestamps from `clock` and IDs from `namer`.
     pub fn new(clock: HybridClock, namer: Namer) -> Stamper {
+        let cache = TimestampCache::new(clock.last());
         let state = Mutex::new(State { clock, namer, obstacle: None });
-        Stamper { queueing: RwLock::new(()), stripes: std::array::from_fn(|_| Mutex::new(())), state }
+        Stamper { queueing: RwLock::new(()), stripes: std::array::from_fn(|_| Mutex::new(())), state, cache }
     }
 
     /// Issues the next timestamp, later than `observed` if that is credible.

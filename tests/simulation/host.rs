@@ -305,6 +305,10 @@ impl Host for SimHost<'_> {
         Ok(())
     }
 
+    fn newest_timestamp(&self, table: TableId) -> Option<Timestamp> {
+        self.process().store.newest_timestamp(table)
+    }
+
     fn queued_writes(&self) -> usize {
         self.process().log.queued()
     }

@@ -4,7 +4,7 @@
 //! limit is on, wait in the queue.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -15,6 +15,7 @@ use trefoil::metadata::ClusterState;
 use trefoil::model::Instant;
 use trefoil::overload::{Batch, Caller, Claim, FairQueue, FlowKey, Limit, Next, TURN_US, Tenant};
 use trefoil::requests::Failure;
+use trefoil::requests::OBSERVED_AHEAD_US;
 use trefoil::store::Store;
 use trefoil_proto::v1;
 
@@ -55,6 +56,9 @@ pub(super) trait Demand {
     /// Its consistency level; `None` if it needs Paxos.
     fn level(&self) -> Option<Consistency>;
 
+    /// The default timestamp of a write, in microseconds.
+    fn timestamp_us(&self) -> Option<i64>;
+
     /// The keyspace and table of the read, or of each mutation.
     fn tables<'a>(&'a self, state: &'a ClusterState) -> Vec<(&'a str, &'a str)>;
 }
@@ -67,6 +71,8 @@ pub(super) struct Entrance<'a> {
     account: &'a Arc<Account>,
     tenant: Tenant,
     now: Instant,
+    /// Read when a request first needs it.
+    wall_us: OnceLock<i64>,
 }
 
 /// An admitted request that has not started.
@@ -105,7 +111,7 @@ impl<'a> Entrance<'a> {
         account: &'a Arc<Account>,
         now: Instant,
     ) -> Entrance<'a> {
-        Entrance { lane, state, caller, account, tenant: caller.tenant(), now }
+        Entrance { lane, state, caller, account, tenant: caller.tenant(), now, wall_us: OnceLock::new() }
     }
 
     /// Admits a request of `bytes`. If a flow is returned, the request must be passed to [`Entrance::enqueue`].
@@ -133,7 +139,7 @@ impl<'a> Entrance<'a> {
 
         let mut flow = None;
         if is_scan || limits.adaptive.is_some() {
-            let key = FlowKey { tenant: self.tenant.clone(), is_scan, is_slow: self.is_slow(demand.level()) };
+            let key = FlowKey { tenant: self.tenant.clone(), is_scan, is_slow: self.is_slow(demand) };
             let mut jobs = self.lane.queue.jobs.lock();
             jobs.set_limit(limits.adaptive);
             if !jobs.has_room(&key, self.now) {
@@ -163,9 +169,11 @@ impl<'a> Entrance<'a> {
         Ok((permit, flow))
     }
 
-    /// Whether a request may wait for other writers, for another region, or for one stalled replica.
-    fn is_slow(&self, level: Option<Consistency>) -> bool {
-        match level {
+    /// Whether a request may wait for other writers, for another region, for one stalled replica, or for the clock.
+    fn is_slow(&self, demand: &impl Demand) -> bool {
+        let is_ahead = |us: i64| us > self.wall_us.get_or_init(clock::wall_us) + OBSERVED_AHEAD_US;
+        match demand.level() {
+            _ if demand.timestamp_us().is_some_and(is_ahead) => true,
             Some(Consistency::LocalOne | Consistency::LocalQuorum) => false,
             Some(Consistency::All | Consistency::Three) | None => true,
             Some(_) => self.state.ring().region_names().nth(1).is_some(),

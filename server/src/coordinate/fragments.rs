@@ -146,6 +146,10 @@ impl Demand for ReadDemand<'_> {
         Some(self.0.level)
     }
 
+    fn timestamp_us(&self) -> Option<i64> {
+        None
+    }
+
     fn tables<'a>(&'a self, _: &'a ClusterState) -> Vec<(&'a str, &'a str)> {
         vec![(self.0.table.keyspace.name.as_str(), self.0.table.table.name.as_str())]
     }

@@ -9,7 +9,9 @@ use trefoil::coordinator::{FailureReason, PlainRows, ReadAnswer, ReplicaMask, bi
 use trefoil::hints::Place;
 use trefoil::hints::delivery::Outcome;
 use trefoil::metadata::ClusterState;
-use trefoil::model::{Durability, Instant, Mutation, NodeId, Page, ReadCommand, ReadCost, Stamp, Table, TableId};
+use trefoil::model::{
+    Durability, Instant, Mutation, NodeId, Page, ReadCommand, ReadCost, Stamp, Table, TableId, Timestamp,
+};
 use trefoil::overload::{Limit, SMALL_BYTES};
 use trefoil::received::Slice;
 use trefoil::received::catch_up::CatchUp;
@@ -193,6 +195,10 @@ impl Host for LaneHost<'_> {
 
     fn has_closed(&self, table: TableId) -> bool {
         !self.0.shared.replica.store().is_open(table)
+    }
+
+    fn newest_timestamp(&self, table: TableId) -> Option<Timestamp> {
+        self.0.shared.replica.store().newest_timestamp(table)
     }
 
     fn queued_writes(&self) -> usize {

@@ -203,6 +203,8 @@ fn reason_of(kind: v1::PeerFailureKind) -> FailureReason {
         v1::PeerFailureKind::Expired => FailureReason::Expired,
         v1::PeerFailureKind::TooLarge => FailureReason::TooLarge,
         v1::PeerFailureKind::TooLate => FailureReason::TooLate,
+        v1::PeerFailureKind::Lagging => FailureReason::Lagging,
+        v1::PeerFailureKind::Overtaken => FailureReason::Overtaken,
     }
 }
 
@@ -220,5 +222,7 @@ fn kind_of(reason: FailureReason) -> v1::PeerFailureKind {
         FailureReason::Expired => v1::PeerFailureKind::Expired,
         FailureReason::TooLarge => v1::PeerFailureKind::TooLarge,
         FailureReason::TooLate => v1::PeerFailureKind::TooLate,
+        FailureReason::Lagging => v1::PeerFailureKind::Lagging,
+        FailureReason::Overtaken => v1::PeerFailureKind::Overtaken,
     }
 }

@@ -73,13 +73,31 @@ impl<'a> MutationView<'a> {
 
     /// The highest timestamp in it, deletions included.
     pub(crate) fn newest(&self) -> Result<Option<Timestamp>> {
-        let mut newest = self.deletion.map(|deletion| deletion.timestamp);
-        let mut rows = self.rows.clone();
-        for row in self.static_row.map(|row| Ok((&[][..], row))).into_iter().chain(&mut rows) {
-            newest = newest.max(Some(RowView::new(row?.1)?.newest));
+        let mut newest = None;
+        self.walk(|_, timestamp| newest = newest.max(Some(timestamp)))?;
+        Ok(newest)
+    }
+
+    /// Visits the key and the highest timestamp of each row, and returns the range deletions. The static row has the
+    /// empty key, and deletions of the partition or of ranges have none.
+    #[inline]
+    pub(crate) fn walk(&self, mut visit: impl FnMut(Option<&'a [u8]>, Timestamp)) -> Result<Vec<RangeDeletion>> {
+        if let Some(deletion) = self.deletion {
+            visit(None, deletion.timestamp);
         }
-        let ranges = ranges_at(&mut rows.cursor)?;
-        Ok(newest.max(ranges.iter().map(|range| range.deletion.timestamp).max()))
+        if let Some(row) = self.static_row {
+            visit(Some(&[]), RowView::newest_of(row)?);
+        }
+
+        let mut cursor = self.rows.cursor.clone();
+        for _ in 0..self.rows.left {
+            let key = cursor.bytes()?;
+            visit(Some(key), RowView::newest_of(cursor.bytes()?)?);
+        }
+
+        let ranges = ranges_at(&mut cursor)?;
+        ranges.iter().for_each(|range| visit(None, range.deletion.timestamp));
+        Ok(ranges)
     }
 
     /// Whether it removes list elements by value.

@@ -240,18 +240,25 @@ impl<'a> RowView<'a> {
         Ok(true)
     }
 
+    /// The largest timestamp in an encoded row, without parsing the rest.
+    #[inline]
+    pub(crate) fn newest_of(bytes: &[u8]) -> Result<Timestamp> {
+        Ok(Timestamp(Cursor::new("row", bytes.get(1..).unwrap_or_default()).i64()?))
+    }
+
+    /// The timestamps of the marker, the deletions, the cells and the elements.
+    pub(crate) fn timestamps(self) -> impl Iterator<Item = Result<Timestamp>> {
+        let head = [self.marker.map(|marker| marker.timestamp), self.deletion.map(|deletion| deletion.timestamp)];
+        let of_part = |part: Part<'_>| match part {
+            Part::Cell(cell) | Part::Element(_, cell) => Some(cell.timestamp),
+            Part::Complex { deletion, .. } => deletion.map(|deletion| deletion.timestamp),
+        };
+        head.into_iter().flatten().map(Ok).chain(self.parts.filter_map(move |part| part.map(of_part).transpose()))
+    }
+
     /// The lowest timestamp in the row; `None` if the row is empty.
     pub fn oldest(self) -> Result<Option<Timestamp>> {
-        let marker = self.marker.map(|marker| marker.timestamp);
-        let mut oldest = [marker, self.deletion.map(|deletion| deletion.timestamp)].into_iter().flatten().min();
-        for part in self.parts {
-            let timestamp = match part? {
-                Part::Cell(cell) | Part::Element(_, cell) => Some(cell.timestamp),
-                Part::Complex { deletion, .. } => deletion.map(|deletion| deletion.timestamp),
-            };
-            oldest = oldest.into_iter().chain(timestamp).min();
-        }
-        Ok(oldest)
+        self.timestamps().try_fold(None, |oldest, next| Ok(oldest.into_iter().chain([next?]).min()))
     }
 
     /// Whether an enclosing deletion covers anything in the row.

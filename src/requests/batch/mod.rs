@@ -34,6 +34,7 @@ use super::serial::SerialResult;
 use super::write::dropped_columns::without_dropped_columns;
 use super::write::during_undo::{check_timestamps, timestamps_of};
 use super::write::part::Part;
+use super::write::waiting::Waiting;
 use crate::codec::mutation::encode_mutation;
 use crate::codec::mutation::view::MutationView;
 use crate::coordinator::Consistency;
@@ -92,7 +93,13 @@ impl<C: Callers> Batch<C> {
 
 impl<H: Host> Batches<'_, '_, H> {
     /// Starts a logged batch.
-    pub(super) fn logged_batch(&mut self, parts: Vec<WriteRequest>, caller: <H::Callers as Callers>::Serial) {
+    pub(super) fn logged_batch(&mut self, mut parts: Vec<WriteRequest>, caller: <H::Callers as Callers>::Serial) {
+        match parts.iter_mut().try_fold(None, |until, part| Ok(until.max(self.node.follow_client_clock(part)?))) {
+            Ok(None) => {}
+            Ok(Some(until)) => return self.node.wait_until(self.ops, Waiting::Batch(parts, caller), until),
+            Err(failure) => return self.node.conclude(Caller::Host(caller), Err(failure)),
+        }
+
         let caller = Caller::Host(caller);
         let tables = parts.iter().map(|part| part.table.table.clone()).collect();
         match self.node.build_batch(parts) {
@@ -210,7 +217,7 @@ impl<H: Host> Context<'_, H> {
         let key_growth = elsewhere.map(|it| (it.key.bytes().len() + 2).saturating_sub(key.bytes().len())).max();
         let key_growth = key_growth.unwrap_or(0);
 
-        let stamp = self.common_stamp(first.observed);
+        let stamp = self.common_stamp(requests.iter().map(|request| request.observed).fold(first.observed, Stamp::max));
         let timestamp = first.default_timestamp.unwrap_or(stamp.timestamp());
         let mut parts = Vec::new();
         let mut written = WriteResult { stamp, timestamp, warnings: Vec::new() };
@@ -237,6 +244,7 @@ impl<H: Host> Context<'_, H> {
     ) -> Result<(Part, Vec<String>), Failure> {
         request.table.refresh(self.state);
         let WriteRequest { table, key, body, level, default_timestamp, request_id, .. } = request;
+        let has_default_timestamp = body.has_default_timestamp();
         let WriteBody::Changes(changes) = body else {
             return Err(table.refuse(Invalid::new("a logged batch cannot change counters")));
         };
@@ -265,7 +273,7 @@ impl<H: Host> Context<'_, H> {
                           or an unlogged batch";
             return Err(table.refuse(Invalid::new(reason)));
         }
-        Ok((part, warnings))
+        Ok((part.with_clock_reading(has_default_timestamp.then(|| context.timestamp())), warnings))
     }
 
     /// The write that stores an entry again, with these parts.

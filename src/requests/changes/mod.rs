@@ -15,7 +15,7 @@ use crate::model::list::ListPaths;
 use crate::model::time::{EXPIRY_MAX_S, TTL_MAX_S};
 use crate::model::{
     Bound, Cell, CellKind, ClusteringKey, Column, ColumnId, ColumnKind, Deletion, Liveness, LivenessKind, Mutation,
-    MutationBuilder, Order, PartitionKey, Row, Slice, Stamp, Table, Timestamp, Timestamps, Type,
+    MutationBuilder, Order, PartitionKey, PurgeBy, Row, Slice, Stamp, Table, Timestamp, Timestamps, Type,
 };
 
 pub use elements::{ElementOp, element_type, removed_type};
@@ -26,6 +26,9 @@ pub use long_elements::check as check_long_elements;
 /// How far a client's timestamp may be ahead of the clock: three days. More indicates a wrong unit or a wrong clock,
 /// and nothing could overwrite the value for that long.
 pub const TIMESTAMP_AHEAD_MAX_US: i64 = 3 * 24 * 3_600 * 1_000_000;
+
+/// How a table chooses timestamps that are not times in microseconds.
+const OTHER_TIMESTAMPS: &str = "Such timestamps need a table WITH timestamps = 'any' AND purge_by = 'deletion_time'";
 
 /// One insert, update or deletion within a partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -160,14 +163,14 @@ pub fn check_is_cell(column: &Column) -> Result<(), Invalid> {
     }
 }
 
-/// The name of the unit, if `timestamp` is about the time `now` in milliseconds or in seconds.
-pub(super) fn coarser_unit(timestamp: Timestamp, now: Stamp) -> Option<&'static str> {
-    let is_near = |us: i64| us.abs_diff(now.0) <= TIMESTAMP_AHEAD_MAX_US.unsigned_abs();
-    if is_near(timestamp.0) {
+/// The name of the unit, if `timestamp` is a time of about the last ten years in milliseconds or in seconds.
+fn coarser_unit(timestamp: Timestamp, now: Stamp) -> Option<&'static str> {
+    let recent_us = now.0 - now.0 / 5..=now.0.saturating_add(TIMESTAMP_AHEAD_MAX_US);
+    if timestamp.0 >= *recent_us.start() {
         return None;
     }
     let units = [(1_000, "milliseconds"), (1_000_000, "seconds")];
-    units.into_iter().find(|(factor, _)| is_near(timestamp.0.saturating_mul(*factor))).map(|(_, name)| name)
+    units.into_iter().find(|(factor, _)| recent_us.contains(&timestamp.0.saturating_mul(*factor))).map(|(_, name)| name)
 }
 
 struct Builder<'a> {
@@ -281,29 +284,35 @@ impl Builder<'_> {
     fn timestamp(&self, own: Option<Timestamp>) -> Result<Timestamp, Invalid> {
         let timestamp = own.unwrap_or(self.context.timestamp());
         let stamp = self.context.stamp.0;
-        let lateness_s = self.context.table.options.lateness_s;
+        let options = &self.context.table.options;
 
         if timestamp < Timestamp::MIN {
             return Err(Invalid::new(format!("timestamp {} µs is reserved", timestamp.0)));
         }
-        if self.context.table.options.timestamps == Timestamps::Any {
+        if options.timestamps == Timestamps::Any && options.purge_by == PurgeBy::DeletionTime {
             return Ok(timestamp);
         }
 
         if timestamp.0 > stamp.saturating_add(TIMESTAMP_AHEAD_MAX_US) {
             return Err(Invalid::new(format!(
-                "timestamp {} µs is more than three days ahead of the clock ({stamp} µs); is it in microseconds?",
+                "timestamp {} µs is more than three days ahead of the clock ({stamp} µs); is it in microseconds? \
+                 {OTHER_TIMESTAMPS}",
                 timestamp.0
             )));
         }
-        if timestamp.0 < stamp.saturating_sub(i64::from(lateness_s) * 1_000_000) {
-            let advice = match coarser_unit(timestamp, self.context.stamp) {
-                Some(unit) => format!("it is in {unit}, but must be in microseconds"),
-                None => "older writes need a table WITH timestamps = 'any'".to_owned(),
-            };
+        if let Some(unit) = coarser_unit(timestamp, self.context.stamp) {
+            return Err(Invalid::new(format!(
+                "timestamp {} is in {unit}, but must be in microseconds. {OTHER_TIMESTAMPS}",
+                timestamp.0
+            )));
+        }
+
+        let lateness_s = options.lateness_s;
+        let is_late = timestamp.0 < stamp.saturating_sub(i64::from(lateness_s) * 1_000_000);
+        if is_late && options.timestamps == Timestamps::Bounded {
             return Err(Invalid::new(format!(
                 "timestamp {} µs is more than the table's lateness of {lateness_s} s behind the clock ({stamp} µs); \
-                 {advice}",
+                 older writes need a table WITH timestamps = 'any'",
                 timestamp.0
             )));
         }

@@ -37,6 +37,8 @@ pub(in crate::requests) enum Body {
     /// Like `BatchPart`, for the replay of a batch from `logged_at`. The part is not written if later tombstones may
     /// have been purged. Needs cluster level 4.
     ReplayedPart { mutation: Bytes, level: Consistency, observed: Stamp, logged_at: Stamp },
+    /// Like `BatchPart`, for a part with changes at this default timestamp. Needs cluster level 7.
+    TimedPart { mutation: Bytes, level: Consistency, observed: Stamp, timestamp: Timestamp },
     /// Coordinate this write of a revert. Needs cluster level 5.
     Compensation { mutation: Bytes, level: Consistency, compensation: Compensation },
     /// Search this replica, and return the matches as a page. Needs cluster level 3.
@@ -93,6 +95,7 @@ wire_enum!(Body {
     5 => BatchPart { mutation, level, observed },
     6 => ReplayedPart { mutation, level, observed, logged_at },
     7 => Compensation { mutation, level, compensation },
+    8 => TimedPart { mutation, level, observed, timestamp },
 });
 wire_struct!(SentRead {
     table,
@@ -277,6 +280,15 @@ mod tests {
                     logged_at: Stamp(1),
                 },
                 "010206016d070402".to_owned(),
+            ),
+            (
+                Body::TimedPart {
+                    mutation: "m".into(),
+                    level: Consistency::LocalQuorum,
+                    observed: Stamp(2),
+                    timestamp: Timestamp(1),
+                },
+                "010208016d070402".to_owned(),
             ),
             (
                 Body::Compensation {

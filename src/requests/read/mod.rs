@@ -16,6 +16,7 @@
 //! | `round` | runs one command: asks the replicas, and repairs them |
 //! | `failures`, `catching_up` | repeat a command that has failed, or fail the read |
 //! | `ahead`, `fragments` | read several partitions side by side, and read for the host without assembling rows |
+//! | `overwritten` | finds the newest timestamp that a conditional write must exceed |
 //! | `search` | filtered and indexed reads, and materialized views |
 
 mod ahead;
@@ -23,6 +24,7 @@ mod catching_up;
 mod failures;
 mod fragments;
 mod memory;
+mod overwritten;
 mod planning;
 mod round;
 pub(super) mod search;
@@ -38,10 +40,11 @@ use super::roles::Reads;
 use super::serial::SerialResult;
 use super::trace;
 use crate::coordinator::{Extent, Next, PlainRows, ReadAnswer, ReadError, ReadOp, Start, read_repair};
-use crate::model::{Page, ReadCommand, ReadCost, Table};
+use crate::model::{Page, ReadCommand, ReadCost, Stamp, Table};
 
 use ahead::Answered;
 pub use memory::Allowance;
+pub(super) use overwritten::Overwritten;
 use planning::{Ranking, slices_to_send};
 use round::Round;
 pub(super) use round::Step;
@@ -68,6 +71,8 @@ pub(super) struct StepRead {
     pub(super) is_for_conditions: bool,
     /// An early read runs concurrently with the prepare. It fails instead of repairing replicas or repeating a command.
     pub(super) is_early: bool,
+    /// Set if the read only looks for the timestamps that a mutation overwrites.
+    pub(super) overwritten: Option<Box<Overwritten>>,
 }
 
 impl<H: Host> Reads<'_, '_, H> {
@@ -85,9 +90,9 @@ impl<H: Host> Reads<'_, '_, H> {
 
     /// Starts the read of a serial operation.
     pub(super) fn read_step(&mut self, read: StepRead, caller: Caller<H::Callers>) {
-        let StepRead { request, wall_us, is_for_conditions, is_early } = read;
+        let StepRead { request, wall_us, is_for_conditions, is_early, overwritten } = read;
         let mut session = ReadSession::new(request, Receiver::Step(caller), self.node.host.recently(), wall_us);
-        (session.needs_static_row, session.is_early) = (is_for_conditions, is_early);
+        (session.needs_static_row, session.is_early, session.overwritten) = (is_for_conditions, is_early, overwritten);
         self.run_reads(vec![session]);
     }
 
@@ -253,6 +258,10 @@ impl<H: Host> Reads<'_, '_, H> {
         command: &ReadCommand,
         answer: crate::Result<ReadAnswer>,
     ) -> Option<Session<H>> {
+        if session.overwritten.is_some() {
+            return self.find_overwritten(session, command, answer);
+        }
+
         let is_whole = command.slices.is_empty() || session.needs_static_row;
         session.assembler.begin_target(if is_whole { Extent::WholePartitions } else { Extent::Slices });
 
@@ -302,7 +311,7 @@ impl<H: Host> Reads<'_, '_, H> {
     /// Answers with a page. `next` is where the next page starts within the current target, or `None` at the end.
     fn answer_page(&mut self, mut session: Session<H>, next: Option<Start>) {
         self.release_memory(&mut session);
-        let stamp = self.node.now_or_seen();
+        let stamp = session.overwritten.as_ref().map_or_else(|| self.node.now_or_seen(), |it| Stamp(it.newest.0));
         let (request, reader, cost, page) = session.into_page(next, stamp);
         self.end_read(reader, &request, cost, Ok(page));
     }

@@ -298,7 +298,7 @@ impl<H: Host> Reads<'_, '_, H> {
             sent_bytes += record.bytes().len();
             let version = request.table.state.request_version(table.id, ring.placement(vnode));
             let sent = match node == own {
-                true => self.node.log(id, record, table.options.durability, request.deadline),
+                true => self.node.log(id, record, table.options.durability, request.deadline).map(drop),
                 false => host.send(node, id, version, request.deadline, ToPeer::Write(record.bytes())),
             };
             if let Err(reason) = sent {

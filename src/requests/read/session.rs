@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::ahead::{Parent, ReadAhead};
 use super::memory::ReadMemory;
+use super::overwritten::Overwritten;
 use super::round::Round;
 use super::search::Part;
 use crate::coordinator::{Assembler, PageLimits, PagingState, ReadGuards, Requirement, Start, bit};
@@ -72,6 +73,8 @@ pub(in crate::requests) struct ReadSession<C: Callers> {
     pub(super) needs_static_row: bool,
     /// See [`super::StepRead::is_early`].
     pub(super) is_early: bool,
+    /// See [`super::StepRead::overwritten`].
+    pub(super) overwritten: Option<Box<Overwritten>>,
     /// Set for a read of fragments: the replica that must take part.
     pub(super) fragments_of: Option<NodeId>,
     pub(super) commands: u32,
@@ -144,6 +147,7 @@ impl<C: Callers> ReadSession<C> {
             is_split: false,
             needs_static_row: false,
             is_early: false,
+            overwritten: None,
             fragments_of: None,
             commands: 0,
             ahead: ReadAhead::default(),

@@ -174,6 +174,8 @@ pub(in crate::requests) struct AdmittedRead {
     pub(in crate::requests) suspensions: Option<(TableId, u32)>,
     /// Whether the replica was catching up.
     pub(in crate::requests) is_catching_up: bool,
+    /// For a promise: whether the table has timestamps above the replica's HLC.
+    pub(in crate::requests) has_future_data: bool,
 }
 
 /// Why a request is not executed.
@@ -225,7 +227,7 @@ impl<H: Host> Context<'_, H> {
         let version = self.state.request_version(record.table(), placement);
         let deadline = self.host.now().plus_us(FETCHED_TIMEOUT_US);
         self.admit_record(&record, last_column, version, DroppedTable::Accept)
-            .is_ok_and(|durability| self.host.log(NO_OPERATION, record, durability, deadline).is_ok())
+            .is_ok_and(|durability| self.log(NO_OPERATION, record, durability, deadline).is_ok())
     }
 
     /// Checks a record on arrival and returns the durability of its table.
@@ -293,6 +295,7 @@ impl<H: Host> Context<'_, H> {
             reconciled: self.reconciled(table.keyspace, &command.target),
             suspensions: may_be_suspended(self.state, table).then(|| (table.id, self.state.suspension_count(table.id))),
             is_catching_up: self.is_catching_up(command),
+            has_future_data: false,
         })
     }
 

@@ -22,6 +22,7 @@ use crate::requests::messages::{RelayRequest, Relayed, Reply, ToPeer};
 use crate::requests::roles::LocalReplica;
 use crate::requests::routing::PerReplica;
 use crate::requests::serial::Proposed;
+use crate::requests::timestamp_cache::Standing;
 use crate::requests::write::during_undo::is_fenced;
 
 /// How long an answer is held for further ones while a caller may wait for it, in microseconds.
@@ -47,6 +48,8 @@ pub(in crate::requests) struct Relay<C: Callers> {
     placed: (Vnode, u64),
     proposed: Option<Proposed>,
     table: TableId,
+    /// How the timestamp of this node's own copy relates to earlier conditional writes.
+    standing: Standing,
     /// The version of the coordinator's request.
     version: u64,
 }
@@ -110,6 +113,7 @@ impl<H: Host> Coordinator<'_, H> {
             placed,
             proposed,
             table: record.table(),
+            standing: self.node.note_record(&record),
             version: placement,
         });
 
@@ -169,6 +173,7 @@ impl<H: Host> LocalReplica<'_, '_, H> {
             {
                 Err(FailureReason::Stale)
             }
+            Reply::Acknowledged if from == self.node.host.id() => relay.standing.answer(),
             Reply::Acknowledged => Ok(()),
             failure => Err(failure.into_reason()),
         };

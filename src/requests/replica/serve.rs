@@ -11,7 +11,8 @@ use crate::requests::messages::wire::{Body, Message};
 use crate::requests::messages::{PeerRequest, PeerWork, Reply, Watermarks};
 use crate::requests::recipient::Caller;
 use crate::requests::roles::LocalReplica;
-use crate::requests::serial::Proposed;
+use crate::requests::serial::{Proposed, SEEN_FUTURE_DATA};
+use crate::requests::timestamp_cache::Standing;
 use crate::requests::write::during_undo::is_fenced;
 
 /// A page up to this size is sent in place of its digest. Larger ones would also be cheaper to compare than to hash,
@@ -33,12 +34,14 @@ pub(in crate::requests) struct Served<C: Callers> {
     proposed: Option<Proposed>,
     /// For a write that counts for a consistency level: its table and its request version.
     written: Option<(TableId, u64)>,
+    /// For such a write: how its timestamp relates to earlier conditional writes.
+    standing: Standing,
 }
 
 impl<C: Callers> Served<C> {
     /// A read whose page is wanted in full.
     pub(in crate::requests) fn read(peer: C::Peer, read: AdmittedRead) -> Served<C> {
-        Served { peer, digest: None, read, placed: None, proposed: None, written: None }
+        Served { peer, digest: None, read, placed: None, proposed: None, written: None, standing: Standing::Above }
     }
 }
 
@@ -141,11 +144,11 @@ impl<H: Host> Coordinator<'_, H> {
 
     fn execute(&mut self, request: PeerRequest<H::Callers>, Admitted { durability, read, message }: Admitted) {
         let PeerRequest { peer, placement, deadline, work } = request;
-        let (placed, proposed) = match &work {
+        let (placed, proposed, standing) = match &work {
             PeerWork::Write(record, _) | PeerWork::Hint(record, _) => {
-                (Some(self.node.placed(record)), Proposed::of(record))
+                (Some(self.node.placed(record)), Proposed::of(record), self.node.note_record(record))
             }
-            _ => (None, None),
+            _ => (None, None, Standing::Above),
         };
         let written = if let PeerWork::Write(record, _) = &work { Some((record.table(), placement)) } else { None };
 
@@ -182,7 +185,8 @@ impl<H: Host> Coordinator<'_, H> {
             Ok((page, cost)) => Reply::Page(page, cost, None),
             Err((reason, text)) => Reply::Failed(reason, text),
         });
-        self.local_replica().await_own_reply(id, Served { peer, digest, read, placed, proposed, written }, reply);
+        let served = Served { peer, digest, read, placed, proposed, written, standing };
+        self.local_replica().await_own_reply(id, served, reply);
     }
 
     /// Executes a peer's message that was admitted.
@@ -235,12 +239,16 @@ impl<H: Host> LocalReplica<'_, '_, H> {
             }
             Reply::Acknowledged if served.written.is_some_and(is_late) => Reply::Stale(0),
             Reply::Acknowledged if self.node.is_preempted(self.partitions, served.proposed) => Reply::Stale(0),
+            Reply::Acknowledged if let (Some(_), Err(reason)) = (served.written, served.standing.answer()) => {
+                Reply::Failed(reason, String::new())
+            }
             Reply::Page(page, cost, _) => {
                 let unseen = served.digest.filter(|_| page.entries.len() > PAGE_FOR_DIGEST_BYTES_MAX);
                 match unseen.map(|unseen| digest(&page, unseen)) {
                     None => {
-                        let AdmittedRead { reconciled, is_catching_up, .. } = served.read;
-                        let watermarks = Watermarks { reconciled, seen: self.node.stamper.latest(), is_catching_up };
+                        let AdmittedRead { reconciled, is_catching_up, has_future_data, .. } = served.read;
+                        let seen = if has_future_data { SEEN_FUTURE_DATA } else { self.node.stamper.latest() };
+                        let watermarks = Watermarks { reconciled, seen, is_catching_up };
                         Reply::Page(page, cost, Some(watermarks))
                     }
                     Some(Ok(digest)) => Reply::Digest(digest, cost),

@@ -11,6 +11,7 @@ use super::partitions::Partition;
 use super::proposal::ProposalRows;
 use crate::codec::{CheckedRecord, PaxosTag};
 use crate::coordinator::FailureReason;
+use crate::metadata::Level;
 use crate::model::{Instant, InternalTable, PartitionKey, Stamp, TableId};
 use crate::requests::Context;
 use crate::requests::host::{Host, Peer};
@@ -93,6 +94,8 @@ impl<H: Host> LocalReplica<'_, '_, H> {
     ) {
         let id = self.ops.reserve();
         let (reconciled, reply) = self.promise(id, (table, &key, ballot), deadline);
-        self.await_own_reply(id, Served::read(peer, AdmittedRead { reconciled, ..AdmittedRead::default() }), reply);
+        let has_future_data = self.node.state.level() >= Level::SEVEN && self.node.stores_future_data(table);
+        let read = AdmittedRead { reconciled, has_future_data, ..AdmittedRead::default() };
+        self.await_own_reply(id, Served::read(peer, read), reply);
     }
 }

@@ -127,6 +127,7 @@ impl<H: Host> Context<'_, H> {
                         // A read with a limit lacks the rows that a deletion would uncover.
                         is_full =
                             is_last || bytes > bytes_max || read.limit.is_some() || read.per_partition_limit.is_some();
+                        is_full |= proposer.has_future_data;
                         if !is_full {
                             apply(&mut page, write.mutation.clone(), &read.targets[0].slices);
                             // An estimate that stays small when a row is only overwritten.

@@ -18,12 +18,13 @@
 //! - Every answer rests on a chosen proposal, which is empty for a read or a failed condition (B005).
 //! - Once a write was proposed, its failure has an unknown outcome (B022, B059).
 //! - A commit gets its mutation ID under the placement version of its ballot, and within the commit window.
-//! - A write is reported as applied only after its commit.
+//! - A write is reported as applied only after its commit, and is above everything that it overwrites.
 
 mod acceptor;
 mod claims;
 mod combine;
 mod early_read;
+mod future_data;
 mod partitions;
 mod prepare;
 mod proposal;
@@ -48,7 +49,9 @@ use crate::model::{NodeId, PartitionKey, Target, Type};
 
 pub(super) use acceptor::Proposed;
 use combine::Operation;
+pub(super) use future_data::SEEN_FUTURE_DATA;
 use partitions::Entered;
+pub(super) use partitions::Partition;
 pub use partitions::SerialPartitions;
 pub(super) use proposal::reencode_proposal;
 pub(crate) use proposal::unsettled_write;

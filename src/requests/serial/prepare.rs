@@ -26,6 +26,8 @@ pub(super) struct Promises {
     highest: Option<(Ballot, Proposal)>,
     /// The highest reconciled watermark that a replica had before it answered.
     reconciled: Stamp,
+    /// Whether a replica has data that the leader's clock cannot follow.
+    has_future_data: bool,
     pub(super) early_read: Option<EarlyRead>,
 }
 
@@ -79,6 +81,7 @@ impl<H: Host> Paxos<'_, '_, H> {
             is_preempted: false,
             highest: None,
             reconciled: Stamp::default(),
+            has_future_data: false,
             early_read: None,
         };
 
@@ -176,8 +179,7 @@ impl<H: Host> Paxos<'_, '_, H> {
             observe(ballot.stamp.max(proposal.id.stamp))?;
         }
         if let Some(watermarks) = watermarks {
-            // A clock that is too far ahead is wrong. No other replica has accepted its timestamps.
-            let _ = observe(watermarks.seen);
+            promises.has_future_data |= observe(watermarks.seen).is_err();
             promises.reconciled = promises.reconciled.max(watermarks.reconciled);
         }
 
@@ -192,6 +194,7 @@ impl<H: Host> Paxos<'_, '_, H> {
     fn after_promise(&mut self, mut proposer: Running<H>, promises: Promises) -> Option<Op<H::Callers>> {
         let level = proposer.request.serial.quorum();
         if promises.requirement.met_by(promises.promised) {
+            proposer.has_future_data = promises.has_future_data;
             return self.resolve_highest_proposal(proposer, promises);
         }
         if let Some(failure) = promises.failure(level) {

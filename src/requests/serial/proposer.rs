@@ -44,6 +44,8 @@ pub(in crate::requests) struct Proposer<C: Callers> {
     pub(super) ballots: Vec<Ballot>,
     /// Whether the round has evaluated conditions while no undo had announced the bound of its old timestamps.
     pub(super) precedes_undo: bool,
+    /// Whether the table may have timestamps above those of this ballot's writes.
+    pub(super) has_future_data: bool,
     pub(super) failed_ballots: u32,
     started: Instant,
 }
@@ -62,6 +64,8 @@ pub(super) enum Phase {
     /// The promises have arrived, and allow the rows of the read that started with the prepare.
     ReadingEarly,
     Reading,
+    /// The proposal and its outcomes wait for the timestamps of the data that it overwrites.
+    ReadingOverwritten(Proposal, Vec<Outcome>),
     Accepting(Proposal),
     Committing(ProposalId),
 }
@@ -85,6 +89,7 @@ impl<C: Callers> Proposer<C> {
             attempts: Vec::new(),
             ballots: Vec::new(),
             precedes_undo: false,
+            has_future_data: false,
             failed_ballots: 0,
             started,
         }))
@@ -108,7 +113,8 @@ impl<C: Callers> Proposer<C> {
             Phase::Backoff(until) => until,
             Phase::Idle | Phase::Preparing(_) => self.deadline(),
             // Reads and writes end by the deadline themselves.
-            Phase::ReadingEarly | Phase::Reading | Phase::Accepting(_) | Phase::Committing(_) => NEVER,
+            Phase::ReadingEarly | Phase::Reading | Phase::ReadingOverwritten(..) => NEVER,
+            Phase::Accepting(_) | Phase::Committing(_) => NEVER,
         }
     }
 
@@ -126,7 +132,7 @@ impl<C: Callers> Proposer<C> {
         self.attempts.iter().any(|(_, outcomes)| outcomes[at].is_write())
     }
 
-    fn failure_of(&self, at: usize, failure: &Failure) -> Failure {
+    pub(super) fn failure_of(&self, at: usize, failure: &Failure) -> Failure {
         let effect = if self.has_written(at) { Effect::Unknown } else { Effect::NotApplied };
         Failure { effect, ..failure.clone() }
     }

@@ -75,6 +75,7 @@ impl<H: Host> Paxos<'_, '_, H> {
             wall_us: self.node.host.catch_up().wall_us(proposer.ballot.stamp),
             is_for_conditions: proposer.request.program.is_some(),
             is_early,
+            overwritten: None,
         }
     }
 
@@ -113,6 +114,9 @@ impl<H: Host> Paxos<'_, '_, H> {
         };
         let chosen = match std::mem::replace(&mut proposer.phase, Phase::Idle) {
             Phase::Reading => return self.propose(proposer, step.page),
+            Phase::ReadingOverwritten(proposal, outcomes) => {
+                return self.on_overwritten(proposer, (proposal, outcomes), &step.page);
+            }
             Phase::Accepting(Proposal { id, mutation: Some(mutation) }) => return self.commit(proposer, id, mutation),
             Phase::Accepting(Proposal { id, .. }) | Phase::Committing(id) => id,
             Phase::Idle | Phase::Backoff(_) | Phase::Preparing(_) | Phase::ReadingEarly => {
@@ -153,16 +157,23 @@ impl<H: Host> Paxos<'_, '_, H> {
             self.node.host.on_backdated(table.table.id, stamp);
         }
         proposer.precedes_undo |= replaced.is_none();
+        proposer.has_future_data |= self.node.stores_future_data(proposer.partition().0);
 
         match self.node.evaluate(&proposer, page) {
-            Ok((proposal, outcomes)) => {
-                let proposed = if proposal.mutation.is_some() { "the write" } else { "no change" };
-                self.node.host.trace_step(|| format!("Evaluated the rows; proposing {proposed}"));
-                proposer.attempts.push((proposal.id, outcomes));
-                self.accept(proposer, proposal);
+            Ok((proposal, outcomes)) if proposer.has_future_data && proposal.mutation.is_some() => {
+                self.read_overwritten(proposer, proposal, outcomes);
             }
+            Ok((proposal, outcomes)) => self.propose_evaluated(proposer, proposal, outcomes),
             Err(failure) => self.fail_ballot(proposer, failure),
         }
+    }
+
+    /// Proposes the changes, or nothing, and keeps the outcomes in case that is chosen.
+    pub(super) fn propose_evaluated(&mut self, mut proposer: Running<H>, proposal: Proposal, outcomes: Vec<Outcome>) {
+        let proposed = if proposal.mutation.is_some() { "the write" } else { "no change" };
+        self.node.host.trace_step(|| format!("Evaluated the rows; proposing {proposed}"));
+        proposer.attempts.push((proposal.id, outcomes));
+        self.accept(proposer, proposal);
     }
 
     /// Stores a proposal under the current ballot.

@@ -31,10 +31,7 @@ pub fn request(NodeId(to): NodeId, request: ToPeer<'_>) -> String {
             Ok(Body::Prepare { .. }) => format!("Asking node {to} for a promise"),
             Ok(Body::Lead { .. }) => format!("Forwarding the operation to node {to}, the partition's leader"),
             Ok(Body::Search { command }) => format!("Asking node {to} for {}", command.purpose()),
-            Ok(Body::Write { .. } | Body::BatchPart { .. } | Body::ReplayedPart { .. } | Body::Compensation { .. })
-            | Err(_) => {
-                format!("Forwarding the write to node {to}")
-            }
+            Ok(_) | Err(_) => format!("Forwarding the write to node {to}"),
         },
     }
 }
@@ -92,6 +89,9 @@ pub(in crate::requests) fn reply(own: NodeId, from: NodeId, reply: &Reply) -> St
         Reply::Forwarded(Err(_)) => format!("{who} could not complete the forwarded operation"),
         Reply::Serial(_) => format!("{who} answered"),
         Reply::Stale(_) => format!("{who} refused: its metadata differs, or it does not serve the vnode yet"),
+        Reply::Failed(FailureReason::Lagging | FailureReason::Overtaken, _) => {
+            format!("{who} stored the write, but may have a conditional one with a later timestamp")
+        }
         Reply::Failed(reason, _) => format!("{who} failed: {}", reason.name()),
     }
 }

@@ -2,10 +2,10 @@
 
 use crate::codec::{CheckedRecord, RecordKind};
 use crate::coordinator::WriteOp;
-use crate::model::{Mutation, NodeId, PartitionKey, PurgeBy, Stamp, Timestamps};
+use crate::model::{Mutation, NodeId, PartitionKey, Stamp};
 use crate::received::catch_up::CatchUp;
 use crate::requests::Context;
-use crate::requests::changes::{self, Change, TIMESTAMP_AHEAD_MAX_US, WriteContext};
+use crate::requests::changes::{self, Change, WriteContext};
 use crate::requests::failure::{Failure, Invalid};
 use crate::requests::host::Host;
 use crate::requests::operation::{WriteRequest, WriteResult};
@@ -71,10 +71,8 @@ impl<H: Host> Context<'_, H> {
         changes::check_long_elements(self.state, context.table, &changes)?;
 
         let now_s = catch_up.wall_us(context.stamp).div_euclid(1_000_000);
-        let wrong_unit = unit_warning(context, &changes);
         let mutation = changes::build(context, now_s, key, changes)?;
-        let mut warnings = self.host.check_mutation(&mutation, context.table)?;
-        warnings.extend(wrong_unit);
+        let warnings = self.host.check_mutation(&mutation, context.table)?;
         Ok((mutation, warnings))
     }
 
@@ -101,30 +99,6 @@ fn check_catch_up(catch_up: CatchUp, context: &WriteContext<'_>, changes: &[Chan
         context.stamp.0,
         Stamp(catch_up.end_us)
     )))
-}
-
-/// Warns of a timestamp that is probably not in microseconds, which only a table with `timestamps = 'any'` accepts.
-fn unit_warning(context: &WriteContext<'_>, changes: &[Change]) -> Option<String> {
-    let options = &context.table.options;
-    if options.timestamps == Timestamps::Bounded || options.purge_by == PurgeBy::DeletionTime {
-        return None;
-    }
-
-    let mut timestamps = changes.iter().map(|change| change.timestamp.unwrap_or(context.timestamp()));
-    let latest = timestamps.clone().max()?;
-    if latest.0 > context.stamp.0.saturating_add(TIMESTAMP_AHEAD_MAX_US) {
-        return Some(format!(
-            "timestamp {} µs is more than three days ahead of the clock; until then, ordinary writes cannot overwrite \
-             or delete this data",
-            latest.0
-        ));
-    }
-
-    let unit = timestamps.find_map(|timestamp| changes::coarser_unit(timestamp, context.stamp))?;
-    Some(format!(
-        "the timestamp is the current time in {unit} instead of microseconds, so this write has no effect on data that \
-         has an ordinary timestamp"
-    ))
 }
 
 /// The id of a request that has none. No node issues a timestamp twice.

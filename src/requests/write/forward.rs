@@ -245,7 +245,9 @@ pub(in crate::requests) fn is_refusal(reason: FailureReason) -> bool {
         | FailureReason::DiskFull
         | FailureReason::Malformed
         | FailureReason::TooLarge
-        | FailureReason::TooLate => false,
+        | FailureReason::TooLate
+        | FailureReason::Lagging
+        | FailureReason::Overtaken => false,
     }
 }
 

@@ -86,7 +86,7 @@ impl<H: Host> Context<'_, H> {
         let (record, last_column) = checked.map_err(|_| FailureReason::Malformed)?;
         let admitted = self.admit_record(&record, last_column, hint.version, DroppedTable::Accept);
         let durability = admitted.map_err(|obstacle| obstacle.into_reason())?;
-        self.log(id, record, durability, hint.deadline)
+        self.log(id, record, durability, hint.deadline).map(drop)
     }
 }
 
@@ -193,7 +193,7 @@ impl<H: Host> HintSender<'_, '_, H> {
 
         let hint = HintInFlight { node: own, deadline, has_new_id: true, ..hint };
         self.ops.settle(id, queued.is_ok().then(|| Op::Hint(Box::new(hint))));
-        queued.map_err(|_| Outcome::NotNow)
+        queued.map(drop).map_err(|_| Outcome::NotNow)
     }
 }
 
@@ -215,5 +215,6 @@ fn outcome_of(reason: FailureReason) -> Outcome {
         | FailureReason::Stale
         | FailureReason::Clock
         | FailureReason::TooLarge => Outcome::NotNow,
+        FailureReason::Lagging | FailureReason::Overtaken => Outcome::Acknowledged,
     }
 }

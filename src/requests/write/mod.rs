@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `forward`, `backpressure` | writes that another node must coordinate, or that must slow down |
 //! | `waiting` | writes that cannot get a timestamp yet |
+//! | `client_clock`, `raising` | default timestamps that are ahead of the clock, or not above a conditional write |
 //! | `backdated`, `during_undo`, `dropped_columns` | writes that conflict with purging, an undo or the schema |
 //! | `encoding` | builds the record |
 //! | `replication`, `delegation` | send it within this region and to others, and count the replies |
@@ -17,6 +18,7 @@
 
 pub(super) mod backdated;
 mod backpressure;
+pub(super) mod client_clock;
 pub(crate) mod compensation;
 pub(super) mod counters;
 pub(super) mod delegation;
@@ -26,6 +28,7 @@ pub(super) mod encoding;
 pub(super) mod forward;
 pub(super) mod hints;
 pub(crate) mod part;
+mod raising;
 mod replication;
 pub(super) mod retry;
 pub(super) mod waiting;
@@ -35,6 +38,7 @@ use std::sync::Arc;
 use self::delegation::Delegations;
 use self::during_undo::{check_timestamps, timestamps_of};
 use self::encoding::EncodedWrite;
+use self::raising::Standings;
 use self::retry::{Attempts, Retry};
 use self::waiting::Waiting;
 use super::failure::Failure;
@@ -46,7 +50,7 @@ use super::route::Route;
 use super::stamps::NoStamp;
 use crate::codec::CheckedRecord;
 use crate::coordinator::{Consistency, WriteOp};
-use crate::model::{Instant, NodeId, Stamp, Table};
+use crate::model::{Instant, NodeId, Stamp, Table, Timestamp};
 use crate::ring::Replicas;
 
 impl<H: Host> Writes<'_, '_, H> {
@@ -61,6 +65,12 @@ impl<H: Host> Writes<'_, '_, H> {
             Ok(Admission::Forward) => return self.forward(request, writer, &route),
             Err(failure) => return self.node.host.finish_write(writer, Err(failure)),
         }
+        match self.node.follow_client_clock(&mut request) {
+            Ok(None) => {}
+            Ok(Some(until)) => return self.node.wait_until(self.ops, Waiting::Write(Box::new(request), writer), until),
+            Err(failure) => return self.node.host.finish_write(writer, Err(failure)),
+        }
+        let has_default_timestamp = request.body.has_default_timestamp();
         let WriteBody::Changes(changes) = &mut request.body else {
             return self.counters().increment(request, writer, &route);
         };
@@ -93,6 +103,7 @@ impl<H: Host> Writes<'_, '_, H> {
         // Replicate.
         let durability = request.table.table.options.durability;
         let mut write = Write::new(op, route, record, request.level, request.deadline);
+        write.clock_reading = has_default_timestamp.then_some(result.timestamp);
         write.caller = Some((Recipient::Host(writer), result));
         write.source = Source::Changes(request.table.table);
         self.replicator().replicate(write, Some(durability));
@@ -154,6 +165,9 @@ pub(super) struct Write<C: Callers> {
     pub(super) retry: Option<Retry>,
     pub(super) delegations: Delegations,
     pub(super) source: Source,
+    /// The default timestamp of a plain write whose changes use it. Only that one must be above conditional writes.
+    pub(super) clock_reading: Option<Timestamp>,
+    pub(super) standings: Standings,
     /// Whether the write completes an interrupted batch or conditional write, so that its success is reported to no
     /// client.
     pub(super) is_recovery: bool,
@@ -191,6 +205,8 @@ impl<C: Callers> Write<C> {
             retry: None,
             delegations,
             source: Source::Step,
+            clock_reading: None,
+            standings: Standings::default(),
             is_recovery: false,
         })
     }

@@ -13,7 +13,7 @@ use crate::codec::CheckedRecord;
 use crate::codec::mutation::for_table;
 use crate::codec::mutation::view::MutationView;
 use crate::coordinator::Consistency;
-use crate::metadata::ClusterState;
+use crate::metadata::{ClusterState, Level};
 use crate::model::{ColumnId, Instant, Stamp, Table, TableId, Timestamp, Timestamps, Token};
 use crate::requests::failure::{Cause, Failure, Invalid};
 use crate::requests::handoff::Subject;
@@ -42,6 +42,8 @@ pub(in crate::requests) struct Part {
     logged_at: Option<Stamp>,
     /// Set if the part is a write of a revert.
     compensation: Option<Compensation>,
+    /// See [`Write::clock_reading`].
+    clock_reading: Option<Timestamp>,
 }
 
 /// A part that waits for a timestamp or for a suspension of purging.
@@ -75,6 +77,7 @@ impl Part {
             is_tagged: false,
             logged_at: None,
             compensation: None,
+            clock_reading: None,
         })
     }
 
@@ -87,6 +90,11 @@ impl Part {
     /// watermark instead of the clock. Needs cluster level 4.
     pub(in crate::requests) fn replayed(self, logged_at: Stamp) -> Part {
         Part { logged_at: Some(logged_at), ..self }
+    }
+
+    /// Names the default timestamp that changes of this part have, if any.
+    pub(in crate::requests) fn with_clock_reading(self, clock_reading: Option<Timestamp>) -> Part {
+        Part { clock_reading, ..self }
     }
 
     /// Marks this write as a write of a revert, if `compensation` is set. Needs cluster level 5.
@@ -200,18 +208,19 @@ impl<H: Host> Parts<'_, '_, H> {
             return self.write_part_here(part, caller);
         }
 
-        let Part { mutation, level, observed, deadline, is_tagged, logged_at, compensation, .. } = part;
+        let Part { mutation, level, observed, deadline, is_tagged, logged_at, compensation, clock_reading, .. } = part;
         let candidates = self.node.candidates(level, &table, &route).into_iter().rev().collect::<Vec<_>>();
         if candidates.is_empty() {
             let failure = self.node.no_coordinator(level, &table, &route);
             return self.node.conclude(caller, Err(failure));
         }
 
-        let body = match (logged_at, compensation) {
-            (Some(logged_at), _) => Body::ReplayedPart { mutation, level, observed, logged_at },
-            (None, Some(compensation)) => Body::Compensation { mutation, level, compensation },
-            (None, None) if is_tagged => Body::BatchPart { mutation, level, observed },
-            (None, None) => Body::Write { mutation, level, observed },
+        let body = match (logged_at, compensation, clock_reading.filter(|_| table.state.level() >= Level::SEVEN)) {
+            (Some(logged_at), ..) => Body::ReplayedPart { mutation, level, observed, logged_at },
+            (None, Some(compensation), _) => Body::Compensation { mutation, level, compensation },
+            (None, None, Some(timestamp)) => Body::TimedPart { mutation, level, observed, timestamp },
+            (None, None, None) if is_tagged => Body::BatchPart { mutation, level, observed },
+            (None, None, None) => Body::Write { mutation, level, observed },
         };
         self.handoffs().hand_off((body, Subject::Part(table.table.id)), candidates, deadline, caller);
     }
@@ -290,6 +299,7 @@ impl<H: Host> Parts<'_, '_, H> {
         node.host.on_stamped(&record, None);
         let mut write = Write::new(op, route, record, part.level, part.deadline);
         write.is_recovery = part.logged_at.is_some();
+        write.clock_reading = part.clock_reading;
         write.caller = Some((Recipient::Step(caller), result));
         self.replicator().replicate(write, Some(options.durability));
         drop(guard);
@@ -369,6 +379,7 @@ mod tests {
                 is_tagged: false,
                 logged_at: None,
                 compensation: None,
+                clock_reading: None,
             };
             assert_eq!(part.is_too_late(&table, logged_at, Stamp(20_000 * SECOND)), is_too_late);
         }

@@ -4,6 +4,7 @@
 
 use super::Write;
 use super::during_undo::check_written;
+use super::raising::Standings;
 use super::retry::Retry;
 use crate::codec::CheckedRecord;
 use crate::coordinator::{FailureReason, WriteError, bit, indices};
@@ -16,6 +17,7 @@ use crate::requests::messages::{Reply, ToPeer};
 use crate::requests::recipient::Recipient;
 use crate::requests::roles::Replicator;
 use crate::requests::serial::{Proposed, SerialPartitions, SerialResult};
+use crate::requests::timestamp_cache::Standing;
 use crate::requests::trace::steps;
 
 impl<H: Host> Replicator<'_, '_, H> {
@@ -25,6 +27,8 @@ impl<H: Host> Replicator<'_, '_, H> {
         let id = self.ops.reserve();
         let own = self.node.host.id();
         let version = self.node.state.request_version(write.record.table(), write.replicas.placement);
+
+        write.standings = Standings::default();
 
         // Choose the replicas that delegates reach, and store hints for those that are down.
         self.node.plan_delegations(&mut write, version);
@@ -36,7 +40,10 @@ impl<H: Host> Replicator<'_, '_, H> {
             let node = write.replicas.nodes[replica].node;
             let sent = match (node == own, durability) {
                 (true, None) => continue,
-                (true, Some(durability)) => self.node.log(id, write.record.clone(), durability, write.deadline),
+                (true, Some(durability)) => {
+                    let logged = self.node.log(id, write.record.clone(), durability, write.deadline);
+                    logged.map(|standing| write.standings.own = standing)
+                }
                 (false, _) => host.send(node, id, version, write.deadline, ToPeer::Write(write.record.bytes())),
             };
             if let Err(reason) = sent {
@@ -63,7 +70,7 @@ impl<H: Host> Replicator<'_, '_, H> {
     ) -> Option<Op<H::Callers>> {
         if let Some(replica) = write.index_of(from).filter(|replica| write.delegations.remote & bit(*replica) != 0) {
             self.node.on_remote_reply(id, &mut write, replica, reply);
-            return unless_finished(write);
+            return self.after_reply(write);
         }
 
         let outcome = match reply {
@@ -76,6 +83,15 @@ impl<H: Host> Replicator<'_, '_, H> {
             reply => Err(reply.into_reason()),
         };
         self.node.count_reply(&mut write, from, outcome);
+        self.after_reply(write)
+    }
+
+    /// Continues a write whose replies have changed. Returns it if it waits for more.
+    #[inline]
+    pub(super) fn after_reply(&mut self, mut write: Box<Write<H::Callers>>) -> Option<Op<H::Callers>> {
+        if write.standings.is_undecided {
+            self.decide_standing(&mut write);
+        }
         unless_finished(write)
     }
 
@@ -85,6 +101,8 @@ impl<H: Host> Replicator<'_, '_, H> {
         self.node.store_hints(&mut write);
         if let Some(outcome) = write.retry.take().map(|retry| Err(retry.error)).or(outcome) {
             self.node.answer(&mut write, outcome);
+        } else if write.standings.is_undecided {
+            self.fail_undecided(&mut write);
         }
     }
 
@@ -107,8 +125,9 @@ impl<H: Host> Context<'_, H> {
         record: CheckedRecord,
         durability: Durability,
         deadline: Instant,
-    ) -> Result<(), FailureReason> {
-        self.host.log(id, record, durability, deadline).map_err(|(reason, text)| {
+    ) -> Result<Standing, FailureReason> {
+        let standing = self.note_record(&record);
+        self.host.log(id, record, durability, deadline).map(|()| standing).map_err(|(reason, text)| {
             tracing::debug!(reason = text, "the local replica refused a record");
             reason
         })
@@ -125,7 +144,8 @@ impl<H: Host> Context<'_, H> {
         let is_outdated = from == self.host.id()
             && (self.has_moved(write.replicas.vnode, write.replicas.placement)
                 || self.has_removed(write.record.table()));
-        let outcome = match reply {
+        let reply = if from == self.host.id() { reply.and(write.standings.own.answer()) } else { reply };
+        let outcome = match write.standings.count(replica, reply) {
             Ok(()) if is_outdated => write.op.fail(replica, FailureReason::Stale),
             Ok(()) => write.op.acknowledge(replica),
             Err(reason) => write.op.fail(replica, reason),
@@ -140,21 +160,29 @@ impl<H: Host> Context<'_, H> {
 
         // Only replicas that miss the last attempt get hints.
         if write.retry.is_none() {
-            if let Some(outcome) = outcome {
-                self.answer(write, outcome);
+            match outcome {
+                Some(Ok(())) if write.clock_reading.is_some() && !write.standings.are_above() => {
+                    write.standings.is_undecided = true;
+                }
+                Some(outcome) => self.answer(write, outcome),
+                None => {}
             }
             self.store_hints(write);
         }
     }
 
-    fn answer(&mut self, write: &mut Write<H::Callers>, outcome: Result<(), WriteError>) {
-        let Some((writer, result)) = write.caller.take() else { return };
+    pub(super) fn answer(&mut self, write: &mut Write<H::Callers>, outcome: Result<(), WriteError>) {
         let outcome = match outcome {
             Ok(()) if write.is_recovery => Ok(()),
             Ok(()) => check_written(self.state, &write.record),
             Err(error) => Err(Failure::of_write(write.level, error, &write.replicas.nodes)),
         };
+        self.conclude_write(write, outcome);
+    }
 
+    /// Answers the caller, unless it has its answer.
+    pub(super) fn conclude_write(&mut self, write: &mut Write<H::Callers>, outcome: Result<(), Failure>) {
+        let Some((writer, result)) = write.caller.take() else { return };
         match writer {
             Recipient::Host(writer) => self.host.finish_write(writer, outcome.map(|()| result)),
             Recipient::Step(caller) if outcome.is_err() && self.state.is_dropped(write.record.table()) => {
@@ -165,6 +193,6 @@ impl<H: Host> Context<'_, H> {
     }
 }
 
-pub(super) fn unless_finished<C: Callers>(write: Box<Write<C>>) -> Option<Op<C>> {
+fn unless_finished<C: Callers>(write: Box<Write<C>>) -> Option<Op<C>> {
     (write.retry.is_some() || write.op.outstanding() != 0).then_some(Op::Write(write))
 }

@@ -16,7 +16,6 @@
 //! - Resending a record assigns no ID, so a node may do that after the vnode has left it.
 
 use super::dropped_columns::writes_dropped_column;
-use super::replication::unless_finished;
 use super::{Source, Write};
 use crate::coordinator::{FailureReason, WriteError};
 use crate::model::pacing::backoff;
@@ -86,7 +85,7 @@ impl<'a, H: Host> Writes<'_, 'a, H> {
         }
 
         self.node.replace_slow_delegates(id, &mut write, now);
-        unless_finished(write)
+        self.replicator().after_reply(write)
     }
 
     /// Handles a write whose retry or deadline is due.

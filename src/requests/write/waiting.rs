@@ -13,7 +13,7 @@ use crate::requests::operation::WriteRequest;
 /// The interval at which a write that waits for a timestamp retries, in microseconds.
 const STAMP_POLL_US: u64 = 10_000;
 
-/// A request that waits for the clock bound to be persisted, for purging to be suspended, or for metadata.
+/// A request that waits for the clock or its persisted bound, for purging to be suspended, or for metadata.
 ///
 /// A disk sometimes takes a second to persist the bound. Requests wait as they do for a slow commit log, because
 /// clients would otherwise use up their retries within a moment.
@@ -28,6 +28,8 @@ pub(in crate::requests) enum Waiting<C: Callers> {
     Backdated(Box<WriteRequest>, C::Writer),
     /// An increment, which holds the lock on its partition while it waits.
     Counter(Box<CounterWrite<C>>),
+    /// A logged batch whose default timestamp is ahead of the clock.
+    Batch(Vec<WriteRequest>, C::Serial),
     /// An encoded mutation.
     Part(Box<WaitingPart<C>>),
     /// A write that was forwarded under this placement version. It waits for that version until the given time.
@@ -48,6 +50,17 @@ impl<H: Host> Context<'_, H> {
     ) {
         self.host.trace_step(|| "Waiting for the clock bound or for newer metadata".to_owned());
         let retry_at = self.host.now().plus_us(STAMP_POLL_US).min(deadline);
+        ops.insert(Op::Unstamped(Box::new(Unstamped { waiting, retry_at })));
+    }
+
+    /// Holds a request whose default timestamp is ahead of the clock.
+    pub(in crate::requests) fn wait_until(
+        &mut self,
+        ops: &mut Ops<H::Callers>,
+        waiting: Waiting<H::Callers>,
+        retry_at: Instant,
+    ) {
+        self.host.trace_step(|| "Waiting for the node's clock to reach the client's timestamp".to_owned());
         ops.insert(Op::Unstamped(Box::new(Unstamped { waiting, retry_at })));
     }
 }

@@ -9,7 +9,7 @@ use uuid::Uuid;
 
 use super::file_tree::{FileTree, Query, Search, SearchOrder};
 use super::view::LiveFile;
-use crate::model::{ScanRange, Slice, Token};
+use crate::model::{ScanRange, Slice, Timestamp, Token};
 use crate::sstable::Point;
 use crate::store::steps;
 
@@ -63,6 +63,11 @@ impl FileSet {
 
     pub(in crate::store) fn is_empty(&self) -> bool {
         self.len == 0
+    }
+
+    /// The highest timestamp in any file.
+    pub(in crate::store) fn newest_timestamp(&self) -> Option<Timestamp> {
+        self.tree.newest()
     }
 
     /// The size of all files.

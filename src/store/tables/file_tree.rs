@@ -102,6 +102,11 @@ impl FileTree {
         before.join(&after)
     }
 
+    /// The highest timestamp in any file.
+    pub(in crate::store) fn newest(&self) -> Option<Timestamp> {
+        self.0.as_ref()?.bounds.newest
+    }
+
     /// Visits all files.
     pub(in crate::store) fn for_each(&self, visit: &mut impl FnMut(&Arc<LiveFile>)) {
         if let Some(node) = &self.0 {

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use super::memory::{Memory, Tables};
 use super::table::Table;
 use crate::Result;
-use crate::model::{CompactionOptions, Durability, KeyspaceId, TableId};
+use crate::model::{CompactionOptions, Durability, KeyspaceId, TableId, Timestamp};
 use crate::snapshot::{TableInfo, TableLabel};
 use crate::store::changed_rows::ChangedRows;
 use crate::store::files::Files;
@@ -74,6 +74,11 @@ impl Store {
     #[doc(hidden)]
     pub fn is_open(&self, table: TableId) -> bool {
         self.memory.tables.load().contains_key(&table)
+    }
+
+    /// A bound on the timestamps of a table's data and deletions; `None` if it has neither.
+    pub fn newest_timestamp(&self, table: TableId) -> Option<Timestamp> {
+        self.memory.tables.load().get(&table)?.view().newest_timestamp()
     }
 
     /// Whether there are dropped tables whose data has yet to be removed.

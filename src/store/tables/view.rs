@@ -10,7 +10,7 @@ use super::file_set::FileSet;
 use crate::commitlog::Position;
 use crate::compaction::FileFacts;
 use crate::memtable::Memtable;
-use crate::model::Stamp;
+use crate::model::{Stamp, Timestamp};
 use crate::sstable::{Sstable, SstableMeta};
 use crate::store::compaction::lineage::Lineage;
 use crate::store::integrity::quarantine::QuarantinedMeta;
@@ -142,6 +142,12 @@ impl View {
     /// The active memtable and the frozen ones.
     pub(in crate::store) fn memtables(&self) -> impl Iterator<Item = &Arc<Memtable>> {
         std::iter::once(&self.active).chain(self.frozen.iter().map(|frozen| &frozen.memtable))
+    }
+
+    /// A bound on the timestamps in the table, if it has any. Those of a base are unknown.
+    pub(in crate::store) fn newest_timestamp(&self) -> Option<Timestamp> {
+        let in_memory = self.memtables().filter_map(|memtable| memtable.newest_timestamp()).max();
+        in_memory.max(self.files.newest_timestamp()).max(self.base.as_ref().map(|_| Timestamp(i64::MAX)))
     }
 
     /// Bytes in memtables.

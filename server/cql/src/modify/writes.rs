@@ -44,6 +44,8 @@ pub(super) struct Collector {
     pub(super) deadline: Instant,
     pub(super) observed: Stamp,
     write_type: WriteType,
+    /// The timestamp of a batch's USING clause. Unlike a default one, it is never held back or raised.
+    batch_timestamp: Option<Timestamp>,
     default_timestamp: Option<Timestamp>,
     now_us: i64,
     partitions: SmallVec<[Partition; 1]>,
@@ -71,13 +73,14 @@ impl Collector {
         request_id: &[u8],
     ) -> Collector {
         // Increments always get the node's timestamp. A deletion with the client's might be too old to cover them.
-        let default_timestamp = timestamp.or(options.default_timestamp).filter(|_| write_type != WriteType::Counter);
+        let default_timestamp = options.default_timestamp.filter(|_| write_type != WriteType::Counter);
         Collector {
             positions: Positions::new(options, request_id),
             level: options.level,
             deadline: options.deadline,
             observed: options.observed,
             write_type,
+            batch_timestamp: timestamp.filter(|_| write_type != WriteType::Counter),
             default_timestamp,
             now_us: options.now_us,
             partitions: SmallVec::new(),
@@ -89,7 +92,7 @@ impl Collector {
 
     /// An estimate of the timestamp that changes get if they have none.
     pub(super) fn timestamp(&self) -> Timestamp {
-        self.default_timestamp.unwrap_or(Timestamp(self.now_us.max(self.observed.0)))
+        self.batch_timestamp.or(self.default_timestamp).unwrap_or(Timestamp(self.now_us.max(self.observed.0)))
     }
 
     /// Chooses the partition of the following changes.
@@ -113,7 +116,9 @@ impl Collector {
 
     pub(super) fn add(&mut self, change: Change) -> Result<()> {
         self.charge(CHANGE_BYTES + size(&change.op))?;
-        self.partitions[self.selected].changes.push(change);
+        self.partitions[self.selected]
+            .changes
+            .push(Change { timestamp: change.timestamp.or(self.batch_timestamp), ..change });
         Ok(())
     }
 

@@ -48,6 +48,10 @@ impl Demand for Incoming {
         (!is_serial).then_some(self.options.level)
     }
 
+    fn timestamp_us(&self) -> Option<i64> {
+        self.options.default_timestamp.filter(|_| self.work.select().is_none()).map(|timestamp| timestamp.0)
+    }
+
     fn tables<'a>(&'a self, _: &'a ClusterState) -> Vec<(&'a str, &'a str)> {
         let read = self.work.select().map(|select| (select.keyspace(), select.stored_table().name.as_str()));
         let written = self.work.modifications().map(|change| (change.keyspace(), change.table().name.as_str()));

@@ -34,6 +34,16 @@ impl Demand for Operation {
         Some(level::to_model(options.as_ref().map_or(0, |options| options.consistency)).unwrap_or_default())
     }
 
+    fn timestamp_us(&self) -> Option<i64> {
+        match self {
+            Operation::Mutate(request) => request.options.as_ref()?.default_timestamp_us,
+            Operation::Batch(request) | Operation::LoggedBatch(request) => {
+                request.options.as_ref()?.default_timestamp_us
+            }
+            _ => None,
+        }
+    }
+
     fn tables<'a>(&'a self, state: &'a ClusterState) -> Vec<(&'a str, &'a str)> {
         let names = |reference: &Option<v1::TableRef>| {
             let table = table::find(state, reference.as_ref()?)?;

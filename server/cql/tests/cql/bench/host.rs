@@ -9,7 +9,9 @@ use trefoil::codec::CheckedRecord;
 use trefoil::coordinator::{FailureReason, PlainRows, ReplicaMask};
 use trefoil::hints::Place;
 use trefoil::hints::delivery::Outcome;
-use trefoil::model::{Durability, Instant, Mutation, NodeId, Page, ReadCommand, ReadCost, Stamp, Table, TableId};
+use trefoil::model::{
+    Durability, Instant, Mutation, NodeId, Page, ReadCommand, ReadCost, Stamp, Table, TableId, Timestamp,
+};
 use trefoil::received::Slice;
 use trefoil::received::catch_up::CatchUp;
 use trefoil::received::exchange::Whereabouts;
@@ -132,6 +134,10 @@ impl Host for MemoryHost<'_> {
         self.store.insert(&record, ends[0]).unwrap();
         self.output.logged.push(id);
         Ok(())
+    }
+
+    fn newest_timestamp(&self, table: TableId) -> Option<Timestamp> {
+        self.store.newest_timestamp(table)
     }
 
     fn queued_writes(&self) -> usize {
