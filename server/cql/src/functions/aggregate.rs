@@ -70,7 +70,6 @@ impl Aggregate {
             (Kind::Count, _) => State::Count,
             (Kind::Min | Kind::Max, _) => State::Extreme(None),
             (_, Type::Float | Type::Double) => State::Floats(KahanSum::default()),
-            (Kind::Average, Type::Decimal) => State::Mean(Decimal::default()),
             (_, Type::Decimal | Type::VarInt) => State::Exact(Decimal::default()),
             _ => State::Integers(0),
         };
@@ -93,8 +92,6 @@ enum State {
     Integers(i128),
     Floats(KahanSum),
     Exact(Decimal),
-    /// Cassandra averages decimals by a running mean, which it rounds at each step.
-    Mean(Decimal),
 }
 
 impl Accumulator {
@@ -116,33 +113,33 @@ impl Accumulator {
             state => {
                 let Some(number) = Number::decode(argument, value)? else { return Ok(()) };
                 self.count += 1;
-                state.add_number(&number, self.count, *kind)?;
+                state.add_number(&number)?;
             }
         }
         Ok(())
     }
 
-    /// The result. Without values, `min` and `max` are null and the others zero. A sum of integers wraps around.
+    /// The result. Without values, `min` and `max` are null and the others zero. A sum must fit its type.
     pub fn finish(&self) -> Result<Option<Bytes>> {
         let divisor = if self.aggregate.kind == Kind::Average { self.count.max(1) } else { 1 };
         let number = match &self.state {
             State::Extreme(best) => return Ok(best.clone()),
             State::Count => Number::Integer(self.count),
-            State::Integers(sum) => Number::Integer((sum / i128::from(divisor)) as i64),
+            State::Integers(sum) => Number::from_i128(sum / i128::from(divisor)),
             State::Floats(sum) => Number::Double(sum.total() / divisor as f64),
             State::Exact(sum) if self.aggregate.argument == Type::VarInt => Number::VarInt(&sum.unscaled / divisor),
+            State::Exact(sum) if divisor == 1 => Number::Decimal(sum.clone()),
             State::Exact(sum) => {
-                Number::Decimal(sum.quotient(&Decimal::integer(divisor), sum.scale, Rounding::HalfEven))
+                let mean = sum.divide(&Decimal::integer(divisor));
+                Number::Decimal(mean.with_scale(mean.scale.max(sum.scale), Rounding::Down))
             }
-            State::Mean(mean) => Number::Decimal(mean.clone()),
         };
         number.encode(&self.aggregate.result_type()).map(Some).map_err(failure)
     }
 }
 
 impl State {
-    /// Adds a number to a sum or a mean. `count` includes this number.
-    fn add_number(&mut self, number: &Number, count: i64, kind: Kind) -> Checked<()> {
+    fn add_number(&mut self, number: &Number) -> Checked<()> {
         match self {
             State::Count | State::Extreme(_) => {}
             State::Integers(sum) => *sum += i128::from(number.to_i64()?),
@@ -150,16 +147,16 @@ impl State {
                 let before = sum.rounded;
                 let value = number.to_f64();
                 sum.add(value);
-                // The mean of finite numbers is finite, even if their sum is not.
-                if kind == Kind::Average && sum.rounded.is_infinite() && before.is_finite() && value.is_finite() {
+                // The result may be in range although the sum so far is not.
+                if sum.rounded.is_infinite() && before.is_finite() && value.is_finite() {
                     *self = State::Exact(Number::Double(before).to_decimal()?.add(&number.to_decimal()?));
                 }
             }
-            State::Exact(sum) => *sum = sum.add(&number.to_decimal()?.bounded()?),
-            State::Mean(mean) => {
-                let difference = number.to_decimal()?.bounded()?.add(&mean.negate());
-                *mean = mean.add(&difference.quotient(&Decimal::integer(count), difference.scale, Rounding::HalfEven));
+            State::Exact(_) if !number.is_finite() => {
+                *self = State::Floats(KahanSum::default());
+                self.add_number(number)?;
             }
+            State::Exact(sum) => *sum = sum.add(&number.to_decimal()?.bounded()?),
         }
         Ok(())
     }

@@ -1,15 +1,14 @@
 //! The operators, on numbers, on times and durations, and on strings.
 
-use std::num::Wrapping;
 use std::ops::{Add, Div, Mul, Rem, Sub};
 
 use num_bigint::Sign;
 use trefoil::model::Type;
 
 use super::function::{Call, Function, Output};
-use super::time::{from_ms, time_argument};
+use super::time::{time_argument, time_result};
 use crate::syntax::Arithmetic;
-use crate::values::{Checked, DIGITS_MAX, Decimal, Duration, NUMERIC_TYPES, Number, Rounding};
+use crate::values::{Checked, DIGITS_MAX, Decimal, Duration, NUMERIC_TYPES, Number, too_many_digits};
 
 pub(crate) const NEGATE: &str = "_negate";
 
@@ -96,7 +95,7 @@ fn wider(left: &Type, right: &Type) -> Type {
 fn negate(call: &Call) -> Output {
     let Some(number) = call.number(0)? else { return Ok(None) };
     call.numeric_result(Ok(match number {
-        Number::Integer(value) => Number::Integer(value.wrapping_neg()),
+        Number::Integer(value) => Number::from_i128(-i128::from(value)),
         Number::VarInt(value) => Number::VarInt(-value),
         Number::Float(value) => Number::Float(-value),
         Number::Double(value) => Number::Double(-value),
@@ -112,7 +111,7 @@ fn numeric(call: &Call) -> Output {
 
 fn compute(operator: Arithmetic, left: &Number, right: &Number, ty: &Type) -> Checked<Number> {
     let divides = matches!(operator, Arithmetic::Divide | Arithmetic::Remainder);
-    Ok(match ty {
+    let result = match ty {
         Type::Float => Number::Float(apply(operator, left.to_f32(), right.to_f32())),
         Type::Double => Number::Double(apply(operator, left.to_f64(), right.to_f64())),
         Type::Decimal => Number::Decimal(decimal(operator, &operand(left)?, &operand(right)?)?),
@@ -122,9 +121,15 @@ fn compute(operator: Arithmetic, left: &Number, right: &Number, ty: &Type) -> Ch
         },
         _ => match right.to_i64()? {
             0 if divides => return Err(BY_ZERO.to_owned()),
-            right => Number::Integer(apply(operator, Wrapping(left.to_i64()?), Wrapping(right)).0),
+            right => Number::from_i128(apply(operator, left.to_i64()?.into(), right.into())),
         },
-    })
+    };
+
+    // A floating-point division by zero has the result that IEEE 754 defines, but an overflow is an error.
+    if !result.is_finite() && left.is_finite() && right.is_finite() && !right.is_zero() {
+        return Err(format!("{left} {operator} {right} is out of range for {ty}"));
+    }
+    Ok(result)
 }
 
 fn apply<T>(operator: Arithmetic, left: T, right: T) -> T
@@ -140,10 +145,12 @@ where
     }
 }
 
-/// Cassandra converts the types of fixed width to a double first, so that the integer 1 counts as 1.0.
+/// Cassandra converts the types of fixed width to a double first, so that the integer 1 counts as 1.0. That scale is
+/// kept, but not for an integer that would lose digits.
 fn operand(number: &Number) -> Checked<Decimal> {
     match number {
         Number::VarInt(_) | Number::Decimal(_) => number.to_decimal()?.bounded(),
+        Number::Integer(value) if value.unsigned_abs() > 1 << f64::MANTISSA_DIGITS => number.to_decimal(),
         _ => Number::Double(number.to_f64()).to_decimal(),
     }
 }
@@ -157,7 +164,7 @@ fn decimal(operator: Arithmetic, left: &Decimal, right: &Decimal) -> Checked<Dec
         Arithmetic::Divide => return Ok(left.divide(right)),
         Arithmetic::Remainder => return Ok(left.remainder(right)),
     };
-    Ok(exact.rounded(DIGITS_MAX as i64, Rounding::HalfUp))
+    if exact.precision() > DIGITS_MAX as i64 { Err(too_many_digits()) } else { Ok(exact) }
 }
 
 /// A timestamp or a date, plus or minus a duration.
@@ -167,7 +174,7 @@ fn shift(call: &Call) -> Output {
     };
     call.checked(duration.check_precision(&call.function.result))?;
     let times = if operator(&call.function.name) == Some(Arithmetic::Add) { 1 } else { -1 };
-    Ok(Some(from_ms(&call.function.result, duration.add_to(ms, times))))
+    time_result(call, duration.add_to(ms, times))
 }
 
 fn concatenate(call: &Call) -> Output {

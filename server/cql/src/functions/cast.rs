@@ -5,7 +5,7 @@ use trefoil::model::Type;
 
 use super::function::{Body, Call, Function, Output};
 use super::time;
-use crate::values::{NUMERIC_TYPES, Number, canonical, text};
+use crate::values::{NUMERIC_TYPES, canonical, temporal, text};
 
 /// The types other than numbers that can be cast to text.
 const PRINTABLE: [Type; 7] =
@@ -47,6 +47,12 @@ fn casts(name: &str, to: &Type) -> Vec<Function> {
 
 fn reinterpret(call: &Call) -> Output {
     let Some(bytes) = call.arguments[0].clone() else { return Ok(None) };
+    if let ([Type::Int], Type::Date, Ok(stored)) =
+        (&call.function.parameters[..], &call.function.result, bytes[..].try_into())
+        && temporal::days_of_stored(u32::from_be_bytes(stored)).is_none()
+    {
+        return Err(call.invalid("the number is not the stored form of a date in the years 0 to 9999"));
+    }
     canonical(&call.function.result, bytes).map(Some).map_err(|error| call.invalid(error))
 }
 
@@ -57,10 +63,11 @@ fn print(call: &Call) -> Output {
 
 fn numeric(call: &Call) -> Output {
     let Some(number) = call.number(0)? else { return Ok(None) };
-    // Cassandra casts to varint by way of a 64-bit integer.
-    call.numeric_result(if call.function.result == Type::VarInt {
-        number.to_i64().map(Number::Integer)
-    } else {
-        Ok(number)
-    })
+    let ty = &call.function.result;
+    let vanishes = match ty {
+        Type::Float => number.to_f32() == 0.0,
+        Type::Double => number.to_f64() == 0.0,
+        _ => false,
+    };
+    call.numeric_result(if vanishes && !number.is_zero() { Err(number.out_of_range(ty)) } else { Ok(number) })
 }

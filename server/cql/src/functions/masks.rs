@@ -34,7 +34,7 @@ fn default(ty: &Type) -> Result<Bytes> {
             let parts = (0..).map_while(|at| ty.part(at)).map(|part| default(part).map(Some));
             return assemble(ty, parts.collect::<Result<_>>()?);
         }
-        Type::Date | Type::TimeUuid => return Ok(from_ms(ty, 0)),
+        Type::Date | Type::TimeUuid => return from_ms(ty, 0).map_err(Error::server),
         Type::Ascii | Type::Text => "****",
         Type::Blob => "0x",
         Type::Boolean => "false",

@@ -6,6 +6,9 @@ use trefoil::model::Type;
 use super::function::{Body, Call, Function, Output};
 use crate::values::{Checked, Decimal, NUMERIC_TYPES, Number, Rounding};
 
+/// Below this, a double yields the right integer part of an exponential or a logarithm.
+const INTEGER_BY_DOUBLE_MAX: f64 = 1e12;
+
 pub(super) fn overloads(name: &str) -> Vec<Function> {
     let body: Body = match name {
         "abs" => abs,
@@ -21,7 +24,7 @@ pub(super) fn overloads(name: &str) -> Vec<Function> {
 fn abs(call: &Call) -> Output {
     let Some(number) = call.number(0)? else { return Ok(None) };
     call.numeric_result(Ok(match number {
-        Number::Integer(value) => Number::Integer(value.wrapping_abs()),
+        Number::Integer(value) => Number::from_i128(i128::from(value).abs()),
         Number::VarInt(value) => Number::VarInt(BigInt::from(value.into_parts().1)),
         Number::Float(value) => Number::Float(value.abs()),
         Number::Double(value) => Number::Double(value.abs()),
@@ -30,13 +33,12 @@ fn abs(call: &Call) -> Output {
     }))
 }
 
-/// Java rounds a floating-point number to an integer of the same width, and halves toward positive infinity.
+/// As in Java, a floating-point number rounds halves toward positive infinity, and never to -0.0.
 fn round(call: &Call) -> Output {
     let Some(number) = call.number(0)? else { return Ok(None) };
     let nearest = |value: f64| if value - value.floor() >= 0.5 { value.ceil() } else { value.floor() };
     call.numeric_result(match number {
-        Number::Float(value) => Ok(Number::Integer((nearest(value.into()) as i32).into())),
-        Number::Double(value) => Ok(Number::Integer(nearest(value) as i64)),
+        Number::Float(_) | Number::Double(_) => Ok(Number::Double(nearest(number.to_f64()) + 0.0)),
         Number::Decimal(value) => value.bounded().map(|value| Number::Decimal(value.with_scale(0, Rounding::HalfUp))),
         integer => Ok(integer),
     })
@@ -45,10 +47,17 @@ fn round(call: &Call) -> Output {
 fn transcendental(call: &Call, of_double: fn(f64) -> f64, of_decimal: fn(&Decimal) -> Checked<Decimal>) -> Output {
     let Some(number) = call.number(0)? else { return Ok(None) };
     call.numeric_result(match number {
-        Number::VarInt(_) | Number::Decimal(_) => {
-            number.to_decimal().and_then(|value| of_decimal(&value.bounded()?)).map(Number::Decimal)
+        // A double has too few digits for a large integer, whether that is the argument or the result.
+        Number::Integer(value) if (value as f64).max(of_double(value as f64)) < INTEGER_BY_DOUBLE_MAX => {
+            Ok(Number::Double(of_double(value as f64)))
         }
-        _ => Ok(Number::Double(of_double(number.to_f64()))),
+        Number::Float(_) | Number::Double(_) => match of_double(number.to_f64()) {
+            f64::INFINITY if number.is_finite() => {
+                Err(format!("the result is out of range for {}", call.function.result))
+            }
+            result => Ok(Number::Double(result)),
+        },
+        _ => number.to_decimal().and_then(|value| of_decimal(&value.bounded()?)).map(Number::Decimal),
     })
 }
 
@@ -80,7 +89,15 @@ fn dot(a: &[f32], b: &[f32]) -> f32 {
 }
 
 fn cosine(a: &[f32], b: &[f32]) -> Option<f32> {
+    let squares = dot(a, a) * dot(b, b);
+    // Floats give Cassandra's last digit, unless they overflow or underflow.
+    let cosine = if squares.is_normal() {
+        f64::from(dot(a, b)) / f64::from(squares).sqrt()
+    } else {
+        let dot = |a: &[f32], b: &[f32]| a.iter().zip(b).map(|(a, b)| f64::from(*a) * f64::from(*b)).sum::<f64>();
+        dot(a, b) / (dot(a, a) * dot(b, b)).sqrt()
+    };
+
     let has_direction = |vector: &[f32]| vector.iter().any(|value| *value != 0.0);
-    let cosine = f64::from(dot(a, b)) / f64::from(dot(a, a) * dot(b, b)).sqrt();
     (has_direction(a) && has_direction(b)).then_some((1.0 + cosine as f32) / 2.0)
 }

@@ -8,8 +8,8 @@ use uuid::Uuid;
 
 use super::function::{Body, Call, Function, Output};
 use crate::Result;
-use crate::values::Duration;
 use crate::values::calendar::{DAY_MS, Date};
+use crate::values::{Checked, Duration};
 
 /// A timeuuid counts ticks of 100 ns from 1582-10-15.
 const MS_TICKS: i64 = 10_000;
@@ -40,7 +40,8 @@ pub(super) fn overloads(name: &str) -> Vec<Function> {
         }
         "min_timeuuid" | "mintimeuuid" => unary(&[Type::Timestamp], Type::TimeUuid, convert),
         "max_timeuuid" | "maxtimeuuid" => unary(&[Type::Timestamp], Type::TimeUuid, |call| {
-            Ok(time_argument(call, 0).map(|ms| timeuuid(ticks(ms).wrapping_add(MS_TICKS - 1), LOW_HALF_MAX)))
+            let Some(ms) = time_argument(call, 0) else { return Ok(None) };
+            Ok(Some(timeuuid(call.checked(ticks(ms.into()))? + MS_TICKS - 1, LOW_HALF_MAX)))
         }),
         "to_date" | "todate" => unary(&[Type::TimeUuid, Type::Timestamp], Type::Date, convert),
         "to_timestamp" | "totimestamp" => unary(&[Type::TimeUuid, Type::Date], Type::Timestamp, convert),
@@ -74,31 +75,39 @@ pub(super) fn time_argument(call: &Call, at: usize) -> Option<i64> {
         Value::Integer(value) => Some(value),
         Value::Uuid(uuid) => {
             let (ticks, _) = uuid.get_timestamp()?.to_gregorian();
-            Some((ticks as i64 / 10 - UNIX_EPOCH_TICKS / 10) / 1_000)
+            Some((ticks as i64 - UNIX_EPOCH_TICKS).div_euclid(MS_TICKS))
         }
         _ => None,
     }
 }
 
-/// A time as a date, as the first timeuuid of its millisecond, or as a timestamp or bigint.
-pub(super) fn from_ms(ty: &Type, ms: i64) -> Bytes {
+/// A time as the date that contains it, as the first timeuuid of its millisecond, or as a timestamp or bigint.
+pub(super) fn from_ms(ty: &Type, ms: i128) -> Checked<Bytes> {
     match ty {
         Type::Date => {
-            // Cassandra rounds the seconds toward 1970, so a time before that belongs to the following day.
-            let days = ms.div_euclid(1_000) / (DAY_MS / 1_000);
-            Bytes::copy_from_slice(&((days + (1 << 31)) as u32).to_be_bytes())
+            let stored = u32::try_from(ms.div_euclid(DAY_MS.into()) + (1 << 31)).map_err(|_| out_of_range(ms, ty))?;
+            Ok(Bytes::copy_from_slice(&stored.to_be_bytes()))
         }
-        Type::TimeUuid => timeuuid(ticks(ms), LOW_HALF_MIN),
-        _ => long(ms),
+        Type::TimeUuid => Ok(timeuuid(ticks(ms)?, LOW_HALF_MIN)),
+        _ => i64::try_from(ms).map(long).map_err(|_| out_of_range(ms, ty)),
     }
 }
 
+fn out_of_range(ms: i128, ty: &Type) -> String {
+    format!("{ms} ms since 1970 is out of range for {ty}")
+}
+
+/// Converts a time to the type of the result.
+pub(super) fn time_result(call: &Call, ms: impl Into<i128>) -> Output {
+    call.checked(from_ms(&call.function.result, ms.into())).map(Some)
+}
+
 pub(super) fn convert(call: &Call) -> Output {
-    Ok(time_argument(call, 0).map(|ms| from_ms(&call.function.result, ms)))
+    time_argument(call, 0).map_or(Ok(None), |ms| time_result(call, ms))
 }
 
 fn current(call: &Call) -> Output {
-    Ok(Some(from_ms(&call.function.result, call.now_us.div_euclid(1_000))))
+    time_result(call, call.now_us.div_euclid(1_000))
 }
 
 /// Generates a timeuuid. The ticks make the results of one process ascend, and the random half distinguishes processes.
@@ -111,8 +120,11 @@ fn now(call: &Call) -> Output {
     Ok(Some(timeuuid(next(last), rand::random::<u64>() >> 2 | 1 << 63 | 1 << 40)))
 }
 
-fn ticks(ms: i64) -> i64 {
-    ms.wrapping_mul(MS_TICKS).wrapping_add(UNIX_EPOCH_TICKS)
+/// The first tick of a millisecond, all of whose ticks must fit in the 60 bits of a timeuuid.
+fn ticks(ms: i128) -> Checked<i64> {
+    let first = i64::try_from(ms * i128::from(MS_TICKS) + i128::from(UNIX_EPOCH_TICKS)).ok();
+    let first = first.filter(|first| (0..=(1 << 60) - MS_TICKS).contains(first));
+    first.ok_or_else(|| out_of_range(ms, &Type::TimeUuid) + ", which covers 1582-10-15 to 5236-03-31")
 }
 
 fn timeuuid(ticks: i64, low_half: u64) -> Bytes {
@@ -143,16 +155,14 @@ fn floor(call: &Call) -> Output {
     }
 
     let floor = match (step.months, step.fixed_ms()) {
-        (0, 0) => ms,
-        (0, step_ms) => ms - (ms.abs_diff(start) % step_ms as u64) as i64,
-        (months, step_ms) => {
+        (0, 0) => ms.into(),
+        (0, step_ms) => i128::from(ms) - i128::from(ms.abs_diff(start) % step_ms as u64),
+        (months, _) => {
             let month = |ms: i64| Date::from_days(ms.div_euclid(DAY_MS)).months();
-            let most = (month(ms) - month(start)) / months;
-            // As in Cassandra, a step of whole months compares only the months.
-            step.add_to(start, if step_ms == 0 { most } else { steps_until(ms, start, step, most) })
+            step.add_to(start, steps_until(ms, start, step, (month(ms) - month(start)) / months))
         }
     };
-    Ok(Some(from_ms(&call.function.result, floor)))
+    time_result(call, floor)
 }
 
 /// The most steps, up to `most`, that lead from `start` to no later than `ms`. Found by bisection.
@@ -161,8 +171,7 @@ fn steps_until(ms: i64, start: i64, step: Duration, most: i64) -> i64 {
     let mut high = most;
     while low < high {
         let middle = high - (high - low) / 2;
-        let months_only = Duration { days: 0, nanos: 0, ..step }.add_to(start, middle);
-        if i128::from(months_only) + i128::from(middle) * i128::from(step.fixed_ms()) <= i128::from(ms) {
+        if step.add_to(start, middle) <= ms.into() {
             low = middle;
         } else {
             high = middle - 1;

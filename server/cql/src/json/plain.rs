@@ -1,7 +1,7 @@
 //! JSON that the usual libraries of applications read and write without configuration, and without losing anything.
 //!
 //! Unlike in Cassandra's dialect, a blob is in base64, a timestamp in ISO 8601, and a name is written as it is. Numbers
-//! that a double cannot hold are strings, and the digits of a decimal never pass through a double.
+//! that a double cannot hold are strings.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -15,8 +15,7 @@ use crate::{Error, Result};
 
 /// Parses a whole document.
 pub fn parse(document: &str) -> Result<Json> {
-    read::check_size(document.as_bytes()).map_err(Error::invalid)?;
-    serde_json::from_str(document).map_err(|error| Error::invalid(format!("the text is not JSON: {error}")))
+    read::parse(document.as_bytes()).map_err(Error::invalid)
 }
 
 /// The value of type `ty` that `json` stands for; `None` is null.
@@ -35,38 +34,37 @@ pub fn write_row<'a>(
 pub(super) fn read_string(ty: &Type, text: &str) -> Checked<Bytes> {
     match ty {
         Type::Text | Type::Ascii => text::parse(ty, text),
-        Type::Blob => BASE64_STANDARD.decode(text).map(Bytes::from).map_err(|_| "expected base64".to_owned()),
+        Type::Blob => read_blob(text),
         _ if text.is_empty() => Err("the text is empty; send null instead".to_owned()),
-        // Cassandra takes a number for the stored form, so 20240501 would be a day five million years ago.
+        // The stored form of a date is no use to an application.
         Type::Date if text.parse::<u32>().is_ok() => Err("expected a date such as 2011-02-03".to_owned()),
-        // It also takes February 31 for the 28th, and 1e39 for infinity.
-        Type::Timestamp if temporal::begins_with_missing_day(text) => Err("the month has no such day".to_owned()),
-        Type::Float | Type::Double if overflows(ty, text) => Err("the number is out of range".to_owned()),
-        _ => text::parse(ty, text),
+        // Libraries print a local time like this, which is not meant as UTC.
+        Type::Timestamp if temporal::is_local_timestamp(text) => {
+            Err("the timestamp has no time zone; end it with Z or an offset such as +01:00".to_owned())
+        }
+        _ => text::parse_quoted(ty, text),
     }
+}
+
+/// Every other interface writes a blob as `0xcafe01`, which is also the base64 of other bytes.
+fn read_blob(text: &str) -> Checked<Bytes> {
+    if text::parse_hex(text).is_some() {
+        return Err("expected base64, but the text looks like hexadecimal; convert it, or if it is base64, put \"base64:\" before it".to_owned());
+    }
+    let digits = text.strip_prefix("base64:").unwrap_or(text);
+    BASE64_STANDARD.decode(digits).map(Bytes::from).map_err(|_| "expected base64".to_owned())
 }
 
 pub(super) fn read_number(ty: &Type, digits: &str) -> Checked<Bytes> {
     if !is_numeric(ty) && *ty != Type::Timestamp {
         return Err(format!("a number is no value of type {ty}"));
     }
-    read_string(ty, digits)
-}
-
-fn overflows(ty: &Type, text: &str) -> bool {
-    let is_infinite =
-        |number: f64| if *ty == Type::Float { (number as f32).is_infinite() } else { number.is_infinite() };
-    !text.ends_with("Infinity") && text.trim().parse().is_ok_and(is_infinite)
+    text::parse(ty, digits)
 }
 
 /// Appends a scalar that is not a text.
 pub(super) fn write_scalar(out: &mut String, ty: &Type, bytes: &Bytes) -> Checked<()> {
-    let printed = match (ty, bytes.as_ref().try_into()) {
-        (Type::Blob, _) => Some(BASE64_STANDARD.encode(bytes)),
-        (Type::Timestamp, Ok(ms)) => Some(temporal::print_iso_timestamp(i64::from_be_bytes(ms))),
-        (Type::Duration, _) => text::print(ty, bytes)?.map(|text| if text.is_empty() { "0s".to_owned() } else { text }),
-        _ => text::print(ty, bytes)?,
-    };
+    let printed = if *ty == Type::Blob { Some(BASE64_STANDARD.encode(bytes)) } else { text::print(ty, bytes)? };
     let Some(printed) = printed else {
         out.push_str("null");
         return Ok(());

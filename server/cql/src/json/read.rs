@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use serde_json::{Deserializer, Map, Value as Json};
+use serde_json::{Map, Value as Json};
+use trefoil::model::value::assembled;
 use trefoil::model::{ColumnId, Table, Type};
 
 use super::{Dialect, plain};
-use crate::values::{Checked, Number, assemble, text};
+use crate::values::{Checked, assemble, is_numeric, text};
 use crate::{Error, Result};
 
 /// Most values in a document. This bounds the memory of its tree.
@@ -25,7 +26,7 @@ pub fn columns(document: &[u8], table: &Table) -> Result<Vec<(ColumnId, Option<B
         let invalid = |reason| Error::invalid(format!("invalid JSON for {name} of type {}: {reason}", column.ty));
         Ok((column.id, value(Dialect::Cassandra, &column.ty, json).map_err(invalid)?))
     };
-    by_name(&members).into_iter().map(column).collect()
+    by_name(&members).map_err(Error::invalid)?.into_iter().map(column).collect()
 }
 
 /// The value that `text` stands for as a JSON string: a scalar without quotes, or the document of any other value.
@@ -37,43 +38,68 @@ pub(crate) fn from_json(ty: &Type, document: &[u8]) -> Checked<Option<Bytes>> {
     value(Dialect::Cassandra, ty, &parse(document)?)
 }
 
-/// Parses a document. As in Cassandra, anything after the first value is ignored.
-fn parse(document: &[u8]) -> Checked<Json> {
-    check_size(document)?;
-    let first = Deserializer::from_slice(document).into_iter().next().ok_or("the JSON document is empty")?;
-    first.map_err(|error| format!("the text is not JSON: {error}"))
-}
-
-pub(super) fn check_size(document: &[u8]) -> Checked<()> {
-    if document.len() > VALUES_MAX && count_values(document) > VALUES_MAX {
+/// Parses a whole document, in which no object may repeat a name.
+pub(super) fn parse(document: &[u8]) -> Checked<Json> {
+    let counts = Counts::of(document);
+    if counts.values > VALUES_MAX {
         return Err(format!("a JSON document can have at most {VALUES_MAX} values"));
     }
-    Ok(())
-}
 
-/// Counts the values of a document without parsing it: every value but the outermost follows a comma or an opening
-/// bracket.
-fn count_values(document: &[u8]) -> usize {
-    let mut count = 1;
-    let mut is_in_string = false;
-    let mut bytes = document.iter();
-    while let Some(byte) = bytes.next() {
-        match byte {
-            b'\\' => _ = bytes.next(),
-            b'"' => is_in_string = !is_in_string,
-            b',' | b'[' | b'{' if !is_in_string => count += 1,
-            _ => {}
-        }
+    let json = serde_json::from_slice(document).map_err(|error| format!("the text is not JSON: {error}"))?;
+    // The parser keeps only the last of the members that share a name.
+    if count_members(&json) != counts.members {
+        return Err("an object of the JSON document repeats a name".to_owned());
     }
-    count
+    Ok(json)
 }
 
-fn by_name(members: &Map<String, Json>) -> BTreeMap<String, &Json> {
+/// The size of a document, found without parsing it.
+struct Counts {
+    /// Every value but the outermost follows a comma or an opening bracket.
+    values: usize,
+    /// Every member of an object has a colon.
+    members: usize,
+}
+
+impl Counts {
+    fn of(document: &[u8]) -> Counts {
+        let mut counts = Counts { values: 1, members: 0 };
+        let mut is_in_string = false;
+        let mut bytes = document.iter();
+        while let Some(byte) = bytes.next() {
+            match byte {
+                b'\\' => _ = bytes.next(),
+                b'"' => is_in_string = !is_in_string,
+                b',' | b'[' | b'{' if !is_in_string => counts.values += 1,
+                b':' if !is_in_string => counts.members += 1,
+                _ => {}
+            }
+        }
+        counts
+    }
+}
+
+fn count_members(json: &Json) -> usize {
+    match json {
+        Json::Array(elements) => elements.iter().map(count_members).sum(),
+        Json::Object(members) => members.len() + members.values().map(count_members).sum::<usize>(),
+        _ => 0,
+    }
+}
+
+fn by_name(members: &Map<String, Json>) -> Checked<BTreeMap<String, &Json>> {
     let name = |key: &str| match key.strip_prefix('"').and_then(|key| key.strip_suffix('"')) {
         Some(exact) => exact.to_owned(),
         None => key.to_lowercase(),
     };
-    members.iter().map(|(key, json)| (name(key), json)).collect()
+
+    let mut named = BTreeMap::new();
+    for (key, json) in members {
+        if named.insert(name(key), json).is_some() {
+            return Err(format!("the JSON names {} twice", name(key)));
+        }
+    }
+    Ok(named)
 }
 
 pub(super) fn value(dialect: Dialect, ty: &Type, json: &Json) -> Checked<Option<Bytes>> {
@@ -89,7 +115,7 @@ pub(super) fn value(dialect: Dialect, ty: &Type, json: &Json) -> Checked<Option<
 fn from_string(dialect: Dialect, ty: &Type, text: &str) -> Checked<Bytes> {
     match dialect {
         _ if !ty.is_scalar() => composite(dialect, ty, &parse(text.as_bytes())?),
-        Dialect::Cassandra => text::parse(ty, text),
+        Dialect::Cassandra => text::parse_quoted(ty, text),
         Dialect::Plain => plain::read_string(ty, text),
     }
 }
@@ -103,15 +129,11 @@ fn scalar(dialect: Dialect, ty: &Type, json: &Json) -> Checked<Bytes> {
         _ => return Err(format!("{} is no value of type {ty}", kind(json))),
     };
 
-    // Cassandra reads a number with a fraction or an exponent as a double, whatever the type is.
-    let double = number.contains(['.', 'e', 'E']).then(|| Number::Double(number.parse().unwrap_or(f64::NAN)));
-    match (ty, double) {
-        (Type::Float | Type::Double | Type::Decimal, Some(double)) => double.encode(ty),
-        (Type::Timestamp, None) if number.parse::<i32>().is_err() => text::parse(ty, number),
-        (Type::TinyInt | Type::SmallInt | Type::Int | Type::BigInt | Type::Counter | Type::VarInt, _)
-        | (Type::Float | Type::Double | Type::Decimal, None) => text::parse(ty, number),
-        _ => Err(format!("this number is no value of type {ty}; give it as a string")),
+    // As in Cassandra, a timestamp of 32 bits is refused. It is probably in seconds.
+    if is_numeric(ty) || (*ty == Type::Timestamp && number.parse::<i32>().is_err()) {
+        return text::parse(ty, number);
     }
+    Err(format!("this number is no value of type {ty}; give it as a string"))
 }
 
 fn composite(dialect: Dialect, ty: &Type, json: &Json) -> Checked<Bytes> {
@@ -127,12 +149,13 @@ fn composite(dialect: Dialect, ty: &Type, json: &Json) -> Checked<Bytes> {
         (Type::Map { key, value: inner, .. }, Json::Object(members)) => {
             let pairs =
                 members.iter().flat_map(|(name, json)| [from_string(dialect, key, name).map(Some), value(inner, json)]);
-            pairs.collect::<Checked<_>>()?
+            // Unlike `assemble`, this refuses two spellings of one key, whose order the parser has not kept.
+            return assembled(ty, pairs.collect::<Checked<_>>()?).map_err(|error| error.to_string());
         }
         (Type::User { definition, .. }, Json::Object(members)) => {
             let mut fields = vec![None; definition.fields.len()];
             let named = match dialect {
-                Dialect::Cassandra => by_name(members),
+                Dialect::Cassandra => by_name(members)?,
                 Dialect::Plain => members.iter().map(|(name, json)| (name.clone(), json)).collect(),
             };
             for (name, json) in named {

@@ -90,7 +90,8 @@ fn scalar(dialect: Dialect, out: &mut String, ty: &Type, bytes: &Bytes) -> Check
     }
 
     if matches!(ty, Type::Float | Type::Double) && is_special(&out[start..]) {
-        out.replace_range(start.., "null");
+        out.insert(start, '"');
+        out.push('"');
     }
     out.push_str(quote);
     Ok(())

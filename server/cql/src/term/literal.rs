@@ -70,6 +70,7 @@ pub(super) fn value(literal: &Literal, Receiver { name, ty, .. }: &Receiver) -> 
         }
         LiteralKind::Hex => text::parse(&Type::Blob, &literal.text)
             .and_then(|bytes| canonical(ty, bytes).map_err(|error| error.message)),
+        LiteralKind::String => text::parse_quoted(ty, &literal.text),
         _ => text::parse(ty, &literal.text),
     };
     value.map_err(|reason| Error::invalid(format!("{} is not valid for {name} of type {ty}: {reason}", shown(literal))))

@@ -34,16 +34,21 @@ impl Date {
         before + i64::from(self.day.min(first.days_in_month())) - 1
     }
 
+    /// The milliseconds from 1970 to the midnight at which this day begins.
+    pub(crate) fn start_ms(self) -> i128 {
+        i128::from(self.days()) * i128::from(DAY_MS)
+    }
+
     /// Months since January of the year 0.
     pub(crate) fn months(self) -> i64 {
         self.year * 12 + i64::from(self.month) - 1
     }
 }
 
-/// The timestamp this many months after `ms`, at the same time of day. Like Java's, it wraps around at 64 bits.
-pub(crate) fn add_months(ms: i64, months: i64) -> i64 {
+/// The timestamp this many months after `ms`, at the same time of day. It may lie beyond 64 bits.
+pub(crate) fn add_months(ms: i64, months: i64) -> i128 {
     let date = Date::from_days(ms.div_euclid(DAY_MS));
     let months = date.months() + months;
     let moved = Date { year: months.div_euclid(12), month: months.rem_euclid(12) as i8 + 1, day: date.day };
-    moved.days().wrapping_mul(DAY_MS).wrapping_add(ms.rem_euclid(DAY_MS))
+    moved.start_ms() + i128::from(ms.rem_euclid(DAY_MS))
 }

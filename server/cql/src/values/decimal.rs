@@ -8,7 +8,6 @@ use super::{Checked, DIGITS_MAX, SCALE_MAX};
 
 /// A quotient has at least this scale and this many significant digits.
 const QUOTIENT_DIGITS_MIN: i64 = 32;
-const QUOTIENT_SCALE_MAX: i64 = 1_000;
 
 /// `unscaled * 10^-scale`
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -76,7 +75,7 @@ impl Decimal {
     pub(crate) fn divide(&self, divisor: &Decimal) -> Decimal {
         let first_digit = (self.precision() - self.scale) - (divisor.precision() - divisor.scale);
         let scale = (QUOTIENT_DIGITS_MIN - first_digit).max(self.scale).max(divisor.scale);
-        let quotient = self.quotient(divisor, scale.clamp(QUOTIENT_DIGITS_MIN, QUOTIENT_SCALE_MAX), Rounding::HalfUp);
+        let quotient = self.quotient(divisor, scale.max(QUOTIENT_DIGITS_MIN), Rounding::HalfUp);
         if quotient.unscaled.sign() == Sign::NoSign { Decimal::default() } else { quotient.trimmed(i64::MIN) }
     }
 
@@ -166,7 +165,7 @@ pub(super) fn parse_integer(text: &str) -> Checked<BigInt> {
     is_number.then(|| text.parse().ok()).flatten().ok_or_else(|| "expected a number".to_owned())
 }
 
-pub(super) fn too_many_digits() -> String {
+pub(crate) fn too_many_digits() -> String {
     format!("a number can have at most {DIGITS_MAX} digits")
 }
 

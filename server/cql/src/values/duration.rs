@@ -84,10 +84,10 @@ impl Duration {
         self.days * DAY_MS + self.nanos / MS_NS
     }
 
-    /// The timestamp `ms` plus this duration taken `times` times. It wraps around at 64 bits.
-    pub(crate) fn add_to(self, ms: i64, times: i64) -> i64 {
-        let moved = if self.months == 0 { ms } else { add_months(ms, self.months * times) };
-        moved.wrapping_add(self.fixed_ms().wrapping_mul(times))
+    /// The timestamp `ms` plus this duration taken `times` times. It may lie beyond 64 bits.
+    pub(crate) fn add_to(self, ms: i64, times: i64) -> i128 {
+        let moved = if self.months == 0 { ms.into() } else { add_months(ms, self.months * times) };
+        moved + i128::from(self.fixed_ms()) * i128::from(times)
     }
 
     /// Refuses a duration that is finer than the values of `ty`, a date or a timestamp.
@@ -116,9 +116,13 @@ fn iso_to_standard(iso: &str) -> Option<String> {
     is_valid.then(|| (date.replace('M', "mo") + time).to_ascii_lowercase())
 }
 
-/// As Cassandra prints it: `1y2mo10d`, and nothing at all for zero.
+/// `1y2mo10d`, or `0s`.
 impl fmt::Display for Duration {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if [self.months, self.days, self.nanos] == [0; 3] {
+            return f.write_str("0s");
+        }
+
         f.write_str(if self.is_negative() { "-" } else { "" })?;
         let mut parts = [self.months, self.days, self.nanos].map(i64::unsigned_abs);
         for (symbol, part, factor) in UNITS.into_iter().filter(|unit| unit.0 != "w") {

@@ -12,7 +12,7 @@ pub(crate) mod temporal;
 pub(crate) mod text;
 
 pub(crate) use canonical::{assemble, canonical, check_size, is_null_field};
-pub(crate) use decimal::{Decimal, Rounding};
+pub(crate) use decimal::{Decimal, Rounding, too_many_digits};
 pub(crate) use duration::Duration;
 pub(crate) use element_keys::{needs_stored_keys, position_of_key, with_stored_keys};
 pub(crate) use number::{NUMERIC_TYPES, Number, is_numeric};

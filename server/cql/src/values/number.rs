@@ -1,10 +1,10 @@
-//! Numbers of every type, and Java's conversions between them.
+//! Numbers of every type, and the conversions between them. None wraps around or saturates.
 
 use std::fmt;
 use std::mem::discriminant;
 
 use bytes::Bytes;
-use num_bigint::{BigInt, Sign};
+use num_bigint::BigInt;
 use trefoil::model::{Type, Value};
 
 use super::decimal::{Decimal, Rounding, too_many_digits};
@@ -29,6 +29,9 @@ pub(crate) fn is_numeric(ty: &Type) -> bool {
 
 /// The size of the longest allowed decimal: a digit takes 0.4153 bytes, and the scale takes four.
 const NUMBER_MAX_BYTES: usize = DIGITS_MAX * 4_153 / 10_000 + 5;
+
+/// The most characters of a number that an error quotes.
+const SHOWN_MAX_CHARS: usize = 60;
 
 #[derive(Debug, Clone)]
 pub(crate) enum Number {
@@ -58,50 +61,73 @@ impl Number {
         })
     }
 
-    /// Encodes the number as a value of the numeric type `ty`. Integers wrap around; floating-point numbers saturate at
-    /// 32 or 64 bits.
+    /// Encodes the number as a value of the numeric type `ty`, or fails if it is out of range. An integer type drops
+    /// the fraction, and a floating-point type takes the nearest value.
     pub(crate) fn encode(&self, ty: &Type) -> Checked<Bytes> {
         let bytes = match ty {
-            Type::TinyInt => (self.to_i32()? as i8).to_be_bytes().to_vec(),
-            Type::SmallInt => (self.to_i32()? as i16).to_be_bytes().to_vec(),
-            Type::Int => self.to_i32()?.to_be_bytes().to_vec(),
-            Type::Float => self.to_f32().to_be_bytes().to_vec(),
-            Type::Double => self.to_f64().to_be_bytes().to_vec(),
+            Type::TinyInt => self.to_fixed_width::<i8>(ty)?.to_be_bytes().to_vec(),
+            Type::SmallInt => self.to_fixed_width::<i16>(ty)?.to_be_bytes().to_vec(),
+            Type::Int => self.to_fixed_width::<i32>(ty)?.to_be_bytes().to_vec(),
+            Type::Float => self.to_nearest(ty, Number::to_f32)?.to_be_bytes().to_vec(),
+            Type::Double => self.to_nearest(ty, Number::to_f64)?.to_be_bytes().to_vec(),
             Type::VarInt => self.to_big_integer()?.to_signed_bytes_be(),
             Type::Decimal => {
                 let Decimal { unscaled, scale } = self.to_decimal()?;
                 let scale = i32::try_from(scale).map_err(|_| "the scale does not fit in 32 bits")?;
                 [scale.to_be_bytes().as_slice(), &unscaled.to_signed_bytes_be()].concat()
             }
-            _ => self.to_i64()?.to_be_bytes().to_vec(),
+            _ => self.to_fixed_width::<i64>(ty)?.to_be_bytes().to_vec(),
         };
         Ok(bytes.into())
     }
 
-    fn to_i32(&self) -> Checked<i32> {
+    pub(crate) fn from_i128(value: i128) -> Number {
+        i64::try_from(value).map_or_else(|_| Number::VarInt(value.into()), Number::Integer)
+    }
+
+    /// The error for a number that `ty` cannot hold.
+    pub(crate) fn out_of_range(&self, ty: &Type) -> String {
+        let text = self.to_string();
+        let rest = if text.len() > SHOWN_MAX_CHARS { "..." } else { "" };
+        format!("{text:.SHOWN_MAX_CHARS$}{rest} is out of range for {ty}")
+    }
+
+    pub(crate) fn is_finite(&self) -> bool {
+        !matches!(self, Number::Float(_) | Number::Double(_)) || self.to_f64().is_finite()
+    }
+
+    pub(crate) fn is_zero(&self) -> bool {
         match self {
-            Number::Float(_) | Number::Double(_) => Ok(self.to_f64() as i32),
-            _ => Ok(self.to_i64()? as i32),
+            Number::VarInt(digits) | Number::Decimal(Decimal { unscaled: digits, .. }) => *digits == BigInt::ZERO,
+            _ => self.to_f64() == 0.0,
         }
     }
 
+    fn to_nearest<T: Copy + Into<f64>>(&self, ty: &Type, convert: fn(&Number) -> T) -> Checked<T> {
+        let nearest = convert(self);
+        if self.is_finite() && !nearest.into().is_finite() { Err(self.out_of_range(ty)) } else { Ok(nearest) }
+    }
+
+    fn to_fixed_width<T: TryFrom<i64>>(&self, ty: &Type) -> Checked<T> {
+        let wide = match self {
+            Number::Integer(value) => Some(*value),
+            _ if self.is_finite() => i64::try_from(self.to_big_integer()?).ok(),
+            _ => None,
+        };
+        wide.and_then(|wide| T::try_from(wide).ok()).ok_or_else(|| self.out_of_range(ty))
+    }
+
     pub(crate) fn to_i64(&self) -> Checked<i64> {
-        match self {
-            Number::Integer(value) => Ok(*value),
-            Number::Float(_) | Number::Double(_) => Ok(self.to_f64() as i64),
-            Number::VarInt(_) | Number::Decimal(_) => {
-                let value = self.to_big_integer()?;
-                let low = value.iter_u64_digits().next().unwrap_or(0) as i64;
-                Ok(if value.sign() == Sign::Minus { low.wrapping_neg() } else { low })
-            }
-        }
+        self.to_fixed_width(&Type::BigInt)
     }
 
     pub(crate) fn to_big_integer(&self) -> Checked<BigInt> {
         match self {
+            Number::Integer(value) => Ok((*value).into()),
             Number::VarInt(value) => Ok(value.clone()),
             Number::Decimal(value) => Ok(value.clone().bounded()?.with_scale(0, Rounding::Down).unscaled),
-            _ => self.to_i64().map(BigInt::from),
+            // With a precision, Rust prints the exact digits.
+            _ => format!("{:.0}", self.to_f64().trunc()).parse().map_err(|_| self.out_of_range(&Type::VarInt)),
         }
     }
 

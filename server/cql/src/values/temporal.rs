@@ -7,11 +7,25 @@ use super::calendar::{DAY_MS, Date};
 const SECOND_NS: i64 = 1_000_000_000;
 /// The stored number of the date 1970-01-01.
 const DATE_EPOCH: i64 = 1 << 31;
+/// The years 0 to 9999, in days since 1970.
+const USUAL_DAYS: RangeInclusive<i64> = -719_528..=2_932_896;
+
+/// Days since 1970 of a date's stored number. It must lie in the years 0 to 9999, because any other number is more
+/// likely to mean something else: 20240501 would be a day five million years ago.
+pub(crate) fn days_of_stored(stored: u32) -> Option<i64> {
+    Some(i64::from(stored) - DATE_EPOCH).filter(|days| USUAL_DAYS.contains(days))
+}
+
+/// Whether a text is a number that could also be a year, a date or a time without separators: 2024, 0830, 20240501 or
+/// 20240501083000.
+pub(super) fn is_compact_form(text: &str) -> bool {
+    matches!(text.len(), 4 | 6 | 8 | 14) && text.bytes().all(|byte| byte.is_ascii_digit())
+}
 
 /// Days since 1970 of `2011-02-03`, or of a stored number.
 pub(super) fn parse_date(text: &str) -> Option<i64> {
-    if let Ok(stored) = text.parse::<u32>() {
-        return Some(i64::from(stored) - DATE_EPOCH);
+    if let Ok(stored) = text.parse() {
+        return days_of_stored(stored);
     }
     let mut reader = Reader(text);
     let date = reader.date()?;
@@ -48,11 +62,16 @@ pub(super) fn parse_timestamp(text: &str) -> Option<i64> {
         is_iso_date(&text[..text.len() - reader.0.len()], date).then_some(0)?
     };
 
-    date.days().checked_mul(DAY_MS)?.checked_add(time_ms - reader.offset_ms()?)
+    i64::try_from(date.start_ms() + i128::from(time_ms - reader.offset_ms()?)).ok()
+}
+
+/// Whether a text is a timestamp that names no time zone.
+pub(crate) fn is_local_timestamp(text: &str) -> bool {
+    parse_timestamp(&format!("{text}Z")).is_some()
 }
 
 /// Whether a timestamp begins with a day beyond the end of its month.
-pub(crate) fn begins_with_missing_day(text: &str) -> bool {
+pub(super) fn begins_with_missing_day(text: &str) -> bool {
     Reader(text).date().is_some_and(|date| Date::from_days(date.days()) != date)
 }
 
@@ -82,7 +101,7 @@ impl Reader<'_> {
     }
 
     fn date(&mut self) -> Option<Date> {
-        let year = self.sign().unwrap_or(1) * self.number(1..=9, ..)?;
+        let year = self.sign().unwrap_or(1) * self.number(4..=9, ..)?;
         let month = self.skip("-")?.number(1..=2, 1..=12)? as i8;
         Some(Date { year, month, day: self.skip("-")?.number(1..=2, 1..=31)? as i8 })
     }
@@ -121,16 +140,12 @@ impl Reader<'_> {
 
 pub(super) fn print_date(days: i64) -> String {
     let date = Date::from_days(days);
-    print_civil(date.year, date)
-}
-
-fn print_civil(year: i64, date: Date) -> String {
-    let sign = match year {
+    let sign = match date.year {
         ..0 => "-",
         0..10_000 => "",
         _ => "+",
     };
-    format!("{sign}{:04}-{:02}-{:02}", year.abs(), date.month, date.day)
+    format!("{sign}{:04}-{:02}-{:02}", date.year.abs(), date.month, date.day)
 }
 
 pub(super) fn print_time(nanos: i64) -> String {
@@ -141,16 +156,9 @@ fn print_clock(seconds: i64) -> String {
     format!("{:02}:{:02}:{:02}", seconds / 3_600, seconds / 60 % 60, seconds % 60)
 }
 
-/// `2011-02-03T04:05:06.789Z`, with a sign for the years before 0.
-pub(crate) fn print_iso_timestamp(ms: i64) -> String {
-    let time_ms = ms.rem_euclid(DAY_MS);
-    format!("{}T{}.{:03}Z", print_date(ms.div_euclid(DAY_MS)), print_clock(time_ms / 1_000), time_ms % 1_000)
-}
-
-/// `2011-02-03T04:05:06.789Z`, with `separator` for the T. As in Cassandra, years BC are printed without a sign.
+/// `2011-02-03T04:05:06.789Z`, with `separator` for the T.
 pub(crate) fn print_timestamp(ms: i64, separator: char) -> String {
-    let date = Date::from_days(ms.div_euclid(DAY_MS));
+    let date = print_date(ms.div_euclid(DAY_MS));
     let time_ms = ms.rem_euclid(DAY_MS);
-    let year_of_era = if date.year > 0 { date.year } else { 1 - date.year };
-    format!("{}{separator}{}.{:03}Z", print_civil(year_of_era, date), print_clock(time_ms / 1_000), time_ms % 1_000)
+    format!("{date}{separator}{}.{:03}Z", print_clock(time_ms / 1_000), time_ms % 1_000)
 }

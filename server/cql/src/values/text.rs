@@ -1,4 +1,4 @@
-//! Converts scalar values from and to text, as Cassandra does for literals, CAST and JSON.
+//! Converts scalar values from and to text, for literals, CAST and JSON.
 
 use std::fmt::Write;
 use std::net::IpAddr;
@@ -11,6 +11,17 @@ use uuid::Uuid;
 use super::decimal::parse_integer;
 use super::{Checked, Decimal, Duration, Number, is_numeric, temporal};
 
+/// Like `parse`, for a text that was written in quotes. Unlike a bare number, '20240501' may be meant as a date.
+pub(crate) fn parse_quoted(ty: &Type, text: &str) -> Checked<Bytes> {
+    if matches!(ty, Type::Timestamp | Type::Time) && temporal::is_compact_form(text) {
+        return Err(
+            "the digits are ambiguous; write separators as in 2011-02-03 or 08:12:54, or a number without quotes"
+                .to_owned(),
+        );
+    }
+    parse(ty, text)
+}
+
 /// The value of `text` as a `ty`. A blob is written with `0x`.
 pub(crate) fn parse(ty: &Type, text: &str) -> Checked<Bytes> {
     let expected = |form: &str| format!("expected {form}");
@@ -21,7 +32,7 @@ pub(crate) fn parse(ty: &Type, text: &str) -> Checked<Bytes> {
         Type::Time => {
             Value::Integer(temporal::parse_time(text).ok_or_else(|| expected("a time such as 08:12:54.123"))?)
         }
-        Type::Boolean if text.is_empty() => Value::Boolean(false),
+        Type::Boolean if text.is_empty() => return Ok(Bytes::new()),
         Type::Boolean => Value::Boolean(text.to_ascii_lowercase().parse().map_err(|_| expected("true or false"))?),
         Type::Inet | Type::Timestamp | Type::Uuid | Type::TimeUuid if text.is_empty() => return Ok(Bytes::new()),
         Type::Int | Type::BigInt | Type::Float | Type::Double | Type::Decimal if text.is_empty() => {
@@ -32,8 +43,11 @@ pub(crate) fn parse(ty: &Type, text: &str) -> Checked<Bytes> {
         }
         Type::VarInt => Value::VarInt(parse_integer(text)?),
         Type::Decimal => return Number::Decimal(Decimal::parse(text)?).encode(ty),
-        Type::Float => Value::Float(parse_float(text).ok_or_else(|| expected("a number"))?),
-        Type::Double => Value::Double(parse_float(text).ok_or_else(|| expected("a number"))?),
+        Type::Float => Value::Float(parse_float(text)?),
+        Type::Double => Value::Double(parse_float(text)?),
+        Type::Timestamp if temporal::begins_with_missing_day(text) => {
+            return Err("the month has no such day".to_owned());
+        }
         Type::Timestamp => Value::Integer(temporal::parse_timestamp(text).ok_or_else(|| {
             expected("a timestamp such as 2011-02-03 04:05:06.789+0100; time zones must be given as offsets")
         })?),
@@ -47,15 +61,22 @@ pub(crate) fn parse(ty: &Type, text: &str) -> Checked<Bytes> {
     value.encode(ty).map_err(|error| error.to_string())
 }
 
-fn parse_float<T: FromStr>(text: &str) -> Option<T> {
+/// The nearest float or double. That must not be infinite or zero unless the number is.
+fn parse_float<T: FromStr + Copy + Into<f64>>(text: &str) -> Checked<T> {
     let text = text.trim();
     let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
     // Rust also reads `inf` and `nan`.
     let is_java = !unsigned.starts_with(char::is_alphabetic) || unsigned == "NaN" || unsigned == "Infinity";
-    text.parse().ok().filter(|_| is_java)
+    let value: T = text.parse().ok().filter(|_| is_java).ok_or("expected a number")?;
+
+    let mut mantissa = text.bytes().take_while(|byte| !matches!(byte, b'e' | b'E'));
+    if (value.into() == 0.0 || value.into().is_infinite()) && mantissa.any(|byte| matches!(byte, b'1'..=b'9')) {
+        return Err("the number is out of range".to_owned());
+    }
+    Ok(value)
 }
 
-fn parse_hex(text: &str) -> Option<Bytes> {
+pub(crate) fn parse_hex(text: &str) -> Option<Bytes> {
     let digits = text.strip_prefix("0x").or_else(|| text.strip_prefix("0X"))?;
     let digit = |byte: &u8| char::from(*byte).to_digit(16).map(|digit| digit as u8);
     digits.as_bytes().chunks(2).map(|pair| Some(digit(&pair[0])? << 4 | digit(pair.get(1)?)?)).collect()

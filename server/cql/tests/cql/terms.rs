@@ -34,8 +34,17 @@ fn assign(bench: &mut Bench, column: &str, term: &str, values: Vec<BoundValue>) 
 
 #[test]
 fn expressions_have_the_results_of_cassandra() {
+    check_cases(include_str!("terms.txt"));
+}
+
+#[test]
+fn no_value_changes_silently() {
+    check_cases(include_str!("exact_terms.txt"));
+}
+
+fn check_cases(cases: &str) {
     let (mut bench, mut wrong) = (bench(), Vec::new());
-    for line in include_str!("terms.txt").lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
+    for line in cases.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
         let (case, expected) = line.split_once(" => ").unwrap();
         let result = match case.split_once(" = ") {
             Some((column, term)) => assign(&mut bench, column, term, Vec::new()),
@@ -115,10 +124,57 @@ fn aggregates_neither_overflow_nor_lose_small_values() {
     }
     assert_eq!(
         bench.rows("SELECT avg(bi), avg(db), avg(de), count(z), sum(z) FROM t"),
-        ["9223372036854775807, 1.0E308, 1.7, 0, 0"]
+        ["9223372036854775807, 1.0E308, 1.66666666666666666666666666666667, 0, 0"]
     );
     let small = ["1e-16"; 100].join(", ");
     assert_eq!(bench.rows(&format!("SELECT collection_sum([1.0, {small}]) FROM t LIMIT 1")), ["1.00000000000001"]);
+}
+
+#[test]
+fn a_sum_that_is_out_of_range_is_an_error() {
+    let mut bench = Bench::new(SCHEMA);
+    bench.run("UPDATE t SET i = 2000000000 WHERE k = 1 AND c IN (1, 2) AND d2 = 0");
+    for text in ["SELECT sum(i) FROM t", "UPDATE t SET i += 2000000000 WHERE k = 1 AND c = 1 AND d2 = 0 IF EXISTS"] {
+        let error = bench.error(text);
+        assert!(error.message.contains("4000000000 is out of range for int"), "{error}");
+    }
+    assert_eq!(bench.rows("SELECT sum(CAST(i AS bigint)) FROM t"), ["4000000000"]);
+}
+
+#[test]
+fn insert_json_is_exact_or_refused() {
+    let mut bench = Bench::new("CREATE TABLE t (k int PRIMARY KEY, d decimal, m map<int, frozen<list<decimal>>>)");
+    bench.run(r#"INSERT INTO t JSON '{"k": 1, "d": 1234567.123456789012345678, "m": {"1": [12.50]}}'"#);
+    for (document, words) in [
+        (r#"{"k": 1} {"k": 2}"#, "not JSON"),
+        (r#"{"k": 1, "d": 1, "d": 2}"#, "repeats a name"),
+        (r#"{"k": 1, "d": 1, "D": 2}"#, "names d twice"),
+    ] {
+        let error = bench.error(&format!("INSERT INTO t JSON '{document}'"));
+        assert!(error.message.contains(words), "{error}");
+    }
+    assert_eq!(bench.rows("SELECT d, m FROM t"), [r#"1234567.123456789012345678, {"1": [12.50]}"#]);
+}
+
+#[test]
+fn a_blob_in_plain_json_is_never_read_in_the_wrong_base() {
+    let read = |text: &str| json::plain::value(&Type::Blob, &text.into());
+    for text in ["0xcafe01", "0XCAFE01", "0xcafe", "0x"] {
+        assert!(read(text).unwrap_err().message.contains("looks like hexadecimal"), "{text}");
+    }
+    assert_eq!(read("yv4B").unwrap().unwrap(), b"\xca\xfe\x01"[..]);
+    assert_eq!(read("base64:0xcafe01").unwrap().unwrap(), b"\xd3\x17\x1a\x7d\xed\x35"[..]);
+}
+
+#[test]
+fn a_timestamp_in_plain_json_needs_a_time_zone() {
+    let read = |text: &str| json::plain::value(&Type::Timestamp, &text.into());
+    for text in ["1970-01-01T00:00:01", "1970-01-01"] {
+        assert!(read(text).unwrap_err().message.contains("no time zone"), "{text}");
+    }
+    for text in ["1970-01-01T00:00:01Z", "1970-01-01T01:00:01+01:00"] {
+        assert_eq!(read(text).unwrap().unwrap(), 1_000i64.to_be_bytes()[..], "{text}");
+    }
 }
 
 #[test]
@@ -161,7 +217,7 @@ proptest! {
             (Type::Decimal, LiteralKind::Float, decimal),
             (Type::Date, LiteralKind::String, (bits as u32).to_be_bytes().to_vec()),
             (Type::Time, LiteralKind::String, (bits % 86_400_000_000_000).to_be_bytes().to_vec()),
-            (Type::Timestamp, LiteralKind::String, (bits >> 1 >> shift).to_be_bytes().to_vec()),
+            (Type::Timestamp, LiteralKind::String, number.to_be_bytes().to_vec()),
         ];
         for double in [f64::from_bits(bits), number as f64].into_iter().filter(|double| double.is_finite()) {
             cases.push((Type::Double, LiteralKind::Float, double.to_be_bytes().to_vec()));

@@ -17,6 +17,10 @@ use trefoil_proto::v1::{BatchedStatement, Value};
 /// The most types that the markers of one name may have. Its value is converted once for each.
 const TYPES_PER_NAME_MAX: usize = 8;
 
+/// From these on, a float and a double stand for several integers.
+const FLOAT_EXACT_MAX: f32 = (1u32 << f32::MANTISSA_DIGITS) as f32;
+const DOUBLE_EXACT_MAX: f64 = (1u64 << f64::MANTISSA_DIGITS) as f64;
+
 /// One value for each variable of `statement`, from positional or from named values.
 pub(in crate::api::grpc) fn convert(statement: &Statement, given: BatchedStatement) -> Result<Vec<BoundValue>> {
     let BatchedStatement { values, named_values, unset, .. } = given;
@@ -193,9 +197,8 @@ fn coerce(value: &mut Value, ty: &Type) -> Result<()> {
         (Kind::Text(text), _) if text.is_empty() => return Err(Error::invalid("the text is empty; send null instead")),
         (Kind::Text(text), _) => std::mem::take(text),
         (Kind::Integer(number), Type::VarInt | Type::Decimal | Type::Float | Type::Double) => number.to_string(),
-        (Kind::Double(number), Type::Float) if number.is_finite() && (*number as f32).is_infinite() => {
-            return Err(Error::invalid("the number is out of range"));
-        }
+        (Kind::Float(number), _) if is_exact(ty) && number.abs() >= FLOAT_EXACT_MAX => return Err(may_be_rounded()),
+        (Kind::Double(number), _) if is_exact(ty) && number.abs() >= DOUBLE_EXACT_MAX => return Err(may_be_rounded()),
         (Kind::Float(number), _) if is_numeric(ty) => number.to_string().replace("inf", "Infinity"),
         (Kind::Double(number), _) if is_numeric(ty) => number.to_string().replace("inf", "Infinity"),
         (Kind::List(items), Type::Set { .. }) => {
@@ -222,6 +225,15 @@ fn coerce(value: &mut Value, ty: &Type) -> Result<()> {
 /// Parts that `ty` does not have are left for `to_bytes` to refuse.
 fn coerce_parts<'a>(parts: impl Iterator<Item = &'a mut Value>, ty: &Type) -> Result<()> {
     parts.enumerate().try_for_each(|(at, part)| ty.part(at).map_or(Ok(()), |ty| coerce(part, ty)))
+}
+
+fn may_be_rounded() -> Error {
+    Error::invalid("a floating-point number of this size may have lost digits; send an integer or text")
+}
+
+/// Whether `ty` is a numeric type that never rounds.
+fn is_exact(ty: &Type) -> bool {
+    is_numeric(ty) && !matches!(ty, Type::Float | Type::Double)
 }
 
 fn is_numeric(ty: &Type) -> bool {
