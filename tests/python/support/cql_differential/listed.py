@@ -2,7 +2,7 @@
 
 import re
 
-from . import listed_schema
+from . import listed_schema, listed_values
 from .compare import masked
 from .wire import SYNTAX_ERROR
 
@@ -116,7 +116,7 @@ def is_listed(kind, request, expected, found):
     """`kind` is the result of `compare.difference`."""
     rule = {"error": error, "key_indexes": key_indexes, "columns": columns, "rows": rows}.get(kind)
     text = request.get("text") or "; ".join(part["text"] for part in request["parts"])
-    if listed_schema.is_listed(kind, text, expected, found):
+    if listed_schema.is_listed(kind, text, expected, found) or listed_values.is_listed(kind, text, expected, found):
         return True
     if kind in ("columns", "rows") and same_static_row(text, expected, found):
         return True

@@ -1,4 +1,8 @@
-"""Random SELECT statements."""
+"""Random SELECT statements.
+
+None has the average of decimals, or an operator on a decimal and a 64-bit integer. Cassandra rounds both, by an amount
+that its answer does not show. server/cql/tests/cql/exact_terms.txt has their right values.
+"""
 
 from . import restrictions
 from .schema import names
@@ -15,7 +19,7 @@ def collection_forms(table, column):
     name, of = column.name, column.type
     forms = [f"collection_{function}({name})" for function in ("count", "min", "max")]
     if of.kind != "map" and of.parts[0].kind in NUMBERS:
-        forms += [f"collection_sum({name})", f"collection_avg({name})"]
+        forms += [f"collection_sum({name})"] + [f"collection_avg({name})"] * (of.parts[0].kind != "decimal")
     if of.kind != "list":
         low, high = (table.values.draw(of.parts[0]).literal for _ in range(2))
         forms += [f"{name}[{low}]"] * 2 + [f"{name}[{low} .. {high}]", f"{name}[.. {high}]", f"{name}[{low} ..]"]
@@ -26,7 +30,8 @@ def collection_forms(table, column):
 
 def number_forms(table, column):
     rng, name = table.rng, column.name
-    others = [other.name for other in table.all if other.type.kind in NUMBERS]
+    rounded = {"decimal": "bigint", "bigint": "decimal"}.get(column.type.kind)
+    others = [other.name for other in table.all if other.type.kind in NUMBERS and other.type.kind != rounded]
     operand = rng.choice([*others, "2", "-1", "(int) 3", "(double) 1.5", "(bigint) 0"])
     return [
         f"CAST({name} AS {rng.choice([*NUMBERS, 'text'])})",
@@ -62,7 +67,8 @@ def aggregate(table):
     column = table.rng.choice(table.all + table.cells)
     functions = ["count", "min", "max"]
     if column.type.kind in (*NUMBERS, "counter") or table.chance(0.03):
-        functions += ["sum", "avg"] * (2 if column.type.kind in INTEGERS else 1)
+        sums = ["sum"] if column.type.kind == "decimal" else ["sum", "avg"]
+        functions += sums * (2 if column.type.kind in INTEGERS else 1)
     return "count(*)" if table.chance(0.25) else f"{table.rng.choice(functions)}({column.name})"
 
 
