@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use tonic::Code;
+use trefoil::model::Table;
 use trefoil::unstable::pacing;
 use trefoil_proto::v1;
 use trefoil_proto::v1::Outcome;
@@ -70,6 +71,14 @@ pub enum Repetition {
     Safe,
     /// The request is retried only if it certainly was not applied.
     Unsafe,
+}
+
+impl Repetition {
+    /// The policy for a write to `table`. Counter tables ignore the client's timestamp, so a delayed first attempt of a
+    /// deletion could remove increments that follow the second.
+    pub(crate) fn in_table(self, table: &Table) -> Repetition {
+        if table.has_counters() { Repetition::Unsafe } else { self }
+    }
 }
 
 /// The action after a failed attempt.

@@ -7,10 +7,12 @@
 //! marker    kind u8 (0 live, 1 expiring, 2 expired) | back varint | [ttl varint | expiry varint]
 //! deletion  back varint | ldt varint
 //! cell      column id (first: itself, then the difference) varint | kind u8 | [back varint] | body
-//! kind      low 3 bits  0 live  1 expiring  2 expired  3 tombstone  4 counter ;  08: timestamp = base, no back
+//! kind      low 3 bits  0 live  1 expiring  2 expired  3 tombstone  4 counter  5 dated counter
+//!           08: timestamp = base, no back
 //! body      live: bytes · expiring: ttl varint, expiry varint, bytes · expired: ttl varint, expiry varint · tombstone: ldt varint
-//!           · counter: count varint | shard ...
-//! shard     node varint | incarnation varint | clock varint | value zigzag varint
+//!           · counter: count varint | shard ... · dated counter: age of its deletion | [ldt varint] | count varint | shard ...
+//! shard     node varint | incarnation varint | [age of its birth, if dated] | clock varint | value zigzag varint
+//! age       varint: 0 for none, else 1 + the distance back from the cell's timestamp
 //! bytes     length varint | that many bytes
 //!
 //! complex columns   count varint | complex ...
@@ -19,9 +21,9 @@
 //! ```
 //!
 //! An empty row (no marker, deletion, cell or complex column) has no encoding, nor does a complex column with neither a
-//! deletion nor elements. Elements cannot be counters. Column IDs, paths and shard owners are in strictly ascending
+//! deletion nor elements. Elements cannot be counters. Column IDs, paths and shards are in strictly ascending
 //! order. Times in seconds (expiry, ldt: local deletion time) are 0..=2^32-1, and a TTL is 1..=630,720,000. A timestamp
-//! difference may need all 64 bits. Kinds 5..7 are reserved.
+//! difference may need all 64 bits. Kinds 6 and 7 are reserved.
 
 pub(crate) mod inserted;
 mod merge;
@@ -32,7 +34,7 @@ pub mod view;
 
 use bytes::Bytes;
 
-use self::view::{CellView, KindView, Part, RowView};
+use self::view::{CellView, KindView, Part, RowView, Shards};
 use super::varint::{put_bytes, put_prefixed_about, put_varint};
 use crate::Result;
 use crate::model::reconcile::{merge_rows, shadow_row};
@@ -52,6 +54,8 @@ const EXPIRING: u8 = 1;
 const EXPIRED: u8 = 2;
 const TOMBSTONE: u8 = 3;
 const COUNTER: u8 = 4;
+/// A counter in which a shard has a birth. Needs cluster level 7.
+const DATED_COUNTER: u8 = 5;
 /// A flag in the kind of a cell: its timestamp equals the base.
 const BASE: u8 = 0x08;
 
@@ -408,11 +412,11 @@ fn put_cell(out: &mut Vec<u8>, base: Timestamp, cell: &Cell) {
         CellKind::Expiring { ref value, ttl_s, expiry_s } => KindView::Expiring { value, ttl_s, expiry_s },
         CellKind::Expired { ttl_s, expiry_s } => KindView::Expired { ttl_s, expiry_s },
         CellKind::Tombstone { ldt_s } => KindView::Tombstone { ldt_s },
-        CellKind::Counter(_) => KindView::Counter(&[]),
+        CellKind::Counter(ref counter) => KindView::Counter(Shards { bytes: &[], is_dated: shards::is_dated(counter) }),
     };
     put_cell_view(out, base, cell.timestamp, kind);
     if let CellKind::Counter(counter) = &cell.kind {
-        shards::put(out, counter);
+        shards::put(out, counter, cell.timestamp);
     }
 }
 
@@ -423,7 +427,8 @@ fn put_cell_view(out: &mut Vec<u8>, base: Timestamp, timestamp: Timestamp, kind:
         KindView::Expiring { .. } => EXPIRING,
         KindView::Expired { .. } => EXPIRED,
         KindView::Tombstone { .. } => TOMBSTONE,
-        KindView::Counter(_) => COUNTER,
+        KindView::Counter(Shards { is_dated: false, .. }) => COUNTER,
+        KindView::Counter(Shards { is_dated: true, .. }) => DATED_COUNTER,
     };
     if timestamp == base {
         out.push(code | BASE);
@@ -440,7 +445,7 @@ fn put_cell_view(out: &mut Vec<u8>, base: Timestamp, timestamp: Timestamp, kind:
         }
         KindView::Expired { ttl_s, expiry_s } => put_expiry(out, ttl_s, expiry_s),
         KindView::Tombstone { ldt_s } => put_varint(out, ldt_s as u64),
-        KindView::Counter(shards) => out.extend_from_slice(shards),
+        KindView::Counter(shards) => out.extend_from_slice(shards.bytes),
     }
 }
 

@@ -184,7 +184,8 @@ impl<J: Judge> Purger<J> {
                     match cell.kind {
                         KindView::Tombstone { .. } => true,
                         KindView::Expiring { expiry_s, .. } | KindView::Expired { expiry_s, .. } => is_past(expiry_s),
-                        KindView::Live(_) | KindView::Counter(_) => false,
+                        KindView::Counter(_) => cell.deletion().is_some(),
+                        KindView::Live(_) => false,
                     },
                 ),
             };
@@ -251,6 +252,12 @@ impl<J: Judge> Purger<J> {
         let kind = match cell.kind {
             CellKind::Expiring { ttl_s, expiry_s, .. } if expiry_s <= self.now_s && !self.keeps_values => {
                 CellKind::Expired { ttl_s, expiry_s }
+            }
+            CellKind::Counter(mut counter) => {
+                if self.deletion(scope, counter.deletion())?.is_none() {
+                    counter.forget_deletion();
+                }
+                CellKind::Counter(counter)
             }
             kind => kind,
         };

@@ -155,7 +155,8 @@ impl Unseen {
                     !deletion.is_some_and(|deletion| self.hides(deletion.timestamp, deletion.ldt_s))
                 }
                 Part::Cell(cell) | Part::Element(_, cell) => match cell.kind {
-                    KindView::Live(_) | KindView::Counter(_) => true,
+                    KindView::Live(_) => true,
+                    KindView::Counter(_) => cell.deletion().is_none_or(|own| !self.hides(own.timestamp, own.ldt_s)),
                     KindView::Tombstone { ldt_s } => !self.hides(cell.timestamp, ldt_s),
                     KindView::Expiring { expiry_s, .. } => self.now_s < expiry_s,
                     KindView::Expired { ttl_s, expiry_s } => self.shows_expired(cell.timestamp, ttl_s, expiry_s),
@@ -182,6 +183,13 @@ impl Unseen {
 
         let mut shown = Row { marker, deletion: self.deletion(deletion), cells, complex };
         shown.cells.retain(|(_, cell)| self.shows(cell));
+        for (_, cell) in &mut shown.cells {
+            if let CellKind::Counter(counter) = &mut cell.kind
+                && self.deletion(counter.deletion()).is_none()
+            {
+                counter.forget_deletion();
+            }
+        }
         for (_, complex) in &mut shown.complex {
             complex.deletion = self.deletion(complex.deletion);
             complex.cells.retain(|(_, cell)| self.shows(cell));

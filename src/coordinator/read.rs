@@ -39,6 +39,7 @@ use crate::model::{Durability, Fragment, Page, ReadCommand, Timestamp};
 pub use actions::{ReadAction, ReadAnswer, ReadError, Waiting, Want};
 
 mod actions;
+mod gathering;
 mod ties;
 
 /// One read command in progress.
@@ -77,6 +78,8 @@ pub struct ReadOp {
     settled: bool,
     /// Whether read repair is allowed. If not, the read fails when answers differ.
     may_repair: bool,
+    /// See [`ReadOp::gather`].
+    is_gathering: bool,
     /// Set once pages differ.
     guard: Option<Box<ConflictGuard>>,
     /// Set once pages have a tie that may be a conflict.
@@ -152,6 +155,7 @@ impl ReadOp {
             failures: Vec::new(),
             settled: false,
             may_repair: true,
+            is_gathering: false,
             guard: None,
             watch: None,
             undecided: 0,
@@ -337,6 +341,7 @@ impl ReadOp {
     }
 
     fn ask(&mut self, replica: usize, want: Want, out: &mut Vec<ReadAction>) {
+        let want = if self.is_gathering { Want::Page } else { want };
         self.asked |= bit(replica);
         match want {
             Want::Page => self.owe_page |= bit(replica),
@@ -400,6 +405,9 @@ impl ReadOp {
             return;
         }
 
+        if self.is_gathering {
+            return self.answer_gathered(out);
+        }
         match self.all_equal() {
             Err(broken) => self.drop_broken(broken, out),
             Ok(false) if self.may_repair => self.widen(out),

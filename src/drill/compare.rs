@@ -10,7 +10,7 @@ use super::scratch::Scratch;
 use super::{FRAGMENTS_PER_PACE, Pace};
 use crate::Result;
 use crate::codec::EncodedRow;
-use crate::model::{ClusteringKey, Fragment, LiveColumns, PartitionKey, Row, Stream, Token};
+use crate::model::{CellKind, ClusteringKey, Fragment, LiveColumns, PartitionKey, Row, Stream, Token};
 use crate::store::{PinnedRows, Store};
 
 /// The result for one sample.
@@ -123,7 +123,12 @@ impl Visible<'_> {
 
         row.deletion = None;
         row.marker = row.marker.filter(|marker| marker.is_live_at(now_s));
-        row.cells.retain(|(_, cell)| cell.is_live_at(now_s));
+        row.cells.retain_mut(|(_, cell)| {
+            if let CellKind::Counter(counter) = &mut cell.kind {
+                counter.forget_deletion();
+            }
+            cell.is_live_at(now_s)
+        });
         row.complex.retain_mut(|(_, complex)| {
             complex.deletion = None;
             complex.cells.retain(|(_, cell)| cell.is_live_at(now_s));

@@ -43,8 +43,8 @@ pub enum CellKind {
         /// Local deletion time: the HLC timestamp of the deleting mutation, in seconds since 1970.
         ldt_s: i64,
     },
-    /// The shards of a counter. The cell's timestamp is the greatest of all increments, and decides nothing: any
-    /// deletion or tombstone wins over a counter, whatever its timestamp.
+    /// The shards of a counter. The cell's timestamp is that of their last increment, and decides nothing: deletions
+    /// compare the births of the shards.
     Counter(Counter),
 }
 
@@ -69,6 +69,15 @@ impl Cell {
     /// Whether there is a value at `now_s`.
     pub fn is_live_at(&self, now_s: i64) -> bool {
         matches!(self.kind, CellKind::Counter(_)) || self.value_at(now_s).is_some()
+    }
+
+    /// Applies the deletion of the row, or of an enclosing range or partition. Returns whether anything is left;
+    /// otherwise the cell must be discarded.
+    pub(crate) fn shadow(&mut self, deletion: Deletion) -> bool {
+        let CellKind::Counter(counter) = &mut self.kind else { return !deletion.covers(self.timestamp) };
+        let is_left = counter.shadow(deletion);
+        self.timestamp = counter.changed_at(self.timestamp);
+        is_left
     }
 }
 
@@ -114,7 +123,7 @@ impl Liveness {
 }
 
 /// The deletion of a partition, a range of rows, a row or a complex column: it covers everything inside with
-/// `timestamp <= self.timestamp`, and counters at any timestamp.
+/// `timestamp <= self.timestamp`, and the counter shards that were born by then.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Deletion {
     /// Everything inside that is not strictly later is deleted.
@@ -127,10 +136,5 @@ impl Deletion {
     /// Whether this deletion covers data written at `timestamp`. At equal timestamps the deletion wins.
     pub fn covers(&self, timestamp: Timestamp) -> bool {
         timestamp <= self.timestamp
-    }
-
-    /// Whether this deletion covers `cell`. A counter is always covered.
-    pub fn covers_cell(&self, cell: &Cell) -> bool {
-        matches!(cell.kind, CellKind::Counter(_)) || self.covers(cell.timestamp)
     }
 }

@@ -92,7 +92,7 @@ impl Complex {
     /// Returns `None` if the result is empty.
     pub(super) fn under_own(mut self, deletion: Option<Deletion>) -> Option<Complex> {
         if let Some(deletion) = deletion {
-            self.cells.retain(|(_, cell)| !deletion.covers_cell(cell));
+            self.cells.retain(|(_, cell)| !deletion.covers(cell.timestamp));
         }
         self.deletion = deletion;
         (!self.is_empty()).then_some(self)
@@ -101,7 +101,7 @@ impl Complex {
     /// Applies the deletion of the row or of an enclosing range or partition, which leaves only strictly later data.
     /// Returns `None` if the result is empty.
     pub(super) fn under(mut self, enclosing: Deletion) -> Option<Complex> {
-        self.cells.retain(|(_, cell)| !enclosing.covers_cell(cell));
+        self.cells.retain(|(_, cell)| !enclosing.covers(cell.timestamp));
         self.deletion = self.deletion.filter(|own| !enclosing.covers(own.timestamp));
         (!self.is_empty()).then_some(self)
     }

@@ -201,18 +201,19 @@ fn any_deletion() -> impl Strategy<Value = Deletion> {
 
 /// What has been added to a counter, or its deletion.
 fn any_counter() -> impl Strategy<Value = Cell> {
-    let shard = (1..3u32, 0..2u64, 1..4u64, -9..9i64).prop_map(|(node, incarnation, clock, value)| Shard {
+    let born = proptest::option::weighted(0.7, (0i64..17).prop_map(Timestamp));
+    let shard = (1..3u32, 0..2u64, born, 1..4u64, -9..9i64).prop_map(|(node, incarnation, born, clock, value)| Shard {
         node: NodeId(node),
         incarnation,
+        born,
         clock,
         value,
     });
     let shards = proptest::collection::vec(shard, 1..3).prop_filter_map("at least one", Counter::of);
-    let kind = prop_oneof![
-        5 => shards.prop_map(CellKind::Counter),
-        1 => (90i64..110).prop_map(|ldt_s| CellKind::Tombstone { ldt_s }),
-    ];
-    (0i64..20, kind).prop_map(|(timestamp, kind)| Cell { timestamp: Timestamp(timestamp), kind })
+    prop_oneof![
+        5 => (shards, 0i64..20).prop_map(|(counter, timestamp)| counter.into_cell(Timestamp(timestamp))),
+        1 => any_deletion().prop_map(|Deletion { timestamp, ldt_s }| Cell { timestamp, kind: CellKind::Tombstone { ldt_s } }),
+    ]
 }
 
 /// Cells of these columns, and counters in the two columns after them.

@@ -11,9 +11,8 @@
 //! | 5 | expired > expiring | both are dead whenever an expired one exists; makes the order total |
 //! | 6 | value bytes, unsigned, a prefix is smaller | arbitrary but deterministic |
 //!
-//! Two counters are merged shard by shard ([`super::Counter::merge`]). A counter loses to any non-counter, and any
-//! enclosing deletion shadows it regardless of timestamps; otherwise the merge order would decide which shards count
-//! (`docs/decisions/0012-counters.md`).
+//! Two counters are merged shard by shard ([`super::Counter::merge`]). Any other cell acts on a counter like a deletion:
+//! it removes the shards that were born up to its timestamp, and wins if none is left.
 //!
 //! A deletion shadows everything in its scope that is not strictly newer. Scopes nest: partition, range, row, complex
 //! column, cell.
@@ -25,11 +24,12 @@ use std::cmp::Ordering;
 
 use super::cell::{Cell, CellKind, Deletion, Liveness, LivenessKind};
 use super::complex::Complex;
+use super::counter::Counter;
 use super::merge::Reconcile;
 use super::row::Row;
 use crate::Result;
 
-/// Compares two cells of one column: the greater wins, unless both are counters, which are merged.
+/// Compares two cells of one column: the greater wins, unless one is a counter.
 pub fn compare_cells(a: &Cell, b: &Cell) -> Ordering {
     let is_no_counter = |cell: &Cell| !matches!(cell.kind, CellKind::Counter(_));
     let by_time = a.timestamp.cmp(&b.timestamp).then_with(|| compare_kinds(&a.kind, &b.kind));
@@ -75,18 +75,27 @@ fn marker_rank(marker: &Liveness) -> (u8, i64, std::cmp::Reverse<u32>, u8) {
     }
 }
 
-/// Returns the cell that wins, or the merge of two counters.
+/// Returns the cell that wins, or the merge of a counter with the other cell.
 pub fn merge_cells(a: Cell, b: Cell) -> Cell {
     match (a.kind, b.kind) {
         (CellKind::Counter(left), CellKind::Counter(right)) => {
-            Cell { timestamp: a.timestamp.max(b.timestamp), kind: CellKind::Counter(left.merge(right)) }
+            left.merge(right).into_cell(a.timestamp.max(b.timestamp))
         }
+        (CellKind::Counter(counter), kind) => delete_shards(counter, Cell { kind, ..b }),
+        (kind, CellKind::Counter(counter)) => delete_shards(counter, Cell { kind, ..a }),
         (left, right) => {
             let a = Cell { kind: left, ..a };
             let b = Cell { kind: right, ..b };
             if compare_cells(&a, &b) == Ordering::Less { b } else { a }
         }
     }
+}
+
+/// Merges a counter with a tombstone. No write puts a value into a counter column, but a peer may send one.
+fn delete_shards(counter: Counter, other: Cell) -> Cell {
+    let timestamp = other.timestamp;
+    let ldt_s = if let CellKind::Tombstone { ldt_s } = other.kind { ldt_s } else { 0 };
+    counter.after(Deletion { timestamp, ldt_s }).map_or(other, |left| left.into_cell(timestamp))
 }
 
 /// The deletion that wins: the later one, at equal timestamps the one with the larger local deletion time.
@@ -152,7 +161,7 @@ fn merge_lists<K: Ord, V>(a: Vec<(K, V)>, b: Vec<(K, V)>, merge: impl Fn(V, V) -
 
 fn without_covered(mut row: Row, deletion: Deletion) -> Row {
     row.marker = row.marker.filter(|marker| !deletion.covers(marker.timestamp));
-    row.cells.retain(|(_, cell)| !deletion.covers_cell(cell));
+    row.cells.retain_mut(|(_, cell)| cell.shadow(deletion));
     if !row.complex.is_empty() {
         let left = row.complex.into_iter().filter_map(|(id, complex)| Some((id, complex.under(deletion)?)));
         row.complex = left.collect();

@@ -253,6 +253,12 @@ impl Default for TableOptions {
 }
 
 impl Table {
+    /// Whether the columns outside the key are counters. Either all are, or none.
+    pub fn has_counters(&self) -> bool {
+        let is_cell = |column: &&Column| matches!(column.kind, ColumnKind::Static | ColumnKind::Regular);
+        self.columns.iter().find(is_cell).is_some_and(|column| matches!(column.ty, Type::Counter))
+    }
+
     /// The partition key columns, in key order.
     pub fn partition_key(&self) -> impl Iterator<Item = &Column> + Clone {
         self.columns.iter().filter(|column| column.kind == ColumnKind::PartitionKey)

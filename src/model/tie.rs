@@ -52,8 +52,8 @@ impl<R> Tie<R> {
 
         if let (CellKind::Counter(own), CellKind::Counter(agreed)) = (&cell.kind, &agreed.kind) {
             // Its other shards may be newer than the majority's.
-            let shards = own.shards().iter().map(|shard| twin(agreed, shard).unwrap_or(*shard)).collect();
-            cell.kind = CellKind::Counter(Counter::of(shards).unwrap_or_else(|| agreed.clone()));
+            let corrected = own.clone().filter_map(|shard| twin(agreed, &shard).or(Some(shard)));
+            cell.kind = CellKind::Counter(corrected.unwrap_or_else(|| agreed.clone()));
         } else {
             *cell = agreed.clone();
         }
@@ -142,9 +142,9 @@ impl HeldValues {
             let CellKind::Counter(counter) = &cell.kind else {
                 return value(cell).is_none_or(|value| agrees(id, fingerprint(value) as u64));
             };
-            let shards = counter.shards().iter().filter(|shard| agrees(shard_id(id, shard), shard.value as u64));
-            let Some(rest) = Counter::of(shards.copied().collect()) else { return false };
-            cell.kind = CellKind::Counter(rest);
+            let keep = |shard: Shard| agrees(shard_id(id, &shard), shard.value as u64).then_some(shard);
+            let Some(rest) = counter.clone().filter_map(keep) else { return false };
+            *cell = rest.into_cell(cell.timestamp);
             true
         });
         has_ties
@@ -153,7 +153,8 @@ impl HeldValues {
 
 /// Identifies one version of a shard of a counter.
 fn shard_id(counter: CellId, shard: &Shard) -> CellId {
-    let parts = [counter, u64::from(shard.node.0), shard.incarnation, shard.clock];
+    let born = shard.born.map_or(i64::MIN, |born| born.0) as u64;
+    let parts = [counter, u64::from(shard.node.0), shard.incarnation, born, shard.clock];
     fingerprint(parts.map(u64::to_le_bytes).as_flattened()) as u64
 }
 
@@ -206,8 +207,8 @@ fn contradict(one: &Cell, other: &Cell) -> bool {
     value(one).zip(value(other)).is_some_and(|(one, other)| one != other)
 }
 
-/// The counter's shard with the same owner and clock.
+/// The counter's shard with the same owner, birth and clock.
 fn twin(counter: &Counter, shard: &Shard) -> Option<Shard> {
-    let at = counter.shards().binary_search_by_key(&shard.owner(), Shard::owner).ok()?;
+    let at = counter.shards().binary_search_by_key(&shard.identity(), Shard::identity).ok()?;
     Some(counter.shards()[at]).filter(|twin| twin.clock == shard.clock)
 }

@@ -5,7 +5,7 @@ use super::host::{Callers, Host};
 use super::in_flight::Op;
 use super::messages::Reply;
 use super::read::search::{EarlyReply, PartResult};
-use super::read::{ReadSession, Step};
+use super::read::{Probe, ReadSession, Step};
 use super::serial::{SerialResult, Turn};
 use super::stamps::NoStamp;
 use super::write::backdated::not_suspended;
@@ -26,6 +26,8 @@ pub(super) enum DeferredWork<C: Callers> {
     Part(Box<PartResult>),
     /// A reply to a search.
     Reply(Box<EarlyReply>),
+    /// A write to a counter table, and the failure of its probe.
+    Probed(Box<Probe<C>>, Option<Failure>),
     /// An increment that has received the lock on its partition.
     Counter(Box<CounterWrite<C>>),
     /// The next round of a partition's serial operations.
@@ -181,6 +183,9 @@ impl<H: Host> Coordinator<'_, H> {
             Waiting::Handoff(handoff) => self.handoffs().hand_off_after_drop(*handoff),
             Waiting::Batch(parts, caller) => self.batches().logged_batch(parts, caller),
             Waiting::Part(waiting) => self.parts().retry_part(*waiting),
+            Waiting::CounterDeletion(request, writer, until) => {
+                self.writes().delete_counters_at(request, writer, until)
+            }
             Waiting::Counter(counter) if now < counter.deadline() => self.counters().read_shard(counter),
             Waiting::Counter(counter) => self.counters().abort_increment(counter, NoStamp::Soon.into()),
         }
@@ -194,6 +199,10 @@ impl<H: Host> Coordinator<'_, H> {
             DeferredWork::Reply(early) => {
                 let EarlyReply { id, from, reply, .. } = *early;
                 self.on_replies(from, [(id, reply)]);
+            }
+            DeferredWork::Probed(probe, failure) => {
+                let Probe { request, writer, seen, trace } = *probe;
+                self.traced(trace, |this| this.writes().on_probed(request, writer, failure.map_or(Ok(seen), Err)));
             }
             DeferredWork::Counter(counter) => {
                 self.traced(counter.trace.clone(), |this| this.counters().read_shard(counter))

@@ -173,6 +173,10 @@ impl Failure {
         Failure::not_applied(Cause::Unavailable(message.to_owned()))
     }
 
+    pub(super) fn unreadable_counters(error: Error) -> Failure {
+        Failure::not_applied(Cause::Corrupt(format!("cannot read the counters: {error}")))
+    }
+
     pub(super) fn overloaded(stage: &'static str, retry_after_ms: u32) -> Failure {
         Failure::not_applied(Cause::Overloaded { stage, retry_after_ms, message: None })
     }

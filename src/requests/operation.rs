@@ -93,6 +93,14 @@ pub struct WriteRequest {
     pub hops: u32,
 }
 
+impl WriteRequest {
+    /// Whether a default timestamp and a request id make it harmless to apply the write twice. Counter tables take no
+    /// timestamps, even in deletions.
+    pub(super) fn is_idempotent(&self) -> bool {
+        !self.table.table.has_counters()
+    }
+}
+
 /// The content of a write.
 #[derive(Debug, Clone)]
 pub enum WriteBody {

@@ -15,10 +15,16 @@ use super::{Context, Coordinator};
 pub(super) struct Writes<'c, 'n, H: Host> {
     pub(super) node: &'c mut Context<'n, H>,
     pub(super) ops: &'c mut Ops<H::Callers>,
+    pub(super) latency: &'c mut LatencyTracker,
     pub(super) counter_locks: &'c CounterLocks<H::Callers>,
 }
 
 impl<'n, H: Host> Writes<'_, 'n, H> {
+    #[inline]
+    pub(super) fn reads(&mut self) -> Reads<'_, 'n, H> {
+        Reads { node: self.node, ops: self.ops, latency: self.latency }
+    }
+
     #[inline]
     pub(super) fn replicator(&mut self) -> Replicator<'_, 'n, H> {
         Replicator { node: self.node, ops: self.ops }
@@ -26,7 +32,7 @@ impl<'n, H: Host> Writes<'_, 'n, H> {
 
     #[inline]
     pub(super) fn counters(&mut self) -> Counters<'_, 'n, H> {
-        Counters { node: self.node, ops: self.ops, counter_locks: self.counter_locks }
+        Counters { node: self.node, ops: self.ops, latency: self.latency, counter_locks: self.counter_locks }
     }
 }
 
@@ -40,13 +46,14 @@ pub(super) struct Replicator<'c, 'n, H: Host> {
 pub(super) struct Counters<'c, 'n, H: Host> {
     pub(super) node: &'c mut Context<'n, H>,
     pub(super) ops: &'c mut Ops<H::Callers>,
+    pub(super) latency: &'c mut LatencyTracker,
     pub(super) counter_locks: &'c CounterLocks<H::Callers>,
 }
 
 impl<'n, H: Host> Counters<'_, 'n, H> {
     #[inline]
     pub(super) fn writes(&mut self) -> Writes<'_, 'n, H> {
-        Writes { node: self.node, ops: self.ops, counter_locks: self.counter_locks }
+        Writes { node: self.node, ops: self.ops, latency: self.latency, counter_locks: self.counter_locks }
     }
 
     #[inline]
@@ -179,7 +186,12 @@ pub(super) struct LocalReplica<'c, 'n, H: Host> {
 impl<'n, H: Host> Coordinator<'n, H> {
     #[inline]
     pub(super) fn writes(&mut self) -> Writes<'_, 'n, H> {
-        Writes { node: &mut self.node, ops: &mut self.in_flight.ops, counter_locks: self.counters }
+        Writes {
+            node: &mut self.node,
+            ops: &mut self.in_flight.ops,
+            latency: &mut self.in_flight.latency,
+            counter_locks: self.counters,
+        }
     }
 
     #[inline]
@@ -189,7 +201,12 @@ impl<'n, H: Host> Coordinator<'n, H> {
 
     #[inline]
     pub(super) fn counters(&mut self) -> Counters<'_, 'n, H> {
-        Counters { node: &mut self.node, ops: &mut self.in_flight.ops, counter_locks: self.counters }
+        Counters {
+            node: &mut self.node,
+            ops: &mut self.in_flight.ops,
+            latency: &mut self.in_flight.latency,
+            counter_locks: self.counters,
+        }
     }
 
     #[inline]

@@ -181,7 +181,11 @@ impl Stats {
         self.cells += 1;
         widen(&mut self.timestamps, cell.timestamp);
         match cell.kind {
-            KindView::Live(_) | KindView::Counter(_) => self.lasts = true,
+            KindView::Live(_) => self.lasts = true,
+            KindView::Counter(_) => {
+                self.lasts = true;
+                cell.deletion().iter().for_each(|deletion| self.deletion(deletion));
+            }
             KindView::Expiring { expiry_s, .. } => widen(&mut self.expiries_s, expiry_s),
             KindView::Expired { expiry_s, .. } => {
                 self.tombstones += 1;

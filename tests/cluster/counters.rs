@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use futures_util::future::join_all;
 use tokio::task::JoinSet;
@@ -10,9 +11,12 @@ use trefoil::vfs::Vfs;
 use trefoil::vfs::memory::MemoryVfs;
 use trefoil_client::{Client, Outcome};
 use trefoil_proto::v1::Consistency::{self, All, One, Quorum};
+use trefoil_proto::v1::change::Op;
 use trefoil_proto::v1::error_detail::Kind as Detail;
 use trefoil_proto::v1::value::Kind;
-use trefoil_proto::v1::{CounterAdd, Error, IncrementRequest, Options, WriteResult};
+use trefoil_proto::v1::{
+    BatchRequest, CounterAdd, Error, IncrementRequest, MutateRequest, Options, WholePartition, WriteResult,
+};
 use trefoil_server::config::Config;
 use trefoil_server::node::{Node, NodeSettings};
 
@@ -20,6 +24,7 @@ use crate::cluster::{Cluster, ZONES};
 use crate::door::{Door, answer, options, read_request, statement, table, timed, value, write_request};
 use crate::load::{Fate, KV, Load};
 use crate::process::{Place, Settings, settings_text};
+use crate::proxy::Proxies;
 use crate::restore_refusals::expect;
 use crate::voters::{image, put_back};
 use crate::wait::{PATIENCE, until};
@@ -233,9 +238,9 @@ async fn b110_additions_without_a_quorum_are_refused_at_once_and_count_nothing()
     assert_eq!(cluster.door(2).read(1, Quorum).await.unwrap(), Some(25));
 }
 
-/// A counter that was deleted stays deleted; and whatever counters do not have is refused by its name.
+/// Whatever counters do not have is refused by its name.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_counters_do_not_have_is_refused_and_deleted_ones_stay_deleted() {
+async fn what_counters_do_not_have_is_refused() {
     let cluster = start(1).await;
     let door = cluster.door(2);
     let refused = async |request: IncrementRequest| increment(&door, request).await.unwrap_err().message;
@@ -268,42 +273,152 @@ async fn what_counters_do_not_have_is_refused_and_deleted_ones_stay_deleted() {
     increment(&door, request(1, 7, All)).await.unwrap();
     assert_eq!(door.read(1, All).await.unwrap(), Some(7));
     let client = Client::builder(cluster.endpoints()).consistency(All).connect().await.unwrap();
-    client.delete("app.kv").key("k", 1).send().await.unwrap();
+    let deletion = || client.delete("app.kv").key("k", 1);
+    let dated = deletion().timestamp_us(now_us()).send().await.unwrap_err();
+    assert!(dated.to_string().contains("counters take no timestamp"), "{dated}");
+    let mutations = Vec::from_iter(delete_request(1, None).mutation);
+    let logged = door.data().logged_batch(timed(BatchRequest { options: options(All), mutations })).await;
+    assert!(answer(logged).unwrap_err().message.contains("a logged batch cannot change counters"));
+    assert_eq!(door.read(1, All).await.unwrap(), Some(7));
+
+    deletion().send().await.unwrap();
     assert_eq!(door.read_page(read_request(1, All)).await.unwrap().rows.len(), 0);
-    increment(&door, request(1, 7, All)).await.unwrap();
-    assert_eq!(door.read_page(read_request(1, All)).await.unwrap().rows.len(), 0, "deleted for good");
+}
+
+fn now_us() -> i64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_micros() as i64
+}
+
+/// Deletes a partition of `app.kv` at QUORUM, with the timestamp that a client adds unasked.
+fn delete_request(key: i64, default_timestamp_us: Option<i64>) -> MutateRequest {
+    let mut request = write_request(key, 0, Quorum);
+    request.mutation.as_mut().unwrap().changes[0].op = Some(Op::DeletePartition(WholePartition {}));
+    request.options.as_mut().unwrap().default_timestamp_us = default_timestamp_us;
+    request
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_increment_of_a_deleted_counter_gets_a_warning() {
-    let cluster = start(1).await;
-    let door = cluster.door(1);
-    let table = "CREATE TABLE app.hits (k int, c int, n counter, s counter STATIC, PRIMARY KEY (k, c))";
-    door.apply(table).await.unwrap();
-    let warns = async |text: String| {
-        let warnings = door.execute(statement(&text, All)).await.unwrap().warnings;
-        warnings.iter().any(|warning| warning.contains("deleted counter"))
-    };
+async fn the_clock_of_a_deleting_client_decides_nothing() {
+    let cluster = start(2).await;
+    let door = |turn: i64| cluster.door(1 + (turn % 6) as u32);
+    for (key, skew_us) in (0..24).zip([-50_000, 50_000, -50_000, 3_600_000_000, -50_000].into_iter().cycle()) {
+        increment(&door(key), request(key, 10, Quorum)).await.unwrap();
+        door(key / 2).mutate(delete_request(key, Some(now_us() + skew_us))).await.unwrap();
+        increment(&door(key / 3), request(key, 1, Quorum)).await.unwrap();
+        assert_eq!(door(key).read(key, Quorum).await.unwrap(), Some(1), "the client is {skew_us} µs ahead");
+    }
+}
 
-    // The deleted columns and rows, and whether that includes `n` of row 1 and `s`.
-    let deletions = [
-        ("", "", [true, true]),
-        ("", "AND c = 1", [true, false]),
-        ("", "AND c > 0", [true, false]),
-        ("", "AND c > 1", [false, false]),
-        ("n", "AND c = 1", [true, false]),
-        ("s", "", [false, true]),
-    ];
-    for (key, (columns, rows, expected)) in deletions.into_iter().enumerate() {
-        assert!(!warns(format!("DELETE {columns} FROM app.hits WHERE k = {key} {rows}")).await);
-        let regular = warns(format!("UPDATE app.hits SET n = n + 1 WHERE k = {key} AND c = 1")).await;
-        let shared = warns(format!("UPDATE app.hits SET s = s + 1 WHERE k = {key}")).await;
-        assert_eq!([regular, shared], expected, "{columns} {rows}");
+const HITS: &str = "CREATE TABLE app.hits (k int, c int, n counter, s counter STATIC, PRIMARY KEY (k, c))";
+
+/// The deleted columns and rows of `app.hits`, and whether that includes `n` of row 1 and `s`.
+const DELETIONS: [(&str, &str, [bool; 2]); 7] = [
+    ("", "", [true, true]),
+    ("", "AND c = 1", [true, false]),
+    ("", "AND c > 0", [true, false]),
+    ("", "AND c > 1", [false, false]),
+    ("", "AND c < 1", [false, false]),
+    ("n", "AND c = 1", [true, false]),
+    ("s", "", [false, true]),
+];
+
+/// A cluster at this level in which nodes 1 and 3 miss each other's writes. The clock of node 1 is 200 ms ahead.
+async fn start_apart(level: u32) -> (Cluster, Proxies) {
+    let replication = "report_ms = 60000\n".to_owned();
+    let mut cluster = Cluster::prepare(1, Settings { replication, ..Settings::default() });
+    let proxies = Proxies::between(&cluster.places()).await;
+    for id in cluster.ids() {
+        let (name, routes) = proxies.routes(id);
+        cluster.node_mut(id).set_variable(&name, &routes);
+        cluster.node_mut(id).set_variable("TREFOIL_FOUNDING_LEVEL", &level.to_string());
+    }
+    cluster.node_mut(1).set_variable("TREFOIL_CLOCK_OFFSET_MS", "200");
+    cluster.begin().await;
+    cluster.door(1).apply(HITS).await.unwrap();
+    cluster.whole().await;
+
+    proxies.cut(1, 3);
+    proxies.cut(3, 1);
+    cluster.sees_alive(1, &[1, 2].into()).await;
+    cluster.sees_alive(3, &[2, 3].into()).await;
+    (cluster, proxies)
+}
+
+async fn run(door: &Door, text: String) -> Result<(), Error> {
+    let warnings = door.execute(statement(&text, Quorum)).await?.warnings;
+    assert!(warnings.is_empty(), "{text}: {warnings:?}");
+    Ok(())
+}
+
+/// Adds to `n` of row 1, and then to `s`.
+async fn add_to_both(door: &Door, key: usize, amount: i64) -> [Result<(), Error>; 2] {
+    let regular = run(door, format!("UPDATE app.hits SET n = n + {amount} WHERE k = {key} AND c = 1")).await;
+    [regular, run(door, format!("UPDATE app.hits SET s = s + {amount} WHERE k = {key}")).await]
+}
+
+/// `n` of row 1 and `s`, with 0 for none.
+async fn read_both(cluster: &Cluster, key: usize, level: Consistency) -> [i64; 2] {
+    let client = Client::builder([cluster.endpoints().remove(1)]).consistency(level).connect().await.unwrap();
+    let rows = client.query(format!("SELECT n, s FROM app.hits WHERE k = {key}")).all().await.unwrap();
+    ["n", "s"].map(|name| rows.first().and_then(|row| row.get::<Option<i64>>(name).unwrap()).unwrap_or(0))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn counters_count_again_after_a_deletion_that_their_coordinator_has_missed() {
+    let (mut cluster, proxies) = start_apart(7).await;
+    let mut expected = Vec::new();
+    for (deleter, adder) in [(1, 3), (3, 1)] {
+        let (deleter, adder) = (cluster.door(deleter), cluster.door(adder));
+        for (columns, rows, is_deleted) in DELETIONS {
+            // The first deletion is of rows that never existed.
+            let key = expected.len();
+            for amount in [100, 10] {
+                run(&deleter, format!("DELETE {columns} FROM app.hits WHERE k = {key} {rows}")).await.unwrap();
+                assert_eq!(add_to_both(&adder, key, amount).await, [Ok(()), Ok(())]);
+            }
+            assert_eq!(add_to_both(&deleter, key, 1).await, [Ok(()), Ok(())]);
+
+            expected.push(is_deleted.map(|is_deleted| if is_deleted { 11 } else { 111 }));
+            assert_eq!(read_both(&cluster, key, Quorum).await, expected[key], "DELETE {columns} {rows}");
+        }
     }
 
-    expect(&cluster, r#"increment app.hits {"k":0,"c":1} n=1"#, 0, &["deleted counter"]).await;
-    let directory = tempfile::tempdir().unwrap();
-    let file = directory.path().join("hits.csv");
-    fs::write(&file, "k,c,n\n0,1,5\n").unwrap();
-    expect(&cluster, &format!("import app.hits {}", file.display()), 0, &["deleted counter"]).await;
+    proxies.mend();
+    cluster.door(2).flush(2).await;
+    cluster.kill_all();
+    cluster.start_all().await;
+    cluster.whole().await;
+    for (key, counts) in expected.into_iter().enumerate() {
+        assert_eq!(read_both(&cluster, key, All).await, counts, "key {key}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn increments_of_deleted_counters_are_refused_until_the_upgrade_is_finished() {
+    let (cluster, proxies) = start_apart(6).await;
+    let (deleter, adder) = (cluster.door(1), cluster.door(3));
+    for (key, (columns, rows, is_deleted)) in DELETIONS.into_iter().enumerate() {
+        assert_eq!(add_to_both(&adder, key, 100).await, [Ok(()), Ok(())]);
+        run(&deleter, format!("DELETE {columns} FROM app.hits WHERE k = {key} {rows}")).await.unwrap();
+
+        let refusals = add_to_both(&adder, key, 10).await.map(Result::err);
+        assert_eq!(refusals.each_ref().map(Option::is_some), is_deleted, "DELETE {columns} {rows}");
+        for refusal in refusals.into_iter().flatten() {
+            assert_eq!(refusal.outcome(), Outcome::NotApplied);
+            assert!(refusal.message.contains("trefoil upgrade finish"), "{refusal:?}");
+        }
+    }
+
+    proxies.mend();
+    cluster.settled().await;
+    expect(&cluster, "upgrade finish", 0, &["level 7"]).await;
+    for (key, (columns, rows, is_deleted)) in DELETIONS.into_iter().enumerate() {
+        assert_eq!(add_to_both(&adder, key, 1).await, [Ok(()), Ok(())]);
+        let expected = is_deleted.map(|is_deleted| if is_deleted { 1 } else { 111 });
+        assert_eq!(read_both(&cluster, key, All).await, expected, "DELETE {columns} {rows}");
+
+        // A deletion removes the shards of both levels.
+        run(&deleter, format!("DELETE FROM app.hits WHERE k = {key}")).await.unwrap();
+        assert_eq!(read_both(&cluster, key, All).await, [0, 0]);
+    }
 }

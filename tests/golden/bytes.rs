@@ -8,6 +8,7 @@ use trefoil::codec::mutation::{decode_mutation, encode_mutation};
 use trefoil::codec::position::{put_position, read_position};
 use trefoil::codec::varint::Reader;
 use trefoil::codec::{EncodedRow, Record, RecordKind};
+use trefoil::model::reconcile::merge_cells;
 use trefoil::model::{
     Bound, Cell, CellKind, ClusteringKey, ColumnId, Complex, Counter, Deletion, Fragment, KeyspaceId, Liveness,
     LivenessKind, Mutation, MutationName, NodeId, PagePosition, PartitionHeader, PartitionKey, RangeDeletion, Row,
@@ -83,7 +84,7 @@ fn complex() -> Row {
 
 /// Two counters, one of which a second run of a node has added to.
 fn counters() -> Row {
-    let shard = |node, incarnation, clock, value| Shard { node: NodeId(node), incarnation, clock, value };
+    let shard = |node, incarnation, clock, value| Shard { node: NodeId(node), incarnation, born: None, clock, value };
     let counter = |shards| CellKind::Counter(Counter::of(shards).expect("shards"));
     let run = NEW_YEAR.0 as u64;
     Row {
@@ -95,13 +96,43 @@ fn counters() -> Row {
     }
 }
 
-fn rows() -> [(&'static str, Row); 10] {
+/// A counter that was incremented after its row was deleted, and one that was then deleted and incremented again.
+fn counters_after_deletions() -> Row {
+    let shard =
+        |node, born, clock, value| Shard { node: NodeId(node), incarnation: 7, born: Some(before(born)), clock, value };
+    let counter = |shards| Counter::of(shards).expect("shards").into_cell(NEW_YEAR);
+    let tombstone = Cell { timestamp: before(50), kind: CellKind::Tombstone { ldt_s: NEW_YEAR_S - 1 } };
+    Row {
+        deletion: Some(Deletion { timestamp: before(100), ldt_s: NEW_YEAR_S - 1 }),
+        cells: vec![
+            (ColumnId(1), counter(vec![shard(1, 90, 90, 10), shard(2, 20, 0, -4)])),
+            (ColumnId(2), merge_cells(counter(vec![shard(1, 9, 8, 1)]), tombstone)),
+        ],
+        ..Row::default()
+    }
+}
+
+/// A counter with a shard from below level 7, and one that spans all times.
+fn counters_with_and_without_births() -> Row {
+    let old = Shard { node: NodeId(1), incarnation: 7, born: None, clock: 3, value: 10 };
+    let young = Shard { born: Some(before(5)), clock: 5, value: 1, ..old };
+    let longest = Shard { born: Some(Timestamp::MIN), clock: i64::MAX.abs_diff(Timestamp::MIN.0), ..young };
+    let counter = |shards| Counter::of(shards).expect("shards").into_cell(before(9));
+    Row {
+        cells: vec![(ColumnId(1), counter(vec![old, young])), (ColumnId(2), counter(vec![longest]))],
+        ..Row::default()
+    }
+}
+
+fn rows() -> [(&'static str, Row); 12] {
     let only = |cells| Row { cells, ..Row::default() };
     let marker = |kind| Row { marker: Some(Liveness { timestamp: NEW_YEAR, kind }), ..Row::default() };
     [
         ("row-insert", inserted()),
         ("row-complex", complex()),
         ("row-counters", counters()),
+        ("v7/row-counters-deleted", counters_after_deletions()),
+        ("v7/row-counters-upgraded", counters_with_and_without_births()),
         ("row-mixed", mixed()),
         ("row-deletion", Row { deletion: Some(Deletion { timestamp: NEW_YEAR, ldt_s: NEW_YEAR_S }), ..Row::default() }),
         ("row-marker-expired", marker(LivenessKind::Expired { ttl_s: 630_720_000, expiry_s: NEW_YEAR_S })),

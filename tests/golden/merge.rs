@@ -347,7 +347,7 @@ fn nothing_lies_before_the_smallest_timestamp() {
 }
 
 fn shard(node: u32, clock: u64, value: i64) -> Shard {
-    Shard { node: NodeId(node), incarnation: 1, clock, value }
+    Shard { node: NodeId(node), incarnation: 1, born: None, clock, value }
 }
 
 fn counter(timestamp: i64, shards: &[Shard]) -> Cell {
@@ -359,7 +359,7 @@ fn count(place: [i32; 2], cell: Cell) -> Mutation {
 }
 
 #[test]
-fn g26_a_deleted_counter_is_deleted_whatever_the_timestamp() {
+fn g26_a_shard_without_a_birth_is_deleted_whatever_the_timestamp() {
     let five = counter(9, &[shard(1, 1, 5)]);
     check("G26", five.clone(), tombstone(0, 100), tombstone(0, 100));
     check("G26 later", five.clone(), tombstone(99, 100), tombstone(99, 100));
@@ -370,6 +370,22 @@ fn g26_a_deleted_counter_is_deleted_whatever_the_timestamp() {
     shows("G26 range", &[&counted[..], &[range]].concat(), &[(NOW_S, "2,0 v=5")]);
     // Nor does adding bring it back.
     check("G26 again", tombstone(0, 100), counter(1_000, &[shard(1, 2, 6)]), tombstone(0, 100));
+}
+
+#[test]
+fn g26_a_shard_that_is_born_after_a_deletion_counts() {
+    let born_at = |born, clock, value| Shard { born: Some(Timestamp(born)), ..shard(1, clock, value) };
+    let [old, young] = [born_at(5, 90, 100), born_at(6, 1, 3)].map(|shard| Counter::new(shard).into_cell(Timestamp(0)));
+    let deletions = [
+        put(PLACE, row(&[(V, tombstone(5, 100))])),
+        put(PLACE, delete_row(5)),
+        write(|builder| builder.delete_range(before(&[1]), after(&[1]), deletion(5))),
+        write(|builder| builder.delete_partition(deletion(5))),
+    ];
+    for deletion in deletions {
+        let counts = [young.clone(), old.clone(), counter(99, &[shard(2, 1, 1_000)])].map(|cell| count(PLACE, cell));
+        shows("G26 born", &[&[Mutation { table: COUNTERS, ..deletion }], &counts[..]].concat(), &[(NOW_S, "1,0 v=3")]);
+    }
 }
 
 #[test]

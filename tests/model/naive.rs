@@ -91,6 +91,8 @@ pub enum Part {
 pub struct Shard {
     pub node: u32,
     pub incarnation: u64,
+    /// With a birth, the clock counts the microseconds from there to the last increment.
+    pub born: Option<i64>,
     pub clock: u64,
     pub value: i64,
 }
@@ -111,8 +113,8 @@ pub enum Seen {
     /// It was there until its expiry.
     Expired(i64, Lifetime),
     Null(i64, i64),
-    /// The greatest timestamp and the latest shard of each run.
-    Count(i64, Vec<Shard>),
+    /// The greatest timestamp, the latest version of each shard, and the deletion of the cell that they were born after.
+    Count(i64, Vec<Shard>, Option<Death>),
 }
 
 /// What there is of a row.
@@ -287,30 +289,33 @@ impl Partition {
         }
     }
 
-    /// The winner of all versions of a cell that nothing covers; of a counter its shards, unless it was ever deleted.
+    /// The winner of all versions of a cell that nothing covers; of a counter the shards born after its deletions.
     fn cell(&self, at: Option<Place>, column: u32, now_s: i64) -> Option<Seen> {
         let versions = self.0.iter().filter_map(|part| match part {
             Part::Cell(of, id, timestamp, content) if *of == at && *id == column => Some((*timestamp, content)),
             _ => None,
         });
         let cover = self.cover(at);
-        winner(versions, cover, now_s).or_else(|| if cover.is_none() { self.count(at?, column) } else { None })
+        let winner = winner(versions, cover, now_s);
+        let own = if let Some(Seen::Null(timestamp, ldt_s)) = winner { Some(Death { timestamp, ldt_s }) } else { None };
+        at.and_then(|place| self.count(place, column, cover, own)).or(winner)
     }
 
-    fn count(&self, place: Place, column: u32) -> Option<Seen> {
+    fn count(&self, place: Place, column: u32, cover: Option<Death>, own: Option<Death>) -> Option<Seen> {
         let counts = self.0.iter().filter_map(|part| match part {
             Part::Count(of, id, timestamp, shard) if *of == place && *id == column => Some((*timestamp, *shard)),
             _ => None,
         });
+        let counts = counts.filter(|(_, shard)| !covers(cover.max(own), shard.born.unwrap_or(i64::MIN)));
         let timestamp = counts.clone().map(|(timestamp, _)| timestamp).max()?;
-        let mut latest: BTreeMap<(u32, u64), Shard> = BTreeMap::new();
+        let mut latest: BTreeMap<(u32, u64, Option<i64>), Shard> = BTreeMap::new();
         for (_, shard) in counts {
-            let held = latest.entry((shard.node, shard.incarnation)).or_insert(shard);
+            let held = latest.entry((shard.node, shard.incarnation, shard.born)).or_insert(shard);
             if (held.clock, held.value) < (shard.clock, shard.value) {
                 *held = shard;
             }
         }
-        Some(Seen::Count(timestamp, latest.into_values().collect()))
+        Some(Seen::Count(timestamp, latest.into_values().collect(), own))
     }
 
     /// The strongest deletion of a column that has many elements, by itself.

@@ -204,10 +204,14 @@ impl Source {
             2 if self.random.one_in(3) => Part::DeleteRange(self.range(), death),
             3 if self.random.one_in(6) => Part::DeletePartition(death),
             _ => {
+                // Births are rounded down to steps of any size, so that shards are continued, also across deletions.
+                let step_us = 1 << (4 * self.random.below(8));
+                let born = (!self.random.one_in(4)).then(|| timestamp - timestamp.rem_euclid(step_us));
                 let shard = Shard {
                     node: 1 + self.random.below(3) as u32,
                     incarnation: 1 + self.random.below(2),
-                    clock: 1 + self.random.below(12),
+                    born,
+                    clock: born.map_or(1 + self.random.below(12), |born| timestamp.abs_diff(born)),
                     value: self.random.between(-5, 1_000),
                 };
                 Part::Count(place, COUNTER, timestamp, shard)

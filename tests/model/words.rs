@@ -70,8 +70,9 @@ pub fn mutation(table: TableId, write: &Write) -> Mutation {
             Part::DeleteColumn(at, column, death) => {
                 add_complex(&mut builder, at, column, Some(Complex::deleted(deletion(death))));
             }
-            Part::Count(place, column, timestamp, Shard { node, incarnation, clock, value }) => {
-                let shard = model::counter::Shard { node: NodeId(node), incarnation, clock, value };
+            Part::Count(place, column, timestamp, Shard { node, incarnation, born, clock, value }) => {
+                let born = born.map(Timestamp);
+                let shard = model::counter::Shard { node: NodeId(node), incarnation, born, clock, value };
                 let cell = Cell { timestamp: Timestamp(timestamp), kind: CellKind::Counter(Counter::new(shard)) };
                 builder.add_row(row_key(place), Row { cells: vec![(ColumnId(column), cell)], ..Row::default() });
             }
@@ -162,10 +163,12 @@ fn cell_seen(cell: &Cell, now_s: i64) -> Seen {
             let shard = |shard: &model::counter::Shard| Shard {
                 node: shard.node.0,
                 incarnation: shard.incarnation,
+                born: shard.born.map(|born| born.0),
                 clock: shard.clock,
                 value: shard.value,
             };
-            Seen::Count(timestamp, counter.shards().iter().map(shard).collect())
+            let own = counter.deletion().map(|own| Death { timestamp: own.timestamp.0, ldt_s: own.ldt_s });
+            Seen::Count(timestamp, counter.shards().iter().map(shard).collect(), own)
         }
     }
 }

@@ -30,6 +30,7 @@ use trefoil::store::Access;
 use super::copies::Demand;
 use super::delegation::Crossings;
 use super::event::{Answer, Message, Return, Timer, Work};
+use super::increments;
 use super::log::{Job, Ticket};
 use super::node::{Node, Process};
 use super::oracle::Stamped;
@@ -560,7 +561,9 @@ impl Host for SimHost<'_> {
         self.sim.oracle.writes.entry((writer.table, slice.1)).or_default().push(stamped);
         let lateness_s = self.node.state.lateness_at(self.node.state.table(record.table()).unwrap(), stamp);
         if writer.table == COUNTERS {
-            self.sim.check_shard(slice, record);
+            if increments::deletion(writer.number).is_none() {
+                self.sim.check_shard(slice, record);
+            }
         } else if let Err(fault) = self.sim.history.stamped(writer.number, stamp, timestamp.0, lateness_s) {
             self.sim.fail(fault);
         }

@@ -141,6 +141,7 @@ const REACHED: &[&str] = &[
     "records given a new ID",
     "increments acknowledged",
     "increments queued",
+    "counters deleted",
     "columns added",
     "hints delivered",
     "records fetched",

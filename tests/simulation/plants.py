@@ -220,6 +220,10 @@ PLANTS = [
         "src/requests/write/counters.rs",
         "            Entry::Occupied(queue) if",
         "            Entry::Occupied(_) if crate::planted(36) => true,\n            Entry::Occupied(queue) if")]),
+    (300, "an increment ignores the deletions that only other replicas have", [(
+        "src/requests/read/counter_probe.rs",
+        "= &mut probe.request.body",
+        "= &mut probe.request.body && !crate::planted(300)")]),
     (37, "a stale replica counts as an acknowledgement", [(
         "src/requests/write/replication.rs",
         "Reply::Acknowledged => Ok(()),",

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use trefoil::codec::CheckedRecord;
 use trefoil::coordinator::{Consistency, PagingState, ReadGuards};
 use trefoil::model::{Instant, Slice, Stamp, Target, Timestamp, TokenRange};
-use trefoil::requests::changes::Increment;
+use trefoil::requests::changes::{Change, Increment};
 use trefoil::requests::{
     Filter, PeerRequest, PeerWork, Pinned, ReadRequest, ReadTarget as CoreTarget, RelayRequest, TableView, WriteBody,
     WriteRequest,
@@ -34,12 +34,16 @@ impl Node {
         self.start_write(sim, WriteRequest { level, observed, default_timestamp, ..request }, Caller::Client(call));
     }
 
-    /// Starts the increment with this number.
+    /// Starts the increment with this number, or the deletion that takes its place.
     pub fn increment(&mut self, sim: &mut Sim, number: u64) {
         let ((partition, row), table) = (increments::counter_of(number), self.table(sim, COUNTERS));
         let (key, adds) = (sim.shape.schema.partition(partition).clone(), vec![(VALUE, increments::amount(number))]);
         let increment = Increment::new(&table.table, key, &[vec![row].into()], adds).unwrap();
-        let request = write_request(sim, table, partition, WriteBody::Increment(Box::new(increment)), number);
+        let body = match increments::deletion(number) {
+            Some(op) => WriteBody::Changes(vec![Change { timestamp: None, ttl_s: None, op }]),
+            None => WriteBody::Increment(Box::new(increment)),
+        };
+        let request = write_request(sim, table, partition, body, number);
         self.start_write(sim, request, Caller::Increments);
     }
 

@@ -10,7 +10,8 @@ use super::backdated::Backdating;
 use super::backups::Backups;
 use super::event::{Answer, Event};
 use super::fences::Fences;
-use super::history::{History, Outcome};
+use super::history::History;
+use super::increments::Attempt;
 use super::metadata::MetadataLog;
 use super::network::Network;
 use super::operator::Operator;
@@ -35,8 +36,8 @@ pub struct Sim {
     pub shape: Shape,
     /// Whether SSTables have many blocks and leaves, and compacted ones a dictionary: in a third of the seeds.
     pub has_tiny_blocks: bool,
-    /// The outcome of each counter increment.
-    pub increments: Vec<Outcome>,
+    /// The increments and deletions of counters.
+    pub increments: Vec<Attempt>,
     pub serial: Serial,
     pub backups: Backups,
     pub fences: Fences,

@@ -202,6 +202,13 @@ PLANTS = [
           ("server/src/node.rs", "let stopped = stopped.await;",
            "@ if PLANTED && let Some((path, run)) = KEPT.get() { drop(std::fs::write(path, run.to_string())); }")),
 
+    fault(60, "the increments of a deleted counter succeed and vanish",
+          ("src/requests/write/counters.rs", "let born = (self.node.state.level() >= Level::SEVEN)",
+           "let born = (self.node.state.level() >= Level::SEVEN && !PLANTED)"),
+          ("src/requests/write/counters.rs", "born <= Some(*deleted_at)", "@ && !PLANTED")),
+    fault(61, "increments and deletions of counters ask no other replica first",
+          ("src/requests/write/counter_order.rs", "Ok(Admission::Coordinate) if is_alone", "@ || PLANTED")),
+
     fault(30, "an incremental audit misses deletions",
           (KEY_FILE, "if header.deletion.is_some()", "@ && !PLANTED"),
           (KEY_FILE, "deleted_from = deletion.map(|_| bound)", "@.filter(|_| !PLANTED)"),
@@ -312,6 +319,8 @@ FOCUS = {
     48: "only=Backups,Kill meet=Kill",
     49: "only=Backups,ClusterLoss",
     50: "only=Backups,RewindTable,Restore",
+    60: "only=Counters,Deletes",
+    61: "only=Counters,Deletes,CutPair,FlappingLinks meet=Deletes+CutPair",
 }
 
 

@@ -269,7 +269,8 @@ impl Write {
 
         let (token, op) = operation()?;
         let again = || operation().map(|(_, op)| op);
-        match shared.execute_until(op, again, Some((&view.keyspace, token)), &self.options, deadline).await? {
+        let options = RequestOptions { repetition: self.options.repetition.in_table(&view.table), ..self.options };
+        match shared.execute_until(op, again, Some((&view.keyspace, token)), &options, deadline).await? {
             Answer::Write(result) => Ok(result),
             other => Err(Error::unexpected(&other)),
         }
@@ -412,11 +413,11 @@ impl Batch {
         let options = shared.options(id, &self.options, Some(shared.next_timestamp()));
         let deadline = self.client.shared.deadline(&self.options);
 
-        let mut progress = Progress::new(self.writes.len());
+        let mut progress = Progress::new(self.writes.len(), self.options.repetition);
         let mut pending: Vec<usize> = (0..self.writes.len()).collect();
         while !pending.is_empty() {
             progress.round += 1;
-            let items = match self.send_some(&pending, &options, deadline).await {
+            let items = match self.send_some(&pending, &options, &mut progress.repetition, deadline).await {
                 Ok(items) => items,
                 Err(error) if progress.round == 1 && !error.is_schema_out_of_date() => return Err(error),
                 Err(error) => pending.iter().map(|_| Err(error.clone())).collect(),
@@ -452,11 +453,12 @@ impl Batch {
         Ok(())
     }
 
-    /// Sends the writes with these indexes and returns one result for each.
+    /// Sends the writes with these indexes and returns one result for each. Their tables may restrict `repetition`.
     async fn send_some(
         &self,
         places: &[usize],
         options: &Options,
+        repetition: &mut Repetition,
         deadline: Instant,
     ) -> Result<Vec<Result<WriteResult>>> {
         let shared = &self.client.shared;
@@ -465,6 +467,8 @@ impl Batch {
             views.push(self.client.table_until(&self.writes[place].table, Some(deadline)).await?);
         }
 
+        *repetition = views.iter().fold(*repetition, |wanted, view| wanted.in_table(&view.table));
+        let policy = RequestOptions { repetition: *repetition, ..self.options };
         // A retry builds the request again, so that no copy of it is kept while it is in flight.
         let operation = || -> Result<_> {
             let mut target = None;
@@ -479,7 +483,7 @@ impl Batch {
 
         let (target, op) = operation()?;
         let again = || operation().map(|(_, op)| op);
-        match shared.execute_until(op, again, target, &self.options, deadline).await? {
+        match shared.execute_until(op, again, target, &policy, deadline).await? {
             Answer::Batch(batch) if batch.items.len() == places.len() => {
                 Ok(batch.items.into_iter().map(|item| item_result(item.result)).collect())
             }
@@ -507,9 +511,7 @@ impl Batch {
             }
 
             let decision = match &item {
-                Err(Error::Refused { error, .. }) => {
-                    decide(&Failure::Refused((**error).clone()), self.options.repetition)
-                }
+                Err(Error::Refused { error, .. }) => decide(&Failure::Refused((**error).clone()), progress.repetition),
                 _ => Decision::GiveUp,
             };
             let stale = item.as_ref().is_err_and(Error::is_schema_out_of_date);
@@ -546,12 +548,13 @@ struct Progress {
     stale: bool,
     /// The delay before the next round.
     delay: Duration,
+    repetition: Repetition,
 }
 
 impl Progress {
-    fn new(writes: usize) -> Progress {
+    fn new(writes: usize, repetition: Repetition) -> Progress {
         let results = (0..writes).map(|_| None).collect();
-        Progress { round: 0, results, doubtful: vec![false; writes], stale: false, delay: Duration::ZERO }
+        Progress { round: 0, results, doubtful: vec![false; writes], stale: false, delay: Duration::ZERO, repetition }
     }
 
     /// Whether it is certain that no write was applied.

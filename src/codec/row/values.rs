@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 
+use super::inserted;
 use super::view::{KindView, Part, RowView};
-use super::{inserted, shards};
 use crate::Result;
 use crate::model::{Column, ColumnId, LiveColumns, collection};
 
@@ -11,8 +11,8 @@ use crate::model::{Column, ColumnId, LiveColumns, collection};
 #[derive(Debug, Default)]
 pub struct RowValues<'a> {
     cells: Vec<(ColumnId, &'a [u8])>,
-    /// Encoded shards.
-    counters: Vec<(ColumnId, &'a [u8])>,
+    /// The sums of the shards.
+    counters: Vec<(ColumnId, i64)>,
     /// Paths and values.
     elements: Vec<(ColumnId, &'a [u8], &'a [u8])>,
     /// The cell after the last one that was found. Lookups often follow the order of the cells.
@@ -66,7 +66,7 @@ impl<'a> RowValues<'a> {
                     None => self.cells.push((cell.column, value)),
                     Some(path) => self.elements.push((cell.column, path, value)),
                 },
-                KindView::Counter(shards) => self.counters.push((cell.column, shards)),
+                KindView::Counter(shards) => self.counters.push((cell.column, shards.sum(cell.timestamp)?)),
                 _ => {
                     *(if path.is_some() { &mut self.dead_elements } else { &mut self.other_dead }) += 1;
                     continue;
@@ -80,7 +80,7 @@ impl<'a> RowValues<'a> {
     /// Whether the row is visible in a table with these columns.
     #[inline]
     pub(crate) fn is_visible_in(&self, live: &LiveColumns) -> bool {
-        let simple = self.cells.iter().chain(&self.counters).map(|(id, _)| *id);
+        let simple = self.cells.iter().map(|(id, _)| *id).chain(self.counters.iter().map(|(id, _)| *id));
         self.has_live_marker || simple.chain(self.elements.iter().map(|(id, ..)| *id)).any(|id| live.contains(id))
     }
 
@@ -105,7 +105,7 @@ impl<'a> RowValues<'a> {
 
     fn compute(&mut self, column: &Column) -> Result<Option<&[u8]>> {
         self.computed = match self.counters.binary_search_by_key(&column.id, |(id, _)| *id) {
-            Ok(at) => Some(Bytes::copy_from_slice(&shards::decode(self.counters[at].1)?.value().to_be_bytes())),
+            Ok(at) => Some(Bytes::copy_from_slice(&self.counters[at].1.to_be_bytes())),
             Err(_) => {
                 let start = self.elements.partition_point(|(id, ..)| *id < column.id);
                 let end = self.elements.partition_point(|(id, ..)| *id <= column.id);

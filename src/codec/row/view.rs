@@ -10,12 +10,14 @@ use bytes::Bytes;
 
 use super::super::varint::Cursor;
 use super::{
-    BASE, COMPLEX_HAS_DELETION, COUNTER, EXPIRED, EXPIRING, HAS_COMPLEX, HAS_DELETION, HAS_MARKER, LIVE, TOMBSTONE,
-    inserted, shards,
+    BASE, COMPLEX_HAS_DELETION, COUNTER, DATED_COUNTER, EXPIRED, EXPIRING, HAS_COMPLEX, HAS_DELETION, HAS_MARKER, LIVE,
+    TOMBSTONE, inserted,
 };
 use crate::Result;
 use crate::model::time::{EXPIRY_MAX_S, TTL_MAX_S};
 use crate::model::{Cell, CellKind, ColumnId, Deletion, Liveness, LivenessKind, Timestamp};
+
+pub use super::shards::Shards;
 
 /// The fewest bytes of a cell or an element: column id or length of the path, kind, one byte of body.
 const CELL_LEAST_BYTES: usize = 3;
@@ -113,7 +115,7 @@ pub enum KindView<'a> {
     /// See [`CellKind::Tombstone`].
     Tombstone { ldt_s: i64 },
     /// See [`CellKind::Counter`]: its encoded shards.
-    Counter(&'a [u8]),
+    Counter(Shards<'a>),
 }
 
 /// Turns differences from the base into timestamps, and checks that the encoder could have written them.
@@ -264,8 +266,7 @@ impl<'a> RowView<'a> {
     /// Whether an enclosing deletion covers anything in the row.
     pub fn is_touched_by(self, deletion: Deletion) -> Result<bool> {
         if let Some(own) = self.deletion {
-            // Everything in the row is later than its own deletion, and is not a counter. If that deletion is not
-            // covered, nothing is.
+            // Everything in the row is later than its own deletion. If that deletion is not covered, nothing is.
             return Ok(deletion.covers(own.timestamp));
         }
         if self.marker.is_some_and(|marker| deletion.covers(marker.timestamp)) {
@@ -274,7 +275,7 @@ impl<'a> RowView<'a> {
 
         for part in self.parts {
             let covered = match part? {
-                Part::Cell(cell) | Part::Element(_, cell) => cell.is_covered_by(deletion),
+                Part::Cell(cell) | Part::Element(_, cell) => cell.is_touched_by(deletion)?,
                 Part::Complex { deletion: own, .. } => own.is_some_and(|own| deletion.covers(own.timestamp)),
             };
             if covered {
@@ -480,17 +481,12 @@ impl<'a> Parts<'a> {
                 KindView::Expired { ttl_s, expiry_s }
             }
             TOMBSTONE => KindView::Tombstone { ldt_s: read_seconds(cursor)? },
-            COUNTER => self.counter()?,
+            kind @ (COUNTER | DATED_COUNTER) => {
+                KindView::Counter(Shards::skim(cursor, kind == DATED_COUNTER, timestamp, self.times.floor)?)
+            }
             kind => return Err(cursor.corrupt(format!("unknown cell kind {kind:02x}")).into()),
         };
         Ok(CellView { column, timestamp, kind })
-    }
-
-    fn counter(&mut self) -> Result<KindView<'a>> {
-        if self.times.floor.is_some() {
-            return Err(self.cursor.corrupt("the row contains data shadowed by its own deletion").into());
-        }
-        shards::skim(&mut self.cursor).map(KindView::Counter)
     }
 
     #[inline(always)]
@@ -558,9 +554,21 @@ impl CellView<'_> {
         }
     }
 
-    /// As [`Deletion::covers_cell`].
-    pub fn is_covered_by(&self, deletion: Deletion) -> bool {
-        matches!(self.kind, KindView::Counter(_)) || deletion.covers(self.timestamp)
+    /// Whether an enclosing deletion removes the cell, or a part of its counter.
+    fn is_touched_by(&self, deletion: Deletion) -> Result<bool> {
+        match self.kind {
+            KindView::Counter(shards) => shards.is_touched_by(self.timestamp, deletion),
+            _ => Ok(deletion.covers(self.timestamp)),
+        }
+    }
+
+    /// The deletion of this cell alone: a tombstone, or the one after which a counter was incremented again.
+    pub(crate) fn deletion(&self) -> Option<Deletion> {
+        match self.kind {
+            KindView::Tombstone { ldt_s } => Some(Deletion { timestamp: self.timestamp, ldt_s }),
+            KindView::Counter(shards) => shards.deletion(self.timestamp),
+            KindView::Live(_) | KindView::Expiring { .. } | KindView::Expired { .. } => None,
+        }
     }
 
     /// Builds the cell. Its value is a slice of `row`, which must be the bytes that the view borrows.
@@ -573,7 +581,7 @@ impl CellView<'_> {
             }
             KindView::Expired { ttl_s, expiry_s } => CellKind::Expired { ttl_s, expiry_s },
             KindView::Tombstone { ldt_s } => CellKind::Tombstone { ldt_s },
-            KindView::Counter(bytes) => CellKind::Counter(shards::decode(bytes)?),
+            KindView::Counter(shards) => CellKind::Counter(shards.decode(self.timestamp)?),
         };
         Ok(Cell { timestamp: self.timestamp, kind })
     }

@@ -59,10 +59,12 @@ fn number() -> impl Strategy<Value = u64> {
 fn counter() -> impl Strategy<Value = Counter> {
     let node = prop_oneof![1..3u32, 1..=u32::MAX].prop_map(NodeId);
     let value = prop_oneof![-2..3i64, any::<i64>(), Just(i64::MIN)];
-    let shard = (node, number(), number(), value).prop_map(|(node, incarnation, clock, value)| Shard {
+    let life = option::weighted(0.7, (timestamp(), timestamp()));
+    let shard = (node, number(), life, number(), value).prop_map(|(node, incarnation, life, clock, value)| Shard {
         node,
         incarnation,
-        clock,
+        born: life.map(|(one, other)| one.min(other)),
+        clock: life.map_or(clock, |(one, other)| one.0.abs_diff(other.0)),
         value,
     });
     vec(shard, 1..4).prop_map(|shards| Counter::of(shards).unwrap())
@@ -70,7 +72,9 @@ fn counter() -> impl Strategy<Value = Counter> {
 
 fn cell() -> impl Strategy<Value = Cell> {
     let counter =
-        (timestamp(), counter()).prop_map(|(timestamp, counter)| Cell { timestamp, kind: CellKind::Counter(counter) });
+        (timestamp(), counter(), option::weighted(0.3, deletion())).prop_map(|(timestamp, counter, deletion)| {
+            deletion.and_then(|deletion| counter.clone().after(deletion)).unwrap_or(counter).into_cell(timestamp)
+        });
     prop_oneof![4 => element(), 1 => counter]
 }
 

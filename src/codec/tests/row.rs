@@ -222,7 +222,7 @@ fn refusals_say_why() {
         (row(0, base5, &[1, 1, 0, 1, 0]), "nothing in the row has the row's base timestamp"),
         (row(0, base5, &[1, 1, 0, 0, 0]), "a cell has the row's base timestamp but not the flag for it"),
         (row(0, base5, &[2, 1, 8, 0, 0, 8, 0]), "column IDs are not in ascending order"),
-        (row(0, base5, &[1, 1, 13, 0]), "unknown cell kind 05"),
+        (row(0, base5, &[1, 1, 14, 0]), "unknown cell kind 06"),
         (row(0, base5, &[9, 1, 8, 0]), "item count is 9, but there is room for at most 1"),
         (row(0, base5, &[1, 1, 8, 9]), "truncated: needed length 9, remaining 0"),
         (row(0, base5, &[1, 1, 8, 0, 0]), "trailing bytes after the end: 1"),
@@ -246,13 +246,20 @@ fn refusals_say_why() {
 fn refusals_of_counters_and_complex_columns_say_why() {
     let base5 = [5, 0, 0, 0, 0, 0, 0, 0];
     let row = |flags: u8, rest: &[u8]| [&[flags], base5.as_slice(), rest].concat();
-    let cases: [(Vec<u8>, &str); 17] = [
+    let cases = [
         (row(0, &[1, 1, 12, 0]), "a counter has no shards"),
         (row(0, &[1, 1, 12, 2, 1, 1, 1, 1]), "item count is 2, but there is room for at most 1"),
         (row(0, &[1, 1, 12, 1, 0, 1, 1, 1]), "a counter shard has node ID 0"),
         (row(0, &[1, 1, 12, 2, 1, 1, 1, 1, 1, 1, 2, 1]), "counter shards are not in ascending order"),
         (row(0, &[1, 1, 12, 2, 1, 1, 1, 1, 1, 0, 2, 1]), "counter shards are not in ascending order"),
         (row(2, &[1, 7, 1, 1, 12, 1, 1, 1, 1, 1]), "the row contains data shadowed by its own deletion"),
+        (row(0, &[1, 1, 13, 0, 1, 1, 1, 0, 1, 1]), "a counter with births has none"),
+        (row(0, &[1, 1, 13, 0, 1, 1, 1, 2, 2, 1]), "a counter shard is newer than its cell"),
+        (row(0, &[1, 1, 13, 0, 1, 1, 1, 3, 1, 1]), "no shard of a counter has the cell's timestamp"),
+        (row(0, &[1, 1, 13, 0, 2, 1, 1, 1, 0, 1, 1, 1, 2, 0, 1]), "counter shards are not in ascending order"),
+        (row(0, &[1, 1, 13, 2, 7, 1, 1, 1, 2, 1, 1]), "a counter contains a shard shadowed by its own deletion"),
+        (row(2, &[1, 7, 1, 1, 13, 0, 1, 1, 1, 2, 1, 1]), "the row contains data shadowed by its own deletion"),
+        (row(2, &[1, 7, 1, 1, 13, 2, 7, 1, 1, 1, 1, 0, 1]), "the row contains data shadowed by its own deletion"),
         (row(4, &[0, 0]), "the row is flagged as having complex columns but has none"),
         (row(4, &[1, 1, 8, 0, 0]), "the row is flagged as having complex columns but has none"),
         (row(4, &[0, 1, 1, 2, 0, 7, 0]), "unknown column flags 02"),

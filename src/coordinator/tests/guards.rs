@@ -84,7 +84,7 @@ fn a_very_large_row_begins_a_new_page() {
 #[test]
 fn what_is_live_is_no_tombstone() {
     let cell = |kind| Cell { timestamp: Timestamp(9), kind };
-    let shard = Shard { node: NodeId(1), incarnation: 1, clock: 1, value: 5 };
+    let shard = Shard { node: NodeId(1), incarnation: 1, born: None, clock: 1, value: 5 };
     let set = [("a", CellKind::Live("".into())), ("b", CellKind::Tombstone { ldt_s: 1 })];
     let set = set.map(|(path, kind)| (Bytes::from(path), cell(kind)));
     let row = Row {

@@ -240,8 +240,8 @@ fn keeps_indexed_columns(subject: &str, table: &Table, kept: &[Column]) -> std::
 }
 
 /// Refuses to add a counter to a table that has none. Such a table's tombstones are purged, by some replicas sooner
-/// than by others. A remaining tombstone would cover all later increments, so the replicas would never agree on the
-/// count.
+/// than by others. A remaining tombstone would cover the shards without a birth, so the replicas would never agree on
+/// the count.
 fn refuse_first_counter(subject: &str, table: &Table, add: &[ColumnDefinition]) -> std::result::Result<(), Refusal> {
     let counts = table.columns.iter().any(|column| column.ty == Type::Counter);
     match add.iter().find(|column| column.ty == Type::Counter) {

@@ -41,11 +41,32 @@ fn cells_22() -> Vec<Cell> {
 }
 
 fn shard(node: u32, incarnation: u64, clock: u64, value: i64) -> Shard {
-    Shard { node: NodeId(node), incarnation, clock, value }
+    Shard { node: NodeId(node), incarnation, born: None, clock, value }
+}
+
+/// A shard of node 1 that was born and last incremented at these times.
+fn dated(born: i64, changed: i64, value: i64) -> Shard {
+    Shard { born: Some(Timestamp(born)), ..shard(1, 1, changed.abs_diff(born), value) }
 }
 
 fn counter(timestamp: i64, shards: &[Shard]) -> Cell {
-    cell(timestamp, CellKind::Counter(Counter::of(shards.to_vec()).unwrap()))
+    Counter::of(shards.to_vec()).unwrap().into_cell(Timestamp(timestamp))
+}
+
+/// Counters with births before, at and after the deletions of these tests.
+fn dated_counters() -> Vec<Cell> {
+    let after_tombstone = |timestamp, shards: &[Shard]| {
+        merge_cells(counter(0, shards), cell(timestamp, CellKind::Tombstone { ldt_s: 101 }))
+    };
+    vec![
+        counter(0, &[dated(1, 1, 1)]),
+        counter(0, &[dated(1, 12, 2)]),
+        counter(0, &[dated(5, 6, 4), dated(6, 6, 8)]),
+        counter(0, &[dated(10, 11, 16)]),
+        counter(20, &[shard(1, 1, 4, 32), dated(6, 8, 64)]),
+        after_tombstone(1, &[dated(2, 9, 128)]),
+        after_tombstone(5, &[dated(6, 7, 256), dated(8, 8, 512)]),
+    ]
 }
 
 /// Counters that differ in one thing each: who added, in which run, how often, how much, and when.
@@ -65,7 +86,7 @@ fn counters() -> Vec<Cell> {
 
 /// Counters, what deletes them, and cells that a counter column never has but may be sent.
 fn rows_about_counters() -> Vec<Row> {
-    let mut rows: Vec<Row> = counters().into_iter().map(row_of).collect();
+    let mut rows: Vec<Row> = counters().into_iter().chain(dated_counters()).map(row_of).collect();
     rows.extend([0, 5, 9].map(|timestamp| row_of(cell(timestamp, CellKind::Tombstone { ldt_s: 100 }))));
     rows.push(row_of(cell(2, live("a"))));
     rows.push(row_of(cell(6, expiring("a", 10, 110))));
@@ -156,10 +177,9 @@ fn counters_merge_alike_in_any_order_with_whatever_deletes_them() {
     check_all_pairs_and_triples(&rows_about_counters());
 }
 
-/// A deletion between the shards of a counter and around them: had it spared those that were added to later, it would
-/// have mattered whether they were merged before or after it (docs/decisions/0012-counters.md).
+/// Shards from below cluster level 7 stay hidden by the tombstones that have always hidden them.
 #[test]
-fn any_deletion_takes_a_counter_whole_in_any_grouping() {
+fn any_deletion_removes_the_shards_without_a_birth_in_any_grouping() {
     let deletions = [1, 7, 9].map(|timestamp| Deletion { timestamp: Timestamp(timestamp), ldt_s: 100 });
     for (a, b) in counters().into_iter().flat_map(|a| counters().into_iter().map(move |b| (a.clone(), b))) {
         let (a, b) = (row_of(a), row_of(b));
@@ -171,6 +191,20 @@ fn any_deletion_takes_a_counter_whole_in_any_grouping() {
             assert_eq!(merged(&merged(&a, &b), &deleted), deleted);
         }
     }
+}
+
+#[test]
+fn a_deletion_removes_the_shards_born_by_then_however_late_they_changed() {
+    let old = counter(30, &[shard(2, 1, 1, 1), dated(4, 20, 2), dated(5, 5, 4)]);
+    let young = counter(0, &[dated(6, 7, 8)]);
+    let both = merge_cells(old.clone(), young.clone());
+    let deletion = Deletion { timestamp: Timestamp(5), ldt_s: 100 };
+    assert_eq!(shadow_row(row_of(both.clone()), deletion), Some(row_of(young)));
+
+    // The tombstone of the cell stays with the counter, and hides old shards that arrive later.
+    let left = merge_cells(both, cell(5, CellKind::Tombstone { ldt_s: 100 }));
+    assert_eq!((left.timestamp, left.bytes_at(0).unwrap()), (Timestamp(7), Bytes::from(8i64.to_be_bytes().to_vec())));
+    assert_eq!(merge_cells(left.clone(), old), left);
 }
 
 /// A node lost its disk, came back under its number and began to count from nothing. Its shard had the clock of the old
@@ -240,7 +274,7 @@ fn any_element() -> impl Strategy<Value = Cell> {
 }
 
 fn any_cell() -> impl Strategy<Value = Cell> {
-    prop_oneof![4 => any_element(), 1 => proptest::sample::select(counters())]
+    prop_oneof![4 => any_element(), 1 => proptest::sample::select([counters(), dated_counters()].concat())]
 }
 
 fn any_complex() -> impl Strategy<Value = Complex> {
@@ -301,11 +335,18 @@ proptest! {
     #[test]
     fn only_what_is_strictly_later_survives_a_deletion(row in any_row(), deletion in any_deletion()) {
         let later = |timestamp: Timestamp| timestamp > deletion.timestamp;
-        let survives = |cell: &Cell| later(cell.timestamp) && !matches!(cell.kind, CellKind::Counter(_));
+        let survives = |cell: &Cell| later(cell.timestamp);
+        let rest = |cell: &Cell| {
+            let CellKind::Counter(counter) = &cell.kind else { return survives(cell).then(|| cell.clone()) };
+            let shards = counter.shards().iter().filter(|shard| shard.born.is_some_and(later));
+            let rest = Counter::of(shards.copied().collect())?;
+            let own = counter.deletion().filter(|own| later(own.timestamp));
+            Some(own.map_or(Some(rest.clone()), |own| rest.after(own))?.into_cell(Timestamp::MIN))
+        };
         let expected = Row {
             marker: row.marker.filter(|marker| later(marker.timestamp)),
             deletion: row.deletion.filter(|own| later(own.timestamp)),
-            cells: row.cells.iter().filter(|(_, cell)| survives(cell)).cloned().collect(),
+            cells: row.cells.iter().filter_map(|(id, cell)| Some((*id, rest(cell)?))).collect(),
             complex: row.complex.iter().filter_map(|(id, complex)| {
                 let own = complex.deletion.filter(|own| later(own.timestamp));
                 let cells = complex.cells.iter().filter(|(_, cell)| survives(cell)).cloned();

@@ -245,8 +245,9 @@ impl<H: Host> Context<'_, H> {
         request.table.refresh(self.state);
         let WriteRequest { table, key, body, level, default_timestamp, request_id, .. } = request;
         let has_default_timestamp = body.has_default_timestamp();
-        let WriteBody::Changes(changes) = body else {
-            return Err(table.refuse(Invalid::new("a logged batch cannot change counters")));
+        let changes = match body {
+            WriteBody::Changes(changes) if !table.table.has_counters() => changes,
+            _ => return Err(table.refuse(Invalid::new("a logged batch cannot change counters; use an unlogged one"))),
         };
 
         let level = match level {

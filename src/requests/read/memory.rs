@@ -112,6 +112,8 @@ impl<C: Callers> ReadSession<C> {
             Receiver::Host(reader) => host.allowance(Some(reader)),
             Receiver::Search(part) => part.allowance.clone(),
             Receiver::Ahead(parent) => parent.allowance.clone(),
+            // The pages have one row of counters, and must not end before it.
+            Receiver::Probe(_) => None,
             // The read of a serial operation cannot end early.
             Receiver::Step(_) => {
                 host.allowance(None).map(|it| Allowance { held: self.memory.charge.is_some().then_some(0), ..it })
@@ -119,9 +121,9 @@ impl<C: Callers> ReadSession<C> {
         }
     }
 
-    /// Whether the session is one of several commands that fill a page side by side.
+    /// Whether the session is one of several commands that fill a page side by side, or its only one.
     fn is_one_command(&self) -> bool {
-        matches!(self.reader, Receiver::Ahead(_)) || self.fragments_of.is_some()
+        matches!(self.reader, Receiver::Ahead(_) | Receiver::Probe(_)) || self.fragments_of.is_some()
     }
 
     /// Starts to count a command, and returns the size at which replicas end its pages.

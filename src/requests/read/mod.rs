@@ -17,10 +17,12 @@
 //! | `failures`, `catching_up` | repeat a command that has failed, or fail the read |
 //! | `ahead`, `fragments` | read several partitions side by side, and read for the host without assembling rows |
 //! | `overwritten` | finds the newest timestamp that a conditional write must exceed |
+//! | `counter_probe` | the read before a write to a counter table |
 //! | `search` | filtered and indexed reads, and materialized views |
 
 mod ahead;
 mod catching_up;
+mod counter_probe;
 mod failures;
 mod fragments;
 mod memory;
@@ -43,6 +45,7 @@ use crate::coordinator::{Extent, Next, PlainRows, ReadAnswer, ReadError, ReadOp,
 use crate::model::{Page, ReadCommand, ReadCost, Stamp, Table};
 
 use ahead::Answered;
+pub(super) use counter_probe::Probe;
 pub use memory::Allowance;
 pub(super) use overwritten::Overwritten;
 use planning::{Ranking, slices_to_send};
@@ -203,6 +206,9 @@ impl<H: Host> Reads<'_, '_, H> {
                 if session.is_early {
                     op.forbid_repair();
                 }
+                if matches!(session.reader, Receiver::Probe(_)) {
+                    op.gather(&mut actions);
+                }
                 session.round = Some(Round::new(op, route, ranked_at, zone_wait_us));
                 Some(Step { session, id: self.ops.reserve(), actions })
             }
@@ -228,6 +234,10 @@ impl<H: Host> Reads<'_, '_, H> {
         if let Receiver::Ahead(parent) = &session.reader {
             let answered = Answered { command: round.command().clone(), answer, bytes: session.memory.received() };
             self.end_read_ahead(parent, session.cost, Some(answered));
+            return None;
+        }
+        if matches!(session.reader, Receiver::Probe(_)) {
+            self.answer_probe(session, &answer);
             return None;
         }
         if session.fragments_of.is_some() {
@@ -351,6 +361,10 @@ impl<H: Host> Reads<'_, '_, H> {
             Receiver::Search(part) => {
                 let host = &mut self.node.host;
                 host.defer(host.lane(), Deferred(DeferredWork::Part(Box::new(PartResult { part, cost, result }))));
+            }
+            Receiver::Probe(probe) => {
+                let host = &mut self.node.host;
+                host.defer(host.lane(), Deferred(DeferredWork::Probed(probe, result.err())));
             }
             Receiver::Step(caller) => {
                 self.node.conclude(caller, result.map(|page| SerialResult { written: None, page }))

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use super::Session;
-use super::session::ReadSession;
+use super::session::{ReadSession, Receiver};
 use crate::codec::{CheckedRecord, RecordKind};
 use crate::coordinator::conflicts::ConflictGuard;
 use crate::coordinator::{
@@ -332,6 +332,9 @@ impl<H: Host> Reads<'_, '_, H> {
                     let TableView { state, table, .. } = &session.request.table;
                     round.op.repair_only_above(state.purged_below(table, round.reconciled));
                     round.seen = round.seen.max(self.node.now_or(watermarks.seen));
+                    if let Receiver::Probe(probe) = &mut session.reader {
+                        probe.seen = probe.seen.max(watermarks.seen);
+                    }
                     // A timestamp that is too far ahead comes from a wrong clock, as its owner will find out.
                     let _ = self.node.observe(watermarks.seen);
                 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::ahead::{Parent, ReadAhead};
+use super::counter_probe::Probe;
 use super::memory::ReadMemory;
 use super::overwritten::Overwritten;
 use super::round::Round;
@@ -32,6 +33,8 @@ pub(super) enum Receiver<C: Callers> {
     Search(Box<Part>),
     /// The read is one command that another read runs ahead.
     Ahead(Parent),
+    /// The read precedes a write to a counter table.
+    Probe(Box<Probe<C>>),
 }
 
 impl<C: Callers> Receiver<C> {

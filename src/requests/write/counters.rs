@@ -1,4 +1,4 @@
-//! Counter increments.
+//! Counter increments, after their [probe](super::counter_order).
 //!
 //! ```text
 //!   lock the partition ─► read this node's shard ─► log its next state ─► unlock ─► send it to the other replicas
@@ -6,7 +6,8 @@
 //!
 //! Each replica adds to a shard of its own, so replicas never contend for one. A shard is safe to continue only if no
 //! replica has a later state of it, and no disk can prove that: it may have been rolled back. So a shard belongs to one
-//! process, one table ID and one copy of the vnode. A restart, a restore and a rebuild each begin a new one.
+//! process, one table ID and one copy of the vnode. A restart, a restore and a rebuild each begin a new one, and so does
+//! a deletion of the counter.
 //!
 //! **Invariants:**
 //!
@@ -14,6 +15,7 @@
 //!   no shard clock is used twice.
 //! - No other replica sees a state that this one has not logged.
 //! - A process never writes a shard that it has not begun (B029).
+//! - An increment goes to a shard that was born after every deletion which its probe or this replica has shown.
 //! - An increment that may have been applied is never repeated (B011).
 
 use std::collections::btree_map::Entry;
@@ -30,10 +32,14 @@ use crate::codec::entry::{Trust, read_entry};
 use crate::codec::varint::Reader;
 use crate::codec::{CheckedRecord, RecordKind};
 use crate::coordinator::FailureReason;
-use crate::model::{Direction, Fragment, Instant, Page, PartitionKey, ReadCommand, Row, Shard, Stamp, TableId, Target};
+use crate::metadata::Level;
+use crate::model::{
+    ColumnId, Direction, Fragment, Instant, Page, PartitionKey, ReadCommand, Row, Shard, Stamp, TableId, Target,
+    Timestamp,
+};
 use crate::requests::changes::Increment;
 use crate::requests::dispatch::{Deferred, DeferredWork};
-use crate::requests::failure::{Cause, Failure, RETRY_AFTER_MS};
+use crate::requests::failure::{Cause, Failure, Invalid, RETRY_AFTER_MS};
 use crate::requests::host::{Callers, Host, Writer};
 use crate::requests::in_flight::Op;
 use crate::requests::messages::Reply;
@@ -93,8 +99,6 @@ pub(in crate::requests) struct CounterWrite<C: Callers> {
     writer: Option<C::Writer>,
     /// Set while the next state of the shard is being logged; until then the shard is being read.
     logging: Option<Box<Write<C>>>,
-    /// Whether this replica has a deletion of one of the counters.
-    is_deleted: bool,
     /// The increment keeps its own trace, because it is outside the slab while it waits for the lock.
     pub(in crate::requests) trace: Option<Trace>,
 }
@@ -121,6 +125,13 @@ impl<C: Callers> CounterWrite<C> {
         }
     }
 
+    fn increment_mut(&mut self) -> &mut Increment {
+        match &mut self.request.body {
+            WriteBody::Increment(increment) => increment,
+            WriteBody::Changes(_) => unreachable!("only increments become counter writes"),
+        }
+    }
+
     fn partition(&self) -> Partition {
         (self.request.table.table.id, self.request.key.clone())
     }
@@ -136,8 +147,7 @@ impl<H: Host> Counters<'_, '_, H> {
 
         self.node.host.trace_step(|| "Locking the partition of the counters".to_owned());
         let trace = self.node.host.current_trace().cloned();
-        let mut counter =
-            Box::new(CounterWrite { request, writer: Some(writer), logging: None, is_deleted: false, trace });
+        let mut counter = Box::new(CounterWrite { request, writer: Some(writer), logging: None, trace });
         let is_locked = match self.counter_locks.partitions.lock().entry(counter.partition()) {
             Entry::Vacant(vacant) => {
                 vacant.insert(Queue::new());
@@ -218,8 +228,7 @@ impl<H: Host> Counters<'_, '_, H> {
             (Some(mut write), Reply::Acknowledged) => {
                 self.unlock(&counter.partition());
                 let stamp = write.stamp();
-                let warnings = Vec::from_iter(counter.is_deleted.then(|| deleted_warning(&counter.request.table)));
-                let result = WriteResult { stamp, timestamp: stamp.timestamp(), warnings };
+                let result = WriteResult { stamp, timestamp: stamp.timestamp(), warnings: Vec::new() };
                 write.caller = counter.writer.map(|writer| (Recipient::Host(writer), result));
                 write.source = Source::Increment(Box::new(counter.request));
                 self.replicator().replicate(write, None);
@@ -240,29 +249,40 @@ impl<H: Host> Counters<'_, '_, H> {
     fn log_shard(&mut self, mut counter: Box<CounterWrite<H::Callers>>, page: Page) {
         let Some(route) = self.current_route(&mut counter) else { return self.forward_increment(counter) };
 
+        let rows = rows_of(page, counter.increment_mut()).map_err(Failure::unreadable_counters);
         let request = &counter.request;
         let table = &request.table.table;
         let deadline = request.deadline;
-        let rows = rows_of(page)
-            .map_err(|error| Failure::not_applied(Cause::Corrupt(format!("cannot read the counters: {error}"))));
         let checked = rows.and_then(|rows| Ok((rows, self.node.write_op(request.level, &request.table, &route)?)));
         let ((static_row, row), op) = match checked {
             Ok(checked) => checked,
             Err(failure) => return self.abort_increment(counter, failure),
         };
 
+        let deletion = counter.increment().last_deletion();
+        if let Some((deleted_at, _)) = deletion {
+            // A timestamp that is too far ahead is refused below.
+            let _ = self.node.observe(Stamp(deleted_at.0));
+        }
         let mut guard = match self.node.next_stamp(request.observed) {
             Ok(guard) => guard,
             Err(NoStamp::Soon) => return self.node.wait_for_stamp(self.ops, Waiting::Counter(counter), deadline),
             Err(no_stamp) => return self.abort_increment(counter, no_stamp.into()),
         };
 
+        let born = (self.node.state.level() >= Level::SEVEN).then_some(guard.stamp.timestamp());
+        if let Some((deleted_at, column)) = deletion.filter(|(deleted_at, _)| born <= Some(*deleted_at)) {
+            drop(guard);
+            let failure = still_deleted(&request.table, column, born.map(|_| deleted_at));
+            return self.abort_increment(counter, failure);
+        }
+
         let host = &mut self.node.host;
         let vnode = route.replicas.vnode;
         let slice = (table.keyspace, vnode);
         let run = self.counter_locks.run.unwrap_or(host.incarnation());
         let incarnation = shard_incarnation(run, table.id, host.withdrawals(slice));
-        let shard = Shard { node: host.id(), incarnation, clock: 0, value: 0 };
+        let shard = Shard { node: host.id(), incarnation, born, clock: 0, value: 0 };
         let mutation = counter.increment().mutation(shard, guard.stamp.timestamp(), &static_row, &row);
         let name = guard.name(table.keyspace, vnode);
         let record = CheckedRecord::encode(RecordKind::Named(name), table.keyspace, guard.stamp, &mutation);
@@ -274,7 +294,6 @@ impl<H: Host> Counters<'_, '_, H> {
 
         match queued {
             Ok(()) => {
-                counter.is_deleted = counter.increment().meets_deletion(&static_row, &row);
                 counter.logging = Some(Write::new(op, route, record, request.level, deadline));
                 self.ops.settle(id, Some(Op::Counter(counter)));
             }
@@ -353,32 +372,39 @@ fn shard_incarnation(run: u64, table: TableId, withdrawals: u64) -> u64 {
     hasher.finish() >> (u64::BITS - INCARNATION_BITS)
 }
 
-/// The static row and the regular row in a page, each with the deletion that covers it.
-fn rows_of(page: Page) -> Result<(Row, Row)> {
+/// The static row and the regular row in a page. Its deletions are noted in `increment`.
+fn rows_of(page: Page, increment: &mut Increment) -> Result<(Row, Row)> {
     let mut static_row = Row::default();
     let mut row = Row::default();
-    let mut range_deletion = None;
     let mut reader = Reader::new("counters", page.entries);
     while reader.remaining() > 0 {
-        match read_entry(&mut reader, Trust::Trusted)? {
+        let fragment = read_entry(&mut reader, Trust::Trusted)?;
+        increment.note_deletions(&fragment)?;
+        match fragment {
             Fragment::Partition(header) => {
                 static_row = header.static_row.map(|row| row.decode()).transpose()?.unwrap_or_default();
-                static_row.deletion = header.deletion;
             }
             Fragment::Row(_, found) => row = found.decode()?,
-            Fragment::Change(_, deletion) => range_deletion = range_deletion.or(deletion),
+            Fragment::Change(..) => {}
         }
     }
-
-    row.deletion = row.deletion.or(range_deletion).or(static_row.deletion);
     Ok((static_row, row))
 }
 
-fn deleted_warning(table: &TableView) -> String {
-    format!(
-        "{}: the increment of a deleted counter has no effect; use another key, and reset counters by subtracting",
-        table.name()
-    )
+/// The refusal of an increment that a deletion would hide: `until` its timestamp, or else until cluster level 7.
+fn still_deleted(table: &TableView, column: ColumnId, until: Option<Timestamp>) -> Failure {
+    let name = table.table.column_by_id(column).map_or("", |column| column.name.as_str());
+    let Some(until) = until else {
+        let reason = "was deleted in this row, and incrementing it again needs cluster level 7; run `trefoil upgrade \
+                      finish`, or use another key";
+        return table.refuse(Invalid::new(reason).column(name));
+    };
+    Failure::not_applied(Cause::Unavailable(format!(
+        "counter {name} of {} was deleted in this row with the timestamp {} µs, which is ahead of the clock; retry \
+         after that time, or use another key",
+        table.name(),
+        until.0
+    )))
 }
 
 /// The failure of an increment whose shard the node's own replica could not read or log. No other replica has seen the

@@ -4,7 +4,7 @@
 //!
 //! - The default timestamp and the request id are fixed before the first hop, so changes can be sent to a second
 //!   replica after the first was lost.
-//! - An increment is sent again only if it was certainly not applied.
+//! - A write to a counter table is sent again only if it was certainly not applied.
 //! - Once any attempt had an unknown outcome, the request has one too (B011).
 
 use super::waiting::Waiting;
@@ -17,7 +17,7 @@ use crate::requests::failure::{Cause, Effect, Failure, Invalid};
 use crate::requests::host::{Callers, ClockFault, Host, Writer};
 use crate::requests::in_flight::Op;
 use crate::requests::messages::{Reply, ToPeer};
-use crate::requests::operation::{TableView, WriteBody, WriteRequest};
+use crate::requests::operation::{TableView, WriteRequest};
 use crate::requests::roles::Writes;
 use crate::requests::route::Route;
 use crate::requests::routing::is_local;
@@ -80,7 +80,7 @@ impl<H: Host> Context<'_, H> {
 
     /// Gives a write without a default timestamp the `common` one of its statement. The first such write issues it.
     pub(in crate::requests) fn share_timestamp(&self, request: &mut WriteRequest, common: &mut Option<Stamp>) {
-        if request.default_timestamp.is_none() && matches!(request.body, WriteBody::Changes(_)) {
+        if request.default_timestamp.is_none() && request.is_idempotent() {
             // A large statement starts its writes gradually, and must not become too late for its table.
             let age_us_max = i64::from(request.table.table.options.lateness_s.max(1)) * 1_000_000 / 2;
             common.take_if(|stamp| self.majority_stamp_us() - stamp.0 > age_us_max);
@@ -105,7 +105,7 @@ impl<H: Host> Writes<'_, '_, H> {
         }
 
         request.hops += 1;
-        if matches!(request.body, WriteBody::Changes(_)) {
+        if request.is_idempotent() {
             if request.default_timestamp.is_none() {
                 let timestamp_us = timestamp_after(request.observed, self.node.majority_stamp_us());
                 request.default_timestamp = Some(Timestamp(timestamp_us));
@@ -192,7 +192,7 @@ impl<H: Host> Writes<'_, '_, H> {
                 if !is_refusal(reason) {
                     forward.effect = Effect::Unknown;
                 }
-                let is_idempotent = matches!(forward.request.body, WriteBody::Changes(_));
+                let is_idempotent = forward.request.is_idempotent();
                 let message = format!("{} did not coordinate the request: {}", forward.node, reason.name());
                 let failure = Failure::not_applied(Cause::Unavailable(message));
                 (failure, is_idempotent || forward.effect == Effect::NotApplied)

@@ -13,13 +13,14 @@
 //! | `encoding` | builds the record |
 //! | `replication`, `delegation` | send it within this region and to others, and count the replies |
 //! | `retry`, `hints` | writes that missed their level, and replicas that missed a write |
-//! | `counters` | increments |
+//! | `counter_order`, `counters` | the probe before each write to a counter table, and increments |
 //! | `part`, `compensation` | mutations that arrive encoded: of batches, rewinds and reverts |
 
 pub(super) mod backdated;
 mod backpressure;
 pub(super) mod client_clock;
 pub(crate) mod compensation;
+mod counter_order;
 pub(super) mod counters;
 pub(super) mod delegation;
 pub(super) mod dropped_columns;
@@ -55,7 +56,16 @@ use crate::ring::Replicas;
 
 impl<H: Host> Writes<'_, '_, H> {
     /// Starts a write, or forwards it to a replica if this node may not coordinate it.
-    pub(super) fn write(&mut self, mut request: WriteRequest, writer: Writer<H>) {
+    #[inline]
+    pub(super) fn write(&mut self, request: WriteRequest, writer: Writer<H>) {
+        match request.table.table.has_counters() {
+            true => self.write_counters(request, writer),
+            false => self.coordinate(request, writer),
+        }
+    }
+
+    /// Like `write`, for a write that needs no probe or has had it.
+    fn coordinate(&mut self, mut request: WriteRequest, writer: Writer<H>) {
         // Forward or admit, by the current metadata.
         request.table.refresh(self.node.state);
         request.follow_truncation(self.node.state);
@@ -70,7 +80,7 @@ impl<H: Host> Writes<'_, '_, H> {
             Ok(Some(until)) => return self.node.wait_until(self.ops, Waiting::Write(Box::new(request), writer), until),
             Err(failure) => return self.node.host.finish_write(writer, Err(failure)),
         }
-        let has_default_timestamp = request.body.has_default_timestamp();
+        let has_default_timestamp = request.body.has_default_timestamp() && !request.table.table.has_counters();
         let WriteBody::Changes(changes) = &mut request.body else {
             return self.counters().increment(request, writer, &route);
         };

@@ -30,6 +30,8 @@ pub(in crate::requests) enum Waiting<C: Callers> {
     Counter(Box<CounterWrite<C>>),
     /// A logged batch whose default timestamp is ahead of the clock.
     Batch(Vec<WriteRequest>, C::Serial),
+    /// A deletion of counters, which waits until the given time for the clock to pass the births of their shards.
+    CounterDeletion(Box<WriteRequest>, C::Writer, Instant),
     /// An encoded mutation.
     Part(Box<WaitingPart<C>>),
     /// A write that was forwarded under this placement version. It waits for that version until the given time.

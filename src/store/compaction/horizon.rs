@@ -6,7 +6,7 @@
 //! none if   there is no reconciled watermark, or
 //!           the table is being loaded, since older data may still arrive, or
 //!           purged_through has not passed the table's purge gate, since backdated writes may still arrive, or
-//!           the table has counters, whose deletions apply regardless of timestamps, or
+//!           the table has counters, since a later increment may still carry a shard from before a deletion, or
 //!           the table purges by deletion time, and the tombstone may come from a record after purged_through
 //! ```
 //!

@@ -196,7 +196,7 @@ impl TableReader<'_> {
         let command = whole_rows(walk.table, walk.tokens);
         let base = self.admit_with_base(spec.keyspace, &view, &command, IfMissing::Merge(Access::Disk))?;
 
-        // A tombstone covers counters whatever their timestamps.
+        // A tombstone covers the shards that were born before it, however late their last increment was.
         let has_counters = spec.columns.iter().any(|(_, ty)| matches!(ty, Type::Counter));
         let is_read = |file: &LiveFile| {
             let stats = file.sstable.stats();

@@ -244,7 +244,7 @@ fn any_written_row(timestamps: std::ops::Range<i64>) -> impl Strategy<Value = Ro
 }
 
 fn shard(clock: u64) -> Shard {
-    Shard { node: NodeId(clock as u32), incarnation: 1, clock, value: 7 }
+    Shard { node: NodeId(clock as u32), incarnation: 1, born: None, clock, value: 7 }
 }
 
 proptest! {

@@ -273,7 +273,7 @@ impl World<'_> {
             1 => Some(of_row(Row { deletion, ..Row::default() })),
             _ if counts => {
                 let increment = Increment::new(table, key.clone(), &[Bytes::from(vec![row])], vec![(VALUE, 5)]);
-                let shard = Shard { node: node_id(0), incarnation: 1, clock: 0, value: 0 };
+                let shard = Shard { node: node_id(0), incarnation: 1, born: None, clock: 0, value: 0 };
                 Some(increment.ok().unwrap().mutation(shard, timestamp, &Row::default(), &read_row(store, &read).ok()?))
             }
             _ => {

@@ -116,7 +116,8 @@ impl Kind {
             Kind::ReplaceSet => set(Some(Deletion { timestamp: Timestamp(stamp.0 - 1), ..deletion })),
             Kind::Increment => {
                 let node = NodeId(u32::from(variant % 3) + 1);
-                let shard = Shard { node, incarnation: 1, clock: stamp.0 as u64, value: i64::from(variant) };
+                let shard =
+                    Shard { node, incarnation: 1, born: None, clock: stamp.0 as u64, value: i64::from(variant) };
                 cell(FIRST, CellKind::Counter(Counter::new(shard)))
             }
             Kind::Expiring => {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use tonic::Code;
+use trefoil::metadata::Level;
 use trefoil_proto::v1::{Consistency, SerialConsistency};
 
 use super::call::{Call, Failure};
@@ -60,6 +61,7 @@ impl Failed<'_> {
                 self.stale_schema(),
                 self.unfinished_load(),
                 self.late_write(),
+                self.old_level(),
             ]),
             // A new cluster gets its roles from the restore.
             Code::Unauthenticated | Code::PermissionDenied if self.cluster.generation() > 1 => {
@@ -124,6 +126,16 @@ impl Failed<'_> {
     fn late_write(&self) -> Fit {
         let can_be_late = !self.call.is_read() && self.call.has_own_timestamp();
         Excuse::LateWrite.holds_if(can_be_late && self.health(ADAPTATION).has_faults()).near_if(can_be_late)
+    }
+
+    /// Below level 7, a deleted counter refuses increments.
+    fn old_level(&self) -> Fit {
+        let Failed { cluster, call, .. } = self;
+        let has_risen = |since| cluster.incidents.any_since(&[Switch::LevelRise], since);
+        let is_finished =
+            has_risen(Duration::ZERO) && !has_risen(self.began.min(known_since(cluster, &call.route.node)));
+        let is_old = cluster.settings.founding_level < Level::SEVEN && cluster.generation() == 1 && !is_finished;
+        Excuse::OldLevel.holds_if(is_old && call.is_increment() && cluster.setup.swarm.is_on(Switch::Deletes))
     }
 
     /// Such a write needs the metadata log, to begin or extend the suspension of purging.

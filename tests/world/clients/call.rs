@@ -36,6 +36,10 @@ impl Call {
         self.text.starts_with("SELECT")
     }
 
+    pub fn is_increment(&self) -> bool {
+        self.text.contains("SET n = n + ")
+    }
+
     pub fn is_logged_batch(&self) -> bool {
         self.text.starts_with("BEGIN BATCH")
     }

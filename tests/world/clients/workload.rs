@@ -29,6 +29,8 @@ const TTLS_S: [i64; 4] = [2, 10, 40, 86_400];
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Write,
+    /// A `Write` to a counter table that deletes nothing.
+    Increment,
     Batch,
     ConditionalWrite,
     Read,
@@ -124,7 +126,9 @@ impl<'a> Request<'a> {
         let route = self.route(is_serial.then_some(key.partition))?;
 
         let selection = match kind {
-            Kind::Write | Kind::Batch | Kind::ConditionalWrite => return self.write(kind, key, route).await,
+            Kind::Write | Kind::Increment | Kind::Batch | Kind::ConditionalWrite => {
+                return self.write(kind, key, route).await;
+            }
             Kind::Read if self.random.random() => Selection::Row(key),
             Kind::Read if self.number % 4 == 0 => Selection::UpTo(key.partition % 8 + 2),
             Kind::Read => Selection::Partition(key.partition),
@@ -145,9 +149,9 @@ impl<'a> Request<'a> {
         self.write(Kind::Write, key, route).await
     }
 
-    /// Sends a plain write to this row.
+    /// Sends a plain write to this row, or an increment of its counter.
     pub async fn write_row(mut self, key: Key, route: Route) -> Option<()> {
-        self.write(Kind::Write, key, route).await
+        self.write(if self.table.is_counter { Kind::Increment } else { Kind::Write }, key, route).await
     }
 
     fn route(&mut self, serial_partition: Option<i64>) -> Option<Route> {
@@ -199,6 +203,7 @@ impl<'a> Request<'a> {
                 (composer.conditional(key, condition, deletes), true)
             }
             None if kind == Kind::Batch => batch(&mut composer, swarm, key),
+            None if kind == Kind::Increment => (composer.increment(key), true),
             None => (statement(&mut composer, swarm, key), true),
         };
 
@@ -328,7 +333,7 @@ fn draw_key(random: &mut Random) -> Key {
 
 /// Any plain statement.
 fn statement(composer: &mut Composer<'_>, swarm: &Swarm, key: Key) -> String {
-    let deletes = swarm.is_on(Switch::Deletes) && !composer.table.is_counter;
+    let deletes = swarm.is_on(Switch::Deletes);
     match composer.random.random_range(0..100) {
         0..3 if deletes => composer.delete_partition(key.partition),
         3..8 if deletes => composer.delete_range(key),
@@ -340,9 +345,9 @@ fn statement(composer: &mut Composer<'_>, swarm: &Swarm, key: Key) -> String {
 /// A plain statement that changes only one row.
 fn row_statement(composer: &mut Composer<'_>, swarm: &Swarm, key: Key) -> String {
     match composer.random.random_range(0..10) {
-        _ if composer.table.is_counter => composer.increment(key),
         0 if swarm.is_on(Switch::Deletes) => composer.delete_row(key),
         1 if swarm.is_on(Switch::Deletes) => composer.delete_cells(key),
+        _ if composer.table.is_counter => composer.increment(key),
         0..6 => composer.insert(key),
         _ => composer.update(key),
     }

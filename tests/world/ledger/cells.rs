@@ -74,15 +74,6 @@ impl<'a> Cells<'a> {
         })
     }
 
-    /// The least and the greatest value of the counter.
-    pub fn count(&self) -> std::ops::RangeInclusive<i64> {
-        let sum = |least: Presence| {
-            let versions = self.versions.iter().filter(|version| version.presence >= least);
-            versions.map(|version| if let Action::Add(amount) = version.action { amount } else { 0 }).sum()
-        };
-        sum(Presence::Must)..=sum(Presence::May)
-    }
-
     /// The value of a version, unless it is sure to have expired.
     fn value(&self, version: &Version<'_>) -> Option<i64> {
         let Action::Put(_, value) = version.action else { return None };

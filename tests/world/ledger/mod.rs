@@ -8,6 +8,7 @@ mod book;
 mod cells;
 mod command;
 mod contents;
+mod counters;
 mod loss;
 mod mirrors;
 mod oracle;

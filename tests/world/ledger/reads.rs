@@ -8,7 +8,7 @@ use super::report::{Promise, Violation};
 use super::request::{Action, Cell, Key, Read, Replicas, Row, Selection};
 use super::time::Span;
 use super::viewpoint::{Presence, Viewpoint};
-use super::{loss, revert, schema};
+use super::{counters, loss, revert, schema};
 use crate::excuses::Excuse;
 use crate::tables::{Column, Part};
 
@@ -204,7 +204,7 @@ impl<'a> RowCheck<'a> {
     }
 
     fn check_counter(&self, row: &Row) -> Result<(), Violation> {
-        let bounds = self.cells.count();
+        let bounds = counters::bounds(self.book, &self.cells.versions);
         if bounds.contains(row.get(&Cell::of(Column::Count)).unwrap_or(&0)) {
             return Ok(());
         }

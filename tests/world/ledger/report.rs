@@ -42,7 +42,7 @@ impl Promise {
                 "`indexed`: a query, also of an index or a view, returns exactly the rows that match"
             }
             Promise::Columns => "`schema`: `SELECT *` through a node that does not lag lists every column",
-            Promise::Counters => "`counted`: an acknowledged increment counts exactly once",
+            Promise::Counters => "`counted`: an acknowledged increment counts exactly once, until a later deletion",
             Promise::Linearizability => "`linearizable`: conditional writes and serial reads are linearizable",
         }
     }

@@ -272,6 +272,25 @@ fn a_counter_lies_between_the_acknowledged_and_the_possible_sum() {
 }
 
 #[test]
+fn a_deletion_removes_the_increments_before_it_and_none_after_it() {
+    let mut history = History::of(Table::of_counters("t"));
+    history.oracle.book.tolerance.clock_error_us = 100 * SECOND_US;
+    let accepts = |history: &mut History, sums: [i64; 4]| sums.map(|sum| history.read(&[(Column::Count, sum)]).is_ok());
+
+    history.write(change([Action::Add(5)]));
+    history.write(change([Action::DeleteRow]));
+    history.write(change([Action::Add(2)]));
+    assert_eq!(accepts(&mut history, [0, 2, 5, 7]), [false, true, false, false]);
+
+    // An increment that overlaps a deletion may count or not.
+    let deletion = history.begin(change([Action::DeleteColumn(Column::Count)]));
+    history.write(change([Action::Add(10)]));
+    history.end(deletion, ACKNOWLEDGED).unwrap();
+    history.write(change([Action::Add(1)]));
+    assert_eq!(accepts(&mut history, [0, 1, 11, 13]), [false, true, true, false]);
+}
+
+#[test]
 fn a_lookup_omits_only_rows_that_do_not_match() {
     let mut history = History::new();
     history.write(put(&[Column::Group], 1));

@@ -6,6 +6,7 @@ use super::refusals::{self, RECOVERY};
 use super::terminal::{self, items};
 use super::{Operator, streams};
 use crate::clients;
+use crate::cluster::Extent;
 use crate::swarm::Switch;
 
 pub async fn compact(operator: &Operator<'_>) {
@@ -56,6 +57,7 @@ pub async fn raise_level(operator: &Operator<'_>) {
     }
 
     let _during = operator.during(Switch::LevelRise);
+    let _rising = operator.cluster.incidents.begin(Switch::LevelRise, Extent::Nothing);
     operator.cluster.before_command.notify_waiters();
     terminal::insist(operator, "upgrade finish").await;
     operator.level.set(Level::NEWEST);

@@ -38,7 +38,7 @@ fn request(clustering: &[i64], adds: &[(&str, i64)]) -> IncrementRequest {
 }
 
 fn shard(node: u32, incarnation: u64, clock: u64, value: i64) -> Shard {
-    Shard { node: NodeId(node), incarnation, clock, value }
+    Shard { node: NodeId(node), incarnation, born: None, clock, value }
 }
 
 fn row(column: u32, shards: Vec<Shard>) -> Row {
@@ -61,6 +61,20 @@ fn b029_a_run_goes_on_in_its_own_shard_alone() {
     assert_eq!(mutation.rows[0].1, expected(4, shard(1, 7, 4, i64::MIN + 3)), "sums wrap around");
     assert_eq!(mutation.static_row, Some(expected(3, shard(1, 7, 1, -2))), "a first addition opens the shard");
     assert!(asked.slice() != Slice::all());
+}
+
+#[test]
+fn a_run_continues_its_youngest_shard_and_leaves_one_without_a_birth() {
+    let asked = increment(request(&[5], &[("v", 4)]), &table()).unwrap();
+    let born_at = |born, clock, value| Shard { born: Some(Timestamp(born)), ..shard(1, 7, clock, value) };
+    let next = |present: Vec<Shard>| {
+        let mutation = asked.mutation(born_at(10, 0, 0), Timestamp(10), &Row::default(), &row(4, present));
+        mutation.rows[0].1.cells[0].1.clone()
+    };
+    let only = |shard| Counter::new(shard).into_cell(Timestamp(10));
+
+    assert_eq!(next(vec![shard(1, 7, 3, 50)]), only(born_at(10, 0, 4)));
+    assert_eq!(next(vec![shard(1, 7, 3, 50), born_at(2, 1, 20), born_at(6, 3, 1)]), only(born_at(6, 4, 5)));
 }
 
 #[test]

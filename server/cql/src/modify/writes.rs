@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 use bytes::Bytes;
 use smallvec::SmallVec;
 use trefoil::coordinator::Consistency;
-use trefoil::model::{ColumnId, Instant, PartitionKey, Stamp, TableId, Timestamp};
+use trefoil::model::{ColumnId, Instant, Mutation, PartitionKey, Stamp, TableId, Timestamp};
 use trefoil::requests::changes::{self, CellOp, Change, ChangeOp, Increment, WriteContext};
 use trefoil::requests::{Invalid, Pinned, TableView, WriteBody, WriteRequest};
 
@@ -72,7 +72,7 @@ impl Collector {
         options: &Options,
         request_id: &[u8],
     ) -> Collector {
-        // Increments always get the node's timestamp. A deletion with the client's might be too old to cover them.
+        // Counter tables always use the node's timestamp.
         let default_timestamp = options.default_timestamp.filter(|_| write_type != WriteType::Counter);
         Collector {
             positions: Positions::new(options, request_id),
@@ -145,10 +145,19 @@ impl Collector {
 
         let mut requests = SmallVec::new();
         for Partition { table, key, changes, increments } in partitions {
+            let mixes = !increments.is_empty() && !changes.is_empty();
+            let deletions = mixes.then(|| self.deletions(&table, &key, &changes)).transpose()?;
             for (row, amounts) in increments {
                 let increment = Increment::new(&table.table, key.clone(), &row, amounts.into_iter().collect());
-                let body = WriteBody::Increment(Box::new(increment.map_err(refusal)?));
-                requests.push(self.request(table.clone(), key.clone(), body));
+                let increment = increment.map_err(refusal)?;
+                if deletions.as_ref().is_some_and(|deletions| increment.is_deleted_by(deletions)) {
+                    return Err(Error::invalid(format!(
+                        "the batch deletes and increments the same counter of {}, and its statements have no order; \
+                         send one after the other",
+                        table.name()
+                    )));
+                }
+                requests.push(self.request(table.clone(), key.clone(), WriteBody::Increment(Box::new(increment))));
             }
             if !changes.is_empty() {
                 requests.push(self.request(table, key, WriteBody::Changes(changes)));
@@ -160,6 +169,13 @@ impl Collector {
             writes.requests.iter().try_for_each(|request| self.rehearse(request))?;
         }
         Ok(writes)
+    }
+
+    /// The mutation of the deletions in one partition of a counter table.
+    fn deletions(&self, table: &TableView, key: &PartitionKey, changes: &[Change]) -> Result<Mutation> {
+        let stamp = Stamp(self.now_us);
+        let context = WriteContext { table: &table.table, stamp, default_timestamp: None, request_id: &[] };
+        changes::build(&context, stamp.seconds(), key.clone(), changes.to_vec()).map_err(refusal)
     }
 
     fn request(&self, table: TableView, key: PartitionKey, body: WriteBody) -> WriteRequest {

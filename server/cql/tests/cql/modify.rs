@@ -160,6 +160,27 @@ fn counters_add_up_and_a_deletion_with_a_slow_clock_still_removes_them() {
 }
 
 #[test]
+fn a_batch_cannot_delete_a_counter_that_it_increments() {
+    let cases = [
+        ("DELETE FROM hits WHERE k = 1", true),
+        ("DELETE FROM hits WHERE k = 2", false),
+        ("DELETE FROM hits WHERE k = 1 AND c = 1", true),
+        ("DELETE FROM hits WHERE k = 1 AND c = 2", false),
+        ("DELETE FROM hits WHERE k = 1 AND c >= 1", true),
+        ("DELETE FROM hits WHERE k = 1 AND c > 1", false),
+        ("DELETE n FROM hits WHERE k = 1 AND c = 1", true),
+        ("DELETE total FROM hits WHERE k = 1", false),
+    ];
+    for (deletion, is_refused) in cases {
+        let batch = format!("BEGIN COUNTER BATCH {deletion}; UPDATE hits SET n += 1 WHERE k = 1 AND c = 1 APPLY BATCH");
+        let mut bench = Bench::new(SCHEMA);
+        let refusal = bench.execute(&batch, bench.options(Vec::new())).err();
+        let has_reason = refusal.map(|error| error.to_string().contains("deletes and increments the same counter"));
+        assert_eq!(has_reason, is_refused.then_some(true), "{deletion}");
+    }
+}
+
+#[test]
 fn a_batch_has_one_request_for_each_partition() {
     let bench = Bench::new(SCHEMA);
     let own = "INSERT INTO t (k, c) VALUES (1, 1); DELETE FROM t WHERE k = 1 AND c > 5;";

@@ -140,7 +140,7 @@ async fn writes_wait_for_the_ceiling_of_the_clock_until_their_deadline() {
     site.apply(&site::create_table_of("all", "counts", Type::Counter));
     let add = || {
         let adds = vec![v1::CounterAdd { column: "value".into(), add: 1 }];
-        let (options, table) = (site::options(Consistency::All), site::table("all", "counts"));
+        let (options, table) = (site::options(Consistency::One), site::table("all", "counts"));
         let (partition, clustering) = (site::key(1), Vec::new());
         Operation::Increment(Box::new(v1::IncrementRequest { options, table, partition, clustering, adds }))
     };

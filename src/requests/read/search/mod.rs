@@ -125,7 +125,9 @@ fn allowance_of<C: Callers>(reader: &Receiver<C>, host: &impl Host<Callers = C>)
     match reader {
         Receiver::Host(reader) => host.allowance(Some(reader)),
         Receiver::Search(part) => part.allowance.clone(),
-        Receiver::Step(_) | Receiver::Ahead(_) => unreachable!("only hosts and searches start a search"),
+        Receiver::Step(_) | Receiver::Ahead(_) | Receiver::Probe(_) => {
+            unreachable!("only hosts and searches start a search")
+        }
     }
 }
 

@@ -169,7 +169,7 @@ impl CounterLoad<'_> {
 
         let mut is_empty = true;
         for (place, value) in cells {
-            // Null adds nothing. Deleting the counter would be permanent.
+            // Null adds nothing.
             if let Some(Value::Integer(amount)) = value {
                 increment = increment.add(&table.columns[place].name, amount);
                 is_empty = false;

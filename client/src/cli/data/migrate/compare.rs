@@ -354,7 +354,7 @@ impl Comparer<'_> {
             if self.is_corrected(key, difference).await? {
                 return Ok(Ok(()));
             }
-            return uncorrected("the counter has changed, or was deleted in this cluster");
+            return uncorrected("the counter has changed");
         }
 
         let assumed = self.assumptions.of_row(difference.source, read_s);

@@ -194,8 +194,7 @@ fn paths(elements: &[Element]) -> impl Iterator<Item = &Bytes> {
     elements.iter().map(|element| &element.path)
 }
 
-/// Compares two counters. A deleted counter could never be used again, so zero in the target stands for a counter that
-/// the source lacks.
+/// Compares two counters. A copy only increments, so zero in the target stands for a counter that the source lacks.
 fn of_counter(source: &[Element], target: &[Element]) -> Option<Kind> {
     let is_equal = match (source.first(), target.first()) {
         (Some(source), target) => target.is_some_and(|target| target.value == source.value),

@@ -8,7 +8,8 @@
 //! ```
 //!
 //! A complex column is `{"column": ..., "deletion": DELETION, "elements": [CELL with "path", ...]}`; a counter has
-//! `shards`, and their sum as `value`. Absent parts are omitted. Only one block is held in memory at a time.
+//! `shards`, their sum as `value`, and the `deletion` that they were `born` after. Absent parts are omitted. Only one
+//! block is held in memory at a time.
 //!
 //! An SSTable stores column IDs and types, so values and paths are always decoded. Column names and key types come from
 //! a manifest next to the file; without one, keys are printed in hex. So are range bounds, and bytes that are invalid
@@ -233,7 +234,11 @@ fn cell_json(cell: &Cell, ty: Option<&Type>) -> Json {
         CellKind::Expired { ttl_s, expiry_s } => json!({ "kind": "expired", "ttl_s": ttl_s, "expiry_s": expiry_s }),
         CellKind::Tombstone { ldt_s } => json!({ "kind": "tombstone", "ldt_s": ldt_s }),
         CellKind::Counter(counter) => {
-            json!({ "kind": "counter", "value": counter.value(), "shards": shards_json(counter) })
+            let mut json = json!({ "kind": "counter", "value": counter.value(), "shards": shards_json(counter) });
+            if let Some(deletion) = counter.deletion() {
+                json["deletion"] = deletion_json(deletion);
+            }
+            json
         }
     };
     json["timestamp"] = cell.timestamp.0.into();
@@ -242,12 +247,16 @@ fn cell_json(cell: &Cell, ty: Option<&Type>) -> Json {
 
 fn shards_json(counter: &Counter) -> Json {
     let shown = counter.shards().iter().map(|shard| {
-        json!({
+        let mut json = json!({
             "node": shard.node.0,
             "incarnation": shard.incarnation,
             "clock": shard.clock,
             "value": shard.value,
-        })
+        });
+        if let Some(born) = shard.born {
+            json["born"] = born.0.into();
+        }
+        json
     });
     shown.collect()
 }
@@ -256,6 +265,7 @@ fn shards_json(counter: &Counter) -> Json {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
+    use trefoil::model::reconcile::merge_cells;
     use trefoil::model::{NodeId, Shard, Timestamp};
 
     use super::*;
@@ -263,10 +273,12 @@ mod tests {
     #[test]
     fn elements_and_shards_are_shown() {
         let timestamp = Timestamp(7);
-        let counter = Counter::new(Shard { node: NodeId(2), incarnation: 5, clock: 3, value: -4 });
+        let shard = Shard { node: NodeId(2), incarnation: 5, born: Some(Timestamp(4)), clock: 3, value: -4 };
+        let tombstone = Cell { timestamp: Timestamp(2), kind: CellKind::Tombstone { ldt_s: 8 } };
+        let counter = merge_cells(Counter::new(shard).into_cell(timestamp), tombstone);
         let element = (Bytes::from_static(b"k"), Cell { timestamp, kind: CellKind::Live(Bytes::from_static(b"v")) });
         let row = Row {
-            cells: vec![(ColumnId(1), Cell { timestamp, kind: CellKind::Counter(counter) })],
+            cells: vec![(ColumnId(1), counter)],
             complex: vec![(ColumnId(2), Complex::replaced(timestamp, 9, [element]).unwrap())],
             ..Row::default()
         };
@@ -274,9 +286,10 @@ mod tests {
         let text = || Arc::new(Type::Text);
         let types = BTreeMap::from([(ColumnId(2), Type::Map { key: text(), value: text(), frozen: false })]);
         let json = shown(Fragment::Row(key, EncodedRow::encode(&row)), &Shape { types, table: None }).unwrap();
-        let shards = json!([{ "node": 2, "incarnation": 5, "clock": 3, "value": -4 }]);
+        let shards = json!([{ "node": 2, "incarnation": 5, "born": 4, "clock": 3, "value": -4 }]);
         let cell = json!({
-            "kind": "counter", "value": -4, "shards": shards, "column": 1, "type": null, "timestamp": 7
+            "kind": "counter", "value": -4, "shards": shards, "column": 1, "type": null, "timestamp": 7,
+            "deletion": { "timestamp": 2, "ldt_s": 8 }
         });
         assert_eq!(json["cells"], json!([cell]));
         let element = json!({ "kind": "live", "value": "v", "path": "k", "timestamp": 7 });

@@ -180,7 +180,7 @@ fn the_schema_lists_static_columns_before_regular_ones() {
 
 #[test]
 fn a_snapshot_of_rows_has_live_values_with_their_expiry() {
-    let shards = [1, 2].map(|node| Shard { node: NodeId(node), incarnation: 1, clock: 1, value: 20 });
+    let shards = [1, 2].map(|node| Shard { node: NodeId(node), incarnation: 1, born: None, clock: 1, value: 20 });
     let rows = vec![
         Fragment::Row(key(4), expiring_row()),
         Fragment::Row(key(3), row_with(VALUE, cell(CellKind::Counter(Counter::of(shards.to_vec()).unwrap())))),
