@@ -111,10 +111,10 @@ async fn old_write_times_are_kept_and_purging_is_suspended_and_resumes() {
     }
     all_gone(&door).await;
 
-    let warnings = door.mutate(write_at(1, i64::MAX, Quorum)).await.unwrap().warnings;
-    // The slow log finds the client's timestamp by the words around it, and removes it.
-    let start = format!("timestamp {} µs is more than three days ahead", i64::MAX);
-    assert!(matches!(&warnings[..], [only] if only.starts_with(&start)), "{warnings:?}");
+    let refused = door.mutate(write_at(1, i64::MAX, Quorum)).await.unwrap_err();
+    assert!(refused.message.contains("more than three days ahead"), "{refused:?}");
+    door.apply("ALTER TABLE app.kv WITH purge_by = 'deletion_time'").await.unwrap();
+    assert_eq!(door.mutate(write_at(1, i64::MAX, Quorum)).await.unwrap().warnings, Vec::<String>::new());
     flush_and_compact(&door).await;
     assert_eq!(write_time(&door, "kv", 1, All).await, Some(i64::MAX));
 }

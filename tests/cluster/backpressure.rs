@@ -14,7 +14,7 @@ use crate::process::Settings;
 use crate::wait::until;
 
 const SERIES: &str = "CREATE TABLE app.series (p int, c int, b blob, PRIMARY KEY (p, c)) \
-    WITH compaction = {'window_s': 3600} AND timestamps = 'any'";
+    WITH compaction = {'window_s': 3600} AND timestamps = 'any' AND purge_by = 'deletion_time'";
 
 const WINDOWS: i64 = 205;
 

@@ -86,7 +86,7 @@ const GUESSED: &str = "
     INSERT INTO hidden.blocked (p) VALUES (1) USING TIMESTAMP @10 AND TTL 0;
     CREATE TABLE hidden.flags (p int PRIMARY KEY, v int);
     UPDATE hidden.flags USING TIMESTAMP @10 SET v = 1 WHERE p IN (1, 2);
-    CREATE TABLE hidden.doc (p int PRIMARY KEY, l list<text>);
+    CREATE TABLE hidden.doc (p int PRIMARY KEY, l list<text>) WITH purge_by = 'deletion_time';
     INSERT INTO hidden.doc (p, l) VALUES (1, ['old']) USING TIMESTAMP 7;
     INSERT INTO hidden.doc (p, l) VALUES (2, ['last']) USING TIMESTAMP 9223372036854775807";
 

@@ -155,6 +155,8 @@ def a_stale_version_leaves_a_list(app):
 @case
 def a_list_at_the_highest_timestamp_arrives(app):
     app.in_source(DOC, f"INSERT INTO $.doc (id, rev, lines) VALUES (1, 7, ['last']) USING TIMESTAMP {2**63 - 1}")
+    app.copy_schema()
+    app.in_target("ALTER TABLE $.doc WITH purge_by = 'deletion_time'")
     app.move()
     app.in_both(LINES, [(["last"],)])
 

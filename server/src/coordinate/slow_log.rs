@@ -87,18 +87,15 @@ pub(super) fn log(
     );
 }
 
-/// Joins messages for the log. The error of an invalid request may quote any value, and warnings quote keys and
-/// timestamps.
+/// Joins messages for the log. The error of an invalid request may quote any value, and warnings quote keys.
 fn without_values(code: Code, messages: &[String]) -> String {
     if code == Code::InvalidArgument {
         return String::new();
     }
-    let without_value =
-        |message: &String| match (message.split_once(PartitionKey::MESSAGE_PREFIX), message.split_once(" µs ")) {
-            (Some((start, _)), _) => format!("{start}partition ?"),
-            (None, Some((start, end))) if start.starts_with("timestamp ") => format!("timestamp ? µs {end}"),
-            _ => message.clone(),
-        };
+    let without_value = |message: &String| match message.split_once(PartitionKey::MESSAGE_PREFIX) {
+        Some((start, _)) => format!("{start}partition ?"),
+        None => message.clone(),
+    };
     messages.iter().map(without_value).collect::<Vec<_>>().join("; ")
 }
 
@@ -120,7 +117,6 @@ mod tests {
         let messages =
             ["k.t: a row of 9 bytes in partition (k = \"a) secret\") exceeds 8", "a batch"].map(String::from);
         assert_eq!(without_values(Code::Ok, &messages), "k.t: a row of 9 bytes in partition ?; a batch");
-        assert_eq!(without_values(Code::Ok, &["timestamp 7 µs is ahead".to_owned()]), "timestamp ? µs is ahead");
         assert_eq!(without_values(Code::InvalidArgument, &["'secret' is not a date".to_owned()]), "");
     }
 }

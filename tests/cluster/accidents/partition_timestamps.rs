@@ -19,6 +19,12 @@ async fn write(cluster: &Cluster, key: i64, value: &str, timestamp: i64) {
         .await;
 }
 
+/// A table that takes other units cannot be rewound by partition, but one can have them from before a change of options.
+async fn accept_other_units(cluster: &Cluster, accepts: bool) {
+    let rule = if accepts { "deletion_time" } else { "timestamp" };
+    cluster.door(1).apply(&format!("ALTER TABLE app.t WITH purge_by = '{rule}'")).await.unwrap();
+}
+
 async fn holds(cluster: &Cluster, key: i64, value: &str) {
     expect(cluster, &format!(r#"get app.t {{"k":{key}}} --consistency ALL"#), 0, &[value]).await;
 }
@@ -28,6 +34,7 @@ async fn writes_after_a_rewind_take_effect_or_the_partition_is_refused() {
     let past = begin().await;
     let cluster = &past.cluster;
     cluster.door(1).apply("CREATE TABLE app.t (k bigint PRIMARY KEY, v text) WITH timestamps = 'any'").await.unwrap();
+    accept_other_units(cluster, true).await;
     let (start_ms, yesterday) = (now_us() / 1_000, now_us() - 86_400_000_000);
     for (key, timestamp) in [(MILLISECONDS, start_ms), (VERSIONS, 1), (MIXED, start_ms), (LAGGING, yesterday)] {
         write(cluster, key, "right", timestamp).await;
@@ -37,15 +44,18 @@ async fn writes_after_a_rewind_take_effect_or_the_partition_is_refused() {
     for (key, timestamp) in [(MILLISECONDS, at / 1_000), (VERSIONS, 2), (MIXED, at + 1), (LAGGING, yesterday + 1)] {
         write(cluster, key, "wrong", timestamp).await;
     }
+    accept_other_units(cluster, false).await;
     past.archived(at).await;
 
     let run = format!("--at {at} --yes");
     rewind(cluster, &[MILLISECONDS], &run, 0).await;
     holds(cluster, MILLISECONDS, "right").await;
+    accept_other_units(cluster, true).await;
     write(cluster, MILLISECONDS, "later", now_us() / 1_000).await;
     holds(cluster, MILLISECONDS, "later").await;
     let deletion = format!("DELETE FROM app.t USING TIMESTAMP {} WHERE k = {MILLISECONDS}", now_us() / 1_000);
     execute(cluster, &[&deletion]).await;
+    accept_other_units(cluster, false).await;
     let (code, rows) = trefoil(cluster, "scan app.t --consistency ALL").await;
     assert_eq!((code, rows.matches(r#""k":"#).count()), (0, 3), "{rows}");
 

@@ -1,6 +1,7 @@
 //! Conditional writes, serial reads and logged batches on real processes.
 
 mod api;
+mod client_clocks;
 mod history;
 #[path = "../../linearizability/mod.rs"]
 #[allow(dead_code, reason = "shared with the simulation")]

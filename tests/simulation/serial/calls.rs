@@ -153,13 +153,28 @@ impl Node {
 
     /// Like `delete`, for any change of the row of any partition.
     pub fn write_plainly(&mut self, sim: &mut Sim, partition: u8, change: &Change, at: Option<Timestamp>) -> usize {
+        self.write_change(sim, partition, changes::Change { timestamp: at, ..tables::change(0, change) }, None)
+    }
+
+    /// Like `delete`, from a client whose clock shows this time.
+    pub fn delete_by_clock(&mut self, sim: &mut Sim, clock: Timestamp) -> usize {
+        self.write_change(sim, 0, tables::change(0, &Change::Delete), Some(clock))
+    }
+
+    fn write_change(
+        &mut self,
+        sim: &mut Sim,
+        partition: u8,
+        change: changes::Change,
+        default_timestamp: Option<Timestamp>,
+    ) -> usize {
         let (number, node, began_us) = (sim.serial.calls.all.len(), self.at, sim.now_us);
         let (request, level) = (Request::Batch(Vec::new()), Consistency::Quorum);
         sim.serial.calls.all.push(Call { request, node, level, began_us, proposed_us: None, leader: None, end: None });
 
-        let body = WriteBody::Changes(vec![changes::Change { timestamp: at, ..tables::change(0, change) }]);
+        let body = WriteBody::Changes(vec![change]);
         let part = self.part(sim, (table_of(partition), partition), number as u64, level);
-        let part = WriteRequest { body, key: tables::key(partition), ..part };
+        let part = WriteRequest { body, key: tables::key(partition), default_timestamp, ..part };
         self.coordinate(sim, |coordinator| coordinator.logged_batch(vec![part], number));
         number
     }

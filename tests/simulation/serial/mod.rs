@@ -18,6 +18,7 @@ use tables::BATCHES;
 
 pub mod calls;
 mod checker;
+mod client_clocks;
 mod early_read;
 mod known_bugs;
 mod purging;

@@ -13,7 +13,7 @@ use crate::scheduler::EPOCH_US;
 use crate::shape::node_id;
 
 /// Odd seeds purge the table by timestamp, and even ones by deletion time.
-fn with_lateness(seed: u64, table: usize, lateness_s: u32) -> Script {
+pub fn with_lateness(seed: u64, table: usize, lateness_s: u32) -> Script {
     let mut script = Script::start_with(seed, false, |_| {});
     let purge_by = seed.is_multiple_of(2).then_some(PurgeBy::DeletionTime);
     let set = OptionChanges { lateness_s: Some(lateness_s), purge_by, ..OptionChanges::default() };

@@ -2,6 +2,7 @@
 
 import collections
 import contextlib
+import re
 import subprocess
 import tempfile
 import time
@@ -86,6 +87,15 @@ class Cassandra(Server):
         return "INDEX_" in answer["message"] if answer["error"] == READ_FAILURE else super().is_transient(answer)
 
 
+class Trefoil(Server):
+    def run(self, request, deadline):
+        """The first table of a seed may get timestamps of the year 2191, which it has to choose."""
+        answer = super().run(request, deadline)
+        if created := re.match(r"CREATE TABLE (t\d+) ", request.get("text", "")):
+            super().run({"text": f"ALTER TABLE {created[1]} WITH purge_by = 'deletion_time'"}, deadline)
+        return answer
+
+
 @contextlib.contextmanager
 def cassandra():
     tools, address = ROOT / "tests/cassandra/tools.sh", ("127.0.1.1", 9042)
@@ -107,4 +117,4 @@ def trefoil(nodes, port):
     port = port or free_ports(10 * nodes)
     options = f"--region datacenter1 --zones 1 --nodes-per-zone {nodes} --port {port} --cql-port {port + 3}"
     with launch(*options.split()) as launched:
-        yield Server(("127.0.0.1", port + 3), launched.process)
+        yield Trefoil(("127.0.0.1", port + 3), launched.process)

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use scylla::response::PagingState;
 use trefoil::cql::spelling::name;
 use trefoil::model::Type;
+use trefoil::requests::changes::TIMESTAMP_AHEAD_MAX_US;
 
 use super::assumptions::{Assumed, Policy, is_clock_time};
 use super::clusters::Clusters;
@@ -36,6 +37,8 @@ pub struct Survey<'a> {
     cells: Vec<Selected<'a>>,
     /// The number of cells whose timestamps look like clock time, minus the number of the others.
     clock_votes: i64,
+    /// Whether a sampled timestamp is so far ahead that an ordinary table refuses it.
+    has_far_timestamp: bool,
     /// The number of rows that would be kept although their cells are known to expire.
     expiring_rows: u64,
 }
@@ -58,6 +61,7 @@ impl<'a> Survey<'a> {
             policy,
             cells: Vec::new(),
             clock_votes: 0,
+            has_far_timestamp: false,
             expiring_rows: 0,
         };
 
@@ -144,6 +148,7 @@ impl<'a> Survey<'a> {
     }
 
     fn add_row(&mut self, row: &[Option<Bytes>]) -> Result<(), String> {
+        let latest_us = jiff::Timestamp::now().as_microsecond() + TIMESTAMP_AHEAD_MAX_US;
         let mut values = row.iter();
         let mut next = || values.next().and_then(Option::as_ref);
         let mut shape = Shape { is_row: next().is_some(), ..Shape::default() };
@@ -155,6 +160,7 @@ impl<'a> Survey<'a> {
                 (false, true) => validities([first, next()], 0)?.into_iter().flatten().reduce(Validity::widest),
             };
             self.clock_votes += known.map_or(0, |known| if is_clock_time(known.written_us) { 1 } else { -1 });
+            self.has_far_timestamp |= known.is_some_and(|known| known.written_us > latest_us);
 
             if column.kind == "regular" && first.is_some() {
                 shape.known = shape.known.into_iter().chain(known).reduce(Validity::widest);
@@ -172,9 +178,11 @@ impl<'a> Survey<'a> {
     }
 
     fn conclude(&mut self) {
+        let advice = "copy with --schema-only first, and then set purge_by = 'deletion_time'";
         if self.clock_votes < 0 {
-            let advice = "after creating it, set purge_by = 'deletion_time'";
             self.find(Level::Warning, format!("its timestamps are not microseconds since 1970; {advice}"));
+        } else if self.has_far_timestamp {
+            self.find(Level::Warning, format!("some of its timestamps are days ahead, which fails the copy; {advice}"));
         }
 
         if self.expiring_rows > 0 {
