@@ -5,7 +5,7 @@
 #![allow(clippy::print_stdout, reason = "an example prints its results")]
 
 use std::error::Error;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use trefoil_client::{Client, Outcome, Write, parse_cql};
 
@@ -34,9 +34,8 @@ pub async fn run(endpoint: &str) -> Result<(), Box<dyn Error>> {
 
     // UNKNOWN: the write may or may not be applied. The client retries until its timeout. To keep trying after that,
     // fix the timestamp and a unique request ID first, so that every send is the same write.
-    let now_us = i64::try_from(SystemTime::now().duration_since(UNIX_EPOCH)?.as_micros())?;
     let paid = client.update("examples.orders").key("id", 1).append("events", vec!["paid"]);
-    let paid = paid.timestamp_us(now_us.max(client.observed_stamp() + 1)).request_id(rand::random());
+    let paid = paid.timestamp_us(client.next_timestamp_us()).request_id(rand::random());
     send_persistently(&paid).await?;
 
     // Sending it again, as after a lost response, does not append a second element.

@@ -9,9 +9,9 @@ mod measuring;
 mod topology_watch;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use bytes::Bytes;
@@ -83,8 +83,6 @@ pub(crate) struct Shared {
     retried: AtomicU64,
     /// A counter that rotates requests among equally good nodes.
     turn: AtomicU64,
-    /// The highest HLC timestamp seen in a response.
-    observed_stamp: AtomicI64,
     timestamps: Timestamps,
     request_prefix: u64,
     requests: AtomicU64,
@@ -158,7 +156,6 @@ impl Client {
             retries: AtomicU64::new(0),
             retried: AtomicU64::new(0),
             turn: AtomicU64::new(rand::random()),
-            observed_stamp: AtomicI64::new(0),
             timestamps: Timestamps::default(),
             request_prefix: rand::random(),
             requests: AtomicU64::new(0),
@@ -184,16 +181,22 @@ impl Client {
         self.shared.is_region_assumed.load(Ordering::Relaxed)
     }
 
-    /// The highest hybrid logical clock (HLC) timestamp seen in a response, in microseconds. Later writes of this
-    /// client get higher timestamps. Pass it to [`Client::observe_stamp`] of another client to order that client's
-    /// writes after everything this one has seen.
+    /// The highest hybrid logical clock (HLC) timestamp seen in a response, in microseconds, except from a node whose
+    /// clock is far ahead. Later writes of this client get higher timestamps. Pass it to [`Client::observe_stamp`] of
+    /// another client to order that client's writes after everything this one has seen.
     pub fn observed_stamp(&self) -> i64 {
-        self.shared.observed_stamp.load(Ordering::Relaxed)
+        self.shared.timestamps.observed()
     }
 
     /// Orders this client's later writes after `stamp`, the [`Client::observed_stamp`] of another client.
     pub fn observe_stamp(&self, stamp: i64) {
-        self.shared.observed_stamp.fetch_max(stamp, Ordering::Relaxed);
+        self.shared.timestamps.follow(stamp);
+    }
+
+    /// The timestamp that this client would give a write now. Pass it to
+    /// [`Write::timestamp_us`](crate::Write::timestamp_us) if you may have to send the write again.
+    pub fn next_timestamp_us(&self) -> i64 {
+        self.shared.next_timestamp()
     }
 
     /// The number of retries by this client and its clones.
@@ -272,14 +275,13 @@ impl Shared {
             // The field has no effect.
             idempotent: false,
             request_id: Bytes::copy_from_slice(&id.to_be_bytes()),
-            observed_stamp: self.observed_stamp.load(Ordering::Relaxed),
+            observed_stamp: self.timestamps.observed(),
         }
     }
 
     /// The next write timestamp, in microseconds since 1970. See [`Timestamps::next`].
     pub(crate) fn next_timestamp(&self) -> i64 {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_micros() as i64);
-        self.timestamps.next(now, self.observed_stamp.load(Ordering::Relaxed))
+        self.timestamps.next()
     }
 
     /// Sends a request until it succeeds, fails for good, or reaches its deadline. `again` rebuilds the operation for a
@@ -476,34 +478,27 @@ impl Shared {
     }
 
     fn observe(&self, answer: &pipe_answer::Result) {
-        let written = |write: &v1::WriteResult| {
-            self.timestamps.acknowledged(write.timestamp_us);
-            write.stamp
-        };
+        let written = |write: &v1::WriteResult| self.timestamps.observe(write.stamp, write.timestamp_us);
+        let read = |page: &v1::ReadPage| self.timestamps.observe(page.stamp, 0);
 
-        let stamp = match answer {
+        match answer {
             pipe_answer::Result::Write(write) => written(write),
-            pipe_answer::Result::Page(page) => page.stamp,
+            pipe_answer::Result::Page(page) => read(page),
             pipe_answer::Result::Batch(batch) => {
-                let stamp = |item: &v1::BatchItem| match &item.result {
-                    Some(v1::batch_item::Result::Write(write)) => written(write),
-                    _ => 0,
-                };
-                batch.items.iter().map(stamp).max().unwrap_or(0)
+                let writes = batch.items.iter().filter_map(|item| match &item.result {
+                    Some(v1::batch_item::Result::Write(write)) => Some(write),
+                    _ => None,
+                });
+                writes.for_each(written);
             }
-            pipe_answer::Result::Executed(result) => {
-                self.timestamps.acknowledged(result.timestamp_us);
-                result.stamp
-            }
+            pipe_answer::Result::Executed(result) => self.timestamps.observe(result.stamp, result.timestamp_us),
             pipe_answer::Result::Conditional(result) => match &result.result {
                 Some(v1::conditional_write_result::Result::Applied(write)) => written(write),
-                Some(v1::conditional_write_result::Result::Current(page)) => page.stamp,
-                None => 0,
+                Some(v1::conditional_write_result::Result::Current(page)) => read(page),
+                None => {}
             },
-            pipe_answer::Result::Prepared(_) | pipe_answer::Result::Error(_) => 0,
-        };
-
-        self.observed_stamp.fetch_max(stamp, Ordering::Relaxed);
+            pipe_answer::Result::Prepared(_) | pipe_answer::Result::Error(_) => {}
+        }
     }
 
     /// The addresses of the connected nodes, then those of the other known nodes, then the configured endpoints.

@@ -145,7 +145,8 @@ impl Import {
         }
 
         let position = source.position();
-        let (chunks, thread) = source.start(rejects, progress.clone());
+        let clock = client.clone();
+        let (chunks, thread) = source.start(move || clock.next_timestamp_us(), rejects, progress.clone());
         let target = Target { client: &client, name, view, has_warned: Cell::new(false) };
         let skip_lines = self.skip_lines;
         let loaded = if counters::has_counters(&target.view.table) {

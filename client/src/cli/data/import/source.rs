@@ -4,7 +4,6 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::thread::JoinHandle;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use tokio::sync::mpsc;
 use trefoil::model::Table;
@@ -118,7 +117,6 @@ pub struct Source {
     skip_lines: u64,
     file_bytes: u64,
     position: Position,
-    last_timestamp_us: i64,
     gaps: Gaps,
 }
 
@@ -152,7 +150,7 @@ impl Source {
 
         let gaps = Gaps::new(matches!(options.style.dialect(), Dialect::Cqlsh | Dialect::Dsbulk));
         let records = StaticOnce::wrap(records, table);
-        Ok(Source { records, skip_lines, file_bytes, position, last_timestamp_us: 0, gaps })
+        Ok(Source { records, skip_lines, file_bytes, position, gaps })
     }
 
     /// The records, for a reader that needs neither timestamps nor a thread.
@@ -171,12 +169,18 @@ impl Source {
     }
 
     /// Starts the reader thread, which returns the number of rejected lines. Wait for it with [`ended`].
-    pub fn start(mut self, mut rejects: Rejects, progress: Progress) -> (mpsc::Receiver<Chunk>, JoinHandle<u64>) {
+    /// `clock` gives each row its timestamp.
+    pub fn start(
+        mut self,
+        clock: impl Fn() -> i64 + Send + 'static,
+        mut rejects: Rejects,
+        progress: Progress,
+    ) -> (mpsc::Receiver<Chunk>, JoinHandle<u64>) {
         let (sender, receiver) = mpsc::channel(CHUNKS_AHEAD);
         let thread = std::thread::spawn(move || {
             loop {
                 let mut rows = Vec::with_capacity(CHUNK_LINES_MAX);
-                let end = self.fill(&mut rows, &mut rejects, &progress);
+                let end = self.fill(&mut rows, &clock, &mut rejects, &progress);
                 // The import drops the receiver once it has failed.
                 let taken = rows.is_empty() || sender.blocking_send(Chunk::Rows(rows)).is_ok();
                 match end {
@@ -193,7 +197,13 @@ impl Source {
     }
 
     /// Reads rows into a chunk until it is full, the file ends, or an error stops the import.
-    fn fill(&mut self, rows: &mut Vec<NumberedRow>, rejects: &mut Rejects, progress: &Progress) -> End {
+    fn fill(
+        &mut self,
+        rows: &mut Vec<NumberedRow>,
+        clock: &dyn Fn() -> i64,
+        rejects: &mut Rejects,
+        progress: &Progress,
+    ) -> End {
         let mut bytes = 0;
         while rows.len() < CHUNK_LINES_MAX && bytes < CHUNK_BYTES_FULL {
             let next = self.records.next(self.skip_lines);
@@ -210,7 +220,7 @@ impl Source {
             let length = self.records.bytes();
             bytes += length;
             self.position.add_unpacked(length as u64);
-            match row.and_then(|row| self.numbered(line, length, row, progress)) {
+            match row.and_then(|row| self.numbered(line, clock(), length, row, progress)) {
                 Ok(row) => rows.push(row),
                 Err(fault) if needs_restart(&fault.reason) => return End::Bad(Some(line), fault.to_string()),
                 Err(fault) => match rejects.take(line, self.records.as_ref()) {
@@ -226,11 +236,11 @@ impl Source {
     fn numbered(
         &mut self,
         line: u64,
+        timestamp_us: i64,
         bytes: usize,
         mut row: RowInput,
         progress: &Progress,
     ) -> Result<NumberedRow, Fault> {
-        self.last_timestamp_us = now_us().max(self.last_timestamp_us + 1);
         if let Some(warning) = self.records.times().and_then(|times| self.gaps.warning(line, &row, times)) {
             progress.note(&warning);
         }
@@ -240,10 +250,10 @@ impl Source {
             if let Some(notice) = times.take_notice() {
                 progress.note(&notice);
             }
-            plan = Some(Box::new(Plan::new(&mut row, times, self.last_timestamp_us)?));
+            plan = Some(Box::new(Plan::new(&mut row, times, timestamp_us)?));
         }
 
-        Ok(NumberedRow { line, timestamp_us: self.last_timestamp_us, bytes, row, plan })
+        Ok(NumberedRow { line, timestamp_us, bytes, row, plan })
     }
 }
 
@@ -263,10 +273,6 @@ enum End {
     File,
     /// A line is bad (with its number), or a file cannot be read or written (without one).
     Bad(Option<u64>, String),
-}
-
-fn now_us() -> i64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_micros() as i64)
 }
 
 #[cfg(test)]

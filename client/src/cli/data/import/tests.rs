@@ -28,7 +28,9 @@ fn read(name: &str, content: &[u8], skip: u64, rejects: Rejects) -> (Vec<Numbere
     let mut options = CsvOptions::default();
     options.style.null = "NA".to_owned();
     let source = Source::open(&path, format, table().into(), &options, skip).unwrap();
-    let (mut chunks, thread) = source.start(rejects, Progress::of_file(0));
+    let ticks = Cell::new(0);
+    let clock = move || ticks.replace(ticks.get() + 1);
+    let (mut chunks, thread) = source.start(clock, rejects, Progress::of_file(0));
     let (mut rows, mut bad) = (Vec::new(), None);
     while let Some(chunk) = chunks.blocking_recv() {
         match chunk {
@@ -56,7 +58,7 @@ fn rows_come_with_their_lines_and_rising_timestamps() {
     let (rows, bad, _) = read("rows.csv", content.as_bytes(), 0, none());
     assert_eq!(bad, None);
     assert_eq!(lines(&rows), (2..1_002).collect::<Vec<_>>());
-    assert!(rows.is_sorted_by(|a, b| a.timestamp_us < b.timestamp_us));
+    assert!(rows.iter().map(|row| row.timestamp_us).eq(0..1_000));
     let given = |value: i64| Given::Value(Value::Integer(value));
     let mut first = vec![Given::Value(Value::Text("x0".to_owned())), given(1), given(15_736), given(0), Given::Null];
     first.extend(vec![Given::Unset; 4]);
@@ -70,7 +72,7 @@ fn write_times_do_not_hide_counters() {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), "q,p,s,writetime(*)\n1,1,3,1000\n").unwrap();
     let source = Source::open(file.path(), Format::Csv, table.into(), &CsvOptions::default(), 0).unwrap();
-    let (mut chunks, _) = source.start(none(), Progress::of_file(0));
+    let (mut chunks, _) = source.start(|| 1, none(), Progress::of_file(0));
     let Some(Chunk::Rows(rows)) = chunks.blocking_recv() else { panic!("the row was refused") };
     assert!(rows[0].plan.is_none() && rows[0].row.cells[0].1 == Some(Value::Integer(3)));
 }
