@@ -59,15 +59,15 @@ async fn statements_run_with_json_and_never_twice() {
     pages_continue_on_any_node(&cluster).await;
     mistakes_are_refused(&door).await;
     only_safe_statements_are_retried(&door).await;
-    timestamps_in_other_units_are_reported(&door).await;
+    timestamps_in_other_units_are_refused(&door).await;
 }
 
 async fn every_type_comes_back_unchanged(door: &Door) {
     let row = json!({
         "k": 1, "c": 1, "Name": "\"é\u{1}", "n": "9007199254740993", "v": "-123456789012345678901234567890",
         "d": "10.50", "f": 1.5, "g": "NaN", "b": "yv4=", "ok": true,
-        "at": "2024-05-01T12:00:00.123Z", "old": "-0001-01-01T00:00:00.000Z",
-        "day": "2024-05-01", "tm": "08:12:54.123000000", "du": "0s", "u": "123e4567-e89b-42d3-a456-426614174000",
+        "at": "2024-05-01T12:00:00.123Z", "old": "-000001-01-01T00:00:00.000Z",
+        "day": "2024-05-01", "tm": "08:12:54.123000000", "du": "-PT1H0.5S", "u": "123e4567-e89b-42d3-a456-426614174000",
         "ip": "192.0.2.1", "l": ["", "AA=="], "s": [1, 2], "m": {"7": "1970-01-01T00:00:00.000Z"}, "t": [1, null],
         "a": {"street": null, "Zip": "12"}, "e": [0.5, -2.5], "z": null,
     });
@@ -98,6 +98,12 @@ async fn conditions_are_reported(door: &Door) {
 
     assert_eq!(query(door, update, json!([5])).await, (false, json!([{"v": "1"}])));
     assert_eq!(query(door, update, json!([1])).await, (true, json!([])));
+
+    let written_us = now_us();
+    for (text, expected_us) in [("UPDATE kv SET v = 3 WHERE k = 9", written_us), ("SELECT v FROM kv WHERE k = 9", 0)] {
+        let timed = QueryRequest { timestamp_us: written_us, ..request(text, json!([])) };
+        assert_eq!(attempt(door, timed, false).await.unwrap().timestamp_us, expected_us, "{text}");
+    }
 
     let aliased = "SELECT ok AS \"[applied]\" FROM everything WHERE k = 1";
     assert_eq!(query(door, aliased, json!([])).await, (true, json!([{"[applied]": true}])));
@@ -181,22 +187,34 @@ async fn only_safe_statements_are_retried(door: &Door) {
     assert_eq!((error.code(), trailer(&error, "trefoil-outcome")), (Code::InvalidArgument, Some("UNKNOWN")));
 }
 
-async fn timestamps_in_other_units_are_reported(door: &Door) {
+async fn timestamps_in_other_units_are_refused(door: &Door) {
     let write = async |text, timestamp_us| {
         door.execute(ExecuteRequest { default_timestamp_us: Some(timestamp_us), ..statement(text, Quorum) }).await
     };
     let any = "UPDATE app.everything SET z = 1 WHERE k = 5 AND c = 1";
     let bounded = "UPDATE app.kv SET v = 1 WHERE k = 5";
 
-    for (divisor, unit) in [(1_000, "in milliseconds"), (1_000_000, "in seconds")] {
-        let warnings = write(any, now_us() / divisor).await.unwrap().warnings;
-        assert!(matches!(&warnings[..], [only] if only.contains(unit)), "{warnings:?}");
-        let error = write(bounded, now_us() / divisor).await.unwrap_err();
-        assert!(error.message.contains(unit), "{error:?}");
+    let last_year_us = now_us() - 365 * 86_400_000_000;
+    let mistakes = [
+        (now_us() / 1_000, "in milliseconds"),
+        (last_year_us / 1_000, "in milliseconds"),
+        (now_us() / 1_000_000, "in seconds"),
+        (now_us() * 1_000, "three days ahead"),
+    ];
+    for (timestamp_us, cause) in mistakes {
+        for text in [any, bounded] {
+            let error = write(text, timestamp_us).await.unwrap_err();
+            assert!(error.message.contains(cause) && error.message.contains("purge_by = 'deletion_time'"), "{error:?}");
+        }
     }
 
     // Version numbers, and the write times of imported data.
     for timestamp_us in [7, now_us() / 2, now_us()] {
         assert_eq!(write(any, timestamp_us).await.unwrap().warnings, Vec::<String>::new());
+    }
+
+    door.apply("ALTER TABLE app.everything WITH purge_by = 'deletion_time'").await.unwrap();
+    for (timestamp_us, _) in mistakes {
+        assert_eq!(write(any, timestamp_us).await.unwrap().timestamp_us, timestamp_us);
     }
 }

@@ -25,10 +25,20 @@ test("what the library would drop or change is refused by name", async () => {
     [{ namedValues: { n: { bigint: 1 } } }, /request.namedValues.n.bigint/],
     [{ values: [{ boolean: "false" }] }, /request.values.0.boolean/],
     [{ values: [{ text: {} }] }, /request.values.0.text/],
+    [{ values: [{ float: 1e39 }] }, /request.values.0.float/],
+    [{ values: [{ float: 1e-60 }] }, /request.values.0.float/],
     ...integers.map((integer) => [{ values: [{ integer }] }, /request.values.0.integer/]),
   ]) {
     await assert.rejects(execute(INSERT, fields), { name: "TypeError", message });
   }
+});
+
+test("a value that is undefined deletes nothing", async () => {
+  await execute(INSERT, { values: [{ integer: 1 }] });
+  for (const value of [undefined, {}, { integer: undefined }]) {
+    await assert.rejects(execute(INSERT, { values: [value] }), TypeError);
+  }
+  assert.deepEqual((await select("n")).values, [{ integer: "1" }]);
 });
 
 test("64-bit integers are exact", async () => {

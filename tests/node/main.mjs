@@ -36,21 +36,30 @@ const statements = new v1.Statements(`ipv4:${TREFOIL_ENDPOINT}`, tls, {
 });
 
 function check(given, sent, path) {
+  const isValue = /\.(values|namedValues|items|keys)\.[^.]+$/.test(path);
+  if (isValue && !Object.keys(sent ?? {}).length) throw new TypeError(`${path}.${Object.keys(given)} has no value`);
   if (given instanceof Uint8Array && sent instanceof Uint8Array) return;
   if (given instanceof Object && sent instanceof Object) {
     return Object.keys(given).forEach((key) => check(given[key], sent[key], `${path}.${key}`));
   }
   const rounded = typeof given === "number" && typeof sent === "string" && !Number.isSafeInteger(given);
-  const changed = String(sent) !== String(path.endsWith(".float") ? Math.fround(given) : given);
+  const isNearest = path.endsWith(".float") && sent === Math.fround(given) && sent !== 0 && Number.isFinite(sent);
+  const changed = String(sent) !== String(given) && !isNearest;
   if (rounded || changed || given instanceof Object) throw new TypeError(`${path} cannot be set to ${given}`);
 }
 
-let timestamp = 0;
+let answeredUs = 0; // the time of the last request, as far as a node has confirmed it
 export async function execute(text, fields) {
-  timestamp = Math.max(timestamp + 1, Date.now() * 1000); // orders writes within a millisecond
-  const request = { text, defaultTimestampUs: timestamp, requestId: randomBytes(16), ...fields };
+  const clockUs = Number(Temporal.Now.instant().epochNanoseconds / 1000n);
+  answeredUs = answeredUs - clockUs > 300e6 ? 0 : answeredUs + 1;
+  const nowUs = Math.max(clockUs, answeredUs);
+
+  const request = { text, defaultTimestampUs: nowUs, requestId: randomBytes(16), ...fields };
   check(request, v1.ExecuteRequest.deserialize(v1.ExecuteRequest.serialize(request)), "request");
-  return promisify(statements.executeIdempotent).call(statements, request, metadata, { deadline: Date.now() + 20_000 });
+  const options = { deadline: Date.now() + 20_000 };
+  const response = await promisify(statements.executeIdempotent).call(statements, request, metadata, options);
+  answeredUs = Math.max(answeredUs, Math.min(nowUs, Number(response.stamp)));
+  return response;
 }
 
 export function outcome(error) {

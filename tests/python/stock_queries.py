@@ -1,6 +1,7 @@
-"""Runs the TypeScript and Java programs of docs/grpc.md against `trefoild dev --tls`, and cuts their connections.
+"""Runs the TypeScript and Java programs of docs/grpc.md against `trefoild dev --tls`.
 
-The arguments choose among `typescript` and `java`; the default is both.
+It passes them unusual values, sets their clocks, and cuts their connections. The arguments choose among `typescript`
+and `java`; the default is both.
 """
 
 import contextlib
@@ -19,6 +20,7 @@ from support.launcher import launch
 from support.manual import BINARIES, ROOT, until
 from support.maven import JVM_OPTIONS
 from support.ports import free_ports
+from support.recipe_clocks import check_clock
 
 CUSTOMER = "123e4567-e89b-42d3-a456-426614174000"
 # More than the node's default page.
@@ -26,19 +28,26 @@ OTHER_ORDERS = 5_100
 HOSTS = ["127.0.0.2", "127.0.0.3", "127.0.0.4"]
 NAME = "nodes.test"
 
-# Each replaces the end of a recipe. It runs the statements of its input, and prints a line for each.
+KINDS = """CREATE TABLE app.kinds (k int PRIMARY KEY, fullName text, n bigint, real double, at timestamp, day date,
+    span duration, bytes blob, words set<text>, points vector<float, 2>, moments map<timestamp, double>)"""
+
+# Each replaces the end of a recipe, and is the program that `check_clock` describes.
 TYPESCRIPT_LOOP = """
-const unusual = JSON.stringify([new Map([[1, NaN]]), 2n ** 63n], exact);
-if (unusual !== '[{"1":"NaN"},"9223372036854775808"]') throw new Error(unusual);
+const trueNow = Temporal.Now.instant;
 for await (const line of (await import("node:readline")).createInterface({ input: process.stdin })) {
-  console.log(await query(line).then(() => "ok", (error) => `${outcome(error)} ${error.message}`));
+  const [, seconds, text] = line.match(/(\\S+) (.*)/);
+  Temporal.Now.instant = () => trueNow().add({ seconds: Number(seconds) });
+  console.log(await query(text).then(() => "ok", (error) => `${outcome(error)} ${error.message}`));
 }
 """
 JAVA_LOOP = """
+    static int aheadS;
+
     public static void main(String[] arguments) throws Exception {
         var channel = connect(new File(System.getenv("TREFOIL_TLS_DIR")), System.getenv("TREFOIL_ENDPOINT"));
         for (var lines = new Scanner(System.in); lines.hasNextLine();) {
             try {
+                aheadS = lines.nextInt();
                 query(channel, lines.nextLine(), List.of(), "");
                 System.out.println("ok");
             } catch (StatusRuntimeException error) {
@@ -60,13 +69,17 @@ class TypeScript:
         commands = project(directory, "TypeScript", "ts", "orders.mts").splitlines()
         install_node_packages(directory)
         must(["bash", "-ec", commands[-2]], directory)
-        options = ["--strict", "--noEmit", "--skipLibCheck", "--module", "preserve", "--target", "es2022"]
-        must(["npx", "tsc", *options, "orders.mts"], directory)
 
         text = (directory / "orders.mts").read_text()
-        (directory / "loop.mts").write_text(text[: text.index("const order =")] + TYPESCRIPT_LOOP)
+        text = text[: text.index("const order =")]
+        (directory / "recipe.mts").write_text(text)
+        (directory / "loop.mts").write_text(text + TYPESCRIPT_LOOP)
+        options = ["--strict", "--noEmit", "--skipLibCheck", "--module", "preserve", "--target", "esnext"]
+        must(["npx", "tsc", *options, "orders.mts", "values.mts"], directory)
+
         self.recipe = commands[-1].split()
         self.loop = ["npx", "tsx", "loop.mts"]
+        self.values = ["npx", "tsx", "values.mts"]
 
     def endpoint(self, port):
         return ",".join(f"{host}:{port}" for host in HOSTS)
@@ -88,13 +101,15 @@ class Java:
         sources.mkdir(parents=True)
         text = (directory / "Main.java").rename(sources / "Main.java").read_text()
         loop = text[: text.index("    public static void main")].replace("class Main", "class Loop") + JAVA_LOOP
-        (sources / "Loop.java").write_text(loop)
+        (sources / "Loop.java").write_text(loop.replace("Instant.now()", "Instant.now().plusSeconds(aheadS)"))
+        shutil.copy(ROOT / "tests/java/Values.java", sources)
         must(["bash", "-ec", commands[-2]], directory)
 
         (directory / "hosts").write_text("".join(f"{host} {NAME}\n" for host in HOSTS))
         java = commands[-1].replace("java", " ".join(["exec java", *JVM_OPTIONS, "-Djdk.net.hosts.file=hosts"]), 1)
         self.recipe = ["bash", "-c", java]
         self.loop = ["bash", "-c", java.replace("Main", "Loop")]
+        self.values = ["bash", "-c", java.replace("Main", "Values")]
 
     def endpoint(self, port):
         return f"{NAME}:{port}"
@@ -158,7 +173,7 @@ def check_lost_answers(program, directory, app, relays, cql):
     with subprocess.Popen(program.loop, cwd=directory, env=os.environ | app, **pipes) as process:
 
         def send(statement):
-            print(statement, file=process.stdin, flush=True)
+            print(0, statement, file=process.stdin, flush=True)
 
         def settle():
             """Returns once the library has been connected to every node for a whole round."""
@@ -203,6 +218,7 @@ def main():
 
             cql("CREATE TABLE app.counts (k text PRIMARY KEY, v counter)")
             cql("CREATE TABLE app.lists (k text PRIMARY KEY, v list<int>)")
+            cql(KINDS)
             times = [", ".join(map(str, range(first, first + 100))) for first in range(1, OTHER_ORDERS + 1, 100)]
             update = f"UPDATE app.orders SET item = 'x' WHERE customer = {CUSTOMER} AND placed IN"
             cql("".join(f"{update} ({hundred});" for hundred in times))
@@ -211,6 +227,8 @@ def main():
                 relayed = {"TREFOIL_ENDPOINT": program.endpoint(relays.port)}
                 cql(f"DELETE FROM app.orders WHERE customer = {CUSTOMER} AND placed = 0")
                 check_recipe(program, directory / name, app | relayed, nobody | relayed)
+                must(program.values, directory / name, app | relayed)
+                check_clock(program.loop, directory / name, app | relayed, cql)
                 relays.clients.clear()
                 check_lost_answers(program, directory / name, app | relayed, relays, cql)
 

@@ -14,6 +14,7 @@ from pathlib import Path
 from support.launcher import launch
 from support.manual import BINARIES, ROOT, TARGET, blocks, until
 from support.ports import free_ports
+from support.recipe_clocks import check_clock
 
 PASSWORD = "correct: horse battery stäple"
 # The commands of the released manual, with the package as a variable.
@@ -23,6 +24,29 @@ for f in proto/trefoil/v1/*.proto; do opt="$opt,M${f#proto/}=example.com/app/$pa
 protoc -Iproto --go_out="module=example.com/app$opt:." --go-grpc_out="module=example.com/app$opt:." \
     proto/trefoil/v1/*.proto
 """
+# Each replaces the end of a recipe that has a clock, and is the program that `check_clock` describes.
+PYTHON_LOOP = """
+import sys
+true_ns = time.time_ns
+for line in sys.stdin:
+    seconds, text = line.split(" ", 1)
+    time.time_ns = lambda: true_ns() + int(seconds) * 10**9
+    try:
+        execute(text)
+        print("ok", flush=True)
+    except grpc.RpcError as error:
+        print(outcome(error), error.details(), flush=True)
+"""
+NODE_LOOP = """
+const trueNow = Temporal.Now.instant;
+for await (const line of (await import("node:readline")).createInterface({ input: process.stdin })) {
+  const [, seconds, text] = line.match(/(\\S+) (.*)/);
+  Temporal.Now.instant = () => trueNow().add({ seconds: Number(seconds) });
+  console.log(await execute(text).then(() => "ok", (error) => `${outcome(error)} ${error.message}`));
+}
+"""
+# The recipe's first request, which the loop replaces.
+LOOPS = {"python": ('\nexecute("INSERT', PYTHON_LOOP), "node": ('\nawait execute("INSERT', NODE_LOOP)}
 
 
 def run(command, directory, variables=None, text=None):
@@ -92,6 +116,19 @@ def check(program, expected, directory, identities):
         assert done.returncode != 0 and code in done.stderr.lower().replace("_", ""), done.stderr
 
 
+def check_timestamps(name: str, program: list, directory: Path, identity: dict[str, str]) -> None:
+    interpreter, recipe = program
+    first_request, loop = LOOPS[name]
+    text = recipe.read_text()
+    recipe.with_stem("loop").write_text(text[: text.index(first_request)] + loop)
+
+    def cql(statement: str) -> str:
+        admin = identity | {"TREFOIL_TLS_DIR": str(directory / "dev/certs/admin")}
+        return must([BINARIES / "trefoil", "cql", "--json", statement], directory, admin)
+
+    check_clock([interpreter, recipe.with_stem("loop")], directory / name, identity, cql)
+
+
 def set_up(directory, port):
     """Creates the schema and the roles; returns the variables of four identities."""
     certs, trefoil = directory / "dev/certs", BINARIES / "trefoil"
@@ -122,6 +159,8 @@ def main():
             identities = set_up(directory, port)
             for name, program in programs.items():
                 check(program, RECIPES[name][1], directory / name, identities)
+                if name in LOOPS:
+                    check_timestamps(name, program, directory, identities[0])
 
             # Every program works without its first endpoint. The checks of Node.js kill it under load.
             kill = [BINARIES / "trefoil", "chaos", "--dir", directory / "dev", "kill", "--node", "1"]

@@ -3,6 +3,7 @@
 //! A name in a document stands for its lower-case form, unless it is enclosed in double quotes of its own.
 //! [`plain`] is a second dialect, for applications.
 
+mod iso;
 #[doc(hidden)]
 pub mod plain;
 mod read;

@@ -1,7 +1,7 @@
 //! JSON that the usual libraries of applications read and write without configuration, and without losing anything.
 //!
-//! Unlike in Cassandra's dialect, a blob is in base64, a timestamp in ISO 8601, and a name is written as it is. Numbers
-//! that a double cannot hold are strings.
+//! Unlike in Cassandra's dialect, a blob is in base64, timestamps and durations are in ISO 8601, and a name is written
+//! as it is. Numbers that a double cannot hold are strings.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -9,8 +9,8 @@ use bytes::Bytes;
 use serde_json::Value as Json;
 use trefoil::model::Type;
 
-use super::{Dialect, read, write};
-use crate::values::{Checked, is_numeric, temporal, text};
+use super::{Dialect, iso, read, write};
+use crate::values::{Checked, Duration, is_numeric, temporal, text};
 use crate::{Error, Result};
 
 /// Parses a whole document.
@@ -42,6 +42,8 @@ pub(super) fn read_string(ty: &Type, text: &str) -> Checked<Bytes> {
         Type::Timestamp if temporal::is_local_timestamp(text) => {
             Err("the timestamp has no time zone; end it with Z or an offset such as +01:00".to_owned())
         }
+        Type::Date | Type::Timestamp => text::parse_quoted(ty, iso::shorten_year(text).as_deref().unwrap_or(text)),
+        Type::Duration => text::parse_quoted(ty, iso::duration_to_cql(text).as_deref().unwrap_or(text)),
         _ => text::parse_quoted(ty, text),
     }
 }
@@ -64,7 +66,12 @@ pub(super) fn read_number(ty: &Type, digits: &str) -> Checked<Bytes> {
 
 /// Appends a scalar that is not a text.
 pub(super) fn write_scalar(out: &mut String, ty: &Type, bytes: &Bytes) -> Checked<()> {
-    let printed = if *ty == Type::Blob { Some(BASE64_STANDARD.encode(bytes)) } else { text::print(ty, bytes)? };
+    let printed = match ty {
+        Type::Blob => Some(BASE64_STANDARD.encode(bytes)),
+        Type::Date | Type::Timestamp => text::print(ty, bytes)?.map(iso::expand_year),
+        Type::Duration => text::print(ty, bytes)?.and(Duration::decode(bytes)).map(iso::print_duration),
+        _ => text::print(ty, bytes)?,
+    };
     let Some(printed) = printed else {
         out.push_str("null");
         return Ok(());

@@ -17,7 +17,7 @@ const ROWS_BYTES_MAX: usize = MESSAGE_BYTES_MAX - (256 << 10);
 
 /// The result of a conditional write begins with the column `[applied]`, which becomes a field.
 pub(super) fn convert(executed: v1::ExecuteResponse, is_conditional: bool) -> Result<v1::QueryResponse, Status> {
-    let v1::ExecuteResponse { columns, rows, paging_state, warnings, timestamp_us, .. } = executed;
+    let v1::ExecuteResponse { columns, rows, paging_state, warnings, stamp, timestamp_us, .. } = executed;
     let first_value = rows.first().and_then(|row| row.values.first()).and_then(raw);
     let applied = !is_conditional || first_value.is_some_and(|bytes| bytes[..] == [1]);
 
@@ -26,13 +26,16 @@ pub(super) fn convert(executed: v1::ExecuteResponse, is_conditional: bool) -> Re
     let columns = columns.map_err(|invalid| failure(Code::Internal, invalid.reason))?;
     let rows = if columns.is_empty() { &[] } else { &rows[..] };
 
+    // Clients continue from this time. A default timestamp that no change has used may be from a clock that is ahead.
+    let written = Stamp(if is_conditional { timestamp_us } else { timestamp_us.min(stamp) });
+
     Ok(v1::QueryResponse {
         rows: document(&columns, rows.iter().map(|row| &row.values[skipped..]))?,
         paging_state: BASE64_URL_SAFE_NO_PAD.encode(paging_state),
         applied,
         warnings,
         // While the cluster's timestamps run ahead of the clock, a client that adopted one would fall behind them.
-        timestamp_us: if is_conditional && applied { clock::catch_up().wall_us(Stamp(timestamp_us)) } else { 0 },
+        timestamp_us: if applied && timestamp_us != 0 { clock::catch_up().wall_us(written) } else { 0 },
     })
 }
 
