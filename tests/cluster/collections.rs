@@ -1,6 +1,8 @@
 //! Columns with a cell for each element: what nodes hold of them differs element by element, and is mended so. And the
 //! golden examples of how versions become one, some of which are about such columns, as requests.
 
+mod decimal_keys;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use trefoil_client::{Client, Value as ModelValue, Write};

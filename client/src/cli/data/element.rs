@@ -18,7 +18,7 @@ use crate::cli::values::row::place_of;
 /// Subcommands of `trefoil element`.
 #[derive(Debug, Subcommand)]
 #[command(after_help = "\
-These commands work on non-frozen lists, sets, maps and user-defined types, without reading or
+These commands work on non-frozen lists, sets, maps and user-defined types, without
 replacing the other elements. ELEMENT is a map key, a field name, a set element, or the ID of a list
 element, as `element get` prints it but without quotes.
 

@@ -41,6 +41,14 @@ pub fn decide(table: &TableView, program: &Bytes, page: &ResultPage) -> Result<O
     Ok(Some(changes))
 }
 
+/// Directs the changes to the elements that their keys name, as far as `page` has their rows.
+#[doc(hidden)]
+pub fn use_stored_keys(table: &Table, changes: &mut [Change], page: &ResultPage) -> Result<(), Invalid> {
+    let partition = Partition { table, page };
+    let mut budget = Budget(0);
+    changes.iter_mut().try_for_each(|change| partition.use_stored_keys(change, &mut budget))
+}
+
 struct Partition<'a> {
     table: &'a Table,
     page: &'a ResultPage,

@@ -109,7 +109,7 @@ impl Program {
         let guarded = self.guards.iter().filter_map(|guard| guard.row.as_ref());
         let lists = self.lists.iter().filter(|list| is_regular(list.column)).map(|list| &list.row);
         let sums = self.sums.iter().filter(|sum| is_regular(sum.column)).map(|sum| &sum.row);
-        let keyed = self.changes.iter().filter_map(|change| row_with_needed_keys(&table.table, change));
+        let keyed = rows_with_needed_keys(&table.table, &self.changes, ColumnKind::Regular);
 
         let rows = guarded.chain(lists).chain(sums).chain(keyed);
         let mut slices =
@@ -191,10 +191,16 @@ pub(super) fn row_key(table: &Table, values: &[Bytes]) -> Result<ClusteringKey, 
     Ok(ClusteringKey::encode(values, &types)?)
 }
 
-/// The row of a change that depends on the stored keys of a regular column.
-fn row_with_needed_keys<'a>(table: &Table, change: &'a Change) -> Option<&'a Vec<Bytes>> {
-    let (ChangeOp::Insert(write) | ChangeOp::Update(write)) = &change.op else { return None };
-    let mut ops = write.cells.iter().filter_map(|(id, op)| Some((table.column_by_id(*id)?, op)));
-    ops.any(|(column, op)| column.kind == ColumnKind::Regular && needs_stored_keys(&column.ty, op))
-        .then_some(&write.clustering)
+/// The rows of the changes that depend on the stored keys of a column of this kind.
+#[doc(hidden)]
+pub fn rows_with_needed_keys<'a>(
+    table: &'a Table,
+    changes: &'a [Change],
+    kind: ColumnKind,
+) -> impl Iterator<Item = &'a Vec<Bytes>> {
+    changes.iter().filter_map(move |change| {
+        let (ChangeOp::Insert(write) | ChangeOp::Update(write)) = &change.op else { return None };
+        let mut ops = write.cells.iter().filter_map(|(id, op)| Some((table.column_by_id(*id)?, op)));
+        ops.any(|(column, op)| column.kind == kind && needs_stored_keys(&column.ty, op)).then_some(&write.clustering)
+    })
 }

@@ -16,6 +16,7 @@ mod applied;
 mod batch;
 mod bound;
 mod conditional;
+mod equal_keys;
 mod execution;
 mod if_clause;
 mod insert;
@@ -27,6 +28,8 @@ mod writes;
 
 pub use applied::AppliedResult;
 pub use batch::{Batch, start_batch, start_batch_with_id};
+#[doc(hidden)]
+pub use equal_keys::{has_equal_keys, unite_equal_keys};
 pub use execution::{Execution, Step};
 pub use modification::Modification;
 pub use writes::{Writes, write_bytes};

@@ -6,6 +6,7 @@ use trefoil::model::collection::field_path;
 use trefoil::model::{Column, ColumnId, ColumnKind, Type};
 use trefoil::requests::changes::{CellOp, element_type, removed_type};
 
+use super::equal_keys::with_distinct_keys;
 use super::lists::ListEdit;
 use crate::execution::BoundValue;
 use crate::functions::addition;
@@ -144,7 +145,7 @@ impl Operation {
             Kind::Add(term) | Kind::Subtract(term) | Kind::Prepend(term) => self.sum(term.evaluate(context)?)?,
             Kind::SetElement(key, value) => {
                 let key = self.key(key.evaluate(context)?)?;
-                let value = value.evaluate(context)?;
+                let value = self.element_value(&key, value.evaluate(context)?)?;
                 match is_list(&self.column.ty) {
                     true => Some(Effect::List(ListEdit::SetAt(self.index(&key)?, value))),
                     false => set_element(key, value),
@@ -159,7 +160,7 @@ impl Operation {
                 (BoundValue::Bytes(bytes), Ok(ty)) if is_null_field(ty, &bytes) => {
                     set_element(path.clone(), BoundValue::Null)
                 }
-                (value, _) => set_element(path.clone(), value),
+                (value, _) => set_element(path.clone(), self.element_value(path, value)?),
             },
         };
         Ok(effect.map(|effect| Edit::new(&self.column, effect)))
@@ -177,6 +178,7 @@ impl Operation {
         };
 
         let subtracts = matches!(self.kind, Kind::Subtract(_));
+        let operand = if subtracts { operand } else { with_distinct_keys(ty, operand)? };
         Ok(Some(match ty {
             Type::Counter => {
                 let amount = operand[..].try_into().ok().map(i64::from_be_bytes);
@@ -193,6 +195,14 @@ impl Operation {
             }),
             _ => Effect::Cell(if subtracts { CellOp::Remove(operand) } else { CellOp::Append(operand) }),
         }))
+    }
+
+    /// The value that is written to the element at `path`.
+    fn element_value(&self, path: &[u8], value: BoundValue) -> Result<BoundValue> {
+        Ok(match (value, element_type(&self.column.ty, path)) {
+            (BoundValue::Bytes(bytes), Ok(ty)) => BoundValue::Bytes(with_distinct_keys(ty, bytes)?),
+            (value, _) => value,
+        })
     }
 
     fn key(&self, key: BoundValue) -> Result<Bytes> {
@@ -218,6 +228,7 @@ impl Edit {
 
     /// Replaces a column's value.
     pub(super) fn set(column: &Column, value: Option<Bytes>) -> Result<Edit> {
+        let value = value.map(|value| with_distinct_keys(&column.ty, value)).transpose()?;
         // Null replaces the elements by none. Unlike DELETE, that spares elements with the same timestamp.
         let effect = match &column.ty {
             ty if !ty.is_complex() => Effect::Cell(CellOp::Set(value)),

@@ -207,7 +207,7 @@ fn a_batch_keeps_what_it_writes_into_a_range_that_it_deletes() {
 #[test]
 fn a_condition_prefers_the_map_key_with_its_own_scale() {
     let mut bench = Bench::new("CREATE TABLE t (k int PRIMARY KEY, m map<decimal, int>, v int)");
-    bench.run("INSERT INTO t (k, m) VALUES (1, {1.0: 1, 1.00: 2, 3.0: 3})");
+    bench.run("UPDATE t SET m[1.0] = 1, m[1.00] = 2, m[3.0] = 3 WHERE k = 1");
 
     for (condition, applied) in
         [("m[1.0] = 1", "true"), ("m[1.00] = 2", "true"), ("m[1.00] = 1", "false"), ("m[3] = 3", "true")]

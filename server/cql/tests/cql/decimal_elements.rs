@@ -106,7 +106,7 @@ fn each_row_of_a_write_keeps_its_own_scale() {
 #[test]
 fn of_two_equal_keys_reads_prefer_the_exact_one_and_writes_change_both() {
     let mut bench = Bench::new(SCHEMA);
-    bench.run("UPDATE t USING TTL 100 SET m = {1.0: 1, 1.00: 2, 2.0: 3, 2.00: 4} WHERE k = 1 AND c = 1");
+    bench.run("UPDATE t USING TTL 100 SET m[1.0] = 1, m[1.00] = 2, m[2.0] = 3, m[2.00] = 4 WHERE k = 1 AND c = 1");
     assert_eq!(bench.rows("SELECT m[1.0], m[1.00], m[1] FROM t"), ["1, 2, 1"]);
 
     bench.run("UPDATE t SET m[1] = 5 WHERE k = 1 AND c = 1");
@@ -170,4 +170,30 @@ fn other_keys_with_several_encodings_are_found() {
         bench.run(&format!("DELETE m[{named}] FROM t WHERE k = 1"));
         assert_eq!(bench.rows("SELECT m FROM t") == ["null"], is_found, "{named}");
     }
+}
+
+#[test]
+fn one_value_has_one_element_for_each_number() {
+    let mut bench = Bench::new(
+        "CREATE TABLE t (k int PRIMARY KEY, s set<decimal>, m map<decimal, int>, f frozen<set<decimal>>,
+            l list<frozen<set<decimal>>>, n map<int, frozen<set<decimal>>>, p set<frozen<tuple<decimal, int>>>)",
+    );
+    for (k, (change, column, expected)) in [
+        ("s = {2.50, 2.5, 3}", "s", "[2.5, 3]"),
+        ("s = s + {2.50, 2.5}", "s", "[2.5]"),
+        ("m = m + {2.50: 1, 2.5: 1}", "m", r#"{"2.5": 1}"#),
+        ("f = {2.50, 2.5}", "f", "[2.5]"),
+        ("l = l + [{2.50, 2.5}]", "l", "[[2.5]]"),
+        ("n[1] = {2.50, 2.5}", "n", r#"{"1": [2.5]}"#),
+        ("p = {(1.0, 2), (1.00, 1), (1.00, 2)}", "p", "[[1.0, 2], [1.00, 1]]"),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        bench.run(&format!("UPDATE t SET {change} WHERE k = {k}"));
+        assert_eq!(bench.rows(&format!("SELECT {column} FROM t WHERE k = {k}")), [expected], "{change}");
+    }
+
+    let error = bench.error("INSERT INTO t (k, m) VALUES (9, {2.5: 1, 2.50: 2})");
+    assert!(error.message.contains("two keys are the same number"), "{error}");
 }

@@ -8,6 +8,7 @@ use trefoil_proto::v1::pipe_operation::Op as Operation;
 
 use super::read::Reader;
 use super::request::{Arrival, Reply, Request};
+use super::stored_keys;
 use crate::coordinate::host::{self, SerialCallback};
 use crate::coordinate::lane::Lane;
 
@@ -69,17 +70,39 @@ impl Group {
             }
         }
 
-        lane.coordinate_traced(trace, |coordinator| {
+        lane.coordinate_traced(trace.clone(), |coordinator| {
             for (request, writer) in writes {
-                coordinator.write(request, host::Writer::Grpc(writer));
+                match stored_keys::are_needed(&request) {
+                    true => write_after_read(lane, trace.clone(), request, writer),
+                    false => coordinator.write(request, host::Writer::Grpc(writer)),
+                }
             }
             for (request, caller) in serials {
                 coordinator.serial(request, caller);
             }
             for (parts, caller) in logged_batches {
-                coordinator.logged_batch(parts, caller);
+                match parts.iter().any(stored_keys::are_needed) {
+                    true => log_after_reads(lane, trace.clone(), parts, caller),
+                    false => coordinator.logged_batch(parts, caller),
+                }
             }
             coordinator.read(reads.into_iter().map(|(request, reader)| (request, host::Reader::Grpc(reader))));
         });
     }
+}
+
+#[cold]
+fn write_after_read(lane: &Lane, trace: Option<Trace>, request: WriteRequest, writer: Request) {
+    stored_keys::redirect(lane, trace.clone(), vec![request], |lane, redirected| match redirected {
+        Ok(mut one) => lane.coordinate_traced(trace, |it| it.write(one.remove(0), host::Writer::Grpc(writer))),
+        Err(failure) => writer.finish_write(Err(failure)),
+    });
+}
+
+#[cold]
+fn log_after_reads(lane: &Lane, trace: Option<Trace>, parts: Vec<WriteRequest>, caller: SerialCallback) {
+    stored_keys::redirect(lane, trace.clone(), parts, |lane, redirected| match redirected {
+        Ok(parts) => lane.coordinate_traced(trace, |coordinator| coordinator.logged_batch(parts, caller)),
+        Err(failure) => caller(lane, Err(failure)),
+    });
 }

@@ -10,6 +10,7 @@ mod position;
 mod read;
 mod request;
 mod serial;
+mod stored_keys;
 mod table;
 mod traced;
 mod write;

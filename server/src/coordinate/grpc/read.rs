@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use prost::Message;
+use tokio::sync::oneshot;
 use trefoil::coordinator::{PagingState, ResultRow};
 use trefoil::model::{PartitionKey, ReadCommand, ReadCost, Stamp, Token};
 use trefoil::requests::{Allowance, Cause, Effect, Failure, ReadRequest, ReadTarget, ResultPage, TableView};
@@ -31,10 +32,15 @@ const PAGE_ROWS_BYTES_MAX: usize = (4 << 20) - (512 << 10);
 /// The most bytes that a row takes in a page besides its own: its field header and its marker.
 const ROW_OVERHEAD_BYTES: usize = 36;
 
-/// A read in flight, and how to present its page.
-pub(in crate::coordinate) struct Reader {
-    request: Request,
-    presentation: Presentation,
+/// The receiver of a read in flight.
+pub(in crate::coordinate) struct Reader(pub(super) Receiver);
+
+#[allow(clippy::large_enum_variant, reason = "a box would cost every client's read")]
+pub(super) enum Receiver {
+    /// A client, and how to present its page.
+    Client(Request, Presentation),
+    /// A task that reads before it writes, and the memory that it may use.
+    Task(oneshot::Sender<Result<ResultPage, Failure>>, Allowance),
 }
 
 /// How a page is encoded.
@@ -55,7 +61,7 @@ impl Arrival<'_> {
         let admitted = self.open(Kind::Read, &options, reply)?;
         let ((read, presentation), mut request) = admitted.with(self.resolve_read(request, &options))?;
         request.describe(if read.is_scan() { Rpc::Scan } else { Rpc::Read }, &read.table);
-        Some((read, Reader { request, presentation }))
+        Some((read, Reader(Receiver::Client(request, presentation))))
     }
 
     #[inline]
@@ -108,7 +114,10 @@ impl Arrival<'_> {
 
 impl Reader {
     pub(in crate::coordinate) fn allowance(&self) -> Option<Allowance> {
-        Some(self.request.account()?.allowance(None))
+        match &self.0 {
+            Receiver::Client(request, _) => Some(request.account()?.allowance(None)),
+            Receiver::Task(_, allowance) => Some(allowance.clone()),
+        }
     }
 
     /// Answers the read.
@@ -119,11 +128,15 @@ impl Reader {
         cost: &ReadCost,
         result: Result<ResultPage, Failure>,
     ) {
+        let (request, presentation) = match self.0 {
+            Receiver::Client(request, presentation) => (request, presentation),
+            Receiver::Task(sender, _) => return drop(sender.send(result)),
+        };
         let page = match result {
-            Ok(page) => self.presentation.encode(guardrails, read, cost, page),
+            Ok(page) => presentation.encode(guardrails, read, cost, page),
             Err(failure) => Err(encode_read_failure(guardrails, &read.table, failure)),
         };
-        self.request.finish_with_cost(page.map_or_else(|error| Answer::Error(Box::new(error)), Answer::Page), cost);
+        request.finish_with_cost(page.map_or_else(|error| Answer::Error(Box::new(error)), Answer::Page), cost);
     }
 }
 

@@ -4,7 +4,7 @@ use prost::Message;
 use trefoil::model::{ReadCost, Stamp, Target};
 use trefoil::requests::{Failure, ReadRequest, ReadTarget, SerialLevel, SerialRequest, SerialResult, WriteRequest};
 use trefoil_cql::conditional::Program;
-use trefoil_proto::convert::{level, mutation, read};
+use trefoil_proto::convert::{level, read};
 use trefoil_proto::v1::conditional_write_result::Result as Decision;
 use trefoil_proto::v1::pipe_answer::Result as Answer;
 use trefoil_proto::v1::{self, InvalidDetail};
@@ -63,7 +63,8 @@ impl Arrival<'_> {
             }
 
             let guards = guards::resolve(request.guards, &table.table)?;
-            let program = Program { guards, changes: mutation::resolve(changes, &table.table)?, ..Program::default() };
+            let program =
+                Program { guards, changes: self.resolve_changes(changes, &table.table)?, ..Program::default() };
             let level = level::to_model(options.consistency)?;
             let observed = Stamp(options.observed_stamp);
             let read =

@@ -4,8 +4,10 @@ use std::cell::Cell;
 use std::sync::Arc;
 
 use trefoil::metadata::ClusterState;
-use trefoil::model::{Instant, PartitionKey, Stamp, TableId, Timestamp};
+use trefoil::model::{Instant, PartitionKey, Stamp, Table, TableId, Timestamp};
+use trefoil::requests::changes::Change;
 use trefoil::requests::{Pinned, TableView, WriteBody, WriteRequest};
+use trefoil_cql::modify::{has_equal_keys, unite_equal_keys};
 use trefoil_proto::convert::{counter, key, level, mutation, schema};
 use trefoil_proto::v1;
 use trefoil_proto::v1::pipe_answer::Result as Answer;
@@ -160,8 +162,22 @@ impl Arrival<'_> {
         options: v1::Options,
     ) -> Result<WriteRequest, v1::Error> {
         let table = &destination.table;
-        let changes = mutation::resolve(changes, &table.table).map_err(|detail| table::invalid(table, detail))?;
+        let changes = self.resolve_changes(changes, &table.table).map_err(|detail| table::invalid(table, detail))?;
         self.request(destination, WriteBody::Changes(changes), options)
+    }
+
+    /// A forwarded write keeps equal keys: they name elements that are stored twice.
+    #[inline]
+    pub(super) fn resolve_changes(
+        &self,
+        changes: Vec<v1::Change>,
+        table: &Table,
+    ) -> Result<Vec<Change>, v1::InvalidDetail> {
+        let mut changes = mutation::resolve(changes, table)?;
+        if self.hops == 0 && has_equal_keys(table) {
+            unite_equal_keys(table, &mut changes)?;
+        }
+        Ok(changes)
     }
 
     fn request(&self, to: Destination, body: WriteBody, options: v1::Options) -> Result<WriteRequest, v1::Error> {
