@@ -29,7 +29,7 @@ pub fn put_position(out: &mut Vec<u8>, position: &PagePosition) {
 
 /// Reads what [`put_position`] wrote.
 pub fn read_position(reader: &mut Reader) -> Result<PagePosition> {
-    let partition = PartitionKey::from_bytes(reader.bytes()?);
+    let partition = PartitionKey::from_view_bytes(reader.bytes()?);
     let row = match reader.u8()? {
         0 => RowPosition::Header,
         1 => RowPosition::After(ClusteringKey::from_bytes(reader.bytes()?)?),

@@ -81,13 +81,18 @@ impl Definition {
         let keys = ViewKeys::of(table, view);
         let column = ColumnReader::of_rows();
         Definition {
-            hash: keys.hash,
+            hash: keys.terms_hash(),
             column,
             target: IndexTarget::Column,
             analyzer: Analyzer::default(),
             view: Some(keys),
             has_codes: false,
         }
+    }
+
+    /// Whether this is the index of the view with this [`ViewKeys::hash`].
+    pub(crate) fn is_of_view(&self, hash: u64) -> bool {
+        self.view.as_ref().is_some_and(|keys| keys.hash == hash)
     }
 
     /// Visits the terms of the entry at `at`, perhaps some twice. `row` is the entry's row or static row.

@@ -5,12 +5,13 @@
 //! ```
 //!
 //! Terms sort as the view's rows do. They are never cut, so a term identifies its row, and replicas nominate from the
-//! index alone. A row whose view key would be invalid, because it is empty or too long, is not in the view.
+//! index alone. Unlike a table's key, that of a view may be empty or of any length, because its rows can be older than
+//! the view. New writes keep to the limits of a table.
 //!
 //! A clustering key drops the scale of a decimal, but 1.0 and 1.00 are different partitions. If the view clusters by
 //! such a column of the table's partition key, its clustering key ends in one more component: that partition key.
 //!
-//! Terms are stored. A change to them needs a new [`VERSION`], which rebuilds the index files of all views.
+//! Terms are stored. A change to them needs a new [`TERMS_VERSION`], which rebuilds the index files of all views.
 
 use bytes::Bytes;
 
@@ -22,10 +23,14 @@ use super::terms::put_escaped;
 use crate::Result;
 use crate::codec::row::is_visible_at;
 use crate::model::decimal::{has_decimal, normal_form};
+use crate::model::value::validate;
 use crate::model::{ClusteringKey, ColumnId, Order, PartitionKey, Row, Table, Token, Type, View, fingerprint};
 
-/// Differs from every version of the terms of other indexes.
+/// Starts the input of [`ViewKeys::hash`], and differs from every version of the terms of other indexes.
 const VERSION: u8 = 0x81;
+
+/// Version 1 omitted the rows whose keys are empty or too long for a table. Its files are named by [`ViewKeys::hash`].
+const TERMS_VERSION: u8 = 2;
 
 /// The length of the token with which a term starts.
 pub(crate) const TOKEN_BYTES: usize = 9;
@@ -40,7 +45,7 @@ pub(crate) struct RowKey {
 /// The keys of a view and of its table.
 #[derive(Debug)]
 pub(crate) struct ViewKeys {
-    /// A hash of everything that decides the terms.
+    /// A hash of the key's columns and order, by which commands and paging states name the view.
     pub(crate) hash: u64,
     base: KeyTypes,
     own: KeyTypes,
@@ -67,8 +72,13 @@ impl KeyTypes {
         self.partition.len() + self.clustering.len()
     }
 
+    /// Also accepts the empty key.
+    fn decode_partition(&self, key: &PartitionKey) -> Result<Vec<Bytes>> {
+        if self.partition.len() == 1 { Ok(vec![key.bytes().clone()]) } else { key.decode(&self.partition) }
+    }
+
     fn decode(&self, key: &RowKey) -> Result<Vec<Bytes>> {
-        let mut values = key.partition.decode(&self.partition)?;
+        let mut values = self.decode_partition(&key.partition)?;
         values.extend(key.clustering.decode(&self.clustering)?);
         Ok(values)
     }
@@ -78,6 +88,16 @@ impl KeyTypes {
         Some(RowKey {
             partition: PartitionKey::encode(partition, &self.partition).ok()?,
             clustering: ClusteringKey::encode(clustering, &self.clustering).ok()?,
+        })
+    }
+
+    /// Like `encode`, without the limits of a table.
+    fn encode_for_view(&self, values: &[Bytes]) -> Option<RowKey> {
+        let (partition, clustering) = values.split_at_checked(self.partition.len())?;
+        partition.iter().zip(&self.partition).try_for_each(|(value, ty)| validate(ty, value)).ok()?;
+        Some(RowKey {
+            partition: PartitionKey::of_view(partition),
+            clustering: ClusteringKey::of_view(clustering, &self.clustering).ok()?,
         })
     }
 }
@@ -108,6 +128,11 @@ impl ViewKeys {
             sources.iter().skip(own.partition.len()).any(|source| base.partition.get(*source).is_some_and(has_decimal));
         own.clustering.extend(ends_in_partition.then_some((Type::Blob, Order::Ascending)));
         ViewKeys { hash: fingerprint(&hashed) as u64, base, own, sources, added, ends_in_partition }
+    }
+
+    /// A hash of everything that decides the terms, which names the index files.
+    pub(crate) fn terms_hash(&self) -> u64 {
+        fingerprint(&[&self.hash.to_le_bytes()[..], &[TERMS_VERSION]].concat()) as u64
     }
 
     /// The regular column that the view adds to the key.
@@ -152,21 +177,42 @@ impl ViewKeys {
         let is_within = range.spans.iter().all(|(start, end)| start.starts_with(&prefix) && end.starts_with(&prefix));
 
         let at = self.sources.iter().position(|source| *source == self.base.columns()).filter(|_| is_within)?;
-        partition.decode(&self.own.partition).ok()?.into_iter().nth(at)
+        self.own.decode_partition(&partition).ok()?.into_iter().nth(at)
     }
 
     /// The view's key of a merged, visible row of the table; `None` if the row is not in the view.
     pub(crate) fn key_of_row(&self, base: &RowKey, row: &Row, now_s: i64) -> Option<RowKey> {
-        let added = |id: ColumnId| row.cell(id)?.value_at(now_s).cloned();
-        self.own_key(base, self.added.as_ref().map_or(Some(Bytes::new()), |column| added(column.id))?)
+        self.own_key(base, self.added_value(row, now_s)?)
+    }
+
+    /// Fails if a written row gets a key in the view that would be too long for a table.
+    pub(crate) fn check_length(&self, base: &RowKey, row: &Row, now_s: i64) -> Result<()> {
+        let Some(added) = self.added_value(row, now_s) else { return Ok(()) };
+        let values = self.in_own_order(base, added)?;
+        let (partition, clustering) = values.split_at(self.own.partition.len());
+
+        if !matches!(partition, [only] if only.is_empty()) {
+            PartitionKey::encode(partition, &self.own.partition)?;
+        }
+        ClusteringKey::encode(clustering, &self.own.clustering).map(drop)
+    }
+
+    /// The live value of the added column; an empty one if the view adds none.
+    fn added_value(&self, row: &Row, now_s: i64) -> Option<Bytes> {
+        self.added.as_ref().map_or(Some(Bytes::new()), |column| row.cell(column.id)?.value_at(now_s).cloned())
     }
 
     fn own_key(&self, base: &RowKey, added: Bytes) -> Option<RowKey> {
-        let mut values = self.base.decode(base).ok()?;
+        self.own.encode_for_view(&self.in_own_order(base, added).ok()?)
+    }
+
+    /// The components of the view's key.
+    fn in_own_order(&self, base: &RowKey, added: Bytes) -> Result<Vec<Bytes>> {
+        let mut values = self.base.decode(base)?;
         values.push(added);
         let mut own: Vec<Bytes> = self.sources.iter().map(|source| values[*source].clone()).collect();
         own.extend(self.ends_in_partition.then(|| base.partition.bytes().clone()));
-        self.own.encode(&own)
+        Ok(own)
     }
 
     /// The values of a key of the view, with those of the table's partition key as they were written.
@@ -199,13 +245,13 @@ impl ViewKeys {
 
     /// The partition of the view that has the rows with the values of `key`.
     pub(crate) fn normal_partition(&self, key: &PartitionKey) -> Result<PartitionKey> {
-        let mut values = key.decode(&self.own.partition)?;
+        let mut values = self.own.decode_partition(key)?;
         for ((value, ty), source) in values.iter_mut().zip(&self.own.partition).zip(&self.sources) {
             if self.is_clustering(*source) {
                 *value = normal_form(ty, value.clone())?;
             }
         }
-        PartitionKey::encode(&values, &self.own.partition)
+        Ok(PartitionKey::of_view(&values))
     }
 
     fn is_clustering(&self, source: usize) -> bool {
@@ -250,7 +296,7 @@ impl RowKey {
                 }
                 [0, clustering @ ..] => {
                     let clustering = ClusteringKey::from_bytes(Bytes::copy_from_slice(clustering)).ok()?;
-                    return Some(RowKey { partition: PartitionKey::from_bytes(partition.into()), clustering });
+                    return Some(RowKey { partition: PartitionKey::from_view_bytes(partition.into()), clustering });
                 }
                 [byte, after @ ..] => {
                     partition.push(*byte);

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! partition key    one component: its CQL bytes; several: for each  u16 length (big-endian) | bytes | 00
+//!                  only in a view, for a component above 65,534 bytes:  ffff | u32 length | bytes | 00
 //! clustering key   for each component  40 | enc ;  then 38        enc is memcmp-able, inverted for descending columns
 //! bound            for each component  40 | enc ;  then 20 (before everything with this prefix) or 60 (after it)
 //! ```
@@ -98,13 +99,33 @@ impl PartitionKey {
 
         let len = components.iter().map(|component| component.len() + FRAME_BYTES).sum();
         check_len(SUBJECT, len)?;
-        let mut out = Vec::with_capacity(len);
+        Ok(PartitionKey::of_view(components))
+    }
+
+    /// Builds a key without checking its components. Unlike that of a table, the key of a materialized view may be
+    /// empty, and has no limit.
+    #[doc(hidden)]
+    pub fn of_view(components: &[Bytes]) -> PartitionKey {
+        if let [component] = components {
+            return PartitionKey::from_view_bytes(component.clone());
+        }
+
+        let mut out = Vec::with_capacity(components.iter().map(|component| component.len() + FRAME_BYTES).sum());
         for component in components {
-            out.extend_from_slice(&(component.len() as u16).to_be_bytes());
+            let len = u16::try_from(component.len()).unwrap_or(LONG_FRAME);
+            out.extend_from_slice(&len.to_be_bytes());
+            if len == LONG_FRAME {
+                out.extend_from_slice(&(component.len() as u32).to_be_bytes());
+            }
             out.extend_from_slice(component);
             out.push(0);
         }
-        Ok(PartitionKey::from_bytes(out.into()))
+        PartitionKey::from_bytes(out.into())
+    }
+
+    /// Like `from_bytes`, for a key that may be a view's. As in Cassandra, the empty key has the smallest token.
+    pub(crate) fn from_view_bytes(bytes: Bytes) -> PartitionKey {
+        if bytes.is_empty() { PartitionKey { token: Token(i64::MIN), bytes } } else { PartitionKey::from_bytes(bytes) }
     }
 
     /// Builds a key from its serialised bytes, as files and messages hold them, and computes the token.
@@ -149,12 +170,18 @@ impl PartitionKey {
 /// The bytes of length and terminator around each component of a composite partition key.
 const FRAME_BYTES: usize = 3;
 
+/// Stands for a length that follows as a u32. The limit on a table's key leaves no room for a component this long.
+const LONG_FRAME: u16 = u16::MAX;
+
 /// Reads one `length | bytes | 00` at `at`, and advances `at`.
 fn take_framed(bytes: &Bytes, at: &mut usize) -> Result<Bytes> {
     let cut_short = || corrupt("partition key", "a component is truncated", bytes.len());
-    let [high, low] = *bytes[*at..].first_chunk::<2>().ok_or_else(cut_short)?;
-    let start = *at + 2;
-    let end = start + usize::from(u16::from_be_bytes([high, low]));
+    let (len, rest) = bytes[*at..].split_first_chunk().ok_or_else(cut_short)?;
+    let (start, len) = match u16::from_be_bytes(*len) {
+        LONG_FRAME => (*at + 6, u32::from_be_bytes(*rest.first_chunk().ok_or_else(cut_short)?) as usize),
+        len => (*at + 2, usize::from(len)),
+    };
+    let end = start.saturating_add(len);
     match bytes.get(end) {
         None => Err(cut_short()),
         Some(0) => {
@@ -171,6 +198,20 @@ impl ClusteringKey {
         const SUBJECT: &str = "clustering key";
         check_count(SUBJECT, components.len(), types.len())?;
         Ok(ClusteringKey(encode_ordered(SUBJECT, components, types, KEY_END)?))
+    }
+
+    /// Like `encode`, for a materialized view, where only numbers have a limit: that of their ordered form.
+    pub(crate) fn of_view(components: &[Bytes], types: &[(Type, Order)]) -> Result<ClusteringKey> {
+        let mut out = Vec::new();
+        for (component, (ty, order)) in components.iter().zip(types) {
+            if ty.any(&mut |part: &Type| matches!(part, Type::VarInt | Type::Decimal)) {
+                check_len("clustering key", component.len())?;
+            }
+            value::validate(ty, component)?;
+            ordered::put(&mut out, &normal_form(ty, component.clone())?, ty, *order);
+        }
+        out.push(KEY_END);
+        Ok(ClusteringKey(out.into()))
     }
 
     /// Builds a key from its encoded bytes. The framing of the components is checked only when they are decoded.

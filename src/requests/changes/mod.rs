@@ -7,6 +7,7 @@
 mod elements;
 mod increment;
 mod long_elements;
+mod view_keys;
 
 use bytes::Bytes;
 
@@ -150,7 +151,12 @@ pub fn build(
     for (index, change) in changes.into_iter().enumerate() {
         builder.add(change).map_err(|invalid| Invalid { change: Some(index), ..invalid })?;
     }
-    Ok(builder.mutation.finish())
+
+    let mutation = builder.mutation.finish();
+    for view in &context.table.options.views {
+        view_keys::check(context.table, view, &mutation, now_s)?;
+    }
+    Ok(mutation)
 }
 
 /// Fails for a column of the primary key, which cannot be written as a cell.

@@ -94,6 +94,11 @@ impl IndexFile {
         self.name.hash
     }
 
+    /// The SSTable that it indexes.
+    pub(in crate::store) fn sstable(&self) -> Uuid {
+        self.name.sstable
+    }
+
     /// Its size; 0 until it has been opened.
     pub(in crate::store) fn bytes(&self) -> u64 {
         self.opened.get().map_or(0, Segments::bytes)

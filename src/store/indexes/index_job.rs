@@ -198,13 +198,18 @@ fn missing(indexer: &Indexer<'_>, file: &LiveFile, indexes: &Indexes) -> Vec<Arc
     indexes.definitions.iter().filter(is_missing).cloned().collect()
 }
 
-/// Removes the files of indexes that are no longer declared. Those of a dropped table are removed with its SSTables.
+/// Removes the files of indexes that are no longer declared, and those of views that have been rebuilt with newer
+/// terms. The files of a dropped table are removed with its SSTables.
 fn remove_outdated(indexer: &Indexer<'_>) {
     let files = indexer.files.all_index_files();
     let tables = indexer.memory.tables.load_full();
     for file in files {
         let indexes = tables.get(&file.table).and_then(|table| table.indexes.load_full());
-        if indexes.is_some_and(|indexes| !indexes.has(file.index_hash())) {
+        let awaits_successor = |definition: &Arc<Definition>| {
+            definition.is_of_view(file.index_hash())
+                && indexer.files.index_file(file.sstable(), definition.hash).is_none()
+        };
+        if indexes.is_some_and(|it| !it.has(file.index_hash()) && !it.definitions.iter().any(awaits_successor)) {
             indexer.files.remove_index_file(&file);
         }
     }

@@ -177,7 +177,7 @@ impl Indexer<'_> {
 
     /// Like `awaits_index`, for the materialized view with this hash.
     pub(crate) fn awaits_view(&self, table: TableId, hash: u64) -> bool {
-        self.awaits(table, |definition| definition.hash == hash)
+        self.awaits(table, |definition| definition.is_of_view(hash))
     }
 
     fn awaits(&self, table: TableId, is_meant: impl Fn(&Definition) -> bool) -> bool {
@@ -295,7 +295,7 @@ impl Indexer<'_> {
 
     /// Builds and attaches index files. `go_on` gets the bytes that were read since its last call; its error ends the
     /// build.
-    fn build_index_files(
+    pub(super) fn build_index_files(
         &self,
         file: &LiveFile,
         definitions: &[Arc<Definition>],

@@ -85,8 +85,8 @@ impl Restrictions {
         }
 
         let mut prefixes = combinations(self.prefix().0, &self.table, context)?;
-        // No row has a longer key.
-        prefixes.retain(|prefix| byte_len(prefix) <= KEY_MAX_BYTES);
+        // No row of a table has a longer key. A row of a view may have one, so there it is refused below.
+        prefixes.retain(|prefix| self.is_of_view || byte_len(prefix) <= KEY_MAX_BYTES);
         let spans = self.spans(&prefixes, context)?.into_iter();
         let slices: SmallVec<[Slice; 1]> =
             spans.map(|span| Slice { start: span.start.bound, end: span.end.bound }).collect();

@@ -72,6 +72,8 @@ pub struct Restrictions {
     /// Whether `partition` names whole keys. If not, it is a filter.
     names_keys: bool,
     uses_index: bool,
+    /// Whether the table stands for a materialized view, whose keys may be empty or of any length.
+    pub(crate) is_of_view: bool,
 }
 
 impl Restrictions {
@@ -99,6 +101,7 @@ impl Restrictions {
             sliced: 0,
             names_keys: false,
             uses_index: false,
+            is_of_view: false,
         };
 
         for relation in relations {

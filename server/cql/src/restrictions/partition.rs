@@ -21,7 +21,10 @@ impl Restrictions {
         let types = self.table.columns[..self.partition_len].iter().map(|column| &column.ty);
         let mut keys = PartitionKeys::new();
         for values in combinations(&self.partition, &self.table, context)? {
-            keys.push(PartitionKey::encode(&values, types.clone())?);
+            keys.push(match self.is_of_view {
+                true => PartitionKey::of_view(&values),
+                false => PartitionKey::encode(&values, types.clone())?,
+            });
         }
 
         if let Some(restriction) = &self.token {

@@ -104,7 +104,7 @@ impl Nominator<'_> {
         let table = tables.get(&command.table).ok_or_else(unknown)?;
         let indexes = table.indexes.load_full().ok_or_else(unknown)?;
         // Otherwise the coordinator has another version of the table.
-        let definition = indexes.definitions.iter().find(|it| it.hash == command.hash).ok_or_else(unknown)?;
+        let definition = indexes.definitions.iter().find(|it| it.is_of_view(command.hash)).ok_or_else(unknown)?;
         let keys = definition.view.as_ref().ok_or_else(unknown)?;
 
         let view = table.view();
@@ -192,7 +192,7 @@ impl Walk<'_> {
     fn walk_base(&mut self, base: &dyn BaseFiles, tokens: TokenRange) -> Result<Vec<Extent>> {
         let mut extents = base.extents(tokens);
         extents.retain(|extent| self.wants(extent.first_token(), extent.tokens.up_to.unwrap_or(Token(i64::MAX))));
-        let index = RemoteIndex { base, hash: self.command.hash };
+        let index = RemoteIndex { base, hash: self.definition.hash };
 
         let mut indexed = BTreeSet::new();
         for group in one_per_file(extents.clone()).chunks(GROUP_FILES) {
@@ -254,9 +254,12 @@ impl Walk<'_> {
         self.check_access().map(|()| true)
     }
 
-    /// Returns whether the SSTable has a usable index file.
+    /// Returns whether the SSTable has a usable index file. One with the terms of version 1 serves until it is rebuilt,
+    /// because an upgrade would otherwise make every large view unavailable.
     fn walk_file(&mut self, files: &Files, file: &LiveFile) -> Result<bool> {
-        let Some(index) = files.index_file(file.meta.id, self.command.hash) else { return Ok(false) };
+        let index =
+            [self.definition.hash, self.keys.hash].into_iter().find_map(|it| files.index_file(file.meta.id, it));
+        let Some(index) = index else { return Ok(false) };
         let opened = files.open_index_file(&index, file, self.access);
         match opened.and_then(|segments| self.walk_segments(segments)) {
             Ok(()) => Ok(true),

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use super::{Indexed, NUMBER, int, text};
 use crate::Error;
 use crate::codec::vnode_set::VnodeSet;
-use crate::index::{RowKey, ViewKeys, ViewRange};
+use crate::compaction::{Pace, Proceed};
+use crate::index::{Definition, RowKey, ViewKeys, ViewRange};
 use crate::model::{Direction, Order, PartitionKey, Slice, Table, TableOptions, Target, Type, View, Vnode};
 use crate::store::tests::identity;
 use crate::store::{Access, ViewCommand};
@@ -114,4 +115,49 @@ fn a_lookup_costs_the_same_in_ten_times_the_rows_and_paging_is_linear() {
         (found.len(), work)
     });
     assert!(small.0 == 2 && large.0 == 2 && large.1 <= small.1 + 1, "{small:?} and {large:?}");
+}
+
+#[test]
+fn files_with_the_first_version_of_terms_serve_until_they_are_rebuilt() {
+    let mut indexed = Indexed::new(Vec::new());
+    indexed.fill(0..60);
+    indexed.node.flush();
+    declare(&mut indexed);
+
+    let mut first_version = Definition::of_view(&indexed.schema, &view(BY_PARITY));
+    first_version.hash = ViewKeys::of(&indexed.schema, &view(BY_PARITY)).hash;
+    let (hash, definitions) = (first_version.hash, [Arc::new(first_version)]);
+    let store = &indexed.node.store;
+    for file in &store.memory.tables.load()[&indexed.schema.id].view().files {
+        store.indexer().build_index_files(file, &definitions, &|_| Ok(())).unwrap();
+    }
+    let old_files = indexed.files("idx");
+    assert!(!old_files.is_empty());
+
+    // The job removes outdated files before it builds any.
+    let mut indexed = indexed.restart();
+    assert!(matches!(indexed.job.step(&indexed.node.store, &Stopping), Err(Error::Stopped)));
+    assert_eq!(indexed.files("idx"), old_files);
+
+    let range =
+        ViewRange::of(&Target::Partition(PartitionKey::from_bytes(text("odd"))), &[Slice::all()], Direction::Forward);
+    let (table, vnodes) = (indexed.schema.id, &all_vnodes());
+    let command = ViewCommand { table, hash, range: &range, token: None, vnodes, limit_terms: 7, limit_bytes: 1_000 };
+    let (answer, cost) = indexed.node.store.nominator().nominate_view(&command, Access::Disk).unwrap();
+    assert!(answer.unwrap().terms.len() == 7 && cost.rows < 60, "the table was scanned: {cost:?}");
+
+    indexed.run_job();
+    indexed.run_job();
+    assert_eq!(indexed.unindexed_bytes(), 0);
+    assert!(indexed.files("idx").iter().all(|file| !old_files.contains(file)));
+    assert_finds(&indexed, 60);
+}
+
+/// Stops all work at once.
+struct Stopping;
+
+impl Pace for Stopping {
+    fn spend(&self, _: u64) -> Proceed {
+        Proceed::Stop
+    }
 }

@@ -19,7 +19,7 @@ use crate::index::{Shortlist, ShortlistBuilder, Test};
 use crate::metadata::Level;
 use crate::model::{
     Direction, Instant, Page, PageEnd, PagePosition, PartitionKey, ReadCommand, ReadCost, Slice, TableId, Target,
-    VnodeBits, fingerprint,
+    Token, VnodeBits, fingerprint,
 };
 use crate::requests::Context;
 use crate::requests::host::{Host, Peer};
@@ -105,10 +105,16 @@ impl SearchJob {
         let mut cost = ReadCost::default();
         let found = match &self.command.method {
             Method::View { hash, range } | Method::LiveView { hash, range } => {
+                let mut range = range.clone();
+                if self.level < Level::SEVEN && !range.is_reversed {
+                    // Only the empty key has this token. An older coordinator would resume a scan after it at the wrong
+                    // place. A scan is never reversed.
+                    range.skip_token(Token(i64::MIN));
+                }
                 let mut search = TermSearch { job: self, store, access, hash: *hash, cost: &mut cost };
                 let terms = match self.command.method {
-                    Method::LiveView { .. } => search.live(range)?,
-                    _ => search.listed(range, self.command.limit_rows)?,
+                    Method::LiveView { .. } => search.live(&range)?,
+                    _ => search.listed(&range, self.command.limit_rows)?,
                 };
                 Found { rows: terms.to_wire().into(), ..Found::nothing(Position::End) }
             }
