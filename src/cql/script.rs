@@ -332,10 +332,8 @@ fn drop(parser: &mut Parser) -> Parsed<Statement> {
 fn truncate(parser: &mut Parser) -> Parsed<Statement> {
     parser.accept_one_of(&["table", "columnfamily"]);
     let (keyspace, name) = parser.table_name()?;
-    if parser.accept_word("using") {
-        parser.expect_word("timeout")?;
-        parser.scalar()?;
-        parser.findings.notices.push("USING TIMEOUT is ignored".to_owned());
+    if parser.is_word("using") {
+        return Err(parser.place().error("TRUNCATE ... USING TIMEOUT is not supported; remove the clause"));
     }
     Ok(Statement::Plain(DdlStatement::TruncateTable(TruncateTable { keyspace, name })))
 }

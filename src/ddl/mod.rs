@@ -8,6 +8,7 @@
 //! Both are pure functions. The dry run applies the entries to a copy of the state with the metadata log's own code, so
 //! the two cannot disagree.
 
+mod demands;
 mod dry_run;
 mod fence;
 mod plan;

@@ -1,15 +1,15 @@
 //! Resolves one statement against a cluster state.
 
 use super::replication::{RegionMap, Resolver};
-use super::views;
+use super::{demands, views};
 use crate::cql::classes::{has_simple_strategy, without_classes};
 use crate::cql::{Item, Replication, Statement};
 use crate::metadata::{self, ClusterState, Entry, Level, Reason, Refusal};
 use crate::model::inert::{GC_GRACE, STRATEGY, gc_grace_s};
 use crate::model::storage_options::{CHANGES_KEPT, COMPRESSION, SPACE_GOAL, is_understood};
 use crate::model::{
-    AlterTable, AlterType, CreateIndex, CreateKeyspace, DdlStatement, Field, Index, IndexKind, InertOptions,
-    InertValue, Keyspace, PurgeBy, TableId, Timestamps, Type,
+    AlterTable, AlterType, CreateIndex, CreateKeyspace, DdlStatement, Field, Index, InertOptions, InertValue, Keyspace,
+    PurgeBy, TableId, Timestamps, Type,
 };
 use crate::ring::Factors;
 use crate::topology::{self, Goal, Limits, Observations};
@@ -69,8 +69,10 @@ impl From<Entry> for Plan {
 /// Plans `statement`. A new or truncated table, or a ring plan, gets the ID `id`, which must be random.
 ///
 /// # Errors
-/// The statement does not fit the cluster's regions, or needs a higher cluster level.
+/// The statement does not fit the cluster's regions, has an option that cannot be met, or needs a higher cluster level.
 pub fn plan(statement: &Statement, state: &ClusterState, regions: &RegionMap, id: TableId) -> Result<Plan, Refusal> {
+    demands::check(statement, state)?;
+
     let resolver = Resolver { keyspace: statement.subject().0, ring: state.ring(), regions };
     // Older builds would show stored classes wrongly.
     let storable =
@@ -105,7 +107,7 @@ pub fn plan(statement: &Statement, state: &ClusterState, regions: &RegionMap, id
             let mut stored = index.clone();
             // An earlier release would mistake the spelling for an option.
             stored.options.retain(|key, _| key != Index::SPELLING || state.level() >= Level::FIVE);
-            Plan { notice: useless_index(state, index), ..Entry::CreateIndex(stored).into() }
+            Entry::CreateIndex(stored).into()
         }
         Statement::DropIndex(drop) => Entry::DropIndex(drop.clone()).into(),
         Statement::View(change) => {
@@ -331,13 +333,4 @@ fn check_local_index(state: &ClusterState, index: &CreateIndex, listed: &[String
     }
     let explanation = format!("a local index must begin with the partition key, ({})", key.join(", "));
     Err(Refusal::new(Reason::BadKey, format!("table {}.{}", index.keyspace, index.table), explanation))
-}
-
-/// The notice about a storage-attached index on a vector that cannot be searched.
-fn useless_index(state: &ClusterState, index: &CreateIndex) -> Option<String> {
-    let ty = &state.table_named(&index.keyspace, &index.table)?.column(&index.column)?.ty;
-    let is_useless = index.kind == IndexKind::StorageAttached
-        && matches!(ty, Type::Vector { element, .. } if **element != Type::Float);
-    is_useless
-        .then(|| format!("the index on {} has no effect: ANN OF needs a vector of floats, not {ty}", index.column))
 }

@@ -205,7 +205,7 @@ fn compaction_classes_are_mapped() {
 
 #[test]
 fn alter_table_keeps_inert_options_but_replaces_all_of_compaction() {
-    let text = "CREATE KEYSPACE k; CREATE TABLE k.t (a int PRIMARY KEY) WITH cdc = true AND memtable = 'trie'
+    let text = "CREATE KEYSPACE k; CREATE TABLE k.t (a int PRIMARY KEY) WITH cdc = 0 AND memtable = 'trie'
             AND compaction = {'class': 'SizeTieredCompactionStrategy', 'bucket_low': 0.5};
         ALTER TABLE k.t WITH cdc = false; ALTER TABLE k.t WITH compaction = {'scaling': 'T4'}; TRUNCATE k.t";
     let shown = shown(&applied(&cluster(), text).state);
@@ -233,7 +233,7 @@ fn altering_gc_grace_seconds_sets_the_lateness_from_level_3_on() {
     }
     for text in [
         "ALTER TABLE k.t WITH lateness = 60",
-        "ALTER TABLE k.t WITH timestamps = 'bounded' AND cdc = true",
+        "ALTER TABLE k.t WITH timestamps = 'bounded' AND cdc = false",
         "CREATE TABLE k.u (a int PRIMARY KEY) WITH purge_by = 'deletion_time'",
     ] {
         assert_refused(&state_at(Level::TWO), text, "needs cluster level 3");
@@ -480,9 +480,9 @@ fn level_one_stores_nothing_new() {
     for (text, feature) in [
         ("CREATE KEYSPACE l WITH durable_writes = true", "storing durable_writes"),
         ("ALTER KEYSPACE k WITH durable_writes = true", "storing durable_writes"),
-        ("CREATE TABLE k.u (a int PRIMARY KEY) WITH cdc = true AND caching = 'ALL'", "storing caching, cdc"),
+        ("CREATE TABLE k.u (a int PRIMARY KEY) WITH cdc = false AND caching = 'ALL'", "storing caching, cdc"),
         ("CREATE TABLE k.u (a int PRIMARY KEY) WITH timestamps = 'any'", "timestamps = 'any'"),
-        ("ALTER TABLE k.t WITH cdc = true", "storing cdc"),
+        ("ALTER TABLE k.t WITH cdc = false", "storing cdc"),
         ("CREATE INDEX ON k.t (v)", "declared indexes"),
     ] {
         assert_refused(&state, text, &format!("({feature}): needs cluster level 2"));

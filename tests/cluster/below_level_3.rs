@@ -33,7 +33,12 @@ async fn check_reports(endpoint: &str, bundle: &Path) {
     // The exit code depends on the findings, such as the age of the backup.
     let said = trefoil(endpoint, &["doctor", "--cluster-only", "--bundle", bundle.to_str().unwrap()]).await;
     assert!(holds(bundle, r#""part":"metrics","data""#) && holds(bundle, REFUSAL), "{said:?}");
-    assert!(trefoil(endpoint, &["cql", "--trace", "SELECT * FROM app.hits"]).await.unwrap().contains("home"));
+    for statement in
+        [&["cql", "--trace", "SELECT * FROM app.hits"][..], &["cql", "CREATE ROLE never_logged WITH LOGIN = false"]]
+    {
+        let refusal = trefoil(endpoint, statement).await.unwrap_err();
+        assert!(refusal.contains("needs cluster level 3"), "{statement:?}: {refusal}");
+    }
 }
 
 /// Checks the cluster of three nodes in `directory`, which has the role `reader` and the table `app.hits`.

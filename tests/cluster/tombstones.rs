@@ -160,7 +160,7 @@ async fn the_refusal_of_a_partition_with_a_long_key_reaches_the_client() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_range_that_ends_before_it_begins_gets_a_warning() {
+async fn an_inverted_clustering_range_gets_a_warning_and_a_token_range_is_refused() {
     let (cluster, client) = start("").await;
     client.insert("app.t").value("p", "p").value("c", 3).send().await.unwrap();
     let range = |from, to| {
@@ -173,10 +173,12 @@ async fn a_range_that_ends_before_it_begins_gets_a_warning() {
         (slice("p", vec![range(1, 5), range(3, 3)]), 1, None),
         (slice("p", vec![range(5, 1)]), 0, Some("app.t: clustering range 0 ends before it begins")),
         (scan(vec![range(1, 5), range(9, 7)]), 1, Some("app.t: clustering range 1 ends before it begins")),
-        (Target::Scan(tokens), 0, Some("app.t: the token range ends before it begins")),
     ] {
         let page = cluster.door(1).read_page(read(target)).await.unwrap();
         assert_eq!((page.rows.len(), page.warnings.len()), (rows, usize::from(warning.is_some())), "{page:?}");
         assert!(warning.is_none_or(|warning| page.warnings[0].starts_with(warning)), "{page:?}");
     }
+
+    let error = cluster.door(1).read_page(read(Target::Scan(tokens))).await.unwrap_err();
+    assert!(error.status_code() == Code::InvalidArgument && error.message.contains("wrap around"), "{error:?}");
 }

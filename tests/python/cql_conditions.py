@@ -77,12 +77,18 @@ def refusals(session):
 
 
 def several_partitions(session):
-    for clause, words in [("", "not linearizable"), ("WHERE shop IN (0, 1, 2)", "separate serial read")]:
-        text = f"SELECT * FROM app.stock {clause}"
-        result = session.execute(SimpleStatement(text, consistency_level=ConsistencyLevel.SERIAL, fetch_size=2))
-        assert words in result.response_future.warnings[0], result.response_future.warnings
-        found = [tuple(row) for row in result]
-        assert found and found == [tuple(row) for row in rows(session, text, ConsistencyLevel.QUORUM)], found
+    text = "SELECT * FROM app.stock WHERE shop IN (0, 1, 2)"
+    result = session.execute(SimpleStatement(text, consistency_level=ConsistencyLevel.SERIAL, fetch_size=2))
+    assert "separate serial read" in result.response_future.warnings[0], result.response_future.warnings
+    found = [tuple(row) for row in result]
+    assert found and found == [tuple(row) for row in rows(session, text, ConsistencyLevel.QUORUM)], found
+
+    try:
+        rows(session, "SELECT * FROM app.stock", ConsistencyLevel.SERIAL)
+    except InvalidRequest as error:
+        assert "a scan cannot be read at SERIAL" in str(error), error
+    else:
+        raise AssertionError("a scan ran at SERIAL")
 
 
 def unavailable(session):

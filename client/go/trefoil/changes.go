@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"iter"
-	"log/slog"
 	"math"
 	"slices"
 	"strings"
@@ -58,8 +57,8 @@ type ChangeOptions struct {
 	// HistoryOnly makes gaps replace all resets and snapshots, so it needs [Client.DetailedChanges]. It implies
 	// SkipSnapshot. Nodes of version 0.1.1 still send the later resets and their snapshots.
 	//
-	// An audit trail or an outbox also needs [MutationsView]. The default view skips values that were overwritten or
-	// deleted before it read them, and the node warns of that.
+	// The node refuses it without [MutationsView], because the default view skips values that were overwritten or
+	// deleted before it read them.
 	HistoryOnly bool
 	// Parts consumers divide the table, and Part is the number of this one, from 0.
 	Part, Parts int
@@ -202,9 +201,6 @@ func (s *changeStream) follow(node *transport.Node) (failure *transport.Failure,
 			return false
 		}
 
-		for _, warning := range message.Warnings {
-			s.relayWarning(warning)
-		}
 		if batch.Cursor != nil {
 			s.request.Cursors = [][]byte{slices.Clone(batch.Cursor)}
 			if cursors++; cursors >= recoveryCursors && !isStalled {
@@ -249,15 +245,6 @@ func (s *changeStream) name() string {
 func (s *changeStream) warn(format string, args ...any) {
 	if report := s.client.onWarning; report != nil {
 		report(s.ctx, s.name()+" "+fmt.Sprintf(format, args...))
-	}
-}
-
-// relayWarning reports a node's warning about the request. It may mean lost events, so it is never dropped.
-func (s *changeStream) relayWarning(warning string) {
-	if report := s.client.onWarning; report != nil {
-		report(s.ctx, warning)
-	} else {
-		slog.WarnContext(s.ctx, "trefoil: "+warning)
 	}
 }
 

@@ -3,9 +3,7 @@
 package trefoil
 
 import (
-	"context"
 	"fmt"
-	"log"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -47,22 +45,6 @@ func TestHistoryOnlyAlsoSkipsTheSnapshotOnEveryCall(t *testing.T) {
 		request := <-c.feedRequests
 		equal(t, []bool{request.HistoryOnly, request.SkipSnapshot}, []bool{false, skip})
 	}
-}
-
-func TestWarningsOfAStreamAreReportedOrElseLogged(t *testing.T) {
-	var logged strings.Builder
-	defer log.SetOutput(log.Writer())
-	log.SetOutput(&logged)
-
-	var reported []string
-	report := func(_ context.Context, warning string) { reported = append(reported, warning) }
-	c := startFake(t, "east")
-	for _, config := range []Config{{OnWarning: report}, {}} {
-		c.feeds <- feed{`warnings: "wrong view"`, ``}
-		take(t, 2, c.connect(t, config).Changes(t.Context(), "app.t", ChangeOptions{}))
-	}
-	equal(t, reported, []string{"wrong view"})
-	equal(t, strings.Count(logged.String(), "wrong view"), 1)
 }
 
 func TestHistoryOnlyIsRefusedWhereGapsWouldBeLost(t *testing.T) {

@@ -58,8 +58,7 @@ type Config struct {
 	AllowPlaintextPassword bool
 
 	// OnWarning receives each warning of the server, in the goroutine and with the context of its request. It also
-	// receives the failures that a change stream retries. If it is nil, the server's warnings about a change stream go
-	// to the default logger of log/slog.
+	// receives the failures that a change stream retries.
 	OnWarning func(ctx context.Context, warning string)
 	// TracerProvider replaces OpenTelemetry's global provider.
 	TracerProvider trace.TracerProvider

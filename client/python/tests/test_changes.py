@@ -100,12 +100,6 @@ def test_ordered_keys_gaps_and_the_progress_of_snapshots(connect, fake):
     assert asked == [(True, True, True), (False, False, False)]
 
 
-def test_warnings_of_a_stream_are_logged(connect, fake, caplog):
-    fake.plan["changes"] = [[{"schema": schema(), "warnings": ["wrong view"]}]]
-    next(connect(fake.endpoints).changes("app.t"))
-    assert "the server warns: wrong view" in caplog.messages
-
-
 def test_expiring_elements_are_named(connect, fake):
     def numbers(*items):
         return raw(b"".join(item.to_bytes(4, "big") for item in items))

@@ -35,8 +35,6 @@ pub struct ChangeBatch {
     pub completed_snapshots: Vec<u32>,
     /// With [`Changes::history_only`](super::Changes::history_only): the gaps that are reported instead of resets.
     pub gaps: Vec<ChangeGap>,
-    /// The node's warnings about the request, in the first batch of each call. They are also logged with `tracing`.
-    pub warnings: Vec<String>,
 }
 
 /// A notice that rows of a vnode may have changed without an event.

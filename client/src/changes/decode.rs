@@ -34,7 +34,6 @@ impl ChangeBatch {
             followed_through_us: unless_zero(wire.followed_through_us),
             completed_snapshots: wire.completed_snapshots,
             gaps: wire.gaps.iter().map(|gap| ChangeGap { vnode: gap.vnode, reason: gap.reason() }).collect(),
-            warnings: wire.warnings,
         })
     }
 }

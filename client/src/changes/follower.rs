@@ -116,7 +116,6 @@ impl Follower {
                     followed_through_us: None,
                     completed_snapshots: Vec::new(),
                     gaps: Vec::new(),
-                    warnings: Vec::new(),
                 };
                 return Ok(Some((notice, self)));
             }
@@ -134,10 +133,6 @@ impl Follower {
         let message = message.ok_or_else(|| self.lost("the node closed the stream"))?;
 
         let batch = ChangeBatch::from_wire(message, self.schema.as_ref())?;
-        for warning in &batch.warnings {
-            tracing::warn!("{warning}");
-        }
-
         self.schema = Some(batch.schema.clone());
         if let Some(cursor) = &batch.cursor {
             self.request.cursors = vec![cursor.clone()];

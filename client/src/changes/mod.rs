@@ -89,8 +89,8 @@ impl Changes {
     /// Makes [`ChangeBatch::gaps`] replace all resets and snapshots. Implies [`Changes::skip_snapshot`]. Nodes of
     /// version 0.1.1 still send the later resets and their snapshots.
     ///
-    /// An audit trail or an outbox also needs [`ChangeView::Mutations`]. The default view skips values that were
-    /// overwritten or deleted before it read them, and the node warns of that in [`ChangeBatch::warnings`].
+    /// The node refuses it without [`ChangeView::Mutations`], because the default view skips values that were
+    /// overwritten or deleted before it read them.
     pub fn history_only(mut self) -> Changes {
         self.request.history_only = true;
         self.skip_snapshot()

@@ -159,8 +159,8 @@ impl Query {
         self
     }
 
-    /// Reads each partition that a SELECT names serially; see [`Select::serial`](crate::Select::serial). A scan only
-    /// runs at the matching quorum level, with a warning.
+    /// Reads each partition that a SELECT names serially; see [`Select::serial`](crate::Select::serial). A scan is
+    /// refused.
     pub fn serial(mut self, level: SerialConsistency) -> Query {
         self.serial_read = if level == SerialConsistency::Unspecified { SerialConsistency::Serial } else { level };
         self

@@ -10,8 +10,7 @@ use crate::v1::{ClusteringRange, InvalidDetail, Key, Projection, ReadRequest, Va
 
 pub use trefoil::requests::ReadTarget;
 
-const INVERTED_TOKENS: &str =
-    "the token range ends before it begins and selects no rows; it does not wrap around, so scan its two halves";
+const INVERTED_TOKENS: &str = "the token range ends before it begins; it does not wrap around, so scan its two halves";
 
 /// A client's read request, checked against the table.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -81,7 +80,7 @@ pub fn read_with_warnings(request: ReadRequest, table: &Table) -> Result<(ReadPa
             let possible = tokens.after.zip(tokens.up_to).is_none_or(|(after, up_to)| after < up_to);
             let slices = slices(scan.ranges, &clustering, &mut warnings)?;
             if tokens.after.zip(tokens.up_to).is_some_and(|(after, up_to)| after > up_to) {
-                warnings.push(INVERTED_TOKENS.to_owned());
+                return Err(InvalidDetail::new(INVERTED_TOKENS));
             }
             if possible { with_slices(Target::Scan(tokens), slices) } else { Vec::new() }
         }

@@ -52,7 +52,7 @@ fn a_space_goal_needs_level_4_and_is_described() {
 
 #[test]
 fn a_change_stream_needs_level_4_and_is_described() {
-    let state = applied(&with_table(Level::FOUR), "ALTER TABLE k.t WITH cdc = true").state;
+    let state = applied(&with_table(Level::FOUR), "ALTER TABLE k.t WITH cdc = false").state;
     assert_eq!(state.change_streams().count(), 0);
 
     for kept_s in [0, 5, 2_592_000] {
@@ -100,4 +100,31 @@ fn a_typed_alteration_sets_the_retention() {
     let entry = crate::ddl::entry(DdlStatement::AlterTable(alter), id);
     assert_eq!(entry.level(), Level::FOUR);
     assert_eq!(table(&apply(&state, state.epoch(), &entry).0, "k.t").options.changes_kept_s(), 60);
+}
+
+#[test]
+fn options_that_promise_a_service_are_met_or_refused() {
+    let state = with_table(Level::NEWEST);
+    for (text, words) in [
+        ("CREATE TABLE k.u (a int PRIMARY KEY) WITH cdc = true", "set changes_kept_s"),
+        ("ALTER TABLE k.t WITH cdc = {'enabled': 'True', 'ttl': 60}", "set changes_kept_s"),
+        ("ALTER TABLE k.t WITH cdc = true AND changes_kept_s = 0", "set changes_kept_s"),
+        ("ALTER TABLE k.t WITH compression = {'class': 'EncryptingLZ4Compressor'}", "no compression class encrypts"),
+        ("ALTER TABLE k.t WITH compression = {'sstable_compression': 'Encryptor'}", "no compression class encrypts"),
+        ("CREATE KEYSPACE l WITH storage = {'type': 'S3', 'bucket': 'b'}", "remove the option storage"),
+        ("TRUNCATE k.t USING TIMEOUT 5s", "USING TIMEOUT is not supported"),
+        ("ALTER TABLE k.t ADD e vector<int, 2>; CREATE INDEX ON k.t (e) USING 'sai'", "needs a vector of floats"),
+    ] {
+        assert_refused(&state, text, words);
+    }
+
+    for text in [
+        "CREATE TABLE k.u (a int PRIMARY KEY) WITH cdc = true AND changes_kept_s = 60",
+        "ALTER TABLE k.t WITH changes_kept_s = 60; ALTER TABLE k.t WITH cdc = true",
+        "ALTER TABLE k.t WITH cdc = {'enabled': 'false', 'ttl': 60}",
+        "CREATE KEYSPACE l WITH storage = {'type': 'LOCAL'}",
+    ] {
+        assert!(applied(&state, text).changes.iter().all(|is_changed| *is_changed), "{text}");
+    }
+    assert_eq!(applied(&state, "CREATE TABLE IF NOT EXISTS k.t (a int PRIMARY KEY) WITH cdc = true").changes, [false]);
 }

@@ -138,8 +138,8 @@ func TestPagesAndWarnings(t *testing.T) {
 	long := "SELECT n FROM events WHERE k = 1" + strings.Repeat(" ", 1<<20)
 	equal(t, must(trefoil.Select[int](ctx, db, long, trefoil.PageSize(2))), []int{0, 1, 2})
 
-	// The server warns that a scan cannot be serial.
-	rows := must(db.Query(ctx, "SELECT n FROM events", trefoil.Serial))
+	// The server warns that two serial reads are no snapshot.
+	rows := must(db.Query(ctx, "SELECT n FROM events WHERE k IN (1, 2)", trefoil.Serial))
 	equal(t, len(warnings), 1)
 	equal(t, rows.Warnings(), warnings)
 }

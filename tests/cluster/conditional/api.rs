@@ -151,8 +151,6 @@ async fn check_statements(client: &Client) {
     let serial = |text| client.query(text).serial(SerialConsistency::Serial).all();
     assert_eq!(serial("SELECT v FROM app.t WHERE k = 9").await.unwrap().len(), 1);
     assert_eq!(serial("SELECT v FROM app.t WHERE k IN (9, 999)").await.unwrap().len(), 1);
-    // A scan runs at QUORUM.
-    let at_quorum = client.query("SELECT v FROM app.t").consistency(Consistency::Quorum).all().await.unwrap();
-    assert_eq!(serial("SELECT v FROM app.t").await.unwrap().len(), at_quorum.len());
+    assert_eq!(serial("SELECT v FROM app.t").await.unwrap_err().code(), Code::InvalidArgument);
     assert_eq!(serial("DELETE FROM app.t WHERE k = 9").await.unwrap_err().code(), Code::InvalidArgument);
 }

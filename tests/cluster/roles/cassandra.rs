@@ -117,9 +117,18 @@ async fn a_creator_gets_revocable_rights_and_a_writer_may_truncate() {
     must(&root, view).await;
     let foreign = "CREATE TABLE app.c (k int PRIMARY KEY); DROP MATERIALIZED VIEW app.by_v";
     assert_eq!(script(foreign).await.unwrap_err().code(), Code::PermissionDenied);
-    let granted = run(&root, "GRANT SELECT ON app.by_v TO ann").await.unwrap();
-    assert!(granted.warnings[0].contains("grant them on app.theirs"), "{granted:?}");
+    let error = run(&root, "GRANT SELECT ON app.by_v TO ann").await.unwrap_err();
+    assert!(error.to_string().contains("grant them on app.theirs"), "{error}");
     denied(&ann, "SELECT v FROM app.theirs; SELECT k FROM app.by_v WHERE v = 1").await;
-    must(&root, "GRANT SELECT ON app.theirs TO ann; REVOKE SELECT ON app.by_v FROM ann").await;
+
+    must(&root, "REVOKE SELECT ON app.by_v FROM ann; GRANT SELECT ON app.theirs TO ann").await;
+    must(&root, "GRANT SELECT ON app.by_v TO ann").await;
+    for (text, words) in [
+        ("REVOKE SELECT ON app.by_v FROM ann", "revoke them on app.theirs"),
+        ("GRANT SELECT ON system_auth.roles TO ann", "no grant lets a role see other roles"),
+    ] {
+        let error = run(&root, text).await.unwrap_err();
+        assert!(error.to_string().contains(words), "{text}: {error}");
+    }
     must(&ann, "SELECT v FROM app.theirs").await;
 }

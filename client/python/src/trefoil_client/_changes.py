@@ -101,9 +101,6 @@ class _Call:
         finally:
             timer.cancel()
 
-        for warning in message.warnings:
-            LOG.warning("the server warns: %s", warning)
-
         try:
             if message.HasField("schema") or self._decoder is None:
                 self._decoder = self._decoder_type(message.schema)

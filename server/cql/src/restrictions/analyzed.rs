@@ -2,18 +2,19 @@
 //!
 //! There `= 'ann'` may match several stored keys, which are neither adjacent nor under one token. A SELECT therefore
 //! treats such a restriction as an indexed filter. Writes, and `IN` where it names keys, address the exact value.
-//! So does a SELECT that is valid only for one spelling, with a warning.
+//! A SELECT that would be valid only for one spelling is refused.
 
 use trefoil::model::Table;
 use trefoil::unstable::index::{Analyzer, Test};
 
 use super::restriction::{Condition, Restriction};
 use super::{Restrictions, index};
+use crate::{Error, Result};
 
 impl Restrictions {
-    /// Turns the analyzed restrictions of keys into filters, unless the statement relies on their exact values, as it
-    /// does for the `fixed` columns. Returns whether an `=` stays exact for that reason.
-    pub(crate) fn filter_analyzed_keys(&mut self, fixed: &[usize]) -> bool {
+    /// Turns the analyzed restrictions of keys into filters. Fails if the statement relies on their exact values, as it
+    /// does for the `fixed` columns.
+    pub(crate) fn filter_analyzed_keys(&mut self, fixed: &[usize]) -> Result<()> {
         let analyzed = |one: &Restriction, column: usize| analyzes(&self.table, one, column);
         let is_filter = |one: &Restriction| !one.is_in && one.columns.clone().any(|column| analyzed(one, column));
         let is_fixed = |one: &Restriction| one.columns.clone().any(|at| fixed.contains(&at) && analyzed(one, at));
@@ -23,14 +24,18 @@ impl Restrictions {
         let exact = sliced.iter().rposition(|one| is_fixed(one) || !can_filter(one)).map_or(0, |last| last + 1);
         self.sliced = exact + sliced[exact..].iter().take_while(|one| !is_filter(one)).count();
 
-        if self.names_keys && self.partition.iter().any(is_filter) {
-            if self.partition.iter().any(is_fixed) {
-                return true;
-            }
+        let filters_partition = self.names_keys && self.partition.iter().any(is_filter);
+        if sliced[..exact].iter().any(is_filter) || (filters_partition && self.partition.iter().any(is_fixed)) {
+            return Err(Error::invalid(
+                "this ORDER BY, GROUP BY, DISTINCT or tuple needs one value of a key column, but the column's index \
+                 lets = match other spellings; write IN instead of = for the exact value",
+            ));
+        }
+        if filters_partition {
             self.names_keys = false;
             self.uses_index = true;
         }
-        sliced[..exact].iter().any(is_filter)
+        Ok(())
     }
 
     /// Whether the whole partition key is restricted, but an analyzer lets it match other partitions too.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use trefoil::coordinator::{PlainRows, Start};
-use trefoil::metadata::ClusterState;
+use trefoil::metadata::{ClusterState, Level};
 use trefoil::model::Target;
 use trefoil::requests::{Filter, ReadRequest, ReadTarget, ResultPage, SerialLevel, TableView, ViewSource};
 
@@ -17,11 +17,7 @@ use super::scope::Cursor;
 use crate::execution::{EncodedRows, Options, Rows};
 use crate::{Error, Result};
 
-const SERIAL_SCAN: &str =
-    "a scan is not linearizable; it runs at QUORUM for SERIAL, and at LOCAL_QUORUM for LOCAL_SERIAL";
 const SERIAL_IN: &str = "each partition is a separate serial read; together they are not a snapshot";
-const SERIAL_ANALYZED: &str =
-    "a serial read takes the partition key exactly as written; the analyzer of its index does not apply";
 
 /// The next step for the caller.
 pub enum Step {
@@ -62,9 +58,20 @@ impl Execution {
         Execution::begin(select, state, options, true)
     }
 
-    fn begin(select: Arc<Select>, state: &Arc<ClusterState>, mut options: Options, may_search: bool) -> Result<Step> {
+    fn begin(select: Arc<Select>, state: &Arc<ClusterState>, options: Options, may_search: bool) -> Result<Step> {
         match (&select.base, options.serial_read) {
             (Some(_), Some(_)) => return Err(Error::invalid("a view cannot be read serially; read its table instead")),
+            (None, Some(_)) if select.restrictions.has_analyzed_partition_key() => {
+                return Err(Error::invalid(
+                    "a serial read needs the exact partition key, but its index lets = match other spellings; write IN \
+                     instead of =",
+                ));
+            }
+            (None, Some(_)) if select.restrictions.is_scan() => {
+                return Err(Error::invalid(
+                    "a scan cannot be read at SERIAL or LOCAL_SERIAL; name the partitions, or read at a quorum",
+                ));
+            }
             (Some(_), None) if !may_search => return Err(Error::server("this caller cannot read views")),
             _ => {}
         }
@@ -76,21 +83,16 @@ impl Execution {
         })?;
 
         let (mut page, cursor) = Page::start(&select, &options)?;
-        let mut key_bytes = 0;
-        match (options.serial_read, &page.scope.targets[..]) {
-            (Some(serial), [Target::Scan(_)]) => {
-                (options.serial_read, options.level) = (None, serial.quorum());
-                page.caveat = Some(SERIAL_SCAN);
-            }
-            (Some(_), targets @ [_, _, ..]) => {
-                let len = |target: &Target| if let Target::Partition(key) = target { key.bytes().len() } else { 0 };
-                key_bytes = size_of_val(targets) + targets.iter().map(len).sum::<usize>();
-                page.caveat = Some(SERIAL_IN);
-            }
-            _ => {}
+        if page.scope.targets.iter().any(|it| matches!(it, Target::Partition(key) if key.bytes().is_empty())) {
+            let allowed = state.require_level(Level::SEVEN, "an empty key of a view");
+            allowed.map_err(|refusal| Error::invalid(refusal.to_string()))?;
         }
-        if options.serial_read.is_some() && select.restrictions.has_analyzed_partition_key() {
-            page.caveat = Some(SERIAL_ANALYZED);
+
+        let mut key_bytes = 0;
+        if let (Some(_), targets @ [_, _, ..]) = (options.serial_read, &page.scope.targets[..]) {
+            let len = |target: &Target| if let Target::Partition(key) = target { key.bytes().len() } else { 0 };
+            key_bytes = size_of_val(targets) + targets.iter().map(len).sum::<usize>();
+            page.caveat = Some(SERIAL_IN);
         }
 
         let may_search = may_search && select.base.is_none();

@@ -105,7 +105,7 @@ impl Page {
         let context = &options.context(&meter);
         let limit = select.limit(context)?;
         let mut per_partition = select.per_partition_limit(context)?;
-        let scope = Scope::evaluate(select, context, options.serial_read.is_some())?;
+        let scope = Scope::evaluate(select, context)?;
 
         // Drivers turn paging off with the largest int, or with 0.
         let page_size = options.page_size.filter(|size| (1..i32::MAX as u32).contains(size));
@@ -375,8 +375,10 @@ impl Page {
         {
             let direction = select.order.direction;
             let bound = if direction == Direction::Forward { Bound::after } else { Bound::before };
-            let end = RowPosition::At(bound(&prefix, select.restrictions.clustering_types())?);
-            if end.compare(&position.row, direction).is_gt() {
+            // The key of a view may be too long for a bound. Its group is then read to the end.
+            if let Ok(end) = bound(&prefix, select.restrictions.clustering_types()).map(RowPosition::At)
+                && end.compare(&position.row, direction).is_gt()
+            {
                 position.row = end;
             }
         }

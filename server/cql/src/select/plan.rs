@@ -38,8 +38,6 @@ pub struct Select {
     pub(super) order: OrderBy,
     pub(super) nearest: Option<Nearest>,
     is_distinct: bool,
-    /// Whether an `=` takes a key exactly, although its index has an analyzer.
-    ignores_analyzer: bool,
     limit: Option<Term>,
     per_partition_limit: Option<Term>,
     /// Whether a filter can reject some rows of a partition and accept others.
@@ -88,6 +86,7 @@ impl Select {
         let purpose = Purpose::Select { allow_filtering: tree.allow_filtering || keyspace == "system_virtual_schema" };
 
         let mut restrictions = Restrictions::prepare(table, &tree.relations, purpose, only_static, binder)?;
+        restrictions.is_of_view = base.is_some();
         let nearest = vector.map(|vector| Nearest::bind(tree, vector, table, &selection, binder)).transpose()?;
         let order = if nearest.is_some() { OrderBy::default() } else { OrderBy::bind(&tree.order_by, &restrictions)? };
         selection.add_sort_keys(&order.sort_keys);
@@ -105,7 +104,7 @@ impl Select {
         if tree.distinct && partition_key.clone().any(|column| !selection.table_columns().contains(&column)) {
             fixed.extend(partition_key);
         }
-        let ignores_analyzer = restrictions.filter_analyzed_keys(&fixed);
+        restrictions.filter_analyzed_keys(&fixed)?;
 
         let mut bind_limit = |expr: &Option<Expr>, name: &str| {
             expr.as_ref().map(|expr| binder.term(expr, &Receiver::new(name.to_owned(), Type::Int))).transpose()
@@ -123,7 +122,6 @@ impl Select {
             fingerprint: fingerprint(keyspace, &restrictions, order.direction),
             pages_by_view_key: state.level() >= Level::FOUR,
             is_distinct: tree.distinct,
-            ignores_analyzer,
             encoder: RowEncoder::new(&selection, &restrictions),
             restrictions,
             selection,
@@ -259,10 +257,7 @@ impl Select {
                 && indexes.next().is_some_and(|index| index.kind == IndexKind::StorageAttached)
         };
 
-        let reason = if self.ignores_analyzer {
-            "this ORDER BY, GROUP BY, DISTINCT or tuple takes the key exactly as written, without the analyzer of its \
-             index; omit it to match other spellings, or write IN instead of = to avoid this warning"
-        } else if restrictions.uses_index() && restrictions.restricted_columns().any(is_for_ann) {
+        let reason = if restrictions.uses_index() && restrictions.restricted_columns().any(is_for_ann) {
             "the index on a vector serves only ANN OF; this condition on it is tested on every row"
         } else if self.system.is_some() || is_cheap {
             return Vec::new();

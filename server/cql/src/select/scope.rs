@@ -28,11 +28,9 @@ pub(super) struct Cursor {
 }
 
 impl Scope {
-    pub(super) fn evaluate(select: &Select, context: &Context<'_>, is_serial: bool) -> Result<Scope> {
+    pub(super) fn evaluate(select: &Select, context: &Context<'_>) -> Result<Scope> {
         let restrictions = &select.restrictions;
-        // Only the read of a named partition is linearizable.
-        let is_scan = restrictions.is_scan() && !(is_serial && restrictions.has_analyzed_partition_key());
-        let mut targets: SmallVec<[Target; 1]> = match is_scan {
+        let mut targets: SmallVec<[Target; 1]> = match restrictions.is_scan() {
             true => restrictions.token_range(context)?.into_iter().map(Target::Scan).collect(),
             false => restrictions.partition_keys(context)?.into_iter().map(Target::Partition).collect(),
         };

@@ -32,12 +32,11 @@ fn an_element_of_length_0_in_a_bound_list_matches_null() {
 #[test]
 fn a_serial_select_of_several_partitions_says_what_it_guarantees() {
     let (mut bench, serial_read) = (pets(), Some(SerialLevel::Serial));
-    for (text, is_scan, warning) in [
-        ("SELECT k, c FROM pets WHERE k IN (0, 1, 2, 3, 4)", false, Some("separate serial read")),
-        ("SELECT count(*) FROM pets WHERE k IN (1, 3)", false, Some("separate serial read")),
-        ("SELECT k, c FROM pets WHERE k IN (1, 3) PER PARTITION LIMIT 2 LIMIT 3", false, Some("separate serial read")),
-        ("SELECT k, c FROM pets", true, Some("not linearizable")),
-        ("SELECT k, c FROM pets WHERE k = 3", false, None),
+    for (text, warning) in [
+        ("SELECT k, c FROM pets WHERE k IN (0, 1, 2, 3, 4)", Some("separate serial read")),
+        ("SELECT count(*) FROM pets WHERE k IN (1, 3)", Some("separate serial read")),
+        ("SELECT k, c FROM pets WHERE k IN (1, 3) PER PARTITION LIMIT 2 LIMIT 3", Some("separate serial read")),
+        ("SELECT k, c FROM pets WHERE k = 3", None),
     ] {
         let expected = bench.rows(text);
         bench.node.reads.clear();
@@ -45,11 +44,15 @@ fn a_serial_select_of_several_partitions_says_what_it_guarantees() {
             assert_eq!(bench.pages(text, size, serial_read).concat(), expected, "{text} in pages of {size}");
         }
         // Serial reads are not among these.
-        assert_eq!(bench.node.reads.is_empty(), !is_scan, "{text}");
-        assert!(bench.node.reads.iter().all(|read| read.level == SerialLevel::Serial.quorum()));
+        assert!(bench.node.reads.is_empty(), "{text}");
         let warnings =
             bench.execute(text, Options { serial_read, ..bench.options(Vec::new()) }).unwrap().unwrap().warnings;
         assert!(warning.map_or(warnings.is_empty(), |words| warnings.concat().contains(words)), "{warnings:?}");
+    }
+
+    for text in ["SELECT k, c FROM pets", "SELECT k FROM pets WHERE token(k) > 0"] {
+        let error = bench.execute(text, Options { serial_read, ..bench.options(Vec::new()) }).unwrap_err();
+        assert!(error.message.contains("a scan cannot be read at SERIAL"), "{error}");
     }
 }
 

@@ -1,6 +1,4 @@
 //! Runs the statements about roles, through the operations of `trefoil role`.
-//!
-//! Below cluster level 3, a statement that the second release accepted does what it did there.
 
 use trefoil::metadata::{ClusterState, Level, Object, Permission, Permit, Right, Role, RoleAction, Scope};
 use trefoil_cql::execution::Rows;
@@ -16,19 +14,32 @@ use crate::auth::{Call, imported};
 
 const SUPERUSER: Permit = Permit { permission: Permission::Right(Right::Admin), scope: Scope::Everything };
 
-/// Why a grant has no effect, for the ineffective grants that scripts for Cassandra contain. A grant on a view has no
-/// effect in Cassandra either.
-fn why_ineffective(state: &ClusterState, permit: &Permit) -> Option<String> {
+/// For a permit on a view: the view's table, and whether `role` has the permission on that.
+fn on_table_of_view(state: &ClusterState, role: &str, permit: &Permit) -> Option<(String, bool)> {
+    let Scope::Table(keyspace, name) = &permit.scope else { return None };
+    let (table, _) = state.view_named(keyspace, name)?;
+    let is_held = state.rights(role)?.has(permit.permission, Object::Table(keyspace, &table.name));
+    Some((format!("{keyspace}.{}", table.name), is_held))
+}
+
+/// Why a grant that scripts for Cassandra contain is not needed. Fails for one that is needed, but cannot be given.
+fn why_needless(state: &ClusterState, role: &str, permit: &Permit) -> Result<Option<String>> {
+    if let Some((table, is_held)) = on_table_of_view(state, role, permit) {
+        return match is_held {
+            true => Ok(Some(format!("role {role} has that right on the view's table, {table}"))),
+            false => Err(Error::invalid(format!("a view has the rights of its table; grant them on {table}"))),
+        };
+    }
+
     match &permit.scope {
+        _ if permit.permission != Permission::Right(Right::Read) => Ok(None),
+        Scope::Keyspace(name) | Scope::Table(name, _) if name == "system_auth" => Err(Error::invalid(
+            "no grant lets a role see other roles in system_auth; make it a superuser, or remove the statement",
+        )),
         Scope::Keyspace(name) | Scope::Table(name, _) if system::is_computed(state, name) => {
-            let is_read = permit.permission == Permission::Right(Right::Read);
-            is_read.then(|| "every role may read the system tables".to_owned())
+            Ok(Some("every role may read the system tables".to_owned()))
         }
-        Scope::Table(keyspace, name) => {
-            let (table, _) = state.view_named(keyspace, name)?;
-            Some(format!("a view has the rights of its table; grant them on {keyspace}.{}", table.name))
-        }
-        _ => None,
+        _ => Ok(None),
     }
 }
 
@@ -120,7 +131,6 @@ impl StatementAdmin {
         self.require_admin(call)?;
 
         let password = password(&self.cluster.log.state(), options)?;
-        let mut warnings = Vec::new();
         let login = match (password.is_some(), options.login) {
             (true, Some(true)) => None,
             (true, _) => Some(false),
@@ -130,15 +140,17 @@ impl StatementAdmin {
             {
                 login
             }
-            (false, login) => {
-                let text = format!("LOGIN = false needs cluster level 3, so a certificate can still log in as {name}");
-                warnings.extend((login == Some(false)).then_some(text));
-                None
+            (false, Some(false)) => {
+                return Err(Error::invalid(
+                    "LOGIN = false without a password needs cluster level 3; omit it, or finish the upgrade",
+                ));
             }
+            (false, Some(true)) => None,
         };
 
         let mut changed = self.roles.add_role(call, name.to_owned(), password, if_not_exists, login).await;
-        warnings.extend(changed.iter().map(|created| created.warning.clone()).filter(|text| !text.is_empty()));
+        let mut warnings: Vec<String> =
+            changed.iter().map(|created| created.warning.clone()).filter(|text| !text.is_empty()).collect();
         if options.superuser == Some(true) && changed.as_ref().is_ok_and(|created| created.applied) {
             changed = self.roles.change_permits(call, name, RoleAction::granting, vec![SUPERUSER]).await;
         }
@@ -167,17 +179,20 @@ impl StatementAdmin {
             return if if_exists { Ok(Vec::new()) } else { Err(unknown(name)) };
         };
 
+        if [options.login, options.superuser].contains(&Some(false)) && call.auth().is_superuser(name) {
+            return Err(Error::invalid(format!("{}; remove it there first", superuser_warning(name))));
+        }
+
         let mut warnings = Vec::new();
         if options.login == Some(false) {
             warnings = self.change_as_admin(call, name, Change::Login(false)).await?;
-            warnings.extend(call.auth().is_superuser(name).then(|| superuser_warning(name)));
         }
         if password.is_some() {
             warnings.extend(self.role_warnings(self.roles.replace_password(call, name.to_owned(), password).await)?);
         }
         match options.superuser {
             Some(true) => warnings.extend(self.grant_to_role(call, name, vec![SUPERUSER]).await?),
-            Some(false) if role.holds(&SUPERUSER) || call.auth().is_superuser(name) => {
+            Some(false) if role.holds(&SUPERUSER) => {
                 warnings.extend(self.revoke_from_role(call, &state, name, vec![SUPERUSER]).await?);
             }
             _ => {}
@@ -210,10 +225,11 @@ impl StatementAdmin {
             latest_state(&self.cluster).await.map_err(|error| cql_error(&self.cluster, error))?;
         }
 
+        let state = self.cluster.log.state();
         let reasons: Option<Vec<String>> =
-            permits.iter().map(|it| why_ineffective(&self.cluster.log.state(), it)).collect();
+            permits.iter().map(|it| why_needless(&state, name, it)).collect::<Result<_>>()?;
         if let Some([reason, ..]) = reasons.as_deref() {
-            self.cluster.log.state().role(name).ok_or_else(|| unknown(name))?;
+            state.role(name).ok_or_else(|| unknown(name))?;
             return Ok(vec![format!("nothing was granted: {reason}")]);
         }
         self.role_warnings(self.roles.change_permits(call, name, RoleAction::granting, permits).await)
@@ -228,6 +244,10 @@ impl StatementAdmin {
         permits: Vec<Permit>,
     ) -> Result<Vec<String>> {
         self.require_admin(call)?;
+        if let Some((table, _)) = permits.iter().filter_map(|it| on_table_of_view(state, name, it)).find(|it| it.1) {
+            return Err(Error::invalid(format!("a view has the rights of its table; revoke them on {table}")));
+        }
+
         let (held, mut warnings) = held_by(name, state.role(name).ok_or_else(|| unknown(name))?, permits);
         if !held.is_empty() {
             warnings

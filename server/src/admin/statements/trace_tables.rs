@@ -8,9 +8,10 @@ use trefoil::model::NodeId;
 use trefoil::requests::trace::TraceStep;
 use trefoil::unstable::cold::CollectMap;
 use trefoil_cql::execution::{Options, Rows};
+use trefoil_cql::native::consistency;
 use trefoil_cql::select::Select;
 use trefoil_cql::system::{SystemTable, TraceSession};
-use trefoil_cql::{Error, Result};
+use trefoil_cql::{Error, ErrorKind, Result};
 use trefoil_proto::v1;
 use uuid::Uuid;
 
@@ -27,17 +28,20 @@ pub(super) async fn rows(
     select: Arc<Select>,
     options: Options,
 ) -> Result<Rows> {
-    let mut warnings = Vec::new();
     let found = match Traces::new(&tables.questions, call) {
-        Ok(traces) if select.is_scan() => scan(&traces, table, &mut warnings).await,
+        Ok(traces) if select.is_scan() => scan(&traces, table).await?,
         Ok(traces) => {
             let ids = named_ids(&select, &options)?;
             traces.with_ids(&ids).await
         }
         Err(_) => v1::TraceList::default(),
     };
-    if !found.unreachable.is_empty() {
-        warnings.push(format!("the traces of nodes that do not answer are missing: {:?}", found.unreachable));
+    if let Some(node) = found.unreachable.first() {
+        let kind = ErrorKind::Unavailable { consistency: consistency::number(options.level), required: 1, alive: 0 };
+        return Err(Error::new(
+            kind,
+            format!("node {node} does not answer, and only it has the traces of its requests"),
+        ));
     }
 
     let members = tables.cql_members().await;
@@ -45,26 +49,26 @@ pub(super) async fn rows(
         members.into_iter().map(|member| (member.node, member.cql)).collect_map();
     off_lane(move || {
         let sessions: Vec<_> = found.traces.into_iter().filter_map(|trace| session(trace, &addresses)).collect();
-        let mut rows = select.run_on_parts(&table.trace_parts(&sessions)?, &options)?;
-        rows.warnings.extend(warnings);
-        Ok(rows)
+        select.run_on_parts(&table.trace_parts(&sessions)?, &options)
     })
     .await
 }
 
-async fn scan(traces: &Traces<'_>, table: &SystemTable, warnings: &mut Vec<String>) -> v1::TraceList {
+async fn scan(traces: &Traces<'_>, table: &SystemTable) -> Result<v1::TraceList> {
     let newest = traces.newest(FOUND_MAX).await;
     if newest.traces.len() == FOUND_MAX {
-        warnings.push(format!("a query without session_id covers only the newest {FOUND_MAX} traces"));
+        return Err(Error::invalid(format!(
+            "with {FOUND_MAX} or more traces, a query must name their session_id; `trefoil traces` lists the newest"
+        )));
     }
 
     if !table.has_trace_steps() {
-        return newest;
+        return Ok(newest);
     }
     let ids: Vec<Uuid> = newest.traces.iter().filter_map(|trace| trace.id.parse().ok()).collect();
     let mut complete = traces.with_ids(&ids).await;
     complete.unreachable.extend(newest.unreachable);
-    complete
+    Ok(complete)
 }
 
 fn named_ids(select: &Select, options: &Options) -> Result<Vec<Uuid>> {

@@ -56,7 +56,10 @@ impl Session {
         let mut reply = self.outbox.open(envelope.stream);
         let mut warnings = Vec::new();
         if envelope.is_traced() {
-            reply.recording = trace::begin(&self.dispatcher, envelope, &mut warnings);
+            match trace::begin(&self.dispatcher, envelope, &mut warnings) {
+                Ok(recording) => reply.recording = recording,
+                Err(error) => return reply.send(Response::Error(&error), &warnings),
+            }
         }
 
         let resolved = self.resolve(envelope, &mut warnings).await;

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use trefoil_cql::Result;
 use trefoil_cql::native::{BatchQuery, Envelope, ProtocolVersion, Request};
 use trefoil_cql::system::{TRACES, is_computed};
 
@@ -21,14 +22,14 @@ pub(super) fn begin(
     dispatcher: &Dispatcher,
     envelope: &Envelope,
     warnings: &mut Vec<String>,
-) -> Option<Arc<Recording>> {
-    let (_, request) = TRACEABLE.iter().find(|(opcode, _)| *opcode == envelope.opcode)?;
-    let recording = dispatcher.begin_trace(request, warnings)?;
+) -> Result<Option<Arc<Recording>>> {
+    let Some((_, request)) = TRACEABLE.iter().find(|(opcode, _)| *opcode == envelope.opcode) else { return Ok(None) };
+    let recording = dispatcher.begin_trace(request)?;
     if !is_computed(&dispatcher.shared().cluster.load(), TRACES) {
         let id = recording.id;
         warnings.push(format!("the stored keyspace {TRACES} hides the traces from drivers; see `trefoil traces {id}`"));
     }
-    Some(recording)
+    Ok(Some(recording))
 }
 
 /// Adds the statements of an accepted request to its trace. They are decoded again, so that other requests need not

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use trefoil::metadata::Level;
 use trefoil::unstable::lexer::{Dialect, Kind};
 use trefoil_cql::native::consistency;
+use trefoil_cql::{Error, Result};
 
 use super::Dispatcher;
 use crate::clock;
@@ -17,16 +18,14 @@ const DATA_VERBS: &str = "SELECT INSERT UPDATE DELETE BEGIN";
 const OTHER_TOKENS_MAX: usize = 2;
 
 impl Dispatcher {
-    /// Starts a trace. Below cluster level 3 the request runs without one, and gets a warning.
+    /// Starts a trace. Fails below cluster level 3.
     #[cold]
-    pub(crate) fn begin_trace(&self, request: &str, warnings: &mut Vec<String>) -> Option<Arc<Recording>> {
-        if let Err(refusal) = self.shared().cluster.load().require_level(Level::THREE, "tracing") {
-            warnings.push(format!("the request ran without a trace: {refusal}"));
-            return None;
-        }
+    pub(crate) fn begin_trace(&self, request: &str) -> Result<Arc<Recording>> {
+        let allowed = self.shared().cluster.load().require_level(Level::THREE, "tracing");
+        allowed.map_err(|refusal| Error::invalid(refusal.to_string()))?;
 
         let node = self.shared().identity.node;
-        Some(self.admin.traces.begin(node, self.call.sender(), self.call.role_life(), request, clock::now()))
+        Ok(self.admin.traces.begin(node, self.call.sender(), self.call.role_life(), request, clock::now()))
     }
 
     /// Adds the statements of a request to its trace, once they have been accepted. Each is given as a prepared ID and

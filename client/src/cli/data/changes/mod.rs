@@ -65,7 +65,7 @@ pub struct Changes {
     /// Without a saved cursor, omit the rows that exist already
     #[arg(long)]
     skip_snapshot: bool,
-    /// Report a gap in place of each reset and its snapshot; an audit trail or an outbox also needs --view mutations
+    /// Report a gap in place of each reset and its snapshot, for an audit trail or an outbox; needs --view mutations
     #[arg(long)]
     history_only: bool,
     /// This consumer's name in the status and the metrics [default: the role]
@@ -109,9 +109,6 @@ impl Changes {
     pub async fn run(self, global: &Global) -> Result<()> {
         if self.key == Some(Key::Row) && self.view == View::Mutations {
             return Err(Error::Usage("--key row needs --view rows: compaction would keep only a row's last mutation"));
-        }
-        if self.key == Some(Key::Row) && self.history_only {
-            return Err(Error::Usage("--key row cannot be used with --history-only, whose gaps have no row"));
         }
 
         let file = self.cursor.as_deref().map(CursorFile::open).transpose()?;

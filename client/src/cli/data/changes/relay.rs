@@ -173,10 +173,6 @@ impl Inbox {
             }
         }
 
-        for warning in &batch.warnings {
-            let json = serde_json::json!({ "warning": warning });
-            output::note(&if self.json { json.to_string() } else { format!("warning: {warning}") });
-        }
         if let Some(reason) = &batch.waiting_for
             && batch.waiting_for != self.waiting_for
         {

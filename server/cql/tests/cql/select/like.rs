@@ -157,13 +157,14 @@ fn an_analyzed_key_does_not_count_as_one_value() {
     let bench = &mut with_spellings("(k, name), c", &index, ["ann", "Ann"]);
     assert_eq!(bench.rows("SELECT n FROM t WHERE k = 0 AND name IN ('ann') ORDER BY c"), ["0"]);
     let serial = Options { serial_read: Some(SerialLevel::Serial), ..bench.options(Vec::new()) };
-    let rows = bench.execute(select, serial).unwrap().unwrap();
+    let error = bench.execute(select, serial.clone()).unwrap_err();
+    assert!(error.message.contains("write IN instead of ="), "{error}");
+    let rows = bench.execute(&select.replace("= 'ann'", "IN ('ann')"), serial).unwrap().unwrap();
     assert_eq!(lines(&rows), ["0"]);
-    assert!(matches!(&rows.warnings[..], [only] if only.contains("exactly as written")), "{:?}", rows.warnings);
 }
 
 #[test]
-fn a_statement_that_needs_one_spelling_takes_the_exact_key_and_warns() {
+fn a_statement_that_needs_one_spelling_must_name_it_by_in() {
     let index = sai_on_name("'case_sensitive': 'false'");
     for (key, selected, rest, is_exact) in [
         ("k, name, c", "n", "ORDER BY c DESC", true),
@@ -180,10 +181,11 @@ fn a_statement_that_needs_one_spelling_takes_the_exact_key_and_warns() {
     ] {
         let bench = &mut with_spellings(key, &index, ["ann", "Ann"]);
         let select = format!("SELECT {selected} FROM t WHERE k = 0 AND name = 'ann' {rest}");
-        let rows = bench.execute(&select, bench.options(Vec::new())).unwrap().unwrap();
-
-        let found = lines(&rows);
-        assert!(if is_exact { found == ["0"] } else { found.len() == 2 }, "{key}: {select}: {found:?}");
-        assert_eq!(rows.warnings.iter().any(|it| it.contains("exactly as written")), is_exact, "{key}: {select}");
+        if is_exact {
+            assert!(bench.error(&select).message.contains("write IN instead of ="), "{key}: {select}");
+            assert_eq!(bench.rows(&select.replace("= 'ann'", "IN ('ann')")), ["0"], "{key}: {select}");
+        } else {
+            assert_eq!(bench.rows(&select).len(), 2, "{key}: {select}");
+        }
     }
 }

@@ -14,6 +14,7 @@ mod results;
 mod rules;
 mod scans;
 mod searches;
+mod view_keys;
 mod views;
 
 use std::cell::Cell;

@@ -135,10 +135,9 @@ fn a_view_follows_its_table_and_takes_no_writes() {
     bench.run("ALTER TABLE t ADD (more int, s int STATIC)");
     assert!(!statement.is_current(&bench.node.state));
     bench.run("INSERT INTO t (k, c, v, w, more, s) VALUES (1, 2, 3, 'a', 4, 5)");
-    // An empty value is no partition key.
     bench.run("INSERT INTO t (k, c, w) VALUES (1, 3, '')");
     assert_eq!(bench.rows("SELECT * FROM mv"), ["3, 2, 1, 4, \"a\""]);
-    assert_eq!(bench.rows("SELECT * FROM by_w"), ["\"a\", 1, 2"]);
+    assert_eq!(bench.rows("SELECT * FROM by_w"), ["\"\", 1, 3", "\"a\", 1, 2"]);
     for text in [
         "INSERT INTO mv (v, c, k) VALUES (1, 1, 1)",
         "DELETE FROM mv WHERE v = 1",

@@ -119,12 +119,13 @@ fn nonsense_is_accepted_with_a_warning() {
         ("ALTER TABLE t WITH compression = {'chunk_length_in_kb': 'many'}", "makes no sense", true),
         ("ALTER TABLE t WITH compression = {'chunk_length_in_kb': 64}", "makes no sense", false),
         ("ALTER TABLE t ADD f frozen<int>", "is the same as int", true),
-        ("CREATE INDEX ON t (w) USING 'sai'", "needs a vector of floats", true),
-        ("CREATE INDEX ON t (e) USING 'sai'", "needs a vector of floats", false),
     ] {
         let (_, warnings) = world.execute(text).unwrap();
         assert_eq!(warnings.concat().contains(words), is_nonsense, "{text}: {warnings:?}");
     }
+    let error = world.execute("CREATE INDEX ON t (w) USING 'sai'").unwrap_err();
+    assert!(error.kind == ErrorKind::Invalid && error.message.contains("needs a vector of floats"), "{error}");
+    assert!(world.execute("CREATE INDEX ON t (e) USING 'sai'").unwrap().1.is_empty());
     let error = world.execute("ALTER TABLE t ADD x vector<float, -1>").unwrap_err();
     assert!(error.kind == ErrorKind::Invalid && error.message.contains("1 to 8192"), "{error}");
 }

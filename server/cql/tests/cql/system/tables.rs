@@ -12,7 +12,8 @@ const SCHEMA: &str = r#"
     CREATE TYPE unused (x int);
     CREATE TABLE t (a int, b text, c timeuuid, s int STATIC, p frozen<"Point">, pair tuple<int, text>,
         "Map" map<text, frozen<list<int>>>, v vector<float, 3>, PRIMARY KEY ((a, b), c))
-        WITH CLUSTERING ORDER BY (c DESC) AND gc_grace_seconds = 7200 AND bloom_filter_fp_chance = 0.1 AND cdc = true;
+        WITH CLUSTERING ORDER BY (c DESC) AND gc_grace_seconds = 7200 AND bloom_filter_fp_chance = 0.1 AND cdc = true
+        AND changes_kept_s = 60;
     CREATE INDEX ON t (KEYS("Map"));
     CREATE INDEX by_s ON t (s) USING 'sai';
     CREATE TABLE big (k int PRIMARY KEY, n counter)"#;

@@ -145,12 +145,7 @@ impl ChangesService {
             consumer.resume(position.0);
         }
 
-        let warning = warning(request);
-        if let Some(warning) = &warning {
-            // Clients of version 0.1.2 do not show it.
-            tracing::warn!(consumer = request.consumer, "{warning}");
-        }
-        Ok(Delivery { feed, reader, memory, consumer, account, backlog, sender, warning })
+        Ok(Delivery { feed, reader, memory, consumer, account, backlog, sender })
     }
 
     fn find_table(&self, request: &v1::ChangesRequest) -> Result<TableId, Status> {
@@ -185,8 +180,6 @@ struct Delivery {
     account: Arc<Account>,
     backlog: Arc<Mutex<Backlog>>,
     sender: mpsc::Sender<Unsent>,
-    /// The warning for the first batch.
-    warning: Option<String>,
 }
 
 impl Delivery {
@@ -213,11 +206,10 @@ impl Delivery {
             };
             let Ok(slot) = slot else { return consumer_gone() };
 
-            let mut batch = match self.feed.next().await {
+            let batch = match self.feed.next().await {
                 Ok(batch) => batch,
                 Err(status) => return status,
             };
-            batch.warnings.extend(self.warning.take());
             self.consumer.advance(&batch, self.feed.snapshots_left());
             self.reader.free_abandoned();
 
@@ -236,6 +228,10 @@ fn validate(request: &v1::ChangesRequest) -> Result<(), Status> {
         "the request must name a keyspace and a table".to_owned()
     } else if ChangeView::try_from(request.view).is_err() {
         format!("this node knows no view with the number {}", request.view)
+    } else if request.history_only && request.view() == ChangeView::Rows {
+        "a history-only stream needs the view `mutations`, because the view `rows` skips values that are overwritten \
+         or deleted before it reads them; to omit only the first snapshot, skip that instead"
+            .to_owned()
     } else if ValueForm::try_from(request.value_form).is_err() {
         format!("this node knows no value form with the number {}", request.value_form)
     } else if request.consumer.len() > NAME_BYTES_MAX || request.consumer.contains(char::is_control) {
@@ -244,17 +240,6 @@ fn validate(request: &v1::ChangesRequest) -> Result<(), Status> {
         return Ok(());
     };
     Err(invalid(reason))
-}
-
-/// Warns of a request that is valid, but does not deliver the history that it seems to ask for.
-fn warning(request: &v1::ChangesRequest) -> Option<String> {
-    let v1::ChangesRequest { keyspace, table, .. } = request;
-    (request.history_only && request.view() == ChangeView::Rows).then(|| {
-        format!(
-            "{keyspace}.{table}: a history-only stream with the view `rows` skips values that are overwritten or \
-             deleted before it reads them; an audit trail or an outbox needs the view `mutations`"
-        )
-    })
 }
 
 fn invalid(reason: String) -> Status {

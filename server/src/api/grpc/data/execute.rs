@@ -83,9 +83,9 @@ impl Executor {
         let mut warnings = Vec::new();
         reply.traceparent = TraceParent::parse(&request.traceparent);
         if request.trace {
-            reply.recording = self.dispatcher.begin_trace("Execute CQL3 query over gRPC", &mut warnings);
-            if let Some(recording) = &reply.recording {
-                recording.set_parent(reply.traceparent);
+            match self.dispatcher.begin_trace("Execute CQL3 query over gRPC") {
+                Ok(recording) => reply.recording.insert(recording).set_parent(reply.traceparent),
+                Err(error) => return reply.fail(error.into()),
             }
         }
 
