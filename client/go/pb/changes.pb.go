@@ -235,8 +235,8 @@ type ChangesRequest struct {
 	// How values are encoded.
 	ValueForm ValueForm `protobuf:"varint,9,opt,name=value_form,json=valueForm,proto3,enum=trefoil.v1.ValueForm" json:"value_form,omitempty"`
 	// ChangeBatch.gaps replaces all resets and snapshots. Implies `skip_snapshot`. Nodes of version 0.1.1 ignore it.
-	// An audit trail or an outbox also needs CHANGE_VIEW_MUTATIONS: the view of rows skips values that were overwritten
-	// or deleted before it read them, and the node warns of that.
+	// It is refused without CHANGE_VIEW_MUTATIONS, because the view of rows skips values that were overwritten or deleted
+	// before it read them.
 	HistoryOnly bool `protobuf:"varint,10,opt,name=history_only,json=historyOnly,proto3" json:"history_only,omitempty"`
 	// Set ChangeEvent.ordered. Nodes of version 0.1.1 ignore it.
 	OrderedKeys bool `protobuf:"varint,11,opt,name=ordered_keys,json=orderedKeys,proto3" json:"ordered_keys,omitempty"`
@@ -385,7 +385,7 @@ type ChangeBatch struct {
 	CompletedSnapshots []uint32 `protobuf:"varint,8,rep,packed,name=completed_snapshots,json=completedSnapshots,proto3" json:"completed_snapshots,omitempty"`
 	// With `history_only`: the vnodes in which rows may have changed without an event.
 	Gaps []*ChangeGap `protobuf:"bytes,9,rep,name=gaps,proto3" json:"gaps,omitempty"`
-	// Warnings about the request, for people. Set only in the first batch of a call.
+	// Set only by nodes of version 0.1.3, which warn of the requests that later ones refuse.
 	Warnings      []string `protobuf:"bytes,10,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -223,8 +223,8 @@ type ExecuteRequest struct {
 	ColumnsId []byte `protobuf:"bytes,13,opt,name=columns_id,json=columnsId,proto3" json:"columns_id,omitempty"`
 	// The level of a statement with an IF clause; defaults to SERIAL.
 	SerialConsistency SerialConsistency `protobuf:"varint,14,opt,name=serial_consistency,json=serialConsistency,proto3,enum=trefoil.v1.SerialConsistency" json:"serial_consistency,omitempty"`
-	// If set, it replaces `consistency`: each partition that a SELECT names is then read serially, a scan runs at the
-	// matching quorum level with a warning, and a write is rejected.
+	// If set, it replaces `consistency`: each partition that a SELECT names is then read serially, and a scan or a
+	// write is rejected.
 	SerialRead SerialConsistency `protobuf:"varint,15,opt,name=serial_read,json=serialRead,proto3,enum=trefoil.v1.SerialConsistency" json:"serial_read,omitempty"`
 	// Record a trace; see the service Traces. If the statement fails, the error's message ends with the trace's ID.
 	Trace bool `protobuf:"varint,820,opt,name=trace,proto3" json:"trace,omitempty"`

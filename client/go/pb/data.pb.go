@@ -2465,7 +2465,7 @@ func (x *MultiGet) GetKeys() []*Key {
 	return nil
 }
 
-// Selects rows of all partitions in a token range.
+// Selects rows of all partitions in a token range. A range that ends before it begins is refused; it does not wrap.
 type TokenScan struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The exclusive lower bound; absent means unbounded.
@@ -2542,7 +2542,7 @@ type ReadPage struct {
 	Stamp int64 `protobuf:"zigzag64,4,opt,name=stamp,proto3" json:"stamp,omitempty"`
 	// The table's schema version that was used to resolve the columns.
 	TableVersion uint64 `protobuf:"varint,5,opt,name=table_version,json=tableVersion,proto3" json:"table_version,omitempty"`
-	// Human-readable warnings about guardrails (see docs/operations.md) and about ranges that end before they start.
+	// Human-readable warnings about guardrails (see docs/operations.md) and about inverted clustering ranges.
 	Warnings []string `protobuf:"bytes,6,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	// The work done for this page; set if Options.trace is true.
 	Cost *ReadCost `protobuf:"bytes,7,opt,name=cost,proto3" json:"cost,omitempty"`
