@@ -207,6 +207,7 @@ type ExecuteRequest struct {
 	// The consistency level; defaults to LOCAL_QUORUM.
 	Consistency Consistency `protobuf:"varint,6,opt,name=consistency,proto3,enum=trefoil.v1.Consistency" json:"consistency,omitempty"`
 	// The timestamp of writes without USING TIMESTAMP, in microseconds since 1970. If absent, the coordinator assigns it.
+	// The node checks it against its own clock; see Options.default_timestamp_us.
 	DefaultTimestampUs *int64 `protobuf:"zigzag64,7,opt,name=default_timestamp_us,json=defaultTimestampUs,proto3,oneof" json:"default_timestamp_us,omitempty"`
 	// The highest `stamp` that the client has seen in any response; see Options.observed_stamp.
 	ObservedStamp int64 `protobuf:"zigzag64,8,opt,name=observed_stamp,json=observedStamp,proto3" json:"observed_stamp,omitempty"`

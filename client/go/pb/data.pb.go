@@ -111,6 +111,9 @@ type Options struct {
 	Consistency Consistency `protobuf:"varint,1,opt,name=consistency,proto3,enum=trefoil.v1.Consistency" json:"consistency,omitempty"`
 	// The write timestamp for changes that set none, in microseconds since 1970. If absent, the coordinator assigns its
 	// HLC (hybrid logical clock) timestamp.
+	//
+	// It counts as a reading of the client's clock. The write waits if it is up to a second ahead, and is refused beyond
+	// that. If it is recent but not above a conditional write of the same row, the node raises it or fails the write.
 	DefaultTimestampUs *int64 `protobuf:"zigzag64,3,opt,name=default_timestamp_us,json=defaultTimestampUs,proto3,oneof" json:"default_timestamp_us,omitempty"`
 	// Has no effect. The cluster knows which requests it may retry: all but increments and conditional writes.
 	Idempotent bool `protobuf:"varint,6,opt,name=idempotent,proto3" json:"idempotent,omitempty"`
