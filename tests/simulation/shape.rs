@@ -17,7 +17,7 @@ use super::{levels, serial};
 pub const REGIONS: [&str; 2] = ["ada", "bea"];
 
 /// The seeds from here to [`MOVING_FROM`] run at the levels below that of the last release.
-pub const OLDER_FROM: u64 = 900_000_000;
+pub const OLDER_FROM: u64 = 700_000_000;
 
 /// In the seeds above this number, the ring changes.
 pub const MOVING_FROM: u64 = 1_000_000_000;

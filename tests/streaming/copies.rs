@@ -12,7 +12,7 @@ use trefoil::repair::stream::Limits;
 use crate::data::{KEYSPACE, Kind, ROWS};
 use crate::kept::{golden, kept};
 use crate::soak;
-use crate::world::{GIVE, OPEN, PAGE, PIECE, SPARE, VNODES, World, all_vnodes, some_vnodes};
+use crate::world::{GIVE, OPEN, PAGE, PIECE, SPARE, SUM, VNODES, World, all_vnodes, some_vnodes};
 
 /// Wide and narrow partitions, every kind of deletion, any vnodes, any batches and pieces.
 #[test]
@@ -29,7 +29,8 @@ fn a_learner_gets_exactly_the_data_of_its_vnodes() {
         assert_eq!(world.attempt(SPARE), [].into(), "seed {seed}");
         world.crash(SPARE);
         world.assert_filled(SPARE, &vnodes);
-        assert!(world.node(SPARE).store.has_newest_sstable() || world.state.level() < Level::NEWEST);
+        let spare = world.node(SPARE);
+        assert!(spare.store.has_newest_sstable() || spare.files().is_empty() || world.state.level() < Level::NEWEST);
         assert!(world.node(SPARE).store.vnode_sizes().keys().all(|(_, vnode)| vnodes.contains(vnode)));
         assert!(world.answered_bytes(PIECE).keys().all(|node| *node == 1), "seed {seed}: not from its own zone");
         assert_eq!(world.node(1).sessions.count(), 0);
@@ -75,7 +76,7 @@ fn a_rebuild_from_equal_sources_takes_blocks_from_one_and_digests_from_both() {
     world.lose(3, &all_vnodes());
     assert_eq!(world.attempt(3), [].into());
     world.assert_filled(3, &all_vnodes());
-    assert_eq!((world.answered_bytes(PIECE).len(), world.answered_bytes(PAGE).len()), (1, 2));
+    assert_eq!((world.answered_bytes(PIECE).len(), world.answered_bytes(SUM).len()), (1, 2));
     let sent: usize = world.calls.iter().map(|call| call.request.len() + call.answer.len()).sum();
     assert!(sent * 10 <= stored * 11, "{sent} bytes were sent for {stored}");
 }

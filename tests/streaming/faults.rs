@@ -13,7 +13,7 @@ use trefoil::vfs::faulty::{Fault, Operation};
 use uuid::Uuid;
 
 use crate::data::Kind;
-use crate::world::{OPEN, PAGE, PIECE, SPARE, World, all_vnodes, some_vnodes};
+use crate::world::{OPEN, PAGE, PIECE, SPARE, SUM, World, all_vnodes, some_vnodes};
 
 /// The founders have the same data, and the spare is a learner of [`some_vnodes`].
 fn learning(seed: u64) -> World {
@@ -167,9 +167,11 @@ fn a_vnode_that_leaves_and_enters_learn_again_is_copied_anew() {
 
 #[test]
 fn new_and_dropped_tables_do_not_restart_a_rebuild() {
-    for kind in [PAGE, OPEN, PIECE] {
+    for kind in [SUM, PAGE, OPEN, PIECE] {
         let mut world = World::new(1);
         world.write_randomly(300, 60, &[1, 2, 3]);
+        // Only sources that differ compare pages.
+        world.write_randomly(20, 60, &[1]);
         world.lose(3, &some_vnodes());
         let change = |world: &mut World, _| {
             let columns = vec![ColumnDefinition { name: "k".into(), ty: Type::Blob, kind: ColumnKind::PartitionKey }];
@@ -181,6 +183,7 @@ fn new_and_dropped_tables_do_not_restart_a_rebuild() {
         };
         assert_eq!(world.attempt_with(3, before_first(kind, change)), [].into());
         world.assert_filled(3, &some_vnodes());
+        assert!(world.calls.iter().any(|call| call.kind == kind));
         assert_eq!(world.calls.iter().filter(|call| call.kind == OPEN).count(), 1);
     }
 }

@@ -6,7 +6,7 @@ use trefoil::repair::Demand;
 use trefoil::vfs::Vfs;
 
 use crate::data::Kind;
-use crate::world::{PAGE, World, all_vnodes};
+use crate::world::{SUM, World, all_vnodes};
 
 /// The founders have the same data, and node 1 always has room for half of it.
 fn crowded() -> World {
@@ -45,9 +45,9 @@ fn the_sources_are_compared_only_once() {
         world.node_mut(1).free_bytes |= free_bytes;
         world.lose(1, &all_vnodes());
         assert_eq!(world.attempt(1), [].into());
-        world.answered_bytes(PAGE)
+        world.answered_bytes(SUM)
     });
-    assert_eq!(tight, roomy);
+    assert!(tight.len() == 2 && tight == roomy, "{tight:?} and {roomy:?}");
 }
 
 /// Runs an attempt that must fail for `reason`, and leave all files as they are.
@@ -71,9 +71,9 @@ fn nothing_is_discarded_if_a_source_is_damaged_or_has_gone() {
     for name in world.node(2).files() {
         world.node(2).disk.open(&Path::new("/node/data").join(name)).unwrap().write_at(b"damage", 60).unwrap();
     }
-    assert_untouched(world, "cannot read table", |_, _, _| ());
+    assert_untouched(world, "cannot read its tables", |_, _, _| ());
     assert_untouched(lost(), "it is down", |world, _, kind| {
-        let is_verified = kind != PAGE && world.calls.iter().any(|call| call.kind == PAGE);
+        let is_verified = kind != SUM && world.calls.iter().any(|call| call.kind == SUM);
         world.node_mut(2).is_down = is_verified;
     });
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use trefoil::codec::{CheckedRecord, RecordKind};
-use trefoil::metadata::{ClusterState, Entry, RestoreBegun, UndoBegun};
+use trefoil::metadata::{ClusterState, Entry, RestoreBegun, UndoBegun, UndoNotice};
 use trefoil::model::{Deletion, Identity, Mutation, MutationName, Stamp, TableId, Timestamp, Vnode};
 use trefoil::store::{Staged, Store, StoreOptions};
 use trefoil::unstable::restore::{
@@ -61,7 +61,9 @@ fn run(sim: &mut Sim, point: PointInTime<'_>) -> Result<(), String> {
         grants: Vec::new(),
         quotas: BTreeMap::new(),
     };
-    let entries = [Entry::Restored(RESTORE), Entry::UndoBegun(Box::new(begun))];
+    let notice = UndoNotice { undo: restore, old_through: Some(point.at), old: Default::default(), until: point.at };
+    let notices = tables.iter().map(|(_, table)| (*table, notice.clone())).collect();
+    let entries = [Entry::Restored(RESTORE), Entry::UndoAnnounced(notices), Entry::UndoBegun(Box::new(begun))];
     let state = entries.iter().fold(state, |state, entry| applied(&state, entry).0);
     let loads = TableLoad::all(point, &tables, &Owned::of(&tables, &state, node_id(0)).unwrap()).unwrap();
     let undo = Undo { point, state: &state, loads: &loads };

@@ -8,7 +8,7 @@ use trefoil::metadata::{
 use trefoil::model::{NodeId, Vnode};
 
 use super::world::{UNIT_BYTES, VNODES, World, create_table, table_id};
-use super::{DAMAGE, UNITS, damaged, renumber, spec, start_incremental};
+use super::{DAMAGE, UNITS, damaged_at, renumber, spec, start_incremental};
 
 fn cancel(world: &mut World, job: u64, summary: RepairSummary) {
     let state = RepairState::Cancelled;
@@ -80,7 +80,7 @@ fn totals_count_from_level_6_and_outlive_the_history() {
         (state, totals.healed_rows, totals.failed_jobs)
     };
     let audit = spec(RepairMode::Audit);
-    let mut world = damaged(1);
+    let mut world = damaged_at(Level::FIVE, 1);
     let damage = world.damage.clone();
     assert_eq!(run(&mut world, audit.clone()), (RepairState::Proven, 0, 0));
     assert_eq!(world.state.repair_extent(1), None);
