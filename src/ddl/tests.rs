@@ -331,7 +331,7 @@ const REFUSED: &[(&str, &str)] = &[
     ("ALTER TABLE k.t ALTER v MASKED WITH DEFAULT", "column masks"),
     ("ALTER TABLE k.t ADD w text MASKED WITH mask_inner(1, 1)", "column masks"),
     ("ALTER TABLE k.t DROP COMPACT STORAGE", "COMPACT STORAGE is not supported"),
-    ("CREATE TABLE k.x (a int PRIMARY KEY) WITH COMPACT STORAGE AND cdc = true", "COMPACT STORAGE is not supported"),
+    ("CREATE TABLE k.x (a int PRIMARY KEY) WITH COMPACT STORAGE AND cdc = false", "COMPACT STORAGE is not supported"),
     ("CREATE TABLE k.x (a 'com.example.Money' PRIMARY KEY)", "custom type 'com.example.Money'"),
     ("CREATE TABLE k.x (a int PRIMARY KEY) WITH id = 7", "must be a UUID"),
     ("ALTER TABLE k.t WITH gc_grace = 1", "unknown option gc_grace"),

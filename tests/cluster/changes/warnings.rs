@@ -10,7 +10,7 @@ async fn history_only_is_refused_unless_the_view_has_every_write() {
 
     for (options, is_refused) in [
         ("--history-only", true),
-        ("--history-only --view rows --key row", true),
+        ("--history-only --view rows", true),
         ("--history-only --view mutations", false),
         ("--skip-snapshot", false),
     ] {

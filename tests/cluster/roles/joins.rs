@@ -127,8 +127,9 @@ async fn a_token_ends_with_its_creators_admin_right_and_superusers_are_listed_bu
     for words in ["role drop admin", "role drop former --if-exists"] {
         expect(&cluster, words, 1, &["remove the name from auth.superusers"]).await;
     }
+    let (_, _, former) = &tokens[2];
     for option in ["LOGIN", "SUPERUSER"] {
-        let error = root.query(format!("ALTER ROLE admin WITH {option} = false")).all().await.unwrap_err();
+        let error = former.query(format!("ALTER ROLE admin WITH {option} = false")).all().await.unwrap_err();
         assert!(error.to_string().contains("auth.superusers names it"), "{error}");
     }
 
