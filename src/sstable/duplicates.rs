@@ -161,7 +161,9 @@ fn by_samples(files: &[(&Sstable, &Sample)], size: RowSize) -> u64 {
     let total_bytes: u64 = files.iter().map(|(file, _)| file.bytes).sum();
     let rows = files.iter().map(|(file, _)| file.stats.rows).fold(1, u64::saturating_add);
     let limits = files.iter().map(|(_, sample)| sample.limit());
-    let limit = limits.fold((u64::MAX / rows).saturating_mul(COMPARED_HASHES), u64::min);
+    // Many copies of a few rows may all lie above the affordable limit.
+    let lowest = files.iter().filter_map(|(_, sample)| sample.0.first().copied()).min().unwrap_or(0);
+    let limit = limits.fold((u64::MAX / rows).saturating_mul(COMPARED_HASHES).max(lowest), u64::min);
 
     let mut sampled: Vec<RowCopy> = Vec::new();
     for (file, sample) in files {
