@@ -15,7 +15,7 @@
 //! hanging syncs. In half of the seeds the closed timestamp lags by three seconds instead of sixty, so that late
 //! messages exceed every bound. In a third, one disk at a time is corrupted or reverts to an older image. In a
 //! quarter, tables take backdated writes (`backdated.rs`), and in some of these their lateness changes (`altering.rs`).
-//! One seed in seven runs at the last release's cluster level, and the others at the newest. The few seeds above 900
+//! One seed in seven runs at the last release's cluster level, and the others at the newest. The few seeds above 700
 //! million run at the older levels, at which the data of earlier releases opens.
 //!
 //! In the seeds above a billion the ring changes as well (`operator.rs`): plans add and remove nodes, zones, a region and
@@ -408,7 +408,7 @@ fn run<'a>(seeds: Range<u64>, expected: impl Iterator<Item = &'a &'a str>) {
 fn a_seed_is_one_history() {
     for seed in [1, MOVING_FROM + 1, SERIAL_FROM + 1, ARCHIVING_FROM + 1] {
         let (first, second) = (attempt(seed, false), attempt(seed, true));
-        assert_eq!((first.events, first.hash), (second.events, second.hash));
+        assert_eq!((first.events, first.hash, first.failure), (second.events, second.hash, None));
     }
 }
 

@@ -500,11 +500,11 @@ PLANTS = [
         "|peer| !holders.contains(peer) && !crate::planted(137)")]),
     (140, "a serial read or a failed condition proposes nothing", [(
         "src/requests/serial/steps.rs",
-        "                proposer.attempts.push(",
-        "                if crate::planted(140) && proposal.mutation.is_none() {\n"
-        "                    return self.end_round(proposer, outcomes);\n"
-        "                }\n"
-        "                proposer.attempts.push(")]),
+        "        proposer.attempts.push(",
+        "        if crate::planted(140) && proposal.mutation.is_none() {\n"
+        "            return self.end_round(proposer, outcomes);\n"
+        "        }\n"
+        "        proposer.attempts.push(")]),
     (141, "a proposal is acknowledged although a later ballot was promised", [(
         "src/requests/serial/acceptor.rs",
         "proposed.is_some_and(",

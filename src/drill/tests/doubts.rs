@@ -7,6 +7,7 @@ use super::{CANARY, begin, drill, plan};
 use crate::drill::{DrillLedger, Verdict};
 use crate::metadata::{
     Entry, Plan, PlanStart, ReplicasMerged, RestoreBegun, Rewind, RewoundTable, Target, TopologyChange, UndoBegun,
+    UndoNotice,
 };
 use crate::model::naive::{TABLE, delete_rows, rows, value};
 use crate::model::{Stamp, TableId};
@@ -113,6 +114,8 @@ fn staged_tables_and_those_under_an_undo_are_not_sampled() {
     history.change(&Entry::RestoreGivenUp(id));
 
     let (restore, keyspaces, types, tables) = (Uuid::from_u128(8), Vec::new(), Vec::new(), Vec::new());
+    let notice = UndoNotice { undo: restore, old_through: Some(Stamp(3)), old: Default::default(), until: Stamp(3) };
+    history.change(&Entry::UndoAnnounced([(TABLE, notice)].into()));
     history.change(&Entry::UndoBegun(Box::new(UndoBegun {
         restore: RestoreBegun { restore, plan: Default::default(), keyspaces, types, tables },
         keyspace_options: Default::default(),

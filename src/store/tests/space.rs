@@ -4,12 +4,15 @@ use std::num::NonZeroU32;
 use std::ops::Range;
 
 use super::*;
+use crate::model::level::Level;
 use crate::model::naive::{rows, value};
 use crate::model::{PartitionKey, Scaling, Token};
 
-/// The figure after one flush per range of row numbers. `mutation` makes a row from its number and a timestamp.
+/// The figure after one flush per range of row numbers, in format 3; `paged.rs` tests the estimate of later formats.
+/// `mutation` makes a row from its number and a timestamp.
 fn amplification(flushes: &[Range<i32>], mutation: impl Fn(i32, i64) -> Mutation) -> f64 {
     let mut node = Node::new();
+    node.store.use_formats_of(Level::ONE);
     for (timestamp, numbers) in (1..).zip(flushes) {
         numbers.clone().for_each(|number| node.write(&mutation(number, timestamp)));
         node.store.flush(Some(TABLE)).unwrap();

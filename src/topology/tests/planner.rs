@@ -7,7 +7,7 @@ use proptest::prelude::{ProptestConfig, prop_assert_eq, proptest};
 use uuid::Uuid;
 
 use super::{VNODES, World, adding, factors, ids, zone};
-use crate::metadata::{Applied, Entry, Reason, RestoreBegun};
+use crate::metadata::{Applied, Entry, Level, Reason, RestoreBegun};
 use crate::model::{DropKeyspace, KeyspaceId, NodeId, Vnode};
 use crate::ring::NodeState;
 use crate::topology::{Goal, Observations, plan};
@@ -122,7 +122,7 @@ fn refusals_name_cause_and_remedy() {
 /// Two nodes that bootstrapped at once computed their ranges from rings without each other (CASSANDRA-7069).
 #[test]
 fn b058_plans_exclude_each_other_and_restores() {
-    let mut world = World::new(&["a", "b", "c"], &["a", "a"]);
+    let mut world = World::at(Level::TWO, &["a", "b", "c"], &["a", "a"]);
     let first = world.start_entry(&adding([4])).unwrap();
     world.create_keyspace("between", &[]).unwrap();
     let second = world.start_entry(&adding([5])).unwrap();

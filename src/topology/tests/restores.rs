@@ -7,6 +7,7 @@ use uuid::Uuid;
 use super::{World, adding, factors, ids};
 use crate::metadata::{
     Applied, ClusterState, Entry, Level, RestoreBegun, RestoredTable, Rewind, RewoundTable, TopologyChange, UndoBegun,
+    UndoNotice,
 };
 use crate::model::{Column, ColumnId, ColumnKind, KeyspaceId, NodeId, Stamp, Table, TableId, TableOptions, Type};
 use crate::ring::{NodeState, Phase};
@@ -143,6 +144,11 @@ fn pauses_the_plan(entry: impl FnOnce(&Table) -> Entry) {
     world.step();
     assert_eq!(world.count(Phase::Learn), 4);
     let entry = entry(world.state.table_named("all", "t").unwrap());
+    if let Entry::UndoBegun(undo) = &entry {
+        let notice = UndoNotice { undo: RESTORE, old_through: None, old: Default::default(), until: undo.until };
+        let notices = undo.merges.keys().map(|table| (*table, notice.clone())).collect();
+        world.apply(&Entry::UndoAnnounced(notices)).unwrap();
+    }
     assert_eq!(world.apply(&entry), Ok(Applied::Changed));
     for node in loading(&world) {
         world.step();

@@ -9,9 +9,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio_stream::wrappers::TcpListenerStream;
 use tonic::Status;
-use tonic::transport::Server;
 use trefoil::codec::{CheckedRecord, RecordKind};
 use trefoil::metadata::{Birth, ClusterState, Entry, Epoch, Level, Member, apply, birth_at};
 use trefoil::model::{
@@ -32,6 +30,7 @@ use uuid::Uuid;
 
 use crate::clock;
 use crate::coordinate::{Admission, Lane, LaneHandle, Limits, Naming, Reply, Shared};
+use crate::net::remote::Remote;
 use crate::peers::{Link, PeerEvents, PeerService, Peers, ReplyQueue, run_link};
 use crate::replica::Replica;
 use crate::replication::{HeardClocks, Replication};
@@ -82,6 +81,8 @@ impl PeerEvents for FakePeer {
             protocol_max: 1,
             cluster_id: Bytes::copy_from_slice(self.cluster.as_bytes()),
             node_id: self.node.0,
+            level_max: Level::NEWEST.0,
+            level: Level::NEWEST.0,
             ..v1::Hello::default()
         })
     }
@@ -256,12 +257,15 @@ fn fake_peer(node: NodeId, cluster: Uuid) -> (String, Running) {
     let address = listener.local_addr().unwrap().to_string();
     let peer = Arc::new(FakePeer { node, cluster, script: Mutex::new(Box::new(|_| None)), asked: Mutex::default() });
     let (stop, stopped) = watch::channel(false);
-    let service = v1::peer_server::PeerServer::new(PeerService::new(peer.clone(), stopped));
+    let service = Arc::new(PeerService::new(peer.clone(), stopped));
     let runtime = ThreadRuntime::start_lane(node.0 as usize).unwrap();
     runtime.handle().spawn(async move {
-        let incoming = TcpListenerStream::new(TcpListener::from_std(listener).unwrap());
+        let listener = TcpListener::from_std(listener).unwrap();
         // Runs until the peer dies.
-        let _ = Server::builder().add_service(service).serve_with_incoming(incoming).await;
+        while let Ok((connection, _)) = listener.accept().await {
+            connection.set_nodelay(true).unwrap();
+            tokio::spawn(service.clone().serve_frames(Remote::default(), connection));
+        }
         drop(stop);
     });
     (address, Running { peer, runtime: Some(runtime) })

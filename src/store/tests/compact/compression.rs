@@ -10,7 +10,7 @@ use crate::model::{InertValue, Table, TableOptions};
 use crate::store::tests::space::noise;
 use crate::store::tests::{KEYSPACE, Node, scan};
 
-fn set_class(node: &Node, class: Option<&str>) {
+pub(super) fn set_class(node: &Node, class: Option<&str>) {
     let mut options = TableOptions::default();
     if let Some(class) = class {
         let map = [("class".to_owned(), class.to_owned())].into();

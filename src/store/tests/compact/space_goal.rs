@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use super::compression::set_class;
 use super::node_with;
 use crate::compaction::Unpaced;
 use crate::model::naive::{TABLE, deletion, rows, value};
@@ -13,7 +14,13 @@ use crate::store::tests::{Node, scan};
 /// A table that is merged for nothing but space. Its files have so few rows that their samples are complete.
 fn patient_node(target_size_mib: u32) -> Node {
     let options = CompactionOptions::new(vec![Scaling::Tiered(64)], target_size_mib, None).unwrap();
-    let node = node_with(|spec| spec.compaction = options.clone());
+    node_with(|spec| spec.compaction = options.clone())
+}
+
+/// The same, where merged files are compressed like flushed ones, so that sizes follow the numbers of rows.
+fn uniformly_compressed_node() -> Node {
+    let node = patient_node(1);
+    set_class(&node, Some("lz4"));
     node
 }
 
@@ -33,7 +40,7 @@ fn merges(node: &Node) -> bool {
 
 #[test]
 fn overwrites_are_merged_each_time_they_pass_the_goal() {
-    let mut node = patient_node(1);
+    let mut node = uniformly_compressed_node();
     flush_values(&mut node, 0..50, ColumnId(1), 800);
     for _ in 0..3 {
         flush_values(&mut node, 0..20, ColumnId(1), 800);
@@ -120,7 +127,7 @@ fn files_are_not_merged_for_space_while_a_snapshot_holds_them() {
 
 #[test]
 fn a_futile_merge_pauses_merges_for_space_until_as_much_was_flushed() {
-    let mut node = patient_node(1);
+    let mut node = uniformly_compressed_node();
     flush_values(&mut node, 0..50, ColumnId(1), 800);
     flush_values(&mut node, 0..50, ColumnId(2), 800);
     assert!(merges(&node));
