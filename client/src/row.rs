@@ -7,7 +7,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trefoil::model::value::{normalised, validate};
+use trefoil::model::value::{normalised, parts, validate};
 use trefoil::model::{Column, ColumnKind, Table, Type, Value};
 use trefoil_proto::convert::value::{null, raw};
 use trefoil_proto::v1::value::Kind;
@@ -265,7 +265,8 @@ impl Row {
         cell.elements.iter().map(element).collect()
     }
 
-    /// Returns all columns in the order of the heading; `None` is null.
+    /// Returns all columns in the order of the heading; `None` is null. A list that holds a null, as the result of
+    /// `ttl()` may, is a [`Value::Tuple`].
     pub fn values(&self) -> Result<Vec<Option<Value>>> {
         (0..self.heading().columns.len()).map(|at| self.value_at(at)).collect()
     }
@@ -288,7 +289,7 @@ impl Row {
         let (name, ty) = &self.heading().columns[at];
         let decoded = match self.raw_at(at) {
             Some((memory, bytes)) if ty.is_scalar() => Value::decode_within(ty, memory, bytes),
-            _ => self.bytes_at(at).map_or(Ok(None), |bytes| Value::decode(ty, &bytes)),
+            _ => self.bytes_at(at).map_or(Ok(None), |bytes| decode_composite(ty, &bytes)),
         };
         decoded.map_err(|error| Error::Column { column: name.clone(), reason: error.to_string() })
     }
@@ -328,6 +329,20 @@ impl Row {
     fn wire_row(&self) -> Option<&WireRow> {
         if let Values::Separate(row) = &self.0 { Some(row) } else { None }
     }
+}
+
+/// Decodes a value. Unlike a stored list, the result of `ttl()` or `writetime()` may hold nulls.
+fn decode_composite(ty: &Type, bytes: &Bytes) -> trefoil::Result<Option<Value>> {
+    Value::decode(ty, bytes).or_else(|error| {
+        let Type::List { element, .. } = ty else { return Err(error) };
+        let parts = parts(ty, bytes)?;
+        if !parts.contains(&None) {
+            return Err(error);
+        }
+
+        let decode = |part: Option<Bytes>| part.map_or(Ok(None), |part| Value::decode(element, &part));
+        Ok(Some(Value::Tuple(parts.into_iter().map(decode).collect::<trefoil::Result<_>>()?)))
+    })
 }
 
 fn metadata_of(cell: &v1::Cell) -> Option<CellMetadata> {

@@ -153,7 +153,10 @@ fn typed(bytes: &Bytes, ty: &Type) -> Option<Kind> {
 }
 
 fn typed_parts(bytes: &Bytes, ty: &Type) -> Option<Kind> {
-    validate(ty, bytes).ok()?;
+    // Unlike a stored list, the result of TTL or WRITETIME may hold nulls.
+    if !matches!(ty, Type::List { .. }) {
+        validate(ty, bytes).ok()?;
+    }
 
     let value = |(at, part): (usize, Option<Bytes>)| match part {
         Some(part) => from_bytes(part, ty.part(at)?, ValueForm::Typed).into(),

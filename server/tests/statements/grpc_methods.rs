@@ -252,3 +252,35 @@ async fn traces_are_found_by_the_trace_context_of_their_caller() {
     assert_eq!(client.traces_within(9, 10).await.unwrap().traces, []);
     node.stop().await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_ttls_of_a_collection_are_a_list_with_nulls() {
+    let writes = ["UPDATE l SET l = [1] WHERE k = 1", "UPDATE l USING TTL 90000 SET l = l + [2] WHERE k = 1"];
+    let (node, client) = start(&[&TABLES[..], &writes].concat()).await;
+    let select = "SELECT ttl(l) AS ttls FROM k.l WHERE k = 1";
+
+    let row = client.query(select).one().await.unwrap().unwrap();
+    let ttls: Vec<Option<i32>> = row.get("ttls").unwrap();
+    assert!(matches!(ttls[..], [None, Some(80_000..=90_000)]), "{ttls:?}");
+    assert!(row.get::<Vec<i32>>("ttls").unwrap_err().to_string().contains("read it as an Option"));
+
+    let typed = CqlClient::new(channel(&client).await).execute(request(select)).await.unwrap().into_inner();
+    let Some(Kind::List(list)) = &typed.rows[0].values[0].kind else { panic!("{typed:?}") };
+    let kinds: Vec<_> = list.items.iter().flat_map(|item| &item.kind).collect();
+    assert!(matches!(kinds[..], [Kind::Null(_), Kind::Integer(80_000..=90_000)]), "{kinds:?}");
+    node.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_floating_point_number_that_may_have_lost_digits_is_no_integer() {
+    let (node, client) = start(&["CREATE TABLE n (k int PRIMARY KEY, v bigint)"]).await;
+    let update = || client.query("UPDATE k.n SET v = ? WHERE k = 1");
+
+    update().bind(2f64.powi(53) - 1.0).send().await.unwrap();
+    for query in [update().bind(2f64.powi(60)), update().bind(2f32.powi(30))] {
+        let error = query.send().await.unwrap_err();
+        assert!(error.to_string().contains("may have lost digits"), "{error}");
+    }
+    assert_eq!(integers(client.query("SELECT v FROM k.n"), "v").await, [(1 << 53) - 1]);
+    node.stop().await.unwrap();
+}

@@ -140,6 +140,15 @@ fn a_very_wide_value_is_complete_and_pads_no_other_row() {
 }
 
 #[test]
+fn a_list_with_null_is_printed_as_a_list() {
+    let ttls = Type::List { element: Type::Int.into(), frozen: false };
+    let rows = vec![vec![Stored::Value(Value::Tuple(vec![None, Some(Value::Integer(5)), None]))]];
+    let page = Page { columns: vec![("t", &ttls)], rows };
+    assert_eq!(page.text(true, 0), "@ row 1\nt  [null, 5, null]");
+    assert_eq!(page.json(), r#"{"t":[null,5,null]}"#);
+}
+
+#[test]
 fn a_file_name_is_told_from_a_statement() {
     let texts = ["schema.cql", "Cargo.toml", "DESCRIBE demo.cql", "USE app", "-- a.cql"];
     assert_eq!(texts.map(super::is_file_name), [true, true, false, false, false]);

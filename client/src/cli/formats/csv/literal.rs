@@ -191,6 +191,9 @@ pub fn print(value: &Value, ty: &Type, scalar: fn(&Value, &Type, &mut String), o
             let fields = present.map(|(at, (field, value))| format!("{}: {}", name(field), part(at, value.as_ref())));
             ('{', '}', fields.collect())
         }
+        (Value::Tuple(values), Type::List { .. }) => {
+            ('[', ']', values.iter().map(|value| part(0, value.as_ref())).collect())
+        }
         (Value::Tuple(values), _) => {
             let parts = (0..ty.parts().len()).map(|at| part(at, values.get(at).and_then(Option::as_ref)));
             ('(', ')', parts.collect())
