@@ -118,16 +118,18 @@ async fn a_tsv_file_is_read_and_written_with_tabs() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn numbers_that_may_be_thousands_get_a_warning_or_stop_the_import() {
+async fn numbers_that_may_be_thousands_stop_the_import() {
     let thousands = "id;ratio\n1;1.234\n2;12.500\n";
-    check("n.mix", "a.csv", thousands, "", "[1.234, 12.5]", "thousands. If so, import it again with --decimal-mark")
-        .await;
+    for options in ["", "--dialect excel"] {
+        assert!(refusal("a.csv", thousands, options).await.contains("is ambiguous; pass --decimal-mark"));
+    }
+    check("n.mix", "a.csv", thousands, "--dialect standard", "[1.234, 12.5]", "").await;
     check("n.mix", "a.csv", thousands, "--decimal-mark comma", "[1234.0, 12500.0]", "").await;
     check("n.mix", "a.csv", thousands, "--decimal-mark point", "[1.234, 12.5]", "").await;
     check("n.mix", "a.csv", &thousands.replace(';', ","), "", "[1.234, 12.5]", "").await;
     check("n.mix", "a.csv", "id;ratio\n1;0.5\n2;1.234\n", "", "[0.5, 1.234]", "").await;
     for options in ["", "--max-errors 9"] {
-        let said = refusal("a.csv", "id;ratio\n1;1.234\n2;12,5\n", options).await;
+        let said = refusal("a.csv", "id,ratio\n1,1.234\n2,\"12,5\"\n", options).await;
         assert!(said.contains("start again at line 1") && !said.contains("--skip-lines"), "{said}");
     }
 }
@@ -136,6 +138,7 @@ async fn numbers_that_may_be_thousands_get_a_warning_or_stop_the_import() {
 async fn a_refused_value_names_the_option_that_accepts_it() {
     for (name, content, options, notice) in [
         ("a.csv", "id,seen\n1,1709547630\n", "--epoch-unit s", ""),
+        ("a.csv", "id,seen\n1,1709547630000000\n", "--epoch-unit us", ""),
         ("a.jsonl", r#"{"id":1,"seen":1709547630000}"#, "--epoch-unit ms", ""),
         ("a.csv", "id,seen\n1,2024-03-04 10:20:30.000999+00:00\n", "--round", ""),
         ("a.jsonl", r#"{"id":1,"x":true,"Seen":"2024-03-04T10:20:30Z"}"#, "--ignore-unknown", "ignoring \"x\", which"),
@@ -146,7 +149,6 @@ async fn a_refused_value_names_the_option_that_accepts_it() {
         assert!(said.contains(options.split(' ').next().unwrap()) && !said.contains("1970-"), "{said}");
         check("n.mix", name, content, options, r#"["2024-03-04T10:20:30Z"]"#, notice).await;
     }
-    check("n.mix", "a.csv", "id,seen\n1,1709547630000000\n", "", r#"["1709547630000000"]"#, "--epoch-unit").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

@@ -1,9 +1,14 @@
 //! Parses and prints the points in time that `--at` accepts.
 
+use std::ops::Range;
+
 use jiff::{Span, SpanRelativeTo, Timestamp};
 use trefoil::model::Stamp;
 
 const EXPECTED: &str = "expected a time like 2026-01-31T12:30:00.250Z, microseconds since 1970, '10m ago' or now";
+
+/// Numbers that are before 1974 as microseconds, and more likely seconds, milliseconds, or a date like 20260131.
+const OTHER_UNITS: Range<i64> = 10_000_000..100_000_000_000_000;
 
 /// Parses RFC 3339, microseconds since 1970 as `--json` prints them, `now`, or a time like `1h 30m ago`. A time with
 /// millisecond precision includes that whole millisecond.
@@ -13,7 +18,7 @@ pub fn parse(text: &str) -> Result<Stamp, String> {
 
 fn parse_at(text: &str, now: Timestamp) -> Option<Stamp> {
     if let Ok(us) = text.parse() {
-        return Some(Stamp(us));
+        return (!OTHER_UNITS.contains(&us)).then_some(Stamp(us));
     }
     if text == "now" {
         return Some(Stamp(now.as_microsecond()));
@@ -43,6 +48,14 @@ mod tests {
         for text in ["10m", "ago", "-10m ago", "1 month ago", "99999999999h ago", "yesterday"] {
             assert_eq!(seconds(text), None, "{text}");
         }
+    }
+
+    #[test]
+    fn a_number_in_another_unit_is_refused() {
+        for text in ["20260131", "20260131123000", "1767225600", "1767225600250"] {
+            assert!(parse(text).is_err(), "{text}");
+        }
+        assert_eq!(parse("1767225600250840"), Ok(Stamp(1_767_225_600_250_840)));
     }
 
     #[test]

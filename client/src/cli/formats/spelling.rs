@@ -16,8 +16,8 @@ use super::csv::{Dialect, cqlsh, dsbulk, literal};
 use crate::cli::values::{json, text};
 use calendar::{Calendar, DateOrder};
 use epoch::{EPOCH_ADVICE, EpochUnit};
-use notice::Notice;
-use number::{DecimalMark, Numbers};
+pub use number::DecimalMark;
+use number::Numbers;
 
 /// Words that often mean null, for advice.
 const NULL_WORDS: [&str; 7] = ["null", "NA", "N/A", "#N/A", "None", "\\N", "-"];
@@ -50,33 +50,29 @@ pub struct Spelling {
     numbers: Numbers,
     epoch_unit: Option<EpochUnit>,
     round: bool,
-    distant_time: Notice,
 }
 
 impl Spelling {
-    /// Creates a reader for a file whose fields are separated by `delimiter`.
-    pub fn new(conventions: &Conventions, dialect: Dialect, null: &str, delimiter: u8) -> Spelling {
+    /// Creates a reader. `may_be_local` says that the file may come from a locale with decimal commas.
+    pub fn new(conventions: &Conventions, dialect: Dialect, null: &str, may_be_local: bool) -> Spelling {
         Spelling {
             dialect,
             null: null.to_owned(),
             calendar: Calendar::new(conventions.time_zone.clone(), conventions.date_order, conventions.round),
-            numbers: Numbers::new(conventions.decimal_mark, delimiter != b','),
+            numbers: Numbers::new(conventions.decimal_mark, may_be_local),
             epoch_unit: conventions.epoch_unit,
             round: conventions.round,
-            distant_time: Notice::default(),
         }
     }
 
     /// Creates a reader for a format that has no dialects and no separator.
     pub fn standard(conventions: &Conventions) -> Spelling {
-        Spelling::new(conventions, Dialect::Standard, "", b',')
+        Spelling::new(conventions, Dialect::Standard, "", false)
     }
 
     /// The next notice about an assumption that was made. Each is returned only once.
     pub fn notice(&self) -> Option<String> {
-        let distant = "warning: a number was read as a time outside the years 0 to 9999; if that is wrong, import the \
-                       file again with --epoch-unit";
-        self.calendar.notice().or_else(|| self.numbers.notice()).or_else(|| self.distant_time.take(distant))
+        self.calendar.notice()
     }
 
     /// The zone of a timestamp that names none.
@@ -125,10 +121,6 @@ impl Spelling {
     /// The value of a CSV field. A type that has no value for a blank field, or for the quoted null text, reads it as
     /// null: some writers quote every field.
     pub fn field(&self, text: &str, ty: &Type) -> Result<Option<Value>, String> {
-        if *ty == Type::Date && self.epoch_unit.is_none() {
-            self.calendar.check_day_count(text);
-        }
-
         let reason = match self.whole_value(text, ty) {
             Ok(value) => return Ok(Some(value)),
             Err(reason) => reason,
@@ -157,35 +149,15 @@ impl Spelling {
             (Type::Timestamp | Type::Date, _) if self.epoch_unit.is_some() && epoch::is_number(text.trim()) => {
                 self.since_1970(text.trim(), ty)
             }
-            (Type::Timestamp | Type::Date, Dialect::Standard | Dialect::Excel) if epoch::is_number(text.trim()) => {
-                self.distant(text.trim(), ty)
-            }
+            (Type::Timestamp | Type::Date, Dialect::Standard | Dialect::Excel) if epoch::is_number(text.trim()) => self
+                .since_1970(text.trim(), ty)
+                .map_err(|reason| reason + "; in a spreadsheet, format the cell as a date"),
             (Type::Float | Type::Double, _) => self.or_zero(json::parse_text(text.trim(), ty), text.trim(), ty),
             _ if ty.is_scalar() => {
                 json::parse_text(text, ty).or_else(|reason| self.other_form(text.trim(), ty, reason))
             }
             _ => self.composite(text, ty),
         }
-    }
-
-    /// Parses a number as a time outside the calendar, which is how exports write such times. It may raise a warning,
-    /// because a current time in a smaller unit looks the same.
-    fn distant(&self, number: &str, ty: &Type) -> Result<Value, String> {
-        let Ok(value) = json::parse_text(number, ty) else {
-            return self
-                .since_1970(number, ty)
-                .map_err(|reason| reason + "; in a spreadsheet, format the cell as a date");
-        };
-
-        if *ty == Type::Date {
-            self.calendar.check_day_count(number);
-        }
-        // The calendar has its own warning for 20210617.
-        if number.len() > "YYYYMMDD".len() {
-            self.distant_time.raise();
-        }
-
-        Ok(value)
     }
 
     /// Tries the other spellings of a scalar whose standard form was refused with `reason`.

@@ -6,12 +6,12 @@
 //! has exactly one printed form (except that a NaN loses its payload). [`parse_scalar`] rejects input that would have
 //! to be truncated or guessed at. It rounds only a `float` or `double`, to the nearest one, and never to zero.
 
+mod calendar;
 mod duration;
 
 use std::fmt::Write;
 
-use jiff::civil::{Date, Time};
-use jiff::{Timestamp, Unit};
+use jiff::civil::Time;
 use num_bigint::BigInt;
 use trefoil::model::{Type, Value};
 use uuid::Uuid;
@@ -20,15 +20,6 @@ use uuid::Uuid;
 const DIGITS_MAX: usize = 100_000;
 /// The limit of zeros after the point with which a decimal is written. Beyond it, the decimal gets an exponent.
 const LEADING_ZEROS_MAX: usize = 6;
-/// Days from 0000-01-01 to 1970-01-01.
-const DAY_FIRST: i64 = -719_528;
-/// Days from 1970-01-01 to 9999-12-31.
-const DAY_LAST: i64 = 2_932_896;
-const MS_PER_DAY: i64 = 86_400_000;
-/// The first instant of the calendar: 0000-01-01T00:00:00Z.
-const MS_FIRST: i64 = DAY_FIRST * MS_PER_DAY;
-/// The last instant of the calendar, 9999-12-30T21:59:59.999Z. Until then the year has four digits in every time zone.
-const MS_LAST: i64 = 253_402_207_199_999;
 
 /// Ends the error for a float or double that is too small.
 pub const ROUNDED_TO_ZERO: &str = "would be rounded to zero";
@@ -47,9 +38,9 @@ pub fn parse_scalar(text: &str, ty: &Type) -> Result<Value, String> {
         Type::Decimal => decimal(text)?,
         Type::Float => float(text, f32::NAN, f32::INFINITY, f32::is_finite)?.map(Value::Float),
         Type::Double => float(text, f64::NAN, f64::INFINITY, f64::is_finite)?.map(Value::Double),
-        Type::Date => date(text)?,
+        Type::Date => calendar::date(text)?,
         Type::Time => time(text),
-        Type::Timestamp => timestamp(text)?,
+        Type::Timestamp => calendar::timestamp(text)?,
         Type::Duration => Some(duration::parse(text)?),
         Type::Uuid | Type::TimeUuid => uuid(text),
         Type::Inet => text.parse().ok().map(Value::Inet),
@@ -64,9 +55,9 @@ pub fn print_scalar(value: &Value, ty: &Type, out: &mut String) {
     let _ = match value {
         Value::Boolean(value) => write!(out, "{value}"),
         Value::Integer(value) => match ty {
-            Type::Date => print_date(*value, out),
+            Type::Date => calendar::print_date(*value, out),
             Type::Time => print_time(*value, out),
-            Type::Timestamp => print_timestamp(*value, out),
+            Type::Timestamp => calendar::print_timestamp(*value, out),
             _ => write!(out, "{value}"),
         },
         Value::Float(value) if value.is_finite() => write!(out, "{value:?}"),
@@ -272,30 +263,6 @@ fn begins_like(text: &str, pattern: &str) -> bool {
         })
 }
 
-fn date(text: &str) -> Result<Option<Value>, String> {
-    if is_integer(text) {
-        return number(text, "days", DAY_FIRST..=DAY_LAST, print_date);
-    }
-    if text.len() != 10 || !begins_like(text, "0000-00-00") {
-        return Ok(None);
-    }
-
-    let date: Date = text.parse().map_err(|_| format!("{text} is not a calendar date"))?;
-    Ok(epoch().until((Unit::Day, date)).ok().map(|span| Value::Integer(span.get_days().into())))
-}
-
-fn print_date(days: i64, out: &mut String) -> std::fmt::Result {
-    if !(DAY_FIRST..=DAY_LAST).contains(&days) {
-        return write!(out, "{days}");
-    }
-    let date = epoch().saturating_add(jiff::Span::new().days(days));
-    write!(out, "{date}")
-}
-
-const fn epoch() -> Date {
-    Date::constant(1970, 1, 1)
-}
-
 fn time(text: &str) -> Option<Value> {
     // Refuse second 60, which other tools accept as a leap second. This type has no leap seconds.
     if !begins_like(text, "00:00:00") || text[6..].starts_with("60") {
@@ -318,48 +285,6 @@ fn print_time(nanos: i64, out: &mut String) -> std::fmt::Result {
         0 => Ok(()),
         fraction => write!(out, ".{}", format!("{fraction:09}").trim_end_matches('0')),
     }
-}
-
-fn timestamp(text: &str) -> Result<Option<Value>, String> {
-    if is_integer(text) {
-        return number(text, "milliseconds", MS_FIRST..=MS_LAST, print_timestamp);
-    }
-    if !begins_like(text, "0000-00-00T00:00:00") || text.ends_with(']') {
-        return Ok(None);
-    }
-    if text[17..].starts_with("60") {
-        return Err(format!("{} is a leap second, which a timestamp cannot hold", shown(text)));
-    }
-
-    let Ok(instant) = text.parse::<Timestamp>() else { return Ok(None) };
-    if instant.subsec_nanosecond() % 1_000_000 != 0 {
-        return Err(format!("{} is more precise than a millisecond", shown(text)));
-    }
-    Ok(Some(Value::Integer(instant.as_millisecond())))
-}
-
-fn print_timestamp(ms: i64, out: &mut String) -> std::fmt::Result {
-    match Timestamp::from_millisecond(ms) {
-        Ok(instant) if (MS_FIRST..=MS_LAST).contains(&ms) => write!(out, "{instant}"),
-        _ => write!(out, "{ms}"),
-    }
-}
-
-/// Parses a number that stands for a day or an instant outside the calendar. Within the calendar the calendar's form is
-/// required, so that a year or a number of seconds is not misread.
-fn number(
-    text: &str,
-    unit: &str,
-    calendar: std::ops::RangeInclusive<i64>,
-    print: fn(i64, &mut String) -> std::fmt::Result,
-) -> Result<Option<Value>, String> {
-    let value = text.parse::<i64>().map_err(|_| format!("{} is out of range", shown(text)))?;
-    if calendar.contains(&value) {
-        let mut form = String::new();
-        let _ = print(value, &mut form);
-        return Err(format!("{text} is ambiguous; if you mean {unit} since 1970, write {form}"));
-    }
-    Ok(Some(Value::Integer(value)))
 }
 
 #[cfg(test)]

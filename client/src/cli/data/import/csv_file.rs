@@ -115,7 +115,9 @@ impl CsvFile {
         }
 
         let null = options.style.null.clone();
-        let spelling = Spelling::new(&options.conventions, syntax.dialect, &null, syntax.delimiter);
+        // Locales with decimal commas never separate fields with commas, and only spreadsheets follow the locale.
+        let may_be_local = syntax.delimiter != b',' && matches!(options.style.dialect, None | Some(Dialect::Excel));
+        let spelling = Spelling::new(&options.conventions, syntax.dialect, &null, may_be_local);
         let mut times = Times::new(table.clone(), path, options.exported_at);
 
         let mut notices = Vec::new();

@@ -62,7 +62,7 @@ pub fn cursor_file(data: &[u8]) {
 pub fn import_value(data: &[u8]) {
     let Some((choice, bytes)) = data.split_first() else { return };
     let text = String::from_utf8_lossy(bytes);
-    let spelling = Spelling::new(&conventions(*choice), DIALECTS[usize::from(choice & 3)], "NA", b';');
+    let spelling = Spelling::new(&conventions(*choice), DIALECTS[usize::from(choice & 3)], "NA", true);
     for column in every_type().columns {
         if let Ok(Some(value)) = spelling.field(&text, &column.ty) {
             let _ = value.encode(&column.ty);

@@ -23,6 +23,9 @@ pub const OLD_ESCAPES: &str = "the backslashes are not escaped as cqlsh escapes 
 /// The years 1 to 9999, which Python's dates cover, in milliseconds since 1970.
 const PYTHON_MS: std::ops::Range<i64> = -62_135_596_800_000..253_402_300_800_000;
 
+/// The years 0 to 9999, in days since 1970. cqlsh writes other dates as that number.
+const FOUR_DIGIT_DAYS: std::ops::RangeInclusive<i64> = -719_528..=2_932_896;
+
 /// Sorts columns as COPY does without a column list: the primary key, then the others by name.
 pub fn order(columns: &mut [&Column]) {
     columns.cold_sort_by_key(|&column| match column.kind {
@@ -77,6 +80,7 @@ pub fn print(value: &Value, ty: &Type, out: &mut String) {
     match (value, ty) {
         (Value::Boolean(value), _) => out.push_str(if *value { "True" } else { "False" }),
         (Value::Integer(ms), Type::Timestamp) => print_timestamp(*ms, out),
+        (Value::Integer(days), Type::Date) if !FOUR_DIGIT_DAYS.contains(days) => out.push_str(&days.to_string()),
         _ if ty.is_scalar() => json::print_text(value, ty, out),
         _ => literal::print(value, ty, print, out),
     }

@@ -6,12 +6,18 @@ use trefoil::model::{Type, Value};
 
 use crate::cli::values::{json, text};
 
-/// Reads a blob as DSBulk does: as hexadecimal if it has that form, otherwise as Base64.
+/// Reads a blob in Base64 or hexadecimal. A text that has both forms is refused, unless [`print`] writes it.
 pub fn blob(text: &str) -> Result<Value, String> {
-    json::parse_text(text, &Type::Blob).or_else(|_| match BASE64_STANDARD.decode(text) {
-        Ok(bytes) => Ok(Value::Blob(bytes.into())),
-        Err(_) => Err(format!("{} is not a valid blob; expected Base64, or 0x and hex digits", text::shown(text))),
-    })
+    match (json::parse_text(text, &Type::Blob), BASE64_STANDARD.decode(text)) {
+        (Ok(value), Ok(bytes)) if with_base64(&value) != value => Err(format!(
+            "{} is both Base64 and hexadecimal; for Base64 write {}, or import hexadecimal with --dialect standard",
+            text::shown(text),
+            text::hex(&bytes)
+        )),
+        (Ok(value), _) => Ok(value),
+        (_, Ok(bytes)) => Ok(Value::Blob(bytes.into())),
+        _ => Err(format!("{} is not a valid blob; expected Base64, or 0x and hex digits", text::shown(text))),
+    }
 }
 
 /// Writes a value.

@@ -28,7 +28,8 @@ pub fn print(value: &Value, ty: &Type, cell: &mut String) {
 
     json::print_text(value, ty, cell);
     let is_number = match value {
-        Value::Integer(_) | Value::VarInt(_) | Value::Decimal { .. } => true,
+        Value::Integer(_) => json::is_number(ty),
+        Value::VarInt(_) | Value::Decimal { .. } => true,
         Value::Float(value) => value.is_finite(),
         Value::Double(value) => value.is_finite(),
         _ => false,

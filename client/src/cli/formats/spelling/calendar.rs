@@ -39,7 +39,6 @@ pub struct Calendar {
     order: Option<DateOrder>,
     round: bool,
     assumed_utc: Notice,
-    day_count: Notice,
 }
 
 /// Parses the argument of `--time-zone`.
@@ -57,14 +56,12 @@ pub fn time_of_day(text: &str) -> Option<Value> {
 impl Calendar {
     /// Creates a calendar. Without a `zone`, timestamps that name none are in UTC.
     pub fn new(zone: Option<TimeZone>, order: Option<DateOrder>, round: bool) -> Calendar {
-        Calendar { zone, order, round, assumed_utc: Notice::default(), day_count: Notice::default() }
+        Calendar { zone, order, round, assumed_utc: Notice::default() }
     }
 
     /// The next notice about an assumption that was made. Each is returned only once.
     pub fn notice(&self) -> Option<String> {
-        let days = "warning: a date like 20210617 is read as days since 1970; for a calendar date, write 2021-06-17";
-        let utc = "note: timestamps without a time zone are read as UTC; --time-zone changes that";
-        self.day_count.take(days).or_else(|| self.assumed_utc.take(utc))
+        self.assumed_utc.take("note: timestamps without a time zone are read as UTC; --time-zone changes that")
     }
 
     /// The zone of a timestamp that names none.
@@ -73,14 +70,6 @@ impl Calendar {
             self.assumed_utc.raise();
             TimeZone::UTC
         })
-    }
-
-    /// Raises a warning if a date field looks like YYYYMMDD. It is read as a number of days, the standard form of
-    /// distant dates.
-    pub fn check_day_count(&self, text: &str) {
-        if text.len() == 8 && text.bytes().all(|byte| byte.is_ascii_digit()) && text.parse::<Date>().is_ok() {
-            self.day_count.raise();
-        }
     }
 
     /// A date, possibly followed by the midnight that spreadsheets add.

@@ -5,7 +5,6 @@ use std::cell::Cell;
 use clap::ValueEnum;
 use trefoil::model::{Type, Value};
 
-use super::notice::Notice;
 use crate::cli::terminal::fault::START_AGAIN;
 use crate::cli::values::{json, text};
 
@@ -32,28 +31,12 @@ pub struct Numbers {
     has_doubtful_point: Cell<bool>,
     /// Whether a number like 1.5 has shown that the point is the decimal mark.
     has_decimal_point: Cell<bool>,
-    assumed_point: Notice,
 }
 
 impl Numbers {
     /// Creates a reader. Without a `mark`, the decimal mark is inferred from the numbers themselves.
     pub fn new(mark: Option<DecimalMark>, may_be_local: bool) -> Numbers {
         Numbers { mark, may_be_local, ..Numbers::default() }
-    }
-
-    /// Warns once about numbers that may be a thousand times too small.
-    pub fn notice(&self) -> Option<String> {
-        if self.may_be_local
-            && self.has_doubtful_point.get()
-            && !self.has_decimal_point.get()
-            && !self.has_decimal_comma.get()
-        {
-            self.assumed_point.raise();
-        }
-        self.assumed_point.take(
-            "warning: numbers like 1.234 are read as fractions, but in a file with this separator they may be \
-             thousands. If so, import it again with --decimal-mark comma; --decimal-mark point silences this warning",
-        )
     }
 
     /// The number in `text`; `None` if `ty` is not numeric.
@@ -64,17 +47,16 @@ impl Numbers {
             _ => return None,
         };
 
-        if !is_integer && self.mark.is_none() && !self.has_doubtful_point.get() {
-            self.has_doubtful_point.set(is_doubtful(text, '.'));
-        }
-
         let needs_care = !is_integer
             && match self.mark {
                 None => (self.may_be_local || self.has_decimal_comma.get()) && is_doubtful(text, '.'),
                 Some(mark) => mark == DecimalMark::Comma,
             };
         if !needs_care && let Ok(value) = json::parse_text(text, ty) {
-            self.has_decimal_point.set(self.has_decimal_point.get() || (!is_integer && text.contains('.')));
+            if !is_integer && text.contains('.') {
+                let finding = if is_doubtful(text, '.') { &self.has_doubtful_point } else { &self.has_decimal_point };
+                finding.set(true);
+            }
             return Some(Ok(value));
         }
 
@@ -135,8 +117,9 @@ impl Numbers {
 
     /// Infers the decimal mark from a number and from the numbers before it; `None` if both marks fit.
     fn mark_of(&self, digits: &str, is_integer: bool) -> Option<DecimalMark> {
+        let may_have_groups = is_integer || (self.may_be_local && !self.has_decimal_point.get());
         let is_comma = match (digits.matches(',').count(), digits.matches('.').count()) {
-            (0, 1) if is_integer && is_doubtful(digits, '.') => return None,
+            (0, 1) if may_have_groups && is_doubtful(digits, '.') => return None,
             (0, points) => points > 1,
             (1, 0) if is_doubtful(digits, ',') && !self.has_decimal_comma.get() => return None,
             (commas, 0) => commas == 1,

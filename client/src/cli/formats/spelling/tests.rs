@@ -15,7 +15,7 @@ struct Arguments {
 
 fn spelling(arguments: &str) -> Spelling {
     let Arguments { conventions } = Arguments::parse_from([""].into_iter().chain(arguments.split_whitespace()));
-    Spelling::new(&conventions, Dialect::Standard, "", b';')
+    Spelling::new(&conventions, Dialect::Standard, "", true)
 }
 
 /// The standard form of a field.
@@ -45,7 +45,7 @@ fn spellings_with_one_reading_are_accepted() {
         (Type::Decimal, "", &["-1234,50", "-1.234,50", "-1,234.50", "−1'234.50"], "-1234.50"),
         (Type::Double, "", &[".125", "0,125", "+1,25E-1"], "0.125"),
         (Type::Double, "", &["-inf", "-INFINITY"], "-Infinity"),
-        (Type::Double, "", &["1.234"], "1.234"),
+        (Type::Double, "--decimal-mark point", &["1.234"], "1.234"),
         (Type::Double, "--decimal-mark comma", &["1.234", "1234,0"], "1234.0"),
         (Type::Int, "--decimal-mark point", &["1,234"], "1234"),
         (
@@ -88,6 +88,10 @@ fn spellings_with_one_reading_are_accepted() {
 fn other_spellings_are_refused_with_the_option_that_decides() {
     let cases = [
         (Type::Double, "", "1,234", "--decimal-mark"),
+        (Type::Double, "", "1.234", "--decimal-mark"),
+        (Type::Date, "", "20210617", "is ambiguous"),
+        (Type::Date, "", "1709510400", "--epoch-unit"),
+        (Type::Timestamp, "", "1709547630000000", "--epoch-unit"),
         (Type::Int, "", "1.000", "--decimal-mark"),
         (Type::Double, "--decimal-mark comma", "1.5", "with this --decimal-mark"),
         (Type::Int, "", "1.5", "not a valid int"),
@@ -128,29 +132,14 @@ fn other_spellings_are_refused_with_the_option_that_decides() {
 #[test]
 fn a_file_with_decimal_commas_does_not_read_thousands_as_fractions() {
     for fields in [["2,5", "1.234"], ["1.234", "2,5"]] {
-        for delimiter in *b";," {
-            let spelling = Spelling::new(&Conventions::default(), Dialect::Standard, "", delimiter);
-            let [first, second] = fields.map(|field| read(&spelling, field, &Type::Double));
-            assert!(first.is_ok() && second.unwrap_err().contains("comma, and start again at line 1"), "{fields:?}");
-        }
+        let spelling = Spelling::standard(&Conventions::default());
+        let [first, second] = fields.map(|field| read(&spelling, field, &Type::Double));
+        assert!(first.is_ok() && second.unwrap_err().contains("comma, and start again at line 1"), "{fields:?}");
     }
-}
 
-#[test]
-fn a_day_count_that_looks_like_a_date_gets_one_notice() {
-    let spelling = spelling("");
-    let notices = ["2021-06-17", "20211317", "20210617", "20210618"].map(|field| {
-        read(&spelling, field, &Type::Date).unwrap();
-        spelling.notice().is_some_and(|notice| notice.contains("days since 1970"))
-    });
-    assert_eq!(notices, [false, false, true, false]);
-}
-
-#[test]
-fn seconds_in_a_date_column_get_a_warning() {
-    let spelling = spelling("");
-    read(&spelling, "1709510400", &Type::Date).unwrap();
-    assert!(spelling.notice().unwrap().contains("--epoch-unit"));
+    let local = spelling("");
+    let results = ["1.234", "2,5", "1.234"].map(|field| read(&local, field, &Type::Double).ok());
+    assert_eq!(results, [None, Some("2.5".to_owned()), None]);
 }
 
 #[test]
@@ -158,6 +147,5 @@ fn strings_of_other_formats_are_read_like_fields() {
     let spelling = spelling("--decimal-mark comma");
     let price = json::ReadScalar::json(&spelling, &Json::String("1.234".into()), &Type::Double);
     assert_eq!(price, Some(json::parse_text("1234", &Type::Double)));
-    spelling.value("20210617", &Type::Date).unwrap();
-    assert!(spelling.notice().unwrap().contains("days since 1970"));
+    assert!(spelling.value("20210617", &Type::Date).unwrap_err().contains("is ambiguous"));
 }

@@ -13,6 +13,12 @@ fn printed(value: &Value, ty: &Type) -> String {
     text
 }
 
+/// The years 0 to 9999.
+const DAY_FIRST: i64 = -719_528;
+const DAY_LAST: i64 = 2_932_896;
+const MS_FIRST: i64 = DAY_FIRST * 86_400_000;
+const MS_LAST: i64 = (DAY_LAST + 1) * 86_400_000 - 1;
+
 /// Any value of a type, with the extremes that matter.
 pub fn value_of(ty: Type) -> BoxedStrategy<Value> {
     let integer = |range: std::ops::RangeInclusive<i64>| {
@@ -106,8 +112,9 @@ fn the_forms_are_those_of_the_page() {
         (Type::Date, "2013-01-31"),
         (Type::Date, "0000-01-01"),
         (Type::Date, "9999-12-31"),
-        (Type::Date, "2932897"),
-        (Type::Date, "-2147483648"),
+        (Type::Date, "+10000-01-01"),
+        (Type::Date, "-0001-12-31"),
+        (Type::Date, "-5877641-06-23"),
         (Type::Time, "00:00:00"),
         (Type::Time, "23:59:59.999999999"),
         (Type::Time, "10:00:00.5"),
@@ -115,8 +122,8 @@ fn the_forms_are_those_of_the_page() {
         (Type::Timestamp, "2013-01-01T10:00:00.25Z"),
         (Type::Timestamp, "0000-01-01T00:00:00Z"),
         (Type::Timestamp, "9999-12-30T21:59:59.999Z"),
-        (Type::Timestamp, "253402207200000"),
-        (Type::Timestamp, "-9223372036854775808"),
+        (Type::Timestamp, "9999-12-31T23:59:59.999Z"),
+        (Type::Timestamp, "-292275055-05-16T16:47:04.192Z"),
         (Type::Duration, "1y2mo3d4h5m6s7ms8us9ns"),
         (Type::Duration, "-12d"),
         (Type::Duration, "0s"),
@@ -179,6 +186,10 @@ fn what_is_no_value_is_refused_with_the_reason() {
         (Type::Date, "2013-02-29", "2013-02-29 is not a calendar date"),
         (Type::Date, "2013-1-1", "is not a valid date"),
         (Type::Date, "2013", "if you mean days since 1970, write 1975-07-07"),
+        (Type::Date, "20210617", "is ambiguous"),
+        (Type::Date, "+5881580-07-12", "out of range"),
+        (Type::Timestamp, "1709547630000000", "is ambiguous"),
+        (Type::Timestamp, "+292278994-08-17T07:12:55.808Z", "out of range"),
         (Type::Time, "24:00:00", "is not a valid time"),
         (Type::Time, "10:00", "is not a valid time"),
         (Type::Time, "10:00:60", "is not a valid time"),

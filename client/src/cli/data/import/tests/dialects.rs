@@ -9,7 +9,8 @@ use trefoil::model::{Type, Value};
 use crate::cli::data::import::csv_file::{CsvFile, CsvOptions};
 use crate::cli::data::import::fuzz::{DIALECTS, table_of};
 use crate::cli::data::import::source::Records;
-use crate::cli::formats::csv::{Dialect, Style};
+use crate::cli::formats::csv::{Dialect, Style, dsbulk};
+use crate::cli::formats::spelling::DecimalMark;
 use crate::cli::values::json::tests::{composite_value, list, map, user};
 use crate::cli::values::text::tests::typed_value;
 
@@ -36,7 +37,10 @@ fn round_trip(style: &Style, value: &Value, ty: &Type) -> Result<(), TestCaseErr
         }
         file += style.line_end();
     }
-    let options = CsvOptions { style: Style { delimiter: None, ..style.clone() }, ..CsvOptions::default() };
+    let mut options = CsvOptions { style: Style { delimiter: None, ..style.clone() }, ..CsvOptions::default() };
+    if style.dialect == Some(Dialect::Excel) && style.delimiter.is_some_and(|delimiter| delimiter != b',') {
+        options.conventions.decimal_mark = Some(DecimalMark::Point);
+    }
     let input = Box::new(Cursor::new(file.clone()));
     let mut records = CsvFile::open(input, Path::new("-"), table.into(), &options, 0).unwrap();
     for expected in [Some(value.encode(ty).unwrap()), None] {
@@ -111,6 +115,7 @@ fn no_excel_cell_starts_a_formula() {
     let others = [
         (Value::Double(f64::NEG_INFINITY), Type::Double),
         (Value::Duration { months: 0, days: -1, nanos: 0 }, Type::Duration),
+        (Value::Integer(3_000_000), Type::Date),
     ];
     for (value, ty) in texts.map(|text| (Value::Text(text.to_owned()), Type::Text)).into_iter().chain(others) {
         assert!(field(&style, &value, &ty).trim_start_matches('"').starts_with('\''), "{value:?}");
@@ -123,4 +128,5 @@ fn base64_that_looks_like_hexadecimal_is_not_written() {
     let style = Style { dialect: Some(Dialect::Dsbulk), ..Style::default() };
     // In Base64, these bytes are "0x12".
     round_trip(&style, &Value::Blob(vec![0xd3, 0x1d, 0x76].into()), &Type::Blob).unwrap();
+    assert!(dsbulk::blob("0xcafe01").unwrap_err().contains("for Base64 write 0xd3171a7ded35"));
 }
