@@ -18,7 +18,7 @@ use crate::process::get;
 use crate::wait::{SOAK_PATIENCE, until};
 
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/releases");
-const RELEASES: [&str; 5] = ["0ae2ea8", "24c24626", "48f3a47e", "fe99cf10", "c34918fb"];
+const RELEASES: [&str; 6] = ["0ae2ea8", "24c24626", "48f3a47e", "fe99cf10", "c34918fb", "711ec61f"];
 const TABLES: [&str; 3] = ["events", "users", "hits"];
 
 /// The first port of the fixtures' clusters; a node keeps its addresses.
@@ -171,6 +171,35 @@ async fn check_level_5(fixture: &TempDir, endpoint: &str) {
     assert_eq!(scan(endpoint, "app.visits").await, "{\"page\":\"home\",\"count\":312}\n");
 }
 
+fn is_level_6(fixture: &TempDir) -> bool {
+    fixture.path().join("expected/level-6").exists()
+}
+
+/// The command's last line of JSON.
+async fn json_of(endpoint: &str, command: &str) -> Value {
+    let arguments: Vec<&str> = command.split(' ').chain(["--json"]).collect();
+    serde_json::from_str(trefoil(endpoint, &arguments).await.unwrap().lines().last().unwrap()).unwrap()
+}
+
+/// Checks the rows in small blocks, the ring's target, the standing token, the switch of the nightly incremental audit
+/// and the results of repair jobs that a fixture has from level 6 on.
+async fn check_level_6(fixture: &TempDir, endpoint: &str) {
+    check_queries(fixture, "level-6", endpoint).await;
+
+    let released = |name: &str| serde_json::from_str::<Value>(&recorded(fixture, &format!("level-6/{name}.json")));
+    assert_eq!(json_of(endpoint, "ring target").await["zones"], released("target").unwrap()["zones"]);
+    assert_eq!(json_of(endpoint, "repair schedule").await["incremental"], "off");
+
+    // The token's state depends on the date.
+    let token = |list: &Value| ["id", "standing", "uses", "expires"].map(|key| list["tokens"][0][key].clone());
+    assert_eq!(token(&json_of(endpoint, "token list").await), token(&released("tokens").unwrap()));
+
+    let last = released("jobs").unwrap()["jobs"].as_array_mut().unwrap().pop().unwrap();
+    let listed = json_of(endpoint, "repair list").await;
+    let job = listed["jobs"].as_array().unwrap().iter().find(|job| job["id"] == last["id"]).unwrap();
+    assert_eq!([&job["state"], &job["extent"]], [&last["state"], &last["extent"]]);
+}
+
 /// Starts the fixture's cluster. The caller holds the lock of [`PORT`].
 async fn start(fixture: &TempDir, variables: &[(&str, &str)]) -> Dev {
     std::fs::rename(fixture.path().join("cluster"), fixture.path().join("dev")).unwrap();
@@ -273,6 +302,9 @@ async fn the_killed_cluster_of_each_release_starts_with_all_its_rows() {
         if has_cql(&fixture) {
             assert!(trefoil(&endpoint, &["limits"]).await.unwrap().contains("app.accounts"));
         }
+        if is_level_6(&fixture) {
+            check_level_6(&fixture, &endpoint).await;
+        }
         if is_level_5(&fixture) {
             check_level_5(&fixture, &endpoint).await;
         }
@@ -348,6 +380,43 @@ async fn the_truncate_and_the_revert_of_each_release_are_undone() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_proofs_of_each_release_are_built_on_and_its_revert_of_a_column_is_undone() {
+    let _ports = lock_fixed(PORT).await;
+    let endpoint = format!("127.0.0.1:{PORT}");
+
+    for fixture in &fixtures_with(is_level_6) {
+        let dev = start_in_its_time(fixture).await;
+        check_queries(fixture, "level-6", &endpoint).await;
+
+        let audit = json_of(&endpoint, "repair start --table app.pairs --incremental --wait").await;
+        assert!(audit["proven"] == true && audit["compared"] == 1, "one of three rows has changed: {audit}");
+
+        let window = recorded(fixture, "level-6/window");
+        let (since, through) = window.trim().split_once(' ').unwrap();
+        let undo = ["revert", "app.pairs", "--since", since, "--until", through, "--only-columns=v", "--undo", "--yes"];
+        trefoil(&endpoint, &undo).await.unwrap();
+        assert_eq!(scan(&endpoint, "app.pairs").await, expected(fixture, "level-6", "before-revert"));
+        end(dev).await;
+    }
+}
+
+/// The other tests would also pass if a compaction had replaced these files while the fixture was written.
+#[test]
+fn each_fixture_from_level_6_on_has_an_sstable_with_a_dictionary() {
+    // The footer has 112 bytes. Its second section is the summary, which begins with the dictionary's length.
+    let has_dictionary = |file: Vec<u8>| {
+        let summary = u64::from_le_bytes(file[file.len() - 92..][..8].try_into().unwrap());
+        file[8] >= 6 && file[summary as usize] != 0
+    };
+
+    for fixture in &fixtures_with(is_level_6) {
+        let files = entries(&fixture.path().join("cluster/node-1/data/store/data"));
+        let mut sstables = files.iter().filter(|path| path.extension().is_some_and(|it| it == "sst"));
+        assert!(sstables.any(|path| has_dictionary(std::fs::read(path).unwrap())));
+    }
+}
+
 /// A restore would not notice an unreadable summary, because it reads the chunks instead.
 #[test]
 fn the_log_summaries_of_each_release_are_read() {
@@ -381,6 +450,9 @@ async fn the_backup_of_each_release_is_restored_at_its_cut_and_from_its_logs() {
             check_level_2_table(&fixture, &endpoint).await;
             let roles = std::fs::read_to_string(fixture.path().join("expected/level-2/roles.json")).unwrap();
             assert_eq!(trefoil(&endpoint, &["role", "list", "--json"]).await.unwrap(), roles);
+        }
+        if is_level_6(&fixture) {
+            check_queries(&fixture, "level-6", &endpoint).await;
         }
         if is_level_5(&fixture) {
             check_queries(&fixture, "level-5", &endpoint).await;

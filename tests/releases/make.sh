@@ -12,7 +12,9 @@
 # view and the events after it; see `expected/level-4`.
 # One with level 5 gets a rolled-back disk, a note in a change log, counter claims, a revert, a partition rewind, a
 # TRUNCATE that is not undone, an incremental audit and log summaries; see `expected/level-5`. It has 16 vnodes to stay
-# small, and its node 3 is stopped cleanly, which leaves the file `counters`.
+# small, and its node 3 is stopped cleanly, which in 0.1.2 leaves the file `counters`.
+# One with level 6 gets SSTables with a dictionary, a revert of one column, a ring target, a standing token, and the
+# proofs and changed rows of an incremental audit; see `expected/level-6`.
 # tests/cluster/releases.rs opens every fixture in this directory.
 # A committed fixture is never written again.
 set -euo pipefail
@@ -254,6 +256,58 @@ CQL
         "SELECT * FROM app.visits;" >expected/level-5/queries.cql
     trefoil cql -f expected/level-5/queries.cql --json --consistency ALL >expected/level-5/answers.jsonl
 }
+has_level_6() { trefoil ring target --help >/dev/null 2>&1; }
+# Leaves a table whose SSTables have a dictionary. With blocks of the usual size, that would take megabytes.
+small_blocks() {
+    local k node
+    trefoil cql "CREATE TABLE app.texts (p int, k int, v text, PRIMARY KEY (p, k))"
+    for k in {1..60}; do
+        echo "{\"p\":0,\"k\":$k,\"v\":\"the same words, the same words\"}"
+    done >rows.jsonl
+    trefoil import app.texts rows.jsonl --consistency ALL
+    trefoil flush
+    stop
+    TREFOIL_TINY_STORE_KIB=4096 start
+    trefoil compaction run app.texts
+    for node in 1 2 3; do
+        until grep -qsaP '^TRFLSST1\x06' cluster/node-"$node"/data/store/data/*.sst; do sleep 0.2; done
+    done
+    sleep 1 # The file has been begun.
+    stop
+    start
+}
+# Leaves a revert of one column, a proof with one row that has changed since, and the metadata of level 6.
+level_6() {
+    local since through
+    trefoil cql "CREATE TABLE app.pairs (k int PRIMARY KEY, v text, w text)"
+    printf '{"k":%s,"v":"first","w":"first"}\n' 1 2 3 >rows.jsonl
+    trefoil import app.pairs rows.jsonl --consistency ALL
+    trefoil backup create --wait
+
+    mkdir -p expected/level-6
+    since=$(date +%s%6N)
+    trefoil put app.pairs '{"k":1,"v":"reverted","w":"kept"}' --consistency ALL
+    through=$(date +%s%6N)
+    trefoil scan app.pairs --consistency ALL >expected/level-6/before-revert.jsonl
+    trefoil revert app.pairs --since "$since" --until "$through" --only-columns v --yes
+    echo "$since $through" >expected/level-6/window
+
+    trefoil repair start --table app.pairs --wait
+    trefoil put app.pairs '{"k":2,"w":"changed after the proof"}' --consistency ALL
+    sed -i '/"k":2,/s/"w":"first"/"w":"changed after the proof"/' expected/level-6/before-revert.jsonl
+    trefoil repair schedule --incremental off
+    trefoil repair list --json >expected/level-6/jobs.json
+
+    trefoil ring target --per-zone 1 --settle 7m
+    trefoil ring target --json >expected/level-6/target.json
+    trefoil token create --standing >/dev/null
+    trefoil token list --json >expected/level-6/tokens.json
+    printf '%s\n' "SELECT * FROM app.texts;" "SELECT * FROM app.pairs;" >expected/level-6/queries.cql
+    trefoil cql -f expected/level-6/queries.cql --json --consistency ALL >expected/level-6/answers.jsonl
+}
+if has_level_6; then
+    small_blocks
+fi
 if has_level_5; then
     rollback
     level_5
@@ -265,6 +319,9 @@ if trefoil undo --help >/dev/null 2>&1; then
 fi
 if has_level_4; then
     level_4
+fi
+if has_level_6; then
+    level_6
 fi
 trefoil flush
 statements 2
