@@ -73,6 +73,8 @@ fn a_move_sends_at_most_a_tenth_more_than_its_data_and_makes_few_files() {
 fn a_rebuild_from_equal_sources_takes_blocks_from_one_and_digests_from_both() {
     let mut world = loaded(3_000);
     let stored = world.node(1).store.status().sstable_bytes as usize;
+    // Each sum covers two pieces.
+    world.limits.piece_bytes = 16 << 10;
     world.lose(3, &all_vnodes());
     assert_eq!(world.attempt(3), [].into());
     world.assert_filled(3, &all_vnodes());
