@@ -23,7 +23,7 @@ use crate::codec::row::view::RowView;
 use crate::codec::{CheckedRecord, PaxosTag, RecordKind};
 use crate::coordinator::FailureReason;
 use crate::metadata::Level;
-use crate::model::{COMMIT_WINDOW_US, InternalTable, Stamp, TableId, Timestamp};
+use crate::model::{COMMIT_WINDOW_US, InternalTable, KeyspaceId, Stamp, TableId, Timestamp};
 
 /// How far a timestamp may be behind its write's HLC timestamp and still be raised, in microseconds. An older request
 /// may have been stuck until its client gave it up.
@@ -63,6 +63,8 @@ pub(super) struct TimestampCache {
     shards: [Mutex<Shard>; SHARDS],
     /// Earlier processes of the node have seen no later timestamp.
     start: Timestamp,
+    /// A bound on the marks that those processes had in a keyspace, if they had any.
+    lost_marks: Mutex<HashMap<KeyspaceId, Option<Timestamp>>>,
 }
 
 struct Shard {
@@ -114,9 +116,17 @@ impl<H: Host> Context<'_, H> {
     pub(super) fn note_record(&self, record: &CheckedRecord) -> Standing {
         // An earlier process has marked nothing later than the commit window of its last proposal.
         let lost_mark = || {
-            let ballot = self.host.newest_timestamp(TableId::internal(record.keyspace(), InternalTable::Proposals))?;
-            Some(Timestamp(ballot.0.saturating_add(COMMIT_WINDOW_US)))
+            *self.stamper.cache.lost_marks.lock().entry(record.keyspace()).or_insert_with(|| {
+                let ballot =
+                    self.host.newest_timestamp(TableId::internal(record.keyspace(), InternalTable::Proposals))?;
+                Some(Timestamp(ballot.0.saturating_add(COMMIT_WINDOW_US)))
+            })
         };
+        if let Some(PaxosTag::Proposal(..)) = record.paxos_tag() {
+            // Look before this process stores a proposal of its own.
+            lost_mark();
+        }
+
         match self.stamper.cache.note(record, lost_mark) {
             standing if standing == Standing::Above || self.state.level() >= Level::SEVEN => standing,
             _ => Standing::Above,
@@ -127,7 +137,11 @@ impl<H: Host> Context<'_, H> {
 impl TimestampCache {
     pub(super) fn new(start: Stamp) -> TimestampCache {
         let start = start.timestamp();
-        TimestampCache { shards: std::array::from_fn(|_| Mutex::new(Shard::new(start))), start }
+        TimestampCache {
+            shards: std::array::from_fn(|_| Mutex::new(Shard::new(start))),
+            start,
+            lost_marks: Mutex::default(),
+        }
     }
 
     /// `lost_mark` bounds the marks that the node had before its start.

@@ -1,3 +1,5 @@
+//! Tests of the marks and of the recent writes.
+
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use proptest::prelude::{any, prop_assert, proptest};
