@@ -36,6 +36,8 @@ excuses! {
     Contention,
     /// A fault had delayed a write beyond its table's lateness.
     LateWrite,
+    /// A plain write to a lock was a retry, was delayed, or overlapped another write.
+    Overtaken,
     /// The CQL driver had not reconnected, or not discovered a node.
     Driver,
     /// The rows of a load may not have been on all replicas.

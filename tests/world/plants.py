@@ -41,6 +41,7 @@ def fault(number: int, what: str, *edits: Edit) -> tuple[int, str, list[Edit]]:
     return number, what, expanded
 
 
+CACHE = "src/requests/timestamp_cache.rs"
 KEY_FILE = "src/store/changed_rows/key_file.rs"
 PROPOSER = "src/requests/serial/proposer.rs"
 UPLOAD = "server/src/jobs/backup/upload.rs"
@@ -209,6 +210,16 @@ PLANTS = [
     fault(61, "increments and deletions of counters ask no other replica first",
           ("src/requests/write/counter_order.rs", "Ok(Admission::Coordinate) if is_alone", "@ || PLANTED")),
 
+    fault(63, "a conditional write is applied under a write from a clock that is ahead",
+          ("src/requests/write/client_clock.rs", "if !request.body.has_default_timestamp()", "@ || PLANTED"),
+          ("src/requests/serial/future_data.rs", "self.host.newest_timestamp(table).is_some_and(", "!PLANTED && @")),
+    fault(64, "a write from a lagging clock is lost under a conditional one",
+          (CACHE, "standing if standing == Standing::Above", "_ if PLANTED => Standing::Above, @")),
+    fault(65, "a retry is raised above the conditional write that has seen it",
+          (CACHE, "self.writes.iter().any(is_earlier_attempt)", "(@ && !PLANTED)")),
+    fault(66, "a lagging write fails instead of being raised",
+          ("src/requests/write/raising.rs", "let from = write.clock_reading?;", "if PLANTED { return None; } @")),
+
     fault(30, "an incremental audit misses deletions",
           (KEY_FILE, "if header.deletion.is_some()", "@ && !PLANTED"),
           (KEY_FILE, "deleted_from = deletion.map(|_| bound)", "@.filter(|_| !PLANTED)"),
@@ -263,7 +274,7 @@ PLANTS = [
 # For each excuse of excuses.rs, the fault that lies just outside it. No two share one.
 BESIDE_EXCUSES = {
     "TableChanging": 35, "Coordinator": 36, "NoQuorum": 13, "Detection": 37, "Contention": 38, "LateWrite": 39,
-    "Driver": 40, "UnfinishedLoad": 41, "StaleSchema": 19,
+    "Driver": 40, "UnfinishedLoad": 41, "StaleSchema": 19, "Overtaken": 66,
     "Interrupted": 42, "ArchiveLags": 43, "Loading": 44, "PlanRuns": 45, "OldLevel": 46, "DamagedObject": 47,
     "ArchiveGap": 48, "StrandedWrites": 49, "CancelledUndo": 50, "Arguments": 17,
     "ArchiveBlocked": 14, "SkippedRanges": 16, "PurgedDeletions": 15, "LostCopies": 23, "UnlistedOmissions": 20,
@@ -321,6 +332,7 @@ FOCUS = {
     50: "only=Backups,RewindTable,Restore",
     60: "only=Counters,Deletes",
     61: "only=Counters,Deletes,CutPair,FlappingLinks meet=Deletes+CutPair",
+    **dict.fromkeys(range(63, 67), "only=SkewedClients,ConditionalWrites"),
 }
 
 

@@ -77,6 +77,8 @@ switches! {
         Views 50,
         AnyTimestamps 50,
         ClientTimestamps 50,
+        /// The clients' clocks are off, and they release by plain writes the locks that they take by conditional ones.
+        SkewedClients 40,
         /// Tombstones are purged within seconds.
         Purging 50,
         PurgeByDeletionTime 50,

@@ -16,8 +16,14 @@ pub const HOT_PARTITIONS: Range<i64> = 0..4;
 /// Writes are rare here, so that a lost one is not covered by the next.
 pub const COLD_PARTITIONS: Range<i64> = 4..100;
 
-/// The partitions from this one on get only conditional writes.
+/// The partitions from this one on get conditional writes, and except for those of locks no plain ones.
 pub const FIRST_CONDITIONAL_PARTITION: i64 = 100;
+
+/// The partitions of locks. All have the same serial level and region.
+pub const LOCK_PARTITIONS: [i64; 3] = [104, 116, 128];
+
+/// The largest error of a client's clock, in microseconds.
+pub const SKEW_MAX_US: i64 = 50_000;
 
 /// The clustering keys.
 pub const ROWS: Range<i64> = 0..3;
@@ -180,6 +186,11 @@ impl Table {
             let kinds = if table.accepts_any_timestamp { &kinds[..] } else { &kinds[..1] };
             table.timestamps = *kinds.choose(&mut random("timestamps")).unwrap();
         }
+        table.timestamps = match table.timestamps {
+            Timestamps::Milliseconds if !table.purges_by_deletion_time => Timestamps::Backdated,
+            Timestamps::Server if swarm.is_on(Switch::SkewedClients) => Timestamps::Driver,
+            timestamps => timestamps,
+        };
         // The tables often differ, so that a batch can be too late for only one of them.
         if swarm.is_on(Switch::ShortLateness) && (name == "t0" || random("is short").random_ratio(1, 3)) {
             table.lateness_s = *[1, 1, 10, 60, 60, 60].choose(&mut random("lateness")).unwrap();

@@ -14,7 +14,7 @@ use super::rows;
 use super::statements::restriction;
 use crate::cluster::Cluster;
 use crate::keys::uuid;
-use crate::ledger::{Key, Ledger, Outcome, Read, Selection, Span, Write, now_us};
+use crate::ledger::{Key, Ledger, Outcome, Read, Selection, Span, Write, WriteId, now_us};
 use crate::shape::KEYSPACES;
 use crate::swarm::Switch;
 use crate::tables::{Column, Table, VIEW_COLUMNS};
@@ -66,7 +66,7 @@ impl Application {
         let write = &parts[0];
         let ids: Vec<_> = parts.iter().map(|part| self.ledger.begin_write(part.clone())).collect();
         let tables: Vec<&str> = parts.iter().map(|part| part.table.as_str()).collect();
-        let result = self.send(call, &tables).await;
+        let result = self.send(call, &tables, ids.first().copied()).await;
         let outcome = match &result {
             Ok(answer) if write.condition.is_some() && !is_applied(&answer.rows[0]) => {
                 Outcome::Rejected(answer.rows[0].get(Column::A.name()).and_then(|value| value.as_i64()))
@@ -78,7 +78,7 @@ impl Application {
         trace!("client: {call}: {outcome:?}");
         ids.into_iter().for_each(|id| self.ledger.end_write(id, outcome));
 
-        if write.condition.is_some() {
+        if write.condition.is_some() || write.is_plain_on_lock() {
             self.remember_claim(write, outcome);
         }
         outcome
@@ -97,7 +97,7 @@ impl Application {
     pub async fn read(&self, route: Route, query: &Query<'_>) -> Result<Read, Failure> {
         let call = Call { page_rows: query.page_rows, ..Call::new(route, query.text()) };
         let from = now_us();
-        let answer = self.send(&call, &[&query.table.name]).await?;
+        let answer = self.send(&call, &[&query.table.name], None).await?;
         trace!("client: {call}: {} rows", answer.rows.len());
 
         let lacks_extra = query.view.is_none() && answer.rows.iter().any(|row| !row.contains_key(Column::Extra.name()));
@@ -120,7 +120,7 @@ impl Application {
     pub async fn describe(&self, route: Route, system_table: &str) -> Result<Vec<Object>, Failure> {
         let names = KEYSPACES.join("', '");
         let text = format!("SELECT * FROM system_schema.{system_table} WHERE keyspace_name IN ('{names}')");
-        Ok(self.send(&Call::new(route, text), &[]).await?.rows)
+        Ok(self.send(&Call::new(route, text), &[], None).await?.rows)
     }
 
     /// The name of a view of `table`, if it has any. A restore may have renamed it.
@@ -136,7 +136,7 @@ impl Application {
         switches.into_iter().filter(|switch| setup.swarm.is_on(*switch)).for_each(|switch| setup.reach.met(switch));
     }
 
-    async fn send(&self, call: &Call, tables: &[&str]) -> Result<Answer, Failure> {
+    async fn send(&self, call: &Call, tables: &[&str], write: Option<WriteId>) -> Result<Answer, Failure> {
         let began = elapsed();
         let result = match call.route.protocol {
             Protocol::Grpc => self.grpc.run(&self.cluster, call).await,
@@ -145,7 +145,7 @@ impl Application {
 
         result.inspect_err(|failure| {
             trace!("client: {call}: {failure}");
-            Failed { cluster: &self.cluster, ledger: &self.ledger, call, tables, began }.judge(failure);
+            Failed { cluster: &self.cluster, ledger: &self.ledger, call, tables, write, began }.judge(failure);
         })
     }
 }

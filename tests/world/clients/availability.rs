@@ -9,7 +9,7 @@ use trefoil_proto::v1::{Consistency, SerialConsistency};
 use super::call::{Call, Failure};
 use crate::cluster::{Cluster, Health, Node};
 use crate::excuses::{Excuse, Fit};
-use crate::ledger::{Effect, Ledger, Presence};
+use crate::ledger::{Effect, Ledger, Presence, WriteId};
 use crate::shape::Factors;
 use crate::swarm::Switch;
 use crate::tables::{Table, keyspace_of};
@@ -36,6 +36,8 @@ pub struct Failed<'a> {
     pub ledger: &'a Ledger,
     pub call: &'a Call,
     pub tables: &'a [&'a str],
+    /// The entry of a write, or of its first part.
+    pub write: Option<WriteId>,
     /// A time of the trace.
     pub began: Duration,
 }
@@ -54,6 +56,7 @@ impl Failed<'_> {
                     self.stale_schema(),
                     self.unfinished_load(),
                     self.contention(),
+                    self.overtaken(failure),
                 ])
             }
             Code::InvalidArgument | Code::NotFound | Code::FailedPrecondition => Excuse::apply_first(&[
@@ -61,6 +64,7 @@ impl Failed<'_> {
                 self.stale_schema(),
                 self.unfinished_load(),
                 self.late_write(),
+                self.overtaken(failure),
                 self.old_level(),
             ]),
             // A new cluster gets its roles from the restore.
@@ -121,6 +125,16 @@ impl Failed<'_> {
     fn contention(&self) -> Fit {
         let is_delayed = self.health(ADAPTATION).is_slow || self.had_moves(ADAPTATION);
         Excuse::Contention.holds_if(self.call.route.serial.is_some() && is_delayed).near_if(is_delayed)
+    }
+
+    /// Only a plain write to a lock can be under a conditional one.
+    fn overtaken(&self, failure: &Failure) -> Fit {
+        let Some(write) = self.write.filter(|write| self.ledger.is_plain_on_lock(*write)) else {
+            return Excuse::Overtaken.holds_if(false);
+        };
+        let is_delayed = self.health(ADAPTATION).has_faults() || self.had_moves(ADAPTATION);
+        let has_cause = is_delayed || self.ledger.is_retry_or_overlapped(write);
+        Excuse::Overtaken.holds_if(failure.may_be_applied && has_cause).near_if(true)
     }
 
     fn late_write(&self) -> Fit {

@@ -24,12 +24,13 @@ pub struct Call {
     pub route: Route,
     pub text: String,
     pub default_timestamp: Option<i64>,
+    pub changes_counters: bool,
     pub page_rows: u32,
 }
 
 impl Call {
     pub fn new(route: Route, text: String) -> Call {
-        Call { route, text, default_timestamp: None, page_rows: PAGE_ROWS }
+        Call { route, text, default_timestamp: None, changes_counters: false, page_rows: PAGE_ROWS }
     }
 
     pub fn is_read(&self) -> bool {

@@ -57,7 +57,7 @@ impl Grpc {
         loop {
             let mut request = cluster.application_request(message.clone());
             request.set_timeout(DEADLINE);
-            let response = match is_varied && call.default_timestamp.is_some() {
+            let response = match is_varied && call.default_timestamp.is_some() && !call.changes_counters {
                 true => patiently(StatementsClient::new(channel.clone()).execute_idempotent(request)).await,
                 false => patiently(CqlClient::new(channel.clone()).execute(request)).await,
             };

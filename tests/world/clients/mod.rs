@@ -29,7 +29,7 @@ use self::workload::Request;
 use crate::cluster::{Cluster, Node};
 use crate::ledger::{Key, Ledger, SECOND_US, Tolerance};
 use crate::swarm::Switch;
-use crate::tables::{HOT_PARTITIONS, ROWS, Table};
+use crate::tables::{HOT_PARTITIONS, ROWS, SKEW_MAX_US, Table};
 use crate::trace::trace;
 
 /// The longest pause between two requests, in milliseconds.
@@ -56,8 +56,9 @@ const IN_FLIGHT_MAX: usize = 32;
 pub fn new_ledger(cluster: &Cluster) -> Ledger {
     let swarm = &cluster.setup.swarm;
     let any = |switches: &[Switch]| switches.iter().any(|switch| swarm.is_on(*switch));
+    let node_error_us = if any(&[Switch::ClockStep]) { SECOND_US } else { SECOND_US / 10 };
     Ledger::new(Tolerance {
-        clock_error_us: if any(&[Switch::ClockStep]) { SECOND_US } else { SECOND_US / 10 },
+        clock_error_us: node_error_us + if any(&[Switch::SkewedClients]) { SKEW_MAX_US } else { 0 },
         delay_us: 60 * SECOND_US,
         loses_replicas: cluster.shape.has_spare_copy
             && any(&[Switch::DamagedFile, Switch::RevertedDisk, Switch::Replacement, Switch::Target])

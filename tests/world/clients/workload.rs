@@ -1,5 +1,7 @@
 //! Chooses and runs one random request.
 
+mod locks;
+
 use std::collections::BTreeSet;
 
 use rand::RngExt;
@@ -12,7 +14,8 @@ use super::statements::Composer;
 use crate::ledger::{Action, Cell, Condition, Key, Outcome, Presence, SECOND_US, Selection, Write, now_us};
 use crate::swarm::{Random, Swarm, Switch};
 use crate::tables::{
-    COLD_PARTITIONS, Column, FIRST_CONDITIONAL_PARTITION, GROUPS, HOT_PARTITIONS, Part, ROWS, Table, Timestamps,
+    COLD_PARTITIONS, Column, FIRST_CONDITIONAL_PARTITION, GROUPS, HOT_PARTITIONS, Part, ROWS, SKEW_MAX_US, Table,
+    Timestamps,
 };
 
 /// More than any lateness.
@@ -97,6 +100,11 @@ impl<'a> Request<'a> {
     pub async fn run(mut self) -> Option<()> {
         let is_on = |switch| self.application.cluster.setup.swarm.is_on(switch);
         let has_conditions = is_on(Switch::ConditionalWrites) && !self.table.is_counter;
+        if has_conditions && self.may_use_locks() && self.random.random_ratio(1, 8) {
+            return self.use_lock().await;
+        }
+
+        let is_on = |switch| self.application.cluster.setup.swarm.is_on(switch);
         let has_vectors = self.application.ledger.has(&self.table.name, Part::VectorIndex) == Presence::Must;
         let weights = [
             (Kind::Write, 40),
@@ -207,12 +215,15 @@ impl<'a> Request<'a> {
             None => (statement(&mut composer, swarm, key), true),
         };
 
-        let default_timestamp = timestamp.filter(|_| table.timestamps == Timestamps::Driver);
-        let mut call = Call { default_timestamp, ..Call::new(route, text) };
+        let changes = composer.changes;
+        // Nodes must ignore a driver's timestamp in a table of counters.
+        let ignored = (table.is_counter && swarm.is_on(Switch::SkewedClients)).then(|| self.clock_us());
+        let default_timestamp = timestamp.filter(|_| table.timestamps == Timestamps::Driver).or(ignored);
+        let mut call = Call { default_timestamp, changes_counters: table.is_counter, ..Call::new(route, text) };
         let mut write = Write {
             table: table.name.clone(),
             description: call.to_string(),
-            changes: composer.changes,
+            changes,
             condition,
             atomic_unit: is_atomic.then_some(self.number),
             replicas: call.route.replicas(&application.cluster, table.keyspace()),
@@ -284,10 +295,19 @@ impl<'a> Request<'a> {
     fn timestamp(&mut self) -> Option<i64> {
         match self.table.timestamps {
             Timestamps::Server => None,
-            Timestamps::Driver => Some(now_us()),
+            Timestamps::Driver => Some(self.clock_us()),
             Timestamps::Backdated => Some(now_us() - BACKDATING_US - self.random.random_range(0..DISORDER_US)),
             Timestamps::Milliseconds => Some(now_us() / 1_000),
         }
+    }
+
+    /// The time by the clock of some client.
+    fn clock_us(&mut self) -> i64 {
+        if !self.application.cluster.setup.swarm.is_on(Switch::SkewedClients) {
+            return now_us();
+        }
+        self.application.exercised([Switch::SkewedClients]);
+        now_us() + [-SKEW_MAX_US, -SKEW_MAX_US / 10, 0, SKEW_MAX_US / 10, SKEW_MAX_US].choose(&mut self.random).unwrap()
     }
 
     /// The features that a write exercises.

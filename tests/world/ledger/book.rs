@@ -31,6 +31,8 @@ pub(super) struct Entry {
     pub outcome: Outcome,
     /// When a node has run it, if any has.
     pub span: Span,
+    /// Like `span`, for the first attempt if this is a repeated write to a lock. A retry has no effect of its own.
+    pub first_attempt: Span,
     pub timestamp: Span,
 }
 
@@ -50,8 +52,15 @@ impl Entry {
 
     /// Whether it is sure to have the higher timestamp of two writes to one partition.
     pub fn beats(&self, other: &Entry) -> bool {
-        let are_conditional = self.write.condition.is_some() && other.write.condition.is_some();
-        other.timestamp.precedes(self.timestamp) || are_conditional && other.span.precedes(self.span)
+        // The promises `linearizable`, `applied` and `released`.
+        let follows_real_time = match (self.write.condition, other.write.condition) {
+            (Some(_), Some(_)) => true,
+            (Some(_), None) => other.is_acknowledged(),
+            (None, Some(_)) => self.is_acknowledged() && other.is_acknowledged(),
+            (None, None) => false,
+        };
+        other.timestamp.precedes(self.timestamp)
+            || follows_real_time && other.first_attempt.precedes(self.first_attempt)
     }
 }
 
@@ -102,8 +111,28 @@ impl Book {
 
         let span = Span::since(now);
         let timestamp = write.timestamp.map_or(span.widened(self.tolerance.clock_error_us), Span::at);
-        self.entries.push(Entry { id, write, outcome: Outcome::Unknown, span, timestamp });
+        self.entries.push(Entry { id, write, outcome: Outcome::Unknown, span, first_attempt: span, timestamp });
+        self.allow_raise(id);
         id
+    }
+
+    /// The timestamp of a plain write to a lock may rise to the time of its first attempt, but not to that of a retry.
+    fn allow_raise(&mut self, id: WriteId) {
+        let is_raisable = self.entry(id).write.is_plain_on_lock();
+        let first_attempt = if is_raisable { self.first_entry(id).span } else { self.entry(id).span };
+
+        let entry = &mut self.entries[id.0];
+        entry.first_attempt = first_attempt;
+        if is_raisable {
+            entry.timestamp.to = entry.timestamp.from.max(first_attempt.to + self.tolerance.clock_error_us);
+        }
+    }
+
+    /// The earliest entry of the same request.
+    pub fn first_entry(&self, id: WriteId) -> &Entry {
+        let entry = self.entry(id);
+        let mut rivals = self.entries(&entry.write.table, entry.write.first_key());
+        rivals.find(|other| other.write.atomic_unit == entry.write.atomic_unit).unwrap_or(entry)
     }
 
     pub fn end_write(&mut self, id: WriteId, outcome: Outcome, now: i64) {
@@ -114,6 +143,7 @@ impl Book {
             (Some(timestamp), _) | (None, Outcome::Acknowledged(Some(timestamp))) => Span::at(timestamp),
             _ => entry.span.widened(self.tolerance.clock_error_us),
         };
+        self.allow_raise(id);
     }
 
     pub fn begin_command(&mut self, effects: Vec<Effect>, now: i64) -> CommandId {

@@ -131,6 +131,20 @@ impl Ledger {
         enforce(self.0.lock().end_write(write, outcome, now_us()));
     }
 
+    pub fn is_plain_on_lock(&self, write: WriteId) -> bool {
+        self.0.lock().book.entry(write).write.is_plain_on_lock()
+    }
+
+    /// Whether a write that is in flight repeats an earlier one, or has overlapped another write to one of its rows.
+    pub fn is_retry_or_overlapped(&self, write: WriteId) -> bool {
+        let book = &self.0.lock().book;
+        let entry = book.entry(write);
+        let changes = entry.write.changes.iter();
+        let keys = changes.flat_map(|it| it.rows.clone().map(|row| Key { partition: it.partition, row }));
+        let mut others = keys.flat_map(|key| book.entries(&entry.write.table, key)).filter(|other| other.id != write);
+        book.first_entry(write).id != write || others.any(|other| other.span.overlaps(entry.span))
+    }
+
     pub fn check_read(&self, read: &Read) {
         enforce(self.0.lock().check_read(read));
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use super::time::Span;
-use crate::tables::Column;
+use crate::tables::{Column, LOCK_PARTITIONS};
 
 /// A row, or the static columns of a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -92,7 +92,7 @@ impl Replicas {
     }
 }
 
-/// The IF clause of a write to one row. Such rows get only conditional writes, which set [`Column::A`] or delete them.
+/// The IF clause of a write to one row. All writes to such rows set [`Column::A`] or delete them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Condition {
     NotExists,
@@ -121,6 +121,11 @@ impl Write {
     /// For a conditional write, this is its only key.
     pub fn first_key(&self) -> Key {
         Key { partition: self.changes[0].partition, row: *self.changes[0].rows.start() }
+    }
+
+    /// Whether it is a plain write to rows that get conditional ones too. A node may raise its timestamp.
+    pub fn is_plain_on_lock(&self) -> bool {
+        self.condition.is_none() && self.changes.iter().any(|change| LOCK_PARTITIONS.contains(&change.partition))
     }
 
     /// The value that a conditional write leaves in [`Column::A`].

@@ -1,7 +1,7 @@
 //! Checks that the conditional writes and serial reads of each row are linearizable.
 //!
-//! A row is a register that holds its column `a`. Commands replace its value, so each period between two commands is
-//! checked separately, from an unknown value. What the commands may leave there is checked as for any read.
+//! A row is a register that holds its column `a`. Commands and plain writes replace its value, so each period between
+//! two of them is checked separately, from an unknown value. What they may leave there is checked as for any read.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -83,13 +83,20 @@ pub(super) fn expected(condition: Condition) -> Value {
     }
 }
 
-/// The times in which no command changes the row.
+/// The times in which no command or plain write changes the row.
 fn periods(book: &Book, table: &str, key: Key) -> Vec<Span> {
+    let steps = book.timelines[table].steps.iter().filter(|step| step.effect.changes(key.partition));
+    let plain = book.entries(table, key).filter(|entry| entry.write.is_plain_on_lock() && entry.may_be_applied());
+    // A write without an acknowledgement may spread at any time.
+    let plain = plain.map(|entry| if entry.is_acknowledged() { entry.span } else { Span::since(entry.span.from) });
+    let mut changes: Vec<Span> = steps.map(|step| step.span).chain(plain).collect();
+    changes.sort_by_key(|change| change.from);
+
     let mut periods = Vec::new();
     let mut from = 0;
-    for step in book.timelines[table].steps.iter().filter(|step| step.effect.changes(key.partition)) {
-        periods.push(Span { from, to: step.span.from });
-        from = from.max(step.span.to);
+    for change in changes {
+        periods.push(Span { from, to: change.from });
+        from = from.max(change.to);
     }
     periods.push(Span::since(from));
     periods

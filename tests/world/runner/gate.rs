@@ -3,7 +3,7 @@
 use crate::swarm::Swarm;
 
 /// The required switches of each seed, and its other ones.
-const SEEDS: [(&str, &str); 4] = [
+const SEEDS: [(&str, &str); 5] = [
     (
         "Counters,Ttls,Views,ConditionalWrites,Batches,Prepared,Changes,Undo,RewindTable,RewindPartitions,Kill",
         "Backups,TinyStore,Indexes,Collections,Deletes,Truncate,RewindUndo,CutNode",
@@ -14,6 +14,7 @@ const SEEDS: [(&str, &str); 4] = [
     ),
     ("SilentDamage", "Deletes,AnyTimestamps"),
     ("SiteLoss", "Backups,TwoRegions,RegionBuckets,BucketChange,Deletes"),
+    ("SkewedClients,ConditionalWrites,Counters,CqlDriver,Batches", "Deletes,Collections,Prepared"),
 ];
 
 /// The last seed is one day of a month.
