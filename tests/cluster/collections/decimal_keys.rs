@@ -35,7 +35,7 @@ async fn every_kind_of_write_changes_the_element_with_the_same_number() {
     change(0).send().await.unwrap();
     client.batch().with(change(1)).send().await.unwrap().remove(0).unwrap();
     client.batch().with(change(2)).with(change(3)).send_logged().await.unwrap();
-    change(4).if_exists().send().await.unwrap();
+    assert!(change(4).if_exists().send().await.unwrap().applied);
     for words in ["put m 2.5 2", "delete s 2.500", "append st [\"2.5\"]"] {
         let (verb, rest) = words.split_once(' ').unwrap();
         let target = ["element", verb, "app.d", r#"{"k": 5, "c": 1}"#];

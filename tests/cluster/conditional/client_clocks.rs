@@ -205,7 +205,7 @@ async fn a_conditional_write_waits_for_near_data_and_is_refused_under_far_data()
     let door = cluster.door(1);
     for key in 1..=cases.len() {
         let read = format!("SELECT * FROM app.locks WHERE k = {key}");
-        until("all replicas serve reads", async || rows(&door, &read).await).await;
+        until("all replicas serve reads", async || rows(&door, &read).await.map_err(|error| error.message)).await;
     }
     check(&door, "null, 1").await;
 }

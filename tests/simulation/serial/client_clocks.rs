@@ -4,6 +4,7 @@ use trefoil::model::Timestamp;
 
 use super::purging::with_lateness;
 use super::script::{SECOND_US, Script};
+use crate::faults::Fault;
 use crate::linearizability::{Change, Condition, Row};
 use crate::scheduler::EPOCH_US;
 
@@ -65,7 +66,8 @@ fn restarted_replicas_acknowledge_no_deletion_under_a_commit_that_they_have_forg
     each_timing(|script| {
         let applied = apply(script, Condition::Exists);
         (0..3).for_each(|node| script.stop(node));
-        (0..3).for_each(|node| script.resume(node));
+        (0..3).for_each(|node| script.cluster.on_fault(Fault::Return(node)));
+        script.run_until(|cluster| cluster.nodes.iter().all(|node| node.process.is_some()));
         script.read(script.leader);
 
         assert!(!delete(script, script.leader, Timestamp(applied.0 - 1)));

@@ -88,11 +88,23 @@ class Cassandra(Server):
 
 
 class Trefoil(Server):
+    """The first table of a seed may get timestamps of the year 2191, so it accepts those until the next is created."""
+
+    far_table = None
+
+    def connect(self, deadline, uses_keyspace):
+        self.far_table = None
+        super().connect(deadline, uses_keyspace)
+
     def run(self, request, deadline):
-        """The first table of a seed may get timestamps of the year 2191, which it has to choose."""
         answer = super().run(request, deadline)
-        if created := re.match(r"CREATE TABLE (t\d+) ", request.get("text", "")):
-            super().run({"text": f"ALTER TABLE {created[1]} WITH purge_by = 'deletion_time'"}, deadline)
+        created = re.match(r"CREATE TABLE (\w+) ", request.get("text", ""))
+        if created and self.far_table:
+            super().run({"text": f"ALTER TABLE {self.far_table} WITH purge_by = 'timestamp'"}, deadline)
+            self.far_table = None
+        elif created and re.fullmatch(r"t\d+", created[1]):
+            self.far_table = created[1]
+            super().run({"text": f"ALTER TABLE {self.far_table} WITH purge_by = 'deletion_time'"}, deadline)
         return answer
 
 
