@@ -7,7 +7,7 @@ use proptest::prelude::{Strategy, any, prop_assert, prop_assert_eq, proptest};
 use proptest::{collection, option};
 use trefoil::model::list::compare_list_paths;
 use trefoil::model::reconcile::merge_rows;
-use trefoil::model::{Cell, CellKind, ColumnKind, LivenessKind, Row, Stamp, Timestamp, Type};
+use trefoil::model::{Cell, CellKind, ColumnKind, LivenessKind, PurgeBy, Row, Stamp, Timestamp, Type};
 use trefoil_proto::convert::mutation::{WriteContext, mutation};
 use trefoil_proto::convert::value::raw;
 use trefoil_proto::v1::cell_write::Op as CellOp;
@@ -78,7 +78,9 @@ impl Stored {
     }
 
     fn mutate(&mut self, changes: Vec<Change>) {
-        let (table, stamp) = (layout().table, Stamp(NOW_S * 1_000_000));
+        let mut table = layout().table;
+        table.options.purge_by = PurgeBy::DeletionTime;
+        let stamp = Stamp(NOW_S * 1_000_000);
         let context = WriteContext { table: &table, stamp, default_timestamp: None, request_id: b"application" };
         for (_, row) in mutation(&context, row(Vec::new()).key.position.0, changes).unwrap().rows {
             self.0 = merge_rows(std::mem::take(&mut self.0), row);
