@@ -325,6 +325,10 @@ impl Site {
         let (_, error) = self.run("copy hidden --progress p --row-markers hidden.flag=none", 2).await;
         assert!(error.contains("--row-markers names hidden.flag"), "{error}");
 
+        // One of its timestamps is far ahead.
+        self.run(&format!("copy hidden --schema-only {ASSUMED}"), 0).await;
+        execute(&self.target, "ALTER TABLE hidden.doc WITH purge_by = 'deletion_time'").await;
+
         let options = format!("hidden {ASSUMED} --row-markers hidden.flags=none --row-markers hidden=keep");
         let expected = json!({
             "hidden.blocked": { "kept": 1 },
