@@ -71,6 +71,8 @@ fn restarted_replicas_acknowledge_no_deletion_under_a_commit_that_they_have_forg
         script.read(script.leader);
 
         assert!(!delete(script, script.leader, Timestamp(applied.0 - 1)));
+        // A node starts up to half a second before its persisted clock bound, which stands in for its marks.
+        script.run_for(SECOND_US);
         assert!(delete(script, script.leader, clock(script, 0)));
     });
 }
