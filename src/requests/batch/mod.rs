@@ -157,7 +157,13 @@ impl<H: Host> Batches<'_, '_, H> {
         step: Result<SerialResult, Failure>,
     ) -> Option<Op<H::Callers>> {
         match step {
-            Ok(step) => batch.written.stamp = batch.written.stamp.max(step.page.stamp),
+            Ok(step) => {
+                batch.written.stamp = batch.written.stamp.max(step.page.stamp);
+                // Only a part that was raised reports a timestamp below its HLC timestamp.
+                if let Some(raised) = step.written.filter(|part| part.timestamp < part.stamp.timestamp()) {
+                    batch.written.timestamp = batch.written.timestamp.max(raised.timestamp);
+                }
+            }
             Err(failure) => batch.failure = batch.failure.take().or(Some(failure)),
         }
 

@@ -121,12 +121,13 @@ impl<H: Host> Replicator<'_, '_, H> {
     pub(super) fn fail_undecided(&mut self, write: &mut Write<H::Callers>) {
         write.standings.is_undecided = false;
         let lag_us = write.clock_reading.map_or(0, |timestamp| write.stamp().0.saturating_sub(timestamp.0));
+        let cause = match lag_us > LAG_MAX_US {
+            true => format!("which is {} ms behind the node's clock (check the client's clock)", lag_us / 1_000),
+            false => "which may be a retry, or have met a concurrent write or a restart".to_owned(),
+        };
         let reason = format!(
-            "a conditional write to the row may have a later timestamp than this write, which is {} ms behind the \
-             node's clock; a timestamp is raised only in a first attempt and by up to {} ms, so read the row, write \
-             again with a new timestamp if necessary, and check the client's clock",
-            lag_us / 1_000,
-            LAG_MAX_US / 1_000
+            "a conditional write to the row may have a later timestamp than this write, {cause}; read the row, and \
+             write again with a new timestamp if necessary"
         );
         self.node.conclude_write(write, Err(Failure::unknown(Cause::Invalid(Invalid::new(reason)))));
     }

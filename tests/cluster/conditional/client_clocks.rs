@@ -78,7 +78,10 @@ async fn write_under_claim(
         assert!(claim(door, key, 1).await);
         let timestamp_us = claimed_at(door, key).await - 5 * MS;
         match write_at(door, &text(key), level, timestamp_us).await {
-            Ok(_) => return (key, timestamp_us),
+            Ok(written) => {
+                assert!(written.timestamp_us > timestamp_us + 5 * MS, "{} reports its first timestamp", text(key));
+                return (key, timestamp_us);
+            }
             Err(error) if now_us() - timestamp_us > 500 * MS => failures.push(error),
             Err(error) => panic!("{}: {error:?}", text(key)),
         }
