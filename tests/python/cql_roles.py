@@ -288,6 +288,8 @@ def main():
             assert all(isinstance(cause, AuthenticationFailed) for cause in error.errors.values()), error
         events = cluster.trefoil(*admin, "events")
         assert "CREATE TABLE shop.secret" in events and "Roles/" not in events, events
+        with log_in(cluster, "root", PASSWORD) as root:
+            traces.check_partial_answers(cluster, root)
         for log in cluster.directory.glob("dev/**/*.log"):
             assert b"horse" not in log.read_bytes(), f"{log} contains a password"
     print(json.dumps({"checks": "passed"}))

@@ -160,3 +160,25 @@ def check(cluster, root, log_in, password):
     with log_in(cluster, "tracer", password) as successor:
         assert not successor.execute("SELECT * FROM system_traces.sessions").one()
     root.execute("DROP ROLE tracer")
+
+
+def check_partial_answers(cluster, root):
+    """A query that cannot return all its traces fails. This kills a node."""
+
+    def refusal(query, *values):
+        try:
+            root.execute(query, values, host=first)
+        except (DriverException, NoHostAvailable) as error:
+            return str(error)
+        return ""
+
+    first, _, last = hosts_of(root)
+    for _ in range(100):
+        future = root.execute_async("SELECT v FROM traced.t WHERE k = 1", trace=True, host=last)
+        future.result()
+    trace_id = future.get_query_trace(max_wait=PATIENCE_S).trace_id
+    assert "must name their session_id" in refusal("SELECT * FROM system_traces.sessions")
+    assert not refusal(SESSION, trace_id)
+
+    cluster.kill(3)
+    until("the node's traces are unavailable", lambda: "does not answer" in refusal(SESSION, trace_id))

@@ -1,5 +1,7 @@
 //! Plain writes from clocks that are off, beside conditional writes that some replicas have missed.
 
+use std::cell::Cell;
+
 use trefoil::model::Timestamp;
 
 use super::purging::with_lateness;
@@ -34,17 +36,23 @@ fn delete(script: &mut Script, node: usize, clock: Timestamp) -> bool {
 
 #[test]
 fn a_lagging_deletion_wins_through_a_replica_that_has_missed_the_commit() {
+    let acknowledged = Cell::new(0);
     each_timing(|script| {
         let absent = script.others[1];
-        script.isolate(absent);
+        // Its links stay open, so that it can coordinate at once.
+        for peer in [script.leader, script.others[0]] {
+            script.cluster.sim.network.cut(peer, absent);
+        }
         let applied = apply(script, Condition::Exists);
         script.mend();
 
-        // The links may not be open again in time, but no acknowledged deletion is lost.
+        // On a slow network the deletion is too late to be raised, but no acknowledged one is lost.
         if delete(script, absent, Timestamp(applied.0 - 1)) {
             assert_eq!(script.read(script.leader), Row::default());
+            acknowledged.update(|count| count + 1);
         }
     });
+    assert_ne!(acknowledged.get(), 0);
 }
 
 #[test]
@@ -90,7 +98,8 @@ fn a_claim_takes_effect_after_a_deletion_from_a_clock_that_is_ahead() {
 fn a_leader_learns_of_a_future_deletion_that_it_has_missed() {
     each_timing(|script| {
         script.isolate(script.leader);
-        let (node, future) = (script.others[0], clock(script, 3_600 * SECOND_US as i64));
+        let node = script.others[0];
+        let future = clock(script, 3_600 * SECOND_US as i64);
         let future_deletion = |script: &mut Script| {
             script.cluster.nodes[node].write_plainly(&mut script.cluster.sim, 0, &Change::Delete, Some(future))
         };
