@@ -10,7 +10,8 @@
 //! kind      low 3 bits  0 live  1 expiring  2 expired  3 tombstone  4 counter  5 dated counter
 //!           08: timestamp = base, no back
 //! body      live: bytes · expiring: ttl varint, expiry varint, bytes · expired: ttl varint, expiry varint · tombstone: ldt varint
-//!           · counter: count varint | shard ... · dated counter: age of its deletion | [ldt varint] | count varint | shard ...
+//!           · counter: count varint | shard ...
+//!           · dated counter: age of its deletion | [ldt varint] | count varint | shard ...
 //! shard     node varint | incarnation varint | [age of its birth, if dated] | clock varint | value zigzag varint
 //! age       varint: 0 for none, else 1 + the distance back from the cell's timestamp
 //! bytes     length varint | that many bytes

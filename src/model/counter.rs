@@ -24,7 +24,7 @@ pub struct Shard {
     pub node: NodeId,
     /// Distinguishes the runs of that node. It says nothing about their order.
     pub incarnation: u64,
-    /// The timestamp of the first increment. Shards from below cluster level 7 have none, and any deletion removes them.
+    /// The timestamp of the first increment. Shards from below level 7 have none, and any deletion removes them.
     pub born: Option<Timestamp>,
     /// Rises with every change of the shard, so the greater clock is the later version. In a shard with a birth, it is
     /// the number of microseconds from there to the last increment.

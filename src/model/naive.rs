@@ -210,9 +210,10 @@ fn any_counter() -> impl Strategy<Value = Cell> {
         value,
     });
     let shards = proptest::collection::vec(shard, 1..3).prop_filter_map("at least one", Counter::of);
+    let tombstone = |Deletion { timestamp, ldt_s }| Cell { timestamp, kind: CellKind::Tombstone { ldt_s } };
     prop_oneof![
         5 => (shards, 0i64..20).prop_map(|(counter, timestamp)| counter.into_cell(Timestamp(timestamp))),
-        1 => any_deletion().prop_map(|Deletion { timestamp, ldt_s }| Cell { timestamp, kind: CellKind::Tombstone { ldt_s } }),
+        1 => any_deletion().prop_map(tombstone),
     ]
 }
 

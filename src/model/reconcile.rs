@@ -11,8 +11,8 @@
 //! | 5 | expired > expiring | both are dead whenever an expired one exists; makes the order total |
 //! | 6 | value bytes, unsigned, a prefix is smaller | arbitrary but deterministic |
 //!
-//! Two counters are merged shard by shard ([`super::Counter::merge`]). Any other cell acts on a counter like a deletion:
-//! it removes the shards that were born up to its timestamp, and wins if none is left.
+//! Two counters are merged shard by shard ([`super::Counter::merge`]). Any other cell acts on a counter like a
+//! deletion: it removes the shards that were born up to its timestamp, and wins if none is left.
 //!
 //! A deletion shadows everything in its scope that is not strictly newer. Scopes nest: partition, range, row, complex
 //! column, cell.

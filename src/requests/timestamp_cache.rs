@@ -146,7 +146,11 @@ impl TimestampCache {
 
     /// `lost_mark` bounds the marks that the node had before its start.
     fn note(&self, record: &CheckedRecord, lost_mark: impl Fn() -> Option<Timestamp>) -> Standing {
-        let (false, Ok(mutation)) = (record.table().is_internal(), record.mutation()) else { return Standing::Above };
+        if record.table().is_internal() {
+            return Standing::Above;
+        }
+        let Ok(mutation) = record.mutation() else { return Standing::Above };
+
         let partition = (record.table(), record.token());
         let stamp = record.stamp().timestamp();
         let seen = |timestamp| SeenWrite { timestamp, partition: hash(partition), attempt: stamp.0 as u32 };

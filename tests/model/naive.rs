@@ -113,7 +113,7 @@ pub enum Seen {
     /// It was there until its expiry.
     Expired(i64, Lifetime),
     Null(i64, i64),
-    /// The greatest timestamp, the latest version of each shard, and the deletion of the cell that they were born after.
+    /// The greatest timestamp, the latest version of each shard, and the cell's deletion before their births.
     Count(i64, Vec<Shard>, Option<Death>),
 }
 

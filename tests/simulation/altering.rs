@@ -1,5 +1,5 @@
-//! ALTER TABLE of `lateness`, `timestamps` and `purge_by`, in a third of the seeds with backdated writes. A change falls
-//! into a burst of late writes, while one node may miss the metadata.
+//! ALTER TABLE of `lateness`, `timestamps` and `purge_by`, in a third of the seeds with backdated writes. A change
+//! falls into a burst of late writes, while one node may miss the metadata.
 //!
 //! The history finds the rows that come back, and the audits those on which replicas differ. Both need a coincidence, so
 //! the premise of purging is also checked directly: no mutation above a purge watermark lies below that watermark's

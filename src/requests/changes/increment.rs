@@ -116,8 +116,8 @@ impl Increment {
     }
 
     /// The mutation that adds to the shards of `fresh`'s owner, given the static row and the row of the node's own
-    /// replica. Where that owner has no shard that survives the noted deletions, `fresh` is begun. It is empty, and born
-    /// at `timestamp` if at all.
+    /// replica. Where that owner has no shard that survives the noted deletions, `fresh` is begun. It is empty, and
+    /// born at `timestamp` if at all.
     pub fn mutation(&self, fresh: Shard, timestamp: Timestamp, static_row: &Row, row: &Row) -> Mutation {
         let cells = |adds: &[(ColumnId, Addition)], present: &Row| {
             let cell = |&(column, add): &(ColumnId, Addition)| {

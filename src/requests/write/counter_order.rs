@@ -54,8 +54,8 @@ impl<H: Host> Writes<'_, '_, H> {
     ) {
         match seen {
             Err(failure) => self.node.host.finish_write(writer, Err(failure)),
-            // A replica's timestamps run far ahead just after its restart, or if its clock is wrong. No shard that it has
-            // accepted is that far ahead, so the deletion waits until it is later than any such shard.
+            // A replica's timestamps run far ahead just after its restart, or if its clock is wrong. No shard that it
+            // has accepted is that far ahead, so the deletion waits until it is later than any such shard.
             Ok(seen) if matches!(request.body, WriteBody::Changes(_)) && self.node.observe(seen).is_err() => {
                 let until = self.node.host.now().plus_us(AHEAD_MAX_US.unsigned_abs());
                 self.delete_counters_at(Box::new(request), writer, until);

@@ -6,8 +6,8 @@
 //!
 //! Each replica adds to a shard of its own, so replicas never contend for one. A shard is safe to continue only if no
 //! replica has a later state of it, and no disk can prove that: it may have been rolled back. So a shard belongs to one
-//! process, one table ID and one copy of the vnode. A restart, a restore and a rebuild each begin a new one, and so does
-//! a deletion of the counter.
+//! process, one table ID and one copy of the vnode. A restart, a restore and a rebuild each begin a new one, and so
+//! does a deletion of the counter.
 //!
 //! **Invariants:**
 //!

@@ -19,7 +19,7 @@ async fn write(cluster: &Cluster, key: i64, value: &str, timestamp: i64) {
         .await;
 }
 
-/// A table that takes other units cannot be rewound by partition, but one can have them from before a change of options.
+/// A table that takes other units cannot be rewound by partition, but one may have them from its earlier options.
 async fn accept_other_units(cluster: &Cluster, accepts: bool) {
     let rule = if accepts { "deletion_time" } else { "timestamp" };
     cluster.door(1).apply(&format!("ALTER TABLE app.t WITH purge_by = '{rule}'")).await.unwrap();
