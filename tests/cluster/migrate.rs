@@ -96,7 +96,7 @@ async fn start(settings: Settings, is_secured: bool) -> (Cluster, SocketAddr) {
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, free_run(1)));
     if is_secured {
         cluster.use_tls();
-        let auth = "[auth]\nrequired = true\nsuperusers = [\"admin\"]\ncql_requires_password = true\n";
+        let auth = "[auth]\nrequired = true\nsuperusers = [\"admin\"]\n";
         cluster.node(1).add_settings(auth);
     }
     cluster.node_mut(1).set_variable("TREFOIL_NODE_CQL_ADDRESS", &address.to_string());

@@ -5,7 +5,7 @@ import ssl
 
 from cassandra.auth import PlainTextAuthProvider
 from servers import SOURCE, Migrate
-from support.cql_cluster import dev
+from support.cql_cluster import BY_CERTIFICATE, dev
 
 
 class Secured:
@@ -30,5 +30,5 @@ class Secured:
 @contextlib.contextmanager
 def secured(zones, binaries, source=SOURCE, **variables):
     options = ["--tls", "--zones", str(zones), "--region", "datacenter1", "--vnodes", "128"]
-    with dev(*options, binaries=binaries, **variables) as cluster:
+    with dev(*options, binaries=binaries, **BY_CERTIFICATE, **variables) as cluster:
         yield Secured(cluster, source)

@@ -13,7 +13,7 @@ from cassandra.cluster import Cluster, NoHostAvailable
 from cassandra.policies import ConstantReconnectionPolicy
 from cql_protocol import PASSWORD, dev
 from support import cql_frames as cql
-from support.cql_cluster import HOST, PATIENCE_S
+from support.cql_cluster import BY_CERTIFICATE, HOST, PATIENCE_S
 from support.cql_frames import Connection, frame, sized
 from support.manual import until
 from support.ports import free_ports
@@ -123,10 +123,12 @@ def is_connected(session):
 
 
 def check_password_over_certificate(port):
+    """By default, a driver with the administrator's certificate has only the rights of its login."""
     connection = port.with_certificate(cql.AUTHENTICATE)
     assert connection.log_in("app", "a wrong password").code == cql.BAD_CREDENTIALS
     assert connection.log_in("app", PASSWORD).opcode == cql.AUTH_SUCCESS
-    assert connection.query("DROP KEYSPACE shop").code == cql.UNAUTHORIZED
+    for statement in ("TRUNCATE shop.other", "DROP KEYSPACE shop"):
+        assert connection.query(statement).code == cql.UNAUTHORIZED
 
 
 def check_guessing(port):
@@ -143,14 +145,12 @@ def main():
     with tempfile.TemporaryDirectory() as temporary, contextlib.ExitStack() as drivers:
         directory, first = Path(temporary, "dev"), free_ports(10)
         port = Port(directory, first + 3)
-        with dev(directory, first, "--tls"):
+        with dev(directory, first, "--tls", **BY_CERTIFICATE):
             (admin := port.with_certificate(cql.READY)).must(*SETUP)
             for check in (check_hidden_names, check_same_password, check_superusers, check_events):
                 check(port, admin)
             with ThreadPoolExecutor(len(ROLES)) as pool:
                 sessions = list(pool.map(Cluster.connect, [drivers.enter_context(port.driver(role)) for role in ROLES]))
-        settings = directory / "node-1/node.toml"
-        settings.write_text(settings.read_text().replace("\n[auth]\n", "\n[auth]\ncql_requires_password = true\n"))
         with dev(directory, first, "--tls"):
             until("all sessions have returned", lambda: all(map(is_connected, sessions)))
             drivers.close()

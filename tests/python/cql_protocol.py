@@ -19,7 +19,7 @@ from cassandra.cluster import Cluster, NoHostAvailable
 from cassandra.cqlengine import columns, management, models
 from cassandra.cqlengine import connection as mapper
 from support import cql_frames as cql
-from support.cql_cluster import must
+from support.cql_cluster import BY_CERTIFICATE, must
 from support.cql_frames import Connection, frame, parameters, sized
 from support.launcher import launch
 from support.manual import BINARIES, until
@@ -40,10 +40,10 @@ def dev_command(directory, port, *options):
 
 
 @contextlib.contextmanager
-def dev(directory, port, *options):
+def dev(directory, port, *options, **variables):
     """Runs one node, and yields what `dev` has printed until it was ready."""
     guardrail = {"TREFOIL_GUARDRAILS_TOMBSTONES_MAX": "1000"}
-    with launch("--zones", 1, "--port", port, *options, directory=directory, **guardrail) as launched:
+    with launch("--zones", 1, "--port", port, *options, directory=directory, **guardrail, **variables) as launched:
         yield launched.output.read_text().partition("\nready\n")[0] + "\n"
     assert launched.process.returncode == 0
 
@@ -323,7 +323,7 @@ def main():
         assert idle.receive() is None, "a node that stops closes its connections"
         check_ports(plain, port)
         check_resumed_clock(Path(directory, "ahead"), port, address)
-        with dev(secure, port, "--tls"):
+        with dev(secure, port, "--tls", **BY_CERTIFICATE):
             check_access(secure, address)
     print(json.dumps({"checks": "passed"}))
 

@@ -14,7 +14,7 @@ from cassandra.cluster import NoHostAvailable
 from cassandra.query import BatchStatement, BatchType
 from stock_grpc import generate
 from support import traces
-from support.cql_cluster import HOST, PATIENCE_S, dev
+from support.cql_cluster import BY_CERTIFICATE, HOST, PATIENCE_S, dev
 from support.cql_frames import ERROR, EXECUTE, ONE, READY, RESULT, UNPREPARED, Connection
 from support.manual import until
 
@@ -260,7 +260,7 @@ def own_password_over_grpc(cluster):
 
 
 def main():
-    with dev("--tls") as cluster:
+    with dev("--tls", **BY_CERTIFICATE) as cluster:
         admin = ["--tls-dir", cluster.directory / "dev/certs/admin"]
         cluster.trefoil(*admin, "role", "create", "root", "--with-password", input=PASSWORD)
         cluster.trefoil(*admin, "role", "grant", "root", "admin")

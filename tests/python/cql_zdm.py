@@ -12,7 +12,7 @@ import time
 
 from cassandra.protocol import ResultMessage
 from support import cql_frames as cql
-from support.cql_cluster import dev
+from support.cql_cluster import BY_CERTIFICATE, dev
 from support.cql_frames import Connection, frame, sized
 
 DSE_V2, DSE_V1 = 0x42, 0x41
@@ -111,7 +111,7 @@ def check_preparing_again(cluster):
 
 
 def main():
-    with dev("--tls") as cluster:
+    with dev("--tls", **BY_CERTIFICATE) as cluster:
         (context := tls(cluster)).load_cert_chain(
             *(cluster.directory / f"dev/certs/admin/tls.{kind}" for kind in ("crt", "key"))
         )

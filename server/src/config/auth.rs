@@ -38,7 +38,7 @@ impl Default for AuthConfig {
         AuthConfig {
             required: None,
             superusers: Vec::new(),
-            cql_requires_password: false,
+            cql_requires_password: true,
             cassandra_rights: false,
             audit_dir: None,
             audit_mib: AUDIT_MIB.default,
@@ -72,7 +72,7 @@ pub(super) fn load(mut section: Section, base: &Path) -> Result<AuthConfig, Prob
     let config = AuthConfig {
         required: section.has("required").then(|| section.flag("required", false)).transpose()?,
         superusers: section.texts("superusers", SUPERUSERS, is_text)?,
-        cql_requires_password: section.flag("cql_requires_password", false)?,
+        cql_requires_password: section.flag("cql_requires_password", true)?,
         cassandra_rights: section.flag("cassandra_rights", false)?,
         audit_dir: section.text_or_none("audit_dir", "the path of a directory", is_text)?.map(|path| base.join(path)),
         audit_mib: section.number(&AUDIT_MIB)?,
@@ -94,7 +94,7 @@ pub(super) fn check(config: &Config) -> Result<(), Problem> {
 pub(super) fn text(config: &AuthConfig) -> String {
     let required = config.required.map_or("#required = true".to_owned(), |required| format!("required = {required}"));
     let password =
-        if config.cql_requires_password { "cql_requires_password = true" } else { "#cql_requires_password = false" };
+        if config.cql_requires_password { "#cql_requires_password = true" } else { "cql_requires_password = false" };
     let rights = if config.cassandra_rights { "cassandra_rights = true" } else { "#cassandra_rights = false" };
     let audit_dir = match &config.audit_dir {
         Some(path) => format!("audit_dir = {}", quoted(&path.to_string_lossy())),
@@ -107,7 +107,7 @@ pub(super) fn text(config: &AuthConfig) -> String {
          {required}\n\
          # Common names of client certificates that have all rights without a role (default none).\n\
          superusers = {}\n\
-         # Whether the CQL port asks for a password even if a certificate identifies the client (default false).\n\
+         # Whether the CQL port asks for a password even if a certificate identifies the client (default true).\n\
          {password}\n\
          # Whether creators get rights on their keyspaces and tables, and `write` allows TRUNCATE (default false).\n\
          {rights}\n\

@@ -199,6 +199,8 @@ impl Config {
         }
         if self.auth_settings().is_required {
             shared.set("auth", "required", true);
+            // A node of an earlier release has another default.
+            shared.set("auth", "cql_requires_password", self.auth.cql_requires_password);
         }
 
         shared.0.to_string()

@@ -116,10 +116,10 @@ pub(super) fn start(
     let settings = place.settings();
     let mut command = Command::new(program);
     // These sections place a node in its cluster, so they must not come from the environment that all children share.
-    // `auth.cassandra_rights` is an exception, so that an application can be tested under the same rules as in
-    // production.
+    // Two settings are exceptions, so that an application can be tested under the same rules as in production.
     let placing = crate::config::variables_of(&["cluster", "node", "backup", "tls", "auth"]);
-    for name in placing.iter().filter(|name| !name.ends_with("_AUTH_CASSANDRA_RIGHTS")) {
+    let is_kept = |name: &str| name.ends_with("_AUTH_CASSANDRA_RIGHTS") || name.ends_with("_CQL_REQUIRES_PASSWORD");
+    for name in placing.iter().filter(|name| !is_kept(name)) {
         command.env_remove(name);
     }
     command.arg("serve").env_remove("TREFOIL_JOIN");

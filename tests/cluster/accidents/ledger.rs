@@ -113,7 +113,7 @@ impl Site {
         let mut cql_addresses = Vec::new();
         for id in cluster.ids() {
             let (node, address) = (cluster.node_mut(id), SocketAddr::from((Ipv4Addr::LOCALHOST, free_run(1))));
-            node.add_settings("[auth]\nrequired = true\nsuperusers = [\"admin\"]\ncql_requires_password = true\n");
+            node.add_settings("[auth]\nrequired = true\nsuperusers = [\"admin\"]\n");
             node.set_variable("TREFOIL_NODE_CQL_ADDRESS", &address.to_string());
             cql_addresses.push(address);
         }

@@ -19,6 +19,8 @@ HOST = "127.0.0.1"
 PATIENCE_S = 60
 # A stalled test machine must not look like a failed request.
 VARIABLES = {"AWS_EC2_METADATA_DISABLED": "true", "TREFOIL_LIMITS_TIMEOUT_DEFAULT_MS": str(PATIENCE_S * 1000)}
+# Lets a driver log in by its certificate alone.
+BY_CERTIFICATE = {"TREFOIL_AUTH_CQL_REQUIRES_PASSWORD": "false"}
 DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 

@@ -32,10 +32,17 @@ fn the_section_is_written_as_it_was_read() {
     let config = parse(&format!("{LEAST}{section}")).unwrap();
     assert_eq!(config.auth_settings().audit.unwrap().0, Path::new("/base/log"));
     assert_eq!(parse(&config.to_toml()).unwrap(), config);
-    assert!(!config.shared_settings().contains("cql_requires_password"), "earlier releases refuse the key");
-    let strict = parse(&format!("{LEAST}[auth]\ncql_requires_password = true")).unwrap();
-    assert!(strict.shared_settings().contains("cql_requires_password = true"));
     assert!(message(&format!("{LEAST}[auth]\nsuperusers = \"admin\"")).contains("must be a list"));
+}
+
+#[test]
+fn the_cql_port_asks_for_a_password_unless_that_is_turned_off() {
+    for (line, asks) in [("", true), ("cql_requires_password = true", true), ("cql_requires_password = false", false)] {
+        let config = parse(&format!("{LEAST}[auth]\nrequired = true\n{line}")).unwrap();
+        assert_eq!(config.auth_settings().cql_requires_password, asks);
+        assert_eq!(parse(&config.to_toml()).unwrap(), config);
+        assert!(config.shared_settings().contains(&format!("cql_requires_password = {asks}")));
+    }
 }
 
 #[test]
