@@ -7,6 +7,7 @@
 mod fail_stop;
 mod input;
 mod options;
+pub(crate) mod privacy;
 mod rejoin;
 mod removal;
 mod warnings;
@@ -105,8 +106,11 @@ pub fn serve(file: &Path, stop_when: StopWhen) -> Result<(), ServeError> {
 
 /// Like [`serve`], with all options of the command line.
 pub fn serve_with(options: &ServeOptions, stop_when: StopWhen) -> Result<(), ServeError> {
+    privacy::restrict_new_files();
     let (sources, unconfirmed) = options.prepare()?;
     let (config, variables) = sources.load()?;
+    privacy::restrict_directory(&config.node.data_dir)
+        .map_err(|source| ServeError::Process { what: "make the data directory private", source })?;
     removal::check(&config.node.data_dir)?;
 
     LOG.start(std::io::stderr()).map_err(|source| ServeError::Process { what: "start threads", source })?;

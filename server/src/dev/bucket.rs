@@ -31,6 +31,7 @@ pub(super) async fn serve(root: &Path, port: u16) -> Result<(LocalS3, ThreadRunt
 
     let root = root.to_owned();
     LocalS3::make_bucket(&root, BUCKET).map_err(io_error("create", &root))?;
+    crate::serve::privacy::restrict_directory(&root).map_err(io_error("restrict access to", &root))?;
     let credentials = Credentials { access_key: ACCESS_KEY.to_owned(), secret_key: SECRET_KEY.to_owned() };
 
     let start = || {

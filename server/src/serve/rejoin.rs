@@ -28,7 +28,7 @@ use crate::join;
 use crate::net::seed::Failure;
 use crate::recover::StoppedNode;
 
-pub(super) use erase::is_interrupted;
+pub(super) use erase::{ENTRIES, FORMER_SNAPSHOTS, is_interrupted};
 use verdict::Verdict;
 
 /// How long the seeds may delay the start of a node that is probably a member.

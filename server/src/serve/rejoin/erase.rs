@@ -22,12 +22,12 @@ const MARKER: &str = "erasing";
 const SNAPSHOTS: &str = "store/snapshots";
 
 /// Snapshots may have the last copy of a dropped table, and a store cannot hold those of another node.
-const FORMER_SNAPSHOTS: &str = "former-snapshots";
+pub(in crate::serve) const FORMER_SNAPSHOTS: &str = "former-snapshots";
 
 /// What a node keeps in its data directory, each also with `.new`. The key in `tls` identifies an unfinished join, so
 /// it comes last.
 #[rustfmt::skip]
-const ENTRIES: &[&str] = &[
+pub(in crate::serve) const ENTRIES: &[&str] = &[
     "store", "hints", "restore", "untold", "drills", "drill-scratch", "events", "repair-progress", "clock",
     "clock-trusted", "clock-catch-up", "closed", "heard", "reset-streams", "counters", "metadata", "joined.toml",
     "removed", "tls",
