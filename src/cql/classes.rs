@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::compaction::{self, OWN_KEYS};
 use super::options::class_name;
-use crate::model::inert::{CLASS, COMPACTION, SIMPLE_STRATEGY, STRATEGY};
+use crate::model::inert::{ASKED_REPLICATION, CLASS, COMPACTION, SIMPLE_STRATEGY, STRATEGY};
 use crate::model::{InertOptions, InertValue, TableOptions};
 
 type Words = BTreeMap<String, String>;
@@ -49,6 +49,7 @@ pub fn has_simple_strategy(inert: &InertOptions) -> bool {
 pub fn without_classes(inert: &InertOptions) -> InertOptions {
     let mut rest = inert.clone();
     rest.remove(STRATEGY);
+    rest.remove(ASKED_REPLICATION);
     if let Some(words) = with_class(inert) {
         rest.remove(COMPACTION);
         let unmapped = compaction::map(words.clone()).map(|mapped| mapped.inert).unwrap_or_default();

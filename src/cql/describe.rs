@@ -7,7 +7,7 @@ use super::constants::number_length;
 use super::lexer::is_plain_name;
 use super::types::is_type_word;
 use super::view::describe_view;
-use crate::model::inert::COMPACTION;
+use crate::model::inert::{COMPACTION, asked_factors};
 use crate::model::{
     CLASS_OPTION, Column, ColumnKind, CompactionOptions, Durability, Index, IndexKind, InertOptions, InertValue,
     Keyspace, Order, PurgeBy, Table, Timestamps, Type, UserType,
@@ -31,8 +31,13 @@ pub fn describe_with_options<'a>(
 ) -> String {
     let mut options = Vec::new();
     if !keyspace.replication.is_empty() {
-        let regions = keyspace.replication.iter().map(|(region, copies)| format!("{}: {copies}", quoted(region)));
-        options.push(format!("replication = {{{}}}", regions.collect::<Vec<_>>().join(", ")));
+        // Only with a class may a factor exceed the number of zones.
+        let asked = asked_factors(inert);
+        let class = if asked.is_empty() { "" } else { "'class': 'NetworkTopologyStrategy', " };
+
+        let factors = keyspace.replication.iter().map(|(region, copies)| (region, asked.get(region).unwrap_or(copies)));
+        let regions = factors.map(|(region, copies)| format!("{}: {copies}", quoted(region)));
+        options.push(format!("replication = {{{class}{}}}", regions.collect::<Vec<_>>().join(", ")));
     }
     options.extend(without_classes(inert).iter().map(inert_option));
 

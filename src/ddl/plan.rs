@@ -1,11 +1,11 @@
 //! Resolves one statement against a cluster state.
 
-use super::replication::{RegionMap, Resolver};
+use super::replication::{RegionMap, Resolved, Resolver};
 use super::{demands, views};
 use crate::cql::classes::{has_simple_strategy, without_classes};
 use crate::cql::{Item, Replication, Statement};
 use crate::metadata::{self, ClusterState, Entry, Level, Reason, Refusal};
-use crate::model::inert::{GC_GRACE, STRATEGY, gc_grace_s};
+use crate::model::inert::{ASKED_REPLICATION, GC_GRACE, STRATEGY, asked_factors, gc_grace_s};
 use crate::model::storage_options::{CHANGES_KEPT, COMPRESSION, SPACE_GOAL, is_understood};
 use crate::model::{
     AlterTable, AlterType, CreateIndex, CreateKeyspace, DdlStatement, Field, Index, InertOptions, InertValue, Keyspace,
@@ -73,7 +73,7 @@ impl From<Entry> for Plan {
 pub fn plan(statement: &Statement, state: &ClusterState, regions: &RegionMap, id: TableId) -> Result<Plan, Refusal> {
     demands::check(statement, state)?;
 
-    let resolver = Resolver { keyspace: statement.subject().0, ring: state.ring(), regions };
+    let resolver = Resolver { keyspace: statement.subject().0, ring: state.ring(), regions, level: state.level() };
     // Older builds would show stored classes wrongly.
     let storable =
         |inert: &InertOptions| if state.level() >= Level::THREE { inert.clone() } else { without_classes(inert) };
@@ -91,7 +91,7 @@ pub fn plan(statement: &Statement, state: &ClusterState, regions: &RegionMap, id
         }
         Statement::Plain(plain) => entry(plain.clone(), id).into(),
         Statement::CreateKeyspace { replication, inert, if_not_exists, .. } => {
-            create_keyspace(&resolver, state, replication, &storable(inert), *if_not_exists)?
+            create_keyspace(&resolver, state, replication, storable(inert), *if_not_exists)?
         }
         Statement::AlterKeyspace { replication, inert, if_exists, .. } => {
             alter_keyspace(&resolver, state, replication.as_ref(), storable(inert), *if_exists, id)?
@@ -192,20 +192,29 @@ fn create_keyspace(
     resolver: &Resolver,
     state: &ClusterState,
     replication: &Replication,
-    inert: &InertOptions,
+    mut inert: InertOptions,
     if_not_exists: bool,
 ) -> Result<Plan, Refusal> {
-    let (replication, notice) = match resolver.resolve(replication) {
+    let Resolved { factors, unmet, notice } = match resolver.resolve(replication) {
         Err(_) if if_not_exists && state.keyspace_named(resolver.keyspace).is_some() => return Ok(Plan::default()),
         resolved => resolved?,
     };
 
-    let keyspace = CreateKeyspace { name: resolver.keyspace.to_owned(), replication, if_not_exists };
+    if !unmet.is_empty() {
+        store_asked(&mut inert, &unmet);
+    }
+
+    let keyspace = CreateKeyspace { name: resolver.keyspace.to_owned(), replication: factors, if_not_exists };
     let entry = match inert.is_empty() {
         true => Entry::CreateKeyspace(keyspace),
-        false => Entry::CreateKeyspaceWith { keyspace, inert: inert.clone() },
+        false => Entry::CreateKeyspaceWith { keyspace, inert },
     };
     Ok(Plan { notice, ..entry.into() })
+}
+
+fn store_asked(inert: &mut InertOptions, factors: &Factors) {
+    let texts = factors.iter().map(|(region, factor)| (region.clone(), factor.to_string()));
+    inert.insert(ASKED_REPLICATION.to_owned(), InertValue::Map(texts.collect()));
 }
 
 fn alter_keyspace(
@@ -225,8 +234,12 @@ fn alter_keyspace(
     let mut notice = None;
     let mut ring_plan = None;
     if let Some(replication) = replication {
-        let factors;
-        (factors, notice) = resolver.resolve(replication)?;
+        let Resolved { factors, unmet, notice: translation } = resolver.resolve(replication)?;
+        notice = translation;
+        if unmet != state.keyspace_options(keyspace.id).map(asked_factors).unwrap_or_default() {
+            store_asked(&mut inert, &unmet);
+        }
+
         let is_simple = matches!(replication, Replication::Simple(Some(_)));
         if !is_simple && state.keyspace_options(keyspace.id).is_some_and(has_simple_strategy) {
             inert.insert(STRATEGY.to_owned(), InertValue::Scalar("NetworkTopologyStrategy".to_owned()));

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::cql::Replication;
-use crate::metadata::{Reason, Refusal};
+use crate::metadata::{Level, Reason, Refusal};
 use crate::model::cold::CollectMap;
 use crate::model::shell::shell_word;
 use crate::ring::{Factors, Ring};
@@ -16,14 +16,26 @@ pub(super) struct Resolver<'a> {
     pub(super) keyspace: &'a str,
     pub(super) ring: &'a Ring,
     pub(super) regions: &'a RegionMap,
+    pub(super) level: Level,
+}
+
+/// The replication that a statement gives a keyspace.
+#[derive(Default)]
+pub(super) struct Resolved {
+    pub(super) factors: Factors,
+    /// The higher factors that were asked for. The keyspace reaches them as zones are added.
+    pub(super) unmet: Factors,
+    /// How a strategy was translated.
+    pub(super) notice: Option<String>,
 }
 
 impl Resolver<'_> {
-    /// The factors, and a notice if a strategy was translated.
-    pub(super) fn resolve(&self, replication: &Replication) -> Result<(Factors, Option<String>), Refusal> {
+    pub(super) fn resolve(&self, replication: &Replication) -> Result<Resolved, Refusal> {
         let (default, mut asked) = match replication {
-            Replication::Exact(factors) if factors.is_empty() => return Ok((Factors::new(), None)),
-            Replication::Exact(factors) => return Ok((self.without_zeros(self.mapped(factors)?)?, None)),
+            Replication::Exact(factors) if factors.is_empty() => return Ok(Resolved::default()),
+            Replication::Exact(factors) => {
+                return Ok(Resolved { factors: self.without_zeros(self.mapped(factors)?)?, ..Resolved::default() });
+            }
             Replication::Simple(_) if self.ring.region_names().count() > 1 => {
                 let explanation = format!(
                     "SimpleStrategy needs a cluster with one region, but this one has {}; use NetworkTopologyStrategy",
@@ -36,7 +48,8 @@ impl Resolver<'_> {
         };
 
         if default.is_none() && asked.is_empty() {
-            return Ok((asked, Some(format!("keyspace {} has one replica in every zone", self.keyspace))));
+            let notice = Some(format!("keyspace {} has one replica in every zone", self.keyspace));
+            return Ok(Resolved { notice, ..Resolved::default() });
         }
         for region in self.ring.region_names() {
             asked.entry(region.to_owned()).or_insert(default.unwrap_or(0));
@@ -45,8 +58,11 @@ impl Resolver<'_> {
         let asked = self.without_zeros(asked)?;
         let factors = asked.iter().map(|(region, factor)| Ok((region.clone(), self.possible(region, *factor)?)));
         let factors = factors.collect::<Result<Factors, Refusal>>()?;
-        let notice = self.notice(&asked, &factors);
-        Ok((factors, Some(notice)))
+        let notice = Some(self.notice(&asked, &factors));
+
+        let mut unmet = asked;
+        unmet.retain(|region, factor| self.level >= Level::SEVEN && factors[region] < *factor);
+        Ok(Resolved { factors, unmet, notice })
     }
 
     fn without_zeros(&self, mut factors: Factors) -> Result<Factors, Refusal> {
@@ -106,8 +122,12 @@ impl Resolver<'_> {
     }
 
     fn notice(&self, asked: &Factors, factors: &Factors) -> String {
+        let later = match self.level >= Level::SEVEN {
+            true => "until there are more zones",
+            false => "until you raise it with ALTER KEYSPACE",
+        };
         let region = |((region, factor), asked): ((&String, &u32), &u32)| {
-            let lowered = format!(" (lowered from {asked}, to one per node)");
+            let lowered = format!(" (lowered from {asked} {later})");
             format!("{factor} in region {region}{}", if factor < asked { lowered.as_str() } else { "" })
         };
         let regions: Vec<String> = factors.iter().zip(asked.values()).map(region).collect();

@@ -169,6 +169,25 @@ fn strategies_become_factors_per_region() {
 }
 
 #[test]
+fn a_factor_above_the_zones_is_kept_until_it_is_altered() {
+    let empty = cluster_at(Level::SEVEN, &["local/a"]);
+    let three = "KEYSPACE k WITH replication = {'class': 'NetworkTopologyStrategy', 'local': 3};\n";
+    let one = "KEYSPACE k WITH replication = {'local': 1};\n";
+
+    for (first, second) in [(three, one), (one, three)] {
+        let created = applied(&empty, &format!("CREATE {first}")).state;
+        assert_eq!(shown(&created), format!("CREATE {first}"));
+
+        let run = applied(&created, &format!("ALTER {second} ALTER {second}"));
+        assert_eq!((shown(&run.state), run.changes), (format!("CREATE {second}"), vec![true, false]));
+        assert_eq!(run.state.keyspace_named("k").unwrap().replication["local"], 1);
+    }
+
+    let older = applied(&cluster_at(Level::SIX, &["local/a"]), &format!("CREATE {three}"));
+    assert_eq!(shown(&older.state), format!("CREATE {one}"));
+}
+
+#[test]
 fn alter_keyspace_that_keeps_the_replicas_moves_nothing() {
     let state = applied(&cluster(), "CREATE KEYSPACE k").state;
     let same = "ALTER KEYSPACE k WITH replication = {'class': 'SimpleStrategy', 'replication_factor': 3};

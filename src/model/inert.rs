@@ -32,6 +32,15 @@ pub(crate) const STRATEGY: &str = "shown_strategy";
 /// The only value of [`STRATEGY`] that changes what is shown.
 pub(crate) const SIMPLE_STRATEGY: &str = "SimpleStrategy";
 
+/// The keyspace option that holds the factors that were asked for, in the regions that had too few zones. Level 7.
+pub const ASKED_REPLICATION: &str = "asked_replication";
+
+/// The factors in [`ASKED_REPLICATION`], by region.
+pub(crate) fn asked_factors(inert: &InertOptions) -> BTreeMap<String, u32> {
+    let Some(InertValue::Map(factors)) = inert.get(ASKED_REPLICATION) else { return BTreeMap::new() };
+    factors.iter().filter_map(|(region, factor)| Some((region.clone(), factor.parse().ok()?))).collect()
+}
+
 /// The one option that is stored as inert although it can set the table's lateness.
 pub(crate) const GC_GRACE: &str = "gc_grace_seconds";
 

@@ -189,7 +189,7 @@ fn members(ring: &Ring, goal: &Goal, removed: &BTreeSet<NodeId>) -> Result<BTree
     }
 }
 
-/// The replication that changes: as the goal asks, or because a region is removed.
+/// The replication that changes: as the goal asks, because a region is removed, or because a factor gets its zones.
 fn replication(state: &ClusterState, goal: &Goal, owners: &Owners) -> Result<BTreeMap<KeyspaceId, Factors>, Refusal> {
     if let Some(id) = goal.replication.keys().find(|id| state.keyspace(**id).is_none()) {
         return Err(Refusal::new(Reason::UnknownKeyspace, format!("keyspace {}", id.0), "no such keyspace"));
@@ -213,6 +213,24 @@ fn replication(state: &ClusterState, goal: &Goal, owners: &Owners) -> Result<BTr
                  its replication first with ALTER KEYSPACE",
                 zones_in(region)
             ));
+        }
+
+        for (region, asked) in state.unmet_factors(keyspace) {
+            let Some(factor) = factors.get_mut(&region).filter(|factor| **factor == keyspace.replication[&region])
+            else {
+                continue;
+            };
+            *factor = asked.min(zones_in(&region));
+
+            let is_shared = |(zone, nodes): (&Zone, &Vec<NodeId>)| {
+                zone.region == region && nodes.windows(2).any(|pair| pair[0] != pair[1])
+            };
+            if *factor < asked && owners.iter().any(is_shared) && !state.ring().owners().iter().any(is_shared) {
+                return refuse(format!(
+                    "it has asked for {asked} replicas in region {region}, but would keep {factor}, because each \
+                     needs its own zone; add nodes in other zones first, or lower its replication with ALTER KEYSPACE"
+                ));
+            }
         }
 
         if factors != keyspace.replication {

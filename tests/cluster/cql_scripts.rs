@@ -35,7 +35,7 @@ const EVERYDAY: [(&str, &str, &str); 11] = [
     (
         "CREATE KEYSPACE a WITH replication = {'class': 'SimpleStrategy', 'replication_factor': 3}",
         "notice: keyspace a has replication factor 1 in region local (lowered from 3",
-        "CREATE KEYSPACE a WITH replication = {'local': 1};",
+        "CREATE KEYSPACE a WITH replication = {'class': 'NetworkTopologyStrategy', 'local': 3};",
     ),
     (
         "CREATE KEYSPACE b WITH replication = {'class': 'NetworkTopologyStrategy', 'local': '1'} \

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use crate::metadata::{ClusterState, DroppedColumn, Refusal};
+use crate::model::inert::asked_factors;
 use crate::model::{ColumnId, InertOptions, Keyspace, KeyspaceId, LiveColumns, Table, TableId, UserType, View};
+use crate::ring::Factors;
 
 impl ClusterState {
     /// All keyspaces, by ascending ID.
@@ -89,6 +91,16 @@ impl ClusterState {
     /// The inert options of a keyspace, if it has any.
     pub fn keyspace_options(&self, id: KeyspaceId) -> Option<&InertOptions> {
         self.schema.keyspace_options(id)
+    }
+
+    /// The replication factors that a keyspace has asked for, in the regions that still have too few zones for them.
+    pub fn unmet_factors(&self, keyspace: &Keyspace) -> Factors {
+        let mut asked = self.keyspace_options(keyspace.id).map(asked_factors).unwrap_or_default();
+        asked.retain(|region, factor| {
+            let zones = self.ring().zones_in(region);
+            *factor > zones && keyspace.replication.get(region) == Some(&zones)
+        });
+        asked
     }
 
     /// The tables that a replica stores: the internal tables, then the user tables by ascending ID.

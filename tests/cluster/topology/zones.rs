@@ -1,6 +1,6 @@
 //! Zones that are added and removed, and a plan that is stuck and then reversed.
 
-use trefoil_client::Client;
+use trefoil_client::{ApplySchemaRequest, Client};
 
 use super::{
     backdating, connect, has_events, no_alarms, operate, prints, refused, settings, states, status_where, traffic,
@@ -13,6 +13,36 @@ async fn zones_are(client: &Client, expected: &[&str]) {
     until(&format!("the zones are {expected:?}"), async || {
         let zones = client.ring().await.map_err(|error| error.to_string())?.zones;
         if zones.iter().map(|zone| &zone.zone).eq(expected) { Ok(()) } else { Err(format!("{zones:?}")) }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_factor_that_one_node_was_asked_for_is_reached_as_zones_are_added() {
+    let mut cluster = Cluster::prepare_in(&["a"], settings());
+    cluster.start_all().await;
+    let client = connect(&cluster).await;
+    let text = "CREATE KEYSPACE three WITH replication = {'class': 'SimpleStrategy', 'replication_factor': 3};
+        CREATE KEYSPACE one WITH replication = {'class': 'SimpleStrategy', 'replication_factor': 1};
+        CREATE TABLE three.t (k int PRIMARY KEY)";
+    client.apply_cql(ApplySchemaRequest { text: text.to_owned(), ..ApplySchemaRequest::default() }).await.unwrap();
+    client.query("INSERT INTO three.t (k) VALUES (1)").send().await.unwrap();
+    prints(&cluster, "doctor --cluster-only", &["keyspaces with one replica: one, three;"]).await;
+
+    for zone in ["a", "b", "c"] {
+        cluster.join(zone).await;
+    }
+    refused(&cluster, "ring plan --add 2", "keyspace three: it has asked for 3 replicas").await;
+    operate(&cluster, "ring apply --add 3 --yes --wait").await;
+    prints(&cluster, "ring", &["2 in local"]).await;
+    operate(&cluster, "ring apply --add 4 --yes --wait").await;
+    prints(&cluster, "schema show three", &["replication = {'local': 3};"]).await;
+    prints(&cluster, "doctor --cluster-only", &["keyspaces with one replica: one;"]).await;
+
+    cluster.kill(1);
+    until("the new replicas have the row", async || {
+        let rows = client.select("three.t").all().await.map_err(|error| error.to_string())?;
+        if rows.len() == 1 { Ok(()) } else { Err(format!("{} rows", rows.len())) }
     })
     .await;
 }

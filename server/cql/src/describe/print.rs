@@ -26,7 +26,10 @@ pub(super) fn keyspace(state: &ClusterState, view: &KeyspaceView<'_>) -> String 
         return for_reference(&format!("KEYSPACE {title};"));
     }
 
-    let (strategy, factors) = options::strategy(state, keyspace, options::factors(state.ring(), keyspace));
+    let mut factors = options::factors(state.ring(), keyspace);
+    factors.extend(keyspace.map(|keyspace| state.unmet_factors(keyspace)).unwrap_or_default());
+
+    let (strategy, factors) = options::strategy(state, keyspace, factors);
     let factors: String = factors.iter().map(|(region, factor)| format!(", {}: '{factor}'", quoted(region))).collect();
     let mut text = format!("CREATE KEYSPACE {title} WITH replication = {{'class': '{strategy}'{factors}}}");
     text += &format!("  AND durable_writes = {}", options::durable_writes(state, keyspace));

@@ -70,7 +70,8 @@ impl Planner {
                 (false, Some(_)) => {}
             }
 
-            let usual = factors.values().copied().max().unwrap_or(zones).min(zones);
+            let unmet = self.state.unmet_factors(keyspace);
+            let usual = factors.values().chain(unmet.values()).copied().max().unwrap_or(zones).min(zones);
             factors.extend(asked.map(|copies| (add.name.clone(), if copies == 0 { usual } else { copies })));
             changed.insert(keyspace.id, factors);
         }

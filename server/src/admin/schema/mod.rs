@@ -14,6 +14,7 @@ use tonic::Code;
 use trefoil::cql::Statement;
 use trefoil::metadata::{Applied, ClusterState, Entry, Reason, RecordedEntry, Refusal};
 use trefoil::model::ddl::DdlStatement;
+use trefoil::model::inert::ASKED_REPLICATION;
 use trefoil::model::{Stamp, TableId};
 use trefoil::unstable::cold::{ColdSort, CollectMap};
 use trefoil_proto::convert::options::inert;
@@ -219,7 +220,11 @@ pub(super) fn describe(state: &ClusterState, request: &v1::DescribeRequest) -> R
     let types = state.types().filter(|definition| is_asked_for(&definition.keyspace));
     let types = types.map(|definition| user_type(definition));
     let options = keyspaces.iter().filter_map(|keyspace| {
-        Some((keyspace.name.clone(), v1::KeyspaceOptions { inert: inert(state.keyspace_options(keyspace.id)?) }))
+        let mut options = inert(state.keyspace_options(keyspace.id)?);
+        if state.unmet_factors(keyspace).is_empty() {
+            options.remove(ASKED_REPLICATION);
+        }
+        Some((keyspace.name.clone(), v1::KeyspaceOptions { inert: options }))
     });
 
     Ok(v1::DescribeResponse {

@@ -5,7 +5,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use tonic::Code;
 use trefoil_client::Client;
-use trefoil_proto::v1::{NodeReport, NodeStatus, SettingsReport, StatusResponse};
+use trefoil_proto::v1::{KeyspaceReplication, NodeReport, NodeStatus, SettingsReport, StatusResponse, Topology};
 
 use super::finding::{self, Finding, Severity, Verdict};
 use crate::cli::cluster::status::{self, recovery_point};
@@ -30,6 +30,12 @@ async fn ask(global: &Global) -> Result<Vec<Finding>> {
     status.nodes = status.nodes.iter().filter(|node| !status::is_switched_off(&status, node)).cloned().collect();
     let mut findings = judge(&status, asked_us, now_us());
 
+    let verdict = match client.ring().await {
+        Ok(topology) => replicas(&topology),
+        Err(error) => (Severity::Skipped, format!("cannot list the keyspaces: {error}")),
+    };
+    findings.push(Finding::new("replicas", SUBJECT, verdict));
+
     let mut with_data = status.nodes;
     with_data.retain(|node| node.node.as_ref().is_none_or(|node| node.id != status.witness));
     findings.push(Finding::new("bucket", SUBJECT, bucket(&client, &with_data).await));
@@ -41,6 +47,27 @@ async fn ask(global: &Global) -> Result<Vec<Finding>> {
     };
     findings.extend(compared.into_iter().map(|verdict| Finding::new("settings", SUBJECT, verdict)));
     Ok(findings)
+}
+
+/// A warning that names the keyspaces with one replica.
+fn replicas(topology: &Topology) -> Verdict {
+    let is_single = |keyspace: &&KeyspaceReplication| match keyspace.replication.is_empty() {
+        true => topology.zones.len() == 1,
+        false => keyspace.replication.values().sum::<u32>() == 1,
+    };
+    let names: Vec<&str> = topology.keyspaces.iter().filter(is_single).map(|keyspace| keyspace.name.as_str()).collect();
+    if names.is_empty() {
+        return (Severity::Ok, "no keyspace has only one replica".to_owned());
+    }
+
+    let remedy = match topology.zones.len() {
+        1 => "add nodes in other zones (docs/topology.md)",
+        _ => "raise the replication with ALTER KEYSPACE",
+    };
+    (
+        Severity::Warning,
+        format!("keyspaces with one replica: {}; losing a node loses data, so {remedy}", names.join(", ")),
+    )
 }
 
 /// One failure for each setting on which the nodes must agree and do not.
