@@ -4,12 +4,15 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde_json::{Value as Json, json};
 use tonic::{Code, Status};
+use trefoil_proto::convert::value::raw;
 use trefoil_proto::v1::Consistency::Quorum;
+use trefoil_proto::v1::cql_client::CqlClient;
 use trefoil_proto::v1::queries_client::QueriesClient;
-use trefoil_proto::v1::{ExecuteRequest, QueryRequest, QueryResponse};
+use trefoil_proto::v1::{ExecuteRequest, QueryRequest, QueryResponse, RowForm};
 
 use crate::cluster::Cluster;
 use crate::door::{Door, statement, timed};
+use crate::process::Settings;
 
 const SCHEMA: [&str; 3] = [
     "CREATE TYPE app.address (street text, \"Zip\" bigint)",
@@ -217,4 +220,38 @@ async fn timestamps_in_other_units_are_refused(door: &Door) {
     for (timestamp_us, _) in mistakes {
         assert_eq!(write(any, timestamp_us).await.unwrap().timestamp_us, timestamp_us);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_small_value_with_a_huge_json_text_stays_within_the_memory_budget() {
+    const ELEMENTS: i32 = 250_000;
+    let settings = Settings { storage: "memory_mib = 512\n".to_owned(), ..Settings::default() };
+    let mut cluster = Cluster::prepare_in(&["a"], settings);
+    cluster.begin().await;
+
+    let door = cluster.door(1);
+    let fields: Vec<String> = (0..100).map(|number| format!("a_long_field_name_{number} int")).collect();
+    query(&door, &format!("CREATE TYPE wide ({})", fields.join(", ")), json!([])).await;
+    query(&door, "CREATE TABLE lists (k int PRIMARY KEY, v frozen<list<frozen<wide>>>)", json!([])).await;
+
+    // Each element has 8 bytes: the length of its first field, and the value 1.
+    let elements = (0..ELEMENTS).flat_map(|_| [8, 4, 1]);
+    let list = raw([ELEMENTS].into_iter().chain(elements).flat_map(i32::to_be_bytes).collect());
+    let text = "INSERT INTO app.lists (k, v) VALUES (1, ?)".to_owned();
+    let insert = ExecuteRequest { text, values: vec![list], ..ExecuteRequest::default() };
+    let mut cql = CqlClient::new(door.channel());
+    cql.execute(timed(insert)).await.unwrap();
+
+    for (selection, code) in [("v", Code::OutOfRange), ("JSON v", Code::InvalidArgument)] {
+        let select = request(&format!("SELECT {selection} FROM lists"), json!([]));
+        let error = attempt(&door, select, false).await.unwrap_err();
+        assert_eq!(error.code(), code, "{error}");
+    }
+    let text = "SELECT v FROM app.lists".to_owned();
+    let select = ExecuteRequest { text, row_form: RowForm::Json.into(), ..ExecuteRequest::default() };
+    let error = cql.execute(timed(select)).await.unwrap_err();
+    assert_eq!(error.code(), Code::InvalidArgument, "{error}");
+
+    let peak_mib = cluster.node(1).memory_peak_kib() >> 10;
+    assert!(peak_mib <= 640, "the node has taken {peak_mib} MiB");
 }

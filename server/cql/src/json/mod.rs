@@ -12,7 +12,7 @@ mod write;
 pub(crate) use read::from_json;
 pub use read::{VALUES_MAX, columns, from_text};
 pub(crate) use write::to_json;
-pub use write::{display, row};
+pub use write::{TEXT_BYTES_MAX, display, row};
 
 /// The dialects differ in their scalars and names. Collections have the same form in both.
 #[derive(Clone, Copy, PartialEq)]

@@ -9,18 +9,19 @@ use bytes::Bytes;
 use serde_json::Value as Json;
 use trefoil::model::Type;
 
+use super::read::Budget;
 use super::{Dialect, iso, read, write};
 use crate::values::{Checked, Duration, is_numeric, temporal, text};
 use crate::{Error, Result};
 
 /// Parses a whole document.
 pub fn parse(document: &str) -> Result<Json> {
-    read::parse(document.as_bytes()).map_err(Error::invalid)
+    read::parse(document.as_bytes(), &Budget::default()).map_err(Error::invalid)
 }
 
 /// The value of type `ty` that `json` stands for; `None` is null.
 pub fn value(ty: &Type, json: &Json) -> Result<Option<Bytes>> {
-    read::value(Dialect::Plain, ty, json).map_err(Error::invalid)
+    read::value(Dialect::Plain, ty, json, &Budget::default()).map_err(Error::invalid)
 }
 
 /// Appends the object of one row, from the name, type and value of each column.

@@ -1,5 +1,6 @@
 //! Reads values and rows from JSON.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -11,12 +12,40 @@ use super::{Dialect, plain};
 use crate::values::{Checked, assemble, is_numeric, text};
 use crate::{Error, Result};
 
-/// Most values in a document. This bounds the memory of its tree.
+/// Most values in a document.
 pub const VALUES_MAX: usize = 1_000_000;
+
+/// The most memory that reading a document may take, in addition to what is proportional to its length.
+const BUDGET_BYTES: usize = 64 << 20;
+
+/// The memory that the parser's tree takes for each value, and additionally for each member, array and object.
+const VALUE_BYTES: usize = 64;
+const MEMBER_BYTES: usize = 64;
+const ARRAY_BYTES: usize = 128;
+const OBJECT_BYTES: usize = 512;
+
+/// The memory of a field that an object omits, but that is stored as null, in all copies of its value.
+const OMITTED_FIELD_BYTES: usize = 16;
+
+/// The memory that a document has used, with the documents in its strings.
+#[derive(Default)]
+pub(super) struct Budget(Cell<usize>);
+
+impl Budget {
+    fn charge(&self, bytes: usize) -> Checked<()> {
+        self.0.set(self.0.get() + bytes);
+        if self.0.get() <= BUDGET_BYTES {
+            return Ok(());
+        }
+        let limit = BUDGET_BYTES >> 20;
+        Err(format!("the JSON takes more than {limit} MiB to parse; send fewer values, or bind them without JSON"))
+    }
+}
 
 /// The columns that the document of an INSERT JSON names, with their values.
 pub fn columns(document: &[u8], table: &Table) -> Result<Vec<(ColumnId, Option<Bytes>)>> {
-    let Json::Object(members) = parse(document).map_err(Error::invalid)? else {
+    let budget = &Budget::default();
+    let Json::Object(members) = parse(document, budget).map_err(Error::invalid)? else {
         return Err(Error::invalid("INSERT JSON needs an object whose members are columns"));
     };
 
@@ -24,26 +53,28 @@ pub fn columns(document: &[u8], table: &Table) -> Result<Vec<(ColumnId, Option<B
         let unknown = || Error::invalid(format!("the JSON names a column {name}, which table {} lacks", table.name));
         let column = table.column(&name).ok_or_else(unknown)?;
         let invalid = |reason| Error::invalid(format!("invalid JSON for {name} of type {}: {reason}", column.ty));
-        Ok((column.id, value(Dialect::Cassandra, &column.ty, json).map_err(invalid)?))
+        Ok((column.id, value(Dialect::Cassandra, &column.ty, json, budget).map_err(invalid)?))
     };
     by_name(&members).map_err(Error::invalid)?.into_iter().map(column).collect()
 }
 
 /// The value that `text` stands for as a JSON string: a scalar without quotes, or the document of any other value.
 pub fn from_text(ty: &Type, text: &str) -> Result<Bytes> {
-    from_string(Dialect::Cassandra, ty, text).map_err(Error::invalid)
+    from_string(Dialect::Cassandra, ty, text, &Budget::default()).map_err(Error::invalid)
 }
 
 pub(crate) fn from_json(ty: &Type, document: &[u8]) -> Checked<Option<Bytes>> {
-    value(Dialect::Cassandra, ty, &parse(document)?)
+    let budget = &Budget::default();
+    value(Dialect::Cassandra, ty, &parse(document, budget)?, budget)
 }
 
 /// Parses a whole document, in which no object may repeat a name.
-pub(super) fn parse(document: &[u8]) -> Checked<Json> {
+pub(super) fn parse(document: &[u8], budget: &Budget) -> Checked<Json> {
     let counts = Counts::of(document);
     if counts.values > VALUES_MAX {
         return Err(format!("a JSON document can have at most {VALUES_MAX} values"));
     }
+    budget.charge(counts.tree_bytes())?;
 
     let json = serde_json::from_slice(document).map_err(|error| format!("the text is not JSON: {error}"))?;
     // The parser keeps only the last of the members that share a name.
@@ -59,23 +90,37 @@ struct Counts {
     values: usize,
     /// Every member of an object has a colon.
     members: usize,
+    arrays: usize,
+    objects: usize,
 }
 
 impl Counts {
     fn of(document: &[u8]) -> Counts {
-        let mut counts = Counts { values: 1, members: 0 };
+        let mut counts = Counts { values: 1, members: 0, arrays: 0, objects: 0 };
         let mut is_in_string = false;
         let mut bytes = document.iter();
         while let Some(byte) = bytes.next() {
             match byte {
                 b'\\' => _ = bytes.next(),
                 b'"' => is_in_string = !is_in_string,
-                b',' | b'[' | b'{' if !is_in_string => counts.values += 1,
-                b':' if !is_in_string => counts.members += 1,
+                _ if is_in_string => {}
+                b',' => counts.values += 1,
+                b':' => counts.members += 1,
+                b'[' => counts.arrays += 1,
+                b'{' => counts.objects += 1,
                 _ => {}
             }
         }
+
+        counts.values += counts.arrays + counts.objects;
         counts
+    }
+
+    fn tree_bytes(&self) -> usize {
+        self.values * VALUE_BYTES
+            + self.members * MEMBER_BYTES
+            + self.arrays * ARRAY_BYTES
+            + self.objects * OBJECT_BYTES
     }
 }
 
@@ -102,19 +147,19 @@ fn by_name(members: &Map<String, Json>) -> Checked<BTreeMap<String, &Json>> {
     Ok(named)
 }
 
-pub(super) fn value(dialect: Dialect, ty: &Type, json: &Json) -> Checked<Option<Bytes>> {
+pub(super) fn value(dialect: Dialect, ty: &Type, json: &Json, budget: &Budget) -> Checked<Option<Bytes>> {
     match json {
         Json::Null => Ok(None),
-        Json::String(text) => from_string(dialect, ty, text).map(Some),
+        Json::String(text) => from_string(dialect, ty, text, budget).map(Some),
         _ if ty.is_scalar() => scalar(dialect, ty, json).map(Some),
-        _ => composite(dialect, ty, json).map(Some),
+        _ => composite(dialect, ty, json, budget).map(Some),
     }
 }
 
 /// Every value may be given as a string, and the keys of a map must be.
-fn from_string(dialect: Dialect, ty: &Type, text: &str) -> Checked<Bytes> {
+fn from_string(dialect: Dialect, ty: &Type, text: &str, budget: &Budget) -> Checked<Bytes> {
     match dialect {
-        _ if !ty.is_scalar() => composite(dialect, ty, &parse(text.as_bytes())?),
+        _ if !ty.is_scalar() => composite(dialect, ty, &parse(text.as_bytes(), budget)?, budget),
         Dialect::Cassandra => text::parse_quoted(ty, text),
         Dialect::Plain => plain::read_string(ty, text),
     }
@@ -136,8 +181,8 @@ fn scalar(dialect: Dialect, ty: &Type, json: &Json) -> Checked<Bytes> {
     Err(format!("this number is no value of type {ty}; give it as a string"))
 }
 
-fn composite(dialect: Dialect, ty: &Type, json: &Json) -> Checked<Bytes> {
-    let value = |ty: &Type, json: &Json| value(dialect, ty, json);
+fn composite(dialect: Dialect, ty: &Type, json: &Json, budget: &Budget) -> Checked<Bytes> {
+    let value = |ty: &Type, json: &Json| value(dialect, ty, json, budget);
     let parts = match (ty, json) {
         (Type::Tuple(types), Json::Array(elements)) if elements.len() != types.len() => {
             return Err(format!("{ty} needs {} elements, not {}", types.len(), elements.len()));
@@ -147,8 +192,9 @@ fn composite(dialect: Dialect, ty: &Type, json: &Json) -> Checked<Bytes> {
             elements.iter().enumerate().map(element).collect::<Checked<_>>()?
         }
         (Type::Map { key, value: inner, .. }, Json::Object(members)) => {
-            let pairs =
-                members.iter().flat_map(|(name, json)| [from_string(dialect, key, name).map(Some), value(inner, json)]);
+            let pairs = members
+                .iter()
+                .flat_map(|(name, json)| [from_string(dialect, key, name, budget).map(Some), value(inner, json)]);
             // Unlike `assemble`, this refuses two spellings of one key, whose order the parser has not kept.
             return assembled(ty, pairs.collect::<Checked<_>>()?).map_err(|error| error.to_string());
         }
@@ -162,6 +208,9 @@ fn composite(dialect: Dialect, ty: &Type, json: &Json) -> Checked<Bytes> {
                 let at = definition.position(&name).ok_or_else(|| format!("type {ty} has no field {name}"))?;
                 fields[at] = value(&definition.fields[at].ty, json)?;
             }
+
+            let stored = fields.iter().rposition(Option::is_some).map_or(0, |last| last + 1);
+            budget.charge(stored.saturating_sub(members.len()) * OMITTED_FIELD_BYTES)?;
             fields
         }
         _ => return Err(format!("{} is no value of type {ty}", kind(json))),

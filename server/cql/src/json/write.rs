@@ -12,6 +12,10 @@ use crate::{Error, Result};
 
 const ROW_USUAL_BYTES: usize = 128;
 
+/// The longest document. It is checked while the text grows, because field names and escapes can make that hundreds of
+/// times as long as the stored value.
+pub const TEXT_BYTES_MAX: usize = 32 << 20;
+
 /// The document of one row of a SELECT JSON, from the name, type and value of each column.
 pub fn row<'a>(columns: impl Iterator<Item = (&'a str, &'a Type, Option<&'a Bytes>)>) -> Result<Bytes> {
     let mut out = String::with_capacity(ROW_USUAL_BYTES);
@@ -53,12 +57,11 @@ fn value(dialect: Dialect, out: &mut String, ty: &Type, bytes: Option<&Bytes>) -
             object(dialect, out, fields.map(|(at, field)| (&*field.name, &field.ty, part(at))))
         }
         Type::Map { key, value: inner, .. } => joined(out, ['{', '}'], parts.as_chunks::<2>().0.iter(), |out, pair| {
-            let mut name = String::new();
-            value(dialect, &mut name, key, pair[0].as_ref())?;
-            if name.starts_with('"') {
-                out.push_str(&name)
-            } else {
-                string(out, &name)
+            let start = out.len();
+            value(dialect, out, key, pair[0].as_ref())?;
+            if !out[start..].starts_with('"') {
+                let name = out.split_off(start);
+                string(out, &name)?;
             }
             out.push_str(": ");
             value(dialect, out, inner, pair[1].as_ref())
@@ -72,8 +75,7 @@ fn value(dialect: Dialect, out: &mut String, ty: &Type, bytes: Option<&Bytes>) -
 
 fn scalar(dialect: Dialect, out: &mut String, ty: &Type, bytes: &Bytes) -> Checked<()> {
     if let Type::Text | Type::Ascii = ty {
-        string(out, str::from_utf8(bytes).map_err(|error| error.to_string())?);
-        return Ok(());
+        return string(out, str::from_utf8(bytes).map_err(|error| error.to_string())?);
     }
 
     // No other type has characters to escape.
@@ -113,9 +115,9 @@ pub(super) fn object<'a>(
             out.push_str(name);
             out.push('"');
         } else if dialect == Dialect::Plain || name.to_lowercase() == name {
-            string(out, name)
+            string(out, name)?;
         } else {
-            string(out, &format!("\"{name}\""))
+            string(out, &format!("\"{name}\""))?;
         }
         out.push_str(": ");
         value(dialect, out, ty, bytes)
@@ -132,13 +134,21 @@ fn joined<T>(
     for (at, item) in items.enumerate() {
         out.push_str(if at == 0 { "" } else { ", " });
         write(out, item)?;
+        check_length(out)?;
     }
     out.push(close);
     Ok(())
 }
 
+fn check_length(out: &str) -> Checked<()> {
+    if out.len() <= TEXT_BYTES_MAX {
+        return Ok(());
+    }
+    Err(format!("the text exceeds {} MiB; select fewer columns, or read the values without JSON", TEXT_BYTES_MAX >> 20))
+}
+
 /// Unlike serde_json, Cassandra writes the digits of `\u001F` in upper case.
-fn string(out: &mut String, text: &str) {
+fn string(out: &mut String, text: &str) -> Checked<()> {
     out.push('"');
     let mut rest = text;
     while let Some(at) = rest.bytes().position(|byte| matches!(byte, b'"' | b'\\' | ..b' ')) {
@@ -151,7 +161,9 @@ fn string(out: &mut String, text: &str) {
             '\u{c}' => out.push_str("\\f"),
             _ => _ = write!(out, "\\u{:04X}", u32::from(c)),
         }
+        check_length(out)?;
     }
     out.push_str(rest);
     out.push('"');
+    Ok(())
 }

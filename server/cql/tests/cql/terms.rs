@@ -199,6 +199,31 @@ fn costly_computations_are_refused() {
     assert!(error.message.contains("at most"), "{error}");
 }
 
+#[test]
+fn json_is_counted_while_it_is_parsed_and_printed() {
+    let fields: Vec<String> = (0..1_000).map(|number| format!("f{number} int")).collect();
+    let table = "CREATE TABLE w (k int PRIMARY KEY, v frozen<list<frozen<wide>>>, t text)";
+    let mut bench = Bench::new(&format!("CREATE TYPE wide ({}); {table}", fields.join(", ")));
+    let mut insert = |element: &str, count: usize| {
+        let document = format!(r#"{{"k": 1, "v": [{}]}}"#, vec![element; count].join(","));
+        bench.execute("INSERT INTO w JSON ?", bench.options(vec![BoundValue::Bytes(document.into())])).map(drop)
+    };
+
+    // Many objects, objects in strings, and few objects that omit many fields.
+    for (element, count) in [(r#"{"f0": 1}"#, 250_000), (r#""{}""#, 150_000), (r#"{"f999": 1}"#, 5_000)] {
+        let error = insert(element, count).unwrap_err();
+        assert!(error.message.contains("64 MiB to parse"), "{element}: {error}");
+    }
+
+    insert(r#"{"f0": 1}"#, 5_000).unwrap();
+    let escaped = BoundValue::Bytes(vec![1; json::TEXT_BYTES_MAX / 5].into());
+    bench.execute("UPDATE w SET t = ? WHERE k = 1", bench.options(vec![escaped])).unwrap();
+    for selection in ["JSON v", "to_json(v)", "JSON t"] {
+        let error = bench.error(&format!("SELECT {selection} FROM w WHERE k = 1"));
+        assert!(error.message.contains("exceeds 32 MiB"), "{selection}: {error}");
+    }
+}
+
 /// Prints a value as JSON and reads the text as a literal.
 fn reread(ty: Type, kind: LiteralKind, bytes: &[u8]) -> Bytes {
     let document = json::row([("v", &ty, Some(&Bytes::copy_from_slice(bytes)))].into_iter()).unwrap();

@@ -141,8 +141,14 @@ impl GrpcReply {
             response.columns = encode_columns(&rows.columns);
         }
         if !self.packs_rows {
-            let encoded = rows.iter().map(|values| encode_row(&rows.columns, values, self.form));
-            response.rows = encoded.collect::<Result<_, _>>().map_err(encode_error)?;
+            let mut bytes = 0;
+            for values in rows.iter() {
+                let row = encode_row(&rows.columns, values, self.form).map_err(encode_error)?;
+                // As JSON, a row can be far larger than its raw values.
+                bytes += row.json.len();
+                check_size(bytes)?;
+                response.rows.push(row);
+            }
         } else if !rows.is_empty() {
             response.packed_rows = pack(&rows.values);
         }

@@ -3,6 +3,7 @@
 //! Unlike the service `Data`, Execute also accepts the nearest form that a client can write without knowing the exact
 //! type: text for any type, any number for a numeric type, and a list for a set or a tuple.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, HashSet};
 
 use serde_json::Value as Json;
@@ -21,25 +22,53 @@ const TYPES_PER_NAME_MAX: usize = 8;
 const FLOAT_EXACT_MAX: f32 = (1u32 << f32::MANTISSA_DIGITS) as f32;
 const DOUBLE_EXACT_MAX: f64 = (1u64 << f64::MANTISSA_DIGITS) as f64;
 
+/// The most bytes that the text and JSON of one request may become. Omitted fields make a value longer than its text.
+const PARSED_BYTES_MAX: usize = 64 << 20;
+
+/// The size of the values that have been parsed for one request.
+#[derive(Default)]
+pub(in crate::api::grpc) struct Parsed(Cell<usize>);
+
+impl Parsed {
+    fn count(&self, bytes: usize) -> Result<()> {
+        self.0.set(self.0.get() + bytes);
+        if self.0.get() <= PARSED_BYTES_MAX {
+            return Ok(());
+        }
+        Err(Error::invalid(format!("the values expand to more than {} MiB; split the request", PARSED_BYTES_MAX >> 20)))
+    }
+}
+
 /// One value for each variable of `statement`, from positional or from named values.
-pub(in crate::api::grpc) fn convert(statement: &Statement, given: BatchedStatement) -> Result<Vec<BoundValue>> {
+pub(in crate::api::grpc) fn convert(
+    statement: &Statement,
+    given: BatchedStatement,
+    parsed: &Parsed,
+) -> Result<Vec<BoundValue>> {
     let BatchedStatement { values, named_values, unset, .. } = given;
     if named_values.is_empty() {
-        return by_position(statement, values, unset);
+        return by_position(statement, values, unset, parsed);
     }
     if !values.is_empty() || !unset.is_empty() {
         return Err(Error::invalid("the request has both positional and named values; use one kind"));
     }
     by_name(&statement.variables, match_names(&statement.variables, named_values)?, |variable, value| {
-        bind(variable, value.clone())
+        bind(variable, value.clone(), parsed)
     })
 }
 
 /// One value for each variable of the statement `text`, from a JSON array or object, or from an empty document.
 pub(super) fn from_json(statement: &Statement, text: &str, document: &str) -> Result<Vec<BoundValue>> {
     let variables = &statement.variables;
-    let parsed = if document.is_empty() { Ok(Json::Array(Vec::new())) } else { json::plain::parse(document) };
-    match parsed.map_err(|error| Error::invalid(format!("invalid values: {}", error.message)))? {
+    let parsed = Parsed::default();
+    let bind_json = |variable: &ColumnSpec, json: &Json| -> Result<BoundValue> {
+        let value = json::plain::value(&variable.ty, json).map_err(|error| invalid(variable, &error.message))?;
+        parsed.count(value.as_ref().map_or(0, |bytes| bytes.len()))?;
+        Ok(value.into())
+    };
+
+    let tree = if document.is_empty() { Ok(Json::Array(Vec::new())) } else { json::plain::parse(document) };
+    match tree.map_err(|error| Error::invalid(format!("invalid values: {}", error.message)))? {
         Json::Array(values) => {
             statement.check_value_count(values.len())?;
             variables.iter().zip(&values).map(|(variable, value)| bind_json(variable, value)).collect()
@@ -70,15 +99,11 @@ fn check_distinct(variables: &[ColumnSpec], text: &str) -> Result<()> {
     }
 }
 
-fn bind_json(variable: &ColumnSpec, value: &Json) -> Result<BoundValue> {
-    json::plain::value(&variable.ty, value).map(BoundValue::from).map_err(|error| invalid(variable, &error.message))
-}
-
 fn invalid(ColumnSpec { name, ty, .. }: &ColumnSpec, reason: &str) -> Error {
     Error::invalid(format!("invalid value for {name} of type {ty}: {reason}"))
 }
 
-fn by_position(statement: &Statement, values: Vec<Value>, unset: Vec<u32>) -> Result<Vec<BoundValue>> {
+fn by_position(statement: &Statement, values: Vec<Value>, unset: Vec<u32>, parsed: &Parsed) -> Result<Vec<BoundValue>> {
     statement.check_value_count(values.len() + unset.len())?;
     let count = statement.variables.len();
     if !unset.is_sorted_by(|one, next| one < next) || unset.last().is_some_and(|last| *last as usize >= count) {
@@ -89,7 +114,7 @@ fn by_position(statement: &Statement, values: Vec<Value>, unset: Vec<u32>) -> Re
     let mut values = values.into_iter();
     let bind_next = |(index, variable)| match unset.next_if_eq(&index) {
         Some(_) => Ok(BoundValue::Unset),
-        None => bind(variable, values.next().unwrap_or_default()),
+        None => bind(variable, values.next().unwrap_or_default(), parsed),
     };
     (0_u32..).zip(&statement.variables).map(bind_next).collect()
 }
@@ -166,10 +191,10 @@ fn has_raw_bytes(value: &Value) -> bool {
     }
 }
 
-fn bind(variable: &ColumnSpec, mut value: Value) -> Result<BoundValue> {
+fn bind(variable: &ColumnSpec, mut value: Value, parsed: &Parsed) -> Result<BoundValue> {
     let ty = &variable.ty;
     let invalid = |reason: String| invalid(variable, &reason);
-    coerce(&mut value, ty).map_err(|error| invalid(error.message))?;
+    coerce(&mut value, ty, parsed).map_err(|error| invalid(error.message))?;
     match (value.kind, ty) {
         // The plan validates it.
         (Some(Kind::Raw(bytes)), _) => Ok(BoundValue::Bytes(bytes)),
@@ -188,7 +213,7 @@ fn bind(variable: &ColumnSpec, mut value: Value) -> Result<BoundValue> {
 }
 
 /// Replaces the forms that only Execute accepts. The recursion is no deeper than `ty`.
-fn coerce(value: &mut Value, ty: &Type) -> Result<()> {
+fn coerce(value: &mut Value, ty: &Type, parsed: &Parsed) -> Result<()> {
     let Some(kind) = &mut value.kind else { return Ok(()) };
     let text = match (&mut *kind, ty) {
         (Kind::Text(_), Type::Ascii | Type::Text) | (Kind::Float(_), Type::Float) | (Kind::Double(_), Type::Double) => {
@@ -203,28 +228,30 @@ fn coerce(value: &mut Value, ty: &Type) -> Result<()> {
         (Kind::Double(number), _) if is_numeric(ty) => number.to_string().replace("inf", "Infinity"),
         (Kind::List(items), Type::Set { .. }) => {
             *kind = Kind::Set(std::mem::take(items));
-            return coerce(value, ty);
+            return coerce(value, ty, parsed);
         }
         (Kind::List(items), Type::Tuple(_) | Type::User { .. }) => {
             *kind = Kind::Tuple(std::mem::take(items));
-            return coerce(value, ty);
+            return coerce(value, ty, parsed);
         }
         (Kind::List(Items { items }) | Kind::Set(Items { items }) | Kind::Tuple(Items { items }), _) => {
-            return coerce_parts(items.iter_mut(), ty);
+            return coerce_parts(items.iter_mut(), ty, parsed);
         }
         (Kind::Map(Entries { keys, values }), _) => {
-            return coerce_parts(keys.iter_mut().zip(values).flat_map(|(key, value)| [key, value]), ty);
+            return coerce_parts(keys.iter_mut().zip(values).flat_map(|(key, value)| [key, value]), ty, parsed);
         }
         _ => return Ok(()),
     };
 
-    *kind = Kind::Raw(json::from_text(ty, &text)?);
+    let bytes = json::from_text(ty, &text)?;
+    parsed.count(bytes.len())?;
+    *kind = Kind::Raw(bytes);
     Ok(())
 }
 
 /// Parts that `ty` does not have are left for `to_bytes` to refuse.
-fn coerce_parts<'a>(parts: impl Iterator<Item = &'a mut Value>, ty: &Type) -> Result<()> {
-    parts.enumerate().try_for_each(|(at, part)| ty.part(at).map_or(Ok(()), |ty| coerce(part, ty)))
+fn coerce_parts<'a>(parts: impl Iterator<Item = &'a mut Value>, ty: &Type, parsed: &Parsed) -> Result<()> {
+    parts.enumerate().try_for_each(|(at, part)| ty.part(at).map_or(Ok(()), |ty| coerce(part, ty, parsed)))
 }
 
 fn may_be_rounded() -> Error {

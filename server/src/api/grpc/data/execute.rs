@@ -157,7 +157,7 @@ impl Executor {
         }
 
         self.describe_trace(reply, std::slice::from_ref(&given), parameters.consistency);
-        parameters.values = bound_values::convert(&statement, given)?;
+        parameters.values = bound_values::convert(&statement, given, &bound_values::Parsed::default())?;
         self.dispatcher.bind(statement, parameters, bytes, warnings)
     }
 
@@ -185,9 +185,11 @@ impl Executor {
         let number = parameters.consistency;
         self.describe_trace(reply, &batch.statements, number);
 
+        let parsed = bound_values::Parsed::default();
         let mut parts = Vec::with_capacity(statements.len());
         for (statement, given) in statements.into_iter().zip(batch.statements) {
-            let values = bound_values::convert(&statement, given).map_err(|error| in_batch(error, parts.len()))?;
+            let values =
+                bound_values::convert(&statement, given, &parsed).map_err(|error| in_batch(error, parts.len()))?;
             parts.push((statement, values));
         }
         let options = self.dispatcher.shared().cql_options(parameters, consistency::of_write(number)?);

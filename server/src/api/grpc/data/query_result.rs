@@ -44,12 +44,13 @@ fn document<'a>(columns: &[(String, Type)], rows: impl Iterator<Item = &'a [v1::
     for (at, values) in rows.enumerate() {
         out.push_str(if at == 0 { "" } else { ", " });
         let cells = columns.iter().zip(values).map(|((name, ty), value)| (name.as_str(), ty, raw(value)));
-        plain::write_row(&mut out, cells).map_err(|error| failure(Code::InvalidArgument, error.message))?;
+        let written = plain::write_row(&mut out, cells);
 
         if out.len() > ROWS_BYTES_MAX {
             let text = "as JSON, the rows do not fit into a message; lower page_rows, or select fewer columns";
             return Err(failure(Code::OutOfRange, text));
         }
+        written.map_err(|error| failure(Code::InvalidArgument, error.message))?;
     }
     out.push(']');
     Ok(out)

@@ -132,11 +132,19 @@ fn page(response: v1::ExecuteResponse) -> Result<Value, Failure> {
     let columns = response.columns.into_iter().map(types::result_column_to_model).collect::<Result<Vec<_>, _>>();
     let columns: Vec<(String, Type)> = columns.map_err(v1::Error::invalid)?;
 
-    let cell = |(value, (_, ty)): (&v1::Value, &(String, Type))| match &value.kind {
-        Some(Kind::Raw(bytes)) => json::display(ty, bytes).map(Some),
-        _ => Ok(None),
+    let mut text_bytes = 0;
+    let mut cell = |(value, (_, ty)): (&v1::Value, &(String, Type))| -> Result<Option<String>, Error> {
+        let Some(Kind::Raw(bytes)) = &value.kind else { return Ok(None) };
+        let text = json::display(ty, bytes)?;
+
+        text_bytes += text.len();
+        if text_bytes > json::TEXT_BYTES_MAX {
+            let limit = json::TEXT_BYTES_MAX >> 20;
+            return Err(Error::invalid(format!("as text, the page exceeds {limit} MiB; select fewer rows or columns")));
+        }
+        Ok(Some(text))
     };
-    let row = |row: &v1::ResultRow| row.values.iter().zip(&columns).map(cell).collect::<Result<Vec<_>, _>>();
+    let row = |row: &v1::ResultRow| row.values.iter().zip(&columns).map(&mut cell).collect::<Result<Vec<_>, _>>();
     let rows = response.rows.iter().map(row).collect::<Result<Vec<_>, _>>()?;
 
     let columns: Vec<Value> =
