@@ -144,6 +144,10 @@ impl<'a> Duties<'a> {
         if self.state.level() >= Level::FIVE {
             exchange.list_retired_as_ranges();
         }
+
+        let is_alone = ring.members().count() == 1;
+        let kept_s = self.state.change_streams().map(|(_, stream)| stream.kept_s()).max();
+        exchange.keep_incarnations(kept_s.filter(|_| is_alone).unwrap_or(0));
         Ok(())
     }
 

@@ -187,6 +187,8 @@ impl Gateway {
             settled = progress.settled;
         }
 
+        let has_lost = rest == Rest::Nothing && self.outlook.has_lost(&progress.told, &told);
+
         // A slow vnode must not use up the replica's limit by itself.
         let bytes: usize = changes.iter().map(|change| size_of_val(change) + change.mutation.len()).sum();
         let counted_bytes = self.pull_bytes().min(bytes as u64);
@@ -202,7 +204,8 @@ impl Gateway {
             told,
             through,
             settled,
-            reset_at: ends_gap.then(|| now.instant.plus_us(GAP_DELAY_US)),
+            has_lost,
+            reset_at: (ends_gap || has_lost).then(|| now.instant.plus_us(GAP_DELAY_US)),
         });
         self.read_next(vnode);
         Ok(())

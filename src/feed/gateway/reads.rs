@@ -65,7 +65,9 @@ pub(super) struct Delivery {
     pub(super) told: Told,
     pub(super) through: Stamp,
     pub(super) settled: Stamp,
-    /// Set if earlier changes may have expired unseen.
+    /// The cursor has IDs that the only node has lost, so `told` replaces them.
+    pub(super) has_lost: bool,
+    /// Set if earlier changes may have expired unseen, or are lost.
     pub(super) reset_at: Option<Instant>,
 }
 
@@ -215,6 +217,9 @@ impl Gateway {
     fn finish_delivery(&mut self, vnode: Vnode) {
         let state = self.vnode(vnode);
         let Some(delivery) = state.deliveries.pop_front() else { return };
+        if delivery.has_lost {
+            state.progress.told = Told::default();
+        }
         state.progress.told.join(&delivery.told);
         state.progress.settled = state.progress.settled.max(delivery.settled);
         self.advance_rereads(vnode, &delivery);

@@ -112,6 +112,15 @@ impl Gateway {
             return self.set_position(vnode, set, ticket.began);
         }
 
+        // The earlier pages may have had rows that are lost.
+        let state = &self.vnodes[&vnode];
+        if !state.progress.is_due() && self.outlook.has_lost(&state.in_snapshot, &set.told) {
+            let resets = self.outlook.resets[vnode.0 as usize];
+            self.vnode(vnode).progress.reset(ResetReason::Gap, resets);
+            self.restart(vnode);
+            return None;
+        }
+
         self.record_delivered(vnode);
         let reset = self.take_reset(vnode);
         let state = self.vnode(vnode);

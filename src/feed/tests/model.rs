@@ -98,6 +98,7 @@ impl Model {
             stream: StreamId { cluster: Uuid::from_u128(1), region: "eu".to_owned(), lineage, table, number: 1 },
             log: table,
             epoch: Epoch { generation: 0, index: 5 },
+            is_alone: false,
             obstacle: None,
             kept_s_since: Arc::new(|_| KEPT_S),
             routes: vec![Route { placement: 0, sets: vec![nodes.clone()], nodes }; vnodes],

@@ -88,6 +88,8 @@ pub struct Exchange {
     retired: BTreeSet<NodeId>,
     /// Whether incarnation watermarks may list retired nodes as ranges.
     has_retired_ranges: bool,
+    /// See [`Exchange::keep_incarnations`].
+    incarnations_kept_us: i64,
     /// By peer: the keyspace vnodes that it no longer shares with this node, until it has acknowledged that.
     separations: BTreeMap<NodeId, BTreeMap<Slice, Separation>>,
     draining: Draining,
@@ -189,6 +191,7 @@ impl Exchange {
             latest: BTreeMap::from([(own, incarnation)]),
             retired: BTreeSet::new(),
             has_retired_ranges: false,
+            incarnations_kept_us: 0,
             separations: BTreeMap::new(),
             draining: Draining::default(),
             purge_after_us,
@@ -339,7 +342,13 @@ impl Exchange {
             .map(|(slice, state)| {
                 (
                     *slice,
-                    state.reconciled(self.lowest_closed(*slice), self.awaits_stable, latest, &retired),
+                    state.reconciled(
+                        self.lowest_closed(*slice),
+                        self.awaits_stable,
+                        self.incarnations_kept_us,
+                        latest,
+                        &retired,
+                    ),
                     &state.saved,
                 )
             })

@@ -82,6 +82,12 @@ impl Exchange {
         self.has_retired_ranges = true;
     }
 
+    /// Keeps the mutation IDs of an incarnation listed for this long after it has ended. In a cluster of one node, only
+    /// they show that the cursor of a change stream has writes that a rollback has lost.
+    pub(crate) fn keep_incarnations(&mut self, kept_s: u32) {
+        self.incarnations_kept_us = i64::from(kept_s) * 1_000_000;
+    }
+
     pub(super) fn retired_ranges(&self) -> Retired {
         let mut retired = Retired::default();
         for node in self.retired.iter().filter(|_| self.has_retired_ranges) {

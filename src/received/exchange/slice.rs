@@ -251,11 +251,13 @@ impl SliceState {
     }
 
     /// The watermarks that the manifest may save: the reconciled watermark, and the incarnation watermarks that follow
-    /// from it and from the peers' reports. `latest` returns the latest known incarnation of an origin.
+    /// from it and from the peers' reports. `latest` returns the latest known incarnation of an origin. An incarnation
+    /// stays listed for `kept_us` longer than reconciliation needs it.
     pub(super) fn reconciled(
         &self,
         low: Stamp,
         awaits_stable: bool,
+        kept_us: i64,
         latest: impl Fn(NodeId) -> u64,
         retired: &Retired,
     ) -> Reconciled {
@@ -265,7 +267,7 @@ impl SliceState {
         }
 
         let settled = if awaits_stable { through.min(self.stable.through) } else { through };
-        let below = u64::try_from(settled.0).unwrap_or(0);
+        let below = u64::try_from(settled.0.saturating_sub(kept_us)).unwrap_or(0);
 
         // A peer's watermark is adopted only once it is stable here too, because this node may be the only peer that a
         // rolled-back node reaches.

@@ -540,6 +540,15 @@ fn nothing_is_dropped_or_purged_until_a_rollback_would_be_detected() {
 }
 
 #[test]
+fn an_incarnation_stays_listed_for_as_long_as_a_cursor_may_have_it() {
+    let mut all = three_with_two_incarnations();
+    all[0].awaits_stable = false;
+    all[0].keep_incarnations(1);
+
+    assert_eq!([1_000_089, 1_000_090].map(|time| save_at(&mut all, time, time).0), [0, 90]);
+}
+
+#[test]
 fn a_floor_of_a_peer_is_adopted_only_once_it_is_stable_here() {
     let mut all: Vec<_> = three().into_iter().map(Exchange::awaiting_stable).collect();
     let mut floors = Floors::default();

@@ -6,7 +6,7 @@ use trefoil::model::{PartitionKey, VnodeBits};
 use trefoil_client::changes::ResetReason;
 
 use super::consumer::{Consumer, catch_up, expect_copies, resets, stored};
-use super::{CREATE_LEDGER, fill};
+use super::{CREATE_LEDGER, fill, start};
 use crate::accidents::ledger::TABLE;
 use crate::cluster::Cluster;
 use crate::conflicts::{await_alarm, plant};
@@ -60,6 +60,39 @@ async fn a_rollback_without_a_metadata_quorum_resets_when_the_quorum_returns() {
         }
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_single_node_resets_its_stream_after_a_rollback_but_not_after_a_restart() {
+    let (mut cluster, client) = start(&["a"], &[CREATE_LEDGER]).await;
+    let mut consumers = Consumer::of_both_views(client.changes(TABLE).retry_for(Duration::MAX));
+    fill(&client, 0..5).await;
+    expect_copies(&client, &mut consumers, 5).await;
+    for consumer in &mut consumers {
+        consumer.cursor().await;
+    }
+
+    cluster.kill(1);
+    let older = image(&cluster, 1);
+    cluster.start_one(1).await;
+    fill(&client, 5..20).await;
+    // The cursors get later metadata than the copy has.
+    for name in ["one", "two", "three", "four", "five"] {
+        cluster.door(1).apply(&format!("CREATE KEYSPACE {name}")).await.unwrap();
+    }
+    expect_copies(&client, &mut consumers, 20).await;
+    for consumer in &mut consumers {
+        consumer.cursor().await;
+        assert!(resets(&consumer.events).iter().all(|(_, reason)| *reason == ResetReason::Start));
+    }
+
+    cluster.kill(1);
+    put_back(&cluster, 1, &older);
+    cluster.start_one(1).await;
+    expect_copies(&client, &mut consumers, 5).await;
+
+    fill(&client, 20..22).await;
+    expect_copies(&client, &mut consumers, 7).await;
 }
 
 /// Rolls back the last node of a cluster with one copy, which `start` then starts. Consumers must drop the lost rows.
