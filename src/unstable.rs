@@ -152,6 +152,11 @@ pub mod prune {
     };
 }
 
+/// Merging the mutations of a partition in limited memory.
+pub mod windows {
+    pub use crate::memtable::window::{Window, WindowedRows};
+}
+
 /// The decisions of a restore.
 pub mod restore {
     pub use crate::restore::differences::replication_differences;

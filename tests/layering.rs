@@ -144,8 +144,8 @@ const ARROWS: &[(&str, &[&str], &str)] = &[
     (
         "unstable",
         &[
-            "archive", "backup", "codec", "cql", "drill", "events", "feed", "index", "liveness", "metadata", "model",
-            "pacer", "repair", "requests", "restore", "ring", "topology", "vfs",
+            "archive", "backup", "codec", "cql", "drill", "events", "feed", "index", "liveness", "memtable",
+            "metadata", "model", "pacer", "repair", "requests", "restore", "ring", "topology", "vfs",
         ],
         "re-exports internals for the other crates",
     ),

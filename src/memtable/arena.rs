@@ -7,14 +7,20 @@
 //! Other structures refer to a piece by its eight-byte [`Place`]. Readers share only the chunk's memory, so a row never
 //! pins the message that it arrived in; pieces of a chunk that is still being filled are copied for readers.
 //! Overwritten bytes remain until the flush, and count towards the flush threshold.
+//!
+//! A write leaves hardly more than its own size in the chunks. If it would leave a copy of a much larger row, that row
+//! is *detached*: it moves to memory of its own, which later writes replace. Its place then names no chunk, so the
+//! bounds check that every access needs anyway tells the two kinds apart.
 
 use std::ops::Range;
 
 use bytes::Bytes;
 use prefetch_index::prefetch_index;
 
-use crate::codec::EncodedRow;
+use super::layered::LayeredRow;
+use crate::Result;
 use crate::codec::entry::lone_row;
+use crate::codec::row::{self, EncodedRow, Merged};
 use crate::codec::varint::{Cursor, VARINT_MAX_BYTES, put_bytes};
 use crate::model::{ClusteringKey, PartitionKey, Token};
 
@@ -32,7 +38,13 @@ const GROWTH_SHARE: u64 = 8;
 const LARGE_SHARE: usize = 4;
 
 /// The approximate overhead of one allocation, in bytes.
-const ALLOCATION_BYTES: usize = 48;
+pub(super) const ALLOCATION_BYTES: usize = 48;
+
+/// A row is detached if it is larger than its update by more than this, in bytes.
+const COPIED_BYTES_MAX: usize = if cfg!(test) { 16 } else { 256 };
+
+/// The chunk number of detached rows.
+const DETACHED: u32 = u32::MAX;
 
 /// The size of a cache line.
 const LINE_BYTES: usize = 64;
@@ -57,13 +69,86 @@ pub(super) struct Arena {
     room: Vec<u8>,
     /// The index of the chunk being filled.
     filling: Option<u32>,
+    /// Indexed by the offsets of their places.
+    detached: Vec<DetachedRow>,
     held: u64,
+}
+
+#[derive(Debug)]
+struct DetachedRow {
+    key: ClusteringKey,
+    row: LayeredRow,
+}
+
+/// The memory that holds a piece.
+enum Storage<'a> {
+    Filling,
+    Full(&'a Bytes),
+    Detached,
 }
 
 impl Arena {
     /// Stores a row after its key.
     pub(super) fn put_row(&mut self, key: &[u8], row: &[u8]) -> Place {
         self.put(&[key, row])
+    }
+
+    /// Merges `update` into the row at `place`, whose key is `key`. The row may move.
+    #[inline]
+    pub(super) fn merge_row(&mut self, place: &mut Place, key: &[u8], update: &[u8]) -> Result<()> {
+        let (_, held) = match self.storage(*place) {
+            Storage::Filling => fields_in(&self.room, *place),
+            Storage::Full(chunk) => fields_in(chunk, *place),
+            Storage::Detached => return self.merge_detached(*place, update),
+        };
+
+        match row::merged(held, update)? {
+            Merged::Held => {}
+            Merged::Other => *place = self.put_row(key, update),
+            Merged::Both(both) if both.bytes().len() <= update.len() + COPIED_BYTES_MAX => {
+                *place = self.put_row(key, both.bytes());
+            }
+            Merged::Both(both) => *place = self.detach_row(*place, both.bytes())?,
+        }
+        Ok(())
+    }
+
+    #[cold]
+    fn merge_detached(&mut self, place: Place, update: &[u8]) -> Result<()> {
+        let row = &mut self.detached[place.at as usize].row;
+        let before = row.bytes();
+        row.put(update)?;
+
+        let after = row.bytes();
+        self.account(after);
+        self.release(before);
+        Ok(())
+    }
+
+    /// Replaces the row at `place` by a detached copy of `row`, and returns its place.
+    #[cold]
+    pub(super) fn detach_row(&mut self, place: Place, row: &[u8]) -> Result<Place> {
+        let row = LayeredRow::new(row)?;
+        self.account(row.bytes());
+        if place.chunk == DETACHED {
+            let replaced = std::mem::replace(&mut self.detached[place.at as usize].row, row);
+            self.release(replaced.bytes());
+            return Ok(place);
+        }
+
+        let key = owned_key(Bytes::copy_from_slice(self.key(place)));
+        self.account(2 * size_of::<DetachedRow>() + key.bytes().len() + ALLOCATION_BYTES);
+        self.detached.push(DetachedRow { key, row });
+
+        // A large row has a chunk to itself.
+        if let Storage::Full(chunk) = self.storage(place)
+            && place.at == 0
+            && fields_in(chunk, place).1.as_ptr_range().end == chunk.as_ptr_range().end
+        {
+            let freed = std::mem::take(&mut self.chunks[place.chunk as usize]);
+            self.release(freed.len());
+        }
+        Ok(Place { chunk: DETACHED, at: self.detached.len() as u32 - 1 })
     }
 
     /// Stores the key of a partition.
@@ -136,31 +221,56 @@ impl Arena {
     /// The key of a piece.
     #[inline]
     pub(super) fn key(&self, place: Place) -> &[u8] {
-        field(&mut self.cursor(place))
+        match self.storage(place) {
+            Storage::Filling => field(&mut cursor_in(&self.room, place)),
+            Storage::Full(chunk) => field(&mut cursor_in(chunk, place)),
+            Storage::Detached => &self.detached[place.at as usize].key.bytes()[..],
+        }
     }
 
     /// The key bytes and row bytes of a piece that has a row.
     #[inline]
     pub(super) fn fields(&self, place: Place) -> (&[u8], &[u8]) {
-        let mut cursor = self.cursor(place);
-        (field(&mut cursor), field(&mut cursor))
+        match self.storage(place) {
+            Storage::Filling => fields_in(&self.room, place),
+            Storage::Full(chunk) => fields_in(chunk, place),
+            Storage::Detached => {
+                let (key, row) = self.detached_row(place);
+                (&key.bytes()[..], &row.bytes()[..])
+            }
+        }
     }
 
     /// The key and row of a piece that has a row.
     pub(super) fn row(&self, place: Place) -> (ClusteringKey, EncodedRow) {
-        let (key, row) = self.fields(place);
-        let (key, row) = match self.full(place) {
-            Some(chunk) => (chunk.slice_ref(key), chunk.slice_ref(row)),
-            None => (Bytes::copy_from_slice(key), Bytes::copy_from_slice(row)),
+        let (key, row) = match self.storage(place) {
+            Storage::Filling => {
+                let (key, row) = fields_in(&self.room, place);
+                (Bytes::copy_from_slice(key), Bytes::copy_from_slice(row))
+            }
+            Storage::Full(chunk) => {
+                let (key, row) = fields_in(chunk, place);
+                (chunk.slice_ref(key), chunk.slice_ref(row))
+            }
+            Storage::Detached => {
+                let (key, row) = self.detached_row(place);
+                return (key.clone(), row.clone());
+            }
         };
-        (ClusteringKey::from_bytes(key).expect("it was a key when it was put"), EncodedRow::trusted(row))
+        (owned_key(key), EncodedRow::trusted(row))
     }
 
     /// Like `row`, for a point lookup that reads no other row; see [`lone_row`].
     pub(super) fn lone_row(&self, place: Place) -> (ClusteringKey, EncodedRow) {
-        let Some(chunk) = self.full(place) else { return self.row(place) };
-        let (key, row) = self.fields(place);
+        let Storage::Full(chunk) = self.storage(place) else { return self.row(place) };
+        let (key, row) = fields_in(chunk, place);
         lone_row(chunk, key, row).expect("it was a key when it was put")
+    }
+
+    #[cold]
+    fn detached_row(&self, place: Place) -> (&ClusteringKey, &EncodedRow) {
+        let DetachedRow { key, row } = &self.detached[place.at as usize];
+        (key, row.whole())
     }
 
     /// The bytes of a piece's row.
@@ -171,24 +281,28 @@ impl Arena {
     /// The partition key stored at `place`, whose token is `token`.
     pub(super) fn partition_key(&self, token: Token, place: Place) -> PartitionKey {
         let key = self.key(place);
-        let bytes = self.full(place).map_or_else(|| Bytes::copy_from_slice(key), |chunk| chunk.slice_ref(key));
+        let bytes = match self.storage(place) {
+            Storage::Full(chunk) => chunk.slice_ref(key),
+            Storage::Filling | Storage::Detached => Bytes::copy_from_slice(key),
+        };
         PartitionKey::with_token(token, bytes)
     }
 
-    #[inline]
-    fn cursor(&self, place: Place) -> Cursor<'_> {
-        Cursor::new("memtable", &self.chunk(place)[place.at as usize..])
-    }
-
+    /// The memory to prefetch for a piece. For a detached row it is arbitrary.
     #[inline]
     fn chunk(&self, place: Place) -> &[u8] {
-        self.full(place).map_or(&self.room[..], |chunk| chunk)
+        match self.storage(place) {
+            Storage::Full(chunk) => &chunk[..],
+            Storage::Filling | Storage::Detached => &self.room[..],
+        }
     }
 
-    /// The chunk of a piece, unless it is being filled.
-    #[inline]
-    fn full(&self, place: Place) -> Option<&Bytes> {
-        if self.filling == Some(place.chunk) { None } else { self.chunks.get(place.chunk as usize) }
+    #[inline(always)]
+    fn storage(&self, place: Place) -> Storage<'_> {
+        if self.filling == Some(place.chunk) {
+            return Storage::Filling;
+        }
+        self.chunks.get(place.chunk as usize).map_or(Storage::Detached, Storage::Full)
     }
 
     /// Copies `bytes` into an allocation of their own. This is for data that few partitions have.
@@ -202,10 +316,30 @@ impl Arena {
         self.held += bytes as u64;
     }
 
-    /// The bytes allocated so far, in chunks and outside them.
+    /// Stops counting memory that was freed.
+    pub(super) fn release(&mut self, bytes: usize) {
+        self.held -= bytes as u64;
+    }
+
+    /// The bytes that are allocated, in chunks and outside them.
     pub(super) fn held(&self) -> u64 {
         self.held
     }
+}
+
+fn owned_key(key: Bytes) -> ClusteringKey {
+    ClusteringKey::from_bytes(key).expect("it was a key when it was put")
+}
+
+#[inline]
+fn cursor_in(chunk: &[u8], place: Place) -> Cursor<'_> {
+    Cursor::new("memtable", &chunk[place.at as usize..])
+}
+
+#[inline]
+fn fields_in(chunk: &[u8], place: Place) -> (&[u8], &[u8]) {
+    let mut cursor = cursor_in(chunk, place);
+    (field(&mut cursor), field(&mut cursor))
 }
 
 #[inline]

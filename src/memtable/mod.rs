@@ -9,7 +9,7 @@
 //!
 //! A row is copied into the arena after its key and referred to by eight bytes, so a write never pins the message that
 //! it arrived in. Data shadowed by a tombstone is dropped on insertion (see `partition.rs`), so a memtable never yields
-//! a row that one of its own enclosing tombstones covers.
+//! a row that one of its own enclosing tombstones covers. A small update does not copy a large row (see `layered.rs`).
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -39,6 +39,7 @@ mod arena;
 mod codes;
 mod contents;
 mod iter;
+mod layered;
 mod partition;
 mod partitions;
 mod plain;
@@ -47,6 +48,7 @@ mod table;
 mod terms;
 #[cfg(test)]
 mod tests;
+pub(crate) mod window;
 
 /// The number of shards. It is small enough to iterate over, and large enough that readers rarely meet the writer and
 /// that sorting one shard's partitions blocks it for well under a millisecond.
@@ -110,7 +112,8 @@ impl Memtable {
         let mut shard = self.shards[shard_of(token)].write();
         let before = shard.arena.held();
         let outcome = shard.apply(token, mutation, &ranges);
-        self.bytes.fetch_add(shard.arena.held() - before, Ordering::Relaxed);
+        // The shard may also have shrunk.
+        self.bytes.fetch_add(shard.arena.held().wrapping_sub(before), Ordering::Relaxed);
         outcome
     }
 

@@ -7,9 +7,8 @@
 
 use std::iter::Peekable;
 
-use bytes::Bytes;
-
 use super::arena::{Arena, Place};
+use super::layered::LayeredRow;
 use super::rows::{Rows, RowsWithin};
 use crate::Result;
 use crate::codec::mutation::view::MutationView;
@@ -18,7 +17,7 @@ use crate::codec::sink::Sink;
 use crate::model::ranges::Ranges;
 use crate::model::{
     Bound, ClusteringKey, Deletion, Direction, Fragment, Glance, Lone, PartitionHeader, PartitionKey, RangeDeletion,
-    Reconcile, Slice,
+    Slice,
 };
 
 /// The memory of one range tombstone boundary, in bytes: its bound, its deletion, and its share of the tree.
@@ -34,8 +33,24 @@ pub(super) struct Partition {
 #[derive(Debug, Default)]
 struct Rare {
     deletion: Option<Deletion>,
-    static_row: Option<EncodedRow>,
+    static_row: Option<Box<LayeredRow>>,
     ranges: Ranges,
+}
+
+impl Rare {
+    fn static_row(&self) -> Option<EncodedRow> {
+        self.static_row.as_ref().map(|row| row.whole().clone())
+    }
+
+    /// Replaces the static row with a copy of `row`.
+    fn set_static_row(&mut self, row: Option<&[u8]>, arena: &mut Arena) -> Result<()> {
+        let bytes = |row: Option<&LayeredRow>| row.map_or(0, |row| size_of::<LayeredRow>() + row.bytes());
+        let row = row.map(LayeredRow::new).transpose()?;
+        arena.account(bytes(row.as_ref()));
+        arena.release(bytes(self.static_row.as_deref()));
+        self.static_row = row.map(Box::new);
+        Ok(())
+    }
 }
 
 impl Partition {
@@ -54,21 +69,27 @@ impl Partition {
             self.delete_range(range, arena)?;
         }
         if let Some(row) = mutation.static_row {
-            self.put_static(EncodedRow::trusted(Bytes::copy_from_slice(row)), arena)?;
+            self.put_static(row, arena)?;
         }
 
         for row in mutation.rows.clone() {
             let (key, row) = row?;
-            match self.covering(key) {
-                None => self.rows.put(key, row, arena)?,
-                Some(deletion) => match row::touched(row, deletion)? {
-                    Touch::Not => self.rows.put(key, row, arena)?,
-                    Touch::Partly(left) => self.rows.put(key, left.bytes(), arena)?,
-                    Touch::Wholly => {}
-                },
-            }
+            self.put_row(key, row, arena)?;
         }
         Ok(())
+    }
+
+    /// Merges the part of a row that no tombstone covers.
+    #[inline(always)]
+    pub(super) fn put_row(&mut self, key: &[u8], row: &[u8], arena: &mut Arena) -> Result<()> {
+        match self.covering(key) {
+            None => self.rows.put(key, row, arena),
+            Some(deletion) => match row::touched(row, deletion)? {
+                Touch::Not => self.rows.put(key, row, arena),
+                Touch::Partly(left) => self.rows.put(key, left.bytes(), arena),
+                Touch::Wholly => Ok(()),
+            },
+        }
     }
 
     /// The partition tombstone.
@@ -83,7 +104,7 @@ impl Partition {
         })
     }
 
-    fn delete(&mut self, deletion: Deletion, arena: &mut Arena) -> Result<()> {
+    pub(super) fn delete(&mut self, deletion: Deletion, arena: &mut Arena) -> Result<()> {
         if self.deletion() >= Some(deletion) {
             return Ok(());
         }
@@ -99,15 +120,15 @@ impl Partition {
             rare.ranges.add(start, end, deletion);
         }
 
-        if let Some(row) = rare.static_row.take()
-            && let Some(left) = row.under(deletion)?
-        {
-            rare.static_row = Some(EncodedRow::trusted(arena.copy_alone(left.bytes())));
+        let Some(row) = rare.static_row() else { return Ok(()) };
+        match row::touched(row.bytes(), deletion)? {
+            Touch::Not => Ok(()),
+            Touch::Partly(left) => rare.set_static_row(Some(&left.bytes()[..]), arena),
+            Touch::Wholly => rare.set_static_row(None, arena),
         }
-        Ok(())
     }
 
-    fn delete_range(&mut self, range: &RangeDeletion, arena: &mut Arena) -> Result<()> {
+    pub(super) fn delete_range(&mut self, range: &RangeDeletion, arena: &mut Arena) -> Result<()> {
         let covered = self.deletion().is_some_and(|deletion| deletion.covers(range.deletion.timestamp));
         if covered || range.start >= range.end {
             return Ok(());
@@ -123,23 +144,20 @@ impl Partition {
         Ok(())
     }
 
-    fn put_static(&mut self, row: EncodedRow, arena: &mut Arena) -> Result<()> {
-        let row = match self.deletion() {
-            Some(deletion) => row.under(deletion)?,
-            None => Some(row),
-        };
-        let Some(row) = row else { return Ok(()) };
-
-        let held = self.rare.as_ref().and_then(|rare| rare.static_row.as_ref());
-        let merged = match held {
-            Some(held) => held.clone().merge(row)?,
-            None => row,
+    pub(super) fn put_static(&mut self, row: &[u8], arena: &mut Arena) -> Result<()> {
+        let touch = self.deletion().map_or(Ok(Touch::Not), |deletion| row::touched(row, deletion))?;
+        let update = match &touch {
+            Touch::Not => row,
+            Touch::Partly(left) => &left.bytes()[..],
+            Touch::Wholly => return Ok(()),
         };
 
-        if held != Some(&merged) {
-            let copy = arena.copy_alone(merged.bytes());
-            self.rare(arena).static_row = Some(EncodedRow::trusted(copy));
-        }
+        let rare = self.rare(arena);
+        let Some(held) = &mut rare.static_row else { return rare.set_static_row(Some(update), arena) };
+        let before = held.bytes();
+        held.put(update)?;
+        arena.account(held.bytes());
+        arena.release(before);
         Ok(())
     }
 
@@ -152,7 +170,7 @@ impl Partition {
     /// Starts a read, and returns the partition's header.
     pub(super) fn begin(&self, key: &PartitionKey, cursor: &mut Cursor) -> Fragment<EncodedRow> {
         cursor.told = self.deletion();
-        let static_row = self.rare.as_ref().and_then(|rare| rare.static_row.clone());
+        let static_row = self.rare.as_deref().and_then(Rare::static_row);
         Fragment::Partition(PartitionHeader { key: key.clone(), deletion: self.deletion(), static_row })
     }
 
@@ -169,7 +187,7 @@ impl Partition {
             return Glance::More;
         }
 
-        let static_row = rare.and_then(|rare| rare.static_row.clone());
+        let static_row = rare.and_then(Rare::static_row);
         Glance::Lone(Lone { deletion: self.deletion(), static_row, row: row.map(|place| arena.lone_row(place)) })
     }
 
@@ -296,7 +314,8 @@ pub(super) struct Cursor {
     direction: Direction,
     /// The partition tombstone at the start of the read.
     told: Option<Deletion>,
-    in_force: Option<Deletion>,
+    /// The range tombstone that is open for the reader.
+    pub(super) in_force: Option<Deletion>,
 }
 
 impl Cursor {

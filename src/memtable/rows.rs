@@ -16,7 +16,7 @@ use std::slice;
 
 use super::arena::{Arena, Place};
 use crate::Result;
-use crate::codec::row::{self, Merged, Touch};
+use crate::codec::row::{self, Touch};
 use crate::model::{Bound, Deletion, Direction, Slice};
 
 /// The maximum number of rows in a leaf. An insertion moves eight bytes per later row, a kilobyte on average.
@@ -52,14 +52,7 @@ impl Rows {
         };
 
         match found {
-            Ok(at) => {
-                let held = self.place_mut(leaf, at);
-                match row::merged(arena.row_bytes(*held), row)? {
-                    Merged::Held => {}
-                    Merged::Other => *held = arena.put_row(key, row),
-                    Merged::Both(both) => *held = arena.put_row(key, both.bytes()),
-                }
-            }
+            Ok(at) => arena.merge_row(self.place_mut(leaf, at), key, row)?,
             Err(at) => {
                 let place = arena.put_row(key, row);
                 self.insert(leaf, at, place, arena);
@@ -234,10 +227,20 @@ fn insert_into_leaves(leaves: &mut Vec<Vec<Place>>, leaf: usize, at: usize, plac
 
 fn shadow_leaf(rows: &mut Vec<Place>, slice: &Slice, deletion: Deletion, arena: &mut Arena) -> Result<()> {
     let within = within(rows, slice, arena);
-    let left = rows[within.clone()].iter().filter_map(|held| surviving_row(*held, deletion, arena).transpose());
-    let left = left.collect::<Result<Vec<Place>>>()?;
-    rows.splice(within, left);
-    Ok(())
+    let mut outcome = Ok(());
+    // A row may move, so its place is replaced at once, whatever happens to the others.
+    let is_gone = |held: &mut Place| match surviving_row(*held, deletion, arena) {
+        Ok(left) => {
+            *held = left.unwrap_or(*held);
+            left.is_none()
+        }
+        Err(error) => {
+            outcome = Err(error);
+            false
+        }
+    };
+    rows.extract_if(within, is_gone).for_each(drop);
+    outcome
 }
 
 /// The remains of a row under a deletion, if any.
@@ -245,10 +248,7 @@ fn surviving_row(held: Place, deletion: Deletion, arena: &mut Arena) -> Result<O
     Ok(match row::touched(arena.row_bytes(held), deletion)? {
         Touch::Not => Some(held),
         Touch::Wholly => None,
-        Touch::Partly(left) => {
-            let key = arena.row(held).0;
-            Some(arena.put_row(key.bytes(), left.bytes()))
-        }
+        Touch::Partly(left) => Some(arena.detach_row(held, left.bytes())?),
     })
 }
 

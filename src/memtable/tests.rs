@@ -22,6 +22,8 @@ use crate::model::{
     TokenRange,
 };
 
+mod large_rows;
+
 fn insert(table: &Memtable, mutation: &Mutation) {
     let mut bytes = Vec::new();
     encode_mutation(mutation, &mut bytes);
