@@ -45,6 +45,8 @@ pub struct Reference<'a> {
     /// T, once it is chosen.
     at: Option<Stamp>,
     tables: BTreeMap<TableId, Copied<'a>>,
+    /// The size of their memtables.
+    memtable_bytes: u64,
 }
 
 struct Copied<'a> {
@@ -59,7 +61,16 @@ impl<'a> Reference<'a> {
     pub fn new(store: &'a Store, scratch: &'a Store) -> Reference<'a> {
         let closed = store.closed_through();
         let next = store.replication_log().begin_following_log();
-        Reference { store, scratch, next, closed, highest: Stamp::default(), at: None, tables: BTreeMap::new() }
+        Reference {
+            store,
+            scratch,
+            next,
+            closed,
+            highest: Stamp::default(),
+            at: None,
+            tables: BTreeMap::new(),
+            memtable_bytes: 0,
+        }
     }
 
     /// Copies the present data of a sample. After an error, the reference lacks that table and no other.
@@ -108,9 +119,6 @@ impl<'a> Reference<'a> {
             range.records.iter().try_for_each(|logged| self.take(logged))?;
             self.next = range.to;
             self.store.replication_log().follow_log_from(Some(range.to));
-            if self.tables.values().map(|copied| copied.later.bytes()).sum::<u64>() >= MEMORY_BYTES {
-                self.flush()?;
-            }
 
             if range.records.iter().map(|logged| logged.record.bytes().len()).sum::<usize>() < BATCH_BYTES {
                 return Ok(());
@@ -125,10 +133,13 @@ impl<'a> Reference<'a> {
             && self.at.is_none_or(|at| record.stamp() <= at)
             && holds_token(&copied.sample.tokens, record.token());
         if is_wanted {
+            let before = copied.later.bytes();
             copied.later.insert(record.token(), &record.mutation()?)?;
+            self.memtable_bytes = (self.memtable_bytes + copied.later.bytes()).saturating_sub(before);
             self.highest = self.highest.max(record.stamp());
         }
-        Ok(())
+
+        if self.memtable_bytes >= MEMORY_BYTES { self.flush() } else { Ok(()) }
     }
 
     fn flush(&mut self) -> Result<()> {
@@ -136,6 +147,7 @@ impl<'a> Reference<'a> {
             let later = std::mem::take(&mut copied.later);
             load(self.scratch, *table, &mut later.scan(ScanRange::default(), &[Slice::all()], Direction::Forward))?;
         }
+        self.memtable_bytes = 0;
         Ok(())
     }
 

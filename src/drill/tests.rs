@@ -118,7 +118,7 @@ fn drill(history: &mut History, plan: &Plan, meanwhile: impl FnOnce(&mut History
     let loads = [TableLoad::all(point, &[(TABLE, TABLE)], &owned).unwrap().remove(0).within(sample.tokens.clone())];
     assert_eq!(loads[0].ranges(&sample.vnodes), sample.tokens);
     let mut replay = Replay::new(point, &loads);
-    replay.apply(&piece, || ()).unwrap();
+    replay.apply(&piece, |_| Ok(())).unwrap();
     replay.flush(&scratch.restored, |_| ()).unwrap();
 
     let as_of = (history.now().seconds(), history.live.as_ref());

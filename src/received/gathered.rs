@@ -60,6 +60,11 @@ impl Gathered {
         self.sets.get(&slice).is_some_and(|names| names.contains(name))
     }
 
+    /// The number of intervals in all sets, which determines their memory.
+    pub(crate) fn intervals(&self) -> usize {
+        self.sets.values().flat_map(ReceivedSet::runs).map(|(_, _, intervals)| intervals.len()).sum()
+    }
+
     /// Whether the set of `slice` contains any of `names`.
     pub fn meets(&self, slice: (KeyspaceId, Vnode), names: &ReceivedSet) -> bool {
         self.sets.get(&slice).is_some_and(|ours| names.meets(ours))

@@ -78,7 +78,7 @@ impl<'a> ExtraLoad<'a> {
 
         let before = table.memtable.bytes();
         table.memtable.insert(token, mutation)?;
-        self.buffered_bytes += table.memtable.bytes().saturating_sub(before);
+        self.buffered_bytes = (self.buffered_bytes + table.memtable.bytes()).saturating_sub(before);
         let (least, greatest) = table.stamps.unwrap_or((stamp, stamp));
         table.stamps = Some((least.min(stamp), greatest.max(stamp)));
 

@@ -18,12 +18,16 @@ use crate::codec::mutation::view::MutationView;
 use crate::commitlog::Logged;
 use crate::memtable::Memtable;
 use crate::model::cold::CollectMap;
-use crate::model::{Direction, NodeId, ScanRange, Slice, Stamp, TableId};
+use crate::model::{Direction, NodeId, ScanRange, Slice, Stamp, TableId, Token};
 use crate::received::gathered::Gathered;
 use crate::store::{Expected, Staged, Store};
 
 /// The memtables are flushed when they hold this many bytes together.
 pub(super) const MEMORY_BYTES: u64 = 64 << 20;
+
+/// The applied mutation IDs are forgotten when they form more intervals than this, of 16 bytes each. The records of
+/// other tables and tokens leave gaps between them. A record that is then applied again changes nothing.
+const SEEN_INTERVALS_MAX: usize = 1 << 19;
 
 /// The fewest bytes that a row takes in a memtable. It gives an upper bound for the number of rows.
 const ROW_IN_MEMORY_LEAST_BYTES: u64 = 48;
@@ -40,6 +44,18 @@ struct Table<'a> {
 }
 
 impl Table<'_> {
+    /// Inserts a mutation, and updates `bytes`, the size of all tables' memtables.
+    fn insert(&mut self, token: Token, mutation: &MutationView<'_>, stamp: Stamp, bytes: &mut u64) -> Result<()> {
+        let others = *bytes - self.memtable.bytes();
+        let inserted = self.memtable.insert(token, mutation);
+        *bytes = others + self.memtable.bytes();
+        inserted?;
+
+        let (least, greatest) = self.stamps.unwrap_or((stamp, stamp));
+        self.stamps = Some((least.min(stamp), greatest.max(stamp)));
+        Ok(())
+    }
+
     /// Replaces the memtable with an empty one. `None` if it is empty.
     fn take_memtable(&mut self) -> Option<(Arc<Memtable>, Expected)> {
         let stamps = self.stamps.take()?;
@@ -54,6 +70,8 @@ pub struct Replay<'a> {
     point: PointInTime<'a>,
     /// The loaded tables, by their IDs in the backup.
     tables: BTreeMap<TableId, Table<'a>>,
+    /// The size of their memtables.
+    memtable_bytes: u64,
     /// The mutation IDs that were applied.
     seen: Gathered,
     /// The last chunk of each node that was passed.
@@ -67,18 +85,28 @@ impl<'a> Replay<'a> {
         Replay {
             point,
             tables: loads.iter().map(table).collect_map(),
+            memtable_bytes: 0,
             seen: Gathered::default(),
             read: BTreeMap::new(),
         }
     }
 
-    /// Applies the records of a chunk. `on_applied` is called for each that was not skipped.
-    pub fn apply(&mut self, piece: &Piece, mut on_applied: impl FnMut()) -> Result<()> {
-        let outcome = piece.for_each(|logged| {
-            self.take(piece.head.node, &logged)?.then(&mut on_applied);
+    /// Applies the records of a chunk. `on_applied` is called after each that was not skipped, and must flush or stage
+    /// the memtables if the replay [is full](Replay::is_full).
+    pub fn apply(&mut self, piece: &Piece, mut on_applied: impl FnMut(&mut Replay<'a>) -> Result<()>) -> Result<()> {
+        // A failed flush must not be taken for damage of the chunk.
+        let mut flushed = Ok(());
+        let read = piece.for_each(|logged| {
+            if flushed.is_ok() && self.take(piece.head.node, &logged)? {
+                flushed = on_applied(self);
+            }
             Ok(())
         });
-        outcome.map_err(|error| error.in_file(Path::new(&piece.head.key()), 0))
+
+        if self.seen.intervals() > SEEN_INTERVALS_MAX {
+            self.seen = Gathered::default();
+        }
+        flushed.and(read.map_err(|error| error.in_file(Path::new(&piece.head.key()), 0)))
     }
 
     fn take(&mut self, node: NodeId, logged: &Logged) -> Result<bool> {
@@ -93,9 +121,7 @@ impl<'a> Replay<'a> {
             return Ok(false);
         }
 
-        table.memtable.insert(record.token(), &record.mutation()?)?;
-        let (least, greatest) = table.stamps.unwrap_or((record.stamp(), record.stamp()));
-        table.stamps = Some((least.min(record.stamp()), greatest.max(record.stamp())));
+        table.insert(record.token(), &record.mutation()?, record.stamp(), &mut self.memtable_bytes)?;
         Ok(true)
     }
 
@@ -103,16 +129,17 @@ impl<'a> Replay<'a> {
     pub(super) fn add_part(&mut self, mutation: &MutationView<'_>, stamp: Stamp) -> Result<()> {
         let token = mutation.token();
         let Some(table) = self.tables.get_mut(&mutation.table).filter(|it| it.load.owns(token)) else { return Ok(()) };
-        table.memtable.insert(token, mutation)?;
-        let (least, greatest) = table.stamps.unwrap_or((stamp, stamp));
-        table.stamps = Some((least.min(stamp), greatest.max(stamp)));
-        Ok(())
+        table.insert(token, mutation, stamp, &mut self.memtable_bytes)
     }
 
-    /// Moves past a chunk that was applied or not needed. Returns whether a flush is due.
-    pub fn pass(&mut self, head: &PieceHead) -> bool {
+    /// Moves past a chunk that was applied or not needed.
+    pub fn pass(&mut self, head: &PieceHead) {
         self.read.insert(head.node, head.number);
-        self.tables.values().map(|table| table.memtable.bytes()).sum::<u64>() >= MEMORY_BYTES
+    }
+
+    /// Whether the memtables have reached their limit.
+    pub fn is_full(&self) -> bool {
+        self.memtable_bytes >= MEMORY_BYTES
     }
 
     /// Turns the memtables into live SSTables. `on_loaded` gets each table's bytes. After an error the replay must be
@@ -120,6 +147,7 @@ impl<'a> Replay<'a> {
     pub fn flush(&mut self, store: &Store, mut on_loaded: impl FnMut(u64)) -> Result<()> {
         for table in self.tables.values_mut() {
             let Some((memtable, expected)) = table.take_memtable() else { continue };
+            self.memtable_bytes -= memtable.bytes();
             on_loaded(load_memtable(store, table.load.table, &memtable, &table.load.adapter, &expected)?);
         }
         Ok(())
@@ -129,6 +157,7 @@ impl<'a> Replay<'a> {
     pub fn stage(&mut self, staged: &mut Staged<'_>) -> Result<()> {
         for table in self.tables.values_mut() {
             let Some((memtable, expected)) = table.take_memtable() else { continue };
+            self.memtable_bytes -= memtable.bytes();
             let mut all =
                 table.load.adapter.apply(memtable.scan(ScanRange::default(), &[Slice::all()], Direction::Forward));
             staged.write(table.load.table, &mut all, &expected)?;

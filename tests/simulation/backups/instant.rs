@@ -188,7 +188,7 @@ impl World<'_> {
             let mut replay = Replay::new(self.point, self.loads);
             for head in chunks_to_replay(self.point, self.loads, checkpoint) {
                 if has_records_through(head, self.point.at) {
-                    replay.apply(&sim.backups.bucket.piece(head.node, head.number), || ()).unwrap();
+                    replay.apply(&sim.backups.bucket.piece(head.node, head.number), |_| Ok(())).unwrap();
                 }
             }
             replay.flush(store, drop).unwrap();

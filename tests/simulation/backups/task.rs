@@ -63,7 +63,7 @@ impl<'a> Task<'a> {
             let count = 1 + sim.random.below(CHUNKS_PER_STEP.min(self.chunks.len() as u64)) as usize;
             for head in self.chunks.drain(..count) {
                 if has_records_through(head, self.point.at) {
-                    self.replay.apply(&sim.backups.bucket.piece(head.node, head.number), || ())?;
+                    self.replay.apply(&sim.backups.bucket.piece(head.node, head.number), |_| Ok(()))?;
                 }
                 self.replay.pass(head);
             }

@@ -158,7 +158,7 @@ impl Undo<'_> {
         let mut replay = Replay::new(self.point, self.loads);
         for head in chunks_to_replay(self.point, self.loads, &Checkpoint::default()) {
             if has_records_through(head, self.point.at) {
-                replay.apply(&sim.backups.bucket.piece(head.node, head.number), || ())?;
+                replay.apply(&sim.backups.bucket.piece(head.node, head.number), |_| Ok(()))?;
             }
             if sim.random.one_in(20) {
                 replay.stage(&mut staged)?;

@@ -14,7 +14,6 @@ pub(super) mod file_window;
 pub(super) mod partitions;
 pub(super) mod runs;
 pub(super) mod undo;
-pub(super) mod wide;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -160,10 +159,10 @@ impl TableAt {
         !self.moment.findings.lean_runs.is_empty()
     }
 
-    /// Limits a lean reader to an equal share of the memory of `readers` tables.
+    /// Limits a reader to an equal share of the memory of `readers` tables.
     pub(super) fn sharing_memory(mut self, readers: usize) -> TableAt {
+        self.readers = readers;
         if self.is_lean() {
-            self.readers = readers;
             self.cache = Arc::new(BlockCache::new(CACHE_BYTES / readers as u64));
         }
         self

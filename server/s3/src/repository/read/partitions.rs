@@ -17,15 +17,10 @@ use trefoil::unstable::adapt::Adapter;
 use trefoil::unstable::cold::CollectMap;
 use trefoil::unstable::hazards::DoubtfulCell;
 use trefoil::unstable::partitions::Backdating;
+use trefoil::unstable::windows::Window;
 
 use super::runs::Run;
 use crate::repository::TableAt;
-
-/// The limit on the log records that are held in memory at once.
-const RUN_BYTES: u64 = 128 << 20;
-
-/// The limit on the log records of a single partition. The reader runs in a node, which has other uses for its memory.
-const PARTITION_BYTES_MAX: u64 = 512 << 20;
 
 /// The maximum number of partitions in one group.
 const GROUP_PARTITIONS: usize = 32;
@@ -43,6 +38,8 @@ pub struct PartitionReader {
     /// The log records of the keys from `next` up to `logs_end`.
     logs: Arc<Memtable>,
     logs_end: usize,
+    /// The first windows of those keys whose records do not fit into `logs`.
+    wide: Vec<Arc<Window>>,
     /// Whether the logs that were read have a write to any partition of the table that lags the clock.
     has_lagging_writes: bool,
     /// The files of the nodes whose copies were needed so far.
@@ -67,6 +64,8 @@ pub struct PartitionAt {
     /// Further files, of which only the intact blocks are read.
     damaged: Vec<Arc<Sstable>>,
     logs: Arc<Memtable>,
+    /// If its records did not fit into `logs`: their first window, and the table from which the others are read.
+    wide: Option<(Arc<Window>, Arc<TableAt>)>,
     origins: Vec<PartitionAt>,
     doubtful: Vec<DoubtfulCell>,
     adapter: Adapter,
@@ -83,13 +82,15 @@ impl PartitionReader {
             (PartitionReader::new(origin.clone(), keys), VecDeque::new())
         };
         let origins = table.origins.iter().map(of_origin).collect();
+        let run_bytes = table.run_bytes();
         PartitionReader {
             table,
             keys,
             next: 0,
-            run_bytes: RUN_BYTES,
+            run_bytes,
             logs,
             logs_end: 0,
+            wide: Vec::new(),
             has_lagging_writes: false,
             spans,
             open: Vec::new(),
@@ -126,7 +127,10 @@ impl PartitionReader {
                 let list = if self.table.skips_damage_in(file) { &mut damaged } else { &mut files };
                 list.extend(self.table.unless_lost(file)?);
             }
+
+            let window = self.wide.iter().find(|window| *window.key() == key);
             Ok(PartitionAt {
+                wide: window.map(|window| (window.clone(), self.table.clone())),
                 doubtful: self.table.doubtful.iter().filter(|cell| cell.is_in_partition(&key)).cloned().collect(),
                 key,
                 files,
@@ -170,8 +174,9 @@ impl PartitionReader {
     /// Loads the records of at least the next key.
     fn load_logs(&mut self, check: &dyn Fn() -> Result<()>) -> Result<()> {
         self.logs = Arc::new(Memtable::new());
+        self.wide.clear();
         let keys = &self.keys[self.next..];
-        let mut run = Run::new(TokenRange::ALL, self.run_bytes, PARTITION_BYTES_MAX);
+        let mut run = Run::new(TokenRange::ALL, self.run_bytes);
 
         let take = |record: CheckedRecord| {
             self.has_lagging_writes = self.has_lagging_writes || Backdating::lags(&record)?;
@@ -183,8 +188,11 @@ impl PartitionReader {
 
         let logs = keys.iter().flat_map(|key| self.table.copies.logs_of(self.table.bits().vnode(key.token())));
         self.table.records_of(&logs.copied().collect(), check, take)?;
-        self.logs_end = self.next + keys.partition_point(|key| run.next.is_none_or(|next| key.token() < next));
+
         self.logs = run.take_memtable(&self.table)?;
+        // A read of a wide partition holds its current window beside the first.
+        self.wide = run.take_windows(&self.table, self.run_bytes / 2, check)?;
+        self.logs_end = self.next + keys.partition_point(|key| run.next.is_none_or(|next| key.token() < next));
         Ok(())
     }
 
@@ -256,6 +264,7 @@ impl PartitionAt {
         let mut cost = ReadCost::default();
         let mut sources: Vec<FragmentStream> = Vec::new();
         sources.extend(self.logs.partition(&self.key, slices, Direction::Forward)?);
+        sources.extend(self.wide.as_ref().map(|(first, table)| table.wide_rows(first.clone())));
         for file in &self.files {
             let found = file.partition(&self.key, slices, &[], Direction::Forward, Access::Disk, &mut cost)?;
             sources.extend(found.map(|found| found.fragments));

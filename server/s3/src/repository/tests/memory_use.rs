@@ -1,7 +1,7 @@
 //! The peak heap of verify, export and mirror at one and ten times the size, and their results under tight limits.
 
 use trefoil::codec::sha256::Sha256;
-use trefoil::model::{Order, RangeDeletion, Token};
+use trefoil::model::{ColumnId, Order, RangeDeletion, Token};
 
 use super::fleet::{CHUNKS, Fleet, LIVE_FILES, NEW_FILES, backup_of, day};
 use super::heap::take_peak;
@@ -198,4 +198,43 @@ fn a_partition_that_exceeds_a_run_is_read_in_passes() {
 
     // The further writes have over 500 KiB.
     assert_growth(&peaks, 64 * KIB);
+}
+
+#[test]
+fn a_row_with_many_updates_takes_the_memory_of_a_run() {
+    let key = PartitionKey::from_bytes(Bytes::from_static(b"hot"));
+    let range = TokenRange { after: Some(Token(key.token().0 - 1)), up_to: Some(key.token()) };
+    let mut world = world(12, 40);
+    let clustering = ClusteringKey::encode(&[Bytes::from("row")], &[(Type::Text, Order::Ascending)]).unwrap();
+    let write = |number: u64| {
+        let at = world.manifest.cut.0 + 1 + number as i64;
+        let (column, bytes) = if number == 0 { (ColumnId(40), 100_000) } else { (ColumnId(41), 4) };
+        let cell = Cell { timestamp: Timestamp(at), kind: CellKind::Live(vec![number as u8; bytes].into()) };
+        let row = Row { cells: vec![(column, cell)], ..Row::default() };
+        let mutation = Mutation { rows: vec![(clustering.clone(), row)], ..Mutation::new(TABLE, key.clone()) };
+        let name = MutationName { origin: NodeId(1), incarnation: 5, sequence: number + 1 };
+        CheckedRecord::encode(RecordKind::Named(name), world.table.keyspace, Stamp(at), &mutation)
+    };
+    world.records = (0..2_000).map(write).collect();
+    for part in world.runtime.block_on(world.repository.parts(&world.manifest)).unwrap() {
+        for piece in pieces_of(part.node, &state(), &world.records, part.position) {
+            world.bucket.put(&format!("{CLUSTER}/{}", piece.head.key()), piece.encode());
+        }
+    }
+
+    let at = world.records.last().unwrap().stamp();
+    let table = table_at(&world, &world.repository, at);
+    let expected = world.expected(at, range);
+    for run_bytes in [256 << 10, 4 << 20] {
+        take_peak();
+        assert!(all(table.rows_in_runs(range, run_bytes)) == expected);
+
+        let mut reader = PartitionReader::new(table.clone(), vec![key.clone()]);
+        reader.run_bytes = run_bytes;
+        assert!(all(reader.next_group(&|| Ok(())).unwrap()[0].read().unwrap()) == expected);
+
+        // A copy for each update would take 200 MB.
+        let peak = take_peak();
+        assert!(peak < 4_096 * KIB, "{peak} bytes in runs of {run_bytes}");
+    }
 }

@@ -82,8 +82,13 @@ impl From<trefoil_s3::Error> for Failure {
     }
 }
 
-/// Records of one table that are in memory, with the range of their timestamps.
-type Buffered = (Arc<Memtable>, (Stamp, Stamp));
+/// The records that are in memory.
+#[derive(Default)]
+struct Buffer {
+    /// Each table's records, with the range of their timestamps.
+    tables: BTreeMap<TableId, (Arc<Memtable>, (Stamp, Stamp))>,
+    bytes: u64,
+}
 
 /// The load of some vnodes from one copy.
 pub(super) struct Load {
@@ -140,24 +145,30 @@ impl Load {
         let fetch = |head: &PieceHead| self.repository.piece(head.node, head.number);
         let mut chunks =
             stream::iter(source.pieces.iter().filter(|head| head.records > 0).map(fetch)).buffered(CHUNKS_AT_ONCE);
-        let mut tables = BTreeMap::new();
+        let mut buffer = Buffer::default();
         let mut since = clock::now();
 
         while let Some(chunk) = self.runtime.block_on(chunks.next()).transpose()? {
             self.count(chunk.bytes(), &mut since);
-            let replayed = chunk.for_each(|logged| match source.is_in_files(&logged) {
-                true => Ok(()),
-                false => self.buffer(&mut tables, &logged.record),
+
+            // A failed flush must not be taken for damage of the chunk.
+            let mut flushed = Ok(());
+            let replayed = chunk.for_each(|logged| {
+                if flushed.is_ok() && !source.is_in_files(&logged) {
+                    self.insert(&mut buffer, &logged.record)?;
+                }
+                if buffer.bytes >= MEMORY_BYTES {
+                    flushed = self.flush(refill, std::mem::take(&mut buffer));
+                }
+                Ok(())
             });
+            flushed?;
             replayed.map_err(|error| error.in_file(Path::new(&chunk.head.key()), 0))?;
-            if tables.values().map(|(memtable, _)| memtable.bytes()).sum::<u64>() >= MEMORY_BYTES {
-                self.flush(refill, std::mem::take(&mut tables))?;
-            }
         }
-        Ok(self.flush(refill, tables)?)
+        Ok(self.flush(refill, buffer)?)
     }
 
-    fn buffer(&self, tables: &mut BTreeMap<TableId, Buffered>, record: &CheckedRecord) -> Result<(), Error> {
+    fn insert(&self, buffer: &mut Buffer, record: &CheckedRecord) -> Result<(), Error> {
         let table = record.table();
         let stamp = record.stamp();
         let vnode = self.copy.vnode_bits().vnode(record.token());
@@ -167,13 +178,17 @@ impl Load {
 
         // Its mutation ID is adopted, so it must not be skipped.
         self.state.table(table).ok_or(Error::UnknownTable { table })?;
-        let (memtable, stamps) = tables.entry(table).or_insert_with(|| (Arc::default(), (stamp, stamp)));
+        let (memtable, stamps) = buffer.tables.entry(table).or_insert_with(|| (Arc::default(), (stamp, stamp)));
         *stamps = (stamps.0.min(stamp), stamps.1.max(stamp));
-        memtable.insert(record.token(), &record.mutation()?).map(drop)
+
+        let others = buffer.bytes - memtable.bytes();
+        memtable.insert(record.token(), &record.mutation()?)?;
+        buffer.bytes = others + memtable.bytes();
+        Ok(())
     }
 
-    fn flush(&self, refill: &mut Refill, tables: BTreeMap<TableId, Buffered>) -> Result<(), Error> {
-        for (table, (memtable, stamps)) in tables {
+    fn flush(&self, refill: &mut Refill, buffer: Buffer) -> Result<(), Error> {
+        for (table, (memtable, stamps)) in buffer.tables {
             let partitions = memtable.partitions();
             let rows = memtable.bytes() / ROW_IN_MEMORY_BYTES_MIN;
             let expected = Expected { stamps, density_bytes: memtable.bytes() as f64, partitions, rows };

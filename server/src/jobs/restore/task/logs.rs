@@ -56,14 +56,15 @@ impl Logs<'_> {
                 progress.bytes_fetched.fetch_add(piece.bytes(), Ordering::Relaxed);
                 progress.requests.fetch_add(1, Ordering::Relaxed);
                 let mut applied = 0;
-                let outcome = replay.apply(&piece, || applied += 1);
+                let outcome = replay.apply(&piece, |replay| {
+                    applied += 1;
+                    if replay.is_full() { flush(replay) } else { Ok(()) }
+                });
                 progress.records.fetch_add(applied, Ordering::Relaxed);
                 outcome?;
             }
 
-            if replay.pass(head) {
-                flush(&mut replay)?;
-            }
+            replay.pass(head);
             progress.steps_done.fetch_add(1, Ordering::Relaxed);
         }
 
