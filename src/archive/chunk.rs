@@ -12,6 +12,7 @@ use crate::Result;
 use crate::backup::objects::batch_checkpoint::BatchCheckpoint;
 use crate::backup::{Piece, PieceHead, StateAt};
 use crate::commitlog::{LogRange, Position, Since};
+use crate::metadata::Level;
 use crate::model::{Identity, Stamp};
 use crate::received::ReceivedSets;
 use crate::store::Store;
@@ -43,7 +44,7 @@ pub struct NextChunk {
     /// Whether another chunk is due at once.
     pub has_more: bool,
     checkpoint: Option<BatchCheckpoint>,
-    allows_zstd: bool,
+    level: Level,
 }
 
 impl NextChunk {
@@ -86,7 +87,7 @@ impl NextChunk {
             is_after_gap,
             has_more: is_cut || until < closed,
             checkpoint: None,
-            allows_zstd: store.allows_zstd(),
+            level: store.format_level(),
         })
     }
 
@@ -117,13 +118,14 @@ impl NextChunk {
             states: self.states,
         };
 
-        let piece = match self.allows_zstd {
+        let piece = match self.level >= Level::FOUR {
             true => Piece::with_zstd(head, &self.range.records, identity.vnode_bits),
             false => Piece::new(head, &self.range.records, identity.vnode_bits),
         };
-        match &self.checkpoint {
+        let piece = match &self.checkpoint {
             Some(checkpoint) => piece.with_checkpoint(checkpoint),
             None => piece,
-        }
+        };
+        if self.level >= Level::SEVEN { piece.with_state_deltas() } else { piece }
     }
 }

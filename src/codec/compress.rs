@@ -10,6 +10,7 @@
 //! A block does not store its compressed length: the caller knows it, and verifies the checksum first. The encoding is
 //! not canonical, because a compressor can represent the same data in several ways.
 
+mod delta;
 mod dictionary;
 mod small_blocks;
 mod transpose;
@@ -19,6 +20,7 @@ mod zstd_writer;
 use bytes::{Bytes, BytesMut};
 use lz4_flex::block::{compress_into, decompress_into, get_maximum_output_size};
 
+pub(crate) use self::delta::{put_delta, read_delta};
 pub(crate) use self::dictionary::Dictionary;
 pub(crate) use self::small_blocks::SmallBlocks;
 use self::small_blocks::{LargeBlock, SmallBlockWriter};

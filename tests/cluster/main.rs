@@ -128,6 +128,7 @@ mod regions;
 mod releases;
 mod repair;
 mod repair_reports;
+mod replay_costs;
 mod replication;
 mod restarts;
 mod restore;

@@ -457,7 +457,7 @@ pub fn backup_object(data: &[u8]) {
     let heads = (1..=8).map(|kind| sealed(1, kind, data, None)).chain([sealed(2, 8, data, None)]);
     let piece_head = &PIECE[37..37 + usize::from(PIECE[29])];
     let bodies = [1, 3, 4].map(|version| sealed(version, 2, piece_head, Some(data)));
-    for object in heads.chain([bytes(data), sealed(2, 1, data, None)]).chain(bodies) {
+    for object in heads.chain([bytes(data), sealed(2, 1, data, None), sealed(5, 2, data, None)]).chain(bodies) {
         read_backup_object(&object);
     }
     let _ = std::str::from_utf8(data).map(layout::Key::parse);

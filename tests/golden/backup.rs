@@ -229,6 +229,38 @@ fn a_piece_with_a_checkpoint_of_batches_is_kept_and_its_damage_is_detected() {
     }
 }
 
+#[test]
+fn a_piece_with_deltas_of_states_is_kept_and_its_damage_is_detected() {
+    let state = |tables: i64| {
+        let names: Vec<String> = (0..tables).map(|number| format!("table {number} of the keyspace")).collect();
+        StateAt { applied_at: after(tables), state: format!("epoch {tables}: {}", names.join(", ")).into() }
+    };
+    let short = StateAt { applied_at: after(0), state: Bytes::from_static(b"a state") };
+    let states = [short].into_iter().chain((200..210).map(state)).collect();
+    let old = Piece::new(PieceHead { states, ..piece().head }, &records(&piece()), VnodeBits::new(4).expect("few"));
+    let key = old.head.key();
+    let new = old.clone().with_state_deltas().encode();
+    assert!(new.len() < old.encode().len() / 20, "{} of {}", new.len(), old.encode().len());
+    assert_eq!(piece().with_state_deltas(), piece(), "small states stay as they are");
+
+    let checkpoint = BatchCheckpoint { valid_from: after(7), entries: Vec::new() };
+    let with_checkpoint = old.clone().with_checkpoint(&checkpoint).with_state_deltas().encode();
+    let sample = kept("v7/backup-piece-5", &new);
+    for (bytes, expected) in [(&new, None), (&sample, None), (&with_checkpoint, Some(checkpoint))] {
+        assert_eq!(bytes[8], 5);
+        let found = Piece::decode(&key, bytes).expect("a piece");
+        assert!(found.head == old.head && records(&found) == records(&old));
+        assert_eq!(found.checkpoint().expect("intact"), expected);
+    }
+
+    let read = |bytes: Bytes| Piece::decode(&key, &bytes).and_then(|piece| piece.for_each(|_| Ok(())));
+    for at in 0..sample.len() {
+        let mut flipped = sample.to_vec();
+        flipped[at] ^= 1;
+        assert!(read(flipped.into()).is_err() && read(sample.slice(..at)).is_err(), "byte {at}");
+    }
+}
+
 /// In the first version a record did not say where it ends: no sooner than the piece does, as far as anybody knows.
 #[test]
 fn a_piece_of_the_first_version_is_readable() {

@@ -59,7 +59,7 @@ impl Kind {
     /// The newest version that is read.
     fn newest(self) -> u32 {
         match self {
-            Kind::Piece => 4,
+            Kind::Piece => 5,
             Kind::Part => 2,
             Kind::Hold => super::origin::MARKER_VERSION,
             _ => self.version(),

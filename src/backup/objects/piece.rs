@@ -4,26 +4,29 @@
 //! head   node u32 | number u64 | from position | to position | closed timestamp i64 | made at i64
 //!        | records varint | [lowest i64 | highest i64]
 //!        | sets varint | set ... | states varint | (applied at i64 | state bytes) ...
+//!        version 5: each state is a delta from the one before
 //! body   (length varint, block) ...     each block: (end position | record bytes) ...     version 1: without ends
 //!        version 3: preceded by (length varint, batch checkpoint)
-//!        version 4: the same, with length 0 if there is none; blocks may be zstd
+//!        versions 4 and 5: the same, with length 0 if there is none; blocks may be zstd
 //! ```
 //!
 //! A node's chunks are numbered consecutively, and each starts where the previous one ends, unless part of the log was
 //! removed before it was archived. Each record carries its end position in the log, so positions alone show which
 //! records the SSTables already contain.
 
+use std::ops::RangeInclusive;
+
 use bytes::Bytes;
 use uuid::Uuid;
 
 use super::batch_checkpoint::BatchCheckpoint;
 use super::manifest::Listed;
-use super::object::{HeadRead, Kind, damaged, open, read_head, seal_listed};
+use super::object::{Head, HeadRead, Kind, damaged, open, read_head, seal_listed};
 use super::part::{put_sets, read_sets};
 use crate::Result;
 use crate::backup::layout;
 use crate::codec::CheckedRecord;
-use crate::codec::compress::{Compressor, read_block};
+use crate::codec::compress::{Compressor, put_delta, read_block, read_delta};
 use crate::codec::varint::{Reader, put_bytes, put_prefixed_about, put_varint};
 use crate::commitlog::{Logged, Position};
 use crate::model::storage_options::Compression;
@@ -41,7 +44,11 @@ const WITH_ENDS: u32 = 2;
 const WITH_CHECKPOINT: u32 = 3;
 /// The version that may have zstd blocks, which older builds would take for damage. Needs cluster level 4.
 const WITH_ZSTD: u32 = 4;
-/// The first byte of a version 4 body that has no checkpoint.
+/// The version whose states are deltas. Needs cluster level 7.
+const WITH_DELTAS: u32 = 5;
+/// The total size of a chunk's states for which they are stored as deltas, in bytes.
+const DELTA_STATES_BYTES: RangeInclusive<usize> = 32 << 10..=32 << 20;
+/// From version 4 on, the first byte of a body that has no checkpoint.
 const NO_CHECKPOINT: &[u8] = &[0];
 /// An upper bound on the size of a block: a nearly full block, plus the largest record.
 const BLOCK_BYTES_MAX: usize = 32 << 20;
@@ -106,11 +113,11 @@ impl PieceHead {
     pub fn read(key: &str, bytes: &Bytes) -> Result<Result<PieceHead, u64>> {
         match read_head(Kind::Piece, key, bytes)? {
             HeadRead::Needs(bytes) => Ok(Err(bytes)),
-            HeadRead::Whole(head) => PieceHead::decode(key, head.cluster, head.bytes).map(Ok),
+            HeadRead::Whole(head) => PieceHead::decode(key, head).map(Ok),
         }
     }
 
-    fn encode(&self) -> Vec<u8> {
+    fn encode(&self, version: u32) -> Vec<u8> {
         let mut out = self.node.0.to_le_bytes().to_vec();
         out.extend(self.number.to_le_bytes());
         self.from.put(&mut out);
@@ -125,15 +132,20 @@ impl PieceHead {
 
         put_sets(&mut out, &self.names);
         put_varint(&mut out, self.states.len() as u64);
+        let mut previous = None;
         for StateAt { applied_at, state } in &self.states {
             out.extend(applied_at.0.to_le_bytes());
-            put_bytes(&mut out, state);
+            if version >= WITH_DELTAS {
+                put_delta(&mut out, previous.replace(state), state);
+            } else {
+                put_bytes(&mut out, state);
+            }
         }
         out
     }
 
-    fn decode(key: &str, cluster: Uuid, head: Bytes) -> Result<PieceHead> {
-        let mut reader = Reader::new(Kind::Piece.name(), head);
+    fn decode(key: &str, Head { cluster, version, bytes, .. }: Head) -> Result<PieceHead> {
+        let mut reader = Reader::new(Kind::Piece.name(), bytes);
         let reader = &mut reader;
         let mut found = PieceHead {
             cluster,
@@ -153,8 +165,14 @@ impl PieceHead {
             found.stamps = Some((Stamp(reader.i64()?), Stamp(reader.i64()?)));
         }
         found.names = read_sets(reader)?;
+        let mut room_bytes = *DELTA_STATES_BYTES.end();
         for _ in 0..reader.count(STATE_LEAST_BYTES)? {
-            found.states.push(StateAt { applied_at: Stamp(reader.i64()?), state: reader.bytes()? });
+            let applied_at = Stamp(reader.i64()?);
+            let previous = found.states.last().map(|known| &known.state);
+            let state =
+                if version >= WITH_DELTAS { read_delta(reader, previous, room_bytes)? } else { reader.bytes()? };
+            room_bytes = room_bytes.saturating_sub(state.len());
+            found.states.push(StateAt { applied_at, state });
         }
         reader.end()?;
 
@@ -239,6 +257,19 @@ impl Piece {
         Piece { head: self.head, version: self.version.max(WITH_CHECKPOINT), body: body.into() }
     }
 
+    /// Stores the states as deltas, if they are large. Each holds the whole schema, so a script that creates many
+    /// tables would otherwise fill the bucket with the square of their number. Needs cluster level 7.
+    #[must_use]
+    pub fn with_state_deltas(self) -> Piece {
+        let state_bytes: usize = self.head.states.iter().map(|known| known.state.len()).sum();
+        if self.version < WITH_ENDS || !DELTA_STATES_BYTES.contains(&state_bytes) {
+            return self;
+        }
+
+        let body = if self.version == WITH_ENDS { [NO_CHECKPOINT, &self.body[..]].concat().into() } else { self.body };
+        Piece { head: self.head, version: WITH_DELTAS, body }
+    }
+
     fn has_checkpoint(&self) -> bool {
         self.version == WITH_CHECKPOINT || (self.version >= WITH_ZSTD && !self.body.starts_with(NO_CHECKPOINT))
     }
@@ -260,13 +291,14 @@ impl Piece {
     /// Like `encode`, but also returns the length and hash that a manifest lists.
     #[doc(hidden)]
     pub fn encode_listed(&self) -> (Bytes, Listed) {
-        seal_listed(Kind::Piece, self.version.max(WITH_ENDS), self.head.cluster, &self.head.encode(), &self.body)
+        let version = self.version.max(WITH_ENDS);
+        seal_listed(Kind::Piece, version, self.head.cluster, &self.head.encode(version), &self.body)
     }
 
     /// Reads what [`Piece::encode`] wrote, from the object at `key`.
     pub fn decode(key: &str, bytes: &Bytes) -> Result<Piece> {
         let (head, body) = open(Kind::Piece, key, bytes)?;
-        Ok(Piece { version: head.version, head: PieceHead::decode(key, head.cluster, head.bytes)?, body })
+        Ok(Piece { version: head.version, head: PieceHead::decode(key, head)?, body })
     }
 
     /// The stored size of its records, in bytes.

@@ -35,7 +35,7 @@ impl Dictionary {
 
 #[cfg(feature = "zstd")]
 impl Dictionary {
-    fn prepare(bytes: Bytes) -> Result<Dictionary> {
+    pub(super) fn prepare(bytes: Bytes) -> Result<Dictionary> {
         let tables = zstd::zstd_safe::DDict::try_create(&bytes);
         let tables = tables.ok_or_else(|| Corrupt::new("zstd dictionary", "its entropy tables are invalid"))?;
         Ok(Dictionary { bytes, tables })
@@ -49,7 +49,7 @@ impl Dictionary {
 
 #[cfg(not(feature = "zstd"))]
 impl Dictionary {
-    fn prepare(_: Bytes) -> Result<Dictionary> {
+    pub(super) fn prepare(_: Bytes) -> Result<Dictionary> {
         Err(super::zstd_frame::unsupported())
     }
 

@@ -88,9 +88,4 @@ impl Store {
         choices.extend(tables.into_iter().filter_map(|table| Some((table.id, table.options.compression()?))));
         *self.files.compression.lock() = choices;
     }
-
-    /// Whether the cluster level allows zstd.
-    pub(crate) fn allows_zstd(&self) -> bool {
-        self.files.layout.lock().allows_zstd()
-    }
 }

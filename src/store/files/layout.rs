@@ -50,6 +50,11 @@ impl Layout {
 }
 
 impl Store {
+    /// The cluster level whose formats are written.
+    pub(crate) fn format_level(&self) -> Level {
+        self.files.layout.lock().level
+    }
+
     /// From now on, writes the newest formats that a cluster at `level` may use.
     #[doc(hidden)]
     pub fn use_formats_of(&self, level: Level) {
