@@ -1,8 +1,8 @@
 //! Announces an undo before it compares the live rows with the old ones. Level 4.
 //!
 //! The comparison cannot find what happens after it. From the announcement on, tombstones are therefore kept, a write
-//! that old data could override is refused (`requests/write/during_undo.rs`), and a conditional write that finds no row
-//! deletes the old one (`requests/serial/claims.rs`). Replicas refuse the coordinators that have not learned of it.
+//! that old data could override is refused (`requests/write/during_undo.rs`), and so is a conditional write that would
+//! create a row (`requests/serial/claims.rs`). Replicas refuse the coordinators that have not learned of it.
 //!
 //! ```text
 //!  undo announced, and section   count varint | (table 16 | undo 16 | [old through] | old | until zigzag) ...

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use super::claims::replacing_old_rows;
+use super::claims::check_claim;
 use super::proposal::{Proposal, ProposalId};
 use super::proposer::Proposer;
 use super::{SerialRequest, SerialResult};
@@ -167,7 +167,8 @@ impl<H: Host> Context<'_, H> {
         let request_id = &request_id(self.host.id(), stamp);
         let context = WriteContext { table: &table.table, stamp, default_timestamp: None, request_id };
         let (mutation, warnings) = self.build_mutation(&context, key.clone(), changes).map_err(refuse)?;
-        let mutation = replacing_old_rows(self.state, (&request.read, page), mutation, stamp)?;
+        check_claim(self.state, &request.read, page, &mutation)?;
+
         let mut encoded = Vec::new();
         encode_mutation(&mutation, &mut encoded);
         // The proposal repeats the key.

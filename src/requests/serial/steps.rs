@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::SerialResult;
-use super::claims::{is_backdated, replaced_through};
+use super::claims::awaits_old_rows;
 use super::combine::Outcome;
 use super::proposal::{Proposal, ProposalId, ProposalRows};
 use super::proposer::{Phase, Running};
@@ -149,14 +149,7 @@ impl<H: Host> Paxos<'_, '_, H> {
         }
 
         let table = &proposer.request.read.table;
-        let replaced = replaced_through(self.node.state, table, proposer.key.token());
-        let stamp = proposer.ballot.stamp;
-        if proposer.request.program.is_some()
-            && replaced.is_some_and(|timestamp| is_backdated(self.node.state, &table.table, timestamp, stamp))
-        {
-            self.node.host.on_backdated(table.table.id, stamp);
-        }
-        proposer.precedes_undo |= replaced.is_none();
+        proposer.precedes_undo |= !awaits_old_rows(self.node.state, table, proposer.key.token());
         proposer.has_future_data |= self.node.stores_future_data(proposer.partition().0);
 
         match self.node.evaluate(&proposer, page) {
@@ -204,10 +197,10 @@ impl<H: Host> Paxos<'_, '_, H> {
             return self.abandon_round(proposer, &Failure::schema_behind());
         }
 
-        // A proposal from before the announcement does not delete the old rows, and the undo may have compared its
-        // partition already.
+        // A proposal from before the announcement may create a row, and the undo may have compared its partition
+        // already.
         let is_overtaken = proposer.precedes_undo
-            && replaced_through(self.node.state, &proposer.request.read.table, proposer.key.token()).is_some()
+            && awaits_old_rows(self.node.state, &proposer.request.read.table, proposer.key.token())
             && self.node.now_or_seen().0 - id.stamp.0 > UNANNOUNCED_AGE_US_MAX;
         if is_overtaken && proposer.owns(id) {
             let message = "an undo of the table began during this conditional write; retry".to_owned();

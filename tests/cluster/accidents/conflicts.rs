@@ -116,11 +116,16 @@ const SINCE: &str = "
 
 /// After the comparison, and before the old rows are loaded.
 const DURING: &str = "
-    INSERT INTO app.t (k, c, a) VALUES (12, 1, 2) IF NOT EXISTS;
-    UPDATE app.t SET s = 2, a = 2 WHERE k = 17 AND c = 1 IF s = null;
     UPDATE app.t SET s = 3 WHERE k = 18;
-    INSERT INTO app.t (k, c, s) VALUES (18, 1, 2) IF NOT EXISTS;
-    INSERT INTO app.t (k, s) VALUES (13, 2) IF NOT EXISTS";
+    UPDATE app.t SET s = 2 WHERE k = 18 IF s = 3";
+
+/// At the same time. They find no row, and the undo cannot know yet whether one returns.
+const CLAIMS: [&str; 4] = [
+    "INSERT INTO app.t (k, c, a) VALUES (12, 1, 2) IF NOT EXISTS",
+    "INSERT INTO app.t (k, s) VALUES (13, 2) IF NOT EXISTS",
+    "UPDATE app.t SET s = 2, a = 2 WHERE k = 17 AND c = 1 IF s = null",
+    "INSERT INTO app.t (k, c, a) VALUES (19, 1, 2) IF NOT EXISTS",
+];
 
 /// At the same time. Old values and deletions, in files and in logs, would override these.
 const OVERRIDDEN: [&str; 5] = [
@@ -149,7 +154,7 @@ async fn claims_and_later_writes_stay_and_are_listed_while_plain_updates_merge()
     stage.execute(&IN_FILES.replace("AHEAD", &ahead)).await;
     let backup = stage.back_up().await;
     stage.execute(&IN_LOGS.replace("AHEAD", &ahead)).await;
-    // It is above the old rows, but before the TRUNCATE. The conditional write to its row must not hide it.
+    // It is above the old rows, but before the TRUNCATE.
     let lagging = format!("UPDATE app.t USING TIMESTAMP {} SET m = m + {{3}} WHERE k = 12 AND c = 1", now_us());
     stage.execute(SINCE).await;
 
@@ -159,12 +164,12 @@ async fn claims_and_later_writes_stay_and_are_listed_while_plain_updates_merge()
     let claim = async {
         gate.hold_from(("GET", "/obj/"), "the undo has begun", is_loading).await;
         stage.execute(DURING).await;
-        stage.execute(&lagging).await;
-        for cql in &overridden {
+        for cql in overridden.iter().map(String::as_str).chain(CLAIMS) {
             let refusal = past.cluster.door(1).execute(statement(cql, All)).await.expect_err(cql);
             assert!(refusal.message.contains("retry after the undo"), "{cql}: {refusal:?}");
             assert_eq!((refusal.status_code(), refusal.outcome()), (Code::Unavailable, Outcome::NotApplied), "{cql}");
         }
+        stage.execute(&lagging).await;
         gate.release();
     };
     let ((), result) = tokio::join!(claim, operator.repeat(&run));
@@ -179,9 +184,9 @@ async fn claims_and_later_writes_stay_and_are_listed_while_plain_updates_merge()
     let expected = json!([
         updated(1), {"k": 1, "c": 2, "a": 1, "b": 1}, {"k": 2, "c": 1, "a": 2, "b": 1, "m": [1, 2], "s": 2, "z": 1},
         updated(3), updated(4), updated(5), {"k": 5, "c": 9, "a": 1}, updated(6), updated(7),
-        {"k": 8, "c": 1, "m": [2]}, {"k": 9, "s": 2}, {"k": 10, "s": 2}, {"k": 12, "c": 1, "a": 2, "m": [3]},
-        {"k": 13, "s": 2}, {"k": 14, "c": 1, "a": 1}, {"k": 16, "c": 1, "a": 2, "s": 2},
-        {"k": 17, "c": 1, "a": 2, "s": 2}, {"k": 18, "c": 1, "s": 2, "z": 1},
+        {"k": 8, "c": 1, "m": [2]}, {"k": 9, "s": 2}, {"k": 10, "s": 2}, {"k": 12, "c": 1, "a": 1, "b": 1, "m": [3]},
+        {"k": 13, "s": 1, "z": 1}, {"k": 14, "c": 1, "a": 1}, {"k": 16, "c": 1, "a": 2, "s": 2},
+        {"k": 17, "s": 1, "z": 1}, {"k": 18, "s": 2, "z": 1},
     ]);
     assert_eq!(stage.rows("app.t").await, expected);
     assert_eq!(listed(&result, Some("timestamps")), [3, 4, 5, 6, 7, 8, 9, 11]);
@@ -189,6 +194,7 @@ async fn claims_and_later_writes_stay_and_are_listed_while_plain_updates_merge()
     assert_eq!(listed(&result, None), [2, 2]);
     assert_eq!(stage.through_origins(backup, "again").await, expected);
     stage.execute(&overridden[1]).await;
+    stage.execute(CLAIMS[3]).await;
 
     assert_eq!(listed(&operator.repeat(&format!("{undo} --plan --merge none")).await, Some("requested")), [1, 10, 16]);
     assert_eq!(listed(&operator.repeat(&format!("{undo} --plan --merge conditional")).await, None), [1, 10, 16]);

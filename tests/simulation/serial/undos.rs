@@ -2,17 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use trefoil::metadata::{ClusterState, Entry, OldTimestamps, UndoNotice};
-use trefoil::model::{Stamp, TableId, Timestamp};
+use trefoil::metadata::{Entry, OldTimestamps, UndoNotice};
+use trefoil::model::{Row, Stamp, Timestamp};
 use trefoil::unstable::adapt::OpenWrites;
 use uuid::Uuid;
 
 use super::calls::Request;
-use super::removals::{commit, table_drop};
+use super::removals::commit;
 use super::script::{SECOND_US, Script};
 use super::tables::{self, BATCHES};
 use crate::linearizability::{Change, Condition, Write};
-use crate::metadata::applied;
 
 const UNDO: Uuid = Uuid::from_u128(7);
 const NEVER: Stamp = Stamp(i64::MAX);
@@ -83,54 +82,26 @@ fn a_proposal_in_flight_is_not_acknowledged_and_is_open_until_its_commit() {
     }
 }
 
-/// Gives the table of partition 1 a lateness of 200 seconds, which is enough for a plain write with an old timestamp.
-fn with_longer_lateness(state: &mut ClusterState) {
-    let mut table = tables::definition(1);
-    table.options.lateness_s = 200;
-    for entry in [table_drop(1), Entry::CreateTable { id: TableId(Uuid::from_u128(200)), table }] {
-        *state = applied(state, &entry).0;
-    }
-}
-
-/// Announces an undo of that table.
-fn announce_old_rows(script: &mut Script, removed: Stamp, newest: Option<Timestamp>) {
-    let old = OldTimestamps { others: newest, ahead: BTreeMap::new() };
-    let notice = UndoNotice { undo: UNDO, old_through: Some(removed), old, until: NEVER };
-    let table = tables::id(&script.cluster.nodes[0].state, 1);
-    commit(script, &Entry::UndoAnnounced([(table, notice)].into()));
-}
-
-/// The plain write comes after the read of the conditional one, with the lowest timestamp that the undo accepts.
+/// Before the old rows are surveyed, the comparison is yet to come, and finds the claim.
 #[test]
-fn a_conditional_write_deletes_the_old_row_and_no_write_that_the_undo_accepts() {
-    for (age_s, is_surveyed) in [(120, true), (5, true), (5, false)] {
-        let mut script = Script::start_with(1, false, with_longer_lateness);
-        let now_us = script.cluster.nodes[0].wall_us(&script.cluster.sim);
-        let newest = Timestamp(now_us - age_s * 1_000_000);
-        let removed = Stamp(newest.0 + 1_000_000);
-        announce_old_rows(&mut script, removed, None);
-        if is_surveyed {
-            announce_old_rows(&mut script, removed, Some(newest));
+fn a_claim_is_refused_once_an_undo_may_have_compared_its_key() {
+    for is_surveyed in [true, false] {
+        let mut script = Script::start_with(1, false, |_| {});
+        let removed = Stamp(script.cluster.nodes[0].wall_us(&script.cluster.sim) - 5_000_000);
+        let table = tables::id(&script.cluster.nodes[0].state, 1);
+        for others in [None, is_surveyed.then_some(removed.timestamp())] {
+            let old = OldTimestamps { others, ahead: BTreeMap::new() };
+            let notice = UndoNotice { undo: UNDO, old_through: Some(removed), old, until: NEVER };
+            commit(&mut script, &Entry::UndoAnnounced([(table, notice)].into()));
         }
+        script.retry(|script| script.send(0, Request::Read(1)));
 
         let change = Change::Update { set: [Some(1), None, None], append: None };
-        let claim = Request::Write(1, Write { condition: Condition::NotExists, change });
-        let number = script.retry(|script| script.send(0, claim.clone()));
-        assert!(script.finish(number).result().unwrap().written.is_some());
+        let number = script.send(0, Request::Write(1, Write { condition: Condition::NotExists, change }));
+        let call = script.finish(number);
+        assert!(!call.is_unknown() && call.result().is_none() == is_surveyed, "{call:?}");
 
-        let change = Change::Update { set: [None, Some(2), None], append: None };
-        let cluster = &mut script.cluster;
-        let number = cluster.nodes[0].write_plainly(&mut cluster.sim, 1, &change, Some(Timestamp(newest.0 + 1)));
-        assert!(script.finish(number).result().is_some());
-
-        let number = script.retry(|script| script.send(0, Request::Read(1)));
-        let row = tables::row_of(&script.finish(number).result().unwrap().page);
-        assert_eq!(row.columns, [Some(1), Some(2), None], "{age_s} s, surveyed: {is_surveyed}");
-
-        // A backdated deletion must not be purged before all replicas have it.
-        let node = &script.cluster.nodes[0];
-        let deletion = node.stored_row(1).unwrap().deletion.map(|deletion| deletion.timestamp);
-        assert_eq!(deletion, is_surveyed.then_some(newest));
-        assert_eq!(node.state.suspended(tables::id(&node.state, 1)).is_some(), age_s > 100);
+        script.run_for(SECOND_US);
+        assert_eq!(script.cluster.nodes[0].stored_row(1).unwrap() == Row::default(), is_surveyed);
     }
 }

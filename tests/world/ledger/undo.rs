@@ -19,17 +19,11 @@ pub(super) struct Undo<'a> {
 impl Undo<'_> {
     /// Whether the undo may leave the old row out.
     pub fn may_keep_row(&self, old: &[Version<'_>]) -> bool {
-        // The exception `undo-claim`.
-        let is_late_claim = |live: &Version<'_>| {
-            live.entry.write.condition == Some(Condition::NotExists) && !live.entry.span.precedes(self.step.span)
-        };
-
-        self.live.iter().filter(|live| self.may_be_listed || is_late_claim(live)).any(|live| {
+        self.live.iter().filter(|_| self.may_be_listed).any(|live| {
             let mut others = old.iter().filter(|old| old.entry.id != live.entry.id);
             match self.merge {
-                // A claim during any undo replaces the old row.
-                Merge::All if live.entry.write.condition != Some(Condition::NotExists) => false,
-                Merge::All | Merge::None => others.next().is_some(),
+                Merge::All => false,
+                Merge::None => others.next().is_some(),
                 _ => others.any(|old| live.entry.write.condition.is_some() || !live.entry.beats(old.entry)),
             }
         })
