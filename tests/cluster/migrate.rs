@@ -20,6 +20,7 @@ use crate::wait::until;
 const OLD: &str = "16000000000000";
 /// Dual writes begin at `@50`.
 const ASSUMED: &str = "--dual-writes-since 1600000000000050";
+const KEEP: &str = "--row-markers keep --unknown-ttl none";
 const COMPARE: &str = "compare --settle 50ms --parallel 2 --page-rows 7";
 const NARROW_ROWS: u64 = 200;
 const WIDE_ROWS: u64 = 100;
@@ -238,13 +239,19 @@ impl Site {
     }
 
     async fn copy_the_rest(&self) {
-        let (_, error) = self.run("copy app.rich --progress p --parallel 2", 1).await;
-        assert!(error.contains("--dual-writes-since"), "{error}");
+        for (options, missing) in [
+            (KEEP.to_owned(), "--dual-writes-since"),
+            (format!("{ASSUMED} --unknown-ttl none"), "--row-markers"),
+            (format!("{ASSUMED} --row-markers keep"), "--unknown-ttl"),
+        ] {
+            let (_, error) = self.run(&format!("copy app.rich --progress p --parallel 2 {options}"), 1).await;
+            assert!(error.contains(missing), "{error}");
+        }
 
         let large = format!("INSERT INTO app.places (p, v) VALUES ({{x: 2, y: 2}}, 0x{})", "00".repeat(70_000));
         execute(&self.source, &large).await;
         execute(&self.source, "UPDATE app.places SET w = 1 WHERE p = {x: 2, y: 2}").await;
-        let copy = format!("copy --progress p --parallel 2 --page-rows 7 {ASSUMED}");
+        let copy = format!("copy --progress p --parallel 2 --page-rows 7 {ASSUMED} {KEEP}");
         let (lines, error) = self.run(&copy, 1).await;
         assert!(error.contains("1 row (") && error.contains("1 table of counters"), "{error}");
         assert!(lines.iter().any(|line| line["key"] == json!({ "p": { "x": 2, "y": 2 } })), "{lines:?}");
@@ -298,7 +305,7 @@ impl Site {
         assert_eq!(json!(found), expected);
 
         self.run(&format!("{COMPARE} --correct --source-consistency ONE"), 2).await;
-        let (lines, _) = self.run(&format!("{COMPARE} --correct --writes-paused"), 1).await;
+        let (lines, _) = self.run(&format!("{COMPARE} --correct --writes-paused {KEEP}"), 1).await;
         assert_eq!(verdict(&lines), json!({ "equal": false, "differing": 9, "corrected": 9 }), "{lines:?}");
         let (_, error) = self.run(COMPARE, 1).await;
         assert!(error.contains("only write times differ"), "{error}");
@@ -329,7 +336,8 @@ impl Site {
         self.run(&format!("copy hidden --schema-only {ASSUMED}"), 0).await;
         execute(&self.target, "ALTER TABLE hidden.doc WITH purge_by = 'deletion_time'").await;
 
-        let options = format!("hidden {ASSUMED} --row-markers hidden.flags=none --row-markers hidden=keep");
+        let options =
+            format!("hidden {ASSUMED} --row-markers hidden.flags=none --row-markers hidden=keep --unknown-ttl none");
         let expected = json!({
             "hidden.blocked": { "kept": 1 },
             "hidden.doc": { "inserted": 2, "list": 2 },
@@ -361,7 +369,7 @@ impl Site {
             rows => Err(format!("{rows} rows")),
         })
         .await;
-        self.run(&format!("{COMPARE} hidden.blocked --correct {ASSUMED}"), 1).await;
+        self.run(&format!("{COMPARE} hidden.blocked --correct {ASSUMED} {KEEP}"), 1).await;
         self.assert_same("SELECT * FROM hidden.blocked").await;
 
         execute(&self.target, "ALTER TABLE hidden.blocked WITH default_time_to_live = 0").await;

@@ -12,6 +12,8 @@ from support.manual import until
 # Outlasts the move of a few rows, which takes seconds.
 TTL_S = 90
 CASES = {}
+# Tables with TTLs need policies. A case's own options come later, and so override these.
+KEEP = ["--row-markers", "keep", "--unknown-ttl", "none"]
 
 
 def case(function):
@@ -80,10 +82,11 @@ class Keyspace:
 
     def copy(self, *options, status=0):
         """Each call copies all rows again."""
-        return self.run("copy", "--progress", f"{uuid.uuid4()}.progress", *self.since(), *options, status=status)
+        progress = f"{uuid.uuid4()}.progress"
+        return self.run("copy", "--progress", progress, *self.since(), *KEEP, *options, status=status)
 
     def compare(self, *options, status=0):
-        return self.run("compare", *AT_ONCE, *self.since(), *options, status=status)
+        return self.run("compare", *AT_ONCE, *self.since(), *KEEP, *options, status=status)
 
     def move(self, *options):
         """Returns the reports of the check, the copy and the comparison."""

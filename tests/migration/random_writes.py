@@ -68,6 +68,7 @@ class Workload:
                 WITH default_time_to_live = {self.ttl_s if table.has_default_ttl else 0}"""
 
     def options(self):
+        yield from ["--row-markers", "keep", "--unknown-ttl", "none"]
         for name, table in TABLES.items():
             if table.option:
                 flag, value = table.option

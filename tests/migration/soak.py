@@ -46,8 +46,9 @@ PARTITION_KEYS = {"id", "user", "a", "page"}
 ROWS_MIN = 500
 # The rows of these tables are inserted whole, so they expire with their cells.
 EXPIRING = " --row-markers shop.codes=cells --row-markers shop.sessions=cells --unknown-ttl shop.sessions=row"
+OTHERS = " --row-markers keep --unknown-ttl none"
 [COPY], [COMPARE, CORRECT] = manual("Copy"), manual("Compare")
-COPY, CORRECT = COPY + EXPIRING, CORRECT + EXPIRING
+COPY, CORRECT = COPY + EXPIRING + OTHERS, CORRECT + EXPIRING + OTHERS
 COPY_PAUSED, CORRECT_PAUSED, COMPARE_PAUSED = manual("Pause some writes")
 
 

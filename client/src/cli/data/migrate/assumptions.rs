@@ -15,6 +15,8 @@ const CLOCK_TIMES_US: Range<i64> = 1_199_145_600_000_000..4_102_444_800_000_000;
 /// The values of `--unknown-ttl`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum UnknownTtl {
+    /// No expiry, but refused where other data suggests one.
+    Unnamed,
     /// This many seconds after the read; 0 for no expiry.
     Seconds(u32),
     /// The table's default TTL.
@@ -26,12 +28,22 @@ pub enum UnknownTtl {
 /// The values of `--row-markers`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum RowMarkers {
+    /// Like `Keep`, but refused for a row whose cells all expire.
+    #[value(skip)]
+    Unnamed,
     /// Markers never expire, so no row is lost.
     Keep,
     /// A marker expires with the last cell of its row.
     Cells,
     /// Rows with cells get no marker.
     None,
+}
+
+impl RowMarkers {
+    /// Whether a row outlasts its cells.
+    pub fn keeps_rows(self) -> bool {
+        matches!(self, RowMarkers::Unnamed | RowMarkers::Keep)
+    }
 }
 
 /// The operator's choices for one table.
@@ -50,6 +62,7 @@ impl Policy {
     pub fn expiry_s(self, known: Option<Validity>, read_s: i64) -> Option<i64> {
         let after = |ttl_s: u32| (ttl_s > 0).then_some(read_s + i64::from(ttl_s));
         match (self.ttl, known) {
+            (UnknownTtl::Unnamed, _) => None,
             (UnknownTtl::Seconds(ttl_s), _) => after(ttl_s),
             (UnknownTtl::Row, Some(known)) => known.expiry_s,
             (UnknownTtl::Row | UnknownTtl::Table, _) => after(self.default_ttl_s),
@@ -74,14 +87,15 @@ impl Assumed {
     pub fn marker(self, of_cells: Option<Validity>) -> Result<Option<Validity>, Hidden> {
         let Some(of_cells) = of_cells else { return self.hidden.map(Some) };
         Ok(match self.markers {
-            RowMarkers::Keep => Some(Validity { expiry_s: None, ..of_cells }),
+            RowMarkers::Unnamed if of_cells.expiry_s.is_some() => return Err(Hidden::MarkerTtl),
+            RowMarkers::Unnamed | RowMarkers::Keep => Some(Validity { expiry_s: None, ..of_cells }),
             RowMarkers::Cells => Some(of_cells),
             RowMarkers::None => None,
         })
     }
 }
 
-/// Why no write time can be assumed.
+/// Why no write time or expiry can be assumed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Hidden {
     /// `--dual-writes-since` is missing.
@@ -99,6 +113,18 @@ pub enum Hidden {
     /// Data written at that time would hide all later writes and deletions.
     #[error("--dual-writes-since is above the table's timestamps, which are microseconds since 1970; give a time")]
     AfterClockTime,
+    /// `--row-markers` is missing.
+    #[error(
+        "all cells of a row expire, and the source hides whether the row does too; pass --row-markers \
+         KEYSPACE.TABLE=cells if its rows are inserted with a TTL, =none if they are only updated, or else =keep"
+    )]
+    MarkerTtl,
+    /// `--unknown-ttl` is missing.
+    #[error(
+        "the table has TTLs, and the source hides that of a row that has only a key, or of a collection; pass \
+         --unknown-ttl KEYSPACE.TABLE=table, =row, =SECONDS, or =none to keep such data"
+    )]
+    Ttl,
 }
 
 impl From<Hidden> for Error {
@@ -132,14 +158,20 @@ impl Assumptions {
 
     /// The assumptions for a row that was read at `read_s`.
     pub fn of_row(&self, record: Option<&Record>, read_s: i64) -> Assumed {
-        let expiry_s = self.policy.expiry_s(record.and_then(Record::widest), read_s);
-        let hidden = self.written_us().map(|written_us| Validity { written_us, expiry_s });
+        let known = record.and_then(Record::widest);
+        let expiry_s = self.policy.expiry_s(known, read_s);
+        let may_expire = self.policy.default_ttl_s > 0 || known.is_some_and(|known| known.expiry_s.is_some());
+
+        let hidden = match self.written_us() {
+            Ok(_) if may_expire && self.policy.ttl == UnknownTtl::Unnamed => Err(Hidden::Ttl),
+            written_us => written_us.map(|written_us| Validity { written_us, expiry_s }),
+        };
         Assumed { hidden, markers: self.policy.markers }
     }
 
     /// Whether a row outlasts its cells.
     pub fn keeps_rows(&self) -> bool {
-        self.policy.markers == RowMarkers::Keep
+        self.policy.markers.keeps_rows()
     }
 
     fn written_us(&self) -> Result<i64, Hidden> {

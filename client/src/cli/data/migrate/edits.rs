@@ -12,7 +12,7 @@ use trefoil_proto::v1::change::Op;
 use trefoil_proto::v1::value::{Entries, Items, Kind as Form};
 use trefoil_proto::v1::{self, CellWrite, CounterAdd, RowRef, RowWrite, WholePartition};
 
-use super::assumptions::{Assumed, Hidden, RowMarkers, is_clock_time};
+use super::assumptions::{Assumed, Hidden, is_clock_time};
 use super::decode::{array, field_position};
 use super::difference::{Difference, Kind, Mismatch};
 use super::record::{Element, Key, Layout, Record, Validity, newest_us, oldest_us};
@@ -148,7 +148,7 @@ pub fn correct<'a>(
     let marker = match (difference.source.filter(|_| has_missed), target.marker) {
         (Some(source), None) if source.cells.is_empty() => Some(hidden?),
         (Some(source), None) => assumed.marker(source.widest().or(hidden.ok()))?,
-        (Some(_), Some(marker)) if marker.expiry_s.is_some() && assumed.markers == RowMarkers::Keep => {
+        (Some(_), Some(marker)) if marker.expiry_s.is_some() && assumed.markers.keeps_rows() => {
             Some(permanent(marker.written_us.saturating_add(1)))
         }
         _ => None,

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value as Json, json};
 
-use super::assumptions::Assumed;
+use super::assumptions::{Assumed, RowMarkers};
 use super::record::{Layout, Record, Validity};
 use crate::cli::terminal::error::Result;
 use crate::cli::terminal::output;
@@ -101,7 +101,9 @@ impl Shape {
     pub fn guesses_of_copy(self, assumed: Assumed) -> Vec<Guess> {
         let hidden = assumed.hidden.ok().filter(|_| self.has_hidden_cells);
         let of_cells = self.known.into_iter().chain(hidden).reduce(Validity::widest);
-        self.guesses(assumed.marker(of_cells).ok().flatten(), hidden.into_iter())
+        // A survey also counts the rows at which a copy would stop.
+        let markers = if assumed.markers.keeps_rows() { RowMarkers::Keep } else { assumed.markers };
+        self.guesses(Assumed { markers, ..assumed }.marker(of_cells).ok().flatten(), hidden.into_iter())
     }
 
     fn guesses(self, marker: Option<Validity>, hidden: impl Iterator<Item = Validity>) -> Vec<Guess> {

@@ -17,12 +17,13 @@ pub struct PolicyOptions {
     /// A time before the first write to both clusters. Data whose write time the source hides gets this one
     #[arg(long, value_parser = point_in_time::parse, value_name = "TIME")]
     dual_writes_since: Option<Stamp>,
-    /// The TTL of such data: none (the default), table (its default), row (that of the row's other cells, else table)
-    /// or seconds; may be repeated
+    /// The TTL of such data: none, table (its default), row (that of the row's other cells, else table) or seconds;
+    /// may be repeated [default: none, but required beside other TTLs]
     #[arg(long, value_parser = ttl_choice, value_name = "[KEYSPACE[.TABLE]=]POLICY")]
     unknown_ttl: Vec<Choice<UnknownTtl>>,
-    /// How long a row that has cells lasts: keep (until it is deleted; the default), cells (until its last cell
-    /// expires, as after INSERT) or none (while it has cells, as after UPDATE); may be repeated
+    /// How long a row that has cells lasts: keep (until it is deleted), cells (until its last cell expires, as after
+    /// INSERT) or none (while it has cells, as after UPDATE); may be repeated [default: keep, but required if all cells
+    /// of a row expire]
     #[arg(long, value_parser = marker_choice, value_name = "[KEYSPACE[.TABLE]=]POLICY")]
     row_markers: Vec<Choice<RowMarkers>>,
 }
@@ -64,8 +65,8 @@ impl PolicyOptions {
     /// The choices for a table.
     pub fn policy(&self, table: &TableRow) -> Policy {
         Policy {
-            markers: chosen(&self.row_markers, table).unwrap_or(RowMarkers::Keep),
-            ttl: chosen(&self.unknown_ttl, table).unwrap_or(UnknownTtl::Seconds(0)),
+            markers: chosen(&self.row_markers, table).unwrap_or(RowMarkers::Unnamed),
+            ttl: chosen(&self.unknown_ttl, table).unwrap_or(UnknownTtl::Unnamed),
             default_ttl_s: table.default_time_to_live.unwrap_or(0),
         }
     }

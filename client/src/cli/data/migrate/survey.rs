@@ -6,7 +6,7 @@ use trefoil::cql::spelling::name;
 use trefoil::model::Type;
 use trefoil::requests::changes::TIMESTAMP_AHEAD_MAX_US;
 
-use super::assumptions::{Assumed, Policy, is_clock_time};
+use super::assumptions::{Assumed, Hidden, Policy, RowMarkers, UnknownTtl, is_clock_time};
 use super::clusters::Clusters;
 use super::decode::{validities, validity};
 use super::guesses::{Guess, Guesses, Shape};
@@ -17,7 +17,6 @@ use super::report::{Finding, Level};
 use super::source::catalog::{ColumnRow, TableRow};
 use super::source::{Source, type_text};
 use crate::cli::terminal::error::{Error, Result};
-use crate::cli::terminal::output::count;
 
 const PAGE_ROWS_MAX: u32 = 1_000;
 const NEEDS_TIME: &str = "the copy needs --dual-writes-since, in the unit of the table's timestamps";
@@ -185,15 +184,14 @@ impl<'a> Survey<'a> {
             self.find(Level::Warning, format!("some of its timestamps are days ahead, which fails the copy; {advice}"));
         }
 
-        if self.expiring_rows > 0 {
-            let text = format!(
-                "the copy would keep rows whose cells all expire ({} of {}); \
-                 if they were inserted with a TTL, pass --row-markers {}=cells",
-                self.expiring_rows,
-                count(self.rows, "sampled row"),
-                self.table.name()
-            );
-            self.find(Level::Warning, text);
+        if self.expiring_rows > 0 && self.policy.markers == RowMarkers::Unnamed {
+            self.find(Level::Warning, format!("the copy would stop, because {}", Hidden::MarkerTtl));
+        }
+
+        let hides_ttls = self.cells.is_empty() || self.cells.iter().any(|cell| cell.is_hidden);
+        let has_ttls = self.policy.default_ttl_s > 0 || self.expiring_rows > 0;
+        if hides_ttls && has_ttls && self.policy.ttl == UnknownTtl::Unnamed {
+            self.find(Level::Warning, format!("the copy would stop, because {}", Hidden::Ttl));
         }
     }
 }

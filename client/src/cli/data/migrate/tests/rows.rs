@@ -362,6 +362,19 @@ fn a_marker_is_as_old_as_the_oldest_cell_and_lasts_as_the_operator_says() {
 }
 
 #[test]
+fn data_that_may_expire_needs_a_named_policy() {
+    let refusal = |record: &Record, default_ttl_s| {
+        let policy = Policy { markers: RowMarkers::Unnamed, ttl: UnknownTtl::Unnamed, default_ttl_s };
+        copy(&layout(), record, Assumptions::new(Some(CLOCK_US), policy).of_row(Some(record), NOW_S), None).err()
+    };
+
+    assert_eq!(refusal(&row(vec![element(PLAIN, 0, 1, 7, Some(90))]), 0), Some(Hidden::MarkerTtl));
+    assert_eq!(refusal(&row(vec![element(PLAIN, 0, 1, 7, None)]), 500), None);
+    assert_eq!(refusal(&row(Vec::new()), 500), Some(Hidden::Ttl));
+    assert_eq!(refusal(&row(Vec::new()), 0), None);
+}
+
+#[test]
 fn hidden_times_need_assumptions_that_fit_the_table() {
     let assume = |since, ttl| Assumptions::new(since, Policy { markers: RowMarkers::Keep, ttl, default_ttl_s: 500 });
     let hidden = Element { validity: None, ..element(SET, 0, 0, 0, None) };
