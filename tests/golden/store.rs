@@ -136,7 +136,12 @@ fn the_file(vfs: &MemoryVfs) -> String {
 #[test]
 fn a_snapshot_is_written_and_found_as_it_always_was() {
     let vfs = written();
-    let made = open(&vfs).create_snapshot("new year", SnapshotScope::All, NEW_YEAR_US).expect("made");
+    let store = open(&vfs);
+    let others = (0..VnodeBits::DEFAULT.count()).filter(|vnode| *vnode != 303);
+    store.release(&others.map(|vnode| (KeyspaceId(3), Vnode(vnode))).collect()).expect("released");
+    let made = store.create_snapshot("new year", SnapshotScope::All, NEW_YEAR_US).expect("made");
+    drop(store);
+
     let path = format!("node/snapshots/{}/SNAPSHOT", made.id);
     let manifest = golden("snapshot-sstable-3", &read(&vfs, &path));
     replace(&vfs, &path, &manifest);

@@ -413,6 +413,20 @@ impl Snapshotter<'_> {
         self.take_snapshot_of(name, cause, made_at_us, held, tables, &|_| true)
     }
 
+    /// Gives each vnode in service a set, so that an export can tell an empty vnode from one that another node holds.
+    fn add_unwritten_vnodes(&self, keyspaces: &BTreeSet<KeyspaceId>, received: &mut ReceivedSets) {
+        let marks = self.memory.marks.load();
+        let withdrawn = self.memory.withdrawn.load();
+
+        for keyspace in keyspaces {
+            for slice in (0..self.identity.vnode_bits.count()).map(|vnode| (*keyspace, Vnode(vnode))) {
+                if !marks.is_foreign(slice) && !withdrawn.contains_key(&slice) {
+                    received.entry(slice).or_default();
+                }
+            }
+        }
+    }
+
     /// Like `take_snapshot`, with only the files that `is_wanted` accepts. If one is omitted, the snapshot claims no
     /// mutation and no log position.
     fn take_snapshot_of(
@@ -426,7 +440,12 @@ impl Snapshotter<'_> {
     ) -> Result<Arc<Snapshot>> {
         let mut infos: Vec<TableInfo> = tables.iter().map(|table| table.spec().info()).collect();
         infos.cold_sort_by_key(|info| info.id);
-        received.retain(|(keyspace, _), _| infos.iter().any(|info| info.keyspace == *keyspace));
+        let keyspaces: BTreeSet<KeyspaceId> = infos.iter().map(|info| info.keyspace).collect();
+        received.retain(|(keyspace, _), _| keyspaces.contains(keyspace));
+        // A backup has the cluster's state, which says who holds each vnode.
+        if cause != Cause::Backup {
+            self.add_unwritten_vnodes(&keyspaces, &mut received);
+        }
 
         tables.iter().try_for_each(|table| self.flusher.flush_table(table))?;
         let id = self.next_snapshot_id(name, made_at_us)?;

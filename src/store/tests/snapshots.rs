@@ -98,7 +98,8 @@ fn a_snapshot_is_of_all_tables_of_a_keyspace_or_of_one() {
     node.write_all(&[in_table(TABLE, 1, 1), in_table(OTHER, 1, 5)]);
     let tables = |scope| {
         let made = node.store.create_snapshot(&format!("{scope:?}"), scope, 1).unwrap();
-        assert!(made.received.keys().all(|(keyspace, _)| *keyspace == KEYSPACE));
+        let has_table = |keyspace: KeyspaceId| made.tables.iter().any(|table| table.keyspace == keyspace);
+        assert!(made.received.keys().all(|(keyspace, _)| has_table(*keyspace)));
         made.tables.iter().map(|table| table.id).collect::<Vec<_>>()
     };
     let mut both = vec![TABLE, OTHER];
