@@ -35,7 +35,7 @@ pub async fn run(endpoint: &str) -> Result<(), Box<dyn Error>> {
     // UNKNOWN: the write may or may not be applied. The client retries until its timeout. To keep trying after that,
     // fix the timestamp and a unique request ID first, so that every send is the same write.
     let paid = client.update("examples.orders").key("id", 1).append("events", vec!["paid"]);
-    let paid = paid.timestamp_us(client.next_timestamp_us()).request_id(rand::random());
+    let paid = paid.clock_timestamp_us(client.next_timestamp_us()).request_id(rand::random());
     send_persistently(&paid).await?;
 
     // Sending it again, as after a lost response, does not append a second element.

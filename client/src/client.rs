@@ -194,7 +194,7 @@ impl Client {
     }
 
     /// The timestamp that this client would give a write now. Pass it to
-    /// [`Write::timestamp_us`](crate::Write::timestamp_us) if you may have to send the write again.
+    /// [`Write::clock_timestamp_us`](crate::Write::clock_timestamp_us) if you may have to send the write again.
     pub fn next_timestamp_us(&self) -> i64 {
         self.shared.next_timestamp()
     }

@@ -1,5 +1,7 @@
 //! Writes and batches: built from column names and values, sent as mutations.
 
+mod progress;
+
 use std::cell::LazyCell;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -27,6 +29,7 @@ use crate::schema::TableView;
 use crate::schema_fetch::RequestSchema;
 use crate::telemetry::{Access, Summary};
 use crate::value::IntoValue;
+use progress::Progress;
 
 /// The maximum number of times that a write of a batch is sent.
 const ROUNDS_MAX: u32 = 6;
@@ -52,6 +55,8 @@ pub struct Write {
     elements: Vec<CellWrite>,
     ttl_s: Option<u32>,
     timestamp_us: Option<i64>,
+    /// Whether `timestamp_us` was read from the client's clock.
+    is_clock_reading: bool,
     pub(crate) request_id: Option<u128>,
     pub(crate) options: RequestOptions,
 }
@@ -103,6 +108,7 @@ impl Write {
             elements: Vec::new(),
             ttl_s: None,
             timestamp_us: None,
+            is_clock_reading: false,
             request_id: None,
             options: RequestOptions::default(),
         }
@@ -199,7 +205,14 @@ impl Write {
     /// client's clock.
     pub fn timestamp_us(mut self, timestamp_us: i64) -> Write {
         self.timestamp_us = Some(timestamp_us);
+        self.is_clock_reading = false;
         self
+    }
+
+    /// Sets a timestamp from [`Client::next_timestamp_us`]. Nodes treat it like a default one: the write waits or is
+    /// refused if the clock is ahead. Of the timestamps in a [`Batch::send`], they check the highest.
+    pub fn clock_timestamp_us(self, timestamp_us: i64) -> Write {
+        Write { timestamp_us: Some(timestamp_us), is_clock_reading: true, ..self }
     }
 
     /// Sets the request ID, which appears in the nodes' logs. By default the client generates one.
@@ -261,7 +274,7 @@ impl Write {
     async fn send_to(&self, view: &TableView, id: u128, timestamp_us: i64, deadline: Instant) -> Result<WriteResult> {
         let shared = &self.client.shared;
         let operation = || {
-            let (token, mutation) = self.build(view)?;
+            let (token, mutation) = self.build_with_default(view, Some(timestamp_us))?;
             let options = Some(shared.options(id, &self.options, Some(timestamp_us)));
             let op = Op::Mutate(Box::new(MutateRequest { options, mutation: Some(mutation) }));
             Ok((token, op))
@@ -283,6 +296,15 @@ impl Write {
             Kind::Delete => "DELETE",
         };
         Summary::new(operation, &self.table)
+    }
+
+    /// Like `build`, for a request with this default timestamp, which then stands for an equal clock reading.
+    fn build_with_default(&self, view: &TableView, default_us: Option<i64>) -> Result<(Token, Mutation)> {
+        let (token, mut mutation) = self.build(view)?;
+        if self.is_clock_reading && self.timestamp_us == default_us {
+            mutation.changes[0].timestamp_us = None;
+        }
+        Ok((token, mutation))
     }
 
     /// The mutation, and the token of its partition.
@@ -410,7 +432,10 @@ impl Batch {
         // The ID and timestamp are fixed once, so that a retry is the same write.
         let shared = &self.client.shared;
         let id = self.request_id.unwrap_or_else(|| shared.next_request_id());
-        let options = shared.options(id, &self.options, Some(shared.next_timestamp()));
+        let needs_default = self.writes.iter().any(|write| write.timestamp_us.is_none());
+        let readings = self.writes.iter().filter(|write| write.is_clock_reading && !needs_default);
+        let default_us = readings.filter_map(|write| write.timestamp_us).max();
+        let options = shared.options(id, &self.options, default_us.or_else(|| Some(shared.next_timestamp())));
         let deadline = self.client.shared.deadline(&self.options);
 
         let mut progress = Progress::new(self.writes.len(), self.options.repetition);
@@ -474,7 +499,8 @@ impl Batch {
             let mut target = None;
             let mut mutations = Vec::with_capacity(places.len());
             for (&place, view) in places.iter().zip(&views) {
-                let (token, mutation) = self.writes[place].build(view).map_err(|error| at_index(error, place))?;
+                let built = self.writes[place].build_with_default(view, options.default_timestamp_us);
+                let (token, mutation) = built.map_err(|error| at_index(error, place))?;
                 target.get_or_insert((view.keyspace.as_str(), token));
                 mutations.push(mutation);
             }
@@ -534,32 +560,6 @@ impl Batch {
 
         progress.delay = at_least + backoff(progress.round, rand::random_range(0.0..=1.0));
         again
-    }
-}
-
-/// The state of a batch's writes, by index.
-struct Progress {
-    /// How many times a request was sent.
-    round: u32,
-    results: Vec<Option<Result<WriteResult>>>,
-    /// The writes whose outcome was unknown in any round. It stays unknown unless a later round succeeds.
-    doubtful: Vec<bool>,
-    /// Whether a table has changed, so that its schema must be fetched again.
-    stale: bool,
-    /// The delay before the next round.
-    delay: Duration,
-    repetition: Repetition,
-}
-
-impl Progress {
-    fn new(writes: usize, repetition: Repetition) -> Progress {
-        let results = (0..writes).map(|_| None).collect();
-        Progress { round: 0, results, doubtful: vec![false; writes], stale: false, delay: Duration::ZERO, repetition }
-    }
-
-    /// Whether it is certain that no write was applied.
-    fn is_untouched(&self) -> bool {
-        !self.doubtful.contains(&true) && self.results.iter().flatten().all(Result::is_err)
     }
 }
 
