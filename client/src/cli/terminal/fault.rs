@@ -5,7 +5,7 @@ use std::fmt;
 use super::wording::{count, escaped};
 
 /// Marks the reason of a fault that also puts the earlier lines in doubt.
-pub const START_AGAIN: &str = "and start again at line 1: earlier numbers may have been misread";
+pub const START_AGAIN: &str = "and start again at line 1: earlier values may have been misread";
 
 /// The maximum length of a name in a message, in characters. Column names are shorter, but a file may contain any name.
 const NAME_SHOWN_MAX: usize = 200;

@@ -1,7 +1,7 @@
 //! The rows of a CSV file.
 
 use std::borrow::Cow;
-use std::io::{self, Cursor, Read};
+use std::io::{self, BufRead, Cursor, Read};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -72,6 +72,10 @@ pub struct CsvFile {
     times: Times,
     header: Vec<u8>,
     notices: Vec<String>,
+    /// Whether `--dialect` was given.
+    has_dialect: bool,
+    /// Whether the file starts with the byte order mark of UTF-8.
+    has_mark: bool,
     /// Whether to warn about the first backslashes that look like cqlsh's escapes.
     watches_backslashes: bool,
     /// Whether the file seems to quote every field, so that its first empty text deserves a notice.
@@ -92,13 +96,14 @@ struct Converter {
 impl CsvFile {
     /// Finds the layout, and reads up to the first row.
     pub fn open(
-        input: Input,
+        mut input: Input,
         path: &Path,
         table: Arc<Table>,
         options: &CsvOptions,
         skip_lines: u64,
     ) -> Result<CsvFile> {
         let failed = |source| Error::file("read", path, source);
+        let has_mark = input.fill_buf().map_err(failed)?.starts_with(encoding::BOM);
         let mut head = Head::new(encoding::decoded(input, options.encoding).map_err(failed)?, &table, options);
         let Layout { syntax, title, has_header, places } = head.layout(skip_lines)?;
 
@@ -140,9 +145,20 @@ impl CsvFile {
         }
 
         let header = [options.reject_start().as_slice(), &record.raw].concat();
-        let watches_backslashes = options.style.dialect.is_none();
+        let has_dialect = options.style.dialect.is_some();
         let watches_empty_text = has_header && record.raw.starts_with(b"\"") && options.style.null.is_empty();
-        Ok(CsvFile { reader, record, converter, times, header, notices, watches_backslashes, watches_empty_text })
+        Ok(CsvFile {
+            reader,
+            record,
+            converter,
+            times,
+            header,
+            notices,
+            has_dialect,
+            has_mark,
+            watches_backslashes: true,
+            watches_empty_text,
+        })
     }
 
     fn watch_empty_text(&mut self, row: &RowInput) {
@@ -154,7 +170,42 @@ impl CsvFile {
         }
     }
 
-    fn watch_backslashes(&mut self) {
+    /// Refuses a record with the escapes of a dialect, if it also has that dialect's line end or byte order mark. A
+    /// standard export has neither, so it is read as it is.
+    fn check_escapes(&mut self) -> Result<(), Fault> {
+        let has_crlf = self.record.raw.ends_with(b"\r\n");
+        if (has_crlf || self.has_mark) && self.record.raw.contains(&b'\'') {
+            let mut fields = (0..self.record.len()).filter_map(|at| self.record.field(at).ok());
+            if let Some(field) = fields.find(|field| excel::unguarded(field.text) != field.text) {
+                return Err(Fault::new(format!(
+                    "the apostrophe in {} may only guard a formula; pass --dialect excel to remove it, or \
+                     --dialect standard to keep it",
+                    text::shown(field.text)
+                )));
+            }
+        }
+
+        if !self.record.raw.contains(&b'\\') || !self.has_backslash_escapes() {
+            return Ok(());
+        }
+        if has_crlf {
+            return Err(Fault::new(
+                "its backslashes may be escapes; pass --dialect cqlsh if cqlsh wrote the file, or --dialect standard \
+                 to keep them",
+            ));
+        }
+
+        if std::mem::take(&mut self.watches_backslashes) {
+            self.notices.push(format!(
+                "warning: line {} has backslashes that look like escapes; they are stored as they are. If cqlsh or \
+                 DSBulk wrote the file, import it again with its --dialect; --dialect standard silences this warning",
+                self.record.line
+            ));
+        }
+        Ok(())
+    }
+
+    fn has_backslash_escapes(&self) -> bool {
         let Converter { table, places, .. } = &self.converter;
         let is_escaped = |(at, place): (usize, &Option<Place>)| {
             let (Ok(Field { text, quoting }), Some(Place::Column(place))) = (self.record.field(at), place) else {
@@ -165,14 +216,7 @@ impl CsvFile {
             !is_json && (text.contains("\\\\") || (quoting == Quoting::None && text.contains("\\\"")))
         };
 
-        if places.iter().enumerate().any(is_escaped) {
-            self.watches_backslashes = false;
-            self.notices.push(format!(
-                "warning: line {} has backslashes that look like escapes; they are stored as they are. If cqlsh wrote \
-                 the file, import it again with --dialect cqlsh; --dialect standard silences this warning",
-                self.record.line
-            ));
-        }
+        places.iter().take(self.record.len()).enumerate().any(is_escaped)
     }
 }
 
@@ -186,13 +230,11 @@ impl Records for CsvFile {
                 Next::Unterminated => Err(Fault::new("unterminated quoted field")),
                 Next::Record => match self.converter.row(&self.record, &mut self.times) {
                     Err(_) if self.record.is_blank() => continue,
-                    row => row,
+                    row if self.has_dialect => row,
+                    row => self.check_escapes().and(row),
                 },
             };
 
-            if self.watches_backslashes && row.is_ok() && self.record.raw.contains(&b'\\') {
-                self.watch_backslashes();
-            }
             if let (true, Ok(row)) = (self.watches_empty_text, &row) {
                 self.watch_empty_text(row);
             }

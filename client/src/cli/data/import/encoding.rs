@@ -26,6 +26,7 @@ pub fn decoded(mut input: Input, named: Option<&'static Encoding>) -> io::Result
         (b"PK\x03\x04" | b"\xd0\xcf\x11\xe0", ..) => {
             return Err(invalid("it is a workbook or a zip archive; save it as CSV, or unpack it"));
         }
+        ([0x1f, 0x8b, ..], ..) => return Err(invalid("it is compressed with gzip; unpack it, or end its name in .gz")),
         (_, Some(marked), _) => marked,
         (_, None, Some(named)) => (named, 0),
         ([1..=255, 0, 1..=255, 0], ..) => (UTF_16LE, 0),

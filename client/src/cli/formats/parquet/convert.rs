@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use jiff::tz::{Offset, TimeZone};
+use jiff::SignedDuration;
+use jiff::civil::Date;
+use jiff::tz::{AmbiguousOffset, TimeZone};
 use num_bigint::BigInt;
 use trefoil::model::{Type, Value};
 use uuid::Uuid;
@@ -104,9 +106,12 @@ fn in_zone(ms: i64, zone: &TimeZone) -> Result<i64, &'static str> {
         return ms.checked_sub(i64::from(offset.seconds()) * 1_000).ok_or(OUT_OF_RANGE);
     }
 
-    let local = Offset::UTC.to_datetime(jiff::Timestamp::from_millisecond(ms).map_err(|_| OUT_OF_RANGE)?);
-    let instant = zone.to_ambiguous_timestamp(local).unambiguous();
-    instant.map(jiff::Timestamp::as_millisecond).map_err(|_| " is skipped or repeated by a clock change in that zone")
+    // Unlike jiff's timestamps, its civil times reach the end of the year 9999.
+    let local = Date::constant(1970, 1, 1).at(0, 0, 0, 0).checked_add(SignedDuration::from_millis(ms));
+    match zone.to_ambiguous_timestamp(local.map_err(|_| OUT_OF_RANGE)?).offset() {
+        AmbiguousOffset::Unambiguous { offset } => Ok(ms - i64::from(offset.seconds()) * 1_000),
+        _ => Err(" is skipped or repeated by a clock change in that zone"),
+    }
 }
 
 fn tuple<'a>(

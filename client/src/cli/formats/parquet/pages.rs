@@ -79,6 +79,8 @@ struct Header {
     kind: u32,
     size: u32,
     compressed_size: u32,
+    /// The CRC-32 of the stored content, if the writer has added one.
+    checksum: Option<u32>,
     /// The integers of the header that is specific to its type, by field ID.
     details: [u32; 7],
     is_uncompressed: bool,
@@ -131,7 +133,9 @@ impl<F: ChunkReader> Pages<F> {
                 return Err(damaged("a page is longer than its column"));
             }
 
-            if header.kind != INDEX {
+            // The decoder would take an empty data page for the end of the column.
+            let is_empty = matches!(header.kind, DATA | DATA_V2) && header.details[1] == 0;
+            if header.kind != INDEX && !is_empty {
                 return Ok(Some(header));
             }
             self.offset = header.end();
@@ -154,6 +158,14 @@ impl<F: ChunkReader> Pages<F> {
         reservation.grow_to(if is_compressed { header.size } else { header.compressed_size }.into())?;
 
         let mut bytes = self.file.get_bytes(header.start, header.compressed_size as usize).map_err(to_io)?;
+        if let Some(expected) = header.checksum {
+            let mut crc = flate2::Crc::new();
+            crc.update(&bytes);
+            if crc.sum() != expected {
+                return Err(damaged("a page does not match its checksum"));
+            }
+        }
+
         if is_compressed {
             // The levels of a version 2 page are never compressed.
             let [.., definitions, repetitions] = header.details.map(|length| length as usize);
@@ -180,6 +192,7 @@ impl Header {
             (1, I32) => thrift.count().map(|kind| header.kind = kind),
             (2, I32) => thrift.count().map(|size| header.size = size),
             (3, I32) => thrift.count().map(|size| header.compressed_size = size),
+            (4, I32) => thrift.zigzag().map(|checksum| header.checksum = Some(checksum as u32)),
             (5 | 7 | 8, STRUCT) => thrift.fields(|thrift, detail, kind| {
                 header.is_uncompressed |= (id, detail, kind) == (8, 7, FALSE);
                 match (detail, kind) {

@@ -279,6 +279,8 @@ fn conversions_are_exact_or_refused() {
     let time_zone = Some(TimeZone::posix("EST5EDT,M3.2.0,M11.1.0").unwrap());
     let new_york = Spelling::standard(&Conventions { time_zone, ..Conventions::default() });
     assert_eq!(to_value(&local(0), &Type::Timestamp, &new_york), Ok(Some(Value::Integer(18_000_000))));
+    let last_day = to_value(&local(253_402_300_799_000), &Type::Timestamp, &new_york);
+    assert_eq!(last_day, Ok(Some(Value::Integer(253_402_318_799_000))));
     let repeated = local(1_383_442_200_000);
     assert!(to_value(&repeated, &Type::Timestamp, &new_york).unwrap_err().contains("clock change"));
 }

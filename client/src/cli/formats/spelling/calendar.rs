@@ -1,5 +1,7 @@
 //! Dates, times and timestamps in their usual spellings. Each function returns `None` for a text of another shape.
 
+use std::cell::OnceCell;
+
 use clap::ValueEnum;
 use jiff::civil::{Date, Time};
 use jiff::tz::{Offset, TimeZone};
@@ -7,6 +9,7 @@ use trefoil::model::Value;
 
 use super::epoch::milliseconds;
 use super::notice::Notice;
+use crate::cli::terminal::fault::START_AGAIN;
 use crate::cli::values::text::shown;
 
 const MONTHS: [&str; 12] = [
@@ -37,6 +40,8 @@ pub enum DateOrder {
 pub struct Calendar {
     zone: Option<TimeZone>,
     order: Option<DateOrder>,
+    /// The order of the first date that was read without `order`, and whose day and month differ.
+    first_order: OnceCell<DateOrder>,
     round: bool,
     assumed_utc: Notice,
 }
@@ -56,7 +61,7 @@ pub fn time_of_day(text: &str) -> Option<Value> {
 impl Calendar {
     /// Creates a calendar. Without a `zone`, timestamps that name none are in UTC.
     pub fn new(zone: Option<TimeZone>, order: Option<DateOrder>, round: bool) -> Calendar {
-        Calendar { zone, order, round, assumed_utc: Notice::default() }
+        Calendar { zone, order, first_order: OnceCell::new(), round, assumed_utc: Notice::default() }
     }
 
     /// The next notice about an assumption that was made. Each is returned only once.
@@ -121,13 +126,9 @@ impl Calendar {
             _ if third.len() != 4 => return Ok(None),
             (Some(day), None) => (third, month(second), Some(day)),
             (None, day) => (third, month(first), day),
-            (Some(one), Some(other)) => match self.order {
-                Some(DateOrder::Dmy) => (third, Some(other), Some(one)),
-                Some(DateOrder::Mdy) => (third, Some(one), Some(other)),
-                // Dates with points start with the day wherever they are used.
-                None if has_points || one > 12 || one == other => (third, Some(other), Some(one)),
-                None if other > 12 => (third, Some(one), Some(other)),
-                None => return Err(format!("{} is ambiguous; pass --date-order dmy or --date-order mdy", shown(text))),
+            (Some(one), Some(other)) => match self.order_of(text, one, other, has_points)? {
+                DateOrder::Dmy => (third, Some(other), Some(one)),
+                DateOrder::Mdy => (third, Some(one), Some(other)),
             },
         };
 
@@ -135,6 +136,27 @@ impl Calendar {
         let written = &text[..text.len() - rest.len()];
         let date = Date::new(year, month, day).map_err(|_| format!("{written:.40} is not a calendar date"))?;
         Ok(Some((date, rest)))
+    }
+
+    /// The order of a date that starts with the numbers `one` and `other`. All dates of a file must have the same.
+    fn order_of(&self, text: &str, one: i8, other: i8, has_points: bool) -> Result<DateOrder, String> {
+        const ADVICE: &str = "pass --date-order dmy or --date-order mdy";
+        let order = match (self.order, one > 12, other > 12) {
+            (Some(order), ..) => return Ok(order),
+            (None, true, false) => DateOrder::Dmy,
+            (None, false, true) => DateOrder::Mdy,
+            // The order makes no difference.
+            (None, is_invalid, _) if is_invalid || one == other => return Ok(DateOrder::Dmy),
+            // Dates with points start with the day wherever they are used.
+            _ if has_points => DateOrder::Dmy,
+            _ => return Err(format!("{} is ambiguous; {ADVICE}", shown(text))),
+        };
+
+        if *self.first_order.get_or_init(|| order) != order {
+            let text = shown(text);
+            return Err(format!("{text} orders day and month unlike an earlier date; {ADVICE}, {START_AGAIN}"));
+        }
+        Ok(order)
     }
 }
 

@@ -143,6 +143,29 @@ fn a_file_with_decimal_commas_does_not_read_thousands_as_fractions() {
 }
 
 #[test]
+fn the_dates_of_a_file_have_one_order() {
+    for fields in [["13/06/2021", "06/14/2021"], ["06/14/2021", "13/06/2021"], ["01.02.2021", "06.14.2021"]] {
+        let spelling = spelling("");
+        let [first, second] = fields.map(|field| read(&spelling, field, &Type::Date));
+        assert!(first.is_ok() && second.unwrap_err().contains("--date-order mdy, and start again"), "{fields:?}");
+    }
+
+    let spelling = spelling("");
+    for field in ["06/06/2021", "06/14/2021", "2021-06-13", "13 Jun 2021", "06/15/2021"] {
+        read(&spelling, field, &Type::Date).unwrap();
+    }
+}
+
+#[test]
+fn the_last_day_of_9999_is_read_in_any_zone() {
+    let spelling = spelling("--time-zone Europe/Berlin");
+    for field in ["9999-12-31 23:59:59", "9999-12-31T22:59:59Z"] {
+        assert_eq!(read(&spelling, field, &Type::Timestamp).as_deref(), Ok("9999-12-31T22:59:59Z"));
+    }
+    assert_eq!(spelling.notice(), None);
+}
+
+#[test]
 fn strings_of_other_formats_are_read_like_fields() {
     let spelling = spelling("--decimal-mark comma");
     let price = json::ReadScalar::json(&spelling, &Json::String("1.234".into()), &Type::Double);

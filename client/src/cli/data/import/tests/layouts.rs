@@ -104,7 +104,7 @@ fn standard_files_keep_their_text_exactly() {
 
 #[test]
 fn ambiguous_files_are_refused_with_the_cause_and_the_option() {
-    let cases: [(&[u8], &str, &str); 16] = [
+    let cases: [(&[u8], &str, &str); 20] = [
         (b"1,fig\n", "", "the header is missing"),
         (b"id,extra,my_note\n", "", "pass --columns 'id,,my_note'"),
         (b"Title\nid;my_not\n", "", "column my_not: no such column"),
@@ -116,6 +116,10 @@ fn ambiguous_files_are_refused_with_the_cause_and_the_option() {
         (b"id,my_note,\n1,a,b\n", "", "field 3 has a value, but no name"),
         (b"id,my_note\n1,\xe9\n", "", "--encoding windows-1252"),
         (b"id,my_note\n1,\x81\n", "--encoding shift_jis", "not valid Shift_JIS"),
+        (b"id,my_note\r\n1,'+1 555\r\n", "", "--dialect excel"),
+        (b"id,my_note\r\n1,C:\\\\temp\r\n", "", "--dialect cqlsh"),
+        (b"id,my_note\r\n\\\r\n", "", "expected 2 fields"),
+        (b"\x1f\x8b\x08\x00", "", "compressed with gzip"),
         (b"PK\x03\x04", "", "save it as CSV"),
         (b"id,my_note\n1,\"a \\\"b\\\"\"\n", "", "--dialect dsbulk"),
         (b"id,my_note\n1,\"C:\\\\temp\"\n", "--dialect cqlsh", "Python 3.10"),

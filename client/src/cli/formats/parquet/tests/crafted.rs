@@ -102,6 +102,24 @@ fn no_codec_inflates_beyond_the_declared_size() {
 }
 
 #[test]
+fn empty_data_pages_are_skipped() {
+    let empty = page(Encoding::PLAIN, 0, &[]);
+    let pages = [&empty[..], &page(Encoding::PLAIN, 1, &[0; 4]), &empty].concat();
+    assert_eq!(read(&file("required binary a", NO_CODEC, &pages)).unwrap().len(), 1);
+}
+
+#[test]
+fn a_page_must_match_its_checksum() {
+    const CRC_OF_ZEROS: u64 = 0x2144_df1c;
+    let details = integers(&[1, Encoding::PLAIN as u64, Encoding::RLE as u64, Encoding::RLE as u64]);
+    let header = [&integers(&[DATA, 4, 4, CRC_OF_ZEROS])[..], &[0x1c], &details, &[0, 0]].concat();
+    let with = |content: [u8; 4]| file("required int32 a", NO_CODEC, &[&header[..], &content].concat());
+
+    assert_eq!(read(&with([0; 4])).unwrap().len(), 1);
+    assert_refused(&with([0, 1, 0, 0]), "does not match its checksum");
+}
+
+#[test]
 fn lz4_frames_are_refused_by_name() {
     let frame = page(Encoding::PLAIN, 1, &[0x04, 0x22, 0x4d, 0x18]);
     assert_refused(&file("required int32 a", Compression::LZ4, &frame), "LZ4 frames are not supported");
