@@ -15,7 +15,7 @@ CREATE TABLE n.kv (id int PRIMARY KEY, note text);
 CREATE TABLE n.mix (id int PRIMARY KEY, ok boolean, seen timestamp, words list<text>, nums set<int>,
     score map<text, int>, pair tuple<int, text>, home frozen<place>, raw blob, price decimal, ratio float);
 CREATE TABLE n.hits (page int PRIMARY KEY, views counter);";
-const NO_TIMES: &str = "warning: the file has no write times or TTLs";
+const NO_TIMES: &str = "warning: the file has no write times, so";
 
 async fn with_tables(cli: Cli) -> Cli {
     cli.ok(&["schema", "apply", cli.file("schema.cql", SCHEMA).to_str().unwrap()]).await;
@@ -54,7 +54,8 @@ async fn files_of_cqlsh_and_dsbulk_are_read() {
     let escaped = "id,note\r\n1,a \\\"b\\\"\r\n2,D:\\\\\\\\new\r\n3,x\\\\ny\r\n";
     check("n.kv", "a.csv", escaped, "--dialect cqlsh", r#"["a \"b\"", "D:\\new", "x\ny"]"#, NO_TIMES).await;
     let stored = r#"["a \\\"b\\\"", "D:\\\\\\\\new", "x\\\\ny"]"#;
-    check("n.kv", "a.csv", escaped, "", stored, "import it again with --dialect cqlsh").await;
+    check("n.kv", "a.csv", escaped, "--dialect standard", stored, "").await;
+    check("n.kv", "a.csv", &escaped.replace('\r', ""), "", stored, "import it again with its --dialect").await;
     for (options, notice) in [("--dialect cqlsh", NO_TIMES), ("--columns id,note", "")] {
         check("n.kv", "a.csv", "1,a\r\n2,b\r\n", options, r#"["a", "b"]"#, notice).await;
     }
@@ -171,6 +172,10 @@ async fn pipes_are_exact_but_spreadsheets_and_messages_get_only_text() {
     assert!(excel.starts_with("\u{feff}id,note\r\n1,'=2*3\r\n2,'@a\r\n"), "{excel:?}");
     let stored = values(&cli, "n.kv").await.to_string();
     check("n.kv", "a.csv", &excel, "--dialect excel", &stored, "").await;
+    for content in [excel.clone(), excel.replace('\r', ""), excel.replace('\u{feff}', "")] {
+        let (is_ok, said) = import(&cli, "n.kv", "a.csv", &content, "").await;
+        assert!(!is_ok && said.contains("pass --dialect excel"), "{content:?}: {said}");
+    }
 
     let (_, in_name) = import(&cli, "n.kv", "a.jsonl", "{\"\\u001b[2J\\n\\u009b\":1}", "").await;
     assert!(in_name.contains("column \\u001b[2J\\u000a\\u009b: no such column"), "{in_name:?}");

@@ -1,6 +1,8 @@
 //! An export and an import keep write times, expiries and row markers in every format; parts of an export are disjoint
 //! and complete; a backup exports several tables as of one time.
 
+mod defaults;
+
 use std::fs::{self, File};
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -147,7 +149,7 @@ async fn exports_keep_write_times_and_split_into_parts() {
         site.ok(&format!("export app.source all.{format} --write-times")).await;
         for _ in 0..2 {
             let output = site.ok(&format!("import app.{format} all.{format}")).await;
-            assert!(!output.contains("no write time") && !output.contains("no TTL"), "{format}: {output}");
+            assert!(!output.contains("warning"), "{format}: {output}");
             assert_same(&site.rows(&format!("app.{format}")).await, &source, format);
         }
     }
@@ -171,13 +173,11 @@ async fn time_on_disk_counts_against_ttls(site: &Site) {
     assert!((8_999..=9_000 + SLACK_S).contains(&(cell.expires_at_s.unwrap() - exported_s)), "{cell:?}");
 }
 
-/// DSBulk exports no times for a collection, and cqlsh none at all.
+/// cqlsh exports no times.
 async fn missing_times_are_reported(site: &Site) {
-    let dsbulk = "p,c,a,writetime(a),ttl(a),l\n8,1,x,5,,[1]\n8,2,y,5,,[2]\n";
     let default_ttl = "expires after the table's default of 500 seconds";
     for (name, content, expected) in [
-        ("lists.csv --dialect dsbulk", dsbulk, "line 2 has no write time for column l:"),
-        ("cqlsh.csv --dialect cqlsh", "p,c,a\n8,3,x\n8,4,y\n", "the file has no write times or TTLs"),
+        ("cqlsh.csv --dialect cqlsh", "p,c,a\n8,3,x\n8,4,y\n", "the file has no write times"),
         ("plain.jsonl", "{\"p\":8,\"c\":5}\n{\"p\":8,\"c\":6}\n", "the file has no TTLs"),
     ] {
         site.write(name.split(' ').next().unwrap(), content);

@@ -114,7 +114,7 @@ impl Store {
         let empty = BTreeMap::new();
         let rows = self.rows.get(&format!("{}.{}", table.keyspace, table.name)).unwrap_or(&empty);
         let has_clustering = table.columns.iter().any(|column| column.kind() == ColumnKind::Clustering);
-        let named = request.projection.unwrap_or_default().columns;
+        let v1::Projection { columns: named, with_elements, .. } = request.projection.unwrap_or_default();
         let is_cell = |column: &&v1::Column| matches!(column.kind(), ColumnKind::Static | ColumnKind::Regular);
         let all = table.columns.iter().filter(is_cell).map(|column| column.name.clone());
         let columns: Vec<String> = if named.is_empty() {
@@ -153,7 +153,8 @@ impl Store {
         let rows: Vec<v1::Row> = rest.by_ref().take(PAGE_ROWS).collect();
         let more = rest.next().is_some();
         let paging_state = if more { Bytes::copy_from_slice(&(skip + rows.len()).to_be_bytes()) } else { Bytes::new() };
-        v1::ReadPage { rows, paging_state, ..Default::default() }
+        let row_markers = vec![v1::Cell::default(); if with_elements { rows.len() } else { 0 }];
+        v1::ReadPage { rows, row_markers, paging_state, ..Default::default() }
     }
 
     /// Applies a schema change; `false` if it had no effect.

@@ -92,7 +92,8 @@ async fn a_retired_node_rejoins_although_the_erasing_is_interrupted() {
         cluster.node_mut(1).ready().await;
         members_are(&cluster.client().await, &[2, 3]).await;
     }
-    let export = format!("trefoil snapshot export --table app.kv {}/former-snapshots/*", data.display());
+    let snapshots = format!("{}/former-snapshots/*", data.display());
+    let export = format!("trefoil snapshot export --table app.kv --accept-incomplete {snapshots}");
     assert!(shell(&cluster, &export).await.contains("42"));
 }
 

@@ -12,7 +12,7 @@ use crate::cli::args::table_name::TableName;
 use crate::cli::connection::global::Global;
 use crate::cli::formats::destination::Destination;
 use crate::cli::formats::rows::Format;
-use crate::cli::formats::sink::{Encoding, FormatOptions, Selection, Sink};
+use crate::cli::formats::sink::{Encoding, FormatOptions, Selection, Sink, TimeOptions};
 use crate::cli::terminal::error::Result;
 use crate::cli::terminal::output;
 use crate::cli::terminal::progress::{Progress, Summary};
@@ -53,9 +53,8 @@ pub struct ExportOptions {
     /// Export only part I of N of the token ring, to run N exports in parallel
     #[arg(long, value_name = "I/N", default_value = "1/1", hide_default_value = true)]
     pub part: PartOf,
-    /// Add the write time and expiry of every value, which `import` then keeps
-    #[arg(long)]
-    pub write_times: bool,
+    #[command(flatten)]
+    pub times: TimeOptions,
 }
 
 impl Export {
@@ -82,10 +81,9 @@ impl Export {
 
         let file = self.file.as_deref();
         let encoding = Encoding::new(Format::for_output(self.format, file, Format::Csv), &self.options.style, file)?;
-        let selection = Selection::new(&view.table, self.columns.as_deref(), self.options.write_times)?;
+        let selection = Selection::new(&view.table, self.columns.as_deref(), self.options.times)?;
         let select = scan::select(&client, &name, &view.table, self.columns.as_deref())?;
-        let mut rows =
-            self.options.part.rows(if selection.has_write_times() { select.with_elements() } else { select });
+        let mut rows = self.options.part.rows(if selection.needs_metadata() { select.with_elements() } else { select });
         let mut sink = Sink::new(&selection, encoding, out)?;
 
         let progress = Progress::rows();

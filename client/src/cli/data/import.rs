@@ -6,7 +6,8 @@
 //!
 //! Each row gets its timestamp when its line is read, and timestamps increase with the line number. Writing a row is
 //! therefore idempotent, and the later of two lines with the same key wins in whatever order they arrive. An import can
-//! retry through node failures and resume at any line. Counters are the exception; see `counters`.
+//! retry through node failures and resume at any line. Counters are the exception; see `counters`. The nodes check the
+//! highest timestamp of each request against their clocks.
 
 mod counters;
 mod csv_file;
@@ -40,6 +41,7 @@ use trefoil_proto::v1::ZoneOwners;
 use crate::cli::args::table_name::TableName;
 use crate::cli::connection::global::Global;
 use crate::cli::formats::rows::Format;
+use crate::cli::formats::write_times::MissingTimes;
 use crate::cli::terminal::error::{Error, Result};
 use crate::cli::terminal::output;
 use crate::cli::terminal::progress::{Progress, Summary};
@@ -83,6 +85,9 @@ pub struct Import {
     format: Option<Format>,
     #[command(flatten)]
     csv: CsvOptions,
+    /// The write time and TTL of a value that lacks them in a file that has them for others [default: stop]
+    #[arg(long, value_name = "TIMES")]
+    missing_times: Option<MissingTimes>,
     /// Skip the first N lines; a CSV header counts as a line, but is still read
     #[arg(long, value_name = "N", default_value_t = 0)]
     skip_lines: u64,
@@ -132,7 +137,8 @@ impl Import {
             ));
         }
 
-        let source = Source::open(&self.file, format, view.table.clone().into(), &self.csv, self.skip_lines)?;
+        let mut source = Source::open(&self.file, format, view.table.clone().into(), &self.csv, self.skip_lines)?;
+        source.missing_times = self.missing_times;
         // The reject file is opened after the input, so that an import that cannot start leaves it alone.
         let reject_file = self.reject.as_deref().map(|path| RejectFile::open(path, self.skip_lines > 0)).transpose()?;
         let rejects = Rejects::new(self.max_errors, reject_file.clone());
@@ -142,6 +148,10 @@ impl Import {
             progress.note(&format!(
                 "warning: --round rounds the key column {column}; rows whose keys become equal overwrite each other"
             ));
+        }
+
+        if !counters::has_counters(&view.table) {
+            load::learn_cluster_time(&client, &name).await;
         }
 
         let position = source.position();

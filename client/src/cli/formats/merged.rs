@@ -22,7 +22,7 @@ pub fn print(
     out: Destination,
 ) -> Result<u64> {
     let table = selection.table();
-    let with_elements = selection.has_write_times();
+    let with_elements = selection.needs_metadata();
     let raw = v1::Projection { value_form: v1::ValueForm::Raw.into(), with_elements, ..v1::Projection::default() };
     let parts = projection(raw, table).map_err(|detail| trefoil::Error::invalid("table", detail.reason))?;
     let projector = Projector::new(table, &parts, now_s);

@@ -109,9 +109,14 @@ impl<'a, W: Write> Printer<'a, W> {
 
     /// Prints one row.
     pub fn print(&mut self, row: &Row) -> Result<()> {
+        self.print_first(row, self.columns.len())
+    }
+
+    /// Prints only the first `columns` columns of a row.
+    pub fn print_first(&mut self, row: &Row, columns: usize) -> Result<()> {
         match self.form {
-            Form::JsonLines => self.print_json(row)?,
-            Form::Csv(style) => self.print_csv(row, style)?,
+            Form::JsonLines => self.print_json(row, columns)?,
+            Form::Csv(style) => self.print_csv(row, columns, style)?,
         }
         self.write_line()
     }
@@ -122,9 +127,9 @@ impl<'a, W: Write> Printer<'a, W> {
         self.out.into_inner().map_err(|error| failed(error.into_error()))
     }
 
-    fn print_json(&mut self, row: &Row) -> Result<()> {
+    fn print_json(&mut self, row: &Row, columns: usize) -> Result<()> {
         self.line.push('{');
-        for (at, (name, ty)) in self.columns.iter().enumerate() {
+        for (at, (name, ty)) in self.columns[..columns].iter().enumerate() {
             if at > 0 {
                 self.line.push(',');
             }
@@ -136,8 +141,8 @@ impl<'a, W: Write> Printer<'a, W> {
         Ok(())
     }
 
-    fn print_csv(&mut self, row: &Row, style: &csv::Style) -> Result<()> {
-        for (at, (name, ty)) in self.columns.iter().enumerate() {
+    fn print_csv(&mut self, row: &Row, columns: usize, style: &csv::Style) -> Result<()> {
+        for (at, (name, ty)) in self.columns[..columns].iter().enumerate() {
             style.separate(at, &mut self.line);
             match stored(row, name, ty)? {
                 Stored::Null => style.print_null(&mut self.line),

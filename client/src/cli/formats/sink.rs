@@ -1,20 +1,24 @@
-//! Writes the rows of any export in the chosen format, with or without their write times.
+//! Writes the rows of any export in the chosen format, with their expiries and write times where needed.
 
 use std::path::Path;
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 use trefoil::model::{Table, Type};
 use trefoil_client::Row;
 
 use super::csv;
 use super::destination::Destination;
-use super::rows::{Form, Format, Printer, extension, form, is_gzip};
+use super::rows::{Form, Format, Printer, columns_of, extension, form, is_gzip};
 use super::write_times::Extended;
 use crate::cli::terminal::error::{Error, Result};
+use crate::cli::terminal::fault::Fault;
 
 /// The error of a build without the `parquet` feature.
 pub const NO_PARQUET: Error =
     Error::Usage("this build of trefoil has no Parquet support; build it with `--features parquet`");
+
+/// Ends the error of an export that would lose expiries.
+const EXPIRY_ADVICE: &str = "pass --expiry keep to add columns with the expiries, or --expiry drop to lose them";
 
 /// The options of all exports that belong to one format.
 #[derive(Debug, Args)]
@@ -74,18 +78,48 @@ fn is_terminal() -> bool {
     std::io::IsTerminal::is_terminal(&std::io::stdout())
 }
 
+/// Which times an export writes beside the values.
+#[derive(Debug, Clone, Copy, Args)]
+pub struct TimeOptions {
+    /// Add the write time and expiry of every value, which `import` then keeps
+    #[arg(long)]
+    pub write_times: bool,
+    /// Whether to add the expiry of every value [default: keep it where needed; CSV and Parquet may stop and ask]
+    #[arg(long, conflicts_with = "write_times")]
+    pub expiry: Option<Expiry>,
+}
+
+/// The values of `--expiry`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Expiry {
+    /// Add columns, by which imported values expire at their original time
+    Keep,
+    /// Write only the values, which get the default TTL of the table that imports them
+    Drop,
+}
+
 /// The columns of an export.
 pub struct Selection<'a> {
     table: &'a Table,
     names: Option<&'a [String]>,
     extended: Option<Extended>,
+    /// Whether every row gets the extra columns, and not only one that expires.
+    extends_all: bool,
+    /// Whether an option has decided that.
+    is_chosen: bool,
 }
 
 impl<'a> Selection<'a> {
-    /// The columns in `names`, or all. Counters have no write times, so their tables get no extra columns.
-    pub fn new(table: &'a Table, names: Option<&'a [String]>, write_times: bool) -> Result<Selection<'a>> {
-        let has_times = write_times && table.columns.iter().all(|column| column.ty != Type::Counter);
-        Ok(Selection { table, names, extended: has_times.then(|| Extended::new(table, names)).transpose()? })
+    /// The columns in `names`, or all. Counters have no times, so their tables get no extra columns.
+    pub fn new(table: &'a Table, names: Option<&'a [String]>, times: TimeOptions) -> Result<Selection<'a>> {
+        let has_counters = table.columns.iter().any(|column| column.ty == Type::Counter);
+        let has_times = !has_counters && times.expiry != Some(Expiry::Drop);
+        let extended = has_times.then(|| Extended::new(table, names, times.write_times)).transpose()?;
+
+        let is_chosen = times.write_times || times.expiry.is_some();
+        // Under a default TTL, a permanent value must be marked too.
+        let extends_all = is_chosen || table.options.default_ttl_s > 0;
+        Ok(Selection { table, names, extended, extends_all, is_chosen })
     }
 
     /// The table that is exported.
@@ -94,14 +128,16 @@ impl<'a> Selection<'a> {
     }
 
     /// Whether rows must be read with the metadata of their elements and markers.
-    pub fn has_write_times(&self) -> bool {
+    pub fn needs_metadata(&self) -> bool {
         self.extended.is_some()
     }
 }
 
 /// An export in progress.
 pub struct Sink<'a> {
-    extended: Option<&'a Extended>,
+    selection: &'a Selection<'a>,
+    /// The number of columns without the extra ones, in a format whose rows may differ in their columns.
+    plain_columns: Option<usize>,
     output: Output<'a>,
 }
 
@@ -114,7 +150,16 @@ enum Output<'a> {
 impl<'a> Sink<'a> {
     /// Starts the output.
     pub fn new(selection: &'a Selection<'a>, encoding: Encoding<'a>, out: Destination) -> Result<Sink<'a>> {
-        let extended = selection.extended.as_ref();
+        let is_json = matches!(encoding, Encoding::Text(Form::JsonLines));
+        // Cassandra's tools cannot load the extra columns.
+        let is_for_cassandra =
+            matches!(encoding, Encoding::Text(Form::Csv(style)) if style.dialect().escapes_with_backslash());
+        if is_for_cassandra && selection.extended.is_some() && !selection.is_chosen && selection.extends_all {
+            return Err(Fault::new(format!("the table has a default TTL; {EXPIRY_ADVICE}")).into());
+        }
+
+        let plain_columns = is_json.then_some(columns_of(selection.table, selection.names)?.len());
+        let extended = selection.extended.as_ref().filter(|_| selection.extends_all || is_json);
         let (table, names) =
             extended.map_or((selection.table, selection.names), |extended| (&extended.table, Some(&extended.names)));
 
@@ -127,13 +172,26 @@ impl<'a> Sink<'a> {
             #[cfg(not(feature = "parquet"))]
             Encoding::Parquet { .. } => return Err(NO_PARQUET),
         };
-        Ok(Sink { extended, output })
+        Ok(Sink { selection, plain_columns, output })
     }
 
     /// Adds a row.
     pub fn write(&mut self, row: &Row) -> Result<()> {
-        let extended = self.extended.map(|extended| extended.row(row)).transpose()?;
-        let row = extended.as_ref().unwrap_or(row);
+        let Selection { extended, extends_all, .. } = self.selection;
+        let Some(extended) = extended else { return self.print(row) };
+        if *extends_all {
+            return self.print(&extended.row(row)?);
+        }
+
+        match (extended.expires(row)?, self.plain_columns, &mut self.output) {
+            (true, Some(_), _) => self.print(&extended.row(row)?),
+            (true, None, _) => Err(Fault::new(format!("the table has rows that expire; {EXPIRY_ADVICE}")).into()),
+            (false, Some(columns), Output::Text(printer)) => printer.print_first(row, columns),
+            (false, ..) => self.print(row),
+        }
+    }
+
+    fn print(&mut self, row: &Row) -> Result<()> {
         match &mut self.output {
             Output::Text(printer) => printer.print(row),
             #[cfg(feature = "parquet")]

@@ -3,7 +3,7 @@
 mod changes;
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -31,7 +31,7 @@ use crate::cli::data::export::ExportOptions;
 use crate::cli::formats::destination::Destination;
 use crate::cli::formats::merged;
 use crate::cli::formats::rows::{Form, Format};
-use crate::cli::formats::sink::{Encoding, Selection};
+use crate::cli::formats::sink::{Encoding, Expiry, Selection, TimeOptions};
 use crate::cli::terminal::error::{Error, Result};
 use crate::cli::terminal::output;
 use crate::cli::values::json;
@@ -136,6 +136,10 @@ impl ExportBackup {
             )));
         }
 
+        if let Some(directory) = &self.directory {
+            self.tables.iter().try_for_each(|name| self.check_no_other_run(&directory.join(name.to_string())))?;
+        }
+
         let is_json = global.json;
         blocking(move || sources.into_iter().try_for_each(|source| self.export(&source, at, is_json))).await
     }
@@ -149,13 +153,35 @@ impl ExportBackup {
         Encoding::new(self.format(), &self.options.style, file.as_deref().or(self.output.as_deref()))
     }
 
+    /// Fails if a table's directory has a file that this run's parts do not replace, since readers take all of them.
+    fn check_no_other_run(&self, directory: &Path) -> Result<()> {
+        // A directory that cannot be listed is either missing, or fails later with a better message.
+        let names = std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.file_name());
+        let suffix = self.part_suffix();
+        let is_other = |name: &String| !name.starts_with(['.', '_']) && !name.contains(&suffix);
+
+        match names.map(|name| name.to_string_lossy().into_owned()).find(is_other) {
+            Some(name) => Err(Error::Arguments(format!(
+                "{} is not a part of this export, so its rows would be read twice; empty that directory, or choose \
+                 another --directory",
+                directory.join(name).display()
+            ))),
+            None => Ok(()),
+        }
+    }
+
     fn part_name(&self) -> String {
+        format!("part-{:05}{}", self.options.part.number, self.part_suffix())
+    }
+
+    /// The end of the names of all parts.
+    fn part_suffix(&self) -> String {
         let extension = match self.format() {
             Format::Jsonl => "jsonl",
             Format::Csv => "csv",
             Format::Parquet => "parquet",
         };
-        format!("part-{:05}-of-{:05}.{extension}", self.options.part.number, self.options.part.of)
+        format!("-of-{:05}.{extension}", self.options.part.of)
     }
 
     fn export(&self, source: &Source, at: Stamp, is_json: bool) -> Result<()> {
@@ -176,7 +202,7 @@ impl ExportBackup {
             // A part without vnodes still gets its file.
             None => Box::new(Merge::new(Vec::<FragmentStream>::new(), Direction::Forward)),
         };
-        let selection = Selection::new(table, None, self.options.write_times)?;
+        let selection = Selection::new(table, None, self.options.times)?;
         let out = Destination::open(file.as_deref())?;
         let count = merged::print(&selection, rows, self.encoding()?, at.seconds(), out)?;
 
@@ -216,7 +242,8 @@ impl GetBackup {
         let cluster = data.moment().manifest.cluster;
         let count = blocking(move || {
             let only = rows.of(&data);
-            let selection = Selection::new(&table, None, false)?;
+            let selection =
+                Selection::new(&table, None, TimeOptions { write_times: false, expiry: Some(Expiry::Drop) })?;
             merged::print(&selection, only, Encoding::Text(Form::JsonLines), at.seconds(), Destination::open(None)?)
         })
         .await?;

@@ -1,12 +1,13 @@
 //! `trefoil snapshot export`: exports a table from snapshot directories, in a format that `import` reads.
 //!
-//! The files of all given directories are merged by the same rule as in a read. A snapshot of one node has only that
-//! node's data; the cluster's data needs the snapshots of all nodes.
+//! The files of all given directories are merged by the same rule as in a read. A snapshot has only its node's data,
+//! so an export is refused if the manifests show that another node's snapshot is missing.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use trefoil::model::{Direction, Merge, TableId};
+use trefoil::model::{Direction, KeyspaceId, Merge, TableId};
 use trefoil::snapshot::{self, Snapshot, TableInfo};
 use trefoil::sstable::{FragmentStream, file_name};
 use trefoil::vfs::disk::ReadOnlyDiskVfs;
@@ -16,16 +17,17 @@ use crate::cli::connection::global::Global;
 use crate::cli::formats::destination::Destination;
 use crate::cli::formats::merged;
 use crate::cli::formats::rows::Format;
-use crate::cli::formats::sink::{Encoding, FormatOptions, Selection};
+use crate::cli::formats::sink::{Encoding, FormatOptions, Selection, TimeOptions};
 use crate::cli::inspect::offline;
 use crate::cli::terminal::error::{Error, Result};
+use crate::cli::terminal::fault::Fault;
 use crate::cli::terminal::output;
 
 /// Arguments of `trefoil snapshot export`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Merges the directories as a read would, and prints the rows that are visible now. Pass the snapshot
-directory of every node to get all of the cluster's data. The nodes may be running.
+directory of every node. The nodes may be running.
 
 Examples:
   trefoil snapshot create flights --table demo.flights
@@ -39,7 +41,7 @@ pub struct Export {
     #[arg(long, value_name = "KS.TABLE")]
     table: TableName,
     /// Print the CQL definition of the table and its types instead of the rows
-    #[arg(long)]
+    #[arg(long, conflicts_with_all = ["write_times", "expiry"])]
     schema: bool,
     /// Output file, replaced only when complete and compressed if its name ends in .gz [default: stdout]
     #[arg(long, short, value_name = "FILE[.gz]", conflicts_with = "schema")]
@@ -49,10 +51,9 @@ pub struct Export {
     format: Option<Format>,
     #[command(flatten)]
     style: FormatOptions,
-    /// Add the write time and expiry of every value, which `import` then keeps
-    #[arg(long, conflicts_with = "schema")]
-    write_times: bool,
-    /// Also read snapshots of a table that was removed during its restore; rows and deletions may be missing
+    #[command(flatten)]
+    times: TimeOptions,
+    /// Export although rows and deletions may be missing: without some nodes' snapshots, or from an unfinished restore
     #[arg(long, conflicts_with = "schema")]
     accept_incomplete: bool,
 }
@@ -83,11 +84,15 @@ impl Export {
             }
         }
 
+        if !self.accept_incomplete {
+            check_all_nodes(&snapshots, info.keyspace)?;
+        }
+
         let now_s = jiff::Timestamp::now().as_second();
         let file = self.output.as_deref();
         let encoding = Encoding::new(Format::for_output(self.format, file, Format::Csv), &self.style, file)?;
 
-        let selection = Selection::new(&table, None, self.write_times)?;
+        let selection = Selection::new(&table, None, self.times)?;
         let merged = Merge::new(sources, Direction::Forward);
         let rows = merged::print(&selection, merged, encoding, now_s, Destination::open(file)?)?;
 
@@ -116,6 +121,31 @@ impl Export {
         }
         found.ok_or(Error::Usage("a snapshot directory is required"))
     }
+}
+
+/// Fails if a vnode of the keyspace is in no snapshot, or has writes from a replica whose snapshot is missing.
+fn check_all_nodes(snapshots: &[(&Path, Snapshot)], keyspace: KeyspaceId) -> Result<(), Fault> {
+    let mut covered = BTreeSet::new();
+    let mut replicas = BTreeSet::new();
+    let mut vnodes = 0;
+    for (_, snapshot) in snapshots {
+        vnodes = snapshot.owner.vnode_bits.count() as usize;
+        for ((_, vnode), set) in snapshot.received.iter().filter(|((other, _), _)| *other == keyspace) {
+            covered.insert(*vnode);
+            replicas.extend(set.runs().map(|(origin, ..)| origin));
+        }
+    }
+
+    let absent = replicas.into_iter().find(|node| snapshots.iter().all(|(_, snapshot)| snapshot.owner.node != *node));
+    let cause = match absent {
+        _ if covered.len() < vnodes => format!("the snapshots cover only {} of {vnodes} vnodes", covered.len()),
+        Some(node) => format!("the snapshot of node {} is missing, which has taken writes as a replica", node.0),
+        None => return Ok(()),
+    };
+    Err(Fault::new(format!(
+        "{cause}, so rows and deletions may be missing; name the directory of every node, or pass --accept-incomplete \
+         if there are no others"
+    )))
 }
 
 fn read(directory: &Path) -> Result<Snapshot> {

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::mpsc;
 use tonic::Code;
-use trefoil::model::Value;
+use trefoil::model::{Token, TokenRange, Value};
 use trefoil_client::{Batch, Client, Error as ClientError, TableView};
 
 use super::source::{Chunk, NumberedRow, Position};
@@ -37,6 +37,10 @@ const IN_FLIGHT_ROWS_MAX: usize = 32_768;
 const BATCH_WRITES_MAX: usize = 512;
 /// The maximum bytes of input lines in flight. One request is always allowed, whatever its size.
 const IN_FLIGHT_BYTES_MAX: usize = 32 << 20;
+/// How long the read may take by which an import learns the cluster's time.
+const TIME_READ_TIMEOUT: Duration = Duration::from_secs(2);
+/// How far the first timestamps may lag behind the cluster's time, in microseconds.
+const LAG_US_MAX: i64 = 1_000_000;
 
 /// The counts of an import.
 #[derive(Debug, Clone, Copy, Default)]
@@ -103,6 +107,18 @@ pub struct Load<'a> {
     last_line: u64,
     loaded: Loaded,
     refusal: Option<Refusal>,
+    /// A timestamp from before the first write, and when it was taken.
+    started: (i64, Instant),
+    /// The lines that were skipped at the start.
+    skip_lines: u64,
+    /// How far the first timestamps lagged behind the cluster's time, in microseconds; known after the first write.
+    lag_us: Option<i64>,
+}
+
+/// Lets the client follow the cluster's time from its first row on. After a failure, [`Load`] still detects a lag.
+pub async fn learn_cluster_time(client: &Client, table: &str) {
+    let one_token = TokenRange { after: Some(Token(0)), up_to: Some(Token(1)) };
+    let _ = client.select(table).tokens(one_token).timeout(TIME_READ_TIMEOUT).one().await;
 }
 
 impl<'a> Load<'a> {
@@ -115,6 +131,9 @@ impl<'a> Load<'a> {
         position: Position,
     ) -> Load<'a> {
         Load {
+            started: (target.client.next_timestamp_us(), Instant::now()),
+            skip_lines: last_line,
+            lag_us: None,
             target,
             in_flight,
             progress,
@@ -138,7 +157,7 @@ impl<'a> Load<'a> {
         let mut interrupted = false;
         let mut interrupt = std::pin::pin!(tokio::signal::ctrl_c());
 
-        while self.refusal.is_none() && !interrupted {
+        while self.refusal.is_none() && !interrupted && self.excessive_lag_us().is_none() {
             self.start_requests();
             if ended && self.pending.is_empty() {
                 break;
@@ -167,8 +186,21 @@ impl<'a> Load<'a> {
         self.finish(bad, interrupted)
     }
 
+    fn excessive_lag_us(&self) -> Option<i64> {
+        self.lag_us.filter(|lag_us| *lag_us > LAG_US_MAX)
+    }
+
     fn finish(self, bad: Option<(Option<u64>, String)>, interrupted: bool) -> Result<Loaded, Stopped> {
         let rows = self.loaded.rows;
+        if let Some(lag_us) = self.excessive_lag_us() {
+            let reason = format!(
+                "this machine's clock is {} ms behind the cluster's, so earlier writes may hide the imported rows; \
+                 correct the clock that is wrong",
+                lag_us / 1_000
+            );
+            return Err(Stopped { line: None, reason, done_through: self.skip_lines, rows });
+        }
+
         // Groups that were never started remain only after a refusal or an interrupt.
         let not_begun = self.ready.iter().flatten().map(|row| row.line).min();
         let done = |undone: u64| undone.min(not_begun.unwrap_or(u64::MAX)).saturating_sub(1);
@@ -240,6 +272,11 @@ impl<'a> Load<'a> {
         self.pending_rows -= rows;
         self.pending_bytes -= bytes;
 
+        if written.rows > 0 && self.lag_us.is_none() {
+            let (start_us, start) = self.started;
+            self.lag_us = Some(self.target.client.observed_stamp() - start_us - start.elapsed().as_micros() as i64);
+        }
+
         self.loaded.retries += written.again;
         self.loaded.rows += written.rows as u64;
         self.progress.at(self.position.packed(), self.loaded.rows);
@@ -303,7 +340,7 @@ async fn send(target: &Target<'_>, load: u64, group: Group, together: &mut bool)
 
     let id = |row: &NumberedRow| u128::from(load) << 64 | u128::from(row.line);
     let write = |row: &NumberedRow| {
-        insert(target.client, &target.name, &target.view.table, &row.row).timestamp_us(row.timestamp_us)
+        insert(target.client, &target.name, &target.view.table, &row.row).clock_timestamp_us(row.timestamp_us)
     };
 
     if *together {
@@ -349,7 +386,8 @@ async fn send_plans(target: &Target<'_>, group: Group, together: &mut bool) -> V
 
 async fn send_batches(target: &Target<'_>, rows: &[NumberedRow]) -> Result<(), ClientError> {
     let Target { client, name, view, has_warned } = target;
-    let plans = rows.iter().filter_map(|row| Some((row.plan.as_ref()?, &row.row)));
+    // The last row has the highest timestamp, which the first request must carry for the check of the clock.
+    let plans = rows.iter().rev().filter_map(|row| Some((row.plan.as_ref()?, &row.row)));
     let mut writes = plans.flat_map(|(plan, row)| plan.writes(client, name, &view.table, row, now_s)).peekable();
 
     while writes.peek().is_some() {

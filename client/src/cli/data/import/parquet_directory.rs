@@ -56,7 +56,31 @@ pub fn files(root: &Path) -> Result<Vec<(PathBuf, u64)>> {
     if !files.windows(2).all(|pair| data_set(&pair[0].0).eq(data_set(&pair[1].0))) {
         return Err(refused(root, "holds several data sets; import its subdirectories one by one"));
     }
+    if let Some(reason) = missing_or_surplus_parts(&files) {
+        return Err(refused(
+            root,
+            &format!("{reason}; export into an empty directory, or import the files one by one"),
+        ));
+    }
     Ok(files)
+}
+
+/// Why the files that are named like `part-00001-of-00004.parquet` are not those of one complete export.
+fn missing_or_surplus_parts(files: &[(PathBuf, u64)]) -> Option<String> {
+    let total = |path: &Path| {
+        let (_, total) = path.file_stem()?.to_str()?.strip_prefix("part-")?.split_once("-of-")?;
+        total.parse::<usize>().ok()
+    };
+
+    // Each directory like `year=2013` has its own parts.
+    files.chunk_by(|(one, _), (other, _)| one.parent() == other.parent()).find_map(|files| {
+        let totals: Vec<usize> = files.iter().filter_map(|(path, _)| total(path)).collect();
+        let first = *totals.first()?;
+        if totals.iter().any(|total| *total != first) {
+            return Some("has the parts of several exports".to_owned());
+        }
+        (totals.len() < first).then(|| format!("has only {} of the {first} parts of its export", totals.len()))
+    })
 }
 
 /// The directories above a file, apart from those like `year=2013`.

@@ -16,7 +16,7 @@ use super::json_file::JsonFile;
 use super::rejects::RejectFile;
 use crate::cli::formats::csv::Dialect;
 use crate::cli::formats::rows::Format;
-use crate::cli::formats::write_times::{Gaps, Plan, Times};
+use crate::cli::formats::write_times::{MissingTimes, Plan, Times};
 use crate::cli::terminal::error::Result;
 use crate::cli::terminal::fault::{Fault, needs_restart};
 use crate::cli::terminal::progress::Progress;
@@ -117,7 +117,10 @@ pub struct Source {
     skip_lines: u64,
     file_bytes: u64,
     position: Position,
-    gaps: Gaps,
+    is_from_cassandra: bool,
+    has_read_row: bool,
+    /// The choice of `--missing-times`.
+    pub missing_times: Option<MissingTimes>,
 }
 
 impl Source {
@@ -148,9 +151,17 @@ impl Source {
             }
         };
 
-        let gaps = Gaps::new(matches!(options.style.dialect(), Dialect::Cqlsh | Dialect::Dsbulk));
+        let is_from_cassandra = matches!(options.style.dialect(), Dialect::Cqlsh | Dialect::Dsbulk);
         let records = StaticOnce::wrap(records, table);
-        Ok(Source { records, skip_lines, file_bytes, position, gaps })
+        Ok(Source {
+            records,
+            skip_lines,
+            file_bytes,
+            position,
+            is_from_cassandra,
+            has_read_row: false,
+            missing_times: None,
+        })
     }
 
     /// The records, for a reader that needs neither timestamps nor a thread.
@@ -241,7 +252,9 @@ impl Source {
         mut row: RowInput,
         progress: &Progress,
     ) -> Result<NumberedRow, Fault> {
-        if let Some(warning) = self.records.times().and_then(|times| self.gaps.warning(line, &row, times)) {
+        if !std::mem::replace(&mut self.has_read_row, true)
+            && let Some(warning) = self.records.times().and_then(|times| times.warning(self.is_from_cassandra))
+        {
             progress.note(&warning);
         }
 
@@ -250,7 +263,7 @@ impl Source {
             if let Some(notice) = times.take_notice() {
                 progress.note(&notice);
             }
-            plan = Some(Box::new(Plan::new(&mut row, times, timestamp_us)?));
+            plan = Some(Box::new(Plan::new(&mut row, times, timestamp_us, self.missing_times)?));
         }
 
         Ok(NumberedRow { line, timestamp_us, bytes, row, plan })

@@ -1,4 +1,4 @@
-//! Extends exported rows with the write time and expiry of each column and of the row marker.
+//! Extends exported rows with the expiry of each column and of the row marker, and optionally with their write times.
 
 use std::sync::Arc;
 
@@ -19,12 +19,13 @@ pub struct Extended {
     pub names: Vec<String>,
     /// The selected columns that are not part of the key.
     cells: Vec<Column>,
+    has_write_times: bool,
     heading: Arc<Heading>,
 }
 
 impl Extended {
     /// Extends the columns in `names`, or all columns.
-    pub fn new(table: &Table, names: Option<&[String]>) -> Result<Extended> {
+    pub fn new(table: &Table, names: Option<&[String]>, has_write_times: bool) -> Result<Extended> {
         let mut names: Vec<String> = columns_of(table, names)?.into_iter().map(|column| column.name.clone()).collect();
         let is_cell = |column: &Column| matches!(column.kind, ColumnKind::Static | ColumnKind::Regular);
         let mut extended = table.clone();
@@ -33,9 +34,10 @@ impl Extended {
 
         let owners = cells.iter().map(|column| (column.name.as_str(), column.ty.is_complex()));
         for (owner, has_elements) in owners.chain([("*", false)]) {
-            for name in [format!("writetime({owner})"), format!("expiry({owner})")] {
+            let write_time = has_write_times.then(|| format!("writetime({owner})"));
+            for name in write_time.into_iter().chain([format!("expiry({owner})")]) {
                 if table.column(&name).is_some() {
-                    return Err(Fault::of(&name, "--write-times needs this name; rename the column").into());
+                    return Err(Fault::of(&name, "exported times need this name; rename the column").into());
                 }
                 names.push(name.clone());
                 let ty = if has_elements { numbers() } else { Type::BigInt };
@@ -43,7 +45,17 @@ impl Extended {
             }
         }
 
-        Ok(Extended { heading: Arc::new(Heading::of(&extended)), table: extended, names, cells })
+        Ok(Extended { heading: Arc::new(Heading::of(&extended)), table: extended, names, cells, has_write_times })
+    }
+
+    /// Whether the marker or a selected value of a row expires.
+    pub fn expires(&self, row: &Row) -> Result<bool> {
+        for column in &self.cells {
+            if cells_of(row, column)?.iter().any(|cell| cell.expires_at_s.is_some()) {
+                return Ok(true);
+            }
+        }
+        Ok(row.marker()?.is_some_and(|marker| marker.expires_at_s.is_some()))
     }
 
     /// Extends a row that was read with its elements' metadata.
@@ -53,15 +65,13 @@ impl Extended {
         let clustering = self.table.clustering().filter(|_| !row.is_static_only());
         let mut values = self.cells.iter().map(raw).collect::<Result<Vec<_>>>()?;
 
+        let skipped = usize::from(!self.has_write_times);
         for column in &self.cells {
-            values.extend(match column.ty.is_complex() {
-                true => {
-                    of_elements(&row.elements(&column.name)?.iter().map(|element| element.cell).collect::<Vec<_>>())?
-                }
-                false => of_cell(row.metadata(&column.name)?),
-            });
+            let cells = cells_of(row, column)?;
+            let times = if column.ty.is_complex() { of_elements(&cells)? } else { of_cell(cells.first().copied()) };
+            values.extend(times.into_iter().skip(skipped));
         }
-        values.extend(of_cell(row.marker()?));
+        values.extend(of_cell(self.marker(row)?).into_iter().skip(skipped));
 
         let wire = v1::Row {
             partition: self.table.partition_key().map(key).collect::<Result<_>>()?,
@@ -71,6 +81,29 @@ impl Extended {
         };
         Ok(Row::new(&self.heading, wire)?)
     }
+
+    /// The marker of a row. Without write times an import inserts every row, so one that has no marker gets that of its
+    /// longest-lived value.
+    fn marker(&self, row: &Row) -> Result<Option<CellMetadata>> {
+        let marker = row.marker()?;
+        if marker.is_some() || self.has_write_times {
+            return Ok(marker);
+        }
+
+        let mut cells = Vec::new();
+        for column in self.cells.iter().filter(|column| column.kind == ColumnKind::Regular) {
+            cells.extend(cells_of(row, column)?);
+        }
+        Ok(cells.into_iter().max_by_key(|cell| cell.expires_at_s.unwrap_or(i64::MAX)))
+    }
+}
+
+/// The metadata of a column's value, or of each of its elements.
+fn cells_of(row: &Row, column: &Column) -> Result<Vec<CellMetadata>> {
+    Ok(match column.ty.is_complex() {
+        true => row.elements(&column.name)?.iter().map(|element| element.cell).collect(),
+        false => Vec::from_iter(row.metadata(&column.name)?),
+    })
 }
 
 fn numbers() -> Type {

@@ -7,6 +7,7 @@ use std::time::SystemTime;
 use trefoil::model::{ColumnKind, Stamp, Table, Type};
 
 use crate::cli::terminal::fault::Fault;
+use crate::cli::terminal::output::count;
 use crate::cli::values::text;
 
 /// The destination of a column of a file.
@@ -176,6 +177,25 @@ impl Times {
         }
         all.push((column.owner, numbers.map_err(|reason| fault(&reason))?));
         Ok(())
+    }
+
+    /// The warning for a file that lacks all write times or all TTLs. Only a file from Cassandra is known to have lost
+    /// them; any other may never have had them.
+    pub fn warning(&self, is_from_cassandra: bool) -> Option<String> {
+        let lifetime = match self.table.options.default_ttl_s {
+            0 if !is_from_cassandra => None,
+            0 => Some("never expires".to_owned()),
+            ttl_s => Some(format!("expires after the table's default of {}", count(u64::from(ttl_s), "second"))),
+        };
+
+        let mut gaps = Vec::new();
+        if self.written.is_empty() && is_from_cassandra {
+            gaps.push("no write times, so its data overrides newer writes and deletions".to_owned());
+        }
+        if let Some(lifetime) = lifetime.filter(|_| self.expiring.is_empty()) {
+            gaps.push(format!("no TTLs, so its data {lifetime}"));
+        }
+        (!gaps.is_empty() && !self.is_of_counters()).then(|| format!("warning: the file has {}", gaps.join(", and ")))
     }
 
     /// Whether the row has no extra column.

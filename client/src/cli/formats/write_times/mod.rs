@@ -9,14 +9,12 @@
 //! For a non-frozen column each is a list with one number per element. `*` in place of `c` names the row marker.
 
 mod columns;
-mod gaps;
 mod given;
 mod plan;
 
 pub use columns::Extended;
-pub use gaps::Gaps;
 pub use given::{Place, TimeColumn, Times};
-pub use plan::Plan;
+pub use plan::{MissingTimes, Plan};
 
 #[cfg(test)]
 mod tests;

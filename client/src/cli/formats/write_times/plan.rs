@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use clap::ValueEnum;
 use trefoil::model::list::{ListEnd, ListPaths};
 use trefoil::model::{Column, ColumnKind, Table, Timestamp, Type, Value};
 use trefoil_client::{Client, Write};
@@ -12,15 +13,30 @@ use crate::cli::terminal::fault::Fault;
 use crate::cli::terminal::output::count;
 use crate::cli::values::row::RowInput;
 
+/// Ends the error for data that has no times in a file that has them for other data.
+const MISSING_TIMES: &str = "has no write time or TTL in the file, so it could outlive its original or undo a deletion; \
+                             pass --missing-times row or --missing-times now";
+
 /// The writes of one row. Sending them again changes nothing.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Plan {
+    /// The reading of the import's clock, which is the timestamp of data without a write time.
+    clock_us: i64,
     /// The timestamp and expiry of the row marker, if the row has one.
     pub(super) marker: Option<Validity>,
     /// Whole columns by their index in the table, one write for each validity; `None` deletes the column.
     pub(super) columns: BTreeMap<Validity, Vec<(usize, Option<Value>)>>,
     /// Elements of non-frozen columns. A write changes a column only once, so each entry needs its own write.
     pub(super) elements: Vec<(Validity, usize, Elements)>,
+}
+
+/// The values of `--missing-times`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum MissingTimes {
+    /// Those of the row's newest value that has them; without one, like `now`
+    Row,
+    /// The current time and the table's default TTL, so that the value overrides earlier writes and deletions
+    Now,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -39,38 +55,82 @@ pub(super) enum Elements {
 }
 
 impl Plan {
-    /// Moves the cells of `row` into a plan. A value without a write time gets `default_us`. Nulls are left out: the
-    /// file does not say when they were written, so deleting could destroy newer data.
-    pub fn new(row: &mut RowInput, times: &Times, default_us: i64) -> Result<Plan, Fault> {
+    /// Moves the cells of `row` into a plan. A row without write times gets `clock_us`. In one with them, nulls are
+    /// left out: the file does not say when they were written, so deleting could destroy newer data.
+    pub fn new(row: &mut RowInput, times: &Times, clock_us: i64, missing: Option<MissingTimes>) -> Result<Plan, Fault> {
         let table = &*times.table;
-        let mut plan = Plan::default();
+        let mut plan = Plan { clock_us, ..Plan::default() };
         let row_written = single(find(&times.written, None), "writetime(*)")?;
         let row_expiry = single(find(&times.expiring, None), "expiry(*)")?.map(|expiry| expiry.unwrap_or(0));
-        let of_row = Validity { timestamp_us: row_written.flatten().unwrap_or(default_us), expiry_s: row_expiry };
+        let of_row = Validity { timestamp_us: row_written.flatten().unwrap_or(clock_us), expiry_s: row_expiry };
 
-        let mut newest = None;
+        // A null TTL says that the value is permanent, whereas a null write time says nothing.
+        let lacks_write_time = |owner: Option<usize>| {
+            let is_given = find(&times.written, owner).is_some_and(|numbers| !numbers.is_empty());
+            !times.written.is_empty() && !is_given && row_written.flatten().is_none()
+        };
+        let lacks_expiry = |owner: Option<usize>| {
+            !times.expiring.is_empty() && find(&times.expiring, owner).is_none() && row_expiry.is_none()
+        };
+
+        let mut newest: Option<Validity> = None;
+        let mut untimed = Vec::new();
         for (place, value) in std::mem::take(&mut row.cells) {
-            let (column, Some(value)) = (&table.columns[place], value) else { continue };
-            let validities = validities(column, times, place, of_row)?;
-            if column.kind == ColumnKind::Regular {
-                newest = validities.iter().copied().chain(newest).max();
+            let column = &table.columns[place];
+            // DSBulk writes a null collection as an empty one.
+            let may_be_null = column.ty.is_complex() || lacks_write_time(Some(place));
+            match value.filter(|value| !(may_be_null && is_empty(value))) {
+                None if times.written.is_empty() => {
+                    let now = Validity { timestamp_us: clock_us, expiry_s: Some(0) };
+                    plan.columns.entry(now).or_default().push((place, None));
+                }
+                None => {}
+                Some(value) if lacks_write_time(Some(place)) || lacks_expiry(Some(place)) => {
+                    untimed.push((place, value));
+                }
+                Some(value) => newest = newest.max(plan.add_value(times, place, value, of_row)?),
             }
-            plan.add(column, place, value, &validities)?;
         }
 
-        plan.marker = match row_written {
+        let mut newest_untimed: Option<Validity> = None;
+        for (place, value) in untimed {
+            let fallback = match missing {
+                None => return Err(Fault::of(&table.columns[place].name, format!("the value {MISSING_TIMES}"))),
+                Some(MissingTimes::Row) => newest.unwrap_or(of_row),
+                Some(MissingTimes::Now) => of_row,
+            };
+            newest_untimed = newest_untimed.max(plan.add_value(times, place, value, fallback)?);
+        }
+
+        plan.marker = match (row_written, newest.or(newest_untimed)) {
             _ if row.clustering.len() < table.clustering().count() => None,
-            Some(written) => written.map(|_| of_row),
+            (Some(written), _) => written.map(|_| of_row),
             // As if each column had been inserted, which is how DSBulk loads such a file.
-            None => {
-                Some(newest.map_or(of_row, |newest| Validity { expiry_s: row_expiry.or(newest.expiry_s), ..newest }))
+            (None, Some(newest)) => Some(Validity { expiry_s: row_expiry.or(newest.expiry_s), ..newest }),
+            (None, None) if missing.is_none() && (lacks_write_time(None) || lacks_expiry(None)) => {
+                return Err(Fault::new(format!("the row has only a key, and {MISSING_TIMES}")));
             }
+            (None, None) => Some(of_row),
         };
         if let Some(marker) = plan.marker {
             plan.columns.entry(marker).or_default();
         }
 
         Ok(plan)
+    }
+
+    /// Adds a value, with `fallback` for the times that it lacks. Returns its newest validity, unless it is static.
+    fn add_value(
+        &mut self,
+        times: &Times,
+        place: usize,
+        value: Value,
+        fallback: Validity,
+    ) -> Result<Option<Validity>, Fault> {
+        let column = &times.table.columns[place];
+        let validities = validities(column, times, place, fallback)?;
+        self.add(column, place, value, &validities)?;
+        Ok(validities.into_iter().max().filter(|_| column.kind == ColumnKind::Regular))
     }
 
     fn add(&mut self, column: &Column, place: usize, value: Value, validities: &[Validity]) -> Result<(), Fault> {
@@ -153,7 +213,10 @@ impl Plan {
                 Some(expiry_s) if expiry_s <= now_s => return None,
                 Some(expiry_s) => write.ttl_s(u32::try_from(expiry_s - now_s).unwrap_or(u32::MAX)),
             };
-            Some(write.timestamp_us(validity.timestamp_us))
+            Some(match validity.timestamp_us == self.clock_us {
+                true => write.clock_timestamp_us(validity.timestamp_us),
+                false => write.timestamp_us(validity.timestamp_us),
+            })
         };
 
         let column = move |place: &usize| &table.columns[*place].name;
@@ -170,6 +233,15 @@ impl Plan {
         });
 
         columns.chain(elements)
+    }
+}
+
+fn is_empty(value: &Value) -> bool {
+    match value {
+        Value::List(elements) | Value::Set(elements) => elements.is_empty(),
+        Value::Map(pairs) => pairs.is_empty(),
+        Value::Tuple(parts) => parts.iter().all(Option::is_none),
+        _ => false,
     }
 }
 

@@ -8,7 +8,7 @@ use trefoil::model::list::compare_list_paths;
 use trefoil::model::{Stamp, Table, Type, Value};
 
 use super::plan::{Elements, Validity};
-use super::{Gaps, Plan, TimeColumn, Times};
+use super::{MissingTimes, Plan, TimeColumn, Times};
 use crate::cli::values::json;
 
 const EXPORTED_AT: Stamp = Stamp(1_000_000_000);
@@ -23,13 +23,17 @@ fn table() -> Table {
 }
 
 fn plan(cells: &str, extra: &[(&str, &str)]) -> Result<Plan, String> {
+    plan_with(cells, extra, None)
+}
+
+fn plan_with(cells: &str, extra: &[(&str, &str)], missing: Option<MissingTimes>) -> Result<Plan, String> {
     let (table, mut times) = (table(), Times::new(table().into(), "-".as_ref(), Some(EXPORTED_AT)));
     let mut row = json::read_row(&format!("{{{KEY}, {cells}}}"), &table).unwrap();
     for (name, text) in extra {
         let column = TimeColumn::named(&table, name).unwrap();
         times.set(column, Some(text)).map_err(|fault| fault.to_string())?;
     }
-    Plan::new(&mut row, &times, IMPORTED_US).map_err(|fault| fault.to_string())
+    Plan::new(&mut row, &times, IMPORTED_US, missing).map_err(|fault| fault.to_string())
 }
 
 fn at(timestamp_us: i64, expiry_s: Option<i64>) -> Validity {
@@ -97,30 +101,33 @@ fn times_that_do_not_fit_are_refused() {
     }
 }
 
+const OF_A: [(&str, &str); 2] = [("writetime(a)", "5"), ("ttl(a)", "60")];
+
 #[test]
-fn each_missing_write_time_or_ttl_is_reported_once() {
-    let mut gaps = Gaps::new(false);
-    let mut warning = |cells: &str, extra: &[(&str, &str)]| {
-        let (table, mut times) = (table(), Times::new(table().into(), "-".as_ref(), Some(EXPORTED_AT)));
-        for (name, text) in extra {
-            times.set(TimeColumn::named(&table, name).unwrap(), Some(text)).unwrap();
-        }
-        gaps.warning(2, &json::read_row(&format!("{{{KEY}, {cells}}}"), &table).unwrap(), &times).unwrap_or_default()
-    };
-    let of_a = [("writetime(a)", "5"), ("ttl(a)", "")];
-    assert_eq!(warning(r#""a": "x""#, &[]), "", "a file without times may never have had any");
-    assert_eq!(warning(r#""a": "x", "n": null"#, &of_a), "");
-    assert_eq!(warning(r#""n": [1]"#, &[("writetime(*)", "5"), ("expiry(*)", "")]), "");
-    assert_eq!(warning(r#""a": null"#, &[("writetime(*)", ""), ("expiry(*)", "")]), "");
-    let cases: [(&str, &[_], &str); 4] = [
-        (r#""a": "x", "n": [1], "b": true"#, &of_a, "no write time for column n, column b: such data gets the current"),
-        (r#""a": null"#, &of_a, "It has no TTL for a row that has only a key: such data never expires"),
-        (r#""a": "x""#, &[("writetime(a)", "5")], "line 2 has no TTL for column a:"),
-        (r#""a": "x""#, &[("writetime(a)", ""), ("writetime(*)", "")], "line 2 has no write time for column a:"),
-    ];
-    for (cells, extra, expected) in cases {
-        let text = warning(cells, extra);
-        assert!(text.contains(expected), "{cells}: {text}");
-        assert_eq!(warning(cells, extra), "", "{cells}");
+fn a_collection_that_was_never_written_does_not_date_the_marker() {
+    let plan = plan(r#""a": "x", "n": []"#, &OF_A).unwrap();
+    assert_eq!(plan.marker, Some(at(5, Some(1_060))));
+    assert!(plan.columns.len() == 1 && plan.elements.is_empty(), "{plan:?}");
+}
+
+#[test]
+fn data_without_times_needs_a_choice_if_other_data_has_them() {
+    let beside = r#""a": "x", "b": true"#;
+    for cells in [beside, r#""a": null"#, r#""a": null, "n": []"#] {
+        assert!(plan(cells, &OF_A).unwrap_err().contains("pass --missing-times"), "{cells}");
     }
+
+    let of_a = at(5, Some(1_060));
+    for (missing, expected) in [(MissingTimes::Row, of_a), (MissingTimes::Now, at(IMPORTED_US, None))] {
+        let plan = plan_with(beside, &OF_A, Some(missing)).unwrap();
+        assert_eq!(plan.marker, Some(of_a));
+        assert!(plan.columns[&expected].contains(&(8, Some(Value::Boolean(true)))), "{plan:?}");
+    }
+}
+
+#[test]
+fn a_row_with_only_expiries_is_a_new_write_whose_nulls_delete() {
+    let plan = plan(r#""a": "x", "b": null"#, &[("expiry(a)", "50"), ("expiry(b)", ""), ("expiry(*)", "50")]).unwrap();
+    assert_eq!(plan.marker, Some(at(IMPORTED_US, Some(50))));
+    assert_eq!(plan.columns[&at(IMPORTED_US, Some(0))], [(8, None)]);
 }
