@@ -84,8 +84,9 @@ fn main() -> ExitCode {
     COMMIT.get_or_init(commit);
 
     let matches = Arguments::command().get_matches();
-    for option in ignored_options(&matches) {
-        say(&format!("warning: --{option} has no effect on this command"));
+    if let Some(option) = ignored_options(&matches).first() {
+        say(&format!("--{option} has no effect on this command; remove it"));
+        return ExitCode::from(2);
     }
 
     let done = match Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()).command {

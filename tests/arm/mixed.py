@@ -92,7 +92,8 @@ class Cluster:
 
     def trefoil(self, architecture, node, *arguments, stdin=""):
         """The JSON lines of a command that must succeed at ALL, with `node` as the coordinator."""
-        done = self.run(architecture, "--json", "--consistency", "ALL", *self.connection(node), *arguments, stdin=stdin)
+        level = ["--consistency", "ALL"] if arguments[0] in ("import", "scan", "cql") else []
+        done = self.run(architecture, "--json", *level, *self.connection(node), *arguments, stdin=stdin)
         failure = f"trefoil {arguments} failed on {architecture}, through node {node}"
         assert done.returncode == 0, f"{failure}: {done.stdout[-2000:]}{done.stderr}"
         return [json.loads(line) for line in done.stdout.splitlines()]

@@ -185,11 +185,12 @@ async fn what_is_exported_can_be_imported_and_is_the_same() {
     for (name, format) in [("out.csv.gz", "csv"), ("out.jsonl", "jsonl")] {
         let out = cli.path(name);
         let out = out.to_str().unwrap();
-        let summary = cli.ok(&["export", "demo.flights", out, "--format", format, "--null", "NA"]).await;
+        let null: &[&str] = if format == "csv" { &["--null", "NA"] } else { &[] };
+        let summary = cli.ok(&[&["export", "demo.flights", out, "--format", format], null].concat()).await;
         assert!(summary.starts_with("1,000 rows, ") && summary.contains("peak memory"), "{summary}");
         assert!(!Path::new(&format!("{out}.part")).exists());
         let again = Cli::start(always).await;
-        again.ok(&["import", "demo.flights", out, "--null", "NA"]).await;
+        again.ok(&[&["import", "demo.flights", out], null].concat()).await;
         let columns = "flight,origin,tail,day,delay,year";
         let printed = again.ok(&["export", "demo.flights", "--columns", columns, "--null", "NA"]).await;
         assert_eq!(sorted_lines(&printed), sorted_lines(&content));

@@ -1,14 +1,12 @@
 //! Finds the options that a command accepts but cannot use, because it shares them with other commands.
 //!
-//! Such an option is refused if the command would otherwise do something other than what was asked. The others get a
-//! warning, so that scripts keep working. Values from the environment are meant for all commands, and are neither
-//! refused nor warned about.
+//! Such an option is refused. The options of the connection are accepted everywhere, so that a wrapper can add them to
+//! any command. Values from the environment are meant for all commands too.
 
-use std::fmt;
 use std::path::PathBuf;
 
 use clap::parser::ValueSource;
-use clap::{ArgMatches, Command};
+use clap::{Arg, ArgMatches, Command};
 
 use super::formats::rows::Format;
 
@@ -23,23 +21,21 @@ pub const OFFLINE: &[&str] = &[
     "certs issuer", "certs renew", "certs show",
 ];
 
-#[rustfmt::skip]
-const OF_CLIENT: &[&str] = &[
-    "coordinator", "connect-wait", "local-region", "local-zone", "tls-dir", "tls-server-name", "user", "password-file",
-    "allow-plaintext-password",
+/// The shared options that some commands never use, each with those commands.
+const NOT_OFFERED: &[(&str, &[&str])] = &[
+    ("as-of", &["backup prune", "backup retire", "backup acknowledge-loss", "backup deletions"]),
+    ("ttl", &["element remove"]),
 ];
 
 const RULES: &[Rule] = &[
     Rule {
         options: &["columns"],
         holds: |line| line.lacks("keys") && line.is_one_of(&["revert", "rewind partitions"]),
-        is_refused: true,
         reason: "names the fields of a --keys file; to revert only some columns, use `trefoil revert --only-columns`",
     },
     Rule {
         options: &["time-zone", "date-order", "epoch-unit"],
         holds: |line| line.lacks("keys"),
-        is_refused: true,
         reason: "applies only to a --keys file, not to the times and keys in arguments; remove it",
     },
     Rule {
@@ -54,92 +50,47 @@ const RULES: &[Rule] = &[
             "round",
         ],
         holds: |line| line.lacks("keys"),
-        is_refused: false,
-        reason: "has no effect without --keys",
+        reason: "has no effect without --keys; remove it",
     },
     Rule {
         options: &["prefix", "s3-endpoint"],
         holds: |line| line.lacks("bucket"),
-        is_refused: true,
         reason: "needs --bucket; without that, the command uses the cluster's own backups",
     },
     Rule {
         options: &["as-of"],
-        holds: |line| line.is_one_of(&["backup prune", "backup retire", "backup acknowledge-loss", "backup deletions"]),
-        is_refused: true,
-        reason: "does not apply to this command, which works on the bucket as it is now; remove it",
-    },
-    Rule {
-        options: &["as-of"],
         holds: |line| line.is_one_of(&["backup mirror"]) && line.is_given("follow"),
-        is_refused: true,
         reason: "does not go with --follow, because the past of a bucket never changes; remove one of them",
     },
     Rule {
         options: &["max-age-h"],
         holds: |line| line.is_given("follow"),
-        is_refused: false,
         reason: "has no effect with --follow; the metric backup_mirror_age_seconds shows a source that has stopped",
     },
     Rule {
         options: &["s3-region", "path-style"],
         holds: |line| line.lacks("bucket"),
-        is_refused: false,
-        reason: "has no effect without --bucket",
+        reason: "has no effect without --bucket; remove it",
     },
     Rule {
         options: &["null"],
         holds: |line| line.format().is_some_and(|format| format != Format::Csv),
-        is_refused: false,
-        reason: "has no effect, because it applies only to CSV",
+        reason: "applies only to CSV; remove it",
     },
     Rule {
         options: &["encoding"],
         holds: |line| line.format() == Some(Format::Parquet),
-        is_refused: false,
-        reason: "has no effect on Parquet",
+        reason: "has no effect on Parquet; remove it",
     },
     Rule {
         options: &["format", "null", "dialect", "delimiter", "portable-types"],
         holds: |line| line.is_one_of(&["snapshot export"]) && line.is_given("schema"),
-        is_refused: false,
-        reason: "has no effect with --schema",
-    },
-    Rule {
-        options: &["ttl"],
-        holds: |line| line.is_one_of(&["element remove"]),
-        is_refused: false,
-        reason: "has no effect on a removal",
-    },
-    Rule {
-        options: &["consistency"],
-        holds: |line| !line.is_one_of(WITH_CONSISTENCY) || line.is_one_of(&["migrate roles"]),
-        is_refused: false,
-        reason: "has no effect on this command",
+        reason: "has no effect with --schema; remove it",
     },
     Rule {
         options: &["endpoint", "coordinator"],
         holds: |line| line.is_one_of(&["health"]),
-        is_refused: true,
         reason: "does not choose the node that is checked; give its HTTP port with --address",
-    },
-    Rule {
-        options: &["connect-wait", "local-region", "local-zone", "user", "password-file", "allow-plaintext-password"],
-        holds: |line| line.is_one_of(&["health"]),
-        is_refused: false,
-        reason: "has no effect on this command",
-    },
-    Rule {
-        options: &["endpoint"],
-        holds: |line| line.is_one_of(OFFLINE),
-        is_refused: false,
-        reason: "has no effect on this command",
-    },
-    Rule {
-        options: OF_CLIENT,
-        holds: |line| line.is_one_of(OFFLINE) || line.is_one_of(&["chaos"]),
-        is_refused: false,
-        reason: "has no effect on this command",
     },
 ];
 
@@ -148,24 +99,8 @@ struct Rule {
     /// The long names of the options.
     options: &'static [&'static str],
     holds: fn(&Line<'_>) -> bool,
-    is_refused: bool,
     /// The rest of the message, after the option's name.
     reason: &'static str,
-}
-
-/// An option that was given, and would have no effect.
-#[derive(Debug)]
-pub struct Ignored {
-    option: &'static str,
-    reason: &'static str,
-    /// Whether the command must not run.
-    pub is_refused: bool,
-}
-
-impl fmt::Display for Ignored {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "--{} {}", self.option, self.reason)
-    }
 }
 
 /// The innermost subcommand of a command line.
@@ -178,7 +113,7 @@ struct Line<'a> {
 impl Line<'_> {
     /// Whether the command is one of `names`, or a subcommand of one.
     fn is_one_of(&self, names: &[&str]) -> bool {
-        names.iter().any(|name| self.path.starts_with(&Vec::from_iter(name.split(' '))))
+        is_one_of(&self.path, names)
     }
 
     fn id_of(&self, option: &str) -> Option<&str> {
@@ -202,8 +137,37 @@ impl Line<'_> {
     }
 }
 
-/// Finds the given options that have no effect. `matches` must be the result of parsing with `definition`.
-pub fn find(definition: &Command, matches: &ArgMatches) -> Vec<Ignored> {
+fn is_one_of(path: &[&str], names: &[&str]) -> bool {
+    names.iter().any(|name| path.starts_with(&Vec::from_iter(name.split(' '))))
+}
+
+/// The shared options that the command at `path` never uses.
+fn not_offered(path: &[&str]) -> Vec<&'static str> {
+    let listed = NOT_OFFERED.iter().filter(|(_, commands)| is_one_of(path, commands)).map(|(option, _)| *option);
+    let has_consistency = is_one_of(path, WITH_CONSISTENCY) && !is_one_of(path, &["migrate roles"]);
+    listed.chain((!has_consistency).then_some("consistency")).collect()
+}
+
+/// Removes from each command's help the shared options that it never uses.
+pub fn hide(definition: Command) -> Command {
+    let globals = Vec::from_iter(definition.get_arguments().filter(|option| option.is_global_set()).cloned());
+    definition.mut_subcommands(|command| hide_below(command, &[], &globals))
+}
+
+fn hide_below(command: Command, parents: &[&str], globals: &[Arg]) -> Command {
+    let name = command.get_name().to_owned();
+    let path = [parents, &[name.as_str()]].concat();
+    let hidden = not_offered(&path);
+    let is_hidden = |option: &Arg| option.get_long().is_some_and(|long| hidden.contains(&long));
+
+    // A command's own copy of a global option takes the place of the inherited one.
+    let command = command.args(globals.iter().filter(|option| is_hidden(option)).cloned());
+    let command = command.mut_args(|option| if is_hidden(&option) { option.hide(true) } else { option });
+    command.mut_subcommands(|child| hide_below(child, &path, globals))
+}
+
+/// The error for the first given option that has no effect. `matches` must be the result of parsing with `definition`.
+pub fn find(definition: &Command, matches: &ArgMatches) -> Option<String> {
     let mut line = Line { path: Vec::new(), command: definition, matches };
     while let Some((name, matches)) = line.matches.subcommand()
         && let Some(command) = line.command.find_subcommand(name)
@@ -213,12 +177,13 @@ pub fn find(definition: &Command, matches: &ArgMatches) -> Vec<Ignored> {
         line.matches = matches;
     }
 
-    let mut ignored = Vec::new();
-    for rule in RULES.iter().filter(|rule| (rule.holds)(&line)) {
-        let given = rule.options.iter().filter(|option| line.is_given(option));
-        ignored.extend(given.map(|option| Ignored { option, reason: rule.reason, is_refused: rule.is_refused }));
+    if let Some(option) = not_offered(&line.path).into_iter().find(|option| line.is_given(option)) {
+        return Some(format!("--{option} does not apply to this command; remove it"));
     }
-    ignored
+    RULES.iter().filter(|rule| (rule.holds)(&line)).find_map(|rule| {
+        let option = rule.options.iter().find(|option| line.is_given(option))?;
+        Some(format!("--{option} {}", rule.reason))
+    })
 }
 
 #[cfg(test)]

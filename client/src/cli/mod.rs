@@ -211,15 +211,8 @@ pub fn run() -> ExitCode {
         Err(error) => error.exit(),
     };
 
-    if let Some(refused) = ignored.iter().find(|option| option.is_refused) {
-        return global.report(&Error::Arguments(refused.to_string()));
-    }
-
-    // With --json, scripts parse stderr.
-    if !global.json {
-        for option in &ignored {
-            output::note(&format!("warning: {option}"));
-        }
+    if let Some(refusal) = ignored {
+        return global.report(&Error::Arguments(refusal));
     }
 
     // Use one thread: the transport costs a third more on two, and every command spends most of its time waiting for
@@ -241,8 +234,8 @@ pub fn run() -> ExitCode {
     }
 }
 
-fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<(CommandLine, Vec<ignored::Ignored>), clap::Error> {
-    let mut definition = help::grouped(CommandLine::command());
+fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<(CommandLine, Option<String>), clap::Error> {
+    let mut definition = help::grouped(ignored::hide(CommandLine::command()));
     let mut matches = definition.try_get_matches_from_mut(arguments).map_err(help::point_to_server)?;
     let ignored = ignored::find(&definition, &matches);
     let advice = carried::advice(&definition, &matches);

@@ -22,7 +22,7 @@ use crate::cli::terminal::progress::{Progress, peak_memory_bytes};
 /// The end of `trefoil object --help`.
 pub const EXAMPLES: &str = "\
 Objects are kept in the tables recipe_objects and recipe_chunks, which the first `put` creates.
-These commands ignore --consistency: they use SERIAL and QUORUM, or with --local the LOCAL levels.
+These commands have no --consistency: they use SERIAL and QUORUM, or with --local the LOCAL levels.
 
 Examples:
   echo 'hello' > hello.txt

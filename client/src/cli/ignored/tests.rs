@@ -11,10 +11,10 @@ use crate::cli::{CommandLine, parse};
 
 const REVERT: &str = "revert a.b --since 1 --until 2";
 
-/// The ignored options of a command line; `!` marks a refused one.
+/// The option for which a command line is refused; empty if it is accepted.
 fn ignored(words: &str) -> String {
-    let (_, ignored) = parse(["trefoil"].into_iter().chain(words.split(' ')).map(OsString::from)).unwrap();
-    Vec::from_iter(ignored.iter().map(|it| format!("{}{}", it.option, if it.is_refused { "!" } else { "" }))).join(" ")
+    let (_, refusal) = parse(["trefoil"].into_iter().chain(words.split(' ')).map(OsString::from)).unwrap();
+    refusal.unwrap_or_default().split(' ').next().unwrap().trim_start_matches("--").to_owned()
 }
 
 /// Every command with its path, outermost first.
@@ -33,16 +33,17 @@ fn commands() -> Vec<(String, Command)> {
 }
 
 #[test]
-fn an_option_without_effect_is_refused_or_warned_about() {
+fn an_option_without_effect_is_refused() {
     let cases = [
-        (format!("{REVERT} --columns price"), "columns!"),
-        (format!("{REVERT} --time-zone Europe/Berlin --round"), "time-zone! round"),
+        (format!("{REVERT} --columns price"), "columns"),
+        (format!("{REVERT} --time-zone Europe/Berlin --round"), "time-zone"),
+        (format!("{REVERT} --round"), "round"),
         (format!("{REVERT} --keys k.csv --columns a --time-zone Europe/Berlin --null NA"), ""),
         (format!("--consistency ALL {REVERT}"), "consistency"),
-        ("rewind partitions a.b {} --at 1 --columns price".to_owned(), "columns!"),
+        ("rewind partitions a.b {} --at 1 --columns price".to_owned(), "columns"),
     ];
     let others = [
-        ("backup prune --run --prefix staging", "prefix!"),
+        ("backup prune --run --prefix staging", "prefix"),
         ("backup prune --run --prefix staging --bucket b", ""),
         ("backup list --s3-region eu-west-1", "s3-region"),
         ("import a.b rows.jsonl --null NA", "null"),
@@ -53,13 +54,32 @@ fn an_option_without_effect_is_refused_or_warned_about() {
         ("element remove a.b {} c [1] --ttl 5", "ttl"),
         ("element append a.b {} c [1] --ttl 5 --consistency ALL", ""),
         ("object get ks name --consistency ALL", "consistency"),
-        ("--endpoint a:1 check --dir d --coordinator 2", "endpoint coordinator"),
+        ("--endpoint a:1 check --dir d --coordinator 2", ""),
+        ("status --consistency ALL", "consistency"),
+        ("backup prune --bucket b --as-of 1", "as-of"),
         ("certs list --endpoint a:1", ""),
         ("bench write --columns 3", ""),
         ("status", ""),
     ];
     for (words, expected) in cases.iter().map(|(words, expected)| (words.as_str(), *expected)).chain(others) {
         assert_eq!(ignored(words), expected, "{words}");
+    }
+}
+
+#[test]
+fn help_offers_only_the_options_that_a_command_uses() {
+    for (words, option, is_offered) in [
+        ("scan", "--consistency <", true),
+        ("status", "--consistency <", false),
+        ("backup list", "--consistency <", false),
+        ("element append", "--ttl <", true),
+        ("element remove", "--ttl <", false),
+        ("backup prune", "--as-of <", false),
+        ("check", "--endpoint <", true),
+    ] {
+        let arguments = ["trefoil"].into_iter().chain(words.split(' ')).chain(["--help"]);
+        let help = parse(arguments.map(OsString::from)).unwrap_err().to_string();
+        assert_eq!(help.contains(option), is_offered, "{words}: {help}");
     }
 }
 
@@ -80,8 +100,6 @@ fn the_rules_name_existing_options_and_commands() {
 #[cfg(feature = "migrate")]
 fn every_shared_option_was_reviewed_for_each_of_its_commands() {
     use std::collections::BTreeMap;
-
-    use clap::Arg;
 
     let commands = commands();
     let mut users: BTreeMap<(&str, String), Vec<&str>> = BTreeMap::new();

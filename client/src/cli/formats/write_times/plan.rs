@@ -14,8 +14,8 @@ use crate::cli::terminal::output::count;
 use crate::cli::values::row::RowInput;
 
 /// Ends the error for data that has no times in a file that has them for other data.
-const MISSING_TIMES: &str = "has no write time or TTL in the file, so it could outlive its original or undo a deletion; \
-                             pass --missing-times row or --missing-times now";
+const MISSING_TIMES: &str = "has no write time or TTL in the file, so it could outlive its original or undo a \
+                             deletion; pass --missing-times row or --missing-times now";
 
 /// The writes of one row. Sending them again changes nothing.
 #[derive(Debug, Clone, Default, PartialEq)]
