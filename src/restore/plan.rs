@@ -96,11 +96,11 @@ impl Selection {
             Wanted::All => state.keyspaces().flat_map(of_keyspace).collect(),
             Wanted::Keyspace(name) => {
                 let keyspace = state.keyspace_named(name);
-                let text = "there was no such keyspace at that time";
+                let text = "there was no such keyspace at that time; if it was dropped, choose a time before that";
                 keyspace.map(of_keyspace).ok_or_else(|| not_found(name, "", text))?
             }
             Wanted::Table(keyspace, name) => {
-                let text = "there was no such table at that time";
+                let text = "there was no such table at that time; if it was dropped, choose a time before that";
                 let table = state.table_named(keyspace, name).ok_or_else(|| not_found(keyspace, name, text))?;
                 let keyspace = state.keyspace(table.keyspace).ok_or_else(|| not_found(keyspace, name, text))?;
                 vec![(keyspace.clone(), table.clone())]

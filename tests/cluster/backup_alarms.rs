@@ -11,7 +11,7 @@ use uuid::Uuid;
 use crate::bucket::Bucket;
 use crate::cluster::Cluster;
 use crate::restore::{Past, over, text};
-use crate::restore_refusals::{expect, trefoil};
+use crate::restore_refusals::{expect, newest_backup, trefoil};
 use crate::topology::{has_events, prints};
 use crate::wait::until;
 
@@ -88,20 +88,22 @@ async fn backups_complete_while_all_tables_are_being_restored() {
     health_shows(&past.cluster, &["backup_stalled", "backup resume"], &[]).await;
     past.bucket.fail(move |request| deny(request, "GET", "/obj/").or(deny(request, "GET", &part(id, NodeId(1)))));
     past.cluster.door(1).apply("DROP TABLE app.kv").await.unwrap();
-    expect(&past.cluster, "restore run --table app.kv --yes --no-wait", 0, &[]).await;
+    let restore = format!("restore run --table app.kv --backup {} --yes --no-wait", newest_backup(&past.cluster).await);
+    expect(&past.cluster, &restore, 0, &[]).await;
     past.bucket.fail(|request| deny(request, "GET", "/obj/"));
     expect(&past.cluster, &format!("backup resume {id}"), 0, &[]).await;
     health_shows(&past.cluster, &[], &["backup_stalled"]).await;
     assert_eq!(past.back_up().await.reason, "");
 
     // A new cluster starts a backup with its restore, and its scheduler does not add another.
+    let source = format!("--cluster {} --backup {}", past.id, newest_backup(&past.cluster).await);
     past.cluster.kill(1);
     let mut settings = past.bucket.settings();
     settings.backup = settings.backup.replace("every_h = 0", "every_h = 24");
     let mut fresh = Cluster::prepare_in(&["a"], settings);
     fresh.start_all().await;
     past.bucket.fail(|request| deny(request, "GET", "/obj/").or(deny(request, "PUT", "/part/")));
-    expect(&fresh, &format!("restore run --all --cluster {} --yes --no-wait", past.id), 0, &[]).await;
+    expect(&fresh, &format!("restore run --all {source} --yes --no-wait"), 0, &[]).await;
     let client = fresh.client().await;
     until("only that backup has begun", async || {
         let jobs = client.backup_status(None).await.map_err(text)?;

@@ -50,7 +50,8 @@ async fn a_healthy_cluster_closes_the_cut_at_once_and_with_a_node_down_the_time_
     let backup = client.backups_complete().await.unwrap().remove(0);
     let before_cut = [first, second, third].into_iter().flatten().filter(|(_, stamp)| *stamp <= backup.cut_us);
     let expected: BTreeSet<i64> = before_cut.map(|(key, _)| key).chain([0]).collect();
-    expect(&cluster, "restore run --table app.kv --as again --yes", 0, &[]).await;
+    let id = Uuid::from_slice(&backup.backup).unwrap();
+    expect(&cluster, &format!("restore run --table app.kv --as again --backup {id} --yes"), 0, &[]).await;
     let rows = client.select("app.again").all().await.unwrap();
     assert_eq!(rows.iter().map(|row| row.get("k").unwrap()).collect::<BTreeSet<i64>>(), expected);
 

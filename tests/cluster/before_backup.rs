@@ -9,7 +9,7 @@ use crate::cluster::Cluster;
 use crate::door::statement;
 use crate::process::Settings;
 use crate::restore::{Model, Past, delete, empty, rows, text};
-use crate::restore_refusals::{expect, trefoil};
+use crate::restore_refusals::{expect, newest_backup, trefoil};
 use crate::salvage::{measure_recovery_point, write_archived};
 use crate::wait::until;
 
@@ -92,7 +92,8 @@ async fn a_salvage_finds_a_restore_that_a_gap_hides_and_asks_if_its_origin_is_lo
     deny(&past.bucket, "PUT", "/part/");
     let kept = past.bucket.objects("/log/").len();
     let (at, _) = past.moment();
-    expect(&past.cluster, "restore run --table app.kv --as hidden --yes", 0, &[]).await;
+    let backup = newest_backup(&past.cluster).await;
+    expect(&past.cluster, &format!("restore run --table app.kv --as hidden --backup {backup} --yes"), 0, &[]).await;
     past.archived(at).await;
     expect(&past.cluster, &format!("restore run --table app.kv --as lost --at {at} --yes"), 0, &[]).await;
     past.archived(past.moment().0).await;
@@ -211,8 +212,7 @@ async fn a_new_cluster_and_then_its_replacement_come_back_without_any_backup_and
     let mut second = empty(&past, &["a", "b", "c"], past.bucket.settings()).await;
     kill_node_3(&mut second).await;
     let run = format!("restore run --all --yes --cluster {}", past.id);
-    expect(&second, &run, 1, &["no complete backup", "--latest"]).await;
-    expect(&second, &format!("{run} --latest"), 0, &["1 table restored"]).await;
+    expect(&second, &run, 0, &["1 table restored"]).await;
     let model: Model = past.model;
     let mut past = Past::of(past.bucket, second).await;
     past.model = model;

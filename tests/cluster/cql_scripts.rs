@@ -11,6 +11,7 @@ use trefoil_client::{ApplySchemaRequest, Client};
 use crate::bucket::Bucket;
 use crate::cluster::Cluster;
 use crate::process::Settings;
+use crate::restore_refusals::newest_backup;
 use crate::types::run_trefoil;
 
 const CASSANDRA: &str = include_str!("../data/cassandra.cql");
@@ -122,7 +123,8 @@ async fn options_and_indexes_survive_restarts_truncation_and_a_restore() {
 
     run_trefoil(&cluster, &["backup", "create", "--wait"]).await;
     assert!(apply(&cluster, "DROP KEYSPACE library", &[]).await.0);
-    run_trefoil(&cluster, &["restore", "run", "--keyspace", "library", "--yes"]).await;
+    let backup = newest_backup(&cluster).await;
+    run_trefoil(&cluster, &["restore", "run", "--keyspace", "library", "--backup", &backup, "--yes"]).await;
     assert_eq!(shown(&cluster, "library").await, schema);
 }
 

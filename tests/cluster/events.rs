@@ -4,6 +4,7 @@ use serde_json::Value;
 
 use crate::bucket::Bucket;
 use crate::cluster::Cluster;
+use crate::restore_refusals::newest_backup;
 use crate::types::run_trefoil;
 use crate::wait::until;
 
@@ -35,7 +36,8 @@ async fn failures_jobs_and_commands_are_listed_with_their_causes() {
     run_trefoil(&cluster, &["repair", "start", "--wait"]).await;
     recorded(&cluster, 3, &["repair: ", "proved all copies equal"]).await;
     cluster.door(2).apply("DROP TABLE app.kv").await.unwrap();
-    run_trefoil(&cluster, &["restore", "run", "--table", "app.kv", "--yes"]).await;
+    let backup = newest_backup(&cluster).await;
+    run_trefoil(&cluster, &["restore", "run", "--table", "app.kv", "--backup", &backup, "--yes"]).await;
     assert_eq!(recorded(&cluster, 3, &["restore: ", " is complete"]).await, 1, "three nodes saw it");
 
     // Without a quorum of the metadata log.

@@ -8,6 +8,8 @@ use std::time::UNIX_EPOCH;
 use serde_json::Value;
 use tempfile::TempDir;
 use trefoil::unstable::archive::LogSummary;
+use trefoil_proto::v1::RestoreRequest;
+use trefoil_proto::v1::restore_request::When;
 
 use crate::bucket::Bucket;
 use crate::cluster::Cluster;
@@ -464,10 +466,20 @@ async fn the_backup_of_each_release_is_restored_at_its_cut_and_from_its_logs() {
             check_level_3(&fixture, &endpoint).await;
         }
         assert_eq!(trefoil(&endpoint, &["limits"]).await.unwrap().contains("app.accounts"), has_cql(&fixture));
+
+        let at_cut = RestoreRequest {
+            cluster: uuid::Uuid::parse_str(&source).unwrap().as_bytes().to_vec().into(),
+            when: Some(When::Cut(true)),
+            with_roles: true,
+            ..RestoreRequest::default()
+        };
+        let backup = cluster.client().await.plan_restore(at_cut).await.unwrap().backup;
+        let backup = uuid::Uuid::from_slice(&backup).unwrap().to_string();
         for table in TABLES {
             let (name, at_cut) = (format!("app.{table}"), format!("{table}_at_cut"));
             assert_eq!(scan(&endpoint, &name).await, expected(&fixture, "latest", table), "{release}");
-            trefoil(&endpoint, &[&restore[..], &["--table", &name, "--as", &at_cut]].concat()).await.unwrap();
+            let copy = ["--table", &name, "--as", &at_cut, "--backup", &backup];
+            trefoil(&endpoint, &[&restore[..], &copy[..]].concat()).await.unwrap();
             assert_eq!(scan(&endpoint, &format!("app.{at_cut}")).await, expected(&fixture, "backup", table));
         }
     }

@@ -6,6 +6,7 @@ use trefoil_proto::v1::Consistency::{One, Quorum};
 use trefoil_s3::local::HttpFault;
 use uuid::Uuid;
 
+use crate::backup_damage::back_up;
 use crate::restore::{Model, Past, delete, text};
 use crate::restore_refusals::{expect, trefoil};
 use crate::wait::until;
@@ -17,13 +18,14 @@ async fn client(past: &Past) -> Client {
 /// Backs up, drops `app.kv` and restores it while node 3 is down; then deletes one restored row and overwrites another.
 async fn restore_without_node_3(past: &mut Past) {
     past.live(150).await;
-    past.back_up().await;
+    let options = format!("--table app.kv --backup {}", back_up(past).await);
     past.cluster.door(1).apply("DROP TABLE app.kv").await.unwrap();
     past.cluster.kill(3);
     past.cluster.settled().await;
     let warning = "node 3 is down: the restore finishes without it";
-    expect(&past.cluster, "restore plan --table app.kv", 0, &[warning]).await;
-    expect(&past.cluster, "restore run --table app.kv --yes", 0, &[warning, "node 3 will load the tables later"]).await;
+    expect(&past.cluster, &format!("restore plan {options}"), 0, &[warning]).await;
+    expect(&past.cluster, &format!("restore run {options} --yes"), 0, &[warning, "node 3 will load the tables later"])
+        .await;
     let door = past.cluster.door(1);
     assert!(door.scan(Quorum).await.unwrap().into_iter().collect::<Model>() == past.model);
     delete(&door, past.model.pop_first().unwrap().0).await;
@@ -112,7 +114,14 @@ async fn a_node_copies_from_replicas_what_the_bucket_has_lost_and_without_a_quor
     restore_without_node_3(&mut past).await;
 
     let warning = "node 3 is down: some vnodes have no quorum without it";
-    expect(&past.cluster, "restore run --table one.t --as u --yes --no-wait", 0, &[warning]).await;
+    let backup = Uuid::from_slice(&client(&past).await.backups_complete().await.unwrap()[0].backup).unwrap();
+    expect(
+        &past.cluster,
+        &format!("restore run --table one.t --as u --backup {backup} --yes --no-wait"),
+        0,
+        &[warning],
+    )
+    .await;
     expect(&past.cluster, "restore status", 0, &["waiting for node 3"]).await;
     past.bucket.fail(|request| {
         (request.method == "GET" && request.path.contains("/obj/")).then_some(HttpFault::Answers(404, "NoSuchKey"))

@@ -8,12 +8,14 @@ use std::time::UNIX_EPOCH;
 use serde_json::Value as Json;
 use tokio::process::Command;
 use tokio::time::timeout;
+use trefoil_proto::v1::RestoreRequest;
+use trefoil_proto::v1::restore_request::{What, When};
 
 use crate::backup_damage::back_up;
 use crate::bucket::{ACCESS_KEY, SECRET_KEY};
 use crate::cluster::Cluster;
 use crate::process::Settings;
-use crate::restore::{Past, empty, rows};
+use crate::restore::{Past, empty, restore, rows};
 use crate::wait::{PATIENCE, until};
 
 /// Runs `trefoil` with these words against the running nodes: its exit code, and stdout followed by stderr.
@@ -35,6 +37,13 @@ pub async fn expect(cluster: &Cluster, words: &str, code: i32, expected: &[&str]
     assert!(found == code && expected.iter().all(|text| printed.contains(text)), "{words}: exit {found}: {printed}");
 }
 
+/// The ID of the cluster's newest backup.
+pub async fn newest_backup(cluster: &Cluster) -> String {
+    let client = cluster.client().await;
+    let mut backups = until("the backups are listed", async || client.backups_complete().await).await;
+    uuid::Uuid::from_slice(&backups.pop().unwrap().backup).unwrap().to_string()
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_type_whose_fields_have_moved_is_refused_wherever_it_is_used() {
     let past = Past::begin().await;
@@ -53,7 +62,7 @@ async fn a_type_whose_fields_have_moved_is_refused_wherever_it_is_used() {
         apply(&format!("CREATE TABLE app.{name} ({columns})")).await;
     }
     expect(cluster, r#"put app.plain {"k":1,"v":{"a":1,"b":2}}"#, 0, &[]).await;
-    past.back_up().await;
+    let backup = back_up(&past).await;
     for (name, _) in tables {
         apply(&format!("DROP TABLE app.{name}")).await;
     }
@@ -62,12 +71,13 @@ async fn a_type_whose_fields_have_moved_is_refused_wherever_it_is_used() {
     }
     for (name, _) in tables {
         let refusal = ["type app.pair: field a is at position 1 in the backup and at 2 here"];
-        expect(cluster, &format!("restore run --table app.{name} --yes"), 1, &refusal).await;
+        expect(cluster, &format!("restore run --table app.{name} --backup {backup} --yes"), 1, &refusal).await;
     }
     apply("DROP TYPE app.pair").await;
     apply("CREATE TYPE app.pair (a int, renamed int, added int)").await;
-    expect(cluster, "restore plan --table app.plain", 0, &["loaded after about", "open after about"]).await;
-    expect(cluster, "restore run --table app.plain --yes", 0, &["field b of the backup is restored as renamed"]).await;
+    let plain = format!("--table app.plain --backup {backup}");
+    expect(cluster, &format!("restore plan {plain}"), 0, &["loaded after about", "open after about"]).await;
+    expect(cluster, &format!("restore run {plain} --yes"), 0, &["field b of the backup is restored as renamed"]).await;
     expect(cluster, r#"get app.plain {"k":1}"#, 0, &[r#""a":1"#, r#""renamed":2"#]).await;
 }
 
@@ -99,7 +109,7 @@ async fn an_empty_replacement_cluster_schedules_no_backup_and_refuses_to_restore
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restore_without_a_time_names_its_source_and_the_option_for_later_writes() {
+async fn a_restore_without_a_time_has_every_archived_write_and_that_of_a_backup_names_the_rest() {
     let mut past = Past::begin().await;
     let backup = back_up(&past).await;
     let later_writes = async |cluster: &Cluster, words: &str| {
@@ -122,6 +132,17 @@ async fn a_restore_without_a_time_names_its_source_and_the_option_for_later_writ
     let all = format!("--all --cluster {}", past.id);
     let drop_keyspace = async || drop(fresh.door(1).apply("DROP KEYSPACE app").await.unwrap());
 
+    expect(&fresh, &format!("restore run {all} --yes"), 0, &["1 table restored"]).await;
+    assert_eq!(rows(&fresh).await, past.model);
+
+    // The same holds for a request that does not come from the command line.
+    let request = RestoreRequest { when: None, ..past.request(What::All(true), When::Cut(true)) };
+    drop_keyspace().await;
+    restore(&fresh, request).await;
+    assert_eq!(rows(&fresh).await, past.model);
+
+    drop_keyspace().await;
+    let all = format!("{all} --backup {backup}");
     let later = ["the archive has later writes, up to ", "in keyspace app; --latest includes them"];
     expect(&fresh, &format!("restore plan {all}"), 0, &later).await;
     let source = format!("1 table restored from cluster {} as of ", past.id);

@@ -15,7 +15,7 @@ use crate::ports::lock_fixed;
 use crate::process::{Place, Settings};
 use crate::releases::{PORT, unpack};
 use crate::restore::text;
-use crate::restore_refusals::{expect, trefoil};
+use crate::restore_refusals::{expect, newest_backup, trefoil};
 use crate::wait::until;
 
 /// The level of this build.
@@ -129,12 +129,13 @@ async fn a_released_cluster_stays_at_level_1_until_the_upgrade_is_finished() {
     expect(&cluster, "upgrade status", 0, &["cluster level 1", "run `trefoil upgrade finish`"]).await;
     level_2_features_are_refused(&cluster).await;
     expect(&cluster, "backup create --wait", 0, &[]).await;
+    let backup = newest_backup(&cluster).await;
 
     cluster.kill(3);
     cluster.settled().await;
     apply_when_possible(&cluster, 1, "DROP KEYSPACE IF EXISTS upgraded").await;
-    let restore = "restore run --table app.hits --as restored --yes --no-wait";
-    expect(&cluster, restore, 0, &["node 3 is down: at cluster level 1, the restore waits"]).await;
+    let restore = format!("restore run --table app.hits --as restored --backup {backup} --yes --no-wait");
+    expect(&cluster, &restore, 0, &["node 3 is down: at cluster level 1, the restore waits"]).await;
     let client = Client::connect(cluster.endpoints().remove(0)).await.unwrap();
     until("nodes 1 and 2 have loaded the table, and wait for node 3", async || {
         let restore = client.restore_report(None).await.unwrap().restores.remove(0);

@@ -32,7 +32,9 @@ fn description(hazard: HazardKind) -> &'static str {
         HazardKind::DamagedObject => "An object is damaged, and is not skipped.",
         HazardKind::SkippedDamage => "This command or an earlier load skips damage.",
         HazardKind::Conflict => "A value may be [corrupted](repair.md#conflicts).",
-        HazardKind::LaterWrites => "The archive has writes after a time that you did not name.",
+        HazardKind::LaterWrites => {
+            "The archive has writes after the latest complete time, or after the cut of `--backup`."
+        }
         HazardKind::StrandedWrites => "`--latest` would drop the writes of an outage.",
     }
 }

@@ -8,6 +8,7 @@ use trefoil_proto::v1::Consistency::{All, EachQuorum};
 use super::Regions;
 use crate::bucket::Bucket;
 use crate::process::{Place, Settings, WITNESS_REGION};
+use crate::restore_refusals::newest_backup;
 use crate::types::run_trefoil;
 use crate::voters::apply;
 use crate::wait::until;
@@ -47,7 +48,8 @@ async fn the_schema_survives_the_loss_of_either_region() {
     // The witness has the lowest ID, so it would run these jobs if it were a data node.
     run_trefoil(cluster, &["backup", "create", "--wait"]).await;
     cluster.door(2).apply("DROP TABLE app.kv").await.unwrap();
-    run_trefoil(cluster, &["restore", "run", "--table", "app.kv", "--yes"]).await;
+    let backup = newest_backup(cluster).await;
+    run_trefoil(cluster, &["restore", "run", "--table", "app.kv", "--backup", &backup, "--yes"]).await;
     assert_eq!(cluster.door(4).read(1, All).await.unwrap(), Some(10));
 
     let status: Value = serde_json::from_str(&run_trefoil(cluster, &["status", "--json"]).await).unwrap();

@@ -7,6 +7,7 @@ use serde_json::json;
 use tonic::Code;
 use trefoil_client::{Client, Right, SnapshotOf, parse_cql};
 use trefoil_proto::v1::cluster_client::ClusterClient;
+use trefoil_proto::v1::restore_request::When;
 use trefoil_proto::v1::{ApplySchemaRequest, RestoreRequest, WatchRequest};
 
 use super::changes::end;
@@ -40,7 +41,8 @@ async fn an_imported_hash_logs_in_on_every_port_after_a_restore_and_a_restart() 
     secured.root.create_backup("", "", SnapshotOf::All).await.unwrap();
     until("it is complete", async || secured.root.backups_complete().await.unwrap().pop().ok_or("no backup")).await;
     secured.root.drop_role("old", false).await.unwrap();
-    secured.root.run_restore(RestoreRequest { with_roles: true, ..RestoreRequest::default() }).await.unwrap();
+    let request = RestoreRequest { with_roles: true, when: Some(When::Cut(true)), ..RestoreRequest::default() };
+    secured.root.run_restore(request).await.unwrap();
 
     secured.cluster.kill(1);
     secured.cluster.node_mut(1).start();

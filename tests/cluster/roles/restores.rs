@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use tonic::Code;
 use trefoil_client::{BucketPath, Grant, Right, Scope, SnapshotOf};
 use trefoil_proto::v1::data_client::DataClient;
-use trefoil_proto::v1::restore_request::What;
+use trefoil_proto::v1::restore_request::{What, When};
 use trefoil_proto::v1::{BackupPlace, Consistency, RestoreRequest};
 use trefoil_s3::local::HttpFault;
 use uuid::Uuid;
@@ -18,7 +18,7 @@ use crate::door::{table, timed, write_request};
 use crate::wait::until;
 
 fn request(place: Option<BackupPlace>) -> RestoreRequest {
-    RestoreRequest { place, what: table().map(What::Table), ..RestoreRequest::default() }
+    RestoreRequest { place, what: table().map(What::Table), when: Some(When::Cut(true)), ..RestoreRequest::default() }
 }
 
 fn on_place(place: &BackupPlace) -> Grant {

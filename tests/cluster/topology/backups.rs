@@ -17,7 +17,7 @@ use crate::cluster::{Cluster, ZONES};
 use crate::process::Settings;
 use crate::regions::backups::{Archive, scan};
 use crate::restore::Model;
-use crate::restore_refusals::expect;
+use crate::restore_refusals::{expect, newest_backup};
 use crate::wait::{until, until_within};
 
 /// Paces the writes during a change of the ring.
@@ -252,8 +252,9 @@ async fn a_restore_pauses_a_plan_that_waits_for_its_backup_and_the_plan_then_mov
     });
     operate(&cluster, &format!("ring apply --add {spare} --yes")).await;
     history.live_until("the plan waits for a backup", awaits_backup).await;
-    let words = "restore run --table app.kv --as before --yes --no-wait";
-    expect(&cluster, words, 0, &["the running plan of the ring pauses"]).await;
+    let backup = newest_backup(&cluster).await;
+    let words = format!("restore run --table app.kv --as before --backup {backup} --yes --no-wait");
+    expect(&cluster, &words, 0, &["the running plan of the ring pauses"]).await;
     let is_paused = |status: &RingStatus| {
         status.running.as_ref().is_some_and(|plan| plan.vnodes_pending == 8)
             && status.waiting.as_ref().is_some_and(|it| it.reason.contains("paused"))

@@ -85,7 +85,7 @@ pub struct RestoreOptions {
     /// Restore to this time, inclusive: RFC 3339 (2026-03-01T12:00:00.250Z), microseconds since 1970, or '10m ago'
     #[arg(long, group = "when", value_name = "TIME", value_parser = parse_time)]
     at: Option<i64>,
-    /// Restore to the latest time that the archived commit logs cover; refused if an outage stranded later writes
+    /// The default: restore to the latest time that the archive covers; refused if an outage stranded later writes
     #[arg(long, group = "when")]
     latest: bool,
     /// Restore to just before this entry of `trefoil events`
@@ -229,9 +229,9 @@ impl RestoreOptions {
             (None, None) => What::All(true),
         };
 
-        let when = match (self.at, self.latest || self.salvage) {
+        let when = match (self.at, self.latest || self.salvage || self.backup.is_none()) {
             (Some(at), _) => When::AtUs(at),
-            // A node that does not know `before_event` must refuse, not restore the newest backup.
+            // A node that does not know `before_event` must refuse, not restore another time.
             (None, _) if self.before_event.is_some() => When::AtUs(0),
             (None, true) => When::Latest(true),
             (None, false) => When::Cut(true),

@@ -27,7 +27,7 @@ use crate::jobs::restore::instant::require_hold;
 use crate::jobs::restore::outage::{chosen_regions, is_left_out, required_regions};
 use crate::jobs::restore::precheck::Precheck;
 use crate::jobs::restore::rewind::{PlannedRewind, RewindGoal, RewindPlanner, UNDO_WINDOW, hold_for_undo};
-use crate::jobs::restore::{RestoreContext, failed, place, report_refusal};
+use crate::jobs::restore::{RestoreContext, failed, invalid, place, report_refusal};
 
 /// The most times that one rewind is planned and checked.
 const PLANS_MAX: usize = 4;
@@ -139,6 +139,10 @@ impl RewindAdmin {
     async fn checked_plan(&self, caller: &Call, request: v1::RewindRequest) -> Result<PlannedRewind, v1::Error> {
         let goal = RewindGoal::of(&request, &self.cluster.state())?;
         check_rights(caller, &request, &goal)?;
+        let has_time = request.at_us.is_some() || !request.backup.is_empty() || !request.before_event.is_empty();
+        if !has_time && request.undo.is_empty() {
+            return Err(invalid("a rewind needs a time, an event or a backup to return to"));
+        }
         let instant =
             InstantOptions { instant: request.instant, no_hold: request.no_hold }.check(&self.cluster.state())?;
 

@@ -227,9 +227,10 @@ fn texts(hazards: &[Hazard]) -> Vec<String> {
     hazards.iter().map(Hazard::to_string).collect()
 }
 
-/// Whether the request names no time, and so means the cut of a backup.
+/// Whether the request means the cut of a backup: it says so, or names a backup and no time.
 fn is_cut(request: &v1::RestoreRequest) -> bool {
-    matches!(request.when, None | Some(When::Cut(_))) && !request.salvage && request.before_removal.is_none()
+    let is_named = request.when.as_ref().map_or(!request.backup.is_empty(), |when| matches!(when, When::Cut(_)));
+    is_named && !request.salvage && request.before_removal.is_none()
 }
 
 /// Fails unless a restore has something to start from. `source` names the repository's cluster.
@@ -372,8 +373,7 @@ async fn moment(
 
     let named = match request.when {
         Some(When::AtUs(at)) => Some(AsOf::At(Stamp(at))),
-        Some(When::Cut(_)) | None => Some(AsOf::Cut),
-        Some(When::Latest(_)) => None,
+        _ => is_cut(request).then_some(AsOf::Cut),
     };
     if let Some(when) = named {
         return Ok((repository.moment_of(&asked, when, backup).await.map_err(failed)?, None));
