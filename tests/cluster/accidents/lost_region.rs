@@ -168,9 +168,9 @@ async fn a_region_with_most_voters_is_salvaged_after_the_recovery_and_what_is_le
     // This column gets the ID that `miles` had in `us`.
     execute(cluster, (4, LocalQuorum), "ALTER TABLE demo.flights ADD price bigint").await;
     for left_out in ["which only the lost region knew", "columns that only the lost region knew"] {
-        refused(cluster, "region remove us --accept-loss --salvage --yes", left_out).await;
+        refused(cluster, "region remove us --accept-loss --yes", left_out).await;
     }
-    operate(cluster, "region remove us --accept-loss --yes").await;
+    operate(cluster, "region remove us --accept-loss --no-salvage --yes").await;
     assert_eq!(keys(cluster, "demo.flights").await, Vec::from_iter(0..10));
     assert!(!rows(cluster, "demo.flights").await.concat().contains(r#""price":7"#));
 }

@@ -122,7 +122,8 @@ pub async fn lose_region(operator: &Operator<'_>) {
 
     let dropping = Pending::begin(operator, &drops).await;
     let removal = cluster.incidents.begin(Switch::Moves, Extent::Nothing);
-    terminal::insist(operator, &format!("region remove {region} --accept-loss --drop-keyspaces --yes")).await;
+    let command = format!("region remove {region} --accept-loss --no-salvage --drop-keyspaces --yes");
+    terminal::insist(operator, &command).await;
     inquiry::agree_on_metadata(operator).await;
     dropping.done(drops);
     ring::await_rest(operator).await;

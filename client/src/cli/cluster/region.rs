@@ -70,15 +70,18 @@ pub struct Remove {
     /// The region
     #[arg(value_name = "REGION", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     name: String,
-    /// The region is lost for good: give up the writes that never left it
+    /// The region is lost for good: salvage its archived writes, and give up the others that never left it
     #[arg(long)]
     accept_loss: bool,
     /// Also drop the keyspaces that exist only there; the plan shows how to restore them
     #[arg(long, requires = "accept_loss")]
     drop_keyspaces: bool,
-    /// First write its archived writes and deletions that never left it into the live tables
+    /// The default with backups: first write what it archived, but never sent, into the live tables
     #[arg(long, requires = "accept_loss")]
     salvage: bool,
+    /// Give up its archived writes and deletions too
+    #[arg(long, requires = "accept_loss", conflicts_with = "salvage")]
+    no_salvage: bool,
     /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
@@ -222,8 +225,9 @@ impl Remove {
             return output::line(&if global.json { json!({ "removed": self.name }).to_string() } else { text });
         }
 
+        let salvages = self.salvage || (self.accept_loss && !self.no_salvage && salvage::has_backups(client).await?);
         let Remove { name, accept_loss, drop_keyspaces, .. } = self;
-        let first = async { if self.salvage { salvage::run(client, global, &name).await } else { Ok(()) } };
+        let first = async { if salvages { salvage::run(client, global, &name).await } else { Ok(()) } };
         let remove = RemoveRegion { name: name.clone(), accept_loss, drop_keyspaces };
         start(global, Change::RemoveRegion(remove), self.yes, first).await
     }

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use futures_util::stream::{BoxStream, StreamExt};
@@ -21,16 +20,12 @@ use super::RingAdmin;
 use super::goal::{Planned, refuse};
 use super::preview::Planner;
 use crate::admin::restore::partition_rewind::refused;
-use crate::archive::Archive;
 use crate::archive::errors::failed;
 use crate::archive::writer::Access;
 use crate::auth::Call;
 use crate::clock;
 use crate::coordinate::BlockingLane;
 use crate::jobs::region_salvage::{Order, lost_nodes, start};
-
-/// How long a plan waits for the bucket.
-const BUCKET_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Planner {
     /// Plans the removal of a region with `--accept-loss`. Also returns the entries that must precede it.
@@ -126,9 +121,7 @@ impl RingAdmin {
             )));
         }
         let Some(archive) = &self.cluster.shared.archive else {
-            return Err(refused(
-                "this node has no [backup] settings, so there is nothing to salvage; omit --salvage".into(),
-            ));
+            return Err(refused("this node has no [backup] settings, so it cannot read the region's logs".into()));
         };
 
         if let Access::Refused { reason, .. } = archive.writer.access() {
@@ -139,9 +132,7 @@ impl RingAdmin {
         let repository = archive.patient_repository(None).await.map_err(|error| failed(error).into_status())?;
         if let Some(bucket) = lost_nodes(&state, region).into_iter().find_map(|it| unavailable_bucket(&repository, it))
         {
-            return Err(refused(format!(
-                "{bucket} is unavailable; retry when it is back, or omit --salvage if it is lost"
-            )));
+            return Err(refused(format!("{bucket} is unavailable")));
         }
 
         // The job meets any failure of the bucket too, and reports it.
@@ -151,29 +142,6 @@ impl RingAdmin {
         let updates = ReceiverStream::new(start(order, lane).await.map_err(v1::Error::into_status)?);
         Ok(updates.map(|update| update.map_err(v1::Error::into_status)).boxed())
     }
-}
-
-/// A warning that the bucket has writes of a dead region that the other regions may lack, with advice on how to restore
-/// them.
-pub(super) async fn archive_warning(archive: &Archive, state: &ClusterState, region: &str) -> Option<String> {
-    keyspaces_in(state, region).find(|keyspace| keyspace.replication.len() != 1)?;
-
-    let repository = archive.reader();
-    if let Some(bucket) = lost_nodes(state, region).into_iter().find_map(|node| unavailable_bucket(&repository, node)) {
-        return Some(format!(
-            "{bucket} is unavailable; if it returns, --salvage can bring back the writes that never left {region}, but \
-             not after the removal"
-        ));
-    }
-
-    let extent = match tokio::time::timeout(BUCKET_TIMEOUT, archived_through(&repository, state, region)).await {
-        Ok(Ok(Some(at))) => format!("has every write of {region} up to {}, and may have later ones", at.exact()),
-        _ => format!("may have writes of {region}"),
-    };
-    Some(format!(
-        "the bucket {extent}; those that never left {region} return to the live tables only with --salvage, which is \
-         not possible after the removal"
-    ))
 }
 
 /// Names the bucket in which a node's log ends, if the repository does not read it.

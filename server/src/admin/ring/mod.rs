@@ -35,7 +35,6 @@ use crate::cluster::Cluster;
 use crate::jobs::topology::Driver;
 
 use goal::Planned;
-use lost_region::archive_warning;
 use preview::{Planner, Uploads};
 
 /// How long this node may take to reach an epoch that another node has.
@@ -58,11 +57,7 @@ impl RingAdmin {
 
     pub(crate) async fn plan_ring(&self, goal: v1::RingGoal) -> Result<v1::RingPlan, Status> {
         let planner = self.planner(true).await?;
-        let Planned { change, mut preview } = planner.plan(&goal).map_err(refusal)?.1;
-        if let (TopologyChange::CutRegion { region }, Some(archive)) = (&change, &self.cluster.shared.archive) {
-            preview.warnings.extend(archive_warning(archive, &planner.state, region).await);
-        }
-        Ok(preview)
+        Ok(planner.plan(&goal).map_err(refusal)?.1.preview)
     }
 
     pub(crate) async fn apply_ring(

@@ -1,4 +1,4 @@
-//! `trefoil region remove --salvage`: has every surviving node write what the lost region archived but never sent.
+//! `trefoil region remove --accept-loss`: has every surviving node write what the lost region archived but never sent.
 
 use std::collections::BTreeSet;
 
@@ -15,6 +15,12 @@ use crate::cli::terminal::output::{self, count, escaped};
 
 /// Nodes that work at once.
 const NODES_AT_ONCE: usize = 16;
+
+/// Whether any node that answers archives its commit log.
+pub(super) async fn has_backups(client: &Client) -> Result<bool> {
+    let status = retried(|| client.status()).await?;
+    Ok(status.nodes.iter().filter_map(|node| node.report.as_ref()).any(|report| report.archive.is_some()))
+}
 
 /// Returns once every node has finished, and prints the result. Fails if an archived write may be left out.
 pub(super) async fn run(client: &Client, global: &Global, region: &str) -> Result<()> {
@@ -34,7 +40,7 @@ pub(super) async fn run(client: &Client, global: &Global, region: &str) -> Resul
         run_on(global, node, request.clone()).await.map_err(|error| {
             Error::Region(format!(
                 "the salvage failed on node {node}, and the region was not removed: {error}; repeat the command, or \
-                 omit --salvage to give those writes up"
+                 pass --no-salvage to give those writes up"
             ))
         })
     });
@@ -47,7 +53,7 @@ pub(super) async fn run(client: &Client, global: &Global, region: &str) -> Resul
         let warnings: Vec<&str> = warnings.into_iter().map(String::as_str).collect();
         return Err(Error::Region(format!(
             "the salvage is incomplete after {}, and the region was not removed: {}; repair that and repeat the \
-             command, or omit --salvage to give the rest up",
+             command, or pass --no-salvage to give the rest up",
             count(writes, "write"),
             warnings.join("; ")
         )));
