@@ -86,6 +86,13 @@ async fn a_bad_deploy_is_found_reverted_and_undone_and_a_claimed_row_is_listed()
     expect(&site.cluster, &format!("{revert} --dry-run"), 0, &shown).await;
     assert_eq!(amounts(&site).await, damaged);
 
+    // The two times that the plan prints select the same writes.
+    let (_, printed) = trefoil(&site.cluster, &format!("{revert} --plan")).await;
+    let selects = printed.lines().find(|line| line.starts_with("selects")).unwrap();
+    let times = Vec::from_iter(selects.split(' ').filter(|word| word.len() > 15));
+    let narrowed = format!("revert {TABLE} --since {} --until {} --plan", times[0], times[1]);
+    expect(&site.cluster, &narrowed, 0, &["selects    4 mutations", "3 rows added, 2 changed, 1 removed"]).await;
+
     wanted.insert((1, 1), 20);
     wanted.remove(&(1, 2));
     let steps = [("", [3, 2, 1], &wanted), ("", [0; 3], &wanted), (" --undo", [1, 2, 3], &damaged)];

@@ -169,7 +169,11 @@ impl<'a> Report<'a> {
         output::line(&format!("window     {}", self.selection()))?;
         let selected = count(survey.selected, "mutation");
         output::line(&match survey.first_us.zip(survey.last_us) {
-            Some((first, last)) => format!("selects    {selected}, from {} to {}", Stamp(first), Stamp(last)),
+            // A window begins after its first time.
+            Some((first, last)) => {
+                let since = Stamp(first.saturating_sub(1)).exact();
+                format!("selects    {selected}, all within --since {since} --until {}", Stamp(last).exact())
+            }
             None => format!("selects    {selected}"),
         })?;
 
@@ -277,7 +281,7 @@ fn histogram(survey: &RevertSurvey) -> String {
     let bar = |symbol: &str, count: u64| symbol.repeat((count * BAR_WIDTH).div_ceil(most) as usize);
     let rows = survey.intervals.iter().map(|it| {
         let bars = bar("-", it.deletions) + &bar("+", it.writes);
-        vec![Stamp(it.since_us).to_string(), it.writes.to_string(), it.deletions.to_string(), bars]
+        vec![Stamp(it.since_us).pasteable(), it.writes.to_string(), it.deletions.to_string(), bars]
     });
 
     let columns = [("after", Align::Left), ("writes", Align::Right), ("deletions", Align::Right), ("", Align::Left)];
