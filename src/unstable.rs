@@ -147,8 +147,8 @@ pub mod prune {
     pub use crate::backup::needed::{FILE_PARTITIONS, Needed, Verdict};
     pub use crate::backup::objects::list_id::{ListId, Partition};
     pub use crate::backup::objects::maintenance::{
-        HORIZON, LastRun, MAINTENANCE, PRUNE_JOB, PRUNED, PruneRecord, RUNS, UNPRUNED_DAYS, mirror_job, needs_prune,
-        seal, unseal,
+        HORIZON, JOB_SETTINGS, JobSettings, LastRun, MAINTENANCE, PRUNE_JOB, PRUNED, PruneRecord, RUNS, UNPRUNED_DAYS,
+        mirror_job, needs_prune, seal, unseal,
     };
 }
 

@@ -275,9 +275,9 @@ spec:
             - name: prune
               image: trefoil:0.2.0
               command: [trefoil, backup, prune, --run]
-              # The job does not ask the cluster for its settings: state the retention here, and --encryption if the
-              # backups have any. A tagged backup expires like any other unless --keep-tag names its tag.
-              args: [--keep-days=30, --keep-count=7]
+              # The job reads the cluster's retention from the bucket. A tagged backup expires like any other unless
+              # an argument such as --keep-tag=yearly names its tag.
+              args: []
               # The secret holds the cluster's ID and credentials that can delete. The nodes must never have those.
               envFrom:
                 - { prefix: TREFOIL_BACKUP_, configMapRef: { name: trefoil-bucket } }

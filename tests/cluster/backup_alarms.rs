@@ -166,7 +166,7 @@ fn empty_bucket(past: &Past) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_mirror_of_a_cluster_that_has_stopped_archiving_warns_or_fails() {
+async fn the_mirror_of_a_cluster_that_has_stopped_archiving_fails() {
     let bucket = Bucket::serve().await;
     let mut cluster = Cluster::prepare_in(&["a"], bucket.settings());
     cluster.node_mut(1).set_variable("TREFOIL_CLOCK_OFFSET_MS", &(-150 * 60_000).to_string());
@@ -175,8 +175,8 @@ async fn the_mirror_of_a_cluster_that_has_stopped_archiving_warns_or_fails() {
 
     let endpoint = bucket.place().endpoint;
     let mirror = format!("backup mirror --to backups --to-prefix copy --to-endpoint {endpoint} --to-path-style");
-    expect(&cluster, &mirror, 0, &["copied", "warning: cluster", "has archived nothing since"]).await;
-    expect(&cluster, &format!("{mirror} --max-age-h 2"), 1, &["copied", "new cluster's ID"]).await;
+    expect(&cluster, &mirror, 1, &["copied", "has archived nothing since", "new cluster's ID", "--max-age-h 0"]).await;
+    expect(&cluster, &format!("{mirror} --max-age-h 0"), 0, &[]).await;
 
     let (code, printed) = trefoil(&cluster, &format!("{mirror} --max-age-h 3")).await;
     assert!(code == 0 && !printed.contains("archived nothing"), "{printed}");

@@ -161,7 +161,7 @@ async fn backups_are_mirrored(operator: &Operator) {
 }
 
 async fn prune_keeps_young_backups_and_checks_the_clock(operator: &Operator) {
-    let prune = format!("prune {} --keep-days 0 --keep-count 1 --run", operator.place());
+    let prune = format!("prune {} --keep-days 0 --keep-count 1 --accept-shorter-retention --run", operator.place());
     let listed = async || operator.ok(&format!("list {} --json", operator.place())).await.lines().count();
     let out = operator.ok(&prune).await;
     assert!(out.contains("uploaded in the last 48 hours") && out.contains("no backup has expired"), "{out}");

@@ -77,7 +77,7 @@ async fn commands_list_the_manifests_and_warn_and_a_prune_repairs_the_index() {
         }
 
         assert!(stored(&past).is_err(), "a reader has written the index");
-        run(format!("backup prune --run --keep-count 1 {source}"), "").await;
+        run(format!("backup prune --run --keep-days 0 --keep-count 1 --accept-shorter-retention {source}"), "").await;
         assert_eq!(stored(&past), Ok(vec![backup]));
     }
 }

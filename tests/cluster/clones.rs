@@ -123,7 +123,7 @@ async fn restores_the_model(past: &mut Past) {
 async fn named_jobs_are_refused(past: &Past, clone: &str) {
     let endpoint = past.bucket.place().endpoint;
     let source = format!("--bucket backups --s3-endpoint {endpoint} --path-style --cluster {}", past.id);
-    let prune = format!("backup prune --run --keep-count 1 {source}");
+    let prune = format!("backup prune --run --keep-days 0 --keep-count 1 --accept-shorter-retention {source}");
     let mirror =
         format!("backup mirror --to backups --to-prefix copy --to-endpoint {endpoint} --to-path-style {source}");
 

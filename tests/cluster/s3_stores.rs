@@ -96,24 +96,25 @@ impl Site {
 async fn ceph_with_object_lock_and_mandatory_kms_backs_up_and_restores() {
     let refused = Arc::new(AtomicU64::new(0));
     let count = refused.clone();
-    let site = Site::start("encryption = \"sse-kms\"\nkms_key_id = \"alias/backups\"\n", move |exchange| {
-        if exchange.request.method != "PUT" {
-            return;
-        }
-        let has_checksum =
-            ["content-md5", "x-amz-checksum-sha256"].iter().any(|name| exchange.headers.contains_key(*name));
-        if !has_checksum || exchange.headers.get(KMS_KEY).is_none_or(|key| key != "alias/backups") {
-            count.fetch_add(1, Relaxed);
-            return exchange.refuse(400, "InvalidRequest");
-        }
-        exchange.response_headers.push((SSE, "aws:kms".to_owned()));
-        match exchange.headers.get_mut("if-match") {
-            Some(tag) if tag.starts_with('"') => exchange.refuse(412, "PreconditionFailed"),
-            Some(tag) => *tag = format!("\"{tag}\""),
-            None => {}
-        }
-    })
-    .await;
+    let site =
+        Site::start("encryption = \"sse-kms\"\nkms_key_id = \"alias/backups\"\nkeep_days = 365\n", move |exchange| {
+            if exchange.request.method != "PUT" {
+                return;
+            }
+            let has_checksum =
+                ["content-md5", "x-amz-checksum-sha256"].iter().any(|name| exchange.headers.contains_key(*name));
+            if !has_checksum || exchange.headers.get(KMS_KEY).is_none_or(|key| key != "alias/backups") {
+                count.fetch_add(1, Relaxed);
+                return exchange.refuse(400, "InvalidRequest");
+            }
+            exchange.response_headers.push((SSE, "aws:kms".to_owned()));
+            match exchange.headers.get_mut("if-match") {
+                Some(tag) if tag.starts_with('"') => exchange.refuse(412, "PreconditionFailed"),
+                Some(tag) => *tag = format!("\"{tag}\""),
+                None => {}
+            }
+        })
+        .await;
     let backup = site.back_up().await;
     site.succeeds(&format!("backup verify {backup}")).await;
     site.restores_as("copy").await;
@@ -123,6 +124,21 @@ async fn ceph_with_object_lock_and_mandatory_kms_backs_up_and_restores() {
     site.succeeds(&format!("backup mirror {target} --to-encryption sse-kms --to-kms-key-id {key}")).await;
     site.fails(&format!("backup mirror {target} --to-kms-key-id {key}"), "needs the encryption sse-kms").await;
     let cluster = Uuid::from_slice(&site.client().await.status().await.unwrap().cluster_id).unwrap();
+
+    // Jobs that ask no node find the retention and the encryption in the bucket.
+    let source = format!("--bucket backups --s3-endpoint {endpoint} --path-style --cluster {cluster}");
+    until("the bucket has the settings", async || {
+        let printed = site.succeeds(&format!("backup prune {source}")).await;
+        if printed.contains("the last 365 days; the newest 7 ") { Ok(()) } else { Err(printed) }
+    })
+    .await;
+    for source in [String::new(), format!(" {source}")] {
+        site.fails(&format!("backup mirror {target}{source}"), "--to-encryption sse-kms").await;
+        site.fails(&format!("backup prune --run --keep-days 30{source}"), "backup.keep_days = 365").await;
+        let printed = site.succeeds(&format!("backup prune --run --keep-count 10{source}")).await;
+        assert!(printed.contains("the last 365 days; the newest 10 "), "{printed}");
+    }
+
     let copy = format!("--bucket copy --s3-endpoint {endpoint} --path-style --cluster {cluster}");
     site.succeeds(&format!("backup prune --run {copy} --encryption sse-kms --kms-key-id {key}")).await;
     assert_eq!(refused.load(Relaxed), 0, "a write lacked its checksum or its encryption");

@@ -5,7 +5,7 @@ use trefoil::codec::sha256::Sha256;
 use trefoil::codec::varint::put_varint;
 use trefoil::store::{decode_key_file, decode_proofs};
 use trefoil::unstable::archive::{LogSummary, SummaryKey, WriterRecord};
-use trefoil::unstable::prune::{LastRun, PruneRecord, seal, unseal};
+use trefoil::unstable::prune::{JobSettings, LastRun, PruneRecord, seal, unseal};
 use trefoil_s3::repository::BucketList;
 
 use super::{bytes, framed};
@@ -26,6 +26,7 @@ pub fn maintenance_records(data: &[u8]) {
     let record = PruneRecord::decode(&text);
     assert_eq!(PruneRecord::decode(&record.encode()), record);
     let _ = LastRun::decode(&text);
+    let _ = JobSettings::decode(&text);
     let _ = unseal(data);
     if let Some(writer) = WriterRecord::decode(seal(&text).as_bytes()) {
         assert_eq!(WriterRecord::decode(writer.encode().as_bytes()), Some(writer));

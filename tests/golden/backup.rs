@@ -19,7 +19,7 @@ use trefoil::sstable::SstableMeta;
 use trefoil::unstable::archive::{
     BatchCheckpoint, BatchEntry, PartSections, WriterRecord, checkpoint_id, is_checkpoint_id,
 };
-use trefoil::unstable::prune::{LastRun, PruneRecord, seal, unseal};
+use trefoil::unstable::prune::{JobSettings, LastRun, PruneRecord, seal, unseal};
 use uuid::Uuid;
 
 use crate::kept::{golden, kept};
@@ -305,6 +305,21 @@ fn the_records_of_prune_and_mirror() {
     let run = LastRun::new(Stamp(1_767_225_600_000_000), 72, "s3://copy/trefoil".to_owned());
     let file = golden("v4/maintenance-run", seal(&run.encode()).as_bytes());
     assert_eq!(unseal(&file).and_then(LastRun::decode), Some(run));
+}
+
+#[test]
+fn the_settings_of_prune_and_mirror() {
+    let settings = JobSettings::new(365, 7, 14, "sse-kms", "alias/backups");
+    let file = golden("v7/maintenance-settings", seal(&settings.encode()).as_bytes());
+    let read = |file: &[u8]| unseal(file).and_then(JobSettings::decode);
+    assert_eq!(read(&file), Some(settings));
+
+    for at in 0..file.len() {
+        let mut flipped = file.to_vec();
+        flipped[at] ^= 1;
+        assert_eq!(read(&flipped), None, "flipped at {at}");
+        assert_eq!(read(&file[..at]), None, "cut at {at}");
+    }
 }
 
 #[test]

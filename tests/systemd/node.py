@@ -157,7 +157,7 @@ def remove(machine):
     machine.wait_until_serving()
 
     # One job has failed, and the other is waiting for its bucket.
-    machine.run("sed -i.good 's/--keep-days/--mistyped/' /etc/trefoil/prune.env")
+    machine.run("sed -i.good 's/^OPTIONS=.*/OPTIONS=--mistyped/' /etc/trefoil/prune.env")
     assert machine.attempt("systemctl start trefoil-prune")[0] == 1
     machine.run("mv /etc/trefoil/prune.env{.good,}")
     machine.run("systemctl freeze buckets && systemctl start --no-block trefoil-mirror")

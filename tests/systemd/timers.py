@@ -25,11 +25,12 @@ bucket = "{SOURCE}"
 prefix = "trefoil"
 every_h = 0
 drill_every_h = 0
+keep_count = 1
 """
 
 # What the operator does in `sudoedit`.
 EDITOR = f"""#!/bin/bash
-sed -i -e "s/=ID$/=$(cat /root/cluster-id)/" -e 's/--keep-count 7/--keep-count 1/' \\
+sed -i -e "s/=ID$/=$(cat /root/cluster-id)/" \\
     -e 's,--to-profile,--to-endpoint {S3_ENDPOINT} --to-path-style &,' \\
     -e '$a TREFOIL_BACKUP_ENDPOINT={S3_ENDPOINT}' -e '$a TREFOIL_BACKUP_PATH_STYLE=true' "$@"
 """
@@ -62,6 +63,7 @@ def enable(machine):
         machine.wait_for_log(job, "ConditionPathExists")
 
     machine.trefoil("backup create --name old --wait")
+    machine.wait(f"ls {OBJECTS}/{SOURCE}/trefoil/*/maintenance/settings")
     machine.run(f"basename {OBJECTS}/{SOURCE}/trefoil/*/ >cluster-id")
     machine.write("prune.credentials", f"[default]\n{CREDENTIALS.lower()}")
     machine.write("mirror.credentials", f"[default]\n{CREDENTIALS.lower()}[vault]\n{CREDENTIALS.lower()}")

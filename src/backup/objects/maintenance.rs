@@ -1,6 +1,6 @@
-//! The text records that prune and mirror leave in a bucket.
+//! The text records that prune and mirror leave in a bucket, and the settings that the nodes leave there for them.
 //!
-//! **Invariant:** no record makes a prune delete an object, or a restore accept a time.
+//! **Invariant:** no record of a run makes a prune delete an object, or a restore accept a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,6 +18,9 @@ pub const HORIZON: &str = "maintenance/horizon";
 
 /// The key of the [`PruneRecord`].
 pub const PRUNED: &str = "maintenance/pruned";
+
+/// The key of the [`JobSettings`].
+pub const JOB_SETTINGS: &str = "maintenance/settings";
 
 /// The key prefix of a [`LastRun`]. The name of its job follows.
 pub const RUNS: &str = "maintenance/run/";
@@ -126,6 +129,50 @@ impl LastRun {
         let (at, rest) = text.lines().next()?.split_once(' ')?;
         let (hours, target) = rest.split_once(' ')?;
         Some(LastRun::new(Stamp(at.parse().ok()?), hours.parse().ok()?, target.replace(char::is_control, "")))
+    }
+}
+
+/// The backup settings that prune and mirror need. From level 7 on, the nodes record them in their bucket.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct JobSettings {
+    /// Backups younger than this are kept.
+    pub keep_days: u32,
+    /// This many of the newest backups of each scope are kept.
+    pub keep_count: u32,
+    /// History older than this is thinned; 0 thins nothing.
+    pub keep_log_days: u32,
+    /// The mode of server-side encryption.
+    pub encryption: String,
+    /// The KMS key, if one is named.
+    pub kms_key_id: Option<String>,
+}
+
+impl JobSettings {
+    /// The settings of these names. An empty `kms_key_id` is none.
+    pub fn new(keep_days: u64, keep_count: u64, keep_log_days: u64, encryption: &str, kms_key_id: &str) -> JobSettings {
+        let narrow = |number: u64| u32::try_from(number).unwrap_or(u32::MAX);
+        JobSettings {
+            keep_days: narrow(keep_days),
+            keep_count: narrow(keep_count),
+            keep_log_days: narrow(keep_log_days),
+            encryption: encryption.to_owned(),
+            kms_key_id: (!kms_key_id.is_empty()).then(|| kms_key_id.to_owned()),
+        }
+    }
+
+    /// Encodes the record as text.
+    pub fn encode(&self) -> String {
+        let JobSettings { keep_days, keep_count, keep_log_days, encryption, kms_key_id } = self;
+        let key = kms_key_id.as_deref().unwrap_or_default();
+        format!("{keep_days} {keep_count} {keep_log_days} {encryption} {key}\n")
+    }
+
+    /// Parses a record. Returns `None` if it is empty or damaged.
+    pub fn decode(text: &str) -> Option<JobSettings> {
+        let words = Vec::from_iter(text.lines().next()?.split(' '));
+        let [days, count, log_days, encryption, key] = words[..] else { return None };
+        Some(JobSettings::new(days.parse().ok()?, count.parse().ok()?, log_days.parse().ok()?, encryption, key))
     }
 }
 

@@ -15,8 +15,9 @@ use crate::trace::{elapsed, trace};
 use crate::wait::until;
 
 /// Keeps as little as the command allows.
-pub const PRUNE: &str = "backup prune --run --keep-count 1 --grace-h 25";
-const THIN: &str = "backup prune --run --keep-days 30 --keep-log-days 1 --grace-h 25";
+pub const PRUNE: &str = "backup prune --run --keep-days 0 --keep-count 1 --accept-shorter-retention --grace-h 25";
+const THIN: &str =
+    "backup prune --run --keep-days 30 --keep-count 1 --keep-log-days 1 --accept-shorter-retention --grace-h 25";
 const PRUNE_INTERVAL: Duration = Duration::from_secs(26 * 3_600);
 
 /// It must remove nothing within the grace period.
@@ -94,9 +95,10 @@ fn mirror_prefix(operator: &Operator) -> String {
     format!("copy-{}", operator.cluster.buckets.first().prefix)
 }
 
+/// The source may be the bucket of a lost cluster or region, to which nothing is archived any more.
 fn mirror_target(operator: &Operator, prefix: &str) -> String {
     let endpoint = operator.cluster.buckets.first().endpoint();
-    format!("--to backups --to-prefix {prefix} --to-endpoint {endpoint} --to-path-style")
+    format!("--to backups --to-prefix {prefix} --to-endpoint {endpoint} --to-path-style --max-age-h 0")
 }
 
 /// The options that name the running cluster's mirror. With a bucket per region, each has a mirror of its own, which

@@ -157,7 +157,7 @@ pub enum Error {
     #[cfg(feature = "backup")]
     #[error(
         "cluster {cluster} has archived nothing since {last}; if it was restored, give the mirror and prune jobs the \
-         new cluster's ID from `trefoil status`"
+         new cluster's ID from `trefoil status`; if the source has stopped on purpose, pass --max-age-h 0"
     )]
     SourceStopped {
         /// The cluster's ID.

@@ -6,7 +6,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use trefoil::model::Stamp;
-use trefoil::unstable::prune::{LastRun, PRUNE_JOB, RUNS, UNPRUNED_DAYS, needs_prune, seal, unseal};
+use trefoil::unstable::prune::{
+    JOB_SETTINGS, JobSettings, LastRun, PRUNE_JOB, RUNS, UNPRUNED_DAYS, needs_prune, seal, unseal,
+};
 
 use super::damage::is_damage;
 use super::{AT_ONCE, Repository, layout};
@@ -62,6 +64,19 @@ impl Repository {
 }
 
 impl Maintenance<'_> {
+    /// The settings that the cluster has recorded. A mirror has none, and neither has a cluster below level 7.
+    pub async fn job_settings(self) -> Result<Option<JobSettings>> {
+        Ok(JobSettings::decode(&self.read(JOB_SETTINGS).await?))
+    }
+
+    /// Records the cluster's settings, unless the bucket has these.
+    pub async fn record_job_settings(self, settings: &JobSettings) -> Result<()> {
+        if self.job_settings().await?.as_ref() == Some(settings) {
+            return Ok(());
+        }
+        self.write(JOB_SETTINGS, seal(&settings.encode())).await
+    }
+
     /// Records that a job has succeeded.
     pub async fn record_run(self, job: &str, run: &LastRun) -> Result<()> {
         let text = if run.alarm_after_h == 0 { RETIRED.to_owned() } else { seal(&run.encode()) };

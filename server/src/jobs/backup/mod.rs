@@ -18,7 +18,7 @@
 //!   origins         every node   starts a first backup when a load begins; renews the holds on what was loaded
 //!   damage          every node   uploads damaged SSTables again, or starts a backup that does without them
 //!   locks           one node     extends Object Lock on the objects that backups reuse
-//!   overdue         one node     raises an alarm when prune or a mirror has stopped
+//!   overdue         one node     records the settings for prune and mirror; raises an alarm when one has stopped
 //!   drain           one node     advances the drained watermark, which log chunks may claim
 //!   recovery_point  every node   the restorable time of each keyspace; one node reads the bucket for all
 //! ```

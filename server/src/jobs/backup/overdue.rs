@@ -1,11 +1,13 @@
 //! Watches whether prune and the mirrors still run, and how old the following mirrors are. Only the lowest
-//! live node reads their records.
+//! live node reads their records, and records the settings that they need.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
+use trefoil::metadata::Level;
 use trefoil::model::Stamp;
+use trefoil::unstable::prune::JobSettings;
 use trefoil_s3::repository::Overdue;
 
 use super::BackupContext;
@@ -34,10 +36,24 @@ pub(super) async fn run(context: Arc<BackupContext>) {
 
         if Instant::now() >= check_at {
             check_at = Instant::now() + check_interval;
+            if context.shared.cluster.load_full().level() >= Level::SEVEN {
+                record_settings(archive).await;
+            }
             check_jobs(archive).await;
         } else {
             update_followers(archive).await;
         }
+    }
+}
+
+async fn record_settings(archive: &Archive) {
+    let settings = &archive.settings;
+    let encryption = settings.bucket.encryption();
+    let key = encryption.kms_key_id().unwrap_or_default();
+    let record =
+        JobSettings::new(settings.keep_days, settings.keep_count, settings.keep_log_days, encryption.mode(), key);
+    if let Err(error) = archive.repository.maintenance().record_job_settings(&record).await {
+        tracing::warn!(%error, "cannot record the retention settings for prune; retrying");
     }
 }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use clap::Args;
 use trefoil::model::Stamp;
+use trefoil::unstable::prune::JobSettings;
 use trefoil::unstable::shell_word;
 use trefoil_proto::v1::BackupLocation;
 use trefoil_s3::repository::{Connect, Discovery, REQUESTS_AT_ONCE, Repository, describe_clusters, discover};
@@ -46,8 +47,8 @@ pub struct Bucket {
 /// The bucket that the options or the cluster name.
 struct Opened {
     repository: Repository,
-    /// The cluster's backup settings, if it was asked.
-    settings: Option<BackupLocation>,
+    /// The backup settings of the repository's cluster, if it was asked.
+    settings: Option<JobSettings>,
     location: Location,
 }
 
@@ -71,7 +72,16 @@ impl Bucket {
         encryption: Option<Encryption>,
         on_clone: OnClone,
     ) -> Result<EachBucket> {
-        let Opened { repository, settings, location } = self.open_one(global, encryption, S3::patient).await?;
+        let has_encryption = encryption.is_some();
+        let Opened { mut repository, mut settings, location } = self.open_one(global, encryption, S3::patient).await?;
+        if settings.is_none() {
+            settings = repository.maintenance().job_settings().await?;
+            let recorded = settings.as_ref().map(encryption_of).transpose()?;
+            if !has_encryption && recorded.as_ref().is_some_and(|it| *it != Encryption::BucketDefault) {
+                repository = self.open_one(global, recorded, S3::patient).await?.repository;
+            }
+        }
+
         if !self.is_named() {
             let repository = repository.spanning(&self.connect(S3::patient)).await?;
             return Ok(EachBucket::all(repository, location, settings));
@@ -84,7 +94,7 @@ impl Bucket {
             Class::Denied => Ok(None),
             _ => Err(error),
         })?;
-        Ok(EachBucket::named(repository, location, list))
+        Ok(EachBucket::named(repository, location, settings, list))
     }
 
     async fn open_all(&self, global: &Global, with_retries: fn(S3) -> S3) -> Result<Repository> {
@@ -107,11 +117,12 @@ impl Bucket {
         encryption: Option<Encryption>,
         with_retries: fn(S3) -> S3,
     ) -> Result<Opened> {
-        let (location, cluster, settings) = self.resolve_location(global).await?;
+        let (location, cluster, answer) = self.resolve_location(global).await?;
+        let is_running = answer.as_ref().is_some_and(|answer| answer.cluster_id[..] == cluster.as_bytes()[..]);
+        let settings = answer
+            .map(|it| JobSettings::new(it.keep_days, it.keep_count, it.keep_log_days, &it.encryption, &it.kms_key_id));
         let encryption = match (encryption, &settings) {
-            (None, Some(settings)) => {
-                Encryption::parse(&settings.encryption, Some(settings.kms_key_id.as_str()).filter(|id| !id.is_empty()))?
-            }
+            (None, Some(settings)) => encryption_of(settings)?,
             (encryption, _) => encryption.unwrap_or_default(),
         };
 
@@ -120,9 +131,8 @@ impl Bucket {
         let repository = Repository::new(store, cluster).with_clock_check().with_connect(Some(connect));
 
         // A running cluster may not have uploaded anything yet.
-        let is_running = settings.as_ref().is_some_and(|settings| settings.cluster_id[..] == cluster.as_bytes()[..]);
         if exists(&repository).await.map_err(|error| explain(error, &location))? || is_running {
-            return Ok(Opened { repository, settings, location });
+            return Ok(Opened { repository, settings: settings.filter(|_| is_running), location });
         }
 
         let clusters = describe_clusters(&connect_to_root(&location, self.as_of).await?, &location.prefix).await;
@@ -206,6 +216,11 @@ async fn exists(repository: &Repository) -> trefoil_s3::Result<bool> {
         // A command that names its backup does not need the list.
         Err(_) => repository.exists().await,
     }
+}
+
+/// The encryption that the nodes request.
+pub fn encryption_of(settings: &JobSettings) -> Result<Encryption> {
+    Ok(Encryption::parse(&settings.encryption, settings.kms_key_id.as_deref())?)
 }
 
 fn limits() -> Limits {

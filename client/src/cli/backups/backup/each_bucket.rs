@@ -1,6 +1,6 @@
 //! The buckets that a prune or a mirror visits one after the other, in a cluster that may have one per region.
 
-use trefoil_proto::v1::BackupLocation;
+use trefoil::unstable::prune::JobSettings;
 use trefoil_s3::Location;
 use trefoil_s3::repository::{BucketId, BucketList, Repository};
 
@@ -21,8 +21,8 @@ pub struct Visit {
 pub struct EachBucket {
     /// Those that are available.
     pub visits: Vec<Visit>,
-    /// The cluster's backup settings, if it was asked.
-    pub settings: Option<BackupLocation>,
+    /// The cluster's backup settings, from a node or from the bucket.
+    pub settings: Option<JobSettings>,
     /// All buckets of the cluster, if it has several.
     pub list: Option<BucketList>,
     /// The error of the first bucket that should be visited, but is unavailable.
@@ -31,7 +31,12 @@ pub struct EachBucket {
 
 impl EachBucket {
     /// Only the bucket that the options name. The others in its `list` may be those of a mirror's source.
-    pub(super) fn named(repository: Repository, location: Location, list: Option<BucketList>) -> EachBucket {
+    pub(super) fn named(
+        repository: Repository,
+        location: Location,
+        settings: Option<JobSettings>,
+        list: Option<BucketList>,
+    ) -> EachBucket {
         let id = list.as_ref().map(BucketList::own);
         if let Some(list) = &list {
             for (other, _) in list.buckets().filter(|(other, _)| *other != list.own()) {
@@ -40,11 +45,11 @@ impl EachBucket {
         }
 
         let repository = if id.is_some() { repository.as_share() } else { repository };
-        EachBucket { visits: vec![Visit { repository, location, id }], settings: None, list, unavailable: None }
+        EachBucket { visits: vec![Visit { repository, location, id }], settings, list, unavailable: None }
     }
 
     /// All buckets that `repository` spans.
-    pub(super) fn all(repository: Repository, location: Location, settings: Option<BackupLocation>) -> EachBucket {
+    pub(super) fn all(repository: Repository, location: Location, settings: Option<JobSettings>) -> EachBucket {
         let Some(buckets) = repository.buckets() else {
             let visits = vec![Visit { repository, location, id: None }];
             return EachBucket { visits, settings, list: None, unavailable: None };

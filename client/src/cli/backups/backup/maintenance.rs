@@ -7,17 +7,17 @@ use futures_util::future::try_join_all;
 use serde_json::json;
 use trefoil::backup::mark::Retention;
 use trefoil::unstable::prune::{PRUNE_JOB, mirror_job};
-use trefoil_proto::v1::BackupLocation;
 use trefoil_s3::repository::{Locks, Mirror, Mirrored, Prune, PruneCounts, REQUESTS_AT_ONCE, Repository, Thoroughness};
 use trefoil_s3::{Encryption, Limits, Location, S3};
 use uuid::Uuid;
 
-use super::bucket::{Bucket, explain, now};
+use super::bucket::{Bucket, encryption_of, explain, now};
 use super::clones::OnClone;
-use super::each_bucket::Visit;
+use super::each_bucket::{EachBucket, Visit};
 use super::following::Following;
 use super::mirror_targets::MirrorTargets;
 use super::other_clusters::OtherClusters;
+use super::retention::{RetentionOptions, Rules};
 use super::schedule::Schedule;
 use super::source_age::SourceAge;
 use super::{damage, successors};
@@ -47,9 +47,10 @@ pub struct VerifyBackup {
 /// Arguments of `trefoil backup prune`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-A backup is kept if any rule keeps it. Without --keep-days and --keep-count, the cluster's settings
-apply; with --bucket, all backups are then kept. The newest full backup is always kept, and so is
-the newest of a keyspace or table until a later full backup exists.
+A backup is kept if any rule keeps it. The rules are the cluster's settings, which --bucket reads
+from the bucket, and each option replaces its own rule. A mirror has no settings, and keeps all
+backups without --keep-days. The newest full backup is always kept, and so is the newest of a
+keyspace or table until a later full backup exists.
 
 An expired backup leaves the list at once. Its objects are marked for deletion, and deleted by a run
 at least 25 hours later, so run this daily. Objects that are not Trefoil's are never deleted, nor
@@ -59,26 +60,16 @@ than 15 minutes.
 
 Examples:
   export AWS_ACCESS_KEY_ID=trefoil AWS_SECRET_ACCESS_KEY=trefoil-dev
-  trefoil backup prune --keep-days 30 --keep-tag yearly
-  trefoil backup prune --keep-days 30 --keep-tag yearly --run")]
+  trefoil backup prune --keep-tag yearly
+  trefoil backup prune --keep-tag yearly --run")]
 pub struct PruneBackups {
-    /// Keep backups from the last N days
-    #[arg(long, value_name = "N")]
-    keep_days: Option<u32>,
-    /// Keep the newest N backups of each scope (full, each keyspace, each table)
-    #[arg(long, value_name = "N")]
-    keep_count: Option<u32>,
-    /// Beyond the last N days, keep one backup a week and no logs; 0 thins nothing
-    #[arg(long, value_name = "N")]
-    keep_log_days: Option<u32>,
-    /// Keep backups with this tag, without their later logs; may be repeated
-    #[arg(long, value_name = "TAG")]
-    keep_tag: Vec<String>,
+    #[command(flatten)]
+    retention: RetentionOptions,
     /// Keep every backup and object uploaded within this many hours, regardless of the other rules
     #[arg(long, value_name = "HOURS", default_value_t = 48, value_parser = clap::value_parser!(u32).range(25..))]
     grace_h: u32,
     /// Server-side encryption of the objects that prune writes: bucket-default, sse-s3 or sse-kms [default: the
-    /// cluster's setting, unless --bucket is given]
+    /// cluster's setting]
     #[arg(long, value_name = "MODE")]
     encryption: Option<String>,
     /// The KMS key for sse-kms
@@ -125,9 +116,10 @@ pub struct MirrorBackups {
     /// AWS region of the target bucket
     #[arg(long, default_value = "us-east-1", value_name = "NAME")]
     to_region: String,
-    /// Server-side encryption of the copies: bucket-default, sse-s3 or sse-kms
-    #[arg(long, default_value = "bucket-default", value_name = "MODE")]
-    to_encryption: String,
+    /// Server-side encryption of the copies: bucket-default, sse-s3 or sse-kms; required if the cluster's setting is
+    /// not bucket-default
+    #[arg(long, value_name = "MODE")]
+    to_encryption: Option<String>,
     /// The KMS key for sse-kms
     #[arg(long, value_name = "KEY")]
     to_kms_key_id: Option<String>,
@@ -203,14 +195,18 @@ impl PruneBackups {
         let encryption = self.encryption.as_deref().map(|mode| encryption(mode, self.kms_key_id.as_deref()));
         let on_clone = if self.ignore_clones { OnClone::Ignore } else { OnClone::Refuse };
         let buckets = self.bucket.open_each(global, encryption.transpose()?, on_clone).await?;
-        buckets.run(global.json, async |visit| self.prune(visit, buckets.settings.as_ref(), global).await).await
+        let rules = self.retention.rules(buckets.settings.as_ref())?;
+        if self.run {
+            self.retention.check_consent(buckets.settings.as_ref())?;
+        }
+        buckets.run(global.json, async |visit| self.prune(visit, &rules, global).await).await
     }
 
     /// Prunes one bucket.
-    async fn prune(&self, visit: &Visit, settings: Option<&BackupLocation>, global: &Global) -> Result<()> {
+    async fn prune(&self, visit: &Visit, rules: &Rules, global: &Global) -> Result<()> {
         let Visit { repository, location, .. } = visit;
-        let retention = self.retention(settings);
-        let log_days = self.log_days(settings);
+        let retention = rules.retention.clone();
+        let log_days = rules.log_days;
         let repository = repository.clone().with_keep_log_days(log_days);
         let prune = Prune { id: Uuid::now_v7(), retention, grace_us: i64::from(self.grace_h) * HOUR_US };
 
@@ -230,24 +226,6 @@ impl PruneBackups {
 
         let others = OtherClusters::find(location, repository.cluster()).await;
         print_pruned(&found, &others, &prune.retention, log_days, self.grace_h, self.run, global)
-    }
-
-    /// The cluster's setting applies only together with its other retention settings.
-    fn log_days(&self, settings: Option<&BackupLocation>) -> u32 {
-        let settings = settings.filter(|_| self.keep_days.is_none() && self.keep_count.is_none());
-        let of_cluster = settings.map_or(0, |settings| u32::try_from(settings.keep_log_days).unwrap_or(u32::MAX));
-        self.keep_log_days.unwrap_or(of_cluster)
-    }
-
-    /// The retention rules from the options, or else from the cluster's settings.
-    fn retention(&self, settings: Option<&BackupLocation>) -> Retention {
-        let mut days = self.keep_days;
-        let mut count = self.keep_count;
-        if let Some(settings) = settings.filter(|_| days.is_none() && count.is_none()) {
-            let some = |number: u64| Some(u32::try_from(number).unwrap_or(u32::MAX)).filter(|number| *number > 0);
-            (days, count) = (some(settings.keep_days), some(settings.keep_count));
-        }
-        Retention { days, count, tags: self.keep_tag.clone() }
     }
 }
 
@@ -344,8 +322,12 @@ fn print_pruned(
 impl MirrorBackups {
     /// Runs the command.
     pub async fn run(self, global: &Global) -> Result<()> {
-        let encryption = encryption(&self.to_encryption, self.to_kms_key_id.as_deref())?;
+        let encryption = encryption(self.to_encryption.as_deref().unwrap_or_default(), self.to_kms_key_id.as_deref())?;
         let buckets = self.bucket.open_each(global, None, OnClone::Warn).await?;
+        if self.to_encryption.is_none() {
+            require_default_encryption(&buckets)?;
+        }
+
         let whole = Location {
             endpoint: self.to_endpoint.clone(),
             region: self.to_region.clone(),
@@ -437,6 +419,20 @@ impl MirrorBackups {
     }
 }
 
+/// Fails if the nodes request an encryption for any of the buckets. The target's default may be none.
+fn require_default_encryption(buckets: &EachBucket) -> Result<()> {
+    let of_cluster = buckets.settings.as_ref().map(encryption_of).transpose()?;
+    let listed = buckets.visits.iter().filter_map(|visit| buckets.list.as_ref()?.bucket(visit.id?));
+    let mut requested = of_cluster.iter().chain(listed.map(|bucket| &bucket.encryption));
+    let Some(encryption) = requested.find(|it| **it != Encryption::BucketDefault) else { return Ok(()) };
+
+    let mode = encryption.mode();
+    Err(Error::Arguments(format!(
+        "the backups are encrypted with {mode}; choose the encryption of the copies with --to-encryption {mode} or \
+         --to-encryption bucket-default"
+    )))
+}
+
 /// The name of the job that mirrors to `target`.
 pub(super) fn job_of(target: &Location) -> String {
     mirror_job(target.endpoint.as_deref().unwrap_or_default(), &target.to_string())
@@ -456,41 +452,5 @@ pub(super) fn print_mirrored(from: &Repository, done: &Mirrored, label: &str, gl
         let objects = count(copied.0, "object");
         let text = format!("{label}{backups}: {objects} copied, {}", bytes(copied.1));
         output::line(&format!("{text}; {} already present, {}", there.0, bytes(there.1)))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used, reason = "tests")]
-
-    use clap::Parser;
-
-    use super::*;
-
-    #[derive(Parser)]
-    struct Line {
-        #[command(flatten)]
-        prune: PruneBackups,
-    }
-
-    /// The settings said what a prune keeps, and no prune read them: it kept everything for ever.
-    #[test]
-    fn a_prune_keeps_what_the_settings_say_unless_it_is_told() {
-        let settings = BackupLocation { keep_days: 30, keep_count: 7, ..BackupLocation::default() };
-        let kept = |line: &str, settings| {
-            let words = std::iter::once("prune").chain(line.split_whitespace());
-            let Retention { days, count, tags } = Line::try_parse_from(words).unwrap().prune.retention(settings);
-            (days, count, tags.len())
-        };
-        assert_eq!(kept("", Some(&settings)), (Some(30), Some(7), 0));
-        assert_eq!(kept("--keep-tag yearly", Some(&settings)), (Some(30), Some(7), 1));
-        assert_eq!(kept("--keep-days 3", Some(&settings)), (Some(3), None, 0));
-        assert_eq!(kept("--keep-count 3", Some(&settings)), (None, Some(3), 0));
-        assert_eq!(kept("", None), (None, None, 0), "nobody was asked");
-
-        let thinning = BackupLocation { keep_log_days: 7, ..BackupLocation::default() };
-        for (line, days) in [("prune", 7), ("prune --keep-log-days 0", 0), ("prune --keep-days 90", 0)] {
-            assert_eq!(Line::try_parse_from(line.split(' ')).unwrap().prune.log_days(Some(&thinning)), days, "{line}");
-        }
     }
 }

@@ -37,6 +37,8 @@ mod mirror_targets;
 #[cfg(feature = "backup")]
 mod other_clusters;
 #[cfg(feature = "backup")]
+mod retention;
+#[cfg(feature = "backup")]
 mod schedule;
 #[cfg(feature = "backup")]
 mod source_age;
