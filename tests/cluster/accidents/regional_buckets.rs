@@ -170,6 +170,7 @@ async fn survives(loses_eu: bool) {
     lost.nodes.into_iter().for_each(|id| site.cluster.kill(id));
     lost.bucket.fail(|_| Some(HttpFault::Answers(404, "NoSuchBucket")));
     let cluster = &site.cluster;
+    expect(cluster, &format!("backup buckets --forget {lost_id}"), 2, &["the newest backup needs it"]).await;
     application.write(20).await;
     prints(cluster, "status", &["bucket_unavailable", &format!("--forget {lost_id}")]).await;
     recovery_point_passes(cluster, via.0, "here").await;

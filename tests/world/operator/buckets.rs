@@ -154,7 +154,7 @@ pub async fn forget_lost(operator: &Operator<'_>) {
     let status = status.result().to_string();
     let (id, _) = status.split_once(ADVICE).unwrap().1.split_once('`').unwrap();
 
-    terminal::insist(operator, &format!("{ADVICE}{id}")).await;
+    terminal::insist(operator, &format!("{ADVICE}{id} --without-backup")).await;
     let is_silent = |reply: &terminal::Reply| !has_advice(reply);
     terminal::watch(operator, "every node has forgotten the bucket", "status", is_silent).await;
 }

@@ -2,6 +2,8 @@
 
 use clap::Args;
 use serde_json::json;
+use trefoil::backup::Scope;
+use trefoil::metadata::ClusterState;
 use trefoil_s3::repository::{BucketId, Buckets};
 
 use super::bucket::{Bucket, now};
@@ -16,11 +18,15 @@ const IN_USE_US: i64 = 600 * 1_000_000;
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Forgetting deletes nothing, but no command reads that bucket again, so the times that need it can
-be restored only with --from-regions. It is refused for a bucket that nodes still archive to.")]
+be restored only with --from-regions. It is refused for a bucket that nodes still archive to, and
+for an unavailable one until a backup has done without it.")]
 pub struct ListBuckets {
     /// Stop reading the bucket with this ID, because it is lost or no longer needed
     #[arg(long, value_name = "ID", conflicts_with = "as_of", value_parser = parse_id)]
     forget: Option<BucketId>,
+    /// Forget an unavailable bucket although the newest backup needs it
+    #[arg(long, requires = "forget")]
+    without_backup: bool,
     #[command(flatten)]
     bucket: Bucket,
 }
@@ -31,7 +37,7 @@ impl ListBuckets {
         let repository = self.bucket.open_briefly(global).await?;
         match (repository.buckets(), self.forget) {
             (Some(buckets), None) => list(buckets, global),
-            (Some(buckets), Some(id)) => forget(buckets, id, global).await,
+            (Some(buckets), Some(id)) => forget(buckets, id, self.without_backup, global).await,
             (None, None) => {
                 output::note("the cluster has only one bucket; `backup.per_region` gives each region its own");
                 Ok(())
@@ -69,7 +75,21 @@ fn list(buckets: &Buckets, global: &Global) -> Result<()> {
     if global.json { Ok(()) } else { output::line(&output::table(&columns, rows)) }
 }
 
-async fn forget(buckets: &Buckets, id: BucketId, global: &Global) -> Result<()> {
+/// Whether the newest backup of all tables has left out every node that archives to a bucket. It first waits
+/// `backup.absent_after_s` for them, so a short outage does not look like a loss.
+async fn is_backed_up_without(buckets: &Buckets, id: BucketId) -> Result<bool> {
+    let list = buckets.list();
+    let Some(own) = buckets.available().get(&list.own()) else { return Ok(false) };
+    let index = own.index().await?;
+    let Some(newest) = index.entries.iter().rfind(|entry| entry.scope == Scope::All) else { return Ok(false) };
+
+    let manifest = own.manifest(newest.backup).await?;
+    let state = ClusterState::decode(manifest.state.clone())?;
+    let mut nodes = state.ring().data_nodes().filter(|node| list.home_of(node.id).is_some_and(|it| it.bucket == id));
+    Ok(nodes.all(|node| manifest.absent.iter().any(|absent| absent.node == node.id)))
+}
+
+async fn forget(buckets: &Buckets, id: BucketId, without_backup: bool, global: &Global) -> Result<()> {
     let mut list = buckets.list().clone();
     let name = list.describe(id);
     if list.bucket(id).is_none() {
@@ -82,6 +102,12 @@ async fn forget(buckets: &Buckets, id: BucketId, global: &Global) -> Result<()> 
         && let Some(at) = repository.maintenance().last_archived().await?.filter(|at| now().0 - at.0 < IN_USE_US)
     {
         return Err(Error::Arguments(format!("{name} is in use: a node archived there at {at}")));
+    }
+    if buckets.unavailable().contains_key(&id) && !without_backup && !is_backed_up_without(buckets, id).await? {
+        return Err(Error::Arguments(format!(
+            "{name} may be down only briefly, and the newest backup needs it; if it is lost for good, first run \
+             `trefoil backup create --tag scheduled --wait`, or pass --without-backup if no backup can complete"
+        )));
     }
 
     list.forget(id);
