@@ -27,7 +27,7 @@ const CLUSTER_WIDE: [&str; 11] = [
 /// may have a gateway.
 const REGION_WIDE: [&str; 2] = ["backup.per_region", "backup.region"];
 
-/// The settings that need to agree only within a region once any node has `backup.per_region`.
+/// The settings that need to agree only within a region if each region has its own bucket.
 const OF_BUCKET: [&str; 3] = ["backup.bucket", "backup.encryption", "backup.prefix"];
 
 /// Prefixes of the settings that describe one node, so that a difference means nothing.
@@ -90,12 +90,22 @@ pub(crate) fn compare(nodes: &[NodeValues]) -> Vec<ReportedSetting> {
     names.into_iter().map(|name| compare_one(name, nodes)).collect()
 }
 
+/// Whether a node says so, or all name a bucket and not the same one.
+fn has_bucket_per_region(nodes: &[NodeValues]) -> bool {
+    let mut places = BTreeSet::new();
+    for node in nodes.iter().filter(|node| node.uses("backup.bucket")) {
+        places.insert((node.value("backup.bucket").value, node.value("backup.prefix").value));
+    }
+
+    let differ = places.len() > 1 && places.iter().all(|(bucket, _)| !bucket.is_empty());
+    differ || nodes.iter().any(|node| node.value("backup.per_region").value == "true")
+}
+
 fn compare_one(name: &str, nodes: &[NodeValues]) -> ReportedSetting {
     let mut groups: BTreeMap<(String, String, String), Vec<u32>> = BTreeMap::new();
     let mut by_scope: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
     let mut hidden = Vec::new();
-    let has_bucket_per_region = || nodes.iter().any(|node| node.value("backup.per_region").value == "true");
-    let is_regional = REGION_WIDE.contains(&name) || (OF_BUCKET.contains(&name) && has_bucket_per_region());
+    let is_regional = REGION_WIDE.contains(&name) || (OF_BUCKET.contains(&name) && has_bucket_per_region(nodes));
     for node in nodes.iter().filter(|node| node.uses(name)) {
         let SettingValue { value, source, origin, .. } = node.value(name);
         let value = if HIDDEN.contains(&name) { hide(value, &mut hidden) } else { value };
@@ -174,6 +184,8 @@ mod tests {
         let bucket = "backup.bucket is a on node 1 and unset on node 2";
         assert_eq!(compared("backup.bucket", &[("eu", a), ("us", None)]).1, bucket);
         assert_eq!(compared("backup.bucket", &[("eu", a), ("third", None)]), (false, String::new()));
+        assert_eq!(compared("backup.bucket", &by_region), (true, String::new()));
+        assert!(!compared("backup.bucket", &[("eu", a), ("eu", b)]).1.is_empty());
     }
 
     #[test]

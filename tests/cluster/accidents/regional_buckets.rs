@@ -323,23 +323,49 @@ async fn an_undone_table_comes_back_from_the_mirror_of_all_buckets() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_forgotten_option_and_the_bucket_of_another_region_are_named_and_can_be_corrected() {
+async fn regions_with_different_buckets_need_no_option() {
+    let (us, eu) = Region::both().await;
+    let settings = us.bucket.settings();
+    let backup = settings.backup.replace("absent_after_s = 5", "absent_after_s = 20");
+    let mut cluster = Cluster::prepare_at(Regions::places(), Settings { backup, ..settings });
+    for id in EU {
+        eu.assign(&cluster, id, "eu", false);
+    }
+    cluster.start_all().await;
+    create(&cluster, "app.t", "{'us': 3, 'eu': 3}").await;
+    insert(&cluster, (1, LocalQuorum), "app.t", 0..5).await;
+
+    let backup = back_up(&cluster).await;
+    assert_eq!((us.nodes_with("/part/"), eu.nodes_with("/part/")), (US.to_vec(), EU.to_vec()));
+    operate(&cluster, &format!("restore run --table app.t --as copy --backup {backup} --yes")).await;
+    assert_eq!(keys(&cluster, "app.copy").await, [0, 1, 2, 3, 4]);
+    no_alarms(&cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_forked_log_and_the_bucket_of_another_region_are_named_and_can_be_corrected() {
     let (us, eu) = Region::both().await;
     let mut site = start(&us, &eu, false).await;
     let mut application = Application::new(&site, Ledger::default()).within(&US);
     application.write(20).await;
     back_up(&site.cluster).await;
 
-    // Node 4 begins a second log. The option alone cannot join that to its first one.
-    eu.restart(&mut site.cluster, 4, "first", false).await;
+    // Without the option and without another region to ask, node 4 begins a second log. That cannot join its first one.
+    US.into_iter().for_each(|id| site.cluster.kill(id));
+    site.cluster.kill(4);
+    eu.assign(&site.cluster, 4, "first", false);
+    site.cluster.node_mut(4).start();
     until("the second log begins", async || eu.bucket.objects("/log/").pop().ok_or("there is no chunk")).await;
+    US.into_iter().for_each(|id| site.cluster.node_mut(id).start());
+    for id in 1..=4 {
+        site.cluster.node_mut(id).ready().await;
+    }
     prints(&site.cluster, "status", &["settings_mismatch"]).await;
-    eu.restart(&mut site.cluster, 4, "first", true).await;
     prints(&site.cluster, "status", &["node 4 has begun separate logs"]).await;
     assert_eq!(us.bucket.objects("/maintenance/buckets"), Vec::<std::path::PathBuf>::new());
 
     for id in EU {
-        eu.restart(&mut site.cluster, id, "second", true).await;
+        eu.restart(&mut site.cluster, id, "second", false).await;
     }
     back_up(&site.cluster).await;
 

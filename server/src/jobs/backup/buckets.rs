@@ -4,7 +4,8 @@
 //!   read the list ─► ask the peers for unlisted buckets ─► probe all ─► begin this node's stay ─► write all copies
 //! ```
 //!
-//! Without a list and without `backup.per_region`, a round is one GET, and nothing is written.
+//! The first list is written if a node has `backup.per_region`, or finds that another region archives elsewhere. With
+//! one region and no list, a round is one GET, and nothing is written.
 //!
 //! **Invariant:** a node archives nothing until it knows that no other bucket has later chunks of its log. The previous
 //! bucket therefore learns of a move before the new one gets a chunk.
@@ -18,11 +19,14 @@ use trefoil::events::Topic;
 use trefoil::metadata::Level;
 use trefoil::model::{NodeId, Stamp};
 use trefoil_proto::v1;
+use trefoil_proto::v1::backup_call::Call;
 use trefoil_s3::repository::{BucketList, Buckets, Repository, Stay};
 use trefoil_s3::{Class, Encryption, Location};
+use uuid::Uuid;
 
 use super::BackupContext;
 use super::backoff::back_off;
+use super::calls::about;
 use crate::archive::{StepError, location, log};
 use crate::clock;
 
@@ -39,7 +43,9 @@ const WHAT: &str = "updating the list of backup buckets";
 enum JoinError {
     #[error(transparent)]
     Step(#[from] StepError),
-    #[error("backup.per_region needs cluster level 6; run `trefoil upgrade finish`, or return to the earlier settings")]
+    #[error(
+        "a bucket per region needs cluster level 6; run `trefoil upgrade finish`, or return to the earlier settings"
+    )]
     LevelTooLow,
     #[error("waiting for the other nodes to name their buckets")]
     AwaitsPeers,
@@ -72,15 +78,24 @@ struct Keeper {
     own: Location,
     /// Whether this run has published its own settings in the list.
     has_published: bool,
+    /// Whether there are other regions, of which none is known to archive here or elsewhere.
+    is_undecided: bool,
 }
 
 pub(super) async fn run(context: Arc<BackupContext>) {
     let archive = context.archive.clone();
     let Some(own) = archive.location().cloned() else { return };
-    let mut keeper = Keeper { context, own, has_published: false };
+    let mut keeper = Keeper { context, own, has_published: false, is_undecided: false };
     let mut failures = 0;
     loop {
         match keeper.round().await {
+            Ok(()) if keeper.is_undecided => {
+                archive.succeeded(WHAT);
+                tokio::select! {
+                    () = back_off(&mut failures) => {}
+                    () = archive.buckets.outdated.notified() => {}
+                }
+            }
             Ok(()) => {
                 archive.succeeded(WHAT);
                 failures = 0;
@@ -106,9 +121,13 @@ impl Keeper {
         let archive = &self.context.archive;
         let known = self.known_list().await?;
         let is_draft = known.is_none();
+        let has_several =
+            if !is_draft || archive.settings.per_region { Some(true) } else { self.has_several().await? };
+        self.is_undecided = has_several.is_none();
+
         let mut list = match known {
             Some(list) => list,
-            None if archive.settings.per_region => self.draft_list().await?,
+            None if has_several == Some(true) => self.draft_list().await?,
             None => {
                 archive.buckets.set_placed();
                 return Ok(());
@@ -150,6 +169,46 @@ impl Keeper {
             Err(error) if error.class == Class::Damaged => Ok(None),
             read => Ok(read?),
         }
+    }
+
+    /// Whether another region archives to another bucket; `None` while none is known to have archived anything.
+    ///
+    /// Different endpoints may lead to one bucket, so the proof is a chunk that a peer has uploaded and this bucket
+    /// lacks.
+    async fn has_several(&self) -> Result<Option<bool>, JoinError> {
+        let state = self.context.shared.cluster.load_full();
+        let region = self.region_of(self.context.own());
+        let others: Vec<NodeId> =
+            state.ring().data_nodes().filter(|node| node.zone.region != region).map(|node| node.id).collect();
+        if others.is_empty() || self.has_log_of(&others).await? {
+            return Ok(Some(false));
+        }
+
+        // A node that has just started sees no peer alive yet, so it asks them all.
+        let call = about(Uuid::nil(), Call::Tell(v1::TellPart {}));
+        let calls: Vec<_> = others.iter().map(|node| self.context.ask(*node, &call)).collect();
+        let mut writers = Vec::new();
+        for (node, answer) in others.iter().zip(join_all(calls).await) {
+            // A log without a chunk reports 1.
+            writers.extend(answer.is_ok_and(|part| part.log_told_us > 1).then_some(*node));
+        }
+
+        let locations = self.ask_peers(&writers).await;
+        if locations.is_empty() {
+            return Ok(None);
+        }
+        let differs = locations.iter().all(|(location, _)| *location != self.own);
+        Ok(Some(differs && !self.has_log_of(&others).await?))
+    }
+
+    /// Whether this node's bucket has the log of any of `nodes`.
+    async fn has_log_of(&self, nodes: &[NodeId]) -> Result<bool, JoinError> {
+        for node in nodes {
+            if self.context.archive.last_piece(*node).await?.is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// The first list of this node's bucket.

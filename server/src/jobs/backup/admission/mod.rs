@@ -147,13 +147,13 @@ impl<'a> Candidate<'a> {
         Ok(growth)
     }
 
-    /// The number of live nodes with a lower ID that may have the same bucket. No list of buckets is read before the
-    /// admission, so those of other regions count only if the node has no bucket of its region.
+    /// The number of live nodes with a lower ID in this node's region. No list of buckets is read before the admission,
+    /// and other regions may have their own.
     fn rank(&self) -> u32 {
-        let BackupContext { archive, shared, .. } = self.context;
+        let shared = &self.context.shared;
         let state = shared.cluster.load();
         let region = |node: NodeId| state.ring().node(node).map(|node| &node.zone.region);
-        let is_beside = |node: &NodeId| !archive.settings.per_region || region(*node) == region(self.context.own());
+        let is_beside = |node: &NodeId| region(*node) == region(self.context.own());
         shared.live_data_nodes().into_iter().filter(|node| *node < self.context.own()).filter(is_beside).count() as u32
     }
 
