@@ -346,9 +346,8 @@ async fn a_damaged_log_chunk_stops_neither_restores_nor_archiving() {
     expect(&past.cluster, &format!("{restore} skipped --skip-damaged"), 0, &["log chunk log/00000001/"]).await;
     assert!(keys_of(&past, "app.skipped").await.iter().eq(model.keys()));
 
-    // The first plan meets a damaged header, and the next one knows it.
+    // A plan that meets a damaged header avoids it at once.
     chunks.change(|bytes| bytes[40] ^= 1);
-    expect(&past.cluster, &format!("{restore} avoided"), 1, &["log/00000001/"]).await;
     expect(&past.cluster, &format!("{restore} avoided"), 0, &["the log of node 1 is not read"]).await;
     assert!(keys_of(&past, "app.avoided").await.iter().eq(model.keys()));
 
@@ -359,4 +358,41 @@ async fn a_damaged_log_chunk_stops_neither_restores_nor_archiving() {
             .ok_or("it does not")
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_repeated_restore_avoids_a_damaged_log_chunk_that_cannot_be_recorded() {
+    let mut past = quick_cluster().await;
+    let backup = back_up(&past).await;
+    let log = format!("/{}", layout::log_of(NodeId(1)));
+    let earlier = past.bucket.objects(&log);
+    past.live(100).await;
+    past.archived(past.moment().0).await;
+    let mut chunks = past.bucket.objects(&log);
+    chunks.retain(|path| !earlier.contains(path));
+    let largest = chunks.into_iter().max_by_key(|path| fs::metadata(path).map_or(0, |it| it.len())).unwrap();
+
+    // A plan reads the last chunks in full, but only a load reads the earlier ones.
+    past.live(10).await;
+    past.archived(past.moment().0).await;
+    let (at, model) = past.moment();
+    past.archived(at).await;
+
+    past.bucket.fail(|request| (request.method == "PUT" && request.path.contains("/damage/")).then_some(DENIED));
+    let mut bytes = fs::read(&largest).unwrap();
+    *bytes.last_mut().unwrap() ^= 1;
+    fs::write(&largest, bytes).unwrap();
+
+    let restore = format!("restore run --table app.kv --as copy --at {at} --backup {backup} --yes");
+    let stalled = json(&past, &format!("{restore} --no-wait")).await;
+    until("the load stops at the chunk", async || {
+        let (_, printed) = trefoil(&past.cluster, "restore status").await;
+        if printed.contains("log/00000001/") { Ok(()) } else { Err(printed) }
+    })
+    .await;
+    expect(&past.cluster, &format!("restore cancel {}", stalled["restore"].as_str().unwrap()), 0, &[]).await;
+
+    expect(&past.cluster, &restore, 0, &["the log of node 1 is not read"]).await;
+    assert!(keys_of(&past, "app.copy").await.iter().eq(model.keys()));
+    assert_eq!(past.bucket.objects("/damage/"), Vec::<PathBuf>::new());
 }

@@ -395,8 +395,11 @@ async fn a_flipped_bit_is_found_and_named_before_anything_serves() {
             std::fs::write(&object, &whole).unwrap();
             let key: String = object.file_name().unwrap().to_string_lossy().chars().take(36).collect();
             match ended {
-                // Of a copy that is not needed, or of another table.
-                Ok(()) => assert_eq!(client.select(format!("app.{table}")).all().await.unwrap().len(), then.len()),
+                // Of a copy that is not needed, or of another table; or of a log that the other replicas replace.
+                Ok(warnings) => {
+                    assert_eq!(client.select(format!("app.{table}")).all().await.unwrap().len(), then.len());
+                    named += i32::from(kind == "/log/" && warnings.iter().any(|warning| warning.contains(&key)));
+                }
                 Err(reason) => {
                     assert!(reason.contains(&key), "{}: {reason}", object.display());
                     named += 1;
@@ -408,8 +411,9 @@ async fn a_flipped_bit_is_found_and_named_before_anything_serves() {
     }
 }
 
-/// Restores a table; if that is refused, or a node stops, why: then the table was never open, and is gone.
-async fn tried(client: &Client, asked: RestoreRequest) -> Result<(), String> {
+/// Restores a table, and returns the plan's warnings. If that is refused, or a node stops, the error says why: then the
+/// table was never open, and is gone.
+async fn tried(client: &Client, asked: RestoreRequest) -> Result<Vec<String>, String> {
     let table = format!("app.{}", asked.table_as);
     let began = client.run_restore(asked).await.map_err(text)?;
     let restore = Uuid::from_slice(&began.restore).unwrap();
@@ -420,7 +424,7 @@ async fn tried(client: &Client, asked: RestoreRequest) -> Result<(), String> {
         errors.into_iter().find(|error| !error.is_empty()).map(Some).ok_or_else(|| format!("{restore:?}"))
     })
     .await;
-    let Some(reason) = stopped else { return Ok(()) };
+    let Some(reason) = stopped else { return Ok(began.plan.unwrap().warnings) };
     assert!(client.select(&table).all().await.is_err(), "{table} is open");
     client.cancel_restore(restore).await.unwrap();
     Err(reason)

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tonic::Code;
+use trefoil::backup::layout;
 use trefoil::metadata::{ClusterState, Entry, Level, Outage, apply};
 use trefoil::model::{NodeId, Stamp};
 use trefoil::unstable::hazards::Recovery;
@@ -20,6 +21,7 @@ use crate::admin::backup::BackupAdmin;
 use crate::admin::events::EventAdmin;
 use crate::admin::ring::progress;
 use crate::admin::{access, schema};
+use crate::archive::errors::damaged_object;
 use crate::auth::Call;
 use crate::clock;
 use crate::cluster::Cluster;
@@ -31,6 +33,9 @@ use crate::runtime::erased::spawn_blocking;
 /// For this many microseconds after a removal, a plan waits for the archived logs of all live nodes. After that, the
 /// logs of a quorum are enough.
 const ARCHIVE_WAIT_US: i64 = 240_000_000;
+
+/// The most plans for one request. Each avoids one more damaged log chunk.
+const PLAN_ATTEMPTS_MAX: u32 = 16;
 
 /// Runs a planner on a thread of its own, because it decodes many cluster states. A plan has no deadline, so it ends
 /// when the caller disconnects and this future is dropped.
@@ -99,13 +104,33 @@ impl LoadPlanner {
         let asked = request.clone();
         let bucket = Connect::s3(plan_limits(), None).open(location(&place)).await.map_err(failed)?;
         let state = self.cluster.state();
-        let from = place.clone();
-        let connect = Some(self.connect_for(caller));
-        let down = down_nodes(&self.cluster.shared);
+        let connect = self.connect_for(caller);
         let source = Repository::new(bucket.clone(), Uuid::from_slice(&asked.cluster).unwrap_or(state.cluster()));
-        let planning = move || plan((bucket, connect), from, request, state, down, command);
 
-        let mut planned = match on_own_thread(planning).await? {
+        // A plan that meets a damaged log chunk is made again from the logs of the other replicas.
+        let mut suspects = self.restores.damaged_chunks().await;
+        let mut attempts = 0;
+        let outcome = loop {
+            let buckets = (bucket.clone(), Some(connect.clone()));
+            let from = place.clone();
+            let request = request.clone();
+            let state = state.clone();
+            let faults = (down_nodes(&self.cluster.shared), suspects.clone());
+            let error = match on_own_thread(move || plan(buckets, from, request, state, faults, command)).await? {
+                Err(PlanError::Failed(error)) => error,
+                outcome => break outcome,
+            };
+
+            report_refusal(&self.restores, place.clone(), &asked.cluster, &error).await;
+            attempts += 1;
+            let chunk = damaged_object(&error).filter(|key| layout::parse_piece(key).is_some());
+            let is_new = chunk.is_some_and(|key| suspects.insert(key.to_owned()));
+            if !is_new || attempts == PLAN_ATTEMPTS_MAX {
+                break Err(PlanError::Failed(error));
+            }
+        };
+
+        let mut planned = match outcome {
             Ok(planned) => planned,
             Err(PlanError::Nothing(mut reason)) => {
                 reason.extend(
@@ -114,7 +139,6 @@ impl LoadPlanner {
                 return Err(nothing_to_restore(&reason, &place, may_search_bucket).await);
             }
             Err(PlanError::Failed(mut error)) => {
-                report_refusal(&self.restores, place, &asked.cluster, &error).await;
                 if error.status_code() == Code::NotFound {
                     let warnings = self.events.removal_warnings(&asked, None).await;
                     error.message.extend(warnings.iter().map(|warning| format!("; {warning}")));

@@ -1,8 +1,10 @@
 //! The calls between nodes about restore tasks: both the requests and this node's answers.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use prost::Message;
 use tokio::task::JoinError;
 use tonic::Status;
@@ -18,6 +20,9 @@ use crate::runtime::erased::spawn_blocking;
 
 /// How long a node may take to start, query or end its task. These calls move no data.
 const TASK_CALL_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long a plan waits for a node to name the damaged log chunks that it knows.
+const DAMAGE_CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why a call about a node's restore task has failed.
 #[derive(Debug, thiserror::Error)]
@@ -78,6 +83,13 @@ impl RestoreContext {
         Ok(v1::RestoreShare::decode(answer)?)
     }
 
+    /// The keys of the log chunks whose damage has stopped the recent tasks of any node that answers.
+    pub(crate) async fn damaged_chunks(&self) -> BTreeSet<String> {
+        let look = |node| self.call_within(DAMAGE_CALL_TIMEOUT, node, call(Uuid::nil(), v1::RestoreAction::Look, None));
+        let looks: Vec<_> = self.cluster.shared.live_data_nodes().into_iter().map(look).collect();
+        join_all(looks).await.into_iter().flatten().flat_map(|share| share.damaged_chunks).collect()
+    }
+
     pub(crate) async fn answer(&self, body: Bytes) -> Result<Bytes, Status> {
         let call = v1::RestoreCall::decode(body).map_err(|error| Status::invalid_argument(error.to_string()))?;
         let share = self.own_task(call).await.map_err(|error| Status::failed_precondition(error.to_string()))?;
@@ -100,6 +112,9 @@ impl RestoreContext {
             v1::RestoreAction::Begin => {
                 let order = call.order.ok_or(TaskCallError::NoOrder)?;
                 Ok(tasks.start(restore, Order::from_proto(order)?, &state)?)
+            }
+            v1::RestoreAction::Look if restore.is_nil() => {
+                Ok(v1::RestoreShare { damaged_chunks: tasks.damaged_chunks(), ..v1::RestoreShare::default() })
             }
             v1::RestoreAction::Look => Ok(tasks.look(restore)),
             v1::RestoreAction::End => {

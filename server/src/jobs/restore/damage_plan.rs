@@ -34,6 +34,18 @@ pub(super) fn check_skipping(is_instant: bool, state: &ClusterState) -> Result<(
     allowed.map_err(|refusal| v1::Error::new(Code::FailedPrecondition, refusal.to_string(), v1::Outcome::NotApplied))
 }
 
+/// The repository, avoiding the log chunks that have damage records, and those of `suspects` that are damaged.
+pub(super) async fn avoid_damage(repository: Repository, suspects: BTreeSet<String>) -> Result<Repository, v1::Error> {
+    let mut damaged = Vec::new();
+    for key in suspects {
+        // A suspect may be from another cluster's backups, and must not fail the plan.
+        if repository.damage().check(&key).await.is_ok_and(|reason| reason.is_some()) {
+            damaged.extend(layout::parse_piece(&key));
+        }
+    }
+    repository.avoiding(damaged).avoiding_known_damage().await.map_err(failed)
+}
+
 /// The repository, skipping the damage in the point in time and the tables that `resolve` finds in it.
 pub(super) async fn skip_damage(
     mut repository: Repository,

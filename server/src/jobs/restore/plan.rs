@@ -93,13 +93,13 @@ impl From<v1::Error> for PlanError {
 }
 
 /// Plans a restore from `place` into the cluster of `state`, whose nodes `down` are not waited for. `connect` opens the
-/// places of origins.
+/// places of origins. `suspects` are the keys of log chunks that may be damaged without a record.
 pub async fn plan(
     (bucket, connect): (Arc<dyn ObjectStore>, Option<Connect>),
     place: v1::BackupPlace,
     mut request: v1::RestoreRequest,
     state: Arc<ClusterState>,
-    down: BTreeSet<NodeId>,
+    (down, suspects): (BTreeSet<NodeId>, BTreeSet<String>),
     command: Recovery,
 ) -> Result<Plan, PlanError> {
     if request.what.is_none() && (request.with_roles || request.with_settings) {
@@ -126,7 +126,7 @@ pub async fn plan(
     let source = format!("cluster {cluster}{}", if cluster == state.cluster() { " (this one)" } else { "" });
     check_base(&repository, &request, &source).await?;
 
-    let repository = around_damage(repository, &request, &what, &state).await?;
+    let repository = around_damage(repository, suspects, &request, &what, &state).await?;
     let (moment, after_latest) = moment(&repository, &request, &what, state.level()).await?;
     let moment = Arc::new(moment);
     if moment.state.keyspaces().next().is_none() {
@@ -257,12 +257,13 @@ fn no_keyspaces(moment: &Moment, source: &str) -> PlanError {
 /// Configures the repository to avoid damaged objects, or to skip them if the request allows that.
 async fn around_damage(
     repository: Repository,
+    suspects: BTreeSet<String>,
     request: &v1::RestoreRequest,
     what: &What,
     state: &ClusterState,
 ) -> Result<Repository, v1::Error> {
     if !request.skip_damaged {
-        return repository.avoiding_known_damage().await.map_err(failed);
+        return damage_plan::avoid_damage(repository, suspects).await;
     }
 
     damage_plan::check_skipping(request.instant, state)?;

@@ -36,7 +36,7 @@ mod start;
 mod tests;
 mod workers;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -45,6 +45,7 @@ use std::thread::JoinHandle;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
+use trefoil::backup::layout;
 use trefoil::model::NodeId;
 use trefoil::store::Store;
 pub use trefoil::unstable::restore::Checkpoint;
@@ -61,6 +62,9 @@ pub use self::order::Order;
 pub(crate) use self::order::OrderError;
 use failure::Failure;
 use order::PlannedLogsError;
+
+/// The number of damaged log chunks that are remembered after their tasks have ended.
+const DAMAGED_CHUNKS_MAX: usize = 64;
 
 /// Connects restore tasks to buckets.
 pub trait Buckets: Send + Sync + 'static {
@@ -104,6 +108,8 @@ pub struct TaskContext {
 pub struct RestoreTasks {
     context: Arc<TaskContext>,
     all: Mutex<BTreeMap<Uuid, Arc<Task>>>,
+    /// The damaged log chunks that have stopped tasks which are now removed, the oldest first.
+    damaged_chunks: Mutex<VecDeque<String>>,
 }
 
 /// Why a task cannot be started or removed. A task that stops after its start has a [`Failure`] instead.
@@ -155,7 +161,7 @@ struct Progress {
 impl RestoreTasks {
     /// Creates an empty set of tasks.
     pub fn new(context: TaskContext) -> RestoreTasks {
-        RestoreTasks { context: Arc::new(context), all: Mutex::default() }
+        RestoreTasks { context: Arc::new(context), all: Mutex::default(), damaged_chunks: Mutex::default() }
     }
 
     /// The runtime of the requests to buckets.
@@ -177,8 +183,28 @@ impl RestoreTasks {
         }
     }
 
+    fn damaged_chunk(&self, restore: Uuid) -> Option<String> {
+        self.damaged_object(restore).filter(|key| layout::parse_piece(key).is_some())
+    }
+
+    /// The keys of the damaged log chunks that have stopped recent tasks. A read-only bucket has no record of them.
+    pub(super) fn damaged_chunks(&self) -> Vec<String> {
+        let restores: Vec<Uuid> = self.all.lock().keys().copied().collect();
+        let mut keys: Vec<String> = restores.into_iter().filter_map(|restore| self.damaged_chunk(restore)).collect();
+        keys.extend(self.damaged_chunks.lock().iter().cloned());
+        keys
+    }
+
     /// Stops a task if it is running, and removes its checkpoint. Blocks until its threads have ended.
     pub(crate) fn remove(&self, restore: Uuid) -> Result<(), TaskError> {
+        if let Some(key) = self.damaged_chunk(restore) {
+            let mut remembered = self.damaged_chunks.lock();
+            remembered.push_back(key);
+            if remembered.len() > DAMAGED_CHUNKS_MAX {
+                remembered.pop_front();
+            }
+        }
+
         let task = self.all.lock().get(&restore).cloned();
         if let Some(task) = &task {
             task.halt();
