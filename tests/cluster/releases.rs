@@ -268,7 +268,8 @@ async fn the_files_and_snapshots_of_each_release_are_read_offline() {
             let snapshot = entries(&data.join("store/snapshots")).remove(0);
             for table in TABLES {
                 let (name, snapshot) = (format!("app.{table}"), snapshot.to_str().unwrap());
-                let rows = trefoil("", &["snapshot", "export", "--format", "jsonl", "--table", &name, snapshot]).await;
+                let export = ["snapshot", "export", "--format=jsonl", "--expiry=drop", "--accept-incomplete"];
+                let rows = trefoil("", &[&export[..], &["--table", &name, snapshot]].concat()).await;
                 assert_eq!(rows.unwrap(), expected(&fixture, "backup", table), "{release}, node {node}");
             }
         }
