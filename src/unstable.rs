@@ -184,7 +184,7 @@ pub mod extras {
     pub use crate::restore::batches::{BatchParts, BatchSearch};
     pub use crate::restore::extra_load::ExtraLoad;
     pub use crate::restore::later_loads::{LaterLoad, SalvagedLoads};
-    pub use crate::restore::salvage::{ChunkRun, Salvage, salvage_chunk, salvaged_mutations};
+    pub use crate::restore::salvage::{ChunkRun, Salvage, salvage_chunk, salvaged_records};
     pub use crate::restore::unsent::{Held, Unsent};
 }
 

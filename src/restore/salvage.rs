@@ -25,8 +25,7 @@ use super::point_in_time::PointInTime;
 use crate::Result;
 use crate::backup::objects::origin::{LoadMarker, running_loads};
 use crate::backup::{Piece, PieceHead};
-use crate::codec::mutation::view::MutationView;
-use crate::codec::{CheckedRecord, Record, RecordKind};
+use crate::codec::{CheckedRecord, RecordKind};
 use crate::commitlog::Position;
 use crate::metadata::ClusterState;
 use crate::model::time::CLOCKS_APART_US;
@@ -157,28 +156,26 @@ impl Salvage {
 
 /// Adds the writes of a chunk that are later than the backup's `cut`.
 pub fn salvage_chunk(piece: &Piece, cut: Stamp, load: &mut ExtraLoad<'_>) -> Result<()> {
-    salvaged_mutations(piece, cut, &mut |mutation, stamp| load.add(&MutationView::new(mutation)?, stamp))
+    salvaged_records(piece, cut, &mut |record| load.add(&record.mutation()?, record.stamp()))
 }
 
-/// Takes an encoded mutation and its HLC timestamp.
-pub type TakeMutation<'a> = dyn FnMut(&[u8], Stamp) -> Result<()> + 'a;
-
-/// Passes the writes that `salvage_chunk` would load to `take`.
-pub fn salvaged_mutations(piece: &Piece, cut: Stamp, take: &mut TakeMutation<'_>) -> Result<()> {
-    let outcome = piece.for_each(|logged| salvage_record(&logged.record, cut, take));
+/// Passes the writes that `salvage_chunk` would load to `take`. The parts of a batch have the mutation ID of its entry.
+pub fn salvaged_records(piece: &Piece, cut: Stamp, take: &mut dyn FnMut(CheckedRecord) -> Result<()>) -> Result<()> {
+    let outcome = piece.for_each(|logged| salvage_record(logged.record, cut, take));
     outcome.map_err(|error| error.in_file(Path::new(&piece.head.key()), 0))
 }
 
-fn salvage_record(record: &CheckedRecord, cut: Stamp, take: &mut TakeMutation<'_>) -> Result<()> {
-    if record.stamp() <= cut || record.is_batch_part() || !matches!(record.kind(), RecordKind::Named(_)) {
+fn salvage_record(record: CheckedRecord, cut: Stamp, take: &mut dyn FnMut(CheckedRecord) -> Result<()>) -> Result<()> {
+    let RecordKind::Named(name) = record.kind() else { return Ok(()) };
+    if record.stamp() <= cut || record.is_batch_part() {
         return Ok(());
     }
 
     // An entry lists only parts that were within their lateness when it was written.
-    for value in Version::in_record(record)?.into_iter().filter_map(|version| version.value) {
+    for value in Version::in_record(&record)?.into_iter().filter_map(|version| version.value) {
         for part in archived_parts(value)? {
-            take(&part.mutation()[..], record.stamp())?;
+            take(CheckedRecord::batch_part(name, record.keyspace(), record.stamp(), part.mutation())?)?;
         }
     }
-    take(&Record::decode(record.bytes().clone())?.mutation[..], record.stamp())
+    take(record)
 }

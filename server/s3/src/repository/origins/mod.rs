@@ -14,15 +14,11 @@ pub(super) mod plan;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use bytes::Bytes;
 use tokio::runtime::Handle;
 use trefoil::codec::EncodedRow;
-use trefoil::codec::mutation::table_of;
 use trefoil::model::{Direction, Fragment, KeyspaceId, Merge, Stamp, Stream, TableId, Token, TokenRange};
 use trefoil::sstable::FragmentStream;
 use trefoil::unstable::adapt::Adapter;
-use trefoil::unstable::cold::CollectMap;
-use trefoil::unstable::extras::{ChunkRun, salvaged_mutations};
 use trefoil::unstable::origins::{holds_token, overlap};
 use trefoil::unstable::restore::Findings;
 use trefoil_proto::v1;
@@ -30,15 +26,12 @@ use trefoil_proto::v1;
 use self::damage::OriginError;
 use self::plan::OriginPlan;
 use super::point_in_time::refused;
-use super::{Moment, Repository, TableAt, damaged, decoded};
+use super::{Moment, Repository, TableAt, damaged};
 use crate::{Class, Error, Location, Result};
 
 /// The maximum number of origins that the tables of one restore may have.
 #[doc(hidden)]
 pub const ORIGINS_MAX: usize = 256;
-
-/// The limit on the salvaged writes of an origin that a reader holds in memory. A restore has no such limit.
-const SALVAGED_BYTES_MAX: usize = 512 << 20;
 
 /// The data that one load has put into some tables.
 #[doc(hidden)]
@@ -195,7 +188,6 @@ impl Origin {
     pub async fn readers(&self, runtime: Handle) -> Result<Vec<TableAt>> {
         let before_removal = self.record().before_removal_us.map(Stamp);
         let batches = self.repository.batch_parts_with(&self.moment, &self.moment.logs(), before_removal).await?;
-        let mut salvaged = self.salvaged().await?;
 
         let mut readers = Vec::new();
         for OriginTable { source, tokens, adapter, .. } in &self.tables {
@@ -204,41 +196,12 @@ impl Origin {
             #[allow(clippy::disallowed_methods, reason = "an origin is checked with the table that it was loaded into")]
             let reader = TableAt::new(&self.repository, &self.moment, (keyspace, *source), runtime.clone());
             let mut reader = reader.completing(&batches).adapted(adapter.clone());
-            reader.batch_parts.extend(salvaged.remove(source).unwrap_or_default());
+            reader.salvage.clone_from(&self.plan.salvage);
             reader.copies = reader.copies.within(tokens);
             reader.only = Some(tokens.clone());
             readers.push(reader);
         }
         Ok(readers)
-    }
-
-    /// The encoded mutations that the load salvaged, by table.
-    async fn salvaged(&self) -> Result<BTreeMap<TableId, Vec<Bytes>>> {
-        let mut by_table: BTreeMap<TableId, Vec<Bytes>> =
-            self.tables.iter().map(|it| (it.source, Vec::new())).collect_map();
-        let mut bytes = 0_usize;
-        for ChunkRun { node, first, last } in &self.plan.salvage {
-            for number in *first..=*last {
-                let piece = self.repository.piece(*node, number).await?;
-                let read = salvaged_mutations(&piece, self.moment.manifest.cut, &mut |mutation, _| {
-                    if let Some(mutations) = by_table.get_mut(&table_of(mutation)?) {
-                        bytes += mutation.len();
-                        mutations.push(Bytes::copy_from_slice(mutation));
-                    }
-                    Ok(())
-                });
-                decoded(&piece.head.key(), read)?;
-
-                if bytes > SALVAGED_BYTES_MAX {
-                    let reason = format!(
-                        "a table was loaded with more than {SALVAGED_BYTES_MAX} bytes of salvaged writes; use a later \
-                         backup, or restore the table under another name"
-                    );
-                    return Err(refused(self.plan.backup, reason));
-                }
-            }
-        }
-        Ok(by_table)
     }
 }
 

@@ -32,7 +32,7 @@ use trefoil::model::{
 };
 use trefoil::sstable::{Access, BlockCache, FragmentStream, Sstable};
 use trefoil::unstable::adapt::Adapter;
-use trefoil::unstable::extras::BatchParts;
+use trefoil::unstable::extras::{BatchParts, ChunkRun, salvaged_records};
 use trefoil::unstable::hazards::DoubtfulCell;
 use trefoil::unstable::restore::{Extract, TableCopies, both, has_records_through, vnodes_in};
 use trefoil::{Corrupt, Error, Result};
@@ -68,6 +68,8 @@ pub struct TableAt {
     cache: Arc<BlockCache>,
     /// Encoded mutations that [`TableAt::rows`] adds.
     pub(super) batch_parts: Vec<Bytes>,
+    /// If this table is an origin, the log chunks whose writes its load has salvaged.
+    pub(super) salvage: Vec<ChunkRun>,
     /// The data that was loaded into the table, and that its backup lacks.
     pub(super) origins: Vec<Arc<TableAt>>,
     /// If this table is itself an origin, the tokens that are read.
@@ -118,6 +120,7 @@ impl TableAt {
             open: Mutex::default(),
             cache: Arc::new(BlockCache::new(CACHE_BYTES)),
             batch_parts: Vec::new(),
+            salvage: Vec::new(),
             origins: Vec::new(),
             only: None,
             adapter: Adapter::default(),
@@ -270,10 +273,12 @@ impl TableAt {
         check: &dyn Fn() -> Result<()>,
         mut take: impl FnMut(CheckedRecord) -> Result<()>,
     ) -> Result<()> {
-        let mut read = |node: NodeId, number: u64| -> Result<()> {
+        let fetch = |node: NodeId, number: u64| {
             check()?;
-            let piece = self.runtime.block_on(self.repository.piece(node, number));
-            let piece = piece.map_err(|error| core_error(&error))?;
+            self.runtime.block_on(self.repository.piece(node, number)).map_err(|error| core_error(&error))
+        };
+        let mut read = |node: NodeId, number: u64| -> Result<()> {
+            let piece = fetch(node, number)?;
             piece
                 .for_each(|logged| {
                     let is_wanted = logged.record.table() == self.table
@@ -290,6 +295,13 @@ impl TableAt {
             } else {
                 let mut heads = source.pieces.iter().filter(|head| has_records_through(head, self.records_through));
                 heads.try_for_each(|head| read(*node, head.number))?;
+            }
+        }
+
+        let mut take_own = |record: CheckedRecord| if record.table() == self.table { take(record) } else { Ok(()) };
+        for run in &self.salvage {
+            for number in run.first..=run.last {
+                salvaged_records(&fetch(run.node, number)?, self.moment.manifest.cut, &mut take_own)?;
             }
         }
         Ok(())
