@@ -72,7 +72,7 @@ impl Causes {
         self.is_on_since(i64::MAX)
     }
 
-    fn is_on_since(&self, since_us: i64) -> bool {
+    pub(super) fn is_on_since(&self, since_us: i64) -> bool {
         self.turned_on_us.get().is_some_and(|on_us| on_us < since_us && !self.had(on_us, is_drop))
     }
 

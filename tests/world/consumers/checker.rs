@@ -235,6 +235,13 @@ impl Checker {
         }
         self.run.history_checked_us = span.from;
 
+        // A consumer that has paused may still be reading the stream from before it was turned off. That gives it no
+        // position in the next one.
+        if !self.causes.is_on_since(span.from) {
+            self.progress.history_us = None;
+            return;
+        }
+
         let since_us = match self.progress.history_us {
             Some(since_us) if !self.causes.may_have_lost_history(since_us) => since_us,
             _ => *self.progress.history_us.insert(span.to),
