@@ -32,7 +32,8 @@ pub(super) const LAG_MAX_US: i64 = 500_000;
 /// How long the timestamp of a plain write is kept, in microseconds. Coordinators' clocks differ by less than the rest.
 const KEPT_US: i64 = 2 * LAG_MAX_US;
 
-/// A timestamp that is older than this many microseconds was chosen by the application, and not read from a clock.
+/// A timestamp that is older than this many microseconds is judged only by the marks of its own partition. The bounds
+/// on forgotten marks cover whole tables, and would fail every write of a backfill.
 const CHOSEN_AGE_US: i64 = 300_000_000;
 
 const SHARDS: usize = 64;
@@ -170,9 +171,15 @@ impl TimestampCache {
         } else {
             let mut judged = None;
             _ = mutation.walk(|row, timestamp| {
-                if timestamp <= shard.highest.max(self.start) && stamp.0.saturating_sub(timestamp.0) < CHOSEN_AGE_US {
-                    let lost = if timestamp <= self.start { lost_mark().min(Some(self.start)) } else { None };
-                    let mark = shard.mark_of(&partition, row).max(lost).filter(|mark| timestamp <= *mark);
+                if timestamp <= shard.highest.max(self.start) {
+                    let mark = if stamp.0.saturating_sub(timestamp.0) < CHOSEN_AGE_US {
+                        let lost = if timestamp <= self.start { lost_mark().min(Some(self.start)) } else { None };
+                        shard.mark_of(&partition, row).max(lost)
+                    } else {
+                        shard.own_mark(&partition, row)
+                    };
+                    let mark = mark.filter(|mark| timestamp <= *mark);
+
                     // The rows of a write share their timestamp, so the search for a retry runs once.
                     if mark >= Some(stamp) {
                         standing = Standing::Overtaken;
@@ -226,11 +233,15 @@ impl Shard {
         self.recent_marks = 0;
     }
 
-    /// The mark of a row or, without one, the highest of the partition.
-    fn mark_of(&self, partition: &Partition, row: Option<&[u8]>) -> Option<Timestamp> {
+    /// The mark of a row or, without one, the highest of the partition, unless it was evicted.
+    fn own_mark(&self, partition: &Partition, row: Option<&[u8]>) -> Option<Timestamp> {
         let generations = [&self.recent, &self.older].into_iter().filter_map(|marks| marks.get(partition));
-        let own = generations.filter_map(|marks| marks.of(row.map(crc32fast::hash))).max();
-        own.max(self.evicted.get(&partition.0).copied())
+        generations.filter_map(|marks| marks.of(row.map(crc32fast::hash))).max()
+    }
+
+    /// A bound on that mark, even if it was evicted.
+    fn mark_of(&self, partition: &Partition, row: Option<&[u8]>) -> Option<Timestamp> {
+        self.own_mark(partition, row).max(self.evicted.get(&partition.0).copied())
     }
 
     /// Judges a write whose timestamp is not above its mark, but whose HLC timestamp is.
@@ -239,7 +250,7 @@ impl Shard {
         let is_earlier_attempt = |other: &SeenWrite| {
             (other.timestamp, other.partition) == (write.timestamp, write.partition) && other.attempt != write.attempt
         };
-        let is_old = stamp.0 - write.timestamp.0 > LAG_MAX_US || write.timestamp <= self.forgotten;
+        let is_old = stamp.0.saturating_sub(write.timestamp.0) > LAG_MAX_US || write.timestamp <= self.forgotten;
         if is_old || self.writes.iter().any(is_earlier_attempt) { Standing::Overtaken } else { Standing::Lagging }
     }
 

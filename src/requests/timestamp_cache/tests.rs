@@ -47,7 +47,8 @@ fn only_a_recent_first_attempt_that_arrived_after_the_mark_may_be_raised() {
         (row(1, 102 - LAG_MAX_US), 102, Standing::Lagging),
         (row(1, 101 - LAG_MAX_US), 102, Standing::Overtaken),
         (row(1, 50), 100, Standing::Overtaken),
-        (row(1, -CHOSEN_AGE_US), 102, Standing::Above),
+        (row(1, -CHOSEN_AGE_US), 102, Standing::Overtaken),
+        (row(2, -CHOSEN_AGE_US), 102, Standing::Above),
     ];
     for (mutation, stamp, expected) in cases {
         assert_eq!(write(&marked(), &mutation, stamp), expected, "{mutation:?} at {stamp}");
@@ -93,6 +94,7 @@ fn marks_from_before_the_start_refuse_only_where_there_were_proposals() {
     };
     assert_eq!([note(50, None), note(51, Some(40)), note(101, Some(500))], [Standing::Above; 3]);
     assert_eq!(note(52, Some(500)), Standing::Overtaken);
+    assert_eq!(note(-CHOSEN_AGE_US, Some(500)), Standing::Above);
 }
 
 #[test]

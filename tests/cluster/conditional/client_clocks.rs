@@ -114,8 +114,10 @@ async fn a_write_from_a_lagging_clock_wins_over_an_earlier_conditional_one_or_fa
     // A request that was stuck fails, but explicit timestamps and other rows keep their meaning.
     assert!(claim(&door, 400, 1).await);
     let below_us = claimed_at(&door, 400).await - 1;
-    let error = write_at(&door, &releases(400)[0], Quorum, below_us - 2_000 * MS).await.unwrap_err();
-    assert!(error.message.contains("check the client's clock"), "{error:?}");
+    for lag_us in [2_000 * MS, 600_000 * MS] {
+        let error = write_at(&door, &releases(400)[0], Quorum, below_us - lag_us).await.unwrap_err();
+        assert!(error.message.contains("check the client's clock"), "{error:?}");
+    }
     for text in [
         format!("DELETE FROM app.locks USING TIMESTAMP {below_us} WHERE k = 400 AND c = 1"),
         format!("BEGIN BATCH USING TIMESTAMP {below_us} {}; APPLY BATCH", releases(400)[0]),
