@@ -29,7 +29,8 @@ pub use long_elements::check as check_long_elements;
 pub const TIMESTAMP_AHEAD_MAX_US: i64 = 3 * 24 * 3_600 * 1_000_000;
 
 /// How a table chooses timestamps that are not times in microseconds.
-const OTHER_TIMESTAMPS: &str = "Such timestamps need a table WITH timestamps = 'any' AND purge_by = 'deletion_time'";
+const OTHER_TIMESTAMPS: &str = "Correct the timestamp. Only if every write and deletion in the table uses this unit, \
+                                set timestamps = 'any' AND purge_by = 'deletion_time' instead";
 
 /// One insert, update or deletion within a partition.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -49,11 +49,15 @@ pub(super) fn read_string(ty: &Type, text: &str) -> Checked<Bytes> {
     }
 }
 
-/// Every other interface writes a blob as `0xcafe01`, which is also the base64 of other bytes.
+/// Every other interface writes a blob as `0xcafe01`, which is also the base64 of other bytes. So is a digest such as
+/// MD5's in hexadecimal, and real base64 of that length has other characters too.
 fn read_blob(text: &str) -> Checked<Bytes> {
-    if text::parse_hex(text).is_some() {
-        return Err("expected base64, but the text looks like hexadecimal; convert it, or if it is base64, put \"base64:\" before it".to_owned());
+    let is_digest = text.len() >= 32 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
+    if is_digest || text::parse_hex(text).is_some() {
+        let advice = r#"convert it, or if it is base64, put "base64:" before it"#;
+        return Err(format!("expected base64, but the text looks like hexadecimal; {advice}"));
     }
+
     let digits = text.strip_prefix("base64:").unwrap_or(text);
     BASE64_STANDARD.decode(digits).map(Bytes::from).map_err(|_| "expected base64".to_owned())
 }

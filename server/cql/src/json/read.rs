@@ -178,7 +178,13 @@ fn scalar(dialect: Dialect, ty: &Type, json: &Json) -> Checked<Bytes> {
     if is_numeric(ty) || (*ty == Type::Timestamp && number.parse::<i32>().is_err()) {
         return text::parse(ty, number);
     }
-    Err(format!("this number is no value of type {ty}; give it as a string"))
+    let form = match ty {
+        Type::Timestamp | Type::Date => r#"a string such as "2024-05-01""#,
+        Type::Time => r#"a string such as "08:12:54""#,
+        Type::Boolean => "true or false",
+        _ => "a string",
+    };
+    Err(format!("this number is no value of type {ty}; write {form}"))
 }
 
 fn composite(dialect: Dialect, ty: &Type, json: &Json, budget: &Budget) -> Checked<Bytes> {

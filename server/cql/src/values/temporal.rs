@@ -16,10 +16,11 @@ pub(crate) fn days_of_stored(stored: u32) -> Option<i64> {
     Some(i64::from(stored) - DATE_EPOCH).filter(|days| USUAL_DAYS.contains(days))
 }
 
-/// Whether a text is a number that could also be a year, a date or a time without separators: 2024, 0830, 20240501 or
-/// 20240501083000.
+/// Whether a text is a number that could also be a year, a date or a time without separators: 2024, 0830, 20240501,
+/// 202405010830 or 20240501083000. Ten digits may also be seconds since 1970.
 pub(super) fn is_compact_form(text: &str) -> bool {
-    matches!(text.len(), 4 | 6 | 8 | 14) && text.bytes().all(|byte| byte.is_ascii_digit())
+    let has_minutes = text.len() == 12 && (text.starts_with("19") || text.starts_with("20"));
+    (has_minutes || matches!(text.len(), 4 | 6 | 8 | 10 | 14)) && text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
 /// Days since 1970 of `2011-02-03`, or of a stored number.

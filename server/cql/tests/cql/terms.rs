@@ -159,7 +159,7 @@ fn insert_json_is_exact_or_refused() {
 #[test]
 fn a_blob_in_plain_json_is_never_read_in_the_wrong_base() {
     let read = |text: &str| json::plain::value(&Type::Blob, &text.into());
-    for text in ["0xcafe01", "0XCAFE01", "0xcafe", "0x"] {
+    for text in ["0xcafe01", "0XCAFE01", "0xcafe", "0x", "d41d8cd98f00b204e9800998ecf8427e"] {
         assert!(read(text).unwrap_err().message.contains("looks like hexadecimal"), "{text}");
     }
     assert_eq!(read("yv4B").unwrap().unwrap(), b"\xca\xfe\x01"[..]);
