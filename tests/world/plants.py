@@ -331,7 +331,7 @@ FOCUS = {
     49: "only=Backups,ClusterLoss",
     50: "only=Backups,RewindTable,Restore",
     60: "only=Counters,Deletes",
-    61: "only=Counters,Deletes,CutPair,FlappingLinks meet=Deletes+CutPair",
+    61: "only=Counters,Deletes,CutPair meet=Counters+CutPair",
     **dict.fromkeys(range(63, 67), "only=SkewedClients,ConditionalWrites"),
 }
 

@@ -1,5 +1,6 @@
 //! Chooses and runs one random request.
 
+mod counter_resets;
 mod locks;
 
 use std::collections::BTreeSet;
@@ -34,6 +35,7 @@ enum Kind {
     Write,
     /// A `Write` to a counter table that deletes nothing.
     Increment,
+    RowDeletion,
     Batch,
     ConditionalWrite,
     Read,
@@ -81,8 +83,12 @@ impl<'a> Request<'a> {
         self.write(kind, key, route).await
     }
 
-    /// Sends a write that a fault can leave half done: a batch, or a conditional change of a row that exists.
+    /// Sends a write that a fault can leave half done: a batch, a conditional change of a row, or a counter's reset.
     pub async fn write_in_steps(mut self) -> Option<()> {
+        if self.may_reset_counters() {
+            return self.reset_counter().await;
+        }
+
         let cluster = &self.application.cluster;
         let has_batches = cluster.setup.swarm.is_on(Switch::Batches);
         let claimed = self.application.claimed_rows(self.table).choose(&mut self.random).copied();
@@ -134,7 +140,7 @@ impl<'a> Request<'a> {
         let route = self.route(is_serial.then_some(key.partition))?;
 
         let selection = match kind {
-            Kind::Write | Kind::Increment | Kind::Batch | Kind::ConditionalWrite => {
+            Kind::Write | Kind::Increment | Kind::RowDeletion | Kind::Batch | Kind::ConditionalWrite => {
                 return self.write(kind, key, route).await;
             }
             Kind::Read if self.random.random() => Selection::Row(key),
@@ -212,6 +218,7 @@ impl<'a> Request<'a> {
             }
             None if kind == Kind::Batch => batch(&mut composer, swarm, key),
             None if kind == Kind::Increment => (composer.increment(key), true),
+            None if kind == Kind::RowDeletion => (composer.delete_row(key), true),
             None => (statement(&mut composer, swarm, key), true),
         };
 

@@ -29,8 +29,15 @@ const AIM_DELAYS_MS: [Range<u64>; 4] = [0..1, 1..30, 30..500, 500..8_000];
 const AIM_WAIT_MAX: Duration = Duration::from_secs(20);
 
 /// The faults that aim at writes, and how long those take on fast and on slow links.
-const INTERRUPTIONS: [Switch; 6] =
-    [Switch::Kill, Switch::PowerLoss, Switch::Blackout, Switch::Pause, Switch::CutNode, Switch::CutRegion];
+const INTERRUPTIONS: [Switch; 7] = [
+    Switch::Kill,
+    Switch::PowerLoss,
+    Switch::Blackout,
+    Switch::Pause,
+    Switch::CutNode,
+    Switch::CutPair,
+    Switch::CutRegion,
+];
 const WRITE_DURATIONS_MS: [Range<u64>; 3] = [0..2, 0..4, 20..300];
 
 #[derive(Default)]
