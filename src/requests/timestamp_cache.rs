@@ -32,8 +32,9 @@ pub(super) const LAG_MAX_US: i64 = 500_000;
 /// How long the timestamp of a plain write is kept, in microseconds. Coordinators' clocks differ by less than the rest.
 const KEPT_US: i64 = 2 * LAG_MAX_US;
 
-/// A timestamp that is older than this many microseconds is judged only by the marks of its own partition. The bounds
-/// on forgotten marks cover whole tables, and would fail every write of a backfill.
+/// Replicas judge a timestamp that is older than this many microseconds only by the marks of its own partition. The
+/// bounds on forgotten marks cover whole tables, and would fail every write of a backfill. Only a coordinator can tell
+/// a slow clock from a backfill (`write/client_clock.rs`).
 const CHOSEN_AGE_US: i64 = 300_000_000;
 
 const SHARDS: usize = 64;
@@ -145,6 +146,15 @@ impl TimestampCache {
         }
     }
 
+    /// A bound on the marks of the partition that were evicted.
+    pub(super) fn evicted_mark(&self, partition: Partition) -> Option<Timestamp> {
+        self.shard(partition).lock().evicted.get(&partition.0).copied()
+    }
+
+    fn shard(&self, (_, token): Partition) -> &Mutex<Shard> {
+        &self.shards[token.0 as usize % SHARDS]
+    }
+
     /// `lost_mark` bounds the marks that the node had before its start.
     fn note(&self, record: &CheckedRecord, lost_mark: impl Fn() -> Option<Timestamp>) -> Standing {
         if record.table().is_internal() {
@@ -155,7 +165,7 @@ impl TimestampCache {
         let partition = (record.table(), record.token());
         let stamp = record.stamp().timestamp();
         let seen = |timestamp| SeenWrite { timestamp, partition: hash(partition), attempt: stamp.0 as u32 };
-        let mut shard = self.shards[record.token().0 as usize % SHARDS].lock();
+        let mut shard = self.shard(partition).lock();
         let mut standing = Standing::Above;
 
         // A record is checked when it is created, so walking it cannot fail.
@@ -228,7 +238,6 @@ impl Shard {
             let floor = self.evicted.entry(table).or_insert(Timestamp::MIN);
             *floor = marks.of(None).map_or(*floor, |mark| mark.max(*floor));
         }
-        self.evicted.retain(|_, floor| self.highest.0.saturating_sub(floor.0) < CHOSEN_AGE_US);
         std::mem::swap(&mut self.recent, &mut self.older);
         self.recent_marks = 0;
     }

@@ -1,10 +1,12 @@
-//! Default timestamps from a clock that is ahead. Until the cluster's clocks pass one, it would override later writes.
+//! Default timestamps from a clock that is off. One that is ahead would override later writes.
 //!
 //! | the timestamp is ahead by | the write |
 //! |---|---|
 //! | up to 10 ms | advances the node's HLC, and starts at once |
 //! | up to a second | waits for the node's clock |
 //! | more | is refused |
+//!
+//! One that lags is left to the replicas (`raising.rs`), unless they may have evicted the mark that it is under.
 //!
 //! **Invariant:** a default timestamp that is a time is below the HLC timestamp of its mutation. A Paxos round moves
 //! past the HLC timestamps of a quorum, and so past the timestamps of all acknowledged writes.
@@ -15,6 +17,7 @@ use crate::requests::changes::TIMESTAMP_AHEAD_MAX_US;
 use crate::requests::failure::{Failure, Invalid};
 use crate::requests::host::Host;
 use crate::requests::operation::WriteRequest;
+use crate::requests::timestamp_cache::LAG_MAX_US;
 
 /// How far a client's timestamp may advance the HLC beyond the clock, in microseconds. Waiting requests are resumed at
 /// this interval, so a shorter wait is not possible.
@@ -53,12 +56,29 @@ impl<H: Host> Context<'_, H> {
         &self,
         request: &mut WriteRequest,
     ) -> Result<Option<Instant>, Failure> {
-        match request.default_timestamp {
-            Some(timestamp) if timestamp.0 > self.stamper.latest().0 && timestamp.0 >= self.stamp_us() => {
-                self.follow_clock_ahead(request, timestamp)
-            }
-            _ => Ok(None),
+        let Some(timestamp) = request.default_timestamp else { return Ok(None) };
+        let lag_us = self.stamper.latest().0.saturating_sub(timestamp.0);
+        if lag_us < 0 && timestamp.0 >= self.stamp_us() {
+            return self.follow_clock_ahead(request, timestamp);
         }
+        if lag_us > LAG_MAX_US {
+            self.check_lagging_clock(request, timestamp, lag_us)?;
+        }
+        Ok(None)
+    }
+
+    #[cold]
+    fn check_lagging_clock(&self, request: &WriteRequest, timestamp: Timestamp, lag_us: i64) -> Result<(), Failure> {
+        let evicted = self.stamper.cache.evicted_mark((request.table.table.id, request.key.token()));
+        if evicted < Some(timestamp) || !request.body.has_default_timestamp() {
+            return Ok(());
+        }
+
+        Err(request.table.refuse(Invalid::new(format!(
+            "the client's clock is {} ms behind the node's, so this write may be lost under an earlier conditional \
+             one; correct the clock that is wrong, or give an old timestamp by USING TIMESTAMP",
+            lag_us / 1_000
+        ))))
     }
 
     #[cold]

@@ -2,7 +2,9 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use bytes::Bytes;
 use serde_json::{Value as Json, json};
+use trefoil::model::PartitionKey;
 use trefoil_proto::v1::Consistency::{self, All, LocalOne, Quorum};
 use trefoil_proto::v1::{Error, ExecuteRequest, ExecuteResponse, Outcome, RowForm};
 
@@ -126,6 +128,31 @@ async fn a_write_from_a_lagging_clock_wins_over_an_earlier_conditional_one_or_fa
         assert_eq!(write_at(&door, &text, Quorum, below_us).await.unwrap().timestamp_us, below_us);
     }
     assert_eq!(owner(&door, 400).await, Some(1));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_release_from_a_very_slow_clock_fails_after_its_mark_was_evicted() {
+    let cluster = Cluster::start(1).await;
+    let door = cluster.door(1);
+    door.execute(statement(LOCKS, Quorum)).await.unwrap();
+    assert!(claim(&door, 0, 1).await);
+
+    // A replica keeps up to 2,048 marks of the partitions whose tokens end in the same six bits.
+    let low_bits = |key: i32| PartitionKey::from_bytes(Bytes::copy_from_slice(&key.to_be_bytes())).token().0 & 63;
+    for key in (1..).filter(|key| low_bits(*key) == low_bits(0)).take(40) {
+        let insert = |row| format!("INSERT INTO app.locks (k, c) VALUES ({key}, {row}) IF NOT EXISTS;");
+        let batch = format!("BEGIN BATCH {} APPLY BATCH", (0..60).map(insert).collect::<String>());
+        assert!(is_applied(&door, &batch).await.unwrap());
+    }
+
+    let slow_us = now_us() - 600_000 * MS;
+    for release in releases(0) {
+        let error = write_at(&door, &release, Quorum, slow_us).await.unwrap_err();
+        assert!(error.outcome() == Outcome::NotApplied && error.message.contains("ms behind"), "{error:?}");
+    }
+    let backfill = format!("INSERT INTO app.locks (k, c, owner) VALUES (0, 2, 2) USING TIMESTAMP {slow_us}");
+    write_at(&door, &backfill, Quorum, slow_us).await.unwrap();
+    assert_eq!(owner(&door, 0).await, Some(1));
 }
 
 #[tokio::test(flavor = "multi_thread")]
