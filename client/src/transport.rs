@@ -133,7 +133,7 @@ impl Transport {
             }
         };
 
-        let hex = cluster.map(|id| id.iter().map(|byte| format!("{byte:02x}")).collect::<String>());
+        let hex = cluster.map(hex::encode);
         // Hex digits are always a valid header value.
         let headers = Headers { credentials: self.credentials.clone(), cluster: hex.and_then(|hex| hex.parse().ok()) };
         Ok(InterceptedService::new(connected.map_err(|error| Broken::of(&error))?, headers))

@@ -14,8 +14,7 @@
 //! hold/<restore>                      protects a backup while a restore reads it; or the marker of a load
 //! ```
 
-use std::fmt::Write;
-
+use hex::FromHex;
 use uuid::Uuid;
 
 use crate::model::NodeId;
@@ -47,14 +46,8 @@ pub fn cluster_prefix(cluster: Uuid) -> String {
 
 /// The key of a file with this SHA-256.
 pub fn file(hash: &[u8; 32], suffix: Option<u32>) -> String {
-    let mut key = format!("{OBJECTS}{:02x}/", hash[0]);
-    for byte in hash {
-        write!(key, "{byte:02x}").unwrap_or(());
-    }
-    if let Some(suffix) = suffix {
-        write!(key, "-{suffix:08x}").unwrap_or(());
-    }
-    key
+    let suffix = suffix.map(|suffix| format!("-{suffix:08x}")).unwrap_or_default();
+    format!("{OBJECTS}{:02x}/{}{suffix}", hash[0], hex::encode(hash))
 }
 
 /// The key of a node's log chunk.
@@ -113,7 +106,7 @@ impl Key {
                     Some((digits, suffix)) => (digits, Some(u32::from_str_radix(suffix, 16).ok().filter(|n| *n != 0)?)),
                     None => (name, None),
                 };
-                Key::File(parse_hash(digits)?, suffix)
+                Key::File(<[u8; 32]>::from_hex(digits).ok()?, suffix)
             }
             Some(("log", _)) => parse_piece(key).map(|(node, number)| Key::Piece(node, number))?,
             Some(("part", rest)) => {
@@ -145,17 +138,6 @@ impl Key {
             Key::Lease => LEASE.to_owned(),
         }
     }
-}
-
-fn parse_hash(digits: &str) -> Option<[u8; 32]> {
-    let mut hash = [0; 32];
-    if digits.len() != 2 * hash.len() || !digits.is_ascii() {
-        return None;
-    }
-    for (at, byte) in hash.iter_mut().enumerate() {
-        *byte = u8::from_str_radix(&digits[2 * at..2 * at + 2], 16).ok()?;
-    }
-    Some(hash)
 }
 
 /// The key of a prune run's list of objects marked for deletion.

@@ -101,8 +101,7 @@ impl Event {
             (Some((_, through)), None) => Sha256::of(format!("{through} {}", self.text)),
             (None, _) => Sha256::of(self.to_wire()),
         };
-        let [a, b, c, d, e, f, ..] = digest;
-        format!("{:012x}", u64::from_be_bytes([0, 0, a, b, c, d, e, f]))
+        hex::encode(&digest[..6])
     }
 
     /// Whether both record the same occurrence.

@@ -93,7 +93,7 @@ impl Description {
         Some(Description {
             subject: certificate.subject().to_string(),
             issuer: certificate.issuer().to_string(),
-            serial: hexadecimal(certificate.raw_serial()),
+            serial: hex::encode(certificate.raw_serial()),
             validity: Validity { from_s: validity.not_before.timestamp(), until_s: validity.not_after.timestamp() },
             public_key: certificate.public_key().subject_public_key.data.to_vec(),
             fingerprint: fingerprint(der),
@@ -108,11 +108,7 @@ impl Description {
 /// The SHA-256 hash of a certificate or a SubjectPublicKeyInfo, in hexadecimal.
 #[doc(hidden)]
 pub fn fingerprint(der: &[u8]) -> String {
-    hexadecimal(digest(&SHA256, der).as_ref())
-}
-
-fn hexadecimal(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(digest(&SHA256, der))
 }
 
 fn host(name: &GeneralName<'_>) -> Option<String> {

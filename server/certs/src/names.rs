@@ -13,7 +13,7 @@ pub fn domain(cluster: &str) -> String {
     if !lower.ends_with('.') && DnsName::try_from(lower.as_str()).is_ok() {
         return lower;
     }
-    let label = |bytes: &[u8]| bytes.iter().fold("x".to_owned(), |label, byte| format!("{label}{byte:02x}"));
+    let label = |bytes: &[u8]| format!("x{}", hex::encode(bytes));
     lower.as_bytes().chunks(BYTES_PER_LABEL).map(label).collect::<Vec<_>>().join(".")
 }
 

@@ -21,6 +21,7 @@ use axum::http::{StatusCode, Uri};
 use axum::response::IntoResponse;
 use axum::routing::get;
 use axum::serve::{IncomingStream, Listener};
+use percent_encoding::percent_decode_str;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
@@ -195,7 +196,9 @@ fn router(health: Arc<Health>, diagnose: Diagnose, render: Render) -> Router {
 /// A node that is catching up or lacks its peers serves what it can, so it is healthy unless the query asks for more.
 async fn healthz(State(page): State<Page>, uri: Uri) -> (StatusCode, String) {
     // A misspelled check must not pass as the plain one, which would let a rolling restart go on too early.
-    let letters = |word: &str| word.to_ascii_lowercase().replace("%20", "").replace(['-', '_', '+'], "");
+    let letters = |word: &str| {
+        percent_decode_str(word).decode_utf8_lossy().to_ascii_lowercase().replace(['-', '_', '+', ' '], "")
+    };
     let words: Vec<String> = uri.query().unwrap_or_default().split(['&', '=']).map(letters).collect();
     let asks = |check: &str| words.contains(&letters(check));
     let is_obstacle = |warning: &(Option<Check>, String)| match warning.0 {

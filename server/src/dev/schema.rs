@@ -80,8 +80,7 @@ impl SchemaFile {
     }
 
     fn record(&self, directory: &Path) -> PathBuf {
-        let hash: String = Sha256::of(&self.text).iter().map(|byte| format!("{byte:02x}")).collect();
-        directory.join(APPLIED).join(hash + ".cql")
+        directory.join(APPLIED).join(hex::encode(Sha256::of(&self.text)) + ".cql")
     }
 }
 

@@ -188,8 +188,7 @@ pub fn unseal(object: &[u8]) -> Option<&str> {
 }
 
 fn checksum(text: &str) -> String {
-    let hash = Sha256::of(text);
-    format!("{:08x}", u32::from_be_bytes([hash[0], hash[1], hash[2], hash[3]]))
+    hex::encode(&Sha256::of(text)[..4])
 }
 
 /// The name of the job that mirrors to `target`, at an `endpoint` that may be empty.

@@ -191,7 +191,7 @@ fn watched(objects: Objects, in_flight: u16, progress: &Progress) -> Objects {
 
 fn summary(manifest: &Manifest, as_json: bool) -> String {
     let Manifest { name, version, length, .. } = manifest;
-    let sha256: String = manifest.sha256.map(|byte| format!("{byte:02x}")).concat();
+    let sha256 = hex::encode(manifest.sha256);
     if !as_json {
         return format!("{name:?}: {}, SHA-256 {sha256}", output::bytes(*length));
     }

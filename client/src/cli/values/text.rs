@@ -226,13 +226,7 @@ fn infinite(value: f64) -> &'static str {
 }
 
 fn blob(text: &str) -> Option<Value> {
-    let hex = text.strip_prefix("0x")?.as_bytes();
-    if !hex.len().is_multiple_of(2) {
-        return None;
-    }
-    let nibble = |digit: u8| char::from(digit).to_digit(16).map(|value| value as u8);
-    let bytes = hex.as_chunks().0.iter().map(|[high, low]| Some(nibble(*high)? << 4 | nibble(*low)?));
-    bytes.collect::<Option<Vec<u8>>>().map(|bytes| Value::Blob(bytes.into()))
+    hex::decode(text.strip_prefix("0x")?).ok().map(|bytes| Value::Blob(bytes.into()))
 }
 
 /// Formats bytes like a blob: `0x` and hex digits.

@@ -147,7 +147,6 @@ fn first_version_with_id(ty: &Type) -> ProtocolVersion {
 /// The name of a type's class with its parameters, from which drivers parse the types that have no ID.
 fn class_name(ty: &Type, is_within_frozen: bool) -> String {
     let class = |name: &str| format!("org.apache.cassandra.db.marshal.{name}Type");
-    let hex = |name: &str| name.bytes().map(|byte| format!("{byte:02x}")).collect::<String>();
     let inner = |ty: &Type| class_name(ty, true);
     let name = class(id_and_class(ty).1);
 
@@ -159,8 +158,9 @@ fn class_name(ty: &Type, is_within_frozen: bool) -> String {
         Type::Map { key, value, .. } => vec![inner(key), inner(value)],
         Type::Tuple(types) => types.iter().map(inner).collect(),
         Type::User { definition, .. } => {
-            let fields = definition.fields.iter().map(|field| format!("{}:{}", hex(&field.name), inner(&field.ty)));
-            [definition.keyspace.clone(), hex(&definition.name)].into_iter().chain(fields).collect()
+            let fields =
+                definition.fields.iter().map(|field| format!("{}:{}", hex::encode(&field.name), inner(&field.ty)));
+            [definition.keyspace.clone(), hex::encode(&definition.name)].into_iter().chain(fields).collect()
         }
         _ => return name,
     };

@@ -78,8 +78,7 @@ fn parse_float<T: FromStr + Copy + Into<f64>>(text: &str) -> Checked<T> {
 
 pub(crate) fn parse_hex(text: &str) -> Option<Bytes> {
     let digits = text.strip_prefix("0x").or_else(|| text.strip_prefix("0X"))?;
-    let digit = |byte: &u8| char::from(*byte).to_digit(16).map(|digit| digit as u8);
-    digits.as_bytes().chunks(2).map(|pair| Some(digit(&pair[0])? << 4 | digit(pair.get(1)?)?)).collect()
+    hex::decode(digits).ok().map(Bytes::from)
 }
 
 /// A scalar value as CAST prints it; `None` if it is empty and its type has no such value.

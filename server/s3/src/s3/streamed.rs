@@ -123,8 +123,7 @@ impl Intercept for SignedAs {
         _: &RuntimeComponents,
         config: &mut ConfigBag,
     ) -> Result<(), BoxError> {
-        let digits = self.0.iter().map(|byte| format!("{byte:02x}")).collect();
-        config.interceptor_state().store_put(PayloadSigningOverride::Precomputed(digits));
+        config.interceptor_state().store_put(PayloadSigningOverride::Precomputed(hex::encode(self.0)));
         Ok(())
     }
 }

@@ -132,7 +132,7 @@ impl Fingerprint {
 
     /// The first 12 hexadecimal digits, by which operators name a token.
     pub fn id(&self) -> String {
-        self.0[..ID_BYTES].iter().map(|byte| format!("{byte:02x}")).collect()
+        hex::encode(&self.0[..ID_BYTES])
     }
 }
 

@@ -4,7 +4,7 @@ use std::ffi::OsStr;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use bytes::Bytes;
+use percent_encoding::percent_decode;
 
 use crate::cli::formats::parquet::Datum;
 use crate::cli::formats::rows::Format;
@@ -109,26 +109,8 @@ pub fn partition_values(root: &Path, file: &Path) -> Vec<(String, Datum)> {
         let at = name.iter().position(|byte| *byte == b'=')?;
         let column = &name[..at];
         let value = &name[at + 1..];
-        let datum = if value == NULL.as_bytes() { Datum::Null } else { Datum::Text(unescaped(value)) };
-        Some((String::from_utf8_lossy(&unescaped(column)).into_owned(), datum))
+        let datum = if value == NULL.as_bytes() { Datum::Null } else { Datum::Text(percent_decode(value).collect()) };
+        Some((percent_decode(column).decode_utf8_lossy().into_owned(), datum))
     };
     between.iter().filter_map(|name| pair(name.as_encoded_bytes())).collect()
-}
-
-/// Decodes escapes like `%2F`.
-fn unescaped(mut rest: &[u8]) -> Bytes {
-    let digit = |byte: &u8| char::from(*byte).to_digit(16);
-    let mut bytes = Vec::new();
-    while let [first, tail @ ..] = rest {
-        if let [b'%', high, low, tail @ ..] = rest
-            && let Some((high, low)) = digit(high).zip(digit(low))
-        {
-            bytes.push((high * 16 + low) as u8);
-            rest = tail;
-        } else {
-            bytes.push(*first);
-            rest = tail;
-        }
-    }
-    bytes.into()
 }
