@@ -14,6 +14,7 @@
 
 #[cfg(test)]
 pub(crate) mod arbitrary;
+pub mod calendar;
 pub mod cell;
 pub(crate) mod change_log;
 pub(crate) mod cold;
@@ -49,6 +50,7 @@ pub mod row;
 pub mod schema;
 pub(crate) mod shell;
 pub(crate) mod storage_options;
+pub mod text;
 pub(crate) mod tie;
 pub mod time;
 pub mod token;

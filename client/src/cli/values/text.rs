@@ -13,6 +13,7 @@ use std::fmt::Write;
 
 use jiff::civil::Time;
 use num_bigint::BigInt;
+use trefoil::model::text::{clock, write_blob, write_duration};
 use trefoil::model::{Type, Value};
 use uuid::Uuid;
 
@@ -65,12 +66,12 @@ pub fn print_scalar(value: &Value, ty: &Type, out: &mut String) {
         Value::Double(value) if value.is_finite() => write!(out, "{value:?}"),
         Value::Double(value) => out.write_str(infinite(*value)),
         Value::Text(value) => out.write_str(value),
-        Value::Blob(bytes) => print_blob(bytes, out),
+        Value::Blob(bytes) => return write_blob(out, bytes),
         Value::Uuid(value) => write!(out, "{value}"),
         Value::Inet(value) => write!(out, "{value}"),
         Value::VarInt(value) => write!(out, "{value}"),
         Value::Decimal { scale, unscaled } => print_decimal(*scale, unscaled, out),
-        Value::Duration { months, days, nanos } => duration::print(*months, *days, *nanos, out),
+        Value::Duration { months, days, nanos } => write_duration(out, i64::from(*months), i64::from(*days), *nanos),
         Value::List(_) | Value::Set(_) | Value::Map(_) | Value::Tuple(_) => Ok(()),
     };
 }
@@ -232,15 +233,8 @@ fn blob(text: &str) -> Option<Value> {
 /// Formats bytes like a blob: `0x` and hex digits.
 pub fn hex(bytes: &[u8]) -> String {
     let mut out = String::new();
-    // Writing to a string does not fail.
-    let _ = print_blob(bytes, &mut out);
+    write_blob(&mut out, bytes);
     out
-}
-
-fn print_blob(bytes: &[u8], out: &mut String) -> std::fmt::Result {
-    out.reserve(2 + 2 * bytes.len());
-    out.push_str("0x");
-    bytes.iter().try_for_each(|byte| write!(out, "{byte:02x}"))
 }
 
 fn uuid(text: &str) -> Option<Value> {
@@ -273,8 +267,7 @@ fn time(text: &str) -> Option<Value> {
 }
 
 fn print_time(nanos: i64, out: &mut String) -> std::fmt::Result {
-    let seconds = nanos.div_euclid(1_000_000_000);
-    write!(out, "{:02}:{:02}:{:02}", seconds / 3_600, seconds / 60 % 60, seconds % 60)?;
+    out.push_str(&clock(nanos.div_euclid(1_000_000_000)));
     match nanos.rem_euclid(1_000_000_000) {
         0 => Ok(()),
         fraction => write!(out, ".{}", format!("{fraction:09}").trim_end_matches('0')),

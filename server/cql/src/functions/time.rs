@@ -3,12 +3,12 @@
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use bytes::Bytes;
+use trefoil::model::calendar::{DAY_MS, Date};
 use trefoil::model::{Type, Value};
 use uuid::Uuid;
 
 use super::function::{Body, Call, Function, Output};
 use crate::Result;
-use crate::values::calendar::{DAY_MS, Date};
 use crate::values::{Checked, Duration};
 
 /// A timeuuid counts ticks of 100 ns from 1582-10-15.

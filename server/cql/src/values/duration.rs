@@ -3,29 +3,13 @@
 use std::fmt;
 
 use bytes::Bytes;
+use trefoil::model::calendar::{DAY_MS, add_months};
+use trefoil::model::text::{Part, UNITS, write_duration};
 use trefoil::model::{Type, Value};
 
 use super::Checked;
-use super::calendar::{DAY_MS, add_months};
 
 const MS_NS: i64 = 1_000_000;
-const MONTHS: usize = 0;
-const DAYS: usize = 1;
-const NANOS: usize = 2;
-
-/// The units in the order in which they must be written: the symbol, the part that it adds to, and the factor.
-const UNITS: [(&str, usize, i64); 10] = [
-    ("y", MONTHS, 12),
-    ("mo", MONTHS, 1),
-    ("w", DAYS, 7),
-    ("d", DAYS, 1),
-    ("h", NANOS, 3_600_000 * MS_NS),
-    ("m", NANOS, 60_000 * MS_NS),
-    ("s", NANOS, 1_000 * MS_NS),
-    ("ms", NANOS, MS_NS),
-    ("us", NANOS, 1_000),
-    ("ns", NANOS, 1),
-];
 
 /// All parts have the same sign. Months and days fit in 32 bits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -59,12 +43,12 @@ impl Duration {
         loop {
             let (number, after) = rest.split_at(rest.bytes().take_while(u8::is_ascii_digit).count());
             let (symbol, after) = after.split_at(after.bytes().take_while(u8::is_ascii_alphabetic).count());
-            let (_, part, factor) = units.find(|unit| unit.0 == symbol).filter(|_| !number.is_empty()).ok_or(FORM)?;
+            let unit = units.find(|unit| unit.name == symbol).filter(|_| !number.is_empty()).ok_or(FORM)?;
 
-            let sum =
-                number.parse::<i64>().ok().and_then(|number| number.checked_mul(*factor)?.checked_add(parts[*part]));
-            parts[*part] = sum
-                .filter(|sum| *part == NANOS || i32::try_from(*sum).is_ok())
+            let before = parts[unit.part as usize];
+            let sum = number.parse::<i64>().ok().and_then(|number| number.checked_mul(unit.size)?.checked_add(before));
+            parts[unit.part as usize] = sum
+                .filter(|sum| unit.part == Part::Nanos || i32::try_from(*sum).is_ok())
                 .ok_or("months and days must fit in 32 bits, and nanoseconds in 64")?;
 
             rest = after;
@@ -119,19 +103,6 @@ fn iso_to_standard(iso: &str) -> Option<String> {
 /// `1y2mo10d`, or `0s`.
 impl fmt::Display for Duration {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if [self.months, self.days, self.nanos] == [0; 3] {
-            return f.write_str("0s");
-        }
-
-        f.write_str(if self.is_negative() { "-" } else { "" })?;
-        let mut parts = [self.months, self.days, self.nanos].map(i64::unsigned_abs);
-        for (symbol, part, factor) in UNITS.into_iter().filter(|unit| unit.0 != "w") {
-            let count = parts[part] / factor as u64;
-            parts[part] %= factor as u64;
-            if count > 0 {
-                write!(f, "{count}{symbol}")?;
-            }
-        }
-        Ok(())
+        write_duration(f, self.months, self.days, self.nanos)
     }
 }

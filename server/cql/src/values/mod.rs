@@ -1,6 +1,5 @@
 //! Values as Cassandra reads, prints and computes them. Literals, CAST, JSON and the functions share this.
 
-pub(crate) mod calendar;
 mod canonical;
 mod decimal;
 mod duration;

@@ -2,7 +2,8 @@
 
 use std::ops::{RangeBounds, RangeInclusive};
 
-use super::calendar::{DAY_MS, Date};
+use trefoil::model::calendar::{DAY_MS, Date};
+use trefoil::model::text::clock;
 
 const SECOND_NS: i64 = 1_000_000_000;
 /// The stored number of the date 1970-01-01.
@@ -78,7 +79,7 @@ pub(super) fn begins_with_missing_day(text: &str) -> bool {
 
 /// Whether the date exists, and `text` has its four digits of the year and two of the month and the day.
 fn is_iso_date(text: &str, date: Date) -> bool {
-    print_date(date.days()) == text
+    Date::from_days(date.days()).to_string() == text
 }
 
 /// A cursor that holds the unread rest of a text.
@@ -139,27 +140,13 @@ impl Reader<'_> {
     }
 }
 
-pub(super) fn print_date(days: i64) -> String {
-    let date = Date::from_days(days);
-    let sign = match date.year {
-        ..0 => "-",
-        0..10_000 => "",
-        _ => "+",
-    };
-    format!("{sign}{:04}-{:02}-{:02}", date.year.abs(), date.month, date.day)
-}
-
 pub(super) fn print_time(nanos: i64) -> String {
-    format!("{}.{:09}", print_clock(nanos / SECOND_NS), nanos % SECOND_NS)
-}
-
-fn print_clock(seconds: i64) -> String {
-    format!("{:02}:{:02}:{:02}", seconds / 3_600, seconds / 60 % 60, seconds % 60)
+    format!("{}.{:09}", clock(nanos / SECOND_NS), nanos % SECOND_NS)
 }
 
 /// `2011-02-03T04:05:06.789Z`, with `separator` for the T.
 pub(crate) fn print_timestamp(ms: i64, separator: char) -> String {
-    let date = print_date(ms.div_euclid(DAY_MS));
+    let date = Date::from_days(ms.div_euclid(DAY_MS));
     let time_ms = ms.rem_euclid(DAY_MS);
-    format!("{date}{separator}{}.{:03}Z", print_clock(time_ms / 1_000), time_ms % 1_000)
+    format!("{date}{separator}{}.{:03}Z", clock(time_ms / 1_000), time_ms % 1_000)
 }

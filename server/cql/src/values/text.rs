@@ -5,6 +5,8 @@ use std::net::IpAddr;
 use std::str::FromStr;
 
 use bytes::Bytes;
+use trefoil::model::calendar::Date;
+use trefoil::model::text::write_blob;
 use trefoil::model::{Type, Value};
 use uuid::Uuid;
 
@@ -95,9 +97,9 @@ pub(crate) fn write(out: &mut String, ty: &Type, bytes: &Bytes) -> Checked<bool>
 
     match (Value::decode(ty, bytes).map_err(|error| error.to_string())?, ty) {
         (Some(Value::Text(text)), _) => out.push_str(&text),
-        (Some(Value::Blob(blob)), _) => write_hex(out, &blob),
+        (Some(Value::Blob(blob)), _) => write_blob(out, &blob),
         (Some(Value::Boolean(value)), _) => out.push_str(if value { "true" } else { "false" }),
-        (Some(Value::Integer(days)), Type::Date) => out.push_str(&temporal::print_date(days)),
+        (Some(Value::Integer(days)), Type::Date) => out.push_str(&Date::from_days(days).to_string()),
         (Some(Value::Integer(nanos)), Type::Time) => out.push_str(&temporal::print_time(nanos)),
         (Some(Value::Integer(ms)), _) => out.push_str(&temporal::print_timestamp(ms, 'T')),
         (Some(Value::Uuid(uuid)), _) => out.push_str(uuid.hyphenated().encode_lower(&mut Uuid::encode_buffer())),
@@ -111,18 +113,4 @@ pub(crate) fn write(out: &mut String, ty: &Type, bytes: &Bytes) -> Checked<bool>
         _ => return Ok(false),
     }
     Ok(true)
-}
-
-fn write_hex(out: &mut String, blob: &[u8]) {
-    let digit = |nibble: u8| nibble + if nibble < 10 { b'0' } else { b'a' - 10 };
-    let mut digits = [0; 128];
-    out.reserve(2 * blob.len() + 2);
-    out.push_str("0x");
-
-    for chunk in blob.chunks(digits.len() / 2) {
-        for (pair, byte) in digits.as_chunks_mut().0.iter_mut().zip(chunk) {
-            *pair = [digit(byte >> 4), digit(byte & 15)];
-        }
-        out.push_str(str::from_utf8(&digits[..2 * chunk.len()]).expect("digits are ASCII"));
-    }
 }

@@ -1,20 +1,15 @@
 //! Dates and timestamps in ISO 8601. A year outside 0000 to 9999 has a sign, as in CQL: `+10000-01-01`.
 //!
-//! jiff covers fewer years than these types. The calendar repeats every 400 years, so each year is mapped to one of
+//! jiff covers fewer years than these types. The calendar repeats every 400 years, so each year is parsed as one of
 //! the cycle that begins in 2000.
 
 use std::fmt::{self, Write};
 
-use jiff::civil::Date;
-use jiff::{SignedDuration, Timestamp};
+use jiff::{Timestamp, civil};
 use trefoil::model::Value;
+use trefoil::model::calendar::{DAY_MS, Date};
 
 use super::{begins_like, is_integer, print_time, shown};
-
-const CYCLE_YEARS: i64 = 400;
-const CYCLE_DAYS: i64 = 146_097;
-const DAY_MS: i64 = 86_400_000;
-const EPOCH: Date = Date::constant(1970, 1, 1);
 
 pub fn date(text: &str) -> Result<Option<Value>, String> {
     refuse_number(text, "days", print_date)?;
@@ -23,8 +18,9 @@ pub fn date(text: &str) -> Result<Option<Value>, String> {
         return Ok(None);
     }
 
-    let date: Date = mapped.parse().map_err(|_| format!("{text} is not a calendar date"))?;
-    let days = i32::try_from(date.duration_since(EPOCH).as_hours() / 24 + days_moved);
+    let date: civil::Date = mapped.parse().map_err(|_| format!("{text} is not a calendar date"))?;
+    let date = Date { year: date.year().into(), month: date.month(), day: date.day() };
+    let days = i32::try_from(date.days() + days_moved);
     days.map(|days| Some(Value::Integer(days.into()))).map_err(|_| out_of_range(text))
 }
 
@@ -47,12 +43,7 @@ pub fn timestamp(text: &str) -> Result<Option<Value>, String> {
 }
 
 pub fn print_date(days: i64, out: &mut String) -> fmt::Result {
-    let date = EPOCH.saturating_add(SignedDuration::from_hours(24 * days.rem_euclid(CYCLE_DAYS)));
-    match i64::from(date.year()) + CYCLE_YEARS * days.div_euclid(CYCLE_DAYS) {
-        year @ 0..=9_999 => write!(out, "{year:04}")?,
-        year => write!(out, "{year:+05}")?,
-    }
-    write!(out, "-{:02}-{:02}", date.month(), date.day())
+    write!(out, "{}", Date::from_days(days))
 }
 
 pub fn print_timestamp(ms: i64, out: &mut String) -> fmt::Result {
@@ -78,11 +69,10 @@ impl Mapped {
         }
 
         let (year, rest) = text.split_at(sign + digits);
-        let years = year.parse::<i64>().ok()? - 2_000;
-        Some(Mapped {
-            text: format!("{}{rest}", 2_000 + years.rem_euclid(CYCLE_YEARS)),
-            days_moved: years.div_euclid(CYCLE_YEARS) * CYCLE_DAYS,
-        })
+        let year: i64 = year.parse().ok()?;
+        let counterpart = 2_000 + year.rem_euclid(400);
+        let new_year = |year| Date { year, month: 1, day: 1 }.days();
+        Some(Mapped { text: format!("{counterpart}{rest}"), days_moved: new_year(year) - new_year(counterpart) })
     }
 }
 

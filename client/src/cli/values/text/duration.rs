@@ -1,43 +1,9 @@
-//! Durations as CQL writes them: `1y2mo3d4h5m6s7ms8us9ns`, with an optional leading minus for the whole.
-
-use std::fmt::Write;
+//! Parses durations as CQL writes them: `1y2mo3d4h5m6s7ms8us9ns`, with an optional leading minus for the whole.
 
 use trefoil::model::Value;
+use trefoil::model::text::UNITS;
 
 use super::shown;
-
-/// The part of a duration that a unit counts towards.
-#[derive(Clone, Copy, PartialEq)]
-enum Part {
-    Months,
-    Days,
-    Nanos,
-}
-
-struct Unit {
-    name: &'static str,
-    part: Part,
-    /// The size of the unit, in months, days or nanoseconds.
-    size: u64,
-}
-
-const fn unit(name: &'static str, part: Part, size: u64) -> Unit {
-    Unit { name, part, size }
-}
-
-/// The units from largest to smallest, which is the order in which they are written and must be read.
-const UNITS: [Unit; 10] = [
-    unit("y", Part::Months, 12),
-    unit("mo", Part::Months, 1),
-    unit("w", Part::Days, 7),
-    unit("d", Part::Days, 1),
-    unit("h", Part::Nanos, 3_600_000_000_000),
-    unit("m", Part::Nanos, 60_000_000_000),
-    unit("s", Part::Nanos, 1_000_000_000),
-    unit("ms", Part::Nanos, 1_000_000),
-    unit("us", Part::Nanos, 1_000),
-    unit("ns", Part::Nanos, 1),
-];
 
 /// Parses a duration.
 pub fn parse(text: &str) -> Result<Value, String> {
@@ -74,25 +40,4 @@ pub fn parse(text: &str) -> Result<Value, String> {
         days: totals[1].try_into().map_err(too_long)?,
         nanos: totals[2].try_into().map_err(too_long)?,
     })
-}
-
-/// Writes a duration; weeks are written as days.
-pub fn print(months: i32, days: i32, nanos: i64, out: &mut String) -> std::fmt::Result {
-    if (months, days, nanos) == (0, 0, 0) {
-        return out.write_str("0s");
-    }
-
-    if months < 0 || days < 0 || nanos < 0 {
-        out.push('-');
-    }
-
-    let mut left = [u64::from(months.unsigned_abs()), u64::from(days.unsigned_abs()), nanos.unsigned_abs()];
-    for unit in UNITS.iter().filter(|unit| unit.name != "w") {
-        let rest = &mut left[unit.part as usize];
-        if *rest >= unit.size {
-            write!(out, "{}{}", *rest / unit.size, unit.name)?;
-            *rest %= unit.size;
-        }
-    }
-    Ok(())
 }
