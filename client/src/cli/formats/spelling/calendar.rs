@@ -4,6 +4,8 @@ use std::cell::OnceCell;
 
 use clap::ValueEnum;
 use jiff::civil::{Date, Time};
+use jiff::fmt::strtime;
+use jiff::fmt::temporal::DateTimeParser;
 use jiff::tz::{Offset, TimeZone};
 use trefoil::model::Value;
 
@@ -11,21 +13,6 @@ use super::epoch::milliseconds;
 use super::notice::Notice;
 use crate::cli::terminal::fault::START_AGAIN;
 use crate::cli::values::text::shown;
-
-const MONTHS: [&str; 12] = [
-    "january",
-    "february",
-    "march",
-    "april",
-    "may",
-    "june",
-    "july",
-    "august",
-    "september",
-    "october",
-    "november",
-    "december",
-];
 
 /// The order of a date that ends with its year.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -161,26 +148,18 @@ impl Calendar {
 }
 
 fn leading_time(text: &str) -> Option<(Time, &str)> {
-    let (hour, rest) = digits(text);
-    let (minute, rest) = digits(rest.strip_prefix(':')?);
-    let (second, fraction, rest) = match rest.strip_prefix(':').map(digits) {
-        Some((second, rest)) => {
-            let (fraction, rest) = rest.strip_prefix(['.', ',']).map_or(("0", rest), digits);
-            (second, fraction, rest)
-        }
-        None => ("00", "0", rest),
-    };
-    if minute.len() != 2 || second.len() != 2 || fraction.len() > 9 {
-        return None;
-    }
+    let rest = text.trim_start_matches(|c| matches!(c, '0'..='9' | ':' | '.' | ','));
+    let clock = &text[..text.len() - rest.len()];
+    // jiff needs two digits for the hour, and would read a leap second as second 59.
+    let (hour, tail) = clock.split_once(':').filter(|_| !clock.contains(":60"))?;
+    let time: Time = format!("{:02}:{tail}", small(hour)?).parse().ok()?;
 
-    let nanos = fraction.parse::<i32>().ok()? * 10i32.pow(9 - fraction.len() as u32);
-    let (hour, rest) = match (small(hour)?, word(rest.trim_start())) {
+    let (hour, rest) = match (time.hour(), word(rest.trim_start())) {
         (hour @ 1..=12, (half, rest)) if half.eq_ignore_ascii_case("am") => (hour % 12, rest),
         (hour @ 1..=12, (half, rest)) if half.eq_ignore_ascii_case("pm") => (hour % 12 + 12, rest),
         (hour, _) => (hour, rest),
     };
-    Some((Time::new(hour, small(minute)?, small(second)?, nanos).ok()?, rest.trim_start()))
+    Some((time.with().hour(hour).build().ok()?, rest.trim_start()))
 }
 
 /// Parses `Z`, `UTC`, `+02`, `+0200` or `+02:00`. Abbreviations like CST are refused, because they name several zones.
@@ -189,11 +168,9 @@ fn offset(text: &str) -> Option<Offset> {
         return Some(Offset::UTC);
     }
 
-    let sign = if text.starts_with('-') { -1 } else { 1 };
-    let (hours, minutes) = text.strip_prefix(['+', '-'])?.split_at_checked(2)?;
-    let minutes = if minutes.is_empty() { "00" } else { minutes.strip_prefix(':').unwrap_or(minutes) };
-    let minutes = small(minutes).filter(|number| *number < 60 && minutes.len() == 2)?;
-    Offset::from_seconds(sign * (i32::from(small(hours)?) * 3_600 + i32::from(minutes) * 60)).ok()
+    // jiff also reads names and seconds, but `-120000` after a date is more likely a time.
+    let text = Some(text).filter(|text| text.starts_with(['+', '-']) && text.len() <= "+02:00".len())?;
+    DateTimeParser::new().parse_time_zone(text).ok()?.to_fixed_offset().ok()
 }
 
 /// Splits off the leading digits.
@@ -214,8 +191,9 @@ fn small(text: &str) -> Option<i8> {
     text.parse().ok().filter(|_| text.len() <= 2 && digits(text).1.is_empty())
 }
 
+/// The number of a month, from three or more letters of its English name.
 fn month(name: &str) -> Option<i8> {
-    let fits =
-        |month: &&str| name.len() >= 3 && month.get(..name.len()).is_some_and(|it| it.eq_ignore_ascii_case(name));
-    MONTHS.iter().position(fits).map(|at| at as i8 + 1)
+    let month = strtime::parse("%b", name.get(..3)?).ok()?.month()?;
+    let full_name = Date::new(2000, month, 1).ok()?.strftime("%B").to_string();
+    full_name.get(..name.len())?.eq_ignore_ascii_case(name).then_some(month)
 }

@@ -30,7 +30,7 @@ fn read(spelling: &Spelling, field: &str, ty: &Type) -> Result<String, String> {
 
 #[test]
 fn spellings_with_one_reading_are_accepted() {
-    let cases: [(Type, &str, &[&str], &str); 30] = [
+    let cases: [(Type, &str, &[&str], &str); 32] = [
         (Type::Timestamp, "--epoch-unit s", &["1709547630.25", " 1709547630.250 "], "2024-03-04T10:20:30.25Z"),
         (Type::Timestamp, "--epoch-unit us", &["1709547630000000", "2024-03-04T10:20:30Z"], "2024-03-04T10:20:30Z"),
         (Type::Timestamp, "--epoch-unit ns --round", &["-1", "1969-12-31T23:59:59.9999Z"], "1969-12-31T23:59:59.999Z"),
@@ -56,6 +56,8 @@ fn spellings_with_one_reading_are_accepted() {
         ),
         (Type::Date, "--date-order dmy", &["01/02/1969", "1969-02-01 00:00:00"], "1969-02-01"),
         (Type::Date, "--date-order mdy", &["01/02/2024"], "2024-01-02"),
+        (Type::Date, "", &["3 SEPT 2024", "sep. 3, 2024", "2024-September-3"], "2024-09-03"),
+        (Type::Timestamp, "", &["3.9.2024 1:30+02", "2024-9-2 11:30 pm -00:00"], "2024-09-02T23:30:00Z"),
         (Type::Time, "", &["20:09", "8:09 PM", "8:09:00pm"], "20:09:00"),
         (Type::Time, "", &["12:00:01.5 AM", "0:00:01,5"], "00:00:01.5"),
         (
@@ -106,6 +108,10 @@ fn other_spellings_are_refused_with_the_option_that_decides() {
         (Type::Timestamp, "", "2021-06-07 08:00 CST", "not a valid timestamp"),
         (Type::Timestamp, "", "2021-06-07 08:00:00.0001", "more precise"),
         (Type::Timestamp, "", "2016-12-31T23:59:60Z", "leap second"),
+        (Type::Timestamp, "", "2016-12-31 23:59:60", "not a valid timestamp"),
+        (Type::Timestamp, "", "2021-06-07-120000", "not a valid timestamp"),
+        (Type::Time, "", "8:9", "not a valid time"),
+        (Type::Date, "", "3 Separate 2024", "not a valid date"),
         (Type::Timestamp, "", "1623053350", "is ambiguous"),
         (Type::Timestamp, "--time-zone Europe/Berlin", "2021-10-31 02:30", "skip or repeat"),
         (Type::Timestamp, "--time-zone Europe/Berlin", "2021-03-28 02:30", "skip or repeat"),
