@@ -275,8 +275,7 @@ spec:
             - name: prune
               image: trefoil:0.2.0
               command: [trefoil, backup, prune, --run]
-              # The job reads the cluster's retention from the bucket. A tagged backup expires like any other unless
-              # an argument such as --keep-tag=yearly names its tag.
+              # The job reads the cluster's retention from the bucket.
               args: []
               # The secret holds the cluster's ID and credentials that can delete. The nodes must never have those.
               envFrom:

@@ -20,27 +20,37 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use uuid::Uuid;
 
+use super::damage::DAMAGE_TAG;
+use super::gap::GAP_TAG;
 use super::needed::{Needed, Verdict};
 use super::objects::condemned::Hold;
 use super::objects::intent::Intent;
 use super::objects::manifest::{Manifest, Scope};
+use super::objects::origin::ORIGIN_TAG;
 use super::objects::part::Part;
+use super::partial::{PARTIAL_TAG, RESTORED_TAG, SCHEDULED_TAG, TAKE_OVER_TAG, TOPOLOGY_TAG};
 use super::{checkpoints, layout};
 use crate::model::Stamp;
 use crate::model::cold::{ColdSort, CollectMap};
 
 const DAY_US: i64 = 24 * 3_600 * 1_000_000;
 
-/// The rules for keeping backups. A backup is kept if any rule keeps it. If neither `days` nor `count` is set, all are
-/// kept.
+/// The tags that the cluster gives to backups. Checkpoints are recognized by their IDs.
+const AUTOMATIC_TAGS: [&str; 8] =
+    [SCHEDULED_TAG, PARTIAL_TAG, RESTORED_TAG, TOPOLOGY_TAG, TAKE_OVER_TAG, GAP_TAG, DAMAGE_TAG, ORIGIN_TAG];
+
+/// The rules for keeping backups. A backup is kept if any rule keeps it, or if an operator has tagged it. If neither
+/// `days` nor `count` is set, all are kept.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Retention {
     /// Keep the backups whose cut is at most this many days old.
     pub days: Option<u32>,
     /// Keep this many of the newest backups of each scope: of everything, of each keyspace and of each table.
     pub count: Option<u32>,
-    /// Keep the backups that have one of these tags.
+    /// Keep the backups that have one of these tags, even if the cluster has given it.
     pub tags: Vec<String>,
+    /// An operator's tags that keep no backup.
+    pub expiring_tags: Vec<String>,
 }
 
 /// Why a backup is kept.
@@ -105,6 +115,12 @@ impl Retention {
         newer == 0 || by_age || by_count || (self.days.is_none() && self.count.is_none())
     }
 
+    fn keeps_tag(&self, tag: &str) -> bool {
+        let is_among = |tags: &[String]| tags.iter().any(|named| named == tag);
+        let is_of_operator = !tag.is_empty() && !AUTOMATIC_TAGS.contains(&tag);
+        is_among(&self.tags) || (is_of_operator && !is_among(&self.expiring_tags))
+    }
+
     /// Like `kept`, but `time` gives the age and order of backups.
     fn kept_by(&self, manifests: &[Manifest], now: Stamp, time: impl Fn(&Manifest) -> Stamp) -> BTreeMap<Uuid, Kept> {
         let mut newest_first: Vec<&Manifest> = manifests.iter().collect();
@@ -146,7 +162,7 @@ impl Retention {
                 manifest.scope == Scope::All || self.count.is_some_and(|count| newer_full < count as usize);
             if !is_held_by_newer || by_age || (by_count && keeps_logs) || all {
                 kept.insert(manifest.backup, Kept::Whole);
-            } else if by_count || self.tags.contains(&manifest.tag) {
+            } else if by_count || self.keeps_tag(&manifest.tag) {
                 kept.insert(manifest.backup, Kept::AtItsCut);
             }
         }

@@ -56,7 +56,8 @@ pub use objects::object::{Head, HeadRead, Kind};
 pub use objects::part::{Part, StoredFile};
 pub use objects::piece::{Piece, PieceHead, StateAt};
 pub use partial::{
-    PARTIAL_TAG, RESTORED_TAG, SCHEDULED_TAG, TOPOLOGY_TAG, completes_partially, is_outage, satisfying_schedule,
+    PARTIAL_TAG, RESTORED_TAG, SCHEDULED_TAG, TAKE_OVER_TAG, TOPOLOGY_TAG, completes_partially, is_outage,
+    satisfying_schedule,
 };
 pub use reach::{KeyspaceReach, RequiredRegions};
 pub use source::{Covered, covering};

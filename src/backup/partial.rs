@@ -24,6 +24,9 @@ pub const RESTORED_TAG: &str = "restored";
 /// The tag of a backup that a change of the ring needs.
 pub const TOPOLOGY_TAG: &str = "topology";
 
+/// The tag of the first backup of a new writer of the archive, unless the operator gives one.
+pub const TAKE_OVER_TAG: &str = "take-over";
+
 /// The tag of a partial backup. Operators cannot give it.
 pub const PARTIAL_TAG: &str = "scheduled-partial";
 

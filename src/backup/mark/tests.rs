@@ -161,9 +161,25 @@ fn an_old_backup_of_a_table_stays_without_the_logs_after_it() {
 fn a_tag_keeps_a_backup_as_of_its_cut_and_not_the_logs_behind() {
     let mut facts = two();
     facts.manifests[0].tag = "yearly".to_owned();
-    let retention = Retention { tags: vec!["yearly".to_owned()], ..days(30) };
     let gone = [4, 7].map(|number| layout::piece(NodeId(1), number));
-    assert_eq!(unneeded(&facts, &retention), [&[file(3).key()], &gone[..]].concat());
+    assert_eq!(unneeded(&facts, &days(30)), [&[file(3).key()], &gone[..]].concat());
+}
+
+#[test]
+fn only_the_tags_of_operators_keep_backups_unless_the_rules_name_them() {
+    let is_kept = |tag: &str, retention: &Retention| {
+        let mut facts = two();
+        facts.manifests[0].tag = tag.to_owned();
+        retention.kept(&facts.manifests, NOW).contains_key(&facts.manifests[0].backup)
+    };
+    let named = Retention { tags: vec!["restored".to_owned()], expiring_tags: vec!["daily".to_owned()], ..days(30) };
+
+    for tag in ["", "scheduled", "scheduled-partial", "topology", "take-over", "archive-gap", "damage", "loading"] {
+        assert!(!is_kept(tag, &days(30)), "{tag}");
+    }
+    assert!(!is_kept("restored", &days(30)) && is_kept("restored", &named));
+    assert!(is_kept("daily", &days(30)) && !is_kept("daily", &named));
+    assert!(is_kept("yearly", &named) && is_kept("checkpoint", &named));
 }
 
 #[test]
@@ -271,7 +287,7 @@ proptest! {
         let pieces = (1..=2).flat_map(|node| (0..30).map(move |number| layout::piece(NodeId(node), number)));
         let rest = facts.manifests.iter().map(Manifest::key).chain(facts.parts.iter().map(Part::key));
         facts.objects = old(files.chain(pieces).chain(rest));
-        let retention = Retention { days: keep_days, count, tags: vec!["t".to_owned()] };
+        let retention = Retention { days: keep_days, count, ..Retention::default() };
         let marks = mark(&facts, &retention, NOW, GRACE_US);
         prop_assert_eq!(marks.needed.0 as usize + marks.unneeded.len(), facts.objects.len());
         let gone: BTreeSet<&str> = marks.unneeded.iter().map(|seen| seen.key.as_str()).collect();
@@ -312,7 +328,7 @@ fn partial_backups_displace_each_other_but_never_the_last_full_one() {
     for (day, node) in [(20, 1), (30, 2), (40, 2), (50, 2)] {
         let own = part(day as u128, node, day as u64, &[day as u8]);
         let absent = vec![crate::backup::Absent { node: NodeId(3 - node), reason: String::new() }];
-        facts.manifests.push(Manifest { absent, ..manifest(day, crate::backup::PARTIAL_TAG, &[&own], &[]) });
+        facts.manifests.push(Manifest { absent, ..manifest(day, PARTIAL_TAG, &[&own], &[]) });
         facts.parts.push(own);
     }
     let retention = Retention { count: Some(2), ..days(1) };

@@ -52,5 +52,5 @@ bucketAccess:
 # A CronJob that deletes the backups which `settings.backup` no longer keeps. There is none without a schedule.
 prune:
   schedule: ""
-  # Further options of `trefoil backup prune`, such as --keep-tag=yearly.
+  # Further options of `trefoil backup prune`, such as --expire-tag=weekly.
   args: []

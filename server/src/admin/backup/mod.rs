@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message;
 use tonic::Status;
-use trefoil::backup::{Index, IndexEntry, Intent, PARTIAL_TAG, Phase, Scope};
+use trefoil::backup::{Index, IndexEntry, Intent, PARTIAL_TAG, Phase, Scope, TAKE_OVER_TAG};
 use trefoil::metadata::{ClusterState, Level};
 use trefoil::model::Stamp;
 use trefoil::unstable::archive::is_checkpoint_id;
@@ -36,9 +36,6 @@ const BUCKET_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The most objects in one report of damage.
 const REPORTED_OBJECTS_MAX: usize = 64;
-
-/// Marks the first backup of a new writer of the archive, unless the operator gives a tag.
-const TAKE_OVER_TAG: &str = "take-over";
 
 const DAY_US: i64 = 86_400 * 1_000_000;
 

@@ -50,7 +50,8 @@ pub struct VerifyBackup {
 A backup is kept if any rule keeps it. The rules are the cluster's settings, which --bucket reads
 from the bucket, and each option replaces its own rule. A mirror has no settings, and keeps all
 backups without --keep-days. The newest full backup is always kept, and so is the newest of a
-keyspace or table until a later full backup exists.
+keyspace or table until a later full backup exists. A backup that you have tagged is kept too, without
+its later logs.
 
 An expired backup leaves the list at once. Its objects are marked for deletion, and deleted by a run
 at least 25 hours later, so run this daily. Objects that are not Trefoil's are never deleted, nor
@@ -60,8 +61,8 @@ than 15 minutes.
 
 Examples:
   export AWS_ACCESS_KEY_ID=trefoil AWS_SECRET_ACCESS_KEY=trefoil-dev
-  trefoil backup prune --keep-tag yearly
-  trefoil backup prune --keep-tag yearly --run")]
+  trefoil backup prune
+  trefoil backup prune --expire-tag weekly --run")]
 pub struct PruneBackups {
     #[command(flatten)]
     retention: RetentionOptions,
@@ -235,14 +236,15 @@ fn encryption(mode: &str, kms_key_id: Option<&str>) -> Result<Encryption> {
 
 /// Describes the retention rules.
 fn kept(retention: &Retention, grace_h: u32) -> String {
-    let Retention { days, count: newest, tags } = retention;
+    let Retention { days, count: newest, tags, expiring_tags } = retention;
     if days.is_none() && newest.is_none() {
         return "keeping all backups".to_owned();
     }
 
     let days = days.map(|days| format!("from the last {}", count(days, "day")));
     let newest = newest.map(|newest| format!("the newest {newest} of each scope"));
-    let tags = tags.iter().map(|tag| format!("tagged {tag}"));
+    let but = if expiring_tags.is_empty() { String::new() } else { format!(", except {}", expiring_tags.join(", ")) };
+    let tags = [format!("tagged by you{but}")].into_iter().chain(tags.iter().map(|tag| format!("tagged {tag}")));
     let recent = format!("uploaded in the last {grace_h} hours (--grace-h)");
     let rules: Vec<String> = days.into_iter().chain(newest).chain(tags).chain([recent]).collect();
     format!("keeping backups: {}", rules.join("; "))
@@ -267,6 +269,7 @@ fn print_pruned(
             "keep_count": retention.count,
             "keep_log_days": log_days,
             "keep_tags": retention.tags,
+            "expire_tags": retention.expiring_tags,
             "grace_h": grace_h,
             "backups": found.backups.iter().map(Uuid::to_string).collect::<Vec<_>>(),
             "needed": found.needed,

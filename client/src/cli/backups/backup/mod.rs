@@ -127,7 +127,7 @@ pub struct Create {
     /// A name for the backup
     #[arg(long, default_value = "", hide_default_value = true)]
     name: String,
-    /// A tag, which `trefoil backup prune --keep-tag` can keep
+    /// A tag, which keeps the backup until a prune has `--expire-tag`; those that the cluster gives do not
     #[arg(long, default_value = "", hide_default_value = true)]
     tag: String,
     /// Only the tables of this keyspace

@@ -18,9 +18,12 @@ pub struct RetentionOptions {
     /// Beyond the last N days, keep one backup a week and no logs; 0 thins nothing [default: backup.keep_log_days]
     #[arg(long, value_name = "N")]
     keep_log_days: Option<u32>,
-    /// Keep backups with this tag, without their later logs; may be repeated
+    /// Also keep backups with this tag of the cluster's, such as `restored`; may be repeated
     #[arg(long, value_name = "TAG")]
     keep_tag: Vec<String>,
+    /// Let backups with this tag expire like untagged ones; may be repeated
+    #[arg(long, value_name = "TAG")]
+    expire_tag: Vec<String>,
     /// Delete backups and logs that the cluster's settings would keep
     #[arg(long)]
     accept_shorter_retention: bool,
@@ -46,7 +49,8 @@ impl RetentionOptions {
         }
 
         let log_days = self.keep_log_days.or(settings.map(|settings| settings.keep_log_days)).unwrap_or(0);
-        Ok(Rules { retention: Retention { days, count, tags: self.keep_tag.clone() }, log_days })
+        let retention = Retention { days, count, tags: self.keep_tag.clone(), expiring_tags: self.expire_tag.clone() };
+        Ok(Rules { retention, log_days })
     }
 
     /// Fails if an option keeps less than the cluster's setting, without the operator's consent.

@@ -37,7 +37,7 @@ fn day(number: i64) -> Stamp {
 }
 
 fn keep(days: Option<u32>, count: Option<u32>) -> Retention {
-    Retention { days, count, tags: Vec::new() }
+    Retention { days, count, ..Retention::default() }
 }
 
 #[test]

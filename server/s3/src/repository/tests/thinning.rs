@@ -96,13 +96,14 @@ async fn thinning_spares_held_tagged_and_counted_backups_and_a_partial_one_displ
     }
     repository.hold(Uuid::from_u128(0xe5), backup_of(3), day(20)).await.unwrap();
 
-    let retention = Retention { count: Some(4), tags: vec!["yearly".to_owned()], ..month() };
+    let retention = Retention { count: Some(4), ..month() };
     for today in [14, 16] {
         prune_on(&fleet.bucket, today, retention.clone(), 1).await;
     }
 
     assert_eq!(restorable_days(&repository).await, [1, 3, 5, 6, 10, 11, 12, 13]);
     repository.moment_of(&Wanted::All, noon(3), Some(backup_of(3))).await.unwrap();
+    assert!(!repository.pieces(NodeId(1), 1).await.unwrap().contains(&(2 * CHUNKS)), "a tag keeps no logs");
 }
 
 /// The fleet's SSTables do not match their hashes, so a mirror run must find them in its target.
