@@ -119,7 +119,7 @@ async fn restores_the_model(past: &mut Past) {
     }
 }
 
-/// A prune that names the archive at the top of the bucket is refused, unless it ignores clones. A mirror warns.
+/// A prune that names the archive at the top of the bucket is refused, unless it ignores clones. A mirror goes on.
 async fn named_jobs_are_refused(past: &Past, clone: &str) {
     let endpoint = past.bucket.place().endpoint;
     let source = format!("--bucket backups --s3-endpoint {endpoint} --path-style --cluster {}", past.id);
@@ -134,7 +134,7 @@ async fn named_jobs_are_refused(past: &Past, clone: &str) {
     .await;
     let owner = past.cluster.node(1).place.peer.to_string();
     expect(&past.cluster, &prune, 2, &[&owner, clone, "--ignore-clones"]).await;
-    expect(&past.cluster, &mirror, 0, &["warning: two clusters have the ID", &owner, clone]).await;
+    expect(&past.cluster, &mirror, 0, &["copied"]).await;
     assert!(!past.bucket.objects("copy/").is_empty());
 
     for words in [format!("{prune} --ignore-clones"), "backup prune".to_owned()] {

@@ -1,4 +1,4 @@
-//! Refuses a prune, and warns of a mirror, whose `--bucket` and `--cluster` may be meant for a clone, which has the same ID.
+//! Refuses a prune whose `--bucket` and `--cluster` may be meant for a clone, which has the same ID.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,13 +18,11 @@ const SEARCH_TIMEOUT: Duration = Duration::from_secs(120);
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum OnClone {
     Refuse,
-    /// For a job that deletes nothing. Production's mirror must not stop because somebody has made a clone.
-    Warn,
     Ignore,
 }
 
 impl OnClone {
-    /// Acts if the bucket shows that two clusters have the ID of `repository`. `root` is the whole bucket.
+    /// Refuses if the bucket shows that two clusters have the ID of `repository`. `root` is the whole bucket.
     pub(super) async fn check(
         self,
         repository: &Repository,
@@ -46,17 +44,12 @@ impl OnClone {
             },
         };
 
-        let finding = format!(
+        Err(Error::Arguments(format!(
             "two clusters have the ID {}, so one is a clone of the other. The backups in {location} belong to the \
-             cluster with {}. {other}",
+             cluster with {}. {other}. Check --prefix, and then pass --ignore-clones",
             repository.cluster(),
             writers.describe().await?
-        );
-        if self == OnClone::Refuse {
-            return Err(Error::Arguments(format!("{finding}. Check --prefix, and then pass --ignore-clones")));
-        }
-        output::note(&format!("warning: {finding}"));
-        Ok(())
+        )))
     }
 }
 

@@ -326,7 +326,8 @@ impl MirrorBackups {
     /// Runs the command.
     pub async fn run(self, global: &Global) -> Result<()> {
         let encryption = encryption(self.to_encryption.as_deref().unwrap_or_default(), self.to_kms_key_id.as_deref())?;
-        let buckets = self.bucket.open_each(global, None, OnClone::Warn).await?;
+        // A mirror deletes nothing, and its target refuses a second history.
+        let buckets = self.bucket.open_each(global, None, OnClone::Ignore).await?;
         if self.to_encryption.is_none() {
             require_default_encryption(&buckets)?;
         }

@@ -3,9 +3,8 @@
 //! Existing objects are not copied again, so a run resumes where the previous one stopped. Each object is checked
 //! against its hash in transit, and its upload is not completed on a mismatch.
 //!
-//! Log chunks are keyed by number. If the source bucket was lost and the nodes started a new one, numbering restarts at
-//! 1 and the mirror's chunks belong to another history. Existing objects are therefore compared by their trailing hash:
-//! every part, and for each log the last chunk that both buckets have.
+//! Log chunks are keyed by number, so the mirror's may belong to another `history`. Existing objects are also compared
+//! by their trailing hash: every part, and for each log the last chunk that both buckets have.
 //!
 //! The origins that the backups need follow, each under its own cluster's ID. A load's marker is copied after them.
 //!
@@ -14,6 +13,7 @@
 pub(super) mod copy;
 pub(super) mod damage;
 pub(super) mod follow;
+mod history;
 pub(super) mod logs;
 pub(super) mod object;
 pub(super) mod plan;
@@ -156,6 +156,12 @@ impl<'a> MirrorRun<'a> {
                 return Ok((Mirrored::default(), None)); // The table was restored from this mirror.
             }
             return Err(onto_source_error(source));
+        }
+
+        if origin.is_none()
+            && let Some(conflict) = history::any_conflict(source, target).await?
+        {
+            return Err(conflict);
         }
 
         let mut listed = if origin.is_some() { Vec::new() } else { source.index().await?.entries };

@@ -84,8 +84,8 @@ pub(in crate::repository) async fn checked(source: &Repository, key: &str) -> Re
 }
 
 pub(super) fn different_object_error(key: &str) -> Error {
-    let reason = "the target holds a different object under this key, from before this cluster's log archive was \
-        restarted; mirror to a new prefix";
+    let reason = "the target holds a different object under this key, from a clone of this cluster or from before its \
+        log archive was restarted; mirror to a new prefix";
     Error::new(Class::Conflict, "PUT", key, reason)
 }
 

@@ -1,5 +1,6 @@
 //! Copies of a repository in another bucket.
 
+use super::fleet::{CHUNKS, Fleet, chunk, day};
 use super::*;
 
 pub(super) fn mirror(world: &World, to: &Repository) -> Result<Mirrored> {
@@ -39,6 +40,22 @@ fn a_mirror_does_not_take_another_object_for_a_copy() {
         replace(&flip);
         mirror(&old, &copy).unwrap();
     }
+}
+
+#[tokio::test]
+async fn a_clone_is_not_mirrored_into_a_pruned_mirror_of_its_original() {
+    let original = Fleet::new(3, 0);
+    let clone = Fleet::new(3, 0);
+    for node in 1..=3 {
+        original.put_chunk(chunk(node, 5 * CHUNKS));
+        clone.put_chunk(PieceHead { made_at: day(6), ..chunk(node, 1) });
+    }
+    let copy = Repository::new(original.bucket.clone(), CLUSTER);
+    let run = Mirror { id: Uuid::from_u128(0x111), clock: &|| day(6), progress: &|_, _| {} };
+
+    let error = Repository::new(clone.bucket.clone(), CLUSTER).mirror(&copy, &run).await.unwrap_err();
+    assert!(error.is_conflict() && error.reason.contains("a clone of this cluster"), "{error}");
+    assert_eq!(copy.pieces(NodeId(1), 1).await.unwrap(), [5 * CHUNKS]);
 }
 
 /// A prune of the copy removed what a run of mirror had seen there, and that listed it afterwards.

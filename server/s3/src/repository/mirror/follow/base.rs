@@ -12,10 +12,10 @@ use trefoil::unstable::origins::running_loads;
 use trefoil::unstable::restore::{LogTail, Reached, Span};
 use uuid::Uuid;
 
-use super::history::{has_chunk, intact_head};
 use crate::Result;
 use crate::concurrent::concurrently;
 use crate::repository::logs::tail::undecodable;
+use crate::repository::mirror::history::{has_chunk, intact_head};
 use crate::repository::{AT_ONCE, Repository, decoded};
 
 /// The maximum number of chunk headers that one round reads from each log.

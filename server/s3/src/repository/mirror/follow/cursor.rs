@@ -7,9 +7,9 @@ use trefoil::backup::PieceHead;
 use trefoil::commitlog::Position;
 use trefoil::model::NodeId;
 
-use super::history::{self, has_chunk, intact_head};
 use super::{Failure, Follower};
 use crate::repository::damage::is_damage;
+use crate::repository::mirror::history::{conflict, has_chunk, intact_head};
 use crate::repository::mirror::object::checked;
 use crate::repository::{Repository, damaged, decoded, layout};
 use crate::{Creation, Result};
@@ -61,7 +61,7 @@ pub(super) async fn locate(
         },
     };
     if let Some(last) = cursor.last {
-        history::check(source, target, node, last.number).await?;
+        Failure::end_on(conflict(source, target, node, last.number).await?)?;
     }
 
     // The source may have pruned or lost the next chunk.
@@ -103,10 +103,10 @@ pub(super) async fn copy_log(
 
         // A chunk that does not continue the last one follows a gap, or belongs to a new log that has got this far.
         if let Some(last) = cursor.last.filter(|last| last.to != Some(head.from)) {
-            history::check(source, target, node, last.number).await?;
+            Failure::end_on(conflict(source, target, node, last.number).await?)?;
         }
         if target.store.create(&key, bytes).await? == Creation::AlreadyThere {
-            history::check(source, target, node, head.number).await?;
+            Failure::end_on(conflict(source, target, node, head.number).await?)?;
         }
 
         // The first chunk gives its node a part in the empty backup.

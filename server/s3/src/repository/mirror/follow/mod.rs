@@ -13,7 +13,6 @@
 
 mod base;
 mod cursor;
-mod history;
 mod reach;
 mod report;
 mod runs;
@@ -94,6 +93,13 @@ enum Failure {
     /// The follower must end, because it would mix two histories or copy a bucket onto itself.
     Fatal(Error),
     Passing(Error),
+}
+
+impl Failure {
+    /// Ends the follower if the two buckets have different histories.
+    fn end_on(conflict: Option<Error>) -> Result<(), Failure> {
+        conflict.map_or(Ok(()), |error| Err(Failure::Fatal(error)))
+    }
 }
 
 impl From<Error> for Failure {

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{Failure, FollowEvent, Follower, ROUND, SourceView, history, next_view};
+use super::{Failure, FollowEvent, Follower, ROUND, SourceView, next_view};
+use crate::repository::mirror::history::any_conflict;
 use crate::repository::mirror::{Mirror, is_onto_source};
 use crate::repository::{Locks, Mirrored};
 use crate::{Class, Result};
@@ -117,7 +118,7 @@ pub(super) async fn run(follower: &Follower<'_>) -> Result<Infallible> {
 
 async fn run_once(follower: &Follower<'_>) -> Result<Mirrored, Failure> {
     let Follower { source, target, options, id, .. } = *follower;
-    history::check_all(source, target).await?;
+    Failure::end_on(any_conflict(source, target).await?)?;
 
     let done = match source.mirror(target, &Mirror { id, clock: options.clock, progress: &|_, _| {} }).await {
         Err(error) if is_onto_source(&error) => return Err(Failure::Fatal(error)),

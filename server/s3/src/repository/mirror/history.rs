@@ -1,20 +1,20 @@
 //! Refuses a source whose logs belong to another history than the target's.
 //!
-//! If the source bucket is lost and the nodes start a new one, their chunks are numbered from 1 again. A full run
-//! notices that only where both buckets have a chunk, and a prune of the target may have removed all of those.
+//! A clone has its original's IDs, and so has a cluster that starts a new bucket after a loss. Both number their chunks
+//! from 1 again. Comparing the chunks that both buckets have is not enough, because a prune of the target may have
+//! removed all of those.
 
 use trefoil::backup::PieceHead;
 use trefoil::model::NodeId;
 
-use super::Failure;
+use super::object::different_object_error;
 use crate::concurrent::try_all;
 use crate::repository::damage::is_damage;
-use crate::repository::mirror::object::different_object_error;
 use crate::repository::{AT_ONCE, Repository, layout};
 use crate::{Error, Result};
 
-/// Checks every log of the source at the target's last chunk.
-pub(super) async fn check_all(source: &Repository, target: &Repository) -> Result<(), Failure> {
+/// The first conflict of any log of the source with the target's last chunk of that log.
+pub(super) async fn any_conflict(source: &Repository, target: &Repository) -> Result<Option<Error>> {
     let conflict_of = |node: NodeId| async move {
         match target.last_piece(node, 0).await? {
             Some(last) => conflict(source, target, node, last).await,
@@ -24,15 +24,16 @@ pub(super) async fn check_all(source: &Repository, target: &Repository) -> Resul
 
     let nodes = source.nodes_with_logs().await?;
     let conflicts = try_all(AT_ONCE, nodes.into_iter().map(conflict_of)).await?;
-    conflicts.into_iter().flatten().next().map_or(Ok(()), |error| Err(Failure::Fatal(error)))
+    Ok(conflicts.into_iter().flatten().next())
 }
 
-/// Checks that the target's chunk `number` is part of the source's log.
-pub(super) async fn check(source: &Repository, target: &Repository, node: NodeId, number: u64) -> Result<(), Failure> {
-    conflict(source, target, node, number).await?.map_or(Ok(()), |error| Err(Failure::Fatal(error)))
-}
-
-async fn conflict(source: &Repository, target: &Repository, node: NodeId, number: u64) -> Result<Option<Error>> {
+/// The refusal, if the target's chunk `number` is not part of the source's log.
+pub(super) async fn conflict(
+    source: &Repository,
+    target: &Repository,
+    node: NodeId,
+    number: u64,
+) -> Result<Option<Error>> {
     let Some(copy) = intact_head(target, node, number).await? else { return Ok(None) };
     if let Some(original) = intact_head(source, node, number).await? {
         return Ok((original != copy).then(|| different_object_error(&copy.key())));
