@@ -145,6 +145,38 @@ async fn ceph_with_object_lock_and_mandatory_kms_backs_up_and_restores() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_mirror_needs_consent_to_drop_a_default_kms_key_or_to_run_unwatched() {
+    let is_read_only = Arc::new(AtomicBool::new(false));
+    let denies = is_read_only.clone();
+    let site = Site::start("", move |exchange| {
+        if exchange.request.path.contains("/maintenance/run/")
+            && exchange.request.method == "PUT"
+            && denies.load(Relaxed)
+        {
+            exchange.refuse(403, "AccessDenied");
+        } else if exchange.request.path.trim_start_matches('/').starts_with("backups/") {
+            exchange.response_headers.push((SSE, "aws:kms".to_owned()));
+        }
+    })
+    .await;
+    site.back_up().await;
+
+    let mirror = format!("backup mirror --to copy --to-endpoint {} --to-path-style", site.server.endpoint());
+    site.fails(&mirror, "the backups are encrypted with sse-kms").await;
+    let mirror = format!("{mirror} --to-encryption bucket-default");
+
+    is_read_only.store(true, Relaxed);
+    for (line, done) in [(mirror.as_str(), "objects copied"), ("backup prune --run", "no backup has expired")] {
+        let (is_success, printed) = site.run(line).await;
+        assert!(!is_success && printed.contains(done) && printed.contains("--alarm-after-h 0"), "{line}: {printed}");
+        site.succeeds(&format!("{line} --alarm-after-h 0")).await;
+    }
+
+    is_read_only.store(false, Relaxed);
+    site.succeeds(&mirror).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_store_without_conditional_writes_refuses_a_backup_by_name() {
     let site = Site::start("", |exchange| {
         if exchange.headers.contains_key("if-none-match") || exchange.headers.contains_key("if-match") {
@@ -220,7 +252,7 @@ async fn locks_that_cannot_be_extended_raise_an_alarm_and_fail_no_backup() {
     site.back_up().await;
     health_shows(&site.cluster, &["backup_unlocked", "s3:PutObjectRetention"], &[]).await;
     let mirror = format!("backup mirror --to copy --to-endpoint {} --to-path-style", site.server.endpoint());
-    assert!(site.succeeds(&mirror).await.contains("s3:PutObjectRetention"));
+    site.fails(&mirror, "s3:PutObjectRetention").await;
 
     is_allowed.store(true, Relaxed);
     site.back_up().await;

@@ -79,6 +79,10 @@ impl ObjectStore for Below {
         Box::pin(async move { self.store.delete_many(&keys).await })
     }
 
+    fn is_kms_encrypted<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<bool>> {
+        Box::pin(async move { self.store.is_kms_encrypted(&self.key(key)).await })
+    }
+
     fn lock_of<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<Option<ObjectLock>>> {
         Box::pin(async move { self.store.lock_of(&self.key(key)).await })
     }

@@ -85,6 +85,11 @@ pub trait ObjectStore: Send + Sync + 'static {
     /// Aborts an unfinished upload, which frees the space of its parts.
     fn give_up_upload<'a>(&'a self, upload: &'a UnfinishedUpload) -> BoxFuture<'a, Result<()>>;
 
+    /// Whether the object exists and is encrypted with a KMS key, whether by request or by the bucket's default.
+    fn is_kms_encrypted<'a>(&'a self, _key: &'a str) -> BoxFuture<'a, Result<bool>> {
+        Box::pin(async { Ok(false) })
+    }
+
     /// The object's retention under Object Lock. A missing object is [`crate::Class::NotFound`], but a store without
     /// locks need not check that.
     #[doc(hidden)]

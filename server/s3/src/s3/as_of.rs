@@ -129,6 +129,14 @@ impl ObjectStore for AsOf {
         Box::pin(async move { Ok(self.version_of(key).await?.and_then(meta)) })
     }
 
+    fn is_kms_encrypted<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<bool>> {
+        Box::pin(async move {
+            let Some(Version { id, bytes: Some(_), .. }) = self.version_of(key).await? else { return Ok(false) };
+            let once = |_| self.store.head_version_once(key, Some(&id));
+            Ok(self.store.attempts(Request { call: "HEAD", key, bytes: 0 }, once).await?.is_kms_encrypted)
+        })
+    }
+
     fn list<'a>(&'a self, prefix: &'a str, after: Option<&'a str>) -> BoxFuture<'a, Result<KeyPage>> {
         Box::pin(self.list_page(prefix, after))
     }

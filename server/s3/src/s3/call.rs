@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use aws_sdk_s3::types::{ObjectLockMode, StorageClass};
+use aws_sdk_s3::types::{ObjectLockMode, ServerSideEncryption, StorageClass};
 use bytes::BytesMut;
 use tokio::time::timeout;
 
@@ -20,6 +20,7 @@ pub(super) struct Head {
     pub is_in_archive: bool,
     /// The object's lock. It is shown only to credentials with `s3:GetObjectRetention`.
     pub lock: Option<ObjectLock>,
+    pub is_kms_encrypted: bool,
 }
 
 impl S3 {
@@ -66,7 +67,12 @@ impl S3 {
     }
 
     pub(super) async fn head_once(&self, key: &str) -> Attempted<Head> {
+        self.head_version_once(key, None).await
+    }
+
+    pub(super) async fn head_version_once(&self, key: &str, version: Option<&str>) -> Attempted<Head> {
         let request = self.client.head_object().bucket(&self.location.bucket).key(self.location.key(key));
+        let request = request.set_version_id(version.map(str::to_owned));
         let answer = request.send().await.map_err(|failed| self.failed("HEAD", key, &failed))?;
 
         let no_length = || Error::new(Class::Retry, "HEAD", self.place(key), "the store sent no valid Content-Length");
@@ -82,7 +88,12 @@ impl S3 {
             // Rounded up, so that a lock which ends at this second or later is never a shorter one.
             ObjectLock { until_s: until.secs().saturating_add(i64::from(until.has_subsec_nanos())), is_compliance }
         });
-        Ok(Head { meta, is_in_archive: is_glacier || answer.archive_status.is_some(), lock })
+
+        let is_kms_encrypted = matches!(
+            answer.server_side_encryption,
+            Some(ServerSideEncryption::AwsKms | ServerSideEncryption::AwsKmsDsse)
+        );
+        Ok(Head { meta, is_in_archive: is_glacier || answer.archive_status.is_some(), lock, is_kms_encrypted })
     }
 
     pub(super) async fn delete_once(&self, key: &str) -> Attempted<()> {

@@ -281,6 +281,10 @@ impl ObjectStore for S3 {
         Box::pin(self.delete_in_batches(keys))
     }
 
+    fn is_kms_encrypted<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<bool>> {
+        Box::pin(async move { Ok(self.find_head(key).await?.is_some_and(|head| head.is_kms_encrypted)) })
+    }
+
     fn lock_of<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<Option<ObjectLock>>> {
         Box::pin(self.read_lock(key))
     }

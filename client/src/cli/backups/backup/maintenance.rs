@@ -5,10 +5,11 @@ use std::sync::Arc;
 use clap::Args;
 use futures_util::future::try_join_all;
 use serde_json::json;
+use trefoil::backup::layout;
 use trefoil::backup::mark::Retention;
 use trefoil::unstable::prune::{PRUNE_JOB, mirror_job};
 use trefoil_s3::repository::{Locks, Mirror, Mirrored, Prune, PruneCounts, REQUESTS_AT_ONCE, Repository, Thoroughness};
-use trefoil_s3::{Encryption, Limits, Location, S3};
+use trefoil_s3::{Class, Encryption, Limits, Location, S3};
 use uuid::Uuid;
 
 use super::bucket::{Bucket, encryption_of, explain, now};
@@ -117,8 +118,8 @@ pub struct MirrorBackups {
     /// AWS region of the target bucket
     #[arg(long, default_value = "us-east-1", value_name = "NAME")]
     to_region: String,
-    /// Server-side encryption of the copies: bucket-default, sse-s3 or sse-kms; required if the cluster's setting is
-    /// not bucket-default
+    /// Server-side encryption of the copies: bucket-default, sse-s3 or sse-kms; required if the cluster requests one,
+    /// or the source uses KMS
     #[arg(long, value_name = "MODE")]
     to_encryption: Option<String>,
     /// The KMS key for sse-kms
@@ -217,7 +218,6 @@ impl PruneBackups {
         };
 
         if self.run {
-            self.schedule.record(&repository, PRUNE_JOB, location).await;
             repository.damage().remove_obsolete().await?;
             for error in repository.hold_origins(now()).await? {
                 output::note(&format!("warning: cannot protect the origin of a restored table from pruning: {error}"));
@@ -226,7 +226,8 @@ impl PruneBackups {
         successors::announce(&repository, "which this run does not prune").await;
 
         let others = OtherClusters::find(location, repository.cluster()).await;
-        print_pruned(&found, &others, &prune.retention, log_days, self.grace_h, self.run, global)
+        print_pruned(&found, &others, &prune.retention, log_days, self.grace_h, self.run, global)?;
+        if self.run { self.schedule.record(&repository, PRUNE_JOB, location).await } else { Ok(()) }
     }
 }
 
@@ -329,7 +330,7 @@ impl MirrorBackups {
         // A mirror deletes nothing, and its target refuses a second history.
         let buckets = self.bucket.open_each(global, None, OnClone::Ignore).await?;
         if self.to_encryption.is_none() {
-            require_default_encryption(&buckets)?;
+            require_default_encryption(&buckets).await?;
         }
 
         let whole = Location {
@@ -401,40 +402,60 @@ impl MirrorBackups {
         let run = Mirror { id: Uuid::now_v7(), clock: &now, progress: &report };
         let done = from.mirror(&to, &run).await?;
         progress.clear();
+        print_mirrored(from, &done, "", global)?;
 
         // The run only logs a failure to extend the locks, so try again to report it. If the run had no failure, this
         // finds nothing to do.
         match to.extend_locks(now()).await {
-            Ok(Locks::Lapsing(error)) => {
-                output::note(&format!(
-                    "warning: the mirror's backups reuse objects that are not locked as long: {error}"
-                ));
-            }
-            Err(error) => {
+            Ok(Locks::Absent | Locks::Extended(_)) => {}
+            // A bucket without Object Lock needs no permission for it.
+            Err(error) if error.class == Class::Denied => {
                 output::note(&format!("warning: cannot read the mirror's locks, so none was extended: {error}"))
             }
-            Ok(Locks::Absent | Locks::Extended(_)) => {}
+            Ok(Locks::Lapsing(mut error)) | Err(mut error) => {
+                error.reason.push_str("; the backups are copied, but may reuse objects that are not locked as long");
+                return Err(error.into());
+            }
         }
 
         if self.bucket.as_of().is_none() {
-            self.schedule.record(from, &job_of(location), location).await;
+            self.schedule.record(from, &job_of(location), location).await?;
         }
-        print_mirrored(from, &done, "", global)
+        Ok(())
     }
 }
 
-/// Fails if the nodes request an encryption for any of the buckets. The target's default may be none.
-fn require_default_encryption(buckets: &EachBucket) -> Result<()> {
+/// Fails if the nodes request an encryption for any of the buckets, or if one applies KMS by default. The target's
+/// default may be none.
+async fn require_default_encryption(buckets: &EachBucket) -> Result<()> {
     let of_cluster = buckets.settings.as_ref().map(encryption_of).transpose()?;
     let listed = buckets.visits.iter().filter_map(|visit| buckets.list.as_ref()?.bucket(visit.id?));
     let mut requested = of_cluster.iter().chain(listed.map(|bucket| &bucket.encryption));
-    let Some(encryption) = requested.find(|it| **it != Encryption::BucketDefault) else { return Ok(()) };
+    let mut found = requested.find(|it| **it != Encryption::BucketDefault).cloned();
+    for visit in &buckets.visits {
+        if found.is_none() && uses_kms(&visit.repository).await? {
+            found = Some(Encryption::Kms(None));
+        }
+    }
+    let Some(encryption) = found else { return Ok(()) };
 
     let mode = encryption.mode();
     Err(Error::Arguments(format!(
         "the backups are encrypted with {mode}; choose the encryption of the copies with --to-encryption {mode} or \
          --to-encryption bucket-default"
     )))
+}
+
+/// Samples the index, which every backup rewrites, and a log chunk, which exists before the first backup.
+async fn uses_kms(repository: &Repository) -> Result<bool> {
+    let store = repository.store();
+    if store.is_kms_encrypted(layout::INDEX).await? {
+        return Ok(true);
+    }
+
+    let chunks = store.list(layout::LOGS, None).await?.objects;
+    let Some(chunk) = chunks.last() else { return Ok(false) };
+    Ok(store.is_kms_encrypted(&chunk.key).await?)
 }
 
 /// The name of the job that mirrors to `target`.

@@ -3,8 +3,8 @@
 use clap::Args;
 use serde_json::json;
 use trefoil::unstable::prune::LastRun;
-use trefoil_s3::Location;
 use trefoil_s3::repository::Repository;
+use trefoil_s3::{Class, Location};
 
 use super::bucket::{Bucket, now};
 use crate::cli::connection::global::Global;
@@ -31,14 +31,20 @@ pub struct Retire {
 }
 
 impl Schedule {
-    /// Records a successful run. A failure is only a warning: a mirror may be allowed only to read its source.
-    pub async fn record(&self, repository: &Repository, job: &str, target: &Location) {
+    /// Records a successful run. Without the record no alarm shows that the job has stopped, so only a job that wants
+    /// none may lack the permission.
+    pub async fn record(&self, repository: &Repository, job: &str, target: &Location) -> Result<()> {
         let run = LastRun::new(now(), self.alarm_after_h, target.to_string());
-        if let Err(error) = repository.maintenance().record_run(job, &run).await {
-            output::note(&format!(
-                "warning: cannot record this run for the cluster's alarms; allow writes to maintenance/run/: {error}"
-            ));
+        let Err(mut error) = repository.maintenance().record_run(job, &run).await else { return Ok(()) };
+        if self.alarm_after_h == 0 && error.class == Class::Denied {
+            return Ok(());
         }
+
+        error.reason.push_str(
+            "; the run is complete, but the cluster cannot watch this job; allow writes to maintenance/run/, or pass \
+             --alarm-after-h 0",
+        );
+        Err(error.into())
     }
 }
 
