@@ -198,7 +198,7 @@ pub struct SnapshotsConfig {
     pub before_drop: bool,
     /// How long such a snapshot is kept.
     pub dropped_kept_days: u64,
-    /// The maximum number of such snapshots.
+    /// The maximum number of such snapshots for one table name.
     pub dropped_kept_most: u64,
 }
 

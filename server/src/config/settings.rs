@@ -119,8 +119,13 @@ pub(super) const SCRUB_MIB_PER_S: Number = number("mib_per_s", 1, 1 << 20, 4, "R
 
 pub(super) const DROPPED_KEPT_DAYS: Number =
     number("dropped_kept_days", 1, 3_650, 7, "Retention of these automatic snapshots");
-pub(super) const DROPPED_KEPT_MOST: Number =
-    number("dropped_kept_most", 1, 10_000, 100, "Maximum number of them; beyond it the oldest is removed early");
+pub(super) const DROPPED_KEPT_MOST: Number = number(
+    "dropped_kept_most",
+    1,
+    10_000,
+    100,
+    "Maximum for one table name; beyond it, or 2000 in all, the oldest is removed early",
+);
 
 pub(super) const REQUESTS_IN_FLIGHT: Number =
     number("requests_in_flight", 16, 1_000_000, 16_384, "Concurrent client requests; more are refused");

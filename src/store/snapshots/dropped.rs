@@ -1,12 +1,34 @@
 //! The snapshot that keeps a table's data when the table is dropped or truncated.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::Snapshotter;
 use crate::Result;
+use crate::model::cold::ColdSort;
 use crate::snapshot::{Cause, PARTIAL_SUFFIX, TableLabel};
 use crate::store::Content;
 use crate::store::tables::table::Table;
+
+/// The maximum number of these snapshots on a node, unless the limit for one table name is higher.
+const SNAPSHOTS_MAX: usize = 2_000;
+
+/// The positions of the snapshots that must be removed early, given the names of their tables, newest first. A table
+/// that is truncated often displaces only its own snapshots, because another may be the only copy of its table.
+pub(super) fn beyond_limits<N: Ord>(names: impl Iterator<Item = N>, per_name_max: usize) -> BTreeSet<usize> {
+    let mut counts: BTreeMap<N, usize> = BTreeMap::new();
+    let mut ranked = Vec::new();
+    for (position, name) in names.enumerate() {
+        let count = counts.entry(name).or_default();
+        *count += 1;
+        ranked.push((*count, position));
+    }
+    ranked.cold_sort_by_key(|entry| *entry);
+
+    let within = ranked.partition_point(|(rank, _)| *rank <= per_name_max);
+    let kept = within.min(SNAPSHOTS_MAX.max(per_name_max));
+    ranked[kept..].iter().map(|(_, position)| *position).collect()
+}
 
 impl Snapshotter<'_> {
     /// Takes the snapshot of a dropped or truncated table, unless the table is empty or an attempt before a crash or
@@ -49,5 +71,17 @@ impl Snapshotter<'_> {
         tracing::info!(snapshot = made.name, id = %made.id, bytes = made.bytes(), "saved a snapshot of a dropped or \
             truncated table");
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{BTreeSet, SNAPSHOTS_MAX, beyond_limits};
+
+    #[test]
+    fn a_full_node_first_gives_up_the_older_snapshots_of_a_name() {
+        let names = [0, 0].into_iter().chain(1..SNAPSHOTS_MAX);
+        assert_eq!(beyond_limits(names, 100), BTreeSet::from([1]));
+        assert_eq!(beyond_limits(0..=SNAPSHOTS_MAX, 100), BTreeSet::from([SNAPSHOTS_MAX]));
     }
 }

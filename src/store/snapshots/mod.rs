@@ -52,7 +52,7 @@ pub struct SnapshotOptions {
     pub before_drop: BeforeDrop,
     /// How long such a snapshot is kept, in seconds.
     pub kept_s: u64,
-    /// The maximum number of such snapshots. Beyond it the oldest is removed, whatever its age.
+    /// The maximum number of such snapshots for one table name. Beyond it the oldest is removed, whatever its age.
     pub kept_most: usize,
 }
 
@@ -384,7 +384,9 @@ impl Snapshotter<'_> {
         of_rebuilds.retain(|snapshot| snapshot.made_at_us < oldest_us && snapshot.tables.iter().all(is_rebuilt));
 
         own.cold_sort_by_key(|snapshot| std::cmp::Reverse(snapshot.made_at_us));
-        let expired = own.iter().enumerate().filter(|(at, own)| *at >= kept_most || own.made_at_us < oldest_us);
+        let names = own.iter().map(|own| own.tables.first().map(|info| (&info.label.keyspace, &info.label.table)));
+        let excess = dropped::beyond_limits(names, kept_most);
+        let expired = own.iter().enumerate().filter(|(at, own)| excess.contains(at) || own.made_at_us < oldest_us);
         for snapshot in expired.map(|(_, snapshot)| snapshot).chain(&of_rebuilds) {
             self.snapshots.remove(snapshot.id)?;
             tracing::info!(snapshot = snapshot.name, id = %snapshot.id, "removed an expired automatic snapshot");

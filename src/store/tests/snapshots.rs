@@ -343,6 +343,25 @@ fn what_the_store_keeps_by_itself_goes_in_time_and_what_was_asked_for_stays() {
 }
 
 #[test]
+fn a_table_displaces_only_its_own_snapshots() {
+    let mut node = Node::new();
+    node.store.options.snapshots.kept_most = 2;
+    for (at, name) in ["orders", "scratch", "scratch", "scratch"].into_iter().enumerate() {
+        let id = TableId(uuid::Uuid::from_u128(100 + at as u128));
+        let label = TableLabel { keyspace: "app".to_owned(), table: name.to_owned(), ..TableLabel::default() };
+        node.store.set_tables(&[TableSpec { label, ..spec(id) }]).unwrap();
+        node.write(&in_table(id, 1, 1));
+        node.store.set_tables(&[]).unwrap();
+        node.store.let_go(at as i64).unwrap();
+    }
+
+    node.store.expire_snapshots(DAY_US).unwrap();
+    let mut left: Vec<i64> = node.store.snapshots().whole.values().map(|snapshot| snapshot.made_at_us).collect();
+    left.sort_unstable();
+    assert_eq!(left, [0, 2, 3]);
+}
+
+#[test]
 fn what_was_cut_short_goes_and_what_is_damaged_stays_and_is_named() {
     let mut node = Node::new();
     node.write(&in_table(TABLE, 1, 1));
