@@ -245,8 +245,8 @@ fn a_piece_with_deltas_of_states_is_kept_and_its_damage_is_detected() {
 
     let checkpoint = BatchCheckpoint { valid_from: after(7), entries: Vec::new() };
     let with_checkpoint = old.clone().with_checkpoint(&checkpoint).with_state_deltas().encode();
-    let sample = kept("v7/backup-piece-5", &new);
-    for (bytes, expected) in [(&new, None), (&sample, None), (&with_checkpoint, Some(checkpoint))] {
+    let sample = golden("v7/backup-piece-5", &new);
+    for (bytes, expected) in [(&sample, None), (&with_checkpoint, Some(checkpoint))] {
         assert_eq!(bytes[8], 5);
         let found = Piece::decode(&key, bytes).expect("a piece");
         assert!(found.head == old.head && records(&found) == records(&old));

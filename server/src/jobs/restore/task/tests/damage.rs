@@ -176,3 +176,28 @@ async fn every_object_damaged_in_any_way_is_refused_and_named_or_of_no_effect() 
     assert!(of("/obj/", Outcome::Stopped) > 0 && of("/log/", Outcome::Stopped) > 0, "{seen:?}");
     assert!(["/obj/", "/part/", "/backup/"].iter().all(|kind| of(kind, Outcome::Refused) > 0), "{seen:?}");
 }
+
+/// With read-only credentials a restore has no hold, so a prune may delete what it has planned to read.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_prune_after_the_plan_stops_the_load_or_costs_no_row() {
+    let tried = Tried::new().await;
+    let single = tried.whole.keys().map(String::as_str);
+    let mut stopped = BTreeSet::new();
+    for pattern in single.chain(["/backup/", "/part/", "/log/", "/obj/"]) {
+        let pruned: Vec<&String> = tried.whole.keys().filter(|key| key.contains(pattern)).collect();
+        for key in &pruned {
+            tried.damage(key, Damage::Missing).await;
+        }
+
+        let target = Target::new(&tried.source, ONE);
+        let share = target.load(0, tried.bucket.clone(), tried.at).await;
+        if share.state() == State::Done {
+            assert_eq!(target.rows(), tried.rows, "without {pattern}");
+        } else {
+            assert!(share.state() == State::Stopped && !share.retry, "without {pattern}: {share:?}");
+            stopped.insert(pattern);
+        }
+        pruned.into_iter().for_each(|key| tried.mend(key));
+    }
+    assert!(["/backup/", "/part/", "/log/", "/obj/"].iter().all(|all| stopped.contains(all)), "{stopped:?}");
+}
