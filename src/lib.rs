@@ -14,17 +14,16 @@
 //! [`commitlog`], [`memtable`], [`sstable`] · [`compaction`], [`snapshot`] · [`store`], [`backup`] · [`hints`].
 //!
 //! Beside them, without file access: [`ring`], [`metadata`], [`liveness`], [`coordinator`], [`repair`], [`cql`],
-//! [`ddl`], [`topology`], [`overload`]. [`requests`] is on top: it handles reads and writes. The internal modules
-//! `archive`, `restore` and `drill` connect the store with the formats of [`backup`].
+//! [`ddl`], [`topology`], [`overload`]. [`requests`] is on top: it handles reads and writes. The modules
+//! [`archive`], [`restore`] and [`drill`] connect the store with the formats of [`backup`].
 //!
 //! # What applications need
 //!
 //! Applications depend on `trefoil-client`, which re-exports the values, types, tokens, grants and quotas of this
 //! crate. A program that inspects or changes schemas also uses [`model::schema`], [`model::ddl`], [`model::usertype`]
-//! and [`cql`]. The rest is public only for the other crates of the workspace. Released items stay compatible, but the
-//! hidden module `unstable` may change in any release.
+//! and [`cql`]. The rest is public only for the other crates of the workspace. It may change in any release.
 
-mod archive;
+pub mod archive;
 pub mod backup;
 pub mod codec;
 pub mod commitlog;
@@ -32,29 +31,27 @@ pub mod compaction;
 pub mod coordinator;
 pub mod cql;
 pub mod ddl;
-mod drill;
+pub mod drill;
 mod error;
 pub mod events;
-mod feed;
+pub mod feed;
 pub mod hints;
-mod index;
+pub mod index;
 pub mod liveness;
 pub mod memtable;
 pub mod metadata;
 pub mod model;
 pub mod overload;
-mod pacer;
+pub mod pacer;
 pub mod received;
 pub mod repair;
 pub mod requests;
-mod restore;
+pub mod restore;
 pub mod ring;
 pub mod snapshot;
 pub mod sstable;
 pub mod store;
 pub mod topology;
-#[doc(hidden)]
-pub mod unstable;
 pub mod vfs;
 
 pub use error::{Class, Corrupt, Error, Result};

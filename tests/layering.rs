@@ -141,14 +141,6 @@ const ARROWS: &[(&str, &[&str], &str)] = &[
         ],
         "compares a restored sample with the store's own data; the caller runs the restore",
     ),
-    (
-        "unstable",
-        &[
-            "archive", "backup", "codec", "cql", "drill", "events", "feed", "index", "liveness", "memtable",
-            "metadata", "model", "pacer", "repair", "requests", "restore", "ring", "topology", "vfs",
-        ],
-        "re-exports internals for the other crates",
-    ),
 ];
 
 /// Each package and the Trefoil packages it may depend on.

@@ -19,8 +19,8 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::coop::unconstrained;
 use tokio::task::{JoinHandle, yield_now};
 use tokio::time::{Instant, sleep, timeout_at};
+use trefoil::model::cold::CollectMap;
 use trefoil::model::{NodeId, Token};
-use trefoil::unstable::cold::CollectMap;
 use trefoil_proto::v1::{self, Consistency, Options, Outcome, SerialConsistency, pipe_answer, pipe_operation};
 
 use self::attempts::Attempts;

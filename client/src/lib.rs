@@ -109,5 +109,4 @@ extern crate self as trefoil_client;
 #[allow(dead_code, reason = "only the parsers are called")]
 mod cli;
 #[cfg(feature = "fuzzing")]
-#[doc(hidden)]
 pub use cli::fuzz;

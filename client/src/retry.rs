@@ -8,8 +8,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use tonic::Code;
-use trefoil::model::Table;
-use trefoil::unstable::pacing;
+use trefoil::model::{Table, pacing};
 use trefoil_proto::v1;
 use trefoil_proto::v1::Outcome;
 use trefoil_proto::v1::error_detail::Kind;

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use smallvec::SmallVec;
+use trefoil::model::cold::CollectMap;
 use trefoil::model::{Keyspace, KeyspaceId, NodeId, Token, VnodeBits};
 use trefoil::ring::{Node, NodeState, Ring, Zone};
-use trefoil::unstable::cold::CollectMap;
 use trefoil_proto::v1;
 
 /// The minimum number of nodes in a plan, if that many are available. A request whose replicas are unreachable goes to

@@ -79,7 +79,6 @@ impl Tls {
     }
 
     /// The current settings and the server name, for a connection that the command line opens itself.
-    #[doc(hidden)]
     pub fn client_config(&self) -> Result<(ClientConfig, Option<ServerName<'static>>)> {
         self.load().map(|loaded| (ClientConfig::clone(&loaded.config), loaded.server_name))
     }

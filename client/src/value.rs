@@ -24,7 +24,6 @@ pub trait IntoValue: Sized {
 
     /// Converts a `Vec<Self>` to a list, or to a blob for `u8`. Only tuples can hold nulls, so a list with a null
     /// becomes a tuple.
-    #[doc(hidden)]
     fn several_into_value(several: Vec<Self>) -> Option<Value> {
         let values: Vec<Option<Value>> = several.into_iter().map(IntoValue::into_value).collect();
         Some(match values.iter().all(Option::is_some) {
@@ -42,7 +41,6 @@ pub trait FromValue: Sized {
 
     /// Converts a value whose CQL type may be known. A [`Value`] alone has no field names, and does not distinguish
     /// dates from timestamps.
-    #[doc(hidden)]
     fn from_typed_value(value: Value, _ty: Option<&Type>) -> Result<Self, String> {
         Self::from_value(value)
     }
@@ -53,13 +51,11 @@ pub trait FromValue: Sized {
     }
 
     /// Converts a list, set, vector or tuple to a `Vec<Self>`, or a blob for `u8`.
-    #[doc(hidden)]
     fn several_from_value(value: Value) -> Result<Vec<Self>, String> {
         read_parts(value, None)
     }
 
     /// Converts null to a `Vec<Self>`: an empty non-frozen collection is stored as null.
-    #[doc(hidden)]
     fn several_from_null() -> Result<Vec<Self>, String> {
         Ok(Vec::new())
     }

@@ -68,7 +68,6 @@ fn advice(kind: &str) -> String {
 impl crate::error::Error {
     /// Whether an endpoint is the port of another protocol. This inspects the message, because the released variant has
     /// no field for it.
-    #[doc(hidden)]
     pub fn is_wrong_port(&self) -> bool {
         matches!(self, Self::Unreachable { reason, .. } if reason.contains(USE_GRPC_PORT))
     }

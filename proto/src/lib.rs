@@ -37,7 +37,6 @@ pub const CATCH_UP_HEADER: &str = "trefoil-catch-up-end-us";
 /// With this request header, `Ring.Status`, `Ring.ListNodes`, `Schema.Describe`, `Cql.ApplySchema` and
 /// `Restore.RestoreStatus` reflect every committed change, or fail. A node adds at most four entries a second to the
 /// metadata log for such requests. Older nodes may ignore it.
-#[doc(hidden)]
 pub const LATEST_HEADER: &str = "trefoil-latest-metadata";
 
 /// A request header with the ID of the cluster that a call is meant for, in hex. A node of another cluster fails
@@ -54,7 +53,6 @@ pub const VALUE_BYTES_MAX: usize = 8 << 20;
 pub const MULTI_GET_KEYS_MAX: usize = 1_000;
 
 /// The maximum number of keys in one rewind of partitions.
-#[doc(hidden)]
 pub const REWIND_KEYS_MAX: usize = 250_000;
 
 /// The longest request id, in bytes.

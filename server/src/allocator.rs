@@ -15,7 +15,6 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use mimalloc::MiMalloc;
 
-pub use crate::compat::allocator::shelf;
 use large::POOL;
 
 /// The index of `mi_option_purge_delay` among the options of mimalloc 2.
@@ -51,7 +50,6 @@ fn is_large(layout: Layout) -> bool {
 }
 
 /// mimalloc, with a pool for large blocks, and without its slower path for aligned blocks where any block will do.
-#[doc(hidden)]
 pub struct Allocator;
 
 // SAFETY: a block's layout tells whether it belongs to the pool, and a resize keeps that true. All other blocks come

@@ -512,7 +512,6 @@ async fn record_started(log: &RaftLog) -> Result<(), BootstrapError> {
 }
 
 /// Decodes a member's answer to the handshake and encodes it again. It exists for `tests/fuzz`, which is another crate.
-#[doc(hidden)]
 pub fn introduction_again(bytes: Bytes) -> Result<Bytes> {
     Introduction::decode(bytes).map(|introduction| introduction.encode())
 }

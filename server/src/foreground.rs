@@ -11,8 +11,9 @@ use metrics::gauge;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use trefoil::model::Instant;
-use trefoil::unstable::pacing::{Delays, Pacer, WINDOW_US, set_burst_bytes};
+use trefoil::pacer::{Delays, Pacer, WINDOW_US};
 use trefoil::vfs::TRICKLE_BYTES;
+use trefoil::vfs::burst::set_burst_bytes;
 
 use crate::clock;
 use crate::metrics::disk::take_awaited_syncs;

@@ -20,7 +20,7 @@
 //! ```
 //!
 //! Applications need nothing from this crate: they run `trefoild` and depend on `trefoil-client`. Its modules are
-//! public only for that binary and for the tests of the workspace. Released items stay compatible.
+//! public only for that binary and for the tests of the workspace.
 
 mod admin;
 pub mod allocator;
@@ -31,7 +31,6 @@ mod bootstrap;
 mod clients;
 pub mod clock;
 mod cluster;
-mod compat;
 pub mod config;
 pub mod coordinate;
 mod descriptors;
@@ -64,12 +63,13 @@ mod settings;
 pub mod signal;
 mod sstable_file;
 mod systemd;
-#[doc(hidden)]
 pub mod version;
 
-#[doc(hidden)]
+// For `tests/fuzz`.
 pub use api::grpc::request_memory;
-pub use compat::{backup, birth, ceiling, http, peer_rpc, restore, service};
+pub use bootstrap::introduction_again;
+pub use jobs::restore::task::Order;
+pub use jobs::timekeeping::CeilingFile;
 
 #[cfg(test)]
 #[path = "../../tests/soak/mod.rs"]

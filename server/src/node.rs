@@ -331,7 +331,7 @@ impl Node {
         shared.hints.start(ground).map_err(StartError::Thread)?;
 
         let auditor = Auditor::new(cluster.clone(), settings.repair.disk_mib_per_s, settings.repair.wan_mib_per_s);
-        let admin = Arc::new(Admin::with(cluster.clone(), restore_tasks.clone(), backups.clone(), auditor));
+        let admin = Arc::new(Admin::new(cluster.clone(), restore_tasks.clone(), backups.clone(), auditor));
         let _ = port.admin.set(admin.clone()); // Set once, here.
 
         let mut node =

@@ -12,7 +12,7 @@ use trefoil::metadata::{Applied, ClusterState, ForcedRecovery, Survivor};
 use trefoil::model::NodeId;
 use trefoil::ring::NodeState;
 use trefoil::store::Stopped;
-use trefoil::unstable::last_copies::check_recovery;
+use trefoil::topology::last_copies::check_recovery;
 use trefoil::vfs::disk::{DiskVfs, ReadOnlyDiskVfs};
 use trefoil::vfs::{Lock, Vfs};
 use trefoil::{Error, Result};
@@ -68,7 +68,6 @@ impl RecoverCommand {
     }
 
     /// Like `run`. With `accepts_loss`, a plan may discard the last copies of moving vnodes.
-    #[doc(hidden)]
     pub fn run_with(&self, accepts_loss: bool) -> Result<()> {
         match self {
             RecoverCommand::Inspect { data_dir, output } => inspect(data_dir, output.as_deref()),

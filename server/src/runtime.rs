@@ -15,7 +15,6 @@ use tokio::runtime::{Builder, Handle};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinSet;
 
-pub use crate::compat::runtime::{Sockets, accept};
 use crate::priority::{Behind, step_back};
 
 thread_local! {

@@ -1,7 +1,6 @@
 //! One node in this process, in memory, asked over gRPC as any client asks.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
-mod public_paths;
 mod statements;
 
 use std::net::TcpListener;

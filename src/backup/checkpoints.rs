@@ -44,7 +44,6 @@ impl IndexEntry {
     }
 
     /// Whether every restore can start from it: it is a full backup or a checkpoint.
-    #[doc(hidden)]
     pub fn is_full_or_checkpoint(&self) -> bool {
         self.is_full() || self.is_checkpoint()
     }

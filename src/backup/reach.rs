@@ -26,7 +26,6 @@ impl RequiredRegions {
     }
 
     /// Does not wait for the logs of nodes that are `down`, where the other replicas have every quorum write.
-    #[doc(hidden)]
     #[must_use]
     pub fn despite(self, down: BTreeSet<NodeId>) -> RequiredRegions {
         RequiredRegions { down, ..self }

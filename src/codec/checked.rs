@@ -76,7 +76,6 @@ impl CheckedRecord {
     }
 
     /// As [`CheckedRecord::around`], for a write of a revert. Needs cluster level 5.
-    #[doc(hidden)]
     pub fn of_revert(
         name: MutationName,
         keyspace: KeyspaceId,
@@ -88,7 +87,6 @@ impl CheckedRecord {
     }
 
     /// The revert that has written it, if any.
-    #[doc(hidden)]
     pub fn reversal(&self) -> Option<Reversal> {
         Reversal::find(record::tags(&self.bytes))
     }

@@ -23,7 +23,6 @@ pub trait Pace: Sync {
     fn spend(&self, bytes: u64) -> Proceed;
 
     /// The free space on the disk, in bytes. A compaction fails before it has used all of it.
-    #[doc(hidden)]
     fn free_bytes(&self) -> u64 {
         u64::MAX
     }

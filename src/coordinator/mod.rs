@@ -28,14 +28,12 @@ mod split;
 mod tests;
 pub mod write;
 
-#[doc(hidden)]
 pub use crate::codec::row::values::RowValues;
 pub use assemble::{Assembler, Extent, LargeRow, Next, PageLimits, ReadGuards, ResultRow};
 pub use choice::{Budget, Speed};
 pub use consistency::{Consistency, REPLICAS_MAX, ReplicaMask, Requirement, bit, indices};
 pub use digest::{Digest, Unseen, digest};
 pub use paging::{PagingState, Resume, Start};
-#[doc(hidden)]
 pub use plain::{PlainRows, RowDecoder};
 pub use plan::{Distance, Load, Order, best_first, nearest_first};
 pub use read::{ReadAction, ReadAnswer, ReadError, ReadOp, Waiting, Want};

@@ -143,7 +143,6 @@ fn describe_index(keyspace: &str, table: &Table, partition: &str, index: &Index)
 }
 
 /// The clauses `USING` and `WITH OPTIONS` of a storage-attached or SASI index.
-#[doc(hidden)]
 pub fn index_class(index: &Index) -> String {
     let mut options = index.options.clone();
     // Exact search is the default, and Cassandra would refuse the option.

@@ -62,7 +62,6 @@ pub enum Statement {
     /// DROP INDEX
     DropIndex(DropIndex),
     /// CREATE, ALTER or DROP MATERIALIZED VIEW
-    #[doc(hidden)]
     View(Box<ViewChange>),
 }
 

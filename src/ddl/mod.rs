@@ -19,9 +19,7 @@ mod tests;
 mod views;
 
 pub use dry_run::{DryRun, dry_run};
-#[doc(hidden)]
 pub use fence::RemovalFence;
 pub use plan::{Plan, RingPlan, entry, plan};
-#[doc(hidden)]
 pub use removal_history::RemovalHistory;
 pub use replication::RegionMap;

@@ -5,10 +5,10 @@
 //! ([`changes`]); merging keeps one of each. The metadata has its own history of the facts that undos and restores
 //! depend on.
 
-pub(crate) mod aftermath;
+pub mod aftermath;
 mod changes;
 mod older_records;
-pub(crate) mod removal;
+pub mod removal;
 
 use std::collections::BTreeMap;
 
@@ -124,7 +124,6 @@ impl Journal {
     }
 
     /// The events, oldest first, with the removals that only the history in `state` still has.
-    #[doc(hidden)]
     pub fn with_history(&self, state: &ClusterState) -> Vec<(Event, Option<Removal>)> {
         let mut recorded = BTreeMap::new();
         for (removal, event) in state.history().records().iter().filter_map(Removal::of_record) {
@@ -147,7 +146,6 @@ impl Journal {
     }
 
     /// The result of `with_history`, in the form that restores need.
-    #[doc(hidden)]
     pub fn listed(&self, state: &ClusterState) -> Vec<ListedEvent> {
         let listed =
             |(event, removal): (Event, _)| ListedEvent { id: event.id(), at: event.at, text: event.text, removal };

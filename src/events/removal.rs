@@ -6,7 +6,7 @@
 use std::fmt;
 
 use super::{Event, Topic, older_records};
-pub use crate::metadata::Removed;
+pub(crate) use crate::metadata::Removed;
 use crate::metadata::{ClusterState, Epoch, Fact, HistoryRecord};
 use crate::model::Stamp;
 

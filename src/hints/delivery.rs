@@ -184,7 +184,6 @@ impl Delivery {
     }
 
     /// Changes [`Limits::bytes_per_s`], and forgives the debt of the old rate.
-    #[doc(hidden)]
     pub fn set_rate(&mut self, bytes_per_s: u64) {
         if std::mem::replace(&mut self.limits.bytes_per_s, bytes_per_s) != bytes_per_s {
             self.limiter = RateLimiter::default();

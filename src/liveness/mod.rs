@@ -12,10 +12,10 @@
 //! node after a long silence.
 
 mod accrual;
-pub(crate) mod backlog;
+pub mod backlog;
 mod clocks;
 mod links;
-pub(crate) mod probation;
+pub mod probation;
 mod steps;
 #[cfg(test)]
 mod tests;

@@ -48,7 +48,7 @@ mod table;
 mod terms;
 #[cfg(test)]
 mod tests;
-pub(crate) mod window;
+pub mod window;
 
 /// The number of shards. It is small enough to iterate over, and large enough that readers rarely meet the writer and
 /// that sorting one shard's partitions blocks it for well under a millisecond.

@@ -244,7 +244,6 @@ pub enum Entry {
         started: u64,
     },
     /// A size is declared for the ring, the ring takes a step towards it, or spares are parked.
-    #[doc(hidden)]
     Sizing(Box<SizeChange>),
 }
 

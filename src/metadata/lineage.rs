@@ -135,7 +135,6 @@ pub(super) fn update(before: &ClusterState, next: &mut ClusterState) {
 
 impl ClusterState {
     /// Names the definitions of this state that `later` does not have, and is not known to have replaced.
-    #[doc(hidden)]
     pub fn unexplained_in(&self, later: &ClusterState) -> Vec<String> {
         // A record that both states have is about an earlier time at which the definition was the same as now.
         let shared: BTreeSet<&Replaced> = self.lineage.iter().collect();
@@ -154,7 +153,6 @@ impl ClusterState {
 
     /// The encoding by which nodes compare their states. It omits the lineage, because two histories that have led to
     /// the same definitions have lost nothing.
-    #[doc(hidden)]
     pub fn encode_for_comparison(&self) -> Vec<u8> {
         ClusterState { lineage: Arc::default(), ..self.clone() }.encode()
     }

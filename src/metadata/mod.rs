@@ -77,24 +77,18 @@ mod transition;
 mod validate;
 
 pub use apply::{Applied, Verdict, apply, birth, birth_at};
-#[doc(hidden)]
 #[cfg(test)]
 pub(crate) use change_streams::REREAD;
 pub use change_streams::{ChangeStream, Resets};
 pub use encoding::snapshot::{decode_table, encode_table};
 pub use entry::{Birth, Entry, Member};
 pub(crate) use history::{Fact, HistoryRecord, removals_between};
-#[doc(hidden)]
 pub use history::{HistoryChange, Loss, LossCause, RecordedEntry, Removed, UndoOf, UndoOutcome};
 pub use loads::catch_up::CatchUp;
-#[doc(hidden)]
 pub use loads::outage::Outage;
 pub use loads::restore::{Restore, RestoreBegun, RestoredTable};
-#[doc(hidden)]
 pub use loads::rewind::{Rewind, RewindPhase, RewoundTable};
-#[doc(hidden)]
 pub use loads::undo::UndoBegun;
-#[doc(hidden)]
 pub use loads::undo_notice::{OldTimestamps, UndoNotice};
 pub use membership::addresses::NodeAddresses;
 pub use membership::join::{Fingerprint, JOIN_TOKENS_MAX, JoinChange, JoinToken, PinnedAuthority, TokenRecord};
@@ -104,23 +98,18 @@ pub use membership::witness::birth_with_witness;
 pub use options::limits::{AdaptiveLimit, LimitChange, Quota, Subject, TrafficLimits};
 pub use purging::suspension::{ReplicasMerged, SuspendedTable};
 pub use refusal::{Reason, Refusal};
-#[doc(hidden)]
 pub use repairs::conflicts::{Conflict, Conflicts};
 pub use repairs::{
     AuditCoverage, OPEN_REPAIRS_MAX, REPAIR_HISTORY_MAX, RepairChange, RepairCounts, RepairExtent, RepairFinding,
     RepairJob, RepairMode, RepairSchedule, RepairScope, RepairSpec, RepairState, RepairSummary, RepairTotals,
     Verification,
 };
-#[doc(hidden)]
 pub use roles::revocations::{CertificateChange, CertificateFacts, Revocation, RevocationTarget, Revocations};
 pub use roles::{BucketPath, Grant, Object, PasswordHash, Right, Role, RoleAction, RoleChange, Scope};
-#[doc(hidden)]
 pub use roles::{Permission, Permit, Rights, RoleLife};
-#[doc(hidden)]
 pub use schema::dropped_columns::DroppedColumn;
 pub(crate) use schema::internal::VALUE_COLUMN;
 pub(crate) use schema::types::keeps_view_filters;
-#[doc(hidden)]
 pub use topology::sizing::{DeclaredSize, SizeChange, Sizing};
 pub use topology::{EndedPlan, Heir, Plan, PlanOutcome, PlanStart, Target, TopologyChange};
 pub use validate::{COLUMNS_MAX, KEYSPACES_MAX, NAME_MAX_CHARS, TABLES_MAX};

@@ -8,7 +8,6 @@ use crate::model::invariant::invariant;
 
 impl ClusterState {
     /// Names an object or change in this state that `later` lacks, but would include if it descended from this state.
-    #[doc(hidden)]
     pub fn unknown_to(&self, later: &ClusterState) -> Option<String> {
         for (id, own) in &self.schema.tables {
             let is_known = match later.schema.tables.get(id) {

@@ -132,7 +132,6 @@ pub struct OptionChanges {
     /// See [`TableOptions::purge_by`]. Needs cluster level 3.
     pub purge_by: Option<PurgeBy>,
     /// When the same statement drops its columns, in microseconds since 1970. The node sets it. Needs cluster level 3.
-    #[doc(hidden)]
     pub dropped_at_us: Option<i64>,
     /// See [`TableOptions::changes_kept_s`]. Needs cluster level 4. Only for statements: a metadata entry has it among
     /// the inert options.
@@ -163,7 +162,6 @@ impl OptionChanges {
     }
 
     /// Whether it sets `lateness`, `timestamps` or `purge_by`.
-    #[doc(hidden)]
     pub fn affects_purging(&self) -> bool {
         self.lateness_s.is_some() || self.timestamps.is_some() || self.purge_by.is_some()
     }

@@ -25,7 +25,6 @@ pub struct Index {
 
 impl Index {
     /// The option that keeps the class after `USING` as it was written, because tools compare it. Level 5.
-    #[doc(hidden)]
     pub const SPELLING: &str = "using";
     /// The option that says how vectors are searched. Level 4. An index without it scans.
     pub(crate) const SEARCH: &str = "search";
@@ -46,13 +45,11 @@ impl Index {
     }
 
     /// Whether it was declared with the class of SASI.
-    #[doc(hidden)]
     pub fn is_sasi(&self) -> bool {
         self.options.contains_key(CLASS_OPTION)
     }
 
     /// Whether an option is set to `value`, in any case.
-    #[doc(hidden)]
     pub fn has_option(&self, name: &str, value: &str) -> bool {
         self.options.get(name).is_some_and(|set| set.eq_ignore_ascii_case(value))
     }
@@ -127,7 +124,6 @@ pub struct CreateIndex {
 
 impl CreateIndex {
     /// See [`Index::is_sasi`].
-    #[doc(hidden)]
     pub fn is_sasi(&self) -> bool {
         self.options.contains_key(CLASS_OPTION)
     }

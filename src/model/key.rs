@@ -70,7 +70,6 @@ pub enum Edge {
 impl PartitionKey {
     /// The text that precedes a key in a message. The slow log and support bundles truncate messages there, including
     /// messages of earlier releases.
-    #[doc(hidden)]
     pub const MESSAGE_PREFIX: &str = "partition (";
 
     /// Builds a key from its components (CQL bytes, in key order), checked against their types and limits. A key with a
@@ -104,7 +103,6 @@ impl PartitionKey {
 
     /// Builds a key without checking its components. Unlike that of a table, the key of a materialized view may be
     /// empty, and has no limit.
-    #[doc(hidden)]
     pub fn of_view(components: &[Bytes]) -> PartitionKey {
         if let [component] = components {
             return PartitionKey::from_view_bytes(component.clone());
@@ -238,7 +236,6 @@ impl ClusteringKey {
     }
 
     /// Like `decode`, but the components replace the contents of `components`.
-    #[doc(hidden)]
     pub fn decode_into(&self, types: &[(Type, Order)], components: &mut Vec<Bytes>) -> Result<()> {
         components.clear();
         let mut at = 0;
@@ -315,7 +312,6 @@ impl Bound {
     }
 
     /// The prefix, as CQL bytes in key order, and whether the bound lies after its rows.
-    #[doc(hidden)]
     pub fn decode(&self, types: &[(Type, Order)]) -> Result<(Vec<Bytes>, bool)> {
         let components = self.0.slice(..self.0.len() - 1);
         let mut prefix = Vec::new();

@@ -85,7 +85,6 @@ impl ListPaths {
 }
 
 /// The path of the removal mark for this value.
-#[doc(hidden)]
 pub fn removal_mark(value: &[u8]) -> Bytes {
     let low = VARIANT | fingerprint(value) as u64 >> 2;
     Bytes::copy_from_slice(&(u128::from(VERSION_1) << 64 | u128::from(low)).to_be_bytes())

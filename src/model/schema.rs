@@ -46,7 +46,6 @@ impl TableId {
     }
 
     /// The ID of the internal table that holds the changes of the stream with this number.
-    #[doc(hidden)]
     pub fn change_log(keyspace: KeyspaceId, number: u32) -> TableId {
         let [high, low @ ..] = number.to_be_bytes();
         let mut id = [0; 16];
@@ -59,7 +58,6 @@ impl TableId {
     }
 
     /// Whether this is a change log, which is one kind of internal table.
-    #[doc(hidden)]
     pub fn is_change_log(self) -> bool {
         self.is_internal() && (self.0.as_bytes()[7] & 0xf0) == CHANGE_LOG_KIND
     }

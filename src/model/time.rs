@@ -29,7 +29,6 @@ pub(crate) const DOUBT_US_MAX: i64 = 60_000_000;
 
 /// The margin for comparing times from the clocks of two nodes, in microseconds. It is twice the 500 ms by which those
 /// clocks may differ.
-#[doc(hidden)]
 pub const CLOCKS_APART_US: i64 = 1_000_000;
 
 /// An HLC timestamp: microseconds of an origin's hybrid logical clock. It strictly rises with the sequence numbers of
@@ -58,7 +57,6 @@ impl Stamp {
 impl Stamp {
     /// A text that `--at` reads as exactly this time. That option rounds a time in milliseconds up to the end of the
     /// millisecond, which the archived logs may not cover.
-    #[doc(hidden)]
     pub fn exact(self) -> String {
         match jiff::Timestamp::from_microsecond(self.0) {
             Ok(timestamp) if self.0 % 1_000 != 0 => format!("{timestamp:.6}"),
@@ -67,7 +65,6 @@ impl Stamp {
     }
 
     /// As [`Stamp::exact`], but the end of a millisecond is shown as a user would have typed it.
-    #[doc(hidden)]
     pub fn pasteable(self) -> String {
         if self.0 > 0 && self.0 % 1_000 == 999 { self.to_string() } else { self.exact() }
     }

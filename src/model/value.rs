@@ -19,7 +19,6 @@ mod compare;
 mod composite;
 
 pub use compare::compare;
-#[doc(hidden)]
 pub use compare::{compare_numerically, has_decimal_keys};
 pub use composite::{assembled, normalised, parts};
 pub(super) use composite::{assembled_from, rejoined, split};
@@ -165,7 +164,6 @@ impl Value {
     }
 
     /// Like `decode`, for `bytes` that lie within `memory`. Only blobs and composite values share that memory.
-    #[doc(hidden)]
     #[inline]
     pub fn decode_within(ty: &Type, memory: &Bytes, bytes: &[u8]) -> Result<Option<Value>> {
         validate(ty, bytes)?;

@@ -7,7 +7,6 @@ use super::schema::{Column, ColumnKind, Order, Table, TableId, TableOptions};
 use super::token::fingerprint;
 
 /// A materialized view of a table. Needs cluster level 3.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct View {
     /// Its name, which no table or other view of the keyspace has.
@@ -27,7 +26,6 @@ pub struct View {
 }
 
 /// One relation of a view's WHERE clause.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ViewCondition {
     /// The left side.
@@ -39,7 +37,6 @@ pub struct ViewCondition {
 }
 
 /// CREATE, ALTER or DROP MATERIALIZED VIEW.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ViewChange {
     /// The keyspace's name.
@@ -51,7 +48,6 @@ pub struct ViewChange {
 }
 
 /// See [`ViewChange`].
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ViewAction {
     /// CREATE

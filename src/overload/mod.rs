@@ -22,7 +22,6 @@ use std::sync::Arc;
 
 use crate::metadata::Subject;
 
-#[doc(hidden)]
 pub use budget::{Budget, Charge, SMALL_BYTES};
 pub use queue::{Batch, FairQueue, FlowKey, Next, TURN_US};
 pub use quotas::{Claim, Quotas};

@@ -133,7 +133,6 @@ impl<T> FairQueue<T> {
     }
 
     /// Adds a request that only reads.
-    #[doc(hidden)]
     pub fn push_read(&mut self, key: FlowKey, request: T, deadline: Instant, now: Instant) {
         self.add(key, Waiting { request, is_read: true, arrived: now, deadline });
     }

@@ -9,7 +9,6 @@ use crate::model::{NodeId, Stamp};
 use crate::received::exchange::ROLLBACK_MARGIN_US;
 
 /// The confirmation that a node owes.
-#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct Confirmation {
     /// The metadata to confirm, and a time at which the node served by it.

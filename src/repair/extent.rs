@@ -6,7 +6,6 @@ use crate::codec::wire::wire_struct;
 use crate::model::{Stamp, TableId};
 
 /// The extent of one batch, or of several. Replicas report it from cluster level 6.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Extent {

@@ -221,7 +221,6 @@ impl Fetcher {
     /// Records that a fill has failed because its source has a different value under the same timestamp as this node.
     /// That is a missed write or a corrupted copy. The next fill uses another source if there is one, whose values then
     /// count.
-    #[doc(hidden)]
     pub fn on_tie(&mut self, task: &FetchTask) {
         if let FetchTask::Fill(node, slice) = task {
             self.vnodes.entry(*slice).or_default().tied_source = Some(*node);
@@ -229,7 +228,6 @@ impl Fetcher {
     }
 
     /// Whether this is a fill that follows [`Fetcher::on_tie`].
-    #[doc(hidden)]
     pub fn accepts_ties(&self, task: &FetchTask) -> bool {
         let FetchTask::Fill(_, slice) = task else { return false };
         self.vnodes.get(slice).is_some_and(|vnode| vnode.tied_source.is_some())

@@ -34,7 +34,6 @@ pub(super) struct Importer {
 
 impl Lacking {
     /// The keyspace vnode.
-    #[doc(hidden)]
     pub fn slice(&self) -> Slice {
         self.slice
     }

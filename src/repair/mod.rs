@@ -73,24 +73,20 @@ use crate::model::{
 use crate::received::told::Told;
 use crate::ring::Replicas;
 
-#[doc(hidden)]
 pub use batch_hold::BatchHold;
-#[doc(hidden)]
 pub use confirmation::Confirmation;
 pub use fetcher::{COPIES_MAX, FetchOutcome, FetchTask, FetchTiming, Fetcher};
 pub use lacking::Lacking;
 pub use losses::{Demand, Failure, Losses, Setback, Waiting};
 pub use merges::{MergeTask, Merges};
 pub use pages::{PageAnswer, PageRound};
-#[doc(hidden)]
 pub use readiness::Readiness;
 pub use sources::{Found, Sources, to_renumber};
 
 pub mod audit;
 mod batch_hold;
-pub(crate) mod batch_size;
+pub mod batch_size;
 mod confirmation;
-#[doc(hidden)]
 pub mod extent;
 mod fetcher;
 mod importers;
@@ -208,7 +204,6 @@ impl Copying {
     }
 
     /// Whether this node's own pages only show what it lacks, and none of their data is sent to others.
-    #[doc(hidden)]
     pub fn is_fill(&self) -> bool {
         self.purpose == Purpose::Fill
     }

@@ -24,7 +24,6 @@ impl<H: Host> Coordinator<'_, H> {
     }
 
     /// Gives a write without a default timestamp the `common` one of its statement. The first such write issues it.
-    #[doc(hidden)]
     #[inline]
     pub fn share_timestamp(&self, request: &mut WriteRequest, common: &mut Option<Stamp>) {
         self.node.share_timestamp(request, common);
@@ -44,7 +43,6 @@ impl<H: Host> Coordinator<'_, H> {
 
     /// Starts reads that fail unless `replica` takes part. Each has one target, within one vnode. Its result is passed
     /// to [`Host::on_command_answered`], and then it ends with an empty page. The readers must not take plain rows.
-    #[doc(hidden)]
     #[inline]
     pub fn read_fragments(&mut self, reads: Vec<(ReadRequest, Reader<H>)>, replica: NodeId) {
         self.reads().read_fragments(reads, replica);
@@ -58,7 +56,6 @@ impl<H: Host> Coordinator<'_, H> {
 
     /// Starts a read that may leave out the rows and columns which `filter` does not ask for. It may also return them,
     /// so the caller filters the page again.
-    #[doc(hidden)]
     #[inline]
     pub fn search(&mut self, request: ReadRequest, filter: Arc<Filter>, reader: Reader<H>) {
         self.searches().search(request, filter, reader);
@@ -66,7 +63,6 @@ impl<H: Host> Coordinator<'_, H> {
 
     /// Starts a read of a materialized view. The request has the view's table, but its targets and paging state, like
     /// the rows of the page, have the view's keys. The caller applies `limit` and `per_partition_limit` itself.
-    #[doc(hidden)]
     #[inline]
     pub fn read_view(&mut self, request: ReadRequest, source: Arc<ViewSource>, reader: Reader<H>) {
         self.searches().read_view(request, source, reader);
@@ -79,7 +75,6 @@ impl<H: Host> Coordinator<'_, H> {
     }
 
     /// Starts the write of an encoded mutation, under an HLC timestamp after `observed`. Needs cluster level 2.
-    #[doc(hidden)]
     #[inline]
     pub fn write_encoded(
         &mut self,
@@ -93,7 +88,6 @@ impl<H: Host> Coordinator<'_, H> {
     }
 
     /// Like `write_encoded`, for a write of a revert. Needs cluster level 5.
-    #[doc(hidden)]
     #[inline]
     pub fn write_compensation(
         &mut self,
@@ -107,7 +101,6 @@ impl<H: Host> Coordinator<'_, H> {
     }
 
     /// Writes a mutation that a lost region had logged at `logged_at`. Needs cluster level 4.
-    #[doc(hidden)]
     pub fn write_salvaged(
         &mut self,
         mutation: Bytes,

@@ -133,14 +133,12 @@ pub trait Host {
     /// The live replicas. This node is always alive.
     fn alive(&self, replicas: &Replicas) -> ReplicaMask;
     /// The live replicas that keep failing. They count for every level, but are the last choice for any duty.
-    #[doc(hidden)]
     fn on_probation(&self, _replicas: &Replicas) -> ReplicaMask {
         0
     }
     /// The number of requests that were sent to `node` and are not answered yet.
     fn backlog(&self, node: NodeId) -> u64;
     /// Whether requests to `node` are late only because they wait for a link that is full.
-    #[doc(hidden)]
     fn is_congested(&self, _node: NodeId) -> bool {
         false
     }
@@ -164,17 +162,14 @@ pub trait Host {
     /// The number of records that wait for the commit log.
     fn queued_writes(&self) -> usize;
     /// Whether new writes to a table are refused here, because they outrun its compaction.
-    #[doc(hidden)]
     fn holds_writes(&self, _table: TableId) -> bool {
         false
     }
     /// False if no peer has reported newer metadata than `state`.
-    #[doc(hidden)]
     fn may_be_outdated(&self, _state: &ClusterState) -> bool {
         true
     }
     /// Whether the store has closed a table. It does so before requests get the metadata that removes the table.
-    #[doc(hidden)]
     fn has_closed(&self, _table: TableId) -> bool {
         false
     }
@@ -196,7 +191,6 @@ pub trait Host {
     ) -> Option<Result<(Page, ReadCost), Refusal>>;
     /// Runs a search on the node's own replica, as [`Host::read`] runs a read. After a refusal the coordinator falls
     /// back to plain reads.
-    #[doc(hidden)]
     fn search(
         &mut self,
         _id: u64,
@@ -209,12 +203,10 @@ pub trait Host {
     fn prefetch<'c>(&self, _commands: impl Iterator<Item = &'c ReadCommand>) {}
     /// The memory allowance for the pages of a read or, if `reader` is `None`, of a serial operation. Returns `None` if
     /// memory is unlimited.
-    #[doc(hidden)]
     fn allowance(&self, _reader: Option<&Reader<Self>>) -> Option<Allowance> {
         None
     }
     /// Counts a read that fails for lack of memory.
-    #[doc(hidden)]
     fn on_memory_refused(&mut self) {}
     /// Makes all readable data durable. A reply with `id` follows.
     fn sync(&mut self, id: u64);
@@ -226,7 +218,6 @@ pub trait Host {
     /// The reconciled watermark as it stood before any read in flight started.
     fn reconciled(&self, slice: Slice) -> Stamp;
     /// The purge watermark, if the host knows it. Not for the common path.
-    #[doc(hidden)]
     fn purged_through(&self, _slice: Slice) -> Option<Stamp> {
         None
     }
@@ -269,18 +260,15 @@ pub trait Host {
         result: Result<ResultPage, Failure>,
     );
     /// Whether a read may be answered by [`Host::finish_plain_read`]. That skips [`Host::on_command_answered`].
-    #[doc(hidden)]
     fn takes_plain_rows(&self, _reader: &Reader<Self>) -> bool {
         false
     }
     /// Whether the plain rows of `finish_plain_read` may be any that [`PlainRows::check_any`] accepts, and not only
     /// live values.
-    #[doc(hidden)]
     fn takes_any_rows(&self) -> bool {
         false
     }
     /// Answers a read with a page that lacks its rows, and with those rows as a replica has encoded them.
-    #[doc(hidden)]
     fn finish_plain_read(
         &mut self,
         _reader: Reader<Self>,
@@ -317,16 +305,13 @@ pub trait Host {
     fn on_command_answered(&mut self, _reader: &Reader<Self>, _command: &ReadCommand, _answer: &ReadAnswer) {}
 
     /// The trace of the request that is being worked on, if it has one.
-    #[doc(hidden)]
     fn current_trace(&self) -> Option<&Trace> {
         None
     }
     /// Sets the current trace. A host that traces passes it on with the requests that it sends and the work that it
     /// defers.
-    #[doc(hidden)]
     fn set_trace(&mut self, _trace: Option<Trace>) {}
     /// Adds a step to the current trace, if there is one.
-    #[doc(hidden)]
     #[inline]
     fn trace_step(&self, text: impl FnOnce() -> String) {
         if let Some(trace) = self.current_trace() {

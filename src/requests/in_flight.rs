@@ -130,7 +130,6 @@ impl<C: Callers> InFlight<C> {
     }
 
     /// The trace of the operation with this id, if it has one and has not ended.
-    #[doc(hidden)]
     pub fn trace_of(&self, id: u64) -> Option<&Trace> {
         let slot = self.ops.slots.get(slot_of(id))?;
         slot.trace.as_ref().filter(|_| u64::from(slot.generation) == id >> 32)

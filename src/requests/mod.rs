@@ -50,7 +50,6 @@ mod routing;
 mod serial;
 mod stamps;
 mod timestamp_cache;
-#[doc(hidden)]
 pub mod trace;
 mod truncation;
 pub(crate) mod write;
@@ -68,17 +67,17 @@ pub use in_flight::InFlight;
 pub use messages::reencode::reencode;
 pub use messages::{PeerRequest, PeerWork, RelayRequest, Relayed, Reply, ToPeer, Watermarks};
 pub use operation::{Pinned, ReadRequest, ReadTarget, ResultPage, TableView, WriteBody, WriteRequest, WriteResult};
-#[doc(hidden)]
 pub use read::Allowance;
-#[doc(hidden)]
 pub use read::search::{ElementRange, Filter, Narrowing, SearchJob, ViewSource};
 pub use replica::admission;
 pub(crate) use serial::unsettled_write;
 pub use serial::{SerialLevel, SerialPartitions, SerialRequest, SerialResult};
 pub use stamps::{NoStamp, StampGuard, Stamper};
 pub use write::client_clock::OBSERVED_AHEAD_US;
+pub use write::compensation::Compensation;
 pub use write::counters::CounterLocks;
 pub use write::hints::RoutedHint;
+pub use write::part::SalvageObstacle;
 
 /// The parts of a node that request handling uses during one call.
 pub struct Context<'a, H> {

@@ -45,7 +45,6 @@ impl<'a, H: Host> Context<'a, H> {
 
     /// The current time, but not before any timestamp that a reader may have seen here. Timestamps that only a wrong
     /// clock can have issued are ignored.
-    #[doc(hidden)]
     pub fn now_or_seen(&self) -> Stamp {
         self.now_or(self.stamper.latest())
     }

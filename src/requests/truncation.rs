@@ -29,7 +29,6 @@ pub(super) const DROPPED: u64 = u64::MAX;
 
 impl Reply {
     /// Refuses a forwarded request whose table was dropped or truncated. To earlier releases it is just stale.
-    #[doc(hidden)]
     pub const TABLE_DROPPED: Reply = Reply::Stale(DROPPED);
 }
 
@@ -42,7 +41,6 @@ impl<H: Host> Context<'_, H> {
 
 impl TableView {
     /// The table that has replaced `old` by TRUNCATE, if it still has all columns of `old`.
-    #[doc(hidden)]
     pub fn successor(state: &Arc<ClusterState>, old: &Table) -> Option<TableView> {
         let keyspace = state.keyspace(old.keyspace).filter(|_| state.is_dropped(old.id))?;
         let new = state.table_named(&keyspace.name, &old.name)?;

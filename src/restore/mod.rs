@@ -28,40 +28,40 @@
 //! **Invariant:** a restored table holds the merge of the chosen copies and of their log records up to the point in
 //! time, tombstones included, however often its tasks are interrupted.
 
-pub(crate) mod adapter;
-pub(crate) mod batches;
+pub mod adapter;
+pub mod batches;
 mod borrowed;
 mod catch_up;
 mod checkpoint;
 mod copies;
-pub(crate) mod differences;
+pub mod differences;
 mod driver;
-pub(crate) mod extra_load;
+pub mod extra_load;
 mod final_contents;
 mod forecast;
-pub(crate) mod hazards;
+pub mod hazards;
 mod hydration;
-pub(crate) mod index_coverage;
-pub(crate) mod later_loads;
+pub mod index_coverage;
+pub mod later_loads;
 mod log_tail;
 mod open_files;
-pub(crate) mod origins;
-pub(crate) mod outage_level;
-pub(crate) mod overlap;
-pub(crate) mod partitions;
+pub mod origins;
+pub mod outage_level;
+pub mod overlap;
+pub mod partitions;
 mod plan;
 mod point_in_time;
-pub(crate) mod precheck;
+pub mod precheck;
 mod reach_error;
 mod reached;
 mod replay;
-pub(crate) mod revert;
-pub(crate) mod salvage;
+pub mod revert;
+pub mod salvage;
 mod service;
 mod task;
 mod undo;
 mod undoable;
-pub(crate) mod unsent;
+pub mod unsent;
 
 pub use catch_up::{CatchUpAction, CatchUpTask, replicas_to_copy};
 pub use checkpoint::{Checkpoint, CheckpointFile, resume};

@@ -65,7 +65,6 @@ pub(crate) const PARTIAL_SUFFIX: &str = "-partial";
 
 impl Snapshot {
     /// Whether the snapshot's table was removed before a restore had filled it.
-    #[doc(hidden)]
     pub fn is_of_loading_table(&self) -> bool {
         matches!(self.cause, Cause::BeforeDrop | Cause::BeforeTruncate) && self.name.ends_with(PARTIAL_SUFFIX)
     }

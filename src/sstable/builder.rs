@@ -73,7 +73,6 @@ impl Builder {
     }
 
     /// Like `create`, but begins a file of format 4 or later if `paging` is given. These formats need no expected counts.
-    #[doc(hidden)]
     pub fn create_with(vfs: &dyn Vfs, options: BuilderOptions, paging: Option<Paging>) -> Result<Builder> {
         Ok(Builder {
             output: Output::create(vfs, &options, paging)?,

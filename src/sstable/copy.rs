@@ -98,7 +98,6 @@ impl BlockCopy {
     }
 
     /// Like `create`, but writes format 4 or later if `paging` is given.
-    #[doc(hidden)]
     pub fn create_with(
         vfs: &dyn Vfs,
         source: &Arc<Sstable>,

@@ -25,7 +25,6 @@ fn intact<T>(read: Result<T>) -> Result<Option<T>> {
 
 impl Sstable {
     /// The first and last token of each run of unreadable blocks. Reads the whole file.
-    #[doc(hidden)]
     pub fn unreadable_tokens(self: &Arc<Self>) -> Result<Vec<(Token, Token)>> {
         let Some((first, last)) = &self.stats.keys else { return Ok(Vec::new()) };
         let mut blocks = Blocks::cached(self, IndexCursor::new(Fetch::Cached(Access::Disk)));
@@ -48,13 +47,11 @@ impl Sstable {
     }
 
     /// Streams the data in `tokens`, which ascend, from the readable blocks.
-    #[doc(hidden)]
     pub fn scan_intact(self: &Arc<Self>, tokens: Vec<TokenRange>) -> Result<FragmentStream> {
         self.read_intact(tokens, None)
     }
 
     /// Streams one partition from the readable blocks.
-    #[doc(hidden)]
     pub fn partition_intact(self: &Arc<Self>, key: &PartitionKey) -> Result<FragmentStream> {
         let tokens = TokenRange { after: key.token().0.checked_sub(1).map(Token), up_to: Some(key.token()) };
         self.read_intact(vec![tokens], Some(key.clone()))

@@ -26,7 +26,6 @@ use crate::codec::varint::{Reader, put_bytes, put_varint};
 use crate::model::storage_options::Compression;
 
 /// How a builder divides the index and filter of a file, and compresses its blocks.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Paging {
     /// The size at which a leaf is full, in bytes.

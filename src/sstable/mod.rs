@@ -63,13 +63,10 @@ pub use self::copy::BlockCopy;
 pub(crate) use self::duplicates::{bytes_per_copy, distinct_bytes, overwritten_bytes};
 pub use self::filter::RowHash;
 pub(crate) use self::held::VnodeContents;
-#[doc(hidden)]
 pub use self::leaf::Paging;
 pub use self::partitions::PartitionWatch;
 pub(crate) use self::read::entries::{Entries, EntryReader};
-#[doc(hidden)]
 pub use self::read::large_blocks::observe_large_blocks;
-#[doc(hidden)]
 pub use self::read::nonblocking::with_nonblocking_reads;
 pub use self::read::plain::{Plain, PlainRows, Progress, Reached, RowsAhead};
 pub use self::read::point::Point;

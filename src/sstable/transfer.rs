@@ -168,7 +168,6 @@ impl Packer {
 }
 
 /// The receiving side: writes the pieces of one file to a new one. Public only for fuzzing.
-#[doc(hidden)]
 pub struct Import {
     builder: Builder,
     wanted: Wanted,

@@ -30,13 +30,11 @@ impl LogStatus {
 
 impl Store {
     /// [`Store::status`], without waiting for the log.
-    #[doc(hidden)]
     pub fn recent_status(&self) -> StoreStatus {
         self.status_with(&self.recent_log_status())
     }
 
     /// [`Store::log_failure`], without waiting for the log.
-    #[doc(hidden)]
     pub fn recent_log_failure(&self) -> Option<String> {
         self.recent_log_status().failure
     }

@@ -41,7 +41,6 @@ use crate::vfs::{Lock, Vfs};
 pub(crate) use change_logs::{Activity, ChangeReader, Changes};
 use changed_rows::ChangedRows;
 pub(crate) use changed_rows::{ChangedRowsReader, Mark, Slices};
-#[doc(hidden)]
 pub use changed_rows::{decode_key_file, decode_proofs};
 pub use compaction::backlog::{CompactionStatus, RunningCompaction, TableFiles};
 pub use compaction::backpressure::{Backpressure, OVERLAP_MAX};
@@ -49,12 +48,9 @@ use compaction::compacting::Compacting;
 use compaction::reclaim::Reclaimer;
 use files::Files;
 pub(crate) use files::index_binding;
-#[doc(hidden)]
 pub use files::{PinnedIndex, PinnedIndexes};
-#[doc(hidden)]
 pub use indexes::IndexStatus;
 pub(crate) use indexes::index_hashes;
-#[doc(hidden)]
 pub use indexes::index_job::IndexJob;
 pub(crate) use indexes::nominate::{VIEW_SCANNED_BYTES_MAX, ViewCommand};
 pub use integrity::check::CheckReport;
@@ -75,11 +71,9 @@ pub use replication::withdraw::Cleared;
 use snapshots::Snapshots;
 pub(crate) use snapshots::rebuild::Redundant;
 pub use snapshots::{BeforeDrop, SnapshotList, SnapshotOptions, SnapshotScope, backup_snapshot_name};
-#[doc(hidden)]
 pub use tables::census::{PartitionSize, TableCensus, TableEstimate};
 use tables::memory::Memory;
 pub use write::load::{Expected, Loader};
-#[doc(hidden)]
 pub use write::staged::Staged;
 
 mod change_logs;

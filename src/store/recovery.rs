@@ -54,7 +54,6 @@ impl Store {
     /// As [`Store::open`], but the store writes the formats of `level`, and other threads may open the SSTables.
     /// `helpers` gets the number of files and a function. It may run that function on any number of threads at once,
     /// and returns when all of them have finished.
-    #[doc(hidden)]
     pub fn open_in_parallel(
         vfs: Arc<dyn Vfs>,
         options: StoreOptions,

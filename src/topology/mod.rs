@@ -5,18 +5,18 @@
 
 mod driver;
 mod duties;
-pub(crate) mod last_copies;
+pub mod last_copies;
 mod limits;
 mod observation;
 mod observe;
 mod planner;
 mod progress;
 mod seeding;
-pub(crate) mod sizing;
+pub mod sizing;
 mod spares;
 #[cfg(test)]
 mod tests;
-pub(crate) mod withdrawal;
+pub mod withdrawal;
 
 pub use driver::{Driver, Step};
 pub use duties::{Duties, lost_while_withdrawn};

@@ -72,7 +72,6 @@ pub struct NodeChange {
 
 impl Goal {
     /// Describes the goal in a few words.
-    #[doc(hidden)]
     pub fn purpose(&self, state: &ClusterState) -> String {
         let part = |verb: &str, noun: &str, names: Vec<String>| match names.len() {
             0 => None,

@@ -57,7 +57,6 @@ impl CachedVfs {
     }
 
     /// Like `new`, but `opener` opens the immutable files of `inner`.
-    #[doc(hidden)]
     pub fn with_opener(
         inner: Arc<dyn Vfs>,
         open_files_max: usize,

@@ -23,7 +23,6 @@ pub struct DiskVfs;
 pub struct ReadOnlyDiskVfs;
 
 /// An open file of the operating system.
-#[doc(hidden)]
 pub struct DiskFile {
     file: fs::File,
     path: PathBuf,

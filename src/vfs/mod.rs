@@ -15,7 +15,7 @@ use bytes::Bytes;
 
 use crate::Result;
 
-pub(crate) mod burst;
+pub mod burst;
 pub mod cached;
 pub mod disk;
 pub mod faulty;
@@ -109,7 +109,6 @@ pub trait File: Send + Sync {
 
     /// Fills `buffer` from `offset` if that needs no wait for the disk, and returns whether it did. It reports no
     /// errors: [`File::read_at`] finds them.
-    #[doc(hidden)]
     fn try_read_at(&self, _buffer: &mut [u8], _offset: u64) -> bool {
         false
     }

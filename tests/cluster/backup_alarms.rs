@@ -1,8 +1,8 @@
 //! Backups and restores that are stalled or unusable say so.
 
 use trefoil::backup::layout::part;
+use trefoil::backup::objects::maintenance::{seal, unseal};
 use trefoil::model::NodeId;
-use trefoil::unstable::prune::{seal, unseal};
 use trefoil_client::SnapshotOf;
 use trefoil_proto::v1::Consistency::Quorum;
 use trefoil_s3::local::{HttpFault, Request};

@@ -1,6 +1,6 @@
 //! The decoder of the cursors that consumers of a change stream send.
 
-use trefoil::unstable::feed::cursor::Cursor;
+use trefoil::feed::cursor::Cursor;
 
 use super::{bytes, framed};
 

@@ -12,8 +12,7 @@ use trefoil::codec::varint::put_varint;
 use trefoil::repair::stream::reencode;
 use trefoil_proto::v1::pipe_operation::Op;
 use trefoil_proto::v1::{self, value};
-use trefoil_server::birth::introduction_again;
-use trefoil_server::restore::share::Order;
+use trefoil_server::{Order, introduction_again};
 
 mod answers;
 mod batches;
@@ -169,7 +168,7 @@ fn audit_messages() -> Vec<Vec<u8>> {
 
 fn address_list(count: u64) -> Vec<u8> {
     let (mut list, addresses) = (Vec::new(), (0..count).map(|at| at * 5_000).collect::<Vec<_>>());
-    trefoil::unstable::index_file::put_addresses(&mut list, &addresses);
+    trefoil::index::put_addresses(&mut list, &addresses);
     list
 }
 
@@ -415,7 +414,7 @@ fn samples_are_decoded() {
         ("stream_message", |bytes| targets::stream::is_piece(bytes) || !reencode(&bytes.to_vec().into()).is_empty()),
         ("row", row_decodes),
         ("received_set", set_decodes),
-        ("restore_order", |bytes| v1::RestoreOrder::decode(bytes).is_ok_and(|order| Order::read(order).is_ok())),
+        ("restore_order", |bytes| v1::RestoreOrder::decode(bytes).is_ok_and(|order| Order::from_proto(order).is_ok())),
         ("birth", |bytes| introduction_again(bytes.to_vec().into()).is_ok()),
     ];
     for (name, decodes) in decoders {

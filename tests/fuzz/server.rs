@@ -4,13 +4,12 @@ use std::path::Path;
 
 use prost::Message;
 use trefoil::model::{NodeId, Stamp};
+use trefoil::restore::Checkpoint;
 use trefoil_proto::convert::replication;
 use trefoil_proto::v1;
-use trefoil_server::birth::introduction_again;
-use trefoil_server::ceiling::CeilingFile;
 use trefoil_server::metadata_log::foreign;
 use trefoil_server::replication::{HeardClocks, wanted as names};
-use trefoil_server::restore::share::{Notes, Order};
+use trefoil_server::{CeilingFile, Order, introduction_again};
 
 use super::{bytes, files, framed};
 
@@ -33,20 +32,20 @@ pub fn heard_clocks(data: &[u8]) {
 
 pub fn restore_notes(data: &[u8]) {
     for file in [data, &framed(b"TRFLRST1\x01\0\0\0", 1, data), &framed(b"TRFLRST1\x02\0\0\0", 1, data)] {
-        let Some(notes) = Notes::decode(&bytes(file)) else { continue };
+        let Some(notes) = Checkpoint::decode(&bytes(file)) else { continue };
         let written = notes.encode();
         if file.starts_with(b"TRFLRST1\x02") {
             assert_eq!(written, file, "accepted, and not as it is written");
         }
-        assert_eq!(Notes::decode(&written.into()), Some(notes), "what it wrote itself");
+        assert_eq!(Checkpoint::decode(&written.into()), Some(notes), "what it wrote itself");
     }
 }
 
 pub fn restore_order(data: &[u8]) {
     if let Ok(message) = v1::RestoreOrder::decode(data)
-        && let Ok(order) = Order::read(message)
+        && let Ok(order) = Order::from_proto(message)
     {
-        assert_eq!(Order::read(order.message()), Ok(order), "what it wrote itself");
+        assert_eq!(Order::from_proto(order.message()).ok(), Some(order), "what it wrote itself");
     }
 }
 

@@ -482,7 +482,7 @@ fn read_backup_object(object: &Bytes) {
     let _ = backup::Condemned::decode(&layout::condemned(Uuid::from_u128(7)), object);
     let _ = backup::Lease::decode(object);
     let _ = backup::Hold::decode(&layout::hold(Uuid::from_u128(8)), object);
-    let _ = trefoil::unstable::origins::HoldObject::decode(&layout::hold(Uuid::from_u128(8)), object);
+    let _ = backup::objects::origin::HoldObject::decode(&layout::hold(Uuid::from_u128(8)), object);
 }
 
 /// An object of a backup, with hashes that fit.
@@ -521,7 +521,7 @@ pub fn report(data: &[u8]) {
 
 pub fn metadata_entry(data: &[u8]) {
     // A part of the plans in entries.
-    let _ = trefoil::unstable::adapt::Adaptation::decode_all(&bytes(data));
+    let _ = trefoil::restore::adapter::Adaptation::decode_all(&bytes(data));
     if let Ok(entry) = Entry::decode(bytes(data)) {
         assert_eq!(entry.encode(), data, "accepted, and not as it is written");
     }

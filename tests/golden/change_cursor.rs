@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use trefoil::feed::cursor::{Cursor, Progress, ResetReason, Stage, StreamId, View};
 use trefoil::metadata::{Epoch, Resets};
 use trefoil::model::{MutationName, NodeId, Stamp, TableId, Vnode};
 use trefoil::received::ReceivedSet;
 use trefoil::received::told::{Floors, Told};
-use trefoil::unstable::feed::cursor::{Cursor, Progress, ResetReason, Stage, StreamId, View};
 use uuid::Uuid;
 
 use crate::kept::golden;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use trefoil::codec::{CheckedRecord, RecordKind};
+use trefoil::feed::pull::{Change, Mark, Pull, Pulled, Rest, VnodeChanges, VnodePull};
 use trefoil::metadata::Epoch;
 use trefoil::model::{
     Deletion, Direction, Identity, KeyspaceId, Mutation, MutationName, NodeId, PartitionKey, ReadCommand, Stamp,
@@ -13,7 +14,6 @@ use trefoil::received::ReceivedSet;
 use trefoil::received::told::{Floors, Told};
 use trefoil::snapshot::TableLabel;
 use trefoil::store::{Access, Store, StoreOptions, TableSpec};
-use trefoil::unstable::feed::pull::{Change, Mark, Pull, Pulled, Rest, VnodeChanges, VnodePull};
 use trefoil::vfs::memory::MemoryVfs;
 use uuid::Uuid;
 

@@ -1,8 +1,8 @@
 //! The file of a node's restore drills.
 
 use bytes::Bytes;
+use trefoil::drill::{DrillLedger, Summary, TableRecord, Verdict};
 use trefoil::model::{Stamp, TableId};
-use trefoil::unstable::drill::{DrillLedger, Summary, TableRecord, Verdict};
 use uuid::Uuid;
 
 use crate::kept::golden;

@@ -6,15 +6,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use trefoil::backup::Part;
+use trefoil::backup::objects::sections::PartSections;
 use trefoil::codec::{CheckedRecord, RecordKind};
+use trefoil::index::{Analyzer, NominateCommand, Predicate, Test};
 use trefoil::model::{
     Cell, CellKind, ClusteringKey, Column, ColumnId, ColumnKind, CompactionOptions, Durability, Identity, Index,
     IndexKind, IndexTarget, KeyspaceId, Mutation, MutationName, NodeId, PartitionKey, Row, Stamp, Table, TableId,
     TableOptions, Target, Timestamp, TokenRange, Type, Value, VnodeBits,
 };
 use trefoil::store::{Access, Store, StoreOptions, TableSpec};
-use trefoil::unstable::archive::PartSections;
-use trefoil::unstable::index::{Analyzer, NominateCommand, Predicate, Test};
 use trefoil::vfs::memory::MemoryVfs;
 use trefoil::vfs::{Vfs, read_if_present};
 use uuid::Uuid;

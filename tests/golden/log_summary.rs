@@ -1,11 +1,11 @@
 //! The summary of consecutive log chunks.
 
 use bytes::Bytes;
+use trefoil::backup::objects::log_summary::{LogSummary, SummaryKey};
 use trefoil::backup::{Listed, PieceHead, StateAt};
 use trefoil::commitlog::Position;
 use trefoil::model::{KeyspaceId, MutationName, NodeId, Stamp, Vnode};
 use trefoil::received::ReceivedSets;
-use trefoil::unstable::archive::{LogSummary, SummaryKey};
 use uuid::Uuid;
 
 use crate::kept::golden;

@@ -1,8 +1,8 @@
 //! The marker of a load in a bucket.
 
 use bytes::Bytes;
+use trefoil::backup::objects::origin::{HoldObject, LoadMarker};
 use trefoil::metadata::Epoch;
-use trefoil::unstable::origins::{HoldObject, LoadMarker};
 use uuid::Uuid;
 
 use crate::kept::golden;

@@ -2,8 +2,8 @@
 
 use trefoil::codec::CheckedRecord;
 use trefoil::codec::mutation::encode_mutation;
+use trefoil::codec::tag::{Reversal, RevertedColumns};
 use trefoil::model::{Deletion, KeyspaceId, Mutation, MutationName, NodeId, PartitionKey, Stamp, TableId, Timestamp};
-use trefoil::unstable::revert::{Reversal, RevertedColumns};
 use uuid::Uuid;
 
 use crate::kept::golden;

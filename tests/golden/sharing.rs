@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use trefoil::backup::Part;
+use trefoil::backup::objects::sections::PartSections;
+use trefoil::backup::objects::sharing::{Sharing, Watermarks};
 use trefoil::commitlog::Position;
 use trefoil::metadata::{Birth, ClusterState, Entry, Epoch, Level, Member, apply, birth_at};
 use trefoil::model::{KeyspaceId, NodeId, Stamp, TableId, Vnode, VnodeBits};
 use trefoil::ring::Zone;
-use trefoil::unstable::archive::{PartSections, Sharing, Watermarks};
 use uuid::Uuid;
 
 use crate::backup::part;

@@ -1,8 +1,9 @@
 //! The entries of a declared size and of parked spares, and the state after them.
 
-use trefoil::metadata::{Applied, ClusterState, Entry, Epoch, Level, Plan, PlanStart, Target, apply};
+use trefoil::metadata::{
+    Applied, ClusterState, DeclaredSize, Entry, Epoch, Level, Plan, PlanStart, SizeChange, Target, apply,
+};
 use trefoil::model::{NodeId, Stamp};
-use trefoil::unstable::sizing::{DeclaredSize, SizeChange};
 use uuid::Uuid;
 
 use crate::kept::golden;

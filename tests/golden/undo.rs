@@ -9,7 +9,7 @@ use trefoil::metadata::{
     RoleChange, Scope, Subject, UndoBegun, UndoNotice, apply,
 };
 use trefoil::model::{ColumnDefinition, ColumnKind, CreateTable, Stamp, TableId, TableOptions, Timestamp, Token, Type};
-use trefoil::unstable::adapt::Adaptation;
+use trefoil::restore::adapter::Adaptation;
 use uuid::Uuid;
 
 use crate::kept::{golden, kept};

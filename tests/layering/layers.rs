@@ -3,7 +3,7 @@
 //! A table lists modules from top to bottom, and a module may import only those that are listed after it. Every module
 //! is listed exactly once, so the imports cannot form a cycle. Test code may import anything.
 
-use super::imports::{Segments, paths, root_exports};
+use super::imports::{paths, root_exports};
 use super::report;
 use super::sources::{Source, sources};
 
@@ -11,7 +11,6 @@ use super::sources::{Source, sources};
 type Layers = &'static [(&'static [&'static str], &'static str)];
 
 const SERVER: Layers = &[
-    (&["compat"], "released paths of items that have moved"),
     (&["main", "dev", "serve", "join", "recover", "node", "descriptors", "huge_pages", "config"], "composition"),
     (&["api::cql", "api::grpc", "api::http"], "front ends: decode, call one function, encode"),
     (&["api::statements"], "prepares and starts CQL statements for two front ends"),
@@ -194,7 +193,7 @@ fn the_command_line_imports_only_downwards() {
 fn the_server_adds_methods_to_a_type_only_in_its_own_module() {
     let all = sources("server/src");
     let mut faults = Vec::new();
-    for source in all.iter().filter(|source| source.module() != "compat") {
+    for source in &all {
         let own = module_of(&source.module_path(), SERVER);
         for (number, line) in source.statements() {
             let Some(name) = inherent_impl(line) else { continue };
@@ -217,7 +216,6 @@ fn upward_imports(all: &[Source], layers: Layers) -> Vec<String> {
         }
     }
     let root = all.iter().filter(|source| source.module() == "lib").flat_map(root_exports).collect::<Vec<_>>();
-    let aliases: Vec<String> = all.iter().flat_map(paths).filter_map(|path| alias(&path)).collect();
     for source in all.iter().filter(|source| source.module() != "lib" && !source.code.is_empty()) {
         let Some(own) = module_of(&source.module_path(), layers) else {
             if !is_container(source, &order) {
@@ -225,29 +223,13 @@ fn upward_imports(all: &[Source], layers: Layers) -> Vec<String> {
             }
             continue;
         };
-        if own == "compat" {
-            continue;
-        }
         let above: Vec<&str> = order.iter().copied().take_while(|module| *module != own).collect();
         for path in paths(source) {
-            if alias(&path).is_some_and(|alias| is_within(&alias, own)) {
-                continue;
-            }
             let path = root.iter().find(|export| export.last() == path.first()).unwrap_or(&path).join("::");
             // Importing a container, such as `jobs`, counts as importing every module in it.
             let upward = above.iter().find(|module| is_within(&path, module) || is_within(module, &path));
             if let Some(module) = upward {
                 faults.push(format!("{}: {own} imports {path}, but {module} is above it", source.path));
-            } else if aliases.iter().any(|alias| is_within(&path, alias)) {
-                faults.push(format!("{}: {path} is an alias in compat; import the item itself", source.path));
-            }
-        }
-        for (number, line) in source.statements().filter(|(_, line)| !line.starts_with("pub use crate::compat::")) {
-            let is_imported = |alias: &&String| {
-                paths(source).iter().any(|path| alias.strip_prefix(&path.join("::")).is_some_and(is_one_segment))
-            };
-            for alias in aliases.iter().filter(|alias| line.contains(*alias)).filter(is_imported) {
-                faults.push(format!("{}:{number}: {alias} is an alias in compat; use the item itself", source.path));
             }
         }
     }
@@ -262,15 +244,6 @@ fn module_of(path: &[&str], layers: Layers) -> Option<&'static str> {
 
 fn is_within(path: &str, module: &str) -> bool {
     path.strip_prefix(module).is_some_and(|rest| rest.is_empty() || rest.starts_with("::"))
-}
-
-fn is_one_segment(rest: &str) -> bool {
-    rest.starts_with("::") && rest.matches("::").count() == 1
-}
-
-/// For `compat::metrics::render`, which `metrics` re-exports, the released path `metrics::render`.
-fn alias(path: &Segments) -> Option<String> {
-    (path.len() > 2 && path[0] == "compat").then(|| path[1..].join("::"))
 }
 
 /// Whether `source` only declares listed modules, as `jobs/mod.rs` does.
@@ -296,15 +269,14 @@ fn declares(line: &str, name: &str) -> bool {
 
 #[test]
 fn upward_imports_are_found_however_they_are_written() {
-    const LAYERS: Layers = &[(&["compat", "jobs::high", "jobs::low", "base"], "")];
+    const LAYERS: Layers = &[(&["jobs::high", "jobs::low", "base"], "")];
     let faults = |low: &str| {
         let files = [
-            ("lib.rs", "pub use compat::old;"),
-            ("compat.rs", "use crate::jobs::high;"),
+            ("lib.rs", "pub use jobs::high::Exported;"),
             ("jobs/mod.rs", "pub(crate) mod high;"),
             ("jobs/high.rs", "use super::low;"),
             ("jobs/low/mod.rs", low),
-            ("base.rs", "pub use crate::compat::base::moved;"),
+            ("base.rs", "pub struct Item;"),
         ];
         upward_imports(&files.map(|(path, text)| Source::parse(format!("src/{path}"), text)), LAYERS).len()
     };
@@ -315,10 +287,7 @@ fn upward_imports_are_found_however_they_are_written() {
         "use super::high;",
         "use crate::jobs;",
         "fn f() { crate::jobs::high::g() }",
-        "use crate::old::Item;",
-        "use crate::compat::old;",
-        "use crate::base::moved;",
-        "use crate::base;\nfn f() { base::moved() }",
+        "use crate::Exported;",
     ] {
         assert_eq!(faults(planted), 1, "{planted}");
     }

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use trefoil::codec::CheckedRecord;
 use trefoil::coordinator::{Consistency, PagingState, ReadGuards};
+use trefoil::index::{Analyzer, Limit, Predicate, Test};
 use trefoil::model::{Instant, Slice, Stamp, Target, Timestamp, TokenRange};
 use trefoil::requests::changes::{Change, Increment};
 use trefoil::requests::{
     Filter, PeerRequest, PeerWork, Pinned, ReadRequest, ReadTarget as CoreTarget, RelayRequest, TableView, WriteBody,
     WriteRequest,
 };
-use trefoil::unstable::index::{Analyzer, Limit, Predicate, Test};
 
 use super::event::{Read, ReadTarget, Return, Work};
 use super::host::{Caller, Reader, Writer};

@@ -153,8 +153,8 @@ PLANTS = [
            """impl Adaptation {
                   pub(crate) fn of_none() -> Self { Self { columns: Some([].into()), ..Self::default() } }
               }\n@"""),
-          ("src/lib.rs", "pub mod unstable;",
-           """@ #[doc(hidden)]
+          ("src/lib.rs", "pub mod topology;",
+           """@
               pub fn no_columns() -> restore::adapter::Adaptation { restore::adapter::Adaptation::of_none() }""")),
     fault(16, "--skip-damaged does not list the ranges that it loses",
           ("server/src/jobs/restore/damage_plan.rs", "plan.lost_ranges.push(", "if PLANTED { continue; } @")),

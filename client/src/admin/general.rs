@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use futures_util::{Stream, TryStreamExt};
 use tonic::Request;
+use trefoil::model::cold::CollectMap;
 use trefoil::model::ddl::DdlStatement;
 use trefoil::model::{InertOptions, Keyspace, Table, UserTypes};
-use trefoil::unstable::cold::CollectMap;
 use trefoil_proto::MESSAGE_BYTES_MAX;
 use trefoil_proto::convert::options::inert_to_model;
 use trefoil_proto::convert::schema::{ddl, keyspace_to_model, table_to_model};

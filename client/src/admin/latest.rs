@@ -22,40 +22,34 @@ use crate::transport::Channel;
 
 impl Client {
     /// Like [`Client::schema`], but from current metadata.
-    #[doc(hidden)]
     pub async fn latest_schema(&self) -> Result<Schema> {
         Ok(self.ask_current_node(describe).await?.0)
     }
 
     /// A dry run of [`Client::apply_cql`] on current metadata.
-    #[doc(hidden)]
     pub async fn latest_dry_run(&self, script: &ApplySchemaRequest) -> Result<ApplySchemaResponse> {
         let dry_run = |()| ApplySchemaRequest { dry_run: true, ..script.clone() };
         self.ask_current_node(|channel, asked: Request<()>| apply_script(channel, asked.map(dry_run))).await
     }
 
     /// Like [`Client::ring_status`], but from current metadata.
-    #[doc(hidden)]
     pub async fn latest_ring_status(&self) -> Result<RingStatus> {
         self.ask_current_node(|channel, asked| async { answer(RingClient::new(channel).status(asked).await) }).await
     }
 
     /// Like [`Client::latest_ring_status`], but also current on older releases, which ignore the request header. It
     /// needs the right to abort a plan.
-    #[doc(hidden)]
     pub async fn ring_status_for_abort(&self) -> Result<RingStatus> {
         self.ask_current_node(status_for_abort).await
     }
 
     /// Like [`Client::nodes`], but from current metadata.
-    #[doc(hidden)]
     pub async fn latest_nodes(&self) -> Result<Vec<RingMember>> {
         let list = |channel, asked| async { answer(RingClient::new(channel).list_nodes(asked).await) };
         Ok(self.ask_current_node(list).await?.nodes)
     }
 
     /// Like [`Client::restore_report`], but from current metadata.
-    #[doc(hidden)]
     pub async fn latest_restore_report(&self, restore: Uuid) -> Result<RestoreStatusResponse> {
         let named = |()| RestoreStatusRequest { restore: restore.as_bytes().to_vec().into() };
         let report = |channel, asked: Request<()>| async {

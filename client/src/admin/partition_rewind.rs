@@ -18,7 +18,6 @@ use crate::error::{Error, Result};
 impl Client {
     /// Streams the progress of a rewind or, with `is_plan`, what it would change. The call has no deadline, and ends
     /// when the stream is dropped. It is not retried, but may be repeated a second after any error.
-    #[doc(hidden)]
     pub async fn rewind_partitions(
         &self,
         request: PartitionRewindRequest,
@@ -37,7 +36,6 @@ impl Client {
     }
 
     /// Like `rewind_partitions`, but for a revert.
-    #[doc(hidden)]
     pub async fn revert(
         &self,
         request: RevertRequest,
@@ -55,7 +53,6 @@ impl Client {
     }
 
     /// Streams the progress of one node's part in the salvage of a region. The client must have that coordinator.
-    #[doc(hidden)]
     pub async fn salvage_region(
         &self,
         request: RegionSalvageRequest,

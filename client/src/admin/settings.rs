@@ -29,7 +29,6 @@ impl Client {
     }
 
     /// One node's metrics in the text format of Prometheus.
-    #[doc(hidden)]
     pub async fn metrics_text(&self, node: u32) -> Result<MetricsText> {
         // Another node can relay the call only from cluster level 3 on.
         let channel = match self.channel_to(NodeId(node), Duration::ZERO).await {

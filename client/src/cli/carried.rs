@@ -4,7 +4,7 @@
 
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Command};
-use trefoil::unstable::shell_word;
+use trefoil::model::shell::shell_word;
 
 use super::ignored::OFFLINE;
 use super::terminal::advice::Advice;

@@ -13,7 +13,6 @@ use crate::retry::Repetition;
 
 impl Client {
     /// Sends an operation to a replica of `target`, a keyspace and a token. `build` is called for each attempt.
-    #[doc(hidden)]
     pub async fn send_operation(
         &self,
         target: (&str, Token),

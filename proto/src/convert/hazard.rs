@@ -1,6 +1,6 @@
 //! The codes that refusals of a recovery carry.
 
-use trefoil::unstable::hazards::HazardKind;
+use trefoil::restore::hazards::HazardKind;
 
 use crate::v1;
 

@@ -22,22 +22,18 @@ pub mod answer;
 pub mod batch;
 pub mod counter;
 pub mod forward;
-#[doc(hidden)]
 pub mod hazard;
 pub mod key;
 pub mod level;
 pub mod limits;
-#[doc(hidden)]
 pub mod link_frames;
 pub mod mutation;
 pub mod options;
 pub mod peer;
 pub mod read;
-#[doc(hidden)]
 pub mod removal;
 pub mod replication;
 pub mod role;
-#[doc(hidden)]
 pub mod row_change;
 pub mod schema;
 #[cfg(test)]

@@ -1,7 +1,8 @@
 //! Converts the ID of a table or keyspace that a TRUNCATE or DROP has removed to and from its protobuf form.
 
+use trefoil::events::removal::{ListedEvent, Removal};
+use trefoil::metadata::Removed;
 use trefoil::model::{KeyspaceId, Stamp, TableId};
-use trefoil::unstable::events::{ListedEvent, Removal, Removed};
 use uuid::Uuid;
 
 use super::schema::table_id;

@@ -20,7 +20,6 @@ pub fn role(name: &str, role: &Role) -> v1::Role {
 }
 
 /// The wire form of a permit.
-#[doc(hidden)]
 pub fn permit(permit: &Permit) -> v1::Permit {
     let part = match permit.permission {
         Permission::Create => SchemaPart::Create,
@@ -32,7 +31,6 @@ pub fn permit(permit: &Permit) -> v1::Permit {
 }
 
 /// The permit that a message describes.
-#[doc(hidden)]
 pub fn permit_to_model(permit: v1::Permit) -> Result<Permit, InvalidDetail> {
     let Grant { right, scope } = grant_to_model(permit.grant.unwrap_or_default())?;
     let permission = match (SchemaPart::try_from(permit.part), right) {

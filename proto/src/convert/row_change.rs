@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use trefoil::model::collection::put_together;
 use trefoil::model::{Cell, CellKind, Column, Complex, PartitionKey, Row, Table};
-use trefoil::unstable::partitions::RowChange;
+use trefoil::restore::partitions::RowChange;
 
 use crate::v1;
 

@@ -36,15 +36,12 @@ pub struct Description {
     /// The party that it identifies.
     pub holder: Holder,
     /// The bits of its public key, without the algorithm.
-    #[doc(hidden)]
     pub public_key: Vec<u8>,
     /// The SHA-256 hash of the certificate, in hexadecimal.
     pub fingerprint: String,
     /// The SHA-256 hash of its SubjectPublicKeyInfo, in hexadecimal.
-    #[doc(hidden)]
     pub key_fingerprint: String,
     /// When it was issued. That is the start of its validity, unless this crate has issued and so backdated it.
-    #[doc(hidden)]
     pub issued_s: i64,
 }
 
@@ -106,7 +103,6 @@ impl Description {
 }
 
 /// The SHA-256 hash of a certificate or a SubjectPublicKeyInfo, in hexadecimal.
-#[doc(hidden)]
 pub fn fingerprint(der: &[u8]) -> String {
     hex::encode(digest(&SHA256, der))
 }
@@ -145,7 +141,6 @@ pub fn read_certificates(pem: &[u8]) -> Result<Vec<(CertificateDer<'static>, Des
 }
 
 /// Converts a certificate from DER to PEM.
-#[doc(hidden)]
 pub fn certificate_pem(der: &[u8]) -> String {
     // 48 bytes make a line of 64 characters.
     let lines: String = der.chunks(48).map(|line| BASE64_STANDARD.encode(line) + "\n").collect();

@@ -50,7 +50,6 @@ pub fn parse(text: &str, keyspace: Option<&str>) -> Result<Option<Item>> {
 
 /// Refuses a statement about `system_traces` or `system_distributed` unless that keyspace is stored, which [`parse`]
 /// cannot know. As in earlier releases, users can create the latter, and drop it if it exists.
-#[doc(hidden)]
 pub fn check_subject(statement: &Statement, state: &ClusterState) -> Result<()> {
     let (keyspace, _) = statement.subject();
     match statement {
@@ -68,7 +67,6 @@ fn computed(keyspace: &str) -> Error {
 }
 
 /// Checks the values in the WHERE clause of a new view, which the core cannot do. Call it before proposing an entry.
-#[doc(hidden)]
 pub fn check(entry: &Entry, state: &ClusterState) -> Result<()> {
     if let Entry::View(change) = entry
         && let ViewAction::Create { table, view, .. } = &change.action

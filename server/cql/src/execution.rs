@@ -127,7 +127,6 @@ pub struct Rows {
 }
 
 /// One page of a result whose values are already in the native protocol's form.
-#[doc(hidden)]
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct EncodedRows {

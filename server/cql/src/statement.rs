@@ -58,7 +58,6 @@ pub fn prepare(state: &ClusterState, keyspace: Option<&str>, text: &str) -> Resu
 }
 
 /// Like [`prepare`], and also returns the text without its values. That is empty unless it reads or writes rows.
-#[doc(hidden)]
 pub fn prepare_normalized(state: &ClusterState, keyspace: Option<&str>, text: &str) -> Result<(Statement, String)> {
     let (Parsed { statement, markers }, vector, normalized) = syntax::parse_with_vector(text)?;
     let types = state.types().map(|ty| ((ty.keyspace.clone(), ty.name.clone()), ty.clone())).collect();
@@ -133,13 +132,11 @@ impl Statement {
     }
 
     /// Whether it certainly changes nothing.
-    #[doc(hidden)]
     pub fn is_read_only(&self) -> bool {
         matches!(self.plan, Plan::Select(_) | Plan::Use(_) | Plan::Admin(Admin::Describe(_)))
     }
 
     /// Like `is_idempotent`, if the executions also have the same request ID.
-    #[doc(hidden)]
     pub fn is_idempotent_with_id(&self) -> bool {
         match self.plan.modifications() {
             [] => self.is_idempotent,

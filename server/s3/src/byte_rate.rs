@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 use trefoil::model;
-use trefoil::unstable::pacing::RateLimiter;
+use trefoil::model::pacing::RateLimiter;
 
 /// Unused time is kept as credit up to this, so that the work between two calls counts towards the wait.
 const CREDIT_MAX: Duration = Duration::from_millis(100);

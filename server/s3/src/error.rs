@@ -89,7 +89,6 @@ impl Error {
     }
 
     /// The error for a change that a node does not send, because it is not the archive's writer. It may become that.
-    #[doc(hidden)]
     pub fn withheld(key: &str, reason: &str) -> Error {
         Error::new(Class::Retry, WITHHELD, key, reason)
     }
@@ -127,7 +126,6 @@ impl Error {
     }
 
     /// Whether the archived logs do not reach a time yet, and will if their cluster is running.
-    #[doc(hidden)]
     pub fn awaits_logs(&self) -> bool {
         self.cause() == Some(Cause::AwaitsLogs)
     }

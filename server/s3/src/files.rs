@@ -24,7 +24,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
-use trefoil::unstable::cold::CollectMap;
+use trefoil::model::cold::CollectMap;
 use trefoil::vfs::{File, Lock, Vfs};
 use trefoil::{Corrupt, Error, Result};
 
@@ -104,7 +104,6 @@ impl ObjectFiles {
     }
 
     /// Suits the files to unrelated readers: none waits for another's request, although two may fetch the same bytes.
-    #[doc(hidden)]
     #[must_use]
     pub fn concurrent(self) -> ObjectFiles {
         ObjectFiles { is_concurrent: true, ..self }

@@ -44,7 +44,6 @@ mod store;
 #[cfg(test)]
 mod tests;
 
-#[doc(hidden)]
 pub use byte_rate::ByteRate;
 pub use encryption::Encryption;
 pub use error::{Class, Error, Result};
@@ -54,12 +53,9 @@ pub use limits::Limits;
 pub use location::Location;
 pub use memory::Memory;
 pub use prefixed::Below;
-#[doc(hidden)]
 pub use read_error::Damage;
-#[doc(hidden)]
 pub use s3::Destruction;
 pub use s3::{Asked, S3, Traffic};
-#[doc(hidden)]
 pub use store::ObjectLock;
 pub use store::{
     Creation, Found, KEYS_PER_PAGE, KeyPage, Listed, Object, ObjectMeta, ObjectStore, Source, Tag, UnfinishedUpload,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
-use trefoil::unstable::pacing::backoff;
+use trefoil::model::pacing::backoff;
 
 use crate::ByteRate;
 

@@ -47,7 +47,6 @@ impl Memory {
     }
 
     /// Locks new objects for this long. As in a versioned bucket, they can still be deleted and replaced.
-    #[doc(hidden)]
     pub fn set_retention_s(&self, retention_s: i64) {
         self.retention_s.store(retention_s, Ordering::Relaxed);
     }

@@ -7,12 +7,11 @@ use std::io;
 use std::path::Path;
 
 use trefoil::Corrupt;
-use trefoil::unstable::damage::is_backup_object;
+use trefoil::backup::damage::is_backup_object;
 
 use crate::{Class, Error};
 
 /// A missing or damaged object in a bucket. An archived one is neither.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Damage {
@@ -50,7 +49,6 @@ fn object_at(place: &str) -> Option<String> {
 
 impl Error {
     /// The object store error that caused a read to fail, unless the cause was damage.
-    #[doc(hidden)]
     pub fn behind(error: &trefoil::Error) -> Option<&Error> {
         let trefoil::Error::Io { source, .. } = error else { return None };
         source.get_ref()?.downcast_ref()

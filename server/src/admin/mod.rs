@@ -122,7 +122,7 @@ pub struct Admin {
 }
 
 impl Admin {
-    pub(crate) fn with(
+    pub(crate) fn new(
         cluster: Arc<Cluster>,
         tasks: Arc<RestoreTasks>,
         backups: Option<Arc<BackupContext>>,

@@ -18,12 +18,11 @@ use futures_util::future::BoxFuture;
 use tokio::sync::mpsc;
 use tokio::task::JoinError;
 use tokio::time::Instant;
+use trefoil::archive::{CHUNK_BYTES, End, NextChunk};
 use trefoil::backup::{Listed, PieceHead, layout};
 use trefoil::commitlog::Position;
 use trefoil::model::{NodeId, Stamp};
 use trefoil::store::Store;
-pub use trefoil::unstable::archive::End;
-use trefoil::unstable::archive::{CHUNK_BYTES, NextChunk};
 use trefoil_s3::{Class, Creation};
 
 use super::writer::{Access, Mark};

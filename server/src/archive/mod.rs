@@ -56,11 +56,13 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
+use trefoil::archive::End;
+use trefoil::backup::checkpoints::LogGrowth;
+use trefoil::backup::objects::log_summary::LogSummary;
 use trefoil::backup::{BackedUp, Intent, KeyspaceReach, Phase};
+use trefoil::drill::DrillLedger;
 use trefoil::metadata::{ClusterState, Level};
 use trefoil::model::{Identity, Stamp};
-use trefoil::unstable::archive::{LogGrowth, LogSummary};
-use trefoil::unstable::drill::DrillLedger;
 use trefoil_s3::repository::{Connect, Overdue, Repository};
 use trefoil_s3::{Location, ObjectStore, S3, Traffic};
 use uuid::Uuid;
@@ -73,13 +75,11 @@ pub use checkpoints::CheckpointSettings;
 pub use drills::DrillSettings;
 pub(crate) use intent_copies::write_copy;
 pub use intents::{JobError, NewJob};
-pub use log::End;
 pub(crate) use part::Peers;
 pub use part::{PartProgress, Stage};
 pub(crate) use place::{location, place};
 pub use settings::{BackupSettings, Bucket, Upload};
 pub use states::States;
-pub use status::Standing;
 
 /// Counters since the node's start, for metrics.
 #[derive(Debug, Default)]

@@ -12,8 +12,8 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use trefoil::Result;
+use trefoil::backup::gap::LogGap;
 use trefoil::model::Stamp;
-use trefoil::unstable::archive::LogGap;
 use trefoil::vfs::Vfs;
 
 use crate::clock;

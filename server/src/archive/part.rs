@@ -5,16 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
+use trefoil::archive::{End, part_of, precedes};
 use trefoil::backup::Part;
 use trefoil::commitlog::Position;
 use trefoil::metadata::ClusterState;
 use trefoil::model::{NodeId, Stamp};
 use trefoil::snapshot::Snapshot;
-use trefoil::unstable::archive::{part_of, precedes};
 use uuid::Uuid;
 
 use super::files::CondemnedKeys;
-use super::log::End;
 use super::{Archive, StepError};
 
 /// The progress of a part.

@@ -5,9 +5,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use trefoil::Result;
+use trefoil::archive::PendingStates;
 use trefoil::metadata::ClusterState;
 use trefoil::model::{Identity, Stamp};
-use trefoil::unstable::archive::PendingStates;
 use trefoil::vfs::Vfs;
 
 use super::backup_loss::BackupLoss;

@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use trefoil::backup::objects::log_summary::LogSummary;
 use trefoil::backup::{Listed, PieceHead};
-use trefoil::unstable::archive::LogSummary;
 
 use super::Archive;
 

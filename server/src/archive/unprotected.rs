@@ -15,8 +15,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 use trefoil::Result;
 use trefoil::metadata::ClusterState;
+use trefoil::model::cold::CollectMap;
 use trefoil::model::{Stamp, TableId};
-use trefoil::unstable::cold::CollectMap;
 use trefoil::vfs::Vfs;
 
 const DIRECTORY: &str = "restore";

@@ -24,7 +24,7 @@ use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::time::timeout;
 use trefoil::metadata::PasswordHash;
 use trefoil::model::Instant;
-use trefoil::unstable::pacing::{Rate, RateLimiter};
+use trefoil::model::pacing::{Rate, RateLimiter};
 
 use super::{Denial, Secret, imported};
 use crate::priority::{Behind, step_back};

@@ -8,7 +8,7 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::sync::Arc;
 
-use trefoil::unstable::cold::CollectMap;
+use trefoil::model::cold::CollectMap;
 
 use super::host::Host;
 

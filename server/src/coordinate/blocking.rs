@@ -12,9 +12,8 @@ use tonic::Code;
 use trefoil::codec::EncodedRow;
 use trefoil::coordinator::{Consistency, PagingState, ReadAnswer, ReadGuards};
 use trefoil::model::{Direction, Fragment, PartitionKey, Slice, Stamp, Target, TokenRange};
-use trefoil::requests::{Failure, ReadRequest, ReadTarget, ResultPage, TableView};
-use trefoil::unstable::partitions::WriteTimes;
-use trefoil::unstable::revert::Compensation;
+use trefoil::requests::{Compensation, Failure, ReadRequest, ReadTarget, ResultPage, TableView};
+use trefoil::restore::partitions::WriteTimes;
 use trefoil_proto::v1;
 
 use super::grpc::encode_failure;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-use trefoil::unstable::cold::CollectMap;
+use trefoil::model::cold::CollectMap;
 
 use super::chaos::Request;
 use super::child::{self, Action, Child, Ended, Join};

@@ -5,9 +5,9 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use trefoil::codec::sha256::Sha256;
+use trefoil::cql::lexer::{Token, words};
 use trefoil::cql::{SCRIPT_MAX_BYTES, Script, Settings};
 use trefoil::metadata::Epoch;
-use trefoil::unstable::lexer::{Token, words};
 use trefoil_client::Client;
 use trefoil_proto::v1::{ApplySchemaRequest, CqlProblem};
 

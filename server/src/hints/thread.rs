@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use trefoil::hints::{Hint, targets};
+use trefoil::model::cold::CollectMap;
 use trefoil::model::{Instant, NodeId};
-use trefoil::unstable::cold::CollectMap;
 
 use super::inbox::Wanted;
 use super::target::{SYNC_INTERVAL, Target, TargetStatus};

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
+use trefoil::feed::pull::{Pull, Pulled};
+use trefoil::feed::source::Source;
 use trefoil::model::{NodeId, Stamp};
-use trefoil::unstable::feed::pull::{Pull, Pulled};
-use trefoil::unstable::feed::source::Source;
 use trefoil_proto::v1;
 
 use crate::cluster::Cluster;

@@ -14,8 +14,8 @@ use tonic::Status;
 use trefoil::events::{Event, Journal, Topic, changes};
 use trefoil::liveness::{State, View};
 use trefoil::metadata::{ClusterState, Level};
+use trefoil::model::cold::CollectMap;
 use trefoil::model::{Instant, NodeId, Stamp};
-use trefoil::unstable::cold::CollectMap;
 use trefoil::vfs::Vfs;
 use trefoil_proto::v1::CallKind;
 

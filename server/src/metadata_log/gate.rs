@@ -15,8 +15,8 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use trefoil::metadata::{Entry, Voters};
 use trefoil::model::NodeId;
-use trefoil::unstable::cold::CollectMap;
-use trefoil::unstable::pacing::backoff;
+use trefoil::model::cold::CollectMap;
+use trefoil::model::pacing::backoff;
 use trefoil_proto::v1::CallKind;
 
 use super::files::Files;

@@ -12,7 +12,7 @@ use openraft::{ChangeMembers, EmptyNode};
 use tokio::time::timeout;
 use trefoil::metadata::{ClusterState, Entry, Level, RaftMembers, VoterStep, Voters};
 use trefoil::model::NodeId;
-use trefoil::unstable::cold::CollectMap;
+use trefoil::model::cold::CollectMap;
 
 use super::MetadataLog;
 use super::propose::Reply;

@@ -30,7 +30,6 @@ use trefoil_proto::v1::CallKind;
 use crate::net::rpc::CallError;
 
 mod files;
-#[doc(hidden)]
 pub mod foreign;
 mod fork;
 mod gate;

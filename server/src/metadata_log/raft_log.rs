@@ -11,10 +11,10 @@ use futures_util::future::BoxFuture;
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio::task::JoinHandle;
+use trefoil::liveness::probation::Candidacy;
 use trefoil::metadata::{ClusterState, Entry, Epoch, Level};
 use trefoil::model::NodeId;
-use trefoil::unstable::pacing::backoff;
-use trefoil::unstable::probation::Candidacy;
+use trefoil::model::pacing::backoff;
 use trefoil::{Error, Result};
 use trefoil_proto::v1::{CallKind, PinLevelCall};
 

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use trefoil::metadata::Voters;
 use trefoil::model::NodeId;
-use trefoil::unstable::cold::CollectMap;
+use trefoil::model::cold::CollectMap;
 
 use super::types::{LogId, VoterId};
 

@@ -16,8 +16,8 @@ use bytes::Bytes;
 use trefoil::Result;
 use trefoil::codec::varint::Reader;
 use trefoil::metadata::ClusterState;
+use trefoil::model::cold::CollectMap;
 use trefoil::model::{Column, Table, Type, fingerprint};
-use trefoil::unstable::cold::CollectMap;
 
 const VERSION: u8 = 1;
 

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use trefoil::metadata::{ClusterState, Epoch};
 use trefoil::model::NodeId;
-use trefoil::unstable::cold::CollectMap;
+use trefoil::model::cold::CollectMap;
 use trefoil::{Error, Result};
 
 use super::files::Files;

@@ -16,7 +16,7 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotRespon
 use openraft::{CommittedLeaderId, EmptyNode, EntryPayload};
 use trefoil::Result;
 use trefoil::codec::varint::{Reader, put_bytes, put_varint};
-use trefoil::unstable::cold::CollectMap;
+use trefoil::model::cold::CollectMap;
 
 use super::types::{
     Entry, LogId, Membership, Proposal, Snapshot, SnapshotMeta, StoredMembership, Types, Vote, VoterId,

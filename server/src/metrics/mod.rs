@@ -21,7 +21,6 @@ use trefoil::model::ReadCost;
 use trefoil::overload::Limit;
 use trefoil_proto::v1::NodeActivity;
 
-pub use crate::compat::metrics::{install, render};
 use buckets::{About, Buckets};
 use labels::{Guardrail, Kind};
 

@@ -4,15 +4,13 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use futures_util::{Stream, StreamExt};
+use futures_util::StreamExt;
 use rustix::net::sockopt;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::service::Routes;
 use tonic::transport::Server;
-use tonic::transport::server::Connected;
 
 use super::accept::Acceptor;
 use super::connections::Connection;
@@ -54,18 +52,9 @@ pub(crate) fn serve(
     runtime: &ThreadRuntime,
     routes: Routes,
     connections: mpsc::UnboundedReceiver<Connection>,
-    stop: watch::Receiver<bool>,
-) {
-    serve_incoming(runtime, routes, UnboundedReceiverStream::new(connections).map(Connection::adopt), stop);
-}
-
-/// As [`serve`], for any stream of connections.
-pub(crate) fn serve_incoming<T: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static>(
-    runtime: &ThreadRuntime,
-    routes: Routes,
-    incoming: impl Stream<Item = io::Result<T>> + Send + 'static,
     mut stop: watch::Receiver<bool>,
 ) {
+    let incoming = UnboundedReceiverStream::new(connections).map(Connection::adopt);
     spawn_on(runtime.handle(), async move {
         let stopped = async move {
             // An error means that the node is gone.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use trefoil::unstable::probation::{OwnCondition, Succession};
+use trefoil::liveness::probation::{OwnCondition, Succession};
 
 use super::AddressBook;
 use crate::admin::status::availability::cut_off;

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use trefoil::liveness::Tie;
 use trefoil::metadata::Epoch;
 use trefoil::model::NodeId;
+use trefoil::model::cold::CollectMap;
 use trefoil::ring::Ring;
-use trefoil::unstable::cold::CollectMap;
 use trefoil_proto::v1;
 
 use super::{Peers, epoch_from_proto, epoch_to_proto};

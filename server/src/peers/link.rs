@@ -14,10 +14,10 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 use trefoil::coordinator::FailureReason;
 use trefoil::liveness::LinkId;
+use trefoil::liveness::probation::{Fault, LinkWatch, LossWatch};
 use trefoil::metadata::{ClusterState, Level};
 use trefoil::model::NodeId;
-use trefoil::unstable::pacing::backoff;
-use trefoil::unstable::probation::{Fault, LinkWatch, LossWatch};
+use trefoil::model::pacing::backoff;
 use trefoil_proto::v1;
 use trefoil_proto::v1::peer_operation::Op;
 

@@ -62,29 +62,24 @@ pub trait PeerEvents: Send + Sync + 'static {
     }
 
     /// Whether this node sees `peer` alive, and has opened all its standing links to this incarnation of it.
-    #[doc(hidden)]
     fn is_linked_to(&self, _peer: NodeId, _incarnation: u64) -> Option<bool> {
         None
     }
 
     /// This node's health report about itself and `peer`, for its heartbeats.
-    #[doc(hidden)]
     fn health_report(&self, _peer: NodeId) -> Option<v1::HealthReport> {
         None
     }
 
     /// Handles the health report in a heartbeat of `peer`.
-    #[doc(hidden)]
     fn health_reported(&self, _peer: NodeId, _report: &v1::HealthReport) {}
 
     /// Which links this node compresses.
-    #[doc(hidden)]
     fn link_compression(&self) -> LinkCompression {
         LinkCompression::default()
     }
 
     /// Whether this node has begun to stop.
-    #[doc(hidden)]
     fn is_draining(&self) -> bool {
         false
     }

@@ -22,9 +22,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use trefoil::Error;
 use trefoil::compaction::{Pace, Proceed};
+use trefoil::model::pacing::RateLimiter;
 use trefoil::model::{Instant, TableId};
 use trefoil::store::{Backpressure, Store};
-use trefoil::unstable::pacing::RateLimiter;
 
 use super::background::{AFTER_FAILURE, Background, IDLE, WakeOn};
 use crate::clock::{self, TrustedClock};

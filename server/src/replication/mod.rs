@@ -58,7 +58,6 @@ use crate::peers::{ITEM_BYTES_MAX, LinkCompression};
 use crate::replica::{Arrivals, Judgement};
 use crate::runtime::erased::spawn_blocking;
 
-pub use crate::compat::replication::{Peering, greeting, run};
 pub use heard::HeardClocks;
 pub use intake::Intake;
 pub(crate) use intake::IntakeError;

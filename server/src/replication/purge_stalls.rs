@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use trefoil::metadata::ClusterState;
+use trefoil::model::cold::CollectMap;
 use trefoil::model::{Instant, KeyspaceId, NodeId, PurgeBy, Table, TableId, Type};
 use trefoil::repair::BatchHold;
-use trefoil::unstable::cold::CollectMap;
 
 use super::{Replication, ReplicationSettings, Summary, age_s};
 use crate::clock;

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use trefoil::metadata::ClusterState;
+use trefoil::model::cold::CollectMap;
 use trefoil::received::exchange::NodeRegions;
-use trefoil::unstable::cold::CollectMap;
 
 use super::Replication;
 use crate::clock;

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use trefoil::model::cold::ColdSort;
 use trefoil::model::{Instant, KeyspaceId, NodeId, Stamp, Vnode};
 use trefoil::received::exchange::{SliceStatus, Standing};
 use trefoil::repair::FetchTiming;
-use trefoil::unstable::cold::ColdSort;
 use trefoil_proto::v1::CatchUpProgress;
 
 use super::Replication;

@@ -85,7 +85,6 @@ impl Part {
     }
 
     /// Encodes the part with `sections`, in version 2, which needs cluster level 3.
-    #[doc(hidden)]
     pub fn encode_with(&self, sections: &PartSections) -> Bytes {
         let mut out = self.fields();
         sections.put(&mut out);
@@ -123,7 +122,6 @@ impl Part {
     }
 
     /// Like `decode`, but also returns the part's sections, which are empty in version 1.
-    #[doc(hidden)]
     pub fn decode_with(key: &str, bytes: &Bytes) -> Result<(Part, PartSections)> {
         let (cluster, version, mut reader) = open_versioned(Kind::Part, key, bytes)?;
         let reader = &mut reader;

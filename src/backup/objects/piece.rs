@@ -194,7 +194,6 @@ impl Piece {
     }
 
     /// Like `new`, but compresses with zstd. Needs cluster level 4.
-    #[doc(hidden)]
     pub fn with_zstd(head: PieceHead, records: &[Logged], vnode_bits: VnodeBits) -> Piece {
         Piece::compressed(head, records, vnode_bits, Compression::Zstd)
     }
@@ -239,13 +238,11 @@ impl Piece {
     }
 
     /// Stands in for a chunk whose records are damaged.
-    #[doc(hidden)]
     pub fn without_records(head: PieceHead) -> Piece {
         Piece { head: PieceHead { records: 0, ..head }, version: WITH_ENDS, body: Bytes::new() }
     }
 
     /// Adds a checkpoint to the result of [`Piece::new`] or [`Piece::with_zstd`].
-    #[doc(hidden)]
     #[must_use]
     pub fn with_checkpoint(self, checkpoint: &BatchCheckpoint) -> Piece {
         assert!(self.version >= WITH_ENDS && !self.has_checkpoint(), "only a new chunk takes a checkpoint");
@@ -275,7 +272,6 @@ impl Piece {
     }
 
     /// Its checkpoint of logged batches, if it has one.
-    #[doc(hidden)]
     pub fn checkpoint(&self) -> Result<Option<BatchCheckpoint>> {
         if !self.has_checkpoint() {
             return Ok(None);
@@ -289,7 +285,6 @@ impl Piece {
     }
 
     /// Like `encode`, but also returns the length and hash that a manifest lists.
-    #[doc(hidden)]
     pub fn encode_listed(&self) -> (Bytes, Listed) {
         let version = self.version.max(WITH_ENDS);
         seal_listed(Kind::Piece, version, self.head.cluster, &self.head.encode(version), &self.body)

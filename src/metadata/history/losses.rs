@@ -14,7 +14,6 @@ pub(super) const LOSSES_MAX: usize = 64;
 const SAME_LOSS_US: u64 = 600_000_000;
 
 /// A loss of acknowledged writes and deletions.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Loss {
     /// When the loss was recorded.
@@ -28,7 +27,6 @@ pub struct Loss {
 }
 
 /// How a [`Loss`] came about. It is displayed as a clause.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LossCause {
     /// The only replica has started from an older copy of its data directory.

@@ -81,7 +81,6 @@ pub(crate) enum Fact {
 }
 
 /// The outcome so far of one load of an undo.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum UndoOutcome {
     /// Some node has yet to load the old rows.
@@ -93,7 +92,6 @@ pub enum UndoOutcome {
 }
 
 /// The body of [`Entry::Recorded`].
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecordedEntry {
     at: Stamp,
@@ -102,7 +100,6 @@ pub struct RecordedEntry {
 }
 
 /// The removal that an undo reverts.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UndoOf {
     /// The ID of the undo.
@@ -116,7 +113,6 @@ pub struct UndoOf {
 }
 
 /// The body of [`Entry::History`].
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum HistoryChange {
     /// Partitions are about to be rewound.
@@ -158,7 +154,6 @@ wire_enum!(HistoryChange {
 
 impl ClusterState {
     /// The recent removals, rewinds, undos and losses. It is empty below level 5.
-    #[doc(hidden)]
     pub fn history(&self) -> &DataHistory {
         &self.history
     }

@@ -8,7 +8,6 @@ use crate::metadata::{ClusterState, RewindPhase};
 use crate::model::{Keyspace, KeyspaceId, Stamp, Table, TableId};
 
 /// The object that a TRUNCATE or DROP has removed.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Removed {
     /// One table ID. After a TRUNCATE the table continues under another.

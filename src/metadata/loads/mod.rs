@@ -45,7 +45,6 @@ pub struct RunningLoads {
 
 impl ClusterState {
     /// The running restores, rewinds and undos.
-    #[doc(hidden)]
     pub fn loads(&self) -> &RunningLoads {
         &self.loads
     }

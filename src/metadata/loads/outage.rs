@@ -22,7 +22,6 @@ use crate::ring::Replica;
 pub(in crate::metadata) const KIND: u8 = 136;
 
 /// The nodes that are down, and how far one load may do without them.
-#[doc(hidden)]
 #[derive(Debug, Clone, Default)]
 pub struct Outage {
     down: BTreeSet<NodeId>,

@@ -51,7 +51,6 @@ pub(in crate::metadata) struct Rewinds {
 }
 
 /// A rewind of one or more tables.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rewind {
     /// Random. It is also the ID of the restore that loads the tables.
@@ -69,7 +68,6 @@ pub struct Rewind {
 }
 
 /// One table of a [`Rewind`].
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RewoundTable {
     /// The table's keyspace.
@@ -89,7 +87,6 @@ pub struct RewoundTable {
 }
 
 /// The phase of a [`Rewind`].
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RewindPhase {
     /// The nodes load the staged tables, while the live ones serve.
@@ -116,7 +113,6 @@ impl Rewind {
 
 impl Table {
     /// Whether a rewind is loading this table to replace a live one.
-    #[doc(hidden)]
     pub fn is_staged(&self) -> bool {
         self.name.ends_with(STAGED_SUFFIX)
     }

@@ -14,7 +14,6 @@ impl ClusterState {
     ///
     /// # Errors
     /// The data does not fit.
-    #[doc(hidden)]
     pub fn check_rewound_columns(
         &self,
         (source, then): (&Table, &ClusterState),

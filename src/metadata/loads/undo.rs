@@ -40,7 +40,6 @@ use crate::ring::Ring;
 pub(in crate::metadata) const KIND: u8 = 108;
 
 /// The body of [`Entry::UndoBegun`].
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UndoBegun {
     /// The ID and plan of the undo, and the keyspaces, types and tables that it creates.

@@ -23,7 +23,6 @@ use crate::model::{Stamp, TableId, Timestamp, Token};
 pub(in crate::metadata) const KIND: u8 = 204;
 
 /// The announcement for one live table.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UndoNotice {
     /// The ID of the undo.
@@ -38,7 +37,6 @@ pub struct UndoNotice {
 }
 
 /// Upper bounds of the timestamps in the old data of a table, deletions included.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct OldTimestamps {
     /// The bound for all data that `ahead` does not cover.

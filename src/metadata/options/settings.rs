@@ -58,7 +58,6 @@ impl Settings {
 
 impl ClusterState {
     /// The values that override those of the nodes, by the name of their setting, such as `log.level`.
-    #[doc(hidden)]
     pub fn settings(&self) -> &BTreeMap<String, String> {
         self.settings.values()
     }

@@ -11,27 +11,23 @@ use crate::metadata::{ClusterState, Level};
 
 impl ClusterState {
     /// The first state of a cluster whose backups take SSTables from one zone by default. That needs level 3.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_one_zone_backups(self) -> ClusterState {
         ClusterState { has_one_zone_backups: self.level >= Level::THREE, ..self }
     }
 
     /// Whether the cluster was founded with backups from one zone as the default.
-    #[doc(hidden)]
     pub fn has_one_zone_backups(&self) -> bool {
         self.has_one_zone_backups
     }
 
     /// The first state of a cluster that archives its logs every few seconds by default. That needs level 4.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_frequent_archiving(self) -> ClusterState {
         ClusterState { has_frequent_archiving: self.level >= Level::FOUR, ..self }
     }
 
     /// Whether the cluster was founded with frequent log archiving as the default.
-    #[doc(hidden)]
     pub fn has_frequent_archiving(&self) -> bool {
         self.has_frequent_archiving
     }

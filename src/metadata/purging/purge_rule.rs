@@ -218,7 +218,6 @@ impl ClusterState {
     ///
     /// The gate is also closed for an open table that some node has yet to load. The store never purges a table that is
     /// not open.
-    #[doc(hidden)]
     pub fn purge_rule(&self, table: TableId) -> (Stamp, PurgeBy) {
         let closed = (Stamp(i64::MAX), PurgeBy::Timestamp);
         let is_loading = self.loads.may_write(table) && !self.loads.may_purge(table);

@@ -203,7 +203,6 @@ impl ClusterState {
     }
 
     /// Whether a backdated mutation may be given this HLC timestamp.
-    #[doc(hidden)]
     pub fn allows_backdated(&self, table: TableId, stamp: Stamp) -> bool {
         self.suspensions.is_suspended_at(table, stamp) && !self.precedes_purge_rule(table, stamp)
     }

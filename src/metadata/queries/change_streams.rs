@@ -5,13 +5,11 @@ use crate::model::TableId;
 
 impl ClusterState {
     /// The change stream of a table that has the option `changes_kept_s`.
-    #[doc(hidden)]
     pub fn change_stream(&self, table: TableId) -> Option<&ChangeStream> {
         self.change_streams.get(table)
     }
 
     /// All change streams, by ascending table ID.
-    #[doc(hidden)]
     pub fn change_streams(&self) -> impl Iterator<Item = (TableId, &ChangeStream)> {
         self.change_streams.iter()
     }

@@ -11,13 +11,11 @@ use crate::model::{NodeId, TableId};
 
 impl ClusterState {
     /// Whether a catch-up merges old data into tables that all nodes keep serving.
-    #[doc(hidden)]
     pub fn is_undo(&self, restore: Uuid) -> bool {
         self.loads.is_undo(restore)
     }
 
     /// Whether the pending nodes of an undo must stop loading.
-    #[doc(hidden)]
     pub fn is_undo_cancelled(&self, restore: Uuid) -> bool {
         self.loads.is_undo_cancelled(restore)
     }
@@ -28,25 +26,21 @@ impl ClusterState {
     }
 
     /// The tables of restores and undos that no quorum has loaded yet.
-    #[doc(hidden)]
     pub fn loading_tables(&self) -> BTreeSet<TableId> {
         self.loads.loading_tables(&self.ring, &self.schema)
     }
 
     /// Refuses a table that a restore or an undo is loading, or that a rewind is about to replace.
-    #[doc(hidden)]
     pub fn not_loading(&self, id: TableId) -> Result<(), Refusal> {
         self.loads.not_loading(&self.ring, &self.schema, &self.rewinds, id)
     }
 
     /// The running and the recent rewinds, oldest first.
-    #[doc(hidden)]
     pub fn rewinds(&self) -> &[(Rewind, RewindPhase)] {
         self.rewinds.all()
     }
 
     /// One of [`ClusterState::rewinds`].
-    #[doc(hidden)]
     pub fn rewind(&self, id: Uuid) -> Option<&(Rewind, RewindPhase)> {
         self.rewinds.get(id)
     }
@@ -78,7 +72,6 @@ impl ClusterState {
     }
 
     /// The entry that records that `node` has loaded a catch-up.
-    #[doc(hidden)]
     pub fn task_finished(&self, restore: Uuid, node: NodeId) -> Entry {
         self.loads.task_finished(&self.ring, restore, node)
     }
@@ -90,13 +83,11 @@ impl ClusterState {
     }
 
     /// Whether a catch-up belongs to an instant restore.
-    #[doc(hidden)]
     pub fn is_instant(&self, restore: Uuid) -> bool {
         self.loads.is_instant(restore)
     }
 
     /// Whether an instant restore has opened the table, and some node has not loaded it.
-    #[doc(hidden)]
     pub fn is_hydrating(&self, table: TableId) -> bool {
         self.loads.is_hydrating(table)
     }

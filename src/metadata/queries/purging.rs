@@ -42,7 +42,6 @@ impl ClusterState {
 
     /// The tables whose purging waits for a change of `lateness` or `purge_by`, each with the nodes that must confirm
     /// it.
-    #[doc(hidden)]
     pub fn unconfirmed_rules(&self) -> impl Iterator<Item = (TableId, &BTreeSet<NodeId>)> {
         self.purge_rules.unconfirmed()
     }
@@ -54,7 +53,6 @@ impl ClusterState {
 
     /// How far a timestamp may lie before `stamp` without reaching tombstones that any node may have purged, in
     /// seconds.
-    #[doc(hidden)]
     pub fn lateness_at(&self, table: &Table, stamp: Stamp) -> u32 {
         self.purge_rules.lateness_at(&self.schema, table, stamp)
     }
@@ -70,7 +68,6 @@ impl ClusterState {
     }
 
     /// The bound of digests for a watermark above the purge gate.
-    #[doc(hidden)]
     pub fn digest_bound(&self, table: &Table, watermark: Stamp) -> Timestamp {
         self.purge_rules.digest_bound(&self.schema, table, watermark)
     }

@@ -24,7 +24,6 @@ impl ClusterState {
     }
 
     /// Whether tonight's audit needs an incremental one before it, because its window will not cover all vnodes.
-    #[doc(hidden)]
     pub fn needs_incremental_audit(&self) -> bool {
         self.repairs.needs_incremental_audit(self.level)
     }
@@ -85,7 +84,6 @@ impl ClusterState {
     }
 
     /// The cells whose values differ between replicas that have received the same writes.
-    #[doc(hidden)]
     pub fn conflicts(&self) -> &Conflicts {
         self.repairs.conflicts()
     }

@@ -4,7 +4,6 @@ use crate::metadata::{ClusterState, Rights, Role};
 
 impl ClusterState {
     /// The effective rights of the role called `name`.
-    #[doc(hidden)]
     pub fn rights(&self, name: &str) -> Option<Rights<'_>> {
         self.roles.rights(name)
     }

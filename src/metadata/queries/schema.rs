@@ -77,13 +77,11 @@ impl ClusterState {
     }
 
     /// The table that has the index `name` of a keyspace.
-    #[doc(hidden)]
     pub fn table_with_index(&self, keyspace: &str, name: &str) -> Option<&Arc<Table>> {
         self.schema.table_with_index(keyspace, name)
     }
 
     /// The columns that were last dropped from a table, oldest first.
-    #[doc(hidden)]
     pub fn dropped_columns(&self, table: &Table) -> &[DroppedColumn] {
         self.schema.dropped_columns(table)
     }
@@ -111,7 +109,6 @@ impl ClusterState {
     }
 
     /// The view called `name` in the keyspace called `keyspace`, and its table.
-    #[doc(hidden)]
     pub fn view_named(&self, keyspace: &str, name: &str) -> Option<(&Arc<Table>, &View)> {
         self.schema.view_named(keyspace, name)
     }

@@ -66,7 +66,6 @@ impl ClusterState {
     }
 
     /// Whether there is a plan, and it waits for a restore.
-    #[doc(hidden)]
     pub fn is_plan_paused(&self) -> bool {
         self.topology.is_plan_paused(&self.loads)
     }

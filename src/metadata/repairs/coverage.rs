@@ -109,7 +109,6 @@ wire_struct!(AuditCoverage { tried, proven });
 
 impl AuditCoverage {
     /// `tables` has each table with a function that says whether it was proven in a vnode.
-    #[doc(hidden)]
     pub fn new<F: Fn(Vnode) -> bool>(
         state: &ClusterState,
         is_tried: impl Fn(Vnode) -> bool,

@@ -133,7 +133,6 @@ pub enum RepairChange {
         coverage: AuditCoverage,
     },
     /// Updates the known conflicts between replicas after an audit. Level 4.
-    #[doc(hidden)]
     Conflicts {
         /// The newly found conflicts.
         found: Vec<Conflict>,
@@ -141,7 +140,6 @@ pub enum RepairChange {
         resolved: Vec<(TableId, u64)>,
     },
     /// A replica begins or ends writing healed rows to tables with change streams. The end resets the vnodes. Level 4.
-    #[doc(hidden)]
     Healing {
         /// The replica.
         node: NodeId,
@@ -151,7 +149,6 @@ pub enum RepairChange {
         ended: Option<Epoch>,
     },
     /// Resets vnodes in all change streams, after a loss that no proven audit follows. Level 4.
-    #[doc(hidden)]
     Lost {
         /// The vnodes that may have lost rows.
         vnodes: BTreeSet<Vnode>,
@@ -167,7 +164,6 @@ pub enum RepairChange {
     },
     /// Ends an audit like `End` or `EndNight`, and records what it has read. For an audit that was cancelled already,
     /// it records only that. Level 6.
-    #[doc(hidden)]
     EndAudit {
         /// The job.
         job: u64,

@@ -66,7 +66,6 @@ pub struct Role {
 
 /// Distinguishes a role from earlier and later roles of the same name, within one process. It is not stored, so the
 /// roles of a decoded state all count as new, and it does not affect the equality of roles.
-#[doc(hidden)]
 #[derive(Debug, Clone, Default)]
 pub struct RoleLife(Arc<()>);
 
@@ -138,13 +137,11 @@ pub enum RoleAction {
 
 impl RoleAction {
     /// The action of the lowest level that grants `permits`.
-    #[doc(hidden)]
     pub fn granting(permits: Vec<Permit>) -> RoleAction {
         as_grants(&permits).map_or(RoleAction::GrantPermits(permits), RoleAction::Grant)
     }
 
     /// The action of the lowest level that revokes `permits`.
-    #[doc(hidden)]
     pub fn revoking(permits: Vec<Permit>) -> RoleAction {
         as_grants(&permits).map_or(RoleAction::RevokePermits(permits), RoleAction::Revoke)
     }
@@ -208,43 +205,36 @@ impl Role {
     }
 
     /// Its grants, and then its parts of the schema right.
-    #[doc(hidden)]
     pub fn permits(&self) -> impl Iterator<Item = Permit> {
         self.grants.iter().cloned().map(Permit::from).chain(self.parts.iter().cloned())
     }
 
     /// Whether `permit` is granted to it on exactly that scope, alone or as a part of the schema right.
-    #[doc(hidden)]
     pub fn holds(&self, permit: &Permit) -> bool {
         self.parts.contains(permit) || self.grants.contains(&permit.whole())
     }
 
     /// The roles that are granted to it directly, by ascending name.
-    #[doc(hidden)]
     pub fn member_of(&self) -> impl Iterator<Item = &str> {
         self.member_of.iter().map(String::as_str)
     }
 
     /// Whether it may log in, if that was ever set. Otherwise it may.
-    #[doc(hidden)]
     pub fn login(&self) -> Option<bool> {
         self.login
     }
 
     /// The time up to which certificates with its name belong to a dropped role, in seconds since 1970.
-    #[doc(hidden)]
     pub fn outdated_s(&self) -> Option<i64> {
         self.outdated_s
     }
 
     /// Whether a certificate with its name, issued at this time in seconds since 1970, belongs to a dropped role.
-    #[doc(hidden)]
     pub fn is_outdated(&self, issued_s: i64) -> bool {
         self.outdated_s >= Some(issued_s)
     }
 
     /// The identity that distinguishes it from other roles of the same name.
-    #[doc(hidden)]
     pub fn life(&self) -> RoleLife {
         self.life.clone()
     }

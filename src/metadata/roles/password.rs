@@ -18,14 +18,12 @@ pub struct PasswordHash {
 
 impl PasswordHash {
     /// The costs that a bcrypt hash may have. Each step doubles the time for which a login holds up the others.
-    #[doc(hidden)]
     pub const BCRYPT_COSTS: RangeInclusive<u32> = 4..=12;
 
     /// The size of bcrypt's digest.
     pub(super) const BCRYPT_BYTES: usize = 23;
 
     /// A bcrypt hash; `None` if its cost is not allowed.
-    #[doc(hidden)]
     pub fn bcrypt(cost: u32, salt: [u8; 16], output: [u8; 23]) -> Option<PasswordHash> {
         let mut digest = [0; 32];
         digest[..Self::BCRYPT_BYTES].copy_from_slice(&output);
@@ -33,7 +31,6 @@ impl PasswordHash {
     }
 
     /// Whether it is an imported bcrypt hash.
-    #[doc(hidden)]
     pub fn is_bcrypt(&self) -> bool {
         self.memory_kib == 0
     }

@@ -5,7 +5,6 @@ use std::fmt;
 use super::{Grant, Object, Right, Scope};
 
 /// A right, or a part of [`Right::Schema`].
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Permission {
     /// Create keyspaces, tables and types. It cannot be granted on a table.
@@ -19,7 +18,6 @@ pub enum Permission {
 }
 
 /// A permission on a scope.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Permit {
     /// The permission.

@@ -41,7 +41,6 @@ const DROPPED_MAX: usize = 2_000;
 const TEXT_BYTES_MAX: usize = 128;
 
 /// The certificates that a revocation covers. Hexadecimal digits are in lower case.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RevocationTarget {
     /// All certificates with one key.
@@ -62,7 +61,6 @@ pub enum RevocationTarget {
 }
 
 /// The record of a revocation. Its texts are empty where they are not known.
-#[doc(hidden)]
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Revocation {
     /// When the revocation was made.
@@ -82,7 +80,6 @@ pub struct Revocation {
 }
 
 /// The properties of a certificate that decide whether it is revoked, written as in [`RevocationTarget`].
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy)]
 pub struct CertificateFacts<'a> {
     /// The hash of its key.
@@ -96,7 +93,6 @@ pub struct CertificateFacts<'a> {
 }
 
 /// A change of the revoked certificates.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CertificateChange {
     /// Adds or extends a revocation, and forgets those that have expired.
@@ -131,7 +127,6 @@ pub enum CertificateChange {
 }
 
 /// The part of the cluster state that is about revoked certificates.
-#[doc(hidden)]
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Revocations {
     revoked: BTreeMap<RevocationTarget, Revocation>,
@@ -306,13 +301,11 @@ impl RoleEditor<'_> {
 
 impl ClusterState {
     /// The revoked certificates.
-    #[doc(hidden)]
     pub fn revocations(&self) -> &Arc<Revocations> {
         &self.revocations
     }
 
     /// The present and the dropped roles with outdated certificates, each with the time up to which those were issued.
-    #[doc(hidden)]
     pub fn outdated_certificates(&self) -> BTreeMap<&str, i64> {
         let present = self.roles().filter_map(|(name, role)| Some((name, role.outdated_s?)));
         present.chain(self.revocations.dropped.iter().map(|(name, at_s)| (name.as_str(), *at_s))).collect_map()

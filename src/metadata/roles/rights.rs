@@ -31,7 +31,6 @@ pub(in crate::metadata) struct RoleIndex {
 }
 
 /// The rights of one role, including all that it inherits.
-#[doc(hidden)]
 #[derive(Clone, Copy)]
 pub struct Rights<'a> {
     index: &'a RoleIndex,

@@ -19,19 +19,16 @@ const TEXT_MAX_BYTES: usize = 1_024;
 
 impl Plan {
     /// The purpose of a plan that adds a region. It is stored, and command lines of any release find the plan by it.
-    #[doc(hidden)]
     pub fn purpose_of_adding(region: &str) -> String {
         format!("add region {region}")
     }
 
     /// Like [`Plan::purpose_of_adding`], for a plan that removes a region.
-    #[doc(hidden)]
     pub fn purpose_of_removing(region: &str) -> String {
         format!("remove region {region}")
     }
 
     /// The part of a refusal that reveals the purpose, and is removed for callers that may not see plans.
-    #[doc(hidden)]
     pub fn purpose_in_refusal(&self) -> String {
         format!(" ({})", self.purpose.escape_debug())
     }

@@ -110,13 +110,11 @@ impl Sizing {
 
 impl ClusterState {
     /// The declared sizes and the parked spares.
-    #[doc(hidden)]
     pub fn sizing(&self) -> &Sizing {
         &self.sizing
     }
 
     /// The members that should be running: all except the parked spares that are not `alive`.
-    #[doc(hidden)]
     pub fn expected_members(&self, alive: &BTreeSet<NodeId>) -> impl Iterator<Item = &Node> {
         self.ring.members().filter(move |node| alive.contains(&node.id) || !self.sizing.parked.contains(&node.id))
     }

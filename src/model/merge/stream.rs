@@ -17,7 +17,6 @@ pub trait Reconcile: Sized {
 
 /// A callback that is offered a row's encoded entry, and the encoded row within it. Returns whether it has taken the
 /// row.
-#[doc(hidden)]
 pub type TakeRow<'a> = dyn FnMut(&[u8], &[u8]) -> Result<bool> + 'a;
 
 /// A source of fragments with the invariants of [`crate::model::fragment`].
@@ -41,7 +40,6 @@ pub trait Stream<R> {
     /// May be called after a fragment that was a row. Offers that row and the rows that directly follow it, up to but
     /// excluding `until`, and may stop at any of them. Returns how many were taken; if any, the stream continues after
     /// the last one.
-    #[doc(hidden)]
     fn offer_rows(&mut self, _until: Option<&[u8]>, _take: &mut TakeRow<'_>) -> Result<u64> {
         Ok(0)
     }

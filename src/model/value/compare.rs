@@ -20,7 +20,6 @@ pub fn compare(ty: &Type, left: &[u8], right: &[u8]) -> Ordering {
 }
 
 /// Like [`compare`], except that decimals such as 1.0 and 1.00 are equal, also inside other values.
-#[doc(hidden)]
 pub fn compare_numerically(ty: &Type, left: &[u8], right: &[u8]) -> Ordering {
     if ty.is_scalar() || !ty.any(&mut has_decimal_keys) {
         return compare_with(ty, left, right, false);
@@ -35,7 +34,6 @@ pub fn compare_numerically(ty: &Type, left: &[u8], right: &[u8]) -> Ordering {
 }
 
 /// Whether the type is a set or a map in which keys with different bytes can be equal.
-#[doc(hidden)]
 pub fn has_decimal_keys(ty: &Type) -> bool {
     matches!(ty, Type::Set { element: key, .. } | Type::Map { key, .. } if has_decimal(key))
 }

@@ -428,7 +428,6 @@ impl Exchange {
     }
 
     /// The status of the placed keyspace vnodes after `after`, in ascending order.
-    #[doc(hidden)]
     pub fn status_after(&self, after: Option<Slice>) -> impl Iterator<Item = SliceStatus> {
         let slices = self.slices.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
         slices.filter(|(_, state)| state.placement > 0).map(|(slice, state)| SliceStatus {

@@ -71,7 +71,6 @@ fn skip_us(rounds: usize, round_us: u64) -> u64 {
 impl Exchange {
     /// Returns the encoded report for `peer` and its number of keyspace vnodes, or `None` if this round is skipped.
     /// Call it every `interval_us`. `is_remote` says that the peer is in another region.
-    #[doc(hidden)]
     pub fn due_report(
         &mut self,
         peer: NodeId,

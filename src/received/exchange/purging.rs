@@ -28,7 +28,6 @@ impl Exchange {
 
     /// Like `purgeable`, but the `held` keyspaces wait for a later call, and the keyspaces `with_proposals` wait for
     /// late commits.
-    #[doc(hidden)]
     pub fn purgeable_except(
         &mut self,
         held: &BTreeSet<KeyspaceId>,

@@ -24,14 +24,12 @@ pub(super) struct Stable {
 
 impl Exchange {
     /// Makes incarnation watermarks and purging wait for [`Exchange::raise_stable`].
-    #[doc(hidden)]
     pub fn awaiting_stable(self) -> Exchange {
         Exchange { awaits_stable: true, ..self }
     }
 
     /// Raises the stable watermarks. Call it before [`Exchange::raised`], and only if every peer's
     /// [`Exchange::clock_of`] has been persisted since the last [`Exchange::saved`].
-    #[doc(hidden)]
     pub fn raise_stable(&mut self, now: Stamp) {
         let reconciled: Vec<Stamp> = self.slices.keys().map(|slice| self.reconciled(*slice)).collect();
 

@@ -162,7 +162,6 @@ impl Audit {
     }
 
     /// Like `finish`, and also returns the entry to propose if conflicts between the replicas have appeared or ended.
-    #[doc(hidden)]
     pub fn finish_with_entry(mut self, state: &ClusterState) -> (AuditOutcome, Option<Entry>) {
         self.close_cases();
 

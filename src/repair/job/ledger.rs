@@ -165,7 +165,6 @@ impl Ledgers {
     }
 
     /// Like `record`, but from level 6 on it also adds the amount of data that the batch has read.
-    #[doc(hidden)]
     pub fn record_with_extent(
         &mut self,
         state: &ClusterState,

@@ -120,7 +120,6 @@ impl Fill {
     }
 
     /// The table that is being compared.
-    #[doc(hidden)]
     pub fn table(&self) -> Option<TableId> {
         self.survey.tables.keys().next().copied()
     }
@@ -131,7 +130,6 @@ impl Fill {
     }
 
     /// Like [`Fill::step`], with a typed error.
-    #[doc(hidden)]
     pub fn advance(&mut self, local: &Local<'_>, answer: Bytes) -> Result<FillAction, FillError> {
         let Standing { placement, floors, reconciled, purged, .. } = (local.standing)(self.slice);
         if matches!(self.stage, Stage::Start) {

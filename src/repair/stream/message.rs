@@ -238,7 +238,6 @@ pub(super) const WHAT: &str = "streaming message";
 
 impl Request {
     /// The table whose rows the answer reads.
-    #[doc(hidden)]
     pub fn table(&self) -> Option<TableId> {
         match &self.question {
             Question::Page { scope, .. } => Some(scope.table),
@@ -270,7 +269,6 @@ impl Request {
     }
 
     /// Whether the request belongs to a [`super::Fill`].
-    #[doc(hidden)]
     pub fn is_fill(&self) -> bool {
         matches!(self.question, Question::Survey { .. } | Question::Measure { .. } | Question::Compare { .. })
     }
@@ -306,7 +304,6 @@ pub(super) fn unpack(block: Bytes) -> Result<Vec<Mutation>> {
 }
 
 /// Decodes `bytes` as a request and as each kind of answer, and encodes again whichever succeed. For fuzzing.
-#[doc(hidden)]
 pub fn reencode(bytes: &Bytes) -> Vec<Vec<u8>> {
     fn again<T: Wire>(bytes: &Bytes) -> Option<Vec<u8>> {
         T::from_wire(WHAT, bytes.clone()).ok().map(|message| message.to_wire())

@@ -42,7 +42,6 @@ use crate::received::exchange::Exchange;
 use crate::received::told::Floors;
 use crate::store::{Adoption, Refill, Store};
 
-#[doc(hidden)]
 pub use fill::{Fill, FillAction};
 pub use message::{Request, reencode};
 pub use receiver::Receiver;
@@ -51,7 +50,7 @@ pub use source::{Reply, SESSION_IDLE_US, Sessions, answer};
 mod batch;
 mod calls;
 mod equalize;
-pub(crate) mod error;
+pub mod error;
 mod fill;
 mod fill_source;
 mod items;
@@ -184,7 +183,6 @@ pub struct Copied {
 
 impl Copied {
     /// See [`Refill::build_indexes`].
-    #[doc(hidden)]
     pub fn build_indexes(&self, store: &Store, pause: &dyn Fn()) -> Result<()> {
         self.refill.build_indexes(store, pause)
     }

@@ -100,7 +100,6 @@ impl Increment {
     }
 
     /// Whether a mutation of the same partition, which only deletes, deletes one of the counters.
-    #[doc(hidden)]
     pub fn is_deleted_by(&self, mutation: &Mutation) -> bool {
         let deletes = |adds: &[(ColumnId, Addition)], row: &Row| {
             row.deletion.is_some() || adds.iter().any(|(id, _)| row.cell(*id).is_some())

@@ -21,7 +21,6 @@ use crate::model::{
 
 pub use elements::{ElementOp, element_type, removed_type};
 pub use increment::Increment;
-#[doc(hidden)]
 pub use long_elements::check as check_long_elements;
 
 /// How far a client's timestamp may be ahead of the clock: three days. More indicates a wrong unit or a wrong clock,

@@ -7,7 +7,6 @@ use crate::requests::read::search::reencode_found;
 use crate::requests::{batch, serial};
 
 /// Decodes `bytes` as a message, each answer, a proposal and a batch entry, and encodes again whichever succeed.
-#[doc(hidden)]
 pub fn reencode(bytes: &Bytes) -> Vec<Bytes> {
     let results = [
         Message::decode(bytes.clone()).map(|message| message.encode()),

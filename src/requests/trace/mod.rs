@@ -130,7 +130,6 @@ impl<H: Host> Context<'_, H> {
 
 impl<H: Host> Coordinator<'_, H> {
     /// Makes `trace` current during `call`, which must work on one request only unless `trace` is `None`.
-    #[doc(hidden)]
     pub fn traced<T>(&mut self, trace: Option<Trace>, call: impl FnOnce(&mut Self) -> T) -> T {
         let outer = self.node.replace_trace(&mut self.in_flight.ops, trace);
         let result = call(self);

@@ -81,7 +81,6 @@ impl<C: Callers> Default for CounterLocks<C> {
 impl<C: Callers> CounterLocks<C> {
     /// Creates the locks of a process whose shards derive from the random number `run`, so that they depend on neither
     /// disk nor clock.
-    #[doc(hidden)]
     pub fn of_run(run: u64) -> CounterLocks<C> {
         CounterLocks { partitions: Mutex::default(), run: Some(run) }
     }

@@ -115,7 +115,6 @@ pub(super) fn newest(file: &LiveFile) -> Stamp {
 
 impl Store {
     /// The size of a table's SSTables; 0 for an unknown table.
-    #[doc(hidden)]
     pub fn table_disk_bytes(&self, table: TableId) -> u64 {
         self.memory.tables.load().get(&table).map_or(0, |table| table.view().files.bytes())
     }

@@ -84,7 +84,6 @@ impl Store {
     }
 
     /// A cheaper way to get the length of [`CompactionStatus::running`].
-    #[doc(hidden)]
     pub fn compactions_running(&self, now_s: i64) -> usize {
         self.compacting.snapshot(now_s).0.len()
     }

@@ -32,7 +32,6 @@ pub const OVERLAP_MAX: usize = 200;
 const URGENT_ABOVE: usize = OVERLAP_MAX / 2;
 
 /// The urgent backlogs of a store, as of the last [`Backpressure::update`].
-#[doc(hidden)]
 #[derive(Default)]
 pub struct Backpressure {
     backlogs: ArcSwap<BTreeMap<TableId, Backlog>>,
@@ -104,7 +103,6 @@ impl Store {
     }
 
     /// The tables that still have an input of a recently failed compaction, each with the error.
-    #[doc(hidden)]
     pub fn compaction_failures(&self, now_s: i64) -> BTreeMap<TableId, Error> {
         self.compaction_monitor().compaction_failures(now_s)
     }

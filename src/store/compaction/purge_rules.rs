@@ -29,13 +29,11 @@ impl Store {
     /// Sets each table's purge gate, like [`Store::set_purge_gates`], and what its tombstones are purged by. Neither is
     /// stored. Call it before [`Store::set_tables`], so that no new lateness is used under an old gate, and after it
     /// for new tables.
-    #[doc(hidden)]
     pub fn set_purge_rules(&self, rule_of: impl Fn(TableId) -> (Stamp, PurgeBy)) {
         self.purge_rules().set_purge_rules(rule_of)
     }
 
     /// The keyspaces of which this node stores proposals of conditional writes.
-    #[doc(hidden)]
     pub fn keyspaces_with_proposals(&self) -> BTreeSet<KeyspaceId> {
         self.purge_rules().keyspaces_with_proposals()
     }

@@ -103,7 +103,6 @@ impl Inspection {
 
 impl Store {
     /// The tables in which many tombstones are overdue because their timestamps are far in the future.
-    #[doc(hidden)]
     pub fn tables_with_future_tombstones(&self) -> BTreeSet<TableId> {
         let tables = self.reclaimer.tables.lock();
         tables

@@ -69,7 +69,6 @@ impl Pause {
 
 impl Store {
     /// Sets each table's [`TableOptions::space_goal_percent`]. Other tables have the default. Goals are not stored.
-    #[doc(hidden)]
     pub fn set_space_goals(&self, goals: BTreeMap<TableId, Option<u32>>) {
         *self.space_goals.lock() = goals;
     }

@@ -82,7 +82,6 @@ impl Files {
 impl Store {
     /// Takes these tables' option `compression`, which has an effect from cluster level 4. Call it after each start and
     /// schema change.
-    #[doc(hidden)]
     pub fn set_compression<'a>(&self, tables: impl IntoIterator<Item = &'a Arc<Table>>) {
         let mut choices = BTreeMap::new();
         choices.extend(tables.into_iter().filter_map(|table| Some((table.id, table.options.compression()?))));

@@ -56,13 +56,11 @@ impl Store {
     }
 
     /// From now on, writes the newest formats that a cluster at `level` may use.
-    #[doc(hidden)]
     pub fn use_formats_of(&self, level: Level) {
         self.files.layout.lock().level = level;
     }
 
     /// For tests: from now on, blocks and leaves are so small that a file of a few rows has several of each.
-    #[doc(hidden)]
     pub fn use_tiny_blocks(&self) {
         let mut layout = self.files.layout.lock();
         *layout = Layout {
@@ -75,19 +73,16 @@ impl Store {
     }
 
     /// For tests: whether a live SSTable has the newest format.
-    #[doc(hidden)]
     pub fn has_newest_sstable(&self) -> bool {
         self.memory.holders().iter().any(|table| table.view().files.iter().any(|file| file.sstable.has_newest_format()))
     }
 
     /// The bytes of the cache that index pages take, and how many pages have been read into it.
-    #[doc(hidden)]
     pub fn index_cache_usage(&self) -> (u64, u64) {
         self.files.cache.page_usage()
     }
 
     /// The bytes that the cache and the memtables hold. Unlike [`Store::status`], this visits no table.
-    #[doc(hidden)]
     pub fn cache_and_memtable_bytes(&self) -> u64 {
         self.files.cache.usage().0 + self.memory.memtable_bytes()
     }

@@ -30,7 +30,6 @@ const STEP_BYTES: u64 = 1 << 30;
 const FAILED_ROUNDS_MIN: u32 = 2;
 
 /// The background job that builds missing index files. One job runs per store.
-#[doc(hidden)]
 #[derive(Default)]
 pub struct IndexJob {
     /// The versions of the index files and of the SSTables at which nothing was missing.

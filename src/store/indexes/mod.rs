@@ -56,7 +56,6 @@ struct Backlog {
 }
 
 /// The size and the build progress of one index on this node.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct IndexStatus {
@@ -101,25 +100,21 @@ impl Store {
     /// Sets the tables' schemas and indexes, which are not stored. Call it after opening the store and after each
     /// [`Store::set_tables`]; until then [`Store::nominate`] does not know a table. Index files are written only from
     /// cluster level 3.
-    #[doc(hidden)]
     pub fn set_indexes<'a>(&self, schemas: impl IntoIterator<Item = &'a Arc<model::Table>>) {
         self.indexer().set_indexes(schemas)
     }
 
     /// The state of every declared index and view.
-    #[doc(hidden)]
     pub fn index_status(&self) -> Vec<IndexStatus> {
         self.indexer().index_status()
     }
 
     /// Whether an index on this column is so incomplete that its lookups must scan much data.
-    #[doc(hidden)]
     pub fn awaits_index(&self, table: TableId, column: ColumnId) -> bool {
         self.indexer().awaits_index(table, column)
     }
 
     /// How many damaged index files were removed since the start.
-    #[doc(hidden)]
     pub fn damaged_index_files(&self) -> u64 {
         self.files.damaged_index_files()
     }

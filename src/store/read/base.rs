@@ -106,7 +106,6 @@ impl Base {
 impl Store {
     /// Gives each loading table that `is_hydrating` a base, so that none of it can be read before it is attached, and
     /// removes the base of each complete table. Call it after opening the store and after [`Store::set_tables`].
-    #[doc(hidden)]
     pub fn follow_bases(&self, is_hydrating: impl Fn(TableId) -> bool) {
         let _manifest = self.manifest.lock();
         for (id, table) in self.memory.tables.load().iter() {
@@ -137,7 +136,6 @@ impl Store {
     }
 
     /// Whether the table is being loaded without a base, so that a read of it would silently miss data.
-    #[doc(hidden)]
     pub fn is_partial(&self, table: TableId) -> bool {
         // Check twice, because the load may end and the base be removed in between.
         self.is_loading(table)
@@ -146,14 +144,12 @@ impl Store {
     }
 
     /// Whether the table has a base with which all its vnodes can be read.
-    #[doc(hidden)]
     pub fn is_attached(&self, table: TableId) -> bool {
         let is_usable = |base: &Arc<Base>| base.files.is_some() || base.missing.is_empty();
         self.memory.view_of(table).is_some_and(|view| view.base.as_ref().is_some_and(is_usable))
     }
 
     /// Whether a read may have to wait for a bucket.
-    #[doc(hidden)]
     pub fn needs_base(&self, command: &ReadCommand) -> bool {
         let Some(base) = self.memory.view_of(command.table).and_then(|view| view.base.clone()) else { return false };
         let asked = vnodes_of(command, self.identity.vnode_bits);

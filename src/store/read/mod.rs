@@ -71,7 +71,6 @@ impl Store {
 
     /// Reads only local data, without the data that an instant restore has yet to load. The page may be partial, so it
     /// serves only to find data that this replica lacks, and must never leave the node.
-    #[doc(hidden)]
     pub fn read_local(&self, command: &ReadCommand) -> Result<Page> {
         self.reader().read_page(command, Access::Disk, IfMissing::Ignore).map(|(page, _)| page)
     }

@@ -46,7 +46,6 @@ impl Store {
     }
 
     /// The first and last token of each live SSTable that is not empty.
-    #[doc(hidden)]
     pub fn token_bounds(&self) -> BTreeMap<Uuid, (Token, Token)> {
         let views: Vec<_> = self.memory.holders().iter().map(|table| table.view()).collect();
         let bounds = views.iter().flat_map(|view| &view.files).filter_map(|file| {

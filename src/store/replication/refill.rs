@@ -79,7 +79,6 @@ impl Refill {
 
     /// Builds the index files of the finished files, which [`Store::finish_refill`] would otherwise do. That reads all
     /// of them, so a caller that commits under a lock calls this first. `pause` is called repeatedly.
-    #[doc(hidden)]
     pub fn build_indexes(&self, store: &Store, pause: &dyn Fn()) -> Result<()> {
         let go_on = || {
             pause();

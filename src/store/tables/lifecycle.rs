@@ -65,13 +65,11 @@ impl Store {
 
     /// Records which tables are loading, so that the snapshot of a removed one is marked as partial even after a
     /// restart. Call it after [`Store::set_tables`], and only from cluster level 4.
-    #[doc(hidden)]
     pub fn record_loading_tables(&self) -> Result<()> {
         self.table_lifecycle().record_loading_tables()
     }
 
     /// Whether records of a table are inserted. If so, every record that was inserted before is in the table.
-    #[doc(hidden)]
     pub fn is_open(&self, table: TableId) -> bool {
         self.memory.tables.load().contains_key(&table)
     }

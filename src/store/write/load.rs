@@ -96,7 +96,6 @@ impl Store {
 
     /// Like `load`, but calls `go_on` repeatedly while the files are indexed. `go_on` may pause, and its error ends the
     /// load.
-    #[doc(hidden)]
     pub fn load_throttled(&self, id: TableId, files: Vec<SstableMeta>, go_on: &dyn Fn() -> Result<()>) -> Result<()> {
         self.load_publisher().load_throttled(id, files, go_on)
     }

@@ -17,7 +17,6 @@ use crate::vfs::File;
 const SORT_BYTES_MAX: u64 = 64 << 20;
 
 /// Scratch files of any tables. Dropping this removes them.
-#[doc(hidden)]
 pub struct Staged<'a> {
     store: &'a Store,
     files: Vec<Arc<LiveFile>>,

@@ -5,6 +5,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use trefoil::Result;
+use trefoil::archive::{
+    Completeness, End, Judgement, Mark, NextChunk, PendingStates, earliest_cut, judge, part_of, precedes,
+};
+use trefoil::backup::gathering::Gathering;
 use trefoil::backup::{
     BackedUp, Chain, Holding, Incomplete, Listed, ListedPart, ListedPiece, Manifest, PARTIAL_TAG, Part, PieceHead,
     SCHEDULED_TAG, Scope, layout,
@@ -14,9 +18,6 @@ use trefoil::metadata::{ClusterState, Level};
 use trefoil::model::{Instant, NodeId, Stamp, Vnode};
 use trefoil::snapshot::Cause;
 use trefoil::store::{SnapshotScope, backup_snapshot_name};
-use trefoil::unstable::archive::{
-    Completeness, End, Gathering, Judgement, Mark, NextChunk, PendingStates, earliest_cut, judge, part_of, precedes,
-};
 use uuid::Uuid;
 
 use super::drain::Drain;

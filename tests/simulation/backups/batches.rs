@@ -13,9 +13,11 @@ use trefoil::model::{
     Direction, Fragment, Identity, InternalTable, Merge, ReadCommand, ScanRange, Slice, Stamp, TableId, Target,
     TokenRange,
 };
+use trefoil::restore::batches::{BatchParts, BatchSearch};
+use trefoil::restore::extra_load::ExtraLoad;
+use trefoil::restore::salvage::salvage_chunk;
+use trefoil::restore::{CheckpointFile, Owned, PointInTime, Replay, Source, TableLoad, TaskState};
 use trefoil::store::{Access, Content, Staged, Store, StoreOptions};
-use trefoil::unstable::extras::{BatchParts, BatchSearch, ExtraLoad, salvage_chunk};
-use trefoil::unstable::restore::{CheckpointFile, Owned, PointInTime, Replay, Source, TableLoad, TaskState};
 use trefoil::vfs::memory::MemoryVfs;
 use uuid::Uuid;
 

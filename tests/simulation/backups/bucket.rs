@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use trefoil::backup::objects::sections::PartSections;
 use trefoil::backup::{Part, Piece, PieceHead, StoredFile, layout};
 use trefoil::model::NodeId;
 use trefoil::sstable::{BlockCache, Sstable};
-use trefoil::unstable::archive::PartSections;
 use trefoil::vfs::Vfs;
 use trefoil::vfs::memory::MemoryVfs;
 use uuid::Uuid;

@@ -1,9 +1,9 @@
 //! The rounds of the drained watermark. The nodes are asked one after the other, so faults fall between the answers.
 
+use trefoil::archive::{DrainRound, DrainRounds};
 use trefoil::metadata::Epoch;
 use trefoil::model::{Instant, NodeId, Stamp};
 use trefoil::repair::FetchTiming;
-use trefoil::unstable::archive::{DrainRound, DrainRounds};
 
 use crate::cluster::Cluster;
 use crate::faults::AHEAD_US;

@@ -19,11 +19,11 @@ use trefoil::model::{
     Stamp, TableId, Target, TokenRange,
 };
 use trefoil::requests::changes::Increment;
-use trefoil::store::{Access, Content, Store, StoreOptions};
-use trefoil::unstable::restore::{
+use trefoil::restore::{
     BaseBucket, Checkpoint, CheckpointFile, Hydration, Owned, PointInTime, Replay, TableLoad, TaskState, attach_local,
     chunks_to_replay, has_records_through,
 };
+use trefoil::store::{Access, Content, Store, StoreOptions};
 use trefoil::vfs::Vfs;
 use trefoil::vfs::memory::MemoryVfs;
 

@@ -25,11 +25,11 @@
 
 use std::collections::BTreeMap;
 
+use trefoil::backup::gathering::Gathering;
 use trefoil::backup::{BackedUp, Manifest, RequiredRegions};
 use trefoil::coordinator::Consistency;
 use trefoil::model::{NodeId, Stamp};
-use trefoil::unstable::archive::Gathering;
-use trefoil::unstable::restore::{LogTail, Reached, Resolved, Span};
+use trefoil::restore::{LogTail, Reached, Resolved, Span};
 
 use super::cluster::Cluster;
 use super::event::Event;

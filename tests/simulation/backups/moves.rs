@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use trefoil::backup::{Manifest, RequiredRegions};
 use trefoil::metadata::ClusterState;
 use trefoil::model::{NodeId, Stamp, Vnode};
+use trefoil::restore::PointInTime;
 use trefoil::ring::Phase;
-use trefoil::unstable::restore::PointInTime;
 
 use crate::copies::holders;
 use crate::scheduler::{EPOCH_US, Sim};

@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 
 use trefoil::Result;
+use trefoil::archive::{Mark, Share};
+use trefoil::backup::objects::sections::PartSections;
 use trefoil::backup::{Scope, layout};
 use trefoil::metadata::ClusterState;
 use trefoil::model::NodeId;
 use trefoil::snapshot::Snapshot;
-use trefoil::unstable::archive::{Mark, PartSections, Share};
 use uuid::Uuid;
 
 use super::archiving::ABSENT_AFTER_US;

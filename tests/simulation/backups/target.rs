@@ -10,11 +10,11 @@ use trefoil::metadata::{Birth, ClusterState, Entry, Level, RestoreBegun, birth_a
 use trefoil::model::{
     Direction, Fragment, Identity, Instant, NodeId, ReadCommand, Slice, Stamp, TableId, Target, Vnode, VnodeBits,
 };
-use trefoil::store::{Access, Content, Store, StoreOptions, TableSpec};
-use trefoil::unstable::restore::{
+use trefoil::restore::{
     Action, CatchUpAction, CatchUpTask, CheckpointFile, Driver, Owned, PointInTime, RegionMapping, Resolved, Selection,
     TableLoad, TaskProgress, TaskState, Wanted,
 };
+use trefoil::store::{Access, Content, Store, StoreOptions, TableSpec};
 use trefoil::vfs::memory::MemoryVfs;
 use uuid::Uuid;
 

@@ -6,12 +6,12 @@ use trefoil::Result;
 use trefoil::backup::PieceHead;
 use trefoil::codec::EncodedRow;
 use trefoil::model::{Direction, Fragment, Merge, ScanRange, Slice, Stream, Vnode};
-use trefoil::sstable::{Access, FragmentStream, SstableMeta};
-use trefoil::store::Store;
-use trefoil::unstable::restore::{
+use trefoil::restore::{
     Checkpoint, CheckpointFile, PointInTime, Replay, Step, TableLoad, TaskProgress, TaskState, both, chunks_to_replay,
     has_records_through, resume, vnodes_in,
 };
+use trefoil::sstable::{Access, FragmentStream, SstableMeta};
+use trefoil::store::Store;
 
 use super::bucket::Bucket;
 use crate::scheduler::Sim;

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use trefoil::codec::{CheckedRecord, RecordKind};
 use trefoil::metadata::{ClusterState, Entry, RestoreBegun, UndoBegun, UndoNotice};
 use trefoil::model::{Deletion, Identity, Mutation, MutationName, Stamp, TableId, Timestamp, Vnode};
-use trefoil::store::{Staged, Store, StoreOptions};
-use trefoil::unstable::restore::{
+use trefoil::restore::{
     Checkpoint, CheckpointFile, Owned, PointInTime, Replay, Step, TableLoad, TaskState, chunks_to_replay,
     has_records_through,
 };
+use trefoil::store::{Staged, Store, StoreOptions};
 use trefoil::vfs::memory::MemoryVfs;
 use uuid::Uuid;
 

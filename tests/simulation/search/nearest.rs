@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use trefoil::coordinator::Consistency;
-use trefoil::unstable::index::{Ranking, Similarity};
+use trefoil::index::{Ranking, Similarity};
 
 use super::world::{Query, World};
 use super::{A, ALL, B, C, both_ways, query, write_randomly};

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use trefoil::codec::{CheckedRecord, RecordKind};
 use trefoil::coordinator::{Consistency, PagingState, ReadGuards, ResultRow};
+use trefoil::index::{Analyzer, Predicate, Test};
 use trefoil::metadata::{ClusterState, Entry, Level, Plan};
 use trefoil::model::{
     Cell, CellKind, ClusteringKey, ColumnDefinition, ColumnId, ColumnKind, Complex, CreateIndex, CreateTable, Deletion,
@@ -15,7 +16,6 @@ use trefoil::model::{
 };
 use trefoil::requests::{Filter, ReadRequest, ReadTarget, ResultPage, TableView};
 use trefoil::topology::{Driver, Goal, Limits, Observations, plan};
-use trefoil::unstable::index::{Analyzer, Predicate, Test};
 use uuid::Uuid;
 
 use super::PROBE;

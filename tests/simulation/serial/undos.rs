@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use trefoil::metadata::{Entry, OldTimestamps, UndoNotice};
 use trefoil::model::{Row, Stamp, Timestamp};
-use trefoil::unstable::adapt::OpenWrites;
+use trefoil::restore::overlap::OpenWrites;
 use uuid::Uuid;
 
 use super::calls::Request;

@@ -9,8 +9,8 @@ mod service;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgGroup, Args, Subcommand};
 use serde_json::{Value as Json, json};
+use trefoil::backup::empty::EMPTY_BACKUP;
 use trefoil::model::Stamp;
-use trefoil::unstable::archive::EMPTY_BACKUP;
 use trefoil_client::Client;
 use trefoil_proto::v1::restore_request::{What, When};
 use trefoil_proto::v1::{

@@ -7,9 +7,9 @@ mod report;
 
 use clap::{Args, ValueEnum};
 use futures_util::TryStreamExt;
+use trefoil::codec::tag::RevertedColumns;
 use trefoil::metadata::Level;
 use trefoil::model::{ColumnKind, Stamp, Table};
-use trefoil::unstable::revert::RevertedColumns;
 use trefoil_client::Client;
 use trefoil_proto::convert::schema::table_id;
 use trefoil_proto::v1::{RevertRequest, RevertStep, TableColumns, TableRef};

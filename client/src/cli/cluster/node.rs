@@ -4,7 +4,7 @@ use clap::{Args, Subcommand};
 use serde_json::{Value as Json, json};
 use trefoil::model::NodeId;
 use trefoil::ring::Zone;
-use trefoil::unstable::copysets::partners_to_remove;
+use trefoil::ring::copysets::partners_to_remove;
 use trefoil_proto::v1::ring_goal::Change;
 use trefoil_proto::v1::{
     Membership, ParkRequest, RemoveNode, ReplaceNode, ResizeRing, RingGoal, RingMember, ZoneOwners,

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use serde_json::{Value as Json, json};
-use trefoil::unstable::cold::ColdSort;
+use trefoil::model::cold::ColdSort;
 use trefoil_proto::convert::value::from_model;
 use trefoil_proto::v1::{KeyReplica, KeyReplicasRequest};
 

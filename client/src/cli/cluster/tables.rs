@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use clap::Args;
 use serde_json::{Value as Json, json};
-use trefoil::unstable::cold::ColdSort;
+use trefoil::model::cold::ColdSort;
 use trefoil_proto::v1::{LargePartition, TableStatistics, TableStatisticsRequest, TableTraffic};
 
 use super::asked;

@@ -7,11 +7,11 @@ use std::sync::{Arc, LazyLock};
 
 use serde_json::{Value as Json, json};
 use trefoil::metadata::decode_table;
+use trefoil::model::cold::CollectMap;
 use trefoil::model::{Table, TableId};
 use trefoil::snapshot::{self, Snapshot, TableInfo};
 use trefoil::sstable::{BlockCache, Sstable, SstableMeta};
 use trefoil::store::Stopped;
-use trefoil::unstable::cold::CollectMap;
 use trefoil::vfs::cached::CachedVfs;
 use trefoil::vfs::disk::ReadOnlyDiskVfs;
 use uuid::Uuid;

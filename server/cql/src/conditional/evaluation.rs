@@ -42,7 +42,6 @@ pub fn decide(table: &TableView, program: &Bytes, page: &ResultPage) -> Result<O
 }
 
 /// Directs the changes to the elements that their keys name, as far as `page` has their rows.
-#[doc(hidden)]
 pub fn use_stored_keys(table: &Table, changes: &mut [Change], page: &ResultPage) -> Result<(), Invalid> {
     let partition = Partition { table, page };
     let mut budget = Budget(0);

@@ -15,9 +15,7 @@ mod program;
 
 pub use condition::{Condition, Operator, Part};
 pub use evaluation::decide;
-#[doc(hidden)]
 pub use evaluation::use_stored_keys;
 pub(crate) use evaluation::value;
-#[doc(hidden)]
 pub use program::rows_with_needed_keys;
 pub use program::{Guard, GuardTest, ListChange, ListEdit, Program, READ_BYTES_MAX, Sum};

@@ -192,7 +192,6 @@ pub(super) fn row_key(table: &Table, values: &[Bytes]) -> Result<ClusteringKey, 
 }
 
 /// The rows of the changes that depend on the stored keys of a column of this kind.
-#[doc(hidden)]
 pub fn rows_with_needed_keys<'a>(
     table: &'a Table,
     changes: &'a [Change],

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use trefoil::cql::spelling;
 use trefoil::metadata::ClusterState;
+use trefoil::model::cold::CollectMap;
 use trefoil::model::{Index, Keyspace, Table, Type, UserType, Value, View};
-use trefoil::unstable::cold::CollectMap;
 
 use crate::execution::{ColumnSpec, Rows};
 use crate::syntax::{Describe, DescribeTarget, Name};

@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 
 use trefoil::cql::spelling::{index_class, inert_option, map, name, quoted, type_name, without_classes};
 use trefoil::metadata::ClusterState;
+use trefoil::model::cold::{ColdSort, CollectMap};
 use trefoil::model::{
     Column, ColumnId, ColumnKind, Durability, Index, IndexKind, Order, PurgeBy, Table, TableOptions, Timestamps,
     UserType,
 };
-use trefoil::unstable::cold::{ColdSort, CollectMap};
 
 use crate::system::options::{self, type_text};
 use crate::system::view::{KeyspaceView, Kind};

@@ -4,7 +4,6 @@
 //! [`plain`] is a second dialect, for applications.
 
 mod iso;
-#[doc(hidden)]
 pub mod plain;
 mod read;
 mod write;

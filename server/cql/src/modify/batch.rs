@@ -66,7 +66,6 @@ impl Batch {
     }
 
     /// Starts one attempt of a request. With a default timestamp, an ID fixes the positions of new list elements.
-    #[doc(hidden)]
     pub fn start_with_id(&self, state: &Arc<ClusterState>, options: &Options, request_id: &[u8]) -> Result<Step> {
         if self.statements.iter().any(Modification::is_conditional) {
             let statements: Vec<_> = self.statements.iter().map(|statement| (statement, &options.values[..])).collect();
@@ -91,7 +90,6 @@ pub fn start_batch(
 }
 
 /// As [`start_batch`], with a request ID; see [`Batch::start_with_id`].
-#[doc(hidden)]
 pub fn start_batch_with_id(
     kind: BatchKind,
     statements: &[(&Modification, &[BoundValue])],

@@ -7,13 +7,11 @@ use trefoil::requests::Invalid;
 use trefoil::requests::changes::{CellOp, Change, ChangeOp, element_type};
 
 /// Whether a column of the table is or contains a set or a map whose keys have decimals.
-#[doc(hidden)]
 pub fn has_equal_keys(table: &Table) -> bool {
     table.columns.iter().any(|column| may_repeat_keys(&column.ty))
 }
 
 /// Makes the keys distinct in all values that the changes write.
-#[doc(hidden)]
 pub fn unite_equal_keys(table: &Table, changes: &mut [Change]) -> Result<(), Invalid> {
     for change in changes {
         let (ChangeOp::Insert(write) | ChangeOp::Update(write)) = &mut change.op else { continue };

@@ -97,7 +97,6 @@ pub(super) fn start(
 
 impl Execution {
     /// The approximate memory of its changes and lists so far.
-    #[doc(hidden)]
     pub fn bytes(&self) -> usize {
         self.collector.bytes
     }

@@ -136,7 +136,6 @@ impl Modification {
     }
 
     /// Starts one attempt of a request. With a default timestamp, an ID fixes the positions of new list elements.
-    #[doc(hidden)]
     pub fn start_with_id(&self, state: &Arc<ClusterState>, options: &Options, request_id: &[u8]) -> Result<Step> {
         if self.is_conditional() {
             return conditional::start(&[(self, &options.values[..])], false, state, options);

@@ -217,7 +217,6 @@ pub(super) fn refusal(Invalid { column, reason, .. }: Invalid) -> Error {
 }
 
 /// The approximate memory of a write, once its values are copied.
-#[doc(hidden)]
 pub fn write_bytes(request: &WriteRequest) -> usize {
     let body = match &request.body {
         WriteBody::Changes(changes) => changes.iter().map(|change| CHANGE_BYTES + size(&change.op)).sum(),

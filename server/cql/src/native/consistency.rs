@@ -26,7 +26,6 @@ pub fn number(level: Consistency) -> u16 {
 }
 
 /// The name of the level with this number.
-#[doc(hidden)]
 pub fn name(number: u16) -> &'static str {
     const NAMES: [&str; 11] = [
         "ANY",
@@ -45,7 +44,6 @@ pub fn name(number: u16) -> &'static str {
 }
 
 /// The number of the level with this name, in any case.
-#[doc(hidden)]
 pub fn named(text: &str) -> Option<u16> {
     (ANY..=number(Consistency::LocalOne)).find(|number| name(*number).eq_ignore_ascii_case(text))
 }

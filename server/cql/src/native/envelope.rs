@@ -26,7 +26,6 @@ pub enum Version {
 }
 
 /// The version that a connection speaks. [`Version`] is released, so it cannot gain a variant for version 3.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum ProtocolVersion {

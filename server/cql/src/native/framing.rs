@@ -151,19 +151,16 @@ impl Decoder {
     }
 
     /// The version of the connection, once an envelope has arrived.
-    #[doc(hidden)]
     pub fn version(&self) -> Option<ProtocolVersion> {
         self.version
     }
 
     /// The length of the body that is arriving; 0 if there is none.
-    #[doc(hidden)]
     pub fn incomplete_bytes(&self) -> usize {
         self.incomplete.map_or(0, |(_, _, length)| length)
     }
 
     /// Discards the envelope that is arriving, and returns its response.
-    #[doc(hidden)]
     pub fn refuse_incomplete(&mut self, error: &Error) -> Option<Fault> {
         let (version, stream, length) = self.incomplete.take()?;
         self.discard = HEADER_BYTES + length;

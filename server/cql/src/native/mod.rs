@@ -25,9 +25,7 @@ pub use envelope::{Envelope, ProtocolVersion, Version};
 pub use event::{Event, EventKind};
 pub use framing::{BODY_BYTES_MAX, Decoder, Fault, Framing, HANDSHAKE_BYTES_MAX};
 pub use metadata::{Metadata, metadata_id};
-#[doc(hidden)]
 pub use request::driver_of;
 pub use request::{BATCH_VALUES_MAX, Batch, BatchQuery, Parameters, Request, Startup};
 pub use response::{Prepared, Response};
-#[doc(hidden)]
 pub use trace_id::add_trace_id;

@@ -123,7 +123,6 @@ impl<'a> Request<'a> {
     }
 
     /// Like [`Request::decode`], for a connection of any version.
-    #[doc(hidden)]
     pub fn decode_in(version: ProtocolVersion, envelope: &'a Envelope) -> Result<Request<'a>> {
         let reader = &mut Reader::new(&envelope.body);
         if envelope.flags & flag::CUSTOM_PAYLOAD != 0 && version == ProtocolVersion::V3 {
@@ -167,7 +166,6 @@ fn skip_custom_payload(reader: &mut Reader<'_>, envelope: &Envelope) -> Result<(
 }
 
 /// The name and version of the driver that has sent this STARTUP, if it gives them.
-#[doc(hidden)]
 pub fn driver_of(envelope: &Envelope) -> Result<String> {
     let mut reader = Reader::new(&envelope.body);
     let mut name = "";

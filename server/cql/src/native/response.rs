@@ -70,7 +70,6 @@ impl Response<'_> {
     }
 
     /// Like [`Response::encode`], for a connection of any version. Version 3 cannot carry the warnings.
-    #[doc(hidden)]
     pub fn encode_in(self, version: ProtocolVersion, stream: i16, warnings: &[String], out: &mut BytesMut) {
         put_message(out, version, stream, self.opcode(), warnings, |out| self.put(out, version));
     }

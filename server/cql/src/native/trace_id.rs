@@ -6,7 +6,6 @@ use uuid::Uuid;
 use super::envelope::{HEADER_BYTES, flag};
 
 /// Adds the ID of a trace to the last envelope in `out`, which begins at `start`. The ID precedes any warnings.
-#[doc(hidden)]
 pub fn add_trace_id(out: &mut BytesMut, start: usize, id: Uuid) {
     out.extend_from_slice(id.as_bytes());
     let (header, body) = out[start..].split_at_mut(HEADER_BYTES);

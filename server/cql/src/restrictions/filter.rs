@@ -2,8 +2,8 @@
 //! replicas' answers have been merged, even if replicas have applied them too.
 
 use bytes::Bytes;
+use trefoil::index::{self as stored, Analyzer, Like, Test};
 use trefoil::model::value;
-use trefoil::unstable::index::{self as stored, Analyzer, Like, Test};
 
 use super::restriction::{Condition, Limit, Member, Restriction};
 use super::{Restrictions, index};

@@ -1,7 +1,7 @@
 //! Which restrictions a declared index supports.
 
+use trefoil::index::{Analyzer, Like, Test};
 use trefoil::model::{Column, Index, IndexKind, IndexTarget, Table, Type};
-use trefoil::unstable::index::{Analyzer, Like, Test};
 
 use super::restriction::{Condition, Member, Restriction};
 

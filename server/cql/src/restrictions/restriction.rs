@@ -6,8 +6,8 @@ use std::cmp::Ordering;
 
 use bytes::Bytes;
 use smallvec::SmallVec;
+use trefoil::model::decimal::normal_form;
 use trefoil::model::{Column, ColumnKind, Table, Type, value};
-use trefoil::unstable::keys::normal_form;
 
 use super::{IN_BYTES_MAX, IN_KEYS_MAX, IN_VALUES_MAX};
 use crate::execution::BoundValue;

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use trefoil::cql::spelling::where_clause;
 use trefoil::metadata::ClusterState;
+use trefoil::model::cold::CollectMap;
 use trefoil::model::{Table, TableOptions, View};
 use trefoil::requests::ViewSource;
-use trefoil::unstable::cold::CollectMap;
 
 use super::{Purpose, Restrictions};
 use crate::meter::Meter;

@@ -9,7 +9,6 @@ use crate::{Error, Result};
 const DATA_RIGHTS: [Right; 3] = [Right::Read, Right::Write, Right::Schema];
 
 /// The permits of a GRANT, with `keyspace` in use. All parts of the schema right become that right.
-#[doc(hidden)]
 pub fn permits_to_grant(statement: &syntax::Grant, keyspace: Option<&str>) -> Result<Vec<Permit>> {
     let mut permits = Vec::new();
     for grant in revoked(statement, keyspace)? {
@@ -30,7 +29,6 @@ pub fn permits_to_grant(statement: &syntax::Grant, keyspace: Option<&str>) -> Re
 }
 
 /// The permits of a REVOKE. CREATE on a table, which does not exist by itself, stands for the schema right.
-#[doc(hidden)]
 pub fn permits_to_revoke(statement: &syntax::Grant, keyspace: Option<&str>) -> Result<Vec<Permit>> {
     let narrowed = |grant: Grant| {
         named_parts(statement, &grant).filter(|parts| !parts.is_empty()).unwrap_or_else(|| vec![grant.into()])

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use trefoil::metadata::{ClusterState, Object, Right, Role, Scope};
+use trefoil::model::cold::ColdSort;
 use trefoil::model::{Type, Value};
-use trefoil::unstable::cold::ColdSort;
 
 use super::grants::{scope, word};
 use crate::Result;
@@ -37,7 +37,6 @@ pub fn list_users(roles: &[(&str, &Role)]) -> Rows {
 }
 
 /// As `list_users`, for roles of `state`, where the members of a superuser are superusers.
-#[doc(hidden)]
 pub fn list_users_in(state: &ClusterState, roles: &[(&str, &Role)]) -> Rows {
     users(roles, |name, _| state.rights(name).is_some_and(|rights| rights.may(Right::Admin, Object::Cluster)))
 }

@@ -53,7 +53,6 @@ impl Execution {
 
     /// As `start`, for a caller that runs a read as a search whenever [`Execution::filter`] returns a filter, and as
     /// the read of a view whenever [`Execution::source`] returns a source.
-    #[doc(hidden)]
     pub fn start_searching(select: Arc<Select>, state: &Arc<ClusterState>, options: Options) -> Result<Step> {
         Execution::begin(select, state, options, true)
     }
@@ -123,7 +122,6 @@ impl Execution {
     }
 
     /// The filter of the read that it waits for, if that is a search.
-    #[doc(hidden)]
     pub fn filter(&self) -> Option<Arc<Filter>> {
         let Pushdown { filter, can_rank, .. } = self.pushdown.as_ref().filter(|it| it.is_used)?;
         let Some(nearest) = &self.page.nearest else { return Some(filter.clone()) };
@@ -131,7 +129,6 @@ impl Execution {
     }
 
     /// The materialized view that it reads, if any.
-    #[doc(hidden)]
     pub fn source(&self) -> Option<Arc<ViewSource>> {
         self.select.base.as_ref().map(|base| base.source.clone())
     }
@@ -142,19 +139,16 @@ impl Execution {
     }
 
     /// Counts the length of each row as a JSON object for the size of the page.
-    #[doc(hidden)]
     pub fn measure_as_json(&mut self) {
         self.page.is_sent_as_json = true;
     }
 
     /// The memory of its rows so far.
-    #[doc(hidden)]
     pub fn bytes(&self) -> usize {
         self.page.bytes
     }
 
     /// The memory of the keys that it keeps for later reads.
-    #[doc(hidden)]
     pub fn key_bytes(&self) -> usize {
         self.key_bytes
     }
@@ -166,7 +160,6 @@ impl Execution {
     }
 
     /// Whether its read may be answered with [`PlainRows`], if that is its only one.
-    #[doc(hidden)]
     pub fn takes_plain_rows(&self) -> bool {
         self.select.base.is_none()
             && self.serial_target.is_none()
@@ -175,7 +168,6 @@ impl Execution {
 
     /// Builds the complete page from the result of the read and its separate plain rows. If it returns `None`, the
     /// caller must call [`Execution::resume_with`].
-    #[doc(hidden)]
     pub fn finish_with(&mut self, read: &ResultPage, rows: &PlainRows) -> Result<Option<EncodedRows>> {
         if !self.page.takes_plain_rows(&self.select) {
             return Ok(None);
@@ -196,7 +188,6 @@ impl Execution {
     }
 
     /// As `resume_scan`, but the rows of the first read may be passed separately in `plain`.
-    #[doc(hidden)]
     pub fn resume_with(
         mut self: Box<Self>,
         first: ResultPage,

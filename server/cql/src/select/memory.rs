@@ -26,7 +26,6 @@ const PAGE_CPU_MAX: Duration = Duration::from_secs(10);
 type Values = Vec<Vec<Option<Bytes>>>;
 
 /// All rows of a table whose keys begin with the same values.
-#[doc(hidden)]
 pub struct Part<'a> {
     /// The shared values: the partition key, and a prefix of the clustering key.
     pub key: Vec<Bytes>,
@@ -49,7 +48,6 @@ impl Select {
     }
 
     /// As `run_in_memory`, for a table that consists of `parts`, in any order.
-    #[doc(hidden)]
     pub fn run_on_parts(&self, parts: &[Part<'_>], options: &Options) -> Result<Rows> {
         let (mut page, cursor) = Page::start(self, options)?;
         let Some(cursor) = cursor else { return page.finish(self, options, None) };
@@ -101,7 +99,6 @@ impl Select {
     }
 
     /// The partitions of a statement that is not a scan.
-    #[doc(hidden)]
     pub fn named_partitions(&self, options: &Options) -> Result<Vec<PartitionKey>> {
         let meter = options.meter();
         let keys = self.restrictions.partition_keys(&options.context(&meter))?;

@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use trefoil::metadata::Level;
+use trefoil::model::cold::ColdSort;
 use trefoil::model::value::has_decimal_keys;
 use trefoil::model::{ColumnId, ColumnKind, Table, Type};
 use trefoil::requests::{ElementRange, Filter, Narrowing};
-use trefoil::unstable::cold::ColdSort;
 
 use super::selection::Selection;
 use crate::execution::BoundValue;

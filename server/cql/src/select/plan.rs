@@ -172,7 +172,6 @@ impl Select {
     }
 
     /// The table that stores the selected rows, and whose rights and quotas apply. For a view that is the base table.
-    #[doc(hidden)]
     pub fn stored_table(&self) -> &Arc<Table> {
         self.base.as_ref().map_or(self.table(), |base| &base.table)
     }
@@ -183,13 +182,11 @@ impl Select {
     }
 
     /// Whether it finds its rows by an index instead of reading through its token ranges.
-    #[doc(hidden)]
     pub fn is_lookup(&self, state: &ClusterState) -> bool {
         self.restrictions.uses_index() && matches!(self.grouping, Grouping::None) && state.level() >= Level::THREE
     }
 
     /// The columns of its WHERE clause, of which a lookup uses one.
-    #[doc(hidden)]
     pub fn restricted_columns(&self) -> impl Iterator<Item = ColumnId> {
         self.restrictions.restricted_columns().map(|at| self.table().columns[at].id)
     }

@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
+use trefoil::index::Test;
 use trefoil::metadata::{ClusterState, Level};
 use trefoil::model::Direction;
 use trefoil::requests::{Filter, Narrowing};
-use trefoil::unstable::index::Test;
 
 use super::page::Page;
 use super::plan::{Grouping, Select};

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use smallvec::{SmallVec, smallvec};
+use trefoil::model::cold::ColdSort;
 use trefoil::model::{Column, ColumnKind, Table, Type};
-use trefoil::unstable::cold::ColdSort;
 
 use super::attribute::CellAttribute;
 use super::row::RowView;

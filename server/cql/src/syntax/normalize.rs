@@ -8,10 +8,9 @@
 
 use std::ops::Range;
 
-use trefoil::unstable::lexer::{Kind, Token};
+use trefoil::cql::lexer::{Kind, Token};
 
 /// The longest normalized text, in bytes.
-#[doc(hidden)]
 pub const NORMALIZED_BYTES_MAX: usize = 1_024;
 
 /// Stands for the omitted end of a text.

@@ -14,7 +14,6 @@ pub(super) type Hinted = (usize, Arc<UserType>);
 
 /// Calls `check` with the keyspace of a USE, or with the keyspace and name of each type in a hint, whether or not they
 /// exist. A text with a syntax error passes.
-#[doc(hidden)]
 pub fn check_references(
     in_use: Option<&str>,
     text: &str,

@@ -12,10 +12,8 @@ pub(super) const SYSTEM: &str = "system";
 pub(super) const AUTH: &str = "system_auth";
 pub(super) const SCHEMA: &str = "system_schema";
 /// The keyspace of traces. Releases let users create a keyspace of this name, so a stored one takes precedence.
-#[doc(hidden)]
 pub const TRACES: &str = "system_traces";
 /// The name `system_distributed`. As for `TRACES`, a stored keyspace of this name takes precedence.
-#[doc(hidden)]
 pub const DISTRIBUTED: &str = "system_distributed";
 pub(super) const VIRTUAL_SCHEMA: &str = "system_virtual_schema";
 
@@ -59,7 +57,6 @@ pub fn is_keyspace(name: &str) -> bool {
 }
 
 /// Whether this name stands for a system keyspace in `state`.
-#[doc(hidden)]
 pub fn is_computed(state: &ClusterState, name: &str) -> bool {
     is_keyspace(name) || (KEYSPACES.contains(&name) && state.keyspace_named(name).is_none())
 }

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use trefoil::codec::varint::put_bytes;
 use trefoil::cql::spelling;
 use trefoil::metadata::ClusterState;
+use trefoil::model::cold::CollectMap;
 use trefoil::model::{Keyspace, Table, TableOptions, View, fingerprint};
-use trefoil::unstable::cold::CollectMap;
 use uuid::{Builder, Uuid};
 
 use super::catalog::is_keyspace;
@@ -102,7 +102,6 @@ pub fn schema_changes(old: &ClusterState, new: &ClusterState) -> Vec<SchemaChang
 
 /// The [`schema_changes`] between two states as one client sees them, given its rights in each. An object that comes
 /// into its view is created, and one that leaves it is dropped.
-#[doc(hidden)]
 pub fn visible_changes(
     changes: &[SchemaChange],
     old: (&ClusterState, &dyn Viewer),

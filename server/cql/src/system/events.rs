@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use trefoil::metadata::ClusterState;
 use trefoil::model::NodeId;
+use trefoil::model::cold::CollectMap;
 use trefoil::ring::Ring;
-use trefoil::unstable::cold::CollectMap;
 
 use super::nodes::{Member, listed};
 use super::tokens::tokens;

@@ -30,7 +30,6 @@ use crate::Result;
 use crate::select::Part;
 use fields::Group;
 
-#[doc(hidden)]
 pub use catalog::{DISTRIBUTED, TRACES, is_computed};
 pub use catalog::{SystemTable, is_keyspace, table};
 pub use changes::{ChangeKind, SchemaChange, SchemaObject, schema_changes, schema_version, visible_changes};
@@ -38,10 +37,8 @@ pub use events::{RingEvent, RingWatcher};
 pub use nodes::{CQL_VERSION, Member};
 pub(crate) use tokens::ranges;
 pub use tokens::tokens;
-#[doc(hidden)]
 pub use traces::{TraceSession, time_uuid};
 pub use view::Viewer;
-#[doc(hidden)]
 pub use view_builds::ViewBuilds;
 
 /// The facts that a node contributes to its system tables.
@@ -62,7 +59,6 @@ pub struct Facts<'a> {
 
 impl SystemTable {
     /// Whether a query of it waits for the answers of other nodes.
-    #[doc(hidden)]
     pub fn asks_other_nodes(&self) -> bool {
         self.has_traces() || self.keyspace == DISTRIBUTED
     }
@@ -73,14 +69,12 @@ impl SystemTable {
     }
 
     /// Its rows, in parts that are computed on demand: one for each keyspace, table, type, role or node.
-    #[doc(hidden)]
     pub fn parts<'a>(&'a self, facts: &'a Facts<'a>) -> Result<Vec<Part<'a>>> {
         self.parts_with_indexes(facts, &BTreeSet::new)
     }
 
     /// As `parts`, on a node that stores indexes and views. `built` returns the table and the name of each complete
     /// one.
-    #[doc(hidden)]
     pub fn parts_with_indexes<'a>(
         &'a self,
         facts: &'a Facts<'a>,

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use trefoil::metadata::ClusterState;
+use trefoil::model::cold::ColdSort;
 use trefoil::model::{NodeId, Value};
 use trefoil::ring::{Node, Ring};
-use trefoil::unstable::cold::ColdSort;
 use uuid::Uuid;
 
 use super::Facts;

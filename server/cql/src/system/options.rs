@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use trefoil::cql::spelling;
 use trefoil::metadata::ClusterState;
+use trefoil::model::cold::CollectMap;
 use trefoil::model::{CompactionOptions, Index, InertOptions, InertValue, Keyspace, Table, TableOptions, Type};
 use trefoil::ring::{Factors, Ring};
-use trefoil::unstable::cold::CollectMap;
 
 use super::tokens::target_factors;
 

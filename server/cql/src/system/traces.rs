@@ -16,7 +16,6 @@ use crate::select::Part;
 const TICKS_TO_1970: u64 = 0x01B2_1DD2_1381_4000;
 
 /// One trace.
-#[doc(hidden)]
 pub struct TraceSession {
     /// The ID of the trace.
     pub id: Uuid,
@@ -37,7 +36,6 @@ pub struct TraceSession {
 }
 
 /// A time UUID for this many microseconds since 1970. The other arguments make it unique.
-#[doc(hidden)]
 pub fn time_uuid(time_us: i64, sequence: u16, node: [u8; 6]) -> Uuid {
     let ticks = u64::try_from(time_us).unwrap_or(0).saturating_mul(10).saturating_add(TICKS_TO_1970);
     Builder::from_gregorian_timestamp(ticks, sequence, &node).into_uuid()
@@ -45,19 +43,16 @@ pub fn time_uuid(time_us: i64, sequence: u16, node: [u8; 6]) -> Uuid {
 
 impl SystemTable {
     /// Whether its rows come from [`SystemTable::trace_parts`].
-    #[doc(hidden)]
     pub fn has_traces(&self) -> bool {
         self.keyspace == TRACES
     }
 
     /// Whether its rows are the steps of traces.
-    #[doc(hidden)]
     pub fn has_trace_steps(&self) -> bool {
         self.has_traces() && self.table.name == "events"
     }
 
     /// The rows of a table of `system_traces`, with one part for each trace.
-    #[doc(hidden)]
     pub fn trace_parts<'a>(&'a self, sessions: &'a [TraceSession]) -> Result<Vec<Part<'a>>> {
         let rows: fn(&TraceSession) -> Vec<Fields> = if self.has_trace_steps() { events } else { summary };
         let group = |session: &'a TraceSession| {

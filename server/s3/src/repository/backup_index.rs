@@ -12,8 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
+use trefoil::backup::objects::list_id::ListId;
 use trefoil::backup::{Condemned, Index, IndexEntry, Listed};
-use trefoil::unstable::prune::ListId;
 use uuid::Uuid;
 
 use super::damage::is_damage;
@@ -32,7 +32,6 @@ const CHECKSUM_BYTES: usize = 32;
 pub(super) type DerivedEntries = Mutex<BTreeMap<Uuid, IndexEntry>>;
 
 /// The list of backups, and the state of the object that should hold it.
-#[doc(hidden)]
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct FoundIndex {
@@ -47,7 +46,6 @@ pub struct FoundIndex {
 }
 
 /// The fault of the `index` object.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum IndexFault {
@@ -113,7 +111,6 @@ impl Repository {
     }
 
     /// As `find_index`, but also finds the backups that an outdated index lacks. That takes a listing.
-    #[doc(hidden)]
     pub async fn find_checked_index(&self) -> Result<FoundIndex> {
         let found = match self.buckets() {
             Some(buckets) => buckets.find_index(self.cluster, |own| Box::pin(own.find_own_checked_index())).await?,
@@ -163,7 +160,6 @@ impl Repository {
     }
 
     /// As `index`, but also returns the state of the index object. It takes one request if that object is intact.
-    #[doc(hidden)]
     pub async fn find_index(&self) -> Result<FoundIndex> {
         match self.buckets() {
             Some(buckets) => buckets.find_index(self.cluster, |own| Box::pin(own.find_own_index())).await,

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
+use trefoil::backup::writer::{REFUSED_WRITER, WriterRecord, claim_key};
 use trefoil::model::{NodeId, Stamp};
-use trefoil::unstable::archive::{REFUSED_WRITER, WriterRecord, claim_key};
 
 use super::{AT_ONCE, Repository, layout};
 use crate::concurrent::try_all;
@@ -20,7 +20,6 @@ const RECENT_S: i64 = 24 * 3_600;
 const WRITERS: &str = "maintenance/writer/";
 
 /// The records of who writes an archive. All their times are those of the store, in seconds.
-#[doc(hidden)]
 pub struct Writers<'a> {
     repository: &'a Repository,
     claimed_at_s: BTreeMap<NodeId, i64>,
@@ -29,7 +28,6 @@ pub struct Writers<'a> {
 
 impl Repository {
     /// Lists the records of writers. Credentials that may not list them see none.
-    #[doc(hidden)]
     pub async fn writers(&self) -> Result<Writers<'_>> {
         let mut writers = Writers { repository: self, claimed_at_s: BTreeMap::new(), refused_at_s: None };
         let records = match self.store.list_all(WRITERS).await {

@@ -17,7 +17,6 @@ type Open = dyn Fn(Target) -> BoxFuture<'static, Result<Arc<dyn ObjectStore>>> +
 type Opened = Vec<(Target, Arc<dyn ObjectStore>)>;
 
 /// Opens locations.
-#[doc(hidden)]
 #[derive(Clone)]
 pub struct Connect(Arc<Open>);
 

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use trefoil::backup::Manifest;
+use trefoil::backup::damage::{CLOSED, RECORDS, check_object, object_of, record_of};
 use trefoil::model::NodeId;
-use trefoil::unstable::cold::CollectMap;
-use trefoil::unstable::damage::{CLOSED, RECORDS, check_object, object_of, record_of};
+use trefoil::model::cold::CollectMap;
 use uuid::Uuid;
 
 use super::layout::{self, Key};
@@ -25,13 +25,11 @@ const CHECKS_AT_ONCE: usize = 8;
 const MISSING: &str = "the object is missing";
 
 /// The damage records of a repository.
-#[doc(hidden)]
 #[derive(Clone, Copy)]
 pub struct DamageRecords<'a>(&'a Repository);
 
 impl Repository {
     /// The repository's damage records.
-    #[doc(hidden)]
     pub fn damage(&self) -> DamageRecords<'_> {
         DamageRecords(self)
     }

@@ -11,9 +11,9 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use trefoil::backup::{IndexEntry, KeyspaceReach, Scope};
 use trefoil::metadata::ClusterState;
+use trefoil::model::cold::CollectMap;
 use trefoil::model::{KeyspaceId, Stamp};
-use trefoil::unstable::cold::CollectMap;
-use trefoil::unstable::restore::Reached;
+use trefoil::restore::Reached;
 use uuid::Uuid;
 
 use super::layout::{self, Key};

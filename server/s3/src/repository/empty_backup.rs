@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use trefoil::backup::empty::{EMPTY_BACKUP, empty_manifest, empty_part};
 use trefoil::backup::{Manifest, Part};
 use trefoil::model::NodeId;
-use trefoil::unstable::archive::{EMPTY_BACKUP, empty_manifest, empty_part};
 use uuid::Uuid;
 
 use super::point_in_time::refused;
@@ -14,7 +14,6 @@ use crate::{Class, Error, Result};
 
 impl Repository {
     /// The empty backup, if any log was archived from the cluster's start and has not been pruned.
-    #[doc(hidden)]
     pub async fn empty_backup(&self) -> Result<Option<Manifest>> {
         let nodes = self.nodes_with_logs().await?;
         let parts = try_all(AT_ONCE, nodes.into_iter().map(|node| self.usable_empty_part(node)));

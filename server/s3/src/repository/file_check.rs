@@ -21,11 +21,9 @@ const HEADS_AT_ONCE: usize = 32;
 const SAMPLE_FILES: usize = 256;
 
 /// The number and the bytes of each table's SSTables, over all nodes.
-#[doc(hidden)]
 pub type FileCounts = BTreeMap<TableId, (u64, u64)>;
 
 /// An SSTable that is missing or has the wrong length.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BadFile {
     /// The object's key.
@@ -39,7 +37,6 @@ pub struct BadFile {
 impl Repository {
     /// Checks and counts the SSTables of `tables`, or of all. Those that the same node's part of the `previous` backup
     /// lists are only counted. An archived object is an error.
-    #[doc(hidden)]
     pub async fn check_files(
         &self,
         manifest: &Manifest,
@@ -53,7 +50,6 @@ impl Repository {
     ///
     /// A prune deletes a manifest before anything that it lists, so the manifest proves that no prune has removed a
     /// file. The sample finds what removes or archives many, such as a lifecycle rule of the bucket.
-    #[doc(hidden)]
     pub async fn sample_files(
         &self,
         manifest: &Manifest,
@@ -119,7 +115,6 @@ impl Repository {
 
     /// The hash and suffix of each SSTable that `node` has in the newest full backup or checkpoint; none if that cannot
     /// be read. No prune deletes them before a backup that is running now has ended.
-    #[doc(hidden)]
     pub async fn newest_files(&self, node: NodeId) -> BTreeSet<([u8; 32], Option<u32>)> {
         let entries = self.index().await.map(|index| index.entries).unwrap_or_default();
         let Some(newest) = entries.iter().rev().find(|entry| entry.is_full_or_checkpoint()) else {

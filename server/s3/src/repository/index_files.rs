@@ -2,8 +2,8 @@
 
 use futures_util::StreamExt;
 use trefoil::backup::Manifest;
-use trefoil::unstable::index::IndexCoverage;
-use trefoil::unstable::restore::Selection;
+use trefoil::restore::Selection;
+use trefoil::restore::index_coverage::IndexCoverage;
 
 use super::Repository;
 use crate::Result;
@@ -14,7 +14,6 @@ const PARTS_AT_ONCE: usize = 8;
 
 impl Repository {
     /// A warning for each index or view that will be slow or fail until its table is loaded.
-    #[doc(hidden)]
     pub async fn index_warnings(&self, manifest: &Manifest, selection: &Selection) -> Result<Vec<String>> {
         let Some(mut coverage) = IndexCoverage::of(selection) else { return Ok(Vec::new()) };
         let reads = manifest.parts.iter().map(|listed| self.unshared_files(manifest, listed));

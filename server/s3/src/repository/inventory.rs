@@ -12,7 +12,6 @@ use crate::concurrent::concurrently;
 use crate::{Listed, Result};
 
 /// An SSTable of a backup.
-#[doc(hidden)]
 #[derive(Debug, Clone)]
 pub struct BackupFile {
     /// The object's key.
@@ -29,7 +28,6 @@ pub struct BackupFile {
 
 impl Repository {
     /// The SSTables of `tables` in a backup, without duplicates.
-    #[doc(hidden)]
     pub async fn files_of_tables(&self, manifest: &Manifest, tables: &BTreeSet<TableId>) -> Result<Vec<BackupFile>> {
         let mut parts = concurrently(AT_ONCE, manifest.parts.iter().map(|listed| self.files_of_part(manifest, listed)));
         let mut files: Vec<BackupFile> = Vec::new();
@@ -56,7 +54,6 @@ impl Repository {
     }
 
     /// Lists the log chunks of a node that exist in the range `numbers`.
-    #[doc(hidden)]
     pub async fn chunks_in(&self, node: NodeId, numbers: RangeInclusive<u64>) -> Result<Vec<Listed>> {
         let prefix = layout::log_of(node);
         let last = layout::piece(node, *numbers.end());

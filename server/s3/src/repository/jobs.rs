@@ -71,7 +71,6 @@ impl Repository {
 
     /// Keeps `to` a mirror of this repository until `stop` completes, and records its restorable time here. It outlasts
     /// outages of both buckets. It fails only if `to` is unusable from the start, or holds another history.
-    #[doc(hidden)]
     pub async fn follow_mirror(
         &self,
         to: &Repository,
@@ -88,7 +87,6 @@ impl Repository {
 
     /// Locks what each backup depends on at least as long as its manifest. An error means that it is unknown whether
     /// the bucket has Object Lock.
-    #[doc(hidden)]
     pub async fn extend_locks(&self, now: Stamp) -> Result<Locks> {
         extend_all(self, now).await
     }
@@ -111,7 +109,6 @@ impl Repository {
 
     /// Renews the holds on the origins that the listed backups need from other clusters or locations. Returns an error
     /// for each that could not be renewed.
-    #[doc(hidden)]
     pub async fn hold_origins(&self, now: Stamp) -> Result<Vec<Error>> {
         Markers::of(self).hold_origins(now).await
     }

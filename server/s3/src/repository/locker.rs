@@ -17,12 +17,12 @@ use std::collections::BTreeMap;
 use std::iter::from_fn;
 
 use futures_util::StreamExt;
+use trefoil::backup::empty::EMPTY_BACKUP;
 use trefoil::backup::mark::Kept;
+use trefoil::backup::objects::origin::LoadMarker;
 use trefoil::backup::{IndexEntry, Manifest, Part};
 use trefoil::model::{NodeId, Stamp};
-use trefoil::unstable::archive::EMPTY_BACKUP;
-use trefoil::unstable::extras::ChunkRun;
-use trefoil::unstable::origins::LoadMarker;
+use trefoil::restore::salvage::ChunkRun;
 use uuid::Uuid;
 
 use super::damage::is_damage;
@@ -40,7 +40,6 @@ const PERIOD_S: i64 = 7 * 24 * 3_600;
 const BOUNDARY_OFFSET_S: i64 = 617;
 
 /// The outcome of extending the locks of a repository.
-#[doc(hidden)]
 #[derive(Debug)]
 pub enum Locks {
     /// The bucket shows no locks.

@@ -20,7 +20,6 @@ const ACKNOWLEDGED: &str = "acknowledged\n";
 impl Repository {
     /// Writes the record of the loss that `node` found at `found_at`, unless it exists. Returns whether it is
     /// acknowledged.
-    #[doc(hidden)]
     pub async fn report_loss(&self, node: NodeId, found_at: Stamp) -> Result<bool> {
         let key = format!("{LOSSES}{}-{}", node.0, found_at.0);
         match self.store.head(&key).await? {
@@ -30,7 +29,6 @@ impl Repository {
     }
 
     /// Acknowledges all open records, and returns their number. It deletes nothing, so the nodes' credentials suffice.
-    #[doc(hidden)]
     pub async fn acknowledge_losses(&self) -> Result<usize> {
         let mut records = self.store.list_all(LOSSES).await?;
         records.retain(|record| !is_acknowledged(record.bytes));

@@ -6,9 +6,9 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 use trefoil::backup::RequiredRegions;
 use trefoil::metadata::{ClusterState, Loss, LossCause};
+use trefoil::model::time::CLOCKS_APART_US;
 use trefoil::model::{Stamp, Table, TableId};
-use trefoil::unstable::CLOCKS_APART_US;
-use trefoil::unstable::restore::Wanted;
+use trefoil::restore::Wanted;
 
 use super::{Moment, Repository, When};
 use crate::Result;
@@ -25,7 +25,6 @@ const TIMES_MAX: usize = 6;
 
 impl Moment {
     /// A warning for each recent loss that affects the `tables` of `wanted` at this point in time.
-    #[doc(hidden)]
     pub async fn losses(&self, repository: &Repository, wanted: &Wanted, tables: &[TableId]) -> Vec<String> {
         // The logs still hold the writes that a rebuild has lost, but no restore reads the logs of a removed region.
         let is_shown = |loss: &&Loss| {
@@ -70,7 +69,6 @@ fn warning(loss: &Loss, tables: &[&Table], whole_at: Option<Stamp>) -> Option<St
 impl Repository {
     /// The latest time before a loss to which `wanted` can be restored from all its regions, if one is found, and the
     /// metadata at the loss. `None` if backups may show the loss from before it was recorded.
-    #[doc(hidden)]
     pub async fn before_loss(&self, wanted: &Wanted, loss: &Loss) -> Result<Option<(Option<Stamp>, ClusterState)>> {
         let at = match loss.cause {
             LossCause::OldDirectory { last_heard: None, .. } => return Ok(None),

@@ -5,10 +5,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use trefoil::model::Stamp;
-use trefoil::unstable::prune::{
+use trefoil::backup::objects::maintenance::{
     JOB_SETTINGS, JobSettings, LastRun, PRUNE_JOB, RUNS, UNPRUNED_DAYS, needs_prune, seal, unseal,
 };
+use trefoil::model::Stamp;
 
 use super::damage::is_damage;
 use super::{AT_ONCE, Repository, layout};
@@ -29,12 +29,10 @@ const FOLLOWER_SUFFIX: &str = "-follow";
 const NOT_RESTORABLE: Stamp = Stamp(0);
 
 /// The maintenance records of a repository.
-#[doc(hidden)]
 #[derive(Clone, Copy)]
 pub struct Maintenance<'a>(&'a Repository);
 
 /// The messages of the alarms that are raised.
-#[doc(hidden)]
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Overdue {
@@ -45,7 +43,6 @@ pub struct Overdue {
 }
 
 /// The findings of [`Maintenance::review`].
-#[doc(hidden)]
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct JobReview {
@@ -57,7 +54,6 @@ pub struct JobReview {
 
 impl Repository {
     /// The repository's maintenance records.
-    #[doc(hidden)]
     pub fn maintenance(&self) -> Maintenance<'_> {
         Maintenance(self)
     }

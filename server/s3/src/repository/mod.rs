@@ -77,54 +77,40 @@ use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
+use trefoil::backup::empty::EMPTY_BACKUP;
+use trefoil::backup::objects::sections::PartSections;
 use trefoil::backup::{ListedPart, Manifest, Part, Piece, PieceHead, RequiredRegions, layout};
+use trefoil::metadata::Removed;
 use trefoil::model::NodeId;
-use trefoil::unstable::archive::{EMPTY_BACKUP, PartSections};
-use trefoil::unstable::events::Removed;
-pub use trefoil::unstable::restore::{CHOICE_VERSION, Extract, Source, Wanted};
+pub use trefoil::restore::{CHOICE_VERSION, Extract, Source, Wanted};
 use uuid::Uuid;
 
 use self::backup_index::DerivedEntries;
-#[doc(hidden)]
 pub use self::backup_index::{FoundIndex, IndexFault};
 use self::buckets::Extent;
-#[doc(hidden)]
 pub use self::buckets::{BucketId, BucketList, Buckets, ListFault, ListedBucket, Stay, StoredList};
-#[doc(hidden)]
 pub use self::clones::Writers;
-#[doc(hidden)]
 pub use self::connect::Connect;
-#[doc(hidden)]
 pub use self::damage::DamageRecords;
 pub use self::discovery::{Discovery, FoundCluster, Overview, Restorable, describe_clusters, discover};
 pub use self::file_check::{BadFile, FileCounts};
-#[doc(hidden)]
 pub use self::inventory::BackupFile;
 use self::jobs::JobOptions;
-#[doc(hidden)]
 pub use self::locker::Locks;
-#[doc(hidden)]
 pub use self::logs::chunks::LogChunks;
-#[doc(hidden)]
 pub use self::maintenance::{JobReview, Maintenance, Overdue};
-#[doc(hidden)]
 pub use self::mirror::follow::{Follow, FollowEvent};
 pub use self::mirror::{Mirror, Mirrored};
-#[doc(hidden)]
 pub use self::origins::{ORIGINS_MAX, Origin, OriginTable};
-#[doc(hidden)]
 pub use self::past::{Cleared, Past, Reading, Refused};
 pub use self::point_in_time::Moment;
 pub use self::prune::report::PruneCounts;
 pub use self::prune::{CONDEMNED_US, Prune, Pruned};
 use self::read::bypass::Bypass;
-#[doc(hidden)]
 pub use self::read::partitions::{PartitionAt, PartitionReader};
-#[doc(hidden)]
 pub use self::read::undo::UndoSource;
 pub use self::read::{Contents, TableAt};
 pub use self::selection::When;
-#[doc(hidden)]
 pub use self::sizes::Sizes;
 pub use self::verify::{Thoroughness, Verified};
 use crate::concurrent::try_all;
@@ -138,7 +124,6 @@ pub(crate) const AT_ONCE: usize = 16;
 
 /// The [limit](crate::Limits::requests_at_once) that suits plans and prunes. At 25 ms each, these are about as many
 /// requests as S3 serves for one prefix.
-#[doc(hidden)]
 pub const REQUESTS_AT_ONCE: usize = 128;
 
 /// Decodes the object at a key.
@@ -198,7 +183,6 @@ impl Repository {
 
     /// A view of the same objects, for plans. Its points in time are checked in the same way, but list no SSTables and
     /// only the last chunks of each log, so their size depends on neither. **No table can be read from them.**
-    #[doc(hidden)]
     #[must_use]
     pub fn summarizing(&self) -> Repository {
         Repository { summarizes: true, ..self.clone() }
@@ -207,7 +191,6 @@ impl Repository {
     /// A view of the same objects, for reading tables in bounded memory. Its points in time list no SSTables and only
     /// the last chunks of each log. **Only [`TableAt::rows`], [`TableAt::files`] and [`TableAt::records`] can read from
     /// them.**
-    #[doc(hidden)]
     #[must_use]
     pub fn lean(self) -> Repository {
         Repository { is_lean: true, ..self }
@@ -278,7 +261,6 @@ impl Repository {
     }
 
     /// The highest chunk number above `after` in a node's log. It takes a logarithmic number of listings.
-    #[doc(hidden)]
     pub async fn last_piece(&self, node: NodeId, after: u64) -> Result<Option<u64>> {
         let prefix = layout::log_of(node);
 

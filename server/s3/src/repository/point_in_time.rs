@@ -8,14 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use trefoil::backup::{ArchivedWrites, KeyspaceReach, Manifest};
-use trefoil::metadata::ClusterState;
+use trefoil::metadata::{ClusterState, Removed};
 use trefoil::model::{KeyspaceId, NodeId, Stamp, TableId, VnodeBits};
 use trefoil::received::Slice;
-use trefoil::unstable::events::Removed;
-use trefoil::unstable::extras::Salvage;
-use trefoil::unstable::restore::{
-    Findings, PointInTime, ReachError, Reached, RemovalTimes, Resolved, Source, newest_state,
-};
+use trefoil::restore::salvage::Salvage;
+use trefoil::restore::{Findings, PointInTime, ReachError, Reached, RemovalTimes, Resolved, Source, newest_state};
 use uuid::Uuid;
 
 use super::logs::tail::undecodable;
@@ -70,7 +67,6 @@ impl Repository {
     /// As [`Repository::moment_again`], but reads only the parts and logs of the nodes that `sources` selects by the
     /// metadata at that time. The result has the same copies of a vnode if it has all of that vnode's replicas, and must
     /// not be asked about others. `state_chunk` is from the [`Findings`] of the plan.
-    #[doc(hidden)]
     pub async fn moment_again_of(
         &self,
         (at, backup): (Stamp, Uuid),
@@ -101,7 +97,6 @@ impl Repository {
 
     /// As [`Repository::moment`], but reads only the parts and logs of `nodes`, and leaves it to the caller to judge
     /// whether they suffice. The result has the same copies of a vnode if `nodes` has all of that vnode's replicas.
-    #[doc(hidden)]
     pub async fn moment_of_nodes(&self, at: Stamp, backup: Uuid, nodes: &BTreeSet<NodeId>) -> Result<Moment> {
         let mut manifest = self.manifest(backup).await?;
         if manifest.cut > at {
@@ -112,7 +107,6 @@ impl Repository {
     }
 
     /// The names of the tables that cannot be read from a backup, because a restore was loading them meanwhile.
-    #[doc(hidden)]
     pub async fn unloaded_tables(&self, manifest: &Manifest) -> Result<Vec<String>> {
         let repository = self.summarizing();
         let reached = repository.follow_logs(manifest.clone(), manifest.cut, None).await?;
@@ -202,7 +196,6 @@ impl Repository {
 
 impl Moment {
     /// The view of this point in time on which the core bases its decisions.
-    #[doc(hidden)]
     pub fn point(&self) -> PointInTime<'_> {
         PointInTime { at: self.at, state: &self.state, sources: &self.sources, findings: &self.findings }
     }

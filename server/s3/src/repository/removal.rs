@@ -1,9 +1,8 @@
 //! Resolves "just before a TRUNCATE, a DROP or a rewind's swap" into a [`Moment`]. [`RemovalTimes`] has the times.
 
-use trefoil::metadata::ClusterState;
+use trefoil::metadata::{ClusterState, Removed};
 use trefoil::model::{NodeId, Stamp, TableId};
-use trefoil::unstable::events::Removed;
-use trefoil::unstable::restore::{Reached, RemovalError, RemovalTimes, Wanted};
+use trefoil::restore::{Reached, RemovalError, RemovalTimes, Wanted};
 use uuid::Uuid;
 
 use super::{Moment, Repository, When, decoded, layout};
@@ -13,7 +12,6 @@ use crate::{Class, Error, Result};
 impl Repository {
     /// A view of the same objects, for the final contents of the `removed` table or keyspace, if one is given. Its
     /// points in time have the last metadata from before the removal. **No other table may be read from them.**
-    #[doc(hidden)]
     #[must_use]
     pub fn before(&self, removed: Option<Removed>) -> Repository {
         Repository { removed, ..self.clone() }
@@ -21,7 +19,6 @@ impl Repository {
 
     /// The final contents of `wanted` if all of it was `removed`, and otherwise the last consistent cut before that.
     /// Fails with [`Class::Retry`] until the archive has passed the removal.
-    #[doc(hidden)]
     pub async fn moment_before(&self, wanted: &Wanted, removed: Removed, backup: Option<Uuid>) -> Result<Moment> {
         let (found, times) = self.find_removal(wanted, removed, backup).await?;
         if found.wants_only(removed) {
@@ -39,7 +36,6 @@ impl Repository {
     /// The final contents of `table`, and of the other tables in `wanted` that the same rewind has replaced. **No
     /// others may be read from the result.** `backup` must have been complete before the rewind began: a later snapshot
     /// may lack the tables. Fails with [`Class::Retry`] until the archive has passed the swap.
-    #[doc(hidden)]
     pub async fn moment_before_swap(&self, wanted: &Wanted, table: TableId, backup: Uuid) -> Result<Moment> {
         let removed = Removed::Table(table);
         let (_, times) = self.find_removal(wanted, removed, Some(backup)).await?;
@@ -54,13 +50,11 @@ impl Repository {
     }
 
     /// The newest backup of `wanted` with a summary of all logs after it.
-    #[doc(hidden)]
     pub async fn newest_base(&self, wanted: &Wanted) -> Result<Reached> {
         self.summarizing().base(wanted, When::Latest, None).await
     }
 
     /// The time of the last consistent cut before a removal.
-    #[doc(hidden)]
     pub async fn time_before(&self, wanted: &Wanted, removed: Removed, backup: Option<Uuid>) -> Result<Stamp> {
         Ok(self.find_removal(wanted, removed, backup).await?.1.before)
     }
@@ -96,19 +90,16 @@ impl Repository {
 
 impl Moment {
     /// The removed table or keyspace, if this point in time has its final contents.
-    #[doc(hidden)]
     pub fn removed(&self) -> Option<Removed> {
         self.removal.as_ref().map(|(removed, _)| *removed)
     }
 
     /// Where the logs record that removal.
-    #[doc(hidden)]
     pub fn removal_times(&self) -> Option<&RemovalTimes> {
         self.removal.as_ref().map(|(_, times)| times)
     }
 
     /// The nodes whose logs have not passed the removal, but still may.
-    #[doc(hidden)]
     pub fn lagging(&self) -> Vec<NodeId> {
         self.removal.as_ref().map(|(_, times)| times.lagging.clone()).unwrap_or_default()
     }

@@ -6,8 +6,9 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use trefoil::metadata::ClusterState;
 use trefoil::model::{NodeId, Stamp, TableId};
-use trefoil::unstable::extras::{Salvage, SalvagedLoads};
-use trefoil::unstable::restore::{Reached, Wanted};
+use trefoil::restore::later_loads::SalvagedLoads;
+use trefoil::restore::salvage::Salvage;
+use trefoil::restore::{Reached, Wanted};
 use trefoil_proto::v1;
 use uuid::Uuid;
 
@@ -29,7 +30,6 @@ const TOO_LARGE: &str = "the plans of all later loads do not fit into one restor
 impl Repository {
     /// The latest consistent time of `wanted`, however much is stranded after it, with its [`Moment::salvage`]. The
     /// result's `state` is the newest in the archive, so it suits only a plan: **no table can be read from it.**
-    #[doc(hidden)]
     pub async fn salvage(&self, wanted: &Wanted, backup: Option<Uuid>) -> Result<Moment> {
         let repository = self.summarizing();
         let base = repository.base(wanted, When::Latest, backup).await?;
@@ -54,7 +54,6 @@ impl Repository {
 
     /// The same for a keyspace that was dropped with its lost region, and is complete up to `at`. Only that region's
     /// later logs are read: the others lack its writes, and record the drop.
-    #[doc(hidden)]
     pub async fn salvage_lost(&self, wanted: &Wanted, at: Stamp) -> Result<Moment> {
         let repository = self.summarizing();
         let reached = repository.base(wanted, When::At(at), None).await?;
@@ -185,7 +184,6 @@ fn unsurveyed(state: &ClusterState, surveyed: &BTreeSet<NodeId>) -> Option<NodeI
 
 impl Moment {
     /// Gives the consistent time of a salvage, read again, the origins that its plan has found.
-    #[doc(hidden)]
     pub fn add_salvaged_loads(&mut self, loads: &[v1::SalvagedLoad]) -> Result<()> {
         self.findings.accept_cancelled_undos();
         for load in loads {
@@ -196,13 +194,11 @@ impl Moment {
     }
 
     /// The log chunks and loads beyond the point in time, if this is the result of [`Repository::salvage`].
-    #[doc(hidden)]
     pub fn salvage(&self) -> Option<&Salvage> {
         self.salvage.as_deref()
     }
 
     /// The metadata at the time, also in the result of [`Repository::salvage`].
-    #[doc(hidden)]
     pub fn consistent_state(&self) -> &ClusterState {
         self.salvage().map_or(&self.state, |salvage| &salvage.consistent_state)
     }

@@ -17,7 +17,7 @@ use std::sync::atomic::Ordering;
 use trefoil::backup::{ArchivedWrites, IndexEntry, KeyspaceReach, Scope};
 use trefoil::metadata::ClusterState;
 use trefoil::model::{NodeId, Stamp};
-use trefoil::unstable::restore::{Reached, Wanted};
+use trefoil::restore::{Reached, Wanted};
 use uuid::Uuid;
 
 use super::point_in_time::{ArchiveEnds, now, refused, unreached};
@@ -78,7 +78,6 @@ impl Repository {
     }
 
     /// The point in time of [`When::Latest`], for a caller that checks its [later writes](Moment::later_writes) itself.
-    #[doc(hidden)]
     pub async fn latest_moment(&self, wanted: &Wanted, backup: Option<Uuid>) -> Result<Moment> {
         let base = self.summarizing().base(wanted, When::Latest, backup).await?;
         let keyspaces = base.keyspaces(base.scope);

@@ -33,7 +33,6 @@ pub struct Sizes {
 
 impl Repository {
     /// Measures the cluster's objects. Returns `None` without a complete backup.
-    #[doc(hidden)]
     pub async fn sizes(&self) -> Result<Option<Sizes>> {
         let entries = self.index().await?.entries;
         let newest = entries.iter().rev().find(|entry| entry.is_full()).or(entries.last());

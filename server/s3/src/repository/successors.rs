@@ -11,7 +11,6 @@ use crate::{Class, Result};
 impl Repository {
     /// The clusters under the same prefix that were restored from this one after it had stopped archiving, and those
     /// that have replaced them in turn. A copy of a running cluster, as for staging, is none.
-    #[doc(hidden)]
     pub async fn successors(&self) -> Result<Vec<Repository>> {
         let mut others = discover(&self.bucket, "").await?.clusters;
         others.retain(|found| found.prefix.is_empty() && found.cluster != self.cluster);

@@ -8,7 +8,7 @@ use futures_util::StreamExt;
 use trefoil::backup::{Listed, ListedPart, ListedPiece, Manifest, Part, Scope};
 use trefoil::codec::sha256::Sha256;
 use trefoil::model::{NodeId, TableId};
-use trefoil::unstable::restore::Resolved;
+use trefoil::restore::Resolved;
 use uuid::Uuid;
 
 use super::file_pass::{FilePass, PassFile};

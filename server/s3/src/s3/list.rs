@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use aws_sdk_s3::types::Object;
-use trefoil::unstable::cold::ColdSort;
+use trefoil::model::cold::ColdSort;
 
 use super::S3;
 use super::attempt::Request;

@@ -64,21 +64,18 @@ impl Patience {
 
 impl S3 {
     /// For a job that a failed request would end: slows down when it is throttled, and retries for five minutes.
-    #[doc(hidden)]
     #[must_use]
     pub fn patient(self) -> S3 {
         S3 { patience: Patience { throttled: LONG, failing: LONG, ..Patience::default() }, ..self }
     }
 
     /// For a short command, or a job that resumes by itself: retries only throttled requests, for ten seconds.
-    #[doc(hidden)]
     #[must_use]
     pub fn briefly_patient(self) -> S3 {
         S3 { patience: Patience { throttled: BRIEF, ..Patience::default() }, ..self }
     }
 
     /// Returns to the usual attempts, because the job is to stop.
-    #[doc(hidden)]
     pub fn end_patience(&self) {
         self.patience.has_ended.store(true, Ordering::Relaxed);
     }

@@ -43,7 +43,6 @@ static OF_PROCESS: LazyLock<Traffic> = LazyLock::new(Traffic::default);
 
 impl Traffic {
     /// The counters of all clients that this process has had.
-    #[doc(hidden)]
     pub fn of_process() -> &'static Traffic {
         &OF_PROCESS
     }

@@ -22,7 +22,7 @@ use bytes::Bytes;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use parking_lot::Mutex;
 use tokio::task::{JoinError, spawn_blocking};
-use trefoil::unstable::cold::ColdSort;
+use trefoil::model::cold::ColdSort;
 
 use super::attempt::Request;
 use super::failure::{Attempted, Failure, Origin};

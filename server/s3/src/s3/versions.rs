@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use aws_sdk_s3::primitives::DateTime;
 use trefoil::backup::layout::Key;
 use trefoil::model::Stamp;
-use trefoil::unstable::cold::ColdSort;
+use trefoil::model::cold::ColdSort;
 
 use super::S3;
 use super::attempt::Request;
@@ -129,7 +129,6 @@ fn is_backup_data(key: &str) -> bool {
 
 impl S3 {
     /// The periods in which backups below `prefix` were destroyed, ascending. Lists every version.
-    #[doc(hidden)]
     pub async fn destructions(&self, prefix: &str) -> Result<Vec<Destruction>> {
         let mut periods: BTreeMap<i64, Destruction> = BTreeMap::new();
         let mut record = |at: Stamp, is_deletion: bool| {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tonic::Status;
 use trefoil::metadata::{Entry, Level};
 use trefoil::model::NodeId;
-use trefoil::unstable::cold::{ColdSort, CollectMap};
+use trefoil::model::cold::{ColdSort, CollectMap};
 use trefoil_proto::v1;
 
 use crate::admin::commit::commit_everywhere;

@@ -17,7 +17,7 @@ use prost::Message;
 use tonic::Status;
 use trefoil::metadata::{Applied, Entry, Level};
 use trefoil::model::NodeId;
-use trefoil::unstable::cold::CollectMap;
+use trefoil::model::cold::CollectMap;
 use trefoil_proto::v1;
 
 use crate::admin::commit::applied_everywhere;

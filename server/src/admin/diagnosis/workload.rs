@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tonic::Status;
 use trefoil::model::NodeId;
-use trefoil::unstable::cold::ColdSort;
+use trefoil::model::cold::ColdSort;
 use trefoil_proto::v1;
 
 use super::DiagnosisAdmin;

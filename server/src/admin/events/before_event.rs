@@ -1,9 +1,9 @@
 //! Relates a restore or rewind to the event log: resolves `before_event`, and warns of a time just after a removal.
 
 use tonic::Code;
+use trefoil::events::removal::{Before, ListedEvent, Removal};
 use trefoil::metadata::{ClusterState, Level};
 use trefoil::model::{NodeId, Stamp};
-use trefoil::unstable::events::{Before, ListedEvent, Removal};
 use trefoil_proto::convert::removal::removed_to_proto;
 use trefoil_proto::v1;
 use trefoil_proto::v1::restore_request::{What, When};

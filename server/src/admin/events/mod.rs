@@ -7,9 +7,9 @@ mod before_event;
 use std::sync::Arc;
 
 use tonic::Status;
+use trefoil::events::removal::Removal;
 use trefoil::events::{Event, Topic};
 use trefoil::metadata::Level;
-use trefoil::unstable::events::Removal;
 use trefoil_proto::convert::removal::removal_to_proto;
 use trefoil_proto::v1;
 

@@ -2,7 +2,7 @@
 
 use metrics::{describe_gauge, gauge};
 use trefoil::metadata::ClusterState;
-use trefoil::unstable::sizing::Census;
+use trefoil::topology::sizing::Census;
 
 use crate::admin::ring::progress::changes;
 use crate::coordinate::Shared;

@@ -22,7 +22,7 @@ use rustix::process::{Resource, getrlimit};
 use tonic::{Code, Status};
 use trefoil::metadata::{Applied, ClusterState, Entry, Refusal, UndoNotice, UndoOutcome};
 use trefoil::model::{NodeId, TableId};
-use trefoil::unstable::hazards::Recovery;
+use trefoil::restore::hazards::Recovery;
 use trefoil_proto::v1;
 use trefoil_s3::Limits;
 use trefoil_s3::repository::REQUESTS_AT_ONCE;

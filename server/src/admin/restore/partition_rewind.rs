@@ -10,7 +10,7 @@ use tonic::{Code, Status};
 use trefoil::metadata::{Applied, Entry, HistoryChange, Level, Object, Right, apply};
 use trefoil::model::{Stamp, TableId};
 use trefoil::requests::TableView;
-use trefoil::unstable::partitions::check_rewindable;
+use trefoil::restore::partitions::check_rewindable;
 use trefoil_proto::convert::schema::fits;
 use trefoil_proto::{REWIND_KEYS_MAX, v1};
 

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use tonic::Code;
 use trefoil::metadata::{ClusterState, Entry, Level, Object, Refusal, Right, apply};
 use trefoil::model::Stamp;
-use trefoil::unstable::restore::{Service, ServiceChanges};
+use trefoil::restore::{Service, ServiceChanges};
 use trefoil_proto::v1;
 
 use super::RestoreAdmin;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use trefoil::metadata::ClusterState;
 use trefoil::model::NodeId;
+use trefoil::model::cold::CollectMap;
 use trefoil::ring::{Node, NodeState, Phase, Ring};
-use trefoil::unstable::cold::CollectMap;
 use trefoil_proto::v1::{self, Membership};
 
 use super::RingAdmin;

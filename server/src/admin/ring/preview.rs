@@ -7,8 +7,8 @@ use trefoil::metadata::{ClusterState, Plan};
 use trefoil::model::NodeId;
 use trefoil::received::Slice;
 use trefoil::ring::Owners;
+use trefoil::ring::copysets::copysets;
 use trefoil::topology::{Limits, Observations, Proposal};
-use trefoil::unstable::copysets::copysets;
 use trefoil_proto::v1;
 
 use super::nodes::vnodes_served;

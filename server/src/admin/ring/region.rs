@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use trefoil::metadata::{Entry, Plan, Refusal, TopologyChange, apply};
 use trefoil::model::KeyspaceId;
+use trefoil::model::cold::CollectMap;
 use trefoil::ring::{Factors, Node};
 use trefoil::topology::Goal;
-use trefoil::unstable::cold::CollectMap;
 use trefoil_proto::v1;
 
 use super::goal::{Planned, refuse};

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use tokio::time::timeout;
 use tonic::Status;
-use trefoil::metadata::{ClusterState, Entry, Level};
+use trefoil::metadata::{ClusterState, DeclaredSize, Entry, Level, SizeChange};
 use trefoil::model::NodeId;
+use trefoil::model::cold::CollectMap;
 use trefoil::topology::Driver;
-use trefoil::unstable::cold::CollectMap;
-use trefoil::unstable::sizing::{Census, DeclaredSize, Obstacle, SizeChange, ZoneCensus};
+use trefoil::topology::sizing::{Census, Obstacle, ZoneCensus};
 use trefoil_proto::v1;
 
 use super::{RingAdmin, refusal};

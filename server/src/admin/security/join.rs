@@ -11,9 +11,9 @@ use tonic::Status;
 use trefoil::metadata::{
     ClusterState, Entry, Fingerprint, JoinChange, JoinToken, Level, LossCause, Member, TokenRecord,
 };
+use trefoil::model::cold::ColdSort;
 use trefoil::model::{NodeId, Stamp};
 use trefoil::ring::{NodeState, Zone};
-use trefoil::unstable::cold::ColdSort;
 use trefoil_proto::v1;
 
 use super::certificates::seen_certificates;

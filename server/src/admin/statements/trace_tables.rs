@@ -5,8 +5,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use trefoil::model::NodeId;
+use trefoil::model::cold::CollectMap;
 use trefoil::requests::trace::TraceStep;
-use trefoil::unstable::cold::CollectMap;
 use trefoil_cql::execution::{Options, Rows};
 use trefoil_cql::native::consistency;
 use trefoil_cql::select::Select;

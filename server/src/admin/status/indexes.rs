@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use metrics::{Unit, counter, describe_counter, describe_gauge, gauge};
 use trefoil::metadata::ClusterState;
 use trefoil::model::TableId;
+use trefoil::model::cold::ColdSort;
 use trefoil::store::{IndexStatus, Store};
-use trefoil::unstable::cold::ColdSort;
 use trefoil_proto::v1;
 
 use crate::admin::names::table_name;

@@ -17,8 +17,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tonic::Status;
 use trefoil::model::NodeId;
+use trefoil::model::cold::CollectMap;
 use trefoil::ring::Node;
-use trefoil::unstable::cold::CollectMap;
 use trefoil_proto::v1;
 
 use super::names::members;

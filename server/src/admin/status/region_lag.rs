@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use trefoil::metadata::ClusterState;
 use trefoil::model::NodeId;
-use trefoil::unstable::cold::CollectMap;
+use trefoil::model::cold::CollectMap;
 use trefoil_proto::v1;
 
 use crate::replication::Replication;

@@ -5,9 +5,9 @@ use futures_util::FutureExt;
 use prost::Message;
 use tonic::Status;
 use trefoil::metadata::ClusterState;
+use trefoil::model::cold::ColdSort;
 use trefoil::model::{NodeId, TableId};
 use trefoil::store::{CompactionStatus, RunningCompaction, ScrubStatus, TableFiles};
-use trefoil::unstable::cold::ColdSort;
 use trefoil_proto::convert::schema as convert;
 use trefoil_proto::v1;
 

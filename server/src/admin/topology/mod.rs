@@ -13,9 +13,9 @@ use futures_util::{Stream, stream};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 use trefoil::metadata::{ClusterState, Epoch};
+use trefoil::model::cold::ColdSort;
 use trefoil::model::{Keyspace, NodeId};
 use trefoil::ring::{Factors, Node, NodeState, Owners, Phase, Ring};
-use trefoil::unstable::cold::ColdSort;
 use trefoil_proto::v1;
 
 use crate::clock;

@@ -17,7 +17,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use serde_json::json;
 use trefoil::model::Stamp;
-use trefoil::unstable::pacing::{Rate, RateLimiter};
+use trefoil::model::pacing::{Rate, RateLimiter};
 
 use crate::{clock, metrics};
 use file::RotatingFile;

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use trefoil::backup::gap::{GAP_TAG, LogGap};
 use trefoil::backup::{Scope, is_outage};
 use trefoil::model::Stamp;
-use trefoil::unstable::archive::{GAP_TAG, LogGap};
 use uuid::Uuid;
 
 use super::BackupContext;

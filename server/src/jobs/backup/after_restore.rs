@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use tokio::runtime::Handle;
 use tokio::time::sleep;
+use trefoil::backup::objects::origin::ORIGIN_TAG;
 use trefoil::backup::{Intent, Phase, RESTORED_TAG, Scope};
 use trefoil::metadata::ClusterState;
+use trefoil::model::time::CLOCKS_APART_US;
 use trefoil::model::{Stamp, TableId};
-use trefoil::unstable::CLOCKS_APART_US;
-use trefoil::unstable::origins::ORIGIN_TAG;
 use trefoil_s3::Class;
 use uuid::Uuid;
 

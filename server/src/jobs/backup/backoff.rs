@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use trefoil::unstable::pacing::backoff;
+use trefoil::model::pacing::backoff;
 
 /// The pause after the first failure; each further pause is twice as long.
 const PAUSE: Duration = Duration::from_secs(1);

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use trefoil::backup::Scope;
+use trefoil::backup::damage::{DAMAGE_TAG, may_replace, newest_bases};
 use trefoil::events::Topic;
 use trefoil::model::Stamp;
-use trefoil::unstable::damage::{DAMAGE_TAG, may_replace, newest_bases};
 use uuid::Uuid;
 
 use super::BackupContext;

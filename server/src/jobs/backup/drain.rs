@@ -14,9 +14,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use trefoil::archive::DrainRounds;
 use trefoil::metadata::Epoch;
 use trefoil::model::{NodeId, Stamp};
-use trefoil::unstable::archive::DrainRounds;
 use trefoil_proto::v1;
 
 use super::BackupContext;

@@ -36,9 +36,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::Instant;
+use trefoil::archive::{Completeness, CutLog, Judgement, earliest_cut, judge};
+use trefoil::backup::checkpoints::is_checkpoint_id;
 use trefoil::backup::{Intent, PARTIAL_TAG, Phase};
 use trefoil::model::{NodeId, Stamp};
-use trefoil::unstable::archive::{Completeness, CutLog, Judgement, earliest_cut, is_checkpoint_id, judge};
 use uuid::Uuid;
 
 pub(super) use self::destinations::Destinations;

@@ -6,11 +6,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
+use trefoil::backup::checkpoints::is_checkpoint_id;
+use trefoil::backup::objects::sections::PartSections;
 use trefoil::backup::{Part, StoredFile};
+use trefoil::model::cold::ColdSort;
 use trefoil::sstable::SstableMeta;
 use trefoil::store::{PinnedIndex, PinnedIndexes, Store};
-use trefoil::unstable::archive::{PartSections, is_checkpoint_id};
-use trefoil::unstable::cold::ColdSort;
 use uuid::Uuid;
 
 use crate::archive::files::{CONCURRENT_UPLOADS_MAX, Presence};

@@ -65,12 +65,12 @@ use std::sync::atomic::AtomicU32;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
+use trefoil::backup::damage::DAMAGE_TAG;
+use trefoil::backup::gap::GAP_TAG;
+use trefoil::backup::objects::origin::ORIGIN_TAG;
 use trefoil::backup::{Intent, RESTORED_TAG, SCHEDULED_TAG};
 use trefoil::events::Topic;
 use trefoil::model::NodeId;
-use trefoil::unstable::archive::GAP_TAG;
-use trefoil::unstable::damage::DAMAGE_TAG;
-use trefoil::unstable::origins::ORIGIN_TAG;
 use uuid::Uuid;
 
 use crate::archive::{Archive, JobError, NewJob};

@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
+use trefoil::backup::gathering::Gathering;
 use trefoil::backup::{BackedUp, Holding, Intent, Part, Scope, TOPOLOGY_TAG, has_moved, layout};
 use trefoil::metadata::{ClusterState, Epoch, Level};
+use trefoil::model::pacing::backoff;
 use trefoil::model::{NodeId, Stamp};
-use trefoil::unstable::archive::Gathering;
-use trefoil::unstable::pacing::backoff;
 use uuid::Uuid;
 
 use super::BackupContext;

@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::sleep;
+use trefoil::backup::objects::origin::ORIGIN_TAG;
 use trefoil::backup::{Intent, Scope};
 use trefoil::metadata::{ClusterState, Level};
 use trefoil::model::Stamp;
-use trefoil::unstable::origins::ORIGIN_TAG;
 use trefoil_s3::Limits;
 use trefoil_s3::repository::Connect;
 

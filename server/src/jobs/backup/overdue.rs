@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
+use trefoil::backup::objects::maintenance::JobSettings;
 use trefoil::metadata::Level;
 use trefoil::model::Stamp;
-use trefoil::unstable::prune::JobSettings;
 use trefoil_s3::repository::Overdue;
 
 use super::BackupContext;

@@ -14,11 +14,12 @@ use std::sync::Arc;
 use futures_util::{TryStreamExt, stream};
 use tokio::runtime::Handle;
 use tokio::time::Instant;
+use trefoil::archive::Mark;
+use trefoil::backup::checkpoints::is_checkpoint_id;
 use trefoil::backup::{Part, Scope, layout};
 use trefoil::metadata::Level;
 use trefoil::model::Stamp;
 use trefoil::snapshot::Snapshot;
-use trefoil::unstable::archive::{Mark, is_checkpoint_id};
 use uuid::Uuid;
 
 use self::snapshot::{PartSnapshot, remove_snapshot, take_share, take_snapshot};

@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use trefoil::backup::{Coverage, FollowedBackup, Holding, KeyspaceReach, has_moved};
+use trefoil::backup::{Coverage, FollowedBackup, Holding, KeyspaceReach, ReachCache, has_moved};
 use trefoil::metadata::ClusterState;
-use trefoil::unstable::archive::ReachCache;
 use uuid::Uuid;
 
 use crate::archive::{Archive, StepError};

@@ -5,10 +5,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::Instant;
+use trefoil::backup::gap::GAP_TAG;
 use trefoil::backup::{Index, Intent, Phase, RESTORED_TAG, SCHEDULED_TAG, Scope, is_outage, satisfying_schedule};
 use trefoil::model::Stamp;
 use trefoil::snapshot::Cause;
-use trefoil::unstable::archive::GAP_TAG;
 use uuid::Uuid;
 
 use super::activity::ReadAt;

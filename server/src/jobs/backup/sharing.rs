@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
+use trefoil::archive::Mark;
+use trefoil::backup::objects::sections::PartSections;
 use trefoil::backup::{Part, Scope, layout};
 use trefoil::metadata::Level;
 use trefoil::model::{NodeId, Stamp};
 use trefoil::received::Slice;
-use trefoil::unstable::archive::{Mark, PartSections};
 use trefoil_proto::v1;
 use uuid::Uuid;
 

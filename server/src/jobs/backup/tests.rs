@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::Instant;
+use trefoil::backup::objects::list_id::{ListId, Partition};
 use trefoil::backup::{Condemned, Index, IndexEntry, Piece, Scope, layout};
 use trefoil::codec::{CheckedRecord, Record, RecordKind};
 use trefoil::compaction::Unpaced;
@@ -20,7 +21,6 @@ use trefoil::model::{
 };
 use trefoil::ring::Zone;
 use trefoil::store::{Store, StoreOptions};
-use trefoil::unstable::prune::{ListId, Partition};
 use trefoil::vfs::Vfs;
 use trefoil::vfs::memory::MemoryVfs;
 use trefoil_s3::{Call, Fault, Faulty, Memory};

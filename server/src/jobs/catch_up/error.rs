@@ -1,8 +1,8 @@
 //! The errors of catch-up. Their messages reach operators through the log, `trefoil rebuild` and alarms.
 
 use trefoil::model::NodeId;
+use trefoil::repair::stream::error::FillError;
 use trefoil::repair::{Obstacle, Setback};
-use trefoil::unstable::repair::FillError;
 
 use crate::metadata_log::ProposeError;
 use crate::net::rpc::CallError;

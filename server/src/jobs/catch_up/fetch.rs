@@ -11,8 +11,8 @@ use tokio::task::{Id, JoinSet};
 use trefoil::metadata::Level;
 use trefoil::model::NodeId;
 use trefoil::received::{ReceivedSet, ReceivedSets, Slice};
+use trefoil::repair::stream::error::FillError;
 use trefoil::repair::{COPIES_MAX, FetchOutcome, FetchTask, FetchTiming, Fetcher, Lacking};
-use trefoil::unstable::repair::FillError;
 use trefoil_proto::v1;
 use trefoil_proto::v1::replication_call::Call;
 

@@ -21,13 +21,13 @@ use futures_util::{FutureExt, StreamExt, stream};
 use tokio::task::JoinHandle;
 use trefoil::compaction::Unpaced;
 use trefoil::metadata::Level;
+use trefoil::model::cold::CollectMap;
 use trefoil::model::{Instant, KeyspaceId, NodeId, Table, Vnode};
 use trefoil::received::Slice;
 use trefoil::repair::stream::{Limits, Task};
 use trefoil::repair::{COPIES_MAX, Copying, Demand, Ground, Obstacle, Sources};
 use trefoil::store::Cleared;
-use trefoil::unstable::cold::CollectMap;
-use trefoil::unstable::last_copies::{Copies, Withdrawal};
+use trefoil::topology::withdrawal::{Copies, Withdrawal};
 use uuid::Uuid;
 
 use super::compare::ask_received;

@@ -22,9 +22,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use trefoil::backup::Scope;
+use trefoil::drill::{DrillLedger, Outcome, Plan, Scratch, Summary};
 use trefoil::metadata::{Level, Refusal};
 use trefoil::model::Stamp;
-use trefoil::unstable::drill::{DrillLedger, Outcome, Plan, Scratch, Summary};
 use trefoil::vfs::{self, Vfs};
 use uuid::Uuid;
 

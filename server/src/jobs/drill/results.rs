@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use trefoil::backup::Scope;
+use trefoil::drill::{Outcome, Sample, TableRecord, Verdict};
 use trefoil::metadata::ClusterState;
 use trefoil::model::{Stamp, TableId};
-use trefoil::unstable::drill::{Outcome, Sample, TableRecord, Verdict};
 use trefoil_proto::convert::schema::table_id;
 use trefoil_proto::v1;
 use uuid::Uuid;

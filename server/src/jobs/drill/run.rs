@@ -8,13 +8,13 @@ use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
 use tokio::runtime::Handle;
+use trefoil::drill::{
+    Finding, Judge, Outcome, Plan, Reference, Sample, Scratch, Summary, compare, has_reached, refusal,
+};
 use trefoil::metadata::ClusterState;
 use trefoil::model::{KeyspaceId, NodeId, Stamp, TableId, VnodeBits};
 use trefoil::received::Slice;
-use trefoil::unstable::drill::{
-    Finding, Judge, Outcome, Plan, Reference, Sample, Scratch, Summary, compare, has_reached, refusal,
-};
-use trefoil::unstable::restore::{Owned, TableLoad};
+use trefoil::restore::{Owned, TableLoad};
 use trefoil_proto::v1;
 use trefoil_s3::Damage;
 use trefoil_s3::repository::{Moment, Repository};

@@ -1,9 +1,9 @@
 //! Collects the events of the next batch.
 
 use prost::Message;
+use trefoil::feed::Now;
+use trefoil::feed::cursor::ResetReason;
 use trefoil::model::{Instant, Vnode};
-use trefoil::unstable::feed::Now;
-use trefoil::unstable::feed::cursor::ResetReason;
 use trefoil_proto::v1;
 
 /// The most bytes in a batch, unless it has only one event.

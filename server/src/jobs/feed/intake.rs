@@ -1,7 +1,7 @@
 //! Counts the answer to a pull against the node's memory. Its size is unknown until it arrives.
 
 use bytes::Bytes;
-use trefoil::unstable::feed::pull::{Change, Pulled};
+use trefoil::feed::pull::{Change, Pulled};
 
 use crate::memory::{ChangeCharge, ChangeMemory};
 
@@ -36,9 +36,9 @@ fn changes(pulled: &mut Pulled) -> impl Iterator<Item = &mut Change> {
 
 #[cfg(test)]
 mod tests {
+    use trefoil::feed::pull::{Mark, Rest, VnodeChanges};
     use trefoil::metadata::Epoch;
     use trefoil::model::{MutationName, NodeId, Stamp, Vnode};
-    use trefoil::unstable::feed::pull::{Mark, Rest, VnodeChanges};
 
     use super::*;
     use crate::memory::Memory;

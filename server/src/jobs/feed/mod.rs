@@ -12,13 +12,11 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::sync::mpsc;
 use tonic::{Code, Status};
+use trefoil::feed::cursor::View;
+use trefoil::feed::pull::Pulled;
+use trefoil::feed::{Action, FeedError, Gateway, Notices, Now, Outlook, PullTicket, ReadTicket, Subscription};
 use trefoil::metadata::ClusterState;
 use trefoil::model::{Instant, Stamp, TableId};
-use trefoil::unstable::feed::cursor::View;
-use trefoil::unstable::feed::pull::Pulled;
-use trefoil::unstable::feed::{
-    Action, FeedError, Gateway, Notices, Now, Outlook, PullTicket, ReadTicket, Subscription,
-};
 use trefoil_proto::v1;
 
 use crate::clock;

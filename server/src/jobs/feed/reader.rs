@@ -5,9 +5,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tonic::Status;
+use trefoil::feed::pull::Change;
 use trefoil::metadata::ClusterState;
 use trefoil::model::{NodeId, TableId, Vnode};
-use trefoil::unstable::feed::pull::Change;
 use trefoil_proto::v1;
 
 /// Reads pages of events. Every read must have a timeout. FAILED_PRECONDITION and INVALID_ARGUMENT end the feed, and

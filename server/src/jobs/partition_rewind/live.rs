@@ -3,7 +3,7 @@
 use trefoil::coordinator::{Consistency, PagingState};
 use trefoil::model::{LiveColumns, PartitionKey, Row};
 use trefoil::requests::TableView;
-use trefoil::unstable::partitions::{KeyedRow, WriteTimes, visible};
+use trefoil::restore::partitions::{KeyedRow, WriteTimes, visible};
 use trefoil_proto::v1;
 
 use super::Session;

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tonic::Code;
 use trefoil::coordinator::Consistency;
 use trefoil::model::{Deletion, LiveColumns, PartitionKey, Stamp, Timestamps};
-use trefoil::unstable::partitions::{
+use trefoil::restore::partitions::{
     Backdating, Rewrite, RewriteClock, RewriteSize, RowChange, VisibleRows, WriteTimes, compare,
 };
 use trefoil_proto::v1;

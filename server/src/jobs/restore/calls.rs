@@ -9,7 +9,7 @@ use prost::Message;
 use tokio::task::JoinError;
 use tonic::Status;
 use trefoil::model::NodeId;
-use trefoil::unstable::restore::{TaskProgress, TaskState};
+use trefoil::restore::{TaskProgress, TaskState};
 use trefoil_proto::v1;
 use uuid::Uuid;
 

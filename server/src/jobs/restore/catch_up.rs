@@ -17,9 +17,9 @@ use std::time::Duration;
 
 use trefoil::metadata::{CatchUp, ClusterState};
 use trefoil::model::Vnode;
+use trefoil::model::cold::CollectMap;
 use trefoil::received::Slice;
-use trefoil::unstable::cold::CollectMap;
-use trefoil::unstable::restore::{CatchUpAction, CatchUpTask, replicas_to_copy};
+use trefoil::restore::{CatchUpAction, CatchUpTask, replicas_to_copy};
 use trefoil_proto::v1;
 use uuid::Uuid;
 

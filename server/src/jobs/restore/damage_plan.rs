@@ -5,12 +5,12 @@
 use std::collections::BTreeSet;
 
 use tonic::Code;
+use trefoil::backup::empty::EMPTY_BACKUP;
 use trefoil::backup::layout;
 use trefoil::metadata::{ClusterState, Level};
 use trefoil::model::TableId;
-use trefoil::unstable::archive::EMPTY_BACKUP;
-use trefoil::unstable::extras::ChunkRun;
-use trefoil::unstable::hazards::Subject;
+use trefoil::restore::hazards::Subject;
+use trefoil::restore::salvage::ChunkRun;
 use trefoil_proto::v1;
 use trefoil_s3::Class;
 use trefoil_s3::repository::{BackupFile, Cleared, Moment, Repository};

@@ -15,7 +15,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use trefoil::metadata::{ClusterState, Entry};
 use trefoil::model::NodeId;
-use trefoil::unstable::restore::{Action, Driver, TaskProgress, TaskState};
+use trefoil::restore::{Action, Driver, TaskProgress, TaskState};
 use trefoil_proto::v1;
 use uuid::Uuid;
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use trefoil::model::cold::CollectMap;
 use trefoil::model::{Instant, Stamp};
-use trefoil::unstable::cold::CollectMap;
 use trefoil_proto::v1;
 use trefoil_s3::repository::{Connect, Repository};
 use trefoil_s3::{Limits, Location};

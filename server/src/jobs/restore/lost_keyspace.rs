@@ -2,7 +2,7 @@
 
 use tonic::Code;
 use trefoil::metadata::ClusterState;
-use trefoil::unstable::restore::Wanted;
+use trefoil::restore::Wanted;
 use trefoil_proto::convert::removal::removed_from_proto;
 use trefoil_proto::v1;
 use trefoil_proto::v1::restore_request::When;

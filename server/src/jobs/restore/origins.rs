@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tonic::Code;
+use trefoil::backup::empty::EMPTY_BACKUP;
 use trefoil::metadata::{ClusterState, Level};
 use trefoil::model::TableId;
-use trefoil::unstable::archive::EMPTY_BACKUP;
-use trefoil::unstable::cold::CollectMap;
-use trefoil::unstable::restore::Selection;
+use trefoil::model::cold::CollectMap;
+use trefoil::restore::Selection;
 use trefoil_proto::v1;
 use trefoil_s3::repository::{BadFile, FileCounts, Moment, Origin, Repository};
 

@@ -8,7 +8,7 @@ use trefoil::metadata::{ClusterState, Level, Outage};
 use trefoil::model::NodeId;
 use trefoil::model::PartitionKey;
 use trefoil::requests::TableView;
-use trefoil::unstable::restore::level_in_outage;
+use trefoil::restore::outage_level::level_in_outage;
 use uuid::Uuid;
 
 use super::instant::record_in;

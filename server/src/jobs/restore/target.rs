@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use trefoil::metadata::ClusterState;
-use trefoil::unstable::events::{ListedEvent, Removal, Removed};
+use trefoil::events::removal::{ListedEvent, Removal};
+use trefoil::metadata::{ClusterState, Removed};
 use trefoil_proto::v1;
 use trefoil_s3::repository::{Moment, Repository, Wanted, When};
 use uuid::Uuid;

@@ -3,9 +3,9 @@
 //! The plan sees only the gaps that are in the bucket, and the load may take hours. So a node that has loaded reports its
 //! task as stopped if its log has a gap after the undo's backup. The tables then switch only if the others are a quorum.
 
+use trefoil::backup::empty::EMPTY_BACKUP;
 use trefoil::commitlog::Since;
 use trefoil::metadata::RewindPhase;
-use trefoil::unstable::archive::EMPTY_BACKUP;
 use trefoil_proto::v1;
 use uuid::Uuid;
 

@@ -20,13 +20,12 @@ mod suspension;
 use bytes::Bytes;
 use tokio::sync::{Semaphore, mpsc};
 use trefoil::backup::RequiredRegions;
+use trefoil::codec::tag::{Reversal, RevertedColumns};
 use trefoil::metadata::Epoch;
+use trefoil::model::time::CLOCKS_APART_US;
 use trefoil::model::{LiveColumns, Stamp, Token};
-use trefoil::requests::TableView;
-use trefoil::unstable::CLOCKS_APART_US;
-use trefoil::unstable::revert::{
-    Batches, Collector, Comparison, Compensation, PartitionHistory, Reversal, RevertedColumns, Survey,
-};
+use trefoil::requests::{Compensation, TableView};
+use trefoil::restore::revert::{Batches, Collector, Comparison, PartitionHistory, Survey};
 use trefoil_proto::v1::{self, RevertStep};
 use trefoil_s3::Location;
 use trefoil_s3::repository::Connect;

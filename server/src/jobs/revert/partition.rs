@@ -6,10 +6,10 @@ use bytes::Bytes;
 use tonic::Code;
 use trefoil::codec::mutation::view::MutationView;
 use trefoil::model::{CellKind, PartitionKey};
-use trefoil::requests::TableView;
-use trefoil::unstable::partitions::RowChange;
-use trefoil::unstable::revert::{
-    Collector, Comparison, Compensation, Mutations, Obstacle, PartitionHistory, PartitionLog, Place, RowFix,
+use trefoil::requests::{Compensation, TableView};
+use trefoil::restore::partitions::RowChange;
+use trefoil::restore::revert::{
+    Collector, Comparison, Mutations, Obstacle, PartitionHistory, PartitionLog, Place, RowFix,
 };
 use trefoil_proto::v1;
 use trefoil_s3::repository::PartitionAt;

@@ -11,10 +11,10 @@ use prost::Message;
 use tokio::sync::{Semaphore, mpsc};
 use tonic::Code;
 use trefoil::metadata::Epoch;
+use trefoil::model::cold::ColdSort;
 use trefoil::model::{PartitionKey, Stamp};
 use trefoil::requests::TableView;
-use trefoil::unstable::cold::ColdSort;
-use trefoil::unstable::partitions::RowChange;
+use trefoil::restore::partitions::RowChange;
 use trefoil_proto::convert::row_change;
 use trefoil_proto::v1;
 

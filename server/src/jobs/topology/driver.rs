@@ -18,10 +18,10 @@ use prost::Message;
 use tonic::Status;
 use trefoil::events::Topic;
 use trefoil::metadata::{Applied, ClusterState, Entry, Level, Plan, TopologyChange};
+use trefoil::model::cold::CollectMap;
 use trefoil::model::{NodeId, Stamp};
+use trefoil::topology::sizing::{Delay, Situation, Sizer};
 use trefoil::topology::{self, Limits, Observation, Observations, Progress};
-use trefoil::unstable::cold::CollectMap;
-use trefoil::unstable::sizing::{Delay, Situation, Sizer};
 use trefoil_proto::v1::{CallKind, RingTargetDelay};
 use uuid::Uuid;
 

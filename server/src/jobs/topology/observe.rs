@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use trefoil::metadata::ClusterState;
+use trefoil::model::cold::CollectMap;
 use trefoil::model::{NodeId, Stamp};
 use trefoil::topology::Observation;
-use trefoil::unstable::cold::CollectMap;
 
 use crate::clock;
 use crate::cluster::Cluster;

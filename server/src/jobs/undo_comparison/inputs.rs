@@ -7,8 +7,9 @@ use tonic::Code;
 use trefoil::coordinator::{Consistency, PagingState};
 use trefoil::model::{Table, TableId};
 use trefoil::requests::TableView;
-use trefoil::unstable::adapt::{Adapter, Claims, LiveBatch};
-use trefoil::unstable::restore::level_in_outage;
+use trefoil::restore::adapter::Adapter;
+use trefoil::restore::outage_level::level_in_outage;
+use trefoil::restore::overlap::{Claims, LiveBatch};
 use trefoil_proto::v1;
 use trefoil_s3::repository::{TableAt, UndoSource};
 

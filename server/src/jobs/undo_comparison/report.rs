@@ -7,7 +7,8 @@ use prost::Message;
 use tonic::Code;
 use trefoil::model::{PartitionKey, Table, TableId};
 use trefoil::requests::TableView;
-use trefoil::unstable::adapt::{Adaptation, ListedRow, Overlap, Verdict, WITHHELD_BYTES_MAX};
+use trefoil::restore::adapter::Adaptation;
+use trefoil::restore::overlap::{ListedRow, Overlap, Verdict, WITHHELD_BYTES_MAX};
 use trefoil_proto::v1;
 
 /// The maximum total size in bytes of the listed keys: of rows that are kept, and of rows that are merged.

@@ -18,10 +18,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use trefoil::metadata::{ClusterState, Entry};
+use trefoil::model::pacing::backoff;
 use trefoil::model::{Instant, Keyspace, KeyspaceId, NodeId, Vnode};
 use trefoil::received::Slice;
+use trefoil::repair::batch_size::BatchSize;
 use trefoil::repair::outcome::{AUDIT_UNITS_MAX, Unproven};
-use trefoil::unstable::pacing::{BatchSize, backoff};
 
 use super::{Verifier, batches};
 use crate::clock;

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use openraft::{CommittedLeaderId, EmptyNode};
 use trefoil::metadata::{Applied, ClusterState, ForcedRecovery, Survivor};
-use trefoil::unstable::cold::CollectMap;
+use trefoil::model::cold::CollectMap;
 use trefoil::{Error, Result};
 
 use super::{Files, Position, Saved};

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::atomic::AtomicUsize;
 
 use tokio::time::timeout;
+use trefoil::backup::objects::sections::PartSections;
 use trefoil::backup::{Index, Manifest, Part, Phase, Piece, layout};
 use trefoil::model::Stamp;
-use trefoil::unstable::archive::PartSections;
 use trefoil_s3::{Call, Fault, Faulty, Memory, ObjectStore};
 
 use super::*;

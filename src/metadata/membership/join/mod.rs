@@ -138,7 +138,6 @@ impl Fingerprint {
 
 impl TokenRecord {
     /// Whether it is meant for nodes that join unattended. The metadata log depends on this, so it must not change.
-    #[doc(hidden)]
     pub fn is_standing(&self) -> bool {
         self.uses > 1 && self.expires.0.saturating_sub(self.created.0) > ORDINARY_LIFE_MAX_US
     }

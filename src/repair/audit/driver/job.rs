@@ -13,7 +13,6 @@ use crate::repair::extent::Extent;
 impl Audit {
     /// Makes this a batch of a repair job, whose proofs the replicas record. An incremental one compares only the rows
     /// that have changed since those proofs. Below cluster level 6 this has no effect, so all rows are compared.
-    #[doc(hidden)]
     #[must_use]
     pub fn for_job(mut self, job: u64, started_at: Stamp, is_incremental: bool) -> Audit {
         if self.state.level() >= Level::SIX {
@@ -24,7 +23,6 @@ impl Audit {
     }
 
     /// How much the batch of a job has read, once [`Audit::step`] has returned no calls.
-    #[doc(hidden)]
     pub fn extent(&self) -> Extent {
         self.extent.clone()
     }

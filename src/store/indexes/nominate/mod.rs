@@ -78,7 +78,6 @@ impl Store {
     /// # Errors
     /// Those of [`Store::read`], and [`Error::Withdrawn`] while the table is being loaded without a base. A damaged
     /// index file causes no error.
-    #[doc(hidden)]
     pub fn nominate(&self, command: &NominateCommand, access: Access) -> Result<(Nominations, ReadCost)> {
         self.nominator().nominate_into(command, None, access)
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::{Value as Json, json};
 use trefoil::backup::IndexEntry;
-use trefoil::unstable::damage::is_backup_object;
+use trefoil::backup::damage::is_backup_object;
 use trefoil_s3::repository::{Repository, Verified};
 use uuid::Uuid;
 

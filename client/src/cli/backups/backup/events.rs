@@ -1,7 +1,7 @@
 //! Reads the running cluster's event log for `backup get` and `export`.
 
+use trefoil::events::removal::{Before, ListedEvent, WARNED_US};
 use trefoil::model::Stamp;
-use trefoil::unstable::events::{Before, ListedEvent, WARNED_US};
 use trefoil_proto::convert::removal::listed_event;
 use trefoil_proto::v1::ListEventsRequest;
 

@@ -6,7 +6,7 @@ use clap::Args;
 use serde_json::{Value as Json, json};
 use trefoil::backup::{IndexEntry, Scope};
 use trefoil::metadata::ClusterState;
-use trefoil::unstable::cold::CollectMap;
+use trefoil::model::cold::CollectMap;
 use trefoil_s3::repository::Sizes;
 use uuid::Uuid;
 

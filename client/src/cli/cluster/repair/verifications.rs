@@ -2,7 +2,7 @@
 
 use serde_json::{Value as Json, json};
 use trefoil::model::Stamp;
-use trefoil::unstable::cold::ColdSort;
+use trefoil::model::cold::ColdSort;
 use trefoil_proto::v1::TableVerification;
 
 use crate::cli::terminal::error::Result;

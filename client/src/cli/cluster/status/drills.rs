@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::{Value as Json, json};
 use trefoil::model::Stamp;
-use trefoil::unstable::cold::ColdSort;
+use trefoil::model::cold::ColdSort;
 use trefoil_client::Client;
 use trefoil_proto::v1::{DrillReport, DrillStatusRequest, DrillVerdict, NodeStatus, TableDrill};
 

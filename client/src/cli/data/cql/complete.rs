@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use trefoil::cql::lexer::{self, Kind, Token};
 use trefoil::cql::spelling;
-use trefoil::unstable::lexer::{self, Kind, Token};
 
 use super::split;
 use crate::cli::terminal::output;

@@ -1,6 +1,6 @@
 //! The commands that the shell runs itself, under the names that they have in cqlsh.
 
-use trefoil::unstable::lexer;
+use trefoil::cql::lexer;
 use trefoil_client::{Consistency, SerialConsistency};
 
 use crate::cli::args::consistency;

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 use tonic::Code;
-use trefoil::cql::spelling;
-use trefoil::unstable::lexer;
+use trefoil::cql::{lexer, spelling};
 use trefoil_client::{Client, Consistency, Outcome, Query, QueryPage, ResultKind, SerialConsistency};
 
 use super::directive::{self, Directive};

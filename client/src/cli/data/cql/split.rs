@@ -3,7 +3,7 @@
 //! A semicolon ends a statement, except within a batch. As in cqlsh, the end of the line also ends DESCRIBE and the
 //! shell's own commands.
 
-use trefoil::unstable::lexer::{self, Kind, Token};
+use trefoil::cql::lexer::{self, Kind, Token};
 
 use super::directive;
 

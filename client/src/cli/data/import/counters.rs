@@ -12,8 +12,8 @@ use std::time::Instant;
 use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::mpsc;
+use trefoil::model::cold::ColdSort;
 use trefoil::model::{ColumnKind, Table, Type, Value};
-use trefoil::unstable::cold::ColdSort;
 use trefoil_client::{Error as ClientError, Outcome};
 
 use super::load::{Loaded, PAUSE, RETRY_TIME_MAX, Target, blamed, is_retryable};

@@ -5,7 +5,7 @@ use serde::Deserialize;
 use serde_json::json;
 use trefoil::cql::SCRIPT_MAX_BYTES;
 use trefoil::cql::spelling::quoted;
-use trefoil::unstable::cold::ColdSort;
+use trefoil::model::cold::ColdSort;
 
 use super::clusters::Clusters;
 use super::ddl::find;

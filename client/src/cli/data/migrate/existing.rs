@@ -5,9 +5,8 @@
 use std::collections::BTreeSet;
 
 use trefoil::cql::spelling::name;
-use trefoil::cql::{Script, Settings, Statement};
+use trefoil::cql::{Script, Settings, Statement, lexer};
 use trefoil::model::{CreateIndex, Index, IndexTarget, Table, View, ViewAction, ViewCondition};
-use trefoil::unstable::lexer;
 
 use super::ddl::{create_index, create_view};
 use super::report::{Finding, Level};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until};
 use trefoil::model;
-use trefoil::unstable::pacing::{RateLimiter, backoff};
+use trefoil::model::pacing::{RateLimiter, backoff};
 
 use super::options::ScanOptions;
 use crate::cli::data::import::load::RETRY_TIME_MAX;

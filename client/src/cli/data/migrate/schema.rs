@@ -1,7 +1,7 @@
 //! Checks the source's schema against the target, and creates it there.
 
 use trefoil::model::Timestamps;
-use trefoil::unstable::cold::CollectMap;
+use trefoil::model::cold::CollectMap;
 use trefoil_client::{ApplySchemaRequest, Client};
 
 use super::clusters::Clusters;

@@ -1,6 +1,6 @@
 //! Divides the file of `check --statements` into statements, so that a missing semicolon hides none of them.
 
-use trefoil::unstable::lexer::{self, Token};
+use trefoil::cql::lexer::{self, Token};
 
 use super::report::{Finding, Level};
 use crate::cli::data::cql::split;

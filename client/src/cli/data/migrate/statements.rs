@@ -1,6 +1,6 @@
 //! Finds the statements of an application that two clusters would not execute alike.
 
-use trefoil::unstable::lexer::{self, Token};
+use trefoil::cql::lexer::{self, Token};
 
 use super::report::{Finding, Level};
 

@@ -6,8 +6,8 @@ use clap::Args;
 use serde_json::json;
 use tonic::Code;
 use trefoil::cql::{Place, Problem, ProblemKind, SCRIPT_MAX_BYTES, Script, Settings};
+use trefoil::model::cold::CollectMap;
 use trefoil::model::{DdlStatement, PurgeBy, Timestamps};
-use trefoil::unstable::cold::CollectMap;
 use trefoil_client::Client;
 use trefoil_proto::v1::{ApplySchemaRequest, ApplySchemaResponse};
 

@@ -9,8 +9,8 @@ use std::borrow::Cow;
 use std::fmt::Write;
 
 use jiff::Timestamp;
+use trefoil::model::cold::ColdSort;
 use trefoil::model::{Column, ColumnKind, Type, Value};
-use trefoil::unstable::cold::ColdSort;
 
 use super::{Field, Quoting, literal};
 use crate::cli::values::json;

@@ -23,12 +23,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde_json::{Map, Value as Json, json};
 use trefoil::codec::EncodedRow;
+use trefoil::model::cold::CollectMap;
 use trefoil::model::{
     Cell, CellKind, ClusteringKey, Column, ColumnId, Complex, Counter, Deletion, Fragment, Liveness, LivenessKind,
     PartitionHeader, PartitionKey, Row, Stream, Table, TableId, Type, Value,
 };
 use trefoil::sstable::Sstable;
-use trefoil::unstable::cold::CollectMap;
 
 use crate::cli::inspect::offline;
 use crate::cli::terminal::error::{Error, Result};

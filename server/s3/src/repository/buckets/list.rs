@@ -13,9 +13,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write};
 use std::str::FromStr;
 
+use trefoil::backup::objects::maintenance::{seal, unseal};
 use trefoil::codec::sha256::Sha256;
 use trefoil::model::{NodeId, Stamp};
-use trefoil::unstable::prune::{seal, unseal};
 
 use crate::{Encryption, Location};
 
@@ -32,7 +32,6 @@ pub(super) const BUCKETS_MAX: usize = 64;
 const MIRROR_VERSION: u32 = 1 << 31;
 
 /// Identifies a bucket, whatever endpoint leads to it.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct BucketId(u32);
 
@@ -59,7 +58,6 @@ impl FromStr for BucketId {
 }
 
 /// How to reach a bucket.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ListedBucket {
@@ -74,7 +72,6 @@ pub struct ListedBucket {
 }
 
 /// The time that a node archives to one bucket. It ends with the node's next stay.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub struct Stay {
@@ -89,7 +86,6 @@ pub struct Stay {
 }
 
 /// Why a list cannot be read.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ListFault {
@@ -100,7 +96,6 @@ pub enum ListFault {
 }
 
 /// The buckets of a cluster, and which node archives to which.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BucketList {
     own: BucketId,

@@ -51,7 +51,6 @@ pub(super) enum Extent {
 }
 
 /// The buckets of a cluster, as they were found when a reader began.
-#[doc(hidden)]
 pub struct Buckets {
     list: BucketList,
     available: BTreeMap<BucketId, Repository>,
@@ -211,7 +210,6 @@ fn silent(location: &Location) -> Error {
 impl Repository {
     /// Also shows the cluster's objects in its other buckets, which `connect` opens. With one bucket, this takes one
     /// request and changes nothing.
-    #[doc(hidden)]
     pub async fn spanning(self, connect: &Connect) -> Result<Repository> {
         let list = match self.stored_list().read().await {
             // S3 denies a missing key to credentials that may not list.
@@ -223,7 +221,6 @@ impl Repository {
     }
 
     /// As [`Repository::spanning`], for a node that knows the list. Its own bucket may be unavailable too.
-    #[doc(hidden)]
     pub async fn spanning_with(self, list: BucketList, connect: &Connect) -> Repository {
         let buckets = Buckets::open(&self, list, connect).await;
         let stores = buckets.available.iter().map(|(id, repository)| (*id, repository.store.clone())).collect();
@@ -232,14 +229,12 @@ impl Repository {
     }
 
     /// Declares that this bucket is one of several, so that an origin is only its share of it.
-    #[doc(hidden)]
     #[must_use]
     pub fn as_share(&self) -> Repository {
         Repository { store: self.own_store(), extent: Extent::Share, ..self.clone() }
     }
 
     /// The buckets that this repository spans; `None` if it shows only one.
-    #[doc(hidden)]
     pub fn buckets(&self) -> Option<&Arc<Buckets>> {
         match &self.extent {
             Extent::Spanning(buckets) => Some(buckets),
@@ -248,13 +243,11 @@ impl Repository {
     }
 
     /// A warning for each bucket that this repository should span, but that is unavailable.
-    #[doc(hidden)]
     pub fn bucket_warnings(&self) -> Vec<String> {
         self.buckets().map(|buckets| buckets.warnings()).unwrap_or_default()
     }
 
     /// The copy of the list of buckets in the bucket that this repository was given.
-    #[doc(hidden)]
     pub fn stored_list(&self) -> StoredList<'_> {
         StoredList(self)
     }

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use trefoil::backup::{IndexEntry, Manifest};
-use trefoil::unstable::cold::ColdSort;
+use trefoil::model::cold::ColdSort;
 use uuid::Uuid;
 
 /// The manifest of all `shares` together; `None` if there are none.

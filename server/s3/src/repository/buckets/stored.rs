@@ -20,7 +20,6 @@ pub(super) enum Stored {
 }
 
 /// The copy of the list in a repository's own bucket.
-#[doc(hidden)]
 #[derive(Clone, Copy)]
 pub struct StoredList<'a>(pub(super) &'a Repository);
 
@@ -130,7 +129,6 @@ impl StoredList<'_> {
 impl Repository {
     /// Copies the last chunk of a node's log to the bucket in which it will continue, and returns its number. The node
     /// finds the end of its log there.
-    #[doc(hidden)]
     pub async fn hand_over_log(&self, node: NodeId, to: &Repository) -> Result<Option<u64>> {
         let Some(last) = self.last_piece(node, 0).await? else { return Ok(None) };
         let key = layout::piece(node, last);

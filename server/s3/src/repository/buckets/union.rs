@@ -13,10 +13,10 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, try_join_all};
 use parking_lot::Mutex;
 use trefoil::backup::Manifest;
+use trefoil::backup::damage::object_of;
+use trefoil::backup::objects::log_summary::SUMMARIES;
+use trefoil::backup::objects::maintenance::MAINTENANCE;
 use trefoil::model::NodeId;
-use trefoil::unstable::archive::SUMMARIES;
-use trefoil::unstable::damage::object_of;
-use trefoil::unstable::prune::MAINTENANCE;
 
 use super::list::{BucketId, BucketList};
 use super::shares::join_manifests;

@@ -11,8 +11,8 @@ use tokio::runtime::Handle;
 use trefoil::backup::{ListedPart, Manifest, StoredFile};
 use trefoil::metadata::Level;
 use trefoil::model::{Direction, Merge, NodeId, ScanRange, Slice, Stamp, TableId};
+use trefoil::restore::batches::{BatchParts, BatchSearch};
 use trefoil::sstable::{Access, BlockCache, Sstable};
-use trefoil::unstable::extras::{BatchParts, BatchSearch};
 
 use crate::concurrent::concurrently;
 use crate::repository::{Moment, Repository, decoded, layout};
@@ -30,14 +30,12 @@ const CACHE_BYTES: u64 = 4 << 20;
 impl Repository {
     /// The parts of the batches that were open at the time of `moment`. `logs` are those of the plan; the moment itself
     /// may be summarized, or have only some of the sources. Finds nothing if the cluster was below level 3.
-    #[doc(hidden)]
     pub async fn batch_parts(&self, moment: &Moment, logs: &BTreeMap<NodeId, u64>) -> Result<BatchParts> {
         self.batch_parts_with(moment, logs, moment.removal_times().map(|times| times.before)).await
     }
 
     /// As `batch_parts`, but also finds the batches that were open just before a removal. The time of the final
     /// contents is later, and by then their entries may have been deleted without the parts for the removed tables.
-    #[doc(hidden)]
     pub async fn batch_parts_with(
         &self,
         moment: &Moment,

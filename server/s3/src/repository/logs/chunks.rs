@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use trefoil::backup::{Manifest, PieceHead, Scope};
 use trefoil::model::{KeyspaceId, NodeId, Stamp};
-use trefoil::unstable::restore::ReachError;
+use trefoil::restore::ReachError;
 use uuid::Uuid;
 
 use crate::error::AWAIT;
@@ -13,13 +13,11 @@ use crate::repository::{Repository, layout};
 use crate::{Class, Error, Result};
 
 /// The lowest and highest HLC timestamp in each log chunk that has records, by node and number.
-#[doc(hidden)]
 pub type LogChunks = BTreeMap<(NodeId, u64), Option<(Stamp, Stamp)>>;
 
 impl Repository {
     /// Finds log chunks that together hold every quorum write to the keyspace after `since` and up to `through`. The
     /// backup `base` must not be later than `since`. Fails with [`Class::Retry`] until the archive reaches `through`.
-    #[doc(hidden)]
     pub async fn log_chunks(
         &self,
         base: &Manifest,

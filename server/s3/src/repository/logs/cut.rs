@@ -2,9 +2,10 @@
 
 use futures_util::StreamExt;
 use futures_util::future::join_all;
+use trefoil::archive::CutLog;
 use trefoil::backup::Listed;
+use trefoil::backup::objects::log_summary::LogSummary;
 use trefoil::model::Stamp;
-use trefoil::unstable::archive::{CutLog, LogSummary};
 
 use super::summaries::Summaries;
 use crate::concurrent::concurrently;
@@ -20,7 +21,6 @@ const CHUNKS_AT_ONCE: usize = 2;
 impl Repository {
     /// Adds chunks to `log` until it reaches `cut` or one is missing. `recent` is the summary that the node has yet to
     /// upload; the node must have sent it before this call. A failure keeps what was read.
-    #[doc(hidden)]
     pub async fn extend_log(&self, log: &mut CutLog, cut: Stamp, recent: Option<&LogSummary>) -> Result<()> {
         let mut summaries = Summaries::of(self, log.node());
         let mut recent = recent;
@@ -70,7 +70,6 @@ impl Repository {
     }
 
     /// Downloads and hashes the chunks of `log` whose hashes are unknown. A failure keeps the other results.
-    #[doc(hidden)]
     pub async fn hash_log(&self, log: &mut CutLog) -> Result<()> {
         let node = log.node();
         let first = log.first();

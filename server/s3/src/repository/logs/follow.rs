@@ -34,7 +34,6 @@ impl Repository {
 
     /// As [`Repository::follow`], with the index `entries` given. A log is read only up to the closed timestamp that
     /// its node has `reported`, if it has.
-    #[doc(hidden)]
     pub async fn follow_reported(
         &self,
         followed: &mut Vec<FollowedBackup>,
@@ -56,7 +55,6 @@ impl Repository {
     }
 
     /// Adds the logs of a bucket that was unavailable when the `followed` backups were first read.
-    #[doc(hidden)]
     pub async fn add_missing_logs(&self, followed: &mut [FollowedBackup]) -> Result<()> {
         for base in followed {
             let manifest = match self.manifest(base.backup).await {

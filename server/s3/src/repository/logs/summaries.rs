@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
 
 use trefoil::backup::PieceHead;
+use trefoil::backup::objects::log_summary::{LogSummary, SUMMARY_CHUNKS, SummarizedChunk, SummaryKey};
 use trefoil::model::NodeId;
-use trefoil::unstable::archive::{LogSummary, SUMMARY_CHUNKS, SummarizedChunk, SummaryKey};
 
 use crate::concurrent::try_all;
 use crate::repository::listing::Listing;

@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use trefoil::backup::{Incomplete, ListedPart, Manifest};
+use trefoil::model::cold::{ColdSort, CollectMap};
 use trefoil::model::{NodeId, Stamp};
-use trefoil::unstable::cold::{ColdSort, CollectMap};
-use trefoil::unstable::restore::{LogTail, Span, Undecodable};
+use trefoil::restore::{LogTail, Span, Undecodable};
 use uuid::Uuid;
 
 use super::summaries::Summaries;

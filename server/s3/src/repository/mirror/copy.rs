@@ -9,8 +9,8 @@ use std::ops::RangeInclusive;
 
 use futures_util::StreamExt;
 use trefoil::backup::Manifest;
+use trefoil::backup::empty::EMPTY_BACKUP;
 use trefoil::model::NodeId;
-use trefoil::unstable::archive::EMPTY_BACKUP;
 use uuid::Uuid;
 
 use super::damage::{Losses, repair_each_other};

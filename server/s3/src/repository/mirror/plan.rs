@@ -7,8 +7,8 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use trefoil::backup::Manifest;
+use trefoil::backup::objects::maintenance::PruneRecord;
 use trefoil::model::NodeId;
-use trefoil::unstable::prune::PruneRecord;
 
 use super::damage::Losses;
 use crate::Result;

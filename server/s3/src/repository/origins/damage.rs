@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 
 use trefoil::model::{NodeId, Stamp, TableId};
-use trefoil::unstable::extras::ChunkRun;
-use trefoil::unstable::restore::TableCopies;
+use trefoil::restore::TableCopies;
+use trefoil::restore::salvage::ChunkRun;
 
 use crate::repository::damage::is_damage;
 use crate::repository::{Moment, Origin, Repository, damaged, layout};
@@ -99,7 +99,6 @@ impl Repository {
     }
 
     /// The key to [skip](Repository::skipping) next, if a log chunk keeps an origin of `tables` from being resolved.
-    #[doc(hidden)]
     pub async fn blocking_origin_chunk(&self, moment: &Moment, tables: &BTreeSet<TableId>) -> Option<String> {
         let failure = self.try_origins(&moment.findings, tables).await.err();
         failure.and_then(|failure| failure.skippable).or_else(|| moment.blocking_chunk.clone())

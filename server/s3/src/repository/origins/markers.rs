@@ -7,14 +7,14 @@
 use std::collections::BTreeSet;
 use std::mem::take;
 
+use trefoil::backup::empty::EMPTY_BACKUP;
 use trefoil::backup::mark::Kept;
+use trefoil::backup::needed::Needed;
+use trefoil::backup::objects::origin::{HoldObject, LoadMarker};
 use trefoil::backup::{Hold, Manifest};
 use trefoil::metadata::ClusterState;
 use trefoil::model::Stamp;
-use trefoil::unstable::archive::EMPTY_BACKUP;
-use trefoil::unstable::cold::ColdSort;
-use trefoil::unstable::origins::{HoldObject, LoadMarker};
-use trefoil::unstable::prune::Needed;
+use trefoil::model::cold::ColdSort;
 use uuid::Uuid;
 
 use super::plan::OriginPlan;

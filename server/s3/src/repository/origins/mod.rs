@@ -17,10 +17,10 @@ use std::sync::Arc;
 use tokio::runtime::Handle;
 use trefoil::codec::EncodedRow;
 use trefoil::model::{Direction, Fragment, KeyspaceId, Merge, Stamp, Stream, TableId, Token, TokenRange};
+use trefoil::restore::adapter::Adapter;
+use trefoil::restore::origins::overlap;
+use trefoil::restore::{Findings, holds_token};
 use trefoil::sstable::FragmentStream;
-use trefoil::unstable::adapt::Adapter;
-use trefoil::unstable::origins::{holds_token, overlap};
-use trefoil::unstable::restore::Findings;
 use trefoil_proto::v1;
 
 use self::damage::OriginError;
@@ -30,11 +30,9 @@ use super::{Moment, Repository, TableAt, damaged};
 use crate::{Class, Error, Location, Result};
 
 /// The maximum number of origins that the tables of one restore may have.
-#[doc(hidden)]
 pub const ORIGINS_MAX: usize = 256;
 
 /// The data that one load has put into some tables.
-#[doc(hidden)]
 pub struct Origin {
     /// The repository that holds the origin's objects.
     pub repository: Repository,
@@ -48,7 +46,6 @@ pub struct Origin {
 }
 
 /// One table of an [`Origin`].
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OriginTable {
     /// The table that was asked for.
@@ -63,7 +60,6 @@ pub struct OriginTable {
 
 impl Repository {
     /// The origins of `tables` at a point in time of this repository, which was resolved from all logs.
-    #[doc(hidden)]
     pub async fn origins(&self, findings: &Findings, tables: &BTreeSet<TableId>) -> Result<Vec<Origin>> {
         self.try_origins(findings, tables).await.map_err(|failure| failure.error)
     }
@@ -156,7 +152,6 @@ impl Repository {
     }
 
     /// Readers of the origins of one table, for [`TableAt::with_origins`].
-    #[doc(hidden)]
     pub async fn origins_at(&self, moment: &Moment, table: TableId, runtime: Handle) -> Result<Vec<TableAt>> {
         let mut readers = Vec::new();
         for origin in self.origins(&moment.findings, &BTreeSet::from([table])).await? {
@@ -207,7 +202,6 @@ impl Origin {
 
 impl Moment {
     /// As [`Moment::check_whole`], for a caller that also reads the table's [origins](Repository::origins).
-    #[doc(hidden)]
     pub fn check_restorable(&self, table: TableId) -> Result<()> {
         self.point().check_restorable(table).map_err(|reason| refused(self.manifest.backup, reason))
     }
@@ -215,7 +209,6 @@ impl Moment {
 
 impl TableAt {
     /// Makes [`TableAt::rows`] and a reader of partitions merge the table with its origins.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_origins(mut self, origins: Vec<TableAt>) -> TableAt {
         let readers = 1 + origins.len();
@@ -224,7 +217,6 @@ impl TableAt {
     }
 
     /// Makes [`TableAt::rows`] and a reader of partitions adapt the table and its origins.
-    #[doc(hidden)]
     #[must_use]
     pub fn adapted(mut self, adapter: Adapter) -> TableAt {
         self.adapter = adapter;

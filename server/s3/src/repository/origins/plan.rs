@@ -8,12 +8,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message;
+use trefoil::backup::empty::EMPTY_BACKUP;
+use trefoil::metadata::Removed;
+use trefoil::model::cold::CollectMap;
 use trefoil::model::{KeyspaceId, NodeId, Stamp, TableId};
-use trefoil::unstable::adapt::Adapter;
-use trefoil::unstable::archive::EMPTY_BACKUP;
-use trefoil::unstable::cold::CollectMap;
-use trefoil::unstable::events::Removed;
-use trefoil::unstable::extras::ChunkRun;
+use trefoil::restore::adapter::Adapter;
+use trefoil::restore::salvage::ChunkRun;
 use trefoil_proto::v1;
 use uuid::Uuid;
 
@@ -109,7 +109,6 @@ fn invalid(restore: Uuid) -> Error {
 
 impl Repository {
     /// Lets the repository reach origins in other locations.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_connect(self, connect: Option<Connect>) -> Repository {
         Repository { connect, ..self }

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use trefoil::backup::layout;
 use trefoil::model::Vnode;
-use trefoil::unstable::hazards::{Hazard, HazardKind, Subject};
-use trefoil::unstable::restore::TableCopies;
+use trefoil::restore::TableCopies;
+use trefoil::restore::hazards::{Hazard, HazardKind, Subject};
 
 use super::search::Names;
 use crate::Result;
@@ -39,7 +39,6 @@ impl Repository {
     }
 
     /// The hazard of the `damage` to an SSTable. It names the affected backups and the operator's options.
-    #[doc(hidden)]
     pub async fn damage_hazard(&self, key: &str, damage: &str) -> Hazard {
         let affected = self.damage().affected_in_index(&BTreeSet::from([key.to_owned()])).await.unwrap_or_default();
         let named: Vec<String> = affected.keys().take(BACKUPS_NAMED_MAX).map(|id| format!("backup {id}")).collect();
@@ -106,7 +105,6 @@ impl Repository {
 
 impl Moment {
     /// Whether the file is in a copy that a load reads.
-    #[doc(hidden)]
     pub fn reads_file(&self, file: &BackupFile) -> bool {
         let Some(table) = self.consistent_state().table(file.table) else { return false };
         let copies = TableCopies::new(self.point(), (table.keyspace, table.id));

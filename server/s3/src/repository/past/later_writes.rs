@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 use trefoil::model::Stamp;
-use trefoil::unstable::hazards::{Beyond, Hazard, HazardKind};
+use trefoil::restore::hazards::{Beyond, Hazard, HazardKind};
 
 use crate::Result;
 use crate::repository::point_in_time::refused;
@@ -16,7 +16,6 @@ const SEARCH_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl Moment {
     /// As [`Moment::left_out`]. It fails only for [`HazardKind::StrandedWrites`].
-    #[doc(hidden)]
     pub fn later_writes(&self, at: Stamp) -> Result<Option<Hazard>> {
         let Some(ends) = &self.ends else { return Ok(None) };
         match ends.writes.left_out(&ends.keyspaces, at) {
@@ -29,7 +28,6 @@ impl Moment {
 impl Repository {
     /// Searches for writes after `cut`, the point in time of a backup's cut. That backup stays usable if the search
     /// fails.
-    #[doc(hidden)]
     pub async fn writes_after_cut(&self, wanted: &Wanted, cut: &Moment) -> Option<Hazard> {
         let reason = match timeout(SEARCH_TIMEOUT, self.summarizing().search_after_cut(wanted, cut)).await {
             Ok(Ok(found)) => return found,

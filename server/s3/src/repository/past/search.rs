@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use trefoil::backup::KeyspaceReach;
 use trefoil::metadata::{ClusterState, Level};
+use trefoil::model::cold::CollectMap;
 use trefoil::model::{Keyspace, NodeId, Stamp, TableId};
-use trefoil::unstable::cold::CollectMap;
-use trefoil::unstable::extras::BatchParts;
-use trefoil::unstable::hazards::{Hazard, HazardKind, Recovery};
-use trefoil::unstable::restore::TableCopies;
+use trefoil::restore::TableCopies;
+use trefoil::restore::batches::BatchParts;
+use trefoil::restore::hazards::{Hazard, HazardKind, Recovery};
 
 use super::Reading;
 use crate::Result;

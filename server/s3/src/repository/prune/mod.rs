@@ -21,13 +21,14 @@ use std::task::Poll;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
+use trefoil::backup::damage::object_of;
 use trefoil::backup::mark::{Facts, Marks, Retention, Seen};
+use trefoil::backup::needed::Needed;
+use trefoil::backup::objects::log_summary::SUMMARIES;
+use trefoil::backup::objects::maintenance::MAINTENANCE;
+use trefoil::backup::objects::origin::{HoldObject, LoadMarker};
 use trefoil::backup::{IndexEntry, Intent, LASTS_MAX_US, Manifest, Part};
 use trefoil::model::Stamp;
-use trefoil::unstable::archive::SUMMARIES;
-use trefoil::unstable::damage::object_of;
-use trefoil::unstable::origins::{HoldObject, LoadMarker};
-use trefoil::unstable::prune::{MAINTENANCE, Needed};
 use uuid::Uuid;
 
 use self::lease::{Clock, LeaseGuard};

@@ -4,9 +4,10 @@
 
 use std::collections::BTreeSet;
 
+use trefoil::backup::needed::Needed;
+use trefoil::backup::objects::maintenance::{HORIZON, PRUNED, PruneRecord, seal};
 use trefoil::backup::{IndexEntry, Manifest};
 use trefoil::model::Stamp;
-use trefoil::unstable::prune::{HORIZON, Needed, PRUNED, PruneRecord, seal};
 use uuid::Uuid;
 
 use crate::Result;

@@ -1,7 +1,7 @@
 //! The result of a prune, collected object by object.
 
 use trefoil::backup::mark::{Marks, Seen};
-use trefoil::unstable::prune::Verdict;
+use trefoil::backup::needed::Verdict;
 use uuid::Uuid;
 
 use crate::UnfinishedUpload;

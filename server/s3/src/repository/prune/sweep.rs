@@ -17,8 +17,9 @@ use std::mem::take;
 use parking_lot::Mutex;
 use trefoil::backup::Condemned;
 use trefoil::backup::mark::Seen;
+use trefoil::backup::needed::{FILE_PARTITIONS, Needed, Verdict};
+use trefoil::backup::objects::list_id::{ListId, Partition};
 use trefoil::model::{NodeId, Stamp};
-use trefoil::unstable::prune::{FILE_PARTITIONS, ListId, Needed, Partition, Verdict};
 use uuid::Uuid;
 
 use super::lease::LeaseGuard;

@@ -61,7 +61,6 @@ impl Bypass {
 
 impl Repository {
     /// Avoids the log chunks that are known to be damaged.
-    #[doc(hidden)]
     pub async fn avoiding_known_damage(self) -> Result<Repository> {
         let mut chunks = Vec::from_iter(self.damage().known().await?);
         chunks.retain(|key| key.starts_with(layout::LOGS));
@@ -70,7 +69,6 @@ impl Repository {
     }
 
     /// Avoids these log chunks too, except where a plan has fixed the logs.
-    #[doc(hidden)]
     #[must_use]
     pub fn avoiding(mut self, chunks: impl IntoIterator<Item = (NodeId, u64)>) -> Repository {
         Arc::make_mut(&mut self.bypass).avoided.extend(chunks);
@@ -78,7 +76,6 @@ impl Repository {
     }
 
     /// Skips the damage in these SSTables and log chunks too. The chunks must have intact headers.
-    #[doc(hidden)]
     #[must_use]
     pub fn skipping(mut self, keys: impl IntoIterator<Item = String>) -> Repository {
         Arc::make_mut(&mut self.bypass).skipped.extend(keys);
@@ -86,13 +83,11 @@ impl Repository {
     }
 
     /// The keys of the objects whose damage is skipped.
-    #[doc(hidden)]
     pub fn skipped(&self) -> &BTreeSet<String> {
         &self.bypass.skipped
     }
 
     /// The first and last token of each unreadable part of an SSTable.
-    #[doc(hidden)]
     pub async fn unreadable_tokens(&self, file: &BackupFile) -> Result<Vec<(Token, Token)>> {
         let path = PathBuf::from(&file.key);
         let whereabouts = Whereabouts { key: file.key.clone(), bytes: file.bytes };

@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use futures_util::StreamExt;
 use trefoil::Result;
+use trefoil::backup::objects::sections::PartSections;
 use trefoil::backup::{ListedPart, Part, StoredFile};
 use trefoil::model::{NodeId, Token, TokenRange, Vnode};
+use trefoil::restore::{both, vnodes_in};
 use trefoil::sstable::{FragmentStream, Sstable};
-use trefoil::unstable::archive::PartSections;
-use trefoil::unstable::restore::{both, vnodes_in};
 use uuid::Uuid;
 
 use crate::concurrent::concurrently;

@@ -30,11 +30,12 @@ use trefoil::model::{
     Direction, Fragment, KeyspaceId, Merge, NodeId, ScanRange, Slice, Stamp, Stream, TableId, TokenRange, Vnode,
     VnodeBits,
 };
+use trefoil::restore::adapter::Adapter;
+use trefoil::restore::batches::BatchParts;
+use trefoil::restore::hazards::DoubtfulCell;
+use trefoil::restore::salvage::{ChunkRun, salvaged_records};
+use trefoil::restore::{Extract, TableCopies, both, has_records_through, vnodes_in};
 use trefoil::sstable::{Access, BlockCache, FragmentStream, Sstable};
-use trefoil::unstable::adapt::Adapter;
-use trefoil::unstable::extras::{BatchParts, ChunkRun, salvaged_records};
-use trefoil::unstable::hazards::DoubtfulCell;
-use trefoil::unstable::restore::{Extract, TableCopies, both, has_records_through, vnodes_in};
 use trefoil::{Corrupt, Error, Result};
 use uuid::Uuid;
 
@@ -131,7 +132,6 @@ impl TableAt {
     }
 
     /// Makes [`TableAt::rows`] and a reader of partitions complete the logged batches that were open at the time.
-    #[doc(hidden)]
     #[must_use]
     pub fn completing(mut self, parts: &BatchParts) -> TableAt {
         self.batch_parts = parts.of_table(self.table);
@@ -140,7 +140,6 @@ impl TableAt {
 
     /// Leaves out the log records after the backup's cut, for a caller that reads them itself. Origins are still read
     /// in full.
-    #[doc(hidden)]
     #[must_use]
     pub fn without_later_records(self) -> TableAt {
         TableAt { records_through: self.moment.manifest.cut, ..self }
@@ -148,7 +147,6 @@ impl TableAt {
 
     /// Sizes the read-ahead for a caller that merges at most `merges` small groups of vnodes at once. Only their files
     /// share the memory then, not all of the table's, which would leave 64 KiB per request at 16,000 files.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_merges(mut self, merges: usize) -> TableAt {
         let point = self.moment.point();
@@ -382,13 +380,11 @@ impl TableAt {
     }
 
     /// Whether only the intact blocks of a file are read.
-    #[doc(hidden)]
     pub fn skips_damage_in(&self, file: &StoredFile) -> bool {
         !self.repository.skipped().is_empty() && self.repository.skipped().contains(&file.key())
     }
 
     /// Opens a file. Returns `None` if its damage is skipped and leaves nothing to read.
-    #[doc(hidden)]
     pub fn unless_lost(&self, file: &StoredFile) -> Result<Option<Arc<Sstable>>> {
         match self.sstable(file) {
             Err(Error::Corrupt(_)) if self.skips_damage_in(file) => Ok(None),

@@ -11,13 +11,13 @@ use trefoil::Result;
 use trefoil::backup::StoredFile;
 use trefoil::codec::{CheckedRecord, EncodedRow};
 use trefoil::memtable::Memtable;
+use trefoil::memtable::window::Window;
+use trefoil::model::cold::CollectMap;
 use trefoil::model::{Direction, Merge, NodeId, PartitionKey, ReadCost, Slice, Token, TokenRange};
+use trefoil::restore::adapter::Adapter;
+use trefoil::restore::hazards::DoubtfulCell;
+use trefoil::restore::partitions::Backdating;
 use trefoil::sstable::{Access, FragmentStream, Sstable};
-use trefoil::unstable::adapt::Adapter;
-use trefoil::unstable::cold::CollectMap;
-use trefoil::unstable::hazards::DoubtfulCell;
-use trefoil::unstable::partitions::Backdating;
-use trefoil::unstable::windows::Window;
 
 use super::runs::Run;
 use crate::repository::TableAt;
@@ -248,7 +248,6 @@ impl PartitionAt {
     }
 
     /// Whether the logs after the backup show a write to its table that is dated long before its arrival.
-    #[doc(hidden)]
     pub fn has_lagging_writes(&self) -> bool {
         self.has_lagging_writes || self.origins.iter().any(PartitionAt::has_lagging_writes)
     }
@@ -259,7 +258,6 @@ impl PartitionAt {
     }
 
     /// Reads the partition's header, and at least the fragments in `slices`, which must ascend and not touch.
-    #[doc(hidden)]
     pub fn read_slices(&self, slices: &[Slice]) -> Result<Merge<EncodedRow, FragmentStream>> {
         let mut cost = ReadCost::default();
         let mut sources: Vec<FragmentStream> = Vec::new();

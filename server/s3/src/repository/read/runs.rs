@@ -16,9 +16,9 @@ use bytes::Bytes;
 use trefoil::codec::mutation::view::MutationView;
 use trefoil::codec::{CheckedRecord, EncodedRow};
 use trefoil::memtable::Memtable;
+use trefoil::memtable::window::{Window, WindowedRows};
 use trefoil::model::{Direction, Fragment, Merge, PartitionKey, ScanRange, Slice, Stream, Token, TokenRange};
 use trefoil::sstable::FragmentStream;
-use trefoil::unstable::windows::{Window, WindowedRows};
 use trefoil::{Error, Result};
 
 use crate::repository::TableAt;

@@ -9,9 +9,9 @@ use tokio::runtime::Handle;
 use trefoil::codec::mutation::view::MutationView;
 use trefoil::metadata::ClusterState;
 use trefoil::model::{Keyspace, Stamp, Table, TableId, TokenRange};
-use trefoil::unstable::adapt::{Claims, TimestampSurvey};
-use trefoil::unstable::extras::BatchParts;
-use trefoil::unstable::restore::vnodes_in;
+use trefoil::restore::batches::BatchParts;
+use trefoil::restore::overlap::{Claims, TimestampSurvey};
+use trefoil::restore::vnodes_in;
 use uuid::Uuid;
 
 use crate::Result;
@@ -26,7 +26,6 @@ const CHUNKS_AT_ONCE: usize = 8;
 const CLOCK_SLACK_US: i64 = 60_000_000;
 
 /// The objects that a planned undo would load.
-#[doc(hidden)]
 pub struct UndoSource {
     repository: Repository,
     plan: OriginPlan,
@@ -93,7 +92,6 @@ impl UndoSource {
 impl TableAt {
     /// Adds all data of the table to `survey`. It blocks. `check` is called between requests, and its error ends the
     /// call.
-    #[doc(hidden)]
     pub fn survey(&self, survey: &mut TimestampSurvey, check: &dyn Fn() -> trefoil::Result<()>) -> trefoil::Result<()> {
         let point = self.moment.point();
         let mut files = BTreeMap::new();

@@ -1,7 +1,7 @@
 //! What keeps a restore's work small: checkpoints as its base, and the token bounds in parts.
 
+use trefoil::backup::checkpoints::{CHECKPOINT_TAG, checkpoint_id};
 use trefoil::model::{Token, Vnode};
-use trefoil::unstable::archive::{CHECKPOINT_TAG, checkpoint_id};
 
 use super::*;
 

@@ -1,7 +1,7 @@
 //! Index files in prunes and mirrors.
 
+use trefoil::backup::objects::sections::PartSections;
 use trefoil::codec::sha256::Sha256;
-use trefoil::unstable::archive::PartSections;
 
 use super::mirroring::mirror;
 use super::*;

@@ -1,6 +1,6 @@
 //! The index that is derived from the manifests.
 
-use trefoil::unstable::prune::PRUNED;
+use trefoil::backup::objects::maintenance::PRUNED;
 
 use super::*;
 

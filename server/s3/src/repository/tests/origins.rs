@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use prost::Message;
 use trefoil::backup::Hold;
+use trefoil::backup::empty::EMPTY_BACKUP;
+use trefoil::backup::objects::origin::LoadMarker;
 use trefoil::metadata::Level;
 use trefoil::model::Vnode;
-use trefoil::unstable::archive::EMPTY_BACKUP;
-use trefoil::unstable::origins::LoadMarker;
 use trefoil_proto::v1;
 
 use super::following_mirror::Rig;

@@ -1,8 +1,7 @@
 //! The moment just before a TRUNCATE that the nodes applied at different times.
 
-use trefoil::metadata::{Level, TopologyChange};
+use trefoil::metadata::{Level, Removed, TopologyChange};
 use trefoil::model::TruncateTable;
-use trefoil::unstable::events::Removed;
 
 use super::*;
 

@@ -1,8 +1,8 @@
 //! One cluster in two buckets: node 3 archives to the second.
 
 use prost::Message;
-use trefoil::unstable::archive::EMPTY_BACKUP;
-use trefoil::unstable::origins::LoadMarker;
+use trefoil::backup::empty::EMPTY_BACKUP;
+use trefoil::backup::objects::origin::LoadMarker;
 use trefoil_proto::v1;
 
 use super::fleet::{CHUNKS, Fleet, day};

@@ -1,9 +1,11 @@
 //! Log summaries save most requests of plans and backups, and never change a result.
 
+use trefoil::archive::CutLog;
 use trefoil::backup::Absent;
+use trefoil::backup::checkpoints::{CHECKPOINT_TAG, checkpoint_id};
+use trefoil::backup::objects::log_summary::{LogSummary, SUMMARIES, SUMMARY_CHUNKS};
 use trefoil::metadata::Level;
 use trefoil::model::Vnode;
-use trefoil::unstable::archive::{CHECKPOINT_TAG, CutLog, LogSummary, SUMMARIES, SUMMARY_CHUNKS, checkpoint_id};
 
 use super::fleet::{CHUNKS, Fleet, backup_of, chunk, day, with_keyspace};
 use super::scaling::{LATENCY, behind, direct, keys};

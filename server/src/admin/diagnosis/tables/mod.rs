@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use tonic::Status;
 use trefoil::metadata::{ClusterState, Object, Right};
+use trefoil::model::cold::{ColdSort, CollectMap};
 use trefoil::model::{NodeId, Table, TableId};
-use trefoil::unstable::cold::{ColdSort, CollectMap};
 use trefoil_proto::convert::schema::table_id_to_model;
 use trefoil_proto::v1;
 

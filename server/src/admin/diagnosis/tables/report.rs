@@ -7,9 +7,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::sync::Semaphore;
 use tonic::Status;
+use trefoil::model::cold::ColdSort;
 use trefoil::model::{Instant, KeyspaceId, Table, TableId};
 use trefoil::store::{PartitionSize, TableCensus};
-use trefoil::unstable::cold::ColdSort;
 use trefoil_proto::convert::schema::table_id;
 use trefoil_proto::v1;
 

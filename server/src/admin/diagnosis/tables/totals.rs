@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use trefoil::model::cold::ColdSort;
 use trefoil::model::{Table, Token};
-use trefoil::unstable::cold::ColdSort;
 use trefoil_proto::v1;
 
 use crate::admin::diagnosis::top;

@@ -17,15 +17,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tonic::Code;
+use trefoil::events::aftermath::Aftermath;
+use trefoil::events::removal::{Before, Removal};
 use trefoil::metadata::{
     ClusterState, Entry, Level, Object, OldTimestamps, RecordedEntry, Refusal, RestoreBegun, Right, UndoOf,
 };
 use trefoil::model::{PartitionKey, PurgeBy, Stamp, TableId};
 use trefoil::requests::TableView;
-use trefoil::unstable::adapt::PurgeRisk;
-use trefoil::unstable::events::{Aftermath, Before, Removal};
-use trefoil::unstable::hazards::Recovery;
-use trefoil::unstable::restore::UndoPlan;
+use trefoil::restore::UndoPlan;
+use trefoil::restore::hazards::Recovery;
+use trefoil::restore::overlap::PurgeRisk;
 use trefoil_proto::v1;
 use uuid::Uuid;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tonic::Status;
 use trefoil::model::{PartitionKey, Stamp, TableId};
-use trefoil::unstable::adapt::OpenWrites;
+use trefoil::restore::overlap::OpenWrites;
 use trefoil_proto::convert::schema as convert;
 use trefoil_proto::v1;
 use uuid::Uuid;

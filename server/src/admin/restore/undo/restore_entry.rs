@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use prost::Message;
+use trefoil::events::removal::Removal;
 use trefoil::metadata::RestoreBegun;
 use trefoil::model::TableId;
-use trefoil::unstable::adapt::Adaptation;
-use trefoil::unstable::events::Removal;
+use trefoil::restore::adapter::Adaptation;
 use trefoil_proto::convert::removal::removed_to_proto;
 use trefoil_proto::convert::schema as convert;
 use trefoil_proto::v1;

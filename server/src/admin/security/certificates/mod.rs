@@ -14,7 +14,7 @@ use tokio::time::sleep;
 use tonic::{Code, Status};
 use trefoil::metadata::{CertificateChange, ClusterState, Entry, Level, Revocation, RevocationTarget};
 use trefoil::model::NodeId;
-use trefoil::unstable::cold::ColdSort;
+use trefoil::model::cold::ColdSort;
 use trefoil_certs::now_s;
 use trefoil_proto::v1::{self, SeenCertificate};
 

@@ -5,8 +5,8 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 use tonic::Status;
 use trefoil::codec::mutation::{MutationParts, decode_mutation};
+use trefoil::feed::pull::Change;
 use trefoil::model::Table;
-use trefoil::unstable::feed::pull::Change;
 use trefoil_proto::v1::ChangeView;
 
 use super::encoder::undecodable;

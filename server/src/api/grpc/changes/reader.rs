@@ -6,11 +6,11 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tonic::{Code, Status};
+use trefoil::feed::pull::Change;
 use trefoil::metadata::{ClusterState, Epoch};
 use trefoil::model::{PageEnd, Slice, TableId, Target};
 use trefoil::overload::SMALL_BYTES;
 use trefoil::requests::{ReadTarget, TableView};
-use trefoil::unstable::feed::pull::Change;
 use trefoil_proto::v1::{self, ChangeView, ValueForm};
 
 use super::backlog::Backlog;

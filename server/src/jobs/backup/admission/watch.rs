@@ -7,8 +7,8 @@ use std::time::Duration;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::time::Instant;
 use trefoil::backup::layout;
+use trefoil::backup::writer::WriterRecord;
 use trefoil::model::NodeId;
-use trefoil::unstable::archive::WriterRecord;
 use trefoil_s3::Class;
 
 use crate::archive::writer::{Found, Mark};

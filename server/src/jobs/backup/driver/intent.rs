@@ -3,10 +3,10 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use trefoil::backup::checkpoints::is_checkpoint_id;
 use trefoil::backup::{Intent, Phase};
 use trefoil::events::Topic;
 use trefoil::model::Stamp;
-use trefoil::unstable::archive::is_checkpoint_id;
 use uuid::Uuid;
 
 use super::{Job, micros};

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
+use trefoil::backup::objects::log_summary::LogSummary;
 use trefoil::backup::{Chain, Incomplete, ListedPiece};
 use trefoil::model::{NodeId, Stamp};
-use trefoil::unstable::archive::LogSummary;
 
 use super::Job;
 use crate::archive::StepError;

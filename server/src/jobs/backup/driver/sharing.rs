@@ -3,9 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use trefoil::backup::objects::sections::PartSections;
 use trefoil::backup::{ListedPart, Manifest, Part};
 use trefoil::model::NodeId;
-use trefoil::unstable::archive::PartSections;
 use trefoil_proto::v1;
 
 use super::{Job, NodeProgress};

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use trefoil::archive::{Mark, Share};
+use trefoil::backup::objects::origin::running_loads;
+use trefoil::backup::objects::sections::PartSections;
 use trefoil::backup::{Holding, Part, Scope, has_moved};
 use trefoil::metadata::{ClusterState, Level};
 use trefoil::snapshot::Snapshot;
 use trefoil::store::{PinnedIndexes, SnapshotScope, Store, backup_snapshot_name};
-use trefoil::unstable::archive::{Mark, PartSections, Share};
-use trefoil::unstable::origins::running_loads;
 use uuid::Uuid;
 
 use crate::clock;

@@ -7,9 +7,11 @@ use std::sync::atomic::Ordering;
 
 use futures_util::{StreamExt, stream};
 use trefoil::model::TableId;
+use trefoil::restore::batches::BatchParts;
+use trefoil::restore::extra_load::ExtraLoad;
+use trefoil::restore::salvage::{ChunkRun, salvage_chunk};
+use trefoil::restore::{Owned, Replay, TableLoad};
 use trefoil::store::Staged;
-use trefoil::unstable::extras::{BatchParts, ChunkRun, ExtraLoad, salvage_chunk};
-use trefoil::unstable::restore::{Owned, Replay, TableLoad};
 use trefoil_s3::repository::{Moment, Repository};
 
 use super::failure::Failure;

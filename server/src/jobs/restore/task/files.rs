@@ -10,9 +10,9 @@ use parking_lot::Mutex;
 use trefoil::Result;
 use trefoil::codec::EncodedRow;
 use trefoil::model::{Fragment, Instant, Stream, TokenRange, Vnode};
+use trefoil::restore::{Extract, Step, TableLoad};
 use trefoil::sstable::{FragmentStream, SstableMeta};
 use trefoil::store::Staged;
-use trefoil::unstable::restore::{Extract, Step, TableLoad};
 use trefoil_s3::repository::{Moment, Repository, TableAt};
 
 use super::budget::LARGE_STEPS;

@@ -15,9 +15,9 @@ use parking_lot::Mutex;
 use trefoil::Error;
 use trefoil::metadata::ClusterState;
 use trefoil::model::{Instant, TableId};
+use trefoil::restore::adapter::Adapter;
+use trefoil::restore::{Checkpoint, CheckpointFile, Owned, Step, TableLoad, chunks_to_replay};
 use trefoil::store::Staged;
-use trefoil::unstable::adapt::Adapter;
-use trefoil::unstable::restore::{Checkpoint, CheckpointFile, Owned, Step, TableLoad, chunks_to_replay};
 use trefoil_s3::Limits;
 use trefoil_s3::repository::{Connect, Moment, Repository};
 

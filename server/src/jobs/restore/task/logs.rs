@@ -5,11 +5,11 @@ use std::sync::atomic::Ordering;
 
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
+use trefoil::archive::CHUNK_BYTES;
 use trefoil::backup::{Piece, PieceHead};
 use trefoil::model::Stamp;
+use trefoil::restore::{PointInTime, Replay, TableLoad, has_records_through, spanned_bytes};
 use trefoil::store::Staged;
-use trefoil::unstable::archive::CHUNK_BYTES;
-use trefoil::unstable::restore::{PointInTime, Replay, TableLoad, has_records_through, spanned_bytes};
 use trefoil_s3::repository::Repository;
 
 use super::failure::Failure;

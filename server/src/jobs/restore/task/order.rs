@@ -5,13 +5,12 @@ use std::num::NonZeroU64;
 
 use bytes::Bytes;
 use prost::Message;
-use trefoil::metadata::ClusterState;
+use trefoil::metadata::{ClusterState, Removed};
+use trefoil::model::cold::CollectMap;
 use trefoil::model::{NodeId, Stamp, TableId, TokenRange};
-use trefoil::unstable::adapt::Adapter;
-use trefoil::unstable::cold::CollectMap;
-use trefoil::unstable::events::Removed;
-use trefoil::unstable::extras::ChunkRun;
-use trefoil::unstable::restore::Owned;
+use trefoil::restore::Owned;
+use trefoil::restore::adapter::Adapter;
+use trefoil::restore::salvage::ChunkRun;
 use trefoil_proto::convert::removal::removed_from_proto;
 use trefoil_proto::v1;
 use trefoil_s3::Location;
@@ -38,7 +37,7 @@ pub struct Order {
 
 /// What is wrong with the protobuf form of an order.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum OrderError {
+pub enum OrderError {
     #[error("the restore task does not name a bucket")]
     NoBucket,
     #[error("an ID must have 16 bytes, not {bytes}")]
@@ -47,7 +46,7 @@ pub(crate) enum OrderError {
 
 impl Order {
     /// Converts an order from its protobuf form.
-    pub(crate) fn from_proto(message: v1::RestoreOrder) -> Result<Order, OrderError> {
+    pub fn from_proto(message: v1::RestoreOrder) -> Result<Order, OrderError> {
         let place = message.place.ok_or(OrderError::NoBucket)?;
         let table = |table: &v1::RestoreTable| -> Result<(TableId, TableId), OrderError> {
             Ok((TableId(uuid(&table.source)?), TableId(uuid(&table.table)?)))

@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use trefoil::restore::{Checkpoint, Owned, TableLoad, chunks_to_replay};
 use trefoil::store::Store;
-use trefoil::unstable::restore::{Checkpoint, Owned, TableLoad, chunks_to_replay};
 use trefoil_proto::v1;
 use trefoil_s3::Damage;
 use trefoil_s3::repository::{Moment, Repository};

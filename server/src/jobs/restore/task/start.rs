@@ -9,7 +9,7 @@ use std::sync::atomic::AtomicBool;
 
 use parking_lot::Mutex;
 use trefoil::metadata::ClusterState;
-use trefoil::unstable::restore::{CheckpointFile, Owned, attach_local, resume};
+use trefoil::restore::{CheckpointFile, Owned, attach_local, resume};
 use trefoil_proto::v1;
 use uuid::Uuid;
 

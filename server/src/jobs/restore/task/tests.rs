@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use trefoil::backup::layout;
 use trefoil::model::Stamp;
-use trefoil::unstable::restore::Owned;
+use trefoil::restore::{Checkpoint, Owned};
 use trefoil_s3::{Call, Fault, Faulty, ObjectStore};
 
 use super::*;
@@ -214,7 +214,7 @@ async fn a_share_is_ended_and_forgotten_and_another_order_is_told_apart() {
     target.nodes[0].begin(&shares, faster, &target.state).await.unwrap();
     let shares = Arc::new(shares);
     let ending = shares.clone();
-    tokio::task::spawn_blocking(move || ending.end(RESTORE)).await.unwrap().unwrap();
+    tokio::task::spawn_blocking(move || ending.remove(RESTORE)).await.unwrap().unwrap();
     assert_eq!(shares.look(RESTORE).state(), v1::RestoreShareState::Unspecified);
     let notes = PathBuf::from(format!("/node/restore/{RESTORE}"));
     assert!(!target.nodes[0].vfs.exists(&notes).unwrap());

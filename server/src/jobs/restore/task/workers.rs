@@ -11,7 +11,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
-use trefoil::unstable::restore::Step;
+use trefoil::restore::Step;
 
 use super::budget::{Budget, STEP_BYTES_MAX, STEPS_MAX};
 use super::failure::Failure;

@@ -33,7 +33,6 @@ impl ViewSource {
     }
 
     /// Lets reads leave out the columns of `table` that are neither `used` nor in the view's key.
-    #[doc(hidden)]
     #[must_use]
     pub fn selecting(self, table: &Table, used: &[ColumnId]) -> ViewSource {
         let stored = table.columns.iter().filter(|it| matches!(it.kind, ColumnKind::Static | ColumnKind::Regular));
@@ -43,7 +42,6 @@ impl ViewSource {
     }
 
     /// A hash of the view's key columns and their order.
-    #[doc(hidden)]
     pub fn key_hash(&self) -> u64 {
         self.keys.hash
     }

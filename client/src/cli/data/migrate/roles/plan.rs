@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use trefoil::metadata::{PasswordHash, Permission, Permit, Scope};
-use trefoil::unstable::cold::ColdSort;
+use trefoil::model::cold::ColdSort;
 
 use super::accounts::{ADMIN, Account, Accounts, READ, covers};
 use super::change::{Change, NewRole};

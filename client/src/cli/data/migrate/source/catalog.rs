@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use trefoil::cql::spelling::name;
+use trefoil::model::cold::ColdSort;
 use trefoil::model::{ColumnKind, Order, Table, Type, UserType};
-use trefoil::unstable::cold::ColdSort;
 
 use super::{Source, type_text};
 use crate::cli::terminal::error::{Error, Result};

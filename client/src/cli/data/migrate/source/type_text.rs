@@ -1,7 +1,7 @@
 //! Reads types as `system_schema` spells them. The quoted name of a user-defined type may contain any character.
 
+use trefoil::cql::lexer::{self, Kind};
 use trefoil::model::Type;
-use trefoil::unstable::lexer::{self, Kind};
 
 /// A part of a type. `frozen` is not a part, because the clusters print it in different places.
 #[derive(PartialEq)]

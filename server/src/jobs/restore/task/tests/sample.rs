@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use trefoil::model::{NodeId, Token, TokenRange};
-use trefoil::unstable::restore::{Checkpoint, Owned, Step, TableLoad};
+use trefoil::restore::{Checkpoint, Owned, Step, TableLoad};
 use trefoil_proto::v1;
 use trefoil_proto::v1::RestoreShareState as State;
 use trefoil_s3::repository::Repository;

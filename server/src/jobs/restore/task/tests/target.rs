@@ -50,7 +50,7 @@ impl Node {
         order: Order,
         state: &ClusterState,
     ) -> Result<v1::RestoreShare, String> {
-        shares.begin(RESTORE, order, state)
+        shares.start(RESTORE, order, state).map_err(|error| error.to_string())
     }
 }
 
