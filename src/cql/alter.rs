@@ -1,18 +1,18 @@
 //! Parses ALTER TABLE (ADD, DROP, RENAME or WITH) and ALTER TYPE (ADD or RENAME).
 
+use super::cursor::Cursor;
 use super::mask::mask;
 use super::options::{TableChanges, each_option};
 use super::parser::Parser;
 use super::problem::Parsed;
 use super::statement::Statement;
 use super::table::column;
-use super::tokens::Kind;
 use super::types::field;
 use crate::model::{AlterTable, AlterType};
 
 /// Parses the rest of a statement after `ALTER TABLE`.
 pub(super) fn alter_table(parser: &mut Parser) -> Parsed<Statement> {
-    let if_exists = parser.if_exists()?;
+    let if_exists = parser.clause("IF EXISTS")?;
     let (keyspace, name) = parser.table_name()?;
     let mut alter = AlterTable { keyspace: keyspace.clone(), name, if_exists, ..AlterTable::default() };
     let mut changes = TableChanges::default();
@@ -20,15 +20,15 @@ pub(super) fn alter_table(parser: &mut Parser) -> Parsed<Statement> {
 
     match parser.accept_one_of(&["add", "drop", "rename", "with", "alter"]) {
         Some("add") => {
-            conditional = parser.if_not_exists()?;
+            conditional = parser.clause("IF NOT EXISTS")?;
             alter.add = list(parser, |parser| column(parser, &keyspace, "a column name"))?;
         }
         Some("drop") => {
-            conditional = parser.if_exists()?;
+            conditional = parser.clause("IF EXISTS")?;
             alter.drop = dropped(parser)?;
         }
         Some("rename") => {
-            conditional = parser.if_exists()?;
+            conditional = parser.clause("IF EXISTS")?;
             alter.rename = renames(parser)?;
         }
         Some("with") => each_option(parser, |parser, name, place| match name {
@@ -47,18 +47,18 @@ pub(super) fn alter_table(parser: &mut Parser) -> Parsed<Statement> {
 
 /// Parses the rest of a statement after `ALTER TYPE`.
 pub(super) fn alter_type(parser: &mut Parser) -> Parsed<Statement> {
-    let if_exists = parser.if_exists()?;
+    let if_exists = parser.clause("IF EXISTS")?;
     let (keyspace, name) = parser.name_in_keyspace("a type name")?;
     let mut alter = AlterType { keyspace: keyspace.clone(), name, ..AlterType::default() };
 
     let conditional;
-    if parser.accept_word("add") {
-        conditional = parser.if_not_exists()?;
+    if parser.accept("ADD") {
+        conditional = parser.clause("IF NOT EXISTS")?;
         alter.add = list(parser, |parser| field(parser, &keyspace))?;
-    } else if parser.accept_word("rename") {
-        conditional = parser.if_exists()?;
+    } else if parser.accept("RENAME") {
+        conditional = parser.clause("IF EXISTS")?;
         alter.rename = renames(parser)?;
-    } else if parser.is_word("alter") {
+    } else if parser.token.is("ALTER") {
         return Err(parser.place().error("changing the type of a field is not supported; add another field"));
     } else {
         return Err(parser.unexpected("ADD or RENAME (fields cannot be dropped)"));
@@ -69,16 +69,16 @@ pub(super) fn alter_type(parser: &mut Parser) -> Parsed<Statement> {
 
 /// Parses the rest of a statement after `ALTER TABLE t ALTER`. No form of it changes the table.
 fn alter_column(parser: &mut Parser) -> Parsed<()> {
-    parser.if_exists()?;
+    parser.clause("IF EXISTS")?;
     let name = parser.name("a column name")?;
-    if parser.is_word("masked") {
+    if parser.token.is("MASKED") {
         return mask(parser, &name);
     }
 
     let place = parser.place();
     match parser.accept_one_of(&["type", "drop"]) {
         Some("type") => Err(place.error("changing the type of a column is not supported; add another column")),
-        Some(_) => parser.expect_word("masked"),
+        Some(_) => parser.expect("MASKED"),
         None => Err(parser.unexpected("TYPE, MASKED or DROP MASKED")),
     }
 }
@@ -87,13 +87,12 @@ fn alter_column(parser: &mut Parser) -> Parsed<()> {
 fn dropped(parser: &mut Parser) -> Parsed<Vec<String>> {
     let place = parser.place();
     let names = list(parser, |parser| parser.name("a column name"))?;
-    if names == ["compact"] && parser.is_word("storage") {
+    if names == ["compact"] && parser.token.is("STORAGE") {
         return Err(place.error("DROP COMPACT STORAGE is not supported: no table has it; remove the statement"));
     }
 
-    if parser.accept_word("using") {
-        parser.expect_word("timestamp")?;
-        if !matches!(parser.token().kind, Kind::Number(_)) {
+    if parser.clause("USING TIMESTAMP")? {
+        if !parser.is_integer() {
             return Err(parser.unexpected("a timestamp in microseconds"));
         }
         parser.advance();
@@ -104,26 +103,15 @@ fn dropped(parser: &mut Parser) -> Parsed<Vec<String>> {
 }
 
 /// `a, b, c` or `(a, b, c)`
-fn list<T>(parser: &mut Parser, mut element: impl FnMut(&mut Parser) -> Parsed<T>) -> Parsed<Vec<T>> {
-    if parser.accept_symbol('(') {
-        return parser.elements(')', element);
-    }
-    let mut elements = vec![element(parser)?];
-    while parser.accept_symbol(',') {
-        elements.push(element(parser)?);
-    }
-    Ok(elements)
+fn list<T>(parser: &mut Parser, element: impl FnMut(&mut Parser) -> Parsed<T>) -> Parsed<Vec<T>> {
+    if parser.accept("(") { parser.elements(")", element) } else { parser.separated(",", element) }
 }
 
 /// `a TO b AND c TO d`
 fn renames(parser: &mut Parser) -> Parsed<Vec<(String, String)>> {
-    let mut renames = Vec::new();
-    loop {
+    parser.separated("AND", |parser| {
         let old = parser.name("a column name")?;
-        parser.expect_word("to")?;
-        renames.push((old, parser.name("the new column name")?));
-        if !parser.accept_word("and") {
-            return Ok(renames);
-        }
-    }
+        parser.expect("TO")?;
+        Ok((old, parser.name("the new column name")?))
+    })
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::cursor::Cursor;
 use super::options::{TableChanges, class_name, each_option, map};
 use super::parser::Parser;
 use super::problem::Parsed;
@@ -26,25 +27,25 @@ const VECTOR_OPTIONS: [&str; 10] = [
 
 /// Parses the rest of a statement after `CREATE [CUSTOM] INDEX`.
 pub(super) fn create_index(parser: &mut Parser, is_custom: bool) -> Parsed<Statement> {
-    let if_not_exists = parser.if_not_exists()?;
+    let if_not_exists = parser.clause("IF NOT EXISTS")?;
     let name_place = parser.place();
-    let name = if parser.is_word("on") { None } else { Some(parser.qualified_name("an index name or ON", "")?) };
-    parser.expect_word("on")?;
+    let name = if parser.token.is("ON") { None } else { Some(parser.qualified_name("an index name or ON", "")?) };
+    parser.expect("ON")?;
     let (keyspace, table) = parser.table_name()?;
     if let Some((other, _)) = name.as_ref().filter(|(of, _)| !of.is_empty() && *of != keyspace) {
         return Err(name_place.error(format!("the index is in keyspace {other}, but its table is in {keyspace}")));
     }
 
-    parser.expect_symbol('(')?;
-    let is_local = parser.accept_symbol('(');
+    parser.expect("(")?;
+    let is_local = parser.accept("(");
     let mut partition_key = Vec::new();
     if is_local {
-        partition_key = parser.elements(')', |parser| parser.name("a column name"))?;
-        parser.expect_symbol(',')?;
+        partition_key = parser.elements(")", |parser| parser.name("a column name"))?;
+        parser.expect(",")?;
     }
 
     let targets_place = parser.place();
-    let mut targets = if parser.accept_symbol(')') { Vec::new() } else { parser.elements(')', target)? };
+    let mut targets = if parser.accept(")") { Vec::new() } else { parser.elements(")", target)? };
     let Class { kind, is_sasi, spelling } = class(parser, is_custom, is_local)?;
     let (Some((column, target)), true) = (targets.pop(), targets.is_empty()) else {
         return Err(targets_place.error("an index must have exactly one column"));
@@ -63,16 +64,16 @@ pub(super) fn create_index(parser: &mut Parser, is_custom: bool) -> Parsed<State
 fn target(parser: &mut Parser) -> Parsed<(String, IndexTarget)> {
     let target = match parser.accept_one_of(&["keys", "values", "entries", "full"]) {
         None => return Ok((parser.name("a column name")?, IndexTarget::Column)),
-        Some(name @ ("keys" | "values")) if !parser.is_symbol('(') => return Ok((name.into(), IndexTarget::Column)),
+        Some(name @ ("keys" | "values")) if !parser.token.is("(") => return Ok((name.into(), IndexTarget::Column)),
         Some("keys") => IndexTarget::Keys,
         Some("values") => IndexTarget::Values,
         Some("entries") => IndexTarget::Entries,
         Some(_) => IndexTarget::Full,
     };
 
-    parser.expect_symbol('(')?;
+    parser.expect("(")?;
     let column = parser.name("a column name")?;
-    parser.expect_symbol(')')?;
+    parser.expect(")")?;
     Ok((column, target))
 }
 
@@ -87,7 +88,7 @@ struct Class {
 /// `[USING 'class']`
 fn class(parser: &mut Parser, is_custom: bool, is_local: bool) -> Parsed<Class> {
     let of = |kind: IndexKind| Class { kind, is_sasi: false, spelling: None };
-    if !parser.accept_word("using") {
+    if !parser.accept("USING") {
         return match (is_custom, is_local) {
             (true, _) => Err(parser.unexpected("USING")),
             (false, true) => Ok(of(IndexKind::Local)),
@@ -114,7 +115,7 @@ fn class(parser: &mut Parser, is_custom: bool, is_local: bool) -> Parsed<Class> 
 /// `[WITH OPTIONS = {...} AND ...]`
 fn options(parser: &mut Parser, kind: IndexKind, is_sasi: bool) -> Parsed<BTreeMap<String, String>> {
     let mut options = BTreeMap::new();
-    if !parser.accept_word("with") {
+    if !parser.accept("WITH") {
         return Ok(options);
     }
 
@@ -122,7 +123,7 @@ fn options(parser: &mut Parser, kind: IndexKind, is_sasi: bool) -> Parsed<BTreeM
         if name != "options" {
             // In ScyllaDB an index is a view, and takes its options.
             if name == "synchronous_updates" {
-                parser.expect_symbol('=')?;
+                parser.expect("=")?;
                 parser.scalar()?;
             } else {
                 TableChanges::default().option(parser, name, place)?;
@@ -132,7 +133,7 @@ fn options(parser: &mut Parser, kind: IndexKind, is_sasi: bool) -> Parsed<BTreeM
             return Ok(());
         }
 
-        parser.expect_symbol('=')?;
+        parser.expect("=")?;
         options = map(parser)?;
         if is_sasi {
             // The metadata checks these options, because their rules depend on the column.

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use super::cursor::Cursor;
 use super::options::{class_name, each_entry, each_option, inert_option};
 use super::parser::Parser;
 use super::problem::{Parsed, Place};
 use super::statement::{Replication, Statement};
-use super::tokens::Kind;
 use crate::model::inert::{SIMPLE_STRATEGY, STRATEGY, check_keyspace_option};
 use crate::model::{InertOptions, InertValue};
 
@@ -14,18 +14,18 @@ const FACTOR: &str = "replication_factor";
 
 /// Parses the rest of a statement after `CREATE KEYSPACE`.
 pub(super) fn create_keyspace(parser: &mut Parser) -> Parsed<Statement> {
-    let if_not_exists = parser.if_not_exists()?;
+    let if_not_exists = parser.clause("IF NOT EXISTS")?;
     let name = parser.keyspace_name()?;
-    let (replication, inert) = if parser.accept_word("with") { options(parser, false)? } else { Default::default() };
+    let (replication, inert) = if parser.accept("WITH") { options(parser, false)? } else { Default::default() };
     let replication = replication.unwrap_or(Replication::Exact(BTreeMap::new()));
     Ok(Statement::CreateKeyspace { name, replication, inert, if_not_exists })
 }
 
 /// Parses the rest of a statement after `ALTER KEYSPACE`.
 pub(super) fn alter_keyspace(parser: &mut Parser) -> Parsed<Statement> {
-    let if_exists = parser.if_exists()?;
+    let if_exists = parser.clause("IF EXISTS")?;
     let name = parser.keyspace_name()?;
-    parser.expect_word("with")?;
+    parser.expect("WITH")?;
     let (replication, inert) = options(parser, true)?;
     Ok(Statement::AlterKeyspace { name, replication, inert, if_exists })
 }
@@ -34,7 +34,7 @@ fn options(parser: &mut Parser, is_alter: bool) -> Parsed<(Option<Replication>, 
     let mut found = None;
     let mut inert = InertOptions::new();
     each_option(parser, |parser, name, place| {
-        parser.expect_symbol('=')?;
+        parser.expect("=")?;
         match name {
             "replication" => found = Some(replication(parser, is_alter)?),
             _ => inert_option(parser, &mut inert, (name, place), check_keyspace_option)?,
@@ -99,17 +99,17 @@ fn strategy(
 
 /// `3`, `'3'`, or ScyllaDB's list of racks with one replica each.
 fn factor(parser: &mut Parser) -> Parsed<u32> {
-    if matches!(&parser.token().kind, Kind::Text(text) if text.contains('/')) {
+    if parser.peek_text().is_some_and(|text| text.contains('/')) {
         return Err(parser.place().option_error("transient replication is not supported"));
     }
-    if !parser.accept_symbol('[') {
+    if !parser.accept("[") {
         return parser.number("a replication factor");
     }
-    if parser.accept_symbol(']') {
+    if parser.accept("]") {
         return Ok(0);
     }
 
-    let racks = parser.elements(']', |parser| parser.text("a rack name in single quotes"))?;
+    let racks = parser.elements("]", |parser| parser.text("a rack name in single quotes"))?;
     parser.findings.notices.push("a list of racks only sets the replication factor".to_owned());
     Ok(u32::try_from(racks.len()).unwrap_or(u32::MAX))
 }

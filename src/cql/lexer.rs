@@ -205,7 +205,7 @@ pub(super) fn is_plain_name(name: &str) -> bool {
 
 /// Whether a word, in lower case, needs quotes to be a name.
 #[rustfmt::skip]
-pub(super) fn is_reserved(word: &str) -> bool {
+fn is_reserved(word: &str) -> bool {
     matches!(
         word,
         "add" | "allow" | "alter" | "and" | "apply" | "asc" | "authorize" | "batch" | "begin" | "by" | "columnfamily"

@@ -1,18 +1,17 @@
 //! Parses column masks. Reads never mask a value, so a mask is dropped only if the user has asked for that.
 
+use super::cursor::Cursor;
 use super::parser::Parser;
 use super::problem::Parsed;
-use super::tokens::Kind;
 
 /// `[MASKED WITH DEFAULT | MASKED WITH function(argument, ...)]`
 pub(super) fn mask(parser: &mut Parser, column: &str) -> Parsed<()> {
     let place = parser.place();
-    if !parser.accept_word("masked") {
+    if !parser.clause("MASKED WITH")? {
         return Ok(());
     }
 
-    parser.expect_word("with")?;
-    if !parser.accept_word("default") {
+    if !parser.accept("DEFAULT") {
         parser.qualified_name("a masking function or DEFAULT", "")?;
         skip_arguments(parser)?;
     }
@@ -31,16 +30,17 @@ pub(super) fn mask(parser: &mut Parser, column: &str) -> Parsed<()> {
 }
 
 fn skip_arguments(parser: &mut Parser) -> Parsed<()> {
-    parser.expect_symbol('(')?;
+    parser.expect("(")?;
     let mut depth = 1_usize;
     while depth > 0 {
-        match parser.token().kind {
-            Kind::Symbol('(') => depth += 1,
-            Kind::Symbol(')') => depth -= 1,
-            Kind::End | Kind::Symbol(';') | Kind::Invalid(_) => return Err(parser.unexpected("')'")),
+        if parser.is_exhausted() {
+            return Err(parser.unexpected("')'"));
+        }
+        match parser.advance().text {
+            "(" => depth += 1,
+            ")" => depth -= 1,
             _ => {}
         }
-        parser.advance();
     }
     Ok(())
 }

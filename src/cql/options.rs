@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::classes::stored_compaction;
 use super::compaction;
+use super::cursor::Cursor;
 use super::parser::Parser;
 use super::problem::{Parsed, Place};
-use super::tokens::Kind;
 use crate::model::inert::{COMPACTION, check_table_option, is_known, is_nonsense};
 use crate::model::{Durability, InertOptions, InertValue, OptionChanges, PurgeBy, Timestamps};
 
@@ -26,7 +26,7 @@ pub(super) fn each_option(
         }
 
         option(parser, &name, place)?;
-        if !parser.accept_word("and") {
+        if !parser.accept("AND") {
             return Ok(());
         }
     }
@@ -34,19 +34,19 @@ pub(super) fn each_option(
 
 /// Parses `{'key': value, ...}`, calling `value` after each colon.
 pub(super) fn each_entry(parser: &mut Parser, mut value: impl FnMut(&mut Parser, &str) -> Parsed<()>) -> Parsed<()> {
-    parser.expect_symbol('{')?;
-    if parser.accept_symbol('}') {
+    parser.expect("{")?;
+    if parser.accept("}") {
         return Ok(());
     }
 
     let mut given = BTreeSet::new();
-    let entries = parser.elements('}', |parser| {
+    let entries = parser.elements("}", |parser| {
         let place = parser.place();
         let key = parser.text("a key in single quotes")?;
         if !given.insert(key.clone()) {
             parser.report(place.error(format!("'{key}' is given twice")));
         }
-        parser.expect_symbol(':')?;
+        parser.expect(":")?;
         value(parser, &key)
     });
     entries.map(drop)
@@ -73,8 +73,7 @@ pub(super) fn inert_option(
     (name, place): (&str, Place),
     check: fn(&str, &InertValue) -> Result<(), String>,
 ) -> Parsed<()> {
-    let value =
-        if parser.is_symbol('{') { InertValue::Map(map(parser)?) } else { InertValue::Scalar(parser.scalar()?) };
+    let value = if parser.token.is("{") { InertValue::Map(map(parser)?) } else { InertValue::Scalar(parser.scalar()?) };
 
     match check(name, &value) {
         Ok(()) => {
@@ -100,7 +99,7 @@ pub(super) struct TableChanges {
 impl TableChanges {
     /// Parses what follows the name of an option.
     pub(super) fn option(&mut self, parser: &mut Parser, name: &str, place: Place) -> Parsed<()> {
-        parser.expect_symbol('=')?;
+        parser.expect("=")?;
         match name {
             "comment" => self.set.comment = Some(parser.text("a string in single quotes")?),
             "default_time_to_live" => self.set.default_ttl_s = Some(parser.number("a number of seconds")?),
@@ -148,7 +147,8 @@ impl TableChanges {
 
 /// The value that belongs to one of two strings.
 fn either<T: Copy>(parser: &mut Parser, words: [(&str, T); 2]) -> Parsed<T> {
-    let found = words.iter().find(|(word, _)| matches!(&parser.token().kind, Kind::Text(text) if text == word));
+    let text = parser.peek_text();
+    let found = words.iter().find(|(word, _)| text.as_deref() == Some(*word));
     let (_, value) = found.ok_or_else(|| parser.unexpected(&format!("'{}' or '{}'", words[0].0, words[1].0)))?;
     parser.advance();
     Ok(*value)

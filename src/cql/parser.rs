@@ -1,12 +1,16 @@
-//! A cursor over the tokens, with the parts that all statements share: words, names, strings and numbers.
+//! The state of the parser of schema scripts: its cursor, with line and column, and the values that statements share.
 
-use super::lexer::is_reserved;
+use std::ops::Range;
+
+use super::cursor::Cursor;
+use super::lexer::{BYTE_ORDER_MARK, Dialect, Kind, Token};
 use super::problem::{Parsed, Place, Problem, ProblemKind};
 use super::script::{PROBLEMS_MAX, Settings};
-use super::tokens::{Kind, Token, Tokens};
 
 /// The most tokens in one statement of a script.
 const STATEMENT_MAX_TOKENS: usize = 20_000;
+/// The most characters of a token that an error quotes.
+const SHOWN_MAX_CHARS: usize = 60;
 
 /// The rules by which text is read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,8 +36,14 @@ pub(super) struct Findings {
 }
 
 pub(super) struct Parser<'a> {
-    tokens: Tokens<'a>,
-    token: Token,
+    text: &'a str,
+    /// The next token, and where it begins.
+    pub(super) token: Token<'a>,
+    place: Place,
+    /// Whether no other token ends on its line before it.
+    pub(super) starts_line: bool,
+    /// Whether space or a comment precedes it.
+    pub(super) is_apart: bool,
     mode: Mode,
     /// The settings, whose keyspace USE changes.
     pub(super) settings: Settings,
@@ -43,9 +53,19 @@ pub(super) struct Parser<'a> {
 
 impl<'a> Parser<'a> {
     pub(super) fn new(text: &'a str, settings: Settings, mode: Mode) -> Parser<'a> {
-        let mut tokens = Tokens::new(text, mode == Mode::Script);
-        let token = tokens.next_token();
-        Parser { tokens, token, mode, settings, findings: Findings::default(), problems: Vec::new() }
+        let mut parser = Parser {
+            text: text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(text),
+            token: Token { kind: Kind::End, text: "", at: 0 },
+            place: Place::START,
+            starts_line: false,
+            is_apart: false,
+            mode,
+            settings,
+            findings: Findings::default(),
+            problems: Vec::new(),
+        };
+        parser.skip();
+        parser
     }
 
     /// Records a problem after which the statement can still be parsed.
@@ -55,35 +75,52 @@ impl<'a> Parser<'a> {
         }
     }
 
-    pub(super) fn advance(&mut self) {
-        self.token = self.tokens.next_token();
-        self.findings.tokens += 1;
-        let is_last = matches!(self.token.kind, Kind::End | Kind::Symbol(';'));
-        if self.mode == Mode::Script && self.findings.tokens >= STATEMENT_MAX_TOKENS && !is_last {
-            self.token.kind = Kind::Invalid(format!("the statement has more than {STATEMENT_MAX_TOKENS} tokens"));
-        }
-    }
-
-    /// Skips a token that belongs to no statement, or to one that has failed.
+    /// Skips a token without counting it: it belongs to no statement, or to one that has failed.
     pub(super) fn skip(&mut self) {
-        self.token = self.tokens.next_token();
+        let taken = self.token;
+        let end = self.place_after(self.place, taken.at..taken.end());
+
+        let dialect = Dialect::Schema { cr_ends_comment: self.mode == Mode::Script };
+        self.token = dialect.token_at(self.text, taken.end());
+        self.place = self.place_after(end, taken.end()..self.token.at);
+        self.starts_line = self.place.line > end.line;
+        self.is_apart = self.token.at > taken.end();
     }
 
-    pub(super) fn if_not_exists(&mut self) -> Parsed<bool> {
-        if !self.accept_word("if") {
-            return Ok(false);
+    /// Where the bytes `range` of the text end, if they begin at `place`. A line ends with LF, CR LF or CR.
+    fn place_after(&self, mut place: Place, range: Range<usize>) -> Place {
+        let rest = &self.text[range.start..];
+        for (at, c) in self.text[range].char_indices() {
+            if c == '\n' || (c == '\r' && !rest[at + 1..].starts_with('\n')) {
+                place = Place { line: place.line.saturating_add(1), column: 1 };
+            } else {
+                place.column = place.column.saturating_add(1);
+            }
         }
-        self.expect_word("not")?;
-        self.expect_word("exists")?;
-        Ok(true)
+        place
     }
 
-    pub(super) fn if_exists(&mut self) -> Parsed<bool> {
-        if !self.accept_word("if") {
-            return Ok(false);
-        }
-        self.expect_word("exists")?;
-        Ok(true)
+    pub(super) fn place(&self) -> Place {
+        self.place
+    }
+
+    /// Whether the statement ends here.
+    pub(super) fn is_at_end(&self) -> bool {
+        self.token.kind == Kind::End || self.token.is(";")
+    }
+
+    /// Whether the statement ends here, or cannot be read further.
+    pub(super) fn is_exhausted(&self) -> bool {
+        self.is_at_end() || matches!(self.token.kind, Kind::Unclosed(_) | Kind::Invalid(_))
+    }
+
+    pub(super) fn is_integer(&self) -> bool {
+        self.token.kind == Kind::Numeric && self.token.text.bytes().skip(1).all(|digit| digit.is_ascii_digit())
+    }
+
+    /// The content of the next token, if it is a string.
+    pub(super) fn peek_text(&self) -> Option<String> {
+        matches!(self.token.kind, Kind::Literal(_)).then(|| self.token.content())
     }
 
     /// The name of the keyspace that the statement is about.
@@ -101,56 +138,34 @@ impl<'a> Parser<'a> {
     /// The name of the object that the statement is about: `keyspace.name`, or `name` in the keyspace in use.
     pub(super) fn name_in_keyspace(&mut self, what: &str) -> Parsed<(String, String)> {
         let place = self.place();
-        let first = self.name(what)?;
-        let names = if self.accept_symbol('.') {
-            (first, self.name(what)?)
-        } else if let Some(keyspace) = &self.settings.keyspace {
-            (keyspace.clone(), first)
-        } else {
+        let (keyspace, name) = self.keyspace_and_name(what)?;
+        let Some(keyspace) = keyspace.or_else(|| self.settings.keyspace.clone()) else {
             let option = if self.mode == Mode::Script { ", or `schema apply --keyspace`" } else { "" };
-            let expected = format!("KEYSPACE.{first}, or a preceding USE statement{option}");
-            return Err(place.error(format!("No keyspace has been specified: found {first}, expected {expected}")));
+            let expected = format!("KEYSPACE.{name}, or a preceding USE statement{option}");
+            return Err(place.error(format!("No keyspace has been specified: found {name}, expected {expected}")));
         };
 
+        let names = (keyspace, name);
         self.findings.subject = Some(names.clone());
         Ok(names)
     }
 
     /// `keyspace.name`, or `name` in `keyspace`.
     pub(super) fn qualified_name(&mut self, what: &str, keyspace: &str) -> Parsed<(String, String)> {
-        let first = self.name(what)?;
-        if self.accept_symbol('.') { Ok((first, self.name(what)?)) } else { Ok((keyspace.to_owned(), first)) }
-    }
-
-    /// A name: as written if quoted, else in lower case.
-    pub(super) fn name(&mut self, what: &str) -> Parsed<String> {
-        let name = match &self.token.kind {
-            Kind::Quoted(name) if !name.is_empty() => name.clone(),
-            Kind::Word(word) if is_reserved(&word.to_ascii_lowercase()) => {
-                let hint = "this is a reserved word; put it in double quotes to use it as a name";
-                return Err(self.unexpected(&format!("{what} ({hint})")));
-            }
-            Kind::Word(word) => word.to_ascii_lowercase(),
-            Kind::Number(_) | Kind::Constant(_) => {
-                return Err(self.unexpected(&format!("{what} (names that begin with a digit need quotes)")));
-            }
-            _ => return Err(self.unexpected(what)),
-        };
-
-        self.advance();
-        Ok(name)
+        let (written, name) = self.keyspace_and_name(what)?;
+        Ok((written.unwrap_or_else(|| keyspace.to_owned()), name))
     }
 
     pub(super) fn text(&mut self, what: &str) -> Parsed<String> {
-        let Kind::Text(text) = &self.token.kind else { return Err(self.unexpected(what)) };
-        let text = text.clone();
+        let text = self.peek_text().ok_or_else(|| self.unexpected(what))?;
         self.advance();
         Ok(text)
     }
 
     /// A whole number, with or without quotes.
     pub(super) fn number(&mut self, what: &str) -> Parsed<u32> {
-        let (Kind::Number(digits) | Kind::Text(digits)) = &self.token.kind else { return Err(self.unexpected(what)) };
+        let digits = if self.is_integer() { Some(self.token.content()) } else { self.peek_text() };
+        let digits = digits.ok_or_else(|| self.unexpected(what))?;
         let out_of_range = || self.unexpected(&format!("{what}, 0 to {}", u32::MAX));
         let number = digits.parse().map_err(|_| Problem { kind: ProblemKind::Option, ..out_of_range() })?;
         self.advance();
@@ -159,92 +174,80 @@ impl<'a> Parser<'a> {
 
     /// A string, number, boolean or other constant, as text.
     pub(super) fn scalar(&mut self) -> Parsed<String> {
-        let text = match &self.token.kind {
-            Kind::Text(text) | Kind::Number(text) | Kind::Constant(text) => text.clone(),
-            Kind::Word(word) if !is_reserved(&word.to_ascii_lowercase()) => word.to_ascii_lowercase(),
-            _ => return Err(self.unexpected("a string in single quotes, a number, true or false")),
-        };
-        self.advance();
-        Ok(text)
+        match self.token.kind {
+            Kind::Literal(_) | Kind::Numeric => Ok(self.advance().content()),
+            Kind::Word if self.token.is_name() => Ok(self.advance().content()),
+            _ => Err(self.unexpected("a string in single quotes, a number, true or false")),
+        }
     }
 
     /// Takes one of these words, given in lower case.
     pub(super) fn accept_one_of(&mut self, words: &[&'static str]) -> Option<&'static str> {
-        words.iter().copied().find(|word| self.accept_word(word))
-    }
-
-    /// Whether the next token is the word (given in lower case), in whatever case.
-    pub(super) fn is_word(&self, word: &str) -> bool {
-        matches!(&self.token.kind, Kind::Word(found) if found.eq_ignore_ascii_case(word))
-    }
-
-    pub(super) fn accept_word(&mut self, word: &str) -> bool {
-        let found = self.is_word(word);
-        if found {
-            self.advance();
-        }
-        found
-    }
-
-    pub(super) fn expect_word(&mut self, word: &str) -> Parsed<()> {
-        if self.accept_word(word) { Ok(()) } else { Err(self.unexpected(&word.to_ascii_uppercase())) }
-    }
-
-    pub(super) fn is_symbol(&self, symbol: char) -> bool {
-        self.token.kind == Kind::Symbol(symbol)
-    }
-
-    pub(super) fn accept_symbol(&mut self, symbol: char) -> bool {
-        let found = self.is_symbol(symbol);
-        if found {
-            self.advance();
-        }
-        found
-    }
-
-    pub(super) fn expect_symbol(&mut self, symbol: char) -> Parsed<()> {
-        if self.accept_symbol(symbol) { Ok(()) } else { Err(self.unexpected(&format!("'{symbol}'"))) }
+        words.iter().copied().find(|word| self.accept(word))
     }
 
     /// One or more elements separated by commas, then `close`. As in Cassandra, extra commas may follow an element.
     pub(super) fn elements<T>(
         &mut self,
-        close: char,
+        close: &str,
         mut element: impl FnMut(&mut Parser) -> Parsed<T>,
     ) -> Parsed<Vec<T>> {
         let mut elements = Vec::new();
         loop {
             elements.push(element(self)?);
-            if !self.is_symbol(',') && !self.is_symbol(close) {
+            if !self.token.is(",") && !self.token.is(close) {
                 return Err(self.unexpected(&format!("',' or '{close}'")));
             }
 
-            while self.accept_symbol(',') {}
-            if self.accept_symbol(close) {
+            while self.accept(",") {}
+            if self.accept(close) {
                 return Ok(elements);
             }
         }
     }
+}
 
-    /// The next token.
-    pub(super) fn token(&self) -> &Token {
+impl<'a> Cursor<'a> for Parser<'a> {
+    type Error = Problem;
+    const RESERVED_HINT: &'static str = "this is a reserved word; put it in double quotes to use it as a name";
+
+    fn token(&self) -> &Token<'a> {
         &self.token
     }
 
-    /// The next token as it is written, and whether space or a comment precedes it.
-    pub(super) fn written(&self) -> (&'a str, bool) {
-        self.tokens.written
-    }
-
-    pub(super) fn place(&self) -> Place {
-        self.token.place
-    }
-
-    /// A syntax error that says what was expected instead of the next token.
-    pub(super) fn unexpected(&self, expected: &str) -> Problem {
-        match &self.token.kind {
-            Kind::Invalid(reason) => self.place().syntax_error(reason),
-            kind => self.place().syntax_error(format!("found {kind}, expected {expected}")),
+    fn advance(&mut self) -> Token<'a> {
+        let taken = self.token;
+        self.skip();
+        self.findings.tokens += 1;
+        if self.mode == Mode::Script && self.findings.tokens >= STATEMENT_MAX_TOKENS && !self.is_at_end() {
+            self.token.kind = Kind::Invalid("");
         }
+        taken
+    }
+
+    fn unexpected(&self, expected: &str) -> Problem {
+        let error = |message: String| self.place.syntax_error(message);
+        let unclosed = |what: &str, mark: &str| error(format!("the {what} that begins here has no closing {mark}"));
+
+        let found = match self.token.kind {
+            Kind::Unclosed("*/") => return unclosed("comment", "*/"),
+            Kind::Unclosed("\"") => return unclosed("name", "\""),
+            Kind::Unclosed(mark) => return unclosed("text", mark),
+            // In this dialect, only `advance` makes a token invalid.
+            Kind::Invalid(_) => return error(format!("the statement has more than {STATEMENT_MAX_TOKENS} tokens")),
+            Kind::End => "the end of the input".to_owned(),
+            Kind::Quoted => format!("\"{}\"", shortened(&self.token.content())),
+            Kind::Literal(_) => format!("the string '{}'", shortened(&self.token.content())),
+            Kind::Symbol => format!("'{}'", self.token.text),
+            _ => shortened(self.token.text),
+        };
+        error(format!("found {found}, expected {expected}"))
+    }
+}
+
+fn shortened(text: &str) -> String {
+    match text.char_indices().nth(SHOWN_MAX_CHARS) {
+        Some((at, _)) => format!("{}...", &text[..at]),
+        None => text.to_owned(),
     }
 }

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use super::cursor::Cursor;
+use super::lexer::Kind;
 use super::parser::{Mode, Parser};
 use super::problem::{Parsed, Place, Problem};
 use super::statement::Statement;
-use super::tokens::Kind;
 use super::{alter, index, keyspace, table, types, view};
 use crate::Result;
 use crate::model::cold::ColdSort;
@@ -106,12 +107,12 @@ impl Script {
     fn read(mut parser: Parser, statements_max: usize) -> Script {
         let mut script = Script::default();
         while parser.problems.len() < PROBLEMS_MAX {
-            while parser.is_symbol(';') {
+            while parser.token.is(";") {
                 parser.skip();
             }
 
             let place = parser.place();
-            if parser.token().kind == Kind::End {
+            if parser.token.kind == Kind::End {
                 break;
             }
             if script.items.len() == statements_max {
@@ -164,13 +165,13 @@ pub fn parse(text: &str) -> Result<Vec<DdlStatement>> {
 
 /// A missing semicolon before a new line's statement is reported, and both statements are kept.
 fn end(parser: &mut Parser) -> Parsed<()> {
-    if parser.token().kind == Kind::End || parser.is_symbol(';') {
+    if parser.is_at_end() {
         return Ok(());
     }
 
     let problem = parser.unexpected("';' or the end of the input");
-    let is_statement = ["create", "alter", "drop", "use", "truncate"].iter().any(|word| parser.is_word(word));
-    if !(is_statement && parser.token().starts_line) {
+    let is_statement = parser.token.is_any("CREATE ALTER DROP USE TRUNCATE");
+    if !(is_statement && parser.starts_line) {
         return Err(problem);
     }
     if !parser.findings.may_lack_semicolon {
@@ -181,10 +182,7 @@ fn end(parser: &mut Parser) -> Parsed<()> {
 
 /// Skips to the next semicolon, or to the next line that begins with CREATE.
 fn skip_statement(parser: &mut Parser) {
-    while parser.token().kind != Kind::End
-        && !parser.is_symbol(';')
-        && !(parser.token().starts_line && parser.is_word("create"))
-    {
+    while !(parser.is_at_end() || (parser.starts_line && parser.token.is("CREATE"))) {
         parser.skip();
     }
 }
@@ -199,13 +197,12 @@ fn statement(parser: &mut Parser) -> Parsed<Option<Statement>> {
         }
         Some("truncate") => truncate(parser).map(Some),
         Some(verb) => {
-            if verb == "create" && parser.accept_word("or") {
-                parser.expect_word("replace")?;
+            if verb == "create" && parser.clause("OR REPLACE")? {
                 refuse_unsupported_object(parser, place)?;
                 return Err(parser.unexpected("FUNCTION or AGGREGATE"));
             }
 
-            if parser.accept_word("materialized") {
+            if parser.accept("MATERIALIZED") {
                 return view::statement(parser, verb).map(Some);
             }
             if let Err(refusal) = refuse_unsupported_object(parser, place) {
@@ -224,24 +221,24 @@ fn statement(parser: &mut Parser) -> Parsed<Option<Statement>> {
 }
 
 fn refuse_unsupported_object(parser: &Parser, statement: Place) -> Parsed<()> {
-    let found = UNSUPPORTED_OBJECTS.iter().find(|(word, _)| parser.is_word(word));
+    let found = UNSUPPORTED_OBJECTS.iter().find(|(word, _)| parser.token.is(word));
     found.map_or(Ok(()), |(_, refusal)| Err(statement.error(refusal)))
 }
 
 /// Takes the rest of a DROP ... IF EXISTS of a function, aggregate or trigger. Returns whether it is one.
 fn accept_absent_object(parser: &mut Parser) -> Parsed<bool> {
     let is_object = parser.accept_one_of(&["function", "aggregate", "trigger"]).is_some();
-    if !(is_object && parser.accept_word("if") && parser.accept_word("exists")) {
+    if !(is_object && parser.accept("IF") && parser.accept("EXISTS")) {
         return Ok(false);
     }
 
     parser.qualified_name("a name", "")?;
-    if parser.accept_word("on") {
+    if parser.accept("ON") {
         parser.qualified_name("a table name", "")?;
-    } else if parser.accept_symbol('(') {
+    } else if parser.accept("(") {
         // The types of the arguments, which contain no parentheses.
-        while !parser.accept_symbol(')') {
-            if parser.token().kind == Kind::End || parser.is_symbol(';') {
+        while !parser.accept(")") {
+            if parser.is_at_end() {
                 return Err(parser.unexpected("')'"));
             }
             parser.skip();
@@ -257,9 +254,9 @@ fn unsupported_statement(parser: &mut Parser) -> Problem {
         return place.error(format!("{} {rows}", word.to_ascii_uppercase()));
     }
 
-    if parser.is_word("begin") {
+    if parser.token.is("BEGIN") {
         // The statements inside end with semicolons of their own.
-        while parser.token().kind != Kind::End && !parser.is_word("apply") && !parser.is_word("create") {
+        while parser.token.kind != Kind::End && !parser.token.is("APPLY") && !parser.token.is("CREATE") {
             parser.skip();
         }
         return place.error(format!("BATCH {rows}"));
@@ -294,7 +291,7 @@ fn create(parser: &mut Parser) -> Parsed<Statement> {
         "type" => Ok(Statement::Plain(DdlStatement::CreateType(types::create_type(parser)?))),
         "index" => index::create_index(parser, false),
         _ => {
-            parser.expect_word("index")?;
+            parser.expect("INDEX")?;
             index::create_index(parser, true)
         }
     }
@@ -310,7 +307,7 @@ fn alter(parser: &mut Parser) -> Parsed<Statement> {
 
 fn drop(parser: &mut Parser) -> Parsed<Statement> {
     let kind = object(parser, &["type", "index"], "KEYSPACE, TABLE, TYPE or INDEX")?;
-    let if_exists = parser.if_exists()?;
+    let if_exists = parser.clause("IF EXISTS")?;
     let plain = match kind {
         "keyspace" => DdlStatement::DropKeyspace(DropKeyspace { name: parser.keyspace_name()?, if_exists }),
         "table" => {
@@ -332,7 +329,7 @@ fn drop(parser: &mut Parser) -> Parsed<Statement> {
 fn truncate(parser: &mut Parser) -> Parsed<Statement> {
     parser.accept_one_of(&["table", "columnfamily"]);
     let (keyspace, name) = parser.table_name()?;
-    if parser.is_word("using") {
+    if parser.token.is("USING") {
         return Err(parser.place().error("TRUNCATE ... USING TIMEOUT is not supported; remove the clause"));
     }
     Ok(Statement::Plain(DdlStatement::TruncateTable(TruncateTable { keyspace, name })))

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::constants::starts_with_uuid;
+use super::cursor::Cursor;
 use super::mask::mask;
 use super::options::{COMPACT_STORAGE, TableChanges, each_option};
 use super::parser::Parser;
@@ -16,15 +17,15 @@ const GC_GRACE_DEFAULT_S: u32 = 864_000;
 
 /// Parses the rest of a statement after `CREATE TABLE`.
 pub(super) fn create_table(parser: &mut Parser) -> Parsed<CreateTable> {
-    let if_not_exists = parser.if_not_exists()?;
+    let if_not_exists = parser.clause("IF NOT EXISTS")?;
     let (keyspace, name) = parser.table_name()?;
-    if parser.is_word("like") {
+    if parser.token.is("LIKE") {
         return Err(parser.place().error("CREATE TABLE ... LIKE is not supported; list the columns"));
     }
 
     let mut body = Body::default();
-    parser.expect_symbol('(')?;
-    parser.elements(')', |parser| body.element(parser, &keyspace))?;
+    parser.expect("(")?;
+    parser.elements(")", |parser| body.element(parser, &keyspace))?;
     let Some(key) = body.key.take() else {
         return Err(parser.place().error(format!("the table {name} has no PRIMARY KEY")));
     };
@@ -38,9 +39,9 @@ pub(super) fn create_table(parser: &mut Parser) -> Parsed<CreateTable> {
 pub(super) fn column(parser: &mut Parser, keyspace: &str, expected: &str) -> Parsed<ColumnDefinition> {
     let name = parser.name(expected)?;
     let ty = column_type(parser, keyspace)?;
-    let kind = if parser.accept_word("static") { ColumnKind::Static } else { ColumnKind::Regular };
+    let kind = if parser.accept("STATIC") { ColumnKind::Static } else { ColumnKind::Regular };
     mask(parser, &name)?;
-    if parser.is_word("check") || parser.is_word("not") {
+    if parser.token.is("CHECK") || parser.token.is("NOT") {
         return Err(parser.place().error("column constraints (CHECK, NOT NULL) are not supported"));
     }
     Ok(ColumnDefinition { name, ty, kind })
@@ -73,16 +74,14 @@ impl Body {
     /// One column, or the primary key.
     fn element(&mut self, parser: &mut Parser, keyspace: &str) -> Parsed<()> {
         let place = parser.place();
-        if parser.accept_word("primary") {
-            parser.expect_word("key")?;
+        if parser.clause("PRIMARY KEY")? {
             let key = primary_key(parser)?;
             return self.set_key(key, place);
         }
 
         let column = column(parser, keyspace, "a column name or PRIMARY KEY")?;
         let key_place = parser.place();
-        if parser.accept_word("primary") {
-            parser.expect_word("key")?;
+        if parser.clause("PRIMARY KEY")? {
             let partition = vec![Named { name: column.name.clone(), place }];
             self.set_key(Key { partition, clustering: Vec::new() }, key_place)?;
         }
@@ -149,11 +148,11 @@ fn orders_of(clustering: &[Named], orders: Orders) -> Parsed<Vec<Order>> {
 
 /// `(a, b, c)` or `((a, b), c)`
 pub(super) fn primary_key(parser: &mut Parser) -> Parsed<Key> {
-    parser.expect_symbol('(')?;
-    let partition = if parser.accept_symbol('(') { parser.elements(')', named)? } else { vec![named(parser)?] };
-    let clustering = if parser.accept_symbol(',') {
-        parser.elements(')', named)?
-    } else if parser.accept_symbol(')') {
+    parser.expect("(")?;
+    let partition = if parser.accept("(") { parser.elements(")", named)? } else { vec![named(parser)?] };
+    let clustering = if parser.accept(",") {
+        parser.elements(")", named)?
+    } else if parser.accept(")") {
         Vec::new()
     } else {
         return Err(parser.unexpected("',' or ')'"));
@@ -170,11 +169,11 @@ fn named(parser: &mut Parser) -> Parsed<Named> {
 fn with(parser: &mut Parser) -> Parsed<(TableOptions, Orders)> {
     let mut changes = TableChanges::default();
     let mut orders = Orders::new();
-    if parser.accept_word("with") {
+    if parser.accept("WITH") {
         each_option(parser, |parser, name, place| {
             match name {
                 "clustering" => orders = clustering_order(parser)?,
-                "compact" if parser.accept_word("storage") => parser.report(place.error(COMPACT_STORAGE)),
+                "compact" if parser.accept("STORAGE") => parser.report(place.error(COMPACT_STORAGE)),
                 "id" => table_id(parser)?,
                 _ => changes.option(parser, name, place)?,
             }
@@ -196,7 +195,7 @@ fn with(parser: &mut Parser) -> Parsed<(TableOptions, Orders)> {
 
 /// Parses the rest of the option `ID`. An ID is never used twice, so the cluster chooses it.
 pub(super) fn table_id(parser: &mut Parser) -> Parsed<()> {
-    parser.expect_symbol('=')?;
+    parser.expect("=")?;
     let place = parser.place();
     if !starts_with_uuid(&parser.scalar()?) {
         parser.report(place.error("the option id must be a UUID"));
@@ -207,10 +206,8 @@ pub(super) fn table_id(parser: &mut Parser) -> Parsed<()> {
 
 /// Parses the rest of the clause after `CLUSTERING`.
 pub(super) fn clustering_order(parser: &mut Parser) -> Parsed<Orders> {
-    parser.expect_word("order")?;
-    parser.expect_word("by")?;
-    parser.expect_symbol('(')?;
-    parser.elements(')', |parser| {
+    parser.expect("ORDER BY (")?;
+    parser.elements(")", |parser| {
         let column = named(parser)?;
         let descending = parser.accept_one_of(&["asc", "desc"]) == Some("desc");
         Ok((column, if descending { Order::Descending } else { Order::Ascending }))

@@ -9,11 +9,11 @@
 
 use std::sync::Arc;
 
-use super::lexer::is_reserved;
+use super::cursor::Cursor;
+use super::lexer::Kind;
 use super::options::class_name;
 use super::parser::Parser;
 use super::problem::{Parsed, ProblemKind};
-use super::tokens::Kind;
 use crate::model::types::{TYPE_DEPTH_MAX, VECTOR_DIMENSION_MAX};
 use crate::model::{CreateType, Field, Type, UserType};
 
@@ -37,10 +37,10 @@ pub(super) fn column_type(parser: &mut Parser, keyspace: &str) -> Parsed<Type> {
 
 /// Parses the rest of a statement after `CREATE TYPE`.
 pub(super) fn create_type(parser: &mut Parser) -> Parsed<CreateType> {
-    let if_not_exists = parser.if_not_exists()?;
+    let if_not_exists = parser.clause("IF NOT EXISTS")?;
     let (keyspace, name) = parser.name_in_keyspace("a type name")?;
-    parser.expect_symbol('(')?;
-    let fields = parser.elements(')', |parser| field(parser, &keyspace))?;
+    parser.expect("(")?;
+    let fields = parser.elements(")", |parser| field(parser, &keyspace))?;
     Ok(CreateType { definition: UserType { keyspace, name, fields }, if_not_exists })
 }
 
@@ -62,29 +62,26 @@ impl TypeParser<'_, '_> {
             return Err(place.error(format!("types are nested more than {TYPE_DEPTH_MAX} deep")));
         }
 
-        let word = match &self.parser.token().kind {
-            Kind::Word(word) => word.to_ascii_lowercase(),
-            _ => String::new(),
-        };
+        let word = if self.parser.token.kind == Kind::Word { self.parser.token.content() } else { String::new() };
         if !COMPOSITES.contains(&word.as_str()) {
             return self.named(&word);
         }
 
-        self.parser.accept_word(&word);
-        self.parser.expect_symbol('<')?;
+        self.parser.accept(&word);
+        self.parser.expect("<")?;
         let ty = match word.as_str() {
             "frozen" => self.frozen(depth)?,
             "list" => Type::List { element: Arc::new(self.ty(depth + 1)?), frozen: false },
             "set" => Type::Set { element: Arc::new(self.ty(depth + 1)?), frozen: false },
             "map" => {
                 let key = Arc::new(self.ty(depth + 1)?);
-                self.parser.expect_symbol(',')?;
+                self.parser.expect(",")?;
                 Type::Map { key, value: Arc::new(self.ty(depth + 1)?), frozen: false }
             }
             "tuple" => self.tuple(depth)?,
             _ => self.vector(depth)?,
         };
-        self.parser.expect_symbol('>')?;
+        self.parser.expect(">")?;
         Ok(ty)
     }
 
@@ -98,7 +95,7 @@ impl TypeParser<'_, '_> {
 
     fn tuple(&mut self, depth: usize) -> Parsed<Type> {
         let mut elements = vec![self.ty(depth + 1)?.freeze()];
-        while self.parser.accept_symbol(',') {
+        while self.parser.accept(",") {
             elements.push(self.ty(depth + 1)?.freeze());
         }
         Ok(Type::Tuple(elements.into()))
@@ -106,7 +103,7 @@ impl TypeParser<'_, '_> {
 
     fn vector(&mut self, depth: usize) -> Parsed<Type> {
         let element = Arc::new(self.ty(depth + 1)?.freeze());
-        self.parser.expect_symbol(',')?;
+        self.parser.expect(",")?;
         let place = self.parser.place();
         let dimension = self.parser.number("the number of dimensions").map_err(|problem| match problem.kind {
             ProblemKind::Option => place.error(format!("the number of dimensions must be 1 to {VECTOR_DIMENSION_MAX}")),
@@ -119,19 +116,18 @@ impl TypeParser<'_, '_> {
     /// A scalar type, or one that is defined elsewhere.
     fn named(&mut self, word: &str) -> Parsed<Type> {
         if let Some(ty) = Type::from_word(word) {
-            self.parser.accept_word(word);
+            self.parser.accept(word);
             return Ok(ty);
         }
 
-        if let Kind::Text(class) = &self.parser.token().kind {
+        if let Some(class) = self.parser.peek_text() {
             let unsupported = || self.parser.place().error(format!("the custom type '{class}' is not supported"));
-            let ty = marshal_class(class).ok_or_else(unsupported)?;
+            let ty = marshal_class(&class).ok_or_else(unsupported)?;
             self.parser.advance();
             return Ok(ty);
         }
 
-        let is_name = !word.is_empty() && !is_reserved(word);
-        if !is_name && !matches!(self.parser.token().kind, Kind::Quoted(_)) {
+        if !self.parser.token.is_name() {
             let scalars = Type::SCALARS.iter().map(Type::word).collect::<Vec<_>>().join(", ");
             let expected =
                 format!("a type: {scalars}, counter, {}, or the name of a user-defined type", COMPOSITES.join(", "));

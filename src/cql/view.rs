@@ -2,13 +2,13 @@
 //!
 //! The right sides of a WHERE clause are kept as text: only the crate `trefoil-cql` can evaluate terms.
 
+use super::cursor::Cursor;
 use super::describe::{inert_option, name, quoted};
 use super::options::{COMPACT_STORAGE, TableChanges, each_option};
 use super::parser::Parser;
 use super::problem::Parsed;
 use super::statement::Statement;
 use super::table::{Orders, clustering_order, primary_key, table_id};
-use super::tokens::Kind;
 use crate::model::inert::COMPACTION;
 use crate::model::{InertOptions, Order, View, ViewAction, ViewChange, ViewCondition};
 
@@ -25,14 +25,14 @@ struct Options {
 
 /// Parses the rest of a statement after `verb MATERIALIZED`.
 pub(super) fn statement(parser: &mut Parser, verb: &str) -> Parsed<Statement> {
-    parser.expect_word("view")?;
-    let is_conditional = if verb == "create" { parser.if_not_exists()? } else { parser.if_exists()? };
+    parser.expect("VIEW")?;
+    let is_conditional = if verb == "create" { parser.clause("IF NOT EXISTS")? } else { parser.clause("IF EXISTS")? };
     let (keyspace, name) = parser.name_in_keyspace(NAME)?;
 
     let action = match verb {
         "create" => create(parser, &keyspace, name)?,
         "alter" => {
-            parser.expect_word("with")?;
+            parser.expect("WITH")?;
             let Options { comment, inert, .. } = options(parser, false)?;
             ViewAction::Alter { name, comment, inert }
         }
@@ -42,11 +42,10 @@ pub(super) fn statement(parser: &mut Parser, verb: &str) -> Parsed<Statement> {
 }
 
 fn create(parser: &mut Parser, keyspace: &str, name: String) -> Parsed<ViewAction> {
-    parser.expect_word("as")?;
-    parser.expect_word("select")?;
+    parser.expect("AS SELECT")?;
     let columns = selected(parser)?;
 
-    parser.expect_word("from")?;
+    parser.expect("FROM")?;
     let place = parser.place();
     let (of, table) = parser.qualified_name("a table name", keyspace)?;
     if of != keyspace {
@@ -54,15 +53,14 @@ fn create(parser: &mut Parser, keyspace: &str, name: String) -> Parsed<ViewActio
     }
 
     let mut conditions = Vec::new();
-    while parser.accept_word(if conditions.is_empty() { "where" } else { "and" }) {
+    while parser.accept(if conditions.is_empty() { "WHERE" } else { "AND" }) {
         conditions.push(condition(parser)?);
     }
 
-    parser.expect_word("primary")?;
-    parser.expect_word("key")?;
+    parser.expect("PRIMARY KEY")?;
     let key = primary_key(parser)?;
     let Options { comment, inert, orders } =
-        if parser.accept_word("with") { options(parser, true)? } else { Options::default() };
+        if parser.accept("WITH") { options(parser, true)? } else { Options::default() };
     if let Some((first, _)) = orders.first()
         && !orders.iter().map(|(named, _)| &named.name).eq(key.clustering.iter().map(|named| &named.name))
     {
@@ -79,44 +77,37 @@ fn create(parser: &mut Parser, keyspace: &str, name: String) -> Parsed<ViewActio
 
 /// `*`, or names.
 fn selected(parser: &mut Parser) -> Parsed<Vec<String>> {
-    let mut columns = Vec::new();
-    if parser.accept_symbol('*') {
-        return Ok(columns);
-    }
-    while columns.is_empty() || parser.accept_symbol(',') {
-        columns.push(parser.name(COLUMN)?);
+    if parser.accept("*") {
+        return Ok(Vec::new());
     }
 
-    if parser.is_word("as") || "([.+-*/%".chars().any(|symbol| parser.is_symbol(symbol)) {
+    let columns = parser.separated(",", |parser| parser.name(COLUMN))?;
+    if parser.token.is_any("AS ( [ . + - * / %") {
         return Err(parser.place().error("a view can select only columns, without functions or aliases"));
     }
     Ok(columns)
 }
 
 fn condition(parser: &mut Parser) -> Parsed<ViewCondition> {
-    if parser.is_word("token") {
+    if parser.token.is("TOKEN") {
         return Err(parser.place().error("a view cannot restrict token()"));
     }
 
-    let is_tuple = parser.accept_symbol('(');
+    let is_tuple = parser.accept("(");
     let columns =
-        if is_tuple { parser.elements(')', |parser| parser.name(COLUMN))? } else { vec![parser.name(COLUMN)?] };
-    if !is_tuple && parser.accept_word("is") {
-        parser.expect_word("not")?;
-        parser.expect_word("null")?;
+        if is_tuple { parser.elements(")", |parser| parser.name(COLUMN))? } else { vec![parser.name(COLUMN)?] };
+    if !is_tuple && parser.clause("IS NOT NULL")? {
         return Ok(ViewCondition { columns, is_tuple, test: ViewCondition::NOT_NULL.to_owned() });
     }
 
     let mut test = String::new();
     // Both words are reserved, so no term contains them.
-    while test.is_empty() || !(parser.is_word("and") || parser.is_word("primary")) {
-        if matches!(parser.token().kind, Kind::End | Kind::Invalid(_) | Kind::Symbol(';')) {
+    while test.is_empty() || !(parser.token.is("AND") || parser.token.is("PRIMARY")) {
+        if parser.is_exhausted() {
             return Err(parser.unexpected("a value, AND or PRIMARY KEY"));
         }
-        let (text, is_apart) = parser.written();
-        test += if is_apart && !test.is_empty() { " " } else { "" };
-        test += text;
-        parser.advance();
+        test += if parser.is_apart && !test.is_empty() { " " } else { "" };
+        test += parser.advance().text;
     }
     Ok(ViewCondition { columns, is_tuple, test })
 }
@@ -130,7 +121,7 @@ fn options(parser: &mut Parser, is_new: bool) -> Parsed<Options> {
         match name {
             "clustering" if is_new => orders = clustering_order(parser)?,
             "id" if is_new => table_id(parser)?,
-            "compact" if parser.accept_word("storage") => parser.report(place.error(COMPACT_STORAGE)),
+            "compact" if parser.accept("STORAGE") => parser.report(place.error(COMPACT_STORAGE)),
             "clustering" | "id" | "durability" | "lateness" | "timestamps" | "purge_by" | "space_goal" => {
                 return Err(place.error(format!("the option {name} of a view cannot be changed")));
             }

@@ -2,6 +2,8 @@
 
 use std::collections::{HashMap, HashSet};
 
+use trefoil::cql::Cursor;
+
 use super::expr::LiteralKind;
 use super::expressions::{begins_expression, integer, is_column, marker_or, selector, term};
 use super::parser::Parser;

@@ -1,5 +1,7 @@
 //! Parses DESCRIBE.
 
+use trefoil::cql::Cursor;
+
 use super::admin::{Describe, DescribeTarget};
 use super::expr::Name;
 use super::parser::Parser;

@@ -7,6 +7,7 @@
 //! primary   constant | NULL | marker | [...] | {...} | (...) | (type) primary | CAST | call | column
 //! ```
 
+use trefoil::cql::Cursor;
 use trefoil::model::Type;
 use trefoil::unstable::lexer::{Kind, Token};
 

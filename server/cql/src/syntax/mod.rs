@@ -19,6 +19,7 @@ mod types;
 
 use std::collections::BTreeSet;
 
+use trefoil::cql::Cursor;
 use trefoil::unstable::lexer::{Dialect, Kind};
 
 use normalize::Normalizer;

@@ -1,5 +1,6 @@
-//! A cursor over the tokens, with the parsing that all statements share: keywords, names, lists, errors and limits.
+//! The state of the parser of statements: its cursor, bind markers, errors and limits.
 
+use trefoil::cql::Cursor;
 use trefoil::unstable::lexer::{Constant, Dialect, Kind, Token};
 
 use super::expr::{Expr, LiteralKind, Name};
@@ -45,20 +46,6 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// Takes the next token.
-    pub(super) fn advance(&mut self) -> Token<'a> {
-        let taken = self.token;
-        if let Some(normalizer) = &mut self.normalizer {
-            normalizer.push(taken);
-        }
-        self.token = self.peek(1);
-        self.tokens += 1;
-        if self.is_too_long() {
-            self.token.kind = Kind::Invalid("");
-        }
-        taken
-    }
-
     fn is_too_long(&self) -> bool {
         self.tokens > TOKENS_MAX && self.token.kind != Kind::End
     }
@@ -83,98 +70,13 @@ impl<'a> Parser<'a> {
         parsed
     }
 
-    /// Takes the next token if it is this keyword or symbol.
-    #[inline]
-    pub(super) fn accept(&mut self, expected: &str) -> bool {
-        // Most attempts fail, and the length shows that without a call.
-        let found = self.token.text.len() == expected.len() && self.token.is(expected);
-        if found {
-            self.advance();
-        }
-        found
-    }
-
-    /// Takes one of the keywords or symbols in `choices`, and returns its meaning.
-    pub(super) fn choose<T: Copy>(&mut self, choices: &[(&str, T)]) -> Option<T> {
-        choices.iter().find(|(text, _)| self.accept(text)).map(|(_, meaning)| *meaning)
-    }
-
-    /// Takes a phrase: keywords or symbols with spaces between them.
-    pub(super) fn expect(&mut self, phrase: &str) -> Result<()> {
-        // Most phrases are a single token.
-        if self.accept(phrase) {
-            return Ok(());
-        }
-        match phrase.split(' ').find(|expected| !self.accept(expected)) {
-            None => Ok(()),
-            Some(symbol) if symbol.len() == 1 => Err(self.unexpected(&format!("'{symbol}'"))),
-            Some(keyword) => Err(self.unexpected(keyword)),
-        }
-    }
-
-    /// Takes a phrase if its first keyword is next; the others must then follow.
-    pub(super) fn clause(&mut self, phrase: &str) -> Result<bool> {
-        let length = self.token.text.len();
-        let begins = matches!(phrase.as_bytes().get(length), None | Some(b' '))
-            && phrase.get(..length).is_some_and(|first| self.token.is(first));
-        if begins {
-            self.expect(phrase)?;
-        }
-        Ok(begins)
-    }
-
-    /// If `phrase` is next, takes it and returns the result of `parse`.
-    pub(super) fn after<T>(&mut self, phrase: &str, parse: impl FnOnce(&mut Self) -> Result<T>) -> Result<Option<T>> {
-        if self.clause(phrase)? { parse(self).map(Some) } else { Ok(None) }
-    }
-
-    /// One or more items with `separator` between them.
-    pub(super) fn separated<T>(
-        &mut self,
-        separator: &str,
-        mut item: impl FnMut(&mut Self) -> Result<T>,
-    ) -> Result<Vec<T>> {
-        let mut items = vec![item(self)?];
-        while self.accept(separator) {
-            items.push(item(self)?);
-        }
-        Ok(items)
-    }
-
-    /// Any number of items with commas between them, then `close`.
-    pub(super) fn until<T>(&mut self, close: &str, item: impl FnMut(&mut Self) -> Result<T>) -> Result<Vec<T>> {
-        let items = if self.token.is(close) { Vec::new() } else { self.separated(",", item)? };
-        if self.accept(close) { Ok(items) } else { Err(self.unexpected(&format!("',' or '{close}'"))) }
-    }
-
-    /// `(item, ...)`, with at least one item.
-    pub(super) fn parenthesized<T>(&mut self, item: impl FnMut(&mut Self) -> Result<T>) -> Result<Vec<T>> {
-        self.expect("(")?;
-        let items = self.separated(",", item)?;
-        self.expect(")")?;
-        Ok(items)
-    }
-
-    /// A name: as written if quoted, else in lower case.
-    pub(super) fn name(&mut self, what: &str) -> Result<String> {
-        match self.token.kind {
-            _ if self.token.is_name() => Ok(self.advance().content()),
-            Kind::Word => Err(self.unexpected(&format!("{what} (a reserved word needs double quotes to be a name)"))),
-            _ => Err(self.unexpected(what)),
-        }
-    }
-
     pub(super) fn column(&mut self) -> Result<String> {
         self.name("a column name")
     }
 
     /// `name` or `keyspace.name`
     pub(super) fn qualified_name(&mut self, what: &str) -> Result<Name> {
-        let first = self.name(what)?;
-        Ok(match self.after(".", |parser| parser.name(what))? {
-            Some(name) => Name { keyspace: Some(first), name },
-            None => Name { keyspace: None, name: first },
-        })
+        self.keyspace_and_name(what).map(|(keyspace, name)| Name { keyspace, name })
     }
 
     /// The form of the current token, if it is a constant.
@@ -236,8 +138,37 @@ impl<'a> Parser<'a> {
         Ok(())
     }
 
-    /// The syntax error for a next token that is not the `expected` one.
-    pub(super) fn unexpected(&self, expected: &str) -> Error {
+    /// A syntax error at the next token. As in Cassandra, lines count from 1 and columns from 0.
+    pub(super) fn error(&self, message: &str) -> Error {
+        let before = &self.text[..self.token.at];
+        let line = before.matches('\n').count() + 1;
+        let column = before.chars().rev().take_while(|c| *c != '\n').count();
+        Error::syntax(format!("line {line}:{column} {message}"))
+    }
+}
+
+impl<'a> Cursor<'a> for Parser<'a> {
+    type Error = Error;
+    const RESERVED_HINT: &'static str = "a reserved word needs double quotes to be a name";
+
+    fn token(&self) -> &Token<'a> {
+        &self.token
+    }
+
+    fn advance(&mut self) -> Token<'a> {
+        let taken = self.token;
+        if let Some(normalizer) = &mut self.normalizer {
+            normalizer.push(taken);
+        }
+        self.token = self.peek(1);
+        self.tokens += 1;
+        if self.is_too_long() {
+            self.token.kind = Kind::Invalid("");
+        }
+        taken
+    }
+
+    fn unexpected(&self, expected: &str) -> Error {
         if self.is_too_long() {
             return Error::invalid(format!(
                 "the statement has more than {TOKENS_MAX} tokens; split it, or bind its values"
@@ -259,13 +190,5 @@ impl<'a> Parser<'a> {
             _ => self.token.text.chars().take(SHOWN_MAX_CHARS).collect(),
         };
         self.error(&format!("found {found}, expected {expected}"))
-    }
-
-    /// A syntax error at the next token. As in Cassandra, lines count from 1 and columns from 0.
-    pub(super) fn error(&self, message: &str) -> Error {
-        let before = &self.text[..self.token.at];
-        let line = before.matches('\n').count() + 1;
-        let column = before.chars().rev().take_while(|c| *c != '\n').count();
-        Error::syntax(format!("line {line}:{column} {message}"))
     }
 }

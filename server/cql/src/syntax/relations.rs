@@ -1,5 +1,7 @@
 //! Parses WHERE and IF clauses.
 
+use trefoil::cql::Cursor;
+
 use super::expr::Expr;
 use super::expressions::{marker, term};
 use super::parser::Parser;

@@ -1,5 +1,6 @@
 //! Parses the statements about roles, users and permissions.
 
+use trefoil::cql::Cursor;
 use trefoil::unstable::lexer::{Constant, Kind};
 
 use super::admin::{Grant, Permission, Resource, RoleOptions, RoleStatement, Secret};

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use trefoil::cql::Cursor;
 use trefoil::model::types::TYPE_DEPTH_MAX;
 use trefoil::model::{Type, UserType};
 use trefoil::unstable::lexer::Kind;
