@@ -29,6 +29,7 @@ use crate::model::{Instant, MutationName, NodeId, Stamp, Vnode};
 use crate::received::catch_up::CatchUp;
 use crate::received::told::Told;
 
+mod inventory;
 mod pulls;
 mod reads;
 mod replica;
@@ -36,6 +37,7 @@ mod rereads;
 mod schedule;
 mod snapshots;
 
+use inventory::Inventory;
 pub use pulls::PullTicket;
 pub use reads::ReadTicket;
 use reads::{Delivery, Work};
@@ -138,6 +140,7 @@ struct VnodeState {
     progress: Progress,
     /// The IDs in `progress` whose rows the consumer may get only from the snapshot.
     in_snapshot: Told,
+    inventory: Inventory,
     /// The replicas whose notes are yet to be reread, each with the next ID.
     unread_notes: BTreeMap<NodeId, MutationName>,
     /// Incremented when the work in flight for its changes is invalidated.
@@ -163,6 +166,7 @@ impl VnodeState {
         let is_scanning = matches!(progress.stage, Stage::Scanning { .. });
         VnodeState {
             in_snapshot: if is_scanning { progress.told.clone() } else { Told::default() },
+            inventory: Inventory::of_cursor(progress.told.clone()),
             progress,
             unread_notes: BTreeMap::new(),
             changes_generation: 0,
@@ -194,7 +198,8 @@ impl VnodeState {
 }
 
 impl Gateway {
-    /// Starts at the subscription's cursors.
+    /// Starts at the subscription's cursors. The `outlook` must be as new as they are, or else the latest one: a
+    /// rollback of all nodes loses the metadata that a cursor has seen.
     pub fn open(outlook: Outlook, subscription: &Subscription, now: Now) -> Result<Gateway, FeedError> {
         let resumed = subscription.resume(&outlook, now.wall)?;
         let Subscription { skip_snapshot, history_only, .. } = *subscription;
@@ -409,6 +414,7 @@ impl Gateway {
         state.cancel(Work::Changes);
         state.nearest = None;
         state.deliveries.clear();
+        state.inventory.restart(&state.progress.told);
         if !state.progress.has_position() {
             (state.proven, state.complete) = (Stamp(0), Stamp(0));
         }

@@ -8,7 +8,6 @@ use super::cursor::{Progress, StreamId};
 use crate::metadata::{ChangeStream, ClusterState, Epoch, Resets};
 use crate::model::cold::ColdSort;
 use crate::model::{Keyspace, NodeId, Stamp, TableId, Vnode};
-use crate::received::told::Told;
 use crate::ring::{Node, Phase, Ring};
 
 /// A stream and its replicas, seen from one node.
@@ -19,8 +18,6 @@ pub struct Outlook {
     pub(super) stream: StreamId,
     pub(super) log: TableId,
     pub(super) epoch: Epoch,
-    /// Whether the cluster has only this node. No peer can then notice that it has started from an older copy.
-    pub(super) is_alone: bool,
     /// The reason why the stream is not ready yet, if so.
     pub(super) obstacle: Option<String>,
     /// [`ChangeStream::kept_s_since`].
@@ -77,7 +74,6 @@ impl Outlook {
             stream: StreamId { cluster: state.cluster(), region, lineage, table: id, number },
             log: stream.log(),
             epoch: state.epoch(),
-            is_alone: ring.members().count() == 1,
             obstacle: obstacle(&stream),
             routes,
             resets: ring.vnodes().map(|vnode| stream.resets(state, vnode)).collect(),
@@ -106,12 +102,6 @@ impl Outlook {
 
     pub(super) fn route(&self, vnode: Vnode) -> &Route {
         &self.routes[vnode.0 as usize]
-    }
-
-    /// Whether a consumer that has the mutation IDs `delivered` has got writes that the only node has lost since.
-    /// `held` is the node's whole set, from a later time. It settles no ID while a cursor may still list it.
-    pub(super) fn has_lost(&self, delivered: &Told, held: &Told) -> bool {
-        self.is_alone && !held.covers(delivered)
     }
 
     /// Whether the retention of all changes from `since` on, extended by `grace_s`, lasts until `wall`.

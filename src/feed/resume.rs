@@ -95,11 +95,6 @@ impl Subscription {
         if theirs.cluster != ours.cluster {
             return Err(invalid("belongs to another cluster; connect to that one"));
         }
-        // The only node has no later metadata to wait for: it has started from an older copy.
-        if cursor.epoch > outlook.epoch && !outlook.is_alone {
-            let message = "this node's metadata is older than the cursor; try again, or call another node";
-            return Err(FeedError::Unavailable(message.to_owned()));
-        }
         if theirs.lineage != ours.lineage {
             let name = outlook.name();
             return Err(invalid(&format!("belongs to another table, or to a dropped {name}; name the right table")));

@@ -145,9 +145,12 @@ impl<'a> Duties<'a> {
             exchange.list_retired_as_ranges();
         }
 
-        let is_alone = ring.members().count() == 1;
-        let kept_s = self.state.change_streams().map(|(_, stream)| stream.kept_s()).max();
-        exchange.keep_incarnations(kept_s.filter(|_| is_alone).unwrap_or(0));
+        let mut kept_s: BTreeMap<KeyspaceId, u32> = BTreeMap::new();
+        for (_, stream) in self.state.change_streams() {
+            let longest_s = kept_s.entry(stream.keyspace()).or_default();
+            *longest_s = stream.kept_s().max(*longest_s);
+        }
+        exchange.keep_incarnations(kept_s);
         Ok(())
     }
 

@@ -187,8 +187,6 @@ impl Gateway {
             settled = progress.settled;
         }
 
-        let has_lost = rest == Rest::Nothing && self.outlook.has_lost(&progress.told, &told);
-
         // A slow vnode must not use up the replica's limit by itself.
         let bytes: usize = changes.iter().map(|change| size_of_val(change) + change.mutation.len()).sum();
         let counted_bytes = self.pull_bytes().min(bytes as u64);
@@ -204,8 +202,7 @@ impl Gateway {
             told,
             through,
             settled,
-            has_lost,
-            reset_at: (ends_gap || has_lost).then(|| now.instant.plus_us(GAP_DELAY_US)),
+            reset_at: ends_gap.then(|| now.instant.plus_us(GAP_DELAY_US)),
         });
         self.read_next(vnode);
         Ok(())

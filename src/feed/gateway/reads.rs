@@ -65,9 +65,7 @@ pub(super) struct Delivery {
     pub(super) told: Told,
     pub(super) through: Stamp,
     pub(super) settled: Stamp,
-    /// The cursor has IDs that the only node has lost, so `told` replaces them.
-    pub(super) has_lost: bool,
-    /// Set if earlier changes may have expired unseen, or are lost.
+    /// Set if earlier changes may have expired unseen.
     pub(super) reset_at: Option<Instant>,
 }
 
@@ -217,12 +215,10 @@ impl Gateway {
     fn finish_delivery(&mut self, vnode: Vnode) {
         let state = self.vnode(vnode);
         let Some(delivery) = state.deliveries.pop_front() else { return };
-        if delivery.has_lost {
-            state.progress.told = Told::default();
-        }
         state.progress.told.join(&delivery.told);
         state.progress.settled = state.progress.settled.max(delivery.settled);
         self.advance_rereads(vnode, &delivery);
+        let has_lost_rows = self.drop_lost_ids(vnode, &delivery);
 
         let replica = self.replica(delivery.replica);
         replica.on_delivered(vnode, delivery.through, !delivery.is_complete && !delivery.changes.is_empty());
@@ -230,13 +226,22 @@ impl Gateway {
             replica.hurry();
         }
 
-        if let Some(at) = delivery.reset_at {
+        if has_lost_rows || delivery.reset_at.is_some() {
             let resets = self.outlook.resets[vnode.0 as usize];
             self.vnode(vnode).progress.reset(ResetReason::Gap, resets);
             self.restart(vnode);
-            if !self.is_history_only {
+            if let Some(at) = delivery.reset_at.filter(|_| !self.is_history_only) {
                 self.snapshots.postpone(vnode, at);
             }
         }
+    }
+
+    /// Removes from the cursor the mutation IDs that no replica has. Returns whether that calls for a reset.
+    fn drop_lost_ids(&mut self, vnode: Vnode, delivery: &Delivery) -> bool {
+        let Some(state) = self.vnodes.get_mut(&vnode) else { return false };
+        let Some(shortfall) = state.inventory.count(delivery, &self.outlook.route(vnode).nodes) else { return false };
+
+        state.progress.told = shortfall.held;
+        shortfall.needs_reset && !state.progress.is_due()
     }
 }

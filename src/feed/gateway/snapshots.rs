@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::schedule::Step;
-use super::{Action, Gateway, Now, PullTicket, ReadTicket, Work};
+use super::{Action, Gateway, Inventory, Now, PullTicket, ReadTicket, Work};
 use crate::feed::cursor::{ResetReason, Stage};
 use crate::feed::pull::VnodeChanges;
 use crate::model::{Instant, NodeId, Stamp, Vnode};
@@ -112,15 +112,6 @@ impl Gateway {
             return self.set_position(vnode, set, ticket.began);
         }
 
-        // The earlier pages may have had rows that are lost.
-        let state = &self.vnodes[&vnode];
-        if !state.progress.is_due() && self.outlook.has_lost(&state.in_snapshot, &set.told) {
-            let resets = self.outlook.resets[vnode.0 as usize];
-            self.vnode(vnode).progress.reset(ResetReason::Gap, resets);
-            self.restart(vnode);
-            return None;
-        }
-
         self.record_delivered(vnode);
         let reset = self.take_reset(vnode);
         let state = self.vnode(vnode);
@@ -166,6 +157,7 @@ impl Gateway {
         let Stage::Due { reason } = state.progress.stage else { return None };
         state.progress.stage = Stage::Scanning { position: Bytes::new() };
         state.in_snapshot = state.progress.told.clone();
+        state.inventory = Inventory::default();
 
         self.notices.completed.remove(&vnode);
         Some(reason)

@@ -334,7 +334,6 @@ fn damaged_and_foreign_cursors_are_refused_by_name() {
     assert_invalid(open(|cursor| cursor.stream.lineage = Uuid::nil()), "another table");
     assert_invalid(open(|cursor| cursor.stream.region.push('2')), "another region; call a node in eu2");
     assert_invalid(open(|cursor| cursor.view = View::Mutations), "another view; ask for mutations");
-    assert!(matches!(open(|cursor| cursor.epoch.index += 1), Err(FeedError::Unavailable(_))));
 }
 
 #[test]

@@ -98,7 +98,6 @@ impl Model {
             stream: StreamId { cluster: Uuid::from_u128(1), region: "eu".to_owned(), lineage, table, number: 1 },
             log: table,
             epoch: Epoch { generation: 0, index: 5 },
-            is_alone: false,
             obstacle: None,
             kept_s_since: Arc::new(|_| KEPT_S),
             routes: vec![Route { placement: 0, sets: vec![nodes.clone()], nodes }; vnodes],
@@ -171,6 +170,15 @@ impl Model {
             self.nodes[*node].notes.insert(write, self.now.wall);
         }
         write
+    }
+
+    /// Removes a write from all replicas, without a trace in the metadata.
+    pub(super) fn lose(&mut self, write: Write) {
+        for node in &mut self.nodes {
+            node.writes.remove(&write);
+        }
+        self.written.remove(&write);
+        self.acknowledged.remove(&write);
     }
 
     /// Changes the replicas' metadata, but not the gateway's.

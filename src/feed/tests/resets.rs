@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::model::{ALL, KEPT_S, Model, Write, subscription};
+use super::model::{ALL, Health, KEPT_S, Model, Write, subscription};
 use crate::feed::cursor::{ResetReason, View};
 use crate::feed::{FeedError, Subscription};
 use crate::model::{Stamp, Vnode};
@@ -30,6 +30,52 @@ fn a_cursor_delivers_the_same_writes_before_and_after_a_reset() {
     model.run(4_000);
     assert_eq!((&model.history, model.resets.len()), (&written, 20));
     model.assert_mirrored();
+}
+
+#[test]
+fn a_cursor_with_a_write_that_no_replica_has_resets_its_vnode_once_all_have_answered() {
+    let mut model = Model::following(2);
+    let lost = model.write(0, ALL);
+    model.write(1, &[2]);
+    model.run(2_000);
+    let saved = subscription(&[model.cursor()]);
+
+    model.lose(lost);
+    model.nodes[2].health = Health::Down;
+    model.open(&saved).unwrap();
+    model.run(3_000);
+    assert!(model.resets.is_empty());
+
+    let later = subscription(&[model.cursor()]);
+    model.nodes[2].health = Health::Up;
+    for cursor in [later, saved] {
+        model.open(&cursor).unwrap();
+        model.run(3_000);
+        assert_eq!(std::mem::take(&mut model.resets), [(Vnode(0), ResetReason::Gap)]);
+        model.assert_mirrored();
+    }
+
+    let last = subscription(&[model.cursor()]);
+    model.open(&last).unwrap();
+    model.run(3_000);
+    assert!(model.resets.is_empty());
+}
+
+#[test]
+fn a_write_that_leaves_with_its_replica_during_a_call_causes_no_later_reset() {
+    let mut model = Model::following(1);
+    let refused = model.write(0, &[0]);
+    model.run(2_000);
+
+    model.lose(refused);
+    model.outlook.routes[0].placement += 1;
+    model.update();
+    model.run(2_000);
+
+    let saved = subscription(&[model.cursor()]);
+    model.open(&saved).unwrap();
+    model.run(2_000);
+    assert!(model.resets.is_empty());
 }
 
 #[test]

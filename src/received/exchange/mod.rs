@@ -89,7 +89,7 @@ pub struct Exchange {
     /// Whether incarnation watermarks may list retired nodes as ranges.
     has_retired_ranges: bool,
     /// See [`Exchange::keep_incarnations`].
-    incarnations_kept_us: i64,
+    incarnations_kept_s: BTreeMap<KeyspaceId, u32>,
     /// By peer: the keyspace vnodes that it no longer shares with this node, until it has acknowledged that.
     separations: BTreeMap<NodeId, BTreeMap<Slice, Separation>>,
     draining: Draining,
@@ -191,7 +191,7 @@ impl Exchange {
             latest: BTreeMap::from([(own, incarnation)]),
             retired: BTreeSet::new(),
             has_retired_ranges: false,
-            incarnations_kept_us: 0,
+            incarnations_kept_s: BTreeMap::new(),
             separations: BTreeMap::new(),
             draining: Draining::default(),
             purge_after_us,
@@ -345,7 +345,7 @@ impl Exchange {
                     state.reconciled(
                         self.lowest_closed(*slice),
                         self.awaits_stable,
-                        self.incarnations_kept_us,
+                        self.incarnations_kept_s.get(&slice.0).copied().unwrap_or(0),
                         latest,
                         &retired,
                     ),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{Exchange, Standing};
-use crate::model::{NodeId, Stamp};
+use crate::model::{KeyspaceId, NodeId, Stamp};
 use crate::received::Slice;
 use crate::received::report::SliceReport;
 use crate::received::told::{Origins, Told};
@@ -82,10 +82,10 @@ impl Exchange {
         self.has_retired_ranges = true;
     }
 
-    /// Keeps the mutation IDs of an incarnation listed for this long after it has ended. In a cluster of one node, only
-    /// they show that the cursor of a change stream has writes that a rollback has lost.
-    pub(crate) fn keep_incarnations(&mut self, kept_s: u32) {
-        self.incarnations_kept_us = i64::from(kept_s) * 1_000_000;
+    /// In each of these keyspaces, keeps the mutation IDs of an incarnation listed for so many seconds after it has
+    /// ended. Only they show that the cursor of a change stream has writes that a rollback of all nodes has lost.
+    pub(crate) fn keep_incarnations(&mut self, kept_s: BTreeMap<KeyspaceId, u32>) {
+        self.incarnations_kept_s = kept_s;
     }
 
     pub(super) fn retired_ranges(&self) -> Retired {

@@ -23,6 +23,9 @@ use crate::received::ReceivedSet;
 use crate::received::report::SliceReport;
 use crate::received::told::{Floors, Reconciled, Told};
 
+/// A set with more incarnations keeps none for change streams, so that frequent restarts cannot swell the reports.
+const KEPT_INCARNATIONS_MAX: usize = 32;
+
 /// One keyspace vnode, as one of its replicas sees it.
 #[derive(Debug, Clone, Default)]
 pub(super) struct SliceState {
@@ -252,12 +255,12 @@ impl SliceState {
 
     /// The watermarks that the manifest may save: the reconciled watermark, and the incarnation watermarks that follow
     /// from it and from the peers' reports. `latest` returns the latest known incarnation of an origin. An incarnation
-    /// stays listed for `kept_us` longer than reconciliation needs it.
+    /// stays listed for `kept_s` longer than reconciliation needs it, unless a peer has dropped it.
     pub(super) fn reconciled(
         &self,
         low: Stamp,
         awaits_stable: bool,
-        kept_us: i64,
+        kept_s: u32,
         latest: impl Fn(NodeId) -> u64,
         retired: &Retired,
     ) -> Reconciled {
@@ -267,7 +270,7 @@ impl SliceState {
         }
 
         let settled = if awaits_stable { through.min(self.stable.through) } else { through };
-        let below = u64::try_from(settled.0.saturating_sub(kept_us)).unwrap_or(0);
+        let below = u64::try_from(settled.0).unwrap_or(0);
 
         // A peer's watermark is adopted only once it is stable here too, because this node may be the only peer that a
         // rolled-back node reaches.
@@ -276,6 +279,9 @@ impl SliceState {
         for (origin, floor) in known.by_origin().filter(|(_, floor)| !awaits_stable || *floor <= below) {
             floors.raise(origin, floor);
         }
+
+        let has_room = self.own.set().runs().count() <= KEPT_INCARNATIONS_MAX;
+        let below = if has_room { below.saturating_sub(u64::from(kept_s) * 1_000_000) } else { below };
 
         let mut earlier: Option<NodeId> = None;
         for (origin, incarnation, _) in self.own.set().runs() {

@@ -543,7 +543,7 @@ fn nothing_is_dropped_or_purged_until_a_rollback_would_be_detected() {
 fn an_incarnation_stays_listed_for_as_long_as_a_cursor_may_have_it() {
     let mut all = three_with_two_incarnations();
     all[0].awaits_stable = false;
-    all[0].keep_incarnations(1);
+    all[0].keep_incarnations(BTreeMap::from([(SLICE.0, 1)]));
 
     assert_eq!([1_000_089, 1_000_090].map(|time| save_at(&mut all, time, time).0), [0, 90]);
 }

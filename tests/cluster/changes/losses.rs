@@ -5,7 +5,7 @@ use std::time::Duration;
 use trefoil::model::{PartitionKey, VnodeBits};
 use trefoil_client::changes::ResetReason;
 
-use super::consumer::{Consumer, catch_up, expect_copies, resets, stored};
+use super::consumer::{Consumer, catch_up, copy, expect_copies, resets, stored};
 use super::{CREATE_LEDGER, fill, start};
 use crate::accidents::ledger::TABLE;
 use crate::cluster::Cluster;
@@ -14,7 +14,7 @@ use crate::damaged::file_of;
 use crate::plant::bigint;
 use crate::process::{Settings, settings_text};
 use crate::replication::fast;
-use crate::voters::{image, put_back};
+use crate::voters::{apply, image, put_back};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_conflict_in_another_table_does_not_hold_back_the_reset_after_a_loss() {
@@ -64,7 +64,18 @@ async fn a_rollback_without_a_metadata_quorum_resets_when_the_quorum_returns() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_single_node_resets_its_stream_after_a_rollback_but_not_after_a_restart() {
-    let (mut cluster, client) = start(&["a"], &[CREATE_LEDGER]).await;
+    roll_back_all_nodes(&["a"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn three_nodes_reset_their_stream_after_a_rollback_of_all_but_not_after_a_restart() {
+    roll_back_all_nodes(&["a", "b", "c"]).await;
+}
+
+/// Rolls back a cluster with one node in each of `zones`. No node notices that, but consumers must drop the lost rows.
+async fn roll_back_all_nodes(zones: &[&str]) {
+    let (mut cluster, client) = start(zones, &[CREATE_LEDGER]).await;
+    let nodes = cluster.running();
     let mut consumers = Consumer::of_both_views(client.changes(TABLE).retry_for(Duration::MAX));
     fill(&client, 0..5).await;
     expect_copies(&client, &mut consumers, 5).await;
@@ -72,13 +83,16 @@ async fn a_single_node_resets_its_stream_after_a_rollback_but_not_after_a_restar
         consumer.cursor().await;
     }
 
-    cluster.kill(1);
-    let older = image(&cluster, 1);
-    cluster.start_one(1).await;
+    let mut older = Vec::new();
+    for node in &nodes {
+        cluster.kill(*node);
+        older.push(image(&cluster, *node));
+    }
+    cluster.start_all().await;
     fill(&client, 5..20).await;
-    // The cursors get later metadata than the copy has.
-    for name in ["one", "two", "three", "four", "five"] {
-        cluster.door(1).apply(&format!("CREATE KEYSPACE {name}")).await.unwrap();
+    // The cursors get later metadata than the copies have.
+    for number in 0..12 {
+        apply(&cluster, 1, &format!("CREATE KEYSPACE IF NOT EXISTS later{number}")).await;
     }
     expect_copies(&client, &mut consumers, 20).await;
     for consumer in &mut consumers {
@@ -86,9 +100,18 @@ async fn a_single_node_resets_its_stream_after_a_rollback_but_not_after_a_restar
         assert!(resets(&consumer.events).iter().all(|(_, reason)| *reason == ResetReason::Start));
     }
 
-    cluster.kill(1);
-    put_back(&cluster, 1, &older);
-    cluster.start_one(1).await;
+    for (node, older) in nodes.iter().zip(&older) {
+        cluster.kill(*node);
+        put_back(&cluster, *node, older);
+    }
+    cluster.start_all().await;
+
+    // The watermark needs a quorum, and a reset the answers of all replicas.
+    for consumer in &mut consumers {
+        while copy(&consumer.events).values().any(|amount| *amount >= 5) {
+            consumer.read_until("a vnode is reset", |batch| !resets(&batch.events).is_empty()).await;
+        }
+    }
     expect_copies(&client, &mut consumers, 5).await;
 
     fill(&client, 20..22).await;

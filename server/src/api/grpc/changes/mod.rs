@@ -20,6 +20,7 @@ mod tests;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
 use parking_lot::Mutex;
@@ -27,6 +28,7 @@ use prost::Message;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
+use trefoil::feed::cursor::Cursor;
 use trefoil::metadata::{Object, Right};
 use trefoil::model::{TableId, Type};
 use trefoil_proto::v1::changes_server::Changes;
@@ -44,6 +46,7 @@ use crate::coordinate::consumers::Consumer;
 use crate::coordinate::fragments::FragmentReader;
 use crate::jobs::feed::{Feed, FeedOptions};
 use crate::memory::{Account, Buffered, ChangeMemory};
+use crate::metadata_log::latest_state;
 use crate::runtime::erased::spawn;
 
 use backlog::Backlog;
@@ -79,7 +82,7 @@ impl Changes for ChangesService {
         call.require(Right::Read, object)?;
 
         validate(&request)?;
-        self.await_metadata().await?;
+        self.await_metadata(&request.cursors).await?;
         let (sender, receiver) = mpsc::channel::<Unsent>(1);
         let delivery = self.open(&call, &mut request, sender)?;
 
@@ -93,9 +96,18 @@ impl Changes for ChangesService {
 impl ChangesService {
     /// Waits until this node has the newest known metadata. Clients give up at a missing table or stream, so that
     /// answer must not be based on old metadata.
-    async fn await_metadata(&self) -> Result<(), Status> {
+    async fn await_metadata(&self, cursors: &[Bytes]) -> Result<(), Status> {
         let cluster = &self.admin.cluster;
-        let newest = newest_epoch(&cluster.shared).max(cluster.log.state().epoch());
+        let mut newest = newest_epoch(&cluster.shared).max(cluster.log.state().epoch());
+
+        // Either this node has missed the cursor's metadata, or a rollback of all nodes has lost it.
+        if cursors.iter().any(|bytes| Cursor::decode(bytes.clone()).is_ok_and(|cursor| cursor.epoch > newest)) {
+            let Ok(latest) = latest_state(&*cluster.log, METADATA_TIMEOUT).await else {
+                let message = "this node's metadata is older than the cursor; try again, or call another node";
+                return Err(Status::unavailable(message));
+            };
+            newest = latest.epoch();
+        }
 
         let deadline = clock::after(METADATA_TIMEOUT);
         while cluster.state().epoch() < newest {
