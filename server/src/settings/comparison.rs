@@ -9,8 +9,9 @@ use trefoil_proto::v1::{ReportedSetting, SettingValue};
 use super::Source;
 
 /// The settings on which all nodes must agree, because any node applies its own value on behalf of all.
-const CLUSTER_WIDE: [&str; 11] = [
+const CLUSTER_WIDE: [&str; 12] = [
     "auth.cassandra_rights",
+    "auth.cql_requires_password",
     "auth.required",
     "auth.superusers",
     "backup.bucket",
@@ -66,6 +67,18 @@ impl NodeValues {
         !self.is_witness || !(name.starts_with("backup.") || name.starts_with("replication."))
     }
 
+    /// Whether the node's value can conflict with that of another node.
+    fn insists_on(&self, name: &str) -> bool {
+        if name != "auth.cql_requires_password" {
+            return true;
+        }
+
+        // The default of an earlier release ends with its upgrade.
+        let earlier_default = Source::Default.gives("false".to_owned(), String::new());
+        let is_chosen = self.values.get(name).is_some_and(|value| *value != earlier_default);
+        is_chosen && self.value("auth.required").value != "false"
+    }
+
     fn value(&self, name: &str) -> SettingValue {
         // Earlier releases do not report these settings.
         let missing = match name {
@@ -110,7 +123,9 @@ fn compare_one(name: &str, nodes: &[NodeValues]) -> ReportedSetting {
         let SettingValue { value, source, origin, .. } = node.value(name);
         let value = if HIDDEN.contains(&name) { hide(value, &mut hidden) } else { value };
         let scope = if is_regional { node.region.as_str() } else { "" };
-        by_scope.entry(scope).or_default().insert(value.clone());
+        if node.insists_on(name) {
+            by_scope.entry(scope).or_default().insert(value.clone());
+        }
         groups.entry((value, source, origin)).or_default().push(node.node);
     }
 
@@ -193,6 +208,27 @@ mod tests {
         let beside_old = |value: &str| compared("auth.cassandra_rights", &[("eu", Some(value)), ("us", None)]);
         assert_eq!(beside_old("false"), (false, String::new()));
         assert_eq!(beside_old("true").1, "auth.cassandra_rights is true on node 1 and false on node 2");
+    }
+
+    #[test]
+    fn nodes_with_authentication_must_agree_on_cql_passwords_once_they_are_upgraded() {
+        let name = "auth.cql_requires_password";
+        let node = |node: u32, source: Source, value: &str, required: &str| {
+            let values = BTreeMap::from([
+                (name.to_owned(), source.gives(value.to_owned(), String::new())),
+                ("auth.required".to_owned(), Source::File.gives(required.to_owned(), String::new())),
+            ]);
+            NodeValues { node, region: "eu".to_owned(), is_witness: false, values }
+        };
+        let conflict = |source: Source, required: &str| {
+            compare_one(name, &[node(1, Source::Default, "true", required), node(2, source, "false", required)])
+                .conflict
+        };
+
+        assert_eq!(conflict(Source::File, "true"), format!("{name} is true on node 1 and false on node 2"));
+        assert_eq!(conflict(Source::File, "false"), "");
+        assert_eq!(conflict(Source::Default, "true"), "");
+        assert_eq!(compared(name, &[("eu", Some("true")), ("eu", None)]).1, "");
     }
 
     #[test]
