@@ -295,7 +295,7 @@ async fn start_http(
     let looked = parts.clone();
     let render = Arc::new(move || metrics::render(&asked, &shown));
     let diagnosis = Arc::new(move || looked.get().map(|shared| diagnose(shared)).unwrap_or_default());
-    let pages = http::protected_pages(health.clone(), diagnosis, render, auth.clone());
+    let pages = http::protected_pages(health.clone(), diagnosis, render, auth.clone(), config.network.allow_insecure);
     let pages = if config.network.is_console_off { pages } else { console.clone().add_to(pages) };
 
     let served = http::serve_on(transport.clone(), listener, pages, async { drop(stopped.await) });

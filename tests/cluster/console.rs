@@ -83,6 +83,21 @@ fn own_address(node: &Process) -> String {
 }
 
 #[tokio::test]
+async fn a_node_on_loopback_shows_a_foreign_host_name_only_the_first_word_of_its_health() {
+    let cluster = one_node(|_| String::new()).await;
+    let node = cluster.node(1);
+    let foreign = "Host: evil.invalid:9442\r\n";
+
+    send(node, "GET /metrics", foreign, "").await.assert_refused(403, "host name");
+    let health = send(node, "GET /healthz?removable", foreign, "").await;
+    assert_eq!((health.status, health.body.as_str()), (503, "not\n"));
+
+    for own in ["Host: localhost:9442\r\n", "Host: 127.0.0.1:9442\r\n", ""] {
+        assert_eq!(send(node, "GET /metrics", own, "").await.status, 200, "{own}");
+    }
+}
+
+#[tokio::test]
 async fn other_sites_and_host_names_are_refused_without_authentication() {
     // The name is only advertised, and never resolved.
     let cluster = one_node(|_| "http_address = \"db.invalid:9442\"\nallow_insecure = true".to_owned()).await;
@@ -120,7 +135,7 @@ async fn other_sites_and_host_names_are_refused_without_authentication() {
         assert!(page.status == 200 && page.head.contains("frame-ancestors 'none'"), "{page:?}");
     }
     assert_eq!(run(node, "SELECT * FROM app.planted").await["rows"], json!([["1"]]));
-    // Scrapers use any name, as they did in the first release.
+    // With `allow_insecure`, scrapers use any name.
     assert_eq!(send(node, "GET /metrics", "Host: scraper.invalid\r\n", "").await.status, 200);
     // Browsers speak no HTTP/2 without TLS, so they cannot call the gRPC ports.
     for port in [node.place.client, node.place.peer] {

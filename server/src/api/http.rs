@@ -144,8 +144,14 @@ pub async fn serve(
 }
 
 /// The pages, behind `auth`.
-pub(crate) fn protected_pages(health: Arc<Health>, diagnose: Diagnose, render: Render, auth: Arc<Auth>) -> Router {
-    guard::protect(router(health, diagnose, render), auth)
+pub(crate) fn protected_pages(
+    health: Arc<Health>,
+    diagnose: Diagnose,
+    render: Render,
+    auth: Arc<Auth>,
+    allows_insecure: bool,
+) -> Router {
+    guard::protect(router(health, diagnose, render), auth, allows_insecure)
 }
 
 /// As [`serve`], with TLS if `transport` has it.

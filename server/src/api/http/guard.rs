@@ -1,5 +1,6 @@
 //! Authentication on the HTTP port. Every page needs the monitor right, except that `/healthz` returns its status code
-//! and its first word to any caller. The console has its own guard.
+//! and its first word to any caller. Without authentication, a node on loopback treats a request for a foreign host
+//! name likewise, because that is how a web site would reach it. The console has its own guard.
 
 use std::sync::Arc;
 
@@ -7,17 +8,36 @@ use axum::Router;
 use axum::body::to_bytes;
 use axum::extract::{ConnectInfo, Request, State};
 use axum::http::StatusCode;
-use axum::http::header::{AUTHORIZATION, RETRY_AFTER, WWW_AUTHENTICATE};
-use axum::middleware::{Next, from_fn_with_state};
+use axum::http::header::{AUTHORIZATION, HOST, RETRY_AFTER, WWW_AUTHENTICATE};
+use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use trefoil::metadata::{Object, Right};
 
+use super::console::origin::check_host;
 use crate::auth::{Auth, Denial, Login};
 use crate::net::remote::{Remote, Subject};
 
-/// Puts all of `router` behind the guard, if authentication is required.
-pub(super) fn protect(router: Router, auth: Arc<Auth>) -> Router {
-    if auth.is_required() { router.layer(from_fn_with_state(auth, guard)) } else { router }
+/// Puts all of `router` behind a guard, unless the node requires no authentication and `allows_insecure`.
+pub(super) fn protect(router: Router, auth: Arc<Auth>, allows_insecure: bool) -> Router {
+    if auth.is_required() {
+        return router.layer(from_fn_with_state(auth, guard));
+    }
+    if allows_insecure { router } else { router.layer(from_fn(guard_loopback)) }
+}
+
+async fn guard_loopback(request: Request, next: Next) -> Response {
+    let is_encrypted = request.extensions().get::<ConnectInfo<Remote>>().is_some_and(|info| info.0.is_encrypted);
+    // A browser always names the host.
+    if !request.headers().contains_key(HOST) || check_host(request.headers(), is_encrypted, None).is_ok() {
+        return next.run(request).await;
+    }
+
+    if request.uri().path() == "/healthz" {
+        return first_word(next.run(request).await).await;
+    }
+    let text = "this node does not answer to this host name; use an IP address or localhost, or set \
+                node.allow_insecure\n";
+    (StatusCode::FORBIDDEN, text).into_response()
 }
 
 async fn guard(State(auth): State<Arc<Auth>>, mut request: Request, next: Next) -> Response {

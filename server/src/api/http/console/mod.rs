@@ -14,7 +14,7 @@ mod cluster;
 mod files;
 mod jobs;
 mod links;
-mod origin;
+pub(super) mod origin;
 mod settings;
 mod statements;
 mod statistics;

@@ -15,7 +15,11 @@ const SCRIPT_HEADER: &str = "x-trefoil-console";
 /// Refuses DNS rebinding, in which a site points its own name at the node and so becomes the console's origin.
 ///
 /// Over TLS any name is accepted, because the browser has checked it against the node's certificate.
-pub(super) fn check_host(headers: &HeaderMap, is_encrypted: bool, address: Option<&str>) -> Result<(), &'static str> {
+pub(in crate::api::http) fn check_host(
+    headers: &HeaderMap,
+    is_encrypted: bool,
+    address: Option<&str>,
+) -> Result<(), &'static str> {
     let is_own = |host: &str| {
         let advertised = address.and_then(|address| address.parse::<Authority>().ok());
         host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
