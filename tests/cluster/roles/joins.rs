@@ -124,7 +124,7 @@ async fn a_token_ends_with_its_creators_admin_right_and_superusers_are_listed_bu
     expect(&cluster, "role list", 0, &["former", "all (auth.superusers)"]).await;
     expect(&cluster, "role list --json", 0, &["\"superuser\":true"]).await;
     expect(&cluster, "role create admin", 0, &["the certificate admin has all rights"]).await;
-    for words in ["role drop admin", "role drop former --if-exists"] {
+    for words in ["role drop admin", "role drop former --if-exists", "role login admin off"] {
         expect(&cluster, words, 1, &["remove the name from auth.superusers"]).await;
     }
     let (_, _, former) = &tokens[2];

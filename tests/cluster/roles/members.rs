@@ -91,6 +91,10 @@ async fn check_parts(secured: &Secured, root: &Caller, ann: &Caller) {
     must(ann, alter).await;
     denied(ann, drop).await;
     must(root, "GRANT ALL ON KEYSPACE app TO staff").await;
+    for text in ["REVOKE MODIFY ON app.t FROM staff", "REVOKE MODIFY ON KEYSPACE app FROM ann"] {
+        let error = run(root, text).await.unwrap_err();
+        assert!(error.to_string().contains("by a wider grant or through another role"), "{text}: {error}");
+    }
     let revoked = run(root, "REVOKE CREATE ON KEYSPACE app FROM staff").await.unwrap();
     assert_eq!(revoked.warnings, ["role staff keeps alter on keyspace app", "role staff keeps drop on keyspace app"]);
     must(ann, drop).await;

@@ -91,10 +91,7 @@ impl RoleAdmin {
         let v1::DropRoleRequest { role, if_exists } = request;
         call.about(format_args!("role {role}"));
         if call.auth().is_superuser(&role) {
-            return Err(precondition(format!(
-                "cannot drop {role}: its certificate would keep all rights; first remove the name from \
-                 auth.superusers on all nodes, and restart them"
-            )));
+            return Err(keeps_all_rights("drop", &role));
         }
 
         if self.cluster.shared.peers.transport().tls().is_none() || !has_level(&self.cluster, Level::THREE).await? {
@@ -171,6 +168,9 @@ impl RoleAdmin {
                 if !login && !call.is_unrestricted() && call.role().is_some_and(|own| **own == *role) {
                     return Err(precondition("a role cannot disable its own login; use another administrator"));
                 }
+                if !login && call.auth().is_superuser(&role) {
+                    return Err(keeps_all_rights("disable the login of", &role));
+                }
                 RoleAction::SetLogin(login)
             }
             Change::GrantRole(other) => {
@@ -230,6 +230,14 @@ impl RoleAdmin {
         let is_superuser = call.auth().is_superuser(name);
         Ok(v1::RoleChanged { applied, role, nodes_behind, is_superuser, warning: String::new() })
     }
+}
+
+/// The refusal to lock out a name in `auth.superusers`.
+fn keeps_all_rights(verb: &str, role: &str) -> v1::Error {
+    precondition(format!(
+        "cannot {verb} {role}: its certificate would keep all rights; first remove the name from auth.superusers on \
+         all nodes, and restart them"
+    ))
 }
 
 async fn hash(

@@ -235,7 +235,7 @@ impl StatementAdmin {
         self.role_warnings(self.roles.change_permits(call, name, RoleAction::granting, permits).await)
     }
 
-    /// As in Cassandra, revoking a permission that was not granted is only worth a warning.
+    /// As in Cassandra, revoking a permission that was not granted is only worth a warning, unless the role has it.
     async fn revoke_from_role(
         &self,
         call: &Call,
@@ -248,7 +248,16 @@ impl StatementAdmin {
             return Err(Error::invalid(format!("a view has the rights of its table; revoke them on {table}")));
         }
 
-        let (held, mut warnings) = held_by(name, state.role(name).ok_or_else(|| unknown(name))?, permits);
+        let rights = state.rights(name).ok_or_else(|| unknown(name))?;
+        let effective = permits.iter().find(|it| rights.has(it.permission, it.scope.object())).cloned();
+        let (held, mut warnings) = held_by(name, rights.role(), permits);
+        if let Some(permit) = effective.filter(|_| held.is_empty()) {
+            return Err(Error::invalid(format!(
+                "role {name} has no grant of {permit}, but has that right by a wider grant or through another role; \
+                 revoke the one that `LIST ALL PERMISSIONS OF {name}` shows"
+            )));
+        }
+
         if !held.is_empty() {
             warnings
                 .extend(self.role_warnings(self.roles.change_permits(call, name, RoleAction::revoking, held).await)?);
