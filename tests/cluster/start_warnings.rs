@@ -6,6 +6,7 @@ use std::path::Path;
 
 use crate::cluster::Cluster;
 use crate::process::Settings;
+use crate::topology::command;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_open_console_and_test_hooks_are_reported() {
@@ -35,6 +36,13 @@ async fn only_the_user_of_a_node_can_open_its_files() {
     cluster.node_mut(1).set_ulimit("-c 0 && umask 022");
     cluster.start_all().await;
     assert_eq!([&data, &store, &data.join("metadata/state")].map(|path| mode_of(path)), [0o700, 0o700, 0o600]);
+
+    let directory = tempfile::tempdir().unwrap();
+    let token = directory.path().join("token");
+    let file = fs::File::create(&token).unwrap();
+    set_mode(&token, 0o644);
+    assert!(command(&cluster, "token create").stdout(file).status().await.unwrap().success());
+    assert_eq!(mode_of(&token), 0o600);
 
     // The directory of an earlier release, and one that is shared like /tmp.
     for (before, after) in [([0o755, 0o755], [0o700, 0o755]), ([0o1777, 0o755], [0o1777, 0o700])] {

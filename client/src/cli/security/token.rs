@@ -1,5 +1,10 @@
 //! `trefoil token`: creates, lists and revokes the tokens with which nodes join.
 
+use std::fs::{File, Permissions};
+use std::io;
+use std::os::fd::AsFd;
+use std::os::unix::fs::PermissionsExt;
+
 use clap::{Subcommand, value_parser};
 use serde_json::{Value as Json, json};
 use trefoil_client::certs::format_time;
@@ -58,6 +63,11 @@ impl TokenCommand {
                 return Err(Error::Usage("a standing token needs more than one use, and more than 7 days"));
             }
             TokenCommand::Create { uses, valid_for, .. } => {
+                restrict_output_file().map_err(|source| Error::Io {
+                    operation: "make private",
+                    what: "the file that gets the token, which must be your own".to_owned(),
+                    source,
+                })?;
                 created(client.create_join_token(valid_for, uses).await?, global)
             }
             TokenCommand::List => match client.join_tokens().await? {
@@ -74,6 +84,17 @@ impl TokenCommand {
         };
         output::line(&text)
     }
+}
+
+/// If the standard output is a file, closes it to other users. The shell creates it by the umask.
+fn restrict_output_file() -> io::Result<()> {
+    let file = File::from(io::stdout().as_fd().try_clone_to_owned()?);
+    let metadata = file.metadata()?;
+    let mode = metadata.permissions().mode();
+    if !metadata.is_file() || mode & 0o077 == 0 {
+        return Ok(());
+    }
+    file.set_permissions(Permissions::from_mode(mode & 0o700))
 }
 
 /// Returns the text for the standard output, and prints instructions to stderr. The text is only the token, so that it
