@@ -71,6 +71,24 @@ fn a_file_of_settings_that_is_not_there_is_named() {
     assert!(!output.status.success() && said.contains("--config"), "{said}");
 }
 
+#[test]
+fn an_option_that_its_subcommand_would_ignore_is_refused() {
+    let directory = tempfile::tempdir().unwrap();
+    for (words, option) in [
+        ("dev --spares 3 wan status", "--spares"),
+        ("dev --tls wan status", "--tls"),
+        ("recover --accept-loss inspect --data-dir data", "--accept-loss"),
+        ("recover inspect --accept-loss --data-dir data", "--accept-loss"),
+    ] {
+        let mut trefoild = Command::new(env!("CARGO_BIN_EXE_trefoild"));
+        let output = trefoild.current_dir(directory.path()).args(words.split(' ')).output().unwrap();
+
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.code(), Some(2), "{words}: {said}");
+        assert!(said.contains(&format!("{option} has no effect on this command")), "{words}: {said}");
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_taken_port_is_named() {
     let mut cluster = Cluster::start(1).await;
