@@ -7,8 +7,9 @@ use tonic::{Code, Status};
 use trefoil_proto::convert::value::raw;
 use trefoil_proto::v1::Consistency::Quorum;
 use trefoil_proto::v1::cql_client::CqlClient;
+use trefoil_proto::v1::data_client::DataClient;
 use trefoil_proto::v1::queries_client::QueriesClient;
-use trefoil_proto::v1::{ExecuteRequest, QueryRequest, QueryResponse, RowForm};
+use trefoil_proto::v1::{self, ExecuteRequest, QueryRequest, QueryResponse, RowForm};
 
 use crate::cluster::Cluster;
 use crate::door::{Door, statement, timed};
@@ -251,6 +252,28 @@ async fn a_small_value_with_a_huge_json_text_stays_within_the_memory_budget() {
     let select = ExecuteRequest { text, row_form: RowForm::Json.into(), ..ExecuteRequest::default() };
     let error = cql.execute(timed(select)).await.unwrap_err();
     assert_eq!(error.code(), Code::InvalidArgument, "{error}");
+
+    // Typed values have all fields. The advice of their errors works.
+    let select = ExecuteRequest { text: "SELECT v FROM app.lists".to_owned(), ..ExecuteRequest::default() };
+    let error = cql.execute(timed(select.clone())).await.unwrap_err();
+    assert!(error.code() == Code::OutOfRange && error.message().contains("ROW_FORM_RAW"), "{error}");
+    let select = ExecuteRequest { row_form: RowForm::Raw.into(), ..select };
+    cql.clone().max_decoding_message_size(32 << 20).execute(timed(select)).await.unwrap();
+
+    let mut data = DataClient::new(door.channel());
+    let table = v1::TableRef { keyspace: "app".to_owned(), name: "lists".to_owned(), ..Default::default() };
+    let target = v1::read_request::Target::Scan(Default::default());
+    let scan = v1::ReadRequest { table: Some(table), target: Some(target), ..Default::default() };
+    let error = data.read(timed(scan.clone())).await.unwrap_err();
+    assert!(error.code() == Code::OutOfRange && error.message().contains("VALUE_FORM_RAW"), "{error}");
+    let projection = v1::Projection { value_form: v1::ValueForm::Raw.into(), ..Default::default() };
+    data.read(timed(v1::ReadRequest { projection: Some(projection), ..scan })).await.unwrap();
+
+    // Literals grow by their omitted fields too.
+    let literals = vec!["{a_long_field_name_99: 1}"; 20_000].join(",");
+    let insert = request(&format!("INSERT INTO lists (k, v) VALUES (2, [{literals}])"), json!([]));
+    let error = attempt(&door, insert, false).await.unwrap_err();
+    assert!(error.message().contains("literals omit more than"), "{error}");
 
     let peak_mib = cluster.node(1).memory_peak_kib() >> 10;
     assert!(peak_mib <= 640, "the node has taken {peak_mib} MiB");

@@ -11,22 +11,29 @@ use trefoil::model::{
 
 use super::key::Clustering;
 use super::read::{Headings, Metadata, ProjectionParts};
-use super::{schema, value};
-use crate::v1::{Cell, CellElement, Column, Row, Value, ValueForm};
+use super::schema;
+use super::value::Converter;
+use crate::v1::{Cell, CellElement, Column, Row, Value};
 
-/// Builds the rows of the pages of one read.
+/// Builds the rows of one page; in the raw form, of any number of pages.
 #[derive(Debug)]
 pub struct Projector<'a> {
     table: &'a Table,
     clustering: Clustering<'a>,
     parts: &'a ProjectionParts,
+    converter: Converter,
     now_s: i64,
 }
 
 impl<'a> Projector<'a> {
     /// Creates a projector for rows of `table` as of `now_s`.
     pub fn new(table: &'a Table, parts: &'a ProjectionParts, now_s: i64) -> Projector<'a> {
-        Projector { table, clustering: Clustering::new(table), parts, now_s }
+        Projector { table, clustering: Clustering::new(table), parts, converter: Converter::new(parts.form), now_s }
+    }
+
+    /// Whether the last row has exceeded the limit of typed values, and must not be sent.
+    pub fn is_exceeded(&self) -> bool {
+        self.converter.is_exceeded()
     }
 
     /// The column headings of a page. Empty if the projection omits them.
@@ -43,11 +50,7 @@ impl<'a> Projector<'a> {
     pub fn partition(&self, key: &PartitionKey) -> trefoil::Result<Vec<Value>> {
         let components = key.decode(self.table.partition_types())?;
         let columns = self.table.partition_key();
-        Ok(components
-            .into_iter()
-            .zip(columns)
-            .map(|(bytes, column)| value::from_bytes(bytes, &column.ty, self.parts.form))
-            .collect())
+        Ok(components.into_iter().zip(columns).map(|(bytes, column)| self.converter.value(bytes, &column.ty)).collect())
     }
 
     /// A row with the static columns of its partition.
@@ -62,7 +65,7 @@ impl<'a> Projector<'a> {
         let clustering = components
             .into_iter()
             .zip(self.clustering.columns())
-            .map(|(bytes, column)| value::from_bytes(bytes, &column.ty, self.parts.form))
+            .map(|(bytes, column)| self.converter.value(bytes, &column.ty))
             .collect();
         let cells = self.cells(Some(row), static_row)?;
         Ok(Row { partition: partition.to_vec(), clustering, cells, static_only: false })
@@ -103,7 +106,7 @@ impl<'a> Projector<'a> {
     /// Assembles a multi-cell column into one value.
     fn complex(&self, complex: &Complex, ty: &Type) -> trefoil::Result<Cell> {
         let Some(bytes) = put_together(ty, complex, self.now_s)? else { return Ok(Cell::default()) };
-        let mut answer = Cell { value: Some(value::from_bytes(bytes, ty, self.parts.form)), ..Cell::default() };
+        let mut answer = Cell { value: Some(self.converter.value(bytes, ty)), ..Cell::default() };
 
         if self.parts.metadata != Metadata::Without {
             let live = complex.cells.iter().filter(|(_, cell)| cell.is_live_at(self.now_s));
@@ -127,7 +130,7 @@ impl<'a> Projector<'a> {
 
         let element = |(path, cell): &(Bytes, ModelCell)| {
             let (ttl_s, expires_at_s) = expiry(cell).unzip();
-            let path = Some(path_value(path, ty, self.parts.form)?);
+            let path = Some(self.converter.path(path, ty)?);
             Some(CellElement { path, timestamp_us: cell.timestamp.0, ttl_s, expires_at_s })
         };
         live.into_iter().filter_map(element).collect()
@@ -135,7 +138,7 @@ impl<'a> Projector<'a> {
 
     fn cell(&self, cell: &ModelCell, ty: &Type) -> Cell {
         let Some(bytes) = cell.bytes_at(self.now_s) else { return Cell::default() };
-        let mut answer = Cell { value: Some(value::from_bytes(bytes, ty, self.parts.form)), ..Cell::default() };
+        let mut answer = Cell { value: Some(self.converter.value(bytes, ty)), ..Cell::default() };
         if self.parts.metadata != Metadata::Without {
             answer.timestamp_us = Some(cell.timestamp.0);
             (answer.ttl_s, answer.expires_at_s) = expiry(cell).unzip();
@@ -148,24 +151,6 @@ impl<'a> Projector<'a> {
 fn expiry(cell: &ModelCell) -> Option<(u32, i64)> {
     match cell.kind {
         CellKind::Expiring { ttl_s, expiry_s, .. } => Some((ttl_s, expiry_s)),
-        _ => None,
-    }
-}
-
-/// The value by which a request names the element at `path`. Returns `None` for a field that this node does not know
-/// yet.
-#[doc(hidden)]
-pub fn path_value(path: &Bytes, ty: &Type, form: ValueForm) -> Option<Value> {
-    match ty {
-        Type::Map { key: named, .. } | Type::Set { element: named, .. } => {
-            Some(value::from_bytes(path.clone(), named, form))
-        }
-        Type::List { .. } => Some(value::from_bytes(path.clone(), &Type::TimeUuid, form)),
-        Type::User { definition, .. } => {
-            let position = usize::from(u16::from_be_bytes(path.as_ref().try_into().ok()?));
-            let name = definition.fields.get(position)?.name.clone();
-            Some(value::from_bytes(Bytes::from(name), &Type::Text, form))
-        }
         _ => None,
     }
 }

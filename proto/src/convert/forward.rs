@@ -9,7 +9,7 @@ use trefoil::requests::changes::{CellOp, Change, ChangeOp, Increment, RowWrite, 
 use trefoil::requests::{WriteBody, WriteRequest};
 use trefoil::{Error, Result};
 
-use super::{answer, level, schema, value};
+use super::{level, schema, value};
 use crate::v1::cell_write::{Element, Op};
 use crate::v1::pipe_operation::Op as Operation;
 use crate::v1::{self, Value, ValueForm};
@@ -95,7 +95,7 @@ fn cell_op(op: &CellOp, ty: &Type) -> Option<Op> {
     let or_null = |value: &Option<Bytes>, ty: &Type| value.as_ref().map_or_else(value::null, |value| exact(value, ty));
     let path = |path: &Bytes| match ty {
         Type::Map { key: of, .. } | Type::Set { element: of, .. } => Some(exact(path, of)),
-        _ => answer::path_value(path, ty, ValueForm::Typed),
+        _ => value::Converter::new(ValueForm::Typed).path(path, ty),
     };
     Some(match op {
         CellOp::Set(value) => Op::Value(or_null(value, ty)),

@@ -2,6 +2,9 @@
 //!
 //! Texts, blobs and raw bytes keep their buffer in both directions; only the small fixed-size types are built anew.
 
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+
 use bytes::Bytes;
 use num_bigint::BigInt;
 use trefoil::model::value::{self, assembled, normalised, validate};
@@ -11,6 +14,9 @@ use super::Result;
 use crate::VALUE_BYTES_MAX;
 use crate::v1::value::{Decimal, Duration, Entries, Items, Kind, Null};
 use crate::v1::{InvalidDetail, Value, ValueForm};
+
+/// The most elements and fields in the typed values of one response. The longest collection of scalars fits.
+pub const TYPED_PARTS_MAX: usize = VALUE_BYTES_MAX / 4;
 
 /// The CQL bytes of a value of a column of type `ty`; `None` for null.
 pub fn to_bytes(value: Value, ty: &Type) -> Result<Option<Bytes>> {
@@ -133,55 +139,106 @@ pub fn raw(bytes: Bytes) -> Value {
     Value { kind: Some(Kind::Raw(bytes)) }
 }
 
-/// Converts stored CQL bytes to a value in the requested form. Bytes that are not valid for `ty` (which validation on
-/// write rules out) are returned as `raw`, so that a reader can still see them.
+/// Converts stored CQL bytes to a value in the requested form, like [`Converter::value`].
 pub fn from_bytes(bytes: Bytes, ty: &Type, form: ValueForm) -> Value {
-    match form {
-        ValueForm::Raw => raw(bytes),
-        ValueForm::Typed => Value { kind: Some(typed(&bytes, ty).unwrap_or(Kind::Raw(bytes))) },
-    }
+    Converter::new(form).value(bytes, ty)
 }
 
-fn typed(bytes: &Bytes, ty: &Type) -> Option<Kind> {
-    if *ty == Type::Blob {
-        return Some(Kind::Blob(bytes.clone()));
-    }
-    if !ty.is_scalar() {
-        return typed_parts(bytes, ty);
-    }
-    ModelValue::decode(ty, bytes).ok().flatten().map(|value| kind_of(value, bytes))
+/// Converts the stored values of one response, and limits their memory. A typed element or field takes over 50 bytes,
+/// even if it is a null field that is not stored at all.
+#[derive(Debug)]
+pub struct Converter {
+    form: ValueForm,
+    /// The number of typed elements and fields so far.
+    parts: AtomicUsize,
 }
 
-fn typed_parts(bytes: &Bytes, ty: &Type) -> Option<Kind> {
-    // Unlike a stored list, the result of TTL or WRITETIME may hold nulls.
-    if !matches!(ty, Type::List { .. }) {
-        validate(ty, bytes).ok()?;
+impl Converter {
+    /// Starts a response.
+    pub fn new(form: ValueForm) -> Converter {
+        Converter { form, parts: AtomicUsize::new(0) }
     }
 
-    let value = |(at, part): (usize, Option<Bytes>)| match part {
-        Some(part) => from_bytes(part, ty.part(at)?, ValueForm::Typed).into(),
-        None => Some(null()),
-    };
-    let mut values = value::parts(ty, bytes).ok()?.into_iter().enumerate().map(value).collect::<Option<Vec<_>>>()?;
+    /// Converts one value. It is returned as `raw` if it is not valid for `ty`, which validation on write rules out, or
+    /// if it exceeds the limit; see [`Converter::is_exceeded`].
+    pub fn value(&self, bytes: Bytes, ty: &Type) -> Value {
+        match self.form {
+            ValueForm::Raw => raw(bytes),
+            ValueForm::Typed => Value { kind: Some(self.typed(&bytes, ty).unwrap_or(Kind::Raw(bytes))) },
+        }
+    }
 
-    Some(match ty {
-        Type::List { .. } => Kind::List(Items { items: values }),
-        Type::Set { .. } => Kind::Set(Items { items: values }),
-        Type::Map { .. } => {
-            let mut entries = Entries::default();
-            let mut values = values.into_iter();
-            while let (Some(key), Some(value)) = (values.next(), values.next()) {
-                entries.keys.push(key);
-                entries.values.push(value);
+    /// Whether the values have more than [`TYPED_PARTS_MAX`] elements and fields, so that some were not converted.
+    pub fn is_exceeded(&self) -> bool {
+        self.parts.load(Relaxed) > TYPED_PARTS_MAX
+    }
+
+    /// The value by which a request names the element at `path`. Returns `None` for a field that this node does not
+    /// know yet.
+    pub fn path(&self, path: &Bytes, ty: &Type) -> Option<Value> {
+        match ty {
+            Type::Map { key: named, .. } | Type::Set { element: named, .. } => Some(self.value(path.clone(), named)),
+            Type::List { .. } => Some(self.value(path.clone(), &Type::TimeUuid)),
+            Type::User { definition, .. } => {
+                let position = usize::from(u16::from_be_bytes(path.as_ref().try_into().ok()?));
+                let name = definition.fields.get(position)?.name.clone();
+                Some(self.value(Bytes::from(name), &Type::Text))
             }
-            Kind::Map(entries)
+            _ => None,
         }
-        Type::User { definition, .. } => {
-            values.resize(definition.fields.len(), null());
-            Kind::Tuple(Items { items: values })
+    }
+
+    fn typed(&self, bytes: &Bytes, ty: &Type) -> Option<Kind> {
+        if *ty == Type::Blob {
+            return Some(Kind::Blob(bytes.clone()));
         }
-        _ => Kind::Tuple(Items { items: values }),
-    })
+        if !ty.is_scalar() {
+            return self.typed_parts(bytes, ty);
+        }
+        ModelValue::decode(ty, bytes).ok().flatten().map(|value| kind_of(value, bytes))
+    }
+
+    fn typed_parts(&self, bytes: &Bytes, ty: &Type) -> Option<Kind> {
+        // Unlike a stored list, the result of TTL or WRITETIME may hold nulls.
+        if !matches!(ty, Type::List { .. }) {
+            validate(ty, bytes).ok()?;
+        }
+
+        let parts = value::parts(ty, bytes).ok()?;
+        let count = if let Type::User { definition, .. } = ty { definition.fields.len() } else { parts.len() };
+        self.parts.fetch_add(count, Relaxed);
+        if self.is_exceeded() {
+            return None;
+        }
+
+        let mut values = Vec::with_capacity(count);
+        for (at, part) in parts.into_iter().enumerate() {
+            values.push(match part {
+                Some(part) => self.value(part, ty.part(at)?),
+                None => null(),
+            });
+            if self.is_exceeded() {
+                return None;
+            }
+        }
+        values.resize(count, null());
+
+        Some(match ty {
+            Type::List { .. } => Kind::List(Items { items: values }),
+            Type::Set { .. } => Kind::Set(Items { items: values }),
+            Type::Map { .. } => {
+                let mut entries =
+                    Entries { keys: Vec::with_capacity(count / 2), values: Vec::with_capacity(count / 2) };
+                let mut values = values.into_iter();
+                while let (Some(key), Some(value)) = (values.next(), values.next()) {
+                    entries.keys.push(key);
+                    entries.values.push(value);
+                }
+                Kind::Map(entries)
+            }
+            _ => Kind::Tuple(Items { items: values }),
+        })
+    }
 }
 
 /// The typed form of `value`, whose CQL encoding is `bytes`.

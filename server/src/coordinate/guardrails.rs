@@ -14,7 +14,7 @@ use bytes::Bytes;
 use trefoil::coordinator::ReadGuards;
 use trefoil::metadata::ClusterState;
 use trefoil::model::ddl::DdlStatement;
-use trefoil::model::{AlterTable, Cell, CellKind, Column, Mutation, PartitionKey, Row, Table, Value};
+use trefoil::model::{AlterTable, Cell, CellKind, Column, Mutation, PartitionKey, Row, Table, Type, Value};
 use trefoil::requests::{Invalid, ReadRequest, ResultPage, TableView};
 use trefoil_proto::v1;
 
@@ -267,7 +267,12 @@ pub(crate) fn show_key(partition: &PartitionKey, table: &Table) -> String {
 
 fn show_components(partition: &PartitionKey, table: &Table) -> String {
     let components = partition.decode(table.partition_types()).unwrap_or_default();
-    let one = |(bytes, column): (Bytes, &Column)| match Value::decode(&column.ty, &bytes) {
+    // Decoding adds the null fields of user-defined values, which could make a long key thousands of times as large.
+    let decode = |ty: &Type, bytes: &Bytes| match ty.is_scalar() || bytes.len() <= KEY_SHOWN_BYTES_MAX {
+        true => Value::decode(ty, bytes),
+        false => Ok(None),
+    };
+    let one = |(bytes, column): (Bytes, &Column)| match decode(&column.ty, &bytes) {
         Ok(Some(Value::Text(text))) => format!("{} = {text:?}", column.name),
         Ok(Some(Value::Integer(number))) => format!("{} = {number}", column.name),
         Ok(Some(value)) => format!("{} = {value:?}", column.name),

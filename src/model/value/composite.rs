@@ -26,6 +26,8 @@ use crate::{Error, Result};
 
 /// The length that stands for a null part.
 const NULL_LENGTH: i32 = -1;
+/// The most elements that a tuple may omit. They are stored as nulls, so a short request could fill the memory.
+const OMITTED_ELEMENTS_MAX: usize = 16;
 const CANONICAL_NAN_FLOAT: u32 = 0x7fc0_0000;
 const CANONICAL_NAN_DOUBLE: u64 = 0x7ff8_0000_0000_0000;
 
@@ -84,6 +86,12 @@ pub(in crate::model) fn assembled_from(ty: &Type, mut parts: Vec<Option<&[u8]>>)
             return Err(refused(
                 ty,
                 format!("wrong number of elements: {} given, the type has {dimension}", parts.len()),
+            ));
+        }
+        Type::Tuple(elements) if parts.len() + OMITTED_ELEMENTS_MAX < elements.len() => {
+            return Err(refused(
+                ty,
+                format!("more than {OMITTED_ELEMENTS_MAX} elements are omitted; add nulls for them"),
             ));
         }
         Type::Tuple(elements) => parts.resize(elements.len().max(parts.len()), None),

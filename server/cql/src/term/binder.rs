@@ -18,6 +18,9 @@ use crate::{Error, Result};
 /// The name of a `?` in a selector.
 const SELECTION: &str = "[selection]";
 
+/// The most fields that the literals of a statement may omit. Each takes memory as a null, although it has no text.
+const OMITTED_FIELDS_MAX: usize = 1 << 20;
+
 /// Binds the expressions of one statement, or of one batch.
 pub struct Binder<'a> {
     inference: Inference<'a>,
@@ -25,13 +28,15 @@ pub struct Binder<'a> {
     names: &'a [Option<String>],
     variables: Vec<Option<Variable>>,
     is_volatile: bool,
+    omitted_fields: usize,
 }
 
 impl<'a> Binder<'a> {
     /// Creates a binder for a parsed statement with these bind `markers`. Type hints may refer to `types`.
     pub fn new(types: &'a UserTypes, markers: &'a [Option<String>]) -> Binder<'a> {
         let variables = vec![None; markers.len()];
-        Binder { inference: Inference::new(types), table: String::new(), names: markers, variables, is_volatile: false }
+        let inference = Inference::new(types);
+        Binder { inference, table: String::new(), names: markers, variables, is_volatile: false, omitted_fields: 0 }
     }
 
     /// Sets the table to which the following expressions refer.
@@ -185,8 +190,18 @@ impl<'a> Binder<'a> {
             |reason: &str| Error::invalid(format!("the value is not valid for {name} of type {ty}: {reason}"));
         let is_collection = matches!(ty, Type::List { .. } | Type::Set { .. } | Type::Map { .. });
 
+        let given = parts_of(expr, ty).map_err(|reason| invalid(&reason))?;
+        if let Expr::Fields(fields) = expr {
+            self.omitted_fields += given.len().saturating_sub(fields.len());
+            if self.omitted_fields > OMITTED_FIELDS_MAX {
+                return Err(Error::invalid(format!(
+                    "the statement's literals omit more than {OMITTED_FIELDS_MAX} fields; split it, or bind its values"
+                )));
+            }
+        }
+
         let mut parts = Vec::new();
-        for (at, part) in parts_of(expr, ty).map_err(|reason| invalid(&reason))?.into_iter().enumerate() {
+        for (at, part) in given.into_iter().enumerate() {
             let mut receiver = receiver.part(at).ok_or_else(|| invalid("it has too many elements"))?;
             if mode == Mode::Selector {
                 receiver.name = SELECTION.to_owned();

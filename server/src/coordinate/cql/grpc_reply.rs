@@ -12,7 +12,8 @@ use trefoil::model::{Stamp, Timestamp};
 use trefoil_cql::execution::{ColumnSpec, EncodedRows, Rows};
 use trefoil_cql::system::{ChangeKind, SchemaChange, SchemaObject};
 use trefoil_cql::{Error, ErrorKind, json};
-use trefoil_proto::convert::{types, value};
+use trefoil_proto::convert::types;
+use trefoil_proto::convert::value::{self, Converter, TYPED_PARTS_MAX};
 use trefoil_proto::v1::error_detail::Kind as Detail;
 use trefoil_proto::v1::pipe_answer::Result as Answer;
 use trefoil_proto::v1::{self, Outcome, RowForm, ValueForm, schema_change};
@@ -141,9 +142,18 @@ impl GrpcReply {
             response.columns = encode_columns(&rows.columns);
         }
         if !self.packs_rows {
+            let converter = Converter::new(ValueForm::Typed);
             let mut bytes = 0;
             for values in rows.iter() {
-                let row = encode_row(&rows.columns, values, self.form).map_err(encode_error)?;
+                let row = encode_row(&rows.columns, values, self.form, &converter).map_err(encode_error)?;
+                if converter.is_exceeded() {
+                    let text = format!(
+                        "the result has more than {TYPED_PARTS_MAX} typed elements and fields; ask for ROW_FORM_RAW, \
+                         use shorter pages, or select fewer columns"
+                    );
+                    return Err(v1::Error::new(Code::OutOfRange, text, Outcome::NotApplied));
+                }
+
                 // As JSON, a row can be far larger than its raw values.
                 bytes += row.json.len();
                 check_size(bytes)?;
@@ -178,24 +188,29 @@ fn pack(values: &[Option<Bytes>]) -> Bytes {
     out.into()
 }
 
-fn encode_row(columns: &[ColumnSpec], values: &[Option<Bytes>], form: RowForm) -> Result<v1::ResultRow, Error> {
+fn encode_row(
+    columns: &[ColumnSpec],
+    values: &[Option<Bytes>],
+    form: RowForm,
+    typed: &Converter,
+) -> Result<v1::ResultRow, Error> {
     let cells = columns.iter().zip(values);
-    let form = match form {
-        RowForm::Typed => ValueForm::Typed,
-        RowForm::Raw => ValueForm::Raw,
-        RowForm::Json => {
-            let document = json::row(cells.map(|(column, bytes)| (column.name.as_str(), &column.ty, bytes.as_ref())))?;
-            return Ok(v1::ResultRow { values: Vec::new(), json: String::from_utf8_lossy(&document).into_owned() });
-        }
-    };
+    if form == RowForm::Json {
+        let document = json::row(cells.map(|(column, bytes)| (column.name.as_str(), &column.ty, bytes.as_ref())))?;
+        return Ok(v1::ResultRow { values: Vec::new(), json: String::from_utf8_lossy(&document).into_owned() });
+    }
 
     let encode = |(column, bytes): (&ColumnSpec, &Option<Bytes>)| {
         let Some(mut bytes) = bytes.clone() else { return value::null() };
+        if form == RowForm::Raw {
+            return value::raw(bytes);
+        }
+
         // A result writes out the trailing null fields of user-defined values, but only the stored form is decoded.
-        if form == ValueForm::Typed && !column.ty.is_scalar() {
+        if !column.ty.is_scalar() {
             bytes = normalised(&column.ty, bytes.clone()).unwrap_or(bytes);
         }
-        value::from_bytes(bytes, &column.ty, form)
+        typed.value(bytes, &column.ty)
     };
     Ok(v1::ResultRow { values: cells.map(encode).collect(), json: String::new() })
 }

@@ -175,6 +175,15 @@ impl Presentation {
             let text = format!("stored keys do not match the schema of {}: {error}", table.name());
             v1::Error::new(tonic::Code::DataLoss, text, v1::Outcome::NotApplied)
         })?;
+        if projector.is_exceeded() && (rows.is_empty() || !self.is_paged) {
+            let text = format!(
+                "{}: the answer has more than {} typed elements and fields; ask for VALUE_FORM_RAW, or select fewer \
+                 columns",
+                table.name(),
+                value::TYPED_PARTS_MAX
+            );
+            return Err(v1::Error::new(tonic::Code::OutOfRange, text, v1::Outcome::NotApplied));
+        }
         if rows.len() < page.rows.len() {
             page.rows.truncate(rows.len());
             page.next = Some(position::after(read, &page.rows));
@@ -199,7 +208,7 @@ impl Presentation {
     }
 }
 
-/// One row for each result; if `is_paged`, only as many as fit into a page.
+/// One row for each result, up to the limit of typed values; if `is_paged`, only as many as fit into a page.
 fn project(projector: &Projector<'_>, results: &[ResultRow], is_paged: bool) -> trefoil::Result<Vec<v1::Row>> {
     let mut rows = Vec::with_capacity(results.len());
     let mut bytes = 0;
@@ -214,6 +223,9 @@ fn project(projector: &Projector<'_>, results: &[ResultRow], is_paged: bool) -> 
             (None, static_row) => projector.static_row(values, &static_row.clone().unwrap_or_default())?,
         };
 
+        if projector.is_exceeded() {
+            break;
+        }
         if is_paged && results.len() > 1 {
             bytes += row.encoded_len() + ROW_OVERHEAD_BYTES;
             if bytes > PAGE_ROWS_BYTES_MAX && !rows.is_empty() {

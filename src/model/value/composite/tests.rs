@@ -14,6 +14,14 @@ fn bytes(hex: &str) -> Bytes {
     digits.chunks(2).map(|pair| u8::from_str_radix(&pair.iter().collect::<String>(), 16).unwrap()).collect()
 }
 
+#[test]
+fn a_tuple_may_omit_only_a_few_elements() {
+    let one_null = bytes("ffffffff");
+    let tuple = |elements: usize| Type::Tuple(vec![Type::Int; elements].into());
+    assert_eq!(normalised(&tuple(17), one_null.clone()).unwrap().len(), 17 * 4);
+    assert!(normalised(&tuple(18), one_null).unwrap_err().to_string().contains("add nulls"));
+}
+
 fn list(element: Type) -> Type {
     Type::List { element: Arc::new(element), frozen: true }
 }

@@ -14,9 +14,8 @@ use trefoil::model::{
     PartitionKey, Row, Table, Type, Vnode,
 };
 use trefoil_proto::MESSAGE_BYTES_MAX;
-use trefoil_proto::convert::answer::path_value;
 use trefoil_proto::convert::types::result_column;
-use trefoil_proto::convert::value::{from_bytes, null};
+use trefoil_proto::convert::value::{Converter, TYPED_PARTS_MAX, null};
 use trefoil_proto::v1::change_event::Kind;
 use trefoil_proto::v1::{self, ChangeEvent, ChangedCell, Value, ValueForm};
 
@@ -37,7 +36,7 @@ pub(super) struct Encoder<'a> {
     /// In the order of the [`schema`].
     columns: Vec<&'a Column>,
     clustering: Vec<(Type, Order)>,
-    form: ValueForm,
+    converter: Converter,
     /// The first column ID that this node does not know yet; `None` if unknown columns and fields are omitted.
     next_column: Option<ColumnId>,
     vnode: Vnode,
@@ -82,7 +81,7 @@ impl<'a> Encoder<'a> {
             table,
             columns,
             clustering,
-            form,
+            converter: Converter::new(form),
             next_column,
             vnode,
             has_ordered_keys: false,
@@ -270,7 +269,7 @@ impl<'a> Encoder<'a> {
 
     /// Converts the path that identifies an element. It may name a field that this node does not know.
     fn path(&self, path: &Bytes, ty: &Type) -> Result<Option<Value>, Status> {
-        match path_value(path, ty, self.form) {
+        match self.converter.path(path, ty) {
             None if self.next_column.is_some() => Err(schema_behind()),
             name => Ok(name),
         }
@@ -282,7 +281,7 @@ impl<'a> Encoder<'a> {
         if has_fields && self.next_column.is_some() && validate(ty, &bytes).is_err() {
             return Err(schema_behind());
         }
-        Ok(from_bytes(bytes, ty, self.form))
+        Ok(self.converter.value(bytes, ty))
     }
 
     /// The values of the key columns from the index `first` on.
@@ -325,6 +324,15 @@ impl<'a> Encoder<'a> {
     }
 
     fn push(&mut self, partition: &PartitionKey, mut event: ChangeEvent) -> Result<(), Status> {
+        if self.converter.is_exceeded() {
+            return Err(Status::failed_precondition(format!(
+                "the changes in {} of table {} have more than {TYPED_PARTS_MAX} typed elements and fields; \
+                 continue from the last cursor with VALUE_FORM_RAW",
+                show_partition(partition, self.table),
+                self.table.name
+            )));
+        }
+
         let mut bytes = event.encoded_len();
         if bytes > EVENT_BYTES_MAX && self.omits_large_values {
             self.omit_large_values(&mut event);
