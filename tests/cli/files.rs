@@ -93,7 +93,7 @@ async fn an_export_has_the_format_that_import_expects_of_its_name() {
 async fn an_export_replaces_only_its_file_and_only_when_it_succeeds() {
     let cli = with_one_row().await;
     let (file, part) = (cli.file("out.csv", "before"), cli.file("out.csv.part", "the user's"));
-    fs::set_permissions(&file, Permissions::from_mode(0o600)).unwrap();
+    fs::set_permissions(&file, Permissions::from_mode(0o640)).unwrap();
     let link = cli.path("link.csv");
     symlink("out.csv", &link).unwrap();
     let files = || fs::read_dir(cli.directory.path()).unwrap().count();
@@ -103,7 +103,22 @@ async fn an_export_replaces_only_its_file_and_only_when_it_succeeds() {
     cli.ok(&["export", "demo.flights", name(&link)]).await;
     assert!(link.is_symlink() && read(&file).starts_with("origin,"));
     assert_eq!((read(&part).as_str(), files()), ("the user's", before));
-    assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
+    assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o640);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn only_their_owner_can_read_new_files_with_rows() {
+    let cli = with_one_row().await;
+    let exported = cli.path("new.csv");
+    cli.ok(&["export", "demo.flights", name(&exported)]).await;
+
+    let input = cli.file("bad-line.csv", &format!("{HEADER}{}", row("many", "N1")));
+    let rejected = cli.path("rejected.csv");
+    cli.ok(&["import", "demo.flights", name(&input), "--max-errors", "1", "--reject", name(&rejected)]).await;
+
+    for file in [exported, rejected] {
+        assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600, "{file:?}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

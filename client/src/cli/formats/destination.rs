@@ -3,7 +3,7 @@
 use std::fs::{self, File, Metadata};
 use std::io::{self, Write};
 use std::os::fd::AsFd;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use flate2::Compression;
@@ -15,6 +15,9 @@ use crate::cli::terminal::output::{self, Screened};
 
 /// The maximum number of symbolic links that are followed to find the file. It equals the limit of Linux.
 const LINKS_MAX: usize = 40;
+
+/// The permissions of a new file with a table's rows: only its owner may read it.
+pub const PRIVATE_MODE: u32 = 0o600;
 
 /// The output of an export. Dropping it without [`Destination::finish`] leaves the previous file unchanged.
 pub struct Destination {
@@ -126,11 +129,13 @@ impl Temporary {
             PathBuf::from(name)
         };
 
+        let create = |path: &Path| File::options().write(true).create_new(true).mode(PRIVATE_MODE).open(path);
+
         let mut path = named(".part");
-        let mut created = File::create_new(&path);
+        let mut created = create(&path);
         if created.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AlreadyExists) {
             path = named(&format!(".{:08x}.part", rand::random::<u32>()));
-            created = File::create_new(&path);
+            created = create(&path);
         }
 
         let file = created.map_err(|source| Error::file("create", &path, source))?;

@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -9,7 +10,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use parking_lot::Mutex;
 
-use crate::cli::formats::destination::{is_same_file, metadata_of};
+use crate::cli::formats::destination::{PRIVATE_MODE, is_same_file, metadata_of};
 use crate::cli::formats::rows::is_gzip;
 use crate::cli::terminal::error::{Error, Result};
 
@@ -49,8 +50,9 @@ impl RejectFile {
     /// Opens the file. An import that `continues` an earlier one appends to it; a new one empties it.
     pub fn open(path: &Path, continues: bool) -> Result<RejectFile> {
         let failed = |source| Error::file("create", path, source);
-        let opened = if continues { File::options().create(true).append(true).open(path) } else { File::create(path) };
-        let file = opened.map_err(failed)?;
+        let mut options = File::options();
+        options.write(true).create(true).append(continues).truncate(!continues).mode(PRIVATE_MODE);
+        let file = options.open(path).map_err(failed)?;
         let bytes = file.metadata().map_err(failed)?.len();
         let open = Open { file, is_gzip: is_gzip(path), bytes, written: Vec::new() };
         Ok(RejectFile(Arc::new(Mutex::new(Some(open)))))
