@@ -15,7 +15,7 @@ CREATE TABLE n.kv (id int PRIMARY KEY, note text);
 CREATE TABLE n.mix (id int PRIMARY KEY, ok boolean, seen timestamp, words list<text>, nums set<int>,
     score map<text, int>, pair tuple<int, text>, home frozen<place>, raw blob, price decimal, ratio float);
 CREATE TABLE n.hits (page int PRIMARY KEY, views counter);";
-const NO_TIMES: &str = "warning: the file has no write times, so";
+const CQLSH: &str = "--dialect cqlsh --missing-times now";
 
 async fn with_tables(cli: Cli) -> Cli {
     cli.ok(&["schema", "apply", cli.file("schema.cql", SCHEMA).to_str().unwrap()]).await;
@@ -52,22 +52,36 @@ async fn check(table: &str, name: &str, content: &str, options: &str, expected: 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn files_of_cqlsh_and_dsbulk_are_read() {
     let escaped = "id,note\r\n1,a \\\"b\\\"\r\n2,D:\\\\\\\\new\r\n3,x\\\\ny\r\n";
-    check("n.kv", "a.csv", escaped, "--dialect cqlsh", r#"["a \"b\"", "D:\\new", "x\ny"]"#, NO_TIMES).await;
+    check("n.kv", "a.csv", escaped, CQLSH, r#"["a \"b\"", "D:\\new", "x\ny"]"#, "").await;
     let stored = r#"["a \\\"b\\\"", "D:\\\\\\\\new", "x\\\\ny"]"#;
     check("n.kv", "a.csv", escaped, "--dialect standard", stored, "").await;
-    check("n.kv", "a.csv", &escaped.replace('\r', ""), "", stored, "import it again with its --dialect").await;
-    for (options, notice) in [("--dialect cqlsh", NO_TIMES), ("--columns id,note", "")] {
-        check("n.kv", "a.csv", "1,a\r\n2,b\r\n", options, r#"["a", "b"]"#, notice).await;
+    for options in [CQLSH, "--columns id,note"] {
+        check("n.kv", "a.csv", "1,a\r\n2,b\r\n", options, r#"["a", "b"]"#, "").await;
     }
     let literals = "id,ok,seen,words,nums,score,pair,home\r\n1,False,,,,,,\r\n2,,2020-02-03 04:05:06.000+0000,,,,,\r\n\
                     3,,,\"['a', 'b']\",,,,\r\n4,,,,\"{3, 4}\",,,\r\n5,,,,,{'a': 5},,\r\n6,,,,,,\"(6, 'a')\",\r\n\
                     7,,,,,,,\"{street: 'Oak', zip: 7}\"\r\n";
     let expected = r#"[false, "2020-02-03T04:05:06Z", ["a","b"], [3,4], {"a":5}, [6,"a"], {"street":"Oak","zip":7}]"#;
-    for (options, notice) in [("", ""), ("--dialect cqlsh", NO_TIMES)] {
-        check("n.mix", "a.csv", literals, options, expected, notice).await;
+    for options in ["", CQLSH] {
+        check("n.mix", "a.csv", literals, options, expected, "").await;
     }
     let dsbulk = "id,ok,raw,words\n1,0,,\n2,,yv4=,\n3,,,\"[\\\"a\\\"]\"\n";
-    check("n.mix", "a.csv", dsbulk, "--dialect dsbulk", r#"[false, "0xcafe", ["a"]]"#, NO_TIMES).await;
+    check("n.mix", "a.csv", dsbulk, "--dialect dsbulk --missing-times now", r#"[false, "0xcafe", ["a"]]"#, "").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_file_of_cassandra_is_not_guessed_at() {
+    let cli = with_tables(Cli::empty(always).await).await;
+    for (content, options, expected) in [
+        ("id,note\n1,D:\\\\new\n", "", "--dialect standard"),
+        ("id,note\r\n1,a\r\n", "--dialect cqlsh --max-errors 9", "no write times and no TTLs"),
+        ("id,note,writetime(note)\n1,a,5\n", "--dialect dsbulk", "no TTLs"),
+        ("id,note,ttl(note)\n1,a,5\n", "--dialect dsbulk", "--missing-times now"),
+    ] {
+        let (is_ok, said) = import(&cli, "n.kv", "a.csv", content, options).await;
+        assert!(!is_ok && said.contains(expected), "{content:?}: {said}");
+    }
+    assert_eq!(values(&cli, "n.kv").await, json("[]"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

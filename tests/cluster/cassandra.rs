@@ -35,7 +35,7 @@ async fn imported(cluster: &Cluster, keyspace: &str, directory: &Path, extension
     let mut rows = String::new();
     for table in TABLES {
         let (file, table) = (directory.join(table).with_extension(extension), format!("{keyspace}.{table}"));
-        run_trefoil(cluster, &[&["import", &table, name(&file)], options].concat()).await;
+        run_trefoil(cluster, &[&["import", &table, name(&file), "--missing-times=now"], options].concat()).await;
         rows += &run_trefoil(cluster, &["scan", &table]).await;
     }
     rows

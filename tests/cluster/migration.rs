@@ -154,7 +154,6 @@ async fn exports_keep_write_times_and_split_into_parts() {
         }
     }
     time_on_disk_counts_against_ttls(&site).await;
-    missing_times_are_reported(&site).await;
     site.write("old.csv", &format!("k,v,writetime(v)\n1,1,{OLD_US}\n"));
     site.fails("import app.kv old.csv", "timestamps = 'any'").await;
     parts_of_a_backup_equal_the_tables_at_its_cut(&site).await;
@@ -171,19 +170,6 @@ async fn time_on_disk_counts_against_ttls(site: &Site) {
     let cell = rows[0].metadata("a").unwrap().unwrap();
     assert_eq!((rows.len(), cell.timestamp_us, rows[0].marker().unwrap()), (1, OLD_US + 1, Some(cell)));
     assert!((8_999..=9_000 + SLACK_S).contains(&(cell.expires_at_s.unwrap() - exported_s)), "{cell:?}");
-}
-
-/// cqlsh exports no times.
-async fn missing_times_are_reported(site: &Site) {
-    let default_ttl = "expires after the table's default of 500 seconds";
-    for (name, content, expected) in [
-        ("cqlsh.csv --dialect cqlsh", "p,c,a\n8,3,x\n8,4,y\n", "the file has no write times"),
-        ("plain.jsonl", "{\"p\":8,\"c\":5}\n{\"p\":8,\"c\":6}\n", "the file has no TTLs"),
-    ] {
-        site.write(name.split(' ').next().unwrap(), content);
-        let output = site.ok(&format!("import app.csv {name}")).await;
-        assert!(output.matches(expected).count() == 1 && output.contains(default_ttl), "{name}: {output}");
-    }
 }
 
 async fn parts_of_a_backup_equal_the_tables_at_its_cut(site: &Site) {

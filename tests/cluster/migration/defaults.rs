@@ -133,6 +133,23 @@ async fn an_import_from_a_wrong_clock_neither_hides_nor_loses_writes() {
     import(&ahead, "k,v\n1,7\n", 0, "1 row").await;
     assert_eq!(client.select("one.kv").one().await.unwrap().unwrap().get::<i32>("v").unwrap(), 7);
 
+    // An expiry does not move with the importer's clock, whereas a file's TTLs count from its age.
+    let now_s = jiff::Timestamp::now().as_second();
+    for (cluster, offset_s) in [(&behind, -30), (&ahead, 30)] {
+        let written_us = (now_s - 60) * 1_000_000;
+        import(cluster, &format!("k,v,writetime(*),expiry(*)\n2,1,{written_us},{}\n", now_s + 900), 0, "1 row").await;
+
+        let exported_s = jiff::Timestamp::now().as_second();
+        import(cluster, &format!("k,v,writetime(*),ttl(*)\n3,1,{written_us},900\n"), 0, "1 row").await;
+
+        let client = cluster.client().await;
+        for (key, expected_s) in [(2, now_s + 900), (3, exported_s + offset_s + 900)] {
+            let row = client.select("one.kv").key("k", key).with_elements().one().await.unwrap().unwrap();
+            let late_s = row.metadata("v").unwrap().unwrap().expires_at_s.unwrap() - expected_s;
+            assert!((-10..=15).contains(&late_s), "key {key} expires {late_s} s late at an offset of {offset_s} s");
+        }
+    }
+
     import(&far_ahead, "k,v\n1,7\n", 1, "ms behind the cluster's").await;
 }
 

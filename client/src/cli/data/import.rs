@@ -69,7 +69,7 @@ twice is harmless, except for counters: their values are added.
 
 Examples:
   trefoil export demo.flights for-cqlsh.csv --dialect cqlsh
-  trefoil import demo.flights for-cqlsh.csv --dialect cqlsh
+  trefoil import demo.flights for-cqlsh.csv --dialect cqlsh --missing-times now
   trefoil export demo.flights flights.csv.gz --null NA
   trefoil import demo.flights flights.csv.gz --null NA --consistency QUORUM
   trefoil import demo.flights flights.csv.gz --null NA --skip-lines 2500 --max-errors 100 --reject bad.csv")]
@@ -85,7 +85,8 @@ pub struct Import {
     format: Option<Format>,
     #[command(flatten)]
     csv: CsvOptions,
-    /// The write time and TTL of a value that lacks them in a file that has them for others [default: stop]
+    /// The write time and TTL of values that lack them, if others have them or cqlsh or DSBulk wrote the file
+    /// [default: stop]
     #[arg(long, value_name = "TIMES")]
     missing_times: Option<MissingTimes>,
     /// Skip the first N lines; a CSV header counts as a line, but is still read
@@ -112,7 +113,7 @@ fn default_in_flight(zones: &[ZoneOwners]) -> usize {
 
 impl Import {
     /// Runs the command.
-    pub async fn run(self, global: &Global) -> Result<()> {
+    pub async fn run(mut self, global: &Global) -> Result<()> {
         // mimalloc asks for huge pages, which add a third to the small heap of an import. A failure only costs memory.
         #[cfg(target_os = "linux")]
         let _ = rustix::thread::disable_transparent_huge_pages(true);
@@ -137,6 +138,10 @@ impl Import {
             ));
         }
 
+        if !counters::has_counters(&view.table) {
+            self.csv.clock_offset_s = load::learn_cluster_time(&client, &name).await;
+        }
+
         let mut source = Source::open(&self.file, format, view.table.clone().into(), &self.csv, self.skip_lines)?;
         source.missing_times = self.missing_times;
         // The reject file is opened after the input, so that an import that cannot start leaves it alone.
@@ -150,14 +155,16 @@ impl Import {
             ));
         }
 
-        if !counters::has_counters(&view.table) {
-            load::learn_cluster_time(&client, &name).await;
-        }
-
         let position = source.position();
         let clock = client.clone();
         let (chunks, thread) = source.start(move || clock.next_timestamp_us(), rejects, progress.clone());
-        let target = Target { client: &client, name, view, has_warned: Cell::new(false) };
+        let target = Target {
+            client: &client,
+            name,
+            view,
+            clock_offset_s: self.csv.clock_offset_s,
+            has_warned: Cell::new(false),
+        };
         let skip_lines = self.skip_lines;
         let loaded = if counters::has_counters(&target.view.table) {
             let in_flight = given.unwrap_or(IN_FLIGHT);

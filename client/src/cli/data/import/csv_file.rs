@@ -43,6 +43,9 @@ pub struct CsvOptions {
     /// The time from which `ttl(COLUMN)` columns count [default: the file's modification time]
     #[arg(long, value_name = "TIME", value_parser = point_in_time::parse)]
     pub exported_at: Option<Stamp>,
+    /// How far the cluster's clock is ahead of this machine's, in seconds.
+    #[arg(skip)]
+    pub clock_offset_s: i64,
     /// The options for values.
     #[command(flatten)]
     pub conventions: Conventions,
@@ -76,8 +79,6 @@ pub struct CsvFile {
     has_dialect: bool,
     /// Whether the file starts with the byte order mark of UTF-8.
     has_mark: bool,
-    /// Whether to warn about the first backslashes that look like cqlsh's escapes.
-    watches_backslashes: bool,
     /// Whether the file seems to quote every field, so that its first empty text deserves a notice.
     watches_empty_text: bool,
 }
@@ -123,7 +124,7 @@ impl CsvFile {
         // Locales with decimal commas never separate fields with commas, and only spreadsheets follow the locale.
         let may_be_local = syntax.delimiter != b',' && matches!(options.style.dialect, None | Some(Dialect::Excel));
         let spelling = Spelling::new(&options.conventions, syntax.dialect, &null, may_be_local);
-        let mut times = Times::new(table.clone(), path, options.exported_at);
+        let mut times = Times::new(table.clone(), path, options.exported_at, options.clock_offset_s);
 
         let mut notices = Vec::new();
         if options.ignore_unknown {
@@ -147,18 +148,7 @@ impl CsvFile {
         let header = [options.reject_start().as_slice(), &record.raw].concat();
         let has_dialect = options.style.dialect.is_some();
         let watches_empty_text = has_header && record.raw.starts_with(b"\"") && options.style.null.is_empty();
-        Ok(CsvFile {
-            reader,
-            record,
-            converter,
-            times,
-            header,
-            notices,
-            has_dialect,
-            has_mark,
-            watches_backslashes: true,
-            watches_empty_text,
-        })
+        Ok(CsvFile { reader, record, converter, times, header, notices, has_dialect, has_mark, watches_empty_text })
     }
 
     fn watch_empty_text(&mut self, row: &RowInput) {
@@ -170,9 +160,9 @@ impl CsvFile {
         }
     }
 
-    /// Refuses a record with the escapes of a dialect, if it also has that dialect's line end or byte order mark. A
-    /// standard export has neither, so it is read as it is.
-    fn check_escapes(&mut self) -> Result<(), Fault> {
+    /// Refuses a record that another dialect would read differently. Excel's apostrophe counts only beside its line end
+    /// or byte order mark.
+    fn check_escapes(&self) -> Result<(), Fault> {
         let has_crlf = self.record.raw.ends_with(b"\r\n");
         if (has_crlf || self.has_mark) && self.record.raw.contains(&b'\'') {
             let mut fields = (0..self.record.len()).filter_map(|at| self.record.field(at).ok());
@@ -185,21 +175,10 @@ impl CsvFile {
             }
         }
 
-        if !self.record.raw.contains(&b'\\') || !self.has_backslash_escapes() {
-            return Ok(());
-        }
-        if has_crlf {
+        if self.record.raw.contains(&b'\\') && self.has_backslash_escapes() {
             return Err(Fault::new(
-                "its backslashes may be escapes; pass --dialect cqlsh if cqlsh wrote the file, or --dialect standard \
-                 to keep them",
-            ));
-        }
-
-        if std::mem::take(&mut self.watches_backslashes) {
-            self.notices.push(format!(
-                "warning: line {} has backslashes that look like escapes; they are stored as they are. If cqlsh or \
-                 DSBulk wrote the file, import it again with its --dialect; --dialect standard silences this warning",
-                self.record.line
+                "its backslashes may be escapes; pass --dialect cqlsh or --dialect dsbulk if that tool wrote the file, \
+                 or else --dialect standard",
             ));
         }
         Ok(())
@@ -213,7 +192,10 @@ impl CsvFile {
             };
             // JSON has backslashes of its own.
             let is_json = !matches!(table.columns[*place].ty, Type::Ascii | Type::Text) && !text.contains('\'');
-            !is_json && (text.contains("\\\\") || (quoting == Quoting::None && text.contains("\\\"")))
+            // Only the standard dialect doubles a quote.
+            let has_bare_quote = text.match_indices('"').any(|(at, _)| !text[..at].ends_with('\\'));
+            let is_standard = is_json || (quoting == Quoting::Quoted && has_bare_quote);
+            !is_standard && (text.contains("\\\\") || (quoting == Quoting::None && text.contains("\\\"")))
         };
 
         places.iter().take(self.record.len()).enumerate().any(is_escaped)

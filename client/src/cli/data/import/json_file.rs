@@ -36,7 +36,7 @@ impl JsonFile {
     pub fn open(input: Input, path: &Path, table: Arc<Table>, options: &CsvOptions) -> Result<JsonFile> {
         let input = encoding::decoded(input, options.encoding).map_err(|source| Error::file("read", path, source))?;
         let spelling = Spelling::standard(&options.conventions);
-        let times = Times::new(table.clone(), path, options.exported_at);
+        let times = Times::new(table.clone(), path, options.exported_at, options.clock_offset_s);
         Ok(JsonFile {
             lines: Lines::new(input),
             names: Names::new(table.clone(), options.ignore_unknown),

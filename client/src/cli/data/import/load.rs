@@ -67,8 +67,17 @@ pub struct Target<'a> {
     pub name: String,
     /// The table.
     pub view: Arc<TableView>,
+    /// How far the cluster's clock is ahead of this machine's, in seconds.
+    pub clock_offset_s: i64,
     /// Whether a warning about a row has been printed. Only the first warning is printed.
     pub has_warned: Cell<bool>,
+}
+
+impl Target<'_> {
+    /// The time from which the nodes count a TTL, in seconds since 1970.
+    fn now_s(&self) -> i64 {
+        jiff::Timestamp::now().as_second() + self.clock_offset_s
+    }
 }
 
 /// The outcome of writing a group.
@@ -115,10 +124,20 @@ pub struct Load<'a> {
     lag_us: Option<i64>,
 }
 
-/// Lets the client follow the cluster's time from its first row on. After a failure, [`Load`] still detects a lag.
-pub async fn learn_cluster_time(client: &Client, table: &str) {
+/// Lets the client follow the cluster's time from its first row on, and returns how far that is ahead of this machine's
+/// clock, in seconds. After a failure that is 0, and [`Load`] still detects a lag.
+pub async fn learn_cluster_time(client: &Client, table: &str) -> i64 {
+    let sent_us = client.next_timestamp_us();
+    let sent = Instant::now();
     let one_token = TokenRange { after: Some(Token(0)), up_to: Some(Token(1)) };
     let _ = client.select(table).tokens(one_token).timeout(TIME_READ_TIMEOUT).one().await;
+    let answered_us = sent_us + sent.elapsed().as_micros() as i64;
+
+    // The node has read its clock at some time in between.
+    match client.observed_stamp() {
+        0 => 0,
+        stamp => (stamp - stamp.clamp(sent_us, answered_us) + 500_000).div_euclid(1_000_000),
+    }
 }
 
 impl<'a> Load<'a> {
@@ -229,7 +248,7 @@ impl<'a> Load<'a> {
 
         let mut groups: Vec<Group> = Vec::new();
         for row in rows {
-            if row.plan.as_ref().is_some_and(|plan| plan.has_expired(now_s())) {
+            if row.plan.as_ref().is_some_and(|plan| plan.has_expired(self.target.now_s())) {
                 self.loaded.expired += 1;
                 continue;
             }
@@ -385,7 +404,8 @@ async fn send_plans(target: &Target<'_>, group: Group, together: &mut bool) -> V
 }
 
 async fn send_batches(target: &Target<'_>, rows: &[NumberedRow]) -> Result<(), ClientError> {
-    let Target { client, name, view, has_warned } = target;
+    let Target { client, name, view, has_warned, .. } = target;
+    let now_s = || target.now_s();
     // The last row has the highest timestamp, which the first request must carry for the check of the clock.
     let plans = rows.iter().rev().filter_map(|row| Some((row.plan.as_ref()?, &row.row)));
     let mut writes = plans.flat_map(|(plan, row)| plan.writes(client, name, &view.table, row, now_s)).peekable();
@@ -399,10 +419,6 @@ async fn send_batches(target: &Target<'_>, rows: &[NumberedRow]) -> Result<(), C
         }
     }
     Ok(())
-}
-
-fn now_s() -> i64 {
-    jiff::Timestamp::now().as_second()
 }
 
 /// The line that the user should fix or skip, unless the fault lies with the cluster or the login.

@@ -48,6 +48,7 @@ struct Opener {
     root: PathBuf,
     names: Names,
     exported_at: Option<Stamp>,
+    clock_offset_s: i64,
 }
 
 struct OpenFile {
@@ -73,7 +74,7 @@ impl Opener {
         let places =
             self.places(names, table).map_err(|fault| Fault { reason: fault.reason + origin.as_str(), ..fault })?;
         let constants = constants.into_iter().map(|(_, datum)| datum).collect();
-        let times = Times::new(table.clone(), &path, self.exported_at);
+        let times = Times::new(table.clone(), &path, self.exported_at, self.clock_offset_s);
 
         Ok(OpenFile { reader, bytes, constants, places, times, origin })
     }
@@ -111,7 +112,12 @@ impl ParquetFiles {
             pending.next().ok_or_else(|| Fault::new(format!("{} contains no Parquet files", path.display())))?;
 
         let names = Names::new(table.clone(), options.ignore_unknown);
-        let mut opener = Opener { root: path.to_owned(), names, exported_at: options.exported_at };
+        let mut opener = Opener {
+            root: path.to_owned(),
+            names,
+            exported_at: options.exported_at,
+            clock_offset_s: options.clock_offset_s,
+        };
         Ok(ParquetFiles {
             file: opener.open(first, &table)?,
             spelling: Spelling::standard(&options.conventions),

@@ -118,7 +118,6 @@ pub struct Source {
     file_bytes: u64,
     position: Position,
     is_from_cassandra: bool,
-    has_read_row: bool,
     /// The choice of `--missing-times`.
     pub missing_times: Option<MissingTimes>,
 }
@@ -153,15 +152,7 @@ impl Source {
 
         let is_from_cassandra = matches!(options.style.dialect(), Dialect::Cqlsh | Dialect::Dsbulk);
         let records = StaticOnce::wrap(records, table);
-        Ok(Source {
-            records,
-            skip_lines,
-            file_bytes,
-            position,
-            is_from_cassandra,
-            has_read_row: false,
-            missing_times: None,
-        })
+        Ok(Source { records, skip_lines, file_bytes, position, is_from_cassandra, missing_times: None })
     }
 
     /// The records, for a reader that needs neither timestamps nor a thread.
@@ -228,6 +219,12 @@ impl Source {
                 Err(error) => return End::Bad(None, format!("cannot read the file: {error}")),
             };
 
+            if row.is_ok()
+                && let Some(reason) = self.lacking_times()
+            {
+                return End::Bad(None, reason);
+            }
+
             let length = self.records.bytes();
             bytes += length;
             self.position.add_unpacked(length as u64);
@@ -244,6 +241,19 @@ impl Source {
         End::More
     }
 
+    /// Why a file from Cassandra needs `--missing-times`. Its rows have had times; those of other files may be new.
+    fn lacking_times(&mut self) -> Option<String> {
+        if !self.is_from_cassandra || self.missing_times.is_some() {
+            return None;
+        }
+
+        let lacking = self.records.times()?.lacking()?;
+        Some(format!(
+            "the file has no {lacking}, so its rows could outlive their originals or undo deletions; unload it with \
+             DSBulk's -timestamp true -ttl true, or pass --missing-times now to import them as new writes"
+        ))
+    }
+
     fn numbered(
         &mut self,
         line: u64,
@@ -252,12 +262,6 @@ impl Source {
         mut row: RowInput,
         progress: &Progress,
     ) -> Result<NumberedRow, Fault> {
-        if !std::mem::replace(&mut self.has_read_row, true)
-            && let Some(warning) = self.records.times().and_then(|times| times.warning(self.is_from_cassandra))
-        {
-            progress.note(&warning);
-        }
-
         let mut plan = None;
         if let Some(times) = self.records.times().filter(|times| !times.is_empty() && !times.is_of_counters()) {
             if let Some(notice) = times.take_notice() {

@@ -7,7 +7,6 @@ use std::time::SystemTime;
 use trefoil::model::{ColumnKind, Stamp, Table, Type};
 
 use crate::cli::terminal::fault::Fault;
-use crate::cli::terminal::output::count;
 use crate::cli::values::text;
 
 /// The destination of a column of a file.
@@ -123,13 +122,13 @@ impl TimeColumn {
 
 impl Times {
     /// Creates empty values for the rows of a file. Without `exported_at`, TTLs count from the file's last change,
-    /// which is never before the export.
-    pub fn new(table: Arc<Table>, path: &Path, exported_at: Option<Stamp>) -> Times {
+    /// which is never before the export. The cluster's clock is `clock_offset_s` ahead of this machine's.
+    pub fn new(table: Arc<Table>, path: &Path, exported_at: Option<Stamp>, clock_offset_s: i64) -> Times {
         let now = SystemTime::now();
         let file = std::fs::metadata(path).ok().filter(|file| file.is_file() && path != "-");
         let modified = file.and_then(|file| file.modified().ok()).map_or(now, |modified| modified.min(now));
         let modified_s = jiff::Timestamp::try_from(modified).map_or(0, |time| time.as_second());
-        let exported_s = exported_at.map_or(modified_s, Stamp::seconds);
+        let exported_s = exported_at.map_or(modified_s + clock_offset_s, Stamp::seconds);
         Times { table, written: Vec::new(), expiring: Vec::new(), exported_s, has_ttl: false, is_noticed: false }
     }
 
@@ -179,23 +178,15 @@ impl Times {
         Ok(())
     }
 
-    /// The warning for a file that lacks all write times or all TTLs. Only a file from Cassandra is known to have lost
-    /// them; any other may never have had them.
-    pub fn warning(&self, is_from_cassandra: bool) -> Option<String> {
-        let lifetime = match self.table.options.default_ttl_s {
-            0 if !is_from_cassandra => None,
-            0 => Some("never expires".to_owned()),
-            ttl_s => Some(format!("expires after the table's default of {}", count(u64::from(ttl_s), "second"))),
-        };
-
-        let mut gaps = Vec::new();
-        if self.written.is_empty() && is_from_cassandra {
-            gaps.push("no write times, so its data overrides newer writes and deletions".to_owned());
+    /// What the file has no column for, if its table has such times.
+    pub fn lacking(&self) -> Option<&'static str> {
+        match (self.written.is_empty(), self.expiring.is_empty()) {
+            _ if self.is_of_counters() => None,
+            (true, true) => Some("write times and no TTLs"),
+            (true, false) => Some("write times"),
+            (false, true) => Some("TTLs"),
+            (false, false) => None,
         }
-        if let Some(lifetime) = lifetime.filter(|_| self.expiring.is_empty()) {
-            gaps.push(format!("no TTLs, so its data {lifetime}"));
-        }
-        (!gaps.is_empty() && !self.is_of_counters()).then(|| format!("warning: the file has {}", gaps.join(", and ")))
     }
 
     /// Whether the row has no extra column.

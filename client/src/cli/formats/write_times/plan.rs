@@ -197,7 +197,7 @@ impl Plan {
         name: &str,
         table: &Table,
         row: &RowInput,
-        now_s: fn() -> i64,
+        now_s: impl Fn() -> i64 + Copy,
     ) -> impl Iterator<Item = Write> {
         let begin = move |validity: Validity, is_insert: bool| {
             let now_s = now_s();

@@ -27,7 +27,7 @@ fn plan(cells: &str, extra: &[(&str, &str)]) -> Result<Plan, String> {
 }
 
 fn plan_with(cells: &str, extra: &[(&str, &str)], missing: Option<MissingTimes>) -> Result<Plan, String> {
-    let (table, mut times) = (table(), Times::new(table().into(), "-".as_ref(), Some(EXPORTED_AT)));
+    let (table, mut times) = (table(), Times::new(table().into(), "-".as_ref(), Some(EXPORTED_AT), 0));
     let mut row = json::read_row(&format!("{{{KEY}, {cells}}}"), &table).unwrap();
     for (name, text) in extra {
         let column = TimeColumn::named(&table, name).unwrap();

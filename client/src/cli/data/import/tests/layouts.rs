@@ -98,13 +98,16 @@ fn standard_files_keep_their_text_exactly() {
     let (notes, notices) = read(b"id,my_note\n1, a \n2,\"\"\n3,\n4,a\rb\n5,C:\\new\n6,'=1\n7,5\" disk;\n", "").unwrap();
     assert_eq!(notes, [" a ", "", "(1, None)", "a\rb", "C:\\new", "'=1", "5\" disk;"]);
     assert_eq!(notices, "");
+    let json = r#"1,"{""path"": ""C:\\new""}""#;
+    let (notes, _) = read(format!("id,my_note\n{json}\n").as_bytes(), "").unwrap();
+    assert_eq!(notes, [r#"{"path": "C:\\new"}"#]);
     let (notes, notices) = read(b"\"id\",\"my_note\",\"Ab\"\n\"1\",\"\",\"\"\n", "").unwrap();
     assert!(notes == [""] && notices.contains("line 2: \"\" is stored as empty text"), "{notices}");
 }
 
 #[test]
 fn ambiguous_files_are_refused_with_the_cause_and_the_option() {
-    let cases: [(&[u8], &str, &str); 20] = [
+    let cases: [(&[u8], &str, &str); 22] = [
         (b"1,fig\n", "", "the header is missing"),
         (b"id,extra,my_note\n", "", "pass --columns 'id,,my_note'"),
         (b"Title\nid;my_not\n", "", "column my_not: no such column"),
@@ -118,6 +121,8 @@ fn ambiguous_files_are_refused_with_the_cause_and_the_option() {
         (b"id,my_note\n1,\x81\n", "--encoding shift_jis", "not valid Shift_JIS"),
         (b"id,my_note\r\n1,'+1 555\r\n", "", "--dialect excel"),
         (b"id,my_note\r\n1,C:\\\\temp\r\n", "", "--dialect cqlsh"),
+        (b"id,my_note\n1,C:\\\\temp\n", "", "--dialect standard"),
+        (b"id,my_note\n1,\"a,C:\\\\temp\"\n", "", "--dialect dsbulk"),
         (b"id,my_note\r\n\\\r\n", "", "expected 2 fields"),
         (b"\x1f\x8b\x08\x00", "", "compressed with gzip"),
         (b"PK\x03\x04", "", "save it as CSV"),
