@@ -42,7 +42,7 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, JoinSet};
 use trefoil::commitlog::Position;
-use trefoil::metadata::{ClusterState, Level, encode_table};
+use trefoil::metadata::{ClusterState, Level};
 use trefoil::model::{Identity, Instant, NodeId, Stamp};
 use trefoil::snapshot::TableLabel;
 use trefoil::store::{Content, Store, StoreOptions, TableSpec};
@@ -503,7 +503,7 @@ pub(crate) fn table_specs(state: &ClusterState) -> Vec<TableSpec> {
                 keyspace: state.keyspace(table.keyspace).map(|keyspace| keyspace.name.clone()).unwrap_or_default(),
                 table: table.name.clone(),
                 version: table.version,
-                definition: encode_table(table),
+                definition: state.definition_of(table),
             },
         })
         .collect()

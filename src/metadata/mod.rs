@@ -80,7 +80,7 @@ pub use apply::{Applied, Verdict, apply, birth, birth_at};
 #[cfg(test)]
 pub(crate) use change_streams::REREAD;
 pub use change_streams::{ChangeStream, Resets};
-pub use encoding::snapshot::{decode_table, encode_table};
+pub use encoding::snapshot::{decode_definition, decode_table, encode_table};
 pub use entry::{Birth, Entry, Member};
 pub(crate) use history::{Fact, HistoryRecord, removals_between};
 pub use history::{HistoryChange, Loss, LossCause, RecordedEntry, Removed, UndoOf, UndoOutcome};

@@ -5,7 +5,9 @@ use std::num::{NonZeroU32, NonZeroU64};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trefoil::metadata::{Applied, ClusterState, Entry, Epoch, RestoreBegun, RestoredTable, apply};
+use trefoil::metadata::{
+    Applied, ClusterState, Entry, Epoch, RestoreBegun, RestoredTable, apply, decode_definition, encode_table,
+};
 use trefoil::model::{
     AlterTable, AlterType, Column, ColumnDefinition, ColumnId, ColumnKind, CompactionOptions, CreateKeyspace,
     CreateTable, CreateType, DropKeyspace, DropTable, DropType, Durability, Field, KeyspaceId, NodeId, OptionChanges,
@@ -16,6 +18,17 @@ use uuid::Uuid;
 use crate::kept::{golden, kept};
 
 const RESTORE: Uuid = Uuid::from_u128(0x0190_0000_0000_7000_8000_0000_0000_00d1);
+
+#[test]
+fn the_definition_of_a_table_with_its_replicas() {
+    let sample = kept("v7/table-definition", &[]);
+    let (table, replicas) = decode_definition(sample.clone()).expect("a definition");
+    assert_eq!((table.name.as_str(), table.columns.len(), replicas), ("kv", 2, Some(3)));
+
+    let earlier = encode_table(&Arc::new(table));
+    assert_eq!([&earlier[..], &[3]].concat(), sample);
+    assert_eq!(decode_definition(earlier).expect("a definition").1, None);
+}
 
 fn table(id: u128, name: &str) -> Entry {
     let column = |name: &str, ty, kind| ColumnDefinition { name: name.into(), ty, kind };

@@ -224,8 +224,25 @@ pub fn encode_table(table: &Arc<Table>) -> Bytes {
     out.into()
 }
 
+impl ClusterState {
+    /// The definition that a node keeps with a table's files: that of [`encode_table`], and from level 7 the number of
+    /// replicas of each vnode, by which an export of snapshots notices a missing one.
+    pub fn definition_of(&self, table: &Arc<Table>) -> Bytes {
+        let mut out = Vec::from(encode_table(table));
+        if let Some(keyspace) = self.keyspace(table.keyspace).filter(|_| self.level() >= Level::SEVEN) {
+            put_varint(&mut out, self.ring().replicas_of(keyspace, Vnode(0)).len() as u64);
+        }
+        out.into()
+    }
+}
+
 /// Decodes the output of [`encode_table`].
 pub fn decode_table(bytes: Bytes) -> Result<Table> {
+    decode_definition(bytes).map(|(table, _)| table)
+}
+
+/// Decodes the output of [`ClusterState::definition_of`]: the table, and its number of replicas if that was recorded.
+pub fn decode_definition(bytes: Bytes) -> Result<(Table, Option<u32>)> {
     let mut reader = Reader::new("table", bytes);
     let version = reader.u8()?;
     if version != FORMAT_VERSION {
@@ -234,8 +251,9 @@ pub fn decode_table(bytes: Bytes) -> Result<Table> {
     }
 
     let (_, KnownTable { table, .. }) = table(&mut reader)?;
+    let replicas = if reader.remaining() > 0 { Some(reader.varint_u32()?) } else { None };
     reader.end()?;
-    Ok(Arc::unwrap_or_clone(table))
+    Ok((Arc::unwrap_or_clone(table), replicas))
 }
 
 /// Checks the magic number, and returns the format version.

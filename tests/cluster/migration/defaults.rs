@@ -1,6 +1,7 @@
 //! Exports and imports without options give the right rows, or an error whose advice works.
 
 use std::fs;
+use std::time::UNIX_EPOCH;
 
 use super::{FORMATS, OLD_US, SLACK_S, Site, fill};
 use crate::cluster::Cluster;
@@ -134,12 +135,13 @@ async fn an_import_from_a_wrong_clock_neither_hides_nor_loses_writes() {
     assert_eq!(client.select("one.kv").one().await.unwrap().unwrap().get::<i32>("v").unwrap(), 7);
 
     // An expiry does not move with the importer's clock, whereas a file's TTLs count from its age.
-    let now_s = jiff::Timestamp::now().as_second();
+    let clock_s = || UNIX_EPOCH.elapsed().unwrap().as_secs() as i64;
+    let now_s = clock_s();
     for (cluster, offset_s) in [(&behind, -30), (&ahead, 30)] {
         let written_us = (now_s - 60) * 1_000_000;
         import(cluster, &format!("k,v,writetime(*),expiry(*)\n2,1,{written_us},{}\n", now_s + 900), 0, "1 row").await;
 
-        let exported_s = jiff::Timestamp::now().as_second();
+        let exported_s = clock_s();
         import(cluster, &format!("k,v,writetime(*),ttl(*)\n3,1,{written_us},900\n"), 0, "1 row").await;
 
         let client = cluster.client().await;
@@ -177,4 +179,18 @@ async fn a_snapshot_export_needs_every_node() {
     let export = format!("snapshot export --table one.kv {}", directories[0]);
     expect(&cluster, &format!("{export} --accept-incomplete"), 0, &["from 1 snapshot"]).await;
     expect(&cluster, &format!("{export} {}", directories[1]), 0, &["10 rows from 2 snapshots"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_snapshot_export_needs_a_replica_that_has_coordinated_no_write() {
+    let cluster = Cluster::start(1).await;
+    expect(&cluster, "snapshot create all", 0, &[]).await;
+    let [first, second, third] = [1, 2, 3].map(|id| {
+        let mut all = fs::read_dir(cluster.node(id).data_directory().join("store/snapshots")).unwrap();
+        all.next().unwrap().unwrap().path().display().to_string()
+    });
+
+    let export = format!("snapshot export --table app.kv {first} {second}");
+    expect(&cluster, &format!("{export} {second}"), 1, &["only 2 of the 3 replicas"]).await;
+    expect(&cluster, &format!("{export} {third}"), 0, &["from 3 snapshots"]).await;
 }

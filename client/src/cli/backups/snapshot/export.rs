@@ -3,11 +3,12 @@
 //! The files of all given directories are merged by the same rule as in a read. A snapshot has only its node's data,
 //! so an export is refused if the manifests show that another node's snapshot is missing.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use trefoil::model::{Direction, KeyspaceId, Merge, TableId};
+use trefoil::metadata::decode_definition;
+use trefoil::model::{Direction, Merge, NodeId, TableId, Vnode};
 use trefoil::snapshot::{self, Snapshot, TableInfo};
 use trefoil::sstable::{FragmentStream, file_name};
 use trefoil::vfs::disk::ReadOnlyDiskVfs;
@@ -85,7 +86,7 @@ impl Export {
         }
 
         if !self.accept_incomplete {
-            check_all_nodes(&snapshots, info.keyspace)?;
+            check_all_nodes(&snapshots, info)?;
         }
 
         let now_s = jiff::Timestamp::now().as_second();
@@ -123,29 +124,36 @@ impl Export {
     }
 }
 
-/// Fails if a vnode of the keyspace is in no snapshot, or has writes from a replica whose snapshot is missing.
-fn check_all_nodes(snapshots: &[(&Path, Snapshot)], keyspace: KeyspaceId) -> Result<(), Fault> {
-    let mut covered = BTreeSet::new();
-    let mut replicas = BTreeSet::new();
+/// Fails if the snapshot of a replica is missing. Before level 7, that shows only if the replica has coordinated writes
+/// or a vnode is in no snapshot.
+fn check_all_nodes(snapshots: &[(&Path, Snapshot)], info: &TableInfo) -> Result<()> {
+    let mut holders: BTreeMap<Vnode, BTreeSet<NodeId>> = BTreeMap::new();
+    let mut origins = BTreeSet::new();
     let mut vnodes = 0;
     for (_, snapshot) in snapshots {
         vnodes = snapshot.owner.vnode_bits.count() as usize;
-        for ((_, vnode), set) in snapshot.received.iter().filter(|((other, _), _)| *other == keyspace) {
-            covered.insert(*vnode);
-            replicas.extend(set.runs().map(|(origin, ..)| origin));
+        for ((_, vnode), set) in snapshot.received.iter().filter(|((keyspace, _), _)| *keyspace == info.keyspace) {
+            holders.entry(*vnode).or_default().insert(snapshot.owner.node);
+            origins.extend(set.runs().map(|(origin, ..)| origin));
         }
     }
 
-    let absent = replicas.into_iter().find(|node| snapshots.iter().all(|(_, snapshot)| snapshot.owner.node != *node));
+    let (_, replicas) = decode_definition(info.label.definition.clone())?;
+    let replicas = replicas.unwrap_or(1) as usize;
+    let fewest = holders.values().map(BTreeSet::len).min().unwrap_or(0);
+
+    let absent = origins.into_iter().find(|node| snapshots.iter().all(|(_, snapshot)| snapshot.owner.node != *node));
     let cause = match absent {
-        _ if covered.len() < vnodes => format!("the snapshots cover only {} of {vnodes} vnodes", covered.len()),
+        _ if holders.len() < vnodes => format!("the snapshots cover only {} of {vnodes} vnodes", holders.len()),
         Some(node) => format!("the snapshot of node {} is missing, which has taken writes as a replica", node.0),
+        None if fewest < replicas => format!("the snapshots have only {fewest} of the {replicas} replicas of a vnode"),
         None => return Ok(()),
     };
     Err(Fault::new(format!(
         "{cause}, so rows and deletions may be missing; name the directory of every node, or pass --accept-incomplete \
          if there are no others"
-    )))
+    ))
+    .into())
 }
 
 fn read(directory: &Path) -> Result<Snapshot> {
