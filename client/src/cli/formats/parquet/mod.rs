@@ -13,6 +13,7 @@ mod convert;
 mod datum;
 mod file;
 mod footer;
+mod julian;
 mod overhead;
 mod pages;
 mod printer;

@@ -15,6 +15,7 @@ use parquet::schema::types::ColumnDescPtr;
 use super::datum::{Datum, Meaning};
 use super::file::{damaged, guarded, invalid};
 use super::footer::read_footer;
+use super::julian;
 use super::pages::Pages;
 use super::shape::{self, Kind, Shape};
 
@@ -33,6 +34,7 @@ pub struct Reader<F = File> {
     metadata: ParquetMetaData,
     columns: Vec<(Arc<str>, Shape)>,
     meanings: Vec<Meaning>,
+    is_julian: bool,
     next_group: usize,
     /// The primitive columns of the current row group.
     leaves: Vec<Leaf>,
@@ -76,6 +78,7 @@ impl<F: ChunkReader + 'static> Reader<F> {
             return Err(damaged("the row groups do not add up to the file's number of rows"));
         }
 
+        let is_julian = julian::is_julian(metadata.file_metadata());
         let file = Arc::new(file);
         let leaves = Vec::new();
         Ok(Reader {
@@ -83,6 +86,7 @@ impl<F: ChunkReader + 'static> Reader<F> {
             metadata,
             columns,
             meanings,
+            is_julian,
             leaves,
             next_group: 0,
             rows_left: 0,
@@ -143,7 +147,10 @@ impl<F: ChunkReader + 'static> Reader<F> {
 
         let mut containers_left = ROW_CONTAINERS_MAX;
         let row = self.columns.iter().map(|(_, shape)| assemble(shape, &mut self.leaves, &mut containers_left));
-        let row = row.collect::<io::Result<_>>()?;
+        let row: Vec<Datum> = row.collect::<io::Result<_>>()?;
+        if self.is_julian {
+            row.iter().try_for_each(julian::check)?;
+        }
         if self.leaves.iter().any(|leaf| leaf.entries.front().is_some_and(|entry| entry.repetition > 0)) {
             return Err(damaged("the columns of a nested field disagree"));
         }

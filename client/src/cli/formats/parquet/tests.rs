@@ -8,7 +8,8 @@ use std::sync::Arc;
 use jiff::tz::TimeZone;
 use parquet::basic::{Compression, Encoding};
 use parquet::column::writer::ColumnWriter;
-use parquet::data_type::{ByteArray, Int96};
+use parquet::data_type::{ByteArray, Int32Type, Int96};
+use parquet::file::metadata::KeyValue;
 use parquet::file::properties::{WriterProperties, WriterVersion};
 use parquet::file::writer::SerializedFileWriter;
 use parquet::schema::parser::parse_message_type;
@@ -56,6 +57,29 @@ fn open(bytes: &[u8]) -> io::Result<Reader> {
 fn read(bytes: &[u8]) -> io::Result<Vec<Vec<Datum>>> {
     let mut reader = open(bytes)?;
     std::iter::from_fn(|| reader.next_row().transpose()).collect()
+}
+
+#[test]
+fn old_dates_in_the_legacy_calendar_of_spark_are_refused() {
+    let read_date = |key: &str, value: &str, days: i32| {
+        let schema = Arc::new(parse_message_type("message m { required int32 day (DATE); }").unwrap());
+        let entry = KeyValue::new(format!("org.apache.spark.{key}"), value.to_owned());
+        let properties = WriterProperties::builder().set_key_value_metadata(Some(vec![entry])).build();
+        let mut file = SerializedFileWriter::new(Vec::new(), schema, Arc::new(properties)).unwrap();
+
+        let mut group = file.next_row_group().unwrap();
+        let mut column = group.next_column().unwrap().unwrap();
+        column.typed::<Int32Type>().write_batch(&[days], None, None).unwrap();
+        column.close().unwrap();
+        group.close().unwrap();
+        read(&file.into_inner().unwrap())
+    };
+
+    for (key, value) in [("version", "2.4.8"), ("legacyDateTime", "")] {
+        assert!(read_date(key, value, -141_428).unwrap_err().to_string().contains("CORRECTED"));
+        assert_eq!(read_date(key, value, -141_427).unwrap(), [[Datum::Date(-141_427)]]);
+    }
+    assert_eq!(read_date("version", "3.5.1", -141_428).unwrap(), [[Datum::Date(-141_428)]]);
 }
 
 fn list(element: Type) -> Type {
