@@ -3,6 +3,8 @@
 use std::time::{Duration, SystemTime};
 
 use trefoil_proto::v1::Consistency::{All, LocalQuorum};
+use trefoil_proto::v1::ring_goal::Change;
+use trefoil_proto::v1::{RemoveRegion, RingGoal};
 use trefoil_s3::local::HttpFault;
 
 use super::rows::{advised_time, create, execute, insert, keys, settings, succeeds};
@@ -10,7 +12,7 @@ use crate::bucket::Bucket;
 use crate::cluster::Cluster;
 use crate::process::Settings;
 use crate::regions::{EU, Regions, US};
-use crate::topology::{operate, refused, scripts, shell};
+use crate::topology::{connect, operate, refused, scripts, shell};
 use crate::wait::until;
 
 const TABLES: [&str; 3] = [
@@ -117,6 +119,18 @@ async fn the_runbook_brings_back_what_only_a_lost_region_had() {
 
     refused(cluster, "region remove eu --accept-loss --salvage --yes", "pass --drop-keyspaces").await;
     let runbook = scripts("regions.md", "Recover from a lost region");
+
+    // The API does not give the archived writes up by default.
+    let client = connect(cluster).await;
+    let name = "eu".to_owned();
+    let remove = RemoveRegion { name, accept_loss: true, drop_keyspaces: true, ..RemoveRegion::default() };
+    let goal = RingGoal { change: Some(Change::RemoveRegion(remove)), ..RingGoal::default() };
+    let planned = client.plan_ring(goal.clone()).await.map(drop);
+    let applied = client.apply_ring(goal, "").await.map(drop);
+    for answer in [planned, applied] {
+        let refusal = answer.unwrap_err().to_string();
+        assert!(refusal.contains("call RegionSalvage.Run on every surviving node"), "{refusal}");
+    }
 
     // A salvage that fails on one log leaves the region in the ring. Repeating it writes the others again.
     bucket.fail(|request| request.path.contains("/log/00000006/").then_some(HttpFault::Answers(403, "AccessDenied")));

@@ -226,9 +226,10 @@ impl Remove {
         }
 
         let salvages = self.salvage || (self.accept_loss && !self.no_salvage && salvage::has_backups(client).await?);
+        let give_up_unsalvaged = salvages || self.no_salvage;
         let Remove { name, accept_loss, drop_keyspaces, .. } = self;
         let first = async { if salvages { salvage::run(client, global, &name).await } else { Ok(()) } };
-        let remove = RemoveRegion { name: name.clone(), accept_loss, drop_keyspaces };
+        let remove = RemoveRegion { name: name.clone(), accept_loss, drop_keyspaces, give_up_unsalvaged };
         start(global, Change::RemoveRegion(remove), self.yes, first).await
     }
 }

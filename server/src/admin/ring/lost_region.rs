@@ -13,6 +13,7 @@ use trefoil::metadata::{ClusterState, Entry, HistoryChange, Level, Loss, LossCau
 use trefoil::model::{DropKeyspace, Keyspace, NodeId, Stamp};
 use trefoil::ring::Factors;
 use trefoil_proto::v1;
+use trefoil_proto::v1::ring_goal::Change;
 use trefoil_s3::repository::Repository;
 use uuid::Uuid;
 
@@ -104,6 +105,29 @@ fn keyspaces_in<'a>(state: &'a ClusterState, region: &'a str) -> impl Iterator<I
 }
 
 impl RingAdmin {
+    /// Refuses to give up the archived writes of a lost region, unless the goal says so.
+    pub(super) async fn check_salvaged(&self, planner: &Planner, goal: &v1::RingGoal) -> Result<(), Refusal> {
+        let Some(Change::RemoveRegion(remove)) = &goal.change else { return Ok(()) };
+        if !remove.accept_loss || remove.give_up_unsalvaged {
+            return Ok(());
+        }
+
+        // This node may be a witness or a spare without [backup] settings.
+        let nodes = Vec::from_iter(planner.live_members());
+        let reports = self.reports.of_nodes(&nodes, &v1::StatusRequest::default()).await;
+        if reports.iter().flatten().all(|report| report.archive.is_none()) {
+            return Ok(());
+        }
+
+        let name = &remove.name;
+        let reason = format!(
+            "the bucket may have writes that never left it, which cannot be salvaged after the removal; run `trefoil \
+             region remove {name} --accept-loss` of version 0.2.0 or later, or call RegionSalvage.Run on every \
+             surviving node and then set give_up_unsalvaged"
+        );
+        refuse(format!("region {name}"), reason)
+    }
+
     /// Starts this node's part in the salvage of a region. The work ends when the stream is dropped.
     pub(crate) async fn salvage_region(
         &self,

@@ -57,7 +57,9 @@ impl RingAdmin {
 
     pub(crate) async fn plan_ring(&self, goal: v1::RingGoal) -> Result<v1::RingPlan, Status> {
         let planner = self.planner(true).await?;
-        Ok(planner.plan(&goal).map_err(refusal)?.1.preview)
+        let (_, planned) = planner.plan(&goal).map_err(refusal)?;
+        self.check_salvaged(&planner, &goal).await.map_err(refusal)?;
+        Ok(planned.preview)
     }
 
     pub(crate) async fn apply_ring(
@@ -78,6 +80,7 @@ impl RingAdmin {
 
         let (forward, Planned { mut change, preview }) = planner.plan(&goal).map_err(refusal)?;
         call.about(&preview.purpose);
+        self.check_salvaged(&planner, &goal).await.map_err(refusal)?;
         if !expected.is_empty() && expected != preview.id {
             return Err(Status::failed_precondition(
                 "this is not the plan that was shown, so nothing was started: the options, the ring or its live nodes \
