@@ -5,7 +5,7 @@ use super::{demands, views};
 use crate::cql::classes::{has_simple_strategy, without_classes};
 use crate::cql::{Item, Replication, Statement};
 use crate::metadata::{self, ClusterState, Entry, Level, Reason, Refusal};
-use crate::model::inert::{ASKED_REPLICATION, GC_GRACE, STRATEGY, asked_factors, gc_grace_s};
+use crate::model::inert::{GC_GRACE, STRATEGY, asked_factors, gc_grace_s, store_asked};
 use crate::model::storage_options::{CHANGES_KEPT, COMPRESSION, SPACE_GOAL, is_understood};
 use crate::model::{
     AlterTable, AlterType, CreateIndex, CreateKeyspace, DdlStatement, Field, Index, InertOptions, InertValue, Keyspace,
@@ -210,11 +210,6 @@ fn create_keyspace(
         false => Entry::CreateKeyspaceWith { keyspace, inert },
     };
     Ok(Plan { notice, ..entry.into() })
-}
-
-fn store_asked(inert: &mut InertOptions, factors: &Factors) {
-    let texts = factors.iter().map(|(region, factor)| (region.clone(), factor.to_string()));
-    inert.insert(ASKED_REPLICATION.to_owned(), InertValue::Map(texts.collect()));
 }
 
 fn alter_keyspace(

@@ -105,15 +105,13 @@ impl Resolver<'_> {
         Err(self.refusal(Reason::UnknownRegion, explanation))
     }
 
-    /// Lowers a factor to the number of zones, but only where that puts a replica on every node. Three nodes in one
-    /// zone must not silently hold a single copy.
     fn possible(&self, region: &str, factor: u32) -> Result<u32, Refusal> {
-        let zones = self.ring.zones_in(region);
-        let nodes = self.ring.data_nodes().filter(|node| node.zone.region == region).count();
-        if factor <= zones || nodes == zones as usize {
-            return Ok(factor.min(zones));
+        if let Some(attainable) = self.ring.attainable_factor(region, factor) {
+            return Ok(attainable);
         }
 
+        let zones = self.ring.zones_in(region);
+        let nodes = self.ring.data_nodes().filter(|node| node.zone.region == region).count();
         let explanation = format!(
             "replication factor {factor} needs {factor} zones (racks), because each replica needs its own, but the \
              {nodes} nodes of region {region} are in {zones}; lower the factor"

@@ -41,6 +41,12 @@ pub(crate) fn asked_factors(inert: &InertOptions) -> BTreeMap<String, u32> {
     factors.iter().filter_map(|(region, factor)| Some((region.clone(), factor.parse().ok()?))).collect()
 }
 
+/// Sets [`ASKED_REPLICATION`].
+pub(crate) fn store_asked(inert: &mut InertOptions, factors: &BTreeMap<String, u32>) {
+    let texts = factors.iter().map(|(region, factor)| (region.clone(), factor.to_string()));
+    inert.insert(ASKED_REPLICATION.to_owned(), InertValue::Map(texts.collect()));
+}
+
 /// The one option that is stored as inert although it can set the table's lateness.
 pub(crate) const GC_GRACE: &str = "gc_grace_seconds";
 

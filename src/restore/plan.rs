@@ -6,7 +6,9 @@ use std::sync::Arc;
 use super::hazards::{Hazard, HazardKind};
 use super::point_in_time::PointInTime;
 use crate::metadata::{ClusterState, RestoredTable};
-use crate::model::{Keyspace, Table, TableId, Type, UserType};
+use crate::model::inert::{ASKED_REPLICATION, store_asked};
+use crate::model::{InertOptions, Keyspace, Table, TableId, Type, UserType};
+use crate::ring::Factors;
 
 /// The data to restore, by its names at the point in time.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -153,27 +155,51 @@ impl Selection {
         Selection { keyspaces: Vec::new(), are_whole: false, tables, sources, left_out: Vec::new() }
     }
 
-    /// The keyspaces, with their replication in the regions as they are called here. A region into which several are
-    /// mapped gets the highest factor that a mapping names, or else the highest of the backup.
-    pub fn keyspaces(&self, regions: &[RegionMapping]) -> Vec<(String, BTreeMap<String, u32>)> {
-        let mut all: BTreeMap<String, BTreeMap<String, u32>> = BTreeMap::new();
+    /// The keyspaces, with their replication in the regions as they are called here.
+    pub fn keyspaces(&self, regions: &[RegionMapping]) -> Vec<(String, Factors)> {
+        let mut all = BTreeMap::new();
         for keyspace in &self.keyspaces {
-            let mut inherited = BTreeMap::new();
-            let mut named = BTreeMap::new();
-            for (region, copies) in &keyspace.replication {
-                let mapping = regions.iter().find(|mapping| mapping.old == *region);
-                let (factors, copies) = match mapping {
-                    Some(mapping) if mapping.copies > 0 => (&mut named, mapping.copies),
-                    _ => (&mut inherited, *copies),
-                };
-                let highest = factors.entry(mapping.map_or(region, |mapping| &mapping.new).clone()).or_insert(copies);
-                *highest = copies.max(*highest);
-            }
-
-            inherited.append(&mut named);
-            all.insert(keyspace.name.clone(), inherited);
+            all.insert(keyspace.name.clone(), mapped(&keyspace.replication, regions));
         }
         all.into_iter().collect()
+    }
+
+    /// Raises the `planned` factors of the keyspaces that had too few zones in `source`, as if they were created `here`
+    /// with the factors that they had asked for. Returns the options of the keyspaces that do not exist here.
+    pub fn meet_asked_factors(
+        &self,
+        planned: &mut [(String, Factors)],
+        regions: &[RegionMapping],
+        (source, here): (&ClusterState, &ClusterState),
+    ) -> BTreeMap<String, InertOptions> {
+        let mut all = BTreeMap::new();
+        for keyspace in self.keyspaces.iter().filter(|keyspace| here.keyspace_named(&keyspace.name).is_none()) {
+            let Some(options) = source.keyspace_options(keyspace.id) else { continue };
+            let Some((_, factors)) = planned.iter_mut().find(|(name, _)| *name == keyspace.name) else { continue };
+            let mut asked = keyspace.replication.clone();
+            asked.extend(source.unmet_factors(keyspace));
+
+            let mut unmet = Factors::new();
+            for (region, wanted) in mapped(&asked, regions) {
+                // A factor that cannot be lowered stays, so that the metadata refuses it.
+                let attainable = here.ring().attainable_factor(&region, wanted).unwrap_or(wanted);
+                let factor = factors.entry(region.clone()).or_default();
+                *factor = attainable.max(*factor);
+                if *factor < wanted {
+                    unmet.insert(region, wanted);
+                }
+            }
+
+            let mut options = options.clone();
+            options.remove(ASKED_REPLICATION);
+            if !unmet.is_empty() {
+                store_asked(&mut options, &unmet);
+            }
+            if !options.is_empty() {
+                all.insert(keyspace.name.clone(), options);
+            }
+        }
+        all
     }
 
     /// The user-defined types that the tables use, directly or nested. If whole keyspaces are restored, their other
@@ -197,6 +223,25 @@ impl Selection {
     }
 }
 
+/// `factors` under the names of this cluster's regions. A region into which several are mapped gets the highest factor
+/// that a mapping names, or else the highest of theirs.
+fn mapped(factors: &Factors, regions: &[RegionMapping]) -> Factors {
+    let mut inherited = Factors::new();
+    let mut named = Factors::new();
+    for (region, copies) in factors {
+        let mapping = regions.iter().find(|mapping| mapping.old == *region);
+        let (into, copies) = match mapping {
+            Some(mapping) if mapping.copies > 0 => (&mut named, mapping.copies),
+            _ => (&mut inherited, *copies),
+        };
+        let highest = into.entry(mapping.map_or(region, |mapping| &mapping.new).clone()).or_insert(copies);
+        *highest = copies.max(*highest);
+    }
+
+    inherited.append(&mut named);
+    inherited
+}
+
 fn collect_user_types(ty: &Type, named: &mut BTreeSet<(String, String)>) {
     if let Type::User { definition, .. } = ty {
         named.insert((definition.keyspace.clone(), definition.name.clone()));
@@ -208,12 +253,58 @@ fn collect_user_types(ty: &Type, named: &mut BTreeSet<(String, String)>) {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+
     use super::*;
-    use crate::model::KeyspaceId;
+    use crate::metadata::{Birth, Entry, Epoch, Level, Member, apply, birth_at};
+    use crate::model::inert::asked_factors;
+    use crate::model::{CreateKeyspace, KeyspaceId, VnodeBits};
+    use crate::ring::Zone;
+
+    /// A cluster with a node in each of these zones of one region.
+    fn cluster(region: &str, zones: &[&str]) -> ClusterState {
+        let member = |(at, zone): (usize, &&str)| Member {
+            zone: Zone { region: region.into(), name: (*zone).into() },
+            peer_address: format!("n{at}:1"),
+            client_address: format!("n{at}:2"),
+        };
+        let members = zones.iter().enumerate().map(member).collect();
+        let vnode_bits = VnodeBits::new(2).unwrap();
+        let birth = Birth { cluster: uuid::Uuid::from_u128(7), name: "c".into(), vnode_bits, members };
+        birth_at(&birth, Level::NEWEST).unwrap()
+    }
+
+    #[test]
+    fn a_keyspace_gets_the_factor_that_it_had_asked_for_unless_a_mapping_names_one() {
+        let mut inert = InertOptions::new();
+        store_asked(&mut inert, &[("us".to_owned(), 3)].into());
+        let replication = [("us".to_owned(), 1)].into();
+        let keyspace = CreateKeyspace { name: "k".into(), replication, if_not_exists: false };
+        let entry = Entry::CreateKeyspaceWith { keyspace, inert };
+        let (source, verdict) = apply(&cluster("us", &["a"]), Epoch { generation: 0, index: 9 }, &entry);
+        verdict.unwrap();
+        let keyspaces = source.keyspaces().cloned().collect();
+        let selection = Selection { keyspaces, ..Selection::of_sources(Vec::new()) };
+
+        // The factor in `eu`, and the one that is still asked for.
+        let restored = |zones: &[&str], copies: u32| {
+            let regions = [RegionMapping { old: "us".into(), new: "eu".into(), copies }];
+            let mut planned = selection.keyspaces(&regions);
+            let options = selection.meet_asked_factors(&mut planned, &regions, (&source, &cluster("eu", zones)));
+            (planned[0].1["eu"], options.get("k").map(|options| asked_factors(options)["eu"]))
+        };
+
+        assert_eq!(restored(&["a", "b", "c", "d"], 0), (3, None));
+        assert_eq!(restored(&["a", "b"], 0), (2, Some(3)));
+        assert_eq!(restored(&["a"], 0), (1, Some(3)));
+        assert_eq!(restored(&["a"], 1), (1, None));
+        assert_eq!(restored(&["a", "b", "c"], 1), (1, None));
+        assert_eq!(restored(&["a", "a", "a"], 0), (3, None), "the metadata refuses this factor");
+    }
 
     #[test]
     fn regions_that_are_mapped_into_one_keep_the_highest_factor_unless_one_is_named() {
-        let mapped = |[eu, us]: [u32; 2], copies: u32| {
+        let factors = |[eu, us]: [u32; 2], copies: u32| {
             let replication = [("eu".to_owned(), eu), ("us".to_owned(), us)].into();
             let keyspaces = vec![Arc::new(Keyspace { id: KeyspaceId(1), name: "k".into(), replication })];
             let selection = Selection { keyspaces, ..Selection::of_sources(Vec::new()) };
@@ -222,6 +313,6 @@ mod tests {
         };
         let in_eu = |copies: u32| BTreeMap::from([("eu".to_owned(), copies)]);
 
-        assert_eq!([mapped([3, 1], 0), mapped([1, 3], 0), mapped([3, 1], 2)], [3, 3, 2].map(in_eu));
+        assert_eq!([factors([3, 1], 0), factors([1, 3], 0), factors([3, 1], 2)], [3, 3, 2].map(in_eu));
     }
 }

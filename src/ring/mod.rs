@@ -288,6 +288,14 @@ impl Ring {
         self.owners().keys().filter(|zone| zone.region == name).count() as u32
     }
 
+    /// The replicas that a keyspace gets if it asks for `factor` in a region. The factor is lowered to the number of
+    /// zones only where that puts a replica on every node: three nodes in one zone must not silently hold one copy.
+    pub(crate) fn attainable_factor(&self, region: &str, factor: u32) -> Option<u32> {
+        let zones = self.zones_in(region);
+        let nodes = self.data_nodes().filter(|node| node.zone.region == region).count();
+        (factor <= zones || nodes == zones as usize).then_some(factor.min(zones))
+    }
+
     /// The holders of `token` in `keyspace`.
     pub fn replicas(&self, keyspace: &Keyspace, token: Token) -> Replicas {
         self.replicas_of(keyspace, self.layout.vnode_bits.vnode(token))

@@ -80,3 +80,16 @@ fn entries_with_options_and_indexes_and_their_state_are_kept() {
     }
     assert_eq!(ClusterState::decode(golden("v2/cluster-state-options", &state.encode())).expect("a state"), state);
 }
+
+#[test]
+fn a_factor_that_was_asked_for_is_kept() {
+    let keyspace = CreateKeyspace { name: "shop".into(), replication: [("us".into(), 1)].into(), if_not_exists: false };
+    let entry = Entry::CreateKeyspaceWith { keyspace, inert: map("asked_replication", "us", "3") };
+    let entry = Entry::decode(golden("v7/metadata-create-keyspace-asked", &entry.encode())).expect("an entry");
+
+    let one_zone = ClusterState::decode(kept("v7/cluster-state-witness", &[])).expect("a state");
+    let (state, verdict) = apply(&one_zone, Epoch { generation: 0, index: 9 }, &entry);
+    assert_eq!(verdict, Ok(Applied::Changed));
+    let keyspace = state.keyspace_named("shop").expect("a keyspace");
+    assert_eq!(state.unmet_factors(keyspace), BTreeMap::from([("us".to_owned(), 3)]));
+}

@@ -5,7 +5,9 @@ use trefoil_client::{ApplySchemaRequest, Client};
 use super::{
     backdating, connect, has_events, no_alarms, operate, prints, refused, settings, states, status_where, traffic,
 };
+use crate::bucket::Bucket;
 use crate::cluster::Cluster;
+use crate::restore::{Past, empty};
 use crate::wait::until;
 
 /// Waits until these zones hold data, according to the client of the load.
@@ -41,6 +43,36 @@ async fn a_factor_that_one_node_was_asked_for_is_reached_as_zones_are_added() {
 
     cluster.kill(1);
     until("the new replicas have the row", async || {
+        let rows = client.select("three.t").all().await.map_err(|error| error.to_string())?;
+        if rows.len() == 1 { Ok(()) } else { Err(format!("{} rows", rows.len())) }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_factor_that_one_node_was_asked_for_is_reached_by_a_restore_into_three_zones() {
+    let bucket = Bucket::serve().await;
+    let mut cluster = Cluster::prepare_in(&["a"], bucket.settings());
+    cluster.start_all().await;
+    let client = connect(&cluster).await;
+    let text = "CREATE KEYSPACE three WITH replication = {'class': 'SimpleStrategy', 'replication_factor': 3};
+        CREATE TABLE three.t (k int PRIMARY KEY)";
+    client.apply_cql(ApplySchemaRequest { text: text.to_owned(), ..ApplySchemaRequest::default() }).await.unwrap();
+    client.query("INSERT INTO three.t (k) VALUES (1)").send().await.unwrap();
+    let mut past = Past::of(bucket, cluster).await;
+    past.back_up().await;
+    past.cluster.kill_all();
+
+    let mut fresh = empty(&past, &["a", "b", "c"], settings()).await;
+    let restore = format!("restore run --all --yes --cluster {}", past.id);
+    refused(&fresh, &format!("{restore} --region local=local:4"), "restore with --region OLD=NEW:COPIES").await;
+    operate(&fresh, &restore).await;
+    let schema = operate(&fresh, "schema show three").await;
+    assert!(schema.contains("replication = {'local': 3};"), "{schema}");
+
+    fresh.kill(1);
+    let client = connect(&fresh).await;
+    until("the other replicas have the row", async || {
         let rows = client.select("three.t").all().await.map_err(|error| error.to_string())?;
         if rows.len() == 1 { Ok(()) } else { Err(format!("{} rows", rows.len())) }
     })

@@ -7,7 +7,7 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tonic::Code;
 use trefoil::backup::layout;
-use trefoil::metadata::{ClusterState, Entry, Level, Outage, apply};
+use trefoil::metadata::{ClusterState, Entry, Level, Outage, Reason, apply};
 use trefoil::model::{NodeId, Stamp};
 use trefoil::unstable::hazards::Recovery;
 use trefoil::unstable::last_copies::LastCopies;
@@ -194,7 +194,12 @@ impl LoadPlanner {
     ) -> Result<(ClusterState, Vec<String>), v1::Error> {
         check_size(entry.encode().len(), tables)?;
         let (begun, verdict) = apply(state, state.epoch(), entry);
-        verdict.map_err(|refusal| schema::refused(refusal.into(), state))?;
+        if let Err(mut refusal) = verdict {
+            if matches!(refusal.reason, Reason::BadCopies | Reason::UnknownRegion) {
+                refusal.explanation += "; restore with --region OLD=NEW:COPIES, or create the keyspace first";
+            }
+            return Err(schema::refused(refusal.into(), state));
+        }
 
         // The entry pauses a running plan.
         let observations = if state.plan().is_some() { self.driver.observe(false).await } else { Default::default() };

@@ -154,7 +154,10 @@ pub async fn plan(
 
     let restore = Uuid::new_v4();
     let order = order(place, cluster, &moment, &wanted, request.bytes_per_s);
-    let keyspaces = wanted.keyspaces(&Vec::from_iter(request.regions.iter().map(region_mapping)));
+    let regions = Vec::from_iter(request.regions.iter().map(region_mapping));
+    let mut keyspaces = wanted.keyspaces(&regions);
+    let keyspace_options = wanted.meet_asked_factors(&mut keyspaces, &regions, (&moment.state, &*state));
+
     let mut told = describe_plan(&moment, &wanted, &files, &state, &request, &keyspaces);
     told.warnings = warnings(&past, &[HazardKind::AbsentLog]);
     told.warnings.extend(after_latest.iter().map(Hazard::to_string).chain(lost).chain(origins.warnings));
@@ -175,9 +178,6 @@ pub async fn plan(
     told.later_writes = later.as_ref().map(extras::later_writes);
 
     let record = record(order, (&repository, &moment), &told, state.level(), origins.records);
-    let created = wanted.keyspaces.iter().filter(|keyspace| !exists(keyspace));
-    let options = created.filter_map(|it| Some((it.name.clone(), moment.state.keyspace_options(it.id)?.clone())));
-    let keyspace_options = options.collect_map();
     let begun = RestoreBegun { restore, plan: record.encode_to_vec().into(), keyspaces, types, tables: wanted.tables };
     let unaccepted = first_refused(command, &consents, &omissions).map(|hazard| hazard.kind);
     Ok(Plan { begun, told, keyspace_options, unaccepted, lagging: moment.lagging(), source: moment.state.clone() })
