@@ -145,9 +145,8 @@ pub fn ruling(command: Recovery, hazard: HazardKind) -> Ruling {
         },
         // Once all replicas have the odd value, no audit can find it any more.
         HazardKind::Conflict => match command {
-            Restore | Undo | TableRewind => Ruling::Needs(Consent::SkipDamaged),
+            Restore | Undo | TableRewind | Export => Ruling::Needs(Consent::SkipDamaged),
             PartitionRewind | Revert => Ruling::Skip,
-            Export => Ruling::Warn,
         },
         // The other commands always name their time.
         HazardKind::LaterWrites => match command {

@@ -181,7 +181,7 @@ async fn a_rewind_refuses_a_partition_whose_old_value_may_be_corrupted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn export_and_get_warn_of_the_value_that_loads_refuse() {
+async fn export_and_get_refuse_the_value_that_loads_refuse() {
     let (past, at) = delete_a_row_in_conflict(true).await;
     let cell = "column v of app.kv may get a corrupted value";
 
@@ -189,7 +189,9 @@ async fn export_and_get_warn_of_the_value_that_loads_refuse() {
         expect(&past.cluster, &format!("{load} --at {at} --yes"), 1, &[cell, "--skip-damaged"]).await;
     }
     for read in ["backup export app.kv", r#"backup get app.kv {"k":7}"#] {
-        expect(&past.cluster, &format!("{read} --at {at}"), 0, &[r#""v":900"#, &format!("warning: {cell}")]).await;
+        expect(&past.cluster, &format!("{read} --at {at}"), 1, &[cell, "--skip-damaged"]).await;
+        let accepted = format!("{read} --at {at} --skip-damaged");
+        expect(&past.cluster, &accepted, 0, &[r#""v":900"#, &format!("warning: {cell}")]).await;
     }
 }
 

@@ -27,13 +27,11 @@ pub(crate) fn failed(error: trefoil_s3::Error) -> v1::Error {
 
 /// The answer for a point in time that a command may not read.
 pub(crate) fn hazardous(refused: Refused) -> v1::Error {
-    let Refused { hazard, count, .. } = &refused;
+    let hazard = &refused.hazard;
     let kind = hazard.kind;
     let answer = match kind {
         HazardKind::DamagedObject => return damaged(hazard),
-        HazardKind::Conflict => data_loss(format!(
-            "{hazard} (cells like this: {count}); pass --skip-damaged to list them and go on, and write them again afterwards"
-        )),
+        HazardKind::Conflict => data_loss(refused.to_string()),
         _ => failed(refused.into()),
     };
     with_hazard(answer, kind)

@@ -17,7 +17,7 @@ use trefoil::model::{
 };
 use trefoil::sstable::FragmentStream;
 use trefoil::unstable::events::{Before, Removal};
-use trefoil::unstable::hazards::{Hazard, HazardKind, Recovery};
+use trefoil::unstable::hazards::{Consent, Hazard, HazardKind, Recovery};
 use trefoil_proto::convert::hazard::hazard_to_proto;
 use trefoil_s3::repository::{Moment, Past, Reading, Repository, TableAt, Wanted, When};
 use uuid::Uuid;
@@ -106,6 +106,9 @@ struct At {
     /// The base backup [default: the newest suitable one]; without --at or --latest, the time is its cut
     #[arg(long, value_name = "ID")]
     backup: Option<Uuid>,
+    /// Also read values that may be corrupted, because the replicas were in conflict over them, and list them
+    #[arg(long)]
+    skip_damaged: bool,
     #[command(flatten)]
     bucket: Bucket,
 }
@@ -270,7 +273,7 @@ impl At {
                 Before::Time(at) => at,
                 Before::Removal(removal) if names.len() == 1 => {
                     let moment = Arc::new(repository.moment_before(&wanted, removal.removed, self.backup).await?);
-                    return Ok((moment.at, vec![Source::new(&repository, &moment, name).await?]));
+                    return Ok((moment.at, vec![self.source(&repository, &moment, name).await?]));
                 }
                 Before::Removal(removal) => repository.time_before(&wanted, removal.removed, self.backup).await?,
             });
@@ -313,7 +316,7 @@ impl At {
                         None => None,
                     };
 
-                    let mut source = Source::new(&repository, &moment, name).await.inspect_err(|_| warn(&warnings))?;
+                    let mut source = self.source(&repository, &moment, name).await.inspect_err(|_| warn(&warnings))?;
                     source.warnings.extend(warnings.into_iter().chain(later));
                     sources.push(source);
                 }
@@ -344,6 +347,23 @@ impl At {
         let wanted = Wanted::Table(name.keyspace.clone(), name.table.clone());
         Ok(repository.writes_after_cut(&wanted, moment).await.map(|hazard| hazard.to_string()))
     }
+
+    /// Opens a table, unless a hazard forbids it.
+    async fn source(&self, repository: &Repository, moment: &Arc<Moment>, name: &TableName) -> Result<Source> {
+        let table = moment.state.table_named(&name.keyspace, &name.table).cloned();
+        let table = table.ok_or(Error::Missing { what: "table", name: name.to_string() })?;
+
+        let wanted = Wanted::Table(name.keyspace.clone(), name.table.clone());
+        let tables = BTreeMap::from([(table.id, name.to_string())]);
+        let reading = Reading { command: Recovery::Export, wanted: &wanted, tables, present: None };
+        let past = Past::open(repository, moment.clone(), reading).await?;
+        let consent = self.skip_damaged.then_some(Consent::SkipDamaged);
+        let past = past.clear(consent.as_slice()).map_err(|refused| hazardous(refused.hazard.kind, refused.into()))?;
+
+        let data = past.table(table.id, Handle::current()).await?;
+        let warnings = past.warnings().map(Hazard::to_string).collect();
+        Ok(Source { name: name.clone(), table, data: Arc::new(data), warnings })
+    }
 }
 
 /// Whether the base backup of a point in time has all data of the table.
@@ -352,23 +372,6 @@ fn contains(moment: &Moment, name: &TableName) -> bool {
         let is_covered = moment.manifest.scope.covers(Scope::Table(table.id), &moment.state);
         is_covered && moment.is_about(table.keyspace) && moment.check_restorable(table.id).is_ok()
     })
-}
-
-impl Source {
-    async fn new(repository: &Repository, moment: &Arc<Moment>, name: &TableName) -> Result<Source> {
-        let table = moment.state.table_named(&name.keyspace, &name.table).cloned();
-        let table = table.ok_or(Error::Missing { what: "table", name: name.to_string() })?;
-
-        let wanted = Wanted::Table(name.keyspace.clone(), name.table.clone());
-        let tables = BTreeMap::from([(table.id, name.to_string())]);
-        let reading = Reading { command: Recovery::Export, wanted: &wanted, tables, present: None };
-        let past = Past::open(repository, moment.clone(), reading).await?;
-        let past = past.clear(&[]).map_err(|refused| hazardous(refused.hazard.kind, refused.into()))?;
-
-        let data = past.table(table.id, Handle::current()).await?;
-        let warnings = past.warnings().map(Hazard::to_string).collect();
-        Ok(Source { name: name.clone(), table, data: Arc::new(data), warnings })
-    }
 }
 
 fn hazardous(kind: HazardKind, error: trefoil_s3::Error) -> Error {

@@ -13,6 +13,7 @@ mod later_writes;
 mod search;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
 
@@ -64,13 +65,25 @@ pub struct Refused {
     /// The first hazard that forbids it.
     pub hazard: Box<Hazard>,
     /// How many hazards of that kind there are.
-    pub count: usize,
+    count: usize,
     backup: Uuid,
+}
+
+impl fmt::Display for Refused {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Refused { hazard, count, .. } = self;
+        if hazard.kind != HazardKind::Conflict {
+            return write!(f, "{hazard}");
+        }
+
+        let advice = "pass --skip-damaged to list them and go on, and write them again afterwards";
+        write!(f, "{hazard} (cells like this: {count}); {advice}")
+    }
 }
 
 impl From<Refused> for Error {
     fn from(refusal: Refused) -> Error {
-        refused(refusal.backup, refusal.hazard.to_string())
+        refused(refusal.backup, refusal)
     }
 }
 

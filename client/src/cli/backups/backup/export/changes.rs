@@ -35,7 +35,7 @@ impl GetBackup {
         let repository = repository.lean().avoiding_known_damage().await?;
         let wanted = Wanted::Table(self.table.keyspace.clone(), self.table.table.clone());
         let moment = Arc::new(repository.moment_of(&wanted, When::At(since), None).await?);
-        let earlier = Source::new(&repository, &moment, &self.table).await?;
+        let earlier = self.moment.source(&repository, &moment, &self.table).await?;
         warn(&earlier.warnings);
 
         let matched = ColumnMatch::of(&earlier.table, &later.table)
