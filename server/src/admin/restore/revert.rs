@@ -145,7 +145,7 @@ fn reversal_of(request: &v1::RevertRequest, now: Stamp) -> Result<Reversal, Inva
         Err(InvalidRevert::TooManyKeys { keys: request.keys.len() })
     } else if request.after_token.is_some() && request.first_horizon_us.is_none() {
         Err(InvalidRevert::NoFirstHorizon)
-    } else if since.0 < 0 || until <= since {
+    } else if since.0 <= 0 || until <= since {
         Err(InvalidRevert::Window { since, until })
     } else if until.0 > now.0.saturating_add(AHEAD_US_MAX) {
         Err(InvalidRevert::Future { until, now })
@@ -170,6 +170,12 @@ mod tests {
         let rest = v1::RevertRequest { since_us: 1, until_us: 2, after_token: Some(7), ..Default::default() };
         assert!(reversal_of(&rest, Stamp(9)).is_err_and(|error| error.to_string().contains("first_horizon_us")));
         assert!(reversal_of(&v1::RevertRequest { first_horizon_us: Some(5), ..rest }, Stamp(9)).is_ok());
+    }
+
+    #[test]
+    fn a_window_without_a_start_does_not_mean_all_writes() {
+        let request = v1::RevertRequest { until_us: 2, ..Default::default() };
+        assert!(matches!(reversal_of(&request, Stamp(9)), Err(InvalidRevert::Window { .. })));
     }
 
     #[test]
