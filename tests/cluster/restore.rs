@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use tonic::Code;
-use trefoil::backup::{Part, layout};
+use trefoil::backup::{Part, Piece, layout};
 use trefoil::model::NodeId;
 use trefoil_client::Client;
 use trefoil_proto::v1::Consistency::{All, Quorum};
@@ -375,30 +375,50 @@ async fn a_flipped_bit_is_found_and_named_before_anything_serves() {
     let key = layout::part(Uuid::from_slice(&past.back_up().await.backup).unwrap(), NodeId(1));
     let part = Part::decode(&key, &past.bucket.object(&format!("{}/{key}", past.id)).unwrap()).unwrap();
     let first_chunk = layout::piece(part.node, part.first_piece);
+    let log = format!("/{}", layout::log_of(part.node));
+    let earlier = past.bucket.objects(&log);
     past.live(100).await;
+    past.archived(past.moment().0).await;
+
+    // A plan avoids the chunks that it finds damaged. It reads the last ones in full, but only a load reads this one.
+    let chunks = past.bucket.objects(&log).into_iter().filter(|path| !earlier.contains(path));
+    let unplanned = chunks.max_by_key(|path| std::fs::metadata(path).map_or(0, |it| it.len())).unwrap();
+    past.live(10).await;
+    past.archived(past.moment().0).await;
     let (at, then) = past.moment();
     past.archived(at).await;
+
     let client = Client::connect(past.cluster.endpoints().remove(0)).await.unwrap();
     let asked = past.request(What::Table(app_kv()), When::AtUs(at));
     let mut number = 0;
-    for kind in ["/obj/", "/log/", "/part/", "/backup/", "/index"] {
+    for kind in ["/obj/", log.as_str(), "/part/", "/backup/", "/index"] {
         let mut named = 0;
-        let objects = past.bucket.objects(kind).into_iter();
-        for object in objects.skip_while(|path| kind == "/log/" && !path.ends_with(&first_chunk)).take(6) {
+        let is_log = kind == log;
+        let objects = past.bucket.objects(kind).into_iter().filter(|path| *path != unplanned);
+        let objects = objects.skip_while(|path| is_log && !path.ends_with(&first_chunk)).take(6);
+        for object in objects.chain(is_log.then(|| unplanned.clone())) {
             number += 1;
             let table = format!("try_{number}");
             let whole = std::fs::read(&object).unwrap();
             let mut damaged = whole.clone();
-            damaged[whole.len() / 3] ^= 1;
+            damaged[if object == unplanned { whole.len() - 1 } else { whole.len() / 3 }] ^= 1;
             std::fs::write(&object, &damaged).unwrap();
             let ended = tried(&client, RestoreRequest { table_as: table.clone(), ..asked.clone() }).await;
             std::fs::write(&object, &whole).unwrap();
-            let key: String = object.file_name().unwrap().to_string_lossy().chars().take(36).collect();
+            let name = object.file_name().unwrap().to_string_lossy();
+            let key: String = name.chars().take(36).collect();
             match ended {
                 // Of a copy that is not needed, or of another table; or of a log that the other replicas replace.
                 Ok(warnings) => {
                     assert_eq!(client.select(format!("app.{table}")).all().await.unwrap().len(), then.len());
-                    named += i32::from(kind == "/log/" && warnings.iter().any(|warning| warning.contains(&key)));
+                    assert_ne!(object, unplanned, "{warnings:?}");
+
+                    let is_needed = is_log && {
+                        let chunk = Piece::decode(&format!("{}{name}", &log[1..]), &whole.into()).unwrap();
+                        chunk.head.stamps.is_some_and(|(lowest, _)| lowest.0 <= at)
+                    };
+                    let is_named = warnings.iter().any(|warning| warning.contains(&key));
+                    assert!(is_named || !is_needed, "{}: {warnings:?}", object.display());
                 }
                 Err(reason) => {
                     assert!(reason.contains(&key), "{}: {reason}", object.display());

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::{KEYSPACE, Node, OTHER, check, identity, options, shape, spec};
 use crate::model::naive::{TABLE, rows, value};
-use crate::model::{Direction, Fragment, KeyspaceId, Merge, Mutation, Stream, TableId};
+use crate::model::{Direction, Fragment, KeyspaceId, Merge, Mutation, Stream, TableId, Vnode};
 use crate::snapshot::{self, Cause, Snapshot, TableLabel};
 use crate::sstable::{BlockCache, FragmentStream, Sstable, file_name};
 use crate::store::{BeforeDrop, Content, SnapshotOptions, SnapshotScope, Store, StoreOptions, TableSpec};
@@ -96,17 +96,19 @@ fn a_snapshot_is_of_all_tables_of_a_keyspace_or_of_one() {
     node.tables = vec![spec(TABLE), elsewhere];
     node.store.set_tables(&node.tables).unwrap();
     node.write_all(&[in_table(TABLE, 1, 1), in_table(OTHER, 1, 5)]);
-    let tables = |scope| {
+    let tables = |scope, keyspaces: &[KeyspaceId]| {
         let made = node.store.create_snapshot(&format!("{scope:?}"), scope, 1).unwrap();
-        let has_table = |keyspace: KeyspaceId| made.tables.iter().any(|table| table.keyspace == keyspace);
-        assert!(made.received.keys().all(|(keyspace, _)| has_table(*keyspace)));
+        let vnodes = keyspaces.iter().flat_map(|keyspace| (0..4).map(move |vnode| (*keyspace, Vnode(vnode))));
+        assert_eq!(Vec::from_iter(made.received.keys().copied()), Vec::from_iter(vnodes));
+        // The test node files every mutation ID under `KEYSPACE`.
+        assert!(made.received.iter().all(|((keyspace, _), set)| *keyspace == KEYSPACE || set.is_empty()));
         made.tables.iter().map(|table| table.id).collect::<Vec<_>>()
     };
     let mut both = vec![TABLE, OTHER];
     both.sort();
-    assert_eq!(tables(SnapshotScope::All), both);
-    assert_eq!(tables(SnapshotScope::Keyspace(KEYSPACE)), [TABLE]);
-    assert_eq!(tables(SnapshotScope::Table(TABLE)), [TABLE]);
+    assert_eq!(tables(SnapshotScope::All, &[KEYSPACE, KeyspaceId(9)]), both);
+    assert_eq!(tables(SnapshotScope::Keyspace(KEYSPACE), &[KEYSPACE]), [TABLE]);
+    assert_eq!(tables(SnapshotScope::Table(TABLE), &[KEYSPACE]), [TABLE]);
     let unknown = node.store.create_snapshot("x", SnapshotScope::Table(TableId(uuid::Uuid::nil())), 1);
     assert!(matches!(unknown, Err(Error::UnknownTable { .. })));
 }
