@@ -70,7 +70,6 @@ impl Corrupt {
 
 /// Why something in the core failed.
 #[derive(Debug, Clone, thiserror::Error)]
-#[non_exhaustive]
 pub enum Error {
     /// Bytes from a disk or a peer are corrupt.
     #[error(transparent)]

@@ -2,7 +2,7 @@
 //!
 //! Depend on it with `default-features = false`: the default features only build the `trefoil`
 //! command line. The client needs a Tokio runtime. `docs/rust.md` is its guide, and `client/examples` has complete
-//! programs. All of this crate is for applications, and its released items stay compatible. Beyond it they need only
+//! programs. All of this crate is for applications. Beyond it they need only
 //! the messages of [`trefoil_proto::v1`] that administrative methods take and return, and the schema types of
 //! [`trefoil::model`].
 //!

@@ -6,7 +6,7 @@
 //!
 //! Applications need only the messages of [`v1`] that `trefoil-client` takes and returns, and the limits at the crate
 //! root. The rest, including the messages between nodes, is public only for the other crates of the workspace.
-//! Released items stay compatible, but messages gain fields: build them with `..Default::default()`.
+//! Messages gain fields: build them with `..Default::default()`.
 
 pub mod codec;
 pub mod convert;

@@ -24,7 +24,6 @@ const FILE_BYTES_MAX: u64 = 128 << 20;
 
 /// The steps of a forced recovery, in their order.
 #[derive(Debug, Subcommand)]
-#[non_exhaustive]
 pub enum RecoverCommand {
     /// Show the metadata of a stopped node, and save them for `plan`.
     Inspect {

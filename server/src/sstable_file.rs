@@ -14,7 +14,6 @@ use self::mapping::Mapping;
 
 /// How request threads read the blocks and index pages that the block cache lacks. Other threads always use `pread`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum DiskAccessMode {
     /// With a system call that fails rather than wait for the disk.
     #[default]

@@ -27,7 +27,6 @@ pub struct ArchivedWrites {
 
 /// Archived writes that are later than the point in time of a restore.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct LeftOut {
     /// The point in time.
     pub at: Stamp,

@@ -20,31 +20,31 @@
 //! - Keys consist only of IDs and numbers.
 //! - A backup is defined by its manifest alone, and a manifest lists only objects that exist (tests `b035_*`).
 
-pub(crate) mod checkpoints;
+pub mod checkpoints;
 mod complete;
 mod coverage;
-pub(crate) mod damage;
-pub(crate) mod empty;
+pub mod damage;
+pub mod empty;
 pub(crate) mod followed;
-pub(crate) mod gap;
-pub(crate) mod gathering;
+pub mod gap;
+pub mod gathering;
 pub mod layout;
 mod left_out;
 pub mod mark;
 mod moves;
-pub(crate) mod needed;
-pub(crate) mod objects;
+pub mod needed;
+pub mod objects;
 mod partial;
 mod reach;
 mod source;
 #[cfg(test)]
 mod tests;
 mod thinning;
-pub(crate) mod writer;
+pub mod writer;
 
 pub use complete::{Chain, Incomplete, check, check_regions, lacks_restored_data};
 pub use coverage::{Coverage, Holding, has_moved};
-pub use followed::{FollowedBackup, LogCursor, restorable};
+pub use followed::{FollowedBackup, LogCursor, ReachCache, restorable};
 pub(crate) use left_out::SAMPLE_CHUNKS;
 pub use left_out::{ArchivedWrites, LeftOut};
 pub use moves::BackedUp;

@@ -48,7 +48,6 @@ impl RequiredRegions {
 
 /// How far the archive of one keyspace reaches.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct KeyspaceReach {
     /// The keyspace.
     pub id: KeyspaceId,

@@ -13,7 +13,6 @@ pub fn claim_key(node: NodeId) -> String {
 
 /// A process that writes a node's archive, or wanted to.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct WriterRecord {
     /// The node.
     pub node: NodeId,

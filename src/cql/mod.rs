@@ -12,12 +12,12 @@
 mod alter;
 pub(crate) mod classes;
 mod compaction;
-pub(crate) mod constants;
+pub mod constants;
 mod cursor;
 mod describe;
 mod index;
 mod keyspace;
-pub(crate) mod lexer;
+pub mod lexer;
 mod mask;
 mod options;
 mod parser;
@@ -37,10 +37,8 @@ pub use statement::{Replication, Statement};
 
 /// The parts of [`describe()`] that other printers of CQL share.
 pub mod spelling {
-    #[doc(hidden)]
     pub use crate::cql::classes::{declared_compaction, has_simple_strategy, without_classes};
     pub use crate::cql::describe::{index_class, inert_option, made_before_used, map, name, quoted, type_name};
-    #[doc(hidden)]
     pub use crate::cql::view::{describe_view, where_clause};
 }
 

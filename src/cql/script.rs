@@ -53,7 +53,6 @@ const UNSUPPORTED_OBJECTS: [(&str, &str); 8] = [
 
 /// How a script is read.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Settings {
     /// The keyspace in use before the first USE.
     pub keyspace: Option<String>,
@@ -64,13 +63,11 @@ pub struct Settings {
     /// Whether column masks are dropped with a notice instead of refused.
     pub drop_masks: bool,
     /// Whether the classes of `compaction` and `replication` are stored as inert options, to be shown again.
-    #[doc(hidden)]
     pub keeps_classes: bool,
 }
 
 /// A statement of a script.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Item {
     /// Where the statement begins.
     pub place: Place,
@@ -84,7 +81,6 @@ pub struct Item {
 
 /// The statements of a text, and all its syntax errors.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Script {
     /// The statements, without USE. If there are problems, some are missing or incomplete, and none may be applied.
     pub items: Vec<Item>,

@@ -8,7 +8,6 @@ use crate::model::{
 
 /// A schema statement. Every name is complete: a table always has its keyspace.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Statement {
     /// CREATE TABLE, CREATE TYPE, TRUNCATE, or DROP of a keyspace, table or type.
     Plain(DdlStatement),

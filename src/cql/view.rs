@@ -144,7 +144,6 @@ fn options(parser: &mut Parser, is_new: bool) -> Parsed<Options> {
 }
 
 /// Some relations of a view, joined by AND.
-#[doc(hidden)]
 pub fn where_clause<'a>(conditions: impl IntoIterator<Item = &'a ViewCondition>) -> String {
     let relation = |ViewCondition { columns, is_tuple, test }: &ViewCondition| match is_tuple {
         true => format!("({}) {test}", names(columns)),
@@ -154,7 +153,6 @@ pub fn where_clause<'a>(conditions: impl IntoIterator<Item = &'a ViewCondition>)
 }
 
 /// The statement that creates `view`, in the layout of Cassandra's DESCRIBE.
-#[doc(hidden)]
 pub fn describe_view(keyspace: &str, table: &str, view: &View) -> String {
     let mut key = match &view.partition_key[..] {
         [only] => name(only),

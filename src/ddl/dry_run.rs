@@ -11,7 +11,6 @@ use crate::model::{CreateKeyspace, DdlStatement, TableId, Type};
 
 /// The result of a script's dry run.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct DryRun {
     /// The first 100 syntax errors and refused statements, by position. If there is any, nothing may be applied.
     pub problems: Vec<Problem>,

@@ -19,7 +19,6 @@ const GRACE_LATENESS_MIN_S: u32 = 60;
 
 /// The changes that a statement makes to a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-#[non_exhaustive]
 pub struct Plan {
     /// The entry to propose, which the metadata log may still refuse. `None`: there is nothing to do.
     pub entry: Option<Entry>,
@@ -33,7 +32,6 @@ pub struct Plan {
 
 /// The ring plan of an ALTER KEYSPACE.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct RingPlan {
     /// Its goal, from which the caller can compute its cost and check disk space.
     pub goal: Goal,
@@ -43,7 +41,6 @@ pub struct RingPlan {
 
 impl Plan {
     /// The options of `item`, whose plan this is, that are stored without effect.
-    #[doc(hidden)]
     pub fn inert_options(&self, item: &Item) -> Vec<String> {
         let has_grace_effect = match (&item.statement, &self.entry) {
             (Statement::AlterTable { alter: asked, .. }, Some(Entry::AlterTableWith { alter, .. })) => {

@@ -36,7 +36,6 @@ const SALT: u64 = 4;
 
 /// The subject area of an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum Topic {
     /// A node starts, is down or up, joins, is replaced or retires; the voters change.
     Node,
@@ -72,7 +71,6 @@ impl Topic {
 
 /// One thing that happened.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub struct Event {
     /// The subject area.
     pub topic: Topic,

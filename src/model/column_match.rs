@@ -9,7 +9,6 @@ use super::{Column, ColumnId, ColumnKind, LiveColumns, Table, Type};
 
 /// How the columns of a table have changed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ColumnMatch {
     /// The columns that both tables have, by their later IDs.
     pub shared: LiveColumns,

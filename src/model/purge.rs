@@ -4,7 +4,6 @@ use super::time::{EXPIRY_MAX_S, Timestamp};
 
 /// The measure of the age of a table's tombstones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-#[non_exhaustive]
 pub enum PurgeBy {
     /// Their write timestamps, which must be microseconds since 1970. Deleted data never returns.
     #[default]

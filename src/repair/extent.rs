@@ -7,7 +7,6 @@ use crate::model::{Stamp, TableId};
 
 /// The extent of one batch, or of several. Replicas report it from cluster level 6.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-#[non_exhaustive]
 pub struct Extent {
     /// The bytes that all replicas have read, as `repair.disk_mib_per_s` counts them.
     pub read_bytes: u64,

@@ -36,7 +36,6 @@ const FAILURES_MAX: u32 = 3;
 
 /// The delays of a [`Fetcher`], in microseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct FetchTiming {
     /// How long a mutation may be in transit, as a write, as a hint or in the log's queue. Also the first retry delay.
     pub patience_us: u64,

@@ -15,7 +15,6 @@ const STUCK_ATTEMPTS: u32 = 3;
 
 /// Why an attempt has not filled a keyspace vnode.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum Setback {
     /// The vnode has too few sources at present.
     #[error(transparent)]
@@ -54,7 +53,6 @@ pub struct Waiting {
 
 /// A keyspace vnode whose latest rebuild attempt failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Failure {
     /// The keyspace vnode.
     pub slice: Slice,

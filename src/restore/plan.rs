@@ -23,7 +23,6 @@ pub enum Wanted {
 
 impl Wanted {
     /// Whether it includes a table of `state`.
-    #[doc(hidden)]
     pub fn includes(&self, table: &Table, state: &ClusterState) -> bool {
         let is_in = |name: &str| state.keyspace(table.keyspace).is_some_and(|keyspace| keyspace.name == name);
         match self {

@@ -18,7 +18,6 @@ pub const CHOICE_VERSION: u32 = 1;
 
 /// Why a table cannot be read at a point in time.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum IncompleteTable {
     /// Too few replicas of its keyspace reach the time.
     #[error(

@@ -9,7 +9,6 @@ const REMOVAL: &str = "TRUNCATE, DROP or rewind";
 
 /// Why a backup and its logs do not reach a point in time.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum ReachError {
     /// A region that the request names did not exist.
     #[error("the cluster had no region {region:?}; its regions were {}", list(.known))]
@@ -98,7 +97,6 @@ pub enum ReachError {
 
 /// Why the logs after a backup do not have the final contents of a removed table or keyspace.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum RemovalError {
     /// The data was already removed when the backup was taken.
     #[error("this backup was taken after the {REMOVAL}; choose an older one")]
@@ -127,7 +125,6 @@ pub enum RemovalError {
 
 /// Some regions do not reach a point in time and have nodes that are down, while others reach it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct RegionOutage {
     /// The regions that do not reach the time.
     pub behind: Vec<String>,

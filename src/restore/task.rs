@@ -32,7 +32,6 @@ pub struct Owned {
 
 /// Why a node cannot tell yet which vnodes of a restored table it owns.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum OwnedError {
     /// The node's metadata lacks this table.
     #[error("this node's metadata does not have table {0} yet")]

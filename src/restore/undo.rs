@@ -47,7 +47,6 @@ pub struct UndoPlan {
 
 /// Why the old rows of a table cannot be merged into the live one. Each `table` is a name, qualified by the keyspace.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum MergeError {
     /// The table has counters.
     #[error("table {table} has counters, which cannot be merged with later increments")]

@@ -11,7 +11,6 @@ use crate::model::{Stamp, TableId};
 
 /// Why a backup could not undo a rewind.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum NotUndoable {
     /// There is no backup, and the cluster's level is too low to undo from the logs alone.
     #[error("no complete backup contains the tables; run `trefoil backup create`")]

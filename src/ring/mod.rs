@@ -21,7 +21,7 @@ use smallvec::SmallVec;
 use crate::model::{Keyspace, NodeId, Token, TokenRange, Vnode, VnodeBits};
 use crate::{Error, Result};
 
-pub(crate) mod copysets;
+pub mod copysets;
 mod layout;
 mod moves;
 mod node;

@@ -51,7 +51,6 @@ impl Phase {
 
 /// The layout that a ring is moving to.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Move {
     /// The owners after the move.
     pub owners: Owners,

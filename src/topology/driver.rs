@@ -44,7 +44,6 @@ pub struct Driver {
 
 /// The driver's decision.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-#[non_exhaustive]
 pub struct Step {
     /// The entries to propose, in any order. Each may be lost, delayed or repeated.
     pub entries: Vec<Entry>,

@@ -39,7 +39,6 @@ pub struct LastCopies<'a> {
 
 /// The entries that must precede a change, so that it keeps the last copies.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct RollForward {
     /// The entries, in the order in which they must be applied.
     pub entries: Vec<Entry>,

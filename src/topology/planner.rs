@@ -32,7 +32,6 @@ pub struct Goal {
 
 /// A plan that has not been started, with its cost.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Proposal {
     /// The layout afterwards.
     pub target: Target,
@@ -54,7 +53,6 @@ pub struct Proposal {
 
 /// The effect of a plan on one node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-#[non_exhaustive]
 pub struct NodeChange {
     /// The number of vnodes that the node owns before the plan.
     pub vnodes_before: u32,

@@ -29,7 +29,6 @@ pub struct Waiting {
 
 /// Why the driver waits for a node. [`Waiting`] displays each as a sentence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum Wait {
     /// The node does not answer.
     Unreachable,

@@ -28,7 +28,6 @@ pub struct Withdrawal<'a> {
 
 /// The node's response to its losses.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Decision {
     /// The metadata entries to propose, in the order in which they must be applied.
     pub entries: Vec<Entry>,

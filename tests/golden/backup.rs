@@ -3,6 +3,11 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use trefoil::backup::checkpoints::{checkpoint_id, is_checkpoint_id};
+use trefoil::backup::objects::batch_checkpoint::{BatchCheckpoint, BatchEntry};
+use trefoil::backup::objects::maintenance::{JobSettings, LastRun, PruneRecord, seal, unseal};
+use trefoil::backup::objects::sections::PartSections;
+use trefoil::backup::writer::WriterRecord;
 use trefoil::backup::{
     Absent, Condemned, Hold, Index, IndexEntry, Intent, Lease, Listed, ListedPart, ListedPiece, Manifest, Part, Phase,
     Piece, PieceHead, Scope, StateAt, StoredFile,
@@ -16,10 +21,6 @@ use trefoil::model::{
 use trefoil::received::{ReceivedSet, ReceivedSets};
 use trefoil::snapshot::{TableInfo, TableLabel};
 use trefoil::sstable::SstableMeta;
-use trefoil::unstable::archive::{
-    BatchCheckpoint, BatchEntry, PartSections, WriterRecord, checkpoint_id, is_checkpoint_id,
-};
-use trefoil::unstable::prune::{JobSettings, LastRun, PruneRecord, seal, unseal};
 use uuid::Uuid;
 
 use crate::kept::{golden, kept};

@@ -214,11 +214,12 @@ fn second_night() -> ClusterState {
 fn the_results_of_jobs_are_kept() {
     let mut state = second_night();
     let job = state.repair_jobs().last().expect("a job").clone();
-    let mut extent = RepairExtent::default();
-    extent.read_bytes = 70_000;
-    extent.since = Some(AT);
-    extent.tables_in_full = 2;
-    extent.in_full = vec![("shop.orders".to_owned(), 3)];
+    let extent = RepairExtent {
+        read_bytes: 70_000,
+        since: Some(AT),
+        tables_in_full: 2,
+        in_full: vec![("shop.orders".to_owned(), 3)],
+    };
 
     let tables = state.tables().map(|table| (table.id, |_: Vnode| true));
     let end = RepairChange::EndAudit {
@@ -271,9 +272,7 @@ fn ledgers_have_extents_from_level_6() {
         ledgers
     };
     let old = state();
-    let mut extent = Extent::default();
-    extent.read_bytes = 70_000;
-    extent.since = Some(AT);
+    let mut extent = Extent { read_bytes: 70_000, since: Some(AT), ..Extent::default() };
     extent.in_full.insert(old.table_named("shop", "imported").expect("a table").id, 4);
     assert_eq!(ledgers_at(&old, &extent).encode(), ledgers_at(&old, &Extent::default()).encode());
 

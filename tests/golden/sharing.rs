@@ -18,14 +18,14 @@ use crate::kept::golden;
 #[test]
 fn a_part_that_shares_sstables() {
     let watermarks = Watermarks { reconciled: Stamp(1_767_225_660_000_000), purged: Stamp(1_767_225_000_000_000) };
-    let mut sections = PartSections::default();
-    sections.sharing = Sharing {
+    let sharing = Sharing {
         supplied: BTreeMap::from([((KeyspaceId(1), Vnode(4)), watermarks)]),
         borrowed: BTreeMap::from([((KeyspaceId(1), Vnode(5)), (NodeId(1), watermarks))]),
         own_tables: BTreeSet::from([TableId(Uuid::from_u128(9))]),
         suppliers: BTreeMap::from([(Uuid::from_u128(2), NodeId(1))]),
         snapshot_position: Position { segment: 13, offset: 20 },
     };
+    let sections = PartSections { sharing, ..PartSections::default() };
     let (key, file) = (part().key(), golden("v3/backup-part-sharing", &part().encode_with(&sections)));
     assert_eq!(Part::decode_with(&key, &file).expect("a part"), (part(), sections));
     // Both releases read only version 1, and their prunes stop at an unreadable part before they change anything.

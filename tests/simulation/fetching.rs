@@ -39,8 +39,7 @@ pub struct Fetching {
 
 impl Fetching {
     pub fn new(own: NodeId) -> Fetching {
-        let mut timing = FetchTiming::default();
-        (timing.patience_us, timing.stall_us, timing.again_us) = (PATIENCE_US, 4 * PATIENCE_US, 5 * PATIENCE_US);
+        let timing = FetchTiming { patience_us: PATIENCE_US, stall_us: 4 * PATIENCE_US, again_us: 5 * PATIENCE_US };
         let fetcher = Fetcher::new(own, timing, 1);
         Fetching { fetcher, sent: BTreeMap::new(), fill: None, filling: None, imports: 0, failed: BTreeSet::new() }
     }

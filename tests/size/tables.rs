@@ -48,8 +48,7 @@ pub fn cluster_state(zones: &[&str], vnode_bits: VnodeBits, statements: &[String
     let members = zones.iter().copied().map(member).collect();
     let birth = Birth { cluster: Uuid::from_u128(1), name: "size".to_owned(), vnode_bits, members };
     let state = birth_at(&birth, Level::NEWEST).unwrap();
-    let mut settings = Settings::default();
-    settings.default_timestamps = Timestamps::Any;
+    let settings = Settings { default_timestamps: Timestamps::Any, ..Settings::default() };
     let mut last_id = 0;
     let new_id = || {
         last_id += 1;

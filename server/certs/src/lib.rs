@@ -9,7 +9,7 @@
 //!
 //! Applications use this crate as `trefoil_client::certs`, with the feature `certs`. `docs/security.md` is the guide.
 //! They need [`Directory`], [`Authority`] and [`Description`], with the types that these take and return.
-//! [`NodeIssuer`] and [`NodeKey`] are public only for the server. Released items stay compatible.
+//! [`NodeIssuer`] and [`NodeKey`] are public only for the server.
 
 mod authority;
 mod describe;

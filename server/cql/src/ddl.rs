@@ -15,9 +15,12 @@ use crate::{Error, ErrorKind, Result};
 ///
 /// Returns `None` for a statement that never has an effect, such as DROP FUNCTION IF EXISTS.
 pub fn parse(text: &str, keyspace: Option<&str>) -> Result<Option<Item>> {
-    let mut settings = Settings::default();
-    (settings.keyspace, settings.default_timestamps) = (keyspace.map(str::to_owned), Timestamps::Any);
-    settings.keeps_classes = true;
+    let settings = Settings {
+        keyspace: keyspace.map(str::to_owned),
+        default_timestamps: Timestamps::Any,
+        keeps_classes: true,
+        ..Settings::default()
+    };
     let Script { items, problems, .. } = Script::parse(text, &settings);
 
     if let Some(problem) = problems.iter().min_by_key(|problem| problem.kind != ProblemKind::Syntax) {

@@ -128,7 +128,6 @@ pub struct Rows {
 
 /// One page of a result whose values are already in the native protocol's form.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct EncodedRows {
     /// The columns, the paging state and the warnings. It has no values.
     pub head: Rows,

@@ -2,7 +2,7 @@
 //!
 //! Like the core, this crate does no I/O, never awaits and reads no clock.
 //!
-//! Applications need nothing from it: it is public only for `trefoil-server`. Released items stay compatible.
+//! Applications need nothing from it: it is public only for `trefoil-server`.
 
 pub mod conditional;
 pub mod ddl;

@@ -7,7 +7,6 @@ const KEY_ID_BYTES_MAX: usize = 2_048;
 
 /// The server-side encryption that every upload requests. Reading needs no setting.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Encryption {
     /// No request: the bucket's default encryption applies.
     #[default]

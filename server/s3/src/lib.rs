@@ -22,8 +22,7 @@
 //! - An error names the object, the operation and what to do.
 //! - Credentials never appear in any output.
 //!
-//! Applications need nothing from this crate: it is public only for the server and the command line. Released items
-//! stay compatible.
+//! Applications need nothing from this crate: it is public only for the server and the command line.
 
 mod byte_rate;
 mod concurrent;

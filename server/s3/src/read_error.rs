@@ -13,7 +13,6 @@ use crate::{Class, Error};
 
 /// A missing or damaged object in a bucket. An archived one is neither.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Damage {
     /// Its key below the cluster's prefix, if it is known to be an SSTable, a log chunk, a part or a manifest.
     pub object: Option<String>,

@@ -50,7 +50,6 @@ pub trait ObjectStore: Send + Sync + 'static {
     fn upload<'a>(&'a self, key: &'a str, source: Arc<dyn Source>) -> BoxFuture<'a, Result<Creation>>;
 
     /// As [`ObjectStore::upload`], but replaces an existing object. Only a repair uses it, and checks the result.
-    #[doc(hidden)]
     fn overwrite<'a>(&'a self, key: &'a str, source: Arc<dyn Source>) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let read = tokio::task::spawn_blocking(move || InOrder::new(source).next(u64::MAX)).await;
@@ -92,20 +91,17 @@ pub trait ObjectStore: Send + Sync + 'static {
 
     /// The object's retention under Object Lock. A missing object is [`crate::Class::NotFound`], but a store without
     /// locks need not check that.
-    #[doc(hidden)]
     fn lock_of<'a>(&'a self, _key: &'a str) -> BoxFuture<'a, Result<Option<ObjectLock>>> {
         Box::pin(async { Ok(None) })
     }
 
     /// Sets the object's retention. Shortening it is [`crate::Class::Denied`].
-    #[doc(hidden)]
     fn extend_lock<'a>(&'a self, key: &'a str, _lock: ObjectLock) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move { Err(Error::new(Class::Invalid, "PUT", key, "the store has no Object Lock")) })
     }
 
     /// For an object that shows no lock, fails if the credentials are not allowed to read its lock, unless the bucket
     /// locks nothing.
-    #[doc(hidden)]
     fn check_lock_visible<'a>(&'a self, _key: &'a str) -> BoxFuture<'a, Result<()>> {
         Box::pin(async { Ok(()) })
     }
@@ -172,7 +168,6 @@ pub struct ObjectMeta {
 }
 
 /// The retention of an object under Object Lock.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ObjectLock {
     /// Its end, in seconds since 1970.

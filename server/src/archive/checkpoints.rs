@@ -20,7 +20,6 @@ const PERIOD_MAX: Duration = Duration::from_secs(10);
 
 /// When checkpoints are taken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct CheckpointSettings {
     /// The longest interval while anything is written; zero disables checkpoints.
     pub every: Duration,

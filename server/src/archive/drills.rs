@@ -12,7 +12,6 @@ use super::{Archive, Bucket};
 
 /// The schedule and the budgets of one node's restore drills.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct DrillSettings {
     /// The interval between scheduled drills; 0 disables them.
     pub every_h: u64,

@@ -3,8 +3,8 @@
 //! The protocol has no detail for objects, so the key travels as the subject of an `InvalidDetail`, in `column`.
 
 use tonic::Code;
-use trefoil::unstable::damage::is_backup_object;
-use trefoil::unstable::hazards::{Hazard, HazardKind, Subject};
+use trefoil::backup::damage::is_backup_object;
+use trefoil::restore::hazards::{Hazard, HazardKind, Subject};
 use trefoil_proto::convert::hazard::hazard_to_proto;
 use trefoil_proto::v1;
 use trefoil_proto::v1::error_detail::Kind;

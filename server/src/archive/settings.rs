@@ -42,7 +42,6 @@ pub struct BackupSettings {
 
 /// Which SSTables go to the bucket.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Upload {
     /// `OneZone` in a cluster that was bootstrapped at level 3 or later, otherwise `All`.
     #[default]

@@ -17,7 +17,6 @@ const SUPERUSERS: &str = "a list of the common names of client certificates, suc
 
 /// Authentication and the audit log.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct AuthConfig {
     /// Whether callers must identify themselves. `None`: only beyond loopback.
     pub required: Option<bool>,

@@ -18,7 +18,6 @@ pub(crate) const NO_CQL: &str = "none";
 
 /// The addresses of the CQL port.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct CqlAddresses {
     /// Where the node listens.
     pub listen: SocketAddr,
@@ -37,7 +36,6 @@ impl CqlAddresses {
 
 /// The addresses that [`NodeConfig`] and [`ClusterConfig`] cannot hold. Those of [`NodeConfig`] are listened on.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct NetworkConfig {
     /// The `host:port` advertised to clients, if it is not the listen address.
     pub client_address: Option<String>,

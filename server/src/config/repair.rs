@@ -13,7 +13,6 @@ pub(super) const WAN_MIB_PER_S: Number =
 
 /// The limits of repair jobs on this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct RepairConfig {
     /// Table data read per second.
     pub disk_mib_per_s: u64,

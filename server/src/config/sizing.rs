@@ -73,7 +73,6 @@ const RATE_CORES_MAX: u64 = 32;
 
 /// The memory budget, and which sizes were derived.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Sizing {
     /// `storage.memory_mib`, or `None` if it is not set. Parsing applies it; changing it afterwards changes no size.
     pub memory_mib: Option<u64>,

@@ -15,7 +15,6 @@ pub(super) const MIB_PER_S: Number = number(
 
 /// The limit of moves and rebuilds on this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct StreamingConfig {
     /// Data read for other nodes per second, and separately, data received from them.
     pub mib_per_s: u64,

@@ -18,7 +18,6 @@ pub(super) const DISK_PERCENT_MAX: Number =
 
 /// How plans and replacements are decided. The settings of the node that decides apply.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct TopologyConfig {
     /// How long a majority of voters must not have heard from a node before a spare replaces it; 0 for never.
     pub replace_after_s: u64,

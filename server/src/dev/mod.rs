@@ -107,7 +107,6 @@ pub struct DevOptions {
 
 /// The options of `trefoild dev` beside [`DevOptions`], whose fields are fixed.
 #[derive(Debug, Clone, Default, Args)]
-#[non_exhaustive]
 pub struct ExtraOptions {
     /// Region of all nodes, such as the datacenter that a Cassandra schema names. Fixed at the first start [default:
     /// local]

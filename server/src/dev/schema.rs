@@ -33,8 +33,7 @@ impl SchemaFile {
             text.insert_str(0, "-- ");
         }
 
-        let mut settings = Settings::default();
-        settings.drop_masks = true;
+        let settings = Settings { drop_masks: true, ..Settings::default() };
         let problems = Script::parse(&text, &settings).problems.into_iter();
         let problems: Vec<CqlProblem> = problems
             .map(|it| CqlProblem { line: it.place.line, column: it.place.column, message: it.message })

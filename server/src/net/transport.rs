@@ -19,7 +19,6 @@ pub struct TransportSettings {
 
 /// Why a node's connections cannot be protected as they must be.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum TransportError {
     /// There is no TLS beyond loopback.
     #[error(

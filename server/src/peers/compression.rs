@@ -13,7 +13,6 @@ const IDLE_PINGS_MAX: u32 = 20;
 
 /// Which of its links a node compresses.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum LinkCompression {
     /// Links to other regions, and links to other zones while their lane has idle time.
     #[default]

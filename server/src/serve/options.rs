@@ -15,7 +15,6 @@ use crate::net::address::Address;
 
 /// The options of `trefoild serve`. Flags override environment variables, which override the file.
 #[derive(Clone, Default, Args)]
-#[non_exhaustive]
 pub struct ServeOptions {
     /// The settings file (TOML); see docs/settings.md.
     ///

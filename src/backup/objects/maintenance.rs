@@ -38,7 +38,6 @@ const HOUR_US: u64 = 3_600 * 1_000_000;
 
 /// The backups and logs that prunes have given up in a bucket, so that a mirror does not copy them there again.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct PruneRecord {
     /// The backups that no rule keeps, in the order of their expiry. Some may remain as origins.
     pub expired: Vec<Uuid>,
@@ -98,7 +97,6 @@ impl PruneRecord {
 
 /// The last successful run of prune, or of one mirror.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct LastRun {
     /// When the run ended.
     pub at: Stamp,
@@ -134,7 +132,6 @@ impl LastRun {
 
 /// The backup settings that prune and mirror need. From level 7 on, the nodes record them in their bucket.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct JobSettings {
     /// Backups younger than this are kept.
     pub keep_days: u32,

@@ -24,7 +24,6 @@ const INDEX_FILES: u8 = 3;
 
 /// The data that a part records besides the fields of [`Part`](crate::backup::Part).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct PartSections {
     /// The first and last token of SSTables, by ID. One that is not listed may hold any token.
     pub token_bounds: BTreeMap<Uuid, (Token, Token)>,

@@ -66,7 +66,6 @@ pub struct ChangeStream {
 /// Counters that rise when rows may have changed without a change row. A consumer needs a new snapshot of a vnode when
 /// they differ from those of its last one. They need not start at 0, and are comparable only within one stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-#[non_exhaustive]
 pub struct Resets {
     /// An undo or a restore has loaded rows.
     pub loaded: u64,

@@ -34,7 +34,6 @@ use crate::ring::Ring;
 
 /// A restore that some nodes have loaded and others have not.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct CatchUp {
     /// The plan of the restore.
     pub plan: Bytes,

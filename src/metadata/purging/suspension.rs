@@ -48,7 +48,6 @@ struct Suspension {
 
 /// A table whose purging is suspended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct SuspendedTable<'a> {
     /// The table.
     pub table: TableId,

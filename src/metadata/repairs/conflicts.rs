@@ -12,7 +12,6 @@ use crate::model::{ClusteringKey, KeyspaceId, Mutation, NodeId, PartitionKey, Ta
 
 /// A cell whose value differs between replicas that have received the same writes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Conflict {
     /// The table.
     pub table: TableId,

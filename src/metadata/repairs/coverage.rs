@@ -99,7 +99,6 @@ pub(super) fn fits<T>(ring: &Ring, best: &Runs<T>, classes: &[Class<T>]) -> bool
 
 /// The vnodes that one nightly audit has tried, and among them the vnodes in which each table was proven.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct AuditCoverage {
     pub(super) tried: Runs<bool>,
     pub(super) proven: Vec<Class<bool>>,

@@ -14,7 +14,6 @@ use crate::ring::Ring;
 
 /// The extent of the data that an audit has read. Its size is bounded.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-#[non_exhaustive]
 pub struct RepairExtent {
     /// The bytes that all replicas read.
     pub read_bytes: u64,
@@ -28,7 +27,6 @@ pub struct RepairExtent {
 
 /// The sums over all jobs that have ended since the cluster reached level 6.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-#[non_exhaustive]
 pub struct RepairTotals {
     /// The rows that were healed, also by jobs that were cancelled.
     pub healed_rows: u64,

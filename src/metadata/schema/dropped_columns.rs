@@ -26,7 +26,6 @@ pub(in crate::metadata) type DroppedColumns = BTreeMap<(KeyspaceId, String), Vec
 
 /// A column that was dropped. The table may have a new one of the same name.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct DroppedColumn {
     /// The column's name.
     pub name: String,

@@ -43,7 +43,6 @@ pub(super) use plan::is_affected;
 /// The body of [`super::Entry::Topology`]. Vnodes are listed with the placement version that the proposer saw, and are
 /// skipped if it has changed, so a late or repeated entry has no effect.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum TopologyChange {
     /// Starts a plan.
     Start(Box<PlanStart>),
@@ -139,7 +138,6 @@ pub struct Plan {
 
 /// The most recent plan that has ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct EndedPlan {
     /// The plan.
     pub plan: Plan,
@@ -158,7 +156,6 @@ pub enum PlanOutcome {
 
 /// A node's claim to a dead node's vnode, until it has rebuilt the data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Heir {
     /// The dead node.
     pub of: NodeId,

@@ -104,7 +104,6 @@ pub(super) enum CopyError {
 
 /// Why a [`Fill`](super::Fill) has failed.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum FillError {
     /// The fill could overwrite a value with a corrupted copy of it.
     #[error("{TIED}")]

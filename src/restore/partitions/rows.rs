@@ -74,7 +74,6 @@ impl<S: Stream<EncodedRow>> Iterator for VisibleRows<'_, S> {
 
 /// A row that differs between two versions of a partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct RowChange {
     /// `None` for the static row.
     pub clustering: Option<ClusteringKey>,

@@ -34,7 +34,6 @@ pub struct Comparison {
 
 /// The change that a revert makes to one row.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct RowFix {
     /// The row before and after. Both sides are equal if the write only makes sure that a quorum has the row.
     pub change: RowChange,

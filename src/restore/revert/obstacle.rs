@@ -7,7 +7,6 @@ use crate::model::{ClusteringKey, Stamp};
 
 /// The part of a partition that is listed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Place<'a> {
     /// The whole partition.
     Partition,
@@ -17,7 +16,6 @@ pub enum Place<'a> {
 
 /// The reason why a revert cannot guarantee its result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Obstacle {
     /// The partition's records exceed the limit.
     TooLarge,

@@ -19,7 +19,6 @@ const RUN_US: i64 = 600_000_000;
 
 /// The table's mutations in a part of the window, selected or not.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Interval {
     /// The interval begins after this time.
     pub since: Stamp,
@@ -37,7 +36,6 @@ pub struct Touched {
 }
 
 /// A summary of the mutations in the window.
-#[non_exhaustive]
 pub struct Survey {
     reversal: Reversal,
     view: TableView,

@@ -57,7 +57,6 @@ struct Backlog {
 
 /// The size and the build progress of one index on this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct IndexStatus {
     /// The table.
     pub table: TableId,

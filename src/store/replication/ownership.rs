@@ -72,7 +72,6 @@ impl Marks {
 
 /// The approximate amount of data that a table has in one vnode.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct VnodeEstimate {
     /// A partition counts once for each file that has a part of it.
     pub partitions: u64,

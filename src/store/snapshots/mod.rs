@@ -258,7 +258,6 @@ impl Store {
 
     /// Like `create_part_snapshot`. If `has_batches` is set, the snapshot also holds the logged batches of all
     /// keyspaces, because a batch's entry may be in another keyspace than its parts. That needs cluster level 3.
-    #[doc(hidden)]
     pub fn create_part_snapshot_with(
         &self,
         backup: Uuid,

@@ -26,7 +26,6 @@ const FILES_MEASURED: usize = 16;
 
 /// The approximate contents of a table on one node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct TableEstimate {
     /// The number of live SSTables.
     pub sstables: u64,
@@ -44,7 +43,6 @@ pub struct TableEstimate {
 
 /// A partition and its size on one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct PartitionSize {
     /// The partition key.
     pub key: PartitionKey,

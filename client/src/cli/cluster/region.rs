@@ -10,7 +10,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand, value_parser};
 use serde_json::json;
 use trefoil::metadata::Plan;
-use trefoil::unstable::cold::CollectMap;
+use trefoil::model::cold::CollectMap;
 use trefoil_client::Client;
 use trefoil_proto::v1::ring_goal::Change;
 use trefoil_proto::v1::{AddRegion, Membership, RemoveRegion, RingGoal, RingMember};

@@ -27,7 +27,6 @@ pub enum Version {
 
 /// The version that a connection speaks. [`Version`] is released, so it cannot gain a variant for version 3.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum ProtocolVersion {
     /// Version 3, which has no unset values, warnings or custom payloads, and fewer types and error codes.
     V3 = 3,

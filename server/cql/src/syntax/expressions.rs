@@ -8,8 +8,8 @@
 //! ```
 
 use trefoil::cql::Cursor;
+use trefoil::cql::lexer::{Kind, Token};
 use trefoil::model::Type;
-use trefoil::unstable::lexer::{Kind, Token};
 
 use super::expr::{Arithmetic, Attribute, Expr, Literal, LiteralKind, Name};
 use super::parser::Parser;

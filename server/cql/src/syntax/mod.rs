@@ -20,7 +20,7 @@ mod types;
 use std::collections::BTreeSet;
 
 use trefoil::cql::Cursor;
-use trefoil::unstable::lexer::{Dialect, Kind};
+use trefoil::cql::lexer::{Dialect, Kind};
 
 use normalize::Normalizer;
 use parser::Parser;
@@ -30,7 +30,6 @@ use crate::{Error, Result};
 
 pub use admin::{Describe, DescribeTarget, Grant, Permission, Resource, RoleOptions, RoleStatement, Secret};
 pub use expr::{Arithmetic, Attribute, Expr, Literal, LiteralKind, Name};
-#[doc(hidden)]
 pub use normalize::NORMALIZED_BYTES_MAX;
 pub use references::check_references;
 pub use tree::{
@@ -95,7 +94,6 @@ pub(crate) fn parse_filters(text: &str) -> Result<Vec<Relation>> {
 
 /// The names in a valid statement that may decide the type of a bind marker: all, except those in a list of selectors
 /// that has no marker.
-#[doc(hidden)]
 pub fn names_near_markers(text: &str) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
     let mut has_marker = false;

@@ -1,7 +1,8 @@
 //! Parses the statements about roles, users and permissions.
 
 use trefoil::cql::Cursor;
-use trefoil::unstable::lexer::{Constant, Kind};
+use trefoil::cql::constants::Constant;
+use trefoil::cql::lexer::Kind;
 
 use super::admin::{Grant, Permission, Resource, RoleOptions, RoleStatement, Secret};
 use super::expr::LiteralKind;

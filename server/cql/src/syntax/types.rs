@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use trefoil::cql::Cursor;
+use trefoil::cql::lexer::Kind;
 use trefoil::model::types::TYPE_DEPTH_MAX;
 use trefoil::model::{Type, UserType};
-use trefoil::unstable::lexer::Kind;
 
 use super::parser::Parser;
 use crate::Result;

@@ -15,7 +15,6 @@ type ViewName = (TableId, String);
 
 /// The build status of the views, as the nodes have reported it.
 #[derive(Default)]
-#[non_exhaustive]
 pub struct ViewBuilds {
     answered: BTreeSet<NodeId>,
     built_on: BTreeMap<ViewName, BTreeSet<NodeId>>,

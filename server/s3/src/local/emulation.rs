@@ -19,7 +19,6 @@ use super::Request;
 
 /// One request, and what the server is to do with it.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct Exchange {
     /// Its method, path and query.
     pub request: Request,

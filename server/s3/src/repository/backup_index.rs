@@ -33,7 +33,6 @@ pub(super) type DerivedEntries = Mutex<BTreeMap<Uuid, IndexEntry>>;
 
 /// The list of backups, and the state of the object that should hold it.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct FoundIndex {
     /// The complete backups.
     pub index: Index,
@@ -47,7 +46,6 @@ pub struct FoundIndex {
 
 /// The fault of the `index` object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum IndexFault {
     /// The object does not exist, although there are manifests.
     Missing,

@@ -31,7 +31,6 @@ const CLUSTERS_NAMED_MAX: usize = 20;
 
 /// A cluster that has objects in a bucket.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub struct FoundCluster {
     /// The prefix of its `[backup]` settings, without slashes at its ends; may be empty.
     pub prefix: String,
@@ -41,7 +40,6 @@ pub struct FoundCluster {
 
 /// The result of [`discover`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Discovery {
     /// The clusters, ordered by prefix and id.
     pub clusters: Vec<FoundCluster>,
@@ -51,7 +49,6 @@ pub struct Discovery {
 
 /// A summary of one cluster's backups.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Overview {
     /// The cluster's name in its newest backup, or else at the start of its logs; `None` without either.
     pub name: Option<String>,
@@ -61,7 +58,6 @@ pub struct Overview {
 
 /// The latest points in time to which a cluster can be restored.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Restorable {
     /// For the whole cluster or, without a full backup, for the scope of the newest backup.
     pub latest: Option<Stamp>,

@@ -34,7 +34,6 @@ pub struct Maintenance<'a>(&'a Repository);
 
 /// The messages of the alarms that are raised.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Overdue {
     /// Prune has stopped, or has never run although backups have expired.
     pub prune: Option<String>,
@@ -44,7 +43,6 @@ pub struct Overdue {
 
 /// The findings of [`Maintenance::review`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct JobReview {
     /// The alarms.
     pub overdue: Overdue,

@@ -19,7 +19,6 @@ const FILE_PAGES_MAX: usize = 8;
 
 /// The sizes of a cluster's objects, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Sizes {
     /// The SSTables of the newest full backup.
     pub files: u64,

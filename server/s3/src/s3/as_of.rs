@@ -32,7 +32,6 @@ struct AsOf {
 
 impl S3 {
     /// The objects that were current at a time, by the store's clock. Every write is [`Class::Denied`].
-    #[doc(hidden)]
     pub fn as_of(self, at: Stamp) -> Arc<dyn ObjectStore> {
         Arc::new(AsOf { store: self, at, known: Mutex::default() })
     }

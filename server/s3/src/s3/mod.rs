@@ -115,7 +115,6 @@ impl S3 {
 
     /// Another client like one from [`S3::connect`], whose requests never wait for this one's: it has its own
     /// connections, permits and retry budget. Its bytes also count against this one's rate, and in its traffic.
-    #[doc(hidden)]
     pub fn overtaking(&self) -> Result<S3> {
         let opened = S3::open(self.location.clone(), self.limits.clone(), self.credentials.clone(), proxied_client())?;
         let gate = self.gate.overtaking(&self.limits);
@@ -124,7 +123,6 @@ impl S3 {
     }
 
     /// Replaces [`Limits::bytes_per_s`], also for requests that wait.
-    #[doc(hidden)]
     pub fn set_rate(&self, bytes_per_s: Option<std::num::NonZeroU64>) {
         self.gate.set_rate(bytes_per_s);
     }

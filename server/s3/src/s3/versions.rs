@@ -36,7 +36,6 @@ pub(super) struct VersionWalk<'a> {
 
 /// A period in which SSTables, log chunks, parts or manifests were deleted or overwritten.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Destruction {
     /// The first such change, by the store's clock.
     pub first: Stamp,

@@ -4,12 +4,12 @@ use futures_util::stream::{BoxStream, StreamExt};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
+use trefoil::codec::tag::{Reversal, RevertedColumns};
 use trefoil::ddl::RemovalFence;
 use trefoil::metadata::{Epoch, Level, Object, Right};
 use trefoil::model::{ColumnKind, Stamp};
 use trefoil::requests::TableView;
-use trefoil::unstable::partitions::check_rewindable;
-use trefoil::unstable::revert::{Reversal, RevertedColumns};
+use trefoil::restore::partitions::check_rewindable;
 use trefoil_proto::convert::schema::fits;
 use trefoil_proto::{REWIND_KEYS_MAX, v1};
 

@@ -22,7 +22,7 @@ use tonic::Status;
 use trefoil::metadata::{ClusterState, Entry, Epoch, Level, Refusal, TopologyChange};
 use trefoil::model::Stamp;
 use trefoil::topology::Goal;
-use trefoil::unstable::last_copies::LastCopies;
+use trefoil::topology::last_copies::LastCopies;
 use trefoil_proto::v1;
 
 use super::commit::latest_state;

@@ -8,14 +8,13 @@ use bytes::Bytes;
 use prost::Message;
 use tonic::Code;
 use trefoil::backup::RequiredRegions;
+use trefoil::backup::empty::EMPTY_BACKUP;
 use trefoil::metadata::{ClusterState, Entry, Level, RestoreBegun};
+use trefoil::model::cold::CollectMap;
 use trefoil::model::{InertOptions, Keyspace, KeyspaceId, NodeId, Stamp, TableId, Vnode};
-use trefoil::unstable::archive::EMPTY_BACKUP;
-use trefoil::unstable::cold::CollectMap;
-use trefoil::unstable::hazards::{Consent, Hazard, HazardKind, Recovery, first_refused};
-use trefoil::unstable::restore::{
-    Forecast, Refusal, RegionMapping, Selection, Source, Wanted, replication_differences,
-};
+use trefoil::restore::differences::replication_differences;
+use trefoil::restore::hazards::{Consent, Hazard, HazardKind, Recovery, first_refused};
+use trefoil::restore::{Forecast, Refusal, RegionMapping, Selection, Source, Wanted};
 use trefoil_proto::convert::removal::{removed_from_proto, removed_to_proto};
 use trefoil_proto::convert::schema as convert;
 use trefoil_proto::v1;

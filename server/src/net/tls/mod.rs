@@ -56,7 +56,6 @@ pub(super) type Socket = BufReader<TcpStream>;
 
 /// The section `[tls]` of the settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct TlsConfig {
     /// The CAs that sign the certificates of nodes and clients.
     pub ca_file: PathBuf,

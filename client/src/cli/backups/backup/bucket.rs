@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use clap::Args;
+use trefoil::backup::objects::maintenance::JobSettings;
 use trefoil::model::Stamp;
-use trefoil::unstable::prune::JobSettings;
-use trefoil::unstable::shell_word;
+use trefoil::model::shell::shell_word;
 use trefoil_proto::v1::BackupLocation;
 use trefoil_s3::repository::{Connect, Discovery, REQUESTS_AT_ONCE, Repository, describe_clusters, discover};
 use trefoil_s3::{Class, Encryption, Limits, Location, ObjectStore, S3};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use trefoil::model::Stamp;
-use trefoil::unstable::shell_word;
+use trefoil::model::shell::shell_word;
 use trefoil_s3::repository::{Repository, Writers, discover};
 use trefoil_s3::{Class, Location, ObjectStore};
 

@@ -12,12 +12,12 @@ use serde_json::json;
 use tokio::runtime::Handle;
 use trefoil::backup::{RequiredRegions, Scope};
 use trefoil::codec::EncodedRow;
+use trefoil::events::removal::{Before, Removal};
 use trefoil::model::{
     Bound, Direction, Fragment, Merge, Order, PartitionKey, Stamp, Stream, Table, Token, TokenRange, Type, Value,
 };
+use trefoil::restore::hazards::{Consent, Hazard, HazardKind, Recovery};
 use trefoil::sstable::FragmentStream;
-use trefoil::unstable::events::{Before, Removal};
-use trefoil::unstable::hazards::{Consent, Hazard, HazardKind, Recovery};
 use trefoil_proto::convert::hazard::hazard_to_proto;
 use trefoil_s3::repository::{Moment, Past, Reading, Repository, TableAt, Wanted, When};
 use uuid::Uuid;

@@ -111,7 +111,6 @@ impl Following<'_> {
                 }
             }
             FollowEvent::Failed { step, error } => output::note(&format!("warning: {label}cannot {step}: {error}")),
-            _ => {}
         }
     }
 }

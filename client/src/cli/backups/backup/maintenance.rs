@@ -7,7 +7,7 @@ use futures_util::future::try_join_all;
 use serde_json::json;
 use trefoil::backup::layout;
 use trefoil::backup::mark::Retention;
-use trefoil::unstable::prune::{PRUNE_JOB, mirror_job};
+use trefoil::backup::objects::maintenance::{PRUNE_JOB, mirror_job};
 use trefoil_s3::repository::{Locks, Mirror, Mirrored, Prune, PruneCounts, REQUESTS_AT_ONCE, Repository, Thoroughness};
 use trefoil_s3::{Class, Encryption, Limits, Location, S3};
 use uuid::Uuid;

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use trefoil::backup::mark::Retention;
-use trefoil::unstable::prune::JobSettings;
+use trefoil::backup::objects::maintenance::JobSettings;
 
 use crate::cli::terminal::error::{Error, Result};
 

@@ -70,10 +70,12 @@ impl Apply {
         }
 
         let text = cql_file::read(&self.file, SCRIPT_MAX_BYTES)?;
-        let mut settings = Settings::default();
-        settings.keyspace.clone_from(&self.keyspace);
-        settings.any_timestamps = self.any_timestamps;
-        settings.drop_masks = self.drop_masks;
+        let settings = Settings {
+            keyspace: self.keyspace.clone(),
+            any_timestamps: self.any_timestamps,
+            drop_masks: self.drop_masks,
+            ..Settings::default()
+        };
         let script = Script::parse(&text, &settings);
         let is_valid = script.problems.is_empty();
         if script.items.is_empty() && is_valid {

@@ -116,8 +116,7 @@ impl Node {
 
     /// Applies schema statements. Tables accept any timestamp, like those that are created through the CQL port.
     pub fn change_schema(&mut self, ddl: &str) -> Result<()> {
-        let mut settings = Settings::default();
-        (settings.keyspace, settings.any_timestamps) = (Some(KEYSPACE.to_owned()), true);
+        let settings = Settings { keyspace: Some(KEYSPACE.to_owned()), any_timestamps: true, ..Settings::default() };
         let new_id = || {
             self.table_ids += 1;
             TableId(Uuid::from_u128(self.table_ids))

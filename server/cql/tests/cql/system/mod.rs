@@ -124,8 +124,7 @@ impl World {
     /// A table called `big` has ten partitions of 100 bytes in each vnode.
     fn rows_on(&self, own: u32, members: &[Member], name: &str) -> Vec<Row> {
         let (state, (keyspace, table)) = (&self.state, name.split_once('.').unwrap());
-        let mut estimate = VnodeEstimate::default();
-        (estimate.partitions, estimate.bytes) = (10, 1_000);
+        let estimate = VnodeEstimate { partitions: 10, bytes: 1_000 };
         let estimates = |id| {
             let is_big = state.table(id).unwrap().name == "big";
             state.ring().vnodes().filter(|_| is_big).map(|vnode| (vnode, estimate)).collect()

@@ -59,7 +59,6 @@ impl FromStr for BucketId {
 
 /// How to reach a bucket.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ListedBucket {
     /// The location.
     pub location: Location,
@@ -73,7 +72,6 @@ pub struct ListedBucket {
 
 /// The time that a node archives to one bucket. It ends with the node's next stay.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub struct Stay {
     /// The bucket.
     pub bucket: BucketId,
@@ -87,7 +85,6 @@ pub struct Stay {
 
 /// Why a list cannot be read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ListFault {
     /// Its checksum or one of its lines is wrong.
     Damaged,

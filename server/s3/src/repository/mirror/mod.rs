@@ -19,9 +19,9 @@ pub(super) mod object;
 pub(super) mod plan;
 
 use trefoil::backup::IndexEntry;
+use trefoil::backup::empty::EMPTY_BACKUP;
+use trefoil::backup::objects::origin::LoadMarker;
 use trefoil::model::Stamp;
-use trefoil::unstable::archive::EMPTY_BACKUP;
-use trefoil::unstable::origins::LoadMarker;
 use uuid::Uuid;
 
 use self::copy::Copier;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
-use trefoil::unstable::damage::check_object;
+use trefoil::backup::damage::check_object;
 
 use crate::repository::layout::Key;
 use crate::repository::{Repository, core_error, decoded};

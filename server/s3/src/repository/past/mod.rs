@@ -20,9 +20,9 @@ use std::sync::Arc;
 use tokio::runtime::Handle;
 use trefoil::metadata::ClusterState;
 use trefoil::model::{NodeId, TableId};
-use trefoil::unstable::extras::BatchParts;
-use trefoil::unstable::hazards::{Consent, Hazard, HazardKind, Recovery, Ruling, Subject, first_refused, ruling};
-use trefoil::unstable::restore::IncompleteTable;
+use trefoil::restore::IncompleteTable;
+use trefoil::restore::batches::BatchParts;
+use trefoil::restore::hazards::{Consent, Hazard, HazardKind, Recovery, Ruling, Subject, first_refused, ruling};
 use uuid::Uuid;
 
 use self::search::Search;
@@ -31,7 +31,6 @@ use super::{Moment, Repository, TableAt, Wanted};
 use crate::{Error, Result};
 
 /// The data that a command is about to read.
-#[doc(hidden)]
 pub struct Reading<'a> {
     /// The command.
     pub command: Recovery,
@@ -44,7 +43,6 @@ pub struct Reading<'a> {
 }
 
 /// A point in time and its hazards, from which nothing can be read yet.
-#[doc(hidden)]
 pub struct Past {
     repository: Repository,
     moment: Arc<Moment>,
@@ -55,11 +53,9 @@ pub struct Past {
 }
 
 /// A point in time that a command may read.
-#[doc(hidden)]
 pub struct Cleared(Past);
 
 /// The reason why a command may not read a point in time.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct Refused {
     /// The first hazard that forbids it.
@@ -176,7 +172,6 @@ impl Cleared {
 
 impl Moment {
     /// Refuses a table that was asked for by name, and cannot be read.
-    #[doc(hidden)]
     pub fn check_table(&self, table: TableId) -> Result<(), Refused> {
         let Some(hazard) = self.table_hazard(table) else { return Ok(()) };
         Err(Refused { hazard: Box::new(hazard), count: 1, backup: self.manifest.backup })

@@ -13,7 +13,6 @@ const FOREIGN_KEYS_MAX: usize = 10_000;
 
 /// The result of a prune. Each pair is a number of objects and their bytes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct PruneCounts {
     /// The expired backups.
     pub backups: Vec<Uuid>,

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use prost::Message;
 use trefoil::backup::mark::Retention;
+use trefoil::backup::objects::maintenance::{HORIZON, LastRun, PRUNED, PruneRecord};
+use trefoil::backup::objects::origin::LoadMarker;
 use trefoil::backup::{IndexEntry, PARTIAL_TAG, layout};
 use trefoil::metadata::Epoch;
 use trefoil::model::{NodeId, Stamp};
-use trefoil::unstable::origins::LoadMarker;
-use trefoil::unstable::prune::{HORIZON, LastRun, PRUNED, PruneRecord};
 use trefoil_proto::v1;
 use uuid::Uuid;
 

@@ -93,10 +93,8 @@ impl Cql for CqlService {
 
         let v1::ApplySchemaRequest { text, keyspace, regions, any_timestamps, dry_run, drop_masks, accept_loss } =
             request;
-        let mut settings = Settings::default();
-        settings.keyspace = Some(keyspace).filter(|name| !name.is_empty());
-        settings.any_timestamps = any_timestamps;
-        settings.drop_masks = drop_masks;
+        let keyspace = Some(keyspace).filter(|name| !name.is_empty());
+        let settings = Settings { keyspace, any_timestamps, drop_masks, ..Settings::default() };
         let script = spawn_blocking(move || Script::parse(&text, &settings)).await;
         let script = script.map_err(|error| Status::internal(error.to_string()))?;
 

@@ -58,8 +58,7 @@ pub(super) fn take_snapshot(shared: &Shared, backup: Uuid, scope: Scope) -> tref
     }
 
     // A file that a compaction has just replaced gets no bounds, so readers open it.
-    let mut sections = PartSections::default();
-    sections.token_bounds = store.token_bounds();
+    let mut sections = PartSections { token_bounds: store.token_bounds(), ..PartSections::default() };
     sections.token_bounds.retain(|id, _| snapshot.holds(*id));
     Ok(PartSnapshot { snapshot, state, sections, indexes, share: None })
 }

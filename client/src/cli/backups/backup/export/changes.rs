@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use trefoil::backup::RequiredRegions;
 use trefoil::model::{LiveColumns, Stamp};
-use trefoil::unstable::adapt::{Adaptation, Adapter};
-use trefoil::unstable::partitions::{ColumnMatch, RowChange, VisibleRows, compare};
+use trefoil::restore::adapter::{Adaptation, Adapter};
+use trefoil::restore::partitions::{ColumnMatch, RowChange, VisibleRows, compare};
 use trefoil_proto::convert::row_change;
 use trefoil_s3::repository::{Wanted, When};
 

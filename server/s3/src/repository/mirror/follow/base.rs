@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::StreamExt;
 use tokio::time::Instant;
+use trefoil::backup::empty::EMPTY_BACKUP;
+use trefoil::backup::objects::origin::running_loads;
 use trefoil::backup::{Coverage, IndexEntry, KeyspaceReach, PieceHead, RequiredRegions};
 use trefoil::metadata::{ClusterState, Epoch};
 use trefoil::model::{NodeId, Stamp};
-use trefoil::unstable::archive::EMPTY_BACKUP;
-use trefoil::unstable::origins::running_loads;
-use trefoil::unstable::restore::{LogTail, Reached, Span};
+use trefoil::restore::{LogTail, Reached, Span};
 use uuid::Uuid;
 
 use crate::Result;

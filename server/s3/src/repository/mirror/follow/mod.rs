@@ -42,8 +42,6 @@ const ROUND: Duration = Duration::from_secs(10);
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The parameters of [`Repository::follow_mirror`].
-#[doc(hidden)]
-#[non_exhaustive]
 pub struct Follow<'a> {
     /// The name of the job that mirrors to this target once. The follower's own name is derived from it.
     pub job: String,
@@ -71,9 +69,7 @@ impl<'a> Follow<'a> {
 }
 
 /// An event of a follower.
-#[doc(hidden)]
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub enum FollowEvent {
     /// A full run has succeeded.
     Copied(Mirrored),

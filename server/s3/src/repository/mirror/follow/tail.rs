@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use tokio::time::{Instant, sleep_until};
+use trefoil::backup::objects::origin::LoadMarker;
 use trefoil::backup::{IndexEntry, Manifest, RequiredRegions};
 use trefoil::metadata::ClusterState;
 use trefoil::model::NodeId;
-use trefoil::unstable::origins::LoadMarker;
 
 use super::cursor::{Cursor, Round, copy_log, locate};
 use super::{Failure, Follower, ROUND, SourceView};

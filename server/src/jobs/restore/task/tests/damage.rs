@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use trefoil::backup::{Index, IndexEntry, Manifest, layout};
 use trefoil::model::Stamp;
-use trefoil::unstable::hazards::Recovery;
+use trefoil::restore::hazards::Recovery;
 use trefoil_proto::v1;
 use trefoil_proto::v1::RestoreShareState as State;
 use trefoil_proto::v1::restore_request::{What, When};
