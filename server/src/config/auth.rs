@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 use toml::Value;
 
 use super::section::Section;
-use super::settings::{Number, number};
+use super::settings::Number;
 use super::write::{line, quoted};
 use super::{Config, Problem};
 use crate::auth::AuthSettings;
 
 const AUDIT_MIB: Number =
-    number("audit_mib", 1, 1 << 20, 256, "Disk space of the audit log; beyond it the oldest records are removed");
+    Number::new("audit_mib", 1, 1 << 20, 256, "Disk space of the audit log; beyond it the oldest records are removed");
 
 const SUPERUSERS: &str = "a list of the common names of client certificates, such as [\"admin\"]";
 

@@ -9,12 +9,12 @@ use trefoil_s3::{Encryption, Limits, Location};
 
 use super::Problem;
 use super::section::Section;
-use super::settings::{Number, number};
+use super::settings::Number;
 use super::sizing::Sizing;
 use super::write::{commented_line, line, quoted};
 use crate::archive::{BackupSettings, Bucket, CheckpointSettings, DrillSettings, Upload};
 
-const LOG_EVERY_S: Number = number(
+const LOG_EVERY_S: Number = Number::new(
     "log_every_s",
     5,
     3_600,
@@ -24,30 +24,31 @@ const LOG_EVERY_S: Number = number(
      that was founded below level 4",
 );
 const EVERY_H: Number =
-    number("every_h", 0, 8_760, 24, "Interval between scheduled backups of the whole cluster; 0 disables them");
-const CHECKPOINT_EVERY_MIN: Number = number(
+    Number::new("every_h", 0, 8_760, 24, "Interval between scheduled backups of the whole cluster; 0 disables them");
+const CHECKPOINT_EVERY_MIN: Number = Number::new(
     "checkpoint_every_min",
     0,
     1_440,
     CheckpointSettings::DEFAULT.every.as_secs() / 60,
     "Interval between checkpoints, which shorten restores; 0 here or in every_h disables them",
 );
-const CHECKPOINT_LOG_MIB: Number = number(
+const CHECKPOINT_LOG_MIB: Number = Number::new(
     "checkpoint_log_mib",
     1,
     1 << 20,
     CheckpointSettings::DEFAULT.log_bytes >> 20,
     "A checkpoint starts earlier when a node has logged this much",
 );
-const KEEP_DAYS: Number = number("keep_days", 1, 36_500, 30, "`trefoil backup prune` keeps backups younger than this");
-const KEEP_COUNT: Number = number(
+const KEEP_DAYS: Number =
+    Number::new("keep_days", 1, 36_500, 30, "`trefoil backup prune` keeps backups younger than this");
+const KEEP_COUNT: Number = Number::new(
     "keep_count",
     1,
     100_000,
     7,
     "It also keeps this many of the newest backups of the cluster, of each keyspace and of each table",
 );
-const KEEP_LOG_DAYS: Number = number(
+const KEEP_LOG_DAYS: Number = Number::new(
     "keep_log_days",
     0,
     36_500,
@@ -55,45 +56,45 @@ const KEEP_LOG_DAYS: Number = number(
     "Beyond this many days it keeps one backup a week, and no logs; the default, 0, thins nothing",
 );
 pub(super) const MIB_PER_S: Number =
-    number("mib_per_s", 1, 1 << 20, 64, "Average limit for uploads and downloads; the commit log goes first");
+    Number::new("mib_per_s", 1, 1 << 20, 64, "Average limit for uploads and downloads; the commit log goes first");
 const REQUESTS_AT_ONCE: Number =
-    number("requests_at_once", 1, 1_024, 16, "Concurrent SSTable transfers; other requests have as many again");
-const ATTEMPT_S: Number = number(
+    Number::new("requests_at_once", 1, 1_024, 16, "Concurrent SSTable transfers; other requests have as many again");
+const ATTEMPT_S: Number = Number::new(
     "attempt_s",
     1,
     600,
     30,
     "Timeout of one request attempt, extended by its transfer time at 64 KiB/s; also the longest stall in a transfer",
 );
-const ABSENT_AFTER_S: Number = number(
+const ABSENT_AFTER_S: Number = Number::new(
     "absent_after_s",
     5,
     86_400,
     600,
     "How long a backup waits for a node that is down or cannot reach the bucket, if the other replicas suffice",
 );
-const GIVE_UP_S: Number = number(
+const GIVE_UP_S: Number = Number::new(
     "give_up_s",
     10,
     86_400,
     86_400,
     "An incomplete backup fails after this long; a prune waits longer than this before it deletes",
 );
-const DRILL_EVERY_H: Number = number(
+const DRILL_EVERY_H: Number = Number::new(
     "drill_every_h",
     0,
     8_760,
     DrillSettings::DEFAULT.every_h,
     "Interval between this node's restore drills; 0 disables the schedule",
 );
-const DRILL_DISK_MIB: Number = number(
+const DRILL_DISK_MIB: Number = Number::new(
     "drill_disk_mib",
     16,
     1 << 24,
     DrillSettings::DEFAULT.disk_mib,
     "Scratch space of a drill; it never takes more than a quarter of the free space",
 );
-pub(super) const DRILL_MIB_PER_S: Number = number(
+pub(super) const DRILL_MIB_PER_S: Number = Number::new(
     "drill_mib_per_s",
     1,
     1 << 20,

@@ -4,44 +4,30 @@ use std::collections::BTreeMap;
 
 use toml::Value;
 
+use super::declared::Declared;
 use super::load::parse_table;
 use super::settings::{self, Number};
-use super::{Config, LinkCompression, NO_CQL, backup, repair, streaming, topology};
+use super::{
+    CompactionConfig, Config, GuardrailsConfig, HintsConfig, LinkCompression, NO_CQL, RepairConfig, ReplicationConfig,
+    ScrubConfig, StreamingConfig, TopologyConfig, backup,
+};
 use crate::settings::{Catalog, Domain, Source};
 
 /// The numeric live settings, by section. `node::live_settings` applies each of them.
-const LIVE: [(&str, &[Number]); 10] = [
-    ("backup", &[backup::MIB_PER_S, backup::DRILL_MIB_PER_S]),
-    ("compaction", &[settings::MIB_PER_S]),
-    ("guardrails", &GUARDRAILS),
-    ("hints", &[settings::HINT_MIB_PER_S]),
-    ("log", &[settings::SLOW_MS]),
-    ("repair", &[repair::DISK_MIB_PER_S, repair::WAN_MIB_PER_S]),
-    ("replication", &[settings::FETCH_MIB_PER_S]),
-    ("scrub", &[settings::SCRUB_MIB_PER_S]),
-    ("streaming", &[streaming::MIB_PER_S]),
-    ("topology", &[topology::REPLACE_AFTER_S, topology::ABORT_AFTER_S, topology::DISK_PERCENT_MAX]),
-];
-
-pub(super) const GUARDRAILS: [Number; 17] = [
-    settings::VALUE_KIB_WARN,
-    settings::VALUE_KIB_MAX,
-    settings::ROW_KIB_WARN,
-    settings::ROW_KIB_MAX,
-    settings::KEY_BYTES_WARN,
-    settings::PARTITION_MIB_WARN,
-    settings::PARTITION_ROWS_WARN,
-    settings::TOMBSTONES_WARN,
-    settings::TOMBSTONES_MAX,
-    settings::RANGES_MAX,
-    settings::BATCH_MUTATIONS_WARN,
-    settings::BATCH_MUTATIONS_MAX,
-    settings::BATCH_KIB_WARN,
-    settings::KEYSPACES_MAX,
-    settings::TABLES_MAX,
-    settings::TABLES_PER_KEYSPACE_MAX,
-    settings::COLUMNS_MAX,
-];
+fn live_numbers() -> [(&'static str, Vec<Number>); 10] {
+    [
+        ("backup", vec![backup::MIB_PER_S, backup::DRILL_MIB_PER_S]),
+        ("compaction", vec![CompactionConfig::mib_per_s()]),
+        ("guardrails", GuardrailsConfig::numbers()),
+        ("hints", vec![HintsConfig::mib_per_s()]),
+        ("log", vec![settings::SLOW_MS]),
+        ("repair", RepairConfig::numbers()),
+        ("replication", vec![ReplicationConfig::fetch_mib_per_s()]),
+        ("scrub", vec![ScrubConfig::mib_per_s()]),
+        ("streaming", StreamingConfig::numbers()),
+        ("topology", TopologyConfig::numbers()),
+    ]
+}
 
 impl Config {
     /// The catalog of a configuration that was built in code. All settings but the derived ones count as read from a
@@ -64,9 +50,9 @@ impl Config {
             catalog.values.insert(name, source.gives(value, origin));
         }
 
-        for (section, numbers) in LIVE {
+        for (section, numbers) in live_numbers() {
             for Number { key, min, max, .. } in numbers {
-                catalog.live.insert(format!("{section}.{key}"), Domain::Number(*min..=*max));
+                catalog.live.insert(format!("{section}.{key}"), Domain::Number(min..=max));
             }
         }
         catalog.live.insert("log.level".to_owned(), Domain::LogLevel);

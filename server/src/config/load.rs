@@ -9,22 +9,17 @@ use trefoil::ring::Zone;
 
 use super::auth;
 use super::backup;
+use super::declared::Declared;
 use super::environment::Environment;
 use super::joined::Sources;
 use super::network::{self, NetworkConfig};
 use super::section::Section;
-use super::settings;
-use super::settings::{
-    CACHE_MIB, DROPPED_KEPT_DAYS, DROPPED_KEPT_MOST, LOG_KEPT_MIB, MEMTABLE_MIB, MUTATION_MIB_MAX, PAGE_KIB_DEFAULT,
-    PAGE_ROWS_DEFAULT, REQUEST_MIB_IN_FLIGHT, REQUESTS_IN_FLIGHT, SEGMENT_MIB, TIMEOUT_DEFAULT_MS, TIMEOUT_MAX_MS,
-    runtimes,
-};
+use super::settings::{self, runtimes};
 use super::sizing::{self, Sizing};
 use super::tls;
 use super::{
-    ClusterConfig, CompactionConfig, Config, ConfigError, DiskAccessMode, GuardrailsConfig, HintsConfig, LimitsConfig,
-    LinkCompression, LogConfig, LogFormat, MemberConfig, NodeConfig, Problem, ReplicationConfig, ScrubConfig,
-    SnapshotsConfig, StorageConfig,
+    ClusterConfig, Config, ConfigError, LimitsConfig, LogConfig, LogFormat, MemberConfig, NodeConfig, Problem,
+    StorageConfig,
 };
 
 /// Longest name of a cluster, region or zone.
@@ -79,17 +74,17 @@ impl Config {
             tls: root.has("tls").then(|| tls::load(root.section("tls")?, base)).transpose()?,
             storage: storage(root.section("storage")?, &mut memory_mib)?,
             sizing: Sizing::default(),
-            compaction: compaction(root.section("compaction")?)?,
-            scrub: scrub(root.section("scrub")?)?,
-            replication: replication(root.section("replication")?)?,
-            repair: super::repair::load(root.section("repair")?)?,
-            topology: super::topology::load(root.section("topology")?)?,
-            streaming: super::streaming::load(root.section("streaming")?)?,
-            snapshots: snapshots(root.section("snapshots")?)?,
-            hints: hints(root.section("hints")?)?,
+            compaction: Declared::load(&mut root)?,
+            scrub: Declared::load(&mut root)?,
+            replication: Declared::load(&mut root)?,
+            repair: Declared::load(&mut root)?,
+            topology: Declared::load(&mut root)?,
+            streaming: Declared::load(&mut root)?,
+            snapshots: Declared::load(&mut root)?,
+            hints: Declared::load(&mut root)?,
             backup: root.has("backup").then(|| backup::load(root.section("backup")?)).transpose()?,
             limits: limits(root.section("limits")?)?,
-            guardrails: guardrails(root.section("guardrails")?)?,
+            guardrails: Declared::load(&mut root)?,
             auth: auth::load(root.section("auth")?, base)?,
             log: log(root.section("log")?)?,
         };
@@ -174,110 +169,19 @@ fn node(mut section: Section, base: &Path, network: &mut NetworkConfig) -> Resul
 
 fn storage(mut section: Section, memory_mib: &mut Option<u64>) -> Result<StorageConfig, Problem> {
     *memory_mib = Some(section.number(&settings::MEMORY_MIB)?).filter(|mib| *mib > 0);
-    let modes = [DiskAccessMode::Standard, DiskAccessMode::Mmap].map(|mode| (mode.name(), mode));
-    let config = StorageConfig {
-        segment_mib: section.number(&SEGMENT_MIB)?,
-        log_kept_mib: section.number(&LOG_KEPT_MIB)?,
-        memtable_mib: section.number(&MEMTABLE_MIB)?,
-        cache_mib: section.number(&CACHE_MIB)?,
-        huge_pages: section.flag("huge_pages", StorageConfig::default().huge_pages)?,
-        disk_access_mode: section.word("disk_access_mode", &modes, DiskAccessMode::default())?,
-    };
-    section.end()?;
-    Ok(config)
-}
-
-fn replication(mut section: Section) -> Result<ReplicationConfig, Problem> {
-    let modes = LinkCompression::ALL.map(|mode| (mode.name(), mode));
-    let config = ReplicationConfig {
-        report_ms: section.number(&settings::REPORT_MS)?,
-        closed_behind_s: section.number(&settings::CLOSED_BEHIND_S)?,
-        purge_after_s: section.number(&settings::PURGE_AFTER_S)?,
-        fetch_mib_per_s: section.number(&settings::FETCH_MIB_PER_S)?,
-        start_alone: section.flag("start_alone", false)?,
-        link_compression: section.word("link_compression", &modes, LinkCompression::default())?,
-    };
-    section.end()?;
-    Ok(config)
-}
-
-fn compaction(mut section: Section) -> Result<CompactionConfig, Problem> {
-    let threads = section.number(&settings::threads())?;
-    let mib_per_s = section.number(&settings::MIB_PER_S)?;
-    section.end()?;
-    Ok(CompactionConfig { threads, mib_per_s })
-}
-
-fn scrub(mut section: Section) -> Result<ScrubConfig, Problem> {
-    let every_days = section.number(&settings::SCRUB_EVERY_DAYS)?;
-    let mib_per_s = section.number(&settings::SCRUB_MIB_PER_S)?;
-    section.end()?;
-    Ok(ScrubConfig { every_days, mib_per_s })
-}
-
-fn snapshots(mut section: Section) -> Result<SnapshotsConfig, Problem> {
-    let config = SnapshotsConfig {
-        before_drop: section.flag("before_drop", SnapshotsConfig::default().before_drop)?,
-        dropped_kept_days: section.number(&DROPPED_KEPT_DAYS)?,
-        dropped_kept_most: section.number(&DROPPED_KEPT_MOST)?,
-    };
-    section.end()?;
-    Ok(config)
-}
-
-fn hints(mut section: Section) -> Result<HintsConfig, Problem> {
-    let config = HintsConfig {
-        mib_per_node: section.number(&settings::HINT_MIB_PER_NODE)?,
-        window_s: section.number(&settings::HINT_WINDOW_S)?,
-        kept_s: section.number(&settings::HINT_KEPT_S)?,
-        mib_per_s: section.number(&settings::HINT_MIB_PER_S)?,
-        queue_mib: section.number(&settings::HINT_QUEUE_MIB)?,
-    };
+    let config = StorageConfig::read(&mut section)?;
     section.end()?;
     Ok(config)
 }
 
 fn limits(mut section: Section) -> Result<LimitsConfig, Problem> {
-    let config = LimitsConfig {
-        requests_in_flight: section.number(&REQUESTS_IN_FLIGHT)?,
-        request_mib_in_flight: section.number(&REQUEST_MIB_IN_FLIGHT)?,
-        timeout_default_ms: section.number(&TIMEOUT_DEFAULT_MS)?,
-        timeout_max_ms: section.number(&TIMEOUT_MAX_MS)?,
-        page_rows_default: section.number(&PAGE_ROWS_DEFAULT)?,
-        page_kib_default: section.number(&PAGE_KIB_DEFAULT)?,
-        mutation_mib_max: section.number(&MUTATION_MIB_MAX)?,
-    };
-
+    let config = LimitsConfig::read(&mut section)?;
     if config.timeout_default_ms > config.timeout_max_ms {
         let value = Value::Integer(config.timeout_default_ms as i64);
         let reason = format!("must not be more than timeout_max_ms = {}", config.timeout_max_ms);
         return Err(section.wrong("timeout_default_ms", &value, reason));
     }
 
-    section.end()?;
-    Ok(config)
-}
-
-fn guardrails(mut section: Section) -> Result<GuardrailsConfig, Problem> {
-    let config = GuardrailsConfig {
-        value_kib_warn: section.number(&settings::VALUE_KIB_WARN)?,
-        value_kib_max: section.number(&settings::VALUE_KIB_MAX)?,
-        row_kib_warn: section.number(&settings::ROW_KIB_WARN)?,
-        row_kib_max: section.number(&settings::ROW_KIB_MAX)?,
-        key_bytes_warn: section.number(&settings::KEY_BYTES_WARN)?,
-        partition_mib_warn: section.number(&settings::PARTITION_MIB_WARN)?,
-        partition_rows_warn: section.number(&settings::PARTITION_ROWS_WARN)?,
-        tombstones_warn: section.number(&settings::TOMBSTONES_WARN)?,
-        tombstones_max: section.number(&settings::TOMBSTONES_MAX)?,
-        ranges_max: section.number(&settings::RANGES_MAX)?,
-        batch_mutations_warn: section.number(&settings::BATCH_MUTATIONS_WARN)?,
-        batch_mutations_max: section.number(&settings::BATCH_MUTATIONS_MAX)?,
-        batch_kib_warn: section.number(&settings::BATCH_KIB_WARN)?,
-        keyspaces_max: section.number(&settings::KEYSPACES_MAX)?,
-        tables_max: section.number(&settings::TABLES_MAX)?,
-        tables_per_keyspace_max: section.number(&settings::TABLES_PER_KEYSPACE_MAX)?,
-        columns_max: section.number(&settings::COLUMNS_MAX)?,
-    };
     section.end()?;
     Ok(config)
 }

@@ -3,7 +3,7 @@
 //! ```text
 //!  node.toml ──load.rs, section.rs──► Config ──► options of the store, limits, listeners, log
 //!  environment  (ranges and defaults:   └──write.rs──► commented TOML that parses to the same Config
-//!  host          settings.rs, sizing.rs)
+//!  host          sections.rs, sizing.rs)
 //! ```
 //!
 //! An unknown, missing or out-of-range setting is an error that names the file, the setting, the value and the valid
@@ -12,20 +12,19 @@
 mod auth;
 mod backup;
 mod catalog;
+mod declared;
 mod environment;
 mod host;
 mod joined;
 mod load;
 mod network;
-mod repair;
 mod section;
+mod sections;
 mod settings;
 mod sizing;
-mod streaming;
 #[cfg(test)]
 mod tests;
 mod tls;
-mod topology;
 mod write;
 
 pub use crate::archive::{CheckpointSettings, DrillSettings, Upload};
@@ -39,10 +38,11 @@ pub(crate) use environment::{Environment, variables_of};
 pub(crate) use joined::{JOINED_FILE, Joined, Sources};
 pub(crate) use network::NO_CQL;
 pub use network::{CqlAddresses, NetworkConfig};
-pub use repair::RepairConfig;
+pub use sections::{
+    CompactionConfig, GuardrailsConfig, HintsConfig, LimitsConfig, RepairConfig, ReplicationConfig, ScrubConfig,
+    SnapshotsConfig, StorageConfig, StreamingConfig, TopologyConfig,
+};
 pub use sizing::Sizing;
-pub use streaming::StreamingConfig;
-pub use topology::TopologyConfig;
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -52,6 +52,7 @@ use std::time::Duration;
 use trefoil::model::VnodeBits;
 use trefoil::ring::Zone;
 use trefoil::store::{BeforeDrop, SnapshotOptions, StoreOptions};
+use trefoil::topology;
 
 use crate::archive::BackupSettings;
 use crate::coordinate::{Admission, Guardrails, Limits};
@@ -137,142 +138,6 @@ pub struct NodeConfig {
     pub http_address: SocketAddr,
     /// Threads that serve requests, each with its own connections.
     pub runtimes: usize,
-}
-
-/// Sizes of the store.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct StorageConfig {
-    /// Size of a commit log segment.
-    pub segment_mib: u64,
-    /// The most commit log that is retained for lagging replicas and the backup archive.
-    pub log_kept_mib: u64,
-    /// Memory for all memtables together.
-    pub memtable_mib: u64,
-    /// Memory for decoded blocks.
-    pub cache_mib: u64,
-    /// Whether the kernel may give this process transparent huge pages.
-    pub huge_pages: bool,
-    /// How request threads read SSTables.
-    pub disk_access_mode: DiskAccessMode,
-}
-
-/// The resources of compaction. The compaction strategy is an option of each table.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct CompactionConfig {
-    /// The maximum number of compaction threads.
-    pub threads: u64,
-    /// The read throughput limit, which rises while the backlog is large.
-    pub mib_per_s: u64,
-}
-
-/// The settings of scrubbing, which rereads SSTables to check that they are intact.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ScrubConfig {
-    /// The interval at which each SSTable is checked; 0 disables scrubbing.
-    pub every_days: u64,
-    /// The read throughput limit.
-    pub mib_per_s: u64,
-}
-
-/// How replicas keep each other informed.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ReplicationConfig {
-    /// The interval between two replication reports.
-    pub report_ms: u64,
-    /// How far the node's closed timestamp lags its clock.
-    pub closed_behind_s: u64,
-    /// How long all replicas must have held a tombstone before it is purged.
-    pub purge_after_s: u64,
-    /// The throughput limit for fetching missing data from other replicas.
-    pub fetch_mib_per_s: u64,
-    /// Whether the node starts, and votes from a copied directory, without the nodes that do not answer.
-    pub start_alone: bool,
-    /// Which links are compressed.
-    pub link_compression: LinkCompression,
-}
-
-/// The snapshots that a node takes automatically.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SnapshotsConfig {
-    /// Whether a snapshot of a table is taken before it is dropped or truncated.
-    pub before_drop: bool,
-    /// How long such a snapshot is kept.
-    pub dropped_kept_days: u64,
-    /// The maximum number of such snapshots for one table name.
-    pub dropped_kept_most: u64,
-}
-
-/// The limits on storing and delivering hints for nodes that miss writes.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct HintsConfig {
-    /// The disk space for hints, per target node.
-    pub mib_per_node: u64,
-    /// No hints are written for a node while its oldest undelivered hint is older than this.
-    pub window_s: u64,
-    /// Hints older than this expire undelivered.
-    pub kept_s: u64,
-    /// The delivery throughput limit, per target node.
-    pub mib_per_s: u64,
-    /// The memory for hints that wait to be written.
-    pub queue_mib: u64,
-}
-
-/// The limits on each request, and on concurrent requests.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LimitsConfig {
-    /// The maximum number of concurrent client requests.
-    pub requests_in_flight: u64,
-    /// The maximum total size of concurrent client requests.
-    pub request_mib_in_flight: u64,
-    /// The timeout of a request that sets no deadline.
-    pub timeout_default_ms: u64,
-    /// The upper limit on any request's timeout.
-    pub timeout_max_ms: u64,
-    /// The number of rows per page, if the request sets no limit.
-    pub page_rows_default: u64,
-    /// The default and maximum size of a page.
-    pub page_kib_default: u64,
-    /// Largest mutation of one partition.
-    pub mutation_mib_max: u64,
-}
-
-/// Thresholds for warnings and refusals, which keep one table or request from harming all others.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct GuardrailsConfig {
-    /// A larger value causes a warning.
-    pub value_kib_warn: u64,
-    /// A larger value is refused.
-    pub value_kib_max: u64,
-    /// A larger row causes a warning.
-    pub row_kib_warn: u64,
-    /// A mutation that writes more to one row is refused.
-    pub row_kib_max: u64,
-    /// A larger partition or clustering key causes a warning.
-    pub key_bytes_warn: u64,
-    /// A larger partition in one SSTable causes a warning.
-    pub partition_mib_warn: u64,
-    /// A partition with more rows in one SSTable causes a warning.
-    pub partition_rows_warn: u64,
-    /// A page that skips more tombstones causes a warning.
-    pub tombstones_warn: u64,
-    /// A read that skips more tombstones in one page fails; a scan ends its page instead.
-    pub tombstones_max: u64,
-    /// A read of more clustering ranges is refused.
-    pub ranges_max: u64,
-    /// A batch of more mutations causes a warning.
-    pub batch_mutations_warn: u64,
-    /// A batch of more mutations is refused.
-    pub batch_mutations_max: u64,
-    /// A larger batch causes a warning.
-    pub batch_kib_warn: u64,
-    /// The maximum number of keyspaces in the cluster.
-    pub keyspaces_max: u64,
-    /// The maximum number of tables in the cluster.
-    pub tables_max: u64,
-    /// The maximum number of tables in a keyspace.
-    pub tables_per_keyspace_max: u64,
-    /// The maximum number of columns in a table.
-    pub columns_max: u64,
 }
 
 /// The settings of the node's log, which goes to standard error.
@@ -362,9 +227,19 @@ impl Config {
             snapshots: self.snapshots.options(),
         }
     }
-}
 
-impl Config {
+    /// The settings of the planner and the driver.
+    pub(crate) fn topology_limits(&self) -> topology::Limits {
+        topology::Limits {
+            replace_after_ms: self.topology.replace_after_s * 1_000,
+            abort_after_ms: self.topology.abort_after_s * 1_000,
+            disk_percent_max: self.topology.disk_percent_max,
+            barrier_s: self.replication.closed_behind_s,
+            stream_bytes_per_s: self.streaming.mib_per_s << 20,
+            ..topology::Limits::default()
+        }
+    }
+
     /// The node's backup settings, or `None` if it makes no backups.
     pub fn backup_of_nodes(&self) -> Option<BackupSettings> {
         // A witness has nothing to back up, but may share the settings of the other nodes.

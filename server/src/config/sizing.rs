@@ -14,9 +14,9 @@ use toml::Table;
 
 use super::environment::Environment;
 use super::host::Host;
-use super::settings::{CACHE_MIB, MEMORY_MIB, MEMTABLE_MIB, Number, REQUEST_MIB_IN_FLIGHT};
+use super::settings::{MEMORY_MIB, Number};
 use super::write::{commented_line, line};
-use super::{Config, Problem};
+use super::{Config, LimitsConfig, Problem, StorageConfig};
 use crate::replica::LOG_QUEUE_BYTES_MAX;
 
 /// The program, the metadata and the connections of a small cluster.
@@ -111,13 +111,18 @@ impl Sizing {
         values
     }
 
+    /// Whether the setting is one of the [`DERIVED`].
+    pub(super) fn derives(section: &'static str, key: &'static str) -> bool {
+        DERIVED.contains(&(section, key))
+    }
+
     /// The lines of a setting whose help describes its default. A derived value is commented out.
     pub(super) fn line(&self, number: &Number, value: u64) -> String {
         let number = Number { default: 0, ..*number };
         if self.derived.contains(&(number.key, value)) { commented_line(&number, value) } else { line(&number, value) }
     }
 
-    /// Like `line`, for one of the [`RATES`] in `section`.
+    /// Like `line`, for any other setting of `section`. Only the [`RATES`] can be derived.
     pub(super) fn rate_line(&self, section: &str, number: &Number, value: u64) -> String {
         let name = format!("{section}.{}", number.key);
         let is_derived = self.derived.contains(&(name.as_str(), value));
@@ -191,11 +196,12 @@ impl Config {
 
     fn derive_memory(&mut self, unset: &[&str], budget: u64) {
         let usable = budget.saturating_sub(self.fixed_mib()) / 4 * 3;
+        let requests = LimitsConfig::request_mib_in_flight();
         // Each size with its cost per MiB, its weight and its largest default.
         let sizes = [
-            (REQUEST_MIB_IN_FLIGHT, &mut self.limits.request_mib_in_flight, REQUEST_COPIES, 1_u64, REQUEST_MIB_MAX),
-            (MEMTABLE_MIB, &mut self.storage.memtable_mib, 1, 1, MEMTABLE_MIB_MAX),
-            (CACHE_MIB, &mut self.storage.cache_mib, 1, 2, CACHE_MIB.max),
+            (requests, &mut self.limits.request_mib_in_flight, REQUEST_COPIES, 1_u64, REQUEST_MIB_MAX),
+            (StorageConfig::memtable_mib(), &mut self.storage.memtable_mib, 1, 1, MEMTABLE_MIB_MAX),
+            (StorageConfig::cache_mib(), &mut self.storage.cache_mib, 1, 2, StorageConfig::cache_mib().max),
         ];
 
         let mut left = usable;

@@ -51,7 +51,7 @@ fn every_guardrail_is_on_by_default() {
     let shown = section.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).count();
     let defaults = parse(LEAST).unwrap().guardrails;
     assert_eq!(parse(&format!("{LEAST}\n[guardrails]\n{section}\n")).unwrap().guardrails, defaults);
-    let numbers = crate::config::catalog::GUARDRAILS;
+    let numbers = <GuardrailsConfig as declared::Declared>::numbers();
     assert_eq!(shown, numbers.len(), "{section}");
     // These are bounds where they stand: no value is larger than 8 MiB, and no row of one mutation than 16.
     let greatest = numbers.iter().filter(|number| number.default >= number.max).map(|number| number.key);
