@@ -1,9 +1,9 @@
 //! The service `Queries`, and timestamps in the wrong unit.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde_json::{Value as Json, json};
-use tonic::{Code, Status};
+use tonic::{Code, Request, Status};
 use trefoil_proto::convert::value::raw;
 use trefoil_proto::v1::Consistency::Quorum;
 use trefoil_proto::v1::cql_client::CqlClient;
@@ -268,6 +268,24 @@ async fn a_small_value_with_a_huge_json_text_stays_within_the_memory_budget() {
     assert!(error.code() == Code::OutOfRange && error.message().contains("VALUE_FORM_RAW"), "{error}");
     let projection = v1::Projection { value_form: v1::ValueForm::Raw.into(), ..Default::default() };
     data.read(timed(v1::ReadRequest { projection: Some(projection), ..scan })).await.unwrap();
+
+    // Values just within the limit are served, or refused as an overload while others wait to be sent.
+    query(&door, "CREATE TABLE shorter (k int PRIMARY KEY, v frozen<list<frozen<wide>>>)", json!([])).await;
+    let list = raw([20_000].into_iter().chain([8, 4, 1].repeat(20_000)).flat_map(i32::to_be_bytes).collect());
+    let text = "INSERT INTO app.shorter (k, v) VALUES (1, ?)".to_owned();
+    cql.execute(timed(ExecuteRequest { text, values: vec![list], ..ExecuteRequest::default() })).await.unwrap();
+
+    let select = ExecuteRequest { text: "SELECT v FROM app.shorter WHERE k = 1".to_owned(), ..Default::default() };
+    let read = async || {
+        // One lane serves them in turn, and each takes seconds in a debug build.
+        let mut patient = Request::new(select.clone());
+        patient.set_timeout(Duration::from_secs(120));
+        let answer = CqlClient::new(door.channel()).max_decoding_message_size(32 << 20).execute(patient).await;
+        answer.map_or_else(|error| error.code(), |_| Code::Ok)
+    };
+    let codes = futures_util::future::join_all((0..6).map(|_| read())).await;
+    let is_expected = |code: &Code| matches!(code, Code::Ok | Code::ResourceExhausted);
+    assert!(codes.contains(&Code::Ok) && codes.iter().all(is_expected), "{codes:?}");
 
     // Literals grow by their omitted fields too.
     let literals = vec!["{a_long_field_name_99: 1}"; 20_000].join(",");

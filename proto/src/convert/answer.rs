@@ -31,9 +31,9 @@ impl<'a> Projector<'a> {
         Projector { table, clustering: Clustering::new(table), parts, converter: Converter::new(parts.form), now_s }
     }
 
-    /// Whether the last row has exceeded the limit of typed values, and must not be sent.
-    pub fn is_exceeded(&self) -> bool {
-        self.converter.is_exceeded()
+    /// The converter of the page's values. A row that exceeds its limit must not be sent.
+    pub fn converter(&self) -> &Converter {
+        &self.converter
     }
 
     /// The column headings of a page. Empty if the projection omits them.

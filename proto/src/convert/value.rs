@@ -173,6 +173,11 @@ impl Converter {
         self.parts.load(Relaxed) > TYPED_PARTS_MAX
     }
 
+    /// The memory of the typed elements and fields so far, in bytes.
+    pub fn typed_bytes(&self) -> usize {
+        self.parts.load(Relaxed).min(TYPED_PARTS_MAX) * size_of::<Value>()
+    }
+
     /// The value by which a request names the element at `path`. Returns `None` for a field that this node does not
     /// know yet.
     pub fn path(&self, path: &Bytes, ty: &Type) -> Option<Value> {

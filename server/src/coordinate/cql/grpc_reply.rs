@@ -23,6 +23,7 @@ use super::reply::StatementResult;
 use crate::coordinate::grpc::{self, ANSWER_BYTES_MAX};
 use crate::coordinate::traceparent::TraceParent;
 use crate::coordinate::traces::Recording;
+use crate::memory::Memory;
 
 /// The longest error message. A status holds it three times, encoded, and stock clients accept 8 KiB of headers.
 const ERROR_BYTES_MAX: usize = 1_000;
@@ -42,6 +43,8 @@ pub(crate) struct GrpcReply {
     pub(crate) recording: Option<Arc<Recording>>,
     pub(crate) request_id: Bytes,
     pub(crate) traceparent: Option<TraceParent>,
+    /// Where typed rows are counted.
+    pub(super) memory: Option<Arc<Memory>>,
     /// The highest HLC timestamp and the highest write timestamp so far.
     stamp: i64,
     timestamp_us: Option<i64>,
@@ -60,6 +63,7 @@ impl GrpcReply {
             recording: None,
             request_id: Bytes::new(),
             traceparent: None,
+            memory: None,
             stamp: 0,
             timestamp_us: None,
         }
@@ -158,6 +162,10 @@ impl GrpcReply {
                 bytes += row.json.len();
                 check_size(bytes)?;
                 response.rows.push(row);
+            }
+
+            if let Some(memory) = &self.memory {
+                self.reply.count_typed(memory, converter.typed_bytes());
             }
         } else if !rows.is_empty() {
             response.packed_rows = pack(&rows.values);

@@ -1,5 +1,6 @@
 //! Where the result of a statement goes: to a connection of the native port, or to a gRPC client.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use trefoil::model::{Stamp, Timestamp};
@@ -14,6 +15,7 @@ use super::grpc_reply::GrpcReply;
 use super::outbox::NativeReply;
 use crate::coordinate::slow_log::Identity;
 use crate::coordinate::traces::Recording;
+use crate::memory::Memory;
 
 /// The reads and writes of one statement add at most this many warnings.
 const WARNINGS_MAX: usize = 16;
@@ -74,6 +76,16 @@ impl Reply {
     /// Whether rows are sent as JSON objects.
     pub(super) fn is_json(&self) -> bool {
         matches!(&self.destination, Destination::Grpc(reply) if reply.form == RowForm::Json)
+    }
+
+    /// Names the budget in which typed rows are counted.
+    pub(super) fn count_typed_in(&mut self, memory: &Arc<Memory>) {
+        if let Destination::Grpc(reply) = &mut self.destination
+            && reply.form == RowForm::Typed
+            && !reply.packs_rows
+        {
+            reply.memory = Some(memory.clone());
+        }
     }
 
     /// Answers with a result and the warnings.

@@ -141,6 +141,7 @@ impl Request {
         }
 
         self.record(Code::Ok, None, rows.len());
+        self.count_typed_rows();
         self.reply.send(StatementResult::Rows(rows));
     }
 
@@ -151,7 +152,14 @@ impl Request {
             return self.fail(Fault::out_of_memory());
         }
         self.record(Code::Ok, None, rows.count as usize);
+        self.count_typed_rows();
         self.reply.send_encoded_rows(rows);
+    }
+
+    fn count_typed_rows(&mut self) {
+        if let Some(account) = self.permit.as_ref().and_then(|permit| permit.account.as_deref()) {
+            self.reply.count_typed_in(&account.memory);
+        }
     }
 
     pub(super) fn finish_write(self) {

@@ -128,12 +128,12 @@ impl Reader {
         cost: &ReadCost,
         result: Result<ResultPage, Failure>,
     ) {
-        let (request, presentation) = match self.0 {
+        let (mut request, presentation) = match self.0 {
             Receiver::Client(request, presentation) => (request, presentation),
             Receiver::Task(sender, _) => return drop(sender.send(result)),
         };
         let page = match result {
-            Ok(page) => presentation.encode(guardrails, read, cost, page),
+            Ok(page) => presentation.encode(guardrails, read, cost, page, &mut request.typed_bytes),
             Err(failure) => Err(encode_read_failure(guardrails, &read.table, failure)),
         };
         request.finish_with_cost(page.map_or_else(|error| Answer::Error(Box::new(error)), Answer::Page), cost);
@@ -156,12 +156,14 @@ impl Presentation {
         Presentation { projection, warnings: Vec::new(), is_traced: false, is_paged: false }
     }
 
+    /// Encodes a page, and sets `typed_bytes` to the memory of its typed values.
     pub(super) fn encode(
         self,
         guardrails: &Guardrails,
         read: &ReadRequest,
         cost: &ReadCost,
         mut page: ResultPage,
+        typed_bytes: &mut usize,
     ) -> Result<Box<v1::ReadPage>, v1::Error> {
         let table = &read.table;
         let mut warnings = self.warnings;
@@ -175,7 +177,7 @@ impl Presentation {
             let text = format!("stored keys do not match the schema of {}: {error}", table.name());
             v1::Error::new(tonic::Code::DataLoss, text, v1::Outcome::NotApplied)
         })?;
-        if projector.is_exceeded() && (rows.is_empty() || !self.is_paged) {
+        if projector.converter().is_exceeded() && (rows.is_empty() || !self.is_paged) {
             let text = format!(
                 "{}: the answer has more than {} typed elements and fields; ask for VALUE_FORM_RAW, or select fewer \
                  columns",
@@ -201,6 +203,7 @@ impl Presentation {
             cost: self.is_traced.then(|| v1::ReadCost { commands: page.commands.into(), ..peer::read_cost(cost) }),
         });
 
+        *typed_bytes = projector.converter().typed_bytes();
         match page.bytes > MEASURED_ABOVE_BYTES && encoded.encoded_len() > ANSWER_BYTES_MAX {
             true => Err(page_too_large(&encoded, &page.rows, table)),
             false => Ok(encoded),
@@ -223,7 +226,7 @@ fn project(projector: &Projector<'_>, results: &[ResultRow], is_paged: bool) -> 
             (None, static_row) => projector.static_row(values, &static_row.clone().unwrap_or_default())?,
         };
 
-        if projector.is_exceeded() {
+        if projector.converter().is_exceeded() {
             break;
         }
         if is_paged && results.len() > 1 {

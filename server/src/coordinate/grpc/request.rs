@@ -22,10 +22,14 @@ use crate::coordinate::admission::Permit;
 use crate::coordinate::shared::Shared;
 use crate::coordinate::slow_log;
 use crate::coordinate::workload::{Attribution, Rpc, Subject, Totals};
-use crate::memory::{self, Account};
+use crate::memory::{self, Account, Memory};
 use crate::metrics::labels::Kind;
 use crate::peers::ReplyQueue;
+use crate::runtime::erased::spawn;
 use crate::{clock, metrics};
+
+/// Typed values that take less memory are not counted.
+const TYPED_COUNTED_BYTES_MIN: usize = 1 << 20;
 
 /// Where an answer is sent.
 pub enum Reply {
@@ -49,6 +53,8 @@ pub struct Request {
     /// Held until the answer. The parts of a batch share the batch's permit.
     permit: Option<Permit>,
     pub(super) traced: Option<Box<Traced>>,
+    /// The memory of the typed values in the answer.
+    pub(super) typed_bytes: usize,
 }
 
 /// The context in which an admitted request is resolved.
@@ -84,7 +90,16 @@ impl Arrival<'_> {
 impl Request {
     /// A request that starts now.
     pub fn new(kind: Kind, reply: Reply, request_id: Bytes, permit: Option<Permit>) -> Request {
-        Request { reply, kind, subject: Subject::Unknown, started: clock::lately(), request_id, permit, traced: None }
+        Request {
+            reply,
+            kind,
+            subject: Subject::Unknown,
+            started: clock::lately(),
+            request_id,
+            permit,
+            traced: None,
+            typed_bytes: 0,
+        }
     }
 
     /// Counts the request's latency from `arrived`.
@@ -168,6 +183,9 @@ impl Request {
         if let Some(traced) = &self.traced {
             traced.finish(&self.subject, &answer);
         }
+        if let Some(account) = self.account().filter(|_| page_of(&answer).is_some()) {
+            self.reply.count_typed(&account.memory, self.typed_bytes);
+        }
         self.reply.send(answer);
     }
 
@@ -198,6 +216,20 @@ fn page_of(answer: &Answer) -> Option<&v1::ReadPage> {
 }
 
 impl Reply {
+    /// Counts the typed values of the answer that is about to be sent. A Pipe encodes them at once, but a call only
+    /// when the lane next runs its task. Until then, other reads must not pile up more of them.
+    pub(in crate::coordinate) fn count_typed(&self, memory: &Memory, bytes: usize) {
+        if bytes < TYPED_COUNTED_BYTES_MIN || !matches!(self, Reply::Unary(_)) {
+            return;
+        }
+
+        let charge = memory.total.charge(bytes);
+        spawn(async move {
+            tokio::task::yield_now().await;
+            drop(charge);
+        });
+    }
+
     /// Sends the answer. The caller may have left.
     pub fn send(self, answer: Answer) {
         match self {

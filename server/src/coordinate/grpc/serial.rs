@@ -104,7 +104,11 @@ impl Arrival<'_> {
             let guardrails = &lane.shared.guardrails();
             let cost = serial_cost(&result);
             let result = result.map_err(|failure| encode_read_failure(guardrails, &read.table, failure));
-            match result.and_then(|result| presentation.encode(guardrails, &read, &ReadCost::default(), result.page)) {
+            let typed_bytes = &mut admitted.typed_bytes;
+            let encoded = result.and_then(|result| {
+                presentation.encode(guardrails, &read, &ReadCost::default(), result.page, typed_bytes)
+            });
+            match encoded {
                 Ok(page) => admitted.finish_with_cost(Answer::Page(page), &cost),
                 Err(error) => admitted.finish_with_cost(Answer::Error(Box::new(error)), &cost),
             }
@@ -161,6 +165,6 @@ fn decision(
         result.map_err(|failure| encode_read_failure(guardrails, &read.table, failure))?;
     Ok(match written {
         Some(written) => Decision::Applied(encode_written(written)),
-        None => Decision::Current(*presentation.encode(guardrails, read, &ReadCost::default(), page)?),
+        None => Decision::Current(*presentation.encode(guardrails, read, &ReadCost::default(), page, &mut 0)?),
     })
 }
