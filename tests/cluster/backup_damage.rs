@@ -182,7 +182,7 @@ async fn a_rewind_pins_the_sstables_that_it_has_no_time_to_read() {
     let request = RewindRequest { tables, backup, bytes_per_s: 40_000, ..RewindRequest::default() };
     let timeless = RewindRequest { tables: request.tables.clone(), ..RewindRequest::default() };
     let refusal = client.run_rewind(timeless).await.unwrap_err().to_string();
-    assert!(refusal.contains("a rewind needs a time, an event or a backup"), "{refusal}");
+    assert!(refusal.contains("and a time, an event or a backup"), "{refusal}");
 
     let began = until("the rewind begins", async || client.run_rewind(request.clone()).await).await;
     let rewind = Uuid::from_slice(&began.rewind).unwrap();

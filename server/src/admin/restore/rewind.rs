@@ -27,7 +27,7 @@ use crate::jobs::restore::instant::require_hold;
 use crate::jobs::restore::outage::{chosen_regions, is_left_out, required_regions};
 use crate::jobs::restore::precheck::Precheck;
 use crate::jobs::restore::rewind::{PlannedRewind, RewindGoal, RewindPlanner, UNDO_WINDOW, hold_for_undo};
-use crate::jobs::restore::{RestoreContext, failed, invalid, place, report_refusal};
+use crate::jobs::restore::{RestoreContext, failed, place, report_refusal};
 
 /// The most times that one rewind is planned and checked.
 const PLANS_MAX: usize = 4;
@@ -72,8 +72,15 @@ impl RewindAdmin {
         hold_for_undo(self.archive()?, &planned.rewind).await?;
         commit_everywhere(&self.cluster, entry(&planned), "rewinding a table").await?;
 
-        let outdated = planned.outdated_undo(&self.cluster.state());
-        planned.load.warnings.extend(outdated);
+        // A move may have ended since the plan. The entry pauses all others.
+        if let Err(refusal) = planned.check_undo_quorums(&self.cluster.state()) {
+            let cancel = Entry::RestoreGivenUp(planned.rewind.id);
+            let (is_cancelled, _) = commit_everywhere(&self.cluster, cancel, "rewinding a table").await?;
+            if is_cancelled {
+                return Err(refusal);
+            }
+            planned.load.warnings.push("vnodes have just moved, so this rewind cannot be undone".to_owned());
+        }
         Ok(v1::RewindBegan { rewind: bytes_of(Some(planned.rewind.id)), plan: Some(plan_of(planned)) })
     }
 
@@ -139,10 +146,6 @@ impl RewindAdmin {
     async fn checked_plan(&self, caller: &Call, request: v1::RewindRequest) -> Result<PlannedRewind, v1::Error> {
         let goal = RewindGoal::of(&request, &self.cluster.state())?;
         check_rights(caller, &request, &goal)?;
-        let has_time = request.at_us.is_some() || !request.backup.is_empty() || !request.before_event.is_empty();
-        if !has_time && request.undo.is_empty() {
-            return Err(invalid("a rewind needs a time, an event or a backup to return to"));
-        }
         let instant =
             InstantOptions { instant: request.instant, no_hold: request.no_hold }.check(&self.cluster.state())?;
 

@@ -80,7 +80,7 @@ impl PlannedRewind {
     /// Fails if the rewind must be undoable, but could not be undone if it began in the state `begun`.
     pub(crate) fn check_undoable(&self, begun: &ClusterState, archive: &Archive) -> Result<(), v1::Error> {
         let Some(UndoBase { reached: base, read_at }) = &self.undo_base else { return Ok(()) };
-        base.check_undo_quorums(&self.rewind, begun).map_err(no_undo)?;
+        self.check_undo_quorums(begun)?;
 
         let latest = base.latest();
         if read_at.0.saturating_sub(latest.0) > archive.rpo_max().as_micros() as i64 {
@@ -92,12 +92,10 @@ impl PlannedRewind {
         base.check_undo_tables(&self.rewind, begun, &unprotected).map_err(no_undo)
     }
 
-    /// Returns a warning if a vnode move ended between `check_undoable` and the rewind's entry, so that the rewind
-    /// cannot be undone. `state` includes that entry.
-    pub(crate) fn outdated_undo(&self, state: &ClusterState) -> Option<String> {
-        self.undo_base.as_ref()?.reached.check_undo_quorums(&self.rewind, state).err()?;
-        let id = self.rewind.id;
-        Some(format!("vnodes have just moved, so this rewind cannot be undone; `trefoil restore cancel {id}` stops it"))
+    /// The part of `check_undoable` that a vnode move can change. `begun` includes the rewind's entry.
+    pub(crate) fn check_undo_quorums(&self, begun: &ClusterState) -> Result<(), v1::Error> {
+        let Some(base) = &self.undo_base else { return Ok(()) };
+        base.reached.check_undo_quorums(&self.rewind, begun).map_err(no_undo)
     }
 }
 
