@@ -4,7 +4,7 @@ use clap::{Args, ValueEnum};
 use serde_json::{Value as Json, json};
 use trefoil::model::Stamp;
 use trefoil_client::Client;
-use trefoil_proto::v1::{ListEventsRequest, UndoBegan, UndoMerge, UndoPlan, UndoRequest, UndoRowOutcome};
+use trefoil_proto::v1::{ListEventsRequest, UndoBegan, UndoMerge, UndoPlan, UndoRequest};
 use uuid::Uuid;
 
 use super::live_load::{LoadOptions, show_download};
@@ -204,12 +204,7 @@ fn warnings(plan: &UndoPlan) -> Vec<String> {
     let unchecked = (!plan.compared && !plan.merged_tables.is_empty()).then(|| {
         "the rows were not compared: old values and deletions with higher timestamps override later writes".to_owned()
     });
-
-    let mut listed = plan.overlaps.iter().flat_map(|overlap| &overlap.listed);
-    let claims = listed
-        .any(|row| row.outcome() == UndoRowOutcome::KeptForCondition)
-        .then(|| "keys that are claimed while the undo runs lose their old rows too, and are not listed".to_owned());
-    purged.chain(unchecked).chain(claims).chain(others.cloned()).collect()
+    purged.chain(unchecked).chain(others.cloned()).collect()
 }
 
 fn show_plan(plan: &UndoPlan) -> Result<()> {
