@@ -1,38 +1,25 @@
 //! The error type of object store operations.
-//!
-//! [`Error`] and [`Class`] are released and can gain nothing. The finer kinds of `Cause` are therefore encoded in
-//! existing fields, by the constructors here, and only `Error::cause` decodes them.
 
 use std::time::Duration;
 
 /// The result type of this crate.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// The start of the reason when an object is archived. Other implementations of the store have no other way to say so.
-const ARCHIVED: &str = "the object is archived";
-
-/// The `call` of an error that clears once the nodes have archived more of their logs.
-pub(crate) const AWAIT: &str = "waiting for the logs after";
-
-/// The `call` of an upload whose source was stopped.
-const STOPPED: &str = "cancelled PUT";
-
-/// The call of a change that a node has not sent, because it is not the archive's writer.
-const WITHHELD: &str = "cannot write";
-
-/// The `call` of a denial that hides whether the bucket has Object Lock.
-const READ_LOCKS: &str = "GET the lock of";
-
 /// A kind of error within a [`Class`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Cause {
+pub enum Cause {
     /// The credentials may read neither the bucket's default retention nor the locks of its objects.
     UnknownLocks,
+    /// The object is in Glacier or in an archive tier.
     Archived,
     /// The store has answered, but the archived logs lag. A request for a point in time is `Invalid` meanwhile.
     AwaitsLogs,
+    /// The source of an upload was stopped.
     Stopped,
+    /// A node has not sent a change, because it is not the archive's writer.
     Withheld,
+    /// The target of a mirror is its source.
+    OntoSource,
 }
 
 /// The class of an [`Error`], which tells the caller how to react.
@@ -58,6 +45,8 @@ pub enum Class {
 pub struct Error {
     /// The class of the error, which says how to react.
     pub class: Class,
+    /// The kind of error within its class, if callers tell it apart.
+    pub cause: Option<Cause>,
     /// The operation that was attempted, such as `GET`.
     pub call: &'static str,
     /// The object, as `s3://bucket/key` or an equivalent description.
@@ -71,63 +60,55 @@ pub struct Error {
 impl Error {
     /// Creates an error without a retry delay.
     pub fn new(class: Class, call: &'static str, place: impl Into<String>, reason: impl Into<String>) -> Error {
-        Error { class, call, place: place.into(), reason: reason.into(), retry_after: None }
+        Error { class, cause: None, call, place: place.into(), reason: reason.into(), retry_after: None }
     }
 
     /// The error for an object in Glacier or in an archive tier of Intelligent-Tiering; `answer` is the store's.
     pub(crate) fn archived(call: &'static str, place: String, answer: &str) -> Error {
         let reason = format!(
-            "{ARCHIVED} (Glacier or an archive tier) and cannot be read: {answer}; restore it with S3 RestoreObject, and \
-             exclude the backup prefix from lifecycle rules that archive"
+            "the object is archived (Glacier or an archive tier) and cannot be read: {answer}; restore it with S3 \
+             RestoreObject, and exclude the backup prefix from lifecycle rules that archive"
         );
-        Error::new(Class::Damaged, call, place, reason)
+        Error::new(Class::Damaged, call, place, reason).caused_by(Cause::Archived)
     }
 
     /// The error for an upload whose source was stopped. It may be repeated later.
     pub(crate) fn stopped(place: String) -> Error {
-        Error::new(Class::Retry, STOPPED, place, trefoil::Error::Stopped.to_string())
+        Error::new(Class::Retry, "cancelled PUT", place, trefoil::Error::Stopped.to_string()).caused_by(Cause::Stopped)
     }
 
     /// The error for a change that a node does not send, because it is not the archive's writer. It may become that.
     pub fn withheld(key: &str, reason: &str) -> Error {
-        Error::new(Class::Retry, WITHHELD, key, reason)
+        Error::new(Class::Retry, "cannot write", key, reason).caused_by(Cause::Withheld)
     }
 
-    /// Marks a refusal as one that clears once the nodes have archived more of their logs.
-    pub(crate) fn until_archived(self) -> Error {
-        Error { class: Class::Invalid, retry_after: Some(Duration::from_secs(3)), ..self }
+    /// The error that clears once the nodes have archived more of their logs after the backup at `place`.
+    pub(crate) fn lagging_logs(place: String, reason: impl Into<String>) -> Error {
+        Error::new(Class::Retry, "waiting for the logs after", place, reason).caused_by(Cause::AwaitsLogs)
+    }
+
+    pub(crate) fn caused_by(self, cause: Cause) -> Error {
+        Error { cause: Some(cause), ..self }
     }
 
     /// Marks a denial that hides whether the bucket has Object Lock.
     pub(crate) fn with_unknown_locks(self) -> Error {
-        Error { call: READ_LOCKS, ..self }
+        Error { call: "GET the lock of", ..self.caused_by(Cause::UnknownLocks) }
     }
 
     /// Whether this is a denial that hides whether the bucket has Object Lock.
     pub(crate) fn has_unknown_locks(&self) -> bool {
-        matches!(self.cause(), Some(Cause::UnknownLocks))
-    }
-
-    fn cause(&self) -> Option<Cause> {
-        match (self.class, self.call) {
-            (Class::Retry, AWAIT) => Some(Cause::AwaitsLogs),
-            (Class::Invalid, "read") if self.retry_after.is_some() => Some(Cause::AwaitsLogs),
-            (Class::Retry, STOPPED) => Some(Cause::Stopped),
-            (Class::Retry, WITHHELD) => Some(Cause::Withheld),
-            (Class::Denied, READ_LOCKS) => Some(Cause::UnknownLocks),
-            (Class::Damaged, _) if self.reason.starts_with(ARCHIVED) => Some(Cause::Archived),
-            _ => None,
-        }
+        self.cause == Some(Cause::UnknownLocks)
     }
 
     /// Whether the object exists but is archived, so that it cannot be read until the store has restored it.
     pub fn is_archived(&self) -> bool {
-        self.cause() == Some(Cause::Archived)
+        self.cause == Some(Cause::Archived)
     }
 
     /// Whether the archived logs do not reach a time yet, and will if their cluster is running.
     pub fn awaits_logs(&self) -> bool {
-        self.cause() == Some(Cause::AwaitsLogs)
+        self.cause == Some(Cause::AwaitsLogs)
     }
 
     /// Whether the object is not there.
@@ -142,7 +123,7 @@ impl Error {
 
     fn advice(&self) -> &'static str {
         match self.class {
-            Class::Retry if matches!(self.cause(), Some(Cause::AwaitsLogs | Cause::Stopped | Cause::Withheld)) => "",
+            Class::Retry if matches!(self.cause, Some(Cause::AwaitsLogs | Cause::Stopped | Cause::Withheld)) => "",
             Class::Retry => "; if this persists, check the endpoint and the network path to it",
             Class::Denied => "; check the credentials and the role's policy",
             Class::NotFound | Class::Conflict | Class::Damaged | Class::Invalid => "",

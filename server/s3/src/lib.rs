@@ -45,7 +45,7 @@ mod tests;
 
 pub use byte_rate::ByteRate;
 pub use encryption::Encryption;
-pub use error::{Class, Error, Result};
+pub use error::{Cause, Class, Error, Result};
 pub use faulty::{Call, Fault, Faulty};
 pub use files::{Ahead, ObjectFiles, Whereabouts};
 pub use limits::Limits;

@@ -17,7 +17,7 @@ use uuid::Uuid;
 
 use super::logs::tail::undecodable;
 use super::{Repository, decoded, layout};
-use crate::{Class, Error, Result};
+use crate::{Cause, Class, Error, Result};
 
 /// A point in time, and the backup and logs from which a cluster is restored to it.
 pub struct Moment {
@@ -260,7 +260,7 @@ pub(super) fn refused(backup: Uuid, reason: impl ToString) -> Error {
 /// The refusal of a time that the logs do not reach.
 pub(super) fn unreached(reached: &Reached, reason: ReachError) -> Error {
     let error = refused(reached.manifest.backup, reason);
-    if reached.is_too_recent(now()) { error.until_archived() } else { error }
+    if reached.is_too_recent(now()) { error.caused_by(Cause::AwaitsLogs) } else { error }
 }
 
 pub(super) fn now() -> Stamp {

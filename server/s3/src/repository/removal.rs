@@ -6,7 +6,6 @@ use trefoil::restore::{Reached, RemovalError, RemovalTimes, Wanted};
 use uuid::Uuid;
 
 use super::{Moment, Repository, When, decoded, layout};
-use crate::error::AWAIT;
 use crate::{Class, Error, Result};
 
 impl Repository {
@@ -28,7 +27,7 @@ impl Repository {
         let moment = self.moment_of(wanted, When::At(times.before), backup).await?;
         if removed.is_gone(&moment.state) {
             let reason = "a log that was archived just now has an earlier time for the TRUNCATE or DROP; try again";
-            return Err(Error::new(Class::Retry, AWAIT, layout::backup(moment.manifest.backup), reason));
+            return Err(Error::lagging_logs(layout::backup(moment.manifest.backup), reason));
         }
         Ok(moment)
     }
@@ -74,8 +73,11 @@ impl Repository {
         }
 
         let times = times.map_err(|error| {
-            let (class, call) = if may_pass { (Class::Retry, AWAIT) } else { (Class::Invalid, "read") };
-            self.naming_unavailable(Error::new(class, call, layout::backup(found.manifest.backup), error.to_string()))
+            let place = layout::backup(found.manifest.backup);
+            self.naming_unavailable(match may_pass {
+                true => Error::lagging_logs(place, error.to_string()),
+                false => Error::new(Class::Invalid, "read", place, error.to_string()),
+            })
         })?;
         Ok((found, times))
     }

@@ -7,7 +7,6 @@ use trefoil::model::{KeyspaceId, NodeId, Stamp};
 use trefoil::restore::ReachError;
 use uuid::Uuid;
 
-use crate::error::AWAIT;
 use crate::repository::point_in_time::refused;
 use crate::repository::{Repository, layout};
 use crate::{Class, Error, Result};
@@ -74,7 +73,7 @@ impl Repository {
             }
             Err(reason) => {
                 self.check_awaited(&reached).await?;
-                return Err(Error::new(Class::Retry, AWAIT, layout::backup(backup), reason.to_string()));
+                return Err(Error::lagging_logs(layout::backup(backup), reason.to_string()));
             }
         }
 

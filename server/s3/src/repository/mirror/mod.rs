@@ -35,10 +35,7 @@ use super::origins::plan::OriginPlan;
 use super::prune::lease::{LeaseGuard, is_leased_by};
 use super::prune::pruned::pruned_for_mirror;
 use super::{Repository, layout};
-use crate::{Class, Creation, Error, Result};
-
-/// The `call` of the error for a target that is the source itself.
-const ONTO_SOURCE: &str = "mirror";
+use crate::{Cause, Class, Creation, Error, Result};
 
 /// The result of a mirror run.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -230,9 +227,9 @@ impl<'a> MirrorRun<'a> {
 
 fn onto_source_error(source: &Repository) -> Error {
     let reason = "the target is the source itself; choose another bucket or prefix";
-    Error::new(Class::Invalid, ONTO_SOURCE, format!("cluster {}", source.cluster), reason)
+    Error::new(Class::Invalid, "mirror", format!("cluster {}", source.cluster), reason).caused_by(Cause::OntoSource)
 }
 
 fn is_onto_source(error: &Error) -> bool {
-    error.class == Class::Invalid && error.call == ONTO_SOURCE
+    error.cause == Some(Cause::OntoSource)
 }
