@@ -142,13 +142,9 @@ pub struct BootstrapHandler {
 }
 
 impl BootstrapHandler {
-    /// Creates a handler that does not know yet whether the directory is empty.
-    pub fn new(config: BootstrapConfig) -> Arc<BootstrapHandler> {
-        BootstrapHandler::with(config, None, None)
-    }
-
-    /// As [`BootstrapHandler::new`], with the node that the TLS certificate identifies and the cluster's witness.
-    pub(crate) fn with(
+    /// Creates a handler that does not know yet whether the directory is empty. `certified` is the node that the TLS
+    /// certificate identifies.
+    pub(crate) fn new(
         config: BootstrapConfig,
         certified: Option<NodeId>,
         witness: Option<NodeId>,

@@ -3,7 +3,6 @@
 //! Jobs call this module between their steps. A call pauses the calling thread, and sets how often it syncs the
 //! SSTables that it writes. Flushes, the log archive and reads for requests are never throttled.
 
-use std::panic::UnwindSafe;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -28,9 +27,6 @@ const STEP_MIN_US: u64 = 2_000;
 pub struct Foreground {
     pacer: Arc<Mutex<Pacer>>,
 }
-
-// Part of the released API. A pacer that a panic has interrupted only misjudges a pause.
-impl UnwindSafe for Foreground {}
 
 impl Foreground {
     /// Samples the delays of this process on the first of these runtimes. Without one, nothing is ever paused.

@@ -115,7 +115,7 @@ pub struct Site {
 impl Site {
     /// Runs the node until it knows who it is and has said so.
     pub async fn start(&self) -> Result<Arc<RaftLog>, BootstrapError> {
-        let handler = BootstrapHandler::new(self.config.clone());
+        let handler = BootstrapHandler::new(self.config.clone(), None, None);
         self.net.desks.lock().insert(self.config.peer_address.clone(), Arc::clone(&handler));
         let rpc = Arc::new(Line { net: Arc::clone(&self.net), own: self.config.peer_address.clone() });
         let entered = enter(&handler, Arc::new(self.vfs.clone()), Path::new("data"), rpc, self.timing).await;

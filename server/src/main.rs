@@ -92,15 +92,13 @@ fn main() -> ExitCode {
     let done = match Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()).command {
         Command::Serve { options, until_input_ends } => {
             let stop_when = if until_input_ends { StopWhen::InputEnds } else { StopWhen::Signalled };
-            serve::serve_with(&options, stop_when).map_err(|error| error.to_string())
+            serve::serve(&options, stop_when).map_err(|error| error.to_string())
         }
         Command::Dev { options, command: Some(DevCommand::Wan(wan)), .. } => {
             wan.run(&options.dir).map_err(|error| error.to_string())
         }
-        Command::Dev { options, extra, command: None } => {
-            dev::run_with(&options, &extra).map_err(|error| error.to_string())
-        }
-        Command::Recover { accept_loss, command } => command.run_with(accept_loss).map_err(|error| error.to_string()),
+        Command::Dev { options, extra, command: None } => dev::run(&options, &extra).map_err(|error| error.to_string()),
+        Command::Recover { accept_loss, command } => command.run(accept_loss).map_err(|error| error.to_string()),
         Command::Completions { shell } => print_completions(shell),
     };
     match done {

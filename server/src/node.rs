@@ -257,7 +257,7 @@ impl Node {
 
         // Open the peer port first: other nodes need its answers to bootstrap and to elect a leader.
         let replicating = ThreadRuntime::start_behind("replication", Behind::Short).map_err(StartError::Thread)?;
-        let handler = BootstrapHandler::with(settings.birth.clone(), net.tls().map(|tls| tls.node()), settings.witness);
+        let handler = BootstrapHandler::new(settings.birth.clone(), net.tls().map(|tls| tls.node()), settings.witness);
         let port = Arc::new(PeerPort::new(handler.clone(), replicating.handle().clone()));
         let runtimes = start_runtimes(settings.lanes)?;
         let clients = ClientPort::new(settings.auth.clone());
@@ -589,6 +589,6 @@ fn start_replica(
 ) -> Result<Arc<Replica>, StartError> {
     let compaction = settings.compaction;
     let scrub = settings.scrub;
-    let started = Replica::start_with_clock(store, lanes, compaction, scrub, replication.clone(), timekeeper.trusted());
+    let started = Replica::start(store, lanes, compaction, scrub, replication.clone(), timekeeper.trusted());
     started.map(Arc::new).map_err(StartError::Thread)
 }

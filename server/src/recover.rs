@@ -61,13 +61,8 @@ pub enum RecoverCommand {
 }
 
 impl RecoverCommand {
-    /// Runs the step, and prints its result.
-    pub fn run(&self) -> Result<()> {
-        self.run_with(false)
-    }
-
-    /// Like `run`. With `accepts_loss`, a plan may discard the last copies of moving vnodes.
-    pub fn run_with(&self, accepts_loss: bool) -> Result<()> {
+    /// Runs the step, and prints its result. With `accepts_loss`, a plan may discard the last copies of moving vnodes.
+    pub fn run(&self, accepts_loss: bool) -> Result<()> {
         match self {
             RecoverCommand::Inspect { data_dir, output } => inspect(data_dir, output.as_deref()),
             RecoverCommand::Plan { survivors, output } => plan(survivors, output, accepts_loss),

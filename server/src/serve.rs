@@ -13,7 +13,6 @@ mod removal;
 mod warnings;
 
 use std::io::IsTerminal;
-use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -99,13 +98,8 @@ pub enum ServeError {
     Hurried,
 }
 
-/// Runs a node until it is stopped. Environment variables override the settings of `file`.
-pub fn serve(file: &Path, stop_when: StopWhen) -> Result<(), ServeError> {
-    serve_with(&ServeOptions { config: Some(file.to_owned()), ..ServeOptions::default() }, stop_when)
-}
-
-/// Like [`serve`], with all options of the command line.
-pub fn serve_with(options: &ServeOptions, stop_when: StopWhen) -> Result<(), ServeError> {
+/// Runs a node until it is stopped.
+pub fn serve(options: &ServeOptions, stop_when: StopWhen) -> Result<(), ServeError> {
     privacy::restrict_new_files();
     let (sources, unconfirmed) = options.prepare()?;
     let (config, variables) = sources.load()?;
@@ -298,7 +292,7 @@ async fn start_http(
     let pages = http::protected_pages(health.clone(), diagnosis, render, auth.clone(), config.network.allow_insecure);
     let pages = if config.network.is_console_off { pages } else { console.clone().add_to(pages) };
 
-    let served = http::serve_on(transport.clone(), listener, pages, async { drop(stopped.await) });
+    let served = http::serve(transport.clone(), listener, pages, async { drop(stopped.await) });
     spawn(async move {
         if let Err(error) = served.await {
             tracing::error!(%error, "the HTTP server failed");

@@ -48,13 +48,9 @@ pub struct NextChunk {
 }
 
 impl NextChunk {
-    /// Reads the commit log after `last`. If part of it has been removed, reads the rest.
-    pub fn read(store: &Store, states: &PendingStates, last: End) -> Result<NextChunk> {
-        NextChunk::read_drained(store, states, last, Stamp::default())
-    }
-
-    /// Like `read`, given that every coordinator has finished all writes up to `drained`.
-    pub fn read_drained(store: &Store, states: &PendingStates, last: End, drained: Stamp) -> Result<NextChunk> {
+    /// Reads the commit log after `last`. If part of it has been removed, reads the rest. Every coordinator must have
+    /// finished all writes up to `drained`.
+    pub fn read(store: &Store, states: &PendingStates, last: End, drained: Stamp) -> Result<NextChunk> {
         let closed = store.close_through(Stamp::default());
         // A log that has failed is still archived as far as it is durable.
         let closed = match drained > closed.max(last.told) {

@@ -203,13 +203,8 @@ pub(crate) fn decompressed_bytes(block: &[u8]) -> usize {
     }
 }
 
-/// Like `read_block`, but replaces the contents of the existing buffer `body`.
-pub fn read_block_into(block: &[u8], max_bytes: usize, body: &mut BytesMut) -> Result<()> {
-    read_block_into_with(block, None, max_bytes, body)
-}
-
-/// Like `read_block_into`, for a block that may need a dictionary.
-pub(crate) fn read_block_into_with(
+/// Like `read_block_with`, but replaces the contents of the existing buffer `body`.
+pub(crate) fn read_block_into(
     block: &[u8],
     dictionary: Option<&Dictionary>,
     max_bytes: usize,

@@ -15,7 +15,7 @@ use super::read_repair::{Order, is_asked, is_progress};
 use crate::Result;
 use crate::codec::entry::view::{EntryView, EntryViews};
 use crate::codec::row::select::decode_selected;
-use crate::codec::row::view::{CellView, KindView, Part, RowView};
+use crate::codec::row::view::{Part, RowView};
 use crate::codec::row::{self, inserted};
 use crate::model::{
     Bound, ClusteringKey, ColumnId, Page, PagePosition, PartitionKey, ReadCommand, Row, RowPosition, Target,
@@ -64,13 +64,8 @@ impl OpenPartition {
 }
 
 impl PlainRows {
-    /// Like [`PlainRows::check_any`], but only for pages whose rows [`PlainRows::values_of`] reads in full.
-    pub fn check(page: &Page, command: &ReadCommand) -> Option<PlainRows> {
-        PlainRows::check_any(page, command).filter(PlainRows::has_only_values)
-    }
-
     /// The rows of a page that answers `command`; `None` if it is not plain, or not valid.
-    pub fn check_any(page: &Page, command: &ReadCommand) -> Option<PlainRows> {
+    pub fn check(page: &Page, command: &ReadCommand) -> Option<PlainRows> {
         let mut totals = Totals::default();
         let mut order = Order::new(command.direction);
         let mut open: Option<OpenPartition> = None;
@@ -133,17 +128,6 @@ impl PlainRows {
         })
     }
 
-    /// Whether it has no tombstones, expired data, static rows, collections or counters.
-    pub(crate) fn has_only_values(&self) -> bool {
-        let is_value = |part| matches!(part, Ok(Part::Cell(cell)) if !matches!(cell.kind, KindView::Counter(_)));
-        self.totals.tombstones == 0
-            && EntryViews::new(&self.entries).all(|entry| match entry {
-                Ok(EntryView::Partition { static_row, .. }) => static_row.is_none(),
-                Ok(EntryView::Row(_, row)) => RowView::new(row).is_ok_and(|mut row| row.parts.all(is_value)),
-                Ok(EntryView::Change(..)) | Err(_) => false,
-            })
-    }
-
     /// The digest of the page that was checked.
     pub(super) fn digest(&self, page: &Page, unseen: Unseen) -> Result<Digest> {
         match self.totals.tombstones > 0 || self.totals.has_column_deletion {
@@ -176,20 +160,6 @@ impl PlainRows {
     pub fn end(&self) -> (PagePosition, u32) {
         let row = RowPosition::After(self.last_row.clone());
         (PagePosition { partition: self.last_partition.clone(), row }, self.totals.rows_in_last_partition)
-    }
-
-    /// Replaces `values` with those of a row's single cells, expired or not, in ascending order of columns.
-    pub fn values_of<'a>(row: &'a [u8], values: &mut Vec<(ColumnId, &'a [u8])>) -> Result<()> {
-        values.clear();
-        for part in RowView::new(row)?.parts {
-            if let Part::Cell(CellView {
-                column, kind: KindView::Live(value) | KindView::Expiring { value, .. }, ..
-            }) = part?
-            {
-                values.push((column, value));
-            }
-        }
-        Ok(())
     }
 
     /// The decoded rows. They may have cells of dropped columns.

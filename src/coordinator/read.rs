@@ -449,7 +449,7 @@ impl ReadOp {
 
     fn check(&self, page: &Page) -> crate::Result<Contents> {
         if self.keeps_plain_rows
-            && let Some(rows) = PlainRows::check_any(page, &self.command)
+            && let Some(rows) = PlainRows::check(page, &self.command)
         {
             return Ok(Contents::Plain(Box::new(rows)));
         }

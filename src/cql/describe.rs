@@ -13,17 +13,8 @@ use crate::model::{
     Keyspace, Order, PurgeBy, Table, Timestamps, Type, UserType,
 };
 
-/// The statements that create `keyspace`, and the `types` and `tables` in it.
+/// The statements that create `keyspace` with its `inert` options, and the `types` and `tables` in it.
 pub fn describe<'a>(
-    keyspace: &Keyspace,
-    types: impl IntoIterator<Item = &'a UserType>,
-    tables: impl IntoIterator<Item = &'a Table>,
-) -> String {
-    describe_with_options(keyspace, &InertOptions::new(), types, tables)
-}
-
-/// Like [`describe`], with the keyspace's inert options.
-pub fn describe_with_options<'a>(
     keyspace: &Keyspace,
     inert: &InertOptions,
     types: impl IntoIterator<Item = &'a UserType>,

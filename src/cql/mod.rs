@@ -29,7 +29,7 @@ mod types;
 mod view;
 
 pub use cursor::Cursor;
-pub use describe::{describe, describe_with_options, describe_with_types};
+pub use describe::{describe, describe_with_types};
 pub use problem::{Place, Problem, ProblemKind};
 pub(crate) use script::PROBLEMS_MAX;
 pub use script::{Item, SCRIPT_MAX_BYTES, Script, Settings, parse};

@@ -11,8 +11,9 @@ use super::*;
 use crate::model::arbitrary::{Users, any_type};
 use crate::model::{
     AlterTable, AlterType, Column, ColumnDefinition, ColumnId, ColumnKind, CompactionOptions, CreateKeyspace,
-    CreateTable, CreateType, DdlStatement, DropKeyspace, DropTable, DropType, Durability, Field, Keyspace, KeyspaceId,
-    OptionChanges, Order, Scaling, Table, TableId, TableOptions, Timestamps, TruncateTable, Type, UserType,
+    CreateTable, CreateType, DdlStatement, DropKeyspace, DropTable, DropType, Durability, Field, InertOptions,
+    Keyspace, KeyspaceId, OptionChanges, Order, Scaling, Table, TableId, TableOptions, Timestamps, TruncateTable, Type,
+    UserType,
 };
 
 fn column(name: &str, ty: Type, kind: ColumnKind) -> ColumnDefinition {
@@ -167,7 +168,7 @@ CREATE TYPE k.a_person (
     home frozen<address>
 );
 ";
-    assert_eq!(describe(&keyspace, [&person, &definition], []), printed);
+    assert_eq!(describe(&keyspace, &InertOptions::new(), [&person, &definition], []), printed);
 
     // A table by itself says what it is made of first.
     let of_person = Type::User { definition: Arc::new(person), frozen: true };
@@ -322,7 +323,7 @@ CREATE TABLE shop.orders (
     AND durability = 'commit';
 ";
     let made = one_table(text.split_once("\n\n").unwrap().1);
-    assert_eq!(describe(&keyspace, [], &[table(made)]), text);
+    assert_eq!(describe(&keyspace, &InertOptions::new(), [], &[table(made)]), text);
 }
 
 /// The table that would be made of `made`.
@@ -414,7 +415,7 @@ proptest! {
         let name = "ks".to_owned();
         let keyspace = Keyspace { id: KeyspaceId(1), name: name.clone(), replication: replication.clone() };
         let described: Vec<Table> = tables.iter().cloned().map(table).collect();
-        let text = describe(&keyspace, [], &described);
+        let text = describe(&keyspace, &InertOptions::new(), [], &described);
         let mut expected =
             vec![DdlStatement::CreateKeyspace(CreateKeyspace { name, replication, if_not_exists: false })];
         expected.extend(tables.into_iter().map(DdlStatement::CreateTable));

@@ -12,7 +12,7 @@ use proptest::prelude::*;
 use uuid::Uuid;
 
 use super::*;
-use crate::cql::{SCRIPT_MAX_BYTES, Script, Settings, describe_with_options};
+use crate::cql::{SCRIPT_MAX_BYTES, Script, Settings, describe};
 use crate::metadata::{
     Birth, ClusterState, Entry, Epoch, Level, Member, Reason, RestoreBegun, RestoredTable, apply, birth_at,
 };
@@ -77,7 +77,7 @@ fn shown(state: &ClusterState) -> String {
     let texts = keyspaces.into_iter().map(|keyspace| {
         let inert = state.keyspace_options(keyspace.id).cloned().unwrap_or_default();
         let types = state.types().filter(|known| known.keyspace == keyspace.name).map(|known| &**known);
-        describe_with_options(keyspace, &inert, types, state.tables_in(keyspace).map(|table| &**table))
+        describe(keyspace, &inert, types, state.tables_in(keyspace).map(|table| &**table))
     });
     texts.collect()
 }

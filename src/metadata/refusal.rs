@@ -55,8 +55,7 @@ pub enum Reason {
 }
 
 impl Reason {
-    /// The reasons of level 1, by ascending number. The array's length is part of the released API.
-    pub const ALL: [Reason; 18] = [
+    const ALL: [Reason; 21] = [
         Reason::UnknownNode,
         Reason::Exists,
         Reason::UnknownKeyspace,
@@ -75,10 +74,10 @@ impl Reason {
         Reason::BadType,
         Reason::UnknownType,
         Reason::InUse,
+        Reason::Level,
+        Reason::UnknownRole,
+        Reason::UnknownIndex,
     ];
-
-    /// The reasons that level 2 adds.
-    const OF_LEVEL_2: [Reason; 3] = [Reason::Level, Reason::UnknownRole, Reason::UnknownIndex];
 
     /// The number that represents this reason on the wire.
     pub fn code(self) -> u8 {
@@ -87,7 +86,7 @@ impl Reason {
 
     /// The reason with this number, if there is one.
     pub fn from_code(code: u8) -> Option<Reason> {
-        Reason::ALL.into_iter().chain(Reason::OF_LEVEL_2).find(|reason| reason.code() == code)
+        Reason::ALL.into_iter().find(|reason| reason.code() == code)
     }
 }
 

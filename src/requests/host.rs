@@ -263,11 +263,6 @@ pub trait Host {
     fn takes_plain_rows(&self, _reader: &Reader<Self>) -> bool {
         false
     }
-    /// Whether the plain rows of `finish_plain_read` may be any that [`PlainRows::check_any`] accepts, and not only
-    /// live values.
-    fn takes_any_rows(&self) -> bool {
-        false
-    }
     /// Answers a read with a page that lacks its rows, and with those rows as a replica has encoded them.
     fn finish_plain_read(
         &mut self,

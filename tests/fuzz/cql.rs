@@ -124,8 +124,8 @@ pub fn cql_statement(data: &[u8]) {
         Ok(Plan::Select(select)) if select.system_table().is_none() => {
             drop(select::Execution::start(select, &CLUSTER, options));
         }
-        Ok(Plan::Modify(modification)) => drop(modification.start(&CLUSTER, &options)),
-        Ok(Plan::Batch(batch)) => drop(batch.start(&CLUSTER, &options)),
+        Ok(Plan::Modify(modification)) => drop(modification.start(&CLUSTER, &options, &[])),
+        Ok(Plan::Batch(batch)) => drop(batch.start(&CLUSTER, &options, &[])),
         Ok(_) => {}
         Err(error) => assert!(!error.message.contains(char::is_control), "{error:?}"),
     }

@@ -371,7 +371,7 @@ pub fn entry(data: &[u8]) {
         command.direction = direction;
         let page = Page { entries: bytes(data), end: PageEnd::Complete };
         let decoded = read_repair::decode(&page, &command);
-        assert!(decoded.is_ok() || PlainRows::check_any(&page, &command).is_none(), "an invalid page counts as plain");
+        assert!(decoded.is_ok() || PlainRows::check(&page, &command).is_none(), "an invalid page counts as plain");
     }
 }
 

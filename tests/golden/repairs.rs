@@ -84,7 +84,7 @@ fn repair_jobs_are_kept() {
     let outcome =
         AuditOutcome { findings: (0..4).map(finding).collect(), streamed_bytes: 90, links, ..Default::default() };
     let mut ledgers = Ledgers::default();
-    let mut gaps = ledgers.record(&state, job, table.keyspace, &outcome);
+    let mut gaps = ledgers.record(&state, job, table.keyspace, &outcome, &Extent::default());
     gaps[0].reason = "altered".to_owned();
     let file = golden("v2/repair-job-ledgers", &ledgers.encode());
     assert_eq!(Ledgers::decode(file.clone()).expect("ledgers"), ledgers);
@@ -268,7 +268,7 @@ fn ledgers_have_extents_from_level_6() {
         };
         let outcome = AuditOutcome { findings: (0..4).map(finding).collect(), ..Default::default() };
         let mut ledgers = Ledgers::default();
-        ledgers.record_with_extent(state, state.repair_job(2).expect("a job"), table.keyspace, &outcome, extent);
+        ledgers.record(state, state.repair_job(2).expect("a job"), table.keyspace, &outcome, extent);
         ledgers
     };
     let old = state();

@@ -26,14 +26,13 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 
-use crate::admin::status::availability::{UNAVAILABLE, WAITING};
+use crate::admin::status::availability::WAITING;
 use crate::auth::Auth;
 use crate::net::accept::Acceptor;
 use crate::net::connections::{self, Connection};
 use crate::net::dial;
 use crate::net::remote::Remote;
 use crate::net::transport::Transport;
-use crate::replication::CATCHING_UP;
 use crate::runtime::on_own_thread;
 
 /// How long a node may take to answer a health check.
@@ -64,18 +63,6 @@ pub struct Health {
 /// Produces the text of `/metrics`; called for each request.
 pub type Render = Arc<dyn Fn() -> String + Send + Sync>;
 
-/// The problems of a serving node.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Trouble {
-    /// Why the node should be sent no requests, if that is the case.
-    pub fatal: Option<String>,
-    /// The problems that need an operator's attention, one line each.
-    pub warnings: Vec<String>,
-}
-
-/// Produces a node's `Trouble`; called for each request.
-pub type Look = Arc<dyn Fn() -> Trouble + Send + Sync>;
-
 /// A condition that a query of `/healthz` can require of a serving node.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Check {
@@ -84,10 +71,12 @@ pub(crate) enum Check {
     Quorum,
 }
 
-/// A node's [`Trouble`], with the check that each warning fails, if any.
-#[derive(Default)]
+/// The problems of a serving node.
+#[derive(Default, Clone)]
 pub(crate) struct Diagnosis {
+    /// Why the node should be sent no requests, if that is the case.
     pub(crate) fatal: Option<String>,
+    /// One line for each problem that needs an operator's attention, with the check that it fails, if any.
     pub(crate) warnings: Vec<(Option<Check>, String)>,
     /// Whether the node is a parked spare, whose machine may be switched off.
     pub(crate) is_removable: bool,
@@ -95,16 +84,6 @@ pub(crate) struct Diagnosis {
 
 /// Produces a node's diagnosis; called for each request.
 pub(crate) type Diagnose = Arc<dyn Fn() -> Diagnosis + Send + Sync>;
-
-/// Only for callers of the released [`serve`], which mark a warning by its first words.
-impl From<Trouble> for Diagnosis {
-    fn from(Trouble { fatal, warnings }: Trouble) -> Diagnosis {
-        let starts = [(CATCHING_UP, Check::CaughtUp), (WAITING, Check::CaughtUp), (UNAVAILABLE, Check::Quorum)];
-        let check_of = |line: &str| starts.iter().find(|(start, _)| line.starts_with(*start)).map(|(_, check)| *check);
-        let warnings = warnings.into_iter().map(|line| (check_of(&line), line)).collect();
-        Diagnosis { fatal, warnings, is_removable: false }
-    }
-}
 
 #[derive(Clone)]
 struct Page {
@@ -131,18 +110,6 @@ impl Health {
     }
 }
 
-/// Serves the port until `stop` completes, then finishes the requests in progress.
-pub async fn serve(
-    listener: TcpListener,
-    health: Arc<Health>,
-    look: Look,
-    render: Render,
-    stop: impl Future<Output = ()> + Send + 'static,
-) -> io::Result<()> {
-    let diagnose: Diagnose = Arc::new(move || Diagnosis::from(look()));
-    serve_on(Transport::default(), listener, router(health, diagnose, render), stop).await
-}
-
 /// The pages, behind `auth`.
 pub(crate) fn protected_pages(
     health: Arc<Health>,
@@ -154,8 +121,8 @@ pub(crate) fn protected_pages(
     guard::protect(router(health, diagnose, render), auth, allows_insecure)
 }
 
-/// As [`serve`], with TLS if `transport` has it.
-pub(crate) async fn serve_on(
+/// Serves the port until `stop` completes, then finishes the requests in progress.
+pub(crate) async fn serve(
     transport: Transport,
     listener: TcpListener,
     pages: Router,
@@ -248,12 +215,7 @@ async fn metrics(State(page): State<Page>) -> impl IntoResponse {
 }
 
 /// Asks a node for its health. Returns the HTTP status and the body.
-pub async fn ask_health(address: SocketAddr) -> io::Result<(u16, String)> {
-    ask_health_on(&Transport::default(), address).await
-}
-
-/// As [`ask_health`], with the TLS files of a node of its cluster.
-pub(crate) async fn ask_health_on(transport: &Transport, address: SocketAddr) -> io::Result<(u16, String)> {
+pub(crate) async fn ask_health(transport: &Transport, address: SocketAddr) -> io::Result<(u16, String)> {
     let asked = tokio::time::timeout(ASK_TIMEOUT, ask(transport, address, "/healthz"));
     let answer = asked.await.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "no answer from the HTTP port"))??;
 
@@ -291,38 +253,42 @@ mod tests {
         let health = Health::starting();
         let (stop, stopped) = oneshot::channel::<()>();
         let stopped = async { drop(stopped.await) };
-        let trouble = Arc::new(ArcSwap::from_pointee(Trouble::default()));
+        let trouble = Arc::new(ArcSwap::from_pointee(Diagnosis::default()));
         let looked = trouble.clone();
-        let look: Look = Arc::new(move || Trouble::clone(&looked.load()));
-        let served = tokio::spawn(serve(listener, health.clone(), look, Arc::new(|| "up 1\n".to_owned()), stopped));
+        let diagnose: Diagnose = Arc::new(move || Diagnosis::clone(&looked.load()));
+        let pages = router(health.clone(), diagnose, Arc::new(|| "up 1\n".to_owned()));
+        let served = tokio::spawn(serve(Transport::default(), listener, pages, stopped));
+        let plain = Transport::default();
 
         health.set(Condition::Starting("2 of 3 members answer".to_owned()));
-        assert_eq!(ask_health(address).await.unwrap(), (503, "starting: 2 of 3 members answer".to_owned()));
+        assert_eq!(ask_health(&plain, address).await.unwrap(), (503, "starting: 2 of 3 members answer".to_owned()));
         health.set(Condition::Serving);
-        assert_eq!(ask_health(address).await.unwrap(), (200, "serving".to_owned()));
-        trouble.store(Arc::new(Trouble { fatal: None, warnings: vec!["a file".to_owned(), "another".to_owned()] }));
+        assert_eq!(ask_health(&plain, address).await.unwrap(), (200, "serving".to_owned()));
+        let warnings = vec![(None, "a file".to_owned()), (None, "another".to_owned())];
+        trouble.store(Arc::new(Diagnosis { warnings, ..Diagnosis::default() }));
         let body = "serving\nwarning: a file\nwarning: another".to_owned();
-        assert_eq!(ask_health(address).await.unwrap(), (200, body));
-        for (warning, fails, passes, waits) in [
-            ("catching up, 1 of 2 vnodes done", "caught-up", "quorum", false),
-            ("waiting: for node 2", "caught-up", "quorum", true),
-            ("waiting: for node 2", "caught_up", "Quorum", true),
-            ("waiting: for node 2", "caughtUp=1", "verbose", true),
-            ("unavailable: no peers", "quorum", "caught-up", false),
+        assert_eq!(ask_health(&plain, address).await.unwrap(), (200, body));
+        for (kind, warning, fails, passes, waits) in [
+            (Check::CaughtUp, "catching up, 1 of 2 vnodes done", "caught-up", "quorum", false),
+            (Check::CaughtUp, "waiting: for node 2", "caught-up", "quorum", true),
+            (Check::CaughtUp, "waiting: for node 2", "caught_up", "Quorum", true),
+            (Check::CaughtUp, "waiting: for node 2", "caughtUp=1", "verbose", true),
+            (Check::Quorum, "unavailable: no peers", "quorum", "caught-up", false),
         ] {
-            trouble.store(Arc::new(Trouble { fatal: None, warnings: vec![warning.to_owned()] }));
+            let warnings = vec![(Some(kind), warning.to_owned())];
+            trouble.store(Arc::new(Diagnosis { warnings, ..Diagnosis::default() }));
             for (check, start) in [(fails, "HTTP/1.1 503"), (passes, "HTTP/1.1 200")] {
-                let answer = ask(&Transport::default(), address, &format!("/healthz?{check}")).await.unwrap();
+                let answer = ask(&plain, address, &format!("/healthz?{check}")).await.unwrap();
                 assert!(answer.starts_with(start), "{answer}");
             }
-            assert_eq!(is_waiting(&ask_health(address).await.unwrap().1), waits);
+            assert_eq!(is_waiting(&ask_health(&plain, address).await.unwrap().1), waits);
         }
-        trouble.store(Arc::new(Trouble { fatal: Some("the log".to_owned()), warnings: Vec::new() }));
-        assert_eq!(ask_health(address).await.unwrap(), (503, "failed: the log".to_owned()));
+        trouble.store(Arc::new(Diagnosis { fatal: Some("the log".to_owned()), ..Diagnosis::default() }));
+        assert_eq!(ask_health(&plain, address).await.unwrap(), (503, "failed: the log".to_owned()));
         health.set(Condition::Stopping);
-        assert_eq!(ask_health(address).await.unwrap(), (503, "stopping".to_owned()));
-        assert!(ask(&Transport::default(), address, "/metrics").await.unwrap().ends_with("up 1\n"));
-        assert!(ask(&Transport::default(), address, "/other").await.unwrap().starts_with("HTTP/1.1 404"));
+        assert_eq!(ask_health(&plain, address).await.unwrap(), (503, "stopping".to_owned()));
+        assert!(ask(&plain, address, "/metrics").await.unwrap().ends_with("up 1\n"));
+        assert!(ask(&plain, address, "/other").await.unwrap().starts_with("HTTP/1.1 404"));
 
         stop.send(()).unwrap();
         served.await.unwrap().unwrap();

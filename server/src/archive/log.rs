@@ -323,7 +323,7 @@ impl Archive {
         let states = self.states.clone();
         let drained = Stamp(self.drained.load(Ordering::Relaxed));
         let end = self.continued(end);
-        let mut chunk = off_runtime(move || NextChunk::read_drained(&reading, &states.pending, end, drained)).await?;
+        let mut chunk = off_runtime(move || NextChunk::read(&reading, &states.pending, end, drained)).await?;
 
         let began = Instant::now();
         let due = *self.checkpoint_due.lock();

@@ -351,10 +351,6 @@ impl Host for LaneHost<'_> {
         matches!(reader, Reader::Cql(reader) if reader.takes_plain_rows())
     }
 
-    fn takes_any_rows(&self) -> bool {
-        true
-    }
-
     fn finish_plain_read(
         &mut self,
         reader: Reader,

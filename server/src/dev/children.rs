@@ -181,7 +181,7 @@ impl Cluster {
         for place in &places {
             let mut linked_by = None;
             while self.running.contains(&place.number) {
-                let reason = match http::ask_health_on(&transport, place.http_address()).await {
+                let reason = match http::ask_health(&transport, place.http_address()).await {
                     Ok((200, text)) => {
                         let linked_by = *linked_by.get_or_insert_with(|| Instant::now() + LINK_TIMEOUT);
                         if !http::is_waiting(&text) || Instant::now() >= linked_by.min(deadline) {

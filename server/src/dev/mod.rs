@@ -307,12 +307,7 @@ pub enum DevError {
 }
 
 /// Runs a cluster until a signal stops it.
-pub fn run(options: &DevOptions) -> Result<(), DevError> {
-    run_with(options, &ExtraOptions::default())
-}
-
-/// Like [`run`], with further options.
-pub fn run_with(options: &DevOptions, extra: &ExtraOptions) -> Result<(), DevError> {
+pub fn run(options: &DevOptions, extra: &ExtraOptions) -> Result<(), DevError> {
     IS_QUIET.store(extra.json, Ordering::Relaxed);
     let schemas = extra.schema.iter().map(|path| SchemaFile::read(path)).collect::<Result<Vec<_>, _>>()?;
 

@@ -16,7 +16,7 @@ use crate::archive::Bucket;
 use crate::archive::writer::Site;
 use crate::config::BackupConfig;
 use crate::coordinate::{Lane, Shared};
-use crate::jobs::backup::{BackupContext, EarlyClose, run_uploading_on};
+use crate::jobs::backup::{self, BackupContext, EarlyClose};
 use crate::priority::Behind;
 use crate::runtime::ThreadRuntime;
 use crate::settings::Source;
@@ -79,6 +79,6 @@ pub(super) fn start(context: Option<&Arc<BackupContext>>) -> io::Result<Vec<Thre
     let Some(context) = context else { return Ok(Vec::new()) };
     let files = ThreadRuntime::start_behind("upload", Behind::Short)?;
     let log = ThreadRuntime::start_behind("archive", Behind::Short)?;
-    run_uploading_on(context, files.handle(), log.handle());
+    backup::run(context, files.handle(), log.handle());
     Ok(vec![files, log])
 }

@@ -190,7 +190,7 @@ async fn a_node_that_starts_hears_no_other_cluster() {
         zone: member.zone.clone(),
         initial_members: vec![member],
     };
-    let (desk, vfs, data) = (BootstrapHandler::new(config), MemoryVfs::new(), Path::new("data"));
+    let (desk, vfs, data) = (BootstrapHandler::new(config, None, None), MemoryVfs::new(), Path::new("data"));
     vfs.create_dir(data).unwrap();
     let rpc = Arc::new(AddressBook::new(desk.clone(), Default::default()));
     let log = bootstrap::enter(&desk, Arc::new(vfs), data, rpc, Timing::default()).await.unwrap();

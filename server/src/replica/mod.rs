@@ -156,19 +156,8 @@ struct Threads {
 
 impl Replica {
     /// Starts the threads around `store`. `lanes[i]` receives the completions for lane i, and `arrivals` provides the
-    /// closed timestamp.
-    pub fn start(
-        store: Arc<Store>,
-        lanes: Vec<Completions>,
-        compaction: CompactionSettings,
-        scrub: ScrubSettings,
-        arrivals: Arc<dyn Arrivals>,
-    ) -> std::io::Result<Replica> {
-        Replica::start_with_clock(store, lanes, compaction, scrub, arrivals, TrustedClock::default())
-    }
-
-    /// As [`Replica::start`]; data and snapshots expire by `clock`.
-    pub(crate) fn start_with_clock(
+    /// closed timestamp. Data and snapshots expire by `clock`.
+    pub(crate) fn start(
         store: Arc<Store>,
         lanes: Vec<Completions>,
         compaction: CompactionSettings,

@@ -8,7 +8,6 @@
 //! during the next call. Mutation IDs are adopted on the strength of a call's result, so no call may count the
 //! completions of another as its own.
 
-use std::panic::UnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -41,9 +40,6 @@ pub struct Intake {
     /// Shared by the writes of audits, from before they look for change streams until their rows are readable.
     pub(crate) healing: Arc<RwLock<()>>,
 }
-
-// Part of the released API. The shared lock guards no data.
-impl UnwindSafe for Intake {}
 
 struct Turn {
     completions: UnboundedReceiver<Vec<Completion>>,

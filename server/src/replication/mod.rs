@@ -62,7 +62,6 @@ pub use heard::HeardClocks;
 pub use intake::Intake;
 pub(crate) use intake::IntakeError;
 use pacer::Pacer;
-pub(crate) use status::CATCHING_UP;
 pub use status::{Other, Summary, age_s};
 use streaming::Streaming;
 use throttle::Throttle;

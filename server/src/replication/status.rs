@@ -11,9 +11,6 @@ use trefoil_proto::v1::CatchUpProgress;
 use super::Replication;
 use crate::clock;
 
-/// The start of the health warning of a node that is catching up.
-pub(crate) const CATCHING_UP: &str = "catching up";
-
 /// The number of worst vnodes that a summary lists.
 const WORST_MAX: usize = 5;
 
@@ -75,7 +72,7 @@ impl Replication {
     /// The progress of `catching_up` as a line of `/healthz`.
     pub(crate) fn catch_up_warning(&self) -> Option<String> {
         let CatchUpProgress { vnodes_done, vnodes } = self.catching_up()?;
-        Some(format!("{CATCHING_UP}, {vnodes_done} of {vnodes} vnodes done"))
+        Some(format!("catching up, {vnodes_done} of {vnodes} vnodes done"))
     }
 
     /// The summary of each keyspace. For the keyspace `whole`, it lists all vnodes, not only the worst.

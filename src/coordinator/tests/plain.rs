@@ -10,7 +10,7 @@ use crate::coordinator::{
     Assembler, Extent, PageLimits, PlainRows, ReadAnswer, ReadGuards, Unseen, digest, read_repair,
 };
 use crate::model::naive::{any_mutation, rows, value};
-use crate::model::{Cell, CellKind, ColumnId, Fragment, LiveColumns, Mutation, Page, ReadCommand, Row, Timestamp};
+use crate::model::{ColumnId, LiveColumns, Mutation, Page, ReadCommand, Row, Timestamp};
 
 fn page_of(history: &[Mutation], command: &ReadCommand) -> Page {
     let mut replica = Replica::default();
@@ -41,7 +41,7 @@ proptest! {
     ) {
         let command = ReadCommand { limit_rows, ..whole_table() };
         let page = page_of(&history, &command);
-        let Some(plain) = PlainRows::check_any(&page, &command) else { return Ok(()) };
+        let Some(plain) = PlainRows::check(&page, &command) else { return Ok(()) };
         let unseen = Unseen { now_s: command.now_s, below: Some(Timestamp(100)) };
         prop_assert_eq!(plain.digest(&page, unseen).unwrap(), digest(&page, unseen).unwrap());
 
@@ -64,41 +64,18 @@ proptest! {
         }
         prop_assert_eq!(assembler.into_rows(), decoded);
     }
-
-    #[test]
-    fn the_narrow_check_takes_exactly_the_pages_of_live_values(
-        history in proptest::collection::vec(any_write(), 1..4),
-    ) {
-        let command = whole_table();
-        let page = page_of(&history, &command);
-        let is_value = |cell: &Cell| cell.is_live_at(command.now_s) && !matches!(cell.kind, CellKind::Counter(_));
-        let fragments = read_repair::decode(&page, &command).unwrap();
-        let has_only_values = fragments.iter().all(|fragment| match fragment {
-            Fragment::Partition(header) => !header.says_something(),
-            Fragment::Row(_, row) => {
-                let Row { marker, deletion, cells, complex } = row.decode().unwrap();
-                marker.is_none_or(|marker| marker.is_live_at(command.now_s))
-                    && deletion.is_none()
-                    && complex.is_empty()
-                    && cells.iter().all(|(_, cell)| is_value(cell))
-            }
-            Fragment::Change(..) => false,
-        });
-
-        prop_assert_eq!(PlainRows::check(&page, &command).is_some(), has_only_values && !fragments.is_empty());
-    }
 }
 
 #[test]
 fn a_damaged_page_is_plain_only_if_it_is_valid() {
     let command = whole_table();
     let page = page_of(&[rows(0, [(1, value("a", 1)), (2, value("b", 2))]), rows(1, [(0, value("c", 3))])], &command);
-    assert_eq!(PlainRows::check_any(&page, &command).unwrap().count(), 3);
+    assert_eq!(PlainRows::check(&page, &command).unwrap().count(), 3);
     for (at, bit) in (0..page.entries.len()).flat_map(|at| (0..8).map(move |bit| (at, bit))) {
         let mut entries = page.entries.to_vec();
         entries[at] ^= 1 << bit;
         let damaged = Page { entries: entries.into(), end: page.end.clone() };
-        let is_plain = PlainRows::check_any(&damaged, &command).is_some();
+        let is_plain = PlainRows::check(&damaged, &command).is_some();
         assert!(!is_plain || read_repair::decode(&damaged, &command).is_ok(), "bit {bit} of byte {at}");
     }
 }

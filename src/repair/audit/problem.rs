@@ -1,7 +1,5 @@
 //! The reasons for which a replica cannot answer a call of an audit, or cannot vouch for a unit.
 
-use std::panic::{RefUnwindSafe, UnwindSafe};
-
 use crate::codec::varint::Reader;
 use crate::codec::wire::Wire;
 use crate::coordinator::REPLICAS_MAX;
@@ -82,11 +80,6 @@ impl PartialEq for Problem {
 }
 
 impl Eq for Problem {}
-
-// `Audit` and `Serving` hold problems, and were released with these traits. An `io::Error` lacks them, but a problem is
-// never changed, so a panic cannot leave it inconsistent.
-impl UnwindSafe for Problem {}
-impl RefUnwindSafe for Problem {}
 
 impl Wire for Problem {
     fn put(&self, out: &mut Vec<u8>) {

@@ -153,19 +153,9 @@ impl Ledgers {
         self.0.get(&(job.id, job.started_at)).cloned().unwrap_or_default()
     }
 
-    /// Adds the outcome of a batch and returns its failures. Removes the ledgers of jobs that have ended.
+    /// Adds the outcome of a batch, from level 6 on with the amount of data that it has read, and returns its failures.
+    /// Removes the ledgers of jobs that have ended.
     pub fn record(
-        &mut self,
-        state: &ClusterState,
-        job: &RepairJob,
-        keyspace: KeyspaceId,
-        outcome: &AuditOutcome,
-    ) -> Vec<Gap> {
-        self.record_with_extent(state, job, keyspace, outcome, &Extent::default())
-    }
-
-    /// Like `record`, but from level 6 on it also adds the amount of data that the batch has read.
-    pub fn record_with_extent(
         &mut self,
         state: &ClusterState,
         job: &RepairJob,

@@ -248,8 +248,7 @@ impl<H: Host> Reads<'_, '_, H> {
         // Add the answer to the page. Plain rows that make up the whole page are not decoded.
         let Some(rows) = round.take_plain_rows() else { return self.assemble(session, round.command(), Ok(answer)) };
         let command = round.command();
-        let is_taken = self.node.host.takes_any_rows() || rows.has_only_values();
-        match session.assembler.end_with(&rows, &answer.end).filter(|_| is_taken) {
+        match session.assembler.end_with(&rows, &answer.end) {
             Some(Next::PageFull(resume)) => self.answer_plainly(session, &rows, Some(Start::Resume(resume))),
             Some(Next::Complete) if session.ends_target(&command.target) => self.answer_plainly(session, &rows, None),
             _ => {

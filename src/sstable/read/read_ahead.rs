@@ -11,7 +11,7 @@ use bytes::BytesMut;
 
 use super::cursor::{Fetch, IndexCursor};
 use crate::Result;
-use crate::codec::compress::read_block_into_with;
+use crate::codec::compress::read_block_into;
 use crate::sstable::block::Block;
 use crate::sstable::index::IndexEntry;
 use crate::sstable::reader::Sstable;
@@ -54,7 +54,7 @@ impl ReadAhead {
         let dictionary = self.index.dictionary_for(&file, stored)?;
 
         let decoded = file.checked_block(stored, offset).and_then(|stored| {
-            read_block_into_with(stored, dictionary, BLOCK_BYTES_MAX, &mut body)?;
+            read_block_into(stored, dictionary, BLOCK_BYTES_MAX, &mut body)?;
             Block::decode(body.freeze())
         });
 

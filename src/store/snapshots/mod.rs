@@ -241,31 +241,22 @@ impl Store {
     /// [`Error::Quarantined`] if a file of the tables is quarantined, and [`Error::Withdrawn`] if one of their vnodes
     /// is being rebuilt. The snapshot would then lack some of this node's part.
     pub fn create_backup_snapshot(&self, backup: Uuid, scope: SnapshotScope, made_at_us: i64) -> Result<Arc<Snapshot>> {
-        self.create_part_snapshot(backup, scope, made_at_us, None)
+        self.create_part_snapshot(backup, (scope, false), made_at_us, None)
     }
 
     /// Like `create_backup_snapshot`, for a part that counts as a copy of only the `required` keyspace vnodes. The
     /// others may await a rebuild, because the node is still copying them.
+    ///
+    /// If `has_batches` is set, the snapshot also holds the logged batches of all keyspaces, because a batch's entry
+    /// may be in another keyspace than its parts. That needs cluster level 3.
     pub fn create_part_snapshot(
-        &self,
-        backup: Uuid,
-        scope: SnapshotScope,
-        made_at_us: i64,
-        required: Option<BTreeSet<Slice>>,
-    ) -> Result<Arc<Snapshot>> {
-        self.snapshotter().create_part_snapshot_with(backup, (scope, false), made_at_us, required)
-    }
-
-    /// Like `create_part_snapshot`. If `has_batches` is set, the snapshot also holds the logged batches of all
-    /// keyspaces, because a batch's entry may be in another keyspace than its parts. That needs cluster level 3.
-    pub fn create_part_snapshot_with(
         &self,
         backup: Uuid,
         (scope, has_batches): (SnapshotScope, bool),
         made_at_us: i64,
         required: Option<BTreeSet<Slice>>,
     ) -> Result<Arc<Snapshot>> {
-        self.snapshotter().create_part_snapshot_with(backup, (scope, has_batches), made_at_us, required)
+        self.snapshotter().create_part_snapshot(backup, (scope, has_batches), made_at_us, required)
     }
 
     /// All snapshots.
@@ -295,8 +286,8 @@ impl Snapshotter<'_> {
         self.snapshot_of(name, Cause::Operator, (scope, false), made_at_us, None)
     }
 
-    /// See [`Store::create_part_snapshot_with`].
-    fn create_part_snapshot_with(
+    /// See [`Store::create_part_snapshot`].
+    fn create_part_snapshot(
         &self,
         backup: Uuid,
         (scope, has_batches): (SnapshotScope, bool),

@@ -120,7 +120,7 @@ impl Node {
         });
         // A claim of the drained watermark syncs the log.
         let drained = if log.hangs_until_us > sim.now_us { Stamp::default() } else { drain.through };
-        let mut chunk = NextChunk::read_drained(store, states, last, drained)?;
+        let mut chunk = NextChunk::read(store, states, last, drained)?;
         if chunk.end.told == drained && drained > last.told.max(store.closed_through()) {
             sim.backups.claimed.push(drained);
         }
@@ -161,7 +161,7 @@ impl Node {
         }
         let required = Holding::of(identity.node, &state).slices().collect();
         let contents = (SnapshotScope::All, state.level() >= Level::THREE);
-        let snapshot = store.create_part_snapshot_with(backup, contents, wall_us, Some(required));
+        let snapshot = store.create_part_snapshot(backup, contents, wall_us, Some(required));
         sim.synced(crate::shape::place_of(identity.node));
         let snapshot = snapshot?;
         let shared =

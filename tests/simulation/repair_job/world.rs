@@ -415,7 +415,7 @@ impl World {
             return Ok(None);
         }
         let (outcome, extent) = self.audit(began_under, id, job, batch);
-        let gaps = ledgers.record_with_extent(&state, job, batch.keyspace, &outcome, &extent);
+        let gaps = ledgers.record(&state, job, batch.keyspace, &outcome, &extent);
         self.node(id).file = Some(ledgers.encode());
         Ok(Some(Answer::Audited { ledger: ledgers.of(job), gaps }))
     }

@@ -60,13 +60,8 @@ impl Batch {
         &self.statements
     }
 
-    /// Starts one execution.
-    pub fn start(&self, state: &Arc<ClusterState>, options: &Options) -> Result<Step> {
-        self.start_with_id(state, options, &[])
-    }
-
     /// Starts one attempt of a request. With a default timestamp, an ID fixes the positions of new list elements.
-    pub fn start_with_id(&self, state: &Arc<ClusterState>, options: &Options, request_id: &[u8]) -> Result<Step> {
+    pub fn start(&self, state: &Arc<ClusterState>, options: &Options, request_id: &[u8]) -> Result<Step> {
         if self.statements.iter().any(Modification::is_conditional) {
             let statements: Vec<_> = self.statements.iter().map(|statement| (statement, &options.values[..])).collect();
             return conditional::start(&statements, true, state, options);
@@ -79,18 +74,9 @@ impl Batch {
     }
 }
 
-/// Starts a BATCH message, in which each statement has its own values. The values in `options` are ignored.
+/// Starts a BATCH message, in which each statement has its own values. The values in `options` are ignored. For
+/// `request_id`, see [`Batch::start`].
 pub fn start_batch(
-    kind: BatchKind,
-    statements: &[(&Modification, &[BoundValue])],
-    state: &Arc<ClusterState>,
-    options: &Options,
-) -> Result<Step> {
-    start_batch_with_id(kind, statements, state, options, &[])
-}
-
-/// As [`start_batch`], with a request ID; see [`Batch::start_with_id`].
-pub fn start_batch_with_id(
     kind: BatchKind,
     statements: &[(&Modification, &[BoundValue])],
     state: &Arc<ClusterState>,

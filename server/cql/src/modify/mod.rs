@@ -27,7 +27,7 @@ mod using;
 mod writes;
 
 pub use applied::AppliedResult;
-pub use batch::{Batch, start_batch, start_batch_with_id};
+pub use batch::{Batch, start_batch};
 pub use equal_keys::{has_equal_keys, unite_equal_keys};
 pub use execution::{Execution, Step};
 pub use modification::Modification;

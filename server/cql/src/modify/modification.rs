@@ -130,13 +130,8 @@ impl Modification {
         !self.is_counter && !self.is_volatile && !self.reads_first()
     }
 
-    /// Starts one execution.
-    pub fn start(&self, state: &Arc<ClusterState>, options: &Options) -> Result<Step> {
-        self.start_with_id(state, options, &[])
-    }
-
     /// Starts one attempt of a request. With a default timestamp, an ID fixes the positions of new list elements.
-    pub fn start_with_id(&self, state: &Arc<ClusterState>, options: &Options, request_id: &[u8]) -> Result<Step> {
+    pub fn start(&self, state: &Arc<ClusterState>, options: &Options, request_id: &[u8]) -> Result<Step> {
         if self.is_conditional() {
             return conditional::start(&[(self, &options.values[..])], false, state, options);
         }

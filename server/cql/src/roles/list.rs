@@ -31,24 +31,12 @@ pub fn list_roles(roles: &[(&str, &Role)]) -> Result<Rows> {
     Ok(rows("roles", columns, values.collect()))
 }
 
-/// Lists the roles among `roles` that can log in, ignoring what they inherit.
-pub fn list_users(roles: &[(&str, &Role)]) -> Rows {
-    users(roles, |_, role| is_superuser(role))
-}
-
-/// As `list_users`, for roles of `state`, where the members of a superuser are superusers.
-pub fn list_users_in(state: &ClusterState, roles: &[(&str, &Role)]) -> Rows {
-    users(roles, |name, _| state.rights(name).is_some_and(|rights| rights.may(Right::Admin, Object::Cluster)))
-}
-
-fn users(roles: &[(&str, &Role)], is_super: impl Fn(&str, &Role) -> bool) -> Rows {
+/// Lists the roles among `roles` that can log in. The members of a superuser are superusers.
+pub fn list_users(state: &ClusterState, roles: &[(&str, &Role)]) -> Rows {
+    let is_super = |name: &str| state.rights(name).is_some_and(|rights| rights.may(Right::Admin, Object::Cluster));
     let columns = [("name", Type::Text), ("super", Type::Boolean), ("datacenters", Type::Text)];
     let users = roles.iter().filter(|(_, role)| can_log_in(role));
-    rows(
-        "users",
-        columns,
-        users.flat_map(|(name, role)| [text(name), boolean(is_super(name, role)), text("ALL")]).collect(),
-    )
+    rows("users", columns, users.flat_map(|(name, _)| [text(name), boolean(is_super(name)), text("ALL")]).collect())
 }
 
 /// Lists the `wanted` permissions of `roles`; all if it is empty. With a resource, lists only the permissions on it and,

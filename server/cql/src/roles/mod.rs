@@ -11,4 +11,4 @@ mod grants;
 mod list;
 
 pub use grants::{granted, permits_to_grant, permits_to_revoke, revoked};
-pub use list::{list_permissions, list_roles, list_users, list_users_in};
+pub use list::{list_permissions, list_roles, list_users};

@@ -29,8 +29,8 @@ fn int(value: i32) -> BoundValue {
 fn writes(bench: &Bench, text: &str) -> Writes {
     let (state, options) = (&bench.node.state, bench.options(Vec::new()));
     let step = match bench.prepare(text).unwrap().plan {
-        Plan::Modify(modification) => modification.start(state, &options),
-        Plan::Batch(batch) => batch.start(state, &options),
+        Plan::Modify(modification) => modification.start(state, &options, &[]),
+        Plan::Batch(batch) => batch.start(state, &options, &[]),
         plan => panic!("{plan:?}"),
     };
     let Step::Write(writes) = step.unwrap() else { panic!("{text} reads") };
@@ -204,8 +204,8 @@ fn each_statement_of_a_batch_message_has_its_own_values() {
     let (first, second) = ([int(1)], [int(2)]);
     let statements = [(&*insert, &first[..]), (&*insert, &second[..])];
     let (state, options) = (bench.node.state.clone(), bench.options(Vec::new()));
-    assert!(start_batch(BatchKind::Counter, &statements, &state, &options).is_err());
-    bench.write(start_batch(BatchKind::Logged, &statements, &state, &options).unwrap()).unwrap();
+    assert!(start_batch(BatchKind::Counter, &statements, &state, &options, &[]).is_err());
+    bench.write(start_batch(BatchKind::Logged, &statements, &state, &options, &[]).unwrap()).unwrap();
     assert_eq!(bench.rows("SELECT c FROM t"), ["1", "2"]);
 }
 

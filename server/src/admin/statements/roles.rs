@@ -107,7 +107,7 @@ impl StatementAdmin {
                 return listed(roles::list_roles(&visible)?);
             }
             RoleStatement::ListUsers => {
-                return listed(roles::list_users_in(&state, &self.visible_roles(call, &state, None, true)?));
+                return listed(roles::list_users(&state, &self.visible_roles(call, &state, None, true)?));
             }
             // As in Cassandra, NORECURSIVE concerns only the resource here.
             RoleStatement::ListPermissions { permissions, resource, of, recursive } => {

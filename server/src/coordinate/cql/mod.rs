@@ -236,8 +236,8 @@ impl Work {
                 Plan::Select(plan) => {
                     select::Execution::start_searching(plan.clone(), state, options).map(Action::from)
                 }
-                Plan::Modify(modification) => modification.start_with_id(state, &options, request_id).map(Action::from),
-                Plan::Batch(batch) => batch.start_with_id(state, &options, request_id).map(Action::from),
+                Plan::Modify(modification) => modification.start(state, &options, request_id).map(Action::from),
+                Plan::Batch(batch) => batch.start(state, &options, request_id).map(Action::from),
                 Plan::Use(_) | Plan::Admin(_) => Err(Error::server("the statement neither reads nor writes data")),
             },
             Work::Batch(kind, statements) => {
@@ -246,7 +246,7 @@ impl Work {
                     _ => Err(Error::invalid("a batch can hold only INSERT, UPDATE and DELETE statements")),
                 });
                 let parts = parts.collect::<Result<Vec<_>, Error>>()?;
-                modify::start_batch_with_id(kind, &parts, state, &options, request_id).map(Action::from)
+                modify::start_batch(kind, &parts, state, &options, request_id).map(Action::from)
             }
         }
     }

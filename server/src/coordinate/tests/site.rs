@@ -28,7 +28,7 @@ use trefoil_proto::v1::pipe_answer::Result as Answer;
 use trefoil_proto::v1::pipe_operation::Op as Operation;
 use uuid::Uuid;
 
-use crate::clock;
+use crate::clock::{self, TrustedClock};
 use crate::coordinate::{Admission, Lane, LaneHandle, Limits, Naming, Reply, Shared};
 use crate::net::remote::Remote;
 use crate::peers::{Link, PeerEvents, PeerService, Peers, ReplyQueue, run_link};
@@ -306,7 +306,10 @@ fn shared(state: ClusterState, completions: crate::replica::Completions, ceiling
         identity: identity(&state),
         cluster: ArcSwap::from_pointee(state),
         peers: Arc::new(Peers::new(OWN)),
-        replica: Arc::new(Replica::start(store, vec![completions], compaction, scrub, replication.clone()).unwrap()),
+        replica: Arc::new(
+            Replica::start(store, vec![completions], compaction, scrub, replication.clone(), TrustedClock::default())
+                .unwrap(),
+        ),
         replication,
         naming: Naming::new(clock, Namer::new(OWN, Stamp(clock::wall_us())).unwrap()),
         admission: Arc::new(Admission::new(10_000, 64 << 20)),

@@ -301,17 +301,15 @@ impl Cluster {
             None => (State::Exited, Some(format!("see {}", place.log().display()))),
             Some(_) if fault.is_stopped => (State::Stopping, None),
             Some(_) if fault.is_paused || fault.stutters => (State::Paused, None),
-            Some(_) => {
-                match timeout(HEALTH_TIMEOUT, http::ask_health_on(&self.transport(), place.http_address())).await {
-                    Ok(Ok((200, text))) if self.faults.expects_links(place.number) && http::is_waiting(&text) => {
-                        (State::Unready, Some("it is connecting to the other nodes".to_owned()))
-                    }
-                    Ok(Ok((200, _))) => (State::Up, None),
-                    Ok(Ok((_, reason))) => (State::Unready, Some(reason)),
-                    Ok(Err(error)) => (State::Unready, Some(error.to_string())),
-                    Err(_) => (State::Unready, Some("no answer from the HTTP port".to_owned())),
+            Some(_) => match timeout(HEALTH_TIMEOUT, http::ask_health(&self.transport(), place.http_address())).await {
+                Ok(Ok((200, text))) if self.faults.expects_links(place.number) && http::is_waiting(&text) => {
+                    (State::Unready, Some("it is connecting to the other nodes".to_owned()))
                 }
-            }
+                Ok(Ok((200, _))) => (State::Up, None),
+                Ok(Ok((_, reason))) => (State::Unready, Some(reason)),
+                Ok(Err(error)) => (State::Unready, Some(error.to_string())),
+                Err(_) => (State::Unready, Some("no answer from the HTTP port".to_owned())),
+            },
         };
 
         let node = place.number;

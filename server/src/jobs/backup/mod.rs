@@ -102,13 +102,9 @@ pub struct BackupContext {
     pub(crate) events: Arc<EventQueue>,
 }
 
-/// Starts the uploads, the scheduler and the tracking of the recovery point, which run until [`Archive::stop`].
-pub fn run(context: &Arc<BackupContext>) {
-    run_uploading_on(context, &Handle::current(), &Handle::current());
-}
-
-/// As [`run`], with the uploads on other runtimes. Their hashing and copying take whole cores for seconds.
-pub(crate) fn run_uploading_on(context: &Arc<BackupContext>, files: &Handle, log: &Handle) {
+/// Starts the uploads, the scheduler and the tracking of the recovery point, which run until [`Archive::stop`]. The
+/// uploads run on `files` and `log`, because their hashing and copying take whole cores for seconds.
+pub(crate) fn run(context: &Arc<BackupContext>, files: &Handle, log: &Handle) {
     let archive = &context.archive;
     let store = context.shared.replica.store();
     let entered = archive.upload_runtime.get_or_init(|| files.clone()).enter();

@@ -32,14 +32,9 @@ use crate::coordinate::Shared;
 
 pub(super) const WHAT: &str = "uploading this node's snapshot for a backup";
 
-/// Starts this node's part unless it has started, and returns its progress.
-pub(crate) fn start(archive: &Arc<Archive>, shared: &Arc<Shared>, backup: Uuid, scope: Scope) -> PartProgress {
-    let peers = archive.part_progress(backup).and_then(|progress| progress.peers);
-    start_among(archive, shared, (backup, scope), peers)
-}
-
-/// Like `start`, with the driver's information about the other nodes if one zone uploads the SSTables.
-pub(super) fn start_among(
+/// Starts this node's part unless it has started, and returns its progress. `peers` is the driver's information about
+/// the other nodes, if one zone uploads the SSTables.
+pub(super) fn start(
     archive: &Arc<Archive>,
     shared: &Arc<Shared>,
     (backup, scope): (Uuid, Scope),

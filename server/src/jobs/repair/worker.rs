@@ -103,7 +103,7 @@ impl Worker {
         let worker = self.clone();
         let saved = off_runtime(move || {
             let mut file = worker.file.lock();
-            let gaps = file.ledgers.record_with_extent(&worker.cluster.state(), &job, keyspace, &outcome, &extent);
+            let gaps = file.ledgers.record(&worker.cluster.state(), &job, keyspace, &outcome, &extent);
             file.save();
             Answer::Audited { ledger: file.ledgers.of(&job), gaps }
         });

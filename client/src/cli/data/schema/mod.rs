@@ -65,7 +65,7 @@ impl Show {
         };
         let texts = selected.into_iter().map(|(keyspace, tables)| {
             let inert = options.get(&keyspace.name).cloned().unwrap_or_default();
-            cql::describe_with_options(keyspace, &inert, types_of(keyspace), tables)
+            cql::describe(keyspace, &inert, types_of(keyspace), tables)
         });
         let text = texts.collect::<Vec<_>>().join("\n");
         if text.is_empty() { Ok(()) } else { output::line(text.trim_end()) }

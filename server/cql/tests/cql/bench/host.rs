@@ -221,10 +221,6 @@ impl Host for MemoryHost<'_> {
         self.output.takes_plain_rows
     }
 
-    fn takes_any_rows(&self) -> bool {
-        true
-    }
-
     fn finish_plain_read(&mut self, (): (), read: &ReadRequest, cost: ReadCost, page: ResultPage, rows: &PlainRows) {
         self.output.plain_rows = Some(rows.clone());
         self.finish_read((), read, cost, Ok(page));

@@ -47,8 +47,8 @@ impl Bench {
         statement.check_value_count(options.values.len())?;
         match statement.plan {
             Plan::Select(select) => self.select(select, options, false).map(Some),
-            Plan::Modify(modification) => self.write(modification.start(&state, &options)?),
-            Plan::Batch(batch) => self.write(batch.start(&state, &options)?),
+            Plan::Modify(modification) => self.write(modification.start(&state, &options, &[])?),
+            Plan::Batch(batch) => self.write(batch.start(&state, &options, &[])?),
             Plan::Admin(Admin::Schema(text)) => self.node.change_schema(&text).map(|()| None),
             plan => panic!("the bench cannot run {plan:?}"),
         }

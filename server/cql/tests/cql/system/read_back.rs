@@ -1,6 +1,5 @@
 //! What DESCRIBE and `system_schema` show of earlier statements, and the warnings about meaningless ones.
 
-use trefoil::cql::describe_with_options;
 use trefoil::metadata::Entry;
 use trefoil::model::AlterTable;
 use trefoil_cql::ErrorKind;
@@ -53,7 +52,7 @@ fn classes_are_shown_as_they_were_last_given() {
     // `trefoil schema show` keeps to Trefoil's own terms.
     let (state, keyspace) = (&world.state, world.state.keyspace_named("ks").unwrap());
     let (inert, tables) = (state.keyspace_options(keyspace.id).unwrap(), state.tables().map(|table| &**table));
-    let own = describe_with_options(keyspace, inert, [], tables);
+    let own = trefoil::cql::describe(keyspace, inert, [], tables);
     assert!(
         own.contains("compaction = {'scaling': 'L8', 'target_size_mib': '160'}") && !own.contains("Strategy"),
         "{own}"

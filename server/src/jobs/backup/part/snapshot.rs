@@ -49,7 +49,7 @@ pub(super) fn take_snapshot(shared: &Shared, backup: Uuid, scope: Scope) -> tref
         }
     };
     pin_indexes();
-    let snapshot = store.create_part_snapshot_with(backup, contents, now_us, Some(required))?;
+    let snapshot = store.create_part_snapshot(backup, contents, now_us, Some(required))?;
     pin_indexes();
     indexes.retain(|sstable| snapshot.holds(sstable));
 
