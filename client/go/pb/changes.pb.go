@@ -234,11 +234,11 @@ type ChangesRequest struct {
 	Consumer string `protobuf:"bytes,8,opt,name=consumer,proto3" json:"consumer,omitempty"`
 	// How values are encoded.
 	ValueForm ValueForm `protobuf:"varint,9,opt,name=value_form,json=valueForm,proto3,enum=trefoil.v1.ValueForm" json:"value_form,omitempty"`
-	// ChangeBatch.gaps replaces all resets and snapshots. Implies `skip_snapshot`. Nodes of version 0.1.1 ignore it.
+	// ChangeBatch.gaps replaces all resets and snapshots. Implies `skip_snapshot`.
 	// It is refused without CHANGE_VIEW_MUTATIONS, because the view of rows skips values that were overwritten or deleted
 	// before it read them.
 	HistoryOnly bool `protobuf:"varint,10,opt,name=history_only,json=historyOnly,proto3" json:"history_only,omitempty"`
-	// Set ChangeEvent.ordered. Nodes of version 0.1.1 ignore it.
+	// Set ChangeEvent.ordered.
 	OrderedKeys bool `protobuf:"varint,11,opt,name=ordered_keys,json=orderedKeys,proto3" json:"ordered_keys,omitempty"`
 	// View of rows: send a row above 17 MiB without its largest values, instead of ending the stream; see
 	// ChangeEvent.omitted_columns. Nodes before version 0.1.3 ignore it.

@@ -244,8 +244,7 @@ type ExecuteRequest struct {
 	// The client will retry this write because Prepare called it idempotent. If a schema change has made that untrue, the
 	// call fails with NOT_FOUND and applies nothing; prepare the statement again.
 	ExpectsIdempotent bool `protobuf:"varint,20,opt,name=expects_idempotent,json=expectsIdempotent,proto3" json:"expects_idempotent,omitempty"`
-	// With ROW_FORM_RAW: return ExecuteResponse.packed_rows, which is cheaper than `rows`. Nodes of version 0.1.1
-	// ignore it.
+	// With ROW_FORM_RAW: return ExecuteResponse.packed_rows, which is cheaper than `rows`.
 	PacksRows     bool `protobuf:"varint,21,opt,name=packs_rows,json=packsRows,proto3" json:"packs_rows,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

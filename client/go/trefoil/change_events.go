@@ -34,10 +34,8 @@ func (k ChangeKind) String() string {
 	return strings.ToLower(strings.TrimPrefix(pb.ChangeEvent_Kind(k).String(), "KIND_"))
 }
 
-// ChangeBatch holds some events, or none, and the position after them. See also [DetailedChangeBatch].
+// ChangeBatch holds some events, or none, and the position after them.
 type ChangeBatch struct {
-	// Any new field would break the unkeyed literals of applications. Add it to DetailedChangeBatch.
-
 	Events []ChangeEvent
 	// Cursor is set about once a second, and is otherwise nil. Save it once the events are processed.
 	Cursor []byte
@@ -49,13 +47,6 @@ type ChangeBatch struct {
 	Schema *ChangeSchema
 	// Node is the address of the node that sent the batch.
 	Node string
-}
-
-// DetailedChangeBatch is a batch of [Client.DetailedChanges]. Nodes of version 0.1.1 set only its ChangeBatch.
-type DetailedChangeBatch struct {
-	_ struct{} // Forbids unkeyed literals, so that fields can be added.
-
-	ChangeBatch
 	// FollowedThrough is the watermark of the changes alone, which advances during snapshots too. Every write that a
 	// quorum of this region had acknowledged between the stream's start and this time has been delivered. It is zero
 	// until the node has established one, also after a failover.
@@ -68,8 +59,6 @@ type DetailedChangeBatch struct {
 
 // ChangeGap says that rows of a vnode may have changed without an event.
 type ChangeGap struct {
-	_ struct{} // Forbids unkeyed literals, so that fields can be added.
-
 	Vnode  int
 	Reason pb.ResetReason
 }
@@ -92,7 +81,7 @@ type ChangeEvent struct {
 	// ExpiresAt has the columns of Row that expire. Expiry sends no event.
 	ExpiresAt map[string]time.Time
 	// ElementExpiries has the non-frozen columns of Row whose elements expire at different times. Each has one item per
-	// element, entry or field, in the order of the value. Nodes of version 0.1.1 send none.
+	// element, entry or field, in the order of the value.
 	ElementExpiries map[string][]ElementExpiry
 	// Range has the rows of a ChangeDeleteRange.
 	Range ChangeRange
@@ -111,8 +100,6 @@ type ChangeEvent struct {
 
 // ElementExpiry says when one element of a collection, or one field of a user-defined value, expires.
 type ElementExpiry struct {
-	_ struct{} // Forbids unkeyed literals, so that fields can be added.
-
 	// Key identifies the element even in a Go map, which has no order. It is a map's key or a set's element, as if
 	// scanned into an any, a list element's index as an int, or a field's name.
 	Key any

@@ -54,8 +54,7 @@ type ChangeOptions struct {
 	EarlierCursors [][]byte
 	// SkipSnapshot starts a stream without a cursor at the writes that begin after its first cursor has arrived.
 	SkipSnapshot bool
-	// HistoryOnly makes gaps replace all resets and snapshots, so it needs [Client.DetailedChanges]. It implies
-	// SkipSnapshot. Nodes of version 0.1.1 still send the later resets and their snapshots.
+	// HistoryOnly makes ChangeBatch.Gaps replace all resets and snapshots. It implies SkipSnapshot.
 	//
 	// The node refuses it without [MutationsView], because the default view skips values that were overwritten or
 	// deleted before it read them.
@@ -77,28 +76,9 @@ type ChangeOptions struct {
 // repeat.
 func (c *Client) Changes(ctx context.Context, table string, options ChangeOptions) iter.Seq2[ChangeBatch, error] {
 	return func(yield func(ChangeBatch, error) bool) {
-		if options.HistoryOnly {
-			err := errors.New("Changes cannot report the gaps of ChangeOptions.HistoryOnly; use DetailedChanges")
-			yield(ChangeBatch{}, publicError(invalid(err), nil))
-			return
-		}
-
-		for batch, err := range c.DetailedChanges(ctx, table, options) {
-			if !yield(batch.ChangeBatch, err) {
-				return
-			}
-		}
-	}
-}
-
-// DetailedChanges is like [Client.Changes], but its batches also report gaps and the progress during snapshots.
-func (c *Client) DetailedChanges(
-	ctx context.Context, table string, options ChangeOptions,
-) iter.Seq2[DetailedChangeBatch, error] {
-	return func(yield func(DetailedChangeBatch, error) bool) {
 		request, err := options.request(c.keyspace, table)
 		if err != nil {
-			yield(DetailedChangeBatch{}, publicError(invalid(err), nil))
+			yield(ChangeBatch{}, publicError(invalid(err), nil))
 			return
 		}
 
@@ -108,9 +88,18 @@ func (c *Client) DetailedChanges(
 
 		s := changeStream{client: c, ctx: ctx, options: options, request: request, yield: yield}
 		if failure := s.run(); failure != nil {
-			yield(DetailedChangeBatch{}, publicError(failure, s.interruption()))
+			yield(ChangeBatch{}, publicError(failure, s.interruption()))
 		}
 	}
+}
+
+// DetailedChanges is the name that the manual of version 0.1.3 teaches for streams with gaps.
+//
+// Deprecated: Use [Client.Changes].
+func (c *Client) DetailedChanges(
+	ctx context.Context, table string, options ChangeOptions,
+) iter.Seq2[ChangeBatch, error] {
+	return c.Changes(ctx, table, options)
 }
 
 func (o ChangeOptions) request(keyspace, table string) (*pb.ChangesRequest, error) {
@@ -131,10 +120,8 @@ func (o ChangeOptions) request(keyspace, table string) (*pb.ChangesRequest, erro
 
 	request := &pb.ChangesRequest{
 		Keyspace: keyspace, Table: table, View: pb.ChangeView(o.View), ValueForm: pb.ValueForm_VALUE_FORM_RAW,
-		Cursors: o.EarlierCursors, HistoryOnly: o.HistoryOnly,
-		// Nodes of version 0.1.1 ignore HistoryOnly, and would start with a snapshot.
-		SkipSnapshot: o.SkipSnapshot || o.HistoryOnly,
-		Part:         uint32(o.Part), Parts: uint32(o.Parts), Consumer: o.Consumer,
+		Cursors: o.EarlierCursors, HistoryOnly: o.HistoryOnly, SkipSnapshot: o.SkipSnapshot,
+		Part: uint32(o.Part), Parts: uint32(o.Parts), Consumer: o.Consumer,
 	}
 	if len(o.Cursor) > 0 {
 		request.Cursors = [][]byte{slices.Clone(o.Cursor)}
@@ -147,7 +134,7 @@ type changeStream struct {
 	ctx     context.Context
 	options ChangeOptions
 	request *pb.ChangesRequest
-	yield   func(DetailedChangeBatch, error) bool
+	yield   func(ChangeBatch, error) bool
 
 	// When the current wait for a batch began.
 	waitingSince time.Time

@@ -14,29 +14,21 @@ import (
 	"trefoil.example/trefoil.git/client/go/pb"
 )
 
-// Applications may have unkeyed literals of these released types, which apidiff does not check.
-var (
-	_ = ChangeBatch{nil, nil, time.Time{}, "", nil, ""}
-	_ = ChangeSchema{nil, nil, nil, nil, nil}
-	_ = ChangeRange{nil, nil, false, false}
-	_ = ChangedCell{"", nil, nil, false, 0, time.Time{}} == ChangedCell{}
-)
-
 const collectionSchema = `schema {partition_columns: 1 columns {name: "k" type {scalar: SCALAR_TEXT}}
 	columns {name: "l" type {list {scalar: SCALAR_TEXT}}} columns {name: "s" type {set {scalar: SCALAR_TEXT}}}
 	columns {name: "m" type {map {key {scalar: SCALAR_TINY_INT} value {scalar: SCALAR_TEXT}}}}
 	columns {name: "p" type {udt: "u"} user_types {name: "u" fields {name: "z" type {scalar: SCALAR_TEXT}}
 		fields {name: "a" type {scalar: SCALAR_TEXT}} fields {name: "n" type {scalar: SCALAR_TEXT}}}}}`
 
-func TestHistoryOnlyAlsoSkipsTheSnapshotOnEveryCall(t *testing.T) {
+func TestEveryCallHasTheSnapshotOptions(t *testing.T) {
 	c := startFake(t, "east", "east")
 	client := c.connect(t, Config{})
 	c.feeds <- feed{codes.Internal}
 	c.feeds <- feed{``}
-	take(t, 1, client.DetailedChanges(t.Context(), "app.t", ChangeOptions{HistoryOnly: true}))
+	take(t, 1, client.Changes(t.Context(), "app.t", ChangeOptions{HistoryOnly: true}))
 	for range 2 {
 		request := <-c.feedRequests
-		equal(t, []bool{request.HistoryOnly, request.SkipSnapshot}, []bool{true, true})
+		equal(t, []bool{request.HistoryOnly, request.SkipSnapshot}, []bool{true, false})
 	}
 
 	for _, skip := range []bool{false, true} {
@@ -47,14 +39,7 @@ func TestHistoryOnlyAlsoSkipsTheSnapshotOnEveryCall(t *testing.T) {
 	}
 }
 
-func TestHistoryOnlyIsRefusedWhereGapsWouldBeLost(t *testing.T) {
-	c := startFake(t, "east")
-	c.feeds <- feed{codes.NotFound}
-	stream := c.connect(t, Config{}).Changes(t.Context(), "app.t", ChangeOptions{HistoryOnly: true})
-	failWith(t, lastError(stream), "use DetailedChanges")
-}
-
-func TestDetailedChangesHaveProgressAndGaps(t *testing.T) {
+func TestChangesHaveProgressAndGaps(t *testing.T) {
 	c := startFake(t, "east")
 	c.feeds <- feed{
 		`cursor: "1" followed_through_us: 8 completed_snapshots: [0, 5]
@@ -69,7 +54,7 @@ func TestDetailedChangesHaveProgressAndGaps(t *testing.T) {
 	equal(t, batches[0].Gaps, []ChangeGap{
 		{Vnode: 7, Reason: pb.ResetReason_RESET_REASON_REPLACED}, {Vnode: 2, Reason: pb.ResetReason_RESET_REASON_GAP},
 	})
-	equal(t, batches[1], DetailedChangeBatch{ChangeBatch: batches[1].ChangeBatch})
+	equal(t, batches[1], ChangeBatch{Events: []ChangeEvent{}, Schema: batches[0].Schema, Node: batches[0].Node})
 }
 
 func TestElementExpiriesHaveTheKeysOfTheirElements(t *testing.T) {

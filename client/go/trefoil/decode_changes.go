@@ -25,14 +25,14 @@ type changeDecoder struct {
 	prefixes []*heading
 }
 
-func (d *changeDecoder) batch(message *pb.ChangeBatch, node string) (batch DetailedChangeBatch, err error) {
+func (d *changeDecoder) batch(message *pb.ChangeBatch, node string) (batch ChangeBatch, err error) {
 	if message.Schema != nil || d.schema == nil {
 		if err := d.setSchema(message.Schema); err != nil {
 			return batch, err
 		}
 	}
 
-	batch.ChangeBatch = ChangeBatch{WaitingFor: message.WaitingFor, Schema: d.schema, Node: node}
+	batch = ChangeBatch{WaitingFor: message.WaitingFor, Schema: d.schema, Node: node}
 	if len(message.Cursor) > 0 {
 		batch.Cursor = message.Cursor
 	}

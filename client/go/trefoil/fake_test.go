@@ -50,7 +50,7 @@ type fakeNode struct {
 	route   *pb.RouteNode
 	server  *grpc.Server
 	pipes   atomic.Int32
-	// foreign makes it a node of another cluster. Like one of 0.1.1, it does not check the header trefoil-cluster.
+	// foreign makes it a node of another cluster. It ignores the header trefoil-cluster, so the client must check.
 	foreign atomic.Bool
 	// addressed has that header of the latest Pipe.
 	addressed atomic.Value

@@ -58,7 +58,7 @@ class FakeNode:
         self.executed = 0
         self.watches = 0
         self.before_routes = lambda: None
-        # The header trefoil-cluster of each call but WatchRoutes. Like a node of 0.1.1, this one does not check it.
+        # The header trefoil-cluster of each call but WatchRoutes. This node ignores it, so the client must check.
         self.addressed = set()
 
         handlers = {

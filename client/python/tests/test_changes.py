@@ -97,7 +97,7 @@ def test_ordered_keys_gaps_and_the_progress_of_snapshots(connect, fake):
 
     next(client.changes("app.t"))
     asked = [(sent.history_only, sent.skip_snapshot, sent.ordered_keys) for sent in fake.received["changes"]]
-    assert asked == [(True, True, True), (False, False, False)]
+    assert asked == [(True, False, True), (False, False, False)]
 
 
 def test_expiring_elements_are_named(connect, fake):

@@ -81,12 +81,9 @@ def test_an_idle_export_renews_its_receipt(fake, tmp_path, monkeypatch):
     assert kafka.transactions == [0, 0]
 
 
-@pytest.mark.parametrize(
-    "step", [{"events": [row(1)]}, CAUGHT_UP | {"followed_through_us": 0}, StatusCode.UNIMPLEMENTED]
-)
-def test_an_old_node_is_refused(fake, tmp_path, step):
-    with pytest.raises(ExportError, match="pgrade all nodes to 0.1.2"):
-        export(fake, FakeKafka(), tmp_path / "state", [FIRST, step])
+def test_an_event_without_ordered_keys_is_refused(fake, tmp_path):
+    with pytest.raises(ExportError, match="without its ordered keys"):
+        export(fake, FakeKafka(), tmp_path / "state", [FIRST, {"events": [row(1)]}])
 
 
 @pytest.fixture

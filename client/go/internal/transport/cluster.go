@@ -16,8 +16,7 @@ import (
 	"trefoil.example/trefoil.git/client/go/pb"
 )
 
-// A node refuses a call whose header names another cluster, and otherwise repeats the header in its response. Nodes
-// before 0.1.2 ignore it.
+// A node refuses a call whose header names another cluster, and otherwise repeats the header in its response.
 const clusterHeader = "trefoil-cluster"
 
 var errOtherCluster = status.Error(codes.Unavailable, "this address belongs to another cluster; check the addresses "+

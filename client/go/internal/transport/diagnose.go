@@ -28,7 +28,7 @@ func (d *Dialer) Diagnose(ctx context.Context, address string, failure *Failure)
 	case failure.Code == codes.Unimplemented && strings.Contains(failure.Message, "404"):
 		return wrongPort("an HTTP port")
 	case failure.Code == codes.Unimplemented:
-		return wrongPort("a peer port, or a node of an earlier release that must be upgraded")
+		return wrongPort("a peer port")
 	case !failure.Transient():
 		return failure
 	}

@@ -48,8 +48,7 @@ def _request(default_keyspace: str, table: str, options: ChangeOptions) -> Messa
             table=name,
             view=choice("view", options.get("view", "rows"), VIEWS),
             cursors=[bytes(cursor)] if isinstance(cursor, (bytes, bytearray, memoryview)) else cursor,
-            # Nodes of version 0.1.1 do not know that `history_only` implies it.
-            skip_snapshot=options.get("skip_snapshot") or options.get("history_only"),
+            skip_snapshot=options.get("skip_snapshot"),
             history_only=options.get("history_only"),
             ordered_keys=options.get("ordered_keys"),
             part=options.get("part"),

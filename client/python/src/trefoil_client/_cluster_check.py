@@ -1,7 +1,7 @@
 """Makes sure that a connection leads to the client's cluster, before it carries a request.
 
 Behind a tunnel or after a restore, a node of another cluster may listen at an address that this one advertises. A node
-also checks the header of each call, which covers a channel that has reconnected, but only from version 0.1.2 on.
+also checks the header of each call, which covers a channel that has reconnected.
 """
 
 from dataclasses import replace

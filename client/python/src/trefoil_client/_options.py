@@ -75,12 +75,12 @@ class ChangeOptions(TypedDict, total=False):
     retry_timeout: float
     """Seconds for which failures are retried before the last one is raised; 300 by default."""
     history_only: bool
-    """A batch's `gaps` replace all resets and snapshots. Nodes of version 0.1.1 still reset.
+    """A batch's `gaps` replace all resets and snapshots.
 
     An audit trail or an outbox also needs `view="mutations"`: the default view skips overwritten and deleted values.
     """
     ordered_keys: bool
-    """Sets each event's `ordered`. Nodes of version 0.1.1 ignore it."""
+    """Sets each event's `ordered`."""
 
 
 class ConnectOptions(TypedDict, total=False):

@@ -22,7 +22,7 @@ ADVICE = "use a node's gRPC port (9440 by default)"
 def diagnose(address: str, channels: Channels, failure: Failure) -> Error | None:
     """The error that waiting will not cure, if there is one."""
     if failure.code is StatusCode.UNIMPLEMENTED:
-        kind = "an HTTP port" if "404" in failure.reason else "a peer port, or a node of an earlier release"
+        kind = "an HTTP port" if "404" in failure.reason else "a peer port"
         return ConfigurationError(f"{address} is {kind}; {ADVICE}")
     if failure.code is StatusCode.INVALID_ARGUMENT:
         return ConfigurationError(f"{address}: {failure.reason}")

@@ -14,7 +14,7 @@ from .._proto import Message
 from .claim import Claim, check_claim, check_later_claim
 from .errors import LOG, CursorExpiredError, ExportError, KafkaUnavailableError
 from .formats import Layout
-from .mirror import TOO_OLD, Mirror
+from .mirror import Mirror
 from .schema import Schema
 from .settings import Settings
 from .sink import Sink
@@ -80,8 +80,6 @@ class Export:
             self._started_at_us = self._started_at_us or batch.started_at_us
             if batch.HasField("schema") and batch.schema != self._schema:
                 return batch.schema
-            if batch.complete_through_us >= batch.started_at_us > 0 and not batch.followed_through_us:
-                raise ExportError(TOO_OLD)
 
             if is_first:
                 self._state.roll_back()

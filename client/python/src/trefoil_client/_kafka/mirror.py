@@ -16,7 +16,6 @@ KINDS = _proto.enum("ChangeEvent.Kind", "KIND_")
 ROW = KINDS["ROW"]
 HASH_BYTES = 8
 SHOWN_KEY_CHARACTERS_MAX = 500
-TOO_OLD = "the node does not send the ordered keys that trefoil-kafka needs; upgrade all nodes to 0.1.2 or later"
 
 
 def hash_of(value: bytes) -> bytes:
@@ -60,7 +59,7 @@ class Mirror:
             self._state.begin_snapshot(event.vnode)
             return
         if not event.HasField("ordered"):
-            raise ExportError(TOO_OLD)
+            raise ExportError("the node sent an event without its ordered keys; upgrade all nodes")
 
         keys = event.ordered
         if kind == ROW:

@@ -107,8 +107,6 @@ class Source:
         start_again = "delete the state file; the next run then replaces the topic's rows with those of the table"
         if isinstance(error, PermissionDeniedError):
             return f". The role needs the right `read` on {self._settings.table}"
-        if error.code is StatusCode.UNIMPLEMENTED:
-            return ". Upgrade all nodes to 0.1.2 or later"
         if error.code is StatusCode.NOT_FOUND and has_cursor:
             return f". The topic keeps its rows. If the table is created again, {start_again}"
         if error.code is StatusCode.INVALID_ARGUMENT and has_cursor:
