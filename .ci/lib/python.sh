@@ -8,8 +8,8 @@ PYTHON_REQUIREMENTS=(
     'pyyaml>=6' 'duckdb>=2' 'cqlsh==6.2.2' 'cassandra-driver==3.30.1' 'lz4>=4' 'python-snappy>=0.7'
     'playwright==1.66.1' 'grpcio-status>=1.70' 'pytest==9.2.0' 'flit_core==4.2.0' 'mypy==2.5.0'
     'types-grpcio==1.86.1.20261226' 'types-protobuf==7.37.0.20261227' 'opentelemetry-sdk==1.46.2'
-    'opentelemetry-instrumentation-grpc==0.67b2' 'griffe==2.5.0' 'pydantic==2.14.4' 'fastapi==0.171.0'
-    'uvicorn==0.59.1' 'gunicorn==27.0.1' 'gevent==26.9.0' 'freezegun==1.5.5' 'confluent-kafka==2.16.2'
+    'opentelemetry-instrumentation-grpc==0.67b2' 'griffe==2.5.0' 'pydantic==2.14.4' 'fastapi==0.172.0'
+    'uvicorn==0.59.1' 'gunicorn==27.0.1' 'gevent==26.9.0' 'freezegun==1.5.5' 'confluent-kafka==2.17.0'
     'aws-msk-iam-sasl-signer-python==1.0.2'
 )
 
