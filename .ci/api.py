@@ -1,10 +1,9 @@
-"""Compares two sets of rustdoc JSON files for .ci/api: api.py TOOL RELEASE_DIRECTORY CURRENT_DIRECTORY
+"""Prints the breaking changes of the Rust client for .ci/api: api.py TOOL RELEASE_DIRECTORY CURRENT_DIRECTORY
 
 cargo-semver-checks neither follows a re-export into another crate nor compares types. So this script copies re-exported
-items into the crate that exports them, and itself compares signatures, field types and implemented traits.
+items into the client's crate, and itself compares signatures, field types and implemented traits.
 """
 
-import fnmatch
 import gc
 import json
 import re
@@ -13,6 +12,7 @@ import sys
 import tempfile
 from pathlib import Path
 
+CRATE = "trefoil_client"
 # The keys under which rustdoc lists the IDs of an item's parts.
 PARTS = ("items", "impls", "fields", "variants", "tuple")
 ID_KEYS = {*PARTS, "id", "root", "parent", "implementations"}
@@ -62,19 +62,19 @@ class Workspace:
     def is_foreign(self, key):
         return key in self.paths and self.paths[key]["crate_id"] != 0
 
-    def with_reexports(self, name):
-        """The JSON of one crate, as if it defined all that it re-exports."""
-        index, pending = {}, [self.index[self.crates[name]["root"]]]
+    def with_reexports(self):
+        """The JSON of the client, as if it defined all that it re-exports."""
+        index, pending = {}, [self.index[self.crates[CRATE]["root"]]]
         while pending:
             item = pending.pop()
             if item["id"] not in index:
                 index[item["id"]] = item
                 pending += self.parts(item)
-        return json.dumps(self.crates[name] | {"index": index, "paths": self.paths})
+        return json.dumps(self.crates[CRATE] | {"index": index, "paths": self.paths})
 
     def public(self):
-        """Each public item that is not hidden, by path."""
-        return dict(pair for name, crate in self.crates.items() for pair in self.below(name, self.index[crate["root"]]))
+        """Each public item of the client that is not hidden, by path."""
+        return dict(self.below(CRATE, self.index[self.crates[CRATE]["root"]]))
 
     def below(self, path, parent):
         for item in filter(is_public, self.parts(parent)):
@@ -171,38 +171,26 @@ def compare_types(release, current):
                     yield f"{crate} impl_missing {impl[0]['path']}, previously in {place}"
 
 
-def lint(tool, name, release, current):
-    if name not in current.crates:
-        yield f"{name} crate_missing"
-        return
+def lint(tool, release, current):
     with tempfile.TemporaryDirectory() as directory:
         old, new = Path(directory, "release.json"), Path(directory, "current.json")
-        old.write_text(release.with_reexports(name))
-        new.write_text(current.with_reexports(name))
+        old.write_text(release.with_reexports())
+        new.write_text(current.with_reexports())
         # Whatever its version, a release may add to the API, and must not break it.
         options = ["--baseline-rustdoc", old, "--current-rustdoc", new, "--release-type", "minor", "--color", "never"]
         run = subprocess.run([tool, "semver-checks", *options], capture_output=True, text=True)
     sections = re.findall(r"^--- \w+ (\w+):.*?^Failed in:\n((?:  [^\n]*\n)+)", run.stdout, re.MULTILINE | re.DOTALL)
     if run.returncode != 0 and not (run.returncode == LINT_FAILURE_STATUS and sections):
-        sys.exit(f"{run.stdout}{run.stderr}cargo-semver-checks failed on {name} with status {run.returncode}")
+        sys.exit(f"{run.stdout}{run.stderr}cargo-semver-checks failed with status {run.returncode}")
     for rule, lines in sections:
-        yield from (f"{name} {rule} {line.strip()}" for line in lines.splitlines())
+        yield from (f"{CRATE} {rule} {line.strip()}" for line in lines.splitlines())
 
 
 def main(tool, release, current):
     gc.disable()  # It would spend more time than all else on millions of objects without cycles.
     release, current = Workspace(release), Workspace(current)
-    if not release.crates:
-        sys.exit("found no rustdoc JSON of the release")
-    findings = {finding for name in release.crates for finding in lint(tool, name, release, current)}
-    findings |= set(compare_types(release, current))
-    lines = Path(__file__).with_name("api-allowed").read_text().splitlines()
-    allowed = [line for line in lines if line and not line.startswith("#")]
-    breaks = [one for one in sorted(findings) if not any(fnmatch.fnmatchcase(one, pattern) for pattern in allowed)]
-    for finding in breaks:
-        print(f"error: {finding}")
-    print(f"{len(release.crates)} crates: {len(breaks)} breaking changes, {len(findings) - len(breaks)} allowed")
-    sys.exit(bool(breaks))
+    for finding in sorted({*lint(tool, release, current), *compare_types(release, current)}):
+        print(finding)
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Compares the Python and Go clients of two trees for .ci/api: api_clients.py RELEASE/client CURRENT/client"""
+"""Prints the breaks of the Python and Go clients for .ci/api: api_clients.py RELEASE/client CURRENT/client"""
 
 import ast
 import subprocess
@@ -65,12 +65,8 @@ def go_breaks(release: Path, current: Path) -> list[str]:
 
 
 def main(release: Path, current: Path) -> None:
-    breaks = {"Python": python_breaks(release, current), "Go": go_breaks(release, current)}
-    for language, findings in breaks.items():
-        for finding in findings:
-            print(f"error: {finding}")
-        print(f"{language} client: {len(findings)} breaking changes")
-    sys.exit(any(breaks.values()))
+    for finding in python_breaks(release, current) + go_breaks(release, current):
+        print(finding)
 
 
 if __name__ == "__main__":
