@@ -20,25 +20,25 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: ${{ inputs.arguments == '' && 90 || 200 }}
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0 # The gate compares with the base, and other checks build the releases.
           persist-credentials: false
       # The rust-version of Cargo.toml. A newer clippy has new lints and could fail an unchanged tree.
       - name: Install Rust
         run: rustup toolchain install 1.100 --profile minimal --component clippy,rustfmt && rustup default 1.100
-      - uses: actions/setup-python@v6
+      - uses: actions/setup-python@v7
         with:
           python-version-file: .python-version
-      - uses: actions/setup-go@v6
+      - uses: actions/setup-go@v7
         with:
           go-version: "1.27"
           cache: false
-      - uses: actions/setup-java@v5
+      - uses: actions/setup-java@v6
         with:
           distribution: temurin
           java-version: "25"
-      - uses: actions/setup-node@v6
+      - uses: actions/setup-node@v7
         with:
           node-version: "26"
       # With it, .ci/run installs the same linters as on a developer's machine.
@@ -51,7 +51,7 @@ jobs:
           shared-key: gate
           save-if: ${{ inputs.arguments == '' }}
           cache-on-failure: true
-      - uses: actions/cache@v5
+      - uses: actions/cache@v6
         if: inputs.arguments == 'nightly upgrade'
         with:
           path: target/releases

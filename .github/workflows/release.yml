@@ -32,7 +32,7 @@ jobs:
       options: --init
     timeout-minutes: 150
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - name: Trust the checkout, which the runner's user owns
@@ -51,7 +51,7 @@ jobs:
         run: .ci/run dist
       - name: Run the demos from a tarball
         run: .ci/installed binaries=target/dist
-      - uses: actions/upload-artifact@v6
+      - uses: actions/upload-artifact@v7
         with:
           name: packages-${{ matrix.architecture }}
           path: target/packages
@@ -64,7 +64,7 @@ jobs:
     permissions:
       contents: write
     steps:
-      - uses: actions/download-artifact@v7
+      - uses: actions/download-artifact@v8
         with:
           pattern: packages-*
           merge-multiple: true
