@@ -213,7 +213,7 @@ impl BootstrapHandler {
         }
 
         let claimed = founder_id(&hello.members, &hello.peer_address).and_then(|id| state.ring().node(id));
-        let claimed = claimed.filter(|node| !state.has_joined(node.id));
+        let claimed = claimed.filter(|node| !state.joins().has_joined(node.id));
         let is_there = |node: &&Node| self.addresses.current(state, node).peer_address == hello.peer_address;
         let mut candidates = claimed.into_iter().chain(state.ring().nodes().filter(is_there));
         if let Some(node) = candidates.find(|node| state.has_started(node.id) || !state.ring().is_member(node.id)) {
@@ -332,7 +332,8 @@ fn check_identity(handler: &BootstrapHandler, id: NodeId, state: &ClusterState) 
     };
 
     // Only the settings of initial members name the witness, and they stay as they are when it is removed.
-    let is_outdated = state.has_joined(id) || handler.witness.is_some_and(|witness| !state.ring().is_member(witness));
+    let is_outdated =
+        state.joins().has_joined(id) || handler.witness.is_some_and(|witness| !state.ring().is_member(witness));
     let witness = if is_outdated { state.ring().witness() } else { handler.witness };
     let known = [
         ("cluster", state.name().to_string(), config.cluster.clone()),
@@ -360,7 +361,7 @@ fn members_of(state: &ClusterState, listed: &[InitialMember]) -> Vec<InitialMemb
         let address = listed.map_or(&node.peer_address, |member| &member.address).clone();
         InitialMember { address, zone: node.zone.clone() }
     };
-    state.ring().nodes().filter(|node| !state.has_joined(node.id)).enumerate().map(member).collect()
+    state.ring().nodes().filter(|node| !state.joins().has_joined(node.id)).enumerate().map(member).collect()
 }
 
 /// An initial member's ID is its position in the list.

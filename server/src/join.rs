@@ -243,7 +243,7 @@ impl Joiner<'_> {
         let node = NodeId(admission.node);
         let state = ClusterState::decode(admission.state.clone());
         let state = state.map_err(|error| error.to_string())?;
-        if state.cluster() != self.token.cluster || !state.has_joined(node) {
+        if state.cluster() != self.token.cluster || !state.joins().has_joined(node) {
             return Err("it has sent metadata that does not list this node".to_owned());
         }
 

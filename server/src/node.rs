@@ -521,7 +521,7 @@ fn own_table_specs(state: &ClusterState, node: NodeId) -> Vec<TableSpec> {
 }
 
 fn record_loading_tables(store: &Store, state: &ClusterState) -> trefoil::Result<()> {
-    if state.level() >= Level::FOUR { store.record_loading_tables() } else { Ok(()) }
+    if state.level() >= Level::FOUR { store.table_lifecycle().record_loading_tables() } else { Ok(()) }
 }
 
 /// The size of a commit log segment: up to a quarter more than configured, depending on the node's ID. Replicas receive
@@ -552,14 +552,14 @@ async fn open_store(
             let store = store?;
             sstables::follow_level(&store, state);
             record_loading_tables(&store, state)?;
-            store.set_indexes(state.tables());
-            store.follow_bases(|table| state.is_hydrating(table));
-            store.set_purge_rules(|table| state.purge_rule(table));
+            store.indexer().set_indexes(state.tables());
+            store.follow_bases(|table| state.loads().is_hydrating(table));
+            store.purge_rules().set_purge_rules(|table| state.purge_rule(table));
 
             let guardrails = &settings.guardrails;
             if settings.backup.is_some() {
                 // Keep all commit log segments until the bucket's contents are known.
-                store.set_archived(Some(Position::default()))?;
+                store.replication_log().set_archived(Some(Position::default()))?;
             }
             store.watch_partitions(guardrails.partition_bytes_warn, guardrails.partition_rows_warn);
             Ok(Arc::new(store))

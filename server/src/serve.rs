@@ -304,7 +304,7 @@ async fn start_http(
 /// Collects the problems of a serving node, for the health check.
 fn diagnose(shared: &Shared) -> Diagnosis {
     let store = shared.replica.store();
-    let quarantined = store.quarantined().into_iter().map(|file| {
+    let quarantined = store.quarantines().quarantined().into_iter().map(|file| {
         let TableLabel { keyspace, table, .. } = &file.label;
         format!("{} of {keyspace}.{table} is quarantined: {}", file.path.display(), file.reason)
     });

@@ -61,7 +61,7 @@ impl NextChunk {
         let mut from = last.to;
         let mut is_after_gap = false;
         let range = loop {
-            match store.log_since(from, CHUNK_BYTES)? {
+            match store.replication_log().log_since(from, CHUNK_BYTES)? {
                 Since::Records(range) => break range,
                 Since::Gone { first } => from = first,
                 // The directory is older than the archive, so its log starts anew.

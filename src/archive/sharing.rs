@@ -78,7 +78,7 @@ impl Mark {
         // A learner holds the watermark back, and a new region loads a part's own SSTables. In a vnode that is
         // uncompared or has a conflict, equal mutation IDs do not imply equal data.
         let is_steady = |slice: &Slice| {
-            let has_conflict = state.conflicts().in_slice(&state, *slice).next().is_some();
+            let has_conflict = state.repairs().conflicts().in_slice(&state, *slice).next().is_some();
             ring.phase(slice.1) != Phase::Learn && state.names_tell(*slice) && !has_conflict
         };
 
@@ -193,8 +193,10 @@ impl Mark {
         let theirs = ClusterState::decode(part.state.clone())?;
         sharing.own_tables.extend(unsteady_tables(&theirs));
         // The supplier's upload may have outlasted a whole restore, undo or suspension, which neither state shows.
-        let has_changed =
-            |id: &TableId| theirs.table(*id).is_none() || theirs.suspension_count(*id) != state.suspension_count(*id);
+        let has_changed = |id: &TableId| {
+            theirs.table(*id).is_none()
+                || theirs.suspensions().suspension_count(*id) != state.suspensions().suspension_count(*id)
+        };
         sharing.own_tables.extend(state.stored_tables().map(|table| table.id).filter(has_changed));
 
         for (slice, watermarks) in &offered.supplied {
@@ -228,7 +230,7 @@ fn holders(state: &ClusterState, (keyspace, vnode): Slice) -> Vec<NodeId> {
 /// The tables whose replicas may differ although they have the same mutation IDs.
 fn unsteady_tables(state: &ClusterState) -> BTreeSet<TableId> {
     let mut tables: BTreeSet<TableId> = state.loads().iter().flat_map(|(_, load)| load.tables()).copied().collect();
-    tables.extend(state.suspended_tables().map(|suspended| suspended.table));
+    tables.extend(state.suspensions().suspended_tables().map(|suspended| suspended.table));
     tables
 }
 

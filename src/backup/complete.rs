@@ -110,7 +110,7 @@ pub fn lacks_restored_data(
     (scope, began_at): (Scope, Stamp),
 ) -> crate::Result<bool> {
     let is_pending = |state: &ClusterState| {
-        state.tables_to_catch_up(part.node).any(|table| scope.covers(Scope::Table(table), state))
+        state.loads().tables_to_catch_up(part.node).any(|table| scope.covers(Scope::Table(table), state))
     };
 
     // `began_at` comes from another node's clock, so allow for skew.

@@ -98,7 +98,7 @@ impl<'a> Reference<'a> {
     pub fn follow(&mut self, pace: Pace<'_>) -> Result<()> {
         loop {
             pace()?;
-            let mut range = match self.store.log_since(self.next, BATCH_BYTES)? {
+            let mut range = match self.store.replication_log().log_since(self.next, BATCH_BYTES)? {
                 Since::Records(range) if !range.ends_at_damage => range,
                 Since::Ahead { .. } => return Ok(()),
                 Since::Records(_) | Since::Gone { .. } => {

@@ -153,9 +153,9 @@ fn plans(before: &ClusterState, after: &ClusterState, found: &mut Vec<Change>) {
 }
 
 fn repairs(before: &ClusterState, after: &ClusterState, found: &mut Vec<Change>) {
-    for RepairJob { id, spec, scheduled, state, end, .. } in after.repair_jobs() {
+    for RepairJob { id, spec, scheduled, state, end, .. } in after.repairs().jobs() {
         let mut add = |what: &str, cause: String| found.push((Topic::Repair, format!("repair job {id} {what}"), cause));
-        let was = before.repair_job(*id).map(|job| job.state);
+        let was = before.repairs().job(*id).map(|job| job.state);
         let command = || "a command".to_owned();
         if was.is_none() {
             add("started", if *scheduled { "the repair schedule".to_owned() } else { command() });
@@ -174,7 +174,7 @@ fn repairs(before: &ClusterState, after: &ClusterState, found: &mut Vec<Change>)
             RepairState::Active => add("resumed", command()),
             RepairState::Paused => add("paused", command()),
             RepairState::Cancelled => add("was cancelled", command()),
-            RepairState::Proven if after.is_incremental(*id) => {
+            RepairState::Proven if after.repairs().is_incremental(*id) => {
                 add(&format!("{}, in the rows written since their last proof", proof(spec, is_partial)), result());
             }
             RepairState::Proven => add(&proof(spec, is_partial), result()),
@@ -205,15 +205,17 @@ fn proof(spec: &RepairSpec, is_partial: bool) -> String {
 
 fn restores(before: &ClusterState, after: &ClusterState, found: &mut Vec<Change>) {
     let is_rewind = |id: &Uuid| before.rewind(*id).or(after.rewind(*id)).is_some();
-    for (id, restore) in after.restores().iter().filter(|(id, _)| !before.restores().contains_key(id) && !is_rewind(id))
+    for (id, restore) in
+        after.loads().closed().iter().filter(|(id, _)| !before.loads().closed().contains_key(id) && !is_rewind(id))
     {
         let text = format!("restore {id} started, tables: {}", restore.tables.len());
         found.push((Topic::Restore, text, "a command".to_owned()));
     }
 
-    for (id, restore) in before.restores().iter().filter(|(id, _)| !after.restores().contains_key(id) && !is_rewind(id))
+    for (id, restore) in
+        before.loads().closed().iter().filter(|(id, _)| !after.loads().closed().contains_key(id) && !is_rewind(id))
     {
-        if after.is_instant(*id) {
+        if after.loads().is_instant(*id) {
             continue;
         }
 
@@ -227,14 +229,14 @@ fn restores(before: &ClusterState, after: &ClusterState, found: &mut Vec<Change>
 fn instant_restores(before: &ClusterState, after: &ClusterState, found: &mut Vec<Change>) {
     let mut add = |text: String, cause: &str| found.push((Topic::Restore, text, cause.to_owned()));
     for (id, restore) in after.loads().instant_restores() {
-        match before.catch_up(id) {
+        match before.loads().catch_up(id) {
             None => add(format!("restore {id} has opened its tables"), "they are served while they load"),
             Some(known) if known.plan != restore.plan => add(format!("restore {id} reads another bucket"), "a command"),
             Some(_) => {}
         }
     }
 
-    for (id, restore) in before.loads().instant_restores().filter(|(id, _)| !after.is_instant(*id)) {
+    for (id, restore) in before.loads().instant_restores().filter(|(id, _)| !after.loads().is_instant(*id)) {
         match restore.tables.iter().any(|table| after.table(*table).is_some()) {
             true => add(format!("restore {id} is complete"), "its tables are loaded"),
             false => add(format!("restore {id} was cancelled"), "its tables were truncated or dropped"),
@@ -245,15 +247,17 @@ fn instant_restores(before: &ClusterState, after: &ClusterState, found: &mut Vec
 fn undos(before: &ClusterState, after: &ClusterState, found: &mut Vec<Change>) {
     let mut add = |text: String, cause: &str| found.push((Topic::Restore, text, cause.to_owned()));
     for (id, undo) in after.loads().undos() {
-        if !before.is_undo(id) {
+        if !before.loads().is_undo(id) {
             add(format!("undo {id} started, tables: {}", undo.tables.len()), "a command");
         }
-        if after.is_undo_cancelled(id) && !before.is_undo_cancelled(id) {
+        if after.loads().is_undo_cancelled(id) && !before.loads().is_undo_cancelled(id) {
             add(format!("undo {id} was cancelled"), "a command");
         }
     }
 
-    for (id, undo) in before.loads().undos().filter(|(id, _)| !after.is_undo(*id) && !before.is_undo_cancelled(*id)) {
+    for (id, undo) in
+        before.loads().undos().filter(|(id, _)| !after.loads().is_undo(*id) && !before.loads().is_undo_cancelled(*id))
+    {
         match undo.tables.iter().any(|table| after.table(*table).is_some()) {
             true => add(format!("undo {id} is complete"), "every node has merged the old data"),
             false => add(format!("undo {id} was cancelled"), "its tables were truncated or dropped"),

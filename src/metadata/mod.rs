@@ -50,7 +50,6 @@ use crate::{Error, Result};
 use loads::rewind::Rewinds;
 use options::settings::Settings;
 use purging::purge_rule::PurgeRules;
-use purging::suspension::Suspensions;
 use schema::Schema;
 use topology::Compared;
 
@@ -84,6 +83,7 @@ pub use encoding::snapshot::{decode_definition, decode_table, encode_table};
 pub use entry::{Birth, Entry, Member};
 pub(crate) use history::{Fact, HistoryRecord, removals_between};
 pub use history::{HistoryChange, Loss, LossCause, RecordedEntry, Removed, UndoOf, UndoOutcome};
+pub use loads::RunningLoads;
 pub use loads::catch_up::CatchUp;
 pub use loads::outage::Outage;
 pub use loads::restore::{Restore, RestoreBegun, RestoredTable};
@@ -91,17 +91,17 @@ pub use loads::rewind::{Rewind, RewindPhase, RewoundTable};
 pub use loads::undo::UndoBegun;
 pub use loads::undo_notice::{OldTimestamps, UndoNotice};
 pub use membership::addresses::NodeAddresses;
-pub use membership::join::{Fingerprint, JOIN_TOKENS_MAX, JoinChange, JoinToken, PinnedAuthority, TokenRecord};
+pub use membership::join::{Fingerprint, JOIN_TOKENS_MAX, JoinChange, JoinToken, Joins, PinnedAuthority, TokenRecord};
 pub use membership::recovery::{ForcedRecovery, Survivor};
 pub use membership::voters::{RaftMembers, VoterStep, Voters, founding_voters};
 pub use membership::witness::birth_with_witness;
 pub use options::limits::{AdaptiveLimit, LimitChange, Quota, Subject, TrafficLimits};
-pub use purging::suspension::{ReplicasMerged, SuspendedTable};
+pub use purging::suspension::{ReplicasMerged, SuspendedTable, Suspensions};
 pub use refusal::{Reason, Refusal};
 pub use repairs::conflicts::{Conflict, Conflicts};
 pub use repairs::{
     AuditCoverage, OPEN_REPAIRS_MAX, REPAIR_HISTORY_MAX, RepairChange, RepairCounts, RepairExtent, RepairFinding,
-    RepairJob, RepairMode, RepairSchedule, RepairScope, RepairSpec, RepairState, RepairSummary, RepairTotals,
+    RepairJob, RepairMode, RepairSchedule, RepairScope, RepairSpec, RepairState, RepairSummary, RepairTotals, Repairs,
     Verification,
 };
 pub use roles::revocations::{CertificateChange, CertificateFacts, Revocation, RevocationTarget, Revocations};
@@ -142,7 +142,7 @@ pub struct ClusterState {
     has_frequent_archiving: bool,
     ring: Arc<Ring>,
     schema: Schema,
-    loads: loads::RunningLoads,
+    loads: RunningLoads,
     /// The latest announcement of an undo for each table.
     undo_notices: BTreeMap<TableId, UndoNotice>,
     rewinds: Rewinds,
@@ -157,12 +157,12 @@ pub struct ClusterState {
     change_streams: Arc<change_streams::ChangeStreams>,
     voters: Voters,
     recoveries: membership::recovery::History,
-    joins: Arc<membership::join::Joins>,
+    joins: Arc<Joins>,
     roles: roles::Roles,
     revocations: Arc<Revocations>,
     limits: Arc<TrafficLimits>,
     settings: Settings,
-    repairs: repairs::Repairs,
+    repairs: Repairs,
     counter_claims: Arc<membership::counter_claims::Claims>,
     /// The data losses that affect change streams.
     stream_losses: Arc<change_streams::losses::Losses>,

@@ -48,7 +48,7 @@ pub struct Merges {
 impl MergeTask {
     /// The merge that `own` owes, if any.
     fn of(own: NodeId, state: &ClusterState, exchange: &Exchange, table: TableId, vnode: Vnode) -> Option<MergeTask> {
-        let until = state.suspended(table).filter(|suspended| !suspended.merged.contains(&vnode))?.until;
+        let until = state.suspensions().suspended(table).filter(|suspended| !suspended.merged.contains(&vnode))?.until;
         let keyspace = state.keyspace(state.table(table)?.keyspace)?;
         let ring = state.ring();
         let slice = (keyspace.id, vnode);
@@ -111,7 +111,7 @@ impl MergeTask {
 
 /// Whether the move of `vnode` cannot end until `own` has merged its holders' copies of `table`.
 fn is_awaited_by_move(own: NodeId, state: &ClusterState, table: TableId, vnode: Vnode) -> bool {
-    let is_unmerged = state.suspended(table).is_some_and(|suspended| !suspended.merged.contains(&vnode));
+    let is_unmerged = state.suspensions().suspended(table).is_some_and(|suspended| !suspended.merged.contains(&vnode));
     let Some(keyspace) = state.table(table).and_then(|table| state.keyspace(table.keyspace)) else { return false };
     let holders = state.ring().holders_of(keyspace, vnode);
     let first = holders.among(holders.new).next().map(|replica| replica.node);
@@ -129,7 +129,10 @@ impl Merges {
     pub fn due(&mut self, own: NodeId, state: &ClusterState, exchange: &Exchange) -> Vec<MergeTask> {
         self.forget_outdated(state, exchange);
         let vnodes = || (0..state.ring().vnode_bits().count()).map(Vnode);
-        let all = state.suspended_tables().flat_map(|suspended| vnodes().map(move |vnode| (suspended.table, vnode)));
+        let all = state
+            .suspensions()
+            .suspended_tables()
+            .flat_map(|suspended| vnodes().map(move |vnode| (suspended.table, vnode)));
         let open = all.filter(|key| !self.finished.contains_key(key));
         open.filter_map(|(table, vnode)| MergeTask::of(own, state, exchange, table, vnode)).collect()
     }
@@ -163,7 +166,7 @@ impl Merges {
                 counts(task, *at, exchange) && MergeTask::of(own, state, exchange, table, vnode).as_ref() == Some(task)
             })
         };
-        let mut tables = state.suspended_tables().map(|suspended| suspended.table);
+        let mut tables = state.suspensions().suspended_tables().map(|suspended| suspended.table);
         tables.any(|table| is_awaited_by_move(own, state, table, vnode) && !is_merged(table))
     }
 

@@ -231,7 +231,7 @@ pub trait Host {
     fn finish_hint(&mut self, target: NodeId, place: Place, outcome: Outcome);
 
     /// Reports a backdated write at `stamp`. The host proposes the entry that
-    /// [`ClusterState::suspension_needed`] returns; without it such writes fail.
+    /// `Suspensions::suspension_needed` returns; without it such writes fail.
     fn on_backdated(&mut self, _table: TableId, _stamp: Stamp) {}
     /// The table's suspension count at this instant. `None` if the metadata cannot change during a call.
     fn latest_suspension_count(&self, _table: TableId) -> Option<u32> {

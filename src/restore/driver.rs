@@ -105,9 +105,10 @@ impl Driver {
     /// Starts a round, on every node. Returns the actions for restores that are over.
     pub fn follow(&mut self, state: &ClusterState) -> Vec<Action> {
         let mut actions = Vec::from_iter(self.has_completed(state).then_some(Action::BackUp));
-        for (restore, nodes) in self.ended.iter().filter(|(restore, _)| !state.restores().contains_key(restore)) {
+        for (restore, nodes) in self.ended.iter().filter(|(restore, _)| !state.loads().closed().contains_key(restore)) {
             // A node that catches up keeps its task.
-            let is_pending = |node: &NodeId| state.catch_up(*restore).is_some_and(|open| open.pending.contains(node));
+            let is_pending =
+                |node: &NodeId| state.loads().catch_up(*restore).is_some_and(|open| open.pending.contains(node));
             actions.push(Action::End(*restore, nodes.iter().copied().filter(|node| !is_pending(node)).collect()));
         }
         actions
@@ -116,7 +117,7 @@ impl Driver {
     /// Whether a restore or a catch-up has completed since the last round. Every node watches for that, because the
     /// one that drove it may be gone.
     fn has_completed(&mut self, state: &ClusterState) -> bool {
-        let now = state.restores().iter().map(|(restore, known)| (*restore, known.tables.clone())).collect();
+        let now = state.loads().closed().iter().map(|(restore, known)| (*restore, known.tables.clone())).collect();
         let before = std::mem::replace(&mut self.under_way, now);
 
         // A cancelled restore leaves none of its tables.
@@ -125,7 +126,8 @@ impl Driver {
         };
 
         // Backups that did not count a node while it caught up may have failed for lack of a quorum.
-        let pending = std::mem::replace(&mut self.catching_up, state.catch_ups().map(|(restore, _)| restore).collect());
+        let pending =
+            std::mem::replace(&mut self.catching_up, state.loads().catch_ups().map(|(restore, _)| restore).collect());
         before.iter().any(is_done) || !pending.is_subset(&self.catching_up)
     }
 
@@ -153,9 +155,12 @@ impl Driver {
         let nodes: Vec<NodeId> = state.ring().data_nodes().map(|node| node.id).collect();
         let poll = |restore: &Uuid| {
             self.ended.insert(*restore, nodes.clone());
-            Action::Poll(*restore, nodes.iter().copied().filter(|node| !state.has_loaded(*restore, *node)).collect())
+            Action::Poll(
+                *restore,
+                nodes.iter().copied().filter(|node| !state.loads().has_loaded(*restore, *node)).collect(),
+            )
         };
-        state.restores().keys().map(poll).collect()
+        state.loads().closed().keys().map(poll).collect()
     }
 
     /// Reports the answer of every node of an [`Action::Poll`]. The error of a call is only shown in the alarm.
@@ -189,7 +194,7 @@ impl Driver {
             absent.insert(node);
         }
 
-        let Some(known) = state.restores().get(&restore).filter(|_| !waits) else { return actions };
+        let Some(known) = state.loads().closed().get(&restore).filter(|_| !waits) else { return actions };
         if absent.is_empty() {
             actions.push(Action::Open(restore));
         } else if outage.needed(state, &known.tables, &absent).is_empty() {
@@ -224,7 +229,7 @@ impl Driver {
 
     /// The message of the alarm for a restore that cannot finish without a node that is down or failing.
     pub fn alarm(&self, state: &ClusterState, outage_of: impl Fn(Uuid) -> Outage) -> Option<String> {
-        state.restores().iter().filter(|_| !self.errors.is_empty()).find_map(|(restore, known)| {
+        state.loads().closed().iter().filter(|_| !self.errors.is_empty()).find_map(|(restore, known)| {
             let failing = self.errors.keys().filter(|(of, _)| of == restore).map(|(_, node)| *node).collect();
             let needed = outage_of(*restore).needed(state, &known.tables, &failing);
             let (node, error) = needed.iter().find_map(|node| Some((node.0, self.errors.get(&(*restore, *node))?)))?;

@@ -72,7 +72,7 @@ impl Loads {
     /// Collects the loads in `state`, which the part of `node` records.
     pub(super) fn of_part(node: NodeId, state: &ClusterState) -> Loads {
         let running =
-            running_loads(state).map(|(restore, ..)| (restore, state.has_loaded(restore, node))).collect_map();
+            running_loads(state).map(|(restore, ..)| (restore, state.loads().has_loaded(restore, node))).collect_map();
         let part = PartState { epoch: state.epoch(), level: state.level(), running };
         let mut loads = Loads { parts: BTreeMap::from([(node, part)]), ..Loads::default() };
         loads.observe(state);
@@ -88,7 +88,7 @@ impl Loads {
             }
             // A slice would keep the whole state in memory.
             let plan = Bytes::copy_from_slice(plan);
-            let is_cancelled = state.is_undo_cancelled(restore);
+            let is_cancelled = state.loads().is_undo_cancelled(restore);
             self.add(restore, Load { epoch: state.epoch(), plan, is_cancelled, tables });
         }
     }

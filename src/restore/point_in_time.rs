@@ -219,14 +219,17 @@ impl<'a> PointInTime<'a> {
         let set = |source: &Source| (source.part.node, source.names.get(&slice).cloned().unwrap_or_default());
         let mut sets: Vec<(NodeId, ReceivedSet)> = replicas.iter().filter_map(copy).map(set).collect();
 
-        let is_odd = |node: &NodeId| self.state.conflicts().in_slice(self.state, slice).any(|it| it.odd.contains(node));
+        let is_odd = |node: &NodeId| {
+            self.state.repairs().conflicts().in_slice(self.state, slice).any(|it| it.odd.contains(node))
+        };
         // All of a zone's nodes together have one whole copy.
         sets.cold_sort_by_key(|(node, _)| {
             (borrows(*node), is_odd(node), self.state.ring().node(*node).map(|node| &node.zone), *node)
         });
 
         let are_known = replicas.iter().all(|replica| copy(replica).is_some_and(|source| source.is_known_at(self.at)));
-        let mut suspended = self.state.suspended_tables().filter_map(|suspended| self.state.table(suspended.table));
+        let mut suspended =
+            self.state.suspensions().suspended_tables().filter_map(|suspended| self.state.table(suspended.table));
         let is_suspended = suspended.any(|table| table.keyspace == slice.0) || self.findings.undone.contains(&slice.0);
         let nodes: Vec<NodeId> = sets.iter().map(|(node, _)| *node).collect();
         if self.findings.loads.differ(slice.0, &nodes) {

@@ -72,7 +72,7 @@ pub fn has_pin_expired(rewind: Uuid, age_us: i64, state: &ClusterState) -> bool 
         Some((_, RewindPhase::Loading)) => false,
         Some((_, RewindPhase::Cancelled)) => true,
         Some((known, RewindPhase::Complete)) => {
-            state.catch_up(rewind).is_none() && (known.undo_backup.is_none() || age_us > UNDO_PIN_US)
+            state.loads().catch_up(rewind).is_none() && (known.undo_backup.is_none() || age_us > UNDO_PIN_US)
         }
     }
 }

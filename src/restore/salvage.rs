@@ -111,7 +111,7 @@ impl Salvage {
                 // A slice would keep the whole header in memory.
                 let plan = Bytes::copy_from_slice(plan);
                 let marker = LoadMarker { cluster: head.cluster, restore, epoch: state.epoch(), plan };
-                self.add_load(marker, state.is_undo_cancelled(restore));
+                self.add_load(marker, state.loads().is_undo_cancelled(restore));
             }
             if state.epoch() > self.newest_state.epoch() {
                 self.newest_state = state;

@@ -217,10 +217,10 @@ impl Service<'_> {
         let source = self.source;
         let here = self.here;
         // A backup from below level 3 has no window.
-        let schedule = source.repair_schedule();
+        let schedule = source.repairs().schedule();
         let window_s = source.audit_window_s().or(here.audit_window_s());
-        if source.has_default_repair_schedule()
-            || (schedule, window_s) == (here.repair_schedule(), here.audit_window_s())
+        if source.repairs().has_default_schedule()
+            || (schedule, window_s) == (here.repairs().schedule(), here.audit_window_s())
         {
             return;
         }
@@ -233,11 +233,11 @@ impl Service<'_> {
             (true, RepairMode::Reconcile) => format!("the repair schedule (reconcile at {hour:02}:{minute:02} UTC)"),
         };
         let change = RepairChange::ScheduleWithWindow { schedule, window_s: window_s.unwrap_or(0), at };
-        changes.set(here.has_default_repair_schedule(), text, Entry::Repair(change));
+        changes.set(here.repairs().has_default_schedule(), text, Entry::Repair(change));
     }
 
     fn add_nightly_incremental(&self, changes: &mut ServiceChanges) {
-        if self.source.allows_nightly_incremental() || !self.here.allows_nightly_incremental() {
+        if self.source.repairs().allows_nightly_incremental() || !self.here.repairs().allows_nightly_incremental() {
             return;
         }
 
@@ -247,7 +247,7 @@ impl Service<'_> {
             return;
         }
         let entry = Entry::Repair(RepairChange::NightlyIncremental { enabled: false });
-        changes.set(self.here.has_default_repair_schedule(), text.to_owned(), entry);
+        changes.set(self.here.repairs().has_default_schedule(), text.to_owned(), entry);
     }
 
     /// The name that a table of the backup has here, if it exists.

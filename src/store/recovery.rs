@@ -46,7 +46,8 @@ impl Store {
     /// directory of another node or cluster, reads the manifest, replays and syncs the log, and removes unlisted files.
     ///
     /// Records of tables that are not in `tables` are skipped, unless the manifest knows the table. Such a table was
-    /// dropped meanwhile, and is removed as [`Store::set_tables`] describes. The store writes the newest formats.
+    /// dropped meanwhile, and is removed as `TableLifecycle::set_tables` describes. The store writes the newest
+    /// formats.
     pub fn open(vfs: Arc<dyn Vfs>, options: StoreOptions, identity: Identity, tables: &[TableSpec]) -> Result<Store> {
         Store::open_in_parallel(vfs, options, identity, tables, Level::NEWEST, |_, _| {})
     }
@@ -121,8 +122,8 @@ impl Store {
             scrub: Scrub::default(),
         };
 
-        store.set_tables(tables)?;
-        store.save_quarantines()?;
+        store.table_lifecycle().set_tables(tables)?;
+        store.quarantines().save_quarantines()?;
         store.log_releaser().release_log()?;
         Ok(store)
     }

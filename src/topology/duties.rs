@@ -107,7 +107,7 @@ impl<'a> Duties<'a> {
         now: Instant,
         time: Stamp,
     ) -> Result<()> {
-        store.acquire(&self.acquired, &self.lost)?;
+        store.ownership().acquire(&self.acquired, &self.lost)?;
 
         let ring = self.state.ring();
         let mut exchange = exchange();
@@ -157,14 +157,15 @@ impl<'a> Duties<'a> {
     /// The keyspaces with a table whose purging is suspended. Their purge watermarks cannot wait for a comparison,
     /// because the replicas may differ until a merge, and the merge waits for these watermarks.
     fn merging_keyspaces(&self) -> BTreeSet<KeyspaceId> {
-        let tables = self.state.suspended_tables().filter_map(|suspended| self.state.table(suspended.table));
+        let tables =
+            self.state.suspensions().suspended_tables().filter_map(|suspended| self.state.table(suspended.table));
         tables.map(|table| table.keyspace).collect()
     }
 
     /// Marks the vnodes that the node does not hold as foreign. Call it once requests use the state, because requests
     /// under the previous state still read them, and not after [`Duties::take_up`] of a later state.
     pub fn let_go(&self, store: &Store) -> Result<()> {
-        store.release(&self.released)?;
+        store.ownership().release(&self.released)?;
         store.set_moving(self.state.plan().is_some());
         Ok(())
     }

@@ -49,19 +49,19 @@ fn audit(state: &ClusterState, plan: &Plan, regions: &BTreeSet<String>, at: Stam
     let is_local = !regions.is_empty();
     let prefix =
         format!("region-{}-{}-{}-", plan.id, state.ring().version(), if is_local { "local" } else { "global" });
-    let own: Vec<&RepairJob> = state.repair_jobs().iter().filter(|job| job.key.starts_with(&prefix)).collect();
+    let own: Vec<&RepairJob> = state.repairs().jobs().iter().filter(|job| job.key.starts_with(&prefix)).collect();
 
     // An operator's later audit counts too.
     let proves = |job: &RepairJob| {
         let RepairSpec { scope, regions: audited, mode, .. } = &job.spec;
         own.first().is_some_and(|first| first.id <= job.id)
             && (job.state, scope, *mode) == (RepairState::Proven, &RepairScope::All, RepairMode::Audit)
-            && !state.is_incremental(job.id)
+            && !state.repairs().is_incremental(job.id)
             && (audited.is_empty() || audited == regions)
             && job.end.as_ref().is_some_and(|(_, summary)| state.deferred_vnodes(summary) == 0)
     };
 
-    if state.repair_jobs().iter().any(proves) {
+    if state.repairs().jobs().iter().any(proves) {
         Audits::Proven
     } else if own.iter().any(|job| job.state.is_open()) {
         Audits::Running { is_local }

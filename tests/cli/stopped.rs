@@ -486,13 +486,13 @@ fn rows_come_back_from_the_directories_of_snapshots() {
     let mut node = Node::stopped();
     node.start();
     let store = node.store.as_ref().unwrap();
-    let made = store.create_snapshot("one", SnapshotScope::All, 1).unwrap();
+    let made = store.snapshotter().create_snapshot("one", SnapshotScope::All, 1).unwrap();
     let first = node.folder(&format!("store/snapshots/{}", made.id));
     node.write(Mutation { rows: Vec::new(), ..deletions() });
     node.write(row(7));
     let store = node.store.as_ref().unwrap();
-    store.set_tables(&[]).unwrap();
-    store.let_go(2).unwrap();
+    store.table_lifecycle().set_tables(&[]).unwrap();
+    store.table_lifecycle().let_go(2).unwrap();
     let dropped = store.snapshots().whole.values().find(|snapshot| snapshot.id != made.id).cloned().unwrap();
     let second = node.folder(&format!("store/snapshots/{}", dropped.id));
 
@@ -531,9 +531,9 @@ fn the_snapshot_of_an_unfinished_restore_is_exported_only_with_consent() {
     let mut node = Node::stopped();
     node.start();
     let store = node.store.as_ref().unwrap();
-    store.set_tables(&[TableSpec { content: Content::Loading, ..spec() }]).unwrap();
-    store.set_tables(&[]).unwrap();
-    store.let_go(1).unwrap();
+    store.table_lifecycle().set_tables(&[TableSpec { content: Content::Loading, ..spec() }]).unwrap();
+    store.table_lifecycle().set_tables(&[]).unwrap();
+    store.table_lifecycle().let_go(1).unwrap();
     let snapshot = node.folder(&format!("store/snapshots/{}", store.snapshots().whole.values().next().unwrap().id));
 
     let (out, err) = fails(&["snapshot", "export", "--table", "demo.t", &snapshot]);
@@ -554,7 +554,7 @@ fn the_offline_tools_read_more_files_than_they_may_open() {
         node.write(row(number));
         node.flush();
     }
-    let made = node.store.take().unwrap().create_snapshot("one", SnapshotScope::All, 1).unwrap();
+    let made = node.store.take().unwrap().snapshotter().create_snapshot("one", SnapshotScope::All, 1).unwrap();
     assert!(made.files.len() > OPEN_MAX as usize);
     let snapshot = node.folder(&format!("store/snapshots/{}", made.id));
     let limited = |arguments: &[&str]| {

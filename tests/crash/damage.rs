@@ -52,10 +52,10 @@ fn sample(ending: Ending) -> Sample {
     store.use_tiny_blocks();
     write_more(&store, &mut random, &mut history, 6);
     store.flush(Some(TABLES[0])).unwrap();
-    store.compact_table(TABLES[0], 0, &Unpaced).unwrap();
+    store.merger().compact_table(TABLES[0], 0, &Unpaced).unwrap();
     assert!(store.has_newest_sstable());
     write_more(&store, &mut random, &mut history, 4);
-    store.create_snapshot("kept", SnapshotScope::All, 1).unwrap();
+    store.snapshotter().create_snapshot("kept", SnapshotScope::All, 1).unwrap();
     let settled = history.writes.len();
     write_more(&store, &mut random, &mut history, 5);
     if ending == Ending::Closed {

@@ -214,7 +214,7 @@ fn work(
                 continue;
             }
             5..9 => store.flush_next(),
-            _ => store.compact_next(0, &Unpaced),
+            _ => store.compactor().compact_next(0, &Unpaced),
         };
         if disk == Disk::Good {
             background?;

@@ -83,7 +83,7 @@ fn damage(vfs: &MemoryVfs, store: &Store) {
     let name = vfs.list(data).unwrap().remove(0);
     vfs.open(&data.join(&name)).unwrap().write_at(&[0xff; 8], 40).unwrap();
     let id: Uuid = name.strip_suffix(".sst").unwrap().parse().unwrap();
-    assert_eq!(store.scrub_file(id).unwrap(), Some(false));
+    assert_eq!(store.scrubber().scrub_file(id).unwrap(), Some(false));
 }
 
 /// The whole file, every edit by itself.
@@ -95,17 +95,20 @@ pub fn manifest() -> Vec<u8> {
     floors.raise(NodeId(2), 1);
     write(&store);
     damage(&vfs, &store);
-    store.save_reconciled(&[(slice, Reconciled { through: Stamp(1), floors: floors.clone() })]).unwrap();
-    store.raise_purged_through(&[(slice.0, slice.1, Stamp(1))]).unwrap();
-    store.withdraw(&BTreeMap::from([(slice, 1)])).unwrap();
-    store.rebuilt(slice, &Told::new(ReceivedSet::default(), floors), Stamp(2)).unwrap();
-    store.release(&[slice].into()).unwrap();
-    store.acquire(&BTreeMap::from([(slice, 3)]), &BTreeMap::new()).unwrap();
-    store.set_tables(&[TableSpec { content: Content::Loading, ..spec() }]).unwrap();
-    store.record_loading_tables().unwrap();
-    store.set_tables(&[]).unwrap();
-    store.let_go(1).unwrap();
-    store.forget_keyspaces(|_| true).unwrap();
+    store
+        .replication_state()
+        .save_reconciled(&[(slice, Reconciled { through: Stamp(1), floors: floors.clone() })])
+        .unwrap();
+    store.purge_rules().raise_purged_through(&[(slice.0, slice.1, Stamp(1))]).unwrap();
+    store.ownership().withdraw(&BTreeMap::from([(slice, 1)])).unwrap();
+    store.ownership().rebuilt(slice, &Told::new(ReceivedSet::default(), floors), Stamp(2)).unwrap();
+    store.ownership().release(&[slice].into()).unwrap();
+    store.ownership().acquire(&BTreeMap::from([(slice, 3)]), &BTreeMap::new()).unwrap();
+    store.table_lifecycle().set_tables(&[TableSpec { content: Content::Loading, ..spec() }]).unwrap();
+    store.table_lifecycle().record_loading_tables().unwrap();
+    store.table_lifecycle().set_tables(&[]).unwrap();
+    store.table_lifecycle().let_go(1).unwrap();
+    store.table_lifecycle().forget_keyspaces(|_| true).unwrap();
     store.close().unwrap();
     let file = vfs.open(Path::new("node/MANIFEST")).unwrap();
     let mut bytes = vec![0; file.len().unwrap() as usize];

@@ -70,7 +70,7 @@ fn open_with(vfs: &MemoryVfs, ty: Type, kind: IndexKind, index_options: BTreeMap
         Index { name: "by_v".to_owned(), column: COLUMN, target: IndexTarget::Column, kind, options: index_options };
     let options = TableOptions { indexes: vec![index], ..TableOptions::default() };
     let table = Table { id: TABLE, keyspace: KeyspaceId(3), name: "t".to_owned(), version: 1, columns, options };
-    store.set_indexes([&Arc::new(table)]);
+    store.indexer().set_indexes([&Arc::new(table)]);
     store
 }
 

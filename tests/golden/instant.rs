@@ -19,5 +19,8 @@ fn instant_restores_are_kept() {
         state = after(&state, &entry);
     }
     assert_eq!(ClusterState::decode(golden("v3/cluster-state-instant", &state.encode())).expect("a state"), state);
-    assert!(state.is_hydrating(state.table_named("shop", "ledger").expect("the table").id), "the rewind has swapped");
+    assert!(
+        state.loads().is_hydrating(state.table_named("shop", "ledger").expect("the table").id),
+        "the rewind has swapped"
+    );
 }

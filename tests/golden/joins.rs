@@ -50,7 +50,7 @@ fn the_entries_and_the_state_keep_their_bytes() {
         assert_eq!(&Entry::decode(kept).expect("decoded"), entry);
     }
     let state = after(Level::TWO, &entries);
-    assert_eq!(state.joined_with(&hash(9)), Some(NodeId(2)));
+    assert_eq!(state.joins().joined_with(&hash(9)), Some(NodeId(2)));
     assert_eq!(ClusterState::decode(golden("v2/cluster-state-joins", &state.encode())).expect("decoded"), state);
 }
 
@@ -96,7 +96,7 @@ fn a_refused_admission_changes_nothing() {
 fn only_valid_tokens_count_towards_the_limit() {
     let full = after(Level::TWO, &(0..JOIN_TOKENS_MAX).map(|token| create(token, 0)).collect::<Vec<_>>());
     assert_eq!(apply(&full, EPOCH, &create(999, 99)).1.expect_err("full").reason, Reason::TooMany);
-    assert_eq!(apply(&full, EPOCH, &create(999, 100)).0.join_tokens().len(), 1);
+    assert_eq!(apply(&full, EPOCH, &create(999, 100)).0.joins().tokens().len(), 1);
     let used = apply(&full, EPOCH, &admit(0, 9, 5, "b")).0;
     assert_eq!(apply(&used, EPOCH, &create(999, 99)).1, Ok(Applied::Changed));
 }

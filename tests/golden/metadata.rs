@@ -265,7 +265,7 @@ fn a_state_with_a_catch_up_is_kept() {
     for node in [2, 4] {
         state = after(&state, 3 + u64::from(node), &Entry::task_restored(RESTORE, NodeId(node)));
     }
-    assert_eq!(state.catch_ups().count(), 1);
+    assert_eq!(state.loads().catch_ups().count(), 1);
     let kept = golden("cluster-state-catch-up", &state.encode());
     assert_eq!(ClusterState::decode(kept).expect("a state"), state);
 }

@@ -68,7 +68,8 @@ fn repair_jobs_are_kept() {
     let state = state();
     assert_eq!(ClusterState::decode(golden("v2/cluster-state-repairs", &state.encode())).expect("a state"), state);
 
-    let (job, table) = (state.repair_job(2).expect("a job"), state.table_named("shop", "imported").expect("a table"));
+    let (job, table) =
+        (state.repairs().job(2).expect("a job"), state.table_named("shop", "imported").expect("a table"));
     let finding = |vnode| Finding {
         table: table.id,
         vnode: Vnode(vnode),
@@ -138,7 +139,7 @@ pub fn audit_cycle() -> ([(&'static str, Entry); 2], ClusterState) {
     let failed = state.table_named("shop", "imported").expect("a table").id;
     let tables = state.tables().map(|table| (table.id, move |vnode: Vnode| table.id != failed || vnode != Vnode(1)));
     let end = Entry::Repair(RepairChange::EndNight {
-        job: state.repair_jobs().last().expect("a job").id,
+        job: state.repairs().jobs().last().expect("a job").id,
         state: RepairState::NotProven,
         at: Stamp(at.0 + 1),
         placement_sum: state.placement_sum(),
@@ -188,14 +189,17 @@ fn an_incremental_audit_is_kept() {
         state = next;
     }
 
-    assert!(state.is_incremental(1) && state.tables().all(|table| state.changes_verified_at(table.id) == Some(AT)));
+    assert!(
+        state.repairs().is_incremental(1)
+            && state.tables().all(|table| state.repairs().changes_verified_at(table.id) == Some(AT))
+    );
     assert_eq!(ClusterState::decode(golden("v5/cluster-state-incremental", &state.encode())).expect("a state"), state);
 }
 
 /// The state after the first night, at level 6 and with a second night open.
 fn second_night() -> ClusterState {
     let (state, _) = after(&audit_cycle().1, &Entry::LevelRaised(Level::SIX));
-    let reconcile = state.open_repairs().find(|job| job.scheduled).expect("a job").id;
+    let reconcile = state.repairs().open_jobs().find(|job| job.scheduled).expect("a job").id;
     let cancel = RepairChange::End {
         job: reconcile,
         state: RepairState::Cancelled,
@@ -213,7 +217,7 @@ fn second_night() -> ClusterState {
 #[test]
 fn the_results_of_jobs_are_kept() {
     let mut state = second_night();
-    let job = state.repair_jobs().last().expect("a job").clone();
+    let job = state.repairs().jobs().last().expect("a job").clone();
     let extent = RepairExtent {
         read_bytes: 70_000,
         since: Some(AT),
@@ -247,8 +251,8 @@ fn the_results_of_jobs_are_kept() {
         ClusterState::decode(golden("v6/cluster-state-repair-results", &state.encode())).expect("a state"),
         state
     );
-    assert_eq!((state.repair_extent(job.id), state.allows_nightly_incremental()), (Some(&extent), false));
-    assert_eq!((state.repair_totals().healed_rows, state.repair_totals().failed_jobs), (2, 1));
+    assert_eq!((state.repairs().extent(job.id), state.repairs().allows_nightly_incremental()), (Some(&extent), false));
+    assert_eq!((state.repairs().totals().healed_rows, state.repairs().totals().failed_jobs), (2, 1));
 }
 
 #[test]
@@ -268,7 +272,7 @@ fn ledgers_have_extents_from_level_6() {
         };
         let outcome = AuditOutcome { findings: (0..4).map(finding).collect(), ..Default::default() };
         let mut ledgers = Ledgers::default();
-        ledgers.record(state, state.repair_job(2).expect("a job"), table.keyspace, &outcome, extent);
+        ledgers.record(state, state.repairs().job(2).expect("a job"), table.keyspace, &outcome, extent);
         ledgers
     };
     let old = state();
@@ -278,7 +282,7 @@ fn ledgers_have_extents_from_level_6() {
 
     let ledgers = ledgers_at(&second_night(), &extent);
     assert_eq!(Ledgers::decode(golden("v6/repair-job-ledgers", &ledgers.encode())).expect("ledgers"), ledgers);
-    let answer = Answer::Audited { ledger: ledgers.of(old.repair_job(2).expect("a job")), gaps: Vec::new() };
+    let answer = Answer::Audited { ledger: ledgers.of(old.repairs().job(2).expect("a job")), gaps: Vec::new() };
     assert_eq!(Answer::decode(golden("v6/repair-job-answer-1", &answer.encode())).expect("an answer"), answer);
 
     let with_empty_extent = [&kept("v2/repair-job-answer-1", &[])[..], &[0, 0, 0]].concat();

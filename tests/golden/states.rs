@@ -136,14 +136,14 @@ impl Held {
 
     /// Makes one file of all there are, at this second; what is in memory stays there.
     pub fn compact(&mut self, now_s: i64) {
-        self.store.compact_table(self.table, now_s, &Unpaced).unwrap();
+        self.store.merger().compact_table(self.table, now_s, &Unpaced).unwrap();
         self.compacted_s = self.compacted_s.max(now_s);
     }
 
     /// Every replica has had for long what was stamped by then.
     pub fn reconcile(&self, through: Stamp) {
         let vnode = identity().vnode_bits.vnode(partition().token());
-        self.store.raise_purged_through(&[(KEYSPACE, vnode, through)]).unwrap();
+        self.store.purge_rules().raise_purged_through(&[(KEYSPACE, vnode, through)]).unwrap();
     }
 
     /// The partition as a replica answers it.

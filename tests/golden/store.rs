@@ -115,8 +115,8 @@ fn older_manifests_are_read() {
 fn foreign_and_acquired_vnodes_are_recorded_as_they_always_were() {
     let vfs = written();
     let (store, slice) = (open(&vfs), |vnode: u32| (KeyspaceId(3), Vnode(vnode)));
-    store.release(&[slice(1), slice(2), slice(3), slice(7)].into()).expect("released");
-    store.acquire(&[(slice(3), 5)].into(), &[].into()).expect("acquired");
+    store.ownership().release(&[slice(1), slice(2), slice(3), slice(7)].into()).expect("released");
+    store.ownership().acquire(&[(slice(3), 5)].into(), &[].into()).expect("acquired");
     drop(store);
     replace(&vfs, "node/MANIFEST", &golden("v2/manifest-ownership", &read(&vfs, "node/MANIFEST")));
     // Opening rewrites the manifest, so the second round reads that form.
@@ -138,8 +138,8 @@ fn a_snapshot_is_written_and_found_as_it_always_was() {
     let vfs = written();
     let store = open(&vfs);
     let others = (0..VnodeBits::DEFAULT.count()).filter(|vnode| *vnode != 303);
-    store.release(&others.map(|vnode| (KeyspaceId(3), Vnode(vnode))).collect()).expect("released");
-    let made = store.create_snapshot("new year", SnapshotScope::All, NEW_YEAR_US).expect("made");
+    store.ownership().release(&others.map(|vnode| (KeyspaceId(3), Vnode(vnode))).collect()).expect("released");
+    let made = store.snapshotter().create_snapshot("new year", SnapshotScope::All, NEW_YEAR_US).expect("made");
     drop(store);
 
     let path = format!("node/snapshots/{}/SNAPSHOT", made.id);

@@ -41,7 +41,7 @@ fn suspensions_are_kept() {
         suspended = after(&suspended, &entry);
     }
     let resumed = after(&suspended, &merged(3..8));
-    assert!(suspended.suspended(TABLE).is_some() && resumed.suspended(TABLE).is_none());
+    assert!(suspended.suspensions().suspended(TABLE).is_some() && resumed.suspensions().suspended(TABLE).is_none());
     for (name, state) in [("v2/cluster-state-purge-suspended", suspended), ("v2/cluster-state-purge-resumed", resumed)]
     {
         assert_eq!(ClusterState::decode(golden(name, &state.encode())).expect("a state"), state, "{name}");

@@ -58,7 +58,7 @@ fn an_undo_is_kept_and_no_prefix_of_its_entry_is_one() {
         assert_eq!(verdict, Ok(Applied::Changed), "{entry:?}");
         next
     });
-    assert!(state.is_undo_cancelled(UNDO));
+    assert!(state.loads().is_undo_cancelled(UNDO));
     assert_eq!(ClusterState::decode(golden("v3/cluster-state-undo", &state.encode())).expect("a state"), state);
 }
 

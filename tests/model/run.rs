@@ -120,9 +120,9 @@ impl Run {
             Step::FlushNext => self.expect(self.store().flush_next()),
             Step::Flush(table) => self.expect(self.store().flush(Some(self.tables[*table]))),
             Step::FlushAll => self.expect(self.store().flush(None)),
-            Step::Compact(now_s) => self.expect(self.store().compact_next(*now_s, &Unpaced)),
+            Step::Compact(now_s) => self.expect(self.store().compactor().compact_next(*now_s, &Unpaced)),
             Step::CompactTable(table, now_s) => {
-                self.expect(self.store().compact_table(self.tables[*table], *now_s, &Unpaced));
+                self.expect(self.store().merger().compact_table(self.tables[*table], *now_s, &Unpaced));
             }
             Step::Reconciled(stamp) => self.raise_purged_through(*stamp),
             Step::Reopen(ending) => self.reopen(*ending),
@@ -254,8 +254,8 @@ impl Run {
         self.make_room();
         self.tables_made += 1;
         self.tables[table] = TableId(Uuid::from_u128(self.tables_made));
-        self.store().set_tables(&self.specs()).unwrap();
-        self.store().let_go(1).unwrap();
+        self.store().table_lifecycle().set_tables(&self.specs()).unwrap();
+        self.store().table_lifecycle().let_go(1).unwrap();
     }
 
     /// Makes a write visible, but for what it says of columns that are dropped.
@@ -287,7 +287,7 @@ impl Run {
         }
         *added += 1;
         self.make_room();
-        self.store().set_tables(&self.specs()).unwrap();
+        self.store().table_lifecycle().set_tables(&self.specs()).unwrap();
     }
 
     /// What was written to it is gone, wherever it stands.
@@ -298,7 +298,7 @@ impl Run {
         self.make_room();
         let id = self.tables[table];
         self.dropped.insert((id, column));
-        self.store().set_tables(&self.specs()).unwrap();
+        self.store().table_lifecycle().set_tables(&self.specs()).unwrap();
         for ((_, _), partition) in self.visible.iter_mut().filter(|((table, _), _)| *table == id) {
             partition.lose_column(column);
         }
@@ -311,7 +311,7 @@ impl Run {
         }
         self.make_room();
         let vnodes = (0..VNODES).map(|vnode| (KEYSPACE, Vnode(vnode), Stamp(stamp)));
-        self.store().raise_purged_through(&vnodes.collect::<Vec<_>>()).unwrap();
+        self.store().purge_rules().raise_purged_through(&vnodes.collect::<Vec<_>>()).unwrap();
         self.purged_through = self.purged_through.max(Some(stamp));
     }
 
@@ -327,13 +327,13 @@ impl Run {
         if self.snapshots.len() == 2
             && let Some((oldest, _)) = self.snapshots.pop_first()
         {
-            self.store().remove_snapshot(&oldest).unwrap();
+            self.store().snapshotter().remove_snapshot(&oldest).unwrap();
         }
         let name = format!("at {:06}", self.sequence);
         if self.snapshots.contains_key(&name) {
             return;
         }
-        self.store().create_snapshot(&name, SnapshotScope::All, 1).unwrap();
+        self.store().snapshotter().create_snapshot(&name, SnapshotScope::All, 1).unwrap();
         let appended = self.sent.iter_mut().filter(|sent| sent.fate == Fate::Appended);
         appended.for_each(|sent| sent.fate = Fate::Acknowledged);
         self.snapshots.insert(name, self.visible.clone());

@@ -60,8 +60,10 @@ impl Sim {
         if is_ordinary(state, record) {
             return self.audit_ordinary(record);
         }
-        let is_covered = latest.suspended(table).is_some_and(|suspended| record.stamp() <= suspended.until);
-        let (name, count) = (record.name(self.shape.schema.bits).unwrap(), latest.suspension_count(table));
+        let is_covered =
+            latest.suspensions().suspended(table).is_some_and(|suspended| record.stamp() <= suspended.until);
+        let (name, count) =
+            (record.name(self.shape.schema.bits).unwrap(), latest.suspensions().suspension_count(table));
         self.suspensions.insert(name, count);
         if !is_covered {
             self.fail(format!("{name:?} is older than its table's lateness, and no suspension covers it"));
@@ -71,7 +73,10 @@ impl Sim {
     /// A node logs a record. If that is backdated, also by the node's own lateness, the node must know its suspension.
     pub fn audit_logged(&mut self, node: usize, state: &ClusterState, record: &CheckedRecord) {
         let Some(name) = record.name(self.shape.schema.bits) else { return };
-        if self.suspensions.get(&name).is_some_and(|count| *count > state.suspension_count(record.table()))
+        if self
+            .suspensions
+            .get(&name)
+            .is_some_and(|count| *count > state.suspensions().suspension_count(record.table()))
             && !is_ordinary(state, record)
         {
             self.fail(format!("n{node} logs backdated {name:?}, and may still purge"));
@@ -86,7 +91,8 @@ impl Sim {
         else {
             return;
         };
-        let suspension = latest.suspended(command.table).map(|_| latest.suspension_count(command.table));
+        let suspension =
+            latest.suspensions().suspended(command.table).map(|_| latest.suspensions().suspension_count(command.table));
         if suspension.is_none() || suspension != reader.suspension || command.after.is_some() {
             return;
         }
@@ -144,7 +150,7 @@ impl Cluster {
     fn audit_agreement(&mut self) {
         self.sim.after(AUDIT_US, Event::Audit(Audit::Agreement));
         for table in 0..COUNTERS {
-            if self.sim.metadata.latest().suspended(self.sim.shape.schema.tables[table].id).is_none() {
+            if self.sim.metadata.latest().suspensions().suspended(self.sim.shape.schema.tables[table].id).is_none() {
                 (0..self.sim.shape.schema.bits.count()).for_each(|vnode| self.audit_vnode(table, Vnode(vnode)));
             }
         }

@@ -87,8 +87,8 @@ impl Sim {
     /// A coordinator has a backdated write.
     pub fn on_backdated(&mut self, table: TableId, stamp: Stamp) {
         let latest = self.metadata.latest();
-        let Some(entry) = latest.suspension_needed(table, stamp, LEASE_US) else { return };
-        let what = if latest.suspended(table).is_some() { "suspensions extended" } else { "suspensions" };
+        let Some(entry) = latest.suspensions().suspension_needed(table, stamp, LEASE_US) else { return };
+        let what = if latest.suspensions().suspended(table).is_some() { "suspensions extended" } else { "suspensions" };
         self.count(what);
         self.propose(&entry);
     }
@@ -112,7 +112,7 @@ impl Sim {
         }
         self.audit_merges_recorded(merged);
         self.after(0, Event::Audit(Audit::Merged(merged.clone())));
-        if self.metadata.latest().suspended(merged.table).is_none() {
+        if self.metadata.latest().suspensions().suspended(merged.table).is_none() {
             self.count("suspensions ended");
         }
     }
@@ -159,8 +159,9 @@ impl Node {
     pub fn purge(&mut self, sim: &mut Sim, table: usize) {
         let (id, now_s) = (sim.shape.schema.tables[table].id, self.wall_us(sim) / 1_000_000);
         let Some(process) = &self.process else { return };
-        let before = self.state.suspended(id).map(|_| self.held_of_table(sim, table));
-        let purged = process.store.flush(Some(id)).and_then(|_| process.store.compact_table(id, now_s, &Unpaced));
+        let before = self.state.suspensions().suspended(id).map(|_| self.held_of_table(sim, table));
+        let purged =
+            process.store.flush(Some(id)).and_then(|_| process.store.merger().compact_table(id, now_s, &Unpaced));
         // A flush syncs the log, and may release it.
         sim.synced(self.at);
         sim.note(|| format!("n{} flushes and compacts table {table}", self.at));

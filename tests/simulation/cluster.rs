@@ -150,7 +150,8 @@ impl Cluster {
     /// After an outage, purging is held for as long again, so at most for the length of the turmoil.
     fn awaits_held_merges(&self) -> bool {
         let held_at_us = self.sim.backdating.held_at_us.min(2 * self.sim.shape.turmoil_us);
-        self.sim.metadata.latest().suspended_tables().next().is_some() && self.sim.now_us < held_at_us + MERGING_US
+        self.sim.metadata.latest().suspensions().suspended_tables().next().is_some()
+            && self.sim.now_us < held_at_us + MERGING_US
     }
 
     pub fn happen(&mut self, event: Event) {
@@ -275,7 +276,8 @@ impl Cluster {
             self.inspect_serial();
         }
         self.inspect_knowledge();
-        let suspended = self.sim.metadata.latest().suspended_tables().next().map(|table| format!("{table:?}"));
+        let suspended =
+            self.sim.metadata.latest().suspensions().suspended_tables().next().map(|table| format!("{table:?}"));
         if let Some(suspended) = suspended {
             self.sim.fail(format!("purging has not resumed: {suspended}"));
         }
@@ -376,7 +378,7 @@ impl Cluster {
         };
         let mut digests = Vec::new();
         for (at, Process { store, .. }) in &processes {
-            let page = store.partition_digests(&range, usize::MAX);
+            let page = store.reader().partition_digests(&range, usize::MAX);
             digests.push(page.map_err(|error| format!("n{at}: {error}"))?);
         }
         let differing = compare(&digests).differing;

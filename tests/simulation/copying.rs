@@ -128,7 +128,7 @@ impl Node {
         let due = copier.merges.due(own, &state, exchange);
         if !due.is_empty() {
             let task = sim.random.pick(&due).clone();
-            let until = state.suspended(task.table()).unwrap().until;
+            let until = state.suspensions().suspended(task.table()).unwrap().until;
             self.ask_what_they_have(sim, task.slice(), task.others(), Purpose::Merge(Box::new(task), until));
         }
     }
@@ -164,9 +164,9 @@ impl Node {
     /// Comes upon the damaged file at last.
     fn scrub(&mut self, sim: &mut Sim) {
         let Some((id, at_us)) = self.damaged.filter(|(_, at_us)| *at_us <= sim.now_us) else { return };
-        match self.running().store.scrub_file(id) {
+        match self.running().store.scrubber().scrub_file(id) {
             // A quarantine that has not reached the disk ends with the process.
-            Ok(_) if self.running().store.quarantined().iter().any(|file| file.id == id) => {}
+            Ok(_) if self.running().store.quarantines().quarantined().iter().any(|file| file.id == id) => {}
             Ok(_) => self.damaged = None,
             Err(error) => sim.note(|| format!("n{} cannot read {id}, due at {at_us}: {error}", self.at)),
         }
@@ -177,9 +177,9 @@ impl Node {
         let process = self.running();
         let withdrawn = process.store.withdrawn();
         // The disk may not know yet of what was withdrawn before.
-        process.store.withdraw(&withdrawn)?;
+        process.store.ownership().withdraw(&withdrawn)?;
         let mut lost: BTreeMap<Slice, u64> = BTreeMap::new();
-        let quarantined = process.store.quarantined();
+        let quarantined = process.store.quarantines().quarantined();
         process.copier.quarantined = quarantined.iter().map(|file| file.id).collect();
         for file in quarantined {
             let Some(table) = state.table(file.table) else { continue };
@@ -193,7 +193,7 @@ impl Node {
         }
         if !lost.is_empty() {
             lost.keys().for_each(|slice| process.exchange.withdraw(*slice, now));
-            let done = process.store.withdraw(&lost);
+            let done = process.store.ownership().withdraw(&lost);
             sim.note(|| format!("{own} withdraws {lost:?}"));
             sim.count("damaged files");
             sim.withdrew(place_of(own), lost.keys());
@@ -371,7 +371,7 @@ impl Node {
                     sim.synced(self.at);
                 }
             } else {
-                let (id, suspensions) = (self.question(), self.state.suspension_count(command.table));
+                let (id, suspensions) = (self.question(), self.state.suspensions().suspension_count(command.table));
                 let ask = Message::AskPage { id, command: command.clone(), suspensions, known: known.to_vec() };
                 self.send(sim, place_of(*node), ask).ok()?;
                 waiting.insert(id);
@@ -389,7 +389,7 @@ impl Node {
         suspensions: u32,
         known: &[Digest],
     ) {
-        if self.state.suspension_count(command.table) != suspensions {
+        if self.state.suspensions().suspension_count(command.table) != suspensions {
             return;
         }
         let store = &self.running().store;
@@ -443,7 +443,7 @@ impl Node {
             if node == self.id() {
                 self.log_copied(sim, record, Ticket::Copied(id));
             } else {
-                let version = (copying.placement(), self.state.suspension_count(record.table()));
+                let version = (copying.placement(), self.state.suspensions().suspension_count(record.table()));
                 self.send(sim, place_of(node), Message::Give { id, version, record: record.bytes().clone() }).ok()?;
             }
         }
@@ -460,7 +460,7 @@ impl Node {
     pub fn on_given(&mut self, sim: &mut Sim, from: usize, id: u64, version: (u64, u32), record: Bytes) {
         let Ok((record, _)) = CheckedRecord::check(record) else { return };
         let slice = (record.keyspace(), self.state.ring().vnode_bits().vnode(record.token()));
-        let own = (self.state.ring().placement(slice.1), self.state.suspension_count(record.table()));
+        let own = (self.state.ring().placement(slice.1), self.state.suspensions().suspension_count(record.table()));
         if own == version && self.running().exchange.is_whole(slice) {
             self.log_copied(sim, record, Ticket::Given { peer: from, id });
         }
@@ -512,7 +512,7 @@ impl Node {
     fn on_rebuilt(&mut self, sim: &mut Sim, slice: Slice, told: trefoil::received::told::Told, purged: Stamp) {
         let now = Instant(sim.now_us);
         let process = self.running();
-        match process.store.rebuilt(slice, &told, purged) {
+        match process.store.ownership().rebuilt(slice, &told, purged) {
             Ok(()) => {
                 process.exchange.rebuilt(slice, told.clone(), purged, now);
                 process.watermarks.include_purged(slice, purged);

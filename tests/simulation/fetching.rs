@@ -122,7 +122,7 @@ impl Node {
     }
 
     pub fn on_fetch(&mut self, sim: &mut Sim, from: usize, id: u64, wanted: &ReceivedSets) {
-        match self.running().store.records_named(wanted, ANSWER_BYTES_MAX) {
+        match self.running().store.replication_log().records_named(wanted, ANSWER_BYTES_MAX) {
             Ok(records) => drop(self.send(sim, from, Message::Records { id, records })),
             Err(error) => sim.note(|| format!("n{} cannot read its log: {error}", self.at)),
         }

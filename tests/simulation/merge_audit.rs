@@ -58,7 +58,8 @@ impl Sim {
         recorded.extend(merged.vnodes.iter().map(|vnode| ((merged.table, *vnode), merged.until)));
         let is_outdated = |vnode: &Vnode| recorded.get(&(merged.table, *vnode)) != Some(&merged.until);
         let outdated = (0..self.shape.schema.bits.count()).map(Vnode).find(is_outdated);
-        if let Some(vnode) = outdated.filter(|_| self.metadata.latest().suspended(merged.table).is_none()) {
+        if let Some(vnode) = outdated.filter(|_| self.metadata.latest().suspensions().suspended(merged.table).is_none())
+        {
             self.fail(format!("purging resumes, but {vnode:?} was not merged after {:?}", merged.until));
         }
     }
@@ -70,11 +71,12 @@ impl Cluster {
         let (state, mut unmerged) = (self.sim.metadata.latest(), Vec::new());
         let [old, new] = sets(state, slice);
         for (at, table) in self.sim.shape.schema.tables.iter().enumerate() {
-            let is_unmerged = state.suspended(table.id).is_some_and(|it| !it.merged.contains(&slice.1));
+            let is_unmerged = state.suspensions().suspended(table.id).is_some_and(|it| !it.merged.contains(&slice.1));
             if table.keyspace == slice.0 && is_unmerged && old != new {
-                let count = state.suspension_count(table.id);
+                let count = state.suspensions().suspension_count(table.id);
                 let held = self.held(at, slice.1).into_iter();
-                let kept = held.filter(|(node, _)| self.nodes[*node].state.suspension_count(table.id) == count);
+                let kept =
+                    held.filter(|(node, _)| self.nodes[*node].state.suspensions().suspension_count(table.id) == count);
                 unmerged.extend(kept.map(|(_, held)| (at, held)));
             }
         }

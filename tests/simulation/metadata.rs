@@ -123,10 +123,10 @@ impl Node {
         let (own, at, time, before) = (self.id(), self.at, Stamp(self.wall_us(sim)), self.state.clone());
         let Process { store, exchange, .. } = self.running();
         store.use_formats_of(state.level());
-        store.set_purge_rules(|table| state.purge_rule(table));
-        store.set_tables(&specs(state))?;
-        store.set_indexes(state.tables());
-        store.set_purge_rules(|table| state.purge_rule(table));
+        store.purge_rules().set_purge_rules(|table| state.purge_rule(table));
+        store.table_lifecycle().set_tables(&specs(state))?;
+        store.indexer().set_indexes(state.tables());
+        store.purge_rules().set_purge_rules(|table| state.purge_rule(table));
         let duties = Duties::of(state, own, &store.marks());
         duties.take_up(store, || &mut *exchange, Instant(sim.now_us), time)?;
         // A new placement version brings the exchange's set up to date.

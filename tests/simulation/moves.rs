@@ -163,7 +163,7 @@ impl Cluster {
         for node in self.nodes.iter().filter(|node| !node.is_retired) {
             let Some(process) = &node.process else { continue };
             // The server compacts without the pauses of the simulation.
-            while process.store.compact_next(node.wall_us(&self.sim) / 1_000_000, &Unpaced).unwrap() {}
+            while process.store.compactor().compact_next(node.wall_us(&self.sim) / 1_000_000, &Unpaced).unwrap() {}
             // Data in a memtable would reach a file later.
             process.store.flush(None).unwrap();
             for (file, path) in process.store.live_files() {

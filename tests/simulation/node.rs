@@ -261,9 +261,9 @@ impl Node {
         let compacted = match sim.random.one_in(4) {
             true => {
                 let table = sim.random.below(sim.shape.schema.tables.len() as u64) as usize;
-                store.compact_table(sim.shape.schema.tables[table].id, now_s, &Unpaced)
+                store.merger().compact_table(sim.shape.schema.tables[table].id, now_s, &Unpaced)
             }
-            false => store.compact_next(now_s, &Unpaced).map(|_| ()),
+            false => store.compactor().compact_next(now_s, &Unpaced).map(|_| ()),
         };
         if store.has_newest_sstable() {
             *sim.tally.entry("SSTables of the newest format").or_default() += 1;

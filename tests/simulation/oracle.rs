@@ -146,7 +146,9 @@ impl Sim {
             let claimed = told.get(&slice).map(|told| told.intersection(&names)).unwrap_or_default();
             let wanted = ReceivedSets::from([(slice, claimed.clone())]);
             // Its power may be gone again.
-            let Ok(found) = store.records_named(&wanted, usize::MAX).map(|records| records.len() as u64) else {
+            let Ok(found) =
+                store.replication_log().records_named(&wanted, usize::MAX).map(|records| records.len() as u64)
+            else {
                 return;
             };
             if found < claimed.count() {

@@ -338,7 +338,7 @@ PLANTS = [
         "        let (id, state, mut copy) = (copy.id, self.node.state, copy);\n"
         "        if crate::planted(66) {\n"
         "            let own = state.ring().placement(state.ring().vnode_bits().vnode(copy.record.token()));\n"
-        "            copy.placement = state.request_version(copy.record.table(), own);\n        }\n")]),
+        "            copy.placement = state.suspensions().request_version(copy.record.table(), own);\n        }\n")]),
     (50, "a mutation that the own region has is fetched from another", [(
         "src/repair/fetcher.rs",
         "            if holder.is_remote {\n",

@@ -46,7 +46,7 @@ impl Node {
         let process = self.running();
         let promised = process.exchange.publish(process.stamper.closable(|| wall_us));
         let through = process.store.close_through(promised);
-        for (slice, set) in process.store.take_grown() {
+        for (slice, set) in process.store.replication_state().take_grown() {
             process.exchange.own_changed(slice, &set, now);
             sim.told(at, slice, &set);
         }
@@ -82,7 +82,7 @@ impl Node {
         self.heard.extend(peers.filter_map(|node| Some((node, process.exchange.clock_of(node)?))));
         process.exchange.raise_stable(wall);
         let raised = process.exchange.raised();
-        if process.store.save_reconciled(&raised).is_ok() {
+        if process.store.replication_state().save_reconciled(&raised).is_ok() {
             process.exchange.saved(&raised, now);
             for (slice, reconciled) in &raised {
                 sim.claimed(at, *slice, reconciled.through);
@@ -94,9 +94,10 @@ impl Node {
         if !held.is_empty() {
             sim.backdating.held_at_us = sim.now_us;
         }
-        let purgeable = process.exchange.purgeable_except(&held, &process.store.keyspaces_with_proposals(), now);
+        let purgeable =
+            process.exchange.purgeable_except(&held, &process.store.purge_rules().keyspaces_with_proposals(), now);
         let changes: Vec<_> = purgeable.iter().map(|((keyspace, vnode), stamp)| (*keyspace, *vnode, *stamp)).collect();
-        if process.store.raise_purged_through(&changes).is_ok() {
+        if process.store.purge_rules().raise_purged_through(&changes).is_ok() {
             for (slice, stamp) in purgeable {
                 sim.count("bounds of purging raised");
                 sim.claimed(at, slice, stamp);
@@ -105,10 +106,10 @@ impl Node {
         let is_held = |slice: &Slice| holders(&self.state, *slice).contains(&node_id(at));
         let slices = sim.shape.schema.slices().into_iter().filter(is_held);
         let everywhere: Everywhere = slices.map(|slice| (slice, process.exchange.reconciled(slice))).collect();
-        if let Err(error) = process.store.held_everywhere(everywhere) {
+        if let Err(error) = process.store.replication_log().held_everywhere(everywhere) {
             sim.note(|| format!("n{at} cannot let its log go: {error}"));
         }
-        let _ = process.store.read_kept_log();
+        let _ = process.store.replication_log().read_kept_log();
         let _ = process.store.void_refused_appends();
         self.timer(sim, sim.shape.settling.save_us, Timer::Save);
     }

@@ -77,7 +77,7 @@ impl Node {
             observed,
         };
         let id = request.table.table.id;
-        let suspension = self.state.suspended(id).map(|_| self.state.suspension_count(id));
+        let suspension = self.state.suspensions().suspended(id).map(|_| self.state.suspensions().suspension_count(id));
         let reader = Reader { call, demand: sim.shape.demand(level, self.at), began_us: sim.now_us, suspension };
         if !call.is_multiple_of(4) {
             return self.coordinate(sim, |coordinator| coordinator.read([(request, reader)]));

@@ -134,10 +134,10 @@ impl Node {
         if sim.has_tiny_blocks {
             store.use_tiny_blocks();
         }
-        store.set_indexes(self.state.tables());
-        store.set_purge_rules(|table| self.state.purge_rule(table));
+        store.indexer().set_indexes(self.state.tables());
+        store.purge_rules().set_purge_rules(|table| self.state.purge_rule(table));
         if sim.shape.is_archiving {
-            store.set_archived(Some(Default::default()))?;
+            store.replication_log().set_archived(Some(Default::default()))?;
         }
         Ok(Starting { store, ceiling: self.read_ceiling()?, greeted: Vec::new() })
     }
@@ -215,7 +215,7 @@ impl Node {
             sim.note(|| format!("n{} has lost {lost:?}", self.at));
             sim.count("directories that were older");
             lost.keys().for_each(|slice| exchange.withdraw(*slice, now));
-            store.withdraw(&lost)?;
+            store.ownership().withdraw(&lost)?;
         }
         // Not before what is lost is withdrawn: a disk that was set back is known by its ceiling, and the node may end in between.
         self.write_ceiling(clock.ceiling())?;

@@ -135,7 +135,7 @@ pub fn plant(store: Store, tables: &[Table], counts: Counts, now_us: i64) {
 /// Lets the tables accept [`load`] until the store is opened again.
 pub fn begin_loading(store: &Store, tables: &[Table]) {
     let loading: Vec<_> = tables.iter().map(|table| TableSpec { content: Content::Loading, ..spec(table) }).collect();
-    store.set_tables(&loading).unwrap();
+    store.table_lifecycle().set_tables(&loading).unwrap();
 }
 
 /// Adds one SSTable for each time and list of mutations, as a restore does: in one manifest edit, without the log.

@@ -86,15 +86,15 @@ impl Replica {
         let Replica { store, exchange, raising, .. } = self;
         let now = Instant((now_us - START_US) as u64);
         let closed = store.close_through(exchange.publish(Stamp(now_us - CLOSED_BEHIND_US)));
-        for (slice, set) in store.take_grown() {
+        for (slice, set) in store.replication_state().take_grown() {
             exchange.own_changed(slice, &set, now);
         }
         exchange.close(closed);
-        store.raise_purged_through(raising).unwrap();
+        store.purge_rules().raise_purged_through(raising).unwrap();
         let reconciled = exchange.raised();
-        store.save_reconciled(&reconciled).unwrap();
+        store.replication_state().save_reconciled(&reconciled).unwrap();
         exchange.saved(&reconciled, now);
-        store.held_everywhere(BTreeMap::new()).unwrap();
+        store.replication_log().held_everywhere(BTreeMap::new()).unwrap();
         *raising = exchange.purgeable(now).into_iter().map(|((keyspace, vnode), to)| (keyspace, vnode, to)).collect();
     }
 }

@@ -141,11 +141,16 @@ fn periodic_jobs(readings: &mut Readings, replica: &mut Replica, counts: Counts)
     let store = &replica.store;
     let has_compacted = count(readings, "compaction planning", LISTS_FILES, 1, || {
         Backpressure::default().update(store, NOW_S);
-        store.compaction_backlog_bytes(NOW_S) > 0 || store.compact_next(NOW_S, &Unpaced).unwrap()
+        store.compaction_monitor().compaction_backlog_bytes(NOW_S) > 0
+            || store.compactor().compact_next(NOW_S, &Unpaced).unwrap()
     });
     assert!(!has_compacted, "compaction must leave the planted files alone");
     let (status, compaction, _) = count(readings, "status", LISTS_FILES, 1, || {
-        (store.recent_status(), store.compaction_status(NOW_S), store.scrub_status(NOW_S, SCRUB_PERIOD_S))
+        (
+            store.recent_status(),
+            store.compaction_monitor().compaction_status(NOW_S),
+            store.scrubber().scrub_status(NOW_S, SCRUB_PERIOD_S),
+        )
     });
     assert_eq!((status.sstables, compaction.tables.len() as u64), (counts.files, counts.tables));
     count(readings, "watermark save", FLAT, 1, || replica.save_watermarks(START_US));
@@ -163,7 +168,7 @@ fn writes(readings: &mut Readings, replica: &mut Replica, tables: &[Table]) {
     });
     assert!(count(readings, "flush of a small table", FLAT, 1, || replica.store.flush_next().unwrap()));
     count(readings, "compaction of a small table", FLAT, 1, || {
-        replica.store.compact_table(small.id, NOW_S, &Unpaced).unwrap();
+        replica.store.merger().compact_table(small.id, NOW_S, &Unpaced).unwrap();
     });
     mutations(kv).iter().for_each(|mutation| replica.write(mutation, START_US));
     let limits = Limits { disk: Flat, heap: Logarithmic };

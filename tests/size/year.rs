@@ -87,7 +87,7 @@ impl Run {
             // which a table that flushes every few minutes never is.
             if hour % HOURS_PER_FLUSH == 0 {
                 assert!(self.replica.store.flush_next().unwrap());
-                while self.replica.store.compact_next(now_us / SECOND_US, &Unpaced).unwrap() {}
+                while self.replica.store.compactor().compact_next(now_us / SECOND_US, &Unpaced).unwrap() {}
                 peak = peak.max(disk_bytes(vfs));
             }
         }

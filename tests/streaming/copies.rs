@@ -158,8 +158,8 @@ fn a_compaction_that_purges_during_the_copy_changes_nothing() {
     let failed = world.attempt_with(SPARE, |world, _, kind| {
         if kind == PIECE {
             let all: Vec<_> = all_vnodes().into_iter().map(|vnode| (KEYSPACE, vnode, Stamp(i64::MAX))).collect();
-            world.node(1).store.raise_purged_through(&all).unwrap();
-            world.node(1).store.compact_table(ROWS, 0, &Unpaced).unwrap();
+            world.node(1).store.purge_rules().raise_purged_through(&all).unwrap();
+            world.node(1).store.merger().compact_table(ROWS, 0, &Unpaced).unwrap();
         }
     });
     assert!(failed.is_empty() && world.node(1).store.status().sstables == 0, "{failed:?}");

@@ -141,7 +141,7 @@ fn a_damaged_block_is_quarantined_at_its_source_and_not_copied() {
     }
     assert_eq!(world.attempt(SPARE), [].into());
     world.assert_filled(SPARE, &some_vnodes());
-    assert!(!world.node(1).store.quarantined().is_empty());
+    assert!(!world.node(1).store.quarantines().quarantined().is_empty());
 }
 
 #[test]

@@ -22,7 +22,7 @@ fn flush(world: &World, nodes: &[u32]) {
 
 fn compact(world: &World, id: u32, now_s: i64) {
     flush(world, &[id]);
-    TABLES.into_iter().for_each(|table| world.node(id).store.compact_table(table, now_s, &Unpaced).unwrap());
+    TABLES.into_iter().for_each(|table| world.node(id).store.merger().compact_table(table, now_s, &Unpaced).unwrap());
 }
 
 fn vnode_of(world: &World, key: u16) -> Vnode {

@@ -93,10 +93,10 @@ fn sources_that_have_purged_and_expired_differently_exchange_no_page() {
 
     let store = &world.node(1).store;
     let purged = all_vnodes().into_iter().map(|vnode| (KEYSPACE, vnode, Stamp(now_s * 1_000_000)));
-    store.raise_purged_through(&purged.collect::<Vec<_>>()).unwrap();
+    store.purge_rules().raise_purged_through(&purged.collect::<Vec<_>>()).unwrap();
     store.flush(None).unwrap();
     let before = store.status().sstable_bytes;
-    store.compact_table(ROWS, now_s, &Unpaced).unwrap();
+    store.merger().compact_table(ROWS, now_s, &Unpaced).unwrap();
     assert!(store.status().sstable_bytes < before);
 
     world.lose(3, &all_vnodes());

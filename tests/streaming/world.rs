@@ -87,7 +87,7 @@ impl Node {
 
     fn follow(&mut self, state: &ClusterState) {
         self.store.use_formats_of(state.level());
-        self.store.set_tables(&specs(state)).unwrap();
+        self.store.table_lifecycle().set_tables(&specs(state)).unwrap();
         let duties = Duties::of(state, self.id, &self.store.marks());
         duties.take_up(&self.store, || &mut self.exchange, Instant(0), START).unwrap();
         duties.let_go(&self.store).unwrap();
@@ -222,7 +222,7 @@ impl World {
     pub fn commit(&mut self, entry: &Entry) {
         self.state = Arc::new(applied(&self.state, entry).0);
         self.nodes.iter_mut().for_each(|node| node.follow(&self.state));
-        self.model.store.set_tables(&specs(&self.state)).unwrap();
+        self.model.store.table_lifecycle().set_tables(&specs(&self.state)).unwrap();
     }
 
     /// Takes the power away from a node, and starts it again.
@@ -258,7 +258,7 @@ impl World {
             vnodes.iter().map(|vnode| ((KEYSPACE, *vnode), self.state.ring().placement(*vnode))).collect();
         let node = self.node_mut(id);
         lost.keys().for_each(|slice| node.exchange.withdraw(*slice, Instant(0)));
-        node.store.withdraw(&lost).unwrap();
+        node.store.ownership().withdraw(&lost).unwrap();
         self.commit(&Entry::Withdrawn { node: NodeId(id), vnodes: to_renumber(self.state.ring(), &lost) });
     }
 
@@ -438,7 +438,7 @@ impl World {
             |table: &Arc<Table>| DigestRange { table: table.id, tokens, after: None, now_s: 0, purged_before: None };
         self.state
             .tables()
-            .map(|table| node.store.partition_digests(&range(table), usize::MAX).unwrap().partitions)
+            .map(|table| node.store.reader().partition_digests(&range(table), usize::MAX).unwrap().partitions)
             .collect()
     }
 

@@ -163,7 +163,7 @@ impl Archive {
         let store = store.clone();
         // `None` means that no live file has this ID. The file is then only in a snapshot, and the failed read is all
         // that is known about it.
-        Ok(off_runtime(move || store.scrub_file(id)).await?.is_none_or(|is_whole| !is_whole))
+        Ok(off_runtime(move || store.scrubber().scrub_file(id)).await?.is_none_or(|is_whole| !is_whole))
     }
 
     /// Whether the bucket has the object. An archived one is an error: a backup that reused it could not be restored.

@@ -137,7 +137,7 @@ impl Archive {
     async fn advance(&self, store: &Arc<Store>, end: End) -> Result<(), StepError> {
         *self.end.lock() = Some(end);
         let (store, archived) = (store.clone(), self.continued(end).to);
-        off_runtime(move || store.set_archived(Some(archived))).await
+        off_runtime(move || store.replication_log().set_archived(Some(archived))).await
     }
 
     /// Where the chunk after `end` begins. The positions of another log mean nothing here, so a gap follows them.

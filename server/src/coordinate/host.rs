@@ -291,7 +291,7 @@ impl Host for LaneHost<'_> {
     }
 
     fn latest_suspension_count(&self, table: TableId) -> Option<u32> {
-        Some(self.0.shared.cluster.load().suspension_count(table))
+        Some(self.0.shared.cluster.load().suspensions().suspension_count(table))
     }
 
     fn check_mutation(&self, mutation: &Mutation, table: &Table) -> Result<Vec<String>, Invalid> {

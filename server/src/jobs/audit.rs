@@ -104,7 +104,7 @@ impl Auditor {
 
     /// Runs one batch of a repair job.
     pub(crate) async fn audit_for_job(&self, task: AuditTask, job: &RepairJob) -> (AuditOutcome, Extent) {
-        let is_incremental = self.cluster.state().is_incremental(job.id);
+        let is_incremental = self.cluster.state().repairs().is_incremental(job.id);
         let audit = self.run(task, |audit| audit.for_job(job.id, job.started_at, is_incremental)).await;
 
         let extent = audit.extent();

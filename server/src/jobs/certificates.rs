@@ -184,7 +184,7 @@ impl Certificates {
         }
 
         let is_joining =
-            state.joined_with(&Fingerprint::of(&request.public_key)) == Some(node) && !state.has_started(node);
+            state.joins().joined_with(&Fingerprint::of(&request.public_key)) == Some(node) && !state.has_started(node);
         let member = state.ring().members().find(|member| member.id == node && (node == from || is_joining));
         let member = member.ok_or_else(|| format!("node {} is neither the caller nor joining", node.0))?;
 
@@ -280,7 +280,7 @@ impl Certificates {
     /// operator.
     async fn keep_renewed(&self) {
         let file = &self.tls.config().cert_file;
-        if !self.cluster.log.state().has_joined(self.cluster.node()) || !file.starts_with(&self.directory) {
+        if !self.cluster.log.state().joins().has_joined(self.cluster.node()) || !file.starts_with(&self.directory) {
             return;
         }
 

@@ -51,7 +51,7 @@ pub(super) fn site(vfs: &dyn Vfs, settings: &NodeSettings, store: &Store) -> Sit
     let hash = Sha256::of(format!("{boot:?} {device:?} {directory:?} {address} {bucket:?}"));
     let id = hash[..8].iter().fold(0, |id, byte| id << 8 | u64::from(*byte));
 
-    let log = match store.log_since(Position { segment: u64::MAX, offset: 0 }, 0) {
+    let log = match store.replication_log().log_since(Position { segment: u64::MAX, offset: 0 }, 0) {
         Ok(Since::Ahead { end }) => Some((store.log_first(), end)),
         _ => None,
     };

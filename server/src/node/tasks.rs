@@ -100,11 +100,11 @@ impl Follower {
         let set = spawn_blocking(move || {
             let store = replica.store();
             super::sstables::follow_level(store, &next);
-            store.set_purge_rules(|table| next.purge_rule(table));
-            store.set_tables(&specs)?;
-            store.follow_bases(|table| next.is_hydrating(table));
-            store.set_indexes(next.tables());
-            store.set_purge_rules(|table| next.purge_rule(table));
+            store.purge_rules().set_purge_rules(|table| next.purge_rule(table));
+            store.table_lifecycle().set_tables(&specs)?;
+            store.follow_bases(|table| next.loads().is_hydrating(table));
+            store.indexer().set_indexes(next.tables());
+            store.purge_rules().set_purge_rules(|table| next.purge_rule(table));
             super::record_loading_tables(store, &next)?;
             replication.take_up(&next)
         });

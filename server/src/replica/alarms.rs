@@ -29,7 +29,7 @@ impl Replica {
     }
 
     pub(crate) fn compaction_failing_alarm(&self, state: &ClusterState) -> Option<String> {
-        let failures = self.store.compaction_failures(self.clock.now_s());
+        let failures = self.store.compaction_monitor().compaction_failures(self.clock.now_s());
         let (id, error) = failures.first_key_value()?;
         let next = match error {
             _ if error.is_disk_full() => {

@@ -210,6 +210,11 @@ pub(super) fn maintain(background: &Background, store: &Store, trusted: &Trusted
     let prepared = store.prepare_log(&mut rest);
     let made_at_us = trusted.latest_us();
     let now_us = trusted.now_us();
-    let tended = [prepared, store.save_quarantines(), store.let_go(made_at_us), store.expire_snapshots(now_us)];
+    let tended = [
+        prepared,
+        store.quarantines().save_quarantines(),
+        store.table_lifecycle().let_go(made_at_us),
+        store.snapshotter().expire_snapshots(now_us),
+    ];
     tended.into_iter().collect::<Result<(), Error>>().map_err(|error| free_space_if_full(error, store))
 }

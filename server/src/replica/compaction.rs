@@ -144,12 +144,12 @@ impl Pool {
 
             let requested = self.requested.lock().pop_front_if(|_| number < self.threads);
             if let Some(table) = requested {
-                match self.store.compact_table(table, self.trusted.now_s(), self) {
+                match self.store.merger().compact_table(table, self.trusted.now_s(), self) {
                     // The table was dropped or truncated while the request waited.
                     Err(Error::UnknownTable { .. }) => {}
                     compacted => compacted?,
                 }
-            } else if !self.is_wanted(number) || !self.store.compact_next(self.trusted.now_s(), self)? {
+            } else if !self.is_wanted(number) || !self.store.compactor().compact_next(self.trusted.now_s(), self)? {
                 break;
             }
         }
@@ -180,7 +180,7 @@ impl Pool {
             state.looked_at_us = Some(now_us);
             // Other threads use the previous value meanwhile.
             drop(state);
-            let backlog_bytes = self.store.compaction_backlog_bytes(self.trusted.now_s());
+            let backlog_bytes = self.store.compaction_monitor().compaction_backlog_bytes(self.trusted.now_s());
             state = self.state.lock();
             state.backlog_bytes = backlog_bytes;
         }

@@ -59,7 +59,7 @@ impl Scrubber {
     pub(super) fn status(&self) -> ScrubStatus {
         match self.period_s {
             0 => ScrubStatus::default(),
-            period_s => self.store.scrub_status(now_s(), period_s),
+            period_s => self.store.scrubber().scrub_status(now_s(), period_s),
         }
     }
 
@@ -73,13 +73,13 @@ impl Scrubber {
         let mut lengths_due = clock::after(CHECK_INTERVAL);
         while self.background.wait(pause, WakeOn::Nothing) {
             if clock::now() >= lengths_due {
-                if let Err(error) = self.store.check_file_lengths() {
+                if let Err(error) = self.store.scrubber().check_file_lengths() {
                     tracing::warn!(%error, "cannot check the length of an SSTable; will retry");
                 }
                 lengths_due = clock::after(self.interval());
             }
 
-            pause = match self.store.scrub_next(now_s(), self.period_s, self) {
+            pause = match self.store.scrubber().scrub_next(now_s(), self.period_s, self) {
                 Ok(true) => Duration::ZERO,
                 Ok(false) | Err(Error::Stopped) => self.interval(),
                 Err(error) => {

@@ -76,7 +76,7 @@ impl Replication {
                 exchange.withdraw(*slice, now);
             }
             drop(exchange);
-            self.store.withdraw(lost)?;
+            self.store.ownership().withdraw(lost)?;
         }
         self.refresh_withheld();
         Ok(())
@@ -86,7 +86,7 @@ impl Replication {
     /// thread.
     pub(crate) fn rebuilt(&self, slice: Slice, told: Told, purged: Stamp) -> trefoil::Result<()> {
         let _followed = self.followed.lock();
-        self.store.rebuilt(slice, &told, purged)?;
+        self.store.ownership().rebuilt(slice, &told, purged)?;
         self.known.lock().include_purged(slice, purged);
         self.exchange.lock().rebuilt(slice, told, purged, clock::now());
         self.refresh_withheld();

@@ -209,7 +209,7 @@ impl Replication {
         }
 
         let now = clock::now();
-        let mut sets: BTreeMap<Slice, _> = store.take_grown().into_iter().collect();
+        let mut sets: BTreeMap<Slice, _> = store.replication_state().take_grown().into_iter().collect();
         sets.extend(store.received().into_iter().filter(|(slice, _)| !sets.contains_key(slice)).collect::<Vec<_>>());
         for slice in reconciled.keys() {
             sets.entry(*slice).or_default();
@@ -403,7 +403,7 @@ impl Replication {
         let mut exchange = self.exchange.lock();
         let closed = self.store.close_through(published);
         let now = clock::now();
-        for (slice, set) in &self.store.take_grown() {
+        for (slice, set) in &self.store.replication_state().take_grown() {
             exchange.own_changed(*slice, set, now);
         }
         exchange.close(closed);

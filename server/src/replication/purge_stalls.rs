@@ -117,7 +117,7 @@ impl Observed<'_> {
             Some(Cause::Unconfirmed(node))
         } else if summary.unpurged > 0 || summary.purge_lag_s > 2.0 * usual_lag.as_secs_f64() {
             Some(self.missing_quorum.map_or(Cause::Watermark, |(keyspace, node)| Cause::MissingQuorum(keyspace, node)))
-        } else if self.state.suspension_count(table.id) > 0 && is_gated {
+        } else if self.state.suspensions().suspension_count(table.id) > 0 && is_gated {
             Some(Cause::Backdated)
         } else {
             let is_affected = table.options.purge_by == PurgeBy::Timestamp && self.far_ahead.contains(&table.id);

@@ -19,7 +19,7 @@ impl Replication {
     ) -> Vec<(Slice, Stamp)> {
         let raising: Vec<_> = raising.iter().map(|((keyspace, vnode), stamp)| (*keyspace, *vnode, *stamp)).collect();
         if !raising.is_empty()
-            && let Err(error) = self.store.raise_purged_through(&raising)
+            && let Err(error) = self.store.purge_rules().raise_purged_through(&raising)
         {
             tracing::error!(%error, "cannot save the purge watermarks in the manifest; retrying");
             return raising.into_iter().map(|(keyspace, vnode, stamp)| ((keyspace, vnode), stamp)).collect();
@@ -31,7 +31,7 @@ impl Replication {
         }
 
         let raised = self.exchange.lock().raised();
-        match self.store.save_reconciled(&raised) {
+        match self.store.replication_state().save_reconciled(&raised) {
             Ok(()) => self.exchange.lock().saved(&raised, now),
             Err(error) => tracing::error!(%error, "cannot save the reconciled watermarks in the manifest; retrying"),
         }
@@ -43,7 +43,7 @@ impl Replication {
         }
 
         self.release_log();
-        let with_proposals = self.store.keyspaces_with_proposals();
+        let with_proposals = self.store.purge_rules().keyspaces_with_proposals();
         self.exchange.lock().purgeable_except(held, &with_proposals, now)
     }
 
@@ -66,7 +66,11 @@ impl Replication {
             .map(|status| (status.slice, status.reconciled))
             .collect();
 
-        let released = self.store.read_kept_log().and_then(|_| self.store.held_everywhere(everywhere));
+        let released = self
+            .store
+            .replication_log()
+            .read_kept_log()
+            .and_then(|_| self.store.replication_log().held_everywhere(everywhere));
         if let Err(error) = released {
             tracing::warn!(%error, "cannot release commit log segments that all replicas have; retrying");
         }

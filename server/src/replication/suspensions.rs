@@ -24,7 +24,7 @@ impl Replication {
     /// The entry that a backdated write at `stamp` needs, if any. A suspension lasts as long as the purge delay.
     pub(crate) fn suspension_needed(&self, state: &ClusterState, table: TableId, stamp: Stamp) -> Option<Entry> {
         let lease_us = i64::try_from(self.settings.purge_after.max(LEASE_MIN).as_micros()).unwrap_or(i64::MAX);
-        state.suspension_needed(table, stamp, lease_us)
+        state.suspensions().suspension_needed(table, stamp, lease_us)
     }
 
     /// Notes a backdated write. Does not block.

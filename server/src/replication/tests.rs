@@ -109,8 +109,11 @@ fn a_record_that_is_here_is_acknowledged_and_not_applied_again() {
 #[test]
 fn data_without_a_name_is_refused_once_later_deletions_may_be_gone() {
     let store = store();
-    store.save_reconciled(&[(slice(), Reconciled { through: Stamp(80), floors: Floors::default() })]).unwrap();
-    store.raise_purged_through(&[(slice().0, slice().1, Stamp(50))]).unwrap();
+    store
+        .replication_state()
+        .save_reconciled(&[(slice(), Reconciled { through: Stamp(80), floors: Floors::default() })])
+        .unwrap();
+    store.purge_rules().raise_purged_through(&[(slice().0, slice().1, Stamp(50))]).unwrap();
     let replication = replication(&store, 100);
     let nameless = |through: i64| record(RecordKind::Nameless { composer: OTHER, known_through: Stamp(through) }, 500);
     assert_eq!(crate::replica::judge(&replication, &nameless(49)), Judgement::TooLate);

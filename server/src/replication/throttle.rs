@@ -32,7 +32,11 @@ pub(crate) struct Throttle {
 impl Replication {
     /// The limits on memory and reads for copies of `table`. A hung bucket must not tie up those of other tables.
     pub(crate) fn throttle_of(&self, state: &ClusterState, table: Option<TableId>) -> &Throttle {
-        if table.is_some_and(|table| state.is_hydrating(table)) { &self.bucket_throttle } else { &self.throttle }
+        if table.is_some_and(|table| state.loads().is_hydrating(table)) {
+            &self.bucket_throttle
+        } else {
+            &self.throttle
+        }
     }
 
     /// The throughput limit of fetches.

@@ -73,7 +73,7 @@ impl Replication {
         let wanted = wanted::decode(fetch.wanted)?;
         let bytes_max = usize::try_from(fetch.bytes_max.min(ANSWER_BYTES_MAX)).unwrap_or(usize::MAX);
         let replication = self.clone();
-        let records = off_runtime(move || replication.store.records_named(&wanted, bytes_max)).await;
+        let records = off_runtime(move || replication.store.replication_log().records_named(&wanted, bytes_max)).await;
         let mut records = records.unwrap_or(Ok(Vec::new()))?;
 
         // The last record may exceed the limit by far, and the size of a message is limited.

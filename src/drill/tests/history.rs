@@ -103,7 +103,7 @@ impl History {
         };
         let store = Arc::new(Store::open(vfs.clone(), options, identity, &[spec(TABLE, keyspace, None)]).unwrap());
         // No other replica needs the log, so only a drill retains it.
-        store.held_everywhere(BTreeMap::new()).unwrap();
+        store.replication_log().held_everywhere(BTreeMap::new()).unwrap();
         let (records, in_flight) = (Vec::new(), Vec::new());
         History {
             vfs,
@@ -185,7 +185,7 @@ impl History {
             8..16 => self.purge(),
             16 => {
                 self.live = Some([1, 2, 4, 9].map(ColumnId).into_iter().collect());
-                self.store.set_tables(&[spec(self.table, self.keyspace, self.live.clone())]).unwrap();
+                self.store.table_lifecycle().set_tables(&[spec(self.table, self.keyspace, self.live.clone())]).unwrap();
             }
             _ => {}
         }
@@ -199,16 +199,16 @@ impl History {
         self.table = TableId(Uuid::from_u128(0x7c));
         let table = TruncateTable { keyspace: "ks".to_owned(), name: "t".to_owned() };
         self.change(&Entry::TruncateTable { id: self.table, table });
-        self.store.set_tables(&[spec(self.table, self.keyspace, self.live.clone())]).unwrap();
-        self.store.let_go(self.now_us).unwrap();
+        self.store.table_lifecycle().set_tables(&[spec(self.table, self.keyspace, self.live.clone())]).unwrap();
+        self.store.table_lifecycle().let_go(self.now_us).unwrap();
     }
 
     pub(super) fn purge(&self) {
         let raised: Vec<_> =
             self.state.ring().vnodes().map(|vnode| (self.keyspace, vnode, self.reconciled())).collect();
-        self.store.raise_purged_through(&raised).unwrap();
+        self.store.purge_rules().raise_purged_through(&raised).unwrap();
         self.store.flush(None).unwrap();
-        self.store.compact_table(self.table, self.now().seconds(), &Unpaced).unwrap();
+        self.store.merger().compact_table(self.table, self.now().seconds(), &Unpaced).unwrap();
     }
 
     fn mutation(&mut self) -> Mutation {

@@ -227,7 +227,7 @@ fn pulls_resume_wherever_incarnations_are_forgotten() {
         }
         replica.store.sync().unwrap();
         replica.exchange.lock().own_changed(SLICE, &replica.store.received_of(SLICE), Instant(0));
-        replica.store.save_reconciled(&settled).unwrap();
+        replica.store.replication_state().save_reconciled(&settled).unwrap();
 
         let mut told = Told::default();
         for stamp in 1..=8 {
@@ -310,7 +310,7 @@ fn a_replica_that_does_not_count_refuses() {
     assert_eq!(replica.first(&request(&[2], &Told::default(), 1)).unwrap_err(), "it does not hold the vnode");
 
     assert!(replica.first(&pull).is_ok());
-    replica.store.withdraw(&BTreeMap::from([(SLICE, 1)])).unwrap();
+    replica.store.ownership().withdraw(&BTreeMap::from([(SLICE, 1)])).unwrap();
     assert!(replica.first(&pull).is_err(), "the store knows of a loss first");
     replica.exchange.lock().withdraw(SLICE, Instant(0));
     assert_eq!(replica.first(&pull).unwrap_err(), "it is rebuilding the vnode");
@@ -323,15 +323,15 @@ fn an_ended_log_is_removed_and_a_new_one_starts_after_the_sets() {
     let replica = Replica::new();
     replica.write(id(1, 5, 1), 10);
     replica.store.flush(None).unwrap();
-    replica.store.set_tables(&specs()[..2]).unwrap();
-    replica.store.let_go(0).unwrap();
+    replica.store.table_lifecycle().set_tables(&specs()[..2]).unwrap();
+    replica.store.table_lifecycle().let_go(0).unwrap();
 
     let sets = Pull { sets_only: true, ..request(&[0], &Told::default(), 1) };
     assert_eq!(replica.answer(&sets).unwrap_err(), "the change stream has ended there");
     assert_eq!((replica.store.status().sstables, replica.store.status().snapshots), (1, 0));
 
     replica.write(id(1, 5, 2), 20);
-    replica.store.set_tables(&specs()).unwrap();
+    replica.store.table_lifecycle().set_tables(&specs()).unwrap();
     let found = replica.first(&sets).unwrap();
     assert_eq!((found.changes.len(), found.told.set().count()), (0, 2));
 
@@ -344,7 +344,7 @@ fn files_and_memtables_expire_without_any_watermark() {
     const SECOND: i64 = 1_000_000;
     let replica = Replica::new();
     let all_at = |now_s: i64| {
-        while replica.store.compact_next(i64::from(MARGIN_S) + now_s, &Unpaced).unwrap() {}
+        while replica.store.compactor().compact_next(i64::from(MARGIN_S) + now_s, &Unpaced).unwrap() {}
         replica.all()
     };
     replica.write(id(1, 5, 1), SECOND);

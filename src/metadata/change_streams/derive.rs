@@ -130,9 +130,9 @@ impl<'a> Step<'a> {
         count(&mut stream.resets.column_dropped, has_lost_column);
 
         // Also if the merge copied nothing: a consumer may hold a tombstone that all replicas had purged.
-        let is_merged = before.suspended(id).is_some() && after.suspended(id).is_none();
+        let is_merged = before.suspensions().suspended(id).is_some() && after.suspensions().suspended(id).is_none();
         // The cursors and recorded changed rows of level 4 do not suffice for rereads.
-        let is_in_doubt = after.suspended(id).is_some() || !stream.healing.is_empty();
+        let is_in_doubt = after.suspensions().suspended(id).is_some() || !stream.healing.is_empty();
         let is_upgraded_in_doubt = before.level < Level::FIVE && after.level >= Level::FIVE && is_in_doubt;
         if is_upgraded_in_doubt || self.has_seeded(table.keyspace) {
             count(&mut stream.resets.gap, true);

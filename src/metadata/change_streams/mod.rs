@@ -196,7 +196,7 @@ impl ChangeStream {
         if state.level < Level::FIVE {
             return BTreeSet::new();
         }
-        if state.suspended(table).is_some() {
+        if state.suspensions().suspended(table).is_some() {
             return state.ring.vnodes().collect();
         }
         self.healing.keys().map(|(_, vnode)| *vnode).chain(state.stream_losses.unaudited(self.keyspace)).collect()

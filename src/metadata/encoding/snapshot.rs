@@ -86,7 +86,7 @@ impl ClusterState {
             }
         }
         if version >= FORMAT_VERSION_WITH_RESTORES {
-            put_restores(&mut out, self.restores());
+            put_restores(&mut out, self.loads().closed());
         }
         if version >= FORMAT_VERSION_WITH_COMPARED {
             put_varint(&mut out, self.compared.len() as u64);
@@ -112,7 +112,7 @@ impl ClusterState {
         if self.loads.iter().any(|(_, load)| load.progress().is_some()) {
             return FORMAT_VERSION_WITH_CATCH_UPS;
         }
-        match (self.compared.is_empty(), self.restores().is_empty(), self.schema.types.is_empty()) {
+        match (self.compared.is_empty(), self.loads().closed().is_empty(), self.schema.types.is_empty()) {
             (false, _, _) => FORMAT_VERSION_WITH_COMPARED,
             (true, false, _) => FORMAT_VERSION_WITH_RESTORES,
             (true, true, false) => FORMAT_VERSION_WITH_TYPES,

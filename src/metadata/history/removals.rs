@@ -50,10 +50,11 @@ pub(crate) fn removals_between(before: &ClusterState, after: &ClusterState, at: 
         complete.any(|(rewind, _)| rewind.tables.iter().any(|table| table.old == id))
     };
     // The tables of a cancelled restore were never open. A rewind has its own record, and its own undo.
-    let is_removed =
-        |table: &Table| after.is_dropped(table.id) && before.restore_of(table.id).is_none() && !is_swapped(table.id);
+    let is_removed = |table: &Table| {
+        after.is_dropped(table.id) && before.loads().restore_of(table.id).is_none() && !is_swapped(table.id)
+    };
     let is_cancelled = |keyspace: &Keyspace| {
-        before.restores().values().any(|restore| restore.keyspaces.contains(&keyspace.id))
+        before.loads().closed().values().any(|restore| restore.keyspaces.contains(&keyspace.id))
             && !before.tables_in(keyspace).any(|table| is_removed(table))
     };
 

@@ -83,7 +83,7 @@ fn end_undos(before: &ClusterState, after: &mut ClusterState) {
 fn outcome_after(load: Uuid, before: &ClusterState, after: &ClusterState) -> UndoOutcome {
     let tables = before.loads.get(load).into_iter().flat_map(|load| load.tables());
     let removed: BTreeSet<TableId> = tables.copied().filter(|table| after.table(*table).is_none()).collect();
-    if after.is_undo_cancelled(load) || !(removed.is_empty() || removed.is_disjoint(&before.loading_tables())) {
+    if after.loads().is_undo_cancelled(load) || !(removed.is_empty() || removed.is_disjoint(&before.loading_tables())) {
         return UndoOutcome::Abandoned;
     }
     if after.loads.get(load).is_some() { UndoOutcome::Running } else { UndoOutcome::Complete }

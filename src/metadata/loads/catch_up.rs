@@ -57,28 +57,29 @@ impl Entry {
 
 impl RunningLoads {
     /// The restores whose tables are open although some nodes have not loaded them.
-    pub(in crate::metadata) fn catch_ups(&self) -> impl Iterator<Item = (Uuid, &CatchUp)> {
+    pub fn catch_ups(&self) -> impl Iterator<Item = (Uuid, &CatchUp)> {
         self.iter().filter_map(|(restore, load)| Some((restore, load.catch_up()?)))
     }
 
-    /// The restore with this ID, if it is one of [`ClusterState::catch_ups`].
-    pub(in crate::metadata) fn catch_up(&self, restore: Uuid) -> Option<&CatchUp> {
+    /// The restore with this ID, if it is one of `RunningLoads::catch_ups`.
+    pub fn catch_up(&self, restore: Uuid) -> Option<&CatchUp> {
         self.get(restore)?.catch_up()
     }
 
-    /// The open tables that `node` has not loaded, and so can read only through a base.
-    pub(in crate::metadata) fn tables_to_catch_up(&self, node: NodeId) -> impl Iterator<Item = TableId> {
+    /// The open tables that `node` has not loaded, and so can read only through a base. The tables of an undo stay
+    /// readable.
+    pub fn tables_to_catch_up(&self, node: NodeId) -> impl Iterator<Item = TableId> {
         let pending = self.iter().filter(move |(_, load)| load.is_open() && load.lacks_rows(node));
         pending.flat_map(|(_, load)| load.tables().iter().copied())
     }
 
     /// Whether `table` is open and `node` has not loaded it.
-    pub(in crate::metadata) fn is_catching_up(&self, node: NodeId, table: TableId) -> bool {
+    pub fn is_catching_up(&self, node: NodeId, table: TableId) -> bool {
         self.of_table(table).any(|load| load.is_open() && load.lacks_rows(node))
     }
 
     /// Whether an entry has recorded that `node` has loaded a restore that other nodes have not.
-    pub(in crate::metadata) fn has_loaded(&self, restore: Uuid, node: NodeId) -> bool {
+    pub fn has_loaded(&self, restore: Uuid, node: NodeId) -> bool {
         self.get(restore).is_some_and(|load| !load.is_pending(node))
     }
 

@@ -31,12 +31,12 @@ pub(in crate::metadata) const KINDS: RangeInclusive<u8> = OPENED..=SWITCHED;
 
 impl RunningLoads {
     /// Whether a catch-up belongs to an instant restore.
-    pub(in crate::metadata) fn is_instant(&self, restore: Uuid) -> bool {
+    pub fn is_instant(&self, restore: Uuid) -> bool {
         self.kind(restore) == Some(Kind::Instant)
     }
 
     /// Whether an instant restore has opened the table, and some node has not loaded it.
-    pub(in crate::metadata) fn is_hydrating(&self, table: TableId) -> bool {
+    pub fn is_hydrating(&self, table: TableId) -> bool {
         self.of_table(table).any(|load| load.kind == Kind::Instant)
     }
 
@@ -96,8 +96,8 @@ pub(in crate::metadata) fn put_section(out: &mut Vec<u8>, state: &ClusterState) 
 
 pub(in crate::metadata) fn read_section(reader: &mut Reader, state: &mut ClusterState) -> Result<()> {
     for id in parts::ascending(reader, |reader| Ok((parts::uuid(reader)?, ())))?.into_keys() {
-        let is_allowed = state.level >= Level::THREE && !state.is_undo(id);
-        let Some(progress) = state.catch_up(id).filter(|_| is_allowed).cloned() else {
+        let is_allowed = state.level >= Level::THREE && !state.loads().is_undo(id);
+        let Some(progress) = state.loads().catch_up(id).filter(|_| is_allowed).cloned() else {
             return Err(reader.corrupt("an instant restore has no catch-up").into());
         };
         state.loads.open(id, Kind::Instant, progress);

@@ -35,11 +35,11 @@ pub(super) mod undo_notice;
 
 pub(super) use load::{Kind, Load, Phase};
 
-/// All loads that some node has not finished. Other crates can call its methods, but cannot name the type.
+/// All loads that some node has not finished.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RunningLoads {
     by_id: BTreeMap<Uuid, Load>,
-    /// Derived from `by_id`, because [`ClusterState::restores`] returns a reference to this map.
+    /// Derived from `by_id`, because [`RunningLoads::closed`] returns a reference to this map.
     closed: BTreeMap<Uuid, Restore>,
 }
 
@@ -122,7 +122,8 @@ impl RunningLoads {
         self.get(id).map(|load| load.kind)
     }
 
-    pub(super) fn closed(&self) -> &BTreeMap<Uuid, Restore> {
+    /// The running restores whose tables are still closed.
+    pub fn closed(&self) -> &BTreeMap<Uuid, Restore> {
         &self.closed
     }
 }

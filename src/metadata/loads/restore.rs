@@ -158,7 +158,7 @@ pub(in crate::metadata) fn restores(reader: &mut Reader) -> Result<BTreeMap<Uuid
 
 impl RunningLoads {
     /// The restore that is loading this table and has not opened it yet.
-    pub(in crate::metadata) fn restore_of(&self, table: TableId) -> Option<Uuid> {
+    pub fn restore_of(&self, table: TableId) -> Option<Uuid> {
         self.closed().iter().find(|(_, restore)| restore.tables.contains(&table)).map(|(id, _)| *id)
     }
 
@@ -315,13 +315,8 @@ impl Schema {
 }
 
 impl ClusterState {
-    /// The running restores whose tables are still closed.
-    pub fn restores(&self) -> &BTreeMap<Uuid, Restore> {
-        self.loads.closed()
-    }
-
     pub(in crate::metadata) fn begin_restore(&mut self, begun: &RestoreBegun) -> Verdict {
-        if self.restores().contains_key(&begun.restore) {
+        if self.loads().closed().contains_key(&begun.restore) {
             return already_exists(true, format!("restore {}", begun.restore));
         }
 

@@ -291,7 +291,7 @@ pub(in crate::metadata) fn read_section(reader: &mut Reader, state: &mut Cluster
     }
 
     for (rewind, _) in rewinds.iter().filter(|(_, phase)| *phase == RewindPhase::Loading) {
-        if let Some(restore) = state.restores().get(&rewind.id).cloned() {
+        if let Some(restore) = state.loads().closed().get(&rewind.id).cloned() {
             state.loads.begin(rewind.id, Kind::Rewind, restore);
         }
     }

@@ -43,7 +43,7 @@ impl ClusterState {
         for entry in entries {
             let step = match entry {
                 Entry::RestoreBegun(begun) | Entry::RestoreBegunWith { begun, .. }
-                    if self.restores().contains_key(&begun.restore) =>
+                    if self.loads().closed().contains_key(&begun.restore) =>
                 {
                     return Ok(Applied::AlreadySo);
                 }

@@ -58,12 +58,12 @@ pub struct UndoBegun {
 
 impl RunningLoads {
     /// Whether a catch-up merges old data into tables that all nodes keep serving.
-    pub(in crate::metadata) fn is_undo(&self, restore: Uuid) -> bool {
+    pub fn is_undo(&self, restore: Uuid) -> bool {
         self.kind(restore) == Some(Kind::Undo)
     }
 
     /// Whether the pending nodes of an undo must stop loading.
-    pub(in crate::metadata) fn is_undo_cancelled(&self, restore: Uuid) -> bool {
+    pub fn is_undo_cancelled(&self, restore: Uuid) -> bool {
         self.get(restore).is_some_and(|load| matches!(load.phase, Phase::Cancelled(_)))
     }
 
@@ -83,7 +83,7 @@ impl RunningLoads {
     }
 
     /// Whether `node` may still load old data into the table.
-    pub(in crate::metadata) fn is_loading_undo(&self, node: NodeId, table: TableId) -> bool {
+    pub(crate) fn is_loading_undo(&self, node: NodeId, table: TableId) -> bool {
         self.of_table(table).any(|load| load.kind == Kind::Undo && load.is_pending(node))
     }
 
@@ -221,7 +221,7 @@ fn grant(reader: &mut Reader) -> Result<RoleChange> {
 }
 
 pub(in crate::metadata) fn put_section(out: &mut Vec<u8>, state: &ClusterState) {
-    let undos = state.loads.of_kind(Kind::Undo).map(|(id, _)| (id, state.is_undo_cancelled(id))).collect_map();
+    let undos = state.loads.of_kind(Kind::Undo).map(|(id, _)| (id, state.loads().is_undo_cancelled(id))).collect_map();
     if !undos.is_empty() {
         undos.put(out);
     }
@@ -230,8 +230,10 @@ pub(in crate::metadata) fn put_section(out: &mut Vec<u8>, state: &ClusterState) 
 pub(in crate::metadata) fn read_section(reader: &mut Reader, state: &mut ClusterState) -> Result<()> {
     let undos: BTreeMap<Uuid, bool> = Wire::read(reader)?;
     for (id, is_cancelled) in undos {
-        let is_suspended = |undo: &CatchUp| undo.tables.iter().all(|table| state.suspended(*table).is_some());
-        let Some(undo) = state.catch_up(id).filter(|undo| state.level >= Level::THREE && is_suspended(undo)).cloned()
+        let is_suspended =
+            |undo: &CatchUp| undo.tables.iter().all(|table| state.suspensions().suspended(*table).is_some());
+        let Some(undo) =
+            state.loads().catch_up(id).filter(|undo| state.level >= Level::THREE && is_suspended(undo)).cloned()
         else {
             let reason = "an undo has no catch-up, or the purging of its tables is not suspended";
             return Err(reader.corrupt(reason).into());

@@ -93,7 +93,7 @@ pub(in crate::metadata) fn announce(state: &mut ClusterState, notices: &BTreeMap
         let is_taken = state.loads.undos().any(|(id, undo)| id != notice.undo && undo.tables.contains(table));
         // A late renewal must not hide that writes were unbounded for a while.
         let is_new = notice.until != UndoNotice::ENDED && notice.old == OldTimestamps::default();
-        let is_release = notice.until == UndoNotice::ENDED && state.is_undo_cancelled(notice.undo);
+        let is_release = notice.until == UndoNotice::ENDED && state.loads().is_undo_cancelled(notice.undo);
         if is_taken || !(is_own || is_new || is_release) || !state.schema.tables.contains_key(table) {
             continue;
         }
@@ -118,7 +118,7 @@ pub(in crate::metadata) fn forget_ended(state: &mut ClusterState) {
     let mut notices = std::mem::take(&mut state.undo_notices);
     notices.retain(|table, notice| {
         let is_comparing = notice.until != UndoNotice::ENDED;
-        if !is_comparing && !loading.contains(table) && !state.is_undo_cancelled(notice.undo) {
+        if !is_comparing && !loading.contains(table) && !state.loads().is_undo_cancelled(notice.undo) {
             notice.old = OldTimestamps::default();
         }
         state.schema.tables.contains_key(table) && (is_comparing || state.loads.is_under_undo(*table))

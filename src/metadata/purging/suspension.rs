@@ -29,7 +29,7 @@ const PLACEMENT_BITS: u32 = 32;
 
 /// The latest suspension of each table that has had one.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(in crate::metadata) struct Suspensions {
+pub struct Suspensions {
     by_table: BTreeMap<TableId, Suspension>,
 }
 
@@ -72,23 +72,25 @@ pub struct ReplicasMerged {
 
 impl Suspensions {
     /// The tables whose purging is suspended.
-    pub(in crate::metadata) fn suspended_tables(&self) -> impl Iterator<Item = SuspendedTable<'_>> {
+    pub fn suspended_tables(&self) -> impl Iterator<Item = SuspendedTable<'_>> {
         self.by_table.keys().filter_map(|table| self.suspended(*table))
     }
 
     /// The suspension of a table, if one is in force.
-    pub(in crate::metadata) fn suspended(&self, table: TableId) -> Option<SuspendedTable<'_>> {
+    pub fn suspended(&self, table: TableId) -> Option<SuspendedTable<'_>> {
         let suspension = self.by_table.get(&table)?;
         Some(SuspendedTable { table, until: suspension.until, merged: suspension.merged.as_ref()? })
     }
 
-    /// How often the table's purging has been suspended, or an undo announced.
-    pub(in crate::metadata) fn suspension_count(&self, table: TableId) -> u32 {
+    /// How often the table's purging has been suspended, or an undo announced. Nodes exchange its data only if they
+    /// agree on this number.
+    pub fn suspension_count(&self, table: TableId) -> u32 {
         self.by_table.get(&table).map_or(0, |suspension| suspension.count)
     }
 
-    /// The entry to propose, if any, so that backdated writes can continue from `now`.
-    pub(in crate::metadata) fn suspension_needed(&self, table: TableId, now: Stamp, lease_us: i64) -> Option<Entry> {
+    /// The entry to propose, if any, so that backdated writes can continue from `now`. A suspension lasts `lease_us`,
+    /// and is extended when half of that is left.
+    pub fn suspension_needed(&self, table: TableId, now: Stamp, lease_us: i64) -> Option<Entry> {
         let is_covered = self.is_suspended_at(table, Stamp(now.0.saturating_add(lease_us / 2)));
         (!is_covered).then(|| Entry::PurgeSuspended { table, until: Stamp(now.0.saturating_add(lease_us)) })
     }
@@ -107,12 +109,12 @@ impl Suspensions {
     }
 
     /// Whether this state includes the suspension that allowed a backdated mutation with this HLC timestamp.
-    pub(in crate::metadata) fn knows_backdated(&self, table: TableId, stamp: Stamp) -> bool {
+    pub(crate) fn knows_backdated(&self, table: TableId, stamp: Stamp) -> bool {
         self.by_table.get(&table).is_some_and(|suspension| stamp <= suspension.until)
     }
 
     /// The version that a request to a replica carries: the placement version, and above it the suspension count.
-    pub(in crate::metadata) fn request_version(&self, table: TableId, placement: u64) -> u64 {
+    pub(crate) fn request_version(&self, table: TableId, placement: u64) -> u64 {
         u64::from(self.suspension_count(table)) << PLACEMENT_BITS | placement
     }
 
@@ -215,7 +217,7 @@ impl ClusterState {
 
     /// The version of a read or a search.
     pub(crate) fn read_version(&self, table: TableId, placement: u64) -> u64 {
-        self.request_version(table, placement).saturating_add(self.read_version_offset(table))
+        self.suspensions().request_version(table, placement).saturating_add(self.read_version_offset(table))
     }
 
     /// The placement version within a request's version.
@@ -225,7 +227,7 @@ impl ClusterState {
 
     /// Whether the sender of a request with this version knows of a suspension that this state lacks.
     pub(crate) fn lacks_suspension(&self, table: TableId, version: u64) -> bool {
-        !self.is_dropped(table) && version >> PLACEMENT_BITS > u64::from(self.suspension_count(table))
+        !self.is_dropped(table) && version >> PLACEMENT_BITS > u64::from(self.suspensions().suspension_count(table))
     }
 }
 

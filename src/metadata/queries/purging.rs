@@ -4,40 +4,13 @@ use std::collections::BTreeSet;
 
 use crate::Result;
 use crate::codec::CheckedRecord;
-use crate::metadata::{ClusterState, Entry, Epoch, SuspendedTable};
+use crate::metadata::{ClusterState, Epoch, Suspensions};
 use crate::model::{NodeId, Stamp, Table, TableId, Timestamp};
 
 impl ClusterState {
-    /// The tables whose purging is suspended.
-    pub fn suspended_tables(&self) -> impl Iterator<Item = SuspendedTable<'_>> {
-        self.suspensions.suspended_tables()
-    }
-
-    /// The suspension of a table, if one is in force.
-    pub fn suspended(&self, table: TableId) -> Option<SuspendedTable<'_>> {
-        self.suspensions.suspended(table)
-    }
-
-    /// How often the table's purging has been suspended, or an undo announced. Nodes exchange its data only if they
-    /// agree on this number.
-    pub fn suspension_count(&self, table: TableId) -> u32 {
-        self.suspensions.suspension_count(table)
-    }
-
-    /// The entry to propose, if any, so that backdated writes can continue from `now`. A suspension lasts `lease_us`,
-    /// and is extended when half of that is left.
-    pub fn suspension_needed(&self, table: TableId, now: Stamp, lease_us: i64) -> Option<Entry> {
-        self.suspensions.suspension_needed(table, now, lease_us)
-    }
-
-    /// Whether this state includes the suspension that allowed a backdated mutation with this HLC timestamp.
-    pub(crate) fn knows_backdated(&self, table: TableId, stamp: Stamp) -> bool {
-        self.suspensions.knows_backdated(table, stamp)
-    }
-
-    /// The version that a request to a replica carries: the placement version, and above it the suspension count.
-    pub(crate) fn request_version(&self, table: TableId, placement: u64) -> u64 {
-        self.suspensions.request_version(table, placement)
+    /// The suspensions of purging.
+    pub fn suspensions(&self) -> &Suspensions {
+        &self.suspensions
     }
 
     /// The tables whose purging waits for a change of `lateness` or `purge_by`, each with the nodes that must confirm

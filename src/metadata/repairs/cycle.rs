@@ -86,12 +86,12 @@ impl Repairs {
     }
 
     /// Whether the repair schedule and its window are those of a new cluster.
-    pub(in crate::metadata) fn has_default_schedule(&self) -> bool {
+    pub(crate) fn has_default_schedule(&self) -> bool {
         self.schedule() == RepairSchedule::default() && self.cycle.window_s == DEFAULT_WINDOW_S
     }
 
-    /// How many nights the nightly audits take to cover all vnodes.
-    pub(in crate::metadata) fn audit_cycle_nights(&self) -> Option<u32> {
+    /// How many nights the nightly audits take to cover all vnodes. `None` until the first has ended at level 3.
+    pub fn audit_cycle_nights(&self) -> Option<u32> {
         (self.cycle.night > 0).then_some(self.cycle.length)
     }
 

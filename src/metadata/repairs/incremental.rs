@@ -30,17 +30,17 @@ wire_struct!(Incremental { jobs, proven });
 
 impl Repairs {
     /// Whether a job is an incremental audit.
-    pub(in crate::metadata) fn is_incremental(&self, job: u64) -> bool {
+    pub fn is_incremental(&self, job: u64) -> bool {
         self.incremental.jobs.contains(&job)
     }
 
     /// The start of the last incremental audit that proved a table in all its vnodes and regions.
-    pub(in crate::metadata) fn changes_verified_at(&self, table: TableId) -> Option<Stamp> {
+    pub fn changes_verified_at(&self, table: TableId) -> Option<Stamp> {
         self.incremental.proven.get(&table).copied()
     }
 
     /// Whether a job is an incremental audit that the schedule started.
-    pub(in crate::metadata) fn is_nightly_incremental(&self, job: &RepairJob) -> bool {
+    pub(crate) fn is_nightly_incremental(&self, job: &RepairJob) -> bool {
         job.scheduled && self.is_incremental(job.id)
     }
 
@@ -75,7 +75,7 @@ impl Repairs {
         }
 
         Arc::make_mut(&mut self.incremental).proven.clear();
-        for job in before.open_repairs().filter(|job| before.is_incremental(job.id)) {
+        for job in before.repairs().open_jobs().filter(|job| before.repairs().is_incremental(job.id)) {
             let Some(position) = self.open_position(job.id) else { continue };
             let summary = RepairSummary::default();
             Arc::make_mut(&mut self.ledger).end(position, RepairState::Cancelled, job.started_at, summary);

@@ -182,7 +182,7 @@ pub enum RepairChange {
         /// The extent of the data that it has read.
         extent: Box<RepairExtent>,
     },
-    /// Sets [`ClusterState::allows_nightly_incremental`]. A night that has begun keeps its jobs. Level 6.
+    /// Sets [`Repairs::allows_nightly_incremental`]. A night that has begun keeps its jobs. Level 6.
     NightlyIncremental {
         /// False to switch the nightly incremental audit off.
         enabled: bool,
@@ -211,7 +211,7 @@ impl RepairChange {
 
 /// The part of the cluster state about repair. Each field is encoded as a section of its own.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(super) struct Repairs {
+pub struct Repairs {
     ledger: Arc<Ledger>,
     cycle: Arc<cycle::Cycle>,
     incremental: Arc<incremental::Incremental>,
@@ -268,27 +268,28 @@ pub(super) struct RepairEditor<'a> {
 
 impl Repairs {
     /// The open jobs and the history, oldest first.
-    pub(super) fn jobs(&self) -> &[RepairJob] {
+    pub fn jobs(&self) -> &[RepairJob] {
         &self.ledger.jobs
     }
 
     /// The cells whose values differ between replicas that have received the same writes.
-    pub(super) fn conflicts(&self) -> &Conflicts {
+    pub fn conflicts(&self) -> &Conflicts {
         &self.conflicts
     }
 
     /// The job with this ID.
-    pub(super) fn job(&self, id: u64) -> Option<&RepairJob> {
+    pub fn job(&self, id: u64) -> Option<&RepairJob> {
         self.ledger.jobs.iter().find(|job| job.id == id)
     }
 
     /// The jobs that are active or paused, oldest first.
-    pub(super) fn open_jobs(&self) -> impl Iterator<Item = &RepairJob> {
+    pub fn open_jobs(&self) -> impl Iterator<Item = &RepairJob> {
         self.ledger.jobs.iter().filter(|job| job.state.is_open())
     }
 
-    /// Whether a job may run at present.
-    pub(super) fn is_running(&self, job: &RepairJob) -> bool {
+    /// Whether a job may run at present. Of each mode only the oldest active job runs, so that the loads of jobs never
+    /// add up.
+    pub fn is_running(&self, job: &RepairJob) -> bool {
         let mut active = self.open_jobs().filter(|other| other.state == RepairState::Active);
         active.find(|other| other.spec.mode == job.spec.mode).is_some_and(|first| first.id == job.id)
     }

@@ -53,17 +53,17 @@ wire_struct!(Results { is_nightly_incremental_off, full_pass_us, totals, extents
 
 impl Repairs {
     /// The extent of the data that an audit has read, if it has ended at level 6 or above.
-    pub(in crate::metadata) fn extent(&self, job: u64) -> Option<&RepairExtent> {
+    pub fn extent(&self, job: u64) -> Option<&RepairExtent> {
         self.results.extents.get(&job)
     }
 
-    /// The sums over all ended jobs, including those that have left the history.
-    pub(in crate::metadata) fn totals(&self) -> RepairTotals {
+    /// The sums over all ended jobs, including those that have left the history. Zero below level 6.
+    pub fn totals(&self) -> RepairTotals {
         self.results.totals
     }
 
-    /// Whether a night may have an incremental audit.
-    pub(in crate::metadata) fn allows_nightly_incremental(&self) -> bool {
+    /// Whether a night may have an incremental audit. It has one only if the full audit does not fit into the window.
+    pub fn allows_nightly_incremental(&self) -> bool {
         !self.results.is_nightly_incremental_off
     }
 
@@ -138,7 +138,7 @@ pub(crate) fn put_section(out: &mut Vec<u8>, state: &ClusterState) {
 pub(crate) fn read_section(reader: &mut Reader, state: &mut ClusterState) -> Result<()> {
     let results = Results::read(reader)?;
     let is_valid = |(job, extent): (&u64, &RepairExtent)| {
-        state.repair_job(*job).is_some_and(is_ended_audit) && extent.in_full.len() <= RepairSummary::LISTED_MAX
+        state.repairs().job(*job).is_some_and(is_ended_audit) && extent.in_full.len() <= RepairSummary::LISTED_MAX
     };
     if state.level < Level::SIX || !results.extents.iter().all(is_valid) {
         return Err(reader.corrupt("the results of repair jobs are inconsistent").into());

@@ -74,17 +74,18 @@ wire_struct!(Verification { observed_at, verified_at, reconciled_at });
 
 impl Repairs {
     /// The schedule.
-    pub(in crate::metadata) fn schedule(&self) -> RepairSchedule {
+    pub fn schedule(&self) -> RepairSchedule {
         self.ledger.schedule
     }
 
     /// The record of a table, once a job or the scheduler has observed it.
-    pub(in crate::metadata) fn verification(&self, table: TableId) -> Option<Verification> {
+    pub fn verification(&self, table: TableId) -> Option<Verification> {
         self.ledger.tables.get(&table).copied()
     }
 
-    /// Whether a table has gone without an audit for longer than the schedule allows.
-    pub(in crate::metadata) fn is_verification_overdue(&self, table: TableId, now: Stamp) -> bool {
+    /// Whether a table has gone without an audit for longer than the schedule allows. A nightly audit that covers only
+    /// a part of it counts, if it renewed some of the table's oldest proofs and no failure persists.
+    pub fn is_verification_overdue(&self, table: TableId, now: Stamp) -> bool {
         let limit_us = i64::from(self.ledger.schedule.alarm_after_s) * 1_000_000;
         let Some(record) = self.verification(table) else { return false };
 
@@ -96,8 +97,9 @@ impl Repairs {
         limit_us > 0 && now.0.saturating_sub(since) > limit_us
     }
 
-    /// When the next scheduled job is due; in the past if one is overdue.
-    pub(in crate::metadata) fn next_scheduled_repair(&self) -> Option<Stamp> {
+    /// When the next scheduled job is due; in the past if one is overdue. `None` while the schedule is off or has not
+    /// observed any table yet.
+    pub fn next_scheduled_repair(&self) -> Option<Stamp> {
         let schedule = self.ledger.schedule;
         let served = self.ledger.served_through.filter(|_| schedule.enabled)?;
         Some(Stamp(schedule.latest(served).0.saturating_add(DAY_US)))

@@ -27,12 +27,12 @@ fn loaded(replication: &[(&str, u32)], by: &[u32]) -> ClusterState {
 fn tables_open_with_a_quorum_of_every_vnode_and_the_last_node_ends_the_restore() {
     let restore = begun().restore;
     let short = loaded(&[("eu", 3)], &[1, 2]);
-    assert_eq!(short.restore_of(T), Some(restore), "the vnodes of node 5 have one copy");
-    assert!(short.has_loaded(restore, NodeId(1)) && !short.has_loaded(restore, NodeId(5)));
-    assert_eq!(short.catch_ups().count(), 0);
+    assert_eq!(short.loads().restore_of(T), Some(restore), "the vnodes of node 5 have one copy");
+    assert!(short.loads().has_loaded(restore, NodeId(1)) && !short.loads().has_loaded(restore, NodeId(5)));
+    assert_eq!(short.loads().catch_ups().count(), 0);
     let open = after(&short, 10, &task(5));
-    assert_eq!((open.restore_of(T), &open.catch_up(restore).unwrap().pending), (None, &nodes(&[3, 4])));
-    assert!(open.is_catching_up(NodeId(3), T) && !open.is_catching_up(NodeId(2), T));
+    assert_eq!((open.loads().restore_of(T), &open.loads().catch_up(restore).unwrap().pending), (None, &nodes(&[3, 4])));
+    assert!(open.loads().is_catching_up(NodeId(3), T) && !open.loads().is_catching_up(NodeId(2), T));
     for late in [task(5), Entry::RestoreGivenUp(restore)] {
         assert_eq!(apply(&open, at(10), &late), (open.clone(), Ok(Applied::AlreadySo)));
     }
@@ -57,10 +57,10 @@ fn dropped_and_truncated_tables_need_no_catching_up() {
     let open = loaded(&[("eu", 3)], &[1, 2, 5]);
     let drop = DropTable { keyspace: "old".into(), name: "t".into(), if_exists: false };
     let dropped = after(&open, 10, &Entry::DropTable(drop));
-    assert_eq!(dropped.tables_to_catch_up(NodeId(3)).collect::<Vec<_>>(), [U]);
+    assert_eq!(dropped.loads().tables_to_catch_up(NodeId(3)).collect::<Vec<_>>(), [U]);
     let table = TruncateTable { keyspace: "old".into(), name: "u".into() };
     let truncated = after(&dropped, 11, &Entry::TruncateTable { id: TableId(Uuid::from_u128(0x99)), table });
-    assert_eq!(truncated.catch_ups().count(), 0);
+    assert_eq!(truncated.loads().catch_ups().count(), 0);
     let cancelled = after(&loaded(&[("eu", 3)], &[1]), 10, &Entry::RestoreGivenUp(begun().restore));
     assert!(cancelled.loads.is_empty() && cancelled.is_dropped(T));
 }
@@ -138,6 +138,6 @@ fn a_restore_opens_in_an_outage_only_if_some_region_has_loaded_it() {
     assert_eq!(open(&[1, 2]).1.unwrap_err().reason, Reason::InUse);
 
     let (state, verdict) = open(&[1, 2, 5]);
-    assert_eq!((verdict, state.restore_of(T)), (Ok(Applied::Changed), None));
-    assert!(state.is_catching_up(NodeId(4), T) && !state.loads().may_read(NodeId(4), T));
+    assert_eq!((verdict, state.loads().restore_of(T)), (Ok(Applied::Changed), None));
+    assert!(state.loads().is_catching_up(NodeId(4), T) && !state.loads().may_read(NodeId(4), T));
 }

@@ -167,7 +167,7 @@ fn an_undo_resets_at_its_quorum_at_its_end_and_after_the_merge() {
         let loaded = [2, 3, 4, 5, 1].map(|node| rise(&mut state, &Entry::task_restored(LOAD, NodeId(node)))[0]);
         assert_eq!(loaded, [0, 1, 0, 0, 1]);
 
-        let until = state.suspended(TABLE).unwrap().until;
+        let until = state.suspensions().suspended(TABLE).unwrap().until;
         let merged = ReplicasMerged { table: TABLE, until, at: until, vnodes: state.ring().vnodes().collect() };
         assert_eq!(rise(&mut state, &Entry::ReplicasMerged(merged)), [0, 0, 1]);
     }

@@ -113,17 +113,17 @@ impl Released {
     fn check_accessors(&self, state: &ClusterState, node: NodeId) {
         let open = self.catch_ups.iter().filter(|(id, _)| !self.restores.contains_key(id));
         let open: BTreeMap<Uuid, &CatchUp> = open.map(|(id, catch_up)| (*id, catch_up)).collect();
-        assert_eq!(state.restores(), &self.restores);
-        assert_eq!(Vec::from_iter(state.catch_ups()), Vec::from_iter(open.clone()));
+        assert_eq!(state.loads().closed(), &self.restores);
+        assert_eq!(Vec::from_iter(state.loads().catch_ups()), Vec::from_iter(open.clone()));
 
         for id in (0..LOADS).map(load_id) {
-            assert_eq!(state.catch_up(id), open.get(&id).copied());
-            assert_eq!(state.is_undo(id), self.undos.contains_key(&id));
-            assert_eq!(state.is_undo_cancelled(id), self.undos.get(&id) == Some(&true));
-            assert_eq!(state.is_instant(id), self.instants.contains(&id));
+            assert_eq!(state.loads().catch_up(id), open.get(&id).copied());
+            assert_eq!(state.loads().is_undo(id), self.undos.contains_key(&id));
+            assert_eq!(state.loads().is_undo_cancelled(id), self.undos.get(&id) == Some(&true));
+            assert_eq!(state.loads().is_instant(id), self.instants.contains(&id));
             assert_eq!(state.rewind(id).map(|(_, phase)| phase), self.rewinds.get(&id));
             let has_loaded = self.catch_ups.get(&id).is_some_and(|catch_up| !catch_up.pending.contains(&node));
-            assert_eq!(state.has_loaded(id, node), has_loaded);
+            assert_eq!(state.loads().has_loaded(id, node), has_loaded);
         }
 
         let loading = state.loading_tables();
@@ -137,10 +137,10 @@ impl Released {
                 found.is_some_and(|(_, it)| !state.needed_for_quorum(&it.tables, &it.pending).is_empty());
             let gate = if found.is_some() { Stamp(i64::MAX) } else { state.purge_gate(table) };
 
-            assert_eq!(state.restore_of(table), closed);
-            assert_eq!(state.is_hydrating(table), is_instant);
-            assert_eq!(state.is_catching_up(node, table), is_behind);
-            assert_eq!(state.tables_to_catch_up(node).any(|other| other == table), is_behind);
+            assert_eq!(state.loads().restore_of(table), closed);
+            assert_eq!(state.loads().is_hydrating(table), is_instant);
+            assert_eq!(state.loads().is_catching_up(node, table), is_behind);
+            assert_eq!(state.loads().tables_to_catch_up(node).any(|other| other == table), is_behind);
             assert_eq!(loading.contains(&table), closed.is_some() || ((is_undo || is_instant) && lacks_quorum));
             assert_eq!(state.purge_rule(table).0, gate);
         }

@@ -58,7 +58,7 @@ fn tables_come_back_with_their_columns_and_are_open_once_restored() {
     let empty = birth(&seed()).unwrap();
     let loading = after(&empty, 1, &Entry::RestoreBegun(begun()));
     let table = loading.table_named("old", "t").unwrap();
-    assert_eq!(loading.restore_of(table.id), Some(RESTORE));
+    assert_eq!(loading.loads().restore_of(table.id), Some(RESTORE));
     assert_eq!(table.columns.iter().map(|column| column.id.0).collect::<Vec<_>>(), {
         let mut ids: Vec<u32> = (1..=table.columns.len() as u32 + 1).collect();
         ids.remove(ids.len() - 2);
@@ -70,7 +70,7 @@ fn tables_come_back_with_their_columns_and_are_open_once_restored() {
     let (again, verdict) = apply(&loading, at(2), &Entry::RestoreBegun(begun()));
     assert_eq!((verdict, again.tables().count()), (Ok(Applied::AlreadySo), 2));
     let open = after(&loading, 3, &Entry::Restored(RESTORE));
-    assert_eq!((open.restore_of(table.id), open.restores().len()), (None, 0));
+    assert_eq!((open.loads().restore_of(table.id), open.loads().closed().len()), (None, 0));
     assert_eq!(apply(&open, at(4), &Entry::Restored(RESTORE)).1, Ok(Applied::AlreadySo));
 }
 
@@ -140,7 +140,7 @@ fn a_type_may_change_while_a_table_made_of_it_is_under_restore() {
     let add = vec![Field { name: "z".to_owned(), ty: Type::Double }];
     let alter = AlterType { keyspace: "old".to_owned(), name: "point".to_owned(), rename: Vec::new(), add };
     let changed = after(&loading, 2, &Entry::AlterType(alter));
-    assert_eq!(changed.restores(), loading.restores());
+    assert_eq!(changed.loads().closed(), loading.loads().closed());
 }
 
 /// Once a type had got a field no table with the type of before could be brought back into the cluster that it was lost in.

@@ -77,8 +77,12 @@ fn one_entry_swaps_all_tables_and_keeps_their_grants_quotas_and_indexes() {
     let before = run(cluster(), &[change("app", RoleAction::Grant(vec![grant])), quota, index()]);
     let entry = begin(rewind(&before, ID, &["a", "b"]));
     let loading = run(before.clone(), std::slice::from_ref(&entry));
-    assert_eq!((named(&loading), loading.restore_of(id(1))), (vec![id(1), id(2)], None), "the live tables serve");
-    assert_eq!(loading.restore_of(id(0x101)), Some(ID));
+    assert_eq!(
+        (named(&loading), loading.loads().restore_of(id(1))),
+        (vec![id(1), id(2)], None),
+        "the live tables serve"
+    );
+    assert_eq!(loading.loads().restore_of(id(0x101)), Some(ID));
     assert!(loading.table_named("ks", &loading.table(id(0x101)).unwrap().name).is_none());
 
     let after = run(loading, &[Entry::Restored(ID)]);
@@ -111,7 +115,7 @@ fn a_quorum_swaps_the_tables_and_the_other_nodes_catch_up() {
     assert_eq!(named(&waiting), [id(1), id(2)]);
     let open = run(waiting, &[Entry::task_restored(ID, NodeId(4))]);
     assert_eq!(named(&open), [id(0x101), id(0x102)]);
-    assert!(open.is_catching_up(NodeId(3), id(0x101)));
+    assert!(open.loads().is_catching_up(NodeId(3), id(0x101)));
 }
 
 #[test]

@@ -71,12 +71,16 @@ fn purging_resumes_once_every_vnode_is_merged_after_the_last_extension() {
         (suspend(400), true, 2, never),
     ] {
         assert_eq!(after(&mut state, &entry) == Ok(Applied::Changed), changes, "{entry:?}");
-        assert_eq!((state.suspension_count(TABLE), state.purge_gate(TABLE)), (count, Stamp(gate)), "{entry:?}");
+        assert_eq!(
+            (state.suspensions().suspension_count(TABLE), state.purge_gate(TABLE)),
+            (count, Stamp(gate)),
+            "{entry:?}"
+        );
     }
     assert!(state.allows_backdated(TABLE, Stamp(400)) && !state.allows_backdated(TABLE, Stamp(401)));
-    assert_eq!(state.suspension_needed(TABLE, Stamp(350), 100), None);
-    assert_eq!(state.suspension_needed(TABLE, Stamp(351), 100), Some(suspend(451)));
+    assert_eq!(state.suspensions().suspension_needed(TABLE, Stamp(350), 100), None);
+    assert_eq!(state.suspensions().suspension_needed(TABLE, Stamp(351), 100), Some(suspend(451)));
     let drop = DropTable { keyspace: "ks".into(), name: "t".into(), if_exists: false };
     after(&mut state, &Entry::DropTable(drop)).unwrap();
-    assert_eq!(state.suspended_tables().count(), 0);
+    assert_eq!(state.suspensions().suspended_tables().count(), 0);
 }

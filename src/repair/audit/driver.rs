@@ -184,7 +184,7 @@ impl Audit {
             has_all && is_whole && matches!(finding.unproven, None | Some(Unproven::Conflict))
         };
         let compared = (0..).zip(&self.outcome.findings).filter(is_compared).map(|(_, finding)| finding);
-        let entry = self.conflicts.entry(self.state.conflicts(), compared);
+        let entry = self.conflicts.entry(self.state.repairs().conflicts(), compared);
         (AuditOutcome { streamed_bytes: self.round.traffic.streamed, ..self.outcome }, entry)
     }
 

@@ -116,7 +116,9 @@ fn auditable(state: &ClusterState, keyspace: KeyspaceId, id: TableId) -> Result<
 /// A hash that changes with the table's definition, its suspension count and its purge gate. Data moves only between
 /// nodes that agree on it, so backdated data never reaches a node that still purges.
 fn table_version(state: &ClusterState, table: &Table) -> Hash {
-    Hash(fingerprint(&(table.version, (state.suspension_count(table.id), state.purge_gate(table.id))).encode()) as u64)
+    Hash(fingerprint(
+        &(table.version, (state.suspensions().suspension_count(table.id), state.purge_gate(table.id))).encode(),
+    ) as u64)
 }
 
 /// The plan for the part of a task that can be audited, its replicas, and a finding for every table and vnode: first

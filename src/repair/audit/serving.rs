@@ -389,7 +389,7 @@ fn describe(local: &Local<'_>, session: &Session, unit: Unit, key: &PartitionKey
 
     loop {
         *read_bytes += SEEK_BYTES;
-        let page = local.store.partition_digests(&range, KEYS_PER_PAGE)?;
+        let page = local.store.reader().partition_digests(&range, KEYS_PER_PAGE)?;
         match page.partitions.last() {
             Some(last) if page.has_more && last.key < *key => range.after = Some(last.key.clone()),
             _ => {

@@ -105,7 +105,8 @@ pub(super) fn refuses_ties(local: &Local<'_>, scope: &Scope) -> bool {
     let (_, vnode) = scope.slice;
     // From Joint on, a new holder counts for reads, and its copy is about to replace its source's.
     let is_established = !local.state.is_learner(local.node, scope.slice);
-    let has_conflict = local.state.conflicts().all().iter().any(|it| it.table == scope.table && it.vnode == vnode);
+    let has_conflict =
+        local.state.repairs().conflicts().all().iter().any(|it| it.table == scope.table && it.vnode == vnode);
     has_conflict || is_established
 }
 

@@ -72,7 +72,7 @@ impl Audit {
             self.plan(view, job);
         }
 
-        let is_running = view.state.is_repair_running(job);
+        let is_running = view.state.repairs().is_running(job);
         let mut calls = Vec::new();
         for node in self.workers.keys().copied().collect::<Vec<_>>() {
             self.check_call(view, job, node, is_running);
@@ -99,7 +99,7 @@ impl Audit {
     fn plan(&mut self, view: &View, job: &RepairJob) {
         self.planned_for = Some(view.state.placement_sum());
         let old = std::mem::take(&mut self.queues);
-        if view.state.is_part_of_cycle(job) || view.state.is_nightly_incremental(job) {
+        if view.state.is_part_of_cycle(job) || view.state.repairs().is_nightly_incremental(job) {
             self.rotation = Some(Rotation::new(view, job, &mut self.queues));
         } else {
             for (keyspace, _) in plan::keyspaces(view.state, job) {

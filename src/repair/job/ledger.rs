@@ -163,7 +163,7 @@ impl Ledgers {
         outcome: &AuditOutcome,
         extent: &Extent,
     ) -> Vec<Gap> {
-        self.0.retain(|key, _| state.open_repairs().any(|open| (open.id, open.started_at) == *key));
+        self.0.retain(|key, _| state.repairs().open_jobs().any(|open| (open.id, open.started_at) == *key));
         let ledger = self.0.entry((job.id, job.started_at)).or_default();
         ledger.follow(state.ring());
 

@@ -145,8 +145,8 @@ impl Driver {
 
         actions
             .extend(self.runs.iter().filter_map(|(id, run)| run.extent_if_cancelled(view, *id)).map(Action::Propose));
-        self.runs.retain(|id, _| view.state.open_repairs().any(|job| job.id == *id));
-        for job in view.state.open_repairs() {
+        self.runs.retain(|id, _| view.state.repairs().open_jobs().any(|job| job.id == *id));
+        for job in view.state.repairs().open_jobs() {
             self.runs.entry(job.id).or_insert_with(|| Run::new(job)).step(view, job, &mut actions);
         }
 
@@ -172,7 +172,7 @@ impl Driver {
 
     /// Takes the result of a call. An error names the node and the cause.
     pub fn on_answer(&mut self, view: &View, job: u64, node: NodeId, answer: Result<Answer, String>) {
-        let Some((run, job)) = self.runs.get_mut(&job).zip(view.state.repair_job(job)) else { return };
+        let Some((run, job)) = self.runs.get_mut(&job).zip(view.state.repairs().job(job)) else { return };
         match &mut run.mode {
             Mode::Audit(audit) => audit.on_answer(view, job, node, answer),
             Mode::Reconcile(reconcile) => reconcile.on_answer(view, node, answer),
@@ -181,7 +181,7 @@ impl Driver {
 
     /// The progress of a job, if this node is driving it.
     pub fn progress(&self, view: &View, job: u64) -> Option<Progress> {
-        let (run, job) = self.runs.get(&job).zip(view.state.repair_job(job).filter(|job| job.state.is_open()))?;
+        let (run, job) = self.runs.get(&job).zip(view.state.repairs().job(job).filter(|job| job.state.is_open()))?;
         let is_unrecorded = |it: &&Conclusion| {
             it.end.1 != RepairState::Proven && view.now.since_us(it.reached_at) >= UNRECORDED_AFTER_US
         };
@@ -204,7 +204,7 @@ impl Run {
 
     fn step(&mut self, view: &View, job: &RepairJob, actions: &mut Vec<Action>) {
         // Below level 6 an incremental audit compares everything, and would use up the window of the full one.
-        if view.state.is_nightly_incremental(job) && view.state.level() < Level::SIX {
+        if view.state.repairs().is_nightly_incremental(job) && view.state.level() < Level::SIX {
             self.conclusion.get_or_insert_with(|| Conclusion::needs_level_6(view, job));
         } else {
             self.advance(view, job, actions);
@@ -218,7 +218,7 @@ impl Run {
 
     /// Makes the next calls, or reaches a conclusion.
     fn advance(&mut self, view: &View, job: &RepairJob, actions: &mut Vec<Action>) {
-        let is_running = view.state.is_repair_running(job);
+        let is_running = view.state.repairs().is_running(job);
         let placement_sum = view.state.placement_sum();
 
         // A driver that was cut off must not end a job which the other side has kept running.
@@ -272,7 +272,7 @@ impl Run {
 
     /// The entry that records what an audit had read when it was cancelled. It is proposed only once.
     fn extent_if_cancelled(&self, view: &View, job: u64) -> Option<Entry> {
-        let is_cancelled = view.state.repair_job(job)?.state == RepairState::Cancelled;
+        let is_cancelled = view.state.repairs().job(job)?.state == RepairState::Cancelled;
         let audit = self.audit().filter(|_| is_cancelled && view.state.level() >= Level::SIX)?;
 
         Some(Entry::Repair(RepairChange::EndAudit {

@@ -134,7 +134,7 @@ impl Reconcile {
         if self.planned_for != Some(view.state.placement_sum()) {
             self.plan(view, job);
         }
-        let is_running = view.state.is_repair_running(job);
+        let is_running = view.state.repairs().is_running(job);
         if !is_running {
             self.progressed_at = view.now;
         }
@@ -273,5 +273,5 @@ fn obstacle(state: &ClusterState, table: TableId) -> Option<&'static str> {
     if !state.loads().is_settled(table) {
         return Some(RESTORING);
     }
-    state.suspended(table).map(|_| BACKDATED)
+    state.suspensions().suspended(table).map(|_| BACKDATED)
 }

@@ -104,7 +104,7 @@ impl Rotation {
     /// Plans from the current placements, and appends the empty queues of all groups.
     pub(super) fn new(view: &View, job: &RepairJob, queues: &mut Vec<Queue>) -> Rotation {
         let state = view.state;
-        let is_incremental = state.is_incremental(job.id);
+        let is_incremental = state.repairs().is_incremental(job.id);
         let turns = state.audit_turns();
 
         let mut groups = Vec::new();

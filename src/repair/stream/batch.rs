@@ -53,7 +53,7 @@ impl Ready {
     pub(super) fn scope(&self, state: &ClusterState, table: TableId, node: NodeId) -> Scope {
         let incarnation = self.sources.iter().find(|(source, _)| *source == node).map_or(0, |(_, run)| *run);
         let placement = self.replicas.placement;
-        let suspensions = state.suspension_count(table);
+        let suspensions = state.suspensions().suspension_count(table);
         Scope { table, vnode: self.vnode, placement, incarnation, suspensions }
     }
 

@@ -358,12 +358,12 @@ impl Walk {
         for lacking in &mut merged.differences {
             let node = context.ready.sources[lacking.replica].0;
             // Restored values have no mutation IDs, so nothing would show that a source lacks the winner.
-            if is_audited && !context.state.is_catching_up(node, command.table) {
+            if is_audited && !context.state.loads().is_catching_up(node, command.table) {
                 context.ready.has_ties |= withhold_ties(&command, &pages[lacking.replica].1, lacking);
             }
 
             let encode = |mutation| CheckedRecord::encode(kind, keyspace, made_at, &mutation);
-            let conflicts = context.state.conflicts();
+            let conflicts = context.state.repairs().conflicts();
             let mutations = lacking.mutations.iter().filter_map(|mutation| conflicts.withhold(mutation.clone()));
             for records in record_batches(mutations.map(encode)) {
                 let records = records.iter().map(|record| record.bytes().clone()).collect();

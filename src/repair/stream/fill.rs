@@ -174,7 +174,7 @@ impl Fill {
         };
 
         let incarnation = self.survey.incarnation;
-        let suspensions = state.suspension_count(table);
+        let suspensions = state.suspensions().suspension_count(table);
         let scope = Scope { table, vnode: self.slice.1, placement: self.placement, incarnation, suspensions };
         let chunk = Chunk { scope, filter, from: self.from.clone(), to: None, limit_bytes: self.chunk_bytes };
         self.stage = Stage::Measuring(Box::new(chunk.clone()));
@@ -293,7 +293,7 @@ impl Fill {
                 return Err(FillError::ForeignRow(self.source));
             }
 
-            let Some(mut mutation) = state.conflicts().withhold(mutation) else { continue };
+            let Some(mut mutation) = state.repairs().conflicts().withhold(mutation) else { continue };
             if !self.accepts_ties && held.withhold_ties(&mut mutation) {
                 return Err(FillError::Tied);
             }

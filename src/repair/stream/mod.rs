@@ -189,6 +189,6 @@ impl Copied {
 
     /// Makes the files live, and returns the arguments for [`Exchange::rebuilt`]. It blocks on the disk.
     pub fn commit(self, store: &Store) -> Result<Vec<Adoption>> {
-        store.finish_refill(self.refill, &self.adoptions).map(|()| self.adoptions)
+        store.stream_receiver().finish_refill(self.refill, &self.adoptions).map(|()| self.adoptions)
     }
 }

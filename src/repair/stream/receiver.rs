@@ -471,7 +471,7 @@ impl Receiver {
     }
 
     fn refill(&self, local: &Local<'_>, batch: &Batch) -> Refill {
-        local.store.begin_refill(self.task.keyspace, &batch.numbers(), &self.withdrawn)
+        local.store.stream_receiver().begin_refill(self.task.keyspace, &batch.numbers(), &self.withdrawn)
     }
 }
 
@@ -483,8 +483,9 @@ fn check_offer(state: &ClusterState, batch: &Batch, source: NodeId, offer: &Offe
         return Err(CopyError::SourceLacksWrites(source));
     }
 
-    let lags =
-        |(table, count): (&TableId, &u32)| state.table(*table).is_some() && state.suspension_count(*table) != *count;
+    let lags = |(table, count): (&TableId, &u32)| {
+        state.table(*table).is_some() && state.suspensions().suspension_count(*table) != *count
+    };
     match offer.suspensions.iter().any(lags) {
         true => Err(CopyError::SuspensionUnknown(source)),
         false => Ok(()),

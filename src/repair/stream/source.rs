@@ -188,7 +188,7 @@ impl Source<'_> {
 
         let state = (self.local.state)();
         let tables = state.tables().filter(|table| table.keyspace == self.keyspace);
-        let suspensions = tables.map(|table| (table.id, state.suspension_count(table.id))).collect();
+        let suspensions = tables.map(|table| (table.id, state.suspensions().suspension_count(table.id))).collect();
         let summaries = files.iter().map(|file| file.summary.clone()).collect();
         Ok((Offer { session, epoch: state.epoch(), vnodes, suspensions, files: summaries }, files))
     }
@@ -247,7 +247,7 @@ impl Source<'_> {
     /// Backdated data must reach only nodes that have stopped purging its table.
     pub(super) fn check(&self, scope: &Scope) -> Result<(), Refusal> {
         self.intact(scope.vnode, scope.placement, scope.incarnation)?;
-        match (self.local.state)().suspension_count(scope.table) == scope.suspensions {
+        match (self.local.state)().suspensions().suspension_count(scope.table) == scope.suspensions {
             true => Ok(()),
             false => Err(Refusal::SuspensionUnknown),
         }

@@ -90,9 +90,11 @@ impl<H: Host> Reads<'_, '_, H> {
 /// replica cannot read.
 fn failure_of(ReadRequest { level, table, .. }: &ReadRequest, error: ReadError, round: &Round) -> Failure {
     match &round.unreadable {
-        Some((node, text)) if table.state.is_hydrating(table.table.id) => Failure::not_applied(Cause::Unavailable(
-            format!("{level} cannot be met while the table is being restored from its bucket; {node}: {text}"),
-        )),
+        Some((node, text)) if table.state.loads().is_hydrating(table.table.id) => {
+            Failure::not_applied(Cause::Unavailable(format!(
+                "{level} cannot be met while the table is being restored from its bucket; {node}: {text}"
+            )))
+        }
         _ if round.has_conflict() => Failure::not_applied(Cause::Unavailable(format!(
             "{level} cannot be met, because replicas of {} hold different values under one timestamp; retry, and if \
              this persists, run `trefoil repair start --wait` to list them",

@@ -296,7 +296,7 @@ impl<H: Host> Reads<'_, '_, H> {
             host.count(ReadMetric::Repair);
             in_flight += 1;
             sent_bytes += record.bytes().len();
-            let version = request.table.state.request_version(table.id, ring.placement(vnode));
+            let version = request.table.state.suspensions().request_version(table.id, ring.placement(vnode));
             let sent = match node == own {
                 true => self.node.log(id, record, table.options.durability, request.deadline).map(drop),
                 false => host.send(node, id, version, request.deadline, ToPeer::Write(record.bytes())),
@@ -445,7 +445,8 @@ impl<H: Host> Reads<'_, '_, H> {
 
     /// Whether purging was suspended after the read had taken its metadata.
     fn is_outdated(&self, TableView { state, table, .. }: &TableView) -> bool {
-        may_be_suspended(state, table) && self.node.is_suspended_since(table.id, state.suspension_count(table.id))
+        may_be_suspended(state, table)
+            && self.node.is_suspended_since(table.id, state.suspensions().suspension_count(table.id))
     }
 
     fn on_late(&mut self, round: &mut Round, actions: &mut Vec<ReadAction>) {
@@ -519,14 +520,14 @@ fn conflict_guard(
     mut alive: impl Iterator<Item = NodeId>,
 ) -> ConflictGuard {
     let bits = view.state.ring().vnode_bits();
-    let is_under_undo = alive.any(|node| view.state.is_loading_undo(node, command.table));
+    let is_under_undo = alive.any(|node| view.state.loads().is_loading_undo(node, command.table));
     let has_ids = |vnode: Vnode| !is_under_undo && view.state.names_tell((view.keyspace.id, vnode));
     let has_all_ids = match &command.target {
         Target::Partition(key) => has_ids(bits.vnode(key.token())),
         Target::Scan(_) => (0..bits.count()).map(Vnode).all(has_ids),
     };
     ConflictGuard {
-        known: view.state.conflicts().cells_of(command.table),
+        known: view.state.repairs().conflicts().cells_of(command.table),
         has_all_ids,
         settled_below: below,
         is_audited: view.state.level() >= Level::TWO,

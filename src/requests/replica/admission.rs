@@ -224,7 +224,7 @@ impl<H: Host> Context<'_, H> {
 
         let ring = self.state.ring();
         let placement = ring.placement(ring.vnode_bits().vnode(record.token()));
-        let version = self.state.request_version(record.table(), placement);
+        let version = self.state.suspensions().request_version(record.table(), placement);
         let deadline = self.host.now().plus_us(FETCHED_TIMEOUT_US);
         self.admit_record(&record, last_column, version, DroppedTable::Accept)
             .is_ok_and(|durability| self.log(NO_OPERATION, record, durability, deadline).is_ok())
@@ -293,7 +293,8 @@ impl<H: Host> Context<'_, H> {
         self.check_read_version(table.id, version, own)?;
         Ok(AdmittedRead {
             reconciled: self.reconciled(table.keyspace, &command.target),
-            suspensions: may_be_suspended(self.state, table).then(|| (table.id, self.state.suspension_count(table.id))),
+            suspensions: may_be_suspended(self.state, table)
+                .then(|| (table.id, self.state.suspensions().suspension_count(table.id))),
             is_catching_up: self.is_catching_up(command),
             has_future_data: false,
         })
@@ -301,7 +302,7 @@ impl<H: Host> Context<'_, H> {
 
     /// Requires the sender to have this node's placement version, `own`, and its suspension count.
     pub(in crate::requests) fn check_version(&self, table: TableId, version: u64, own: u64) -> Result<(), Obstacle> {
-        let current = self.state.request_version(table, own);
+        let current = self.state.suspensions().request_version(table, own);
         if version == current {
             return Ok(());
         }

@@ -42,7 +42,8 @@ impl<H: Host> Context<'_, H> {
         let Some(table) = state.table(record.table()).filter(|table| may_be_suspended(state, table)) else {
             return false;
         };
-        let is_known = state.knows_backdated(table.id, stamp) || state.precedes_purge_rule(table.id, stamp);
+        let is_known =
+            state.suspensions().knows_backdated(table.id, stamp) || state.precedes_purge_rule(table.id, stamp);
         let Some(limit) = state.backdated_below(table, stamp).filter(|_| !is_known && record.paxos_tag().is_none())
         else {
             return false;
@@ -55,7 +56,8 @@ impl<H: Host> Context<'_, H> {
 
     /// Whether a suspension has begun since a read was admitted under `count`. Its page may then hold backdated data.
     pub(in crate::requests) fn is_suspended_since(&self, table: TableId, count: u32) -> bool {
-        self.host.latest_suspension_count(table).unwrap_or_else(|| self.state.suspension_count(table)) != count
+        self.host.latest_suspension_count(table).unwrap_or_else(|| self.state.suspensions().suspension_count(table))
+            != count
     }
 }
 

@@ -27,7 +27,8 @@ impl Compensation {
         let Some(known) = state.table(table).filter(|it| it.options.purge_by == PurgeBy::Timestamp) else {
             return false;
         };
-        let is_held = state.suspended(table).is_some() && state.suspension_count(table) == self.suspension;
+        let is_held = state.suspensions().suspended(table).is_some()
+            && state.suspensions().suspension_count(table) == self.suspension;
         is_held || state.backdated_below(known, now).is_some_and(|limit| oldest >= limit)
     }
 }

@@ -58,7 +58,7 @@ pub(super) fn check_written(state: &Arc<ClusterState>, record: &CheckedRecord) -
 /// Whether an undo was announced while a replica logged a write with this request version.
 pub(in crate::requests) fn is_fenced(state: &ClusterState, table: TableId, version: u64) -> bool {
     UndoNotice::in_force(state, table).is_some()
-        && version != state.request_version(table, ClusterState::placement_of_version(version))
+        && version != state.suspensions().request_version(table, ClusterState::placement_of_version(version))
 }
 
 /// Advice for an error message on how to end the undo in its present phase.

@@ -76,7 +76,7 @@ impl<H: Host> Context<'_, H> {
 
         let vnode = hint.vnode;
         let deadline = self.host.now().plus_us(TIMEOUT_US);
-        let version = self.state.request_version(record.table(), self.state.ring().placement(vnode));
+        let version = self.state.suspensions().request_version(record.table(), self.state.ring().placement(vnode));
         Ok(RoutedHint(HintInFlight { target, place, node, deadline, vnode, version, record, has_new_id: false }))
     }
 

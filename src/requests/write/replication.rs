@@ -26,7 +26,7 @@ impl<H: Host> Replicator<'_, '_, H> {
         self.node.host.trace_step(|| steps::write(self.node.state, &write));
         let id = self.ops.reserve();
         let own = self.node.host.id();
-        let version = self.node.state.request_version(write.record.table(), write.replicas.placement);
+        let version = self.node.state.suspensions().request_version(write.record.table(), write.replicas.placement);
 
         write.standings = Standings::default();
 

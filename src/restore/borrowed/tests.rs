@@ -180,9 +180,9 @@ impl World {
     fn purge(&mut self, node: NodeId) -> Stamp {
         let (through, now) = (self.tick(), self.tick());
         let store = &self.stores[&node];
-        store.raise_purged_through(&[(self.keyspace, self.vnode(), through)]).unwrap();
+        store.purge_rules().raise_purged_through(&[(self.keyspace, self.vnode(), through)]).unwrap();
         store.flush(None).unwrap();
-        store.compact_table(TABLE, now.seconds(), &Unpaced).unwrap();
+        store.merger().compact_table(TABLE, now.seconds(), &Unpaced).unwrap();
         through
     }
 
@@ -385,10 +385,10 @@ fn a_table_is_not_borrowed_if_a_suspension_began_and_ended_during_the_upload_of_
     let marked = world.mark();
     world.upload(A, (marked, purged));
     backdate(&mut world);
-    let until = world.state.suspended(TABLE).unwrap().until;
+    let until = world.state.suspensions().suspended(TABLE).unwrap().until;
     let vnodes = world.state.ring().vnodes().collect();
     world.change(&Entry::ReplicasMerged(crate::metadata::ReplicasMerged { table: TABLE, until, at: until, vnodes }));
-    assert!(world.state.suspended(TABLE).is_none());
+    assert!(world.state.suspensions().suspended(TABLE).is_none());
     assert!(![B, C].map(|node| world.upload(node, (marked, purged))).contains(&0));
     assert_eq!(world.restore(&[B, C]).0, [2]);
 }

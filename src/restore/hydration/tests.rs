@@ -274,7 +274,7 @@ fn a_deleted_cold_row_stays_deleted_and_local_vnodes_are_served_after_a_restart(
     let mut hydration = node.attach(BTreeMap::new());
     node.write(&Mutation { deletion: Some(deletion(9)), ..rows(0, []) });
     node.store.flush(None).unwrap();
-    node.store.compact_table(TABLE, i64::from(i32::MAX), &Unpaced).unwrap();
+    node.store.merger().compact_table(TABLE, i64::from(i32::MAX), &Unpaced).unwrap();
     node.check(partition(other));
     node.step(&mut hydration);
     let mut checkpoint = Checkpoint::default();
@@ -294,7 +294,7 @@ fn a_deleted_cold_row_stays_deleted_and_local_vnodes_are_served_after_a_restart(
     let mut hydration = node.attach(BTreeMap::new());
     node.check(scan());
     while node.step(&mut hydration).is_some() {}
-    node.store.set_tables(&[spec(Content::Whole)]).unwrap();
+    node.store.table_lifecycle().set_tables(&[spec(Content::Whole)]).unwrap();
     node.store.follow_bases(|_| false);
     node.check(scan());
     assert!(hydration.attach(&node.store).is_err(), "a table that may purge takes no base");
@@ -312,10 +312,10 @@ fn leftovers_and_withdrawn_vnodes_are_never_read_and_other_paths_refuse() {
     [scan(), partition(0), partition(other)].into_iter().for_each(|command| node.check(command));
 
     let range = DigestRange { table: TABLE, tokens: TokenRange::ALL, after: None, now_s: 0, purged_before: None };
-    assert!(matches!(node.store.partition_digests(&range, 10), Err(Error::NotLoaded { .. })));
+    assert!(matches!(node.store.reader().partition_digests(&range, 10), Err(Error::NotLoaded { .. })));
     assert!(matches!(node.store.reader().pin_rows(TABLE, vec![TokenRange::ALL]), Err(Error::NotLoaded { .. })));
     assert!(node.store.stream_sender().pin(KEYSPACE, &BTreeSet::from([vnode(0)]), 1 << 20).is_err());
-    node.store.withdraw(&BTreeMap::from([((KEYSPACE, vnode(0)), 4)])).unwrap();
+    node.store.ownership().withdraw(&BTreeMap::from([((KEYSPACE, vnode(0)), 4)])).unwrap();
     assert!(matches!(node.has_row(0), Err(Error::Withdrawn { .. })));
 }
 
@@ -329,7 +329,7 @@ fn a_damaged_object_fails_its_range_by_name_and_quarantines_nothing() {
     file.write_at(&[!byte[0]], 40).unwrap();
     assert!(matches!(node.has_row(0), Err(Error::Corrupt(corrupt)) if corrupt.file.as_ref() == Some(&damaged)));
     assert!(node.store.read(&scan(), Access::Disk).is_err());
-    assert!(node.has_row(1).unwrap() && node.store.quarantined().is_empty());
+    assert!(node.has_row(1).unwrap() && node.store.quarantines().quarantined().is_empty());
 }
 
 #[test]
@@ -345,7 +345,7 @@ fn a_view_has_the_terms_of_the_base_or_fails() {
     let view = View { partition_key: vec!["v".to_owned()], clustering, ..View::default() };
     let options = TableOptions { views: vec![view.clone()], ..TableOptions::default() };
     let schema = Arc::new(Table { id: TABLE, keyspace: KEYSPACE, name: "t".to_owned(), version: 1, columns, options });
-    node.store.set_indexes([&schema]);
+    node.store.indexer().set_indexes([&schema]);
     node.write(&put(3));
     let (hash, vnodes): (u64, VnodeSet) = (ViewKeys::of(&schema, &view).hash, (0..4).map(Vnode).collect());
     let range = &ViewRange::of(&Target::Scan(TokenRange::ALL), &[], Direction::Forward);

@@ -141,7 +141,7 @@ fn a_new_cluster_gets_everything_at_once_or_after_its_tables_and_a_repetition_ch
     for state in [&at_once, &restored(&after(&here, &parts[..1]), &[])] {
         assert!(state.roles().eq(source.roles()));
         assert_eq!(state.traffic_limits(), source.traffic_limits());
-        assert_eq!(state.repair_schedule(), source.repair_schedule());
+        assert_eq!(state.repairs().schedule(), source.repairs().schedule());
         assert_eq!((state.audit_window_s(), state.ring()), (here.audit_window_s(), here.ring()));
         let (_, roles, settings) = plan(state, &[]);
         assert_eq!([roles, settings], [ServiceChanges::default(), ServiceChanges::default()]);
@@ -284,7 +284,7 @@ fn the_switch_of_the_nightly_incremental_audit_is_restored_from_level_6() {
         |here: &ClusterState| Service { source: &source, here, begun: here, renamed: None }.settings(true, Stamp(2));
 
     let here = empty(Level::SIX);
-    assert!(!after(&here, &[Entry::ServiceRestored(settings(&here).entries)]).allows_nightly_incremental());
+    assert!(!after(&here, &[Entry::ServiceRestored(settings(&here).entries)]).repairs().allows_nightly_incremental());
 
     let below = settings(&empty(Level::FIVE));
     assert_eq!((below.entries.len(), below.skipped.len()), (0, 1));

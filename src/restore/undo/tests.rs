@@ -138,19 +138,19 @@ fn the_table_stays_open_and_purges_nothing_until_every_node_has_loaded() {
     let plan = planned(&before, &truncated).unwrap();
     assert_eq!(plan.targets, BTreeMap::from([(CREATED, LIVE)]));
     let begun = after(&truncated, &[entry(&plan)]);
-    assert!(begun.restore_of(LIVE).is_none() && !begun.is_catching_up(NodeId(1), LIVE));
-    assert_eq!(begun.tables_to_catch_up(NodeId(1)).count(), 0);
-    assert_eq!((begun.purge_gate(LIVE), begun.suspension_count(LIVE)), (Stamp(i64::MAX), 1));
+    assert!(begun.loads().restore_of(LIVE).is_none() && !begun.loads().is_catching_up(NodeId(1), LIVE));
+    assert_eq!(begun.loads().tables_to_catch_up(NodeId(1)).count(), 0);
+    assert_eq!((begun.purge_gate(LIVE), begun.suspensions().suspension_count(LIVE)), (Stamp(i64::MAX), 1));
     assert_eq!(tried(&begun, &entry(&plan)).1, Ok(Applied::AlreadySo));
 
     let one = after(&begun, &[loaded(1)]);
     assert_eq!(one.loading_tables(), BTreeSet::from([LIVE]), "a backup may have only the other two copies");
     let quorum = after(&one, &[loaded(2)]);
     assert!(quorum.loading_tables().is_empty());
-    assert_eq!([1, 2, 3].map(|node| quorum.is_loading_undo(NodeId(node), LIVE)), [false, false, true]);
+    assert_eq!([1, 2, 3].map(|node| quorum.loads().is_loading_undo(NodeId(node), LIVE)), [false, false, true]);
     assert_eq!(tried(&quorum, &merged()).1, Ok(Applied::AlreadySo), "node 3 may still load old rows");
     let done = after(&quorum, &[loaded(3)]);
-    assert!(!done.is_undo(UNDO) && done.purge_gate(LIVE) == Stamp(i64::MAX));
+    assert!(!done.loads().is_undo(UNDO) && done.purge_gate(LIVE) == Stamp(i64::MAX));
     assert_eq!(listed(&quorum, &done, AT)[0].text, format!("undo {UNDO} is complete"));
     assert_eq!(after(&done, &[merged()]).purge_gate(LIVE), AT);
 }
@@ -169,8 +169,8 @@ fn a_node_that_is_rebuilt_or_replaced_loads_the_undo_again() {
         let late = quorum.task_finished(UNDO, node);
         assert_eq!(tried(&lost, &late).1, Ok(Applied::AlreadySo), "the task ended before the loss");
         let others = after(&lost, &[lost.task_finished(UNDO, NodeId(3))]);
-        assert!(others.loads().is_under_undo(LIVE) && !others.has_loaded(UNDO, node));
-        assert!(!after(&others, &[others.task_finished(UNDO, node)]).is_undo(UNDO));
+        assert!(others.loads().is_under_undo(LIVE) && !others.loads().has_loaded(UNDO, node));
+        assert!(!after(&others, &[others.task_finished(UNDO, node)]).loads().is_undo(UNDO));
     }
 }
 
@@ -184,15 +184,20 @@ fn an_undo_is_conditional_and_ends_only_when_its_tasks_or_its_table_do() {
     assert_eq!(tried(&truncated_again, &entry(&plan)).1.unwrap_err().reason, Reason::InUse);
 
     let begun = after(&truncated, &[entry(&plan)]);
-    assert!(!after(&begun, &[again]).is_undo(UNDO));
+    assert!(!after(&begun, &[again]).loads().is_undo(UNDO));
     let cancelled = after(&begun, &[Entry::RestoreGivenUp(UNDO), loaded(1), loaded(2)]);
     assert!(
-        cancelled.is_undo_cancelled(UNDO) && cancelled.table(LIVE).is_some() && cancelled.loads().is_under_undo(LIVE)
+        cancelled.loads().is_undo_cancelled(UNDO)
+            && cancelled.table(LIVE).is_some()
+            && cancelled.loads().is_under_undo(LIVE)
     );
     plan.begun.restore.restore = Uuid::from_u128(0xee);
     assert_eq!(tried(&cancelled, &entry(&plan)).1.unwrap_err().reason, Reason::InUse);
     let second = after(&cancelled, &[loaded(3), entry(&plan)]);
-    assert!(second.suspended(LIVE).unwrap().until > AT, "merges from before the second undo must not count");
+    assert!(
+        second.suspensions().suspended(LIVE).unwrap().until > AT,
+        "merges from before the second undo must not count"
+    );
 }
 
 #[test]
@@ -246,7 +251,11 @@ fn an_announcement_stops_purging_and_bounds_writes_until_a_quorum_has_loaded() {
     let announced = after(&after(&before, &[Entry::LevelRaised(Level::FOUR)]), &entries);
     assert_eq!(announced.purge_rule(LIVE).0, AT);
     assert_eq!(bounding(&announced), Some(UNDO));
-    assert_eq!(after(&announced, &[announce(UNDO, late)]).suspension_count(LIVE), 3, "all but renewals fence");
+    assert_eq!(
+        after(&announced, &[announce(UNDO, late)]).suspensions().suspension_count(LIVE),
+        3,
+        "all but renewals fence"
+    );
     assert_eq!(UndoNotice::withdrawal(&announced, AT), None);
 
     let withdrawal = || UndoNotice::withdrawal(&announced, late).unwrap();
@@ -290,7 +299,11 @@ fn columns_must_match_in_name_and_type_and_counters_are_not_merged() {
     assert!(planned(&counters, &after(&counters, &[truncate(LIVE)])).unwrap_err().to_string().contains("has counters"));
     let dropped = after(&counters, &[drop_table()]);
     let restoring = after(&dropped, &[entry(&planned(&counters, &dropped).unwrap())]);
-    assert_eq!((restoring.restore_of(CREATED), restoring.is_undo(UNDO)), (Some(UNDO), false), "nothing to merge with");
+    assert_eq!(
+        (restoring.loads().restore_of(CREATED), restoring.loads().is_undo(UNDO)),
+        (Some(UNDO), false),
+        "nothing to merge with"
+    );
 }
 
 fn alter() -> AlterTable {
@@ -529,5 +542,5 @@ fn a_rewind_and_an_undo_of_one_table_exclude_each_other() {
     }
     // A node that is down must not block the rewind. The swap ends its part of the undo.
     let swapped = after(&truncated, &[undo, loaded(1), loaded(2), rewind, Entry::Restored(REWIND)]);
-    assert!(!swapped.is_undo(UNDO));
+    assert!(!swapped.loads().is_undo(UNDO));
 }

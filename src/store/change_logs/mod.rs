@@ -7,8 +7,8 @@
 //! No second record is logged. A change log has its own flushed position and pins the commit log like any table, so
 //! replay derives exactly the rows that its files lack.
 //!
-//! **Invariant:** once [`Store::set_tables`] has added a change log, no mutation ID of its table is inserted without
-//! its rows.
+//! **Invariant:** once `TableLifecycle::set_tables` has added a change log, no mutation ID of its table is inserted
+//! without its rows.
 
 use std::collections::BTreeMap;
 

@@ -68,37 +68,26 @@ impl CompactionStatus {
 }
 
 /// Measures the backlog of compaction and reports its failures. It changes no file.
-pub(in crate::store) struct CompactionMonitor<'a> {
+pub struct CompactionMonitor<'a> {
     pub(super) memory: &'a Memory,
     pub(super) compacting: &'a Compacting,
 }
 
 impl Store {
-    pub(in crate::store) fn compaction_monitor(&self) -> CompactionMonitor<'_> {
+    /// Borrows the store as a [`CompactionMonitor`].
+    pub fn compaction_monitor(&self) -> CompactionMonitor<'_> {
         CompactionMonitor { memory: &self.memory, compacting: &self.compacting }
-    }
-
-    /// A cheaper way to compute [`CompactionStatus::backlog_bytes`].
-    pub fn compaction_backlog_bytes(&self, now_s: i64) -> u64 {
-        self.compaction_monitor().compaction_backlog_bytes(now_s)
     }
 
     /// A cheaper way to get the length of [`CompactionStatus::running`].
     pub fn compactions_running(&self, now_s: i64) -> usize {
         self.compacting.snapshot(now_s).0.len()
     }
-
-    /// The running compactions and the backlog at time `now_s`.
-    ///
-    /// It never waits for the disk, so it does not determine which files can be dropped instead of merged.
-    pub fn compaction_status(&self, now_s: i64) -> CompactionStatus {
-        self.compaction_monitor().compaction_status(now_s)
-    }
 }
 
 impl CompactionMonitor<'_> {
-    /// See [`Store::compaction_backlog_bytes`].
-    fn compaction_backlog_bytes(&self, now_s: i64) -> u64 {
+    /// A cheaper way to compute [`CompactionStatus::backlog_bytes`].
+    pub fn compaction_backlog_bytes(&self, now_s: i64) -> u64 {
         let (running, busy) = self.compacting.snapshot(now_s);
         let running: u64 = running.iter().map(|running| running.bytes() - running.bytes_read()).sum();
 
@@ -111,8 +100,10 @@ impl CompactionMonitor<'_> {
         running + waiting.sum::<u64>()
     }
 
-    /// See [`Store::compaction_status`].
-    fn compaction_status(&self, now_s: i64) -> CompactionStatus {
+    /// The running compactions and the backlog at time `now_s`.
+    ///
+    /// It never waits for the disk, so it does not determine which files can be dropped instead of merged.
+    pub fn compaction_status(&self, now_s: i64) -> CompactionStatus {
         let (running, busy) = self.compacting.snapshot(now_s);
         let running = running.iter().map(|running| RunningCompaction {
             table: running.table.spec().id,

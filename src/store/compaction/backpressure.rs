@@ -95,22 +95,10 @@ impl Backpressure {
     }
 }
 
-impl Store {
+impl CompactionMonitor<'_> {
     /// Whether more than [`OVERLAP_MAX`] overlapping files of a table are due for a merge. Files that cannot be merged
     /// do not count.
     pub fn must_compact(&self, now_s: i64) -> bool {
-        self.compaction_monitor().must_compact(now_s)
-    }
-
-    /// The tables that still have an input of a recently failed compaction, each with the error.
-    pub fn compaction_failures(&self, now_s: i64) -> BTreeMap<TableId, Error> {
-        self.compaction_monitor().compaction_failures(now_s)
-    }
-}
-
-impl CompactionMonitor<'_> {
-    /// See [`Store::must_compact`].
-    fn must_compact(&self, now_s: i64) -> bool {
         let tables = self.memory.tables.load_full();
         let failing = self.compaction_failures(now_s);
         tables
@@ -118,8 +106,8 @@ impl CompactionMonitor<'_> {
             .any(|(id, table)| !failing.contains_key(id) && self.urgent_depth(table, now_s) > Some(OVERLAP_MAX))
     }
 
-    /// See [`Store::compaction_failures`].
-    fn compaction_failures(&self, now_s: i64) -> BTreeMap<TableId, Error> {
+    /// The tables that still have an input of a recently failed compaction, each with the error.
+    pub fn compaction_failures(&self, now_s: i64) -> BTreeMap<TableId, Error> {
         let failures = self.compacting.failures(now_s);
         if failures.is_empty() {
             return BTreeMap::new();

@@ -10,7 +10,6 @@ use super::compacting::{Claim, Compacting, Reservation};
 use super::merge::{Merger, merge_of};
 use crate::compaction::{self, FileFacts, Pace};
 use crate::model::{TableId, VnodeBits};
-use crate::store::Store;
 use crate::store::tables::table::Table;
 use crate::{Error, Result};
 
@@ -23,21 +22,14 @@ const FREE_SPACE_DIVISOR: u64 = 4;
 /// The size limit of one merge is never set below this many bytes.
 const STEP_BYTES_MIN: u64 = 64 << 10;
 
-impl Store {
+impl Merger<'_> {
     /// Rewrites all files of a table so that none overlap within a time window, whatever its scaling options are. Files
     /// that are being compacted, or are set aside after a failed compaction, are left out. Memtables are not flushed. A
     /// large table is merged one token range after another, in bounded memory and disk space.
     ///
     /// # Errors
-    /// As [`Store::compact_next`], and [`Error::UnknownTable`]. The merges before the error stay in effect.
+    /// As `Compactor::compact_next`, and [`Error::UnknownTable`]. The merges before the error stay in effect.
     pub fn compact_table(&self, id: TableId, now_s: i64, pace: &dyn Pace) -> Result<()> {
-        self.merger().compact_table(id, now_s, pace)
-    }
-}
-
-impl Merger<'_> {
-    /// See [`Store::compact_table`].
-    fn compact_table(&self, id: TableId, now_s: i64, pace: &dyn Pace) -> Result<()> {
         let table = self.memory.tables.load().get(&id).cloned().ok_or(Error::UnknownTable { table: id })?;
         let view = table.view();
         let spec = table.spec();

@@ -44,7 +44,7 @@ use crate::{Corrupt, Error, Result};
 pub(in crate::store) const RESERVE_BYTES_MAX: u64 = 1 << 30;
 
 /// Merges, rewrites or drops SSTables under a claim, and commits the result.
-pub(in crate::store) struct Merger<'a> {
+pub struct Merger<'a> {
     pub(super) memory: &'a Memory,
     pub(super) manifest: &'a Mutex<Manifest>,
     pub(super) files: &'a Files,
@@ -57,7 +57,8 @@ pub(in crate::store) struct Merger<'a> {
 }
 
 impl Store {
-    pub(in crate::store) fn merger(&self) -> Merger<'_> {
+    /// Borrows the store as a [`Merger`].
+    pub fn merger(&self) -> Merger<'_> {
         Merger {
             memory: &self.memory,
             manifest: &self.manifest,

@@ -44,14 +44,14 @@ pub(super) mod lineage;
 mod major;
 pub(super) mod merge;
 mod purge_check;
-mod purge_rules;
+pub(super) mod purge_rules;
 pub(super) mod reclaim;
 mod ripeness;
 pub(super) mod space_goal;
 pub(super) mod survey;
 
 /// Chooses the next compaction, and has the [`Merger`] run it.
-pub(super) struct Compactor<'a> {
+pub struct Compactor<'a> {
     memory: &'a Memory,
     files: &'a Files,
     compacting: &'a Compacting,
@@ -67,7 +67,8 @@ pub(super) struct Compactor<'a> {
 }
 
 impl Store {
-    pub(super) fn compactor(&self) -> Compactor<'_> {
+    /// Borrows the store as a [`Compactor`].
+    pub fn compactor(&self) -> Compactor<'_> {
         Compactor {
             memory: &self.memory,
             files: &self.files,
@@ -83,7 +84,9 @@ impl Store {
             merger: self.merger(),
         }
     }
+}
 
+impl Compactor<'_> {
     /// Runs the most urgent compaction of all tables, and returns whether there was one. Several threads may call this
     /// at once; each takes different files. `now_s` is the current time in seconds, by which data expires.
     ///
@@ -92,13 +95,6 @@ impl Store {
     /// names it. The error is [`crate::Error::Stopped`] if `pace` asked to stop, the table was dropped, or a rebuild
     /// needs the files.
     pub fn compact_next(&self, now_s: i64, pace: &dyn Pace) -> Result<bool> {
-        self.compactor().compact_next(now_s, pace)
-    }
-}
-
-impl Compactor<'_> {
-    /// See [`Store::compact_next`].
-    fn compact_next(&self, now_s: i64, pace: &dyn Pace) -> Result<bool> {
         if self.expire_change_log(now_s)? {
             return Ok(true);
         }

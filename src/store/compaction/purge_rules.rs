@@ -14,7 +14,7 @@ use crate::store::manifest::change::Change;
 use crate::store::tables::memory::Memory;
 
 /// Keeps the purge watermarks and gates, and holds the handles from which a compaction's purge limits are computed.
-pub(crate) struct PurgeRules<'a> {
+pub struct PurgeRules<'a> {
     pub(super) memory: &'a Memory,
     pub(super) log: &'a Mutex<CommitLog>,
     manifest: &'a Mutex<Manifest>,
@@ -22,41 +22,17 @@ pub(crate) struct PurgeRules<'a> {
 }
 
 impl Store {
-    pub(crate) fn purge_rules(&self) -> PurgeRules<'_> {
+    /// Borrows the store as a [`PurgeRules`].
+    pub fn purge_rules(&self) -> PurgeRules<'_> {
         PurgeRules { memory: &self.memory, log: &self.log, manifest: &self.manifest, quarantines: self.quarantines() }
-    }
-
-    /// Sets each table's purge gate, like [`Store::set_purge_gates`], and what its tombstones are purged by. Neither is
-    /// stored. Call it before [`Store::set_tables`], so that no new lateness is used under an old gate, and after it
-    /// for new tables.
-    pub fn set_purge_rules(&self, rule_of: impl Fn(TableId) -> (Stamp, PurgeBy)) {
-        self.purge_rules().set_purge_rules(rule_of)
-    }
-
-    /// The keyspaces of which this node stores proposals of conditional writes.
-    pub fn keyspaces_with_proposals(&self) -> BTreeSet<KeyspaceId> {
-        self.purge_rules().keyspaces_with_proposals()
-    }
-
-    /// Raises the purge watermarks of keyspace vnodes: the times up to which all replicas have held everything for long
-    /// enough. Tombstones that are older than that by more than their table's lateness may be purged. A watermark never
-    /// decreases, and is durable when this returns.
-    pub fn raise_purged_through(&self, raised: &[(KeyspaceId, Vnode, Stamp)]) -> Result<()> {
-        self.purge_rules().raise_purged_through(raised)
-    }
-
-    /// Sets each table's purge gate: its tombstones are purged only in vnodes whose purge watermark is above that.
-    /// After this returns, no compaction that purged under another gate can take effect.
-    ///
-    /// Gates are not stored. Set them after opening the store, before anything is compacted.
-    pub fn set_purge_gates(&self, gate_of: impl Fn(TableId) -> Stamp) {
-        self.purge_rules().set_purge_gates(gate_of)
     }
 }
 
 impl PurgeRules<'_> {
-    /// See [`Store::raise_purged_through`].
-    fn raise_purged_through(&self, raised: &[(KeyspaceId, Vnode, Stamp)]) -> Result<()> {
+    /// Raises the purge watermarks of keyspace vnodes: the times up to which all replicas have held everything for long
+    /// enough. Tombstones that are older than that by more than their table's lateness may be purged. A watermark never
+    /// decreases, and is durable when this returns.
+    pub fn raise_purged_through(&self, raised: &[(KeyspaceId, Vnode, Stamp)]) -> Result<()> {
         let mut manifest = self.manifest.lock();
         let known = &manifest.state().purged_through;
         let higher = |(keyspace, vnode, stamp): &&(KeyspaceId, Vnode, Stamp)| {
@@ -71,16 +47,21 @@ impl PurgeRules<'_> {
         if changes.is_empty() { Ok(()) } else { manifest.commit(changes) }
     }
 
-    /// See [`Store::set_purge_gates`].
-    fn set_purge_gates(&self, gate_of: impl Fn(TableId) -> Stamp) {
+    /// Sets each table's purge gate: its tombstones are purged only in vnodes whose purge watermark is above that.
+    /// After this returns, no compaction that purged under another gate can take effect.
+    ///
+    /// Gates are not stored. Set them after opening the store, before anything is compacted.
+    pub fn set_purge_gates(&self, gate_of: impl Fn(TableId) -> Stamp) {
         let _manifest = self.manifest.lock();
         for (id, table) in self.memory.tables.load().iter() {
             table.set_purge_gate(gate_of(*id));
         }
     }
 
-    /// See [`Store::set_purge_rules`].
-    fn set_purge_rules(&self, rule_of: impl Fn(TableId) -> (Stamp, PurgeBy)) {
+    /// Sets each table's purge gate, like [`PurgeRules::set_purge_gates`], and what its tombstones are purged by.
+    /// Neither is stored. Call it before `TableLifecycle::set_tables`, so that no new lateness is used under an old
+    /// gate, and after it for new tables.
+    pub fn set_purge_rules(&self, rule_of: impl Fn(TableId) -> (Stamp, PurgeBy)) {
         let _manifest = self.manifest.lock();
         for (id, table) in self.memory.tables.load().iter() {
             let (gate, purge_by) = rule_of(*id);
@@ -89,8 +70,8 @@ impl PurgeRules<'_> {
         }
     }
 
-    /// The purge watermarks of a keyspace's vnodes; see [`Store::raise_purged_through`]. Vnodes that await a rebuild
-    /// are omitted, because nothing of them may be purged.
+    /// The purge watermarks of a keyspace's vnodes; see [`PurgeRules::raise_purged_through`]. Vnodes that await a
+    /// rebuild are omitted, because nothing of them may be purged.
     pub(super) fn purged_through(&self, keyspace: KeyspaceId) -> BTreeMap<Vnode, Stamp> {
         let manifest = self.manifest.lock();
         let withdrawn = &manifest.state().withdrawn;
@@ -98,8 +79,8 @@ impl PurgeRules<'_> {
         all.filter(|(slice, _)| !withdrawn.contains_key(slice)).map(|((_, vnode), stamp)| (*vnode, *stamp)).collect()
     }
 
-    /// See [`Store::keyspaces_with_proposals`].
-    fn keyspaces_with_proposals(&self) -> BTreeSet<KeyspaceId> {
+    /// The keyspaces of which this node stores proposals of conditional writes.
+    pub fn keyspaces_with_proposals(&self) -> BTreeSet<KeyspaceId> {
         let mut keyspaces = BTreeSet::new();
         keyspaces.extend(self.memory.tables.load().values().map(|table| table.spec().keyspace));
         keyspaces.retain(|keyspace| self.memory.has_rows(TableId::internal(*keyspace, InternalTable::Proposals)));

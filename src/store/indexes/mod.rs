@@ -85,32 +85,16 @@ impl Indexes {
 }
 
 /// Keeps the tables' index definitions, builds index files, and reports how complete each index is.
-pub(crate) struct Indexer<'a> {
+pub struct Indexer<'a> {
     memory: &'a Memory,
     manifest: &'a Mutex<Manifest>,
     files: &'a Files,
 }
 
 impl Store {
-    pub(crate) fn indexer(&self) -> Indexer<'_> {
+    /// Borrows the store as an [`Indexer`].
+    pub fn indexer(&self) -> Indexer<'_> {
         Indexer { memory: &self.memory, manifest: &self.manifest, files: &self.files }
-    }
-
-    /// Sets the tables' schemas and indexes, which are not stored. Call it after opening the store and after each
-    /// [`Store::set_tables`]; until then [`Store::nominate`] does not know a table. Index files are written only from
-    /// cluster level 3.
-    pub fn set_indexes<'a>(&self, schemas: impl IntoIterator<Item = &'a Arc<model::Table>>) {
-        self.indexer().set_indexes(schemas)
-    }
-
-    /// The state of every declared index and view.
-    pub fn index_status(&self) -> Vec<IndexStatus> {
-        self.indexer().index_status()
-    }
-
-    /// Whether an index on this column is so incomplete that its lookups must scan much data.
-    pub fn awaits_index(&self, table: TableId, column: ColumnId) -> bool {
-        self.indexer().awaits_index(table, column)
     }
 
     /// How many damaged index files were removed since the start.
@@ -120,8 +104,10 @@ impl Store {
 }
 
 impl Indexer<'_> {
-    /// See [`Store::set_indexes`].
-    fn set_indexes<'a>(&self, schemas: impl IntoIterator<Item = &'a Arc<model::Table>>) {
+    /// Sets the tables' schemas and indexes, which are not stored. Call it after opening the store and after each
+    /// `TableLifecycle::set_tables`; until then [`Store::nominate`] does not know a table. Index files are written only
+    /// from cluster level 3.
+    pub fn set_indexes<'a>(&self, schemas: impl IntoIterator<Item = &'a Arc<model::Table>>) {
         let tables = self.memory.tables.load_full();
         let mut has_indexes = false;
         for schema in schemas {
@@ -138,8 +124,8 @@ impl Indexer<'_> {
         }
     }
 
-    /// See [`Store::index_status`].
-    fn index_status(&self) -> Vec<IndexStatus> {
+    /// The state of every declared index and view.
+    pub fn index_status(&self) -> Vec<IndexStatus> {
         let mut all = Vec::new();
         for (id, table) in self.memory.tables.load_full().iter() {
             let Some(indexes) = table.indexes.load_full() else { continue };
@@ -164,8 +150,8 @@ impl Indexer<'_> {
         all
     }
 
-    /// See [`Store::awaits_index`].
-    fn awaits_index(&self, table: TableId, column: ColumnId) -> bool {
+    /// Whether an index on this column is so incomplete that its lookups must scan much data.
+    pub fn awaits_index(&self, table: TableId, column: ColumnId) -> bool {
         self.awaits(table, |definition| definition.column.id == column)
     }
 

@@ -104,26 +104,17 @@ impl Quarantine {
 }
 
 /// Takes damaged SSTables out of service, and records that in the manifest.
-pub(in crate::store) struct Quarantines<'a> {
+pub struct Quarantines<'a> {
     memory: &'a Memory,
     manifest: &'a Mutex<Manifest>,
     files: &'a Files,
 }
 
 impl Store {
+    /// Borrows the store as a [`Quarantines`].
     #[inline]
-    pub(in crate::store) fn quarantines(&self) -> Quarantines<'_> {
+    pub fn quarantines(&self) -> Quarantines<'_> {
         Quarantines { memory: &self.memory, manifest: &self.manifest, files: &self.files }
-    }
-
-    /// Records in the manifest which files were quarantined or returned to service, unless it is up to date.
-    pub fn save_quarantines(&self) -> Result<()> {
-        self.quarantines().save_quarantines()
-    }
-
-    /// The quarantined files.
-    pub fn quarantined(&self) -> Vec<QuarantinedFile> {
-        self.quarantines().quarantined()
     }
 }
 
@@ -178,8 +169,8 @@ impl Quarantines<'_> {
         }
     }
 
-    /// See [`Store::save_quarantines`].
-    fn save_quarantines(&self) -> Result<()> {
+    /// Records in the manifest which files were quarantined or returned to service, unless it is up to date.
+    pub fn save_quarantines(&self) -> Result<()> {
         let mut manifest = self.manifest.lock();
         let mut changes = Vec::new();
         for table in self.memory.holders() {
@@ -196,8 +187,8 @@ impl Quarantines<'_> {
         if changes.is_empty() { Ok(()) } else { manifest.commit(changes) }
     }
 
-    /// See [`Store::quarantined`].
-    fn quarantined(&self) -> Vec<QuarantinedFile> {
+    /// The quarantined files.
+    pub fn quarantined(&self) -> Vec<QuarantinedFile> {
         let mut all = Vec::new();
         for table in self.memory.holders() {
             let label = &table.spec().label;

@@ -68,17 +68,20 @@ struct DueFile {
 }
 
 /// Checks live SSTables for damage, and quarantines the damaged ones.
-pub(in crate::store) struct Scrubber<'a> {
+pub struct Scrubber<'a> {
     memory: &'a Memory,
     scrub: &'a Scrub,
     quarantines: Quarantines<'a>,
 }
 
 impl Store {
-    pub(in crate::store) fn scrubber(&self) -> Scrubber<'_> {
+    /// Borrows the store as a [`Scrubber`].
+    pub fn scrubber(&self) -> Scrubber<'_> {
         Scrubber { memory: &self.memory, scrub: &self.scrub, quarantines: self.quarantines() }
     }
+}
 
+impl Scrubber<'_> {
     /// Reads the due file that has waited longest and checks its hash. A damaged file is quarantined. Returns whether a
     /// file was due. Each file is due once in `period_s` seconds, and `now_s` is the current time. Only one thread may
     /// call this at a time.
@@ -87,30 +90,6 @@ impl Store {
     /// [`Error::Stopped`] if `pace` asks to stop; the file then stays due and is read again from its start. After any
     /// other error, the file is not retried until it is next due.
     pub fn scrub_next(&self, now_s: i64, period_s: i64, pace: &dyn Pace) -> Result<bool> {
-        self.scrubber().scrub_next(now_s, period_s, pace)
-    }
-
-    /// Reads a live file at once and checks its hash. A damaged file is quarantined. Returns whether the file is
-    /// intact, or `None` if no live file has this ID. Blocks until the whole file is read.
-    pub fn scrub_file(&self, id: Uuid) -> Result<Option<bool>> {
-        self.scrubber().scrub_file(id)
-    }
-
-    /// Quarantines every live file whose length has changed. It reads no data, so it finds a truncated file long before
-    /// the file is due for scrubbing. Returns the first error that is no sign of damage, after checking all files.
-    pub fn check_file_lengths(&self) -> Result<()> {
-        self.scrubber().check_file_lengths()
-    }
-
-    /// See [`ScrubStatus`].
-    pub fn scrub_status(&self, now_s: i64, period_s: i64) -> ScrubStatus {
-        self.scrubber().scrub_status(now_s, period_s)
-    }
-}
-
-impl Scrubber<'_> {
-    /// See [`Store::scrub_next`].
-    fn scrub_next(&self, now_s: i64, period_s: i64, pace: &dyn Pace) -> Result<bool> {
         let Some(turn) =
             self.due_files(now_s, period_s).into_iter().min_by_key(|turn| (turn.since_s, turn.file.meta.id))
         else {
@@ -134,8 +113,9 @@ impl Scrubber<'_> {
         Ok(true)
     }
 
-    /// See [`Store::scrub_file`].
-    fn scrub_file(&self, id: Uuid) -> Result<Option<bool>> {
+    /// Reads a live file at once and checks its hash. A damaged file is quarantined. Returns whether the file is
+    /// intact, or `None` if no live file has this ID. Blocks until the whole file is read.
+    pub fn scrub_file(&self, id: Uuid) -> Result<Option<bool>> {
         let tables = self.memory.tables.load_full();
         let found = tables.values().find_map(|table| {
             let view = table.view();
@@ -147,8 +127,9 @@ impl Scrubber<'_> {
         self.handle_check_result(table, verified).map(Some)
     }
 
-    /// See [`Store::check_file_lengths`].
-    fn check_file_lengths(&self) -> Result<()> {
+    /// Quarantines every live file whose length has changed. It reads no data, so it finds a truncated file long before
+    /// the file is due for scrubbing. Returns the first error that is no sign of damage, after checking all files.
+    pub fn check_file_lengths(&self) -> Result<()> {
         let mut outcome = Ok(());
         for table in self.memory.tables.load_full().values() {
             for file in &table.view().files {
@@ -168,8 +149,8 @@ impl Scrubber<'_> {
         Ok(false)
     }
 
-    /// See [`Store::scrub_status`].
-    fn scrub_status(&self, now_s: i64, period_s: i64) -> ScrubStatus {
+    /// See [`ScrubStatus`].
+    pub fn scrub_status(&self, now_s: i64, period_s: i64) -> ScrubStatus {
         let waiting = self.due_files(now_s, period_s);
         let state = self.scrub.0.lock();
         ScrubStatus {

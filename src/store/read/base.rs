@@ -105,7 +105,7 @@ impl Base {
 
 impl Store {
     /// Gives each loading table that `is_hydrating` a base, so that none of it can be read before it is attached, and
-    /// removes the base of each complete table. Call it after opening the store and after [`Store::set_tables`].
+    /// removes the base of each complete table. Call it after opening the store and after `TableLifecycle::set_tables`.
     pub fn follow_bases(&self, is_hydrating: impl Fn(TableId) -> bool) {
         let _manifest = self.manifest.lock();
         for (id, table) in self.memory.tables.load().iter() {

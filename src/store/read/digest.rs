@@ -23,7 +23,6 @@ use crate::model::{
     Target, Timestamp, TokenRange, Type,
 };
 use crate::sstable::{Access, FragmentStream};
-use crate::store::Store;
 use crate::store::replication::missed::NO_FLOOR;
 use crate::store::tables::view::{LiveFile, View};
 use crate::{Error, Result};
@@ -145,16 +144,9 @@ impl Summary {
     }
 }
 
-impl Store {
+impl TableReader<'_> {
     /// The digests of at most `limit` partitions. It reads files, so it may block.
     pub fn partition_digests(&self, range: &DigestRange, limit: usize) -> Result<DigestPage> {
-        self.reader().partition_digests(range, limit)
-    }
-}
-
-impl TableReader<'_> {
-    /// See [`Store::partition_digests`].
-    fn partition_digests(&self, range: &DigestRange, limit: usize) -> Result<DigestPage> {
         let tables = self.memory.tables.load();
         let table = tables.get(&range.table).ok_or(Error::UnknownTable { table: range.table })?;
         let view = table.view();

@@ -47,14 +47,15 @@ mod row_scan;
 pub(super) mod sample;
 
 /// Reads the tables, and refuses reads of vnodes whose data this node may lack.
-pub(crate) struct TableReader<'a> {
+pub struct TableReader<'a> {
     memory: &'a Memory,
     quarantines: Quarantines<'a>,
 }
 
 impl Store {
+    /// Borrows the store as a [`TableReader`].
     #[inline]
-    pub(crate) fn reader(&self) -> TableReader<'_> {
+    pub fn reader(&self) -> TableReader<'_> {
         TableReader { memory: &self.memory, quarantines: self.quarantines() }
     }
 

@@ -21,7 +21,7 @@ use crate::store::write::LogWriter;
 use crate::vfs::Vfs;
 
 /// Retains the commit log for other replicas, the archive and restore drills, and reads it for them.
-pub(crate) struct ReplicationLog<'a> {
+pub struct ReplicationLog<'a> {
     vfs: &'a dyn Vfs,
     memory: &'a Memory,
     log: &'a Mutex<CommitLog>,
@@ -29,19 +29,9 @@ pub(crate) struct ReplicationLog<'a> {
 }
 
 impl Store {
-    pub(crate) fn replication_log(&self) -> ReplicationLog<'_> {
+    /// Borrows the store as a [`ReplicationLog`].
+    pub fn replication_log(&self) -> ReplicationLog<'_> {
         ReplicationLog { vfs: &*self.vfs, memory: &self.memory, log: &self.log, log_writer: self.log_writer() }
-    }
-
-    /// Records that the log has been archived up to `archived`. Later segments are retained until they are archived,
-    /// within [`crate::store::StoreOptions::log_kept_bytes_max`]. `None`, the initial state, means that archiving is
-    /// disabled.
-    ///
-    /// Call it right after [`Store::open`], with the default position if the archived one is not yet known, and again
-    /// as the archive grows. Segments that are removed too early are counted in
-    /// [`crate::store::StoreStatus::log_unarchived_lost`].
-    pub fn set_archived(&self, archived: Option<Position>) -> Result<()> {
-        self.replication_log().set_archived(archived)
     }
 
     /// The current start of the log, where an archiver begins that has never archived anything of this node.
@@ -49,58 +39,34 @@ impl Store {
         self.log.lock().first()
     }
 
-    /// Reads durable records from `from` on until they amount to `bytes_max`, and at least one if there is any. `from`
-    /// is a position that an earlier call or [`Store::log_first`] returned. Blocks on I/O, but does not hold up
-    /// appends.
-    ///
-    /// For a damaged segment, the records up to the damage are returned, and the next call reports the rest as gone.
-    pub fn log_since(&self, from: Position, bytes_max: usize) -> Result<Since> {
-        self.replication_log().log_since(from, bytes_max)
-    }
-
-    /// Discards log segments that were kept for mutations which every replica has by now. `everywhere` gives, for each
-    /// keyspace vnode, the HLC timestamp up to which that is so. A vnode that it omits has no other replica. Until the
-    /// first call, the log is kept up to its size limit.
-    pub fn held_everywhere(&self, everywhere: Everywhere) -> Result<()> {
-        self.replication_log().held_everywhere(everywhere)
-    }
-
     /// Discards the segments that are kept only for other replicas, because the disk is full. A replica that lacks
     /// their mutations can catch up without the log.
     pub fn give_up_kept_log(&self) -> Result<()> {
         self.log.lock().give_up_kept()
     }
-
-    /// Scans one kept segment from before this run, to learn which mutations it holds. Returns whether there was one to
-    /// scan. Blocks.
-    pub fn read_kept_log(&self) -> Result<bool> {
-        self.replication_log().read_kept_log()
-    }
-
-    /// Reads the records with the `wanted` IDs that the log still has, until they take `bytes_max` bytes. Returns at
-    /// least one if there is any. Blocks.
-    pub fn records_named(&self, wanted: &ReceivedSets, bytes_max: usize) -> Result<Vec<bytes::Bytes>> {
-        self.replication_log().records_named(wanted, bytes_max)
-    }
 }
 
 impl ReplicationLog<'_> {
-    /// See [`Store::held_everywhere`].
-    fn held_everywhere(&self, everywhere: Everywhere) -> Result<()> {
+    /// Discards log segments that were kept for mutations which every replica has by now. `everywhere` gives, for each
+    /// keyspace vnode, the HLC timestamp up to which that is so. A vnode that it omits has no other replica. Until the
+    /// first call, the log is kept up to its size limit.
+    pub fn held_everywhere(&self, everywhere: Everywhere) -> Result<()> {
         self.log.lock().held_everywhere(everywhere);
         self.log_writer.discard_log()
     }
 
-    /// See [`Store::read_kept_log`].
-    fn read_kept_log(&self) -> Result<bool> {
+    /// Scans one kept segment from before this run, to learn which mutations it holds. Returns whether there was one to
+    /// scan. Blocks.
+    pub fn read_kept_log(&self) -> Result<bool> {
         let unread = self.log.lock().unread();
         let Some(reading) = unread else { return Ok(false) };
         self.read_log(&reading, &ReceivedSets::default(), usize::MAX, &mut Named::default())?;
         Ok(true)
     }
 
-    /// See [`Store::records_named`].
-    fn records_named(&self, wanted: &ReceivedSets, bytes_max: usize) -> Result<Vec<bytes::Bytes>> {
+    /// Reads the records with the `wanted` IDs that the log still has, until they take `bytes_max` bytes. Returns at
+    /// least one if there is any. Blocks.
+    pub fn records_named(&self, wanted: &ReceivedSets, bytes_max: usize) -> Result<Vec<bytes::Bytes>> {
         let mut named = Named::default();
         let holding = self.log.lock().holding(wanted);
         for reading in holding {
@@ -130,14 +96,24 @@ impl ReplicationLog<'_> {
         Ok(())
     }
 
-    /// See [`Store::set_archived`].
-    fn set_archived(&self, archived: Option<Position>) -> Result<()> {
+    /// Records that the log has been archived up to `archived`. Later segments are retained until they are archived,
+    /// within [`crate::store::StoreOptions::log_kept_bytes_max`]. `None`, the initial state, means that archiving is
+    /// disabled.
+    ///
+    /// Call it right after [`Store::open`], with the default position if the archived one is not yet known, and again
+    /// as the archive grows. Segments that are removed too early are counted in
+    /// [`crate::store::StoreStatus::log_unarchived_lost`].
+    pub fn set_archived(&self, archived: Option<Position>) -> Result<()> {
         self.log.lock().set_archived(archived);
         self.log_writer.discard_log()
     }
 
-    /// See [`Store::log_since`].
-    fn log_since(&self, from: Position, bytes_max: usize) -> Result<Since> {
+    /// Reads durable records from `from` on until they amount to `bytes_max`, and at least one if there is any. `from`
+    /// is a position that an earlier call or [`Store::log_first`] returned. Blocks on I/O, but does not hold up
+    /// appends.
+    ///
+    /// For a damaged segment, the records up to the damage are returned, and the next call reports the rest as gone.
+    pub fn log_since(&self, from: Position, bytes_max: usize) -> Result<Since> {
         let stretch = self.log.lock().stretch(from);
         let readings = match stretch {
             Stretch::Readings(readings) => readings,
@@ -173,8 +149,8 @@ impl ReplicationLog<'_> {
         Ok(Since::Records(gathering.finish(from)))
     }
 
-    /// The latest time up to `through` for which [`Store::log_since`] returns every record that was accepted so far.
-    /// Unlike [`Store::close_through`], it refuses nothing. Blocks.
+    /// The latest time up to `through` for which [`ReplicationLog::log_since`] returns every record that was accepted
+    /// so far. Unlike [`Store::close_through`], it refuses nothing. Blocks.
     pub(crate) fn sync_through(&self, through: Stamp) -> Result<Stamp> {
         // In a `periodic` table, a read repair is acknowledged before its sync. It has no mutation ID, so it does not
         // hold back the returned time.

@@ -32,7 +32,7 @@ use crate::{Error, Result};
 use missed::NO_FLOOR;
 
 mod archive;
-mod log;
+pub(super) mod log;
 pub(super) mod missed;
 pub(super) mod mutation_ids;
 pub(super) mod ownership;
@@ -45,14 +45,15 @@ pub(super) mod withdraw;
 const MERGE_BATCH_VNODES: usize = 64;
 
 /// Keeps the received sets and the reconciled watermarks in step with the manifest.
-pub(crate) struct ReplicationState<'a> {
+pub struct ReplicationState<'a> {
     memory: &'a Memory,
     manifest: &'a Mutex<Manifest>,
     log_writer: LogWriter<'a>,
 }
 
 impl Store {
-    pub(crate) fn replication_state(&self) -> ReplicationState<'_> {
+    /// Borrows the store as a [`ReplicationState`].
+    pub fn replication_state(&self) -> ReplicationState<'_> {
         ReplicationState { memory: &self.memory, manifest: &self.manifest, log_writer: self.log_writer() }
     }
 
@@ -100,11 +101,6 @@ impl Store {
         self.replication_state().adopt_from_floor(slice, names, NO_FLOOR)
     }
 
-    /// The received sets that have grown since the previous call. It is cheap if none has.
-    pub fn take_grown(&self) -> Vec<(Slice, ReceivedSet)> {
-        self.replication_state().take_grown()
-    }
-
     /// The reconciled watermarks that are saved in the manifest.
     pub fn saved_reconciled(&self) -> BTreeMap<Slice, Reconciled> {
         self.manifest.lock().state().reconciled.clone()
@@ -113,12 +109,6 @@ impl Store {
     /// The purge watermarks that are saved in the manifest.
     pub fn saved_purged_through(&self) -> BTreeMap<Slice, Stamp> {
         self.manifest.lock().state().purged_through.clone()
-    }
-
-    /// Saves reconciled watermarks durably, and forgets the IDs below their incarnation watermarks. No watermark is
-    /// ever lowered.
-    pub fn save_reconciled(&self, reconciled: &[(Slice, Reconciled)]) -> Result<()> {
-        self.replication_state().save_reconciled(reconciled)
     }
 }
 
@@ -144,8 +134,8 @@ impl ReplicationState<'_> {
         Ok(())
     }
 
-    /// See [`Store::take_grown`].
-    fn take_grown(&self) -> Vec<(Slice, ReceivedSet)> {
+    /// The received sets that have grown since the previous call. It is cheap if none has.
+    pub fn take_grown(&self) -> Vec<(Slice, ReceivedSet)> {
         let mut ids = self.memory.mutation_ids.lock();
         while ids.merge_fresh(MERGE_BATCH_VNODES) {
             MutexGuard::bump(&mut ids);
@@ -153,8 +143,9 @@ impl ReplicationState<'_> {
         ids.take_grown()
     }
 
-    /// See [`Store::save_reconciled`].
-    fn save_reconciled(&self, reconciled: &[(Slice, Reconciled)]) -> Result<()> {
+    /// Saves reconciled watermarks durably, and forgets the IDs below their incarnation watermarks. No watermark is
+    /// ever lowered.
+    pub fn save_reconciled(&self, reconciled: &[(Slice, Reconciled)]) -> Result<()> {
         let mut manifest = self.manifest.lock();
         let known = &manifest.state().reconciled;
         let is_news = |(slice, news): &&(Slice, Reconciled)| {

@@ -80,14 +80,15 @@ pub struct VnodeEstimate {
 }
 
 /// Moves keyspace vnodes between the three states: foreign, awaiting a rebuild, and in service.
-pub(in crate::store) struct Ownership<'a> {
+pub struct Ownership<'a> {
     pub(super) memory: &'a Memory,
     pub(super) manifest: &'a Mutex<Manifest>,
     pub(super) log_writer: LogWriter<'a>,
 }
 
 impl Store {
-    pub(in crate::store) fn ownership(&self) -> Ownership<'_> {
+    /// Borrows the store as an [`Ownership`].
+    pub fn ownership(&self) -> Ownership<'_> {
         Ownership { memory: &self.memory, manifest: &self.manifest, log_writer: self.log_writer() }
     }
 
@@ -99,18 +100,6 @@ impl Store {
     /// Whether a keyspace vnode awaits a rebuild because it is new here, and not because data was lost.
     pub fn is_acquiring(&self, slice: Slice) -> bool {
         self.memory.is_acquiring(slice)
-    }
-
-    /// Marks keyspace vnodes that this store begins to hold as awaiting a rebuild, in one edit. Those in `acquired`
-    /// must be copied as of the given placement version. Those in `lost` should be here already, and count as lost
-    /// under the given version.
-    pub fn acquire(&self, acquired: &BTreeMap<Slice, u64>, lost: &BTreeMap<Slice, u64>) -> Result<()> {
-        self.ownership().acquire(acquired, lost)
-    }
-
-    /// Marks keyspace vnodes as foreign, in one edit. [`Store::compact_next`] drops their data.
-    pub fn release(&self, released: &BTreeSet<Slice>) -> Result<()> {
-        self.ownership().release(released)
     }
 
     /// The approximate size in SSTables of each keyspace vnode that has data and is not foreign, in bytes.
@@ -141,8 +130,10 @@ impl Store {
 }
 
 impl Ownership<'_> {
-    /// See [`Store::acquire`].
-    fn acquire(&self, acquired: &BTreeMap<Slice, u64>, lost: &BTreeMap<Slice, u64>) -> Result<()> {
+    /// Marks keyspace vnodes that this store begins to hold as awaiting a rebuild, in one edit. Those in `acquired`
+    /// must be copied as of the given placement version. Those in `lost` should be here already, and count as lost
+    /// under the given version.
+    pub fn acquire(&self, acquired: &BTreeMap<Slice, u64>, lost: &BTreeMap<Slice, u64>) -> Result<()> {
         let mut manifest = self.manifest.lock();
         let state = manifest.state();
         let before = acquired.iter().map(|(slice, since)| (*slice, since.saturating_sub(1)));
@@ -169,8 +160,8 @@ impl Ownership<'_> {
         Ok(())
     }
 
-    /// See [`Store::release`].
-    fn release(&self, released: &BTreeSet<Slice>) -> Result<()> {
+    /// Marks keyspace vnodes as foreign, in one edit. `Compactor::compact_next` drops their data.
+    pub fn release(&self, released: &BTreeSet<Slice>) -> Result<()> {
         let mut manifest = self.manifest.lock();
         let changes = self.set_foreign(&manifest, released, true);
         if changes.is_empty() {

@@ -77,8 +77,8 @@ impl Refill {
         }
     }
 
-    /// Builds the index files of the finished files, which [`Store::finish_refill`] would otherwise do. That reads all
-    /// of them, so a caller that commits under a lock calls this first. `pause` is called repeatedly.
+    /// Builds the index files of the finished files, which [`StreamReceiver::finish_refill`] would otherwise do. That
+    /// reads all of them, so a caller that commits under a lock calls this first. `pause` is called repeatedly.
     pub fn build_indexes(&self, store: &Store, pause: &dyn Fn()) -> Result<()> {
         let go_on = || {
             pause();
@@ -107,7 +107,7 @@ impl Refill {
 }
 
 /// Makes the files of a [`Refill`] live, and returns their vnodes to service.
-pub(in crate::store) struct StreamReceiver<'a> {
+pub struct StreamReceiver<'a> {
     memory: &'a Memory,
     manifest: &'a Mutex<Manifest>,
     files: &'a Files,
@@ -118,7 +118,8 @@ pub(in crate::store) struct StreamReceiver<'a> {
 }
 
 impl Store {
-    pub(in crate::store) fn stream_receiver(&self) -> StreamReceiver<'_> {
+    /// Borrows the store as a [`StreamReceiver`].
+    pub fn stream_receiver(&self) -> StreamReceiver<'_> {
         StreamReceiver {
             memory: &self.memory,
             manifest: &self.manifest,
@@ -129,7 +130,9 @@ impl Store {
             ownership: self.ownership(),
         }
     }
+}
 
+impl StreamReceiver<'_> {
     /// Begins to collect files for vnodes that [`Store::clear_withdrawn`] has emptied. `withdrawn` is the result of
     /// [`Store::withdrawn`] from before that call: a vnode that is marked again may have new leftovers.
     pub fn begin_refill(
@@ -138,22 +141,6 @@ impl Store {
         vnodes: &BTreeSet<Vnode>,
         withdrawn: &BTreeMap<Slice, u64>,
     ) -> Refill {
-        self.stream_receiver().begin_refill(keyspace, vnodes, withdrawn)
-    }
-
-    /// Makes the files live and returns the vnodes of `adoptions` to service, in one manifest edit. Other vnodes of the
-    /// refill still await a rebuild afterwards. Files of tables that were dropped meanwhile are removed. Blocks.
-    ///
-    /// # Errors
-    /// [`Error::Invalid`] if a vnode was rebuilt, released or marked again since [`Store::begin_refill`]; I/O errors.
-    pub fn finish_refill(&self, refill: Refill, adoptions: &[Adoption]) -> Result<()> {
-        self.stream_receiver().finish_refill(refill, adoptions)
-    }
-}
-
-impl StreamReceiver<'_> {
-    /// See [`Store::begin_refill`].
-    fn begin_refill(&self, keyspace: KeyspaceId, vnodes: &BTreeSet<Vnode>, withdrawn: &BTreeMap<Slice, u64>) -> Refill {
         let mark = |vnode: &Vnode| Some(((keyspace, *vnode), *withdrawn.get(&(keyspace, *vnode))?));
         Refill {
             marks: vnodes.iter().filter_map(mark).collect_map(),
@@ -164,8 +151,13 @@ impl StreamReceiver<'_> {
         }
     }
 
-    /// See [`Store::finish_refill`].
-    fn finish_refill(&self, mut refill: Refill, adoptions: &[Adoption]) -> Result<()> {
+    /// Makes the files live and returns the vnodes of `adoptions` to service, in one manifest edit. Other vnodes of the
+    /// refill still await a rebuild afterwards. Files of tables that were dropped meanwhile are removed. Blocks.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if a vnode was rebuilt, released or marked again since [`StreamReceiver::begin_refill`]; I/O
+    /// errors.
+    pub fn finish_refill(&self, mut refill: Refill, adoptions: &[Adoption]) -> Result<()> {
         if let Some(other) = adoptions.iter().find(|adoption| !refill.marks.contains_key(&adoption.slice)) {
             return Err(not_awaited(other.slice.1));
         }

@@ -71,13 +71,6 @@ impl Store {
         }
     }
 
-    /// Takes keyspace vnodes out of service, each with the placement version under which it was reported. They are not
-    /// read any more, and their received sets are emptied. After an error, that lasts only until the process ends; call
-    /// it again.
-    pub fn withdraw(&self, slices: &BTreeMap<Slice, u64>) -> Result<()> {
-        self.ownership().withdraw(slices)
-    }
-
     /// The keyspace vnodes that await a rebuild, each with the placement version under which it was reported.
     pub fn withdrawn(&self) -> Arc<BTreeMap<Slice, u64>> {
         self.memory.withdrawn.load_full()
@@ -105,17 +98,13 @@ impl Store {
     ) -> Result<Cleared> {
         self.vnode_clearer().clear_discarding(keyspace, vnodes, looked_at, None, now_us, pace)
     }
-
-    /// Returns a rebuilt keyspace vnode to service. All the data of its sources must already be stored here. `told` is
-    /// their report from before their data was read, and `purged` is the highest purge watermark of any of them by now.
-    pub fn rebuilt(&self, slice: Slice, told: &Told, purged: Stamp) -> Result<()> {
-        self.ownership().rebuilt(slice, told, purged)
-    }
 }
 
 impl Ownership<'_> {
-    /// See [`Store::withdraw`].
-    fn withdraw(&self, slices: &BTreeMap<Slice, u64>) -> Result<()> {
+    /// Takes keyspace vnodes out of service, each with the placement version under which it was reported. They are not
+    /// read any more, and their received sets are emptied. After an error, that lasts only until the process ends; call
+    /// it again.
+    pub fn withdraw(&self, slices: &BTreeMap<Slice, u64>) -> Result<()> {
         let mut manifest = self.manifest.lock();
         let mut withdrawn = BTreeMap::clone(&self.memory.withdrawn.load());
 
@@ -139,8 +128,9 @@ impl Ownership<'_> {
         if changes.is_empty() { Ok(()) } else { manifest.commit(changes) }
     }
 
-    /// See [`Store::rebuilt`].
-    fn rebuilt(&self, slice: Slice, told: &Told, purged: Stamp) -> Result<()> {
+    /// Returns a rebuilt keyspace vnode to service. All the data of its sources must already be stored here. `told` is
+    /// their report from before their data was read, and `purged` is the highest purge watermark of any of them by now.
+    pub fn rebuilt(&self, slice: Slice, told: &Told, purged: Stamp) -> Result<()> {
         self.log_writer.sync()?;
         let mut manifest = self.manifest.lock();
         if self.memory.marks.load_full().is_foreign(slice) {
@@ -337,7 +327,7 @@ mod tests {
         let store = store(bits);
         [0, kept].into_iter().for_each(|partition| write_file(&store, partition));
         let lost = BTreeSet::from([vnode(0)]);
-        store.withdraw(&BTreeMap::from([((KEYSPACE, vnode(0)), 4)])).unwrap();
+        store.ownership().withdraw(&BTreeMap::from([((KEYSPACE, vnode(0)), 4)])).unwrap();
         let table = store.memory.tables.load().get(&TABLE).cloned().unwrap();
         let compact = |partition: u8| {
             let held = BTreeSet::from([vnode(partition)]);

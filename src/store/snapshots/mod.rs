@@ -200,7 +200,7 @@ impl Snapshots {
 }
 
 /// Takes and removes snapshots.
-pub(crate) struct Snapshotter<'a> {
+pub struct Snapshotter<'a> {
     options: &'a StoreOptions,
     identity: &'a Identity,
     memory: &'a Memory,
@@ -213,7 +213,8 @@ pub(crate) struct Snapshotter<'a> {
 }
 
 impl Store {
-    pub(crate) fn snapshotter(&self) -> Snapshotter<'_> {
+    /// Borrows the store as a [`Snapshotter`].
+    pub fn snapshotter(&self) -> Snapshotter<'_> {
         Snapshotter {
             options: &self.options,
             identity: &self.identity,
@@ -227,57 +228,27 @@ impl Store {
         }
     }
 
-    /// Takes a snapshot that holds every write acknowledged before the call. `made_at_us` is the wall-clock time in
-    /// microseconds since 1970.
-    pub fn create_snapshot(&self, name: &str, scope: SnapshotScope, made_at_us: i64) -> Result<Arc<Snapshot>> {
-        self.snapshotter().create_snapshot(name, scope, made_at_us)
-    }
-
     /// Takes the snapshot for this node's part of a backup, named `backup-<uuid>`, or returns it if it already exists.
-    /// It holds every write that was acknowledged before it was taken. Only [`Store::remove_snapshot`] removes it, so
-    /// that the files of a backup stay until they are uploaded.
+    /// It holds every write that was acknowledged before it was taken. Only [`Snapshotter::remove_snapshot`] removes
+    /// it, so that the files of a backup stay until they are uploaded.
     ///
     /// # Errors
     /// [`Error::Quarantined`] if a file of the tables is quarantined, and [`Error::Withdrawn`] if one of their vnodes
     /// is being rebuilt. The snapshot would then lack some of this node's part.
     pub fn create_backup_snapshot(&self, backup: Uuid, scope: SnapshotScope, made_at_us: i64) -> Result<Arc<Snapshot>> {
-        self.create_part_snapshot(backup, (scope, false), made_at_us, None)
-    }
-
-    /// Like `create_backup_snapshot`, for a part that counts as a copy of only the `required` keyspace vnodes. The
-    /// others may await a rebuild, because the node is still copying them.
-    ///
-    /// If `has_batches` is set, the snapshot also holds the logged batches of all keyspaces, because a batch's entry
-    /// may be in another keyspace than its parts. That needs cluster level 3.
-    pub fn create_part_snapshot(
-        &self,
-        backup: Uuid,
-        (scope, has_batches): (SnapshotScope, bool),
-        made_at_us: i64,
-        required: Option<BTreeSet<Slice>>,
-    ) -> Result<Arc<Snapshot>> {
-        self.snapshotter().create_part_snapshot(backup, (scope, has_batches), made_at_us, required)
+        self.snapshotter().create_part_snapshot(backup, (scope, false), made_at_us, None)
     }
 
     /// All snapshots.
     pub fn snapshots(&self) -> Arc<SnapshotList> {
         self.snapshots.list()
     }
-
-    /// Removes the snapshot with this name or ID. Returns its ID, or `None` if there is no such snapshot.
-    pub fn remove_snapshot(&self, name: &str) -> Result<Option<Uuid>> {
-        self.snapshotter().remove_snapshot(name)
-    }
-
-    /// Removes automatic snapshots that exceed the limits on age and number. `now_us` is the wall-clock time.
-    pub fn expire_snapshots(&self, now_us: i64) -> Result<()> {
-        self.snapshotter().expire_snapshots(now_us)
-    }
 }
 
 impl Snapshotter<'_> {
-    /// See [`Store::create_snapshot`].
-    fn create_snapshot(&self, name: &str, scope: SnapshotScope, made_at_us: i64) -> Result<Arc<Snapshot>> {
+    /// Takes a snapshot that holds every write acknowledged before the call. `made_at_us` is the wall-clock time in
+    /// microseconds since 1970.
+    pub fn create_snapshot(&self, name: &str, scope: SnapshotScope, made_at_us: i64) -> Result<Arc<Snapshot>> {
         check_name(name)?;
         let _held = self.snapshots.changing.lock();
         if self.snapshots.list().whole.values().any(|snapshot| snapshot.name == name) {
@@ -286,8 +257,12 @@ impl Snapshotter<'_> {
         self.snapshot_of(name, Cause::Operator, (scope, false), made_at_us, None)
     }
 
-    /// See [`Store::create_part_snapshot`].
-    fn create_part_snapshot(
+    /// Like `create_backup_snapshot`, for a part that counts as a copy of only the `required` keyspace vnodes. The
+    /// others may await a rebuild, because the node is still copying them.
+    ///
+    /// If `has_batches` is set, the snapshot also holds the logged batches of all keyspaces, because a batch's entry
+    /// may be in another keyspace than its parts. That needs cluster level 3.
+    pub fn create_part_snapshot(
         &self,
         backup: Uuid,
         (scope, has_batches): (SnapshotScope, bool),
@@ -350,15 +325,15 @@ impl Snapshotter<'_> {
         Ok(())
     }
 
-    /// See [`Store::remove_snapshot`].
-    fn remove_snapshot(&self, name: &str) -> Result<Option<Uuid>> {
+    /// Removes the snapshot with this name or ID. Returns its ID, or `None` if there is no such snapshot.
+    pub fn remove_snapshot(&self, name: &str) -> Result<Option<Uuid>> {
         let _held = self.snapshots.changing.lock();
         let meant = self.snapshots.list().resolve(name)?;
         meant.map(|id| self.snapshots.remove(id).map(|()| id)).transpose()
     }
 
-    /// See [`Store::expire_snapshots`].
-    fn expire_snapshots(&self, now_us: i64) -> Result<()> {
+    /// Removes automatic snapshots that exceed the limits on age and number. `now_us` is the wall-clock time.
+    pub fn expire_snapshots(&self, now_us: i64) -> Result<()> {
         let _held = self.snapshots.changing.lock();
         let SnapshotOptions { kept_s, kept_most, .. } = self.options.snapshots;
         let oldest_us = now_us.saturating_sub_unsigned(kept_s.saturating_mul(1_000_000));

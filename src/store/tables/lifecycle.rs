@@ -30,7 +30,7 @@ use crate::store::write::log_release::LogReleaser;
 use crate::store::{Content, Store, StoreOptions, TableSpec};
 
 /// Adds and drops tables, and removes the data of dropped tables and keyspaces.
-pub(in crate::store) struct TableLifecycle<'a> {
+pub struct TableLifecycle<'a> {
     options: &'a StoreOptions,
     memory: &'a Memory,
     manifest: &'a Mutex<Manifest>,
@@ -43,7 +43,8 @@ pub(in crate::store) struct TableLifecycle<'a> {
 }
 
 impl Store {
-    pub(in crate::store) fn table_lifecycle(&self) -> TableLifecycle<'_> {
+    /// Borrows the store as a [`TableLifecycle`].
+    pub fn table_lifecycle(&self) -> TableLifecycle<'_> {
         TableLifecycle {
             options: &self.options,
             memory: &self.memory,
@@ -55,18 +56,6 @@ impl Store {
             snapshotter: self.snapshotter(),
             ownership: self.ownership(),
         }
-    }
-
-    /// Makes `tables` the store's set of tables. New tables start empty. Tables that are missing from it can no longer
-    /// be read or written, and the next [`Store::let_go`] removes their data.
-    pub fn set_tables(&self, tables: &[TableSpec]) -> Result<()> {
-        self.table_lifecycle().set_tables(tables)
-    }
-
-    /// Records which tables are loading, so that the snapshot of a removed one is marked as partial even after a
-    /// restart. Call it after [`Store::set_tables`], and only from cluster level 4.
-    pub fn record_loading_tables(&self) -> Result<()> {
-        self.table_lifecycle().record_loading_tables()
     }
 
     /// Whether records of a table are inserted. If so, every record that was inserted before is in the table.
@@ -83,23 +72,12 @@ impl Store {
     pub fn has_leaving(&self) -> bool {
         !self.memory.leaving.lock().is_empty()
     }
-
-    /// Removes the data of dropped tables, after taking a snapshot if the options ask for one. `now_us` is the
-    /// wall-clock time in microseconds since 1970. After an error the data of some tables remains; call it again.
-    pub fn let_go(&self, now_us: i64) -> Result<()> {
-        self.table_lifecycle().let_go(now_us)
-    }
-
-    /// Forgets the mutation IDs of dropped keyspaces, once the data of their last table is removed. IDs that are still
-    /// in flight, or that a replay of the log brings back, are removed by a later call.
-    pub fn forget_keyspaces(&self, is_gone: impl Fn(KeyspaceId) -> bool) -> Result<()> {
-        self.table_lifecycle().forget_keyspaces(is_gone)
-    }
 }
 
 impl TableLifecycle<'_> {
-    /// See [`Store::set_tables`].
-    fn set_tables(&self, tables: &[TableSpec]) -> Result<()> {
+    /// Makes `tables` the store's set of tables. New tables start empty. Tables that are missing from it can no longer
+    /// be read or written, and the next [`TableLifecycle::let_go`] removes their data.
+    pub fn set_tables(&self, tables: &[TableSpec]) -> Result<()> {
         let mut manifest = self.manifest.lock();
         let known = &manifest.state().tables;
         let infos = tables.iter().map(TableSpec::info);
@@ -129,8 +107,9 @@ impl TableLifecycle<'_> {
         Ok(())
     }
 
-    /// See [`Store::record_loading_tables`].
-    fn record_loading_tables(&self) -> Result<()> {
+    /// Records which tables are loading, so that the snapshot of a removed one is marked as partial even after a
+    /// restart. Call it after [`TableLifecycle::set_tables`], and only from cluster level 4.
+    pub fn record_loading_tables(&self) -> Result<()> {
         let mut manifest = self.manifest.lock();
         let mut changes = Vec::new();
         for (id, table) in self.memory.tables.load().iter() {
@@ -143,8 +122,9 @@ impl TableLifecycle<'_> {
         if changes.is_empty() { Ok(()) } else { manifest.commit(changes) }
     }
 
-    /// See [`Store::let_go`].
-    fn let_go(&self, now_us: i64) -> Result<()> {
+    /// Removes the data of dropped tables, after taking a snapshot if the options ask for one. `now_us` is the
+    /// wall-clock time in microseconds since 1970. After an error the data of some tables remains; call it again.
+    pub fn let_go(&self, now_us: i64) -> Result<()> {
         let _held = self.snapshots.changing.lock();
         let leaving: Vec<Arc<Table>> = self.memory.leaving.lock().values().cloned().collect();
         // A failure for one table does not stop the removal of the others.
@@ -156,8 +136,9 @@ impl TableLifecycle<'_> {
         failed.into_iter().next().map_or(Ok(()), Err)
     }
 
-    /// See [`Store::forget_keyspaces`].
-    fn forget_keyspaces(&self, is_gone: impl Fn(KeyspaceId) -> bool) -> Result<()> {
+    /// Forgets the mutation IDs of dropped keyspaces, once the data of their last table is removed. IDs that are still
+    /// in flight, or that a replay of the log brings back, are removed by a later call.
+    pub fn forget_keyspaces(&self, is_gone: impl Fn(KeyspaceId) -> bool) -> Result<()> {
         let mut manifest = self.manifest.lock();
         let state = manifest.state();
         let is_left = |id: KeyspaceId| state.tables.values().any(|table| table.keyspace == id);

@@ -29,11 +29,11 @@ use crate::store::{TableSpec, VnodeEstimate, steps};
 pub(in crate::store) struct Table {
     spec: ArcSwap<TableSpec>,
     view: ArcSwap<View>,
-    /// See [`crate::store::Store::set_indexes`].
+    /// See `Indexer::set_indexes`.
     pub(in crate::store) indexes: ArcSwapOption<Indexes>,
-    /// See [`crate::store::Store::set_purge_gates`]. Changed only with the manifest locked.
+    /// See `PurgeRules::set_purge_gates`. Changed only with the manifest locked.
     purge_gate: AtomicI64,
-    /// See [`crate::store::Store::set_purge_rules`].
+    /// See `PurgeRules::set_purge_rules`.
     purges_by_deletion_time: AtomicBool,
     /// The bytes that flushes and compactions have written.
     pub(in crate::store) work: Work,

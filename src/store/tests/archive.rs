@@ -30,7 +30,7 @@ fn node(vfs: &MemoryVfs, kept_bytes: u64, sequence: u64) -> Node {
 }
 
 fn range(node: &Node, from: Position, bytes_max: usize) -> LogRange {
-    match node.store.log_since(from, bytes_max).unwrap() {
+    match node.store.replication_log().log_since(from, bytes_max).unwrap() {
         Since::Records(range) => range,
         other => panic!("{other:?}"),
     }
@@ -50,7 +50,7 @@ fn filled(node: &mut Node, records: i64) {
         node.write(&rows(1, [(0, value(&text, timestamp))]));
     }
     node.flush();
-    node.store.held_everywhere(BTreeMap::new()).unwrap();
+    node.store.replication_log().held_everywhere(BTreeMap::new()).unwrap();
 }
 
 #[derive(Debug, Clone)]
@@ -90,7 +90,7 @@ impl Archived {
         let vfs = MemoryVfs::new();
         let node = node(&vfs, 1 << 20, 0);
         let position = node.store.log_first();
-        node.store.set_archived(Some(position)).unwrap();
+        node.store.replication_log().set_archived(Some(position)).unwrap();
         Archived { vfs, node, log: Vec::new(), synced: 0, archive: Vec::new(), position }
     }
 
@@ -113,7 +113,7 @@ impl Archived {
         let sequences: Vec<u64> = range.records.iter().map(sequence).collect();
         self.archive.extend(sequences);
         self.position = range.to;
-        self.node.store.set_archived(Some(range.to)).unwrap();
+        self.node.store.replication_log().set_archived(Some(range.to)).unwrap();
         range
     }
 
@@ -128,8 +128,8 @@ impl Archived {
             opened(&self.vfs, 1 << 20)
         };
         self.node.sequence = sequence;
-        self.node.store.set_archived(Some(self.position)).unwrap();
-        self.node.store.held_everywhere(BTreeMap::new()).unwrap();
+        self.node.store.replication_log().set_archived(Some(self.position)).unwrap();
+        self.node.store.replication_log().held_everywhere(BTreeMap::new()).unwrap();
         let left = self.node.names();
         let lives = |sequence: &u64| {
             let name =
@@ -152,7 +152,7 @@ impl Archived {
             Step::Flush => {
                 self.node.flush();
                 self.synced = self.log.len();
-                self.node.store.held_everywhere(BTreeMap::new()).unwrap();
+                self.node.store.replication_log().held_everywhere(BTreeMap::new()).unwrap();
             }
             Step::Archive(bytes_max) => drop(self.archive(*bytes_max as usize)),
             Step::Restart => self.restart(None),
@@ -180,8 +180,8 @@ proptest! {
         // All but the active segment may go once it is archived and in files.
         archived.step(&Step::Flush);
         while !archived.archive(10_000).records.is_empty() {}
-        while archived.node.store.read_kept_log().unwrap() {}
-        archived.node.store.held_everywhere(BTreeMap::new()).unwrap();
+        while archived.node.store.replication_log().read_kept_log().unwrap() {}
+        archived.node.store.replication_log().held_everywhere(BTreeMap::new()).unwrap();
         prop_assert_eq!(archived.node.store.status().log_kept_bytes, 0);
     }
 }
@@ -217,7 +217,7 @@ fn log_that_is_not_archived_stays_within_its_bound_and_a_gap_is_told_at_both_end
     let vfs = MemoryVfs::new();
     let mut node = node(&vfs, 40_000, 0);
     let begin = node.store.log_first();
-    node.store.set_archived(Some(begin)).unwrap();
+    node.store.replication_log().set_archived(Some(begin)).unwrap();
     filled(&mut node, 20);
     assert_eq!(node.store.status().log_unarchived_lost, 0);
     assert!(node.store.status().log_unarchived_bytes > 18_000);
@@ -225,10 +225,12 @@ fn log_that_is_not_archived_stays_within_its_bound_and_a_gap_is_told_at_both_end
     let status = node.store.status();
     assert!(0 < status.log_kept_bytes && status.log_kept_bytes <= 40_000, "{status:?}");
     assert!(status.log_unarchived_lost > 2, "{status:?}");
-    let Since::Gone { first } = node.store.log_since(begin, 1 << 20).unwrap() else { panic!("it is gone") };
+    let Since::Gone { first } = node.store.replication_log().log_since(begin, 1 << 20).unwrap() else {
+        panic!("it is gone")
+    };
     assert_eq!(first, node.store.log_first());
     let left = range(&node, first, 1 << 20);
-    node.store.set_archived(Some(left.to)).unwrap();
+    node.store.replication_log().set_archived(Some(left.to)).unwrap();
     assert_eq!(node.store.status().log_kept_bytes, 0);
     assert_eq!(node.store.status().log_unarchived_lost, status.log_unarchived_lost);
 }
@@ -239,14 +241,16 @@ fn the_archive_goes_on_behind_damage_and_is_told_of_the_gap() {
     let vfs = MemoryVfs::new();
     let mut node = node(&vfs, 1 << 20, 0);
     let begin = node.store.log_first();
-    node.store.set_archived(Some(begin)).unwrap();
+    node.store.replication_log().set_archived(Some(begin)).unwrap();
     filled(&mut node, 80);
     let damaged = Path::new("/node/log").join(format!("{:020}.log", begin.segment + 1));
     node.vfs.open(&damaged).unwrap().write_at(&[0xff; 8], 8_000).unwrap();
     let before = range(&node, begin, 1 << 20);
     assert!(before.ends_at_damage);
     assert_eq!((before.to.segment, sequence(&before.records[0])), (begin.segment + 1, 1));
-    let Since::Gone { first } = node.store.log_since(before.to, 1 << 20).unwrap() else { panic!("it does not read") };
+    let Since::Gone { first } = node.store.replication_log().log_since(before.to, 1 << 20).unwrap() else {
+        panic!("it does not read")
+    };
     assert_eq!(first.segment, begin.segment + 2);
     let behind = range(&node, first, 1 << 20);
     assert_eq!(behind.records.last().map(sequence), Some(80));
@@ -264,7 +268,7 @@ fn on_a_full_disk_log_that_is_not_archived_goes_last() {
     }
     node.flush();
     let half = range(&node, node.store.log_first(), 30_000).to;
-    node.store.set_archived(Some(half)).unwrap();
+    node.store.replication_log().set_archived(Some(half)).unwrap();
     assert!(node.store.log_first() < half);
     node.store.give_up_kept_log().unwrap();
     assert_eq!(node.store.log_first().segment, half.segment);
@@ -282,9 +286,9 @@ fn a_position_that_the_log_has_not_reached_is_refused() {
     filled(&mut node, 40);
     let end = range(&node, node.store.log_first(), 1 << 20).to;
     let far = Position { segment: end.segment + 2, ..end };
-    assert!(matches!(node.store.log_since(far, 1), Ok(Since::Ahead { .. })));
+    assert!(matches!(node.store.replication_log().log_since(far, 1), Ok(Since::Ahead { .. })));
     let beyond = Position { offset: end.offset + 10_000, ..node.store.log_first() };
-    assert!(matches!(node.store.log_since(beyond, 1), Ok(Since::Ahead { .. })));
+    assert!(matches!(node.store.replication_log().log_since(beyond, 1), Ok(Since::Ahead { .. })));
 }
 
 #[test]
@@ -329,13 +333,13 @@ fn a_snapshot_of_a_backup_stays_until_it_is_removed() {
     node.write(&rows(1, [(3, value("v", 1))]));
     node.compact();
     let node = node.restart();
-    node.store.expire_snapshots(i64::MAX).unwrap();
+    node.store.snapshotter().expire_snapshots(i64::MAX).unwrap();
     let again = node.store.create_backup_snapshot(backup, SnapshotScope::All, 9).unwrap();
     assert_eq!(made, again);
     assert!(made.files.iter().all(|file| node.store.open_sealed(file.id).unwrap().is_some()));
     let path = Path::new("/node/data").join(crate::sstable::file_name(made.files[0].id));
     assert!(!vfs.exists(&path).unwrap());
-    node.store.remove_snapshot(&made.name).unwrap().unwrap();
+    node.store.snapshotter().remove_snapshot(&made.name).unwrap().unwrap();
     assert!(made.files.iter().all(|file| node.store.open_sealed(file.id).unwrap().is_none()));
 }
 

@@ -150,7 +150,7 @@ fn a_table_has_files_only_between_its_first_job_and_its_removal() {
     node.flush();
     assert_eq!(key_files(&node), 1);
 
-    node.store.set_tables(&[spec(OTHER)]).unwrap();
-    node.store.let_go(0).unwrap();
+    node.store.table_lifecycle().set_tables(&[spec(OTHER)]).unwrap();
+    node.store.table_lifecycle().let_go(0).unwrap();
     assert_eq!(key_files(&node), 0);
 }

@@ -28,7 +28,7 @@ const LATENESS: i64 = 100_000_000;
 /// Says that everything stamped before this is on every replica, and has been for long.
 fn reconcile(node: &Node, stamp: i64) {
     let vnodes = (0..identity().vnode_bits.count()).map(|vnode| (KEYSPACE, Vnode(vnode), Stamp(stamp)));
-    node.store.raise_purged_through(&vnodes.collect::<Vec<_>>()).unwrap();
+    node.store.purge_rules().raise_purged_through(&vnodes.collect::<Vec<_>>()).unwrap();
 }
 
 /// Tables that are not the usual ones.
@@ -75,7 +75,7 @@ impl Node {
     }
 
     fn compact_at(&self, now_s: i64) {
-        self.store.compact_table(TABLE, now_s, &Unpaced).unwrap();
+        self.store.merger().compact_table(TABLE, now_s, &Unpaced).unwrap();
     }
 }
 
@@ -156,7 +156,10 @@ fn the_files_of_a_vnode_stay_near_their_target_size_however_large_it_grows() {
             node.write(&Mutation { key, ..rows(0, [(0, value(&noise.collect::<String>(), 1))]) });
             if number % 128 == 127 {
                 node.flush();
-                assert!((0..100).any(|_| !node.store.compact_next(0, &Unpaced).unwrap()), "compaction does not settle");
+                assert!(
+                    (0..100).any(|_| !node.store.compactor().compact_next(0, &Unpaced).unwrap()),
+                    "compaction does not settle"
+                );
             }
         }
 
@@ -187,14 +190,14 @@ fn b116_every_call_of_a_compaction_with_several_outputs_may_fail() {
             let before = node.read(scan());
             let calls = faulty.calls(operation);
             faulty.fail(operation, nth, Fault::Device);
-            let outcome = node.store.compact_next(0, &Unpaced);
+            let outcome = node.store.compactor().compact_next(0, &Unpaced);
             let is_met = faulty.calls(operation) >= calls + nth;
             assert_eq!(is_met, outcome.is_err(), "{operation:?} {nth}: {outcome:?}");
             if !is_met {
                 break;
             }
             // An input that the device does not give is out of use until the next start.
-            match node.store.quarantined().as_slice() {
+            match node.store.quarantines().quarantined().as_slice() {
                 [] => assert_eq!(node.read(scan()), before, "{operation:?} {nth}"),
                 _ => assert_eq!(operation, Operation::Read),
             }
@@ -223,7 +226,7 @@ fn the_power_may_go_at_every_call_of_a_compaction() {
         }
         let before = node.read(scan());
         memory.power_off_at(at);
-        let outcome = node.store.compact_next(0, &Unpaced);
+        let outcome = node.store.compactor().compact_next(0, &Unpaced);
         let Node { store, .. } = node;
         drop(store);
         memory.crash(at);
@@ -255,7 +258,7 @@ fn b121_a_spent_file_goes_whole_and_only_a_spent_one() {
         node.flush();
         reconcile(&node, 1_000 + LATENESS);
         // Once everything that expires has expired, the file is dropped or rewritten.
-        assert_eq!(node.store.compact_next(60, &Unpaced).unwrap(), is_due);
+        assert_eq!(node.store.compactor().compact_next(60, &Unpaced).unwrap(), is_due);
         assert_eq!((node.files().len(), node.scan(TABLE).as_str()), (files, left));
         assert_eq!(node.checked().scan(TABLE), left);
     }
@@ -268,13 +271,13 @@ fn a_spent_file_stays_while_something_beside_it_is_as_old() {
     node.flushed(&expiring(1, 1, 10, 50));
     node.write(&expiring(1, 1, 9, 5_000));
     reconcile(&node, 1_000 + LATENESS);
-    while node.store.compact_next(60, &Unpaced).unwrap() {}
+    while node.store.compactor().compact_next(60, &Unpaced).unwrap() {}
     assert_eq!((node.files().len(), node.scan(TABLE).as_str()), (1, "p1 -1"));
     node.flush();
     // Or the two would be merged.
     let older = node.files().iter().find(|file| file.sstable.stats().tombstones == 0).unwrap().meta.id;
     node.store.compacting.set_aside([older], 200);
-    while node.store.compact_next(200, &Unpaced).unwrap() {}
+    while node.store.compactor().compact_next(200, &Unpaced).unwrap() {}
     assert_eq!((node.files().len(), node.scan(TABLE).as_str()), (2, "p1 -1"));
     node.compact_at(300);
     assert_eq!(node.files().len(), 0);
@@ -294,13 +297,13 @@ fn windows_of_time_go_one_after_the_other_without_being_read() {
             node.flushed(&expiring(1, at_s as i32, at_s * second, at_s + 1_000));
         }
     }
-    while node.store.compact_next(500, &Unpaced).unwrap() {}
+    while node.store.compactor().compact_next(500, &Unpaced).unwrap() {}
     // Windows that are past are one file each, the newest waits for a fourth.
     assert_eq!(node.files().len(), 4 + 3);
     reconcile(&node, 100_000 * second);
     let mut left = Vec::new();
     for now_s in [1_059, 1_060, 1_160, 1_460, 1_500] {
-        while node.store.compact_next(now_s, &Unpaced).unwrap() {}
+        while node.store.compactor().compact_next(now_s, &Unpaced).unwrap() {}
         left.push(node.files().len());
     }
     // Ten minutes behind the last write the newest is like the others.
@@ -340,14 +343,14 @@ fn tables_are_compacted_side_by_side_and_a_stop_leaves_everything_as_it_was() {
     let before = node.scan(TABLE);
     let (first, second) = (Gate::default(), Gate::default());
     std::thread::scope(|scope| {
-        let one = scope.spawn(|| node.store.compact_next(0, &first));
-        let other = scope.spawn(|| node.store.compact_next(0, &second));
+        let one = scope.spawn(|| node.store.compactor().compact_next(0, &first));
+        let other = scope.spawn(|| node.store.compactor().compact_next(0, &second));
         while first.entered.load(Ordering::SeqCst) == 0 || second.entered.load(Ordering::SeqCst) == 0 {
             std::thread::yield_now();
         }
-        let status = node.store.compaction_status(0);
+        let status = node.store.compaction_monitor().compaction_status(0);
         assert_eq!((status.running.len(), status.backlog_files()), (2, 8));
-        assert!(!node.store.compact_next(0, &Unpaced).unwrap(), "no file is in two compactions");
+        assert!(!node.store.compactor().compact_next(0, &Unpaced).unwrap(), "no file is in two compactions");
         first.stop.store(true, Ordering::SeqCst);
         first.open.store(true, Ordering::SeqCst);
         second.open.store(true, Ordering::SeqCst);
@@ -357,7 +360,7 @@ fn tables_are_compacted_side_by_side_and_a_stop_leaves_everything_as_it_was() {
     assert_eq!(node.store.status().sstables, 5);
     assert_eq!((node.scan(TABLE), node.scan(OTHER)), (before.clone(), before.clone()));
     // What was stopped may be taken up at once.
-    assert!(node.store.compact_next(0, &Unpaced).unwrap());
+    assert!(node.store.compactor().compact_next(0, &Unpaced).unwrap());
     assert_eq!(node.store.status().sstables, 2);
     assert_eq!(node.checked().scan(TABLE), before);
 }
@@ -371,15 +374,15 @@ fn the_compaction_of_a_table_that_goes_stops() {
     }
     let gate = Gate::default();
     std::thread::scope(|scope| {
-        let compacting = scope.spawn(|| node.store.compact_next(0, &gate));
+        let compacting = scope.spawn(|| node.store.compactor().compact_next(0, &gate));
         while gate.entered.load(Ordering::SeqCst) == 0 {
             std::thread::yield_now();
         }
-        node.store.set_tables(&[spec(OTHER)]).unwrap();
+        node.store.table_lifecycle().set_tables(&[spec(OTHER)]).unwrap();
         gate.open.store(true, Ordering::SeqCst);
         assert!(matches!(compacting.join().unwrap(), Err(Error::Stopped)));
     });
-    node.store.let_go(0).unwrap();
+    node.store.table_lifecycle().let_go(0).unwrap();
     node.tables = vec![spec(OTHER)];
     assert_eq!(node.vfs.list(&PathBuf::from("/node/data")).unwrap(), Vec::<String>::new());
     node.checked();
@@ -402,7 +405,7 @@ fn a_damaged_file_holds_up_no_other_compaction() {
     file.write_at(&[byte[0] ^ 1], 100).unwrap();
     let mut outcomes = Vec::new();
     loop {
-        match node.store.compact_next(0, &Unpaced) {
+        match node.store.compactor().compact_next(0, &Unpaced) {
             Ok(false) => break,
             outcome => outcomes.push(outcome),
         }
@@ -422,14 +425,14 @@ fn options_change_while_the_store_runs() {
     for timestamp in 1..4 {
         node.flushed(&put(1, 1, timestamp));
     }
-    assert!(!node.store.compact_next(0, &Unpaced).unwrap());
-    assert_eq!(node.store.compaction_status(0).backlog_files(), 0);
+    assert!(!node.store.compactor().compact_next(0, &Unpaced).unwrap());
+    assert_eq!(node.store.compaction_monitor().compaction_status(0).backlog_files(), 0);
     node.tables[0].compaction = CompactionOptions::new(vec![Scaling::Leveled(10)], 64, None).unwrap();
-    node.store.set_tables(&node.tables).unwrap();
-    let status = node.store.compaction_status(0);
+    node.store.table_lifecycle().set_tables(&node.tables).unwrap();
+    let status = node.store.compaction_monitor().compaction_status(0);
     assert_eq!((status.backlog_files(), status.tables[0].read_amplification), (3, 3));
-    assert!(node.store.compact_next(0, &Unpaced).unwrap());
-    let table = node.store.compaction_status(0).tables.remove(0);
+    assert!(node.store.compactor().compact_next(0, &Unpaced).unwrap());
+    let table = node.store.compaction_monitor().compaction_status(0).tables.remove(0);
     assert_eq!((table.files, table.read_amplification, table.waiting_files), (1, 1, 0));
     assert!((table.space_amplification - 1.0).abs() < 1e-9 && table.write_amplification > 1.2);
 }
@@ -524,7 +527,7 @@ proptest! {
                     naive.apply(&mutation);
                 }
                 Step::Flush => node.flush(),
-                Step::CompactNext => drop(node.store.compact_next(now_s, &Unpaced).unwrap()),
+                Step::CompactNext => drop(node.store.compactor().compact_next(now_s, &Unpaced).unwrap()),
                 Step::CompactAll => node.compact_at(now_s),
                 Step::Reconcile => reconcile(&node, clock),
                 Step::Tick(seconds) => now_s += seconds,

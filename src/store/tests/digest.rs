@@ -22,7 +22,7 @@ fn range(after: Option<PartitionKey>, purged_before: Option<Timestamp>) -> Diges
 fn digests(node: &Node, limit: usize, purged_before: Option<Timestamp>) -> Vec<PartitionDigest> {
     let (mut all, mut after) = (Vec::new(), None);
     loop {
-        let page = node.store.partition_digests(&range(after, purged_before), limit).unwrap();
+        let page = node.store.reader().partition_digests(&range(after, purged_before), limit).unwrap();
         assert!(page.partitions.len() <= limit);
         all.extend(page.partitions);
         if !page.has_more {
@@ -87,7 +87,7 @@ fn apply(mutations: &[Mutation], thens: &[Then]) -> Node {
             Then::Nothing => {}
             Then::Flush => node.flush(),
             // Some at a time at which less has expired: the digest is what makes them alike.
-            Then::Compact => node.store.compact_table(TABLE, NOW_S.min(at as i64 * 10), &Unpaced).unwrap(),
+            Then::Compact => node.store.merger().compact_table(TABLE, NOW_S.min(at as i64 * 10), &Unpaced).unwrap(),
         }
     }
     node

@@ -496,7 +496,7 @@ fn survives(operation: Operation, nth: u64, fault: Fault) -> bool {
     let calls = faulty.calls(operation);
     faulty.fail(operation, nth, fault);
     let flushed = node.store.flush(None);
-    let compacted = node.store.compact_next(0, &Unpaced);
+    let compacted = node.store.compactor().compact_next(0, &Unpaced);
     let is_met = faulty.calls(operation) >= calls + nth;
     assert_eq!(
         is_met,
@@ -508,7 +508,7 @@ fn survives(operation: Operation, nth: u64, fault: Fault) -> bool {
     // The log may have failed for good; then only a restart helps. Else the same calls succeed now.
     if store.sync().is_ok() {
         store.flush(None).unwrap();
-        store.compact_next(0, &Unpaced).unwrap();
+        store.compactor().compact_next(0, &Unpaced).unwrap();
     }
     drop(store);
     memory.crash(nth);

@@ -100,8 +100,8 @@ fn the_files_of_a_dropped_table_go_while_it_runs_and_after_a_restart() {
     }
     node.flush();
     let reader = node.store.memory.tables.load().get(&TABLE).unwrap().view();
-    node.store.set_tables(&[spec(OTHER)]).unwrap();
-    node.store.let_go(0).unwrap();
+    node.store.table_lifecycle().set_tables(&[spec(OTHER)]).unwrap();
+    node.store.table_lifecycle().let_go(0).unwrap();
     assert!(matches!(node.store.read(&scan(), Access::Disk), Err(Error::UnknownTable { .. })));
     assert_eq!(vfs.list(Path::new("/node/data")).unwrap().len(), 1);
     assert!(reader.files[0].sstable.read_through().unwrap().next().unwrap().is_some());
@@ -112,7 +112,7 @@ fn the_files_of_a_dropped_table_go_while_it_runs_and_after_a_restart() {
     // Dropped while the node was down.
     node.tables = Vec::new();
     let node = node.restart();
-    node.store.let_go(0).unwrap();
+    node.store.table_lifecycle().let_go(0).unwrap();
     assert_eq!(node.store.status().sstables, 0);
     assert!(vfs.list(Path::new("/node/data")).unwrap().is_empty());
 }

@@ -28,7 +28,7 @@ fn drop_column(node: &mut Node) {
         spec.live =
             Some((0..20).map(ColumnId).filter(|id| ![DROPPED, DROPPED_MAP].contains(id)).collect::<LiveColumns>());
     }
-    node.store.set_tables(&node.tables).unwrap();
+    node.store.table_lifecycle().set_tables(&node.tables).unwrap();
 }
 
 /// How many names were received.
@@ -94,9 +94,9 @@ fn b032_nothing_of_a_truncated_table_comes_back_from_the_log() {
         }
     }
     node.tables = vec![spec(emptied), spec(OTHER)];
-    node.store.set_tables(&node.tables).unwrap();
+    node.store.table_lifecycle().set_tables(&node.tables).unwrap();
     node.tables = vec![spec(emptied)];
-    node.store.set_tables(&node.tables).unwrap();
+    node.store.table_lifecycle().set_tables(&node.tables).unwrap();
     let new = Mutation { table: emptied, ..rows(3, [(2, value("new", 6))]) };
     node.write(&new);
     // One that was on its way when the table was emptied: before the new rows or after them it lands nowhere.

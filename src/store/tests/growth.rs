@@ -155,23 +155,25 @@ fn polls_of_an_idle_store_visit_no_file() {
         let used: Vec<Vnode> =
             (0..3).map(|number| identity().vnode_bits.vnode(partition_key(number).token())).collect();
         let unused = (0..4).map(Vnode).find(|vnode| !used.contains(vnode)).unwrap();
-        node.store.release(&[(KEYSPACE, unused)].into()).unwrap();
-        node.store.create_snapshot("kept", SnapshotScope::All, 0).unwrap();
+        node.store.ownership().release(&[(KEYSPACE, unused)].into()).unwrap();
+        node.store.snapshotter().create_snapshot("kept", SnapshotScope::All, 0).unwrap();
         let backpressure = Backpressure::default();
         let poll = |node: &Node, files: u64| -> Costs {
             let store = &node.store;
             let partitions = || store.vnode_estimates(TABLE).values().map(|vnode| vnode.partitions).sum::<u64>();
             vec![
-                ("planning", steps::taken_by(|| assert!(!store.compact_next(0, &Unpaced).unwrap()))),
-                ("backlog", steps::taken_by(|| assert_eq!(store.compaction_backlog_bytes(0), 0))),
+                ("planning", steps::taken_by(|| assert!(!store.compactor().compact_next(0, &Unpaced).unwrap()))),
+                ("backlog", steps::taken_by(|| assert_eq!(store.compaction_monitor().compaction_backlog_bytes(0), 0))),
                 ("backpressure", steps::taken_by(|| backpressure.update(store, 0))),
                 (
                     "compaction status",
-                    steps::taken_by(|| assert_eq!(store.compaction_status(0).tables[0].files, files)),
+                    steps::taken_by(|| {
+                        assert_eq!(store.compaction_monitor().compaction_status(0).tables[0].files, files)
+                    }),
                 ),
                 ("status", steps::taken_by(|| assert_eq!(store.status().sstables, files))),
                 ("estimates", steps::taken_by(|| assert_eq!(partitions(), 3 * files))),
-                ("quarantines", steps::taken_by(|| store.save_quarantines().unwrap())),
+                ("quarantines", steps::taken_by(|| store.quarantines().save_quarantines().unwrap())),
             ]
         };
         poll(&node, windows as u64);
@@ -206,10 +208,10 @@ fn a_table_dropped_without_a_snapshot_frees_its_memory_and_its_log() {
     node.store.options.snapshots.before_drop = crate::store::BeforeDrop::Nothing;
     (0..50).for_each(|row| node.write(&rows(1, [(row, value(&"x".repeat(1_000), 1))])));
     let (held, table) = (node.store.memory.memtable_bytes(), node.store.memory.tables.load()[&TABLE].clone());
-    node.store.set_tables(&[spec(OTHER)]).unwrap();
+    node.store.table_lifecycle().set_tables(&[spec(OTHER)]).unwrap();
     assert!(!node.store.flush_next().unwrap());
     assert!(held > 50_000 && node.store.memory.memtable_bytes() == held);
-    node.store.let_go(0).unwrap();
+    node.store.table_lifecycle().let_go(0).unwrap();
     // A reader or a flush may still hold the table.
     table.freeze();
     assert_eq!(node.store.memory.memtable_bytes(), 0);

@@ -159,7 +159,7 @@ impl Indexed {
         let columns = schema.columns.iter().map(|column| (column.id, column.ty.clone())).collect();
         let spec = TableSpec { columns, clustering: CLUSTERING_TYPES.to_vec(), ..spec(TABLE) };
         let node = Node::opened(vfs, vec![spec], identity());
-        node.store.set_indexes([&schema]);
+        node.store.indexer().set_indexes([&schema]);
         Indexed { node, schema, job: IndexJob::default() }
     }
 
@@ -167,13 +167,13 @@ impl Indexed {
     fn restart(self) -> Indexed {
         let node = self.node.checked();
         node.store.use_tiny_blocks();
-        node.store.set_indexes([&self.schema]);
+        node.store.indexer().set_indexes([&self.schema]);
         Indexed { node, schema: self.schema, job: IndexJob::default() }
     }
 
     fn declare(&mut self, indexes: Vec<Index>) {
         self.schema = schema(indexes);
-        self.node.store.set_indexes([&self.schema]);
+        self.node.store.indexer().set_indexes([&self.schema]);
     }
 
     fn put(&mut self, partition_number: i32, row_number: i32, column: ColumnId, value: Bytes) {
@@ -196,7 +196,7 @@ impl Indexed {
     }
 
     fn unindexed_bytes(&self) -> u64 {
-        self.node.store.index_status().iter().map(|index| index.unindexed_bytes).sum()
+        self.node.store.indexer().index_status().iter().map(|index| index.unindexed_bytes).sum()
     }
 
     /// The files in the data directory with this extension.

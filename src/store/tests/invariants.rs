@@ -107,7 +107,10 @@ fn a_compaction_cannot_share_an_input_or_omit_an_output() {
 fn a_file_with_live_data_cannot_be_dropped() {
     let node = with_one_file();
     let (store, table) = (&node.store, table(&node, TABLE));
-    store.raise_purged_through(&[0, 1, 2, 3].map(|vnode| (KEYSPACE, Vnode(vnode), Stamp(2 * LATENESS_US)))).unwrap();
+    store
+        .purge_rules()
+        .raise_purged_through(&[0, 1, 2, 3].map(|vnode| (KEYSPACE, Vnode(vnode), Stamp(2 * LATENESS_US))))
+        .unwrap();
 
     let claim =
         store.compacting.claim(0, |_| Some((Action::Drop, table.clone(), table.view().files.to_vec()))).unwrap();
@@ -118,7 +121,7 @@ fn a_file_with_live_data_cannot_be_dropped() {
 fn a_purge_cannot_pass_the_watermark_or_the_gate() {
     let node = Node::new();
     let through = Stamp(LATENESS_US + 10);
-    node.store.raise_purged_through(&[(KEYSPACE, Vnode(0), through)]).unwrap();
+    node.store.purge_rules().raise_purged_through(&[(KEYSPACE, Vnode(0), through)]).unwrap();
     let purge = |vnode, timestamp, newest| {
         Horizon::of(&node.store.purge_rules(), &table(&node, TABLE)).assert_allows(
             Vnode(vnode),
@@ -131,11 +134,11 @@ fn a_purge_cannot_pass_the_watermark_or_the_gate() {
     assert_fires(&node, "purges", || purge(0, 10, through));
     assert_fires(&node, "purges", || purge(1, 9, through));
 
-    node.store.set_purge_rules(|_| (Stamp::default(), PurgeBy::DeletionTime));
+    node.store.purge_rules().set_purge_rules(|_| (Stamp::default(), PurgeBy::DeletionTime));
     purge(0, 10, through);
     assert_fires(&node, "purges", || purge(0, 9, Stamp(through.0 + 1)));
 
-    node.store.set_purge_gates(|_| through);
+    node.store.purge_rules().set_purge_gates(|_| through);
     assert_fires(&node, "purges", || purge(0, 9, through));
 }
 

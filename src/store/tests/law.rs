@@ -155,7 +155,7 @@ proptest! {
                     node.store.flush_next().unwrap();
                 }
                 Step::Flush => node.flush(),
-                Step::Compact => drop(node.store.compact_next(0, &Unpaced).unwrap()),
+                Step::Compact => drop(node.store.compactor().compact_next(0, &Unpaced).unwrap()),
                 Step::Restart => node = node.restart(),
                 Step::Read(shape) => drop(check(&node, &naive, &shape)),
             }
@@ -294,7 +294,7 @@ fn no_read_misses_a_row_while_memtables_and_files_change() {
         });
         scope.spawn(|| {
             while !is_done() {
-                node.store.compact_next(0, &Unpaced).unwrap();
+                node.store.compactor().compact_next(0, &Unpaced).unwrap();
             }
         });
         for direction in [Direction::Forward, Direction::Reverse] {

@@ -78,7 +78,7 @@ fn files_join_at_once_and_stay() {
     let mut node = node.checked();
     assert_eq!(node.scan(TABLE), "p1 1 2 p2 1");
     node.tables = vec![spec(TABLE), spec(OTHER)];
-    node.store.set_tables(&node.tables).unwrap();
+    node.store.table_lifecycle().set_tables(&node.tables).unwrap();
     node.write(&put(1, 3, 5));
     assert_eq!(node.checked().scan(TABLE), "p1 1 2 3 p2 1");
 }
@@ -131,7 +131,7 @@ fn files_that_are_loaded_twice_stay() {
     node.store.load(TABLE, files.clone()).unwrap();
     let refused = node.store.load(TABLE, [files, more].concat()).unwrap_err();
     assert_eq!(refused.class(), Class::Invalid, "{refused}");
-    let raise = || node.store.raise_purged_through(&[(KEYSPACE, Vnode(0), Stamp(1))]);
+    let raise = || node.store.purge_rules().raise_purged_through(&[(KEYSPACE, Vnode(0), Stamp(1))]);
     vfs.fail(Operation::Write, 1, Fault::Device);
     raise().unwrap_err();
     // Behind an edit that failed the manifest is written anew.
@@ -146,21 +146,21 @@ fn files_that_are_loaded_twice_stay() {
 fn nothing_is_purged_while_older_data_may_come() {
     let purged_through = |node: &Node| {
         let vnodes = (0..4).map(|vnode| (KEYSPACE, Vnode(vnode), Stamp(1 << 60)));
-        node.store.raise_purged_through(&vnodes.collect::<Vec<_>>()).unwrap();
+        node.store.purge_rules().raise_purged_through(&vnodes.collect::<Vec<_>>()).unwrap();
     };
     let mut node = node_on(Arc::new(MemoryVfs::new()));
     purged_through(&node);
     let deleted = made(&node.store, &[delete(1, 1, 20), put(1, 2, 20)], 1.0).unwrap();
     node.store.load(TABLE, deleted).unwrap();
-    node.store.compact_table(TABLE, 1 << 40, &Unpaced).unwrap();
-    while node.store.compact_next(1 << 40, &Unpaced).unwrap() {}
+    node.store.merger().compact_table(TABLE, 1 << 40, &Unpaced).unwrap();
+    while node.store.compactor().compact_next(1 << 40, &Unpaced).unwrap() {}
     let older = made(&node.store, &[put(1, 1, 10)], 1.0).unwrap();
     node.store.load(TABLE, older).unwrap();
     assert_eq!(node.scan(TABLE), "p1 -1 2");
     // Once all is there it may go.
     node.tables = vec![spec(TABLE), spec(OTHER)];
-    node.store.set_tables(&node.tables).unwrap();
-    node.store.compact_table(TABLE, 1 << 40, &Unpaced).unwrap();
+    node.store.table_lifecycle().set_tables(&node.tables).unwrap();
+    node.store.merger().compact_table(TABLE, 1 << 40, &Unpaced).unwrap();
     assert_eq!(node.checked().scan(TABLE), "p1 2");
 }
 

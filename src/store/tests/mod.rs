@@ -157,7 +157,7 @@ impl Node {
 
     /// Makes one file of all files of the first table.
     fn compact(&self) {
-        self.store.compact_table(TABLE, 0, &Unpaced).unwrap();
+        self.store.merger().compact_table(TABLE, 0, &Unpaced).unwrap();
     }
 
     /// All the names in the received sets.

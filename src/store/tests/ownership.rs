@@ -36,7 +36,7 @@ fn filled(mut node: Node) -> Node {
 }
 
 fn clean_up(node: &Node) -> Result<()> {
-    while node.store.compact_next(0, &Unpaced)? {}
+    while node.store.compactor().compact_next(0, &Unpaced)? {}
     Ok(())
 }
 
@@ -56,17 +56,17 @@ fn fragments(node: &Node, partition: u8) -> Option<usize> {
 
 /// Takes the vnode back, from sources that have nothing.
 fn take_back(node: &Node) -> Result<()> {
-    node.store.acquire(&BTreeMap::from([(slice(MOVED), 5)]), &BTreeMap::new())?;
+    node.store.ownership().acquire(&BTreeMap::from([(slice(MOVED), 5)]), &BTreeMap::new())?;
     assert!(node.store.is_acquiring(slice(MOVED)));
     let cleared = node.store.clear_withdrawn(KEYSPACE, &[slice(MOVED).1].into(), &BTreeSet::new(), 1, &Unpaced)?;
     assert_eq!(cleared, Cleared::Whole);
-    node.store.rebuilt(slice(MOVED), &Told::default(), Stamp(7))
+    node.store.ownership().rebuilt(slice(MOVED), &Told::default(), Stamp(7))
 }
 
 #[test]
 fn foreign_data_is_dropped_once_the_plan_has_ended() {
     let mut node = filled(Node::new());
-    node.store.release(&[slice(MOVED)].into()).unwrap();
+    node.store.ownership().release(&[slice(MOVED)].into()).unwrap();
     node.write(&rows(MOVED, [(3, value("late", 3))]));
     assert_eq!((fragments(&node, MOVED), fragments(&node, kept())), (None, Some(3)));
     assert!(node.store.withdrawn().is_empty() && !node.store.received().contains_key(&slice(MOVED)));
@@ -89,8 +89,8 @@ fn a_store_that_holds_nothing_ends_empty_even_if_a_file_is_damaged() {
     let node = filled(Node::new());
     let id = node.store.memory.tables.load().get(&TABLE).unwrap().view().files[0].meta.id;
     node.vfs.open(&node.store.files.path(id)).unwrap().write_at(&[0xff; 64], 100).unwrap();
-    assert_eq!(node.store.scrub_file(id).unwrap(), Some(false));
-    node.store.release(&(0..4).map(|vnode| (KEYSPACE, Vnode(vnode))).collect()).unwrap();
+    assert_eq!(node.store.scrubber().scrub_file(id).unwrap(), Some(false));
+    node.store.ownership().release(&(0..4).map(|vnode| (KEYSPACE, Vnode(vnode))).collect()).unwrap();
     node.store.set_moving(false);
     clean_up(&node).unwrap();
     let node = node.checked();
@@ -103,13 +103,16 @@ fn a_store_that_holds_nothing_ends_empty_even_if_a_file_is_damaged() {
 fn work_that_began_before_a_release_does_not_undo_it() {
     let node = filled(Node::new());
     let stale = BTreeMap::from([(slice(MOVED), 1)]);
-    node.store.withdraw(&stale).unwrap();
-    node.store.release(&[slice(MOVED)].into()).unwrap();
-    node.store.withdraw(&stale).unwrap();
+    node.store.ownership().withdraw(&stale).unwrap();
+    node.store.ownership().release(&[slice(MOVED)].into()).unwrap();
+    node.store.ownership().withdraw(&stale).unwrap();
     assert!(node.store.withdrawn().is_empty());
-    assert!(matches!(node.store.rebuilt(slice(MOVED), &Told::default(), Stamp(7)), Err(Error::Invalid { .. })));
-    node.store.acquire(&BTreeMap::from([(slice(MOVED), 5)]), &BTreeMap::new()).unwrap();
-    node.store.withdraw(&stale).unwrap();
+    assert!(matches!(
+        node.store.ownership().rebuilt(slice(MOVED), &Told::default(), Stamp(7)),
+        Err(Error::Invalid { .. })
+    ));
+    node.store.ownership().acquire(&BTreeMap::from([(slice(MOVED), 5)]), &BTreeMap::new()).unwrap();
+    node.store.ownership().withdraw(&stale).unwrap();
     assert_eq!(*node.checked().store.withdrawn(), BTreeMap::from([(slice(MOVED), 4)]));
 }
 
@@ -119,7 +122,7 @@ fn a_vnode_returns_without_its_old_rows_whenever_the_power_fails() {
     for at in 0.. {
         let vfs = Arc::new(MemoryVfs::new());
         let mut node = filled(Node::on(vfs.clone()));
-        node.store.release(&[slice(MOVED)].into()).unwrap();
+        node.store.ownership().release(&[slice(MOVED)].into()).unwrap();
         node.write(&rows(MOVED, [(3, value("late", 3))]));
         node.store.set_moving(at % 2 == 0);
         vfs.power_off_at(vfs.operations() + at / 2);

@@ -47,12 +47,12 @@ fn damaged(before_root: u64) -> (Node, PathBuf) {
     let (_, path) = node.store.live_files().remove(0);
     damage_before_root(&node, &path, before_root);
     let node = node.restart();
-    assert!(node.store.quarantined().is_empty(), "a start reads neither");
+    assert!(node.store.quarantines().quarantined().is_empty(), "a start reads neither");
     (node, path)
 }
 
 fn quarantined(node: &Node) -> Vec<PathBuf> {
-    node.store.quarantined().into_iter().map(|file| file.path).collect()
+    node.store.quarantines().quarantined().into_iter().map(|file| file.path).collect()
 }
 
 #[test]
@@ -92,7 +92,7 @@ fn a_read_a_scrub_and_a_transfer_quarantine_a_file_with_a_damaged_root_or_leaf()
             assert!(matches!(node.store.read(&scan(), Access::CachedOnly), Err(Error::NotCached)));
             node.store.read(&scan(), Access::Disk).is_err_and(|error| error.class() == Class::Corrupt)
         },
-        |node| node.store.scrub_file(node.store.live_files()[0].0.id).unwrap() == Some(false),
+        |node| node.store.scrubber().scrub_file(node.store.live_files()[0].0.id).unwrap() == Some(false),
         |node| node.store.stream_sender().pin(KEYSPACE, &(0..4).map(Vnode).collect(), 1 << 20).is_err(),
     ];
     for before_root in [0, 1] {
@@ -111,8 +111,8 @@ fn a_rebuild_gets_past_a_file_with_a_damaged_root_or_leaf() {
         let (node, path) = damaged(before_root);
         let clear = |vnodes: BTreeSet<Vnode>| {
             let slices: BTreeMap<_, _> = vnodes.iter().map(|vnode| ((KEYSPACE, *vnode), vnodes.len() as u64)).collect();
-            node.store.withdraw(&slices).unwrap();
-            let looked_at = node.store.quarantined().iter().map(|file| file.id).collect();
+            node.store.ownership().withdraw(&slices).unwrap();
+            let looked_at = node.store.quarantines().quarantined().iter().map(|file| file.id).collect();
             node.store.clear_withdrawn(KEYSPACE, &vnodes, &looked_at, 5_000_000, &Unpaced)
         };
         // The copy without the lost vnode meets the damage, so the other vnodes of the file are lost too.
@@ -149,7 +149,7 @@ fn space_amplification_is_estimated_without_reading_a_leaf() {
             node.write(&rows(0, numbers.clone().map(|row| (row, value("v", timestamp)))));
             node.flush();
         }
-        let found = node.store.compaction_status(0).tables[0].space_amplification;
+        let found = node.store.compaction_monitor().compaction_status(0).tables[0].space_amplification;
         assert!(expected.contains(&found), "{flushes:?}: {found}");
         assert_eq!(node.store.index_cache_usage(), (0, 0));
     }

@@ -80,7 +80,7 @@ fn is_out_of_use(node: &mut Node, path: &Path) {
         assert_eq!(node.store.read(&command, Access::CachedOnly).unwrap_err().class(), Class::Unavailable);
     }
     assert_eq!(node.scan(OTHER), format!("p{deleted} 7"));
-    let listed = node.store.quarantined();
+    let listed = node.store.quarantines().quarantined();
     assert_eq!((listed.len(), listed[0].table, listed[0].path.as_path()), (1, TABLE, path));
     assert_eq!(node.store.status().sstables_quarantined, 1);
     node.write(&rows(kept, [(2, value("new", 9))]));
@@ -95,18 +95,18 @@ fn b112_a_damaged_block_takes_its_file_out_of_use_and_no_answer_lacks_it() {
     flip(&node.vfs, &path, 50);
     // A thread that must not wait for an edit leaves it to one that may.
     assert!(matches!(node.store.read(&one(deleted), Access::CachedOnly), Err(Error::NotCached)));
-    assert!(node.store.quarantined().is_empty());
+    assert!(node.store.quarantines().quarantined().is_empty());
     let error = node.store.read(&one(deleted), Access::Disk).unwrap_err();
     assert!(matches!(error, Error::Corrupt(_)), "{error}");
     for _ in 0..2 {
         is_out_of_use(&mut node, &path);
         // The file does not reach into this vnode.
         assert!(super::shape(&node.read(one(kept))).starts_with(&format!("p{kept} 1")));
-        assert_eq!(node.store.quarantined()[0].vnodes, [(vnode(deleted), vnode(deleted))]);
+        assert_eq!(node.store.quarantines().quarantined()[0].vnodes, [(vnode(deleted), vnode(deleted))]);
         node = node.restart();
     }
     // Nor does it come back by a compaction of the others.
-    while node.store.compact_next(100, &Unpaced).unwrap() {}
+    while node.store.compactor().compact_next(100, &Unpaced).unwrap() {}
     is_out_of_use(&mut node, &path);
     let Node { vfs, store, .. } = node;
     drop(store);
@@ -118,9 +118,9 @@ fn a_snapshot_that_would_lack_a_file_is_refused() {
     let (node, path) = node();
     flip(&node.vfs, &path, 50);
     node.store.read(&scan(), Access::Disk).unwrap_err();
-    let refused = node.store.create_snapshot("s", SnapshotScope::All, 1).unwrap_err();
+    let refused = node.store.snapshotter().create_snapshot("s", SnapshotScope::All, 1).unwrap_err();
     assert!(matches!(refused, Error::Quarantined { .. }), "{refused}");
-    node.store.create_snapshot("s", SnapshotScope::Table(OTHER), 1).unwrap();
+    node.store.snapshotter().create_snapshot("s", SnapshotScope::Table(OTHER), 1).unwrap();
 }
 
 #[test]
@@ -143,7 +143,7 @@ fn a_node_starts_without_a_file_that_is_damaged_or_missing() {
             is_out_of_use(&mut node, &path);
             // Nobody can say what it held.
             refused(&node, &one(kept));
-            assert_eq!(node.store.quarantined()[0].vnodes, [(Vnode(0), Vnode(3))], "damage {at}");
+            assert_eq!(node.store.quarantines().quarantined()[0].vnodes, [(Vnode(0), Vnode(3))], "damage {at}");
             node = node.restart();
         }
         // While something is missing, what seems to be garbage may be what is left of it.
@@ -181,7 +181,7 @@ fn a_file_that_is_put_back_is_used_again_if_it_is_whole() {
     replace(&node, &whole);
     for _ in 0..2 {
         node = node.checked();
-        assert!(node.store.quarantined().is_empty());
+        assert!(node.store.quarantines().quarantined().is_empty());
         assert_eq!(node.scan(TABLE), expected.replace(&format!("p{kept} 1"), &format!("p{kept} 1 2")));
     }
 }
@@ -196,7 +196,7 @@ fn what_the_manifest_could_not_take_down_holds_and_is_taken_down_later() {
         faulty.fail(fault, 1, Fault::Device);
         node.store.read(&one(deleted), Access::Disk).unwrap_err();
         is_out_of_use(&mut node, &path);
-        node.store.save_quarantines().unwrap();
+        node.store.quarantines().save_quarantines().unwrap();
         assert!(node.store.manifest.lock().state().quarantined.len() == 1);
         let node = node.restart();
         refused(&node, &one(deleted));
@@ -210,8 +210,8 @@ fn a_table_goes_with_its_damaged_file_and_what_is_left_of_that_is_kept_aside() {
     flip(&node.vfs, &path, 50);
     node.store.read(&scan(), Access::Disk).unwrap_err();
     node.tables.retain(|spec| spec.id == OTHER);
-    node.store.set_tables(&node.tables).unwrap();
-    node.store.let_go(1).unwrap();
+    node.store.table_lifecycle().set_tables(&node.tables).unwrap();
+    node.store.table_lifecycle().let_go(1).unwrap();
     assert!(!node.vfs.exists(&path).unwrap());
     let list = node.store.snapshots();
     let made = list.whole.values().next().unwrap();
@@ -219,7 +219,7 @@ fn a_table_goes_with_its_damaged_file_and_what_is_left_of_that_is_kept_aside() {
     let aside = Path::new("/node/snapshots").join(made.id.to_string()).join(path.file_name().unwrap());
     assert!(node.vfs.exists(&aside).unwrap());
     let node = node.checked();
-    assert!(node.store.quarantined().is_empty());
+    assert!(node.store.quarantines().quarantined().is_empty());
 }
 
 /// Each byte of a file is changed, with the node down: it starts, and answers right or not at all.
@@ -233,7 +233,7 @@ fn no_changed_byte_gives_a_wrong_answer_or_keeps_the_node_down() {
         let node = node.restart();
         match node.store.read(&scan(), Access::Disk) {
             Ok(_) => assert_eq!(node.scan(TABLE), expected, "byte {at}"),
-            Err(_) => assert_eq!(node.store.quarantined().len(), 1, "byte {at}"),
+            Err(_) => assert_eq!(node.store.quarantines().quarantined().len(), 1, "byte {at}"),
         }
     }
 }
@@ -244,10 +244,10 @@ fn a_compaction_takes_a_damaged_file_out_of_use() {
     let (node, path) = node();
     flip(&node.vfs, &path, 50);
     let mut node = node.restart();
-    let failed = node.store.compact_table(TABLE, 100, &Unpaced).unwrap_err();
+    let failed = node.store.merger().compact_table(TABLE, 100, &Unpaced).unwrap_err();
     assert!(matches!(failed, Error::Corrupt(_)), "{failed}");
     is_out_of_use(&mut node, &path);
-    node.store.compact_table(TABLE, 100, &Unpaced).unwrap();
+    node.store.merger().compact_table(TABLE, 100, &Unpaced).unwrap();
     is_out_of_use(&mut node, &path);
 }
 
@@ -261,13 +261,17 @@ fn what_the_device_cannot_read_is_out_of_use_until_it_can() {
     let error = node.store.read(&one(deleted), Access::Disk).unwrap_err();
     assert_eq!(error.class(), Class::Unavailable, "{error}");
     is_out_of_use(&mut node, &path);
-    assert!(node.store.quarantined()[0].reason.contains("Input/output error"), "{:?}", node.store.quarantined());
+    assert!(
+        node.store.quarantines().quarantined()[0].reason.contains("Input/output error"),
+        "{:?}",
+        node.store.quarantines().quarantined()
+    );
     // Other failures than the device's say nothing of the file.
     faulty.fail(Operation::Read, 1, Fault::Full);
     node.store.read(&one(kept), Access::Disk).unwrap_err();
-    assert_eq!(node.store.quarantined().len(), 1);
+    assert_eq!(node.store.quarantines().quarantined().len(), 1);
     node = node.restart();
-    assert!(node.store.quarantined().is_empty(), "it was read whole");
+    assert!(node.store.quarantines().quarantined().is_empty(), "it was read whole");
     node.read(one(deleted));
 }
 
@@ -277,19 +281,19 @@ fn a_compaction_and_a_start_meet_a_device_that_cannot_read_alike() {
     let (mut node, _) = node_on(Arc::new(faulty.clone()));
     let expected = node.scan(TABLE);
     faulty.fail(Operation::Read, 1, Fault::Device);
-    node.store.compact_table(TABLE, 100, &Unpaced).unwrap_err();
-    assert_eq!(node.store.quarantined().len(), 1);
+    node.store.merger().compact_table(TABLE, 100, &Unpaced).unwrap_err();
+    assert_eq!(node.store.quarantines().quarantined().len(), 1);
     let mut quarantined = 0;
     for nth in 1.. {
         node = node.restart();
-        assert_eq!((node.store.quarantined().len(), node.scan(TABLE)), (0, expected.clone()));
+        assert_eq!((node.store.quarantines().quarantined().len(), node.scan(TABLE)), (0, expected.clone()));
         let before = faulty.calls(Operation::Map);
         faulty.fail(Operation::Map, nth, Fault::Device);
         let Node { vfs, tables, store, .. } = node;
         drop(store);
         // Where it is the identity or the manifest that cannot be read, there is no start.
         if let Ok(store) = Store::open(vfs.clone(), super::options(), identity(), &tables) {
-            quarantined += store.quarantined().len();
+            quarantined += store.quarantines().quarantined().len();
         }
         if faulty.calls(Operation::Map) < before + nth {
             break;
@@ -302,10 +306,14 @@ fn a_compaction_and_a_start_meet_a_device_that_cannot_read_alike() {
 #[test]
 fn a_truncated_file_is_found_by_its_length_without_being_read() {
     let (mut node, path) = node();
-    node.store.check_file_lengths().unwrap();
-    assert!(node.store.quarantined().is_empty());
+    node.store.scrubber().check_file_lengths().unwrap();
+    assert!(node.store.quarantines().quarantined().is_empty());
     node.vfs.open(&path).unwrap().set_len(40).unwrap();
-    node.store.check_file_lengths().unwrap();
-    assert!(node.store.quarantined()[0].reason.contains("to 40 bytes"), "{:?}", node.store.quarantined());
+    node.store.scrubber().check_file_lengths().unwrap();
+    assert!(
+        node.store.quarantines().quarantined()[0].reason.contains("to 40 bytes"),
+        "{:?}",
+        node.store.quarantines().quarantined()
+    );
     is_out_of_use(&mut node, &path);
 }

@@ -62,12 +62,15 @@ fn log_that_is_in_files_is_kept_until_every_replica_holds_it() {
     let kept = node.store.status().log_kept_bytes;
     assert!(kept > 60_000, "{kept}");
     // One replica lacks the last third.
-    node.store.held_everywhere(BTreeMap::from([(slice, Stamp(50))])).unwrap();
+    node.store.replication_log().held_everywhere(BTreeMap::from([(slice, Stamp(50))])).unwrap();
     let some = node.store.status().log_kept_bytes;
     assert!(0 < some && some < kept, "{some}");
     let wanted = ReceivedSets::from([(slice, names(51..=80))]);
-    assert_eq!(sequences(&node.store.records_named(&wanted, 1 << 20).unwrap()), (51..=80).collect::<Vec<_>>());
-    node.store.held_everywhere(BTreeMap::from([(slice, Stamp(80))])).unwrap();
+    assert_eq!(
+        sequences(&node.store.replication_log().records_named(&wanted, 1 << 20).unwrap()),
+        (51..=80).collect::<Vec<_>>()
+    );
+    node.store.replication_log().held_everywhere(BTreeMap::from([(slice, Stamp(80))])).unwrap();
     assert_eq!(node.store.status().log_kept_bytes, 0);
 }
 
@@ -75,7 +78,7 @@ fn log_that_is_in_files_is_kept_until_every_replica_holds_it() {
 fn log_of_a_slice_that_is_nobody_elses_is_not_kept() {
     let mut node = keeping(1 << 20);
     filled(&mut node);
-    node.store.held_everywhere(BTreeMap::new()).unwrap();
+    node.store.replication_log().held_everywhere(BTreeMap::new()).unwrap();
     assert_eq!(node.store.status().log_kept_bytes, 0);
 }
 
@@ -87,7 +90,7 @@ fn log_beyond_its_bound_goes_though_a_replica_lacks_names_in_it() {
     let kept = node.store.status().log_kept_bytes;
     assert!(0 < kept && kept <= 40_000, "{kept}");
     let wanted = ReceivedSets::from([(slice_of(&node), names(1..=80))]);
-    let found = sequences(&node.store.records_named(&wanted, 1 << 20).unwrap());
+    let found = sequences(&node.store.replication_log().records_named(&wanted, 1 << 20).unwrap());
     assert!(found.len() < 80 && found.ends_with(&[79, 80]), "{found:?}");
 }
 
@@ -122,14 +125,14 @@ fn records_are_found_by_their_names_wherever_they_are_in_the_log() {
     node.store.sync().unwrap();
     let slice = slice_of(&node);
     let mut wanted = ReceivedSets::from([(slice, names([3, 17, 81, 999]))]);
-    assert_eq!(sequences(&node.store.records_named(&wanted, 1 << 20).unwrap()), [3, 17, 81]);
+    assert_eq!(sequences(&node.store.replication_log().records_named(&wanted, 1 << 20).unwrap()), [3, 17, 81]);
     // Those of another slice are not meant.
     wanted = ReceivedSets::from([((KeyspaceId(99), slice.1), names([3]))]);
-    assert_eq!(node.store.records_named(&wanted, 1 << 20).unwrap(), Vec::<Bytes>::new());
+    assert_eq!(node.store.replication_log().records_named(&wanted, 1 << 20).unwrap(), Vec::<Bytes>::new());
     // A bound of bytes, which at least one record passes.
     wanted = ReceivedSets::from([(slice, names(1..=80))]);
-    assert_eq!(sequences(&node.store.records_named(&wanted, 1).unwrap()), [1]);
-    assert_eq!(sequences(&node.store.records_named(&wanted, 2_000).unwrap()), [1, 2, 3]);
+    assert_eq!(sequences(&node.store.replication_log().records_named(&wanted, 1).unwrap()), [1]);
+    assert_eq!(sequences(&node.store.replication_log().records_named(&wanted, 2_000).unwrap()), [1, 2, 3]);
 }
 
 #[test]
@@ -138,7 +141,7 @@ fn what_is_not_durable_is_given_to_nobody() {
     node.write(&rows(1, [(0, value("v", 1))]));
     node.append(&rows(1, [(0, value("v", 2))]));
     let wanted = ReceivedSets::from([(slice_of(&node), names([1, 2]))]);
-    assert_eq!(sequences(&node.store.records_named(&wanted, 1 << 20).unwrap()), [1]);
+    assert_eq!(sequences(&node.store.replication_log().records_named(&wanted, 1 << 20).unwrap()), [1]);
 }
 
 #[test]
@@ -153,10 +156,10 @@ fn kept_log_outlives_restarts_and_is_known_once_it_was_read() {
     let node = Node { vfs, tables, store, sequence };
     assert!(node.store.status().log_kept_bytes >= kept);
     let wanted = ReceivedSets::from([(slice, names([1, 80]))]);
-    assert_eq!(sequences(&node.store.records_named(&wanted, 1 << 20).unwrap()), [1, 80]);
-    node.store.held_everywhere(BTreeMap::from([(slice, Stamp(80))])).unwrap();
-    while node.store.read_kept_log().unwrap() {}
-    node.store.held_everywhere(BTreeMap::from([(slice, Stamp(80))])).unwrap();
+    assert_eq!(sequences(&node.store.replication_log().records_named(&wanted, 1 << 20).unwrap()), [1, 80]);
+    node.store.replication_log().held_everywhere(BTreeMap::from([(slice, Stamp(80))])).unwrap();
+    while node.store.replication_log().read_kept_log().unwrap() {}
+    node.store.replication_log().held_everywhere(BTreeMap::from([(slice, Stamp(80))])).unwrap();
     assert_eq!(node.store.status().log_kept_bytes, 0);
 }
 
@@ -169,34 +172,34 @@ fn a_damaged_segment_of_kept_log_holds_up_nobody() {
     let oldest = Path::new("/node/log").join(format!("{:020}.log", node.store.log_first().segment));
     node.vfs.open(&oldest).unwrap().write_at(&[0xff; 8], 8_000).unwrap();
     let wanted = ReceivedSets::from([(slice, names(1..=80))]);
-    let found = sequences(&node.store.records_named(&wanted, 1 << 20).unwrap());
+    let found = sequences(&node.store.replication_log().records_named(&wanted, 1 << 20).unwrap());
     assert!(found.starts_with(&[1, 2]) && found.ends_with(&[79, 80]) && found.len() < 80, "{found:?}");
     node.vfs.open(&oldest).unwrap().write_at(&[0xff; 8], 0).unwrap();
     let Node { vfs, tables, store, .. } = node;
     drop(store);
     let options = StoreOptions { log_kept_bytes_max: 1 << 20, ..options() };
     let store = Store::open(vfs, options, identity(), &tables).unwrap();
-    let found = sequences(&store.records_named(&wanted, 1 << 20).unwrap());
+    let found = sequences(&store.replication_log().records_named(&wanted, 1 << 20).unwrap());
     assert!(!found.contains(&1) && found.ends_with(&[79, 80]), "{found:?}");
-    while store.read_kept_log().unwrap() {}
-    store.held_everywhere(BTreeMap::from([(slice, Stamp(80))])).unwrap();
+    while store.replication_log().read_kept_log().unwrap() {}
+    store.replication_log().held_everywhere(BTreeMap::from([(slice, Stamp(80))])).unwrap();
     assert_eq!(store.status().log_kept_bytes, 0);
 }
 
 #[test]
 fn grown_sets_are_told_once() {
     let mut node = keeping(0);
-    assert_eq!(node.store.take_grown(), []);
+    assert_eq!(node.store.replication_state().take_grown(), []);
     node.write(&rows(1, [(0, value("v", 1))]));
     let slice = slice_of(&node);
-    assert_eq!(node.store.take_grown(), [(slice, names([1]))]);
-    assert_eq!(node.store.take_grown(), []);
+    assert_eq!(node.store.replication_state().take_grown(), [(slice, names([1]))]);
+    assert_eq!(node.store.replication_state().take_grown(), []);
     // The same name again is no growth.
     node.sequence = 0;
     node.write(&rows(1, [(0, value("v", 1))]));
-    assert_eq!(node.store.take_grown(), []);
+    assert_eq!(node.store.replication_state().take_grown(), []);
     let node = node.restart();
-    assert_eq!(node.store.take_grown(), [(slice, names([1]))], "after a start all there is");
+    assert_eq!(node.store.replication_state().take_grown(), [(slice, names([1]))], "after a start all there is");
 }
 
 /// Whoever promises must see what is about to be logged, and whoever logs must see what was promised.
@@ -215,7 +218,7 @@ fn nothing_is_promised_beyond_what_is_on_its_way_into_the_sets() {
     assert_eq!(node.store.close_through(Stamp(200)), Stamp(149));
     node.store.insert(&record, ends[0]).unwrap();
     assert_eq!(node.store.close_through(Stamp(200)), Stamp(200));
-    assert_eq!(node.store.take_grown().len(), 1);
+    assert_eq!(node.store.replication_state().take_grown().len(), 1);
     // What was told is what the next group is held against, and it never sinks.
     assert_eq!(node.store.close_through(Stamp(120)), Stamp(200));
     assert_eq!(node.store.begin_append(Stamp(250)), Stamp(200));
@@ -230,9 +233,9 @@ fn a_periodic_write_holds_the_promise_until_its_sync() {
     let mut ends = Vec::new();
     node.store.append(std::slice::from_ref(&record), &mut ends).unwrap();
     node.store.insert(&record, ends[0]).unwrap();
-    assert_eq!((node.store.close_through(Stamp(9)), node.store.take_grown().len()), (Stamp(0), 0));
+    assert_eq!((node.store.close_through(Stamp(9)), node.store.replication_state().take_grown().len()), (Stamp(0), 0));
     node.store.sync().unwrap();
-    assert_eq!((node.store.close_through(Stamp(9)), node.store.take_grown().len()), (Stamp(9), 1));
+    assert_eq!((node.store.close_through(Stamp(9)), node.store.replication_state().take_grown().len()), (Stamp(9), 1));
 }
 
 #[test]
@@ -258,7 +261,7 @@ fn a_drained_time_is_claimed_only_up_to_what_is_synced_and_closes_nothing() {
         (node.store.replication_log().sync_through(Stamp(9)).unwrap(), node.store.closed_through()),
         (Stamp(9), Stamp(0))
     );
-    let since = node.store.log_since(node.store.log_first(), 1 << 20).unwrap();
+    let since = node.store.replication_log().log_since(node.store.log_first(), 1 << 20).unwrap();
     assert!(matches!(since, Since::Records(range) if range.records.len() == 2));
 }
 
@@ -303,8 +306,8 @@ fn what_is_reconciled_is_saved_and_only_rises() {
     let node = keeping(0);
     let slice = (KEYSPACE, Vnode(2));
     let reconciled = |through: i64| Reconciled { through: Stamp(through), floors: Floors::default() };
-    node.store.save_reconciled(&[(slice, reconciled(70))]).unwrap();
-    node.store.save_reconciled(&[(slice, reconciled(60))]).unwrap();
+    node.store.replication_state().save_reconciled(&[(slice, reconciled(70))]).unwrap();
+    node.store.replication_state().save_reconciled(&[(slice, reconciled(60))]).unwrap();
     let node = node.restart();
     assert_eq!(node.store.saved_reconciled(), BTreeMap::from([(slice, reconciled(70))]));
     assert_eq!(node.store.closed_through(), Stamp(0), "the caller begins with its clock's ceiling");
@@ -317,7 +320,7 @@ fn runs_that_are_settled_are_forgotten() {
     let slice = slice_of(&node);
     let mut floors = Floors::default();
     floors.raise(NodeId(5), 2);
-    node.store.save_reconciled(&[(slice, Reconciled { through: Stamp(9), floors })]).unwrap();
+    node.store.replication_state().save_reconciled(&[(slice, Reconciled { through: Stamp(9), floors })]).unwrap();
     assert!(!node.store.has_name(slice, MutationName { origin: NodeId(5), incarnation: 1, sequence: 1 }));
 }
 
@@ -328,23 +331,23 @@ fn nothing_is_known_of_a_keyspace_once_the_data_of_its_last_table_is_gone() {
     node.write(&rows(1, [(0, value("v", 1))]));
     let slice = slice_of(&node);
     let reconciled = Reconciled { through: Stamp(9), floors: Floors::default() };
-    node.store.save_reconciled(&[(slice, reconciled)]).unwrap();
-    node.store.withdraw(&BTreeMap::from([((KEYSPACE, Vnode(slice.1.0 + 1)), 4)])).unwrap();
+    node.store.replication_state().save_reconciled(&[(slice, reconciled)]).unwrap();
+    node.store.ownership().withdraw(&BTreeMap::from([((KEYSPACE, Vnode(slice.1.0 + 1)), 4)])).unwrap();
     node.tables.clear();
-    node.store.set_tables(&[]).unwrap();
-    node.store.forget_keyspaces(|_| true).unwrap();
+    node.store.table_lifecycle().set_tables(&[]).unwrap();
+    node.store.table_lifecycle().forget_keyspaces(|_| true).unwrap();
     assert!(node.store.received().contains_key(&slice), "its data is still there");
-    node.store.let_go(5_000_000).unwrap();
-    node.store.forget_keyspaces(|id| id != KEYSPACE).unwrap();
+    node.store.table_lifecycle().let_go(5_000_000).unwrap();
+    node.store.table_lifecycle().forget_keyspaces(|id| id != KEYSPACE).unwrap();
     assert!(node.store.received().contains_key(&slice), "the keyspace is");
-    node.store.forget_keyspaces(|_| true).unwrap();
+    node.store.table_lifecycle().forget_keyspaces(|_| true).unwrap();
     let is_forgotten = |node: &Node| {
         assert_eq!(node.store.received(), ReceivedSets::new());
         assert!(node.store.saved_reconciled().is_empty() && node.store.withdrawn().is_empty());
     };
     is_forgotten(&node);
     let node = node.checked();
-    node.store.forget_keyspaces(|_| true).unwrap();
+    node.store.table_lifecycle().forget_keyspaces(|_| true).unwrap();
     is_forgotten(&node);
 }
 

@@ -28,24 +28,24 @@ fn node_on(vfs: Arc<dyn Vfs>) -> Node {
 }
 
 fn scrub_all(store: &Store, now_s: i64) {
-    while store.scrub_next(now_s, PERIOD_S, &Unpaced).unwrap() {}
+    while store.scrubber().scrub_next(now_s, PERIOD_S, &Unpaced).unwrap() {}
 }
 
 #[test]
 fn each_file_is_read_once_in_a_period_and_in_even_shares() {
     let node = node_on(Arc::new(MemoryVfs::new()));
     scrub_all(&node.store, 0);
-    let first = node.store.scrub_status(0, PERIOD_S);
+    let first = node.store.scrubber().scrub_status(0, PERIOD_S);
     assert!(first.files < u64::from(FILES) / 2, "only the turns of a day: {first:?}");
     let mut most = 0;
     for day in 1..=30 {
-        let before = node.store.scrub_status(day * DAY_S, PERIOD_S);
+        let before = node.store.scrubber().scrub_status(day * DAY_S, PERIOD_S);
         scrub_all(&node.store, day * DAY_S);
-        let after = node.store.scrub_status(day * DAY_S, PERIOD_S);
+        let after = node.store.scrubber().scrub_status(day * DAY_S, PERIOD_S);
         assert_eq!((before.files + before.waiting_files, 0), (after.files, after.waiting_files));
         most = most.max(after.files - before.files);
     }
-    let status = node.store.scrub_status(30 * DAY_S, PERIOD_S);
+    let status = node.store.scrubber().scrub_status(30 * DAY_S, PERIOD_S);
     assert_eq!(status.files, u64::from(FILES) + first.files, "those of the first day came twice");
     assert!(most <= 4, "{most} of {FILES} on one day");
     assert!(status.bytes > 0 && status.damaged == 0);
@@ -76,7 +76,7 @@ fn a_file_that_is_made_during_a_run_waits_for_its_own_turn() {
     scrub_all(&node.store, PERIOD_S);
     node.write(&rows(0, [(2, value("v", 2))]));
     node.flush();
-    let waiting = |now_s| node.store.scrub_status(now_s, PERIOD_S).waiting_files;
+    let waiting = |now_s| node.store.scrubber().scrub_status(now_s, PERIOD_S).waiting_files;
     assert_eq!(waiting(PERIOD_S), 0, "it was written just now");
     assert_eq!(waiting(2 * PERIOD_S), u64::from(FILES) + 1);
 }
@@ -95,9 +95,9 @@ fn damage_that_nobody_reads_is_found_and_its_file_is_out_of_use() {
     flip(&node, id);
     scrub_all(&node.store, 0);
     scrub_all(&node.store, PERIOD_S);
-    let status = node.store.scrub_status(PERIOD_S, PERIOD_S);
+    let status = node.store.scrubber().scrub_status(PERIOD_S, PERIOD_S);
     assert_eq!((status.damaged, status.waiting_files), (1, 0), "{status:?}");
-    assert_eq!(node.store.quarantined().iter().map(|file| file.id).collect::<Vec<_>>(), [id]);
+    assert_eq!(node.store.quarantines().quarantined().iter().map(|file| file.id).collect::<Vec<_>>(), [id]);
     node.store.read(&super::scan(), Access::Disk).unwrap_err();
 }
 
@@ -107,12 +107,16 @@ fn a_device_that_fails_to_read_is_damage_and_another_failure_ends_a_turn() {
     let node = node_on(Arc::new(faulty.clone()));
     scrub_all(&node.store, 0);
     faulty.fail(Operation::Read, 1, Fault::Full);
-    let error = node.store.scrub_next(PERIOD_S, PERIOD_S, &Unpaced).unwrap_err();
-    assert!(node.store.quarantined().is_empty(), "{error}");
+    let error = node.store.scrubber().scrub_next(PERIOD_S, PERIOD_S, &Unpaced).unwrap_err();
+    assert!(node.store.quarantines().quarantined().is_empty(), "{error}");
     faulty.fail(Operation::Read, 1, Fault::Device);
     scrub_all(&node.store, PERIOD_S);
-    let status = node.store.scrub_status(PERIOD_S, PERIOD_S);
-    assert_eq!((status.damaged, node.store.quarantined().len(), status.waiting_files), (1, 1, 0), "{status:?}");
+    let status = node.store.scrubber().scrub_status(PERIOD_S, PERIOD_S);
+    assert_eq!(
+        (status.damaged, node.store.quarantines().quarantined().len(), status.waiting_files),
+        (1, 1, 0),
+        "{status:?}"
+    );
 }
 
 /// Says stop from the beginning.
@@ -128,10 +132,10 @@ impl Pace for Stopped {
 fn what_was_stopped_is_begun_anew() {
     let node = node_on(Arc::new(MemoryVfs::new()));
     scrub_all(&node.store, 0);
-    let before = node.store.scrub_status(PERIOD_S, PERIOD_S);
-    let stopped = node.store.scrub_next(PERIOD_S, PERIOD_S, &Stopped).unwrap_err();
+    let before = node.store.scrubber().scrub_status(PERIOD_S, PERIOD_S);
+    let stopped = node.store.scrubber().scrub_next(PERIOD_S, PERIOD_S, &Stopped).unwrap_err();
     assert!(matches!(stopped, Error::Stopped), "{stopped}");
-    let after = node.store.scrub_status(PERIOD_S, PERIOD_S);
+    let after = node.store.scrubber().scrub_status(PERIOD_S, PERIOD_S);
     assert_eq!((before.waiting_files, before.files), (after.waiting_files, after.files));
     assert!(before.waiting_files == u64::from(FILES));
 }

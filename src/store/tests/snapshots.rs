@@ -61,7 +61,7 @@ fn a_snapshot_holds_what_was_acknowledged_before_it_and_outlives_everything() {
     node.flush();
     node.write(&in_table(TABLE, 1, 2));
     let names = node.names();
-    let made = node.store.create_snapshot("before", SnapshotScope::All, 7).unwrap();
+    let made = node.store.snapshotter().create_snapshot("before", SnapshotScope::All, 7).unwrap();
     node.write(&in_table(TABLE, 1, 3));
     assert_eq!(kept(&node.vfs, &made, TABLE), "p1 1 2");
     assert_eq!(kept(&node.vfs, &made, OTHER), "p1 5");
@@ -74,9 +74,9 @@ fn a_snapshot_holds_what_was_acknowledged_before_it_and_outlives_everything() {
     // What is not to be told apart from what is in it: compaction, a table that goes, a restart.
     node.flush();
     node.compact();
-    node.store.set_tables(&[]).unwrap();
+    node.store.table_lifecycle().set_tables(&[]).unwrap();
     node.tables = Vec::new();
-    node.store.let_go(8).unwrap();
+    node.store.table_lifecycle().let_go(8).unwrap();
     assert_eq!(node.vfs.list(Path::new("/node/data")).unwrap(), Vec::<String>::new());
     assert!(node.store.status().snapshot_only_bytes >= made.bytes());
     let node = node.checked();
@@ -84,7 +84,7 @@ fn a_snapshot_holds_what_was_acknowledged_before_it_and_outlives_everything() {
     assert_eq!(again, made);
     assert_eq!(kept(&node.vfs, &again, TABLE), "p1 1 2");
 
-    node.store.remove_snapshot("before").unwrap();
+    node.store.snapshotter().remove_snapshot("before").unwrap();
     assert!(!node.vfs.exists(&directory(made.id)).unwrap());
     assert!(!node.store.snapshots().whole.contains_key(&made.id));
 }
@@ -94,10 +94,10 @@ fn a_snapshot_is_of_all_tables_of_a_keyspace_or_of_one() {
     let mut node = Node::new();
     let elsewhere = TableSpec { keyspace: KeyspaceId(9), ..spec(OTHER) };
     node.tables = vec![spec(TABLE), elsewhere];
-    node.store.set_tables(&node.tables).unwrap();
+    node.store.table_lifecycle().set_tables(&node.tables).unwrap();
     node.write_all(&[in_table(TABLE, 1, 1), in_table(OTHER, 1, 5)]);
     let tables = |scope, keyspaces: &[KeyspaceId]| {
-        let made = node.store.create_snapshot(&format!("{scope:?}"), scope, 1).unwrap();
+        let made = node.store.snapshotter().create_snapshot(&format!("{scope:?}"), scope, 1).unwrap();
         let vnodes = keyspaces.iter().flat_map(|keyspace| (0..4).map(move |vnode| (*keyspace, Vnode(vnode))));
         assert_eq!(Vec::from_iter(made.received.keys().copied()), Vec::from_iter(vnodes));
         // The test node files every mutation ID under `KEYSPACE`.
@@ -109,25 +109,25 @@ fn a_snapshot_is_of_all_tables_of_a_keyspace_or_of_one() {
     assert_eq!(tables(SnapshotScope::All, &[KEYSPACE, KeyspaceId(9)]), both);
     assert_eq!(tables(SnapshotScope::Keyspace(KEYSPACE), &[KEYSPACE]), [TABLE]);
     assert_eq!(tables(SnapshotScope::Table(TABLE), &[KEYSPACE]), [TABLE]);
-    let unknown = node.store.create_snapshot("x", SnapshotScope::Table(TableId(uuid::Uuid::nil())), 1);
+    let unknown = node.store.snapshotter().create_snapshot("x", SnapshotScope::Table(TableId(uuid::Uuid::nil())), 1);
     assert!(matches!(unknown, Err(Error::UnknownTable { .. })));
 }
 
 #[test]
 fn names_are_told_apart_and_ids_serve_as_well() {
     let node = Node::new();
-    let made = node.store.create_snapshot("one", SnapshotScope::All, 1).unwrap();
+    let made = node.store.snapshotter().create_snapshot("one", SnapshotScope::All, 1).unwrap();
     let refused = |outcome: crate::Result<()>| assert_eq!(outcome.unwrap_err().class(), Class::Invalid);
-    refused(node.store.create_snapshot("one", SnapshotScope::All, 2).map(drop));
-    refused(node.store.create_snapshot("", SnapshotScope::All, 2).map(drop));
-    assert_eq!(node.store.remove_snapshot("two").unwrap(), None);
-    node.store.remove_snapshot(&made.id.to_string()).unwrap();
-    assert_eq!(node.store.remove_snapshot("one").unwrap(), None);
-    let again = node.store.create_snapshot("one", SnapshotScope::All, 1).unwrap();
+    refused(node.store.snapshotter().create_snapshot("one", SnapshotScope::All, 2).map(drop));
+    refused(node.store.snapshotter().create_snapshot("", SnapshotScope::All, 2).map(drop));
+    assert_eq!(node.store.snapshotter().remove_snapshot("two").unwrap(), None);
+    node.store.snapshotter().remove_snapshot(&made.id.to_string()).unwrap();
+    assert_eq!(node.store.snapshotter().remove_snapshot("one").unwrap(), None);
+    let again = node.store.snapshotter().create_snapshot("one", SnapshotScope::All, 1).unwrap();
     let node = node.restart();
     assert_eq!(node.store.snapshots().whole[&again.id].name, "one");
     // Numbers begin anew where no edit followed them; ids do not.
-    node.store.create_snapshot("another", SnapshotScope::All, 1).unwrap();
+    node.store.snapshotter().create_snapshot("another", SnapshotScope::All, 1).unwrap();
     assert_eq!(node.store.status().snapshots, 2);
 }
 
@@ -135,16 +135,19 @@ fn names_are_told_apart_and_ids_serve_as_well() {
 fn a_dropped_table_is_kept_whole_memory_included() {
     let mut node = Node::new();
     node.tables = vec![named(spec(TABLE), "kv"), named(spec(OTHER), "other")];
-    node.store.set_tables(&node.tables).unwrap();
+    node.store.table_lifecycle().set_tables(&node.tables).unwrap();
     node.write(&in_table(TABLE, 1, 1));
     node.flush();
     node.write(&in_table(TABLE, 1, 2));
-    node.store.set_tables(&node.tables[1..]).unwrap();
-    assert!(matches!(node.store.create_snapshot("x", SnapshotScope::Table(TABLE), 1), Err(Error::UnknownTable { .. })));
+    node.store.table_lifecycle().set_tables(&node.tables[1..]).unwrap();
+    assert!(matches!(
+        node.store.snapshotter().create_snapshot("x", SnapshotScope::Table(TABLE), 1),
+        Err(Error::UnknownTable { .. })
+    ));
     // It is received without effect.
     node.write(&in_table(TABLE, 1, 3));
     assert!(node.store.has_leaving());
-    node.store.let_go(5).unwrap();
+    node.store.table_lifecycle().let_go(5).unwrap();
     assert!(!node.store.has_leaving());
     let list = node.store.snapshots();
     let made = list.whole.values().next().unwrap();
@@ -153,17 +156,20 @@ fn a_dropped_table_is_kept_whole_memory_included() {
         (format!("dropped-demo.kv-{TABLE}"), Cause::BeforeDrop, 5)
     );
     assert_eq!(kept(&node.vfs, made, TABLE), "p1 1 2");
-    node.store.let_go(6).unwrap();
+    node.store.table_lifecycle().let_go(6).unwrap();
     assert_eq!(node.store.status().snapshots, 1);
 }
 
 #[test]
 fn the_snapshot_of_a_table_that_is_dropped_while_it_loads_is_named_partial() {
     let mut node = Node::new();
-    node.store.set_tables(&[TableSpec { content: Content::Loading, ..named(spec(TABLE), "kv") }]).unwrap();
+    node.store
+        .table_lifecycle()
+        .set_tables(&[TableSpec { content: Content::Loading, ..named(spec(TABLE), "kv") }])
+        .unwrap();
     node.write(&in_table(TABLE, 1, 1));
-    node.store.set_tables(&[]).unwrap();
-    node.store.let_go(5).unwrap();
+    node.store.table_lifecycle().set_tables(&[]).unwrap();
+    node.store.table_lifecycle().let_go(5).unwrap();
     let list = node.store.snapshots();
     assert_eq!(list.whole.values().next().unwrap().name, format!("dropped-demo.kv-{TABLE}-partial"));
 }
@@ -173,14 +179,14 @@ fn a_restart_does_not_hide_that_a_dropped_table_was_loading() {
     for last in [Content::Loading, Content::Whole] {
         let mut node = Node::new();
         for content in [Content::Loading, last] {
-            node.store.set_tables(&[TableSpec { content, ..named(spec(TABLE), "kv") }]).unwrap();
-            node.store.record_loading_tables().unwrap();
+            node.store.table_lifecycle().set_tables(&[TableSpec { content, ..named(spec(TABLE), "kv") }]).unwrap();
+            node.store.table_lifecycle().record_loading_tables().unwrap();
         }
         node.write(&in_table(TABLE, 1, 1));
 
         node.tables.clear();
         let node = node.restart();
-        node.store.let_go(5).unwrap();
+        node.store.table_lifecycle().let_go(5).unwrap();
         let list = node.store.snapshots();
         assert_eq!(list.whole.values().next().unwrap().is_of_loading_table(), last == Content::Loading);
     }
@@ -189,11 +195,11 @@ fn a_restart_does_not_hide_that_a_dropped_table_was_loading() {
 #[test]
 fn a_truncated_table_is_kept_under_its_old_id() {
     let mut node = Node::new();
-    node.store.set_tables(&[named(spec(TABLE), "kv")]).unwrap();
+    node.store.table_lifecycle().set_tables(&[named(spec(TABLE), "kv")]).unwrap();
     node.write(&in_table(TABLE, 1, 1));
-    node.store.set_tables(&[named(spec(OTHER), "kv")]).unwrap();
+    node.store.table_lifecycle().set_tables(&[named(spec(OTHER), "kv")]).unwrap();
     node.write(&in_table(OTHER, 1, 2));
-    node.store.let_go(5).unwrap();
+    node.store.table_lifecycle().let_go(5).unwrap();
     let list = node.store.snapshots();
     let made = list.whole.values().next().unwrap();
     assert_eq!((made.name.clone(), made.cause), (format!("truncated-demo.kv-{TABLE}"), Cause::BeforeTruncate));
@@ -205,7 +211,7 @@ fn a_truncated_table_is_kept_under_its_old_id() {
 fn a_table_that_was_dropped_while_the_node_was_down_is_kept_too() {
     let mut node = Node::new();
     node.tables = vec![named(spec(TABLE), "kv"), spec(OTHER)];
-    node.store.set_tables(&node.tables).unwrap();
+    node.store.table_lifecycle().set_tables(&node.tables).unwrap();
     // Never flushed: the log alone has it.
     node.write(&in_table(TABLE, 1, 1));
     node.tables = vec![spec(OTHER)];
@@ -213,7 +219,7 @@ fn a_table_that_was_dropped_while_the_node_was_down_is_kept_too() {
     assert!(node.store.has_leaving());
     // Another stop before it could go.
     let node = node.checked();
-    node.store.let_go(5).unwrap();
+    node.store.table_lifecycle().let_go(5).unwrap();
     let list = node.store.snapshots();
     let made = list.whole.values().next().unwrap();
     assert_eq!(made.name, format!("dropped-demo.kv-{TABLE}"));
@@ -226,8 +232,8 @@ fn a_table_that_was_dropped_while_the_node_was_down_is_kept_too() {
 #[test]
 fn an_empty_table_and_one_that_is_not_to_be_kept_leave_nothing() {
     let node = Node::new();
-    node.store.set_tables(&[spec(OTHER)]).unwrap();
-    node.store.let_go(1).unwrap();
+    node.store.table_lifecycle().set_tables(&[spec(OTHER)]).unwrap();
+    node.store.table_lifecycle().let_go(1).unwrap();
     assert_eq!(node.store.status().snapshots, 0);
 
     let vfs: Arc<dyn Vfs> = Arc::new(MemoryVfs::new());
@@ -239,8 +245,8 @@ fn an_empty_table_and_one_that_is_not_to_be_kept_leave_nothing() {
     node.write(&in_table(TABLE, 1, 1));
     node.flush();
     node.write(&in_table(TABLE, 1, 2));
-    node.store.set_tables(&[]).unwrap();
-    node.store.let_go(1).unwrap();
+    node.store.table_lifecycle().set_tables(&[]).unwrap();
+    node.store.table_lifecycle().let_go(1).unwrap();
     assert_eq!(node.vfs.list(Path::new("/node/data")).unwrap(), Vec::<String>::new());
     assert!(!node.vfs.exists(Path::new("/node/snapshots")).unwrap());
 }
@@ -253,13 +259,13 @@ fn a_table_whose_snapshot_fails_does_not_go() {
         let mut node = Node::on(Arc::new(faulty.clone()));
         node.write(&in_table(TABLE, 1, 1));
         node.flush();
-        node.store.set_tables(&[spec(OTHER)]).unwrap();
+        node.store.table_lifecycle().set_tables(&[spec(OTHER)]).unwrap();
         faulty.fail(operation, 1, Fault::Device);
-        node.store.let_go(1).unwrap_err();
+        node.store.table_lifecycle().let_go(1).unwrap_err();
         assert!(node.store.has_leaving());
         assert_eq!((node.store.status().sstables, node.store.status().snapshots), (1, 0));
         node.write(&in_table(OTHER, 1, 1));
-        node.store.let_go(2).unwrap();
+        node.store.table_lifecycle().let_go(2).unwrap();
         let list = node.store.snapshots();
         assert_eq!(kept(&node.vfs, list.whole.values().next().unwrap(), TABLE), "p1 1");
         assert_eq!(node.store.status().sstables, 0, "{operation:?}");
@@ -313,13 +319,13 @@ fn damage_that_is_found_in_the_midst_refuses_a_snapshot_unless_it_is_the_stores_
 #[test]
 fn what_the_store_keeps_by_itself_goes_in_time_and_what_was_asked_for_stays() {
     let mut node = Node::new();
-    let asked = node.store.create_snapshot("asked", SnapshotScope::All, 0).unwrap();
+    let asked = node.store.snapshotter().create_snapshot("asked", SnapshotScope::All, 0).unwrap();
     let table = |number: u128| TableId(uuid::Uuid::from_u128(100 + number));
     for day in 0..4 {
-        node.store.set_tables(&[spec(table(day))]).unwrap();
+        node.store.table_lifecycle().set_tables(&[spec(table(day))]).unwrap();
         node.write(&in_table(table(day), 1, 1));
-        node.store.set_tables(&[]).unwrap();
-        node.store.let_go(day as i64 * DAY_US).unwrap();
+        node.store.table_lifecycle().set_tables(&[]).unwrap();
+        node.store.table_lifecycle().let_go(day as i64 * DAY_US).unwrap();
     }
     let left = |node: &Node| {
         let list = node.store.snapshots();
@@ -328,9 +334,9 @@ fn what_the_store_keeps_by_itself_goes_in_time_and_what_was_asked_for_stays() {
         days.sort();
         days
     };
-    node.store.expire_snapshots(7 * DAY_US).unwrap();
+    node.store.snapshotter().expire_snapshots(7 * DAY_US).unwrap();
     assert_eq!(left(&node), [0, 1, 2, 3]);
-    node.store.expire_snapshots(8 * DAY_US + 1).unwrap();
+    node.store.snapshotter().expire_snapshots(8 * DAY_US + 1).unwrap();
     assert_eq!(left(&node), [2, 3]);
     // However young.
     node.tables = Vec::new();
@@ -339,7 +345,7 @@ fn what_the_store_keeps_by_itself_goes_in_time_and_what_was_asked_for_stays() {
     let options = StoreOptions { snapshots: SnapshotOptions { kept_most: 1, ..Default::default() }, ..options() };
     let node =
         Node { store: Store::open(vfs.clone(), options, identity(), &tables).unwrap(), vfs, tables, sequence: 9 };
-    node.store.expire_snapshots(3 * DAY_US).unwrap();
+    node.store.snapshotter().expire_snapshots(3 * DAY_US).unwrap();
     assert_eq!(left(&node), [3]);
     assert!(node.store.snapshots().whole.contains_key(&asked.id));
 }
@@ -351,13 +357,13 @@ fn a_table_displaces_only_its_own_snapshots() {
     for (at, name) in ["orders", "scratch", "scratch", "scratch"].into_iter().enumerate() {
         let id = TableId(uuid::Uuid::from_u128(100 + at as u128));
         let label = TableLabel { keyspace: "app".to_owned(), table: name.to_owned(), ..TableLabel::default() };
-        node.store.set_tables(&[TableSpec { label, ..spec(id) }]).unwrap();
+        node.store.table_lifecycle().set_tables(&[TableSpec { label, ..spec(id) }]).unwrap();
         node.write(&in_table(id, 1, 1));
-        node.store.set_tables(&[]).unwrap();
-        node.store.let_go(at as i64).unwrap();
+        node.store.table_lifecycle().set_tables(&[]).unwrap();
+        node.store.table_lifecycle().let_go(at as i64).unwrap();
     }
 
-    node.store.expire_snapshots(DAY_US).unwrap();
+    node.store.snapshotter().expire_snapshots(DAY_US).unwrap();
     let mut left: Vec<i64> = node.store.snapshots().whole.values().map(|snapshot| snapshot.made_at_us).collect();
     left.sort_unstable();
     assert_eq!(left, [0, 2, 3]);
@@ -367,7 +373,7 @@ fn a_table_displaces_only_its_own_snapshots() {
 fn what_was_cut_short_goes_and_what_is_damaged_stays_and_is_named() {
     let mut node = Node::new();
     node.write(&in_table(TABLE, 1, 1));
-    let made = node.store.create_snapshot("one", SnapshotScope::All, 1).unwrap();
+    let made = node.store.snapshotter().create_snapshot("one", SnapshotScope::All, 1).unwrap();
     let stray = directory(uuid::Uuid::from_u128(77));
     node.vfs.create_dir(&stray).unwrap();
     node.vfs.create(&stray.join("SNAPSHOT.new")).unwrap();
@@ -386,7 +392,7 @@ fn what_was_cut_short_goes_and_what_is_damaged_stays_and_is_named() {
     assert!(list.whole.is_empty() && list.damaged[0].id == made.id);
     assert_eq!(node.store.status().snapshots, 1);
     assert!(node.vfs.exists(&directory(made.id).join(file_name(made.files[0].id))).unwrap());
-    node.store.remove_snapshot(&made.id.to_string()).unwrap();
+    node.store.snapshotter().remove_snapshot(&made.id.to_string()).unwrap();
     assert_eq!(node.store.status().snapshots, 0);
     assert!(!node.vfs.exists(&directory(made.id)).unwrap());
 }
@@ -397,10 +403,10 @@ fn a_check_finds_a_file_that_a_snapshot_misses_or_that_is_damaged_in_it() {
     for damage in ["missing", "changed"] {
         let mut node = Node::new();
         node.write(&in_table(TABLE, 1, 1));
-        let made = node.store.create_snapshot("one", SnapshotScope::All, 1).unwrap();
-        node.store.set_tables(&[]).unwrap();
-        node.store.let_go(1).unwrap();
-        node.store.remove_snapshot(&format!("dropped-{TABLE}")).unwrap();
+        let made = node.store.snapshotter().create_snapshot("one", SnapshotScope::All, 1).unwrap();
+        node.store.table_lifecycle().set_tables(&[]).unwrap();
+        node.store.table_lifecycle().let_go(1).unwrap();
+        node.store.snapshotter().remove_snapshot(&format!("dropped-{TABLE}")).unwrap();
         let Node { vfs, store, .. } = node;
         drop(store);
         assert!(check::findings(&vfs).is_empty());

@@ -17,7 +17,7 @@ fn amplification(flushes: &[Range<i32>], mutation: impl Fn(i32, i64) -> Mutation
         numbers.clone().for_each(|number| node.write(&mutation(number, timestamp)));
         node.store.flush(Some(TABLE)).unwrap();
     }
-    node.store.compaction_status(0).tables[0].space_amplification
+    node.store.compaction_monitor().compaction_status(0).tables[0].space_amplification
 }
 
 #[test]
@@ -62,8 +62,8 @@ fn space_amplification_is_renewed_when_two_large_files_among_many_merge() {
         node.write(&rows(1, [(0, value("v", window * 1_000_000))]));
         node.flush();
     }
-    let amplification = || node.store.compaction_status(0).tables[0].space_amplification;
+    let amplification = || node.store.compaction_monitor().compaction_status(0).tables[0].space_amplification;
     assert!(amplification() > 1.1, "{}", amplification());
-    assert!(node.store.compact_next(0, &Unpaced).unwrap());
+    assert!(node.store.compactor().compact_next(0, &Unpaced).unwrap());
     assert!(amplification() < 1.01, "{}", amplification());
 }

@@ -45,7 +45,7 @@ fn lost_vnode() -> BTreeSet<Vnode> {
 }
 
 fn withdraw(node: &Node) {
-    node.store.withdraw(&BTreeMap::from([(slice(apart().0), 4)])).unwrap();
+    node.store.ownership().withdraw(&BTreeMap::from([(slice(apart().0), 4)])).unwrap();
 }
 
 fn clear(node: &Node, looked_at: &[Uuid], pace: &dyn Pace) -> crate::Result<Cleared> {
@@ -111,7 +111,7 @@ fn only_what_was_withdrawn_goes_and_is_kept_aside_once() {
     }
     let node = node.checked();
     // Nothing was logged since the start, and the log still holds what was told once.
-    node.store.rebuilt(slice(lost), &told([1]), Stamp(7)).unwrap();
+    node.store.ownership().rebuilt(slice(lost), &told([1]), Stamp(7)).unwrap();
     let node = node.checked();
     assert_eq!(node.store.received_of(slice(lost)), *told([1]).set());
     assert_eq!(node.read(read_partition(lost, Vec::new(), Direction::Forward)), []);
@@ -124,7 +124,7 @@ fn what_was_rebuilt_has_the_names_of_its_sources_and_none_of_its_own_from_before
     let node = node();
     withdraw(&node);
     clear(&node, &[], &Unpaced).unwrap();
-    node.store.rebuilt(slice(lost), &told([1, 2]), Stamp(7)).unwrap();
+    node.store.ownership().rebuilt(slice(lost), &told([1, 2]), Stamp(7)).unwrap();
     let check = |node: &Node, names: &[(u32, u64)]| {
         let set = node.store.received_of(slice(lost));
         let has = |origin, sequence| set.contains(MutationName { origin: NodeId(origin), incarnation: 1, sequence });
@@ -172,12 +172,12 @@ fn a_file_goes_only_after_all_it_held_was_withdrawn() {
     let id = view.files[0].meta.id;
     let file = node.vfs.open(&node.store.files.path(id)).unwrap();
     file.write_at(&[0xff; 64], 100).unwrap();
-    assert_eq!(node.store.scrub_file(id).unwrap(), Some(false));
+    assert_eq!(node.store.scrubber().scrub_file(id).unwrap(), Some(false));
     assert_eq!(clear(&node, &[], &Unpaced).unwrap(), Cleared::NotYet);
-    assert_eq!(node.store.quarantined().len(), 1);
+    assert_eq!(node.store.quarantines().quarantined().len(), 1);
     let node = node.restart();
     assert_eq!(clear(&node, &[id], &Unpaced).unwrap(), Cleared::Whole);
-    assert_eq!(node.store.quarantined(), []);
+    assert_eq!(node.store.quarantines().quarantined(), []);
 }
 
 /// A stop in the midst leaves what was there, and the next attempt goes on.
@@ -216,9 +216,9 @@ fn a_withdrawal_survives_the_loss_of_power_at_every_call() {
         let begun = vfs.operations();
         vfs.power_off_at(begun + at);
         let run = || -> crate::Result<()> {
-            node.store.withdraw(&BTreeMap::from([(slice(lost), 4)]))?;
+            node.store.ownership().withdraw(&BTreeMap::from([(slice(lost), 4)]))?;
             clear(&node, &[], &Unpaced)?;
-            node.store.rebuilt(slice(lost), &told([1]), Stamp(7))
+            node.store.ownership().rebuilt(slice(lost), &told([1]), Stamp(7))
         };
         let done = run();
         drop(node.store);
@@ -260,11 +260,13 @@ fn snapshots_of_a_rebuild_outlast_it_and_displace_no_others() {
     withdraw(&node);
     clear(&node, &[], &Unpaced).unwrap();
     node.write(&crate::model::Mutation { table: OTHER, ..rows(apart().1, [(3, value("dropped", 3))]) });
-    node.store.set_tables(&node.tables[..1]).unwrap();
-    node.store.let_go(0).unwrap();
-    let left_at = |now_us| node.store.expire_snapshots(now_us).map(|()| node.store.snapshots().whole.len()).unwrap();
+    node.store.table_lifecycle().set_tables(&node.tables[..1]).unwrap();
+    node.store.table_lifecycle().let_go(0).unwrap();
+    let left_at = |now_us| {
+        node.store.snapshotter().expire_snapshots(now_us).map(|()| node.store.snapshots().whole.len()).unwrap()
+    };
     assert_eq!((left_at(6_000_000), left_at(i64::MAX)), (3, 2));
-    node.store.rebuilt(slice(apart().0), &told([1]), Stamp(0)).unwrap();
+    node.store.ownership().rebuilt(slice(apart().0), &told([1]), Stamp(0)).unwrap();
     assert_eq!(left_at(i64::MAX), 0);
 }
 
@@ -274,7 +276,7 @@ fn a_later_loss_under_the_same_placement_version_gets_its_own_snapshot() {
     withdraw(&node);
     clear(&node, &[], &Unpaced).unwrap();
     node.write(&rows(apart().1, [(3, value("later", 3))]));
-    node.store.withdraw(&BTreeMap::from([(later, 4)])).unwrap();
+    node.store.ownership().withdraw(&BTreeMap::from([(later, 4)])).unwrap();
     node.store.clear_withdrawn(KEYSPACE, &[later.1].into(), &BTreeSet::new(), 9_000_000, &Unpaced).unwrap();
     let last = Some(node.store.last_stamp());
     assert!(node.store.snapshots().whole.values().any(|snapshot| snapshot.last_stamp() == last));

@@ -57,7 +57,7 @@ pub struct Expected {
 }
 
 /// Checks and indexes the files that a [`Loader`] has written, and makes them live.
-pub(in crate::store) struct LoadPublisher<'a> {
+pub struct LoadPublisher<'a> {
     memory: &'a Memory,
     manifest: &'a Mutex<Manifest>,
     files: &'a Files,
@@ -67,7 +67,8 @@ pub(in crate::store) struct LoadPublisher<'a> {
 }
 
 impl Store {
-    pub(in crate::store) fn load_publisher(&self) -> LoadPublisher<'_> {
+    /// Borrows the store as a [`LoadPublisher`].
+    pub fn load_publisher(&self) -> LoadPublisher<'_> {
         LoadPublisher {
             memory: &self.memory,
             manifest: &self.manifest,
@@ -94,26 +95,16 @@ impl Store {
         self.load_publisher().load_throttled(id, files, &|| Ok(()))
     }
 
-    /// Like `load`, but calls `go_on` repeatedly while the files are indexed. `go_on` may pause, and its error ends the
-    /// load.
-    pub fn load_throttled(&self, id: TableId, files: Vec<SstableMeta>, go_on: &dyn Fn() -> Result<()>) -> Result<()> {
-        self.load_publisher().load_throttled(id, files, go_on)
-    }
-
     /// Whether the table is being loaded, so that a read of it would miss data.
     pub fn is_loading(&self, table: TableId) -> bool {
         self.memory.tables.load().get(&table).is_some_and(|table| table.spec().content == Content::Loading)
     }
-
-    /// Removes a loader's files that will not be loaded after all. Live files are kept.
-    pub fn discard_loaded(&self, files: &[SstableMeta]) {
-        self.load_publisher().discard_loaded(files)
-    }
 }
 
 impl LoadPublisher<'_> {
-    /// See [`Store::load_throttled`].
-    fn load_throttled(&self, id: TableId, files: Vec<SstableMeta>, go_on: &dyn Fn() -> Result<()>) -> Result<()> {
+    /// Like `load`, but calls `go_on` repeatedly while the files are indexed. `go_on` may pause, and its error ends the
+    /// load.
+    pub fn load_throttled(&self, id: TableId, files: Vec<SstableMeta>, go_on: &dyn Fn() -> Result<()>) -> Result<()> {
         let table = self.loadable_table(id)?;
         if files.is_empty() {
             return Ok(());
@@ -174,8 +165,8 @@ impl LoadPublisher<'_> {
         Ok(opened)
     }
 
-    /// See [`Store::discard_loaded`].
-    fn discard_loaded(&self, files: &[SstableMeta]) {
+    /// Removes a loader's files that will not be loaded after all. Live files are kept.
+    pub fn discard_loaded(&self, files: &[SstableMeta]) {
         let manifest = self.manifest.lock();
         let unlisted = files.iter().filter(|file| !manifest.state().files.contains_key(&file.id));
         for file in unlisted {

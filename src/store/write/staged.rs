@@ -32,7 +32,7 @@ impl<'a> Staged<'a> {
     pub fn write(&mut self, table: TableId, stream: &mut impl Stream<EncodedRow>, expected: &Expected) -> Result<()> {
         let written = self.store.loader(table)?.write(stream, expected)?;
         let opened = self.store.files.open_new(written.iter().cloned());
-        self.files.extend(opened.inspect_err(|_| self.store.discard_loaded(&written))?);
+        self.files.extend(opened.inspect_err(|_| self.store.load_publisher().discard_loaded(&written))?);
         Ok(())
     }
 

@@ -85,7 +85,7 @@ impl Node {
     }
 
     fn fill(&mut self) {
-        self.store.rebuilt(SLICE, &Told::default(), Stamp(0)).unwrap();
+        self.store.ownership().rebuilt(SLICE, &Told::default(), Stamp(0)).unwrap();
         self.exchange.rebuilt(SLICE, Told::default(), Stamp(0), NOW);
     }
 

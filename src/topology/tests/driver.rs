@@ -162,7 +162,7 @@ fn a_seeded_region_is_audited_locally_then_globally_before_it_counts() {
         assert_eq!(world.count(Phase::Learn), VNODES);
     };
     let end = |world: &mut World, state: RepairState| {
-        let (job, placement_sum) = (world.state.open_repairs().next().unwrap().id, world.state.placement_sum());
+        let (job, placement_sum) = (world.state.repairs().open_jobs().next().unwrap().id, world.state.placement_sum());
         let (at, unproven, summary) = Default::default();
         world.apply(&Entry::Repair(RepairChange::End { job, state, at, placement_sum, unproven, summary })).unwrap();
     };
@@ -173,7 +173,7 @@ fn a_seeded_region_is_audited_locally_then_globally_before_it_counts() {
         end(&mut world, state);
     }
     waits(&mut world, Wait::Unproven);
-    let spec = world.state.repair_jobs().last().unwrap().spec.clone();
+    let spec = world.state.repairs().jobs().last().unwrap().spec.clone();
     let by_hand = RepairChange::Start { key: "by hand".into(), spec, scheduled: false, at: Default::default() };
     world.apply(&Entry::Repair(by_hand)).unwrap();
     end(&mut world, RepairState::Proven);

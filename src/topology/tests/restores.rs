@@ -43,7 +43,7 @@ fn holders(world: &World) -> Vec<BTreeSet<NodeId>> {
 /// The nodes that the restore still waits for.
 fn loading(world: &World) -> Vec<NodeId> {
     let nodes = world.state.ring().data_nodes().map(|node| node.id);
-    nodes.filter(|node| !world.state.has_loaded(RESTORE, *node)).collect()
+    nodes.filter(|node| !world.state.loads().has_loaded(RESTORE, *node)).collect()
 }
 
 #[test]
@@ -76,7 +76,7 @@ fn no_vnode_changes_its_holders_until_every_node_has_loaded_and_then_the_plan_en
         if aborts && world.state.plan().is_some() {
             world.abort();
         }
-        while !world.state.restores().is_empty() || world.state.catch_up(RESTORE).is_some() {
+        while !world.state.loads().closed().is_empty() || world.state.loads().catch_up(RESTORE).is_some() {
             for entry in world.chores() {
                 world.apply(&entry).unwrap();
             }
@@ -84,7 +84,7 @@ fn no_vnode_changes_its_holders_until_every_node_has_loaded_and_then_the_plan_en
             assert!(!world.step().entries.iter().any(has_advanced));
             assert_eq!(holders(&world), before, "{goal:?} after {steps} steps");
             assert_eq!(ClusterState::decode(world.state.encode().into()).unwrap(), world.state);
-            if world.state.restores().is_empty() && world.state.catch_up(RESTORE).is_none() {
+            if world.state.loads().closed().is_empty() && world.state.loads().catch_up(RESTORE).is_none() {
                 break;
             }
             let node = *loading(&world).first().expect("a restore waits only for nodes with data");
@@ -113,7 +113,7 @@ fn a_learner_that_is_down_pauses_the_plan_until_the_restore_is_cancelled_or_the_
             for node in ids([1, 2, 3]) {
                 world.apply(&Entry::task_restored(RESTORE, node)).unwrap();
             }
-            assert!(world.state.restores().is_empty() && world.state.is_plan_paused());
+            assert!(world.state.loads().closed().is_empty() && world.state.is_plan_paused());
             world.change(remove).unwrap();
         }
         assert!(!world.state.is_plan_paused());

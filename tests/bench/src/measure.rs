@@ -154,7 +154,7 @@ fn store_alone(plan: &Plan, records: &[CheckedRecord], report: &mut Report) -> R
         load.0.push(Sample::of_this_thread(|| {
             let rows = store::load(&opened, records)?;
             opened.flush(None)?;
-            while opened.compact_next(0, &Unpaced)? {}
+            while opened.compactor().compact_next(0, &Unpaced)? {}
             Ok(rows)
         })?);
     }

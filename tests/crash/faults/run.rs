@@ -104,7 +104,7 @@ impl Run {
         self.step(Step::Restart);
         self.step(Step::Commit);
         self.step(Step::Flush);
-        self.store().let_go(1).unwrap();
+        self.store().table_lifecycle().let_go(1).unwrap();
         self.check();
         self.check_snapshots();
         self.check_files();
@@ -151,7 +151,8 @@ impl Run {
 
     /// What the device did not give once, a file or a snapshot, is out of use until a start reads it whole.
     fn take_back(&mut self) {
-        let lacks = |store: &Store| !store.quarantined().is_empty() || !store.snapshots().damaged.is_empty();
+        let lacks =
+            |store: &Store| !store.quarantines().quarantined().is_empty() || !store.snapshots().damaged.is_empty();
         if !self.store.as_ref().is_some_and(lacks) {
             return;
         }
@@ -207,15 +208,15 @@ impl Run {
             Step::PrepareLog => self.store().prepare_log(&mut || ()),
             Step::FlushNext => self.store().flush_next().map(drop),
             Step::Flush => self.store().flush(None),
-            Step::Compact => self.store().compact_next(0, &Unpaced).map(drop),
+            Step::Compact => self.store().compactor().compact_next(0, &Unpaced).map(drop),
             Step::Purge => self.purge(),
             Step::Snapshot => self.make_snapshot(),
             Step::RemoveSnapshot => self.remove_snapshot(),
             Step::DropTable => {
                 let tables = [TABLES[0], SUCCESSOR];
-                self.store().set_tables(&specs(tables))?;
+                self.store().table_lifecycle().set_tables(&specs(tables))?;
                 self.tables = tables;
-                self.store().let_go(1)
+                self.store().table_lifecycle().let_go(1)
             }
             Step::Read => {
                 self.check();
@@ -260,8 +261,8 @@ impl Run {
         let store = self.store();
         store.flush(None)?;
         let through = Stamp(i64::from(specs(self.tables)[0].lateness_s) * 1_000_000 + self.writes.len() as i64 + 1);
-        store.raise_purged_through(&[0, 1].map(|vnode| (KeyspaceId(1), Vnode(vnode), through)))?;
-        self.tables.iter().try_for_each(|table| store.compact_table(*table, 0, &Unpaced))
+        store.purge_rules().raise_purged_through(&[0, 1].map(|vnode| (KeyspaceId(1), Vnode(vnode), through)))?;
+        self.tables.iter().try_for_each(|table| store.merger().compact_table(*table, 0, &Unpaced))
     }
 
     /// Deletions in files.
@@ -276,7 +277,7 @@ impl Run {
         let seen = self.seen_in(&self.tables);
         // One that failed may be there after a restart; it is whole then.
         if !self.store().snapshots().whole.values().any(|snapshot| snapshot.name == name) {
-            self.store().create_snapshot(&name, SnapshotScope::All, 1)?;
+            self.store().snapshotter().create_snapshot(&name, SnapshotScope::All, 1)?;
         }
         self.snapshots_made += 1;
         self.snapshots.insert(name, seen);
@@ -285,7 +286,7 @@ impl Run {
 
     fn remove_snapshot(&mut self) -> Result<()> {
         let Some(name) = self.snapshots.keys().next().cloned() else { return Ok(()) };
-        self.store().remove_snapshot(&name)?;
+        self.store().snapshotter().remove_snapshot(&name)?;
         self.snapshots.remove(&name);
         Ok(())
     }

@@ -138,7 +138,7 @@ impl Node {
         *end = (!sim.random.one_in(10)).then_some(next);
         if end.is_some() {
             states.told(archived_states);
-            store.set_archived(Some(next.to))?;
+            store.replication_log().set_archived(Some(next.to))?;
         }
         Ok(())
     }
@@ -157,11 +157,11 @@ impl Node {
         let is_due = is_asked && !log.is_syncing() && !sim.backups.bucket.objects.contains_key(&key);
         let Some(end) = end.filter(|_| is_due) else { return Ok(()) };
         for old in store.snapshots().whole.values().filter(|old| old.cause == Cause::Backup) {
-            store.remove_snapshot(&old.name)?;
+            store.snapshotter().remove_snapshot(&old.name)?;
         }
         let required = Holding::of(identity.node, &state).slices().collect();
         let contents = (SnapshotScope::All, state.level() >= Level::THREE);
-        let snapshot = store.create_part_snapshot(backup, contents, wall_us, Some(required));
+        let snapshot = store.snapshotter().create_part_snapshot(backup, contents, wall_us, Some(required));
         sim.synced(crate::shape::place_of(identity.node));
         let snapshot = snapshot?;
         let shared =
@@ -178,7 +178,7 @@ impl Node {
             }
             sim.backups.bucket.create(layout::file(&meta.hash, None), bytes.into());
         }
-        store.remove_snapshot(&backup_snapshot_name(backup))?;
+        store.snapshotter().remove_snapshot(&backup_snapshot_name(backup))?;
         let heads = sim.backups.bucket.heads(identity.node, 1).rev().skip_while(|head| head.number > end.number);
         let first_piece = heads
             .take_while(|head| !precedes(head, snapshot.position, Stamp(snapshot.made_at_us)))

@@ -96,7 +96,7 @@ fn run(sim: &mut Sim, point: PointInTime<'_>) -> Checked {
     let disk = MemoryVfs::new();
     for attempt in 0..=FAULTY_ATTEMPTS {
         let (store, file) = (open(&state, &disk), file(&disk));
-        store.follow_bases(|table| state.is_hydrating(table));
+        store.follow_bases(|table| state.loads().is_hydrating(table));
         world.serve(sim, &store, true)?;
         let mut checkpoint = file.read().unwrap();
         attach_local(&store, &tables, &owned, &checkpoint).unwrap();
@@ -152,7 +152,10 @@ fn open(state: &ClusterState, disk: &MemoryVfs) -> Store {
         snapshots: Default::default(),
     };
     let mut specs = specs(state);
-    specs.iter_mut().filter(|spec| state.is_hydrating(spec.id)).for_each(|spec| spec.content = Content::Loading);
+    specs
+        .iter_mut()
+        .filter(|spec| state.loads().is_hydrating(spec.id))
+        .for_each(|spec| spec.content = Content::Loading);
     let identity = Identity { cluster: state.cluster(), node: node_id(0), vnode_bits: state.ring().vnode_bits() };
     Store::open(Arc::new(disk.clone()), options, identity, &specs).unwrap()
 }
@@ -222,7 +225,7 @@ impl World<'_> {
         self.write(sim, store, load);
         if sim.random.one_in(8) {
             store.flush(None).unwrap();
-            store.compact_table(load.table, 0, &Unpaced).unwrap();
+            store.merger().compact_table(load.table, 0, &Unpaced).unwrap();
         }
         for _ in 0..READS {
             let mut command = scan(self.loads[sim.random.below(self.loads.len() as u64) as usize].table);

@@ -41,7 +41,7 @@ pub fn start(sim: &mut Sim, state: &ClusterState) -> ClusterState {
 /// Applies an entry of a driver that does not know of the restore, or of an operator. No data is streamed here, so
 /// the check of the restored tables fails if a vnode gets another replica.
 pub fn disturb(sim: &mut Sim, state: &mut ClusterState) {
-    if state.restores().is_empty() && state.catch_ups().next().is_none() {
+    if state.loads().closed().is_empty() && state.loads().catch_ups().next().is_none() {
         return;
     }
     let vnode = Vnode(sim.random.below(state.ring().vnode_bits().count().into()) as u32);

@@ -169,7 +169,7 @@ impl World<'_> {
     }
 
     fn is_loading(&self, at: usize, table: TableId) -> bool {
-        self.state.restore_of(table).is_some() || self.state.is_catching_up(node_id(at), table)
+        self.state.loads().restore_of(table).is_some() || self.state.loads().is_catching_up(node_id(at), table)
     }
 
     fn specs(&self, at: usize) -> Vec<TableSpec> {
@@ -301,7 +301,7 @@ impl World<'_> {
     }
 
     fn catch_up(&mut self, at: usize) -> Checked {
-        let is_pending = self.state.catch_up(RESTORE).is_some_and(|open| open.pending.contains(&node_id(at)));
+        let is_pending = self.state.loads().catch_up(RESTORE).is_some_and(|open| open.pending.contains(&node_id(at)));
         let (now, node) = (self.now(), &mut self.nodes[at]);
         let (true, Ok(progress), Some(process)) = (is_pending, node.progress(), &mut node.process) else {
             return Ok(());
@@ -326,7 +326,7 @@ impl World<'_> {
             unreachable!()
         };
         *is_checked = true;
-        store.set_tables(&specs).unwrap();
+        store.table_lifecycle().set_tables(&specs).unwrap();
         let Sim { shape, history, .. } = &*self.sim;
         for load in *loads {
             let table = shape.schema.table_of(load.source).unwrap();

@@ -116,7 +116,7 @@ impl Undo<'_> {
         let state = self.state;
         let identity = Identity { cluster: state.cluster(), node: node_id(0), vnode_bits: state.ring().vnode_bits() };
         let store = Store::open(Arc::new(disk.clone()), options, identity, &specs(state)).unwrap();
-        store.set_purge_rules(|table| state.purge_rule(table));
+        store.purge_rules().set_purge_rules(|table| state.purge_rule(table));
         store
     }
 

@@ -95,14 +95,16 @@ fn a_conflict_is_named_and_neither_value_is_overwritten_until_the_row_is_replace
         // The region without the odd replica is equal, which resolves nothing.
         let one_region = AuditTask { regions: vec!["ada".to_owned()], ..World::task(true) };
         assert_eq!(summary(&world.audit(0, &one_region).unwrap()), (0, 0, vec![]));
-        let [conflict] = world.state.conflicts().all() else { panic!("{:?}", world.state.conflicts()) };
+        let [conflict] = world.state.repairs().conflicts().all() else {
+            panic!("{:?}", world.state.repairs().conflicts())
+        };
         assert_eq!(conflict.key, Some((partition(1), right.rows.first().map(|(key, _)| key.clone()))));
         assert_eq!(conflict.odd, [NodeId(5)]);
 
         let deletion = Mutation { table: right.table, ..Kind::DeletePartition.at(1, 1, world.wall()) };
         world.replicas.iter().for_each(|replica| replica.write(&deletion));
         assert_eq!(summary(&world.heal()), (0, 0, vec![]));
-        assert_eq!(world.state.conflicts().all(), []);
+        assert_eq!(world.state.repairs().conflicts().all(), []);
     }
 }
 
@@ -117,7 +119,7 @@ fn a_real_tie_is_no_conflict_and_ends_when_the_write_arrives() {
 
     let unproven = summary(&world.heal()).2;
     assert!(matches!(unproven[..], [Unproven::Replica { .. }]), "a job would not retry: {unproven:?}");
-    assert_eq!(world.state.conflicts().all(), []);
+    assert_eq!(world.state.repairs().conflicts().all(), []);
 
     world.after(6_000_000, move |world| world.replicas[1..].iter().for_each(|replica| replica.log(&winner)));
     assert_eq!(summary(&world.heal()), (0, 0, vec![]));
@@ -142,7 +144,7 @@ fn a_conflict_is_found_while_purging_is_suspended_and_other_repairs_omit_its_val
         world.commit(&Entry::PurgeSuspended { table: ROWS, until: Stamp(i64::MAX) });
         assert_eq!(summary(&world.heal()), (1, 0, vec![Unproven::Conflict]));
 
-        let conflicts = world.state.conflicts();
+        let conflicts = world.state.repairs().conflicts();
         assert_eq!(conflicts.withhold(damaged(right.clone(), 1)), None);
         for other in [kind.at(1, 1, world.wall()), Mutation { key: partition(2), ..right }] {
             assert_eq!(conflicts.withhold(other.clone()), Some(other));

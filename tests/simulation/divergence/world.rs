@@ -153,8 +153,8 @@ impl World {
         self.state = applied(&self.state, entry).0;
         for replica in &self.replicas {
             replica.store.use_formats_of(self.state.level());
-            replica.store.set_tables(&specs(&self.state)).unwrap();
-            replica.store.set_purge_gates(|table| self.state.purge_gate(table));
+            replica.store.table_lifecycle().set_tables(&specs(&self.state)).unwrap();
+            replica.store.purge_rules().set_purge_gates(|table| self.state.purge_gate(table));
         }
     }
 
@@ -166,10 +166,10 @@ impl World {
             replica.purged = replica.purged.max(through);
         }
         let raised: Vec<_> = (0..VNODES).map(|vnode| (KEYSPACE, Vnode(vnode), replica.purged)).collect();
-        replica.store.raise_purged_through(&raised).unwrap();
+        replica.store.purge_rules().raise_purged_through(&raised).unwrap();
         replica.store.flush(None).unwrap();
         for table in self.state.tables().filter(|_| compacts) {
-            replica.store.compact_table(table.id, now_s, &Unpaced).unwrap();
+            replica.store.merger().compact_table(table.id, now_s, &Unpaced).unwrap();
         }
     }
 
@@ -387,7 +387,7 @@ impl Replica {
             Identity { cluster: Uuid::from_u128(1), node: node_id(at), vnode_bits: state.ring().vnode_bits() };
         let store = Store::open(Arc::new(disk.clone()), options, identity, &specs(state)).unwrap();
         store.use_formats_of(state.level());
-        store.set_purge_gates(|table| state.purge_gate(table));
+        store.purge_rules().set_purge_gates(|table| state.purge_gate(table));
         let sessions = Sessions::with_limits(limits);
         Replica { disk, store, sessions, purged: Stamp(0), lost: None, is_down: false, is_disk_full: false }
     }

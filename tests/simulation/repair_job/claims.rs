@@ -46,7 +46,7 @@ fn a_table_that_a_rewind_is_loading_is_not_verified() {
         assert_eq!(world.finish(job).state, RepairState::Proven);
 
         world.commit(Entry::Restored(REWIND)).unwrap();
-        let record = world.state.verification(table_id(SUCCESSOR)).unwrap();
+        let record = world.state.repairs().verification(table_id(SUCCESSOR)).unwrap();
         assert_eq!((record.verified_at, record.reconciled_at), (None, None));
     }
 }

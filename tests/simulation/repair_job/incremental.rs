@@ -22,7 +22,7 @@ fn large(seed: u64, level: Level) -> World {
 
 /// Runs the open jobs to their end, and returns them.
 fn finish_all(world: &mut World) -> Vec<RepairJob> {
-    let open: Vec<u64> = world.state.open_repairs().map(|job| job.id).collect();
+    let open: Vec<u64> = world.state.repairs().open_jobs().map(|job| job.id).collect();
     open.into_iter().map(|job| world.finish(job)).collect()
 }
 
@@ -53,14 +53,16 @@ fn a_cluster_whose_cycle_takes_many_nights_proves_all_changes_every_night() {
 
         for _ in 0..18 {
             world.damage.insert((table_id(1), Vnode(7)), 2);
-            let [_, changes, rotation] = &night(&mut world)[..] else { panic!("{:?}", world.state.repair_jobs()) };
-            assert!(world.state.is_incremental(changes.id) && !world.state.is_incremental(rotation.id));
+            let [_, changes, rotation] = &night(&mut world)[..] else { panic!("{:?}", world.state.repairs().jobs()) };
+            assert!(
+                world.state.repairs().is_incremental(changes.id) && !world.state.repairs().is_incremental(rotation.id)
+            );
             assert_eq!((changes.state, rotation.state), (RepairState::Proven, RepairState::Proven));
             assert_eq!((summary(changes).vnodes_checked, summary(changes).counts.healed), (UNITS, 2));
             assert!(summary(rotation).vnodes_checked < UNITS);
             assert_eq!(changes_verified(&world), [Some(changes.started_at); 3]);
         }
-        let nights = world.state.audit_cycle_nights().unwrap();
+        let nights = world.state.repairs().audit_cycle_nights().unwrap();
         assert!(cycle_nights.contains(&nights), "{nights}");
         assert_eq!((verified(&world), overdue(&world, 23)), ([true; 3], [false; 3]));
     }
@@ -84,7 +86,7 @@ fn one_that_does_not_fit_leaves_the_full_audit_its_time_and_its_next_vnodes() {
         let last_proof = |vnode: &Vnode| before.get(&(table_id(0), *vnode)).map(|at| at.0 / (86_400 * SECOND as i64));
         let full = begin_night(&mut world);
         let changes = world.finish(full - 1);
-        assert!(world.state.is_incremental(changes.id));
+        assert!(world.state.repairs().is_incremental(changes.id));
 
         let done: BTreeSet<Vnode> = world.audits.iter().map(|(_, vnode, _)| *vnode).collect();
         let left: Vec<Vnode> = (0..VNODES).map(Vnode).filter(|vnode| !done.contains(vnode)).collect();
@@ -125,7 +127,7 @@ fn one_that_hangs_is_abandoned_within_the_window() {
     world.bad = [Vnode(0)].into();
     world.hangs = true;
 
-    let [_, changes, full] = &night(&mut world)[..] else { panic!("{:?}", world.state.repair_jobs()) };
+    let [_, changes, full] = &night(&mut world)[..] else { panic!("{:?}", world.state.repairs().jobs()) };
     assert!(ended_after_s(changes) < WINDOW_S / 8 * 7 + 100, "{changes:?}");
     assert!(world.state.deferred_vnodes(summary(changes)) > 0 && summary(full).vnodes_checked > 0, "{full:?}");
     assert_eq!(changes_verified(&world), [None; 3]);
@@ -155,11 +157,11 @@ fn a_cluster_that_fits_into_its_window_recovers_from_short_nights_at_once() {
         for _ in 0..short_nights {
             night(&mut world);
         }
-        assert!(world.state.audit_cycle_nights() > Some(1));
+        assert!(world.state.repairs().audit_cycle_nights() > Some(1));
 
         set_window(&mut world, WINDOW_S).unwrap();
-        let [_, full] = &night(&mut world)[..] else { panic!("{:?}", world.state.repair_jobs()) };
-        assert_eq!((summary(full).vnodes_checked, world.state.audit_cycle_nights()), (UNITS, Some(1)));
+        let [_, full] = &night(&mut world)[..] else { panic!("{:?}", world.state.repairs().jobs()) };
+        assert_eq!((summary(full).vnodes_checked, world.state.repairs().audit_cycle_nights()), (UNITS, Some(1)));
     }
 }
 
@@ -174,7 +176,7 @@ fn the_incremental_audit_does_not_keep_itself_necessary() {
     let slow = night(&mut world);
     assert!(slow.len() == 3 && summary(&slow[2]).vnodes_checked < UNITS, "{slow:?}");
 
-    let [_, full] = &night(&mut world)[..] else { panic!("{:?}", world.state.repair_jobs()) };
+    let [_, full] = &night(&mut world)[..] else { panic!("{:?}", world.state.repairs().jobs()) };
     assert_eq!(summary(full).vnodes_checked, UNITS);
 }
 
@@ -183,7 +185,7 @@ fn it_can_be_switched_off_and_needs_a_window() {
     let mut world = large(1, Level::NEWEST);
     night(&mut world);
     assert_eq!([false, false].map(|on| switch(&mut world, on)), [Ok(Applied::Changed), Ok(Applied::AlreadySo)]);
-    assert_eq!((world.state.allows_nightly_incremental(), night(&mut world).len()), (false, 2));
+    assert_eq!((world.state.repairs().allows_nightly_incremental(), night(&mut world).len()), (false, 2));
 
     let by_hand = start_incremental(&mut world, spec(RepairMode::Audit)).unwrap();
     assert_eq!(summary(&world.finish(by_hand)).vnodes_checked, UNITS);
@@ -200,7 +202,7 @@ fn at_level_5_the_nightly_one_is_cancelled_at_once() {
     assert_eq!(switch(&mut world, false), Err(Reason::Level));
     let first = night(&mut world);
 
-    let [_, changes, full] = &night(&mut world)[..] else { panic!("{:?}", world.state.repair_jobs()) };
+    let [_, changes, full] = &night(&mut world)[..] else { panic!("{:?}", world.state.repairs().jobs()) };
     let [finding] = &summary(changes).findings[..] else { panic!("{changes:?}") };
     assert!(changes.state == RepairState::Cancelled && finding.reason.contains("level 6"), "{changes:?}");
     assert_eq!(summary(full).vnodes_checked, summary(&first[1]).vnodes_checked);
@@ -251,6 +253,6 @@ fn after_random_faults_and_changes_the_nights_prove_the_changes_again() {
         for _ in 0..6 {
             assert!(night(&mut world).iter().skip(1).all(|job| job.state == RepairState::Proven));
         }
-        assert!(world.state.tables().all(|table| world.state.changes_verified_at(table.id) > calm_since));
+        assert!(world.state.tables().all(|table| world.state.repairs().changes_verified_at(table.id) > calm_since));
     }
 }

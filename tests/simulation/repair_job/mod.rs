@@ -49,19 +49,20 @@ fn summary(job: &RepairJob) -> &RepairSummary {
 
 /// Whether an audit has verified each table.
 fn verified(world: &World) -> [bool; 3] {
-    [0, 1, 2].map(|index| world.state.verification(table_id(index)).is_some_and(|it| it.verified_at.is_some()))
+    [0, 1, 2]
+        .map(|index| world.state.repairs().verification(table_id(index)).is_some_and(|it| it.verified_at.is_some()))
 }
 
 fn start_incremental(world: &mut World, spec: RepairSpec) -> Result<u64, Reason> {
     let key = format!("incremental {}", world.state.epoch());
     let start = RepairChange::StartIncremental { key, spec, at: world.time() };
     world.commit(Entry::Repair(start)).map_err(|refusal| refusal.reason)?;
-    Ok(world.state.repair_jobs().last().unwrap().id)
+    Ok(world.state.repairs().jobs().last().unwrap().id)
 }
 
 /// When an incremental audit last proved each table.
 fn changes_verified(world: &World) -> [Option<Stamp>; 3] {
-    [0, 1, 2].map(|index| world.state.changes_verified_at(table_id(index)))
+    [0, 1, 2].map(|index| world.state.repairs().changes_verified_at(table_id(index)))
 }
 
 fn pause(world: &mut World, job: u64, paused: bool) {

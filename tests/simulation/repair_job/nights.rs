@@ -32,7 +32,7 @@ fn large(seed: u64) -> World {
 }
 
 fn newest_job(state: &ClusterState) -> u64 {
-    state.repair_jobs().last().map_or(0, |job| job.id)
+    state.repairs().jobs().last().map_or(0, |job| job.id)
 }
 
 /// Runs until the next nightly audit has started.
@@ -61,7 +61,9 @@ fn night(world: &mut World) -> RepairJob {
 
 /// Whether each table is overdue after this many more hours without a job.
 pub(super) fn overdue(world: &World, hours: i64) -> [bool; 3] {
-    [0, 1, 2].map(|index| world.state.is_verification_overdue(table_id(index), Stamp(world.time().0 + hours * HOUR_US)))
+    [0, 1, 2].map(|index| {
+        world.state.repairs().is_verification_overdue(table_id(index), Stamp(world.time().0 + hours * HOUR_US))
+    })
 }
 
 #[test]
@@ -72,8 +74,8 @@ fn a_small_cluster_proves_everything_every_night() {
         let job = night(&mut world);
         let RepairSummary { vnodes_checked, counts, .. } = summary(&job);
         assert_eq!((job.state, *vnodes_checked, counts.healed), (RepairState::Proven, UNITS, 2));
-        assert_eq!((world.state.audit_cycle_nights(), world.audits.len() as u64), (Some(1), UNITS));
-        for record in [0, 1, 2].map(|index| world.state.verification(table_id(index)).unwrap()) {
+        assert_eq!((world.state.repairs().audit_cycle_nights(), world.audits.len() as u64), (Some(1), UNITS));
+        for record in [0, 1, 2].map(|index| world.state.repairs().verification(table_id(index)).unwrap()) {
             assert_eq!([record.verified_at, record.reconciled_at], [Some(job.started_at); 2]);
         }
     }
@@ -103,10 +105,10 @@ fn a_cycle_of_many_nights_wastes_nothing_and_raises_no_alarm_until_it_stalls() {
         assert_eq!((job.state, found.vnodes_checked), (RepairState::Proven, found.vnodes), "{job:?}");
         assert_eq!((found.vnodes, world.state.deferred_vnodes(found)), (6, UNITS - 6), "two vnodes of three tables");
         assert_eq!(world.audits.len(), 6, "the batches that outlast the window count");
-        assert!((8..=10).contains(&world.state.audit_cycle_nights().unwrap()), "night {number}");
+        assert!((8..=10).contains(&world.state.repairs().audit_cycle_nights().unwrap()), "night {number}");
         assert_eq!(overdue(&world, 23), [false; 3], "night {number}");
         for table in [0, 1, 2].map(table_id) {
-            let (record, oldest) = (world.state.verification(table).unwrap(), world.oldest_proof(table));
+            let (record, oldest) = (world.state.repairs().verification(table).unwrap(), world.oldest_proof(table));
             assert_eq!(record.reconciled_at, Some(job.started_at));
             assert_eq!(record.verified_at.map(|at| at.0 / DAY_US), oldest.map(|at| at.0 / DAY_US));
             assert!(number < 10 || oldest.is_some_and(|at| job.started_at.0 - at.0 < 10 * DAY_US), "night {number}");
@@ -118,7 +120,7 @@ fn a_cycle_of_many_nights_wastes_nothing_and_raises_no_alarm_until_it_stalls() {
     let by_hand = world.finish(by_hand);
     assert_eq!((by_hand.state, summary(&by_hand).vnodes_checked), (RepairState::Proven, UNITS));
     night(&mut world);
-    assert_eq!(world.state.verification(table_id(0)).unwrap().verified_at, Some(by_hand.started_at));
+    assert_eq!(world.state.repairs().verification(table_id(0)).unwrap().verified_at, Some(by_hand.started_at));
 }
 
 #[test]
@@ -226,8 +228,12 @@ fn after_random_faults_and_changes_one_cycle_verifies_every_table() {
             assert_eq!(night(&mut world).state, RepairState::Proven);
         }
         for table in world.state.tables() {
-            assert!(world.state.verification(table.id).unwrap().verified_at > Some(calm_since), "{}", table.name);
-            assert!(!world.state.is_verification_overdue(table.id, world.time()), "{}", table.name);
+            assert!(
+                world.state.repairs().verification(table.id).unwrap().verified_at > Some(calm_since),
+                "{}",
+                table.name
+            );
+            assert!(!world.state.repairs().is_verification_overdue(table.id, world.time()), "{}", table.name);
         }
     }
 }
@@ -276,7 +282,7 @@ fn stored_bytes(tables: usize) -> (usize, usize) {
         largest = end.encode().len().max(largest);
         commit(&mut state, &end);
     }
-    let verified_at = |index| state.verification(table_id(index)).unwrap().verified_at;
+    let verified_at = |index| state.repairs().verification(table_id(index)).unwrap().verified_at;
     assert_eq!(verified_at(0), Some(Stamp(MIDNIGHT + 2 * DAY_US)));
     assert!((1..tables).all(|index| verified_at(index).is_none()), "merged classes claim no more than their parts");
     (largest, state.encode().len() - before)

@@ -22,13 +22,13 @@ fn an_audit_records_its_bytes_the_oldest_proof_that_it_built_on_and_the_largest_
     world.undecidable.insert((table_id(1), Vnode(3)));
     let full = world.start_job(spec(RepairMode::Audit));
     let full = world.finish(full);
-    let extent = world.state.repair_extent(full.id).unwrap();
+    let extent = world.state.repairs().extent(full.id).unwrap();
     assert_eq!((extent.read_bytes, extent.since, extent.tables_in_full), ((UNITS - 1) * UNIT_BYTES, None, 0));
 
     world.undecidable.clear();
     let changes = start_incremental(&mut world, spec(RepairMode::Audit)).unwrap();
     world.finish(changes);
-    let extent = world.state.repair_extent(changes).unwrap();
+    let extent = world.state.repairs().extent(changes).unwrap();
     assert_eq!((extent.read_bytes, extent.since), (UNITS * UNIT_BYTES, Some(full.started_at)));
     assert_eq!((extent.tables_in_full, &extent.in_full[..]), (1, &[("whole.b".to_owned(), 1)][..]));
 
@@ -38,7 +38,7 @@ fn an_audit_records_its_bytes_the_oldest_proof_that_it_built_on_and_the_largest_
     }
     let changes = start_incremental(&mut world, spec(RepairMode::Audit)).unwrap();
     world.finish(changes);
-    let extent = world.state.repair_extent(changes).unwrap();
+    let extent = world.state.repairs().extent(changes).unwrap();
     assert_eq!(extent.tables_in_full, 21);
     assert_eq!(extent.in_full, Vec::from_iter((10..26).map(|index| (format!("whole.t{index}"), VNODES))));
 }
@@ -67,7 +67,7 @@ fn a_vnode_counts_once_as_compared_in_full_however_often_it_is_repeated() {
 
         assert!(world.audits.len() as u64 > UNITS, "seed {seed}");
         let in_full = ["part.c", "whole.a", "whole.b"].map(|name| (name.to_owned(), VNODES));
-        assert_eq!(world.state.repair_extent(job).unwrap().in_full, in_full, "seed {seed}");
+        assert_eq!(world.state.repairs().extent(job).unwrap().in_full, in_full, "seed {seed}");
     }
 }
 
@@ -76,14 +76,14 @@ fn totals_count_from_level_6_and_outlive_the_history() {
     let run = |world: &mut World, spec| {
         let job = world.start_job(spec);
         let state = world.finish(job).state;
-        let totals = world.state.repair_totals();
+        let totals = world.state.repairs().totals();
         (state, totals.healed_rows, totals.failed_jobs)
     };
     let audit = spec(RepairMode::Audit);
     let mut world = damaged_at(Level::FIVE, 1);
     let damage = world.damage.clone();
     assert_eq!(run(&mut world, audit.clone()), (RepairState::Proven, 0, 0));
-    assert_eq!(world.state.repair_extent(1), None);
+    assert_eq!(world.state.repairs().extent(1), None);
 
     world.commit(Entry::LevelRaised(Level::NEWEST)).unwrap();
     world.damage = damage.clone();
@@ -98,12 +98,12 @@ fn totals_count_from_level_6_and_outlive_the_history() {
     let healed = so_far.counts.healed;
     cancel(&mut world, job, so_far);
     world.run(10);
-    assert!(healed > 0 && world.state.repair_extent(job).unwrap().read_bytes > 0);
+    assert!(healed > 0 && world.state.repairs().extent(job).unwrap().read_bytes > 0);
 
     for _ in 0..REPAIR_HISTORY_MAX {
         let job = world.start_job(audit.clone());
         cancel(&mut world, job, RepairSummary::default());
     }
-    let totals = world.state.repair_totals();
-    assert_eq!((totals.healed_rows, totals.failed_jobs, world.state.repair_extent(job)), (DAMAGE + healed, 1, None));
+    let totals = world.state.repairs().totals();
+    assert_eq!((totals.healed_rows, totals.failed_jobs, world.state.repairs().extent(job)), (DAMAGE + healed, 1, None));
 }

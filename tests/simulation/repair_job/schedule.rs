@@ -14,14 +14,14 @@ const HOUR: u64 = 3_600 * SECOND;
 /// Runs until this many hours after the first midnight, in large steps while no job is open.
 fn run_until(world: &mut World, hours: u64) {
     while world.now.0 < hours * HOUR {
-        world.tick_us = if world.state.open_repairs().next().is_some() { SECOND } else { 300 * SECOND };
+        world.tick_us = if world.state.repairs().open_jobs().next().is_some() { SECOND } else { 300 * SECOND };
         world.tick();
     }
 }
 
 /// The hour in which each job started.
 fn starts(world: &World) -> Vec<u64> {
-    world.state.repair_jobs().iter().map(|job| (job.started_at.0 - MIDNIGHT) as u64 / HOUR).collect()
+    world.state.repairs().jobs().iter().map(|job| (job.started_at.0 - MIDNIGHT) as u64 / HOUR).collect()
 }
 
 #[test]
@@ -32,15 +32,15 @@ fn one_job_starts_every_night_but_the_first_and_missed_nights_are_made_up_once()
     assert_eq!(world.state.epoch(), epoch, "a young cluster writes nothing by itself");
     run_until(&mut world, 60);
     assert_eq!(starts(&world), [26, 50]);
-    assert!(world.state.repair_jobs().iter().all(|job| job.scheduled && job.state == RepairState::Proven));
+    assert!(world.state.repairs().jobs().iter().all(|job| job.scheduled && job.state == RepairState::Proven));
 
     // The cluster is off for three nights. Then each node first takes itself for the driver.
     world.now.0 = 130 * HOUR;
-    assert!(world.state.is_verification_overdue(table_id(0), world.time()));
+    assert!(world.state.repairs().is_verification_overdue(table_id(0), world.time()));
     (1..=6).for_each(|node| world.start_node(NodeId(node)));
     run_until(&mut world, 150);
     assert_eq!(starts(&world), [26, 50, 130, 146]);
-    assert!(!world.state.is_verification_overdue(table_id(0), world.time()));
+    assert!(!world.state.repairs().is_verification_overdue(table_id(0), world.time()));
 }
 
 #[test]
@@ -52,7 +52,7 @@ fn a_changed_schedule_applies_from_now_on_and_the_alarm_outlives_it() {
     let off = RepairSchedule { enabled: false, ..RepairSchedule::default() };
     run_until(&mut world, 5);
     set(&mut world, off).unwrap();
-    let is_overdue = |world: &World| world.state.is_verification_overdue(table_id(0), world.time());
+    let is_overdue = |world: &World| world.state.repairs().is_verification_overdue(table_id(0), world.time());
     run_until(&mut world, 72);
     assert!(!is_overdue(&world), "the table is younger than the limit");
     run_until(&mut world, 80);
@@ -104,7 +104,7 @@ fn starts_are_idempotent_checked_and_bounded() {
         let (placement_sum, unproven, summary) = Default::default();
         world.commit(Entry::Repair(RepairChange::End { job, state, at, placement_sum, unproven, summary })).unwrap();
     }
-    assert_eq!((world.state.repair_jobs().len(), world.job(1).state), (REPAIR_HISTORY_MAX + 1, RepairState::Active));
+    assert_eq!((world.state.repairs().jobs().len(), world.job(1).state), (REPAIR_HISTORY_MAX + 1, RepairState::Active));
     for _ in 1..OPEN_REPAIRS_MAX {
         world.start_job(audit.clone());
     }

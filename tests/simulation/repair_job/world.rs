@@ -203,17 +203,17 @@ impl World {
         self.state = Arc::new(next);
         match entry {
             _ if verdict != Ok(Applied::Changed) => {}
-            Entry::Repair(RepairChange::Start { .. }) => self.started = self.state.repair_jobs().last().unwrap().id,
+            Entry::Repair(RepairChange::Start { .. }) => self.started = self.state.repairs().jobs().last().unwrap().id,
             Entry::Repair(
                 RepairChange::End { job, state, .. } | RepairChange::EndAudit { job, state, coverage: None, .. },
             ) => {
                 assert_eq!(ClusterState::decode(self.state.encode().into()).unwrap(), *self.state);
-                self.check_end(&before, before.repair_job(job).unwrap(), state);
+                self.check_end(&before, before.repairs().job(job).unwrap(), state);
             }
             Entry::Repair(RepairChange::EndNight { .. } | RepairChange::EndAudit { .. }) => {
                 assert_eq!(ClusterState::decode(self.state.encode().into()).unwrap(), *self.state);
                 for table in self.state.tables() {
-                    let verified_at = self.state.verification(table.id).and_then(|record| record.verified_at);
+                    let verified_at = self.state.repairs().verification(table.id).and_then(|record| record.verified_at);
                     assert!(verified_at <= self.oldest_proof(table.id), "{} counts as verified too early", table.name);
                 }
             }
@@ -245,9 +245,11 @@ impl World {
         let is_partial = self.job(job.id).end.as_ref().is_some_and(|(_, it)| before.deferred_vnodes(it) > 0);
         for table in job.tables.iter().filter_map(|table| before.table(*table)) {
             let time = |state: &ClusterState| {
-                let record = state.verification(table.id).unwrap();
+                let record = state.repairs().verification(table.id).unwrap();
                 match job.spec.mode {
-                    RepairMode::Audit if before.is_incremental(job.id) => state.changes_verified_at(table.id),
+                    RepairMode::Audit if before.repairs().is_incremental(job.id) => {
+                        state.repairs().changes_verified_at(table.id)
+                    }
                     RepairMode::Audit => record.verified_at,
                     RepairMode::Reconcile => record.reconciled_at,
                 }
@@ -322,7 +324,7 @@ impl World {
 
     pub fn tick(&mut self) {
         self.now = self.now.plus_us(self.tick_us);
-        if self.state.open_repairs().any(|job| job.spec.mode == RepairMode::Reconcile) {
+        if self.state.repairs().open_jobs().any(|job| job.spec.mode == RepairMode::Reconcile) {
             self.replicate();
         }
         let up = self.up();
@@ -386,7 +388,7 @@ impl World {
         if state.epoch() < flight.call.epoch {
             return Ok(None);
         }
-        let job = state.open_repairs().find(|job| job.id == flight.call.job).ok_or("the job has ended")?;
+        let job = state.repairs().open_jobs().find(|job| job.id == flight.call.job).ok_or("the job has ended")?;
         let mut ledgers = node.file.clone().map(|file| Ledgers::decode(file.into()).unwrap()).unwrap_or_default();
         let (driver, batch) = match &flight.call.request {
             Request::Audit { driver, batch } => (*driver, batch),
@@ -400,7 +402,7 @@ impl World {
             }
             _ => return Ok(Some(Answer::Audited { ledger: ledgers.of(job), gaps: Vec::new() })),
         };
-        if !state.is_repair_running(job) || driver_of(&state, &node.alive) != Some(driver) {
+        if !state.repairs().is_running(job) || driver_of(&state, &node.alive) != Some(driver) {
             return Err("the batch was stopped".to_owned());
         }
         let began_under = flight.began_under.get_or_insert_with(|| {
@@ -422,7 +424,7 @@ impl World {
 
     /// The earlier proof that a job builds on in one table and vnode. Without one, it compares everything there.
     fn record(&self, state: &ClusterState, job: &RepairJob, unit: (TableId, Vnode)) -> Option<Stamp> {
-        self.records.get(&unit).copied().filter(|_| state.is_incremental(job.id))
+        self.records.get(&unit).copied().filter(|_| state.repairs().is_incremental(job.id))
     }
 
     /// The model of the comparison. It does not notice placement changes, which leaves them to the job.
@@ -448,7 +450,7 @@ impl World {
                 extent.read_bytes += UNIT_BYTES;
                 match self.record(state, job, (table, vnode)) {
                     Some(since) => extent.since = Some(since.min(extent.since.unwrap_or(since))),
-                    None if state.is_incremental(job.id) => *extent.in_full.entry(table).or_default() += 1,
+                    None if state.repairs().is_incremental(job.id) => *extent.in_full.entry(table).or_default() += 1,
                     None => {}
                 }
 
@@ -456,7 +458,7 @@ impl World {
                 differing = self.damage.get(&(table, vnode)).copied().unwrap_or(0);
                 healed = if job.spec.dry_run { 0 } else { self.damage.remove(&(table, vnode)).unwrap_or(0) };
                 let proof = (differing == healed).then_some(((table, vnode), self.time()));
-                self.proofs.extend(proof.filter(|_| !state.is_incremental(job.id)));
+                self.proofs.extend(proof.filter(|_| !state.repairs().is_incremental(job.id)));
                 if proof.is_some() && state.level() >= Level::SIX {
                     self.records.insert((table, vnode), job.started_at);
                 }
@@ -485,7 +487,7 @@ impl World {
         for (id, node) in &self.nodes {
             for flight in node.calls.values() {
                 let Request::Audit { batch, .. } = &flight.call.request else { continue };
-                let spec = &node.state.repair_job(flight.call.job).unwrap().spec;
+                let spec = &node.state.repairs().job(flight.call.job).unwrap().spec;
                 for replica in World::replicas(&node.state, spec, (batch.keyspace, batch.vnodes.iter().next().unwrap()))
                 {
                     assert!(busy.insert(((!is_agreed).then_some(id), replica)), "{replica} is in two batches");
@@ -495,7 +497,7 @@ impl World {
     }
 
     pub fn job(&self, id: u64) -> &RepairJob {
-        self.state.repair_job(id).unwrap()
+        self.state.repairs().job(id).unwrap()
     }
 
     pub fn run(&mut self, ticks: u64) {

@@ -54,7 +54,7 @@ impl Building {
 
     fn unindexed_bytes(&mut self, node: usize) -> u64 {
         let store = &self.world.script.cluster.nodes[node].running().store;
-        store.index_status().iter().map(|index| index.unindexed_bytes).sum()
+        store.indexer().index_status().iter().map(|index| index.unindexed_bytes).sum()
     }
 
     /// Runs a node's job, and returns whether it has ended without an error. The power goes after `calls` of the disk.

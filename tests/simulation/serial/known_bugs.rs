@@ -160,7 +160,7 @@ pub(super) fn compact(script: &mut Script, at: usize) {
     store.flush(None).unwrap();
     sim.synced(at);
     for table in node.state.stored_tables() {
-        store.compact_table(table.id, node.wall_us(sim) / 1_000_000, &Unpaced).unwrap();
+        store.merger().compact_table(table.id, node.wall_us(sim) / 1_000_000, &Unpaced).unwrap();
     }
 }
 

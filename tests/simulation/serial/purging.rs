@@ -127,7 +127,7 @@ fn a_batch_is_completed_after_an_outage_that_outlasts_the_lateness() {
         assert_eq!(script.cluster.sim.tally.get("parts of batches dropped"), None);
         assert_eq!(script.cluster.rows(BATCHES).unwrap().len(), 2);
         assert_eq!(script.cluster.check_batches(), Ok(()));
-        script.run_until(|cluster| cluster.sim.metadata.latest().suspended_tables().next().is_none());
+        script.run_until(|cluster| cluster.sim.metadata.latest().suspensions().suspended_tables().next().is_none());
     }
 }
 

@@ -43,7 +43,7 @@ impl Cluster {
 
         let now_s = node.wall_us(&self.sim) / 1_000_000;
         let Some(store) = node.process.as_ref().map(|process| &process.store) else { return };
-        let compact = |table| store.compact_table(tables::id(&node.state, table), now_s, &Unpaced);
+        let compact = |table| store.merger().compact_table(tables::id(&node.state, table), now_s, &Unpaced);
         let outcome = store.flush(None).and_then(|()| {
             self.sim.synced(at);
             (0..tables::BATCHES).try_for_each(compact)

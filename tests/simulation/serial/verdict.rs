@@ -110,9 +110,9 @@ impl Cluster {
             process.store.flush(None).unwrap();
             self.sim.synced(node.at);
             // Only these compactions remove the data of vnodes that have moved away.
-            while process.store.compact_next(now_s, &Unpaced).unwrap() {}
+            while process.store.compactor().compact_next(now_s, &Unpaced).unwrap() {}
             for table in node.state.stored_tables().filter(|table| table.id.is_internal()) {
-                process.store.compact_table(table.id, now_s, &Unpaced).unwrap();
+                process.store.merger().compact_table(table.id, now_s, &Unpaced).unwrap();
                 if process.store.live_files().iter().any(|(file, _)| file.table == table.id) {
                     self.sim.fail(format!("n{} has not purged {} of {:?}", node.at, table.name, table.keyspace));
                 }

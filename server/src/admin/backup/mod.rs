@@ -296,7 +296,8 @@ impl BackupAdmin {
 
     /// Adds the running restores and the archive to a report.
     pub(super) fn report_backup(&self, report: &mut v1::NodeReport) {
-        report.tables_restoring = self.state().restores().values().map(|restore| restore.tables.len() as u64).sum();
+        report.tables_restoring =
+            self.state().loads().closed().values().map(|restore| restore.tables.len() as u64).sum();
         let Some(archive) = self.backups.as_ref().map(|backups| backups.archive()) else { return };
 
         let standing = archive.standing();

@@ -160,7 +160,10 @@ fn collect_objects(shared: &Shared) {
     drill::collect_metrics(shared);
     join_token::collect_metrics(&state);
     change_streams::collect_metrics(shared);
-    collect_compaction(&state, &replica.store().compaction_status(replica.trusted_clock().now_s()));
+    collect_compaction(
+        &state,
+        &replica.store().compaction_monitor().compaction_status(replica.trusted_clock().now_s()),
+    );
     collect_peers(shared);
     ring::collect_sizing(shared, &state);
 }

@@ -25,15 +25,15 @@ pub(super) fn collect_metrics(shared: &Shared) {
     let state = shared.cluster.load();
     let now = time(shared);
     let tables = verifications(&state, now);
-    gauge!(CYCLE).set(f64::from(state.audit_cycle_nights().unwrap_or(0)));
-    gauge!(OPEN_JOBS).set(state.open_repairs().count() as f64);
+    gauge!(CYCLE).set(f64::from(state.repairs().audit_cycle_nights().unwrap_or(0)));
+    gauge!(OPEN_JOBS).set(state.repairs().open_jobs().count() as f64);
     gauge!(OVERDUE).set(tables.iter().filter(|table| table.overdue).count() as f64);
 
     let oldest_us = state.tables().filter_map(|table| changes_age_us(&state, table.id, now)).max();
     gauge!(CHANGES_AGE).set((oldest_us.unwrap_or(0) / 1_000_000) as f64);
     gauge!(INCREMENTAL_DUE).set(f64::from(is_incremental_due(&state)));
 
-    let totals = state.repair_totals();
+    let totals = state.repairs().totals();
     counter!(HEALED_ROWS).absolute(totals.healed_rows);
     counter!(FAILED_JOBS).absolute(totals.failed_jobs);
 
@@ -47,15 +47,15 @@ pub(super) fn collect_metrics(shared: &Shared) {
 
 /// The age of a table's last incremental or full proof. Without either, the time since the schedule observed the table.
 fn changes_age_us(state: &ClusterState, table: TableId, now: Stamp) -> Option<i64> {
-    let record = state.verification(table)?;
-    let proofs = [state.changes_verified_at(table), record.verified_at].into_iter().flatten();
+    let record = state.repairs().verification(table)?;
+    let proofs = [state.repairs().changes_verified_at(table), record.verified_at].into_iter().flatten();
     let newest = proofs.filter(|at| at.0 <= now.0.saturating_add(FUTURE_US_MAX)).max();
     Some(now.0.saturating_sub(newest.unwrap_or(record.observed_at).0).max(0))
 }
 
 /// Whether the next night will run an incremental audit.
 fn is_incremental_due(state: &ClusterState) -> bool {
-    let schedule = state.repair_schedule();
+    let schedule = state.repairs().schedule();
     let has_audits = schedule.enabled && schedule.mode == RepairMode::Audit;
     has_audits && state.level() >= Level::SIX && state.needs_incremental_audit()
 }

@@ -62,7 +62,7 @@ pub(super) fn collect_metrics(replication: &Replication, state: &ClusterState) {
     gauge!(WITHHELD).set(sum(|summary| summary.vnodes_not_read));
     gauge!(LAG_SECONDS).set(most(|summary| summary.lag_s));
     gauge!(PURGE_LAG_SECONDS).set(most(|summary| summary.purge_lag_s));
-    gauge!(PURGE_SUSPENDED).set(state.suspended_tables().count() as f64);
+    gauge!(PURGE_SUSPENDED).set(state.suspensions().suspended_tables().count() as f64);
 
     for (region, lag_us) in replication.region_lag_us(state) {
         gauge!(REGION_LAG_SECONDS, "region" => region).set(lag_us as f64 / 1e6);

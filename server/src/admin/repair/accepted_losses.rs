@@ -19,7 +19,7 @@ impl AcceptedLosses {
     pub(in crate::admin) fn is_audited(&self, state: &ClusterState, keyspace: &Keyspace) -> bool {
         let mut pending = self.0.lock();
         let Some(accepted_at) = pending.get(&keyspace.id).copied() else { return true };
-        let verified_at = |table| state.verification(table).and_then(|record| record.verified_at);
+        let verified_at = |table| state.repairs().verification(table).and_then(|record| record.verified_at);
         let is_audited = state.ring().vnodes().all(|vnode| state.names_tell((keyspace.id, vnode)))
             || state.tables_in(keyspace).all(|table| verified_at(table.id) > Some(accepted_at));
         if is_audited {

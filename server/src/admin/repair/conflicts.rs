@@ -11,7 +11,7 @@ use crate::auth::Call;
 
 /// The alarm `replica_conflict`.
 pub(in crate::admin) fn alarm(state: &ClusterState) -> Option<String> {
-    let conflicts = state.conflicts().all();
+    let conflicts = state.repairs().conflicts().all();
     let table = state.table(conflicts.first()?.table)?;
     let others = if conflicts.iter().all(|conflict| conflict.table == table.id) { "" } else { " and others" };
     let odd: BTreeSet<_> = conflicts.iter().flat_map(|conflict| &conflict.odd).collect();
@@ -47,7 +47,7 @@ pub(crate) fn with_conflicts(admin: &RepairAdmin, caller: &Call, mut job: v1::Re
             odd_nodes: conflict.odd.iter().map(|node| node.0).collect(),
         })
     };
-    job.conflicts = state.conflicts().all().iter().filter_map(message).collect();
+    job.conflicts = state.repairs().conflicts().all().iter().filter_map(message).collect();
     job
 }
 

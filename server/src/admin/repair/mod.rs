@@ -81,7 +81,7 @@ impl RepairAdmin {
         };
 
         let (applied, state) = self.change_repairs(start).await?;
-        let job = state.repair_jobs().iter().find(|job| job.key == key).ok_or_else(not_applied_here)?;
+        let job = state.repairs().jobs().iter().find(|job| job.key == key).ok_or_else(not_applied_here)?;
         Ok(v1::StartRepairResponse {
             job: Some(self.describe_repair(&state, job).await),
             created: applied == Applied::Changed,
@@ -90,14 +90,14 @@ impl RepairAdmin {
 
     pub(crate) async fn list_repairs(&self) -> v1::ListRepairsResponse {
         let state = self.cluster.log.state();
-        let jobs = join_all(state.repair_jobs().iter().map(|job| self.describe_repair(&state, job))).await;
+        let jobs = join_all(state.repairs().jobs().iter().map(|job| self.describe_repair(&state, job))).await;
         v1::ListRepairsResponse { jobs }
     }
 
     /// One job, or the newest if `id` is 0.
     pub(crate) async fn repair_status(&self, id: u64) -> Result<v1::RepairJob, Status> {
         let state = self.cluster.log.state();
-        let job = match state.repair_jobs().last() {
+        let job = match state.repairs().jobs().last() {
             Some(newest) if id == 0 => newest,
             _ => find(&state, id)?,
         };
@@ -143,7 +143,7 @@ impl RepairAdmin {
     }
 
     pub(crate) async fn cancel_repair(&self, id: u64) -> Result<v1::RepairJob, Status> {
-        let is_open = self.cluster.log.state().open_repairs().any(|job| job.id == id);
+        let is_open = self.cluster.log.state().repairs().open_jobs().any(|job| job.id == id);
         let progress = if is_open { self.repairs.progress(id).await.ok() } else { None };
         let summary = progress.unwrap_or_default().summary;
         let cancel = RepairChange::End {
@@ -165,16 +165,16 @@ impl RepairAdmin {
 
     pub(crate) fn repair_schedule(&self) -> v1::RepairSchedule {
         let state = self.cluster.log.state();
-        let RepairSchedule { enabled, mode, time_of_day_s, alarm_after_s } = state.repair_schedule();
+        let RepairSchedule { enabled, mode, time_of_day_s, alarm_after_s } = state.repairs().schedule();
         v1::RepairSchedule {
             enabled,
             mode: mode_message(mode).into(),
             time_of_day_s,
             alarm_after_s,
-            next_at_us: state.next_scheduled_repair().map(|next| next.0),
+            next_at_us: state.repairs().next_scheduled_repair().map(|next| next.0),
             window_s: state.audit_window_s(),
-            cycle_nights: state.audit_cycle_nights(),
-            incremental: (state.level() >= Level::SIX).then(|| state.allows_nightly_incremental()),
+            cycle_nights: state.repairs().audit_cycle_nights(),
+            incremental: (state.level() >= Level::SIX).then(|| state.repairs().allows_nightly_incremental()),
         }
     }
 
@@ -182,7 +182,7 @@ impl RepairAdmin {
         &self,
         request: v1::SetRepairScheduleRequest,
     ) -> Result<v1::RepairSchedule, Status> {
-        let old = latest_state(&self.cluster).await.map_err(v1::Error::into_status)?.repair_schedule();
+        let old = latest_state(&self.cluster).await.map_err(v1::Error::into_status)?.repairs().schedule();
 
         // The switch is an entry of its own. It is checked first and proposed last, so that a refusal changes nothing.
         let switch = request.incremental.map(|enabled| RepairChange::NightlyIncremental { enabled });
@@ -243,7 +243,7 @@ impl RepairAdmin {
         let driver = self.repairs.driver_node().0;
         match self.repairs.progress(job.id).await {
             Ok(progress) => v1::RepairJob { driver, ..message(job, &progress) },
-            Err(reason) => match self.cluster.log.state().repair_job(job.id).filter(|job| !job.state.is_open()) {
+            Err(reason) => match self.cluster.log.state().repairs().job(job.id).filter(|job| !job.state.is_open()) {
                 Some(ended) => message(ended, &Progress::default()),
                 None => {
                     let note = format!("no progress report from the driver: {reason}");
@@ -264,8 +264,8 @@ fn mode_of(number: i32) -> Result<Option<RepairMode>, Status> {
 }
 
 fn find(state: &ClusterState, id: u64) -> Result<&RepairJob, Status> {
-    state.repair_job(id).ok_or_else(|| {
-        let text = match state.repair_jobs() {
+    state.repairs().job(id).ok_or_else(|| {
+        let text = match state.repairs().jobs() {
             [] => "no repair job has been started".to_owned(),
             _ => format!(
                 "there is no repair job {id}; the last {REPAIR_HISTORY_MAX} are kept, see `trefoil repair list`"

@@ -20,7 +20,7 @@ pub(super) fn job_message(state: &ClusterState, job: &RepairJob, progress: &Prog
         None => (job.end.as_ref().map(|(at, _)| *at), job.state),
     };
     let job_state = match job_state {
-        RepairState::Active if state.is_repair_running(job) => v1::RepairState::Running,
+        RepairState::Active if state.repairs().is_running(job) => v1::RepairState::Running,
         RepairState::Active => v1::RepairState::Queued,
         RepairState::Paused => v1::RepairState::Paused,
         RepairState::Cancelled => v1::RepairState::Cancelled,
@@ -72,7 +72,7 @@ pub(super) fn job_message(state: &ClusterState, job: &RepairJob, progress: &Prog
         differences: summary.differences.iter().map(difference).collect(),
         not_proven: summary.findings.iter().cloned().map(finding).collect(),
         conflicts: Vec::new(),
-        extent: state.repair_extent(job.id).map(extent),
+        extent: state.repairs().extent(job.id).map(extent),
         skipped,
         driver: 0,
         workers: progress.workers.iter().map(|node| node.0).collect(),
@@ -101,7 +101,9 @@ fn newer_tables(state: &ClusterState, job: &RepairJob) -> String {
             };
 
             // The start of a job observes all its tables.
-            if is_in_scope && state.verification(table.id).is_none_or(|record| record.observed_at > job.started_at) {
+            if is_in_scope
+                && state.repairs().verification(table.id).is_none_or(|record| record.observed_at > job.started_at)
+            {
                 names.push(format!("{}.{}", keyspace.name, table.name));
             }
         }
@@ -118,7 +120,7 @@ fn newer_tables(state: &ClusterState, job: &RepairJob) -> String {
 /// Describes the data that a job's result does not cover. Without this note, clients of earlier releases and the
 /// console would report a complete proof.
 fn caveat(state: &ClusterState, job: &RepairJob, vnodes_deferred: u64) -> &'static str {
-    match (state.is_incremental(job.id), vnodes_deferred > 0) {
+    match (state.repairs().is_incremental(job.id), vnodes_deferred > 0) {
         (false, false) => "",
         (false, true) => "this result covers only the vnodes that fit into the window of the nightly audit",
         (true, _) if state.level() < Level::SIX => BELOW_LEVEL_6,
@@ -133,9 +135,9 @@ fn caveat(state: &ClusterState, job: &RepairJob, vnodes_deferred: u64) -> &'stat
 /// Whether the driver has cancelled a nightly incremental audit for the cluster's level. It then records a finding, but
 /// no table and no extent.
 fn is_skipped(state: &ClusterState, job: &RepairJob) -> bool {
-    let is_cancelled = job.scheduled && job.state == RepairState::Cancelled && state.is_incremental(job.id);
+    let is_cancelled = job.scheduled && job.state == RepairState::Cancelled && state.repairs().is_incremental(job.id);
     let never_ran = job.end.as_ref().is_some_and(|(_, summary)| summary.tables == 0 && !summary.findings.is_empty());
-    is_cancelled && never_ran && state.repair_extent(job.id).is_none()
+    is_cancelled && never_ran && state.repairs().extent(job.id).is_none()
 }
 
 fn extent(extent: &RepairExtent) -> v1::RepairExtent {
@@ -162,7 +164,7 @@ fn parameters(state: &ClusterState, job: &RepairJob) -> v1::StartRepairRequest {
         mode: mode_message(job.spec.mode).into(),
         dry_run: job.spec.dry_run,
         give_up_after_s: job.spec.give_up_after_s,
-        incremental: state.is_incremental(job.id),
+        incremental: state.repairs().is_incremental(job.id),
     }
 }
 
@@ -182,14 +184,14 @@ pub(in crate::admin) fn verifications(state: &ClusterState, now: Stamp) -> Vec<v
     let mut all = Vec::new();
     for keyspace in state.keyspaces() {
         all.extend(state.tables_in(keyspace).map(|table| {
-            let record = state.verification(table.id);
+            let record = state.repairs().verification(table.id);
             v1::TableVerification {
                 keyspace: keyspace.name.clone(),
                 table: table.name.clone(),
                 verified_at_us: record.and_then(|record| record.verified_at).map(|at| at.0),
                 reconciled_at_us: record.and_then(|record| record.reconciled_at).map(|at| at.0),
-                changes_verified_at_us: state.changes_verified_at(table.id).map(|at| at.0),
-                overdue: state.is_verification_overdue(table.id, now),
+                changes_verified_at_us: state.repairs().changes_verified_at(table.id).map(|at| at.0),
+                overdue: state.repairs().is_verification_overdue(table.id, now),
             }
         }));
     }

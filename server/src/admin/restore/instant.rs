@@ -64,8 +64,8 @@ impl RestoreAdmin {
         let path = access::path_of(&to);
         caller.about(format_args!("restore {restore} to {}", Object::Bucket(&path)));
 
-        let Some(open) = state.catch_up(restore).filter(|_| state.is_instant(restore)) else {
-            return Err(match state.restores().contains_key(&restore) {
+        let Some(open) = state.loads().catch_up(restore).filter(|_| state.loads().is_instant(restore)) else {
+            return Err(match state.loads().closed().contains_key(&restore) {
                 true => {
                     let text =
                         format!("the tables of restore {restore} are not open; cancel it, and restore from the mirror");

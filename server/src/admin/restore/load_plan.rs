@@ -245,7 +245,10 @@ impl LoadPlanner {
         };
         let mut warnings: Vec<String> = down.iter().map(warn).collect();
 
-        if state.is_undo(restore) && needed.is_empty() && !state.needed_for_quorum(load.tables(), &down).is_empty() {
+        if state.loads().is_undo(restore)
+            && needed.is_empty()
+            && !state.needed_for_quorum(load.tables(), &down).is_empty()
+        {
             let until = "until these nodes are back or removed, the tables cannot be rewound";
             warnings.push(format!(
                 "{until}, and refuse writes that old rows could override; change streams lack those rows"

@@ -113,7 +113,7 @@ impl RestoreAdmin {
 
         let stalled = nodes.iter().zip(&shares).filter(|(node, share)| {
             let is_stopped = share.as_ref().map_or(true, |share| share.state() == v1::RestoreShareState::Stopped);
-            is_stopped && !state.has_loaded(restore, **node) && !state.is_instant(restore)
+            is_stopped && !state.loads().has_loaded(restore, **node) && !state.loads().is_instant(restore)
         });
         let stalled = stalled.map(|(node, _)| *node).collect();
         let waits_for = outage(&self.cluster.shared, state, restore).needed(state, tables, &stalled);
@@ -216,12 +216,12 @@ impl RestoreAdmin {
         let undo_abandoned = outcome.map(|outcome| outcome == UndoOutcome::Abandoned);
         let mut response = v1::RestoreStatusResponse { undo_abandoned, ..v1::RestoreStatusResponse::default() };
 
-        for (restore, known) in state.restores() {
+        for (restore, known) in state.loads().closed() {
             if is_asked(*restore) {
                 response.restores.push(self.progress(&state, (*restore, &known.plan, &known.tables), &nodes).await);
             }
         }
-        let open: Vec<_> = state.catch_ups().filter(|(restore, _)| is_asked(*restore)).collect();
+        let open: Vec<_> = state.loads().catch_ups().filter(|(restore, _)| is_asked(*restore)).collect();
         for (restore, open) in open {
             response.catching_up.push(self.progress(&state, (restore, &open.plan, &open.tables), &open.pending).await);
         }
@@ -242,11 +242,14 @@ impl RestoreAdmin {
         let latest = || async { latest_state(&self.cluster).await.map_err(v1::Error::into_status) };
 
         let state = self.cluster.state();
-        if let Some(undo) = state.catch_up(restore).filter(|_| state.is_undo(restore)) {
+        if let Some(undo) = state.loads().catch_up(restore).filter(|_| state.loads().is_undo(restore)) {
             access::check_cancel(caller, &state, &undo.tables)?;
             let committed = commit_everywhere(&self.cluster, Entry::RestoreGivenUp(restore), "an undo").await;
             let (is_changed, _) = committed.map_err(v1::Error::into_status)?;
-            if !is_changed && !state.is_undo_cancelled(restore) && !latest().await?.is_undo_cancelled(restore) {
+            if !is_changed
+                && !state.loads().is_undo_cancelled(restore)
+                && !latest().await?.loads().is_undo_cancelled(restore)
+            {
                 return Err(not_running());
             }
             if let Some(release) = UndoNotice::release(&state, restore).filter(|_| request.accept_lost_writes) {
@@ -264,8 +267,8 @@ impl RestoreAdmin {
             v1::Error::new(Code::FailedPrecondition, text, v1::Outcome::NotApplied).into_status()
         };
 
-        let Some(known) = state.restores().get(&restore) else {
-            return Err(if state.catch_up(restore).is_some() { too_late() } else { not_running() });
+        let Some(known) = state.loads().closed().get(&restore) else {
+            return Err(if state.loads().catch_up(restore).is_some() { too_late() } else { not_running() });
         };
         access::check_cancel(caller, &state, &known.tables)?;
 

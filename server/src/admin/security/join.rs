@@ -116,7 +116,7 @@ impl JoinAdmin {
 
     pub(crate) fn list_tokens(&self, auth: &Auth) -> v1::ListJoinTokensResponse {
         let state = self.cluster.log.state();
-        let mut tokens: Vec<_> = state.join_tokens().iter().map(|(token, record)| describe(token, record)).collect();
+        let mut tokens: Vec<_> = state.joins().tokens().iter().map(|(token, record)| describe(token, record)).collect();
         for token in tokens.iter_mut().filter(|token| token.valid && is_orphaned(auth, &token.created_by)) {
             (token.valid, token.orphaned) = (false, true);
         }
@@ -127,7 +127,7 @@ impl JoinAdmin {
     pub(crate) async fn revoke_token(&self, call: &Call, id: &str) -> Result<v1::JoinTokenInfo, Status> {
         let state = self.cluster.log.state();
         // The error does not quote `id`, which may be a whole token.
-        let Some((token, record)) = state.join_tokens().iter().find(|(token, _)| token.id() == id) else {
+        let Some((token, record)) = state.joins().tokens().iter().find(|(token, _)| token.id() == id) else {
             let detail = v1::InvalidDetail::new("there is no join token with this ID; see `trefoil token list`");
             return Err(v1::Error::not_found(detail).into_status());
         };
@@ -141,8 +141,8 @@ impl JoinAdmin {
     /// Revokes the tokens of `role` that are neither used up nor expired.
     async fn revoke_tokens_of(&self, role: &str) -> Result<(), v1::Error> {
         let state = self.cluster.log.state();
-        for (token, record) in state.join_tokens() {
-            if !role.is_empty() && record.created_by == role && state.check_token(token, now()).is_ok() {
+        for (token, record) in state.joins().tokens() {
+            if !role.is_empty() && record.created_by == role && state.joins().check_token(token, now()).is_ok() {
                 let revoked = self.change_joins(JoinChange::RevokeToken { token: *token }).await;
                 revoked.map_err(|error| schema::refused(error, &state))?;
                 if record.is_standing() {
@@ -200,7 +200,7 @@ impl JoinAdmin {
 
     /// Answers a node that asks whether it has been removed.
     fn record_of(&self, state: &ClusterState, inquiry: &v1::NodeInquiry) -> v1::NodeRecord {
-        let by_key = || state.joined_with(&Fingerprint::of(&inquiry.public_key)).unwrap_or(NodeId(0));
+        let by_key = || state.joins().joined_with(&Fingerprint::of(&inquiry.public_key)).unwrap_or(NodeId(0));
         let id = if inquiry.node == 0 { by_key() } else { NodeId(inquiry.node) };
         let node = state.ring().node(id);
         let fate = match node.map(|node| node.state) {
@@ -259,7 +259,7 @@ impl JoinAdmin {
     ) -> Result<(NodeId, Arc<ClusterState>), Status> {
         let zone = Zone { region, name: zone };
         let member = Member { zone: zone.clone(), peer_address, client_address };
-        if self.cluster.log.state().joined_with(&key).is_none() {
+        if self.cluster.log.state().joins().joined_with(&key).is_none() {
             self.check_addresses(&member)?;
             self.change_joins(JoinChange::Admit { token, key, now: now(), member }).await.map_err(
                 |error| match error {
@@ -270,7 +270,7 @@ impl JoinAdmin {
         }
 
         let state = self.cluster.log.state();
-        let admitted = state.joined_with(&key).and_then(|id| state.ring().node(id));
+        let admitted = state.joins().joined_with(&key).and_then(|id| state.ring().node(id));
         let node = admitted.ok_or_else(|| Status::unavailable("the admission has not been applied yet"))?;
         if node.zone != zone {
             return Err(Status::failed_precondition(format!(
@@ -316,7 +316,7 @@ impl JoinAdmin {
         demoted: Option<&str>,
     ) -> Result<(), v1::Error> {
         let state = self.cluster.log.state();
-        let creators: BTreeSet<&str> = state.join_tokens().values().map(|token| token.created_by.as_str()).collect();
+        let creators: BTreeSet<&str> = state.joins().tokens().values().map(|token| token.created_by.as_str()).collect();
         for creator in creators {
             if demoted == Some(creator) || !auth.is_administrator(creator) {
                 self.revoke_tokens_of(creator).await?;
@@ -331,7 +331,7 @@ fn check_credentials(auth: &Auth, state: &ClusterState, token: &JoinToken, key: 
     if token.cluster != state.cluster() {
         return Err(Status::permission_denied("the join token belongs to another cluster; check the address"));
     }
-    match state.joined_with(key) {
+    match state.joins().joined_with(key) {
         Some(node) if state.has_started(node) || !state.ring().is_member(node) => {
             Err(Status::failed_precondition(format!(
                 "this data directory has the key of node {}, which has run before or was removed; empty the \
@@ -341,9 +341,9 @@ fn check_credentials(auth: &Auth, state: &ClusterState, token: &JoinToken, key: 
         }
         Some(_) => Ok(()),
         None => {
-            let checked = state.check_token(&token.fingerprint(), now());
+            let checked = state.joins().check_token(&token.fingerprint(), now());
             checked.map_err(|refusal| Status::permission_denied(refusal.to_string()))?;
-            match state.join_tokens().get(&token.fingerprint()) {
+            match state.joins().tokens().get(&token.fingerprint()) {
                 Some(record) if is_orphaned(auth, &record.created_by) => Err(Status::permission_denied(
                     "the join token's creator is no longer an administrator; run `trefoil token create` again",
                 )),

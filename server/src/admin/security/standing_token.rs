@@ -26,7 +26,7 @@ fn life_us(record: &TokenRecord) -> i64 {
 
 impl StandingToken<'_> {
     pub(in crate::admin) fn of(state: &ClusterState) -> Option<StandingToken<'_>> {
-        let standing = state.join_tokens().iter().filter(|(_, record)| record.is_standing());
+        let standing = state.joins().tokens().iter().filter(|(_, record)| record.is_standing());
         standing.max_by_key(|(_, record)| record.created).map(|(token, record)| StandingToken { token, record })
     }
 

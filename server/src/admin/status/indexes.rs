@@ -21,7 +21,7 @@ const PENDING_BYTES: &str = "trefoil_secondary_index_pending_bytes";
 
 /// Adds the totals, and the indexes with the most left to build or else the largest.
 pub(in crate::admin) fn report(report: &mut v1::NodeReport, state: &ClusterState, store: &Store) {
-    let mut indexes = store.index_status();
+    let mut indexes = store.indexer().index_status();
     (report.index_bytes, report.unindexed_bytes) = totals(&indexes);
 
     indexes.cold_sort_by_key(|index| Reverse((index.unindexed_bytes, index.bytes)));
@@ -37,7 +37,7 @@ pub(in crate::admin) fn report(report: &mut v1::NodeReport, state: &ClusterState
 pub(in crate::admin) fn built(store: &Store) -> BTreeSet<(TableId, String)> {
     let mut built = BTreeSet::new();
     let mut pending = BTreeSet::new();
-    for index in store.index_status() {
+    for index in store.indexer().index_status() {
         let names = if index.unindexed_bytes == 0 { &mut built } else { &mut pending };
         names.insert((index.table, index.name));
     }
@@ -46,7 +46,7 @@ pub(in crate::admin) fn built(store: &Store) -> BTreeSet<(TableId, String)> {
 }
 
 pub(in crate::admin) fn collect_metrics(store: &Store) {
-    let (bytes, unindexed_bytes) = totals(&store.index_status());
+    let (bytes, unindexed_bytes) = totals(&store.indexer().index_status());
     gauge!(BYTES).set(bytes as f64);
     gauge!(PENDING_BYTES).set(unindexed_bytes as f64);
     counter!(DAMAGED).absolute(store.damaged_index_files());

@@ -97,7 +97,7 @@ impl StatusAdmin {
             ring: Some(self.ring.ring_status().await),
             membership: members(&state).map(|node| (node.id.0, membership(state.ring(), node).into())).collect_map(),
             verifications: self.verifications(),
-            audit_cycle_nights: state.audit_cycle_nights(),
+            audit_cycle_nights: state.repairs().audit_cycle_nights(),
         })
     }
 

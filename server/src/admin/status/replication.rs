@@ -18,7 +18,8 @@ impl NodeReports {
     /// Adds the replication status to a report. For the keyspace called `vnodes_of`, it lists every vnode.
     pub(super) async fn report_replication(&self, report: &mut v1::NodeReport, vnodes_of: &str) {
         let state = self.cluster.state();
-        report.purge_suspended = state.suspended_tables().filter_map(|table| suspended_table(&state, table)).collect();
+        report.purge_suspended =
+            state.suspensions().suspended_tables().filter_map(|table| suspended_table(&state, table)).collect();
         report.catching_up = self.cluster.shared.replication.catching_up();
 
         let whole = state.keyspace_named(vnodes_of).map(|keyspace| keyspace.id);

@@ -91,7 +91,16 @@ impl NodeReports {
             snapshots: store.snapshots,
             snapshot_only_bytes: store.snapshot_only_bytes,
             tables_leaving: store.tables_leaving,
-            quarantined: self.cluster.shared.replica.store().quarantined().iter().map(quarantined).collect(),
+            quarantined: self
+                .cluster
+                .shared
+                .replica
+                .store()
+                .quarantines()
+                .quarantined()
+                .iter()
+                .map(quarantined)
+                .collect(),
             log_failure: self.cluster.shared.replica.store().recent_log_failure().unwrap_or_default(),
             storage_failure: self.cluster.shared.storage_failure().unwrap_or_default(),
             peers: expected_peers(&self.cluster.shared)
@@ -137,7 +146,7 @@ impl NodeReports {
             cache_hits: store.cache_hits,
             cache_misses: store.cache_misses,
             compactions_running: replica.store().compactions_running(now_s) as u32,
-            compaction_backlog_bytes: replica.store().compaction_backlog_bytes(now_s),
+            compaction_backlog_bytes: replica.store().compaction_monitor().compaction_backlog_bytes(now_s),
             ..metrics::request_activity()
         }
     }

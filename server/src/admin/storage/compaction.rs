@@ -54,7 +54,10 @@ impl StorageAdmin {
             if let Some(table) = table {
                 replica.compact(table);
             }
-            (replica.store().compaction_status(replica.trusted_clock().now_s()), replica.scrub_status())
+            (
+                replica.store().compaction_monitor().compaction_status(replica.trusted_clock().now_s()),
+                replica.scrub_status(),
+            )
         });
         let (status, scrub) = looked.await.map_err(|error| Status::internal(error.to_string()))?;
         Ok(v1::NodeCompaction {

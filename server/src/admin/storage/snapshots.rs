@@ -119,13 +119,14 @@ fn perform(replica: &Replica, call: Call) -> Result<v1::NodeSnapshots, Status> {
     let store = replica.store();
     let snapshots = match call {
         Call::Make(make) => {
-            let made = store.create_snapshot(&make.name, scope(&make)?, make.made_at_us).map_err(refused)?;
+            let made =
+                store.snapshotter().create_snapshot(&make.name, scope(&make)?, make.made_at_us).map_err(refused)?;
             vec![snapshot(&made)]
         }
         Call::List(_) => list(store),
         Call::Remove(name) => {
             let before = list(store);
-            let removed = store.remove_snapshot(&name).map_err(refused)?;
+            let removed = store.snapshotter().remove_snapshot(&name).map_err(refused)?;
             before.into_iter().filter(|one| removed.is_some_and(|id| one.id == id.as_bytes()[..])).collect()
         }
     };

@@ -39,7 +39,8 @@ impl Demand for Incoming {
 
     fn is_scan(&self, state: &ClusterState, store: &Store) -> bool {
         let Some(select) = self.work.select().filter(|select| select.is_scan()) else { return false };
-        !select.is_lookup(state) || select.restricted_columns().any(|id| store.awaits_index(select.table().id, id))
+        !select.is_lookup(state)
+            || select.restricted_columns().any(|id| store.indexer().awaits_index(select.table().id, id))
     }
 
     fn level(&self) -> Option<Consistency> {

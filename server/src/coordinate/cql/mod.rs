@@ -293,7 +293,7 @@ fn check_read(shared: &Shared, read: &ReadRequest) -> Result<(), Error> {
 
 /// Fails while the table is being restored.
 fn check_open(table: &TableView) -> Result<(), Error> {
-    let Some(restore) = table.state.restore_of(table.table.id) else { return Ok(()) };
+    let Some(restore) = table.state.loads().restore_of(table.table.id) else { return Ok(()) };
     Err(Error::invalid(format!("table {} is being restored; see `trefoil restore status {restore}`", table.name())))
 }
 

@@ -30,7 +30,7 @@ pub(super) fn resolve(state: &Arc<ClusterState>, reference: Option<&v1::TableRef
         }));
     }
 
-    if let Some(restore) = state.restore_of(table.id) {
+    if let Some(restore) = state.loads().restore_of(table.id) {
         let keyspace = &keyspace.name;
         let table = &table.name;
         let text = format!("table {keyspace}.{table} is being restored; see `trefoil restore status {restore}`");

@@ -208,8 +208,8 @@ impl Site {
         let addresses = ["own:1", "peer:1", "peer:2"].map(str::to_owned);
         let cluster = self.lane.shared().identity.cluster;
         let next = state(cluster, &addresses, ["eu", "us", "us"], &[("far", "us", 2)]);
-        self.lane.shared().replica.store().set_tables(&specs(&next)).unwrap();
-        self.lane.shared().replica.store().set_indexes(next.tables());
+        self.lane.shared().replica.store().table_lifecycle().set_tables(&specs(&next)).unwrap();
+        self.lane.shared().replica.store().indexer().set_indexes(next.tables());
         self.lane.shared().cluster.store(Arc::new(next));
     }
 
@@ -221,8 +221,8 @@ impl Site {
     /// The node's metadata change by an entry; the store follows.
     pub fn apply(&self, entry: &Entry) {
         let next = self.after(entry);
-        self.lane.shared().replica.store().set_tables(&specs(&next)).unwrap();
-        self.lane.shared().replica.store().set_indexes(next.tables());
+        self.lane.shared().replica.store().table_lifecycle().set_tables(&specs(&next)).unwrap();
+        self.lane.shared().replica.store().indexer().set_indexes(next.tables());
         self.lane.shared().cluster.store(Arc::new(next));
     }
 }
@@ -285,7 +285,7 @@ fn store(state: &ClusterState) -> Store {
         snapshots: Default::default(),
     };
     let store = Store::open(Arc::new(MemoryVfs::new()), options, identity(state), &specs(state)).unwrap();
-    store.set_indexes(state.tables());
+    store.indexer().set_indexes(state.tables());
     store
 }
 

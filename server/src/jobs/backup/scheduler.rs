@@ -221,7 +221,7 @@ impl BackupContext {
         }
 
         // A backup follows each restore, but a long restore must not leave the other tables without backups.
-        let every = if state.restores().is_empty() { every } else { every * 3 / 2 };
+        let every = if state.loads().closed().is_empty() { every } else { every * 3 / 2 };
         let now_us = clock::wall_us();
         // A time far in the future comes from a wrong clock, and must neither postpone backups nor hide a recent one.
         let within = |at: Stamp, time: Duration| u128::from(now_us.abs_diff(at.0)) < time.as_micros();

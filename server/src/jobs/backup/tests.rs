@@ -71,7 +71,7 @@ impl Alone {
         };
         let specs = crate::node::table_specs(&state);
         let store = Arc::new(Store::open(Arc::new(MemoryVfs::new()), options, identity, &specs).unwrap());
-        store.set_archived(Some(store.log_first())).unwrap();
+        store.replication_log().set_archived(Some(store.log_first())).unwrap();
         let archive = Arc::new(open(&bucket, identity).await);
         let began_us = clock::wall_us() - lasting.as_micros() as i64;
         Alone { archive, store, bucket, is_out, began: Instant::now(), began_us, written: 0 }
@@ -107,7 +107,7 @@ impl Alone {
     fn flush(&self) {
         self.store.flush(None).unwrap();
         // No other replica lacks anything.
-        self.store.held_everywhere(BTreeMap::new()).unwrap();
+        self.store.replication_log().held_everywhere(BTreeMap::new()).unwrap();
     }
 
     /// A write each second, a flush every minute.
@@ -329,7 +329,7 @@ async fn b089_what_a_compaction_makes_is_uploaded_once_and_nothing_else_again() 
     alone.upload().await;
     assert_eq!(alone.uploaded_bytes(), made, "nothing is new");
     let inputs = alone.store.live_files();
-    alone.store.compact_table(TABLE, 0, &Unpaced).unwrap();
+    alone.store.merger().compact_table(TABLE, 0, &Unpaced).unwrap();
     let outputs = alone.store.live_files();
     assert!(outputs.iter().all(|(output, _)| inputs.iter().all(|(input, _)| input.id != output.id)));
     made += outputs.iter().map(|(file, _)| file.bytes).sum::<u64>();

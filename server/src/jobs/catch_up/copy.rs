@@ -93,7 +93,8 @@ async fn write(
         // A fill may replace the bucket of a restore, and then brings this node its first copy of each value.
         if !copying.is_fill() {
             let state = cluster.state();
-            mutations = mutations.into_iter().filter_map(|mutation| state.conflicts().withhold(mutation)).collect();
+            mutations =
+                mutations.into_iter().filter_map(|mutation| state.repairs().conflicts().withhold(mutation)).collect();
         }
 
         let made_at = Stamp(cluster.shared.peers.stamp_us());
@@ -181,7 +182,7 @@ pub(super) async fn ask(
 }
 
 fn call_about(cluster: &Cluster, call: Call, table: Option<TableId>) -> v1::ReplicationCall {
-    let suspension_count = table.map_or(0, |table| cluster.state().suspension_count(table));
+    let suspension_count = table.map_or(0, |table| cluster.state().suspensions().suspension_count(table));
     v1::ReplicationCall { call: Some(call), suspension_count, ..v1::ReplicationCall::default() }
 }
 
@@ -229,7 +230,7 @@ pub(crate) async fn serve_page(
 
 /// Backdated data must reach only nodes that have stopped purging its table.
 fn check_suspension_count(cluster: &Cluster, table: TableId, senders: u32) -> trefoil::Result<()> {
-    if cluster.state().suspension_count(table) == senders {
+    if cluster.state().suspensions().suspension_count(table) == senders {
         return Ok(());
     }
     Err(trefoil::Error::invalid("repair data", "one of the nodes has not learned yet that purging is suspended"))

@@ -77,7 +77,7 @@ pub(crate) async fn resume_purging(cluster: Arc<Cluster>) {
     loop {
         clock::sleep_about(replication.settings.report).await;
         let state = cluster.state();
-        if state.suspended_tables().next().is_none() {
+        if state.suspensions().suspended_tables().next().is_none() {
             continue;
         }
 
@@ -130,7 +130,7 @@ async fn record(cluster: &Cluster) {
         let id = merged.table;
         let table = table_name(cluster, merged.table);
         match cluster.log.propose(entry, PROPOSE_TIMEOUT).await {
-            Ok(_) if cluster.log.state().suspended(id).is_none() => {
+            Ok(_) if cluster.log.state().suspensions().suspended(id).is_none() => {
                 tracing::info!(table, "tombstone purging has resumed");
             }
             Ok(_) => {}

@@ -66,7 +66,7 @@ impl Rebuilding {
         }
 
         let store = cluster.shared.replica.store();
-        let is_work = !store.withdrawn().is_empty() || !store.quarantined().is_empty();
+        let is_work = !store.withdrawn().is_empty() || !store.quarantines().quarantined().is_empty();
         if is_work && clock::now() >= self.next {
             self.running = Some(spawn(attempt(cluster.clone())));
         }
@@ -125,7 +125,7 @@ async fn withdraw_quarantined(cluster: &Cluster) -> Result<BTreeSet<Uuid>, Rebui
     let replication = cluster.shared.replication.clone();
     // Earlier marks may not be on disk yet, for example because it was full.
     let store = replication.store.clone();
-    let known = off_runtime(move || store.withdraw(&store.withdrawn())).await;
+    let known = off_runtime(move || store.ownership().withdraw(&store.withdrawn())).await;
     known.ok_or(RebuildError::Aborted)??;
 
     let state = cluster.shared.cluster.load_full();
@@ -133,8 +133,8 @@ async fn withdraw_quarantined(cluster: &Cluster) -> Result<BTreeSet<Uuid>, Rebui
     let mut lost: BTreeMap<Slice, u64> = BTreeMap::new();
     let mut files = BTreeSet::new();
     let withdrawn = replication.store.withdrawn();
-    for file in replication.store.quarantined() {
-        let Some(table) = state.table(file.table).filter(|table| state.restore_of(table.id).is_none()) else {
+    for file in replication.store.quarantines().quarantined() {
+        let Some(table) = state.table(file.table).filter(|table| state.loads().restore_of(table.id).is_none()) else {
             continue;
         };
         let Some(keyspace) = state.keyspace(table.keyspace) else { continue };
@@ -206,7 +206,8 @@ async fn rebuild_keyspace(
         error
     };
 
-    let under_restore = |table: &&Arc<Table>| table.keyspace == keyspace && state.restore_of(table.id).is_some();
+    let under_restore =
+        |table: &&Arc<Table>| table.keyspace == keyspace && state.loads().restore_of(table.id).is_some();
     if let Some(table) = state.tables().find(|table| under_restore(table)) {
         return Err(failed(&vnodes, RebuildError::Restoring(table.name.clone())));
     }

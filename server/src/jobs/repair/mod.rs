@@ -63,7 +63,7 @@ pub(crate) async fn time_to_record(shared: &Shared) -> Stamp {
 pub(crate) fn overdue_alarm(shared: &Shared) -> Option<String> {
     let state = shared.cluster.load();
     let now = time(shared);
-    let mut overdue = state.tables().filter(|table| state.is_verification_overdue(table.id, now));
+    let mut overdue = state.tables().filter(|table| state.repairs().is_verification_overdue(table.id, now));
     let first = overdue.next()?;
     let name = format!("{}.{}", state.keyspace(first.keyspace)?.name, first.name);
 
@@ -71,7 +71,7 @@ pub(crate) fn overdue_alarm(shared: &Shared) -> Option<String> {
         0 => format!("table {name} has"),
         more => format!("table {name} and {more} more have"),
     };
-    let limit = match state.repair_schedule().alarm_after_s {
+    let limit = match state.repairs().schedule().alarm_after_s {
         seconds if seconds % 3_600 == 0 => format!("{} h", seconds / 3_600),
         seconds => format!("{seconds} s"),
     };
@@ -119,7 +119,7 @@ impl Repairs {
         wait_for_epoch(&self.cluster.shared.cluster, epoch).await?;
         let worker = self.worker.get().ok_or(Refusal::Starting)?;
         let state = self.cluster.state();
-        let job = state.open_repairs().find(|open| open.id == job).ok_or(Refusal::Ended)?.clone();
+        let job = state.repairs().open_jobs().find(|open| open.id == job).ok_or(Refusal::Ended)?.clone();
 
         match request {
             Request::Collect => worker.collect(job).await,

@@ -70,7 +70,7 @@ impl Worker {
     ) -> Result<Answer, Refusal> {
         // Only a driver of version 0.1.2 asks for this. It knows no window here, and this node would read all rows.
         let state = self.cluster.state();
-        if job.scheduled && state.is_incremental(job.id) && state.level() < Level::SIX {
+        if job.scheduled && state.repairs().is_incremental(job.id) && state.level() < Level::SIX {
             return Err(Refusal::NeedsLevelSix);
         }
 
@@ -78,7 +78,7 @@ impl Worker {
         task.spawn_on(self.clone().run_batch(job.clone(), batch), &self.background);
         loop {
             let state = self.cluster.state();
-            if !state.is_repair_running(&job) {
+            if !state.repairs().is_running(&job) {
                 // The driver drops this call once it learns of a pause. An earlier error would count as a failure.
                 drop(task);
                 tokio::time::sleep(DRIVER_LAG).await;

@@ -48,7 +48,7 @@ pub async fn run(context: Arc<RestoreContext>) {
     loop {
         let state = context.cluster.state();
         let pending: BTreeMap<Uuid, &CatchUp> =
-            state.catch_ups().filter(|(_, catch_up)| catch_up.pending.contains(&own)).collect_map();
+            state.loads().catch_ups().filter(|(_, catch_up)| catch_up.pending.contains(&own)).collect_map();
         let over: Vec<Uuid> = tasks.keys().copied().filter(|restore| !pending.contains_key(restore)).collect();
 
         for restore in over {
@@ -120,13 +120,13 @@ impl Task {
         catch_up: &CatchUp,
     ) -> Result<(), CatchUpError> {
         let own = context.cluster.node();
-        if state.is_undo_cancelled(self.restore) {
+        if state.loads().is_undo_cancelled(self.restore) {
             // Purging may resume once no node is pending, so the task must have ended by then.
             context.call_task(own, call(self.restore, v1::RestoreAction::End, None)).await?;
             return self.finish(context, state).await;
         }
 
-        if state.is_undo(self.restore) {
+        if state.loads().is_undo(self.restore) {
             let rebuilds = CatchUpTask::rebuilds(state, catch_up, own, context.cluster.shared.replica.store());
             if rebuilds != Some(self.rebuilds) {
                 context.call_task(own, call(self.restore, v1::RestoreAction::End, None)).await?;
@@ -136,7 +136,9 @@ impl Task {
         }
 
         let share = context.call_task(own, call(self.restore, v1::RestoreAction::Look, None)).await?;
-        if state.is_instant(self.restore) && !self.watch.follow(context, (self.restore, &catch_up.plan), &share).await {
+        if state.loads().is_instant(self.restore)
+            && !self.watch.follow(context, (self.restore, &catch_up.plan), &share).await
+        {
             return Ok(());
         }
 
@@ -209,7 +211,7 @@ pub(crate) fn alarm(shared: &Shared) -> Option<String> {
     };
 
     let unreadable =
-        state.tables_to_catch_up(shared.identity.node).filter(|id| !shared.replica.store().is_attached(*id));
+        state.loads().tables_to_catch_up(shared.identity.node).filter(|id| !shared.replica.store().is_attached(*id));
     let names: Vec<String> = unreadable.filter_map(name).collect();
     let more = if names.len() > TABLES_NAMED_MAX { " and others" } else { "" };
     (!names.is_empty()).then(|| {

@@ -189,5 +189,5 @@ fn progress_to_open(share: v1::RestoreShare) -> TaskProgress {
 }
 
 fn order_of(state: &ClusterState, restore: Uuid) -> Option<v1::RestoreOrder> {
-    order_in(&state.restores().get(&restore)?.plan)
+    order_in(&state.loads().closed().get(&restore)?.plan)
 }

@@ -37,7 +37,7 @@ pub(crate) fn record_in(plan: &Bytes) -> v1::RestoreRecord {
 
 /// Whether a restore whose tables are still closed is an instant one.
 pub(super) fn is_planned(state: &ClusterState, restore: Uuid) -> bool {
-    state.restores().get(&restore).is_some_and(|known| record_in(&known.plan).instant)
+    state.loads().closed().get(&restore).is_some_and(|known| record_in(&known.plan).instant)
 }
 
 /// Opens the tables. The attached nodes must be a quorum of every vnode.

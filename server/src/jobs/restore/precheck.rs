@@ -206,7 +206,8 @@ fn pin(store: &Store, rewind: Uuid, tables: &[Bytes]) -> Vec<Bytes> {
     for table in tables.iter().filter_map(|id| Uuid::from_slice(id).ok()).map(TableId) {
         let name = pin_name(rewind, table);
         if !store.snapshots().whole.values().any(|snapshot| snapshot.name == name)
-            && let Err(error) = store.create_snapshot(&name, SnapshotScope::Table(table), clock::wall_us())
+            && let Err(error) =
+                store.snapshotter().create_snapshot(&name, SnapshotScope::Table(table), clock::wall_us())
         {
             tracing::info!(%rewind, %error, "cannot pin SSTables for a rewind; their objects are read instead");
         }
@@ -238,7 +239,7 @@ async fn remove_pins(store: &Arc<Store>, is_obsolete: impl Fn(Uuid, i64) -> bool
         if rewind_of_pin(&snapshot.name).is_some_and(|rewind| is_obsolete(rewind, age_us)) {
             let store = store.clone();
             let name = snapshot.name.clone();
-            if let Err(error) = off_runtime(move || store.remove_snapshot(&name)).await {
+            if let Err(error) = off_runtime(move || store.snapshotter().remove_snapshot(&name)).await {
                 tracing::warn!(snapshot = snapshot.name, %error, "cannot remove the snapshot of a rewind");
             }
         }

@@ -49,7 +49,7 @@ pub(super) async fn guarded(context: &RestoreContext, restore: Uuid, share: v1::
 async fn has_gap_after(context: &RestoreContext, archive: &Archive, backup: Uuid) -> Result<bool, GapCheckError> {
     let end = archive.end().ok_or(GapCheckError::EndUnknown)?;
     let store = context.cluster.shared.replica.store().clone();
-    let next = off_runtime(move || store.log_since(end.to, 1)).await?;
+    let next = off_runtime(move || store.replication_log().log_since(end.to, 1)).await?;
 
     // The archiver records a gap before it moves on, and removes segments only after that.
     if !matches!(next, Since::Records(_)) && archive.end().is_some_and(|now| now.number == end.number) {

@@ -43,7 +43,7 @@ impl Suspension {
             session.check_undisturbed(&order.table)?;
             let state = session.lane.shared().cluster.load_full();
             if begun_in.is_none() && state.allows_backdated(table, session.lane.now()) {
-                (suspension.count, begun_in) = (state.suspension_count(table), Some(state.epoch()));
+                (suspension.count, begun_in) = (state.suspensions().suspension_count(table), Some(state.epoch()));
             }
             if begun_in.is_some_and(|epoch| (order.is_known)(epoch)) {
                 return Ok(suspension);

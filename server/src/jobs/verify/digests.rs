@@ -108,8 +108,8 @@ impl Verifier {
         let looked = spawn_blocking(move || {
             let _turn = turn;
             let told = match limit {
-                0 => summary(range, |range| replica.store().partition_digests(range, STEP))?,
-                _ => listed(replica.store().partition_digests(&range, limit.min(KEYS_MAX))?),
+                0 => summary(range, |range| replica.store().reader().partition_digests(range, STEP))?,
+                _ => listed(replica.store().reader().partition_digests(&range, limit.min(KEYS_MAX))?),
             };
             // Data that was found on all replicas must survive a power loss.
             replica.store().sync()?;

@@ -103,7 +103,7 @@ impl Verifier {
         batch: &[Vnode],
     ) -> BTreeMap<Vnode, Option<Unproven>> {
         let tables: Vec<Arc<Table>> = state.tables_in(keyspace).cloned().collect();
-        if tables.iter().any(|table| state.restore_of(table.id).is_some()) {
+        if tables.iter().any(|table| state.loads().restore_of(table.id).is_some()) {
             return batch.iter().map(|vnode| (*vnode, Some(Unproven::Restoring))).collect_map();
         }
 

@@ -296,7 +296,7 @@ async fn a_file_that_was_damaged_before_its_upload_is_quarantined_and_not_upload
     file.read_at(&mut byte, 50).unwrap();
     file.write_at(&[byte[0] ^ 1], 50).unwrap();
     tried.plan.lock().clear();
-    eventually(|| replica.store().quarantined().iter().any(|file| file.id == damaged.id)).await;
+    eventually(|| replica.store().quarantines().quarantined().iter().any(|file| file.id == damaged.id)).await;
     let backup = tried.begin(1).await;
     let ended = tried.end(backup).await;
     assert_eq!(ended.phase, Phase::Complete, "{}", ended.reason);

@@ -86,7 +86,7 @@ pub enum JoinChange {
 
 /// The part of the cluster state that is about joining.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(in crate::metadata) struct Joins {
+pub struct Joins {
     tokens: BTreeMap<Fingerprint, TokenRecord>,
     /// The key with which each node has joined. Initial members are not listed.
     keys: BTreeMap<NodeId, Fingerprint>,
@@ -145,22 +145,22 @@ impl TokenRecord {
 
 impl Joins {
     /// The tokens, including expired and used ones that have not been forgotten yet.
-    pub(in crate::metadata) fn tokens(&self) -> &BTreeMap<Fingerprint, TokenRecord> {
+    pub fn tokens(&self) -> &BTreeMap<Fingerprint, TokenRecord> {
         &self.tokens
     }
 
     /// The node that has joined with this public key.
-    pub(in crate::metadata) fn joined_with(&self, key: &Fingerprint) -> Option<NodeId> {
+    pub fn joined_with(&self, key: &Fingerprint) -> Option<NodeId> {
         self.keys.iter().find(|(_, known)| *known == key).map(|(node, _)| *node)
     }
 
     /// Whether `node` has joined the running cluster, unlike an initial member.
-    pub(in crate::metadata) fn has_joined(&self, node: NodeId) -> bool {
+    pub fn has_joined(&self, node: NodeId) -> bool {
         self.keys.contains_key(&node)
     }
 
     /// Refuses a token that admits no node at the time `now`.
-    pub(in crate::metadata) fn check_token(&self, token: &Fingerprint, now: Stamp) -> Result<(), Refusal> {
+    pub fn check_token(&self, token: &Fingerprint, now: Stamp) -> Result<(), Refusal> {
         let problem = match self.tokens.get(token) {
             None => "the cluster does not know it, so it was revoked or has expired".to_owned(),
             Some(record) if record.used >= record.uses => format!("it is used up (uses: {})", record.uses),
@@ -215,10 +215,10 @@ impl ClusterState {
     }
 
     fn admit_node(&mut self, token: &Fingerprint, key: &Fingerprint, now: Stamp, member: &Member) -> Verdict {
-        if self.joined_with(key).is_some() {
+        if self.joins().joined_with(key).is_some() {
             return Ok(Applied::AlreadySo);
         }
-        self.check_token(token, now)?;
+        self.joins().check_token(token, now)?;
         check_new_member(&self.ring, member)?;
 
         let Member { zone, peer_address, client_address } = member.clone();

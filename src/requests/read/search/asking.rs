@@ -261,7 +261,8 @@ impl<H: Host> Searches<'_, '_, H> {
                 let _ = watermarks.map(|marks| self.node.observe(marks.seen));
                 *total += cost;
                 // The answer may hold backdated data that this search's metadata does not allow for.
-                let found = match self.node.is_suspended_since(table.id, state.suspension_count(table.id)) {
+                let found = match self.node.is_suspended_since(table.id, state.suspensions().suspension_count(table.id))
+                {
                     true => Err(FailureReason::Stale),
                     false => Found::decode(page.entries.clone()).map_err(|_| FailureReason::Malformed),
                 };

@@ -96,7 +96,7 @@ impl<H: Host> Searches<'_, '_, H> {
             return self.read_singly(reads, options);
         };
         // Reads from a bucket are too slow to run one after another.
-        if table.state.level() < Level::FOUR || table.state.is_hydrating(table.table.id) {
+        if table.state.level() < Level::FOUR || table.state.loads().is_hydrating(table.table.id) {
             return self.read_singly(reads, options);
         }
 

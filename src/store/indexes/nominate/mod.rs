@@ -73,7 +73,7 @@ impl Store {
     }
 
     /// The rows and partitions after the command's `after` in which any memtable or SSTable holds a matching cell, up
-    /// to the end that the answer names. It needs [`Store::set_indexes`], also for a table without indexes.
+    /// to the end that the answer names. It needs `Indexer::set_indexes`, also for a table without indexes.
     ///
     /// # Errors
     /// Those of [`Store::read`], and [`Error::Withdrawn`] while the table is being loaded without a base. A damaged

@@ -23,19 +23,19 @@ fn is_held_after(node: &mut Node, backpressure: &Backpressure, seconds: impl Int
 fn four_thousand_windows_are_no_backlog() {
     let (mut node, backpressure) = (windowed(), Backpressure::default());
     assert!(!is_held_after(&mut node, &backpressure, 0..4_000));
-    assert!(!backpressure.is_urgent() && !node.store.must_compact(0));
-    assert!(!node.store.compact_next(0, &Unpaced).unwrap());
+    assert!(!backpressure.is_urgent() && !node.store.compaction_monitor().must_compact(0));
+    assert!(!node.store.compactor().compact_next(0, &Unpaced).unwrap());
     let mut node = node.restart();
-    let status = node.store.compaction_status(0).tables.remove(0);
+    let status = node.store.compaction_monitor().compaction_status(0).tables.remove(0);
     assert_eq!((status.files, status.waiting_files, status.space_amplification), (4_000, 0, 1.0));
     assert_eq!(node.scan(TABLE), "p1 1");
 
     // Without windows all files are due at once, which is not the writers' fault.
-    node.store.set_tables(&tables(|_| ())).unwrap();
+    node.store.table_lifecycle().set_tables(&tables(|_| ())).unwrap();
     assert!(!is_held_after(&mut node, &backpressure, []));
     assert_eq!(backpressure.behind(), BTreeMap::from([(TABLE, 4_000)]));
-    assert!(node.store.compaction_status(0).tables[0].space_amplification > 200.0);
-    assert!(node.store.compact_next(0, &Unpaced).unwrap());
+    assert!(node.store.compaction_monitor().compaction_status(0).tables[0].space_amplification > 200.0);
+    assert!(node.store.compactor().compact_next(0, &Unpaced).unwrap());
     assert!(!is_held_after(&mut node, &backpressure, 0..20));
     assert!(is_held_after(&mut node, &backpressure, 0..20));
 }
@@ -48,8 +48,8 @@ fn a_growing_backlog_holds_only_its_table_until_one_compaction_ends() {
         assert!(!is_held_after(&mut node, &backpressure, [1; OVERLAP_MAX]));
         assert!(backpressure.is_urgent() && backpressure.behind().is_empty());
         assert!(is_held_after(&mut node, &backpressure, [1]));
-        assert!(!backpressure.holds(OTHER) && node.store.must_compact(0));
-        assert!(node.store.compact_next(0, &Unpaced).unwrap());
+        assert!(!backpressure.holds(OTHER) && node.store.compaction_monitor().must_compact(0));
+        assert!(node.store.compactor().compact_next(0, &Unpaced).unwrap());
         assert!(!is_held_after(&mut node, &backpressure, []));
     }
 }
@@ -74,14 +74,16 @@ fn a_failing_compaction_holds_no_writes_and_is_reported_until_it_succeeds() {
     let (mut node, backpressure) = (Node::on(Arc::new(faults.clone())), Backpressure::default());
     assert!(!is_held_after(&mut node, &backpressure, 0..200) && is_held_after(&mut node, &backpressure, 0..50));
     faults.fill();
-    assert!(node.store.compact_next(0, &Unpaced).is_err());
+    assert!(node.store.compactor().compact_next(0, &Unpaced).is_err());
     faults.make_room();
     assert!(!is_held_after(&mut node, &backpressure, [1]));
     // The inputs are due again.
     backpressure.update(&node.store, 60);
-    assert!(!backpressure.holds(TABLE) && node.store.compaction_failures(60)[&TABLE].is_disk_full());
-    while node.store.compact_next(60, &Unpaced).unwrap() {}
-    assert!(node.store.compaction_failures(60).is_empty());
+    assert!(
+        !backpressure.holds(TABLE) && node.store.compaction_monitor().compaction_failures(60)[&TABLE].is_disk_full()
+    );
+    while node.store.compactor().compact_next(60, &Unpaced).unwrap() {}
+    assert!(node.store.compaction_monitor().compaction_failures(60).is_empty());
 }
 
 /// A disk with this many free bytes, which loses nine tenths of them once a compaction has begun.
@@ -106,20 +108,20 @@ fn four_files() -> Node {
 #[test]
 fn a_compaction_fails_before_it_fills_the_disk() {
     let node = four_files();
-    assert!(node.store.compact_next(0, &Filling(AtomicU64::new(1 << 20))).unwrap_err().is_disk_full());
-    assert!(node.store.compaction_failures(0).contains_key(&TABLE));
+    assert!(node.store.compactor().compact_next(0, &Filling(AtomicU64::new(1 << 20))).unwrap_err().is_disk_full());
+    assert!(node.store.compaction_monitor().compaction_failures(0).contains_key(&TABLE));
     assert_eq!(node.vfs.list(&PathBuf::from("/node/data")).unwrap().len(), 4);
-    assert!(node.store.compact_next(60, &Filling(AtomicU64::new(1 << 60))).unwrap());
+    assert!(node.store.compactor().compact_next(60, &Filling(AtomicU64::new(1 << 60))).unwrap());
 }
 
 #[test]
 fn a_rebuild_waits_for_no_long_or_failed_compaction() {
     let (node, gate) = (four_files(), Gate::default());
     let vnode = node.files()[0].facts(false).unwrap().vnodes.0;
-    node.store.withdraw(&BTreeMap::from([((KEYSPACE, vnode), 4)])).unwrap();
+    node.store.ownership().withdraw(&BTreeMap::from([((KEYSPACE, vnode), 4)])).unwrap();
     let clear = || node.store.clear_withdrawn(KEYSPACE, &[vnode].into(), &BTreeSet::new(), 0, &Unpaced);
     std::thread::scope(|scope| {
-        let compacting = scope.spawn(|| node.store.compact_next(0, &gate));
+        let compacting = scope.spawn(|| node.store.compactor().compact_next(0, &gate));
         while gate.entered.load(Ordering::SeqCst) == 0 {
             std::thread::yield_now();
         }
@@ -128,7 +130,10 @@ fn a_rebuild_waits_for_no_long_or_failed_compaction() {
         assert_eq!(cleared.unwrap(), Cleared::NotYet);
         assert!(matches!(compacting.join().unwrap(), Err(Error::Stopped)));
     });
-    assert!(!node.store.compact_next(3, &Unpaced).unwrap(), "it must not start again before the next attempt");
+    assert!(
+        !node.store.compactor().compact_next(3, &Unpaced).unwrap(),
+        "it must not start again before the next attempt"
+    );
     node.store.compacting.exclude_permanently(node.files()[0].meta.id);
     assert_eq!(clear().unwrap(), Cleared::Whole);
 }

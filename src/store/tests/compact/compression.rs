@@ -50,7 +50,7 @@ fn a_major_compaction_gives_a_lone_file_the_compression_of_its_table() {
         let bytes = node.files()[0].meta.bytes;
         assert!(kilobytes.contains(&(bytes / 1_000)), "{class:?}: {bytes}");
         assert_eq!(node.read(scan()), expected);
-        assert!(!node.store.compact_next(0, &Unpaced).unwrap());
+        assert!(!node.store.compactor().compact_next(0, &Unpaced).unwrap());
     }
     assert_eq!(node.checked().read(scan()), expected);
 }
@@ -62,12 +62,12 @@ fn flushes_keep_lz4_and_so_do_small_merges_unless_the_table_asks_for_zstd() {
         set_class(&node, class);
         (0..8).for_each(|file| flush_rows(&mut node, 50 * file..50 * (file + 1)));
         assert_eq!(counts(&node), [8, 0]);
-        assert!(node.store.compact_next(0, &Unpaced).unwrap());
+        assert!(node.store.compactor().compact_next(0, &Unpaced).unwrap());
         assert_eq!(counts(&node), [0, 1]);
 
         (400..404).for_each(|row| flush_rows(&mut node, row..row + 1));
-        assert!(node.store.compact_next(0, &Unpaced).unwrap());
+        assert!(node.store.compactor().compact_next(0, &Unpaced).unwrap());
         assert_eq!(counts(&node), merged);
-        assert!(!node.store.compact_next(0, &Unpaced).unwrap());
+        assert!(!node.store.compactor().compact_next(0, &Unpaced).unwrap());
     }
 }

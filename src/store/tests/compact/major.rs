@@ -26,12 +26,12 @@ impl Pace for Watch<'_> {
     fn spend(&self, _: u64) -> Proceed {
         let mut most = self.most.lock();
         if most.0 == 0 {
-            assert!(self.store.compaction_status(0).backlog_files() >= FLUSHES as u64);
+            assert!(self.store.compaction_monitor().compaction_status(0).backlog_files() >= FLUSHES as u64);
         }
         for running in self.store.compacting.running() {
             *most = (most.0.max(running.inputs.len()), most.1.max(running.bytes()));
         }
-        assert!(!self.store.compact_next(0, &Unpaced).unwrap());
+        assert!(!self.store.compactor().compact_next(0, &Unpaced).unwrap());
         Proceed::On
     }
 
@@ -57,19 +57,19 @@ fn compact_with(free_bytes: u64) -> (usize, u64, usize) {
         node.flushed(&Mutation { key: key(flush), ..delete_row(0, 1, 100) });
     }
     let vnodes: Vec<_> = (0..vnode_bits.count()).map(|vnode| (KEYSPACE, Vnode(vnode), Stamp(1 << 40))).collect();
-    node.store.raise_purged_through(&vnodes).unwrap();
+    node.store.purge_rules().raise_purged_through(&vnodes).unwrap();
     let before = visible(&node.read(scan()), 0);
     let old: Vec<_> = node.files().iter().map(|file| file.meta.id).collect();
 
     let watch = Watch { store: &node.store, free_bytes, most: Mutex::default() };
-    node.store.compact_table(TABLE, 0, &watch).unwrap();
+    node.store.merger().compact_table(TABLE, 0, &watch).unwrap();
     let (inputs, bytes) = watch.most.into_inner();
 
     assert!(node.store.compacting.busy(0).files.is_empty());
     let node = node.checked();
     assert_eq!(visible(&node.read(scan()), 0), before);
     assert_eq!(tombstones(&node), 0);
-    assert_eq!(node.store.compaction_status(0).tables[0].read_amplification, 1);
+    assert_eq!(node.store.compaction_monitor().compaction_status(0).tables[0].read_amplification, 1);
     assert!(node.files().iter().all(|file| !old.contains(&file.meta.id)));
     (inputs, bytes, node.files().len())
 }

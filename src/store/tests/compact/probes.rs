@@ -30,7 +30,7 @@ fn a_damaged_leaf_outside_keeps_the_tombstone_and_quarantines_its_file() {
     let (node, path) = node_over(Arc::new(MemoryVfs::new()), 1..2);
     paged::damage_before_root(&node, &path, 1);
     node.compact_at(0);
-    let quarantined: Vec<PathBuf> = node.store.quarantined().into_iter().map(|file| file.path).collect();
+    let quarantined: Vec<PathBuf> = node.store.quarantines().quarantined().into_iter().map(|file| file.path).collect();
     assert_eq!((tombstones(&node), quarantined), (1, vec![path]));
 }
 
@@ -41,7 +41,7 @@ fn a_leaf_that_cannot_be_read_just_now_fails_the_compaction() {
         let vfs = FaultyVfs::new(Arc::new(MemoryVfs::new()));
         let (node, _) = node_over(Arc::new(vfs.clone()), 1..2);
         vfs.fail(Operation::Map, nth, Fault::Handles);
-        assert_eq!(node.store.compact_table(TABLE, 0, &Unpaced).unwrap_err().class(), Class::Unavailable);
-        assert_eq!((tombstones(&node), node.store.quarantined().len()), (1, 0));
+        assert_eq!(node.store.merger().compact_table(TABLE, 0, &Unpaced).unwrap_err().class(), Class::Unavailable);
+        assert_eq!((tombstones(&node), node.store.quarantines().quarantined().len()), (1, 0));
     }
 }

@@ -123,8 +123,8 @@ fn overwritten_but_not_durable(vfs: Arc<dyn Vfs>) -> Node {
 
 /// Merges the one file there is, or lets it go unread.
 const WAYS_TO_PURGE: [fn(&Node) -> crate::Result<()>; 2] = [
-    |node| node.store.compact_table(TABLE, 60, &Unpaced),
-    |node| node.store.compact_next(60, &Unpaced).map(|has_done| assert!(has_done)),
+    |node| node.store.merger().compact_table(TABLE, 60, &Unpaced),
+    |node| node.store.compactor().compact_next(60, &Unpaced).map(|has_done| assert!(has_done)),
 ];
 
 /// The power went behind such a purge: replay brought the row back without what had overwritten it, and its deletion
@@ -180,11 +180,11 @@ fn what_was_written_to_a_dropped_column_goes_for_good() {
     both.cells.push((ColumnId(2), both.cells[0].1.clone()));
     node.flushed(&rows(1, [(2, both.clone())]));
     node.tables[0].live = Some([ColumnId(2)].into_iter().collect());
-    node.store.set_tables(&node.tables).unwrap();
+    node.store.table_lifecycle().set_tables(&node.tables).unwrap();
     node.compact_at(0);
     // As if the column had come back, which it never does.
     node.tables[0].live = None;
-    node.store.set_tables(&node.tables).unwrap();
+    node.store.table_lifecycle().set_tables(&node.tables).unwrap();
     both.cells.remove(0);
     let marker = Row { cells: Vec::new(), ..value("", 5) };
     let mut naive = Naive::default();
@@ -238,12 +238,12 @@ fn b010_a_full_disk_leaves_the_inputs() {
     }
     let before = memory.list(&PathBuf::from("/node/data")).unwrap();
     faulty.fail(Operation::Write, 1, Fault::Full);
-    let error = node.store.compact_next(0, &Unpaced).unwrap_err();
+    let error = node.store.compactor().compact_next(0, &Unpaced).unwrap_err();
     assert_eq!(error.class(), Class::Unavailable);
     assert_eq!(memory.list(&PathBuf::from("/node/data")).unwrap(), before);
     // Set aside for a while, so that others are tried before it.
-    assert!(!node.store.compact_next(0, &Unpaced).unwrap());
-    assert!(node.store.compact_next(1_000, &Unpaced).unwrap());
+    assert!(!node.store.compactor().compact_next(0, &Unpaced).unwrap());
+    assert!(node.store.compactor().compact_next(1_000, &Unpaced).unwrap());
     assert_eq!((node.files().len(), node.scan(TABLE).as_str()), (1, "p1 0 1 2 3 4"));
 }
 
@@ -254,8 +254,8 @@ fn a_tombstone_stays_until_the_purge_watermark_has_passed_the_gate() {
         let mut node = late_node();
         node.flushed(&delete_row(1, 1, 999));
         reconcile(&node, through);
-        node.store.set_purge_gates(|_| Stamp(gate));
-        while node.store.compact_next(1 << 40, &Unpaced).unwrap() {}
+        node.store.purge_rules().set_purge_gates(|_| Stamp(gate));
+        while node.store.compactor().compact_next(1 << 40, &Unpaced).unwrap() {}
         node.compact_at(1 << 40);
         assert_eq!(tombstones(&node), left, "gate {gate}");
     }
@@ -267,14 +267,14 @@ fn a_compaction_that_has_purged_starts_over_if_purging_is_suspended_meanwhile() 
     struct Suspends<'a>(&'a Store);
     impl Pace for Suspends<'_> {
         fn spend(&self, _: u64) -> Proceed {
-            self.0.set_purge_gates(|_| Stamp(i64::MAX));
+            self.0.purge_rules().set_purge_gates(|_| Stamp(i64::MAX));
             Proceed::On
         }
     }
     let mut node = late_node();
     node.flushed(&rows(1, (0..200).map(|row| (row, Row { deletion: Some(deletion(999)), ..Row::default() }))));
     reconcile(&node, 1_000 + LATENESS);
-    node.store.compact_table(TABLE, 1 << 40, &Suspends(&node.store)).unwrap();
+    node.store.merger().compact_table(TABLE, 1 << 40, &Suspends(&node.store)).unwrap();
     assert_eq!(node.store.status().compactions, 1);
     assert_eq!(tombstones(&node.checked()), 200);
 }

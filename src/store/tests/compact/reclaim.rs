@@ -27,7 +27,7 @@ impl Node {
     /// Does all background work that is due. Returns the number of steps, and how many of them replaced files.
     fn settle(&self, now_s: i64) -> (usize, u64) {
         let before = self.store.status().compactions;
-        let steps = (0..100).take_while(|_| self.store.compact_next(now_s, &Unpaced).unwrap()).count();
+        let steps = (0..100).take_while(|_| self.store.compactor().compact_next(now_s, &Unpaced).unwrap()).count();
         assert!(steps < 100, "compaction does not come to rest");
         (steps, self.store.status().compactions - before)
     }
@@ -72,7 +72,7 @@ fn a_queue_loses_its_tombstones_once_the_lateness_is_lowered() {
     reconcile(&node, 100 * SECOND);
     assert_eq!(node.settle(100), (0, 0));
     node.tables[0].lateness_s = 60;
-    node.store.set_tables(&node.tables).unwrap();
+    node.store.table_lifecycle().set_tables(&node.tables).unwrap();
     assert_eq!(node.settle(200), (2, 1), "one flush and one merge");
     assert_eq!(node.checked().stored_rows(), [value("v", SECOND)]);
 }
@@ -83,7 +83,7 @@ fn a_stream_of_old_records_is_not_flushed_in_small_pieces() {
     let mut node = late_node();
     for (now_s, flushes) in [(1_000, 1), (1_020, 1), (1_060, 2)] {
         write_rows(&mut node, 1, 1, 0..QUEUED, &value("v", now_s));
-        node.store.raise_purged_through(&[(KEYSPACE, Vnode(0), Stamp(900 * SECOND))]).unwrap();
+        node.store.purge_rules().raise_purged_through(&[(KEYSPACE, Vnode(0), Stamp(900 * SECOND))]).unwrap();
         node.settle(now_s);
         assert_eq!(node.store.status().flushes, flushes, "at {now_s}");
     }
@@ -121,16 +121,16 @@ fn backdated_series() -> Node {
 #[test]
 fn expired_values_go_during_a_suspension_and_expired_windows_after_it() {
     let node = backdated_series();
-    node.store.set_purge_gates(|_| Stamp(i64::MAX));
+    node.store.purge_rules().set_purge_gates(|_| Stamp(i64::MAX));
     reconcile(&node, 2_250 * SECOND);
     assert_eq!(node.settle(2_250), (3, 3));
     assert_eq!((node.stored_rows().len(), node.expiring_values()), (105, 40));
     assert_eq!(node.settle(2_270), (0, 0));
     let node = node.restart();
-    node.store.set_purge_gates(|_| Stamp(i64::MAX));
+    node.store.purge_rules().set_purge_gates(|_| Stamp(i64::MAX));
     assert_eq!(node.settle(2_280), (3, 0), "a restart repeats the inspections, but no rewrite");
 
-    node.store.set_purge_gates(|_| Stamp(2_000 * SECOND));
+    node.store.purge_rules().set_purge_gates(|_| Stamp(2_000 * SECOND));
     node.settle(2_290);
     assert_eq!((node.stored_rows().len(), node.expiring_values()), (45, 40));
     node.settle(2_400);
@@ -175,7 +175,7 @@ fn timestamps_of_any_unit_are_purged_by_deletion_time() {
     const WRITTEN_S: i64 = 1_800_000_000;
     for per_second in [1_000, 1_000_000_000] {
         let mut node = late_node();
-        node.store.set_purge_rules(|_| (Stamp::default(), PurgeBy::DeletionTime));
+        node.store.purge_rules().set_purge_rules(|_| (Stamp::default(), PurgeBy::DeletionTime));
         let timestamp = WRITTEN_S * per_second;
         write_rows(&mut node, WRITTEN_S, 1, 0..3, &reading(timestamp, WRITTEN_S, 100_000));
         node.flush();
@@ -195,7 +195,7 @@ fn timestamps_of_any_unit_are_purged_by_deletion_time() {
 #[test]
 fn by_deletion_time_a_tombstone_stays_until_every_replica_has_it() {
     let mut node = late_node();
-    node.store.set_purge_rules(|_| (Stamp::default(), PurgeBy::DeletionTime));
+    node.store.purge_rules().set_purge_rules(|_| (Stamp::default(), PurgeBy::DeletionTime));
     write_rows(&mut node, 1_000, 1, 0..1, &deleted(1, 1));
     node.flush();
     for (through_s, left) in [(999, 1), (1_000, 0)] {
@@ -224,7 +224,7 @@ fn frequent_merges_with_new_writes_do_not_hold_back_purging_by_deletion_time() {
     for per_second in [1_000, 1_000_000_000] {
         for other in others {
             let mut node = late_node();
-            node.store.set_purge_rules(|_| (Stamp::default(), PurgeBy::DeletionTime));
+            node.store.purge_rules().set_purge_rules(|_| (Stamp::default(), PurgeBy::DeletionTime));
             write_rows(&mut node, 1_000, 1, 0..3, &deleted(1_000 * per_second, 1_000));
             write_rows(&mut node, 1_000, 1, 3..6, &reading(1_000 * per_second, 1_000, 5));
 
@@ -237,7 +237,7 @@ fn frequent_merges_with_new_writes_do_not_hold_back_purging_by_deletion_time() {
 fn frequent_merges_keep_a_late_tombstone_until_every_replica_has_it() {
     for late in [deleted(1, 1), reading(1, 1, 5)] {
         let mut node = late_node();
-        node.store.set_purge_rules(|_| (Stamp::default(), PurgeBy::DeletionTime));
+        node.store.purge_rules().set_purge_rules(|_| (Stamp::default(), PurgeBy::DeletionTime));
         // An older file with the same times must not vouch for the later record.
         write_rows(&mut node, 500, 1, 0..1, &late);
         node.flush();
@@ -255,8 +255,8 @@ fn with_proposals_only_new_records_under_a_tombstone_hold_it_back() {
         for (per_second, purged_at_s) in [(SECOND, Some(1_140)), (1, None)] {
             let mut node = late_node();
             node.tables.push(spec(proposals));
-            node.store.set_tables(&node.tables).unwrap();
-            node.store.set_purge_rules(|_| (Stamp::default(), rule));
+            node.store.table_lifecycle().set_tables(&node.tables).unwrap();
+            node.store.purge_rules().set_purge_rules(|_| (Stamp::default(), rule));
             node.write_at(1_000, &Mutation { table: proposals, ..put(1, 1, 1) });
             write_rows(&mut node, 1_000, 1, 0..3, &deleted(1_000 * SECOND, 1_000));
 
@@ -276,7 +276,7 @@ fn overdue_tombstones_with_future_timestamps_are_reported() {
         node.settle(now_s);
         assert_eq!(node.store.tables_with_future_tombstones().contains(&TABLE), is_reported);
     }
-    node.store.set_purge_rules(|_| (Stamp(1), PurgeBy::DeletionTime));
+    node.store.purge_rules().set_purge_rules(|_| (Stamp(1), PurgeBy::DeletionTime));
     node.settle(1_300);
     assert!(node.files().is_empty() && node.store.tables_with_future_tombstones().is_empty());
 }

@@ -35,7 +35,7 @@ fn flush_values(node: &mut Node, numbers: Range<i32>, column: ColumnId, len: usi
 }
 
 fn merges(node: &Node) -> bool {
-    node.store.compact_next(0, &Unpaced).unwrap()
+    node.store.compactor().compact_next(0, &Unpaced).unwrap()
 }
 
 #[test]
@@ -76,10 +76,10 @@ fn the_goal_is_relative_to_the_size_of_old_rows() {
 fn with_zstd_the_reported_amplification_is_what_the_goal_is_compared_with() {
     let mut node = patient_node(1);
     flush_values(&mut node, 0..50, ColumnId(1), 800);
-    node.store.compact_table(TABLE, 0, &Unpaced).unwrap();
+    node.store.merger().compact_table(TABLE, 0, &Unpaced).unwrap();
     flush_values(&mut node, 0..50, ColumnId(1), 800);
 
-    let percent = (node.store.compaction_status(0).tables[0].space_amplification * 100.0) as u32;
+    let percent = (node.store.compaction_monitor().compaction_status(0).tables[0].space_amplification * 100.0) as u32;
     assert!(percent > 220, "{percent}");
     for (goal_percent, is_due) in [(percent + 2, false), (percent - 2, true)] {
         node.store.set_space_goals([(TABLE, Some(goal_percent))].into());
@@ -113,14 +113,14 @@ fn a_queue_is_not_merged_for_space() {
 fn files_are_not_merged_for_space_while_a_snapshot_holds_them() {
     let mut node = patient_node(1);
     (0..2).for_each(|_| flush_values(&mut node, 0..50, ColumnId(1), 800));
-    node.store.create_snapshot("kept", SnapshotScope::Table(TABLE), 0).unwrap();
+    node.store.snapshotter().create_snapshot("kept", SnapshotScope::Table(TABLE), 0).unwrap();
     assert!(!merges(&node));
 
     (0..2).for_each(|_| flush_values(&mut node, 0..50, ColumnId(1), 800));
     assert!(merges(&node) && !merges(&node));
     assert_eq!(node.files().len(), 3);
 
-    node.store.remove_snapshot("kept").unwrap();
+    node.store.snapshotter().remove_snapshot("kept").unwrap();
     assert!(merges(&node));
     assert_eq!(node.files().len(), 1);
 }

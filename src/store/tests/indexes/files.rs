@@ -50,7 +50,7 @@ fn nothing_is_stored_below_level_3_and_the_job_catches_up() {
     assert_eq!((indexed.files("idx").len(), indexed.unindexed_bytes()), (0, indexed.node.store.status().sstable_bytes));
     indexed.node.store.use_formats_of(Level::NEWEST);
     indexed.run_job();
-    let (files, status) = (indexed.files("idx"), indexed.node.store.index_status().remove(0));
+    let (files, status) = (indexed.files("idx"), indexed.node.store.indexer().index_status().remove(0));
     assert_eq!((files.len(), status.unindexed_bytes), (1, 0));
     assert_eq!(status.bytes, indexed.node.vfs.open(&files[0]).unwrap().len().unwrap());
     assert_eq!(indexed.pages(equals(NUMBER, int(3))).1.rows, 1);
@@ -68,8 +68,8 @@ fn files_outlive_a_restart_and_are_removed_with_their_index_or_table() {
     indexed.declare(vec![index(TEXT)]);
     indexed.run_job();
     assert!(indexed.files("idx").len() == 1 && indexed.files("idx") != first);
-    indexed.node.store.set_tables(&[]).unwrap();
-    indexed.node.store.let_go(1).unwrap();
+    indexed.node.store.table_lifecycle().set_tables(&[]).unwrap();
+    indexed.node.store.table_lifecycle().let_go(1).unwrap();
     assert_eq!(indexed.node.vfs.list(Path::new("/node/data")).unwrap(), Vec::<String>::new());
 }
 
@@ -93,7 +93,7 @@ fn a_damaged_index_file_is_rebuilt_and_no_data_is_quarantined() {
         assert_eq!(indexed.node.store.damaged_index_files(), 1, "at {at} of {len}");
         indexed.run_job();
         assert!(indexed.files("idx").len() == 1 && !vfs.exists(&path).unwrap(), "at {at} of {len}");
-        assert_eq!((indexed.unindexed_bytes(), indexed.node.store.quarantined()), (0, Vec::new()));
+        assert_eq!((indexed.unindexed_bytes(), indexed.node.store.quarantines().quarantined()), (0, Vec::new()));
         assert_eq!(indexed.pages(equals(NUMBER, int(2))).1.rows, 1);
     }
 }
@@ -128,7 +128,8 @@ fn the_check_reads_index_files_and_notes_a_damaged_one() {
 
 #[test]
 fn only_the_lookups_of_an_unbuilt_index_count_as_scans() {
-    let awaited = |indexed: &Indexed| [NUMBER, TEXT].map(|column| indexed.node.store.awaits_index(TABLE, column));
+    let awaited =
+        |indexed: &Indexed| [NUMBER, TEXT].map(|column| indexed.node.store.indexer().awaits_index(TABLE, column));
     for is_flushed in [false, true] {
         let mut indexed = Indexed::new(vec![index(NUMBER)]);
         indexed.fill(0..3);
@@ -191,7 +192,8 @@ fn power_loss_at_any_call_leaves_complete_answers_and_no_garbage() {
         let off_at = vfs.operations() + call;
         vfs.power_off_at(off_at);
         let Indexed { node, job, .. } = &mut indexed;
-        let outcome = job.step(&node.store, &Unpaced).and_then(|_| node.store.compact_table(TABLE, 0, &Unpaced));
+        let outcome =
+            job.step(&node.store, &Unpaced).and_then(|_| node.store.merger().compact_table(TABLE, 0, &Unpaced));
         let is_complete = outcome.is_ok() && vfs.operations() < off_at;
         drop(indexed);
         vfs.crash(call);
@@ -227,17 +229,20 @@ fn the_job_builds_the_smallest_table_first() {
     for (small, large) in [(TABLE, OTHER), (OTHER, TABLE)] {
         let vfs = FaultyVfs::new(Arc::new(MemoryVfs::new()));
         let Indexed { mut node, mut job, .. } = Indexed::on(Arc::new(vfs.clone()), Vec::new());
-        node.store.set_tables(&[TABLE, OTHER].map(|id| TableSpec { id, ..node.tables[0].clone() })).unwrap();
+        node.store
+            .table_lifecycle()
+            .set_tables(&[TABLE, OTHER].map(|id| TableSpec { id, ..node.tables[0].clone() }))
+            .unwrap();
         for number in 0..20 {
             let rows = vec![(row_key(0), row(NUMBER, int(number)))];
             node.write(&Mutation { rows, ..Mutation::new(if number == 0 { small } else { large }, partition(number)) });
         }
         node.flush();
         let template = schema(vec![index(NUMBER)]);
-        node.store.set_indexes(&[TABLE, OTHER].map(|id| Arc::new(Table { id, ..Table::clone(&template) })));
+        node.store.indexer().set_indexes(&[TABLE, OTHER].map(|id| Arc::new(Table { id, ..Table::clone(&template) })));
         vfs.fail(Operation::Rename, 2, Fault::Full);
         assert!(job.step(&node.store, &Unpaced).is_err());
-        let built = node.store.index_status().into_iter().filter(|index| index.unindexed_bytes == 0);
+        let built = node.store.indexer().index_status().into_iter().filter(|index| index.unindexed_bytes == 0);
         assert_eq!(built.map(|index| index.table).collect::<Vec<_>>(), [small]);
     }
 }
@@ -257,17 +262,20 @@ fn loaded_sstables_become_live_with_their_index_files_or_not_at_all() {
     let vfs = FaultyVfs::new(Arc::new(MemoryVfs::new()));
     let indexed = flushed(Arc::new(vfs.clone()), 5);
     let (store, tables) = (&indexed.node.store, &indexed.node.tables);
-    store.set_tables(&[TableSpec { content: Content::Loading, ..tables[0].clone() }]).unwrap();
+    store.table_lifecycle().set_tables(&[TableSpec { content: Content::Loading, ..tables[0].clone() }]).unwrap();
     let loader = store.loader(TABLE).unwrap();
 
     let files = incoming(&loader);
     vfs.fail(Operation::Rename, 1, Fault::Full);
     assert!(store.load(TABLE, files).unwrap_err().is_disk_full());
-    assert!(matches!(store.load_throttled(TABLE, incoming(&loader), &|| Err(Error::Stopped)), Err(Error::Stopped)));
+    assert!(matches!(
+        store.load_publisher().load_throttled(TABLE, incoming(&loader), &|| Err(Error::Stopped)),
+        Err(Error::Stopped)
+    ));
     assert_eq!((indexed.files("sst").len(), indexed.files("idx").len()), (1, 1));
 
     store.load(TABLE, incoming(&loader)).unwrap();
-    store.set_tables(tables).unwrap();
+    store.table_lifecycle().set_tables(tables).unwrap();
     assert_finds(&indexed, 20);
     assert_eq!((indexed.unindexed_bytes(), indexed.pages(equals(NUMBER, int(7))).1.rows), (0, 1));
 }
@@ -277,9 +285,9 @@ fn streamed_sstables_become_live_with_their_index_files() {
     let indexed = Indexed::new(vec![index(NUMBER)]);
     let store = &indexed.node.store;
     let vnodes: BTreeSet<Vnode> = (0..store.identity.vnode_bits.count()).map(Vnode).collect();
-    store.withdraw(&vnodes.iter().map(|vnode| ((KEYSPACE, *vnode), 1)).collect()).unwrap();
+    store.ownership().withdraw(&vnodes.iter().map(|vnode| ((KEYSPACE, *vnode), 1)).collect()).unwrap();
     let refill = || {
-        let mut refill = store.begin_refill(KEYSPACE, &vnodes, &store.withdrawn());
+        let mut refill = store.stream_receiver().begin_refill(KEYSPACE, &vnodes, &store.withdrawn());
         refill.add_files(incoming(&refill.loader(store, TABLE).unwrap()));
         refill
     };
@@ -290,8 +298,8 @@ fn streamed_sstables_become_live_with_their_index_files() {
     drop(abandoned);
     assert!(indexed.files("idx").is_empty());
 
-    store.finish_refill(refill(), &[]).unwrap();
-    let status = store.index_status().remove(0);
+    store.stream_receiver().finish_refill(refill(), &[]).unwrap();
+    let status = store.indexer().index_status().remove(0);
     assert!(status.indexed_bytes > 0 && status.unindexed_bytes == 0, "{status:?}");
 }
 
@@ -310,7 +318,7 @@ fn a_shutdown_does_not_replace_indexed_sstables_with_an_unindexed_one() {
     let mut indexed = flushed(Arc::new(MemoryVfs::new()), 5);
     indexed.fill(5..10);
     indexed.node.flush();
-    assert!(matches!(indexed.node.store.compact_table(TABLE, 0, &Shutdown::default()), Err(Error::Stopped)));
+    assert!(matches!(indexed.node.store.merger().compact_table(TABLE, 0, &Shutdown::default()), Err(Error::Stopped)));
     assert_eq!((indexed.unindexed_bytes(), indexed.files("sst").len()), (0, 2));
 }
 
@@ -341,14 +349,14 @@ fn a_compaction_without_space_for_the_files_of_a_view_keeps_its_inputs() {
         let store = &indexed.node.store;
         let outcome = if is_write_refused {
             vfs.fail(Operation::Rename, 1, Fault::Full);
-            store.compact_table(TABLE, 0, &Unpaced)
+            store.merger().compact_table(TABLE, 0, &Unpaced)
         } else {
-            store.compact_table(TABLE, 0, &SmallDisk(vfs))
+            store.merger().compact_table(TABLE, 0, &SmallDisk(vfs))
         };
         assert!(outcome.unwrap_err().is_disk_full());
         assert_eq!((indexed.unindexed_bytes(), indexed.files("sst").len(), indexed.files("idx").len()), (0, 2, 4));
 
-        store.compact_table(TABLE, 86_400, &Unpaced).unwrap();
+        store.merger().compact_table(TABLE, 86_400, &Unpaced).unwrap();
         assert_eq!((indexed.unindexed_bytes(), store.status().sstables), (0, 1));
     }
 }

@@ -271,7 +271,11 @@ fn nominations_agree_with_a_naive_model_on_random_histories() {
         indexed.run_job();
         let sstables = indexed.files("sst").len();
         assert_eq!(indexed.files("idx").len(), sstables * indexed.schema.options.indexes.len(), "seed {seed}");
-        assert_eq!((indexed.unindexed_bytes(), indexed.node.store.quarantined()), (0, Vec::new()), "seed {seed}");
+        assert_eq!(
+            (indexed.unindexed_bytes(), indexed.node.store.quarantines().quarantined()),
+            (0, Vec::new()),
+            "seed {seed}"
+        );
     }
     assert!(matches > 300, "only {matches} rows matched, so little was compared");
 }

@@ -73,7 +73,7 @@ fn attach(source: &mut Indexed, target: &Indexed) -> Arc<Remote> {
     let (store, command) = (&target.node.store, equals(NUMBER, int(0)));
     let mut loading = target.node.tables.clone();
     loading[0].content = Content::Loading;
-    store.set_tables(&loading).unwrap();
+    store.table_lifecycle().set_tables(&loading).unwrap();
     store.follow_bases(|_| true);
     assert!(matches!(store.nominate(&command, Access::Disk), Err(Error::NotLoaded { .. })));
     let missing = (0..store.identity.vnode_bits.count()).map(Vnode).collect();

@@ -89,7 +89,7 @@ struct Redeclare<'a>(&'a Store, Arc<Table>);
 impl Pace for Redeclare<'_> {
     fn spend(&self, bytes: u64) -> Proceed {
         if bytes == 1 {
-            self.0.set_indexes([&self.1]);
+            self.0.indexer().set_indexes([&self.1]);
         }
         Proceed::On
     }
@@ -111,7 +111,7 @@ fn terms_made_with_other_options_are_never_used() {
     }
     let old = indexed.files("idx");
     let pace = Redeclare(&indexed.node.store, schema(ignoring_case));
-    indexed.node.store.compact_table(TABLE, 0, &pace).unwrap();
+    indexed.node.store.merger().compact_table(TABLE, 0, &pace).unwrap();
     assert!(indexed.files("idx").iter().all(|path| !old.contains(path)), "index files are removed with their SSTables");
     // The file, the frozen memtable and the active one all have the old terms.
     indexed.put(4, 0, TEXT, text("Clover"));
@@ -137,7 +137,7 @@ fn a_vnode_that_moves_away_between_pages_is_refused_and_never_nominated() {
     let (first, _) = store.nominate(&command, Access::Disk).unwrap();
     let PageEnd::At(end) = first.end else { panic!("80 rows do not fit") };
     command.after = Some(end);
-    store.release(&BTreeSet::from([(KEYSPACE, Vnode(2))])).unwrap();
+    store.ownership().release(&BTreeSet::from([(KEYSPACE, Vnode(2))])).unwrap();
     assert!(matches!(store.nominate(&command, Access::Disk), Err(Error::Withdrawn { vnode: Vnode(2), .. })));
     command.vnodes = [0, 1, 3].into_iter().map(Vnode).collect();
     let kept = (0..80).map(|number| candidate(number, 0)).filter(|row| bits.vnode(row.partition.token()) != Vnode(2));
@@ -145,7 +145,7 @@ fn a_vnode_that_moves_away_between_pages_is_refused_and_never_nominated() {
     assert_eq!([first.candidates, indexed.find(command.clone())].concat(), kept);
     // Cleanup copies blocks, and indexes the copies before they replace the files.
     store.set_moving(false);
-    while store.compact_next(0, &crate::compaction::Unpaced).unwrap() {}
+    while store.compactor().compact_next(0, &crate::compaction::Unpaced).unwrap() {}
     assert_eq!((indexed.unindexed_bytes(), indexed.find(NominateCommand { after: None, ..command })), (0, kept));
 }
 
@@ -157,9 +157,9 @@ fn a_table_that_is_loading_or_has_a_damaged_sstable_nominates_nothing() {
     let (store, command) = (&indexed.node.store, equals(NUMBER, int(0)));
     let mut loading = indexed.node.tables.clone();
     loading[0].content = Content::Loading;
-    store.set_tables(&loading).unwrap();
+    store.table_lifecycle().set_tables(&loading).unwrap();
     assert!(matches!(store.nominate(&command, Access::Disk), Err(Error::Withdrawn { .. })));
-    store.set_tables(&indexed.node.tables).unwrap();
+    store.table_lifecycle().set_tables(&indexed.node.tables).unwrap();
     indexed.flip(&indexed.files("sst")[0], 40);
     assert!(matches!(store.nominate(&command, Access::CachedOnly), Err(Error::NotCached)));
     assert!(matches!(store.nominate(&command, Access::Disk), Err(Error::Corrupt(_))));

@@ -24,7 +24,7 @@ fn view(key: [&str; 4]) -> View {
 pub(super) fn declare(indexed: &mut Indexed) {
     let options = TableOptions { views: vec![view(BY_PARITY), view(BY_NUMBER)], ..TableOptions::default() };
     indexed.schema = Arc::new(Table { options, ..Table::clone(&indexed.schema) });
-    indexed.node.store.set_indexes([&indexed.schema]);
+    indexed.node.store.indexer().set_indexes([&indexed.schema]);
 }
 
 fn all_vnodes() -> VnodeSet {

@@ -61,7 +61,7 @@ pub fn load(store: &Store, records: &[CheckedRecord]) -> Result<u64> {
         }
         if store.wants_flush() {
             store.flush_next()?;
-            while store.compact_next(0, &Unpaced)? {}
+            while store.compactor().compact_next(0, &Unpaced)? {}
             store.prepare_log(&mut || ())?;
         }
     }

@@ -127,8 +127,8 @@ impl Node {
         }
         self.state = Arc::new(run.state);
         let specs: Vec<TableSpec> = self.state.stored_tables().map(|table| spec(&self.state, table)).collect();
-        self.store.set_tables(&specs)?;
-        self.store.set_indexes(self.state.tables());
+        self.store.table_lifecycle().set_tables(&specs)?;
+        self.store.indexer().set_indexes(self.state.tables());
         Ok(())
     }
 
@@ -164,7 +164,7 @@ impl Node {
         self.now_us += 1;
         self.coordinator().write(request, ());
         if let Some((table, stamp)) = self.output.backdated.take()
-            && let Some(entry) = self.state.suspension_needed(table, stamp, DAY_US)
+            && let Some(entry) = self.state.suspensions().suspension_needed(table, stamp, DAY_US)
         {
             self.state = Arc::new(apply(&self.state, self.state.epoch(), &entry).0);
             // The write is retried after a pause.

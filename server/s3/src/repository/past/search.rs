@@ -120,7 +120,7 @@ impl<'a> Search<'a> {
 
 /// The conflicts that `state` lists for these tables, and whose odd value is in a copy of `moment` that is read.
 fn conflicts(moment: &Moment, state: &ClusterState, names: &Names, reads_all: bool) -> Vec<Hazard> {
-    let known = state.conflicts().all();
+    let known = state.repairs().conflicts().all();
     let in_conflict: BTreeSet<TableId> = known.iter().map(|conflict| conflict.table).collect();
 
     let mut hazards = Vec::new();

@@ -143,7 +143,7 @@ fn undone_with(loading: &ClusterState, swapped: &ClusterState) -> Arc<Moment> {
 fn an_undo_merges_all_replicas_if_purging_was_suspended_at_the_swap() {
     let fewest_copies = |state: &ClusterState| {
         let (rewind, loading, complete) = rewind(state);
-        assert!(complete.suspended(TABLE).is_none());
+        assert!(complete.suspensions().suspended(TABLE).is_none());
         let moment = undone_with(&loading, &complete);
         (0..8).map(|vnode| moment.copies((rewind.tables[0].keyspace, Vnode(vnode))).len()).min()
     };

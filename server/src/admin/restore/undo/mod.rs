@@ -370,7 +370,7 @@ impl Undoing<'_> {
         for (id, old) in &found {
             let (Some(view), Some(newest)) = (TableView::of(&state, *id), old.others) else { continue };
             if newest > now
-                || planned.state.suspension_count(*id) > 0
+                || planned.state.suspensions().suspension_count(*id) > 0
                 || view.table.options.purge_by != PurgeBy::Timestamp
             {
                 warnings.push(format!(

@@ -49,7 +49,7 @@ pub(super) fn take_snapshot(shared: &Shared, backup: Uuid, scope: Scope) -> tref
         }
     };
     pin_indexes();
-    let snapshot = store.create_part_snapshot(backup, contents, now_us, Some(required))?;
+    let snapshot = store.snapshotter().create_part_snapshot(backup, contents, now_us, Some(required))?;
     pin_indexes();
     indexes.retain(|sstable| snapshot.holds(sstable));
 
@@ -88,9 +88,10 @@ pub(super) fn take_share(
 fn has_finished_a_load(shared: &Shared, state: &ClusterState) -> bool {
     let store = shared.replica.store();
     let now = shared.cluster.load_full();
-    let mut unfinished = running_loads(state).filter(|(restore, ..)| !state.has_loaded(*restore, shared.identity.node));
-    unfinished.any(|(restore, _, tables)| match state.is_undo(restore) {
-        true => !now.is_undo(restore),
+    let mut unfinished =
+        running_loads(state).filter(|(restore, ..)| !state.loads().has_loaded(*restore, shared.identity.node));
+    unfinished.any(|(restore, _, tables)| match state.loads().is_undo(restore) {
+        true => !now.loads().is_undo(restore),
         // The store gets new metadata first.
         false => !tables.iter().all(|table| store.is_loading(*table)),
     })
@@ -100,7 +101,7 @@ fn has_finished_a_load(shared: &Shared, state: &ClusterState) -> bool {
 pub(super) fn remove_snapshot(store: &Store, backup: Uuid) -> trefoil::Result<()> {
     let name = backup_snapshot_name(backup);
     let is_there = store.snapshots().whole.values().any(|snapshot| snapshot.name == name);
-    if is_there { store.remove_snapshot(&name).map(drop) } else { Ok(()) }
+    if is_there { store.snapshotter().remove_snapshot(&name).map(drop) } else { Ok(()) }
 }
 
 fn snapshot_scope(scope: Scope) -> SnapshotScope {

@@ -114,7 +114,7 @@ impl Load {
             return Err(Failure::Transient(SeedError::FilesBusy));
         }
 
-        let mut refill = self.store.begin_refill(self.keyspace, &self.vnodes, &self.withdrawn);
+        let mut refill = self.store.stream_receiver().begin_refill(self.keyspace, &self.vnodes, &self.withdrawn);
         for table in self.state.stored_tables().filter(|table| table.keyspace == self.keyspace) {
             self.copy_files(&mut refill, table.id)?;
         }

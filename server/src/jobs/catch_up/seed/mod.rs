@@ -208,7 +208,8 @@ impl Seeding<'_> {
         let now_us = shared.replica.trusted_clock().latest_us();
         let loaded = off_runtime(move || -> Result<(), Failure> {
             let refill = load.run(&quarantined, now_us)?;
-            replication.refilled(|store| store.finish_refill(refill, &adoptions).map(|()| adoptions))?;
+            replication
+                .refilled(|store| store.stream_receiver().finish_refill(refill, &adoptions).map(|()| adoptions))?;
             Ok(())
         });
         loaded.await.ok_or(Failure::Transient(SeedError::Aborted))??;

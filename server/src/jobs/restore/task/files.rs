@@ -111,7 +111,7 @@ impl<'a> Files<'a> {
         let Files { job, load, .. } = self;
         let bytes: u64 = files.iter().map(|file| file.bytes).sum();
         let since = Mutex::new(clock::now());
-        job.context.store.load_throttled(load.table, files, &|| job.proceed(&mut since.lock()))?;
+        job.context.store.load_publisher().load_throttled(load.table, files, &|| job.proceed(&mut since.lock()))?;
         job.note(|checkpoint| load.record(step, checkpoint))?;
         job.task.progress.bytes_loaded.fetch_add(bytes, Ordering::Relaxed);
         Ok(())

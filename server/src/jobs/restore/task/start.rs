@@ -64,7 +64,7 @@ impl RestoreTasks {
                 notes: Mutex::new(notes),
                 file: Some(file),
                 has_failed: AtomicBool::new(false),
-                is_undo: state.is_undo(restore),
+                is_undo: state.loads().is_undo(restore),
             };
             let started = std::thread::Builder::new().name("restore".to_owned()).spawn(move || job.run());
             *task.thread.lock() = Some(started.map_err(TaskError::Thread)?);

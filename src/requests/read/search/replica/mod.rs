@@ -82,7 +82,9 @@ impl SearchJob {
         let SearchCommand { table, scope, predicates, method, .. } = &self.command;
         matches!(scope.target, Target::Scan(_))
             && match method {
-                Method::Nominate => predicates.first().is_some_and(|it| store.awaits_index(*table, it.column)),
+                Method::Nominate => {
+                    predicates.first().is_some_and(|it| store.indexer().awaits_index(*table, it.column))
+                }
                 Method::View { hash, .. } | Method::LiveView { hash, .. } => store.indexer().awaits_view(*table, *hash),
                 Method::Filter { .. } | Method::Nearest | Method::Fetch { .. } => false,
             }
@@ -317,7 +319,7 @@ impl<H: Host> Context<'_, H> {
 impl<H: Host> LocalReplica<'_, '_, H> {
     /// Executes a peer's admitted command.
     pub(in crate::requests) fn serve_search(&mut self, command: SearchCommand, peer: Peer<H>, deadline: Instant) {
-        let suspensions = Some((command.table, self.node.state.suspension_count(command.table)));
+        let suspensions = Some((command.table, self.node.state.suspensions().suspension_count(command.table)));
         let id = self.ops.reserve();
         let reply = self.node.start_search(id, command, deadline);
         self.await_own_reply(id, Served::read(peer, AdmittedRead { suspensions, ..AdmittedRead::default() }), reply);

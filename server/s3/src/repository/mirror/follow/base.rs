@@ -126,7 +126,7 @@ fn loads_in(state: &ClusterState) -> impl Iterator<Item = Load> {
     running_loads(state).map(|(restore, plan, _)| Load {
         restore,
         plan: plan.to_vec(),
-        is_cancelled: state.is_undo_cancelled(restore),
+        is_cancelled: state.loads().is_undo_cancelled(restore),
     })
 }
 

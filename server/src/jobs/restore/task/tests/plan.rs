@@ -163,7 +163,7 @@ async fn a_plan_records_where_its_metadata_is_only_from_level_3() {
     let birth = Birth { cluster: Uuid::from_u128(0xdd), name: "demo".into(), vnode_bits, members };
     for level in [Level::TWO, Level::THREE] {
         let state = begun(&source, What::Keyspace("ks".into()), &birth_at(&birth, level).unwrap()).await;
-        let stored = state.restores().values().next().unwrap().plan.clone();
+        let stored = state.loads().closed().values().next().unwrap().plan.clone();
         let record = v1::RestoreRecord::decode(stored).unwrap();
         assert_eq!(record.metadata_chunk.is_some(), level == Level::THREE);
     }

@@ -124,7 +124,7 @@ impl Source {
             let identity = Identity { cluster, node: node.id, vnode_bits: state.ring().vnode_bits() };
             let store = Store::open(vfs, options(), identity, &crate::node::table_specs(&state)).unwrap();
             let position = store.log_first();
-            store.set_archived(Some(position)).unwrap();
+            store.replication_log().set_archived(Some(position)).unwrap();
             Node { id: node.id, store, piece: 0, position, told: Stamp(0) }
         });
         let nodes = nodes.collect();
@@ -164,7 +164,7 @@ impl Source {
         for _ in 0..steps {
             match random.random_range(0..12) {
                 0 => self.any(random).store.flush(None).unwrap(),
-                1 => self.any(random).store.compact_table(TABLE, 0, &Unpaced).unwrap(),
+                1 => self.any(random).store.merger().compact_table(TABLE, 0, &Unpaced).unwrap(),
                 2 => self.archive().await,
                 _ => self.write(random),
             }
@@ -200,7 +200,8 @@ impl Source {
         let now = Stamp(self.written.last().map_or(0, |(stamp, _)| stamp.0));
         for node in &mut self.nodes {
             loop {
-                let Since::Records(range) = node.store.log_since(node.position, 4_000).unwrap() else {
+                let Since::Records(range) = node.store.replication_log().log_since(node.position, 4_000).unwrap()
+                else {
                     panic!("a gap")
                 };
                 let is_last = range.records.is_empty();
@@ -225,7 +226,7 @@ impl Source {
                 let piece = Piece::new(head, &range.records, self.state.ring().vnode_bits());
                 self.below.create(&piece.head.key(), piece.encode()).await.unwrap();
                 node.position = range.to;
-                node.store.set_archived(Some(range.to)).unwrap();
+                node.store.replication_log().set_archived(Some(range.to)).unwrap();
             }
         }
     }
