@@ -101,9 +101,10 @@ pub(super) fn replication_on(keyspace: &str, copies: &BTreeMap<String, u32>, own
             return Err(Refusal::new(Reason::UnknownRegion, subject, explanation));
         }
         if copies == 0 || copies > zones {
+            let advice = if copies == 0 { "; omit a region that should hold no replicas" } else { "" };
             let explanation = format!(
                 "replication factor {copies} in region {region} must be between 1 and the number of zones, {zones}, \
-                 because each replica needs its own zone; omit a region that should hold no replicas"
+                 because each replica needs its own zone{advice}"
             );
             return Err(Refusal::new(Reason::BadCopies, subject, explanation));
         }

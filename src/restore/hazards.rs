@@ -244,7 +244,8 @@ impl Hazard {
 
     /// The writes after the latest consistent time.
     pub fn after_latest(writes: &LeftOut) -> Hazard {
-        Hazard::later(writes, writes.warning(), Some("--salvage"))
+        let text = format!("{}; a restore with --salvage includes them, without a consistent cut", writes.warning());
+        Hazard::later(writes, text, Some("--salvage"))
     }
 
     /// The writes after a backup's cut.

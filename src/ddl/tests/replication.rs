@@ -22,7 +22,7 @@ fn strategies_become_factors_per_region() {
         let run = applied(&cluster_at(Level::ONE, nodes), &create(class, rest));
         assert!(shown(&run.state).contains(expected) && run.notices[0].contains(notice), "{rest}: {:?}", run.notices);
     }
-    let refused: [(&[&str], _, _, _); 8] = [
+    let refused: [(&[&str], _, _, _); 9] = [
         (&crowded, simple, "'replication_factor': 3", "the 3 nodes of region local are in 1"),
         (&two, simple, "'replication_factor': 1", "this one has eu, us; use NetworkTopologyStrategy"),
         (&two, topology, "'west': 3", "'west', only eu, us; edit the statement, or use `trefoil schema apply --map-"),
@@ -31,6 +31,7 @@ fn strategies_become_factors_per_region() {
         (&one, simple, "'local': 1", "takes only 'replication_factor'"),
         (&one, "'class': 'LocalStrategy'", "", "LocalStrategy is not supported"),
         (&one, "'local': 3", "", "between 1 and the number of zones"),
+        (&one, "'local': 3", "", "write {'class': 'NetworkTopologyStrategy', 'local': 3}"),
     ];
     for (nodes, class, rest, words) in refused {
         assert_refused(&cluster_at(Level::ONE, nodes), &create(class, rest), words);

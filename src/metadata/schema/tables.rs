@@ -16,7 +16,17 @@ impl SchemaEditor<'_> {
         if self.schema.names.contains_key(&ask.name) {
             return already_exists(ask.if_not_exists, format!("keyspace {}", ask.name));
         }
-        validate::replication(&ask.name, &ask.replication, self.ring)?;
+        validate::replication(&ask.name, &ask.replication, self.ring).map_err(|mut refusal| {
+            let is_lowered = |(region, factor): &(&String, &u32)| {
+                self.ring.attainable_factor(region, **factor).is_some_and(|lower| (1..**factor).contains(&lower))
+            };
+            if let Some((region, factor)) = ask.replication.iter().find(is_lowered) {
+                refusal.explanation += &format!(
+                    "; to start with fewer, write {{'class': 'NetworkTopologyStrategy', '{region}': {factor}}}"
+                );
+            }
+            refusal
+        })?;
         check_room_for_one(self.schema.keyspaces.len(), KEYSPACES_MAX, "keyspaces", format!("keyspace {}", ask.name))?;
 
         let id = KeyspaceId(self.schema.next_keyspace);

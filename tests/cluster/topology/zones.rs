@@ -31,13 +31,20 @@ async fn a_factor_that_one_node_was_asked_for_is_reached_as_zones_are_added() {
     client.query("INSERT INTO three.t (k) VALUES (1)").send().await.unwrap();
     prints(&cluster, "doctor --cluster-only", &["keyspaces with one replica: one, three;"]).await;
 
-    for zone in ["a", "b", "c"] {
+    for zone in ["b", "c"] {
         cluster.join(zone).await;
     }
-    refused(&cluster, "ring plan --add 2", "keyspace three: it has asked for 3 replicas").await;
-    operate(&cluster, "ring apply --add 3 --yes --wait").await;
+    until("the advice names the spares", async || {
+        let (_, printed) = crate::restore_refusals::trefoil(&cluster, "ring plan").await;
+        if printed.contains("`trefoil ring apply --add 2,3`") { Ok(()) } else { Err(printed) }
+    })
+    .await;
+
+    cluster.join("a").await;
+    refused(&cluster, "ring plan --add 4", "keyspace three: it has asked for 3 replicas").await;
+    operate(&cluster, "ring apply --add 2 --yes --wait").await;
     prints(&cluster, "ring", &["2 in local"]).await;
-    operate(&cluster, "ring apply --add 4 --yes --wait").await;
+    operate(&cluster, "ring apply --add 3 --yes --wait").await;
     prints(&cluster, "schema show three", &["replication = {'local': 3};"]).await;
     prints(&cluster, "doctor --cluster-only", &["keyspaces with one replica: one;"]).await;
 

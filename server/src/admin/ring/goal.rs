@@ -173,16 +173,24 @@ impl Planner {
         let planned = self.plan_move(&goal, BTreeSet::new())?;
         let is_idle = |start: &PlanStart| start.plan.retiring.is_empty() && start.target.replication.is_empty();
         match &planned.change {
-            TopologyChange::Start(start) if planned.preview.vnodes == 0 && is_idle(start) => refuse(
-                "nothing to do",
-                if is_default {
-                    "the ring is balanced, and there is no live spare in its zones; join nodes first, or unpark some"
-                } else {
-                    "the ring is as requested already"
-                },
-            ),
+            TopologyChange::Start(start) if planned.preview.vnodes == 0 && is_idle(start) => match is_default {
+                true => refuse("nothing to do", self.without_spares()),
+                false => refuse("nothing to do", "the ring is as requested already"),
+            },
             _ => Ok(planned),
         }
+    }
+
+    /// Why the default goal changes nothing, and how to add nodes.
+    fn without_spares(&self) -> String {
+        let ring = self.state.ring();
+        let spares = ring.spares().filter(|spare| ring.zones_in(&spare.zone.region) > 0 && self.is_available(spare.id));
+        let ids: Vec<String> = spares.map(|spare| spare.id.0.to_string()).collect();
+        let advice = match ids.is_empty() {
+            true => "join nodes first, or unpark some".to_owned(),
+            false => format!("to add the spares in new zones, run `trefoil ring apply --add {}`", ids.join(",")),
+        };
+        format!("the ring is balanced, and there is no live spare in its zones; {advice}")
     }
 
     /// The plan that moves vnodes between live nodes.

@@ -61,7 +61,7 @@ fn replicas(topology: &Topology) -> Verdict {
     }
 
     let remedy = match topology.zones.len() {
-        1 => "add nodes in other zones (docs/topology.md)",
+        1 => "join nodes in other zones, and add them with `trefoil ring apply --add` (docs/topology.md)",
         _ => "raise the replication with ALTER KEYSPACE",
     };
     (
