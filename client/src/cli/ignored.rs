@@ -88,6 +88,19 @@ const RULES: &[Rule] = &[
         reason: "has no effect with --schema; remove it",
     },
     Rule {
+        options: &["json"],
+        holds: |line| {
+            let prints_rows = line.is_one_of(&["export", "snapshot export"]) && !line.is_given("schema");
+            prints_rows && line.file().is_none() && line.format().is_none()
+        },
+        reason: "does not choose the format of the rows; add --format jsonl or --format csv",
+    },
+    Rule {
+        options: &["coordinator"],
+        holds: |line| line.is_one_of(&["snapshot export"]),
+        reason: "does not choose the snapshots; remove it, and name their directories",
+    },
+    Rule {
         options: &["endpoint", "coordinator"],
         holds: |line| line.is_one_of(&["health"]),
         reason: "does not choose the node that is checked; give its HTTP port with --address",
@@ -129,11 +142,18 @@ impl Line<'_> {
         self.id_of(option).is_some_and(|id| !self.matches.contains_id(id))
     }
 
-    /// The format of the file of rows, if an option or the file's name gives it.
+    /// The file of rows, if one is named.
+    fn file(&self) -> Option<&PathBuf> {
+        ["file", "output"].into_iter().find_map(|id| self.matches.try_get_one::<PathBuf>(id).ok().flatten())
+    }
+
+    /// The format of the file of rows, if an option or the file's name gives it. Only Parquet is read from a directory.
     fn format(&self) -> Option<Format> {
         let named = self.matches.try_get_one::<Format>("format").ok().flatten().copied();
-        let file = ["file", "output"].into_iter().find_map(|id| self.matches.try_get_one::<PathBuf>(id).ok().flatten());
-        named.or_else(|| Format::of_file(file?))
+        named.or_else(|| match self.file()? {
+            file if self.is_one_of(&["import"]) && file.is_dir() => Some(Format::Parquet),
+            file => Format::of_file(file),
+        })
     }
 }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use clap::Args;
 use encoding_rs::Encoding;
-use trefoil::model::{Stamp, Table, Type, Value};
+use trefoil::model::{ColumnKind, Stamp, Table, Type, Value};
 
 use super::encoding;
 use super::input::Input;
@@ -60,6 +60,15 @@ impl CsvOptions {
         self.style.check(is_csv)
     }
 
+    /// Refuses `--exported-at` for a file with these columns, if none of them is a TTL.
+    pub fn check_exported_at(&self, places: &Places) -> Result<()> {
+        let is_ttl = |place: &Option<Place>| matches!(place, Some(Place::Time(column)) if column.is_ttl());
+        if self.exported_at.is_some() && !places.iter().any(is_ttl) {
+            return Err(Error::Usage("--exported-at has no effect on a file without ttl(COLUMN) columns; remove it"));
+        }
+        Ok(())
+    }
+
     /// The first bytes of a reject file. The file is in UTF-8, and a byte order mark lets it be imported with the same
     /// `--encoding`.
     pub fn reject_start(&self) -> Vec<u8> {
@@ -107,6 +116,7 @@ impl CsvFile {
         let has_mark = input.fill_buf().map_err(failed)?.starts_with(encoding::BOM);
         let mut head = Head::new(encoding::decoded(input, options.encoding).map_err(failed)?, &table, options);
         let Layout { syntax, title, has_header, places } = head.layout(skip_lines)?;
+        options.check_exported_at(&places)?;
 
         let (head, rest) = head.into_parts();
         let input: Input = Box::new(Cursor::new(head).chain(rest));
@@ -160,11 +170,16 @@ impl CsvFile {
         }
     }
 
-    /// Refuses a record that another dialect would read differently. Excel's apostrophe counts only beside its line end
-    /// or byte order mark.
+    /// Refuses a record that another dialect would read differently. The traces of a spreadsheet count only beside its
+    /// line end or byte order mark, which a standard export lacks.
     fn check_escapes(&self) -> Result<(), Fault> {
         let has_crlf = self.record.raw.ends_with(b"\r\n");
-        if (has_crlf || self.has_mark) && self.record.raw.contains(&b'\'') {
+        let may_be_spreadsheet = has_crlf || self.has_mark;
+        if may_be_spreadsheet && self.record.raw.contains(&b'+') {
+            self.check_text_keys()?;
+        }
+
+        if may_be_spreadsheet && self.record.raw.contains(&b'\'') {
             let mut fields = (0..self.record.len()).filter_map(|at| self.record.field(at).ok());
             if let Some(field) = fields.find(|field| excel::unguarded(field.text) != field.text) {
                 return Err(Fault::new(format!(
@@ -180,6 +195,25 @@ impl CsvFile {
                 "its backslashes may be escapes; pass --dialect cqlsh or --dialect dsbulk if that tool wrote the file, \
                  or else --dialect standard",
             ));
+        }
+        Ok(())
+    }
+
+    /// Refuses a text key that a spreadsheet has rounded as a number, so that rows would overwrite each other.
+    fn check_text_keys(&self) -> Result<(), Fault> {
+        let Converter { table, places, .. } = &self.converter;
+        for (at, place) in places.iter().take(self.record.len()).enumerate() {
+            let (Ok(field), Some(Place::Column(place))) = (self.record.field(at), place) else { continue };
+            let column = &table.columns[*place];
+            let is_key = !matches!(column.kind, ColumnKind::Static | ColumnKind::Regular);
+            if is_key && matches!(column.ty, Type::Ascii | Type::Text) && excel::is_rounded_number(field.text) {
+                let reason = format!(
+                    "the key {} looks like a long number that a spreadsheet has rounded; save the file again from \
+                     cells that are formatted as text, or pass --dialect standard to keep it",
+                    text::shown(field.text)
+                );
+                return Err(Fault::of(&column.name, reason));
+            }
         }
         Ok(())
     }

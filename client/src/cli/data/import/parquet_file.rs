@@ -118,8 +118,11 @@ impl ParquetFiles {
             exported_at: options.exported_at,
             clock_offset_s: options.clock_offset_s,
         };
+        let file = opener.open(first, &table)?;
+        options.check_exported_at(&file.places)?;
+
         Ok(ParquetFiles {
-            file: opener.open(first, &table)?,
+            file,
             spelling: Spelling::standard(&options.conventions),
             position: position.clone(),
             rows_before: 0,

@@ -20,6 +20,14 @@ pub fn unguarded(cell: &str) -> &str {
     cell.strip_prefix('\'').filter(|rest| needs_guard(rest)).unwrap_or(cell)
 }
 
+/// Whether a cell has the form in which a spreadsheet rounds a number of twelve or more digits, like `4.91711E+11`.
+pub fn is_rounded_number(cell: &str) -> bool {
+    let Some((mantissa, exponent)) = cell.split_once("E+") else { return false };
+    let (whole, fraction) = mantissa.split_once(['.', ',']).unwrap_or((mantissa, ""));
+    let are_digits = [whole, fraction, exponent].iter().all(|part| part.bytes().all(|byte| byte.is_ascii_digit()));
+    are_digits && whole.len() == 1 && exponent.len() == 2 && exponent >= "11"
+}
+
 /// Writes a value into an empty buffer.
 pub fn print(value: &Value, ty: &Type, cell: &mut String) {
     if let Value::Boolean(value) = value {

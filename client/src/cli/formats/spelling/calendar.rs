@@ -121,7 +121,15 @@ impl Calendar {
 
         let (Ok(year), Some(month), Some(day)) = (year.parse(), month, day) else { return Ok(None) };
         let written = &text[..text.len() - rest.len()];
-        let date = Date::new(year, month, day).map_err(|_| format!("{written:.40} is not a calendar date"))?;
+        let date = Date::new(year, month, day).map_err(|_| {
+            let follows_order = self.order.is_some() && small(first).is_some() && small(second).is_some();
+            match follows_order && Date::new(year, day, month).is_ok() {
+                true => {
+                    format!("{written:.40} is not a calendar date in this --date-order; pass the other, {START_AGAIN}")
+                }
+                false => format!("{written:.40} is not a calendar date"),
+            }
+        })?;
         Ok(Some((date, rest)))
     }
 

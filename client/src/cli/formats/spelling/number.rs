@@ -63,10 +63,20 @@ impl Numbers {
         Some(self.standard_form(text.trim(), is_integer).and_then(|standard| match standard {
             Some(standard) => json::parse_text(&standard, ty),
             None if self.mark.is_some() && text.contains([',', '.']) => {
-                Err(format!("{} is not a valid {ty} with this --decimal-mark", text::shown(text)))
+                let reason = format!("{} is not a valid {ty} with this --decimal-mark", text::shown(text));
+                match self.fits_other_mark(text.trim(), is_integer) {
+                    true => Err(format!("{reason}; pass the other, {START_AGAIN}")),
+                    false => Err(reason),
+                }
             }
             None => json::parse_text(text, ty),
         }))
+    }
+
+    /// Whether a number is valid with the decimal mark that was not given.
+    fn fits_other_mark(&self, text: &str, is_integer: bool) -> bool {
+        let other = if self.mark == Some(DecimalMark::Comma) { DecimalMark::Point } else { DecimalMark::Comma };
+        matches!(Numbers::new(Some(other), false).standard_form(text, is_integer), Ok(Some(_)))
     }
 
     /// Rewrites a number in the standard form that the `text` module reads; `None` if it is not a number.

@@ -163,6 +163,24 @@ fn the_dates_of_a_file_have_one_order() {
 }
 
 #[test]
+fn a_value_that_contradicts_an_option_puts_the_earlier_ones_in_doubt() {
+    for (ty, arguments, field, is_contradiction) in [
+        (Type::Date, "--date-order dmy", "1/13/2021", true),
+        (Type::Timestamp, "--date-order mdy", "13/1/2021 08:00", true),
+        (Type::Date, "--date-order dmy", "31/2/2021", false),
+        (Type::Date, "--date-order dmy", "2021/13/1", false),
+        (Type::Double, "--decimal-mark point", "12,5", true),
+        (Type::Decimal, "--decimal-mark comma", "1,234.5", true),
+        (Type::Int, "--decimal-mark point", "1.234", true),
+        (Type::Int, "--decimal-mark point", "1.5", false),
+        (Type::Double, "--decimal-mark point", "1,2,3", false),
+    ] {
+        let reason = read(&spelling(arguments), field, &ty).unwrap_err();
+        assert_eq!(crate::cli::terminal::fault::needs_restart(&reason), is_contradiction, "{field}: {reason}");
+    }
+}
+
+#[test]
 fn the_last_day_of_9999_is_read_in_any_zone() {
     let spelling = spelling("--time-zone Europe/Berlin");
     for field in ["9999-12-31 23:59:59", "9999-12-31T22:59:59Z"] {

@@ -86,6 +86,11 @@ impl TimeColumn {
         Some(TimeColumn { owner, kind })
     }
 
+    /// Whether its values count from the time of the export.
+    pub fn is_ttl(self) -> bool {
+        self.kind == Kind::Ttl
+    }
+
     fn name(self, table: &Table) -> String {
         let function = match self.kind {
             Kind::WriteTime => "writetime",
