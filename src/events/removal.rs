@@ -11,7 +11,7 @@ use crate::metadata::{ClusterState, Epoch, Fact, HistoryRecord};
 use crate::model::Stamp;
 
 /// How far an event's time may be from another node's clock, in microseconds. A margin would cost a restore writes.
-const EVENT_SKEW_US_MAX: i64 = 500_000;
+pub const EVENT_SKEW_US_MAX: i64 = 500_000;
 
 /// A command takes effect within this many microseconds of its start.
 const COMMAND_US_MAX: i64 = 30_000_000;

@@ -14,6 +14,7 @@ CREATE TYPE n.place (street text, zip int);
 CREATE TABLE n.kv (id int PRIMARY KEY, note text);
 CREATE TABLE n.mix (id int PRIMARY KEY, ok boolean, seen timestamp, words list<text>, nums set<int>,
     score map<text, int>, pair tuple<int, text>, home frozen<place>, raw blob, price decimal, ratio float);
+CREATE TABLE n.phones (id text PRIMARY KEY, note text);
 CREATE TABLE n.hits (page int PRIMARY KEY, views counter);";
 const CQLSH: &str = "--dialect cqlsh --missing-times now";
 
@@ -122,6 +123,34 @@ async fn refusal(name: &str, content: &str, options: &str) -> String {
     let (is_ok, said) = import(&with_tables(Cli::empty(always).await).await, "n.mix", name, content, options).await;
     assert!(!is_ok, "{content:?} was imported");
     said
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_key_that_a_spreadsheet_has_rounded_is_refused_but_not_in_an_export() {
+    let cli = with_tables(Cli::empty(always).await).await;
+    let rounded = "id,note\r\n4.91711E+11,a\r\n";
+    let (is_ok, said) = import(&cli, "n.phones", "a.csv", rounded, "").await;
+    assert!(!is_ok && said.contains("column id: the key") && said.contains("--dialect standard"), "{said}");
+
+    check("n.phones", "a.csv", rounded, "--dialect standard", r#"["a"]"#, "").await;
+    check("n.phones", "a.csv", &rounded.replace('\r', ""), "", r#"["a"]"#, "").await;
+    check("n.phones", "a.csv", "id,note\r\n+49,1E+11\r\n", "", r#"["1E+11"]"#, "").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn names_and_options_that_promise_something_else_are_refused() {
+    let cli = with_tables(Cli::empty(always).await).await;
+    for name in ["out.xlsx", "out.csv.zst"] {
+        let output = cli.run(&["export", "n.kv", cli.path(name).to_str().unwrap()]).await;
+        let said = texts(&output).1;
+        assert!(!output.status.success() && said.contains("cannot write a ."), "{name}: {said}");
+        assert!(!cli.path(name).exists() && !cli.path(&format!("{name}.part")).exists());
+    }
+
+    let (is_ok, said) = import(&cli, "n.kv", "a.csv", "id,note\n1,a\n", "--exported-at now").await;
+    assert!(!is_ok && said.contains("--exported-at has no effect"), "{said}");
+    let (is_ok, said) = import(&cli, "n.kv", "a.csv", "id,note,ttl(note)\n1,a,500\n", "--exported-at now").await;
+    assert!(is_ok, "{said}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

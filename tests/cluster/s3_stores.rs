@@ -321,5 +321,9 @@ async fn archived_files_are_faults_until_they_are_restored_and_reading_needs_no_
     is_read_only.store(true, Relaxed);
     site.succeeds(&verify).await;
     assert!(site.succeeds("backup list").await.contains(&backup.to_string()));
-    site.restores_as("copy").await;
+
+    // The nodes cannot archive any more, so a restore must name its time.
+    site.fails("restore run --table app.kv --as copy --yes", "the archive reaches only").await;
+    site.succeeds(&format!("restore run --table app.kv --as copy --backup {backup} --yes")).await;
+    assert!(site.succeeds("scan app.copy --consistency QUORUM").await.contains("4711"));
 }

@@ -114,7 +114,7 @@ const COMMAND_LINE: Layers = &[
     (&["backups::overlaps"], "the rows that an undo finds on both sides"),
     (&["backups::live_load", "backups::call_retry"], "the options and retries that these share"),
     (&["backups::restore", "backups::backup", "backups::snapshot"], "commands for backups"),
-    (&["backups::waiting"], "waits for plans and for the archive"),
+    (&["backups::emptied", "backups::waiting"], "checks of a time, and waits for plans and for the archive"),
     (&["security::role", "security::token", "security::certs", "security::revoke"], "commands for access control"),
     (&["cluster::tables", "cluster::replicas", "cluster::history"], "commands that show statistics"),
     (&["inspect::check", "inspect::sstable", "inspect::offline"], "commands on a stopped node's files"),

@@ -94,6 +94,34 @@ async fn a_directory_holds_one_export(site: &Site) {
     site.ok(&format!("{export} --part 2/2")).await;
     site.fails(&export, "empty that directory").await;
     assert!(site.ok("import app.parquet lake/app.source").await.starts_with("5 rows"));
+
+    let later = "backup export app.source --at now --format parquet --expiry keep --part 1/2 --directory";
+    site.fails(&format!("{later} lake"), "give all parts the same time").await;
+    site.ok(&format!("{later} other")).await;
+    let part = |directory: &str| site.directory.path().join(directory).join("app.source/part-00001-of-00002.parquet");
+    fs::copy(part("other"), part("lake")).unwrap();
+    site.fails("import app.parquet lake/app.source", "parts of different backups or times").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_latest_time_has_every_acknowledged_write_and_is_refused_after_a_removal() {
+    let site = Site::start().await;
+    site.ok("backup create --wait").await;
+
+    site.ok(r#"put app.kv {"k":1,"v":4711}"#).await;
+    site.ok("restore run --table app.kv --as copy --yes").await;
+    assert!(site.ok("scan app.copy").await.contains("4711"));
+    site.ok(r#"put app.kv {"k":2,"v":4712}"#).await;
+    assert!(site.ok(r#"backup get app.kv {"k":2} --latest"#).await.contains(r#""v":4712"#));
+
+    for statement in ["TRUNCATE app.kv", "DROP TABLE app.kv"] {
+        site.cluster.door(1).apply(statement).await.unwrap();
+        for command in ["restore run --table app.kv --as again --yes", "backup export app.kv --latest"] {
+            let (is_ok, said) = site.run(command).await;
+            let names = [statement, "--before-event", "trefoil undo"];
+            assert!(!is_ok && names.iter().all(|name| said.contains(name)), "{command}: {said}");
+        }
+    }
 }
 
 /// Starts nodes in one zone, whose clocks are ahead by `offset_s`, and creates [`SCHEMA`].

@@ -2,6 +2,7 @@
 
 pub(crate) mod backup;
 pub(crate) mod call_retry;
+pub(crate) mod emptied;
 pub(crate) mod live_load;
 pub(crate) mod overlaps;
 pub(crate) mod restore;

@@ -22,6 +22,7 @@ use uuid::Uuid;
 use self::follow::{catching_up, look, wait};
 use self::instant::{InstantOptions, Switch};
 use self::place::Place;
+use super::emptied::Emptied;
 use super::waiting::{archive_lags, repeat_while};
 use crate::cli::args::point_in_time;
 use crate::cli::args::table_name::TableName;
@@ -85,7 +86,7 @@ pub struct RestoreOptions {
     /// Restore to this time, inclusive: RFC 3339 (2026-03-01T12:00:00.250Z), microseconds since 1970, or '10m ago'
     #[arg(long, group = "when", value_name = "TIME", value_parser = parse_time)]
     at: Option<i64>,
-    /// The default: restore to the latest time that the archive covers; refused if an outage stranded later writes
+    /// The default: restore to the present, or to the latest time that the archive of --cluster or --bucket covers
     #[arg(long, group = "when")]
     latest: bool,
     /// Restore to just before this entry of `trefoil events`
@@ -188,6 +189,7 @@ impl RestoreOptions {
     /// Plans the restore. Fails if the node is too old for one of the options: one that ignored `--from-regions`, for
     /// example, would restore an earlier time without a warning.
     async fn plan(&self, client: &Client) -> Result<RestorePlan> {
+        self.check_not_emptied(client).await?;
         let plan = self.once_archived(|| client.plan_restore(self.request())).await?;
 
         if self.salvage && plan.salvage.is_none() {
@@ -205,6 +207,20 @@ impl RestoreOptions {
             ));
         }
         Ok(plan)
+    }
+
+    /// Fails if the latest time of this cluster would give a truncated or dropped table. The node decides about a
+    /// dropped keyspace, which it can restore if that was lost with its region.
+    async fn check_not_emptied(&self, client: &Client) -> Result<()> {
+        let request = self.request();
+        let is_latest = matches!(request.when, Some(When::Latest(_))) && !self.salvage;
+        let is_own = self.cluster.is_none() && request.place.is_none();
+        let Some(table) = self.table.as_ref().filter(|_| is_latest && is_own) else { return Ok(()) };
+
+        match Emptied::find(client, table).await {
+            Some(emptied) if !emptied.lacks_keyspace() => Err(emptied.refusal(table)),
+            _ => Ok(()),
+        }
     }
 
     /// Retries `call` while this cluster's archive lags. It does not wait for another cluster's archive, because that
@@ -269,6 +285,8 @@ impl Run {
             output::confirm("Restore?")?;
         } else if self.options.salvage || !self.options.from_regions.is_empty() {
             self.options.plan(&client).await?;
+        } else {
+            self.options.check_not_emptied(&client).await?;
         }
 
         let began = self.options.once_archived(|| client.run_restore(self.options.request())).await?;

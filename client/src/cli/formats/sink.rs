@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use clap::{Args, ValueEnum};
-use trefoil::model::{Table, Type};
+use trefoil::model::{Stamp, Table, Type};
 use trefoil_client::Row;
 
 use super::csv;
@@ -19,6 +19,12 @@ pub const NO_PARQUET: Error =
 
 /// Ends the error of an export that would lose expiries.
 const EXPIRY_ADVICE: &str = "pass --expiry keep to add columns with the expiries, or --expiry drop to lose them";
+
+/// The extensions of well-known formats that no export writes. `gz` is one only before `.gz`, or in capitals.
+const OTHER_EXTENSIONS: &[&str] = &[
+    "xlsx", "xlsm", "xlsb", "xls", "ods", "avro", "orc", "arrow", "feather", "xml", "sqlite", "gz", "zst", "zstd",
+    "bz2", "xz", "lz4", "snappy", "br", "zip", "7z", "tar", "tgz",
+];
 
 /// The options of all exports that belong to one format.
 #[derive(Debug, Args)]
@@ -55,6 +61,13 @@ pub enum Encoding<'a> {
 impl<'a> Encoding<'a> {
     /// Checks the options of an export to `file`; `None` is the standard output.
     pub fn new(format: Format, options: &'a FormatOptions, file: Option<&Path>) -> Result<Encoding<'a>> {
+        if let Some(other) = file.and_then(extension).filter(|found| OTHER_EXTENSIONS.contains(&found.as_str())) {
+            return Err(Error::Arguments(format!(
+                "cannot write a .{other} file; name it *.csv or *.jsonl, with .gz to compress it, or *.parquet; for a \
+                 spreadsheet, write *.csv with --dialect excel"
+            )));
+        }
+
         let style = &options.csv;
         let portable = options.portable_types;
         match format {
@@ -107,6 +120,9 @@ pub struct Selection<'a> {
     extends_all: bool,
     /// Whether an option has decided that.
     is_chosen: bool,
+    /// The point in time of all rows, if they have one.
+    #[cfg_attr(not(feature = "parquet"), allow(dead_code, reason = "only the Parquet printer reads it"))]
+    time: Option<Stamp>,
 }
 
 impl<'a> Selection<'a> {
@@ -119,7 +135,14 @@ impl<'a> Selection<'a> {
         let is_chosen = times.write_times || times.expiry.is_some();
         // Under a default TTL, a permanent value must be marked too.
         let extends_all = is_chosen || table.options.default_ttl_s > 0;
-        Ok(Selection { table, names, extended, extends_all, is_chosen })
+        Ok(Selection { table, names, extended, extends_all, is_chosen, time: None })
+    }
+
+    /// Sets the point in time of the rows, which a Parquet file records.
+    #[must_use]
+    #[cfg_attr(not(feature = "backup"), allow(dead_code, reason = "only a backup has one time"))]
+    pub fn at_time(self, time: Stamp) -> Selection<'a> {
+        Selection { time: Some(time), ..self }
     }
 
     /// The table that is exported.
@@ -155,7 +178,7 @@ impl<'a> Sink<'a> {
         let is_for_cassandra =
             matches!(encoding, Encoding::Text(Form::Csv(style)) if style.dialect().escapes_with_backslash());
         if is_for_cassandra && selection.extended.is_some() && !selection.is_chosen && selection.extends_all {
-            return Err(Fault::new(format!("the table has a default TTL; {EXPIRY_ADVICE}")).into());
+            return Err(Fault::new(format!("table {} has a default TTL; {EXPIRY_ADVICE}", selection.table.name)).into());
         }
 
         let plain_columns = is_json.then_some(columns_of(selection.table, selection.names)?.len());
@@ -167,7 +190,7 @@ impl<'a> Sink<'a> {
             Encoding::Text(form) => Output::Text(Box::new(Printer::new(table, names, form, out)?)),
             #[cfg(feature = "parquet")]
             Encoding::Parquet { portable } => {
-                Output::Parquet(Box::new(super::parquet::Printer::new(table, names, portable, out)?))
+                Output::Parquet(Box::new(super::parquet::Printer::new(table, names, portable, selection.time, out)?))
             }
             #[cfg(not(feature = "parquet"))]
             Encoding::Parquet { .. } => return Err(NO_PARQUET),
@@ -177,7 +200,7 @@ impl<'a> Sink<'a> {
 
     /// Adds a row.
     pub fn write(&mut self, row: &Row) -> Result<()> {
-        let Selection { extended, extends_all, .. } = self.selection;
+        let Selection { table, extended, extends_all, .. } = self.selection;
         let Some(extended) = extended else { return self.print(row) };
         if *extends_all {
             return self.print(&extended.row(row)?);
@@ -185,7 +208,9 @@ impl<'a> Sink<'a> {
 
         match (extended.expires(row)?, self.plain_columns, &mut self.output) {
             (true, Some(_), _) => self.print(&extended.row(row)?),
-            (true, None, _) => Err(Fault::new(format!("the table has rows that expire; {EXPIRY_ADVICE}")).into()),
+            (true, None, _) => {
+                Err(Fault::new(format!("table {} has rows that expire; {EXPIRY_ADVICE}", table.name)).into())
+            }
             (false, Some(columns), Output::Text(printer)) => printer.print_first(row, columns),
             (false, ..) => self.print(row),
         }

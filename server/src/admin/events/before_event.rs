@@ -11,6 +11,7 @@ use trefoil_s3::repository::When as AsOf;
 
 use super::EventAdmin;
 use crate::admin::schema;
+use crate::clock;
 use crate::jobs::restore::{RewindTarget, invalid};
 
 impl EventAdmin {
@@ -83,7 +84,12 @@ impl EventAdmin {
         request: &v1::RestoreRequest,
         source: Option<&ClusterState>,
     ) -> Vec<String> {
-        let Some(When::AtUs(at)) = request.when else { return Vec::new() };
+        let at = match request.when {
+            Some(When::AtUs(at)) => at,
+            // Without a plan, a recent DROP explains why the latest time lacks the data.
+            Some(When::Latest(_)) if source.is_none() => clock::wall_us(),
+            _ => return Vec::new(),
+        };
         let is_by_time = request.before_event.is_empty() && request.before_removal.is_none();
         if !is_by_time || !self.is_of_this_cluster(request) || self.cluster.state().level() < Level::THREE {
             return Vec::new();

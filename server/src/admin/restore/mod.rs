@@ -13,15 +13,16 @@ pub(crate) mod undo;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
 use prost::Message;
 use rustix::process::{Resource, getrlimit};
 use tonic::{Code, Status};
+use trefoil::events::removal::EVENT_SKEW_US_MAX;
 use trefoil::metadata::{Applied, ClusterState, Entry, Refusal, UndoNotice, UndoOutcome};
-use trefoil::model::{NodeId, TableId};
+use trefoil::model::{NodeId, Stamp, TableId};
 use trefoil::restore::hazards::Recovery;
 use trefoil_proto::v1;
 use trefoil_s3::Limits;
@@ -33,10 +34,11 @@ use super::commit::{applied_everywhere, commit_everywhere, latest_state};
 use super::security::join::JoinAdmin;
 use super::{access, schema};
 use crate::auth::Call;
+use crate::clock;
 use crate::cluster::Cluster;
 use crate::jobs::restore::instant::require_hold;
 use crate::jobs::restore::outage::outage;
-use crate::jobs::restore::{Plan, RestoreContext, call, id, invalid};
+use crate::jobs::restore::{Plan, RestoreContext, call, id, invalid, place};
 use crate::metadata_log::ENTRY_BYTES_MAX;
 
 use instant::InstantOptions;
@@ -48,6 +50,9 @@ const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long the live nodes may take to apply the entry.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The pause between the plans of a restore that waits for the archive.
+const ARCHIVE_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A plan may open one connection per this many file descriptors of the process's limit.
 const DESCRIPTORS_PER_REQUEST: u64 = 64;
@@ -79,7 +84,35 @@ impl RestoreAdmin {
         RestoreAdmin { cluster, backups, planner, restores, joins }
     }
 
+    /// Plans a restore. The latest time of this cluster's own archive must have the writes that precede the call, so it
+    /// is awaited for up to twice the recovery point objective. An archive that the request names may never advance.
     async fn plan(&self, caller: &Call, request: v1::RestoreRequest) -> Result<Plan, v1::Error> {
+        let is_own = request.cluster.is_empty()
+            && (request.place.is_none() || request.place == self.backups.location().map(place));
+        let rpo_max = self.cluster.shared.archive.as_ref().filter(|_| is_own).map(|archive| archive.rpo_max());
+        let needed_us = clock::wall_us().saturating_add(EVENT_SKEW_US_MAX);
+        let began = Instant::now();
+
+        loop {
+            let waited = began.elapsed();
+            let planned = self.plan_once(caller, request.clone()).await?;
+            let at = Stamp(planned.told.at_us);
+            let is_behind = planned.is_latest && clock::catch_up().wall_us(at) < needed_us;
+            let Some(rpo_max) = rpo_max.filter(|_| is_behind) else { return Ok(planned) };
+
+            if waited > 2 * rpo_max {
+                let at = at.pasteable();
+                let text = format!(
+                    "the archive reaches only {at}, so the restore would lack the latest writes; see `trefoil status` \
+                     and try again in a minute, or pass --at {at} to do without them"
+                );
+                return Err(v1::Error::new(Code::FailedPrecondition, text, v1::Outcome::NotApplied));
+            }
+            tokio::time::sleep(ARCHIVE_POLL_INTERVAL).await;
+        }
+    }
+
+    async fn plan_once(&self, caller: &Call, request: v1::RestoreRequest) -> Result<Plan, v1::Error> {
         let instant =
             InstantOptions { instant: request.instant, no_hold: request.no_hold }.check(&self.cluster.state())?;
         let mut planned = self.planner.plan_from_bucket(caller, request, Recovery::Restore).await?;

@@ -44,6 +44,8 @@ pub struct Plan {
     pub source: ClusterState,
     /// In a restore of final contents: the nodes whose archived logs have yet to pass the removal.
     pub lagging: Vec<NodeId>,
+    /// Whether tables are restored to the latest time that the archive reaches, because nothing has fixed another.
+    pub is_latest: bool,
     /// The kind of the first omission in `told.incomplete` to which the request does not consent. The plan can still be
     /// shown.
     unaccepted: Option<HazardKind>,
@@ -179,7 +181,10 @@ pub async fn plan(
     let record = record(order, (&repository, &moment), &told, state.level(), origins.records);
     let begun = RestoreBegun { restore, plan: record.encode_to_vec().into(), keyspaces, types, tables: wanted.tables };
     let unaccepted = first_refused(command, &consents, &omissions).map(|hazard| hazard.kind);
-    Ok(Plan { begun, told, keyspace_options, unaccepted, lagging: moment.lagging(), source: moment.state.clone() })
+    let has_time = matches!(request.when, Some(When::AtUs(_))) || request.before_removal.is_some() || is_cut(&request);
+    let is_latest = !has_time && !request.salvage;
+    let source = moment.state.clone();
+    Ok(Plan { begun, told, keyspace_options, unaccepted, is_latest, lagging: moment.lagging(), source })
 }
 
 /// The backups of `cluster`, for a plan. Below level 6, some node may be too old to read more than one bucket.
@@ -304,6 +309,7 @@ async fn plan_without_data(
         keyspace_options: BTreeMap::new(),
         lagging: Vec::new(),
         unaccepted: None,
+        is_latest: false,
         source: moment.state,
     })
 }

@@ -1,18 +1,20 @@
 //! `trefoil backup export` and `get`: read rows as of a point in time, directly from the bucket.
 
 mod changes;
+mod directory;
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use clap::{ArgGroup, Args};
 use serde_json::json;
 use tokio::runtime::Handle;
+use tokio::time::Instant;
 use trefoil::backup::{RequiredRegions, Scope};
 use trefoil::codec::EncodedRow;
-use trefoil::events::removal::{Before, Removal};
+use trefoil::events::removal::{Before, EVENT_SKEW_US_MAX, Removal};
 use trefoil::model::{
     Bound, Direction, Fragment, Merge, Order, PartitionKey, Stamp, Stream, Table, Token, TokenRange, Type, Value,
 };
@@ -26,6 +28,8 @@ use super::bucket::Bucket;
 use super::events;
 use crate::cli::args::point_in_time;
 use crate::cli::args::table_name::TableName;
+use crate::cli::backups::emptied::Emptied;
+use crate::cli::backups::waiting::{ARCHIVE_POLL_INTERVAL, ARCHIVE_WAIT_MAX};
 use crate::cli::connection::global::Global;
 use crate::cli::data::export::ExportOptions;
 use crate::cli::formats::destination::Destination;
@@ -33,6 +37,7 @@ use crate::cli::formats::merged;
 use crate::cli::formats::rows::{Form, Format};
 use crate::cli::formats::sink::{Encoding, Expiry, Selection, TimeOptions};
 use crate::cli::terminal::error::{Error, Result};
+use crate::cli::terminal::fault::Fault;
 use crate::cli::terminal::output;
 use crate::cli::values::json;
 
@@ -94,7 +99,7 @@ struct At {
     /// The point in time, inclusive: RFC 3339 (2026-03-01T12:00:00.250Z), microseconds since 1970, or '10m ago'
     #[arg(long, value_name = "TIME", value_parser = point_in_time::parse)]
     at: Option<Stamp>,
-    /// The latest time that the archived commit logs cover
+    /// The present, or the latest time that the archive of --cluster or --bucket covers
     #[arg(long, conflicts_with = "at")]
     latest: bool,
     /// Just before this entry of `trefoil events`; the cluster must be running
@@ -140,7 +145,7 @@ impl ExportBackup {
         }
 
         if let Some(directory) = &self.directory {
-            self.tables.iter().try_for_each(|name| self.check_no_other_run(&directory.join(name.to_string())))?;
+            self.tables.iter().try_for_each(|name| self.check_no_other_run(&directory.join(name.to_string()), at))?;
         }
 
         let is_json = global.json;
@@ -154,23 +159,6 @@ impl ExportBackup {
     fn encoding(&self) -> Result<Encoding<'_>> {
         let file = self.directory.as_ref().map(|directory| directory.join(self.part_name()));
         Encoding::new(self.format(), &self.options.style, file.as_deref().or(self.output.as_deref()))
-    }
-
-    /// Fails if a table's directory has a file that this run's parts do not replace, since readers take all of them.
-    fn check_no_other_run(&self, directory: &Path) -> Result<()> {
-        // A directory that cannot be listed is either missing, or fails later with a better message.
-        let names = std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.file_name());
-        let suffix = self.part_suffix();
-        let is_other = |name: &String| !name.starts_with(['.', '_']) && !name.contains(&suffix);
-
-        match names.map(|name| name.to_string_lossy().into_owned()).find(is_other) {
-            Some(name) => Err(Error::Arguments(format!(
-                "{} is not a part of this export, so its rows would be read twice; empty that directory, or choose \
-                 another --directory",
-                directory.join(name).display()
-            ))),
-            None => Ok(()),
-        }
     }
 
     fn part_name(&self) -> String {
@@ -196,7 +184,7 @@ impl ExportBackup {
         let mut file = self.output.clone();
         if let Some(directory) = &self.directory {
             let directory = directory.join(name.to_string());
-            std::fs::create_dir_all(&directory).map_err(|source| Error::file("create", &directory, source))?;
+            self.prepare_directory(&directory, at)?;
             file = Some(directory.join(self.part_name()));
         }
 
@@ -205,7 +193,7 @@ impl ExportBackup {
             // A part without vnodes still gets its file.
             None => Box::new(Merge::new(Vec::<FragmentStream>::new(), Direction::Forward)),
         };
-        let selection = Selection::new(table, None, self.options.times)?;
+        let selection = Selection::new(table, None, self.options.times)?.at_time(at);
         let out = Destination::open(file.as_deref())?;
         let count = merged::print(&selection, rows, self.encoding()?, at.seconds(), out)?;
 
@@ -260,8 +248,55 @@ impl GetBackup {
 }
 
 impl At {
-    /// The point in time, and each of the tables as of then. Fails before any data is read if one is unavailable.
+    /// The point in time, and each of the tables as of then. Fails before any data is read if one is unavailable. Waits
+    /// only for the running cluster's archive, because that of a lost cluster would never reach the time.
     async fn open(&self, names: &[TableName], global: &Global) -> Result<(Stamp, Vec<Source>)> {
+        if !self.bucket.is_of_running_cluster() {
+            return self.open_once(names, global).await;
+        }
+
+        let mut needed = Stamp(i64::MIN);
+        if self.latest {
+            let client = global.connect().await?;
+            for name in names {
+                if let Some(emptied) = Emptied::find(&client, name).await {
+                    return Err(emptied.refusal(name));
+                }
+            }
+
+            // Those reads have shown a node's clock, unless they failed.
+            let now_us = match client.observed_stamp() {
+                0 => client.next_timestamp_us(),
+                observed_us => observed_us,
+            };
+            needed = Stamp(now_us.saturating_add(EVENT_SKEW_US_MAX));
+        }
+
+        let give_up = Instant::now() + ARCHIVE_WAIT_MAX;
+        let mut is_noted = false;
+        loop {
+            let error = match self.open_once(names, global).await {
+                Ok((at, _)) if at < needed => Error::from(Fault::new(format!(
+                    "the archive reaches only {at}, so the latest writes would be missing; see `trefoil status`, or \
+                     pass --at {at} to do without them",
+                    at = at.pasteable()
+                ))),
+                Err(Error::Bucket(error)) if error.awaits_logs() => Error::Bucket(error),
+                result => return result,
+            };
+            if Instant::now() >= give_up {
+                return Err(error);
+            }
+
+            // The output of --json has only results and errors.
+            if !global.json && !std::mem::replace(&mut is_noted, true) {
+                output::note("waiting for the archive to reach that time");
+            }
+            tokio::time::sleep(ARCHIVE_POLL_INTERVAL).await;
+        }
+    }
+
+    async fn open_once(&self, names: &[TableName], global: &Global) -> Result<(Stamp, Vec<Source>)> {
         let required = RequiredRegions::only(self.from_regions.iter().cloned());
         let repository = self.bucket.open(global).await?.with_required_regions(required);
         let repository = repository.lean().avoiding_known_damage().await?;

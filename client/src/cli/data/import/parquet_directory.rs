@@ -1,12 +1,13 @@
 //! Finds the Parquet files of a directory that Spark, Hive, pandas or `backup export` has written.
 
+use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use percent_encoding::percent_decode;
 
-use crate::cli::formats::parquet::Datum;
+use crate::cli::formats::parquet::{Datum, recorded_time};
 use crate::cli::formats::rows::Format;
 use crate::cli::terminal::error::{Error, Result};
 use crate::cli::terminal::fault::Fault;
@@ -62,19 +63,42 @@ pub fn files(root: &Path) -> Result<Vec<(PathBuf, u64)>> {
             &format!("{reason}; export into an empty directory, or import the files one by one"),
         ));
     }
+    if has_several_times(&files)? {
+        return Err(refused(
+            root,
+            "has parts of different backups or times, which together match none of them; export all parts again into \
+             an empty directory, with the same --at or --backup",
+        ));
+    }
     Ok(files)
+}
+
+/// The number of parts of the export of a file that is named like `part-00001-of-00004.parquet`.
+fn total_parts(path: &Path) -> Option<usize> {
+    let (_, total) = path.file_stem()?.to_str()?.strip_prefix("part-")?.split_once("-of-")?;
+    total.parse().ok()
+}
+
+/// Whether the parts of one directory differ in the point in time that they record, or only some record one.
+fn has_several_times(files: &[(PathBuf, u64)]) -> Result<bool> {
+    for siblings in files.chunk_by(|(one, _), (other, _)| one.parent() == other.parent()) {
+        let mut times = BTreeSet::new();
+        for (path, _) in siblings.iter().filter(|(path, _)| total_parts(path).is_some()) {
+            let time = fs::File::open(path).and_then(|file| recorded_time(&file));
+            times.insert(time.map_err(|source| Error::file("read", path, source))?);
+        }
+        if times.len() > 1 {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Why the files that are named like `part-00001-of-00004.parquet` are not those of one complete export.
 fn missing_or_surplus_parts(files: &[(PathBuf, u64)]) -> Option<String> {
-    let total = |path: &Path| {
-        let (_, total) = path.file_stem()?.to_str()?.strip_prefix("part-")?.split_once("-of-")?;
-        total.parse::<usize>().ok()
-    };
-
     // Each directory like `year=2013` has its own parts.
     files.chunk_by(|(one, _), (other, _)| one.parent() == other.parent()).find_map(|files| {
-        let totals: Vec<usize> = files.iter().filter_map(|(path, _)| total(path)).collect();
+        let totals: Vec<usize> = files.iter().filter_map(|(path, _)| total_parts(path)).collect();
         let first = *totals.first()?;
         if totals.iter().any(|total| *total != first) {
             return Some("has the parts of several exports".to_owned());

@@ -21,6 +21,16 @@ const MAGIC: &[u8] = b"PAR1";
 const ENCRYPTED_MAGIC: &[u8] = b"PARE";
 const SCHEMA_FIELD: i16 = 2;
 
+/// The key of the point in time of an export from a backup, in microseconds since 1970.
+pub const TIME_KEY: &str = "trefoil.as_of_us";
+
+/// The point in time that a file records, if any.
+pub fn recorded_time(file: &impl ChunkReader) -> io::Result<Option<i64>> {
+    let footer = read_footer(file)?;
+    let entry = footer.file_metadata().key_value_metadata().into_iter().flatten().find(|entry| entry.key == TIME_KEY);
+    Ok(entry.and_then(|entry| entry.value.as_ref()?.parse().ok()))
+}
+
 /// Reads the footer of a file.
 pub fn read_footer(file: &impl ChunkReader) -> io::Result<ParquetMetaData> {
     let not_parquet = || invalid("this is not a Parquet file; check --format");

@@ -25,6 +25,7 @@ mod writer;
 
 pub use convert::to_value;
 pub use datum::Datum;
+pub use footer::recorded_time;
 pub use printer::Printer;
 pub use reader::Reader;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::io::{self, Write};
 
-use trefoil::model::{Table, Type, Value};
+use trefoil::model::{Stamp, Table, Type, Value};
 use trefoil_client::Row;
 
 use super::writer::Writer;
@@ -21,8 +21,14 @@ pub struct Printer<W: Write + Send> {
 }
 
 impl<W: Write + Send> Printer<W> {
-    /// Starts a file with the columns in `names`, or with all.
-    pub fn new(table: &Table, names: Option<&[String]>, portable: bool, out: W) -> Result<Printer<W>> {
+    /// Starts a file with the columns in `names`, or with all. Its footer records the point in `time`.
+    pub fn new(
+        table: &Table,
+        names: Option<&[String]>,
+        portable: bool,
+        time: Option<Stamp>,
+        out: W,
+    ) -> Result<Printer<W>> {
         let columns: Vec<(String, Type)> =
             columns_of(table, names)?.into_iter().map(|column| (column.name.clone(), column.ty.clone())).collect();
         let mut seen = BTreeSet::new();
@@ -30,7 +36,11 @@ impl<W: Write + Send> Printer<W> {
             return Err(Fault::of(name, "appears twice in --columns, which Parquet does not allow").into());
         }
 
-        Ok(Printer { writer: Writer::new(&columns, portable, out).map_err(failed)?, columns, empty_values: 0 })
+        let mut writer = Writer::new(&columns, portable, out).map_err(failed)?;
+        if let Some(time) = time {
+            writer.record_time(time);
+        }
+        Ok(Printer { writer, columns, empty_values: 0 })
     }
 
     /// Adds a row.

@@ -8,10 +8,12 @@ use parquet::basic::{Compression, ZstdLevel};
 use parquet::column::writer::ColumnWriter;
 use parquet::data_type::{ByteArray, FixedLenByteArray};
 use parquet::errors::ParquetError;
+use parquet::file::metadata::KeyValue;
 use parquet::file::properties::{EnabledStatistics, WriterProperties};
 use parquet::file::writer::{SerializedFileWriter, TrackedWrite};
-use trefoil::model::{Type, Value};
+use trefoil::model::{Stamp, Type, Value};
 
+use super::footer::TIME_KEY;
 use super::schema::{self, DURATION_FIELDS};
 use crate::cli::values::json;
 
@@ -84,6 +86,11 @@ impl<W: Write + Send> Writer<W> {
         let leaves = file.schema_descr().columns().iter().map(|_| Leaf::default()).collect();
         let types = columns.iter().map(|(_, ty)| ty.clone()).collect();
         Ok(Writer { file, types, group: RowGroup { leaves, portable, bytes: 0 }, group_bytes_max: bytes })
+    }
+
+    /// Records the point in time of the rows in the footer.
+    pub fn record_time(&mut self, time: Stamp) {
+        self.file.append_key_value_metadata(KeyValue::new(TIME_KEY.to_owned(), time.0.to_string()));
     }
 
     /// Adds a row with one value per column, each valid for its type; `None` is null.
