@@ -246,23 +246,10 @@ impl BootstrapHandler {
 }
 
 /// Establishes this node's identity, waits for the cluster's bootstrap if necessary, and opens the metadata log, which
-/// `handler` serves from then on. Everything runs on the current runtime.
-pub async fn enter(
-    handler: &BootstrapHandler,
-    vfs: Arc<dyn Vfs>,
-    data_directory: &std::path::Path,
-    rpc: Arc<dyn PeerRpc>,
-    timing: Timing,
-) -> Result<Arc<RaftLog>, BootstrapError> {
-    let log = enter_unchecked(handler, vfs, data_directory, rpc, timing).await?;
-    log.directory_checked(false, false);
-    Ok(log)
-}
-
-/// Like [`enter`], for a caller that calls [`MetadataLog::directory_checked`] itself.
+/// `handler` serves from then on. The caller must then call [`MetadataLog::directory_checked`].
 ///
 /// The start is reported to systemd after the last local check, and before the first wait for another node.
-pub(crate) async fn enter_unchecked(
+pub(crate) async fn enter(
     handler: &BootstrapHandler,
     vfs: Arc<dyn Vfs>,
     data_directory: &std::path::Path,

@@ -120,7 +120,10 @@ impl Site {
         let rpc = Arc::new(Line { net: Arc::clone(&self.net), own: self.config.peer_address.clone() });
         let entered = enter(&handler, Arc::new(self.vfs.clone()), Path::new("data"), rpc, self.timing).await;
         match &entered {
-            Ok(log) => *self.log.lock() = Some(Arc::clone(log)),
+            Ok(log) => {
+                log.directory_checked(false, false);
+                *self.log.lock() = Some(Arc::clone(log));
+            }
             Err(_) => drop(self.net.desks.lock().remove(&self.config.peer_address)),
         }
         entered

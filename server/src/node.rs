@@ -270,7 +270,7 @@ impl Node {
 
         // Join the metadata log, and learn the cluster state.
         let directory = &settings.data_directory;
-        let log = bootstrap::enter_unchecked(&handler, vfs.clone(), directory, rpc.clone(), Timing::default()).await?;
+        let log = bootstrap::enter(&handler, vfs.clone(), directory, rpc.clone(), Timing::default()).await?;
         let ceiling = Arc::new(CeilingFile::new(vfs.clone(), directory));
         handshake::learn_metadata(&*rpc, &*log, &heard, ceiling.read()?, settings.replication.without_others).await?;
 

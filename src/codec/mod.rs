@@ -21,7 +21,7 @@
 //! | persisted clock bound | `TRFLCLK1` | 1 | the server's `jobs::timekeeping` |
 //! | checkpoint of a restore | `TRFLRST1` | 2; reads 1 and 2 | `restore` |
 
-pub mod checked;
+pub(crate) mod checked;
 pub mod compress;
 pub mod entry;
 pub mod frame;

@@ -13,20 +13,20 @@
 //! - A read neither asks nor repairs replicas outside its level's scope (B109).
 //! - An answer is complete up to its end position, and says nothing about later rows.
 
-pub mod assemble;
-pub mod choice;
+pub(crate) mod assemble;
+pub(crate) mod choice;
 pub(crate) mod conflicts;
-pub mod consistency;
-pub mod digest;
-pub mod paging;
+pub(crate) mod consistency;
+pub(crate) mod digest;
+pub(crate) mod paging;
 mod plain;
-pub mod plan;
-pub mod read;
+pub(crate) mod plan;
+pub(crate) mod read;
 pub mod read_repair;
 mod split;
 #[cfg(test)]
 mod tests;
-pub mod write;
+pub(crate) mod write;
 
 pub use crate::codec::row::values::RowValues;
 pub use assemble::{Assembler, Extent, LargeRow, Next, PageLimits, ReadGuards, ResultRow};

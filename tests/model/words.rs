@@ -72,7 +72,7 @@ pub fn mutation(table: TableId, write: &Write) -> Mutation {
             }
             Part::Count(place, column, timestamp, Shard { node, incarnation, born, clock, value }) => {
                 let born = born.map(Timestamp);
-                let shard = model::counter::Shard { node: NodeId(node), incarnation, born, clock, value };
+                let shard = model::Shard { node: NodeId(node), incarnation, born, clock, value };
                 let cell = Cell { timestamp: Timestamp(timestamp), kind: CellKind::Counter(Counter::new(shard)) };
                 builder.add_row(row_key(place), Row { cells: vec![(ColumnId(column), cell)], ..Row::default() });
             }
@@ -160,7 +160,7 @@ fn cell_seen(cell: &Cell, now_s: i64) -> Seen {
             Seen::Expired(timestamp, Lifetime { ttl_s: *ttl_s, expiry_s: *expiry_s })
         }
         CellKind::Counter(counter) => {
-            let shard = |shard: &model::counter::Shard| Shard {
+            let shard = |shard: &model::Shard| Shard {
                 node: shard.node.0,
                 incarnation: shard.incarnation,
                 born: shard.born.map(|born| born.0),

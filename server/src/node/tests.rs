@@ -194,6 +194,7 @@ async fn a_node_that_starts_hears_no_other_cluster() {
     vfs.create_dir(data).unwrap();
     let rpc = Arc::new(AddressBook::new(desk.clone(), Default::default()));
     let log = bootstrap::enter(&desk, Arc::new(vfs), data, rpc, Timing::default()).await.unwrap();
+    log.directory_checked(false, false);
     let events = Arc::new(peer_port::LanePort { lane: 0, port: Arc::new(PeerPort::new(desk, Handle::current())) });
     assert!(events.hello().is_err(), "it does not serve yet");
     let (_stop, stopped) = watch::channel(false);
