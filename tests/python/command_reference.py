@@ -19,7 +19,7 @@ INTRODUCTION = f"""# Command reference
 
 This page is generated from the `--help` of [`trefoil`](#trefoil), the command line, and [`trefoild`](#trefoild), the
 server. The global options are listed once, under `trefoil`. Where commands share other options, each names them and
-links to their description. [The command line](cli.md) has a tour and describes the output."""
+links to their description. [The command line](cli.md) describes the shell and the output."""
 
 GLOBAL_OPTIONS = "Global options"
 
