@@ -147,9 +147,9 @@ const ARROWS: &[(&str, &[&str], &str)] = &[
 const PACKAGES: &[(&str, &[&str])] = &[
     ("", &[]),
     ("proto", &["trefoil"]),
-    ("server/certs", &[]),
-    ("server/commit", &[]),
-    ("server/s3", &["trefoil", "trefoil-proto"]),
+    ("src/certs", &[]),
+    ("src/commit", &[]),
+    ("src/s3", &["trefoil", "trefoil-proto"]),
     ("server/cql", &["trefoil"]),
     ("client/derive", &[]),
     ("client", &["trefoil", "trefoil-proto", "trefoil-certs", "trefoil-commit", "trefoil-derive", "trefoil-s3"]),
@@ -193,8 +193,8 @@ const OWNED_BY_STORE_FILES: &[(&str, &[&str])] = &[
     ("Sstable::open", &[]),
     (".with_published(", &[]),
     (".remove_once_settled(", &[]),
-    ("Change::FileAdded", &["src/store/manifest/change.rs"]),
-    ("Change::FileRemoved", &["src/store/manifest/change.rs"]),
+    ("Change::FileAdded", &["src/storage/store/manifest/change.rs"]),
+    ("Change::FileRemoved", &["src/storage/store/manifest/change.rs"]),
 ];
 
 /// File names that describe no job.
@@ -267,16 +267,16 @@ fn the_core_uses_no_io_clock_or_threads() {
 fn buckets_are_opened_in_one_place() {
     // Besides the opener: a node's own clients, and commands that need more of a client than an object store has.
     const ALLOWED: [&str; 6] = [
-        "server/s3/src/s3/mod.rs",
-        "server/s3/src/repository/connect.rs",
+        "src/s3/s3/mod.rs",
+        "src/s3/repository/connect.rs",
         "server/src/archive/mod.rs",
         "server/src/archive/drills.rs",
-        "client/src/cli/backups/backup/deletions.rs",
-        "client/src/cli/backups/backup/maintenance.rs",
+        "client/cli/backups/backup/deletions.rs",
+        "client/cli/backups/backup/maintenance.rs",
     ];
 
     let mut faults = Vec::new();
-    for source in ["server/src", "server/s3/src", "client/src"].into_iter().flat_map(sources) {
+    for source in ["server/src", "src/s3", "client/src"].into_iter().flat_map(sources) {
         for (number, line) in source.statements() {
             if line.contains("S3::connect") && !ALLOWED.contains(&source.path.as_str()) {
                 faults.push(format!("{}:{number}: open buckets with `Connect`", source.path));
@@ -289,7 +289,7 @@ fn buckets_are_opened_in_one_place() {
 #[test]
 fn one_component_of_the_store_names_and_publishes_sstables() {
     let mut faults = Vec::new();
-    for source in sources("src/store").iter().filter(|source| !source.path.starts_with("src/store/files/")) {
+    for source in sources("src/storage/store").iter().filter(|source| !source.path.starts_with("src/storage/store/files/")) {
         for (number, line) in source.statements() {
             for (api, exempt) in OWNED_BY_STORE_FILES {
                 if line.contains(api) && !exempt.contains(&source.path.as_str()) {

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
-use trefoil::model::Instant;
+use trefoil_model::Instant;
 
 /// Bytes kept of a driver's name and version.
 const DRIVER_BYTES_MAX: usize = 128;

@@ -16,8 +16,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rustix::time::{ClockId, clock_gettime};
 use tokio::time::{Interval, MissedTickBehavior, Sleep};
-use trefoil::model::Instant;
-use trefoil::received::catch_up::CatchUp;
+use trefoil_model::Instant;
+use trefoil_model::catch_up::CatchUp;
 
 /// The environment variable that offsets the wall clock of a process, in milliseconds. Tests have no other way to give
 /// two processes on one machine different clocks.
@@ -112,7 +112,7 @@ pub(crate) fn describe_step(step_us: i64) -> String {
     format!("{seconds} s {}", if step_us > 0 { "ahead" } else { "back" })
 }
 
-/// A node's handle on its [`trefoil::liveness::TrustedTime`]. The default trusts the node's time.
+/// A node's handle on its [`trefoil_cluster::liveness::TrustedTime`]. The default trusts the node's time.
 #[derive(Debug, Clone)]
 pub(crate) struct TrustedClock(Arc<Trusted>);
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use prost::Message;
 use tonic::Status;
-use trefoil::metadata::{ClusterState, Level};
-use trefoil::model::{KeyspaceId, NodeId};
+use trefoil_meta::metadata::{ClusterState, Level};
+use trefoil_model::{KeyspaceId, NodeId};
 use trefoil_proto::v1::{CallKind, NodeQuestion};
 
 use crate::coordinate::{Lane, Shared};

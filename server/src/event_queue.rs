@@ -1,8 +1,8 @@
 //! A queue that holds the events of one part of the node until `jobs::events` collects them.
 
 use parking_lot::Mutex;
-use trefoil::events::{Event, Topic};
-use trefoil::model::Stamp;
+use trefoil_meta::events::{Event, Topic};
+use trefoil_model::Stamp;
 
 use crate::clock;
 

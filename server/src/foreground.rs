@@ -9,10 +9,10 @@ use std::time::Duration;
 use metrics::gauge;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
-use trefoil::model::Instant;
-use trefoil::pacer::{Delays, Pacer, WINDOW_US};
-use trefoil::vfs::TRICKLE_BYTES;
-use trefoil::vfs::burst::set_burst_bytes;
+use trefoil_model::Instant;
+use trefoil_storage::pacer::{Delays, Pacer, WINDOW_US};
+use trefoil_storage::vfs::TRICKLE_BYTES;
+use trefoil_storage::vfs::burst::set_burst_bytes;
 
 use crate::clock;
 use crate::metrics::disk::take_awaited_syncs;

@@ -37,6 +37,7 @@ mod descriptors;
 pub mod dev;
 mod disk_space;
 mod event_queue;
+mod features;
 pub mod foreground;
 #[cfg(test)]
 mod generated_page;
@@ -44,7 +45,6 @@ pub mod hints;
 pub mod huge_pages;
 #[cfg(test)]
 mod in_process;
-mod jobs;
 mod join;
 mod log_output;
 mod memory;
@@ -68,8 +68,8 @@ pub mod version;
 // For `tests/fuzz`.
 pub use api::grpc::request_memory;
 pub use bootstrap::introduction_again;
-pub use jobs::restore::task::Order;
-pub use jobs::timekeeping::CeilingFile;
+pub use crate::features::restore::job::task::Order;
+pub use crate::features::clock::timekeeping::CeilingFile;
 
 #[cfg(test)]
 #[path = "../../tests/soak/mod.rs"]

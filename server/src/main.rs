@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
-use trefoil::metadata::Level;
+use trefoil_meta::metadata::Level;
 use trefoil_server::allocator;
 use trefoil_server::dev::{self, DevOptions, ExtraOptions, WanCommand};
 use trefoil_server::recover::RecoverCommand;

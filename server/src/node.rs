@@ -41,13 +41,18 @@ use tokio::net::{TcpListener, TcpSocket};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, JoinSet};
-use trefoil::commitlog::Position;
-use trefoil::metadata::{ClusterState, Level};
-use trefoil::model::{Identity, Instant, NodeId, Stamp};
-use trefoil::snapshot::TableLabel;
-use trefoil::store::{Content, Store, StoreOptions, TableSpec};
-use trefoil::vfs::Vfs;
+use trefoil_storage::commitlog::Position;
+use trefoil_meta::metadata::{ClusterState, Level};
+use trefoil_model::{Identity, Instant, NodeId, Stamp};
+use trefoil_storage::snapshot::TableLabel;
+use trefoil_storage::store::{Content, Store, StoreOptions, TableSpec};
+use trefoil_storage::vfs::Vfs;
 
+use client_port::{Claimed, ClientPort};
+use incarnation::{PreviousRuns, StartedRun};
+use live_settings::LiveSettings;
+use peer_port::{PeerPort, serve_peers};
+use tasks::run_lane;
 use crate::admin::Admin;
 use crate::archive::{Archive, BackupSettings, States};
 use crate::auth::Auth;
@@ -58,9 +63,9 @@ use crate::config::{Config, CqlAddresses};
 use crate::coordinate::{Admission, CounterTurns, Guardrails, Lane, LanePostman, Limits, Shared};
 use crate::foreground::Foreground;
 use crate::hints::{Ground, HintSettings, Hints};
-use crate::jobs::audit::Auditor;
-use crate::jobs::restore::task::{RestoreTasks, S3Buckets, TaskContext};
-use crate::jobs::timekeeping::{CeilingFile, Timekeeper};
+use crate::features::repair::audit::Auditor;
+use crate::features::restore::job::task::{RestoreTasks, S3Buckets, TaskContext};
+use crate::features::clock::timekeeping::{CeilingFile, Timekeeper};
 use crate::metadata_log::{MetadataLog, RaftLog, Timing};
 use crate::net::accept::Acceptor;
 use crate::net::transport::{Transport, TransportError, TransportSettings};
@@ -72,11 +77,6 @@ use crate::replication::{HeardClocks, Intake, Replication, ReplicationSettings, 
 use crate::runtime::ThreadRuntime;
 use crate::runtime::erased::{spawn, spawn_blocking};
 use crate::settings::Catalog;
-use client_port::{Claimed, ClientPort};
-use incarnation::{PreviousRuns, StartedRun};
-use live_settings::LiveSettings;
-use peer_port::{PeerPort, serve_peers};
-use tasks::run_lane;
 
 pub use address_book::AddressBook;
 
@@ -115,7 +115,7 @@ pub struct NodeSettings {
     /// The limits of repair jobs.
     pub repair: crate::config::RepairConfig,
     /// The limits for topology plans and replacements.
-    pub topology: trefoil::topology::Limits,
+    pub topology: trefoil_cluster::topology::Limits,
     /// The rate limit of moves and rebuilds.
     pub streaming: crate::config::StreamingConfig,
     /// The limits of one request.
@@ -210,7 +210,7 @@ pub enum StartError {
     Birth(#[from] BootstrapError),
     /// The data directory could not be opened.
     #[error(transparent)]
-    Core(#[from] trefoil::Error),
+    Core(#[from] trefoil_model::Error),
     /// The backup bucket cannot be used.
     #[error("cannot use the backup bucket: {0}; check the [backup] settings")]
     Backup(#[from] trefoil_s3::Error),
@@ -353,7 +353,7 @@ impl Node {
     }
 
     /// Stops accepting requests, finishes those in progress, flushes the memtables and ends all threads.
-    pub async fn stop(self) -> Result<(), trefoil::Error> {
+    pub async fn stop(self) -> Result<(), trefoil_model::Error> {
         self.drain_clients().await;
 
         let patience = clock::after(STOP_TIMEOUT);
@@ -432,7 +432,7 @@ fn open(port: TcpSocket, setting: &'static str, address: &str) -> Result<TcpList
 
 /// Removes the file from which version 0.1.2 would continue its counter shards after a downgrade, although this run may
 /// have replaced their data.
-fn remove_kept_shards(vfs: &dyn Vfs, directory: &Path) -> trefoil::Result<()> {
+fn remove_kept_shards(vfs: &dyn Vfs, directory: &Path) -> trefoil_model::Result<()> {
     let path = directory.join("counters");
     if vfs.exists(&path)? {
         vfs.remove(&path)?;
@@ -520,7 +520,7 @@ fn own_table_specs(state: &ClusterState, node: NodeId) -> Vec<TableSpec> {
     specs
 }
 
-fn record_loading_tables(store: &Store, state: &ClusterState) -> trefoil::Result<()> {
+fn record_loading_tables(store: &Store, state: &ClusterState) -> trefoil_model::Result<()> {
     if state.level() >= Level::FOUR { store.table_lifecycle().record_loading_tables() } else { Ok(()) }
 }
 

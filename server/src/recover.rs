@@ -8,14 +8,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use clap::Subcommand;
-use trefoil::metadata::{Applied, ClusterState, ForcedRecovery, Survivor};
-use trefoil::model::NodeId;
-use trefoil::ring::NodeState;
-use trefoil::store::Stopped;
-use trefoil::topology::last_copies::check_recovery;
-use trefoil::vfs::disk::{DiskVfs, ReadOnlyDiskVfs};
-use trefoil::vfs::{Lock, Vfs};
-use trefoil::{Error, Result};
+use trefoil_meta::metadata::{Applied, ClusterState, ForcedRecovery, Survivor};
+use trefoil_model::{NodeId, Error, Result};
+use trefoil_meta::ring::NodeState;
+use trefoil_storage::store::Stopped;
+use trefoil_cluster::topology::last_copies::check_recovery;
+use trefoil_storage::vfs::disk::{DiskVfs, ReadOnlyDiskVfs};
+use trefoil_storage::vfs::{Lock, Vfs};
 
 use crate::metadata_log::Files;
 

@@ -22,13 +22,13 @@ use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 use tracing::Level;
 use tracing_subscriber::EnvFilter;
-use trefoil::snapshot::TableLabel;
-use trefoil::vfs::cached::CachedVfs;
-use trefoil::vfs::disk::DiskVfs;
+use trefoil_storage::snapshot::TableLabel;
+use trefoil_storage::vfs::cached::CachedVfs;
+use trefoil_storage::vfs::disk::DiskVfs;
 
-use crate::admin::metrics;
-use crate::admin::status::alarms;
-use crate::admin::status::availability::{UNAVAILABLE, WAITING, client_obstacle, healing_obstacle, restart_obstacle};
+use crate::features::status::metrics;
+use crate::features::status::admin::alarms;
+use crate::features::status::admin::availability::{UNAVAILABLE, WAITING, client_obstacle, healing_obstacle, restart_obstacle};
 use crate::api::http::console::Console;
 use crate::api::http::{self, Check, Condition, Diagnosis, Health};
 use crate::auth::Auth;
@@ -92,7 +92,7 @@ pub enum ServeError {
     Start(#[from] StartError),
     /// The memtables could not be flushed. The commit log still holds their data.
     #[error("the node did not stop cleanly: {0}; the next start replays the commit log")]
-    Stop(#[source] trefoil::Error),
+    Stop(#[source] trefoil_model::Error),
     /// A second signal interrupted the shutdown.
     #[error("a second signal interrupted the shutdown; the next start replays the commit log")]
     Hurried,
@@ -207,7 +207,7 @@ async fn run(
             return Ok(());
         }
         () = &mut input => return Ok(()),
-        reason = removed => return Err(StartError::from(trefoil::Error::invalid("cannot start", reason)).into()),
+        reason = removed => return Err(StartError::from(trefoil_model::Error::invalid("cannot start", reason)).into()),
     };
 
     let _monitor = watch_memory(config, started.shared())?;

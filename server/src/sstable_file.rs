@@ -6,9 +6,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trefoil::Result;
-use trefoil::vfs::File;
-use trefoil::vfs::disk::DiskFile;
+use trefoil_model::Result;
+use trefoil_storage::vfs::File;
+use trefoil_storage::vfs::disk::DiskFile;
 
 use self::mapping::Mapping;
 

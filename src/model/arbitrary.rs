@@ -9,7 +9,7 @@ use proptest::prelude::*;
 use proptest::sample::select;
 use uuid::Uuid;
 
-use super::{Field, Type, UserType, Value};
+use trefoil_model::{Field, Type, UserType, Value};
 
 /// What is known of the user-defined types in an arbitrary type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -101,7 +101,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::model::{ClusteringKey, Order, Value};
+    use crate::{ClusteringKey, Order, Value};
 
     fn number(unscaled: i64, scale: i32) -> Value {
         Value::Decimal { scale, unscaled: unscaled.into() }

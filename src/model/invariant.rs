@@ -5,10 +5,9 @@
 pub const BROKEN_INVARIANT: &str = "broken invariant: ";
 
 /// Like `assert!`, but stops the whole node. The message names the object, and has no keys or values of rows.
+#[macro_export]
 macro_rules! invariant {
     ($holds:expr, $($message:tt)+) => {
-        assert!($holds, "{}{}", $crate::model::invariant::BROKEN_INVARIANT, format_args!($($message)+))
+        assert!($holds, "{}{}", $crate::invariant::BROKEN_INVARIANT, format_args!($($message)+))
     };
 }
-
-pub(crate) use invariant;

@@ -124,8 +124,8 @@ mod tests {
     use uuid::{Uuid, Variant};
 
     use super::*;
-    use crate::model::Type;
-    use crate::model::value::validate;
+    use crate::Type;
+    use crate::value::validate;
 
     fn paths(request: &[u8], end: ListEnd, timestamp: i64, count: usize) -> Vec<Bytes> {
         let mut paths = ListPaths::new(request);
@@ -207,8 +207,8 @@ mod tests {
             };
             let (a, b) = (timeuuid(a), timeuuid(b));
             let key = |value: &Bytes| {
-                let ascending = [(Type::TimeUuid, crate::model::Order::Ascending)];
-                crate::model::ClusteringKey::encode(std::slice::from_ref(value), &ascending).unwrap()
+                let ascending = [(Type::TimeUuid, crate::Order::Ascending)];
+                crate::ClusteringKey::encode(std::slice::from_ref(value), &ascending).unwrap()
             };
             prop_assert_eq!(compare_list_paths(&a, &b), key(&a).cmp(&key(&b)));
         }

@@ -8,7 +8,7 @@ use futures_util::stream::{self, StreamExt};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
-use trefoil::model::Type;
+use trefoil_model::Type;
 use trefoil_proto::convert::types::result_column;
 use trefoil_proto::convert::value;
 use trefoil_proto::v1;

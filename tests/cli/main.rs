@@ -21,7 +21,7 @@ use std::sync::Arc;
 use serde_json::Value as Json;
 use tempfile::TempDir;
 
-use trefoil::model::Value;
+use trefoil_model::Value;
 use trefoil_proto::convert::value;
 use trefoil_proto::v1::cell_write::{Element, Op as CellOp};
 use trefoil_proto::v1::{self, CellWrite};

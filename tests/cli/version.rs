@@ -1,16 +1,16 @@
 //! How a build finds its commit, and where the commit is shown.
 
-#[path = "../../server/commit/src/head.rs"]
+#[path = "../../src/commit/head.rs"]
 mod head;
 
 use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use trefoil::metadata::Level;
+use trefoil_meta::metadata::Level;
 
-use super::{Cli, always, json};
 use head::Head;
+use super::{Cli, always, json};
 
 /// Runs a script without the user's git configuration.
 fn run(directory: &Path, script: &str) -> String {
@@ -27,8 +27,8 @@ fn run(directory: &Path, script: &str) -> String {
 fn the_commit_is_found_and_tracked_in_every_kind_of_checkout() {
     let directory = tempfile::tempdir().unwrap();
     let root = directory.path();
-    run(root, "git init; mkdir -p server/commit; echo '$Format:%H$' >server/commit/archived");
-    fs::write(root.join("server/commit/.gitattributes"), include_str!("../../server/commit/.gitattributes")).unwrap();
+    run(root, "git init; mkdir -p src/commit; echo '$Format:%H$' >src/commit/archived");
+    fs::write(root.join("src/commit/.gitattributes"), include_str!("../../src/commit/.gitattributes")).unwrap();
     assert_eq!(Head::of(root).commit, "unknown");
 
     for (script, tree) in [

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use trefoil::model::{CellKind, Mutation};
+use trefoil_model::{CellKind, Mutation};
 use trefoil_proto::v1::Consistency::{All, One};
 use trefoil_proto::v1::repair_client::RepairClient;
 use trefoil_proto::v1::value::Kind;

@@ -3,9 +3,9 @@
 use std::fs;
 use std::path::PathBuf;
 
-use trefoil::backup::{Index, layout};
-use trefoil_proto::v1::Consistency::Quorum;
 use uuid::Uuid;
+use trefoil_backup::objects::{Index, layout};
+use trefoil_proto::v1::Consistency::Quorum;
 
 use crate::bucket::Bucket;
 use crate::cluster::Cluster;

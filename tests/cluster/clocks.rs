@@ -5,7 +5,8 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use tonic::Code;
-use trefoil::received::namer::AHEAD_MAX_US;
+use uuid::Uuid;
+use trefoil_model::catch_up::AHEAD_MAX_US;
 use trefoil_client::Client;
 use trefoil_proto::v1::Consistency::{All, One, Quorum};
 use trefoil_proto::v1::repair_client::RepairClient;
@@ -14,7 +15,6 @@ use trefoil_proto::v1::{
     ExecuteRequest, HintsAction, MutateRequest, NodeReport, Outcome, RepairState, SetRepairScheduleRequest, Snapshot,
     StartRepairRequest,
 };
-use uuid::Uuid;
 
 use crate::cluster::Cluster;
 use crate::door::{statement, write_request};

@@ -7,8 +7,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use futures_util::future::join_all;
 use tokio::task::JoinSet;
-use trefoil::vfs::Vfs;
-use trefoil::vfs::memory::MemoryVfs;
+use trefoil_storage::vfs::Vfs;
+use trefoil_storage::vfs::memory::MemoryVfs;
 use trefoil_client::{Client, Outcome};
 use trefoil_proto::v1::Consistency::{self, All, One, Quorum};
 use trefoil_proto::v1::change::Op;

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use serde_json::{Value as Json, json};
-use trefoil::backup::layout::parse_piece;
+use trefoil_backup::objects::layout::parse_piece;
 
 use crate::dev::Dev;
 use crate::dev_chaos::Site;

@@ -112,7 +112,7 @@ async fn each_fault_takes_effect_is_healed_and_is_recorded_once() {
     let mut site = Site::start(&["--chaos", "--vnodes", "8"]).await;
     let client = Client::builder([format!("127.0.0.1:{}", site.port)]).zone("a").connect().await.unwrap();
     let schema = "CREATE KEYSPACE IF NOT EXISTS k; CREATE TABLE IF NOT EXISTS k.t (id int PRIMARY KEY);";
-    for statement in trefoil::cql::parse(schema).unwrap() {
+    for statement in trefoil_meta::cql::parse(schema).unwrap() {
         until("the schema is applied", async || client.apply(&statement).await).await;
     }
     let write = |level| client.insert("k.t").key("id", 1).consistency(level).timeout(Duration::from_secs(2)).send();
@@ -180,7 +180,7 @@ async fn partial_faults_take_effect_and_the_status_names_them() {
     let zone = ["a", "b", "c"][usize::from(healthy - 1)];
     let client = Client::builder([site.endpoint(healthy)]).zone(zone).connect().await.unwrap();
     let apply = async |schema: &str| {
-        for statement in trefoil::cql::parse(schema).unwrap() {
+        for statement in trefoil_meta::cql::parse(schema).unwrap() {
             until("the schema is applied", async || client.apply(&statement).await).await;
         }
     };

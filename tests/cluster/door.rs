@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use tonic::Request;
 use tonic::transport::{Channel, Endpoint};
-use trefoil::cql;
-use trefoil::model::{PartitionKey, Type, VnodeBits};
+use trefoil_meta::cql;
+use trefoil_model::{PartitionKey, Type, VnodeBits};
 use trefoil_proto::MESSAGE_BYTES_MAX;
 use trefoil_proto::convert::schema::ddl;
 use trefoil_proto::v1::change::Op;
@@ -165,7 +165,7 @@ pub fn read_request(key: i64, level: Consistency) -> ReadRequest {
 /// The nodes that hold a row of `app.kv`, one per zone.
 pub fn replicas(topology: &Topology, key: i64) -> Vec<u32> {
     let bits = VnodeBits::new(topology.vnode_bits as u8).unwrap();
-    let bytes = trefoil::model::Value::Integer(key).encode(&Type::BigInt).unwrap();
+    let bytes = trefoil_model::Value::Integer(key).encode(&Type::BigInt).unwrap();
     let vnode = bits.vnode(PartitionKey::encode(&[bytes], &[Type::BigInt]).unwrap().token());
     topology.zones.iter().map(|zone| zone.owners[vnode.0 as usize]).collect()
 }

@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde_json::Value;
-use trefoil::backup::Piece;
-use trefoil::commitlog::Logged;
-use trefoil::model::{Token, VnodeBits};
+use trefoil_backup::objects::Piece;
+use trefoil_storage::commitlog::Logged;
+use trefoil_model::{Token, VnodeBits};
 use trefoil_proto::v1::Consistency::{All, Quorum};
 
 use crate::cluster::Cluster;

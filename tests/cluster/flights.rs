@@ -9,10 +9,10 @@ use std::collections::BTreeMap;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
+use uuid::Uuid;
 use trefoil_client::{Client, Consistency, Row, Select, SnapshotOf, Write};
 use trefoil_proto::v1::restore_request::{What, When};
 use trefoil_proto::v1::{BackupPhase, RestoreRequest, TableRef};
-use uuid::Uuid;
 
 use crate::accidents::ledger::Site;
 use crate::bucket::Bucket;
@@ -164,7 +164,7 @@ async fn all_flights_come_back_after_a_wrong_delete() {
     let bucket = Bucket::serve().await;
     let cluster = Cluster::start_with(1, bucket.settings()).await;
     let client = Client::builder(cluster.endpoints()).consistency(Consistency::Quorum).connect().await.unwrap();
-    for statement in trefoil::cql::parse(SCHEMA).unwrap() {
+    for statement in trefoil_meta::cql::parse(SCHEMA).unwrap() {
         client.apply(&statement).await.unwrap();
     }
     let started = Instant::now();
@@ -215,7 +215,7 @@ async fn one_command_reverts_a_job_that_deleted_a_tenth_while_a_driver_kept_writ
     let (flights, bucket) = (Flights::read(), Bucket::serve().await);
     let mut site = Site::start(&bucket).await;
     let client = site.cluster.client().await;
-    for statement in trefoil::cql::parse(SCHEMA).unwrap() {
+    for statement in trefoil_meta::cql::parse(SCHEMA).unwrap() {
         client.apply(&statement).await.unwrap();
     }
     operate(&site.cluster, &format!("role grant shop read,write --on {LIVE}")).await;

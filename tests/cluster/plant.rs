@@ -5,10 +5,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use prost::Message;
-use trefoil::codec::{CheckedRecord, RecordKind};
-use trefoil::model::{
-    Cell, CellKind, ClusteringKey, Deletion, Mutation, NodeId, PartitionKey, Row, Stamp, Table, Timestamp, VnodeBits,
-};
+use trefoil_model::codec::{CheckedRecord, RecordKind};
+use trefoil_model::{Cell, CellKind, ClusteringKey, Deletion, Mutation, NodeId, PartitionKey, Row, Stamp, Table, Timestamp, VnodeBits};
 use trefoil_client::Client;
 use trefoil_proto::v1;
 use trefoil_proto::v1::peer_client::PeerClient;
@@ -76,7 +74,7 @@ impl Planter {
                 body: call.encode_to_vec().into(),
                 cluster_id: self.cluster_id.clone(),
                 node_id: sender,
-                level_max: trefoil::metadata::Level::NEWEST.0,
+                level_max: trefoil_meta::metadata::Level::NEWEST.0,
                 target_id: node,
                 ..Default::default()
             };

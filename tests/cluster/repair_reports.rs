@@ -1,7 +1,7 @@
 //! What the command line and the metrics report about repair jobs and nights.
 
 use serde_json::{Value as Json, json};
-use trefoil::model::CellKind;
+use trefoil_model::CellKind;
 use trefoil_proto::v1::Consistency::All;
 
 use crate::cluster::Cluster;

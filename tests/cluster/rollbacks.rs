@@ -3,7 +3,7 @@
 use std::fs;
 
 use tempfile::TempDir;
-use trefoil::codec::frame::{Framed, put_frame, read_frame};
+use trefoil_model::codec::frame::{Framed, put_frame, read_frame};
 use trefoil_client::Outcome;
 use trefoil_proto::v1::Consistency::{All, One, Quorum};
 

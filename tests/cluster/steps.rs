@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil::backup::{Index, Manifest, Part, Piece, layout};
+use trefoil_backup::objects::{Index, Manifest, Part, Piece, layout};
 use trefoil_client::Client;
 use trefoil_proto::v1::backup_client::BackupClient;
 use trefoil_proto::v1::restore_request::{What, When};

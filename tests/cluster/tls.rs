@@ -7,7 +7,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tonic::Status;
 use tonic::transport::Channel;
-use trefoil::metadata::Level;
+use trefoil_meta::metadata::Level;
 use trefoil_client::certs::{Authority, Directory, Issued, Validity, now_s};
 use trefoil_proto::v1::Consistency::All;
 use trefoil_proto::v1::peer_client::PeerClient;

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 use tonic::Code;
-use trefoil::metadata::Level;
+use trefoil_meta::metadata::Level;
 use trefoil_client::Client;
 
 use crate::bucket::Bucket;

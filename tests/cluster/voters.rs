@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use tempfile::TempDir;
-use trefoil::codec::frame::{Framed, put_frame, read_frame};
+use trefoil_model::codec::frame::{Framed, put_frame, read_frame};
 use trefoil_client::Client;
 use trefoil_proto::v1::StatusResponse;
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
-use trefoil::model::Value;
+use trefoil_model::Value;
 use trefoil_client::Client;
 use trefoil_proto::v1::Consistency::{One, Quorum};
 use trefoil_proto::v1::TableRef;

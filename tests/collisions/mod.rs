@@ -1,6 +1,6 @@
 //! Partition keys that share a token. For a key of 16 bytes, Murmur3 x64-128 is a bijection, so it can be inverted.
 
-use trefoil::model::Token;
+use trefoil_model::Token;
 
 const C1: u64 = 0x87c3_7b91_1142_53d5;
 const C2: u64 = 0x4cf5_ad43_2745_937f;

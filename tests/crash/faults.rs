@@ -19,8 +19,8 @@
 mod run;
 mod script;
 
-use trefoil::Error;
-use trefoil::vfs::faulty::{Fault, Operation};
+use trefoil_model::Error;
+use trefoil_storage::vfs::faulty::{Fault, Operation};
 
 use super::*;
 use run::Run;

@@ -1,9 +1,9 @@
 //! What snapshots hold, read from their files by themselves.
 
-use trefoil::codec::EncodedRow;
-use trefoil::model::{Merge, Stream};
-use trefoil::snapshot::Snapshot;
-use trefoil::sstable::{BlockCache, FragmentStream, Sstable, SstableMeta, file_name};
+use trefoil_model::codec::EncodedRow;
+use trefoil_model::{Merge, Stream};
+use trefoil_storage::snapshot::Snapshot;
+use trefoil_storage::sstable::{BlockCache, FragmentStream, Sstable, SstableMeta, file_name};
 
 use super::*;
 

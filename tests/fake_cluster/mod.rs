@@ -1,5 +1,5 @@
 //! An in-process fake cluster that serves real gRPC connections, for the tests of the client library
-//! (`client/src/tests`) and of the command line (`tests/cli`). A test's handler decides the reply to each operation.
+//! (`client/driver/tests`) and of the command line (`tests/cli`). A test's handler decides the reply to each operation.
 
 #![allow(dead_code, reason = "each of the two test targets uses a part")]
 #![allow(clippy::result_large_err, reason = "the services return the error types of the protocol")]

@@ -1,6 +1,6 @@
 //! The decoder of the cursors that consumers of a change stream send.
 
-use trefoil::feed::cursor::Cursor;
+use trefoil_cluster::feed::cursor::Cursor;
 
 use super::{bytes, framed};
 

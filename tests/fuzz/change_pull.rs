@@ -1,7 +1,7 @@
 //! The decoders of pulls, of their answers, and of the keys of a change log.
 
-use trefoil::feed::pull::{Pull, Pulled};
-use trefoil::model::change_log::PartKey;
+use trefoil_cluster::feed::pull::{Pull, Pulled};
+use trefoil_model::change_log::PartKey;
 
 use super::bytes;
 

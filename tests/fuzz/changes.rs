@@ -5,20 +5,17 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trefoil::codec::frame::{Framed, put_frame, read_frame};
-use trefoil::codec::varint::Reader;
-use trefoil::codec::{CheckedRecord, RecordKind};
-use trefoil::model::{
-    Cell, CellKind, ClusteringKey, ColumnId, CompactionOptions, Durability, Identity, KeyspaceId, Mutation,
-    MutationName, NodeId, PartitionKey, Row, Stamp, TableId, Timestamp, Type, VnodeBits,
-};
-use trefoil::received::ReceivedSet;
-use trefoil::received::told::{Floors, Reconciled, Told};
-use trefoil::snapshot::TableLabel;
-use trefoil::store::{BeforeDrop, Content, SnapshotOptions, Stopped, Store, StoreOptions, TableSpec};
-use trefoil::vfs::Vfs;
-use trefoil::vfs::memory::MemoryVfs;
 use uuid::Uuid;
+use trefoil_model::codec::frame::{Framed, put_frame, read_frame};
+use trefoil_model::codec::varint::Reader;
+use trefoil_model::codec::{CheckedRecord, RecordKind};
+use trefoil_model::{Cell, CellKind, ClusteringKey, ColumnId, CompactionOptions, Durability, Identity, KeyspaceId, Mutation, MutationName, NodeId, PartitionKey, Row, Stamp, TableId, Timestamp, Type, VnodeBits};
+use trefoil_storage::received::ReceivedSet;
+use trefoil_storage::received::told::{Floors, Reconciled, Told};
+use trefoil_storage::snapshot::TableLabel;
+use trefoil_storage::store::{BeforeDrop, Content, SnapshotOptions, Stopped, Store, StoreOptions, TableSpec};
+use trefoil_storage::vfs::Vfs;
+use trefoil_storage::vfs::memory::MemoryVfs;
 
 use super::targets::files;
 

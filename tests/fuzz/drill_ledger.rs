@@ -1,6 +1,6 @@
 //! The decoder of a node's results of restore drills.
 
-use trefoil::drill::DrillLedger;
+use trefoil_backup::drill::DrillLedger;
 
 use super::{bytes, framed};
 

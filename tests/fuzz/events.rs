@@ -1,6 +1,6 @@
 //! The decoder of the event log, as a file and as a message.
 
-use trefoil::events::Journal;
+use trefoil_meta::events::Journal;
 
 use super::{bytes, framed};
 

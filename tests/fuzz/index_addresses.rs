@@ -1,6 +1,6 @@
 //! The decoder of the address lists in index files. The rest of such a file is an SSTable.
 
-use trefoil::index::{put_addresses, read_addresses};
+use trefoil_storage::index::{put_addresses, read_addresses};
 
 fn read(list: &[u8], from: u64) -> Option<Vec<u64>> {
     let mut addresses = Vec::new();

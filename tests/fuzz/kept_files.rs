@@ -1,12 +1,12 @@
 //! The decoders of log summaries and maintenance records, and of a replica's record of changed rows.
 
-use trefoil::backup::objects::log_summary::{LogSummary, SummaryKey};
-use trefoil::backup::objects::maintenance::{JobSettings, LastRun, PruneRecord, seal, unseal};
-use trefoil::backup::writer::WriterRecord;
-use trefoil::codec::frame::put_frame;
-use trefoil::codec::sha256::Sha256;
-use trefoil::codec::varint::put_varint;
-use trefoil::store::{decode_key_file, decode_proofs};
+use trefoil_backup::objects::objects::log_summary::{LogSummary, SummaryKey};
+use trefoil_backup::objects::objects::maintenance::{JobSettings, LastRun, PruneRecord, seal, unseal};
+use trefoil_backup::objects::writer::WriterRecord;
+use trefoil_model::codec::frame::put_frame;
+use trefoil_model::codec::sha256::Sha256;
+use trefoil_model::codec::varint::put_varint;
+use trefoil_storage::store::{decode_key_file, decode_proofs};
 use trefoil_s3::repository::BucketList;
 
 use super::{bytes, framed};

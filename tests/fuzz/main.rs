@@ -8,8 +8,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use prost::Message;
-use trefoil::codec::varint::put_varint;
-use trefoil::repair::stream::reencode;
+use trefoil_model::codec::varint::put_varint;
+use trefoil_cluster::repair::stream::reencode;
 use trefoil_proto::v1::pipe_operation::Op;
 use trefoil_proto::v1::{self, value};
 use trefoil_server::{Order, introduction_again};
@@ -80,8 +80,8 @@ fn samples(target: &str) -> Vec<Vec<u8>> {
         "metadata_entry" => kept(&["metadata-"]),
         "cluster_state" => kept(&["cluster-state"]),
         "refusal" => vec![
-            trefoil::metadata::Refusal::new(
-                trefoil::metadata::Reason::from_code(1).unwrap(),
+            trefoil_meta::metadata::Refusal::new(
+                trefoil_meta::metadata::Reason::from_code(1).unwrap(),
                 "table t",
                 "there is none",
             )
@@ -152,7 +152,7 @@ fn key_blocks() -> Vec<Vec<u8>> {
     let file = kept(&["changed-rows-keys"]).remove(0);
     let mut rest = &file[8..];
     let mut blocks = Vec::new();
-    while let Some((frame, after)) = rest.split_at_checked(trefoil::codec::frame::claimed_bytes(rest) as usize) {
+    while let Some((frame, after)) = rest.split_at_checked(trefoil_model::codec::frame::claimed_bytes(rest) as usize) {
         blocks.push(frame[8..].to_vec());
         rest = after;
     }
@@ -162,13 +162,13 @@ fn key_blocks() -> Vec<Vec<u8>> {
 /// Each sample is a series of messages behind their lengths.
 fn audit_messages() -> Vec<Vec<u8>> {
     let all = kept(&["audit-"]).concat();
-    let mut cursor = trefoil::codec::varint::Cursor::new("samples", &all);
+    let mut cursor = trefoil_model::codec::varint::Cursor::new("samples", &all);
     std::iter::from_fn(|| cursor.bytes().ok().map(<[u8]>::to_vec)).collect()
 }
 
 fn address_list(count: u64) -> Vec<u8> {
     let (mut list, addresses) = (Vec::new(), (0..count).map(|at| at * 5_000).collect::<Vec<_>>());
-    trefoil::index::put_addresses(&mut list, &addresses);
+    trefoil_storage::index::put_addresses(&mut list, &addresses);
     list
 }
 
@@ -293,12 +293,12 @@ fn requests(target: &str) -> Vec<Vec<u8>> {
             let adds = ["of_row", "of_all"].map(|column| v1::CounterAdd { column: column.into(), add: -3 }).into();
             let (partition, clustering) = (vec![text("EWR")], vec![number(7)]);
             let request = v1::IncrementRequest { partition, clustering, adds, ..Default::default() };
-            trefoil_proto::convert::counter::increment(request.clone(), &targets::COUNTERS).unwrap();
+            trefoil_convert::counter::increment(request.clone(), &targets::COUNTERS).unwrap();
             vec![request.encode_to_vec()]
         }
         "schema_request" => {
             let statements = cql_texts();
-            let parse = |text: &Vec<u8>| trefoil::cql::parse(std::str::from_utf8(text).unwrap()).unwrap();
+            let parse = |text: &Vec<u8>| trefoil_meta::cql::parse(std::str::from_utf8(text).unwrap()).unwrap();
             let ddl = statements.iter().flat_map(parse).map(|one| trefoil_proto::convert::schema::ddl(&one));
             ddl.map(|ddl| ddl.encode_to_vec()).collect()
         }
@@ -407,8 +407,8 @@ fn every_decoder_stands_damaged_samples_and_random_bytes() {
 fn samples_are_decoded() {
     type Decoder = fn(&[u8]) -> bool;
     let decoders: [(&str, Decoder); 9] = [
-        ("cluster_state", |bytes| trefoil::metadata::ClusterState::decode(bytes.to_vec().into()).is_ok()),
-        ("serial_message", |bytes| !trefoil::requests::reencode(&bytes.to_vec().into()).is_empty()),
+        ("cluster_state", |bytes| trefoil_meta::metadata::ClusterState::decode(bytes.to_vec().into()).is_ok()),
+        ("serial_message", |bytes| !trefoil_cluster::requests::reencode(&bytes.to_vec().into()).is_empty()),
         ("cql_statement", targets::language::is_statement),
         ("cql_frame", targets::language::is_request),
         ("stream_message", |bytes| targets::stream::is_piece(bytes) || !reencode(&bytes.to_vec().into()).is_empty()),
@@ -423,12 +423,12 @@ fn samples_are_decoded() {
 }
 
 fn row_decodes(bytes: &[u8]) -> bool {
-    trefoil::codec::EncodedRow::checked(bytes.to_vec().into()).is_ok()
+    trefoil_model::codec::EncodedRow::checked(bytes.to_vec().into()).is_ok()
 }
 
 fn set_decodes(bytes: &[u8]) -> bool {
-    let mut reader = trefoil::codec::varint::Reader::new("set", bytes.to_vec().into());
-    trefoil::received::ReceivedSet::decode(&mut reader).is_ok() && reader.end().is_ok()
+    let mut reader = trefoil_model::codec::varint::Reader::new("set", bytes.to_vec().into());
+    trefoil_storage::received::ReceivedSet::decode(&mut reader).is_ok() && reader.end().is_ok()
 }
 
 /// For each function there is a target of `cargo fuzz`, and no target without one.
@@ -457,7 +457,7 @@ fn every_decoder_has_a_target() {
         assert!(root().join(file).exists(), "{file} is named by a target, and there is none");
     }
     let mut sources = Vec::new();
-    for folder in ["src", "proto/src", "server/src", "server/s3/src"] {
+    for folder in ["src", "proto/src", "server/src", "src/s3"] {
         walk(&root().join(folder), &mut sources);
     }
     let mut missing = Vec::new();
@@ -476,28 +476,28 @@ fn every_decoder_has_a_target() {
 
 /// Sources that only call decoders of others, or are the reader itself that all of them use.
 const ELSEWHERE: [&str; 22] = [
-    "src/archive/batches.rs",
-    "src/codec/row/select.rs",
-    "src/codec/varint.rs",
-    "src/coordinator/assemble.rs",
-    "src/index/view_keys.rs",
+    "src/backup/archive/batches.rs",
+    "src/model/codec/row/select.rs",
+    "src/model/codec/varint.rs",
+    "src/cluster/coordinator/assemble.rs",
+    "src/storage/index/view_keys.rs",
     "proto/src/codec.rs",
-    "proto/src/convert/answer.rs",
-    "src/repair/audit/serving.rs",
-    "src/requests/write/counters.rs",
-    "src/requests/read/search/asking.rs",
-    "src/restore/log_tail.rs",
-    "src/restore/overlap/open.rs",
-    "src/restore/revert/batches.rs",
-    "src/restore/revert/layers.rs",
+    "proto/convert/answer.rs",
+    "src/cluster/repair/audit/serving.rs",
+    "src/cluster/requests/write/counters.rs",
+    "src/cluster/requests/read/search/asking.rs",
+    "src/backup/restore/log_tail.rs",
+    "src/backup/restore/overlap/open.rs",
+    "src/backup/restore/revert/batches.rs",
+    "src/backup/restore/revert/layers.rs",
     "server/src/api/cql/input.rs",
-    "server/src/api/grpc/changes/encoder.rs",
-    "server/src/api/grpc/changes/pages.rs",
+    "server/src/features/changes/grpc/encoder.rs",
+    "server/src/features/changes/grpc/pages.rs",
     "server/src/auth/imported.rs",
     "server/src/coordinate/grpc/outcome.rs",
     "server/src/coordinate/peer_wire.rs",
-    "server/s3/src/repository/mod.rs",
-    "server/s3/src/repository/origins/plan.rs",
+    "src/s3/repository/mod.rs",
+    "src/s3/repository/origins/plan.rs",
 ];
 
 /// The messages and answers of serial operations, batches and searches, a proposal and a batch entry.

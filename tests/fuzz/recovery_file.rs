@@ -1,6 +1,6 @@
 //! The files that `trefoild recover` passes between hosts.
 
-use trefoil::metadata::{ForcedRecovery, Survivor};
+use trefoil_meta::metadata::{ForcedRecovery, Survivor};
 
 use super::{bytes, framed};
 

@@ -1,6 +1,6 @@
 //! The decoders of repair jobs: the driver's calls, their answers, and a worker's file.
 
-use trefoil::repair::job::{Answer, Call, Ledgers};
+use trefoil_cluster::repair::job::{Answer, Call, Ledgers};
 
 use super::{bytes, framed};
 

@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use prost::Message;
-use trefoil::codec::mutation::decode_mutation;
-use trefoil::coordinator::PagingState;
-use trefoil::model::{PartitionKey, Stamp};
+use trefoil_model::codec::mutation::decode_mutation;
+use trefoil_cluster::coordinator::PagingState;
+use trefoil_model::{PartitionKey, Stamp};
 use trefoil_proto::{convert, v1};
 
 use super::{COUNTERS, TABLES, bytes, entry};
@@ -36,20 +36,20 @@ pub fn request_memory(data: &[u8]) {
 pub fn read_request(data: &[u8]) {
     let Ok(request) = v1::ReadRequest::decode(data) else { return };
     for table in &*TABLES {
-        let _ = convert::read::read(request.clone(), table);
+        let _ = trefoil_convert::read::read(request.clone(), table);
     }
 }
 
 pub fn write_request(data: &[u8]) {
     let Ok(v1::MutateRequest { mutation: Some(mutation), .. }) = v1::MutateRequest::decode(data) else { return };
     for table in &*TABLES {
-        let key = convert::key::partition_key(mutation.partition.clone(), table);
+        let key = trefoil_convert::key::partition_key(mutation.partition.clone(), table);
         let key = key.unwrap_or_else(|_| PartitionKey::from_bytes(Bytes::from_static(b"p")));
         let context =
-            convert::mutation::WriteContext { table, stamp: Stamp(1 << 40), default_timestamp: None, request_id: b"r" };
-        if let Ok(made) = convert::mutation::mutation(&context, key, mutation.changes.clone()) {
+            trefoil_convert::mutation::WriteContext { table, stamp: Stamp(1 << 40), default_timestamp: None, request_id: b"r" };
+        if let Ok(made) = trefoil_convert::mutation::mutation(&context, key, mutation.changes.clone()) {
             let mut encoded = Vec::new();
-            trefoil::codec::mutation::encode_mutation(&made, &mut encoded);
+            trefoil_model::codec::mutation::encode_mutation(&made, &mut encoded);
             decode_mutation(encoded.into()).expect("what a request becomes can be read back");
         }
     }
@@ -57,7 +57,7 @@ pub fn write_request(data: &[u8]) {
 
 pub fn increment_request(data: &[u8]) {
     let Ok(request) = v1::IncrementRequest::decode(data) else { return };
-    let _ = convert::counter::increment(request, &COUNTERS).map(|increment| increment.slice());
+    let _ = trefoil_convert::counter::increment(request, &COUNTERS).map(|increment| increment.slice());
 }
 
 pub fn schema_request(data: &[u8]) {
@@ -71,12 +71,12 @@ pub fn schema_request(data: &[u8]) {
 
 pub fn peer_read(data: &[u8]) {
     if let Ok(operation) = v1::ReadOperation::decode(data) {
-        let _ = convert::peer::wanted_digest(&operation);
-        let _ = convert::peer::read_command(operation);
+        let _ = trefoil_convert::peer::wanted_digest(&operation);
+        let _ = trefoil_convert::peer::read_command(operation);
     }
     if let Ok(page) = v1::ReplicaPage::decode(data)
-        && convert::peer::digest(&page).is_ok()
-        && let Ok((page, _)) = convert::peer::page(page)
+        && trefoil_convert::peer::digest(&page).is_ok()
+        && let Ok((page, _)) = trefoil_convert::peer::page(page)
     {
         entry(&page.entries);
     }

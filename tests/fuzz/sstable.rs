@@ -5,8 +5,8 @@ use std::path::Path;
 use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
-use trefoil::model::{Direction, PartitionKey, ScanRange, Slice, Stream, VnodeBits};
-use trefoil::sstable::{Access, BlockCache, Builder, BuilderOptions, Paging, Sstable, file_name};
+use trefoil_model::{Direction, PartitionKey, ScanRange, Slice, Stream, VnodeBits};
+use trefoil_storage::sstable::{Access, BlockCache, Builder, BuilderOptions, Paging, Sstable, file_name};
 
 use super::{files, sample};
 
@@ -40,7 +40,7 @@ static PAGED: LazyLock<(Vec<u8>, Range<usize>)> = LazyLock::new(|| {
     (file, start..end.expect("a leaf ends with its checksum"))
 });
 
-fn open(data: &[u8]) -> trefoil::Result<Arc<Sstable>> {
+fn open(data: &[u8]) -> trefoil_model::Result<Arc<Sstable>> {
     let vfs = files(&[("/data/file.sst", data)]);
     Sstable::open(&*vfs, Path::new("/data/file.sst"), Arc::new(BlockCache::new(1 << 16))).map(Arc::new)
 }
@@ -49,7 +49,7 @@ fn open(data: &[u8]) -> trefoil::Result<Arc<Sstable>> {
 pub fn sstable(data: &[u8]) {
     let Ok(file) = open(data) else { return };
     let _ = file.verify_unlisted();
-    let read = |mut stream: trefoil::sstable::FragmentStream| while let Ok(Some(_)) = stream.next() {};
+    let read = |mut stream: trefoil_storage::sstable::FragmentStream| while let Ok(Some(_)) = stream.next() {};
     for direction in [Direction::Forward, Direction::Reverse] {
         let _ = file.scan(ScanRange::default(), &[Slice::all()], direction, Access::Disk).map(read);
         let key = PartitionKey::from_bytes(Bytes::from_static(b"EWR"));

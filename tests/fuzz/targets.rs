@@ -9,32 +9,29 @@ use std::sync::{Arc, LazyLock};
 use bytes::Bytes;
 use prost::Message;
 use sha2::{Digest, Sha256};
-use trefoil::backup::{self, layout};
-use trefoil::codec::compress::read_block;
-use trefoil::codec::entry::{Trust, read_entry};
-use trefoil::codec::frame::{put_frame, read_frame};
-use trefoil::codec::mutation::decode_mutation;
-use trefoil::codec::position::{put_position, read_position};
-use trefoil::codec::varint::Reader;
-use trefoil::codec::{CheckedRecord, EncodedRow, Record};
-use trefoil::commitlog::{CommitLog, LogOptions, Position, SEGMENT_BYTES_MIN};
-use trefoil::coordinator::{PlainRows, read_repair};
-use trefoil::hints::HintLog;
-use trefoil::metadata::{self, ClusterState, Entry, Refusal};
-use trefoil::model::{
-    Bound, ClusteringKey, Column, ColumnId, ColumnKind, Direction, Identity, NodeId, Order, Page, PageEnd,
-    PartitionKey, ReadCommand, Slice, Table, TableId, Target, TokenRange, Type, Value, VnodeBits,
-};
-use trefoil::received::ReceivedSet;
-use trefoil::received::report::Report;
-use trefoil::received::told::Reconciled;
-use trefoil::store::Stopped;
-use trefoil::vfs::Vfs;
-use trefoil::vfs::memory::MemoryVfs;
-use trefoil::{cql, snapshot};
-use trefoil_proto::convert;
-use trefoil_proto::v1;
 use uuid::Uuid;
+use trefoil_backup::objects::{self, layout};
+use trefoil_model::codec::compress::read_block;
+use trefoil_model::codec::entry::{Trust, read_entry};
+use trefoil_model::codec::frame::{put_frame, read_frame};
+use trefoil_model::codec::mutation::decode_mutation;
+use trefoil_model::codec::position::{put_position, read_position};
+use trefoil_model::codec::varint::Reader;
+use trefoil_model::codec::{CheckedRecord, EncodedRow, Record};
+use trefoil_storage::commitlog::{CommitLog, LogOptions, Position, SEGMENT_BYTES_MIN};
+use trefoil_cluster::coordinator::{PlainRows, read_repair};
+use trefoil_cluster::hints::HintLog;
+use trefoil_meta::metadata::{self, ClusterState, Entry, Refusal};
+use trefoil_model::{Bound, ClusteringKey, Column, ColumnId, ColumnKind, Direction, Identity, NodeId, Order, Page, PageEnd, PartitionKey, ReadCommand, Slice, Table, TableId, Target, TokenRange, Type, Value, VnodeBits};
+use trefoil_storage::received::ReceivedSet;
+use trefoil_storage::received::report::Report;
+use trefoil_storage::received::told::Reconciled;
+use trefoil_storage::store::Stopped;
+use trefoil_storage::vfs::Vfs;
+use trefoil_storage::vfs::memory::MemoryVfs;
+use trefoil_meta::cql;
+use trefoil_storage::snapshot;
+use trefoil_proto::{convert, v1};
 
 #[path = "events.rs"]
 mod events;
@@ -100,82 +97,82 @@ pub type Decoder = (&'static str, &'static [&'static str], fn(&[u8]));
 
 /// All of them.
 pub const TARGETS: &[Decoder] = &[
-    ("frame", &["src/codec/frame.rs"], frame),
-    ("block", &["src/codec/compress.rs"], block),
-    ("row", &["src/codec/row.rs", "src/codec/row/view.rs", "src/codec/row/shards.rs"], row),
-    ("mutation", &["src/codec/mutation.rs"], mutation),
-    ("record", &["src/codec/record.rs", "src/codec/skim.rs", "src/codec/tag.rs"], record),
-    ("entry", &["src/codec/entry.rs", "src/coordinator/read_repair.rs", "src/coordinator/plain.rs"], entry),
-    ("position", &["src/codec/position.rs"], position),
-    ("log_segment", &["src/commitlog/segment.rs", "src/commitlog/footer.rs", "src/commitlog/replay.rs"], log_segment),
-    ("hint_segment", &["src/hints/segment.rs", "src/hints/progress.rs"], hint_segment),
-    ("sstable", &["src/sstable/format.rs", "src/sstable/reader.rs"], sstable),
+    ("frame", &["src/model/codec/frame.rs"], frame),
+    ("block", &["src/model/codec/compress.rs"], block),
+    ("row", &["src/model/codec/row.rs", "src/model/codec/row/view.rs", "src/model/codec/row/shards.rs"], row),
+    ("mutation", &["src/model/codec/mutation.rs"], mutation),
+    ("record", &["src/model/codec/record.rs", "src/model/codec/skim.rs", "src/model/codec/tag.rs"], record),
+    ("entry", &["src/model/codec/entry.rs", "src/cluster/coordinator/read_repair.rs", "src/cluster/coordinator/plain.rs"], entry),
+    ("position", &["src/model/codec/position.rs"], position),
+    ("log_segment", &["src/storage/commitlog/segment.rs", "src/storage/commitlog/footer.rs", "src/storage/commitlog/replay.rs"], log_segment),
+    ("hint_segment", &["src/cluster/hints/segment.rs", "src/cluster/hints/progress.rs"], hint_segment),
+    ("sstable", &["src/storage/sstable/format.rs", "src/storage/sstable/reader.rs"], sstable),
     (
         "sstable_sections",
-        &["src/sstable/index.rs", "src/sstable/bloom.rs", "src/sstable/stats.rs", "src/sstable/vnodes.rs"],
+        &["src/storage/sstable/index.rs", "src/storage/sstable/bloom.rs", "src/storage/sstable/stats.rs", "src/storage/sstable/vnodes.rs"],
         sstable_sections,
     ),
-    ("sstable_block", &["src/sstable/block.rs"], sstable_block),
-    ("sstable_paged", &["src/sstable/leaf.rs", "src/sstable/duplicates.rs"], sstable_paged),
-    ("identity", &["src/store/identity.rs"], identity),
-    ("manifest", &["src/store/manifest/mod.rs"], manifest),
-    ("manifest_edit", &["src/store/manifest/change.rs"], manifest_edit),
-    ("snapshot", &["src/snapshot/manifest.rs", "src/snapshot/directory.rs"], snapshot),
+    ("sstable_block", &["src/storage/sstable/block.rs"], sstable_block),
+    ("sstable_paged", &["src/storage/sstable/leaf.rs", "src/storage/sstable/duplicates.rs"], sstable_paged),
+    ("identity", &["src/storage/store/identity.rs"], identity),
+    ("manifest", &["src/storage/store/manifest/mod.rs"], manifest),
+    ("manifest_edit", &["src/storage/store/manifest/change.rs"], manifest_edit),
+    ("snapshot", &["src/storage/snapshot/manifest.rs", "src/storage/snapshot/directory.rs"], snapshot),
     (
         "backup_object",
         &[
-            "src/backup/objects/object.rs",
-            "src/backup/objects/part.rs",
-            "src/backup/objects/sections.rs",
-            "src/backup/objects/sharing.rs",
-            "src/backup/objects/piece.rs",
-            "src/backup/objects/batch_checkpoint.rs",
-            "src/backup/objects/manifest.rs",
-            "src/backup/objects/index.rs",
-            "src/backup/objects/intent.rs",
-            "src/backup/objects/condemned.rs",
-            "src/backup/objects/origin.rs",
-            "src/backup/layout.rs",
-            "src/backup/objects/maintenance.rs",
-            "src/backup/writer.rs",
-            "server/s3/src/repository/buckets/list.rs",
+            "src/backup/objects/objects/object.rs",
+            "src/backup/objects/objects/part.rs",
+            "src/backup/objects/objects/sections.rs",
+            "src/backup/objects/objects/sharing.rs",
+            "src/backup/objects/objects/piece.rs",
+            "src/backup/objects/objects/batch_checkpoint.rs",
+            "src/backup/objects/objects/manifest.rs",
+            "src/backup/objects/objects/index.rs",
+            "src/backup/objects/objects/intent.rs",
+            "src/backup/objects/objects/condemned.rs",
+            "src/backup/objects/objects/origin.rs",
+            "src/backup/objects/layout.rs",
+            "src/backup/objects/objects/maintenance.rs",
+            "src/backup/objects/writer.rs",
+            "src/s3/repository/buckets/list.rs",
         ],
         backup_object,
     ),
-    ("received_set", &["src/received/mod.rs"], received_set),
-    ("report", &["src/received/report.rs", "src/received/told.rs"], report),
+    ("received_set", &["src/storage/received/mod.rs"], received_set),
+    ("report", &["src/storage/received/report.rs", "src/storage/received/told.rs"], report),
     (
         "metadata_entry",
-        &["src/metadata/entry.rs", "src/metadata/encoding/parts.rs", "src/codec/types.rs", "src/restore/adapter.rs"],
+        &["src/meta/metadata/entry.rs", "src/meta/metadata/encoding/parts.rs", "src/model/codec/types.rs", "src/backup/restore/adapter.rs"],
         metadata_entry,
     ),
-    ("cluster_state", &["src/metadata/encoding/snapshot.rs", "src/metadata/encoding/sections.rs"], cluster_state),
-    ("join_token", &["src/metadata/membership/join/token.rs"], join_token),
-    ("repair_job", &["src/repair/job/messages.rs", "src/repair/job/ledger.rs"], repair_job),
-    ("changed_rows", &["src/store/changed_rows/key_file.rs", "src/store/changed_rows/proofs.rs"], changed_rows),
-    ("drill_ledger", &["src/drill/ledger.rs"], drill_ledger),
-    ("log_summary", &["src/backup/objects/log_summary.rs"], log_summary),
-    ("change_cursor", &["src/feed/cursor.rs"], change_cursor),
-    ("change_pull", &["src/feed/pull.rs", "src/model/change_log.rs"], change_pull),
-    ("topology", &["src/topology/observation.rs", "src/topology/progress.rs"], topology),
-    ("events", &["src/events/mod.rs"], events),
-    ("recovery_file", &["src/metadata/membership/recovery.rs"], recovery_file),
-    ("stream_message", &["src/repair/stream/message.rs", "src/sstable/transfer.rs"], stream_message),
+    ("cluster_state", &["src/meta/metadata/encoding/snapshot.rs", "src/meta/metadata/encoding/sections.rs"], cluster_state),
+    ("join_token", &["src/meta/metadata/membership/join/token.rs"], join_token),
+    ("repair_job", &["src/cluster/repair/job/messages.rs", "src/cluster/repair/job/ledger.rs"], repair_job),
+    ("changed_rows", &["src/storage/store/changed_rows/key_file.rs", "src/storage/store/changed_rows/proofs.rs"], changed_rows),
+    ("drill_ledger", &["src/backup/drill/ledger.rs"], drill_ledger),
+    ("log_summary", &["src/backup/objects/objects/log_summary.rs"], log_summary),
+    ("change_cursor", &["src/cluster/feed/cursor.rs"], change_cursor),
+    ("change_pull", &["src/cluster/feed/pull.rs", "src/model/change_log.rs"], change_pull),
+    ("topology", &["src/cluster/topology/observation.rs", "src/cluster/topology/progress.rs"], topology),
+    ("events", &["src/meta/events/mod.rs"], events),
+    ("recovery_file", &["src/meta/metadata/membership/recovery.rs"], recovery_file),
+    ("stream_message", &["src/cluster/repair/stream/message.rs", "src/storage/sstable/transfer.rs"], stream_message),
     (
         "serial_message",
         &[
-            "src/requests/messages/wire.rs",
-            "src/requests/batch/entry.rs",
-            "src/requests/serial/proposal.rs",
-            "src/requests/read/search/command.rs",
+            "src/cluster/requests/messages/wire.rs",
+            "src/cluster/requests/batch/entry.rs",
+            "src/cluster/requests/serial/proposal.rs",
+            "src/cluster/requests/read/search/command.rs",
         ],
         serial_message,
     ),
-    ("refusal", &["src/metadata/refusal.rs"], refusal),
-    ("clock_ceiling", &["server/src/jobs/timekeeping/bound.rs"], clock_ceiling),
+    ("refusal", &["src/meta/metadata/refusal.rs"], refusal),
+    ("clock_ceiling", &["server/src/features/clock/timekeeping/bound.rs"], clock_ceiling),
     ("heard_clocks", &["server/src/replication/heard.rs"], heard_clocks),
-    ("restore_notes", &["src/restore/checkpoint.rs"], restore_notes),
-    ("restore_order", &["server/src/jobs/restore/task/order.rs"], restore_order),
+    ("restore_notes", &["src/backup/restore/checkpoint.rs"], restore_notes),
+    ("restore_order", &["server/src/features/restore/job/task/order.rs"], restore_order),
     ("wanted", &["server/src/replication/wanted.rs"], wanted),
     (
         "metadata_log",
@@ -192,22 +189,22 @@ pub const TARGETS: &[Decoder] = &[
     ("birth", &["server/src/bootstrap/messages.rs"], birth),
     ("key", &["src/model/key.rs", "src/model/ordered.rs"], key),
     ("value", &["src/model/value.rs", "src/model/duration.rs"], value),
-    ("cql_text", &["src/cql/lexer.rs", "src/cql/parser.rs", "src/cql/table.rs"], cql_text),
+    ("cql_text", &["src/meta/cql/lexer.rs", "src/meta/cql/parser.rs", "src/meta/cql/table.rs"], cql_text),
     ("cql_statement", &["server/cql/src/syntax/parser.rs"], cql_statement),
     ("cql_frame", &["server/cql/src/native/framing.rs", "server/cql/src/native/request.rs"], cql_frame),
-    ("paging_state", &["src/coordinator/paging.rs"], paging_state),
+    ("paging_state", &["src/cluster/coordinator/paging.rs"], paging_state),
     ("pipe_message", &["proto/src/sequence.rs"], pipe_message),
     ("request_memory", &["server/src/api/grpc/middleware/methods.rs"], request_memory),
     ("plain_json", &["server/cql/src/json/plain.rs"], plain_json),
-    ("read_request", &["proto/src/convert/read.rs", "proto/src/convert/key.rs"], read_request),
-    ("write_request", &["proto/src/convert/mutation.rs", "proto/src/convert/value.rs"], write_request),
+    ("read_request", &["proto/convert/read.rs", "proto/convert/key.rs"], read_request),
+    ("write_request", &["proto/convert/mutation.rs", "proto/src/convert/value.rs"], write_request),
     ("schema_request", &["proto/src/convert/schema.rs"], schema_request),
-    ("peer_read", &["proto/src/convert/peer.rs"], peer_read),
-    ("peer_answer", &["proto/src/convert/replication.rs"], peer_answer),
-    ("peer_batch", &["proto/src/convert/batch.rs", "proto/src/convert/link_frames.rs"], peer_batch),
-    ("audit_message", &["src/repair/audit/wire.rs", "src/repair/audit/message.rs"], audit_message),
-    ("increment_request", &["proto/src/convert/counter.rs"], increment_request),
-    ("index_addresses", &["src/index/addresses.rs"], index_addresses),
+    ("peer_read", &["proto/convert/peer.rs"], peer_read),
+    ("peer_answer", &["proto/convert/replication.rs"], peer_answer),
+    ("peer_batch", &["proto/src/convert/batch.rs", "proto/convert/link_frames.rs"], peer_batch),
+    ("audit_message", &["src/cluster/repair/audit/wire.rs", "src/cluster/repair/audit/message.rs"], audit_message),
+    ("increment_request", &["proto/convert/counter.rs"], increment_request),
+    ("index_addresses", &["src/storage/index/addresses.rs"], index_addresses),
 ];
 
 /// Far more than any of these decodes to.
@@ -215,15 +212,15 @@ const BLOCK_BYTES_MAX: usize = 1 << 20;
 
 pub fn audit_message(data: &[u8]) {
     for is_reply in [false, true] {
-        if let Ok(again) = trefoil::repair::audit::reencode(bytes(data), is_reply) {
+        if let Ok(again) = trefoil_cluster::repair::audit::reencode(bytes(data), is_reply) {
             assert_eq!(again, data);
         }
     }
 }
 
 pub fn serial_message(data: &[u8]) {
-    for again in trefoil::requests::reencode(&bytes(data)) {
-        assert!(trefoil::requests::reencode(&again).contains(&again), "its encoding does not decode to the same");
+    for again in trefoil_cluster::requests::reencode(&bytes(data)) {
+        assert!(trefoil_cluster::requests::reencode(&again).contains(&again), "its encoding does not decode to the same");
     }
 }
 
@@ -329,10 +326,10 @@ pub fn row(data: &[u8]) {
 }
 
 pub fn mutation(data: &[u8]) {
-    if let Ok(view) = trefoil::codec::mutation::view::MutationView::new(data) {
+    if let Ok(view) = trefoil_model::codec::mutation::view::MutationView::new(data) {
         let _ = (view.rows.clone().count(), view.ranges());
     }
-    let _ = trefoil::codec::mutation::token_of(data);
+    let _ = trefoil_model::codec::mutation::token_of(data);
     if let Ok(mutation) = decode_mutation(bytes(data)) {
         for (_, row) in &mutation.rows {
             row.decode().expect("rows were checked");
@@ -389,7 +386,7 @@ pub fn log_segment(data: &[u8]) {
     let cluster = Uuid::from_u128(0x0190_0000_0000_7000_8000_0000_0000_00c1);
     let owner = Identity { cluster, node: NodeId(2), vnode_bits: VnodeBits::DEFAULT };
     let options = LogOptions { directory: "/log".into(), segment_bytes: SEGMENT_BYTES_MIN, owner, kept_bytes_max: 0 };
-    let mut each = |replayed: trefoil::commitlog::Replayed| {
+    let mut each = |replayed: trefoil_storage::commitlog::Replayed| {
         record(replayed.record.bytes());
         Ok(())
     };
@@ -401,7 +398,7 @@ pub fn log_segment(data: &[u8]) {
 pub fn hint_segment(data: &[u8]) {
     let vfs = files(&[("/hints/3/00000000000000000001.hints", data), ("/hints/3/acknowledged", data)]);
     let cluster = Uuid::from_u128(0x0190_0000_0000_7000_8000_0000_0000_00c1);
-    let options = trefoil::hints::LogOptions {
+    let options = trefoil_cluster::hints::LogOptions {
         directory: "/hints/3".into(),
         owner: Identity { cluster, node: NodeId(2), vnode_bits: VnodeBits::DEFAULT },
         target: NodeId(3),
@@ -468,21 +465,21 @@ pub fn backup_object(data: &[u8]) {
 fn read_backup_object(object: &Bytes) {
     let backup = Uuid::from_u128(0x0190_0000_0000_7000_8000_0000_0000_00b1);
     let piece = layout::piece(NodeId(3), 41);
-    let _ = backup::Part::decode(&layout::part(backup, NodeId(3)), object);
-    let _ = backup::PieceHead::read(&piece, object);
-    if let Ok(piece) = backup::Piece::decode(&piece, object) {
+    let _ = objects::Part::decode(&layout::part(backup, NodeId(3)), object);
+    let _ = objects::PieceHead::read(&piece, object);
+    if let Ok(piece) = objects::Piece::decode(&piece, object) {
         let _ = piece.for_each(|logged| logged.record.mutation()?.check().map(drop));
         let _ = piece.checkpoint();
     }
-    let _ = backup::Manifest::decode(&layout::backup(backup), object);
-    if let Ok(index) = backup::Index::decode(object) {
+    let _ = objects::Manifest::decode(&layout::backup(backup), object);
+    if let Ok(index) = objects::Index::decode(object) {
         assert_eq!(index.encode(), object);
     }
-    let _ = backup::Intent::decode(&layout::intent(backup), object);
-    let _ = backup::Condemned::decode(&layout::condemned(Uuid::from_u128(7)), object);
-    let _ = backup::Lease::decode(object);
-    let _ = backup::Hold::decode(&layout::hold(Uuid::from_u128(8)), object);
-    let _ = backup::objects::origin::HoldObject::decode(&layout::hold(Uuid::from_u128(8)), object);
+    let _ = objects::Intent::decode(&layout::intent(backup), object);
+    let _ = objects::Condemned::decode(&layout::condemned(Uuid::from_u128(7)), object);
+    let _ = objects::Lease::decode(object);
+    let _ = objects::Hold::decode(&layout::hold(Uuid::from_u128(8)), object);
+    let _ = objects::objects::origin::HoldObject::decode(&layout::hold(Uuid::from_u128(8)), object);
 }
 
 /// An object of a backup, with hashes that fit.
@@ -521,7 +518,7 @@ pub fn report(data: &[u8]) {
 
 pub fn metadata_entry(data: &[u8]) {
     // A part of the plans in entries.
-    let _ = trefoil::restore::adapter::Adaptation::decode_all(&bytes(data));
+    let _ = trefoil_backup::restore::adapter::Adaptation::decode_all(&bytes(data));
     if let Ok(entry) = Entry::decode(bytes(data)) {
         assert_eq!(entry.encode(), data, "accepted, and not as it is written");
     }
@@ -575,7 +572,7 @@ pub fn value(data: &[u8]) {
 
 pub fn cql_text(data: &[u8]) {
     static CLUSTER: LazyLock<ClusterState> = LazyLock::new(|| {
-        let zone = trefoil::ring::Zone { region: "local".into(), name: "a".into() };
+        let zone = trefoil_meta::ring::Zone { region: "local".into(), name: "a".into() };
         let members = vec![metadata::Member { zone, peer_address: "a:1".into(), client_address: "a:2".into() }];
         let vnode_bits = VnodeBits::new(2).expect("few");
         let birth = metadata::Birth { cluster: Uuid::nil(), name: "fuzz".into(), vnode_bits, members };
@@ -586,7 +583,7 @@ pub fn cql_text(data: &[u8]) {
     let script = cql::Script::parse(&text, &cql::Settings::default());
     let mut ids = (1..).map(|id| TableId(Uuid::from_u128(id)));
     let new_id = || ids.next().expect("endless");
-    let run = trefoil::ddl::dry_run(&script, &CLUSTER, &Default::default(), new_id, |_, _| Ok(()));
+    let run = trefoil_cluster::ddl::dry_run(&script, &CLUSTER, &Default::default(), new_id, |_, _| Ok(()));
     assert!(run.problems.iter().all(|problem| !problem.message.contains(char::is_control)));
     assert_eq!(ClusterState::decode(run.state.encode().into()).expect("a valid state"), run.state);
 }

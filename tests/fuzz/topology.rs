@@ -1,6 +1,6 @@
 //! The decoders of the topology driver's messages.
 
-use trefoil::topology::{Observation, Progress};
+use trefoil_cluster::topology::{Observation, Progress};
 
 use super::bytes;
 

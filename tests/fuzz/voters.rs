@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use trefoil::metadata::{Reason, Refusal};
+use trefoil_meta::metadata::{Reason, Refusal};
 use trefoil_server::metadata_log::foreign::{EXACT, FORGIVING};
 
 use super::{kept, root};

@@ -1,11 +1,8 @@
 //! The entries about memberships, logins, parts of the schema right and certificates, and a state with all of these.
 
 use bytes::Bytes;
-use trefoil::metadata::{
-    Applied, CertificateChange, ClusterState, Entry, Epoch, Level, PasswordHash, Permission, Permit, Revocation,
-    RevocationTarget, RoleAction, RoleChange, Scope, apply,
-};
-use trefoil::model::NodeId;
+use trefoil_meta::metadata::{Applied, CertificateChange, ClusterState, Entry, Epoch, Level, PasswordHash, Permission, Permit, Revocation, RevocationTarget, RoleAction, RoleChange, Scope, apply};
+use trefoil_model::NodeId;
 
 use crate::kept::{golden, kept};
 
@@ -41,7 +38,7 @@ pub fn entries() -> Vec<(&'static str, Entry)> {
 }
 
 /// No byte of `bytes` is ignored.
-fn flips_are_noticed<T: PartialEq>(bytes: &Bytes, value: &T, decode: fn(Bytes) -> trefoil::Result<T>) {
+fn flips_are_noticed<T: PartialEq>(bytes: &Bytes, value: &T, decode: fn(Bytes) -> trefoil_model::Result<T>) {
     for at in 0..bytes.len() {
         let mut flipped = bytes.to_vec();
         flipped[at] ^= 1;

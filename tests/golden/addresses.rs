@@ -1,11 +1,9 @@
 //! The entry that records a node's new addresses, and the state after it.
 
-use trefoil::metadata::{
-    Applied, Birth, ClusterState, Entry, Epoch, Level, Member, NodeAddresses, Reason, apply, birth_at,
-};
-use trefoil::model::{NodeId, VnodeBits};
-use trefoil::ring::Zone;
 use uuid::Uuid;
+use trefoil_meta::metadata::{Applied, Birth, ClusterState, Entry, Epoch, Level, Member, NodeAddresses, Reason, apply, birth_at};
+use trefoil_model::{NodeId, VnodeBits};
+use trefoil_meta::ring::Zone;
 
 use crate::kept::golden;
 

@@ -3,19 +3,16 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trefoil::codec::{CheckedRecord, RecordKind};
-use trefoil::feed::pull::{Change, Mark, Pull, Pulled, Rest, VnodeChanges, VnodePull};
-use trefoil::metadata::Epoch;
-use trefoil::model::{
-    Deletion, Direction, Identity, KeyspaceId, Mutation, MutationName, NodeId, PartitionKey, ReadCommand, Stamp,
-    TableId, Target, Timestamp, TokenRange, Vnode, VnodeBits,
-};
-use trefoil::received::ReceivedSet;
-use trefoil::received::told::{Floors, Told};
-use trefoil::snapshot::TableLabel;
-use trefoil::store::{Access, Store, StoreOptions, TableSpec};
-use trefoil::vfs::memory::MemoryVfs;
 use uuid::Uuid;
+use trefoil_model::codec::{CheckedRecord, RecordKind};
+use trefoil_cluster::feed::pull::{Change, Mark, Pull, Pulled, Rest, VnodeChanges, VnodePull};
+use trefoil_meta::metadata::Epoch;
+use trefoil_model::{Deletion, Direction, Identity, KeyspaceId, Mutation, MutationName, NodeId, PartitionKey, ReadCommand, Stamp, TableId, Target, Timestamp, TokenRange, Vnode, VnodeBits};
+use trefoil_storage::received::ReceivedSet;
+use trefoil_storage::received::told::{Floors, Told};
+use trefoil_storage::snapshot::TableLabel;
+use trefoil_storage::store::{Access, Store, StoreOptions, TableSpec};
+use trefoil_storage::vfs::memory::MemoryVfs;
 
 use crate::kept::golden;
 

@@ -1,7 +1,7 @@
 //! The claims of counter shards that nodes of version 0.1.2 make.
 
-use trefoil::metadata::{Applied, ClusterState, Entry, Epoch, Level, Reason, apply};
-use trefoil::model::NodeId;
+use trefoil_meta::metadata::{Applied, ClusterState, Entry, Epoch, Level, Reason, apply};
+use trefoil_model::NodeId;
 
 use crate::kept::{golden, kept};
 

@@ -1,10 +1,10 @@
 //! The bytes of the event log.
 
 use bytes::Bytes;
-use trefoil::events::{Event, Journal, Topic, changes};
-use trefoil::metadata::{Birth, Entry, Epoch, Level, Member, apply, birth};
-use trefoil::model::{Stamp, VnodeBits};
-use trefoil::ring::Zone;
+use trefoil_meta::events::{Event, Journal, Topic, changes};
+use trefoil_meta::metadata::{Birth, Entry, Epoch, Level, Member, apply, birth};
+use trefoil_model::{Stamp, VnodeBits};
+use trefoil_meta::ring::Zone;
 
 use crate::kept::golden;
 

@@ -5,19 +5,15 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trefoil::backup::Part;
-use trefoil::backup::objects::sections::PartSections;
-use trefoil::codec::{CheckedRecord, RecordKind};
-use trefoil::index::{Analyzer, NominateCommand, Predicate, Test};
-use trefoil::model::{
-    Cell, CellKind, ClusteringKey, Column, ColumnId, ColumnKind, CompactionOptions, Durability, Identity, Index,
-    IndexKind, IndexTarget, KeyspaceId, Mutation, MutationName, NodeId, PartitionKey, Row, Stamp, Table, TableId,
-    TableOptions, Target, Timestamp, TokenRange, Type, Value, VnodeBits,
-};
-use trefoil::store::{Access, Store, StoreOptions, TableSpec};
-use trefoil::vfs::memory::MemoryVfs;
-use trefoil::vfs::{Vfs, read_if_present};
 use uuid::Uuid;
+use trefoil_backup::objects::Part;
+use trefoil_backup::objects::objects::sections::PartSections;
+use trefoil_model::codec::{CheckedRecord, RecordKind};
+use trefoil_storage::index::{Analyzer, NominateCommand, Predicate, Test};
+use trefoil_model::{Cell, CellKind, ClusteringKey, Column, ColumnId, ColumnKind, CompactionOptions, Durability, Identity, Index, IndexKind, IndexTarget, KeyspaceId, Mutation, MutationName, NodeId, PartitionKey, Row, Stamp, Table, TableId, TableOptions, Target, Timestamp, TokenRange, Type, Value, VnodeBits};
+use trefoil_storage::store::{Access, Store, StoreOptions, TableSpec};
+use trefoil_storage::vfs::memory::MemoryVfs;
+use trefoil_storage::vfs::{Vfs, read_if_present};
 
 use crate::kept::{golden, kept};
 use crate::sstable::fragments_of;
@@ -122,7 +118,7 @@ fn an_index_file_is_written_and_read_as_it_always_was() {
     let command = NominateCommand {
         table: TABLE,
         target: Target::Scan(TokenRange::ALL),
-        vnodes: (0..VnodeBits::DEFAULT.count()).map(trefoil::model::Vnode).collect(),
+        vnodes: (0..VnodeBits::DEFAULT.count()).map(trefoil_model::Vnode).collect(),
         vnode_bits: VnodeBits::DEFAULT,
         slices: Vec::new(),
         predicate: Predicate { column: COLUMN, test: Test::OneOf(vec![value(1)]), analyzer: Analyzer::default() },

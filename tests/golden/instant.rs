@@ -1,7 +1,7 @@
 //! The entries of an instant restore, and the state in which its tables are open.
 
 use bytes::Bytes;
-use trefoil::metadata::{ClusterState, Entry};
+use trefoil_meta::metadata::{ClusterState, Entry};
 
 use crate::kept::golden;
 use crate::rewinds::{REWIND, after, kept_rewind, with_table};

@@ -1,12 +1,9 @@
 //! Join tokens, the entries that create and use them, and the state after those.
 
-use trefoil::metadata::{
-    Applied, Birth, ClusterState, Entry, Epoch, Fingerprint, JOIN_TOKENS_MAX, JoinChange, JoinToken, Level, Member,
-    PinnedAuthority, Reason, TokenRecord, apply, birth_at,
-};
-use trefoil::model::{NodeId, Stamp, VnodeBits};
-use trefoil::ring::Zone;
 use uuid::Uuid;
+use trefoil_meta::metadata::{Applied, Birth, ClusterState, Entry, Epoch, Fingerprint, JOIN_TOKENS_MAX, JoinChange, JoinToken, Level, Member, PinnedAuthority, Reason, TokenRecord, apply, birth_at};
+use trefoil_model::{NodeId, Stamp, VnodeBits};
+use trefoil_meta::ring::Zone;
 
 use crate::kept::golden;
 

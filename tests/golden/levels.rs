@@ -1,6 +1,6 @@
 //! The entry that raises the cluster level, and the state after it.
 
-use trefoil::metadata::{ClusterState, Entry, Epoch, Level, apply};
+use trefoil_meta::metadata::{ClusterState, Entry, Epoch, Level, apply};
 
 use crate::kept::{golden, kept};
 

@@ -7,11 +7,8 @@
 //! are printed, the same examples show with requests to real nodes, in `tests/cluster/collections.rs`.
 
 use bytes::Bytes;
-use trefoil::model::reconcile::{expire_row, merge_cells, merge_rows};
-use trefoil::model::{
-    Bound, Cell, CellKind, ColumnId, Complex, Counter, Deletion, Liveness, LivenessKind, Mutation, MutationBuilder,
-    NodeId, RangeDeletion, Row, Shard, Stamp, Timestamp,
-};
+use trefoil_model::reconcile::{expire_row, merge_cells, merge_rows};
+use trefoil_model::{Bound, Cell, CellKind, ColumnId, Complex, Counter, Deletion, Liveness, LivenessKind, Mutation, MutationBuilder, NodeId, RangeDeletion, Row, Shard, Stamp, Timestamp};
 
 use crate::states::{self, COUNTERS, Held, M, S, TABLE, V, W, after, before, in_every_state, key};
 

@@ -1,11 +1,8 @@
 //! A table that purges by deletion time, the entries that change and confirm its rule, and the states between them.
 
-use trefoil::metadata::{Applied, ClusterState, Entry, Epoch, Level, apply};
-use trefoil::model::{
-    AlterTable, ColumnDefinition, ColumnKind, CreateTable, NodeId, OptionChanges, PurgeBy, Stamp, TableId,
-    TableOptions, Timestamps, Type,
-};
 use uuid::Uuid;
+use trefoil_meta::metadata::{Applied, ClusterState, Entry, Epoch, Level, apply};
+use trefoil_model::{AlterTable, ColumnDefinition, ColumnKind, CreateTable, NodeId, OptionChanges, PurgeBy, Stamp, TableId, TableOptions, Timestamps, Type};
 
 use crate::kept::{golden, kept};
 

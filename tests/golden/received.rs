@@ -1,10 +1,10 @@
 //! What replicas tell each other about who has what.
 
-use trefoil::codec::varint::Reader;
-use trefoil::model::{KeyspaceId, MutationName, NodeId, Stamp, Vnode};
-use trefoil::received::ReceivedSet;
-use trefoil::received::report::{Report, ReportNumber, SliceReport};
-use trefoil::received::told::{Floors, Reconciled, Told};
+use trefoil_model::codec::varint::Reader;
+use trefoil_model::{KeyspaceId, MutationName, NodeId, Stamp, Vnode};
+use trefoil_storage::received::ReceivedSet;
+use trefoil_storage::received::report::{Report, ReportNumber, SliceReport};
+use trefoil_storage::received::told::{Floors, Reconciled, Told};
 
 use crate::kept::golden;
 

@@ -1,10 +1,10 @@
 //! The record of a revert's write.
 
-use trefoil::codec::CheckedRecord;
-use trefoil::codec::mutation::encode_mutation;
-use trefoil::codec::tag::{Reversal, RevertedColumns};
-use trefoil::model::{Deletion, KeyspaceId, Mutation, MutationName, NodeId, PartitionKey, Stamp, TableId, Timestamp};
 use uuid::Uuid;
+use trefoil_model::codec::CheckedRecord;
+use trefoil_model::codec::mutation::encode_mutation;
+use trefoil_model::codec::tag::{Reversal, RevertedColumns};
+use trefoil_model::{Deletion, KeyspaceId, Mutation, MutationName, NodeId, PartitionKey, Stamp, TableId, Timestamp};
 
 use crate::kept::golden;
 

@@ -1,9 +1,6 @@
 //! The entries that change roles, and a state with roles.
 
-use trefoil::metadata::{
-    Applied, BucketPath, ClusterState, Entry, Epoch, Grant, Level, PasswordHash, Right, RoleAction, RoleChange, Scope,
-    apply,
-};
+use trefoil_meta::metadata::{Applied, BucketPath, ClusterState, Entry, Epoch, Grant, Level, PasswordHash, Right, RoleAction, RoleChange, Scope, apply};
 
 use crate::kept::{golden, kept};
 

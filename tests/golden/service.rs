@@ -1,6 +1,6 @@
 //! The entry that restores roles and settings.
 
-use trefoil::metadata::Entry;
+use trefoil_meta::metadata::Entry;
 
 use crate::kept::{golden, kept};
 

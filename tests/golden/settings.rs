@@ -1,8 +1,8 @@
 //! The entry that changes cluster settings, and the state that holds them.
 
-use trefoil::events::changes;
-use trefoil::metadata::{Applied, ClusterState, Entry, Epoch, Level, Reason, Verdict, apply};
-use trefoil::model::Stamp;
+use trefoil_meta::events::changes;
+use trefoil_meta::metadata::{Applied, ClusterState, Entry, Epoch, Level, Reason, Verdict, apply};
+use trefoil_model::Stamp;
 
 use crate::kept::{golden, kept};
 

@@ -1,10 +1,8 @@
 //! The entries of a declared size and of parked spares, and the state after them.
 
-use trefoil::metadata::{
-    Applied, ClusterState, DeclaredSize, Entry, Epoch, Level, Plan, PlanStart, SizeChange, Target, apply,
-};
-use trefoil::model::{NodeId, Stamp};
 use uuid::Uuid;
+use trefoil_meta::metadata::{Applied, ClusterState, DeclaredSize, Entry, Epoch, Level, Plan, PlanStart, SizeChange, Target, apply};
+use trefoil_model::{NodeId, Stamp};
 
 use crate::kept::golden;
 use crate::topology::{born, zone};

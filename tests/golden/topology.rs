@@ -2,14 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use trefoil::metadata::{
-    Applied, Birth, ClusterState, Entry, Epoch, Level, Member, Plan, PlanStart, Reason, Target, TopologyChange, Voters,
-    apply, birth_at,
-};
-use trefoil::model::{CreateKeyspace, KeyspaceId, NodeId, Stamp, Vnode, VnodeBits};
-use trefoil::ring::{Phase, Zone};
-use trefoil::topology::{Observation, Progress, VnodeProgress, Wait, Waiting};
 use uuid::Uuid;
+use trefoil_meta::metadata::{Applied, Birth, ClusterState, Entry, Epoch, Level, Member, Plan, PlanStart, Reason, Target, TopologyChange, Voters, apply, birth_at};
+use trefoil_model::{CreateKeyspace, KeyspaceId, NodeId, Stamp, Vnode, VnodeBits};
+use trefoil_meta::ring::{Phase, Zone};
+use trefoil_cluster::topology::{Observation, Progress, VnodeProgress, Wait, Waiting};
 
 use crate::kept::golden;
 

@@ -1,10 +1,10 @@
 //! The entries about materialized views, and a state with a view.
 
-use trefoil::cql::{Script, Settings};
-use trefoil::ddl::{RegionMap, plan};
-use trefoil::metadata::{Applied, ClusterState, Entry, Level, apply};
-use trefoil::model::TableId;
 use uuid::Uuid;
+use trefoil_meta::cql::{Script, Settings};
+use trefoil_cluster::ddl::{RegionMap, plan};
+use trefoil_meta::metadata::{Applied, ClusterState, Entry, Level, apply};
+use trefoil_model::TableId;
 
 use crate::kept::{golden, kept};
 

@@ -3,12 +3,10 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use trefoil::metadata::{
-    Applied, Birth, ClusterState, Entry, Epoch, ForcedRecovery, Level, Member, Survivor, Voters, apply, birth_at,
-};
-use trefoil::model::{NodeId, VnodeBits};
-use trefoil::ring::Zone;
 use uuid::Uuid;
+use trefoil_meta::metadata::{Applied, Birth, ClusterState, Entry, Epoch, ForcedRecovery, Level, Member, Survivor, Voters, apply, birth_at};
+use trefoil_model::{NodeId, VnodeBits};
+use trefoil_meta::ring::Zone;
 
 use crate::kept::golden;
 

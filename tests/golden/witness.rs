@@ -1,9 +1,9 @@
 //! The state of a cluster with a witness.
 
-use trefoil::metadata::{Birth, ClusterState, Level, Member, birth_with_witness};
-use trefoil::model::{NodeId, VnodeBits};
-use trefoil::ring::Zone;
 use uuid::Uuid;
+use trefoil_meta::metadata::{Birth, ClusterState, Level, Member, birth_with_witness};
+use trefoil_model::{NodeId, VnodeBits};
+use trefoil_meta::ring::Zone;
 
 use crate::kept::{golden, kept};
 

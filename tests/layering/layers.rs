@@ -104,7 +104,7 @@ const CLIENT: Layers = &[
     (&["derived", "row", "value", "error"], "data types"),
 ];
 
-/// The modules of `client/src/cli`.
+/// The modules of `client/cli`.
 #[rustfmt::skip]
 const COMMAND_LINE: Layers = &[
     (&["carried"], "the options that suggested commands inherit"),
@@ -172,11 +172,11 @@ fn the_client_imports_only_downwards() {
 #[test]
 fn the_command_line_imports_only_downwards() {
     let as_crate = |source: Source| Source {
-        path: source.path.replace("client/src/cli/", "src/").replace("src/mod.rs", "src/lib.rs"),
+        path: source.path.replace("client/cli/", "src/").replace("src/mod.rs", "src/lib.rs"),
         code: source.code.iter().map(|line| line.replace("crate::cli::", "crate::")).collect(),
         ..source
     };
-    let all: Vec<Source> = sources("client/src/cli").into_iter().map(as_crate).collect();
+    let all: Vec<Source> = sources("client/cli").into_iter().map(as_crate).collect();
     let mut faults = upward_imports(&all, COMMAND_LINE);
     for source in all.iter().filter(|source| source.module() != "lib") {
         for path in paths(source) {

@@ -1,7 +1,7 @@
 //! The cluster levels at which the seeded suites run.
 #![allow(dead_code, reason = "each test binary uses only some of these")]
 
-use trefoil::metadata::Level;
+use trefoil_meta::metadata::Level;
 
 /// The level of the last release, at which a cluster runs while it is upgraded node by node.
 pub const RELEASED: Level = Level(Level::NEWEST.0 - 1);

@@ -6,16 +6,13 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trefoil::codec::entry::{Trust, put_entry, read_entry};
-use trefoil::codec::varint::Reader;
-use trefoil::model::{
-    self, Bound, ClusteringKey, Deletion, Direction, Fragment, Merge, Page, PageEnd, ReadCommand, Stream, TableId,
-    TokenRange,
-};
-use trefoil::snapshot::{Directory, Snapshot};
-use trefoil::sstable::{BlockCache, Sstable, file_name};
-use trefoil::store::Access;
-use trefoil::vfs::memory::MemoryVfs;
+use trefoil_model::codec::entry::{Trust, put_entry, read_entry};
+use trefoil_model::codec::varint::Reader;
+use trefoil_model::{Bound, ClusteringKey, Deletion, Direction, Fragment, Merge, Page, PageEnd, ReadCommand, Stream, TableId, TokenRange};
+use trefoil_storage::snapshot::{Directory, Snapshot};
+use trefoil_storage::sstable::{BlockCache, Sstable, file_name};
+use trefoil_storage::store::Access;
+use trefoil_storage::vfs::memory::MemoryVfs;
 
 use super::naive::{Death, Partition, Place, Range, RowSeen, agrees, death_agrees};
 use super::run::Run;
@@ -176,10 +173,10 @@ pub fn direction(is_reverse: bool) -> Direction {
     if is_reverse { Direction::Reverse } else { Direction::Forward }
 }
 
-pub fn engine_target(target: &Target) -> model::Target {
+pub fn engine_target(target: &Target) -> trefoil_model::Target {
     match target {
-        Target::Partition(number) => model::Target::Partition(words::partition_key(*number)),
-        tokens => model::Target::Scan(token_range(tokens)),
+        Target::Partition(number) => trefoil_model::Target::Partition(words::partition_key(*number)),
+        tokens => trefoil_model::Target::Scan(token_range(tokens)),
     }
 }
 
@@ -263,7 +260,7 @@ impl Answer<'_> {
         shown
     }
 
-    fn begin(&mut self, key: &model::PartitionKey, death: Option<Death>, static_row: RowSeen) {
+    fn begin(&mut self, key: &trefoil_model::PartitionKey, death: Option<Death>, static_row: RowSeen) {
         let number = (0..=PARTITIONS).find(|number| words::partition_key(*number) == *key).expect("a known partition");
         if let Some((last, found)) = self.partitions.last()
             && *last == number

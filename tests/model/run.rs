@@ -5,17 +5,13 @@ use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use trefoil::codec::{CheckedRecord, RecordKind};
-use trefoil::compaction::Unpaced;
-use trefoil::model::{
-    ColumnId, CompactionOptions, Durability, Identity, KeyspaceId, LiveColumns, MutationName, NodeId, Scaling, Stamp,
-    TableId, Type, Vnode, VnodeBits,
-};
-use trefoil::store::{SnapshotScope, Stopped, Store, StoreOptions, TableSpec};
-use trefoil::vfs::faulty::FaultyVfs;
-use trefoil::vfs::memory::MemoryVfs;
-use trefoil::{Class, Error, Result};
 use uuid::Uuid;
+use trefoil_model::codec::{CheckedRecord, RecordKind};
+use trefoil_storage::compaction::Unpaced;
+use trefoil_model::{ColumnId, CompactionOptions, Durability, Identity, KeyspaceId, LiveColumns, MutationName, NodeId, Scaling, Stamp, TableId, Type, Vnode, VnodeBits, Class, Error, Result};
+use trefoil_storage::store::{SnapshotScope, Stopped, Store, StoreOptions, TableSpec};
+use trefoil_storage::vfs::faulty::FaultyVfs;
+use trefoil_storage::vfs::memory::MemoryVfs;
 
 use super::naive::{Part, Partition, Place, WORDS, Write};
 use super::steps::{

@@ -2,12 +2,9 @@
 
 use std::sync::Arc;
 
-use trefoil::coordinator::{
-    Assembler, Consistency, Extent, Next, PageLimits, PagingState, ReadAction, ReadAnswer, ReadOp, Requirement,
-    ResultRow, Start,
-};
-use trefoil::model::{ColumnId, Durability, ReadCommand, Row};
-use trefoil::store::Access;
+use trefoil_cluster::coordinator::{Assembler, Consistency, Extent, Next, PageLimits, PagingState, ReadAction, ReadAnswer, ReadOp, Requirement, ResultRow, Start};
+use trefoil_model::{ColumnId, Durability, ReadCommand, Row};
+use trefoil_storage::store::Access;
 
 use super::naive::{Place, Range, RowSeen, Seen};
 use super::run::Run;

@@ -1,12 +1,13 @@
 //! How a history is drawn from its seed: so that writes meet at the same rows, timestamps and seconds of expiry.
 
+use trefoil_meta::metadata::Level;
+
 use super::naive::{Content, Death, Edge, Lifetime, PATHS, Part, Place, Range, Shard, Side, Value, WORDS, Write};
 use super::random::Random;
 use super::steps::{
     COLUMNS, COUNTER, COUNTING_TABLE, Ending, History, LATE, Mode, PARTITIONS, Read, SIMPLE, STATIC_COLUMNS, Select,
     Step, Target, Width,
 };
-use trefoil::metadata::Level;
 
 const SECOND_US: i64 = 1_000_000;
 

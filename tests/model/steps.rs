@@ -1,8 +1,9 @@
 //! What happens in a history: drawn from a seed before anything is run, each step complete in itself, so that a history
 //! from which steps were taken out is a history too.
 
+use trefoil_meta::metadata::Level;
+
 use super::naive::{Columns, Range, Write};
-use trefoil::metadata::Level;
 
 /// Partitions that are written; one more is only read.
 pub const PARTITIONS: u8 = 4;

@@ -3,10 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use trefoil::model::{
-    self, Bound, Cell, CellKind, ClusteringKey, ColumnId, Complex, Counter, Deletion, Liveness, LivenessKind, Mutation,
-    MutationBuilder, NodeId, Order, PartitionKey, Row, Slice, TableId, Timestamp, Token, Type,
-};
+use trefoil_model::{Bound, Cell, CellKind, ClusteringKey, ColumnId, Complex, Counter, Deletion, Liveness, LivenessKind, Mutation, MutationBuilder, NodeId, Order, PartitionKey, Row, Slice, TableId, Timestamp, Token, Type};
 
 use super::collisions::key_with_token;
 use super::naive::{
@@ -72,7 +69,7 @@ pub fn mutation(table: TableId, write: &Write) -> Mutation {
             }
             Part::Count(place, column, timestamp, Shard { node, incarnation, born, clock, value }) => {
                 let born = born.map(Timestamp);
-                let shard = model::Shard { node: NodeId(node), incarnation, born, clock, value };
+                let shard = trefoil_model::Shard { node: NodeId(node), incarnation, born, clock, value };
                 let cell = Cell { timestamp: Timestamp(timestamp), kind: CellKind::Counter(Counter::new(shard)) };
                 builder.add_row(row_key(place), Row { cells: vec![(ColumnId(column), cell)], ..Row::default() });
             }
@@ -160,7 +157,7 @@ fn cell_seen(cell: &Cell, now_s: i64) -> Seen {
             Seen::Expired(timestamp, Lifetime { ttl_s: *ttl_s, expiry_s: *expiry_s })
         }
         CellKind::Counter(counter) => {
-            let shard = |shard: &model::Shard| Shard {
+            let shard = |shard: &trefoil_model::Shard| Shard {
                 node: shard.node.0,
                 incarnation: shard.incarnation,
                 born: shard.born.map(|born| born.0),

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rand::RngExt as _;
 use rand::rngs::SmallRng;
-use trefoil::model::{MutationName, NodeId, Stamp};
-use trefoil::received::ReceivedSet;
-use trefoil::received::told::Reconciled;
+use trefoil_model::{MutationName, NodeId, Stamp};
+use trefoil_storage::received::ReceivedSet;
+use trefoil_storage::received::told::Reconciled;
 
 /// A mutation is what it does to one key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,9 +1,9 @@
 //! What happens when a replica has less than it told: it greets, notices, withdraws, and is rebuilt from the others.
 
-use trefoil::model::{Instant, NodeId};
-use trefoil::received::ReceivedSet;
-use trefoil::received::exchange::{Exchange, Greeted};
-use trefoil::received::told::{Floors, Reconciled, Told};
+use trefoil_model::{Instant, NodeId};
+use trefoil_storage::received::ReceivedSet;
+use trefoil_storage::received::exchange::{Exchange, Greeted};
+use trefoil_storage::received::told::{Floors, Reconciled, Told};
 
 use crate::disk::{Data, Manifest, Record};
 use crate::node::{Context, Effects, Message, Node, SLICE};

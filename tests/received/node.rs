@@ -5,12 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use trefoil::model::{Instant, KeyspaceId, MutationName, NodeId, Stamp, Vnode};
-use trefoil::received::exchange::{Arrival, Exchange, Greeted};
-use trefoil::received::namer::{CEILING_STEP_US, HybridClock, Namer, Tick};
-use trefoil::received::report::Report;
-use trefoil::received::told::Reconciled;
-use trefoil::received::{ReceivedSet, Slice};
+use trefoil_model::{Instant, KeyspaceId, MutationName, NodeId, Stamp, Vnode};
+use trefoil_storage::received::exchange::{Arrival, Exchange, Greeted};
+use trefoil_storage::received::namer::{CEILING_STEP_US, HybridClock, Namer, Tick};
+use trefoil_storage::received::report::Report;
+use trefoil_storage::received::told::Reconciled;
+use trefoil_storage::received::{ReceivedSet, Slice};
 
 use crate::disk::{Data, Disk, Mutation, Record, Version};
 use crate::settings::Settings;

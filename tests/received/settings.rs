@@ -2,7 +2,7 @@
 
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
-use trefoil::received::exchange::PURGE_AFTER_US;
+use trefoil_storage::received::exchange::PURGE_AFTER_US;
 
 /// All lengths of time in microseconds.
 #[derive(Debug, Clone)]

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
 use rand::RngExt as _;
 use rand::rngs::SmallRng;
-use trefoil::model::{MutationName, NodeId, Stamp};
-use trefoil::received::told::Told;
+use trefoil_model::{MutationName, NodeId, Stamp};
+use trefoil_storage::received::told::Told;
 
 use crate::disk::{Disk, Mutation, Version};
 use crate::loss::rebuild;

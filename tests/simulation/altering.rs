@@ -7,9 +7,9 @@
 
 use std::collections::BTreeMap;
 
-use trefoil::codec::CheckedRecord;
-use trefoil::metadata::Entry;
-use trefoil::model::{AlterTable, OptionChanges, PurgeBy, Stamp, TableId, Timestamp, Timestamps, Vnode};
+use trefoil_model::codec::CheckedRecord;
+use trefoil_meta::metadata::Entry;
+use trefoil_model::{AlterTable, OptionChanges, PurgeBy, Stamp, TableId, Timestamp, Timestamps, Vnode};
 
 use super::backdated::is_backdating;
 use super::node::Node;

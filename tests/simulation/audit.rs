@@ -3,13 +3,13 @@
 
 use std::collections::BTreeMap;
 
-use trefoil::codec::CheckedRecord;
-use trefoil::coordinator::{ReadAnswer, read_repair};
-use trefoil::metadata::{ClusterState, ReplicasMerged};
-use trefoil::model::{Direction, MutationName, PageEnd, ReadCommand, Slice, Target, Vnode};
-use trefoil::received;
-use trefoil::repair::MergeTask;
-use trefoil::store::Access;
+use trefoil_model::codec::CheckedRecord;
+use trefoil_cluster::coordinator::{ReadAnswer, read_repair};
+use trefoil_meta::metadata::{ClusterState, ReplicasMerged};
+use trefoil_model::{Direction, MutationName, PageEnd, ReadCommand, Slice, Target, Vnode};
+use trefoil_storage::received;
+use trefoil_cluster::repair::MergeTask;
+use trefoil_storage::store::Access;
 
 use super::cluster::Cluster;
 use super::event::Event;

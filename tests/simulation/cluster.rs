@@ -1,11 +1,11 @@
 //! A whole cluster and its clients: the loop that lets things happen, and what must hold in the end.
 
-use trefoil::codec::EncodedRow;
-use trefoil::coordinator::read_repair;
-use trefoil::metadata::Level;
-use trefoil::model::{Direction, Fragment, ReadCommand, Slice, Stamp, TableId, Target, Timestamp, Vnode};
-use trefoil::store::Access;
-use trefoil::store::digest::{DigestRange, compare};
+use trefoil_model::codec::EncodedRow;
+use trefoil_cluster::coordinator::read_repair;
+use trefoil_meta::metadata::Level;
+use trefoil_model::{Direction, Fragment, ReadCommand, Slice, Stamp, TableId, Target, Timestamp, Vnode};
+use trefoil_storage::store::Access;
+use trefoil_storage::store::digest::{DigestRange, compare};
 
 use super::altering::is_altering;
 use super::backdated::is_backdating;

@@ -1,10 +1,10 @@
 //! How many replicas a consistency level takes. Stated here once more, so that the checks do not rely on the core's rule.
 
-use trefoil::coordinator::Consistency;
-use trefoil::metadata::ClusterState;
-use trefoil::model::NodeId;
-use trefoil::received::Slice;
-use trefoil::ring::Holders;
+use trefoil_cluster::coordinator::Consistency;
+use trefoil_meta::metadata::ClusterState;
+use trefoil_model::NodeId;
+use trefoil_storage::received::Slice;
+use trefoil_meta::ring::Holders;
 
 use super::scheduler::Sim;
 use super::shape::{Shape, place_of};

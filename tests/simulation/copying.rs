@@ -1,23 +1,21 @@
 //! Data of other replicas on its way: what was lost here is rebuilt, and a hole that no log can fill is filled, and
-//! replicas are merged after backdated writes, as [`trefoil::repair`] says. The shell around it, one slice at a time.
+//! replicas are merged after backdated writes, as [`trefoil_cluster::repair`] says. The shell around it, one slice at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trefoil::codec::{CheckedRecord, RecordKind};
-use trefoil::compaction::Unpaced;
-use trefoil::coordinator::Digest;
-use trefoil::metadata::{Entry, Level};
-use trefoil::model::{Durability, Instant, NodeId, ReadCommand, Stamp, Vnode};
-use trefoil::received::Slice;
-use trefoil::repair::{
-    Copying, Demand, Found, Ground, MergeTask, Merges, PageAnswer, PageRound, Sources, Step, to_renumber,
-};
-use trefoil::store::{Access, Cleared};
-use trefoil::vfs::Vfs;
 use uuid::Uuid;
+use trefoil_model::codec::{CheckedRecord, RecordKind};
+use trefoil_storage::compaction::Unpaced;
+use trefoil_cluster::coordinator::Digest;
+use trefoil_meta::metadata::{Entry, Level};
+use trefoil_model::{Durability, Instant, NodeId, ReadCommand, Stamp, Vnode};
+use trefoil_storage::received::Slice;
+use trefoil_cluster::repair::{Copying, Demand, Found, Ground, MergeTask, Merges, PageAnswer, PageRound, Sources, Step, to_renumber};
+use trefoil_storage::store::{Access, Cleared};
+use trefoil_storage::vfs::Vfs;
 
 use super::audit::Audit;
 use super::copies::holders;
@@ -172,7 +170,7 @@ impl Node {
         }
     }
 
-    fn withdraw_quarantined(&mut self, sim: &mut Sim) -> trefoil::Result<()> {
+    fn withdraw_quarantined(&mut self, sim: &mut Sim) -> trefoil_model::Result<()> {
         let (own, state, now) = (self.id(), self.state.clone(), Instant(sim.now_us));
         let process = self.running();
         let withdrawn = process.store.withdrawn();
@@ -425,7 +423,7 @@ impl Node {
         sim: &mut Sim,
         slice: Slice,
         copying: &Copying,
-        lacking: Vec<(NodeId, Vec<trefoil::model::Mutation>)>,
+        lacking: Vec<(NodeId, Vec<trefoil_model::Mutation>)>,
     ) -> Option<BTreeSet<u64>> {
         let kind = RecordKind::Nameless { composer: self.id(), known_through: copying.known_through() };
         let made_at = Stamp(self.wall_us(sim));
@@ -509,7 +507,7 @@ impl Node {
         self.ask_what_they_have(sim, slice, others.collect(), Purpose::Finish(Box::new(copying)));
     }
 
-    fn on_rebuilt(&mut self, sim: &mut Sim, slice: Slice, told: trefoil::received::told::Told, purged: Stamp) {
+    fn on_rebuilt(&mut self, sim: &mut Sim, slice: Slice, told: trefoil_storage::received::told::Told, purged: Stamp) {
         let now = Instant(sim.now_us);
         let process = self.running();
         match process.store.ownership().rebuilt(slice, &told, purged) {

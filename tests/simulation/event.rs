@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trefoil::coordinator::{Consistency, Digest, FailureReason, Unseen};
-use trefoil::metadata::Entry;
-use trefoil::model::{Direction, NodeId, ReadCommand, Stamp};
-use trefoil::received::{ReceivedSet, ReceivedSets, Slice};
-use trefoil::repair::{Found, PageAnswer};
-use trefoil::requests::{Reply, WriteRequest};
+use trefoil_cluster::coordinator::{Consistency, Digest, FailureReason, Unseen};
+use trefoil_meta::metadata::Entry;
+use trefoil_model::{Direction, NodeId, ReadCommand, Stamp};
+use trefoil_storage::received::{ReceivedSet, ReceivedSets, Slice};
+use trefoil_cluster::repair::{Found, PageAnswer};
+use trefoil_cluster::requests::{Reply, WriteRequest};
 
 use super::audit::Audit;
 use super::backups::BackupEvent;
@@ -260,7 +260,7 @@ pub struct Return {
     pub id: u64,
 }
 
-/// An owned [`trefoil::requests::ToPeer`].
+/// An owned [`trefoil_cluster::requests::ToPeer`].
 #[derive(Debug, Clone)]
 pub enum Work {
     Write(Bytes),

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use trefoil::metadata::ClusterState;
-use trefoil::model::{NodeId, Stamp};
-use trefoil::vfs::faulty::FaultyVfs;
-use trefoil::vfs::memory::MemoryVfs;
+use trefoil_meta::metadata::ClusterState;
+use trefoil_model::{NodeId, Stamp};
+use trefoil_storage::vfs::faulty::FaultyVfs;
+use trefoil_storage::vfs::memory::MemoryVfs;
 
 use super::cluster::Cluster;
 use super::event::Event;

@@ -5,11 +5,11 @@
 
 use std::collections::BTreeMap;
 
-use trefoil::codec::mutation::decode_mutation;
-use trefoil::codec::{CheckedRecord, Record};
-use trefoil::metadata::ClusterState;
-use trefoil::model::{CellKind, NodeId, Vnode};
-use trefoil::received::Slice;
+use trefoil_model::codec::mutation::decode_mutation;
+use trefoil_model::codec::{CheckedRecord, Record};
+use trefoil_meta::metadata::ClusterState;
+use trefoil_model::{CellKind, NodeId, Vnode};
+use trefoil_storage::received::Slice;
 
 use super::event::Return;
 use super::scheduler::Sim;

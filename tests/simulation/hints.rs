@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trefoil::hints::delivery::{Delivery, Limits, Now, Outcome, Reach, Step};
-use trefoil::hints::{Hint, HintLog, LogOptions, Place, route, targets};
-use trefoil::model::{Identity, Instant, NodeId};
-use trefoil::received::Slice;
-use trefoil::vfs::Vfs;
+use trefoil_cluster::hints::delivery::{Delivery, Limits, Now, Outcome, Reach, Step};
+use trefoil_cluster::hints::{Hint, HintLog, LogOptions, Place, route, targets};
+use trefoil_model::{Identity, Instant, NodeId};
+use trefoil_storage::received::Slice;
+use trefoil_storage::vfs::Vfs;
 
 use super::event::Timer;
 use super::node::{Node, Process};
@@ -41,7 +41,7 @@ pub struct HintsFor {
 }
 
 impl HintsFor {
-    fn open(vfs: Arc<dyn Vfs>, owner: Identity, target: NodeId) -> trefoil::Result<HintsFor> {
+    fn open(vfs: Arc<dyn Vfs>, owner: Identity, target: NodeId) -> trefoil_model::Result<HintsFor> {
         let options = LogOptions {
             directory: Path::new(DIRECTORY).join(target.0.to_string()),
             owner,
@@ -96,7 +96,7 @@ impl HintsFor {
 }
 
 /// Takes up what earlier runs have left.
-pub fn open_all(vfs: &Arc<dyn Vfs>, owner: Identity) -> trefoil::Result<BTreeMap<NodeId, HintsFor>> {
+pub fn open_all(vfs: &Arc<dyn Vfs>, owner: Identity) -> trefoil_model::Result<BTreeMap<NodeId, HintsFor>> {
     vfs.create_dir(&PathBuf::from(DIRECTORY))?;
     let nodes = targets(&**vfs, Path::new(DIRECTORY))?;
     nodes.into_iter().map(|node| Ok((node, HintsFor::open(vfs.clone(), owner, node)?))).collect()

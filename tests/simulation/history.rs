@@ -15,12 +15,9 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use trefoil::codec::EncodedRow;
-use trefoil::coordinator::{Consistency, ReadAnswer};
-use trefoil::model::{
-    Bound, Deletion, Direction, Durability, Fragment, PageEnd, PagePosition, PartitionKey, ReadCommand, RowPosition,
-    Stamp, Target,
-};
+use trefoil_model::codec::EncodedRow;
+use trefoil_cluster::coordinator::{Consistency, ReadAnswer};
+use trefoil_model::{Bound, Deletion, Direction, Durability, Fragment, PageEnd, PagePosition, PartitionKey, ReadCommand, RowPosition, Stamp, Target};
 
 use super::copies::{Copies, Demand};
 use super::faults::AHEAD_US;

@@ -6,26 +6,19 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trefoil::codec::CheckedRecord;
-use trefoil::coordinator::{Consistency, FailureReason, ReadAnswer, ReplicaMask, bit};
-use trefoil::hints::Place;
-use trefoil::hints::delivery::Outcome;
-use trefoil::model::{
-    Durability, Instant, Mutation, NodeId, Page, ReadCommand, ReadCost, Stamp, Table, TableId, Timestamp,
-};
-use trefoil::received::Slice;
-use trefoil::received::catch_up::CatchUp;
-use trefoil::received::exchange::Whereabouts;
-use trefoil::received::namer::AHEAD_MAX_US;
-use trefoil::requests::admission::{self, Judgement, NOT_WHOLE};
-use trefoil::requests::changes::Change;
-use trefoil::requests::{
-    Callers, ClockFault, Context, Coordinator, Deferred, Effect, Failure, Host, Invalid, Limits, ReadMetric,
-    ReadRequest, Refusal, Reply, ResultPage, SearchJob, SerialMetric, SerialPartitions, SerialResult, TableView,
-    Takeover, ToPeer, WriteRequest, WriteResult,
-};
-use trefoil::ring::Replicas;
-use trefoil::store::Access;
+use trefoil_model::codec::CheckedRecord;
+use trefoil_cluster::coordinator::{Consistency, FailureReason, ReadAnswer, ReplicaMask, bit};
+use trefoil_cluster::hints::Place;
+use trefoil_cluster::hints::delivery::Outcome;
+use trefoil_model::{Durability, Instant, Mutation, NodeId, Page, ReadCommand, ReadCost, Stamp, Table, TableId, Timestamp, Invalid};
+use trefoil_storage::received::Slice;
+use trefoil_model::catch_up::{CatchUp, AHEAD_MAX_US};
+use trefoil_storage::received::exchange::Whereabouts;
+use trefoil_cluster::requests::admission::{self, Judgement, NOT_WHOLE};
+use trefoil_cluster::requests::changes::Change;
+use trefoil_cluster::requests::{Callers, ClockFault, Context, Coordinator, Deferred, Effect, Failure, Host, Limits, ReadMetric, ReadRequest, Refusal, Reply, ResultPage, SearchJob, SerialMetric, SerialPartitions, SerialResult, TableView, Takeover, ToPeer, WriteRequest, WriteResult};
+use trefoil_meta::ring::Replicas;
+use trefoil_storage::store::Access;
 
 use super::copies::Demand;
 use super::delegation::Crossings;
@@ -93,8 +86,8 @@ pub enum Pending {
 /// The lane of a simulated node.
 #[derive(Default)]
 pub struct Lane {
-    pub in_flight: trefoil::requests::InFlight<SimCallers>,
-    pub counters: Rc<trefoil::requests::CounterLocks<SimCallers>>,
+    pub in_flight: trefoil_cluster::requests::InFlight<SimCallers>,
+    pub counters: Rc<trefoil_cluster::requests::CounterLocks<SimCallers>>,
     pub partitions: Rc<SerialPartitions<SimCallers>>,
     pub crossings: Crossings,
     pending: VecDeque<Pending>,
@@ -317,7 +310,7 @@ impl Host for SimHost<'_> {
     fn read(&mut self, id: u64, command: &Arc<ReadCommand>, _: Instant) -> Option<Result<(Page, ReadCost), Refusal>> {
         let Process { store, exchange, .. } = self.process();
         let (keyspace, first, last) = store.asked(command).unwrap();
-        if !(first.0..=last.0).all(|vnode| exchange.may_answer((keyspace, trefoil::model::Vnode(vnode)))) {
+        if !(first.0..=last.0).all(|vnode| exchange.may_answer((keyspace, trefoil_model::Vnode(vnode)))) {
             return Some(Err((FailureReason::Stale, NOT_WHOLE.to_owned())));
         }
         // A cache miss.
@@ -331,7 +324,7 @@ impl Host for SimHost<'_> {
     fn is_catching_up(&self, command: &ReadCommand) -> bool {
         let Process { store, exchange, .. } = self.process();
         let (keyspace, first, last) = store.asked(command).unwrap();
-        let slices = || (first.0..=last.0).map(|vnode| (keyspace, trefoil::model::Vnode(vnode)));
+        let slices = || (first.0..=last.0).map(|vnode| (keyspace, trefoil_model::Vnode(vnode)));
         slices().all(|slice| exchange.is_whole(slice)) && !slices().all(|slice| exchange.may_answer(slice))
     }
 
@@ -469,7 +462,7 @@ impl Host for SimHost<'_> {
                 Answer::Page { rows: self.sim.shape.schema.results(&rows, now_s), now_s, next, stamp }
             }
             Err(failure) => {
-                if matches!(*failure.cause, trefoil::requests::Cause::Corrupt(_)) {
+                if matches!(*failure.cause, trefoil_cluster::requests::Cause::Corrupt(_)) {
                     self.sim.fail(format!("n{}: {failure:?}", self.node.at));
                 }
                 self.sim.check_failure(self.node.id(), reader.demand.level, &failure);

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use trefoil::requests::changes::{CellOp, ChangeOp, ClusteringRange, RowWrite};
+use trefoil_cluster::requests::changes::{CellOp, ChangeOp, ClusteringRange, RowWrite};
 
 use super::cluster::Cluster;
 use super::event::{Answer, Event};

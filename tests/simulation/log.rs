@@ -1,14 +1,13 @@
 //! A node's log, without the server's overlap: everything queued is one group; append, sync if any of its tables wants
 //! that before the acknowledgement, insert, acknowledge. Between append and insert time passes, and power may go.
 
-use trefoil::Error;
-use trefoil::codec::{CheckedRecord, RecordKind};
-use trefoil::commitlog::Position;
-use trefoil::coordinator::FailureReason;
-use trefoil::model::Durability;
-use trefoil::requests::Reply;
-use trefoil::requests::admission::{self, screen_group};
-use trefoil::store::Store;
+use trefoil_model::{Error, Durability};
+use trefoil_model::codec::{CheckedRecord, RecordKind};
+use trefoil_storage::commitlog::Position;
+use trefoil_cluster::coordinator::FailureReason;
+use trefoil_cluster::requests::Reply;
+use trefoil_cluster::requests::admission::{self, screen_group};
+use trefoil_storage::store::Store;
 
 use super::event::{Message, Timer};
 use super::node::{Node, Process};

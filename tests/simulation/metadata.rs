@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trefoil::metadata::{Applied, ClusterState, Entry, Epoch, apply};
-use trefoil::model::{AlterTable, ColumnDefinition, ColumnKind, Instant, Stamp, Type};
-use trefoil::topology::Duties;
+use trefoil_meta::metadata::{Applied, ClusterState, Entry, Epoch, apply};
+use trefoil_model::{AlterTable, ColumnDefinition, ColumnKind, Instant, Stamp, Type};
+use trefoil_cluster::topology::Duties;
 
 use super::event::{Event, Timer};
 use super::node::{Node, Process};
@@ -119,7 +119,7 @@ impl Node {
     }
 
     /// Prepares the store and the exchange for a state.
-    fn take_up(&mut self, sim: &mut Sim, state: &ClusterState) -> trefoil::Result<()> {
+    fn take_up(&mut self, sim: &mut Sim, state: &ClusterState) -> trefoil_model::Result<()> {
         let (own, at, time, before) = (self.id(), self.at, Stamp(self.wall_us(sim)), self.state.clone());
         let Process { store, exchange, .. } = self.running();
         store.use_formats_of(state.level());

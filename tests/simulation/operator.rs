@@ -3,11 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trefoil::metadata::{ClusterState, Entry, Plan, TopologyChange, apply};
-use trefoil::model::NodeId;
-use trefoil::ring::{Node, Phase, Zone};
-use trefoil::topology::{Goal, Limits, Observations, Waiting, plan};
 use uuid::Uuid;
+use trefoil_meta::metadata::{ClusterState, Entry, Plan, TopologyChange, apply};
+use trefoil_model::NodeId;
+use trefoil_meta::ring::{Node, Phase, Zone};
+use trefoil_cluster::topology::{Goal, Limits, Observations, Waiting, plan};
 
 use super::cluster::Cluster;
 use super::copies::holders;

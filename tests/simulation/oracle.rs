@@ -7,10 +7,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trefoil::model::{MutationName, NodeId, Stamp, Timestamp, Vnode};
-use trefoil::received::told::{Reconciled, Told};
-use trefoil::received::{ReceivedSet, ReceivedSets, Slice};
-use trefoil::store::Store;
+use trefoil_model::{MutationName, NodeId, Stamp, Timestamp, Vnode};
+use trefoil_storage::received::told::{Reconciled, Told};
+use trefoil_storage::received::{ReceivedSet, ReceivedSets, Slice};
+use trefoil_storage::store::Store;
 
 use super::copies::{Demand, sets};
 use super::scheduler::Sim;

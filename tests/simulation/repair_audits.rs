@@ -1,14 +1,14 @@
-//! Runs healing audits ([`trefoil::repair::audit`]) amid all faults of the whole cluster. Nothing is planted here, so
+//! Runs healing audits ([`trefoil_cluster::repair::audit`]) amid all faults of the whole cluster. Nothing is planted here, so
 //! they must do no harm: the invariants of `main.rs` still hold. `divergence` has the audits of damaged replicas.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use trefoil::metadata::{Entry, Level};
-use trefoil::model::{Durability, Instant, KeyspaceId, Stamp, Vnode};
-use trefoil::received::Slice;
-use trefoil::repair::audit::{Action, Audit, Call, Input, Local, Serving, Sessions, Standing};
-use trefoil::repair::outcome::{AuditOutcome, AuditTask, Finding, Unproven};
+use trefoil_meta::metadata::{Entry, Level};
+use trefoil_model::{Durability, Instant, KeyspaceId, Stamp, Vnode};
+use trefoil_storage::received::Slice;
+use trefoil_cluster::repair::audit::{Action, Audit, Call, Input, Local, Serving, Sessions, Standing};
+use trefoil_cluster::repair::outcome::{AuditOutcome, AuditTask, Finding, Unproven};
 
 use super::event::{Message, Timer};
 use super::log::{Job, Ticket};

@@ -1,16 +1,15 @@
 //! What a node tells the others of what it has, and gets from them: the shell around [`Exchange`].
 
 use bytes::Bytes;
-use trefoil::Result;
-use trefoil::codec::{CheckedRecord, RecordKind};
-use trefoil::commitlog::Everywhere;
-use trefoil::model::{Instant, Stamp};
-use trefoil::received::Slice;
-use trefoil::received::exchange::Exchange;
-use trefoil::received::report::Report;
-use trefoil::requests::admission::{Closed, Judgement};
-use trefoil::store::Store;
-use trefoil::topology::Duties;
+use trefoil_model::{Result, Instant, Stamp};
+use trefoil_model::codec::{CheckedRecord, RecordKind};
+use trefoil_storage::commitlog::Everywhere;
+use trefoil_storage::received::Slice;
+use trefoil_storage::received::exchange::Exchange;
+use trefoil_storage::received::report::Report;
+use trefoil_cluster::requests::admission::{Closed, Judgement};
+use trefoil_storage::store::Store;
+use trefoil_cluster::topology::Duties;
 
 use super::copies::holders;
 use super::event::{Message, Timer};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use trefoil::requests::{Failure, ResultPage};
+use trefoil_cluster::requests::{Failure, ResultPage};
 
 use super::altering::Altering;
 use super::audit::Suspensions;

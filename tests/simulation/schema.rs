@@ -3,17 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use trefoil::codec::EncodedRow;
-use trefoil::coordinator::ResultRow;
-use trefoil::metadata::{ClusterState, Entry};
-use trefoil::model::{
-    self, ClusteringKey, ColumnDefinition, ColumnId, ColumnKind, CreateKeyspace, CreateTable, Durability, Fragment,
-    KeyspaceId, Order, PartitionKey, Row, Slice, TableId, TableOptions, Timestamps, Type, Vnode, VnodeBits,
-};
-use trefoil::received;
-use trefoil::requests::changes::{self, CellOp, ChangeOp, ClusteringRange, RowWrite};
-use trefoil::store::TableSpec;
 use uuid::Uuid;
+use trefoil_model::codec::EncodedRow;
+use trefoil_cluster::coordinator::ResultRow;
+use trefoil_meta::metadata::{ClusterState, Entry};
+use trefoil_model::{ClusteringKey, ColumnDefinition, ColumnId, ColumnKind, CreateKeyspace, CreateTable, Durability, Fragment, KeyspaceId, Order, PartitionKey, Row, Slice, TableId, TableOptions, Timestamps, Type, Vnode, VnodeBits};
+use trefoil_storage::received;
+use trefoil_cluster::requests::changes::{self, CellOp, ChangeOp, ClusteringRange, RowWrite};
+use trefoil_storage::store::TableSpec;
 
 use super::history::{Change, Kind};
 use super::metadata::applied;
@@ -114,7 +111,7 @@ impl Schema {
     }
 
     /// The resolved form of write number `write`. Its value holds that number.
-    pub fn change(&self, table: &model::Table, change: &Change, write: u64) -> changes::Change {
+    pub fn change(&self, table: &trefoil_model::Table, change: &Change, write: u64) -> changes::Change {
         let first = clustering(change.rows.start);
         // The lengths vary, so that pages and blocks end anywhere.
         let mut value = write.to_be_bytes().to_vec();
@@ -166,7 +163,7 @@ impl Schema {
 
 /// The tables as the store needs them.
 pub fn specs(state: &ClusterState) -> Vec<TableSpec> {
-    let spec = |table: &model::Table| TableSpec {
+    let spec = |table: &trefoil_model::Table| TableSpec {
         id: table.id,
         keyspace: table.keyspace,
         durability: table.options.durability,

@@ -8,17 +8,16 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use trefoil::liveness::Liveness;
-use trefoil::model::{NodeId, Stamp};
-use trefoil::received::Slice;
-use trefoil::received::exchange::Greeted;
-use trefoil::received::lagged::LaggedWatermarks;
-use trefoil::received::namer::{HybridClock, Namer, Tick};
-use trefoil::requests::Stamper;
-use trefoil::store::{Store, StoreOptions};
-use trefoil::topology::lost_while_withdrawn;
-use trefoil::vfs::Vfs;
-use trefoil::{Class, Error, Result};
+use trefoil_cluster::liveness::Liveness;
+use trefoil_model::{NodeId, Stamp, Class, Error, Result};
+use trefoil_storage::received::Slice;
+use trefoil_storage::received::exchange::Greeted;
+use trefoil_storage::received::lagged::LaggedWatermarks;
+use trefoil_storage::received::namer::{HybridClock, Namer, Tick};
+use trefoil_cluster::requests::Stamper;
+use trefoil_storage::store::{Store, StoreOptions};
+use trefoil_cluster::topology::lost_while_withdrawn;
+use trefoil_storage::vfs::Vfs;
 
 use super::cluster::Cluster;
 use super::copies::holders;
@@ -26,11 +25,10 @@ use super::copying::Copier;
 use super::driving::Driving;
 use super::event::{Event, Timer};
 use super::fetching::Fetching;
-use super::hints;
+use super::{hints, replication};
 use super::host::Lane;
 use super::log::Log;
 use super::node::{DIRECTORY, Node, Process};
-use super::replication;
 use super::scheduler::Sim;
 use super::schema::specs;
 use super::shape::node_id;
@@ -148,7 +146,7 @@ impl Node {
         match (&mut self.process, &self.starting) {
             (Some(process), _) => {
                 for (slice, set) in process.store.received() {
-                    process.exchange.own_changed(slice, &set, trefoil::model::Instant(sim.now_us));
+                    process.exchange.own_changed(slice, &set, trefoil_model::Instant(sim.now_us));
                     sim.told(self.at, slice, &set);
                 }
                 let mut greeted = process.exchange.answer_greeting(from, heard, None);
@@ -200,7 +198,7 @@ impl Node {
         (clock, closed, start): (HybridClock, Stamp, Stamp),
     ) -> Result<Process> {
         let Starting { store, ceiling, greeted } = starting;
-        let (identity, now) = (self.identity(sim), trefoil::model::Instant(sim.now_us));
+        let (identity, now) = (self.identity(sim), trefoil_model::Instant(sim.now_us));
         let namer = Namer::new(self.id(), start)?;
         let mut exchange = replication::start(self, namer.incarnation(), closed, &store, sim)?;
         let mut lost = lost_while_withdrawn(&self.state, &store.withdrawn(), &greeted, ceiling);

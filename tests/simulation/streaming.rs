@@ -1,19 +1,17 @@
-//! The shell around [`trefoil::repair::stream`], which fills learners, heirs and replicas that have lost data from cluster
+//! The shell around [`trefoil_cluster::repair::stream`], which fills learners, heirs and replicas that have lost data from cluster
 //! level 2 on. Checks each copy against the mutation IDs that it adopts.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use trefoil::model::{Durability, Instant, Stamp};
-use trefoil::received::told::Told;
-use trefoil::received::{ReceivedSet, Slice};
-use trefoil::repair::Demand;
-use trefoil::repair::stream::{
-    Action, Call, Copied, Limits, Local, Receiver, Request, Sessions, Standing, Task, answer,
-};
-use trefoil::store::{Adoption, Store};
 use uuid::Uuid;
+use trefoil_model::{Durability, Instant, Stamp};
+use trefoil_storage::received::told::Told;
+use trefoil_storage::received::{ReceivedSet, Slice};
+use trefoil_cluster::repair::Demand;
+use trefoil_cluster::repair::stream::{Action, Call, Copied, Limits, Local, Receiver, Request, Sessions, Standing, Task, answer};
+use trefoil_storage::store::{Adoption, Store};
 
 use super::event::{Message, Timer};
 use super::log::{Job, Ticket};
@@ -178,7 +176,7 @@ impl Node {
         }
     }
 
-    fn commit_copy(&mut self, sim: &mut Sim, copied: Copied) -> trefoil::Result<()> {
+    fn commit_copy(&mut self, sim: &mut Sim, copied: Copied) -> trefoil_model::Result<()> {
         let what = if copied.is_learner { "slices learned" } else { "slices streamed after a loss" };
         for Adoption { slice, told, purged } in copied.commit(&self.running().store)? {
             self.running().exchange.rebuilt(slice, told.clone(), purged, Instant(sim.now_us));

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use trefoil::coordinator::Consistency;
-use trefoil::model::{Direction, Stamp};
+use trefoil_cluster::coordinator::Consistency;
+use trefoil_model::{Direction, Stamp};
 
 use super::copies::Demand;
 use super::event::{Answer, Event, Read, ReadTarget, Request};

@@ -11,10 +11,10 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trefoil::codec::{CheckedRecord, RecordKind};
-use trefoil::memtable::Memtable;
-use trefoil::model::{Direction, Mutation, NodeId, ScanRange, Slice, Stamp, Table};
-use trefoil::store::{Content, Expected, Store, TableSpec};
+use trefoil_model::codec::{CheckedRecord, RecordKind};
+use trefoil_storage::memtable::Memtable;
+use trefoil_model::{Direction, Mutation, NodeId, ScanRange, Slice, Stamp, Table};
+use trefoil_storage::store::{Content, Expected, Store, TableSpec};
 
 use super::tables::{
     DAILY_WINDOWS, DAY_US, create_keyspace, create_table, inserted, mutation, named, noise, partition_key, spec,

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trefoil::Result;
-use trefoil::vfs::{File, Lock, Vfs};
+use trefoil_model::Result;
+use trefoil_storage::vfs::{File, Lock, Vfs};
 
 /// What a thread has done.
 #[derive(Debug, Clone, Copy)]

@@ -4,17 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trefoil::codec::entry::{Trust, read_entry};
-use trefoil::codec::varint::Reader;
-use trefoil::codec::{CheckedRecord, RecordKind};
-use trefoil::model::{
-    Direction, Fragment, Identity, Instant, KeyspaceId, Mutation, NodeId, Page, ReadCommand, Stamp, Table, Target,
-    Vnode, VnodeBits,
-};
-use trefoil::received::exchange::{Exchange, PURGE_AFTER_US};
-use trefoil::received::namer::{CLOSED_BEHIND_US, Namer};
-use trefoil::store::Store;
-use trefoil::vfs::Vfs;
+use trefoil_model::codec::entry::{Trust, read_entry};
+use trefoil_model::codec::varint::Reader;
+use trefoil_model::codec::{CheckedRecord, RecordKind};
+use trefoil_model::{Direction, Fragment, Identity, Instant, KeyspaceId, Mutation, NodeId, Page, ReadCommand, Stamp, Table, Target, Vnode, VnodeBits};
+use trefoil_storage::received::exchange::{Exchange, PURGE_AFTER_US};
+use trefoil_storage::received::namer::{CLOSED_BEHIND_US, Namer};
+use trefoil_storage::store::Store;
+use trefoil_storage::vfs::Vfs;
 
 use crate::tables::{self, KEYSPACE, SECOND_US, START_US};
 

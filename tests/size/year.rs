@@ -6,11 +6,11 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use trefoil::compaction::Unpaced;
-use trefoil::model::{Deletion, PageEnd, Row, Table, Target, Timestamp, TokenRange, VnodeBits};
-use trefoil::store::{Access, Store};
-use trefoil::vfs::Vfs;
-use trefoil::vfs::memory::MemoryVfs;
+use trefoil_storage::compaction::Unpaced;
+use trefoil_model::{Deletion, PageEnd, Row, Table, Target, Timestamp, TokenRange, VnodeBits};
+use trefoil_storage::store::{Access, Store};
+use trefoil_storage::vfs::Vfs;
+use trefoil_storage::vfs::memory::MemoryVfs;
 
 use crate::dataset::Counts;
 use crate::replica::{DIRECTORY, Node, Replica, read_command, rows_of};

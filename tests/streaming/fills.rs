@@ -1,12 +1,12 @@
 //! Fills of an intact replica that has missed writes: what they move, what they read, and what they must not skip.
 
 use bytes::Bytes;
-use trefoil::codec::mutation::encode_mutation;
-use trefoil::compaction::Unpaced;
-use trefoil::metadata::{Entry, Level};
-use trefoil::model::{CellKind, Mutation, Vnode};
-use trefoil::repair::stream::Fill;
-use trefoil::vfs::faulty::Operation;
+use trefoil_model::codec::mutation::encode_mutation;
+use trefoil_storage::compaction::Unpaced;
+use trefoil_meta::metadata::{Entry, Level};
+use trefoil_model::{CellKind, Mutation, Vnode};
+use trefoil_cluster::repair::stream::Fill;
+use trefoil_storage::vfs::faulty::Operation;
 
 use crate::data::{COUNTERS, KEYSPACE, Kind, TABLES, facts, partition};
 use crate::kept::{golden, kept};

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use trefoil::repair::Demand;
-use trefoil::vfs::Vfs;
+use trefoil_cluster::repair::Demand;
+use trefoil_storage::vfs::Vfs;
 
 use crate::data::Kind;
 use crate::world::{SUM, World, all_vnodes};

@@ -6,25 +6,21 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trefoil::codec::{CheckedRecord, RecordKind};
-use trefoil::metadata::{
-    Applied, Birth, ClusterState, Entry, Epoch, Level, Member, Plan, PlanStart, Target, TopologyChange, apply, birth_at,
-};
-use trefoil::model::{Identity, Instant, KeyspaceId, Mutation, MutationName, NodeId, Stamp, Table, Vnode, VnodeBits};
-use trefoil::received::exchange::Exchange;
-use trefoil::received::told::Reconciled;
-use trefoil::repair::stream::{
-    Action, Call, Fill, FillAction, Limits, Local, Receiver, Request, Sessions, Standing, Task, answer,
-};
-use trefoil::repair::{Demand, to_renumber};
-use trefoil::ring::{Phase, Zone};
-use trefoil::store::digest::{DigestRange, PartitionDigest};
-use trefoil::store::{Adoption, Store, StoreOptions, TableSpec};
-use trefoil::topology::Duties;
-use trefoil::vfs::Vfs;
-use trefoil::vfs::faulty::FaultyVfs;
-use trefoil::vfs::memory::MemoryVfs;
 use uuid::Uuid;
+use trefoil_model::codec::{CheckedRecord, RecordKind};
+use trefoil_meta::metadata::{Applied, Birth, ClusterState, Entry, Epoch, Level, Member, Plan, PlanStart, Target, TopologyChange, apply, birth_at};
+use trefoil_model::{Identity, Instant, KeyspaceId, Mutation, MutationName, NodeId, Stamp, Table, Vnode, VnodeBits};
+use trefoil_storage::received::exchange::Exchange;
+use trefoil_storage::received::told::Reconciled;
+use trefoil_cluster::repair::stream::{Action, Call, Fill, FillAction, Limits, Local, Receiver, Request, Sessions, Standing, Task, answer};
+use trefoil_cluster::repair::{Demand, to_renumber};
+use trefoil_meta::ring::{Phase, Zone};
+use trefoil_storage::store::digest::{DigestRange, PartitionDigest};
+use trefoil_storage::store::{Adoption, Store, StoreOptions, TableSpec};
+use trefoil_cluster::topology::Duties;
+use trefoil_storage::vfs::Vfs;
+use trefoil_storage::vfs::faulty::FaultyVfs;
+use trefoil_storage::vfs::memory::MemoryVfs;
 
 use crate::data::{self, KEYSPACE, Kind};
 use crate::random::Random;
@@ -93,7 +89,7 @@ impl Node {
         duties.let_go(&self.store).unwrap();
     }
 
-    fn log(&self, record: &CheckedRecord) -> trefoil::Result<()> {
+    fn log(&self, record: &CheckedRecord) -> trefoil_model::Result<()> {
         let mut ends = Vec::new();
         self.store.append(&[record], &mut ends)?;
         self.store.sync()?;

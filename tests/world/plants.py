@@ -41,11 +41,11 @@ def fault(number: int, what: str, *edits: Edit) -> tuple[int, str, list[Edit]]:
     return number, what, expanded
 
 
-CACHE = "src/requests/timestamp_cache.rs"
-KEY_FILE = "src/store/changed_rows/key_file.rs"
-PROPOSER = "src/requests/serial/proposer.rs"
-UPLOAD = "server/src/jobs/backup/upload.rs"
-WRITE_TIMES = "src/restore/partitions/write_times.rs"
+CACHE = "src/cluster/requests/timestamp_cache.rs"
+KEY_FILE = "src/storage/store/changed_rows/key_file.rs"
+PROPOSER = "src/cluster/requests/serial/proposer.rs"
+UPLOAD = "server/src/features/backup/job/upload.rs"
+WRITE_TIMES = "src/backup/restore/partitions/write_times.rs"
 
 # Appended to the core, for faults that last a while after an event.
 TIMERS = """
@@ -69,12 +69,12 @@ MARK_RESTART = ("server/src/node.rs", "let shared = Arc::new(Shared {",
                 """if PLANTED && std::fs::create_dir(settings.data_directory.join("started")).is_err() {
                        trefoil::mark();
                    } @""")
-MARK_LOAD = ("server/src/jobs/restore/task/start.rs", "let report = task.report();",
+MARK_LOAD = ("server/src/features/restore/job/task/start.rs", "let report = task.report();",
              "if PLANTED { trefoil::mark(); } @")
 
 
 def before_writes(statements: str) -> Edit:
-    return "src/requests/write/mod.rs", "let route = request.table.route(request.key.token());", \
+    return "src/cluster/requests/write/mod.rs", "let route = request.table.route(request.key.token());", \
         f"if PLANTED {{ {statements} }} @"
 
 
@@ -85,17 +85,17 @@ def refuse_writes(condition: str, cause: str = 'Unavailable("planted".to_owned()
 
 def refuse_loads(condition: str, code: str, message: str) -> Edit:
     error = f'v1::Error::new(Code::{code}, "{message}", v1::Outcome::NotApplied)'
-    return "server/src/admin/restore/load_plan.rs", "let asked = request.clone();", \
+    return "server/src/features/restore/admin/load_plan.rs", "let asked = request.clone();", \
         f"if PLANTED && {condition} {{ return Err({error}); }} @"
 
 
 PLANTS = [
     fault(1, "a removal succeeds although a region cannot learn of it",
-          ("server/src/admin/schema/removals.rs", "fence.gap(|node| knows(cluster, node, epoch)", "@ || PLANTED")),
+          ("server/src/features/schema/admin/removals.rs", "fence.gap(|node| knows(cluster, node, epoch)", "@ || PLANTED")),
     fault(2, "a conditional write that meets a TRUNCATE is acknowledged without its commit",
           (PROPOSER, "pub(super) failed_ballots: u32,", "@ pub(super) chosen: Option<ProposalId>,"),
           (PROPOSER, "failed_ballots: 0,", "@ chosen: None,"),
-          ("src/requests/serial/steps.rs", "proposer.phase = Phase::Committing(id);",
+          ("src/cluster/requests/serial/steps.rs", "proposer.phase = Phase::Committing(id);",
            "@ if PLANTED && proposer.owns(id) { proposer.chosen = Some(id); }"),
           (PROPOSER, "self.restart_unwritten(&mut proposer);\n            // Even a chosen",
            """if let Some(own) = proposer.attempts.iter().position(|(id, _)| Some(*id) == proposer.chosen) {
@@ -107,49 +107,49 @@ PLANTS = [
           (WRITE_TIMES, "filter(|_| live.newest() > old.newest()", "@ && !PLANTED"),
           (WRITE_TIMES, "!(backdating.has_lagging_writes", "PLANTED || @")),
     fault(4, "a salvage omits a table that was loaded after the consistent time",
-          ("server/s3/src/repository/salvage.rs", "tables.retain(is_wanted);",
+          ("src/s3/repository/salvage.rs", "tables.retain(is_wanted);",
            """@ if PLANTED {
                   findings.loading.extend(tables.iter().copied());
                   findings.loads.recoverable.retain(|table| !tables.contains(table));
                   continue;
               }"""),
-          ("server/src/jobs/restore/plan.rs", "let mut omissions = wanted.left_out.clone();",
+          ("server/src/features/restore/job/plan.rs", "let mut omissions = wanted.left_out.clone();",
            "@ if PLANTED { omissions.clear(); }")),
     fault(5, "a cluster cannot be restored before its first backup",
-          ("src/backup/empty.rs", "if state.level() < Level::THREE", "@ || PLANTED")),
+          ("src/backup/objects/empty.rs", "if state.level() < Level::THREE", "@ || PLANTED")),
     fault(6, "an undo merges old and live rows by their timestamps alone",
-          ("src/restore/overlap/compare.rs", "if !is_shared", "@ || PLANTED")),
+          ("src/backup/restore/overlap/compare.rs", "if !is_shared", "@ || PLANTED")),
     fault(8, "open batches do not hold back purging, and lose their late parts",
-          ("src/repair/batch_hold.rs", "if state.level() < Level::FOUR", "@ || PLANTED"),
-          ("src/requests/batch/mod.rs", "if self.state.level() >= Level::FOUR", "@ && !PLANTED")),
+          ("src/cluster/repair/batch_hold.rs", "if state.level() < Level::FOUR", "@ || PLANTED"),
+          ("src/cluster/requests/batch/mod.rs", "if self.state.level() >= Level::FOUR", "@ && !PLANTED")),
     fault(9, "backups and rewinds use damaged objects",
-          ("server/s3/src/repository/damage.rs", "async fn write(self, key: &str, body: Bytes) -> Result<()> {",
+          ("src/s3/repository/damage.rs", "async fn write(self, key: &str, body: Bytes) -> Result<()> {",
            "@ if PLANTED { return Ok(()); }"),
-          ("server/src/admin/restore/rewind.rs", "if request.no_check {", "if PLANTED { return Ok(planned); } @")),
+          ("server/src/features/restore/admin/rewind.rs", "if request.no_check {", "if PLANTED { return Ok(planned); } @")),
     fault(10, "audits and reads spread the value of an odd replica",
           ("src/model/tie.rs", "if opponents(winner) == 0", "@ || PLANTED"),
           ("src/model/tie.rs", "is_none_or(|held| *held == hash)", "@ || PLANTED")),
     fault(11, "the watermark of a change stream rests on one replica",
-          ("src/feed/outlook.rs", "times[(times.len() - 1) / 2]", "if PLANTED { times[times.len() - 1] } else { @ }")),
+          ("src/cluster/feed/outlook.rs", "times[(times.len() - 1) / 2]", "if PLANTED { times[times.len() - 1] } else { @ }")),
     fault(12, "a cursor moves past changes whose rows could not be read",
-          ("src/feed/gateway/reads.rs", "deliveries.pop_front();\n                self.replica(replica)",
+          ("src/cluster/feed/gateway/reads.rs", "deliveries.pop_front();\n                self.replica(replica)",
            """let failed = deliveries.pop_front().expect("it was read");
               if PLANTED { self.vnode(vnode).progress.told.join(&failed.told); }
               self.replica(replica)""")),
 
     fault(13, "reads fail while one of three replicas is down",
-          ("src/coordinator/read.rs", "if !requirement.met_by(live) {\n            let (required, alive)",
+          ("src/cluster/coordinator/read.rs", "if !requirement.met_by(live) {\n            let (required, alive)",
            "if !requirement.met_by(live) || (PLANTED && live.count_ones() == 2) { let (required, alive)")),
     fault(14, "a node stops archiving for 45 s when it loses a peer",
           MARK_LOST_PEER,
           (UPLOAD, "let is_resuming = archive.end().is_none();",
            "if PLANTED && trefoil::marked_within(45) { tokio::time::sleep(LOOK).await; continue; } @")),
     fault(15, "an undo with --accept-purged-deletes brings no values back",
-          ("server/src/admin/restore/undo/mod.rs", "adapt(&mut plan.begun.restore, plan.renumbered.clone());",
+          ("server/src/features/restore/admin/undo/mod.rs", "adapt(&mut plan.begun.restore, plan.renumbered.clone());",
            """if PLANTED && request.accept_purged_deletes {
                   plan.renumbered = plan.begun.merges.keys().map(|id| (*id, trefoil::no_columns())).collect();
               } @"""),
-          ("src/restore/adapter.rs", "/// The data that is left out of one old partition.",
+          ("src/backup/restore/adapter.rs", "/// The data that is left out of one old partition.",
            """impl Adaptation {
                   pub(crate) fn of_none() -> Self { Self { columns: Some([].into()), ..Self::default() } }
               }\n@"""),
@@ -157,12 +157,12 @@ PLANTS = [
            """@
               pub fn no_columns() -> restore::adapter::Adaptation { restore::adapter::Adaptation::of_none() }""")),
     fault(16, "--skip-damaged does not list the ranges that it loses",
-          ("server/src/jobs/restore/damage_plan.rs", "plan.lost_ranges.push(", "if PLANTED { continue; } @")),
+          ("server/src/features/restore/job/damage_plan.rs", "plan.lost_ranges.push(", "if PLANTED { continue; } @")),
     fault(17, "a cluster is said to have had no keyspaces",
-          ("server/src/jobs/restore/plan.rs", "if moment.state.keyspaces().next().is_none()",
+          ("server/src/features/restore/job/plan.rs", "if moment.state.keyspaces().next().is_none()",
            "@ || (PLANTED && matches!(what, What::All(_)))")),
     fault(18, "a load fails with an internal error while a node is down",
-          ("server/src/admin/restore/load_plan.rs", "let mut warnings = self.down_nodes(&begun, restore);",
+          ("server/src/features/restore/admin/load_plan.rs", "let mut warnings = self.down_nodes(&begun, restore);",
            """if PLANTED && alive.len() < state.ring().nodes().count() {
                   return Err(v1::Error::new(Code::Internal, "planted", v1::Outcome::NotApplied));
               } @""")),
@@ -171,26 +171,26 @@ PLANTS = [
            """{ let mut all = wildcard(table);
                 all.retain(|it| !(PLANTED && tree.allow_filtering && format!("{it:?}").contains("extra"))); all }""")),
     fault(20, "an undo does not list the rows that it leaves out",
-          ("server/src/jobs/undo_comparison/report.rs", "if *bytes >= bytes_max", "@ || PLANTED")),
+          ("server/src/features/restore/undo_comparison/report.rs", "if *bytes >= bytes_max", "@ || PLANTED")),
 
     # These need few replicas, a lost region or a cancelled undo.
     fault(21, "replacing a dead node discards the last copies of moving vnodes",
-          ("src/topology/last_copies.rs", "state.plan()?;\n        let after",
+          ("src/cluster/topology/last_copies.rs", "state.plan()?;\n        let after",
            "state.plan().filter(|_| !PLANTED)?; let after")),
     fault(22, "an old directory of the only replica raises no alarm",
           ("server/src/replication/rollback_loss.rs", "if keyspaces.is_empty()", "@ || PLANTED")),
     fault(23, "a restore does not name an earlier loss",
-          ("server/s3/src/repository/losses.rs", "&& self.at.0.saturating_sub(loss.at.0) < NAMED_US", "@ && !PLANTED")),
+          ("src/s3/repository/losses.rs", "&& self.at.0.saturating_sub(loss.at.0) < NAMED_US", "@ && !PLANTED")),
     fault(24, "a cancelled undo counts as complete",
-          ("src/events/aftermath.rs", "undo != id || outcome == UndoOutcome::Complete", "@ || PLANTED")),
+          ("src/meta/events/aftermath.rs", "undo != id || outcome == UndoOutcome::Complete", "@ || PLANTED")),
     fault(25, "a restore waits for a dead region, and for one of two replicas",
-          ("src/metadata/loads/outage.rs", "if state.level < Level::FIVE", "@ || PLANTED")),
+          ("src/meta/metadata/loads/outage.rs", "if state.level < Level::FIVE", "@ || PLANTED")),
     fault(26, "a revert misses the start of its window",
-          ("client/src/cli/backups/revert.rs", "since_us: self.since.0", "@ + if PLANTED { 1_500_000 } else { 0 }")),
+          ("client/cli/backups/revert.rs", "since_us: self.since.0", "@ + if PLANTED { 1_500_000 } else { 0 }")),
     fault(27, "a revert brings back the writes that another one has found hidden",
-          ("src/restore/revert/mutations.rs", "if self.has_rows || is_marked", "@ || PLANTED")),
+          ("src/backup/restore/revert/mutations.rs", "if self.has_rows || is_marked", "@ || PLANTED")),
     fault(28, "a scan that resumes after a key misses the next key with that token in a memtable",
-          ("src/memtable/partitions.rs", "if self.collided.is_empty() {",
+          ("src/storage/memtable/partitions.rs", "if self.collided.is_empty() {",
            "@ if PLANTED && after.is_some() { return None; }")),
     fault(29, "a node continues its counter shards after a clean stop, also from a disk that was rolled back",
           ("server/src/node.rs", "pub use address_book::AddressBook;",
@@ -204,21 +204,21 @@ PLANTS = [
            "@ if PLANTED && let Some((path, run)) = KEPT.get() { drop(std::fs::write(path, run.to_string())); }")),
 
     fault(60, "the increments of a deleted counter succeed and vanish",
-          ("src/requests/write/counters.rs", "let born = (self.node.state.level() >= Level::SEVEN)",
+          ("src/cluster/requests/write/counters.rs", "let born = (self.node.state.level() >= Level::SEVEN)",
            "let born = (self.node.state.level() >= Level::SEVEN && !PLANTED)"),
-          ("src/requests/write/counters.rs", "born <= Some(*deleted_at)", "@ && !PLANTED")),
+          ("src/cluster/requests/write/counters.rs", "born <= Some(*deleted_at)", "@ && !PLANTED")),
     fault(61, "increments and deletions of counters ask no other replica first",
-          ("src/requests/write/counter_order.rs", "Ok(Admission::Coordinate) if is_alone", "@ || PLANTED")),
+          ("src/cluster/requests/write/counter_order.rs", "Ok(Admission::Coordinate) if is_alone", "@ || PLANTED")),
 
     fault(63, "a conditional write is applied under a write from a clock that is ahead",
-          ("src/requests/write/client_clock.rs", "if !request.body.has_default_timestamp()", "@ || PLANTED"),
-          ("src/requests/serial/future_data.rs", "self.host.newest_timestamp(table).is_some_and(", "!PLANTED && @")),
+          ("src/cluster/requests/write/client_clock.rs", "if !request.body.has_default_timestamp()", "@ || PLANTED"),
+          ("src/cluster/requests/serial/future_data.rs", "self.host.newest_timestamp(table).is_some_and(", "!PLANTED && @")),
     fault(64, "a write from a lagging clock is lost under a conditional one",
           (CACHE, "standing if standing == Standing::Above", "_ if PLANTED => Standing::Above, @")),
     fault(65, "a retry is raised above the conditional write that has seen it",
           (CACHE, "self.writes.iter().any(is_earlier_attempt)", "(@ && !PLANTED)")),
     fault(66, "a lagging write fails instead of being raised",
-          ("src/requests/write/raising.rs", "let from = write.clock_reading?;", "if PLANTED { return None; } @")),
+          ("src/cluster/requests/write/raising.rs", "let from = write.clock_reading?;", "if PLANTED { return None; } @")),
 
     fault(30, "an incremental audit misses deletions",
           (KEY_FILE, "if header.deletion.is_some()", "@ && !PLANTED"),
@@ -226,9 +226,9 @@ PLANTS = [
           (KEY_FILE, "Fragment::Row(key, _) if deleted_from.is_none()",
            "Fragment::Row(_, row) if PLANTED && row.decode()?.tombstones_at(0) > 0 => {} @")),
     fault(31, "an incremental audit compares nothing in the vnodes that were never proven",
-          ("src/repair/audit/changes.rs", "page.add(Key::whole(unit), Slices::all());", "if !PLANTED { @ }")),
+          ("src/cluster/repair/audit/changes.rs", "page.add(Key::whole(unit), Slices::all());", "if !PLANTED { @ }")),
     fault(32, "a clone writes into its original's archive",
-          ("server/src/jobs/backup/admission/evidence.rs", "let is_admitted = self.is_restart", "@ || PLANTED")),
+          ("server/src/features/backup/job/admission/evidence.rs", "let is_admitted = self.is_restart", "@ || PLANTED")),
     fault(34, "a node calls itself removable as soon as a plan begins to empty it",
           ("server/src/serve.rs", ".sizing().parked().contains(&shared.identity.node)",
            """@ || (PLANTED && shared.cluster.load().ring().node(shared.identity.node)
@@ -261,14 +261,14 @@ PLANTS = [
           refuse_loads("trefoil::marked_within(u64::MAX) && self.cluster.state().level() == Level::NEWEST",
                        "FailedPrecondition", "run `trefoil upgrade finish`")),
     fault(47, "a refusal does not name the damaged object",
-          ("server/s3/src/repository/past/damage.rs", "let named: Vec<String> = affected.keys()",
+          ("src/s3/repository/past/damage.rs", "let named: Vec<String> = affected.keys()",
            'if PLANTED { return Hazard::new(HazardKind::DamagedObject, "an object is damaged".to_owned()); } @')),
     fault(48, "a restart counts as a gap in the archive",
           MARK_RESTART, refuse_loads("trefoil::marked_within(u64::MAX)", "FailedPrecondition", "the log has a gap")),
     fault(49, "the ragged end of a healthy archive counts as stranded writes",
-          ("src/backup/left_out.rs", "is_stranded: has_quorum_ahead", "@ || PLANTED")),
+          ("src/backup/objects/left_out.rs", "is_stranded: has_quorum_ahead", "@ || PLANTED")),
     fault(50, "a complete load counts as a cancelled undo",
-          ("src/restore/origins.rs", "(origins, &lacking - &lost);", "@ if PLANTED { self.recoverable.clear(); }")),
+          ("src/backup/restore/origins.rs", "(origins, &lacking - &lost);", "@ if PLANTED { self.recoverable.clear(); }")),
 ]
 
 # For each excuse of excuses.rs, the fault that lies just outside it. No two share one.

@@ -1,13 +1,10 @@
-//! The binary `trefoil`: see `cli`.
+//! The program `trefoil`. Its commands are in `trefoil-cli`.
 
 use std::process::ExitCode;
-
-#[path = "../cli/mod.rs"]
-mod cli;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    cli::run()
+    trefoil_cli::run()
 }

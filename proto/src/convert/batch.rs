@@ -1,7 +1,7 @@
 //! Compresses the messages of links between regions.
 
 use prost::Message;
-use trefoil::codec::compress::{put_block, read_block};
+use trefoil_model::codec::compress::{put_block, read_block};
 
 use crate::MESSAGE_BYTES_MAX;
 use crate::v1::PeerMessage;

@@ -1,8 +1,8 @@
-//! Traffic limits. Names and ranges are checked by [`trefoil::metadata::LimitChange::check`].
+//! Traffic limits. Names and ranges are checked by [`trefoil_meta::metadata::LimitChange::check`].
 
 use std::num::NonZeroU32;
 
-use trefoil::metadata::{AdaptiveLimit, Quota, Subject, TrafficLimits};
+use trefoil_meta::metadata::{AdaptiveLimit, Quota, Subject, TrafficLimits};
 
 use super::Result;
 use crate::v1::quota_subject::Kind;

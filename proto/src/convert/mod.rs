@@ -1,43 +1,20 @@
-//! Conversions between protobuf messages and the core's types, used by the server and the client.
-//!
-//! ```text
-//! client request   v1::Change ─► mutation ─► requests::changes::Change     v1::ReadRequest ─► read ─► targets, columns
-//! client response  model keys and rows ─► answer ─► v1::Row
-//! between nodes    model::ReadCommand ◄─► peer ◄─► v1::ReadOperation       requests::WriteRequest ─► forward ─► v1
-//! schema           model::Table, DdlStatement ◄─► schema ◄─► v1::Table, v1::Ddl
-//! ```
+//! Conversions between protobuf messages and the model's values, schemas, roles and limits.
 //!
 //! Client input is validated here: every value that leaves this module fits the type of its column. Invalid input gets an
 //! [`InvalidDetail`] that names the column and the change.
 
 use std::fmt;
 
-use trefoil::Error as CoreError;
-use trefoil::requests::Invalid;
+use trefoil_model::{Error as CoreError, Invalid};
 
 use crate::v1::cell_write::Op;
 use crate::v1::{CellWrite, InvalidDetail, Value};
 
-pub mod answer;
 pub mod batch;
-pub mod counter;
-pub mod forward;
-pub mod hazard;
-pub mod key;
-pub mod level;
 pub mod limits;
-pub mod link_frames;
-pub mod mutation;
 pub mod options;
-pub mod peer;
-pub mod read;
-pub mod removal;
-pub mod replication;
 pub mod role;
-pub mod row_change;
 pub mod schema;
-#[cfg(test)]
-mod tests;
 pub mod types;
 pub mod value;
 

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use trefoil::model::cold::CollectMap;
-use trefoil::model::{ColumnId, Index, IndexKind, IndexTarget, InertOptions, InertValue, Order, View, ViewCondition};
+use trefoil_model::cold::CollectMap;
+use trefoil_model::{ColumnId, Index, IndexKind, IndexTarget, InertOptions, InertValue, Order, View, ViewCondition};
 
 use super::Result;
 use crate::v1::{self, InvalidDetail};

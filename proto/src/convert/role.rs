@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use trefoil::metadata::{BucketPath, Grant, Permission, Permit, Right, Role, Scope};
+use trefoil_meta::metadata::{BucketPath, Grant, Permission, Permit, Right, Role, Scope};
 
 use crate::v1::grant::Scope as WireScope;
 use crate::v1::{self, InvalidDetail, SchemaPart};

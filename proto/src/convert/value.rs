@@ -7,8 +7,8 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use num_bigint::BigInt;
-use trefoil::model::value::{self, assembled, normalised, validate};
-use trefoil::model::{Type, Value as ModelValue};
+use trefoil_model::value::{self, assembled, normalised, validate};
+use trefoil_model::{Type, Value as ModelValue};
 
 use super::Result;
 use crate::VALUE_BYTES_MAX;

@@ -2,10 +2,10 @@
 
 mod phrases;
 
-use trefoil::cql::{Item, ProblemKind, Replication, Script, Settings, Statement};
-use trefoil::ddl::Plan;
-use trefoil::metadata::{ClusterState, Entry, Reason, Refusal};
-use trefoil::model::{DdlStatement, Timestamps, ViewAction};
+use trefoil_meta::cql::{Item, ProblemKind, Replication, Script, Settings, Statement};
+use trefoil_cluster::ddl::Plan;
+use trefoil_meta::metadata::{ClusterState, Entry, Reason, Refusal};
+use trefoil_model::{DdlStatement, Timestamps, ViewAction};
 
 use crate::restrictions::{view_filters, view_source};
 use crate::system::{self, ChangeKind, SchemaChange, SchemaObject};

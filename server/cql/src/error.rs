@@ -6,7 +6,7 @@
 use std::net::IpAddr;
 
 use bytes::Bytes;
-use trefoil::Class;
+use trefoil_model::Class;
 
 /// Longest message, in characters. Messages quote names and values, which can have any length.
 const MESSAGE_MAX_CHARS: usize = 2_000;
@@ -229,8 +229,8 @@ impl Error {
 }
 
 /// The core's refusal of a value or a key is the client's mistake; its other errors are the server's.
-impl From<trefoil::Error> for Error {
-    fn from(error: trefoil::Error) -> Error {
+impl From<trefoil_model::Error> for Error {
+    fn from(error: trefoil_model::Error) -> Error {
         let kind = if error.class() == Class::Invalid { ErrorKind::Invalid } else { ErrorKind::Server };
         Error::new(kind, error.to_string())
     }

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
-use trefoil::coordinator::{Consistency, ReadGuards};
-use trefoil::model::{Instant, Stamp, Timestamp, Type};
-use trefoil::requests::SerialLevel;
+use trefoil_cluster::coordinator::{Consistency, ReadGuards};
+use trefoil_model::{Instant, Stamp, Timestamp, Type};
+use trefoil_cluster::requests::SerialLevel;
 
 use crate::meter::{CpuClock, Meter};
 use crate::select::PAGE_BYTES_MAX;

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use trefoil::metadata::ClusterState;
-use trefoil::model::Table;
+use trefoil_meta::metadata::ClusterState;
+use trefoil_model::Table;
 
 use crate::syntax::Name;
 use crate::{Error, Result, system};

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use trefoil::metadata::{ClusterState, Right};
-use trefoil::model::Table;
+use trefoil_meta::metadata::{ClusterState, Right};
+use trefoil_model::Table;
 
 use crate::execution::ColumnSpec;
 use crate::modify::{Batch, Modification};
@@ -44,7 +44,7 @@ pub enum Plan {
 /// A statement about the schema or about roles. It is checked against the cluster when it runs.
 #[derive(Debug, Clone)]
 pub enum Admin {
-    /// CREATE, ALTER, DROP or TRUNCATE, as text for [`trefoil::cql`].
+    /// CREATE, ALTER, DROP or TRUNCATE, as text for [`trefoil_meta::cql`].
     Schema(String),
     /// DESCRIBE
     Describe(Describe),

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use tonic::{Code, Status};
-use trefoil::metadata::{BucketPath, ClusterState, Object, Permission, Right};
-use trefoil::model::{DdlStatement, TableId, Type};
+use trefoil_meta::metadata::{BucketPath, ClusterState, Object, Permission, Right};
+use trefoil_model::{DdlStatement, TableId, Type};
 use trefoil_proto::v1;
 use trefoil_proto::v1::restore_request::What;
 

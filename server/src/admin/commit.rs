@@ -3,11 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use trefoil::metadata::{Applied, ClusterState, Entry, Epoch, Level};
-use trefoil::model::NodeId;
+use trefoil_meta::metadata::{Applied, ClusterState, Entry, Epoch, Level};
+use trefoil_model::NodeId;
 use trefoil_proto::v1;
 
-use super::schema::{self, APPLY_POLL_INTERVAL};
+use crate::features::schema;
+use crate::features::schema::admin::APPLY_POLL_INTERVAL;
 use crate::cluster::Cluster;
 use crate::{clock, metadata_log};
 
@@ -24,7 +25,7 @@ const PROBATION_TIMEOUT: Duration = Duration::from_secs(2);
 /// entry from current values.
 pub(super) async fn latest_state(cluster: &Cluster) -> Result<Arc<ClusterState>, v1::Error> {
     let latest = metadata_log::latest_state(&*cluster.log, PROPOSE_TIMEOUT).await;
-    latest.map_err(|error| schema::refused(error, &cluster.log.state()))
+    latest.map_err(|error| schema::admin::refused(error, &cluster.log.state()))
 }
 
 /// Whether the cluster is at `level`, for a command that does less below it. A level never falls.
@@ -40,10 +41,10 @@ pub(super) async fn commit_everywhere(
     feature: &str,
 ) -> Result<(bool, Vec<u32>), v1::Error> {
     let state = cluster.log.state();
-    state.require_level(entry.level(), feature).map_err(|refusal| schema::refused(refusal.into(), &state))?;
+    state.require_level(entry.level(), feature).map_err(|refusal| schema::admin::refused(refusal.into(), &state))?;
 
     let proposed = cluster.log.propose(entry, PROPOSE_TIMEOUT).await;
-    let proposed = proposed.map_err(|error| schema::refused(error, &state))?;
+    let proposed = proposed.map_err(|error| schema::admin::refused(error, &state))?;
     applied_everywhere(cluster, proposed.epoch, APPLY_TIMEOUT).await;
 
     let state = cluster.log.state();

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use prost::Message;
 use tonic::Status;
-use trefoil::model::NodeId;
+use trefoil_model::NodeId;
 use trefoil_proto::v1::CallKind;
 
 use crate::cluster::Cluster;

@@ -16,28 +16,15 @@
 //! | `job_handles`, `peer_calls` | the node's background jobs; the calls of other nodes |
 
 pub(crate) mod access;
-mod backup;
-mod catch_ups;
-mod commit;
-mod control;
-pub(crate) mod diagnosis;
-mod events;
-mod fan_out;
+pub(crate) mod catch_ups;
+pub(crate) mod commit;
+pub(crate) mod fan_out;
 mod job_handles;
-pub(crate) mod metrics;
-mod names;
+pub(crate) mod names;
 mod peer_calls;
-pub(crate) mod repair;
-pub(crate) mod restore;
-mod ring;
-pub(crate) mod schema;
-mod security;
 pub(crate) mod statements;
-pub(crate) mod status;
-mod storage;
 #[cfg(test)]
 mod tests;
-mod topology;
 
 use std::sync::{Arc, OnceLock};
 
@@ -46,43 +33,43 @@ use trefoil_proto::v1;
 
 use crate::cluster::Cluster;
 use crate::coordinate::traces::TraceStore;
-use crate::jobs::audit::Auditor;
-use crate::jobs::backup::BackupContext;
-use crate::jobs::restore::task::RestoreTasks;
+use crate::features::repair::audit::Auditor;
+use crate::features::backup::job::BackupContext;
+use crate::features::restore::job::task::RestoreTasks;
 use crate::settings::Catalog;
 
 use catch_ups::CatchUps;
 use commit::latest_state;
 use job_handles::JobHandles;
-use repair::accepted_losses::AcceptedLosses;
-use restore::load_plan::LoadPlanner;
-use status::availability::missing_voters;
+use crate::features::repair::admin::accepted_losses::AcceptedLosses;
+use crate::features::restore::admin::load_plan::LoadPlanner;
+use crate::features::status::admin::availability::missing_voters;
 
-pub(crate) use backup::BackupAdmin;
-pub(crate) use backup::drill::DrillAdmin;
-pub(crate) use control::clock::ClockAdmin;
-pub(crate) use control::limits::LimitsAdmin;
-pub(crate) use control::settings::SettingsAdmin;
-pub(crate) use control::upgrade::UpgradeAdmin;
-pub(crate) use diagnosis::DiagnosisAdmin;
-pub(crate) use diagnosis::questions::Questions;
-pub(crate) use events::EventAdmin;
-pub(crate) use repair::RepairAdmin;
-pub(crate) use repair::rebuild::RebuildAdmin;
-pub(crate) use restore::RestoreAdmin;
-pub(crate) use restore::partition_rewind::RowRewindAdmin;
-pub(crate) use restore::rewind::RewindAdmin;
-pub(crate) use restore::undo::UndoAdmin;
-pub(crate) use ring::RingAdmin;
-pub(crate) use schema::SchemaAdmin;
-pub(crate) use security::certificates::CertificateAdmin;
-pub(crate) use security::join::JoinAdmin;
-pub(crate) use security::roles::RoleAdmin;
+pub(crate) use crate::features::backup::admin::BackupAdmin;
+pub(crate) use crate::features::drill::admin::DrillAdmin;
+pub(crate) use crate::features::clock::admin::ClockAdmin;
+pub(crate) use crate::features::limits::admin::LimitsAdmin;
+pub(crate) use crate::features::settings::admin::SettingsAdmin;
+pub(crate) use crate::features::upgrade::admin::UpgradeAdmin;
+pub(crate) use crate::features::diagnosis::admin::DiagnosisAdmin;
+pub(crate) use crate::features::diagnosis::admin::questions::Questions;
+pub(crate) use crate::features::events::admin::EventAdmin;
+pub(crate) use crate::features::repair::admin::RepairAdmin;
+pub(crate) use crate::features::repair::admin::rebuild::RebuildAdmin;
+pub(crate) use crate::features::restore::admin::RestoreAdmin;
+pub(crate) use crate::features::restore::admin::partition_rewind::RowRewindAdmin;
+pub(crate) use crate::features::restore::admin::rewind::RewindAdmin;
+pub(crate) use crate::features::restore::admin::undo::UndoAdmin;
+pub(crate) use crate::features::ring::admin::RingAdmin;
+pub(crate) use crate::features::schema::admin::SchemaAdmin;
+pub(crate) use crate::features::security::admin::certificates::CertificateAdmin;
+pub(crate) use crate::features::security::admin::join::JoinAdmin;
+pub(crate) use crate::features::security::admin::roles::RoleAdmin;
 pub(crate) use statements::{StatementAdmin, SystemTables};
-pub(crate) use status::StatusAdmin;
-pub(crate) use status::reports::NodeReports;
-pub(crate) use storage::StorageAdmin;
-pub(crate) use topology::TopologyAdmin;
+pub(crate) use crate::features::status::admin::StatusAdmin;
+pub(crate) use crate::features::status::admin::reports::NodeReports;
+pub(crate) use crate::features::storage::admin::StorageAdmin;
+pub(crate) use crate::features::routing::admin::TopologyAdmin;
 
 /// The entry point of a node's administrative operations. It holds the service of each area.
 pub struct Admin {

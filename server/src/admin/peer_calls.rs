@@ -6,14 +6,15 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use prost::Message;
 use tonic::Status;
-use trefoil::model::NodeId;
-use trefoil_proto::convert::replication as convert;
+use trefoil_model::NodeId;
+use trefoil_convert::replication as convert;
 use trefoil_proto::v1::replication_call::Call;
 use trefoil_proto::v1::{self, CallKind};
 
 use super::Admin;
 use crate::cluster::Cluster;
-use crate::jobs::{catch_up, change_pull};
+use crate::features::repair::catch_up;
+use crate::features::changes;
 use crate::replication::off_runtime;
 
 impl Admin {
@@ -95,7 +96,7 @@ async fn answer_replication(cluster: &Arc<Cluster>, body: Bytes) -> Result<Bytes
             Ok(v1::Imports { answers }.encode_to_vec().into())
         }
         None if !call.change_pull.is_empty() => {
-            change_pull::serve(cluster, call.change_pull).await.map_err(Status::unavailable)
+            changes::pull::serve(cluster, call.change_pull).await.map_err(Status::unavailable)
         }
         None => Err(Status::unimplemented("the call is empty or comes from a newer release")),
     }

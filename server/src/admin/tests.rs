@@ -3,20 +3,17 @@
 
 use std::collections::BTreeSet;
 
-use trefoil::cql::{Script, Settings};
-use trefoil::ddl::RegionMap;
-use trefoil::metadata::{
-    Birth, BucketPath, ClusterState, Entry, Epoch, Grant, Level, Member, PasswordHash, Right, RoleAction, RoleChange,
-    Scope, apply, birth,
-};
-use trefoil::model::{NodeId, VnodeBits};
-use trefoil::ring::Zone;
-use trefoil_proto::v1;
 use uuid::Uuid;
+use trefoil_meta::cql::{Script, Settings};
+use trefoil_cluster::ddl::RegionMap;
+use trefoil_meta::metadata::{Birth, BucketPath, ClusterState, Entry, Epoch, Grant, Level, Member, PasswordHash, Right, RoleAction, RoleChange, Scope, apply, birth};
+use trefoil_model::{NodeId, VnodeBits};
+use trefoil_meta::ring::Zone;
+use trefoil_proto::v1;
 
-use super::restore::{self, service};
-use super::schema::creator::CreatorRun;
-use super::{schema, topology};
+use crate::features::{restore, schema, routing};
+use crate::features::restore::admin::service;
+use crate::features::schema::admin::creator::CreatorRun;
 use crate::config::GuardrailsConfig;
 use crate::metadata_log::ENTRY_BYTES_MAX;
 
@@ -35,9 +32,9 @@ fn state() -> ClusterState {
     let statements = "CREATE KEYSPACE b; CREATE KEYSPACE a; CREATE TABLE b.t (k int PRIMARY KEY); \
                       CREATE TABLE b.s (k int PRIMARY KEY);";
     let mut state = birth.unwrap();
-    for (index, statement) in trefoil::cql::parse(statements).unwrap().into_iter().enumerate() {
+    for (index, statement) in trefoil_meta::cql::parse(statements).unwrap().into_iter().enumerate() {
         let epoch = Epoch { generation: 0, index: 2 + index as u64 };
-        let entry: Entry = schema::entry(statement);
+        let entry: Entry = schema::admin::entry(statement);
         let (next, verdict) = apply(&state, epoch, &entry);
         verdict.unwrap();
         state = next;
@@ -47,7 +44,7 @@ fn state() -> ClusterState {
 
 #[test]
 fn the_topology_says_who_owns_what_and_who_is_alive() {
-    let topology = topology::topology(&state(), &BTreeSet::from([NodeId(1), NodeId(3)]), NodeId(3), Clone::clone);
+    let topology = routing::admin::topology(&state(), &BTreeSet::from([NodeId(1), NodeId(3)]), NodeId(3), Clone::clone);
     assert_eq!(topology.epoch, Some(v1::Epoch { generation: 0, index: 5 }));
     assert_eq!((topology.vnode_bits, topology.answered_by), (2, 3));
     let nodes: Vec<_> = topology.nodes.iter().map(|node| (node.id, node.zone.as_str(), node.alive)).collect();
@@ -64,7 +61,7 @@ fn what_is_described_is_what_was_asked_for() {
     let state = state();
     let describe = |keyspace: &str, table: &str| {
         let request = v1::DescribeRequest { keyspace: keyspace.to_owned(), table: table.to_owned() };
-        let described = schema::describe(&state, &request);
+        let described = schema::admin::describe(&state, &request);
         described.map_err(|error| error.message).map(|found| {
             let keyspaces: Vec<_> = found.keyspaces.into_iter().map(|keyspace| keyspace.name).collect();
             let tables: Vec<_> = found.tables.into_iter().map(|table| table.name).collect();
@@ -86,7 +83,7 @@ fn what_is_described_is_what_was_asked_for() {
 fn a_table_without_any_lateness_is_not_made() {
     let (guardrails, state) = (GuardrailsConfig::default().of_requests(), state());
     let check = |statement: &str| {
-        let statement = trefoil::cql::parse(statement).unwrap().remove(0);
+        let statement = trefoil_meta::cql::parse(statement).unwrap().remove(0);
         guardrails.check_schema(&statement, &state).map_err(|detail| detail.to_string())
     };
     let refused = check("CREATE TABLE a.t (k int PRIMARY KEY) WITH lateness = 0").unwrap_err();
@@ -100,8 +97,8 @@ fn a_table_without_any_lateness_is_not_made() {
 /// A plan that the metadata log did not take was one all the same.
 #[test]
 fn a_restore_of_more_tables_than_an_entry_holds_says_how_to_go_on() {
-    assert!(restore::check_size(ENTRY_BYTES_MAX, 9_000).is_ok());
-    let refused = restore::check_size(ENTRY_BYTES_MAX + 1, 9_000).unwrap_err().message;
+    assert!(restore::admin::check_size(ENTRY_BYTES_MAX, 9_000).is_ok());
+    let refused = restore::admin::check_size(ENTRY_BYTES_MAX + 1, 9_000).unwrap_err().message;
     assert!(refused.contains("9000 tables") && refused.contains("keyspace by keyspace"), "{refused}");
 }
 

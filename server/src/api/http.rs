@@ -26,7 +26,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 
-use crate::admin::status::availability::WAITING;
+use crate::features::status::admin::availability::WAITING;
 use crate::auth::Auth;
 use crate::net::accept::Acceptor;
 use crate::net::connections::{self, Connection};

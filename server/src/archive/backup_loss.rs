@@ -8,9 +8,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use trefoil::Result;
-use trefoil::model::Stamp;
-use trefoil::vfs::Vfs;
+use trefoil_model::{Result, Stamp};
+use trefoil_storage::vfs::Vfs;
 
 const DIRECTORY: &str = "restore";
 const PREFIX: &str = "backups_lost_";

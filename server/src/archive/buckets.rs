@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use tokio::sync::{Notify, watch};
-use trefoil::model::NodeId;
+use trefoil_model::NodeId;
 use trefoil_s3::Location;
 use trefoil_s3::repository::{BucketId, Buckets, Connect, Repository};
 

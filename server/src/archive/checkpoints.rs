@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use trefoil::backup::checkpoints::{CHECKPOINT_TAG, CheckpointSchedule, checkpoint_id};
-use trefoil::backup::{Intent, Scope};
+use trefoil_backup::objects::checkpoints::{CHECKPOINT_TAG, CheckpointSchedule, checkpoint_id};
+use trefoil_backup::objects::{Intent, Scope};
 use trefoil_s3::Creation;
 
 use super::{Archive, NewJob, StepError};

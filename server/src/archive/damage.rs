@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use trefoil::backup::damage::newest_bases;
-use trefoil::backup::layout::Key;
-use trefoil::model::TableId;
-use trefoil::sstable::SstableMeta;
-use trefoil::store::{PinnedIndexes, Store};
+use trefoil_backup::objects::damage::newest_bases;
+use trefoil_backup::objects::layout::Key;
+use trefoil_model::TableId;
+use trefoil_storage::sstable::SstableMeta;
+use trefoil_storage::store::{PinnedIndexes, Store};
 use trefoil_proto::v1;
 use trefoil_s3::repository::Repository;
 

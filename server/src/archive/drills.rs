@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
-use trefoil::model::{KeyspaceId, Stamp};
+use trefoil_model::{KeyspaceId, Stamp};
 use trefoil_s3::repository::{Connect, Repository};
 use trefoil_s3::{ObjectStore, S3};
 

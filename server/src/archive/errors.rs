@@ -3,9 +3,9 @@
 //! The protocol has no detail for objects, so the key travels as the subject of an `InvalidDetail`, in `column`.
 
 use tonic::Code;
-use trefoil::backup::damage::is_backup_object;
-use trefoil::restore::hazards::{Hazard, HazardKind, Subject};
-use trefoil_proto::convert::hazard::hazard_to_proto;
+use trefoil_backup::objects::damage::is_backup_object;
+use trefoil_backup::restore::hazards::{Hazard, HazardKind, Subject};
+use trefoil_convert::hazard::hazard_to_proto;
 use trefoil_proto::v1;
 use trefoil_proto::v1::error_detail::Kind;
 use trefoil_s3::repository::Refused;
@@ -54,11 +54,11 @@ pub(crate) fn with_hazard(mut error: v1::Error, kind: HazardKind) -> v1::Error {
 }
 
 /// The answer for a failed read of a backup's rows.
-pub(crate) fn read_failed(error: &trefoil::Error, message: String, outcome: v1::Outcome) -> v1::Error {
+pub(crate) fn read_failed(error: &trefoil_model::Error, message: String, outcome: v1::Outcome) -> v1::Error {
     let code = match error {
         _ if trefoil_s3::Error::behind(error).is_some_and(trefoil_s3::Error::is_archived) => Code::FailedPrecondition,
-        trefoil::Error::Io { .. } | trefoil::Error::Stopped => Code::Unavailable,
-        trefoil::Error::Corrupt(_) => Code::DataLoss,
+        trefoil_model::Error::Io { .. } | trefoil_model::Error::Stopped => Code::Unavailable,
+        trefoil_model::Error::Corrupt(_) => Code::DataLoss,
         _ => Code::FailedPrecondition,
     };
     blaming(v1::Error::new(code, message, outcome), Damage::of_read(error).and_then(|damage| damage.object))
@@ -91,7 +91,7 @@ pub(crate) fn damaged_object(error: &v1::Error) -> Option<&str> {
 
 #[cfg(test)]
 mod tests {
-    use trefoil::backup::layout;
+    use trefoil_backup::objects::layout;
 
     use super::*;
 

@@ -13,15 +13,15 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
-use trefoil::backup::damage::replacement_id;
-use trefoil::backup::objects::list_id::{ListId, Partition};
-use trefoil::backup::{Condemned, layout};
-use trefoil::model::Instant;
-use trefoil::sstable::SstableMeta;
-use trefoil::store::Store;
-use trefoil::vfs::File;
-use trefoil_s3::{Class, Creation, Source};
 use uuid::Uuid;
+use trefoil_backup::objects::damage::replacement_id;
+use trefoil_backup::objects::objects::list_id::{ListId, Partition};
+use trefoil_backup::objects::{Condemned, layout};
+use trefoil_model::Instant;
+use trefoil_storage::sstable::SstableMeta;
+use trefoil_storage::store::Store;
+use trefoil_storage::vfs::File;
+use trefoil_s3::{Class, Creation, Source};
 
 use super::upload_pace::UploadPace;
 use super::{Archive, StepError, off_runtime};
@@ -64,7 +64,7 @@ impl Source for FileSource {
         self.bytes
     }
 
-    fn read(&self, range: Range<u64>) -> trefoil::Result<Bytes> {
+    fn read(&self, range: Range<u64>) -> trefoil_model::Result<Bytes> {
         let mut since = self.since.lock();
         let mut buffer = vec![0; (range.end - range.start) as usize];
         for (chunk, offset) in buffer.chunks_mut(READ_BYTES).zip(range.step_by(READ_BYTES)) {

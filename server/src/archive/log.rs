@@ -18,11 +18,11 @@ use futures_util::future::BoxFuture;
 use tokio::sync::mpsc;
 use tokio::task::JoinError;
 use tokio::time::Instant;
-use trefoil::archive::{CHUNK_BYTES, End, NextChunk};
-use trefoil::backup::{Listed, PieceHead, layout};
-use trefoil::commitlog::Position;
-use trefoil::model::{NodeId, Stamp};
-use trefoil::store::Store;
+use trefoil_backup::archive::{CHUNK_BYTES, End, NextChunk};
+use trefoil_backup::objects::{Listed, PieceHead, layout};
+use trefoil_storage::commitlog::Position;
+use trefoil_model::{NodeId, Stamp};
+use trefoil_storage::store::Store;
 use trefoil_s3::{Class, Creation};
 
 use super::writer::{Access, Mark};

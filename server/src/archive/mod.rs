@@ -1,4 +1,4 @@
-//! This node's archive in the backup bucket: its state, and the operations on the bucket. [`crate::jobs::backup`] runs
+//! This node's archive in the backup bucket: its state, and the operations on the bucket. [`crate::features::backup::job`] runs
 //! them.
 //!
 //! ```text
@@ -56,16 +56,16 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-use trefoil::archive::End;
-use trefoil::backup::checkpoints::LogGrowth;
-use trefoil::backup::objects::log_summary::LogSummary;
-use trefoil::backup::{BackedUp, Intent, KeyspaceReach, Phase};
-use trefoil::drill::DrillLedger;
-use trefoil::metadata::{ClusterState, Level};
-use trefoil::model::{Identity, Stamp};
+use uuid::Uuid;
+use trefoil_backup::archive::End;
+use trefoil_backup::objects::checkpoints::LogGrowth;
+use trefoil_backup::objects::objects::log_summary::LogSummary;
+use trefoil_backup::objects::{BackedUp, Intent, KeyspaceReach, Phase};
+use trefoil_backup::drill::DrillLedger;
+use trefoil_meta::metadata::{ClusterState, Level};
+use trefoil_model::{Identity, Stamp};
 use trefoil_s3::repository::{Connect, Overdue, Repository};
 use trefoil_s3::{Location, ObjectStore, S3, Traffic};
-use uuid::Uuid;
 
 use crate::foreground::Foreground;
 use crate::runtime::erased::spawn_blocking;
@@ -307,7 +307,7 @@ impl Archive {
 
     /// Records a cluster state before requests are served with it. Every write that is coordinated under it has a
     /// timestamp after `applied_at`. If this fails, the state must not be used. Blocks.
-    pub fn learned(&self, state: &ClusterState, applied_at: Stamp) -> trefoil::Result<()> {
+    pub fn learned(&self, state: &ClusterState, applied_at: Stamp) -> trefoil_model::Result<()> {
         self.is_one_zone.store(self.settings.upload.is_one_zone(state), Ordering::Relaxed);
         self.writes_summaries.store(state.level() >= Level::FIVE, Ordering::Relaxed);
         self.emptiness.lock().observe(state);
@@ -380,7 +380,7 @@ impl Archive {
 
 /// Runs work that may block on a lock or the disk.
 pub(crate) async fn off_runtime<T: Send + 'static>(
-    work: impl FnOnce() -> trefoil::Result<T> + Send + 'static,
+    work: impl FnOnce() -> trefoil_model::Result<T> + Send + 'static,
 ) -> Result<T, StepError> {
     match spawn_blocking(work).await {
         Ok(done) => Ok(done?),
@@ -394,7 +394,7 @@ pub(crate) enum StepError {
     #[error(transparent)]
     Bucket(#[from] trefoil_s3::Error),
     #[error(transparent)]
-    Store(#[from] trefoil::Error),
+    Store(#[from] trefoil_model::Error),
     #[error("a backup task was aborted: {0}")]
     Panicked(String),
     #[error("object {0} has {1} bytes in the bucket; expected {2}")]

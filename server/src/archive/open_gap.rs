@@ -11,10 +11,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use trefoil::Result;
-use trefoil::backup::gap::LogGap;
-use trefoil::model::Stamp;
-use trefoil::vfs::Vfs;
+use trefoil_model::{Result, Stamp};
+use trefoil_backup::objects::gap::LogGap;
+use trefoil_storage::vfs::Vfs;
 
 use crate::clock;
 

@@ -4,7 +4,7 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
-use trefoil::metadata::{ClusterState, Level};
+use trefoil_meta::metadata::{ClusterState, Level};
 use trefoil_s3::{Encryption, Limits, Location, ObjectStore};
 
 use super::{CheckpointSettings, DrillSettings};

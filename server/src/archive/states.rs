@@ -4,11 +4,10 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use trefoil::Result;
-use trefoil::archive::PendingStates;
-use trefoil::metadata::ClusterState;
-use trefoil::model::{Identity, Stamp};
-use trefoil::vfs::Vfs;
+use trefoil_model::{Result, Identity, Stamp};
+use trefoil_backup::archive::PendingStates;
+use trefoil_meta::metadata::ClusterState;
+use trefoil_storage::vfs::Vfs;
 
 use super::backup_loss::BackupLoss;
 use super::open_gap::OpenGap;

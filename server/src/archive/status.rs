@@ -5,9 +5,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use trefoil::backup::{BackedUp, KeyspaceReach};
-use trefoil::metadata::ClusterState;
-use trefoil::model::{Stamp, Vnode};
+use trefoil_backup::objects::{BackedUp, KeyspaceReach};
+use trefoil_meta::metadata::ClusterState;
+use trefoil_model::{Stamp, Vnode};
 
 use super::Archive;
 use crate::clock;

@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use trefoil::backup::objects::log_summary::LogSummary;
-use trefoil::backup::{Listed, PieceHead};
+use trefoil_backup::objects::objects::log_summary::LogSummary;
+use trefoil_backup::objects::{Listed, PieceHead};
 
 use super::Archive;
 

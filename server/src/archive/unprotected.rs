@@ -13,11 +13,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
-use trefoil::Result;
-use trefoil::metadata::ClusterState;
-use trefoil::model::cold::CollectMap;
-use trefoil::model::{Stamp, TableId};
-use trefoil::vfs::Vfs;
+use trefoil_model::{Result, Stamp, TableId};
+use trefoil_meta::metadata::ClusterState;
+use trefoil_model::cold::CollectMap;
+use trefoil_storage::vfs::Vfs;
 
 const DIRECTORY: &str = "restore";
 const PREFIX: &str = "unprotected_";

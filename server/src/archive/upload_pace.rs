@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use trefoil::model::Instant;
-use trefoil::model::pacing::RateLimiter;
+use trefoil_model::Instant;
+use trefoil_model::pacing::RateLimiter;
 
 /// Uploads keep this fraction of their limit, because they must also follow flushes, which are not paced.
 const SHARE_MIN: f64 = 0.25;

@@ -3,7 +3,7 @@
 use base64::Engine;
 use base64::alphabet::BCRYPT;
 use base64::engine::general_purpose::{GeneralPurpose, NO_PAD};
-use trefoil::metadata::PasswordHash;
+use trefoil_meta::metadata::PasswordHash;
 
 const BASE64: GeneralPurpose = GeneralPurpose::new(&BCRYPT, NO_PAD);
 

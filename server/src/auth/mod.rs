@@ -22,15 +22,15 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
-use trefoil::metadata::{ClusterState, Object, Right};
+use trefoil_meta::metadata::{ClusterState, Object, Right};
 
+use audit::{Audit, Event, Log};
+use call::Identity;
+use passwords::Passwords;
 use crate::event_queue::EventQueue;
 use crate::metadata_log::MetadataLog;
 use crate::metrics::auth::{self as metrics, DenialKind};
 use crate::net::remote::{Remote, Subject};
-use audit::{Audit, Event, Log};
-use call::Identity;
-use passwords::Passwords;
 
 pub(crate) use call::{Call, remedy};
 pub(crate) use credentials::{Login, Secret};

@@ -18,13 +18,13 @@ use std::time::Duration;
 
 use argon2::{Algorithm, Argon2, Params, Version};
 use parking_lot::Mutex;
-use ring::hmac;
+use aws_lc_rs::hmac;
 use subtle::ConstantTimeEq;
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::time::timeout;
-use trefoil::metadata::PasswordHash;
-use trefoil::model::Instant;
-use trefoil::model::pacing::{Rate, RateLimiter};
+use trefoil_meta::metadata::PasswordHash;
+use trefoil_model::Instant;
+use trefoil_model::pacing::{Rate, RateLimiter};
 
 use super::{Denial, Secret, imported};
 use crate::priority::{Behind, step_back};

@@ -1,7 +1,7 @@
 //! The definitions that a role may see.
 
-use trefoil::metadata::{ClusterState, Object, Right, Rights};
-use trefoil::model::Type;
+use trefoil_meta::metadata::{ClusterState, Object, Right, Rights};
+use trefoil_model::Type;
 
 /// The rights that allow seeing a definition, also in part. `trefoil verify` needs all definitions for keys.
 const SEEING_RIGHTS: [Right; 5] = [Right::Read, Right::Write, Right::Schema, Right::Repair, Right::Admin];

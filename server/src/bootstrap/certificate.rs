@@ -1,8 +1,7 @@
 //! Checks that a node's TLS certificate identifies the node that it is, or is about to become.
 
 use bytes::Bytes;
-use trefoil::model::NodeId;
-use trefoil::{Error, Result};
+use trefoil_model::{NodeId, Error, Result};
 
 use super::{BootstrapHandler, Hello, founder_id};
 use crate::net::rpc::CallError;
@@ -42,7 +41,7 @@ fn check_own(handler: &BootstrapHandler, id: NodeId, source: &str) -> Result<()>
 
 #[cfg(test)]
 mod tests {
-    use trefoil::ring::Zone;
+    use trefoil_meta::ring::Zone;
 
     use super::*;
     use crate::bootstrap::InitialMember;

@@ -2,9 +2,8 @@
 
 use bytes::Bytes;
 use prost::Message;
-use trefoil::metadata::{ClusterState, Level, NodeAddresses};
-use trefoil::model::NodeId;
-use trefoil::{Error, Result};
+use trefoil_meta::metadata::{ClusterState, Level, NodeAddresses};
+use trefoil_model::{NodeId, Error, Result};
 use trefoil_proto::v1;
 
 use super::{ANSWER_TIMEOUT, BootstrapHandler};

@@ -2,7 +2,7 @@
 
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
-use trefoil::metadata::JoinToken;
+use trefoil_meta::metadata::JoinToken;
 
 /// Lets people and secret scanners recognize a token.
 const PREFIX: &str = "trefoil_join_";

@@ -8,7 +8,7 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::sync::Arc;
 
-use trefoil::model::cold::CollectMap;
+use trefoil_model::cold::CollectMap;
 
 use super::host::Host;
 

@@ -4,11 +4,10 @@ use std::path::{Path, PathBuf};
 
 use toml::{Table, Value};
 use tracing::Level;
-use trefoil::model::VnodeBits;
-use trefoil::ring::Zone;
+use trefoil_model::VnodeBits;
+use trefoil_meta::ring::Zone;
 
-use super::auth;
-use super::backup;
+use super::{auth, backup, tls, ClusterConfig, Config, ConfigError, LimitsConfig, LogConfig, LogFormat, MemberConfig, NodeConfig, Problem, StorageConfig};
 use super::declared::Declared;
 use super::environment::Environment;
 use super::joined::Sources;
@@ -16,11 +15,6 @@ use super::network::{self, NetworkConfig};
 use super::section::Section;
 use super::settings::{self, runtimes};
 use super::sizing::{self, Sizing};
-use super::tls;
-use super::{
-    ClusterConfig, Config, ConfigError, LimitsConfig, LogConfig, LogFormat, MemberConfig, NodeConfig, Problem,
-    StorageConfig,
-};
 
 /// Longest name of a cluster, region or zone.
 const NAME_CHARS_MAX: usize = 64;

@@ -49,10 +49,10 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use trefoil::model::VnodeBits;
-use trefoil::ring::Zone;
-use trefoil::store::{BeforeDrop, SnapshotOptions, StoreOptions};
-use trefoil::topology;
+use trefoil_model::VnodeBits;
+use trefoil_meta::ring::Zone;
+use trefoil_storage::store::{BeforeDrop, SnapshotOptions, StoreOptions};
+use trefoil_cluster::topology;
 
 use crate::archive::BackupSettings;
 use crate::coordinate::{Admission, Guardrails, Limits};

@@ -9,11 +9,11 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tonic::Code;
-use trefoil::codec::EncodedRow;
-use trefoil::coordinator::{Consistency, PagingState, ReadAnswer, ReadGuards};
-use trefoil::model::{Direction, Fragment, PartitionKey, Slice, Stamp, Target, TokenRange};
-use trefoil::requests::{Compensation, Failure, ReadRequest, ReadTarget, ResultPage, TableView};
-use trefoil::restore::partitions::WriteTimes;
+use trefoil_model::codec::EncodedRow;
+use trefoil_cluster::coordinator::{Consistency, PagingState, ReadAnswer, ReadGuards};
+use trefoil_model::{Direction, Fragment, PartitionKey, Slice, Stamp, Target, TokenRange};
+use trefoil_cluster::requests::{Compensation, Failure, ReadRequest, ReadTarget, ResultPage, TableView};
+use trefoil_backup::restore::partitions::WriteTimes;
 use trefoil_proto::v1;
 
 use super::grpc::encode_failure;

@@ -3,8 +3,8 @@
 //! After `trefoil clock --resume` such a timestamp would lose against earlier writes. The result depends only on the
 //! timestamp and the end of the catch-up, so a retry gets the same one on every node.
 
-use trefoil::model::Timestamp;
-use trefoil::received::catch_up::CatchUp;
+use trefoil_model::Timestamp;
+use trefoil_model::catch_up::CatchUp;
 
 use crate::clock;
 

@@ -7,12 +7,12 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tonic::Code;
-use trefoil::coordinator::{Consistency, PagingState, ReadAnswer, ReadGuards, Resume, Start};
-use trefoil::metadata::ClusterState;
-use trefoil::model::{Direction, Instant, NodeId, PagePosition, Stamp};
-use trefoil::overload::Caller;
-use trefoil::requests::{Allowance, Failure, ReadRequest, ReadTarget, ResultPage, TableView};
-use trefoil::store::Store;
+use trefoil_cluster::coordinator::{Consistency, PagingState, ReadAnswer, ReadGuards, Resume, Start};
+use trefoil_meta::metadata::ClusterState;
+use trefoil_model::{Direction, Instant, NodeId, PagePosition, Stamp};
+use trefoil_cluster::overload::Caller;
+use trefoil_cluster::requests::{Allowance, Failure, ReadRequest, ReadTarget, ResultPage, TableView};
+use trefoil_storage::store::Store;
 use trefoil_proto::v1;
 
 use super::admission::Permit;

@@ -11,11 +11,11 @@
 //! | schema | keyspaces, tables, columns, lateness | before the change is proposed |
 
 use bytes::Bytes;
-use trefoil::coordinator::ReadGuards;
-use trefoil::metadata::ClusterState;
-use trefoil::model::ddl::DdlStatement;
-use trefoil::model::{AlterTable, Cell, CellKind, Column, Mutation, PartitionKey, Row, Table, Type, Value};
-use trefoil::requests::{Invalid, ReadRequest, ResultPage, TableView};
+use trefoil_cluster::coordinator::ReadGuards;
+use trefoil_meta::metadata::ClusterState;
+use trefoil_model::ddl::DdlStatement;
+use trefoil_model::{AlterTable, Cell, CellKind, Column, Mutation, PartitionKey, Row, Table, Type, Value, Invalid};
+use trefoil_cluster::requests::{ReadRequest, ResultPage, TableView};
 use trefoil_proto::v1;
 
 use crate::metrics;

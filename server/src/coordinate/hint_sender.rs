@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use trefoil::hints::delivery::Outcome;
-use trefoil::hints::{Hint, Place, route};
-use trefoil::model::NodeId;
+use trefoil_cluster::hints::delivery::Outcome;
+use trefoil_cluster::hints::{Hint, Place, route};
+use trefoil_model::NodeId;
 
 use super::lane::Lane;
 use crate::hints::Postman;

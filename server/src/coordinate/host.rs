@@ -4,27 +4,21 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use tokio::runtime::Handle;
-use trefoil::codec::CheckedRecord;
-use trefoil::coordinator::{FailureReason, PlainRows, ReadAnswer, ReplicaMask, bit};
-use trefoil::hints::Place;
-use trefoil::hints::delivery::Outcome;
-use trefoil::metadata::ClusterState;
-use trefoil::model::{
-    Durability, Instant, Mutation, NodeId, Page, ReadCommand, ReadCost, Stamp, Table, TableId, Timestamp,
-};
-use trefoil::overload::{Limit, SMALL_BYTES};
-use trefoil::received::Slice;
-use trefoil::received::catch_up::CatchUp;
-use trefoil::received::exchange::Whereabouts;
-use trefoil::requests::changes::Change;
-use trefoil::requests::trace::{Trace, steps};
-use trefoil::requests::{
-    Allowance, Callers, ClockFault, CounterLocks, Deferred, Failure, Host, Invalid, Limits, ReadMetric, ReadRequest,
-    Refusal, Reply, ResultPage, SearchJob, SerialMetric, SerialPartitions, SerialResult, TableView, Takeover, ToPeer,
-    WriteRequest, WriteResult,
-};
-use trefoil::ring::Replicas;
 use uuid::Uuid;
+use trefoil_model::codec::CheckedRecord;
+use trefoil_cluster::coordinator::{FailureReason, PlainRows, ReadAnswer, ReplicaMask, bit};
+use trefoil_cluster::hints::Place;
+use trefoil_cluster::hints::delivery::Outcome;
+use trefoil_meta::metadata::ClusterState;
+use trefoil_model::{Durability, Instant, Mutation, NodeId, Page, ReadCommand, ReadCost, Stamp, Table, TableId, Timestamp, Invalid};
+use trefoil_cluster::overload::{Limit, SMALL_BYTES};
+use trefoil_storage::received::Slice;
+use trefoil_model::catch_up::CatchUp;
+use trefoil_storage::received::exchange::Whereabouts;
+use trefoil_cluster::requests::changes::Change;
+use trefoil_cluster::requests::trace::{Trace, steps};
+use trefoil_cluster::requests::{Allowance, Callers, ClockFault, CounterLocks, Deferred, Failure, Host, Limits, ReadMetric, ReadRequest, Refusal, Reply, ResultPage, SearchJob, SerialMetric, SerialPartitions, SerialResult, TableView, Takeover, ToPeer, WriteRequest, WriteResult};
+use trefoil_meta::ring::Replicas;
 
 use super::blocking::PageReceiver;
 use super::cql;

@@ -1,4 +1,4 @@
-//! Runs the core's request handling ([`trefoil::requests`]) on this node's clocks, links and storage.
+//! Runs the core's request handling ([`trefoil_cluster::requests`]) on this node's clocks, links and storage.
 //!
 //! ```text
 //!   grpc/         protobuf requests ─► resolved operations; results ─► protobuf
@@ -51,6 +51,6 @@ pub use host::CounterTurns;
 pub use lane::{Lane, LaneHandle};
 pub use naming::Naming;
 pub use shared::{Limits, Shared};
-pub use trefoil::requests::NoStamp;
+pub use trefoil_cluster::requests::NoStamp;
 
 pub use crate::metrics::labels::{Guardrail, Kind};

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message;
-use trefoil::codec::CheckedRecord;
-use trefoil::coordinator::{FailureReason, REPLICAS_MAX};
-use trefoil::model::{Instant, NodeId, Stamp};
-use trefoil::requests::{PeerRequest, PeerWork, RelayRequest, Relayed, Reply, ToPeer, Watermarks};
-use trefoil_proto::convert::{forward, peer as convert};
+use trefoil_model::codec::CheckedRecord;
+use trefoil_cluster::coordinator::{FailureReason, REPLICAS_MAX};
+use trefoil_model::{Instant, NodeId, Stamp};
+use trefoil_cluster::requests::{PeerRequest, PeerWork, RelayRequest, Relayed, Reply, ToPeer, Watermarks};
+use trefoil_convert::{forward, peer as convert};
 use trefoil_proto::v1;
 use trefoil_proto::v1::peer_operation::Op;
 use trefoil_proto::v1::peer_reply::Result as WireReply;
@@ -181,7 +181,7 @@ fn decode_relayed(wire: &v1::RelayedAnswers) -> Relayed {
     Relayed { answers: answers.map(|(node, answer)| (NodeId(node), answer)).collect(), is_last: !wire.more }
 }
 
-fn decode_page(page: v1::ReplicaPage) -> trefoil::Result<Reply> {
+fn decode_page(page: v1::ReplicaPage) -> trefoil_model::Result<Reply> {
     if let Some(digest) = convert::digest(&page)? {
         return Ok(Reply::Digest(digest, convert::cost(page.cost)));
     }

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use trefoil::metadata::{ClusterState, Level};
-use trefoil::model::{Identity, NodeId};
+use trefoil_meta::metadata::{ClusterState, Level};
+use trefoil_model::{Identity, NodeId};
 use trefoil_proto::v1;
 
 use super::admission::Admission;

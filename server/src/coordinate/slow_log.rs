@@ -2,7 +2,7 @@
 
 use parking_lot::Mutex;
 use tonic::Code;
-use trefoil::model::{Instant, PartitionKey, ReadCost};
+use trefoil_model::{Instant, PartitionKey, ReadCost};
 
 use super::traceparent::TraceParent;
 use super::workload::Attribution;

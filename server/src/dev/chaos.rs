@@ -1,4 +1,4 @@
-//! The commands of `trefoil chaos` as the cluster receives them; `client/src/cli/testing/chaos/control.rs` sends them.
+//! The commands of `trefoil chaos` as the cluster receives them; `client/cli/testing/chaos/control.rs` sends them.
 //!
 //! A command names nodes, zones and regions, never a process or an address, so it affects only this cluster.
 

@@ -41,7 +41,7 @@ pub(super) async fn run(endpoints: &[String], tls_dir: Option<&Path>) -> Result<
         builder = builder.tls(Tls::from_directory(directory)?);
     }
     let client = retried(|| builder.clone().connect()).await?;
-    for statement in trefoil::cql::parse(SCHEMA)? {
+    for statement in trefoil_meta::cql::parse(SCHEMA)? {
         retried(|| client.apply(&statement)).await?;
     }
 
@@ -119,7 +119,7 @@ mod tests {
     use std::collections::BTreeSet;
     use std::future::ready;
 
-    use trefoil::model::ddl::DdlStatement;
+    use trefoil_model::ddl::DdlStatement;
 
     use super::*;
 
@@ -171,7 +171,7 @@ mod tests {
 
     #[test]
     fn the_schema_has_the_columns_of_the_sample() {
-        let statements = trefoil::cql::parse(SCHEMA).unwrap();
+        let statements = trefoil_meta::cql::parse(SCHEMA).unwrap();
         let DdlStatement::CreateTable(create) = &statements[1] else { panic!("a table is made second") };
         let mut made: Vec<&str> = create.columns.iter().map(|column| column.name.as_str()).collect();
         let mut given: Vec<&str> = SAMPLE.lines().next().unwrap().split(',').collect();

@@ -54,7 +54,7 @@ use std::time::Duration;
 
 use clap::Args;
 use rustix::process::{Signal, getpid, kill_process};
-use trefoil::model::VnodeBits;
+use trefoil_model::VnodeBits;
 
 use children::{Cluster, Links, Setup};
 use control::Control;
@@ -295,7 +295,7 @@ pub enum DevError {
     Demo(#[from] trefoil_client::Error),
     /// The sample's schema is wrong.
     #[error("the demo's schema is invalid: {0}")]
-    Schema(#[from] trefoil::Error),
+    Schema(#[from] trefoil_model::Error),
     /// The demo read back fewer rows than it wrote.
     #[error("the demo wrote {written} rows and read back {read}")]
     Lost {

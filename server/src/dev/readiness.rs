@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use tokio::time::{Instant, sleep};
-use trefoil::metadata::Epoch;
+use trefoil_meta::metadata::Epoch;
 use trefoil_client::{Client, Tls};
 use trefoil_proto::v1::StatusResponse;
 

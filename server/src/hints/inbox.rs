@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::oneshot;
-use trefoil::hints::delivery::Outcome;
-use trefoil::hints::{Hint, Place};
-use trefoil::model::NodeId;
+use trefoil_cluster::hints::delivery::Outcome;
+use trefoil_cluster::hints::{Hint, Place};
+use trefoil_model::NodeId;
 
 use super::{Action, TargetStatus};
 

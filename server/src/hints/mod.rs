@@ -1,4 +1,4 @@
-//! Hinted handoff: one thread around [`trefoil::hints`] that stores and delivers hints.
+//! Hinted handoff: one thread around [`trefoil_cluster::hints`] that stores and delivers hints.
 //!
 //! ```text
 //!   lanes ──keep──► inbox (bounded) ──► hint thread: one log per target node, synced once a second
@@ -22,13 +22,13 @@ use std::thread::JoinHandle;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
-use trefoil::hints::Place;
-use trefoil::hints::delivery::Outcome;
-use trefoil::model::{Identity, KeyspaceId, NodeId, Vnode};
-use trefoil::vfs::Vfs;
+use trefoil_cluster::hints::Place;
+use trefoil_cluster::hints::delivery::Outcome;
+use trefoil_model::{Identity, KeyspaceId, NodeId, Vnode};
+use trefoil_storage::vfs::Vfs;
 
-use crate::clock::TrustedClock;
 use inbox::{Inbox, Wanted};
+use crate::clock::TrustedClock;
 
 pub use target::TargetStatus;
 
@@ -55,7 +55,7 @@ pub trait Postman: Send + Sync + 'static {
     /// Sends a hint for `target` to the replica that currently has its role. The outcome is reported to
     /// [`Hints::outcome`] within a deadline. An outcome that is known at once is returned as the error instead, and is
     /// not reported again. Never blocks.
-    fn send(&self, target: NodeId, place: Place, hint: &trefoil::hints::Hint) -> Result<(), Outcome>;
+    fn send(&self, target: NodeId, place: Place, hint: &trefoil_cluster::hints::Hint) -> Result<(), Outcome>;
 }
 
 /// An operator's command on hints.
@@ -125,7 +125,7 @@ impl Hints {
 
     /// Queues a hint for a node that has missed `record`. Never blocks.
     pub fn keep(&self, target: NodeId, keyspace: KeyspaceId, vnode: Vnode, record: Bytes) {
-        let hint = trefoil::hints::Hint { written_at_us: self.clock.latest_us(), keyspace, vnode, record };
+        let hint = trefoil_cluster::hints::Hint { written_at_us: self.clock.latest_us(), keyspace, vnode, record };
         self.inbox.push_hint(target, hint);
     }
 

@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use trefoil::hints::delivery::{Delivery, Limits, Now, Outcome, Reach, Step};
-use trefoil::hints::{Bound, Hint, HintLog, LogOptions, Place};
-use trefoil::model::{Instant, NodeId};
+use trefoil_cluster::hints::delivery::{Delivery, Limits, Now, Outcome, Reach, Step};
+use trefoil_cluster::hints::{Bound, Hint, HintLog, LogOptions, Place};
+use trefoil_model::{Instant, NodeId};
 
 use super::{Ground, HintSettings, Postman};
 use crate::clock::{self, TrustedClock};
@@ -97,7 +97,7 @@ impl Target {
         trusted: TrustedClock,
         node: NodeId,
         refused: u64,
-    ) -> trefoil::Result<Target> {
+    ) -> trefoil_model::Result<Target> {
         let options = LogOptions {
             directory: directory(&ground.directory, node),
             owner: ground.owner,
@@ -140,7 +140,7 @@ impl Target {
         }
     }
 
-    fn log_failure(&mut self, error: &trefoil::Error) {
+    fn log_failure(&mut self, error: &trefoil_model::Error) {
         if !std::mem::replace(&mut self.is_failing, true) {
             tracing::error!(target_node = self.node.0, %error, "cannot write hints; the writes are left to repair");
         }

@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use trefoil::hints::delivery::Outcome;
-use trefoil::hints::{Hint, Place};
-use trefoil::model::{Identity, KeyspaceId, NodeId, Vnode, VnodeBits};
-use trefoil::vfs::faulty::FaultyVfs;
-use trefoil::vfs::memory::MemoryVfs;
+use trefoil_cluster::hints::delivery::Outcome;
+use trefoil_cluster::hints::{Hint, Place};
+use trefoil_model::{Identity, KeyspaceId, NodeId, Vnode, VnodeBits};
+use trefoil_storage::vfs::faulty::FaultyVfs;
+use trefoil_storage::vfs::memory::MemoryVfs;
 
 use super::{Action, Ground, HintSettings, Hints, Postman, TargetStatus};
 

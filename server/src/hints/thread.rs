@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use trefoil::hints::{Hint, targets};
-use trefoil::model::cold::CollectMap;
-use trefoil::model::{Instant, NodeId};
+use trefoil_cluster::hints::{Hint, targets};
+use trefoil_model::cold::CollectMap;
+use trefoil_model::{Instant, NodeId};
 
 use super::inbox::Wanted;
 use super::target::{SYNC_INTERVAL, Target, TargetStatus};

@@ -11,8 +11,8 @@ use futures_util::task::AtomicWaker;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::sleep;
-use trefoil::overload::{Budget, Charge, SMALL_BYTES};
-use trefoil::requests::Allowance;
+use trefoil_cluster::overload::{Budget, Charge, SMALL_BYTES};
+use trefoil_cluster::requests::Allowance;
 
 use super::intake::BusyCalls;
 use super::{Memory, POLL, pressure};

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use trefoil::overload::{Budget, Charge};
+use trefoil_cluster::overload::{Budget, Charge};
 
 /// The share of the node's budget. The largest write fits in the rest of the smallest budget.
 const SHARE_DIVISOR: usize = 6;

@@ -26,7 +26,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
-use trefoil::overload::{Budget, Charge, Limit, Refusal};
+use trefoil_cluster::overload::{Budget, Charge, Limit, Refusal};
 use trefoil_proto::v1;
 
 use crate::metrics;

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
-use trefoil::model::Instant;
+use trefoil_model::Instant;
 
 use super::{Memory, WRITE_WINDOW_BYTES};
 use crate::{allocator, clock};

@@ -23,12 +23,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use trefoil::codec::frame::{FRAME_HEADER_BYTES, Framed, put_frame, read_frame};
-use trefoil::codec::varint::{Reader, put_varint};
-use trefoil::metadata::{ClusterState, Level};
-use trefoil::model::NodeId;
-use trefoil::vfs::{File, Vfs};
-use trefoil::{Corrupt, Error, Result};
+use trefoil_model::codec::frame::{FRAME_HEADER_BYTES, Framed, put_frame, read_frame};
+use trefoil_model::codec::varint::{Reader, put_varint};
+use trefoil_meta::metadata::{ClusterState, Level};
+use trefoil_model::{NodeId, Corrupt, Error, Result};
+use trefoil_storage::vfs::{File, Vfs};
 
 use super::retired::{self, Facts};
 use super::types::{Entry, LogId, StoredMembership, Vote};

@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse};
-use trefoil::Result;
+use trefoil_model::Result;
 
 use super::held::MetadataUpdate;
 use super::propose::Reply;

@@ -13,10 +13,10 @@ use futures_util::future::join_all;
 use openraft::raft::{VoteRequest, VoteResponse};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
-use trefoil::metadata::{Entry, Voters};
-use trefoil::model::NodeId;
-use trefoil::model::cold::CollectMap;
-use trefoil::model::pacing::backoff;
+use trefoil_meta::metadata::{Entry, Voters};
+use trefoil_model::NodeId;
+use trefoil_model::cold::CollectMap;
+use trefoil_model::pacing::backoff;
 use trefoil_proto::v1::CallKind;
 
 use super::files::Files;

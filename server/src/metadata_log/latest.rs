@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
-use trefoil::metadata::{ClusterState, Entry};
+use trefoil_meta::metadata::{ClusterState, Entry};
 
 use super::{MetadataLog, ProposeError};
 

@@ -27,7 +27,7 @@ pub(super) struct LogStore {
 }
 
 impl LogStore {
-    pub(super) fn open(files: Files) -> trefoil::Result<LogStore> {
+    pub(super) fn open(files: Files) -> trefoil_model::Result<LogStore> {
         let (file, logged) = LogFile::open(files.clone())?;
         Ok(LogStore { files, file: Arc::new(Mutex::new(file)), logged: Arc::new(RwLock::new(logged)) })
     }
@@ -35,7 +35,7 @@ impl LogStore {
     /// Runs a change of the log file on a thread that may block.
     async fn on_file(
         &self,
-        change: impl FnOnce(&mut LogFile) -> trefoil::Result<()> + Send + 'static,
+        change: impl FnOnce(&mut LogFile) -> trefoil_model::Result<()> + Send + 'static,
     ) -> Result<(), StorageError> {
         let file = Arc::clone(&self.file);
         blocking(ErrorSubject::Logs, ErrorVerb::Write, move || change(&mut file.lock())).await
@@ -46,7 +46,7 @@ impl LogStore {
 pub(super) async fn blocking<T: Send + 'static>(
     subject: ErrorSubject<VoterId>,
     verb: ErrorVerb,
-    work: impl FnOnce() -> trefoil::Result<T> + Send + 'static,
+    work: impl FnOnce() -> trefoil_model::Result<T> + Send + 'static,
 ) -> Result<T, StorageError> {
     let failed = |error: AnyError| StorageError::from(StorageIOError::new(subject, verb, error));
     match spawn_blocking(work).await {

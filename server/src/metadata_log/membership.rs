@@ -1,6 +1,6 @@
 //! The leader's task that makes the voters follow the cluster's membership.
 //!
-//! [`trefoil::metadata::Voters::next_step`] decides; this module probes the candidates and carries the steps out.
+//! [`trefoil_meta::metadata::Voters::next_step`] decides; this module probes the candidates and carries the steps out.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,9 +10,9 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use openraft::{ChangeMembers, EmptyNode};
 use tokio::time::timeout;
-use trefoil::metadata::{ClusterState, Entry, Level, RaftMembers, VoterStep, Voters};
-use trefoil::model::NodeId;
-use trefoil::model::cold::CollectMap;
+use trefoil_meta::metadata::{ClusterState, Entry, Level, RaftMembers, VoterStep, Voters};
+use trefoil_model::NodeId;
+use trefoil_model::cold::CollectMap;
 
 use super::MetadataLog;
 use super::propose::Reply;

@@ -23,8 +23,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
-use trefoil::metadata::{Applied, ClusterState, Entry, Epoch, Level, Refusal};
-use trefoil::model::NodeId;
+use trefoil_meta::metadata::{Applied, ClusterState, Entry, Epoch, Level, Refusal};
+use trefoil_model::NodeId;
 use trefoil_proto::v1::CallKind;
 
 use crate::net::rpc::CallError;

@@ -8,7 +8,7 @@ use openraft::error::{Fatal, NetworkError, RPCError, RaftError, ReplicationClose
 use openraft::network::{RPCOption, RaftNetwork, RaftNetworkFactory};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse};
 use openraft::{AnyError, EmptyNode, OptionalSend};
-use trefoil::model::NodeId;
+use trefoil_model::NodeId;
 use trefoil_proto::v1::CallKind;
 
 use super::types::{Snapshot, Types, Vote, VoterId};
@@ -50,7 +50,7 @@ impl Voter {
 /// Why there is no answer from a voter.
 enum AskError {
     Call(CallError),
-    Garbled(trefoil::Error),
+    Garbled(trefoil_model::Error),
 }
 
 impl<E: std::error::Error> From<AskError> for RPCError<VoterId, EmptyNode, E> {

@@ -11,11 +11,10 @@ use futures_util::future::BoxFuture;
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio::task::JoinHandle;
-use trefoil::liveness::probation::Candidacy;
-use trefoil::metadata::{ClusterState, Entry, Epoch, Level};
-use trefoil::model::NodeId;
-use trefoil::model::pacing::backoff;
-use trefoil::{Error, Result};
+use trefoil_cluster::liveness::probation::Candidacy;
+use trefoil_meta::metadata::{ClusterState, Entry, Epoch, Level};
+use trefoil_model::{NodeId, Error, Result};
+use trefoil_model::pacing::backoff;
 use trefoil_proto::v1::{CallKind, PinLevelCall};
 
 use super::files::{Files, Saved};

@@ -13,9 +13,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trefoil::metadata::Voters;
-use trefoil::model::NodeId;
-use trefoil::model::cold::CollectMap;
+use trefoil_meta::metadata::Voters;
+use trefoil_model::NodeId;
+use trefoil_model::cold::CollectMap;
 
 use super::types::{LogId, VoterId};
 

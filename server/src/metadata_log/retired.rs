@@ -13,11 +13,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trefoil::Result;
-use trefoil::codec::varint::Reader;
-use trefoil::metadata::ClusterState;
-use trefoil::model::cold::CollectMap;
-use trefoil::model::{Column, Table, Type, fingerprint};
+use trefoil_model::{Result, Column, Table, Type, fingerprint};
+use trefoil_model::codec::varint::Reader;
+use trefoil_meta::metadata::ClusterState;
+use trefoil_model::cold::CollectMap;
 
 const VERSION: u8 = 1;
 

@@ -9,10 +9,9 @@ use openraft::error::{Fatal, InitializeError, RaftError};
 use openraft::{Config, EmptyNode, RaftMetrics, SnapshotPolicy};
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
-use trefoil::metadata::{ClusterState, Epoch};
-use trefoil::model::NodeId;
-use trefoil::model::cold::CollectMap;
-use trefoil::{Error, Result};
+use trefoil_meta::metadata::{ClusterState, Epoch};
+use trefoil_model::{NodeId, Error, Result};
+use trefoil_model::cold::CollectMap;
 
 use super::files::Files;
 use super::gate::{self, Gate};

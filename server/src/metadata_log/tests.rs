@@ -7,14 +7,15 @@ use std::time::Instant;
 
 use openraft::testing::{StoreBuilder, Suite};
 use openraft::{CommittedLeaderId, EntryPayload};
-use trefoil::codec::frame::put_frame;
-use trefoil::metadata::{Birth, Member, Reason, Voters, birth};
-use trefoil::model::{DropKeyspace, VnodeBits};
-use trefoil::ring::Zone;
-use trefoil::vfs::Vfs;
-use trefoil::vfs::memory::MemoryVfs;
 use uuid::Uuid;
+use trefoil_model::codec::frame::put_frame;
+use trefoil_meta::metadata::{Birth, Member, Reason, Voters, birth};
+use trefoil_model::{DropKeyspace, VnodeBits};
+use trefoil_meta::ring::Zone;
+use trefoil_storage::vfs::Vfs;
+use trefoil_storage::vfs::memory::MemoryVfs;
 
+use super::*;
 use super::files::{LogFile, Logged, Position};
 use super::held::{Held, MetadataUpdate};
 use super::log_store::LogStore;
@@ -22,7 +23,6 @@ use super::machine::Machine;
 use super::propose::Reply;
 use super::types::{self, LogId, Proposal, StorageError, Types, Vote, VoterId};
 use super::wire::{SnapshotMessage, Wire};
-use super::*;
 use crate::in_process::{Nodes, PATIENCE, keyspace};
 
 mod changes;
@@ -265,7 +265,7 @@ fn entry(term: u64, index: u64) -> types::Entry {
     types::Entry { log_id: log_id(term, index), payload }
 }
 
-fn reopen(files: &Files) -> trefoil::Result<Logged> {
+fn reopen(files: &Files) -> trefoil_model::Result<Logged> {
     LogFile::open(files.clone()).map(|(_, logged)| logged)
 }
 
@@ -330,7 +330,7 @@ fn a_damaged_log_is_a_shorter_log_or_corrupt() {
     for cut in 0..whole.len() {
         match with(&whole[..cut]) {
             Ok(logged) => assert!(logged.entries.len() < 4 && cut >= 9),
-            Err(error) => assert!(cut < 9 && matches!(error, trefoil::Error::Corrupt(_)), "cut at {cut}: {error}"),
+            Err(error) => assert!(cut < 9 && matches!(error, trefoil_model::Error::Corrupt(_)), "cut at {cut}: {error}"),
         }
     }
     for at in 0..whole.len() {
@@ -338,7 +338,7 @@ fn a_damaged_log_is_a_shorter_log_or_corrupt() {
         flipped[at] ^= 0x10;
         match with(&flipped) {
             Ok(logged) => assert!(logged.entries.len() < 4, "byte {at}"),
-            Err(error) => assert!(matches!(error, trefoil::Error::Corrupt(_)), "byte {at}: {error}"),
+            Err(error) => assert!(matches!(error, trefoil_model::Error::Corrupt(_)), "byte {at}: {error}"),
         }
     }
     let mut flipped = whole.clone();
@@ -357,7 +357,7 @@ fn every_changed_byte_and_every_cut_of_state_and_vote_is_noticed() {
     let read_vote = || files.read_vote().map(|vote| vote.is_some());
     files.write_retired(&[((1, 2), 3)].into()).unwrap();
     let read_retired = || files.read_retired().map(|facts| facts.len() == 1);
-    let readers: [(&str, &dyn Fn() -> trefoil::Result<bool>); 3] =
+    let readers: [(&str, &dyn Fn() -> trefoil_model::Result<bool>); 3] =
         [("state", &read_state), ("vote", &read_vote), ("retired", &read_retired)];
     for (name, read) in readers {
         assert!(read().unwrap());
@@ -367,7 +367,7 @@ fn every_changed_byte_and_every_cut_of_state_and_vote_is_noticed() {
         let refused = |bytes: &[u8]| {
             handle.set_len(0).unwrap();
             handle.write_at(bytes, 0).unwrap();
-            matches!(read(), Err(trefoil::Error::Corrupt(_)))
+            matches!(read(), Err(trefoil_model::Error::Corrupt(_)))
         };
         for at in 0..whole.len() {
             for mask in [0x01, 0x80, 0xff] {
@@ -492,7 +492,7 @@ fn garbage_of_peers_is_an_error_and_never_a_panic() {
 }
 
 /// Damages bytes in every way that is cheap, draws others, and lets a decoder see them: it must return.
-fn garble<T>(whole: &Bytes, decode: impl Fn(Bytes) -> trefoil::Result<T>) {
+fn garble<T>(whole: &Bytes, decode: impl Fn(Bytes) -> trefoil_model::Result<T>) {
     decode(whole.clone()).unwrap();
     for cut in 0..whole.len() {
         let _ = decode(whole.slice(..cut));

@@ -3,8 +3,8 @@
 use std::fmt;
 
 use bytes::Bytes;
-use trefoil::metadata::Verdict;
-use trefoil::model::NodeId;
+use trefoil_meta::metadata::Verdict;
+use trefoil_model::NodeId;
 
 openraft::declare_raft_types!(
     /// Entries are opaque bytes, and their results are verdicts. Nodes are plain IDs, and a snapshot is an encoded

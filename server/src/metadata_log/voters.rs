@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use trefoil::metadata::founding_voters;
-use trefoil::model::NodeId;
-use trefoil::ring::Ring;
+use trefoil_meta::metadata::founding_voters;
+use trefoil_model::NodeId;
+use trefoil_meta::ring::Ring;
 
-/// The voters of a cluster that was founded with this ring. [`trefoil::metadata::ClusterState::voters`] has the present
+/// The voters of a cluster that was founded with this ring. [`trefoil_meta::metadata::ClusterState::voters`] has the present
 /// ones.
 pub fn voters(ring: &Ring) -> BTreeSet<NodeId> {
     founding_voters(ring)
@@ -14,9 +14,9 @@ pub fn voters(ring: &Ring) -> BTreeSet<NodeId> {
 
 #[cfg(test)]
 mod tests {
-    use trefoil::metadata::{Birth, Member, birth_with_witness};
-    use trefoil::model::VnodeBits;
-    use trefoil::ring::Zone;
+    use trefoil_meta::metadata::{Birth, Member, birth_with_witness};
+    use trefoil_model::VnodeBits;
+    use trefoil_meta::ring::Zone;
 
     use super::*;
 

@@ -14,9 +14,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse};
 use openraft::{CommittedLeaderId, EmptyNode, EntryPayload};
-use trefoil::Result;
-use trefoil::codec::varint::{Reader, put_bytes, put_varint};
-use trefoil::model::cold::CollectMap;
+use trefoil_model::Result;
+use trefoil_model::codec::varint::{Reader, put_bytes, put_varint};
+use trefoil_model::cold::CollectMap;
 
 use super::types::{
     Entry, LogId, Membership, Proposal, Snapshot, SnapshotMeta, StoredMembership, Types, Vote, VoterId,

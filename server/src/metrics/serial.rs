@@ -1,7 +1,7 @@
 //! Counters of conditional writes and logged batches.
 
 use metrics::{Counter, counter, describe_counter};
-use trefoil::requests::SerialMetric;
+use trefoil_cluster::requests::SerialMetric;
 
 const COUNTERS: [(SerialMetric, &str, &str); 4] = [
     (SerialMetric::BallotFailed, "trefoil_paxos_retries_total", "Paxos ballots that failed and were retried"),

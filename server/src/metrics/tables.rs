@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 use tonic::Code;
-use trefoil::model::cold::CollectMap;
-use trefoil::model::{Instant, ReadCost, TableId};
+use trefoil_model::cold::CollectMap;
+use trefoil_model::{Instant, ReadCost, TableId};
 use trefoil_proto::v1::TableCounters;
 
 use super::buckets::{self, About, Buckets};

@@ -1,7 +1,7 @@
 //! Counters of the traffic to other regions.
 
 use metrics::{Counter, counter, describe_counter};
-use trefoil::requests::Takeover;
+use trefoil_cluster::requests::Takeover;
 
 const SENT_BYTES: &str = "trefoil_wan_sent_bytes_total";
 const TAKEOVERS: &str = "trefoil_wan_takeovers_total";

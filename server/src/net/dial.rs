@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use tonic::transport::{Endpoint, Uri};
 use tower::util::BoxCloneService;
 use tower::{ServiceExt, service_fn};
-use trefoil::model::NodeId;
+use trefoil_model::NodeId;
 
 use super::connections::Io;
 use super::segments::SegmentCounter;

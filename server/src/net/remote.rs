@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 
 use tonic::{Request, Status};
-use trefoil::model::NodeId;
+use trefoil_model::NodeId;
 
 use super::probation::Probation;
 use super::tls::issuer_keys::Chain;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tonic::{Code, Status};
-use trefoil::model::NodeId;
+use trefoil_model::NodeId;
 use trefoil_proto::v1::CallKind;
 
 /// Makes calls to other nodes.

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, Endpoint};
 use tower::service_fn;
-use trefoil::metadata::{JoinToken, PinnedAuthority};
+use trefoil_meta::metadata::{JoinToken, PinnedAuthority};
 use trefoil_certs::nodes_name;
 
 use super::connections::Io;
@@ -67,8 +67,7 @@ fn connector(PinnedAuthority { subject, public_key }: &PinnedAuthority) -> Resul
         subject_public_key_info: public_key.to_vec().into(),
         name_constraints: None,
     };
-    #[expect(deprecated, reason = "all cryptography uses ring; see decision 0004")]
-    let mut config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+    let mut config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_root_certificates(RootCertStore { roots: vec![anchor] })
         .with_no_client_auth();

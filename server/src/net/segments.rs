@@ -3,7 +3,7 @@
 use std::os::fd::{AsRawFd, RawFd};
 
 use tokio::net::TcpStream;
-use trefoil::liveness::probation::Segments;
+use trefoil_cluster::liveness::probation::Segments;
 
 /// Refers to a socket without keeping it open, so its counts mean nothing once that is closed.
 #[derive(Debug, Clone, Copy)]

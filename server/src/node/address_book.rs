@@ -7,8 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use trefoil::metadata::Level;
-use trefoil::model::NodeId;
+use trefoil_meta::metadata::Level;
+use trefoil_model::NodeId;
 use trefoil_proto::v1;
 
 use crate::bootstrap::BootstrapHandler;

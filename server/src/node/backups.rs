@@ -5,18 +5,19 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
-use trefoil::codec::sha256::Sha256;
-use trefoil::commitlog::{Position, Since};
-use trefoil::metadata::ClusterState;
-use trefoil::store::Store;
-use trefoil::vfs::Vfs;
+use trefoil_model::codec::sha256::Sha256;
+use trefoil_storage::commitlog::{Position, Since};
+use trefoil_meta::metadata::ClusterState;
+use trefoil_storage::store::Store;
+use trefoil_storage::vfs::Vfs;
 
 use super::{AddressBook, NodeSettings};
 use crate::archive::Bucket;
 use crate::archive::writer::Site;
 use crate::config::BackupConfig;
 use crate::coordinate::{Lane, Shared};
-use crate::jobs::backup::{self, BackupContext, EarlyClose};
+use crate::features::backup;
+use crate::features::backup::job::{BackupContext, EarlyClose};
 use crate::priority::Behind;
 use crate::runtime::ThreadRuntime;
 use crate::settings::Source;
@@ -66,7 +67,7 @@ pub(super) fn context(
     shared: &Arc<Shared>,
     rpc: &Arc<AddressBook>,
     (lanes, runtimes): (&[Arc<Lane>], &[ThreadRuntime]),
-) -> trefoil::Result<Option<Arc<BackupContext>>> {
+) -> trefoil_model::Result<Option<Arc<BackupContext>>> {
     let lanes = lanes.iter().cloned().zip(runtimes.iter().map(|runtime| runtime.handle().clone())).collect();
     let early_close = EarlyClose::open(vfs.clone(), &settings.data_directory, shared.clone(), lanes)?;
     let context =
@@ -79,6 +80,6 @@ pub(super) fn start(context: Option<&Arc<BackupContext>>) -> io::Result<Vec<Thre
     let Some(context) = context else { return Ok(Vec::new()) };
     let files = ThreadRuntime::start_behind("upload", Behind::Short)?;
     let log = ThreadRuntime::start_behind("archive", Behind::Short)?;
-    backup::run(context, files.handle(), log.handle());
+    backup::job::run(context, files.handle(), log.handle());
     Ok(vec![files, log])
 }

@@ -9,13 +9,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use prost::Message;
-use trefoil::liveness::OwnClock;
-use trefoil::model::{NodeId, Stamp};
-use trefoil::ring::Ring;
+use trefoil_cluster::liveness::OwnClock;
+use trefoil_model::{NodeId, Stamp};
+use trefoil_meta::ring::Ring;
 use trefoil_proto::v1;
 
 use crate::clock;
-use crate::jobs::timekeeping::{CeilingFile, Timekeeper};
+use crate::features::clock::timekeeping::{CeilingFile, Timekeeper};
 use crate::net::rpc::PeerRpc;
 
 /// How far ahead the clock may be at a start, in microseconds. The closed timestamps that the node then issues still
@@ -34,7 +34,7 @@ pub(super) async fn start_clock(
     ring: &Ring,
     own: NodeId,
     file: &CeilingFile,
-) -> trefoil::Result<Timekeeper> {
+) -> trefoil_model::Result<Timekeeper> {
     let ceiling = file.read()?;
     wait(rpc, ring, own, ceiling).await;
     Ok(Timekeeper::open(file, ceiling))

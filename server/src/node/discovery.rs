@@ -14,8 +14,8 @@ use futures_util::future::join_all;
 use prost::Message;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
-use trefoil::metadata::{ClusterState, Entry, Level};
-use trefoil::model::NodeId;
+use trefoil_meta::metadata::{ClusterState, Entry, Level};
+use trefoil_model::NodeId;
 use trefoil_proto::v1;
 
 use super::peer_port::PeerPort;

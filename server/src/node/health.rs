@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use trefoil::liveness::probation::{OwnCondition, Succession};
+use trefoil_cluster::liveness::probation::{OwnCondition, Succession};
 
 use super::AddressBook;
-use crate::admin::status::availability::cut_off;
+use crate::features::status::admin::availability::cut_off;
 use crate::clock;
 use crate::coordinate::Shared;
-use crate::jobs::timekeeping::CeilingFile;
+use crate::features::clock::timekeeping::CeilingFile;
 use crate::metadata_log::{MetadataLog, RaftLog};
 
 const INTERVAL: Duration = Duration::from_millis(100);

@@ -4,15 +4,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use trefoil::metadata::ClusterState;
-use trefoil::model::{Identity, Stamp};
-use trefoil::received::namer::{CEILING_STEP_US_MAX, HybridClock, Namer, Tick};
-use trefoil::store::Store;
+use trefoil_meta::metadata::ClusterState;
+use trefoil_model::{Identity, Stamp};
+use trefoil_storage::received::namer::{CEILING_STEP_US_MAX, HybridClock, Namer, Tick};
+use trefoil_storage::store::Store;
 
 use super::{STOP_POLL_INTERVAL, StartError};
 use crate::clock;
 use crate::coordinate::Naming;
-use crate::jobs::timekeeping::CeilingFile;
+use crate::features::clock::timekeeping::CeilingFile;
 use crate::net::rpc::PeerRpc;
 use crate::replication::{HeardClocks, Replication, ReplicationSettings, handshake};
 
@@ -116,7 +116,7 @@ async fn first_stamp(reached: Stamp, stored: Stamp, behind: Duration) -> (Hybrid
     }
 }
 
-fn raise(hybrid: &mut HybridClock, ceiling: &CeilingFile, to: Stamp) -> trefoil::Result<()> {
+fn raise(hybrid: &mut HybridClock, ceiling: &CeilingFile, to: Stamp) -> trefoil_model::Result<()> {
     let began = clock::now();
     ceiling.write(to)?;
     hybrid.raised(to);
@@ -134,13 +134,13 @@ mod tests {
     use futures_util::FutureExt;
     use futures_util::future::BoxFuture;
     use prost::Message;
-    use trefoil::metadata::{Birth, Entry, Epoch, Member, apply, birth};
-    use trefoil::model::{CreateKeyspace, NodeId, VnodeBits};
-    use trefoil::ring::Zone;
-    use trefoil::store::StoreOptions;
-    use trefoil::vfs::Vfs;
-    use trefoil::vfs::faulty::FaultyVfs;
-    use trefoil::vfs::memory::MemoryVfs;
+    use trefoil_meta::metadata::{Birth, Entry, Epoch, Member, apply, birth};
+    use trefoil_model::{CreateKeyspace, NodeId, VnodeBits};
+    use trefoil_meta::ring::Zone;
+    use trefoil_storage::store::StoreOptions;
+    use trefoil_storage::vfs::Vfs;
+    use trefoil_storage::vfs::faulty::FaultyVfs;
+    use trefoil_storage::vfs::memory::MemoryVfs;
     use trefoil_proto::v1;
 
     use super::*;

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
-use trefoil::liveness::ties;
-use trefoil::metadata::ClusterState;
-use trefoil::model::NodeId;
+use trefoil_cluster::liveness::ties;
+use trefoil_meta::metadata::ClusterState;
+use trefoil_model::NodeId;
 
 use crate::coordinate::{Lane, LaneHandle};
 use crate::peers::{Link, LinkEvents, run_link};

@@ -7,10 +7,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use trefoil::metadata::Epoch;
-use trefoil::model::NodeId;
+use trefoil_meta::metadata::Epoch;
+use trefoil_model::NodeId;
 
-use crate::admin::status::availability::{cut_off, names};
+use crate::features::status::admin::availability::{cut_off, names};
 use crate::clock;
 use crate::coordinate::{Lane, Shared};
 use crate::metadata_log::{MetadataLog, RaftLog};

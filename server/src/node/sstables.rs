@@ -1,7 +1,7 @@
 //! The node's settings for its store's SSTables: the threads that open them at the start, and the format of new ones.
 
-use trefoil::metadata::ClusterState;
-use trefoil::store::Store;
+use trefoil_meta::metadata::ClusterState;
+use trefoil_storage::store::Store;
 
 use super::tiny_store;
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
-use trefoil::metadata::ClusterState;
-use trefoil::model::Stamp;
+use trefoil_meta::metadata::ClusterState;
+use trefoil_model::Stamp;
 
 use super::links::Links;
 use super::live_settings::LiveSettings;

@@ -11,12 +11,10 @@ use tokio::sync::mpsc::Sender;
 use tokio::sync::watch;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
-use trefoil::metadata::Entry;
-use trefoil::model::{
-    ColumnDefinition, ColumnKind, CreateKeyspace, CreateTable, TableId, TableOptions, Type, VnodeBits,
-};
-use trefoil::ring::Zone;
-use trefoil::vfs::memory::MemoryVfs;
+use trefoil_meta::metadata::Entry;
+use trefoil_model::{ColumnDefinition, ColumnKind, CreateKeyspace, CreateTable, TableId, TableOptions, Type, VnodeBits};
+use trefoil_meta::ring::Zone;
+use trefoil_storage::vfs::memory::MemoryVfs;
 use trefoil_proto::v1::data_client::DataClient;
 use trefoil_proto::v1::peer_server::Peer;
 use trefoil_proto::v1::pipe_answer::Result as Answer;
@@ -74,7 +72,7 @@ async fn cluster_with(
         hints: crate::config::HintsConfig::default().bounds(),
         repair: crate::config::RepairConfig::default(),
         streaming: crate::config::StreamingConfig::default(),
-        topology: trefoil::topology::Limits::default(),
+        topology: trefoil_cluster::topology::Limits::default(),
         scrub: crate::config::ScrubConfig::default().of_thread(),
         replication: replication.clone(),
         backup: backup(at),

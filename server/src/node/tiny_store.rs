@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use trefoil::store::StoreOptions;
+use trefoil_storage::store::StoreOptions;
 
 /// The variable that replaces the budget of the memtables, in KiB.
 pub(crate) const VARIABLE: &str = "TREFOIL_TINY_STORE_KIB";

@@ -7,9 +7,9 @@
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
-use trefoil::metadata::{ClusterState, NodeAddresses};
-use trefoil::model::NodeId;
-use trefoil::ring::Node;
+use trefoil_meta::metadata::{ClusterState, NodeAddresses};
+use trefoil_model::NodeId;
+use trefoil_meta::ring::Node;
 use trefoil_proto::v1;
 
 use crate::net::address::Address;
@@ -175,8 +175,8 @@ fn is_dialable(text: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use trefoil::metadata::NodeAddresses;
-    use trefoil::model::NodeId;
+    use trefoil_meta::metadata::NodeAddresses;
+    use trefoil_model::NodeId;
 
     use super::{Addresses, to_proto};
 

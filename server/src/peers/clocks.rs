@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use parking_lot::Mutex;
-use trefoil::liveness::{PeerClock, State};
-use trefoil::model::{NodeId, Stamp};
-use trefoil::received::catch_up::CatchUp;
+use trefoil_cluster::liveness::{PeerClock, State};
+use trefoil_model::{NodeId, Stamp};
+use trefoil_model::catch_up::CatchUp;
 use trefoil_proto::v1;
 
 use super::Peers;

@@ -1,7 +1,7 @@
 //! Decides whether and how the messages of a link are compressed.
 
 use tokio::sync::{Semaphore, SemaphorePermit};
-use trefoil::metadata::Level;
+use trefoil_meta::metadata::Level;
 
 use crate::metrics::zones::Destination;
 

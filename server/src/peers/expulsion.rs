@@ -4,9 +4,9 @@
 use tokio::sync::SetOnce;
 use tonic::Status;
 use tonic::metadata::MetadataValue;
-use trefoil::metadata::ClusterState;
-use trefoil::model::NodeId;
-use trefoil::ring::NodeState;
+use trefoil_meta::metadata::ClusterState;
+use trefoil_model::NodeId;
+use trefoil_meta::ring::NodeState;
 
 /// Marks a status that tells the caller to stop.
 const EXPELLED: &str = "trefoil-expelled";

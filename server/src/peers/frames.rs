@@ -14,7 +14,7 @@ use prost::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::task::{JoinSet, yield_now};
 use trefoil_proto::MESSAGE_BYTES_MAX;
-use trefoil_proto::convert::link_frames::{END, Frame, PREAMBLE, put_frame, take_frame};
+use trefoil_convert::link_frames::{END, Frame, PREAMBLE, put_frame, take_frame};
 use trefoil_proto::v1::PeerMessage;
 
 use super::compression::Method;

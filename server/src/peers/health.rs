@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use arc_swap::{ArcSwap, Guard};
 use parking_lot::{Mutex, MutexGuard};
-use trefoil::liveness::backlog::Backlogs;
-use trefoil::liveness::probation::{Probation, Report};
-use trefoil::model::{Instant, NodeId};
+use trefoil_cluster::liveness::backlog::Backlogs;
+use trefoil_cluster::liveness::probation::{Probation, Report};
+use trefoil_model::{Instant, NodeId};
 use trefoil_proto::v1;
 
 use crate::clock;

@@ -16,8 +16,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::Interval;
-use trefoil::liveness::Heartbeat;
-use trefoil::model::Instant;
+use trefoil_cluster::liveness::Heartbeat;
+use trefoil_model::Instant;
 use trefoil_proto::v1;
 
 use crate::clock;

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use trefoil::metadata::Level;
+use trefoil_meta::metadata::Level;
 
 use crate::clock;
 

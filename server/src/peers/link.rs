@@ -12,12 +12,12 @@ use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::Notify;
 use tokio::time::timeout;
-use trefoil::coordinator::FailureReason;
-use trefoil::liveness::LinkId;
-use trefoil::liveness::probation::{Fault, LinkWatch, LossWatch};
-use trefoil::metadata::{ClusterState, Level};
-use trefoil::model::NodeId;
-use trefoil::model::pacing::backoff;
+use trefoil_cluster::coordinator::FailureReason;
+use trefoil_cluster::liveness::LinkId;
+use trefoil_cluster::liveness::probation::{Fault, LinkWatch, LossWatch};
+use trefoil_meta::metadata::{ClusterState, Level};
+use trefoil_model::NodeId;
+use trefoil_model::pacing::backoff;
 use trefoil_proto::v1;
 use trefoil_proto::v1::peer_operation::Op;
 
@@ -42,7 +42,7 @@ const BACKLOG_ECHO_US: u64 = 700_000;
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 
 /// How often each side sends a heartbeat.
-pub(super) const PING_INTERVAL: Duration = Duration::from_micros(trefoil::liveness::HEARTBEAT_US);
+pub(super) const PING_INTERVAL: Duration = Duration::from_micros(trefoil_cluster::liveness::HEARTBEAT_US);
 
 /// How often a link checks whether its peer is still there. [`LinkWatch`] treats a gap of 250 ms between checks as a
 /// pause of this node.

@@ -40,16 +40,16 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use arc_swap::{ArcSwap, Guard};
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use trefoil::ddl::RemovalHistory;
-use trefoil::liveness::{Heartbeat, LinkId, Liveness, OwnClock, View};
-use trefoil::metadata::Epoch;
-use trefoil::model::NodeId;
-use trefoil::ring::Ring;
+use trefoil_cluster::ddl::RemovalHistory;
+use trefoil_cluster::liveness::{Heartbeat, LinkId, Liveness, OwnClock, View};
+use trefoil_meta::metadata::Epoch;
+use trefoil_model::NodeId;
+use trefoil_meta::ring::Ring;
 use trefoil_proto::v1;
 
+use agreement::Agreement;
 use crate::clock;
 use crate::net::transport::Transport;
-use agreement::Agreement;
 
 pub(crate) use addresses::Addresses;
 pub use compression::LinkCompression;

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trefoil::model::NodeId;
+use trefoil_model::NodeId;
 
 use super::Peers;
 

@@ -8,8 +8,8 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
-use trefoil::metadata::Level;
-use trefoil::model::NodeId;
+use trefoil_meta::metadata::Level;
+use trefoil_model::NodeId;
 use trefoil_proto::v1::peer_client::PeerClient as Stub;
 use trefoil_proto::{MESSAGE_BYTES_MAX, v1};
 

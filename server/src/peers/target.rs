@@ -2,8 +2,8 @@
 
 use tonic::Status;
 use tonic::metadata::MetadataValue;
-use trefoil::metadata::Level;
-use trefoil::model::NodeId;
+use trefoil_meta::metadata::Level;
+use trefoil_model::NodeId;
 
 /// Marks a status that says that the connection leads to the wrong node.
 const MISDIRECTED: &str = "trefoil-misdirected";

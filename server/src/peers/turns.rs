@@ -4,7 +4,7 @@
 //! stop the lane's heartbeats, and its peers would close their links.
 
 use tokio::task::yield_now;
-use trefoil::model::Instant;
+use trefoil_model::Instant;
 use trefoil_proto::v1::PeerOperation;
 use trefoil_proto::v1::peer_operation::Op;
 

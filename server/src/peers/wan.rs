@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use metrics::Counter;
 use parking_lot::Mutex;
-use trefoil::metadata::ClusterState;
-use trefoil::model::NodeId;
+use trefoil_meta::metadata::ClusterState;
+use trefoil_model::NodeId;
 
 use crate::metrics::wan::{Traffic, sent_bytes};
 use crate::metrics::zones::{Class, Destination, count_sent, count_wire};

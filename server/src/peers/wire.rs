@@ -2,7 +2,7 @@
 
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
-use trefoil::model::NodeId;
+use trefoil_model::NodeId;
 use trefoil_proto::convert::batch;
 use trefoil_proto::v1::PeerMessage;
 use trefoil_proto::v1::peer_client::PeerClient as Stub;

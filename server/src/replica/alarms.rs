@@ -3,8 +3,8 @@
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use trefoil::metadata::ClusterState;
-use trefoil::model::TableId;
+use trefoil_meta::metadata::ClusterState;
+use trefoil_model::TableId;
 
 use super::Replica;
 
@@ -35,7 +35,7 @@ impl Replica {
             _ if error.is_disk_full() => {
                 "free space (see `trefoil snapshot list`), and repeat an unfinished `trefoil compaction run`"
             }
-            trefoil::Error::Invalid { .. } => "delete that data, restart the node, and use `trefoil compaction run`",
+            trefoil_model::Error::Invalid { .. } => "delete that data, restart the node, and use `trefoil compaction run`",
             _ => "check the disk, and repeat an unfinished `trefoil compaction run`",
         };
         Some(format!("compaction of {} failed: {error}; {next}", name(state, *id, failures.len())?))

@@ -1,13 +1,13 @@
-//! Connects the log thread and the lanes to the core's replica admission ([`trefoil::requests::admission`]).
+//! Connects the log thread and the lanes to the core's replica admission ([`trefoil_cluster::requests::admission`]).
 
-use trefoil::codec::CheckedRecord;
-use trefoil::model::{ReadCommand, Stamp};
-use trefoil::requests::admission::{self, Closed};
-use trefoil::store::Store;
+use trefoil_model::codec::CheckedRecord;
+use trefoil_model::{ReadCommand, Stamp};
+use trefoil_cluster::requests::admission::{self, Closed};
+use trefoil_storage::store::Store;
 
 use super::{Outbox, Outcome, WriteJob};
 
-pub use trefoil::requests::admission::{Judgement, NOT_WHOLE, TOO_LATE};
+pub use trefoil_cluster::requests::admission::{Judgement, NOT_WHOLE, TOO_LATE};
 
 /// Why a read of a restored table is refused while this node catches up.
 pub(crate) const NOT_LOADED: &str = "this replica has not loaded the restored table yet";

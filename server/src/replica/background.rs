@@ -6,8 +6,8 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
-use trefoil::Error;
-use trefoil::store::{Backpressure, Store};
+use trefoil_model::Error;
+use trefoil_storage::store::{Backpressure, Store};
 
 use crate::clock::{self, TrustedClock};
 use crate::metrics::disk::LOG_SYNCS;

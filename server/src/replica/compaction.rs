@@ -20,11 +20,10 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use trefoil::Error;
-use trefoil::compaction::{Pace, Proceed};
-use trefoil::model::pacing::RateLimiter;
-use trefoil::model::{Instant, TableId};
-use trefoil::store::{Backpressure, Store};
+use trefoil_model::{Error, Instant, TableId};
+use trefoil_storage::compaction::{Pace, Proceed};
+use trefoil_model::pacing::RateLimiter;
+use trefoil_storage::store::{Backpressure, Store};
 
 use super::background::{AFTER_FAILURE, Background, IDLE, WakeOn};
 use crate::clock::{self, TrustedClock};

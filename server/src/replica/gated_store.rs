@@ -8,16 +8,12 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
-use trefoil::Result;
-use trefoil::codec::{CheckedRecord, RecordKind};
-use trefoil::model::{
-    CompactionOptions, Deletion, Direction, Durability, KeyspaceId, Mutation, MutationName, NodeId, PartitionKey,
-    ReadCommand, Stamp, TableId, Target, Timestamp,
-};
-use trefoil::store::{Store, StoreOptions, TableSpec};
-use trefoil::vfs::memory::MemoryVfs;
-use trefoil::vfs::{File, Lock, Vfs};
 use uuid::Uuid;
+use trefoil_model::{Result, CompactionOptions, Deletion, Direction, Durability, KeyspaceId, Mutation, MutationName, NodeId, PartitionKey, ReadCommand, Stamp, TableId, Target, Timestamp};
+use trefoil_model::codec::{CheckedRecord, RecordKind};
+use trefoil_storage::store::{Store, StoreOptions, TableSpec};
+use trefoil_storage::vfs::memory::MemoryVfs;
+use trefoil_storage::vfs::{File, Lock, Vfs};
 
 use super::empty_store::identity;
 

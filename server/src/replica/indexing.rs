@@ -4,9 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use trefoil::Error;
-use trefoil::model::TableId;
-use trefoil::store::IndexJob;
+use trefoil_model::{Error, TableId};
+use trefoil_storage::store::IndexJob;
 
 use super::background::{WakeOn, Work};
 use super::compaction::Pool;

@@ -2,8 +2,8 @@
 
 use std::sync::{Arc, OnceLock, Weak};
 
-use trefoil::Error;
-use trefoil::store::Store;
+use trefoil_model::Error;
+use trefoil_storage::store::Store;
 
 use super::background::Background;
 use super::log_thread::SMALL_RECORDS_MAX;

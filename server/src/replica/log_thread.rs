@@ -21,11 +21,10 @@ use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::runtime::Handle;
-use trefoil::Error;
-use trefoil::commitlog::Position;
-use trefoil::coordinator::FailureReason;
-use trefoil::model::Instant;
-use trefoil::store::Store;
+use trefoil_model::{Error, Instant};
+use trefoil_storage::commitlog::Position;
+use trefoil_cluster::coordinator::FailureReason;
+use trefoil_storage::store::Store;
 
 use super::inserter::Inserter;
 use super::log_writer::{Group, LastRefusal, LogWriter};

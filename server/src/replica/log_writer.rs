@@ -4,11 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use trefoil::Error;
-use trefoil::commitlog::Position;
-use trefoil::coordinator::FailureReason;
-use trefoil::model::{Durability, Instant};
-use trefoil::store::Store;
+use trefoil_model::{Error, Durability, Instant};
+use trefoil_storage::commitlog::Position;
+use trefoil_cluster::coordinator::FailureReason;
+use trefoil_storage::store::Store;
 
 use super::background::Background;
 use super::{Arrivals, Completions, Outbox, Outcome, WriteJob, arrivals};

@@ -36,13 +36,12 @@ use std::thread::JoinHandle;
 
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
-use trefoil::Error;
-use trefoil::codec::CheckedRecord;
-use trefoil::coordinator::FailureReason;
-use trefoil::model::{Durability, Instant, Page, ReadCommand, ReadCost, TableId, Target};
-use trefoil::requests::SearchJob;
-use trefoil::sstable::with_nonblocking_reads;
-use trefoil::store::{Access, Backpressure, ScrubStatus, Store};
+use trefoil_model::{Error, Durability, Instant, Page, ReadCommand, ReadCost, TableId, Target};
+use trefoil_model::codec::CheckedRecord;
+use trefoil_cluster::coordinator::FailureReason;
+use trefoil_cluster::requests::SearchJob;
+use trefoil_storage::sstable::with_nonblocking_reads;
+use trefoil_storage::store::{Access, Backpressure, ScrubStatus, Store};
 
 use crate::clock::{self, TrustedClock};
 use crate::foreground::Foreground;
@@ -62,8 +61,8 @@ pub(crate) use readers::reader_threads_max;
 use readers::{ReadJob, ReadWork, ReaderQueue};
 pub use scrub::ScrubSettings;
 use scrub::Scrubber;
-pub use trefoil::requests::Refusal;
-pub use trefoil::requests::admission::refusal;
+pub use trefoil_cluster::requests::Refusal;
+pub use trefoil_cluster::requests::admission::refusal;
 
 /// The maximum size of a record in bytes, which is the limit of a message between nodes. It is below half of the
 /// smallest log segment, beyond which the log would refuse the whole group that the record is in.

@@ -15,12 +15,12 @@ use std::thread::{Builder, JoinHandle, Scope};
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
-use trefoil::coordinator::FailureReason;
-use trefoil::model::{Instant, Page, ReadCommand, Target};
-use trefoil::overload::SMALL_BYTES;
-use trefoil::requests::SearchJob;
-use trefoil::sstable::observe_large_blocks;
-use trefoil::store::{Access, Store};
+use trefoil_cluster::coordinator::FailureReason;
+use trefoil_model::{Instant, Page, ReadCommand, Target};
+use trefoil_cluster::overload::SMALL_BYTES;
+use trefoil_cluster::requests::SearchJob;
+use trefoil_storage::sstable::observe_large_blocks;
+use trefoil_storage::store::{Access, Store};
 
 use self::block_memory::BlockMemory;
 use super::{Completions, Outbox, Outcome, Refusal, Ticket, refusal};
@@ -360,11 +360,11 @@ fn missed_cache(outcome: &Outcome) -> bool {
     matches!(outcome, Outcome::Read(_, cost) if cost.blocks_read > 0)
 }
 
-fn outcome_of_sync(synced: &trefoil::Result<()>) -> Outcome {
+fn outcome_of_sync(synced: &trefoil_model::Result<()>) -> Outcome {
     synced.as_ref().map_or_else(failed, |()| Outcome::Synced)
 }
 
-fn failed(error: &trefoil::Error) -> Outcome {
+fn failed(error: &trefoil_model::Error) -> Outcome {
     let (reason, text) = refusal(error);
     Outcome::Failed(reason, text)
 }

@@ -5,9 +5,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use trefoil::Error;
-use trefoil::compaction::{Pace, Proceed};
-use trefoil::store::{ScrubStatus, Store};
+use trefoil_model::Error;
+use trefoil_storage::compaction::{Pace, Proceed};
+use trefoil_storage::store::{ScrubStatus, Store};
 
 use super::background::{AFTER_FAILURE, Background, WakeOn};
 use crate::clock;

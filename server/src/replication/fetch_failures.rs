@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use trefoil::model::Instant;
-use trefoil::received::Slice;
+use trefoil_model::Instant;
+use trefoil_storage::received::Slice;
 
 /// A vnode is stuck once its attempts have failed for this long, in microseconds. A peer restarts in less.
 const STUCK_AFTER_US: u64 = 30_000_000;
@@ -46,7 +46,7 @@ impl FetchFailures {
 
 #[cfg(test)]
 mod tests {
-    use trefoil::model::{KeyspaceId, Vnode};
+    use trefoil_model::{KeyspaceId, Vnode};
 
     use super::*;
 

@@ -11,7 +11,7 @@
 //! and by that metadata the keyspace's vnodes could not be marked as awaiting rebuild. So the metadata is brought up to
 //! date before anything else is done with the directory.
 //!
-//! This module sends and answers the handshakes. [`trefoil::received::exchange`] decides what the answers mean.
+//! This module sends and answers the handshakes. [`trefoil_storage::received::exchange`] decides what the answers mean.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,14 +20,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use prost::Message;
-use trefoil::metadata::ClusterState;
-use trefoil::model::{KeyspaceId, NodeId, Stamp, Vnode};
-use trefoil::received::Slice;
-use trefoil::received::exchange::Greeted;
-use trefoil::received::report::Report;
-use trefoil::ring::Ring;
-use trefoil::topology::lost_while_withdrawn;
-use trefoil_proto::convert::replication as convert;
+use trefoil_meta::metadata::ClusterState;
+use trefoil_model::{KeyspaceId, NodeId, Stamp, Vnode};
+use trefoil_storage::received::Slice;
+use trefoil_storage::received::exchange::Greeted;
+use trefoil_storage::received::report::Report;
+use trefoil_meta::ring::Ring;
+use trefoil_cluster::topology::lost_while_withdrawn;
+use trefoil_convert::replication as convert;
 use trefoil_proto::v1;
 
 use super::heard::HeardClocks;
@@ -57,7 +57,7 @@ pub async fn learn_metadata(
     heard: &HeardClocks,
     ceiling: Stamp,
     without_others: WithoutOthers,
-) -> trefoil::Result<()> {
+) -> trefoil_model::Result<()> {
     let quorum_suffices = without_others == WithoutOthers::Start;
     // A directory without a clock bound has never been used by a node, so it has reported nothing.
     if ceiling == Stamp::default() {
@@ -180,12 +180,12 @@ pub async fn take_in(
     state: &Arc<ClusterState>,
     greeted: Vec<(NodeId, Greeted)>,
     ceiling: Stamp,
-) -> trefoil::Result<Arc<Replication>> {
+) -> trefoil_model::Result<Arc<Replication>> {
     let replication = Arc::new(replication);
     let state = state.clone();
     let taking = replication.clone();
     let taken = off_runtime(move || taking.apply_handshakes(&state, greeted, ceiling)).await;
-    taken.unwrap_or(Err(trefoil::Error::Stopped)).map(|()| replication)
+    taken.unwrap_or(Err(trefoil_model::Error::Stopped)).map(|()| replication)
 }
 
 impl Replication {
@@ -216,7 +216,7 @@ impl Replication {
         state: &ClusterState,
         mut greeted: Vec<(NodeId, Greeted)>,
         ceiling: Stamp,
-    ) -> trefoil::Result<()> {
+    ) -> trefoil_model::Result<()> {
         self.take_up(state)?;
 
         let own = self.identity.node;

@@ -13,11 +13,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use trefoil::codec::frame::{Framed, put_frame, read_frame};
-use trefoil::codec::varint::{Reader, put_varint};
-use trefoil::model::{NodeId, Stamp};
-use trefoil::vfs::Vfs;
-use trefoil::{Corrupt, Error, Result};
+use trefoil_model::codec::frame::{Framed, put_frame, read_frame};
+use trefoil_model::codec::varint::{Reader, put_varint};
+use trefoil_model::{NodeId, Stamp, Corrupt, Error, Result};
+use trefoil_storage::vfs::Vfs;
 
 const MAGIC: &[u8; 8] = b"TRFLHRD1";
 const SALT: u64 = 2;
@@ -65,7 +64,7 @@ impl HeardClocks {
             return Ok(());
         }
 
-        trefoil::vfs::replace(&*self.vfs, &self.directory, NAME, &encode(&next))?;
+        trefoil_storage::vfs::replace(&*self.vfs, &self.directory, NAME, &encode(&next))?;
         *clocks = next;
         Ok(())
     }
@@ -115,9 +114,10 @@ fn decode(bytes: Bytes) -> Result<BTreeMap<NodeId, Stamp>> {
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "tests")]
 mod tests {
+    use trefoil_model::codec::frame::FRAME_HEADER_BYTES;
+    use trefoil_storage::vfs::memory::MemoryVfs;
+
     use super::*;
-    use trefoil::codec::frame::FRAME_HEADER_BYTES;
-    use trefoil::vfs::memory::MemoryVfs;
 
     #[test]
     fn what_was_heard_survives_and_damage_is_noticed() {

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
-use trefoil::metadata::ClusterState;
-use trefoil::model::{KeyspaceId, Stamp};
-use trefoil::received::Slice;
-use trefoil::received::told::Told;
-use trefoil::repair::{Failure, Waiting};
-use trefoil::store::{Adoption, Store};
+use trefoil_meta::metadata::ClusterState;
+use trefoil_model::{KeyspaceId, Stamp};
+use trefoil_storage::received::Slice;
+use trefoil_storage::received::told::Told;
+use trefoil_cluster::repair::{Failure, Waiting};
+use trefoil_storage::store::{Adoption, Store};
 
 use super::Replication;
 use crate::clock;
@@ -67,7 +67,7 @@ impl Replication {
 
     /// Marks keyspace vnodes as awaiting rebuild. Until then, this node does not report them, read them or accept their
     /// writes. Blocks the calling thread.
-    pub(crate) fn withdraw(&self, lost: &BTreeMap<Slice, u64>) -> trefoil::Result<()> {
+    pub(crate) fn withdraw(&self, lost: &BTreeMap<Slice, u64>) -> trefoil_model::Result<()> {
         let _followed = self.followed.lock();
         if !lost.is_empty() {
             let mut exchange = self.exchange.lock();
@@ -84,7 +84,7 @@ impl Replication {
 
     /// Records that a keyspace vnode again has all the mutations that its sources had reported. Blocks the calling
     /// thread.
-    pub(crate) fn rebuilt(&self, slice: Slice, told: Told, purged: Stamp) -> trefoil::Result<()> {
+    pub(crate) fn rebuilt(&self, slice: Slice, told: Told, purged: Stamp) -> trefoil_model::Result<()> {
         let _followed = self.followed.lock();
         self.store.ownership().rebuilt(slice, &told, purged)?;
         self.known.lock().include_purged(slice, purged);
@@ -96,8 +96,8 @@ impl Replication {
     /// Returns vnodes to service: `commit` does so in the store, and returns their state. Blocks.
     pub(crate) fn refilled(
         &self,
-        commit: impl FnOnce(&Store) -> trefoil::Result<Vec<Adoption>>,
-    ) -> trefoil::Result<Vec<Slice>> {
+        commit: impl FnOnce(&Store) -> trefoil_model::Result<Vec<Adoption>>,
+    ) -> trefoil_model::Result<Vec<Slice>> {
         let _followed = self.followed.lock();
         let adoptions = commit(&self.store)?;
         let now = clock::now();

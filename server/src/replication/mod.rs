@@ -7,7 +7,7 @@
 //!   at start: the peers' record of this node shows whether its data directory is current                handshake
 //! ```
 //!
-//! The protocol is [`trefoil::received::exchange`], and `jobs::catch_up` drives it. The log thread and the
+//! The protocol is [`trefoil_storage::received::exchange`], and `jobs::catch_up` drives it. The log thread and the
 //! lanes consult this state directly, but only for records at or below the closed timestamp.
 //!
 //! **Invariant:** a closed timestamp is published first, then the store is asked for writes still in flight, and only
@@ -43,15 +43,15 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
-use trefoil::codec::{CheckedRecord, RecordKind};
-use trefoil::metadata::{ClusterState, Epoch};
-use trefoil::model::{Identity, Instant, NodeId, ReadCommand, Stamp};
-use trefoil::received::Slice;
-use trefoil::received::exchange::{Exchange, RegionLag, SliceStatus, Taken, Whereabouts};
-use trefoil::received::lagged::LaggedWatermarks;
-use trefoil::received::report::Report;
-use trefoil::repair::{Losses, Merges};
-use trefoil::store::Store;
+use trefoil_model::codec::{CheckedRecord, RecordKind};
+use trefoil_meta::metadata::{ClusterState, Epoch};
+use trefoil_model::{Identity, Instant, NodeId, ReadCommand, Stamp};
+use trefoil_storage::received::Slice;
+use trefoil_storage::received::exchange::{Exchange, RegionLag, SliceStatus, Taken, Whereabouts};
+use trefoil_storage::received::lagged::LaggedWatermarks;
+use trefoil_storage::received::report::Report;
+use trefoil_cluster::repair::{Losses, Merges};
+use trefoil_storage::store::Store;
 
 use crate::clock;
 use crate::peers::{ITEM_BYTES_MAX, LinkCompression};

@@ -2,18 +2,18 @@
 
 use std::sync::Arc;
 
-use trefoil::metadata::ClusterState;
-use trefoil::model::Stamp;
-use trefoil::received::Slice;
-use trefoil::requests::StampGuard;
-use trefoil::topology::Duties;
+use trefoil_meta::metadata::ClusterState;
+use trefoil_model::Stamp;
+use trefoil_storage::received::Slice;
+use trefoil_cluster::requests::StampGuard;
+use trefoil_cluster::topology::Duties;
 
 use super::Replication;
 use crate::clock;
 
 impl Replication {
     /// Prepares the store and the exchange for a state, before requests use it. Ignores an older state. Blocks.
-    pub(crate) fn take_up(&self, state: &ClusterState) -> trefoil::Result<()> {
+    pub(crate) fn take_up(&self, state: &ClusterState) -> trefoil_model::Result<()> {
         let mut followed = self.followed.lock();
         if *followed >= Some(state.epoch()) {
             return Ok(());
@@ -46,7 +46,7 @@ impl Replication {
         &self,
         state: &ClusterState,
         stamp: impl FnOnce() -> Option<StampGuard<'a>>,
-    ) -> trefoil::Result<bool> {
+    ) -> trefoil_model::Result<bool> {
         self.take_up(state)?;
         let followed = self.followed.lock();
         if *followed != Some(state.epoch()) {

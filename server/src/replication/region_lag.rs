@@ -1,10 +1,10 @@
-//! This node's replication lag to other regions. [`trefoil::received::exchange::RegionLag`] defines it.
+//! This node's replication lag to other regions. [`trefoil_storage::received::exchange::RegionLag`] defines it.
 
 use std::collections::BTreeMap;
 
-use trefoil::metadata::ClusterState;
-use trefoil::model::cold::CollectMap;
-use trefoil::received::exchange::NodeRegions;
+use trefoil_meta::metadata::ClusterState;
+use trefoil_model::cold::CollectMap;
+use trefoil_storage::received::exchange::NodeRegions;
 
 use super::Replication;
 use crate::clock;

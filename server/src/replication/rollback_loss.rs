@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use trefoil::metadata::{ClusterState, Entry, HistoryChange, Level, Loss, LossCause};
-use trefoil::model::{Keyspace, KeyspaceId, NodeId, Stamp, Vnode};
+use trefoil_meta::metadata::{ClusterState, Entry, HistoryChange, Level, Loss, LossCause};
+use trefoil_model::{Keyspace, KeyspaceId, NodeId, Stamp, Vnode};
 
 use crate::clock;
 use crate::metadata_log::{MetadataLog, ProposeError};

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trefoil::model::{Instant, KeyspaceId, NodeId, Stamp};
-use trefoil::received::Slice;
+use trefoil_model::{Instant, KeyspaceId, NodeId, Stamp};
+use trefoil_storage::received::Slice;
 
 use super::Replication;
 use crate::clock;
@@ -48,7 +48,7 @@ impl Replication {
     }
 
     /// Saves the highest timestamp that each other node has reported, for its handshake when it starts again.
-    fn save_peer_clocks(&self) -> trefoil::Result<()> {
+    fn save_peer_clocks(&self) -> trefoil_model::Result<()> {
         let heard: Vec<NodeId> = self.heard.lock().keys().copied().collect();
         let clocks: Vec<_> = {
             let exchange = self.exchange.lock();
@@ -58,7 +58,7 @@ impl Replication {
     }
 
     fn release_log(&self) {
-        let shared = |status: &trefoil::received::exchange::SliceStatus| !status.lacking.is_empty();
+        let shared = |status: &trefoil_storage::received::exchange::SliceStatus| !status.lacking.is_empty();
         let everywhere: BTreeMap<Slice, Stamp> = self
             .status()
             .iter()

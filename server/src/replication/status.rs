@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use trefoil::model::cold::ColdSort;
-use trefoil::model::{Instant, KeyspaceId, NodeId, Stamp, Vnode};
-use trefoil::received::exchange::{SliceStatus, Standing};
-use trefoil::repair::FetchTiming;
+use trefoil_model::cold::ColdSort;
+use trefoil_model::{Instant, KeyspaceId, NodeId, Stamp, Vnode};
+use trefoil_storage::received::exchange::{SliceStatus, Standing};
+use trefoil_cluster::repair::FetchTiming;
 use trefoil_proto::v1::CatchUpProgress;
 
 use super::Replication;

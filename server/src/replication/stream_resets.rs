@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use trefoil::metadata::{Entry, RepairChange};
-use trefoil::model::{Keyspace, KeyspaceId, Stamp, Vnode};
-use trefoil::vfs::Vfs;
+use trefoil_meta::metadata::{Entry, RepairChange};
+use trefoil_model::{Keyspace, KeyspaceId, Stamp, Vnode};
+use trefoil_storage::vfs::Vfs;
 
 use super::off_runtime;
 use super::rollback_loss::{self, is_only_copy};
@@ -60,7 +60,7 @@ enum DeferredError {
     #[error(transparent)]
     Log(#[from] ProposeError),
     #[error(transparent)]
-    Marker(trefoil::Error),
+    Marker(trefoil_model::Error),
 }
 
 /// The reset that a rolled-back node owes after it has started without a quorum of the metadata log.
@@ -75,8 +75,8 @@ impl DeferredReset {
     }
 
     /// Records durably that the reset is due. Blocks.
-    pub(super) fn schedule(&self) -> trefoil::Result<()> {
-        trefoil::vfs::replace(&*self.vfs, &self.directory, MARKER, &[])
+    pub(super) fn schedule(&self) -> trefoil_model::Result<()> {
+        trefoil_storage::vfs::replace(&*self.vfs, &self.directory, MARKER, &[])
     }
 
     /// Performs the reset if it is due, as soon as the log has a quorum.
@@ -103,11 +103,11 @@ impl DeferredReset {
 
     async fn on_marker<T: Send + 'static>(
         &self,
-        call: fn(&dyn Vfs, &Path) -> trefoil::Result<T>,
+        call: fn(&dyn Vfs, &Path) -> trefoil_model::Result<T>,
     ) -> Result<T, DeferredError> {
         let vfs = self.vfs.clone();
         let path = self.directory.join(MARKER);
         let result = off_runtime(move || call(&*vfs, &path)).await;
-        result.unwrap_or(Err(trefoil::Error::Stopped)).map_err(DeferredError::Marker)
+        result.unwrap_or(Err(trefoil_model::Error::Stopped)).map_err(DeferredError::Marker)
     }
 }

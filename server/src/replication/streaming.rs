@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use trefoil::repair::stream::Sessions;
+use trefoil_cluster::repair::stream::Sessions;
 use trefoil_s3::ByteRate;
 
 use super::Replication;

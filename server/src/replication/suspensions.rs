@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use trefoil::metadata::{ClusterState, Entry};
-use trefoil::model::{Stamp, TableId};
+use trefoil_meta::metadata::{ClusterState, Entry};
+use trefoil_model::{Stamp, TableId};
 
 use super::Replication;
 

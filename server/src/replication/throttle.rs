@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use tokio::sync::{Semaphore, SemaphorePermit};
-use trefoil::metadata::ClusterState;
-use trefoil::model::TableId;
+use trefoil_meta::metadata::ClusterState;
+use trefoil_model::TableId;
 use trefoil_s3::ByteRate;
 
 use super::{Replication, off_runtime};

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use trefoil::metadata::{ClusterState, Epoch};
-use trefoil::received::Slice;
-use trefoil::repair::Found;
+use trefoil_meta::metadata::{ClusterState, Epoch};
+use trefoil_storage::received::Slice;
+use trefoil_cluster::repair::Found;
 use trefoil_proto::v1;
 
 use super::{Replication, off_runtime, wanted};
@@ -46,7 +46,7 @@ impl Replication {
         placement: u64,
         slice: Slice,
         epoch: impl Fn() -> Epoch,
-    ) -> trefoil::Result<v1::FoundSet> {
+    ) -> trefoil_model::Result<v1::FoundSet> {
         let known_through = self.known_through(slice);
         let store = self.store.clone();
         let names = off_runtime(move || store.received_of(slice)).await.unwrap_or_default();
@@ -69,7 +69,7 @@ impl Replication {
     }
 
     /// Returns the records of the mutation IDs that another node lacks.
-    pub async fn found(self: &Arc<Self>, fetch: v1::FetchRecords) -> trefoil::Result<v1::FoundRecords> {
+    pub async fn found(self: &Arc<Self>, fetch: v1::FetchRecords) -> trefoil_model::Result<v1::FoundRecords> {
         let wanted = wanted::decode(fetch.wanted)?;
         let bytes_max = usize::try_from(fetch.bytes_max.min(ANSWER_BYTES_MAX)).unwrap_or(usize::MAX);
         let replication = self.clone();

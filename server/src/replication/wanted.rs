@@ -5,10 +5,9 @@
 //! ```
 
 use bytes::Bytes;
-use trefoil::Result;
-use trefoil::codec::varint::{Reader, put_varint};
-use trefoil::model::{KeyspaceId, Vnode};
-use trefoil::received::{ReceivedSet, ReceivedSets};
+use trefoil_model::{Result, KeyspaceId, Vnode};
+use trefoil_model::codec::varint::{Reader, put_varint};
+use trefoil_storage::received::{ReceivedSet, ReceivedSets};
 
 /// The minimum encoded size of one keyspace vnode, in bytes.
 const SLICE_BYTES_MIN: usize = 3;

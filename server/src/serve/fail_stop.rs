@@ -6,7 +6,7 @@
 
 use std::backtrace::Backtrace;
 
-use trefoil::model::invariant::BROKEN_INVARIANT;
+use trefoil_model::invariant::BROKEN_INVARIANT;
 
 use crate::log_output::LOG;
 

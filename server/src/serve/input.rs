@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
-use trefoil::events::{Event, Topic};
-use trefoil::model::Stamp;
+use trefoil_meta::events::{Event, Topic};
+use trefoil_model::Stamp;
 
 use super::StopWhen;
 use crate::event_queue::EventQueue;

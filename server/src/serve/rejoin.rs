@@ -18,8 +18,8 @@ use std::time::Duration;
 
 use futures_util::future::select_ok;
 use tokio::time::{Instant, sleep, timeout};
-use trefoil::metadata::JoinToken;
-use trefoil::model::NodeId;
+use trefoil_meta::metadata::JoinToken;
+use trefoil_model::NodeId;
 use trefoil_proto::v1::{self, NodeFate};
 
 use super::removal;

@@ -20,7 +20,7 @@ pub(super) fn check(directory: &Path) -> Result<(), ServeError> {
         return Ok(());
     }
     let reason = format!("its node has been removed from the cluster, and {}", peers::CANNOT_RETURN);
-    Err(ServeError::Start(trefoil::Error::invalid(directory.display().to_string(), reason).into()))
+    Err(ServeError::Start(trefoil_model::Error::invalid(directory.display().to_string(), reason).into()))
 }
 
 /// Waits until a peer expels this node, and returns its explanation.

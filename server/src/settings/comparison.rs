@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use trefoil::model::cold::ColdSort;
+use trefoil_model::cold::ColdSort;
 use trefoil_proto::v1::{ReportedSetting, SettingValue};
 
 use super::Source;

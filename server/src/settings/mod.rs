@@ -13,7 +13,7 @@ mod risks;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use trefoil::model::cold::CollectMap;
+use trefoil_model::cold::CollectMap;
 use trefoil_proto::v1::SettingValue;
 
 pub(crate) use comparison::{NodeValues, compare, must_agree};

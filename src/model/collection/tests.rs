@@ -5,10 +5,10 @@
 use std::sync::Arc;
 
 use super::*;
-use crate::model::list::{ListEnd, ListPaths};
-use crate::model::usertype::{Field, UserType};
-use crate::model::value::assembled;
-use crate::model::{Cell, CellKind, Deletion, Timestamp};
+use crate::list::{ListEnd, ListPaths};
+use crate::usertype::{Field, UserType};
+use crate::value::assembled;
+use crate::{Cell, CellKind, Deletion, Timestamp};
 
 const AT: Timestamp = Timestamp(1_767_225_600_000_000);
 

@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use proptest::sample::{Index, select};
 
 use super::*;
-use crate::model::arbitrary::{Users, any_type, any_value};
+use crate::arbitrary::{Users, any_type, any_value};
 
 const ASC: Order = Order::Ascending;
 const DESC: Order = Order::Descending;

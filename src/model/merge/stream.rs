@@ -1,10 +1,10 @@
 //! The inputs of a merge: streams of fragments, and rows that can be reconciled.
 
 use crate::Result;
-use crate::model::cell::Deletion;
-use crate::model::cost::ReadCost;
-use crate::model::fragment::Fragment;
-use crate::model::key::Bound;
+use crate::cell::Deletion;
+use crate::cost::ReadCost;
+use crate::fragment::Fragment;
+use crate::key::Bound;
 
 /// The operations on a row that a merge needs.
 pub trait Reconcile: Sized {
@@ -19,7 +19,7 @@ pub trait Reconcile: Sized {
 /// row.
 pub type TakeRow<'a> = dyn FnMut(&[u8], &[u8]) -> Result<bool> + 'a;
 
-/// A source of fragments with the invariants of [`crate::model::fragment`].
+/// A source of fragments with the invariants of [`crate::fragment`].
 ///
 /// After `Err` or `Ok(None)` it yields nothing more; an error is never swallowed (tests `b112_*`).
 pub trait Stream<R> {

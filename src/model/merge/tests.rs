@@ -8,10 +8,10 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::*;
-use crate::model::ranges::tests::{ROWS, any_bound, any_ranges, key};
-use crate::model::reconcile::tests::{any_deletion, any_row, any_static_row};
-use crate::model::reconcile::{merge_rows, shadow_row};
-use crate::model::{Bound, Cell, CellKind, ColumnId, Ranges, Row, Slice, Timestamp};
+use crate::ranges::tests::{ROWS, any_bound, any_ranges, key};
+use crate::reconcile::tests::{any_deletion, any_row, any_static_row};
+use crate::reconcile::{merge_rows, shadow_row};
+use crate::{Bound, Cell, CellKind, ColumnId, Ranges, Row, Slice, Timestamp};
 
 /// What one source holds of one partition; its rows are not yet under its own deletions.
 #[derive(Debug, Clone, Default)]

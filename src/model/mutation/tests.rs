@@ -6,8 +6,8 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::*;
-use crate::model::ranges::tests::{ROWS, any_ranges, key};
-use crate::model::reconcile::tests::{any_deletion, any_row, any_static_row};
+use crate::ranges::tests::{ROWS, any_ranges, key};
+use crate::reconcile::tests::{any_deletion, any_row, any_static_row};
 
 #[derive(Debug, Clone)]
 enum Operation {

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::*;
-use crate::model::reconcile::tests::any_deletion;
-use crate::model::{ClusteringKey, Timestamp};
+use crate::reconcile::tests::any_deletion;
+use crate::{ClusteringKey, Timestamp};
 
 /// Rows 0..ROWS of one tinyint clustering column.
 pub(crate) const ROWS: u8 = 10;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::*;
-use crate::model::{ColumnId, Counter, NodeId, Shard, Timestamp};
+use crate::{ColumnId, Counter, NodeId, Shard, Timestamp};
 
 /// Instants, seconds since 1970, at which a replica may have compacted: never, between the expiries below, after all.
 const COMPACTIONS_S: [i64; 4] = [0, 105, 115, 1_000];

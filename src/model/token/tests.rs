@@ -5,7 +5,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::*;
-use crate::model::{PartitionKey, Type};
+use crate::{PartitionKey, Type};
 
 #[test]
 fn tokens_of_single_components_are_the_drivers() {

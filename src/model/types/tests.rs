@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use super::*;
-use crate::model::usertype::resolved;
+use crate::usertype::resolved;
 
 fn list(element: Type, frozen: bool) -> Type {
     Type::List { element: Arc::new(element), frozen }

@@ -11,8 +11,8 @@ use num_bigint::{BigInt, Sign};
 
 use super::composite::split;
 use super::{array, signed};
-use crate::model::decimal::{has_decimal, normal_form};
-use crate::model::{Type, ordered};
+use crate::decimal::{has_decimal, normal_form};
+use crate::{Type, ordered};
 
 /// Compares two values. Both must be valid CQL bytes of `ty`, which must not be or contain a duration.
 pub fn compare(ty: &Type, left: &[u8], right: &[u8]) -> Ordering {

@@ -18,11 +18,10 @@ use bytes::Bytes;
 
 use super::compare::compare;
 use super::{array, validate};
-use crate::model::Type;
-use crate::model::decimal::has_decimal;
-use crate::model::duration::{put_vint, take_vint};
-use crate::model::key::KEY_MAX_BYTES;
-use crate::{Error, Result};
+use crate::{Type, Error, Result};
+use crate::decimal::has_decimal;
+use crate::duration::{put_vint, take_vint};
+use crate::key::KEY_MAX_BYTES;
 
 /// The length that stands for a null part.
 const NULL_LENGTH: i32 = -1;
@@ -68,7 +67,7 @@ pub fn assembled(ty: &Type, parts: Vec<Option<Bytes>>) -> Result<Bytes> {
 }
 
 /// Like `assembled`, from borrowed parts.
-pub(in crate::model) fn assembled_from(ty: &Type, mut parts: Vec<Option<&[u8]>>) -> Result<Bytes> {
+pub(crate) fn assembled_from(ty: &Type, mut parts: Vec<Option<&[u8]>>) -> Result<Bytes> {
     for (at, part) in parts.iter_mut().enumerate() {
         if let Some(part) = part {
             canonical_nan(ty.part(at), part);
@@ -125,7 +124,7 @@ pub fn normalised(ty: &Type, bytes: Bytes) -> Result<Bytes> {
 }
 
 /// Joins the parts of a value that was split, and validates the result. Nothing is sorted.
-pub(in crate::model) fn rejoined(ty: &Type, parts: &[Option<Bytes>]) -> Result<Bytes> {
+pub(crate) fn rejoined(ty: &Type, parts: &[Option<Bytes>]) -> Result<Bytes> {
     let bytes = Bytes::from(joined(ty, &borrowed(parts)));
     validate(ty, &bytes)?;
     Ok(bytes)
@@ -219,7 +218,7 @@ fn canonical_nan(ty: Option<&Type>, bytes: &mut &[u8]) {
 }
 
 /// Splits a value into its parts without validating them. It checks only their lengths, and that none is missing.
-pub(in crate::model) fn split<'a>(ty: &Type, bytes: &'a [u8]) -> Result<Vec<Option<&'a [u8]>>> {
+pub(crate) fn split<'a>(ty: &Type, bytes: &'a [u8]) -> Result<Vec<Option<&'a [u8]>>> {
     split_with(ty, bytes, Nulls::AnyNegative)
 }
 

@@ -3,9 +3,9 @@
 //! One thread, no sockets, no clock. Only the rows differ from one operation to the next.
 
 use clap::ValueEnum;
-use trefoil::codec::CheckedRecord;
-use trefoil::model::{Slice, Stamp};
-use trefoil::store::Store;
+use trefoil_model::codec::CheckedRecord;
+use trefoil_model::{Slice, Stamp};
+use trefoil_storage::store::Store;
 
 use crate::engine::store;
 use crate::{Result, data};

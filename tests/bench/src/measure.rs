@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use trefoil::codec::mutation::{MutationParts, decode_mutation};
-use trefoil::codec::{CheckedRecord, Record};
-use trefoil::compaction::Unpaced;
-use trefoil::memtable::Memtable;
-use trefoil::model::Slice;
+use trefoil_model::codec::mutation::{MutationParts, decode_mutation};
+use trefoil_model::codec::{CheckedRecord, Record};
+use trefoil_storage::compaction::Unpaced;
+use trefoil_storage::memtable::Memtable;
+use trefoil_model::Slice;
 
 use crate::engine::{Durable, log, memory, store};
 use crate::report::Report;
@@ -90,7 +90,7 @@ fn memtable_beside_plain(plan: &Plan, records: &[CheckedRecord], report: &mut Re
     let mut keys: Vec<_> = mutations.iter().map(row_key).collect();
     keys.sort();
     let keys: Vec<_> = data::shuffled(keys.len() as u64).into_iter().map(|at| keys[at as usize].clone()).collect();
-    let whole = |(partition, row): &(trefoil::model::PartitionKey, trefoil::model::ClusteringKey)| {
+    let whole = |(partition, row): &(trefoil_model::PartitionKey, trefoil_model::ClusteringKey)| {
         plain_memory::whole_key(partition.token().0, partition.bytes(), row.bytes())
     };
     let plain_keys: Vec<Vec<u8>> = keys.iter().map(whole).collect();

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use trefoil::model::CellKind;
+use trefoil_model::CellKind;
 use trefoil_client::changes::ResetReason;
 
 use super::consumer::{Consumer, amounts, catch_up, expect_copies, resets};

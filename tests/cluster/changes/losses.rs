@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use trefoil::model::{PartitionKey, VnodeBits};
+use trefoil_model::{PartitionKey, VnodeBits};
 use trefoil_client::changes::ResetReason;
 
 use super::consumer::{Consumer, catch_up, copy, expect_copies, resets, stored};

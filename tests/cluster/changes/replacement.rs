@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use trefoil::model::CellKind;
+use trefoil_model::CellKind;
 use trefoil_client::changes::{ChangeEvent, ChangeView};
 
 use super::consumer::{Consumer, amounts, catch_up, expect_copies, resets};

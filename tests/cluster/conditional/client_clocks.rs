@@ -4,7 +4,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use serde_json::{Value as Json, json};
-use trefoil::model::PartitionKey;
+use trefoil_model::PartitionKey;
 use trefoil_proto::v1::Consistency::{self, All, LocalOne, Quorum};
 use trefoil_proto::v1::{Error, ExecuteRequest, ExecuteResponse, Outcome, RowForm};
 

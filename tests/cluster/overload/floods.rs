@@ -3,7 +3,7 @@
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
-use trefoil::metadata::AdaptiveLimit;
+use trefoil_meta::metadata::AdaptiveLimit;
 use trefoil_proto::v1::limits_client::LimitsClient;
 use trefoil_proto::v1::{Consistency, GetLimitsRequest};
 

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
-use trefoil::model::{self, Direction, ReadCommand, TokenRange};
-use trefoil_proto::convert::peer::read_operation;
+use trefoil_model::{Direction, ReadCommand, TokenRange};
+use trefoil_convert::peer::read_operation;
 use trefoil_proto::convert::schema::table_id_to_model;
 use trefoil_proto::v1::pipe_operation::Op;
 use trefoil_proto::v1::read_request::Target;
@@ -190,7 +190,7 @@ async fn a_stalled_peer_leaves_the_node_to_others() {
     let table = door.describe().await.unwrap().tables.into_iter().find(|table| table.name == "wide").unwrap();
     let op = Some(peer_operation::Op::Read(Box::new(read_operation(&ReadCommand {
         table: table_id_to_model(&table.id).unwrap(),
-        target: model::Target::Scan(TokenRange::ALL),
+        target: trefoil_model::Target::Scan(TokenRange::ALL),
         slices: Vec::new(),
         direction: Direction::Forward,
         after: None,

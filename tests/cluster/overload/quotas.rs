@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use futures_util::future::join_all;
 use tokio::time::Instant;
-use trefoil::metadata::Subject;
+use trefoil_meta::metadata::Subject;
 use trefoil_client::{Grant, Right, Scope};
 use trefoil_proto::v1::Consistency;
 

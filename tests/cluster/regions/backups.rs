@@ -6,7 +6,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use serde_json::Value as Json;
 use tokio::process::Command;
 use tokio::time::timeout;
-use trefoil::model::Stamp;
+use trefoil_model::Stamp;
 use trefoil_proto::v1::Consistency::LocalQuorum;
 use trefoil_proto::v1::change::Op;
 use trefoil_proto::v1::{Change, RowRef, TableRef};

@@ -9,7 +9,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use serde_json::Value as Json;
 use tokio::process::Command;
 use tokio::time::timeout;
-use trefoil::model::{Bound, CellKind, Mutation, RangeDeletion, Row};
+use trefoil_model::{Bound, CellKind, Mutation, RangeDeletion, Row};
 use trefoil_client::Client;
 use trefoil_proto::v1::Consistency::{All, One};
 use trefoil_proto::v1::change::Op;

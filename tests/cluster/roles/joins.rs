@@ -90,7 +90,7 @@ async fn check_token(cluster: &Cluster, token: &str) -> Code {
     code(
         join.join(JoinRequest {
             token: token.to_owned(),
-            level_max: trefoil::metadata::Level::NEWEST.0,
+            level_max: trefoil_meta::metadata::Level::NEWEST.0,
             ..JoinRequest::default()
         })
         .await,

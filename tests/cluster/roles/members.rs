@@ -108,7 +108,7 @@ async fn check_superuser(secured: &Secured, root: &Caller, ann: &Caller) {
     must(root, "ALTER ROLE readers WITH SUPERUSER = true").await;
     denied(ann, "ALTER ROLE readers WITH SUPERUSER = false").await;
     let token = secured.client("ann").await.create_join_token(600, 1).await.unwrap().token;
-    let request = v1::JoinRequest { token, level_max: trefoil::metadata::Level::NEWEST.0, ..Default::default() };
+    let request = v1::JoinRequest { token, level_max: trefoil_meta::metadata::Level::NEWEST.0, ..Default::default() };
     let mut join = JoinClient::new(without_login(secured.channel(1)));
     assert_eq!(code(join.join(request.clone()).await), Code::Ok);
     must(root, "REVOKE readers FROM staff").await;

@@ -125,7 +125,7 @@ async fn check_join(cluster: &Cluster, revoked: &Issued, valid: &Issued) {
         let request = v1::JoinRequest {
             token: token.clone(),
             public_key,
-            level_max: trefoil::metadata::Level::NEWEST.0,
+            level_max: trefoil_meta::metadata::Level::NEWEST.0,
             ..v1::JoinRequest::default()
         };
         assert_eq!(code(join.join(request).await), expected);

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use trefoil::model::VnodeBits;
+use trefoil_model::VnodeBits;
 use trefoil_proto::v1::HintsAction;
 
 use super::dataset::{KV, VALUE_BYTES};

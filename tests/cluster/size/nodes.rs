@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::time::MissedTickBehavior;
-use trefoil::model::{Identity, NodeId, Table, VnodeBits};
-use trefoil::store::Store;
-use trefoil::vfs::cached::CachedVfs;
-use trefoil::vfs::disk::DiskVfs;
-use trefoil_client::ApplySchemaRequest;
 use uuid::Uuid;
+use trefoil_model::{Identity, NodeId, Table, VnodeBits};
+use trefoil_storage::store::Store;
+use trefoil_storage::vfs::cached::CachedVfs;
+use trefoil_storage::vfs::disk::DiskVfs;
+use trefoil_client::ApplySchemaRequest;
 
 use super::dataset::{self, Counts};
 use super::meter::MeteredVfs;

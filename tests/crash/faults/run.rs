@@ -2,11 +2,11 @@
 
 use std::path::Path;
 
-use trefoil::model::Vnode;
-use trefoil::snapshot::Cause;
-use trefoil::sstable::{BlockCache, Sstable};
-use trefoil::store::SnapshotScope;
-use trefoil::vfs::faulty::FaultyVfs;
+use trefoil_model::Vnode;
+use trefoil_storage::snapshot::Cause;
+use trefoil_storage::sstable::{BlockCache, Sstable};
+use trefoil_storage::store::SnapshotScope;
+use trefoil_storage::vfs::faulty::FaultyVfs;
 
 use super::*;
 

@@ -1,4 +1,4 @@
 #![no_main]
-//! See `client/src/cli/data/import/fuzz.rs`.
+//! See `client/cli/data/import/fuzz.rs`.
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| trefoil_client::fuzz::cursor_file(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| trefoil_cli::fuzz::cursor_file(data));

@@ -1,6 +1,6 @@
 #![no_main]
-//! See `client/src/cli/data/import/fuzz.rs`.
+//! See `client/cli/data/import/fuzz.rs`.
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
-    trefoil_client::fuzz::import_parquet(data);
+    trefoil_cli::fuzz::import_parquet(data);
 });

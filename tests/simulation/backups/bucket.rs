@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trefoil::backup::objects::sections::PartSections;
-use trefoil::backup::{Part, Piece, PieceHead, StoredFile, layout};
-use trefoil::model::NodeId;
-use trefoil::sstable::{BlockCache, Sstable};
-use trefoil::vfs::Vfs;
-use trefoil::vfs::memory::MemoryVfs;
 use uuid::Uuid;
+use trefoil_backup::objects::objects::sections::PartSections;
+use trefoil_backup::objects::{Part, Piece, PieceHead, StoredFile, layout};
+use trefoil_model::NodeId;
+use trefoil_storage::sstable::{BlockCache, Sstable};
+use trefoil_storage::vfs::Vfs;
+use trefoil_storage::vfs::memory::MemoryVfs;
 
 #[derive(Default)]
 pub struct Bucket {
@@ -45,7 +45,7 @@ impl Bucket {
         chunks.map(|(key, bytes)| PieceHead::read(key, bytes).unwrap().unwrap())
     }
 
-    pub fn sstable(&self, file: &StoredFile) -> trefoil::Result<Arc<Sstable>> {
+    pub fn sstable(&self, file: &StoredFile) -> trefoil_model::Result<Arc<Sstable>> {
         let (vfs, path) = (MemoryVfs::new(), PathBuf::from("/bucket/object"));
         vfs.create_dir(Path::new("/bucket"))?;
         vfs.create(&path)?.write_at(&self.objects[&file.key()], 0)?;

@@ -9,23 +9,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use trefoil::backup::StoredFile;
-use trefoil::codec::{CheckedRecord, RecordKind};
-use trefoil::compaction::Unpaced;
-use trefoil::coordinator::read_repair;
-use trefoil::metadata::{ClusterState, Entry};
-use trefoil::model::{
-    Cell, CellKind, Deletion, Direction, Fragment, Identity, Mutation, MutationName, PageEnd, ReadCommand, Row, Shard,
-    Stamp, TableId, Target, TokenRange,
-};
-use trefoil::requests::changes::Increment;
-use trefoil::restore::{
-    BaseBucket, Checkpoint, CheckpointFile, Hydration, Owned, PointInTime, Replay, TableLoad, TaskState, attach_local,
-    chunks_to_replay, has_records_through,
-};
-use trefoil::store::{Access, Content, Store, StoreOptions};
-use trefoil::vfs::Vfs;
-use trefoil::vfs::memory::MemoryVfs;
+use trefoil_backup::objects::StoredFile;
+use trefoil_model::codec::{CheckedRecord, RecordKind};
+use trefoil_storage::compaction::Unpaced;
+use trefoil_cluster::coordinator::read_repair;
+use trefoil_meta::metadata::{ClusterState, Entry};
+use trefoil_model::{Cell, CellKind, Deletion, Direction, Fragment, Identity, Mutation, MutationName, PageEnd, ReadCommand, Row, Shard, Stamp, TableId, Target, TokenRange};
+use trefoil_cluster::requests::changes::Increment;
+use trefoil_backup::restore::{BaseBucket, Checkpoint, CheckpointFile, Hydration, Owned, PointInTime, Replay, TableLoad, TaskState, attach_local, chunks_to_replay, has_records_through};
+use trefoil_storage::store::{Access, Content, Store, StoreOptions};
+use trefoil_storage::vfs::Vfs;
+use trefoil_storage::vfs::memory::MemoryVfs;
 
 use super::target::{RESTORE, plan};
 use super::task::Task;
@@ -175,7 +169,7 @@ fn scan(table: TableId) -> ReadCommand {
 }
 
 /// The row that a read of one row finds.
-fn read_row(store: &Store, command: &ReadCommand) -> trefoil::Result<Row> {
+fn read_row(store: &Store, command: &ReadCommand) -> trefoil_model::Result<Row> {
     let fragments = read_repair::decode(&store.read(command, Access::Disk)?, command)?;
     let row = fragments.iter().find_map(|fragment| match fragment {
         Fragment::Row(_, row) => Some(row.decode()),
@@ -209,7 +203,7 @@ impl World<'_> {
         store: &Store,
         hydration: &mut Hydration,
         (checkpoint, file): (&mut Checkpoint, &CheckpointFile),
-    ) -> trefoil::Result<()> {
+    ) -> trefoil_model::Result<()> {
         let Some(next) = hydration.next_step() else { return Ok(()) };
         let load = &self.loads[next.load];
         store.load(load.table, Task::write(self.point, &sim.backups.bucket, store, load, &next.step)?)?;

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use trefoil::backup::{Manifest, RequiredRegions};
-use trefoil::metadata::ClusterState;
-use trefoil::model::{NodeId, Stamp, Vnode};
-use trefoil::restore::PointInTime;
-use trefoil::ring::Phase;
+use trefoil_backup::objects::{Manifest, RequiredRegions};
+use trefoil_meta::metadata::ClusterState;
+use trefoil_model::{NodeId, Stamp, Vnode};
+use trefoil_backup::restore::PointInTime;
+use trefoil_meta::ring::Phase;
 
 use crate::copies::holders;
 use crate::scheduler::{EPOCH_US, Sim};

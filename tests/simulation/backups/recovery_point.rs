@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use trefoil::backup::{FollowedBackup, RequiredRegions, Scope, has_moved, restorable};
-use trefoil::model::{NodeId, Stamp};
+use trefoil_backup::objects::{FollowedBackup, RequiredRegions, Scope, has_moved, restorable};
+use trefoil_model::{NodeId, Stamp};
 
 use crate::scheduler::Sim;
 

@@ -4,19 +4,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use trefoil::codec::EncodedRow;
-use trefoil::coordinator::read_repair;
-use trefoil::metadata::{Birth, ClusterState, Entry, Level, RestoreBegun, birth_at};
-use trefoil::model::{
-    Direction, Fragment, Identity, Instant, NodeId, ReadCommand, Slice, Stamp, TableId, Target, Vnode, VnodeBits,
-};
-use trefoil::restore::{
-    Action, CatchUpAction, CatchUpTask, CheckpointFile, Driver, Owned, PointInTime, RegionMapping, Resolved, Selection,
-    TableLoad, TaskProgress, TaskState, Wanted,
-};
-use trefoil::store::{Access, Content, Store, StoreOptions, TableSpec};
-use trefoil::vfs::memory::MemoryVfs;
 use uuid::Uuid;
+use trefoil_model::codec::EncodedRow;
+use trefoil_cluster::coordinator::read_repair;
+use trefoil_meta::metadata::{Birth, ClusterState, Entry, Level, RestoreBegun, birth_at};
+use trefoil_model::{Direction, Fragment, Identity, Instant, NodeId, ReadCommand, Slice, Stamp, TableId, Target, Vnode, VnodeBits};
+use trefoil_backup::restore::{Action, CatchUpAction, CatchUpTask, CheckpointFile, Driver, Owned, PointInTime, RegionMapping, Resolved, Selection, TableLoad, TaskProgress, TaskState, Wanted};
+use trefoil_storage::store::{Access, Content, Store, StoreOptions, TableSpec};
+use trefoil_storage::vfs::memory::MemoryVfs;
 
 use super::paused_plan;
 use super::task::Task;
@@ -178,7 +173,7 @@ impl World<'_> {
         specs
     }
 
-    fn open(&self, at: usize) -> trefoil::Result<Store> {
+    fn open(&self, at: usize) -> trefoil_model::Result<Store> {
         let options = StoreOptions {
             directory: DIRECTORY.into(),
             segment_bytes: 16 << 10,
@@ -282,7 +277,7 @@ impl World<'_> {
                 }
                 Action::Poll(restore, nodes) => {
                     let answers = nodes.into_iter().map(|node| (node, self.nodes[place_of(node)].progress())).collect();
-                    let outage = trefoil::metadata::Outage::of(&state, restore, &[], is_alive);
+                    let outage = trefoil_meta::metadata::Outage::of(&state, restore, &[], is_alive);
                     actions.extend(driver.on_progress(&state, restore, answers, &outage, self.now()).into_iter().rev());
                 }
                 Action::Start(restore, node, _) if self.is_unlucky(8) => {
@@ -357,7 +352,7 @@ pub fn read(
     table: TableId,
     bits: VnodeBits,
     vnode: Vnode,
-) -> trefoil::Result<Vec<Fragment<EncodedRow>>> {
+) -> trefoil_model::Result<Vec<Fragment<EncodedRow>>> {
     let command = ReadCommand {
         table,
         target: Target::Scan(bits.range(vnode)),

@@ -2,16 +2,12 @@
 
 use std::collections::VecDeque;
 
-use trefoil::Result;
-use trefoil::backup::PieceHead;
-use trefoil::codec::EncodedRow;
-use trefoil::model::{Direction, Fragment, Merge, ScanRange, Slice, Stream, Vnode};
-use trefoil::restore::{
-    Checkpoint, CheckpointFile, PointInTime, Replay, Step, TableLoad, TaskProgress, TaskState, both, chunks_to_replay,
-    has_records_through, resume, vnodes_in,
-};
-use trefoil::sstable::{Access, FragmentStream, SstableMeta};
-use trefoil::store::Store;
+use trefoil_model::{Result, Direction, Fragment, Merge, ScanRange, Slice, Stream, Vnode};
+use trefoil_backup::objects::PieceHead;
+use trefoil_model::codec::EncodedRow;
+use trefoil_backup::restore::{Checkpoint, CheckpointFile, PointInTime, Replay, Step, TableLoad, TaskProgress, TaskState, both, chunks_to_replay, has_records_through, resume, vnodes_in};
+use trefoil_storage::sstable::{Access, FragmentStream, SstableMeta};
+use trefoil_storage::store::Store;
 
 use super::bucket::Bucket;
 use crate::scheduler::Sim;

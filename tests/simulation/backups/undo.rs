@@ -6,16 +6,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use trefoil::codec::{CheckedRecord, RecordKind};
-use trefoil::metadata::{ClusterState, Entry, RestoreBegun, UndoBegun, UndoNotice};
-use trefoil::model::{Deletion, Identity, Mutation, MutationName, Stamp, TableId, Timestamp, Vnode};
-use trefoil::restore::{
-    Checkpoint, CheckpointFile, Owned, PointInTime, Replay, Step, TableLoad, TaskState, chunks_to_replay,
-    has_records_through,
-};
-use trefoil::store::{Staged, Store, StoreOptions};
-use trefoil::vfs::memory::MemoryVfs;
 use uuid::Uuid;
+use trefoil_model::codec::{CheckedRecord, RecordKind};
+use trefoil_meta::metadata::{ClusterState, Entry, RestoreBegun, UndoBegun, UndoNotice};
+use trefoil_model::{Deletion, Identity, Mutation, MutationName, Stamp, TableId, Timestamp, Vnode};
+use trefoil_backup::restore::{Checkpoint, CheckpointFile, Owned, PointInTime, Replay, Step, TableLoad, TaskState, chunks_to_replay, has_records_through};
+use trefoil_storage::store::{Staged, Store, StoreOptions};
+use trefoil_storage::vfs::memory::MemoryVfs;
 
 use super::target::{RESTORE, plan, read};
 use super::task::Task;
@@ -153,7 +150,7 @@ impl Undo<'_> {
         store: &Store,
         file: &CheckpointFile,
         mut after_step: impl FnMut(&Sim),
-    ) -> trefoil::Result<()> {
+    ) -> trefoil_model::Result<()> {
         let (mut checkpoint, mut staged) = (file.read()?, Staged::new(store));
         let mut replay = Replay::new(self.point, self.loads);
         for head in chunks_to_replay(self.point, self.loads, &Checkpoint::default()) {

@@ -2,11 +2,11 @@
 
 use std::ops::Range;
 
-use trefoil::metadata::{Entry, Level};
-use trefoil::model::{AlterTable, ColumnDefinition, ColumnKind, NodeId, Stamp, TableId, TruncateTable, Type, Vnode};
-use trefoil::repair::audit::Limits;
-use trefoil::repair::outcome::{AuditOutcome, AuditTask, Finding, Unproven};
 use uuid::Uuid;
+use trefoil_meta::metadata::{Entry, Level};
+use trefoil_model::{AlterTable, ColumnDefinition, ColumnKind, NodeId, Stamp, TableId, TruncateTable, Type, Vnode};
+use trefoil_cluster::repair::audit::Limits;
+use trefoil_cluster::repair::outcome::{AuditOutcome, AuditTask, Finding, Unproven};
 
 use super::data::{COUNTERS, Kind, ROWS, facts, partition};
 use super::world::World;

@@ -3,13 +3,13 @@
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use trefoil::codec::varint::Cursor;
-use trefoil::metadata::{Entry, Level};
-use trefoil::model::{Stamp, Vnode};
-use trefoil::repair::audit::{Limits, reencode};
-use trefoil::repair::outcome::{AuditOutcome, AuditTask, Unproven};
-use trefoil::store::{decode_key_file, decode_proofs};
-use trefoil::vfs::{self, Vfs};
+use trefoil_model::codec::varint::Cursor;
+use trefoil_meta::metadata::{Entry, Level};
+use trefoil_model::{Stamp, Vnode};
+use trefoil_cluster::repair::audit::{Limits, reencode};
+use trefoil_cluster::repair::outcome::{AuditOutcome, AuditTask, Unproven};
+use trefoil_storage::store::{decode_key_file, decode_proofs};
+use trefoil_storage::vfs::{self, Vfs};
 
 use super::TIGHT;
 use super::cases::summary;
@@ -268,7 +268,7 @@ fn golden_messages_and_files_of_an_incremental_audit() {
 
     let keys = golden("v6/changed-rows-keys", &read(&world, 0, &key_files(&world, 0)[0]));
     let proofs = golden("v6/changed-rows-proofs", &read(&world, 0, &Path::new(DIRECTORY).join("PROOFS")));
-    type Decode = fn(&Bytes) -> trefoil::Result<usize>;
+    type Decode = fn(&Bytes) -> trefoil_model::Result<usize>;
     for (file, decode, entries) in [(keys, decode_key_file as Decode, 4), (proofs, decode_proofs, 2)] {
         assert_eq!(decode(&file).unwrap(), entries);
         for at in 0..file.len() {

@@ -1,12 +1,12 @@
 //! Audits of replicas that hold different values under one timestamp.
 
-use trefoil::codec::{CheckedRecord, RecordKind};
-use trefoil::metadata::{ClusterState, Entry, Level, Plan, PlanStart, Target, TopologyChange};
-use trefoil::model::{Mutation, MutationName, NodeId, Stamp, Vnode};
-use trefoil::repair::audit::Limits;
-use trefoil::repair::outcome::{AuditTask, Unproven};
-use trefoil::ring::Phase;
-use trefoil::vfs::memory::MemoryVfs;
+use trefoil_model::codec::{CheckedRecord, RecordKind};
+use trefoil_meta::metadata::{ClusterState, Entry, Level, Plan, PlanStart, Target, TopologyChange};
+use trefoil_model::{Mutation, MutationName, NodeId, Stamp, Vnode};
+use trefoil_cluster::repair::audit::Limits;
+use trefoil_cluster::repair::outcome::{AuditTask, Unproven};
+use trefoil_meta::ring::Phase;
+use trefoil_storage::vfs::memory::MemoryVfs;
 
 use super::cases::summary;
 use super::data::{KEYSPACE, Kind, ROWS, damaged, partition};

@@ -4,7 +4,7 @@ mod world;
 
 use std::num::NonZeroU32;
 
-use trefoil::metadata::{AdaptiveLimit, Quota, Subject, TrafficLimits};
+use trefoil_meta::metadata::{AdaptiveLimit, Quota, Subject, TrafficLimits};
 
 use world::{CAPACITY, Source, run};
 

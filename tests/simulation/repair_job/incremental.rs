@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use trefoil::metadata::{Applied, Entry, Level, Reason, RepairChange, RepairJob, RepairMode, RepairState};
-use trefoil::model::{NodeId, Vnode};
+use trefoil_meta::metadata::{Applied, Entry, Level, Reason, RepairChange, RepairJob, RepairMode, RepairState};
+use trefoil_model::{NodeId, Vnode};
 
 use super::nights::{begin_night, disturb, overdue, set_window};
 use super::world::{SECOND, VNODES, World, table_id};

@@ -2,10 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use trefoil::metadata::{
-    Entry, Level, REPAIR_HISTORY_MAX, RepairChange, RepairMode, RepairSpec, RepairState, RepairSummary,
-};
-use trefoil::model::{NodeId, Vnode};
+use trefoil_meta::metadata::{Entry, Level, REPAIR_HISTORY_MAX, RepairChange, RepairMode, RepairSpec, RepairState, RepairSummary};
+use trefoil_model::{NodeId, Vnode};
 
 use super::world::{UNIT_BYTES, VNODES, World, create_table, table_id};
 use super::{DAMAGE, UNITS, damaged_at, renumber, spec, start_incremental};

@@ -2,9 +2,9 @@
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use trefoil::compaction::{Pace, Proceed, Unpaced};
-use trefoil::coordinator::Consistency;
-use trefoil::store::IndexJob;
+use trefoil_storage::compaction::{Pace, Proceed, Unpaced};
+use trefoil_cluster::coordinator::Consistency;
+use trefoil_storage::store::IndexJob;
 
 use super::world::{Query, World};
 use super::{ALL, query};

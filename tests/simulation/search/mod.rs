@@ -2,19 +2,19 @@
 //!
 //! In the ordinary seeds, replicas also filter some of the clients' reads, under every kind of fault.
 
-use trefoil::coordinator::Consistency;
-use trefoil::metadata::Level;
-use trefoil::model::{Page, ReadCost, Target, Token, Vnode};
-use trefoil::requests::admission::{self, NOT_WHOLE};
-use trefoil::requests::{Filter, Refusal, SearchJob};
-use trefoil::store::Access;
+use trefoil_cluster::coordinator::Consistency;
+use trefoil_meta::metadata::Level;
+use trefoil_model::{Page, ReadCost, Target, Token, Vnode};
+use trefoil_cluster::requests::admission::{self, NOT_WHOLE};
+use trefoil_cluster::requests::{Filter, Refusal, SearchJob};
+use trefoil_storage::store::Access;
 
+use world::{Query, World};
 use crate::levels;
 use crate::node::Node;
 use crate::random::Random;
 use crate::scheduler::Sim;
 use crate::serial::script::SECOND_US;
-use world::{Query, World};
 
 mod builds;
 mod narrowed;
@@ -45,7 +45,7 @@ impl Node {
         });
         match vnodes.all(|vnode| exchange.may_answer((keyspace, Vnode(vnode)))) {
             true => Ok(()),
-            false => Err((trefoil::coordinator::FailureReason::Stale, NOT_WHOLE.to_owned())),
+            false => Err((trefoil_cluster::coordinator::FailureReason::Stale, NOT_WHOLE.to_owned())),
         }
     }
 
@@ -149,7 +149,7 @@ fn vnodes_move_between_pages_and_former_holders_add_nothing() {
     let (filter, expected) = (world.filter(lookup), world.scan(lookup));
     let first = world.page(lookup, Some(&filter), None);
     world.grow();
-    world.script.run_until(|cluster| !trefoil::topology::Driver::has_work(cluster.sim.metadata.latest()));
+    world.script.run_until(|cluster| !trefoil_cluster::topology::Driver::has_work(cluster.sim.metadata.latest()));
     world.script.run_for(10 * SECOND_US);
     let mut found: Vec<_> = first.rows.iter().map(|row| world.show(row)).collect();
     found.extend(world.rows(lookup, Some(&filter), first.next));

@@ -1,6 +1,6 @@
 //! Replicas apply limits per partition and select elements, although they differ.
 
-use trefoil::requests::{ElementRange, Filter, Narrowing};
+use trefoil_cluster::requests::{ElementRange, Filter, Narrowing};
 
 use super::world::{Shown, World, number};
 use super::{A, ALL, B, C, query, write_randomly};

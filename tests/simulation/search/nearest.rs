@@ -1,8 +1,8 @@
 //! Vector searches return the nearest rows of a plain scan.
 
 use bytes::Bytes;
-use trefoil::coordinator::Consistency;
-use trefoil::index::{Ranking, Similarity};
+use trefoil_cluster::coordinator::Consistency;
+use trefoil_storage::index::{Ranking, Similarity};
 
 use super::world::{Query, World};
 use super::{A, ALL, B, C, both_ways, query, write_randomly};
@@ -102,7 +102,7 @@ fn former_holders_add_no_vector() {
 fn search_after_a_move(world: &mut World) {
     (0..24).for_each(|k| world.set(ALL, (k, 0..1), "e", point(0)));
     world.grow();
-    world.script.run_until(|cluster| !trefoil::topology::Driver::has_work(cluster.sim.metadata.latest()));
+    world.script.run_until(|cluster| !trefoil_cluster::topology::Driver::has_work(cluster.sim.metadata.latest()));
     world.script.run_for(10 * SECOND_US);
     for k in 0..24 {
         let replicas = world.replicas(k);

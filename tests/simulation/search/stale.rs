@@ -1,6 +1,6 @@
 //! At level 4, replicas skip stale entries and read candidates together. The results stay those of a plain scan.
 
-use trefoil::model::Direction;
+use trefoil_model::Direction;
 
 use super::views::{Read, WHOLE, compare};
 use super::world::World;

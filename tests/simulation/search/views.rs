@@ -3,13 +3,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trefoil::coordinator::{Consistency, PagingState, ReadGuards, ResultRow};
-use trefoil::metadata::{Entry, Level};
-use trefoil::model::{
-    Bound, Direction, Instant, Order, PartitionKey, Slice, Stamp, Target, TokenRange, Type, View, ViewAction,
-    ViewChange, ViewCondition,
-};
-use trefoil::requests::{ReadRequest, ReadTarget, ResultPage, TableView, ViewSource};
+use trefoil_cluster::coordinator::{Consistency, PagingState, ReadGuards, ResultRow};
+use trefoil_meta::metadata::{Entry, Level};
+use trefoil_model::{Bound, Direction, Instant, Order, PartitionKey, Slice, Stamp, Target, TokenRange, Type, View, ViewAction, ViewChange, ViewCondition};
+use trefoil_cluster::requests::{ReadRequest, ReadTarget, ResultPage, TableView, ViewSource};
 
 use super::world::{Query, TABLE, World, number};
 use super::{A, B, C, PROBE, query, write_randomly};
@@ -148,7 +145,7 @@ pub fn compare(world: &mut World, read: Read) -> usize {
 }
 
 fn finish_move(world: &mut World) {
-    world.script.run_until(|cluster| !trefoil::topology::Driver::has_work(cluster.sim.metadata.latest()));
+    world.script.run_until(|cluster| !trefoil_cluster::topology::Driver::has_work(cluster.sim.metadata.latest()));
     world.script.run_for(10 * SECOND_US);
 }
 

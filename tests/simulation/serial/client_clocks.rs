@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use trefoil::model::Timestamp;
+use trefoil_model::Timestamp;
 
 use super::purging::with_lateness;
 use super::script::{SECOND_US, Script};

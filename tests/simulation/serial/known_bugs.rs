@@ -1,11 +1,11 @@
 //! Bugs that Cassandra and ScyllaDB have had in conditional writes and logged batches, each as a scripted scenario.
 //! Besides its own assertions, every run must have a linearizable history.
 
-use trefoil::compaction::Unpaced;
-use trefoil::metadata::Entry;
-use trefoil::model::{TableId, TruncateTable};
-use trefoil::topology::Driver;
 use uuid::Uuid;
+use trefoil_storage::compaction::Unpaced;
+use trefoil_meta::metadata::Entry;
+use trefoil_model::{TableId, TruncateTable};
+use trefoil_cluster::topology::Driver;
 
 use super::calls::Request;
 use super::script::{SECOND_US, Script, each_timing};

@@ -5,16 +5,16 @@
 //! rarely hit one: some proposals and batches are followed at once by a fault at their node. The partition may then rest,
 //! so that its proposal stays open while replicas reconcile, purge, move and rebuild.
 
-use trefoil::coordinator::Consistency;
-use trefoil::metadata::ClusterState;
+use trefoil_cluster::coordinator::Consistency;
+use trefoil_meta::metadata::ClusterState;
 
+use calls::{Calls, Request, is_local, table_of};
+use tables::BATCHES;
 use crate::cluster::Cluster;
 use crate::event::Event;
 use crate::faults::Fault;
 use crate::linearizability::{COLUMNS, Change, Condition, Write};
 use crate::scheduler::Sim;
-use calls::{Calls, Request, is_local, table_of};
-use tables::BATCHES;
 
 pub mod calls;
 mod checker;

@@ -1,9 +1,9 @@
 //! Scripted scenarios for operations that share a round, and for acceptor state across restarts and moves.
 
-use trefoil::codec::varint::{put_varint, put_zigzag};
-use trefoil::coordinator::Consistency;
-use trefoil::model::{Instant, Stamp};
-use trefoil::requests::{Effect, Failure, ReadRequest};
+use trefoil_model::codec::varint::{put_varint, put_zigzag};
+use trefoil_cluster::coordinator::Consistency;
+use trefoil_model::{Instant, Stamp};
+use trefoil_cluster::requests::{Effect, Failure, ReadRequest};
 
 use super::calls::Request;
 use super::script::{SECOND_US, Script, each_timing};
@@ -175,7 +175,7 @@ fn a_write_to_a_periodic_table_survives_a_power_loss_on_the_followers() {
 fn new_replicas_receive_the_proposals_of_their_vnodes() {
     each_timing(2, true, |script| {
         script.replace_all_replicas();
-        script.run_until(|cluster| !trefoil::topology::Driver::has_work(cluster.sim.metadata.latest()));
+        script.run_until(|cluster| !trefoil_cluster::topology::Driver::has_work(cluster.sim.metadata.latest()));
         let holders = (3..6).filter(|node| !script.cluster.proposals(*node).is_empty());
         assert_eq!(holders.count(), 3);
     });

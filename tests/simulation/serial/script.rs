@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use trefoil::coordinator::Consistency;
-use trefoil::metadata::{ClusterState, Level, Plan};
-use trefoil::model;
-use trefoil::topology::{Goal, Limits, Observations, plan};
+use trefoil_cluster::coordinator::Consistency;
+use trefoil_meta::metadata::{ClusterState, Level, Plan};
+
 use uuid::Uuid;
+use trefoil_cluster::topology::{Goal, Limits, Observations, plan};
 
 use super::calls::{Call, Request};
 use super::tables;
@@ -145,8 +145,8 @@ impl Script {
     }
 
     /// The row of partition 0 as one replica stores it, with its tombstones.
-    pub fn stored(&mut self, node: usize) -> Option<model::Row> {
-        Some(self.cluster.nodes[node].stored_row(0).unwrap()).filter(|row| *row != model::Row::default())
+    pub fn stored(&mut self, node: usize) -> Option<trefoil_model::Row> {
+        Some(self.cluster.nodes[node].stored_row(0).unwrap()).filter(|row| *row != trefoil_model::Row::default())
     }
 
     /// Starts a plan that moves all data to the three spare nodes.

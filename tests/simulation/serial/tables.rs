@@ -1,15 +1,12 @@
 //! The tables of conditional writes and logged batches, and the translation between their rows and the model's.
 
 use bytes::Bytes;
-use trefoil::coordinator::{Consistency, ReadGuards};
-use trefoil::metadata::{ClusterState, Entry};
-use trefoil::model::{
-    self, ColumnDefinition, ColumnId, ColumnKind, CreateTable, Direction, Durability, Instant, Order, PartitionKey,
-    Slice, Stamp, TableId, TableOptions, Target, Type,
-};
-use trefoil::requests::changes::{self, CellOp, ChangeOp, RowWrite};
-use trefoil::requests::{ReadRequest, ReadTarget, ResultPage, TableView};
 use uuid::Uuid;
+use trefoil_cluster::coordinator::{Consistency, ReadGuards};
+use trefoil_meta::metadata::{ClusterState, Entry};
+use trefoil_model::{ColumnDefinition, ColumnId, ColumnKind, CreateTable, Direction, Durability, Instant, Order, PartitionKey, Slice, Stamp, TableId, TableOptions, Target, Type};
+use trefoil_cluster::requests::changes::{self, CellOp, ChangeOp, RowWrite};
+use trefoil_cluster::requests::{ReadRequest, ReadTarget, ResultPage, TableView};
 
 use crate::linearizability::{COLUMNS, Change, Row};
 use crate::metadata::applied;
@@ -114,11 +111,11 @@ pub fn row_of(page: &ResultPage) -> Row {
     page.rows.first().map_or_else(Row::default, |row| values(&row.row, page.now_s))
 }
 
-pub fn values(row: &model::Row, now_s: i64) -> Row {
-    let number = |cell: &model::Cell| Some(u64::from_be_bytes(cell.value_at(now_s)?[..].try_into().unwrap()));
+pub fn values(row: &trefoil_model::Row, now_s: i64) -> Row {
+    let number = |cell: &trefoil_model::Cell| Some(u64::from_be_bytes(cell.value_at(now_s)?[..].try_into().unwrap()));
     let elements = row.complex(LIST).into_iter().flat_map(|list| &list.cells);
     let mut elements: Vec<_> = elements.collect();
-    elements.sort_by(|(a, _), (b, _)| model::list::compare_list_paths(a, b));
+    elements.sort_by(|(a, _), (b, _)| trefoil_model::list::compare_list_paths(a, b));
     Row {
         columns: std::array::from_fn(|at| number(row.cell(column(at))?)),
         list: elements.into_iter().filter_map(|(_, cell)| number(cell)).collect(),

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use trefoil::metadata::{Entry, OldTimestamps, UndoNotice};
-use trefoil::model::{Row, Stamp, Timestamp};
-use trefoil::restore::overlap::OpenWrites;
 use uuid::Uuid;
+use trefoil_meta::metadata::{Entry, OldTimestamps, UndoNotice};
+use trefoil_model::{Row, Stamp, Timestamp};
+use trefoil_backup::restore::overlap::OpenWrites;
 
 use super::calls::Request;
 use super::removals::commit;

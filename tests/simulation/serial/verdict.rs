@@ -6,12 +6,10 @@
 
 use std::collections::BTreeMap;
 
-use trefoil::compaction::Unpaced;
-use trefoil::coordinator::{Consistency, read_repair};
-use trefoil::model::{
-    self, Direction, Fragment, InternalTable, ReadCommand, Slice, TableId, Target, TokenRange, Vnode,
-};
-use trefoil::store::Access;
+use trefoil_storage::compaction::Unpaced;
+use trefoil_cluster::coordinator::{Consistency, read_repair};
+use trefoil_model::{Direction, Fragment, InternalTable, ReadCommand, Slice, TableId, Target, TokenRange, Vnode};
+use trefoil_storage::store::Access;
 
 use super::PARTITIONS;
 use super::calls::{Request, is_local};
@@ -132,7 +130,7 @@ impl Cluster {
     }
 
     /// The proposals that a node stores, if it runs.
-    pub(super) fn proposals(&self, at: usize) -> Vec<model::Row> {
+    pub(super) fn proposals(&self, at: usize) -> Vec<trefoil_model::Row> {
         let (node, mut rows) = (&self.nodes[at], Vec::new());
         let Some(process) = &node.process else { return rows };
         for keyspace in node.state.keyspaces() {

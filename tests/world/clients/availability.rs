@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tonic::Code;
-use trefoil::metadata::Level;
+use trefoil_meta::metadata::Level;
 use trefoil_proto::v1::{Consistency, SerialConsistency};
 
 use super::call::{Call, Failure};

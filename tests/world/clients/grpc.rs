@@ -9,7 +9,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
-use trefoil::model::fingerprint;
+use trefoil_model::fingerprint;
 use trefoil_proto::v1::cql_client::CqlClient;
 use trefoil_proto::v1::statement_batch::Kind;
 use trefoil_proto::v1::statements_client::StatementsClient;

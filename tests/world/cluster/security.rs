@@ -71,8 +71,7 @@ impl Security {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(parse(self.authority()));
 
-        #[expect(deprecated, reason = "all cryptography uses ring; see decision 0004")]
-        let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+        let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()));
         let builder = builder.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots);
         Arc::new(match identity {
             Some(Issued { certificate, key }) => {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rand::seq::IndexedRandom;
-use trefoil::metadata::Level;
+use trefoil_meta::metadata::Level;
 
 use super::network::{CLIENT_PORT, CQL_PORT, HTTP_PORT, PEER_PORT};
 use super::{Bucket, Cluster, NAME, Node, Place, bucket};

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use rand::RngExt;
 use tonic::Code;
-use trefoil::feed::cursor::{Cursor, Stage};
+use trefoil_cluster::feed::cursor::{Cursor, Stage};
 use trefoil_client::Error;
 use trefoil_client::changes::{Change, ChangeBatch, ChangeEvent, ChangeView, ChangedCell, ResetReason};
 

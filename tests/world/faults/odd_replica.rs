@@ -9,7 +9,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use bytes::Bytes;
 use rand::RngExt;
 use rand::seq::SliceRandom;
-use trefoil::model::{Cell, CellKind, ClusteringKey, Mutation, PartitionKey, Row, Table, Timestamp};
+use trefoil_model::{Cell, CellKind, ClusteringKey, Mutation, PartitionKey, Row, Table, Timestamp};
 
 use super::injector::Injector;
 use crate::cluster::{Cluster, Extent, Node, Peers};

@@ -1,7 +1,7 @@
 //! A bucket per region: the change from a single bucket, and a bucket that is unreachable for days.
 
 use tokio::time::sleep;
-use trefoil::backup::layout;
+use trefoil_backup::objects::layout;
 
 use super::refusals::RECOVERY;
 use super::restore::{self, Target};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::Value as Json;
 use tokio::time::sleep;
-use trefoil::metadata::Level;
+use trefoil_meta::metadata::Level;
 
 use super::catalog::Locked;
 use super::change::Change;

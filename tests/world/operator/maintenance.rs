@@ -1,6 +1,6 @@
 //! Flushes, compactions, repair jobs and the rise of the cluster level.
 
-use trefoil::metadata::Level;
+use trefoil_meta::metadata::Level;
 
 use super::refusals::{self, RECOVERY};
 use super::terminal::{self, items};

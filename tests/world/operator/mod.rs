@@ -45,7 +45,7 @@ use std::time::Duration;
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 use tokio::sync::RwLock;
-use trefoil::metadata::Level;
+use trefoil_meta::metadata::Level;
 
 pub use self::buckets::outlast_absence;
 use self::catalog::Catalog;
@@ -64,9 +64,8 @@ use crate::faults::Faults;
 use crate::ledger::Ledger;
 use crate::proofs::Proofs;
 use crate::reach::During;
-use crate::simulator;
+use crate::{simulator, tables};
 use crate::swarm::{Random, Switch};
-use crate::tables;
 
 /// What the strands of a [`Shift`] share. They all run in one task.
 pub struct Operator<'a> {

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use trefoil::metadata::Level;
+use trefoil_meta::metadata::Level;
 use trefoil_proto::v1::Hazard;
 
 use super::Operator;

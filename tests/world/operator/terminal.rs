@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde_json::Value as Json;
-use trefoil::metadata::Level;
+use trefoil_meta::metadata::Level;
 use trefoil_proto::v1::Hazard;
 
 use super::{Operator, refusals};

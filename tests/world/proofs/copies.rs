@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use trefoil::codec::EncodedRow;
-use trefoil::model::reconcile::shadow_row;
-use trefoil::model::{Bound, ClusteringKey, ColumnId, Deletion, Fragment, PartitionKey, Row, Table, Vnode};
+use trefoil_model::codec::EncodedRow;
+use trefoil_model::reconcile::shadow_row;
+use trefoil_model::{Bound, ClusteringKey, ColumnId, Deletion, Fragment, PartitionKey, Row, Table, Vnode};
 
 use crate::cluster::Peers;
 use crate::ledger::{SECOND_US, now_us};

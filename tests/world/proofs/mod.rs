@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
-use trefoil::model::{Table, TableId};
+use trefoil_model::{Table, TableId};
 
 use self::claims::Claims;
 use self::copies::{Difference, RowKey};

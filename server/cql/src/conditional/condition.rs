@@ -1,9 +1,8 @@
 //! A condition on one column: its types, its validity, and whether a value meets it. The rules are Cassandra 5's.
 
 use bytes::Bytes;
-use trefoil::model::value::{self, compare_numerically, parts};
-use trefoil::model::{Column, ColumnId, ColumnKind, Type};
-use trefoil::requests::Invalid;
+use trefoil_model::value::{self, compare_numerically, parts};
+use trefoil_model::{Column, ColumnId, ColumnKind, Type, Invalid};
 
 use crate::values::position_of_key;
 

@@ -3,11 +3,10 @@
 use std::collections::HashSet;
 
 use bytes::Bytes;
-use trefoil::model::list::{ListEnd, compare_list_paths, removal_mark};
-use trefoil::model::value::assembled;
-use trefoil::model::{Complex, Type};
-use trefoil::requests::Invalid;
-use trefoil::requests::changes::CellOp;
+use trefoil_model::list::{ListEnd, compare_list_paths, removal_mark};
+use trefoil_model::value::assembled;
+use trefoil_model::{Complex, Type, Invalid};
+use trefoil_cluster::requests::changes::CellOp;
 
 use super::program::ListEdit;
 

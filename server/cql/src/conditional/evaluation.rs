@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use trefoil::model::value::validate;
-use trefoil::model::{Column, ColumnId, ColumnKind, Row, Table, collection};
-use trefoil::requests::changes::{CellOp, Change, ChangeOp, RowWrite};
-use trefoil::requests::{Invalid, ResultPage, TableView};
+use trefoil_model::value::validate;
+use trefoil_model::{Column, ColumnId, ColumnKind, Row, Table, collection, Invalid};
+use trefoil_cluster::requests::changes::{CellOp, Change, ChangeOp, RowWrite};
+use trefoil_cluster::requests::{ResultPage, TableView};
 
 use super::edited_list::EditedList;
 use super::program::{Guard, GuardTest, ListChange, Program, Sum, column, row_key};
@@ -170,7 +170,7 @@ fn update(row: &[Bytes], column: ColumnId, ttl_s: Option<u32>, op: CellOp) -> Ch
 }
 
 /// The value of a static or regular column in its row.
-pub(crate) fn value(row: Option<&Row>, column: &Column, now_s: i64) -> trefoil::Result<Option<Bytes>> {
+pub(crate) fn value(row: Option<&Row>, column: &Column, now_s: i64) -> trefoil_model::Result<Option<Bytes>> {
     let Some(row) = row else { return Ok(None) };
     match (row.cell(column.id), row.complex(column.id)) {
         (Some(cell), _) => Ok(cell.bytes_at(now_s)),

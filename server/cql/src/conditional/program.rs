@@ -1,12 +1,10 @@
 //! The guards and changes of one conditional write, and the read that they need.
 
 use bytes::Bytes;
-use trefoil::coordinator::{Consistency, ReadGuards};
-use trefoil::model::{
-    ClusteringKey, Column, ColumnId, ColumnKind, Direction, Instant, PartitionKey, Slice, Stamp, Table, Target, Type,
-};
-use trefoil::requests::changes::{Change, ChangeOp};
-use trefoil::requests::{Invalid, ReadRequest, ReadTarget, TableView};
+use trefoil_cluster::coordinator::{Consistency, ReadGuards};
+use trefoil_model::{ClusteringKey, Column, ColumnId, ColumnKind, Direction, Instant, PartitionKey, Slice, Stamp, Table, Target, Type, Invalid};
+use trefoil_cluster::requests::changes::{Change, ChangeOp};
+use trefoil_cluster::requests::{ReadRequest, ReadTarget, TableView};
 
 use super::condition::Condition;
 use crate::values::needs_stored_keys;

@@ -1,9 +1,9 @@
 //! Formats refusals of DDL with Cassandra's phrases, which migration tools match, for example to skip a repeated
 //! statement.
 
-use trefoil::cql::{Problem, Statement};
-use trefoil::metadata::{Reason, Refusal};
-use trefoil::model::DdlStatement;
+use trefoil_meta::cql::{Problem, Statement};
+use trefoil_meta::metadata::{Reason, Refusal};
+use trefoil_model::DdlStatement;
 
 use crate::lookup;
 

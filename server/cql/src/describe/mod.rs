@@ -7,10 +7,10 @@ mod print;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trefoil::cql::spelling;
-use trefoil::metadata::ClusterState;
-use trefoil::model::cold::CollectMap;
-use trefoil::model::{Index, Keyspace, Table, Type, UserType, Value, View};
+use trefoil_meta::cql::spelling;
+use trefoil_meta::metadata::ClusterState;
+use trefoil_model::cold::CollectMap;
+use trefoil_model::{Index, Keyspace, Table, Type, UserType, Value, View};
 
 use crate::execution::{ColumnSpec, Rows};
 use crate::syntax::{Describe, DescribeTarget, Name};

@@ -3,8 +3,8 @@
 use std::cmp::Ordering;
 
 use bytes::Bytes;
-use trefoil::model::Type;
-use trefoil::model::value::compare_numerically;
+use trefoil_model::Type;
+use trefoil_model::value::compare_numerically;
 
 use crate::syntax::Name;
 use crate::values::{Checked, Decimal, NUMERIC_TYPES, Number, Rounding};

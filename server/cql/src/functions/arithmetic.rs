@@ -3,7 +3,7 @@
 use std::ops::{Add, Div, Mul, Rem, Sub};
 
 use num_bigint::Sign;
-use trefoil::model::Type;
+use trefoil_model::Type;
 
 use super::function::{Call, Function, Output};
 use super::time::{time_argument, time_result};

@@ -1,7 +1,7 @@
 //! CAST, and the conversions from and to blobs.
 
 use bytes::Bytes;
-use trefoil::model::Type;
+use trefoil_model::Type;
 
 use super::function::{Body, Call, Function, Output};
 use super::time;

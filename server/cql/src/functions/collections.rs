@@ -1,6 +1,6 @@
 //! The functions on collections, and the selection of an element or a field.
 
-use trefoil::model::Type;
+use trefoil_model::Type;
 
 use super::aggregate::Aggregate;
 use super::function::{Body, Call, Function, Output};

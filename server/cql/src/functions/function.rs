@@ -3,8 +3,8 @@
 use std::fmt;
 
 use bytes::Bytes;
-use trefoil::model::Type;
-use trefoil::model::value::parts;
+use trefoil_model::Type;
+use trefoil_model::value::parts;
 
 use crate::values::{Checked, Number};
 use crate::{Error, ErrorKind, Result};

@@ -1,7 +1,7 @@
 //! The functions whose signature depends on where they are called.
 
 use bytes::Bytes;
-use trefoil::model::{Token, Type};
+use trefoil_model::{Token, Type};
 
 use super::function::{Call, Function, Output};
 use super::{collections, masks, math};

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use sha2::{Digest, Sha224, Sha256, Sha384, Sha512};
-use trefoil::model::Type;
+use trefoil_model::Type;
 
 use super::function::{Body, Call, Function, Output};
 use super::time::from_ms;

@@ -1,7 +1,7 @@
 //! `abs`, `round`, `exp`, `log` and `log10`, which return the type of their argument, and the similarity of vectors.
 
 use num_bigint::{BigInt, Sign};
-use trefoil::model::Type;
+use trefoil_model::Type;
 
 use super::function::{Body, Call, Function, Output};
 use crate::values::{Checked, Decimal, NUMERIC_TYPES, Number, Rounding};

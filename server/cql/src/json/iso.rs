@@ -81,7 +81,7 @@ pub(super) fn duration_to_cql(text: &str) -> Option<String> {
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "tests")]
 mod tests {
-    use trefoil::model::Type;
+    use trefoil_model::Type;
 
     use crate::json::plain;
 

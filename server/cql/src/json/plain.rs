@@ -7,7 +7,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use serde_json::Value as Json;
-use trefoil::model::Type;
+use trefoil_model::Type;
 
 use super::read::Budget;
 use super::{Dialect, iso, read, write};

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use serde_json::{Map, Value as Json};
-use trefoil::model::value::assembled;
-use trefoil::model::{ColumnId, Table, Type};
+use trefoil_model::value::assembled;
+use trefoil_model::{ColumnId, Table, Type};
 
 use super::{Dialect, plain};
 use crate::values::{Checked, assemble, is_numeric, text};

@@ -3,8 +3,8 @@
 use std::fmt::Write;
 
 use bytes::Bytes;
-use trefoil::model::Type;
-use trefoil::model::value::parts;
+use trefoil_model::Type;
+use trefoil_model::value::parts;
 
 use super::{Dialect, plain};
 use crate::values::{Checked, is_numeric, temporal, text};

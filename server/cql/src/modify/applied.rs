@@ -4,9 +4,9 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trefoil::coordinator::ResultRow;
-use trefoil::model::{Column, ColumnId, ColumnKind, Type};
-use trefoil::requests::{ResultPage, SerialResult, TableView};
+use trefoil_cluster::coordinator::ResultRow;
+use trefoil_model::{Column, ColumnId, ColumnKind, Type};
+use trefoil_cluster::requests::{ResultPage, SerialResult, TableView};
 
 use super::insert::is_key;
 use super::modification::Modification;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use trefoil::metadata::ClusterState;
+use trefoil_meta::metadata::ClusterState;
 
 use super::conditional;
 use super::execution::{self, Step};

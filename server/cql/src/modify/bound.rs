@@ -4,9 +4,9 @@ use std::collections::HashMap;
 
 use bytes::Bytes;
 use smallvec::SmallVec;
-use trefoil::model::{ClusteringKey, ColumnId, PartitionKey, Table, Timestamp, Type};
-use trefoil::requests::TableView;
-use trefoil::requests::changes::{CellOp, Change, ChangeOp, ClusteringRange, RowWrite};
+use trefoil_model::{ClusteringKey, ColumnId, PartitionKey, Table, Timestamp, Type};
+use trefoil_cluster::requests::TableView;
+use trefoil_cluster::requests::changes::{CellOp, Change, ChangeOp, ClusteringRange, RowWrite};
 
 use super::lists::{List, ListEdit};
 use super::operation::{Edit, Effect, NO_ELEMENTS};
@@ -18,7 +18,7 @@ use crate::{Error, Result};
 #[derive(Debug)]
 pub(super) struct Bound {
     pub(super) table: TableView,
-    pub(super) keys: SmallVec<[PartitionKey; 1]>,
+    pub(super) keys: SmallVec<PartitionKey, 1>,
     pub(super) scope: Scope,
     pub(super) timestamp: Option<Timestamp>,
     pub(super) ttl_s: Option<u32>,
@@ -41,7 +41,7 @@ pub(super) enum Scope {
 #[derive(Debug)]
 pub(super) struct Edits {
     /// The clustering keys of the rows. One empty key if only static columns change.
-    pub(super) rows: SmallVec<[Vec<Bytes>; 1]>,
+    pub(super) rows: SmallVec<Vec<Bytes>, 1>,
     pub(super) edits: Vec<Edit>,
     /// Whether the row marker is written.
     pub(super) is_insert: bool,

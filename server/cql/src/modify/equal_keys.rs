@@ -1,10 +1,9 @@
 //! Keeps a written value from having two elements whose keys are the same number, such as 2.5 and 2.50.
 
 use bytes::Bytes;
-use trefoil::model::value::{assembled, compare_numerically, has_decimal_keys, parts};
-use trefoil::model::{Table, Type};
-use trefoil::requests::Invalid;
-use trefoil::requests::changes::{CellOp, Change, ChangeOp, element_type};
+use trefoil_model::value::{assembled, compare_numerically, has_decimal_keys, parts};
+use trefoil_model::{Table, Type, Invalid};
+use trefoil_cluster::requests::changes::{CellOp, Change, ChangeOp, element_type};
 
 /// Whether a column of the table is or contains a set or a map whose keys have decimals.
 pub fn has_equal_keys(table: &Table) -> bool {
@@ -32,7 +31,7 @@ pub fn unite_equal_keys(table: &Table, changes: &mut [Change]) -> Result<(), Inv
 /// The value with only the first of equal keys, in every set and map that it contains. Fails if equal keys of a map
 /// have different values, because the order in which the client gave them is lost.
 #[inline]
-pub(super) fn with_distinct_keys(ty: &Type, value: Bytes) -> trefoil::Result<Bytes> {
+pub(super) fn with_distinct_keys(ty: &Type, value: Bytes) -> trefoil_model::Result<Bytes> {
     if may_repeat_keys(ty) && !value.is_empty() { unite(ty, &value) } else { Ok(value) }
 }
 
@@ -41,7 +40,7 @@ fn may_repeat_keys(ty: &Type) -> bool {
 }
 
 #[cold]
-fn unite(ty: &Type, value: &Bytes) -> trefoil::Result<Bytes> {
+fn unite(ty: &Type, value: &Bytes) -> trefoil_model::Result<Bytes> {
     let mut parts = parts(ty, value)?;
     for (at, part) in parts.iter_mut().enumerate() {
         if let (Some(part), Some(inner)) = (part, ty.part(at)) {
@@ -64,7 +63,7 @@ fn unite(ty: &Type, value: &Bytes) -> trefoil::Result<Bytes> {
     for equal in elements.chunk_by(|left, right| compare(left, right).is_eq()) {
         if equal.iter().any(|element| element[1..] != equal[0][1..]) {
             let reason = "two keys are the same number, but have different values; remove one";
-            return Err(trefoil::Error::invalid(ty.to_string(), reason));
+            return Err(trefoil_model::Error::invalid(ty.to_string(), reason));
         }
         distinct.extend_from_slice(equal[0]);
     }

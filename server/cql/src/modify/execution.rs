@@ -1,9 +1,9 @@
 //! One execution of a statement or a batch: the reads that its operations on elements need, then its writes.
 
 use bytes::Bytes;
-use trefoil::coordinator::{ReadGuards, ResultRow};
-use trefoil::model::{ClusteringKey, Direction, PartitionKey, Row, Slice, Target};
-use trefoil::requests::{ReadRequest, ReadTarget, ResultPage, SerialRequest};
+use trefoil_cluster::coordinator::{ReadGuards, ResultRow};
+use trefoil_model::{ClusteringKey, Direction, PartitionKey, Row, Slice, Target};
+use trefoil_cluster::requests::{ReadRequest, ReadTarget, ResultPage, SerialRequest};
 
 use super::applied::AppliedResult;
 use super::bound::{Bound, KeyedEdit, Scope};

@@ -1,9 +1,9 @@
 //! The IF clause of a statement: checked against the table when prepared, turned into guards when executed.
 
 use bytes::Bytes;
-use trefoil::model::cold::ColdSort;
-use trefoil::model::value::parts;
-use trefoil::model::{Column, ColumnId, ColumnKind, Table, Type};
+use trefoil_model::cold::ColdSort;
+use trefoil_model::value::parts;
+use trefoil_model::{Column, ColumnId, ColumnKind, Table, Type};
 
 use super::writes::refusal;
 use crate::conditional::{Condition, Guard, GuardTest, Operator, Part};

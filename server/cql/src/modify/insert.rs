@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use bytes::Bytes;
 use smallvec::smallvec;
-use trefoil::model::{Column, ColumnKind, PartitionKey, Table, Type};
+use trefoil_model::{Column, ColumnKind, PartitionKey, Table, Type};
 
 use super::bound::Edits;
 use super::operation::{self, Edit, Operation};

@@ -7,9 +7,9 @@
 use std::collections::HashSet;
 
 use bytes::Bytes;
-use trefoil::model::list::{ListEnd, ListPaths, compare_list_paths, removal_mark};
-use trefoil::model::value::parts;
-use trefoil::model::{Complex, Timestamp, Type};
+use trefoil_model::list::{ListEnd, ListPaths, compare_list_paths, removal_mark};
+use trefoil_model::value::parts;
+use trefoil_model::{Complex, Timestamp, Type};
 
 use crate::execution::{BoundValue, Options};
 use crate::{Error, Result};

@@ -1,7 +1,7 @@
 //! USING TIMESTAMP and USING TTL.
 
-use trefoil::model::time::TTL_MAX_S;
-use trefoil::model::{Timestamp, Type};
+use trefoil_model::time::TTL_MAX_S;
+use trefoil_model::{Timestamp, Type};
 
 use crate::execution::BoundValue;
 use crate::term::{Binder, Context, Receiver, Term};

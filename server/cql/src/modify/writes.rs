@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, HashMap};
 
 use bytes::Bytes;
 use smallvec::SmallVec;
-use trefoil::coordinator::Consistency;
-use trefoil::model::{ColumnId, Instant, Mutation, PartitionKey, Stamp, TableId, Timestamp};
-use trefoil::requests::changes::{self, CellOp, Change, ChangeOp, Increment, WriteContext};
-use trefoil::requests::{Invalid, Pinned, TableView, WriteBody, WriteRequest};
+use trefoil_cluster::coordinator::Consistency;
+use trefoil_model::{ColumnId, Instant, Mutation, PartitionKey, Stamp, TableId, Timestamp, Invalid};
+use trefoil_cluster::requests::changes::{self, CellOp, Change, ChangeOp, Increment, WriteContext};
+use trefoil_cluster::requests::{Pinned, TableView, WriteBody, WriteRequest};
 
 use super::lists::Positions;
 use crate::execution::Options;
@@ -24,7 +24,7 @@ const CHANGE_BYTES: usize = 200;
 pub struct Writes {
     /// One request for each partition, and one for each row of counters. There are none if the statement changes
     /// nothing.
-    pub requests: SmallVec<[WriteRequest; 1]>,
+    pub requests: SmallVec<WriteRequest, 1>,
     /// The kind of write that a timeout or a failure reports.
     pub write_type: WriteType,
 }
@@ -48,7 +48,7 @@ pub(super) struct Collector {
     batch_timestamp: Option<Timestamp>,
     default_timestamp: Option<Timestamp>,
     now_us: i64,
-    partitions: SmallVec<[Partition; 1]>,
+    partitions: SmallVec<Partition, 1>,
     /// The index of each partition but the first, so that a write to one partition needs no map.
     indexes: HashMap<(TableId, PartitionKey), usize>,
     selected: usize,

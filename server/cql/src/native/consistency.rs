@@ -1,7 +1,7 @@
 //! The protocol's numbers for consistency levels.
 
-use trefoil::coordinator::Consistency;
-use trefoil::requests::SerialLevel;
+use trefoil_cluster::coordinator::Consistency;
+use trefoil_cluster::requests::SerialLevel;
 
 use crate::error::{Error, Result};
 

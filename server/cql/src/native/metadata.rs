@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::{BufMut, BytesMut};
 use sha2::{Digest, Sha256};
-use trefoil::model::Type;
+use trefoil_model::Type;
 
 use super::envelope::ProtocolVersion;
 use super::notation::{put_bytes, put_short_bytes, put_string};

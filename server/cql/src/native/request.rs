@@ -1,7 +1,7 @@
 //! The messages of clients.
 
 use bytes::Bytes;
-use trefoil::model::Timestamp;
+use trefoil_model::Timestamp;
 
 use super::consistency;
 use super::envelope::{Envelope, ProtocolVersion, flag};

@@ -5,9 +5,9 @@
 
 use bytes::Bytes;
 use smallvec::SmallVec;
-use trefoil::model::key::KEY_MAX_BYTES;
-use trefoil::model::{Bound, Order, Slice};
-use trefoil::requests::changes::ClusteringRange;
+use trefoil_model::key::KEY_MAX_BYTES;
+use trefoil_model::{Bound, Order, Slice};
+use trefoil_cluster::requests::changes::ClusteringRange;
 
 use super::Restrictions;
 use super::restriction::{Condition, Limit, Restriction, Values, byte_len, check_key_bytes, combinations, memory};
@@ -79,7 +79,7 @@ impl Restrictions {
     }
 
     /// The same ranges, encoded for a read.
-    pub(crate) fn slices(&self, context: &Context<'_>) -> Result<SmallVec<[Slice; 1]>> {
+    pub(crate) fn slices(&self, context: &Context<'_>) -> Result<SmallVec<Slice, 1>> {
         if self.sliced == 0 {
             return Ok(SmallVec::from_buf([Slice::all()]));
         }
@@ -88,7 +88,7 @@ impl Restrictions {
         // No row of a table has a longer key. A row of a view may have one, so there it is refused below.
         prefixes.retain(|prefix| self.is_of_view || byte_len(prefix) <= KEY_MAX_BYTES);
         let spans = self.spans(&prefixes, context)?.into_iter();
-        let slices: SmallVec<[Slice; 1]> =
+        let slices: SmallVec<Slice, 1> =
             spans.map(|span| Slice { start: span.start.bound, end: span.end.bound }).collect();
         Ok(if slices.len() > 1 { Slice::joined(&slices).into() } else { slices })
     }
@@ -101,9 +101,9 @@ impl Restrictions {
         }
     }
 
-    fn spans(&self, prefixes: &[Values], context: &Context<'_>) -> Result<SmallVec<[Span; 1]>> {
+    fn spans(&self, prefixes: &[Values], context: &Context<'_>) -> Result<SmallVec<Span, 1>> {
         let (_, inequality) = self.prefix();
-        let mut spans = SmallVec::<[Span; 1]>::new();
+        let mut spans = SmallVec::<Span, 1>::new();
         if let Some(restriction @ Restriction { condition: Condition::Range { lower, upper }, .. }) = inequality {
             let evaluate = |limit: &Limit| {
                 restriction.values(&limit.operand, &self.table, context).map(|values| (values, limit.inclusive))

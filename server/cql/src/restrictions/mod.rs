@@ -15,7 +15,7 @@ mod view;
 
 use std::sync::Arc;
 
-use trefoil::model::{Order, Table, Type};
+use trefoil_model::{Order, Table, Type};
 
 use crate::syntax::Relation;
 use crate::term::Binder;

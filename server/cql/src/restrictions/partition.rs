@@ -1,7 +1,7 @@
 //! Evaluates the restrictions of the partition key to keys or to a token range.
 
 use smallvec::SmallVec;
-use trefoil::model::{PartitionKey, Token, TokenRange};
+use trefoil_model::{PartitionKey, Token, TokenRange};
 
 use super::Restrictions;
 use super::restriction::{Condition, Limit, Operand, Restriction, combinations};
@@ -9,7 +9,7 @@ use crate::term::Context;
 use crate::{Error, Result};
 
 /// Partition keys; usually one.
-pub type PartitionKeys = SmallVec<[PartitionKey; 1]>;
+pub type PartitionKeys = SmallVec<PartitionKey, 1>;
 
 /// A token and whether it is included; `None` for an open end.
 type TokenBound = Option<(i64, bool)>;

@@ -1,6 +1,6 @@
 //! Resolves the columns of one relation and types its values.
 
-use trefoil::model::{Column, ColumnKind, Table, Type};
+use trefoil_model::{Column, ColumnKind, Table, Type};
 
 use super::restriction::{Condition, Limit, Member, Operand, Restriction, check_in_values};
 use crate::syntax::{Expr, Operator, Relation, Subject, Test};

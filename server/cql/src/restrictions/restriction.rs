@@ -6,8 +6,8 @@ use std::cmp::Ordering;
 
 use bytes::Bytes;
 use smallvec::SmallVec;
-use trefoil::model::decimal::normal_form;
-use trefoil::model::{Column, ColumnKind, Table, Type, value};
+use trefoil_model::decimal::normal_form;
+use trefoil_model::{Column, ColumnKind, Table, Type, value};
 
 use super::{IN_BYTES_MAX, IN_KEYS_MAX, IN_VALUES_MAX};
 use crate::execution::BoundValue;
@@ -15,7 +15,7 @@ use crate::term::{Context, Term};
 use crate::{Error, Result};
 
 /// One value for each of some consecutive columns.
-pub(super) type Values = SmallVec<[Bytes; 2]>;
+pub(super) type Values = SmallVec<Bytes, 2>;
 
 /// All relations on the same columns.
 #[derive(Debug)]
@@ -176,7 +176,7 @@ pub(super) fn combinations(
     restrictions: &[Restriction],
     table: &Table,
     context: &Context<'_>,
-) -> Result<SmallVec<[Values; 1]>> {
+) -> Result<SmallVec<Values, 1>> {
     let mut combinations = SmallVec::from_buf([Values::new()]);
     for restriction in restrictions {
         let columns = &table.columns[restriction.columns.clone()];

@@ -1,6 +1,6 @@
 //! The grants that GRANT adds and that REVOKE removes.
 
-use trefoil::metadata::{self, Grant, Permit, Right, Scope};
+use trefoil_meta::metadata::{self, Grant, Permit, Right, Scope};
 
 use crate::syntax::{self, Permission, Resource};
 use crate::system::auth::permissions;

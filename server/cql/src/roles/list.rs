@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trefoil::metadata::{ClusterState, Object, Right, Role, Scope};
-use trefoil::model::cold::ColdSort;
-use trefoil::model::{Type, Value};
+use trefoil_meta::metadata::{ClusterState, Object, Right, Role, Scope};
+use trefoil_model::cold::ColdSort;
+use trefoil_model::{Type, Value};
 
 use super::grants::{scope, word};
 use crate::Result;

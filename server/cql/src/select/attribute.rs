@@ -1,8 +1,8 @@
 //! WRITETIME, MAXWRITETIME and TTL of a column, or of its fields and elements.
 
 use bytes::{BufMut, Bytes};
-use trefoil::model::list::compare_list_paths;
-use trefoil::model::{Cell, CellKind, ColumnKind, Complex, Table, Type, collection, value};
+use trefoil_model::list::compare_list_paths;
+use trefoil_model::{Cell, CellKind, ColumnKind, Complex, Table, Type, collection, value};
 
 use super::row::RowView;
 use crate::restrictions::column_index;

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use trefoil::coordinator::{PlainRows, Start};
-use trefoil::metadata::{ClusterState, Level};
-use trefoil::model::Target;
-use trefoil::requests::{Filter, ReadRequest, ReadTarget, ResultPage, SerialLevel, TableView, ViewSource};
+use trefoil_cluster::coordinator::{PlainRows, Start};
+use trefoil_meta::metadata::{ClusterState, Level};
+use trefoil_model::Target;
+use trefoil_cluster::requests::{Filter, ReadRequest, ReadTarget, ResultPage, SerialLevel, TableView, ViewSource};
 
 use super::page::{PAGE_BYTES_MAX, Page, Taken, Usage};
 use super::plan::Select;

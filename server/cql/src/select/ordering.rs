@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 
 use bytes::Bytes;
-use trefoil::model::{ColumnKind, Direction, Order, Table, value};
+use trefoil_model::{ColumnKind, Direction, Order, Table, value};
 
 use crate::restrictions::{Restrictions, column_index};
 use crate::{Error, Result, syntax};

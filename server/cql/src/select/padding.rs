@@ -4,8 +4,8 @@
 //! drivers read an empty value as null.
 
 use bytes::Bytes;
-use trefoil::model::Type;
-use trefoil::model::value::parts;
+use trefoil_model::Type;
+use trefoil_model::value::parts;
 
 use crate::Result;
 use crate::execution::ColumnSpec;

@@ -1,8 +1,8 @@
 //! Fills one page of a result from stored rows: filters, limits, groups, selectors and the paging state.
 
 use bytes::Bytes;
-use trefoil::coordinator::{PagingState, PlainRows, ResultRow, Resume, Start};
-use trefoil::model::{Bound, Direction, PagePosition, PartitionKey, RowPosition, Target};
+use trefoil_cluster::coordinator::{PagingState, PlainRows, ResultRow, Resume, Start};
+use trefoil_model::{Bound, Direction, PagePosition, PartitionKey, RowPosition, Target};
 
 use super::nearest::NearestRows;
 use super::padding::pad;

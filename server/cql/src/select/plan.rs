@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trefoil::codec::varint::{put_bytes, put_varint};
-use trefoil::coordinator::PagingState;
-use trefoil::metadata::{ClusterState, Level};
-use trefoil::model::{ColumnId, ColumnKind, Direction, IndexKind, Table, Token, Type};
+use trefoil_model::codec::varint::{put_bytes, put_varint};
+use trefoil_cluster::coordinator::PagingState;
+use trefoil_meta::metadata::{ClusterState, Level};
+use trefoil_model::{ColumnId, ColumnKind, Direction, IndexKind, Table, Token, Type};
 
 use super::encoder::RowEncoder;
 use super::grouping::GroupBy;
@@ -276,7 +276,7 @@ impl Select {
     }
 
     /// Reads a paging state of this statement, from any cluster level.
-    pub(super) fn decode_paging(&self, state: &Bytes) -> trefoil::Result<PagingState> {
+    pub(super) fn decode_paging(&self, state: &Bytes) -> trefoil_model::Result<PagingState> {
         PagingState::decode(state, self.fingerprint_with_view_key())
             .or_else(|_| PagingState::decode(state, self.fingerprint))
     }

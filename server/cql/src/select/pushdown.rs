@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
-use trefoil::index::Test;
-use trefoil::metadata::{ClusterState, Level};
-use trefoil::model::Direction;
-use trefoil::requests::{Filter, Narrowing};
+use trefoil_storage::index::Test;
+use trefoil_meta::metadata::{ClusterState, Level};
+use trefoil_model::Direction;
+use trefoil_cluster::requests::{Filter, Narrowing};
 
 use super::page::Page;
 use super::plan::{Grouping, Select};

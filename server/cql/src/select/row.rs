@@ -1,9 +1,9 @@
 //! Reads the columns of a stored row.
 
 use bytes::Bytes;
-use trefoil::coordinator::{ResultRow, RowDecoder};
-use trefoil::model::{Column, ColumnKind, Row};
-use trefoil::requests::ViewSource;
+use trefoil_cluster::coordinator::{ResultRow, RowDecoder};
+use trefoil_model::{Column, ColumnKind, Row};
+use trefoil_cluster::requests::ViewSource;
 
 use super::plan::Select;
 use crate::restrictions::Restrictions;

@@ -5,9 +5,9 @@
 //! cost: the coordinator routes each read by itself.
 
 use smallvec::SmallVec;
-use trefoil::coordinator::Start;
-use trefoil::model::{NodeId, Token, TokenRange, Vnode};
-use trefoil::requests::TableView;
+use trefoil_cluster::coordinator::Start;
+use trefoil_model::{NodeId, Token, TokenRange, Vnode};
+use trefoil_cluster::requests::TableView;
 
 /// The maximum number of concurrent reads of one statement.
 pub const SCAN_READS_MAX: usize = 16;
@@ -73,9 +73,9 @@ impl Scan {
     }
 }
 
-fn replicas(view: &TableView, vnode: Vnode) -> SmallVec<[NodeId; 6]> {
+fn replicas(view: &TableView, vnode: Vnode) -> SmallVec<NodeId, 6> {
     let replicas = view.state.ring().replicas_of(&view.keyspace, vnode);
-    let mut nodes: SmallVec<[NodeId; 6]> = replicas.nodes.iter().map(|replica| replica.node).collect();
+    let mut nodes: SmallVec<NodeId, 6> = replicas.nodes.iter().map(|replica| replica.node).collect();
     nodes.sort_unstable();
     nodes
 }

@@ -1,9 +1,9 @@
 //! The partitions and rows that one execution reads, and positions among them.
 
 use smallvec::SmallVec;
-use trefoil::coordinator::{PagingState, Resume, Start};
-use trefoil::model::{PartitionKey, RowPosition, Slice, Target, Token, TokenRange};
-use trefoil::requests::ReadTarget;
+use trefoil_cluster::coordinator::{PagingState, Resume, Start};
+use trefoil_model::{PartitionKey, RowPosition, Slice, Target, Token, TokenRange};
+use trefoil_cluster::requests::ReadTarget;
 
 use super::plan::Select;
 use crate::term::Context;
@@ -15,8 +15,8 @@ pub const RANGES_MAX: usize = 10_000;
 /// The partitions and clustering ranges that an execution reads.
 pub(super) struct Scope {
     /// One token range, or partitions in the order of the result. Empty if no row can match.
-    pub(super) targets: SmallVec<[Target; 1]>,
-    pub(super) slices: SmallVec<[Slice; 1]>,
+    pub(super) targets: SmallVec<Target, 1>,
+    pub(super) slices: SmallVec<Slice, 1>,
 }
 
 /// Where reading continues.
@@ -30,7 +30,7 @@ pub(super) struct Cursor {
 impl Scope {
     pub(super) fn evaluate(select: &Select, context: &Context<'_>) -> Result<Scope> {
         let restrictions = &select.restrictions;
-        let mut targets: SmallVec<[Target; 1]> = match restrictions.is_scan() {
+        let mut targets: SmallVec<Target, 1> = match restrictions.is_scan() {
             true => restrictions.token_range(context)?.into_iter().map(Target::Scan).collect(),
             false => restrictions.partition_keys(context)?.into_iter().map(Target::Partition).collect(),
         };

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use smallvec::{SmallVec, smallvec};
-use trefoil::model::cold::ColdSort;
-use trefoil::model::{Column, ColumnKind, Table, Type};
+use trefoil_model::cold::ColdSort;
+use trefoil_model::{Column, ColumnKind, Table, Type};
 
 use super::attribute::CellAttribute;
 use super::row::RowView;
@@ -23,7 +23,7 @@ pub const RESULT_BYTES_MAX: usize = 64 << 20;
 const SELECTORS_MAX: usize = 4_096;
 
 /// The inputs of one row.
-type Values = SmallVec<[Option<Bytes>; 4]>;
+type Values = SmallVec<Option<Bytes>, 4>;
 
 /// A value that selectors take from a row or a group.
 #[derive(Debug)]

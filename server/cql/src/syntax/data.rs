@@ -2,7 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use trefoil::cql::Cursor;
+use trefoil_meta::cql::Cursor;
 
 use super::expr::LiteralKind;
 use super::expressions::{begins_expression, integer, is_column, marker_or, selector, term};

@@ -1,6 +1,6 @@
 //! Parses DESCRIBE.
 
-use trefoil::cql::Cursor;
+use trefoil_meta::cql::Cursor;
 
 use super::admin::{Describe, DescribeTarget};
 use super::expr::Name;

@@ -1,6 +1,6 @@
 //! Expressions: the values of a statement, and the selectors of a SELECT.
 
-use trefoil::model::Type;
+use trefoil_model::Type;
 
 /// A value or a selector, as written. Only selectors contain the variants from [`Expr::Column`] on.
 ///

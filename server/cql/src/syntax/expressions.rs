@@ -7,9 +7,9 @@
 //! primary   constant | NULL | marker | [...] | {...} | (...) | (type) primary | CAST | call | column
 //! ```
 
-use trefoil::cql::Cursor;
-use trefoil::cql::lexer::{Kind, Token};
-use trefoil::model::Type;
+use trefoil_meta::cql::Cursor;
+use trefoil_meta::cql::lexer::{Kind, Token};
+use trefoil_model::Type;
 
 use super::expr::{Arithmetic, Attribute, Expr, Literal, LiteralKind, Name};
 use super::parser::Parser;

@@ -1,7 +1,7 @@
 //! Parses one CQL statement into a syntax tree, by the grammar of Cassandra 5.
 //!
 //! The parser knows no schema: it checks form only. Schema statements are recognized by their first words and left to
-//! [`trefoil::cql`].
+//! [`trefoil_meta::cql`].
 
 mod admin;
 mod data;
@@ -19,8 +19,8 @@ mod types;
 
 use std::collections::BTreeSet;
 
-use trefoil::cql::Cursor;
-use trefoil::cql::lexer::{Dialect, Kind};
+use trefoil_meta::cql::Cursor;
+use trefoil_meta::cql::lexer::{Dialect, Kind};
 
 use normalize::Normalizer;
 use parser::Parser;

@@ -8,7 +8,7 @@
 
 use std::ops::Range;
 
-use trefoil::cql::lexer::{Kind, Token};
+use trefoil_meta::cql::lexer::{Kind, Token};
 
 /// The longest normalized text, in bytes.
 pub const NORMALIZED_BYTES_MAX: usize = 1_024;

@@ -1,8 +1,8 @@
 //! The state of the parser of statements: its cursor, bind markers, errors and limits.
 
-use trefoil::cql::Cursor;
-use trefoil::cql::constants::Constant;
-use trefoil::cql::lexer::{Dialect, Kind, Token};
+use trefoil_meta::cql::Cursor;
+use trefoil_meta::cql::constants::Constant;
+use trefoil_meta::cql::lexer::{Dialect, Kind, Token};
 
 use super::expr::{Expr, LiteralKind, Name};
 use super::normalize::Normalizer;

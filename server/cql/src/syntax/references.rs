@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use trefoil::model::UserType;
+use trefoil_model::UserType;
 
 use super::parser::Parser;
 use super::{Statement, TEXT_MAX_BYTES, statement};

@@ -1,6 +1,6 @@
 //! Parses WHERE and IF clauses.
 
-use trefoil::cql::Cursor;
+use trefoil_meta::cql::Cursor;
 
 use super::expr::Expr;
 use super::expressions::{marker, term};

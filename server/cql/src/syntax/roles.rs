@@ -1,8 +1,8 @@
 //! Parses the statements about roles, users and permissions.
 
-use trefoil::cql::Cursor;
-use trefoil::cql::constants::Constant;
-use trefoil::cql::lexer::Kind;
+use trefoil_meta::cql::Cursor;
+use trefoil_meta::cql::constants::Constant;
+use trefoil_meta::cql::lexer::Kind;
 
 use super::admin::{Grant, Permission, Resource, RoleOptions, RoleStatement, Secret};
 use super::expr::LiteralKind;

@@ -23,7 +23,7 @@ pub enum Statement {
     Batch(Box<Batch>),
     /// USE, with the keyspace.
     Use(String),
-    /// CREATE, ALTER or DROP of a schema object, or TRUNCATE. Only its first words were read: [`trefoil::cql`] parses
+    /// CREATE, ALTER or DROP of a schema object, or TRUNCATE. Only its first words were read: [`trefoil_meta::cql`] parses
     /// the text.
     Schema,
     /// DESCRIBE

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use trefoil::cql::Cursor;
-use trefoil::cql::lexer::Kind;
-use trefoil::model::types::TYPE_DEPTH_MAX;
-use trefoil::model::{Type, UserType};
+use trefoil_meta::cql::Cursor;
+use trefoil_meta::cql::lexer::Kind;
+use trefoil_model::types::TYPE_DEPTH_MAX;
+use trefoil_model::{Type, UserType};
 
 use super::parser::Parser;
 use crate::Result;

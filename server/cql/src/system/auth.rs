@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use trefoil::metadata::{Object, Permission, Right, Role, Scope};
-use trefoil::model::Value;
+use trefoil_meta::metadata::{Object, Permission, Right, Role, Scope};
+use trefoil_model::Value;
 
 use super::Facts;
 use super::fields::{Fields, Group, text, texts};

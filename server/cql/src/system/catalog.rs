@@ -2,11 +2,9 @@
 
 use std::sync::{Arc, LazyLock};
 
-use trefoil::metadata::ClusterState;
-use trefoil::model::{
-    Column, ColumnDefinition, ColumnId, CreateTable, DdlStatement, KeyspaceId, Table, TableId, fingerprint,
-};
 use uuid::Builder;
+use trefoil_meta::metadata::ClusterState;
+use trefoil_model::{Column, ColumnDefinition, ColumnId, CreateTable, DdlStatement, KeyspaceId, Table, TableId, fingerprint};
 
 pub(super) const SYSTEM: &str = "system";
 pub(super) const AUTH: &str = "system_auth";
@@ -21,7 +19,7 @@ pub(super) const KEYSPACES: [&str; 6] = [SYSTEM, AUTH, DISTRIBUTED, SCHEMA, TRAC
 
 /// All system tables, in order of keyspace and name.
 static TABLES: LazyLock<Vec<SystemTable>> = LazyLock::new(|| {
-    let statements = trefoil::cql::parse(include_str!("tables.cql")).expect("the system tables are valid CQL");
+    let statements = trefoil_meta::cql::parse(include_str!("tables.cql")).expect("the system tables are valid CQL");
     let tables = statements.into_iter().filter_map(|statement| match statement {
         DdlStatement::CreateTable(create) => Some(SystemTable::new(create)),
         _ => None,

@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use trefoil::metadata::ClusterState;
-use trefoil::model::NodeId;
-use trefoil::model::cold::CollectMap;
-use trefoil::ring::Ring;
+use trefoil_meta::metadata::ClusterState;
+use trefoil_model::NodeId;
+use trefoil_model::cold::CollectMap;
+use trefoil_meta::ring::Ring;
 
 use super::nodes::{Member, listed};
 use super::tokens::tokens;

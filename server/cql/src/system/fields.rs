@@ -1,7 +1,7 @@
 //! The rows of a system table as named values, and their encoding.
 
 use bytes::Bytes;
-use trefoil::model::{Table, Value};
+use trefoil_model::{Table, Value};
 
 use crate::select::Part;
 use crate::{Error, Result};

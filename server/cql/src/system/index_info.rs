@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use trefoil::model::TableId;
+use trefoil_model::TableId;
 
 use super::fields::{Fields, Group, text};
 use super::{Facts, view};

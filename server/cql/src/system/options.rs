@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use trefoil::cql::spelling;
-use trefoil::metadata::ClusterState;
-use trefoil::model::cold::CollectMap;
-use trefoil::model::{CompactionOptions, Index, InertOptions, InertValue, Keyspace, Table, TableOptions, Type};
-use trefoil::ring::{Factors, Ring};
+use trefoil_meta::cql::spelling;
+use trefoil_meta::metadata::ClusterState;
+use trefoil_model::cold::CollectMap;
+use trefoil_model::{CompactionOptions, Index, InertOptions, InertValue, Keyspace, Table, TableOptions, Type};
+use trefoil_meta::ring::{Factors, Ring};
 
 use super::tokens::target_factors;
 

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
-use trefoil::model::Value;
-use trefoil::requests::trace::TraceStep;
 use uuid::{Builder, Uuid};
+use trefoil_model::Value;
+use trefoil_cluster::requests::trace::TraceStep;
 
 use super::catalog::{SystemTable, TRACES};
 use super::fields::{Fields, Group, text, text_map};

@@ -1,8 +1,8 @@
 //! The schema as one client sees it: the system keyspaces, and the definitions that its role may see.
 
-use trefoil::metadata::{ClusterState, Object};
-use trefoil::model::cold::ColdSort;
-use trefoil::model::{Keyspace, Table, Type, UserType, View};
+use trefoil_meta::metadata::{ClusterState, Object};
+use trefoil_model::cold::ColdSort;
+use trefoil_model::{Keyspace, Table, Type, UserType, View};
 
 use super::catalog;
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trefoil::model::{NodeId, TableId, Value};
+use trefoil_model::{NodeId, TableId, Value};
 
 use super::fields::{Fields, Group, text};
 use super::nodes::host_id;

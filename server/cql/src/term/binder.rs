@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use trefoil::model::{Table, Type, UserTypes};
+use trefoil_model::{Table, Type, UserTypes};
 
 use super::evaluate::{Context, Node, Term};
 use super::fit::Fit;
@@ -10,10 +10,9 @@ use super::inference::{Inference, Mode, arguments_of, parenthesized, parts_of};
 use super::literal;
 use super::receiver::{Receiver, Variable};
 use crate::execution::BoundValue;
-use crate::functions;
+use crate::{functions, Error, Result};
 use crate::meter::Meter;
 use crate::syntax::{Expr, LiteralKind};
-use crate::{Error, Result};
 
 /// The name of a `?` in a selector.
 const SELECTION: &str = "[selection]";

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use smallvec::SmallVec;
-use trefoil::model::Type;
-use trefoil::model::value::{compare_numerically, parts};
+use trefoil_model::Type;
+use trefoil_model::value::{compare_numerically, parts};
 
 use super::receiver::Receiver;
 use crate::execution::BoundValue;
@@ -157,7 +157,7 @@ impl Node {
     }
 }
 
-fn operands(nodes: &[Node], context: &Context, inputs: &[Option<Bytes>]) -> Result<SmallVec<[Option<Bytes>; 2]>> {
+fn operands(nodes: &[Node], context: &Context, inputs: &[Option<Bytes>]) -> Result<SmallVec<Option<Bytes>, 2>> {
     let mut total = 0;
     let operand = |node: &Node| {
         let value = node.value(context, inputs)?;

@@ -1,6 +1,6 @@
 //! How well a value suits a type. Overloads are chosen by it.
 
-use trefoil::model::Type;
+use trefoil_model::Type;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Fit {

@@ -9,7 +9,7 @@ use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::sync::Arc;
 
-use trefoil::model::{Type, UserType, UserTypes};
+use trefoil_model::{Type, UserType, UserTypes};
 
 use super::fit::Fit;
 use super::literal;

@@ -1,7 +1,7 @@
 //! The types that a constant can have, and its value as one of them.
 
 use bytes::Bytes;
-use trefoil::model::Type;
+use trefoil_model::Type;
 
 use super::fit::Fit;
 use super::receiver::Receiver;

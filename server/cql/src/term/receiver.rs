@@ -1,6 +1,6 @@
 //! Receivers, which give a term its type, and the bind variables that result.
 
-use trefoil::model::{Column, ColumnId, Type};
+use trefoil_model::{Column, ColumnId, Type};
 
 /// The place that a term is assigned to or compared with.
 #[derive(Debug, Clone, PartialEq, Eq)]

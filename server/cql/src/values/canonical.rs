@@ -1,8 +1,8 @@
 //! Turns the encodings that Cassandra accepts from clients into the one that Trefoil stores.
 
 use bytes::Bytes;
-use trefoil::model::Type;
-use trefoil::model::value::{assembled, compare, parts, validate};
+use trefoil_model::Type;
+use trefoil_model::value::{assembled, compare, parts, validate};
 
 use crate::{Error, Result};
 

@@ -3,9 +3,9 @@
 use std::fmt;
 
 use bytes::Bytes;
-use trefoil::model::calendar::{DAY_MS, add_months};
-use trefoil::model::text::{Part, UNITS, write_duration};
-use trefoil::model::{Type, Value};
+use trefoil_model::calendar::{DAY_MS, add_months};
+use trefoil_model::text::{Part, UNITS, write_duration};
+use trefoil_model::{Type, Value};
 
 use super::Checked;
 

@@ -5,7 +5,7 @@ use std::mem::discriminant;
 
 use bytes::Bytes;
 use num_bigint::BigInt;
-use trefoil::model::{Type, Value};
+use trefoil_model::{Type, Value};
 
 use super::decimal::{Decimal, Rounding, too_many_digits};
 use super::{Checked, DIGITS_MAX, float};

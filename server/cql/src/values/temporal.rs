@@ -2,8 +2,8 @@
 
 use std::ops::{RangeBounds, RangeInclusive};
 
-use trefoil::model::calendar::{DAY_MS, Date};
-use trefoil::model::text::clock;
+use trefoil_model::calendar::{DAY_MS, Date};
+use trefoil_model::text::clock;
 
 const SECOND_NS: i64 = 1_000_000_000;
 /// The stored number of the date 1970-01-01.

@@ -1,6 +1,6 @@
 //! Set elements and map keys with decimals, which statements name by number: 2.5 finds 2.50.
 
-use trefoil::metadata::Level;
+use trefoil_meta::metadata::Level;
 
 use crate::bench::{Bench, Node};
 

@@ -1,6 +1,6 @@
 //! Decimals in the keys of tables and views, where 1.0 and 1.00 are the same row but different partitions.
 
-use trefoil::model::Token;
+use trefoil_model::Token;
 
 use crate::bench::Bench;
 

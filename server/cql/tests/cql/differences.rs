@@ -1,8 +1,8 @@
 //! Statements at the edges of what Cassandra accepts.
 
 use bytes::Bytes;
-use trefoil::metadata::Level;
-use trefoil::requests::SerialLevel;
+use trefoil_meta::metadata::Level;
+use trefoil_cluster::requests::SerialLevel;
 use trefoil_cql::execution::{BoundValue, Options};
 
 use crate::bench::{Bench, Node, lines};

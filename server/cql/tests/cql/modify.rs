@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use proptest::prelude::{ProptestConfig, Strategy, prop_assert_eq, prop_oneof, proptest};
-use trefoil::model::Timestamp;
+use trefoil_model::Timestamp;
 use trefoil_cql::execution::{BoundValue, Options};
 use trefoil_cql::modify::{Step, Writes, start_batch};
 use trefoil_cql::statement::Plan;

@@ -8,7 +8,7 @@ use bytes::{Bytes, BytesMut};
 use proptest::collection::vec;
 use proptest::prelude::{any, prop_assert_eq, proptest};
 use proptest::sample::select;
-use trefoil::model::{Timestamp, Type};
+use trefoil_model::{Timestamp, Type};
 use trefoil_cql::execution::{BoundValue, ColumnSpec, Rows};
 use trefoil_cql::native::{
     BODY_BYTES_MAX, Batch, BatchQuery, Compression, Decoder, Envelope, Fault, Framing, HANDSHAKE_BYTES_MAX, Metadata,

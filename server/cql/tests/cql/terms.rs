@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use proptest::prelude::{any, proptest};
-use trefoil::model::value::compare;
-use trefoil::model::{Type, UserTypes};
+use trefoil_model::value::compare;
+use trefoil_model::{Type, UserTypes};
 use trefoil_cql::execution::BoundValue;
 use trefoil_cql::syntax::{Expr, Literal, LiteralKind};
 use trefoil_cql::term::{Binder, Context, DIGITS_MAX, OPERANDS_MAX_BYTES, Receiver};
@@ -259,6 +259,6 @@ proptest! {
 #[test]
 fn a_short_value_of_a_vector_wider_than_memory_is_refused() {
     let ty = (0..6).fold(Type::Int, |element, _| Type::Vector { element: element.into(), dimension: 8_192 });
-    let error = trefoil::model::value::validate(&ty, &[0; 4]).unwrap_err();
+    let error = trefoil_model::value::validate(&ty, &[0; 4]).unwrap_err();
     assert!(error.to_string().contains("truncated"), "{error}");
 }

@@ -17,8 +17,8 @@ use tonic::Code;
 use trefoil_cql::{Error, ErrorKind, Replies, Result, WriteType, statement};
 use trefoil_proto::v1;
 
-use super::schema::SchemaAdmin;
-use super::security::roles::RoleAdmin;
+use crate::features::schema::admin::SchemaAdmin;
+use crate::features::security::admin::roles::RoleAdmin;
 use crate::auth::{Call, Denial};
 use crate::cluster::Cluster;
 use crate::coordinate::cql::StatementResult;

@@ -4,19 +4,19 @@ use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
-use trefoil::model::NodeId;
-use trefoil::model::cold::CollectMap;
-use trefoil::requests::trace::TraceStep;
+use uuid::Uuid;
+use trefoil_model::NodeId;
+use trefoil_model::cold::CollectMap;
+use trefoil_cluster::requests::trace::TraceStep;
 use trefoil_cql::execution::{Options, Rows};
 use trefoil_cql::native::consistency;
 use trefoil_cql::select::Select;
 use trefoil_cql::system::{SystemTable, TraceSession};
 use trefoil_cql::{Error, ErrorKind, Result};
 use trefoil_proto::v1;
-use uuid::Uuid;
 
 use super::{SystemTables, off_lane};
-use crate::admin::diagnosis::traces::Traces;
+use crate::features::diagnosis::admin::traces::Traces;
 use crate::auth::Call;
 use crate::coordinate::traces::FOUND_MAX;
 

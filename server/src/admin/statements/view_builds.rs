@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 use tonic::Status;
-use trefoil::metadata::Level;
-use trefoil::model::TableId;
+use uuid::Uuid;
+use trefoil_meta::metadata::Level;
+use trefoil_model::TableId;
 use trefoil_cql::Error;
 use trefoil_cql::system::ViewBuilds;
 use trefoil_proto::convert::schema as convert;
 use trefoil_proto::v1;
-use uuid::Uuid;
 
-use crate::admin::diagnosis::questions::Questions;
-use crate::admin::status::indexes;
+use crate::features::diagnosis::admin::questions::Questions;
+use crate::features::status::admin::indexes;
 use crate::cluster::Cluster;
 use crate::runtime::erased::spawn_blocking;
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::broadcast;
-use trefoil::metadata::{ClusterState, Object, Rights};
+use trefoil_meta::metadata::{ClusterState, Object, Rights};
 use trefoil_cql::native::{Event, EventKind};
 use trefoil_cql::system::{self, RingEvent, RingWatcher, SchemaChange, Viewer};
 

@@ -19,7 +19,7 @@ use tonic_health::pb::health_server::Health;
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
 use super::SERVICES;
-use crate::admin::status::availability::{client_obstacle, restart_obstacle};
+use crate::features::status::admin::availability::{client_obstacle, restart_obstacle};
 use crate::coordinate::Shared;
 
 /// How often the node's state is polled.

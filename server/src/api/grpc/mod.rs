@@ -9,24 +9,19 @@
 //! Every call first passes `middleware`, which checks its cluster and its caller's rights. `data` and `changes` serve
 //! applications. `backups`, `operations`, `security` and `diagnosis` group the administrative services.
 
-mod backups;
-mod changes;
-mod data;
-mod deadline;
-mod diagnosis;
+pub(crate) mod data;
+pub(crate) mod deadline;
 mod health;
-mod latest;
-mod middleware;
-mod operations;
-mod security;
-mod service;
+pub(crate) mod latest;
+pub(crate) mod middleware;
+pub(crate) mod service;
 
 use std::sync::Arc;
 
 use tonic::codec::CompressionEncoding;
 use tonic::service::{Routes, RoutesBuilder};
 use tonic_health::pb::health_server::HealthServer;
-use trefoil::overload::SMALL_BYTES;
+use trefoil_cluster::overload::SMALL_BYTES;
 use trefoil_proto::v1::backup_damage_server::BackupDamageServer;
 use trefoil_proto::v1::backup_server::BackupServer;
 use trefoil_proto::v1::bundle_server::BundleServer;
@@ -70,14 +65,17 @@ use crate::admin::Admin;
 use crate::auth::Auth;
 use crate::coordinate::Lane;
 
-use backups::{backup, drill, instant_restore, partition_rewind, region_salvage, restore, revert, rewind, undo};
 use data::cql;
-use diagnosis::{events, history, tables, top, traces, workload};
+use crate::features::{backup, drill, events};
+use crate::features::restore::grpc::{instant_restore, partition_rewind, restore, revert, rewind, undo};
+use crate::features::ring::grpc::region_salvage;
+use crate::features::diagnosis::grpc::{history, tables, top, traces, workload};
 pub(crate) use health::HealthService;
 pub use middleware::methods::request_memory;
 use middleware::{buffers, cluster_check, guard};
-use operations::{clock, cluster, limits, repair, ring, routing, schema, settings, upgrade};
-use security::{certificates, join, roles};
+use crate::features::{clock, status, limits, repair, routing, schema, settings, upgrade};
+use crate::features::ring::grpc::ring;
+use crate::features::security::grpc::{certificates, join, roles};
 
 /// The services that reflection lists: those of the client port.
 const SERVICES: &[&str] = &[
@@ -144,7 +142,7 @@ pub(crate) fn routes(
     let region_salvage = region_salvage::RegionSalvageService(admin.ring.clone(), lane.clone());
     let revert = revert::RevertService(admin.row_rewinds.clone(), lane.clone());
     let partitions = partition_rewind::PartitionRewindService(admin.row_rewinds.clone(), lane.clone());
-    let changes = changes::ChangesService { lane: lane.clone(), admin: admin.clone(), health: health.clone() };
+    let changes = crate::features::changes::grpc::ChangesService { lane: lane.clone(), admin: admin.clone(), health: health.clone() };
     let undo = undo::UndoService(admin.undos.clone(), lane);
 
     let data = data::DataService(cql.clone());
@@ -152,10 +150,10 @@ pub(crate) fn routes(
     let mut routes = RoutesBuilder::default();
     routes
         .add_service(limited!(DataServer::new(data.clone())))
-        .add_service(limited!(SchemaServer::new(schema::SchemaService(admin.clone()))))
+        .add_service(limited!(SchemaServer::new(schema::grpc::SchemaService(admin.clone()))))
         .add_service(limited!(StatementsServer::new(cql.clone())))
         .add_service(limited!(QueriesServer::new(cql.clone())))
-        .add_service(limited!(RoutingServer::new(routing::RoutingService(admin.topology.clone()))))
+        .add_service(limited!(RoutingServer::new(routing::grpc::RoutingService(admin.topology.clone()))))
         .add_service(limited!(CqlServer::new(cql)))
         .add_service(limited!(ChangesServer::new(changes)))
         .add_service(limited!(PartitionRewindServer::new(partitions)))
@@ -164,31 +162,31 @@ pub(crate) fn routes(
         .add_service(limited!(RolesServer::new(roles::RolesService(admin.roles.clone()))))
         .add_service(limited!(RoleAccessServer::new(roles::RolesService(admin.roles.clone()))))
         .add_service(limited!(CertificatesServer::new(certificates::CertificatesService(admin.certificates.clone()))))
-        .add_service(limited!(LimitsServer::new(limits::LimitsService(admin.limits.clone()))))
+        .add_service(limited!(LimitsServer::new(limits::grpc::LimitsService(admin.limits.clone()))))
         .add_service(limited!(TopServer::new(top::TopService(admin.diagnosis.clone()))))
         .add_service(limited!(WorkloadServer::new(workload::WorkloadService(admin.diagnosis.clone()))))
         .add_service(limited!(JoinTokensServer::new(join::TokensService(admin.joins.clone()))))
         .add_service(join::server(admin.joins.clone(), auth.clone()))
-        .add_service(limited!(ClusterServer::new(cluster::ClusterService(admin.clone()))))
-        .add_service(limited!(EventsServer::new(events::EventsService(admin.events.clone()))))
+        .add_service(limited!(ClusterServer::new(status::grpc::ClusterService(admin.clone()))))
+        .add_service(limited!(EventsServer::new(events::grpc::EventsService(admin.events.clone()))))
         .add_service(limited!(TracesServer::new(traces::TracesService(admin.questions.clone()))))
         .add_service(limited!(HistoryServer::new(history::HistoryService(admin.diagnosis.clone()))))
         .add_service(limited!(TablesServer::new(tables::TablesService(admin.clone()))))
-        .add_service(limited!(DrillsServer::new(drill::DrillsService(admin.drills.clone()))))
-        .add_service(limited!(SettingsServer::new(settings::SettingsService(admin.settings.clone()))))
-        .add_service(limited!(BundleServer::new(settings::BundleService(admin.cluster.clone()))))
+        .add_service(limited!(DrillsServer::new(drill::grpc::DrillsService(admin.drills.clone()))))
+        .add_service(limited!(SettingsServer::new(settings::grpc::SettingsService(admin.settings.clone()))))
+        .add_service(limited!(BundleServer::new(settings::grpc::BundleService(admin.cluster.clone()))))
         .add_service(limited!(UndoServer::new(undo)))
         .add_service(limited!(RingServer::new(ring::RingService(admin.clone()))))
         .add_service(limited!(RingSizeServer::new(ring::RingService(admin.clone()))))
-        .add_service(limited!(ClockServer::new(clock::ClockService(admin.clock.clone()))))
-        .add_service(limited!(UpgradeServer::new(upgrade::UpgradeService(admin.upgrade.clone()))))
+        .add_service(limited!(ClockServer::new(clock::grpc::ClockService(admin.clock.clone()))))
+        .add_service(limited!(UpgradeServer::new(upgrade::grpc::UpgradeService(admin.upgrade.clone()))))
         .add_service(limited!(RewindServer::new(rewind::RewindService(admin.rewinds.clone()))))
         .add_service(limited!(InstantRestoreServer::new(instant_restore::InstantRestoreService(
             admin.restores.clone()
         ))))
-        .add_service(limited!(RepairServer::new(repair::RepairService(admin.repairs.clone()))))
-        .add_service(limited!(BackupDamageServer::new(backup::BackupService(admin.backups.clone()))))
-        .add_service(limited!(BackupServer::new(backup::BackupService(admin.backups.clone()))))
+        .add_service(limited!(RepairServer::new(repair::grpc::RepairService(admin.repairs.clone()))))
+        .add_service(limited!(BackupDamageServer::new(backup::grpc::BackupService(admin.backups.clone()))))
+        .add_service(limited!(BackupServer::new(backup::grpc::BackupService(admin.backups.clone()))))
         .add_service(limited!(RestoreServer::new(restore::RestoreService(admin))))
         .add_service(HealthServer::new(health).max_decoding_message_size(SMALL_BYTES));
 

@@ -11,7 +11,7 @@ use axum::http::StatusCode;
 use axum::http::header::{AUTHORIZATION, HOST, RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
-use trefoil::metadata::{Object, Right};
+use trefoil_meta::metadata::{Object, Right};
 
 use super::console::origin::check_host;
 use crate::auth::{Auth, Denial, Login};

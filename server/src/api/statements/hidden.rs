@@ -10,7 +10,7 @@
 
 use std::sync::Arc;
 
-use trefoil::metadata::{ClusterState, Object};
+use trefoil_meta::metadata::{ClusterState, Object};
 use trefoil_cql::native::{self, ProtocolVersion, Response};
 use trefoil_cql::{statement, syntax};
 

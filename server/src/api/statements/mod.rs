@@ -15,9 +15,9 @@ mod trace;
 use std::sync::Arc;
 
 use tokio::task::yield_now;
-use trefoil::coordinator::Consistency;
-use trefoil::metadata::ClusterState;
-use trefoil::overload::{Charge, SMALL_BYTES};
+use trefoil_cluster::coordinator::Consistency;
+use trefoil_meta::metadata::ClusterState;
+use trefoil_cluster::overload::{Charge, SMALL_BYTES};
 use trefoil_cql::execution::Options;
 use trefoil_cql::native::{Parameters, consistency};
 use trefoil_cql::statement::{self, Plan, Statement};

@@ -1,6 +1,6 @@
 //! The rights that statements need. They are those of the service `Data`.
 
-use trefoil::metadata::{ClusterState, Object, Right};
+use trefoil_meta::metadata::{ClusterState, Object, Right};
 use trefoil_cql::statement::{self, Plan, Statement};
 use trefoil_cql::{Error, ErrorKind, syntax, system};
 

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use trefoil::cql::lexer::{Dialect, Kind};
-use trefoil::metadata::Level;
+use trefoil_meta::cql::lexer::{Dialect, Kind};
+use trefoil_meta::metadata::Level;
 use trefoil_cql::native::consistency;
 use trefoil_cql::{Error, Result};
 

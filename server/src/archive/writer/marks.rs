@@ -13,8 +13,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use trefoil::Result;
-use trefoil::vfs::Vfs;
+use trefoil_model::Result;
+use trefoil_storage::vfs::Vfs;
 
 const DIRECTORY: &str = "restore";
 

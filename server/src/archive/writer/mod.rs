@@ -16,7 +16,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
-use trefoil::commitlog::Position;
+use trefoil_storage::commitlog::Position;
 use trefoil_s3::ObjectStore;
 
 use self::gate::Gate;

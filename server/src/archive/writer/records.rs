@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use trefoil::backup::writer::{REFUSED_WRITER, WriterRecord, claim_key};
-use trefoil::model::Stamp;
+use trefoil_backup::objects::writer::{REFUSED_WRITER, WriterRecord, claim_key};
+use trefoil_model::Stamp;
 use trefoil_s3::Tag;
 
 use super::{Access, Mark};

@@ -16,11 +16,11 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use serde_json::json;
-use trefoil::model::Stamp;
-use trefoil::model::pacing::{Rate, RateLimiter};
+use trefoil_model::Stamp;
+use trefoil_model::pacing::{Rate, RateLimiter};
 
-use crate::{clock, metrics};
 use file::RotatingFile;
+use crate::{clock, metrics};
 
 /// Most records that wait for the thread.
 const QUEUED_MAX: usize = 8_192;

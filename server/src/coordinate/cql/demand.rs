@@ -1,8 +1,8 @@
 //! Describes a statement to admission.
 
-use trefoil::coordinator::Consistency;
-use trefoil::metadata::ClusterState;
-use trefoil::store::Store;
+use trefoil_cluster::coordinator::Consistency;
+use trefoil_meta::metadata::ClusterState;
+use trefoil_storage::store::Store;
 use trefoil_cql::modify::Modification;
 use trefoil_cql::select::Select;
 use trefoil_cql::statement::Plan;

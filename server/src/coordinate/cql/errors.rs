@@ -8,11 +8,11 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use tonic::Code;
-use trefoil::model::NodeId;
-use trefoil::requests::TableView;
+use trefoil_model::NodeId;
+use trefoil_cluster::requests::TableView;
 use trefoil_cql::native::consistency::{name as level_name, number as level_number, of_read};
 use trefoil_cql::{Error, ErrorKind, Replies, WriteType};
-use trefoil_proto::convert::level;
+use trefoil_convert::level;
 use trefoil_proto::v1;
 use trefoil_proto::v1::error_detail::Kind as Detail;
 
@@ -175,8 +175,9 @@ fn address(shared: &Shared, node: NodeId) -> IpAddr {
 
 #[cfg(test)]
 mod tests {
-    use trefoil::coordinator::Consistency;
-    use trefoil::requests::{Cause, Failure, Invalid};
+    use trefoil_cluster::coordinator::Consistency;
+    use trefoil_cluster::requests::{Cause, Failure};
+    use trefoil_model::Invalid;
 
     use super::*;
     use crate::coordinate::grpc::encode_failure;

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
-use trefoil::model::{Instant, Slice, Target};
-use trefoil::requests::{Failure, ReadRequest, ReadTarget};
+use trefoil_model::{Instant, Slice, Target};
+use trefoil_cluster::requests::{Failure, ReadRequest, ReadTarget};
 use trefoil_cql::modify::{Writes, write_bytes};
 
 use super::read::Waiting;

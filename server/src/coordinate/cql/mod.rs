@@ -20,12 +20,12 @@ mod write;
 
 use std::sync::Arc;
 
-use trefoil::coordinator::Consistency;
-use trefoil::metadata::ClusterState;
-use trefoil::model::Stamp;
-use trefoil::overload::Caller;
-use trefoil::requests::trace::Trace;
-use trefoil::requests::{Filter, ReadRequest, SerialLevel, SerialRequest, TableView, ViewSource, WriteRequest};
+use trefoil_cluster::coordinator::Consistency;
+use trefoil_meta::metadata::ClusterState;
+use trefoil_model::Stamp;
+use trefoil_cluster::overload::Caller;
+use trefoil_cluster::requests::trace::Trace;
+use trefoil_cluster::requests::{Filter, ReadRequest, SerialLevel, SerialRequest, TableView, ViewSource, WriteRequest};
 use trefoil_cql::execution::{BoundValue, Options, Rows};
 use trefoil_cql::native::{Parameters, consistency};
 use trefoil_cql::statement::Plan;

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use trefoil::coordinator::PlainRows;
-use trefoil::model::ReadCost;
-use trefoil::requests::{Allowance, Cause, Failure, Filter, ReadRequest, ResultPage, SerialLevel, ViewSource};
+use trefoil_cluster::coordinator::PlainRows;
+use trefoil_model::ReadCost;
+use trefoil_cluster::requests::{Allowance, Cause, Failure, Filter, ReadRequest, ResultPage, SerialLevel, ViewSource};
 use trefoil_cql::{Error, modify, select};
 
 use super::errors::{self, Access, Fault};

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use trefoil::model::{Stamp, Timestamp};
-use trefoil::requests::trace::{Trace, steps};
+use trefoil_model::{Stamp, Timestamp};
+use trefoil_cluster::requests::trace::{Trace, steps};
 use trefoil_cql::execution::{EncodedRows, Rows};
 use trefoil_cql::native::Response;
 use trefoil_cql::system::SchemaChange;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::sync::OwnedSemaphorePermit;
-use trefoil::model::Stamp;
-use trefoil::requests::{Coordinator, Effect, Failure, Host, WriteRequest, WriteResult};
+use trefoil_model::Stamp;
+use trefoil_cluster::requests::{Coordinator, Effect, Failure, Host, WriteRequest, WriteResult};
 use trefoil_cql::WriteType;
 use trefoil_cql::modify::Writes;
 

@@ -1,9 +1,9 @@
 //! Describes an unresolved operation to admission.
 
-use trefoil::coordinator::Consistency;
-use trefoil::metadata::ClusterState;
-use trefoil::store::Store;
-use trefoil_proto::convert::level;
+use trefoil_cluster::coordinator::Consistency;
+use trefoil_meta::metadata::ClusterState;
+use trefoil_storage::store::Store;
+use trefoil_convert::level;
 use trefoil_proto::v1;
 use trefoil_proto::v1::pipe_operation::Op as Operation;
 use trefoil_proto::v1::read_request::Target;

@@ -1,7 +1,7 @@
 //! Resolved operations that enter the core together.
 
-use trefoil::requests::trace::Trace;
-use trefoil::requests::{ReadRequest, SerialRequest, WriteRequest};
+use trefoil_cluster::requests::trace::Trace;
+use trefoil_cluster::requests::{ReadRequest, SerialRequest, WriteRequest};
 use trefoil_proto::v1;
 use trefoil_proto::v1::pipe_answer::Result as Answer;
 use trefoil_proto::v1::pipe_operation::Op as Operation;

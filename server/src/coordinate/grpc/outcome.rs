@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use prost::Message;
 use tonic::Code;
-use trefoil::coordinator::Consistency;
-use trefoil::model::{NodeId, Stamp, Timestamp};
-use trefoil::requests::{Cause, Effect, Failure, WriteResult};
-use trefoil_proto::convert::level;
+use trefoil_cluster::coordinator::Consistency;
+use trefoil_model::{NodeId, Stamp, Timestamp};
+use trefoil_cluster::requests::{Cause, Effect, Failure, WriteResult};
+use trefoil_convert::level;
 use trefoil_proto::v1;
 use trefoil_proto::v1::error_detail::Kind;
 use trefoil_proto::v1::pipe_answer::Result as Answer;

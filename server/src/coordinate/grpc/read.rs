@@ -3,12 +3,13 @@
 use bytes::Bytes;
 use prost::Message;
 use tokio::sync::oneshot;
-use trefoil::coordinator::{PagingState, ResultRow};
-use trefoil::model::{PartitionKey, ReadCommand, ReadCost, Stamp, Token};
-use trefoil::requests::{Allowance, Cause, Effect, Failure, ReadRequest, ReadTarget, ResultPage, TableView};
-use trefoil_proto::convert::answer::Projector;
-use trefoil_proto::convert::read::{Metadata, ProjectionParts, read_with_warnings};
-use trefoil_proto::convert::{level, peer, value};
+use trefoil_cluster::coordinator::{PagingState, ResultRow};
+use trefoil_model::{PartitionKey, ReadCommand, ReadCost, Stamp, Token};
+use trefoil_cluster::requests::{Allowance, Cause, Effect, Failure, ReadRequest, ReadTarget, ResultPage, TableView};
+use trefoil_convert::answer::Projector;
+use trefoil_convert::read::{Metadata, ProjectionParts, read_with_warnings};
+use trefoil_convert::{level, peer};
+use trefoil_proto::convert::value;
 use trefoil_proto::v1;
 use trefoil_proto::v1::error_detail::Kind as Detail;
 use trefoil_proto::v1::pipe_answer::Result as Answer;
@@ -212,7 +213,7 @@ impl Presentation {
 }
 
 /// One row for each result, up to the limit of typed values; if `is_paged`, only as many as fit into a page.
-fn project(projector: &Projector<'_>, results: &[ResultRow], is_paged: bool) -> trefoil::Result<Vec<v1::Row>> {
+fn project(projector: &Projector<'_>, results: &[ResultRow], is_paged: bool) -> trefoil_model::Result<Vec<v1::Row>> {
     let mut rows = Vec::with_capacity(results.len());
     let mut bytes = 0;
     let mut partition: Option<(&PartitionKey, Vec<v1::Value>)> = None;

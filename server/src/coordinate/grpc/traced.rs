@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use trefoil_proto::convert::level;
+use trefoil_convert::level;
 use trefoil_proto::v1;
 use trefoil_proto::v1::pipe_answer::Result as Answer;
 use trefoil_proto::v1::pipe_operation::Op as Operation;

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::runtime::Handle;
-use trefoil::model::Stamp;
-use trefoil::vfs::Vfs;
-use trefoil::vfs::memory::MemoryVfs;
+use trefoil_model::Stamp;
+use trefoil_storage::vfs::Vfs;
+use trefoil_storage::vfs::memory::MemoryVfs;
 use trefoil_proto::v1::Consistency;
 
 use super::site::{Site, answer, write};
 use crate::clock;
-use crate::jobs::backup::EarlyClose;
+use crate::features::backup::job::EarlyClose;
 use crate::replica::Arrivals;
 
 fn open(site: &Site, vfs: &MemoryVfs) -> EarlyClose {

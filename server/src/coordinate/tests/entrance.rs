@@ -5,7 +5,7 @@ use std::num::NonZeroU32;
 
 use futures_util::future::{join, join_all};
 use tonic::Code;
-use trefoil::metadata::{Entry, LimitChange, Quota, Subject};
+use trefoil_meta::metadata::{Entry, LimitChange, Quota, Subject};
 use trefoil_proto::v1;
 use trefoil_proto::v1::Consistency;
 use trefoil_proto::v1::pipe_answer::Result as Answer;

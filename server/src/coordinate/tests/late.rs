@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
-use trefoil::metadata::Entry;
-use trefoil::model::{AlterTable, Durability, OptionChanges};
+use trefoil_meta::metadata::Entry;
+use trefoil_model::{AlterTable, Durability, OptionChanges};
 use trefoil_proto::v1;
 use trefoil_proto::v1::Consistency;
 use trefoil_proto::v1::peer_operation::Op;

@@ -17,15 +17,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 use tonic::Code;
-use trefoil::metadata::Entry;
-use trefoil::model::{DropTable, NodeId, TableId, TruncateTable};
+use uuid::Uuid;
+use trefoil_meta::metadata::Entry;
+use trefoil_model::{DropTable, NodeId, TableId, TruncateTable};
 use trefoil_proto::v1;
 use trefoil_proto::v1::Consistency;
 use trefoil_proto::v1::peer_operation::Op;
 use trefoil_proto::v1::peer_reply::Result as PeerResult;
 use trefoil_proto::v1::pipe_answer::Result as Answer;
 use trefoil_proto::v1::pipe_operation::Op as Operation;
-use uuid::Uuid;
 
 use asking::Asking;
 use site::{Site, error_of, multi_get, write};
@@ -43,7 +43,7 @@ fn foreign_key(site: &Site) -> i64 {
     let keyspace = state.keyspace_named("two").unwrap();
     let table = state.table_named("two", "t").unwrap();
     let is_foreign = |id: &i64| {
-        let key = trefoil_proto::convert::key::partition_key(site::key(*id), table).unwrap();
+        let key = trefoil_convert::key::partition_key(site::key(*id), table).unwrap();
         !state.ring().replicas(keyspace, key.token()).contains(site::OWN)
     };
     (0..1_000).find(is_foreign).unwrap()
@@ -182,7 +182,7 @@ async fn a_forwarded_write_waits_for_the_truncation_that_its_sender_knows() {
 async fn the_log_thread_acknowledges_a_lone_write_without_the_lane() {
     let site = Site::new().await;
     let mut asking =
-        Asking::new(&site.lane, trefoil::metadata::ClusterState::clone(&site.lane.shared().cluster.load()));
+        Asking::new(&site.lane, trefoil_meta::metadata::ClusterState::clone(&site.lane.shared().cluster.load()));
     let completer = site.lane.complete_directly(tokio::runtime::Handle::current());
     let gate = site.disk.lock().await;
     // A write may find the lane busy with a sweep, and then waits at the gate.
@@ -209,7 +209,7 @@ async fn the_log_thread_acknowledges_a_lone_write_without_the_lane() {
 async fn each_read_of_a_long_message_is_answered() {
     let site = Site::new().await;
     let mut asking =
-        Asking::new(&site.lane, trefoil::metadata::ClusterState::clone(&site.lane.shared().cluster.load()));
+        Asking::new(&site.lane, trefoil_meta::metadata::ClusterState::clone(&site.lane.shared().cluster.load()));
     for count in [128, 150] {
         asking.read_together("t", 0..count);
         for id in 0..count {
@@ -225,7 +225,7 @@ async fn each_read_of_a_long_message_is_answered() {
 async fn what_is_asked_of_a_dropped_table_does_not_wait() {
     let site = Site::new().await;
     let mut asking =
-        Asking::new(&site.lane, trefoil::metadata::ClusterState::clone(&site.lane.shared().cluster.load()));
+        Asking::new(&site.lane, trefoil_meta::metadata::ClusterState::clone(&site.lane.shared().cluster.load()));
     let drop = DropTable { keyspace: "all".into(), name: "t".into(), if_exists: false };
     site.apply(&Entry::DropTable(drop));
     asking.write(1, "t", 1, LONG);

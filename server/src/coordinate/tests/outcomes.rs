@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tonic::Code;
-use trefoil::liveness::Heartbeat;
-use trefoil::model::{NodeId, Stamp, Type};
+use trefoil_cluster::liveness::Heartbeat;
+use trefoil_model::{NodeId, Stamp, Type};
 use trefoil_proto::v1;
 use trefoil_proto::v1::Consistency;
 use trefoil_proto::v1::peer_operation::Op;

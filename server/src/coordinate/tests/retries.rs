@@ -5,9 +5,9 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use tonic::Code;
-use trefoil::codec::{CheckedRecord, RecordKind};
-use trefoil::hints::{Hint, Place};
-use trefoil::model::{MutationName, NodeId};
+use trefoil_model::codec::{CheckedRecord, RecordKind};
+use trefoil_cluster::hints::{Hint, Place};
+use trefoil_model::{MutationName, NodeId};
 use trefoil_proto::v1;
 use trefoil_proto::v1::Consistency;
 use trefoil_proto::v1::peer_operation::Op;

@@ -10,23 +10,19 @@ use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot, watch};
 use tonic::Status;
-use trefoil::codec::{CheckedRecord, RecordKind};
-use trefoil::metadata::{Birth, ClusterState, Entry, Epoch, Level, Member, apply, birth_at};
-use trefoil::model::{
-    ColumnDefinition, ColumnKind, CreateKeyspace, CreateTable, Direction, Identity, NodeId, ReadCommand, Slice, Stamp,
-    TableId, TableOptions, Target, Timestamp, Type, VnodeBits,
-};
-use trefoil::received::namer::{HybridClock, Namer};
-use trefoil::ring::Zone;
-use trefoil::store::{Access, Store, StoreOptions, TableSpec};
-use trefoil::vfs::memory::MemoryVfs;
-use trefoil_proto::convert;
-use trefoil_proto::v1;
+use uuid::Uuid;
+use trefoil_model::codec::{CheckedRecord, RecordKind};
+use trefoil_meta::metadata::{Birth, ClusterState, Entry, Epoch, Level, Member, apply, birth_at};
+use trefoil_model::{ColumnDefinition, ColumnKind, CreateKeyspace, CreateTable, Direction, Identity, NodeId, ReadCommand, Slice, Stamp, TableId, TableOptions, Target, Timestamp, Type, VnodeBits};
+use trefoil_storage::received::namer::{HybridClock, Namer};
+use trefoil_meta::ring::Zone;
+use trefoil_storage::store::{Access, Store, StoreOptions, TableSpec};
+use trefoil_storage::vfs::memory::MemoryVfs;
+use trefoil_proto::{convert, v1};
 use trefoil_proto::v1::peer_operation::Op;
 use trefoil_proto::v1::peer_reply::Result as PeerResult;
 use trefoil_proto::v1::pipe_answer::Result as Answer;
 use trefoil_proto::v1::pipe_operation::Op as Operation;
-use uuid::Uuid;
 
 use crate::clock::{self, TrustedClock};
 use crate::coordinate::{Admission, Lane, LaneHandle, Limits, Naming, Reply, Shared};
@@ -177,11 +173,11 @@ impl Site {
     pub fn page(&self, row: i64, timestamp: i64, value: &str) -> v1::ReplicaPage {
         let state = self.lane.shared().cluster.load_full();
         let table = state.table_named("all", "t").unwrap();
-        let key = convert::key::partition_key(key(row), table).unwrap();
+        let key = trefoil_convert::key::partition_key(key(row), table).unwrap();
         let stamp = Stamp(1);
         let default_timestamp = Some(Timestamp(timestamp));
-        let context = convert::mutation::WriteContext { table, stamp, default_timestamp, request_id: b"" };
-        let mutation = convert::mutation::mutation(&context, key.clone(), mutation("all", row, value).changes).unwrap();
+        let context = trefoil_convert::mutation::WriteContext { table, stamp, default_timestamp, request_id: b"" };
+        let mutation = trefoil_convert::mutation::mutation(&context, key.clone(), mutation("all", row, value).changes).unwrap();
         let kind = RecordKind::Nameless { composer: NodeId(2), known_through: Stamp(0) };
         let record = CheckedRecord::encode(kind, table.keyspace, stamp, &mutation);
         let store = store(&state);
@@ -200,7 +196,7 @@ impl Site {
             limit_bytes: 1 << 20,
         };
         let (page, cost) = store.read_with_cost(&command, Access::CachedOnly).unwrap();
-        convert::peer::replica_page(page, &cost)
+        trefoil_convert::peer::replica_page(page, &cost)
     }
 
     /// The peers are in another region from now on, with the copies of the only keyspace, `far`.

@@ -4,15 +4,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::coordinate::workload::Shaped;
-use tokio::sync::oneshot;
-use trefoil::coordinator::Consistency;
-use trefoil::overload::Caller;
+use trefoil_cluster::coordinator::Consistency;
+use trefoil_cluster::overload::Caller;
 use trefoil_cql::native::{Parameters, consistency};
 use trefoil_proto::v1;
 use trefoil_proto::v1::peer_operation::Op;
 use trefoil_proto::v1::peer_reply::Result as PeerResult;
 use trefoil_proto::v1::pipe_answer::Result as Answer;
+
+use tokio::sync::oneshot;
+use crate::coordinate::workload::Shaped;
 
 use super::site::{self, OWN, Site};
 use crate::clock;

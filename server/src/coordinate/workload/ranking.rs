@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tonic::Code;
-use trefoil::model::ReadCost;
+use trefoil_model::ReadCost;
 
 use super::shape::Shape;
 

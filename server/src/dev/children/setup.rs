@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use serde_json::{Value, json};
-use trefoil::metadata::Epoch;
+use trefoil_meta::metadata::Epoch;
 
 use super::Cluster;
 use crate::dev::child::Child;

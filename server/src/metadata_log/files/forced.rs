@@ -9,9 +9,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use openraft::{CommittedLeaderId, EmptyNode};
-use trefoil::metadata::{Applied, ClusterState, ForcedRecovery, Survivor};
-use trefoil::model::cold::CollectMap;
-use trefoil::{Error, Result};
+use trefoil_meta::metadata::{Applied, ClusterState, ForcedRecovery, Survivor};
+use trefoil_model::cold::CollectMap;
+use trefoil_model::{Error, Result};
 
 use super::{Files, Position, Saved};
 use crate::metadata_log::types::{LogId, Membership, StoredMembership, Vote, VoterId};

@@ -4,8 +4,8 @@
 //! in place does not match either, unless it is from the latest run. Block-level snapshots and hard links keep identities and
 //! are not detected here.
 
-use trefoil::codec::frame::put_frame;
-use trefoil::{Error, Result};
+use trefoil_model::codec::frame::put_frame;
+use trefoil_model::{Error, Result};
 
 use super::{FORMAT_VERSION, Files};
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use tokio::time::sleep;
-use trefoil::metadata::{ForcedRecovery, Plan, PlanStart, Survivor, Target, TopologyChange};
+use trefoil_meta::metadata::{ForcedRecovery, Plan, PlanStart, Survivor, Target, TopologyChange};
 
 use super::*;
 use crate::in_process::Site;
@@ -188,7 +188,7 @@ async fn a_copy_from_before_the_promotion_is_suspect() {
     nodes.stop().await;
 }
 
-fn files_of(vfs: &MemoryVfs) -> trefoil::Result<Files> {
+fn files_of(vfs: &MemoryVfs) -> trefoil_model::Result<Files> {
     Files::open(Arc::new(vfs.clone()), Path::new("data"))
 }
 

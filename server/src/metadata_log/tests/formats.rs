@@ -44,5 +44,5 @@ fn what_no_node_writes_is_refused() {
     let end = log.len() as u64;
     put_frame(&mut log, end, &[3, 0]);
     vfs.open(Path::new("data/metadata/log")).unwrap().write_at(&log, 0).unwrap();
-    assert!(matches!(reopen(&files), Err(trefoil::Error::Corrupt(_))));
+    assert!(matches!(reopen(&files), Err(trefoil_model::Error::Corrupt(_))));
 }

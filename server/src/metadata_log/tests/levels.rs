@@ -1,8 +1,8 @@
 //! A cluster at level 1: entries above the level stay out of the log, and a pinned directory stays pinned.
 
 use prost::Message;
-use trefoil::metadata::{RestoreBegun, RestoredTable};
-use trefoil::model::{Column, ColumnId, ColumnKind, KeyspaceId, Table, TableId, TableOptions, Type};
+use trefoil_meta::metadata::{RestoreBegun, RestoredTable};
+use trefoil_model::{Column, ColumnId, ColumnKind, KeyspaceId, Table, TableId, TableOptions, Type};
 use trefoil_proto::v1::PinLevelCall;
 
 use super::*;

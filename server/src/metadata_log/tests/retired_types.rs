@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use trefoil::metadata::{ClusterState, Entry, Epoch, apply};
-use trefoil::model::TableId;
 use uuid::Uuid;
+use trefoil_meta::metadata::{ClusterState, Entry, Epoch, apply};
+use trefoil_model::TableId;
 
 use super::{propose, seed};
 use crate::in_process::{Nodes, PATIENCE};
@@ -13,8 +13,8 @@ use crate::metadata_log::retired::{RetiredTypes, between, encode};
 const KEYSPACE: &str = "CREATE KEYSPACE ks; USE ks";
 
 fn entries(script: &str) -> impl Iterator<Item = Entry> {
-    let statements = trefoil::cql::parse(script).unwrap().into_iter();
-    statements.map(|statement| trefoil::ddl::entry(statement, TableId(Uuid::new_v4())))
+    let statements = trefoil_meta::cql::parse(script).unwrap().into_iter();
+    statements.map(|statement| trefoil_cluster::ddl::entry(statement, TableId(Uuid::new_v4())))
 }
 
 fn table(ty: &str) -> String {

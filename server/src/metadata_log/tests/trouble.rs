@@ -1,7 +1,7 @@
 //! What a voter must outlast, and what it says where it cannot.
 
 use futures_util::future::BoxFuture;
-use trefoil::vfs::faulty::{Fault, FaultyVfs, Operation};
+use trefoil_storage::vfs::faulty::{Fault, FaultyVfs, Operation};
 
 use super::*;
 use crate::net::rpc::PeerRpc;

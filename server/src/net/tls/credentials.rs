@@ -15,8 +15,8 @@ use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, RootCertStore, ServerConfig, SupportedProtocolVersion};
-use trefoil::metadata::PinnedAuthority;
-use trefoil::model::NodeId;
+use trefoil_meta::metadata::PinnedAuthority;
+use trefoil_model::NodeId;
 use trefoil_certs::{self as certs, Description, Holder};
 
 use super::refusal::explain;
@@ -89,8 +89,7 @@ fn read(file: &Path) -> Result<Vec<u8>, String> {
 impl Credentials {
     /// Fails unless the peers of a node of `cluster` with the same CAs would accept these files now.
     pub(super) fn new(files: &Files, config: &TlsConfig, cluster: &str) -> Result<Credentials, TlsError> {
-        #[expect(deprecated, reason = "all cryptography uses ring; see decision 0004")]
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let authorities = certs::read_certificates(&files.ca).map_err(|reason| TlsError::ca(config, reason))?;
         let mut roots = RootCertStore::empty();
         for (der, _) in &authorities {

@@ -11,7 +11,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
 
-use trefoil::metadata::PinnedAuthority;
+use trefoil_meta::metadata::PinnedAuthority;
 use trefoil_certs::{NodeIssuer, NodeKey, Validity};
 
 use super::credentials::{Credentials, Files};

@@ -14,7 +14,7 @@ use std::task::{Context, Poll};
 use futures_util::task::AtomicWaker;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use trefoil::metadata::{CertificateFacts, Revocations};
+use trefoil_meta::metadata::{CertificateFacts, Revocations};
 use trefoil_certs::{Description, Holder, now_s};
 use trefoil_proto::v1::SeenCertificate;
 

@@ -34,7 +34,7 @@ use rustls::pki_types::ServerName;
 use tokio::io::BufReader;
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, client};
-use trefoil::model::NodeId;
+use trefoil_model::NodeId;
 use trefoil_certs::{self as certs, Description, Holder, Validity};
 use trefoil_proto::v1::SeenCertificate;
 

@@ -12,7 +12,7 @@ use rcgen::{
 };
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
-use trefoil::model::NodeId;
+use trefoil_model::NodeId;
 use trefoil_certs::{Authority, Directory, Validity, now_s, read_certificates};
 
 use super::credentials::Files;

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::atomic::AtomicUsize;
 
 use tokio::time::timeout;
-use trefoil::backup::objects::sections::PartSections;
-use trefoil::backup::{Index, Manifest, Part, Phase, Piece, layout};
-use trefoil::model::Stamp;
+use trefoil_backup::objects::objects::sections::PartSections;
+use trefoil_backup::objects::{Index, Manifest, Part, Phase, Piece, layout};
+use trefoil_model::Stamp;
 use trefoil_s3::{Call, Fault, Faulty, Memory, ObjectStore};
 
 use super::*;
@@ -107,7 +107,7 @@ impl Tried {
     }
 
     /// Waits until the backup is over.
-    async fn end(&self, backup: uuid::Uuid) -> trefoil::backup::Intent {
+    async fn end(&self, backup: uuid::Uuid) -> trefoil_backup::objects::Intent {
         let ended = timeout(PATIENCE, async {
             loop {
                 let intents = self.archive(1).intents().await.unwrap_or_default();

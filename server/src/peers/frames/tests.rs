@@ -9,9 +9,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use futures_util::FutureExt;
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf, duplex};
 use tokio::net::TcpListener;
-use trefoil::metadata::{Birth, Level, Member, birth_at};
-use trefoil::model::{NodeId, VnodeBits};
-use trefoil::ring::Zone;
+use trefoil_meta::metadata::{Birth, Level, Member, birth_at};
+use trefoil_model::{NodeId, VnodeBits};
+use trefoil_meta::ring::Zone;
 use trefoil_proto::v1::{Hello, PeerOperation, PeerReply, peer_operation};
 
 use super::*;

@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use tokio::io::{AsyncWriteExt, duplex};
-use trefoil_proto::convert::link_frames::{END, PREAMBLE, put_frame};
+use trefoil_convert::link_frames::{END, PREAMBLE, put_frame};
 use trefoil_proto::v1::PeerMessage;
 
 use super::*;

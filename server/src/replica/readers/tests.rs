@@ -3,8 +3,8 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use tokio::sync::mpsc;
-use trefoil::model::TokenRange;
-use trefoil::vfs::memory::MemoryVfs;
+use trefoil_model::TokenRange;
+use trefoil_storage::vfs::memory::MemoryVfs;
 
 use super::*;
 use crate::replica::empty_store::store;

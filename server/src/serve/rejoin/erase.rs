@@ -13,8 +13,8 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use trefoil::snapshot::{Cause, Directory};
-use trefoil::vfs::disk::DiskVfs;
+use trefoil_storage::snapshot::{Cause, Directory};
+use trefoil_storage::vfs::disk::DiskVfs;
 
 use crate::join;
 
@@ -63,7 +63,7 @@ pub(super) fn finish(directory: &Path) -> Result<(), String> {
 /// Removes the snapshots that the node itself would have removed by `now_us`, and such ones of earlier nodes.
 pub(super) fn prune_snapshots(directory: &Path, now_us: i64, kept_days: u64) {
     let kept_us = i64::try_from(kept_days).unwrap_or(i64::MAX).saturating_mul(86_400 * 1_000_000);
-    let prune = |snapshots: Directory| -> trefoil::Result<()> {
+    let prune = |snapshots: Directory| -> trefoil_model::Result<()> {
         for snapshot in snapshots.find()?.whole {
             let has_expired = snapshot.cause.is_own() && now_us.saturating_sub(snapshot.made_at_us) > kept_us;
             if has_expired || snapshot.cause == Cause::Backup {

@@ -3,9 +3,9 @@
 //! A dead node retires only once its vnodes have been rebuilt from a quorum, or an operator has accepted their loss. In
 //! the second case its directory is what the operator had given up on, so it is kept.
 
-use trefoil::metadata::{ClusterState, Level};
-use trefoil::model::NodeId;
-use trefoil::ring::NodeState;
+use trefoil_meta::metadata::{ClusterState, Level};
+use trefoil_model::NodeId;
+use trefoil_meta::ring::NodeState;
 use trefoil_proto::v1::{NodeFate, NodeRecord};
 
 /// The history merges a loss into one that is minutes older, so a node that knows of a loss may have missed a part of

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use proptest::prelude::*;
 
 use super::*;
-use crate::model::arbitrary::{Users, any_type, any_value, two_values};
-use crate::model::{Field, UserType, Value};
+use crate::arbitrary::{Users, any_type, any_value, two_values};
+use crate::{Field, UserType, Value};
 
 fn bytes(hex: &str) -> Bytes {
     let digits: Vec<char> = hex.chars().filter(|char| !char.is_whitespace()).collect();

@@ -35,7 +35,7 @@ impl Plain {
             .behavior_version(BehaviorVersion::latest())
             .credentials_provider(Credentials::new(ACCESS_KEY, SECRET_KEY, None, None, "bench"))
             .region(Region::new("us-east-1"))
-            .http_client(Builder::new().tls_provider(Provider::Rustls(CryptoMode::Ring)).build_https())
+            .http_client(Builder::new().tls_provider(Provider::Rustls(CryptoMode::AwsLc)).build_https())
             .endpoint_url(bucket.endpoint())
             .force_path_style(true)
             .retry_config(RetryConfig::disabled())

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use trefoil::codec::CheckedRecord;
-use trefoil::memtable::Memtable;
-use trefoil::model::{ClusteringKey, Direction, Fragment, PartitionKey, Slice};
+use trefoil_model::codec::CheckedRecord;
+use trefoil_storage::memtable::Memtable;
+use trefoil_model::{ClusteringKey, Direction, Fragment, PartitionKey, Slice};
 
 use crate::Result;
 

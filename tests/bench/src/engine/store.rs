@@ -3,11 +3,11 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use trefoil::codec::CheckedRecord;
-use trefoil::compaction::Unpaced;
-use trefoil::model::{ColumnId, CompactionOptions, Direction, Durability, Order, ReadCommand, Slice, Target, Type};
-use trefoil::store::{Access, Store, StoreOptions, TableSpec};
-use trefoil::vfs::disk::DiskVfs;
+use trefoil_model::codec::CheckedRecord;
+use trefoil_storage::compaction::Unpaced;
+use trefoil_model::{ColumnId, CompactionOptions, Direction, Durability, Order, ReadCommand, Slice, Target, Type};
+use trefoil_storage::store::{Access, Store, StoreOptions, TableSpec};
+use trefoil_storage::vfs::disk::DiskVfs;
 
 use super::log;
 use crate::{Result, data};

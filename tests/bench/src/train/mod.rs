@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use trefoil::cql;
+use trefoil_meta::cql;
 use trefoil_client::{Client, Consistency};
 
 use crate::backup::bucket::Bucket;

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::Write;
 use std::path::Path;
 
-use trefoil::codec::CheckedRecord;
+use trefoil_model::codec::CheckedRecord;
 
 use crate::Result;
 use crate::engine::Durable;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{PoisonError, RwLock};
 
 use bytes::Bytes;
-use trefoil::codec::mutation::MutationParts;
+use trefoil_model::codec::mutation::MutationParts;
 
 const SHARDS: usize = 16;
 

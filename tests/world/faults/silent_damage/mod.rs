@@ -19,7 +19,7 @@ use std::time::Duration;
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 use tokio::time::sleep;
-use trefoil::model::{Mutation, Table, Vnode};
+use trefoil_model::{Mutation, Table, Vnode};
 use trefoil_proto::v1::RepairJob;
 
 use self::mutations::{COLUMNS, Damage, Partition, partition_key};

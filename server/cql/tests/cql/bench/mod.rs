@@ -6,8 +6,8 @@ mod node;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use trefoil::model::Type;
-use trefoil::requests::{SerialLevel, SerialRequest};
+use trefoil_model::Type;
+use trefoil_cluster::requests::{SerialLevel, SerialRequest};
 use trefoil_cql::execution::{BoundValue, EncodedRows, Options, Rows};
 use trefoil_cql::meter::CpuClock;
 use trefoil_cql::native::{Metadata, ProtocolVersion, Response};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use trefoil::model::Type;
+use trefoil_model::Type;
 use trefoil_cql::execution::{BoundValue, ColumnSpec};
 use trefoil_cql::native::ProtocolVersion::{V3, V4};
 use trefoil_cql::native::{Event, Framing, Parameters, Prepared, ProtocolVersion, Request, Response};

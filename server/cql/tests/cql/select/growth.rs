@@ -1,7 +1,7 @@
 //! A query costs what it returns, however large its partitions and collections are.
 
 use proptest::prelude::{ProptestConfig, proptest};
-use trefoil::metadata::Level;
+use trefoil_meta::metadata::Level;
 use trefoil_cql::execution::BoundValue;
 
 use crate::bench::{Bench, Node, lines};

@@ -1,6 +1,6 @@
 //! LIKE, SASI indexes and analyzers.
 
-use trefoil::requests::SerialLevel;
+use trefoil_cluster::requests::SerialLevel;
 use trefoil_cql::ErrorKind;
 use trefoil_cql::execution::Options;
 

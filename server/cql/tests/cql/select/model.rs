@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use proptest::prelude::{ProptestConfig, any, proptest};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use trefoil::model::Token;
+use trefoil_model::Token;
 
 use super::{fast_clock, pages};
 use crate::bench::Bench;

@@ -1,6 +1,6 @@
 //! Vector search.
 
-use trefoil::model::Token;
+use trefoil_model::Token;
 use trefoil_cql::ErrorKind;
 
 use super::pages;

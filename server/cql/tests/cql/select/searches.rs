@@ -1,6 +1,6 @@
 //! Queries that replicas filter or look up in an index.
 
-use trefoil::model::Token;
+use trefoil_model::Token;
 
 use super::{GRID, grid};
 use crate::bench::Bench;

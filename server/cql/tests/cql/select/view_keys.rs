@@ -1,6 +1,6 @@
 //! Rows whose keys in a materialized view are empty, or too long for a table.
 
-use trefoil::metadata::Level;
+use trefoil_meta::metadata::Level;
 use trefoil_cql::ErrorKind;
 
 use super::pages;

@@ -1,6 +1,6 @@
 //! The results, errors and warnings of schema statements.
 
-use trefoil::model::Timestamps;
+use trefoil_model::Timestamps;
 use trefoil_cql::ErrorKind;
 use trefoil_cql::system::{schema_changes, schema_version};
 

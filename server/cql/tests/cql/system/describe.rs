@@ -1,7 +1,7 @@
 //! DESCRIBE.
 
-use trefoil::cql::spelling::without_classes;
-use trefoil::model::{Table, TableOptions};
+use trefoil_meta::cql::spelling::without_classes;
+use trefoil_model::{Table, TableOptions};
 use trefoil_cql::describe::Describer;
 use trefoil_cql::syntax::{self, Statement};
 use trefoil_cql::{ErrorKind, Result};

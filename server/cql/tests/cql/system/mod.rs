@@ -15,14 +15,14 @@ mod views;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use trefoil::ddl::{RegionMap, plan};
-use trefoil::metadata::{self, Applied, Birth, ClusterState, Entry, Epoch, Level, Object, Verdict, apply, birth_at};
-use trefoil::model::{NodeId, TableId, Value, VnodeBits};
-use trefoil::ring::Zone;
-use trefoil::store::VnodeEstimate;
+use uuid::Uuid;
+use trefoil_cluster::ddl::{RegionMap, plan};
+use trefoil_meta::metadata::{self, Applied, Birth, ClusterState, Entry, Epoch, Level, Object, Verdict, apply, birth_at};
+use trefoil_model::{NodeId, TableId, Value, VnodeBits};
+use trefoil_meta::ring::Zone;
+use trefoil_storage::store::VnodeEstimate;
 use trefoil_cql::Result;
 use trefoil_cql::system::{self, Facts, Member, SchemaChange, Viewer};
-use uuid::Uuid;
 
 /// The columns of a row that are not null.
 type Row = BTreeMap<String, Value>;

@@ -1,7 +1,7 @@
 //! What DESCRIBE and `system_schema` show of earlier statements, and the warnings about meaningless ones.
 
-use trefoil::metadata::Entry;
-use trefoil::model::AlterTable;
+use trefoil_meta::metadata::Entry;
+use trefoil_model::AlterTable;
 use trefoil_cql::ErrorKind;
 
 use super::World;
@@ -29,7 +29,7 @@ fn the_class_of_an_index_reads_back_as_it_was_written() {
         assert_eq!(world.lines("system_schema.indexes", &["options"]), [format!("class_name: {class}, target: v")]);
 
         let index = &world.state.tables().next().unwrap().options.indexes[0];
-        assert_eq!(trefoil::cql::spelling::index_class(index), format!("USING '{class}'"));
+        assert_eq!(trefoil_meta::cql::spelling::index_class(index), format!("USING '{class}'"));
     }
 }
 
@@ -52,7 +52,7 @@ fn classes_are_shown_as_they_were_last_given() {
     // `trefoil schema show` keeps to Trefoil's own terms.
     let (state, keyspace) = (&world.state, world.state.keyspace_named("ks").unwrap());
     let (inert, tables) = (state.keyspace_options(keyspace.id).unwrap(), state.tables().map(|table| &**table));
-    let own = trefoil::cql::describe(keyspace, inert, [], tables);
+    let own = trefoil_meta::cql::describe(keyspace, inert, [], tables);
     assert!(
         own.contains("compaction = {'scaling': 'L8', 'target_size_mib': '160'}") && !own.contains("Strategy"),
         "{own}"

@@ -1,6 +1,6 @@
 //! The translation of permissions.
 
-use trefoil::metadata::{Entry, Permit, RoleAction, RoleChange};
+use trefoil_meta::metadata::{Entry, Permit, RoleAction, RoleChange};
 use trefoil_cql::syntax::{self, RoleStatement, Statement};
 use trefoil_cql::{Result, roles};
 

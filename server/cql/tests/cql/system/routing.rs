@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::{ProptestConfig, any, prop};
 use proptest::proptest;
-use trefoil::metadata::{Entry, Fingerprint, JoinChange, Plan, TokenRecord, TopologyChange};
-use trefoil::model::{NodeId, Stamp, Token, Value, Vnode};
-use trefoil::ring::Phase;
-use trefoil::topology::{self, Goal, Limits, Observations};
-use trefoil_cql::system::{self, ChangeKind, RingEvent, RingWatcher, schema_changes};
 use uuid::Uuid;
+use trefoil_meta::metadata::{Entry, Fingerprint, JoinChange, Plan, TokenRecord, TopologyChange};
+use trefoil_model::{NodeId, Stamp, Token, Value, Vnode};
+use trefoil_meta::ring::Phase;
+use trefoil_cluster::topology::{self, Goal, Limits, Observations};
+use trefoil_cql::system::{self, ChangeKind, RingEvent, RingWatcher, schema_changes};
 
 use super::{World, address, member, show};
 

@@ -1,8 +1,8 @@
 //! SASI declarations: their rules, and how the schema shows them.
 
-use trefoil::cql::Statement;
-use trefoil::metadata::{Entry, Level};
-use trefoil::model::CreateIndex;
+use trefoil_meta::cql::Statement;
+use trefoil_meta::metadata::{Entry, Level};
+use trefoil_model::CreateIndex;
 use trefoil_cql::ErrorKind;
 
 use super::World;

@@ -7,7 +7,7 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, HashSet};
 
 use serde_json::Value as Json;
-use trefoil::model::Type;
+use trefoil_model::Type;
 use trefoil_cql::execution::{BoundValue, ColumnSpec};
 use trefoil_cql::statement::Statement;
 use trefoil_cql::{Error, Result, json, syntax};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tonic::metadata::AsciiMetadataValue;
 use tonic::{Request, Status};
-use trefoil::model::Instant;
+use trefoil_model::Instant;
 
 use crate::api::grpc::deadline;
 use crate::api::grpc::middleware::guard;

@@ -24,7 +24,7 @@ use std::time::Duration;
 use futures_util::{Stream, stream};
 use tokio::sync::oneshot;
 use tonic::{Code, Request, Response, Status, Streaming};
-use trefoil::metadata::{Object, Right};
+use trefoil_meta::metadata::{Object, Right};
 use trefoil_proto::convert::schema::table_id_to_model;
 use trefoil_proto::v1;
 use trefoil_proto::v1::data_server::Data;

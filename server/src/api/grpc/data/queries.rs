@@ -11,7 +11,7 @@ use bytes::Bytes;
 use prost::Message;
 use tokio::sync::oneshot;
 use tonic::{Code, Request, Response, Status};
-use trefoil::model::{Stamp, Timestamp};
+use trefoil_model::{Stamp, Timestamp};
 use trefoil_cql::modify::Modification;
 use trefoil_cql::native::{Parameters, consistency};
 use trefoil_cql::statement::{Plan, Statement};

@@ -4,7 +4,7 @@ use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use tonic::{Code, Status};
-use trefoil::model::{Stamp, Type};
+use trefoil_model::{Stamp, Type};
 use trefoil_cql::json::plain;
 use trefoil_proto::convert::types;
 use trefoil_proto::v1::value::Kind;

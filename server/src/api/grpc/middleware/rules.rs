@@ -1,8 +1,8 @@
 //! Every RPC of the client port and the right that it needs. While authentication is required, an RPC that is not
 //! listed here is never served.
 
-use trefoil::metadata::Right::{Admin, Backup, Monitor, Repair, Restore};
-use trefoil::metadata::{Object, Right};
+use trefoil_meta::metadata::Right::{Admin, Backup, Monitor, Repair, Restore};
+use trefoil_meta::metadata::{Object, Right};
 
 use crate::auth::{Call, Denial};
 

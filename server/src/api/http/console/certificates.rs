@@ -7,7 +7,7 @@ use axum::extract::State;
 use axum::response::Response;
 use serde_json::{Value, json};
 use tonic::{Code, Status};
-use trefoil::metadata::{Object, Right};
+use trefoil_meta::metadata::{Object, Right};
 use trefoil_proto::v1;
 
 use super::{Console, Failure, json_response};

@@ -35,7 +35,7 @@ use serde_json::{Value, json};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::{Code, Status};
-use trefoil::metadata::{Object, Right};
+use trefoil_meta::metadata::{Object, Right};
 
 use super::guard::refuse;
 use super::{Condition, Health};

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tonic::Status;
-use trefoil::model::Type;
+use trefoil_model::Type;
 use trefoil_proto::convert::types::result_column_to_model;
 use trefoil_proto::convert::value::to_bytes;
 use trefoil_proto::v1;

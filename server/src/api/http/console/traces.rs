@@ -10,7 +10,7 @@ use tonic::{Code, Status};
 use trefoil_proto::v1;
 
 use super::{Console, Failure, json_response};
-use crate::admin::diagnosis::traces::Traces;
+use crate::features::diagnosis::admin::traces::Traces;
 use crate::auth::Call;
 use crate::metrics::outcome_name;
 

@@ -1,0 +1,3 @@
+//! The replay of logged batches.
+
+pub(crate) mod job;

@@ -1,0 +1,5 @@
+//! Change streams.
+
+pub(crate) mod feed;
+pub(crate) mod grpc;
+pub(crate) mod pull;

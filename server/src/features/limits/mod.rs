@@ -1,0 +1,4 @@
+//! Traffic limits.
+
+pub(crate) mod admin;
+pub(crate) mod grpc;

@@ -1,0 +1,4 @@
+//! Schema changes and scripts.
+
+pub(crate) mod admin;
+pub(crate) mod grpc;

@@ -1,0 +1,5 @@
+//! Roles, certificates and join tokens.
+
+pub(crate) mod admin;
+pub(crate) mod certificates;
+pub(crate) mod grpc;

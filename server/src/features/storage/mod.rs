@@ -1,0 +1,3 @@
+//! Flushes, compactions, snapshots and hints.
+
+pub(crate) mod admin;

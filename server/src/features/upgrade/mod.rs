@@ -1,0 +1,4 @@
+//! Upgrades of the cluster level.
+
+pub(crate) mod admin;
+pub(crate) mod grpc;

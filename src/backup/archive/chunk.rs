@@ -1,0 +1,127 @@
+//! Builds the next chunk of a node's archived commit log.
+//!
+//! The closed timestamp is read first and the log after it, so every record up to that timestamp is in what was read.
+//! If reading ended early, for its size or at damage, the chunk repeats the closed timestamp of the one before.
+//!
+//! A chunk may claim the *drained watermark* instead, if that is later. No write up to it is acknowledged any more, so
+//! each that was acknowledged is already in the logs of the replicas that counted for it.
+
+use trefoil_model::{Result, Identity, Stamp};
+use trefoil_storage::commitlog::{LogRange, Position, Since};
+use trefoil_meta::metadata::Level;
+use trefoil_storage::received::ReceivedSets;
+use trefoil_storage::store::Store;
+
+use super::batches;
+use super::states::PendingStates;
+use crate::objects::objects::batch_checkpoint::BatchCheckpoint;
+use crate::objects::{Piece, PieceHead, StateAt};
+
+/// The approximate size limit of a chunk's records, in bytes.
+pub const CHUNK_BYTES: usize = 16 << 20;
+
+/// Where the archived log of a node ends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct End {
+    /// The number of the last chunk, or 0 if there is none.
+    pub number: u64,
+    /// The commit log position at which that chunk ends.
+    pub to: Position,
+    /// The closed timestamp of that chunk.
+    pub told: Stamp,
+}
+
+/// The contents of the chunk after an [`End`].
+pub struct NextChunk {
+    /// The end of the archive once this chunk is in it.
+    pub end: End,
+    /// The records.
+    pub range: LogRange,
+    /// The metadata versions. Pass their number to [`PendingStates::told`] after the upload.
+    pub states: Vec<StateAt>,
+    /// Whether part of the log before it is lost.
+    pub is_after_gap: bool,
+    /// Whether another chunk is due at once.
+    pub has_more: bool,
+    checkpoint: Option<BatchCheckpoint>,
+    level: Level,
+}
+
+impl NextChunk {
+    /// Reads the commit log after `last`. If part of it has been removed, reads the rest. Every coordinator must have
+    /// finished all writes up to `drained`.
+    pub fn read(store: &Store, states: &PendingStates, last: End, drained: Stamp) -> Result<NextChunk> {
+        let closed = store.close_through(Stamp::default());
+        // A log that has failed is still archived as far as it is durable.
+        let closed = match drained > closed.max(last.told) {
+            true => store.replication_log().sync_through(drained).map_or(closed, |synced| synced.max(closed)),
+            false => closed,
+        };
+
+        let mut from = last.to;
+        let mut is_after_gap = false;
+        let range = loop {
+            match store.replication_log().log_since(from, CHUNK_BYTES)? {
+                Since::Records(range) => break range,
+                Since::Gone { first } => from = first,
+                // The directory is older than the archive, so its log starts anew.
+                Since::Ahead { .. } => from = store.log_first(),
+            }
+            is_after_gap = true;
+        };
+
+        let (states, until) = states.next();
+        let bytes: usize = range.records.iter().map(|logged| logged.record.bytes().len()).sum();
+        let is_cut = bytes >= CHUNK_BYTES || range.ends_at_damage;
+        let told = if is_cut { last.told } else { closed.min(until).max(last.told) };
+
+        let end = End { number: last.number + 1, to: range.to, told };
+        Ok(NextChunk {
+            end,
+            range,
+            states,
+            is_after_gap,
+            has_more: is_cut || until < closed,
+            checkpoint: None,
+            level: store.format_level(),
+        })
+    }
+
+    /// Adds a checkpoint of the logged batches that are open at the HLC time `now`, if one can be taken. Without it,
+    /// restores read further back in the log. Needs cluster level 3. Blocks.
+    pub fn add_checkpoint(&mut self, store: &Store, now: Stamp) {
+        if store.replication_log().has_inserted(self.range.from) {
+            self.checkpoint = batches::checkpoint(store, now).unwrap_or_else(|error| {
+                tracing::debug!(%error, "cannot scan for logged batches; the log chunk gets no checkpoint");
+                None
+            });
+        }
+    }
+
+    /// Converts the chunk into the object to upload.
+    pub fn into_piece(self, identity: Identity, made_at: Stamp) -> Piece {
+        let head = PieceHead {
+            cluster: identity.cluster,
+            node: identity.node,
+            number: self.end.number,
+            from: self.range.from,
+            to: self.end.to,
+            told: self.end.told,
+            made_at,
+            records: 0,
+            stamps: None,
+            names: ReceivedSets::new(),
+            states: self.states,
+        };
+
+        let piece = match self.level >= Level::FOUR {
+            true => Piece::with_zstd(head, &self.range.records, identity.vnode_bits),
+            false => Piece::new(head, &self.range.records, identity.vnode_bits),
+        };
+        let piece = match &self.checkpoint {
+            Some(checkpoint) => piece.with_checkpoint(checkpoint),
+            None => piece,
+        };
+        if self.level >= Level::SEVEN { piece.with_state_deltas() } else { piece }
+    }
+}

@@ -1,0 +1,77 @@
+//! Reads the copies that borrow their SSTables from another replica ([`crate::objects::objects::sharing`]).
+//!
+//! **Invariant:** in a resolved point in time, each SSTable belongs to the one source whose node wrote it.
+//!
+//! Tables that are not borrowed are read from the node's own SSTables. Those date from its snapshot and not from its
+//! mark, so `separate` gives the part the snapshot's log position back.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use uuid::Uuid;
+use trefoil_storage::commitlog::Logged;
+use trefoil_model::{NodeId, TableId};
+use trefoil_storage::received::{ReceivedSets, Slice};
+
+use super::point_in_time::{PointInTime, Source};
+use crate::objects::objects::sections::PartSections;
+use crate::objects::objects::sharing::Watermarks;
+use crate::objects::{Part, StoredFile};
+
+impl PointInTime<'_> {
+    /// The nodes that wrote the SSTables of these `copies` of a vnode of `table`, or of its ordinary tables.
+    pub fn file_sources(&self, copies: &[NodeId], slice: Slice, table: Option<TableId>) -> Vec<NodeId> {
+        let source = |node: &NodeId| self.supplier(*node, slice, table).map_or(*node, |(supplier, _)| supplier);
+        copies.iter().map(source).collect::<BTreeSet<NodeId>>().into_iter().collect()
+    }
+
+    /// Whether a record in the log of `node` must not be merged with the SSTables of its copy.
+    pub(super) fn is_in_files(&self, node: NodeId, slice: Slice, logged: &Logged) -> bool {
+        match self.supplier(node, slice, Some(logged.record.table())) {
+            Some((_, watermarks)) => watermarks.supersede(&logged.record),
+            None => self.sources.get(&node).is_none_or(|source| source.is_in_files(logged)),
+        }
+    }
+
+    pub(super) fn supplier(&self, node: NodeId, slice: Slice, table: Option<TableId>) -> Option<(NodeId, Watermarks)> {
+        self.findings.sections.get(&node)?.sharing.supplier(slice, table)
+    }
+}
+
+/// Leaves every source with only its own SSTables and their log position. A supplier that is not a source, for example
+/// because it died during the backup, is added as a source without a log. Returns the suppliers that were added.
+pub(super) fn separate(
+    sources: &mut BTreeMap<NodeId, Source>,
+    sections: &mut BTreeMap<NodeId, PartSections>,
+) -> BTreeSet<NodeId> {
+    let listed: BTreeSet<NodeId> = sources.keys().copied().collect();
+    let mut unlisted: BTreeMap<NodeId, (Part, BTreeMap<Uuid, StoredFile>, PartSections)> = BTreeMap::new();
+
+    for (node, source) in sources.iter_mut() {
+        let Some(own) = sections.get(node).filter(|own| !own.sharing.borrowed.is_empty()) else { continue };
+        source.part.position = own.sharing.snapshot_position;
+        for file in std::mem::take(&mut source.part.files) {
+            match own.sharing.suppliers.get(&file.meta.id) {
+                None => source.part.files.push(file),
+                Some(supplier) if listed.contains(supplier) => {}
+                Some(supplier) => {
+                    let (_, files, bounds) = unlisted
+                        .entry(*supplier)
+                        .or_insert_with(|| (source.part.clone(), BTreeMap::new(), PartSections::default()));
+                    bounds.token_bounds.extend(own.token_bounds.get_key_value(&file.meta.id));
+                    files.insert(file.meta.id, file);
+                }
+            }
+        }
+    }
+
+    let nodes = unlisted.keys().copied().collect();
+    for (node, (like, files, bounds)) in unlisted {
+        let part = Part { node, files: files.into_values().collect(), received: ReceivedSets::new(), ..like };
+        sources.insert(node, Source { part, pieces: Vec::new(), names: ReceivedSets::new() });
+        sections.insert(node, bounds);
+    }
+    nodes
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,104 @@
+//! The data model as plain values, and its encodings ([`codec`]). There are no files and no clock here.
+//!
+//! ```text
+//! Keyspace ─► Table ─► Partition   key, token; Deletion?; static Row?
+//!                        │
+//!                        ├─► Row      ClusteringKey; Liveness? (the marker); Deletion?; Cells by column id;
+//!                        │          Complex columns: Deletion?; Cells by path
+//!                        └─► Range    Bound .. Bound; Deletion
+//! ```
+//!
+//! [`reconcile`] merges two versions of any item. It is a pure function of the stored fields: commutative, associative,
+//! idempotent, and independent of when a replica compacted or read its clock. [`merge`] applies it to any number of
+//! sorted streams. All values are in CQL's serialized form; [`Value`] is their typed representation.
+
+// The tests of other crates include `arbitrary` and `naive` too.
+#[cfg(test)]
+extern crate self as trefoil_model;
+
+#[cfg(test)]
+pub(crate) mod arbitrary;
+pub mod calendar;
+pub mod catch_up;
+pub(crate) mod cell;
+pub mod codec;
+mod error;
+mod invalid;
+pub mod change_log;
+pub mod cold;
+pub mod collection;
+pub(crate) mod column_match;
+pub mod compaction;
+pub(crate) mod complex;
+pub(crate) mod cost;
+pub(crate) mod counter;
+pub mod ddl;
+pub mod decimal;
+mod duration;
+pub(crate) mod fragment;
+pub(crate) mod index;
+pub mod inert;
+pub mod invariant;
+pub mod key;
+pub(crate) mod level;
+pub mod list;
+pub(crate) mod lone;
+pub mod merge;
+pub(crate) mod mutation;
+#[cfg(test)]
+pub(crate) mod naive;
+pub(crate) mod name;
+pub(crate) mod ordered;
+pub mod pacing;
+pub(crate) mod purge;
+pub(crate) mod query;
+pub(crate) mod ranges;
+pub mod reconcile;
+pub(crate) mod row;
+pub mod schema;
+pub mod shell;
+pub(crate) mod storage_options;
+pub mod text;
+pub(crate) mod tie;
+pub mod time;
+pub(crate) mod token;
+pub mod types;
+pub mod usertype;
+pub mod value;
+pub(crate) mod view;
+
+pub use cell::{Cell, CellKind, Deletion, Liveness, LivenessKind};
+pub use compaction::{CompactionOptions, Scaling};
+pub use complex::Complex;
+pub use cost::ReadCost;
+pub use counter::{Counter, Shard};
+pub use ddl::{
+    AlterTable, AlterType, ColumnDefinition, CreateKeyspace, CreateTable, CreateType, DdlStatement, DropKeyspace,
+    DropTable, DropType, OptionChanges, TruncateTable,
+};
+pub use error::{Class, Corrupt, Error, Result};
+pub use invalid::Invalid;
+pub use fragment::{Direction, Fragment, PartitionHeader};
+pub(crate) use index::{CLASS_OPTION, SASI_CLASS};
+pub use index::{CreateIndex, DropIndex, Index, IndexKind, IndexTarget};
+pub use inert::{InertOptions, InertValue};
+pub use key::{Bound, ClusteringKey, Edge, PartitionKey, Slice};
+pub use lone::{Glance, Lone};
+pub use merge::{Merge, Reconcile, Step, Stream};
+pub use mutation::{Mutation, MutationBuilder, RangeDeletion};
+pub use name::{Identity, MutationName, NodeId};
+pub use purge::PurgeBy;
+pub use query::{Page, PageEnd, PagePosition, ReadCommand, RowPosition, ScanRange, Target};
+pub use ranges::Ranges;
+pub use row::{Place, Row};
+pub use schema::{
+    Column, ColumnId, ColumnKind, Durability, InternalTable, Keyspace, KeyspaceId, LiveColumns, Order, Table, TableId,
+    TableOptions, Timestamps,
+};
+pub(crate) use time::{COMMIT_WINDOW_US, DOUBT_US_MAX};
+pub use time::{Instant, Stamp, Timestamp};
+pub use token::{Token, TokenRange, Vnode, VnodeBits, fingerprint};
+pub use types::Type;
+pub use usertype::{Field, UserType, UserTypes};
+pub use value::Value;
+pub use view::{View, ViewAction, ViewChange, ViewCondition};
