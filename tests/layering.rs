@@ -289,7 +289,9 @@ fn buckets_are_opened_in_one_place() {
 #[test]
 fn one_component_of_the_store_names_and_publishes_sstables() {
     let mut faults = Vec::new();
-    for source in sources("src/storage/store").iter().filter(|source| !source.path.starts_with("src/storage/store/files/")) {
+    for source in
+        sources("src/storage/store").iter().filter(|source| !source.path.starts_with("src/storage/store/files/"))
+    {
         for (number, line) in source.statements() {
             for (api, exempt) in OWNED_BY_STORE_FILES {
                 if line.contains(api) && !exempt.contains(&source.path.as_str()) {

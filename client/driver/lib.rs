@@ -46,14 +46,16 @@ pub use retry::Repetition;
 pub use row::{CellMetadata, ElementMetadata, FromRow, Heading, Row, path_type};
 pub use schema::TableView;
 pub use tls::Tls;
-/// Parses CQL schema statements for [`Client::apply`].
-pub use trefoil_meta::cql::parse as parse_cql;
-pub use trefoil_meta::metadata::{AdaptiveLimit, BucketPath, Grant, Quota, Right, Scope, Subject as QuotaSubject, TrafficLimits};
-pub use trefoil_model::{Token, TokenRange, Type, Value};
 #[cfg(feature = "certs")]
 #[doc(inline)]
 pub use trefoil_certs as certs;
 pub use trefoil_derive::{FromRow, FromValue, IntoValue, ToRow};
+/// Parses CQL schema statements for [`Client::apply`].
+pub use trefoil_meta::cql::parse as parse_cql;
+pub use trefoil_meta::metadata::{
+    AdaptiveLimit, BucketPath, Grant, Quota, Right, Scope, Subject as QuotaSubject, TrafficLimits,
+};
+pub use trefoil_model::{Token, TokenRange, Type, Value};
 pub use trefoil_proto::v1::{
     ApplySchemaRequest, ApplySchemaResponse, Consistency, Outcome, ReadCost, SerialConsistency, WriteResult,
 };

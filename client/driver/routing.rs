@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use smallvec::SmallVec;
+use trefoil_meta::ring::{Node, NodeState, Ring, Zone};
 use trefoil_model::cold::CollectMap;
 use trefoil_model::{Keyspace, KeyspaceId, NodeId, Token, VnodeBits};
-use trefoil_meta::ring::{Node, NodeState, Ring, Zone};
 use trefoil_proto::v1;
 
 /// The minimum number of nodes in a plan, if that many are available. A request whose replicas are unreachable goes to

@@ -13,9 +13,9 @@ use trefoil_proto::convert::value::{null, raw};
 use trefoil_proto::v1::value::Kind;
 use trefoil_proto::v1::{self, InvalidDetail};
 
-use packed::PackedRows;
 use crate::error::{Error, Result};
 use crate::value::{FromValue, read};
+use packed::PackedRows;
 
 /// The names and types of the columns of a result.
 #[derive(Debug, Clone, PartialEq, Eq)]

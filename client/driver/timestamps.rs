@@ -6,7 +6,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
 use tonic::metadata::MetadataMap;
-use trefoil_model::catch_up::{CatchUp, AHEAD_MAX_US};
+use trefoil_model::catch_up::{AHEAD_MAX_US, CatchUp};
 use trefoil_proto::CATCH_UP_HEADER;
 
 /// How far the clock is assumed to lag until a node has answered, in microseconds.

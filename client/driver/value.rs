@@ -11,8 +11,8 @@ use std::net::IpAddr;
 
 use bytes::Bytes;
 use num_bigint::BigInt;
-use uuid::Uuid;
 use trefoil_model::{Type, Value};
+use uuid::Uuid;
 
 /// A type that can be written to a column; `None` is null. The value is checked against the column's type when the
 /// request is built: a number that is out of range, or text for an `int` column, is an error.

@@ -4,7 +4,10 @@ use bytes::Bytes;
 use trefoil_model::collection::put_together;
 use trefoil_model::list::compare_list_paths;
 use trefoil_model::value::compare;
-use trefoil_model::{Cell as ModelCell, CellKind, ClusteringKey, ColumnKind, Complex, LivenessKind, PartitionKey, Row as ModelRow, Table, Type};
+use trefoil_model::{
+    Cell as ModelCell, CellKind, ClusteringKey, ColumnKind, Complex, LivenessKind, PartitionKey, Row as ModelRow,
+    Table, Type,
+};
 use trefoil_proto::convert::schema;
 use trefoil_proto::convert::value::Converter;
 use trefoil_proto::v1::{Cell, CellElement, Column, Row, Value};

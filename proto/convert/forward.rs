@@ -4,9 +4,9 @@
 //! wherever that preserves their bytes, so that a changed type is an error there instead of a misread value.
 
 use bytes::Bytes;
-use trefoil_model::{Column, ColumnId, Table, Type, Error, Result};
 use trefoil_cluster::requests::changes::{CellOp, Change, ChangeOp, Increment, RowWrite, element_type, removed_type};
 use trefoil_cluster::requests::{WriteBody, WriteRequest};
+use trefoil_model::{Column, ColumnId, Error, Result, Table, Type};
 use trefoil_proto::convert::{schema, value};
 use trefoil_proto::v1::cell_write::{Element, Op};
 use trefoil_proto::v1::pipe_operation::Op as Operation;

@@ -1,8 +1,8 @@
 //! Converts keys and row ranges between lists of values and the core's ordered bytes, using the columns of a table.
 
 use bytes::Bytes;
-use trefoil_model::{Bound, ClusteringKey, Column, Order, PartitionKey, Slice, Table, Type, Invalid};
 use trefoil_cluster::requests::changes;
+use trefoil_model::{Bound, ClusteringKey, Column, Invalid, Order, PartitionKey, Slice, Table, Type};
 use trefoil_proto::convert::{Result, value};
 use trefoil_proto::v1::{ClusteringRange, InvalidDetail, Value};
 

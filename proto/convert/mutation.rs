@@ -1,9 +1,11 @@
 //! Writes: protobuf changes become the core's resolved [`Change`]s.
 
 use bytes::Bytes;
+use trefoil_cluster::requests::changes::{
+    self, CellOp, Change, ChangeOp, ElementOp, RowWrite, element_type, removed_type,
+};
 use trefoil_model::collection::field_path;
 use trefoil_model::{ColumnId, Mutation, PartitionKey, Table, Timestamp, Type};
-use trefoil_cluster::requests::changes::{self, CellOp, Change, ChangeOp, ElementOp, RowWrite, element_type, removed_type};
 use trefoil_proto::convert::{Result, value};
 use trefoil_proto::v1::cell_write::{Element, Op};
 use trefoil_proto::v1::value::Kind;

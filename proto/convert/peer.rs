@@ -2,12 +2,15 @@
 //! [`Corrupt`].
 
 use bytes::Bytes;
-use uuid::Uuid;
 use trefoil_cluster::coordinator::{Digest, Unseen};
-use trefoil_model::{Bound, ClusteringKey, Direction, Page, PageEnd, PagePosition as ModelPosition, PartitionKey, ReadCommand, ReadCost as ModelCost, RowPosition, Slice, TableId, Target as ModelTarget, Timestamp, Token, TokenRange, Corrupt, Result};
+use trefoil_model::{
+    Bound, ClusteringKey, Corrupt, Direction, Page, PageEnd, PagePosition as ModelPosition, PartitionKey, ReadCommand,
+    ReadCost as ModelCost, Result, RowPosition, Slice, TableId, Target as ModelTarget, Timestamp, Token, TokenRange,
+};
 use trefoil_proto::v1::page_position::{Here, Row};
 use trefoil_proto::v1::read_operation::Target;
 use trefoil_proto::v1::{BoundPair, PagePosition, ReadCost, ReadOperation, ReplicaPage, TokenSpan};
+use uuid::Uuid;
 
 /// The wire form of a read of one replica.
 pub fn read_operation(command: &ReadCommand) -> ReadOperation {

@@ -1,8 +1,8 @@
 //! Reads: a client's request becomes a list of targets for the core, in the order of the answer.
 
 use trefoil_model::{ColumnKind, Direction, Slice, Table, Target, Token, TokenRange};
-use trefoil_proto::convert::Result;
 use trefoil_proto::MULTI_GET_KEYS_MAX;
+use trefoil_proto::convert::Result;
 use trefoil_proto::v1::read_request::Target as WireTarget;
 use trefoil_proto::v1::{ClusteringRange, InvalidDetail, Key, Projection, ReadRequest, ValueForm};
 

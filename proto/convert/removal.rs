@@ -1,11 +1,11 @@
 //! Converts the ID of a table or keyspace that a TRUNCATE or DROP has removed to and from its protobuf form.
 
-use uuid::Uuid;
 use trefoil_meta::events::removal::{ListedEvent, Removal};
 use trefoil_meta::metadata::Removed;
 use trefoil_model::{KeyspaceId, Stamp, TableId};
 use trefoil_proto::convert::schema::table_id;
 use trefoil_proto::v1;
+use uuid::Uuid;
 
 /// The protobuf form of a removed ID.
 pub fn removed_to_proto(removed: Removed) -> v1::RemovedId {

@@ -2,15 +2,15 @@
 //! faults are [`Corrupt`].
 
 use bytes::Bytes;
+use trefoil_cluster::repair::Found;
 use trefoil_model::codec::varint::Reader;
-use trefoil_model::{KeyspaceId, PartitionKey, Stamp, Vnode, Corrupt, Result};
+use trefoil_model::{Corrupt, KeyspaceId, PartitionKey, Result, Stamp, Vnode};
+use trefoil_proto::v1;
 use trefoil_storage::received::Slice;
 use trefoil_storage::received::exchange::Greeted;
 use trefoil_storage::received::report::Report;
 use trefoil_storage::received::told::Told;
-use trefoil_cluster::repair::Found;
 use trefoil_storage::store::digest::{DigestPage, PartitionDigest};
-use trefoil_proto::v1;
 
 /// One vnode of one keyspace, from its wire form.
 pub fn slice(told: &v1::ToldSlice) -> Slice {

@@ -1,9 +1,9 @@
 //! The difference between two versions of a row becomes a [`v1::RowChange`].
 
 use bytes::Bytes;
+use trefoil_backup::restore::partitions::RowChange;
 use trefoil_model::collection::put_together;
 use trefoil_model::{Cell, CellKind, Column, Complex, PartitionKey, Row, Table};
-use trefoil_backup::restore::partitions::RowChange;
 use trefoil_proto::v1;
 
 /// Compared rows hold only cells that were visible, so none of their cells counts as expired.

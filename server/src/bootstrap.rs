@@ -21,18 +21,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::SetOnce;
-use uuid::Uuid;
 use trefoil_meta::metadata::{Birth, ClusterState, Entry, Epoch, Level, Member, Refusal, birth_at, birth_with_witness};
-use trefoil_model::{NodeId, VnodeBits, Error, Result};
 use trefoil_meta::ring::{Node, Zone};
-use trefoil_storage::vfs::Vfs;
+use trefoil_model::{Error, NodeId, Result, VnodeBits};
 use trefoil_proto::v1::CallKind;
+use trefoil_storage::vfs::Vfs;
+use uuid::Uuid;
 
-use messages::{Hello, Introduction, first_difference, witness_difference, witness_name};
 use crate::metadata_log::{Files, MetadataLog, ProposeError, RaftLog, Timing};
 use crate::net::rpc::{CallError, PeerRpc};
 use crate::peers::Addresses;
 use crate::systemd;
+use messages::{Hello, Introduction, first_difference, witness_difference, witness_name};
 
 pub(crate) mod certificate;
 mod messages;

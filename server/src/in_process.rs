@@ -14,11 +14,11 @@ use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use tokio::time::timeout;
 use trefoil_meta::metadata::{Entry, Epoch};
-use trefoil_model::{CreateKeyspace, NodeId, VnodeBits};
 use trefoil_meta::ring::Zone;
+use trefoil_model::{CreateKeyspace, NodeId, VnodeBits};
+use trefoil_proto::v1::CallKind;
 use trefoil_storage::vfs::Vfs;
 use trefoil_storage::vfs::memory::MemoryVfs;
-use trefoil_proto::v1::CallKind;
 
 use crate::bootstrap::{BootstrapConfig, BootstrapError, BootstrapHandler, InitialMember, enter};
 use crate::metadata_log::{MetadataLog, RaftLog, Timing};

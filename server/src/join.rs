@@ -18,12 +18,12 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
+use trefoil_certs::{CA_FILE, CERTIFICATE_FILE, KEY_FILE, NodeKey};
 use trefoil_meta::metadata::{ClusterState, JoinToken, Level};
 use trefoil_model::NodeId;
-use trefoil_storage::vfs::disk::DiskVfs;
-use trefoil_certs::{CA_FILE, CERTIFICATE_FILE, KEY_FILE, NodeKey};
 use trefoil_proto::v1::join_client::JoinClient;
 use trefoil_proto::{MESSAGE_BYTES_MAX, v1};
+use trefoil_storage::vfs::disk::DiskVfs;
 
 use crate::bootstrap::token;
 use crate::config::{Config, JOINED_FILE, Joined, Sources};

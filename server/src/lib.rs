@@ -66,10 +66,10 @@ mod systemd;
 pub mod version;
 
 // For `tests/fuzz`.
+pub use crate::features::clock::timekeeping::CeilingFile;
+pub use crate::features::restore::job::task::Order;
 pub use api::grpc::request_memory;
 pub use bootstrap::introduction_again;
-pub use crate::features::restore::job::task::Order;
-pub use crate::features::clock::timekeeping::CeilingFile;
 
 #[cfg(test)]
 #[path = "../../tests/soak/mod.rs"]

@@ -41,18 +41,13 @@ use tokio::net::{TcpListener, TcpSocket};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, JoinSet};
-use trefoil_storage::commitlog::Position;
 use trefoil_meta::metadata::{ClusterState, Level};
 use trefoil_model::{Identity, Instant, NodeId, Stamp};
+use trefoil_storage::commitlog::Position;
 use trefoil_storage::snapshot::TableLabel;
 use trefoil_storage::store::{Content, Store, StoreOptions, TableSpec};
 use trefoil_storage::vfs::Vfs;
 
-use client_port::{Claimed, ClientPort};
-use incarnation::{PreviousRuns, StartedRun};
-use live_settings::LiveSettings;
-use peer_port::{PeerPort, serve_peers};
-use tasks::run_lane;
 use crate::admin::Admin;
 use crate::archive::{Archive, BackupSettings, States};
 use crate::auth::Auth;
@@ -61,11 +56,11 @@ use crate::clock;
 use crate::cluster::Cluster;
 use crate::config::{Config, CqlAddresses};
 use crate::coordinate::{Admission, CounterTurns, Guardrails, Lane, LanePostman, Limits, Shared};
-use crate::foreground::Foreground;
-use crate::hints::{Ground, HintSettings, Hints};
+use crate::features::clock::timekeeping::{CeilingFile, Timekeeper};
 use crate::features::repair::audit::Auditor;
 use crate::features::restore::job::task::{RestoreTasks, S3Buckets, TaskContext};
-use crate::features::clock::timekeeping::{CeilingFile, Timekeeper};
+use crate::foreground::Foreground;
+use crate::hints::{Ground, HintSettings, Hints};
 use crate::metadata_log::{MetadataLog, RaftLog, Timing};
 use crate::net::accept::Acceptor;
 use crate::net::transport::{Transport, TransportError, TransportSettings};
@@ -77,6 +72,11 @@ use crate::replication::{HeardClocks, Intake, Replication, ReplicationSettings, 
 use crate::runtime::ThreadRuntime;
 use crate::runtime::erased::{spawn, spawn_blocking};
 use crate::settings::Catalog;
+use client_port::{Claimed, ClientPort};
+use incarnation::{PreviousRuns, StartedRun};
+use live_settings::LiveSettings;
+use peer_port::{PeerPort, serve_peers};
+use tasks::run_lane;
 
 pub use address_book::AddressBook;
 

@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use clap::Subcommand;
-use trefoil_meta::metadata::{Applied, ClusterState, ForcedRecovery, Survivor};
-use trefoil_model::{NodeId, Error, Result};
-use trefoil_meta::ring::NodeState;
-use trefoil_storage::store::Stopped;
 use trefoil_cluster::topology::last_copies::check_recovery;
+use trefoil_meta::metadata::{Applied, ClusterState, ForcedRecovery, Survivor};
+use trefoil_meta::ring::NodeState;
+use trefoil_model::{Error, NodeId, Result};
+use trefoil_storage::store::Stopped;
 use trefoil_storage::vfs::disk::{DiskVfs, ReadOnlyDiskVfs};
 use trefoil_storage::vfs::{Lock, Vfs};
 

@@ -26,15 +26,17 @@ use trefoil_storage::snapshot::TableLabel;
 use trefoil_storage::vfs::cached::CachedVfs;
 use trefoil_storage::vfs::disk::DiskVfs;
 
-use crate::features::status::metrics;
-use crate::features::status::admin::alarms;
-use crate::features::status::admin::availability::{UNAVAILABLE, WAITING, client_obstacle, healing_obstacle, restart_obstacle};
 use crate::api::http::console::Console;
 use crate::api::http::{self, Check, Condition, Diagnosis, Health};
 use crate::auth::Auth;
 use crate::config::{Config, ConfigError, LogConfig, LogFormat};
 use crate::coordinate::Shared;
 use crate::descriptors::Budget;
+use crate::features::status::admin::alarms;
+use crate::features::status::admin::availability::{
+    UNAVAILABLE, WAITING, client_obstacle, healing_obstacle, restart_obstacle,
+};
+use crate::features::status::metrics;
 use crate::log_output::LOG;
 use crate::memory::pressure::{Monitor, Plan};
 use crate::net::connections;

@@ -11,9 +11,8 @@ use std::time::{Duration, Instant};
 use tokio_stream::StreamExt;
 use tonic::transport::Channel;
 use tonic::{Code, Request};
-use trefoil_model::VnodeBits;
 use trefoil_meta::ring::Zone;
-use trefoil_storage::vfs::memory::MemoryVfs;
+use trefoil_model::VnodeBits;
 use trefoil_proto::v1;
 use trefoil_proto::v1::cluster_client::ClusterClient;
 use trefoil_proto::v1::data_client::DataClient;
@@ -23,6 +22,7 @@ use trefoil_proto::v1::read_request::Target;
 use trefoil_proto::v1::schema_client::SchemaClient;
 use trefoil_server::config::{ClusterConfig, Config, MemberConfig, NodeConfig};
 use trefoil_server::node::{Node, NodeSettings};
+use trefoil_storage::vfs::memory::MemoryVfs;
 
 const PATIENCE: Duration = Duration::from_secs(20);
 
@@ -46,7 +46,9 @@ async fn start() -> (Node, Channel) {
     let settings = NodeSettings::new(&Config::of_member(cluster, node));
     let node = Node::start(settings, Arc::new(MemoryVfs::new())).await.unwrap();
     let channel = Channel::from_shared(format!("http://{client_address}")).unwrap().connect().await.unwrap();
-    for statement in trefoil_meta::cql::parse("CREATE KEYSPACE k; CREATE TABLE k.t (k int PRIMARY KEY, v int);").unwrap() {
+    for statement in
+        trefoil_meta::cql::parse("CREATE KEYSPACE k; CREATE TABLE k.t (k int PRIMARY KEY, v int);").unwrap()
+    {
         let ddl = Some(trefoil_proto::convert::schema::ddl(&statement));
         let applied = SchemaClient::new(channel.clone()).apply(v1::ApplyRequest { ddl }).await.unwrap();
         assert!(applied.into_inner().nodes_behind.is_empty());

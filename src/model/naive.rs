@@ -6,13 +6,13 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 use uuid::Uuid;
 
+use bytes::Bytes;
 use trefoil_model::reconcile::{merge_deletions, merge_rows, shadow_row};
 use trefoil_model::{
     Bound, Cell, CellKind, ClusteringKey, ColumnId, Complex, Counter, Deletion, Direction, Fragment, Liveness,
     LivenessKind, Mutation, NodeId, Order, PartitionHeader, PartitionKey, RangeDeletion, Row, Shard, Slice, TableId,
     Timestamp, Type,
 };
-use bytes::Bytes;
 
 /// All partitions of a table.
 #[derive(Debug, Clone, Default)]

@@ -74,7 +74,8 @@ impl Error {
 
     /// The error for an upload whose source was stopped. It may be repeated later.
     pub(crate) fn stopped(place: String) -> Error {
-        Error::new(Class::Retry, "cancelled PUT", place, trefoil_model::Error::Stopped.to_string()).caused_by(Cause::Stopped)
+        Error::new(Class::Retry, "cancelled PUT", place, trefoil_model::Error::Stopped.to_string())
+            .caused_by(Cause::Stopped)
     }
 
     /// The error for a change that a node does not send, because it is not the archive's writer. It may become that.

@@ -25,8 +25,8 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 use trefoil_model::cold::CollectMap;
-use trefoil_storage::vfs::{File, Lock, Vfs};
 use trefoil_model::{Corrupt, Error, Result};
+use trefoil_storage::vfs::{File, Lock, Vfs};
 
 use crate::{Object, ObjectStore};
 

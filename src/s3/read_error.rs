@@ -6,8 +6,8 @@
 use std::io;
 use std::path::Path;
 
-use trefoil_model::Corrupt;
 use trefoil_backup::objects::damage::is_backup_object;
+use trefoil_model::Corrupt;
 
 use crate::{Class, Error};
 
@@ -28,7 +28,8 @@ impl Damage {
     pub fn of_read(error: &trefoil_model::Error) -> Option<Damage> {
         let file = match error {
             trefoil_model::Error::Corrupt(Corrupt { file: None, .. }) => return Some(Damage { object: None }),
-            trefoil_model::Error::Corrupt(Corrupt { file: Some(file), .. }) | trefoil_model::Error::Version { file, .. } => file,
+            trefoil_model::Error::Corrupt(Corrupt { file: Some(file), .. })
+            | trefoil_model::Error::Version { file, .. } => file,
             _ => return None,
         };
         object_at(file.to_str()?).map(|key| Damage { object: Some(key) })

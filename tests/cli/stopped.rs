@@ -8,16 +8,20 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use serde_json::Value as Json;
 use tempfile::TempDir;
-use uuid::Uuid;
-use trefoil_model::{Error, Bound, Cell, CellKind, ClusteringKey, Column, ColumnId, ColumnKind, CompactionOptions, Deletion, Durability, Identity, KeyspaceId, Liveness, LivenessKind, Mutation, MutationName, NodeId, Order, PartitionKey, RangeDeletion, Row, Stamp, Table, TableId, TableOptions, Timestamp, Type, VnodeBits};
 use trefoil_backup::objects::{Piece, PieceHead, StateAt};
-use trefoil_model::codec::{CheckedRecord, RecordKind};
-use trefoil_storage::commitlog::Position;
 use trefoil_cluster::hints::{Hint, HintLog, LogOptions};
 use trefoil_meta::metadata::encode_table;
+use trefoil_model::codec::{CheckedRecord, RecordKind};
+use trefoil_model::{
+    Bound, Cell, CellKind, ClusteringKey, Column, ColumnId, ColumnKind, CompactionOptions, Deletion, Durability, Error,
+    Identity, KeyspaceId, Liveness, LivenessKind, Mutation, MutationName, NodeId, Order, PartitionKey, RangeDeletion,
+    Row, Stamp, Table, TableId, TableOptions, Timestamp, Type, VnodeBits,
+};
+use trefoil_storage::commitlog::Position;
 use trefoil_storage::snapshot::TableLabel;
 use trefoil_storage::store::{Content, SnapshotScope, Store, StoreOptions, TableSpec};
 use trefoil_storage::vfs::disk::DiskVfs;
+use uuid::Uuid;
 
 use super::{json, texts};
 

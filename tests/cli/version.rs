@@ -9,8 +9,8 @@ use std::process::Command;
 
 use trefoil_meta::metadata::Level;
 
-use head::Head;
 use super::{Cli, always, json};
+use head::Head;
 
 /// Runs a script without the user's git configuration.
 fn run(directory: &Path, script: &str) -> String {

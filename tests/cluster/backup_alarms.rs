@@ -1,12 +1,12 @@
 //! Backups and restores that are stalled or unusable say so.
 
-use uuid::Uuid;
 use trefoil_backup::objects::layout::part;
 use trefoil_backup::objects::objects::maintenance::{seal, unseal};
-use trefoil_model::NodeId;
 use trefoil_client::SnapshotOf;
+use trefoil_model::NodeId;
 use trefoil_proto::v1::Consistency::Quorum;
 use trefoil_s3::local::{HttpFault, Request};
+use uuid::Uuid;
 
 use crate::bucket::Bucket;
 use crate::cluster::Cluster;

@@ -7,13 +7,13 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
 use serde_json::Value as Json;
-use uuid::Uuid;
 use trefoil_backup::objects::{Piece, layout};
 use trefoil_model::codec::sha256::Sha256;
 use trefoil_model::{NodeId, Token};
 use trefoil_proto::v1::Consistency::All;
 use trefoil_proto::v1::RewindRequest;
 use trefoil_s3::local::HttpFault;
+use uuid::Uuid;
 
 use crate::before_backup::truncate;
 use crate::bucket::Bucket;

@@ -3,9 +3,9 @@
 use std::fs;
 use std::path::PathBuf;
 
-use uuid::Uuid;
 use trefoil_backup::objects::{Index, layout};
 use trefoil_proto::v1::Consistency::Quorum;
+use uuid::Uuid;
 
 use crate::bucket::Bucket;
 use crate::cluster::Cluster;

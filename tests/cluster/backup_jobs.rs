@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use uuid::Uuid;
 use trefoil_backup::objects::{Intent, Phase, layout};
 use trefoil_client::{Client, SnapshotOf};
 use trefoil_proto::v1::BackupPhase;
 use trefoil_proto::v1::Consistency::Quorum;
 use trefoil_s3::local::HttpFault;
+use uuid::Uuid;
 
 use crate::bucket::Bucket;
 use crate::cluster::Cluster;

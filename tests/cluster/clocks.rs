@@ -5,9 +5,8 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use tonic::Code;
-use uuid::Uuid;
-use trefoil_model::catch_up::AHEAD_MAX_US;
 use trefoil_client::Client;
+use trefoil_model::catch_up::AHEAD_MAX_US;
 use trefoil_proto::v1::Consistency::{All, One, Quorum};
 use trefoil_proto::v1::repair_client::RepairClient;
 use trefoil_proto::v1::restore_request::{What, When};
@@ -15,6 +14,7 @@ use trefoil_proto::v1::{
     ExecuteRequest, HintsAction, MutateRequest, NodeReport, Outcome, RepairState, SetRepairScheduleRequest, Snapshot,
     StartRepairRequest,
 };
+use uuid::Uuid;
 
 use crate::cluster::Cluster;
 use crate::door::{statement, write_request};

@@ -2,9 +2,9 @@
 
 use std::time::UNIX_EPOCH;
 
-use uuid::Uuid;
 use trefoil_model::{CellKind, PartitionKey, Vnode, VnodeBits};
 use trefoil_proto::v1::Consistency::{self, All, LocalOne, Quorum};
+use uuid::Uuid;
 
 use crate::cluster::Cluster;
 use crate::damaged::file_of;

@@ -7,8 +7,6 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use futures_util::future::join_all;
 use tokio::task::JoinSet;
-use trefoil_storage::vfs::Vfs;
-use trefoil_storage::vfs::memory::MemoryVfs;
 use trefoil_client::{Client, Outcome};
 use trefoil_proto::v1::Consistency::{self, All, One, Quorum};
 use trefoil_proto::v1::change::Op;
@@ -19,6 +17,8 @@ use trefoil_proto::v1::{
 };
 use trefoil_server::config::Config;
 use trefoil_server::node::{Node, NodeSettings};
+use trefoil_storage::vfs::Vfs;
+use trefoil_storage::vfs::memory::MemoryVfs;
 
 use crate::cluster::{Cluster, ZONES};
 use crate::door::{Door, answer, options, read_request, statement, table, timed, value, write_request};

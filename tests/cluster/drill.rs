@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use serde_json::Value;
 use trefoil_backup::objects::Piece;
-use trefoil_storage::commitlog::Logged;
 use trefoil_model::{Token, VnodeBits};
 use trefoil_proto::v1::Consistency::{All, Quorum};
+use trefoil_storage::commitlog::Logged;
 
 use crate::cluster::Cluster;
 use crate::restore::{Past, delete, text};

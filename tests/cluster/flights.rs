@@ -9,10 +9,10 @@ use std::collections::BTreeMap;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use uuid::Uuid;
 use trefoil_client::{Client, Consistency, Row, Select, SnapshotOf, Write};
 use trefoil_proto::v1::restore_request::{What, When};
 use trefoil_proto::v1::{BackupPhase, RestoreRequest, TableRef};
+use uuid::Uuid;
 
 use crate::accidents::ledger::Site;
 use crate::bucket::Bucket;

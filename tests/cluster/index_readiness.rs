@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-use uuid::Uuid;
 use trefoil_backup::objects::{Part, layout};
 use trefoil_model::NodeId;
 use trefoil_proto::v1::Consistency::All;
 use trefoil_proto::v1::IndexReport;
 use trefoil_proto::v1::value::Kind;
+use uuid::Uuid;
 
 use crate::bucket::Bucket;
 use crate::cluster::Cluster;

@@ -8,13 +8,16 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
-use uuid::Uuid;
 use trefoil_model::codec::entry::{Trust, read_entry};
 use trefoil_model::codec::varint::Reader;
-use trefoil_model::{CompactionOptions, Direction, Durability, Fragment, Identity, KeyspaceId, NodeId, PageEnd, PartitionKey, ReadCommand, TableId, Target, TokenRange, Type, Value, VnodeBits};
+use trefoil_model::{
+    CompactionOptions, Direction, Durability, Fragment, Identity, KeyspaceId, NodeId, PageEnd, PartitionKey,
+    ReadCommand, TableId, Target, TokenRange, Type, Value, VnodeBits,
+};
 use trefoil_storage::store::{Access, Store, StoreOptions, TableSpec};
 use trefoil_storage::vfs::Vfs;
 use trefoil_storage::vfs::memory::MemoryVfs;
+use uuid::Uuid;
 
 use crate::cluster::Cluster;
 

@@ -10,8 +10,8 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status, Streaming};
-use trefoil_meta::metadata::Level;
 use trefoil_convert::link_frames::{END, Frame, PREAMBLE, put_frame, take_frame};
+use trefoil_meta::metadata::Level;
 use trefoil_proto::v1::Consistency::All;
 use trefoil_proto::v1::peer_client::PeerClient;
 use trefoil_proto::v1::{

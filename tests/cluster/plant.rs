@@ -5,9 +5,11 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use prost::Message;
-use trefoil_model::codec::{CheckedRecord, RecordKind};
-use trefoil_model::{Cell, CellKind, ClusteringKey, Deletion, Mutation, NodeId, PartitionKey, Row, Stamp, Table, Timestamp, VnodeBits};
 use trefoil_client::Client;
+use trefoil_model::codec::{CheckedRecord, RecordKind};
+use trefoil_model::{
+    Cell, CellKind, ClusteringKey, Deletion, Mutation, NodeId, PartitionKey, Row, Stamp, Table, Timestamp, VnodeBits,
+};
 use trefoil_proto::v1;
 use trefoil_proto::v1::peer_client::PeerClient;
 

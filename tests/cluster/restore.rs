@@ -6,10 +6,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use tonic::Code;
-use uuid::Uuid;
 use trefoil_backup::objects::{Part, Piece, layout};
-use trefoil_model::NodeId;
 use trefoil_client::Client;
+use trefoil_model::NodeId;
 use trefoil_proto::v1::Consistency::{All, Quorum};
 use trefoil_proto::v1::backup_client::BackupClient;
 use trefoil_proto::v1::change::Op;
@@ -19,6 +18,7 @@ use trefoil_proto::v1::{
     RestoreRequest, RowRef, TableRef,
 };
 use trefoil_s3::local::HttpFault;
+use uuid::Uuid;
 
 use crate::bucket::Bucket;
 use crate::cluster::Cluster;

@@ -3,8 +3,8 @@
 use std::fs;
 
 use tempfile::TempDir;
-use trefoil_model::codec::frame::{Framed, put_frame, read_frame};
 use trefoil_client::Outcome;
+use trefoil_model::codec::frame::{Framed, put_frame, read_frame};
 use trefoil_proto::v1::Consistency::{All, One, Quorum};
 
 use crate::cluster::Cluster;

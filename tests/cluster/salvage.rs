@@ -8,12 +8,12 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use uuid::Uuid;
 use trefoil_backup::objects::Piece;
 use trefoil_model::NodeId;
 use trefoil_proto::v1::Consistency::{One, Quorum};
 use trefoil_proto::v1::restore_request::{What, When};
 use trefoil_proto::v1::{BatchRequest, RestoreRequest};
+use uuid::Uuid;
 
 use crate::bucket::Bucket;
 use crate::cluster::Cluster;

@@ -7,8 +7,8 @@ use std::path::Path;
 
 use futures_util::TryStreamExt;
 use tokio::process::Command;
-use trefoil_model::Type;
 use trefoil_client::{Client, Row, Value};
+use trefoil_model::Type;
 use trefoil_proto::v1::Consistency::{All, Quorum};
 
 use crate::cluster::Cluster;

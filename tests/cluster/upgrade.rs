@@ -5,8 +5,8 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 use tonic::Code;
-use trefoil_meta::metadata::Level;
 use trefoil_client::Client;
+use trefoil_meta::metadata::Level;
 
 use crate::bucket::Bucket;
 use crate::cluster::{Cluster, ZONES};

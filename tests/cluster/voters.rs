@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use tempfile::TempDir;
-use trefoil_model::codec::frame::{Framed, put_frame, read_frame};
 use trefoil_client::Client;
+use trefoil_model::codec::frame::{Framed, put_frame, read_frame};
 use trefoil_proto::v1::StatusResponse;
 
 use crate::cluster::Cluster;

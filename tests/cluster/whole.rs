@@ -25,11 +25,11 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
-use trefoil_storage::vfs::Vfs;
-use trefoil_storage::vfs::memory::MemoryVfs;
 use trefoil_proto::v1::Consistency::All;
 use trefoil_server::config::Config;
 use trefoil_server::node::{Node, NodeSettings};
+use trefoil_storage::vfs::Vfs;
+use trefoil_storage::vfs::memory::MemoryVfs;
 
 use crate::chaos::{are_equal_and_right, start_load};
 use crate::cluster::ZONES;

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
-use trefoil_model::Value;
 use trefoil_client::Client;
+use trefoil_model::Value;
 use trefoil_proto::v1::Consistency::{One, Quorum};
 use trefoil_proto::v1::TableRef;
 

@@ -10,12 +10,12 @@ use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 
-use trefoil_storage::compaction::Unpaced;
 use trefoil_meta::metadata::Level;
+use trefoil_model::{Class, Result};
+use trefoil_storage::compaction::Unpaced;
 use trefoil_storage::store::{SnapshotScope, Store};
 use trefoil_storage::vfs::Vfs;
 use trefoil_storage::vfs::memory::MemoryVfs;
-use trefoil_model::{Class, Result};
 
 use crate::{Data, History, Random, TABLES, Write, open, read_tables};
 

@@ -11,15 +11,19 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use uuid::Uuid;
-use trefoil_model::{Result, Cell, CellKind, ClusteringKey, ColumnId, CompactionOptions, Deletion, Direction, Durability, Fragment, Identity, KeyspaceId, Liveness, LivenessKind, Mutation, MutationName, NodeId, Order, PageEnd, PartitionKey, ReadCommand, Row, Stamp, TableId, Target, Timestamp, TokenRange, Type, VnodeBits};
 use trefoil_model::codec::entry::{Trust, read_entry};
 use trefoil_model::codec::varint::Reader;
 use trefoil_model::codec::{CheckedRecord, RecordKind};
+use trefoil_model::{
+    Cell, CellKind, ClusteringKey, ColumnId, CompactionOptions, Deletion, Direction, Durability, Fragment, Identity,
+    KeyspaceId, Liveness, LivenessKind, Mutation, MutationName, NodeId, Order, PageEnd, PartitionKey, ReadCommand,
+    Result, Row, Stamp, TableId, Target, Timestamp, TokenRange, Type, VnodeBits,
+};
 use trefoil_storage::compaction::Unpaced;
 use trefoil_storage::store::{Access, Stopped, Store, StoreOptions, TableSpec};
 use trefoil_storage::vfs::Vfs;
 use trefoil_storage::vfs::memory::MemoryVfs;
+use uuid::Uuid;
 
 mod damage;
 mod faults;

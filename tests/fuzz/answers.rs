@@ -1,12 +1,12 @@
 //! What replicas answer each other about what they hold.
 
 use prost::Message;
+use trefoil_convert::replication;
 use trefoil_model::{MutationName, NodeId};
+use trefoil_proto::v1;
 use trefoil_storage::received::ReceivedSet;
 use trefoil_storage::received::told::Told;
 use trefoil_storage::store::digest::DIGEST_BYTES;
-use trefoil_convert::replication;
-use trefoil_proto::v1;
 
 use super::kept;
 

@@ -2,10 +2,10 @@
 
 use bytes::{Bytes, BytesMut};
 use prost::Message;
+use trefoil_convert::link_frames::{END, Frame, PREAMBLE, put_frame, take_frame};
 use trefoil_model::codec::compress::put_block;
 use trefoil_proto::MESSAGE_BYTES_MAX;
 use trefoil_proto::convert::batch::{compress, decompress};
-use trefoil_convert::link_frames::{END, Frame, PREAMBLE, put_frame, take_frame};
 use trefoil_proto::v1::{self, peer_operation, peer_reply};
 
 use super::targets::sample;

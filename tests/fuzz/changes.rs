@@ -5,17 +5,20 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use uuid::Uuid;
 use trefoil_model::codec::frame::{Framed, put_frame, read_frame};
 use trefoil_model::codec::varint::Reader;
 use trefoil_model::codec::{CheckedRecord, RecordKind};
-use trefoil_model::{Cell, CellKind, ClusteringKey, ColumnId, CompactionOptions, Durability, Identity, KeyspaceId, Mutation, MutationName, NodeId, PartitionKey, Row, Stamp, TableId, Timestamp, Type, VnodeBits};
+use trefoil_model::{
+    Cell, CellKind, ClusteringKey, ColumnId, CompactionOptions, Durability, Identity, KeyspaceId, Mutation,
+    MutationName, NodeId, PartitionKey, Row, Stamp, TableId, Timestamp, Type, VnodeBits,
+};
 use trefoil_storage::received::ReceivedSet;
 use trefoil_storage::received::told::{Floors, Reconciled, Told};
 use trefoil_storage::snapshot::TableLabel;
 use trefoil_storage::store::{BeforeDrop, Content, SnapshotOptions, Stopped, Store, StoreOptions, TableSpec};
 use trefoil_storage::vfs::Vfs;
 use trefoil_storage::vfs::memory::MemoryVfs;
+use uuid::Uuid;
 
 use super::targets::files;
 

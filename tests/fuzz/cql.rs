@@ -3,18 +3,18 @@
 use std::sync::{Arc, LazyLock};
 
 use bytes::{Bytes, BytesMut};
-use uuid::Uuid;
-use trefoil_meta::cql::{Script, Settings};
-use trefoil_meta::metadata::{Birth, ClusterState, Level, Member, birth_at};
-use trefoil_model::value::validate;
-use trefoil_model::{Table, TableId, Type, VnodeBits};
-use trefoil_meta::ring::Zone;
 use trefoil_cql::execution::{BoundValue, Options};
 use trefoil_cql::native::{Compression, Decoder, Framing, Request};
 use trefoil_cql::statement::{Plan, prepare};
 use trefoil_cql::syntax::{self, Expr, Parsed};
 use trefoil_cql::term::{Binder, Context};
 use trefoil_cql::{json, select};
+use trefoil_meta::cql::{Script, Settings};
+use trefoil_meta::metadata::{Birth, ClusterState, Level, Member, birth_at};
+use trefoil_meta::ring::Zone;
+use trefoil_model::value::validate;
+use trefoil_model::{Table, TableId, Type, VnodeBits};
+use uuid::Uuid;
 
 /// Separates a statement from its values, and these from each other. UTF-8 never contains it.
 const SEPARATOR: u8 = 0xfe;

@@ -1,7 +1,7 @@
 //! The decoder of join tokens, which anybody can send to the client port.
 
-use trefoil_model::codec::frame::put_frame;
 use trefoil_meta::metadata::JoinToken;
+use trefoil_model::codec::frame::put_frame;
 
 use super::bytes;
 

@@ -6,8 +6,8 @@ use trefoil_backup::objects::writer::WriterRecord;
 use trefoil_model::codec::frame::put_frame;
 use trefoil_model::codec::sha256::Sha256;
 use trefoil_model::codec::varint::put_varint;
-use trefoil_storage::store::{decode_key_file, decode_proofs};
 use trefoil_s3::repository::BucketList;
+use trefoil_storage::store::{decode_key_file, decode_proofs};
 
 use super::{bytes, framed};
 

@@ -8,8 +8,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use prost::Message;
-use trefoil_model::codec::varint::put_varint;
 use trefoil_cluster::repair::stream::reencode;
+use trefoil_model::codec::varint::put_varint;
 use trefoil_proto::v1::pipe_operation::Op;
 use trefoil_proto::v1::{self, value};
 use trefoil_server::{Order, introduction_again};

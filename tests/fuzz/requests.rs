@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use prost::Message;
-use trefoil_model::codec::mutation::decode_mutation;
 use trefoil_cluster::coordinator::PagingState;
+use trefoil_model::codec::mutation::decode_mutation;
 use trefoil_model::{PartitionKey, Stamp};
 use trefoil_proto::{convert, v1};
 
@@ -45,8 +45,12 @@ pub fn write_request(data: &[u8]) {
     for table in &*TABLES {
         let key = trefoil_convert::key::partition_key(mutation.partition.clone(), table);
         let key = key.unwrap_or_else(|_| PartitionKey::from_bytes(Bytes::from_static(b"p")));
-        let context =
-            trefoil_convert::mutation::WriteContext { table, stamp: Stamp(1 << 40), default_timestamp: None, request_id: b"r" };
+        let context = trefoil_convert::mutation::WriteContext {
+            table,
+            stamp: Stamp(1 << 40),
+            default_timestamp: None,
+            request_id: b"r",
+        };
         if let Ok(made) = trefoil_convert::mutation::mutation(&context, key, mutation.changes.clone()) {
             let mut encoded = Vec::new();
             trefoil_model::codec::mutation::encode_mutation(&made, &mut encoded);

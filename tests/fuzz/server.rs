@@ -3,9 +3,9 @@
 use std::path::Path;
 
 use prost::Message;
-use trefoil_model::{NodeId, Stamp};
 use trefoil_backup::restore::Checkpoint;
 use trefoil_convert::replication;
+use trefoil_model::{NodeId, Stamp};
 use trefoil_proto::v1;
 use trefoil_server::metadata_log::foreign;
 use trefoil_server::replication::{HeardClocks, wanted as names};

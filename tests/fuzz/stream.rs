@@ -1,9 +1,9 @@
 //! The decoders of streaming: requests, answers, and pieces of SSTables.
 
-use uuid::Uuid;
-use trefoil_model::{Stamp, TableId, TokenRange, VnodeBits};
 use trefoil_cluster::repair::stream::reencode;
+use trefoil_model::{Stamp, TableId, TokenRange, VnodeBits};
 use trefoil_storage::sstable::{BLOCK_BYTES, Builder, BuilderOptions, Import};
+use uuid::Uuid;
 
 use super::{bytes, files};
 

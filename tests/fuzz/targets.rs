@@ -9,8 +9,11 @@ use std::sync::{Arc, LazyLock};
 use bytes::Bytes;
 use prost::Message;
 use sha2::{Digest, Sha256};
-use uuid::Uuid;
 use trefoil_backup::objects::{self, layout};
+use trefoil_cluster::coordinator::{PlainRows, read_repair};
+use trefoil_cluster::hints::HintLog;
+use trefoil_meta::cql;
+use trefoil_meta::metadata::{self, ClusterState, Entry, Refusal};
 use trefoil_model::codec::compress::read_block;
 use trefoil_model::codec::entry::{Trust, read_entry};
 use trefoil_model::codec::frame::{put_frame, read_frame};
@@ -18,20 +21,20 @@ use trefoil_model::codec::mutation::decode_mutation;
 use trefoil_model::codec::position::{put_position, read_position};
 use trefoil_model::codec::varint::Reader;
 use trefoil_model::codec::{CheckedRecord, EncodedRow, Record};
+use trefoil_model::{
+    Bound, ClusteringKey, Column, ColumnId, ColumnKind, Direction, Identity, NodeId, Order, Page, PageEnd,
+    PartitionKey, ReadCommand, Slice, Table, TableId, Target, TokenRange, Type, Value, VnodeBits,
+};
+use trefoil_proto::{convert, v1};
 use trefoil_storage::commitlog::{CommitLog, LogOptions, Position, SEGMENT_BYTES_MIN};
-use trefoil_cluster::coordinator::{PlainRows, read_repair};
-use trefoil_cluster::hints::HintLog;
-use trefoil_meta::metadata::{self, ClusterState, Entry, Refusal};
-use trefoil_model::{Bound, ClusteringKey, Column, ColumnId, ColumnKind, Direction, Identity, NodeId, Order, Page, PageEnd, PartitionKey, ReadCommand, Slice, Table, TableId, Target, TokenRange, Type, Value, VnodeBits};
 use trefoil_storage::received::ReceivedSet;
 use trefoil_storage::received::report::Report;
 use trefoil_storage::received::told::Reconciled;
+use trefoil_storage::snapshot;
 use trefoil_storage::store::Stopped;
 use trefoil_storage::vfs::Vfs;
 use trefoil_storage::vfs::memory::MemoryVfs;
-use trefoil_meta::cql;
-use trefoil_storage::snapshot;
-use trefoil_proto::{convert, v1};
+use uuid::Uuid;
 
 #[path = "events.rs"]
 mod events;
@@ -102,14 +105,27 @@ pub const TARGETS: &[Decoder] = &[
     ("row", &["src/model/codec/row.rs", "src/model/codec/row/view.rs", "src/model/codec/row/shards.rs"], row),
     ("mutation", &["src/model/codec/mutation.rs"], mutation),
     ("record", &["src/model/codec/record.rs", "src/model/codec/skim.rs", "src/model/codec/tag.rs"], record),
-    ("entry", &["src/model/codec/entry.rs", "src/cluster/coordinator/read_repair.rs", "src/cluster/coordinator/plain.rs"], entry),
+    (
+        "entry",
+        &["src/model/codec/entry.rs", "src/cluster/coordinator/read_repair.rs", "src/cluster/coordinator/plain.rs"],
+        entry,
+    ),
     ("position", &["src/model/codec/position.rs"], position),
-    ("log_segment", &["src/storage/commitlog/segment.rs", "src/storage/commitlog/footer.rs", "src/storage/commitlog/replay.rs"], log_segment),
+    (
+        "log_segment",
+        &["src/storage/commitlog/segment.rs", "src/storage/commitlog/footer.rs", "src/storage/commitlog/replay.rs"],
+        log_segment,
+    ),
     ("hint_segment", &["src/cluster/hints/segment.rs", "src/cluster/hints/progress.rs"], hint_segment),
     ("sstable", &["src/storage/sstable/format.rs", "src/storage/sstable/reader.rs"], sstable),
     (
         "sstable_sections",
-        &["src/storage/sstable/index.rs", "src/storage/sstable/bloom.rs", "src/storage/sstable/stats.rs", "src/storage/sstable/vnodes.rs"],
+        &[
+            "src/storage/sstable/index.rs",
+            "src/storage/sstable/bloom.rs",
+            "src/storage/sstable/stats.rs",
+            "src/storage/sstable/vnodes.rs",
+        ],
         sstable_sections,
     ),
     ("sstable_block", &["src/storage/sstable/block.rs"], sstable_block),
@@ -143,13 +159,26 @@ pub const TARGETS: &[Decoder] = &[
     ("report", &["src/storage/received/report.rs", "src/storage/received/told.rs"], report),
     (
         "metadata_entry",
-        &["src/meta/metadata/entry.rs", "src/meta/metadata/encoding/parts.rs", "src/model/codec/types.rs", "src/backup/restore/adapter.rs"],
+        &[
+            "src/meta/metadata/entry.rs",
+            "src/meta/metadata/encoding/parts.rs",
+            "src/model/codec/types.rs",
+            "src/backup/restore/adapter.rs",
+        ],
         metadata_entry,
     ),
-    ("cluster_state", &["src/meta/metadata/encoding/snapshot.rs", "src/meta/metadata/encoding/sections.rs"], cluster_state),
+    (
+        "cluster_state",
+        &["src/meta/metadata/encoding/snapshot.rs", "src/meta/metadata/encoding/sections.rs"],
+        cluster_state,
+    ),
     ("join_token", &["src/meta/metadata/membership/join/token.rs"], join_token),
     ("repair_job", &["src/cluster/repair/job/messages.rs", "src/cluster/repair/job/ledger.rs"], repair_job),
-    ("changed_rows", &["src/storage/store/changed_rows/key_file.rs", "src/storage/store/changed_rows/proofs.rs"], changed_rows),
+    (
+        "changed_rows",
+        &["src/storage/store/changed_rows/key_file.rs", "src/storage/store/changed_rows/proofs.rs"],
+        changed_rows,
+    ),
     ("drill_ledger", &["src/backup/drill/ledger.rs"], drill_ledger),
     ("log_summary", &["src/backup/objects/objects/log_summary.rs"], log_summary),
     ("change_cursor", &["src/cluster/feed/cursor.rs"], change_cursor),
@@ -220,7 +249,10 @@ pub fn audit_message(data: &[u8]) {
 
 pub fn serial_message(data: &[u8]) {
     for again in trefoil_cluster::requests::reencode(&bytes(data)) {
-        assert!(trefoil_cluster::requests::reencode(&again).contains(&again), "its encoding does not decode to the same");
+        assert!(
+            trefoil_cluster::requests::reencode(&again).contains(&again),
+            "its encoding does not decode to the same"
+        );
     }
 }
 

@@ -1,7 +1,10 @@
 //! The entries about memberships, logins, parts of the schema right and certificates, and a state with all of these.
 
 use bytes::Bytes;
-use trefoil_meta::metadata::{Applied, CertificateChange, ClusterState, Entry, Epoch, Level, PasswordHash, Permission, Permit, Revocation, RevocationTarget, RoleAction, RoleChange, Scope, apply};
+use trefoil_meta::metadata::{
+    Applied, CertificateChange, ClusterState, Entry, Epoch, Level, PasswordHash, Permission, Permit, Revocation,
+    RevocationTarget, RoleAction, RoleChange, Scope, apply,
+};
 use trefoil_model::NodeId;
 
 use crate::kept::{golden, kept};

@@ -1,9 +1,11 @@
 //! The entry that records a node's new addresses, and the state after it.
 
-use uuid::Uuid;
-use trefoil_meta::metadata::{Applied, Birth, ClusterState, Entry, Epoch, Level, Member, NodeAddresses, Reason, apply, birth_at};
-use trefoil_model::{NodeId, VnodeBits};
+use trefoil_meta::metadata::{
+    Applied, Birth, ClusterState, Entry, Epoch, Level, Member, NodeAddresses, Reason, apply, birth_at,
+};
 use trefoil_meta::ring::Zone;
+use trefoil_model::{NodeId, VnodeBits};
+use uuid::Uuid;
 
 use crate::kept::golden;
 

@@ -3,19 +3,25 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use uuid::Uuid;
 use trefoil_backup::objects::checkpoints::{checkpoint_id, is_checkpoint_id};
 use trefoil_backup::objects::objects::batch_checkpoint::{BatchCheckpoint, BatchEntry};
 use trefoil_backup::objects::objects::maintenance::{JobSettings, LastRun, PruneRecord, seal, unseal};
 use trefoil_backup::objects::objects::sections::PartSections;
 use trefoil_backup::objects::writer::WriterRecord;
-use trefoil_backup::objects::{Absent, Condemned, Hold, Index, IndexEntry, Intent, Lease, Listed, ListedPart, ListedPiece, Manifest, Part, Phase, Piece, PieceHead, Scope, StateAt, StoredFile};
+use trefoil_backup::objects::{
+    Absent, Condemned, Hold, Index, IndexEntry, Intent, Lease, Listed, ListedPart, ListedPiece, Manifest, Part, Phase,
+    Piece, PieceHead, Scope, StateAt, StoredFile,
+};
 use trefoil_model::codec::{CheckedRecord, RecordKind};
+use trefoil_model::{
+    ClusteringKey, ColumnId, KeyspaceId, Mutation, MutationName, NodeId, PartitionKey, Stamp, TableId, Token, Type,
+    Vnode, VnodeBits,
+};
 use trefoil_storage::commitlog::{Logged, Position};
-use trefoil_model::{ClusteringKey, ColumnId, KeyspaceId, Mutation, MutationName, NodeId, PartitionKey, Stamp, TableId, Token, Type, Vnode, VnodeBits};
 use trefoil_storage::received::{ReceivedSet, ReceivedSets};
 use trefoil_storage::snapshot::{TableInfo, TableLabel};
 use trefoil_storage::sstable::SstableMeta;
+use uuid::Uuid;
 
 use crate::kept::{golden, kept};
 

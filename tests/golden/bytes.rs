@@ -1,7 +1,6 @@
 //! The encodings of `codec`: rows, mutations, records, entries, frames, blocks. `docs/formats.md` explains them.
 
 use bytes::Bytes;
-use uuid::Uuid;
 use trefoil_model::codec::compress::{put_block, read_block};
 use trefoil_model::codec::entry::{Entries, Trust, put_entry};
 use trefoil_model::codec::frame::{Framed, put_frame, read_frame};
@@ -10,7 +9,12 @@ use trefoil_model::codec::position::{put_position, read_position};
 use trefoil_model::codec::varint::Reader;
 use trefoil_model::codec::{EncodedRow, Record, RecordKind};
 use trefoil_model::reconcile::merge_cells;
-use trefoil_model::{Bound, Cell, CellKind, ClusteringKey, ColumnId, Complex, Counter, Deletion, Fragment, KeyspaceId, Liveness, LivenessKind, Mutation, MutationName, NodeId, PagePosition, PartitionHeader, PartitionKey, RangeDeletion, Row, RowPosition, Shard, Stamp, Stream, TableId, Timestamp};
+use trefoil_model::{
+    Bound, Cell, CellKind, ClusteringKey, ColumnId, Complex, Counter, Deletion, Fragment, KeyspaceId, Liveness,
+    LivenessKind, Mutation, MutationName, NodeId, PagePosition, PartitionHeader, PartitionKey, RangeDeletion, Row,
+    RowPosition, Shard, Stamp, Stream, TableId, Timestamp,
+};
+use uuid::Uuid;
 
 use crate::kept::{golden, kept};
 

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use uuid::Uuid;
 use trefoil_cluster::feed::cursor::{Cursor, Progress, ResetReason, Stage, StreamId, View};
 use trefoil_meta::metadata::{Epoch, Resets};
 use trefoil_model::{MutationName, NodeId, Stamp, TableId, Vnode};
 use trefoil_storage::received::ReceivedSet;
 use trefoil_storage::received::told::{Floors, Told};
+use uuid::Uuid;
 
 use crate::kept::golden;
 

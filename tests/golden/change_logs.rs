@@ -3,16 +3,19 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use uuid::Uuid;
-use trefoil_model::codec::{CheckedRecord, RecordKind};
 use trefoil_cluster::feed::pull::{Change, Mark, Pull, Pulled, Rest, VnodeChanges, VnodePull};
 use trefoil_meta::metadata::Epoch;
-use trefoil_model::{Deletion, Direction, Identity, KeyspaceId, Mutation, MutationName, NodeId, PartitionKey, ReadCommand, Stamp, TableId, Target, Timestamp, TokenRange, Vnode, VnodeBits};
+use trefoil_model::codec::{CheckedRecord, RecordKind};
+use trefoil_model::{
+    Deletion, Direction, Identity, KeyspaceId, Mutation, MutationName, NodeId, PartitionKey, ReadCommand, Stamp,
+    TableId, Target, Timestamp, TokenRange, Vnode, VnodeBits,
+};
 use trefoil_storage::received::ReceivedSet;
 use trefoil_storage::received::told::{Floors, Told};
 use trefoil_storage::snapshot::TableLabel;
 use trefoil_storage::store::{Access, Store, StoreOptions, TableSpec};
 use trefoil_storage::vfs::memory::MemoryVfs;
+use uuid::Uuid;
 
 use crate::kept::golden;
 

@@ -1,8 +1,11 @@
 //! The entries that start and confirm a change stream, and a state with every part of its section.
 
-use uuid::Uuid;
 use trefoil_meta::metadata::{Applied, ClusterState, Entry, Epoch, Level, RepairChange, apply};
-use trefoil_model::{AlterTable, ColumnDefinition, ColumnKind, CreateTable, InertOptions, InertValue, KeyspaceId, NodeId, Stamp, TableId, TableOptions, Type, Vnode};
+use trefoil_model::{
+    AlterTable, ColumnDefinition, ColumnKind, CreateTable, InertOptions, InertValue, KeyspaceId, NodeId, Stamp,
+    TableId, TableOptions, Type, Vnode,
+};
+use uuid::Uuid;
 
 use crate::kept::{golden, kept};
 

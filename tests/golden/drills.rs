@@ -1,9 +1,9 @@
 //! The file of a node's restore drills.
 
 use bytes::Bytes;
-use uuid::Uuid;
 use trefoil_backup::drill::{DrillLedger, Summary, TableRecord, Verdict};
 use trefoil_model::{Stamp, TableId};
+use uuid::Uuid;
 
 use crate::kept::golden;
 

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use trefoil_meta::events::{Event, Journal, Topic, changes};
 use trefoil_meta::metadata::{Birth, Entry, Epoch, Level, Member, apply, birth};
-use trefoil_model::{Stamp, VnodeBits};
 use trefoil_meta::ring::Zone;
+use trefoil_model::{Stamp, VnodeBits};
 
 use crate::kept::golden;
 

@@ -4,11 +4,11 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use uuid::Uuid;
 use trefoil_cluster::hints::{Hint, HintLog, LogOptions, Place};
 use trefoil_model::{Identity, KeyspaceId, NodeId, Vnode, VnodeBits};
 use trefoil_storage::vfs::Vfs;
 use trefoil_storage::vfs::memory::MemoryVfs;
+use uuid::Uuid;
 
 use crate::kept::{golden, kept};
 

@@ -3,9 +3,15 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use trefoil_meta::metadata::{
+    Applied, ClusterState, Entry, Epoch, HistoryChange, Level, Loss, LossCause, RecordedEntry, Removed, RestoreBegun,
+    Rewind, RewoundTable, UndoOf, apply,
+};
+use trefoil_model::{
+    ColumnDefinition, ColumnKind, CreateKeyspace, CreateTable, DropKeyspace, KeyspaceId, NodeId, Stamp, TableId,
+    TableOptions, TruncateTable, Type,
+};
 use uuid::Uuid;
-use trefoil_meta::metadata::{Applied, ClusterState, Entry, Epoch, HistoryChange, Level, Loss, LossCause, RecordedEntry, Removed, RestoreBegun, Rewind, RewoundTable, UndoOf, apply};
-use trefoil_model::{ColumnDefinition, ColumnKind, CreateKeyspace, CreateTable, DropKeyspace, KeyspaceId, NodeId, Stamp, TableId, TableOptions, TruncateTable, Type};
 
 use crate::kept::{golden, kept};
 

@@ -5,15 +5,19 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use uuid::Uuid;
 use trefoil_backup::objects::Part;
 use trefoil_backup::objects::objects::sections::PartSections;
 use trefoil_model::codec::{CheckedRecord, RecordKind};
+use trefoil_model::{
+    Cell, CellKind, ClusteringKey, Column, ColumnId, ColumnKind, CompactionOptions, Durability, Identity, Index,
+    IndexKind, IndexTarget, KeyspaceId, Mutation, MutationName, NodeId, PartitionKey, Row, Stamp, Table, TableId,
+    TableOptions, Target, Timestamp, TokenRange, Type, Value, VnodeBits,
+};
 use trefoil_storage::index::{Analyzer, NominateCommand, Predicate, Test};
-use trefoil_model::{Cell, CellKind, ClusteringKey, Column, ColumnId, ColumnKind, CompactionOptions, Durability, Identity, Index, IndexKind, IndexTarget, KeyspaceId, Mutation, MutationName, NodeId, PartitionKey, Row, Stamp, Table, TableId, TableOptions, Target, Timestamp, TokenRange, Type, Value, VnodeBits};
 use trefoil_storage::store::{Access, Store, StoreOptions, TableSpec};
 use trefoil_storage::vfs::memory::MemoryVfs;
 use trefoil_storage::vfs::{Vfs, read_if_present};
+use uuid::Uuid;
 
 use crate::kept::{golden, kept};
 use crate::sstable::fragments_of;

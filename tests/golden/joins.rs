@@ -1,9 +1,12 @@
 //! Join tokens, the entries that create and use them, and the state after those.
 
-use uuid::Uuid;
-use trefoil_meta::metadata::{Applied, Birth, ClusterState, Entry, Epoch, Fingerprint, JOIN_TOKENS_MAX, JoinChange, JoinToken, Level, Member, PinnedAuthority, Reason, TokenRecord, apply, birth_at};
-use trefoil_model::{NodeId, Stamp, VnodeBits};
+use trefoil_meta::metadata::{
+    Applied, Birth, ClusterState, Entry, Epoch, Fingerprint, JOIN_TOKENS_MAX, JoinChange, JoinToken, Level, Member,
+    PinnedAuthority, Reason, TokenRecord, apply, birth_at,
+};
 use trefoil_meta::ring::Zone;
+use trefoil_model::{NodeId, Stamp, VnodeBits};
+use uuid::Uuid;
 
 use crate::kept::golden;
 

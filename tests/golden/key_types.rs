@@ -1,8 +1,10 @@
 //! Clustering keys with decimals, and the record of dropped columns.
 
-use uuid::Uuid;
 use trefoil_meta::metadata::{Applied, ClusterState, Entry, Epoch, Level, apply};
-use trefoil_model::{AlterTable, ClusteringKey, ColumnDefinition, ColumnKind, CreateTable, Order, TableId, TableOptions, Type, Value};
+use trefoil_model::{
+    AlterTable, ClusteringKey, ColumnDefinition, ColumnKind, CreateTable, Order, TableId, TableOptions, Type, Value,
+};
+use uuid::Uuid;
 
 use crate::kept::{golden, kept};
 

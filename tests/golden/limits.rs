@@ -2,7 +2,9 @@
 
 use std::num::NonZeroU32;
 
-use trefoil_meta::metadata::{AdaptiveLimit, Applied, ClusterState, Entry, Epoch, LimitChange, Quota, Subject, Verdict, apply};
+use trefoil_meta::metadata::{
+    AdaptiveLimit, Applied, ClusterState, Entry, Epoch, LimitChange, Quota, Subject, Verdict, apply,
+};
 
 use crate::kept::{golden, kept};
 

@@ -1,8 +1,12 @@
 //! The digests of replaced definitions, and the states that they reject.
 
+use trefoil_meta::metadata::{
+    Applied, ClusterState, Entry, Epoch, Grant, Level, Right, RoleAction, RoleChange, Scope, apply,
+};
+use trefoil_model::{
+    ColumnDefinition, ColumnKind, CreateKeyspace, CreateTable, DropKeyspace, InertValue, TableId, TableOptions, Type,
+};
 use uuid::Uuid;
-use trefoil_meta::metadata::{Applied, ClusterState, Entry, Epoch, Grant, Level, Right, RoleAction, RoleChange, Scope, apply};
-use trefoil_model::{ColumnDefinition, ColumnKind, CreateKeyspace, CreateTable, DropKeyspace, InertValue, TableId, TableOptions, Type};
 
 use crate::kept::golden;
 use crate::topology::born;

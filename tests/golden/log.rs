@@ -4,12 +4,12 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use uuid::Uuid;
 use trefoil_model::codec::CheckedRecord;
-use trefoil_storage::commitlog::{CommitLog, LogOptions, Position, SEGMENT_BYTES_MIN};
 use trefoil_model::{Identity, NodeId, VnodeBits};
+use trefoil_storage::commitlog::{CommitLog, LogOptions, Position, SEGMENT_BYTES_MIN};
 use trefoil_storage::vfs::Vfs;
 use trefoil_storage::vfs::memory::MemoryVfs;
+use uuid::Uuid;
 
 use crate::kept::{golden, kept};
 

@@ -1,12 +1,12 @@
 //! The summary of consecutive log chunks.
 
 use bytes::Bytes;
-use uuid::Uuid;
 use trefoil_backup::objects::objects::log_summary::{LogSummary, SummaryKey};
 use trefoil_backup::objects::{Listed, PieceHead, StateAt};
-use trefoil_storage::commitlog::Position;
 use trefoil_model::{KeyspaceId, MutationName, NodeId, Stamp, Vnode};
+use trefoil_storage::commitlog::Position;
 use trefoil_storage::received::ReceivedSets;
+use uuid::Uuid;
 
 use crate::kept::golden;
 

@@ -8,7 +8,10 @@
 
 use bytes::Bytes;
 use trefoil_model::reconcile::{expire_row, merge_cells, merge_rows};
-use trefoil_model::{Bound, Cell, CellKind, ColumnId, Complex, Counter, Deletion, Liveness, LivenessKind, Mutation, MutationBuilder, NodeId, RangeDeletion, Row, Shard, Stamp, Timestamp};
+use trefoil_model::{
+    Bound, Cell, CellKind, ColumnId, Complex, Counter, Deletion, Liveness, LivenessKind, Mutation, MutationBuilder,
+    NodeId, RangeDeletion, Row, Shard, Stamp, Timestamp,
+};
 
 use crate::states::{self, COUNTERS, Held, M, S, TABLE, V, W, after, before, in_every_state, key};
 

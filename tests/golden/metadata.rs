@@ -5,9 +5,15 @@ use std::num::{NonZeroU32, NonZeroU64};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use trefoil_meta::metadata::{
+    Applied, ClusterState, Entry, Epoch, RestoreBegun, RestoredTable, apply, decode_definition, encode_table,
+};
+use trefoil_model::{
+    AlterTable, AlterType, Column, ColumnDefinition, ColumnId, ColumnKind, CompactionOptions, CreateKeyspace,
+    CreateTable, CreateType, DropKeyspace, DropTable, DropType, Durability, Field, KeyspaceId, NodeId, OptionChanges,
+    Order, Scaling, Table, TableId, TableOptions, TruncateTable, Type, UserType, Vnode,
+};
 use uuid::Uuid;
-use trefoil_meta::metadata::{Applied, ClusterState, Entry, Epoch, RestoreBegun, RestoredTable, apply, decode_definition, encode_table};
-use trefoil_model::{AlterTable, AlterType, Column, ColumnDefinition, ColumnId, ColumnKind, CompactionOptions, CreateKeyspace, CreateTable, CreateType, DropKeyspace, DropTable, DropType, Durability, Field, KeyspaceId, NodeId, OptionChanges, Order, Scaling, Table, TableId, TableOptions, TruncateTable, Type, UserType, Vnode};
 
 use crate::kept::{golden, kept};
 

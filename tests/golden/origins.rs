@@ -1,9 +1,9 @@
 //! The marker of a load in a bucket.
 
 use bytes::Bytes;
-use uuid::Uuid;
 use trefoil_backup::objects::objects::origin::{HoldObject, LoadMarker};
 use trefoil_meta::metadata::Epoch;
+use uuid::Uuid;
 
 use crate::kept::golden;
 

@@ -1,8 +1,11 @@
 //! A table that purges by deletion time, the entries that change and confirm its rule, and the states between them.
 
-use uuid::Uuid;
 use trefoil_meta::metadata::{Applied, ClusterState, Entry, Epoch, Level, apply};
-use trefoil_model::{AlterTable, ColumnDefinition, ColumnKind, CreateTable, NodeId, OptionChanges, PurgeBy, Stamp, TableId, TableOptions, Timestamps, Type};
+use trefoil_model::{
+    AlterTable, ColumnDefinition, ColumnKind, CreateTable, NodeId, OptionChanges, PurgeBy, Stamp, TableId,
+    TableOptions, Timestamps, Type,
+};
+use uuid::Uuid;
 
 use crate::kept::{golden, kept};
 

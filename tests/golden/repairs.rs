@@ -3,11 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use trefoil_meta::metadata::{Applied, AuditCoverage, ClusterState, Entry, Epoch, Level, Reason, RepairChange, RepairCounts, RepairExtent, RepairFinding, RepairMode, RepairSchedule, RepairScope, RepairSpec, RepairState, RepairSummary, apply};
-use trefoil_model::{NodeId, Stamp, Vnode};
 use trefoil_cluster::repair::extent::Extent;
 use trefoil_cluster::repair::job::{Answer, Batch, Call, Ledgers, Progress, Request};
 use trefoil_cluster::repair::outcome::{AuditOutcome, Finding, LinkBytes, Unproven};
+use trefoil_meta::metadata::{
+    Applied, AuditCoverage, ClusterState, Entry, Epoch, Level, Reason, RepairChange, RepairCounts, RepairExtent,
+    RepairFinding, RepairMode, RepairSchedule, RepairScope, RepairSpec, RepairState, RepairSummary, apply,
+};
+use trefoil_model::{NodeId, Stamp, Vnode};
 
 use crate::kept::{golden, kept};
 

@@ -1,10 +1,10 @@
 //! The record of a revert's write.
 
-use uuid::Uuid;
 use trefoil_model::codec::CheckedRecord;
 use trefoil_model::codec::mutation::encode_mutation;
 use trefoil_model::codec::tag::{Reversal, RevertedColumns};
 use trefoil_model::{Deletion, KeyspaceId, Mutation, MutationName, NodeId, PartitionKey, Stamp, TableId, Timestamp};
+use uuid::Uuid;
 
 use crate::kept::golden;
 

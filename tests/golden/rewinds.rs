@@ -1,9 +1,9 @@
 //! The entry that begins a rewind, and the states in which it is loading, complete and cancelled.
 
 use bytes::Bytes;
-use uuid::Uuid;
 use trefoil_meta::metadata::{Applied, ClusterState, Entry, Epoch, Level, Rewind, RewoundTable, apply};
 use trefoil_model::{ColumnDefinition, ColumnKind, CreateTable, Stamp, TableId, TableOptions, Type};
+use uuid::Uuid;
 
 use crate::kept::{golden, kept};
 

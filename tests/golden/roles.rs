@@ -1,6 +1,9 @@
 //! The entries that change roles, and a state with roles.
 
-use trefoil_meta::metadata::{Applied, BucketPath, ClusterState, Entry, Epoch, Grant, Level, PasswordHash, Right, RoleAction, RoleChange, Scope, apply};
+use trefoil_meta::metadata::{
+    Applied, BucketPath, ClusterState, Entry, Epoch, Grant, Level, PasswordHash, Right, RoleAction, RoleChange, Scope,
+    apply,
+};
 
 use crate::kept::{golden, kept};
 

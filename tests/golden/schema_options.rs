@@ -3,9 +3,12 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use uuid::Uuid;
 use trefoil_meta::metadata::{Applied, ClusterState, Entry, Epoch, Level, RestoreBegun, apply};
-use trefoil_model::{AlterTable, ColumnDefinition, ColumnKind, CreateIndex, CreateKeyspace, CreateTable, DropIndex, IndexKind, IndexTarget, InertOptions, InertValue, TableId, TableOptions, Type};
+use trefoil_model::{
+    AlterTable, ColumnDefinition, ColumnKind, CreateIndex, CreateKeyspace, CreateTable, DropIndex, IndexKind,
+    IndexTarget, InertOptions, InertValue, TableId, TableOptions, Type,
+};
+use uuid::Uuid;
 
 use crate::kept::{golden, kept};
 

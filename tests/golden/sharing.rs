@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use uuid::Uuid;
 use trefoil_backup::objects::Part;
 use trefoil_backup::objects::objects::sections::PartSections;
 use trefoil_backup::objects::objects::sharing::{Sharing, Watermarks};
-use trefoil_storage::commitlog::Position;
 use trefoil_meta::metadata::{Birth, ClusterState, Entry, Epoch, Level, Member, apply, birth_at};
-use trefoil_model::{KeyspaceId, NodeId, Stamp, TableId, Vnode, VnodeBits};
 use trefoil_meta::ring::Zone;
+use trefoil_model::{KeyspaceId, NodeId, Stamp, TableId, Vnode, VnodeBits};
+use trefoil_storage::commitlog::Position;
+use uuid::Uuid;
 
 use crate::backup::part;
 use crate::kept::golden;

@@ -1,8 +1,10 @@
 //! The entries of a declared size and of parked spares, and the state after them.
 
-use uuid::Uuid;
-use trefoil_meta::metadata::{Applied, ClusterState, DeclaredSize, Entry, Epoch, Level, Plan, PlanStart, SizeChange, Target, apply};
+use trefoil_meta::metadata::{
+    Applied, ClusterState, DeclaredSize, Entry, Epoch, Level, Plan, PlanStart, SizeChange, Target, apply,
+};
 use trefoil_model::{NodeId, Stamp};
+use uuid::Uuid;
 
 use crate::kept::golden;
 use crate::topology::{born, zone};

@@ -5,13 +5,16 @@ use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
-use uuid::Uuid;
 use trefoil_model::codec::EncodedRow;
 use trefoil_model::codec::compress::read_block;
-use trefoil_model::{Bound, Cell, CellKind, ClusteringKey, ColumnId, Deletion, Fragment, Order, PartitionHeader, PartitionKey, Row, Stamp, Stream, TableId, Timestamp, Type, VnodeBits};
+use trefoil_model::{
+    Bound, Cell, CellKind, ClusteringKey, ColumnId, Deletion, Fragment, Order, PartitionHeader, PartitionKey, Row,
+    Stamp, Stream, TableId, Timestamp, Type, VnodeBits,
+};
 use trefoil_storage::sstable::{BlockCache, Builder, BuilderOptions, Paging, Sstable, file_name};
 use trefoil_storage::vfs::Vfs;
 use trefoil_storage::vfs::memory::MemoryVfs;
+use uuid::Uuid;
 
 use crate::kept::{golden, kept};
 

@@ -9,15 +9,19 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use uuid::Uuid;
+use trefoil_cluster::coordinator::{Assembler, Extent, Next, PageLimits, ReadAnswer, ResultRow};
 use trefoil_model::codec::entry::{Entries, Trust};
 use trefoil_model::codec::{CheckedRecord, RecordKind};
-use trefoil_storage::compaction::Unpaced;
-use trefoil_cluster::coordinator::{Assembler, Extent, Next, PageLimits, ReadAnswer, ResultRow};
 use trefoil_model::reconcile::expire_row;
-use trefoil_model::{Bound, ClusteringKey, ColumnId, CompactionOptions, Deletion, Direction, Durability, Fragment, Identity, KeyspaceId, Mutation, MutationName, NodeId, Order, PartitionKey, RangeDeletion, ReadCommand, Slice, Stamp, Stream, TableId, Target, Type, VnodeBits};
+use trefoil_model::{
+    Bound, ClusteringKey, ColumnId, CompactionOptions, Deletion, Direction, Durability, Fragment, Identity, KeyspaceId,
+    Mutation, MutationName, NodeId, Order, PartitionKey, RangeDeletion, ReadCommand, Slice, Stamp, Stream, TableId,
+    Target, Type, VnodeBits,
+};
+use trefoil_storage::compaction::Unpaced;
 use trefoil_storage::store::{Access, Store, StoreOptions, TableSpec};
 use trefoil_storage::vfs::memory::MemoryVfs;
+use uuid::Uuid;
 
 /// `(p text, c int, d int, v int, w int, s int static, m map<text, int>, PRIMARY KEY (p, c, d))`
 pub const TABLE: TableId = TableId(Uuid::from_u128(1));

@@ -4,14 +4,17 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use uuid::Uuid;
-use trefoil_model::codec::{CheckedRecord, RecordKind};
 use trefoil_meta::metadata::Level;
-use trefoil_model::{Cell, CellKind, ClusteringKey, ColumnId, CompactionOptions, Durability, Identity, KeyspaceId, Mutation, MutationName, NodeId, PartitionKey, Row, Stamp, TableId, Timestamp, Type, Vnode, VnodeBits};
+use trefoil_model::codec::{CheckedRecord, RecordKind};
+use trefoil_model::{
+    Cell, CellKind, ClusteringKey, ColumnId, CompactionOptions, Durability, Identity, KeyspaceId, Mutation,
+    MutationName, NodeId, PartitionKey, Row, Stamp, TableId, Timestamp, Type, Vnode, VnodeBits,
+};
 use trefoil_storage::snapshot::TableLabel;
 use trefoil_storage::store::{SnapshotScope, Store, StoreOptions, TableSpec};
 use trefoil_storage::vfs::Vfs;
 use trefoil_storage::vfs::memory::MemoryVfs;
+use uuid::Uuid;
 
 use crate::kept::{golden, kept};
 

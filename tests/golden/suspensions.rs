@@ -1,8 +1,8 @@
 //! A table with `timestamps = 'any'`, the entries that suspend and resume its purging, and the states between them.
 
-use uuid::Uuid;
 use trefoil_meta::metadata::{Applied, ClusterState, Entry, Epoch, ReplicasMerged, apply};
 use trefoil_model::{ColumnDefinition, ColumnKind, CreateTable, Stamp, TableId, TableOptions, Timestamps, Type, Vnode};
+use uuid::Uuid;
 
 use crate::kept::{golden, kept};
 

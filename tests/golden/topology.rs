@@ -2,11 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use uuid::Uuid;
-use trefoil_meta::metadata::{Applied, Birth, ClusterState, Entry, Epoch, Level, Member, Plan, PlanStart, Reason, Target, TopologyChange, Voters, apply, birth_at};
-use trefoil_model::{CreateKeyspace, KeyspaceId, NodeId, Stamp, Vnode, VnodeBits};
-use trefoil_meta::ring::{Phase, Zone};
 use trefoil_cluster::topology::{Observation, Progress, VnodeProgress, Wait, Waiting};
+use trefoil_meta::metadata::{
+    Applied, Birth, ClusterState, Entry, Epoch, Level, Member, Plan, PlanStart, Reason, Target, TopologyChange, Voters,
+    apply, birth_at,
+};
+use trefoil_meta::ring::{Phase, Zone};
+use trefoil_model::{CreateKeyspace, KeyspaceId, NodeId, Stamp, Vnode, VnodeBits};
+use uuid::Uuid;
 
 use crate::kept::golden;
 

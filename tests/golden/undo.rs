@@ -4,10 +4,13 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 
 use bytes::Bytes;
-use uuid::Uuid;
-use trefoil_meta::metadata::{Applied, ClusterState, Entry, Epoch, Grant, Level, OldTimestamps, Quota, RestoreBegun, Right, RoleAction, RoleChange, Scope, Subject, UndoBegun, UndoNotice, apply};
-use trefoil_model::{ColumnDefinition, ColumnKind, CreateTable, Stamp, TableId, TableOptions, Timestamp, Token, Type};
 use trefoil_backup::restore::adapter::Adaptation;
+use trefoil_meta::metadata::{
+    Applied, ClusterState, Entry, Epoch, Grant, Level, OldTimestamps, Quota, RestoreBegun, Right, RoleAction,
+    RoleChange, Scope, Subject, UndoBegun, UndoNotice, apply,
+};
+use trefoil_model::{ColumnDefinition, ColumnKind, CreateTable, Stamp, TableId, TableOptions, Timestamp, Token, Type};
+use uuid::Uuid;
 
 use crate::kept::{golden, kept};
 

@@ -1,10 +1,10 @@
 //! The entries about materialized views, and a state with a view.
 
-use uuid::Uuid;
-use trefoil_meta::cql::{Script, Settings};
 use trefoil_cluster::ddl::{RegionMap, plan};
+use trefoil_meta::cql::{Script, Settings};
 use trefoil_meta::metadata::{Applied, ClusterState, Entry, Level, apply};
 use trefoil_model::TableId;
+use uuid::Uuid;
 
 use crate::kept::{golden, kept};
 

@@ -3,10 +3,12 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use uuid::Uuid;
-use trefoil_meta::metadata::{Applied, Birth, ClusterState, Entry, Epoch, ForcedRecovery, Level, Member, Survivor, Voters, apply, birth_at};
-use trefoil_model::{NodeId, VnodeBits};
+use trefoil_meta::metadata::{
+    Applied, Birth, ClusterState, Entry, Epoch, ForcedRecovery, Level, Member, Survivor, Voters, apply, birth_at,
+};
 use trefoil_meta::ring::Zone;
+use trefoil_model::{NodeId, VnodeBits};
+use uuid::Uuid;
 
 use crate::kept::golden;
 

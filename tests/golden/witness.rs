@@ -1,9 +1,9 @@
 //! The state of a cluster with a witness.
 
-use uuid::Uuid;
 use trefoil_meta::metadata::{Birth, ClusterState, Level, Member, birth_with_witness};
-use trefoil_model::{NodeId, VnodeBits};
 use trefoil_meta::ring::Zone;
+use trefoil_model::{NodeId, VnodeBits};
+use uuid::Uuid;
 
 use crate::kept::{golden, kept};
 

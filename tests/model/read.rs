@@ -8,7 +8,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use trefoil_model::codec::entry::{Trust, put_entry, read_entry};
 use trefoil_model::codec::varint::Reader;
-use trefoil_model::{Bound, ClusteringKey, Deletion, Direction, Fragment, Merge, Page, PageEnd, ReadCommand, Stream, TableId, TokenRange};
+use trefoil_model::{
+    Bound, ClusteringKey, Deletion, Direction, Fragment, Merge, Page, PageEnd, ReadCommand, Stream, TableId, TokenRange,
+};
 use trefoil_storage::snapshot::{Directory, Snapshot};
 use trefoil_storage::sstable::{BlockCache, Sstable, file_name};
 use trefoil_storage::store::Access;

@@ -5,13 +5,16 @@ use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use uuid::Uuid;
 use trefoil_model::codec::{CheckedRecord, RecordKind};
+use trefoil_model::{
+    Class, ColumnId, CompactionOptions, Durability, Error, Identity, KeyspaceId, LiveColumns, MutationName, NodeId,
+    Result, Scaling, Stamp, TableId, Type, Vnode, VnodeBits,
+};
 use trefoil_storage::compaction::Unpaced;
-use trefoil_model::{ColumnId, CompactionOptions, Durability, Identity, KeyspaceId, LiveColumns, MutationName, NodeId, Scaling, Stamp, TableId, Type, Vnode, VnodeBits, Class, Error, Result};
 use trefoil_storage::store::{SnapshotScope, Stopped, Store, StoreOptions, TableSpec};
 use trefoil_storage::vfs::faulty::FaultyVfs;
 use trefoil_storage::vfs::memory::MemoryVfs;
+use uuid::Uuid;
 
 use super::naive::{Part, Partition, Place, WORDS, Write};
 use super::steps::{

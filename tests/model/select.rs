@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use trefoil_cluster::coordinator::{Assembler, Consistency, Extent, Next, PageLimits, PagingState, ReadAction, ReadAnswer, ReadOp, Requirement, ResultRow, Start};
+use trefoil_cluster::coordinator::{
+    Assembler, Consistency, Extent, Next, PageLimits, PagingState, ReadAction, ReadAnswer, ReadOp, Requirement,
+    ResultRow, Start,
+};
 use trefoil_model::{ColumnId, Durability, ReadCommand, Row};
 use trefoil_storage::store::Access;
 

@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use trefoil_model::{Bound, Cell, CellKind, ClusteringKey, ColumnId, Complex, Counter, Deletion, Liveness, LivenessKind, Mutation, MutationBuilder, NodeId, Order, PartitionKey, Row, Slice, TableId, Timestamp, Token, Type};
+use trefoil_model::{
+    Bound, Cell, CellKind, ClusteringKey, ColumnId, Complex, Counter, Deletion, Liveness, LivenessKind, Mutation,
+    MutationBuilder, NodeId, Order, PartitionKey, Row, Slice, TableId, Timestamp, Token, Type,
+};
 
 use super::collisions::key_with_token;
 use super::naive::{

@@ -7,8 +7,8 @@
 
 use std::collections::BTreeMap;
 
-use trefoil_model::codec::CheckedRecord;
 use trefoil_meta::metadata::Entry;
+use trefoil_model::codec::CheckedRecord;
 use trefoil_model::{AlterTable, OptionChanges, PurgeBy, Stamp, TableId, Timestamp, Timestamps, Vnode};
 
 use super::backdated::is_backdating;

@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use trefoil_model::codec::CheckedRecord;
 use trefoil_cluster::coordinator::{ReadAnswer, read_repair};
+use trefoil_cluster::repair::MergeTask;
 use trefoil_meta::metadata::{ClusterState, ReplicasMerged};
+use trefoil_model::codec::CheckedRecord;
 use trefoil_model::{Direction, MutationName, PageEnd, ReadCommand, Slice, Target, Vnode};
 use trefoil_storage::received;
-use trefoil_cluster::repair::MergeTask;
 use trefoil_storage::store::Access;
 
 use super::cluster::Cluster;

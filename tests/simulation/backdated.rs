@@ -9,9 +9,9 @@
 //! They go to the *cold* partitions, which otherwise get only a rare deletion, so that a difference between replicas is
 //! not overwritten at once. One table may never be read, so that read repair does not heal it either.
 
-use trefoil_storage::compaction::Unpaced;
 use trefoil_meta::metadata::Entry;
 use trefoil_model::{Stamp, TableId};
+use trefoil_storage::compaction::Unpaced;
 use trefoil_storage::received::exchange::Exchange;
 
 use super::audit::Audit;

@@ -1,8 +1,8 @@
 //! A whole cluster and its clients: the loop that lets things happen, and what must hold in the end.
 
-use trefoil_model::codec::EncodedRow;
 use trefoil_cluster::coordinator::read_repair;
 use trefoil_meta::metadata::Level;
+use trefoil_model::codec::EncodedRow;
 use trefoil_model::{Direction, Fragment, ReadCommand, Slice, Stamp, TableId, Target, Timestamp, Vnode};
 use trefoil_storage::store::Access;
 use trefoil_storage::store::digest::{DigestRange, compare};

@@ -2,9 +2,9 @@
 
 use trefoil_cluster::coordinator::Consistency;
 use trefoil_meta::metadata::ClusterState;
+use trefoil_meta::ring::Holders;
 use trefoil_model::NodeId;
 use trefoil_storage::received::Slice;
-use trefoil_meta::ring::Holders;
 
 use super::scheduler::Sim;
 use super::shape::{Shape, place_of};

@@ -6,16 +6,18 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use uuid::Uuid;
-use trefoil_model::codec::{CheckedRecord, RecordKind};
-use trefoil_storage::compaction::Unpaced;
 use trefoil_cluster::coordinator::Digest;
+use trefoil_cluster::repair::{
+    Copying, Demand, Found, Ground, MergeTask, Merges, PageAnswer, PageRound, Sources, Step, to_renumber,
+};
 use trefoil_meta::metadata::{Entry, Level};
+use trefoil_model::codec::{CheckedRecord, RecordKind};
 use trefoil_model::{Durability, Instant, NodeId, ReadCommand, Stamp, Vnode};
+use trefoil_storage::compaction::Unpaced;
 use trefoil_storage::received::Slice;
-use trefoil_cluster::repair::{Copying, Demand, Found, Ground, MergeTask, Merges, PageAnswer, PageRound, Sources, Step, to_renumber};
 use trefoil_storage::store::{Access, Cleared};
 use trefoil_storage::vfs::Vfs;
+use uuid::Uuid;
 
 use super::audit::Audit;
 use super::copies::holders;

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use trefoil_model::codec::{CheckedRecord, RecordKind};
-use trefoil_meta::metadata::Level;
 use trefoil_cluster::requests::Relayed;
+use trefoil_meta::metadata::Level;
+use trefoil_model::codec::{CheckedRecord, RecordKind};
 
 use super::event::{Return, Work};
 use super::node::Node;

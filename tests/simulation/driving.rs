@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use trefoil_cluster::topology::{Driver, Limits, Observation, Observations};
 use trefoil_meta::metadata::{Entry, Voters};
 use trefoil_model::{Instant, NodeId, Stamp};
-use trefoil_cluster::topology::{Driver, Limits, Observation, Observations};
 
 use super::cluster::Cluster;
 use super::event::{Event, Message, Timer};

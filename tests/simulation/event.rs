@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use trefoil_cluster::coordinator::{Consistency, Digest, FailureReason, Unseen};
+use trefoil_cluster::repair::{Found, PageAnswer};
+use trefoil_cluster::requests::{Reply, WriteRequest};
 use trefoil_meta::metadata::Entry;
 use trefoil_model::{Direction, NodeId, ReadCommand, Stamp};
 use trefoil_storage::received::{ReceivedSet, ReceivedSets, Slice};
-use trefoil_cluster::repair::{Found, PageAnswer};
-use trefoil_cluster::requests::{Reply, WriteRequest};
 
 use super::audit::Audit;
 use super::backups::BackupEvent;

@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 
+use trefoil_meta::metadata::ClusterState;
 use trefoil_model::codec::mutation::decode_mutation;
 use trefoil_model::codec::{CheckedRecord, Record};
-use trefoil_meta::metadata::ClusterState;
 use trefoil_model::{CellKind, NodeId, Vnode};
 use trefoil_storage::received::Slice;
 

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use trefoil_cluster::repair::{FetchOutcome, FetchTask, FetchTiming, Fetcher, Lacking};
 use trefoil_meta::metadata::Level;
 use trefoil_model::{Instant, NodeId};
 use trefoil_storage::received::ReceivedSets;
-use trefoil_cluster::repair::{FetchOutcome, FetchTask, FetchTiming, Fetcher, Lacking};
 
 use super::event::Message;
 use super::filling::Filling;

@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use trefoil_cluster::repair::stream::{Fill, FillAction};
 use trefoil_model::{Durability, NodeId};
 use trefoil_storage::received::{ReceivedSet, Slice};
-use trefoil_cluster::repair::stream::{Fill, FillAction};
 
 use super::event::Message;
 use super::log::{Job, Ticket};

@@ -15,9 +15,12 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use trefoil_model::codec::EncodedRow;
 use trefoil_cluster::coordinator::{Consistency, ReadAnswer};
-use trefoil_model::{Bound, Deletion, Direction, Durability, Fragment, PageEnd, PagePosition, PartitionKey, ReadCommand, RowPosition, Stamp, Target};
+use trefoil_model::codec::EncodedRow;
+use trefoil_model::{
+    Bound, Deletion, Direction, Durability, Fragment, PageEnd, PagePosition, PartitionKey, ReadCommand, RowPosition,
+    Stamp, Target,
+};
 
 use super::copies::{Copies, Demand};
 use super::faults::AHEAD_US;

@@ -6,18 +6,24 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trefoil_model::codec::CheckedRecord;
 use trefoil_cluster::coordinator::{Consistency, FailureReason, ReadAnswer, ReplicaMask, bit};
 use trefoil_cluster::hints::Place;
 use trefoil_cluster::hints::delivery::Outcome;
-use trefoil_model::{Durability, Instant, Mutation, NodeId, Page, ReadCommand, ReadCost, Stamp, Table, TableId, Timestamp, Invalid};
-use trefoil_storage::received::Slice;
-use trefoil_model::catch_up::{CatchUp, AHEAD_MAX_US};
-use trefoil_storage::received::exchange::Whereabouts;
 use trefoil_cluster::requests::admission::{self, Judgement, NOT_WHOLE};
 use trefoil_cluster::requests::changes::Change;
-use trefoil_cluster::requests::{Callers, ClockFault, Context, Coordinator, Deferred, Effect, Failure, Host, Limits, ReadMetric, ReadRequest, Refusal, Reply, ResultPage, SearchJob, SerialMetric, SerialPartitions, SerialResult, TableView, Takeover, ToPeer, WriteRequest, WriteResult};
+use trefoil_cluster::requests::{
+    Callers, ClockFault, Context, Coordinator, Deferred, Effect, Failure, Host, Limits, ReadMetric, ReadRequest,
+    Refusal, Reply, ResultPage, SearchJob, SerialMetric, SerialPartitions, SerialResult, TableView, Takeover, ToPeer,
+    WriteRequest, WriteResult,
+};
 use trefoil_meta::ring::Replicas;
+use trefoil_model::catch_up::{AHEAD_MAX_US, CatchUp};
+use trefoil_model::codec::CheckedRecord;
+use trefoil_model::{
+    Durability, Instant, Invalid, Mutation, NodeId, Page, ReadCommand, ReadCost, Stamp, Table, TableId, Timestamp,
+};
+use trefoil_storage::received::Slice;
+use trefoil_storage::received::exchange::Whereabouts;
 use trefoil_storage::store::Access;
 
 use super::copies::Demand;

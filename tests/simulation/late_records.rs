@@ -1,9 +1,9 @@
 //! Scripts for the checks of late records, which random histories rarely reach.
 
-use trefoil_model::codec::{CheckedRecord, RecordKind};
 use trefoil_cluster::coordinator::{Consistency, FailureReason};
-use trefoil_model::{Deletion, Mutation, MutationName, Stamp, Timestamp};
 use trefoil_cluster::requests::admission::screen_group;
+use trefoil_model::codec::{CheckedRecord, RecordKind};
+use trefoil_model::{Deletion, Mutation, MutationName, Stamp, Timestamp};
 
 use super::history::{Change, Kind};
 use super::serial::script::{SECOND_US, Script};

@@ -1,12 +1,12 @@
 //! A node's log, without the server's overlap: everything queued is one group; append, sync if any of its tables wants
 //! that before the acknowledgement, insert, acknowledge. Between append and insert time passes, and power may go.
 
-use trefoil_model::{Error, Durability};
-use trefoil_model::codec::{CheckedRecord, RecordKind};
-use trefoil_storage::commitlog::Position;
 use trefoil_cluster::coordinator::FailureReason;
 use trefoil_cluster::requests::Reply;
 use trefoil_cluster::requests::admission::{self, screen_group};
+use trefoil_model::codec::{CheckedRecord, RecordKind};
+use trefoil_model::{Durability, Error};
+use trefoil_storage::commitlog::Position;
 use trefoil_storage::store::Store;
 
 use super::event::{Message, Timer};

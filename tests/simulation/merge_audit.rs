@@ -6,11 +6,11 @@
 
 use std::collections::BTreeMap;
 
+use trefoil_cluster::repair::{Found, MergeTask};
 use trefoil_meta::metadata::ReplicasMerged;
 use trefoil_model::{NodeId, Stamp, TableId, Vnode};
 use trefoil_storage::received::Slice;
 use trefoil_storage::received::exchange::Exchange;
-use trefoil_cluster::repair::{Found, MergeTask};
 
 use super::audit::{Held, lacks};
 use super::cluster::Cluster;

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use trefoil_cluster::topology::Duties;
 use trefoil_meta::metadata::{Applied, ClusterState, Entry, Epoch, apply};
 use trefoil_model::{AlterTable, ColumnDefinition, ColumnKind, Instant, Stamp, Type};
-use trefoil_cluster::topology::Duties;
 
 use super::event::{Event, Timer};
 use super::node::{Node, Process};

@@ -8,15 +8,15 @@
 
 use std::sync::Arc;
 
-use trefoil_storage::compaction::Unpaced;
 use trefoil_cluster::coordinator::Consistency;
-use trefoil_meta::metadata::{ClusterState, Entry, TopologyChange};
-use trefoil_model::{MutationName, NodeId};
-use trefoil_storage::received::Slice;
 use trefoil_cluster::requests::{Cause, Failure};
-use trefoil_meta::ring::Phase;
-use trefoil_storage::sstable::{BlockCache, Sstable};
 use trefoil_cluster::topology::Driver;
+use trefoil_meta::metadata::{ClusterState, Entry, TopologyChange};
+use trefoil_meta::ring::Phase;
+use trefoil_model::{MutationName, NodeId};
+use trefoil_storage::compaction::Unpaced;
+use trefoil_storage::received::Slice;
+use trefoil_storage::sstable::{BlockCache, Sstable};
 
 use super::audit::Audit;
 use super::cluster::Cluster;

@@ -9,22 +9,22 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use uuid::Uuid;
-use trefoil_model::codec::frame::{Framed, put_frame, read_frame};
-use trefoil_storage::compaction::Unpaced;
 use trefoil_cluster::coordinator::FailureReason;
 use trefoil_cluster::liveness::{Heartbeat, LinkId, Liveness};
+use trefoil_cluster::repair::{BatchHold, Confirmation, FetchOutcome};
+use trefoil_cluster::requests::Stamper;
 use trefoil_meta::metadata::ClusterState;
-use trefoil_model::{Identity, Instant, NodeId, Stamp, VnodeBits, Class, Result};
+use trefoil_model::codec::frame::{Framed, put_frame, read_frame};
+use trefoil_model::{Class, Identity, Instant, NodeId, Result, Stamp, VnodeBits};
+use trefoil_storage::compaction::Unpaced;
 use trefoil_storage::received::Slice;
 use trefoil_storage::received::exchange::Exchange;
 use trefoil_storage::received::lagged::LaggedWatermarks;
-use trefoil_cluster::repair::{BatchHold, Confirmation, FetchOutcome};
-use trefoil_cluster::requests::Stamper;
 use trefoil_storage::store::Store;
 use trefoil_storage::vfs::Vfs;
 use trefoil_storage::vfs::faulty::FaultyVfs;
 use trefoil_storage::vfs::memory::MemoryVfs;
+use uuid::Uuid;
 
 use super::backups::archiving::Archiver;
 use super::copying::Copier;

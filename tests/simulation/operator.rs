@@ -3,11 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use uuid::Uuid;
-use trefoil_meta::metadata::{ClusterState, Entry, Plan, TopologyChange, apply};
-use trefoil_model::NodeId;
-use trefoil_meta::ring::{Node, Phase, Zone};
 use trefoil_cluster::topology::{Goal, Limits, Observations, Waiting, plan};
+use trefoil_meta::metadata::{ClusterState, Entry, Plan, TopologyChange, apply};
+use trefoil_meta::ring::{Node, Phase, Zone};
+use trefoil_model::NodeId;
+use uuid::Uuid;
 
 use super::cluster::Cluster;
 use super::copies::holders;

@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use trefoil_cluster::repair::audit::{Action, Audit, Call, Input, Local, Serving, Sessions, Standing};
+use trefoil_cluster::repair::outcome::{AuditOutcome, AuditTask, Finding, Unproven};
 use trefoil_meta::metadata::{Entry, Level};
 use trefoil_model::{Durability, Instant, KeyspaceId, Stamp, Vnode};
 use trefoil_storage::received::Slice;
-use trefoil_cluster::repair::audit::{Action, Audit, Call, Input, Local, Serving, Sessions, Standing};
-use trefoil_cluster::repair::outcome::{AuditOutcome, AuditTask, Finding, Unproven};
 
 use super::event::{Message, Timer};
 use super::log::{Job, Ticket};

@@ -1,15 +1,15 @@
 //! What a node tells the others of what it has, and gets from them: the shell around [`Exchange`].
 
 use bytes::Bytes;
-use trefoil_model::{Result, Instant, Stamp};
+use trefoil_cluster::requests::admission::{Closed, Judgement};
+use trefoil_cluster::topology::Duties;
 use trefoil_model::codec::{CheckedRecord, RecordKind};
+use trefoil_model::{Instant, Result, Stamp};
 use trefoil_storage::commitlog::Everywhere;
 use trefoil_storage::received::Slice;
 use trefoil_storage::received::exchange::Exchange;
 use trefoil_storage::received::report::Report;
-use trefoil_cluster::requests::admission::{Closed, Judgement};
 use trefoil_storage::store::Store;
-use trefoil_cluster::topology::Duties;
 
 use super::copies::holders;
 use super::event::{Message, Timer};

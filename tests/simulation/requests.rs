@@ -3,12 +3,15 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trefoil_model::codec::CheckedRecord;
 use trefoil_cluster::coordinator::{Consistency, PagingState, ReadGuards};
-use trefoil_storage::index::{Analyzer, Limit, Predicate, Test};
-use trefoil_model::{Instant, Slice, Stamp, Target, Timestamp, TokenRange};
 use trefoil_cluster::requests::changes::{Change, Increment};
-use trefoil_cluster::requests::{Filter, PeerRequest, PeerWork, Pinned, ReadRequest, ReadTarget as CoreTarget, RelayRequest, TableView, WriteBody, WriteRequest};
+use trefoil_cluster::requests::{
+    Filter, PeerRequest, PeerWork, Pinned, ReadRequest, ReadTarget as CoreTarget, RelayRequest, TableView, WriteBody,
+    WriteRequest,
+};
+use trefoil_model::codec::CheckedRecord;
+use trefoil_model::{Instant, Slice, Stamp, Target, Timestamp, TokenRange};
+use trefoil_storage::index::{Analyzer, Limit, Predicate, Test};
 
 use super::event::{Read, ReadTarget, Return, Work};
 use super::host::{Caller, Reader, Writer};

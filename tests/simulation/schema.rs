@@ -3,14 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use uuid::Uuid;
-use trefoil_model::codec::EncodedRow;
 use trefoil_cluster::coordinator::ResultRow;
-use trefoil_meta::metadata::{ClusterState, Entry};
-use trefoil_model::{ClusteringKey, ColumnDefinition, ColumnId, ColumnKind, CreateKeyspace, CreateTable, Durability, Fragment, KeyspaceId, Order, PartitionKey, Row, Slice, TableId, TableOptions, Timestamps, Type, Vnode, VnodeBits};
-use trefoil_storage::received;
 use trefoil_cluster::requests::changes::{self, CellOp, ChangeOp, ClusteringRange, RowWrite};
+use trefoil_meta::metadata::{ClusterState, Entry};
+use trefoil_model::codec::EncodedRow;
+use trefoil_model::{
+    ClusteringKey, ColumnDefinition, ColumnId, ColumnKind, CreateKeyspace, CreateTable, Durability, Fragment,
+    KeyspaceId, Order, PartitionKey, Row, Slice, TableId, TableOptions, Timestamps, Type, Vnode, VnodeBits,
+};
+use trefoil_storage::received;
 use trefoil_storage::store::TableSpec;
+use uuid::Uuid;
 
 use super::history::{Change, Kind};
 use super::metadata::applied;

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use uuid::Uuid;
 use trefoil_meta::metadata::{Birth, ClusterState, Level, Member, birth_at};
+use trefoil_meta::ring::Zone;
 use trefoil_model::{KeyspaceId, NodeId, TableId, Timestamps, Vnode, VnodeBits};
 use trefoil_storage::received::namer::CLOSED_BEHIND_US;
-use trefoil_meta::ring::Zone;
+use uuid::Uuid;
 
 use super::cluster::SETTLING_US;
 use super::copies::{Copies, holders};

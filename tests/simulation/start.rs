@@ -9,14 +9,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use trefoil_cluster::liveness::Liveness;
-use trefoil_model::{NodeId, Stamp, Class, Error, Result};
+use trefoil_cluster::requests::Stamper;
+use trefoil_cluster::topology::lost_while_withdrawn;
+use trefoil_model::{Class, Error, NodeId, Result, Stamp};
 use trefoil_storage::received::Slice;
 use trefoil_storage::received::exchange::Greeted;
 use trefoil_storage::received::lagged::LaggedWatermarks;
 use trefoil_storage::received::namer::{HybridClock, Namer, Tick};
-use trefoil_cluster::requests::Stamper;
 use trefoil_storage::store::{Store, StoreOptions};
-use trefoil_cluster::topology::lost_while_withdrawn;
 use trefoil_storage::vfs::Vfs;
 
 use super::cluster::Cluster;
@@ -25,7 +25,6 @@ use super::copying::Copier;
 use super::driving::Driving;
 use super::event::{Event, Timer};
 use super::fetching::Fetching;
-use super::{hints, replication};
 use super::host::Lane;
 use super::log::Log;
 use super::node::{DIRECTORY, Node, Process};
@@ -33,6 +32,7 @@ use super::scheduler::Sim;
 use super::schema::specs;
 use super::shape::node_id;
 use super::streaming::Streaming;
+use super::{hints, replication};
 
 /// How soon others are greeted again of whom none has answered, and the clock is looked at again that has not passed yet what was
 /// promised.

@@ -5,13 +5,15 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use uuid::Uuid;
+use trefoil_cluster::repair::Demand;
+use trefoil_cluster::repair::stream::{
+    Action, Call, Copied, Limits, Local, Receiver, Request, Sessions, Standing, Task, answer,
+};
 use trefoil_model::{Durability, Instant, Stamp};
 use trefoil_storage::received::told::Told;
 use trefoil_storage::received::{ReceivedSet, Slice};
-use trefoil_cluster::repair::Demand;
-use trefoil_cluster::repair::stream::{Action, Call, Copied, Limits, Local, Receiver, Request, Sessions, Standing, Task, answer};
 use trefoil_storage::store::{Adoption, Store};
+use uuid::Uuid;
 
 use super::event::{Message, Timer};
 use super::log::{Job, Ticket};

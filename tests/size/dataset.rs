@@ -12,8 +12,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use trefoil_model::codec::{CheckedRecord, RecordKind};
-use trefoil_storage::memtable::Memtable;
 use trefoil_model::{Direction, Mutation, NodeId, ScanRange, Slice, Stamp, Table};
+use trefoil_storage::memtable::Memtable;
 use trefoil_storage::store::{Content, Expected, Store, TableSpec};
 
 use super::tables::{

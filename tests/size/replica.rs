@@ -7,7 +7,10 @@ use bytes::Bytes;
 use trefoil_model::codec::entry::{Trust, read_entry};
 use trefoil_model::codec::varint::Reader;
 use trefoil_model::codec::{CheckedRecord, RecordKind};
-use trefoil_model::{Direction, Fragment, Identity, Instant, KeyspaceId, Mutation, NodeId, Page, ReadCommand, Stamp, Table, Target, Vnode, VnodeBits};
+use trefoil_model::{
+    Direction, Fragment, Identity, Instant, KeyspaceId, Mutation, NodeId, Page, ReadCommand, Stamp, Table, Target,
+    Vnode, VnodeBits,
+};
 use trefoil_storage::received::exchange::{Exchange, PURGE_AFTER_US};
 use trefoil_storage::received::namer::{CLOSED_BEHIND_US, Namer};
 use trefoil_storage::store::Store;

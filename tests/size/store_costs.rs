@@ -2,11 +2,11 @@
 
 use std::time::Instant;
 
-use uuid::Uuid;
-use trefoil_storage::compaction::Unpaced;
 use trefoil_model::{Page, ReadCommand, Slice, Table, Target, VnodeBits};
+use trefoil_storage::compaction::Unpaced;
 use trefoil_storage::store::{Access, Backpressure, SnapshotScope, Store};
 use trefoil_storage::vfs::memory::MemoryVfs;
+use uuid::Uuid;
 
 use crate::dataset::{Counts, KV, NEWEST_ROWS, SENSORS, SERIES, SMALL, begin_loading, insert, load, plant, value_of};
 use crate::meter::{self, MeteredVfs};

@@ -4,15 +4,18 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use uuid::Uuid;
-use trefoil_meta::cql::{Script, Settings};
 use trefoil_cluster::ddl::{RegionMap, dry_run};
+use trefoil_meta::cql::{Script, Settings};
 use trefoil_meta::metadata::{Birth, ClusterState, Level, Member, birth_at, encode_table};
-use trefoil_model::{Cell, CellKind, ClusteringKey, Identity, Liveness, LivenessKind, Mutation, MutationBuilder, PartitionKey, Row, Table, TableId, Timestamp, Timestamps, VnodeBits};
 use trefoil_meta::ring::Zone;
+use trefoil_model::{
+    Cell, CellKind, ClusteringKey, Identity, Liveness, LivenessKind, Mutation, MutationBuilder, PartitionKey, Row,
+    Table, TableId, Timestamp, Timestamps, VnodeBits,
+};
 use trefoil_storage::snapshot::TableLabel;
 use trefoil_storage::store::{Content, Store, StoreOptions, TableSpec};
 use trefoil_storage::vfs::Vfs;
+use uuid::Uuid;
 
 pub const KEYSPACE: &str = "app";
 

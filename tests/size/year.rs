@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use trefoil_storage::compaction::Unpaced;
 use trefoil_model::{Deletion, PageEnd, Row, Table, Target, Timestamp, TokenRange, VnodeBits};
+use trefoil_storage::compaction::Unpaced;
 use trefoil_storage::store::{Access, Store};
 use trefoil_storage::vfs::Vfs;
 use trefoil_storage::vfs::memory::MemoryVfs;

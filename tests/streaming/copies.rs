@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use trefoil_storage::compaction::Unpaced;
-use trefoil_meta::metadata::{Entry, Level, TopologyChange};
-use trefoil_model::{CellKind, CreateKeyspace, NodeId, Stamp, Vnode};
 use trefoil_cluster::repair::Demand;
 use trefoil_cluster::repair::stream::Limits;
+use trefoil_meta::metadata::{Entry, Level, TopologyChange};
+use trefoil_model::{CellKind, CreateKeyspace, NodeId, Stamp, Vnode};
+use trefoil_storage::compaction::Unpaced;
 
 use crate::data::{KEYSPACE, Kind, ROWS};
 use crate::kept::{golden, kept};

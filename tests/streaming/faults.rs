@@ -2,13 +2,15 @@
 
 use std::path::Path;
 
-use uuid::Uuid;
-use trefoil_meta::metadata::Entry;
-use trefoil_model::{ColumnDefinition, ColumnKind, CreateTable, DropKeyspace, DropTable, TableId, TableOptions, Type, Vnode};
 use trefoil_cluster::repair::stream::SESSION_IDLE_US;
+use trefoil_meta::metadata::Entry;
 use trefoil_meta::ring::Phase;
+use trefoil_model::{
+    ColumnDefinition, ColumnKind, CreateTable, DropKeyspace, DropTable, TableId, TableOptions, Type, Vnode,
+};
 use trefoil_storage::vfs::Vfs;
 use trefoil_storage::vfs::faulty::{Fault, Operation};
+use uuid::Uuid;
 
 use crate::data::Kind;
 use crate::world::{OPEN, PAGE, PIECE, SPARE, SUM, World, all_vnodes, some_vnodes};

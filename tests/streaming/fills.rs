@@ -1,11 +1,11 @@
 //! Fills of an intact replica that has missed writes: what they move, what they read, and what they must not skip.
 
 use bytes::Bytes;
-use trefoil_model::codec::mutation::encode_mutation;
-use trefoil_storage::compaction::Unpaced;
-use trefoil_meta::metadata::{Entry, Level};
-use trefoil_model::{CellKind, Mutation, Vnode};
 use trefoil_cluster::repair::stream::Fill;
+use trefoil_meta::metadata::{Entry, Level};
+use trefoil_model::codec::mutation::encode_mutation;
+use trefoil_model::{CellKind, Mutation, Vnode};
+use trefoil_storage::compaction::Unpaced;
 use trefoil_storage::vfs::faulty::Operation;
 
 use crate::data::{COUNTERS, KEYSPACE, Kind, TABLES, facts, partition};

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use trefoil_storage::compaction::Unpaced;
 use trefoil_meta::metadata::{Entry, Level, TopologyChange};
 use trefoil_model::{CellKind, NodeId, Stamp, Vnode};
+use trefoil_storage::compaction::Unpaced;
 
 use crate::data::{KEYSPACE, Kind, ROWS, partition};
 use crate::kept::golden;

@@ -1,7 +1,7 @@
 //! Rebuilds and fills between replicas that hold different values under one timestamp.
 
-use trefoil_model::Mutation;
 use trefoil_cluster::repair::stream::Fill;
+use trefoil_model::Mutation;
 
 use crate::data::{Kind, damaged};
 use crate::world::{World, all_vnodes};

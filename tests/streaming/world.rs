@@ -6,21 +6,25 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use uuid::Uuid;
+use trefoil_cluster::repair::stream::{
+    Action, Call, Fill, FillAction, Limits, Local, Receiver, Request, Sessions, Standing, Task, answer,
+};
+use trefoil_cluster::repair::{Demand, to_renumber};
+use trefoil_cluster::topology::Duties;
+use trefoil_meta::metadata::{
+    Applied, Birth, ClusterState, Entry, Epoch, Level, Member, Plan, PlanStart, Target, TopologyChange, apply, birth_at,
+};
+use trefoil_meta::ring::{Phase, Zone};
 use trefoil_model::codec::{CheckedRecord, RecordKind};
-use trefoil_meta::metadata::{Applied, Birth, ClusterState, Entry, Epoch, Level, Member, Plan, PlanStart, Target, TopologyChange, apply, birth_at};
 use trefoil_model::{Identity, Instant, KeyspaceId, Mutation, MutationName, NodeId, Stamp, Table, Vnode, VnodeBits};
 use trefoil_storage::received::exchange::Exchange;
 use trefoil_storage::received::told::Reconciled;
-use trefoil_cluster::repair::stream::{Action, Call, Fill, FillAction, Limits, Local, Receiver, Request, Sessions, Standing, Task, answer};
-use trefoil_cluster::repair::{Demand, to_renumber};
-use trefoil_meta::ring::{Phase, Zone};
 use trefoil_storage::store::digest::{DigestRange, PartitionDigest};
 use trefoil_storage::store::{Adoption, Store, StoreOptions, TableSpec};
-use trefoil_cluster::topology::Duties;
 use trefoil_storage::vfs::Vfs;
 use trefoil_storage::vfs::faulty::FaultyVfs;
 use trefoil_storage::vfs::memory::MemoryVfs;
+use uuid::Uuid;
 
 use crate::data::{self, KEYSPACE, Kind};
 use crate::random::Random;

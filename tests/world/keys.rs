@@ -5,8 +5,8 @@
 use std::sync::OnceLock;
 
 use serde_json::Value as Json;
-use uuid::Uuid;
 use trefoil_model::Token;
+use uuid::Uuid;
 
 use crate::collisions::key_with_token;
 

@@ -2,8 +2,8 @@
 
 use std::str::FromStr;
 
-use trefoil_model::{TokenRange, Vnode, VnodeBits};
 use trefoil_driver::{Rows, Select};
+use trefoil_model::{TokenRange, Vnode, VnodeBits};
 
 /// Part `number` of `of`, counted from 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

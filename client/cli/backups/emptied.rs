@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use tonic::Code;
-use trefoil_meta::events::removal::Removal;
-use trefoil_driver::Client;
 use trefoil_convert::removal::listed_event;
+use trefoil_driver::Client;
+use trefoil_meta::events::removal::Removal;
 use trefoil_proto::v1::ListEventsRequest;
 
 use crate::args::table_name::TableName;

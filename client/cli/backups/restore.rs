@@ -9,15 +9,15 @@ mod service;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgGroup, Args, Subcommand};
 use serde_json::{Value as Json, json};
-use uuid::Uuid;
 use trefoil_backup::objects::empty::EMPTY_BACKUP;
-use trefoil_model::Stamp;
 use trefoil_driver::Client;
+use trefoil_model::Stamp;
 use trefoil_proto::v1::restore_request::{What, When};
 use trefoil_proto::v1::{
     CancelRestoreRequest, NodeRestore, RestorePlan, RestoreProgress, RestoreRegion, RestoreRequest, RestoreShareState,
     RestoreStatusResponse, TableRef,
 };
+use uuid::Uuid;
 
 use self::follow::{catching_up, look, wait};
 use self::instant::{InstantOptions, Switch};

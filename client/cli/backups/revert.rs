@@ -7,14 +7,13 @@ mod report;
 
 use clap::{Args, ValueEnum};
 use futures_util::TryStreamExt;
-use trefoil_model::codec::tag::RevertedColumns;
-use trefoil_meta::metadata::Level;
-use trefoil_model::{ColumnKind, Stamp, Table};
 use trefoil_driver::Client;
+use trefoil_meta::metadata::Level;
+use trefoil_model::codec::tag::RevertedColumns;
+use trefoil_model::{ColumnKind, Stamp, Table};
 use trefoil_proto::convert::schema::table_id;
 use trefoil_proto::v1::{RevertRequest, RevertStep, TableColumns, TableRef};
 
-use report::Report;
 use super::call_retry::{CallRetry, ended_early};
 use crate::args::point_in_time;
 use crate::args::table_name::TableName;
@@ -24,6 +23,7 @@ use crate::terminal::error::{Error, Result};
 use crate::terminal::fault::Fault;
 use crate::terminal::output;
 use crate::values::json;
+use report::Report;
 
 /// Arguments of `trefoil revert`.
 #[derive(Debug, Args)]

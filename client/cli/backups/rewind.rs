@@ -5,10 +5,10 @@ mod partitions;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgGroup, Args, Subcommand};
 use serde_json::{Value as Json, json};
-use uuid::Uuid;
-use trefoil_model::Stamp;
 use trefoil_driver::Client;
+use trefoil_model::Stamp;
 use trefoil_proto::v1::{RewindInfo, RewindPlan, RewindRequest, RewindState, TableRef};
+use uuid::Uuid;
 
 use super::live_load::{LoadOptions, show_download};
 use super::restore::follow::{Found, catching_up, wait};

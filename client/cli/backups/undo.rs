@@ -2,10 +2,10 @@
 
 use clap::{Args, ValueEnum};
 use serde_json::{Value as Json, json};
-use uuid::Uuid;
-use trefoil_model::Stamp;
 use trefoil_driver::Client;
+use trefoil_model::Stamp;
 use trefoil_proto::v1::{ListEventsRequest, UndoBegan, UndoMerge, UndoPlan, UndoRequest};
+use uuid::Uuid;
 
 use super::live_load::{LoadOptions, show_download};
 use super::overlaps::Overlaps;

@@ -6,8 +6,8 @@ use std::num::NonZeroU32;
 use clap::{Args, Subcommand};
 use jiff::SignedDuration;
 use serde_json::{Value as Json, json};
-use trefoil_meta::metadata::LimitChange;
 use trefoil_driver::{AdaptiveLimit, Quota, QuotaSubject, TrafficLimits};
+use trefoil_meta::metadata::LimitChange;
 use trefoil_proto::convert::limits::limits_to_model;
 use trefoil_proto::v1::LimitsChanged;
 

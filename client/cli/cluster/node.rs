@@ -2,9 +2,9 @@
 
 use clap::{Args, Subcommand};
 use serde_json::{Value as Json, json};
-use trefoil_model::NodeId;
 use trefoil_meta::ring::Zone;
 use trefoil_meta::ring::copysets::partners_to_remove;
+use trefoil_model::NodeId;
 use trefoil_proto::v1::ring_goal::Change;
 use trefoil_proto::v1::{
     Membership, ParkRequest, RemoveNode, ReplaceNode, ResizeRing, RingGoal, RingMember, ZoneOwners,

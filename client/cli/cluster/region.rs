@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand, value_parser};
 use serde_json::json;
+use trefoil_driver::Client;
 use trefoil_meta::metadata::Plan;
 use trefoil_model::cold::CollectMap;
-use trefoil_driver::Client;
 use trefoil_proto::v1::ring_goal::Change;
 use trefoil_proto::v1::{AddRegion, Membership, RemoveRegion, RingGoal, RingMember};
 

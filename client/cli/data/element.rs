@@ -2,9 +2,9 @@
 
 use clap::{Args, Subcommand};
 use serde_json::{Value as Json, json};
+use trefoil_driver::{Client, ElementMetadata, Write, path_type};
 use trefoil_model::value::compare_numerically;
 use trefoil_model::{Column, ColumnKind, Type, Value};
-use trefoil_driver::{Client, ElementMetadata, Write, path_type};
 
 use crate::args::table_name::TableName;
 use crate::connection::global::Global;

@@ -38,11 +38,6 @@ use serde_json::json;
 use trefoil_model::{Table, Type};
 use trefoil_proto::v1::ZoneOwners;
 
-use counters::CounterLoad;
-use csv_file::CsvOptions;
-use load::{Load, Loaded, Target};
-use rejects::RejectFile;
-use source::{Rejects, Source};
 use crate::args::table_name::TableName;
 use crate::connection::global::Global;
 use crate::formats::rows::Format;
@@ -50,6 +45,11 @@ use crate::formats::write_times::MissingTimes;
 use crate::terminal::error::{Error, Result};
 use crate::terminal::output;
 use crate::terminal::progress::{Progress, Summary};
+use counters::CounterLoad;
+use csv_file::CsvOptions;
+use load::{Load, Loaded, Target};
+use rejects::RejectFile;
+use source::{Rejects, Source};
 
 /// The default number of requests in flight with one node per zone, and for counters.
 const IN_FLIGHT: usize = 64;

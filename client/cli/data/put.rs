@@ -1,8 +1,8 @@
 //! `trefoil put`: writes one row.
 
 use clap::Args;
-use trefoil_model::Table;
 use trefoil_driver::{Client, Write};
+use trefoil_model::Table;
 
 use crate::args::table_name::TableName;
 use crate::connection::global::Global;

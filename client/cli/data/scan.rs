@@ -2,8 +2,8 @@
 
 use clap::Args;
 use futures_util::TryStreamExt;
-use trefoil_model::{ColumnKind, Table};
 use trefoil_driver::{Client, Select};
+use trefoil_model::{ColumnKind, Table};
 
 use crate::args::table_name::TableName;
 use crate::connection::global::Global;

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use trefoil_model::codec::EncodedRow;
-use trefoil_model::{Fragment, PartitionHeader, Stream};
-use trefoil_driver::{Heading, Row};
 use trefoil_convert::answer::Projector;
 use trefoil_convert::read::projection;
+use trefoil_driver::{Heading, Row};
+use trefoil_model::codec::EncodedRow;
+use trefoil_model::{Fragment, PartitionHeader, Stream};
 use trefoil_proto::v1;
 
 use super::destination::Destination;

@@ -4,8 +4,8 @@ use std::io::{BufWriter, Write};
 use std::path::Path;
 
 use clap::ValueEnum;
-use trefoil_model::{Column, Table, Type, Value};
 use trefoil_driver::Row;
+use trefoil_model::{Column, Table, Type, Value};
 
 use super::csv;
 use crate::terminal::error::{Error, Result};

@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use clap::{Args, ValueEnum};
-use trefoil_model::{Stamp, Table, Type};
 use trefoil_driver::Row;
+use trefoil_model::{Stamp, Table, Type};
 
 use super::csv;
 use super::destination::Destination;

@@ -12,10 +12,10 @@ use clap::Args;
 use serde_json::Value as Json;
 use trefoil_model::{Type, Value};
 
-use calendar::{Calendar, DateOrder};
-use epoch::{EPOCH_ADVICE, EpochUnit};
 use super::csv::{Dialect, cqlsh, dsbulk, literal};
 use crate::values::{json, text};
+use calendar::{Calendar, DateOrder};
+use epoch::{EPOCH_ADVICE, EpochUnit};
 pub use number::DecimalMark;
 use number::Numbers;
 

@@ -8,11 +8,11 @@ use clap::Args;
 use serde_json::{Value as Json, json};
 use trefoil_storage::store::CheckReport;
 
-use node_files::NodeFiles;
 use super::offline;
 use crate::connection::global::Global;
 use crate::terminal::error::{Error, Result};
 use crate::terminal::output::{self, count};
+use node_files::NodeFiles;
 
 /// Arguments of `trefoil check`.
 #[derive(Debug, Args)]

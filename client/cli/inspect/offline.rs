@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
 
 use serde_json::{Value as Json, json};
-use uuid::Uuid;
 use trefoil_meta::metadata::decode_table;
 use trefoil_model::cold::CollectMap;
 use trefoil_model::{Table, TableId};
@@ -15,6 +14,7 @@ use trefoil_storage::sstable::{BlockCache, Sstable, SstableMeta};
 use trefoil_storage::store::Stopped;
 use trefoil_storage::vfs::cached::CachedVfs;
 use trefoil_storage::vfs::disk::ReadOnlyDiskVfs;
+use uuid::Uuid;
 
 use crate::terminal::error::{Error, Result};
 

@@ -6,7 +6,10 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand, value_parser};
 use serde_json::json;
-use trefoil_driver::certs::{ADMIN, CA_FILE, CERTIFICATE_FILE, Description, Directory, Holder, Host, Validity, format_time, now_s, read_certificates};
+use trefoil_driver::certs::{
+    ADMIN, CA_FILE, CERTIFICATE_FILE, Description, Directory, Holder, Host, Validity, format_time, now_s,
+    read_certificates,
+};
 use trefoil_proto::v1::certificate_name::Name;
 
 use super::revoke::{self, Which};

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand, ValueEnum};
 use serde_json::{Value as Json, json};
-use trefoil_meta::metadata::{Permission, Permit};
 use trefoil_driver::{BucketPath, Grant, Right, Scope};
+use trefoil_meta::metadata::{Permission, Permit};
 use trefoil_proto::convert::role::{grant_to_model, permit, permit_to_model};
 use trefoil_proto::v1::change_role_request::Change;
 use trefoil_proto::v1::{ListRolesResponse, NewRole, Password, Permits, Role, RoleChanged};

@@ -10,14 +10,14 @@ use clap::{Args, Subcommand};
 use serde_json::json;
 use tokio::time::sleep;
 
-use control::{DevCluster, Node, Target, Verb, View};
-use random::Fault;
 use crate::args::time_span::duration;
 use crate::connection::global::{DEFAULT_ENDPOINT, Global};
 use crate::terminal::error::{Error, Result};
 use crate::terminal::interrupt::Interrupt;
 use crate::terminal::output;
 use crate::terminal::output::Align::{Left, Right};
+use control::{DevCluster, Node, Target, Verb, View};
+use random::Fault;
 
 const DELAY_MS_MAX: u16 = 10_000;
 

@@ -10,7 +10,6 @@ use tokio::time::{Instant, sleep, sleep_until};
 use trefoil_driver::{Client, Consistency};
 use trefoil_proto::v1::RingGoal;
 
-use cluster::LocalCluster;
 use super::bench::{self, Durable, Kind, Options, Rate, ReportFile, Session};
 use super::chaos::control::{DevCluster, Target, Verb};
 use crate::args::time_span;
@@ -20,6 +19,7 @@ use crate::connection::global::Global;
 use crate::terminal::error::{Error, Result};
 use crate::terminal::interrupt::Interrupt;
 use crate::terminal::output;
+use cluster::LocalCluster;
 
 const COLUMNS: u32 = 100;
 const VALUE_BYTES: u32 = 16;

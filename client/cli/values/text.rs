@@ -13,9 +13,9 @@ use std::fmt::Write;
 
 use jiff::civil::Time;
 use num_bigint::BigInt;
-use uuid::Uuid;
 use trefoil_model::text::{clock, write_blob, write_duration};
 use trefoil_model::{Type, Value};
+use uuid::Uuid;
 
 /// The maximum number of digits of a varint or a decimal. Parsing time grows with the square of that number.
 const DIGITS_MAX: usize = 100_000;

@@ -20,7 +20,6 @@ use trefoil_proto::v1::{
     RowWrite, WholePartition, WriteResult,
 };
 
-use progress::Progress;
 use crate::client::{Client, RequestOptions};
 use crate::error::{Error, Result};
 use crate::request::elements::resolve_write;
@@ -30,6 +29,7 @@ use crate::schema::TableView;
 use crate::schema_fetch::RequestSchema;
 use crate::telemetry::{Access, Summary};
 use crate::value::IntoValue;
+use progress::Progress;
 
 /// The maximum number of times that a write of a batch is sent.
 const ROUNDS_MAX: u32 = 6;

@@ -17,7 +17,9 @@ impl IntoValue for bigdecimal::BigDecimal {
     fn into_value(self) -> Option<Value> {
         let (unscaled, scale) = self.into_bigint_and_exponent();
         Some(match i32::try_from(scale) {
-            Ok(scale) => Value::Decimal { scale, unscaled: BigInt::from_signed_bytes_le(&unscaled.to_signed_bytes_le()) },
+            Ok(scale) => {
+                Value::Decimal { scale, unscaled: BigInt::from_signed_bytes_le(&unscaled.to_signed_bytes_le()) }
+            }
             Err(_) => super::deferred::failed(&format!("the scale {scale} is out of range for a decimal")),
         })
     }
@@ -29,7 +31,10 @@ impl FromValue for bigdecimal::BigDecimal {
         let (unscaled, scale) = unscaled_and_scale(value)?;
 
         // `bigdecimal` has an earlier version of `BigInt`.
-        Ok(Self::new(bigdecimal::num_bigint::BigInt::from_signed_bytes_le(&unscaled.to_signed_bytes_le()), scale.into()))
+        Ok(Self::new(
+            bigdecimal::num_bigint::BigInt::from_signed_bytes_le(&unscaled.to_signed_bytes_le()),
+            scale.into(),
+        ))
     }
 }
 

@@ -88,22 +88,22 @@ impl FromValue for Duration {
 }
 
 #[cfg(feature = "jiff")]
-        const _: () = {
-            use jiff::civil::{Date, Time};
-            use jiff::{SignedDuration, Span, Timestamp};
+const _: () = {
+    use jiff::civil::{Date, Time};
+    use jiff::{SignedDuration, Span, Timestamp};
 
-            const EPOCH: Date = Date::constant(1970, 1, 1);
+    const EPOCH: Date = Date::constant(1970, 1, 1);
 
-            convert!(Timestamp, Timestamp, |at| millisecond_of(at.as_nanosecond()), |ms| {
-                Timestamp::from_millisecond(ms).ok()
-            });
-            convert!(Date, Date, |date| Some(date.duration_since(EPOCH).as_hours() / 24), |days| {
-                EPOCH.checked_add(Span::new().try_days(days).ok()?).ok()
-            });
-            convert!(Time, Time, |at| i64::try_from(at.duration_since(Time::midnight()).as_nanos()).ok(), |nanos| {
-                Time::midnight().checked_add(SignedDuration::from_nanos(nanos)).ok()
-            });
-        };
+    convert!(Timestamp, Timestamp, |at| millisecond_of(at.as_nanosecond()), |ms| {
+        Timestamp::from_millisecond(ms).ok()
+    });
+    convert!(Date, Date, |date| Some(date.duration_since(EPOCH).as_hours() / 24), |days| {
+        EPOCH.checked_add(Span::new().try_days(days).ok()?).ok()
+    });
+    convert!(Time, Time, |at| i64::try_from(at.duration_since(Time::midnight()).as_nanos()).ok(), |nanos| {
+        Time::midnight().checked_add(SignedDuration::from_nanos(nanos)).ok()
+    });
+};
 
 #[cfg(feature = "chrono")]
 const _: () = {

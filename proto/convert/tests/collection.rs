@@ -14,9 +14,9 @@ use trefoil_proto::v1::{CellWrite, Change, Projection, RowWrite, Value, ValueFor
 
 use super::{int, partition, table, text};
 use crate::answer::Projector;
+use crate::key;
 use crate::mutation::{WriteContext, mutation};
 use crate::read::projection;
-use crate::key;
 
 /// 2026-01-01T00:00:00Z.
 const NOW_S: i64 = 1_767_225_600;

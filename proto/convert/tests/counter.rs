@@ -1,9 +1,12 @@
 //! What is added to counters becomes the next state of the own shard, and of no other.
 
-use uuid::Uuid;
-use trefoil_model::{Cell, CellKind, Column, ColumnId, ColumnKind, Counter, KeyspaceId, NodeId, Order, Row, Shard, Slice, Table, TableId, TableOptions, Timestamp, Type};
+use trefoil_model::{
+    Cell, CellKind, Column, ColumnId, ColumnKind, Counter, KeyspaceId, NodeId, Order, Row, Shard, Slice, Table,
+    TableId, TableOptions, Timestamp, Type,
+};
 use trefoil_proto::v1::value::Kind;
 use trefoil_proto::v1::{CounterAdd, IncrementRequest, Value};
+use uuid::Uuid;
 
 use crate::counter::increment;
 

@@ -10,10 +10,10 @@ mod read;
 mod schema;
 mod value;
 
-use uuid::Uuid;
 use trefoil_model::{Column, ColumnId, ColumnKind, KeyspaceId, Order, Table, TableId, TableOptions, Type};
 use trefoil_proto::v1;
 use trefoil_proto::v1::value::Kind;
+use uuid::Uuid;
 
 /// `t (p text, q int, c int, d text, s text static, v int, w blob, primary key ((p, q), c, d))`, d descending.
 fn table() -> Table {

@@ -9,8 +9,8 @@ use trefoil_proto::v1::value::Kind;
 use trefoil_proto::v1::{CellWrite, Change, ClusteringRange, RowRef, RowWrite, Value, WholePartition};
 
 use super::{int, partition, table, text};
-use crate::mutation::{TIMESTAMP_AHEAD_MAX_US, WriteContext, mutation};
 use crate::key;
+use crate::mutation::{TIMESTAMP_AHEAD_MAX_US, WriteContext, mutation};
 
 const STAMP: Stamp = Stamp(1_700_000_000_000_123);
 const NOW_S: i64 = 1_700_000_000;

@@ -2,10 +2,13 @@
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use uuid::Uuid;
 use trefoil_cluster::coordinator::{Digest, Unseen};
-use trefoil_model::{Bound, ClusteringKey, Direction, Order, Page, PageEnd, PagePosition, PartitionKey, ReadCommand, RowPosition, Slice, TableId, Target, Timestamp, Token, TokenRange, Type};
+use trefoil_model::{
+    Bound, ClusteringKey, Direction, Order, Page, PageEnd, PagePosition, PartitionKey, ReadCommand, RowPosition, Slice,
+    TableId, Target, Timestamp, Token, TokenRange, Type,
+};
 use trefoil_proto::v1::{BoundPair, ReadOperation, ReplicaPage};
+use uuid::Uuid;
 
 use crate::peer;
 

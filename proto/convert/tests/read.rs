@@ -1,7 +1,9 @@
 //! Reads: targets, slices and projections; rows of pages.
 
 use proptest::prelude::*;
-use trefoil_model::{Cell, CellKind, ClusteringKey, ColumnId, Direction, Row, Slice, Table, Target, Timestamp, Token, TokenRange};
+use trefoil_model::{
+    Cell, CellKind, ClusteringKey, ColumnId, Direction, Row, Slice, Table, Target, Timestamp, Token, TokenRange,
+};
 use trefoil_proto::MULTI_GET_KEYS_MAX;
 use trefoil_proto::convert::{Result, value};
 use trefoil_proto::v1::read_request::Target as WireTarget;

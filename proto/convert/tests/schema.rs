@@ -3,12 +3,18 @@
 use std::num::{NonZeroU32, NonZeroU64};
 
 use proptest::prelude::*;
-use uuid::Uuid;
-use trefoil_model::ddl::{AlterTable, AlterType, ColumnDefinition, CreateKeyspace, CreateTable, CreateType, DdlStatement, DropKeyspace, DropTable, DropType, OptionChanges, TruncateTable};
+use trefoil_model::ddl::{
+    AlterTable, AlterType, ColumnDefinition, CreateKeyspace, CreateTable, CreateType, DdlStatement, DropKeyspace,
+    DropTable, DropType, OptionChanges, TruncateTable,
+};
 use trefoil_model::usertype::UserTypes;
-use trefoil_model::{Column, ColumnId, ColumnKind, CompactionOptions, Durability, Field, KeyspaceId, Order, PurgeBy, Scaling, Table, TableId, TableOptions, Timestamps, Type, UserType};
+use trefoil_model::{
+    Column, ColumnId, ColumnKind, CompactionOptions, Durability, Field, KeyspaceId, Order, PurgeBy, Scaling, Table,
+    TableId, TableOptions, Timestamps, Type, UserType,
+};
 use trefoil_proto::convert::schema;
 use trefoil_proto::v1;
+use uuid::Uuid;
 
 fn kinds() -> impl Strategy<Value = ColumnKind> {
     prop::sample::select(vec![

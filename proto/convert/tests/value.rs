@@ -5,12 +5,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use num_bigint::BigInt;
 use proptest::prelude::*;
-use uuid::Uuid;
 use trefoil_model::{Field, Type, UserType, Value};
 use trefoil_proto::VALUE_BYTES_MAX;
 use trefoil_proto::convert::value;
 use trefoil_proto::v1::value::{Decimal, Kind};
 use trefoil_proto::v1::{self, ValueForm};
+use uuid::Uuid;
 
 fn typed() -> impl Strategy<Value = (Type, Value)> {
     let big = || prop::collection::vec(any::<u8>(), 1..20).prop_map(|bytes| BigInt::from_signed_bytes_be(&bytes));

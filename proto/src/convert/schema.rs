@@ -4,12 +4,19 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
 use bytes::Bytes;
-use uuid::Uuid;
-use trefoil_model::ddl::{AlterTable, AlterType, ColumnDefinition, CreateKeyspace, CreateTable, CreateType, DdlStatement, DropKeyspace, DropTable, DropType, OptionChanges, TruncateTable};
+use trefoil_model::ddl::{
+    AlterTable, AlterType, ColumnDefinition, CreateKeyspace, CreateTable, CreateType, DdlStatement, DropKeyspace,
+    DropTable, DropType, OptionChanges, TruncateTable,
+};
 use trefoil_model::inert::check_table_option;
 use trefoil_model::types::UnknownType;
 use trefoil_model::usertype::UserTypes;
-use trefoil_model::{Column as ModelColumn, ColumnId, ColumnKind as ModelKind, CompactionOptions, Durability as ModelDurability, InertValue, Keyspace as ModelKeyspace, KeyspaceId, Order, PurgeBy, Table as ModelTable, TableId, TableOptions as ModelOptions, Timestamps};
+use trefoil_model::{
+    Column as ModelColumn, ColumnId, ColumnKind as ModelKind, CompactionOptions, Durability as ModelDurability,
+    InertValue, Keyspace as ModelKeyspace, KeyspaceId, Order, PurgeBy, Table as ModelTable, TableId,
+    TableOptions as ModelOptions, Timestamps,
+};
+use uuid::Uuid;
 
 use super::options::{index, index_to_model, inert, inert_to_model, view, view_to_model};
 use super::{Result, types};

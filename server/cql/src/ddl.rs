@@ -2,8 +2,8 @@
 
 mod phrases;
 
-use trefoil_meta::cql::{Item, ProblemKind, Replication, Script, Settings, Statement};
 use trefoil_cluster::ddl::Plan;
+use trefoil_meta::cql::{Item, ProblemKind, Replication, Script, Settings, Statement};
 use trefoil_meta::metadata::{ClusterState, Entry, Reason, Refusal};
 use trefoil_model::{DdlStatement, Timestamps, ViewAction};
 

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 use trefoil_cluster::coordinator::{Consistency, ReadGuards};
-use trefoil_model::{Instant, Stamp, Timestamp, Type};
 use trefoil_cluster::requests::SerialLevel;
+use trefoil_model::{Instant, Stamp, Timestamp, Type};
 
 use crate::meter::{CpuClock, Meter};
 use crate::select::PAGE_BYTES_MAX;

@@ -7,9 +7,9 @@ use trefoil_meta::metadata::{Applied, ClusterState, Entry, Epoch, Level};
 use trefoil_model::NodeId;
 use trefoil_proto::v1;
 
+use crate::cluster::Cluster;
 use crate::features::schema;
 use crate::features::schema::admin::APPLY_POLL_INTERVAL;
-use crate::cluster::Cluster;
 use crate::{clock, metadata_log};
 
 /// How long the metadata log may take to commit an entry.

@@ -3,16 +3,16 @@
 use std::sync::Arc;
 
 use crate::cluster::Cluster;
-use crate::features::repair::audit::Auditor;
 use crate::features::backup::job::BackupContext;
+use crate::features::diagnosis::history::History;
 use crate::features::drill::job::Drills;
 use crate::features::events::job::EventLog;
-use crate::features::diagnosis::history::History;
+use crate::features::repair::audit::Auditor;
 use crate::features::repair::job::Repairs;
+use crate::features::repair::verify::Verifier;
 use crate::features::restore::job::RestoreContext;
 use crate::features::restore::job::task::RestoreTasks;
 use crate::features::ring::job::Driver;
-use crate::features::repair::verify::Verifier;
 
 /// The handles of a node's jobs. The node starts their tasks, and each service gets those that it needs.
 pub(crate) struct JobHandles {

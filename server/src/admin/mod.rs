@@ -33,27 +33,25 @@ use trefoil_proto::v1;
 
 use crate::cluster::Cluster;
 use crate::coordinate::traces::TraceStore;
-use crate::features::repair::audit::Auditor;
 use crate::features::backup::job::BackupContext;
+use crate::features::repair::audit::Auditor;
 use crate::features::restore::job::task::RestoreTasks;
 use crate::settings::Catalog;
 
-use catch_ups::CatchUps;
-use commit::latest_state;
-use job_handles::JobHandles;
 use crate::features::repair::admin::accepted_losses::AcceptedLosses;
 use crate::features::restore::admin::load_plan::LoadPlanner;
 use crate::features::status::admin::availability::missing_voters;
+use catch_ups::CatchUps;
+use commit::latest_state;
+use job_handles::JobHandles;
 
 pub(crate) use crate::features::backup::admin::BackupAdmin;
-pub(crate) use crate::features::drill::admin::DrillAdmin;
 pub(crate) use crate::features::clock::admin::ClockAdmin;
-pub(crate) use crate::features::limits::admin::LimitsAdmin;
-pub(crate) use crate::features::settings::admin::SettingsAdmin;
-pub(crate) use crate::features::upgrade::admin::UpgradeAdmin;
 pub(crate) use crate::features::diagnosis::admin::DiagnosisAdmin;
 pub(crate) use crate::features::diagnosis::admin::questions::Questions;
+pub(crate) use crate::features::drill::admin::DrillAdmin;
 pub(crate) use crate::features::events::admin::EventAdmin;
+pub(crate) use crate::features::limits::admin::LimitsAdmin;
 pub(crate) use crate::features::repair::admin::RepairAdmin;
 pub(crate) use crate::features::repair::admin::rebuild::RebuildAdmin;
 pub(crate) use crate::features::restore::admin::RestoreAdmin;
@@ -61,15 +59,17 @@ pub(crate) use crate::features::restore::admin::partition_rewind::RowRewindAdmin
 pub(crate) use crate::features::restore::admin::rewind::RewindAdmin;
 pub(crate) use crate::features::restore::admin::undo::UndoAdmin;
 pub(crate) use crate::features::ring::admin::RingAdmin;
+pub(crate) use crate::features::routing::admin::TopologyAdmin;
 pub(crate) use crate::features::schema::admin::SchemaAdmin;
 pub(crate) use crate::features::security::admin::certificates::CertificateAdmin;
 pub(crate) use crate::features::security::admin::join::JoinAdmin;
 pub(crate) use crate::features::security::admin::roles::RoleAdmin;
-pub(crate) use statements::{StatementAdmin, SystemTables};
+pub(crate) use crate::features::settings::admin::SettingsAdmin;
 pub(crate) use crate::features::status::admin::StatusAdmin;
 pub(crate) use crate::features::status::admin::reports::NodeReports;
 pub(crate) use crate::features::storage::admin::StorageAdmin;
-pub(crate) use crate::features::routing::admin::TopologyAdmin;
+pub(crate) use crate::features::upgrade::admin::UpgradeAdmin;
+pub(crate) use statements::{StatementAdmin, SystemTables};
 
 /// The entry point of a node's administrative operations. It holds the service of each area.
 pub struct Admin {

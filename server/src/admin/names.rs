@@ -4,8 +4,8 @@ use bytes::Bytes;
 use tonic::Status;
 use trefoil_cluster::liveness::{State, View};
 use trefoil_meta::metadata::ClusterState;
-use trefoil_model::{NodeId, TableId};
 use trefoil_meta::ring::{Node, NodeState};
+use trefoil_model::{NodeId, TableId};
 use trefoil_proto::convert::schema as convert;
 use trefoil_proto::v1;
 

@@ -6,15 +6,15 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use prost::Message;
 use tonic::Status;
-use trefoil_model::NodeId;
 use trefoil_convert::replication as convert;
+use trefoil_model::NodeId;
 use trefoil_proto::v1::replication_call::Call;
 use trefoil_proto::v1::{self, CallKind};
 
 use super::Admin;
 use crate::cluster::Cluster;
-use crate::features::repair::catch_up;
 use crate::features::changes;
+use crate::features::repair::catch_up;
 use crate::replication::off_runtime;
 
 impl Admin {

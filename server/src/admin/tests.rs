@@ -3,18 +3,21 @@
 
 use std::collections::BTreeSet;
 
-use uuid::Uuid;
-use trefoil_meta::cql::{Script, Settings};
 use trefoil_cluster::ddl::RegionMap;
-use trefoil_meta::metadata::{Birth, BucketPath, ClusterState, Entry, Epoch, Grant, Level, Member, PasswordHash, Right, RoleAction, RoleChange, Scope, apply, birth};
-use trefoil_model::{NodeId, VnodeBits};
+use trefoil_meta::cql::{Script, Settings};
+use trefoil_meta::metadata::{
+    Birth, BucketPath, ClusterState, Entry, Epoch, Grant, Level, Member, PasswordHash, Right, RoleAction, RoleChange,
+    Scope, apply, birth,
+};
 use trefoil_meta::ring::Zone;
+use trefoil_model::{NodeId, VnodeBits};
 use trefoil_proto::v1;
+use uuid::Uuid;
 
-use crate::features::{restore, schema, routing};
+use crate::config::GuardrailsConfig;
 use crate::features::restore::admin::service;
 use crate::features::schema::admin::creator::CreatorRun;
-use crate::config::GuardrailsConfig;
+use crate::features::{restore, routing, schema};
 use crate::metadata_log::ENTRY_BYTES_MAX;
 
 fn state() -> ClusterState {

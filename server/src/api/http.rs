@@ -26,8 +26,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 
-use crate::features::status::admin::availability::WAITING;
 use crate::auth::Auth;
+use crate::features::status::admin::availability::WAITING;
 use crate::net::accept::Acceptor;
 use crate::net::connections::{self, Connection};
 use crate::net::dial;

@@ -8,10 +8,10 @@ use tokio::sync::Notify;
 use trefoil_backup::objects::damage::newest_bases;
 use trefoil_backup::objects::layout::Key;
 use trefoil_model::TableId;
-use trefoil_storage::sstable::SstableMeta;
-use trefoil_storage::store::{PinnedIndexes, Store};
 use trefoil_proto::v1;
 use trefoil_s3::repository::Repository;
+use trefoil_storage::sstable::SstableMeta;
+use trefoil_storage::store::{PinnedIndexes, Store};
 
 use super::errors::damaged_object;
 use super::{Archive, StepError};

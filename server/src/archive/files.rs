@@ -13,15 +13,15 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
-use uuid::Uuid;
 use trefoil_backup::objects::damage::replacement_id;
 use trefoil_backup::objects::objects::list_id::{ListId, Partition};
 use trefoil_backup::objects::{Condemned, layout};
 use trefoil_model::Instant;
+use trefoil_s3::{Class, Creation, Source};
 use trefoil_storage::sstable::SstableMeta;
 use trefoil_storage::store::Store;
 use trefoil_storage::vfs::File;
-use trefoil_s3::{Class, Creation, Source};
+use uuid::Uuid;
 
 use super::upload_pace::UploadPace;
 use super::{Archive, StepError, off_runtime};

@@ -6,9 +6,9 @@
 //! **Invariant:** only a node of the original's bucket takes a backup over. Any other node can only end its copy, and
 //! the driver then ends the backup. So a backup has one cut, even while the regions are cut off from each other.
 
-use uuid::Uuid;
 use trefoil_backup::objects::{Intent, layout};
 use trefoil_s3::repository::Repository;
+use uuid::Uuid;
 
 use super::{Archive, StepError};
 

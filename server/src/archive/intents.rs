@@ -8,11 +8,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use uuid::Uuid;
 use trefoil_backup::objects::{Index, Intent, Phase, Scope, layout};
 use trefoil_model::Stamp;
 use trefoil_s3::repository::{FoundIndex, Repository};
 use trefoil_s3::{Class, Creation, ObjectStore, Tag};
+use uuid::Uuid;
 
 use super::{Archive, StepError};
 use crate::clock;

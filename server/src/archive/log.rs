@@ -20,10 +20,10 @@ use tokio::task::JoinError;
 use tokio::time::Instant;
 use trefoil_backup::archive::{CHUNK_BYTES, End, NextChunk};
 use trefoil_backup::objects::{Listed, PieceHead, layout};
-use trefoil_storage::commitlog::Position;
 use trefoil_model::{NodeId, Stamp};
-use trefoil_storage::store::Store;
 use trefoil_s3::{Class, Creation};
+use trefoil_storage::commitlog::Position;
+use trefoil_storage::store::Store;
 
 use super::writer::{Access, Mark};
 use super::{Archive, StepError, off_runtime};

@@ -56,16 +56,16 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-use uuid::Uuid;
 use trefoil_backup::archive::End;
+use trefoil_backup::drill::DrillLedger;
 use trefoil_backup::objects::checkpoints::LogGrowth;
 use trefoil_backup::objects::objects::log_summary::LogSummary;
 use trefoil_backup::objects::{BackedUp, Intent, KeyspaceReach, Phase};
-use trefoil_backup::drill::DrillLedger;
 use trefoil_meta::metadata::{ClusterState, Level};
 use trefoil_model::{Identity, Stamp};
 use trefoil_s3::repository::{Connect, Overdue, Repository};
 use trefoil_s3::{Location, ObjectStore, S3, Traffic};
+use uuid::Uuid;
 
 use crate::foreground::Foreground;
 use crate::runtime::erased::spawn_blocking;

@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use trefoil_model::{Result, Stamp};
 use trefoil_backup::objects::gap::LogGap;
+use trefoil_model::{Result, Stamp};
 use trefoil_storage::vfs::Vfs;
 
 use crate::clock;

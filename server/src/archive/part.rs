@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use uuid::Uuid;
 use trefoil_backup::archive::{End, part_of, precedes};
 use trefoil_backup::objects::Part;
-use trefoil_storage::commitlog::Position;
 use trefoil_meta::metadata::ClusterState;
 use trefoil_model::{NodeId, Stamp};
+use trefoil_storage::commitlog::Position;
 use trefoil_storage::snapshot::Snapshot;
+use uuid::Uuid;
 
 use super::files::CondemnedKeys;
 use super::{Archive, StepError};

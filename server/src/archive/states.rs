@@ -4,9 +4,9 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use trefoil_model::{Result, Identity, Stamp};
 use trefoil_backup::archive::PendingStates;
 use trefoil_meta::metadata::ClusterState;
+use trefoil_model::{Identity, Result, Stamp};
 use trefoil_storage::vfs::Vfs;
 
 use super::backup_loss::BackupLoss;

@@ -13,9 +13,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
-use trefoil_model::{Result, Stamp, TableId};
 use trefoil_meta::metadata::ClusterState;
 use trefoil_model::cold::CollectMap;
+use trefoil_model::{Result, Stamp, TableId};
 use trefoil_storage::vfs::Vfs;
 
 const DIRECTORY: &str = "restore";

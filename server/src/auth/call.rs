@@ -5,10 +5,10 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use trefoil_cluster::overload;
 use trefoil_meta::events::{self, Topic};
 use trefoil_meta::metadata::{ClusterState, Object, PasswordHash, Permission, Right, Rights, RoleLife};
 use trefoil_model::{Stamp, TableId};
-use trefoil_cluster::overload;
 
 use super::audit::{Event, Log};
 use super::{Auth, Denial, Secret, sight};

@@ -24,13 +24,13 @@ use std::sync::{Arc, OnceLock};
 
 use trefoil_meta::metadata::{ClusterState, Object, Right};
 
-use audit::{Audit, Event, Log};
-use call::Identity;
-use passwords::Passwords;
 use crate::event_queue::EventQueue;
 use crate::metadata_log::MetadataLog;
 use crate::metrics::auth::{self as metrics, DenialKind};
 use crate::net::remote::{Remote, Subject};
+use audit::{Audit, Event, Log};
+use call::Identity;
+use passwords::Passwords;
 
 pub(crate) use call::{Call, remedy};
 pub(crate) use credentials::{Login, Secret};

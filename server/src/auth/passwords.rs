@@ -17,8 +17,8 @@ use std::sync::{Arc, LazyLock, mpsc};
 use std::time::Duration;
 
 use argon2::{Algorithm, Argon2, Params, Version};
-use parking_lot::Mutex;
 use aws_lc_rs::hmac;
+use parking_lot::Mutex;
 use subtle::ConstantTimeEq;
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::time::timeout;

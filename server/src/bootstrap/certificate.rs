@@ -1,7 +1,7 @@
 //! Checks that a node's TLS certificate identifies the node that it is, or is about to become.
 
 use bytes::Bytes;
-use trefoil_model::{NodeId, Error, Result};
+use trefoil_model::{Error, NodeId, Result};
 
 use super::{BootstrapHandler, Hello, founder_id};
 use crate::net::rpc::CallError;

@@ -1,10 +1,10 @@
 //! The messages of bootstrap: a new node's settings, and a member's answer.
 
 use bytes::Bytes;
-use trefoil_model::{Result, NodeId};
-use trefoil_model::codec::varint::{Reader, put_bytes, put_varint};
 use trefoil_meta::metadata::ClusterState;
 use trefoil_meta::ring::Zone;
+use trefoil_model::codec::varint::{Reader, put_bytes, put_varint};
+use trefoil_model::{NodeId, Result};
 
 use super::InitialMember;
 

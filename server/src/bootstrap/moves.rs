@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use prost::Message;
 use trefoil_meta::metadata::{ClusterState, Level, NodeAddresses};
-use trefoil_model::{NodeId, Error, Result};
+use trefoil_model::{Error, NodeId, Result};
 use trefoil_proto::v1;
 
 use super::{ANSWER_TIMEOUT, BootstrapHandler};

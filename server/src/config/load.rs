@@ -4,10 +4,9 @@ use std::path::{Path, PathBuf};
 
 use toml::{Table, Value};
 use tracing::Level;
-use trefoil_model::VnodeBits;
 use trefoil_meta::ring::Zone;
+use trefoil_model::VnodeBits;
 
-use super::{auth, backup, tls, ClusterConfig, Config, ConfigError, LimitsConfig, LogConfig, LogFormat, MemberConfig, NodeConfig, Problem, StorageConfig};
 use super::declared::Declared;
 use super::environment::Environment;
 use super::joined::Sources;
@@ -15,6 +14,10 @@ use super::network::{self, NetworkConfig};
 use super::section::Section;
 use super::settings::{self, runtimes};
 use super::sizing::{self, Sizing};
+use super::{
+    ClusterConfig, Config, ConfigError, LimitsConfig, LogConfig, LogFormat, MemberConfig, NodeConfig, Problem,
+    StorageConfig, auth, backup, tls,
+};
 
 /// Longest name of a cluster, region or zone.
 const NAME_CHARS_MAX: usize = 64;

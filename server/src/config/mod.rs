@@ -49,10 +49,10 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use trefoil_model::VnodeBits;
-use trefoil_meta::ring::Zone;
-use trefoil_storage::store::{BeforeDrop, SnapshotOptions, StoreOptions};
 use trefoil_cluster::topology;
+use trefoil_meta::ring::Zone;
+use trefoil_model::VnodeBits;
+use trefoil_storage::store::{BeforeDrop, SnapshotOptions, StoreOptions};
 
 use crate::archive::BackupSettings;
 use crate::coordinate::{Admission, Guardrails, Limits};

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tonic::Code;
-use trefoil_model::Instant;
 use trefoil_cluster::overload::{Charge, Claim, Limit, Quotas, Refusal, Running, SMALL_BYTES, Shares, Tenant};
+use trefoil_model::Instant;
 use trefoil_proto::v1;
 
 use super::consumers::Consumers;

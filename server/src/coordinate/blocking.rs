@@ -9,11 +9,11 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tonic::Code;
-use trefoil_model::codec::EncodedRow;
-use trefoil_cluster::coordinator::{Consistency, PagingState, ReadAnswer, ReadGuards};
-use trefoil_model::{Direction, Fragment, PartitionKey, Slice, Stamp, Target, TokenRange};
-use trefoil_cluster::requests::{Compensation, Failure, ReadRequest, ReadTarget, ResultPage, TableView};
 use trefoil_backup::restore::partitions::WriteTimes;
+use trefoil_cluster::coordinator::{Consistency, PagingState, ReadAnswer, ReadGuards};
+use trefoil_cluster::requests::{Compensation, Failure, ReadRequest, ReadTarget, ResultPage, TableView};
+use trefoil_model::codec::EncodedRow;
+use trefoil_model::{Direction, Fragment, PartitionKey, Slice, Stamp, Target, TokenRange};
 use trefoil_proto::v1;
 
 use super::grpc::encode_failure;

@@ -11,12 +11,12 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::yield_now;
 use trefoil_cluster::coordinator::Consistency;
-use trefoil_meta::metadata::ClusterState;
-use trefoil_model::Instant;
 use trefoil_cluster::overload::{Batch, Caller, Claim, FairQueue, FlowKey, Limit, Next, TURN_US, Tenant};
 use trefoil_cluster::requests::{Failure, OBSERVED_AHEAD_US};
-use trefoil_storage::store::Store;
+use trefoil_meta::metadata::ClusterState;
+use trefoil_model::Instant;
 use trefoil_proto::v1;
+use trefoil_storage::store::Store;
 
 use super::admission::{Permit, refuse};
 use super::lane::Lane;

@@ -8,12 +8,12 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tonic::Code;
 use trefoil_cluster::coordinator::{Consistency, PagingState, ReadAnswer, ReadGuards, Resume, Start};
-use trefoil_meta::metadata::ClusterState;
-use trefoil_model::{Direction, Instant, NodeId, PagePosition, Stamp};
 use trefoil_cluster::overload::Caller;
 use trefoil_cluster::requests::{Allowance, Failure, ReadRequest, ReadTarget, ResultPage, TableView};
-use trefoil_storage::store::Store;
+use trefoil_meta::metadata::ClusterState;
+use trefoil_model::{Direction, Instant, NodeId, PagePosition, Stamp};
 use trefoil_proto::v1;
+use trefoil_storage::store::Store;
 
 use super::admission::Permit;
 use super::entrance::{Demand, Entrance, Job};

@@ -4,21 +4,27 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use tokio::runtime::Handle;
-use uuid::Uuid;
-use trefoil_model::codec::CheckedRecord;
 use trefoil_cluster::coordinator::{FailureReason, PlainRows, ReadAnswer, ReplicaMask, bit};
 use trefoil_cluster::hints::Place;
 use trefoil_cluster::hints::delivery::Outcome;
-use trefoil_meta::metadata::ClusterState;
-use trefoil_model::{Durability, Instant, Mutation, NodeId, Page, ReadCommand, ReadCost, Stamp, Table, TableId, Timestamp, Invalid};
 use trefoil_cluster::overload::{Limit, SMALL_BYTES};
-use trefoil_storage::received::Slice;
-use trefoil_model::catch_up::CatchUp;
-use trefoil_storage::received::exchange::Whereabouts;
 use trefoil_cluster::requests::changes::Change;
 use trefoil_cluster::requests::trace::{Trace, steps};
-use trefoil_cluster::requests::{Allowance, Callers, ClockFault, CounterLocks, Deferred, Failure, Host, Limits, ReadMetric, ReadRequest, Refusal, Reply, ResultPage, SearchJob, SerialMetric, SerialPartitions, SerialResult, TableView, Takeover, ToPeer, WriteRequest, WriteResult};
+use trefoil_cluster::requests::{
+    Allowance, Callers, ClockFault, CounterLocks, Deferred, Failure, Host, Limits, ReadMetric, ReadRequest, Refusal,
+    Reply, ResultPage, SearchJob, SerialMetric, SerialPartitions, SerialResult, TableView, Takeover, ToPeer,
+    WriteRequest, WriteResult,
+};
+use trefoil_meta::metadata::ClusterState;
 use trefoil_meta::ring::Replicas;
+use trefoil_model::catch_up::CatchUp;
+use trefoil_model::codec::CheckedRecord;
+use trefoil_model::{
+    Durability, Instant, Invalid, Mutation, NodeId, Page, ReadCommand, ReadCost, Stamp, Table, TableId, Timestamp,
+};
+use trefoil_storage::received::Slice;
+use trefoil_storage::received::exchange::Whereabouts;
+use uuid::Uuid;
 
 use super::blocking::PageReceiver;
 use super::cql;

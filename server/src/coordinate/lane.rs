@@ -9,9 +9,9 @@ use parking_lot::{Mutex, RwLock};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::time::MissedTickBehavior;
+use trefoil_cluster::requests::{Context, Coordinator, InFlight, OpenBatch, Reply};
 use trefoil_meta::metadata::ClusterState;
 use trefoil_model::{NodeId, Stamp};
-use trefoil_cluster::requests::{Context, Coordinator, InFlight, OpenBatch, Reply};
 use trefoil_proto::v1;
 
 use super::entrance::JobQueue;

@@ -1,8 +1,8 @@
 //! The core's [`Stamper`] on this node's clock.
 
+use trefoil_cluster::requests::{NoStamp, StampGuard, Stamper};
 use trefoil_model::Stamp;
 use trefoil_storage::received::namer::{ClockAhead, HybridClock, Namer};
-use trefoil_cluster::requests::{NoStamp, StampGuard, Stamper};
 
 use crate::clock;
 

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message;
-use trefoil_model::codec::CheckedRecord;
 use trefoil_cluster::coordinator::{FailureReason, REPLICAS_MAX};
-use trefoil_model::{Instant, NodeId, Stamp};
 use trefoil_cluster::requests::{PeerRequest, PeerWork, RelayRequest, Relayed, Reply, ToPeer, Watermarks};
 use trefoil_convert::{forward, peer as convert};
+use trefoil_model::codec::CheckedRecord;
+use trefoil_model::{Instant, NodeId, Stamp};
 use trefoil_proto::v1;
 use trefoil_proto::v1::peer_operation::Op;
 use trefoil_proto::v1::peer_reply::Result as WireReply;

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
-use trefoil_model::{PartitionKey, TableId, Target, Token, fingerprint};
 use trefoil_cluster::requests::{ReadRequest, SerialRequest, TableView, WriteRequest};
+use trefoil_model::{PartitionKey, TableId, Target, Token, fingerprint};
 
 use sketch::Event;
 pub(crate) use sketch::{Counts, Sketch};

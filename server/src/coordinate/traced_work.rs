@@ -1,8 +1,8 @@
 //! Runs traced requests on a lane, each in a call into the core of its own.
 
-use trefoil_model::{Instant, NodeId};
 use trefoil_cluster::requests::Coordinator;
 use trefoil_cluster::requests::trace::Trace;
+use trefoil_model::{Instant, NodeId};
 use trefoil_proto::v1;
 
 use super::host::LaneHost;

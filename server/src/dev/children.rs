@@ -13,7 +13,6 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use trefoil_model::cold::CollectMap;
 
-use faults::Faults;
 use super::chaos::Request;
 use super::child::{self, Action, Child, Ended, Join};
 use super::shape::Place;
@@ -23,6 +22,7 @@ use super::{DevError, READY_POLL, START_TIMEOUT, Wan, io_error, next_steps, prog
 use crate::api::http;
 use crate::net::transport::Transport;
 use crate::signal::StopSignals;
+use faults::Faults;
 pub(super) use setup::Setup;
 
 /// How long the nodes may take to stop.

@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use tokio::time::{Instant, sleep};
-use trefoil_meta::metadata::Epoch;
 use trefoil_client::{Client, Tls};
+use trefoil_meta::metadata::Epoch;
 use trefoil_proto::v1::StatusResponse;
 
 use super::{READY_POLL, START_TIMEOUT};

@@ -4,11 +4,11 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use trefoil_model::codec::sha256::Sha256;
+use trefoil_client::Client;
 use trefoil_meta::cql::lexer::{Token, words};
 use trefoil_meta::cql::{SCRIPT_MAX_BYTES, Script, Settings};
 use trefoil_meta::metadata::Epoch;
-use trefoil_client::Client;
+use trefoil_model::codec::sha256::Sha256;
 use trefoil_proto::v1::{ApplySchemaRequest, CqlProblem};
 
 use super::{DevError, io_error, say};

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::thread::available_parallelism;
 
 use serde::{Deserialize, Serialize};
-use trefoil_model::VnodeBits;
 use trefoil_meta::ring::Zone;
+use trefoil_model::VnodeBits;
 
 use super::cql::CqlPort;
 use super::{DevError, DevOptions, io_error};

@@ -27,8 +27,8 @@ use trefoil_cluster::hints::delivery::Outcome;
 use trefoil_model::{Identity, KeyspaceId, NodeId, Vnode};
 use trefoil_storage::vfs::Vfs;
 
-use inbox::{Inbox, Wanted};
 use crate::clock::TrustedClock;
+use inbox::{Inbox, Wanted};
 
 pub use target::TargetStatus;
 

@@ -23,10 +23,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use trefoil_meta::metadata::{ClusterState, Level};
 use trefoil_model::codec::frame::{FRAME_HEADER_BYTES, Framed, put_frame, read_frame};
 use trefoil_model::codec::varint::{Reader, put_varint};
-use trefoil_meta::metadata::{ClusterState, Level};
-use trefoil_model::{NodeId, Corrupt, Error, Result};
+use trefoil_model::{Corrupt, Error, NodeId, Result};
 use trefoil_storage::vfs::{File, Vfs};
 
 use super::retired::{self, Facts};

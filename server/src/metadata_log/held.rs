@@ -8,9 +8,9 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use trefoil_model::codec::varint::{Reader, put_bytes, put_varint};
 use trefoil_meta::metadata::{ClusterState, Entry, Epoch, Level, Verdict, apply};
-use trefoil_model::{NodeId, Error, Result};
+use trefoil_model::codec::varint::{Reader, put_bytes, put_varint};
+use trefoil_model::{Error, NodeId, Result};
 
 use super::ENTRY_BYTES_MAX;
 use super::files::{Files, Position, Saved};

@@ -9,9 +9,9 @@ use futures_util::stream::FuturesUnordered;
 use openraft::error::{CheckIsLeaderError, ClientWriteError, RaftError};
 use rand::seq::IteratorRandom;
 use tokio::time::{Instant, sleep, timeout};
-use trefoil_model::{Result, NodeId};
-use trefoil_model::codec::varint::{Reader, put_varint};
 use trefoil_meta::metadata::{Applied, Entry, Epoch, Refusal, Verdict};
+use trefoil_model::codec::varint::{Reader, put_varint};
+use trefoil_model::{NodeId, Result};
 use trefoil_proto::v1::CallKind;
 
 use super::raft_log::RaftLog;

@@ -7,9 +7,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::sync::mpsc;
-use trefoil_model::{Result, NodeId};
-use trefoil_model::codec::varint::{Reader, put_varint};
 use trefoil_meta::metadata::{ClusterState, Epoch};
+use trefoil_model::codec::varint::{Reader, put_varint};
+use trefoil_model::{NodeId, Result};
 use trefoil_proto::v1::CallKind;
 
 use super::held::{Held, MetadataUpdate};

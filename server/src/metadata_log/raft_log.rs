@@ -13,8 +13,8 @@ use tokio::sync::{Mutex, mpsc, watch};
 use tokio::task::JoinHandle;
 use trefoil_cluster::liveness::probation::Candidacy;
 use trefoil_meta::metadata::{ClusterState, Entry, Epoch, Level};
-use trefoil_model::{NodeId, Error, Result};
 use trefoil_model::pacing::backoff;
+use trefoil_model::{Error, NodeId, Result};
 use trefoil_proto::v1::{CallKind, PinLevelCall};
 
 use super::files::{Files, Saved};

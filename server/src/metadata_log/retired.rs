@@ -13,10 +13,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trefoil_model::{Result, Column, Table, Type, fingerprint};
-use trefoil_model::codec::varint::Reader;
 use trefoil_meta::metadata::ClusterState;
+use trefoil_model::codec::varint::Reader;
 use trefoil_model::cold::CollectMap;
+use trefoil_model::{Column, Result, Table, Type, fingerprint};
 
 const VERSION: u8 = 1;
 

@@ -10,8 +10,8 @@ use openraft::{Config, EmptyNode, RaftMetrics, SnapshotPolicy};
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use trefoil_meta::metadata::{ClusterState, Epoch};
-use trefoil_model::{NodeId, Error, Result};
 use trefoil_model::cold::CollectMap;
+use trefoil_model::{Error, NodeId, Result};
 
 use super::files::Files;
 use super::gate::{self, Gate};

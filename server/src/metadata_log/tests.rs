@@ -7,15 +7,14 @@ use std::time::Instant;
 
 use openraft::testing::{StoreBuilder, Suite};
 use openraft::{CommittedLeaderId, EntryPayload};
-use uuid::Uuid;
-use trefoil_model::codec::frame::put_frame;
 use trefoil_meta::metadata::{Birth, Member, Reason, Voters, birth};
-use trefoil_model::{DropKeyspace, VnodeBits};
 use trefoil_meta::ring::Zone;
+use trefoil_model::codec::frame::put_frame;
+use trefoil_model::{DropKeyspace, VnodeBits};
 use trefoil_storage::vfs::Vfs;
 use trefoil_storage::vfs::memory::MemoryVfs;
+use uuid::Uuid;
 
-use super::*;
 use super::files::{LogFile, Logged, Position};
 use super::held::{Held, MetadataUpdate};
 use super::log_store::LogStore;
@@ -23,6 +22,7 @@ use super::machine::Machine;
 use super::propose::Reply;
 use super::types::{self, LogId, Proposal, StorageError, Types, Vote, VoterId};
 use super::wire::{SnapshotMessage, Wire};
+use super::*;
 use crate::in_process::{Nodes, PATIENCE, keyspace};
 
 mod changes;
@@ -330,7 +330,9 @@ fn a_damaged_log_is_a_shorter_log_or_corrupt() {
     for cut in 0..whole.len() {
         match with(&whole[..cut]) {
             Ok(logged) => assert!(logged.entries.len() < 4 && cut >= 9),
-            Err(error) => assert!(cut < 9 && matches!(error, trefoil_model::Error::Corrupt(_)), "cut at {cut}: {error}"),
+            Err(error) => {
+                assert!(cut < 9 && matches!(error, trefoil_model::Error::Corrupt(_)), "cut at {cut}: {error}")
+            }
         }
     }
     for at in 0..whole.len() {

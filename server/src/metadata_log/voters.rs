@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use trefoil_meta::metadata::founding_voters;
-use trefoil_model::NodeId;
 use trefoil_meta::ring::Ring;
+use trefoil_model::NodeId;
 
 /// The voters of a cluster that was founded with this ring. [`trefoil_meta::metadata::ClusterState::voters`] has the present
 /// ones.
@@ -15,8 +15,8 @@ pub fn voters(ring: &Ring) -> BTreeSet<NodeId> {
 #[cfg(test)]
 mod tests {
     use trefoil_meta::metadata::{Birth, Member, birth_with_witness};
-    use trefoil_model::VnodeBits;
     use trefoil_meta::ring::Zone;
+    use trefoil_model::VnodeBits;
 
     use super::*;
 

@@ -17,8 +17,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use metrics::{Counter, counter, describe_counter};
 use tonic::Code;
-use trefoil_model::ReadCost;
 use trefoil_cluster::overload::Limit;
+use trefoil_model::ReadCost;
 use trefoil_proto::v1::NodeActivity;
 
 use buckets::{About, Buckets};

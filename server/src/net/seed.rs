@@ -12,8 +12,8 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, Endpoint};
 use tower::service_fn;
-use trefoil_meta::metadata::{JoinToken, PinnedAuthority};
 use trefoil_certs::nodes_name;
+use trefoil_meta::metadata::{JoinToken, PinnedAuthority};
 
 use super::connections::Io;
 use super::tls::refusal::{explain, tls_error};

@@ -9,8 +9,8 @@ use super::tasks::{Follower, watch_peers};
 use super::{Node, NodeSettings, readiness};
 use crate::admin::Admin;
 use crate::cluster::Cluster;
-use crate::jobs;
 use crate::features::clock::timekeeping::{CeilingFile, Timekeeper, keep_raised};
+use crate::jobs;
 use crate::replication::stream_resets::DeferredReset;
 use crate::runtime::erased::{spawn, spawn_on};
 
@@ -32,11 +32,21 @@ impl Node {
         self.tasks.push(spawn(timekeeper.run(self.shared.clone())));
         self.tasks.push(spawn(keep_raised(ceiling, self.shared.clone())));
 
-        self.tasks.push(spawn_on(self.runtimes[0].handle(), crate::features::batches::job::replay(self.lanes[0].clone())));
+        self.tasks
+            .push(spawn_on(self.runtimes[0].handle(), crate::features::batches::job::replay(self.lanes[0].clone())));
         self.tasks.push(spawn(crate::features::repair::catch_up::suspend_purging(cluster.clone())));
-        self.tasks.push(spawn_on(self.replicating.handle(), crate::features::repair::catch_up::watch_purging(cluster.clone())));
-        self.tasks.push(spawn_on(self.replicating.handle(), crate::features::repair::catch_up::resume_purging(cluster.clone())));
-        self.tasks.push(spawn_on(self.replicating.handle(), crate::features::repair::catch_up::confirm_change_streams(cluster.clone())));
+        self.tasks.push(spawn_on(
+            self.replicating.handle(),
+            crate::features::repair::catch_up::watch_purging(cluster.clone()),
+        ));
+        self.tasks.push(spawn_on(
+            self.replicating.handle(),
+            crate::features::repair::catch_up::resume_purging(cluster.clone()),
+        ));
+        self.tasks.push(spawn_on(
+            self.replicating.handle(),
+            crate::features::repair::catch_up::confirm_change_streams(cluster.clone()),
+        ));
         self.tasks.push(spawn_on(self.replicating.handle(), crate::features::repair::catch_up::run(cluster)));
     }
 
@@ -46,7 +56,8 @@ impl Node {
         self.tasks.extend(certificates.map(|job| spawn(job.run())));
         self.tasks.push(spawn(crate::features::restore::job::run(admin.jobs.restores.clone())));
         let verifier = admin.jobs.verifier.clone();
-        self.tasks.push(spawn(crate::features::repair::verify::compare_lost(verifier, settings.replication.closed_behind)));
+        self.tasks
+            .push(spawn(crate::features::repair::verify::compare_lost(verifier, settings.replication.closed_behind)));
         self.tasks.push(spawn(admin.jobs.auditor.clone().expire_sessions()));
         self.tasks.push(spawn(admin.jobs.auditor.healer.clone().reset_streams()));
         self.tasks.push(spawn(DeferredReset::new(vfs.clone(), &settings.data_directory).run(self.log.clone())));
@@ -59,9 +70,23 @@ impl Node {
         let background = self.replicating.handle().clone();
         let queues = admin.jobs.backups.iter().map(|backups| backups.events.clone());
         let queues = queues.chain([settings.auth.events.clone(), admin.jobs.driver.events.clone()]);
-        let events = crate::features::events::job::run(admin.jobs.events.clone(), queues.collect(), vfs.clone(), directory.clone());
+        let events = crate::features::events::job::run(
+            admin.jobs.events.clone(),
+            queues.collect(),
+            vfs.clone(),
+            directory.clone(),
+        );
         self.tasks.push(spawn_on(&background, events));
-        self.tasks.push(spawn(crate::features::drill::job::run(admin.jobs.drills.clone(), vfs.clone(), directory.clone())));
-        self.tasks.push(spawn(crate::features::repair::job::run(admin.jobs.repairs.clone(), vfs, directory, background)));
+        self.tasks.push(spawn(crate::features::drill::job::run(
+            admin.jobs.drills.clone(),
+            vfs.clone(),
+            directory.clone(),
+        )));
+        self.tasks.push(spawn(crate::features::repair::job::run(
+            admin.jobs.repairs.clone(),
+            vfs,
+            directory,
+            background,
+        )));
     }
 }

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
+use trefoil_meta::metadata::ClusterState;
 use trefoil_model::codec::sha256::Sha256;
 use trefoil_storage::commitlog::{Position, Since};
-use trefoil_meta::metadata::ClusterState;
 use trefoil_storage::store::Store;
 use trefoil_storage::vfs::Vfs;
 

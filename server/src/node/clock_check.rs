@@ -10,8 +10,8 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use prost::Message;
 use trefoil_cluster::liveness::OwnClock;
-use trefoil_model::{NodeId, Stamp};
 use trefoil_meta::ring::Ring;
+use trefoil_model::{NodeId, Stamp};
 use trefoil_proto::v1;
 
 use crate::clock;

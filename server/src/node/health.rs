@@ -6,10 +6,10 @@ use std::time::Duration;
 use trefoil_cluster::liveness::probation::{OwnCondition, Succession};
 
 use super::AddressBook;
-use crate::features::status::admin::availability::cut_off;
 use crate::clock;
 use crate::coordinate::Shared;
 use crate::features::clock::timekeeping::CeilingFile;
+use crate::features::status::admin::availability::cut_off;
 use crate::metadata_log::{MetadataLog, RaftLog};
 
 const INTERVAL: Duration = Duration::from_millis(100);

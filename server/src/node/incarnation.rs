@@ -135,13 +135,13 @@ mod tests {
     use futures_util::future::BoxFuture;
     use prost::Message;
     use trefoil_meta::metadata::{Birth, Entry, Epoch, Member, apply, birth};
-    use trefoil_model::{CreateKeyspace, NodeId, VnodeBits};
     use trefoil_meta::ring::Zone;
+    use trefoil_model::{CreateKeyspace, NodeId, VnodeBits};
+    use trefoil_proto::v1;
     use trefoil_storage::store::StoreOptions;
     use trefoil_storage::vfs::Vfs;
     use trefoil_storage::vfs::faulty::FaultyVfs;
     use trefoil_storage::vfs::memory::MemoryVfs;
-    use trefoil_proto::v1;
 
     use super::*;
     use crate::net::rpc::CallError;

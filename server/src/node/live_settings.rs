@@ -5,8 +5,8 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use tracing::Level;
-use trefoil_meta::metadata::ClusterState;
 use trefoil_cluster::topology;
+use trefoil_meta::metadata::ClusterState;
 
 use super::NodeSettings;
 use crate::admin::Admin;

@@ -10,9 +10,9 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tonic::Status;
 use tonic::service::Routes;
+use trefoil_convert::link_frames::PREAMBLE;
 use trefoil_meta::metadata::{ClusterState, Epoch, Level};
 use trefoil_model::NodeId;
-use trefoil_convert::link_frames::PREAMBLE;
 use trefoil_proto::v1;
 use trefoil_proto::v1::CallKind as K;
 

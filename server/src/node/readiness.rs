@@ -10,9 +10,9 @@ use std::time::Duration;
 use trefoil_meta::metadata::Epoch;
 use trefoil_model::NodeId;
 
-use crate::features::status::admin::availability::{cut_off, names};
 use crate::clock;
 use crate::coordinate::{Lane, Shared};
+use crate::features::status::admin::availability::{cut_off, names};
 use crate::metadata_log::{MetadataLog, RaftLog};
 
 /// How often readiness is decided.

@@ -12,13 +12,15 @@ use tokio::sync::watch;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
 use trefoil_meta::metadata::Entry;
-use trefoil_model::{ColumnDefinition, ColumnKind, CreateKeyspace, CreateTable, TableId, TableOptions, Type, VnodeBits};
 use trefoil_meta::ring::Zone;
-use trefoil_storage::vfs::memory::MemoryVfs;
+use trefoil_model::{
+    ColumnDefinition, ColumnKind, CreateKeyspace, CreateTable, TableId, TableOptions, Type, VnodeBits,
+};
 use trefoil_proto::v1::data_client::DataClient;
 use trefoil_proto::v1::peer_server::Peer;
 use trefoil_proto::v1::pipe_answer::Result as Answer;
 use trefoil_proto::v1::pipe_operation::Op;
+use trefoil_storage::vfs::memory::MemoryVfs;
 
 use bytes::Bytes;
 use tonic::Status;

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
 use trefoil_meta::metadata::{ClusterState, NodeAddresses};
-use trefoil_model::NodeId;
 use trefoil_meta::ring::Node;
+use trefoil_model::NodeId;
 use trefoil_proto::v1;
 
 use crate::net::address::Address;

@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
-use trefoil_model::codec::sha256::Sha256;
 use trefoil_meta::metadata::{ClusterState, Epoch};
 use trefoil_model::NodeId;
+use trefoil_model::codec::sha256::Sha256;
 use trefoil_proto::v1::StateHash;
 
 use super::{epoch_from_proto, epoch_to_proto};

@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use parking_lot::Mutex;
 use trefoil_cluster::liveness::{PeerClock, State};
-use trefoil_model::{NodeId, Stamp};
 use trefoil_model::catch_up::CatchUp;
+use trefoil_model::{NodeId, Stamp};
 use trefoil_proto::v1;
 
 use super::Peers;

@@ -5,8 +5,8 @@ use tokio::sync::SetOnce;
 use tonic::Status;
 use tonic::metadata::MetadataValue;
 use trefoil_meta::metadata::ClusterState;
-use trefoil_model::NodeId;
 use trefoil_meta::ring::NodeState;
+use trefoil_model::NodeId;
 
 /// Marks a status that tells the caller to stop.
 const EXPELLED: &str = "trefoil-expelled";

@@ -13,8 +13,8 @@ use bytes::{Buf, Bytes, BytesMut};
 use prost::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::task::{JoinSet, yield_now};
-use trefoil_proto::MESSAGE_BYTES_MAX;
 use trefoil_convert::link_frames::{END, Frame, PREAMBLE, put_frame, take_frame};
+use trefoil_proto::MESSAGE_BYTES_MAX;
 use trefoil_proto::v1::PeerMessage;
 
 use super::compression::Method;

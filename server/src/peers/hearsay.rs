@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use trefoil_cluster::liveness::Tie;
 use trefoil_meta::metadata::Epoch;
+use trefoil_meta::ring::Ring;
 use trefoil_model::NodeId;
 use trefoil_model::cold::CollectMap;
-use trefoil_meta::ring::Ring;
 use trefoil_proto::v1;
 
 use super::{Peers, epoch_from_proto, epoch_to_proto};

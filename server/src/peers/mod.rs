@@ -43,13 +43,13 @@ use tokio::sync::watch;
 use trefoil_cluster::ddl::RemovalHistory;
 use trefoil_cluster::liveness::{Heartbeat, LinkId, Liveness, OwnClock, View};
 use trefoil_meta::metadata::Epoch;
-use trefoil_model::NodeId;
 use trefoil_meta::ring::Ring;
+use trefoil_model::NodeId;
 use trefoil_proto::v1;
 
-use agreement::Agreement;
 use crate::clock;
 use crate::net::transport::Transport;
+use agreement::Agreement;
 
 pub(crate) use addresses::Addresses;
 pub use compression::LinkCompression;

@@ -9,11 +9,11 @@ use futures_util::{Stream, StreamExt};
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tonic::{Request, Response, Status, Streaming};
-use uuid::Uuid;
 use trefoil_meta::metadata::{ClusterState, Epoch, Level};
 use trefoil_model::{Instant, NodeId};
 use trefoil_proto::v1;
 use trefoil_proto::v1::peer_server::Peer;
+use uuid::Uuid;
 
 use super::compression::LinkCompression;
 use super::heartbeat::{Heartbeats, in_step, padding};

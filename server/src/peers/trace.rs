@@ -1,7 +1,7 @@
 //! The steps of a trace in the peer protocol.
 
-use trefoil_model::NodeId;
 use trefoil_cluster::requests::trace::{Trace, TraceStep, TraceSteps};
+use trefoil_model::NodeId;
 use trefoil_proto::v1;
 
 use crate::clock;

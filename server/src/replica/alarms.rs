@@ -35,7 +35,9 @@ impl Replica {
             _ if error.is_disk_full() => {
                 "free space (see `trefoil snapshot list`), and repeat an unfinished `trefoil compaction run`"
             }
-            trefoil_model::Error::Invalid { .. } => "delete that data, restart the node, and use `trefoil compaction run`",
+            trefoil_model::Error::Invalid { .. } => {
+                "delete that data, restart the node, and use `trefoil compaction run`"
+            }
             _ => "check the disk, and repeat an unfinished `trefoil compaction run`",
         };
         Some(format!("compaction of {} failed: {error}; {next}", name(state, *id, failures.len())?))

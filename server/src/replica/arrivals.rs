@@ -1,8 +1,8 @@
 //! Connects the log thread and the lanes to the core's replica admission ([`trefoil_cluster::requests::admission`]).
 
+use trefoil_cluster::requests::admission::{self, Closed};
 use trefoil_model::codec::CheckedRecord;
 use trefoil_model::{ReadCommand, Stamp};
-use trefoil_cluster::requests::admission::{self, Closed};
 use trefoil_storage::store::Store;
 
 use super::{Outbox, Outcome, WriteJob};

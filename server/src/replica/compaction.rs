@@ -20,9 +20,9 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use trefoil_model::pacing::RateLimiter;
 use trefoil_model::{Error, Instant, TableId};
 use trefoil_storage::compaction::{Pace, Proceed};
-use trefoil_model::pacing::RateLimiter;
 use trefoil_storage::store::{Backpressure, Store};
 
 use super::background::{AFTER_FAILURE, Background, IDLE, WakeOn};

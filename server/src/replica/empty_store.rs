@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use uuid::Uuid;
 use trefoil_model::{Identity, NodeId, VnodeBits};
 use trefoil_storage::store::{Store, StoreOptions};
 use trefoil_storage::vfs::memory::MemoryVfs;
+use uuid::Uuid;
 
 /// The store's owner: node 1 of a ring with four vnodes.
 pub(crate) fn identity() -> Identity {

@@ -8,12 +8,15 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
-use uuid::Uuid;
-use trefoil_model::{Result, CompactionOptions, Deletion, Direction, Durability, KeyspaceId, Mutation, MutationName, NodeId, PartitionKey, ReadCommand, Stamp, TableId, Target, Timestamp};
 use trefoil_model::codec::{CheckedRecord, RecordKind};
+use trefoil_model::{
+    CompactionOptions, Deletion, Direction, Durability, KeyspaceId, Mutation, MutationName, NodeId, PartitionKey,
+    ReadCommand, Result, Stamp, TableId, Target, Timestamp,
+};
 use trefoil_storage::store::{Store, StoreOptions, TableSpec};
 use trefoil_storage::vfs::memory::MemoryVfs;
 use trefoil_storage::vfs::{File, Lock, Vfs};
+use uuid::Uuid;
 
 use super::empty_store::identity;
 

@@ -21,9 +21,9 @@ use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::runtime::Handle;
+use trefoil_cluster::coordinator::FailureReason;
 use trefoil_model::{Error, Instant};
 use trefoil_storage::commitlog::Position;
-use trefoil_cluster::coordinator::FailureReason;
 use trefoil_storage::store::Store;
 
 use super::inserter::Inserter;

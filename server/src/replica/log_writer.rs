@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use trefoil_model::{Error, Durability, Instant};
-use trefoil_storage::commitlog::Position;
 use trefoil_cluster::coordinator::FailureReason;
+use trefoil_model::{Durability, Error, Instant};
+use trefoil_storage::commitlog::Position;
 use trefoil_storage::store::Store;
 
 use super::background::Background;

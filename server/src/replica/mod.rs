@@ -36,10 +36,10 @@ use std::thread::JoinHandle;
 
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
-use trefoil_model::{Error, Durability, Instant, Page, ReadCommand, ReadCost, TableId, Target};
-use trefoil_model::codec::CheckedRecord;
 use trefoil_cluster::coordinator::FailureReason;
 use trefoil_cluster::requests::SearchJob;
+use trefoil_model::codec::CheckedRecord;
+use trefoil_model::{Durability, Error, Instant, Page, ReadCommand, ReadCost, TableId, Target};
 use trefoil_storage::sstable::with_nonblocking_reads;
 use trefoil_storage::store::{Access, Backpressure, ScrubStatus, Store};
 

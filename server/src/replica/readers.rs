@@ -16,9 +16,9 @@ use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 use trefoil_cluster::coordinator::FailureReason;
-use trefoil_model::{Instant, Page, ReadCommand, Target};
 use trefoil_cluster::overload::SMALL_BYTES;
 use trefoil_cluster::requests::SearchJob;
+use trefoil_model::{Instant, Page, ReadCommand, Target};
 use trefoil_storage::sstable::observe_large_blocks;
 use trefoil_storage::store::{Access, Store};
 

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use trefoil_model::codec::frame::{Framed, put_frame, read_frame};
 use trefoil_model::codec::varint::{Reader, put_varint};
-use trefoil_model::{NodeId, Stamp, Corrupt, Error, Result};
+use trefoil_model::{Corrupt, Error, NodeId, Result, Stamp};
 use trefoil_storage::vfs::Vfs;
 
 const MAGIC: &[u8; 8] = b"TRFLHRD1";

@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::{Mutex, RwLock};
-use trefoil_model::codec::CheckedRecord;
 use trefoil_model::Durability;
+use trefoil_model::codec::CheckedRecord;
 
 use crate::clock;
 use crate::replica::{Completion, Outcome, Refusal, Ticket, WriteJob};

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
+use trefoil_cluster::repair::{Failure, Waiting};
 use trefoil_meta::metadata::ClusterState;
 use trefoil_model::{KeyspaceId, Stamp};
 use trefoil_storage::received::Slice;
 use trefoil_storage::received::told::Told;
-use trefoil_cluster::repair::{Failure, Waiting};
 use trefoil_storage::store::{Adoption, Store};
 
 use super::Replication;

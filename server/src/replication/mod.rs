@@ -43,14 +43,14 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
-use trefoil_model::codec::{CheckedRecord, RecordKind};
+use trefoil_cluster::repair::{Losses, Merges};
 use trefoil_meta::metadata::{ClusterState, Epoch};
+use trefoil_model::codec::{CheckedRecord, RecordKind};
 use trefoil_model::{Identity, Instant, NodeId, ReadCommand, Stamp};
 use trefoil_storage::received::Slice;
 use trefoil_storage::received::exchange::{Exchange, RegionLag, SliceStatus, Taken, Whereabouts};
 use trefoil_storage::received::lagged::LaggedWatermarks;
 use trefoil_storage::received::report::Report;
-use trefoil_cluster::repair::{Losses, Merges};
 use trefoil_storage::store::Store;
 
 use crate::clock;

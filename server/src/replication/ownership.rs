@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use trefoil_cluster::requests::StampGuard;
+use trefoil_cluster::topology::Duties;
 use trefoil_meta::metadata::ClusterState;
 use trefoil_model::Stamp;
 use trefoil_storage::received::Slice;
-use trefoil_cluster::requests::StampGuard;
-use trefoil_cluster::topology::Duties;
 
 use super::Replication;
 use crate::clock;

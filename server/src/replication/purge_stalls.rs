@@ -6,10 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use trefoil_cluster::repair::BatchHold;
 use trefoil_meta::metadata::ClusterState;
 use trefoil_model::cold::CollectMap;
 use trefoil_model::{Instant, KeyspaceId, NodeId, PurgeBy, Table, TableId, Type};
-use trefoil_cluster::repair::BatchHold;
 
 use super::{Replication, ReplicationSettings, Summary, age_s};
 use crate::clock;
@@ -159,12 +159,12 @@ impl Cause<'_> {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
-    use uuid::Uuid;
-    use trefoil_meta::cql::{Script, Settings};
     use trefoil_cluster::ddl::{RegionMap, dry_run};
+    use trefoil_meta::cql::{Script, Settings};
     use trefoil_meta::metadata::{Birth, Entry, Level, Member, apply, birth_at};
-    use trefoil_model::{Stamp, VnodeBits};
     use trefoil_meta::ring::Zone;
+    use trefoil_model::{Stamp, VnodeBits};
+    use uuid::Uuid;
 
     use super::*;
 

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use trefoil_cluster::repair::FetchTiming;
 use trefoil_model::cold::ColdSort;
 use trefoil_model::{Instant, KeyspaceId, NodeId, Stamp, Vnode};
-use trefoil_storage::received::exchange::{SliceStatus, Standing};
-use trefoil_cluster::repair::FetchTiming;
 use trefoil_proto::v1::CatchUpProgress;
+use trefoil_storage::received::exchange::{SliceStatus, Standing};
 
 use super::Replication;
 use crate::clock;

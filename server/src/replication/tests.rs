@@ -5,11 +5,11 @@ use futures_util::FutureExt;
 use tokio::sync::mpsc;
 use trefoil_cluster::coordinator::FailureReason;
 use trefoil_meta::metadata::{Birth, Entry, Epoch, Level, Member, apply, birth_at};
+use trefoil_meta::ring::Zone;
 use trefoil_model::{CreateKeyspace, DropKeyspace, KeyspaceId, Mutation, MutationName, PartitionKey, TableId, Vnode};
 use trefoil_storage::received::report::{ReportNumber, SliceReport};
 use trefoil_storage::received::told::{Floors, Reconciled, Told};
 use trefoil_storage::received::{ReceivedSet, ReceivedSets};
-use trefoil_meta::ring::Zone;
 use trefoil_storage::vfs::memory::MemoryVfs;
 
 use super::*;

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use trefoil_meta::metadata::{ClusterState, Epoch};
-use trefoil_storage::received::Slice;
 use trefoil_cluster::repair::Found;
+use trefoil_meta::metadata::{ClusterState, Epoch};
 use trefoil_proto::v1;
+use trefoil_storage::received::Slice;
 
 use super::{Replication, off_runtime, wanted};
 use crate::peers::epoch_to_proto;

@@ -5,8 +5,8 @@
 //! ```
 
 use bytes::Bytes;
-use trefoil_model::{Result, KeyspaceId, Vnode};
 use trefoil_model::codec::varint::{Reader, put_varint};
+use trefoil_model::{KeyspaceId, Result, Vnode};
 use trefoil_storage::received::{ReceivedSet, ReceivedSets};
 
 /// The minimum encoded size of one keyspace vnode, in bytes.

@@ -1,10 +1,13 @@
 //! Takes the checkpoint of open logged batches for a log chunk.
 
 use bytes::Bytes;
+use trefoil_meta::metadata::VALUE_COLUMN;
 use trefoil_model::codec::entry::{Trust, read_entry};
 use trefoil_model::codec::varint::Reader;
-use trefoil_meta::metadata::VALUE_COLUMN;
-use trefoil_model::{Cell, CellKind, ClusteringKey, Direction, Fragment, PageEnd, ReadCommand, Stamp, TableId, Target, TokenRange, Vnode, Error, Result};
+use trefoil_model::{
+    Cell, CellKind, ClusteringKey, Direction, Error, Fragment, PageEnd, ReadCommand, Result, Stamp, TableId, Target,
+    TokenRange, Vnode,
+};
 use trefoil_storage::store::{Access, Store};
 
 use crate::objects::objects::batch_checkpoint::{BatchCheckpoint, BatchEntry};

@@ -6,9 +6,9 @@
 //! A chunk may claim the *drained watermark* instead, if that is later. No write up to it is acknowledged any more, so
 //! each that was acknowledged is already in the logs of the replicas that counted for it.
 
-use trefoil_model::{Result, Identity, Stamp};
-use trefoil_storage::commitlog::{LogRange, Position, Since};
 use trefoil_meta::metadata::Level;
+use trefoil_model::{Identity, Result, Stamp};
+use trefoil_storage::commitlog::{LogRange, Position, Since};
 use trefoil_storage::received::ReceivedSets;
 use trefoil_storage::store::Store;
 

@@ -2,10 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use trefoil_model::{Result, NodeId, Stamp};
 use trefoil_meta::metadata::{ClusterState, Level};
+use trefoil_model::{NodeId, Result, Stamp};
 
-use crate::objects::{Chain, Coverage, Holding, Incomplete, Part, PieceHead, RequiredRegions, Scope, check_regions, completes_partially, lacks_restored_data};
+use crate::objects::{
+    Chain, Coverage, Holding, Incomplete, Part, PieceHead, RequiredRegions, Scope, check_regions, completes_partially,
+    lacks_restored_data,
+};
 
 /// The earliest cut that is later than all data in the parts. `None` if there are no parts.
 pub fn earliest_cut<'a>(parts: impl Iterator<Item = &'a Part>) -> Option<Stamp> {

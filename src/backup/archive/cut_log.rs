@@ -1,7 +1,7 @@
 //! A summary of one node's log from its part up to the cut, kept by the driver of a backup.
 
-use trefoil_storage::commitlog::Position;
 use trefoil_model::{NodeId, Stamp};
+use trefoil_storage::commitlog::Position;
 use trefoil_storage::received::ReceivedSets;
 
 use crate::objects::{Chain, Incomplete, Listed, Part, PieceHead};

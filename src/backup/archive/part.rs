@@ -1,11 +1,11 @@
 //! Describes a node's snapshot as its part of a backup.
 
-use uuid::Uuid;
-use trefoil_storage::commitlog::Position;
 use trefoil_meta::metadata::ClusterState;
 use trefoil_model::{Identity, Stamp};
+use trefoil_storage::commitlog::Position;
 use trefoil_storage::snapshot::Snapshot;
 use trefoil_storage::sstable::SstableMeta;
+use uuid::Uuid;
 
 use crate::objects::{Part, PieceHead, StoredFile};
 

@@ -23,12 +23,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use trefoil_model::{Result, KeyspaceId, NodeId, Stamp, TableId, Vnode};
-use trefoil_storage::commitlog::Position;
 use trefoil_meta::metadata::ClusterState;
-use trefoil_model::cold::{ColdSort, CollectMap};
-use trefoil_storage::received::Slice;
 use trefoil_meta::ring::Phase;
+use trefoil_model::cold::{ColdSort, CollectMap};
+use trefoil_model::{KeyspaceId, NodeId, Result, Stamp, TableId, Vnode};
+use trefoil_storage::commitlog::Position;
+use trefoil_storage::received::Slice;
 use trefoil_storage::snapshot::Snapshot;
 use trefoil_storage::sstable::SstableMeta;
 use trefoil_storage::store::Store;

@@ -15,15 +15,15 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use trefoil_storage::commitlog::Position;
 use trefoil_meta::metadata::ClusterState;
-use trefoil_model::{Identity, Stamp, Corrupt, Error, Result};
+use trefoil_model::{Corrupt, Error, Identity, Result, Stamp};
+use trefoil_storage::commitlog::Position;
 use trefoil_storage::received::ReceivedSets;
 use trefoil_storage::vfs::Vfs;
 
-use parking_lot::Mutex;
 use crate::objects::objects::origin::LoadMarker;
 use crate::objects::{Piece, PieceHead, StateAt, layout};
+use parking_lot::Mutex;
 
 /// The limit for the encoded states in one chunk, in bytes. A chunk always has room for two: one that was recorded
 /// before, and a new one.

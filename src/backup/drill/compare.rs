@@ -5,8 +5,8 @@
 
 use std::cmp::Ordering;
 
-use trefoil_model::{Result, CellKind, ClusteringKey, Fragment, LiveColumns, PartitionKey, Row, Stream, Token};
 use trefoil_model::codec::EncodedRow;
+use trefoil_model::{CellKind, ClusteringKey, Fragment, LiveColumns, PartitionKey, Result, Row, Stream, Token};
 use trefoil_storage::store::{PinnedRows, Store};
 
 use super::plan::Sample;

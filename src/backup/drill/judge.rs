@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use trefoil_meta::metadata::ClusterState;
+use trefoil_meta::ring::Phase;
 use trefoil_model::cold::CollectMap;
 use trefoil_model::{NodeId, PurgeBy, Stamp, Vnode};
 use trefoil_storage::received::Slice;
-use trefoil_meta::ring::Phase;
 
 use super::compare::Comparison;
 use super::ledger::{Finding, Verdict};

@@ -7,11 +7,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use uuid::Uuid;
+use trefoil_meta::metadata::ClusterState;
 use trefoil_model::codec::frame::{Framed, put_frame, read_frame};
 use trefoil_model::codec::wire::Wire;
-use trefoil_model::{wire_enum, wire_struct, Stamp, TableId, Token, Corrupt, Result};
-use trefoil_meta::metadata::ClusterState;
+use trefoil_model::{Corrupt, Result, Stamp, TableId, Token, wire_enum, wire_struct};
+use uuid::Uuid;
 
 use super::plan::{Plan, Sample, offset_of};
 

@@ -7,21 +7,21 @@ mod history;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use bytes::Bytes;
-use uuid::Uuid;
-use trefoil_model::codec::CheckedRecord;
-use trefoil_storage::commitlog::{Logged, Position};
-use trefoil_meta::metadata::{Entry, Epoch, apply};
 use crate::naive::{TABLE, delete_rows, partition_key, rows, value};
+use bytes::Bytes;
+use trefoil_meta::metadata::{Entry, Epoch, apply};
+use trefoil_model::codec::CheckedRecord;
 use trefoil_model::{DropTable, NodeId, Stamp, Token, Vnode, VnodeBits};
+use trefoil_storage::commitlog::{Logged, Position};
 use trefoil_storage::received::{ReceivedSet, ReceivedSets};
 use trefoil_storage::vfs::Vfs;
+use uuid::Uuid;
 
-use history::{History, NODE};
 use super::plan::{offset_of, take};
 use super::{DrillLedger, Finding, Judge, Outcome, Plan, Reference, Scratch, Summary, Verdict, compare, refusal};
 use crate::objects::{Coverage, Part, Piece, PieceHead, Scope};
 use crate::restore::{Findings, Owned, PointInTime, Replay, Source, TableLoad, holds_token};
+use history::{History, NODE};
 
 const SEEDS: u64 = 60;
 const SCRATCH: &str = "/scratch";

@@ -6,8 +6,8 @@
 //! **Invariant:** a checkpoint only makes restores faster. It stands in for no other backup: not in the schedule, the
 //! alarms or the retention rules, and not after a restore or a move. No time becomes unrestorable when it expires.
 
-use uuid::Uuid;
 use trefoil_model::Stamp;
+use uuid::Uuid;
 
 use super::objects::index::IndexEntry;
 use super::objects::intent::{Intent, Phase};

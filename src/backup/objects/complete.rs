@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use trefoil_meta::metadata::ClusterState;
+use trefoil_model::catch_up::AHEAD_MAX_US;
 use trefoil_model::cold::CollectMap;
 use trefoil_model::{Keyspace, NodeId, Stamp, Vnode};
-use trefoil_model::catch_up::AHEAD_MAX_US;
 
 use super::coverage::{Coverage, Quorum};
 use super::objects::manifest::Scope;

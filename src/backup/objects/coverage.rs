@@ -16,10 +16,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use trefoil_meta::metadata::{ClusterState, Epoch};
+use trefoil_meta::ring::{Phase, RegionNumber, Replica};
 use trefoil_model::cold::CollectMap;
 use trefoil_model::{Keyspace, KeyspaceId, NodeId, Stamp, Vnode};
 use trefoil_storage::received::Slice;
-use trefoil_meta::ring::{Phase, RegionNumber, Replica};
 
 /// Whether the replicas of any vnode have ever changed or lost data.
 pub fn has_moved(state: &ClusterState) -> bool {

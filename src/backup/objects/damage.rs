@@ -6,9 +6,9 @@
 //! **Invariant:** a record is only a hint. Nothing is overwritten, refused or skipped before its object is read again.
 
 use bytes::Bytes;
-use uuid::Uuid;
 use trefoil_model::codec::sha256::Sha256;
-use trefoil_model::{Stamp, Corrupt, Error, Result};
+use trefoil_model::{Corrupt, Error, Result, Stamp};
+use uuid::Uuid;
 
 use super::layout::Key;
 use super::{IndexEntry, Intent, Manifest, Part, Piece, Scope};

@@ -4,12 +4,12 @@
 //! from the first chunk of each such log, and a manifest from those parts. Neither is stored, so nothing has to
 //! complete first. Quorums, gaps, moves and origins are judged as after any other backup.
 
-use uuid::Uuid;
-use trefoil_model::{Result, Stamp};
 use trefoil_meta::metadata::{ClusterState, Level};
-use trefoil_model::cold::ColdSort;
-use trefoil_storage::received::ReceivedSets;
 use trefoil_model::catch_up::AHEAD_MAX_US;
+use trefoil_model::cold::ColdSort;
+use trefoil_model::{Result, Stamp};
+use trefoil_storage::received::ReceivedSets;
+use uuid::Uuid;
 
 use super::{Listed, ListedPart, Manifest, Part, PieceHead, Scope};
 

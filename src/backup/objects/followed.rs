@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use uuid::Uuid;
-use trefoil_storage::commitlog::Position;
 use trefoil_meta::metadata::{ClusterState, Epoch};
 use trefoil_model::cold::CollectMap;
 use trefoil_model::{Keyspace, KeyspaceId, NodeId, Stamp, Vnode};
+use trefoil_storage::commitlog::Position;
+use uuid::Uuid;
 
 use super::coverage::Coverage;
 use super::objects::manifest::{Manifest, Scope};

@@ -7,8 +7,8 @@
 //! The delay loses no restorable time: a move cannot end without the backup, and the old replicas count until it does.
 
 use trefoil_meta::metadata::ClusterState;
-use trefoil_model::{Instant, NodeId};
 use trefoil_meta::ring::Phase;
+use trefoil_model::{Instant, NodeId};
 
 use super::BackedUp;
 

@@ -15,8 +15,8 @@
 //! ```
 
 use hex::FromHex;
-use uuid::Uuid;
 use trefoil_model::NodeId;
+use uuid::Uuid;
 
 /// The key of the index of all complete backups.
 pub const INDEX: &str = "index";

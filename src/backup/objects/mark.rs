@@ -18,9 +18,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use uuid::Uuid;
 use trefoil_model::Stamp;
 use trefoil_model::cold::{ColdSort, CollectMap};
+use uuid::Uuid;
 
 use super::damage::DAMAGE_TAG;
 use super::gap::GAP_TAG;

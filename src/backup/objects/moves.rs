@@ -9,9 +9,9 @@
 use std::collections::BTreeSet;
 
 use trefoil_meta::metadata::ClusterState;
+use trefoil_meta::ring::Phase;
 use trefoil_model::{NodeId, Vnode};
 use trefoil_storage::received::Slice;
-use trefoil_meta::ring::Phase;
 
 use super::coverage::Holding;
 

@@ -8,10 +8,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Range, RangeInclusive};
 
-use uuid::Uuid;
 use trefoil_meta::metadata::ClusterState;
-use trefoil_model::{NodeId, Stamp};
 use trefoil_meta::ring::NodeState;
+use trefoil_model::{NodeId, Stamp};
+use uuid::Uuid;
 
 use super::empty::EMPTY_BACKUP;
 use super::layout::Key;

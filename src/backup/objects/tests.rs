@@ -2,15 +2,18 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use bytes::Bytes;
-use uuid::Uuid;
-use trefoil_model::codec::{CheckedRecord, RecordKind};
-use trefoil_storage::commitlog::{Logged, Position};
 use trefoil_meta::metadata::{Birth, ClusterState, Entry, Epoch, Level, Member, apply, birth_at};
-use trefoil_model::{ColumnId, CreateKeyspace, KeyspaceId, Mutation, MutationName, NodeId, PartitionKey, Stamp, TableId, Type, Vnode, VnodeBits};
-use trefoil_storage::received::{ReceivedSet, ReceivedSets};
 use trefoil_meta::ring::Zone;
+use trefoil_model::codec::{CheckedRecord, RecordKind};
+use trefoil_model::{
+    ColumnId, CreateKeyspace, KeyspaceId, Mutation, MutationName, NodeId, PartitionKey, Stamp, TableId, Type, Vnode,
+    VnodeBits,
+};
+use trefoil_storage::commitlog::{Logged, Position};
+use trefoil_storage::received::{ReceivedSet, ReceivedSets};
 use trefoil_storage::snapshot::{TableInfo, TableLabel};
 use trefoil_storage::sstable::SstableMeta;
+use uuid::Uuid;
 
 use super::*;
 

@@ -11,9 +11,9 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use uuid::Uuid;
 use trefoil_model::Stamp;
 use trefoil_model::cold::ColdSort;
+use uuid::Uuid;
 
 use super::mark::{Facts, Kept, Retention};
 use super::objects::manifest::{Manifest, Scope};

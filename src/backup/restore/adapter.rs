@@ -11,8 +11,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use trefoil_model::codec::EncodedRow;
 use trefoil_model::codec::wire::Wire;
-use trefoil_model::{wire_struct, Bound, ClusteringKey, ColumnId, Deletion, Direction, Fragment, Merge, PartitionHeader, PartitionKey, Reconcile, Row, Stream, TableId, Corrupt, Result};
 use trefoil_model::column_match::ColumnMatch;
+use trefoil_model::{
+    Bound, ClusteringKey, ColumnId, Corrupt, Deletion, Direction, Fragment, Merge, PartitionHeader, PartitionKey,
+    Reconcile, Result, Row, Stream, TableId, wire_struct,
+};
 use trefoil_storage::sstable::FragmentStream;
 
 const VERSION: u8 = 1;

@@ -14,12 +14,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use bytes::Bytes;
-use trefoil_model::{Result, Cell, CellKind, ClusteringKey, Fragment, InternalTable, Stamp, Stream, TableId};
+use trefoil_cluster::requests::archived_parts;
+use trefoil_meta::metadata::{ClusterState, Level, VALUE_COLUMN};
 use trefoil_model::codec::mutation::view::MutationView;
 use trefoil_model::codec::mutation::{decode_mutation, table_of};
 use trefoil_model::codec::{CheckedRecord, EncodedRow, Record};
-use trefoil_meta::metadata::{ClusterState, Level, VALUE_COLUMN};
-use trefoil_cluster::requests::archived_parts;
+use trefoil_model::{Cell, CellKind, ClusteringKey, Fragment, InternalTable, Result, Stamp, Stream, TableId};
 
 use super::extra_load::ExtraLoad;
 use super::replay::{Replay, has_records_through};

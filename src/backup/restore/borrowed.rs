@@ -7,10 +7,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use uuid::Uuid;
-use trefoil_storage::commitlog::Logged;
 use trefoil_model::{NodeId, TableId};
+use trefoil_storage::commitlog::Logged;
 use trefoil_storage::received::{ReceivedSets, Slice};
+use uuid::Uuid;
 
 use super::point_in_time::{PointInTime, Source};
 use crate::objects::objects::sections::PartSections;

@@ -15,11 +15,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use uuid::Uuid;
-use trefoil_model::{Result, NodeId, TableId, Vnode, VnodeBits};
 use trefoil_model::codec::frame::{Framed, put_frame, read_frame};
 use trefoil_model::codec::varint::{Reader, put_varint};
+use trefoil_model::{NodeId, Result, TableId, Vnode, VnodeBits};
 use trefoil_storage::vfs::Vfs;
+use uuid::Uuid;
 
 const MAGIC: &[u8; 8] = b"TRFLRST1";
 const VERSION: u32 = 2;

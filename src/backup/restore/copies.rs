@@ -4,11 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use uuid::Uuid;
-use trefoil_model::codec::sha256::Sha256;
-use trefoil_storage::commitlog::Logged;
 use trefoil_meta::metadata::Conflict;
+use trefoil_model::codec::sha256::Sha256;
 use trefoil_model::{KeyspaceId, NodeId, TableId, Token, TokenRange, Vnode, VnodeBits};
+use trefoil_storage::commitlog::Logged;
+use uuid::Uuid;
 
 use super::point_in_time::PointInTime;
 use crate::objects::StoredFile;

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use trefoil_meta::metadata::ClusterState;
+use trefoil_meta::ring::{Factors, Ring};
 use trefoil_model::cold::CollectMap;
 use trefoil_model::{Index, Keyspace, Table, TableOptions};
-use trefoil_meta::ring::{Factors, Ring};
 
 /// The most keyspaces that one warning names.
 const NAMED_MAX: usize = 4;

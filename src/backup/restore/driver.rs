@@ -19,9 +19,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
-use uuid::Uuid;
 use trefoil_meta::metadata::{ClusterState, Entry, Outage};
 use trefoil_model::{Instant, NodeId, TableId};
+use uuid::Uuid;
 
 /// The pause before a stopped task is started again: if a retry may help, and if something must be repaired first.
 pub(super) const RETRY_US: u64 = 2_000_000;

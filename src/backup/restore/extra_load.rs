@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use trefoil_model::{Result, Stamp, TableId, TokenRange, Vnode, VnodeBits};
 use trefoil_model::codec::mutation::view::MutationView;
-use trefoil_storage::memtable::Memtable;
 use trefoil_model::cold::CollectMap;
+use trefoil_model::{Result, Stamp, TableId, TokenRange, Vnode, VnodeBits};
+use trefoil_storage::memtable::Memtable;
 use trefoil_storage::store::Store;
 
 use super::adapter::Adapter;

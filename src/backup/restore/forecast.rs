@@ -9,8 +9,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trefoil_model::{NodeId, VnodeBits};
 use trefoil_meta::ring::Ring;
+use trefoil_model::{NodeId, VnodeBits};
 
 use super::copies::vnodes_in;
 use crate::objects::PieceHead;
@@ -108,9 +108,9 @@ impl Forecast {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
-    use uuid::Uuid;
     use trefoil_meta::metadata::{Birth, Member, birth};
     use trefoil_meta::ring::Zone;
+    use uuid::Uuid;
 
     use super::*;
 

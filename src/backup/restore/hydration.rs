@@ -15,11 +15,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use uuid::Uuid;
-use trefoil_model::{Result, TableId, TokenRange, Vnode, VnodeBits};
 use trefoil_model::cold::{ColdSort, CollectMap};
+use trefoil_model::{Result, TableId, TokenRange, Vnode, VnodeBits};
 use trefoil_storage::sstable::Sstable;
 use trefoil_storage::store::{Base, BaseFiles, Extent, Store, tokens_between};
+use uuid::Uuid;
 
 use super::checkpoint::Checkpoint;
 use super::copies::{Extract, clipped, vnodes_in};

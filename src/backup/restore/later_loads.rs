@@ -6,10 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use uuid::Uuid;
 use trefoil_meta::metadata::Epoch;
 use trefoil_model::cold::CollectMap;
 use trefoil_model::{TableId, TokenRange};
+use uuid::Uuid;
 
 use super::origins::NeededOrigin;
 use super::point_in_time::Findings;

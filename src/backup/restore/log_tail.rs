@@ -16,11 +16,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use trefoil_storage::commitlog::Logged;
 use trefoil_meta::events::removal::Removed;
 use trefoil_meta::metadata::{ClusterState, Level};
 use trefoil_model::time::CLOCKS_APART_US;
-use trefoil_model::{KeyspaceId, Stamp, TableId, Error, Result};
+use trefoil_model::{Error, KeyspaceId, Result, Stamp, TableId};
+use trefoil_storage::commitlog::Logged;
 use trefoil_storage::received::ReceivedSets;
 
 use super::forecast::LogSize;
@@ -28,7 +28,9 @@ use super::origins::Loads;
 use super::replay::has_records_through;
 use crate::objects::objects::log_summary::LogSummary;
 use crate::objects::objects::sections::PartSections;
-use crate::objects::{ArchivedWrites, Chain, Holding, Incomplete, Manifest, Part, Piece, PieceHead, SAMPLE_CHUNKS, StateAt};
+use crate::objects::{
+    ArchivedWrites, Chain, Holding, Incomplete, Manifest, Part, Piece, PieceHead, SAMPLE_CHUNKS, StateAt,
+};
 
 /// An object of the bucket whose contents cannot be decoded.
 #[derive(Debug)]

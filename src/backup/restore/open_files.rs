@@ -5,12 +5,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use uuid::Uuid;
 use trefoil_model::cold::CollectMap;
-use trefoil_model::{TableId, TokenRange, Corrupt, Error, Result};
+use trefoil_model::{Corrupt, Error, Result, TableId, TokenRange};
 use trefoil_storage::sstable::{BlockCache, Sstable, SstableMeta};
 use trefoil_storage::store::{index_binding, tokens_between};
 use trefoil_storage::vfs::Vfs;
+use uuid::Uuid;
 
 use crate::objects::StoredFile;
 

@@ -18,10 +18,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use uuid::Uuid;
 use trefoil_meta::metadata::{ClusterState, Epoch, Level};
 use trefoil_model::cold::CollectMap;
 use trefoil_model::{Keyspace, KeyspaceId, NodeId, TableId, TokenRange};
+use uuid::Uuid;
 
 use super::copies::clipped;
 use crate::objects::Coverage;

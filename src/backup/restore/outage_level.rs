@@ -1,8 +1,8 @@
 //! Chooses the consistency level at which an undo or a rewind reaches live rows while replicas are down.
 
 use trefoil_cluster::coordinator::Consistency;
-use trefoil_model::{Keyspace, NodeId, Vnode};
 use trefoil_meta::ring::{Replica, Ring};
+use trefoil_model::{Keyspace, NodeId, Vnode};
 
 use crate::objects::RequiredRegions;
 
@@ -41,8 +41,8 @@ pub fn level_in_outage(
 #[cfg(test)]
 mod tests {
     use trefoil_meta::metadata::{Birth, Member, birth};
-    use trefoil_model::{KeyspaceId, VnodeBits};
     use trefoil_meta::ring::Zone;
+    use trefoil_model::{KeyspaceId, VnodeBits};
 
     use super::*;
 

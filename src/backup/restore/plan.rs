@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use trefoil_meta::metadata::{ClusterState, RestoredTable};
+use trefoil_meta::ring::Factors;
 use trefoil_model::inert::{ASKED_REPLICATION, store_asked};
 use trefoil_model::{InertOptions, Keyspace, Table, TableId, Type, UserType};
-use trefoil_meta::ring::Factors;
 
 use super::hazards::{Hazard, HazardKind};
 use super::point_in_time::PointInTime;
@@ -256,9 +256,9 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
     use trefoil_meta::metadata::{Birth, Entry, Epoch, Level, Member, apply, birth_at};
+    use trefoil_meta::ring::Zone;
     use trefoil_model::inert::asked_factors;
     use trefoil_model::{CreateKeyspace, KeyspaceId, VnodeBits};
-    use trefoil_meta::ring::Zone;
 
     use super::*;
 

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use trefoil_storage::commitlog::Logged;
 use trefoil_meta::metadata::ClusterState;
 use trefoil_model::cold::{ColdSort, CollectMap};
 use trefoil_model::{KeyspaceId, NodeId, Stamp, TableId, TokenRange};
+use trefoil_storage::commitlog::Logged;
 use trefoil_storage::received::{ReceivedSet, ReceivedSets, Slice};
 
 use super::forecast::LogSize;

@@ -5,9 +5,9 @@
 
 use std::collections::BTreeSet;
 
-use uuid::Uuid;
 use trefoil_meta::metadata::{ClusterState, RewindPhase};
 use trefoil_model::TableId;
+use uuid::Uuid;
 
 use crate::objects::layout::Key;
 

@@ -11,7 +11,9 @@ use super::log_tail::{LogTail, Undecodable, decoded, under_restore};
 use super::origins::Loads;
 use super::point_in_time::{Findings, Resolved, Source, last_number};
 use super::reach_error::{ReachError, RegionOutage};
-use crate::objects::{Chain, Coverage, Incomplete, KeyspaceReach, Manifest, RequiredRegions, Scope, check_regions, has_moved};
+use crate::objects::{
+    Chain, Coverage, Incomplete, KeyspaceReach, Manifest, RequiredRegions, Scope, check_regions, has_moved,
+};
 
 /// A time that is further ahead than this is not worth waiting for, in microseconds.
 const SOON_US: i64 = 60_000_000;

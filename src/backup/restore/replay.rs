@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use trefoil_model::{Result, Direction, NodeId, ScanRange, Slice, Stamp, TableId, Token};
 use trefoil_model::codec::mutation::view::MutationView;
+use trefoil_model::cold::CollectMap;
+use trefoil_model::{Direction, NodeId, Result, ScanRange, Slice, Stamp, TableId, Token};
 use trefoil_storage::commitlog::Logged;
 use trefoil_storage::memtable::Memtable;
-use trefoil_model::cold::CollectMap;
 use trefoil_storage::received::gathered::Gathered;
 use trefoil_storage::store::{Expected, Staged, Store};
 

@@ -15,14 +15,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use bytes::Bytes;
-use uuid::Uuid;
-use trefoil_model::{Result, KeyspaceId, NodeId, Stamp};
-use trefoil_model::codec::{CheckedRecord, RecordKind};
-use trefoil_storage::commitlog::Position;
-use trefoil_meta::metadata::ClusterState;
-use trefoil_model::time::CLOCKS_APART_US;
-use trefoil_storage::received::ReceivedSets;
 use trefoil_cluster::requests::archived_parts;
+use trefoil_meta::metadata::ClusterState;
+use trefoil_model::codec::{CheckedRecord, RecordKind};
+use trefoil_model::time::CLOCKS_APART_US;
+use trefoil_model::{KeyspaceId, NodeId, Result, Stamp};
+use trefoil_storage::commitlog::Position;
+use trefoil_storage::received::ReceivedSets;
+use uuid::Uuid;
 
 use super::batches::Version;
 use super::extra_load::ExtraLoad;

@@ -4,7 +4,10 @@
 //! grants only on the keyspaces and tables that the restore creates. A quota or a schedule that was set here stays.
 //! Join tokens and the ring are never restored.
 
-use trefoil_meta::metadata::{CertificateChange, ClusterState, Entry, Level, LimitChange, Permit, RepairChange, RepairMode, Role, RoleAction, RoleChange, Scope, Subject};
+use trefoil_meta::metadata::{
+    CertificateChange, ClusterState, Entry, Level, LimitChange, Permit, RepairChange, RepairMode, Role, RoleAction,
+    RoleChange, Scope, Subject,
+};
 use trefoil_model::Stamp;
 
 #[cfg(test)]

@@ -10,8 +10,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trefoil_model::codec::sha256::Sha256;
 use trefoil_meta::metadata::ClusterState;
+use trefoil_model::codec::sha256::Sha256;
 use trefoil_model::cold::ColdSort;
 use trefoil_model::{KeyspaceId, NodeId, Stamp, TableId, Token, TokenRange, Vnode, VnodeBits};
 use trefoil_storage::store::Expected;

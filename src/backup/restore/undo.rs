@@ -4,12 +4,15 @@
 
 use std::collections::BTreeMap;
 
-use uuid::Uuid;
 use trefoil_meta::events::aftermath::Aftermath;
 use trefoil_meta::events::removal::Removal;
-use trefoil_meta::metadata::{ClusterState, Level, Permit, Refusal, RestoreBegun, RestoredTable, RoleAction, RoleChange, Scope, Subject, UndoBegun};
+use trefoil_meta::metadata::{
+    ClusterState, Level, Permit, Refusal, RestoreBegun, RestoredTable, RoleAction, RoleChange, Scope, Subject,
+    UndoBegun,
+};
 use trefoil_model::column_match::{ColumnMatch, definition};
 use trefoil_model::{InertOptions, PurgeBy, Stamp, Table, TableId, Timestamp, Type};
+use uuid::Uuid;
 
 use super::adapter::Adaptation;
 use super::differences::definition_differences;

@@ -7,11 +7,11 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use trefoil_model::{Result, Stamp, VnodeBits};
+use trefoil_cluster::requests::archived_parts;
 use trefoil_model::codec::mutation::view::MutationView;
 use trefoil_model::codec::{CheckedRecord, Record, RecordKind};
+use trefoil_model::{Result, Stamp, VnodeBits};
 use trefoil_storage::received::{ReceivedSet, Slice};
-use trefoil_cluster::requests::archived_parts;
 
 use super::batches::Version;
 use crate::objects::PieceHead;

@@ -5,8 +5,11 @@
 
 use std::sync::Arc;
 
-use trefoil_model::{Result, ClusteringKey, ColumnId, Fragment, LiveColumns, PageEnd, PagePosition, PartitionHeader, PartitionKey, Row, RowPosition, Target};
 use trefoil_model::codec::EncodedRow;
+use trefoil_model::{
+    ClusteringKey, ColumnId, Fragment, LiveColumns, PageEnd, PagePosition, PartitionHeader, PartitionKey, Result, Row,
+    RowPosition, Target,
+};
 
 use super::paging::Resume;
 use super::plain::PlainRows;

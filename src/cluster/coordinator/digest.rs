@@ -11,7 +11,6 @@
 //! Rows without expired or deleted data are hashed as their encoded bytes.
 
 use bytes::Bytes;
-use trefoil_model::{Result, Cell, CellKind, Deletion, Fragment, LivenessKind, Page, PageEnd, PartitionHeader, Row, Stream, Timestamp, fingerprint};
 use trefoil_model::codec::EncodedRow;
 use trefoil_model::codec::entry::view::{EntryView, EntryViews};
 use trefoil_model::codec::entry::{Entries, Trust, put_entry};
@@ -20,6 +19,10 @@ use trefoil_model::codec::row::inserted;
 use trefoil_model::codec::row::view::{KindView, Part, RowView};
 use trefoil_model::purge::{is_below_bound, written_s};
 use trefoil_model::reconcile::expire_row;
+use trefoil_model::{
+    Cell, CellKind, Deletion, Fragment, LivenessKind, Page, PageEnd, PartitionHeader, Result, Row, Stream, Timestamp,
+    fingerprint,
+};
 
 /// The digest of one page.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

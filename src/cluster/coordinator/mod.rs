@@ -28,7 +28,6 @@ mod split;
 mod tests;
 pub(crate) mod write;
 
-pub use trefoil_model::codec::row::values::RowValues;
 pub use assemble::{Assembler, Extent, LargeRow, Next, PageLimits, ReadGuards, ResultRow};
 pub use choice::{Budget, Speed};
 pub use consistency::{Consistency, REPLICAS_MAX, ReplicaMask, Requirement, bit, indices};
@@ -37,4 +36,5 @@ pub use paging::{PagingState, Resume, Start};
 pub use plain::{PlainRows, RowDecoder};
 pub use plan::{Distance, Load, Order, best_first, nearest_first};
 pub use read::{ReadAction, ReadAnswer, ReadError, ReadOp, Waiting, Want};
+pub use trefoil_model::codec::row::values::RowValues;
 pub use write::{FailureReason, Unavailable, WriteError, WriteOp};

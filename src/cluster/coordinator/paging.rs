@@ -10,7 +10,7 @@
 use bytes::Bytes;
 use trefoil_model::codec::position::{put_position, read_position};
 use trefoil_model::codec::varint::{Reader, put_varint};
-use trefoil_model::{PagePosition, Token, Corrupt, Error, Result};
+use trefoil_model::{Corrupt, Error, PagePosition, Result, Token};
 
 const VERSION: u8 = 1;
 

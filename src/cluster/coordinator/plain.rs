@@ -8,11 +8,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trefoil_model::{Result, Bound, ClusteringKey, ColumnId, Page, PagePosition, PartitionKey, ReadCommand, Row, RowPosition, Target};
 use trefoil_model::codec::entry::view::{EntryView, EntryViews};
 use trefoil_model::codec::row::select::decode_selected;
 use trefoil_model::codec::row::view::{Part, RowView};
 use trefoil_model::codec::row::{self, inserted};
+use trefoil_model::{
+    Bound, ClusteringKey, ColumnId, Page, PagePosition, PartitionKey, ReadCommand, Result, Row, RowPosition, Target,
+};
 
 use super::assemble::ResultRow;
 use super::digest::{Digest, Unseen, digest, digest_of_normal};

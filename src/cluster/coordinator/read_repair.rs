@@ -7,10 +7,13 @@
 //! A page that lies outside the requested range, or ends no later than the previous page, is rejected as malformed,
 //! because it would make the read loop forever.
 
-use trefoil_model::{Result, Bound, ClusteringKey, Deletion, Direction, Fragment, Merge, Mutation, Page, PageEnd, PagePosition, PartitionHeader, PartitionKey, RangeDeletion, ReadCommand, Row, RowPosition, Stream, TableId, Target, reconcile};
 use trefoil_model::codec::EncodedRow;
 use trefoil_model::codec::entry::{Trust, read_entry};
 use trefoil_model::codec::varint::Reader;
+use trefoil_model::{
+    Bound, ClusteringKey, Deletion, Direction, Fragment, Merge, Mutation, Page, PageEnd, PagePosition, PartitionHeader,
+    PartitionKey, RangeDeletion, ReadCommand, Result, Row, RowPosition, Stream, TableId, Target, reconcile,
+};
 
 use super::consistency::{ReplicaMask, bit};
 use super::digest::Unseen;

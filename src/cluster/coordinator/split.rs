@@ -7,7 +7,9 @@
 //! a write. Pieces are in timestamp order.
 
 use bytes::Bytes;
-use trefoil_model::{Cell, CellKind, ClusteringKey, ColumnId, Complex, Deletion, Liveness, Mutation, RangeDeletion, Row, Timestamp};
+use trefoil_model::{
+    Cell, CellKind, ClusteringKey, ColumnId, Complex, Deletion, Liveness, Mutation, RangeDeletion, Row, Timestamp,
+};
 
 /// Upper bound of a piece's encoded size in bytes, without its partition key. It is the size of the largest write, which
 /// every log and link accepts. A single cell always fits, because it arrived in one write.

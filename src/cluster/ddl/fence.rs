@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 
 use trefoil_meta::cql::Statement;
 use trefoil_meta::metadata::ClusterState;
-use trefoil_model::{DdlStatement, Keyspace, KeyspaceId, NodeId};
 use trefoil_meta::ring::Phase;
+use trefoil_model::{DdlStatement, Keyspace, KeyspaceId, NodeId};
 
 /// The quorums that could acknowledge writes to data that is removed.
 #[derive(Debug, Default)]

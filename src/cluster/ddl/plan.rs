@@ -3,10 +3,13 @@
 use trefoil_meta::cql::classes::{has_simple_strategy, without_classes};
 use trefoil_meta::cql::{Item, Replication, Statement};
 use trefoil_meta::metadata::{self, ClusterState, Entry, Level, Reason, Refusal};
+use trefoil_meta::ring::Factors;
 use trefoil_model::inert::{GC_GRACE, STRATEGY, asked_factors, gc_grace_s, store_asked};
 use trefoil_model::storage_options::{CHANGES_KEPT, COMPRESSION, SPACE_GOAL, is_understood};
-use trefoil_model::{AlterTable, AlterType, CreateIndex, CreateKeyspace, DdlStatement, Field, Index, InertOptions, InertValue, Keyspace, PurgeBy, TableId, Timestamps, Type};
-use trefoil_meta::ring::Factors;
+use trefoil_model::{
+    AlterTable, AlterType, CreateIndex, CreateKeyspace, DdlStatement, Field, Index, InertOptions, InertValue, Keyspace,
+    PurgeBy, TableId, Timestamps, Type,
+};
 
 use super::replication::{RegionMap, Resolved, Resolver};
 use super::{demands, views};

@@ -4,9 +4,9 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use uuid::Uuid;
 use trefoil_meta::metadata::{ClusterState, Epoch, RewindPhase};
 use trefoil_model::NodeId;
+use uuid::Uuid;
 
 use super::RemovalFence;
 

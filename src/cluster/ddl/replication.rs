@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use trefoil_meta::cql::Replication;
 use trefoil_meta::metadata::{Level, Reason, Refusal};
+use trefoil_meta::ring::{Factors, Ring};
 use trefoil_model::cold::CollectMap;
 use trefoil_model::shell::shell_word;
-use trefoil_meta::ring::{Factors, Ring};
 
 /// The region that stands for each datacenter name. Names that are not listed stand for themselves.
 pub type RegionMap = BTreeMap<String, String>;

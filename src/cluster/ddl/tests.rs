@@ -9,11 +9,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use proptest::prelude::*;
-use uuid::Uuid;
 use trefoil_meta::cql::{SCRIPT_MAX_BYTES, Script, Settings, describe};
-use trefoil_meta::metadata::{Birth, ClusterState, Entry, Epoch, Level, Member, Reason, RestoreBegun, RestoredTable, apply, birth_at};
-use trefoil_model::{NodeId, Order, Table, TableId, VnodeBits};
+use trefoil_meta::metadata::{
+    Birth, ClusterState, Entry, Epoch, Level, Member, Reason, RestoreBegun, RestoredTable, apply, birth_at,
+};
 use trefoil_meta::ring::Zone;
+use trefoil_model::{NodeId, Order, Table, TableId, VnodeBits};
+use uuid::Uuid;
 
 use super::*;
 

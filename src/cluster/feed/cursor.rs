@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use uuid::Uuid;
+use trefoil_meta::metadata::{Epoch, Resets};
 use trefoil_model::codec::frame::{Framed, put_frame, read_frame};
 use trefoil_model::codec::varint::{Reader, put_varint, put_zigzag};
 use trefoil_model::codec::wire::Wire;
-use trefoil_model::{wire_enum, wire_struct, Stamp, TableId, Vnode, VnodeBits, Corrupt, Result};
-use trefoil_meta::metadata::{Epoch, Resets};
+use trefoil_model::{Corrupt, Result, Stamp, TableId, Vnode, VnodeBits, wire_enum, wire_struct};
 use trefoil_storage::received::told::Told;
+use uuid::Uuid;
 
 const WHAT: &str = "change cursor";
 const MAGIC: &[u8] = b"TRFLCUR1";

@@ -20,9 +20,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use trefoil_model::catch_up::CatchUp;
 use trefoil_model::cold::CollectMap;
 use trefoil_model::{Instant, MutationName, NodeId, Stamp, Vnode};
-use trefoil_model::catch_up::CatchUp;
 use trefoil_storage::received::told::Told;
 
 use super::cursor::{Cursor, Progress, ResetReason, Stage, View};

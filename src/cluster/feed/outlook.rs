@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use trefoil_meta::metadata::{ChangeStream, ClusterState, Epoch, Resets};
+use trefoil_meta::ring::{Node, Phase, Ring};
 use trefoil_model::cold::ColdSort;
 use trefoil_model::{Keyspace, NodeId, Stamp, TableId, Vnode};
-use trefoil_meta::ring::{Node, Phase, Ring};
 
 use super::FeedError;
 use super::cursor::{Progress, StreamId};

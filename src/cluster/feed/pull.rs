@@ -5,13 +5,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use trefoil_model::{Result, wire_enum, wire_struct};
-use trefoil_model::codec::varint::Reader;
-use trefoil_model::codec::wire::Wire;
 use trefoil_meta::metadata::Epoch;
 pub use trefoil_model::change_log::Change;
 use trefoil_model::change_log::NOTE_ORIGIN;
+use trefoil_model::codec::varint::Reader;
+use trefoil_model::codec::wire::Wire;
 use trefoil_model::{MutationName, Stamp, TableId, Vnode};
+use trefoil_model::{Result, wire_enum, wire_struct};
 use trefoil_storage::received::told::Told;
 
 /// The upper limit for [`Pull::bytes_max`]. Higher values are lowered to it.

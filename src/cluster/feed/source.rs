@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use parking_lot::Mutex;
-use trefoil_model::{Result, KeyspaceId, MutationName, NodeId, Stamp, VnodeBits};
 use trefoil_meta::metadata::Epoch;
+use trefoil_model::{KeyspaceId, MutationName, NodeId, Result, Stamp, VnodeBits};
 use trefoil_storage::received::exchange::Exchange;
 use trefoil_storage::received::told::{Floors, Told};
 use trefoil_storage::received::{Interval, ReceivedSet};

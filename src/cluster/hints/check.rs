@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use trefoil_model::codec::CheckedRecord;
-use trefoil_model::{Identity, NodeId, VnodeBits, Corrupt, Error, Result};
+use trefoil_model::{Corrupt, Error, Identity, NodeId, Result, VnodeBits};
 use trefoil_storage::vfs::Vfs;
 
 use super::progress::Note;

@@ -10,8 +10,8 @@
 //! mutation is therefore void under its ID, however often it is sent. Yet after two failures, this hint may be the only
 //! copy of an acknowledged write.
 
-use trefoil_model::{Result, Stamp};
 use trefoil_model::codec::CheckedRecord;
+use trefoil_model::{Result, Stamp};
 use trefoil_storage::received::exchange::Whereabouts;
 
 /// The action to take for a hint that was rejected as too late.

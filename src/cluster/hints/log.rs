@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use trefoil_model::codec::frame::FRAME_HEADER_BYTES;
-use trefoil_model::{Identity, NodeId, Corrupt, Error, Result};
+use trefoil_model::{Corrupt, Error, Identity, NodeId, Result};
 use trefoil_storage::vfs::{File, Vfs};
 
 use super::progress::Note;

@@ -14,8 +14,8 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use trefoil_model::codec::frame::{Framed, put_frame, read_frame};
 use trefoil_model::codec::varint::Reader;
-use trefoil_storage::vfs::Vfs;
 use trefoil_model::{Corrupt, Error, Result};
+use trefoil_storage::vfs::Vfs;
 
 use super::Place;
 

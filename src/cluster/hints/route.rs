@@ -1,7 +1,7 @@
 //! Routes a hint to the replica that currently has the role of the hint's target.
 
-use trefoil_model::{Keyspace, NodeId, Vnode};
 use trefoil_meta::ring::{NodeState, Ring};
+use trefoil_model::{Keyspace, NodeId, Vnode};
 
 /// Returns the node that should receive a hint that `keeper` has stored for `target`.
 ///

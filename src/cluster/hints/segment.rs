@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use trefoil_model::codec::frame::{FRAME_HEADER_BYTES, Framed, put_frame, read_frame};
 use trefoil_model::codec::varint::Reader;
-use trefoil_model::{Identity, KeyspaceId, NodeId, Vnode, VnodeBits, Corrupt, Error, Result};
+use trefoil_model::{Corrupt, Error, Identity, KeyspaceId, NodeId, Result, Vnode, VnodeBits};
 
 use super::{Hint, Place, Stored};
 

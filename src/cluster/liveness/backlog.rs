@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 
+use trefoil_meta::ring::{RegionNumber, Ring};
 use trefoil_model::cold::CollectMap;
 use trefoil_model::{Instant, NodeId};
-use trefoil_meta::ring::{RegionNumber, Ring};
 
 /// A backlog counts for this many microseconds after it was last seen. Its last writes still have to be reported.
 const AFTERMATH_US: u64 = 3_000_000;

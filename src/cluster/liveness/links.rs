@@ -11,8 +11,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use trefoil_meta::metadata::{ClusterState, Level};
-use trefoil_model::NodeId;
 use trefoil_meta::ring::Zone;
+use trefoil_model::NodeId;
 
 /// How closely a node is linked to a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

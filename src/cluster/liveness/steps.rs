@@ -80,8 +80,8 @@ impl StepGuard {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use super::StepVerdict::{Follow, Lasted, Pending, Unshared};
+    use super::*;
 
     const DAY_US: i64 = 86_400_000_000;
     const UNSTEPPED: PeerClock = PeerClock { ahead_us: 300, held_step_us: 0 };

@@ -6,9 +6,9 @@ use std::num::NonZeroU32;
 use trefoil_meta::metadata::{AdaptiveLimit, Quota, TrafficLimits};
 use trefoil_model::Instant;
 
-use super::*;
 use super::shares::RECENT_US;
 use super::window::{READS_MIN, WINDOW_MIN};
+use super::*;
 
 const NEVER: Instant = Instant(u64::MAX);
 const TABLE: &[(&str, &str)] = &[("shop", "carts")];

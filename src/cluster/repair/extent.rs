@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use trefoil_model::{wire_struct, Stamp, TableId};
+use trefoil_model::{Stamp, TableId, wire_struct};
 
 /// The extent of one batch, or of several. Replicas report it from cluster level 6.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

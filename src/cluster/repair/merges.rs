@@ -18,10 +18,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use trefoil_meta::metadata::{ClusterState, Entry, ReplicasMerged};
+use trefoil_meta::ring::Phase;
 use trefoil_model::{NodeId, Stamp, TableId, TokenRange, Vnode};
 use trefoil_storage::received::Slice;
 use trefoil_storage::received::exchange::{Exchange, ROLLBACK_MARGIN_US};
-use trefoil_meta::ring::Phase;
 
 use super::{Copying, Found, Ground, Obstacle, Purpose, Sources};
 
@@ -183,10 +183,13 @@ impl Merges {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
-    use uuid::Uuid;
     use trefoil_meta::metadata::{Birth, Epoch, Level, Member, apply, birth_at};
-    use trefoil_model::{ColumnDefinition, ColumnKind, CreateKeyspace, CreateTable, Instant, KeyspaceId, TableOptions, Timestamps, Type, VnodeBits};
     use trefoil_meta::ring::Zone;
+    use trefoil_model::{
+        ColumnDefinition, ColumnKind, CreateKeyspace, CreateTable, Instant, KeyspaceId, TableOptions, Timestamps, Type,
+        VnodeBits,
+    };
+    use uuid::Uuid;
 
     use super::*;
 

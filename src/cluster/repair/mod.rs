@@ -62,11 +62,14 @@
 //! counts only under the placement version that it was reached under, and a proof holds as of the job's start.
 //! `job/mod.rs` has the details.
 
-use trefoil_model::codec::CheckedRecord;
 use trefoil_meta::metadata::Level;
-use trefoil_model::{Direction, Fragment, Mutation, NodeId, Page, PageEnd, PagePosition, ReadCommand, RowPosition, Stamp, TableId, Target, TokenRange};
-use trefoil_storage::received::told::Told;
 use trefoil_meta::ring::Replicas;
+use trefoil_model::codec::CheckedRecord;
+use trefoil_model::{
+    Direction, Fragment, Mutation, NodeId, Page, PageEnd, PagePosition, ReadCommand, RowPosition, Stamp, TableId,
+    Target, TokenRange,
+};
+use trefoil_storage::received::told::Told;
 
 use crate::coordinator::conflicts::withhold_ties;
 use crate::coordinator::read_repair::{self, Merged};

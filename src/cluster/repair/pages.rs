@@ -3,8 +3,8 @@
 //! This node and its region are read first, then one remote replica, then the others. A remote replica gets the digests
 //! of the pages that are already here. If its own page is among them, it answers with the digest alone.
 
-use trefoil_model::{NodeId, Page};
 use trefoil_meta::ring::Replicas;
+use trefoil_model::{NodeId, Page};
 
 use super::Obstacle;
 use crate::coordinator::{Digest, Unseen, digest};

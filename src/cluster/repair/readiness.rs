@@ -10,11 +10,11 @@
 use std::collections::BTreeSet;
 
 use trefoil_meta::metadata::{ClusterState, Entry, Epoch};
+use trefoil_meta::ring::Phase;
 use trefoil_model::{KeyspaceId, NodeId, Stamp};
 use trefoil_storage::received::exchange::Exchange;
 use trefoil_storage::received::told::{Floors, Told};
 use trefoil_storage::received::{ReceivedSet, Slice};
-use trefoil_meta::ring::Phase;
 
 #[cfg(test)]
 mod tests;

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use trefoil_meta::ring::{Replicas, Ring};
 use trefoil_model::cold::CollectMap;
 use trefoil_model::{NodeId, Stamp, Vnode};
 use trefoil_storage::received::exchange::Exchange;
 use trefoil_storage::received::told::Told;
 use trefoil_storage::received::{ReceivedSet, Slice};
-use trefoil_meta::ring::{Replicas, Ring};
 
 use super::{Demand, Obstacle};
 

@@ -3,14 +3,16 @@
 
 use std::collections::BTreeMap;
 
-use uuid::Uuid;
+use crate::naive::{partition_key, row_key, static_value};
+use trefoil_meta::ring::{Node, NodeState, RegionNumber, Replica, Ring, Zone, ZoneNumber};
 use trefoil_model::codec::EncodedRow;
 use trefoil_model::codec::entry::put_entry;
-use crate::naive::{partition_key, row_key, static_value};
-use trefoil_model::{Deletion, Fragment, KeyspaceId, MutationName, PartitionHeader, PartitionKey, Timestamp, Vnode, VnodeBits};
+use trefoil_model::{
+    Deletion, Fragment, KeyspaceId, MutationName, PartitionHeader, PartitionKey, Timestamp, Vnode, VnodeBits,
+};
 use trefoil_storage::received::ReceivedSet;
 use trefoil_storage::received::told::Floors;
-use trefoil_meta::ring::{Node, NodeState, RegionNumber, Replica, Ring, Zone, ZoneNumber};
+use uuid::Uuid;
 
 use super::*;
 

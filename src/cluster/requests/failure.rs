@@ -1,8 +1,8 @@
 //! Why a request failed, independent of the protocol that reports it.
 
 use bytes::Bytes;
-use trefoil_model::{Error, Column, NodeId, PartitionKey};
 use trefoil_meta::ring::ReplicaList;
+use trefoil_model::{Column, Error, NodeId, PartitionKey};
 
 use super::stamps::NoStamp;
 use crate::coordinator::{Consistency, FailureReason, ReadError, WriteError};

@@ -7,7 +7,7 @@
 //! - Once an attempt had an unknown outcome, any failure of the operation has one too.
 
 use bytes::Bytes;
-use trefoil_model::{Instant, InternalTable, NodeId, TableId, Invalid};
+use trefoil_model::{Instant, InternalTable, Invalid, NodeId, TableId};
 
 use super::Context;
 use super::failure::{Cause, Effect, Failure};

@@ -3,13 +3,15 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trefoil_model::codec::CheckedRecord;
 use trefoil_meta::metadata::ClusterState;
-use trefoil_model::{Durability, Instant, Mutation, NodeId, Page, ReadCommand, ReadCost, Stamp, Table, TableId, Timestamp, Invalid};
-use trefoil_storage::received::Slice;
-use trefoil_model::catch_up::CatchUp;
-use trefoil_storage::received::exchange::Whereabouts;
 use trefoil_meta::ring::Replicas;
+use trefoil_model::catch_up::CatchUp;
+use trefoil_model::codec::CheckedRecord;
+use trefoil_model::{
+    Durability, Instant, Invalid, Mutation, NodeId, Page, ReadCommand, ReadCost, Stamp, Table, TableId, Timestamp,
+};
+use trefoil_storage::received::Slice;
+use trefoil_storage::received::exchange::Whereabouts;
 
 use super::changes::Change;
 use super::dispatch::Deferred;

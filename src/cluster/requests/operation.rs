@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use trefoil_meta::metadata::ClusterState;
-use trefoil_model::{Direction, Instant, Keyspace, PartitionKey, Slice, Stamp, Table, TableId, Target, Timestamp, Token, Invalid};
+use trefoil_model::{
+    Direction, Instant, Invalid, Keyspace, PartitionKey, Slice, Stamp, Table, TableId, Target, Timestamp, Token,
+};
 
 use super::changes::{Change, Increment};
 use super::failure::{Cause, Failure};

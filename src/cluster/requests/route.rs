@@ -9,8 +9,8 @@
 //! **Invariant:** quorums of adjacent phases intersect. Each change of phase raises the placement version, and an answer
 //! counts only under the version by which the request was routed.
 
-use trefoil_model::{Keyspace, NodeId, Vnode};
 use trefoil_meta::ring::{Holders, Phase, Replicas, Ring};
+use trefoil_model::{Keyspace, NodeId, Vnode};
 
 use crate::coordinator::{ReplicaMask, bit, indices};
 

@@ -15,9 +15,9 @@ use std::collections::{HashMap, VecDeque};
 
 use parking_lot::Mutex;
 use smallvec::SmallVec;
+use trefoil_meta::metadata::Level;
 use trefoil_model::codec::row::view::RowView;
 use trefoil_model::codec::{CheckedRecord, PaxosTag, RecordKind};
-use trefoil_meta::metadata::Level;
 use trefoil_model::{COMMIT_WINDOW_US, InternalTable, KeyspaceId, Stamp, TableId, Timestamp};
 
 use super::Context;

@@ -15,9 +15,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use trefoil_meta::metadata::{ClusterState, Entry, Plan, TopologyChange};
+use trefoil_meta::ring::{NodeState, Phase};
 use trefoil_model::cold::CollectMap;
 use trefoil_model::{Keyspace, NodeId, Stamp, Vnode};
-use trefoil_meta::ring::{NodeState, Phase};
 
 use super::last_copies::has_lost;
 use super::seeding::{self, Audits};

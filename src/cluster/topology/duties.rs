@@ -13,12 +13,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::DerefMut;
 
-use trefoil_model::{Result, Instant, KeyspaceId, NodeId, Stamp};
 use trefoil_meta::metadata::{ClusterState, Level};
+use trefoil_meta::ring::NodeState;
 use trefoil_model::cold::CollectMap;
+use trefoil_model::{Instant, KeyspaceId, NodeId, Result, Stamp};
 use trefoil_storage::received::Slice;
 use trefoil_storage::received::exchange::{Exchange, Greeted};
-use trefoil_meta::ring::NodeState;
 use trefoil_storage::store::{Marks, Store};
 
 #[cfg(test)]

@@ -11,9 +11,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use trefoil_meta::metadata::{ClusterState, Entry, ForcedRecovery, Reason, Refusal, TopologyChange, apply};
+use trefoil_meta::ring::Phase;
 use trefoil_model::cold::CollectMap;
 use trefoil_model::{Keyspace, NodeId, Stamp, Vnode};
-use trefoil_meta::ring::Phase;
 
 use super::Observations;
 use super::driver::distinct_keyspaces;

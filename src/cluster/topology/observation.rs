@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use trefoil_model::{Result, NodeId, Stamp, Vnode, wire_struct};
-use trefoil_model::codec::wire::Wire;
 use trefoil_meta::metadata::{ClusterState, Epoch};
+use trefoil_model::codec::wire::Wire;
+use trefoil_model::{NodeId, Result, Stamp, Vnode, wire_struct};
 use trefoil_storage::received::Slice;
 
 /// The answers of the nodes that could be reached.

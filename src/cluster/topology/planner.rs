@@ -5,10 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use uuid::Uuid;
 use trefoil_meta::metadata::{ClusterState, Entry, Plan, PlanStart, Reason, Refusal, Target, TopologyChange, apply};
-use trefoil_model::{KeyspaceId, NodeId, Vnode};
 use trefoil_meta::ring::{Factors, NodeState, Owners, Replicas, Ring, Zone, assign};
+use trefoil_model::{KeyspaceId, NodeId, Vnode};
+use uuid::Uuid;
 
 use super::{Limits, Observations};
 

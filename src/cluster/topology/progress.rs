@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use bytes::Bytes;
-use trefoil_model::{Result, NodeId, wire_enum, wire_struct};
 use trefoil_model::codec::wire::Wire;
+use trefoil_model::{NodeId, Result, wire_enum, wire_struct};
 
 /// The driver's latest view. The phases of the vnodes are in the cluster state.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

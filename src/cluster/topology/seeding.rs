@@ -9,7 +9,9 @@
 
 use std::collections::BTreeSet;
 
-use trefoil_meta::metadata::{ClusterState, Entry, Plan, RepairChange, RepairJob, RepairMode, RepairScope, RepairSpec, RepairState};
+use trefoil_meta::metadata::{
+    ClusterState, Entry, Plan, RepairChange, RepairJob, RepairMode, RepairScope, RepairSpec, RepairState,
+};
 use trefoil_model::Stamp;
 
 /// The maximum number of times that an audit is started before an operator has to intervene.

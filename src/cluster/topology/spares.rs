@@ -10,8 +10,8 @@
 use std::collections::BTreeSet;
 
 use trefoil_meta::metadata::{ClusterState, Entry, TopologyChange, apply};
-use trefoil_model::{Keyspace, NodeId};
 use trefoil_meta::ring::{Node, NodeState, Phase};
+use trefoil_model::{Keyspace, NodeId};
 
 use super::last_copies::LastCopies;
 use super::{Limits, Observations, Wait, Waiting};

@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use trefoil_meta::metadata::{ClusterState, Entry};
+use trefoil_meta::ring::{Phase, Replicas};
 use trefoil_model::{Keyspace, NodeId, Vnode};
 use trefoil_storage::received::Slice;
-use trefoil_meta::ring::{Phase, Replicas};
 
 use super::last_copies::advance_to_done;
 use crate::repair::{Obstacle, Setback, to_renumber};

@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 
 use trefoil_model::inert::{COMPACTION, asked_factors};
-use trefoil_model::{CLASS_OPTION, Column, ColumnKind, CompactionOptions, Durability, Index, IndexKind, InertOptions, InertValue, Keyspace, Order, PurgeBy, Table, Timestamps, Type, UserType};
+use trefoil_model::{
+    CLASS_OPTION, Column, ColumnKind, CompactionOptions, Durability, Index, IndexKind, InertOptions, InertValue,
+    Keyspace, Order, PurgeBy, Table, Timestamps, Type, UserType,
+};
 
 use super::classes::without_classes;
 use super::constants::number_length;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use trefoil_model::{Result, DdlStatement, DropIndex, DropKeyspace, DropTable, DropType, Timestamps, TruncateTable};
 use trefoil_model::cold::ColdSort;
+use trefoil_model::{DdlStatement, DropIndex, DropKeyspace, DropTable, DropType, Result, Timestamps, TruncateTable};
 
 use super::cursor::Cursor;
 use super::lexer::Kind;

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use trefoil_model::{AlterTable, AlterType, CreateIndex, CreateKeyspace, DdlStatement, DropIndex, InertOptions, ViewAction, ViewChange};
+use trefoil_model::{
+    AlterTable, AlterType, CreateIndex, CreateKeyspace, DdlStatement, DropIndex, InertOptions, ViewAction, ViewChange,
+};
 
 /// A schema statement. Every name is complete: a table always has its keyspace.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -5,9 +5,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use proptest::prelude::*;
 use crate::arbitrary::{Users, any_type};
-use trefoil_model::{AlterTable, AlterType, Column, ColumnDefinition, ColumnId, ColumnKind, CompactionOptions, CreateKeyspace, CreateTable, CreateType, DdlStatement, DropKeyspace, DropTable, DropType, Durability, Field, InertOptions, Keyspace, KeyspaceId, OptionChanges, Order, Scaling, Table, TableId, TableOptions, Timestamps, TruncateTable, Type, UserType};
+use proptest::prelude::*;
+use trefoil_model::{
+    AlterTable, AlterType, Column, ColumnDefinition, ColumnId, ColumnKind, CompactionOptions, CreateKeyspace,
+    CreateTable, CreateType, DdlStatement, DropKeyspace, DropTable, DropType, Durability, Field, InertOptions,
+    Keyspace, KeyspaceId, OptionChanges, Order, Scaling, Table, TableId, TableOptions, Timestamps, TruncateTable, Type,
+    UserType,
+};
 
 use super::*;
 

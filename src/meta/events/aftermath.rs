@@ -5,8 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use uuid::Uuid;
 use trefoil_model::{Stamp, TableId};
+use uuid::Uuid;
 
 use super::older_records;
 use super::removal::{ListedEvent, Removal, Removed};

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use uuid::Uuid;
 use trefoil_model::{NodeId, Stamp};
+use uuid::Uuid;
 
 use super::removal::Removal;
 use super::{Event, Topic};

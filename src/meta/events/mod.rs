@@ -16,8 +16,8 @@ use bytes::Bytes;
 use trefoil_model::codec::frame::{Framed, put_frame, read_frame};
 use trefoil_model::codec::sha256::Sha256;
 use trefoil_model::codec::wire::Wire;
-use trefoil_model::{wire_enum, wire_struct, NodeId, Stamp, Corrupt, Result};
 use trefoil_model::cold::ColdSort;
+use trefoil_model::{Corrupt, NodeId, Result, Stamp, wire_enum, wire_struct};
 
 use crate::metadata::{ClusterState, Epoch};
 

@@ -1,8 +1,8 @@
 //! Reads removals, rewinds and undos from the texts of events, where the history in the metadata does not have them:
 //! below cluster level 5, and for removals from before it. The words are those that the releases have written.
 
-use uuid::Uuid;
 use trefoil_model::{KeyspaceId, Stamp, TableId};
+use uuid::Uuid;
 
 use super::removal::{BEFORE_ID, Before, ListedEvent, RECORDING_US_MAX, Removal, Removed};
 

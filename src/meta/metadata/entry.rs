@@ -23,10 +23,14 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use uuid::Uuid;
-use trefoil_model::{Result, AlterTable, AlterType, ColumnDefinition, CreateIndex, CreateKeyspace, CreateTable, CreateType, DropIndex, DropKeyspace, DropTable, DropType, InertOptions, KeyspaceId, NodeId, Stamp, TableId, TruncateTable, ViewChange, Vnode, VnodeBits};
 use trefoil_model::codec::varint::{Reader, put_varint};
 use trefoil_model::codec::wire::Wire;
+use trefoil_model::{
+    AlterTable, AlterType, ColumnDefinition, CreateIndex, CreateKeyspace, CreateTable, CreateType, DropIndex,
+    DropKeyspace, DropTable, DropType, InertOptions, KeyspaceId, NodeId, Result, Stamp, TableId, TruncateTable,
+    ViewChange, Vnode, VnodeBits,
+};
+use uuid::Uuid;
 
 use super::encoding::{parts, sections};
 use super::history::{self, HistoryChange, RecordedEntry};

@@ -12,10 +12,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use trefoil_model::{Result, wire_struct};
 use trefoil_model::codec::sha256::Sha256;
 use trefoil_model::codec::varint::{Reader, put_varint};
 use trefoil_model::codec::wire::Wire;
+use trefoil_model::{Result, wire_struct};
 
 use super::encoding::{parts, snapshot};
 use super::options::{limits, settings};

@@ -44,14 +44,14 @@ use std::sync::Arc;
 use uuid::Uuid;
 
 pub use trefoil_model::level::Level;
-use trefoil_model::{KeyspaceId, NodeId, TableId, Vnode, Error, Result};
+use trefoil_model::{Error, KeyspaceId, NodeId, Result, TableId, Vnode};
 
+use crate::ring::Ring;
 use loads::rewind::Rewinds;
 use options::settings::Settings;
 use purging::purge_rule::PurgeRules;
 use schema::Schema;
 use topology::Compared;
-use crate::ring::Ring;
 
 mod apply;
 mod change_streams;

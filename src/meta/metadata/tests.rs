@@ -9,8 +9,11 @@ use bytes::Bytes;
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
 use proptest::sample::select;
+use trefoil_model::{
+    AlterTable, ColumnDefinition, ColumnKind, CompactionOptions, CreateKeyspace, CreateTable, DropKeyspace, DropTable,
+    Durability, OptionChanges, Order, Scaling, TableOptions, Timestamps, Token, TruncateTable, Type, Vnode, VnodeBits,
+};
 use uuid::Uuid;
-use trefoil_model::{AlterTable, ColumnDefinition, ColumnKind, CompactionOptions, CreateKeyspace, CreateTable, DropKeyspace, DropTable, Durability, OptionChanges, Order, Scaling, TableOptions, Timestamps, Token, TruncateTable, Type, Vnode, VnodeBits};
 
 use super::*;
 use crate::ring::Zone;

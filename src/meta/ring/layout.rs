@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trefoil_model::{NodeId, VnodeBits, Error, Result};
+use trefoil_model::{Error, NodeId, Result, VnodeBits};
 
 use super::moves::HOLDERS_MAX;
 use super::{Move, Node, NodeState, Owners, Zone};

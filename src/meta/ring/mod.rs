@@ -17,7 +17,7 @@
 use std::collections::BTreeMap;
 
 use smallvec::SmallVec;
-use trefoil_model::{Keyspace, NodeId, Token, TokenRange, Vnode, VnodeBits, Error, Result};
+use trefoil_model::{Error, Keyspace, NodeId, Result, Token, TokenRange, Vnode, VnodeBits};
 
 pub mod copysets;
 mod layout;

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::mutation::view::MutationView;
 use super::record::{self, HEADER_BYTES, Head, Record, RecordKind, named_anew};
 use super::tag::{BATCH_PART_TAGS, PaxosTag, RAISED_TAGS, Reversal};
-use crate::{Result, ColumnId, KeyspaceId, Mutation, MutationName, Stamp, TableId, Token, Vnode, VnodeBits};
+use crate::{ColumnId, KeyspaceId, Mutation, MutationName, Result, Stamp, TableId, Token, Vnode, VnodeBits};
 
 const MICROS_PER_SECOND: i64 = 1_000_000;
 

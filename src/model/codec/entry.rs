@@ -20,7 +20,7 @@ use bytes::Bytes;
 use super::row::view::read_seconds;
 use super::row::{self, EncodedRow};
 use super::varint::{Cursor, Reader, VARINT_MAX_BYTES, put_bytes, put_varint, varint_len};
-use crate::{Result, Bound, ClusteringKey, Deletion, Fragment, PartitionHeader, PartitionKey, Stream, Timestamp};
+use crate::{Bound, ClusteringKey, Deletion, Fragment, PartitionHeader, PartitionKey, Result, Stream, Timestamp};
 
 pub(super) const HEADER: u8 = 1;
 pub(super) const ROW: u8 = 2;

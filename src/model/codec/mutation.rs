@@ -16,7 +16,7 @@ use self::view::MutationView;
 use super::entry;
 use super::row::{self, EncodedRow};
 use super::varint::{Cursor, put_bytes, put_varint};
-use crate::{Result, ClusteringKey, Deletion, LiveColumns, Mutation, PartitionKey, RangeDeletion, Row, TableId, Token};
+use crate::{ClusteringKey, Deletion, LiveColumns, Mutation, PartitionKey, RangeDeletion, Result, Row, TableId, Token};
 
 pub mod view;
 

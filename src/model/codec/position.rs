@@ -7,7 +7,7 @@
 //! `bytes` stands for a varint length followed by that many bytes.
 
 use super::varint::{Reader, put_bytes};
-use crate::{Result, Bound, ClusteringKey, PagePosition, PartitionKey, RowPosition};
+use crate::{Bound, ClusteringKey, PagePosition, PartitionKey, Result, RowPosition};
 
 /// Appends a position.
 pub fn put_position(out: &mut Vec<u8>, position: &PagePosition) {

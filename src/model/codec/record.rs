@@ -17,7 +17,7 @@ use bytes::Bytes;
 
 use super::mutation;
 use super::varint::{Cursor, put_bytes, put_varint};
-use crate::{Result, KeyspaceId, Mutation, MutationName, NodeId, Stamp};
+use crate::{KeyspaceId, Mutation, MutationName, NodeId, Result, Stamp};
 
 const NAMED: u8 = 1;
 const NAMELESS: u8 = 2;

@@ -37,8 +37,10 @@ use bytes::Bytes;
 
 use self::view::{CellView, KindView, Part, RowView, Shards};
 use super::varint::{put_bytes, put_prefixed_about, put_varint};
-use crate::{Result, Cell, CellKind, ColumnId, Complex, Deletion, LiveColumns, Liveness, LivenessKind, Reconcile, Row, Timestamp};
 use crate::reconcile::{merge_rows, shadow_row};
+use crate::{
+    Cell, CellKind, ColumnId, Complex, Deletion, LiveColumns, Liveness, LivenessKind, Reconcile, Result, Row, Timestamp,
+};
 
 const HAS_MARKER: u8 = 0x01;
 const HAS_DELETION: u8 = 0x02;

@@ -45,7 +45,7 @@ impl Sha256 {
     }
 }
 
-fn array(digest: &ring::digest::Digest) -> [u8; 32] {
+fn array(digest: &aws_lc_rs::digest::Digest) -> [u8; 32] {
     std::array::from_fn(|at| digest.as_ref()[at])
 }
 

@@ -5,7 +5,7 @@
 //! once, into its block.
 
 use super::EncodedRow;
-use crate::{Result, Bound, Deletion, Fragment, PartitionHeader};
+use crate::{Bound, Deletion, Fragment, PartitionHeader, Result};
 
 /// Receives the fragments of a forward stream in order, with the invariants of `model::fragment`. After an error it
 /// accepts nothing more.

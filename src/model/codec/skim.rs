@@ -5,7 +5,7 @@
 
 use super::entry::{CLOSE, HAS_DELETION, HAS_STATIC_ROW, HEADER, OPEN, ROW, deletion_at};
 use super::varint::Cursor;
-use crate::{Result, Deletion};
+use crate::{Deletion, Result};
 
 /// The kind of an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -13,7 +13,7 @@ use uuid::Uuid;
 
 use super::varint::{Cursor, Reader, put_bytes, put_varint};
 use super::wire::Wire;
-use crate::{Result, ColumnId, Stamp, TableId};
+use crate::{ColumnId, Result, Stamp, TableId};
 
 const COMMIT: u8 = 2;
 const PROPOSAL: u8 = 3;

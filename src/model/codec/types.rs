@@ -15,8 +15,8 @@
 use std::sync::Arc;
 
 use super::varint::{Reader, put_bytes, put_varint};
-use crate::{Result, Field, Type, UserType};
 use crate::types::TYPE_DEPTH_MAX;
+use crate::{Field, Result, Type, UserType};
 
 /// How user-defined types are encoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

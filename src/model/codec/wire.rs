@@ -10,8 +10,8 @@ use uuid::Uuid;
 
 use super::EncodedRow;
 use super::varint::{Reader, put_bytes, put_varint, put_zigzag};
-use crate::{Result, Bound, ClusteringKey, KeyspaceId, NodeId, PartitionKey, Row, Stamp, TableId, Token, Vnode};
 use crate::cold::CollectMap;
+use crate::{Bound, ClusteringKey, KeyspaceId, NodeId, PartitionKey, Result, Row, Stamp, TableId, Token, Vnode};
 
 /// The most items in a list, set or map.
 pub(crate) const LIST_ITEMS_MAX: usize = 1 << 19;

@@ -18,10 +18,10 @@ use bytes::Bytes;
 
 use super::compare::compare;
 use super::{array, validate};
-use crate::{Type, Error, Result};
 use crate::decimal::has_decimal;
 use crate::duration::{put_vint, take_vint};
 use crate::key::KEY_MAX_BYTES;
+use crate::{Error, Result, Type};
 
 /// The length that stands for a null part.
 const NULL_LENGTH: i32 = -1;

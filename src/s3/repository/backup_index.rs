@@ -12,9 +12,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
-use uuid::Uuid;
 use trefoil_backup::objects::objects::list_id::ListId;
 use trefoil_backup::objects::{Condemned, Index, IndexEntry, Listed};
+use uuid::Uuid;
 
 use super::damage::is_damage;
 use super::prune::pruned::prune_record;

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
-use uuid::Uuid;
 use trefoil_backup::objects::Manifest;
 use trefoil_backup::objects::damage::{CLOSED, RECORDS, check_object, object_of, record_of};
 use trefoil_model::NodeId;
 use trefoil_model::cold::CollectMap;
+use uuid::Uuid;
 
 use super::layout::{self, Key};
 use super::locker::extend_repaired;

@@ -9,12 +9,12 @@ use std::fmt;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use uuid::Uuid;
 use trefoil_backup::objects::{IndexEntry, KeyspaceReach, Scope};
+use trefoil_backup::restore::Reached;
 use trefoil_meta::metadata::ClusterState;
 use trefoil_model::cold::CollectMap;
 use trefoil_model::{KeyspaceId, Stamp};
-use trefoil_backup::restore::Reached;
+use uuid::Uuid;
 
 use super::layout::{self, Key};
 use super::{Repository, decoded};

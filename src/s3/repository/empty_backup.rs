@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use uuid::Uuid;
 use trefoil_backup::objects::empty::{EMPTY_BACKUP, empty_manifest, empty_part};
 use trefoil_backup::objects::{Manifest, Part};
 use trefoil_model::NodeId;
+use uuid::Uuid;
 
 use super::point_in_time::refused;
 use super::{AT_ONCE, Repository, decoded, layout};

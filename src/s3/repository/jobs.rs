@@ -2,8 +2,8 @@
 //!
 //! **Invariant:** no other method of the repository uses a pruner, a mirror run, a verifier or the lease.
 
-use uuid::Uuid;
 use trefoil_model::Stamp;
+use uuid::Uuid;
 
 use super::locker::{Locks, extend_all};
 use super::mirror::MirrorRun;

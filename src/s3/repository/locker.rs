@@ -17,13 +17,13 @@ use std::collections::BTreeMap;
 use std::iter::from_fn;
 
 use futures_util::StreamExt;
-use uuid::Uuid;
 use trefoil_backup::objects::empty::EMPTY_BACKUP;
 use trefoil_backup::objects::mark::Kept;
 use trefoil_backup::objects::objects::origin::LoadMarker;
 use trefoil_backup::objects::{IndexEntry, Manifest, Part};
-use trefoil_model::{NodeId, Stamp};
 use trefoil_backup::restore::salvage::ChunkRun;
+use trefoil_model::{NodeId, Stamp};
+use uuid::Uuid;
 
 use super::damage::is_damage;
 use super::file_pass::FilePass;

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
 use trefoil_backup::objects::RequiredRegions;
+use trefoil_backup::restore::Wanted;
 use trefoil_meta::metadata::{ClusterState, Loss, LossCause};
 use trefoil_model::time::CLOCKS_APART_US;
 use trefoil_model::{Stamp, Table, TableId};
-use trefoil_backup::restore::Wanted;
 
 use super::{Moment, Repository, When};
 use crate::Result;

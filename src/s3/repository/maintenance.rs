@@ -5,7 +5,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use trefoil_backup::objects::objects::maintenance::{JOB_SETTINGS, JobSettings, LastRun, PRUNE_JOB, RUNS, UNPRUNED_DAYS, needs_prune, seal, unseal};
+use trefoil_backup::objects::objects::maintenance::{
+    JOB_SETTINGS, JobSettings, LastRun, PRUNE_JOB, RUNS, UNPRUNED_DAYS, needs_prune, seal, unseal,
+};
 use trefoil_model::Stamp;
 
 use super::damage::is_damage;

@@ -80,9 +80,9 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use trefoil_backup::objects::empty::EMPTY_BACKUP;
 use trefoil_backup::objects::objects::sections::PartSections;
 use trefoil_backup::objects::{ListedPart, Manifest, Part, Piece, PieceHead, RequiredRegions, layout};
+pub use trefoil_backup::restore::{CHOICE_VERSION, Extract, Source, Wanted};
 use trefoil_meta::metadata::Removed;
 use trefoil_model::NodeId;
-pub use trefoil_backup::restore::{CHOICE_VERSION, Extract, Source, Wanted};
 use uuid::Uuid;
 
 use self::backup_index::DerivedEntries;

@@ -7,13 +7,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use uuid::Uuid;
 use trefoil_backup::objects::{ArchivedWrites, KeyspaceReach, Manifest};
+use trefoil_backup::restore::salvage::Salvage;
+use trefoil_backup::restore::{
+    Findings, PointInTime, ReachError, Reached, RemovalTimes, Resolved, Source, newest_state,
+};
 use trefoil_meta::metadata::{ClusterState, Removed};
 use trefoil_model::{KeyspaceId, NodeId, Stamp, TableId, VnodeBits};
 use trefoil_storage::received::Slice;
-use trefoil_backup::restore::salvage::Salvage;
-use trefoil_backup::restore::{Findings, PointInTime, ReachError, Reached, RemovalTimes, Resolved, Source, newest_state};
+use uuid::Uuid;
 
 use super::logs::tail::undecodable;
 use super::{Repository, decoded, layout};

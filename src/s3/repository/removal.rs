@@ -1,9 +1,9 @@
 //! Resolves "just before a TRUNCATE, a DROP or a rewind's swap" into a [`Moment`]. [`RemovalTimes`] has the times.
 
-use uuid::Uuid;
+use trefoil_backup::restore::{Reached, RemovalError, RemovalTimes, Wanted};
 use trefoil_meta::metadata::{ClusterState, Removed};
 use trefoil_model::{NodeId, Stamp, TableId};
-use trefoil_backup::restore::{Reached, RemovalError, RemovalTimes, Wanted};
+use uuid::Uuid;
 
 use super::{Moment, Repository, When, decoded, layout};
 use crate::{Class, Error, Result};

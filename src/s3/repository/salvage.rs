@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use uuid::Uuid;
-use trefoil_meta::metadata::ClusterState;
-use trefoil_model::{NodeId, Stamp, TableId};
 use trefoil_backup::restore::later_loads::SalvagedLoads;
 use trefoil_backup::restore::salvage::Salvage;
 use trefoil_backup::restore::{Reached, Wanted};
+use trefoil_meta::metadata::ClusterState;
+use trefoil_model::{NodeId, Stamp, TableId};
 use trefoil_proto::v1;
+use uuid::Uuid;
 
 use super::logs::tail::undecodable;
 use super::origins::damage::OriginError;

@@ -14,11 +14,11 @@
 
 use std::sync::atomic::Ordering;
 
-use uuid::Uuid;
 use trefoil_backup::objects::{ArchivedWrites, IndexEntry, KeyspaceReach, Scope};
+use trefoil_backup::restore::{Reached, Wanted};
 use trefoil_meta::metadata::ClusterState;
 use trefoil_model::{NodeId, Stamp};
-use trefoil_backup::restore::{Reached, Wanted};
+use uuid::Uuid;
 
 use super::point_in_time::{ArchiveEnds, now, refused, unreached};
 use super::{Moment, Repository, decoded, layout};

@@ -1,7 +1,7 @@
 //! Finds the clusters that have replaced a lost one, so that jobs which still name the lost one notice.
 
-use uuid::Uuid;
 use trefoil_model::Stamp;
+use uuid::Uuid;
 
 use super::origins::markers::Markers;
 use super::origins::plan::OriginPlan;

@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use std::iter::from_fn;
 
 use futures_util::StreamExt;
-use uuid::Uuid;
 use trefoil_backup::objects::{Listed, ListedPart, ListedPiece, Manifest, Part, Scope};
+use trefoil_backup::restore::Resolved;
 use trefoil_model::codec::sha256::Sha256;
 use trefoil_model::{NodeId, TableId};
-use trefoil_backup::restore::Resolved;
+use uuid::Uuid;
 
 use super::file_pass::{FilePass, PassFile};
 use super::point_in_time::refused;

@@ -5,11 +5,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::runtime::Runtime;
-use uuid::Uuid;
-use trefoil_model::{Deletion, Direction, Fragment, PartitionHeader, PartitionKey, ScanRange, Slice, Stamp, Stream, TableId, Timestamp, TokenRange, VnodeBits};
+use trefoil_model::{
+    Deletion, Direction, Fragment, PartitionHeader, PartitionKey, ScanRange, Slice, Stamp, Stream, TableId, Timestamp,
+    TokenRange, VnodeBits,
+};
 use trefoil_storage::sstable::{Access, BlockCache, BlockCopy, Builder, BuilderOptions, Paging, Sstable, file_name};
 use trefoil_storage::vfs::Vfs;
 use trefoil_storage::vfs::memory::MemoryVfs;
+use uuid::Uuid;
 
 use crate::{Memory, ObjectFiles, Whereabouts};
 

@@ -1,9 +1,9 @@
 //! The segment footer: the mutation IDs in the segment and their range of HLC timestamps.
 
 use bytes::Bytes;
-use trefoil_model::{Result, KeyspaceId, Stamp, Vnode, VnodeBits};
 use trefoil_model::codec::CheckedRecord;
 use trefoil_model::codec::varint::{Reader, put_varint};
+use trefoil_model::{KeyspaceId, Result, Stamp, Vnode, VnodeBits};
 
 use super::retention::Everywhere;
 use super::segment::FOOTER;

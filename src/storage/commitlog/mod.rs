@@ -58,7 +58,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use trefoil_model::codec::CheckedRecord;
-use trefoil_model::{Identity, Error, Result};
+use trefoil_model::{Error, Identity, Result};
 
 use crate::vfs::Vfs;
 

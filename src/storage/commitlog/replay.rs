@@ -20,7 +20,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use trefoil_model::codec::CheckedRecord;
 use trefoil_model::codec::frame::Framed;
-use trefoil_model::{Identity, Corrupt, Error, Result};
+use trefoil_model::{Corrupt, Error, Identity, Result};
 
 use super::footer::Contents;
 use super::frames::{Frames, WINDOW_BYTES};

@@ -17,9 +17,9 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use trefoil_model::{Result, Identity, Stamp, VnodeBits};
 use trefoil_model::codec::CheckedRecord;
 use trefoil_model::codec::frame::Framed;
+use trefoil_model::{Identity, Result, Stamp, VnodeBits};
 
 use super::footer::Contents;
 use super::frames::Frames;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use trefoil_model::codec::frame::{FRAME_HEADER_BYTES, Framed, put_frame, read_frame};
 use trefoil_model::codec::varint::Reader;
-use trefoil_model::{Identity, NodeId, VnodeBits, Corrupt, Error, Result};
+use trefoil_model::{Corrupt, Error, Identity, NodeId, Result, VnodeBits};
 
 use super::position::Position;
 

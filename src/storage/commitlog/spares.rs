@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use trefoil_model::{Result, Identity};
+use trefoil_model::{Identity, Result};
 
 use super::segment::{Header, segment_path};
 use crate::vfs::{File, TRICKLE_BYTES, Vfs};

@@ -7,7 +7,9 @@ use std::sync::Arc;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use trefoil_model::codec::{CheckedRecord, RecordKind};
-use trefoil_model::{Identity, KeyspaceId, Mutation, MutationName, NodeId, PartitionKey, Stamp, TableId, VnodeBits, Error, Result};
+use trefoil_model::{
+    Error, Identity, KeyspaceId, Mutation, MutationName, NodeId, PartitionKey, Result, Stamp, TableId, VnodeBits,
+};
 
 use super::frames::WINDOW_BYTES;
 use super::segment::{HEADER_BYTES, Header, segment_path};

@@ -21,8 +21,8 @@
 
 use std::collections::BTreeMap;
 
-use trefoil_model::{Token, VnodeBits};
 use trefoil_model::cold::ColdSort;
+use trefoil_model::{Token, VnodeBits};
 
 use super::outputs::SPLIT_BITS_MAX;
 use super::{Action, Choice, FileFacts, INPUTS_MAX, Terms};

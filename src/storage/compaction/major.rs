@@ -13,9 +13,9 @@
 
 use std::collections::BTreeSet;
 
-use uuid::Uuid;
 use trefoil_model::VnodeBits;
 use trefoil_model::cold::ColdSort;
+use uuid::Uuid;
 
 use super::{Cut, FileFacts, INPUTS_MAX};
 

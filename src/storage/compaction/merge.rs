@@ -12,11 +12,11 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use trefoil_model::{Result, Direction, Fragment, Merge, PartitionHeader, PartitionKey, Stream};
 use trefoil_model::codec::EncodedRow;
 use trefoil_model::codec::row::{Merged, merged};
 use trefoil_model::codec::sink::Sink;
 use trefoil_model::cold::ColdSort;
+use trefoil_model::{Direction, Fragment, Merge, PartitionHeader, PartitionKey, Result, Stream};
 
 use super::pace::Steps;
 use crate::sstable::{Progress, Sstable, Through};

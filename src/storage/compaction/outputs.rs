@@ -13,7 +13,7 @@ use std::ops::Range;
 
 use trefoil_model::codec::EncodedRow;
 use trefoil_model::codec::sink::Sink;
-use trefoil_model::{Bound, Deletion, PartitionHeader, Stream, Token, Vnode, VnodeBits, Error, Result};
+use trefoil_model::{Bound, Deletion, Error, PartitionHeader, Result, Stream, Token, Vnode, VnodeBits};
 
 use crate::sstable::{Builder, SstableMeta};
 

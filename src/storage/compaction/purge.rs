@@ -14,11 +14,14 @@
 //! cell that is past its expiry into an expired cell without a value, which reads and merges treat identically.
 
 use bytes::Bytes;
-use trefoil_model::{Result, Bound, Cell, CellKind, Complex, Deletion, Fragment, LiveColumns, Liveness, LivenessKind, PartitionHeader, PartitionKey, Row, Stream, Timestamp};
 use trefoil_model::codec::EncodedRow;
 use trefoil_model::codec::row::view::{KindView, Part, RowView};
 use trefoil_model::codec::sink::Sink;
 use trefoil_model::purge::written_s;
+use trefoil_model::{
+    Bound, Cell, CellKind, Complex, Deletion, Fragment, LiveColumns, Liveness, LivenessKind, PartitionHeader,
+    PartitionKey, Result, Row, Stream, Timestamp,
+};
 
 /// A tombstone, or an expired cell or row marker.
 #[derive(Debug, Clone, Copy)]

@@ -7,8 +7,8 @@
 
 use std::collections::BTreeMap;
 
-use uuid::Uuid;
 use trefoil_model::{CompactionOptions, VnodeBits};
+use uuid::Uuid;
 
 use super::FileFacts;
 

@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use smallvec::{SmallVec, smallvec};
+use trefoil_model::{Index, Type};
 use unicode_normalization::UnicodeNormalization;
 use unicode_normalization::char::is_combining_mark;
-use trefoil_model::{Index, Type};
 
 /// The text options of an index. The default changes nothing, and no analyzer changes a value that is not text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]

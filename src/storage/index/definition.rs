@@ -1,7 +1,7 @@
 //! Defines the terms that an index stores for each entry, and which of them a predicate needs.
 
 use bytes::Bytes;
-use trefoil_model::{Result, Index, IndexKind, IndexTarget, Table, Type, View, fingerprint};
+use trefoil_model::{Index, IndexKind, IndexTarget, Result, Table, Type, View, fingerprint};
 
 use super::codes::{CodeScorer, code_of};
 use super::column::ColumnReader;

@@ -3,8 +3,8 @@
 use std::cmp::Ordering;
 
 use bytes::Bytes;
-use trefoil_model::{Result, ColumnId, Type};
 use trefoil_model::value::{self, compare_numerically};
+use trefoil_model::{ColumnId, Result, Type};
 
 use super::{Analyzer, Similarity};
 

@@ -2,8 +2,8 @@
 //!
 //! Every node adds in the same order, without fused operations, so that a score has the same bits on all processors.
 
-use wide::f32x8;
 use trefoil_model::Type;
+use wide::f32x8;
 
 /// The size of the floats that are handled at once.
 const CHUNK_BYTES: usize = 32;

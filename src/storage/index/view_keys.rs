@@ -14,10 +14,10 @@
 //! Terms are stored. A change to them needs a new [`TERMS_VERSION`], which rebuilds the index files of all views.
 
 use bytes::Bytes;
-use trefoil_model::{Result, ClusteringKey, ColumnId, Order, PartitionKey, Row, Table, Token, Type, View, fingerprint};
 use trefoil_model::codec::row::is_visible_at;
 use trefoil_model::decimal::{has_decimal, normal_form};
 use trefoil_model::value::validate;
+use trefoil_model::{ClusteringKey, ColumnId, Order, PartitionKey, Result, Row, Table, Token, Type, View, fingerprint};
 
 use super::ViewRange;
 use super::column::ColumnReader;

@@ -1,7 +1,7 @@
 //! The terms that a read of a materialized view asks for, and a replica's answer.
 
 use bytes::Bytes;
-use trefoil_model::{wire_struct, Bound, Direction, PagePosition, RowPosition, Slice, Target, Token};
+use trefoil_model::{Bound, Direction, PagePosition, RowPosition, Slice, Target, Token, wire_struct};
 
 use super::view_keys::{TOKEN_BYTES, term_within, token_prefix};
 

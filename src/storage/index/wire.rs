@@ -1,9 +1,9 @@
 //! The encoding of predicates and candidates in messages between nodes. `docs/formats.md` describes it.
 
 use bytes::Bytes;
-use trefoil_model::{Result, ColumnId, wire_enum, wire_struct};
 use trefoil_model::codec::varint::Reader;
 use trefoil_model::codec::wire::Wire;
+use trefoil_model::{ColumnId, Result, wire_enum, wire_struct};
 
 use super::{Analyzer, Candidate, Like, Limit, Near, Predicate, Similarity, Test};
 

@@ -16,10 +16,10 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use prefetch_index::prefetch_index;
-use trefoil_model::{Result, ClusteringKey, PartitionKey, Token};
 use trefoil_model::codec::entry::lone_row;
 use trefoil_model::codec::row::{self, EncodedRow, Merged};
 use trefoil_model::codec::varint::{Cursor, VARINT_MAX_BYTES, put_bytes};
+use trefoil_model::{ClusteringKey, PartitionKey, Result, Token};
 
 use super::layered::LayeredRow;
 

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trefoil_model::{Result, Direction, Fragment, PartitionKey, ScanRange, Slice, Stream, Token};
 use trefoil_model::codec::EncodedRow;
+use trefoil_model::{Direction, Fragment, PartitionKey, Result, ScanRange, Slice, Stream, Token};
 
 use super::partition::{Batch, Cursor, Partition, Progress};
 use super::{Memtable, Shard, first_token, shard_of};

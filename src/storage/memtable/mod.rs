@@ -19,10 +19,6 @@ use prefetch_index::prefetch_index;
 use smallvec::SmallVec;
 
 use arena::Arena;
-use trefoil_model::{Result, Deletion, Direction, Glance, PartitionKey, RangeDeletion, ScanRange, Slice, Stream, Timestamp, Token};
-use trefoil_model::codec::EncodedRow;
-use trefoil_model::codec::mutation::view::MutationView;
-use trefoil_model::codec::sink::Sink;
 pub(crate) use codes::CodeList;
 use iter::{PartitionStream, ScanStream};
 use partition::Partition;
@@ -31,6 +27,12 @@ pub(crate) use plain::MemoryRows;
 use table::Home;
 pub(crate) use terms::TermSet;
 use terms::Terms;
+use trefoil_model::codec::EncodedRow;
+use trefoil_model::codec::mutation::view::MutationView;
+use trefoil_model::codec::sink::Sink;
+use trefoil_model::{
+    Deletion, Direction, Glance, PartitionKey, RangeDeletion, Result, ScanRange, Slice, Stream, Timestamp, Token,
+};
 
 mod arena;
 mod codes;

@@ -6,8 +6,8 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use trefoil_model::{Result, ClusteringKey, Direction, PartitionKey, Slice};
 use trefoil_model::codec::EncodedRow;
+use trefoil_model::{ClusteringKey, Direction, PartitionKey, Result, Slice};
 
 use super::arena::{Arena, Place};
 use super::partition::Batch;

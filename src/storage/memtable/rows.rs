@@ -14,8 +14,8 @@ use std::iter::{Chain, Flatten};
 use std::ops::Range;
 use std::slice;
 
-use trefoil_model::{Result, Bound, Deletion, Direction, Slice};
 use trefoil_model::codec::row::{self, Touch};
+use trefoil_model::{Bound, Deletion, Direction, Result, Slice};
 
 use super::arena::{Arena, Place};
 

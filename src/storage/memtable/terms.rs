@@ -11,8 +11,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::RwLock;
 use smallvec::SmallVec;
-use trefoil_model::{Result, Token};
 use trefoil_model::codec::mutation::view::MutationView;
+use trefoil_model::{Result, Token};
 
 use super::{CodeList, Memtable};
 use crate::index::{Definition, HEADER, Key, KeyRef, TermSpan};

@@ -5,12 +5,18 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::naive::{
+    Naive, any_direction, any_mutation, any_slices, delete_rows, deletion, partition_key, row_key, rows, rows_between,
+    static_value, value,
+};
 use proptest::prelude::*;
 use trefoil_model::codec::EncodedRow;
 use trefoil_model::codec::mutation::encode_mutation;
 use trefoil_model::codec::mutation::view::MutationView;
-use crate::naive::{Naive, any_direction, any_mutation, any_slices, delete_rows, deletion, partition_key, row_key, rows, rows_between, static_value, value};
-use trefoil_model::{Direction, Fragment, Glance, Mutation, PartitionHeader, PartitionKey, Row, ScanRange, Slice, Stream, Token, TokenRange};
+use trefoil_model::{
+    Direction, Fragment, Glance, Mutation, PartitionHeader, PartitionKey, Row, ScanRange, Slice, Stream, Token,
+    TokenRange,
+};
 
 use super::arena::Arena;
 use super::rows::Rows;

@@ -10,9 +10,9 @@
 
 use std::sync::Arc;
 
-use trefoil_model::{Result, Bound, Deletion, Direction, Fragment, PartitionKey, RangeDeletion, Slice, Stream};
 use trefoil_model::codec::EncodedRow;
 use trefoil_model::codec::mutation::view::MutationView;
+use trefoil_model::{Bound, Deletion, Direction, Fragment, PartitionKey, RangeDeletion, Result, Slice, Stream};
 
 use super::arena::Arena;
 use super::partition::{Batch, Cursor, Partition, Progress};

@@ -26,8 +26,8 @@ use std::collections::BTreeMap;
 
 use runs::{Intervals, Run, Runs};
 
-use trefoil_model::{Result, KeyspaceId, MutationName, NodeId, Vnode};
 use trefoil_model::codec::varint::{Reader, put_varint};
+use trefoil_model::{KeyspaceId, MutationName, NodeId, Result, Vnode};
 
 pub mod exchange;
 pub mod gathered;

@@ -13,8 +13,7 @@
 use std::collections::HashMap;
 
 use trefoil_model::catch_up::AHEAD_MAX_US;
-use trefoil_model::{KeyspaceId, MutationName, NodeId, Stamp, Vnode, Error, Result};
-
+use trefoil_model::{Error, KeyspaceId, MutationName, NodeId, Result, Stamp, Vnode};
 
 /// How far ahead of the clock a new persisted clock bound is set, in microseconds. A larger step means fewer disk
 /// writes. A smaller one shortens the wait of a node that restarts right after a crash, until its wall clock reaches

@@ -16,8 +16,8 @@
 //! closed timestamp.
 
 use bytes::Bytes;
-use trefoil_model::{Result, KeyspaceId, Stamp, Vnode};
 use trefoil_model::codec::varint::{Reader, put_varint};
+use trefoil_model::{KeyspaceId, Result, Stamp, Vnode};
 
 use super::Slice;
 use super::told::Told;

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use proptest::prelude::{Strategy, any, prop_assert, prop_assert_eq, proptest};
-use trefoil_model::{Result, KeyspaceId, MutationName, NodeId, Stamp, Vnode};
-use trefoil_model::codec::varint::Reader;
 use trefoil_model::catch_up::AHEAD_MAX_US;
+use trefoil_model::codec::varint::Reader;
+use trefoil_model::{KeyspaceId, MutationName, NodeId, Result, Stamp, Vnode};
 
 use super::gathered::Gathered;
 use super::namer::{CEILING_STEP_US, CEILING_STEP_US_MAX, ClockAhead, HybridClock, Namer, Tick};

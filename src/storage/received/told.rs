@@ -19,8 +19,8 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use trefoil_model::{Result, MutationName, NodeId, Stamp};
 use trefoil_model::codec::varint::{Reader, put_varint, put_zigzag};
+use trefoil_model::{MutationName, NodeId, Result, Stamp};
 
 use super::ReceivedSet;
 

@@ -8,8 +8,8 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use uuid::Uuid;
 use trefoil_model::{Corrupt, Error, Result};
+use uuid::Uuid;
 
 use super::{Snapshot, manifest};
 use crate::sstable::file_name;

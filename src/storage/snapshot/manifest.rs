@@ -12,10 +12,10 @@
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use uuid::Uuid;
 use trefoil_model::codec::frame::{Framed, put_frame, read_frame};
 use trefoil_model::codec::varint::{Reader, put_bytes, put_varint};
-use trefoil_model::{Identity, KeyspaceId, NodeId, TableId, Vnode, VnodeBits, Corrupt, Error, Result};
+use trefoil_model::{Corrupt, Error, Identity, KeyspaceId, NodeId, Result, TableId, Vnode, VnodeBits};
+use uuid::Uuid;
 
 use super::{Cause, Snapshot, TableInfo, TableLabel};
 use crate::commitlog::Position;

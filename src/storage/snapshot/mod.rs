@@ -22,8 +22,8 @@ mod manifest;
 mod tests;
 
 use bytes::Bytes;
+use trefoil_model::{ColumnId, Error, Identity, KeyspaceId, Result, Stamp, TableId, Type};
 use uuid::Uuid;
-use trefoil_model::{ColumnId, Identity, KeyspaceId, Stamp, TableId, Type, Error, Result};
 
 use crate::commitlog::Position;
 use crate::received::ReceivedSets;

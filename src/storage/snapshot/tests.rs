@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use uuid::Uuid;
 use trefoil_model::{Class, MutationName, NodeId, Stamp, Vnode, VnodeBits};
+use uuid::Uuid;
 
-use super::*;
 use super::manifest::encode;
+use super::*;
 use crate::received::ReceivedSet;
 use crate::sstable::file_name;
 use crate::vfs::Vfs;

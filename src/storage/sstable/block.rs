@@ -18,10 +18,13 @@ use std::convert::Infallible;
 use bytes::Bytes;
 use prefetch_index::prefetch_index;
 use trefoil_model::codec::EncodedRow;
-use trefoil_model::codec::entry::{Trust, is_bare_header, lone_row, put_deletion, put_row_bytes, read_deletion, read_entry, read_header_behind_key, read_static_row, row_behind_key, walked_row};
+use trefoil_model::codec::entry::{
+    Trust, is_bare_header, lone_row, put_deletion, put_row_bytes, read_deletion, read_entry, read_header_behind_key,
+    read_static_row, row_behind_key, walked_row,
+};
 use trefoil_model::codec::skim::{Outline, skim_entry};
 use trefoil_model::codec::varint::{Cursor, Reader, put_bytes, put_varint, varint_len};
-use trefoil_model::{ClusteringKey, Deletion, Fragment, PartitionHeader, PartitionKey, Token, Corrupt, Result};
+use trefoil_model::{ClusteringKey, Corrupt, Deletion, Fragment, PartitionHeader, PartitionKey, Result, Token};
 
 use super::interpolation::Spread;
 use super::order::{Disorder, Order};

@@ -7,13 +7,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use uuid::Uuid;
 use trefoil_model::codec::EncodedRow;
 use trefoil_model::codec::compress::Compressor;
 use trefoil_model::codec::entry::{put_change, put_header, row_len};
 use trefoil_model::codec::sha256::Sha256;
 use trefoil_model::codec::sink::Sink;
-use trefoil_model::{Bound, Deletion, Fragment, PartitionHeader, Error, Result};
+use trefoil_model::{Bound, Deletion, Error, Fragment, PartitionHeader, Result};
+use uuid::Uuid;
 
 use self::indexer::{Indexer, Start};
 use super::block::{BlockBuilder, Continued, StaticRow};

@@ -17,8 +17,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{OptionsBuilder, Weighter};
-use uuid::Uuid;
 use trefoil_model::codec::compress::Dictionary;
+use uuid::Uuid;
 
 use super::block::Block;
 use super::bloom::mix;

@@ -22,7 +22,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use trefoil_model::{Fragment, Token, TokenRange, Corrupt, Error, Result};
+use trefoil_model::{Corrupt, Error, Fragment, Result, Token, TokenRange};
 
 use super::block::Block;
 use super::builder::{Builder, Fit, Output};

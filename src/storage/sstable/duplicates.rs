@@ -7,9 +7,9 @@
 
 use std::cmp::Reverse;
 
-use trefoil_model::{Result, Stamp};
 use trefoil_model::codec::varint::{Reader, put_varint};
 use trefoil_model::cold::ColdSort;
+use trefoil_model::{Result, Stamp};
 
 use super::bloom::mix;
 use super::filter::RowHash;

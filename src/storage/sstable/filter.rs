@@ -18,7 +18,7 @@
 //! leaf in which a row would be is enough to rule it out.
 
 use bytes::Bytes;
-use trefoil_model::{Result, Fragment, PartitionHeader, PartitionKey, Token};
+use trefoil_model::{Fragment, PartitionHeader, PartitionKey, Result, Token};
 
 use super::block::Continued;
 use super::bloom::{Bloom, mix};

@@ -15,9 +15,9 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use uuid::Uuid;
 use trefoil_model::codec::varint::Reader;
 use trefoil_model::{Corrupt, Error, Result};
+use uuid::Uuid;
 
 /// The newest version.
 pub(super) const VERSION: u32 = DICTIONARY_VERSION;

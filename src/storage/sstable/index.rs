@@ -15,7 +15,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use trefoil_model::codec::varint::{Cursor, put_bytes, put_varint};
-use trefoil_model::{PartitionKey, Token, Corrupt, Error, Result};
+use trefoil_model::{Corrupt, Error, PartitionKey, Result, Token};
 
 use super::interpolation::Spread;
 

@@ -7,7 +7,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use trefoil_model::codec::EncodedRow;
-use trefoil_model::{Deletion, Fragment, PartitionHeader, PartitionKey, Slice, Stream, Token, TokenRange, Error, Result};
+use trefoil_model::{
+    Deletion, Error, Fragment, PartitionHeader, PartitionKey, Result, Slice, Stream, Token, TokenRange,
+};
 
 use super::block::{Block, StaticRow};
 use super::read::blocks::Blocks;

@@ -78,9 +78,9 @@ pub use self::stats::{Stats, put_columns, read_columns};
 pub(crate) use self::transfer::Export;
 pub use self::transfer::Import;
 pub use self::vnodes::{VnodeDirectory, VnodeSpan};
-use trefoil_model::{Result, ColumnId, Stamp, Stream, TableId, Type, VnodeBits};
 use trefoil_model::codec::EncodedRow;
 use trefoil_model::codec::varint::{Reader, put_varint};
+use trefoil_model::{ColumnId, Result, Stamp, Stream, TableId, Type, VnodeBits};
 
 /// The default size at which a block is full, in bytes before compression.
 pub const BLOCK_BYTES: usize = 16 * 1024;

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use uuid::Uuid;
 use trefoil_model::codec::compress::{Dictionary, decompressed_bytes, read_block_with};
-use trefoil_model::{PartitionKey, ReadCost, Token, Corrupt, Error, Result};
+use trefoil_model::{Corrupt, Error, PartitionKey, ReadCost, Result, Token};
+use uuid::Uuid;
 
 use super::block::Block;
 use super::cache::BlockCache;

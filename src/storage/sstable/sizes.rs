@@ -7,7 +7,7 @@
 use std::cmp::Reverse;
 
 use bytes::Bytes;
-use trefoil_model::{PartitionKey, Token, Error, Result};
+use trefoil_model::{Error, PartitionKey, Result, Token};
 
 use super::bloom::mix;
 use super::read::cursor::{Fetch, IndexCursor};

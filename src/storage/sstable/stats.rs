@@ -16,12 +16,15 @@
 //! (tests `b004_*`, `b023_*`).
 
 use bytes::Bytes;
-use trefoil_model::{Result, Bound, ColumnId, Deletion, Liveness, LivenessKind, PartitionHeader, PartitionKey, Stamp, TableId, Timestamp, Type};
 use trefoil_model::codec::EncodedRow;
 use trefoil_model::codec::row::view::{CellView, KindView, Part, RowView};
 use trefoil_model::codec::sink::Sink;
 use trefoil_model::codec::types::{UserTypes, put_type, take_type};
 use trefoil_model::codec::varint::{Reader, put_bytes, put_varint};
+use trefoil_model::{
+    Bound, ColumnId, Deletion, Liveness, LivenessKind, PartitionHeader, PartitionKey, Result, Stamp, TableId,
+    Timestamp, Type,
+};
 
 use super::format::OLDEST_VERSION;
 

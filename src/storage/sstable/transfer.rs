@@ -21,7 +21,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use trefoil_model::codec::compress::{Dictionary, RATIO_MAX, needs_dictionary, put_block, read_block_with};
 use trefoil_model::codec::varint::{Reader, put_bytes};
-use trefoil_model::{TokenRange, Corrupt, Result};
+use trefoil_model::{Corrupt, Result, TokenRange};
 
 use super::block::{Block, BlockBuilder};
 use super::builder::{Builder, Fit};

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use trefoil_model::{Result, Fragment, PartitionHeader, Stream};
 use trefoil_model::codec::EncodedRow;
 use trefoil_model::codec::sha256::Sha256;
 use trefoil_model::codec::sink::Sink;
+use trefoil_model::{Fragment, PartitionHeader, Result, Stream};
 
 use super::READ_AHEAD_BYTES;
 use super::block::{Block, Continued, StaticRow};

@@ -12,8 +12,8 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use trefoil_model::{Result, Token, Vnode, VnodeBits};
 use trefoil_model::codec::varint::{Reader, put_varint};
+use trefoil_model::{Result, Token, Vnode, VnodeBits};
 
 /// A vnode takes at least this many bytes of the directory.
 const VNODE_LEAST_BYTES: usize = 19;

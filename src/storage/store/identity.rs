@@ -10,10 +10,10 @@
 
 use std::path::{Path, PathBuf};
 
-use uuid::Uuid;
 use trefoil_model::codec::frame::{Framed, put_frame, read_frame};
 use trefoil_model::codec::varint::Reader;
-use trefoil_model::{Identity, NodeId, VnodeBits, Corrupt, Error, Result};
+use trefoil_model::{Corrupt, Error, Identity, NodeId, Result, VnodeBits};
+use uuid::Uuid;
 
 use crate::vfs::Vfs;
 

@@ -21,7 +21,7 @@ use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use trefoil_model::cold::CollectMap;
 use trefoil_model::level::Level;
-use trefoil_model::{Identity, TableId, Corrupt, Error, Result};
+use trefoil_model::{Corrupt, Error, Identity, Result, TableId};
 
 use super::changed_rows::ChangedRows;
 use super::compaction::compacting::Compacting;

@@ -211,9 +211,9 @@ impl Drop for Handle {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
-    use super::*;
     use super::super::faulty::{Fault, FaultyVfs, Operation};
     use super::super::memory::MemoryVfs;
+    use super::*;
 
     const OPEN_MAX: usize = 4;
     const FILES: u8 = 40;

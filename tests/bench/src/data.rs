@@ -1,10 +1,13 @@
 //! The rows that are written and read everywhere here: small, in random order of keys, the same in every run.
 
 use bytes::Bytes;
-use uuid::Uuid;
-use trefoil_model::{Result, Cell, CellKind, ClusteringKey, ColumnId, KeyspaceId, Liveness, LivenessKind, Mutation, NodeId, Order, PartitionKey, Row, Stamp, TableId, Timestamp, Type, VnodeBits};
 use trefoil_model::codec::{CheckedRecord, RecordKind};
+use trefoil_model::{
+    Cell, CellKind, ClusteringKey, ColumnId, KeyspaceId, Liveness, LivenessKind, Mutation, NodeId, Order, PartitionKey,
+    Result, Row, Stamp, TableId, Timestamp, Type, VnodeBits,
+};
 use trefoil_storage::received::namer::Namer;
+use uuid::Uuid;
 
 /// Bytes of the one value of a row, and of the payload of an echo.
 pub const VALUE_BYTES: usize = 100;

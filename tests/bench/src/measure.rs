@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use trefoil_model::Slice;
 use trefoil_model::codec::mutation::{MutationParts, decode_mutation};
 use trefoil_model::codec::{CheckedRecord, Record};
 use trefoil_storage::compaction::Unpaced;
 use trefoil_storage::memtable::Memtable;
-use trefoil_model::Slice;
 
 use crate::engine::{Durable, log, memory, store};
 use crate::report::Report;

@@ -4,13 +4,13 @@
 use std::fs;
 
 use serde_json::{Value as Json, json};
-use uuid::Uuid;
 use trefoil_backup::objects::layout;
 use trefoil_proto::v1::Consistency::{All, Quorum};
 use trefoil_proto::v1::read_request::Target;
 use trefoil_proto::v1::value::Kind;
 use trefoil_proto::v1::{Cell, Projection, ReadRequest, Row, Slice, TableRef};
 use trefoil_s3::local::HttpFault;
+use uuid::Uuid;
 
 use crate::bucket::Bucket;
 use crate::cluster::Cluster;

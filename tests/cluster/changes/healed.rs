@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use trefoil_model::CellKind;
 use trefoil_client::changes::ResetReason;
+use trefoil_model::CellKind;
 
 use super::consumer::{Consumer, amounts, catch_up, expect_copies, resets};
 use super::{CREATE_LEDGER, fill, run, start};

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use trefoil_model::{PartitionKey, VnodeBits};
 use trefoil_client::changes::ResetReason;
+use trefoil_model::{PartitionKey, VnodeBits};
 
 use super::consumer::{Consumer, catch_up, copy, expect_copies, resets, stored};
 use super::{CREATE_LEDGER, fill, start};

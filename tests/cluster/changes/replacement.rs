@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use trefoil_model::CellKind;
 use trefoil_client::changes::{ChangeEvent, ChangeView};
+use trefoil_model::CellKind;
 
 use super::consumer::{Consumer, amounts, catch_up, expect_copies, resets};
 use super::{CREATE_LEDGER, VNODES, fill};

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
-use trefoil_model::{Direction, ReadCommand, TokenRange};
 use trefoil_convert::peer::read_operation;
+use trefoil_model::{Direction, ReadCommand, TokenRange};
 use trefoil_proto::convert::schema::table_id_to_model;
 use trefoil_proto::v1::pipe_operation::Op;
 use trefoil_proto::v1::read_request::Target;

@@ -23,8 +23,8 @@ mod quotas;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::num::NonZeroU32;
 
-use trefoil_meta::metadata::{AdaptiveLimit, Quota, Subject};
 use trefoil_client::Client;
+use trefoil_meta::metadata::{AdaptiveLimit, Quota, Subject};
 use trefoil_proto::v1::LimitsChanged;
 
 use crate::cluster::Cluster;

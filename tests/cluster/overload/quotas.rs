@@ -4,8 +4,8 @@ use std::ops::Range;
 
 use futures_util::future::join_all;
 use tokio::time::Instant;
-use trefoil_meta::metadata::Subject;
 use trefoil_client::{Grant, Right, Scope};
+use trefoil_meta::metadata::Subject;
 use trefoil_proto::v1::Consistency;
 
 use super::connection::{Answer, Connection, PASSWORD, PROTOCOLS, Protocol, Request, Tenant};

@@ -5,18 +5,20 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use uuid::Uuid;
 use trefoil_backup::objects::mark::Retention;
-use trefoil_backup::objects::{Index, IndexEntry, Listed, ListedPart, ListedPiece, Manifest, Part, Piece, PieceHead, Scope, StoredFile, layout};
-use trefoil_model::codec::{CheckedRecord, RecordKind};
-use trefoil_storage::commitlog::{Logged, Position};
+use trefoil_backup::objects::{
+    Index, IndexEntry, Listed, ListedPart, ListedPiece, Manifest, Part, Piece, PieceHead, Scope, StoredFile, layout,
+};
 use trefoil_meta::metadata::ClusterState;
+use trefoil_model::codec::{CheckedRecord, RecordKind};
 use trefoil_model::{MutationName, NodeId, Stamp, Table, VnodeBits};
+use trefoil_s3::repository::{CONDEMNED_US, Prune, Repository, Wanted, When};
+use trefoil_s3::{Faulty, Memory};
+use trefoil_storage::commitlog::{Logged, Position};
 use trefoil_storage::received::ReceivedSets;
 use trefoil_storage::snapshot::TableInfo;
 use trefoil_storage::sstable::SstableMeta;
-use trefoil_s3::repository::{CONDEMNED_US, Prune, Repository, Wanted, When};
-use trefoil_s3::{Faulty, Memory};
+use uuid::Uuid;
 
 use super::dataset::{Counts, KV, insert};
 use super::report::Growth::{self, Flat, Linear, Unchecked};

@@ -11,12 +11,12 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use uuid::Uuid;
-use trefoil_model::{Mutation, Table};
-use trefoil_storage::store::Store;
 use trefoil_client::SnapshotOf;
+use trefoil_model::{Mutation, Table};
 use trefoil_proto::v1::restore_request::{What, When};
 use trefoil_proto::v1::{BackupPhase, BackupPlace, RestorePlan, RestoreRequest};
+use trefoil_storage::store::Store;
+use uuid::Uuid;
 
 use super::dataset::{KV, begin_loading, load};
 use super::nodes::{planted_with, poll, settings, start_together};

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::time::MissedTickBehavior;
-use uuid::Uuid;
+use trefoil_client::ApplySchemaRequest;
 use trefoil_model::{Identity, NodeId, Table, VnodeBits};
 use trefoil_storage::store::Store;
 use trefoil_storage::vfs::cached::CachedVfs;
 use trefoil_storage::vfs::disk::DiskVfs;
-use trefoil_client::ApplySchemaRequest;
+use uuid::Uuid;
 
 use super::dataset::{self, Counts};
 use super::meter::MeteredVfs;

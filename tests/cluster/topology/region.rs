@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use serde_json::Value as Json;
-use trefoil_model::Stamp;
 use trefoil_client::{Client, Consistency};
+use trefoil_model::Stamp;
 use trefoil_proto::v1::Consistency::{All, LocalOne, One};
 use trefoil_s3::local::HttpFault;
 use trefoil_server::dev::Wan;

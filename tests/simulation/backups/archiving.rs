@@ -4,15 +4,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
-use uuid::Uuid;
-use trefoil_model::{Result, Instant, NodeId, Stamp, Vnode};
-use trefoil_backup::archive::{Completeness, End, Judgement, Mark, NextChunk, PendingStates, earliest_cut, judge, part_of, precedes};
+use trefoil_backup::archive::{
+    Completeness, End, Judgement, Mark, NextChunk, PendingStates, earliest_cut, judge, part_of, precedes,
+};
 use trefoil_backup::objects::gathering::Gathering;
-use trefoil_backup::objects::{BackedUp, Chain, Holding, Incomplete, Listed, ListedPart, ListedPiece, Manifest, PARTIAL_TAG, Part, PieceHead, SCHEDULED_TAG, Scope, layout};
-use trefoil_model::codec::sha256::Sha256;
+use trefoil_backup::objects::{
+    BackedUp, Chain, Holding, Incomplete, Listed, ListedPart, ListedPiece, Manifest, PARTIAL_TAG, Part, PieceHead,
+    SCHEDULED_TAG, Scope, layout,
+};
 use trefoil_meta::metadata::{ClusterState, Level};
+use trefoil_model::codec::sha256::Sha256;
+use trefoil_model::{Instant, NodeId, Result, Stamp, Vnode};
 use trefoil_storage::snapshot::Cause;
 use trefoil_storage::store::{SnapshotScope, backup_snapshot_name};
+use uuid::Uuid;
 
 use super::drain::Drain;
 use super::{Backups, sharing};

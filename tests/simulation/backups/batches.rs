@@ -6,17 +6,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use uuid::Uuid;
 use trefoil_backup::objects::{RequiredRegions, StoredFile};
-use trefoil_cluster::coordinator::{Consistency, read_repair};
-use trefoil_meta::metadata::Level;
-use trefoil_model::{Direction, Fragment, Identity, InternalTable, Merge, ReadCommand, ScanRange, Slice, Stamp, TableId, Target, TokenRange};
 use trefoil_backup::restore::batches::{BatchParts, BatchSearch};
 use trefoil_backup::restore::extra_load::ExtraLoad;
 use trefoil_backup::restore::salvage::salvage_chunk;
 use trefoil_backup::restore::{CheckpointFile, Owned, PointInTime, Replay, Source, TableLoad, TaskState};
+use trefoil_cluster::coordinator::{Consistency, read_repair};
+use trefoil_meta::metadata::Level;
+use trefoil_model::{
+    Direction, Fragment, Identity, InternalTable, Merge, ReadCommand, ScanRange, Slice, Stamp, TableId, Target,
+    TokenRange,
+};
 use trefoil_storage::store::{Access, Content, Staged, Store, StoreOptions};
 use trefoil_storage::vfs::memory::MemoryVfs;
+use uuid::Uuid;
 
 use super::bucket::Bucket;
 use super::target::point;

@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use uuid::Uuid;
 use trefoil_backup::objects::objects::sections::PartSections;
 use trefoil_backup::objects::{Part, Piece, PieceHead, StoredFile, layout};
 use trefoil_model::NodeId;
 use trefoil_storage::sstable::{BlockCache, Sstable};
 use trefoil_storage::vfs::Vfs;
 use trefoil_storage::vfs::memory::MemoryVfs;
+use uuid::Uuid;
 
 #[derive(Default)]
 pub struct Bucket {

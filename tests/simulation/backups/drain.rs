@@ -1,9 +1,9 @@
 //! The rounds of the drained watermark. The nodes are asked one after the other, so faults fall between the answers.
 
 use trefoil_backup::archive::{DrainRound, DrainRounds};
+use trefoil_cluster::repair::FetchTiming;
 use trefoil_meta::metadata::Epoch;
 use trefoil_model::{Instant, NodeId, Stamp};
-use trefoil_cluster::repair::FetchTiming;
 
 use crate::cluster::Cluster;
 use crate::faults::AHEAD_US;

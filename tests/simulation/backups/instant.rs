@@ -10,13 +10,19 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use trefoil_backup::objects::StoredFile;
-use trefoil_model::codec::{CheckedRecord, RecordKind};
-use trefoil_storage::compaction::Unpaced;
+use trefoil_backup::restore::{
+    BaseBucket, Checkpoint, CheckpointFile, Hydration, Owned, PointInTime, Replay, TableLoad, TaskState, attach_local,
+    chunks_to_replay, has_records_through,
+};
 use trefoil_cluster::coordinator::read_repair;
-use trefoil_meta::metadata::{ClusterState, Entry};
-use trefoil_model::{Cell, CellKind, Deletion, Direction, Fragment, Identity, Mutation, MutationName, PageEnd, ReadCommand, Row, Shard, Stamp, TableId, Target, TokenRange};
 use trefoil_cluster::requests::changes::Increment;
-use trefoil_backup::restore::{BaseBucket, Checkpoint, CheckpointFile, Hydration, Owned, PointInTime, Replay, TableLoad, TaskState, attach_local, chunks_to_replay, has_records_through};
+use trefoil_meta::metadata::{ClusterState, Entry};
+use trefoil_model::codec::{CheckedRecord, RecordKind};
+use trefoil_model::{
+    Cell, CellKind, Deletion, Direction, Fragment, Identity, Mutation, MutationName, PageEnd, ReadCommand, Row, Shard,
+    Stamp, TableId, Target, TokenRange,
+};
+use trefoil_storage::compaction::Unpaced;
 use trefoil_storage::store::{Access, Content, Store, StoreOptions};
 use trefoil_storage::vfs::Vfs;
 use trefoil_storage::vfs::memory::MemoryVfs;

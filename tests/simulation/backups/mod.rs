@@ -27,17 +27,17 @@ use std::collections::BTreeMap;
 
 use trefoil_backup::objects::gathering::Gathering;
 use trefoil_backup::objects::{BackedUp, Manifest, RequiredRegions};
+use trefoil_backup::restore::{LogTail, Reached, Resolved, Span};
 use trefoil_cluster::coordinator::Consistency;
 use trefoil_model::{NodeId, Stamp};
-use trefoil_backup::restore::{LogTail, Reached, Resolved, Span};
 
-use archiving::Running;
-use bucket::Bucket;
 use super::cluster::Cluster;
 use super::event::Event;
 use super::scheduler::{EPOCH_US, Sim};
 use super::schema::COUNTERS;
 use super::shape::REGIONS;
+use archiving::Running;
+use bucket::Bucket;
 
 pub mod archiving;
 mod batches;

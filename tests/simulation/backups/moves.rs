@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use trefoil_backup::objects::{Manifest, RequiredRegions};
-use trefoil_meta::metadata::ClusterState;
-use trefoil_model::{NodeId, Stamp, Vnode};
 use trefoil_backup::restore::PointInTime;
+use trefoil_meta::metadata::ClusterState;
 use trefoil_meta::ring::Phase;
+use trefoil_model::{NodeId, Stamp, Vnode};
 
 use crate::copies::holders;
 use crate::scheduler::{EPOCH_US, Sim};

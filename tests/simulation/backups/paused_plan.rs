@@ -1,10 +1,10 @@
 //! A plan that is half way when a restore begins in the target cluster, and the entries that arrive for it meanwhile.
 
-use uuid::Uuid;
-use trefoil_meta::metadata::{Applied, ClusterState, Entry, Plan, TopologyChange, apply};
-use trefoil_model::Vnode;
-use trefoil_meta::ring::Phase;
 use trefoil_cluster::topology::{Goal, Limits, Observations, plan};
+use trefoil_meta::metadata::{Applied, ClusterState, Entry, Plan, TopologyChange, apply};
+use trefoil_meta::ring::Phase;
+use trefoil_model::Vnode;
+use uuid::Uuid;
 
 use crate::metadata::applied;
 use crate::scheduler::Sim;

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use uuid::Uuid;
-use trefoil_model::{Result, NodeId};
 use trefoil_backup::archive::{Mark, Share};
 use trefoil_backup::objects::objects::sections::PartSections;
 use trefoil_backup::objects::{Scope, layout};
 use trefoil_meta::metadata::ClusterState;
+use trefoil_model::{NodeId, Result};
 use trefoil_storage::snapshot::Snapshot;
+use uuid::Uuid;
 
 use super::archiving::ABSENT_AFTER_US;
 use crate::node::{Node, Process};

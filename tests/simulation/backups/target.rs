@@ -4,14 +4,19 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use uuid::Uuid;
-use trefoil_model::codec::EncodedRow;
+use trefoil_backup::restore::{
+    Action, CatchUpAction, CatchUpTask, CheckpointFile, Driver, Owned, PointInTime, RegionMapping, Resolved, Selection,
+    TableLoad, TaskProgress, TaskState, Wanted,
+};
 use trefoil_cluster::coordinator::read_repair;
 use trefoil_meta::metadata::{Birth, ClusterState, Entry, Level, RestoreBegun, birth_at};
-use trefoil_model::{Direction, Fragment, Identity, Instant, NodeId, ReadCommand, Slice, Stamp, TableId, Target, Vnode, VnodeBits};
-use trefoil_backup::restore::{Action, CatchUpAction, CatchUpTask, CheckpointFile, Driver, Owned, PointInTime, RegionMapping, Resolved, Selection, TableLoad, TaskProgress, TaskState, Wanted};
+use trefoil_model::codec::EncodedRow;
+use trefoil_model::{
+    Direction, Fragment, Identity, Instant, NodeId, ReadCommand, Slice, Stamp, TableId, Target, Vnode, VnodeBits,
+};
 use trefoil_storage::store::{Access, Content, Store, StoreOptions, TableSpec};
 use trefoil_storage::vfs::memory::MemoryVfs;
+use uuid::Uuid;
 
 use super::paused_plan;
 use super::task::Task;

@@ -2,10 +2,13 @@
 
 use std::collections::VecDeque;
 
-use trefoil_model::{Result, Direction, Fragment, Merge, ScanRange, Slice, Stream, Vnode};
 use trefoil_backup::objects::PieceHead;
+use trefoil_backup::restore::{
+    Checkpoint, CheckpointFile, PointInTime, Replay, Step, TableLoad, TaskProgress, TaskState, both, chunks_to_replay,
+    has_records_through, resume, vnodes_in,
+};
 use trefoil_model::codec::EncodedRow;
-use trefoil_backup::restore::{Checkpoint, CheckpointFile, PointInTime, Replay, Step, TableLoad, TaskProgress, TaskState, both, chunks_to_replay, has_records_through, resume, vnodes_in};
+use trefoil_model::{Direction, Fragment, Merge, Result, ScanRange, Slice, Stream, Vnode};
 use trefoil_storage::sstable::{Access, FragmentStream, SstableMeta};
 use trefoil_storage::store::Store;
 

@@ -6,13 +6,16 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use uuid::Uuid;
-use trefoil_model::codec::{CheckedRecord, RecordKind};
+use trefoil_backup::restore::{
+    Checkpoint, CheckpointFile, Owned, PointInTime, Replay, Step, TableLoad, TaskState, chunks_to_replay,
+    has_records_through,
+};
 use trefoil_meta::metadata::{ClusterState, Entry, RestoreBegun, UndoBegun, UndoNotice};
+use trefoil_model::codec::{CheckedRecord, RecordKind};
 use trefoil_model::{Deletion, Identity, Mutation, MutationName, Stamp, TableId, Timestamp, Vnode};
-use trefoil_backup::restore::{Checkpoint, CheckpointFile, Owned, PointInTime, Replay, Step, TableLoad, TaskState, chunks_to_replay, has_records_through};
 use trefoil_storage::store::{Staged, Store, StoreOptions};
 use trefoil_storage::vfs::memory::MemoryVfs;
+use uuid::Uuid;
 
 use super::target::{RESTORE, plan, read};
 use super::task::Task;

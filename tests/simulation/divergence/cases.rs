@@ -2,11 +2,11 @@
 
 use std::ops::Range;
 
-use uuid::Uuid;
-use trefoil_meta::metadata::{Entry, Level};
-use trefoil_model::{AlterTable, ColumnDefinition, ColumnKind, NodeId, Stamp, TableId, TruncateTable, Type, Vnode};
 use trefoil_cluster::repair::audit::Limits;
 use trefoil_cluster::repair::outcome::{AuditOutcome, AuditTask, Finding, Unproven};
+use trefoil_meta::metadata::{Entry, Level};
+use trefoil_model::{AlterTable, ColumnDefinition, ColumnKind, NodeId, Stamp, TableId, TruncateTable, Type, Vnode};
+use uuid::Uuid;
 
 use super::data::{COUNTERS, Kind, ROWS, facts, partition};
 use super::world::World;

@@ -4,11 +4,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use uuid::Uuid;
 use trefoil_cluster::coordinator::read_repair;
 use trefoil_meta::metadata::{ClusterState, Entry};
-use trefoil_model::{Cell, CellKind, ClusteringKey, ColumnDefinition, ColumnId, ColumnKind, Complex, Counter, CreateKeyspace, CreateTable, Deletion, Direction, Fragment, KeyspaceId, Liveness, LivenessKind, Mutation, NodeId, Order, PageEnd, PartitionKey, RangeDeletion, ReadCommand, Row, Shard, Stamp, TableId, TableOptions, Target, Timestamp, Timestamps, TokenRange, Type};
+use trefoil_model::{
+    Cell, CellKind, ClusteringKey, ColumnDefinition, ColumnId, ColumnKind, Complex, Counter, CreateKeyspace,
+    CreateTable, Deletion, Direction, Fragment, KeyspaceId, Liveness, LivenessKind, Mutation, NodeId, Order, PageEnd,
+    PartitionKey, RangeDeletion, ReadCommand, Row, Shard, Stamp, TableId, TableOptions, Target, Timestamp, Timestamps,
+    TokenRange, Type,
+};
 use trefoil_storage::store::{Access, Store};
+use uuid::Uuid;
 
 use crate::metadata::applied;
 use crate::random::Random;

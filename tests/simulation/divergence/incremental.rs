@@ -3,11 +3,11 @@
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use trefoil_model::codec::varint::Cursor;
-use trefoil_meta::metadata::{Entry, Level};
-use trefoil_model::{Stamp, Vnode};
 use trefoil_cluster::repair::audit::{Limits, reencode};
 use trefoil_cluster::repair::outcome::{AuditOutcome, AuditTask, Unproven};
+use trefoil_meta::metadata::{Entry, Level};
+use trefoil_model::codec::varint::Cursor;
+use trefoil_model::{Stamp, Vnode};
 use trefoil_storage::store::{decode_key_file, decode_proofs};
 use trefoil_storage::vfs::{self, Vfs};
 

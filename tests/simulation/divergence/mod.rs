@@ -14,18 +14,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::rc::Rc;
 
-use trefoil_meta::metadata::Entry;
-use trefoil_model::{Mutation, Stamp, Vnode};
 use trefoil_cluster::repair::audit::Limits;
 use trefoil_cluster::repair::outcome::{AuditOutcome, Finding, Unproven};
+use trefoil_meta::metadata::Entry;
+use trefoil_model::{Mutation, Stamp, Vnode};
 use trefoil_storage::vfs::memory::MemoryVfs;
 
-use data::{Fact, Facts, Kind, facts};
-use world::{Hook, Replica, VNODES, World};
 use crate::random::Random;
 use crate::scheduler::Tally;
 use crate::shape::node_id;
 use crate::soak;
+use data::{Fact, Facts, Kind, facts};
+use world::{Hook, Replica, VNODES, World};
 
 mod cases;
 mod data;

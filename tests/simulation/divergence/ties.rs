@@ -1,11 +1,11 @@
 //! Audits of replicas that hold different values under one timestamp.
 
-use trefoil_model::codec::{CheckedRecord, RecordKind};
-use trefoil_meta::metadata::{ClusterState, Entry, Level, Plan, PlanStart, Target, TopologyChange};
-use trefoil_model::{Mutation, MutationName, NodeId, Stamp, Vnode};
 use trefoil_cluster::repair::audit::Limits;
 use trefoil_cluster::repair::outcome::{AuditTask, Unproven};
+use trefoil_meta::metadata::{ClusterState, Entry, Level, Plan, PlanStart, Target, TopologyChange};
 use trefoil_meta::ring::Phase;
+use trefoil_model::codec::{CheckedRecord, RecordKind};
+use trefoil_model::{Mutation, MutationName, NodeId, Stamp, Vnode};
 use trefoil_storage::vfs::memory::MemoryVfs;
 
 use super::cases::summary;

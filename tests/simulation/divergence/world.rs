@@ -5,17 +5,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use uuid::Uuid;
-use trefoil_model::codec::varint::put_bytes;
-use trefoil_model::codec::{CheckedRecord, RecordKind};
-use trefoil_storage::compaction::Unpaced;
-use trefoil_meta::metadata::{ClusterState, Entry, Level};
-use trefoil_model::{Identity, Instant, Mutation, NodeId, Stamp, Vnode};
 use trefoil_cluster::repair::audit::{Action, Audit, Call, Input, Limits, Local, Serving, Sessions, Standing};
 use trefoil_cluster::repair::extent::Extent;
 use trefoil_cluster::repair::outcome::{AuditOutcome, AuditTask};
+use trefoil_meta::metadata::{ClusterState, Entry, Level};
+use trefoil_model::codec::varint::put_bytes;
+use trefoil_model::codec::{CheckedRecord, RecordKind};
+use trefoil_model::{Identity, Instant, Mutation, NodeId, Stamp, Vnode};
+use trefoil_storage::compaction::Unpaced;
 use trefoil_storage::store::{Store, StoreOptions};
 use trefoil_storage::vfs::memory::MemoryVfs;
+use uuid::Uuid;
 
 use super::data::{self, KEYSPACE, TABLES};
 use crate::metadata::applied;

@@ -6,9 +6,9 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
+use trefoil_cluster::overload::{Caller, Claim, FairQueue, FlowKey, Next, Quotas, Running, TURN_US};
 use trefoil_meta::metadata::TrafficLimits;
 use trefoil_model::Instant;
-use trefoil_cluster::overload::{Caller, Claim, FairQueue, FlowKey, Next, Quotas, Running, TURN_US};
 
 use crate::random::Random;
 

@@ -3,10 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use uuid::Uuid;
-use trefoil_meta::metadata::{Entry, Level, Plan, PlanStart, RepairChange, RepairMode, RepairScope, RepairSpec, RepairState, RepairSummary, Rewind, RewoundTable, Target, TopologyChange};
-use trefoil_model::{Stamp, Vnode};
+use trefoil_meta::metadata::{
+    Entry, Level, Plan, PlanStart, RepairChange, RepairMode, RepairScope, RepairSpec, RepairState, RepairSummary,
+    Rewind, RewoundTable, Target, TopologyChange,
+};
 use trefoil_meta::ring::Phase;
+use trefoil_model::{Stamp, Vnode};
+use uuid::Uuid;
 
 use super::nights::{begin_night, overdue, set_window};
 use super::world::{SECOND, VNODES, World, table_id};

@@ -11,12 +11,15 @@ mod world;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trefoil_meta::metadata::{Entry, Level, Reason, RepairChange, RepairCounts, RepairJob, RepairMode, RepairScope, RepairSpec, RepairState, RepairSummary};
+use trefoil_meta::metadata::{
+    Entry, Level, Reason, RepairChange, RepairCounts, RepairJob, RepairMode, RepairScope, RepairSpec, RepairState,
+    RepairSummary,
+};
 use trefoil_model::{DropTable, NodeId, Stamp, Vnode};
 
+use crate::soak;
 use RepairMode::{Audit, Reconcile};
 use world::{SECOND, TABLES, VNODES, World, table_id};
-use crate::soak;
 
 /// Each vnode of each table.
 const UNITS: u64 = VNODES as u64 * TABLES.len() as u64;

@@ -4,7 +4,10 @@
 
 use std::collections::BTreeSet;
 
-use trefoil_meta::metadata::{Applied, AuditCoverage, ClusterState, Entry, Epoch, Level, Reason, RepairChange, RepairJob, RepairMode, RepairSchedule, RepairState, RepairSummary, apply};
+use trefoil_meta::metadata::{
+    Applied, AuditCoverage, ClusterState, Entry, Epoch, Level, Reason, RepairChange, RepairJob, RepairMode,
+    RepairSchedule, RepairState, RepairSummary, apply,
+};
 use trefoil_model::{CreateKeyspace, NodeId, Stamp, TruncateTable, Vnode};
 
 use super::world::{MIDNIGHT, SECOND, VNODES, World, create_table, first_state, table_id};

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use trefoil_meta::metadata::{Entry, Level, REPAIR_HISTORY_MAX, RepairChange, RepairMode, RepairSpec, RepairState, RepairSummary};
+use trefoil_meta::metadata::{
+    Entry, Level, REPAIR_HISTORY_MAX, RepairChange, RepairMode, RepairSpec, RepairState, RepairSummary,
+};
 use trefoil_model::{NodeId, Vnode};
 
 use super::world::{UNIT_BYTES, VNODES, World, create_table, table_id};

@@ -1,6 +1,9 @@
 //! The nightly schedule, the alarm, and the limits of starting jobs.
 
-use trefoil_meta::metadata::{Applied, Entry, Level, OPEN_REPAIRS_MAX, REPAIR_HISTORY_MAX, Reason, RepairChange, RepairMode, RepairSchedule, RepairScope, RepairSpec, RepairState};
+use trefoil_meta::metadata::{
+    Applied, Entry, Level, OPEN_REPAIRS_MAX, REPAIR_HISTORY_MAX, Reason, RepairChange, RepairMode, RepairSchedule,
+    RepairScope, RepairSpec, RepairState,
+};
 use trefoil_model::{NodeId, Stamp};
 
 use super::spec;

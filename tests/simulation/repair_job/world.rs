@@ -6,15 +6,23 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use uuid::Uuid;
-use trefoil_meta::metadata::{Applied, Birth, ClusterState, Entry, Epoch, Level, Member, RepairChange, RepairJob, RepairMode, RepairSpec, RepairState, Verdict, apply, birth_at};
-use trefoil_model::{ColumnDefinition, ColumnKind, CreateKeyspace, CreateTable, Instant, MutationName, NodeId, Stamp, TableId, TableOptions, Timestamps, Type, Vnode, VnodeBits};
+use trefoil_cluster::repair::extent::Extent;
+use trefoil_cluster::repair::job::{
+    Action, Answer, Batch, Call, Confirmation, Driver, Ledgers, Request, View, driver_of,
+};
+use trefoil_cluster::repair::outcome::{AuditOutcome, Finding, Unproven};
+use trefoil_meta::metadata::{
+    Applied, Birth, ClusterState, Entry, Epoch, Level, Member, RepairChange, RepairJob, RepairMode, RepairSpec,
+    RepairState, Verdict, apply, birth_at,
+};
+use trefoil_meta::ring::Zone;
+use trefoil_model::{
+    ColumnDefinition, ColumnKind, CreateKeyspace, CreateTable, Instant, MutationName, NodeId, Stamp, TableId,
+    TableOptions, Timestamps, Type, Vnode, VnodeBits,
+};
 use trefoil_storage::received::exchange::Exchange;
 use trefoil_storage::received::{ReceivedSets, Slice};
-use trefoil_cluster::repair::extent::Extent;
-use trefoil_cluster::repair::job::{Action, Answer, Batch, Call, Confirmation, Driver, Ledgers, Request, View, driver_of};
-use trefoil_cluster::repair::outcome::{AuditOutcome, Finding, Unproven};
-use trefoil_meta::ring::Zone;
+use uuid::Uuid;
 
 use crate::random::Random;
 

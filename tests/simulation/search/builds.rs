@@ -2,8 +2,8 @@
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use trefoil_storage::compaction::{Pace, Proceed, Unpaced};
 use trefoil_cluster::coordinator::Consistency;
+use trefoil_storage::compaction::{Pace, Proceed, Unpaced};
 use trefoil_storage::store::IndexJob;
 
 use super::world::{Query, World};

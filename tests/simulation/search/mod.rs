@@ -3,18 +3,18 @@
 //! In the ordinary seeds, replicas also filter some of the clients' reads, under every kind of fault.
 
 use trefoil_cluster::coordinator::Consistency;
-use trefoil_meta::metadata::Level;
-use trefoil_model::{Page, ReadCost, Target, Token, Vnode};
 use trefoil_cluster::requests::admission::{self, NOT_WHOLE};
 use trefoil_cluster::requests::{Filter, Refusal, SearchJob};
+use trefoil_meta::metadata::Level;
+use trefoil_model::{Page, ReadCost, Target, Token, Vnode};
 use trefoil_storage::store::Access;
 
-use world::{Query, World};
 use crate::levels;
 use crate::node::Node;
 use crate::random::Random;
 use crate::scheduler::Sim;
 use crate::serial::script::SECOND_US;
+use world::{Query, World};
 
 mod builds;
 mod narrowed;

@@ -4,9 +4,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use trefoil_cluster::coordinator::{Consistency, PagingState, ReadGuards, ResultRow};
-use trefoil_meta::metadata::{Entry, Level};
-use trefoil_model::{Bound, Direction, Instant, Order, PartitionKey, Slice, Stamp, Target, TokenRange, Type, View, ViewAction, ViewChange, ViewCondition};
 use trefoil_cluster::requests::{ReadRequest, ReadTarget, ResultPage, TableView, ViewSource};
+use trefoil_meta::metadata::{Entry, Level};
+use trefoil_model::{
+    Bound, Direction, Instant, Order, PartitionKey, Slice, Stamp, Target, TokenRange, Type, View, ViewAction,
+    ViewChange, ViewCondition,
+};
 
 use super::world::{Query, TABLE, World, number};
 use super::{A, B, C, PROBE, query, write_randomly};

@@ -5,14 +5,18 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use uuid::Uuid;
-use trefoil_model::codec::{CheckedRecord, RecordKind};
 use trefoil_cluster::coordinator::{Consistency, PagingState, ReadGuards, ResultRow};
-use trefoil_storage::index::{Analyzer, Predicate, Test};
-use trefoil_meta::metadata::{ClusterState, Entry, Level, Plan};
-use trefoil_model::{Cell, CellKind, ClusteringKey, ColumnDefinition, ColumnId, ColumnKind, Complex, CreateIndex, CreateTable, Deletion, Direction, Durability, IndexKind, IndexTarget, Instant, Mutation, Order, PartitionKey, RangeDeletion, Row, Slice, Stamp, Table, TableId, TableOptions, Target, Timestamp, TokenRange, Type};
 use trefoil_cluster::requests::{Filter, ReadRequest, ReadTarget, ResultPage, TableView};
 use trefoil_cluster::topology::{Driver, Goal, Limits, Observations, plan};
+use trefoil_meta::metadata::{ClusterState, Entry, Level, Plan};
+use trefoil_model::codec::{CheckedRecord, RecordKind};
+use trefoil_model::{
+    Cell, CellKind, ClusteringKey, ColumnDefinition, ColumnId, ColumnKind, Complex, CreateIndex, CreateTable, Deletion,
+    Direction, Durability, IndexKind, IndexTarget, Instant, Mutation, Order, PartitionKey, RangeDeletion, Row, Slice,
+    Stamp, Table, TableId, TableOptions, Target, Timestamp, TokenRange, Type,
+};
+use trefoil_storage::index::{Analyzer, Predicate, Test};
+use uuid::Uuid;
 
 use super::PROBE;
 use crate::host::Reader;

@@ -4,8 +4,11 @@ use std::cell::RefCell;
 
 use bytes::Bytes;
 use trefoil_cluster::coordinator::Consistency;
+use trefoil_cluster::requests::{
+    Cause, Effect, Failure, ReadRequest, ResultPage, SerialLevel, SerialRequest, SerialResult, WriteBody, WriteRequest,
+    changes, open_batches,
+};
 use trefoil_model::{Stamp, Timestamp};
-use trefoil_cluster::requests::{Cause, Effect, Failure, ReadRequest, ResultPage, SerialLevel, SerialRequest, SerialResult, WriteBody, WriteRequest, changes, open_batches};
 
 use super::tables::{self, BATCHES};
 use crate::event::Timer;

@@ -1,9 +1,9 @@
 //! Scripted scenarios for the read that runs beside a prepare. They delay or drop single requests between nodes.
 
-use trefoil_model::codec::CheckedRecord;
 use trefoil_cluster::coordinator::Consistency;
-use trefoil_model::Stamp;
 use trefoil_cluster::requests::ReadRequest;
+use trefoil_model::Stamp;
+use trefoil_model::codec::CheckedRecord;
 
 use super::calls::Request;
 use super::script::{SECOND_US, Script, each_timing};

@@ -1,11 +1,11 @@
 //! Bugs that Cassandra and ScyllaDB have had in conditional writes and logged batches, each as a scripted scenario.
 //! Besides its own assertions, every run must have a linearizable history.
 
-use uuid::Uuid;
-use trefoil_storage::compaction::Unpaced;
+use trefoil_cluster::topology::Driver;
 use trefoil_meta::metadata::Entry;
 use trefoil_model::{TableId, TruncateTable};
-use trefoil_cluster::topology::Driver;
+use trefoil_storage::compaction::Unpaced;
+use uuid::Uuid;
 
 use super::calls::Request;
 use super::script::{SECOND_US, Script, each_timing};

@@ -8,13 +8,13 @@
 use trefoil_cluster::coordinator::Consistency;
 use trefoil_meta::metadata::ClusterState;
 
-use calls::{Calls, Request, is_local, table_of};
-use tables::BATCHES;
 use crate::cluster::Cluster;
 use crate::event::Event;
 use crate::faults::Fault;
 use crate::linearizability::{COLUMNS, Change, Condition, Write};
 use crate::scheduler::Sim;
+use calls::{Calls, Request, is_local, table_of};
+use tables::BATCHES;
 
 pub mod calls;
 mod checker;

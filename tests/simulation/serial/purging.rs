@@ -1,8 +1,8 @@
 //! Proposals and batches that stay open for longer than their table's lateness.
 
+use trefoil_cluster::repair::BatchHold;
 use trefoil_meta::metadata::Entry;
 use trefoil_model::{AlterTable, Instant, OptionChanges, PurgeBy, Stamp};
-use trefoil_cluster::repair::BatchHold;
 
 use super::calls::Request;
 use super::known_bugs::compact;

@@ -1,11 +1,13 @@
 //! Conditional writes and logged batches that meet the removal of their table, or of its columns.
 
-use uuid::Uuid;
 use trefoil_cluster::ddl::RemovalFence;
-use trefoil_meta::metadata::Entry;
-use trefoil_model::{AlterTable, Direction, DropKeyspace, DropTable, ReadCommand, Slice, Stamp, TableId, Target, TruncateTable};
 use trefoil_cluster::requests::open_batches;
+use trefoil_meta::metadata::Entry;
+use trefoil_model::{
+    AlterTable, Direction, DropKeyspace, DropTable, ReadCommand, Slice, Stamp, TableId, Target, TruncateTable,
+};
 use trefoil_storage::store::Access;
+use uuid::Uuid;
 
 use super::calls::Request;
 use super::script::{SECOND_US, Script};

@@ -1,9 +1,9 @@
 //! Scripted scenarios for operations that share a round, and for acceptor state across restarts and moves.
 
-use trefoil_model::codec::varint::{put_varint, put_zigzag};
 use trefoil_cluster::coordinator::Consistency;
-use trefoil_model::{Instant, Stamp};
 use trefoil_cluster::requests::{Effect, Failure, ReadRequest};
+use trefoil_model::codec::varint::{put_varint, put_zigzag};
+use trefoil_model::{Instant, Stamp};
 
 use super::calls::Request;
 use super::script::{SECOND_US, Script, each_timing};

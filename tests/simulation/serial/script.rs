@@ -5,8 +5,8 @@ use std::sync::Arc;
 use trefoil_cluster::coordinator::Consistency;
 use trefoil_meta::metadata::{ClusterState, Level, Plan};
 
-use uuid::Uuid;
 use trefoil_cluster::topology::{Goal, Limits, Observations, plan};
+use uuid::Uuid;
 
 use super::calls::{Call, Request};
 use super::tables;

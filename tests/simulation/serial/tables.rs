@@ -1,12 +1,15 @@
 //! The tables of conditional writes and logged batches, and the translation between their rows and the model's.
 
 use bytes::Bytes;
-use uuid::Uuid;
 use trefoil_cluster::coordinator::{Consistency, ReadGuards};
-use trefoil_meta::metadata::{ClusterState, Entry};
-use trefoil_model::{ColumnDefinition, ColumnId, ColumnKind, CreateTable, Direction, Durability, Instant, Order, PartitionKey, Slice, Stamp, TableId, TableOptions, Target, Type};
 use trefoil_cluster::requests::changes::{self, CellOp, ChangeOp, RowWrite};
 use trefoil_cluster::requests::{ReadRequest, ReadTarget, ResultPage, TableView};
+use trefoil_meta::metadata::{ClusterState, Entry};
+use trefoil_model::{
+    ColumnDefinition, ColumnId, ColumnKind, CreateTable, Direction, Durability, Instant, Order, PartitionKey, Slice,
+    Stamp, TableId, TableOptions, Target, Type,
+};
+use uuid::Uuid;
 
 use crate::linearizability::{COLUMNS, Change, Row};
 use crate::metadata::applied;

@@ -2,9 +2,9 @@
 //!
 //! A history shows that fault only if the replica is read before it has caught up, which is rare.
 
-use trefoil_storage::compaction::Unpaced;
 use trefoil_cluster::coordinator::read_repair;
 use trefoil_model::{Direction, Fragment, ReadCommand, Row, Slice, Target, Timestamp};
+use trefoil_storage::compaction::Unpaced;
 use trefoil_storage::store::Access;
 
 use super::calls::table_of;

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use uuid::Uuid;
+use trefoil_backup::restore::overlap::OpenWrites;
 use trefoil_meta::metadata::{Entry, OldTimestamps, UndoNotice};
 use trefoil_model::{Row, Stamp, Timestamp};
-use trefoil_backup::restore::overlap::OpenWrites;
+use uuid::Uuid;
 
 use super::calls::Request;
 use super::removals::commit;

@@ -6,9 +6,9 @@
 
 use std::collections::BTreeMap;
 
-use trefoil_storage::compaction::Unpaced;
 use trefoil_cluster::coordinator::{Consistency, read_repair};
 use trefoil_model::{Direction, Fragment, InternalTable, ReadCommand, Slice, TableId, Target, TokenRange, Vnode};
+use trefoil_storage::compaction::Unpaced;
 use trefoil_storage::store::Access;
 
 use super::PARTITIONS;

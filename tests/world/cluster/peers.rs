@@ -8,12 +8,15 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use prost::Message;
 use tonic::transport::Channel;
-use trefoil_model::codec::entry::{Entries, Trust};
-use trefoil_model::codec::{CheckedRecord, EncodedRow, RecordKind};
-use trefoil_meta::metadata::Level;
-use trefoil_model::{Direction, Fragment, Mutation, NodeId, PageEnd, PartitionKey, ReadCommand, Stamp, Stream, Table, Target, TokenRange, Vnode, VnodeBits};
 use trefoil_client::Client;
 use trefoil_convert::peer as convert;
+use trefoil_meta::metadata::Level;
+use trefoil_model::codec::entry::{Entries, Trust};
+use trefoil_model::codec::{CheckedRecord, EncodedRow, RecordKind};
+use trefoil_model::{
+    Direction, Fragment, Mutation, NodeId, PageEnd, PartitionKey, ReadCommand, Stamp, Stream, Table, Target,
+    TokenRange, Vnode, VnodeBits,
+};
 use trefoil_proto::v1;
 use trefoil_proto::v1::peer_client::PeerClient;
 use trefoil_proto::v1::replication_call::Call;

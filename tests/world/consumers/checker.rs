@@ -6,9 +6,9 @@ use std::rc::Rc;
 use bytes::Bytes;
 use rand::RngExt;
 use tonic::Code;
-use trefoil_cluster::feed::cursor::{Cursor, Stage};
 use trefoil_client::Error;
 use trefoil_client::changes::{Change, ChangeBatch, ChangeEvent, ChangeView, ChangedCell, ResetReason};
+use trefoil_cluster::feed::cursor::{Cursor, Stage};
 
 use super::causes::Causes;
 use super::mirror::{Mirror, integer, key_of};

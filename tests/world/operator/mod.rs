@@ -64,8 +64,8 @@ use crate::faults::Faults;
 use crate::ledger::Ledger;
 use crate::proofs::Proofs;
 use crate::reach::During;
-use crate::{simulator, tables};
 use crate::swarm::{Random, Switch};
+use crate::{simulator, tables};
 
 /// What the strands of a [`Shift`] share. They all run in one task.
 pub struct Operator<'a> {

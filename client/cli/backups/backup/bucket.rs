@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use clap::Args;
-use uuid::Uuid;
 use trefoil_backup::objects::objects::maintenance::JobSettings;
 use trefoil_model::Stamp;
 use trefoil_model::shell::shell_word;
 use trefoil_proto::v1::BackupLocation;
 use trefoil_s3::repository::{Connect, Discovery, REQUESTS_AT_ONCE, Repository, describe_clusters, discover};
 use trefoil_s3::{Class, Encryption, Limits, Location, ObjectStore, S3};
+use uuid::Uuid;
 
 use super::clones::OnClone;
 use super::each_bucket::EachBucket;

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde_json::{Value as Json, json};
-use uuid::Uuid;
 use trefoil_backup::objects::IndexEntry;
 use trefoil_backup::objects::damage::is_backup_object;
 use trefoil_s3::repository::{Repository, Verified};
+use uuid::Uuid;
 
 use super::bucket::Bucket;
 use super::list::entry_json;

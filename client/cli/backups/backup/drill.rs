@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use clap::Args;
 use serde_json::{Value as Json, json};
-use uuid::Uuid;
 use trefoil_driver::{Client, SnapshotOf};
 use trefoil_proto::v1::{DrillReport, DrillStatusRequest, DrillVerdict, NodeDrill, TableDrill};
+use uuid::Uuid;
 
 use crate::args::table_name::TableName;
 use crate::cluster::status::drills;

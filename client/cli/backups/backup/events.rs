@@ -1,8 +1,8 @@
 //! Reads the running cluster's event log for `backup get` and `export`.
 
+use trefoil_convert::removal::listed_event;
 use trefoil_meta::events::removal::{Before, ListedEvent, WARNED_US};
 use trefoil_model::Stamp;
-use trefoil_convert::removal::listed_event;
 use trefoil_proto::v1::ListEventsRequest;
 
 use crate::connection::global::Global;

@@ -12,15 +12,17 @@ use clap::{ArgGroup, Args};
 use serde_json::json;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
-use uuid::Uuid;
 use trefoil_backup::objects::{RequiredRegions, Scope};
-use trefoil_model::codec::EncodedRow;
-use trefoil_meta::events::removal::{Before, EVENT_SKEW_US_MAX, Removal};
-use trefoil_model::{Bound, Direction, Fragment, Merge, Order, PartitionKey, Stamp, Stream, Table, Token, TokenRange, Type, Value};
 use trefoil_backup::restore::hazards::{Consent, Hazard, HazardKind, Recovery};
-use trefoil_storage::sstable::FragmentStream;
 use trefoil_convert::hazard::hazard_to_proto;
+use trefoil_meta::events::removal::{Before, EVENT_SKEW_US_MAX, Removal};
+use trefoil_model::codec::EncodedRow;
+use trefoil_model::{
+    Bound, Direction, Fragment, Merge, Order, PartitionKey, Stamp, Stream, Table, Token, TokenRange, Type, Value,
+};
 use trefoil_s3::repository::{Moment, Past, Reading, Repository, TableAt, Wanted, When};
+use trefoil_storage::sstable::FragmentStream;
+use uuid::Uuid;
 
 use super::bucket::Bucket;
 use super::events;

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use serde_json::{Value as Json, json};
-use uuid::Uuid;
 use trefoil_driver::Client;
 use trefoil_proto::v1::{BackupJob, BackupPart, BackupPartStage, BackupPhase};
+use uuid::Uuid;
 
 use crate::connection::global::Global;
 use crate::connection::polling::PollRetry;

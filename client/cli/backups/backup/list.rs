@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use serde_json::{Value as Json, json};
-use uuid::Uuid;
 use trefoil_backup::objects::{IndexEntry, Scope};
 use trefoil_meta::metadata::ClusterState;
 use trefoil_model::cold::CollectMap;
 use trefoil_s3::repository::Sizes;
+use uuid::Uuid;
 
 use super::bucket::Bucket;
 use super::clusters;

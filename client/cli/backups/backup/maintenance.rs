@@ -5,12 +5,12 @@ use std::sync::Arc;
 use clap::Args;
 use futures_util::future::try_join_all;
 use serde_json::json;
-use uuid::Uuid;
 use trefoil_backup::objects::layout;
 use trefoil_backup::objects::mark::Retention;
 use trefoil_backup::objects::objects::maintenance::{PRUNE_JOB, mirror_job};
 use trefoil_s3::repository::{Locks, Mirror, Mirrored, Prune, PruneCounts, REQUESTS_AT_ONCE, Repository, Thoroughness};
 use trefoil_s3::{Class, Encryption, Limits, Location, S3};
+use uuid::Uuid;
 
 use super::bucket::{Bucket, encryption_of, explain, now};
 use super::clones::OnClone;

@@ -46,8 +46,8 @@ mod source_age;
 mod successors;
 
 use clap::{Args, Subcommand};
-use uuid::Uuid;
 use trefoil_driver::SnapshotOf;
+use uuid::Uuid;
 
 use crate::args::table_name::TableName;
 use crate::connection::global::Global;

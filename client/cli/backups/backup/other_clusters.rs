@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use serde_json::{Value as Json, json};
-use uuid::Uuid;
 use trefoil_model::Stamp;
 use trefoil_s3::repository::{FoundCluster, Overview, discover};
 use trefoil_s3::{Location, ObjectStore};
+use uuid::Uuid;
 
 use super::bucket::{connect_to_root, options_of};
 use crate::terminal::error::Result;

@@ -5,9 +5,9 @@ use std::io;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use uuid::Uuid;
 use trefoil_driver::{Client, Schema};
 use trefoil_proto::v1::{RestorePlan, RestoreProgress, RestoreStatusResponse};
+use uuid::Uuid;
 
 use super::{obstacles, steps};
 use crate::connection::polling::PollRetry;

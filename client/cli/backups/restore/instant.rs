@@ -2,8 +2,8 @@
 
 use clap::Args;
 use serde_json::json;
-use uuid::Uuid;
 use trefoil_proto::v1::{RestorePlan, RestoreProgress, SwitchRestoreRequest};
+use uuid::Uuid;
 
 use super::place::Place;
 use crate::backups::waiting::planning;

@@ -4,9 +4,9 @@ use std::collections::HashSet;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use serde_json::{Value as Json, json};
-use uuid::Uuid;
 use trefoil_model::{ColumnId, Stamp, Table};
 use trefoil_proto::v1::{RevertProgress, RevertRequest, RevertStep, RevertSurvey, SkippedRows};
+use uuid::Uuid;
 
 use crate::formats::row_changes::{self, parsed};
 use crate::terminal::error::{Error, Result};

@@ -9,13 +9,12 @@ use bytes::Bytes;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use futures_util::TryStreamExt;
-use uuid::Uuid;
-use trefoil_model::Stamp;
 use trefoil_driver::Client;
+use trefoil_model::Stamp;
 use trefoil_proto::convert::schema::table_id;
 use trefoil_proto::v1::{PartitionRewindRequest, TableRef};
+use uuid::Uuid;
 
-use tally::Tally;
 use crate::args::point_in_time;
 use crate::args::table_name::TableName;
 use crate::backups::call_retry::{CallRetry, ended_early};
@@ -25,6 +24,7 @@ use crate::terminal::error::{Error, Result};
 use crate::terminal::output;
 use crate::terminal::progress::Progress;
 use crate::values::json;
+use tally::Tally;
 
 /// Arguments of `trefoil rewind partitions`.
 #[derive(Debug, Args)]

@@ -12,11 +12,11 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value as Json, json};
 
-use bundle::{Bundle, Missing};
-use finding::{Finding, Severity};
 use crate::connection::global::Global;
 use crate::terminal::error::{Error, Result};
 use crate::terminal::output::{self, Align};
+use bundle::{Bundle, Missing};
+use finding::{Finding, Severity};
 
 /// The directories that the package uses.
 const DATA_DIRECTORY: &str = "/var/lib/trefoil";

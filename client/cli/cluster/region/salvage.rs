@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde_json::json;
-use trefoil_model::Stamp;
 use trefoil_driver::Client;
+use trefoil_model::Stamp;
 use trefoil_proto::v1::{Membership, RegionSalvageProgress, RegionSalvageRequest};
 
 use crate::cluster::ring::change::retried;

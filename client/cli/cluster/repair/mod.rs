@@ -15,7 +15,6 @@ use serde_json::json;
 use trefoil_driver::Client;
 use trefoil_proto::v1::{RepairJob, RepairMode, StartRepairRequest};
 
-use night::Night;
 use crate::args::table_name::TableName;
 use crate::args::time_span::seconds;
 use crate::connection::global::Global;
@@ -23,6 +22,7 @@ use crate::connection::polling::PollRetry;
 use crate::terminal::error::{Error, Result};
 use crate::terminal::output;
 use crate::terminal::progress::Progress;
+use night::Night;
 
 /// The pause before a broken progress stream is opened again.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(500);

@@ -1,8 +1,8 @@
 //! The jobs that the schedule has started together, and their joint report.
 
 use serde_json::{Value as Json, json};
-use trefoil_model::Stamp;
 use trefoil_driver::Client;
+use trefoil_model::Stamp;
 use trefoil_proto::v1::RepairJob;
 
 use super::report;

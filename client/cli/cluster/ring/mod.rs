@@ -10,11 +10,11 @@ use clap::{Args, Subcommand};
 use trefoil_proto::v1::ring_goal::Change;
 use trefoil_proto::v1::{ResizeRing, RingGoal};
 
-use change::Confirmation;
-use follow::Awaited;
 use crate::connection::global::Global;
 use crate::terminal::error::Result;
 use crate::terminal::output;
+use change::Confirmation;
+use follow::Awaited;
 
 /// Arguments of `trefoil ring`.
 #[derive(Debug, Args)]

@@ -4,9 +4,9 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use serde_json::{Value as Json, json};
+use trefoil_driver::Client;
 use trefoil_model::Stamp;
 use trefoil_model::cold::ColdSort;
-use trefoil_driver::Client;
 use trefoil_proto::v1::{DrillReport, DrillStatusRequest, DrillVerdict, NodeStatus, TableDrill};
 
 use crate::terminal::error::Result;

@@ -3,9 +3,9 @@
 //! Events that Debezium lacks have an `op` of their own. Debezium's `t` would make a sink clear the whole table at the
 //! reset of one vnode, and its `u` would make a sink replace a row by some of its cells.
 
-use trefoil_model::{Type, Value};
 use trefoil_driver::changes::{Change, ChangeEvent, ChangeGap, ChangeSchema, ChangedCell, RangeBound, ResetReason};
 use trefoil_driver::{Row, path_type};
+use trefoil_model::{Type, Value};
 
 use crate::args::table_name::TableName;
 use crate::formats::rows::stored;

@@ -7,8 +7,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use futures_util::{StreamExt, stream};
-use trefoil_model::Type;
 use trefoil_driver::changes::{ChangeBatch, ChangeBatches, ResetReason};
+use trefoil_model::Type;
 use trefoil_proto::convert::types::result_column;
 use trefoil_proto::convert::value;
 use trefoil_proto::v1;

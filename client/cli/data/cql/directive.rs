@@ -1,7 +1,7 @@
 //! The commands that the shell runs itself, under the names that they have in cqlsh.
 
-use trefoil_meta::cql::lexer;
 use trefoil_driver::{Consistency, SerialConsistency};
+use trefoil_meta::cql::lexer;
 
 use crate::args::consistency;
 use crate::terminal::error::{Error, Result};

@@ -20,9 +20,9 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 
-use session::Options;
 use crate::connection::global::Global;
 use crate::terminal::error::{Error, Result};
+use session::Options;
 
 /// Arguments of `trefoil cql`.
 #[derive(Debug, Args)]

@@ -1,7 +1,7 @@
 //! Formats the rows of a result: as a table, one column per line, JSON or the text of DESCRIBE.
 
-use trefoil_model::{Type, Value};
 use trefoil_driver::{Heading, Row};
+use trefoil_model::{Type, Value};
 
 use crate::formats::csv::literal;
 use crate::formats::rows::Stored;

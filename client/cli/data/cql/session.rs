@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use clap::Args;
 use tonic::Code;
-use trefoil_meta::cql::{lexer, spelling};
 use trefoil_driver::{Client, Consistency, Outcome, Query, QueryPage, ResultKind, SerialConsistency};
+use trefoil_meta::cql::{lexer, spelling};
 
 use super::directive::{self, Directive};
 use super::editor::{Editor, Input};

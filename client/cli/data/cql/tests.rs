@@ -3,8 +3,8 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use proptest::prelude::{prop, prop_assert_eq, proptest};
-use trefoil_model::{Type, Value};
 use trefoil_driver::Consistency;
+use trefoil_model::{Type, Value};
 
 use super::complete::{Names, complete};
 use super::directive::{self, Directive};

@@ -12,9 +12,9 @@ use std::time::Instant;
 use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::mpsc;
+use trefoil_driver::{Error as ClientError, Outcome};
 use trefoil_model::cold::ColdSort;
 use trefoil_model::{ColumnKind, Table, Type, Value};
-use trefoil_driver::{Error as ClientError, Outcome};
 
 use super::load::{Loaded, PAUSE, RETRY_TIME_MAX, Target, blamed, is_retryable};
 use super::source::{Chunk, NumberedRow, Position, Records};

@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::mpsc;
 use tonic::Code;
-use trefoil_model::{Token, TokenRange, Value};
 use trefoil_driver::{Batch, Client, Error as ClientError, TableView};
+use trefoil_model::{Token, TokenRange, Value};
 
 use super::source::{Chunk, NumberedRow, Position};
 use crate::data::put::insert;

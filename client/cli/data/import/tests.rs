@@ -9,8 +9,8 @@ use std::io::Write;
 
 use trefoil_model::Value;
 
-use super::*;
 use super::source::{Chunk, NumberedRow};
+use super::*;
 use crate::terminal::fault::Stopped;
 use crate::values::json::tests::table;
 use crate::values::row::{Given, RowInput};

@@ -3,10 +3,10 @@
 //! Of a table's options, only those that have an effect in Trefoil are kept.
 
 use serde::Deserialize;
+use trefoil_driver::Schema;
 use trefoil_meta::cql::spelling::{name, quoted, type_name};
 use trefoil_meta::cql::{Script, Settings};
 use trefoil_model::Table;
-use trefoil_driver::Schema;
 
 use super::report::{Finding, Level};
 use super::source::catalog::{Catalog, ColumnRow, IndexRow, KeyspaceRow, TableRow, TypeRow, ViewRow, Words};

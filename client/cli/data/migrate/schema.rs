@@ -1,8 +1,8 @@
 //! Checks the source's schema against the target, and creates it there.
 
+use trefoil_driver::{ApplySchemaRequest, Client};
 use trefoil_model::Timestamps;
 use trefoil_model::cold::CollectMap;
-use trefoil_driver::{ApplySchemaRequest, Client};
 
 use super::clusters::Clusters;
 use super::ddl::{Definition, Plan, find};

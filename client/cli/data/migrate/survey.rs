@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use scylla::response::PagingState;
+use trefoil_cluster::requests::changes::TIMESTAMP_AHEAD_MAX_US;
 use trefoil_meta::cql::spelling::name;
 use trefoil_model::Type;
-use trefoil_cluster::requests::changes::TIMESTAMP_AHEAD_MAX_US;
 
 use super::assumptions::{Assumed, Hidden, Policy, RowMarkers, UnknownTtl, is_clock_time};
 use super::clusters::Clusters;

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use clap::Args;
 use serde_json::json;
 use tonic::Code;
+use trefoil_driver::Client;
 use trefoil_meta::cql::{Place, Problem, ProblemKind, SCRIPT_MAX_BYTES, Script, Settings};
 use trefoil_model::cold::CollectMap;
 use trefoil_model::{DdlStatement, PurgeBy, Timestamps};
-use trefoil_driver::Client;
 use trefoil_proto::v1::{ApplySchemaRequest, ApplySchemaResponse};
 
 use crate::connection::global::Global;

@@ -6,9 +6,11 @@ use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
 use serde_json::{Value as Json, json};
-use trefoil_meta::cql;
-use trefoil_model::{ColumnKind, Durability, Index, IndexKind, InertOptions, InertValue, Keyspace, Order, Table, Timestamps, UserType};
 use trefoil_driver::Schema;
+use trefoil_meta::cql;
+use trefoil_model::{
+    ColumnKind, Durability, Index, IndexKind, InertOptions, InertValue, Keyspace, Order, Table, Timestamps, UserType,
+};
 
 use self::apply::Apply;
 use crate::connection::global::Global;

@@ -6,8 +6,8 @@ use jiff::SignedDuration;
 use jiff::civil::Date;
 use jiff::tz::{AmbiguousOffset, TimeZone};
 use num_bigint::BigInt;
-use uuid::Uuid;
 use trefoil_model::{Type, Value};
+use uuid::Uuid;
 
 use super::datum::{DAY_NS, Datum};
 use super::schema::DURATION_FIELDS;

@@ -8,8 +8,8 @@ use num_bigint::BigInt;
 use parquet::basic::{ConvertedType, LogicalType, TimeUnit};
 use parquet::data_type::Int96;
 use parquet::schema::types::ColumnDescriptor;
-use uuid::Uuid;
 use trefoil_model::{Type, Value};
+use uuid::Uuid;
 
 use super::file::invalid;
 use crate::values::{json, text};

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::io::{self, Write};
 
-use trefoil_model::{Stamp, Table, Type, Value};
 use trefoil_driver::Row;
+use trefoil_model::{Stamp, Table, Type, Value};
 
 use super::writer::Writer;
 use crate::formats::rows::columns_of;

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use trefoil_model::{Column, ColumnKind, Table, Type, Value};
 use trefoil_driver::{CellMetadata, Heading, Row};
+use trefoil_model::{Column, ColumnKind, Table, Type, Value};
 use trefoil_proto::convert::value;
 use trefoil_proto::v1;
 

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use clap::ValueEnum;
-use uuid::Uuid;
+use trefoil_driver::{Client, Write};
 use trefoil_model::list::{ListEnd, ListPaths};
 use trefoil_model::{Column, ColumnKind, Table, Timestamp, Type, Value};
-use trefoil_driver::{Client, Write};
+use uuid::Uuid;
 
 use super::given::{Numbers, Times};
 use crate::terminal::fault::Fault;

@@ -7,16 +7,16 @@
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use uuid::Uuid;
 use trefoil_backup::objects::{Piece, layout};
-use trefoil_model::codec::frame::{Framed, read_frame};
+use trefoil_cluster::hints;
 use trefoil_cluster::hints::HintsReport;
 use trefoil_meta::metadata::ClusterState;
-use trefoil_model::{Identity, Corrupt, Error, Result};
+use trefoil_model::codec::frame::{Framed, read_frame};
+use trefoil_model::{Corrupt, Error, Identity, Result};
 use trefoil_storage::store::CheckReport;
 use trefoil_storage::vfs::Vfs;
 use trefoil_storage::vfs::disk::ReadOnlyDiskVfs;
-use trefoil_cluster::hints;
+use uuid::Uuid;
 
 /// The directories whose files are checked here. The first is the data directory itself.
 const FOLDERS: [&str; 3] = ["", "metadata", "restore"];

@@ -24,7 +24,10 @@ use bytes::Bytes;
 use serde_json::{Map, Value as Json, json};
 use trefoil_model::codec::EncodedRow;
 use trefoil_model::cold::CollectMap;
-use trefoil_model::{Cell, CellKind, ClusteringKey, Column, ColumnId, Complex, Counter, Deletion, Fragment, Liveness, LivenessKind, PartitionHeader, PartitionKey, Row, Stream, Table, TableId, Type, Value};
+use trefoil_model::{
+    Cell, CellKind, ClusteringKey, Column, ColumnId, Complex, Counter, Deletion, Fragment, Liveness, LivenessKind,
+    PartitionHeader, PartitionKey, Row, Stream, Table, TableId, Type, Value,
+};
 use trefoil_storage::sstable::Sstable;
 
 use crate::inspect::offline;

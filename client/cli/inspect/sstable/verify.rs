@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use serde_json::json;
-use uuid::Uuid;
 use trefoil_storage::sstable::SstableMeta;
+use uuid::Uuid;
 
 use crate::connection::global::Global;
 use crate::inspect::offline::{self, Sstables};

@@ -3,9 +3,9 @@
 //! Figures and tables are plain HTML. `page.js` draws the charts from the runs, which the page embeds as JSON. Names,
 //! errors and events come from the cluster or from a file, so all text is escaped.
 
+use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use aws_lc_rs::digest::{SHA256, digest};
 
 use super::summary::{Event, Settings, Summary};
 use super::tally::Totals;

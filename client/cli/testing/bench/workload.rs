@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use trefoil_meta::cql;
 use trefoil_driver::{Client, Error as ClientError};
+use trefoil_meta::cql;
 
 use super::verify::Verifier;
 use crate::cluster::ring::change::retried;

@@ -2,9 +2,9 @@
 
 use std::pin::pin;
 
+use aws_lc_rs::digest::{Context, SHA256};
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
-use aws_lc_rs::digest::{Context, SHA256};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
 use super::{CHUNKS, Manifest, Objects};

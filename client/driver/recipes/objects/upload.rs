@@ -7,10 +7,10 @@
 use std::pin::pin;
 use std::time::Duration;
 
+use aws_lc_rs::digest::{Context, SHA256};
 use bytes::Bytes;
 use futures_util::future::{Either, select};
 use futures_util::stream::{self, TryStreamExt};
-use aws_lc_rs::digest::{Context, SHA256};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::Mutex;
 use tokio::time::sleep;

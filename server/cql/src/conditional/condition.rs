@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use trefoil_model::value::{self, compare_numerically, parts};
-use trefoil_model::{Column, ColumnId, ColumnKind, Type, Invalid};
+use trefoil_model::{Column, ColumnId, ColumnKind, Invalid, Type};
 
 use crate::values::position_of_key;
 

@@ -3,10 +3,10 @@
 use std::collections::HashSet;
 
 use bytes::Bytes;
+use trefoil_cluster::requests::changes::CellOp;
 use trefoil_model::list::{ListEnd, compare_list_paths, removal_mark};
 use trefoil_model::value::assembled;
-use trefoil_model::{Complex, Type, Invalid};
-use trefoil_cluster::requests::changes::CellOp;
+use trefoil_model::{Complex, Invalid, Type};
 
 use super::program::ListEdit;
 

@@ -4,9 +4,9 @@
 //! in zigzag form. Values and lists are preceded by their length, options by 0 or 1, and variants by a tag.
 
 use bytes::Bytes;
-use trefoil_model::{Result, ColumnId, Timestamp};
-use trefoil_model::codec::varint::{Reader, put_bytes, put_varint, put_zigzag};
 use trefoil_cluster::requests::changes::{CellOp, Change, ChangeOp, ClusteringRange, RowWrite};
+use trefoil_model::codec::varint::{Reader, put_bytes, put_varint, put_zigzag};
+use trefoil_model::{ColumnId, Result, Timestamp};
 
 use super::condition::{Condition, Operator, Part};
 use super::program::{Guard, GuardTest, ListChange, ListEdit, Program, Sum};

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use trefoil_model::value::validate;
-use trefoil_model::{Column, ColumnId, ColumnKind, Row, Table, collection, Invalid};
 use trefoil_cluster::requests::changes::{CellOp, Change, ChangeOp, RowWrite};
 use trefoil_cluster::requests::{ResultPage, TableView};
+use trefoil_model::value::validate;
+use trefoil_model::{Column, ColumnId, ColumnKind, Invalid, Row, Table, collection};
 
 use super::edited_list::EditedList;
 use super::program::{Guard, GuardTest, ListChange, Program, Sum, column, row_key};

@@ -2,9 +2,12 @@
 
 use bytes::Bytes;
 use trefoil_cluster::coordinator::{Consistency, ReadGuards};
-use trefoil_model::{ClusteringKey, Column, ColumnId, ColumnKind, Direction, Instant, PartitionKey, Slice, Stamp, Table, Target, Type, Invalid};
 use trefoil_cluster::requests::changes::{Change, ChangeOp};
 use trefoil_cluster::requests::{ReadRequest, ReadTarget, TableView};
+use trefoil_model::{
+    ClusteringKey, Column, ColumnId, ColumnKind, Direction, Instant, Invalid, PartitionKey, Slice, Stamp, Table,
+    Target, Type,
+};
 
 use super::condition::Condition;
 use crate::values::needs_stored_keys;

@@ -8,7 +8,10 @@ use std::collections::BTreeMap;
 use trefoil_meta::cql::spelling::{index_class, inert_option, map, name, quoted, type_name, without_classes};
 use trefoil_meta::metadata::ClusterState;
 use trefoil_model::cold::{ColdSort, CollectMap};
-use trefoil_model::{Column, ColumnId, ColumnKind, Durability, Index, IndexKind, Order, PurgeBy, Table, TableOptions, Timestamps, UserType};
+use trefoil_model::{
+    Column, ColumnId, ColumnKind, Durability, Index, IndexKind, Order, PurgeBy, Table, TableOptions, Timestamps,
+    UserType,
+};
 
 use crate::system::options::{self, type_text};
 use crate::system::view::{KeyspaceView, Kind};

@@ -3,9 +3,9 @@
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use bytes::Bytes;
-use uuid::Uuid;
 use trefoil_model::calendar::{DAY_MS, Date};
 use trefoil_model::{Type, Value};
+use uuid::Uuid;
 
 use super::function::{Body, Call, Function, Output};
 use crate::Result;

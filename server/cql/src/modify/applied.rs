@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use trefoil_cluster::coordinator::ResultRow;
-use trefoil_model::{Column, ColumnId, ColumnKind, Type};
 use trefoil_cluster::requests::{ResultPage, SerialResult, TableView};
+use trefoil_model::{Column, ColumnId, ColumnKind, Type};
 
 use super::insert::is_key;
 use super::modification::Modification;

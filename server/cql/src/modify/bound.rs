@@ -4,9 +4,9 @@ use std::collections::HashMap;
 
 use bytes::Bytes;
 use smallvec::SmallVec;
-use trefoil_model::{ClusteringKey, ColumnId, PartitionKey, Table, Timestamp, Type};
 use trefoil_cluster::requests::TableView;
 use trefoil_cluster::requests::changes::{CellOp, Change, ChangeOp, ClusteringRange, RowWrite};
+use trefoil_model::{ClusteringKey, ColumnId, PartitionKey, Table, Timestamp, Type};
 
 use super::lists::{List, ListEdit};
 use super::operation::{Edit, Effect, NO_ELEMENTS};

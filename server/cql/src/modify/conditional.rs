@@ -5,11 +5,11 @@ use std::mem::discriminant;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use trefoil_cluster::requests::changes::{CellOp, Change, ChangeOp, RowWrite};
+use trefoil_cluster::requests::{SerialRequest, TableView, WriteBody};
 use trefoil_meta::metadata::ClusterState;
 use trefoil_model::value::assembled;
 use trefoil_model::{PartitionKey, Table};
-use trefoil_cluster::requests::changes::{CellOp, Change, ChangeOp, RowWrite};
-use trefoil_cluster::requests::{SerialRequest, TableView, WriteBody};
 
 use super::applied::AppliedResult;
 use super::bound::{Bound, Scope};

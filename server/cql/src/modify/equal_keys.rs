@@ -1,9 +1,9 @@
 //! Keeps a written value from having two elements whose keys are the same number, such as 2.5 and 2.50.
 
 use bytes::Bytes;
-use trefoil_model::value::{assembled, compare_numerically, has_decimal_keys, parts};
-use trefoil_model::{Table, Type, Invalid};
 use trefoil_cluster::requests::changes::{CellOp, Change, ChangeOp, element_type};
+use trefoil_model::value::{assembled, compare_numerically, has_decimal_keys, parts};
+use trefoil_model::{Invalid, Table, Type};
 
 /// Whether a column of the table is or contains a set or a map whose keys have decimals.
 pub fn has_equal_keys(table: &Table) -> bool {

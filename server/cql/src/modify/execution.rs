@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use trefoil_cluster::coordinator::{ReadGuards, ResultRow};
-use trefoil_model::{ClusteringKey, Direction, PartitionKey, Row, Slice, Target};
 use trefoil_cluster::requests::{ReadRequest, ReadTarget, ResultPage, SerialRequest};
+use trefoil_model::{ClusteringKey, Direction, PartitionKey, Row, Slice, Target};
 
 use super::applied::AppliedResult;
 use super::bound::{Bound, KeyedEdit, Scope};

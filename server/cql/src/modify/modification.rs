@@ -4,9 +4,9 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use smallvec::smallvec;
+use trefoil_cluster::requests::TableView;
 use trefoil_meta::metadata::ClusterState;
 use trefoil_model::{Column, Table, Type};
-use trefoil_cluster::requests::TableView;
 
 use super::bound::{Bound, Edits, Scope};
 use super::conditional;

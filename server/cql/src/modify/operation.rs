@@ -2,9 +2,9 @@
 //! executed.
 
 use bytes::Bytes;
+use trefoil_cluster::requests::changes::{CellOp, element_type, removed_type};
 use trefoil_model::collection::field_path;
 use trefoil_model::{Column, ColumnId, ColumnKind, Type};
-use trefoil_cluster::requests::changes::{CellOp, element_type, removed_type};
 
 use super::equal_keys::with_distinct_keys;
 use super::lists::ListEdit;

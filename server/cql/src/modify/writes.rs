@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, HashMap};
 use bytes::Bytes;
 use smallvec::SmallVec;
 use trefoil_cluster::coordinator::Consistency;
-use trefoil_model::{ColumnId, Instant, Mutation, PartitionKey, Stamp, TableId, Timestamp, Invalid};
 use trefoil_cluster::requests::changes::{self, CellOp, Change, ChangeOp, Increment, WriteContext};
 use trefoil_cluster::requests::{Pinned, TableView, WriteBody, WriteRequest};
+use trefoil_model::{ColumnId, Instant, Invalid, Mutation, PartitionKey, Stamp, TableId, Timestamp};
 
 use super::lists::Positions;
 use crate::execution::Options;

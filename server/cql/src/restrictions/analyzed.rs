@@ -4,8 +4,8 @@
 //! treats such a restriction as an indexed filter. Writes, and `IN` where it names keys, address the exact value.
 //! A SELECT that would be valid only for one spelling is refused.
 
-use trefoil_storage::index::{Analyzer, Test};
 use trefoil_model::Table;
+use trefoil_storage::index::{Analyzer, Test};
 
 use super::restriction::{Condition, Restriction};
 use super::{Restrictions, index};

@@ -2,8 +2,8 @@
 //! replicas' answers have been merged, even if replicas have applied them too.
 
 use bytes::Bytes;
-use trefoil_storage::index::{self as stored, Analyzer, Like, Test};
 use trefoil_model::value;
+use trefoil_storage::index::{self as stored, Analyzer, Like, Test};
 
 use super::restriction::{Condition, Limit, Member, Restriction};
 use super::{Restrictions, index};

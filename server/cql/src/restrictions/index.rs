@@ -1,7 +1,7 @@
 //! Which restrictions a declared index supports.
 
-use trefoil_storage::index::{Analyzer, Like, Test};
 use trefoil_model::{Column, Index, IndexKind, IndexTarget, Table, Type};
+use trefoil_storage::index::{Analyzer, Like, Test};
 
 use super::restriction::{Condition, Member, Restriction};
 

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use trefoil_cluster::requests::ViewSource;
 use trefoil_meta::cql::spelling::where_clause;
 use trefoil_meta::metadata::ClusterState;
 use trefoil_model::cold::CollectMap;
 use trefoil_model::{Table, TableOptions, View};
-use trefoil_cluster::requests::ViewSource;
 
 use super::{Purpose, Restrictions};
 use crate::meter::Meter;

@@ -1,8 +1,8 @@
 //! Copies the selected columns of plain rows from a replica's page into the native protocol's form of rows.
 
 use bytes::Bytes;
-use trefoil_model::codec::entry::view::{EntryView, EntryViews};
 use trefoil_cluster::coordinator::{PlainRows, RowValues};
+use trefoil_model::codec::entry::view::{EntryView, EntryViews};
 use trefoil_model::{ClusteringKey, ColumnKind, PartitionKey};
 
 use super::padding::needs_padding;

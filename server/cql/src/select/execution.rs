@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use trefoil_cluster::coordinator::{PlainRows, Start};
+use trefoil_cluster::requests::{Filter, ReadRequest, ReadTarget, ResultPage, SerialLevel, TableView, ViewSource};
 use trefoil_meta::metadata::{ClusterState, Level};
 use trefoil_model::Target;
-use trefoil_cluster::requests::{Filter, ReadRequest, ReadTarget, ResultPage, SerialLevel, TableView, ViewSource};
 
 use super::page::{PAGE_BYTES_MAX, Page, Taken, Usage};
 use super::plan::Select;

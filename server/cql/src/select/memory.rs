@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use trefoil_cluster::coordinator::{ResultRow, Start};
-use trefoil_model::{Bound, Cell, CellKind, ClusteringKey, Direction, PartitionKey, Row, RowPosition, Slice, Timestamp};
+use trefoil_model::{
+    Bound, Cell, CellKind, ClusteringKey, Direction, PartitionKey, Row, RowPosition, Slice, Timestamp,
+};
 
 use super::page::{Page, Taken, Usage};
 use super::plan::Select;

@@ -4,8 +4,8 @@
 //! If the index has codes, the first read usually returns just the nearest rows, and ends the scan.
 
 use bytes::Bytes;
-use trefoil_storage::index::{Predicate, Ranking, Similarity};
 use trefoil_model::{Column, IndexKind, Table};
+use trefoil_storage::index::{Predicate, Ranking, Similarity};
 
 use super::row::{RowView, memory};
 use super::selection::{RESULT_BYTES_MAX, Selection};

@@ -1,11 +1,11 @@
 //! The columns and collection elements that a SELECT reads. Replicas and the decoder leave out the others.
 
 use bytes::Bytes;
+use trefoil_cluster::requests::{ElementRange, Filter, Narrowing};
 use trefoil_meta::metadata::Level;
 use trefoil_model::cold::ColdSort;
 use trefoil_model::value::has_decimal_keys;
 use trefoil_model::{ColumnId, ColumnKind, Table, Type};
-use trefoil_cluster::requests::{ElementRange, Filter, Narrowing};
 
 use super::selection::Selection;
 use crate::execution::BoundValue;

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trefoil_model::codec::varint::{put_bytes, put_varint};
 use trefoil_cluster::coordinator::PagingState;
 use trefoil_meta::metadata::{ClusterState, Level};
+use trefoil_model::codec::varint::{put_bytes, put_varint};
 use trefoil_model::{ColumnId, ColumnKind, Direction, IndexKind, Table, Token, Type};
 
 use super::encoder::RowEncoder;

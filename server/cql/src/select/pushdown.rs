@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
-use trefoil_storage::index::Test;
+use trefoil_cluster::requests::{Filter, Narrowing};
 use trefoil_meta::metadata::{ClusterState, Level};
 use trefoil_model::Direction;
-use trefoil_cluster::requests::{Filter, Narrowing};
+use trefoil_storage::index::Test;
 
 use super::page::Page;
 use super::plan::{Grouping, Select};

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use trefoil_cluster::coordinator::{ResultRow, RowDecoder};
-use trefoil_model::{Column, ColumnKind, Row};
 use trefoil_cluster::requests::ViewSource;
+use trefoil_model::{Column, ColumnKind, Row};
 
 use super::plan::Select;
 use crate::restrictions::Restrictions;

@@ -6,8 +6,8 @@
 
 use smallvec::SmallVec;
 use trefoil_cluster::coordinator::Start;
-use trefoil_model::{NodeId, Token, TokenRange, Vnode};
 use trefoil_cluster::requests::TableView;
+use trefoil_model::{NodeId, Token, TokenRange, Vnode};
 
 /// The maximum number of concurrent reads of one statement.
 pub const SCAN_READS_MAX: usize = 16;

@@ -2,8 +2,8 @@
 
 use smallvec::SmallVec;
 use trefoil_cluster::coordinator::{PagingState, Resume, Start};
-use trefoil_model::{PartitionKey, RowPosition, Slice, Target, Token, TokenRange};
 use trefoil_cluster::requests::ReadTarget;
+use trefoil_model::{PartitionKey, RowPosition, Slice, Target, Token, TokenRange};
 
 use super::plan::Select;
 use crate::term::Context;

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use trefoil_cluster::requests::ViewSource;
 use trefoil_meta::metadata::ClusterState;
 use trefoil_model::{ColumnId, Table};
-use trefoil_cluster::requests::ViewSource;
 
 use crate::restrictions::view_source;
 use crate::{Result, lookup};

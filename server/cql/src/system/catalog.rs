@@ -2,9 +2,11 @@
 
 use std::sync::{Arc, LazyLock};
 
-use uuid::Builder;
 use trefoil_meta::metadata::ClusterState;
-use trefoil_model::{Column, ColumnDefinition, ColumnId, CreateTable, DdlStatement, KeyspaceId, Table, TableId, fingerprint};
+use trefoil_model::{
+    Column, ColumnDefinition, ColumnId, CreateTable, DdlStatement, KeyspaceId, Table, TableId, fingerprint,
+};
+use uuid::Builder;
 
 pub(super) const SYSTEM: &str = "system";
 pub(super) const AUTH: &str = "system_auth";

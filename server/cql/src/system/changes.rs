@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use uuid::{Builder, Uuid};
-use trefoil_model::codec::varint::put_bytes;
 use trefoil_meta::cql::spelling;
 use trefoil_meta::metadata::ClusterState;
+use trefoil_model::codec::varint::put_bytes;
 use trefoil_model::cold::CollectMap;
 use trefoil_model::{Keyspace, Table, TableOptions, View, fingerprint};
+use uuid::{Builder, Uuid};
 
 use super::catalog::is_keyspace;
 use super::options::is_simple;

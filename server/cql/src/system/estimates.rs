@@ -3,8 +3,8 @@
 //! A node reports the vnodes of which it is the first replica, so that the rows of all nodes cover the ring once. Only
 //! data in SSTables counts, and a table that has none there has no rows.
 
-use trefoil_model::{Keyspace, NodeId, TableId, Value, Vnode};
 use trefoil_meta::ring::{RegionNumber, Ring};
+use trefoil_model::{Keyspace, NodeId, TableId, Value, Vnode};
 
 use super::fields::{Fields, Group, text};
 use super::tokens::bounds;

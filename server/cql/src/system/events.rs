@@ -9,9 +9,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use trefoil_meta::metadata::ClusterState;
+use trefoil_meta::ring::Ring;
 use trefoil_model::NodeId;
 use trefoil_model::cold::CollectMap;
-use trefoil_meta::ring::Ring;
 
 use super::nodes::{Member, listed};
 use super::tokens::tokens;

@@ -21,14 +21,14 @@ mod view_builds;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use uuid::Uuid;
 use trefoil_meta::metadata::ClusterState;
 use trefoil_model::{NodeId, TableId, Vnode};
 use trefoil_storage::store::VnodeEstimate;
+use uuid::Uuid;
 
-use fields::Group;
 use crate::Result;
 use crate::select::Part;
+use fields::Group;
 
 pub use catalog::{DISTRIBUTED, TRACES, is_computed};
 pub use catalog::{SystemTable, is_keyspace, table};

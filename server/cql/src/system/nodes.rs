@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use uuid::Uuid;
 use trefoil_meta::metadata::ClusterState;
+use trefoil_meta::ring::{Node, Ring};
 use trefoil_model::cold::ColdSort;
 use trefoil_model::{NodeId, Value};
-use trefoil_meta::ring::{Node, Ring};
+use uuid::Uuid;
 
 use super::Facts;
 use super::fields::{Fields, text, texts};

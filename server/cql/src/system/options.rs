@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use trefoil_meta::cql::spelling;
 use trefoil_meta::metadata::ClusterState;
+use trefoil_meta::ring::{Factors, Ring};
 use trefoil_model::cold::CollectMap;
 use trefoil_model::{CompactionOptions, Index, InertOptions, InertValue, Keyspace, Table, TableOptions, Type};
-use trefoil_meta::ring::{Factors, Ring};
 
 use super::tokens::target_factors;
 

@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use trefoil_meta::cql::spelling;
 use trefoil_meta::metadata::ClusterState;
-use trefoil_model::{ColumnKind, Index, IndexKind, InertValue, Order, Table, TableOptions, Type, UserType, Value, View};
+use trefoil_model::{
+    ColumnKind, Index, IndexKind, InertValue, Order, Table, TableOptions, Type, UserType, Value, View,
+};
 
 use super::fields::{Fields, Group, text, text_map, texts};
 use super::options::{self, is_true, scalar, type_text};

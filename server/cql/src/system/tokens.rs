@@ -13,9 +13,9 @@
 
 use std::collections::BTreeMap;
 
+use trefoil_meta::ring::{Factors, RegionNumber, Ring};
 use trefoil_model::cold::CollectMap;
 use trefoil_model::{Keyspace, KeyspaceId, NodeId, Vnode};
-use trefoil_meta::ring::{Factors, RegionNumber, Ring};
 
 /// The tokens of each node that owns vnodes, in ascending order. A moving vnode counts for its new owners as soon as
 /// they coordinate its writes.

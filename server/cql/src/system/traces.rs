@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
-use uuid::{Builder, Uuid};
-use trefoil_model::Value;
 use trefoil_cluster::requests::trace::TraceStep;
+use trefoil_model::Value;
+use uuid::{Builder, Uuid};
 
 use super::catalog::{SystemTable, TRACES};
 use super::fields::{Fields, Group, text, text_map};

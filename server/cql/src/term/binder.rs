@@ -10,9 +10,9 @@ use super::inference::{Inference, Mode, arguments_of, parenthesized, parts_of};
 use super::literal;
 use super::receiver::{Receiver, Variable};
 use crate::execution::BoundValue;
-use crate::{functions, Error, Result};
 use crate::meter::Meter;
 use crate::syntax::{Expr, LiteralKind};
+use crate::{Error, Result, functions};
 
 /// The name of a `?` in a selector.
 const SELECTION: &str = "[selection]";

@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use trefoil_model::{Result, Complex, Type};
+use trefoil_cluster::requests::changes::{CellOp, removed_type};
 use trefoil_model::collection::take_apart;
 use trefoil_model::value::{assembled, compare_numerically, has_decimal_keys, validate};
-use trefoil_cluster::requests::changes::{CellOp, removed_type};
+use trefoil_model::{Complex, Result, Type};
 
 /// The position among `keys` of the one with the bytes of `wanted`, or else of the first that equals it.
 pub(crate) fn position_of_key<'a>(ty: &Type, keys: impl Iterator<Item = &'a Bytes>, wanted: &Bytes) -> Option<usize> {

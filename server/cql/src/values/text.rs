@@ -5,10 +5,10 @@ use std::net::IpAddr;
 use std::str::FromStr;
 
 use bytes::Bytes;
-use uuid::Uuid;
 use trefoil_model::calendar::Date;
 use trefoil_model::text::write_blob;
 use trefoil_model::{Type, Value};
+use uuid::Uuid;
 
 use super::decimal::parse_integer;
 use super::{Checked, Decimal, Duration, Number, is_numeric, temporal};

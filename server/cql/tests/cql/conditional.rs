@@ -1,11 +1,11 @@
 //! Conditional statements and their programs. The differential test compares many more results with Cassandra's.
 
 use bytes::Bytes;
-use trefoil_model::ColumnId;
 use trefoil_cluster::requests::changes::{CellOp, Change, ChangeOp, ClusteringRange, RowWrite};
 use trefoil_cql::ErrorKind;
 use trefoil_cql::conditional::{Condition, Guard, GuardTest, ListChange, ListEdit, Operator, Part, Program, Sum};
 use trefoil_cql::execution::Options;
+use trefoil_model::ColumnId;
 
 use crate::bench::Bench;
 

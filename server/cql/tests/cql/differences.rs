@@ -1,9 +1,9 @@
 //! Statements at the edges of what Cassandra accepts.
 
 use bytes::Bytes;
-use trefoil_meta::metadata::Level;
 use trefoil_cluster::requests::SerialLevel;
 use trefoil_cql::execution::{BoundValue, Options};
+use trefoil_meta::metadata::Level;
 
 use crate::bench::{Bench, Node, lines};
 

@@ -3,12 +3,12 @@
 
 use bytes::Bytes;
 use proptest::prelude::{ProptestConfig, Strategy, prop_assert_eq, prop_oneof, proptest};
-use trefoil_model::Timestamp;
 use trefoil_cql::execution::{BoundValue, Options};
 use trefoil_cql::modify::{Step, Writes, start_batch};
 use trefoil_cql::statement::Plan;
 use trefoil_cql::syntax::BatchKind;
 use trefoil_cql::{ErrorKind, WriteType};
+use trefoil_model::Timestamp;
 
 use crate::bench::Bench;
 

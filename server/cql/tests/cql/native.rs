@@ -8,7 +8,6 @@ use bytes::{Bytes, BytesMut};
 use proptest::collection::vec;
 use proptest::prelude::{any, prop_assert_eq, proptest};
 use proptest::sample::select;
-use trefoil_model::{Timestamp, Type};
 use trefoil_cql::execution::{BoundValue, ColumnSpec, Rows};
 use trefoil_cql::native::{
     BODY_BYTES_MAX, Batch, BatchQuery, Compression, Decoder, Envelope, Fault, Framing, HANDSHAKE_BYTES_MAX, Metadata,
@@ -16,6 +15,7 @@ use trefoil_cql::native::{
 };
 use trefoil_cql::syntax::BatchKind;
 use trefoil_cql::{Error, ErrorKind, Replies, WriteType};
+use trefoil_model::{Timestamp, Type};
 
 const FRAMINGS: [Framing; 5] = [
     Framing::Plain,

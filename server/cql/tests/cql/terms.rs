@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 use proptest::prelude::{any, proptest};
-use trefoil_model::value::compare;
-use trefoil_model::{Type, UserTypes};
 use trefoil_cql::execution::BoundValue;
 use trefoil_cql::syntax::{Expr, Literal, LiteralKind};
 use trefoil_cql::term::{Binder, Context, DIGITS_MAX, OPERANDS_MAX_BYTES, Receiver};
 use trefoil_cql::{Result, json};
+use trefoil_model::value::compare;
+use trefoil_model::{Type, UserTypes};
 
 use crate::bench::{Bench, lines};
 use crate::targets::{ROW, SCHEMA};

@@ -17,11 +17,11 @@ use tonic::Code;
 use trefoil_cql::{Error, ErrorKind, Replies, Result, WriteType, statement};
 use trefoil_proto::v1;
 
-use crate::features::schema::admin::SchemaAdmin;
-use crate::features::security::admin::roles::RoleAdmin;
 use crate::auth::{Call, Denial};
 use crate::cluster::Cluster;
 use crate::coordinate::cql::StatementResult;
+use crate::features::schema::admin::SchemaAdmin;
+use crate::features::security::admin::roles::RoleAdmin;
 use crate::metrics::outcome_name;
 use crate::runtime::erased::spawn_blocking;
 

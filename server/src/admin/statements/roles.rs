@@ -1,16 +1,16 @@
 //! Runs the statements about roles, through the operations of `trefoil role`.
 
-use trefoil_meta::metadata::{ClusterState, Level, Object, Permission, Permit, Right, Role, RoleAction, Scope};
 use trefoil_cql::execution::Rows;
 use trefoil_cql::syntax::{self, RoleOptions, RoleStatement};
 use trefoil_cql::{Error, Result, roles, system};
+use trefoil_meta::metadata::{ClusterState, Level, Object, Permission, Permit, Right, Role, RoleAction, Scope};
 use trefoil_proto::v1;
 use trefoil_proto::v1::change_role_request::Change;
 
 use super::{Executed, StatementAdmin, StatementResult, cql_error, denied};
 use crate::admin::commit::{has_level, latest_state};
-use crate::features::security::admin::roles::NewPassword;
 use crate::auth::{Call, imported};
+use crate::features::security::admin::roles::NewPassword;
 
 const SUPERUSER: Permit = Permit { permission: Permission::Right(Right::Admin), scope: Scope::Everything };
 

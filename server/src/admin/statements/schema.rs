@@ -1,16 +1,16 @@
 //! Runs one DDL statement or TRUNCATE.
 
-use trefoil_meta::cql::Item;
 use trefoil_cluster::ddl::{Plan, RegionMap, plan};
 use trefoil_cql::{Error, Result, ddl};
+use trefoil_meta::cql::Item;
 
 use super::{Executed, StatementAdmin, StatementResult, cql_error, denied, off_lane};
 use crate::admin::access::hide_plan;
 use crate::admin::commit::{applied_everywhere, latest_state};
+use crate::auth::Call;
 use crate::features::schema::admin::removals::Removals;
 use crate::features::schema::admin::script::{FOLLOW_PLAN, authorize, new_id};
 use crate::features::schema::admin::{APPLY_TIMEOUT, PROPOSE_TIMEOUT, refused};
-use crate::auth::Call;
 use crate::metadata_log::ProposeError;
 
 impl StatementAdmin {

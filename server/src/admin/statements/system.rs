@@ -9,23 +9,23 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::net::lookup_host;
 use tokio::time::timeout;
-use uuid::Uuid;
-use trefoil_meta::metadata::{ClusterState, Epoch, Object};
-use trefoil_model::{Instant, NodeId};
-use trefoil_meta::ring::NodeState;
 use trefoil_cql::Result;
 use trefoil_cql::describe::Describer;
 use trefoil_cql::execution::{Options, Rows};
 use trefoil_cql::select::Select;
 use trefoil_cql::syntax::Describe;
 use trefoil_cql::system::{self, Facts, Member, SystemTable, Viewer};
+use trefoil_meta::metadata::{ClusterState, Epoch, Object};
+use trefoil_meta::ring::NodeState;
+use trefoil_model::{Instant, NodeId};
+use uuid::Uuid;
 
 use super::{denied, off_lane, trace_tables, view_builds};
-use crate::features::diagnosis::admin::questions::Questions;
-use crate::features::status::admin::indexes;
 use crate::auth::Call;
 use crate::clock;
 use crate::cluster::Cluster;
+use crate::features::diagnosis::admin::questions::Questions;
+use crate::features::status::admin::indexes;
 
 /// How long the address of a DNS name is used before the name is resolved again.
 const NAME_LIFETIME: Duration = Duration::from_secs(5);

@@ -4,21 +4,21 @@ use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
-use uuid::Uuid;
-use trefoil_model::NodeId;
-use trefoil_model::cold::CollectMap;
 use trefoil_cluster::requests::trace::TraceStep;
 use trefoil_cql::execution::{Options, Rows};
 use trefoil_cql::native::consistency;
 use trefoil_cql::select::Select;
 use trefoil_cql::system::{SystemTable, TraceSession};
 use trefoil_cql::{Error, ErrorKind, Result};
+use trefoil_model::NodeId;
+use trefoil_model::cold::CollectMap;
 use trefoil_proto::v1;
+use uuid::Uuid;
 
 use super::{SystemTables, off_lane};
-use crate::features::diagnosis::admin::traces::Traces;
 use crate::auth::Call;
 use crate::coordinate::traces::FOUND_MAX;
+use crate::features::diagnosis::admin::traces::Traces;
 
 /// One page of a query, of the traces that the caller may see. Below cluster level 3 there are none.
 pub(super) async fn rows(

@@ -3,17 +3,17 @@
 use std::time::Duration;
 
 use tonic::Status;
-use uuid::Uuid;
-use trefoil_meta::metadata::Level;
-use trefoil_model::TableId;
 use trefoil_cql::Error;
 use trefoil_cql::system::ViewBuilds;
+use trefoil_meta::metadata::Level;
+use trefoil_model::TableId;
 use trefoil_proto::convert::schema as convert;
 use trefoil_proto::v1;
+use uuid::Uuid;
 
+use crate::cluster::Cluster;
 use crate::features::diagnosis::admin::questions::Questions;
 use crate::features::status::admin::indexes;
-use crate::cluster::Cluster;
 use crate::runtime::erased::spawn_blocking;
 
 /// How long a node may take to answer. The Java driver gives a whole query two seconds.

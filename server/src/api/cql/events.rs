@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::broadcast;
-use trefoil_meta::metadata::{ClusterState, Object, Rights};
 use trefoil_cql::native::{Event, EventKind};
 use trefoil_cql::system::{self, RingEvent, RingWatcher, SchemaChange, Viewer};
+use trefoil_meta::metadata::{ClusterState, Object, Rights};
 
 use crate::admin::Admin;
 use crate::auth::{Call, sight};

@@ -19,8 +19,8 @@ use tonic_health::pb::health_server::Health;
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
 use super::SERVICES;
-use crate::features::status::admin::availability::{client_obstacle, restart_obstacle};
 use crate::coordinate::Shared;
+use crate::features::status::admin::availability::{client_obstacle, restart_obstacle};
 
 /// How often the node's state is polled.
 const POLL: Duration = Duration::from_millis(200);

@@ -65,17 +65,17 @@ use crate::admin::Admin;
 use crate::auth::Auth;
 use crate::coordinate::Lane;
 
-use data::cql;
-use crate::features::{backup, drill, events};
+use crate::features::diagnosis::grpc::{history, tables, top, traces, workload};
 use crate::features::restore::grpc::{instant_restore, partition_rewind, restore, revert, rewind, undo};
 use crate::features::ring::grpc::region_salvage;
-use crate::features::diagnosis::grpc::{history, tables, top, traces, workload};
+use crate::features::ring::grpc::ring;
+use crate::features::security::grpc::{certificates, join, roles};
+use crate::features::{backup, drill, events};
+use crate::features::{clock, limits, repair, routing, schema, settings, status, upgrade};
+use data::cql;
 pub(crate) use health::HealthService;
 pub use middleware::methods::request_memory;
 use middleware::{buffers, cluster_check, guard};
-use crate::features::{clock, status, limits, repair, routing, schema, settings, upgrade};
-use crate::features::ring::grpc::ring;
-use crate::features::security::grpc::{certificates, join, roles};
 
 /// The services that reflection lists: those of the client port.
 const SERVICES: &[&str] = &[
@@ -142,7 +142,11 @@ pub(crate) fn routes(
     let region_salvage = region_salvage::RegionSalvageService(admin.ring.clone(), lane.clone());
     let revert = revert::RevertService(admin.row_rewinds.clone(), lane.clone());
     let partitions = partition_rewind::PartitionRewindService(admin.row_rewinds.clone(), lane.clone());
-    let changes = crate::features::changes::grpc::ChangesService { lane: lane.clone(), admin: admin.clone(), health: health.clone() };
+    let changes = crate::features::changes::grpc::ChangesService {
+        lane: lane.clone(),
+        admin: admin.clone(),
+        health: health.clone(),
+    };
     let undo = undo::UndoService(admin.undos.clone(), lane);
 
     let data = data::DataService(cql.clone());

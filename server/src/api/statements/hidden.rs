@@ -10,9 +10,9 @@
 
 use std::sync::Arc;
 
-use trefoil_meta::metadata::{ClusterState, Object};
 use trefoil_cql::native::{self, ProtocolVersion, Response};
 use trefoil_cql::{statement, syntax};
+use trefoil_meta::metadata::{ClusterState, Object};
 
 use super::prepared::{Prepared, PreparedCache, alias};
 use super::rights::check_references;

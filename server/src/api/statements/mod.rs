@@ -16,12 +16,12 @@ use std::sync::Arc;
 
 use tokio::task::yield_now;
 use trefoil_cluster::coordinator::Consistency;
-use trefoil_meta::metadata::ClusterState;
 use trefoil_cluster::overload::{Charge, SMALL_BYTES};
 use trefoil_cql::execution::Options;
 use trefoil_cql::native::{Parameters, consistency};
 use trefoil_cql::statement::{self, Plan, Statement};
 use trefoil_cql::{Error, Result};
+use trefoil_meta::metadata::ClusterState;
 
 use crate::admin::Admin;
 use crate::admin::statements::Executed;

@@ -9,16 +9,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use aws_lc_rs::digest;
 use bytes::Bytes;
 use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
-use aws_lc_rs::digest;
-use trefoil_meta::metadata::ClusterState;
-use trefoil_model::{Table, Type};
 use trefoil_cql::execution::ColumnSpec;
 use trefoil_cql::native::{self, Metadata, Response};
 use trefoil_cql::statement::{Plan, Statement};
 use trefoil_cql::{Error, ErrorKind, syntax};
+use trefoil_meta::metadata::ClusterState;
+use trefoil_model::{Table, Type};
 
 use crate::coordinate::workload::Shaped;
 use crate::metadata_log::RetiredTypes;

@@ -1,8 +1,8 @@
 //! The rights that statements need. They are those of the service `Data`.
 
-use trefoil_meta::metadata::{ClusterState, Object, Right};
 use trefoil_cql::statement::{self, Plan, Statement};
 use trefoil_cql::{Error, ErrorKind, syntax, system};
+use trefoil_meta::metadata::{ClusterState, Object, Right};
 
 use crate::auth::{Call, Denial};
 

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use trefoil_meta::cql::lexer::{Dialect, Kind};
-use trefoil_meta::metadata::Level;
 use trefoil_cql::native::consistency;
 use trefoil_cql::{Error, Result};
+use trefoil_meta::cql::lexer::{Dialect, Kind};
+use trefoil_meta::metadata::Level;
 
 use super::Dispatcher;
 use crate::clock;

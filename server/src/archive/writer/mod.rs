@@ -16,8 +16,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
-use trefoil_storage::commitlog::Position;
 use trefoil_s3::ObjectStore;
+use trefoil_storage::commitlog::Position;
 
 use self::gate::Gate;
 pub(crate) use self::marks::{Mark, Marks};

@@ -19,8 +19,8 @@ use serde_json::json;
 use trefoil_model::Stamp;
 use trefoil_model::pacing::{Rate, RateLimiter};
 
-use file::RotatingFile;
 use crate::{clock, metrics};
+use file::RotatingFile;
 
 /// Most records that wait for the thread.
 const QUEUED_MAX: usize = 8_192;

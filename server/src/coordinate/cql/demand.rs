@@ -1,11 +1,11 @@
 //! Describes a statement to admission.
 
 use trefoil_cluster::coordinator::Consistency;
-use trefoil_meta::metadata::ClusterState;
-use trefoil_storage::store::Store;
 use trefoil_cql::modify::Modification;
 use trefoil_cql::select::Select;
 use trefoil_cql::statement::Plan;
+use trefoil_meta::metadata::ClusterState;
+use trefoil_storage::store::Store;
 
 use super::{Incoming, Work};
 use crate::coordinate::entrance::Demand;

@@ -8,11 +8,11 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use tonic::Code;
-use trefoil_model::NodeId;
 use trefoil_cluster::requests::TableView;
+use trefoil_convert::level;
 use trefoil_cql::native::consistency::{name as level_name, number as level_number, of_read};
 use trefoil_cql::{Error, ErrorKind, Replies, WriteType};
-use trefoil_convert::level;
+use trefoil_model::NodeId;
 use trefoil_proto::v1;
 use trefoil_proto::v1::error_detail::Kind as Detail;
 

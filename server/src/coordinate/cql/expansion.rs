@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
-use trefoil_model::{Instant, Slice, Target};
 use trefoil_cluster::requests::{Failure, ReadRequest, ReadTarget};
 use trefoil_cql::modify::{Writes, write_bytes};
+use trefoil_model::{Instant, Slice, Target};
 
 use super::read::Waiting;
 use super::request::Request;

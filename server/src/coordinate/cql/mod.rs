@@ -21,8 +21,6 @@ mod write;
 use std::sync::Arc;
 
 use trefoil_cluster::coordinator::Consistency;
-use trefoil_meta::metadata::ClusterState;
-use trefoil_model::Stamp;
 use trefoil_cluster::overload::Caller;
 use trefoil_cluster::requests::trace::Trace;
 use trefoil_cluster::requests::{Filter, ReadRequest, SerialLevel, SerialRequest, TableView, ViewSource, WriteRequest};
@@ -31,6 +29,8 @@ use trefoil_cql::native::{Parameters, consistency};
 use trefoil_cql::statement::Plan;
 use trefoil_cql::syntax::BatchKind;
 use trefoil_cql::{Error, modify, select};
+use trefoil_meta::metadata::ClusterState;
+use trefoil_model::Stamp;
 use trefoil_proto::v1;
 
 use super::admission::Permit;

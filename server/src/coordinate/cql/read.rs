@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use trefoil_cluster::coordinator::PlainRows;
-use trefoil_model::ReadCost;
 use trefoil_cluster::requests::{Allowance, Cause, Failure, Filter, ReadRequest, ResultPage, SerialLevel, ViewSource};
 use trefoil_cql::{Error, modify, select};
+use trefoil_model::ReadCost;
 
 use super::errors::{self, Access, Fault};
 use super::request::Request;

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use trefoil_model::{Stamp, Timestamp};
 use trefoil_cluster::requests::trace::{Trace, steps};
 use trefoil_cql::execution::{EncodedRows, Rows};
 use trefoil_cql::native::Response;
 use trefoil_cql::system::SchemaChange;
+use trefoil_model::{Stamp, Timestamp};
 use trefoil_proto::v1::RowForm;
 
 use super::errors::Fault;

@@ -2,11 +2,11 @@
 
 use tokio::sync::OwnedSemaphorePermit;
 use tonic::Code;
-use trefoil_model::{Instant, ReadCost};
 use trefoil_cluster::overload::{Charge, SMALL_BYTES};
 use trefoil_cluster::requests::Allowance;
 use trefoil_cql::execution::{EncodedRows, Rows};
 use trefoil_cql::{Error, WriteType};
+use trefoil_model::{Instant, ReadCost};
 use trefoil_proto::v1;
 
 use super::errors::{self, Access, Fault};

@@ -1,6 +1,8 @@
 //! The operations of statements that the core answers by a callback: conditional writes, serial reads, logged batches.
 
-use trefoil_cluster::requests::{Cause, Coordinator, Effect, Failure, ReadRequest, SerialLevel, SerialRequest, SerialResult, WriteRequest};
+use trefoil_cluster::requests::{
+    Cause, Coordinator, Effect, Failure, ReadRequest, SerialLevel, SerialRequest, SerialResult, WriteRequest,
+};
 use trefoil_cql::WriteType;
 use trefoil_cql::modify::AppliedResult;
 use trefoil_cql::native::consistency;

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::sync::OwnedSemaphorePermit;
-use trefoil_model::Stamp;
 use trefoil_cluster::requests::{Coordinator, Effect, Failure, Host, WriteRequest, WriteResult};
 use trefoil_cql::WriteType;
 use trefoil_cql::modify::Writes;
+use trefoil_model::Stamp;
 
 use super::errors::{self, Access};
 use super::request::Request;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use prost::Message;
-use trefoil_model::{PartitionKey, TableId};
 use trefoil_cluster::requests::WriteRequest;
+use trefoil_model::{PartitionKey, TableId};
 use trefoil_proto::v1;
 use trefoil_proto::v1::pipe_answer::Result as Answer;
 

@@ -1,12 +1,12 @@
 //! Describes an unresolved operation to admission.
 
 use trefoil_cluster::coordinator::Consistency;
-use trefoil_meta::metadata::ClusterState;
-use trefoil_storage::store::Store;
 use trefoil_convert::level;
+use trefoil_meta::metadata::ClusterState;
 use trefoil_proto::v1;
 use trefoil_proto::v1::pipe_operation::Op as Operation;
 use trefoil_proto::v1::read_request::Target;
+use trefoil_storage::store::Store;
 
 use super::table;
 use crate::coordinate::entrance::Demand;

@@ -1,9 +1,9 @@
 //! Resolves the guards of a conditional write against its table.
 
-use trefoil_model::{Column, Table, Type};
-use trefoil_cql::conditional::{Condition, Guard, GuardTest, Operator, Part};
-use trefoil_proto::convert::{Result, value};
 use trefoil_convert::key;
+use trefoil_cql::conditional::{Condition, Guard, GuardTest, Operator, Part};
+use trefoil_model::{Column, Table, Type};
+use trefoil_proto::convert::{Result, value};
 use trefoil_proto::v1::condition::Operator as WireOperator;
 use trefoil_proto::v1::guard::Kind;
 use trefoil_proto::v1::value::Kind as ValueKind;

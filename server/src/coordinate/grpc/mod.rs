@@ -20,10 +20,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use trefoil_meta::metadata::ClusterState;
-use trefoil_model::Instant;
 use trefoil_cluster::overload::Caller;
 use trefoil_cluster::requests::Failure;
+use trefoil_meta::metadata::ClusterState;
+use trefoil_model::Instant;
 use trefoil_proto::v1;
 use trefoil_proto::v1::pipe_operation::Op as Operation;
 

@@ -1,8 +1,8 @@
 //! The paging state of a page that was shortened after it had been read.
 
 use trefoil_cluster::coordinator::{PagingState, ResultRow, Resume, Start};
-use trefoil_model::{PagePosition, RowPosition, Slice, Target};
 use trefoil_cluster::requests::{ReadRequest, ReadTarget};
+use trefoil_model::{PagePosition, RowPosition, Slice, Target};
 
 /// Where `read` continues after `rows`, which are the first rows of its page.
 pub(super) fn after(read: &ReadRequest, rows: &[ResultRow]) -> PagingState {

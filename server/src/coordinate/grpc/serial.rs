@@ -1,10 +1,12 @@
 //! Resolves conditional writes, serial reads and logged batches, and encodes their results.
 
 use prost::Message;
-use trefoil_model::{ReadCost, Stamp, Target};
-use trefoil_cluster::requests::{Failure, ReadRequest, ReadTarget, SerialLevel, SerialRequest, SerialResult, WriteRequest};
-use trefoil_cql::conditional::Program;
+use trefoil_cluster::requests::{
+    Failure, ReadRequest, ReadTarget, SerialLevel, SerialRequest, SerialResult, WriteRequest,
+};
 use trefoil_convert::{level, read};
+use trefoil_cql::conditional::Program;
+use trefoil_model::{ReadCost, Stamp, Target};
 use trefoil_proto::v1::conditional_write_result::Result as Decision;
 use trefoil_proto::v1::pipe_answer::Result as Answer;
 use trefoil_proto::v1::{self, InvalidDetail};

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot;
 use trefoil_cluster::coordinator::ReadGuards;
-use trefoil_model::{ClusteringKey, ColumnKind, Direction, Slice, Target};
 use trefoil_cluster::requests::trace::Trace;
 use trefoil_cluster::requests::{Allowance, Cause, Failure, ReadRequest, ReadTarget, WriteBody, WriteRequest};
 use trefoil_cql::conditional::{READ_BYTES_MAX, rows_with_needed_keys, use_stored_keys};
 use trefoil_cql::modify::has_equal_keys;
+use trefoil_model::{ClusteringKey, ColumnKind, Direction, Slice, Target};
 
 use super::read::{Reader, Receiver};
 use crate::coordinate::host;

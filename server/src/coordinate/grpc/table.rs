@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use trefoil_cluster::requests::TableView;
 use trefoil_meta::metadata::ClusterState;
 use trefoil_model::Table;
-use trefoil_cluster::requests::TableView;
 use trefoil_proto::convert::schema;
 use trefoil_proto::v1;
 

@@ -3,12 +3,12 @@
 use std::cell::Cell;
 use std::sync::Arc;
 
-use trefoil_meta::metadata::ClusterState;
-use trefoil_model::{Instant, PartitionKey, Stamp, Table, TableId, Timestamp};
 use trefoil_cluster::requests::changes::Change;
 use trefoil_cluster::requests::{Pinned, TableView, WriteBody, WriteRequest};
-use trefoil_cql::modify::{has_equal_keys, unite_equal_keys};
 use trefoil_convert::{counter, key, level, mutation};
+use trefoil_cql::modify::{has_equal_keys, unite_equal_keys};
+use trefoil_meta::metadata::ClusterState;
+use trefoil_model::{Instant, PartitionKey, Stamp, Table, TableId, Timestamp};
 use trefoil_proto::convert::schema;
 use trefoil_proto::v1;
 use trefoil_proto::v1::pipe_answer::Result as Answer;

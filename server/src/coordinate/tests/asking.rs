@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use trefoil_model::codec::{Record, RecordKind};
-use trefoil_meta::metadata::ClusterState;
-use trefoil_model::{Direction, NodeId, PartitionKey, ReadCommand, Slice, Stamp, Table, Target};
 use trefoil_convert::{key, mutation, peer};
+use trefoil_meta::metadata::ClusterState;
+use trefoil_model::codec::{Record, RecordKind};
+use trefoil_model::{Direction, NodeId, PartitionKey, ReadCommand, Slice, Stamp, Table, Target};
 use trefoil_proto::convert::schema;
 use trefoil_proto::v1;
 use trefoil_proto::v1::peer_operation::Op;

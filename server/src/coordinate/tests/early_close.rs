@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use tokio::runtime::Handle;
 use trefoil_model::Stamp;
+use trefoil_proto::v1::Consistency;
 use trefoil_storage::vfs::Vfs;
 use trefoil_storage::vfs::memory::MemoryVfs;
-use trefoil_proto::v1::Consistency;
 
 use super::site::{Site, answer, write};
 use crate::clock;

@@ -1,9 +1,9 @@
 //! The reads of change streams.
 
 use tonic::Code;
-use trefoil_model::{Fragment, NodeId, Slice, Target, TokenRange};
 use trefoil_cluster::overload::Caller;
 use trefoil_cluster::requests::{ReadTarget, TableView};
+use trefoil_model::{Fragment, NodeId, Slice, Target, TokenRange};
 use trefoil_proto::v1;
 use trefoil_proto::v1::peer_operation::Op;
 use trefoil_proto::v1::peer_reply::Result as PeerResult;

@@ -17,7 +17,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 use tonic::Code;
-use uuid::Uuid;
 use trefoil_meta::metadata::Entry;
 use trefoil_model::{DropTable, NodeId, TableId, TruncateTable};
 use trefoil_proto::v1;
@@ -26,6 +25,7 @@ use trefoil_proto::v1::peer_operation::Op;
 use trefoil_proto::v1::peer_reply::Result as PeerResult;
 use trefoil_proto::v1::pipe_answer::Result as Answer;
 use trefoil_proto::v1::pipe_operation::Op as Operation;
+use uuid::Uuid;
 
 use asking::Asking;
 use site::{Site, error_of, multi_get, write};

@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use tonic::Code;
-use trefoil_model::codec::{CheckedRecord, RecordKind};
 use trefoil_cluster::hints::{Hint, Place};
+use trefoil_model::codec::{CheckedRecord, RecordKind};
 use trefoil_model::{MutationName, NodeId};
 use trefoil_proto::v1;
 use trefoil_proto::v1::Consistency;

@@ -10,19 +10,22 @@ use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot, watch};
 use tonic::Status;
-use uuid::Uuid;
-use trefoil_model::codec::{CheckedRecord, RecordKind};
 use trefoil_meta::metadata::{Birth, ClusterState, Entry, Epoch, Level, Member, apply, birth_at};
-use trefoil_model::{ColumnDefinition, ColumnKind, CreateKeyspace, CreateTable, Direction, Identity, NodeId, ReadCommand, Slice, Stamp, TableId, TableOptions, Target, Timestamp, Type, VnodeBits};
-use trefoil_storage::received::namer::{HybridClock, Namer};
 use trefoil_meta::ring::Zone;
-use trefoil_storage::store::{Access, Store, StoreOptions, TableSpec};
-use trefoil_storage::vfs::memory::MemoryVfs;
-use trefoil_proto::{convert, v1};
+use trefoil_model::codec::{CheckedRecord, RecordKind};
+use trefoil_model::{
+    ColumnDefinition, ColumnKind, CreateKeyspace, CreateTable, Direction, Identity, NodeId, ReadCommand, Slice, Stamp,
+    TableId, TableOptions, Target, Timestamp, Type, VnodeBits,
+};
 use trefoil_proto::v1::peer_operation::Op;
 use trefoil_proto::v1::peer_reply::Result as PeerResult;
 use trefoil_proto::v1::pipe_answer::Result as Answer;
 use trefoil_proto::v1::pipe_operation::Op as Operation;
+use trefoil_proto::{convert, v1};
+use trefoil_storage::received::namer::{HybridClock, Namer};
+use trefoil_storage::store::{Access, Store, StoreOptions, TableSpec};
+use trefoil_storage::vfs::memory::MemoryVfs;
+use uuid::Uuid;
 
 use crate::clock::{self, TrustedClock};
 use crate::coordinate::{Admission, Lane, LaneHandle, Limits, Naming, Reply, Shared};
@@ -177,7 +180,8 @@ impl Site {
         let stamp = Stamp(1);
         let default_timestamp = Some(Timestamp(timestamp));
         let context = trefoil_convert::mutation::WriteContext { table, stamp, default_timestamp, request_id: b"" };
-        let mutation = trefoil_convert::mutation::mutation(&context, key.clone(), mutation("all", row, value).changes).unwrap();
+        let mutation =
+            trefoil_convert::mutation::mutation(&context, key.clone(), mutation("all", row, value).changes).unwrap();
         let kind = RecordKind::Nameless { composer: NodeId(2), known_through: Stamp(0) };
         let record = CheckedRecord::encode(kind, table.keyspace, stamp, &mutation);
         let store = store(&state);

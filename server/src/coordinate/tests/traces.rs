@@ -12,8 +12,8 @@ use trefoil_proto::v1::peer_operation::Op;
 use trefoil_proto::v1::peer_reply::Result as PeerResult;
 use trefoil_proto::v1::pipe_answer::Result as Answer;
 
-use tokio::sync::oneshot;
 use crate::coordinate::workload::Shaped;
+use tokio::sync::oneshot;
 
 use super::site::{self, OWN, Site};
 use crate::clock;

@@ -15,8 +15,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use trefoil_model::ReadCost;
 use trefoil_cluster::requests::{Cause, Failure, SerialResult};
+use trefoil_model::ReadCost;
 
 use super::admission::Permit;
 use crate::clock;

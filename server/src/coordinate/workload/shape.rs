@@ -3,10 +3,10 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
-use trefoil_meta::metadata::ClusterState;
-use trefoil_model::{Keyspace, Table, TableId, fingerprint};
 use trefoil_cql::statement::{self, Plan, Statement};
 use trefoil_cql::syntax::{BatchKind, NORMALIZED_BYTES_MAX};
+use trefoil_meta::metadata::ClusterState;
+use trefoil_model::{Keyspace, Table, TableId, fingerprint};
 use trefoil_proto::v1::pipe_operation::Op as Operation;
 use trefoil_proto::v1::read_request::Target;
 

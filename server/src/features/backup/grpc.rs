@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use tonic::{Request, Response, Status};
-use uuid::Uuid;
 use trefoil_proto::v1;
 use trefoil_proto::v1::backup_damage_server::BackupDamage;
 use trefoil_proto::v1::backup_server::Backup;
+use uuid::Uuid;
 
 use crate::admin::{BackupAdmin, access};
 use crate::api::grpc::middleware::guard;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use trefoil_model::Stamp;
 use trefoil_cluster::requests::open_batches;
+use trefoil_model::Stamp;
 
 use crate::clock;
 use crate::coordinate::Lane;

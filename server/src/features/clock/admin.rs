@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use tonic::Status;
 use trefoil_meta::metadata::Level;
-use trefoil_model::{NodeId, Stamp};
 use trefoil_model::catch_up::CatchUp;
+use trefoil_model::{NodeId, Stamp};
 use trefoil_proto::v1;
 
-use crate::features::status::admin::reports::NodeReports;
 use crate::clock;
 use crate::cluster::Cluster;
+use crate::features::status::admin::reports::NodeReports;
 
 /// How long the answer waits for heartbeats to carry a catch-up to the other nodes.
 const SPREAD_TIMEOUT: Duration = Duration::from_secs(5);

@@ -8,18 +8,18 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use prost::Message;
 use tonic::Status;
-use uuid::Uuid;
 use trefoil_meta::metadata::{ClusterState, Level};
 use trefoil_model::cold::ColdSort;
 use trefoil_model::{KeyspaceId, NodeId, TableId};
 use trefoil_proto::convert::schema::table_id_to_model;
 use trefoil_proto::v1;
 use trefoil_proto::v1::drill_call::Action;
+use uuid::Uuid;
 
-use crate::features::backup::admin::{BackupAdmin, refused, scope_named, with_bucket_timeout};
 use crate::admin::fan_out::ask_each;
 use crate::admin::names::{data_members, table_name};
 use crate::cluster::Cluster;
+use crate::features::backup::admin::{BackupAdmin, refused, scope_named, with_bucket_timeout};
 use crate::features::drill::job::Drills;
 use crate::runtime::erased::spawn_blocking;
 
@@ -176,8 +176,8 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
     use trefoil_meta::metadata::{Birth, Entry, Member, apply, birth_at};
-    use trefoil_model::{ColumnDefinition, ColumnKind, CreateKeyspace, CreateTable, TableOptions, Type, VnodeBits};
     use trefoil_meta::ring::Zone;
+    use trefoil_model::{ColumnDefinition, ColumnKind, CreateKeyspace, CreateTable, TableOptions, Type, VnodeBits};
     use trefoil_proto::convert::schema::table_id;
 
     use super::*;

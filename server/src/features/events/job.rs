@@ -11,13 +11,13 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tonic::Status;
-use trefoil_meta::events::{Event, Journal, Topic, changes};
 use trefoil_cluster::liveness::{State, View};
+use trefoil_meta::events::{Event, Journal, Topic, changes};
 use trefoil_meta::metadata::{ClusterState, Level};
 use trefoil_model::cold::CollectMap;
 use trefoil_model::{Instant, NodeId, Stamp};
-use trefoil_storage::vfs::Vfs;
 use trefoil_proto::v1::CallKind;
+use trefoil_storage::vfs::Vfs;
 
 use crate::clock;
 use crate::cluster::Cluster;

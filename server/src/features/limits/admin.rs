@@ -7,9 +7,9 @@ use trefoil_proto::convert::limits as convert;
 use trefoil_proto::v1;
 
 use crate::admin::commit::commit_everywhere;
-use crate::features::schema;
 use crate::auth::Call;
 use crate::cluster::Cluster;
+use crate::features::schema;
 
 /// Shows and changes the traffic limits.
 pub(crate) struct LimitsAdmin {

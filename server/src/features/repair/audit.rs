@@ -11,14 +11,14 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join_all};
 use tonic::Status;
-use trefoil_meta::metadata::RepairJob;
-use trefoil_model::Stamp;
-use trefoil_storage::received::Slice;
 use trefoil_cluster::repair::audit::{Action, Audit, Call, Input, Local, Replies, Serving, Sessions, Standing};
 use trefoil_cluster::repair::extent::Extent;
 use trefoil_cluster::repair::outcome::{AuditOutcome, AuditTask};
+use trefoil_meta::metadata::RepairJob;
+use trefoil_model::Stamp;
 use trefoil_proto::v1;
 use trefoil_s3::ByteRate;
+use trefoil_storage::received::Slice;
 
 use crate::clock;
 use crate::cluster::Cluster;

@@ -7,11 +7,11 @@ use tonic::{Request, Response, Status};
 use trefoil_proto::v1;
 use trefoil_proto::v1::repair_server::Repair;
 
-use crate::features::repair::admin::conflicts::with_conflicts;
 use crate::admin::{RepairAdmin, access};
 use crate::api::grpc::middleware::guard;
 use crate::api::grpc::service::{apply, service};
 use crate::auth::Call;
+use crate::features::repair::admin::conflicts::with_conflicts;
 
 pub(crate) struct RepairService(pub(crate) Arc<RepairAdmin>);
 

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio::task::JoinError;
-use trefoil_model::codec::CheckedRecord;
 use trefoil_meta::metadata::{ClusterState, Entry, Epoch, RepairChange};
+use trefoil_model::codec::CheckedRecord;
 use trefoil_model::{Instant, TableId, Vnode};
 
 use crate::clock;

@@ -16,11 +16,11 @@ use futures_util::future::join_all;
 use prost::Message;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
+use trefoil_certs::{ISSUER_FILE, NodeIssuer, NodeKey, Validity, fingerprint, now_s};
 use trefoil_meta::metadata::{Fingerprint, Level};
 use trefoil_model::NodeId;
 use trefoil_model::cold::ColdSort;
 use trefoil_model::pacing::backoff;
-use trefoil_certs::{ISSUER_FILE, NodeIssuer, NodeKey, Validity, fingerprint, now_s};
 use trefoil_proto::v1::certificate_call::Action;
 use trefoil_proto::v1::{CallKind, CertificateCall, IssueCertificate, IssuerKeys};
 

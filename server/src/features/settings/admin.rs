@@ -11,11 +11,11 @@ use trefoil_model::cold::{ColdSort, CollectMap};
 use trefoil_proto::v1;
 
 use crate::admin::commit::commit_everywhere;
-use crate::features::diagnosis::admin::questions::Questions;
 use crate::admin::fan_out::REPORT_TIMEOUT;
 use crate::admin::names::{known_node, members};
 use crate::auth::Call;
 use crate::cluster::Cluster;
+use crate::features::diagnosis::admin::questions::Questions;
 use crate::settings::{Catalog, NodeValues, Source, compare, must_agree, risk};
 
 /// The most settings in one change. This many fit into its audit record.

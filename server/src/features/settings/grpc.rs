@@ -8,10 +8,10 @@ use trefoil_proto::v1::bundle_server::Bundle;
 use trefoil_proto::v1::settings_server::Settings;
 
 use crate::admin::SettingsAdmin;
-use crate::features::diagnosis::admin::metrics_text;
 use crate::api::grpc::middleware::guard;
 use crate::api::grpc::service::{apply, service};
 use crate::cluster::Cluster;
+use crate::features::diagnosis::admin::metrics_text;
 
 pub(crate) struct SettingsService(pub(crate) Arc<SettingsAdmin>);
 

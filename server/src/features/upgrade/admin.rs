@@ -22,8 +22,8 @@ use trefoil_proto::v1;
 
 use crate::admin::commit::applied_everywhere;
 use crate::admin::names::known_node;
-use crate::features::status::admin::reports::NodeReports;
 use crate::cluster::Cluster;
+use crate::features::status::admin::reports::NodeReports;
 
 /// How long the metadata log may take for each of the two entries.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);

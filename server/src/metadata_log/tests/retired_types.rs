@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use uuid::Uuid;
 use trefoil_meta::metadata::{ClusterState, Entry, Epoch, apply};
 use trefoil_model::TableId;
+use uuid::Uuid;
 
 use super::{propose, seed};
 use crate::in_process::{Nodes, PATIENCE};

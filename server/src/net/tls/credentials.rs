@@ -15,9 +15,9 @@ use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, RootCertStore, ServerConfig, SupportedProtocolVersion};
+use trefoil_certs::{self as certs, Description, Holder};
 use trefoil_meta::metadata::PinnedAuthority;
 use trefoil_model::NodeId;
-use trefoil_certs::{self as certs, Description, Holder};
 
 use super::refusal::explain;
 use super::{TlsConfig, TlsError};

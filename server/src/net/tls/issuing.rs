@@ -11,8 +11,8 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
 
-use trefoil_meta::metadata::PinnedAuthority;
 use trefoil_certs::{NodeIssuer, NodeKey, Validity};
+use trefoil_meta::metadata::PinnedAuthority;
 
 use super::credentials::{Credentials, Files};
 use super::{Tls, TlsConfig, issuer_keys};

@@ -14,8 +14,8 @@ use std::task::{Context, Poll};
 use futures_util::task::AtomicWaker;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use trefoil_meta::metadata::{CertificateFacts, Revocations};
 use trefoil_certs::{Description, Holder, now_s};
+use trefoil_meta::metadata::{CertificateFacts, Revocations};
 use trefoil_proto::v1::SeenCertificate;
 
 /// The maximum number of certificates that a node remembers. Beyond that it forgets the one that has not connected for

@@ -34,8 +34,8 @@ use rustls::pki_types::ServerName;
 use tokio::io::BufReader;
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, client};
-use trefoil_model::NodeId;
 use trefoil_certs::{self as certs, Description, Holder, Validity};
+use trefoil_model::NodeId;
 use trefoil_proto::v1::SeenCertificate;
 
 use credentials::{Credentials, Files};

@@ -12,8 +12,8 @@ use rcgen::{
 };
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
-use trefoil_model::NodeId;
 use trefoil_certs::{Authority, Directory, Validity, now_s, read_certificates};
+use trefoil_model::NodeId;
 
 use super::credentials::Files;
 use super::refusal::{Reason, Refusals};

@@ -10,8 +10,8 @@ use futures_util::FutureExt;
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf, duplex};
 use tokio::net::TcpListener;
 use trefoil_meta::metadata::{Birth, Level, Member, birth_at};
-use trefoil_model::{NodeId, VnodeBits};
 use trefoil_meta::ring::Zone;
+use trefoil_model::{NodeId, VnodeBits};
 use trefoil_proto::v1::{Hello, PeerOperation, PeerReply, peer_operation};
 
 use super::*;

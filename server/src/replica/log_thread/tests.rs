@@ -3,14 +3,14 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use tokio::sync::mpsc;
-use trefoil_model::codec::CheckedRecord;
 use trefoil_model::Durability::{Commit, Periodic};
+use trefoil_model::codec::CheckedRecord;
 use trefoil_model::{Durability, ReadCommand, Stamp, Target};
 use trefoil_storage::store::Access;
 use trefoil_storage::vfs::memory::MemoryVfs;
 
-use super::*;
 use super::super::{Arrivals, Completion, Judgement, Outcome, Ticket};
+use super::*;
 use crate::clock;
 use crate::replica::background::Background;
 use crate::replica::empty_store::identity;

@@ -4,8 +4,8 @@
 //! the second case its directory is what the operator had given up on, so it is kept.
 
 use trefoil_meta::metadata::{ClusterState, Level};
-use trefoil_model::NodeId;
 use trefoil_meta::ring::NodeState;
+use trefoil_model::NodeId;
 use trefoil_proto::v1::{NodeFate, NodeRecord};
 
 /// The history merges a loss into one that is minutes older, so a node that knows of a loss may have missed a part of

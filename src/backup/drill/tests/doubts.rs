@@ -1,10 +1,13 @@
 //! Moves, TRUNCATE and backdated writes during a drill: they explain a difference, and do not prevent a proof.
 
-use uuid::Uuid;
-use trefoil_meta::metadata::{Entry, Plan, PlanStart, ReplicasMerged, RestoreBegun, Rewind, RewoundTable, Target, TopologyChange, UndoBegun, UndoNotice};
 use crate::naive::{TABLE, delete_rows, rows, value};
-use trefoil_model::{Stamp, TableId};
+use trefoil_meta::metadata::{
+    Entry, Plan, PlanStart, ReplicasMerged, RestoreBegun, Rewind, RewoundTable, Target, TopologyChange, UndoBegun,
+    UndoNotice,
+};
 use trefoil_meta::ring::{Phase, Zone};
+use trefoil_model::{Stamp, TableId};
+use uuid::Uuid;
 
 use super::history::History;
 use super::{CANARY, begin, drill, plan};

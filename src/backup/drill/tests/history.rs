@@ -3,16 +3,20 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use uuid::Uuid;
-use trefoil_model::codec::{CheckedRecord, RecordKind};
-use trefoil_storage::compaction::Unpaced;
-use trefoil_meta::metadata::{Birth, ClusterState, Entry, Epoch, Level, Member, apply, birth_at};
 use crate::naive::{CLUSTERING, TABLE, delete_rows, deletion, partition_key, rows, static_value, value};
-use trefoil_model::{Cell, CellKind, ColumnDefinition, ColumnId, ColumnKind, CompactionOptions, Complex, CreateKeyspace, CreateTable, Durability, Identity, KeyspaceId, LiveColumns, Mutation, MutationName, NodeId, Row, Stamp, TableId, TableOptions, Timestamp, Timestamps, TruncateTable, Type, VnodeBits};
+use bytes::Bytes;
+use trefoil_meta::metadata::{Birth, ClusterState, Entry, Epoch, Level, Member, apply, birth_at};
 use trefoil_meta::ring::Zone;
+use trefoil_model::codec::{CheckedRecord, RecordKind};
+use trefoil_model::{
+    Cell, CellKind, ColumnDefinition, ColumnId, ColumnKind, CompactionOptions, Complex, CreateKeyspace, CreateTable,
+    Durability, Identity, KeyspaceId, LiveColumns, Mutation, MutationName, NodeId, Row, Stamp, TableId, TableOptions,
+    Timestamp, Timestamps, TruncateTable, Type, VnodeBits,
+};
+use trefoil_storage::compaction::Unpaced;
 use trefoil_storage::store::{Content, Store, StoreOptions, TableSpec};
 use trefoil_storage::vfs::memory::MemoryVfs;
+use uuid::Uuid;
 
 pub(super) const NODE: NodeId = NodeId(1);
 

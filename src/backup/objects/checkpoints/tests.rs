@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use uuid::Uuid;
 use trefoil_model::{KeyspaceId, NodeId, Stamp};
+use uuid::Uuid;
 
 use super::{CHECKPOINT_TAG, CheckpointSchedule, LogGrowth, checkpoint_id};
 use crate::objects::mark::Retention;

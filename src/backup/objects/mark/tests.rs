@@ -4,10 +4,10 @@
 use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::*;
-use trefoil_storage::commitlog::Position;
 use trefoil_meta::metadata::{Birth, Entry, Epoch, Level, Member, TopologyChange, apply, birth_at};
-use trefoil_model::{KeyspaceId, NodeId, TableId, VnodeBits};
 use trefoil_meta::ring::Zone;
+use trefoil_model::{KeyspaceId, NodeId, TableId, VnodeBits};
+use trefoil_storage::commitlog::Position;
 use trefoil_storage::sstable::SstableMeta;
 
 use super::*;

@@ -6,9 +6,9 @@
 //! ```
 
 use bytes::Bytes;
-use uuid::Uuid;
-use trefoil_model::{Result, ClusteringKey, Stamp, TableId};
 use trefoil_model::codec::varint::{Reader, put_bytes, put_varint};
+use trefoil_model::{ClusteringKey, Result, Stamp, TableId};
+use uuid::Uuid;
 
 const ENTRY_LEAST_BYTES: usize = 26;
 

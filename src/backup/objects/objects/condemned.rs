@@ -17,9 +17,9 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use uuid::Uuid;
 use trefoil_model::codec::varint::{put_bytes, put_varint};
-use trefoil_model::{Stamp, Error, Result};
+use trefoil_model::{Error, Result, Stamp};
+use uuid::Uuid;
 
 use super::object::{Kind, damaged, open_bare, seal};
 use crate::objects::layout;

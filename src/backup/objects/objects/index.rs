@@ -5,10 +5,10 @@
 //! ```
 
 use bytes::Bytes;
-use uuid::Uuid;
-use trefoil_model::{Result, Stamp};
 use trefoil_model::codec::varint::{put_bytes, put_varint};
 use trefoil_model::cold::ColdSort;
+use trefoil_model::{Result, Stamp};
+use uuid::Uuid;
 
 use super::manifest::{Manifest, Scope};
 use super::object::{Kind, damaged, open_bare, seal};

@@ -10,9 +10,9 @@
 use std::fmt;
 
 use bytes::Bytes;
-use uuid::Uuid;
-use trefoil_model::{Result, NodeId, Stamp};
 use trefoil_model::codec::varint::put_bytes;
+use trefoil_model::{NodeId, Result, Stamp};
+use uuid::Uuid;
 
 use super::manifest::Scope;
 use super::object::{Kind, damaged, open_bare, seal};

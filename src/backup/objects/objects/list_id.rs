@@ -7,9 +7,9 @@
 //! The ID says which keys a list can hold, so a reader fetches only the lists that concern it. One run's lists of a
 //! partition hold ascending keys in the order of their sequence. Readers that do not know this layout read every list.
 
-use uuid::Uuid;
 use trefoil_model::codec::sha256::Sha256;
 use trefoil_model::{NodeId, Stamp};
+use uuid::Uuid;
 
 use crate::objects::needed::FILE_PARTITIONS;
 

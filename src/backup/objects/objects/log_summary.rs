@@ -13,12 +13,12 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use uuid::Uuid;
 use trefoil_model::codec::sha256::Sha256;
 use trefoil_model::codec::varint::{Reader, put_varint};
+use trefoil_model::{Corrupt, Error, KeyspaceId, NodeId, Result, Stamp};
 use trefoil_storage::commitlog::Position;
-use trefoil_model::{KeyspaceId, NodeId, Stamp, Corrupt, Error, Result};
 use trefoil_storage::received::ReceivedSets;
+use uuid::Uuid;
 
 use super::manifest::Listed;
 use super::part::{put_sets, read_sets};

@@ -4,9 +4,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use uuid::Uuid;
 use trefoil_model::codec::sha256::Sha256;
 use trefoil_model::{NodeId, Stamp};
+use uuid::Uuid;
 
 use super::index::IndexEntry;
 

@@ -9,11 +9,11 @@
 //! ```
 
 use bytes::Bytes;
-use uuid::Uuid;
-use trefoil_model::{Result, Keyspace, KeyspaceId, NodeId, Stamp, TableId};
+use trefoil_meta::metadata::ClusterState;
 use trefoil_model::codec::sha256::Sha256;
 use trefoil_model::codec::varint::{Reader, put_bytes, put_varint};
-use trefoil_meta::metadata::ClusterState;
+use trefoil_model::{Keyspace, KeyspaceId, NodeId, Result, Stamp, TableId};
+use uuid::Uuid;
 
 use super::object::{Kind, damaged, open_bare, seal};
 use crate::objects::layout;

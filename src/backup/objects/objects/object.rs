@@ -10,10 +10,10 @@
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use uuid::Uuid;
 use trefoil_model::codec::sha256::Sha256;
 use trefoil_model::codec::varint::Reader;
 use trefoil_model::{Corrupt, Error, Result};
+use uuid::Uuid;
 
 use super::manifest::Listed;
 

@@ -13,11 +13,11 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use uuid::Uuid;
-use trefoil_model::{Result, TableId};
+use trefoil_meta::metadata::{ClusterState, Epoch, Level};
 use trefoil_model::codec::sha256::Sha256;
 use trefoil_model::codec::varint::put_bytes;
-use trefoil_meta::metadata::{ClusterState, Epoch, Level};
+use trefoil_model::{Result, TableId};
+use uuid::Uuid;
 
 use super::condemned::Hold;
 use super::object::{Kind, damaged, open, open_bare, seal_as};

@@ -7,13 +7,13 @@
 //! ```
 
 use bytes::Bytes;
-use uuid::Uuid;
-use trefoil_model::{Result, KeyspaceId, NodeId, Stamp, Vnode, VnodeBits};
 use trefoil_model::codec::varint::{Reader, put_bytes, put_varint};
+use trefoil_model::{KeyspaceId, NodeId, Result, Stamp, Vnode, VnodeBits};
 use trefoil_storage::commitlog::Position;
 use trefoil_storage::received::{ReceivedSet, ReceivedSets};
 use trefoil_storage::snapshot::TableInfo;
 use trefoil_storage::sstable::SstableMeta;
+use uuid::Uuid;
 
 use super::object::{Kind, damaged, open_versioned, seal, seal_as};
 use super::sections::PartSections;

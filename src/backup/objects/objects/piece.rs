@@ -17,15 +17,15 @@
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use uuid::Uuid;
-use trefoil_model::{Result, NodeId, Stamp, VnodeBits};
 use trefoil_model::codec::CheckedRecord;
 use trefoil_model::codec::compress::{Compressor, put_delta, read_block, read_delta};
 use trefoil_model::codec::varint::{Reader, put_bytes, put_prefixed_about, put_varint};
-use trefoil_storage::commitlog::{Logged, Position};
 use trefoil_model::storage_options::Compression;
+use trefoil_model::{NodeId, Result, Stamp, VnodeBits};
+use trefoil_storage::commitlog::{Logged, Position};
 use trefoil_storage::received::ReceivedSets;
 use trefoil_storage::received::gathered::Gathered;
+use uuid::Uuid;
 
 use super::batch_checkpoint::BatchCheckpoint;
 use super::manifest::Listed;

@@ -11,9 +11,9 @@
 
 use std::collections::BTreeMap;
 
-use uuid::Uuid;
-use trefoil_model::{Result, Token, TokenRange};
 use trefoil_model::codec::varint::{Reader, put_bytes};
+use trefoil_model::{Result, Token, TokenRange};
+use uuid::Uuid;
 
 use super::sharing::Sharing;
 

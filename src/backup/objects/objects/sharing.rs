@@ -11,12 +11,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use uuid::Uuid;
-use trefoil_model::{Result, KeyspaceId, NodeId, Stamp, TableId, Vnode};
 use trefoil_model::codec::varint::{Reader, put_varint};
 use trefoil_model::codec::{CheckedRecord, RecordKind};
+use trefoil_model::{KeyspaceId, NodeId, Result, Stamp, TableId, Vnode};
 use trefoil_storage::commitlog::Position;
 use trefoil_storage::received::Slice;
+use uuid::Uuid;
 
 /// The smallest item of any list of the section.
 const ITEM_LEAST_BYTES: usize = 16;

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use uuid::Uuid;
-use trefoil_meta::metadata::{Birth, ClusterState, Entry, Level, Member, Plan, PlanStart, Target, TopologyChange, birth_at};
+use trefoil_meta::metadata::{
+    Birth, ClusterState, Entry, Level, Member, Plan, PlanStart, Target, TopologyChange, birth_at,
+};
+use trefoil_meta::ring::{Node, NodeState, Phase, Zone, assign, members_by_zone};
 use trefoil_model::{CreateKeyspace, Instant, KeyspaceId, NodeId, Stamp, Vnode, VnodeBits};
 use trefoil_storage::received::Slice;
-use trefoil_meta::ring::{Node, NodeState, Phase, Zone, assign, members_by_zone};
+use uuid::Uuid;
 
 use super::{BACKUP, CLUSTER, applied, cluster};
 use crate::objects::followed::ReachCache;

@@ -8,7 +8,10 @@ use trefoil_model::{NodeId, Stamp, Vnode};
 use trefoil_storage::received::ReceivedSet;
 
 use super::{cluster, head, manifest};
-use crate::objects::{ArchivedWrites, IndexEntry, KeyspaceReach, LeftOut, PARTIAL_TAG, PieceHead, SCHEDULED_TAG, Scope, completes_partially, is_outage, satisfying_schedule};
+use crate::objects::{
+    ArchivedWrites, IndexEntry, KeyspaceReach, LeftOut, PARTIAL_TAG, PieceHead, SCHEDULED_TAG, Scope,
+    completes_partially, is_outage, satisfying_schedule,
+};
 
 /// When the last node stops archiving, in seconds.
 const END_S: i64 = 4_000;

@@ -2,14 +2,17 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use bytes::Bytes;
-use uuid::Uuid;
+use trefoil_meta::metadata::{Birth, ClusterState, Entry, Epoch, Level, Member, VALUE_COLUMN, apply, birth_at};
+use trefoil_meta::ring::Zone;
 use trefoil_model::codec::mutation::encode_mutation;
 use trefoil_model::codec::wire::Wire;
 use trefoil_model::codec::{CheckedRecord, RecordKind};
+use trefoil_model::{
+    Cell, CellKind, ClusteringKey, ColumnDefinition, ColumnKind, CreateKeyspace, CreateTable, Deletion, InternalTable,
+    Mutation, MutationName, NodeId, PartitionKey, Row, Stamp, Table, TableId, TableOptions, Type, VnodeBits,
+};
 use trefoil_storage::commitlog::{Logged, Position};
-use trefoil_meta::metadata::{Birth, ClusterState, Entry, Epoch, Level, Member, VALUE_COLUMN, apply, birth_at};
-use trefoil_model::{Cell, CellKind, ClusteringKey, ColumnDefinition, ColumnKind, CreateKeyspace, CreateTable, Deletion, InternalTable, Mutation, MutationName, NodeId, PartitionKey, Row, Stamp, Table, TableId, TableOptions, Type, VnodeBits};
-use trefoil_meta::ring::Zone;
+use uuid::Uuid;
 
 use super::{BatchParts, BatchSearch};
 use crate::objects::objects::batch_checkpoint::{BatchCheckpoint, BatchEntry};

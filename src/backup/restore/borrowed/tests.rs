@@ -5,20 +5,26 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
-use uuid::Uuid;
+use crate::naive::{CLUSTERING, TABLE, delete_rows, partition_key, row_key, rows, value};
+use trefoil_meta::metadata::{
+    Birth, ClusterState, Entry, Epoch, Level, Member, RestoreBegun, RestoredTable, apply, birth_at,
+};
+use trefoil_meta::ring::Zone;
 use trefoil_model::codec::{CheckedRecord, RecordKind};
+use trefoil_model::{
+    ColumnDefinition, ColumnId, ColumnKind, CompactionOptions, CreateKeyspace, CreateTable, Direction, Durability,
+    Identity, KeyspaceId, LiveColumns, Merge, Mutation, MutationName, NodeId, ScanRange, Slice, Stamp, Table, TableId,
+    TableOptions, Timestamps, Type, Vnode, VnodeBits,
+};
 use trefoil_storage::commitlog::{Logged, Position};
 use trefoil_storage::compaction::Unpaced;
 use trefoil_storage::memtable::Memtable;
-use trefoil_meta::metadata::{Birth, ClusterState, Entry, Epoch, Level, Member, RestoreBegun, RestoredTable, apply, birth_at};
-use crate::naive::{CLUSTERING, TABLE, delete_rows, partition_key, row_key, rows, value};
-use trefoil_model::{ColumnDefinition, ColumnId, ColumnKind, CompactionOptions, CreateKeyspace, CreateTable, Direction, Durability, Identity, KeyspaceId, LiveColumns, Merge, Mutation, MutationName, NodeId, ScanRange, Slice, Stamp, Table, TableId, TableOptions, Timestamps, Type, Vnode, VnodeBits};
 use trefoil_storage::received::ReceivedSets;
-use trefoil_meta::ring::Zone;
 use trefoil_storage::sstable::{Access, BlockCache, FragmentStream, Sstable};
 use trefoil_storage::store::{Content, SnapshotScope, Store, StoreOptions, TableSpec};
 use trefoil_storage::vfs::Vfs;
 use trefoil_storage::vfs::memory::MemoryVfs;
+use uuid::Uuid;
 
 use crate::archive::{Mark, part_of};
 use crate::objects::objects::sections::PartSections;
@@ -383,7 +389,12 @@ fn a_table_is_not_borrowed_if_a_suspension_began_and_ended_during_the_upload_of_
     backdate(&mut world);
     let until = world.state.suspensions().suspended(TABLE).unwrap().until;
     let vnodes = world.state.ring().vnodes().collect();
-    world.change(&Entry::ReplicasMerged(trefoil_meta::metadata::ReplicasMerged { table: TABLE, until, at: until, vnodes }));
+    world.change(&Entry::ReplicasMerged(trefoil_meta::metadata::ReplicasMerged {
+        table: TABLE,
+        until,
+        at: until,
+        vnodes,
+    }));
     assert!(world.state.suspensions().suspended(TABLE).is_none());
     assert!(![B, C].map(|node| world.upload(node, (marked, purged))).contains(&0));
     assert_eq!(world.restore(&[B, C]).0, [2]);

@@ -5,21 +5,27 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use crate::naive::{
+    CLUSTERING, TABLE, any_direction, any_mutation, any_slices, deletion, partition_key, row_key, rows, value,
+};
 use parking_lot::Mutex;
 use proptest::prelude::{ProptestConfig, prop, proptest};
-use uuid::Uuid;
 use trefoil_model::codec::vnode_set::VnodeSet;
 use trefoil_model::codec::{CheckedRecord, EncodedRow, RecordKind};
+use trefoil_model::{
+    Column, ColumnId, ColumnKind, CompactionOptions, Direction, Durability, Error, Fragment, Identity, KeyspaceId,
+    Mutation, NodeId, Order, PageEnd, ReadCommand, Result, ScanRange, Slice, Stamp, Table, TableOptions, Target,
+    TokenRange, Type, View, Vnode, VnodeBits,
+};
 use trefoil_storage::compaction::Unpaced;
 use trefoil_storage::index::{ViewKeys, ViewRange};
 use trefoil_storage::memtable::Memtable;
-use crate::naive::{CLUSTERING, TABLE, any_direction, any_mutation, any_slices, deletion, partition_key, row_key, rows, value};
-use trefoil_model::{Column, ColumnId, ColumnKind, CompactionOptions, Direction, Durability, Fragment, Identity, KeyspaceId, Mutation, NodeId, Order, PageEnd, ReadCommand, ScanRange, Slice, Stamp, Table, TableOptions, Target, TokenRange, Type, View, Vnode, VnodeBits, Error, Result};
 use trefoil_storage::sstable::{Access, BlockCache, Sstable, file_name};
 use trefoil_storage::store::digest::{DigestRange, Walk};
 use trefoil_storage::store::{Content, Expected, Store, StoreOptions, TableSpec, ViewCommand, tokens_between};
 use trefoil_storage::vfs::Vfs;
 use trefoil_storage::vfs::memory::MemoryVfs;
+use uuid::Uuid;
 
 use super::{Hydration, OpenFiles, Remainder, attach_local};
 use crate::objects::StoredFile;

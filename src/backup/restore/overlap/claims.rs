@@ -6,7 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use trefoil_model::codec::{CheckedRecord, PaxosTag, RecordKind};
-use trefoil_model::{ClusteringKey, PartitionKey, PurgeBy, Table, TableId, Timestamp, Token, fingerprint, Error, Result};
+use trefoil_model::{
+    ClusteringKey, Error, PartitionKey, PurgeBy, Result, Table, TableId, Timestamp, Token, fingerprint,
+};
 
 /// The most rows that are remembered. Each takes about 50 bytes.
 const ROWS_MAX: usize = 4_000_000;

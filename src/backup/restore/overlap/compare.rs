@@ -5,10 +5,10 @@
 
 use std::collections::BTreeMap;
 
-use trefoil_model::{Result, ClusteringKey, Complex, Deletion, Fragment, LiveColumns, Row, Stream, Timestamp};
 use trefoil_model::codec::EncodedRow;
 use trefoil_model::list::{has_removal_mark, removal_mark};
 use trefoil_model::reconcile::{merge_rows, shadow_row};
+use trefoil_model::{ClusteringKey, Complex, Deletion, Fragment, LiveColumns, Result, Row, Stream, Timestamp};
 
 use super::WITHHELD_BYTES_MAX;
 use super::live::LivePartition;

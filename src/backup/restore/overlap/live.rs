@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use trefoil_model::{Result, ClusteringKey, Deletion, Fragment, PartitionKey, Ranges};
 use trefoil_model::codec::EncodedRow;
 use trefoil_model::codec::mutation::MutationParts;
 use trefoil_model::reconcile::{merge_rows, shadow_row};
+use trefoil_model::{ClusteringKey, Deletion, Fragment, PartitionKey, Ranges, Result};
 
 /// A batch is full at this many bytes.
 const BATCH_BYTES: usize = 128 << 20;

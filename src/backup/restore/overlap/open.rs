@@ -4,16 +4,19 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use uuid::Uuid;
-use trefoil_model::{Result, Cell, Direction, Fragment, InternalTable, KeyspaceId, PageEnd, PartitionKey, ReadCommand, Slice, Stamp, TableId, Target, Vnode};
+use trefoil_cluster::requests::{archived_parts, unsettled_write};
+use trefoil_meta::metadata::{ClusterState, UndoNotice, VALUE_COLUMN};
 use trefoil_model::codec::EncodedRow;
 use trefoil_model::codec::entry::{Trust, read_entry};
 use trefoil_model::codec::mutation::view::MutationView;
 use trefoil_model::codec::mutation::{MutationParts, decode_mutation};
 use trefoil_model::codec::varint::Reader;
-use trefoil_meta::metadata::{ClusterState, UndoNotice, VALUE_COLUMN};
-use trefoil_cluster::requests::{archived_parts, unsettled_write};
+use trefoil_model::{
+    Cell, Direction, Fragment, InternalTable, KeyspaceId, PageEnd, PartitionKey, ReadCommand, Result, Slice, Stamp,
+    TableId, Target, Vnode,
+};
 use trefoil_storage::store::{Access, Store};
+use uuid::Uuid;
 
 use super::LiveBatch;
 

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use trefoil_model::{Result, Direction, Fragment, ScanRange, Slice, Stamp, Timestamp, Token, TokenRange};
-use trefoil_model::codec::mutation::view::MutationView;
 use trefoil_meta::metadata::OldTimestamps;
+use trefoil_model::codec::mutation::view::MutationView;
+use trefoil_model::{Direction, Fragment, Result, ScanRange, Slice, Stamp, Timestamp, Token, TokenRange};
 use trefoil_storage::sstable::{Access, Sstable};
 
 use crate::restore::partitions::newest_timestamp;

@@ -1,8 +1,8 @@
 //! Adds up the comparisons of one table: what its undo withholds, and what it reports.
 
 use bytes::Bytes;
-use trefoil_model::{Result, ClusteringKey, PartitionKey};
 use trefoil_model::codec::wire::Wire;
+use trefoil_model::{ClusteringKey, PartitionKey, Result};
 
 use super::compare::{ChangedRow, PartitionOverlap};
 use crate::restore::adapter::{Adaptation, Withheld};

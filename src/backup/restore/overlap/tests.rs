@@ -3,13 +3,16 @@
 
 use std::collections::BTreeMap;
 
+use crate::naive::{Naive, TABLE, any_mutation_without_counters, partition_key};
 use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::{any, proptest};
 use trefoil_model::codec::EncodedRow;
 use trefoil_model::list::removal_mark;
-use crate::naive::{Naive, TABLE, any_mutation_without_counters, partition_key};
-use trefoil_model::{Cell, CellKind, ClusteringKey, ColumnId, Complex, Direction, Fragment, LiveColumns, Merge, Mutation, MutationBuilder, Row, Timestamp};
+use trefoil_model::{
+    Cell, CellKind, ClusteringKey, ColumnId, Complex, Direction, Fragment, LiveColumns, Merge, Mutation,
+    MutationBuilder, Row, Timestamp,
+};
 use trefoil_storage::sstable::FragmentStream;
 
 use super::{LiveBatch, Overlap, PartitionOverlap, Verdict};

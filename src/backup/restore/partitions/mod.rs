@@ -17,11 +17,11 @@ mod rows;
 pub(super) mod tests;
 mod write_times;
 
-pub use trefoil_model::column_match::ColumnMatch;
 pub use columns::check_rewindable;
 pub use rewrite::{Rewrite, RewriteSize};
 pub(super) use rewrite::{newest_timestamp, room, row_bytes};
 pub(super) use rows::with_timestamp;
 pub use rows::{KeyedRow, RowChange, VisibleRows, compare, visible};
+pub use trefoil_model::column_match::ColumnMatch;
 pub use write_times::{Backdating, RewriteClock, WriteTimes};
 pub(super) use write_times::{is_in_microseconds, time_of};

@@ -4,9 +4,9 @@
 //! mix of old and present rows, and never an empty partition.
 
 use bytes::Bytes;
-use trefoil_model::{Result, ClusteringKey, Deletion, Fragment, Mutation, PartitionKey, TableId, Timestamp};
 use trefoil_model::codec::EncodedRow;
 use trefoil_model::codec::mutation::RowList;
+use trefoil_model::{ClusteringKey, Deletion, Fragment, Mutation, PartitionKey, Result, TableId, Timestamp};
 
 use super::rows::{KeyedRow, with_timestamp};
 

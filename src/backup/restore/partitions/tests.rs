@@ -4,16 +4,19 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 
+use crate::naive::{self, Naive, TABLE, any_mutation_without_counters, partition_key, row_key};
 use bytes::Bytes;
 use proptest::prelude::*;
-use uuid::Uuid;
 use trefoil_model::codec::mutation::decode_mutation;
 use trefoil_model::codec::{CheckedRecord, EncodedRow, RecordKind};
-use crate::naive::{self, Naive, TABLE, any_mutation_without_counters, partition_key, row_key};
-use trefoil_model::{Cell, CellKind, Column, ColumnId, ColumnKind, Direction, Fragment, KeyspaceId, LiveColumns, Mutation, MutationName, NodeId, PartitionHeader, PurgeBy, Row, Slice, Stamp, Stream, Table, TableId, TableOptions, Timestamp, Type};
+use trefoil_model::{
+    Cell, CellKind, Column, ColumnId, ColumnKind, Direction, Fragment, KeyspaceId, LiveColumns, Mutation, MutationName,
+    NodeId, PartitionHeader, PurgeBy, Row, Slice, Stamp, Stream, Table, TableId, TableOptions, Timestamp, Type,
+};
+use uuid::Uuid;
 
-use super::*;
 use super::rewrite::newest_timestamp;
+use super::*;
 
 /// Some generated cells have expired by then, and others have not.
 const NOW_S: i64 = 100;

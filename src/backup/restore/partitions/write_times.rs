@@ -3,8 +3,8 @@
 
 use std::ops::Range;
 
-use trefoil_model::{Result, Fragment, Stamp, Stream, Timestamp, Timestamps};
 use trefoil_model::codec::{CheckedRecord, EncodedRow, RecordKind};
+use trefoil_model::{Fragment, Result, Stamp, Stream, Timestamp, Timestamps};
 
 use super::rewrite::newest_timestamp;
 

@@ -1,7 +1,7 @@
 //! Groups the sorted records by partition, and the partitions into batches of limited size.
 
-use trefoil_model::{Result, PartitionKey, Token};
 use trefoil_model::codec::{CheckedRecord, PaxosTag, Reversal};
+use trefoil_model::{PartitionKey, Result, Token};
 
 use super::scope::Scope;
 use super::spool::Sorted;

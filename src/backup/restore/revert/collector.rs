@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trefoil_model::codec::{CheckedRecord, Reversal};
-use trefoil_meta::metadata::ClusterState;
-use trefoil_model::{NodeId, Stamp, VnodeBits, fingerprint, Error, Result};
-use trefoil_storage::received::gathered::Gathered;
 use trefoil_cluster::requests::TableView;
+use trefoil_meta::metadata::ClusterState;
+use trefoil_model::codec::{CheckedRecord, Reversal};
+use trefoil_model::{Error, NodeId, Result, Stamp, VnodeBits, fingerprint};
+use trefoil_storage::received::gathered::Gathered;
 use trefoil_storage::store::Store;
 
 use super::batches::Batches;

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use trefoil_model::{Result, ColumnId, LiveColumns, Mutation, Row, Stamp};
 use trefoil_model::codec::{CheckedRecord, Reversal};
+use trefoil_model::{ColumnId, LiveColumns, Mutation, Result, Row, Stamp};
 
 use super::has_column;
 use super::marks::{Commands, Marks};

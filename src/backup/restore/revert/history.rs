@@ -1,8 +1,8 @@
 //! Compares one partition with and without the mutations that a revert removes.
 
 use bytes::Bytes;
-use trefoil_model::{Result, Fragment, LiveColumns, Row, Slice, Stamp, Stream, TableId};
 use trefoil_model::codec::{CheckedRecord, EncodedRow, PaxosTag, Reversal};
+use trefoil_model::{Fragment, LiveColumns, Result, Row, Slice, Stamp, Stream, TableId};
 
 use super::batches::PartitionLog;
 use super::cells::{Version, Versions};

@@ -4,9 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use trefoil_model::{Result, ClusteringKey, Deletion, LiveColumns, Mutation, MutationBuilder, PartitionKey, RangeDeletion, Row, TableId};
 use trefoil_model::codec::{CheckedRecord, EncodedRow};
 use trefoil_model::ranges::Ranges;
+use trefoil_model::{
+    ClusteringKey, Deletion, LiveColumns, Mutation, MutationBuilder, PartitionKey, RangeDeletion, Result, Row, TableId,
+};
 
 use super::cells::Version;
 use super::scope::Scope;

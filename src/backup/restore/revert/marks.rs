@@ -14,8 +14,8 @@
 
 use std::collections::BTreeMap;
 
-use trefoil_model::{Result, ColumnId, LiveColumns, Stamp};
 use trefoil_model::codec::{CheckedRecord, Reversal};
+use trefoil_model::{ColumnId, LiveColumns, Result, Stamp};
 
 use super::repeats::selected;
 

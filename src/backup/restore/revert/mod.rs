@@ -44,9 +44,9 @@ pub use mutations::Mutations;
 pub use obstacle::{Obstacle, Place};
 pub use survey::{Interval, Survey, Touched};
 
-use trefoil_model::{Result, ColumnId, Stamp};
 use trefoil_model::codec::row::view::{CellView, KindView, Part, RowView};
 use trefoil_model::codec::{CheckedRecord, RecordKind, Reversal, RevertedColumns};
+use trefoil_model::{ColumnId, Result, Stamp};
 
 impl Reversal {
     fn spans(&self, stamp: Stamp) -> bool {

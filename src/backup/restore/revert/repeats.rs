@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trefoil_model::{Result, CellKind, Deletion, LiveColumns, LivenessKind, Mutation, Timestamp};
 use trefoil_model::codec::mutation::{encode_mutation, unpack_mutation};
 use trefoil_model::codec::sha256::Sha256;
 use trefoil_model::codec::{CheckedRecord, Reversal};
+use trefoil_model::{CellKind, Deletion, LiveColumns, LivenessKind, Mutation, Result, Timestamp};
 
 /// Whether each record is selected. One that repeats an earlier write shares that write's place inside or outside the
 /// window.

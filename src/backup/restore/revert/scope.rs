@@ -2,8 +2,8 @@
 //!
 //! A scope may include more rows than the selected records touch, so it can be coarsened to limit its size.
 
-use trefoil_model::{Result, ClusteringKey, RangeDeletion, Slice};
 use trefoil_model::codec::CheckedRecord;
+use trefoil_model::{ClusteringKey, RangeDeletion, Result, Slice};
 
 /// More slices than this are merged with their neighbours.
 const SLICES_MAX: usize = if cfg!(test) { 4 } else { 1 << 14 };

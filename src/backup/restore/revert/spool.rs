@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use trefoil_model::codec::varint::Cursor;
 use trefoil_model::codec::{CheckedRecord, Reversal};
-use trefoil_model::{Token, Corrupt, Result};
+use trefoil_model::{Corrupt, Result, Token};
 use trefoil_storage::vfs::File;
 
 const HEADER_BYTES: usize = 17;
@@ -199,13 +199,13 @@ fn damaged() -> trefoil_model::Error {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
-    use trefoil_model::codec::RecordKind;
     use crate::naive::{rows, value};
+    use trefoil_model::codec::RecordKind;
     use trefoil_model::{KeyspaceId, Mutation, MutationName, NodeId, PartitionKey, Stamp};
 
-    use super::*;
     use super::super::Batches;
     use super::super::tests::{WINDOW, spool};
+    use super::*;
 
     const MEMORY_BYTES: usize = 256 << 10;
 

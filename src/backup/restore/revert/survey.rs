@@ -1,10 +1,10 @@
 //! Reads the window's records once, to learn which partitions they touch and how they are spread over time.
 
-use trefoil_model::{Result, PartitionKey, Stamp, Table, Timestamp, Token, VnodeBits};
-use trefoil_model::codec::{CheckedRecord, PaxosTag, Reversal};
-use trefoil_meta::metadata::ClusterState;
-use trefoil_storage::received::gathered::Gathered;
 use trefoil_cluster::requests::TableView;
+use trefoil_meta::metadata::ClusterState;
+use trefoil_model::codec::{CheckedRecord, PaxosTag, Reversal};
+use trefoil_model::{PartitionKey, Result, Stamp, Table, Timestamp, Token, VnodeBits};
+use trefoil_storage::received::gathered::Gathered;
 
 use crate::restore::partitions::Backdating;
 

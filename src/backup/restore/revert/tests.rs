@@ -6,19 +6,22 @@ mod sizes;
 
 use std::path::Path;
 
+use crate::naive::{self, Naive, TABLE, any_mutation_without_counters, deletion, partition_key, row_key, value};
 use bytes::Bytes;
 use proptest::prelude::*;
 use trefoil_model::codec::PaxosTag;
 use trefoil_model::codec::mutation::{encode_mutation, unpack_mutation};
 use trefoil_model::list::removal_mark;
-use crate::naive::{self, Naive, TABLE, any_mutation_without_counters, deletion, partition_key, row_key, value};
-use trefoil_model::{Cell, CellKind, ClusteringKey, ColumnId, Complex, KeyspaceId, LiveColumns, Mutation, MutationName, NodeId, Row, Timestamp};
+use trefoil_model::{
+    Cell, CellKind, ClusteringKey, ColumnId, Complex, KeyspaceId, LiveColumns, Mutation, MutationName, NodeId, Row,
+    Timestamp,
+};
 use trefoil_storage::vfs::Vfs;
 use trefoil_storage::vfs::memory::MemoryVfs;
 
-use super::*;
 use super::repeats::digest;
 use super::spool::Spool;
+use super::*;
 use crate::restore::partitions::tests::{Fragments, fragments};
 use crate::restore::partitions::{KeyedRow, VisibleRows};
 

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use trefoil_model::{Result, ClusteringKey, Mutation, Row, Slice, Stamp};
 use trefoil_model::codec::{CheckedRecord, PaxosTag, Reversal};
 use trefoil_model::list::has_removal_mark;
+use trefoil_model::{ClusteringKey, Mutation, Result, Row, Slice, Stamp};
 
 use super::obstacle::Place;
 

@@ -4,10 +4,17 @@
 
 use std::num::NonZeroU32;
 
-use uuid::Uuid;
-use trefoil_meta::metadata::{AdaptiveLimit, Applied, Birth, CertificateChange, ClusterState, Entry, Grant, Level, LimitChange, Member, PasswordHash, Permission, Permit, Quota, Reason, RepairChange, RepairSchedule, RestoreBegun, RestoredTable, Revocation, RevocationTarget, Right, RoleAction, RoleChange, Scope, Subject, apply, birth_at};
-use trefoil_model::{ColumnDefinition, ColumnKind, CreateKeyspace, CreateTable, DropTable, KeyspaceId, NodeId, Stamp, Table, TableId, TableOptions, Type, VnodeBits};
+use trefoil_meta::metadata::{
+    AdaptiveLimit, Applied, Birth, CertificateChange, ClusterState, Entry, Grant, Level, LimitChange, Member,
+    PasswordHash, Permission, Permit, Quota, Reason, RepairChange, RepairSchedule, RestoreBegun, RestoredTable,
+    Revocation, RevocationTarget, Right, RoleAction, RoleChange, Scope, Subject, apply, birth_at,
+};
 use trefoil_meta::ring::Zone;
+use trefoil_model::{
+    ColumnDefinition, ColumnKind, CreateKeyspace, CreateTable, DropTable, KeyspaceId, NodeId, Stamp, Table, TableId,
+    TableOptions, Type, VnodeBits,
+};
+use uuid::Uuid;
 
 use super::{Service, ServiceChanges};
 

@@ -4,12 +4,18 @@
 use std::collections::BTreeSet;
 use std::num::NonZeroU32;
 
-use uuid::Uuid;
 use trefoil_meta::events::removal::{Before, ListedEvent, Removed};
 use trefoil_meta::events::{Event, Journal, Topic, changes};
-use trefoil_meta::metadata::{Applied, Birth, Entry, Epoch, Grant, Level, LimitChange, Member, OldTimestamps, Permission, Quota, Reason, ReplicasMerged, Rewind, RewoundTable, Right, TopologyChange, UndoNotice, Verdict, apply, birth_at};
-use trefoil_model::{AlterTable, ColumnDefinition, ColumnKind, CreateIndex, CreateKeyspace, CreateTable, DropKeyspace, DropTable, IndexKind, IndexTarget, NodeId, TableOptions, Timestamp, TruncateTable, Vnode, VnodeBits};
+use trefoil_meta::metadata::{
+    Applied, Birth, Entry, Epoch, Grant, Level, LimitChange, Member, OldTimestamps, Permission, Quota, Reason,
+    ReplicasMerged, Rewind, RewoundTable, Right, TopologyChange, UndoNotice, Verdict, apply, birth_at,
+};
 use trefoil_meta::ring::Zone;
+use trefoil_model::{
+    AlterTable, ColumnDefinition, ColumnKind, CreateIndex, CreateKeyspace, CreateTable, DropKeyspace, DropTable,
+    IndexKind, IndexTarget, NodeId, TableOptions, Timestamp, TruncateTable, Vnode, VnodeBits,
+};
+use uuid::Uuid;
 
 use super::*;
 use crate::restore::overlap::Claims;

@@ -3,10 +3,12 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use crate::naive::TABLE;
 use rand::RngExt;
 use rand::rngs::StdRng;
-use crate::naive::TABLE;
-use trefoil_model::{Direction, Durability, Mutation, Page, PageEnd, ReadCommand, Slice, Target, Timestamp, TokenRange};
+use trefoil_model::{
+    Direction, Durability, Mutation, Page, PageEnd, ReadCommand, Slice, Target, Timestamp, TokenRange,
+};
 
 use super::replica::Replica;
 use crate::coordinator::{

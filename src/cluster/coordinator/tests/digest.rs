@@ -1,11 +1,14 @@
 //! Digests: equal where replicas have the same writes, whatever each has let go of; different in every other case.
 
+use crate::naive::{any_mutation, deletion, partition_key, row_key, rows, value};
 use proptest::prelude::*;
 use trefoil_model::codec::EncodedRow;
 use trefoil_model::codec::entry::{Entries, Trust, put_entry};
+use trefoil_model::{
+    Cell, CellKind, ColumnId, Fragment, Mutation, Page, PageEnd, PagePosition, Row, RowPosition, Stream, Target,
+    Timestamp,
+};
 use trefoil_storage::compaction::Purge;
-use crate::naive::{any_mutation, deletion, partition_key, row_key, rows, value};
-use trefoil_model::{Cell, CellKind, ColumnId, Fragment, Mutation, Page, PageEnd, PagePosition, Row, RowPosition, Stream, Target, Timestamp};
 
 use super::cluster::{Cluster, whole_table};
 use super::replica::{PARTITIONS, Replica};

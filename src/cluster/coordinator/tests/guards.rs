@@ -1,9 +1,12 @@
 //! What a page meets on its way to its rows: tombstones, and rows that are too large to say nothing about.
 
+use crate::naive::{deletion, partition_key, row_key, value};
 use bytes::Bytes;
 use trefoil_model::codec::EncodedRow;
-use crate::naive::{deletion, partition_key, row_key, value};
-use trefoil_model::{Cell, CellKind, ColumnId, Complex, Counter, Fragment, NodeId, PageEnd, PagePosition, PartitionHeader, Row, RowPosition, Shard, Timestamp};
+use trefoil_model::{
+    Cell, CellKind, ColumnId, Complex, Counter, Fragment, NodeId, PageEnd, PagePosition, PartitionHeader, Row,
+    RowPosition, Shard, Timestamp,
+};
 
 use crate::coordinator::{Assembler, LargeRow, Next, PageLimits, ReadAnswer, ReadGuards, Resume};
 

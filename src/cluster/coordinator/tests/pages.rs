@@ -1,11 +1,17 @@
 //! Whole reads, page by page, against what one replica that was told everything would show.
 
+use crate::naive::{
+    TABLE, any_direction, any_mutation, any_slices, deletion, partition_key, row_key, rows, rows_between, static_value,
+    value,
+};
 use proptest::prelude::*;
 use proptest::sample::select;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
-use crate::naive::{TABLE, any_direction, any_mutation, any_slices, deletion, partition_key, row_key, rows, rows_between, static_value, value};
-use trefoil_model::{ColumnId, Direction, Durability, Fragment, LiveColumns, Mutation, PageEnd, PagePosition, PartitionHeader, ReadCommand, Row, RowPosition, Slice, Target, Token, TokenRange};
+use trefoil_model::{
+    ColumnId, Direction, Durability, Fragment, LiveColumns, Mutation, PageEnd, PagePosition, PartitionHeader,
+    ReadCommand, Row, RowPosition, Slice, Target, Token, TokenRange,
+};
 
 use super::cluster::{Cluster, Fault, whole_table};
 use super::replica::{PARTITIONS, Replica, keys};

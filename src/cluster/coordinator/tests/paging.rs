@@ -1,8 +1,8 @@
 //! Paging states: what a client may hand back, and what it may not.
 
+use crate::naive::{partition_key, row_key};
 use bytes::Bytes;
 use proptest::prelude::*;
-use crate::naive::{partition_key, row_key};
 use trefoil_model::{PagePosition, RowPosition, Token};
 
 use crate::coordinator::{PagingState, Resume, Start};

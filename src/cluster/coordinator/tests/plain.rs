@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use proptest::prelude::*;
 use crate::naive::{any_mutation, rows, value};
+use proptest::prelude::*;
 use trefoil_model::{ColumnId, LiveColumns, Mutation, Page, ReadCommand, Row, Timestamp};
 
 use super::cluster::whole_table;

@@ -1,11 +1,14 @@
 //! Merges of differing answers against replicas that were told everything.
 
+use crate::naive::{any_direction, any_mutation, any_slices, deletion, partition_key, row_key, rows, value};
 use bytes::Bytes;
 use proptest::prelude::*;
 use trefoil_model::codec::entry::put_entry;
 use trefoil_model::codec::mutation::{decode_mutation, encode_mutation};
-use crate::naive::{any_direction, any_mutation, any_slices, deletion, partition_key, row_key, rows, value};
-use trefoil_model::{Direction, Fragment, Mutation, Page, PageEnd, PagePosition, PartitionHeader, PartitionKey, ReadCommand, Row, RowPosition, Target, TokenRange};
+use trefoil_model::{
+    Direction, Fragment, Mutation, Page, PageEnd, PagePosition, PartitionHeader, PartitionKey, ReadCommand, Row,
+    RowPosition, Target, TokenRange,
+};
 
 use super::cluster::whole_table;
 use super::replica::{Replica, encoded, keys};

@@ -1,9 +1,9 @@
 //! Repair mutations that are too large for one log record.
 
+use crate::naive::{Naive, any_mutation, rows};
 use bytes::Bytes;
 use proptest::prelude::*;
 use trefoil_model::codec::mutation::{decode_mutation, encode_mutation};
-use crate::naive::{Naive, any_mutation, rows};
 use trefoil_model::{Cell, CellKind, ColumnId, Complex, Direction, Mutation, Row, Slice, Timestamp};
 
 use crate::coordinator::split::split;

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use crate::naive::{partition_key, static_value};
 use trefoil_model::codec::EncodedRow;
 use trefoil_model::codec::entry::put_entry;
-use crate::naive::{partition_key, static_value};
 use trefoil_model::{Durability, Fragment, Page, PageEnd, PartitionHeader};
 
 use super::cluster::whole_table;

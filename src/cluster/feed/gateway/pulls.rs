@@ -3,9 +3,9 @@
 //! Replicas keep changes for an hour beyond the retention. The limits here divide that hour.
 
 use bytes::Bytes;
+use trefoil_model::catch_up::AHEAD_MAX_US;
 use trefoil_model::cold::CollectMap;
 use trefoil_model::{NodeId, Stamp, TableId, Vnode};
-use trefoil_model::catch_up::AHEAD_MAX_US;
 
 use super::{Action, Delivery, Gateway, Now, Work};
 use crate::feed::FeedError;

@@ -5,18 +5,21 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use uuid::Uuid;
-use trefoil_model::codec::{CheckedRecord, RecordKind};
-use trefoil_storage::compaction::Unpaced;
 use trefoil_meta::metadata::Epoch;
 use trefoil_model::change_log::{self, MARGIN_S, PART_BYTES, PartKey};
-use trefoil_model::{Cell, CellKind, ClusteringKey, ColumnId, Identity, Instant, KeyspaceId, Mutation, MutationName, NodeId, Row, Stamp, Table, TableId, TableOptions, Timestamp, Vnode, VnodeBits};
+use trefoil_model::codec::{CheckedRecord, RecordKind};
+use trefoil_model::{
+    Cell, CellKind, ClusteringKey, ColumnId, Identity, Instant, KeyspaceId, Mutation, MutationName, NodeId, Row, Stamp,
+    Table, TableId, TableOptions, Timestamp, Vnode, VnodeBits,
+};
+use trefoil_storage::compaction::Unpaced;
 use trefoil_storage::received::exchange::Exchange;
 use trefoil_storage::received::told::{Floors, Reconciled, Told};
 use trefoil_storage::received::{ReceivedSet, Slice};
 use trefoil_storage::snapshot::TableLabel;
 use trefoil_storage::store::{Content, Store, StoreOptions, TableSpec};
 use trefoil_storage::vfs::memory::MemoryVfs;
+use uuid::Uuid;
 
 use super::Source;
 use crate::feed::pull::{Change, Mark, Pull, Pulled, Rest, VnodeChanges, VnodePull};

@@ -5,8 +5,8 @@
 use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::{ProptestConfig, proptest};
-use uuid::Uuid;
 use trefoil_model::{MutationName, NodeId, Stamp, Vnode};
+use uuid::Uuid;
 
 use super::cursor::{Cursor, ResetReason, View};
 use super::outlook::Route;

@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use uuid::Uuid;
 use trefoil_meta::metadata::{Epoch, Resets};
+use trefoil_model::catch_up::CatchUp;
 use trefoil_model::change_log::first_note;
 use trefoil_model::{Instant, MutationName, NodeId, Stamp, TableId, Vnode};
 use trefoil_storage::received::ReceivedSet;
-use trefoil_model::catch_up::CatchUp;
 use trefoil_storage::received::told::{Floors, Told};
+use uuid::Uuid;
 
 use crate::feed::cursor::{ResetReason, StreamId, View};
 use crate::feed::outlook::Route;

@@ -3,11 +3,14 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use uuid::Uuid;
-use trefoil_model::{Error, Deletion, Identity, KeyspaceId, Mutation, MutationName, NodeId, PartitionKey, Stamp, TableId, Timestamp, Vnode};
 use trefoil_model::codec::{CheckedRecord, RecordKind};
+use trefoil_model::{
+    Deletion, Error, Identity, KeyspaceId, Mutation, MutationName, NodeId, PartitionKey, Stamp, TableId, Timestamp,
+    Vnode,
+};
 use trefoil_storage::vfs::Vfs;
 use trefoil_storage::vfs::memory::MemoryVfs;
+use uuid::Uuid;
 
 use super::damage::{damages, files, with};
 use super::log::{OWNER, open};

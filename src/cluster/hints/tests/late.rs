@@ -1,10 +1,10 @@
 //! What comes too late for its node.
 
 use bytes::Bytes;
-use uuid::Uuid;
 use trefoil_model::codec::{CheckedRecord, RecordKind};
 use trefoil_model::{Deletion, KeyspaceId, Mutation, MutationName, NodeId, PartitionKey, Stamp, TableId, Timestamp};
 use trefoil_storage::received::exchange::Whereabouts::{Elsewhere, Nowhere, There};
+use uuid::Uuid;
 
 use crate::hints::late::{Remedy, remedy};
 

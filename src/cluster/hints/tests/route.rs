@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use trefoil_model::{Keyspace, KeyspaceId, NodeId, Vnode, VnodeBits};
 use trefoil_meta::ring::{Node, NodeState, Ring, Zone};
+use trefoil_model::{Keyspace, KeyspaceId, NodeId, Vnode, VnodeBits};
 
 use crate::hints::route::destination;
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use trefoil_meta::metadata::ClusterState;
-use trefoil_model::NodeId;
 use trefoil_meta::ring::{Replica, Ring};
+use trefoil_model::NodeId;
 
 /// A region with fewer zones has no majority without any of them, so it is judged together with all others.
 const ZONES_MIN: usize = 3;

@@ -4,8 +4,8 @@
 
 use proptest::prelude::*;
 use trefoil_meta::metadata::{Birth, Entry, Epoch, Level, Member, apply, birth_at};
-use trefoil_model::{CreateKeyspace, VnodeBits};
 use trefoil_meta::ring::Zone;
+use trefoil_model::{CreateKeyspace, VnodeBits};
 
 use super::*;
 

@@ -1,8 +1,11 @@
 //! The stored content of one item, and the decision whether a replica lacks a part of another replica's content.
 
 use trefoil_model::codec::EncodedRow;
-use trefoil_model::{wire_struct, Bound, CellKind, Deletion, Fragment, Mutation, RangeDeletion, Row, Slice, Timestamp, fingerprint, Error, Result};
 use trefoil_model::reconcile::{expire_row, lacking, merge_rows};
+use trefoil_model::{
+    Bound, CellKind, Deletion, Error, Fragment, Mutation, RangeDeletion, Result, Row, Slice, Timestamp, fingerprint,
+    wire_struct,
+};
 use trefoil_storage::store::Store;
 use trefoil_storage::store::digest::Walk;
 

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use trefoil_model::codec::wire::Wire;
 use trefoil_meta::metadata::{ClusterState, Entry, Level};
+use trefoil_model::codec::wire::Wire;
 use trefoil_model::cold::{ColdSort, CollectMap};
 use trefoil_model::{NodeId, PartitionKey, Stamp};
 use trefoil_storage::store::digest::PartitionDigest;

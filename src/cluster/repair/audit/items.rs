@@ -8,10 +8,10 @@ use std::cmp::Ordering;
 use std::ops::AddAssign;
 
 use bytes::Bytes;
-use trefoil_model::{Result, Bound, ClusteringKey, Deletion, Fragment, PartitionKey, Slice, fingerprint, wire_struct};
 use trefoil_model::codec::varint::Reader;
 use trefoil_model::codec::wire::Wire;
 use trefoil_model::tie::RowKey;
+use trefoil_model::{Bound, ClusteringKey, Deletion, Fragment, PartitionKey, Result, Slice, fingerprint, wire_struct};
 use trefoil_storage::store::Store;
 use trefoil_storage::store::digest::Walk;
 

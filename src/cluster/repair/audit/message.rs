@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use trefoil_model::{Result, KeyspaceId, NodeId, PartitionKey, Stamp, TableId, wire_struct};
 use trefoil_model::codec::varint::Reader;
 use trefoil_model::codec::wire::Wire;
+use trefoil_model::{KeyspaceId, NodeId, PartitionKey, Result, Stamp, TableId, wire_struct};
 
 use super::content::Content;
 use super::items::{Item, Span};

@@ -1,9 +1,11 @@
 //! The terms of one audit, which the driver chooses and every replica follows: the vnodes and tables, their versions,
 //! one time for expiry, and one purge bound per vnode.
 
-use trefoil_model::{wire_struct, KeyspaceId, NodeId, Stamp, Table, TableId, Timestamp, TokenRange, Vnode, fingerprint};
 use trefoil_meta::metadata::{ClusterState, Epoch, Level};
 use trefoil_model::cold::ColdSort;
+use trefoil_model::{
+    KeyspaceId, NodeId, Stamp, Table, TableId, Timestamp, TokenRange, Vnode, fingerprint, wire_struct,
+};
 use trefoil_storage::received::Slice;
 
 use super::wire::{Body, Hash, Runs, Vnodes};

@@ -1,9 +1,9 @@
 //! The reasons for which a replica cannot answer a call of an audit, or cannot vouch for a unit.
 
+use trefoil_meta::metadata::Epoch;
 use trefoil_model::codec::varint::Reader;
 use trefoil_model::codec::wire::Wire;
-use trefoil_meta::metadata::Epoch;
-use trefoil_model::{NodeId, Error, Result};
+use trefoil_model::{Error, NodeId, Result};
 
 use crate::coordinator::REPLICAS_MAX;
 use crate::repair::outcome::Unproven;

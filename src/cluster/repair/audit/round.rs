@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trefoil_model::NodeId;
 use trefoil_meta::ring::Ring;
+use trefoil_model::NodeId;
 
 use super::message::{Answers, Envelope, Reply, Request, Traffic};
 use super::problem::Problem;

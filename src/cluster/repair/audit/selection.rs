@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use trefoil_model::{Result, PartitionKey, Stamp, wire_struct};
 use trefoil_model::codec::varint::Reader;
 use trefoil_model::codec::wire::Wire;
+use trefoil_model::{PartitionKey, Result, Stamp, wire_struct};
 use trefoil_storage::store::Slices;
 
 use super::plan::Unit;

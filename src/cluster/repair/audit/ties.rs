@@ -9,9 +9,9 @@
 //!
 //! A real tie ends when the missing mutation arrives, so the audit never needs to write one.
 
-use trefoil_model::{Result, NodeId, Row, wire_as, wire_struct};
 use trefoil_meta::metadata::{ClusterState, Conflict, Conflicts, Entry, RepairChange};
 use trefoil_model::tie::{CellId, Tie, with_hashed_values};
+use trefoil_model::{NodeId, Result, Row, wire_as, wire_struct};
 use trefoil_storage::received::ReceivedSet;
 
 use super::content::Content;

@@ -4,7 +4,7 @@
 //! data alike without agreeing on boundaries, and a wide partition is divided like any other run of items. The scan
 //! keeps the lowest level that fits in its memory; higher levels are sums of it, and lower ones are read again.
 
-use trefoil_model::{Result, PartitionKey, wire_struct};
+use trefoil_model::{PartitionKey, Result, wire_struct};
 
 use super::items::{Hashed, Position, Rows, Span, Sum, scan};
 use super::plan::Unit;

@@ -3,9 +3,9 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use trefoil_model::{wire_struct, Stamp, TableId};
 use trefoil_meta::metadata::{ClusterState, RepairExtent, RepairSummary};
 use trefoil_model::cold::ColdSort;
+use trefoil_model::{Stamp, TableId, wire_struct};
 
 use super::VnodeSet;
 use super::tally::table_name;

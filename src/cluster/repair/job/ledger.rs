@@ -11,12 +11,12 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use trefoil_meta::metadata::{ClusterState, Level, RepairCounts, RepairJob};
+use trefoil_meta::ring::Ring;
 use trefoil_model::codec::frame::{Framed, put_frame, read_frame};
 use trefoil_model::codec::varint::Reader;
 use trefoil_model::codec::wire::Wire;
-use trefoil_meta::metadata::{ClusterState, Level, RepairCounts, RepairJob};
-use trefoil_model::{KeyspaceId, Stamp, TableId, Vnode, Corrupt, Result};
-use trefoil_meta::ring::Ring;
+use trefoil_model::{Corrupt, KeyspaceId, Result, Stamp, TableId, Vnode};
 
 use super::extent::ExtentSum;
 use super::{Gap, VnodeSet};

@@ -1,10 +1,10 @@
 //! The calls of a job's driver to the other nodes, and their answers.
 
 use bytes::Bytes;
-use trefoil_model::{Result, KeyspaceId, NodeId, Stamp, TableId, wire_enum, wire_struct};
+use trefoil_meta::metadata::{Epoch, RepairState, RepairSummary};
 use trefoil_model::codec::varint::Reader;
 use trefoil_model::codec::wire::Wire;
-use trefoil_meta::metadata::{Epoch, RepairState, RepairSummary};
+use trefoil_model::{KeyspaceId, NodeId, Result, Stamp, TableId, wire_enum, wire_struct};
 
 use super::ledger::{put_extents, read_extents};
 use super::{Ledger, VnodeSet};

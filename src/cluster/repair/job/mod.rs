@@ -22,13 +22,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use audit::Audit;
 use reconcile::Reconcile;
 use tally::Tally;
-use trefoil_meta::metadata::{ClusterState, Entry, Level, RepairChange, RepairFinding, RepairJob, RepairMode, RepairState, RepairSummary};
+use trefoil_meta::metadata::{
+    ClusterState, Entry, Level, RepairChange, RepairFinding, RepairJob, RepairMode, RepairState, RepairSummary,
+};
 use trefoil_model::{Instant, NodeId, Stamp, Vnode};
 
-pub use trefoil_model::codec::vnode_set::VnodeSet;
 pub use ledger::{Ledger, Ledgers};
 pub use messages::{Answer, Batch, Call, Gap, Progress, Request};
 pub use reconcile::Confirmation;
+pub use trefoil_model::codec::vnode_set::VnodeSet;
 
 mod audit;
 mod checked;

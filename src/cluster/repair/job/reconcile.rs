@@ -9,8 +9,8 @@
 use std::collections::BTreeMap;
 use std::ops::Deref;
 
-use trefoil_model::codec::wire::Wire;
 use trefoil_meta::metadata::{ClusterState, RepairCounts, RepairJob};
+use trefoil_model::codec::wire::Wire;
 use trefoil_model::{Instant, KeyspaceId, NodeId, TableId};
 use trefoil_storage::received::exchange::Exchange;
 use trefoil_storage::received::told::{Floors, Told};

@@ -3,7 +3,9 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use trefoil_meta::metadata::{ClusterState, RepairCounts, RepairFinding, RepairJob, RepairState, RepairSummary, RewindPhase};
+use trefoil_meta::metadata::{
+    ClusterState, RepairCounts, RepairFinding, RepairJob, RepairState, RepairSummary, RewindPhase,
+};
 use trefoil_model::cold::ColdSort;
 use trefoil_model::{Keyspace, TableId, Vnode};
 

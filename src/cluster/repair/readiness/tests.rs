@@ -2,10 +2,13 @@
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
-use uuid::Uuid;
 use trefoil_meta::metadata::{Applied, Birth, Level, Member, apply, birth_at};
-use trefoil_model::{AlterTable, ColumnDefinition, ColumnKind, CreateKeyspace, CreateTable, InertValue, Instant, MutationName, TableId, TableOptions, Type, Vnode, VnodeBits};
 use trefoil_meta::ring::Zone;
+use trefoil_model::{
+    AlterTable, ColumnDefinition, ColumnKind, CreateKeyspace, CreateTable, InertValue, Instant, MutationName, TableId,
+    TableOptions, Type, Vnode, VnodeBits,
+};
+use uuid::Uuid;
 
 use super::*;
 

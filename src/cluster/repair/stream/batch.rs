@@ -4,9 +4,9 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use trefoil_meta::metadata::ClusterState;
+use trefoil_meta::ring::{Replicas, Ring};
 use trefoil_model::{NodeId, Stamp, TableId, Vnode};
 use trefoil_storage::received::told::Told;
-use trefoil_meta::ring::{Replicas, Ring};
 
 use super::Limits;
 use super::error::ReplyError;

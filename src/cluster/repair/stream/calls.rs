@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use trefoil_model::codec::wire::Wire;
 use trefoil_meta::metadata::Epoch;
+use trefoil_model::codec::wire::Wire;
 use trefoil_model::{KeyspaceId, NodeId};
 
 use super::Call;

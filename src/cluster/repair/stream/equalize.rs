@@ -15,8 +15,8 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use trefoil_model::codec::{CheckedRecord, RecordKind};
 use trefoil_meta::metadata::{ClusterState, Level};
+use trefoil_model::codec::{CheckedRecord, RecordKind};
 use trefoil_model::cold::ColdSort;
 use trefoil_model::{Bound, KeyspaceId, NodeId, Page, PageEnd, PagePosition, ReadCommand, RowPosition, TableId};
 

@@ -4,8 +4,8 @@
 //!
 //! [`Setback`]: crate::repair::Setback
 
-use trefoil_model::{Error, NodeId, Vnode};
 use trefoil_meta::metadata::Epoch;
+use trefoil_model::{Error, NodeId, Vnode};
 
 use crate::repair::Obstacle;
 

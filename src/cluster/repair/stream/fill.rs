@@ -17,9 +17,9 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use trefoil_meta::metadata::Epoch;
 use trefoil_model::codec::wire::Wire;
 use trefoil_model::codec::{CheckedRecord, RecordKind};
-use trefoil_meta::metadata::Epoch;
 use trefoil_model::tie::HeldValues;
 use trefoil_model::{NodeId, Stamp, TableId, Timestamp};
 use trefoil_storage::received::Slice;

@@ -12,7 +12,10 @@ use bytes::Bytes;
 use trefoil_model::codec::EncodedRow;
 use trefoil_model::codec::entry::put_deletion;
 use trefoil_model::tie::{HeldValues, RowKey};
-use trefoil_model::{Bound, Cell, ClusteringKey, ColumnId, Complex, Deletion, Fragment, Mutation, MutationBuilder, PartitionKey, RangeDeletion, Row, Slice, Step, TableId, Timestamp, fingerprint, Error, Result};
+use trefoil_model::{
+    Bound, Cell, ClusteringKey, ColumnId, Complex, Deletion, Error, Fragment, Mutation, MutationBuilder, PartitionKey,
+    RangeDeletion, Result, Row, Slice, Step, TableId, Timestamp, fingerprint,
+};
 use trefoil_storage::store::digest::Walk;
 
 use super::Local;

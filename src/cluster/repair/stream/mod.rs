@@ -31,13 +31,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use uuid::Uuid;
-use trefoil_model::{Result, Instant, KeyspaceId, NodeId, Stamp, Vnode};
 use trefoil_meta::metadata::ClusterState;
+use trefoil_model::{Instant, KeyspaceId, NodeId, Result, Stamp, Vnode};
 use trefoil_storage::received::Slice;
 use trefoil_storage::received::exchange::Exchange;
 use trefoil_storage::received::told::Floors;
 use trefoil_storage::store::{Adoption, Refill, Store};
+use uuid::Uuid;
 
 use super::{Demand, Setback};
 

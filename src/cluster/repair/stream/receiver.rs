@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trefoil_storage::compaction::Unpaced;
 use trefoil_meta::metadata::ClusterState;
+use trefoil_meta::ring::Replicas;
 use trefoil_model::cold::CollectMap;
 use trefoil_model::{Instant, NodeId, TableId, Vnode};
+use trefoil_storage::compaction::Unpaced;
 use trefoil_storage::received::Slice;
-use trefoil_meta::ring::Replicas;
 use trefoil_storage::store::{Adoption, Cleared, Refill};
 
 use super::batch::{Batch, Ready, Role, Statuses, Survey};

@@ -6,12 +6,15 @@
 //! ```
 
 use bytes::Bytes;
+use trefoil_meta::metadata::{ClusterState, VALUE_COLUMN};
 use trefoil_model::codec::entry::{Trust, read_entry};
 use trefoil_model::codec::mutation::encode_mutation;
 use trefoil_model::codec::varint::Reader;
 use trefoil_model::codec::wire::Wire;
-use trefoil_meta::metadata::{ClusterState, VALUE_COLUMN};
-use trefoil_model::{Cell, CellKind, ClusteringKey, Direction, Fragment, Instant, InternalTable, KeyspaceId, MutationBuilder, NodeId, PageEnd, PartitionKey, ReadCommand, Row, Stamp, Table, TableId, Target, TokenRange, Error, Result};
+use trefoil_model::{
+    Cell, CellKind, ClusteringKey, Direction, Error, Fragment, Instant, InternalTable, KeyspaceId, MutationBuilder,
+    NodeId, PageEnd, PartitionKey, ReadCommand, Result, Row, Stamp, Table, TableId, Target, TokenRange,
+};
 use trefoil_storage::store::{Access, Store};
 
 use crate::coordinator::Consistency;

@@ -21,10 +21,10 @@ mod entry;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use trefoil_meta::metadata::Level;
 use trefoil_model::codec::mutation::encode_mutation;
 use trefoil_model::codec::mutation::view::MutationView;
-use trefoil_meta::metadata::Level;
-use trefoil_model::{Instant, InternalTable, PartitionKey, Stamp, Table, TableId, Token, Invalid};
+use trefoil_model::{Instant, InternalTable, Invalid, PartitionKey, Stamp, Table, TableId, Token};
 
 use super::Context;
 use super::changes::WriteContext;

@@ -5,10 +5,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trefoil_model::{Error, Cell, Complex, Deletion, Type, Invalid};
 use trefoil_model::collection::take_apart;
 use trefoil_model::list::{LIST_TIMESTAMP_MAX, ListEnd, ListPaths};
 use trefoil_model::value::{assembled, parts};
+use trefoil_model::{Cell, Complex, Deletion, Error, Invalid, Type};
 
 use super::{CellOp, Validity};
 

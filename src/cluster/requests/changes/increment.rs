@@ -3,7 +3,10 @@
 use bytes::Bytes;
 use trefoil_model::codec::EncodedRow;
 use trefoil_model::codec::row::view::Part;
-use trefoil_model::{Cell, CellKind, ClusteringKey, ColumnId, ColumnKind, Counter, Deletion, Fragment, Mutation, MutationBuilder, PartitionKey, Row, Shard, Slice, Table, TableId, Timestamp, Type, Invalid};
+use trefoil_model::{
+    Cell, CellKind, ClusteringKey, ColumnId, ColumnKind, Counter, Deletion, Fragment, Invalid, Mutation,
+    MutationBuilder, PartitionKey, Row, Shard, Slice, Table, TableId, Timestamp, Type,
+};
 
 use super::{clustering_key, column, duplicate};
 

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use trefoil_meta::metadata::{ClusterState, Level};
 use trefoil_model::key::KEY_MAX_BYTES;
 use trefoil_model::value::parts;
-use trefoil_model::{Table, Type, Invalid};
+use trefoil_model::{Invalid, Table, Type};
 
 use super::{CellOp, Change, ChangeOp, element_type, removed_type};
 
@@ -67,10 +67,10 @@ mod tests {
 
     use std::sync::Arc;
 
-    use uuid::Uuid;
     use trefoil_meta::metadata::{Birth, Member, birth_at};
-    use trefoil_model::{Column, ColumnId, ColumnKind, KeyspaceId, TableId, TableOptions, Value, VnodeBits};
     use trefoil_meta::ring::Zone;
+    use trefoil_model::{Column, ColumnId, ColumnKind, KeyspaceId, TableId, TableOptions, Value, VnodeBits};
+    use uuid::Uuid;
 
     use super::*;
     use crate::requests::changes::RowWrite;

@@ -1,7 +1,7 @@
 //! Refuses a write that would give a row an oversized key in a materialized view. Replicas send such keys whole.
 
-use trefoil_storage::index::{RowKey, ViewKeys};
 use trefoil_model::{Mutation, Table, View};
+use trefoil_storage::index::{RowKey, ViewKeys};
 
 use trefoil_model::Invalid;
 

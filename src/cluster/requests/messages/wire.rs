@@ -3,9 +3,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trefoil_model::codec::wire::Wire;
-use trefoil_model::{wire_as, wire_enum, wire_struct, ClusteringKey, Direction, Instant, NodeId, PartitionKey, Row, Slice, Stamp, TableId, Target, Timestamp, Error, Result};
 use trefoil_meta::metadata::Epoch;
+use trefoil_model::codec::wire::Wire;
+use trefoil_model::{
+    ClusteringKey, Direction, Error, Instant, NodeId, PartitionKey, Result, Row, Slice, Stamp, TableId, Target,
+    Timestamp, wire_as, wire_enum, wire_struct,
+};
 
 use crate::coordinator::{Consistency, LargeRow, PagingState, ReadGuards, ResultRow};
 use crate::requests::operation::{ReadRequest, ReadTarget, ResultPage, TableView, WriteResult};
@@ -225,8 +228,8 @@ pub(in crate::requests) fn decode_result(bytes: Bytes) -> Option<SerialResult> {
 
 #[cfg(test)]
 mod tests {
-    use uuid::Uuid;
     use trefoil_model::codec::{Reversal, RevertedColumns};
+    use uuid::Uuid;
 
     use super::*;
 

@@ -2,10 +2,10 @@
 //!
 //! It assembles no rows, so it covers ranges of any size, and tombstones do not fail it.
 
-use trefoil_model::{Result, Deletion, Fragment, Mutation, PageEnd, ReadCommand, Row, RowPosition, Slice, Timestamp};
 use trefoil_model::codec::EncodedRow;
 use trefoil_model::codec::row::view::RowView;
 use trefoil_model::cold::ColdSort;
+use trefoil_model::{Deletion, Fragment, Mutation, PageEnd, ReadCommand, Result, Row, RowPosition, Slice, Timestamp};
 
 use super::Session;
 use crate::coordinator::ReadAnswer;

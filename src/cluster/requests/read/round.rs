@@ -6,8 +6,8 @@
 
 use std::sync::Arc;
 
-use trefoil_model::codec::{CheckedRecord, RecordKind};
 use trefoil_meta::metadata::Level;
+use trefoil_model::codec::{CheckedRecord, RecordKind};
 use trefoil_model::{Instant, Mutation, NodeId, Page, ReadCommand, ReadCost, Stamp, Target, Timestamp, Vnode};
 
 use super::Session;

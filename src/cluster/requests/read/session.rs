@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use trefoil_meta::metadata::ClusterState;
-use trefoil_model::{ColumnId, Instant, LiveColumns, NodeId, PagePosition, ReadCost, Stamp, Target, Token, TokenRange, Vnode};
+use trefoil_model::{
+    ColumnId, Instant, LiveColumns, NodeId, PagePosition, ReadCost, Stamp, Target, Token, TokenRange, Vnode,
+};
 
 use super::ahead::{Parent, ReadAhead};
 use super::counter_probe::Probe;

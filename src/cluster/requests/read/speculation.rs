@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use trefoil_model::NodeId;
 use trefoil_meta::ring::Replicas;
+use trefoil_model::NodeId;
 
 use crate::coordinator::{Budget, Consistency, Distance, Load, Order, ReplicaMask, Speed, best_first, nearest_first};
 use crate::requests::routing::PerReplica;
@@ -102,8 +102,8 @@ impl LatencyTracker {
 
 #[cfg(test)]
 mod tests {
-    use trefoil_model::Vnode;
     use trefoil_meta::ring::{RegionNumber, Replica, ZoneNumber};
+    use trefoil_model::Vnode;
 
     use super::*;
 

@@ -11,7 +11,7 @@
 
 use bytes::Bytes;
 use trefoil_model::codec::{CheckedRecord, RecordKind};
-use trefoil_model::{ColumnId, Durability, Instant, ReadCommand, Stamp, TableId, Vnode, Class, Error};
+use trefoil_model::{Class, ColumnId, Durability, Error, Instant, ReadCommand, Stamp, TableId, Vnode};
 use trefoil_storage::received::Slice;
 use trefoil_storage::received::exchange::Arrival;
 use trefoil_storage::store::Store;

@@ -9,8 +9,8 @@
 //! - Each replica's answer is relayed at most once, under that replica's ID.
 //! - Exactly one reply is marked as the last, and it is sent by the deadline.
 
-use trefoil_model::codec::CheckedRecord;
 use trefoil_meta::metadata::ClusterState;
+use trefoil_model::codec::CheckedRecord;
 use trefoil_model::{ColumnId, Instant, NodeId, TableId, Vnode};
 
 use super::admission::{DroppedTable, Obstacle};

@@ -6,8 +6,8 @@
 
 use std::sync::Arc;
 
-use trefoil_model::codec::{CheckedRecord, PaxosTag};
 use trefoil_meta::metadata::Level;
+use trefoil_model::codec::{CheckedRecord, PaxosTag};
 use trefoil_model::{Instant, InternalTable, PartitionKey, Stamp, TableId};
 
 use super::SerialPartitions;

@@ -6,7 +6,9 @@
 use std::sync::Arc;
 
 use trefoil_model::codec::mutation::encode_mutation;
-use trefoil_model::{ClusteringKey, Instant, Mutation, MutationBuilder, NodeId, PartitionKey, Row, Slice, Stamp, Timestamp, Invalid};
+use trefoil_model::{
+    ClusteringKey, Instant, Invalid, Mutation, MutationBuilder, NodeId, PartitionKey, Row, Slice, Stamp, Timestamp,
+};
 
 use super::claims::check_claim;
 use super::proposal::{Proposal, ProposalId};

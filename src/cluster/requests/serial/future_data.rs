@@ -6,7 +6,7 @@
 //! it waits for a timestamp that is near, and refuses the write under one that is far.
 
 use trefoil_model::codec::mutation::unpack_mutation;
-use trefoil_model::{Direction, LiveColumns, Stamp, TableId, Target, Timestamp, Invalid};
+use trefoil_model::{Direction, Invalid, LiveColumns, Stamp, TableId, Target, Timestamp};
 
 use super::combine::Outcome;
 use super::contended;

@@ -35,7 +35,7 @@ use std::fmt;
 
 use bytes::Bytes;
 use trefoil_meta::metadata::Level;
-use trefoil_model::{NodeId, PartitionKey, Target, Type, Invalid};
+use trefoil_model::{Invalid, NodeId, PartitionKey, Target, Type};
 
 use super::Context;
 use super::failure::{Cause, Failure, RETRY_AFTER_MS};

@@ -9,13 +9,16 @@
 //! for purging: readers ignore the expiry, and compaction keeps the value until it purges the cell.
 
 use bytes::Bytes;
+use trefoil_meta::metadata::VALUE_COLUMN;
 use trefoil_model::codec::entry::{Trust, read_entry};
 use trefoil_model::codec::mutation::encode_mutation;
 use trefoil_model::codec::mutation::view::MutationView;
 use trefoil_model::codec::varint::Reader;
 use trefoil_model::codec::wire::Wire;
-use trefoil_model::{wire_struct, Bound, COMMIT_WINDOW_US, Cell, CellKind, ClusteringKey, Direction, Fragment, MutationBuilder, NodeId, Page, PageEnd, PartitionKey, ReadCommand, Row, Slice, Stamp, Table, TableId, Target, Error, Result};
-use trefoil_meta::metadata::VALUE_COLUMN;
+use trefoil_model::{
+    Bound, COMMIT_WINDOW_US, Cell, CellKind, ClusteringKey, Direction, Error, Fragment, MutationBuilder, NodeId, Page,
+    PageEnd, PartitionKey, ReadCommand, Result, Row, Slice, Stamp, Table, TableId, Target, wire_struct,
+};
 
 const VERSION: u8 = 1;
 

@@ -2,9 +2,9 @@
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+use crate::naive::{delete_rows, rows, value};
 use proptest::prelude::{any, prop_assert, proptest};
 use trefoil_model::codec::mutation::encode_mutation;
-use crate::naive::{delete_rows, rows, value};
 use trefoil_model::{KeyspaceId, Mutation, MutationName, NodeId};
 
 use super::*;

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use trefoil_model::codec::PaxosTag;
 use trefoil_meta::metadata::ClusterState;
-use trefoil_model::{NodeId, Page, ReadCost, Target, TokenRange};
 use trefoil_meta::ring::Replicas;
+use trefoil_model::codec::PaxosTag;
+use trefoil_model::{NodeId, Page, ReadCost, Target, TokenRange};
 
 use crate::coordinator::{Consistency, FailureReason, bit};
 use crate::requests::failure::Failure;

@@ -1,8 +1,8 @@
 //! Backdated writes on the request path. They need a suspension of purging (`metadata/purging/suspension.rs`), and
 //! their data must reach only nodes that know of it.
 
-use trefoil_model::codec::CheckedRecord;
 use trefoil_meta::metadata::{ClusterState, Level};
+use trefoil_model::codec::CheckedRecord;
 use trefoil_model::{Stamp, Table, TableId, Timestamp, Timestamps};
 
 use crate::requests::Context;

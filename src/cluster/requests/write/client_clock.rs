@@ -11,7 +11,7 @@
 //! **Invariant:** a default timestamp that is a time is below the HLC timestamp of its mutation. A Paxos round moves
 //! past the HLC timestamps of a quorum, and so past the timestamps of all acknowledged writes.
 
-use trefoil_model::{Instant, Stamp, Timestamp, Invalid};
+use trefoil_model::{Instant, Invalid, Stamp, Timestamp};
 
 use crate::requests::Context;
 use crate::requests::changes::TIMESTAMP_AHEAD_MAX_US;

@@ -5,9 +5,9 @@
 //! the revert's write arrives. So a backdated write is accepted only under the suspension of purging that began before
 //! that time.
 
-use trefoil_model::codec::Reversal;
-use trefoil_model::{wire_struct, PurgeBy, Stamp, TableId, Timestamp};
 use trefoil_meta::metadata::ClusterState;
+use trefoil_model::codec::Reversal;
+use trefoil_model::{PurgeBy, Stamp, TableId, Timestamp, wire_struct};
 
 /// The data that a write of a revert carries besides its mutation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -10,8 +10,8 @@
 //!
 //! A deletion that runs twice may remove more the second time, so it is retried no more than an increment is.
 
-use trefoil_model::{Instant, Stamp, Invalid};
 use trefoil_model::catch_up::AHEAD_MAX_US;
+use trefoil_model::{Instant, Invalid, Stamp};
 
 use super::Admission;
 use super::waiting::Waiting;

@@ -24,11 +24,14 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use trefoil_model::{Result, ColumnId, Direction, Fragment, Instant, Page, PartitionKey, ReadCommand, Row, Shard, Stamp, TableId, Target, Timestamp, Invalid};
+use trefoil_meta::metadata::Level;
 use trefoil_model::codec::entry::{Trust, read_entry};
 use trefoil_model::codec::varint::Reader;
 use trefoil_model::codec::{CheckedRecord, RecordKind};
-use trefoil_meta::metadata::Level;
+use trefoil_model::{
+    ColumnId, Direction, Fragment, Instant, Invalid, Page, PartitionKey, ReadCommand, Result, Row, Shard, Stamp,
+    TableId, Target, Timestamp,
+};
 
 use super::waiting::Waiting;
 use super::{Source, Write};

@@ -5,12 +5,12 @@
 //! them without the column.
 
 use bytes::Bytes;
-use trefoil_model::{Result, Column, LiveColumns, Table};
+use trefoil_meta::metadata::{ClusterState, Level};
 use trefoil_model::codec::mutation::view::MutationView;
 use trefoil_model::codec::mutation::{encode_mutation, unpack_mutation};
 use trefoil_model::codec::row::view::{CellView, Part, RowView};
 use trefoil_model::codec::{CheckedRecord, RecordKind};
-use trefoil_meta::metadata::{ClusterState, Level};
+use trefoil_model::{Column, LiveColumns, Result, Table};
 
 use crate::requests::operation::TableView;
 

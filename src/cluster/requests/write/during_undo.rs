@@ -6,8 +6,8 @@
 
 use std::sync::Arc;
 
-use trefoil_model::codec::CheckedRecord;
 use trefoil_meta::metadata::{ClusterState, UndoNotice};
+use trefoil_model::codec::CheckedRecord;
 use trefoil_model::list::is_removal_mark;
 use trefoil_model::{TableId, Timestamp, Token};
 
@@ -98,9 +98,9 @@ fn bound<'a>(state: &'a ClusterState, table: &'a TableView, token: Token) -> Opt
 
 #[cfg(test)]
 mod tests {
-    use uuid::Uuid;
     use trefoil_meta::metadata::OldTimestamps;
     use trefoil_model::Stamp;
+    use uuid::Uuid;
 
     use super::*;
 

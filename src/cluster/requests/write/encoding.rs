@@ -1,9 +1,9 @@
 //! Turns the changes of a request into the record that every replica logs.
 
-use trefoil_model::codec::{CheckedRecord, RecordKind};
-use trefoil_model::{Mutation, NodeId, PartitionKey, Stamp, Invalid};
-use trefoil_model::catch_up::CatchUp;
 use trefoil_meta::ring::Replicas;
+use trefoil_model::catch_up::CatchUp;
+use trefoil_model::codec::{CheckedRecord, RecordKind};
+use trefoil_model::{Invalid, Mutation, NodeId, PartitionKey, Stamp};
 
 use crate::coordinator::WriteOp;
 use crate::requests::Context;

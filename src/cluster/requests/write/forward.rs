@@ -8,9 +8,9 @@
 //! - Once any attempt had an unknown outcome, the request has one too (B011).
 
 use trefoil_meta::metadata::Level;
-use trefoil_model::{Instant, NodeId, Stamp, Timestamp, Invalid};
-use trefoil_model::catch_up::AHEAD_MAX_US;
 use trefoil_meta::ring::Replicas;
+use trefoil_model::catch_up::AHEAD_MAX_US;
+use trefoil_model::{Instant, Invalid, NodeId, Stamp, Timestamp};
 
 use super::waiting::Waiting;
 use crate::coordinator::{Consistency, Distance, FailureReason, Order, bit, nearest_first};

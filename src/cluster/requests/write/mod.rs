@@ -36,9 +36,9 @@ pub(super) mod waiting;
 
 use std::sync::Arc;
 
+use trefoil_meta::ring::Replicas;
 use trefoil_model::codec::CheckedRecord;
 use trefoil_model::{Instant, NodeId, Stamp, Table, Timestamp};
-use trefoil_meta::ring::Replicas;
 
 use self::delegation::Delegations;
 use self::during_undo::{check_timestamps, timestamps_of};

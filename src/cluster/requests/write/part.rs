@@ -2,11 +2,11 @@
 //! rows. Their timestamps, expiries and list positions are fixed, so they can be written any number of times.
 
 use bytes::Bytes;
-use trefoil_model::{Result, ColumnId, Instant, Stamp, Table, TableId, Timestamp, Timestamps, Token, Invalid};
+use trefoil_meta::metadata::{ClusterState, Level};
 use trefoil_model::codec::CheckedRecord;
 use trefoil_model::codec::mutation::for_table;
 use trefoil_model::codec::mutation::view::MutationView;
-use trefoil_meta::metadata::{ClusterState, Level};
+use trefoil_model::{ColumnId, Instant, Invalid, Result, Stamp, Table, TableId, Timestamp, Timestamps, Token};
 
 use super::Write;
 use super::backdated::{lateness_limit, not_suspended};
@@ -324,10 +324,13 @@ mod tests {
 
     use std::sync::Arc;
 
-    use uuid::Uuid;
     use trefoil_meta::metadata::{Birth, Entry, Epoch, Level, Member, apply, birth_at};
-    use trefoil_model::{AlterTable, ColumnDefinition, ColumnKind, CreateKeyspace, CreateTable, NodeId, OptionChanges, TableOptions, Type, VnodeBits};
     use trefoil_meta::ring::Zone;
+    use trefoil_model::{
+        AlterTable, ColumnDefinition, ColumnKind, CreateKeyspace, CreateTable, NodeId, OptionChanges, TableOptions,
+        Type, VnodeBits,
+    };
+    use uuid::Uuid;
 
     use super::*;
 

@@ -12,9 +12,9 @@
 //! quorum read has seen is on a quorum, and one of those replicas does not answer *lagging*.
 
 use bytes::Bytes;
-use trefoil_model::{Result, Complex, LiveColumns, Mutation, MutationBuilder, Row, Timestamp, Invalid};
 use trefoil_model::codec::mutation::{encode_mutation, unpack_mutation};
 use trefoil_model::reconcile::shadow_row;
+use trefoil_model::{Complex, Invalid, LiveColumns, Mutation, MutationBuilder, Result, Row, Timestamp};
 
 use super::{Source, Write};
 use crate::coordinator::{Consistency, FailureReason, ReplicaMask, bit, indices};

@@ -3,16 +3,16 @@
 
 use std::sync::Arc;
 
-use uuid::Uuid;
 use trefoil_meta::metadata::{Birth, Entry, Epoch, Member, Plan, PlanStart, Target, TopologyChange, apply, birth_at};
+use trefoil_meta::ring::{Phase, Zone};
 use trefoil_model::{CreateKeyspace, Identity, MutationName, Vnode, VnodeBits};
 use trefoil_storage::received::ReceivedSet;
 use trefoil_storage::received::exchange::Arrival;
 use trefoil_storage::received::namer::Namer;
 use trefoil_storage::received::told::Told;
-use trefoil_meta::ring::{Phase, Zone};
 use trefoil_storage::store::StoreOptions;
 use trefoil_storage::vfs::memory::MemoryVfs;
+use uuid::Uuid;
 
 use super::*;
 use crate::topology::Observation;

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use trefoil_meta::metadata::{ClusterState, DeclaredSize};
-use trefoil_model::NodeId;
-use trefoil_model::cold::ColdSort;
 use trefoil_meta::ring::copysets::partners_to_remove;
 use trefoil_meta::ring::{NodeState, Zone};
+use trefoil_model::NodeId;
+use trefoil_model::cold::ColdSort;
 
 use crate::topology::{Driver, Goal};
 

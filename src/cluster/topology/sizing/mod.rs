@@ -18,10 +18,12 @@ use std::fmt;
 
 pub use census::{Census, Obstacle, ZoneCensus};
 
-use trefoil_meta::metadata::{Applied, ClusterState, Entry, Plan, PlanStart, Refusal, SizeChange, TopologyChange, apply};
+use trefoil_meta::metadata::{
+    Applied, ClusterState, Entry, Plan, PlanStart, Refusal, SizeChange, TopologyChange, apply,
+};
+use trefoil_meta::ring::{Node, Phase};
 use trefoil_model::NodeId;
 use trefoil_model::cold::CollectMap;
-use trefoil_meta::ring::{Node, Phase};
 
 use super::last_copies::LastCopies;
 use super::spares::is_silent_for;

@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use uuid::Uuid;
 use trefoil_meta::metadata::{Entry, Plan, PlanOutcome, RepairChange, RepairState, TopologyChange};
-use trefoil_model::{ColumnDefinition, ColumnKind, CreateTable, KeyspaceId, NodeId, Stamp, TableId, TableOptions, Type};
 use trefoil_meta::ring::{NodeState, Phase};
+use trefoil_model::{
+    ColumnDefinition, ColumnKind, CreateTable, KeyspaceId, NodeId, Stamp, TableId, TableOptions, Type,
+};
+use uuid::Uuid;
 
 use super::{VNODES, World, adding, factors, ids};
 use crate::topology::{Goal, Observations, Step, VnodeProgress, Wait, Waiting, plan};

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::collection::vec;
 use proptest::prelude::{ProptestConfig, Strategy, any, prop_oneof, proptest};
 use trefoil_meta::metadata::{Applied, ClusterState, Entry, TopologyChange};
+use trefoil_meta::ring::{Holders, Phase};
 use trefoil_model::{CreateKeyspace, DropKeyspace, KeyspaceId, NodeId, Vnode};
 use trefoil_storage::received::Slice;
-use trefoil_meta::ring::{Holders, Phase};
 
 use super::{World, factors, zone};
 use crate::topology::{Driver, Goal};

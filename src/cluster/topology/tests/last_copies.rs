@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use trefoil_meta::metadata::{Entry, ForcedRecovery, Refusal, Survivor, TopologyChange};
-use trefoil_model::{KeyspaceId, NodeId, Stamp, Vnode};
 use trefoil_meta::ring::Phase;
+use trefoil_model::{KeyspaceId, NodeId, Stamp, Vnode};
 
 use super::{Goal, VNODES, World, factors, ids};
 use crate::repair::Setback;

@@ -12,10 +12,12 @@ mod spares;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use uuid::Uuid;
-use trefoil_meta::metadata::{Birth, ClusterState, Entry, Epoch, Level, Member, Plan, Refusal, TopologyChange, Verdict, Voters, apply, birth_at};
-use trefoil_model::{CreateKeyspace, KeyspaceId, NodeId, Stamp, Vnode, VnodeBits};
+use trefoil_meta::metadata::{
+    Birth, ClusterState, Entry, Epoch, Level, Member, Plan, Refusal, TopologyChange, Verdict, Voters, apply, birth_at,
+};
 use trefoil_meta::ring::{Factors, NodeState, Phase, Zone};
+use trefoil_model::{CreateKeyspace, KeyspaceId, NodeId, Stamp, Vnode, VnodeBits};
+use uuid::Uuid;
 
 use super::{Driver, Goal, Limits, Observation, Observations, Step, VnodeProgress, observed_vnodes, plan};
 

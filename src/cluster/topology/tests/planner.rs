@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use proptest::prelude::{ProptestConfig, prop_assert_eq, proptest};
-use uuid::Uuid;
 use trefoil_meta::metadata::{Applied, Entry, Level, Reason, RestoreBegun};
-use trefoil_model::{DropKeyspace, KeyspaceId, NodeId, Vnode};
 use trefoil_meta::ring::NodeState;
+use trefoil_model::{DropKeyspace, KeyspaceId, NodeId, Vnode};
+use uuid::Uuid;
 
 use super::{VNODES, World, adding, factors, ids, zone};
 use crate::topology::{Goal, Observations, plan};

@@ -2,10 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use uuid::Uuid;
-use trefoil_meta::metadata::{Applied, ClusterState, Entry, Level, RestoreBegun, RestoredTable, Rewind, RewoundTable, TopologyChange, UndoBegun, UndoNotice};
-use trefoil_model::{Column, ColumnId, ColumnKind, KeyspaceId, NodeId, Stamp, Table, TableId, TableOptions, Type};
+use trefoil_meta::metadata::{
+    Applied, ClusterState, Entry, Level, RestoreBegun, RestoredTable, Rewind, RewoundTable, TopologyChange, UndoBegun,
+    UndoNotice,
+};
 use trefoil_meta::ring::{NodeState, Phase};
+use trefoil_model::{Column, ColumnId, ColumnKind, KeyspaceId, NodeId, Stamp, Table, TableId, TableOptions, Type};
+use uuid::Uuid;
 
 use super::{World, adding, factors, ids};
 use crate::topology::Goal;

@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom;
 use rand::{RngExt, SeedableRng};
-use uuid::Uuid;
 use trefoil_meta::metadata::{Applied, DeclaredSize, Entry, Plan, PlanOutcome, SizeChange, TopologyChange, Verdict};
-use trefoil_model::NodeId;
 use trefoil_meta::ring::copysets::copysets;
 use trefoil_meta::ring::{NodeState, Phase};
+use trefoil_model::NodeId;
+use uuid::Uuid;
 
 use super::{VNODES, World, adding, ids, zone};
 use crate::topology::sizing::{Census, Delay, Obstacle, Situation, SizeStep, Sizer};

@@ -1,8 +1,8 @@
 //! Replacing and removing dead nodes.
 
 use trefoil_meta::metadata::{Applied, TopologyChange};
-use trefoil_model::{KeyspaceId, NodeId, Vnode};
 use trefoil_meta::ring::{NodeState, Phase};
+use trefoil_model::{KeyspaceId, NodeId, Vnode};
 
 use super::{VNODES, World, adding, ids};
 use crate::topology::{Step, Wait, Waiting};

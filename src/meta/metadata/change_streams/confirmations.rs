@@ -6,9 +6,9 @@
 
 use std::sync::Arc;
 
-use trefoil_model::{Result, NodeId, Stamp};
 use trefoil_model::codec::varint::Reader;
 use trefoil_model::codec::wire::Wire;
+use trefoil_model::{NodeId, Result, Stamp};
 
 use super::{ChangeStreams, UNCONFIRMED};
 use crate::metadata::{Applied, Entry, Epoch};

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use uuid::Uuid;
 use trefoil_model::{KeyspaceId, NodeId, Stamp, Table, TableId, Vnode};
+use uuid::Uuid;
 
 use super::{ChangeStream, ChangeStreams, FormerRetention, Resets, Round, UNCONFIRMED, count_reread, losses};
 use crate::metadata::{ClusterState, Level};

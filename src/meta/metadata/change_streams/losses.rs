@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use trefoil_model::{Result, KeyspaceId, NodeId, Vnode, wire_struct};
 use trefoil_model::codec::varint::Reader;
 use trefoil_model::codec::wire::Wire;
+use trefoil_model::{KeyspaceId, NodeId, Result, Vnode, wire_struct};
 
 use super::{ChangeStreams, REREAD};
 use crate::metadata::schema::Schema;

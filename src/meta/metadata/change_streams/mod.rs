@@ -17,10 +17,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use uuid::Uuid;
 use trefoil_model::codec::varint::Reader;
 use trefoil_model::codec::wire::Wire;
-use trefoil_model::{wire_struct, KeyspaceId, NodeId, Stamp, TableId, Vnode, Error, Result};
+use trefoil_model::{Error, KeyspaceId, NodeId, Result, Stamp, TableId, Vnode, wire_struct};
+use uuid::Uuid;
 
 use super::{Applied, ClusterState, Epoch, Level};
 use crate::ring::Ring;

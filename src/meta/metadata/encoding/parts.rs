@@ -3,12 +3,15 @@
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 
-use uuid::Uuid;
 use trefoil_model::codec::types::{UserTypes, put_type, take_type};
 use trefoil_model::codec::varint::{Reader, put_bytes, put_varint};
 use trefoil_model::codec::wire::Wire;
 use trefoil_model::cold::CollectMap;
-use trefoil_model::{ColumnKind, CompactionOptions, Durability, Order, PurgeBy, Scaling, TableOptions, Timestamps, Type, VnodeBits, Error, Result};
+use trefoil_model::{
+    ColumnKind, CompactionOptions, Durability, Error, Order, PurgeBy, Result, Scaling, TableOptions, Timestamps, Type,
+    VnodeBits,
+};
+use uuid::Uuid;
 
 use crate::metadata::schema::{indexes, inert, views};
 use crate::ring::Zone;

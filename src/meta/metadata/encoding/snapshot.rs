@@ -17,7 +17,7 @@ use bytes::Bytes;
 use trefoil_model::codec::varint::{Reader, put_varint};
 use trefoil_model::types::UnknownType;
 use trefoil_model::usertype::resolved;
-use trefoil_model::{Column, ColumnId, Keyspace, KeyspaceId, NodeId, Table, TableId, UserTypes, Vnode, Error, Result};
+use trefoil_model::{Column, ColumnId, Error, Keyspace, KeyspaceId, NodeId, Result, Table, TableId, UserTypes, Vnode};
 
 use super::{parts, sections};
 use crate::metadata::loads::Kind;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use trefoil_model::{wire_enum, wire_struct, KeyspaceId, NodeId, Stamp};
+use trefoil_model::{KeyspaceId, NodeId, Stamp, wire_enum, wire_struct};
 
 use super::{DataHistory, Fact, Removed};
 

@@ -15,10 +15,10 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use uuid::Uuid;
-use trefoil_model::{Result, Stamp, TableId, wire_enum, wire_struct};
 use trefoil_model::codec::varint::{Reader, put_bytes};
 use trefoil_model::codec::wire::Wire;
+use trefoil_model::{Result, Stamp, TableId, wire_enum, wire_struct};
+use uuid::Uuid;
 
 use super::{ClusterState, Entry, Epoch, Level};
 

@@ -1,8 +1,8 @@
 //! Finds what TRUNCATE and DROP have removed between two states.
 
-use trefoil_model::{Result, Keyspace, KeyspaceId, Stamp, Table, TableId};
 use trefoil_model::codec::varint::Reader;
 use trefoil_model::codec::wire::Wire;
+use trefoil_model::{Keyspace, KeyspaceId, Result, Stamp, Table, TableId};
 
 use super::{Fact, HistoryRecord};
 use crate::metadata::{ClusterState, RewindPhase};

@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use uuid::Uuid;
 use trefoil_model::{Stamp, TableId};
+use uuid::Uuid;
 
 use super::{
     DataHistory, Fact, HistoryChange, HistoryRecord, RECORDS_MAX, RecordedEntry, UndoOf, UndoOutcome, removals_between,

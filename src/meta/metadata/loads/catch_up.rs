@@ -19,10 +19,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use uuid::Uuid;
-use trefoil_model::{Result, KeyspaceId, NodeId, TableId, Vnode};
 use trefoil_model::codec::varint::{Reader, put_bytes, put_varint};
 use trefoil_model::cold::CollectMap;
+use trefoil_model::{KeyspaceId, NodeId, Result, TableId, Vnode};
+use uuid::Uuid;
 
 use super::{Kind, RunningLoads};
 use crate::metadata::apply::{Applied, Verdict};

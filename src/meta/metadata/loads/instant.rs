@@ -13,9 +13,9 @@
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use uuid::Uuid;
-use trefoil_model::{Result, TableId};
 use trefoil_model::codec::varint::{Reader, put_bytes, put_varint};
+use trefoil_model::{Result, TableId};
+use uuid::Uuid;
 
 use super::{Kind, RunningLoads, restore};
 use crate::metadata::encoding::parts;

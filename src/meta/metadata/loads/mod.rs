@@ -15,8 +15,8 @@
 
 use std::collections::BTreeMap;
 
-use uuid::Uuid;
 use trefoil_model::{NodeId, TableId};
+use uuid::Uuid;
 
 use super::{ClusterState, Restore};
 

@@ -11,8 +11,8 @@
 
 use std::collections::BTreeSet;
 
-use uuid::Uuid;
 use trefoil_model::{KeyspaceId, NodeId, TableId};
+use uuid::Uuid;
 
 use super::Kind;
 use crate::metadata::{Applied, ClusterState, Level, Reason, Refusal, Verdict};

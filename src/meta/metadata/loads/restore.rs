@@ -18,10 +18,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use uuid::Uuid;
-use trefoil_model::{Result, ColumnKind, Field, Keyspace, KeyspaceId, Table, TableId, UserType};
 use trefoil_model::codec::varint::{Reader, put_bytes, put_varint};
 use trefoil_model::usertype::resolved;
+use trefoil_model::{ColumnKind, Field, Keyspace, KeyspaceId, Result, Table, TableId, UserType};
+use uuid::Uuid;
 
 use super::rewind::Rewinds;
 use super::{Kind, RunningLoads};

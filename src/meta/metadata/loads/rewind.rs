@@ -18,10 +18,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use uuid::Uuid;
 use trefoil_model::codec::varint::Reader;
 use trefoil_model::codec::wire::Wire;
-use trefoil_model::{wire_enum, wire_struct, KeyspaceId, Stamp, Table, TableId, Error, Result};
+use trefoil_model::{Error, KeyspaceId, Result, Stamp, Table, TableId, wire_enum, wire_struct};
+use uuid::Uuid;
 
 use super::{Kind, RunningLoads};
 use crate::metadata::apply::{Applied, Verdict, already_exists, check_room_for_one};

@@ -2,8 +2,8 @@
 //! decoded.
 
 use bytes::Bytes;
-use uuid::Uuid;
 use trefoil_model::{NodeId, TableId};
+use uuid::Uuid;
 
 use super::{Kind, Load, Phase, RunningLoads};
 use crate::metadata::{CatchUp, Restore};

@@ -18,11 +18,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use uuid::Uuid;
-use trefoil_model::{Result, InertOptions, NodeId, Stamp, TableId};
 use trefoil_model::codec::varint::{Reader, put_varint};
 use trefoil_model::codec::wire::Wire;
 use trefoil_model::cold::CollectMap;
+use trefoil_model::{InertOptions, NodeId, Result, Stamp, TableId};
+use uuid::Uuid;
 
 use super::catch_up::needed_for_quorum;
 use super::rewind::Rewinds;

@@ -11,10 +11,10 @@
 
 use std::collections::BTreeMap;
 
-use uuid::Uuid;
-use trefoil_model::{Result, Stamp, TableId, Timestamp, Token, wire_struct};
 use trefoil_model::codec::varint::Reader;
 use trefoil_model::codec::wire::Wire;
+use trefoil_model::{Result, Stamp, TableId, Timestamp, Token, wire_struct};
+use uuid::Uuid;
 
 use crate::metadata::{Applied, ClusterState, Level};
 

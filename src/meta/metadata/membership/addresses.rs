@@ -7,8 +7,8 @@
 
 use std::sync::Arc;
 
-use trefoil_model::{Result, NodeId};
 use trefoil_model::codec::varint::{Reader, put_varint};
+use trefoil_model::{NodeId, Result};
 
 use crate::metadata::encoding::parts;
 use crate::metadata::validate::ADDRESS_MAX_BYTES;

@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use trefoil_model::{Result, NodeId};
 use trefoil_model::codec::varint::Reader;
 use trefoil_model::codec::wire::Wire;
+use trefoil_model::{NodeId, Result};
 
 use crate::metadata::{Applied, ClusterState, Entry, Level, Reason, Refusal, Verdict};
 

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use trefoil_model::codec::frame::{Framed, put_frame, read_frame};
 use trefoil_model::codec::varint::Reader;
 use trefoil_model::codec::wire::Wire;
-use trefoil_model::{wire_struct, NodeId, Corrupt, Error, Result};
+use trefoil_model::{Corrupt, Error, NodeId, Result, wire_struct};
 
 use crate::metadata::{Applied, ClusterState, Epoch, Level, Voters, change_streams};
 

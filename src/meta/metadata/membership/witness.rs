@@ -4,9 +4,9 @@
 
 use std::sync::Arc;
 
-use trefoil_model::{Result, NodeId};
 use trefoil_model::codec::varint::{Reader, put_varint};
 use trefoil_model::cold::CollectMap;
+use trefoil_model::{NodeId, Result};
 
 use crate::metadata::{Birth, ClusterState, Level, Reason, Refusal, Voters, birth_at};
 use crate::ring::{NodeState, Ring};
@@ -18,8 +18,9 @@ pub fn birth_with_witness(birth: &Birth, witness: NodeId) -> Result<ClusterState
     nodes.entry(witness).and_modify(|node| node.state = NodeState::Joining);
 
     let ring = Ring::at_birth(birth.vnode_bits, nodes).and_then(|ring| ring.with_witness(witness));
-    let refusal =
-        |error: trefoil_model::Error| Refusal::new(Reason::BadMembers, format!("cluster {}", birth.name), error.to_string());
+    let refusal = |error: trefoil_model::Error| {
+        Refusal::new(Reason::BadMembers, format!("cluster {}", birth.name), error.to_string())
+    };
     let ring = Arc::new(ring.map_err(refusal)?);
     Ok(ClusterState { voters: Voters::founding(&ring), ring, ..state })
 }

@@ -15,9 +15,9 @@ use std::num::NonZeroU32;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use trefoil_model::{Result, wire_as, wire_struct};
 use trefoil_model::codec::varint::Reader;
 use trefoil_model::codec::wire::Wire;
+use trefoil_model::{Result, wire_as, wire_struct};
 
 use crate::metadata::apply::check_room_for_one;
 use crate::metadata::roles::{Roles, no_role};

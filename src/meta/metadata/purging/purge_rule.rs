@@ -14,9 +14,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trefoil_model::{Result, NodeId, PurgeBy, Stamp, Table, TableId, TableOptions, Timestamp, Timestamps};
 use trefoil_model::codec::CheckedRecord;
 use trefoil_model::codec::varint::{Reader, put_varint, put_zigzag};
+use trefoil_model::{NodeId, PurgeBy, Result, Stamp, Table, TableId, TableOptions, Timestamp, Timestamps};
 
 use crate::metadata::encoding::parts;
 use crate::metadata::schema::Schema;

@@ -14,8 +14,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trefoil_model::{Result, Stamp, TableId, Timestamps, Vnode};
 use trefoil_model::codec::varint::{Reader, put_varint, put_zigzag};
+use trefoil_model::{Result, Stamp, TableId, Timestamps, Vnode};
 
 use super::purge_rule::PurgeRules;
 use crate::metadata::encoding::parts;

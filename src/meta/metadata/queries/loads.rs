@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use trefoil_model::{NodeId, Result, TableId};
 use uuid::Uuid;
-use trefoil_model::{Result, NodeId, TableId};
 
 use crate::metadata::loads::catch_up::needed_for_quorum;
 use crate::metadata::{ClusterState, Entry, Refusal, Rewind, RewindPhase};

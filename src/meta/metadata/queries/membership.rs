@@ -1,6 +1,6 @@
 //! The queries of a [`ClusterState`] about join tokens and voters.
 
-use trefoil_model::{Result, NodeId};
+use trefoil_model::{NodeId, Result};
 
 use crate::metadata::membership::voters::is_expelled;
 use crate::metadata::{ClusterState, Joins, Refusal};

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use trefoil_model::{Result, NodeId, Stamp, Table, TableId, Timestamp};
 use trefoil_model::codec::CheckedRecord;
+use trefoil_model::{NodeId, Result, Stamp, Table, TableId, Timestamp};
 
 use crate::metadata::{ClusterState, Epoch, Suspensions};
 

@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
-use trefoil_model::{Result, ClusteringKey, KeyspaceId, Mutation, NodeId, PartitionKey, TableId, Vnode, wire_struct};
 use trefoil_model::codec::varint::Reader;
 use trefoil_model::codec::wire::Wire;
 use trefoil_model::tie::{CellId, remove_values};
+use trefoil_model::{ClusteringKey, KeyspaceId, Mutation, NodeId, PartitionKey, Result, TableId, Vnode, wire_struct};
 
 use crate::metadata::{Applied, ClusterState, Level};
 

@@ -8,10 +8,10 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter::repeat_n;
 
-use trefoil_model::{Result, TableId, Vnode, wire_struct};
 use trefoil_model::codec::varint::Reader;
 use trefoil_model::codec::wire::Wire;
 use trefoil_model::cold::ColdSort;
+use trefoil_model::{Result, TableId, Vnode, wire_struct};
 
 use crate::metadata::ClusterState;
 use crate::ring::Ring;

@@ -9,9 +9,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use trefoil_model::{Result, Stamp, TableId, wire_struct};
 use trefoil_model::codec::varint::Reader;
 use trefoil_model::codec::wire::Wire;
+use trefoil_model::{Result, Stamp, TableId, wire_struct};
 
 use super::coverage::{Class, Runs, bounded, class_of, fits};
 use super::ending::is_misdated;

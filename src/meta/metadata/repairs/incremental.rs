@@ -8,9 +8,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use trefoil_model::{Result, Stamp, TableId, wire_struct};
 use trefoil_model::codec::varint::Reader;
 use trefoil_model::codec::wire::Wire;
+use trefoil_model::{Result, Stamp, TableId, wire_struct};
 
 use super::ending::latest_proof;
 use super::{RepairJob, RepairState, RepairSummary, Repairs};

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trefoil_model::{wire_enum, wire_struct, Stamp, TableId, Vnode};
+use trefoil_model::{Stamp, TableId, Vnode, wire_enum, wire_struct};
 
 /// How a job proves that replicas are equal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -15,9 +15,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use trefoil_model::{Result, NodeId, Stamp, TableId, Vnode, wire_enum, wire_struct};
 use trefoil_model::codec::varint::Reader;
 use trefoil_model::codec::wire::Wire;
+use trefoil_model::{NodeId, Result, Stamp, TableId, Vnode, wire_enum, wire_struct};
 
 use super::apply::no_keyspace;
 use super::change_streams::ChangeStreams;

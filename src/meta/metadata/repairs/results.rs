@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use trefoil_model::{Result, Stamp, wire_as, wire_struct};
 use trefoil_model::codec::varint::Reader;
 use trefoil_model::codec::wire::Wire;
+use trefoil_model::{Result, Stamp, wire_as, wire_struct};
 
 use super::{RepairJob, RepairMode, RepairState, RepairSummary, Repairs};
 use crate::metadata::{Applied, ClusterState, Level};

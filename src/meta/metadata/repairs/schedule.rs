@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use trefoil_model::{wire_struct, Stamp, TableId};
+use trefoil_model::{Stamp, TableId, wire_struct};
 
 use super::{RepairChange, RepairMode, RepairScope, RepairSpec, Repairs};
 use crate::metadata::schema::Schema;

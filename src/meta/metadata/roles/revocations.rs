@@ -19,10 +19,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use trefoil_model::{Result, NodeId, wire_enum, wire_struct};
 use trefoil_model::codec::varint::Reader;
 use trefoil_model::codec::wire::Wire;
 use trefoil_model::cold::CollectMap;
+use trefoil_model::{NodeId, Result, wire_enum, wire_struct};
 
 use super::RoleEditor;
 use crate::metadata::apply::check_room_for_one;

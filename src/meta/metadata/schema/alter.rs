@@ -13,8 +13,11 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
-use trefoil_model::{Result, AlterTable, Column, ColumnDefinition, ColumnId, ColumnKind, Durability, InertOptions, OptionChanges, PurgeBy, Table, Timestamps, Type, UserTypes};
 use trefoil_model::codec::varint::{Reader, put_varint, put_zigzag};
+use trefoil_model::{
+    AlterTable, Column, ColumnDefinition, ColumnId, ColumnKind, Durability, InertOptions, OptionChanges, PurgeBy,
+    Result, Table, Timestamps, Type, UserTypes,
+};
 
 use super::tables::with_types;
 use super::{KnownTable, SchemaEditor, views};

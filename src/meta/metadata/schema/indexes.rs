@@ -14,7 +14,10 @@ use std::sync::Arc;
 
 use trefoil_model::codec::varint::{Reader, put_varint};
 use trefoil_model::cold::ColdSort;
-use trefoil_model::{Column, ColumnId, ColumnKind, CreateIndex, DropIndex, Index, IndexKind, IndexTarget, KeyspaceId, Table, TableId, Type, Error, Result};
+use trefoil_model::{
+    Column, ColumnId, ColumnKind, CreateIndex, DropIndex, Error, Index, IndexKind, IndexTarget, KeyspaceId, Result,
+    Table, TableId, Type,
+};
 
 use super::{Schema, SchemaEditor, inert, sasi};
 use crate::metadata::Level;

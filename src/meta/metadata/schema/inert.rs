@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 
 use trefoil_model::codec::varint::{Reader, put_varint};
-use trefoil_model::{AlterTable, CreateKeyspace, InertOptions, InertValue, KeyspaceId, Error, Result};
+use trefoil_model::{AlterTable, CreateKeyspace, Error, InertOptions, InertValue, KeyspaceId, Result};
 
 use super::{Schema, SchemaEditor, alter};
 use crate::metadata::apply::{Applied, Verdict, absent, no_keyspace};

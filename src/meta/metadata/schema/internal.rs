@@ -8,7 +8,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use trefoil_model::cold::CollectMap;
-use trefoil_model::{Column, ColumnId, ColumnKind, InternalTable, KeyspaceId, Order, Table, TableId, TableOptions, Type, change_log};
+use trefoil_model::{
+    Column, ColumnId, ColumnKind, InternalTable, KeyspaceId, Order, Table, TableId, TableOptions, Type, change_log,
+};
 
 use super::{KnownTable, Schema};
 use crate::metadata::Level;

@@ -7,7 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use trefoil_model::{ColumnId, InertOptions, Keyspace, KeyspaceId, LiveColumns, Table, TableId, UserType, UserTypes, Error, Result};
+use trefoil_model::{
+    ColumnId, Error, InertOptions, Keyspace, KeyspaceId, LiveColumns, Result, Table, TableId, UserType, UserTypes,
+};
 
 use super::apply::no_keyspace;
 use super::loads::RunningLoads;

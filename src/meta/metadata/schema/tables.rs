@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use trefoil_model::{Column, ColumnDefinition, ColumnId, CreateKeyspace, CreateTable, DropKeyspace, DropTable, Keyspace, KeyspaceId, Table, TableId, TruncateTable, UserTypes};
+use trefoil_model::{
+    Column, ColumnDefinition, ColumnId, CreateKeyspace, CreateTable, DropKeyspace, DropTable, Keyspace, KeyspaceId,
+    Table, TableId, TruncateTable, UserTypes,
+};
 
 use super::{KnownTable, SchemaEditor, views};
 use crate::metadata::apply::{absent, already_exists, check_room_for_one, no_keyspace};

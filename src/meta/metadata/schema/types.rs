@@ -15,7 +15,9 @@ use std::sync::Arc;
 use trefoil_model::codec::types::{UserTypes as Said, put_fields, take_fields, take_type};
 use trefoil_model::codec::varint::{Reader, put_varint};
 use trefoil_model::usertype::resolved;
-use trefoil_model::{AlterType, ColumnKind, CreateType, DropType, Field, Table, TableId, Type, UserType, UserTypes, Error, Result};
+use trefoil_model::{
+    AlterType, ColumnKind, CreateType, DropType, Error, Field, Result, Table, TableId, Type, UserType, UserTypes,
+};
 
 use super::{KnownTable, Schema, SchemaEditor};
 use crate::metadata::apply::{Applied, Verdict, absent, already_exists, check_room_for_one, no_keyspace};

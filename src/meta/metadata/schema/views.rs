@@ -8,8 +8,11 @@ use std::sync::Arc;
 
 use trefoil_model::codec::varint::Reader;
 use trefoil_model::codec::wire::Wire;
-use trefoil_model::{wire_as, wire_enum, wire_struct, Column, ColumnKind, InertValue, KeyspaceId, Order, Table, Type, View, ViewAction, ViewChange, ViewCondition, Error, Result};
 use trefoil_model::cold::{ColdSort, CollectMap};
+use trefoil_model::{
+    Column, ColumnKind, Error, InertValue, KeyspaceId, Order, Result, Table, Type, View, ViewAction, ViewChange,
+    ViewCondition, wire_as, wire_enum, wire_struct,
+};
 
 use super::indexes::free_name;
 use super::{Schema, SchemaEditor, inert};

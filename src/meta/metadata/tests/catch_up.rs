@@ -3,8 +3,8 @@
 use trefoil_backup::objects::{Part, PieceHead, Scope, StateAt, lacks_restored_data};
 use trefoil_model::Stamp;
 
-use super::*;
 use super::restore::{after, begun};
+use super::*;
 
 const T: TableId = TableId(Uuid::from_u128(0x51));
 const U: TableId = TableId(Uuid::from_u128(0x52));

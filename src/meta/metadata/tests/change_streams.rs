@@ -2,9 +2,9 @@
 
 use trefoil_model::{InertValue, Stamp, Table};
 
-use super::*;
 use super::loads::{cluster, restore, rewind, undo};
 use super::suspension::after;
+use super::*;
 use crate::ring::Phase;
 
 mod rereads;

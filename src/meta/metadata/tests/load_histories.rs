@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::collection::vec;
 use proptest::proptest;
 use proptest::sample::select;
-use uuid::Uuid;
 use trefoil_model::codec::varint::put_bytes;
 use trefoil_model::{DropTable, NodeId, Stamp, TableId, TruncateTable};
+use uuid::Uuid;
 
 use super::at;
 use super::loads::{cluster, restore, rewind, undo};

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use uuid::Uuid;
 use trefoil_model::{KeyspaceId, NodeId, Stamp, Table, TableId};
+use uuid::Uuid;
 
 use super::roles::run;
 use super::{create_keyspace, create_table, seed, simple_table};

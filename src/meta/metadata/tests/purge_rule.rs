@@ -1,9 +1,12 @@
 //! Changes of `lateness`, `timestamps` and `purge_by`.
 
 use bytes::Bytes;
-use uuid::Uuid;
 use trefoil_model::codec::{CheckedRecord, RecordKind};
-use trefoil_model::{AlterTable, CreateKeyspace, Deletion, KeyspaceId, Mutation, MutationName, NodeId, OptionChanges, PartitionKey, PurgeBy, Stamp, TableId, Timestamp, Timestamps, VnodeBits};
+use trefoil_model::{
+    AlterTable, CreateKeyspace, Deletion, KeyspaceId, Mutation, MutationName, NodeId, OptionChanges, PartitionKey,
+    PurgeBy, Stamp, TableId, Timestamp, Timestamps, VnodeBits,
+};
+use uuid::Uuid;
 
 use super::simple_table;
 use super::suspension::after;

@@ -2,8 +2,8 @@
 
 use trefoil_model::{CreateType, Field, UserType};
 
-use super::*;
 use super::restore::after;
+use super::*;
 
 /// A state with `pair` of these fields, and `outer`, which holds a list of pairs.
 fn state(keyspace: &str, fields: &[(&str, Type)]) -> ClusterState {

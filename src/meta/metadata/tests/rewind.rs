@@ -2,8 +2,8 @@
 
 use trefoil_model::{ColumnId, CreateIndex, CreateType, Field, IndexKind, IndexTarget, Stamp, Table, UserType};
 
-use super::*;
 use super::roles::{change, run, start};
+use super::*;
 
 const ID: Uuid = Uuid::from_u128(0xbeef);
 

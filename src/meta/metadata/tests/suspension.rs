@@ -1,8 +1,8 @@
 //! Tables with `timestamps = 'any'`, and the suspension of their purging.
 
 use bytes::Bytes;
-use uuid::Uuid;
 use trefoil_model::{CreateKeyspace, DropTable, Stamp, TableId, Timestamps, Vnode, VnodeBits};
+use uuid::Uuid;
 
 use super::simple_table;
 use crate::metadata::{

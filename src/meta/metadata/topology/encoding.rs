@@ -3,10 +3,10 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use uuid::Uuid;
-use trefoil_model::{Result, wire_enum, wire_struct};
 use trefoil_model::codec::varint::Reader;
 use trefoil_model::codec::wire::Wire;
+use trefoil_model::{Result, wire_enum, wire_struct};
+use uuid::Uuid;
 
 use super::{EndedPlan, Heir, Plan, PlanOutcome, PlanStart, Target, Topology, TopologyChange};
 use crate::metadata::ClusterState;

@@ -17,17 +17,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use uuid::Uuid;
 use trefoil_model::cold::CollectMap;
-use trefoil_model::{Keyspace, KeyspaceId, NodeId, Stamp, Vnode, Error, Result};
+use trefoil_model::{Error, Keyspace, KeyspaceId, NodeId, Result, Stamp, Vnode};
+use uuid::Uuid;
 
-use pause::moving_vnodes;
 use super::change_streams::ChangeStreams;
 use super::change_streams::losses::{Losses, Lost};
 use super::loads::RunningLoads;
 use super::schema::Schema;
 use super::{Applied, ClusterState, Level, Reason, Refusal, Verdict, Voters};
 use crate::ring::{Factors, Layout, Node, NodeState, Owners, Phase, Replicas, Ring, Zone};
+use pause::moving_vnodes;
 
 mod encoding;
 mod heirs;

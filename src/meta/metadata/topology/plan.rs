@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::sync::Arc;
 
-use uuid::Uuid;
 use trefoil_model::{Keyspace, KeyspaceId, NodeId, Vnode};
+use uuid::Uuid;
 
 use super::pause::moving_vnodes;
 use super::{EndedPlan, Plan, PlanOutcome, PlanStart, Target, Topology, TopologyEditor, enter};

@@ -10,10 +10,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use uuid::Uuid;
-use trefoil_model::{Result, NodeId, wire_enum, wire_struct};
 use trefoil_model::codec::varint::Reader;
 use trefoil_model::codec::wire::Wire;
+use trefoil_model::{NodeId, Result, wire_enum, wire_struct};
+use uuid::Uuid;
 
 use super::{PlanStart, TopologyChange};
 use crate::metadata::validate::{ADDRESS_MAX_BYTES, MEMBERS_MAX};

@@ -2,7 +2,7 @@
 
 use super::super::varint::Cursor;
 use super::{CLOSE, HAS_DELETION, HAS_STATIC_ROW, HEADER, OPEN, ROW, deletion_at, partition_flags_at};
-use crate::{Result, Deletion};
+use crate::{Deletion, Result};
 
 /// A borrowed view of an encoded entry, with the parts of [`crate::Fragment`]. Keys and rows are not validated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

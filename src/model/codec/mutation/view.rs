@@ -4,12 +4,12 @@
 use bytes::Bytes;
 use uuid::Uuid;
 
-use super::super::row::{self, view::RowView};
 use super::super::entry::{self, HAS_DELETION, HAS_STATIC_ROW};
+use super::super::row::{self, view::RowView};
 use super::super::varint::Cursor;
 use super::{KEYED_ROW_LEAST_BYTES, RANGE_LEAST_BYTES, TABLE_BYTES};
-use crate::{Result, Bound, ClusteringKey, ColumnId, Deletion, RangeDeletion, TableId, Timestamp, Token};
 use crate::list::has_removal_mark;
+use crate::{Bound, ClusteringKey, ColumnId, Deletion, RangeDeletion, Result, TableId, Timestamp, Token};
 
 /// A mutation whose bytes are borrowed. Same invariants as [`crate::Mutation`], so far as it has been read.
 #[derive(Debug, Clone)]

@@ -7,8 +7,8 @@ use std::cmp::Ordering;
 use super::super::varint::{put_bytes, put_varint};
 use super::view::{KindView, Part, RowView};
 use super::{EncodedRow, put_cell_view, put_complex_head, put_head};
-use crate::{Result, ColumnId, Deletion, Timestamp};
 use crate::reconcile::{merge_deletions, merge_markers};
+use crate::{ColumnId, Deletion, Result, Timestamp};
 
 /// The merged row, which takes about `capacity` bytes. `None` if timestamps alone do not decide it.
 pub(super) fn by_timestamps(a: RowView<'_>, b: RowView<'_>, capacity: usize) -> Result<Option<EncodedRow>> {

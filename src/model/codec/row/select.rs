@@ -6,7 +6,7 @@ use smallvec::SmallVec;
 use super::super::varint::{put_bytes, put_varint};
 use super::view::{Part, RowView};
 use super::{put_cell_view, put_complex_head, put_head};
-use crate::{Result, ColumnId, Complex, Row};
+use crate::{ColumnId, Complex, Result, Row};
 
 /// Says which parts of a row are wanted.
 pub(crate) trait Selector {

@@ -2,7 +2,7 @@
 
 use super::super::varint::{Cursor, put_varint, put_zigzag};
 use super::view::read_seconds;
-use crate::{Result, Counter, Deletion, NodeId, Shard, Timestamp};
+use crate::{Counter, Deletion, NodeId, Result, Shard, Timestamp};
 
 /// The bytes that an encoder reserves for a shard: a small node ID, an incarnation, an age and a clock of some days,
 /// and a small value.

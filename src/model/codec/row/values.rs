@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::inserted;
 use super::view::{KindView, Part, RowView};
-use crate::{Result, Column, ColumnId, LiveColumns, collection};
+use crate::{Column, ColumnId, LiveColumns, Result, collection};
 
 /// The values of one row at a time. Each list ascends by column.
 #[derive(Debug, Default)]

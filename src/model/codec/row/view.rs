@@ -13,8 +13,8 @@ use super::{
     BASE, COMPLEX_HAS_DELETION, COUNTER, DATED_COUNTER, EXPIRED, EXPIRING, HAS_COMPLEX, HAS_DELETION, HAS_MARKER, LIVE,
     TOMBSTONE, inserted,
 };
-use crate::{Result, Cell, CellKind, ColumnId, Deletion, Liveness, LivenessKind, Timestamp};
 use crate::time::{EXPIRY_MAX_S, TTL_MAX_S};
+use crate::{Cell, CellKind, ColumnId, Deletion, Liveness, LivenessKind, Result, Timestamp};
 
 pub use super::shards::Shards;
 

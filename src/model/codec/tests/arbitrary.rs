@@ -9,7 +9,10 @@ use uuid::Uuid;
 use crate::codec::EncodedRow;
 use crate::reconcile::merge_rows;
 use crate::time::{EXPIRY_MAX_S, TTL_MAX_S};
-use crate::{Bound, Cell, CellKind, ClusteringKey, ColumnId, Complex, Counter, Deletion, Fragment, Liveness, LivenessKind, Mutation, NodeId, PartitionHeader, PartitionKey, RangeDeletion, Row, Shard, TableId, Timestamp};
+use crate::{
+    Bound, Cell, CellKind, ClusteringKey, ColumnId, Complex, Counter, Deletion, Fragment, Liveness, LivenessKind,
+    Mutation, NodeId, PartitionHeader, PartitionKey, RangeDeletion, Row, Shard, TableId, Timestamp,
+};
 
 /// Few values that collide, some at the edges, some anywhere.
 pub fn timestamp() -> impl Strategy<Value = Timestamp> {

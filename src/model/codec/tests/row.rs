@@ -6,10 +6,10 @@ use proptest::prelude::*;
 
 use super::arbitrary::{deletion, row};
 use super::refuses_damage;
-use crate::{Error, Cell, CellKind, ColumnId, Deletion, Liveness, LivenessKind, Reconcile, Row, Timestamp};
 use crate::codec::EncodedRow;
 use crate::codec::row::{Merged, inserted, merged};
 use crate::reconcile::{merge_rows, shadow_row};
+use crate::{Cell, CellKind, ColumnId, Deletion, Error, Liveness, LivenessKind, Reconcile, Row, Timestamp};
 
 /// The bytes are a row: what they encode to again. `checked` and `decode` must agree.
 fn again(bytes: Bytes) -> crate::Result<Vec<u8>> {

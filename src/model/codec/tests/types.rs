@@ -4,10 +4,10 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::refuses_damage;
-use crate::codec::types::{UserTypes, put_type, take_type};
-use crate::codec::varint::Reader;
 use crate::Type;
 use crate::arbitrary::{Users, any_type};
+use crate::codec::types::{UserTypes, put_type, take_type};
+use crate::codec::varint::Reader;
 
 fn encoded(ty: &Type, users: UserTypes) -> Vec<u8> {
     let mut out = Vec::new();

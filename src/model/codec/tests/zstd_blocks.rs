@@ -3,9 +3,9 @@
 use proptest::collection::vec;
 use proptest::prelude::*;
 
+use crate::Token;
 use crate::codec::compress::{Compressor, Dictionary, read_block};
 use crate::codec::varint::put_varint;
-use crate::Token;
 use crate::storage_options::Compression;
 
 fn random(seed: u32) -> [u8; 8] {

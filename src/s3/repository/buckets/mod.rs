@@ -23,8 +23,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all, try_join_all};
-use uuid::Uuid;
 use trefoil_backup::objects::{Index, RequiredRegions};
+use uuid::Uuid;
 
 pub(super) use self::list::BUCKET_LIST;
 use self::list::BUCKETS_MAX;

@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use uuid::Uuid;
 use trefoil_backup::objects::{IndexEntry, Manifest};
 use trefoil_model::cold::ColdSort;
+use uuid::Uuid;
 
 /// The manifest of all `shares` together; `None` if there are none.
 pub(super) fn join_manifests(mut shares: Vec<Manifest>) -> Option<Manifest> {

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use futures_util::StreamExt;
 use tokio::runtime::Handle;
 use trefoil_backup::objects::{ListedPart, Manifest, StoredFile};
+use trefoil_backup::restore::batches::{BatchParts, BatchSearch};
 use trefoil_meta::metadata::Level;
 use trefoil_model::{Direction, Merge, NodeId, ScanRange, Slice, Stamp, TableId};
-use trefoil_backup::restore::batches::{BatchParts, BatchSearch};
 use trefoil_storage::sstable::{Access, BlockCache, Sstable};
 
 use crate::concurrent::concurrently;
@@ -117,7 +117,12 @@ impl Repository {
     }
 
     /// Adds the rows of `files` to `search`, one table at a time. It blocks.
-    fn search_files(&self, files: &[StoredFile], runtime: Handle, search: &mut BatchSearch) -> trefoil_model::Result<()> {
+    fn search_files(
+        &self,
+        files: &[StoredFile],
+        runtime: Handle,
+        search: &mut BatchSearch,
+    ) -> trefoil_model::Result<()> {
         let whereabouts =
             |file: &StoredFile| (PathBuf::from(file.key()), Whereabouts { key: file.key(), bytes: file.meta.bytes });
         let objects = ObjectFiles::new(self.store.clone(), runtime, files.iter().map(whereabouts));

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use uuid::Uuid;
 use trefoil_backup::objects::{Manifest, PieceHead, Scope};
-use trefoil_model::{KeyspaceId, NodeId, Stamp};
 use trefoil_backup::restore::ReachError;
+use trefoil_model::{KeyspaceId, NodeId, Stamp};
+use uuid::Uuid;
 
 use crate::repository::point_in_time::refused;
 use crate::repository::{Repository, layout};

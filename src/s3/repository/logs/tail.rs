@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 
 use futures_util::StreamExt;
 use futures_util::future::join_all;
-use uuid::Uuid;
 use trefoil_backup::objects::{Incomplete, ListedPart, Manifest};
+use trefoil_backup::restore::{LogTail, Span, Undecodable};
 use trefoil_model::cold::{ColdSort, CollectMap};
 use trefoil_model::{NodeId, Stamp};
-use trefoil_backup::restore::{LogTail, Span, Undecodable};
+use uuid::Uuid;
 
 use super::summaries::Summaries;
 use crate::concurrent::{concurrently, try_all};

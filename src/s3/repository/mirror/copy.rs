@@ -8,10 +8,10 @@ use std::mem::take;
 use std::ops::RangeInclusive;
 
 use futures_util::StreamExt;
-use uuid::Uuid;
 use trefoil_backup::objects::Manifest;
 use trefoil_backup::objects::empty::EMPTY_BACKUP;
 use trefoil_model::NodeId;
+use uuid::Uuid;
 
 use super::damage::{Losses, repair_each_other};
 use super::logs::{Entry, LogWalk};

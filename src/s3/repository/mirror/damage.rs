@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use uuid::Uuid;
 use trefoil_backup::objects::Manifest;
+use uuid::Uuid;
 
 use super::object::{CopyError, checked, large_file};
 use crate::repository::{Repository, damaged, layout};

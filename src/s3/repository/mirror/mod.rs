@@ -18,11 +18,11 @@ pub(super) mod logs;
 pub(super) mod object;
 pub(super) mod plan;
 
-use uuid::Uuid;
 use trefoil_backup::objects::IndexEntry;
 use trefoil_backup::objects::empty::EMPTY_BACKUP;
 use trefoil_backup::objects::objects::origin::LoadMarker;
 use trefoil_model::Stamp;
+use uuid::Uuid;
 
 use self::copy::Copier;
 use self::damage::Losses;

@@ -5,9 +5,9 @@
 
 use std::collections::BTreeSet;
 
-use trefoil_model::{NodeId, Stamp, TableId};
 use trefoil_backup::restore::TableCopies;
 use trefoil_backup::restore::salvage::ChunkRun;
+use trefoil_model::{NodeId, Stamp, TableId};
 
 use crate::repository::damage::is_damage;
 use crate::repository::{Moment, Origin, Repository, damaged, layout};

@@ -7,7 +7,6 @@
 use std::collections::BTreeSet;
 use std::mem::take;
 
-use uuid::Uuid;
 use trefoil_backup::objects::empty::EMPTY_BACKUP;
 use trefoil_backup::objects::mark::Kept;
 use trefoil_backup::objects::needed::Needed;
@@ -16,6 +15,7 @@ use trefoil_backup::objects::{Hold, Manifest};
 use trefoil_meta::metadata::ClusterState;
 use trefoil_model::Stamp;
 use trefoil_model::cold::ColdSort;
+use uuid::Uuid;
 
 use super::plan::OriginPlan;
 use crate::repository::damage::is_damage;

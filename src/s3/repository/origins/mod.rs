@@ -15,13 +15,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tokio::runtime::Handle;
-use trefoil_model::codec::EncodedRow;
-use trefoil_model::{Direction, Fragment, KeyspaceId, Merge, Stamp, Stream, TableId, Token, TokenRange};
 use trefoil_backup::restore::adapter::Adapter;
 use trefoil_backup::restore::origins::overlap;
 use trefoil_backup::restore::{Findings, holds_token};
-use trefoil_storage::sstable::FragmentStream;
+use trefoil_model::codec::EncodedRow;
+use trefoil_model::{Direction, Fragment, KeyspaceId, Merge, Stamp, Stream, TableId, Token, TokenRange};
 use trefoil_proto::v1;
+use trefoil_storage::sstable::FragmentStream;
 
 use self::damage::OriginError;
 use self::plan::OriginPlan;

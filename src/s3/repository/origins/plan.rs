@@ -8,14 +8,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message;
-use uuid::Uuid;
 use trefoil_backup::objects::empty::EMPTY_BACKUP;
+use trefoil_backup::restore::adapter::Adapter;
+use trefoil_backup::restore::salvage::ChunkRun;
 use trefoil_meta::metadata::Removed;
 use trefoil_model::cold::CollectMap;
 use trefoil_model::{KeyspaceId, NodeId, Stamp, TableId};
-use trefoil_backup::restore::adapter::Adapter;
-use trefoil_backup::restore::salvage::ChunkRun;
 use trefoil_proto::v1;
+use uuid::Uuid;
 
 use crate::concurrent::try_all;
 use crate::repository::{AT_ONCE, Connect, Repository, damaged, layout};

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use trefoil_backup::objects::layout;
-use trefoil_model::Vnode;
 use trefoil_backup::restore::TableCopies;
 use trefoil_backup::restore::hazards::{Hazard, HazardKind, Subject};
+use trefoil_model::Vnode;
 
 use super::search::Names;
 use crate::Result;

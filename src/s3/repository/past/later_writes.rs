@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use tokio::time::timeout;
-use trefoil_model::Stamp;
 use trefoil_backup::restore::hazards::{Beyond, Hazard, HazardKind};
+use trefoil_model::Stamp;
 
 use crate::Result;
 use crate::repository::point_in_time::refused;

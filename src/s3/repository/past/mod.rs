@@ -18,12 +18,12 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use tokio::runtime::Handle;
-use uuid::Uuid;
-use trefoil_meta::metadata::ClusterState;
-use trefoil_model::{NodeId, TableId};
 use trefoil_backup::restore::IncompleteTable;
 use trefoil_backup::restore::batches::BatchParts;
 use trefoil_backup::restore::hazards::{Consent, Hazard, HazardKind, Recovery, Ruling, Subject, first_refused, ruling};
+use trefoil_meta::metadata::ClusterState;
+use trefoil_model::{NodeId, TableId};
+use uuid::Uuid;
 
 use self::search::Search;
 use super::point_in_time::refused;

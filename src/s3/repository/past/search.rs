@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use trefoil_backup::objects::KeyspaceReach;
-use trefoil_meta::metadata::{ClusterState, Level};
-use trefoil_model::cold::CollectMap;
-use trefoil_model::{Keyspace, NodeId, Stamp, TableId};
 use trefoil_backup::restore::TableCopies;
 use trefoil_backup::restore::batches::BatchParts;
 use trefoil_backup::restore::hazards::{Hazard, HazardKind, Recovery};
+use trefoil_meta::metadata::{ClusterState, Level};
+use trefoil_model::cold::CollectMap;
+use trefoil_model::{Keyspace, NodeId, Stamp, TableId};
 
 use super::Reading;
 use crate::Result;

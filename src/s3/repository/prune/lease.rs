@@ -7,9 +7,9 @@
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use uuid::Uuid;
 use trefoil_backup::objects::Lease;
 use trefoil_model::Stamp;
+use uuid::Uuid;
 
 use crate::repository::{Repository, decoded, layout};
 use crate::{Class, Error, Result, Tag};

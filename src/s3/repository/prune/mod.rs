@@ -21,7 +21,6 @@ use std::task::Poll;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
-use uuid::Uuid;
 use trefoil_backup::objects::damage::object_of;
 use trefoil_backup::objects::mark::{Facts, Marks, Retention, Seen};
 use trefoil_backup::objects::needed::Needed;
@@ -30,6 +29,7 @@ use trefoil_backup::objects::objects::maintenance::MAINTENANCE;
 use trefoil_backup::objects::objects::origin::{HoldObject, LoadMarker};
 use trefoil_backup::objects::{IndexEntry, Intent, LASTS_MAX_US, Manifest, Part};
 use trefoil_model::Stamp;
+use uuid::Uuid;
 
 use self::lease::{Clock, LeaseGuard};
 use self::pruned::record_pruned;

@@ -4,11 +4,11 @@
 
 use std::collections::BTreeSet;
 
-use uuid::Uuid;
 use trefoil_backup::objects::needed::Needed;
 use trefoil_backup::objects::objects::maintenance::{HORIZON, PRUNED, PruneRecord, seal};
 use trefoil_backup::objects::{IndexEntry, Manifest};
 use trefoil_model::Stamp;
+use uuid::Uuid;
 
 use crate::Result;
 use crate::repository::listing::Listing;

@@ -1,8 +1,8 @@
 //! The result of a prune, collected object by object.
 
-use uuid::Uuid;
 use trefoil_backup::objects::mark::{Marks, Seen};
 use trefoil_backup::objects::needed::Verdict;
+use uuid::Uuid;
 
 use crate::UnfinishedUpload;
 use crate::repository::Pruned;

@@ -15,12 +15,12 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem::take;
 
 use parking_lot::Mutex;
-use uuid::Uuid;
 use trefoil_backup::objects::Condemned;
 use trefoil_backup::objects::mark::Seen;
 use trefoil_backup::objects::needed::{FILE_PARTITIONS, Needed, Verdict};
 use trefoil_backup::objects::objects::list_id::{ListId, Partition};
 use trefoil_model::{NodeId, Stamp};
+use uuid::Uuid;
 
 use super::lease::LeaseGuard;
 use super::report::{Report, count};

@@ -8,9 +8,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use tokio::runtime::Handle;
-use uuid::Uuid;
 use trefoil_model::{NodeId, Token};
 use trefoil_storage::sstable::{BlockCache, Sstable};
+use uuid::Uuid;
 
 use crate::repository::{BackupFile, Moment, Repository, layout, off_runtime};
 use crate::{Class, Error, ObjectFiles, Result, Whereabouts};

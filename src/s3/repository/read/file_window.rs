@@ -7,12 +7,12 @@ use std::mem::replace;
 use std::sync::Arc;
 
 use futures_util::StreamExt;
-use uuid::Uuid;
-use trefoil_model::{Result, NodeId, Token, TokenRange, Vnode};
 use trefoil_backup::objects::objects::sections::PartSections;
 use trefoil_backup::objects::{ListedPart, Part, StoredFile};
 use trefoil_backup::restore::{both, vnodes_in};
+use trefoil_model::{NodeId, Result, Token, TokenRange, Vnode};
 use trefoil_storage::sstable::{FragmentStream, Sstable};
+use uuid::Uuid;
 
 use crate::concurrent::concurrently;
 use crate::repository::{AT_ONCE, TableAt, core_error};

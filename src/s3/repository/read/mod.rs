@@ -24,16 +24,19 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
-use uuid::Uuid;
 use trefoil_backup::objects::StoredFile;
-use trefoil_model::codec::{CheckedRecord, EncodedRow};
-use trefoil_model::{Direction, Fragment, KeyspaceId, Merge, NodeId, ScanRange, Slice, Stamp, Stream, TableId, TokenRange, Vnode, VnodeBits, Corrupt, Error, Result};
 use trefoil_backup::restore::adapter::Adapter;
 use trefoil_backup::restore::batches::BatchParts;
 use trefoil_backup::restore::hazards::DoubtfulCell;
 use trefoil_backup::restore::salvage::{ChunkRun, salvaged_records};
 use trefoil_backup::restore::{Extract, TableCopies, both, has_records_through, vnodes_in};
+use trefoil_model::codec::{CheckedRecord, EncodedRow};
+use trefoil_model::{
+    Corrupt, Direction, Error, Fragment, KeyspaceId, Merge, NodeId, Result, ScanRange, Slice, Stamp, Stream, TableId,
+    TokenRange, Vnode, VnodeBits,
+};
 use trefoil_storage::sstable::{Access, BlockCache, FragmentStream, Sstable};
+use uuid::Uuid;
 
 use self::file_window::FileWindow;
 use super::{AT_ONCE, Moment, Repository, core_error};

@@ -7,15 +7,15 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use trefoil_model::{Result, Direction, Merge, NodeId, PartitionKey, ReadCost, Slice, Token, TokenRange};
 use trefoil_backup::objects::StoredFile;
-use trefoil_model::codec::{CheckedRecord, EncodedRow};
-use trefoil_storage::memtable::Memtable;
-use trefoil_storage::memtable::window::Window;
-use trefoil_model::cold::CollectMap;
 use trefoil_backup::restore::adapter::Adapter;
 use trefoil_backup::restore::hazards::DoubtfulCell;
 use trefoil_backup::restore::partitions::Backdating;
+use trefoil_model::codec::{CheckedRecord, EncodedRow};
+use trefoil_model::cold::CollectMap;
+use trefoil_model::{Direction, Merge, NodeId, PartitionKey, ReadCost, Result, Slice, Token, TokenRange};
+use trefoil_storage::memtable::Memtable;
+use trefoil_storage::memtable::window::Window;
 use trefoil_storage::sstable::{Access, FragmentStream, Sstable};
 
 use super::runs::Run;

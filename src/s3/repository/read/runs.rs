@@ -15,9 +15,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use trefoil_model::codec::mutation::view::MutationView;
 use trefoil_model::codec::{CheckedRecord, EncodedRow};
+use trefoil_model::{
+    Direction, Error, Fragment, Merge, PartitionKey, Result, ScanRange, Slice, Stream, Token, TokenRange,
+};
 use trefoil_storage::memtable::Memtable;
 use trefoil_storage::memtable::window::{Window, WindowedRows};
-use trefoil_model::{Direction, Fragment, Merge, PartitionKey, ScanRange, Slice, Stream, Token, TokenRange, Error, Result};
 use trefoil_storage::sstable::FragmentStream;
 
 use crate::repository::TableAt;

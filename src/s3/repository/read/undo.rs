@@ -6,13 +6,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::runtime::Handle;
-use uuid::Uuid;
-use trefoil_model::codec::mutation::view::MutationView;
-use trefoil_meta::metadata::ClusterState;
-use trefoil_model::{Keyspace, Stamp, Table, TableId, TokenRange};
 use trefoil_backup::restore::batches::BatchParts;
 use trefoil_backup::restore::overlap::{Claims, TimestampSurvey};
 use trefoil_backup::restore::vnodes_in;
+use trefoil_meta::metadata::ClusterState;
+use trefoil_model::codec::mutation::view::MutationView;
+use trefoil_model::{Keyspace, Stamp, Table, TableId, TokenRange};
+use uuid::Uuid;
 
 use crate::Result;
 use crate::repository::origins::plan::OriginPlan;
@@ -92,7 +92,11 @@ impl UndoSource {
 impl TableAt {
     /// Adds all data of the table to `survey`. It blocks. `check` is called between requests, and its error ends the
     /// call.
-    pub fn survey(&self, survey: &mut TimestampSurvey, check: &dyn Fn() -> trefoil_model::Result<()>) -> trefoil_model::Result<()> {
+    pub fn survey(
+        &self,
+        survey: &mut TimestampSurvey,
+        check: &dyn Fn() -> trefoil_model::Result<()>,
+    ) -> trefoil_model::Result<()> {
         let point = self.moment.point();
         let mut files = BTreeMap::new();
         for vnode in vnodes_in(self.bits(), TokenRange::ALL) {

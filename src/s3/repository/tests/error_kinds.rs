@@ -5,8 +5,8 @@ use std::sync::atomic::AtomicBool;
 
 use parking_lot::Mutex;
 
-use super::*;
 use super::mirroring::mirror;
+use super::*;
 use crate::tests::emulated::Emulated;
 use crate::{Damage, Limits, ObjectFiles, Whereabouts};
 

@@ -5,16 +5,18 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use uuid::Uuid;
-use trefoil_backup::objects::{Index, IndexEntry, Listed, ListedPart, ListedPiece, Manifest, Part, Piece, PieceHead, Scope, StoredFile, layout};
-use trefoil_model::codec::sha256::Sha256;
-use trefoil_storage::commitlog::Position;
+use trefoil_backup::objects::{
+    Index, IndexEntry, Listed, ListedPart, ListedPiece, Manifest, Part, Piece, PieceHead, Scope, StoredFile, layout,
+};
 use trefoil_meta::metadata::{Birth, ClusterState, Entry, Epoch, Level, Member, apply, birth_at};
-use trefoil_model::{CreateKeyspace, KeyspaceId, NodeId, Stamp, VnodeBits};
-use trefoil_storage::received::ReceivedSets;
 use trefoil_meta::ring::Zone;
+use trefoil_model::codec::sha256::Sha256;
+use trefoil_model::{CreateKeyspace, KeyspaceId, NodeId, Stamp, VnodeBits};
+use trefoil_storage::commitlog::Position;
+use trefoil_storage::received::ReceivedSets;
 use trefoil_storage::snapshot::{TableInfo, TableLabel};
 use trefoil_storage::sstable::SstableMeta;
+use uuid::Uuid;
 
 use super::{BASE, CLUSTER, DAY_US, TABLE};
 use crate::Memory;

@@ -3,8 +3,8 @@
 use trefoil_backup::objects::objects::sections::PartSections;
 use trefoil_model::codec::sha256::Sha256;
 
-use super::*;
 use super::mirroring::mirror;
+use super::*;
 
 /// Adds an index file with this content to the first part of a backup, and returns its key.
 fn add_index_file(world: &World, mut manifest: Manifest, content: &'static str) -> String {

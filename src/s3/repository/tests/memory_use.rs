@@ -3,10 +3,10 @@
 use trefoil_model::codec::sha256::Sha256;
 use trefoil_model::{ColumnId, Order, RangeDeletion, Token};
 
-use super::*;
 use super::fleet::{CHUNKS, Fleet, LIVE_FILES, NEW_FILES, backup_of, day};
 use super::heap::take_peak;
 use super::mirroring::mirror;
+use super::*;
 
 const KIB: i64 = 1 << 10;
 

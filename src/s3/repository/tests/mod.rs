@@ -36,23 +36,32 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use tokio::runtime::{Builder as RuntimeBuilder, Runtime};
-use uuid::Uuid;
 use trefoil_backup::objects::mark::Retention;
-use trefoil_backup::objects::{Chain, Index, IndexEntry, Lease, Listed, ListedPart, ListedPiece, Manifest, Part, Piece, PieceHead, Scope, StateAt, StoredFile, layout};
+use trefoil_backup::objects::{
+    Chain, Index, IndexEntry, Lease, Listed, ListedPart, ListedPiece, Manifest, Part, Piece, PieceHead, Scope, StateAt,
+    StoredFile, layout,
+};
+use trefoil_meta::metadata::{
+    Birth, ClusterState, Entry, Epoch, Member, RestoreBegun, RestoredTable, apply, birth, encode_table,
+};
+use trefoil_meta::ring::Zone;
 use trefoil_model::codec::{CheckedRecord, EncodedRow, RecordKind};
+use trefoil_model::{
+    Cell, CellKind, ClusteringKey, ColumnDefinition, ColumnKind, CreateKeyspace, CreateTable, Deletion, Direction,
+    Fragment, KeyspaceId, Merge, Mutation, MutationName, NodeId, PartitionKey, Row, ScanRange, Slice, Stamp, Stream,
+    Table, TableId, TableOptions, Timestamp, TokenRange, Type, VnodeBits,
+};
 use trefoil_storage::commitlog::{Logged, Position};
 use trefoil_storage::memtable::Memtable;
-use trefoil_meta::metadata::{Birth, ClusterState, Entry, Epoch, Member, RestoreBegun, RestoredTable, apply, birth, encode_table};
-use trefoil_model::{Cell, CellKind, ClusteringKey, ColumnDefinition, ColumnKind, CreateKeyspace, CreateTable, Deletion, Direction, Fragment, KeyspaceId, Merge, Mutation, MutationName, NodeId, PartitionKey, Row, ScanRange, Slice, Stamp, Stream, Table, TableId, TableOptions, Timestamp, TokenRange, Type, VnodeBits};
 use trefoil_storage::received::ReceivedSets;
-use trefoil_meta::ring::Zone;
 use trefoil_storage::snapshot::{TableInfo, TableLabel};
 use trefoil_storage::sstable::{BLOCK_BYTES, Builder, BuilderOptions, Paging, file_name};
 use trefoil_storage::vfs::Vfs;
 use trefoil_storage::vfs::memory::MemoryVfs;
+use uuid::Uuid;
 
-use super::*;
 use super::prune::lease::LEASE_US;
+use super::*;
 use crate::{Call, Creation, Fault, Faulty, Memory};
 
 const CLUSTER: Uuid = Uuid::from_u128(0xc1);

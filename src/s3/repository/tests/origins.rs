@@ -10,9 +10,9 @@ use trefoil_meta::metadata::Level;
 use trefoil_model::Vnode;
 use trefoil_proto::v1;
 
-use super::*;
 use super::following_mirror::Rig;
 use super::locking::{RETENTION_S, exposed, extend, until_s};
+use super::*;
 use crate::Location;
 
 const THREE: &[&str] = &["a", "b", "c"];

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::Instant;
-use uuid::Uuid;
 use trefoil_backup::objects::mark::Retention;
 use trefoil_backup::objects::{Condemned, PieceHead, StateAt, layout};
-use trefoil_storage::commitlog::Position;
 use trefoil_meta::metadata::ClusterState;
 use trefoil_model::{NodeId, Stamp, Vnode};
+use trefoil_storage::commitlog::Position;
+use uuid::Uuid;
 
 use super::fleet::{CHUNKS, Fleet, LIVE_FILES, NEW_FILES, backup_of, chunk, day, with_keyspace};
 use super::slow::Slow;

@@ -5,9 +5,9 @@ use trefoil_backup::objects::empty::EMPTY_BACKUP;
 use trefoil_backup::objects::objects::origin::LoadMarker;
 use trefoil_proto::v1;
 
-use super::*;
 use super::fleet::{CHUNKS, Fleet, day};
 use super::locking::{RETENTION_S, extend, until_s};
+use super::*;
 use crate::repository::origins::plan::OriginPlan;
 use crate::{Encryption, Location};
 

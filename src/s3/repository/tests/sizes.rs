@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use trefoil_backup::objects::layout;
-use trefoil_model::codec::sha256::Sha256;
 use trefoil_model::NodeId;
+use trefoil_model::codec::sha256::Sha256;
 
 use super::CLUSTER;
 use super::fleet::{CHUNKS, Fleet, LIVE_FILES, NEW_FILES};

@@ -7,9 +7,9 @@ use trefoil_backup::objects::objects::log_summary::{LogSummary, SUMMARIES, SUMMA
 use trefoil_meta::metadata::Level;
 use trefoil_model::Vnode;
 
-use super::*;
 use super::fleet::{CHUNKS, Fleet, backup_of, chunk, day, with_keyspace};
 use super::scaling::{LATENCY, behind, direct, keys};
+use super::*;
 
 const NODES: u32 = 3;
 

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message;
-use uuid::Uuid;
 use trefoil_backup::objects::mark::Retention;
 use trefoil_backup::objects::objects::maintenance::{HORIZON, LastRun, PRUNED, PruneRecord};
 use trefoil_backup::objects::objects::origin::LoadMarker;
@@ -12,6 +11,7 @@ use trefoil_backup::objects::{IndexEntry, PARTIAL_TAG, layout};
 use trefoil_meta::metadata::Epoch;
 use trefoil_model::{NodeId, Stamp};
 use trefoil_proto::v1;
+use uuid::Uuid;
 
 use super::fleet::{CHUNKS, Fleet, backup_of, day};
 use super::{CLUSTER, DAY_US, prune};

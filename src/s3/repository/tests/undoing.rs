@@ -1,8 +1,8 @@
 //! The final contents of a table that a rewind replaced, and whether a backup could undo a rewind.
 
 use trefoil_meta::metadata::{Level, Plan, PlanStart, Rewind, RewoundTable, Target, TopologyChange, UndoBegun};
-use trefoil_model::Vnode;
 use trefoil_meta::ring::Phase;
+use trefoil_model::Vnode;
 
 use super::*;
 

@@ -4,12 +4,12 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use crate::naive::{Naive, TABLE, any_mutation_without_counters, rows, value};
 use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::*;
+use trefoil_model::{Bound, ClusteringKey, Deletion, Error, Mutation, Result, Row, Slice, Stamp, VnodeBits};
 use uuid::Uuid;
-use crate::naive::{Naive, TABLE, any_mutation_without_counters, rows, value};
-use trefoil_model::{Bound, ClusteringKey, Deletion, Mutation, Row, Slice, Stamp, VnodeBits, Error, Result};
 
 use super::*;
 use crate::compaction::{Pace, Proceed, Unpaced};

@@ -2,13 +2,15 @@
 
 use std::sync::Arc;
 
+use crate::naive::{Naive, any_mutation, delete_rows, deletion, partition_key, rows, static_value, value};
 use bytes::Bytes;
 use proptest::prelude::*;
 use trefoil_model::codec::EncodedRow;
 use trefoil_model::codec::mutation::encode_mutation;
 use trefoil_model::codec::mutation::view::MutationView;
-use crate::naive::{Naive, any_mutation, delete_rows, deletion, partition_key, rows, static_value, value};
-use trefoil_model::{Cell, CellKind, ColumnId, Complex, Direction, Fragment, Glance, Lone, Mutation, Row, Slice, Timestamp};
+use trefoil_model::{
+    Cell, CellKind, ColumnId, Complex, Direction, Fragment, Glance, Lone, Mutation, Row, Slice, Timestamp,
+};
 
 use super::{drained, insert, table};
 use crate::memtable::Memtable;

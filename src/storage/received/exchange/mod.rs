@@ -27,10 +27,10 @@ use std::ops::Bound;
 use trefoil_model::codec::RecordKind;
 use trefoil_model::{Instant, KeyspaceId, MutationName, NodeId, Stamp, Vnode};
 
-use draining::Draining;
 use super::report::ReportNumber;
 use super::told::{Reconciled, Told};
 use super::{ReceivedSet, Slice};
+use draining::Draining;
 pub use handshake::Greeted;
 use ownership::Separation;
 use pace::Pace;

@@ -104,8 +104,8 @@ impl Exchange {
 mod tests {
     use trefoil_model::{KeyspaceId, MutationName, Stamp, Vnode};
 
-    use super::*;
     use super::super::{PURGE_AFTER_US, Taken};
+    use super::*;
     use crate::received::report::Report;
     use crate::received::{ReceivedSet, Slice};
 

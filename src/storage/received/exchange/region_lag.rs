@@ -109,8 +109,8 @@ fn is_confirmed(exchange: &Exchange, regions: &NodeRegions, region: &str, slice:
 mod tests {
     use trefoil_model::{KeyspaceId, MutationName, Stamp, Vnode};
 
-    use super::*;
     use super::super::PURGE_AFTER_US;
+    use super::*;
     use crate::received::ReceivedSet;
 
     const SLICE: Slice = (KeyspaceId(1), Vnode(7));

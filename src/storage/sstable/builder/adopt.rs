@@ -4,8 +4,8 @@
 //! row) must also hold in the new file. Its checksum is bound to the file and offset, so it is recomputed. The index,
 //! filter, statistics and vnode directory are updated from its entries, as if each had been added.
 
-use trefoil_model::{Result, Fragment};
 use trefoil_model::codec::compress::Dictionary;
+use trefoil_model::{Fragment, Result};
 
 use super::Builder;
 use crate::sstable::block::{Block, Continued};

@@ -4,7 +4,7 @@
 //! For a paged file, one run of leaves and the root are held. The root has one entry per leaf.
 
 use bytes::Bytes;
-use trefoil_model::{Result, PartitionHeader, PartitionKey};
+use trefoil_model::{PartitionHeader, PartitionKey, Result};
 
 use super::Output;
 use crate::sstable::block::Continued;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use trefoil_model::{Bound, Deletion, PartitionKey, ReadCost, Token, Error, Result};
+use trefoil_model::{Bound, Deletion, Error, PartitionKey, ReadCost, Result, Token};
 
 use super::cursor::IndexCursor;
 use crate::sstable::block::Block;

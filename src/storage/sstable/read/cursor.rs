@@ -14,7 +14,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use trefoil_model::codec::compress::{Dictionary, needs_dictionary};
-use trefoil_model::{Token, Error, Result};
+use trefoil_model::{Error, Result, Token};
 
 use crate::sstable::Access;
 use crate::sstable::cache::{DICTIONARY_PAGE, Page, ROOT_PAGE};

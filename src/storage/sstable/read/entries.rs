@@ -8,7 +8,7 @@ use std::sync::atomic::AtomicU64;
 
 use trefoil_model::codec::EncodedRow;
 use trefoil_model::codec::entry::row_behind_key;
-use trefoil_model::{PartitionKey, ReadCost, Token, Error, Result};
+use trefoil_model::{Error, PartitionKey, ReadCost, Result, Token};
 
 use super::cursor::{Fetch, IndexCursor};
 use super::read_ahead::ReadAhead;

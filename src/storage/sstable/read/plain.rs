@@ -6,9 +6,9 @@
 
 use std::sync::Arc;
 
-use trefoil_model::{Result, ClusteringKey, Direction, PartitionKey, ReadCost, Slice};
 use trefoil_model::codec::EncodedRow;
 use trefoil_model::codec::entry::row_behind_key;
+use trefoil_model::{ClusteringKey, Direction, PartitionKey, ReadCost, Result, Slice};
 
 use super::blocks::Blocks;
 use super::cursor::{Fetch, IndexCursor};

@@ -3,8 +3,8 @@
 //! It returns the same result as the streams of `scan.rs` without building one: it finds and searches one block, and
 //! decodes at most a header and a row. Anything more, especially a range tombstone, is left to the streams.
 
-use trefoil_model::{Result, Deletion, Direction, Glance, Lone, PartitionKey, ReadCost, Slice};
 use trefoil_model::codec::EncodedRow;
+use trefoil_model::{Deletion, Direction, Glance, Lone, PartitionKey, ReadCost, Result, Slice};
 
 use super::cursor::{Fetch, IndexCursor};
 use super::rows::begins_before;

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
+use trefoil_model::{PartitionKey, Result, Token};
 use uuid::Uuid;
-use trefoil_model::{Result, PartitionKey, Token};
 
 use super::cursor::{Fetch, IndexCursor};
 use crate::sstable::reader::Sstable;

@@ -4,9 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
-use trefoil_model::{Result, Bound, Deletion, Direction, Fragment, PartitionHeader, PartitionKey, ReadCost, ScanRange, Slice, Stream, Token};
 use trefoil_model::codec::EncodedRow;
 use trefoil_model::merge::TakeRow;
+use trefoil_model::{
+    Bound, Deletion, Direction, Fragment, PartitionHeader, PartitionKey, ReadCost, Result, ScanRange, Slice, Stream,
+    Token,
+};
 
 use super::blocks::Blocks;
 use super::cursor::{Fetch, IndexCursor};

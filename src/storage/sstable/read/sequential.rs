@@ -14,7 +14,7 @@ use std::sync::atomic::AtomicU64;
 
 use trefoil_model::codec::EncodedRow;
 use trefoil_model::codec::entry::row_behind_key;
-use trefoil_model::{Deletion, Fragment, PartitionHeader, PartitionKey, Error, Result};
+use trefoil_model::{Deletion, Error, Fragment, PartitionHeader, PartitionKey, Result};
 
 use super::plain::Progress;
 use super::read_ahead::ReadAhead;

@@ -14,9 +14,9 @@
 //! `b023_*`). Only data *strictly* older than a deletion is skipped, because of two deletions with the same timestamp,
 //! the one with the later local deletion time must be returned.
 
-use trefoil_model::{Result, Deletion, Direction, Glance, Lone, PartitionKey, ScanRange, Slice};
 use trefoil_model::codec::EncodedRow;
 use trefoil_model::codec::row::view::{KindView, Part, RowView};
+use trefoil_model::{Deletion, Direction, Glance, Lone, PartitionKey, Result, ScanRange, Slice};
 
 use super::cursor::{Fetch, IndexCursor};
 use super::rows::begins_before;

@@ -5,9 +5,9 @@ use proptest::collection::btree_set;
 use proptest::prelude::*;
 use trefoil_model::{Class, TokenRange, Vnode};
 
-use super::*;
 use super::damage::{bytes_of, sample_files, with_bytes};
 use super::law::{any_paging, data};
+use super::*;
 use crate::sstable::BlockCopy;
 use crate::sstable::index::{Index, IndexBuilder, IndexEntry};
 use crate::sstable::reader::FileIndex;

@@ -2,13 +2,13 @@
 
 use trefoil_model::Class;
 
-use super::*;
 use super::super::block::Block;
 use super::super::format;
 use super::super::format::VERSION;
 use super::super::index::Index;
 use super::super::stats::Stats;
 use super::super::vnodes::VnodeDirectory;
+use super::*;
 
 pub(super) fn sample() -> Data {
     let mut data = Data::default();

@@ -2,8 +2,8 @@
 
 use trefoil_model::{Token, TokenRange};
 
-use super::*;
 use super::damage::{bytes_of, sample, with_bytes};
+use super::*;
 
 /// Each row with its partition's deletion and the range tombstone over it.
 fn rows_of(fragments: &[Fragment<EncodedRow>]) -> BTreeMap<(Token, ClusteringKey), [Option<Deletion>; 2]> {

@@ -19,11 +19,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use uuid::Uuid;
-use trefoil_model::{Result, Bound, Cell, CellKind, ClusteringKey, ColumnId, Deletion, Direction, Fragment, Order, PartitionHeader, PartitionKey, ReadCost, Row, ScanRange, Slice, Stamp, Stream, TableId, Timestamp, Type, VnodeBits};
 use trefoil_model::codec::EncodedRow;
 use trefoil_model::mutation::RangeDeletion;
 use trefoil_model::ranges::Ranges;
+use trefoil_model::{
+    Bound, Cell, CellKind, ClusteringKey, ColumnId, Deletion, Direction, Fragment, Order, PartitionHeader,
+    PartitionKey, ReadCost, Result, Row, ScanRange, Slice, Stamp, Stream, TableId, Timestamp, Type, VnodeBits,
+};
+use uuid::Uuid;
 
 use super::cache::CACHED_BLOCK_OVERHEAD_BYTES;
 use super::read::cursor::{Fetch, IndexCursor};

@@ -3,11 +3,11 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU32};
 
-use trefoil_model::{Error, Glance};
 use trefoil_model::codec::compress::SmallBlocks;
+use trefoil_model::{Error, Glance};
 
-use super::*;
 use super::super::cache::SAMPLED_ONE_IN;
+use super::*;
 use crate::sstable::Point;
 use crate::sstable::read::nonblocking::{BYTES_MAX, READS_MAX, with_nonblocking_reads};
 use crate::vfs::File;

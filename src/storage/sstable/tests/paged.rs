@@ -1,11 +1,11 @@
 //! Format 4: reads across leaves, leaves that are unavailable, and what a file costs in reads and memory.
 
-use trefoil_model::{Glance, Vnode, Class, Error};
+use trefoil_model::{Class, Error, Glance, Vnode};
 
-use super::*;
 use super::super::format::{self, BLOCK_CRC_BYTES, HEADER_BYTES};
 use super::damage::{bytes_of, extent, with_bytes};
 use super::law::telling;
+use super::*;
 use crate::sstable::{BlockCopy, Export, PartitionProbes, Point};
 use crate::vfs::faulty::{Fault, FaultyVfs, Operation};
 

@@ -3,9 +3,9 @@
 use trefoil_model::codec::compress::{Dictionary, needs_dictionary};
 use trefoil_model::{Token, TokenRange};
 
-use super::*;
 use super::copy::{all_of, copied, named_anew};
 use super::transfer::{imported_file, pieces};
+use super::*;
 use crate::sstable::BLOCK_BYTES;
 use crate::sstable::bloom::mix;
 

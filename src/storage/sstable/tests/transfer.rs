@@ -4,10 +4,10 @@ use proptest::collection::btree_set;
 use proptest::prelude::*;
 use trefoil_model::TokenRange;
 
-use super::*;
 use super::copy::{all_of, copied, named_anew, tokens_of};
 use super::damage::{sample_files, with_bytes};
 use super::law::{any_paging, data};
+use super::*;
 use crate::sstable::{Export, Import};
 
 pub(super) fn pieces(source: &Arc<Sstable>, tokens: &[TokenRange], piece_bytes: u64) -> Result<Vec<Bytes>> {

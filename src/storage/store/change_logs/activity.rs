@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trefoil_model::{KeyspaceId, TableId, Vnode, Error, Result};
+use trefoil_model::{Error, KeyspaceId, Result, TableId, Vnode};
 
 use crate::commitlog::Position;
 use crate::received::Slice;

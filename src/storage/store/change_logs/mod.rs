@@ -13,12 +13,12 @@
 use std::collections::BTreeMap;
 
 use smallvec::SmallVec;
-use trefoil_model::{Result, PartitionKey, Stamp, TableId, Timestamp, Vnode};
+use trefoil_model::change_log::{self, PART_BYTES, PartKey, VALUE_COLUMN};
 use trefoil_model::codec::mutation::view::MutationView;
 use trefoil_model::codec::row::put_single_value;
 use trefoil_model::codec::varint::{put_bytes, put_prefixed, put_varint};
 use trefoil_model::codec::{CheckedRecord, RecordKind};
-use trefoil_model::change_log::{self, PART_BYTES, PartKey, VALUE_COLUMN};
+use trefoil_model::{PartitionKey, Result, Stamp, TableId, Timestamp, Vnode};
 
 use super::tables::memory::{Memory, Tables};
 use super::tables::table::{Span, Writer};

@@ -4,9 +4,12 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trefoil_model::codec::EncodedRow;
 use trefoil_model::change_log::{Change, PartKey, rows_of};
-use trefoil_model::{ClusteringKey, Direction, Fragment, Merge, MutationName, PartitionKey, ReadCost, Slice, Stamp, Stream, TableId, Vnode, Corrupt, Error, Result};
+use trefoil_model::codec::EncodedRow;
+use trefoil_model::{
+    ClusteringKey, Corrupt, Direction, Error, Fragment, Merge, MutationName, PartitionKey, ReadCost, Result, Slice,
+    Stamp, Stream, TableId, Vnode,
+};
 
 use super::{newest, partition_of};
 use crate::sstable::{Access, FragmentStream};

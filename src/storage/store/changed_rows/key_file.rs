@@ -10,7 +10,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use trefoil_model::codec::frame::{FRAME_HEADER_BYTES, Framed, claimed_bytes, put_frame, read_frame};
 use trefoil_model::codec::wire::Wire;
-use trefoil_model::{Bound, Direction, Fragment, PartitionKey, ScanRange, Slice, Token, TokenRange, Vnode, VnodeBits, Corrupt, Result};
+use trefoil_model::{
+    Bound, Corrupt, Direction, Fragment, PartitionKey, Result, ScanRange, Slice, Token, TokenRange, Vnode, VnodeBits,
+};
 
 use super::slices::Slices;
 use crate::memtable::Memtable;

@@ -18,9 +18,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use uuid::Uuid;
 use trefoil_model::codec::vnode_set::VnodeSet;
-use trefoil_model::{Stamp, TableId, VnodeBits, Error, Result};
+use trefoil_model::{Error, Result, Stamp, TableId, VnodeBits};
+use uuid::Uuid;
 
 use super::Store;
 use super::tables::table::Table;

@@ -10,8 +10,8 @@ use bytes::Bytes;
 use trefoil_model::codec::frame::put_frame;
 use trefoil_model::codec::vnode_set::VnodeSet;
 use trefoil_model::codec::wire::Wire;
-use trefoil_model::{wire_struct, Stamp, TableId, Vnode, Corrupt, Result};
 use trefoil_model::cold::CollectMap;
+use trefoil_model::{Corrupt, Result, Stamp, TableId, Vnode, wire_struct};
 
 use super::key_file::unframe;
 

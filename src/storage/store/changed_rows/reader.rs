@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use trefoil_model::{PartitionKey, Stamp, TableId, Token, Vnode, Error, Result};
+use trefoil_model::{Error, PartitionKey, Result, Stamp, TableId, Token, Vnode};
 
 use super::key_file::Index;
 use super::proofs::{Mark, Proof, proof_of};

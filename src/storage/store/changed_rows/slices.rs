@@ -1,9 +1,9 @@
 //! A set of rows of one partition, in bounded memory.
 
-use trefoil_model::{Result, Bound, Slice};
 use trefoil_model::codec::varint::{Reader, put_varint};
 use trefoil_model::codec::wire::Wire;
 use trefoil_model::cold::ColdSort;
+use trefoil_model::{Bound, Result, Slice};
 
 /// Above this size, neighbouring slices are joined. The set then includes the rows between them.
 const BYTES_MAX: usize = 256 << 10;
@@ -136,10 +136,10 @@ impl Wire for Slices {
 
 #[cfg(test)]
 mod tests {
+    use crate::naive::rows_between;
     use proptest::collection::vec;
     use proptest::prelude::*;
     use trefoil_model::codec::wire::Wire;
-    use crate::naive::rows_between;
 
     use super::{BYTES_MAX, Slices, size_of_slice};
 

@@ -14,8 +14,8 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-use trefoil_model::{Error, TableId};
 use trefoil_model::cold::CollectMap;
+use trefoil_model::{Error, TableId};
 
 use super::backlog::CompactionMonitor;
 use super::survey::Survey;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use trefoil_model::{Vnode, Error, Result};
+use trefoil_model::{Error, Result, Vnode};
 
 use super::Compactor;
 use super::compacting::{Busy, Job, Running};

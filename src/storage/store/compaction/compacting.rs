@@ -11,9 +11,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use parking_lot::{Mutex, MutexGuard};
-use uuid::Uuid;
-use trefoil_model::{Error, invariant};
 use trefoil_model::cold::CollectMap;
+use trefoil_model::{Error, invariant};
+use uuid::Uuid;
 
 use crate::compaction::{Action, Cut};
 use crate::store::tables::table::Table;

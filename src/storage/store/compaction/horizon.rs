@@ -19,7 +19,7 @@
 
 use std::collections::BTreeMap;
 
-use trefoil_model::{invariant, COMMIT_WINDOW_US, DOUBT_US_MAX, PurgeBy, Stamp, TableId, Timestamp, Type, Vnode};
+use trefoil_model::{COMMIT_WINDOW_US, DOUBT_US_MAX, PurgeBy, Stamp, TableId, Timestamp, Type, Vnode, invariant};
 
 use super::lineage::Lineage;
 use super::purge_rules::PurgeRules;

@@ -20,7 +20,9 @@
 use std::cell::RefCell;
 use std::sync::Arc;
 
-use trefoil_model::{Result, Direction, PartitionKey, ScanRange, Slice, Stamp, Timestamp, Token, TokenRange, Vnode, VnodeBits, invariant};
+use trefoil_model::{
+    Direction, PartitionKey, Result, ScanRange, Slice, Stamp, Timestamp, Token, TokenRange, Vnode, VnodeBits, invariant,
+};
 
 use super::horizon::Horizon;
 use super::lineage::Lineage;

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use trefoil_model::{TableId, VnodeBits, Error, Result};
+use trefoil_model::{Error, Result, TableId, VnodeBits};
 
 use super::compacting::{Claim, Compacting, Reservation};
 use super::merge::{Merger, merge_of};

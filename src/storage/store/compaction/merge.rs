@@ -18,8 +18,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
+use trefoil_model::{Corrupt, Error, Result, Stamp, Vnode};
 use uuid::Uuid;
-use trefoil_model::{Stamp, Vnode, Corrupt, Error, Result};
 
 use super::compacting::{Busy, Claim, Compacting, Job, Running};
 use super::limits::Limits;

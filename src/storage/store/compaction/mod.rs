@@ -12,16 +12,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use uuid::Uuid;
 use trefoil_model::Result;
+use uuid::Uuid;
 
-use compacting::{Busy, Compacting, Job};
-use limits::Limits;
-use merge::Merger;
-use purge_rules::PurgeRules;
-use reclaim::Reclaimer;
-use space_goal::{SpaceGoals, merge_for_space};
-use survey::Survey;
 use super::Store;
 use super::files::Files;
 use super::integrity::quarantine::Quarantines;
@@ -32,6 +25,13 @@ use super::tables::view::{LiveFile, View};
 use super::write::flush::Flusher;
 use super::write::log_release::LogReleaser;
 use crate::compaction::{Action, Choice, Pace};
+use compacting::{Busy, Compacting, Job};
+use limits::Limits;
+use merge::Merger;
+use purge_rules::PurgeRules;
+use reclaim::Reclaimer;
+use space_goal::{SpaceGoals, merge_for_space};
+use survey::Survey;
 
 pub(super) mod backlog;
 pub(super) mod backpressure;

@@ -10,9 +10,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use uuid::Uuid;
-use trefoil_model::{Result, Bound, ClusteringKey, Direction, Fragment, PartitionKey, ReadCost, Slice, Stream, Timestamp, Token};
 use trefoil_model::codec::EncodedRow;
+use trefoil_model::{
+    Bound, ClusteringKey, Direction, Fragment, PartitionKey, ReadCost, Result, Slice, Stream, Timestamp, Token,
+};
+use uuid::Uuid;
 
 use super::compacting::Running;
 use super::limits::Limits;

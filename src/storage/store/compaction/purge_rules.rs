@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use parking_lot::Mutex;
-use trefoil_model::{Result, InternalTable, KeyspaceId, PurgeBy, Stamp, TableId, Vnode};
+use trefoil_model::{InternalTable, KeyspaceId, PurgeBy, Result, Stamp, TableId, Vnode};
 
 use crate::commitlog::CommitLog;
 use crate::store::Store;

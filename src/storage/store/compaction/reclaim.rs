@@ -17,11 +17,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
-use uuid::Uuid;
-use trefoil_model::{Result, Bound, Deletion, PartitionHeader, Stamp, TableId};
 use trefoil_model::codec::EncodedRow;
 use trefoil_model::codec::sink::Sink;
 use trefoil_model::cold::ColdSort;
+use trefoil_model::{Bound, Deletion, PartitionHeader, Result, Stamp, TableId};
+use uuid::Uuid;
 
 use super::Compactor;
 use super::compacting::{Busy, Job, Running};

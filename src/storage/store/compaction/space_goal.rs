@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use uuid::Uuid;
-use trefoil_model::{Result, CompactionOptions, TableId, TableOptions};
 use trefoil_model::cold::{ColdSort, CollectMap};
+use trefoil_model::{CompactionOptions, Result, TableId, TableOptions};
+use uuid::Uuid;
 
 use super::Compactor;
 use super::compacting::Busy;

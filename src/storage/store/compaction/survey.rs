@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
 use std::sync::{Arc, OnceLock, Weak};
 
-use uuid::Uuid;
 use trefoil_model::{CompactionOptions, Stamp, VnodeBits};
+use uuid::Uuid;
 
 use crate::compaction::{self, Choice, FileFacts, Terms};
 use crate::sstable::{Sstable, bytes_per_copy, distinct_bytes};

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use uuid::Uuid;
-use trefoil_model::{Result, Stamp, TokenRange};
 use trefoil_model::codec::sha256::Sha256;
+use trefoil_model::{Result, Stamp, TokenRange};
+use uuid::Uuid;
 
 use super::{Age, Files};
 use crate::sstable::{BlockCopy, Builder, BuilderOptions, Import, Sstable};

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use uuid::Uuid;
 use trefoil_model::{Corrupt, Error, Result};
+use uuid::Uuid;
 
 use crate::sstable::{BlockCache, Sstable, file_name};
 use crate::store::DATA_DIRECTORY;

@@ -19,8 +19,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use parking_lot::{Mutex, RwLock};
+use trefoil_model::{ColumnId, Corrupt, Error, Result, Stamp, TableId, Type, fingerprint};
 use uuid::Uuid;
-use trefoil_model::{ColumnId, Stamp, TableId, Type, fingerprint, Corrupt, Error, Result};
 
 use super::{Files, SstableDirectory};
 use crate::sstable::{Access, BlockCache, Builder, BuilderOptions, Sstable, SstableMeta};

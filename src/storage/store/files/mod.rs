@@ -13,9 +13,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use uuid::Uuid;
-use trefoil_model::{Result, Identity};
 use trefoil_model::level::Level;
+use trefoil_model::{Identity, Result};
+use uuid::Uuid;
 
 use super::tables::view::LiveFile;
 use crate::snapshot::Draft;

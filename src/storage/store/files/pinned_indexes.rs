@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use uuid::Uuid;
 use trefoil_model::{Corrupt, Error, Result};
+use uuid::Uuid;
 
 use super::{Files, IndexFile};
 use crate::sstable::{Access, Sstable, SstableMeta};

@@ -12,8 +12,8 @@
 use std::sync::Arc;
 
 use parking_lot::MutexGuard;
-use uuid::Uuid;
 use trefoil_model::{Result, invariant};
+use uuid::Uuid;
 
 use super::{Files, NewFiles};
 use crate::store::manifest::Manifest;

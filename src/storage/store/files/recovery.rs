@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use trefoil_model::{TableId, Corrupt, Result};
 use trefoil_model::cold::ColdSort;
+use trefoil_model::{Corrupt, Result, TableId};
 
 use super::Files;
 use crate::sstable::{Sstable, SstableMeta};

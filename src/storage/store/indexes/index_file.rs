@@ -22,7 +22,7 @@ use std::sync::{Arc, LazyLock};
 use bytes::Bytes;
 use trefoil_model::codec::sink::Sink;
 use trefoil_model::codec::varint::{Cursor, put_bytes, put_prefixed};
-use trefoil_model::{PartitionHeader, PartitionKey, ReadCost, Token, Corrupt, Result};
+use trefoil_model::{Corrupt, PartitionHeader, PartitionKey, ReadCost, Result, Token};
 
 use crate::index::{TOKEN_BYTES, TermSpan, put_addresses, put_escaped, read_addresses};
 use crate::sstable::{Access, Builder, Entries, EntryReader, Sstable};

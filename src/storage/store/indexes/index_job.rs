@@ -10,8 +10,8 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::{Arc, Weak};
 
+use trefoil_model::{Error, Result, TableId};
 use uuid::Uuid;
-use trefoil_model::{TableId, Error, Result};
 
 use super::{Indexer, Indexes, unindexed_memtable_bytes};
 use crate::compaction::{Pace, Proceed};

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use trefoil_model::cold::ColdSort;
-use trefoil_model::{ColumnId, TableId, TokenRange, Error, Result};
+use trefoil_model::{ColumnId, Error, Result, TableId, TokenRange};
 
 use super::Store;
 use super::files::Files;

@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use trefoil_model::codec::CheckedRecord;
 use trefoil_model::codec::mutation::view::MutationView;
-use trefoil_model::{Identity, KeyspaceId, TableId, Vnode, Corrupt, Error, Result};
+use trefoil_model::{Corrupt, Error, Identity, KeyspaceId, Result, TableId, Vnode};
 
 use super::stopped::Stopped;
 use crate::commitlog::{CommitLog, Position, Replayed};

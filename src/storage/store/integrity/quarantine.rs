@@ -18,9 +18,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use uuid::Uuid;
 use trefoil_model::codec::varint::{Reader, put_bytes};
-use trefoil_model::{TableId, Vnode, VnodeBits, Corrupt, Error, Result};
+use trefoil_model::{Corrupt, Error, Result, TableId, Vnode, VnodeBits};
+use uuid::Uuid;
 
 use crate::snapshot::TableLabel;
 use crate::sstable::{Access, Sstable, SstableMeta};

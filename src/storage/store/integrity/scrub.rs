@@ -15,8 +15,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use uuid::Uuid;
 use trefoil_model::{Error, Result};
+use uuid::Uuid;
 
 use super::quarantine::Quarantines;
 use crate::compaction::{Pace, Proceed};

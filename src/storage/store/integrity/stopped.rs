@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use trefoil_model::{Error, Result, TableId};
 use uuid::Uuid;
-use trefoil_model::{TableId, Error, Result};
 
 use crate::snapshot::TableInfo;
 use crate::sstable::SstableMeta;

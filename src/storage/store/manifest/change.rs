@@ -27,9 +27,9 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use uuid::Uuid;
 use trefoil_model::codec::varint::{Reader, put_bytes, put_varint};
-use trefoil_model::{KeyspaceId, Stamp, TableId, Vnode, Corrupt, Result};
+use trefoil_model::{Corrupt, KeyspaceId, Result, Stamp, TableId, Vnode};
+use uuid::Uuid;
 
 use super::vnode_runs;
 use crate::commitlog::Position;

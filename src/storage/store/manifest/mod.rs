@@ -25,16 +25,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use uuid::Uuid;
 use trefoil_model::codec::frame::{FRAME_HEADER_BYTES, Framed, put_frame, read_frame};
 use trefoil_model::codec::varint::Reader;
 use trefoil_model::{Corrupt, Error, Result};
+use uuid::Uuid;
 
-use change::{Change, State, decode_edit, encode_edit};
-use invariants::assert_rewritable;
 use super::files::SstableDirectory;
 use super::steps;
 use crate::vfs::{File, Vfs};
+use change::{Change, State, decode_edit, encode_edit};
+use invariants::assert_rewritable;
 
 pub(super) mod change;
 pub(super) mod invariants;

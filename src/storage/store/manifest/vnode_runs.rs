@@ -1,7 +1,7 @@
 //! A set of vnodes as ascending runs, which is how the manifest stores one.
 
-use trefoil_model::{Result, Vnode};
 use trefoil_model::codec::varint::{Reader, put_varint};
+use trefoil_model::{Result, Vnode};
 
 /// The smallest encoding of a run.
 const RUN_BYTES_MIN: usize = 2;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use trefoil_model::{KeyspaceId, ReadCommand, TableId, Target, Token, Vnode, VnodeBits, Error, Result};
+use trefoil_model::{Error, KeyspaceId, ReadCommand, Result, TableId, Target, Token, Vnode, VnodeBits};
 
 use super::TableReader;
 use super::base::{BaseFiles, IfMissing};

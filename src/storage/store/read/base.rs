@@ -13,7 +13,10 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use trefoil_model::codec::EncodedRow;
 use trefoil_model::merge::Reserve;
-use trefoil_model::{Direction, Fragment, Merge, PartitionKey, ReadCommand, ReadCost, ScanRange, Slice, Step, Stream, TableId, Token, TokenRange, Vnode, Error, Result};
+use trefoil_model::{
+    Direction, Error, Fragment, Merge, PartitionKey, ReadCommand, ReadCost, Result, ScanRange, Slice, Step, Stream,
+    TableId, Token, TokenRange, Vnode,
+};
 
 use super::admission::vnodes_of;
 use crate::sstable::{Access, FragmentStream, RowHash, Sstable, SstableMeta};

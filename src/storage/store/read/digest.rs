@@ -15,7 +15,10 @@ use std::collections::BTreeMap;
 use trefoil_model::codec::EncodedRow;
 use trefoil_model::codec::entry::put_entry;
 use trefoil_model::codec::sha256::Sha256;
-use trefoil_model::{Bound, Direction, Fragment, Merge, PartitionKey, ReadCommand, ReadCost, ScanRange, Slice, Step, Stream, TableId, Target, Timestamp, TokenRange, Type, Error, Result};
+use trefoil_model::{
+    Bound, Direction, Error, Fragment, Merge, PartitionKey, ReadCommand, ReadCost, Result, ScanRange, Slice, Step,
+    Stream, TableId, Target, Timestamp, TokenRange, Type,
+};
 
 use super::TableReader;
 use super::base::{self, IfMissing};

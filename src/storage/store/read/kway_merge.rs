@@ -10,7 +10,7 @@
 
 use std::cmp::Ordering;
 
-use trefoil_model::{Result, Direction};
+use trefoil_model::{Direction, Result};
 
 use crate::sstable::{PlainRows, Reached, RowsAhead};
 

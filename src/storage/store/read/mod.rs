@@ -19,17 +19,20 @@ use std::sync::Arc;
 use bytes::Bytes;
 use trefoil_model::merge::Reserve;
 use trefoil_model::reconcile::merge_deletions;
-use trefoil_model::{Bound, Direction, Glance, Merge, Page, PageEnd, PagePosition, PartitionKey, ReadCommand, ReadCost, RowPosition, ScanRange, Slice, Stream, TableId, Target, TokenRange, Error, Result};
+use trefoil_model::{
+    Bound, Direction, Error, Glance, Merge, Page, PageEnd, PagePosition, PartitionKey, ReadCommand, ReadCost, Result,
+    RowPosition, ScanRange, Slice, Stream, TableId, Target, TokenRange,
+};
 
-use base::{BaseFiles, IfMissing};
-use lazy_files::{PartitionFiles, ScanFiles};
-use page::PageBuilder;
-use row_scan::RowScan;
 use super::integrity::quarantine::Quarantines;
 use super::tables::memory::Memory;
 use super::tables::view::View;
 use super::{Store, TableSpec};
 use crate::sstable::{Access, FragmentStream, Point};
+use base::{BaseFiles, IfMissing};
+use lazy_files::{PartitionFiles, ScanFiles};
+use page::PageBuilder;
+use row_scan::RowScan;
 
 mod admission;
 pub(super) mod base;

@@ -1,10 +1,13 @@
 //! Builds one page of a read: encodes merged fragments and counts live rows until a limit is reached.
 
 use bytes::Bytes;
-use trefoil_model::{Result, Bound, ClusteringKey, Deletion, Fragment, LiveColumns, Lone, Merge, PagePosition, PartitionHeader, PartitionKey, ReadCommand, RowPosition, Step, Stream};
 use trefoil_model::codec::entry::{put_entry, put_header, put_row_bytes};
 use trefoil_model::codec::row::{self, EncodedRow, Touch};
 use trefoil_model::merge::Reserve;
+use trefoil_model::{
+    Bound, ClusteringKey, Deletion, Fragment, LiveColumns, Lone, Merge, PagePosition, PartitionHeader, PartitionKey,
+    ReadCommand, Result, RowPosition, Step, Stream,
+};
 
 use super::kway_merge::KWayMerge;
 use crate::store::TableSpec;

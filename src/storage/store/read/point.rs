@@ -2,8 +2,8 @@
 //! They return the same bytes as the general path, and fall back to it if a source has a range tombstone or more than
 //! one row in the slice.
 
-use trefoil_model::{Result, Direction, Glance, Order, PartitionKey, ReadCommand, ReadCost, Slice, Target, Type};
 use trefoil_model::codec::EncodedRow;
+use trefoil_model::{Direction, Glance, Order, PartitionKey, ReadCommand, ReadCost, Result, Slice, Target, Type};
 
 use crate::sstable::{Access, Point, RowHash};
 use crate::store::tables::view::View;

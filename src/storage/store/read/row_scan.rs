@@ -12,8 +12,8 @@
 
 use std::cmp::Reverse;
 
-use trefoil_model::{Result, Direction, PagePosition, PartitionHeader, PartitionKey, ReadCost, Slice};
 use trefoil_model::codec::row::{EncodedRow, Merged, merged};
+use trefoil_model::{Direction, PagePosition, PartitionHeader, PartitionKey, ReadCost, Result, Slice};
 
 use super::kway_merge::KWayMerge;
 use super::lazy_files::PartitionFiles;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use trefoil_model::codec::EncodedRow;
 use trefoil_model::level::Level;
-use trefoil_model::{Direction, Fragment, Merge, Stream, TableId, TokenRange, Error, Result};
+use trefoil_model::{Direction, Error, Fragment, Merge, Result, Stream, TableId, TokenRange};
 
 use super::TableReader;
 use super::digest::{scan, whole_rows};

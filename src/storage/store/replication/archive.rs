@@ -9,9 +9,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use uuid::Uuid;
-use trefoil_model::{Result, TableId, Token, VnodeBits};
 use trefoil_model::cold::CollectMap;
+use trefoil_model::{Result, TableId, Token, VnodeBits};
+use uuid::Uuid;
 
 use crate::sstable::SstableMeta;
 use crate::store::Store;

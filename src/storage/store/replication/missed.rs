@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trefoil_model::{Result, Direction, ScanRange, Stamp, TableId, Timestamp, Vnode};
+use trefoil_model::{Direction, Result, ScanRange, Stamp, TableId, Timestamp, Vnode};
 
 use super::stream::StreamSender;
 use super::withdraw::holds_any;
@@ -70,7 +70,8 @@ impl StreamSender<'_> {
 
         let is_new = unflushed.is_some_and(|last| last > watermark);
         for memtable in view.memtables().filter(|_| is_new || adopted.is_some()) {
-            let mut all = memtable.scan(ScanRange { after: None, tokens }, &[trefoil_model::Slice::all()], Direction::Forward);
+            let mut all =
+                memtable.scan(ScanRange { after: None, tokens }, &[trefoil_model::Slice::all()], Direction::Forward);
             if let Some(oldest) = least_timestamp(&mut all)? {
                 floors.extend(is_new.then_some(oldest).into_iter().chain(adopted));
             }

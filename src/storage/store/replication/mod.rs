@@ -18,9 +18,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use parking_lot::{Mutex, MutexGuard};
-use trefoil_model::{MutationName, Stamp, Timestamp, Error, Result};
+use trefoil_model::{Error, MutationName, Result, Stamp, Timestamp};
 
-use missed::NO_FLOOR;
 use super::Store;
 use super::manifest::Manifest;
 use super::manifest::change::Change;
@@ -29,6 +28,7 @@ use super::tables::memory::Memory;
 use super::write::LogWriter;
 use crate::received::told::{Floors, Reconciled, Told};
 use crate::received::{ReceivedSet, Slice};
+use missed::NO_FLOOR;
 
 mod archive;
 pub(super) mod log;

@@ -14,8 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use trefoil_model::{Result, KeyspaceId, TableId, Vnode};
 use trefoil_model::cold::CollectMap;
+use trefoil_model::{KeyspaceId, Result, TableId, Vnode};
 
 use crate::received::Slice;
 use crate::sstable::VnodeContents;

@@ -16,7 +16,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use trefoil_model::cold::CollectMap;
-use trefoil_model::{KeyspaceId, Stamp, TableId, TokenRange, Vnode, Error, Result};
+use trefoil_model::{Error, KeyspaceId, Result, Stamp, TableId, TokenRange, Vnode};
 
 use super::ownership::Ownership;
 use super::stream::{StreamedFile, token_ranges};

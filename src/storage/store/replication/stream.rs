@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use trefoil_model::{wire_struct, KeyspaceId, Stamp, TableId, TokenRange, Vnode, VnodeBits, Error, Result};
+use trefoil_model::{Error, KeyspaceId, Result, Stamp, TableId, TokenRange, Vnode, VnodeBits, wire_struct};
 
 use crate::sstable::Export;
 use crate::store::integrity::quarantine::Quarantines;

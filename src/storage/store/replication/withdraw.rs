@@ -17,8 +17,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use trefoil_model::{Error, KeyspaceId, Result, Stamp, Vnode};
 use uuid::Uuid;
-use trefoil_model::{KeyspaceId, Stamp, Vnode, Error, Result};
 
 use super::ownership::Ownership;
 use super::refill::Adoption;
@@ -270,8 +270,8 @@ pub(in crate::store) fn touches_any(runs: &[(Vnode, Vnode)], vnodes: &BTreeSet<V
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "tests")]
 mod tests {
-    use trefoil_model::codec::{CheckedRecord, RecordKind};
     use crate::naive::{CLUSTERING, TABLE, partition_key, rows, value};
+    use trefoil_model::codec::{CheckedRecord, RecordKind};
     use trefoil_model::{ColumnId, CompactionOptions, Durability, Identity, MutationName, NodeId, Type, VnodeBits};
 
     use super::*;

@@ -22,10 +22,10 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-use uuid::Uuid;
 use trefoil_model::codec::sha256::Sha256;
 use trefoil_model::cold::{ColdSort, CollectMap};
-use trefoil_model::{Identity, KeyspaceId, TableId, Vnode, Error, Result};
+use trefoil_model::{Error, Identity, KeyspaceId, Result, TableId, Vnode};
+use uuid::Uuid;
 
 use super::files::Files;
 use super::integrity::quarantine::Quarantines;

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use trefoil_model::{Result, KeyspaceId, Stamp, Vnode};
+use trefoil_model::{KeyspaceId, Result, Stamp, Vnode};
 
 use super::{BeforeDrop, Snapshotter};
 use crate::received::ReceivedSet;

@@ -8,8 +8,8 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use trefoil_model::{Result, PartitionKey, TableId, Token, Vnode, VnodeBits};
 use trefoil_model::cold::ColdSort;
+use trefoil_model::{PartitionKey, Result, TableId, Token, Vnode, VnodeBits};
 
 use super::file_set::FileSet;
 use super::view::LiveFile;

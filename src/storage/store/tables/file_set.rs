@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 
-use uuid::Uuid;
 use trefoil_model::{ScanRange, Slice, Timestamp, Token};
+use uuid::Uuid;
 
 use super::file_tree::{FileTree, Query, Search, SearchOrder};
 use super::view::LiveFile;

@@ -12,8 +12,8 @@ use std::collections::BinaryHeap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use uuid::Uuid;
 use trefoil_model::{Direction, Slice, Timestamp, Token};
+use uuid::Uuid;
 
 use super::view::LiveFile;
 use crate::store::steps;

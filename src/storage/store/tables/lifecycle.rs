@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use trefoil_model::{Result, CompactionOptions, Durability, KeyspaceId, TableId, Timestamp};
+use trefoil_model::{CompactionOptions, Durability, KeyspaceId, Result, TableId, Timestamp};
 
 use super::memory::{Memory, Tables};
 use super::table::Table;

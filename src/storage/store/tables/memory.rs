@@ -9,7 +9,7 @@ use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 use trefoil_model::codec::CheckedRecord;
-use trefoil_model::{InternalTable, PartitionKey, TableId, Token, VnodeBits, Error, Result};
+use trefoil_model::{Error, InternalTable, PartitionKey, Result, TableId, Token, VnodeBits};
 
 use super::table::{Span, Table};
 use super::unflushed::Unflushed;

@@ -10,9 +10,9 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 use arc_swap::{ArcSwap, ArcSwapOption, Guard};
 use parking_lot::{Mutex, MutexGuard};
-use trefoil_model::{Result, PurgeBy, Stamp, Token, Vnode};
 use trefoil_model::codec::CheckedRecord;
 use trefoil_model::codec::mutation::view::MutationView;
+use trefoil_model::{PurgeBy, Result, Stamp, Token, Vnode};
 
 use super::unflushed::{Account, Unflushed};
 use super::view::{Frozen, LiveFile, View};

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
-use uuid::Uuid;
 use trefoil_model::{Stamp, Timestamp};
+use uuid::Uuid;
 
 use super::file_set::FileSet;
 use crate::commitlog::Position;

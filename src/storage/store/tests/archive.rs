@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
+use crate::naive::{TABLE, rows, value};
 use proptest::prelude::*;
 use sha2::{Digest, Sha256};
-use uuid::Uuid;
-use trefoil_model::{Error, Stamp};
 use trefoil_model::codec::{Record, RecordKind};
-use crate::naive::{TABLE, rows, value};
+use trefoil_model::{Error, Stamp};
+use uuid::Uuid;
 
 use super::{Node, OTHER, identity, options, spec};
 use crate::commitlog::{LogRange, Logged, Position, Since};

@@ -3,8 +3,8 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use trefoil_model::level::Level;
 use crate::naive::{TABLE, partition_key, rows, value};
+use trefoil_model::level::Level;
 use trefoil_model::{Mutation, PartitionKey};
 
 use super::{Node, identity};

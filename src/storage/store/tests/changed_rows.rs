@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
-use trefoil_model::codec::vnode_set::VnodeSet;
 use crate::naive::{TABLE, partition_key, rows, value};
+use trefoil_model::codec::vnode_set::VnodeSet;
 use trefoil_model::{Mutation, PartitionKey, Stamp, Vnode};
 
 use super::{Node, OTHER, identity, spec};

@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use trefoil_model::{Error, NodeId};
 use crate::naive::{TABLE, rows, value};
+use trefoil_model::{Error, NodeId};
 
 use super::{Node, OTHER, identity};
 use crate::commitlog::{CommitLog, Position};

@@ -12,9 +12,9 @@ use std::ops::Range;
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use proptest::prelude::*;
 use crate::naive::{Naive, any_mutation_without_counters, delete_rows, deletion, rows, static_value, value};
-use trefoil_model::{Cell, CellKind, Deletion, PartitionKey, Scaling, Timestamp, Vnode, Class, Error};
+use proptest::prelude::*;
+use trefoil_model::{Cell, CellKind, Class, Deletion, Error, PartitionKey, Scaling, Timestamp, Vnode};
 
 use super::*;
 use crate::compaction::{Pace, Proceed};

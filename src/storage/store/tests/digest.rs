@@ -1,8 +1,10 @@
 //! Digests of partitions: equal data has equal ones, however it lies in files; anything else shows.
 
-use proptest::prelude::*;
 use crate::naive::{TABLE, any_mutation, delete_rows, partition_key, rows, value};
-use trefoil_model::{CellKind, Fragment, LivenessKind, Mutation, PartitionKey, ReadCommand, Row, Target, Timestamp, TokenRange};
+use proptest::prelude::*;
+use trefoil_model::{
+    CellKind, Fragment, LivenessKind, Mutation, PartitionKey, ReadCommand, Row, Target, Timestamp, TokenRange,
+};
 
 use super::{Node, scan};
 use crate::compaction::Unpaced;

@@ -2,7 +2,9 @@
 
 use crate::naive::{rows, rows_between};
 use trefoil_model::time::{EXPIRY_MAX_S, TTL_MAX_S};
-use trefoil_model::{Cell, CellKind, ColumnId, Direction, Fragment, Liveness, LivenessKind, ReadCommand, Row, Timestamp};
+use trefoil_model::{
+    Cell, CellKind, ColumnId, Direction, Fragment, Liveness, LivenessKind, ReadCommand, Row, Timestamp,
+};
 
 use super::faults::in_every_form;
 use super::read_partition;

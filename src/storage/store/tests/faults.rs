@@ -3,10 +3,13 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use trefoil_model::codec::EncodedRow;
-use trefoil_cluster::coordinator::{Consistency, ReadAction, ReadAnswer, ReadOp, Requirement};
 use crate::naive::{TABLE, delete_rows, deletion, partition_key, row_key, rows, rows_between, value};
-use trefoil_model::{ClusteringKey, Direction, Durability, Fragment, Mutation, Order, ReadCommand, Row, Slice, Stream, Type, Class, Error};
+use trefoil_cluster::coordinator::{Consistency, ReadAction, ReadAnswer, ReadOp, Requirement};
+use trefoil_model::codec::EncodedRow;
+use trefoil_model::{
+    Class, ClusteringKey, Direction, Durability, Error, Fragment, Mutation, Order, ReadCommand, Row, Slice, Stream,
+    Type,
+};
 
 use super::{Node, OTHER, options, read_partition, scan, shape};
 use crate::compaction::Unpaced;

@@ -3,12 +3,12 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use crate::naive::{TABLE, rows, value};
 use bytes::Bytes;
 use proptest::prelude::*;
-use uuid::Uuid;
 use trefoil_model::codec::frame::put_frame;
-use crate::naive::{TABLE, rows, value};
-use trefoil_model::{Identity, KeyspaceId, MutationName, NodeId, Stamp, Vnode, VnodeBits, Class, Error};
+use trefoil_model::{Class, Error, Identity, KeyspaceId, MutationName, NodeId, Stamp, Vnode, VnodeBits};
+use uuid::Uuid;
 
 use super::{KEYSPACE, Node, OTHER, identity, options, scan, spec};
 use crate::commitlog::Position;

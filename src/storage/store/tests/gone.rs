@@ -1,8 +1,8 @@
 //! Columns and tables that are gone: nothing of them is answered, whatever still lies on the disk.
 
-use uuid::Uuid;
 use crate::naive::{TABLE, deletion, rows, static_value, value};
 use trefoil_model::{Cell, CellKind, ColumnId, Complex, Fragment, LiveColumns, Mutation, Row, TableId, Timestamp};
+use uuid::Uuid;
 
 use super::{Node, OTHER, spec};
 

@@ -1,11 +1,11 @@
 //! Records that were logged together are inserted together, whatever tables they are for.
 
+use crate::naive::{TABLE, rows, value};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
-use uuid::Uuid;
-use crate::naive::{TABLE, rows, value};
 use trefoil_model::{Mutation, TableId};
+use uuid::Uuid;
 
 use super::{Node, OTHER};
 use crate::memtable::PREFETCHED;

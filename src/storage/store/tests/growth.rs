@@ -3,9 +3,12 @@
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
-use uuid::Uuid;
 use crate::naive::{TABLE, delete_rows, partition_key, row_key, rows, static_value, value};
-use trefoil_model::{CompactionOptions, Direction, Fragment, Mutation, PageEnd, PartitionKey, ReadCommand, ReadCost, Scaling, Slice, TableId, Target, Vnode};
+use trefoil_model::{
+    CompactionOptions, Direction, Fragment, Mutation, PageEnd, PartitionKey, ReadCommand, ReadCost, Scaling, Slice,
+    TableId, Target, Vnode,
+};
+use uuid::Uuid;
 
 use super::{KEYSPACE, Node, OTHER, decode, identity, read_partition, scan, spec};
 use crate::compaction::Unpaced;

@@ -3,9 +3,13 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use bytes::Bytes;
-use trefoil_model::{Error, Cell, CellKind, ClusteringKey, Column, ColumnId, ColumnKind, Direction, Index, IndexKind, IndexTarget, Mutation, Order, PageEnd, PartitionKey, ReadCost, Row, Table, TableOptions, Target, Timestamp, TokenRange, Type, Vnode};
 use crate::naive::TABLE;
+use bytes::Bytes;
+use trefoil_model::{
+    Cell, CellKind, ClusteringKey, Column, ColumnId, ColumnKind, Direction, Error, Index, IndexKind, IndexTarget,
+    Mutation, Order, PageEnd, PartitionKey, ReadCost, Row, Table, TableOptions, Target, Timestamp, TokenRange, Type,
+    Vnode,
+};
 
 use super::{KEYSPACE, Node, identity, spec};
 use crate::compaction::Unpaced;

@@ -3,8 +3,8 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use trefoil_model::invariant::BROKEN_INVARIANT;
 use crate::naive::{TABLE, rows, value};
+use trefoil_model::invariant::BROKEN_INVARIANT;
 use trefoil_model::{NodeId, PurgeBy, Stamp, TableId, Timestamp, Vnode};
 
 use super::{KEYSPACE, Node, OTHER};

@@ -3,9 +3,12 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use proptest::prelude::*;
 use crate::naive::{Naive, TABLE, any_direction, any_mutation, any_slices, partition_key, row_key, rows, value};
-use trefoil_model::{Cell, CellKind, ColumnId, Counter, Direction, Fragment, Liveness, LivenessKind, Mutation, NodeId, ReadCommand, Row, Shard, Slice, Target, Timestamp, TokenRange};
+use proptest::prelude::*;
+use trefoil_model::{
+    Cell, CellKind, ColumnId, Counter, Direction, Fragment, Liveness, LivenessKind, Mutation, NodeId, ReadCommand, Row,
+    Shard, Slice, Target, Timestamp, TokenRange,
+};
 
 use super::{Node, decode, joined, scan};
 use crate::compaction::Unpaced;

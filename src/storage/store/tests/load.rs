@@ -3,10 +3,10 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use crate::naive::{Naive, TABLE, any_mutation, rows, value};
 use proptest::prelude::*;
 use trefoil_model::codec::EncodedRow;
-use crate::naive::{Naive, TABLE, any_mutation, rows, value};
-use trefoil_model::{Direction, Merge, Mutation, Row, ScanRange, Slice, Stamp, TableId, Vnode, Class, Error, Result};
+use trefoil_model::{Class, Direction, Error, Merge, Mutation, Result, Row, ScanRange, Slice, Stamp, TableId, Vnode};
 
 use super::{KEYSPACE, Node, OTHER, identity, scan, spec};
 use crate::compaction::Unpaced;

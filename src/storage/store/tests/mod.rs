@@ -4,13 +4,16 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use crate::naive::{CLUSTERING, TABLE};
 use bytes::Bytes;
-use uuid::Uuid;
 use trefoil_model::codec::entry::{Trust, read_entry};
 use trefoil_model::codec::varint::Reader;
 use trefoil_model::codec::{CheckedRecord, RecordKind};
-use crate::naive::{CLUSTERING, TABLE};
-use trefoil_model::{ColumnId, CompactionOptions, Direction, Durability, Fragment, Identity, KeyspaceId, Mutation, MutationName, NodeId, PageEnd, PartitionHeader, ReadCommand, Row, Slice, Stamp, TableId, Target, TokenRange, Type, VnodeBits};
+use trefoil_model::{
+    ColumnId, CompactionOptions, Direction, Durability, Fragment, Identity, KeyspaceId, Mutation, MutationName, NodeId,
+    PageEnd, PartitionHeader, ReadCommand, Row, Slice, Stamp, TableId, Target, TokenRange, Type, VnodeBits,
+};
+use uuid::Uuid;
 
 use super::{Access, Store, StoreOptions, TableSpec};
 use crate::commitlog::Position;

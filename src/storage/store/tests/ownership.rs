@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use uuid::Uuid;
 use crate::naive::{TABLE, partition_key, rows, value};
-use trefoil_model::{Direction, Stamp, Vnode, Error, Result};
+use trefoil_model::{Direction, Error, Result, Stamp, Vnode};
+use uuid::Uuid;
 
 use super::{KEYSPACE, Node, identity, read_partition};
 use crate::compaction::Unpaced;

@@ -5,9 +5,9 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use trefoil_model::level::Level;
 use crate::naive::{TABLE, delete_rows, partition_key, rows, value};
-use trefoil_model::{Direction, Vnode, Class, Error};
+use trefoil_model::level::Level;
+use trefoil_model::{Class, Direction, Error, Vnode};
 
 use super::{KEYSPACE, Node, identity, options, read_partition, scan};
 use crate::compaction::Unpaced;

@@ -1,7 +1,10 @@
 //! Where pages end, what they count, and how they go on.
 
-use trefoil_model::{Error, Cell, CellKind, ColumnId, Direction, Fragment, Mutation, PageEnd, PagePosition, RangeDeletion, ReadCommand, Row, RowPosition, Slice, Timestamp};
 use crate::naive::{delete_rows, deletion, partition_key, row_key, rows, rows_between, static_value, value};
+use trefoil_model::{
+    Cell, CellKind, ColumnId, Direction, Error, Fragment, Mutation, PageEnd, PagePosition, RangeDeletion, ReadCommand,
+    Row, RowPosition, Slice, Timestamp,
+};
 
 use super::faults::in_every_form;
 use super::{Node, joined, read_partition, scan, shape};

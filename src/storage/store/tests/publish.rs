@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use uuid::Uuid;
-use trefoil_model::Result;
 use crate::naive::{TABLE, rows, value};
+use trefoil_model::Result;
+use uuid::Uuid;
 
 use super::Node;
 use crate::store::files::{Age, Edit, NewFiles};

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::naive::{TABLE, partition_key, rows, value};
-use trefoil_model::{Deletion, Direction, Mutation, ReadCommand, Timestamp, Vnode, Class, Error};
+use trefoil_model::{Class, Deletion, Direction, Error, Mutation, ReadCommand, Timestamp, Vnode};
 
 use super::{Node, OTHER, check, identity, read_partition, scan};
 use crate::compaction::Unpaced;

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
+use crate::naive::{TABLE, rows, value};
 use bytes::Bytes;
 use trefoil_model::codec::{CheckedRecord, Record, RecordKind};
-use crate::naive::{TABLE, rows, value};
 use trefoil_model::{KeyspaceId, Mutation, MutationName, NodeId, Stamp, Timestamp, Vnode};
 
 use super::{KEYSPACE, Node, OTHER, identity, options, spec};

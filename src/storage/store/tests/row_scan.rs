@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use crate::naive::{any_direction, partition_key};
 use proptest::collection::vec;
 use proptest::prelude::*;
-use crate::naive::{any_direction, partition_key};
 use trefoil_model::{Cell, CellKind, ClusteringKey, Liveness, LivenessKind, Order, Timestamp};
 
 use super::*;

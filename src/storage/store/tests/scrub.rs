@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use uuid::Uuid;
-use trefoil_model::Error;
 use crate::naive::{TABLE, rows, value};
+use trefoil_model::Error;
+use uuid::Uuid;
 
 use super::Node;
 use crate::compaction::{Pace, Proceed, Unpaced};

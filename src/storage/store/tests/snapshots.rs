@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::naive::{TABLE, rows, value};
-use trefoil_model::{Direction, Fragment, KeyspaceId, Merge, Mutation, Stream, TableId, Vnode, Class, Corrupt, Error};
+use trefoil_model::{Class, Corrupt, Direction, Error, Fragment, KeyspaceId, Merge, Mutation, Stream, TableId, Vnode};
 
 use super::{KEYSPACE, Node, OTHER, check, identity, options, shape, spec};
 use crate::snapshot::{self, Cause, Snapshot, TableLabel};

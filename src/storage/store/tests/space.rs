@@ -3,8 +3,8 @@
 use std::num::NonZeroU32;
 use std::ops::Range;
 
-use trefoil_model::level::Level;
 use crate::naive::{rows, value};
+use trefoil_model::level::Level;
 use trefoil_model::{PartitionKey, Scaling, Token};
 
 use super::*;

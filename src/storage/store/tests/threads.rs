@@ -4,8 +4,8 @@
 
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
-use trefoil_model::codec::{CheckedRecord, RecordKind};
 use crate::naive::{rows, value};
+use trefoil_model::codec::{CheckedRecord, RecordKind};
 use trefoil_model::{MutationName, NodeId, Stamp};
 
 use super::{KEYSPACE, Node, identity};

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use uuid::Uuid;
 use crate::naive::{TABLE, partition_key, rows, value};
-use trefoil_model::{Direction, MutationName, NodeId, Stamp, Vnode, Class, Error};
+use trefoil_model::{Class, Direction, Error, MutationName, NodeId, Stamp, Vnode};
+use uuid::Uuid;
 
 use super::{KEYSPACE, Node, OTHER, identity, read_partition};
 use crate::compaction::{Pace, Proceed, Unpaced};

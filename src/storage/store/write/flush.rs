@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use trefoil_model::{TableId, Error, Result};
+use trefoil_model::{Error, Result, TableId};
 
 use super::LogWriter;
 use super::log_release::LogReleaser;

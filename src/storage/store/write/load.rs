@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use trefoil_model::codec::EncodedRow;
-use trefoil_model::{Stamp, Stream, TableId, TokenRange, Vnode, VnodeBits, Error, Result};
+use trefoil_model::{Error, Result, Stamp, Stream, TableId, TokenRange, Vnode, VnodeBits};
 
 use crate::compaction::{self, Cut};
 use crate::sstable::{Sstable, SstableMeta};

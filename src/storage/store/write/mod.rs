@@ -14,7 +14,7 @@ use std::sync::atomic::Ordering;
 
 use parking_lot::{Mutex, MutexGuard};
 use trefoil_model::codec::CheckedRecord;
-use trefoil_model::{Stamp, Error, Result};
+use trefoil_model::{Error, Result, Stamp};
 
 use super::tables::memory::Memory;
 use super::{Store, StoreOptions};

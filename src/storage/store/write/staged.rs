@@ -6,8 +6,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use trefoil_model::{Result, Direction, Merge, ScanRange, Slice, Stream, TableId, TokenRange, Vnode};
 use trefoil_model::codec::EncodedRow;
+use trefoil_model::{Direction, Merge, Result, ScanRange, Slice, Stream, TableId, TokenRange, Vnode};
 
 use crate::sstable::{Access, FragmentStream};
 use crate::store::tables::view::LiveFile;

@@ -20,10 +20,10 @@ use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
 use tokio::runtime::{Builder, Runtime};
-use uuid::Uuid;
-use trefoil_meta::cql;
 use trefoil_client::{Client, SnapshotOf};
+use trefoil_meta::cql;
 use trefoil_proto::v1::BackupPhase;
+use uuid::Uuid;
 
 use self::bucket::Bucket;
 use crate::cluster::{self, Cluster, Settings};

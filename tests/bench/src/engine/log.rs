@@ -3,11 +3,11 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use uuid::Uuid;
 use trefoil_model::codec::CheckedRecord;
-use trefoil_storage::commitlog::{CommitLog, LogOptions, Position};
 use trefoil_model::{Identity, NodeId, VnodeBits};
+use trefoil_storage::commitlog::{CommitLog, LogOptions, Position};
 use trefoil_storage::vfs::disk::DiskVfs;
+use uuid::Uuid;
 
 use super::Durable;
 use crate::Result;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use trefoil_model::codec::CheckedRecord;
-use trefoil_storage::memtable::Memtable;
 use trefoil_model::{ClusteringKey, Direction, Fragment, PartitionKey, Slice};
+use trefoil_storage::memtable::Memtable;
 
 use crate::Result;
 

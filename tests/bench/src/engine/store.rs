@@ -4,8 +4,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use trefoil_model::codec::CheckedRecord;
-use trefoil_storage::compaction::Unpaced;
 use trefoil_model::{ColumnId, CompactionOptions, Direction, Durability, Order, ReadCommand, Slice, Target, Type};
+use trefoil_storage::compaction::Unpaced;
 use trefoil_storage::store::{Access, Store, StoreOptions, TableSpec};
 use trefoil_storage::vfs::disk::DiskVfs;
 

@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use trefoil_meta::cql;
 use trefoil_client::{Client, Consistency};
+use trefoil_meta::cql;
 
 use crate::backup::bucket::Bucket;
 use crate::cluster::load::{Load, LoopPlan};

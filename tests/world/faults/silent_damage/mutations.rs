@@ -3,7 +3,10 @@
 use bytes::Bytes;
 use rand::RngExt;
 use rand::seq::IndexedRandom;
-use trefoil_model::{Cell, CellKind, ClusteringKey, ColumnId, Complex, Deletion, Liveness, LivenessKind, Mutation, MutationBuilder, PartitionKey, Row, Table, Timestamp};
+use trefoil_model::{
+    Cell, CellKind, ClusteringKey, ColumnId, Complex, Deletion, Liveness, LivenessKind, Mutation, MutationBuilder,
+    PartitionKey, Row, Table, Timestamp,
+};
 
 use crate::ledger::{SECOND_US, now_us};
 use crate::swarm::Random;

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use trefoil_backup::objects::RequiredRegions;
-use trefoil_model::{LiveColumns, Stamp};
 use trefoil_backup::restore::adapter::{Adaptation, Adapter};
 use trefoil_backup::restore::partitions::{ColumnMatch, RowChange, VisibleRows, compare};
 use trefoil_convert::row_change;
+use trefoil_model::{LiveColumns, Stamp};
 use trefoil_s3::repository::{Wanted, When};
 
 use super::{GetBackup, Rows, Source, blocking, warn};

@@ -2,8 +2,8 @@
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
-use trefoil_model::{Keyspace, KeyspaceId, Table};
 use trefoil_driver::Error as ClientError;
+use trefoil_model::{Keyspace, KeyspaceId, Table};
 use trefoil_proto::v1::PlannedTable;
 
 use super::*;

@@ -1,9 +1,9 @@
 //! Adds up the messages of a plan or a rewind of partitions, over all of its calls, and prints the result.
 
 use serde_json::{Value as Json, json};
-use uuid::Uuid;
 use trefoil_model::{Stamp, Table};
 use trefoil_proto::v1::{PartitionRewindProgress, PartitionRewindStart};
+use uuid::Uuid;
 
 use crate::formats::row_changes::{self, parsed};
 use crate::terminal::error::{Error, Result};

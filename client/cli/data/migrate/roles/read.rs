@@ -2,9 +2,9 @@
 
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use trefoil_driver::Client;
 use trefoil_meta::cql::spelling::quoted;
 use trefoil_meta::metadata::{Permission, Permit, Scope};
-use trefoil_driver::Client;
 use trefoil_proto::convert::role::{grant_to_model, permit_to_model};
 
 use super::accounts::{ADMIN, Account, Accounts, PERMISSIONS};

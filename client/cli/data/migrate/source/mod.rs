@@ -27,8 +27,8 @@ use scylla::serialize::writers::{CellWriter, WrittenCellProof};
 use scylla::statement::prepared::PreparedStatement;
 use scylla::statement::{Consistency, Statement};
 use serde::de::DeserializeOwned;
-use trefoil_meta::cql::spelling::{name, quoted};
 use trefoil_driver::Consistency as Level;
+use trefoil_meta::cql::spelling::{name, quoted};
 
 use self::tls as source_tls;
 use super::decode::RawRow;

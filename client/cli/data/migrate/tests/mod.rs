@@ -13,8 +13,10 @@ mod schemas;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use trefoil_model::{
+    Column, ColumnId, ColumnKind, Field, KeyspaceId, Order, Table, TableId, TableOptions, Timestamps, Type, UserType,
+};
 use uuid::Uuid;
-use trefoil_model::{Column, ColumnId, ColumnKind, Field, KeyspaceId, Order, Table, TableId, TableOptions, Timestamps, Type, UserType};
 
 use super::record::{Element, Layout, Record, Validity};
 

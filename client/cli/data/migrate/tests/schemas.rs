@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde_json::{Value as Json, json};
+use trefoil_driver::Schema;
 use trefoil_meta::cql::{Script, Settings};
 use trefoil_model::{Index, IndexKind, IndexTarget, Order, Table, TableOptions, Type, UserType, View, ViewCondition};
-use trefoil_driver::Schema;
 
 use super::layout;
 use crate::data::migrate::check::{Estimate, extrapolate};

@@ -5,18 +5,23 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trefoil_model::codec::CheckedRecord;
 use trefoil_cluster::coordinator::{FailureReason, PlainRows, ReplicaMask};
 use trefoil_cluster::hints::Place;
 use trefoil_cluster::hints::delivery::Outcome;
-use trefoil_model::{Durability, Instant, Mutation, NodeId, Page, ReadCommand, ReadCost, Stamp, Table, TableId, Timestamp, Invalid};
-use trefoil_storage::received::Slice;
-use trefoil_model::catch_up::CatchUp;
-use trefoil_storage::received::exchange::Whereabouts;
 use trefoil_cluster::requests::admission::Judgement;
 use trefoil_cluster::requests::changes::Change;
-use trefoil_cluster::requests::{Callers, ClockFault, Deferred, Failure, Host, Limits, ReadMetric, ReadRequest, Refusal, Reply, ResultPage, SearchJob, SerialResult, TableView, ToPeer, WriteRequest, WriteResult};
+use trefoil_cluster::requests::{
+    Callers, ClockFault, Deferred, Failure, Host, Limits, ReadMetric, ReadRequest, Refusal, Reply, ResultPage,
+    SearchJob, SerialResult, TableView, ToPeer, WriteRequest, WriteResult,
+};
 use trefoil_meta::ring::Replicas;
+use trefoil_model::catch_up::CatchUp;
+use trefoil_model::codec::CheckedRecord;
+use trefoil_model::{
+    Durability, Instant, Invalid, Mutation, NodeId, Page, ReadCommand, ReadCost, Stamp, Table, TableId, Timestamp,
+};
+use trefoil_storage::received::Slice;
+use trefoil_storage::received::exchange::Whereabouts;
 use trefoil_storage::store::{Access, Store};
 
 pub const NODE: NodeId = NodeId(1);

@@ -6,13 +6,13 @@ mod node;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use trefoil_model::Type;
 use trefoil_cluster::requests::{SerialLevel, SerialRequest};
 use trefoil_cql::execution::{BoundValue, EncodedRows, Options, Rows};
 use trefoil_cql::meter::CpuClock;
 use trefoil_cql::native::{Metadata, ProtocolVersion, Response};
 use trefoil_cql::statement::{self, Admin, Plan, Statement};
 use trefoil_cql::{Error, Result, json, modify, select};
+use trefoil_model::Type;
 
 pub use node::{KEYSPACE, Node};
 

@@ -2,19 +2,22 @@
 
 use std::sync::Arc;
 
-use uuid::Uuid;
 use trefoil_cluster::coordinator::PlainRows;
-use trefoil_meta::cql::{Script, Settings};
 use trefoil_cluster::ddl::{RegionMap, dry_run};
+use trefoil_cluster::requests::{
+    Cause, Context, Coordinator, CounterLocks, Failure, Filter, InFlight, ReadRequest, Reply, ResultPage,
+    SerialPartitions, SerialRequest, SerialResult, Stamper, TableView, ViewSource, WriteRequest,
+};
+use trefoil_cql::{Error, Result};
+use trefoil_meta::cql::{Script, Settings};
 use trefoil_meta::metadata::{Birth, ClusterState, Level, Member, apply, birth_at, encode_table};
+use trefoil_meta::ring::Zone;
 use trefoil_model::{Identity, Stamp, Table, TableId, VnodeBits};
 use trefoil_storage::received::namer::{HybridClock, Namer};
-use trefoil_cluster::requests::{Cause, Context, Coordinator, CounterLocks, Failure, Filter, InFlight, ReadRequest, Reply, ResultPage, SerialPartitions, SerialRequest, SerialResult, Stamper, TableView, ViewSource, WriteRequest};
-use trefoil_meta::ring::Zone;
 use trefoil_storage::snapshot::TableLabel;
 use trefoil_storage::store::{Content, Store, StoreOptions, TableSpec};
 use trefoil_storage::vfs::memory::MemoryVfs;
-use trefoil_cql::{Error, Result};
+use uuid::Uuid;
 
 use super::host::{MemoryHost, NODE, OneCaller, Output};
 

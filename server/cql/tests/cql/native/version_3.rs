@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use trefoil_model::Type;
 use trefoil_cql::execution::{BoundValue, ColumnSpec};
 use trefoil_cql::native::ProtocolVersion::{V3, V4};
 use trefoil_cql::native::{Event, Framing, Parameters, Prepared, ProtocolVersion, Request, Response};
 use trefoil_cql::system::{ChangeKind, SchemaChange, SchemaObject};
 use trefoil_cql::{Error, ErrorKind, Replies, WriteType};
+use trefoil_model::Type;
 
 use super::{FRAMINGS, QUERIES, decoder, envelope, header, hex, verdict};
 

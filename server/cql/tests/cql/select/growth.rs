@@ -1,8 +1,8 @@
 //! A query costs what it returns, however large its partitions and collections are.
 
 use proptest::prelude::{ProptestConfig, proptest};
-use trefoil_meta::metadata::Level;
 use trefoil_cql::execution::BoundValue;
+use trefoil_meta::metadata::Level;
 
 use crate::bench::{Bench, Node, lines};
 

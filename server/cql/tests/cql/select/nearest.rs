@@ -1,7 +1,7 @@
 //! Vector search.
 
-use trefoil_model::Token;
 use trefoil_cql::ErrorKind;
+use trefoil_model::Token;
 
 use super::pages;
 use crate::bench::Bench;

@@ -1,7 +1,7 @@
 //! Rows whose keys in a materialized view are empty, or too long for a table.
 
-use trefoil_meta::metadata::Level;
 use trefoil_cql::ErrorKind;
+use trefoil_meta::metadata::Level;
 
 use super::pages;
 use crate::bench::{Bench, Node};

@@ -147,7 +147,8 @@ fn a_view_follows_its_table_and_takes_no_writes() {
     ] {
         assert_eq!(bench.error(text).kind, ErrorKind::Invalid, "{text}");
     }
-    let serial = Options { serial_read: Some(trefoil_cluster::requests::SerialLevel::Serial), ..bench.options(Vec::new()) };
+    let serial =
+        Options { serial_read: Some(trefoil_cluster::requests::SerialLevel::Serial), ..bench.options(Vec::new()) };
     assert_eq!(bench.execute("SELECT * FROM mv WHERE v = 3", serial).unwrap_err().kind, ErrorKind::Invalid);
     bench.run("TRUNCATE t");
     bench.run("INSERT INTO t (k, c, v) VALUES (6, 7, 8)");

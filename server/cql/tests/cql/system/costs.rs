@@ -3,13 +3,13 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use uuid::Uuid;
-use trefoil_model::{NodeId, Vnode};
-use trefoil_storage::store::VnodeEstimate;
 use trefoil_cql::Result;
 use trefoil_cql::execution::Options;
 use trefoil_cql::statement::{Plan, prepare};
 use trefoil_cql::system::Facts;
+use trefoil_model::{NodeId, Vnode};
+use trefoil_storage::store::VnodeEstimate;
+use uuid::Uuid;
 
 use super::World;
 use crate::bench::lines;

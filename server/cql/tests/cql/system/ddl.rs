@@ -1,8 +1,8 @@
 //! The results, errors and warnings of schema statements.
 
-use trefoil_model::Timestamps;
 use trefoil_cql::ErrorKind;
 use trefoil_cql::system::{schema_changes, schema_version};
+use trefoil_model::Timestamps;
 
 use super::World;
 

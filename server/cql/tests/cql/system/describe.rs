@@ -1,10 +1,10 @@
 //! DESCRIBE.
 
-use trefoil_meta::cql::spelling::without_classes;
-use trefoil_model::{Table, TableOptions};
 use trefoil_cql::describe::Describer;
 use trefoil_cql::syntax::{self, Statement};
 use trefoil_cql::{ErrorKind, Result};
+use trefoil_meta::cql::spelling::without_classes;
+use trefoil_model::{Table, TableOptions};
 
 use super::{Sight, World};
 

@@ -15,14 +15,16 @@ mod views;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use uuid::Uuid;
 use trefoil_cluster::ddl::{RegionMap, plan};
-use trefoil_meta::metadata::{self, Applied, Birth, ClusterState, Entry, Epoch, Level, Object, Verdict, apply, birth_at};
-use trefoil_model::{NodeId, TableId, Value, VnodeBits};
-use trefoil_meta::ring::Zone;
-use trefoil_storage::store::VnodeEstimate;
 use trefoil_cql::Result;
 use trefoil_cql::system::{self, Facts, Member, SchemaChange, Viewer};
+use trefoil_meta::metadata::{
+    self, Applied, Birth, ClusterState, Entry, Epoch, Level, Object, Verdict, apply, birth_at,
+};
+use trefoil_meta::ring::Zone;
+use trefoil_model::{NodeId, TableId, Value, VnodeBits};
+use trefoil_storage::store::VnodeEstimate;
+use uuid::Uuid;
 
 /// The columns of a row that are not null.
 type Row = BTreeMap<String, Value>;

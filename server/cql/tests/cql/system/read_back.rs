@@ -1,8 +1,8 @@
 //! What DESCRIBE and `system_schema` show of earlier statements, and the warnings about meaningless ones.
 
+use trefoil_cql::ErrorKind;
 use trefoil_meta::metadata::Entry;
 use trefoil_model::AlterTable;
-use trefoil_cql::ErrorKind;
 
 use super::World;
 use super::describe::describe;

@@ -1,8 +1,8 @@
 //! The translation of permissions.
 
-use trefoil_meta::metadata::{Entry, Permit, RoleAction, RoleChange};
 use trefoil_cql::syntax::{self, RoleStatement, Statement};
 use trefoil_cql::{Result, roles};
+use trefoil_meta::metadata::{Entry, Permit, RoleAction, RoleChange};
 
 use super::{Sight, World, line};
 

@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::{ProptestConfig, any, prop};
 use proptest::proptest;
-use uuid::Uuid;
-use trefoil_meta::metadata::{Entry, Fingerprint, JoinChange, Plan, TokenRecord, TopologyChange};
-use trefoil_model::{NodeId, Stamp, Token, Value, Vnode};
-use trefoil_meta::ring::Phase;
 use trefoil_cluster::topology::{self, Goal, Limits, Observations};
 use trefoil_cql::system::{self, ChangeKind, RingEvent, RingWatcher, schema_changes};
+use trefoil_meta::metadata::{Entry, Fingerprint, JoinChange, Plan, TokenRecord, TopologyChange};
+use trefoil_meta::ring::Phase;
+use trefoil_model::{NodeId, Stamp, Token, Value, Vnode};
+use uuid::Uuid;
 
 use super::{World, address, member, show};
 

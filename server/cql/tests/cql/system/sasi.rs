@@ -1,9 +1,9 @@
 //! SASI declarations: their rules, and how the schema shows them.
 
+use trefoil_cql::ErrorKind;
 use trefoil_meta::cql::Statement;
 use trefoil_meta::metadata::{Entry, Level};
 use trefoil_model::CreateIndex;
-use trefoil_cql::ErrorKind;
 
 use super::World;
 use super::describe::describe;

@@ -1,10 +1,10 @@
 //! The name `system_traces`, which releases left to users.
 
-use trefoil_meta::metadata::Entry;
-use trefoil_model::CreateKeyspace;
 use trefoil_cql::ErrorKind;
 use trefoil_cql::statement::{Plan, Statement, prepare};
 use trefoil_cql::system::schema_changes;
+use trefoil_meta::metadata::Entry;
+use trefoil_model::CreateKeyspace;
 
 use super::{World, line};
 

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use uuid::Uuid;
-use trefoil_model::NodeId;
 use trefoil_cql::select::Part;
 use trefoil_cql::statement::prepare;
 use trefoil_cql::system::{self, Facts, ViewBuilds};
+use trefoil_model::NodeId;
+use uuid::Uuid;
 
 use super::{Sight, World};
 

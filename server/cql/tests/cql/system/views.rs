@@ -1,10 +1,10 @@
 //! Statements about materialized views, and views in the system tables, in DESCRIBE and in restores.
 
-use uuid::Uuid;
-use trefoil_meta::metadata::{ClusterState, Entry, RestoreBegun, RestoredTable, Rewind, RewoundTable};
-use trefoil_model::{Stamp, Table, TableId};
 use trefoil_cql::ErrorKind;
 use trefoil_cql::system::{schema_changes, schema_version};
+use trefoil_meta::metadata::{ClusterState, Entry, RestoreBegun, RestoredTable, Rewind, RewoundTable};
+use trefoil_model::{Stamp, Table, TableId};
+use uuid::Uuid;
 
 use super::describe::describe;
 use super::{Sight, World};

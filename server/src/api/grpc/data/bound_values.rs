@@ -7,10 +7,10 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, HashSet};
 
 use serde_json::Value as Json;
-use trefoil_model::Type;
 use trefoil_cql::execution::{BoundValue, ColumnSpec};
 use trefoil_cql::statement::Statement;
 use trefoil_cql::{Error, Result, json, syntax};
+use trefoil_model::Type;
 use trefoil_proto::convert::value::{null, to_bytes};
 use trefoil_proto::v1::value::{Entries, Items, Kind};
 use trefoil_proto::v1::{BatchedStatement, Value};

@@ -15,13 +15,13 @@ use super::headers::Headers;
 use super::restriction::Accepts;
 use super::{answer_of, wrong_answer_type};
 use crate::admin::Admin;
-use crate::features::schema::admin::script::ScriptOptions;
 use crate::api::grpc::latest;
 use crate::api::grpc::middleware::guard;
 use crate::api::grpc::service::{apply, service};
 use crate::api::statements::{Dispatcher, PreparedCache};
 use crate::auth::Call;
 use crate::coordinate::{Lane, Reply};
+use crate::features::schema::admin::script::ScriptOptions;
 use crate::memory::{self, Buffered};
 use crate::runtime::erased::spawn_blocking;
 

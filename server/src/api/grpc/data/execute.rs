@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::Semaphore;
-use trefoil_meta::metadata::Level;
-use trefoil_model::{Stamp, Timestamp};
+use trefoil_convert::level;
 use trefoil_cql::native::{Parameters, consistency};
 use trefoil_cql::syntax::BatchKind;
 use trefoil_cql::{Error, ErrorKind, Result};
-use trefoil_convert::level;
+use trefoil_meta::metadata::Level;
+use trefoil_model::{Stamp, Timestamp};
 use trefoil_proto::v1::statement_batch;
 use trefoil_proto::{REQUEST_ID_BYTES_MAX, v1};
 

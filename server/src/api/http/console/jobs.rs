@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 use tonic::Status;
-use uuid::Uuid;
 use trefoil_model::cold::ColdSort;
 use trefoil_proto::v1::{self, BackupPhase};
+use uuid::Uuid;
 
 use super::label;
 use crate::admin::Admin;

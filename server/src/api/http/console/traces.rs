@@ -10,8 +10,8 @@ use tonic::{Code, Status};
 use trefoil_proto::v1;
 
 use super::{Console, Failure, json_response};
-use crate::features::diagnosis::admin::traces::Traces;
 use crate::auth::Call;
+use crate::features::diagnosis::admin::traces::Traces;
 use crate::metrics::outcome_name;
 
 /// The newest traces, without their steps.

@@ -2,7 +2,6 @@
 //!
 //! `drill` tests that a backup can be restored.
 
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +9,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message;
 use tonic::Status;
-use uuid::Uuid;
 use trefoil_backup::objects::checkpoints::is_checkpoint_id;
 use trefoil_backup::objects::damage::is_backup_object;
 use trefoil_backup::objects::{Index, IndexEntry, Intent, PARTIAL_TAG, Phase, Scope, TAKE_OVER_TAG};
@@ -19,6 +17,7 @@ use trefoil_model::Stamp;
 use trefoil_model::cold::{ColdSort, CollectMap};
 use trefoil_proto::v1;
 use trefoil_s3::Location;
+use uuid::Uuid;
 
 use crate::archive::writer::Access;
 use crate::archive::{Archive, JobError, NewJob};

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use uuid::Uuid;
 use trefoil_backup::objects::gap::{GAP_TAG, LogGap};
 use trefoil_backup::objects::{Scope, is_outage};
 use trefoil_model::Stamp;
+use uuid::Uuid;
 
 use super::BackupContext;
 use crate::archive::{NewJob, StepError, log, off_runtime};

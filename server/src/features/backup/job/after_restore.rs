@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use tokio::runtime::Handle;
 use tokio::time::sleep;
-use uuid::Uuid;
 use trefoil_backup::objects::objects::origin::ORIGIN_TAG;
 use trefoil_backup::objects::{Intent, Phase, RESTORED_TAG, Scope};
 use trefoil_meta::metadata::ClusterState;
 use trefoil_model::time::CLOCKS_APART_US;
 use trefoil_model::{Stamp, TableId};
 use trefoil_s3::Class;
+use uuid::Uuid;
 
 use super::BackupContext;
 use super::backoff::back_off;

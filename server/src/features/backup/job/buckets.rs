@@ -15,7 +15,6 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::time::sleep;
-use uuid::Uuid;
 use trefoil_meta::events::Topic;
 use trefoil_meta::metadata::Level;
 use trefoil_model::{NodeId, Stamp};
@@ -23,6 +22,7 @@ use trefoil_proto::v1;
 use trefoil_proto::v1::backup_call::Call;
 use trefoil_s3::repository::{BucketList, Buckets, Repository, Stay};
 use trefoil_s3::{Class, Encryption, Location};
+use uuid::Uuid;
 
 use super::BackupContext;
 use super::backoff::back_off;

@@ -7,13 +7,13 @@ use futures_util::future::join_all;
 use prost::Message;
 use tokio::time::Instant;
 use tonic::Status;
-use uuid::Uuid;
 use trefoil_backup::objects::{Phase, Scope};
 use trefoil_meta::metadata::Level;
 use trefoil_model::{KeyspaceId, NodeId, Stamp, TableId};
 use trefoil_proto::convert::schema as convert;
 use trefoil_proto::v1;
 use trefoil_proto::v1::backup_call::Call;
+use uuid::Uuid;
 
 use super::{BackupContext, part, sharing};
 use crate::archive::{PartProgress, Stage, log};

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
-use uuid::Uuid;
 use trefoil_backup::objects::Scope;
 use trefoil_backup::objects::damage::{DAMAGE_TAG, may_replace, newest_bases};
 use trefoil_meta::events::Topic;
 use trefoil_model::Stamp;
+use uuid::Uuid;
 
 use super::BackupContext;
 use crate::archive::damage::LocalFiles;

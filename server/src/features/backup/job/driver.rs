@@ -36,11 +36,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use uuid::Uuid;
 use trefoil_backup::archive::{Completeness, CutLog, Judgement, earliest_cut, judge};
 use trefoil_backup::objects::checkpoints::is_checkpoint_id;
 use trefoil_backup::objects::{Intent, PARTIAL_TAG, Phase};
 use trefoil_model::{NodeId, Stamp};
+use uuid::Uuid;
 
 pub(super) use self::destinations::Destinations;
 pub(super) use self::intent::driven_every;

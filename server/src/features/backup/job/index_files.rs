@@ -6,13 +6,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use uuid::Uuid;
 use trefoil_backup::objects::checkpoints::is_checkpoint_id;
 use trefoil_backup::objects::objects::sections::PartSections;
 use trefoil_backup::objects::{Part, StoredFile};
 use trefoil_model::cold::ColdSort;
 use trefoil_storage::sstable::SstableMeta;
 use trefoil_storage::store::{PinnedIndex, PinnedIndexes, Store};
+use uuid::Uuid;
 
 use crate::archive::files::{CONCURRENT_UPLOADS_MAX, Presence};
 use crate::archive::{Archive, StepError, off_runtime};

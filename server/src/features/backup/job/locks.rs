@@ -7,11 +7,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
-use uuid::Uuid;
 use trefoil_backup::objects::Phase;
 use trefoil_model::Stamp;
 use trefoil_s3::Class;
 use trefoil_s3::repository::Locks;
+use uuid::Uuid;
 
 use super::BackupContext;
 use crate::archive::Archive;

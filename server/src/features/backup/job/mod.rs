@@ -65,19 +65,19 @@ use std::sync::atomic::AtomicU32;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
-use uuid::Uuid;
 use trefoil_backup::objects::damage::DAMAGE_TAG;
 use trefoil_backup::objects::gap::GAP_TAG;
 use trefoil_backup::objects::objects::origin::ORIGIN_TAG;
 use trefoil_backup::objects::{Intent, RESTORED_TAG, SCHEDULED_TAG};
 use trefoil_meta::events::Topic;
 use trefoil_model::NodeId;
+use uuid::Uuid;
 
-use driver::{Destinations, drive};
 use crate::archive::{Archive, JobError, NewJob};
 use crate::coordinate::Shared;
 use crate::event_queue::EventQueue;
 use crate::net::rpc::PeerRpc;
+use driver::{Destinations, drive};
 
 pub(crate) use after_restore::is_all_restoring;
 pub(crate) use calls::phase_to_proto;

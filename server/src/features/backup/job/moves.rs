@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use uuid::Uuid;
 use trefoil_backup::objects::gathering::Gathering;
 use trefoil_backup::objects::{BackedUp, Holding, Intent, Part, Scope, TOPOLOGY_TAG, has_moved, layout};
 use trefoil_meta::metadata::{ClusterState, Epoch, Level};
 use trefoil_model::pacing::backoff;
 use trefoil_model::{NodeId, Stamp};
+use uuid::Uuid;
 
 use super::BackupContext;
 use crate::archive::{NewJob, StepError};

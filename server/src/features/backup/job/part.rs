@@ -14,13 +14,13 @@ use std::sync::Arc;
 use futures_util::{TryStreamExt, stream};
 use tokio::runtime::Handle;
 use tokio::time::Instant;
-use uuid::Uuid;
 use trefoil_backup::archive::Mark;
 use trefoil_backup::objects::checkpoints::is_checkpoint_id;
 use trefoil_backup::objects::{Part, Scope, layout};
 use trefoil_meta::metadata::Level;
 use trefoil_model::Stamp;
 use trefoil_storage::snapshot::Snapshot;
+use uuid::Uuid;
 
 use self::snapshot::{PartSnapshot, remove_snapshot, take_share, take_snapshot};
 use super::backoff::back_off;

@@ -13,15 +13,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::time::Instant;
-use uuid::Uuid;
 use trefoil_backup::objects::{FollowedBackup, IndexEntry, LogCursor, Scope};
-use trefoil_storage::commitlog::Position;
 use trefoil_meta::metadata::Level;
 use trefoil_model::cold::CollectMap;
 use trefoil_model::{KeyspaceId, NodeId, Stamp};
 use trefoil_proto::v1;
 use trefoil_proto::v1::backup_call::Call;
 use trefoil_s3::repository::{BucketId, Repository};
+use trefoil_storage::commitlog::Position;
+use uuid::Uuid;
 
 use super::BackupContext;
 use super::activity::ReadAt;

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use uuid::Uuid;
 use trefoil_backup::objects::{Coverage, FollowedBackup, Holding, KeyspaceReach, ReachCache, has_moved};
 use trefoil_meta::metadata::ClusterState;
+use uuid::Uuid;
 
 use crate::archive::{Archive, StepError};
 

@@ -5,11 +5,13 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use uuid::Uuid;
 use trefoil_backup::objects::gap::GAP_TAG;
-use trefoil_backup::objects::{Index, Intent, Phase, RESTORED_TAG, SCHEDULED_TAG, Scope, is_outage, satisfying_schedule};
+use trefoil_backup::objects::{
+    Index, Intent, Phase, RESTORED_TAG, SCHEDULED_TAG, Scope, is_outage, satisfying_schedule,
+};
 use trefoil_model::Stamp;
 use trefoil_storage::snapshot::Cause;
+use uuid::Uuid;
 
 use super::activity::ReadAt;
 use super::driver::driven_every;

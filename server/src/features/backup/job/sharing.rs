@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use uuid::Uuid;
 use trefoil_backup::archive::Mark;
 use trefoil_backup::objects::objects::sections::PartSections;
 use trefoil_backup::objects::{Part, Scope, layout};
 use trefoil_meta::metadata::Level;
 use trefoil_model::{NodeId, Stamp};
-use trefoil_storage::received::Slice;
 use trefoil_proto::v1;
+use trefoil_storage::received::Slice;
+use uuid::Uuid;
 
 use super::part::WHAT;
 use crate::archive::{Archive, Peers, StepError, off_runtime};

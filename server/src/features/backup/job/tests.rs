@@ -11,18 +11,22 @@ use bytes::Bytes;
 use tokio::time::Instant;
 use trefoil_backup::objects::objects::list_id::{ListId, Partition};
 use trefoil_backup::objects::{Condemned, Index, IndexEntry, Piece, Scope, layout};
-use trefoil_model::codec::{CheckedRecord, Record, RecordKind};
-use trefoil_storage::compaction::Unpaced;
 use trefoil_meta::metadata::{Birth, ClusterState, Entry, Epoch, Level, Member, RestoreBegun, apply, birth_at};
-use trefoil_model::{Cell, CellKind, ClusteringKey, ColumnDefinition, ColumnId, ColumnKind, CreateKeyspace, CreateTable, DropTable, Identity, Mutation, MutationName, NodeId, PartitionKey, Row, Stamp, TableId, TableOptions, Timestamp, Type, VnodeBits};
 use trefoil_meta::ring::Zone;
+use trefoil_model::codec::{CheckedRecord, Record, RecordKind};
+use trefoil_model::{
+    Cell, CellKind, ClusteringKey, ColumnDefinition, ColumnId, ColumnKind, CreateKeyspace, CreateTable, DropTable,
+    Identity, Mutation, MutationName, NodeId, PartitionKey, Row, Stamp, TableId, TableOptions, Timestamp, Type,
+    VnodeBits,
+};
+use trefoil_s3::{Call, Fault, Faulty, Memory};
+use trefoil_storage::compaction::Unpaced;
 use trefoil_storage::store::{Store, StoreOptions};
 use trefoil_storage::vfs::Vfs;
 use trefoil_storage::vfs::memory::MemoryVfs;
-use trefoil_s3::{Call, Fault, Faulty, Memory};
 
-use super::*;
 use super::backoff::PAUSE_MAX;
+use super::*;
 use crate::archive::{BackupSettings, Bucket, States, StepError, files};
 use crate::clock;
 use crate::foreground::Foreground;

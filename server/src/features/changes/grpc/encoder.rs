@@ -9,7 +9,10 @@ use trefoil_model::codec::EncodedRow;
 use trefoil_model::collection::{field_path, put_together};
 use trefoil_model::list::compare_list_paths;
 use trefoil_model::value::{compare, validate};
-use trefoil_model::{Bound, Cell, CellKind, ClusteringKey, Column, ColumnId, ColumnKind, Complex, Deletion, LivenessKind, Order, PartitionKey, Row, Table, Type, Vnode};
+use trefoil_model::{
+    Bound, Cell, CellKind, ClusteringKey, Column, ColumnId, ColumnKind, Complex, Deletion, LivenessKind, Order,
+    PartitionKey, Row, Table, Type, Vnode,
+};
 use trefoil_proto::MESSAGE_BYTES_MAX;
 use trefoil_proto::convert::types::result_column;
 use trefoil_proto::convert::value::{Converter, TYPED_PARTS_MAX, null};

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use tonic::Status;
-use trefoil_model::codec::mutation::MutationParts;
 use trefoil_cluster::coordinator::{PagingState, ReadAnswer, Resume, Start};
+use trefoil_model::codec::mutation::MutationParts;
 use trefoil_model::{Bound, Deletion, Direction, Fragment, PageEnd, PagePosition, PartitionKey, RowPosition};
 
 use super::encoder::Encoder;

@@ -4,9 +4,9 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use tonic::Status;
-use trefoil_model::codec::mutation::{MutationParts, decode_mutation};
 use trefoil_cluster::feed::pull::Change;
 use trefoil_model::Table;
+use trefoil_model::codec::mutation::{MutationParts, decode_mutation};
 use trefoil_proto::v1::ChangeView;
 
 use super::encoder::undecodable;

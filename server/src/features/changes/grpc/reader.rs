@@ -7,10 +7,10 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tonic::{Code, Status};
 use trefoil_cluster::feed::pull::Change;
-use trefoil_meta::metadata::{ClusterState, Epoch};
-use trefoil_model::{PageEnd, Slice, TableId, Target};
 use trefoil_cluster::overload::SMALL_BYTES;
 use trefoil_cluster::requests::{ReadTarget, TableView};
+use trefoil_meta::metadata::{ClusterState, Epoch};
+use trefoil_model::{PageEnd, Slice, TableId, Target};
 use trefoil_proto::v1::{self, ChangeView, ValueForm};
 
 use super::backlog::Backlog;

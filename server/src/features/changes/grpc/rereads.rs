@@ -5,10 +5,12 @@
 use std::collections::BTreeMap;
 
 use tonic::Status;
-use trefoil_model::codec::mutation::MutationParts;
-use trefoil_model::{Bound, ClusteringKey, ColumnKind, Fragment, PageEnd, PagePosition, PartitionKey, Row, Slice, Table, Target};
 use trefoil_cluster::requests::ReadTarget;
 use trefoil_convert::key::disjoint;
+use trefoil_model::codec::mutation::MutationParts;
+use trefoil_model::{
+    Bound, ClusteringKey, ColumnKind, Fragment, PageEnd, PagePosition, PartitionKey, Row, Slice, Table, Target,
+};
 
 use super::encoder::{Encoder, undecodable};
 use super::pages::{add_visible, bound_at};

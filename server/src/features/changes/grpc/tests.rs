@@ -6,13 +6,17 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tonic::Code;
-use uuid::Uuid;
+use trefoil_cluster::coordinator::ReadAnswer;
 use trefoil_model::codec::EncodedRow;
 use trefoil_model::codec::mutation::MutationParts;
-use trefoil_cluster::coordinator::ReadAnswer;
-use trefoil_model::{Bound, Cell, CellKind, ClusteringKey, Column, ColumnId, ColumnKind, Complex, Counter, Deletion, Field, Fragment, KeyspaceId, Liveness, LivenessKind, NodeId, Order, PageEnd, PagePosition, PartitionHeader, PartitionKey, RangeDeletion, Row, RowPosition, Shard, Table, TableId, TableOptions, Timestamp, Type, UserType, Vnode};
+use trefoil_model::{
+    Bound, Cell, CellKind, ClusteringKey, Column, ColumnId, ColumnKind, Complex, Counter, Deletion, Field, Fragment,
+    KeyspaceId, Liveness, LivenessKind, NodeId, Order, PageEnd, PagePosition, PartitionHeader, PartitionKey,
+    RangeDeletion, Row, RowPosition, Shard, Table, TableId, TableOptions, Timestamp, Type, UserType, Vnode,
+};
 use trefoil_proto::v1;
 use trefoil_proto::v1::value::Kind;
+use uuid::Uuid;
 
 use super::encoder::{Encoder, schema};
 use super::pages::{Position, add_mutations, add_stored, add_visible, shorten};

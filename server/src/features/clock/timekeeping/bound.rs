@@ -16,10 +16,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use trefoil_cluster::liveness::OFF_US;
 use trefoil_model::codec::frame::{Framed, put_frame, read_frame};
 use trefoil_model::codec::varint::Reader;
-use trefoil_cluster::liveness::OFF_US;
-use trefoil_model::{Instant, Stamp, Corrupt, Error, Result};
+use trefoil_model::{Corrupt, Error, Instant, Result, Stamp};
 use trefoil_storage::vfs::Vfs;
 
 use crate::clock;

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use trefoil_cluster::liveness::{PROBATION_US, STEP_HELD_US, StepGuard, StepVerdict, TrustedTime, majority_ahead_us};
 use trefoil_model::Stamp;
-use trefoil_model::catch_up::{CatchUp, AHEAD_MAX_US};
+use trefoil_model::catch_up::{AHEAD_MAX_US, CatchUp};
 use trefoil_storage::received::namer::CEILING_STEP_US;
 
 use crate::clock::{self, TrustedClock};

@@ -6,9 +6,9 @@ use std::time::Duration;
 use tonic::Status;
 use trefoil_proto::v1;
 
-use crate::features::status::metrics;
 use crate::admin::names::known_node;
 use crate::cluster::Cluster;
+use crate::features::status::metrics;
 use crate::replication::off_runtime;
 
 /// The most text in an answer, which must fit into a message.

@@ -15,13 +15,13 @@ use trefoil_proto::v1::{NodeQuestion, SampledNode};
 use super::tables::own_tables;
 use super::top::answer_top;
 use super::{metrics_text, workload};
-use crate::features::settings;
-use crate::features::restore::admin::undo::open_writes;
 use crate::admin::statements::view_builds;
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::coordinate::traces::TraceStore;
 use crate::features::diagnosis::history::History;
+use crate::features::restore::admin::undo::open_writes;
+use crate::features::settings;
 use crate::settings::Catalog;
 
 /// Asks the nodes questions, and holds the sources of this node's answers.

@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tonic::Status;
-use uuid::Uuid;
 use trefoil_meta::metadata::{Level, Object, Right};
 use trefoil_model::NodeId;
 use trefoil_model::cold::ColdSort;
 use trefoil_proto::v1;
+use uuid::Uuid;
 
 use super::questions::Questions;
 use crate::admin::names::{data_members, members};

@@ -7,9 +7,9 @@ use trefoil_proto::v1;
 use trefoil_proto::v1::traces_server::Traces;
 
 use crate::admin::Questions;
-use crate::features::diagnosis::admin::traces;
 use crate::api::grpc::middleware::guard;
 use crate::api::grpc::service::{apply, service};
+use crate::features::diagnosis::admin::traces;
 
 pub(crate) struct TracesService(pub(crate) Arc<Questions>);
 

@@ -11,15 +11,15 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use trefoil_meta::metadata::Level;
-use trefoil_model::NodeId;
 use trefoil_meta::ring::Ring;
+use trefoil_model::NodeId;
 use trefoil_proto::v1;
 
-use series::Series;
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::metrics::disk::{DISK_READS, LOG_SYNCS};
 use crate::metrics::tables::TABLES;
+use series::Series;
 pub(crate) use series::{INTERVAL_S, SPAN_S, add};
 
 const INTERVAL_US: i64 = INTERVAL_S as i64 * 1_000_000;

@@ -21,12 +21,12 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use uuid::Uuid;
-use trefoil_backup::objects::Scope;
 use trefoil_backup::drill::{DrillLedger, Outcome, Plan, Scratch, Summary};
+use trefoil_backup::objects::Scope;
 use trefoil_meta::metadata::{Level, Refusal};
 use trefoil_model::Stamp;
 use trefoil_storage::vfs::{self, Vfs};
+use uuid::Uuid;
 
 use crate::archive::Archive;
 use crate::clock;

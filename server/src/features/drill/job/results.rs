@@ -1,13 +1,13 @@
 //! One node's plans and results of drills as alarms, log lines and messages. None of them makes a request.
 
 use bytes::Bytes;
-use uuid::Uuid;
-use trefoil_backup::objects::Scope;
 use trefoil_backup::drill::{Outcome, Sample, TableRecord, Verdict};
+use trefoil_backup::objects::Scope;
 use trefoil_meta::metadata::ClusterState;
 use trefoil_model::{Stamp, TableId};
 use trefoil_proto::convert::schema::table_id;
 use trefoil_proto::v1;
+use uuid::Uuid;
 
 use super::{DrillError, Drills};
 use crate::clock;

@@ -8,15 +8,17 @@ use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
 use tokio::runtime::Handle;
-use uuid::Uuid;
-use trefoil_backup::drill::{Finding, Judge, Outcome, Plan, Reference, Sample, Scratch, Summary, compare, has_reached, refusal};
+use trefoil_backup::drill::{
+    Finding, Judge, Outcome, Plan, Reference, Sample, Scratch, Summary, compare, has_reached, refusal,
+};
+use trefoil_backup::restore::{Owned, TableLoad};
 use trefoil_meta::metadata::ClusterState;
 use trefoil_model::{KeyspaceId, NodeId, Stamp, TableId, VnodeBits};
-use trefoil_storage::received::Slice;
-use trefoil_backup::restore::{Owned, TableLoad};
 use trefoil_proto::v1;
 use trefoil_s3::Damage;
 use trefoil_s3::repository::{Moment, Repository};
+use trefoil_storage::received::Slice;
+use uuid::Uuid;
 
 use super::Drills;
 use super::budget::Budget;

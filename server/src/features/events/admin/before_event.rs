@@ -1,24 +1,26 @@
 //! Relates a restore or rewind to the event log: resolves `before_event`, and warns of a time just after a removal.
 
 use tonic::Code;
+use trefoil_convert::removal::removed_to_proto;
 use trefoil_meta::events::removal::{Before, ListedEvent, Removal};
 use trefoil_meta::metadata::{ClusterState, Level};
 use trefoil_model::{NodeId, Stamp};
-use trefoil_convert::removal::removed_to_proto;
 use trefoil_proto::v1;
 use trefoil_proto::v1::restore_request::{What, When};
 use trefoil_s3::repository::When as AsOf;
 
 use super::EventAdmin;
-use crate::features::schema;
 use crate::clock;
 use crate::features::restore::job::{RewindTarget, invalid};
+use crate::features::schema;
 
 impl EventAdmin {
     /// Returns all events, and the target of a restore to just before the event with this ID.
     pub(super) async fn find_event(&self, id: &str) -> Result<(Vec<ListedEvent>, Before), v1::Error> {
         let state = self.cluster.state();
-        state.require_level(Level::TWO, "the event log").map_err(|refusal| schema::admin::refused(refusal.into(), &state))?;
+        state
+            .require_level(Level::TWO, "the event log")
+            .map_err(|refusal| schema::admin::refused(refusal.into(), &state))?;
 
         let (journal, absent) = self.events.gather().await;
         let events = journal.listed(&self.cluster.log.state());
@@ -27,10 +29,7 @@ impl EventAdmin {
     }
 
     /// Like `find_event`, but `keyspace.table` stands for the last removal of that table.
-    pub(crate) async fn find_event_or_removal(
-        &self,
-        name: &str,
-    ) -> Result<(Vec<ListedEvent>, Before), v1::Error> {
+    pub(crate) async fn find_event_or_removal(&self, name: &str) -> Result<(Vec<ListedEvent>, Before), v1::Error> {
         let Some((keyspace, table)) = name.split_once('.') else { return self.find_event(name).await };
 
         let (journal, absent) = self.events.gather().await;

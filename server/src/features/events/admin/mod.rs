@@ -7,10 +7,10 @@ mod before_event;
 use std::sync::Arc;
 
 use tonic::Status;
+use trefoil_convert::removal::removal_to_proto;
 use trefoil_meta::events::removal::Removal;
 use trefoil_meta::events::{Event, Topic};
 use trefoil_meta::metadata::Level;
-use trefoil_convert::removal::removal_to_proto;
 use trefoil_proto::v1;
 
 use crate::cluster::Cluster;

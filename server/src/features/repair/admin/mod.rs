@@ -16,16 +16,19 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use futures_util::stream::{self, BoxStream};
 use tonic::Status;
-use uuid::Uuid;
-use trefoil_meta::metadata::{Applied, ClusterState, Entry, Level, REPAIR_HISTORY_MAX, RepairChange, RepairJob, RepairMode, RepairSchedule, RepairScope, RepairSpec, RepairState};
 use trefoil_cluster::repair::job::Progress;
+use trefoil_meta::metadata::{
+    Applied, ClusterState, Entry, Level, REPAIR_HISTORY_MAX, RepairChange, RepairJob, RepairMode, RepairSchedule,
+    RepairScope, RepairSpec, RepairState,
+};
 use trefoil_proto::v1;
+use uuid::Uuid;
 
 use crate::admin::commit::{applied_everywhere, latest_state};
-use crate::features::schema::admin::{PROPOSE_TIMEOUT, failure};
 use crate::cluster::Cluster;
 use crate::features::repair::job::{Repairs, time, time_to_record};
 use crate::features::repair::verify::Verifier;
+use crate::features::schema::admin::{PROPOSE_TIMEOUT, failure};
 
 use report::{job_message, mode_message};
 

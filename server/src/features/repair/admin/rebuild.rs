@@ -7,9 +7,9 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use prost::Message;
 use tonic::Status;
+use trefoil_cluster::repair::{Demand, Failure, Waiting};
 use trefoil_meta::metadata::{ClusterState, Entry, HistoryChange, Level, Loss, LossCause};
 use trefoil_model::{KeyspaceId, NodeId, Stamp};
-use trefoil_cluster::repair::{Demand, Failure, Waiting};
 use trefoil_proto::v1;
 
 use super::accepted_losses::AcceptedLosses;

@@ -1,8 +1,10 @@
 //! Converts repair jobs and the verification times of tables to their messages.
 
-use trefoil_meta::metadata::{ClusterState, Level, RepairCounts, RepairExtent, RepairFinding, RepairJob, RepairMode, RepairScope, RepairState};
-use trefoil_model::Stamp;
 use trefoil_cluster::repair::job::Progress;
+use trefoil_meta::metadata::{
+    ClusterState, Level, RepairCounts, RepairExtent, RepairFinding, RepairJob, RepairMode, RepairScope, RepairState,
+};
+use trefoil_model::Stamp;
 use trefoil_proto::v1;
 
 const UNRECORDED: &str = "this result is provisional: the metadata log cannot record it, probably for lack of a quorum";

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use trefoil_model::Stamp;
 use trefoil_cluster::repair::Readiness;
+use trefoil_model::Stamp;
 
 use crate::clock;
 use crate::cluster::Cluster;

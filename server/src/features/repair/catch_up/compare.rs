@@ -10,12 +10,12 @@
 //! The order of these steps is decided by [`trefoil_cluster::repair`].
 
 use prost::Message;
-use trefoil_model::NodeId;
-use trefoil_storage::received::Slice;
 use trefoil_cluster::repair::{Copying, Found, Sources};
 use trefoil_convert::replication as convert;
+use trefoil_model::NodeId;
 use trefoil_proto::v1;
 use trefoil_proto::v1::replication_call::Call;
+use trefoil_storage::received::Slice;
 
 use super::copy::{ask, copy, ground};
 use super::error::CopyError;

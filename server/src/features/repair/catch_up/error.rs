@@ -1,8 +1,8 @@
 //! The errors of catch-up. Their messages reach operators through the log, `trefoil rebuild` and alarms.
 
-use trefoil_model::NodeId;
 use trefoil_cluster::repair::stream::error::FillError;
 use trefoil_cluster::repair::{Obstacle, Setback};
+use trefoil_model::NodeId;
 
 use crate::metadata_log::ProposeError;
 use crate::net::rpc::CallError;

@@ -8,13 +8,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message;
 use tokio::task::{Id, JoinSet};
-use trefoil_meta::metadata::Level;
-use trefoil_model::NodeId;
-use trefoil_storage::received::{ReceivedSet, ReceivedSets, Slice};
 use trefoil_cluster::repair::stream::error::FillError;
 use trefoil_cluster::repair::{COPIES_MAX, FetchOutcome, FetchTask, FetchTiming, Fetcher, Lacking};
+use trefoil_meta::metadata::Level;
+use trefoil_model::NodeId;
 use trefoil_proto::v1;
 use trefoil_proto::v1::replication_call::Call;
+use trefoil_storage::received::{ReceivedSet, ReceivedSets, Slice};
 
 use super::compare::compare;
 use super::copy::{ask, count_import};

@@ -7,11 +7,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use trefoil_model::NodeId;
-use trefoil_storage::received::Slice;
 use trefoil_cluster::repair::record_batches;
 use trefoil_cluster::repair::stream::{Fill, FillAction};
+use trefoil_model::NodeId;
 use trefoil_proto::v1;
+use trefoil_storage::received::Slice;
 
 use super::compare::Pin;
 use super::copy::{count_import, log_all};

@@ -30,17 +30,17 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use tokio::time::MissedTickBehavior;
+use trefoil_cluster::repair::BatchHold;
 use trefoil_meta::metadata::Epoch;
 use trefoil_model::{NodeId, Stamp};
 use trefoil_storage::received::Slice;
-use trefoil_cluster::repair::BatchHold;
 
-use fetch::Fetching;
-use rebuild::Rebuilding;
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::peers::ITEM_BYTES_MAX;
 use crate::replication::{Replication, off_runtime};
+use fetch::Fetching;
+use rebuild::Rebuilding;
 
 pub(crate) use change_streams::confirm_change_streams;
 pub(crate) use compare::compare;

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use trefoil_cluster::repair::{Confirmation, MergeTask};
 use trefoil_meta::metadata::Entry;
 use trefoil_model::{NodeId, Stamp};
-use trefoil_cluster::repair::{Confirmation, MergeTask};
 
 use super::compare::ask_received;
 use super::copy::{copy, table_name};

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::mpsc;
-use trefoil_model::{Instant, KeyspaceId, Stamp};
 use trefoil_cluster::repair::Demand;
 use trefoil_cluster::repair::stream::{self, Action, Call, Copied, Local, Receiver, Request, Standing, Task};
+use trefoil_model::{Instant, KeyspaceId, Stamp};
 use trefoil_proto::v1;
 
 use super::error::{CopyError, RebuildError, ServeError};

@@ -10,9 +10,9 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, FutureExt};
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
+use trefoil_cluster::repair::job::{Action, Answer};
 use trefoil_meta::metadata::{Applied, Entry, RepairChange, RepairState};
 use trefoil_model::NodeId;
-use trefoil_cluster::repair::job::{Action, Answer};
 use trefoil_storage::vfs::Vfs;
 
 use super::Repairs;

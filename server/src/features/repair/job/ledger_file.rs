@@ -5,8 +5,8 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use trefoil_model::Result;
 use trefoil_cluster::repair::job::Ledgers;
+use trefoil_model::Result;
 use trefoil_storage::vfs::{self, Vfs};
 
 const NAME: &str = "repair-progress";

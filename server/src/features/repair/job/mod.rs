@@ -13,17 +13,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tonic::Status;
-use trefoil_model::{NodeId, Stamp};
 use trefoil_cluster::repair::job::{Answer, Call, Driver, Progress, Request, View, driver_of};
+use trefoil_model::{NodeId, Stamp};
 use trefoil_proto::v1::CallKind;
 
-use error::{JobCallError, Refusal};
-use worker::Worker;
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::coordinate::Shared;
 use crate::features::repair::audit::Auditor;
 use crate::replication::wait_for_epoch;
+use error::{JobCallError, Refusal};
+use worker::Worker;
 
 pub(crate) use driver::run;
 

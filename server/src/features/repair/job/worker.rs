@@ -6,10 +6,10 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
-use trefoil_meta::metadata::{Level, RepairJob};
-use trefoil_model::NodeId;
 use trefoil_cluster::repair::job::{Answer, Batch, Confirmation, driver_of};
 use trefoil_cluster::repair::outcome::AuditTask;
+use trefoil_meta::metadata::{Level, RepairJob};
+use trefoil_model::NodeId;
 
 use super::Repairs;
 use super::error::Refusal;

@@ -17,12 +17,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use trefoil_cluster::repair::batch_size::BatchSize;
+use trefoil_cluster::repair::outcome::{AUDIT_UNITS_MAX, Unproven};
 use trefoil_meta::metadata::{ClusterState, Entry};
 use trefoil_model::pacing::backoff;
 use trefoil_model::{Instant, Keyspace, KeyspaceId, NodeId, Vnode};
 use trefoil_storage::received::Slice;
-use trefoil_cluster::repair::batch_size::BatchSize;
-use trefoil_cluster::repair::outcome::{AUDIT_UNITS_MAX, Unproven};
 
 use super::{Verifier, batches};
 use crate::clock;

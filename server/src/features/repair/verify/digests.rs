@@ -5,11 +5,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message;
 use tonic::Status;
-use trefoil_model::{NodeId, PartitionKey, Stamp, Timestamp, Vnode};
-use trefoil_storage::store::digest::{DigestPage, DigestRange, PartitionDigest, Summary};
 use trefoil_convert::replication;
+use trefoil_model::{NodeId, PartitionKey, Stamp, Timestamp, Vnode};
 use trefoil_proto::convert::schema as convert;
 use trefoil_proto::v1;
+use trefoil_storage::store::digest::{DigestPage, DigestRange, PartitionDigest, Summary};
 
 use super::Verifier;
 use crate::net::rpc::CallError;

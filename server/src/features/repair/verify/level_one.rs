@@ -6,11 +6,11 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use trefoil_model::{NodeId, Vnode};
 use trefoil_cluster::repair::outcome::NamedPartition;
-use trefoil_storage::store::digest::{Difference, compare};
+use trefoil_model::{NodeId, Vnode};
 use trefoil_proto::convert::schema as convert;
 use trefoil_proto::v1;
+use trefoil_storage::store::digest::{Difference, compare};
 
 use super::digests::{Digests, KEYS_MAX};
 use super::{Found, NAMED_MAX, Verified};

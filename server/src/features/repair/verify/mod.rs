@@ -12,14 +12,14 @@ use std::sync::Arc;
 use futures_util::{Stream, StreamExt, stream};
 use tokio::sync::Semaphore;
 use tonic::Status;
+use trefoil_cluster::repair::outcome::{AuditTask, Finding, NamedPartition, Unproven};
 use trefoil_meta::metadata::{ClusterState, Level};
 use trefoil_model::cold::CollectMap;
 use trefoil_model::{Keyspace, NodeId, Table, Vnode};
-use trefoil_cluster::repair::outcome::{AuditTask, Finding, NamedPartition, Unproven};
-use trefoil_storage::store::digest::PartitionDigest;
 use trefoil_proto::convert::value;
 use trefoil_proto::v1;
 use trefoil_proto::v1::ValueForm;
+use trefoil_storage::store::digest::PartitionDigest;
 
 use crate::cluster::Cluster;
 use crate::features::repair::audit::Auditor;

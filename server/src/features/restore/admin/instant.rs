@@ -9,12 +9,12 @@ use trefoil_proto::v1::restore_request::What;
 
 use super::RestoreAdmin;
 use super::load_plan::on_own_thread;
-use crate::admin::commit::commit_everywhere;
 use crate::admin::access;
-use crate::features::schema;
+use crate::admin::commit::commit_everywhere;
 use crate::auth::Call;
 use crate::features::restore::job::instant::{check_source, record_in, require_hold};
 use crate::features::restore::job::{id, invalid, place};
+use crate::features::schema;
 
 const FEATURE: &str = "an instant restore";
 
@@ -29,7 +29,9 @@ impl InstantOptions {
     /// Refuses options that are invalid whatever the plan is.
     pub(crate) fn check(self, state: &ClusterState) -> Result<InstantOptions, v1::Error> {
         if self.instant {
-            state.require_level(Level::THREE, FEATURE).map_err(|refusal| schema::admin::refused(refusal.into(), state))?;
+            state
+                .require_level(Level::THREE, FEATURE)
+                .map_err(|refusal| schema::admin::refused(refusal.into(), state))?;
         } else if self.no_hold {
             return Err(invalid("only an instant restore requires a hold; omit --no-hold or add --instant"));
         }

@@ -6,29 +6,31 @@ use std::sync::Arc;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tonic::Code;
-use uuid::Uuid;
 use trefoil_backup::objects::layout;
-use trefoil_meta::metadata::{ClusterState, Entry, Level, Outage, Reason, apply};
-use trefoil_model::{NodeId, Stamp};
 use trefoil_backup::restore::hazards::Recovery;
 use trefoil_cluster::topology::last_copies::LastCopies;
+use trefoil_meta::metadata::{ClusterState, Entry, Level, Outage, Reason, apply};
+use trefoil_model::{NodeId, Stamp};
 use trefoil_proto::v1;
 use trefoil_s3::repository::{Connect, Repository, describe_clusters};
 use trefoil_s3::{Limits, Location};
+use uuid::Uuid;
 
 use super::{check_size, plan_limits};
-use crate::features::backup::admin::BackupAdmin;
-use crate::features::events::admin::EventAdmin;
-use crate::features::ring::admin::progress;
 use crate::admin::access;
-use crate::features::schema;
 use crate::archive::errors::damaged_object;
 use crate::auth::Call;
 use crate::clock;
 use crate::cluster::Cluster;
+use crate::features::backup::admin::BackupAdmin;
+use crate::features::events::admin::EventAdmin;
 use crate::features::restore::job::outage::{down_nodes, outage};
-use crate::features::restore::job::{Plan, PlanError, RestoreContext, failed, invalid, location, place, plan, report_refusal};
+use crate::features::restore::job::{
+    Plan, PlanError, RestoreContext, failed, invalid, location, place, plan, report_refusal,
+};
+use crate::features::ring::admin::progress;
 use crate::features::ring::job::Driver;
+use crate::features::schema;
 use crate::runtime::erased::spawn_blocking;
 
 /// For this many microseconds after a removal, a plan waits for the archived logs of all live nodes. After that, the
@@ -40,9 +42,7 @@ const PLAN_ATTEMPTS_MAX: u32 = 16;
 
 /// Runs a planner on a thread of its own, because it decodes many cluster states. A plan has no deadline, so it ends
 /// when the caller disconnects and this future is dropped.
-pub(crate) async fn on_own_thread<F>(
-    planner: impl FnOnce() -> F + Send + 'static,
-) -> Result<F::Output, v1::Error>
+pub(crate) async fn on_own_thread<F>(planner: impl FnOnce() -> F + Send + 'static) -> Result<F::Output, v1::Error>
 where
     F: Future + 'static,
     F::Output: Send + 'static,

@@ -20,26 +20,26 @@ use futures_util::future::join_all;
 use prost::Message;
 use rustix::process::{Resource, getrlimit};
 use tonic::{Code, Status};
-use uuid::Uuid;
+use trefoil_backup::restore::hazards::Recovery;
 use trefoil_meta::events::removal::EVENT_SKEW_US_MAX;
 use trefoil_meta::metadata::{Applied, ClusterState, Entry, Refusal, UndoNotice, UndoOutcome};
 use trefoil_model::{NodeId, Stamp, TableId};
-use trefoil_backup::restore::hazards::Recovery;
 use trefoil_proto::v1;
 use trefoil_s3::Limits;
 use trefoil_s3::repository::REQUESTS_AT_ONCE;
+use uuid::Uuid;
 
-use crate::features::backup::admin::BackupAdmin;
-use crate::admin::commit::{applied_everywhere, commit_everywhere, latest_state};
-use crate::features::security::admin::join::JoinAdmin;
 use crate::admin::access;
-use crate::features::schema;
+use crate::admin::commit::{applied_everywhere, commit_everywhere, latest_state};
 use crate::auth::Call;
 use crate::clock;
 use crate::cluster::Cluster;
+use crate::features::backup::admin::BackupAdmin;
 use crate::features::restore::job::instant::require_hold;
 use crate::features::restore::job::outage::outage;
 use crate::features::restore::job::{Plan, RestoreContext, call, id, invalid, place};
+use crate::features::schema;
+use crate::features::security::admin::join::JoinAdmin;
 use crate::metadata_log::ENTRY_BYTES_MAX;
 
 use instant::InstantOptions;
@@ -220,7 +220,8 @@ impl RestoreAdmin {
 
         let restore = planned.begun.restore;
         let proposed = self.cluster.log.propose(planned.entry(), PROPOSE_TIMEOUT).await;
-        let proposed = proposed.map_err(|error| schema::admin::refused(error, &self.cluster.log.state()).into_status())?;
+        let proposed =
+            proposed.map_err(|error| schema::admin::refused(error, &self.cluster.log.state()).into_status())?;
         // The driver later informs the nodes that have not applied the entry by then.
         applied_everywhere(&self.cluster, proposed.epoch, APPLY_TIMEOUT).await;
 
@@ -307,7 +308,8 @@ impl RestoreAdmin {
         access::check_cancel(caller, &state, &known.tables)?;
 
         let proposed = self.cluster.log.propose(Entry::RestoreGivenUp(restore), PROPOSE_TIMEOUT).await;
-        let proposed = proposed.map_err(|error| schema::admin::refused(error, &self.cluster.log.state()).into_status())?;
+        let proposed =
+            proposed.map_err(|error| schema::admin::refused(error, &self.cluster.log.state()).into_status())?;
         applied_everywhere(&self.cluster, proposed.epoch, APPLY_TIMEOUT).await;
 
         // It had finished, or had been cancelled, before the entry was applied.

@@ -4,23 +4,23 @@ use futures_util::stream::{BoxStream, StreamExt};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
-use trefoil_model::codec::tag::{Reversal, RevertedColumns};
-use trefoil_cluster::ddl::RemovalFence;
-use trefoil_meta::metadata::{Epoch, Level, Object, Right};
-use trefoil_model::{ColumnKind, Stamp};
-use trefoil_cluster::requests::TableView;
 use trefoil_backup::restore::partitions::check_rewindable;
+use trefoil_cluster::ddl::RemovalFence;
+use trefoil_cluster::requests::TableView;
+use trefoil_meta::metadata::{Epoch, Level, Object, Right};
+use trefoil_model::codec::tag::{Reversal, RevertedColumns};
+use trefoil_model::{ColumnKind, Stamp};
 use trefoil_proto::convert::schema::fits;
 use trefoil_proto::{REWIND_KEYS_MAX, v1};
 
 use super::partition_rewind::{RowRewindAdmin, refused};
 use crate::admin::names::{table_missing, table_named};
-use crate::features::schema::admin::removals::gap_at;
 use crate::auth::Call;
 use crate::coordinate::BlockingLane;
 use crate::features::restore::job::invalid;
 use crate::features::restore::job::outage::required_regions;
 use crate::features::restore::revert::{Order, start};
+use crate::features::schema::admin::removals::gap_at;
 
 /// The window may end this far in the future, because the caller's clock may be ahead. In microseconds.
 const AHEAD_US_MAX: i64 = 60_000_000;

@@ -7,27 +7,27 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tonic::Code;
-use uuid::Uuid;
 use trefoil_cluster::ddl::RemovalFence;
 use trefoil_meta::metadata::{Entry, Object, Rewind, RewindPhase};
 use trefoil_model::Stamp;
 use trefoil_proto::v1;
+use uuid::Uuid;
 
 use super::instant::InstantOptions;
 use super::load_plan::{LoadPlanner, on_own_thread};
 use crate::admin::access;
 use crate::admin::commit::{applied_everywhere, commit_everywhere};
-use crate::features::events::admin::EventAdmin;
-use crate::features::schema::admin::APPLY_TIMEOUT;
-use crate::features::schema::admin::removals::gap_at;
 use crate::archive::Archive;
 use crate::auth::Call;
 use crate::cluster::Cluster;
+use crate::features::events::admin::EventAdmin;
 use crate::features::restore::job::instant::require_hold;
 use crate::features::restore::job::outage::{chosen_regions, is_left_out, required_regions};
 use crate::features::restore::job::precheck::Precheck;
 use crate::features::restore::job::rewind::{PlannedRewind, RewindGoal, RewindPlanner, UNDO_WINDOW, hold_for_undo};
 use crate::features::restore::job::{RestoreContext, failed, place, report_refusal};
+use crate::features::schema::admin::APPLY_TIMEOUT;
+use crate::features::schema::admin::removals::gap_at;
 
 /// The most times that one rewind is planned and checked.
 const PLANS_MAX: usize = 4;

@@ -3,17 +3,17 @@
 
 use bytes::Bytes;
 use tonic::Code;
+use trefoil_backup::restore::{Service, ServiceChanges};
 use trefoil_meta::metadata::{ClusterState, Entry, Level, Object, Refusal, Right, apply};
 use trefoil_model::Stamp;
-use trefoil_backup::restore::{Service, ServiceChanges};
 use trefoil_proto::v1;
 
 use super::RestoreAdmin;
 use crate::admin::commit::commit_everywhere;
-use crate::features::schema;
 use crate::auth::Call;
 use crate::clock;
 use crate::features::restore::job::{Plan, invalid};
+use crate::features::schema;
 use crate::metadata_log::ENTRY_BYTES_MAX;
 use crate::metrics::outcome_name;
 
@@ -46,7 +46,9 @@ impl<'a> ServiceRestore<'a> {
         let with_settings = request.with_settings;
         let state = admin.cluster.state();
         if with_roles || with_settings {
-            state.require_level(Level::THREE, FEATURE).map_err(|refusal| schema::admin::refused(refusal.into(), &state))?;
+            state
+                .require_level(Level::THREE, FEATURE)
+                .map_err(|refusal| schema::admin::refused(refusal.into(), &state))?;
         }
         Ok(ServiceRestore { admin, caller, with_roles, with_settings, is_result: false })
     }
@@ -135,11 +137,7 @@ impl<'a> ServiceRestore<'a> {
     }
 
     /// Commits the result of [`ServiceRestore::plan`].
-    pub(crate) async fn run(
-        &self,
-        planned: Plan,
-        changes: ServiceChanges,
-    ) -> Result<v1::RestoreBegan, v1::Error> {
+    pub(crate) async fn run(&self, planned: Plan, changes: ServiceChanges) -> Result<v1::RestoreBegan, v1::Error> {
         // The caller may have lost the right during the plan. Names of roles go to the audit log, but to no event.
         let call = self.caller.begin("Roles/Restore");
         call.require(Right::Admin, Object::Cluster)?;

@@ -14,10 +14,7 @@ use crate::api::grpc::service::{apply, service};
 use crate::coordinate::{BlockingLane, Lane};
 use crate::runtime::erased::spawn;
 
-pub(crate) struct PartitionRewindService(
-    pub(crate) Arc<RowRewindAdmin>,
-    pub(crate) Arc<Lane>,
-);
+pub(crate) struct PartitionRewindService(pub(crate) Arc<RowRewindAdmin>, pub(crate) Arc<Lane>);
 
 type Requests = Streaming<v1::PartitionRewindRequest>;
 type Updates = BoxStream<'static, Result<v1::PartitionRewindProgress, Status>>;

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use tonic::{Request, Response, Status};
-use uuid::Uuid;
 use trefoil_proto::v1;
 use trefoil_proto::v1::restore_server::Restore;
+use uuid::Uuid;
 
 use crate::admin::Admin;
 use crate::api::grpc::latest;

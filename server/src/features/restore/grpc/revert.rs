@@ -13,10 +13,7 @@ use crate::api::grpc::middleware::guard;
 use crate::api::grpc::service::{apply, service};
 use crate::coordinate::{BlockingLane, Lane};
 
-pub(crate) struct RevertService(
-    pub(crate) Arc<RowRewindAdmin>,
-    pub(crate) Arc<Lane>,
-);
+pub(crate) struct RevertService(pub(crate) Arc<RowRewindAdmin>, pub(crate) Arc<Lane>);
 
 type Updates = BoxStream<'static, Result<v1::RevertProgress, Status>>;
 

@@ -7,15 +7,12 @@ use trefoil_proto::v1;
 use trefoil_proto::v1::undo_server::Undo;
 
 use crate::admin::UndoAdmin;
-use crate::features::restore::admin::undo::Undoing;
 use crate::api::grpc::middleware::guard;
 use crate::api::grpc::service::{apply, service};
 use crate::coordinate::{BlockingLane, Lane};
+use crate::features::restore::admin::undo::Undoing;
 
-pub(crate) struct UndoService(
-    pub(crate) Arc<UndoAdmin>,
-    pub(crate) Arc<Lane>,
-);
+pub(crate) struct UndoService(pub(crate) Arc<UndoAdmin>, pub(crate) Arc<Lane>);
 
 #[apply(service!)]
 impl Undo for UndoService {

@@ -8,10 +8,10 @@ use futures_util::future::join_all;
 use prost::Message;
 use tokio::task::JoinError;
 use tonic::Status;
-use uuid::Uuid;
-use trefoil_model::NodeId;
 use trefoil_backup::restore::{TaskProgress, TaskState};
+use trefoil_model::NodeId;
 use trefoil_proto::v1;
+use uuid::Uuid;
 
 use super::task::{Order, OrderError, TaskError};
 use super::{RestoreContext, precheck, undo_guard};

@@ -15,13 +15,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use uuid::Uuid;
+use trefoil_backup::restore::{CatchUpAction, CatchUpTask, replicas_to_copy};
 use trefoil_meta::metadata::{CatchUp, ClusterState};
 use trefoil_model::Vnode;
 use trefoil_model::cold::CollectMap;
-use trefoil_storage::received::Slice;
-use trefoil_backup::restore::{CatchUpAction, CatchUpTask, replicas_to_copy};
 use trefoil_proto::v1;
+use trefoil_storage::received::Slice;
+use uuid::Uuid;
 
 use super::calls::{TaskCallError, progress};
 use super::instant::Watch;

@@ -5,16 +5,16 @@
 use std::collections::BTreeSet;
 
 use tonic::Code;
-use uuid::Uuid;
 use trefoil_backup::objects::empty::EMPTY_BACKUP;
 use trefoil_backup::objects::layout;
-use trefoil_meta::metadata::{ClusterState, Level};
-use trefoil_model::TableId;
 use trefoil_backup::restore::hazards::Subject;
 use trefoil_backup::restore::salvage::ChunkRun;
+use trefoil_meta::metadata::{ClusterState, Level};
+use trefoil_model::TableId;
 use trefoil_proto::v1;
 use trefoil_s3::Class;
 use trefoil_s3::repository::{BackupFile, Cleared, Moment, Repository};
+use uuid::Uuid;
 
 use super::plan::{failed, invalid};
 use crate::archive::errors::{damaged_object, data_loss};

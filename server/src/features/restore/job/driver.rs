@@ -13,11 +13,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use uuid::Uuid;
+use trefoil_backup::restore::{Action, Driver, TaskProgress, TaskState};
 use trefoil_meta::metadata::{ClusterState, Entry};
 use trefoil_model::NodeId;
-use trefoil_backup::restore::{Action, Driver, TaskProgress, TaskState};
 use trefoil_proto::v1;
+use uuid::Uuid;
 
 use super::calls::{TaskCallError, progress};
 use super::outage::outage;

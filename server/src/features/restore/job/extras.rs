@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use tonic::Code;
-use trefoil_meta::metadata::{ClusterState, Level};
-use trefoil_model::Table;
 use trefoil_backup::restore::hazards::{Hazard, HazardKind, Subject};
 use trefoil_backup::restore::later_loads::SalvagedLoads;
 use trefoil_backup::restore::salvage::Salvage;
 use trefoil_backup::restore::{Selection, Wanted};
+use trefoil_meta::metadata::{ClusterState, Level};
+use trefoil_model::Table;
 use trefoil_proto::convert::schema::table_id;
 use trefoil_proto::v1;
 use trefoil_proto::v1::restore_request::When;

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use uuid::Uuid;
 use trefoil_model::cold::CollectMap;
 use trefoil_model::{Instant, Stamp};
 use trefoil_proto::v1;
 use trefoil_s3::repository::{Connect, Repository};
 use trefoil_s3::{Limits, Location};
+use uuid::Uuid;
 
 use super::RestoreContext;
 use super::instant::record_in;

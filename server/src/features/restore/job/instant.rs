@@ -7,15 +7,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message;
 use tonic::Code;
-use uuid::Uuid;
 use trefoil_backup::objects::empty::EMPTY_BACKUP;
+use trefoil_convert::removal::removed_from_proto;
 use trefoil_meta::metadata::{ClusterState, Entry};
 use trefoil_model::cold::CollectMap;
 use trefoil_model::{Instant, NodeId, Stamp, TableId};
-use trefoil_convert::removal::removed_from_proto;
 use trefoil_proto::v1;
 use trefoil_s3::Class;
 use trefoil_s3::repository::{BadFile, Connect};
+use uuid::Uuid;
 
 use super::RestoreContext;
 use super::hold::hold;

@@ -1,9 +1,9 @@
 //! Finds the point in time for a keyspace that was dropped with its lost region.
 
 use tonic::Code;
-use trefoil_meta::metadata::ClusterState;
 use trefoil_backup::restore::Wanted;
 use trefoil_convert::removal::removed_from_proto;
+use trefoil_meta::metadata::ClusterState;
 use trefoil_proto::v1;
 use trefoil_proto::v1::restore_request::When;
 use trefoil_s3::repository::Repository;

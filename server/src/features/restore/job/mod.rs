@@ -35,9 +35,9 @@ mod undo_guard;
 
 use std::sync::Arc;
 
-use task::RestoreTasks;
 use crate::cluster::Cluster;
 use crate::features::backup::job::BackupContext;
+use task::RestoreTasks;
 
 pub(crate) use calls::call;
 pub(crate) use catch_up::alarm as catch_up_alarm;

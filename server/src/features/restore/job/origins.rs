@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tonic::Code;
 use trefoil_backup::objects::empty::EMPTY_BACKUP;
+use trefoil_backup::restore::Selection;
 use trefoil_meta::metadata::{ClusterState, Level};
 use trefoil_model::TableId;
 use trefoil_model::cold::CollectMap;
-use trefoil_backup::restore::Selection;
 use trefoil_proto::v1;
 use trefoil_s3::repository::{BadFile, FileCounts, Moment, Origin, Repository};
 

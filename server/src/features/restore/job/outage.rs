@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use uuid::Uuid;
 use trefoil_backup::objects::RequiredRegions;
+use trefoil_backup::restore::outage_level::level_in_outage;
 use trefoil_cluster::coordinator::Consistency;
+use trefoil_cluster::requests::TableView;
 use trefoil_meta::metadata::{ClusterState, Level, Outage};
 use trefoil_model::{NodeId, PartitionKey};
-use trefoil_cluster::requests::TableView;
-use trefoil_backup::restore::outage_level::level_in_outage;
+use uuid::Uuid;
 
 use super::instant::record_in;
 use crate::coordinate::Shared;

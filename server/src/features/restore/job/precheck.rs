@@ -12,16 +12,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
 use parking_lot::Mutex;
-use uuid::Uuid;
 use trefoil_backup::objects::Manifest;
+use trefoil_backup::restore::precheck::{
+    RewindObject, has_pin_expired, needs_pin, objects_to_read, pin_name, rewind_of_pin,
+};
 use trefoil_meta::metadata::Rewind;
 use trefoil_model::{NodeId, TableId};
-use trefoil_backup::restore::precheck::{RewindObject, has_pin_expired, needs_pin, objects_to_read, pin_name, rewind_of_pin};
-use trefoil_storage::snapshot::Cause;
-use trefoil_storage::store::{SnapshotScope, Store};
 use trefoil_proto::convert::schema as convert;
 use trefoil_proto::v1;
 use trefoil_s3::repository::Repository;
+use trefoil_storage::snapshot::Cause;
+use trefoil_storage::store::{SnapshotScope, Store};
+use uuid::Uuid;
 
 use super::plan::{failed, invalid};
 use super::{RestoreContext, call};

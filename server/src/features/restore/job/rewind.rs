@@ -7,15 +7,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message;
 use tonic::Code;
-use uuid::Uuid;
 use trefoil_backup::objects::empty::EMPTY_BACKUP;
-use trefoil_meta::metadata::{ClusterState, Level, Refusal, RestoredTable, Rewind, RewindPhase, RewoundTable};
-use trefoil_model::{Stamp, Table, TableId};
 use trefoil_backup::restore::adapter::Adaptation;
 use trefoil_backup::restore::{Reached, RemovalTimes, Selection, Wanted};
+use trefoil_meta::metadata::{ClusterState, Level, Refusal, RestoredTable, Rewind, RewindPhase, RewoundTable};
+use trefoil_model::{Stamp, Table, TableId};
 use trefoil_proto::v1;
 use trefoil_s3::Class;
 use trefoil_s3::repository::{Moment, Repository};
+use uuid::Uuid;
 
 use super::damage_plan::{backup_before_damage, check_skipping, skip_damage};
 use super::instant::record_in;

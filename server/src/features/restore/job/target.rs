@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use uuid::Uuid;
 use trefoil_meta::events::removal::{ListedEvent, Removal};
 use trefoil_meta::metadata::{ClusterState, Removed};
 use trefoil_proto::v1;
 use trefoil_s3::repository::{Moment, Repository, Wanted, When};
+use uuid::Uuid;
 
 use super::plan::failed;
 

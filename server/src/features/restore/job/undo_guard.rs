@@ -3,11 +3,11 @@
 //! The plan sees only the gaps that are in the bucket, and the load may take hours. So a node that has loaded reports its
 //! task as stopped if its log has a gap after the undo's backup. The tables then switch only if the others are a quorum.
 
-use uuid::Uuid;
 use trefoil_backup::objects::empty::EMPTY_BACKUP;
-use trefoil_storage::commitlog::Since;
 use trefoil_meta::metadata::RewindPhase;
 use trefoil_proto::v1;
+use trefoil_storage::commitlog::Since;
+use uuid::Uuid;
 
 use super::RestoreContext;
 use crate::archive::{Archive, StepError, off_runtime};

@@ -1,9 +1,9 @@
 //! The present rows of one partition, read page by page.
 
-use trefoil_cluster::coordinator::{Consistency, PagingState};
-use trefoil_model::{LiveColumns, PartitionKey, Row};
-use trefoil_cluster::requests::TableView;
 use trefoil_backup::restore::partitions::{KeyedRow, WriteTimes, visible};
+use trefoil_cluster::coordinator::{Consistency, PagingState};
+use trefoil_cluster::requests::TableView;
+use trefoil_model::{LiveColumns, PartitionKey, Row};
 use trefoil_proto::v1;
 
 use super::Session;

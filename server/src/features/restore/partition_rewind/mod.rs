@@ -21,21 +21,21 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::{Semaphore, mpsc};
 use trefoil_backup::objects::RequiredRegions;
+use trefoil_cluster::requests::TableView;
 use trefoil_model::Stamp;
 use trefoil_model::catch_up::AHEAD_MAX_US;
-use trefoil_cluster::requests::TableView;
 use trefoil_proto::v1;
 use trefoil_s3::Location;
 use trefoil_s3::repository::Connect;
 
-use partition::Rewinder;
-use source::Source;
 use crate::coordinate::BlockingLane;
 use crate::features::restore::job::RewindTarget;
 use crate::features::restore::session::keys::sorted_keys;
 use crate::features::restore::session::{Progress, RecordRewind, Updates, core_error, no_thread};
 use crate::priority::Behind;
 use crate::runtime::ThreadRuntime;
+use partition::Rewinder;
+use source::Source;
 
 /// Plans and rewinds that run at once; others wait. Each holds log records and open SSTables.
 static RUNNING: Semaphore = Semaphore::const_new(2);

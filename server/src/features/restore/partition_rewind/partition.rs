@@ -6,9 +6,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tonic::Code;
+use trefoil_backup::restore::partitions::{
+    Backdating, Rewrite, RewriteClock, RewriteSize, RowChange, VisibleRows, WriteTimes, compare,
+};
 use trefoil_cluster::coordinator::Consistency;
 use trefoil_model::{Deletion, LiveColumns, PartitionKey, Stamp, Timestamps};
-use trefoil_backup::restore::partitions::{Backdating, Rewrite, RewriteClock, RewriteSize, RowChange, VisibleRows, WriteTimes, compare};
 use trefoil_proto::v1;
 use trefoil_s3::repository::PartitionAt;
 

@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use tokio::runtime::Handle;
 use tonic::Code;
-use uuid::Uuid;
-use trefoil_meta::metadata::{ClusterState, Epoch};
-use trefoil_model::{LiveColumns, PartitionKey, Stamp};
 use trefoil_backup::restore::adapter::Adaptation;
 use trefoil_backup::restore::hazards::{Hazard, Recovery};
 use trefoil_backup::restore::partitions::ColumnMatch;
+use trefoil_meta::metadata::{ClusterState, Epoch};
+use trefoil_model::{LiveColumns, PartitionKey, Stamp};
 use trefoil_proto::v1;
 use trefoil_s3::repository::{PartitionReader, Past, Reading, Wanted};
+use uuid::Uuid;
 
 use super::Order;
 use crate::archive::errors::hazardous;

@@ -9,16 +9,15 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use tokio::runtime::Handle;
 use tonic::Code;
-use uuid::Uuid;
 use trefoil_backup::objects::Piece;
-use trefoil_meta::metadata::{ClusterState, Epoch};
-use trefoil_model::{NodeId, PartitionKey, Stamp};
 use trefoil_backup::restore::hazards::{Hazard, Recovery};
 use trefoil_backup::restore::revert::{Collector, Survey};
+use trefoil_meta::metadata::{ClusterState, Epoch};
+use trefoil_model::{NodeId, PartitionKey, Stamp};
 use trefoil_proto::v1::{self, RevertStep};
 use trefoil_s3::repository::{Cleared, LogChunks, Moment, PartitionReader, Past, Reading, Repository, Wanted, When};
+use uuid::Uuid;
 
-use start::{Start, is_unreachable};
 use super::{Order, Session, step};
 use crate::archive::errors::hazardous;
 use crate::clock;
@@ -28,6 +27,7 @@ use crate::features::restore::session::keys::replicas;
 use crate::features::restore::session::{Progress, RETRY_MAX, core_error, no_thread};
 use crate::priority::Behind;
 use crate::runtime::ThreadRuntime;
+use start::{Start, is_unreachable};
 
 /// How often to check whether the archive has reached a time.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);

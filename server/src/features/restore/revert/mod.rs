@@ -20,23 +20,23 @@ mod suspension;
 use bytes::Bytes;
 use tokio::sync::{Semaphore, mpsc};
 use trefoil_backup::objects::RequiredRegions;
-use trefoil_model::codec::tag::{Reversal, RevertedColumns};
+use trefoil_backup::restore::revert::{Batches, Collector, Comparison, PartitionHistory, Survey};
+use trefoil_cluster::requests::{Compensation, TableView};
 use trefoil_meta::metadata::Epoch;
+use trefoil_model::codec::tag::{Reversal, RevertedColumns};
 use trefoil_model::time::CLOCKS_APART_US;
 use trefoil_model::{LiveColumns, Stamp, Token};
-use trefoil_cluster::requests::{Compensation, TableView};
-use trefoil_backup::restore::revert::{Batches, Collector, Comparison, PartitionHistory, Survey};
 use trefoil_proto::v1::{self, RevertStep};
 use trefoil_s3::Location;
 use trefoil_s3::repository::Connect;
 
+use crate::coordinate::BlockingLane;
+use crate::features::restore::session::keys::sorted_keys;
+use crate::features::restore::session::{Progress, RecordRewind, Updates, core_error};
 use archive::Archive;
 use partition::{Reverter, skipped_rows};
 use round::Round;
 use suspension::Suspension;
-use crate::coordinate::BlockingLane;
-use crate::features::restore::session::keys::sorted_keys;
-use crate::features::restore::session::{Progress, RecordRewind, Updates, core_error};
 
 /// Limits the plans and reverts that run at once; others wait. Each holds log records and open SSTables.
 static RUNNING: Semaphore = Semaphore::const_new(2);

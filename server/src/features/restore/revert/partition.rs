@@ -4,11 +4,13 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use tonic::Code;
+use trefoil_backup::restore::partitions::RowChange;
+use trefoil_backup::restore::revert::{
+    Collector, Comparison, Mutations, Obstacle, PartitionHistory, PartitionLog, Place, RowFix,
+};
+use trefoil_cluster::requests::{Compensation, TableView};
 use trefoil_model::codec::mutation::view::MutationView;
 use trefoil_model::{CellKind, PartitionKey};
-use trefoil_cluster::requests::{Compensation, TableView};
-use trefoil_backup::restore::partitions::RowChange;
-use trefoil_backup::restore::revert::{Collector, Comparison, Mutations, Obstacle, PartitionHistory, PartitionLog, Place, RowFix};
 use trefoil_proto::v1;
 use trefoil_s3::repository::PartitionAt;
 

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use trefoil_backup::objects::Coverage;
-use trefoil_meta::metadata::ClusterState;
-use trefoil_model::{KeyspaceId, NodeId, PartitionKey, Vnode};
 use trefoil_cluster::requests::TableView;
 use trefoil_convert::key::partition_key;
+use trefoil_meta::metadata::ClusterState;
+use trefoil_model::{KeyspaceId, NodeId, PartitionKey, Vnode};
 use trefoil_proto::v1;
 
 /// The distinct keys in token order. A repeated call relies on this order for `skip`.

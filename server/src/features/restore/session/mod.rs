@@ -10,19 +10,19 @@ use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::{Semaphore, mpsc};
 use tonic::Code;
+use trefoil_backup::restore::partitions::RowChange;
+use trefoil_cluster::requests::TableView;
+use trefoil_convert::row_change;
 use trefoil_meta::metadata::Epoch;
 use trefoil_model::cold::ColdSort;
 use trefoil_model::{PartitionKey, Stamp};
-use trefoil_cluster::requests::TableView;
-use trefoil_backup::restore::partitions::RowChange;
-use trefoil_convert::row_change;
 use trefoil_proto::v1;
 
-use lease::Lease;
 use crate::archive::errors::read_failed;
 use crate::clock;
 use crate::coordinate::BlockingLane;
 use crate::priority::{Behind, step_back};
+use lease::Lease;
 
 /// How long a request is retried. A node restarts within that time.
 pub(crate) const RETRY_MAX: Duration = Duration::from_secs(300);

@@ -4,12 +4,12 @@ use std::cell::OnceCell;
 use std::time::Duration;
 
 use tonic::Code;
-use trefoil_cluster::coordinator::{Consistency, PagingState};
-use trefoil_model::{Table, TableId};
-use trefoil_cluster::requests::TableView;
 use trefoil_backup::restore::adapter::Adapter;
 use trefoil_backup::restore::outage_level::level_in_outage;
 use trefoil_backup::restore::overlap::{Claims, LiveBatch};
+use trefoil_cluster::coordinator::{Consistency, PagingState};
+use trefoil_cluster::requests::TableView;
+use trefoil_model::{Table, TableId};
 use trefoil_proto::v1;
 use trefoil_s3::repository::{TableAt, UndoSource};
 

@@ -18,21 +18,21 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::sync::{Semaphore, oneshot};
 use tonic::Code;
-use uuid::Uuid;
-use trefoil_meta::metadata::OldTimestamps;
-use trefoil_model::{ClusteringKey, LiveColumns, PartitionKey, Stamp, Stream, TableId};
-use trefoil_cluster::requests::TableView;
 use trefoil_backup::restore::adapter::Adaptation;
 use trefoil_backup::restore::overlap::{LiveBatch, Overlap, PartitionOverlap, PurgeRisk, TimestampSurvey, Verdict};
+use trefoil_cluster::requests::TableView;
+use trefoil_meta::metadata::OldTimestamps;
+use trefoil_model::{ClusteringKey, LiveColumns, PartitionKey, Stamp, Stream, TableId};
 use trefoil_proto::v1;
 use trefoil_s3::Location;
 use trefoil_s3::repository::{Connect, PartitionAt, PartitionReader, TableAt};
+use uuid::Uuid;
 
-use inputs::Inputs;
 use crate::archive::errors::read_failed;
 use crate::clock;
 use crate::coordinate::{BlockingLane, show_key};
 use crate::priority::{Behind, step_back};
+use inputs::Inputs;
 pub(crate) use report::Report;
 
 /// Limits the comparisons that run at once; others wait. Each holds a batch, log records and open SSTables.

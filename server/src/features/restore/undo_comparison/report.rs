@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use prost::Message;
 use tonic::Code;
-use trefoil_model::{PartitionKey, Table, TableId};
-use trefoil_cluster::requests::TableView;
 use trefoil_backup::restore::adapter::Adaptation;
 use trefoil_backup::restore::overlap::{ListedRow, Overlap, Verdict, WITHHELD_BYTES_MAX};
+use trefoil_cluster::requests::TableView;
+use trefoil_model::{PartitionKey, Table, TableId};
 use trefoil_proto::v1;
 
 /// The maximum total size in bytes of the listed keys: of rows that are kept, and of rows that are merged.

@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use aws_lc_rs::digest::{Context, SHA256};
-use uuid::Uuid;
-use trefoil_meta::metadata::{Entry, Plan, PlanStart, Reason, Refusal, TopologyChange, apply};
-use trefoil_model::NodeId;
-use trefoil_meta::ring::{Node, NodeState, Zone};
 use trefoil_cluster::topology::last_copies::{LastCopies, unrecorded_before};
 use trefoil_cluster::topology::{self, Goal};
+use trefoil_meta::metadata::{Entry, Plan, PlanStart, Reason, Refusal, TopologyChange, apply};
+use trefoil_meta::ring::{Node, NodeState, Zone};
+use trefoil_model::NodeId;
 use trefoil_proto::v1;
 use trefoil_proto::v1::ring_goal::Change;
+use uuid::Uuid;
 
 use super::nodes::unpark_hint;
 use super::preview::{Planner, rebuild_preview, start_preview};

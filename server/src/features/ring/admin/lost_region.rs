@@ -8,24 +8,26 @@ use futures_util::future::try_join_all;
 use futures_util::stream::{BoxStream, StreamExt};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
-use uuid::Uuid;
 use trefoil_backup::objects::KeyspaceReach;
-use trefoil_meta::metadata::{ClusterState, Entry, HistoryChange, Level, Loss, LossCause, RecordedEntry, Refusal, apply};
-use trefoil_model::{DropKeyspace, Keyspace, NodeId, Stamp};
+use trefoil_meta::metadata::{
+    ClusterState, Entry, HistoryChange, Level, Loss, LossCause, RecordedEntry, Refusal, apply,
+};
 use trefoil_meta::ring::Factors;
+use trefoil_model::{DropKeyspace, Keyspace, NodeId, Stamp};
 use trefoil_proto::v1;
 use trefoil_proto::v1::ring_goal::Change;
 use trefoil_s3::repository::Repository;
+use uuid::Uuid;
 
 use super::RingAdmin;
 use super::goal::{Planned, refuse};
 use super::preview::Planner;
-use crate::features::restore::admin::partition_rewind::refused;
 use crate::archive::errors::failed;
 use crate::archive::writer::Access;
 use crate::auth::Call;
 use crate::clock;
 use crate::coordinate::BlockingLane;
+use crate::features::restore::admin::partition_rewind::refused;
 use crate::features::ring::region_salvage::{Order, lost_nodes, start};
 
 impl Planner {

@@ -19,20 +19,20 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 use tonic::Status;
-use trefoil_meta::metadata::{ClusterState, Entry, Epoch, Level, Refusal, TopologyChange};
-use trefoil_model::Stamp;
 use trefoil_cluster::topology::Goal;
 use trefoil_cluster::topology::last_copies::LastCopies;
+use trefoil_meta::metadata::{ClusterState, Entry, Epoch, Level, Refusal, TopologyChange};
+use trefoil_model::Stamp;
 use trefoil_proto::v1;
 
 use crate::admin::commit::latest_state;
-use crate::features::schema::admin::{PROPOSE_TIMEOUT, refused};
-use crate::features::status::admin::availability::missing_voters;
-use crate::features::status::admin::reports::NodeReports;
 use crate::auth::Call;
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::features::ring::job::Driver;
+use crate::features::schema::admin::{PROPOSE_TIMEOUT, refused};
+use crate::features::status::admin::availability::missing_voters;
+use crate::features::status::admin::reports::NodeReports;
 
 use goal::Planned;
 use preview::{Planner, Uploads};

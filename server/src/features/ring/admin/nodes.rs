@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use trefoil_meta::metadata::ClusterState;
+use trefoil_meta::ring::{Node, NodeState, Phase, Ring};
 use trefoil_model::NodeId;
 use trefoil_model::cold::CollectMap;
-use trefoil_meta::ring::{Node, NodeState, Phase, Ring};
 use trefoil_proto::v1::{self, Membership};
 
 use super::RingAdmin;

@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use trefoil_cluster::topology::{Limits, Observations, Proposal};
 use trefoil_meta::metadata::{ClusterState, Plan};
-use trefoil_model::NodeId;
-use trefoil_storage::received::Slice;
 use trefoil_meta::ring::Owners;
 use trefoil_meta::ring::copysets::copysets;
-use trefoil_cluster::topology::{Limits, Observations, Proposal};
+use trefoil_model::NodeId;
 use trefoil_proto::v1;
+use trefoil_storage::received::Slice;
 
 use super::nodes::vnodes_served;
 

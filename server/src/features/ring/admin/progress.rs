@@ -2,17 +2,17 @@
 
 use tokio::time::timeout;
 use trefoil_cluster::liveness::{State, View};
-use trefoil_meta::metadata::{ClusterState, Level, Plan, PlanOutcome};
-use trefoil_model::NodeId;
-use trefoil_meta::ring::{NodeState, Phase};
 use trefoil_cluster::topology::{Wait, Waiting};
+use trefoil_meta::metadata::{ClusterState, Level, Plan, PlanOutcome};
+use trefoil_meta::ring::{NodeState, Phase};
+use trefoil_model::NodeId;
 use trefoil_proto::v1;
 
 use super::RingAdmin;
 use super::nodes::unpark_hint;
 use crate::admin::fan_out::REPORT_TIMEOUT;
-use crate::features::status::admin::availability::missing_voters;
 use crate::coordinate::Shared;
+use crate::features::status::admin::availability::missing_voters;
 use crate::peers::epoch_to_proto;
 
 /// A plan is stuck once a node with data has been dead for this long, in seconds. A restart takes less.

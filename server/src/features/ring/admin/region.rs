@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use trefoil_cluster::topology::Goal;
 use trefoil_meta::metadata::{Entry, Plan, Refusal, TopologyChange, apply};
+use trefoil_meta::ring::{Factors, Node};
 use trefoil_model::KeyspaceId;
 use trefoil_model::cold::CollectMap;
-use trefoil_meta::ring::{Factors, Node};
-use trefoil_cluster::topology::Goal;
 use trefoil_proto::v1;
 
 use super::goal::{Planned, refuse};

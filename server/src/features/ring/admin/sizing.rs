@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use tokio::time::timeout;
 use tonic::Status;
+use trefoil_cluster::topology::Driver;
+use trefoil_cluster::topology::sizing::{Census, Obstacle, ZoneCensus};
 use trefoil_meta::metadata::{ClusterState, DeclaredSize, Entry, Level, SizeChange};
 use trefoil_model::NodeId;
 use trefoil_model::cold::CollectMap;
-use trefoil_cluster::topology::Driver;
-use trefoil_cluster::topology::sizing::{Census, Obstacle, ZoneCensus};
 use trefoil_proto::v1;
 
 use super::{RingAdmin, refusal};

@@ -16,14 +16,14 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use prost::Message;
 use tonic::Status;
-use uuid::Uuid;
+use trefoil_cluster::topology::sizing::{Delay, Situation, Sizer};
+use trefoil_cluster::topology::{self, Limits, Observation, Observations, Progress};
 use trefoil_meta::events::Topic;
 use trefoil_meta::metadata::{Applied, ClusterState, Entry, Level, Plan, TopologyChange};
 use trefoil_model::cold::CollectMap;
 use trefoil_model::{NodeId, Stamp};
-use trefoil_cluster::topology::sizing::{Delay, Situation, Sizer};
-use trefoil_cluster::topology::{self, Limits, Observation, Observations, Progress};
 use trefoil_proto::v1::{CallKind, RingTargetDelay};
+use uuid::Uuid;
 
 use super::observe::{observe, silent_ms};
 use crate::clock;
@@ -158,7 +158,8 @@ impl Driver {
         let timeout = if with_bytes { SIZES_TIMEOUT } else { OBSERVE_TIMEOUT };
         let body = Bytes::from(vec![u8::from(with_bytes)]);
         let answer = self.cluster.rpc.call(node, CallKind::Observe, body, timeout).await.ok()?;
-        let invalid = |error: &trefoil_model::Error| tracing::warn!(node = node.0, %error, "ignoring an invalid observation");
+        let invalid =
+            |error: &trefoil_model::Error| tracing::warn!(node = node.0, %error, "ignoring an invalid observation");
         Some((node, Observation::decode(answer).inspect_err(invalid).ok()?))
     }
 

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use trefoil_cluster::topology::Observation;
 use trefoil_meta::metadata::ClusterState;
 use trefoil_model::cold::CollectMap;
 use trefoil_model::{NodeId, Stamp};
-use trefoil_cluster::topology::Observation;
 
 use crate::clock;
 use crate::cluster::Cluster;

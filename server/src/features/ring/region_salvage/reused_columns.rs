@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 
 use trefoil_backup::objects::PieceHead;
-use trefoil_model::codec::mutation::MutationParts;
 use trefoil_meta::metadata::ClusterState;
+use trefoil_model::codec::mutation::MutationParts;
 use trefoil_model::{ColumnId, ColumnKind, TableId};
 
 #[derive(Default)]

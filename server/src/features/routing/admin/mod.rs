@@ -13,9 +13,9 @@ use futures_util::{Stream, stream};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 use trefoil_meta::metadata::{ClusterState, Epoch};
+use trefoil_meta::ring::{Factors, Node, NodeState, Owners, Phase, Ring};
 use trefoil_model::cold::ColdSort;
 use trefoil_model::{Keyspace, NodeId};
-use trefoil_meta::ring::{Factors, Node, NodeState, Owners, Phase, Ring};
 use trefoil_proto::v1;
 
 use crate::clock;
@@ -205,10 +205,10 @@ pub(crate) fn topology(
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
-    use trefoil_meta::metadata::{Birth, Entry, Level, Member, Plan, TopologyChange, apply, birth_at};
-    use trefoil_model::VnodeBits;
-    use trefoil_meta::ring::Zone;
     use trefoil_cluster::topology::{Goal, Limits, Observations, plan};
+    use trefoil_meta::metadata::{Birth, Entry, Level, Member, Plan, TopologyChange, apply, birth_at};
+    use trefoil_meta::ring::Zone;
+    use trefoil_model::VnodeBits;
 
     use super::*;
 

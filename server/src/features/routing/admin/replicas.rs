@@ -1,10 +1,10 @@
 //! Names the nodes that hold a partition.
 
 use tonic::Status;
+use trefoil_convert::key::partition_key;
+use trefoil_cql::json;
 use trefoil_meta::metadata::Object;
 use trefoil_model::{Column, Table};
-use trefoil_cql::json;
-use trefoil_convert::key::partition_key;
 use trefoil_proto::convert::value::raw;
 use trefoil_proto::v1;
 

@@ -3,11 +3,11 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use uuid::Uuid;
-use trefoil_meta::cql::{Problem, Script, Statement};
 use trefoil_cluster::ddl::{self, RegionMap};
+use trefoil_meta::cql::{Problem, Script, Statement};
 use trefoil_meta::metadata::{Applied, ClusterState, Entry, Level, Refusal, apply};
 use trefoil_model::TableId;
+use uuid::Uuid;
 
 /// The entry with the grants for `creator`, if it creates a keyspace or table.
 pub(super) fn with_creator(creator: Option<&Arc<str>>, state: &ClusterState, entry: Entry) -> Result<Entry, Refusal> {
@@ -33,12 +33,7 @@ pub(crate) struct CreatorRun {
 }
 
 impl CreatorRun {
-    pub(crate) fn new(
-        role: &Arc<str>,
-        script: &Script,
-        state: &ClusterState,
-        regions: &RegionMap,
-    ) -> CreatorRun {
+    pub(crate) fn new(role: &Arc<str>, script: &Script, state: &ClusterState, regions: &RegionMap) -> CreatorRun {
         let mut run = CreatorRun::default();
         let mut state = state.clone();
         for (at, item) in script.items.iter().enumerate() {

@@ -11,7 +11,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tonic::Code;
-use uuid::Uuid;
 use trefoil_meta::cql::Statement;
 use trefoil_meta::metadata::{Applied, ClusterState, Entry, Reason, RecordedEntry, Refusal};
 use trefoil_model::cold::{ColdSort, CollectMap};
@@ -22,13 +21,14 @@ use trefoil_proto::convert::options::inert;
 use trefoil_proto::convert::schema as convert;
 use trefoil_proto::convert::types::user_type;
 use trefoil_proto::v1;
+use uuid::Uuid;
 
 use crate::admin::access;
 use crate::admin::commit::applied_everywhere;
-use crate::features::ring::admin::RingAdmin;
 use crate::auth::Call;
 use crate::clock;
 use crate::cluster::Cluster;
+use crate::features::ring::admin::RingAdmin;
 use crate::metadata_log::ProposeError;
 use crate::peers::epoch_to_proto;
 

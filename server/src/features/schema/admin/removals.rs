@@ -7,11 +7,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tonic::Code;
-use trefoil_meta::cql::Statement;
 use trefoil_cluster::ddl::RemovalFence;
+use trefoil_meta::cql::Statement;
 use trefoil_meta::metadata::{Entry, Epoch};
-use trefoil_model::{DdlStatement, NodeId};
 use trefoil_meta::ring::NodeState;
+use trefoil_model::{DdlStatement, NodeId};
 use trefoil_proto::v1;
 
 use super::{APPLY_POLL_INTERVAL, APPLY_TIMEOUT, refused};

@@ -4,20 +4,20 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use tonic::Code;
-use uuid::Uuid;
-use trefoil_meta::cql::{Item, Problem, Script, Statement};
 use trefoil_cluster::ddl::{self, DryRun, RegionMap, RemovalFence, RingPlan};
+use trefoil_meta::cql::{Item, Problem, Script, Statement};
 use trefoil_meta::metadata::{Applied, ClusterState, Entry, Level, Object, Permission, Refusal};
 use trefoil_model::{DdlStatement, InertOptions, TableId, ViewAction};
 use trefoil_proto::v1;
+use uuid::Uuid;
 
 use super::creator::{CreatorRun, base_table, with_creator};
 use super::removals::Removals;
 use super::{APPLY_TIMEOUT, PROPOSE_TIMEOUT, SchemaAdmin, failure};
 use crate::admin::access;
 use crate::admin::commit::{applied_everywhere, latest_state};
-use crate::features::ring::admin::sign;
 use crate::auth::{Call, Denial};
+use crate::features::ring::admin::sign;
 use crate::metadata_log::{ENTRY_BYTES_MAX, ProposeError};
 use crate::metrics::outcome_name;
 use crate::peers::epoch_to_proto;
@@ -157,12 +157,7 @@ impl SchemaAdmin {
     }
 
     /// The notices about the ring plan of one statement, or why the plan is unsafe.
-    pub(crate) async fn measure(
-        &self,
-        item: &Item,
-        plan: &RingPlan,
-        is_dry_run: bool,
-    ) -> Result<Vec<String>, String> {
+    pub(crate) async fn measure(&self, item: &Item, plan: &RingPlan, is_dry_run: bool) -> Result<Vec<String>, String> {
         let v1::RingPlan { vnodes, bytes, estimated_s, warnings, .. } = self.ring.preview_goal(&plan.goal).await?;
         let verb = if is_dry_run { "would move" } else { "moves" };
         let mib = bytes.div_ceil(1 << 20);

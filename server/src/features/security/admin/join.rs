@@ -8,19 +8,21 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message;
 use tonic::Status;
-use trefoil_meta::metadata::{ClusterState, Entry, Fingerprint, JoinChange, JoinToken, Level, LossCause, Member, TokenRecord};
+use trefoil_meta::metadata::{
+    ClusterState, Entry, Fingerprint, JoinChange, JoinToken, Level, LossCause, Member, TokenRecord,
+};
+use trefoil_meta::ring::{NodeState, Zone};
 use trefoil_model::cold::ColdSort;
 use trefoil_model::{NodeId, Stamp};
-use trefoil_meta::ring::{NodeState, Zone};
 use trefoil_proto::v1;
 
 use super::certificates::seen_certificates;
 use crate::admin::commit::applied_everywhere;
-use crate::features::schema;
 use crate::auth::{Auth, Call};
 use crate::bootstrap::token;
 use crate::clock;
 use crate::cluster::Cluster;
+use crate::features::schema;
 use crate::features::security::certificates::Certificates;
 use crate::metadata_log::ProposeError;
 use crate::net::address::Address;
@@ -308,11 +310,7 @@ impl JoinAdmin {
     }
 
     /// Revokes the join tokens whose creators are not administrators, and those of `demoted`.
-    pub(crate) async fn revoke_orphaned_tokens(
-        &self,
-        auth: &Auth,
-        demoted: Option<&str>,
-    ) -> Result<(), v1::Error> {
+    pub(crate) async fn revoke_orphaned_tokens(&self, auth: &Auth, demoted: Option<&str>) -> Result<(), v1::Error> {
         let state = self.cluster.log.state();
         let creators: BTreeSet<&str> = state.joins().tokens().values().map(|token| token.created_by.as_str()).collect();
         for creator in creators {

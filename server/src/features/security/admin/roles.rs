@@ -3,8 +3,10 @@
 use std::sync::Arc;
 
 use tonic::Code;
-use trefoil_meta::metadata::{CertificateChange, Entry, Level, Object, PasswordHash, Permit, Right, Role, RoleAction, RoleChange};
 use trefoil_certs::{format_time, now_s};
+use trefoil_meta::metadata::{
+    CertificateChange, Entry, Level, Object, PasswordHash, Permit, Right, Role, RoleAction, RoleChange,
+};
 use trefoil_proto::convert::role as convert;
 use trefoil_proto::v1;
 use trefoil_proto::v1::change_role_request::Change;
@@ -114,12 +116,7 @@ impl RoleAdmin {
     }
 
     /// Only an administrator may import a hash, which escapes the rules for passwords and sets the cost of a login.
-    pub(crate) async fn replace_password(
-        &self,
-        call: &Call,
-        role: String,
-        password: Option<NewPassword>,
-    ) -> Changed {
+    pub(crate) async fn replace_password(&self, call: &Call, role: String, password: Option<NewPassword>) -> Changed {
         call.about(format_args!("role {role}"));
         // The holder of a certificate must not give itself a password, which would outlive the certificate.
         if !call.knows_password_of(&role) || !matches!(password, Some(NewPassword::Plain(_))) {

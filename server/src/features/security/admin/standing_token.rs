@@ -2,9 +2,9 @@
 //!
 //! Only the newest one is watched: it is the successor of all others.
 
+use trefoil_certs::format_time;
 use trefoil_meta::metadata::{ClusterState, Fingerprint, TokenRecord};
 use trefoil_model::Stamp;
-use trefoil_certs::format_time;
 
 use crate::clock;
 use crate::coordinate::Shared;

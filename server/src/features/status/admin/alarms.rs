@@ -6,12 +6,12 @@
 use trefoil_proto::v1::Alarm;
 
 use super::availability;
+use crate::coordinate::{Shared, slowed_alarm};
+use crate::features::clock::timekeeping;
 use crate::features::repair::admin::conflicts;
 use crate::features::ring::admin::progress;
 use crate::features::security::admin::standing_token;
-use crate::coordinate::{Shared, slowed_alarm};
 use crate::features::{backup, drill, repair, restore};
-use crate::features::clock::timekeeping;
 use crate::log_output::LOG;
 use crate::net::connections;
 use crate::replication::rollback_loss;

@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use trefoil_meta::metadata::ClusterState;
-use trefoil_model::{Keyspace, NodeId};
 use trefoil_meta::ring::{Node, NodeState, Ring};
+use trefoil_model::{Keyspace, NodeId};
 
 use crate::coordinate::Shared;
 use crate::features::restore;

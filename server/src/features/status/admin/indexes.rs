@@ -7,8 +7,8 @@ use metrics::{Unit, counter, describe_counter, describe_gauge, gauge};
 use trefoil_meta::metadata::ClusterState;
 use trefoil_model::TableId;
 use trefoil_model::cold::ColdSort;
-use trefoil_storage::store::{IndexStatus, Store};
 use trefoil_proto::v1;
+use trefoil_storage::store::{IndexStatus, Store};
 
 use crate::admin::names::table_name;
 

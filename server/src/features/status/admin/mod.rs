@@ -16,18 +16,18 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tonic::Status;
+use trefoil_meta::ring::Node;
 use trefoil_model::NodeId;
 use trefoil_model::cold::CollectMap;
-use trefoil_meta::ring::Node;
 use trefoil_proto::v1;
 
 use crate::admin::names::members;
+use crate::cluster::Cluster;
+use crate::features::repair;
 use crate::features::repair::admin::report::verifications;
 use crate::features::ring::admin::RingAdmin;
 use crate::features::ring::admin::nodes::{membership, vnodes_served};
 use crate::features::routing::admin::node;
-use crate::cluster::Cluster;
-use crate::features::repair;
 use crate::peers::epoch_to_proto;
 
 use reports::NodeReports;

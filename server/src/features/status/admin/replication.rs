@@ -3,8 +3,8 @@
 use tokio::sync::Semaphore;
 use trefoil_meta::metadata::{ClusterState, SuspendedTable};
 use trefoil_model::{NodeId, Stamp, Vnode};
-use trefoil_storage::received::exchange::SliceStatus;
 use trefoil_proto::v1;
+use trefoil_storage::received::exchange::SliceStatus;
 
 use super::reports::NodeReports;
 use crate::clock;

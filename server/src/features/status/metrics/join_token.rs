@@ -4,8 +4,8 @@ use metrics::{describe_gauge, gauge};
 use trefoil_meta::metadata::ClusterState;
 use trefoil_model::Stamp;
 
-use crate::features::security::admin::standing_token::StandingToken;
 use crate::clock;
+use crate::features::security::admin::standing_token::StandingToken;
 
 const ENDING: &str = "trefoil_join_token_ending";
 const EXPIRY: &str = "trefoil_join_token_expiry_timestamp_seconds";

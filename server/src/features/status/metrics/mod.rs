@@ -13,10 +13,10 @@ use trefoil_meta::metadata::ClusterState;
 use trefoil_storage::store::{CompactionStatus, ScrubStatus};
 
 use crate::admin::names::{expected_peers, table_name};
-use crate::features::status::admin::{alarms, change_streams, indexes};
 use crate::clock;
 use crate::coordinate::Shared;
 use crate::disk_space::DiskSpace;
+use crate::features::status::admin::{alarms, change_streams, indexes};
 use crate::foreground::BACKGROUND_SHARE;
 use crate::hints::{Hints, TargetStatus};
 use crate::metrics::tables::TABLES;

@@ -4,8 +4,8 @@ use metrics::{Unit, counter, describe_counter, describe_gauge, gauge};
 use trefoil_meta::metadata::{ClusterState, Level, RepairMode};
 use trefoil_model::{Stamp, TableId};
 
-use crate::features::repair::admin::report::verifications;
 use crate::coordinate::Shared;
+use crate::features::repair::admin::report::verifications;
 use crate::features::repair::job::time;
 
 const VERIFIED: &str = "trefoil_repair_verified_at_seconds";

@@ -1,11 +1,11 @@
 //! Metrics of plans, replacements and the ring's target.
 
 use metrics::{describe_gauge, gauge};
-use trefoil_meta::metadata::ClusterState;
 use trefoil_cluster::topology::sizing::Census;
+use trefoil_meta::metadata::ClusterState;
 
-use crate::features::ring::admin::progress::changes;
 use crate::coordinate::Shared;
+use crate::features::ring::admin::progress::changes;
 
 const SPARES: &str = "trefoil_ring_spares";
 const PARKED: &str = "trefoil_ring_parked";

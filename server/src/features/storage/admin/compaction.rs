@@ -7,9 +7,9 @@ use tonic::Status;
 use trefoil_meta::metadata::ClusterState;
 use trefoil_model::cold::ColdSort;
 use trefoil_model::{NodeId, TableId};
-use trefoil_storage::store::{CompactionStatus, RunningCompaction, ScrubStatus, TableFiles};
 use trefoil_proto::convert::schema as convert;
 use trefoil_proto::v1;
+use trefoil_storage::store::{CompactionStatus, RunningCompaction, ScrubStatus, TableFiles};
 
 use super::StorageAdmin;
 use crate::admin::fan_out::{REPORT_TIMEOUT, ask_each};

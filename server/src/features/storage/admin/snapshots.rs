@@ -6,11 +6,11 @@ use prost::Message;
 use tonic::Status;
 use trefoil_model::cold::ColdSort;
 use trefoil_model::{KeyspaceId, NodeId};
-use trefoil_storage::snapshot::{Cause, Snapshot, check_name};
-use trefoil_storage::store::{SnapshotScope, Store};
 use trefoil_proto::convert::schema as convert;
 use trefoil_proto::v1;
 use trefoil_proto::v1::snapshot_call::Call;
+use trefoil_storage::snapshot::{Cause, Snapshot, check_name};
+use trefoil_storage::store::{SnapshotScope, Store};
 
 use super::StorageAdmin;
 use crate::admin::fan_out::{FLUSH_TIMEOUT, ask_each};
@@ -26,7 +26,8 @@ impl StorageAdmin {
     ) -> Result<v1::SnapshotsResponse, Status> {
         let v1::CreateSnapshotRequest { name, keyspace, table, nodes } = request;
         let state = self.cluster.state();
-        let invalid = |error: &trefoil_model::Error| v1::Error::invalid(v1::InvalidDetail::from_core(error)).into_status();
+        let invalid =
+            |error: &trefoil_model::Error| v1::Error::invalid(v1::InvalidDetail::from_core(error)).into_status();
         check_name(&name).map_err(|error| invalid(&error))?;
         if !keyspace.is_empty() && table.is_some() {
             let detail = v1::InvalidDetail::new("name a keyspace or a table for the snapshot, not both");

@@ -4,12 +4,15 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trefoil_model::{Result, ClusteringKey, PagePosition, PartitionKey, Row, Slice, TableId, Target, Timestamp, Token, TokenRange, Vnode, VnodeBits, wire_as, wire_enum, wire_struct};
+use trefoil_meta::ring::Ring;
 use trefoil_model::codec::varint::{Reader, put_bytes};
 use trefoil_model::codec::vnode_set::VnodeSet;
 use trefoil_model::codec::wire::Wire;
+use trefoil_model::{
+    ClusteringKey, PagePosition, PartitionKey, Result, Row, Slice, TableId, Target, Timestamp, Token, TokenRange,
+    Vnode, VnodeBits, wire_as, wire_enum, wire_struct,
+};
 use trefoil_storage::index::{Candidate, Predicate, Shortlist, ViewRange, ViewTerms};
-use trefoil_meta::ring::Ring;
 
 use super::narrowing::Narrowing;
 use super::position::Position;

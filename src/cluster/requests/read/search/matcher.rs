@@ -4,8 +4,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use trefoil_model::codec::row::values::RowValues;
+use trefoil_model::{
+    ClusteringKey, ColumnId, ColumnKind, Error, LiveColumns, Order, PagePosition, PartitionKey, Result, Row,
+    RowPosition, Table, Type, collection,
+};
 use trefoil_storage::index::Predicate;
-use trefoil_model::{ClusteringKey, ColumnId, ColumnKind, LiveColumns, Order, PagePosition, PartitionKey, Row, RowPosition, Table, Type, collection, Error, Result};
 
 use super::narrowing::Narrowing;
 use crate::coordinator::ResultRow;

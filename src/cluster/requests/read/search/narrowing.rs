@@ -12,9 +12,11 @@ use trefoil_model::codec::entry::{Entries, Trust, put_entry};
 use trefoil_model::codec::row::is_visible_at;
 use trefoil_model::codec::row::select::{Selector, put_selected};
 use trefoil_model::codec::row::view::{CellView, Part, RowView};
-use trefoil_model::{wire_struct, ColumnId, Fragment, LiveColumns, Page, PartitionHeader, Stream, Table, Type, Error, Result};
 use trefoil_model::decimal::has_decimal;
 use trefoil_model::value::{compare_numerically, validate};
+use trefoil_model::{
+    ColumnId, Error, Fragment, LiveColumns, Page, PartitionHeader, Result, Stream, Table, Type, wire_struct,
+};
 
 /// The parts of partitions and columns that a result needs, if it does not need them in full.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

@@ -13,9 +13,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trefoil_storage::index::{Candidate, Near, Rank, Ranked, ShortlistBuilder, Test};
 use trefoil_meta::metadata::Level;
 use trefoil_model::{ColumnId, Slice};
+use trefoil_storage::index::{Candidate, Near, Rank, Ranked, ShortlistBuilder, Test};
 
 use super::command::{Found, Method, SearchCommand};
 use super::position::Position;

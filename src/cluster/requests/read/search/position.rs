@@ -2,10 +2,10 @@
 
 use std::cmp::Ordering;
 
-use trefoil_model::{Result, ClusteringKey, Direction, PagePosition, PartitionKey, RowPosition, Token};
 use trefoil_model::codec::position::{put_position, read_position};
 use trefoil_model::codec::varint::Reader;
 use trefoil_model::codec::wire::Wire;
+use trefoil_model::{ClusteringKey, Direction, PagePosition, PartitionKey, Result, RowPosition, Token};
 
 use crate::coordinator::Start;
 

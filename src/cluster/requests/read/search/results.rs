@@ -1,6 +1,6 @@
 //! The page that a search fills.
 
-use trefoil_model::{Result, PartitionKey, ReadCost, Stamp, Token};
+use trefoil_model::{PartitionKey, ReadCost, Result, Stamp, Token};
 
 use super::matcher::Matcher;
 use super::position::Position;

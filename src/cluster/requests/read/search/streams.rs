@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
-use trefoil_model::codec::vnode_set::VnodeSet;
-use trefoil_storage::index::Candidate;
 use trefoil_meta::metadata::ClusterState;
-use trefoil_model::{ClusteringKey, KeyspaceId, PagePosition, PartitionKey, RowPosition, Slice, Target, Token, VnodeBits};
+use trefoil_model::codec::vnode_set::VnodeSet;
+use trefoil_model::{
+    ClusteringKey, KeyspaceId, PagePosition, PartitionKey, RowPosition, Slice, Target, Token, VnodeBits,
+};
+use trefoil_storage::index::Candidate;
 
 use super::command::{Found, Scope, SearchCommand, end_of};
 use super::inquiry::Inquiry;

@@ -3,11 +3,13 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use bytes::Bytes;
-use uuid::Uuid;
-use trefoil_model::codec::wire::Wire;
-use trefoil_storage::index::{Analyzer, Candidate, Like, Limit, Predicate, Rank, Ranked, Ranking, Shortlist, Similarity, Test, ViewRange};
 use trefoil_meta::metadata::Epoch;
+use trefoil_model::codec::wire::Wire;
 use trefoil_model::{ColumnId, PartitionKey, TableId, Target, Token, TokenRange, Type, Vnode, VnodeBits};
+use trefoil_storage::index::{
+    Analyzer, Candidate, Like, Limit, Predicate, Rank, Ranked, Ranking, Shortlist, Similarity, Test, ViewRange,
+};
+use uuid::Uuid;
 
 use super::command::{Found, Method, Scope, SearchCommand, SentRow};
 use super::narrowing::{ElementRange, Narrowing};

@@ -13,10 +13,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use trefoil_model::{Result, NodeId, Stamp, wire_enum, wire_struct};
 use trefoil_model::codec::sha256::Sha256;
 use trefoil_model::codec::varint::Reader;
 use trefoil_model::codec::wire::Wire;
+use trefoil_model::{NodeId, Result, Stamp, wire_enum, wire_struct};
 
 use crate::metadata::{Applied, ClusterState, Level, Member, Reason, Refusal, Verdict, validate};
 use crate::ring::{Ring, Zone};

@@ -9,10 +9,10 @@
 use std::fmt;
 
 use bytes::Bytes;
-use uuid::Uuid;
 use trefoil_model::codec::frame::{Framed, put_frame, read_frame};
 use trefoil_model::codec::varint::{Reader, put_bytes};
 use trefoil_model::{Corrupt, Result};
+use uuid::Uuid;
 
 use super::Fingerprint;
 

@@ -11,9 +11,9 @@
 
 use std::collections::BTreeSet;
 
-use trefoil_model::{Result, NodeId, wire_struct};
 use trefoil_model::codec::varint::Reader;
 use trefoil_model::codec::wire::Wire;
+use trefoil_model::{NodeId, Result, wire_struct};
 
 use super::recovery::History;
 use crate::metadata::{Applied, ClusterState, Reason, Refusal, Verdict};

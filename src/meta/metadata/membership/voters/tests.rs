@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use proptest::prelude::*;
-use uuid::Uuid;
 use trefoil_model::VnodeBits;
+use uuid::Uuid;
 
 use super::*;
 use crate::metadata::{Birth, Level, Member, birth_at};

@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::StreamExt;
 use tokio::time::Instant;
-use uuid::Uuid;
 use trefoil_backup::objects::empty::EMPTY_BACKUP;
 use trefoil_backup::objects::objects::origin::running_loads;
 use trefoil_backup::objects::{Coverage, IndexEntry, KeyspaceReach, PieceHead, RequiredRegions};
+use trefoil_backup::restore::{LogTail, Reached, Span};
 use trefoil_meta::metadata::{ClusterState, Epoch};
 use trefoil_model::{NodeId, Stamp};
-use trefoil_backup::restore::{LogTail, Reached, Span};
+use uuid::Uuid;
 
 use crate::Result;
 use crate::concurrent::concurrently;

@@ -4,8 +4,8 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use trefoil_backup::objects::PieceHead;
-use trefoil_storage::commitlog::Position;
 use trefoil_model::NodeId;
+use trefoil_storage::commitlog::Position;
 
 use super::{Failure, Follower};
 use crate::repository::damage::is_damage;

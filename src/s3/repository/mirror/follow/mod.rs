@@ -25,9 +25,9 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
-use uuid::Uuid;
 use trefoil_backup::objects::RequiredRegions;
 use trefoil_model::Stamp;
+use uuid::Uuid;
 
 use self::tail::Tail;
 use super::{Mirrored, onto_source_error};

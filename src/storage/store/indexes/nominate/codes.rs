@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::sync::Arc;
 
-use trefoil_model::{Token, Error, Result};
+use trefoil_model::{Error, Result, Token};
 
 use super::collector::{Collector, Step};
 use super::memtables::row_at;

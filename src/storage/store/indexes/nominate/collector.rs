@@ -4,7 +4,10 @@ use std::collections::BTreeSet;
 use std::iter::successors;
 
 use bytes::Bytes;
-use trefoil_model::{Bound, ClusteringKey, Direction, PageEnd, PagePosition, ReadCost, RowPosition, Slice, Target, Token, Vnode, Error, Result};
+use trefoil_model::{
+    Bound, ClusteringKey, Direction, Error, PageEnd, PagePosition, ReadCost, Result, RowPosition, Slice, Target, Token,
+    Vnode,
+};
 
 use crate::index::{
     Candidate, ColumnReader, HEADER, Key, KeyRef, NominateCommand, Nominations, Rank, Ranked, ShortlistBuilder, Test,

@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use trefoil_model::codec::EncodedRow;
-use trefoil_model::{Bound, Direction, Fragment, PartitionKey, ScanRange, Slice, Stream, Token, TokenRange, Error, Result};
+use trefoil_model::{
+    Bound, Direction, Error, Fragment, PartitionKey, Result, ScanRange, Slice, Stream, Token, TokenRange,
+};
 
 use super::collector::{Collector, Step, row_of};
 use super::{CACHED_TERMS_MAX, MATCHES_MAX, Plan, TERM_KEYS_MAX, codes};

@@ -10,9 +10,8 @@
 use std::iter::once_with;
 use std::sync::Arc;
 
-use trefoil_model::{PageEnd, ReadCost, Slice, Type, Error, Result};
+use trefoil_model::{Error, PageEnd, ReadCost, Result, Slice, Type};
 
-use collector::Collector;
 use crate::index::{
     CodeScorer, ColumnReader, Definition, HEADER, KeyRef, Lookup, NominateCommand, Nominations, ShortlistBuilder,
 };
@@ -26,6 +25,7 @@ use crate::store::tables::file_tree::{Query, SearchOrder};
 use crate::store::tables::memory::Memory;
 use crate::store::tables::view::View;
 use crate::store::{Content, Store};
+use collector::Collector;
 pub(crate) use views::{VIEW_SCANNED_BYTES_MAX, ViewCommand};
 
 mod codes;

@@ -2,7 +2,7 @@
 //!
 //! The file is read in batches, each within one segment of the index. If the index file fails, the rest is scanned.
 
-use trefoil_model::{Token, Error, Result};
+use trefoil_model::{Error, Result, Token};
 
 use super::collector::{Collector, Step};
 use super::remote::try_in_parallel;

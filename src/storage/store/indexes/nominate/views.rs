@@ -10,7 +10,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use trefoil_model::codec::vnode_set::VnodeSet;
-use trefoil_model::{Direction, Fragment, PartitionKey, ReadCost, ScanRange, Slice, Stream, TableId, Token, TokenRange, VnodeBits, Error, Result};
+use trefoil_model::{
+    Direction, Error, Fragment, PartitionKey, ReadCost, Result, ScanRange, Slice, Stream, TableId, Token, TokenRange,
+    VnodeBits,
+};
 
 use super::remote::{GROUP_FILES, RemoteIndex, try_in_parallel};
 use super::sstables::give_up;

@@ -3,8 +3,8 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use trefoil_model::level::Level;
 use crate::naive::{TABLE, rows, value};
+use trefoil_model::level::Level;
 use trefoil_model::{InertValue, Table, TableOptions};
 
 use crate::compaction::Unpaced;

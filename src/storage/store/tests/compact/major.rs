@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use crate::naive::{TABLE, rows, value};
+use parking_lot::Mutex;
 use trefoil_model::{Identity, Mutation, PartitionKey, Stamp, Vnode, VnodeBits};
 
 use super::{delete_row, tables, tombstones, visible};

@@ -5,9 +5,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use trefoil_model::{Error, Direction, Merge, Mutation, ScanRange, Slice, Stamp, Table, Vnode};
-use trefoil_model::level::Level;
 use crate::naive::TABLE;
+use trefoil_model::level::Level;
+use trefoil_model::{Direction, Error, Merge, Mutation, ScanRange, Slice, Stamp, Table, Vnode};
 
 use super::{
     Indexed, NUMBER, TEXT, between, candidate, equals, index, int, partition, query, row, row_key, schema, sorted,

@@ -5,12 +5,15 @@
 
 use std::collections::BTreeSet;
 
+use crate::naive::{Naive, TABLE};
 use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use trefoil_model::collection::put_together;
-use crate::naive::{Naive, TABLE};
-use trefoil_model::{Cell, CellKind, ClusteringKey, ColumnId, ColumnKind, Complex, Deletion, Direction, Fragment, Index, IndexTarget, Mutation, MutationBuilder, PartitionKey, Row, Slice, Table, Target, Timestamp, Token, TokenRange, Vnode};
+use trefoil_model::{
+    Cell, CellKind, ClusteringKey, ColumnId, ColumnKind, Complex, Deletion, Direction, Fragment, Index, IndexTarget,
+    Mutation, MutationBuilder, PartitionKey, Row, Slice, Table, Target, Timestamp, Token, TokenRange, Vnode,
+};
 
 use super::{
     CLUSTERING, CLUSTERING_TYPES, DECIMAL, DOUBLE, Indexed, KEY_NUMBER, KEY_TEXT, LIST, MAP, NOW_S, NUMBER, SET,

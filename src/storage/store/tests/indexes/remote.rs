@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use crate::naive::TABLE;
 use parking_lot::Mutex;
 use trefoil_model::codec::sha256::Sha256;
-use crate::naive::TABLE;
-use trefoil_model::{TableId, TokenRange, Vnode, Error, Result};
+use trefoil_model::{Error, Result, TableId, TokenRange, Vnode};
 
 use super::{Indexed, NUMBER, between, candidate, equals, index, int, query, sorted, views};
 use crate::index::NominateCommand;

@@ -3,9 +3,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use trefoil_model::{Error, Cell, CellKind, Complex, IndexTarget, Mutation, PageEnd, PagePosition, PartitionKey, Row, RowPosition, Table, Timestamp, Type, Vnode};
 use crate::naive::TABLE;
+use bytes::Bytes;
+use trefoil_model::{
+    Cell, CellKind, Complex, Error, IndexTarget, Mutation, PageEnd, PagePosition, PartitionKey, Row, RowPosition,
+    Table, Timestamp, Type, Vnode,
+};
 
 use super::{
     CLUSTERING, DECIMAL, DOUBLE, Indexed, KEY_TEXT, NUMBER, SET, STATIC, TEXT, between, candidate, decimal, double,

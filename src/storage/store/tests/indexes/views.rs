@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use trefoil_model::{Error, Direction, Order, PartitionKey, Slice, Table, TableOptions, Target, Type, View, Vnode};
 use trefoil_model::codec::vnode_set::VnodeSet;
+use trefoil_model::{Direction, Error, Order, PartitionKey, Slice, Table, TableOptions, Target, Type, View, Vnode};
 
 use super::{Indexed, NUMBER, int, text};
 use crate::compaction::{Pace, Proceed};

@@ -16,11 +16,11 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep};
-use uuid::Uuid;
 use trefoil_meta::events::Topic;
 use trefoil_model::NodeId;
 use trefoil_proto::v1;
 use trefoil_proto::v1::backup_call::Call;
+use uuid::Uuid;
 
 use self::evidence::{Evidence, Verdict};
 use self::watch::{Growth, Watch};

@@ -36,7 +36,10 @@ impl Destinations {
     }
 
     /// Brings all copies of the intent up to date. With one bucket, this makes no request.
-    pub(in crate::features::backup::job) async fn with_copies_of(context: &BackupContext, intent: &Intent) -> Destinations {
+    pub(in crate::features::backup::job) async fn with_copies_of(
+        context: &BackupContext,
+        intent: &Intent,
+    ) -> Destinations {
         let mut destinations = Destinations::own(context);
         let Some(buckets) = context.archive.buckets.get() else { return destinations };
         let state = context.shared.cluster.load_full();

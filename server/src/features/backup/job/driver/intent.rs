@@ -3,11 +3,11 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use uuid::Uuid;
 use trefoil_backup::objects::checkpoints::is_checkpoint_id;
 use trefoil_backup::objects::{Intent, Phase};
 use trefoil_meta::events::Topic;
 use trefoil_model::Stamp;
+use uuid::Uuid;
 
 use super::{Job, micros};
 use crate::archive::{BackupSettings, JobError, StepError};

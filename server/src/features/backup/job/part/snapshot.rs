@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use uuid::Uuid;
 use trefoil_backup::archive::{Mark, Share};
 use trefoil_backup::objects::objects::origin::running_loads;
 use trefoil_backup::objects::objects::sections::PartSections;
@@ -10,6 +9,7 @@ use trefoil_backup::objects::{Holding, Part, Scope, has_moved};
 use trefoil_meta::metadata::{ClusterState, Level};
 use trefoil_storage::snapshot::Snapshot;
 use trefoil_storage::store::{PinnedIndexes, SnapshotScope, Store, backup_snapshot_name};
+use uuid::Uuid;
 
 use crate::clock;
 use crate::coordinate::Shared;
@@ -54,7 +54,10 @@ pub(super) fn take_snapshot(shared: &Shared, backup: Uuid, scope: Scope) -> tref
     indexes.retain(|sstable| snapshot.holds(sstable));
 
     if state.level() >= Level::THREE && has_finished_a_load(shared, &state) {
-        return Err(trefoil_model::Error::invalid("snapshot", "a restore ended while it was taken; it will be taken again"));
+        return Err(trefoil_model::Error::invalid(
+            "snapshot",
+            "a restore ended while it was taken; it will be taken again",
+        ));
     }
 
     // A file that a compaction has just replaced gets no bounds, so readers open it.

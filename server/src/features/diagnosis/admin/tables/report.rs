@@ -9,9 +9,9 @@ use tokio::sync::Semaphore;
 use tonic::Status;
 use trefoil_model::cold::ColdSort;
 use trefoil_model::{Instant, KeyspaceId, Table, TableId};
-use trefoil_storage::store::{PartitionSize, TableCensus};
 use trefoil_proto::convert::schema::table_id;
 use trefoil_proto::v1;
+use trefoil_storage::store::{PartitionSize, TableCensus};
 
 use crate::clock;
 use crate::coordinate::Shared;

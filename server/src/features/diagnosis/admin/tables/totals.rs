@@ -8,8 +8,8 @@ use trefoil_model::cold::ColdSort;
 use trefoil_model::{Table, Token};
 use trefoil_proto::v1;
 
-use crate::features::diagnosis::admin::top;
 use crate::coordinate::top::PartitionId;
+use crate::features::diagnosis::admin::top;
 use crate::metrics::{latency, tables};
 
 /// The sums over the nodes that have answered.

@@ -12,22 +12,22 @@ use std::sync::atomic::Ordering;
 
 use futures_util::{StreamExt, stream};
 use tokio::runtime::Handle;
-use uuid::Uuid;
-use trefoil_model::{Error, Direction, Instant, KeyspaceId, ScanRange, Slice as RowSlice, Stamp, TableId, Vnode};
 use trefoil_backup::objects::PieceHead;
-use trefoil_model::codec::CheckedRecord;
-use trefoil_storage::compaction::Unpaced;
-use trefoil_storage::memtable::Memtable;
 use trefoil_meta::metadata::ClusterState;
-use trefoil_storage::received::Slice;
-use trefoil_storage::store::{Cleared, Expected, Refill, Store, token_ranges};
+use trefoil_model::codec::CheckedRecord;
+use trefoil_model::{Direction, Error, Instant, KeyspaceId, ScanRange, Slice as RowSlice, Stamp, TableId, Vnode};
 use trefoil_s3::Class;
 use trefoil_s3::repository::{Moment, Repository, Source, TableAt};
+use trefoil_storage::compaction::Unpaced;
+use trefoil_storage::memtable::Memtable;
+use trefoil_storage::received::Slice;
+use trefoil_storage::store::{Cleared, Expected, Refill, Store, token_ranges};
+use uuid::Uuid;
 
 use crate::archive::Archive;
 use crate::clock;
-use crate::foreground::Foreground;
 use crate::features::repair::catch_up::error::SeedError;
+use crate::foreground::Foreground;
 
 /// Memtables are written out when they hold this much together, in bytes.
 const MEMORY_BYTES: u64 = 64 << 20;

@@ -16,22 +16,22 @@ use std::sync::Arc;
 
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use tokio::runtime::Handle;
-use uuid::Uuid;
 use trefoil_backup::objects::Manifest;
+use trefoil_cluster::repair::COPIES_MAX;
 use trefoil_meta::metadata::ClusterState;
 use trefoil_model::cold::ColdSort;
 use trefoil_model::{KeyspaceId, NodeId, Vnode};
-use trefoil_storage::received::told::Told;
-use trefoil_cluster::repair::COPIES_MAX;
-use trefoil_storage::store::Adoption;
 use trefoil_s3::repository::{Repository, Source};
+use trefoil_storage::received::told::Told;
+use trefoil_storage::store::Adoption;
+use uuid::Uuid;
 
-use load::{Defect, Failure, Load};
 use super::compare::ask_received;
 use super::error::SeedError;
 use crate::archive::Archive;
 use crate::cluster::Cluster;
 use crate::replication::off_runtime;
+use load::{Defect, Failure, Load};
 
 /// A source's vnodes are loaded in at most this many batches, because each reads the archived log again.
 const BATCHES_MAX: u64 = 8;

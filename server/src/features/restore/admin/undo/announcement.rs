@@ -11,10 +11,10 @@ use trefoil_proto::v1;
 
 use super::{FEATURE, precondition};
 use crate::admin::commit::commit_everywhere;
-use crate::features::schema::admin::removals::names;
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::features::restore::job::outage::is_left_out;
+use crate::features::schema::admin::removals::names;
 
 /// How long an announcement lasts, and how much of that must be left to commit the next entry, in microseconds.
 const NOTICE_US: i64 = 120_000_000;

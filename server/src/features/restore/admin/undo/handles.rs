@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use crate::cluster::Cluster;
 use crate::features::backup::admin::BackupAdmin;
 use crate::features::diagnosis::admin::questions::Questions;
 use crate::features::events::admin::EventAdmin;
 use crate::features::restore::admin::load_plan::LoadPlanner;
-use crate::cluster::Cluster;
 
 /// The handles through which undos are planned and started.
 pub(crate) struct UndoAdmin {

@@ -17,25 +17,27 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tonic::Code;
-use uuid::Uuid;
-use trefoil_meta::events::aftermath::Aftermath;
-use trefoil_meta::events::removal::{Before, Removal};
-use trefoil_meta::metadata::{ClusterState, Entry, Level, Object, OldTimestamps, RecordedEntry, Refusal, RestoreBegun, Right, UndoOf};
-use trefoil_model::{PartitionKey, PurgeBy, Stamp, TableId};
-use trefoil_cluster::requests::TableView;
 use trefoil_backup::restore::UndoPlan;
 use trefoil_backup::restore::hazards::Recovery;
 use trefoil_backup::restore::overlap::PurgeRisk;
+use trefoil_cluster::requests::TableView;
+use trefoil_meta::events::aftermath::Aftermath;
+use trefoil_meta::events::removal::{Before, Removal};
+use trefoil_meta::metadata::{
+    ClusterState, Entry, Level, Object, OldTimestamps, RecordedEntry, Refusal, RestoreBegun, Right, UndoOf,
+};
+use trefoil_model::{PartitionKey, PurgeBy, Stamp, TableId};
 use trefoil_proto::v1;
+use uuid::Uuid;
 
 use self::restore_entry::{adapt, restore_request, retarget};
 use crate::admin::commit::commit_everywhere;
-use crate::features::schema;
 use crate::auth::Call;
 use crate::clock;
 use crate::coordinate::BlockingLane;
 use crate::features::restore::job::{Plan, invalid};
 use crate::features::restore::undo_comparison::{Order, compare, later_writes, survey};
+use crate::features::schema;
 
 use announcement::{Announcement, as_announced};
 pub(crate) use handles::UndoAdmin;

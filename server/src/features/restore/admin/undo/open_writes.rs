@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tonic::Status;
-use uuid::Uuid;
-use trefoil_model::{PartitionKey, Stamp, TableId};
 use trefoil_backup::restore::overlap::OpenWrites;
+use trefoil_model::{PartitionKey, Stamp, TableId};
 use trefoil_proto::convert::schema as convert;
 use trefoil_proto::v1;
+use uuid::Uuid;
 
 use super::{UndoAdmin, precondition, table_id};
 use crate::clock;

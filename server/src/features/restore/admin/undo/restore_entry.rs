@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use prost::Message;
+use trefoil_backup::restore::adapter::Adaptation;
+use trefoil_convert::removal::removed_to_proto;
 use trefoil_meta::events::removal::Removal;
 use trefoil_meta::metadata::RestoreBegun;
 use trefoil_model::TableId;
-use trefoil_backup::restore::adapter::Adaptation;
-use trefoil_convert::removal::removed_to_proto;
 use trefoil_proto::convert::schema as convert;
 use trefoil_proto::v1;
 use trefoil_proto::v1::restore_request::What;

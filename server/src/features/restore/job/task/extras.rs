@@ -6,13 +6,13 @@
 use std::sync::atomic::Ordering;
 
 use futures_util::{StreamExt, stream};
-use trefoil_model::TableId;
 use trefoil_backup::restore::batches::BatchParts;
 use trefoil_backup::restore::extra_load::ExtraLoad;
 use trefoil_backup::restore::salvage::{ChunkRun, salvage_chunk};
 use trefoil_backup::restore::{Owned, Replay, TableLoad};
-use trefoil_storage::store::Staged;
+use trefoil_model::TableId;
 use trefoil_s3::repository::{Moment, Repository};
+use trefoil_storage::store::Staged;
 
 use super::failure::Failure;
 use super::job::Job;

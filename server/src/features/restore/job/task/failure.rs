@@ -77,8 +77,8 @@ impl From<trefoil_s3::Error> for Failure {
 mod tests {
     use std::path::Path;
 
-    use trefoil_model::Corrupt;
     use trefoil_backup::objects::layout;
+    use trefoil_model::Corrupt;
 
     use super::*;
 

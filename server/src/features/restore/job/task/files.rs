@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use trefoil_model::{Result, Fragment, Instant, Stream, TokenRange, Vnode};
-use trefoil_model::codec::EncodedRow;
 use trefoil_backup::restore::{Extract, Step, TableLoad};
+use trefoil_model::codec::EncodedRow;
+use trefoil_model::{Fragment, Instant, Result, Stream, TokenRange, Vnode};
+use trefoil_s3::repository::{Moment, Repository, TableAt};
 use trefoil_storage::sstable::{FragmentStream, SstableMeta};
 use trefoil_storage::store::Staged;
-use trefoil_s3::repository::{Moment, Repository, TableAt};
 
 use super::budget::LARGE_STEPS;
 use super::job::Job;

@@ -12,14 +12,14 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use trefoil_model::Error;
 use trefoil_backup::objects::StoredFile;
 use trefoil_backup::restore::index_coverage::loaded_index_bytes;
 use trefoil_backup::restore::{BASE_WINDOW_BYTES, BaseBucket, Hydration, HydrationStep, TableLoad, attach_local};
-use trefoil_storage::vfs::Vfs;
+use trefoil_model::Error;
 use trefoil_proto::v1;
 use trefoil_s3::repository::Moment;
 use trefoil_s3::{Limits, ObjectFiles, Whereabouts};
+use trefoil_storage::vfs::Vfs;
 
 use super::budget::LARGE_STEPS;
 use super::extras::Extras;

@@ -12,13 +12,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
-use trefoil_model::{Error, Instant, TableId};
-use trefoil_meta::metadata::ClusterState;
 use trefoil_backup::restore::adapter::Adapter;
 use trefoil_backup::restore::{Checkpoint, CheckpointFile, Owned, Step, TableLoad, chunks_to_replay};
-use trefoil_storage::store::Staged;
+use trefoil_meta::metadata::ClusterState;
+use trefoil_model::{Error, Instant, TableId};
 use trefoil_s3::Limits;
 use trefoil_s3::repository::{Connect, Moment, Repository};
+use trefoil_storage::store::Staged;
 
 use super::extras::Extras;
 use super::failure::{Cause, Failure};

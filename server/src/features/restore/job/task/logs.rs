@@ -7,10 +7,10 @@ use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 use trefoil_backup::archive::CHUNK_BYTES;
 use trefoil_backup::objects::{Piece, PieceHead};
-use trefoil_model::Stamp;
 use trefoil_backup::restore::{PointInTime, Replay, TableLoad, has_records_through, spanned_bytes};
-use trefoil_storage::store::Staged;
+use trefoil_model::Stamp;
 use trefoil_s3::repository::Repository;
+use trefoil_storage::store::Staged;
 
 use super::failure::Failure;
 use super::job::Job;

@@ -45,15 +45,15 @@ use std::thread::JoinHandle;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
-use uuid::Uuid;
 use trefoil_backup::objects::layout;
-use trefoil_model::NodeId;
 use trefoil_backup::restore::{CheckpointFile, OwnedError};
-use trefoil_storage::store::Store;
-use trefoil_storage::vfs::Vfs;
+use trefoil_model::NodeId;
 use trefoil_proto::v1;
 use trefoil_s3::repository::Connect;
 use trefoil_s3::{Limits, Location, ObjectStore, S3};
+use trefoil_storage::store::Store;
+use trefoil_storage::vfs::Vfs;
+use uuid::Uuid;
 
 use crate::foreground::Foreground;
 

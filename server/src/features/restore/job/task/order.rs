@@ -5,16 +5,16 @@ use std::num::NonZeroU64;
 
 use bytes::Bytes;
 use prost::Message;
-use uuid::Uuid;
-use trefoil_meta::metadata::{ClusterState, Removed};
-use trefoil_model::cold::CollectMap;
-use trefoil_model::{NodeId, Stamp, TableId, TokenRange};
 use trefoil_backup::restore::Owned;
 use trefoil_backup::restore::adapter::Adapter;
 use trefoil_backup::restore::salvage::ChunkRun;
 use trefoil_convert::removal::removed_from_proto;
+use trefoil_meta::metadata::{ClusterState, Removed};
+use trefoil_model::cold::CollectMap;
+use trefoil_model::{NodeId, Stamp, TableId, TokenRange};
 use trefoil_proto::v1;
 use trefoil_s3::Location;
+use uuid::Uuid;
 
 use crate::features::restore::job::{location, place};
 

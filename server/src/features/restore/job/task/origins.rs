@@ -9,16 +9,16 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use parking_lot::Mutex;
-use uuid::Uuid;
-use trefoil_model::codec::EncodedRow;
-use trefoil_model::{Fragment, Instant, Stamp, Stream, TableId, TokenRange};
 use trefoil_backup::restore::origins::overlap;
 use trefoil_backup::restore::{CheckpointFile, Owned, TableLoad, resume};
-use trefoil_storage::sstable::FragmentStream;
-use trefoil_storage::store::{Expected, Staged};
+use trefoil_model::codec::EncodedRow;
+use trefoil_model::{Fragment, Instant, Stamp, Stream, TableId, TokenRange};
 use trefoil_proto::v1;
 use trefoil_s3::Limits;
 use trefoil_s3::repository::{Moment, ORIGINS_MAX, Origin, OriginTable, Repository, TableAt};
+use trefoil_storage::sstable::FragmentStream;
+use trefoil_storage::store::{Expected, Staged};
+use uuid::Uuid;
 
 use super::TaskContext;
 use super::failure::Failure;

@@ -8,12 +8,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use uuid::Uuid;
 use trefoil_backup::restore::{Checkpoint, Owned, TableLoad, chunks_to_replay};
-use trefoil_storage::store::Store;
 use trefoil_proto::v1;
 use trefoil_s3::Damage;
 use trefoil_s3::repository::{Moment, Repository};
+use trefoil_storage::store::Store;
+use uuid::Uuid;
 
 use super::failure::Failure;
 use super::files::Files;

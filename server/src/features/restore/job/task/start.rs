@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use parking_lot::Mutex;
-use uuid::Uuid;
-use trefoil_meta::metadata::ClusterState;
 use trefoil_backup::restore::{CheckpointFile, Owned, attach_local, resume};
+use trefoil_meta::metadata::ClusterState;
 use trefoil_proto::v1;
+use uuid::Uuid;
 
 use super::job::Job;
 use super::order::{Order, PlannedLogs, planned_logs};

@@ -5,8 +5,8 @@
 use std::time::Duration;
 
 use trefoil_backup::objects::layout;
-use trefoil_model::Stamp;
 use trefoil_backup::restore::{Checkpoint, Owned};
+use trefoil_model::Stamp;
 use trefoil_s3::{Call, Fault, Faulty, ObjectStore};
 
 use super::*;

@@ -12,19 +12,19 @@ use futures_util::stream::iter;
 use prost::Message;
 use tokio::time::sleep;
 use tonic::{Code, Status};
+use trefoil_certs::now_s;
 use trefoil_meta::metadata::{CertificateChange, ClusterState, Entry, Level, Revocation, RevocationTarget};
 use trefoil_model::NodeId;
 use trefoil_model::cold::ColdSort;
-use trefoil_certs::now_s;
 use trefoil_proto::v1::{self, SeenCertificate};
 
 use crate::admin::commit::{commit_everywhere, latest_state};
 use crate::admin::fan_out::REPORT_TIMEOUT;
 use crate::admin::names::members;
-use crate::features::schema;
-use crate::features::status::admin::availability;
 use crate::auth::Call;
 use crate::cluster::Cluster;
+use crate::features::schema;
+use crate::features::status::admin::availability;
 use crate::net::tls::Tls;
 use crate::net::tls::leases::facts;
 

@@ -3,9 +3,9 @@
 use std::fmt;
 
 use tonic::Status;
+use trefoil_certs::{Description, Holder};
 use trefoil_meta::metadata::{Revocation, RevocationTarget};
 use trefoil_model::NodeId;
-use trefoil_certs::{Description, Holder};
 use trefoil_proto::v1::certificate_name::Name;
 use trefoil_proto::v1::{self, SeenCertificate};
 

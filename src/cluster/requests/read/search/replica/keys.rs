@@ -1,9 +1,9 @@
 //! Nominates keys: from an index, or from the merged rows where its entries are close together and mostly stale.
 
 use bytes::Bytes;
-use trefoil_storage::index::{Candidate, ColumnReader, HEADER, KeyRef, NominateCommand, ShortlistBuilder};
 use trefoil_meta::metadata::Level;
-use trefoil_model::{ClusteringKey, PageEnd, ReadCommand, ReadCost, Error, Result};
+use trefoil_model::{ClusteringKey, Error, PageEnd, ReadCommand, ReadCost, Result};
+use trefoil_storage::index::{Candidate, ColumnReader, HEADER, KeyRef, NominateCommand, ShortlistBuilder};
 use trefoil_storage::store::{Access, Store};
 
 use super::merged::MergedScan;

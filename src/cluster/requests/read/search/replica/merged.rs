@@ -5,8 +5,8 @@
 
 use std::iter::Peekable;
 
-use trefoil_model::{Result, PageEnd, ReadCommand, ReadCost, RowPosition, Token};
 use trefoil_model::codec::entry::view::{EntryView, EntryViews};
+use trefoil_model::{PageEnd, ReadCommand, ReadCost, Result, RowPosition, Token};
 use trefoil_storage::index::{HEADER, KeyRef};
 use trefoil_storage::store::{Access, Store};
 

@@ -7,14 +7,15 @@ mod terms;
 
 use std::sync::Arc;
 
-use trefoil_model::{Result, Direction, Instant, Page, PageEnd, PagePosition, PartitionKey, ReadCommand, ReadCost, Slice, TableId, Target, Token, VnodeBits, fingerprint};
-use trefoil_model::codec::wire::Wire;
-use trefoil_storage::index::{Shortlist, ShortlistBuilder, Test};
 use trefoil_meta::metadata::Level;
+use trefoil_model::codec::wire::Wire;
+use trefoil_model::{
+    Direction, Instant, Page, PageEnd, PagePosition, PartitionKey, ReadCommand, ReadCost, Result, Slice, TableId,
+    Target, Token, VnodeBits, fingerprint,
+};
+use trefoil_storage::index::{Shortlist, ShortlistBuilder, Test};
 use trefoil_storage::store::{Access, Store};
 
-use rows::RowFilter;
-use terms::TermSearch;
 use super::command::{Found, Method, SearchCommand, end_of};
 use super::fetch::FETCH_READS_MAX;
 use super::matcher::Matcher;
@@ -27,6 +28,8 @@ use crate::requests::messages::Reply;
 use crate::requests::replica::admission::{AdmittedRead, Obstacle};
 use crate::requests::replica::serve::Served;
 use crate::requests::roles::LocalReplica;
+use rows::RowFilter;
+use terms::TermSearch;
 
 /// The work limit of one command, in rows. It bounds the time for which a search holds a thread.
 const WORK_ROWS: u32 = 8_192;

@@ -3,10 +3,10 @@
 //! It shows the same rows as an [`crate::coordinator::Assembler`], and counts the same tombstones.
 
 use bytes::Bytes;
-use trefoil_model::{Result, Page, PageEnd, PagePosition, PartitionKey, RowPosition};
 use trefoil_model::codec::entry::view::{EntryView, EntryViews};
 use trefoil_model::codec::row::select::put_selected;
 use trefoil_model::codec::row::values::RowValues;
+use trefoil_model::{Page, PageEnd, PagePosition, PartitionKey, Result, RowPosition};
 
 use super::super::command::SentRow;
 use super::super::matcher::Matcher;

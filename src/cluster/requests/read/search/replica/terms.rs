@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::iter::once;
 
 use bytes::Bytes;
-use trefoil_model::{Result, ReadCommand, ReadCost, Slice, Target};
+use trefoil_model::{ReadCommand, ReadCost, Result, Slice, Target};
 use trefoil_storage::index::{RowKey, ViewKeys, ViewRange, ViewTerms};
 use trefoil_storage::store::{Access, Store, ViewCommand};
 

@@ -21,8 +21,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trefoil_storage::index::{RowKey, ViewRange};
 use trefoil_model::{Instant, PagePosition, ReadCost, RowPosition, Stamp};
+use trefoil_storage::index::{RowKey, ViewRange};
 
 use super::COMMANDS_MAX;
 use crate::coordinator::{FailureReason, PagingState, Resume, Start};

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trefoil_model::codec::wire::Wire;
-use trefoil_storage::index::{RowKey, ViewRange, ViewTerms, base_token};
 use trefoil_meta::metadata::Level;
+use trefoil_model::codec::wire::Wire;
 use trefoil_model::{Instant, NodeId, Target, Token, TokenRange};
+use trefoil_storage::index::{RowKey, ViewRange, ViewTerms, base_token};
 
 use super::ViewRead;
 use crate::coordinator::{FailureReason, Start, Unavailable, bit, indices};

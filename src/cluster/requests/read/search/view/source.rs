@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use trefoil_model::{Result, ClusteringKey, ColumnId, ColumnKind, PartitionKey, Slice, Table, Target, Type, View};
+use trefoil_model::{ClusteringKey, ColumnId, ColumnKind, PartitionKey, Result, Slice, Table, Target, Type, View};
 use trefoil_storage::index::{Predicate, RowKey, ViewKeys};
 
 use crate::requests::read::search::streams::is_in;

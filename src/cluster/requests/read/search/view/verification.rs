@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trefoil_storage::index::RowKey;
 use trefoil_model::{ClusteringKey, Direction, NodeId, PartitionKey, ReadCost, Row, RowPosition, Slice, Target};
+use trefoil_storage::index::RowKey;
 
 use super::ViewRead;
 use super::nominations::Candidate;

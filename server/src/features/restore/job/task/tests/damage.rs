@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use uuid::Uuid;
 use trefoil_backup::objects::{Index, IndexEntry, Manifest, layout};
-use trefoil_model::Stamp;
 use trefoil_backup::restore::hazards::Recovery;
+use trefoil_model::Stamp;
 use trefoil_proto::v1;
 use trefoil_proto::v1::RestoreShareState as State;
 use trefoil_proto::v1::restore_request::{What, When};
 use trefoil_s3::{Memory, ObjectStore};
+use uuid::Uuid;
 
 use super::source::{BACKUP, Rows, Shape, Source};
 use super::target::Target;

@@ -4,15 +4,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use prost::Message;
-use uuid::Uuid;
 use trefoil_backup::objects::layout;
-use trefoil_meta::metadata::{Birth, ClusterState, Entry, Level, Member, birth_at};
-use trefoil_model::{CreateKeyspace, CreateType, DropKeyspace, Field, NodeId, Stamp, Type, UserType, VnodeBits};
 use trefoil_backup::restore::hazards::Recovery;
+use trefoil_meta::metadata::{Birth, ClusterState, Entry, Level, Member, birth_at};
 use trefoil_meta::ring::Zone;
+use trefoil_model::{CreateKeyspace, CreateType, DropKeyspace, Field, NodeId, Stamp, Type, UserType, VnodeBits};
 use trefoil_proto::v1;
 use trefoil_proto::v1::restore_request::{What, When};
 use trefoil_s3::repository::Repository;
+use uuid::Uuid;
 
 use super::THREE;
 use super::source::{BACKUP, Source, changed};

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use trefoil_model::{NodeId, Token, TokenRange};
 use trefoil_backup::restore::{Checkpoint, Owned, Step, TableLoad};
+use trefoil_model::{NodeId, Token, TokenRange};
 use trefoil_proto::v1;
 use trefoil_proto::v1::RestoreShareState as State;
 use trefoil_s3::repository::Repository;

@@ -6,19 +6,23 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use uuid::Uuid;
 use trefoil_backup::objects::{Listed, ListedPart, Manifest, Part, Piece, PieceHead, Scope, StoredFile, layout};
+use trefoil_meta::metadata::{Birth, ClusterState, Entry, Epoch, Member, apply, birth};
+use trefoil_meta::ring::Zone;
 use trefoil_model::codec::{CheckedRecord, RecordKind};
+use trefoil_model::{
+    Cell, CellKind, ClusteringKey, ColumnDefinition, ColumnId, ColumnKind, CreateKeyspace, CreateTable, CreateType,
+    Deletion, Field, Identity, Mutation, MutationName, NodeId, PartitionKey, Row, Stamp, TableId, TableOptions,
+    Timestamp, Type, UserType, VnodeBits,
+};
+use trefoil_s3::repository::Repository;
+use trefoil_s3::{Below, Memory, ObjectStore};
 use trefoil_storage::commitlog::{Position, Since};
 use trefoil_storage::compaction::Unpaced;
-use trefoil_meta::metadata::{Birth, ClusterState, Entry, Epoch, Member, apply, birth};
-use trefoil_model::{Cell, CellKind, ClusteringKey, ColumnDefinition, ColumnId, ColumnKind, CreateKeyspace, CreateTable, CreateType, Deletion, Field, Identity, Mutation, MutationName, NodeId, PartitionKey, Row, Stamp, TableId, TableOptions, Timestamp, Type, UserType, VnodeBits};
-use trefoil_meta::ring::Zone;
 use trefoil_storage::store::{SnapshotScope, Store, StoreOptions};
 use trefoil_storage::vfs::Vfs;
 use trefoil_storage::vfs::memory::MemoryVfs;
-use trefoil_s3::repository::Repository;
-use trefoil_s3::{Below, Memory, ObjectStore};
+use uuid::Uuid;
 
 use super::target::rows_of;
 

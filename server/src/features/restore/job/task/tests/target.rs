@@ -5,15 +5,18 @@ use std::sync::Arc;
 
 use prost::Message;
 use tokio::runtime::Handle;
-use uuid::Uuid;
+use trefoil_meta::metadata::{ClusterState, Entry, RestoreBegun, RestoredTable};
 use trefoil_model::codec::entry::{Trust, read_entry};
 use trefoil_model::codec::varint::Reader;
-use trefoil_meta::metadata::{ClusterState, Entry, RestoreBegun, RestoredTable};
-use trefoil_model::{Direction, Fragment, Identity, NodeId, PageEnd, ReadCommand, Slice, Stamp, TableId, Target as ReadTarget, TokenRange};
-use trefoil_storage::store::{Access, Store, TableSpec};
-use trefoil_storage::vfs::memory::MemoryVfs;
+use trefoil_model::{
+    Direction, Fragment, Identity, NodeId, PageEnd, ReadCommand, Slice, Stamp, TableId, Target as ReadTarget,
+    TokenRange,
+};
 use trefoil_proto::v1;
 use trefoil_s3::{Location, ObjectStore};
+use trefoil_storage::store::{Access, Store, TableSpec};
+use trefoil_storage::vfs::memory::MemoryVfs;
+use uuid::Uuid;
 
 use super::source::{BACKUP, Rows, Shape, Source, TABLE, changed, options};
 use super::{Order, PATIENCE, RestoreTasks, TaskContext, TheOne};
