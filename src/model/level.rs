@@ -23,6 +23,9 @@ impl Level {
     pub const SEVEN: Level = Level(7);
     /// The highest level that this build supports.
     pub const NEWEST: Level = Level::SEVEN;
+    /// The level of the last release, and the lowest at which a node serves. An older cluster is raised to it when its
+    /// nodes start.
+    pub const RELEASED: Level = Level::SIX;
 
     /// The level in a protocol message. The first release sends none, which reads as 0.
     pub fn announced(number: u32) -> Level {
