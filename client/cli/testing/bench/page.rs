@@ -6,6 +6,7 @@
 use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use trefoil_charts::{STYLE as CHART_STYLE, UPLOT, UPLOT_LICENCE};
 
 use super::summary::{Event, Settings, Summary};
 use super::tally::Totals;
@@ -14,16 +15,13 @@ use crate::terminal::output::{self, count};
 /// The start tag of the element that holds the run.
 pub const RUN_ELEMENT: &str = r#"<script type="application/json" id="run">"#;
 
-const LIBRARY: &str = include_str!("../../../third_party/uplot/uPlot.iife.min.js");
-const LIBRARY_LICENCE: &str = include_str!("../../../third_party/uplot/LICENSE");
 const SCRIPT: &str = include_str!("page.js");
-const STYLE: &str = concat!(include_str!("../../../assets/charts.css"), include_str!("page.css"));
+const STYLE: &str = include_str!("page.css");
 
 /// The page of a run, with a comparison if there is an earlier one.
 pub fn render(run: &Summary, earlier: Option<&Summary>) -> String {
     let hash = |script: &str| format!("'sha256-{}'", STANDARD.encode(digest(&SHA256, script.as_bytes())));
-    let policy =
-        format!("default-src 'none'; style-src 'unsafe-inline'; script-src {} {}", hash(LIBRARY), hash(SCRIPT));
+    let policy = format!("default-src 'none'; style-src 'unsafe-inline'; script-src {} {}", hash(UPLOT), hash(SCRIPT));
 
     let started = escape(&run.started);
     let seconds = run.elapsed_ms as f64 / 1e3;
@@ -44,7 +42,7 @@ pub fn render(run: &Summary, earlier: Option<&Summary>) -> String {
 <meta name="viewport" content="width=device-width, initial-scale=1">
 <meta http-equiv="Content-Security-Policy" content="{policy}">
 <title>Trefoil load report, {started}</title>
-<style>{STYLE}</style>
+<style>{CHART_STYLE}{STYLE}</style>
 </head>
 <body>
 <header><h1>Trefoil load report</h1><p>{started}, {seconds:.1} s<br>{load}</p></header>
@@ -59,8 +57,8 @@ in the interval in which it ended, and in the zone of the node that answered it 
 never sent, or were abandoned at the end.</footer>
 {RUN_ELEMENT}{run}</script>
 <script type="application/json" id="earlier">{earlier}</script>
-<!-- uPlot: {LIBRARY_LICENCE} -->
-<script>{LIBRARY}</script>
+<!-- uPlot: {UPLOT_LICENCE} -->
+<script>{UPLOT}</script>
 <script type="module">{SCRIPT}</script>
 </body>
 </html>

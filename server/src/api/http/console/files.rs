@@ -5,44 +5,44 @@ use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{Html, IntoResponse, Response};
 
-/// The name and the text of a file in a directory of the repository.
+/// The name and the text of a file in `server/console`.
 macro_rules! embed {
-    ($directory:literal, $name:literal) => {
-        ($name, include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../", $directory, "/", $name)))
+    ($name:literal) => {
+        ($name, include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/console/", $name)))
     };
 }
 
-const PAGE: (&str, &str) = embed!("server/console", "index.html");
+const PAGE: (&str, &str) = embed!("index.html");
 
 const FILES: &[(&str, &str)] = &[
-    embed!("client/third_party/uplot", "uPlot.iife.min.js"),
-    embed!("client/assets", "charts.css"),
-    embed!("server/console", "console.css"),
-    embed!("server/console", "icon.svg"),
-    embed!("server/console", "activity.js"),
-    embed!("server/console", "api.js"),
-    embed!("server/console", "certificates.js"),
-    embed!("server/console", "changes.js"),
-    embed!("server/console", "charts.js"),
-    embed!("server/console", "clients.js"),
-    embed!("server/console", "dom.js"),
-    embed!("server/console", "explorer.js"),
-    embed!("server/console", "format.js"),
-    embed!("server/console", "history.js"),
-    embed!("server/console", "jobs.js"),
-    embed!("server/console", "links.js"),
-    embed!("server/console", "listing.js"),
-    embed!("server/console", "main.js"),
-    embed!("server/console", "members.js"),
-    embed!("server/console", "nodes.js"),
-    embed!("server/console", "replicas.js"),
-    embed!("server/console", "report.js"),
-    embed!("server/console", "ring.js"),
-    embed!("server/console", "schema.js"),
-    embed!("server/console", "settings.js"),
-    embed!("server/console", "statements.js"),
-    embed!("server/console", "tables.js"),
-    embed!("server/console", "traces.js"),
+    ("uPlot.iife.min.js", trefoil_charts::UPLOT),
+    ("charts.css", trefoil_charts::STYLE),
+    embed!("console.css"),
+    embed!("icon.svg"),
+    embed!("activity.js"),
+    embed!("api.js"),
+    embed!("certificates.js"),
+    embed!("changes.js"),
+    embed!("charts.js"),
+    embed!("clients.js"),
+    embed!("dom.js"),
+    embed!("explorer.js"),
+    embed!("format.js"),
+    embed!("history.js"),
+    embed!("jobs.js"),
+    embed!("links.js"),
+    embed!("listing.js"),
+    embed!("main.js"),
+    embed!("members.js"),
+    embed!("nodes.js"),
+    embed!("replicas.js"),
+    embed!("report.js"),
+    embed!("ring.js"),
+    embed!("schema.js"),
+    embed!("settings.js"),
+    embed!("statements.js"),
+    embed!("tables.js"),
+    embed!("traces.js"),
 ];
 
 pub(super) async fn page() -> Html<&'static str> {
