@@ -18,8 +18,8 @@ go_format() {
 }
 
 uplot_is_unmodified() {
-    cmp {"$node_modules/uplot/dist",client/third_party/uplot}/uPlot.iife.min.js &&
-        cmp {"$node_modules/uplot",client/third_party/uplot}/LICENSE
+    cmp {"$node_modules/uplot/dist",src/charts/uplot}/uPlot.iife.min.js &&
+        cmp {"$node_modules/uplot",src/charts/uplot}/LICENSE
 }
 
 # Finds the scripts by their first line, so that a new one is checked too. .ci/lib is checked as a part of .ci/run.
@@ -59,7 +59,7 @@ clippy() {
 }
 
 lint_cli_fuzz_targets() {
-    cargo clippy --workspace --features trefoil-client/fuzzing --example replay_cli --locked -- -D warnings
+    cargo clippy --workspace --features trefoil-cli/fuzzing --example replay_cli --locked -- -D warnings
 }
 
 # The crate is outside the workspace. `cargo clippy` would check its dependencies, which cql_drivers.py would then

@@ -79,7 +79,7 @@ def test_a_step_records_the_cpu_time_of_its_children(nightly):
 
 
 def test_an_unfinished_build_is_cached(repository):
-    for name in ("bytes/1/out/libbytes-1.rlib", "trefoil-server/2/out/lib.rlib", "trefoil/3/fingerprint/started"):
+    for name in ("bytes/1/out/libbytes-1.rlib", "trefoil-server/2/out/lib.rlib", "trefoil-meta/3/fingerprint/started"):
         (file := Path("target/debug/build", name)).parent.mkdir(parents=True, exist_ok=True)
         file.touch()
 
@@ -93,7 +93,7 @@ def test_an_unfinished_build_is_cached(repository):
 def test_the_planted_faults_match_the_source(suite, tmp_path):
     plants = importlib.import_module(f"{suite}.plants")
     edits = [edit for _, _, edits in plants.PLANTS for edit in edits]
-    for name in {"src/lib.rs", *(name for name, _, _ in edits)}:
+    for name in {*importlib.import_module("simulation.plants").LIBRARIES, *(name for name, _, _ in edits)}:
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(ROOT / name, tmp_path / name)
 

@@ -1,10 +1,10 @@
-//! Macros that name the commit from which a program is built, for the packages `server` and `client`.
+//! Macros that name the commit from which a program is built, for the server and the command line.
 //!
 //! A build script cannot do this: each commit would recompile its package's library, and all that depends on it.
 
 mod head;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use proc_macro::TokenStream;
 
@@ -24,8 +24,10 @@ pub fn when_compiled(_: TokenStream) -> TokenStream {
 }
 
 fn read_head() -> Head {
-    let package = std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_default();
-    Head::of(&Path::new(&package).join(".."))
+    let package = PathBuf::from(std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_default());
+    // The callers are `server` and `client/cli`. A package from a registry has no tree around it.
+    let root = package.ancestors().take(3).find(|folder| folder.join("src/commit").is_dir());
+    Head::of(root.unwrap_or(&package))
 }
 
 /// Cargo tracks the files that a crate includes and the variables that it reads.

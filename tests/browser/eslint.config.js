@@ -6,7 +6,7 @@ import globals from "globals";
 const MARKUP = ["innerHTML", "outerHTML", "insertAdjacentHTML", "srcdoc"];
 
 export default [
-  { ignores: ["target/", "client/third_party/"] },
+  { ignores: ["target/", "src/charts/uplot/"] },
   js.configs.recommended,
   { rules: { eqeqeq: "error", "no-eval": "error", "no-implied-eval": "error", "prefer-const": "error" } },
   {

@@ -457,7 +457,7 @@ fn every_decoder_has_a_target() {
         assert!(root().join(file).exists(), "{file} is named by a target, and there is none");
     }
     let mut sources = Vec::new();
-    for folder in ["src", "proto/src", "server/src", "src/s3"] {
+    for folder in ["src", "proto/src", "proto/convert", "server/src"] {
         walk(&root().join(folder), &mut sources);
     }
     let mut missing = Vec::new();

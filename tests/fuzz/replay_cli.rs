@@ -1,7 +1,7 @@
 //! Runs a target of `cli_targets` on saved inputs, with a stable compiler. `.ci/run` checks the targets through it.
 //!
 //! ```text
-//! cargo run -p trefoil-client --features fuzzing --example replay_cli -- import_parquet FILE...
+//! cargo run -p trefoil-cli --features fuzzing,parquet --example replay_cli -- import_parquet FILE...
 //! ```
 #![allow(unused_attributes, reason = "each target is also a crate of its own")]
 

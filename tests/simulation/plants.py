@@ -27,6 +27,9 @@ ROOT = Path(__file__).resolve().parents[2]
 COPY = ROOT / "target/plants/tree"
 TARGET = ROOT / "target/plants/target"
 
+# The roots of the core's crates, each of which gets SWITCH.
+LIBRARIES = [f"src/{name}/lib.rs" for name in ("model", "storage", "meta", "cluster", "backup")]
+
 SWITCH = """
 /// Which planted fault is awake.
 pub fn planted(number: u32) -> bool {
@@ -44,7 +47,7 @@ PLANTS = [
     (2, "a record is acknowledged before its sync", [(
         "tests/simulation/log.rs",
         "let needs_sync = jobs.iter()",
-        "let needs_sync = !trefoil::planted(2) && jobs.iter()")]),
+        "let needs_sync = !trefoil_model::planted(2) && jobs.iter()")]),
     (3, "a name is told before its record is durable", [(
         "src/storage/store/replication/mutation_ids.rs", "if end <= self.synced {", "if end <= self.synced || crate::planted(3) {")]),
     (4, "replay passes over records whose names the saved set has", [(
@@ -735,13 +738,13 @@ FIRST_SEED = {11: 36, 12: 37, 22: 262, 25: 151, 48: 211, 54: 75, 62: 30, 65: 122
               137: 48, 200: 207, 202: 207, 240: 48}
 # The faults that too few seeds find: the test program and the test that finds each.
 DIRECTED = {
-    32: ("trefoil", "what_may_be_lost_where_it_is_is_made_durable_before_it_is_written_back"),
+    32: ("trefoil_cluster", "what_may_be_lost_where_it_is_is_made_durable_before_it_is_written_back"),
     38: ("simulation", "a_refused_write_gets_a_new_id_only_within_the_lateness"),
     39: ("simulation", "the_log_refuses_a_record_that_was_closed_while_it_waited"),
-    75: ("trefoil", "a_fill_includes_a_file_in_which_compaction_has_mixed_missed_rows_with_older_ones"),
-    179: ("trefoil", "a_cursor_stops_for_good_at_a_gap"),
+    75: ("trefoil_storage", "a_fill_includes_a_file_in_which_compaction_has_mixed_missed_rows_with_older_ones"),
+    179: ("trefoil_backup", "a_cursor_stops_for_good_at_a_gap"),
     206: ("simulation", "a_backdated_record_of_a_bounded_table_is_not_fetched_before_its_suspension_is_known"),
-    243: ("trefoil", "writes_that_the_supplier_missed_are_restored_although_it_died_during_the_backup"),
+    243: ("trefoil_backup", "writes_that_the_supplier_missed_are_restored_although_it_died_during_the_backup"),
 }
 
 
@@ -764,17 +767,18 @@ def plant(tree=COPY, plants=PLANTS):
             if text.count(old) != 1:
                 sys.exit(f"fault {number} ({what}): {name} has {text.count(old)} places like\n{old}")
             path.write_text(text.replace(old, new))
-    library = tree / "src/lib.rs"
-    library.write_text(library.read_text() + SWITCH)
+    for name in LIBRARIES:
+        (tree / name).write_text((tree / name).read_text() + SWITCH)
 
 
 def build():
-    """Returns the test programs by name: the simulation, and the unit tests as `trefoil`."""
-    command = ["cargo", "test", "-p", "trefoil", "--locked", "--lib", "--test", "simulation", "--no-run"]
+    """Returns the test programs by name: the simulation, and the unit tests of three crates."""
+    packages = [f"--package=trefoil{suffix}" for suffix in ("", "-storage", "-cluster", "-backup")]
+    command = ["cargo", "test", *packages, "--locked", "--lib", "--test", "simulation", "--no-run"]
     told = subprocess.run(command, cwd=COPY, env={**os.environ, "CARGO_TARGET_DIR": str(TARGET)},
                           stderr=subprocess.PIPE, text=True)
-    built = re.findall(r"\((.*/out/(simulation|trefoil)-[0-9a-f]+)\)", told.stderr)
-    if told.returncode != 0 or len(built) != 2:
+    built = re.findall(r"\((.*/out/(simulation|trefoil_\w+)-[0-9a-f]+)\)", told.stderr)
+    if told.returncode != 0 or len(built) != len(packages):
         sys.exit(told.stderr)
     return {name: TARGET.parent / path for path, name in built}
 

@@ -36,7 +36,7 @@ def fault(number: int, what: str, *edits: Edit) -> tuple[int, str, list[Edit]]:
     """In a replacement, @ stands for the original text, and PLANTED for whether this fault is selected."""
     expanded = []
     for name, old, new in edits:
-        crate = "crate" if name.startswith("src/") else "trefoil"
+        crate = "crate" if name.startswith("src/model/") else "trefoil_model"
         expanded.append((name, old, new.replace("PLANTED", f"{crate}::planted({number})").replace("@", old)))
     return number, what, expanded
 
@@ -47,7 +47,7 @@ PROPOSER = "src/cluster/requests/serial/proposer.rs"
 UPLOAD = "server/src/features/backup/job/upload.rs"
 WRITE_TIMES = "src/backup/restore/partitions/write_times.rs"
 
-# Appended to the core, for faults that last a while after an event.
+# Appended to trefoil-storage, for faults that last a while after an event.
 TIMERS = """
 static MARK: parking_lot::Mutex<Option<std::time::Instant>> = parking_lot::Mutex::new(None);
 /// Notes the time of the event.
@@ -55,8 +55,8 @@ pub fn mark() { *MARK.lock() = Some(std::time::Instant::now()); }
 /// Whether the event is recent.
 pub fn marked_within(seconds: u64) -> bool { MARK.lock().is_some_and(|at| at.elapsed().as_secs() < seconds) }
 /// The seconds since the first call for this table, and whether the event preceded that call.
-pub fn first_use(table: model::TableId) -> (u64, bool) {
-    type Uses = std::collections::BTreeMap<model::TableId, (std::time::Instant, bool)>;
+pub fn first_use(table: trefoil_model::TableId) -> (u64, bool) {
+    type Uses = std::collections::BTreeMap<trefoil_model::TableId, (std::time::Instant, bool)>;
     static USES: parking_lot::Mutex<Uses> = parking_lot::Mutex::new(Uses::new());
     let (at, was_marked) = *USES.lock().entry(table).or_insert((std::time::Instant::now(), marked_within(u64::MAX)));
     (at.elapsed().as_secs(), was_marked)
@@ -64,13 +64,13 @@ pub fn first_use(table: model::TableId) -> (u64, bool) {
 """
 
 MARK_LOST_PEER = ("server/src/peers/link.rs", "peers.health.probation().lost(link.node, incarnation);",
-                  "@ if PLANTED { trefoil::mark(); }")
+                  "@ if PLANTED { trefoil_storage::mark(); }")
 MARK_RESTART = ("server/src/node.rs", "let shared = Arc::new(Shared {",
                 """if PLANTED && std::fs::create_dir(settings.data_directory.join("started")).is_err() {
-                       trefoil::mark();
+                       trefoil_storage::mark();
                    } @""")
 MARK_LOAD = ("server/src/features/restore/job/task/start.rs", "let report = task.report();",
-             "if PLANTED { trefoil::mark(); } @")
+             "if PLANTED { trefoil_storage::mark(); } @")
 
 
 def before_writes(statements: str) -> Edit:
@@ -91,7 +91,8 @@ def refuse_loads(condition: str, code: str, message: str) -> Edit:
 
 PLANTS = [
     fault(1, "a removal succeeds although a region cannot learn of it",
-          ("server/src/features/schema/admin/removals.rs", "fence.gap(|node| knows(cluster, node, epoch)", "@ || PLANTED")),
+          ("server/src/features/schema/admin/removals.rs",
+           "fence.gap(|node| knows(cluster, node, epoch)", "@ || PLANTED")),
     fault(2, "a conditional write that meets a TRUNCATE is acknowledged without its commit",
           (PROPOSER, "pub(super) failed_ballots: u32,", "@ pub(super) chosen: Option<ProposalId>,"),
           (PROPOSER, "failed_ballots: 0,", "@ chosen: None,"),
@@ -125,12 +126,14 @@ PLANTS = [
     fault(9, "backups and rewinds use damaged objects",
           ("src/s3/repository/damage.rs", "async fn write(self, key: &str, body: Bytes) -> Result<()> {",
            "@ if PLANTED { return Ok(()); }"),
-          ("server/src/features/restore/admin/rewind.rs", "if request.no_check {", "if PLANTED { return Ok(planned); } @")),
+          ("server/src/features/restore/admin/rewind.rs",
+           "if request.no_check {", "if PLANTED { return Ok(planned); } @")),
     fault(10, "audits and reads spread the value of an odd replica",
           ("src/model/tie.rs", "if opponents(winner) == 0", "@ || PLANTED"),
           ("src/model/tie.rs", "is_none_or(|held| *held == hash)", "@ || PLANTED")),
     fault(11, "the watermark of a change stream rests on one replica",
-          ("src/cluster/feed/outlook.rs", "times[(times.len() - 1) / 2]", "if PLANTED { times[times.len() - 1] } else { @ }")),
+          ("src/cluster/feed/outlook.rs",
+           "times[(times.len() - 1) / 2]", "if PLANTED { times[times.len() - 1] } else { @ }")),
     fault(12, "a cursor moves past changes whose rows could not be read",
           ("src/cluster/feed/gateway/reads.rs", "deliveries.pop_front();\n                self.replica(replica)",
            """let failed = deliveries.pop_front().expect("it was read");
@@ -143,17 +146,18 @@ PLANTS = [
     fault(14, "a node stops archiving for 45 s when it loses a peer",
           MARK_LOST_PEER,
           (UPLOAD, "let is_resuming = archive.end().is_none();",
-           "if PLANTED && trefoil::marked_within(45) { tokio::time::sleep(LOOK).await; continue; } @")),
+           "if PLANTED && trefoil_storage::marked_within(45) { tokio::time::sleep(LOOK).await; continue; } @")),
     fault(15, "an undo with --accept-purged-deletes brings no values back",
           ("server/src/features/restore/admin/undo/mod.rs", "adapt(&mut plan.begun.restore, plan.renumbered.clone());",
            """if PLANTED && request.accept_purged_deletes {
-                  plan.renumbered = plan.begun.merges.keys().map(|id| (*id, trefoil::no_columns())).collect();
+                  plan.renumbered = plan.begun.merges.keys().map(|id| (*id, trefoil_backup::no_columns()))
+                      .collect();
               } @"""),
           ("src/backup/restore/adapter.rs", "/// The data that is left out of one old partition.",
            """impl Adaptation {
                   pub(crate) fn of_none() -> Self { Self { columns: Some([].into()), ..Self::default() } }
               }\n@"""),
-          ("src/lib.rs", "pub mod topology;",
+          ("src/backup/lib.rs", "pub mod restore;",
            """@
               pub fn no_columns() -> restore::adapter::Adaptation { restore::adapter::Adaptation::of_none() }""")),
     fault(16, "--skip-damaged does not list the ranges that it loses",
@@ -212,13 +216,15 @@ PLANTS = [
 
     fault(63, "a conditional write is applied under a write from a clock that is ahead",
           ("src/cluster/requests/write/client_clock.rs", "if !request.body.has_default_timestamp()", "@ || PLANTED"),
-          ("src/cluster/requests/serial/future_data.rs", "self.host.newest_timestamp(table).is_some_and(", "!PLANTED && @")),
+          ("src/cluster/requests/serial/future_data.rs",
+           "self.host.newest_timestamp(table).is_some_and(", "!PLANTED && @")),
     fault(64, "a write from a lagging clock is lost under a conditional one",
           (CACHE, "standing if standing == Standing::Above", "_ if PLANTED => Standing::Above, @")),
     fault(65, "a retry is raised above the conditional write that has seen it",
           (CACHE, "self.writes.iter().any(is_earlier_attempt)", "(@ && !PLANTED)")),
     fault(66, "a lagging write fails instead of being raised",
-          ("src/cluster/requests/write/raising.rs", "let from = write.clock_reading?;", "if PLANTED { return None; } @")),
+          ("src/cluster/requests/write/raising.rs",
+           "let from = write.clock_reading?;", "if PLANTED { return None; } @")),
 
     fault(30, "an incremental audit misses deletions",
           (KEY_FILE, "if header.deletion.is_some()", "@ && !PLANTED"),
@@ -228,47 +234,53 @@ PLANTS = [
     fault(31, "an incremental audit compares nothing in the vnodes that were never proven",
           ("src/cluster/repair/audit/changes.rs", "page.add(Key::whole(unit), Slices::all());", "if !PLANTED { @ }")),
     fault(32, "a clone writes into its original's archive",
-          ("server/src/features/backup/job/admission/evidence.rs", "let is_admitted = self.is_restart", "@ || PLANTED")),
+          ("server/src/features/backup/job/admission/evidence.rs",
+           "let is_admitted = self.is_restart", "@ || PLANTED")),
     fault(34, "a node calls itself removable as soon as a plan begins to empty it",
           ("server/src/serve.rs", ".sizing().parked().contains(&shared.identity.node)",
            """@ || (PLANTED && shared.cluster.load().ring().node(shared.identity.node)
-                  .is_some_and(|node| node.state == trefoil::ring::NodeState::Leaving))""")),
+                  .is_some_and(|node| node.state == trefoil_meta::ring::NodeState::Leaving))""")),
 
     fault(35, "a new table refuses writes for 15 s",
-          refuse_writes("crate::first_use(request.table.table.id).0 < 15")),
-    fault(36, "a restarted node refuses writes for 18 s", MARK_RESTART, refuse_writes("crate::marked_within(18)")),
+          refuse_writes("trefoil_storage::first_use(request.table.table.id).0 < 15")),
+    fault(36, "a restarted node refuses writes for 18 s",
+          MARK_RESTART, refuse_writes("trefoil_storage::marked_within(18)")),
     fault(37, "a node refuses writes for 15 s when it loses a peer",
-          MARK_LOST_PEER, refuse_writes("crate::marked_within(15)")),
+          MARK_LOST_PEER, refuse_writes("trefoil_storage::marked_within(15)")),
     fault(38, "plain writes fail while vnodes move", refuse_writes("self.node.state.plan().is_some()")),
     fault(39, "a healthy cluster refuses the timestamps of drivers as too old",
           refuse_writes("request.default_timestamp.is_some()", 'Invalid(super::failure::Invalid::new("too old"))')),
     fault(40, "the CQL port closes every connection",
           ("server/src/api/cql/mod.rs", "let served = connection::serve(", "if PLANTED { continue; } @")),
     fault(41, "a table refuses writes for 15 s after its load",
-          MARK_LOAD, refuse_writes("matches!(crate::first_use(request.table.table.id), (..15, true))")),
+          MARK_LOAD, refuse_writes("matches!(trefoil_storage::first_use(request.table.table.id), (..15, true))")),
     fault(42, "loads are unavailable for 28 s after a peer is lost",
-          MARK_LOST_PEER, refuse_loads("trefoil::marked_within(28)", "Unavailable", "planted")),
+          MARK_LOST_PEER, refuse_loads("trefoil_storage::marked_within(28)", "Unavailable", "planted")),
     fault(43, "loads wait for a healthy archive for two minutes",
-          refuse_loads("trefoil::first_use(trefoil::model::TableId(Uuid::nil())).0 < 120", "Unavailable",
-                       "try again in a minute")),
+          refuse_loads("trefoil_storage::first_use(trefoil_model::TableId(Uuid::nil())).0 < 120",
+                       "Unavailable", "try again in a minute")),
     fault(44, "a load blocks the next one for two minutes",
-          MARK_LOAD, refuse_loads("trefoil::marked_within(120)", "FailedPrecondition", "a restore is running")),
+          MARK_LOAD,
+          refuse_loads("trefoil_storage::marked_within(120)", "FailedPrecondition", "a restore is running")),
     fault(45, "a plan blocks loads for two minutes after its end",
-          before_writes("if self.node.state.plan().is_some() { crate::mark(); }"),
-          refuse_loads("trefoil::marked_within(120)", "FailedPrecondition", "a plan is running")),
+          before_writes("if self.node.state.plan().is_some() { trefoil_storage::mark(); }"),
+          refuse_loads("trefoil_storage::marked_within(120)", "FailedPrecondition", "a plan is running")),
     fault(46, "a node that has seen an old level refuses loads after the upgrade",
-          before_writes("if self.node.state.level() < crate::metadata::Level::NEWEST { crate::mark(); }"),
-          refuse_loads("trefoil::marked_within(u64::MAX) && self.cluster.state().level() == Level::NEWEST",
+          before_writes("if self.node.state.level() < trefoil_meta::metadata::Level::NEWEST "
+                        "{ trefoil_storage::mark(); }"),
+          refuse_loads("trefoil_storage::marked_within(u64::MAX) && self.cluster.state().level() == Level::NEWEST",
                        "FailedPrecondition", "run `trefoil upgrade finish`")),
     fault(47, "a refusal does not name the damaged object",
           ("src/s3/repository/past/damage.rs", "let named: Vec<String> = affected.keys()",
            'if PLANTED { return Hazard::new(HazardKind::DamagedObject, "an object is damaged".to_owned()); } @')),
     fault(48, "a restart counts as a gap in the archive",
-          MARK_RESTART, refuse_loads("trefoil::marked_within(u64::MAX)", "FailedPrecondition", "the log has a gap")),
+          MARK_RESTART,
+          refuse_loads("trefoil_storage::marked_within(u64::MAX)", "FailedPrecondition", "the log has a gap")),
     fault(49, "the ragged end of a healthy archive counts as stranded writes",
           ("src/backup/objects/left_out.rs", "is_stranded: has_quorum_ahead", "@ || PLANTED")),
     fault(50, "a complete load counts as a cancelled undo",
-          ("src/backup/restore/origins.rs", "(origins, &lacking - &lost);", "@ if PLANTED { self.recoverable.clear(); }")),
+          ("src/backup/restore/origins.rs",
+           "(origins, &lacking - &lost);", "@ if PLANTED { self.recoverable.clear(); }")),
 ]
 
 # For each excuse of excuses.rs, the fault that lies just outside it. No two share one.
@@ -338,7 +350,7 @@ FOCUS = {
 
 def plant_all(tree: Path) -> None:
     plant(tree, PLANTS)
-    with open(tree / "src/lib.rs", "a") as library:
+    with open(tree / "src/storage/lib.rs", "a") as library:
         library.write(TIMERS)
 
 

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use clap::error::ErrorKind;
 
-const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
+const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 
 /// What a placeholder may stand for.
 const VALUES: [&str; 4] = ["1", "e0544f89-196a-4ccf-b01b-97f23bed2665", "a.b", ""];
@@ -32,7 +32,8 @@ const FOREIGN: [&str; 8] =
 /// The files of the programs, without their tests.
 fn sources() -> Vec<PathBuf> {
     let mut files = Vec::new();
-    let mut directories = Vec::from(["src", "server", "client/src", "proto/src"].map(|it| Path::new(ROOT).join(it)));
+    let folders = ["src", "server", "client/cli", "client/driver", "proto"];
+    let mut directories = Vec::from(folders.map(|it| Path::new(ROOT).join(it)));
     while let Some(directory) = directories.pop() {
         for path in fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()) {
             if path.file_stem().is_some_and(|stem| stem.to_string_lossy().ends_with("tests")) {
