@@ -220,5 +220,5 @@ impl Nodes {
 
 /// CREATE KEYSPACE `name`.
 pub fn keyspace(name: &str) -> Entry {
-    Entry::CreateKeyspace(CreateKeyspace { name: name.into(), replication: BTreeMap::new(), if_not_exists: false })
+    Entry::from(CreateKeyspace { name: name.into(), replication: BTreeMap::new(), if_not_exists: false })
 }

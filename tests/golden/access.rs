@@ -22,10 +22,7 @@ pub fn entries() -> Vec<(&'static str, Entry)> {
     let (serial, at_s) = (|| RevocationTarget::Serial { serial: "4d2".into() }, 1_700_000_001);
     let drop = CertificateChange::DropRole { role: "probe".into(), if_exists: true, at_s };
     vec![
-        (
-            "role-create-login",
-            role("group", RoleAction::CreateWithLogin { password, if_not_exists: true, login: false }),
-        ),
+        ("role-create-login", role("group", RoleAction::Create { password, if_not_exists: true, login: Some(false) })),
         ("role-set-login", role("app", RoleAction::SetLogin(true))),
         ("role-grant-role", role("app", RoleAction::GrantRole("group".into()))),
         ("role-grant-permits", role("group", RoleAction::GrantPermits(Permission::PARTS.map(permit).into()))),

@@ -44,7 +44,7 @@ fn create(id: u128, name: &str) -> Entry {
 
 fn keep(name: &str, kept_s: u32) -> Entry {
     let alter = AlterTable { keyspace: "shop".into(), name: name.into(), ..AlterTable::default() };
-    Entry::AlterTableWith { alter, inert: option(kept_s) }
+    Entry::AlterTable { alter, inert: option(kept_s) }
 }
 
 #[test]

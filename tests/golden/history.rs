@@ -49,7 +49,7 @@ pub fn kept_entries() -> Vec<(&'static str, Entry)> {
 
     vec![
         ("recorded-truncate", RecordedEntry::of_statement(truncate, &state, AT)),
-        ("recorded-undo", RecordedEntry::of_undo(Entry::RestoreBegun(begun), undo, &state, AT)),
+        ("recorded-undo", RecordedEntry::of_undo(Entry::from(begun), undo, &state, AT)),
         ("partitions-rewound", Entry::History(HistoryChange::PartitionsRewound { at: AT, table: table(2), to })),
         ("lost", lost(LossCause::OldDirectory { node: NodeId(1), last_heard: Some(Stamp(AT.0 - 1)) })),
         ("losses-accepted", Entry::History(HistoryChange::LossesAccepted { times: [AT].into() })),
@@ -92,7 +92,7 @@ fn a_state_with_a_history_is_kept() {
     for entry in [
         Entry::RewindBegun { rewind: rewind.clone(), plan: Bytes::new() },
         Entry::Restored(rewind.id),
-        Entry::CreateKeyspace(gone),
+        Entry::from(gone),
         Entry::DropKeyspace(DropKeyspace { name: "gone".into(), if_exists: false }),
         lost(LossCause::Rebuild),
         lost(LossCause::Region { name: "eu".into() }),

@@ -43,7 +43,7 @@ fn dropped_columns_are_kept() {
     let (keyspace, name) = ("shop".to_owned(), "shelves".to_owned());
     let drop = vec!["s".into(), "v".into()];
     let alter =
-        Entry::AlterTable(AlterTable { keyspace: keyspace.clone(), name: name.clone(), drop, ..AlterTable::default() });
+        Entry::from(AlterTable { keyspace: keyspace.clone(), name: name.clone(), drop, ..AlterTable::default() });
     let table = CreateTable { keyspace, name, columns, options: TableOptions::default(), if_not_exists: false };
     let second = ClusterState::decode(kept("v2/cluster-state-level", &[])).expect("a state");
     let second = after(&second, &Entry::CreateTable { id: TABLE, table });

@@ -16,7 +16,7 @@ fn role(name: &str, action: RoleAction) -> Entry {
 }
 
 fn create(name: &str) -> Entry {
-    role(name, RoleAction::Create { password: None, if_not_exists: false })
+    role(name, RoleAction::Create { password: None, if_not_exists: false, login: None })
 }
 
 fn reading() -> Vec<Grant> {
@@ -52,7 +52,7 @@ fn common(level: Level) -> ClusterState {
         options: TableOptions::default(),
         if_not_exists: false,
     };
-    let schema = [Entry::CreateKeyspace(keyspace), Entry::CreateTable { id: TableId(Uuid::from_u128(5)), table }];
+    let schema = [Entry::from(keyspace), Entry::CreateTable { id: TableId(Uuid::from_u128(5)), table }];
     let grants =
         [RoleAction::Grant, RoleAction::Revoke, RoleAction::Grant].map(|action| role("app", action(reading())));
     after(&born(level), schema.into_iter().chain([create("app")]).chain(grants))

@@ -120,9 +120,9 @@ fn entries() -> [(&'static str, Entry); 15] {
     let drop_table = DropTable { keyspace: "shop".into(), name: "orders".into(), if_exists: false };
     [
         ("metadata-node-started", Entry::NodeStarted(NodeId(2))),
-        ("metadata-create-keyspace", Entry::CreateKeyspace(create_keyspace)),
+        ("metadata-create-keyspace", Entry::from(create_keyspace)),
         ("metadata-create-table", table(0x0190_0000_0000_7000_8000_0000_0000_00a1, "orders")),
-        ("metadata-alter-table", Entry::AlterTable(alter_table())),
+        ("metadata-alter-table", Entry::from(alter_table())),
         ("metadata-truncate-table", Entry::TruncateTable { id, table: truncate }),
         ("metadata-create-type", Entry::CreateType(CreateType { definition: address(), if_not_exists: false })),
         ("metadata-alter-type", Entry::AlterType(alter_type())),
@@ -137,7 +137,7 @@ fn entries() -> [(&'static str, Entry); 15] {
             "metadata-compared",
             Entry::Compared { keyspace: KeyspaceId(3), vnodes: [(Vnode(0), 2), (Vnode(7), 301)].into() },
         ),
-        ("metadata-restore-begun", Entry::RestoreBegun(restore())),
+        ("metadata-restore-begun", Entry::from(restore())),
         ("metadata-restored", Entry::Restored(RESTORE)),
         ("metadata-restore-given-up", Entry::RestoreGivenUp(RESTORE)),
     ]
@@ -251,7 +251,7 @@ fn a_state_with_compared_vnodes_is_kept() {
 /// And one with a restore under way.
 #[test]
 fn a_state_under_restore_is_kept() {
-    let state = after(&newborn(), 3, &Entry::RestoreBegun(restore()));
+    let state = after(&newborn(), 3, &Entry::from(restore()));
     let kept = golden("cluster-state-restore", &state.encode());
     assert_eq!(ClusterState::decode(kept).expect("a state"), state);
 }
@@ -261,7 +261,7 @@ fn a_state_under_restore_is_kept() {
 fn a_state_with_a_catch_up_is_kept() {
     let entry = Entry::task_restored(RESTORE, NodeId(1));
     assert_eq!(Entry::decode(golden("metadata-task-restored", &entry.encode())).expect("an entry"), entry);
-    let mut state = after(&after(&newborn(), 3, &Entry::RestoreBegun(restore())), 4, &entry);
+    let mut state = after(&after(&newborn(), 3, &Entry::from(restore())), 4, &entry);
     for node in [2, 4] {
         state = after(&state, 3 + u64::from(node), &Entry::task_restored(RESTORE, NodeId(node)));
     }

@@ -42,7 +42,7 @@ fn changes_of_purge_rules_are_kept() {
     let mut pending = after(&second, &Entry::LevelRaised(Level::THREE));
     for (name, entry) in [
         ("v3/metadata-create-table-deletion-time", Entry::CreateTable { id: TABLE, table }),
-        ("v3/metadata-alter-table-purge-rule", Entry::AlterTable(alter)),
+        ("v3/metadata-alter-table-purge-rule", Entry::from(alter)),
     ] {
         assert_eq!(Entry::decode(golden(name, &entry.encode())).expect("an entry"), entry, "{name}");
         pending = after(&pending, &entry);

@@ -21,8 +21,8 @@ fn roles_are_kept() {
     grants.extend(Right::ALL.map(|right| Grant { right, scope: Scope::Everything }));
     let admin = Grant { right: Right::Admin, scope: Scope::Everything };
     let changes = [
-        ("create", "app", RoleAction::Create { password: hash(1), if_not_exists: false }),
-        ("create-without-password", "probe", RoleAction::Create { password: None, if_not_exists: true }),
+        ("create", "app", RoleAction::Create { password: hash(1), if_not_exists: false, login: None }),
+        ("create-without-password", "probe", RoleAction::Create { password: None, if_not_exists: true, login: None }),
         ("set-password", "app", RoleAction::SetPassword(hash(2))),
         ("grant", "app", RoleAction::Grant(grants)),
         ("revoke", "app", RoleAction::Revoke(vec![admin])),

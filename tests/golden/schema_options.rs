@@ -56,14 +56,14 @@ fn entries() -> [(&'static str, Entry); 8] {
     let keyspace_options = [("archive".into(), scalar("durable_writes", "true"))].into();
     let inert = map("tablets", "enabled", "false");
     [
-        ("create-keyspace-options", Entry::CreateKeyspaceWith { keyspace, inert: scalar("durable_writes", "false") }),
+        ("create-keyspace-options", Entry::CreateKeyspace { keyspace, inert: scalar("durable_writes", "false") }),
         ("alter-keyspace", Entry::AlterKeyspace { name: "shop".into(), inert, if_exists: true }),
         ("create-table-options", table()),
-        ("alter-table-options", Entry::AlterTableWith { alter, inert: scalar("gc_grace_seconds", "60") }),
+        ("alter-table-options", Entry::AlterTable { alter, inert: scalar("gc_grace_seconds", "60") }),
         ("create-index", index(None, IndexKind::Local, &[])),
         ("create-index-sai", index(Some("by_name"), IndexKind::StorageAttached, &[("ascii", "true")])),
         ("drop-index", Entry::DropIndex(drop)),
-        ("restore-begun-options", Entry::RestoreBegunWith { begun, keyspace_options }),
+        ("restore-begun-options", Entry::RestoreBegun { begun, keyspace_options }),
     ]
 }
 
@@ -84,7 +84,7 @@ fn entries_with_options_and_indexes_and_their_state_are_kept() {
 #[test]
 fn a_factor_that_was_asked_for_is_kept() {
     let keyspace = CreateKeyspace { name: "shop".into(), replication: [("us".into(), 1)].into(), if_not_exists: false };
-    let entry = Entry::CreateKeyspaceWith { keyspace, inert: map("asked_replication", "us", "3") };
+    let entry = Entry::CreateKeyspace { keyspace, inert: map("asked_replication", "us", "3") };
     let entry = Entry::decode(golden("v7/metadata-create-keyspace-asked", &entry.encode())).expect("an entry");
 
     let one_zone = ClusterState::decode(kept("v7/cluster-state-witness", &[])).expect("a state");

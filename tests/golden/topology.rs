@@ -60,7 +60,7 @@ fn the_entries_and_the_states_keep_their_bytes() {
         state.add_node(zone, "spare:1".into(), "spare:2".into());
     }
     let keyspace = CreateKeyspace { name: "ks".into(), replication: BTreeMap::new(), if_not_exists: false };
-    state = after(&state, &Entry::CreateKeyspace(keyspace));
+    state = after(&state, &Entry::from(keyspace));
     state = after(&state, &Entry::Voters(Voters::settled([NodeId(1)].into())));
     let vnodes = |count: u32, placement: u64| (0..count).map(|vnode| (Vnode(vnode), placement)).collect();
     let advance = |phase, count, placement| TopologyChange::Advance { phase, vnodes: vnodes(count, placement) };

@@ -44,7 +44,7 @@ fn an_undo_is_kept_and_no_prefix_of_its_entry_is_one() {
         options: TableOptions::default(),
         if_not_exists: false,
     };
-    let action = RoleAction::Create { password: None, if_not_exists: false };
+    let action = RoleAction::Create { password: None, if_not_exists: false, login: None };
     let entries = [
         Entry::LevelRaised(Level::THREE),
         Entry::CreateTable { id: TABLE, table },

@@ -65,12 +65,7 @@ impl Sim {
             set.lateness_s = Some(lateness_s);
             self.count(if lateness_s > options.lateness_s { "lateness raised" } else { "lateness lowered" });
         }
-        self.propose(&Entry::AlterTable(AlterTable {
-            keyspace,
-            name: known.name.clone(),
-            set,
-            ..AlterTable::default()
-        }));
+        self.propose(&Entry::from(AlterTable { keyspace, name: known.name.clone(), set, ..AlterTable::default() }));
     }
 
     /// A coordinator has given an ID to a mutation that it does not take for backdated.

@@ -83,7 +83,7 @@ impl Sim {
             ..AlterTable::default()
         };
         self.count("columns added");
-        self.propose(&Entry::AlterTable(alter));
+        self.propose(&Entry::from(alter));
     }
 }
 

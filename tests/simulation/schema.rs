@@ -61,7 +61,7 @@ impl Schema {
     pub fn create(state: &mut ClusterState, region: &str, timestamps: Timestamps) -> Schema {
         for (name, replication) in [("whole", BTreeMap::new()), ("two", BTreeMap::from([(region.to_owned(), 2)]))] {
             let create = CreateKeyspace { name: name.to_owned(), replication, if_not_exists: false };
-            *state = applied(state, &Entry::CreateKeyspace(create)).0;
+            *state = applied(state, &Entry::from(create)).0;
         }
         let mut tables = Vec::new();
         for (number, (keyspace, durability, lateness_s, value)) in (1..).zip(TABLES) {

@@ -117,7 +117,7 @@ fn with_role(level: Level) -> ClusterState {
     };
     let entries = [
         Entry::LevelRaised(level),
-        role_change(RoleAction::Create { password: None, if_not_exists: false }),
+        role_change(RoleAction::Create { password: None, if_not_exists: false, login: None }),
         role_change(RoleAction::Grant((0..9_997).map(on_bucket).collect())),
     ];
     entries.iter().fold(state(), |state, entry| apply(&state, state.epoch(), entry).0)
@@ -137,7 +137,7 @@ fn a_dry_run_finds_the_first_creation_whose_grants_fail() {
 
 #[test]
 fn a_restore_names_the_role_whose_hash_needs_level_4() {
-    let create = |password| [role_change(RoleAction::Create { password, if_not_exists: false })];
+    let create = |password| [role_change(RoleAction::Create { password, if_not_exists: false, login: None })];
     service::check_hashes(&state(), &create(None)).unwrap();
 
     let imported = create(PasswordHash::bcrypt(10, [1; 16], [2; 23]));

@@ -180,7 +180,7 @@ mod tests {
             if_not_exists: false,
         };
         let epoch = Epoch { generation: 0, index: 2 };
-        let (state, verdict) = apply(&birth(&seed).unwrap(), epoch, &Entry::CreateKeyspace(keyspace));
+        let (state, verdict) = apply(&birth(&seed).unwrap(), epoch, &Entry::from(keyspace));
         verdict.unwrap();
         state
     }

@@ -112,7 +112,7 @@ async fn cluster_with(
 }
 
 fn keyspace() -> Entry {
-    Entry::CreateKeyspace(CreateKeyspace { name: "ks".into(), replication: BTreeMap::new(), if_not_exists: false })
+    Entry::from(CreateKeyspace { name: "ks".into(), replication: BTreeMap::new(), if_not_exists: false })
 }
 
 fn table() -> Entry {

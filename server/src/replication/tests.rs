@@ -176,7 +176,7 @@ fn cluster(entries: &[Entry]) -> ClusterState {
 }
 
 fn create() -> Entry {
-    Entry::CreateKeyspace(CreateKeyspace { name: "ks".into(), replication: BTreeMap::new(), if_not_exists: false })
+    Entry::from(CreateKeyspace { name: "ks".into(), replication: BTreeMap::new(), if_not_exists: false })
 }
 
 /// The one who waited for the first record is gone: what becomes of it is not taken for what becomes of the second.

@@ -47,7 +47,7 @@ fn cluster(level: Level, regions: &[&str], keyspaces: &[(&str, Option<&str>)]) -
     keyspaces.iter().fold(birth_at(&birth, level).unwrap(), |state, (name, region)| {
         let replication = region.iter().map(|region| ((*region).to_owned(), 3)).collect();
         let keyspace = CreateKeyspace { name: (*name).to_owned(), replication, if_not_exists: false };
-        applied(&state, &Entry::CreateKeyspace(keyspace))
+        applied(&state, &Entry::from(keyspace))
     })
 }
 

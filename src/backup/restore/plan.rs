@@ -281,7 +281,7 @@ mod tests {
         store_asked(&mut inert, &[("us".to_owned(), 3)].into());
         let replication = [("us".to_owned(), 1)].into();
         let keyspace = CreateKeyspace { name: "k".into(), replication, if_not_exists: false };
-        let entry = Entry::CreateKeyspaceWith { keyspace, inert };
+        let entry = Entry::CreateKeyspace { keyspace, inert };
         let (source, verdict) = apply(&cluster("us", &["a"]), Epoch { generation: 0, index: 9 }, &entry);
         verdict.unwrap();
         let keyspaces = source.keyspaces().cloned().collect();

@@ -74,10 +74,7 @@ impl Service<'_> {
             // If someone creates the role first, the whole entry is refused.
             let password = role.password().cloned();
             let if_not_exists = false;
-            let action = match role.login() {
-                Some(login) => RoleAction::CreateWithLogin { password, if_not_exists, login },
-                None => RoleAction::Create { password, if_not_exists },
-            };
+            let action = RoleAction::Create { password, if_not_exists, login: role.login() };
             changes.entries.push(change(name, action));
             changes.roles.push(name.to_owned());
             return;

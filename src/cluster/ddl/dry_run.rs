@@ -112,7 +112,7 @@ impl Run<'_> {
         let state = &self.found.state;
         if state.keyspace_named(name).is_none() && self.has_failed(name, "") {
             let keyspace = CreateKeyspace { name: name.to_owned(), replication: BTreeMap::new(), if_not_exists: true };
-            self.found.state = apply(state, state.epoch(), &Entry::CreateKeyspace(keyspace)).0;
+            self.found.state = apply(state, state.epoch(), &Entry::from(keyspace)).0;
         }
     }
 

@@ -44,7 +44,7 @@ impl Plan {
     /// The options of `item`, whose plan this is, that are stored without effect.
     pub fn inert_options(&self, item: &Item) -> Vec<String> {
         let has_grace_effect = match (&item.statement, &self.entry) {
-            (Statement::AlterTable { alter: asked, .. }, Some(Entry::AlterTableWith { alter, .. })) => {
+            (Statement::AlterTable { alter: asked, .. }, Some(Entry::AlterTable { alter, .. })) => {
                 alter.set.lateness_s != asked.set.lateness_s
             }
             _ => false,
@@ -136,7 +136,7 @@ pub fn plan(statement: &Statement, state: &ClusterState, regions: &RegionMap, id
 fn table_option<'a>(entry: &'a Entry, name: &str) -> Option<&'a InertValue> {
     match entry {
         Entry::CreateTable { table, .. } => table.options.inert.get(name),
-        Entry::AlterTableWith { inert, .. } => inert.get(name),
+        Entry::AlterTable { inert, .. } => inert.get(name),
         _ => None,
     }
 }
@@ -144,16 +144,16 @@ fn table_option<'a>(entry: &'a Entry, name: &str) -> Option<&'a InertValue> {
 /// The entry of a plain statement. A new or truncated table gets the ID `id`.
 pub fn entry(statement: DdlStatement, id: TableId) -> Entry {
     match statement {
-        DdlStatement::CreateKeyspace(create) => Entry::CreateKeyspace(create),
+        DdlStatement::CreateKeyspace(create) => Entry::from(create),
         DdlStatement::DropKeyspace(drop) => Entry::DropKeyspace(drop),
         DdlStatement::CreateTable(table) => Entry::CreateTable { id, table },
         DdlStatement::DropTable(drop) => Entry::DropTable(drop),
         DdlStatement::AlterTable(mut alter) => match alter.set.changes_kept_s.take() {
             Some(kept_s) => {
                 let inert = [(CHANGES_KEPT.to_owned(), InertValue::Scalar(kept_s.to_string()))].into();
-                Entry::AlterTableWith { alter, inert }
+                Entry::AlterTable { alter, inert }
             }
-            None => Entry::AlterTable(alter),
+            None => Entry::from(alter),
         },
         DdlStatement::TruncateTable(table) => Entry::TruncateTable { id, table },
         DdlStatement::CreateType(create) => Entry::CreateType(create),
@@ -167,7 +167,7 @@ fn feature(entry: &Entry) -> String {
     let inert = match entry {
         _ if table_option(entry, SPACE_GOAL).is_some() => return SPACE_GOAL.to_owned(),
         _ if table_option(entry, CHANGES_KEPT).is_some() => return CHANGES_KEPT.to_owned(),
-        Entry::AlterTable(alter) | Entry::AlterTableWith { alter, .. } if alter.set.affects_purging() => {
+        Entry::AlterTable { alter, .. } if alter.set.affects_purging() => {
             return "changing lateness, timestamps or purge_by".to_owned();
         }
         Entry::CreateTable { table, .. } if table.options.purge_by == PurgeBy::DeletionTime => {
@@ -177,9 +177,9 @@ fn feature(entry: &Entry) -> String {
             return "timestamps = 'any'".to_owned();
         }
         Entry::CreateTable { table, .. } => &table.options.inert,
-        Entry::CreateKeyspaceWith { inert, .. }
-        | Entry::AlterKeyspace { inert, .. }
-        | Entry::AlterTableWith { inert, .. } => inert,
+        Entry::CreateKeyspace { inert, .. } | Entry::AlterKeyspace { inert, .. } | Entry::AlterTable { inert, .. } => {
+            inert
+        }
         Entry::View(_) => return "materialized views".to_owned(),
         _ => return "declared indexes".to_owned(),
     };
@@ -203,11 +203,7 @@ fn create_keyspace(
     }
 
     let keyspace = CreateKeyspace { name: resolver.keyspace.to_owned(), replication: factors, if_not_exists };
-    let entry = match inert.is_empty() {
-        true => Entry::CreateKeyspace(keyspace),
-        false => Entry::CreateKeyspaceWith { keyspace, inert },
-    };
-    Ok(Plan { notice, ..entry.into() })
+    Ok(Plan { notice, ..Entry::CreateKeyspace { keyspace, inert }.into() })
 }
 
 fn alter_keyspace(
@@ -282,10 +278,7 @@ fn alter_table(state: &ClusterState, mut alter: AlterTable, inert: &InertOptions
 
     let grace_s = gc_grace_s(inert).filter(|_| alter.set.lateness_s.is_none() && state.level() >= Level::THREE);
     let notice = grace_s.and_then(|grace_s| set_lateness(state, &mut alter, grace_s));
-    match inert.is_empty() {
-        true => Entry::AlterTable(alter).into(),
-        false => Plan { notice, ..Entry::AlterTableWith { alter, inert: inert.clone() }.into() },
-    }
+    Plan { notice, ..Entry::AlterTable { alter, inert: inert.clone() }.into() }
 }
 
 /// Sets the lateness from `gc_grace_seconds`. Returns a notice if the effect differs from Cassandra's.

@@ -236,7 +236,7 @@ fn a_restore_keeps_options_and_renames_an_index_whose_name_is_taken() {
         let keyspaces = vec![("k".into(), BTreeMap::new())];
         let begun = RestoreBegun { restore: Uuid::max(), plan: Default::default(), keyspaces, types, tables };
         let inert = source.keyspace_options(source.keyspace_named("k").unwrap().id).unwrap().clone();
-        Entry::RestoreBegunWith { begun, keyspace_options: [("k".into(), inert)].into() }
+        Entry::RestoreBegun { begun, keyspace_options: [("k".into(), inert)].into() }
     };
     let beside = shown(&apply(&source, source.epoch(), &restore("copy")).0);
     assert!(beside.contains("INDEX by_v_1 ON k.copy (v)") && beside.contains("INDEX by_v ON k.t (v)"), "{beside}");
@@ -453,7 +453,7 @@ fn keys_and_names_that_older_builds_refuse_need_level_3() {
         let tables = vec![RestoredTable { keyspace: "k".into(), table: copy, next_column: 9 }];
         let types = from.types().map(|known| (**known).clone()).collect();
         let keyspaces = vec![("k".into(), BTreeMap::new())];
-        Entry::RestoreBegun(RestoreBegun { restore: Uuid::max(), plan: Default::default(), keyspaces, types, tables })
+        Entry::from(RestoreBegun { restore: Uuid::max(), plan: Default::default(), keyspaces, types, tables })
     };
     for (text, restored) in [
         ("CREATE TABLE k.u (p decimal PRIMARY KEY)", Some("k.u")),

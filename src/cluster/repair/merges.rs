@@ -215,7 +215,7 @@ mod tests {
             if_not_exists: false,
         };
         let entries = [
-            Entry::CreateKeyspace(CreateKeyspace { name: "ks".into(), replication: [].into(), if_not_exists: false }),
+            Entry::from(CreateKeyspace { name: "ks".into(), replication: [].into(), if_not_exists: false }),
             Entry::CreateTable { id: TABLE, table },
             Entry::PurgeSuspended { table: TABLE, until: Stamp(UNTIL) },
         ];

@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use trefoil_model::NodeId;
 use trefoil_model::cold::CollectMap;
-use trefoil_model::{InertOptions, NodeId};
 
 use super::entry::{Birth, Entry, Member};
 use super::loads::outage;
@@ -130,23 +130,20 @@ pub fn apply(state: &ClusterState, epoch: Epoch, entry: &Entry) -> (ClusterState
 /// Applies the entry itself, without updating derived state.
 fn apply_alone(next: &mut ClusterState, entry: &Entry) -> Verdict {
     match entry {
-        Entry::CreateKeyspace(ask) => next.edit_schema().create_keyspace(ask),
+        Entry::CreateKeyspace { keyspace, inert } => next.edit_schema().create_keyspace(keyspace, inert),
         Entry::DropKeyspace(ask) => next.edit_schema().drop_keyspace(ask),
         Entry::CreateTable { id, table } => next.edit_schema().create_table(*id, table),
         Entry::CreatedBy { role, creation } => super::roles::creator::create(next, role, creation),
         Entry::DropTable(ask) => next.edit_schema().drop_table(ask),
-        Entry::AlterTable(ask) => next.edit_schema().alter_table(ask, &InertOptions::new()),
+        Entry::AlterTable { alter, inert } => next.edit_schema().alter_table(alter, inert),
         Entry::TruncateTable { id, table } => next.edit_schema().truncate_table(*id, table),
         Entry::CreateType(ask) => next.edit_schema().create_type(ask),
         Entry::AlterType(ask) => next.edit_schema().alter_type(ask),
         Entry::DropType(ask) => next.edit_schema().drop_type(ask),
-        Entry::RestoreBegun(begun) => next.begin_restore(begun),
-        Entry::CreateKeyspaceWith { keyspace, inert } => next.edit_schema().create_keyspace_with(keyspace, inert),
+        Entry::RestoreBegun { begun, keyspace_options } => next.begin_restore(begun, keyspace_options),
         Entry::AlterKeyspace { name, inert, if_exists } => next.edit_schema().alter_keyspace(name, inert, *if_exists),
-        Entry::AlterTableWith { alter, inert } => next.edit_schema().alter_table(alter, inert),
         Entry::CreateIndex(ask) => next.edit_schema().create_index(ask),
         Entry::DropIndex(ask) => next.edit_schema().drop_index(ask),
-        Entry::RestoreBegunWith { begun, keyspace_options } => next.begin_restore_with(begun, keyspace_options),
         Entry::UndoBegun(undo) => next.begin_undo(undo),
         Entry::UndoAnnounced(notices) => Ok(super::loads::undo_notice::announce(next, notices)),
         Entry::RewindBegun { rewind, plan } => next.begin_rewind(rewind, plan),

@@ -17,6 +17,8 @@
 //!            80 generation
 //! ```
 //!
+//! Kinds 1, 5 and 10 are the forms of kinds 13, 15 and 52 without options.
+//!
 //! An entry carries everything that its effect depends on, including random IDs, so that applying it is a pure
 //! function.
 
@@ -61,7 +63,12 @@ const FORMAT_VERSION: u8 = 1;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Entry {
     /// CREATE KEYSPACE
-    CreateKeyspace(CreateKeyspace),
+    CreateKeyspace {
+        /// The keyspace.
+        keyspace: CreateKeyspace,
+        /// Its inert options.
+        inert: InertOptions,
+    },
     /// DROP KEYSPACE, with its tables.
     DropKeyspace(DropKeyspace),
     /// CREATE TABLE
@@ -74,7 +81,12 @@ pub enum Entry {
     /// DROP TABLE
     DropTable(DropTable),
     /// ALTER TABLE
-    AlterTable(AlterTable),
+    AlterTable {
+        /// The change, without the inert options.
+        alter: AlterTable,
+        /// The inert options to set; others are kept.
+        inert: InertOptions,
+    },
     /// TRUNCATE
     TruncateTable {
         /// The table's new ID, chosen at random by the proposer.
@@ -89,13 +101,11 @@ pub enum Entry {
     /// DROP TYPE
     DropType(DropType),
     /// A restore begins. Its tables are created, but stay closed to requests until they are loaded.
-    RestoreBegun(RestoreBegun),
-    /// CREATE KEYSPACE with inert options.
-    CreateKeyspaceWith {
-        /// The keyspace.
-        keyspace: CreateKeyspace,
-        /// The inert options.
-        inert: InertOptions,
+    RestoreBegun {
+        /// The restore.
+        begun: RestoreBegun,
+        /// The inert options of the keyspaces that it creates, by name.
+        keyspace_options: BTreeMap<String, InertOptions>,
     },
     /// The options of an ALTER KEYSPACE. A change of the replication is a plan.
     AlterKeyspace {
@@ -106,24 +116,10 @@ pub enum Entry {
         /// Do nothing if the keyspace does not exist.
         if_exists: bool,
     },
-    /// ALTER TABLE with inert options.
-    AlterTableWith {
-        /// The rest of the change.
-        alter: AlterTable,
-        /// The options to set; others are kept.
-        inert: InertOptions,
-    },
     /// CREATE INDEX
     CreateIndex(CreateIndex),
     /// DROP INDEX
     DropIndex(DropIndex),
-    /// [`Entry::RestoreBegun`] for keyspaces with inert options.
-    RestoreBegunWith {
-        /// The restore.
-        begun: RestoreBegun,
-        /// The options of the keyspaces that it creates, by name.
-        keyspace_options: BTreeMap<String, InertOptions>,
-    },
     /// All nodes have loaded a restore, and its tables become ordinary tables. With the ID of one node's task
     /// ([`Entry::task_restored`]), only that node has loaded it.
     Restored(Uuid),
@@ -246,6 +242,24 @@ pub enum Entry {
     Sizing(Box<SizeChange>),
 }
 
+impl From<CreateKeyspace> for Entry {
+    fn from(keyspace: CreateKeyspace) -> Entry {
+        Entry::CreateKeyspace { keyspace, inert: InertOptions::new() }
+    }
+}
+
+impl From<AlterTable> for Entry {
+    fn from(alter: AlterTable) -> Entry {
+        Entry::AlterTable { alter, inert: InertOptions::new() }
+    }
+}
+
+impl From<RestoreBegun> for Entry {
+    fn from(begun: RestoreBegun) -> Entry {
+        Entry::RestoreBegun { begun, keyspace_options: BTreeMap::new() }
+    }
+}
+
 /// The parameters of a cluster's bootstrap. This is not a log entry: the node that decides it sends the first state
 /// itself to the others.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -276,7 +290,7 @@ impl Entry {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = vec![FORMAT_VERSION];
         match self {
-            Entry::CreateKeyspace(ask) => put_keyspace(&mut out, 1, ask),
+            Entry::CreateKeyspace { keyspace, inert } => inert::put_create_keyspace(&mut out, keyspace, inert),
             Entry::DropKeyspace(DropKeyspace { name, if_exists }) => {
                 parts::put_text(begin(&mut out, 2), name);
                 out.push(u8::from(*if_exists));
@@ -288,25 +302,20 @@ impl Entry {
             Entry::DropTable(DropTable { keyspace, name, if_exists }) => {
                 put_drop(&mut out, 4, keyspace, name, *if_exists)
             }
-            Entry::AlterTable(ask) => alter::put(begin(&mut out, 5), ask),
+            Entry::AlterTable { alter, inert } => inert::put_alter_table(&mut out, alter, inert),
             Entry::TruncateTable { id, table } => put_truncate(&mut out, *id, table),
             Entry::CreateType(ask) => types::put_create(begin(&mut out, 7), ask),
             Entry::AlterType(ask) => types::put_alter(begin(&mut out, 8), ask),
             Entry::DropType(DropType { keyspace, name, if_exists }) => {
                 put_drop(&mut out, 9, keyspace, name, *if_exists)
             }
-            Entry::RestoreBegun(begun) => restore::put_begun(&mut out, 10, begun),
-            Entry::CreateKeyspaceWith { keyspace, inert } => inert::put_create_keyspace(&mut out, keyspace, inert),
+            Entry::RestoreBegun { begun, keyspace_options } => inert::put_restore(&mut out, begun, keyspace_options),
             Entry::AlterKeyspace { name, inert, if_exists } => {
                 inert::put_alter_keyspace(&mut out, name, inert, *if_exists)
             }
-            Entry::AlterTableWith { alter, inert } => inert::put_alter_table(&mut out, alter, inert),
             Entry::CreateIndex(ask) => indexes::put_create(&mut out, ask),
             Entry::DropIndex(DropIndex { keyspace, name, if_exists }) => {
                 put_drop(&mut out, 51, keyspace, name, *if_exists)
-            }
-            Entry::RestoreBegunWith { begun, keyspace_options } => {
-                inert::put_restore(&mut out, begun, keyspace_options)
             }
             Entry::UndoBegun(begun) => undo::put_begun(&mut out, begun),
             Entry::UndoAnnounced(notices) => undo_notice::put_entry(&mut out, notices),
@@ -358,7 +367,7 @@ impl Entry {
         }
 
         let entry = match reader.u8()? {
-            1 => Entry::CreateKeyspace(keyspace(&mut reader)?),
+            1 => Entry::from(keyspace(&mut reader)?),
             2 => Entry::DropKeyspace(DropKeyspace { name: reader.text()?, if_exists: parts::flag(&mut reader)? }),
             3 => Entry::CreateTable { id: TableId(parts::uuid(&mut reader)?), table: table(&mut reader)? },
             4 => Entry::DropTable(DropTable {
@@ -366,7 +375,7 @@ impl Entry {
                 name: reader.text()?,
                 if_exists: parts::flag(&mut reader)?,
             }),
-            5 => Entry::AlterTable(alter::read(&mut reader)?),
+            5 => Entry::from(alter::read(&mut reader)?),
             6 => Entry::TruncateTable {
                 id: TableId(parts::uuid(&mut reader)?),
                 table: TruncateTable { keyspace: reader.text()?, name: reader.text()? },
@@ -378,13 +387,13 @@ impl Entry {
                 name: reader.text()?,
                 if_exists: parts::flag(&mut reader)?,
             }),
-            10 => Entry::RestoreBegun(restore::begun(&mut reader)?),
+            10 => Entry::from(restore::begun(&mut reader)?),
             rewind::KIND => rewind::begun(&mut reader)?,
             11 => Entry::Restored(parts::uuid(&mut reader)?),
             12 => Entry::RestoreGivenUp(parts::uuid(&mut reader)?),
-            13 => Entry::CreateKeyspaceWith { keyspace: keyspace(&mut reader)?, inert: inert::read(&mut reader)? },
+            13 => Entry::CreateKeyspace { keyspace: keyspace(&mut reader)?, inert: inert::read_nonempty(&mut reader)? },
             14 => inert::alter_keyspace(&mut reader)?,
-            15 => Entry::AlterTableWith { alter: alter::read(&mut reader)?, inert: inert::read(&mut reader)? },
+            15 => Entry::AlterTable { alter: alter::read(&mut reader)?, inert: inert::read_nonempty(&mut reader)? },
             50 => Entry::CreateIndex(indexes::create(&mut reader)?),
             51 => Entry::DropIndex(indexes::drop(&mut reader)?),
             52 => inert::restore(&mut reader)?,

@@ -48,10 +48,8 @@ impl Entry {
                 of_options(&table.options).max(Level::THREE)
             }
             Entry::CreateTable { table, .. } => of_options(&table.options),
-            Entry::AlterTableWith { inert, .. } if needs_level_four(inert) => Level::FOUR,
-            Entry::AlterTable(alter) | Entry::AlterTableWith { alter, .. }
-                if alter.set.affects_purging() || alter.set.dropped_at_us.is_some() =>
-            {
+            Entry::AlterTable { inert, .. } if needs_level_four(inert) => Level::FOUR,
+            Entry::AlterTable { alter, .. } if alter.set.affects_purging() || alter.set.dropped_at_us.is_some() => {
                 Level::THREE
             }
             Entry::CreateIndex(index) if index.is_sasi() => Level::THREE,
@@ -67,17 +65,14 @@ impl Entry {
             Entry::Recorded(_) | Entry::History(_) | Entry::RestoreOpenedInOutage(_) => Level::FIVE,
             Entry::CountersClaimed { .. } => Level::FIVE,
             Entry::Sizing(_) => Level::SIX,
-            Entry::RestoreBegun(begun) => of_restore(begun),
-            Entry::RestoreBegunWith { begun, .. } => of_restore(begun).max(Level::TWO),
-            Entry::CreateKeyspaceWith { .. }
-            | Entry::AlterKeyspace { .. }
-            | Entry::AlterTableWith { .. }
-            | Entry::CreateIndex(_)
-            | Entry::DropIndex(_) => Level::TWO,
-            Entry::CreateKeyspace(_)
+            Entry::RestoreBegun { begun, keyspace_options } if keyspace_options.is_empty() => of_restore(begun),
+            Entry::RestoreBegun { begun, .. } => of_restore(begun).max(Level::TWO),
+            Entry::CreateKeyspace { inert, .. } | Entry::AlterTable { inert, .. } if !inert.is_empty() => Level::TWO,
+            Entry::AlterKeyspace { .. } | Entry::CreateIndex(_) | Entry::DropIndex(_) => Level::TWO,
+            Entry::CreateKeyspace { .. }
             | Entry::DropKeyspace(_)
             | Entry::DropTable(_)
-            | Entry::AlterTable(_)
+            | Entry::AlterTable { .. }
             | Entry::TruncateTable { .. }
             | Entry::CreateType(_)
             | Entry::AlterType(_)

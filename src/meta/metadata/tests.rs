@@ -65,7 +65,7 @@ fn column(name: &str, ty: Type, kind: ColumnKind) -> ColumnDefinition {
 
 fn create_keyspace(name: &str, replication: &[(&str, u32)]) -> Entry {
     let replication = replication.iter().map(|&(region, copies)| (region.to_string(), copies)).collect();
-    Entry::CreateKeyspace(CreateKeyspace { name: name.into(), replication, if_not_exists: false })
+    Entry::from(CreateKeyspace { name: name.into(), replication, if_not_exists: false })
 }
 
 fn simple_table(keyspace: &str, name: &str) -> CreateTable {
@@ -212,14 +212,14 @@ fn any_entry() -> impl Strategy<Value = Entry> {
             Entry::Compared { keyspace: KeyspaceId(keyspace), vnodes }
         }),
         4 => keyspace.prop_map(|(name, replication, if_not_exists)| {
-            Entry::CreateKeyspace(CreateKeyspace { name, replication, if_not_exists })
+            Entry::from(CreateKeyspace { name, replication, if_not_exists })
         }),
         2 => (any_name(), any::<bool>())
             .prop_map(|(name, if_exists)| Entry::DropKeyspace(DropKeyspace { name, if_exists })),
         5 => (0u128..30, any_table()).prop_map(|(id, table)| create_table(id, table)),
         3 => (any_name(), any_name(), any::<bool>())
             .prop_map(|(keyspace, name, if_exists)| Entry::DropTable(DropTable { keyspace, name, if_exists })),
-        8 => any_alter().prop_map(Entry::AlterTable),
+        8 => any_alter().prop_map(Entry::from),
         3 => (0u128..30, any_name(), any_name()).prop_map(|(id, keyspace, name)| Entry::TruncateTable {
             id: TableId(Uuid::from_u128(id)),
             table: TruncateTable { keyspace, name },
@@ -371,7 +371,7 @@ fn what_is_so_already_may_be_asked_for() {
     let drop_table = |keyspace: &str| DropTable { keyspace: keyspace.into(), name: "u".into(), if_exists: true };
     let asks = [
         create_table(9, table),
-        Entry::CreateKeyspace(keyspace),
+        Entry::from(keyspace),
         Entry::DropKeyspace(DropKeyspace { name: "none".into(), if_exists: true }),
         Entry::DropTable(drop_table("ks")),
         Entry::DropTable(drop_table("none")),

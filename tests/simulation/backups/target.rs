@@ -145,7 +145,7 @@ pub fn plan(sim: &mut Sim, point: PointInTime<'_>) -> Result<(ClusterState, Vec<
     if sim.backups.is_target_moving {
         state = paused_plan::start(sim, &state);
     }
-    Ok((applied(&state, &Entry::RestoreBegun(begun)).0, tables))
+    Ok((applied(&state, &Entry::from(begun)).0, tables))
 }
 
 impl Node<'_> {

@@ -235,7 +235,7 @@ fn a_change_during_the_audit_spoils_only_its_own_units() {
     let alter = AlterTable { keyspace: "ks".into(), name: "rows".into(), add: vec![column], ..AlterTable::default() };
     let table = TruncateTable { keyspace: "ks".into(), name: "rows".into() };
     for (entry, expected) in [
-        (Entry::AlterTable(alter), vec![Unproven::Altered; 4]),
+        (Entry::from(alter), vec![Unproven::Altered; 4]),
         (Entry::TruncateTable { id: TableId(Uuid::from_u128(9)), table }, vec![Unproven::Dropped; 4]),
         (Entry::PurgeSuspended { table: ROWS, until: Stamp(i64::MAX) }, vec![Unproven::Altered; 4]),
         (Entry::Withdrawn { node: NodeId(2), vnodes: [(Vnode(0), 1)].into() }, vec![Unproven::PlacementChanged; 2]),

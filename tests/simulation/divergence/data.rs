@@ -32,7 +32,7 @@ const SET: ColumnId = ColumnId(6);
 
 pub fn create_tables(mut state: ClusterState) -> ClusterState {
     let keyspace = CreateKeyspace { name: "ks".to_owned(), replication: BTreeMap::new(), if_not_exists: false };
-    state = applied(&state, &Entry::CreateKeyspace(keyspace)).0;
+    state = applied(&state, &Entry::from(keyspace)).0;
     let column = |name: &str, ty, kind| ColumnDefinition { name: name.to_owned(), ty, kind };
     let values = vec![
         column("a", Type::Blob, ColumnKind::Regular),

@@ -249,7 +249,7 @@ fn commit(state: &mut ClusterState, entry: &Entry) {
 fn stored_bytes(tables: usize) -> (usize, usize) {
     let mut state = first_state(Level::THREE, 4_096);
     let keyspace = CreateKeyspace { name: "whole".into(), replication: Default::default(), if_not_exists: false };
-    commit(&mut state, &Entry::CreateKeyspace(keyspace));
+    commit(&mut state, &Entry::from(keyspace));
     (0..tables).for_each(|index| {
         commit(&mut state, &create_table(index, ("whole", format!("t{index}").as_str()), Level::THREE))
     });

@@ -149,7 +149,7 @@ impl World {
         for (name, copies) in [("whole", None), ("part", Some(("eu".to_owned(), 2)))] {
             let replication = copies.into_iter().collect();
             let keyspace = CreateKeyspace { name: name.into(), replication, if_not_exists: false };
-            world.commit(Entry::CreateKeyspace(keyspace)).unwrap();
+            world.commit(Entry::from(keyspace)).unwrap();
         }
         for (index, table) in TABLES.into_iter().enumerate() {
             world.commit(create_table(index, table, level)).unwrap();

@@ -18,7 +18,7 @@ pub fn with_lateness(seed: u64, table: usize, lateness_s: u32) -> Script {
     let purge_by = seed.is_multiple_of(2).then_some(PurgeBy::DeletionTime);
     let set = OptionChanges { lateness_s: Some(lateness_s), purge_by, ..OptionChanges::default() };
     let (keyspace, name) = (TABLES[table].0.to_owned(), TABLES[table].1.to_owned());
-    script.cluster.sim.propose(&Entry::AlterTable(AlterTable { keyspace, name, set, ..AlterTable::default() }));
+    script.cluster.sim.propose(&Entry::from(AlterTable { keyspace, name, set, ..AlterTable::default() }));
     script.run_for(10 * SECOND_US);
 
     let sim = &mut script.cluster.sim;

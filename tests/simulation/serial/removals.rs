@@ -29,7 +29,7 @@ pub fn table_drop(table: usize) -> Entry {
 /// Leaves nothing of a [`Script::write`], and two cells of a batch's part.
 fn column_drop(table: usize) -> Entry {
     let (keyspace, name) = (TABLES[table].0.to_owned(), TABLES[table].1.to_owned());
-    Entry::AlterTable(AlterTable { keyspace, name, drop: vec!["v0".into(), "vs".into()], ..AlterTable::default() })
+    Entry::from(AlterTable { keyspace, name, drop: vec!["v0".into(), "vs".into()], ..AlterTable::default() })
 }
 
 /// Every node that is not deaf applies the entry at once.
@@ -109,7 +109,7 @@ fn a_stale_coordinator_misses_no_row_that_has_only_a_new_column() {
     commit(&mut script, &table_drop(0));
     commit(&mut script, &Entry::CreateTable { id: TableId(Uuid::from_u128(200)), table });
     let without_list = script.cluster.nodes[stale].state.clone();
-    commit(&mut script, &Entry::AlterTable(AlterTable { keyspace, name, add, ..AlterTable::default() }));
+    commit(&mut script, &Entry::from(AlterTable { keyspace, name, add, ..AlterTable::default() }));
 
     let claim = |set, append| {
         Request::Write(0, Write { condition: Condition::NotExists, change: Change::Update { set, append } })

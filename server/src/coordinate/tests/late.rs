@@ -67,7 +67,7 @@ async fn a_silent_replica_does_not_hold_up_a_read_that_differs() {
 #[tokio::test]
 async fn what_is_written_back_of_a_periodic_table_is_synced_where_it_was_found() {
     let site = Site::new().await;
-    site.apply(&Entry::AlterTable(AlterTable {
+    site.apply(&Entry::from(AlterTable {
         keyspace: "all".into(),
         name: "t".into(),
         set: OptionChanges { durability: Some(Durability::Periodic), ..OptionChanges::default() },

@@ -350,7 +350,7 @@ fn state(cluster: Uuid, addresses: &[String], regions: [&str; 3], keyspaces: &[(
     for (keyspace, region, copies) in keyspaces {
         let replication = BTreeMap::from([((*region).to_owned(), *copies)]);
         let entry = CreateKeyspace { name: (*keyspace).into(), replication, if_not_exists: false };
-        state = changed(&state, &Entry::CreateKeyspace(entry));
+        state = changed(&state, &Entry::from(entry));
         state = changed(&state, &create_table(keyspace, "t"));
     }
     state

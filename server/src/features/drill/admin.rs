@@ -198,7 +198,7 @@ mod tests {
         let columns = vec![ColumnDefinition { name: "k".into(), ty: Type::Int, kind: ColumnKind::PartitionKey }];
         let options = TableOptions::default();
         let table = CreateTable { keyspace: "ks".into(), name: "t".into(), columns, options, if_not_exists: false };
-        let entries = [Entry::CreateKeyspace(keyspace), Entry::CreateTable { id: TABLE, table }];
+        let entries = [Entry::from(keyspace), Entry::CreateTable { id: TABLE, table }];
         let first = birth_at(&birth, Level::NEWEST).unwrap();
         entries.iter().fold(first, |state, entry| apply(&state, state.epoch(), entry).0)
     }

@@ -55,7 +55,7 @@ fn restore() -> RestoreBegun {
 async fn proposer_and_leader_each_keep_an_entry_above_the_level_out_of_the_log() {
     let nodes = level_one().await;
     let follower = nodes.sites[3].log();
-    nodes.reach(propose(&follower, Entry::RestoreBegun(restore())).await.epoch).await;
+    nodes.reach(propose(&follower, Entry::from(restore())).await.epoch).await;
     let entry = Entry::task_restored(restore().restore, NodeId(1));
     // Cut off, it has no leader that could refuse for it.
     nodes.cut(3);

@@ -68,7 +68,7 @@ pub(super) fn cluster(zones: &[(&str, &str)]) -> ClusterState {
         options: TableOptions { timestamps: Timestamps::Any, ..TableOptions::default() },
         if_not_exists: false,
     };
-    let entries = [Entry::CreateKeyspace(keyspace), Entry::CreateTable { id: TABLE, table }];
+    let entries = [Entry::from(keyspace), Entry::CreateTable { id: TABLE, table }];
     entries.iter().fold(birth_at(&birth, Level::NEWEST).unwrap(), |state, entry| applied(&state, entry))
 }
 

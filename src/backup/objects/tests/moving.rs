@@ -92,7 +92,7 @@ fn the_recovery_point_judges_one_vnode_of_each_kind_and_equals_that_of_all() {
         let (vnode_bits, members) = (VnodeBits::new(bits).unwrap(), (1..=6).map(member).collect());
         let born = birth_at(&Birth { cluster: CLUSTER, name: "c".into(), vnode_bits, members }, Level::NEWEST).unwrap();
         let keyspace = CreateKeyspace { name: "ks".into(), replication: BTreeMap::new(), if_not_exists: false };
-        let taken = applied(&born, &Entry::CreateKeyspace(keyspace));
+        let taken = applied(&born, &Entry::from(keyspace));
 
         // Only the last vnode loses two of its replicas.
         let last = Vnode(vnode_bits.count() - 1);

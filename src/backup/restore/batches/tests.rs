@@ -48,7 +48,7 @@ impl World {
             if_not_exists: false,
         };
         let keyspace = CreateKeyspace { name: "ks".into(), replication: [].into(), if_not_exists: false };
-        let entries = [Entry::CreateKeyspace(keyspace), Entry::CreateTable { id: TABLE, table }];
+        let entries = [Entry::from(keyspace), Entry::CreateTable { id: TABLE, table }];
         let first = birth_at(&birth, Level::THREE).unwrap();
         let state = entries.iter().fold(first, |state, entry| apply(&state, Epoch::default(), entry).0);
         let id = TableId::internal(state.table(TABLE).unwrap().keyspace, InternalTable::Batches);

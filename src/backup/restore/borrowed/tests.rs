@@ -76,7 +76,7 @@ fn cluster(copies: u32) -> ClusterState {
         options: TableOptions { timestamps: Timestamps::Any, ..TableOptions::default() },
         if_not_exists: false,
     };
-    let entries = [Entry::CreateKeyspace(keyspace), Entry::CreateTable { id: TABLE, table }];
+    let entries = [Entry::from(keyspace), Entry::CreateTable { id: TABLE, table }];
     entries.iter().fold(birth_at(&birth, Level::NEWEST).unwrap(), |state, entry| applied(&state, entry))
 }
 
@@ -431,7 +431,7 @@ fn uncompared_vnodes_and_tables_under_restore_are_not_borrowed() {
     let next_column = world.state.next_column(TABLE).unwrap().0;
     let tables = vec![RestoredTable { keyspace: "ks".to_owned(), table, next_column }];
     let (restore, plan) = (Uuid::from_u128(9), Default::default());
-    world.change(&Entry::RestoreBegun(RestoreBegun { restore, plan, keyspaces: vec![], types: vec![], tables }));
+    world.change(&Entry::from(RestoreBegun { restore, plan, keyspaces: vec![], types: vec![], tables }));
     world.write(1, &ALL);
     let marked = world.mark();
     world.change(&Entry::Restored(restore));

@@ -52,7 +52,7 @@ fn change(role: &str, action: RoleAction) -> Entry {
 
 fn create(role: &str, byte: u8) -> Entry {
     let password = Some(PasswordHash { memory_kib: 64, passes: 1, salt: [byte; 16], digest: [byte; 32] });
-    change(role, RoleAction::Create { password, if_not_exists: false })
+    change(role, RoleAction::Create { password, if_not_exists: false, login: None })
 }
 
 fn on_table(right: Right, name: &str) -> Grant {
@@ -78,7 +78,7 @@ fn source() -> ClusterState {
         Grant { right: Right::Monitor, scope: Scope::Everything },
     ];
     let entries = [
-        Entry::CreateKeyspace(keyspace),
+        Entry::from(keyspace),
         table(1, "a"),
         table(2, "b"),
         create("app", 1),
@@ -107,7 +107,7 @@ fn plan(here: &ClusterState, tables: &[(&str, &str)]) -> (Entry, ServiceChanges,
         RestoredTable { keyspace: "ks".into(), table, next_column: 2 }
     });
     let begin = (!tables.is_empty()).then(|| {
-        Entry::RestoreBegun(RestoreBegun {
+        Entry::from(RestoreBegun {
             restore: Uuid::from_u128(7),
             plan: Default::default(),
             keyspaces: vec![("ks".into(), Default::default())],
@@ -236,7 +236,7 @@ fn memberships_logins_parts_and_revocations_return_with_missing_roles() {
         Entry::Certificates(CertificateChange::Revoke { target: RevocationTarget::Key { key: key.into() }, revocation })
     };
     let source = later(&[
-        change("team", RoleAction::CreateWithLogin { password: None, if_not_exists: false, login: false }),
+        change("team", RoleAction::Create { password: None, if_not_exists: false, login: Some(false) }),
         change("team", RoleAction::granting(vec![Permit { permission: Permission::Drop, scope: Scope::Everything }])),
         change("app", RoleAction::GrantRole("team".into())),
         Entry::Certificates(CertificateChange::Outdate { role: "app".into(), at_s: 3 }),

@@ -65,7 +65,7 @@ fn with_table(regular: &[(&str, Type)]) -> ClusterState {
     let (members, vnode_bits) = (["a", "b", "c"].map(member).into(), VnodeBits::new(0).unwrap());
     let first = birth_at(&Birth { cluster: Uuid::nil(), name: "c".into(), vnode_bits, members }, Level::THREE).unwrap();
     let keyspace = CreateKeyspace { name: "ks".into(), replication: BTreeMap::new(), if_not_exists: false };
-    after(&first, &[Entry::CreateKeyspace(keyspace), create(OLD, regular)])
+    after(&first, &[Entry::from(keyspace), create(OLD, regular)])
 }
 
 fn truncate(id: TableId) -> Entry {
@@ -315,8 +315,8 @@ fn a_column_that_corrects_a_recreated_table_gets_its_old_values() {
     let before = after(&with_table(&[("name", Type::Text)]), &[Entry::LevelRaised(Level::FOUR)]);
     let is_restored = |removal: &[Entry], wrong: &str| {
         let add = vec![ColumnDefinition { name: "name".into(), ty: Type::Text, kind: ColumnKind::Regular }];
-        let drop = before.with_drop_time(Entry::AlterTable(AlterTable { drop: vec![wrong.into()], ..alter() }), 1);
-        let here = after(&after(&before, removal), &[drop, Entry::AlterTable(AlterTable { add, ..alter() })]);
+        let drop = before.with_drop_time(Entry::from(AlterTable { drop: vec![wrong.into()], ..alter() }), 1);
+        let here = after(&after(&before, removal), &[drop, Entry::from(AlterTable { add, ..alter() })]);
         let plan = planned(&before, &here).unwrap();
         plan.warnings.is_empty() && plan.renumbered.contains_key(&LIVE)
     };
@@ -330,12 +330,9 @@ fn a_column_that_corrects_a_recreated_table_gets_its_old_values() {
 fn a_column_that_was_dropped_from_a_recreated_table_stays_dropped() {
     let (a, b) = (("a", Type::Int), ("b", Type::Int));
     let drop_and_add = |state: &ClusterState, at_us| {
-        let drop = state.with_drop_time(Entry::AlterTable(AlterTable { drop: vec!["b".into()], ..alter() }), at_us);
+        let drop = state.with_drop_time(Entry::from(AlterTable { drop: vec!["b".into()], ..alter() }), at_us);
         let add = vec![ColumnDefinition { name: "b".into(), ty: Type::Int, kind: ColumnKind::Regular }];
-        [
-            after(state, std::slice::from_ref(&drop)),
-            after(state, &[drop, Entry::AlterTable(AlterTable { add, ..alter() })]),
-        ]
+        [after(state, std::slice::from_ref(&drop)), after(state, &[drop, Entry::from(AlterTable { add, ..alter() })])]
     };
     let before = after(&with_table(&[b.clone(), a.clone()]), &[Entry::LevelRaised(Level::FOUR)]);
 
@@ -353,7 +350,7 @@ fn a_column_that_was_dropped_from_a_recreated_table_stays_dropped() {
 #[test]
 fn grants_and_quotas_come_back_only_if_the_drop_removed_them() {
     let role = |name: &str, action| Entry::Role(RoleChange { role: name.into(), action });
-    let new = |name: &str| role(name, RoleAction::Create { password: None, if_not_exists: false });
+    let new = |name: &str| role(name, RoleAction::Create { password: None, if_not_exists: false, login: None });
     let read = || vec![Grant { right: Right::Read, scope: Scope::Table("ks".into(), "t".into()) }];
     let quota = Quota { rate: NonZeroU32::new(5), concurrency: None };
     let rights = [
@@ -394,7 +391,7 @@ fn a_higher_lateness_does_not_protect_the_tombstones_of_a_replaced_table() {
     let with_lateness = |lateness_s| {
         let mut change = alter();
         change.set.lateness_s = Some(lateness_s);
-        Entry::AlterTable(change)
+        Entry::from(change)
     };
     let before = after(&with_table(&[]), &[with_lateness(864_000)]);
     let truncated = after(&before, &[truncate(LIVE)]);

@@ -174,7 +174,7 @@ fn a_replica_that_one_keyspace_needs_is_not_tested() {
     let mut cluster = Cluster::of(3);
     let may_test = [3, 2].map(|copies| {
         let (name, replication) = (format!("k{copies}"), [("r".to_owned(), copies)].into());
-        let create = Entry::CreateKeyspace(CreateKeyspace { name, replication, if_not_exists: false });
+        let create = Entry::from(CreateKeyspace { name, replication, if_not_exists: false });
         let epoch = Epoch { generation: 0, index: cluster.state.epoch().index + 1 };
         cluster.state = apply(&cluster.state, epoch, &create).0;
         cluster.nodes[0].probation.follow(&cluster.state);

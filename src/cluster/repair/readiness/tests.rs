@@ -23,10 +23,7 @@ fn after(state: &ClusterState, entry: &Entry) -> ClusterState {
 
 fn keep(kept_s: u32) -> Entry {
     let alter = AlterTable { keyspace: "ks".into(), name: "t".into(), ..AlterTable::default() };
-    Entry::AlterTableWith {
-        alter,
-        inert: [("changes_kept_s".to_owned(), InertValue::Scalar(kept_s.to_string()))].into(),
-    }
+    Entry::AlterTable { alter, inert: [("changes_kept_s".to_owned(), InertValue::Scalar(kept_s.to_string()))].into() }
 }
 
 /// Three nodes, and a table whose stream is pending.
@@ -47,7 +44,7 @@ fn pending() -> ClusterState {
         options: TableOptions::default(),
         if_not_exists: false,
     };
-    let entries = [Entry::CreateKeyspace(keyspace), Entry::CreateTable { id: TableId(Uuid::nil()), table }, keep(60)];
+    let entries = [Entry::from(keyspace), Entry::CreateTable { id: TableId(Uuid::nil()), table }, keep(60)];
     entries.iter().fold(birth_at(&birth, Level::NEWEST).unwrap(), |state, entry| after(&state, entry))
 }
 

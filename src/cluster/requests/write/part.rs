@@ -351,9 +351,9 @@ mod tests {
         };
         let set = OptionChanges { lateness_s: Some(86_400), ..OptionChanges::default() };
         let entries = [
-            Entry::CreateKeyspace(CreateKeyspace { name: "ks".into(), replication: [].into(), if_not_exists: false }),
+            Entry::from(CreateKeyspace { name: "ks".into(), replication: [].into(), if_not_exists: false }),
             Entry::CreateTable { id: TABLE, table },
-            Entry::AlterTable(AlterTable { keyspace: "ks".into(), name: "t".into(), set, ..AlterTable::default() }),
+            Entry::from(AlterTable { keyspace: "ks".into(), name: "t".into(), set, ..AlterTable::default() }),
             Entry::PurgeRuleConfirmed { node: NodeId(1), epoch: Epoch::default(), at: Stamp(10_000 * SECOND) },
         ];
         let first = birth_at(&birth, Level::THREE).unwrap();

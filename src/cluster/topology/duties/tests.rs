@@ -34,7 +34,7 @@ fn founded(level: Level) -> ClusterState {
     let mut state = birth_at(&birth, level).unwrap();
     state.add_node(zone, "b:1".into(), "b:2".into());
     let keyspace = CreateKeyspace { name: "ks".into(), replication: [].into(), if_not_exists: false };
-    next(&state, Entry::CreateKeyspace(keyspace))
+    next(&state, Entry::from(keyspace))
 }
 
 fn advance(state: &ClusterState, phase: Phase) -> ClusterState {

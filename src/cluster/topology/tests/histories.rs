@@ -97,7 +97,7 @@ impl History {
             }
             Event::Create(at) => {
                 let (name, replication) = (format!("k{at}"), factors(REPLICATIONS[at]));
-                Some(Entry::CreateKeyspace(CreateKeyspace { name, replication, if_not_exists: true }))
+                Some(Entry::from(CreateKeyspace { name, replication, if_not_exists: true }))
             }
             Event::Drop(at) => Some(Entry::DropKeyspace(DropKeyspace { name: format!("k{at}"), if_exists: true })),
             Event::Repeat(at) => self.log.get(at % self.log.len().max(1)).cloned(),

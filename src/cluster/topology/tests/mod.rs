@@ -86,7 +86,7 @@ impl World {
 
     fn create_keyspace(&mut self, name: &str, copies: &[(&str, u32)]) -> Verdict {
         let keyspace = CreateKeyspace { name: name.into(), replication: factors(copies), if_not_exists: false };
-        self.apply(&Entry::CreateKeyspace(keyspace))
+        self.apply(&Entry::from(keyspace))
     }
 
     fn start_entry(&self, goal: &Goal) -> Result<Entry, Refusal> {

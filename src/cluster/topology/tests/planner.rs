@@ -127,7 +127,7 @@ fn b058_plans_exclude_each_other_and_restores() {
     world.create_keyspace("between", &[]).unwrap();
     let second = world.start_entry(&adding([5])).unwrap();
     let (restore, plan) = (Uuid::from_u128(9), Bytes::new());
-    let begun = Entry::RestoreBegun(RestoreBegun { restore, plan, keyspaces: vec![], types: vec![], tables: vec![] });
+    let begun = Entry::from(RestoreBegun { restore, plan, keyspaces: vec![], types: vec![], tables: vec![] });
     world.apply(&begun).unwrap();
     assert!(refusal(&world, &adding([4])).contains("a restore is running"));
     world.apply(&Entry::Restored(restore)).unwrap();

@@ -26,7 +26,7 @@ fn begun() -> Entry {
     };
     let tables = vec![RestoredTable { keyspace: "all".into(), table, next_column: 2 }];
     let (keyspaces, types) = (Vec::new(), Vec::new());
-    Entry::RestoreBegun(RestoreBegun { restore: RESTORE, plan: Default::default(), keyspaces, types, tables })
+    Entry::from(RestoreBegun { restore: RESTORE, plan: Default::default(), keyspaces, types, tables })
 }
 
 fn world() -> World {
@@ -129,9 +129,9 @@ fn a_refused_restore_leaves_the_moves_alone() {
     world.step();
     assert!(world.apply(&begun()).unwrap_err().explanation.contains("at cluster level 3"));
     world.apply(&Entry::LevelRaised(Level::NEWEST)).unwrap();
-    let Entry::RestoreBegun(mut orphan) = begun() else { unreachable!() };
+    let Entry::RestoreBegun { begun: mut orphan, .. } = begun() else { unreachable!() };
     orphan.tables[0].keyspace = "none".into();
-    world.apply(&Entry::RestoreBegun(orphan)).unwrap_err();
+    world.apply(&Entry::from(orphan)).unwrap_err();
     assert_eq!(world.count(Phase::Learn), 4);
 }
 

@@ -55,7 +55,7 @@ pub(in crate::metadata) fn change(state: &mut ClusterState, change: &HistoryChan
 fn begun_undo(recorded: &RecordedEntry, after: &ClusterState) -> Option<HistoryRecord> {
     let UndoOf { undo, removed, keyspace, table } = recorded.undo.clone()?;
     let load = match &recorded.entry {
-        Entry::RestoreBegun(begun) => begun.restore,
+        Entry::RestoreBegun { begun, .. } => begun.restore,
         Entry::UndoBegun(begun) => begun.restore.restore,
         _ => return None,
     };

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use trefoil_model::codec::varint::{Reader, put_bytes, put_varint};
 use trefoil_model::usertype::resolved;
-use trefoil_model::{ColumnKind, Field, Keyspace, KeyspaceId, Result, Table, TableId, UserType};
+use trefoil_model::{ColumnKind, Field, InertOptions, Keyspace, KeyspaceId, Result, Table, TableId, UserType};
 use uuid::Uuid;
 
 use super::rewind::Rewinds;
@@ -314,7 +314,12 @@ impl Schema {
 }
 
 impl ClusterState {
-    pub(in crate::metadata) fn begin_restore(&mut self, begun: &RestoreBegun) -> Verdict {
+    /// Begins a restore, and sets the options of the keyspaces that it creates. Existing keyspaces keep their own.
+    pub(in crate::metadata) fn begin_restore(
+        &mut self,
+        begun: &RestoreBegun,
+        keyspace_options: &BTreeMap<String, InertOptions>,
+    ) -> Verdict {
         if self.loads().closed().contains_key(&begun.restore) {
             return already_exists(true, format!("restore {}", begun.restore));
         }
@@ -325,7 +330,11 @@ impl ClusterState {
 
         for (name, replication) in &begun.keyspaces {
             if !next.schema.names.contains_key(name) {
-                restore.keyspaces.insert(next.schema.restore_keyspace(&next.ring, name, replication)?);
+                let id = next.schema.restore_keyspace(&next.ring, name, replication)?;
+                if let Some(inert) = keyspace_options.get(name).filter(|inert| !inert.is_empty()) {
+                    next.schema.keyspace_options.insert(id, inert.clone());
+                }
+                restore.keyspaces.insert(id);
                 next.index_names();
             }
         }

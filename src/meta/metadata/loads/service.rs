@@ -43,13 +43,10 @@ impl ClusterState {
         let mut applied = Applied::AlreadySo;
         for entry in entries {
             let step = match entry {
-                Entry::RestoreBegun(begun) | Entry::RestoreBegunWith { begun, .. }
-                    if self.loads().closed().contains_key(&begun.restore) =>
-                {
+                Entry::RestoreBegun { begun, .. } if self.loads().closed().contains_key(&begun.restore) => {
                     return Ok(Applied::AlreadySo);
                 }
-                Entry::RestoreBegun(begun) => next.begin_restore(begun),
-                Entry::RestoreBegunWith { begun, keyspace_options } => next.begin_restore_with(begun, keyspace_options),
+                Entry::RestoreBegun { begun, keyspace_options } => next.begin_restore(begun, keyspace_options),
                 Entry::Role(change) => next.edit_roles().change_role(change),
                 Entry::Certificates(change) => next.edit_roles().change_certificates(change),
                 Entry::Limits(change) => next.limits.apply(&next.schema, &next.roles, change),

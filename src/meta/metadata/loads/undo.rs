@@ -151,7 +151,7 @@ impl ClusterState {
             return Err(Refusal::new(Reason::InUse, "undo", explanation));
         }
 
-        next.begin_restore_with(&undo.restore, &undo.keyspace_options)?;
+        next.begin_restore(&undo.restore, &undo.keyspace_options)?;
         if !undo.merges.is_empty() {
             next.open_for_merge(undo);
         }

@@ -48,11 +48,8 @@ pub(in crate::metadata) fn read(reader: &mut Reader) -> Result<Entry> {
 pub(in crate::metadata) fn create(state: &mut ClusterState, role: &str, creation: &Entry) -> Verdict {
     let mut next = state.clone();
     let (applied, scope) = match creation {
-        Entry::CreateKeyspace(keyspace) => {
-            (next.edit_schema().create_keyspace(keyspace)?, Scope::Keyspace(keyspace.name.clone()))
-        }
-        Entry::CreateKeyspaceWith { keyspace, inert } => {
-            (next.edit_schema().create_keyspace_with(keyspace, inert)?, Scope::Keyspace(keyspace.name.clone()))
+        Entry::CreateKeyspace { keyspace, inert } => {
+            (next.edit_schema().create_keyspace(keyspace, inert)?, Scope::Keyspace(keyspace.name.clone()))
         }
         Entry::CreateTable { id, table } => {
             (next.edit_schema().create_table(*id, table)?, Scope::Table(table.keyspace.clone(), table.name.clone()))

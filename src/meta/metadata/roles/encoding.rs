@@ -71,12 +71,12 @@ const PASSES: RangeInclusive<u32> = 1..=16;
 /// Appends the kind and the body of an entry.
 pub(in crate::metadata) fn put_change(out: &mut Vec<u8>, RoleChange { role, action }: &RoleChange) {
     out.push(match action {
-        RoleAction::Create { .. } => CREATE,
+        RoleAction::Create { login: None, .. } => CREATE,
+        RoleAction::Create { login: Some(_), .. } => CREATE_WITH_LOGIN,
         RoleAction::Drop { .. } => DROP,
         RoleAction::SetPassword(_) => SET_PASSWORD,
         RoleAction::Grant(_) => GRANT,
         RoleAction::Revoke(_) => REVOKE,
-        RoleAction::CreateWithLogin { .. } => CREATE_WITH_LOGIN,
         RoleAction::SetLogin(_) => SET_LOGIN,
         RoleAction::GrantRole(_) => GRANT_ROLE,
         RoleAction::RevokeRole(_) => REVOKE_ROLE,
@@ -86,17 +86,14 @@ pub(in crate::metadata) fn put_change(out: &mut Vec<u8>, RoleChange { role, acti
     put_text(out, role);
 
     match action {
-        RoleAction::Create { password, if_not_exists } => {
+        RoleAction::Create { password, if_not_exists, login } => {
             put_password(out, password.as_ref());
             out.push(u8::from(*if_not_exists));
+            out.extend(login.map(u8::from));
         }
         RoleAction::Drop { if_exists } => out.push(u8::from(*if_exists)),
         RoleAction::SetPassword(password) => put_password(out, password.as_ref()),
         RoleAction::Grant(grants) | RoleAction::Revoke(grants) => put_grants(out, grants.iter()),
-        RoleAction::CreateWithLogin { password, if_not_exists, login } => {
-            put_password(out, password.as_ref());
-            out.extend([u8::from(*if_not_exists), u8::from(*login)]);
-        }
         RoleAction::SetLogin(login) => out.push(u8::from(*login)),
         RoleAction::GrantRole(other) | RoleAction::RevokeRole(other) => put_text(out, other),
         RoleAction::GrantPermits(permits) | RoleAction::RevokePermits(permits) => permits.put(out),
@@ -107,16 +104,15 @@ pub(in crate::metadata) fn put_change(out: &mut Vec<u8>, RoleChange { role, acti
 pub(in crate::metadata) fn read_change(kind: u8, reader: &mut Reader) -> Result<RoleChange> {
     let role = reader.text()?;
     let action = match kind {
-        CREATE => RoleAction::Create { password: password(reader)?, if_not_exists: flag(reader)? },
+        CREATE | CREATE_WITH_LOGIN => RoleAction::Create {
+            password: password(reader)?,
+            if_not_exists: flag(reader)?,
+            login: if kind == CREATE_WITH_LOGIN { Some(flag(reader)?) } else { None },
+        },
         DROP => RoleAction::Drop { if_exists: flag(reader)? },
         SET_PASSWORD => RoleAction::SetPassword(password(reader)?),
         GRANT => RoleAction::Grant(list(reader, grant)?),
         REVOKE => RoleAction::Revoke(list(reader, grant)?),
-        CREATE_WITH_LOGIN => RoleAction::CreateWithLogin {
-            password: password(reader)?,
-            if_not_exists: flag(reader)?,
-            login: flag(reader)?,
-        },
         SET_LOGIN => RoleAction::SetLogin(flag(reader)?),
         GRANT_ROLE => RoleAction::GrantRole(reader.text()?),
         REVOKE_ROLE => RoleAction::RevokeRole(reader.text()?),

@@ -102,6 +102,8 @@ pub enum RoleAction {
         password: Option<PasswordHash>,
         /// Whether an existing role is left unchanged instead of being an error.
         if_not_exists: bool,
+        /// Whether it may log in, if the request says so.
+        login: Option<bool>,
     },
     /// Drops the role.
     Drop {
@@ -114,15 +116,6 @@ pub enum RoleAction {
     Grant(Vec<Grant>),
     /// Removes all of these grants, or none.
     Revoke(Vec<Grant>),
-    /// As [`RoleAction::Create`], and sets whether the role may log in. Level 3.
-    CreateWithLogin {
-        /// Its password, if it has one.
-        password: Option<PasswordHash>,
-        /// Whether an existing role is left unchanged instead of being an error.
-        if_not_exists: bool,
-        /// Whether it may log in.
-        login: bool,
-    },
     /// Sets whether the role may log in, with a password or a certificate. Level 3.
     SetLogin(bool),
     /// Makes the role a member of this one. Level 3.
@@ -158,19 +151,17 @@ impl RoleAction {
     /// The lowest cluster level at which it is allowed.
     pub(super) fn level(&self) -> Level {
         match self {
-            RoleAction::Create { password: Some(hash), .. }
-            | RoleAction::CreateWithLogin { password: Some(hash), .. }
-            | RoleAction::SetPassword(Some(hash))
+            RoleAction::Create { password: Some(hash), .. } | RoleAction::SetPassword(Some(hash))
                 if hash.is_bcrypt() =>
             {
                 Level::FOUR
             }
-            RoleAction::Create { .. }
+            RoleAction::Create { login: None, .. }
             | RoleAction::Drop { .. }
             | RoleAction::SetPassword(_)
             | RoleAction::Grant(_)
             | RoleAction::Revoke(_) => Level::TWO,
-            RoleAction::CreateWithLogin { .. }
+            RoleAction::Create { login: Some(_), .. }
             | RoleAction::SetLogin(_)
             | RoleAction::GrantRole(_)
             | RoleAction::RevokeRole(_)
@@ -369,12 +360,11 @@ impl RoleEditor<'_> {
         validate::role_name(name)?;
         let subject = format!("role {name}");
         let next = match (action, self.roles.get(name)) {
-            (RoleAction::Create { if_not_exists, .. } | RoleAction::CreateWithLogin { if_not_exists, .. }, Some(_)) => {
+            (RoleAction::Create { if_not_exists, .. }, Some(_)) => {
                 return already_exists(*if_not_exists, subject);
             }
-            (RoleAction::Create { password, .. }, None) => return self.create_role(name, password.clone(), None),
-            (RoleAction::CreateWithLogin { password, login, .. }, None) => {
-                return self.create_role(name, password.clone(), Some(*login));
+            (RoleAction::Create { password, login, .. }, None) => {
+                return self.create_role(name, password.clone(), *login);
             }
             (RoleAction::Drop { if_exists }, None) => return absent(*if_exists, no_role(name)),
             (_, None) => return Err(no_role(name)),

@@ -86,7 +86,7 @@ impl Schema {
 impl ClusterState {
     /// Adds the drop time to an entry that drops columns, if the cluster's level can store it.
     pub fn with_drop_time(&self, mut entry: Entry, now_us: i64) -> Entry {
-        if let Entry::AlterTable(alter) | Entry::AlterTableWith { alter, .. } = &mut entry {
+        if let Entry::AlterTable { alter, .. } = &mut entry {
             alter.set.dropped_at_us = (self.level >= Level::THREE && !alter.drop.is_empty()).then_some(now_us);
         }
         entry

@@ -24,6 +24,8 @@ const INERT_MAX_BYTES: usize = 4_096;
 const SCALAR: u8 = 1;
 const MAP: u8 = 2;
 
+const NO_OPTIONS: &str = "an entry of this kind must have options";
+
 pub(in crate::metadata) fn put(out: &mut Vec<u8>, inert: &InertOptions) {
     put_varint(out, inert.len() as u64);
     for (name, value) in inert {
@@ -49,6 +51,15 @@ pub(in crate::metadata) fn read(reader: &mut Reader) -> Result<InertOptions> {
     parts::ascending(reader, |reader| Ok((reader.text()?, value(reader)?)))
 }
 
+/// Reads the options of an entry that has another kind if there are none.
+pub(in crate::metadata) fn read_nonempty(reader: &mut Reader) -> Result<InertOptions> {
+    let inert = read(reader)?;
+    if inert.is_empty() {
+        return Err(reader.corrupt(NO_OPTIONS).into());
+    }
+    Ok(inert)
+}
+
 pub(in crate::metadata) fn value(reader: &mut Reader) -> Result<InertValue> {
     match reader.u8()? {
         SCALAR => Ok(InertValue::Scalar(reader.text()?)),
@@ -70,6 +81,10 @@ pub(in crate::metadata) fn map(reader: &mut Reader) -> Result<BTreeMap<String, S
 }
 
 pub(in crate::metadata) fn put_create_keyspace(out: &mut Vec<u8>, keyspace: &CreateKeyspace, inert: &InertOptions) {
+    if inert.is_empty() {
+        return entry::put_keyspace(out, 1, keyspace);
+    }
+
     entry::put_keyspace(out, 13, keyspace);
     put(out, inert);
 }
@@ -86,9 +101,11 @@ pub(in crate::metadata) fn alter_keyspace(reader: &mut Reader) -> Result<Entry> 
 }
 
 pub(in crate::metadata) fn put_alter_table(out: &mut Vec<u8>, ask: &AlterTable, inert: &InertOptions) {
-    out.push(15);
+    out.push(if inert.is_empty() { 5 } else { 15 });
     alter::put(out, ask);
-    put(out, inert);
+    if !inert.is_empty() {
+        put(out, inert);
+    }
 }
 
 pub(in crate::metadata) fn put_restore(
@@ -96,6 +113,10 @@ pub(in crate::metadata) fn put_restore(
     begun: &RestoreBegun,
     keyspaces: &BTreeMap<String, InertOptions>,
 ) {
+    if keyspaces.is_empty() {
+        return restore::put_begun(out, 10, begun);
+    }
+
     restore::put_begun(out, 52, begun);
     put_varint(out, keyspaces.len() as u64);
     for (name, inert) in keyspaces {
@@ -106,8 +127,12 @@ pub(in crate::metadata) fn put_restore(
 
 pub(in crate::metadata) fn restore(reader: &mut Reader) -> Result<Entry> {
     let begun = restore::begun(reader)?;
-    let keyspace_options = parts::ascending(reader, |reader| Ok((reader.text()?, read(reader)?)))?;
-    Ok(Entry::RestoreBegunWith { begun, keyspace_options })
+    let keyspace_options: BTreeMap<String, InertOptions> =
+        parts::ascending(reader, |reader| Ok((reader.text()?, read(reader)?)))?;
+    if keyspace_options.is_empty() {
+        return Err(reader.corrupt(NO_OPTIONS).into());
+    }
+    Ok(Entry::RestoreBegun { begun, keyspace_options })
 }
 
 pub(in crate::metadata) fn put_section(out: &mut Vec<u8>, state: &ClusterState) {
@@ -152,16 +177,6 @@ impl Schema {
 }
 
 impl SchemaEditor<'_> {
-    pub(in crate::metadata) fn create_keyspace_with(&mut self, ask: &CreateKeyspace, inert: &InertOptions) -> Verdict {
-        check_size(&format!("keyspace {}", ask.name), inert)?;
-        let id = KeyspaceId(self.schema.next_keyspace);
-        let applied = self.create_keyspace(ask)?;
-        if applied == Applied::Changed && !inert.is_empty() {
-            self.schema.keyspace_options.insert(id, inert.clone());
-        }
-        Ok(applied)
-    }
-
     pub(in crate::metadata) fn alter_keyspace(&mut self, name: &str, inert: &InertOptions, if_exists: bool) -> Verdict {
         let Some(id) = self.schema.names.get(name).map(|names| names.id) else {
             return absent(if_exists, no_keyspace(name));
@@ -177,23 +192,5 @@ impl SchemaEditor<'_> {
 
         self.schema.keyspace_options.insert(id, after);
         Ok(Applied::Changed)
-    }
-}
-
-impl ClusterState {
-    /// Begins a restore, and sets the options of the keyspaces that it creates. Existing keyspaces keep their own.
-    pub(in crate::metadata) fn begin_restore_with(
-        &mut self,
-        begun: &RestoreBegun,
-        options: &BTreeMap<String, InertOptions>,
-    ) -> Verdict {
-        let first_new = KeyspaceId(self.schema.next_keyspace);
-        let applied = self.begin_restore(begun)?;
-        for (id, keyspace) in self.schema.keyspaces.range(first_new..) {
-            if let Some(inert) = options.get(&keyspace.name).filter(|inert| !inert.is_empty()) {
-                self.schema.keyspace_options.insert(*id, inert.clone());
-            }
-        }
-        Ok(applied)
     }
 }

@@ -3,16 +3,17 @@
 use std::sync::Arc;
 
 use trefoil_model::{
-    Column, ColumnDefinition, ColumnId, CreateKeyspace, CreateTable, DropKeyspace, DropTable, Keyspace, KeyspaceId,
-    Table, TableId, TruncateTable, UserTypes,
+    Column, ColumnDefinition, ColumnId, CreateKeyspace, CreateTable, DropKeyspace, DropTable, InertOptions, Keyspace,
+    KeyspaceId, Table, TableId, TruncateTable, UserTypes,
 };
 
-use super::{KnownTable, SchemaEditor, views};
+use super::{KnownTable, SchemaEditor, inert, views};
 use crate::metadata::apply::{absent, already_exists, check_room_for_one, no_keyspace};
 use crate::metadata::{Applied, KEYSPACES_MAX, Reason, Refusal, TABLES_MAX, Verdict, validate};
 
 impl SchemaEditor<'_> {
-    pub(in crate::metadata) fn create_keyspace(&mut self, ask: &CreateKeyspace) -> Verdict {
+    pub(in crate::metadata) fn create_keyspace(&mut self, ask: &CreateKeyspace, options: &InertOptions) -> Verdict {
+        inert::check_size(&format!("keyspace {}", ask.name), options)?;
         validate::keyspace_name(&ask.name)?;
         if self.schema.names.contains_key(&ask.name) {
             return already_exists(ask.if_not_exists, format!("keyspace {}", ask.name));
@@ -34,6 +35,9 @@ impl SchemaEditor<'_> {
         self.schema.next_keyspace += 1;
         let keyspace = Keyspace { id, name: ask.name.clone(), replication: ask.replication.clone() };
         self.schema.keyspaces.insert(id, Arc::new(keyspace));
+        if !options.is_empty() {
+            self.schema.keyspace_options.insert(id, options.clone());
+        }
         Ok(Applied::Changed)
     }
 

@@ -9,7 +9,7 @@ use super::*;
 fn alter(change: impl FnOnce(&mut AlterTable)) -> Entry {
     let mut alter = AlterTable { keyspace: "ks".into(), name: "t".into(), ..AlterTable::default() };
     change(&mut alter);
-    Entry::AlterTable(alter)
+    Entry::from(alter)
 }
 
 fn added(name: &str, ty: Type, kind: ColumnKind) -> Entry {
@@ -213,8 +213,8 @@ proptest! {
         for (entry, index) in entries.iter().zip(4..) {
             // The names of the generator, turned into those of a table that is there.
             let entry = match entry.clone() {
-                Entry::AlterTable(alter) => {
-                    Entry::AlterTable(AlterTable { keyspace: "ks".into(), name: "t".into(), ..alter })
+                Entry::AlterTable { alter, .. } => {
+                    Entry::from(AlterTable { keyspace: "ks".into(), name: "t".into(), ..alter })
                 }
                 other => other,
             };
@@ -227,7 +227,7 @@ proptest! {
                 let is_new = state.next_column(place.0).is_none_or(|next| place.1 >= next);
                 prop_assert!(was_there || is_new, "column {} of version {} is back", place.1.0, table.version);
             }
-            if let Entry::AlterTable(_) = entry {
+            if let Entry::AlterTable { .. } = entry {
                 let version = |state: &ClusterState| state.table_named("ks", "t").map(|table| table.version);
                 let risen = u64::from(verdict == Ok(Applied::Changed));
                 prop_assert_eq!(version(&next), version(&state).map(|version| version + risen));

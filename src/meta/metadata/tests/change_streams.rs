@@ -24,7 +24,7 @@ fn alteration() -> AlterTable {
 
 fn keep(kept_s: u32) -> Entry {
     let inert = [("changes_kept_s".to_owned(), InertValue::Scalar(kept_s.to_string()))].into();
-    Entry::AlterTableWith { alter: alteration(), inert }
+    Entry::AlterTable { alter: alteration(), inert }
 }
 
 fn truncation(id: u128) -> Entry {
@@ -178,10 +178,10 @@ fn an_undo_resets_at_its_quorum_at_its_end_and_after_the_merge() {
 fn a_dropped_column_resets_and_an_added_one_does_not() {
     let mut state = ready();
     let add = vec![ColumnDefinition { name: "extra".into(), ty: Type::Int, kind: ColumnKind::Regular }];
-    assert_eq!(rise(&mut state, &Entry::AlterTable(AlterTable { add, ..alteration() })), [0; 3]);
+    assert_eq!(rise(&mut state, &Entry::from(AlterTable { add, ..alteration() })), [0; 3]);
 
     let drop = vec!["extra".to_owned()];
-    assert_eq!(rise(&mut state, &Entry::AlterTable(AlterTable { drop, ..alteration() })), [0, 1, 0]);
+    assert_eq!(rise(&mut state, &Entry::from(AlterTable { drop, ..alteration() })), [0, 1, 0]);
 }
 
 #[test]

@@ -34,7 +34,7 @@ fn a_refusal_names_the_feature_and_the_command() {
 #[test]
 fn a_restore_finishes_on_a_quorum_only_from_level_2() {
     let state = after(&birth(&seed()).unwrap(), 1, &create_keyspace("old", &[("eu", 3)]));
-    let state = after(&state, 2, &Entry::RestoreBegun(begun()));
+    let state = after(&state, 2, &Entry::from(begun()));
     let (restore, absent) = (begun().restore, BTreeSet::from([NodeId(3)]));
     let (task, tables) = (Entry::task_restored(restore, NodeId(1)), &state.loads().closed()[&restore].tables);
     assert_eq!(state.admit(&task).unwrap_err().reason, Reason::Level);

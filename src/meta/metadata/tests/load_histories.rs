@@ -40,7 +40,7 @@ impl Released {
         let keyspaces = BTreeSet::new();
 
         match entry {
-            Entry::RestoreBegun(RestoreBegun { plan, .. }) if !is_running => {
+            Entry::RestoreBegun { begun: RestoreBegun { plan, .. }, .. } if !is_running => {
                 self.restores.insert(id, Restore { plan: plan.clone(), tables, keyspaces });
             }
             Entry::RewindBegun { plan, .. } if !is_running && !self.rewinds.contains_key(&id) => {
@@ -202,7 +202,7 @@ fn entry(state: &ClusterState, action: u8, id: Uuid, node: NodeId) -> Option<Ent
     let ring = state.ring();
 
     Some(match action {
-        0 | 1 => Entry::RestoreBegun(restore(id, table)),
+        0 | 1 => Entry::from(restore(id, table)),
         2 | 3 => rewind(id, table),
         4 | 5 => undo(restore(id, table), Some(table)),
         6 | 7 => Entry::RestoreOpened(id),

@@ -81,7 +81,7 @@ fn every_kind_and_phase_answers_every_question() {
     let start = cluster(Level::THREE);
     let live = start.table(LIVE).unwrap();
     let task = |node| Entry::task_restored(ID, NodeId(node));
-    let restoring = Entry::RestoreBegun(restore(ID, live));
+    let restoring = Entry::from(restore(ID, live));
     let rewinding = rewind(ID, live);
     let undoing = undo(restore(ID, live), Some(live));
     let recreating = undo(restore(ID, live), None);

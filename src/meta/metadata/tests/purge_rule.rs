@@ -27,16 +27,13 @@ fn cluster(level: Level) -> ClusterState {
     let (members, vnode_bits) = (vec![member("a"), member("b")], VnodeBits::new(1).unwrap());
     let mut state = birth_at(&Birth { cluster: Uuid::nil(), name: "c".into(), vnode_bits, members }, level).unwrap();
     let keyspace = CreateKeyspace { name: "ks".into(), replication: [].into(), if_not_exists: false };
-    after(&mut state, &Entry::CreateKeyspace(keyspace)).unwrap();
+    after(&mut state, &Entry::from(keyspace)).unwrap();
     after(&mut state, &Entry::CreateTable { id: TABLE, table: simple_table("ks", "t") }).unwrap();
     state
 }
 
 fn alter(state: &mut ClusterState, set: OptionChanges) -> Result<Applied, Reason> {
-    after(
-        state,
-        &Entry::AlterTable(AlterTable { keyspace: "ks".into(), name: "t".into(), set, ..AlterTable::default() }),
-    )
+    after(state, &Entry::from(AlterTable { keyspace: "ks".into(), name: "t".into(), set, ..AlterTable::default() }))
 }
 
 fn lateness(lateness_s: u32) -> OptionChanges {

@@ -57,7 +57,7 @@ pub(super) fn begun() -> RestoreBegun {
 #[test]
 fn tables_come_back_with_their_columns_and_are_open_once_restored() {
     let empty = birth(&seed()).unwrap();
-    let loading = after(&empty, 1, &Entry::RestoreBegun(begun()));
+    let loading = after(&empty, 1, &Entry::from(begun()));
     let table = loading.table_named("old", "t").unwrap();
     assert_eq!(loading.loads().restore_of(table.id), Some(RESTORE));
     assert_eq!(table.columns.iter().map(|column| column.id.0).collect::<Vec<_>>(), {
@@ -68,7 +68,7 @@ fn tables_come_back_with_their_columns_and_are_open_once_restored() {
     assert!(loading.live_columns(table.id).is_some(), "the dropped column's cells would count");
     let place = table.columns.last().unwrap();
     assert!(matches!(&place.ty, Type::User { definition, .. } if definition.fields.len() == 2), "{:?}", place.ty);
-    let (again, verdict) = apply(&loading, at(2), &Entry::RestoreBegun(begun()));
+    let (again, verdict) = apply(&loading, at(2), &Entry::from(begun()));
     assert_eq!((verdict, again.tables().count()), (Ok(Applied::AlreadySo), 2));
     let open = after(&loading, 3, &Entry::Restored(RESTORE));
     assert_eq!((open.loads().restore_of(table.id), open.loads().closed().len()), (None, 0));
@@ -77,7 +77,7 @@ fn tables_come_back_with_their_columns_and_are_open_once_restored() {
 
 #[test]
 fn nobody_changes_a_table_under_restore() {
-    let loading = after(&birth(&seed()).unwrap(), 1, &Entry::RestoreBegun(begun()));
+    let loading = after(&birth(&seed()).unwrap(), 1, &Entry::from(begun()));
     let (keyspace, name) = ("old".to_owned(), "t".to_owned());
     let drop = DropTable { keyspace: keyspace.clone(), name: name.clone(), if_exists: true };
     let truncate = TruncateTable { keyspace: keyspace.clone(), name: name.clone() };
@@ -96,11 +96,11 @@ fn nobody_changes_a_table_under_restore() {
 #[test]
 fn what_a_restore_made_goes_when_it_is_given_up() {
     let empty = birth(&seed()).unwrap();
-    let loading = after(&empty, 1, &Entry::RestoreBegun(begun()));
+    let loading = after(&empty, 1, &Entry::from(begun()));
     let gone = after(&loading, 2, &Entry::RestoreGivenUp(RESTORE));
     assert_eq!((gone.keyspaces().count(), gone.tables().count(), gone.types().count()), (0, 0, 0));
     assert!(gone.is_dropped(TableId(Uuid::from_u128(0x51))));
-    let refusal = refused(&gone, &Entry::RestoreBegun(begun()));
+    let refusal = refused(&gone, &Entry::from(begun()));
     assert_eq!(refusal.reason, Reason::Exists, "an id was given twice");
 
     let kept = after(
@@ -117,27 +117,27 @@ fn what_does_not_fit_is_refused_whole() {
     let state = after(&birth(&seed()).unwrap(), 1, &create_keyspace("old", &[]));
     let taken =
         after(&state, 2, &Entry::CreateTable { id: TableId(Uuid::from_u128(1)), table: simple_table("old", "u") });
-    assert_eq!(refused(&taken, &Entry::RestoreBegun(begun())).reason, Reason::Exists);
+    assert_eq!(refused(&taken, &Entry::from(begun())).reason, Reason::Exists);
     let other = UserType { fields: point().fields[..1].to_vec(), ..point() };
     let other = after(&state, 2, &Entry::CreateType(CreateType { definition: other, if_not_exists: false }));
-    assert_eq!(refused(&other, &Entry::RestoreBegun(begun())).reason, Reason::Exists);
+    assert_eq!(refused(&other, &Entry::from(begun())).reason, Reason::Exists);
     let same = after(&state, 2, &Entry::CreateType(CreateType { definition: point(), if_not_exists: false }));
-    after(&same, 3, &Entry::RestoreBegun(begun()));
+    after(&same, 3, &Entry::from(begun()));
     let nowhere =
         RestoreBegun { keyspaces: vec![("old".to_owned(), BTreeMap::from([("mars".to_owned(), 1)]))], ..begun() };
-    assert_eq!(refused(&birth(&seed()).unwrap(), &Entry::RestoreBegun(nowhere)).reason, Reason::UnknownRegion);
+    assert_eq!(refused(&birth(&seed()).unwrap(), &Entry::from(nowhere)).reason, Reason::UnknownRegion);
     let homeless = RestoreBegun { keyspaces: Vec::new(), ..begun() };
-    assert_eq!(refused(&birth(&seed()).unwrap(), &Entry::RestoreBegun(homeless)).reason, Reason::UnknownKeyspace);
+    assert_eq!(refused(&birth(&seed()).unwrap(), &Entry::from(homeless)).reason, Reason::UnknownKeyspace);
     let typeless = RestoreBegun { types: Vec::new(), ..begun() };
-    assert_eq!(refused(&state, &Entry::RestoreBegun(typeless)).reason, Reason::UnknownType);
+    assert_eq!(refused(&state, &Entry::from(typeless)).reason, Reason::UnknownType);
     let mut early = begun();
     early.tables[0].next_column = 2;
-    assert_eq!(refused(&state, &Entry::RestoreBegun(early)).reason, Reason::DuplicateColumn);
+    assert_eq!(refused(&state, &Entry::from(early)).reason, Reason::DuplicateColumn);
 }
 
 #[test]
 fn a_type_may_change_while_a_table_made_of_it_is_under_restore() {
-    let loading = after(&birth(&seed()).unwrap(), 1, &Entry::RestoreBegun(begun()));
+    let loading = after(&birth(&seed()).unwrap(), 1, &Entry::from(begun()));
     let add = vec![Field { name: "z".to_owned(), ty: Type::Double }];
     let alter = AlterType { keyspace: "old".to_owned(), name: "point".to_owned(), rename: Vec::new(), add };
     let changed = after(&loading, 2, &Entry::AlterType(alter));
@@ -154,16 +154,16 @@ fn a_table_comes_back_though_a_type_of_its_has_grown() {
         after(&state, 2, &Entry::CreateType(CreateType { definition, if_not_exists: false }))
     };
     let grown = with(vec![field("lon", Type::Double), field("y", Type::Double), field("z", Type::Text)]);
-    let loading = after(&grown, 3, &Entry::RestoreBegun(begun()));
+    let loading = after(&grown, 3, &Entry::from(begun()));
     let place = loading.table_named("old", "t").unwrap().columns.last().unwrap();
     assert!(matches!(&place.ty, Type::User { definition, .. } if definition.fields.len() == 3), "{:?}", place.ty);
 
     let other = with(vec![field("x", Type::Double), field("y", Type::Text), field("z", Type::Text)]);
-    assert_eq!(refused(&other, &Entry::RestoreBegun(begun())).reason, Reason::Exists);
+    assert_eq!(refused(&other, &Entry::from(begun())).reason, Reason::Exists);
     // A key of two fields is another one than the same key with a third that is null.
     let mut by_place = begun();
     let place = by_place.tables[0].table.columns.last_mut().unwrap();
     place.kind = ColumnKind::Clustering(Order::Ascending);
-    let refusal = refused(&grown, &Entry::RestoreBegun(by_place));
+    let refusal = refused(&grown, &Entry::from(by_place));
     assert!(refusal.to_string().contains("primary key column"), "{refusal}");
 }

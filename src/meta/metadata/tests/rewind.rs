@@ -50,7 +50,7 @@ fn named(state: &ClusterState) -> Vec<TableId> {
 
 fn alter(name: &str, drop: &[&str], add: Vec<ColumnDefinition>) -> Entry {
     let drop = drop.iter().map(|column| (*column).to_owned()).collect();
-    Entry::AlterTable(AlterTable { keyspace: "ks".into(), name: name.into(), drop, add, ..AlterTable::default() })
+    Entry::from(AlterTable { keyspace: "ks".into(), name: name.into(), drop, add, ..AlterTable::default() })
 }
 
 fn drop_table(name: &str) -> Entry {

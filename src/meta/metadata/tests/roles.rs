@@ -8,7 +8,7 @@ pub(super) fn change(role: &str, action: RoleAction) -> Entry {
 
 pub(super) fn create(role: &str) -> Entry {
     let password = PasswordHash { memory_kib: 64, passes: 1, salt: [0xa5; 16], digest: [0xd1; 32] };
-    change(role, RoleAction::Create { password: Some(password), if_not_exists: false })
+    change(role, RoleAction::Create { password: Some(password), if_not_exists: false, login: None })
 }
 
 fn grant(right: Right, scope: Scope) -> Entry {

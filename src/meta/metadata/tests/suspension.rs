@@ -28,7 +28,7 @@ fn with_table(level: Level, timestamps: Timestamps) -> (ClusterState, Result<App
     let birth = Birth { cluster: Uuid::nil(), name: "c".into(), vnode_bits: VnodeBits::new(1).unwrap(), members };
     let mut state = birth_at(&birth, level).unwrap();
     let keyspace = CreateKeyspace { name: "ks".into(), replication: [].into(), if_not_exists: false };
-    after(&mut state, &Entry::CreateKeyspace(keyspace)).unwrap();
+    after(&mut state, &Entry::from(keyspace)).unwrap();
     let mut table = simple_table("ks", "t");
     table.options.timestamps = timestamps;
     let verdict = after(&mut state, &Entry::CreateTable { id: TABLE, table });

@@ -47,7 +47,7 @@ pub(super) fn with_keyspace(state: &ClusterState, name: &str) -> ClusterState {
     let replication = BTreeMap::from([("eu".to_owned(), 3)]);
     let keyspace = CreateKeyspace { name: name.to_owned(), replication, if_not_exists: false };
     let epoch = Epoch { generation: 0, index: state.epoch().index + 1 };
-    let (state, verdict) = apply(state, epoch, &Entry::CreateKeyspace(keyspace));
+    let (state, verdict) = apply(state, epoch, &Entry::from(keyspace));
     verdict.unwrap();
     state
 }

@@ -393,7 +393,7 @@ fn the_time_does_not_pass_a_load_whose_rows_the_mirror_lacks() {
     let tables = vec![RestoredTable { keyspace: "ks".to_owned(), table, next_column: 3 }];
     let restore = Uuid::from_u128(0xe7);
     let begun = RestoreBegun { restore, plan: Bytes::new(), keyspaces: Vec::new(), types: Vec::new(), tables };
-    let (loading, verdict) = apply(&state(), Epoch { generation: 0, index: 4 }, &Entry::RestoreBegun(begun));
+    let (loading, verdict) = apply(&state(), Epoch { generation: 0, index: 4 }, &Entry::from(begun));
     verdict.unwrap();
     let began_at = running.change_metadata(&loading);
 
@@ -421,7 +421,7 @@ fn with_more_nodes(region: &str) -> ClusterState {
 
     let replication = BTreeMap::from([("eu".to_owned(), 3), (region.to_owned(), 3)]);
     let keyspace = CreateKeyspace { name: "ks".to_owned(), replication, if_not_exists: false };
-    let (state, verdict) = apply(&born, Epoch { generation: 0, index: 9 }, &Entry::CreateKeyspace(keyspace));
+    let (state, verdict) = apply(&born, Epoch { generation: 0, index: 9 }, &Entry::from(keyspace));
     verdict.unwrap();
     state
 }

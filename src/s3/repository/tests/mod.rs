@@ -95,7 +95,7 @@ fn state() -> ClusterState {
     let state = birth(&Birth { cluster: CLUSTER, name: "demo".to_owned(), vnode_bits, members }).unwrap();
     let replication = BTreeMap::from([("eu".to_owned(), 3)]);
     let keyspace = CreateKeyspace { name: "ks".to_owned(), replication, if_not_exists: false };
-    let (state, verdict) = apply(&state, Epoch { generation: 0, index: 2 }, &Entry::CreateKeyspace(keyspace));
+    let (state, verdict) = apply(&state, Epoch { generation: 0, index: 2 }, &Entry::from(keyspace));
     verdict.unwrap();
     let column = |name: &str, kind| ColumnDefinition { name: name.to_owned(), ty: Type::Text, kind };
     let table = CreateTable {

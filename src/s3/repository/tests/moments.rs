@@ -158,7 +158,7 @@ fn a_table_that_was_loaded_after_the_backup_is_not_restored_from_it() {
     let restore = Uuid::from_u128(0xe5);
     let begun =
         RestoreBegun { restore, plan: Bytes::new(), keyspaces: Vec::new(), types: Vec::new(), tables: vec![restored] };
-    let (during, verdict) = apply(&before, Epoch { generation: 0, index: 4 }, &Entry::RestoreBegun(begun));
+    let (during, verdict) = apply(&before, Epoch { generation: 0, index: 4 }, &Entry::from(begun));
     verdict.unwrap();
     let (after, verdict) = apply(&during, Epoch { generation: 0, index: 5 }, &Entry::Restored(restore));
     verdict.unwrap();

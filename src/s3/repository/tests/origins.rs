@@ -71,7 +71,7 @@ fn born(cluster: Uuid, zones: &[&str]) -> ClusterState {
     let state = birth(&Birth { cluster, name: "later".to_owned(), vnode_bits, members }).unwrap();
     let replication = BTreeMap::from([("eu".to_owned(), 3)]);
     let keyspace = CreateKeyspace { name: "ks".to_owned(), replication, if_not_exists: false };
-    after(&after(&state, Entry::CreateKeyspace(keyspace)), Entry::LevelRaised(Level::THREE))
+    after(&after(&state, Entry::from(keyspace)), Entry::LevelRaised(Level::THREE))
 }
 
 impl History {
@@ -113,7 +113,7 @@ impl History {
         let tables = vec![RestoredTable { keyspace: "ks".to_owned(), table: Table::clone(&table), next_column: 3 }];
         let (restore, plan) = (Uuid::from_u128(0xe7), self.plan(world, table.id));
         let begun = RestoreBegun { restore, plan, keyspaces: Vec::new(), types: Vec::new(), tables };
-        let during = after(&born(cluster, zones), Entry::RestoreBegun(begun));
+        let during = after(&born(cluster, zones), Entry::from(begun));
         let done = after(&during, Entry::Restored(restore));
         let own = writes(&table, self.at);
         let (at, records) = (own[own.len() - 1].stamp(), [self.records.clone(), own.clone()].concat());

@@ -30,7 +30,7 @@ fn a_stored_keyspace_of_that_name_works_until_it_is_dropped() {
     assert_eq!(world.execute("CREATE KEYSPACE system_traces").unwrap_err().kind, ErrorKind::Unauthorized);
 
     let keyspace = CreateKeyspace { name: "system_traces".into(), replication: [].into(), if_not_exists: false };
-    world.apply(&Entry::CreateKeyspace(keyspace)).unwrap();
+    world.apply(&Entry::from(keyspace)).unwrap();
     let before = world.state.clone();
     world.run("CREATE KEYSPACE IF NOT EXISTS system_traces; CREATE TABLE system_traces.sessions (k int PRIMARY KEY)");
     assert_eq!(schema_changes(&before, &world.state).len(), 1);

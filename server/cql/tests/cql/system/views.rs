@@ -178,8 +178,7 @@ fn truncation_rewinds_and_restores_keep_views() {
         let table = Table { id: TableId(Uuid::from_u128(id)), name: name.to_owned(), ..Table::clone(&live) };
         let tables = vec![RestoredTable { keyspace: "ks".to_owned(), table, next_column: 9 }];
         let (restore, plan) = (Uuid::from_u128(id), Default::default());
-        let entry =
-            Entry::RestoreBegun(RestoreBegun { restore, plan, keyspaces: Vec::new(), types: Vec::new(), tables });
+        let entry = Entry::from(RestoreBegun { restore, plan, keyspaces: Vec::new(), types: Vec::new(), tables });
         world.apply(&Entry::decode(entry.encode().into()).unwrap())
     };
     assert!(restore(&mut world, "mv", 902).is_err());

@@ -204,7 +204,7 @@ fn cluster() -> ClusterState {
     let (name, options) = ("t".into(), TableOptions::default());
     let table = CreateTable { keyspace: "ks".into(), name, columns, options, if_not_exists: false };
     let mut state = birth_at(&born, Level::NEWEST).unwrap();
-    for entry in [Entry::CreateKeyspace(keyspace), Entry::CreateTable { id: TABLE, table }] {
+    for entry in [Entry::from(keyspace), Entry::CreateTable { id: TABLE, table }] {
         state = applied(&state, &entry);
     }
     state
@@ -419,7 +419,7 @@ async fn a_restore_that_was_under_way_when_a_part_was_made_is_told_behind_it() {
     let restore = Uuid::from_u128(0xe5);
     let begun = RestoreBegun { restore, plan: Bytes::new(), keyspaces: vec![], types: vec![], tables: vec![] };
     let before = cluster();
-    let during = applied(&before, &Entry::RestoreBegun(begun));
+    let during = applied(&before, &Entry::from(begun));
     let after = applied(&during, &Entry::Restored(restore));
     for writes in [0, 5] {
         (0..writes).for_each(|_| alone.write());
@@ -456,7 +456,7 @@ async fn many_states_are_told_by_many_pieces_and_none_is_closed_before_its_state
     for at in 1..=10 {
         let (restore, plan) = (Uuid::from_u128(at as u128), Bytes::from(vec![7; 500 << 10]));
         let begun = RestoreBegun { restore, plan, keyspaces: vec![], types: vec![], tables: vec![] };
-        state = applied(&state, &Entry::RestoreBegun(begun));
+        state = applied(&state, &Entry::from(begun));
         alone.archive.learned(&state, Stamp(10 * at)).unwrap();
     }
     while alone.archive.ship(&alone.store, alone.archive.end().unwrap()).await.unwrap() {}

@@ -69,12 +69,7 @@ impl Plan {
 
     /// The metadata entry to propose.
     pub fn entry(&self) -> Entry {
-        let begun = self.begun.clone();
-        let keyspace_options = self.keyspace_options.clone();
-        match keyspace_options.is_empty() {
-            true => Entry::RestoreBegun(begun),
-            false => Entry::RestoreBegunWith { begun, keyspace_options },
-        }
+        Entry::RestoreBegun { begun: self.begun.clone(), keyspace_options: self.keyspace_options.clone() }
     }
 }
 

@@ -11,8 +11,7 @@ use uuid::Uuid;
 
 /// The entry with the grants for `creator`, if it creates a keyspace or table.
 pub(super) fn with_creator(creator: Option<&Arc<str>>, state: &ClusterState, entry: Entry) -> Result<Entry, Refusal> {
-    let creates =
-        matches!(entry, Entry::CreateKeyspace(_) | Entry::CreateKeyspaceWith { .. } | Entry::CreateTable { .. });
+    let creates = matches!(entry, Entry::CreateKeyspace { .. } | Entry::CreateTable { .. });
     let Some(role) = creator.filter(|_| creates) else { return Ok(entry) };
 
     match state.require_level(Level::FOUR, "granting rights to a creator (auth.cassandra_rights)") {

@@ -247,11 +247,9 @@ impl SchemaAdmin {
         trefoil_cql::ddl::check(entry, state).map_err(|error| error.message)?;
 
         let statement = match entry.clone() {
-            Entry::CreateKeyspace(keyspace) | Entry::CreateKeyspaceWith { keyspace, .. } => {
-                DdlStatement::CreateKeyspace(keyspace)
-            }
+            Entry::CreateKeyspace { keyspace, .. } => DdlStatement::CreateKeyspace(keyspace),
             Entry::CreateTable { table, .. } => DdlStatement::CreateTable(table),
-            Entry::AlterTable(alter) | Entry::AlterTableWith { alter, .. } => DdlStatement::AlterTable(alter),
+            Entry::AlterTable { alter, .. } => DdlStatement::AlterTable(alter),
             _ => return Ok(()),
         };
         self.cluster.shared.guardrails().check_schema(&statement, state).map_err(|invalid| invalid.to_string())

@@ -69,10 +69,7 @@ impl RoleAdmin {
     ) -> Changed {
         call.about(format_args!("role {role}{}", if login == Some(false) { ": no login" } else { "" }));
         let password = hash(call, password, None).await?;
-        let action = match login {
-            Some(login) => RoleAction::CreateWithLogin { password, if_not_exists, login },
-            None => RoleAction::Create { password, if_not_exists },
-        };
+        let action = RoleAction::Create { password, if_not_exists, login };
         let mut changed = self.change_role(call, role.clone(), action).await?;
 
         if let Some(at_s) = self.cluster.log.state().role(&role).and_then(Role::outdated_s).filter(|_| changed.applied)
@@ -199,13 +196,7 @@ impl RoleAdmin {
     }
 
     async fn change_role(&self, call: &Call, role: String, action: RoleAction) -> Changed {
-        let feature = match action {
-            RoleAction::CreateWithLogin { .. } | RoleAction::SetLogin(_) => "setting whether a role may log in",
-            RoleAction::GrantRole(_) | RoleAction::RevokeRole(_) => "granting roles to roles",
-            RoleAction::GrantPermits(_) | RoleAction::RevokePermits(_) => "separating create, alter and drop",
-            _ => "managing roles",
-        };
-        self.commit_role(call, &role, Entry::Role(RoleChange { role: role.clone(), action }), feature).await
+        self.commit_role(call, &role, Entry::Role(RoleChange { role: role.clone(), action }), "managing roles").await
     }
 
     /// Through memberships, a change of one role can give the admin right to others, or take it. So orphaned join

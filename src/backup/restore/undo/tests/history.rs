@@ -75,7 +75,7 @@ fn the_creating_load_of_an_undo_does_not_stand_for_all_of_it() {
     let (before, here) = truncated_twice();
     let creating = other_table(&before);
     let id = creating.restore;
-    let created = after(&here, &[of_second(&here, Entry::RestoreBegun(creating)), Entry::Restored(id)]);
+    let created = after(&here, &[of_second(&here, Entry::from(creating)), Entry::Restored(id)]);
 
     assert_eq!(created.history().outcome_of(id), Some(UndoOutcome::Complete));
     assert_eq!(awaited(&created), Some(Removed::Table(BETWEEN)));
@@ -130,8 +130,7 @@ fn the_history_lists_a_removal_under_the_id_of_its_event() {
 #[test]
 fn a_busy_table_evicts_only_its_own_records_and_a_guard_without_history_refuses() {
     let before = at_level_5();
-    let mut state =
-        after(&before, &[Entry::RestoreBegun(other_table(&before)), Entry::Restored(Uuid::from_u128(0xdc))]);
+    let mut state = after(&before, &[Entry::from(other_table(&before)), Entry::Restored(Uuid::from_u128(0xdc))]);
     let quiet = TruncateTable { keyspace: "ks".into(), name: "u".into() };
     state = removing(&state, Entry::TruncateTable { id: BETWEEN, table: quiet });
     state = removing(&state, truncate(LIVE));
@@ -174,8 +173,7 @@ fn reports_of_one_loss_are_merged_and_unaccepted_losses_are_kept_longest() {
 #[test]
 fn a_removal_is_forgotten_with_the_later_drop_of_its_keyspace() {
     let before = at_level_5();
-    let mut state =
-        after(&before, &[Entry::RestoreBegun(other_table(&before)), Entry::Restored(Uuid::from_u128(0xdc))]);
+    let mut state = after(&before, &[Entry::from(other_table(&before)), Entry::Restored(Uuid::from_u128(0xdc))]);
     let quiet = TruncateTable { keyspace: "ks".into(), name: "u".into() };
     state = removing(&state, Entry::TruncateTable { id: BETWEEN, table: quiet });
     let of_quiet = removals(&state).remove(0);
@@ -183,7 +181,7 @@ fn a_removal_is_forgotten_with_the_later_drop_of_its_keyspace() {
     // The DROP of the keyspace precedes the oldest record of the busy table.
     let keyspace = CreateKeyspace { name: "ks".into(), replication: BTreeMap::new(), if_not_exists: false };
     state = removing(&state, Entry::DropKeyspace(DropKeyspace { name: "ks".into(), if_exists: false }));
-    state = after(&state, &[Entry::CreateKeyspace(keyspace), create(LIVE, &[])]);
+    state = after(&state, &[Entry::from(keyspace), create(LIVE, &[])]);
     for number in 0..1_023 {
         let epoch = Epoch { generation: 0, index: state.epoch().index + 1 };
         state = apply(&state, epoch, &truncate(TableId(Uuid::from_u128(0x1000 + number)))).0;

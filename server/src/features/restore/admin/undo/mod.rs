@@ -132,7 +132,7 @@ impl Undoing<'_> {
         let recorded =
             |entry| RecordedEntry::of_undo(entry, undo.clone(), &self.admin.cluster.state(), Stamp(clock::wall_us()));
         if let Some(creating) = planned.creating {
-            commit_everywhere(&self.admin.cluster, recorded(Entry::RestoreBegun(creating)), FEATURE).await?;
+            commit_everywhere(&self.admin.cluster, recorded(Entry::from(creating)), FEATURE).await?;
         }
         announcement.begin(recorded(Entry::UndoBegun(Box::new(planned.plan.begun)))).await?;
         Ok(v1::UndoBegan { restore, plan: Some(planned.told), creating_restore })
@@ -232,7 +232,7 @@ impl Undoing<'_> {
     async fn try_entries(&self, Planned { plan, creating, .. }: &Planned) -> Result<Vec<String>, v1::Error> {
         let mut state = Arc::new(as_announced(&self.admin.cluster.state(), &plan.begun));
         if let Some(creating) = creating {
-            let entry = Entry::RestoreBegun(creating.clone());
+            let entry = Entry::from(creating.clone());
             state =
                 self.admin.planner.try_entry(&state, &entry, (creating.restore, creating.tables.len())).await?.0.into();
         }

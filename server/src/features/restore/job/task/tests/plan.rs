@@ -35,7 +35,7 @@ async fn begun(source: &Source, what: What, here: &ClusterState) -> ClusterState
         Recovery::Restore,
     )
     .await;
-    changed(here, &Entry::RestoreBegun(planned.unwrap().begun))
+    changed(here, &Entry::from(planned.unwrap().begun))
 }
 
 /// The names of all keyspaces, tables and types.
@@ -80,7 +80,7 @@ async fn at_level_1_the_latest_time_is_the_one_that_all_keyspaces_reach() {
     };
     // Another keyspace has one replica, and the last chunk of node 3 is missing. Node 1 has a long closing lag.
     let replication = [("eu".to_owned(), 1)].into();
-    let single = Entry::CreateKeyspace(CreateKeyspace { name: "single".into(), replication, if_not_exists: false });
+    let single = Entry::from(CreateKeyspace { name: "single".into(), replication, if_not_exists: false });
     let mut manifest = repository.manifest(BACKUP).await.unwrap();
     manifest.state = changed(&source.state, &single).encode().into();
     replace(manifest.key(), manifest.encode()).await;

@@ -50,7 +50,7 @@ impl Shape {
         let vnode_bits = VnodeBits::new(self.vnode_bits).unwrap();
         let state = birth(&Birth { cluster, name: "demo".into(), vnode_bits, members: members.collect() }).unwrap();
         let entry = CreateKeyspace { name: "ks".into(), replication: BTreeMap::new(), if_not_exists: false };
-        changed(&state, &Entry::CreateKeyspace(entry))
+        changed(&state, &Entry::from(entry))
     }
 }
 
@@ -74,7 +74,7 @@ fn create_idle() -> [Entry; 2] {
     let keyspace = CreateKeyspace { name: "idle".into(), replication: BTreeMap::new(), if_not_exists: false };
     let fields = vec![Field { name: "x".into(), ty: Type::Int }];
     let definition = UserType { keyspace: "ks".into(), name: "idle".into(), fields };
-    [Entry::CreateKeyspace(keyspace), Entry::CreateType(CreateType { definition, if_not_exists: false })]
+    [Entry::from(keyspace), Entry::CreateType(CreateType { definition, if_not_exists: false })]
 }
 
 pub fn options() -> StoreOptions {

@@ -90,7 +90,7 @@ impl Target {
             types: Vec::new(),
             tables: vec![RestoredTable { keyspace: "ks".into(), table, next_column }],
         };
-        let state = changed(&shape.born(Uuid::from_u128(0xdd)), &Entry::RestoreBegun(begun));
+        let state = changed(&shape.born(Uuid::from_u128(0xdd)), &Entry::from(begun));
         Target::of(source, state)
     }
 
