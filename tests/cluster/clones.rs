@@ -27,12 +27,9 @@ enum Addresses {
 }
 
 /// A cluster with ten rows in a backup.
-async fn production(zones: &[&str], level: Option<&str>) -> Past {
+async fn production(zones: &[&str]) -> Past {
     let bucket = Bucket::serve().await;
     let mut cluster = Cluster::prepare_in(zones, bucket.settings());
-    for (id, level) in cluster.ids().zip(level.into_iter().cycle()) {
-        cluster.node_mut(id).set_variable("TREFOIL_FOUNDING_LEVEL", level);
-    }
     cluster.begin().await;
 
     let mut past = Past::of(bucket, cluster).await;
@@ -154,7 +151,7 @@ fn is_whole(past: &Past) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_clone_of_a_running_cluster_is_refused_and_named_on_both_sides() {
-    let mut past = production(&["a", "b", "c"], None).await;
+    let mut past = production(&["a", "b", "c"]).await;
     let mut clone = clone_of(&past.cluster, Addresses::Same, past.bucket.settings());
 
     // Production is idle, and no clone of node 3 sees its own log grow.
@@ -204,8 +201,8 @@ async fn a_clone_of_a_running_cluster_is_refused_and_named_on_both_sides() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_clone_of_one_node_is_refused_below_level_6() {
-    let mut past = production(&["a", "b", "c"], Some("5")).await;
+async fn a_clone_of_one_node_is_refused() {
+    let mut past = production(&["a", "b", "c"]).await;
     let mut settings = past.bucket.settings();
     settings.replication += "start_alone = true\n";
     let mut clone = clone_of(&past.cluster, Addresses::Other, settings);
@@ -222,7 +219,7 @@ async fn a_clone_of_one_node_is_refused_below_level_6() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn jobs_that_name_the_bucket_are_refused_while_a_refused_clone_runs() {
-    let past = production(&["a"], None).await;
+    let past = production(&["a"]).await;
     let mut clone = clone_of(&past.cluster, Addresses::Other, past.bucket.settings());
 
     clone.start_all().await;
@@ -231,7 +228,7 @@ async fn jobs_that_name_the_bucket_are_refused_while_a_refused_clone_runs() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn jobs_that_name_the_bucket_are_refused_beside_the_archive_of_a_clone_but_not_after_a_move() {
-    let mut past = production(&["a"], None).await;
+    let mut past = production(&["a"]).await;
     let mut clone = clone_of(&past.cluster, Addresses::Other, past.bucket.settings());
     clone.node_mut(1).set_variable("TREFOILD_BACKUP_PREFIX", "staging");
 
@@ -251,7 +248,7 @@ async fn jobs_that_name_the_bucket_are_refused_beside_the_archive_of_a_clone_but
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_clone_of_a_stopped_cluster_is_refused_until_it_has_its_own_prefix() {
-    let mut past = production(&["a"], None).await;
+    let mut past = production(&["a"]).await;
     assert!(past.cluster.terminate(1).await.success());
     let mut clone = clone_of(&past.cluster, Addresses::Other, past.bucket.settings());
 
@@ -273,7 +270,7 @@ async fn a_clone_of_a_stopped_cluster_is_refused_until_it_has_its_own_prefix() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn old_disks_at_other_addresses_take_the_archive_over_with_one_command() {
-    let mut past = production(&["a", "b", "c"], None).await;
+    let mut past = production(&["a", "b", "c"]).await;
     let (mut successor, model) =
         (clone_of(&past.cluster, Addresses::Other, past.bucket.settings()), past.model.clone());
     add_rows(&mut past).await;
@@ -302,7 +299,7 @@ async fn old_disks_at_other_addresses_take_the_archive_over_with_one_command() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rollback_of_all_disks_needs_no_command_however_far_the_log_grows_meanwhile() {
-    let mut past = production(&["a", "b", "c"], None).await;
+    let mut past = production(&["a", "b", "c"]).await;
     let (images, model) = (clone_of(&past.cluster, Addresses::Same, past.bucket.settings()), past.model.clone());
     add_rows(&mut past).await;
     past.archived(past.moment().0).await;
@@ -329,7 +326,7 @@ async fn a_rollback_of_all_disks_needs_no_command_however_far_the_log_grows_mean
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restarts_and_kills_neither_wait_nor_write_a_claim() {
-    let mut past = production(&["a", "b", "c"], None).await;
+    let mut past = production(&["a", "b", "c"]).await;
     let writes = Arc::<AtomicU64>::default();
     let counted = writes.clone();
     past.bucket.fail(move |request| {

@@ -8,7 +8,6 @@ mod report;
 use clap::{Args, ValueEnum};
 use futures_util::TryStreamExt;
 use trefoil_driver::Client;
-use trefoil_meta::metadata::Level;
 use trefoil_model::codec::tag::RevertedColumns;
 use trefoil_model::{ColumnKind, Stamp, Table};
 use trefoil_proto::convert::schema::table_id;
@@ -20,7 +19,6 @@ use crate::args::table_name::TableName;
 use crate::connection::global::Global;
 use crate::data::import::keys::KeyFile;
 use crate::terminal::error::{Error, Result};
-use crate::terminal::fault::Fault;
 use crate::terminal::output;
 use crate::values::json;
 use report::Report;
@@ -94,7 +92,7 @@ impl Revert {
         let name = self.table.table.clone();
         let has_keys = !self.keys.is_empty() || self.key_file.is_given();
         let mut table = Some(TableRef { keyspace, name, id: table_id(view.table.id), version: 0 });
-        let ids = self.column_ids(&client, &view.table).await?;
+        let ids = self.column_ids(&view.table)?;
         let only_columns = (!ids.is_empty()).then(|| TableColumns { table: table.take(), ids });
 
         let mut request = RevertRequest {
@@ -123,7 +121,7 @@ impl Revert {
     }
 
     /// The IDs of the columns in `--only-columns`, in ascending order.
-    async fn column_ids(&self, client: &Client, table: &Table) -> Result<Vec<u32>> {
+    fn column_ids(&self, table: &Table) -> Result<Vec<u32>> {
         let mut ids = Vec::new();
         for name in &self.only_columns {
             let reason = match table.column(name) {
@@ -142,12 +140,6 @@ impl Revert {
         if ids.len() > RevertedColumns::MAX {
             let most = RevertedColumns::MAX;
             return Err(Error::Arguments(format!("--only-columns takes at most {most} columns; use several commands")));
-        }
-
-        // An older node refuses the request too, but cannot say why.
-        if !ids.is_empty() && client.upgrade_status().await.is_ok_and(|status| status.level < Level::SIX.0) {
-            let reason = "--only-columns needs cluster level 6; upgrade all nodes, then run `trefoil upgrade finish`";
-            return Err(Fault::new(reason).into());
         }
         Ok(ids)
     }

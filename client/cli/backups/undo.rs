@@ -4,7 +4,7 @@ use clap::{Args, ValueEnum};
 use serde_json::{Value as Json, json};
 use trefoil_driver::Client;
 use trefoil_model::Stamp;
-use trefoil_proto::v1::{ListEventsRequest, UndoBegan, UndoMerge, UndoPlan, UndoRequest};
+use trefoil_proto::v1::{UndoBegan, UndoMerge, UndoPlan, UndoRequest};
 use uuid::Uuid;
 
 use super::live_load::{LoadOptions, show_download};
@@ -141,9 +141,8 @@ impl Undo {
 
         let mut pending = Vec::new();
         if !self.load.no_wait {
-            let since_us = plan.event_us;
             for load in creating.into_iter().chain([restore]) {
-                wait(load, async || poll_undo(client, load, since_us).await).await?;
+                wait(load, async || poll_undo(client, load).await).await?;
             }
             pending = catching_up(client, restore).await;
         }
@@ -171,8 +170,7 @@ impl Undo {
 }
 
 /// Polls the state of an undo. The undo runs until all live nodes, and a quorum, have loaded it.
-async fn poll_undo(client: &Client, restore: Uuid, since_us: i64) -> trefoil_driver::Result<Found> {
-    let ended = |is_abandoned| if is_abandoned { Found::Missing("the old rows".to_owned()) } else { Found::Made };
+async fn poll_undo(client: &Client, restore: Uuid) -> trefoil_driver::Result<Found> {
     for misses in 0..POLLS_WITHOUT_RESTORE {
         let mut report = poll(client, restore, misses).await?;
         let open = report.catching_up.pop();
@@ -181,16 +179,13 @@ async fn poll_undo(client: &Client, restore: Uuid, since_us: i64) -> trefoil_dri
             return Ok(Found::UnderWay(found));
         }
         if let Some(is_abandoned) = report.undo_abandoned {
-            return Ok(ended(is_abandoned));
+            return Ok(if is_abandoned { Found::Missing("the old rows".to_owned()) } else { Found::Made });
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 
-    // A cancelled undo leaves its tables in place. Below cluster level 5, only the event log shows whether it was
-    // completed or cancelled.
-    let events = client.events(ListEventsRequest { since_us, topics: vec!["restore".to_owned()], limit: 0 }).await?;
-    let cancelled = format!("{restore} was cancelled");
-    Ok(ended(events.events.iter().any(|event| event.text.ends_with(&cancelled))))
+    // The undo has ended, and the history has already forgotten it.
+    Ok(Found::Made)
 }
 
 fn warnings(plan: &UndoPlan) -> Vec<String> {

@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use trefoil_cluster::ddl::RegionMap;
 use trefoil_meta::cql::{Script, Settings};
 use trefoil_meta::metadata::{
-    Birth, BucketPath, ClusterState, Entry, Epoch, Grant, Level, Member, PasswordHash, Right, RoleAction, RoleChange,
-    Scope, apply, birth,
+    Birth, BucketPath, ClusterState, Entry, Epoch, Grant, Level, Member, Right, RoleAction, RoleChange, Scope, apply,
+    birth,
 };
 use trefoil_meta::ring::Zone;
 use trefoil_model::{NodeId, VnodeBits};
@@ -15,7 +15,6 @@ use trefoil_proto::v1;
 use uuid::Uuid;
 
 use crate::config::GuardrailsConfig;
-use crate::features::restore::admin::service;
 use crate::features::schema::admin::creator::CreatorRun;
 use crate::features::{restore, routing, schema};
 use crate::metadata_log::ENTRY_BYTES_MAX;
@@ -133,14 +132,4 @@ fn a_dry_run_finds_the_first_creation_whose_grants_fail() {
         let problem = CreatorRun::new(&"app".into(), &script, &with_role(level), &RegionMap::new()).problem.unwrap();
         assert!(problem.place.line == line && problem.message.contains(cause), "{problem:?}");
     }
-}
-
-#[test]
-fn a_restore_names_the_role_whose_hash_needs_level_4() {
-    let create = |password| [role_change(RoleAction::Create { password, if_not_exists: false, login: None })];
-    service::check_hashes(&state(), &create(None)).unwrap();
-
-    let imported = create(PasswordHash::bcrypt(10, [1; 16], [2; 23]));
-    let refusal = service::check_hashes(&state(), &imported).unwrap_err();
-    assert!(refusal.to_string().contains("bcrypt hash of role app"), "{refusal}");
 }

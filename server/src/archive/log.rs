@@ -326,8 +326,7 @@ impl Archive {
         let mut chunk = off_runtime(move || NextChunk::read(&reading, &states.pending, end, drained)).await?;
 
         let began = Instant::now();
-        let due = *self.checkpoint_due.lock();
-        if due.is_none_or(|due| began < due) {
+        if began < *self.checkpoint_due.lock() {
             return Ok(chunk);
         }
 
@@ -337,7 +336,7 @@ impl Archive {
             Ok(chunk)
         };
         let chunk = off_runtime(scan).await?;
-        *self.checkpoint_due.lock() = Some(Instant::now() + began.elapsed() * PAUSE_PER_CHECKPOINT);
+        *self.checkpoint_due.lock() = Instant::now() + began.elapsed() * PAUSE_PER_CHECKPOINT;
         Ok(chunk)
     }
 

@@ -61,7 +61,7 @@ use trefoil_backup::drill::DrillLedger;
 use trefoil_backup::objects::checkpoints::LogGrowth;
 use trefoil_backup::objects::objects::log_summary::LogSummary;
 use trefoil_backup::objects::{BackedUp, Intent, KeyspaceReach, Phase};
-use trefoil_meta::metadata::{ClusterState, Level};
+use trefoil_meta::metadata::ClusterState;
 use trefoil_model::{Identity, Stamp};
 use trefoil_s3::repository::{Connect, Overdue, Repository};
 use trefoil_s3::{Location, ObjectStore, S3, Traffic};
@@ -147,10 +147,8 @@ pub struct Archive {
     wanted: AtomicI64,
     /// The drained watermark: every coordinator has finished all writes up to it.
     drained: AtomicI64,
-    /// The time from which the next log chunk gets a checkpoint of logged batches; `None` below cluster level 3.
-    checkpoint_due: Mutex<Option<Instant>>,
-    /// Whether the cluster's level allows log summaries.
-    writes_summaries: AtomicBool,
+    /// The time from which the next log chunk gets a checkpoint of logged batches.
+    checkpoint_due: Mutex<Instant>,
     /// The uploaded chunks that are in no uploaded summary yet.
     summary: Mutex<Option<LogSummary>>,
     /// The log that the next checkpoint would save a restore from replaying.
@@ -248,8 +246,7 @@ impl Archive {
             gap_before: AtomicU64::default(),
             wanted: AtomicI64::default(),
             drained: AtomicI64::default(),
-            checkpoint_due: Mutex::default(),
-            writes_summaries: AtomicBool::default(),
+            checkpoint_due: Mutex::new(Instant::now()),
             summary: Mutex::default(),
             log_growth: Mutex::default(),
             states: Arc::new(states),
@@ -309,12 +306,7 @@ impl Archive {
     /// timestamp after `applied_at`. If this fails, the state must not be used. Blocks.
     pub fn learned(&self, state: &ClusterState, applied_at: Stamp) -> trefoil_model::Result<()> {
         self.is_one_zone.store(self.settings.upload.is_one_zone(state), Ordering::Relaxed);
-        self.writes_summaries.store(state.level() >= Level::FIVE, Ordering::Relaxed);
         self.emptiness.lock().observe(state);
-
-        if state.level() >= Level::THREE {
-            self.checkpoint_due.lock().get_or_insert_with(Instant::now);
-        }
         self.states.learn(state, applied_at)
     }
 

@@ -4,7 +4,7 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
-use trefoil_meta::metadata::{ClusterState, Level};
+use trefoil_meta::metadata::ClusterState;
 use trefoil_s3::{Encryption, Limits, Location, ObjectStore};
 
 use super::{CheckpointSettings, DrillSettings};
@@ -46,8 +46,7 @@ pub enum Upload {
     /// `OneZone` in a cluster that was bootstrapped at level 3 or later, otherwise `All`.
     #[default]
     Auto,
-    /// The SSTables that a backup lists, from one zone per region where that suffices. Below level 3, the same as
-    /// `All`.
+    /// The SSTables that a backup lists, from one zone per region where that suffices.
     OneZone,
     /// Every SSTable of every replica, as soon as it is written.
     All,
@@ -70,7 +69,7 @@ impl Upload {
     pub(crate) fn is_one_zone(self, state: &ClusterState) -> bool {
         match self {
             Upload::Auto => state.has_one_zone_backups(),
-            Upload::OneZone => state.level() >= Level::THREE,
+            Upload::OneZone => true,
             Upload::All => false,
         }
     }

@@ -2,7 +2,6 @@
 //!
 //! A summary that is lost, for example in a crash, is not rebuilt. Its readers read the chunks instead.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,9 +16,6 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 impl Archive {
     /// Adds a chunk that this node has just created.
     pub(super) async fn summarize(&self, head: &PieceHead, object: Listed) {
-        if !self.writes_summaries.load(Ordering::Relaxed) {
-            return;
-        }
         if self.summary.lock().as_ref().is_some_and(|open| open.is_complete() || !open.is_continued_by(head)) {
             self.upload_summary().await;
         }

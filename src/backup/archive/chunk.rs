@@ -88,7 +88,7 @@ impl NextChunk {
     }
 
     /// Adds a checkpoint of the logged batches that are open at the HLC time `now`, if one can be taken. Without it,
-    /// restores read further back in the log. Needs cluster level 3. Blocks.
+    /// restores read further back in the log. Blocks.
     pub fn add_checkpoint(&mut self, store: &Store, now: Stamp) {
         if store.replication_log().has_inserted(self.range.from) {
             self.checkpoint = batches::checkpoint(store, now).unwrap_or_else(|error| {
@@ -114,10 +114,7 @@ impl NextChunk {
             states: self.states,
         };
 
-        let piece = match self.level >= Level::FOUR {
-            true => Piece::with_zstd(head, &self.range.records, identity.vnode_bits),
-            false => Piece::new(head, &self.range.records, identity.vnode_bits),
-        };
+        let piece = Piece::with_zstd(head, &self.range.records, identity.vnode_bits);
         let piece = match &self.checkpoint {
             Some(checkpoint) => piece.with_checkpoint(checkpoint),
             None => piece,

@@ -8,7 +8,7 @@
 //!
 //! **Invariant:** no write at or below the watermark is acknowledged any more.
 
-use trefoil_meta::metadata::{ClusterState, Epoch, Level};
+use trefoil_meta::metadata::{ClusterState, Epoch};
 use trefoil_model::{NodeId, Stamp};
 
 /// The state of the node that runs the rounds.
@@ -50,7 +50,7 @@ impl DrainRounds {
             Some(_) => ring.members().map(|node| node.id).filter(|id| !state.sizing().parked().contains(id)).collect(),
             None => ring.data_nodes().map(|node| node.id).collect(),
         };
-        let is_due = state.level() >= Level::THREE && ring.data_nodes().next().is_some_and(|first| first.id == own);
+        let is_due = ring.data_nodes().next().is_some_and(|first| first.id == own);
         if !is_due || !nodes.iter().copied().all(is_alive) {
             self.pending = None;
             return None;

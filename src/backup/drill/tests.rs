@@ -80,7 +80,6 @@ fn findings() -> Findings {
         loads: Default::default(),
         wanted,
         unreached: BTreeSet::new(),
-        common: None,
         state_chunk: None,
         log_sizes: BTreeMap::new(),
         sections: BTreeMap::new(),

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trefoil_meta::metadata::{ClusterState, Level};
+use trefoil_meta::metadata::ClusterState;
 use trefoil_model::cold::CollectMap;
 use trefoil_model::{Keyspace, NodeId, Stamp};
 
@@ -56,14 +56,12 @@ impl Manifest {
 }
 
 /// Whether a backup that lacks some quorum completes as a partial one, with the nodes that are `present`. An operator's
-/// backup does not: it is expected to hold everything. Nor does any at level 1, where the first release would take it
-/// for a full one.
+/// backup does not: it is expected to hold everything.
 pub fn completes_partially(state: &ClusterState, (scope, tag): (Scope, &str), present: &[NodeId]) -> bool {
     let closed: BTreeMap<NodeId, Stamp> = present.iter().map(|node| (*node, Stamp::default())).collect_map();
     let has_copy = || state.keyspaces().any(|keyspace| KeyspaceReach::of(state, keyspace, &closed).has_copy());
-    let is_automatic =
-        [SCHEDULED_TAG, RESTORED_TAG, GAP_TAG].contains(&tag) || (tag == ORIGIN_TAG && state.level() >= Level::THREE);
-    state.level() >= Level::TWO && scope == Scope::All && is_automatic && has_copy()
+    let is_automatic = [SCHEDULED_TAG, RESTORED_TAG, GAP_TAG, ORIGIN_TAG].contains(&tag);
+    scope == Scope::All && is_automatic && has_copy()
 }
 
 /// Whether the nodes that are `alive` can make only a partial backup.
@@ -77,7 +75,7 @@ pub fn is_outage(state: &ClusterState, alive: &[NodeId]) -> bool {
 
     let closed: BTreeMap<NodeId, Stamp> = alive.iter().map(|node| (*node, Stamp::default())).collect_map();
     let lacks_quorum = |keyspace: &Keyspace| KeyspaceReach::of(state, keyspace, &closed).through().is_none();
-    state.level() >= Level::TWO && state.keyspaces().any(|keyspace| lacks_quorum(keyspace))
+    state.keyspaces().any(|keyspace| lacks_quorum(keyspace))
 }
 
 /// The start times of the backups that postpone the next scheduled one. A partial backup does so only during an outage.

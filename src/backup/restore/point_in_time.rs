@@ -68,8 +68,6 @@ pub struct Findings {
     pub wanted: Vec<KeyspaceReach>,
     /// Keyspaces of the backup that have no copy in it, or that a required region has not archived up to the time.
     pub unreached: BTreeSet<KeyspaceId>,
-    /// The latest time up to `at` that every keyspace of the backup reaches in every region.
-    pub common: Option<Stamp>,
     /// The node and number of the log chunk that records the metadata at that time; `None` if the manifest does.
     pub state_chunk: Option<(NodeId, u64)>,
     /// The size of each source's log tail, also if it is summarized.

@@ -102,7 +102,6 @@ impl Reached {
         let all = self.keyspaces(self.manifest.scope);
         let Reached { at, manifest, state, state_chunk, loading, loads, required, coverage, mut logs, .. } = self;
 
-        let common = all.iter().map(KeyspaceReach::through).fold(Some(at), Ord::min);
         let is_reached = |it: &KeyspaceReach| it.has_copy() && it.required(&required).all(|reach| reach >= Some(at));
         let unreached = all.iter().filter(|keyspace| !is_reached(keyspace)).map(|keyspace| keyspace.id).collect();
 
@@ -122,7 +121,6 @@ impl Reached {
             undone,
             wanted,
             unreached,
-            common,
             state_chunk,
             log_sizes,
             sections,

@@ -5,7 +5,7 @@
 //! Join tokens and the ring are never restored.
 
 use trefoil_meta::metadata::{
-    CertificateChange, ClusterState, Entry, Level, LimitChange, Permit, RepairChange, RepairMode, Role, RoleAction,
+    CertificateChange, ClusterState, Entry, LimitChange, Permit, RepairChange, RepairMode, Role, RoleAction,
     RoleChange, Scope, Subject,
 };
 use trefoil_model::Stamp;
@@ -239,10 +239,6 @@ impl Service<'_> {
         }
 
         let text = "the nightly incremental audit (off)";
-        if self.here.level() < Level::SIX {
-            changes.skipped.push(format!("{text}: it needs cluster level 6"));
-            return;
-        }
         let entry = Entry::Repair(RepairChange::NightlyIncremental { enabled: false });
         changes.set(self.here.repairs().has_default_schedule(), text.to_owned(), entry);
     }

@@ -7,11 +7,10 @@ use std::collections::BTreeMap;
 use trefoil_meta::events::aftermath::Aftermath;
 use trefoil_meta::events::removal::Removal;
 use trefoil_meta::metadata::{
-    ClusterState, Level, Permit, Refusal, RestoreBegun, RestoredTable, RoleAction, RoleChange, Scope, Subject,
-    UndoBegun,
+    ClusterState, Permit, RestoreBegun, RestoredTable, RoleAction, RoleChange, Scope, Subject, UndoBegun,
 };
 use trefoil_model::column_match::{ColumnMatch, definition};
-use trefoil_model::{InertOptions, PurgeBy, Stamp, Table, TableId, Timestamp, Type};
+use trefoil_model::{InertOptions, PurgeBy, Stamp, Table, TableId, Type};
 use uuid::Uuid;
 
 use super::adapter::Adaptation;
@@ -20,9 +19,6 @@ use super::overlap::PurgeRisk;
 
 /// Covers clock differences and the time until the nodes stop purging, in microseconds.
 const PURGE_SLACK_US: i64 = 15_000_000;
-
-/// How long before a removal a write that overlapped it may have begun, in microseconds.
-const OVERLAP_US: i64 = 10_000_000;
 
 /// An undo that can be begun.
 #[derive(Debug)]
@@ -69,14 +65,6 @@ pub enum MergeError {
         table: String,
         /// The column's definition.
         column: String,
-    },
-    /// The columns must be renumbered, which the cluster's level does not allow.
-    #[error("table {table}: {refusal}")]
-    Level {
-        /// The table.
-        table: String,
-        /// The refusal, which names the level that is needed.
-        refusal: Refusal,
     },
 }
 
@@ -288,13 +276,6 @@ impl UndoPlan {
         live.is_none_or(|live| self.purging.get(&live).is_some_and(|risk| risk.has_former_writes))
     }
 
-    /// Whether a table has received a write that is dated before the `removal`, and not above its `old` timestamps.
-    /// Writes that only overlapped the removal do not count.
-    pub fn has_backdating_writer(&self, removal: &Removal, table: TableId, old: Option<Timestamp>) -> bool {
-        let earliest = self.purging.get(&table).and_then(|risk| risk.earliest);
-        earliest.is_some_and(|it| Some(it) <= old && it.0 < removal.at.0 - OVERLAP_US)
-    }
-
     /// Records and warns of the later removals of its tables that have not been undone. Call it before
     /// [`UndoPlan::take_created_tables`].
     pub fn find_later_removals(&mut self, removal: &Removal, aftermath: &Aftermath<'_>, here: &ClusterState) {
@@ -376,8 +357,6 @@ fn match_columns(
     if matched.keeps_ids(old.next_column) && next_column >= old.next_column {
         return Ok((matched, None));
     }
-    here.require_level(Level::FOUR, "merging columns that have another order now")
-        .map_err(|refusal| MergeError::Level { table: name.to_owned(), refusal })?;
     let adaptation = Adaptation::renumbering(&matched);
     Ok((matched, Some(adaptation)))
 }

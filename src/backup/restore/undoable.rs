@@ -3,19 +3,15 @@
 //! The archive lags, so the backup is also judged by the present metadata. That is the state in which the rewind has
 //! begun: no vnode moves from then until the swap, and the undo ignores later metadata.
 
-use trefoil_meta::metadata::{ClusterState, Level, Rewind, RewoundTable};
+use trefoil_meta::metadata::{ClusterState, Rewind, RewoundTable};
 use trefoil_model::{Stamp, TableId};
 
 use super::reached::Reached;
-use crate::objects::empty::EMPTY_BACKUP;
 use crate::objects::{Incomplete, KeyspaceReach, Scope};
 
 /// Why a backup could not undo a rewind.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NotUndoable {
-    /// There is no backup, and the cluster's level is too low to undo from the logs alone.
-    #[error("no complete backup contains the tables; run `trefoil backup create`")]
-    NoBackup,
     /// Too few of the present replicas have a part in the backup and a log without gaps.
     #[error("the newest backup lacks a quorum of the present replicas; run `trefoil backup create`")]
     NoQuorum,
@@ -40,10 +36,6 @@ impl Reached {
 
     /// Fails unless the backup has a quorum of the replicas that `begun` has for the keyspaces that an undo judges.
     pub fn check_undo_quorums(&self, rewind: &Rewind, begun: &ClusterState) -> Result<(), NotUndoable> {
-        if self.manifest.backup == EMPTY_BACKUP && begun.level() < Level::FOUR {
-            return Err(NotUndoable::NoBackup);
-        }
-
         // A log with a gap will never reach the swap.
         let mut closed = self.closed();
         for log in self.logs.iter().filter(|log| matches!(log.chain, Err(Incomplete::Gap { .. }))) {

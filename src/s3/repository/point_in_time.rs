@@ -218,12 +218,6 @@ impl Moment {
         self.findings.wanted.iter().any(|wanted| wanted.id == keyspace)
     }
 
-    /// The latest time up to this one that every keyspace of the backup reaches in every region, whether it was asked
-    /// for or not. Nodes of the first release load no later time.
-    pub fn common_time(&self) -> Option<Stamp> {
-        self.findings.common
-    }
-
     /// A warning for each keyspace and region whose archive ends before the time.
     pub fn missing(&self) -> Vec<String> {
         let regions = self.findings.wanted.iter().flat_map(|keyspace| keyspace.missing(self.at));

@@ -126,29 +126,6 @@ async fn interrupted_claims_are_not_mixed_with_old_rows() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn level_3_refuses_an_undo_beside_conditional_writes() {
-    let bucket = Bucket::serve().await;
-    let mut cluster = Cluster::prepare(1, Settings { vnodes: 8, ..bucket.settings() });
-    for id in cluster.ids() {
-        cluster.node_mut(id).set_variable("TREFOIL_FOUNDING_LEVEL", "3");
-    }
-    cluster.begin().await;
-
-    let door = cluster.door(1);
-    let execute = async |cql: &str| until(cql, async || door.execute(statement(cql, All)).await.map_err(text)).await;
-    execute("INSERT INTO app.kv (k, v) VALUES (1, 1)").await;
-    operate(&cluster, "backup create --wait").await;
-    let undo = format!("undo {} --yes", truncate(&cluster).await);
-    execute("INSERT INTO app.kv (k, v) VALUES (2, 2) IF NOT EXISTS").await;
-
-    let (code, printed) = trefoil(&cluster, &undo).await;
-    assert!(code != 0 && printed.contains("app.kv takes conditional writes"), "{printed}");
-
-    operate(&cluster, &format!("{undo} --merge conditional")).await;
-    assert_eq!(operate_json(&cluster, "scan app.kv --consistency quorum").await.len(), 2);
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_lateness_that_was_lowered_under_another_table_id_needs_consent() {
     let stage = Stage::with_replication("closed_behind_s = 2\npurge_after_s = 1\n").await;
     let undo = truncated(&stage, now_us()).await;

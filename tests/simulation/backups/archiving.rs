@@ -12,7 +12,7 @@ use trefoil_backup::objects::{
     BackedUp, Chain, Holding, Incomplete, Listed, ListedPart, ListedPiece, Manifest, PARTIAL_TAG, Part, PieceHead,
     SCHEDULED_TAG, Scope, layout,
 };
-use trefoil_meta::metadata::{ClusterState, Level};
+use trefoil_meta::metadata::ClusterState;
 use trefoil_model::codec::sha256::Sha256;
 use trefoil_model::{Instant, NodeId, Result, Stamp, Vnode};
 use trefoil_storage::snapshot::Cause;
@@ -109,7 +109,7 @@ impl Node {
 
     fn ship(&mut self, sim: &mut Sim) -> Result<()> {
         let (identity, made_at) = (self.identity(sim), Stamp(self.wall_us(sim)));
-        let takes_checkpoint = self.state.level() >= Level::THREE && !sim.backups.skips_checkpoints;
+        let takes_checkpoint = !sim.backups.skips_checkpoints;
         let Process { store, log, archiver: Some(Archiver { states, end, drain, .. }), .. } = self.running() else {
             unreachable!()
         };
@@ -159,7 +159,7 @@ impl Node {
             store.snapshotter().remove_snapshot(&old.name)?;
         }
         let required = Holding::of(identity.node, &state).slices().collect();
-        let contents = (SnapshotScope::All, state.level() >= Level::THREE);
+        let contents = (SnapshotScope::All, true);
         let snapshot = store.snapshotter().create_part_snapshot(backup, contents, wall_us, Some(required));
         sim.synced(crate::shape::place_of(identity.node));
         let snapshot = snapshot?;

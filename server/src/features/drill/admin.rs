@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use prost::Message;
 use tonic::Status;
-use trefoil_meta::metadata::{ClusterState, Level};
+use trefoil_meta::metadata::ClusterState;
 use trefoil_model::cold::ColdSort;
 use trefoil_model::{KeyspaceId, NodeId, TableId};
 use trefoil_proto::convert::schema::table_id_to_model;
@@ -50,23 +50,16 @@ impl DrillAdmin {
         Ok(v1::DrillReport { backup, drill, ..report })
     }
 
-    /// Below level 3 there are no drills, and no node is asked.
     pub(crate) async fn drill_status(&self, request: v1::DrillStatusRequest) -> Result<v1::DrillReport, Status> {
         if !request.drill.is_empty() {
             drill_id(&request.drill)?;
-        }
-        if self.cluster.state().level() < Level::THREE {
-            return Ok(v1::DrillReport::default());
         }
         Ok(self.ask_drills(Action::Status(request), Bytes::new()).await)
     }
 
     /// Checks a request, and returns the ID of the newest full backup or checkpoint.
     async fn backup_to_drill(&self, request: &v1::DrillRequest) -> Result<Bytes, Status> {
-        let state = self.cluster.state();
-        let allowed = state.require_level(Level::THREE, "a restore drill");
-        allowed.map_err(|refusal| Status::failed_precondition(refusal.to_string()))?;
-        scope_named(&state, &request.keyspace, request.table.as_ref())?;
+        scope_named(&self.cluster.state(), &request.keyspace, request.table.as_ref())?;
 
         let index = with_bucket_timeout(self.backups.archive()?.index()).await.map_err(refused)?;
         let newest = index.entries.iter().rev().find(|entry| entry.is_full_or_checkpoint());
@@ -175,7 +168,7 @@ fn add(all: &mut v1::TableDrill, node: u32, one: v1::TableDrill) {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
-    use trefoil_meta::metadata::{Birth, Entry, Member, apply, birth_at};
+    use trefoil_meta::metadata::{Birth, Entry, Level, Member, apply, birth_at};
     use trefoil_meta::ring::Zone;
     use trefoil_model::{ColumnDefinition, ColumnKind, CreateKeyspace, CreateTable, TableOptions, Type, VnodeBits};
     use trefoil_proto::convert::schema::table_id;

@@ -1,6 +1,6 @@
 //! Keeps this node's event log in the file `events`, and copies it to the voters, which are asked for the whole log.
 //!
-//! The log is informational: errors of the file are logged, and nothing waits for it. It exists from cluster level 2.
+//! The log is informational: errors of the file are logged, and nothing waits for it.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tonic::Status;
 use trefoil_cluster::liveness::{State, View};
 use trefoil_meta::events::{Event, Journal, Topic, changes};
-use trefoil_meta::metadata::{ClusterState, Level};
+use trefoil_meta::metadata::ClusterState;
 use trefoil_model::cold::CollectMap;
 use trefoil_model::{Instant, NodeId, Stamp};
 use trefoil_proto::v1::CallKind;
@@ -103,11 +103,6 @@ pub(crate) async fn run(log: Arc<EventLog>, queues: Vec<Arc<EventQueue>>, vfs: A
 
         let before = std::mem::replace(&mut state, cluster.log.state());
         own.extend(queues.iter().flat_map(|queue| queue.take()));
-        if state.level() < Level::TWO {
-            own.clear();
-            continue;
-        }
-
         own.extend(watcher.detect_changes(&log, &state));
         let changed = {
             let mut journal = log.journal.lock();

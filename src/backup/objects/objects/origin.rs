@@ -1,4 +1,4 @@
-//! The marker of a *load*: a restore, rewind or undo. Level 3.
+//! The marker of a *load*: a restore, rewind or undo.
 //!
 //! ```text
 //! hold, version 2   restore 16 | generation u32 | index u64 | plan bytes
@@ -57,7 +57,7 @@ pub enum HoldObject {
 }
 
 impl LoadMarker {
-    /// The markers of the loads that are running in `state`; none below level 3.
+    /// The markers of the loads that are running in `state`. A state that a node has stored below level 3 has none.
     pub fn all_of(state: &ClusterState) -> Vec<LoadMarker> {
         let cluster = state.cluster();
         let epoch = state.epoch();

@@ -119,12 +119,11 @@ fn a_lag_that_grows_back_after_a_node_has_stopped_strands_nothing() {
 }
 
 #[test]
-fn only_an_automatic_backup_at_level_2_completes_partially_and_counts_only_during_the_outage() {
-    let (state, old) = (state(Level::TWO), state(Level::ONE));
+fn only_an_automatic_backup_completes_partially_and_counts_only_during_the_outage() {
+    let state = state(Level::RELEASED);
     let all = [1, 2, 3, 4, 5, 6].map(NodeId);
     let (eu, scheduled) = (&all[3..], (Scope::All, SCHEDULED_TAG));
     assert!(completes_partially(&state, scheduled, eu));
-    assert!(!completes_partially(&old, scheduled, eu));
     assert!(!completes_partially(&state, (Scope::All, "yearly"), eu));
     assert!(!completes_partially(&state, scheduled, &all[2..4]), "no quorum anywhere");
 

@@ -82,11 +82,6 @@ impl Claims {
         Ok(())
     }
 
-    /// Whether a conditional write has changed any row of a table.
-    pub fn has_table(&self, table: TableId) -> bool {
-        self.rows.range((table, Token(i64::MIN), 0)..).next().is_some_and(|(first, ..)| *first == table)
-    }
-
     /// Whether a conditional write has changed a row. `None` is the static row.
     pub fn contains(&self, table: TableId, partition: &PartitionKey, row: Option<&ClusteringKey>) -> bool {
         let clustering = row.map_or(&[][..], |key| &key.bytes()[..]);

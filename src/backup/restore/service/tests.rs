@@ -278,14 +278,11 @@ fn a_dropped_role_returns_with_its_certificates_but_not_with_revoked_ones() {
 }
 
 #[test]
-fn the_switch_of_the_nightly_incremental_audit_is_restored_from_level_6() {
+fn the_switch_of_the_nightly_incremental_audit_is_restored() {
     let source = after(&empty(Level::SIX), &[Entry::Repair(RepairChange::NightlyIncremental { enabled: false })]);
     let settings =
         |here: &ClusterState| Service { source: &source, here, begun: here, renamed: None }.settings(true, Stamp(2));
 
     let here = empty(Level::SIX);
     assert!(!after(&here, &[Entry::ServiceRestored(settings(&here).entries)]).repairs().allows_nightly_incremental());
-
-    let below = settings(&empty(Level::FIVE));
-    assert_eq!((below.entries.len(), below.skipped.len()), (0, 1));
 }

@@ -12,7 +12,7 @@ use tonic::Status;
 use trefoil_backup::objects::checkpoints::is_checkpoint_id;
 use trefoil_backup::objects::damage::is_backup_object;
 use trefoil_backup::objects::{Index, IndexEntry, Intent, PARTIAL_TAG, Phase, Scope, TAKE_OVER_TAG};
-use trefoil_meta::metadata::{ClusterState, Level};
+use trefoil_meta::metadata::ClusterState;
 use trefoil_model::Stamp;
 use trefoil_model::cold::{ColdSort, CollectMap};
 use trefoil_proto::v1;
@@ -23,7 +23,7 @@ use crate::archive::writer::Access;
 use crate::archive::{Archive, JobError, NewJob};
 use crate::clock;
 use crate::cluster::Cluster;
-use crate::features::backup::job::{BackupContext, is_all_restoring, phase_to_proto};
+use crate::features::backup::job::{BackupContext, phase_to_proto};
 use crate::features::restore::job::{failed, place};
 
 /// The maximum length of a backup's name and of its tag, in bytes.
@@ -111,11 +111,6 @@ impl BackupAdmin {
 
         let state = self.state();
         let scope = scope_named(&state, &keyspace, table.as_ref())?;
-        if state.level() < Level::THREE && is_all_restoring(scope, &state) {
-            return Err(Status::failed_precondition(
-                "every table of this backup is being restored; a backup starts by itself when the restore ends",
-            ));
-        }
 
         if backups.archive().buckets.is_cut_off(self.cluster.node()) {
             let advice = "ask a node of another region, as with --local-region";

@@ -35,7 +35,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 type Verdicts = BTreeMap<Uuid, bool>;
 
 /// Whether the scope has tables, and restores are loading all of them.
-pub(crate) fn is_all_restoring(scope: Scope, state: &ClusterState) -> bool {
+pub(super) fn is_all_restoring(scope: Scope, state: &ClusterState) -> bool {
     let tables = tables_in(scope, state);
     !tables.is_empty() && tables.into_iter().all(|table| !state.loads().may_write(table))
 }

@@ -16,7 +16,6 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::sleep;
 use trefoil_meta::events::Topic;
-use trefoil_meta::metadata::Level;
 use trefoil_model::{NodeId, Stamp};
 use trefoil_proto::v1;
 use trefoil_proto::v1::backup_call::Call;
@@ -43,10 +42,6 @@ const WHAT: &str = "updating the list of backup buckets";
 enum JoinError {
     #[error(transparent)]
     Step(#[from] StepError),
-    #[error(
-        "a bucket per region needs cluster level 6; run `trefoil upgrade finish`, or return to the earlier settings"
-    )]
-    LevelTooLow,
     #[error("waiting for the other nodes to name their buckets")]
     AwaitsPeers,
     #[error(
@@ -213,11 +208,7 @@ impl Keeper {
 
     /// The first list of this node's bucket.
     async fn draft_list(&self) -> Result<BucketList, JoinError> {
-        let BackupContext { archive, shared, .. } = &*self.context;
-        if shared.cluster.load().level() < Level::SIX {
-            return Err(JoinError::LevelTooLow);
-        }
-
+        let archive = &self.context.archive;
         let stored = archive.repository.stored_list();
         let encryption = archive.settings.bucket.encryption();
         Ok(stored.read_or_draft(self.own.clone(), encryption, |node| self.region_of(node)).await?)

@@ -8,7 +8,6 @@ use prost::Message;
 use tokio::time::Instant;
 use tonic::Status;
 use trefoil_backup::objects::{Phase, Scope};
-use trefoil_meta::metadata::Level;
 use trefoil_model::{KeyspaceId, NodeId, Stamp, TableId};
 use trefoil_proto::convert::schema as convert;
 use trefoil_proto::v1;
@@ -84,8 +83,7 @@ impl BackupContext {
     async fn approach_cut(&self, make: &v1::MakePart) -> Stamp {
         let cut = Stamp(make.cut_us);
         let Some(early_close) = self.early_close.as_ref().filter(|_| cut.0 > 0) else { return Stamp::default() };
-        // After a rollback, the first release would not read the file `closed`, and would reopen the cut.
-        if self.shared.cluster.load().level() < Level::TWO || !early_close.is_drained(cut).await {
+        if !early_close.is_drained(cut).await {
             return Stamp::default();
         }
         if make.close_cut

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use trefoil_backup::objects::{Chain, Index, Intent, Scope, check};
-use trefoil_meta::metadata::{ClusterState, Level};
+use trefoil_meta::metadata::ClusterState;
 use trefoil_model::{NodeId, Stamp};
 
 use super::BackupContext;
@@ -28,13 +28,12 @@ impl BackupContext {
         Ok(())
     }
 
-    /// Whether the cluster's state allows a checkpoint. Older releases would count a checkpoint as a backup, and during
-    /// a load every replica would upload its files. After a restore, the backup that protects its tables comes first.
+    /// Whether the cluster's state allows a checkpoint. During a load every replica would upload its files. After a
+    /// restore, the backup that protects its tables comes first.
     fn allows_checkpoint(&self) -> bool {
         let state = self.shared.cluster.load_full();
         let alive = self.archiving_nodes();
-        state.level() >= Level::THREE
-            && alive.contains(&self.own())
+        alive.contains(&self.own())
             && self.has_enough_nodes(&state, &alive)
             && state.loads().is_empty()
             && self.archive.unprotected().tables(Stamp(clock::wall_us())).is_empty()
@@ -53,11 +52,9 @@ impl BackupContext {
         down.is_subset(&self.long_down()) && check(state, Scope::All.keyspaces(state), &present).is_ok()
     }
 
-    /// The nodes that have been down for a whole interval between checkpoints. None below level 5, because older
-    /// releases would restore from a checkpoint without them even if an older backup reaches further.
+    /// The nodes that have been down for a whole interval between checkpoints.
     pub(super) fn long_down(&self) -> BTreeSet<NodeId> {
-        let allowed = self.archive.checkpoint_schedule().filter(|_| self.shared.cluster.load().level() >= Level::FIVE);
-        let Some(schedule) = allowed else { return BTreeSet::new() };
+        let Some(schedule) = self.archive.checkpoint_schedule() else { return BTreeSet::new() };
 
         let views = self.shared.peers.views();
         let alive = self.shared.peers.alive();

@@ -1,4 +1,4 @@
-//! Uploads the index files of a part's SSTables, through which an instant restore serves indexes and views. Level 4.
+//! Uploads the index files of a part's SSTables, through which an instant restore serves indexes and views.
 //!
 //! They are derived data: one that is damaged on this node is left out, and does not fail the backup.
 

@@ -79,7 +79,6 @@ use crate::event_queue::EventQueue;
 use crate::net::rpc::PeerRpc;
 use driver::{Destinations, drive};
 
-pub(crate) use after_restore::is_all_restoring;
 pub(crate) use calls::phase_to_proto;
 pub(crate) use early_close::EarlyClose;
 

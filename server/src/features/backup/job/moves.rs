@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use trefoil_backup::objects::gathering::Gathering;
 use trefoil_backup::objects::{BackedUp, Holding, Intent, Part, Scope, TOPOLOGY_TAG, has_moved, layout};
-use trefoil_meta::metadata::{ClusterState, Epoch, Level};
+use trefoil_meta::metadata::{ClusterState, Epoch};
 use trefoil_model::pacing::backoff;
 use trefoil_model::{NodeId, Stamp};
 use uuid::Uuid;
@@ -65,7 +65,7 @@ pub(super) async fn run(context: Arc<BackupContext>) {
 impl Watcher {
     async fn check(&mut self) -> Result<(), StepError> {
         let state = self.context.shared.cluster.load_full();
-        if state.level() < Level::TWO || !has_moved(&state) || self.satisfied == Some(state.epoch()) {
+        if !has_moved(&state) || self.satisfied == Some(state.epoch()) {
             return Ok(());
         }
         let Some(backed_up) = self.outdated(&state).await? else {

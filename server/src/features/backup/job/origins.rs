@@ -1,4 +1,4 @@
-//! Keeps loaded tables restorable before a backup holds their data. Level 3.
+//! Keeps loaded tables restorable before a backup holds their data.
 //!
 //! A restore of such a table reads its origin, and the logs after some full backup. A cluster that has no such backup
 //! therefore starts one as soon as a load begins, while there is little to upload. And the origins in other clusters
@@ -58,7 +58,7 @@ async fn is_base_due(context: &BackupContext) -> Result<bool, StepError> {
     let state = context.shared.cluster.load_full();
     let now = Stamp(clock::wall_us());
     let is_loading = !state.loads().is_empty();
-    if state.level() < Level::THREE || (!is_loading && archive.unprotected().tables(now).is_empty()) {
+    if !is_loading && archive.unprotected().tables(now).is_empty() {
         return Ok(false);
     }
 
@@ -70,6 +70,7 @@ async fn is_base_due(context: &BackupContext) -> Result<bool, StepError> {
     let newest = index.entries.iter().rev().find(|entry| entry.scope == Scope::All && !entry.is_checkpoint());
     if let Some(backup) = newest.map(|entry| entry.backup) {
         let manifest = archive.repository.manifest(backup).await?;
+        // No origin is followed from a backup that was made below level 3.
         if ClusterState::decode(manifest.state)?.level() >= Level::THREE {
             archive.unprotected().found_base();
             return Ok(false);
@@ -87,7 +88,7 @@ pub(super) async fn renew_holds(context: Arc<BackupContext>) {
     let connect = Connect::s3(Limits::default(), own);
     sleep(RENEW_FIRST).await;
     loop {
-        if context.turn_in_bucket(None) == 0 && context.shared.cluster.load().level() >= Level::THREE {
+        if context.turn_in_bucket(None) == 0 {
             let repository = archive.share(archive.repository.clone()).with_connect(Some(connect.clone()));
             let failures = repository.hold_origins(Stamp(clock::wall_us())).await;
             for error in failures.unwrap_or_else(|error| vec![error]) {

@@ -17,7 +17,6 @@ use tokio::time::Instant;
 use trefoil_backup::archive::Mark;
 use trefoil_backup::objects::checkpoints::is_checkpoint_id;
 use trefoil_backup::objects::{Part, Scope, layout};
-use trefoil_meta::metadata::Level;
 use trefoil_model::Stamp;
 use trefoil_storage::snapshot::Snapshot;
 use uuid::Uuid;
@@ -133,7 +132,7 @@ async fn make_once(
     }
     index_files.add_to(&mut part, &mut sections);
 
-    let object = if state.level() >= Level::THREE { part.encode_with(&sections) } else { part.encode() };
+    let object = part.encode_with(&sections);
     archive.bucket.create(&key, object).await?;
     Ok(())
 }

@@ -14,7 +14,6 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::time::Instant;
 use trefoil_backup::objects::{FollowedBackup, IndexEntry, LogCursor, Scope};
-use trefoil_meta::metadata::Level;
 use trefoil_model::cold::CollectMap;
 use trefoil_model::{KeyspaceId, NodeId, Stamp};
 use trefoil_proto::v1;
@@ -87,9 +86,8 @@ impl BackupContext {
     async fn update_recovery_point(&self, restorable: &mut Restorable, reader: &mut Reader, round: Duration) -> bool {
         let state = self.shared.cluster.load_full();
         let mut followed = self.followed.lock().clone();
-        // Nodes of the first release do not answer the call.
         let alive = self.shared.live_data_nodes();
-        let peers = alive.iter().copied().filter(|node| *node != self.own() && state.level() >= Level::TWO);
+        let peers = alive.iter().copied().filter(|node| *node != self.own());
         let peers: Vec<NodeId> = peers.take(PEERS_ASKED_MAX).collect();
 
         // Each node waits a round longer than the one before it, so that one reader is enough.

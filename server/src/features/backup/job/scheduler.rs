@@ -14,8 +14,9 @@ use trefoil_storage::snapshot::Cause;
 use uuid::Uuid;
 
 use super::activity::ReadAt;
+use super::after_restore::is_all_restoring;
 use super::driver::driven_every;
-use super::{BackupContext, emptied, index_repair, is_all_restoring, part};
+use super::{BackupContext, emptied, index_repair, part};
 use crate::archive::{JobError, NewJob};
 use crate::clock;
 

@@ -8,7 +8,6 @@ use tokio::time::Instant;
 use trefoil_backup::archive::Mark;
 use trefoil_backup::objects::objects::sections::PartSections;
 use trefoil_backup::objects::{Part, Scope, layout};
-use trefoil_meta::metadata::Level;
 use trefoil_model::{NodeId, Stamp};
 use trefoil_proto::v1;
 use trefoil_storage::received::Slice;
@@ -33,11 +32,10 @@ pub(super) fn peers_of(sharing: &v1::ShareFiles) -> Arc<Peers> {
 
 /// Marks this node's log, if the driver has asked for that.
 pub(super) async fn mark(archive: &Archive, shared: &Arc<Shared>, backup: Uuid, scope: Scope) -> Option<Arc<Mark>> {
-    let (shared, state) = (shared.clone(), shared.cluster.load_full());
-    if archive.part_progress(backup)?.peers.is_none() || state.level() < Level::THREE {
-        return None;
-    }
+    archive.part_progress(backup)?.peers.as_ref()?;
 
+    let shared = shared.clone();
+    let state = shared.cluster.load_full();
     let take = move || {
         let now = || match shared.naming.turn(Stamp::default()) {
             Ok(turn) => turn.stamp,

@@ -23,7 +23,6 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use trefoil_backup::drill::{DrillLedger, Outcome, Plan, Scratch, Summary};
 use trefoil_backup::objects::Scope;
-use trefoil_meta::metadata::{Level, Refusal};
 use trefoil_model::Stamp;
 use trefoil_storage::vfs::{self, Vfs};
 use uuid::Uuid;
@@ -52,9 +51,6 @@ const FREE_SPACE_DIVISOR: u64 = 4;
 /// Why a node cannot plan, start or report a drill. The messages follow the node's name.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DrillError {
-    /// The cluster's level is too low for drills.
-    #[error(transparent)]
-    Level(Refusal),
     #[error("it has no [backup] section in its settings")]
     NoBackupSettings,
     #[error("it is starting")]
@@ -141,7 +137,6 @@ impl Drills {
 
     /// The archive and the directory that a drill needs, or why this node runs none.
     fn ready(&self) -> Result<(&Archive, &Disk), DrillError> {
-        self.cluster.state().require_level(Level::THREE, "a restore drill").map_err(DrillError::Level)?;
         let archive = self.cluster.shared.archive.as_deref().ok_or(DrillError::NoBackupSettings)?;
         Ok((archive, self.disk.get().ok_or(DrillError::Starting)?))
     }

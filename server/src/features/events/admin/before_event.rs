@@ -3,7 +3,7 @@
 use tonic::Code;
 use trefoil_convert::removal::removed_to_proto;
 use trefoil_meta::events::removal::{Before, ListedEvent, Removal};
-use trefoil_meta::metadata::{ClusterState, Level};
+use trefoil_meta::metadata::ClusterState;
 use trefoil_model::{NodeId, Stamp};
 use trefoil_proto::v1;
 use trefoil_proto::v1::restore_request::{What, When};
@@ -12,18 +12,13 @@ use trefoil_s3::repository::When as AsOf;
 use super::EventAdmin;
 use crate::clock;
 use crate::features::restore::job::{RewindTarget, invalid};
-use crate::features::schema;
 
 impl EventAdmin {
     /// Returns all events, and the target of a restore to just before the event with this ID.
     pub(super) async fn find_event(&self, id: &str) -> Result<(Vec<ListedEvent>, Before), v1::Error> {
-        let state = self.cluster.state();
-        state
-            .require_level(Level::TWO, "the event log")
-            .map_err(|refusal| schema::admin::refused(refusal.into(), &state))?;
-
         let (journal, absent) = self.events.gather().await;
-        let events = journal.listed(&self.cluster.log.state());
+        let state = self.cluster.log.state();
+        let events = journal.listed(&state);
         let before = Before::event(&events, id).map_err(|reason| not_found(&state, &absent, &reason))?;
         Ok((events, before))
     }
@@ -54,8 +49,7 @@ impl EventAdmin {
             });
         }
 
-        let has_events = at_us.is_some() && self.cluster.state().level() >= Level::THREE;
-        let events = if has_events { self.listed_events().await } else { Vec::new() };
+        let events = if at_us.is_some() { self.listed_events().await } else { Vec::new() };
         Ok(RewindTarget::At(at_us.map_or(AsOf::Cut, |at| AsOf::At(Stamp(at))), events))
     }
 
@@ -90,7 +84,7 @@ impl EventAdmin {
             _ => return Vec::new(),
         };
         let is_by_time = request.before_event.is_empty() && request.before_removal.is_none();
-        if !is_by_time || !self.is_of_this_cluster(request) || self.cluster.state().level() < Level::THREE {
+        if !is_by_time || !self.is_of_this_cluster(request) {
             return Vec::new();
         }
 

@@ -10,7 +10,6 @@ use tonic::Status;
 use trefoil_convert::removal::removal_to_proto;
 use trefoil_meta::events::removal::Removal;
 use trefoil_meta::events::{Event, Topic};
-use trefoil_meta::metadata::Level;
 use trefoil_proto::v1;
 
 use crate::cluster::Cluster;
@@ -29,9 +28,6 @@ impl EventAdmin {
 
     /// The newest events that match the request.
     pub(crate) async fn list_events(&self, request: v1::ListEventsRequest) -> Result<v1::EventList, Status> {
-        let refusal = self.cluster.state().require_level(Level::TWO, "the event log");
-        refusal.map_err(|refusal| Status::failed_precondition(refusal.to_string()))?;
-
         let known = Topic::ALL.map(Topic::name);
         if let Some(unknown) = request.topics.iter().find(|topic| !known.contains(&topic.as_str())) {
             return Err(Status::invalid_argument(format!("unknown topic {unknown:.40?}; use {}", known.join(", "))));

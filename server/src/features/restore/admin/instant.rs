@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use prost::Message;
 use tonic::Code;
-use trefoil_meta::metadata::{ClusterState, Entry, Level, Object};
+use trefoil_meta::metadata::{Entry, Object};
 use trefoil_proto::v1;
 use trefoil_proto::v1::restore_request::What;
 
@@ -14,7 +14,6 @@ use crate::admin::commit::commit_everywhere;
 use crate::auth::Call;
 use crate::features::restore::job::instant::{check_source, record_in, require_hold};
 use crate::features::restore::job::{id, invalid, place};
-use crate::features::schema;
 
 const FEATURE: &str = "an instant restore";
 
@@ -27,12 +26,8 @@ pub(crate) struct InstantOptions {
 
 impl InstantOptions {
     /// Refuses options that are invalid whatever the plan is.
-    pub(crate) fn check(self, state: &ClusterState) -> Result<InstantOptions, v1::Error> {
-        if self.instant {
-            state
-                .require_level(Level::THREE, FEATURE)
-                .map_err(|refusal| schema::admin::refused(refusal.into(), state))?;
-        } else if self.no_hold {
+    pub(crate) fn check(self) -> Result<InstantOptions, v1::Error> {
+        if self.no_hold && !self.instant {
             return Err(invalid("only an instant restore requires a hold; omit --no-hold or add --instant"));
         }
         Ok(self)

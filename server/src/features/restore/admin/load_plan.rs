@@ -9,7 +9,7 @@ use tonic::Code;
 use trefoil_backup::objects::layout;
 use trefoil_backup::restore::hazards::Recovery;
 use trefoil_cluster::topology::last_copies::LastCopies;
-use trefoil_meta::metadata::{ClusterState, Entry, Level, Outage, Reason, apply};
+use trefoil_meta::metadata::{ClusterState, Entry, Outage, Reason, apply};
 use trefoil_model::{NodeId, Stamp};
 use trefoil_proto::v1;
 use trefoil_s3::repository::{Connect, Repository, describe_clusters};
@@ -238,7 +238,6 @@ impl LoadPlanner {
 
         let warn = |node: &NodeId| {
             let effect = match needed.contains(node) {
-                true if state.level() < Level::TWO => "at cluster level 1, the restore waits until it is back",
                 true => "some vnodes have no quorum without it, so the restore waits until it is back",
                 false => "the restore finishes without it, and it loads its copy when it is back",
             };

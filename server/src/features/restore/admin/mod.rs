@@ -8,7 +8,7 @@ pub(crate) mod load_plan;
 pub(crate) mod partition_rewind;
 mod revert;
 pub(crate) mod rewind;
-pub(crate) mod service;
+mod service;
 pub(crate) mod undo;
 
 use std::collections::BTreeSet;
@@ -114,8 +114,7 @@ impl RestoreAdmin {
     }
 
     async fn plan_once(&self, caller: &Call, request: v1::RestoreRequest) -> Result<Plan, v1::Error> {
-        let instant =
-            InstantOptions { instant: request.instant, no_hold: request.no_hold }.check(&self.cluster.state())?;
+        let instant = InstantOptions { instant: request.instant, no_hold: request.no_hold }.check()?;
         let mut planned = self.planner.plan_from_bucket(caller, request, Recovery::Restore).await?;
         // Roles and settings alone have no entry of their own here, and do not pause a plan.
         if !planned.has_data() {
@@ -193,7 +192,7 @@ impl RestoreAdmin {
         caller: &Call,
         request: v1::RestoreRequest,
     ) -> Result<v1::RestorePlan, Status> {
-        let service = ServiceRestore::new(self, caller, &request).map_err(v1::Error::into_status)?;
+        let service = ServiceRestore::new(self, caller, &request);
         let mut planned = self.plan(caller, request).await.map_err(v1::Error::into_status)?;
         service.plan(&mut planned).map_err(v1::Error::into_status)?;
         Ok(planned.told)
@@ -204,7 +203,7 @@ impl RestoreAdmin {
         caller: &Call,
         request: v1::RestoreRequest,
     ) -> Result<v1::RestoreBegan, Status> {
-        let service = ServiceRestore::new(self, caller, &request).map_err(v1::Error::into_status)?.for_result();
+        let service = ServiceRestore::new(self, caller, &request).for_result();
         if request.with_roles || request.with_settings {
             latest_state(&self.cluster).await.map_err(v1::Error::into_status)?;
         }

@@ -9,7 +9,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 use trefoil_backup::restore::partitions::check_rewindable;
 use trefoil_cluster::requests::TableView;
-use trefoil_meta::metadata::{Applied, Entry, HistoryChange, Level, Object, Right, apply};
+use trefoil_meta::metadata::{Applied, Entry, HistoryChange, Object, Right, apply};
 use trefoil_model::{Stamp, TableId};
 use trefoil_proto::convert::schema::fits;
 use trefoil_proto::{REWIND_KEYS_MAX, v1};
@@ -101,9 +101,6 @@ impl RowRewindAdmin {
         is_plan: bool,
     ) -> Result<Order, Status> {
         let state = self.cluster.state();
-        let level = state.require_level(Level::TWO, "rewinding partitions");
-        level.map_err(|refusal| refused(refusal.to_string()))?;
-
         if !(1..=REWIND_KEYS_MAX).contains(&request.keys.len()) {
             let text = format!("the request has {} keys; give 1 to {REWIND_KEYS_MAX}", request.keys.len());
             return Err(invalid(&text).into_status());
@@ -150,15 +147,14 @@ impl RowRewindAdmin {
         })
     }
 
-    /// Returns a function that records a rewind of `table` in the metadata's history. Below level 5 it records nothing,
-    /// and an undo finds the rewind by the event of the call instead.
+    /// Returns a function that records a rewind of `table` in the metadata's history.
     pub(crate) fn recorder(&self, table: TableId) -> RecordRewind {
         let cluster = self.cluster.clone();
         let runtime = Handle::current();
         Box::new(move |to| {
             let state = cluster.state();
             let entry = Entry::History(HistoryChange::PartitionsRewound { at: Stamp(clock::wall_us()), table, to });
-            if state.level() < Level::FIVE || apply(&state, state.epoch(), &entry).1 == Ok(Applied::AlreadySo) {
+            if apply(&state, state.epoch(), &entry).1 == Ok(Applied::AlreadySo) {
                 return Ok(());
             }
             runtime.block_on(commit_everywhere(&cluster, entry, "rewinding partitions")).map(drop)

@@ -7,7 +7,7 @@ use tonic::Status;
 use trefoil_backup::restore::partitions::check_rewindable;
 use trefoil_cluster::ddl::RemovalFence;
 use trefoil_cluster::requests::TableView;
-use trefoil_meta::metadata::{Epoch, Level, Object, Right};
+use trefoil_meta::metadata::{Epoch, Object, Right};
 use trefoil_model::codec::tag::{Reversal, RevertedColumns};
 use trefoil_model::{ColumnKind, Stamp};
 use trefoil_proto::convert::schema::fits;
@@ -69,12 +69,6 @@ impl RowRewindAdmin {
         is_plan: bool,
     ) -> Result<Order, Status> {
         let state = self.cluster.state();
-        state.require_level(Level::FIVE, "reverting writes").map_err(|refusal| refused(refusal.to_string()))?;
-        if request.only_columns.is_some() {
-            state
-                .require_level(Level::SIX, "reverting single columns")
-                .map_err(|refusal| refused(refusal.to_string()))?;
-        }
         let reversal = reversal_of(&request, now).map_err(|error| invalid(&error.to_string()).into_status())?;
 
         let table = TableView::of(&state, table_named(&state, named)?).ok_or_else(table_missing)?;

@@ -146,8 +146,7 @@ impl RewindAdmin {
     async fn checked_plan(&self, caller: &Call, request: v1::RewindRequest) -> Result<PlannedRewind, v1::Error> {
         let goal = RewindGoal::of(&request, &self.cluster.state())?;
         check_rights(caller, &request, &goal)?;
-        let instant =
-            InstantOptions { instant: request.instant, no_hold: request.no_hold }.check(&self.cluster.state())?;
+        let instant = InstantOptions { instant: request.instant, no_hold: request.no_hold }.check()?;
 
         let archive = self.archive()?;
         let location = archive.location().ok_or_else(no_bucket)?.clone();

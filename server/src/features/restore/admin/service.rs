@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use tonic::Code;
 use trefoil_backup::restore::{Service, ServiceChanges};
-use trefoil_meta::metadata::{ClusterState, Entry, Level, Object, Refusal, Right, apply};
+use trefoil_meta::metadata::{Entry, Object, Refusal, Right, apply};
 use trefoil_model::Stamp;
 use trefoil_proto::v1;
 
@@ -36,21 +36,9 @@ pub(crate) struct ServiceRestore<'a> {
 }
 
 impl<'a> ServiceRestore<'a> {
-    /// Refuses options that the cluster's level does not allow, before a plan that can take an hour.
-    pub(crate) fn new(
-        admin: &'a RestoreAdmin,
-        caller: &'a Call,
-        request: &v1::RestoreRequest,
-    ) -> Result<Self, v1::Error> {
-        let with_roles = request.with_roles;
-        let with_settings = request.with_settings;
-        let state = admin.cluster.state();
-        if with_roles || with_settings {
-            state
-                .require_level(Level::THREE, FEATURE)
-                .map_err(|refusal| schema::admin::refused(refusal.into(), &state))?;
-        }
-        Ok(ServiceRestore { admin, caller, with_roles, with_settings, is_result: false })
+    pub(crate) fn new(admin: &'a RestoreAdmin, caller: &'a Call, request: &v1::RestoreRequest) -> Self {
+        let v1::RestoreRequest { with_roles, with_settings, .. } = *request;
+        ServiceRestore { admin, caller, with_roles, with_settings, is_result: false }
     }
 
     /// Marks the options as those of a restore that is run, and not only planned.
@@ -86,7 +74,6 @@ impl<'a> ServiceRestore<'a> {
         }
 
         let mut changes = if self.with_roles { roles } else { ServiceChanges::default() };
-        check_hashes(&here, &changes.entries).map_err(refused)?;
         let settings = if self.with_settings { settings.entries } else { Vec::new() };
         changes.entries = begin.into_iter().chain(changes.entries).chain(settings).collect();
 
@@ -164,14 +151,4 @@ impl<'a> ServiceRestore<'a> {
         }
         commit_everywhere(&self.admin.cluster, Entry::ServiceRestored(changes.entries), FEATURE).await.map(drop)
     }
-}
-
-/// Refuses a role whose imported password hash the cluster's level does not allow.
-pub(crate) fn check_hashes(state: &ClusterState, entries: &[Entry]) -> Result<(), Refusal> {
-    entries.iter().try_for_each(|entry| match entry {
-        // No other change of a role needs this level.
-        Entry::Role(change) if entry.level() == Level::FOUR => state
-            .require_level(Level::FOUR, &format!("restoring the bcrypt hash of role {} (--with-roles)", change.role)),
-        _ => Ok(()),
-    })
 }

@@ -4,12 +4,10 @@
 
 use std::collections::BTreeSet;
 
-use tonic::Code;
 use trefoil_backup::objects::empty::EMPTY_BACKUP;
 use trefoil_backup::objects::layout;
 use trefoil_backup::restore::hazards::Subject;
 use trefoil_backup::restore::salvage::ChunkRun;
-use trefoil_meta::metadata::{ClusterState, Level};
 use trefoil_model::TableId;
 use trefoil_proto::v1;
 use trefoil_s3::Class;
@@ -26,12 +24,11 @@ const SEARCH_BYTES_MAX: u64 = 64 << 30;
 const SKIPPED_MAX: usize = 1_000;
 
 /// Refuses a request to skip damage that no plan could allow.
-pub(super) fn check_skipping(is_instant: bool, state: &ClusterState) -> Result<(), v1::Error> {
+pub(super) fn check_skipping(is_instant: bool) -> Result<(), v1::Error> {
     if is_instant {
         return Err(invalid("an instant restore cannot skip damage; omit --instant or --skip-damaged"));
     }
-    let allowed = state.require_level(Level::FOUR, "skipping damaged objects");
-    allowed.map_err(|refusal| v1::Error::new(Code::FailedPrecondition, refusal.to_string(), v1::Outcome::NotApplied))
+    Ok(())
 }
 
 /// The repository, avoiding the log chunks that have damage records, and those of `suspects` that are damaged.

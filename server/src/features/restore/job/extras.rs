@@ -3,12 +3,10 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use tonic::Code;
 use trefoil_backup::restore::hazards::{Hazard, HazardKind, Subject};
 use trefoil_backup::restore::later_loads::SalvagedLoads;
 use trefoil_backup::restore::salvage::Salvage;
 use trefoil_backup::restore::{Selection, Wanted};
-use trefoil_meta::metadata::{ClusterState, Level};
 use trefoil_model::Table;
 use trefoil_proto::convert::schema::table_id;
 use trefoil_proto::v1;
@@ -17,17 +15,13 @@ use trefoil_s3::repository::Moment;
 
 use super::instant::record_in;
 
-/// Refuses a salvage with a point in time, or below cluster level 3.
-pub(super) fn check_request(request: &v1::RestoreRequest, state: &ClusterState) -> Result<(), v1::Error> {
-    if !request.salvage {
-        return Ok(());
-    }
-    if !matches!(request.when, None | Some(When::Latest(_))) {
+/// Refuses a salvage with a point in time.
+pub(super) fn check_request(request: &v1::RestoreRequest) -> Result<(), v1::Error> {
+    if request.salvage && !matches!(request.when, None | Some(When::Latest(_))) {
         let text = "a salvage restores all that is archived, so it takes no point in time; omit one of the two";
         return Err(v1::Error::invalid(v1::InvalidDetail::new(text)));
     }
-    let allowed = state.require_level(Level::THREE, "salvaging writes after the latest consistent time");
-    allowed.map_err(|refusal| v1::Error::new(Code::FailedPrecondition, refusal.to_string(), v1::Outcome::NotApplied))
+    Ok(())
 }
 
 /// The form of a salvage that the metadata log stores.

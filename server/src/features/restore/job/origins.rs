@@ -3,9 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tonic::Code;
-use trefoil_backup::objects::empty::EMPTY_BACKUP;
 use trefoil_backup::restore::Selection;
-use trefoil_meta::metadata::{ClusterState, Level};
 use trefoil_model::TableId;
 use trefoil_model::cold::CollectMap;
 use trefoil_proto::v1;
@@ -66,30 +64,6 @@ pub(super) async fn plan(
     }
 
     Ok(planned)
-}
-
-impl PlannedOrigins {
-    /// Fails if some node of the cluster may be too old to load `moment` with these origins.
-    pub(super) fn check_level(&self, moment: &Moment, state: &ClusterState) -> Result<(), v1::Error> {
-        let mut orders = self.records.iter().filter_map(|record| record.order.as_ref());
-        let mut salvages = self.records.iter().filter_map(|record| record.salvage.as_ref());
-        let loads = moment.salvage().map(|salvage| &salvage.loads);
-        let feature = if moment.manifest.backup == EMPTY_BACKUP
-            || orders.any(|order| order.backup[..] == EMPTY_BACKUP.as_bytes()[..])
-        {
-            "restoring a time before the first backup"
-        } else if loads.is_some_and(|loads| !loads.followed.is_empty() || !loads.cancelled.is_empty())
-            || salvages.any(|salvage| !salvage.loads.is_empty())
-        {
-            "salvaging a table past a restore, rewind or undo (which --latest stops before)"
-        } else {
-            return Ok(());
-        };
-
-        let allowed = state.require_level(Level::FOUR, feature);
-        allowed
-            .map_err(|refusal| v1::Error::new(Code::FailedPrecondition, refusal.to_string(), v1::Outcome::NotApplied))
-    }
 }
 
 async fn check_files(origin: &Origin) -> Result<FileCounts, v1::Error> {

@@ -6,19 +6,19 @@ use trefoil_backup::objects::RequiredRegions;
 use trefoil_backup::restore::outage_level::level_in_outage;
 use trefoil_cluster::coordinator::Consistency;
 use trefoil_cluster::requests::TableView;
-use trefoil_meta::metadata::{ClusterState, Level, Outage};
+use trefoil_meta::metadata::{ClusterState, Outage};
 use trefoil_model::{NodeId, PartitionKey};
 use uuid::Uuid;
 
 use super::instant::record_in;
 use crate::coordinate::Shared;
 
-/// The nodes whose logs a plan need not wait for. Below level 5 no load could end without them.
+/// The nodes whose logs a plan need not wait for.
 pub(crate) fn down_nodes(shared: &Shared) -> BTreeSet<NodeId> {
     let state = shared.cluster.load();
     let alive = shared.peers.alive();
     let nodes = state.ring().nodes().map(|node| node.id);
-    nodes.filter(|node| state.level() >= Level::FIVE && !alive.contains(node)).collect()
+    nodes.filter(|node| !alive.contains(node)).collect()
 }
 
 /// The regions that a plan requires of this cluster's archive. `chosen` is the operator's choice, and may be empty.
@@ -41,7 +41,7 @@ pub(crate) fn outage(shared: &Shared, state: &ClusterState, load: Uuid) -> Outag
 pub(crate) fn is_left_out(shared: &Shared, chosen: &[String], node: NodeId) -> bool {
     let state = shared.cluster.load();
     let is_elsewhere = state.ring().node(node).is_some_and(|node| !chosen.contains(&node.zone.region));
-    state.level() >= Level::FIVE && !chosen.is_empty() && is_elsewhere && !shared.peers.alive().contains(&node)
+    !chosen.is_empty() && is_elsewhere && !shared.peers.alive().contains(&node)
 }
 
 /// The consistency level at which the live replicas of a partition give a job a quorum of each `required` region.

@@ -13,7 +13,7 @@ use trefoil_backup::restore::differences::replication_differences;
 use trefoil_backup::restore::hazards::{Consent, Hazard, HazardKind, Recovery, first_refused};
 use trefoil_backup::restore::{Forecast, Refusal, RegionMapping, Selection, Source, Wanted};
 use trefoil_convert::removal::{removed_from_proto, removed_to_proto};
-use trefoil_meta::metadata::{ClusterState, Entry, Level, RestoreBegun};
+use trefoil_meta::metadata::{ClusterState, Entry, RestoreBegun};
 use trefoil_model::cold::CollectMap;
 use trefoil_model::{InertOptions, Keyspace, KeyspaceId, NodeId, Stamp, TableId, Vnode};
 use trefoil_proto::convert::schema as convert;
@@ -99,7 +99,7 @@ pub async fn plan(
     command: Recovery,
 ) -> Result<Plan, PlanError> {
     if request.what.is_none() && (request.with_roles || request.with_settings) {
-        return Ok(plan_without_data((bucket, connect), &request, &state).await?);
+        return Ok(plan_without_data(bucket, connect, &request, &state).await?);
     }
 
     let what = request
@@ -115,15 +115,15 @@ pub async fn plan(
     let cluster = if request.cluster.is_empty() { state.cluster() } else { id("cluster", &request.cluster)? };
     let required = RequiredRegions::only(request.from_regions.iter().cloned());
     let required = if cluster == state.cluster() { required.despite(down) } else { required };
-    let repository = open((bucket, connect), cluster, &state).await?.with_required_regions(required);
-    extras::check_request(&request, &state)?;
+    let repository = open(bucket, connect, cluster).await?.with_required_regions(required);
+    extras::check_request(&request)?;
     let lost = lost_keyspace::resolve(&repository, &mut request, &asked(&what), &state).await?;
 
     let source = format!("cluster {cluster}{}", if cluster == state.cluster() { " (this one)" } else { "" });
     check_base(&repository, &request, &source).await?;
 
-    let repository = around_damage(repository, suspects, &request, &what, &state).await?;
-    let (moment, after_latest) = moment(&repository, &request, &what, state.level()).await?;
+    let repository = around_damage(repository, suspects, &request, &what).await?;
+    let (moment, after_latest) = moment(&repository, &request, &what).await?;
     let moment = Arc::new(moment);
     if moment.state.keyspaces().next().is_none() {
         return Err(no_keyspaces(&moment, &source));
@@ -144,9 +144,8 @@ pub async fn plan(
 
     let mut files = check_objects(&repository, &moment, &wanted).await?;
     let origins = origins::plan((&repository, &place), &moment, &wanted, &mut files).await?;
-    origins.check_level(&moment, &state)?;
     let consents = consents(&request);
-    let past = clear_hazards(&repository, &moment, (command, &consents), (&asked(&what), &wanted)).await?;
+    let past = clear_hazards(&repository, &moment, command, &consents, &asked(&what), &wanted).await?;
 
     let restore = Uuid::new_v4();
     let order = order(place, cluster, &moment, &wanted, request.bytes_per_s);
@@ -173,7 +172,7 @@ pub async fn plan(
     let later = if is_cut(&request) { repository.writes_after_cut(&asked(&what), &moment).await } else { after_latest };
     told.later_writes = later.as_ref().map(extras::later_writes);
 
-    let record = record(order, (&repository, &moment), &told, state.level(), origins.records);
+    let record = record(order, &repository, &moment, &told, origins.records);
     let begun = RestoreBegun { restore, plan: record.encode_to_vec().into(), keyspaces, types, tables: wanted.tables };
     let unaccepted = first_refused(command, &consents, &omissions).map(|hazard| hazard.kind);
     let has_time = matches!(request.when, Some(When::AtUs(_))) || request.before_removal.is_some() || is_cut(&request);
@@ -182,14 +181,10 @@ pub async fn plan(
     Ok(Plan { begun, told, keyspace_options, unaccepted, is_latest, lagging: moment.lagging(), source })
 }
 
-/// The backups of `cluster`, for a plan. Below level 6, some node may be too old to read more than one bucket.
-async fn open(
-    (bucket, connect): (Arc<dyn ObjectStore>, Option<Connect>),
-    cluster: Uuid,
-    state: &ClusterState,
-) -> Result<Repository, v1::Error> {
+/// The backups of `cluster` in all its buckets, for a plan.
+async fn open(bucket: Arc<dyn ObjectStore>, connect: Option<Connect>, cluster: Uuid) -> Result<Repository, v1::Error> {
     let repository = Repository::new(bucket, cluster).summarizing().with_connect(connect.clone());
-    match connect.filter(|_| state.level() >= Level::SIX) {
+    match connect {
         Some(connect) => repository.spanning(&connect).await.map_err(failed),
         None => Ok(repository),
     }
@@ -209,8 +204,10 @@ fn consents(request: &v1::RestoreRequest) -> Vec<Consent> {
 async fn clear_hazards(
     repository: &Repository,
     moment: &Arc<Moment>,
-    (command, consents): (Recovery, &[Consent]),
-    (wanted, selection): (&Wanted, &Selection),
+    command: Recovery,
+    consents: &[Consent],
+    wanted: &Wanted,
+    selection: &Selection,
 ) -> Result<Cleared, v1::Error> {
     let tables = selection.sources.iter().map(|(id, keyspace, name)| (*id, format!("{}.{name}", keyspace.name)));
     let reading = Reading { command, wanted, tables: tables.collect_map(), present: None };
@@ -259,15 +256,14 @@ async fn around_damage(
     suspects: BTreeSet<String>,
     request: &v1::RestoreRequest,
     what: &What,
-    state: &ClusterState,
 ) -> Result<Repository, v1::Error> {
     if !request.skip_damaged {
         return damage_plan::avoid_damage(repository, suspects).await;
     }
 
-    damage_plan::check_skipping(request.instant, state)?;
+    damage_plan::check_skipping(request.instant)?;
     let resolve = async |repository: &Repository| {
-        let (moment, _) = moment(repository, request, what, state.level()).await?;
+        let (moment, _) = moment(repository, request, what).await?;
         let tables = select(&moment, what, &request.table_as)?.sources.iter().map(|(table, ..)| *table).collect();
         Ok((moment, tables))
     };
@@ -276,14 +272,15 @@ async fn around_damage(
 
 /// Finds only the metadata of the point in time, for a restore of roles or settings alone.
 async fn plan_without_data(
-    source: (Arc<dyn ObjectStore>, Option<Connect>),
+    bucket: Arc<dyn ObjectStore>,
+    connect: Option<Connect>,
     request: &v1::RestoreRequest,
     state: &ClusterState,
 ) -> Result<Plan, v1::Error> {
     let cluster = if request.cluster.is_empty() { state.cluster() } else { id("cluster", &request.cluster)? };
     let required = RequiredRegions::only(request.from_regions.iter().cloned());
-    let repository = open(source, cluster, state).await?.with_required_regions(required);
-    let (moment, _) = moment(&repository, request, &What::All(true), state.level()).await?;
+    let repository = open(bucket, connect, cluster).await?.with_required_regions(required);
+    let (moment, _) = moment(&repository, request, &What::All(true)).await?;
 
     let told = v1::RestorePlan {
         backup: Bytes::copy_from_slice(moment.manifest.backup.as_bytes()),
@@ -309,43 +306,38 @@ async fn plan_without_data(
     })
 }
 
-/// Plans to load tables from this cluster's own backup. Returns the encoded plan for the metadata log, and its
-/// description for the operator.
-pub(super) async fn plan_load(
-    (repository, skip_damaged): (&Repository, bool),
-    place: v1::BackupPlace,
-    moment: &Arc<Moment>,
-    (asked, wanted): (&Wanted, &Selection),
-    state: &ClusterState,
-    (bytes_per_s, from_regions): (u64, Vec<String>),
-) -> Result<(Bytes, v1::RestorePlan), v1::Error> {
+/// A load of tables from this cluster's own backup.
+pub(super) struct Load<'a> {
+    pub(super) repository: &'a Repository,
+    pub(super) place: v1::BackupPlace,
+    pub(super) moment: &'a Arc<Moment>,
+    pub(super) asked: &'a Wanted,
+    pub(super) wanted: &'a Selection,
+    pub(super) state: &'a ClusterState,
+    pub(super) skip_damaged: bool,
+    pub(super) bytes_per_s: u64,
+    pub(super) from_regions: Vec<String>,
+}
+
+/// Returns the encoded plan of a load for the metadata log, and its description for the operator.
+pub(super) async fn plan_load(load: Load<'_>) -> Result<(Bytes, v1::RestorePlan), v1::Error> {
+    let Load { repository, place, moment, asked, wanted, state, skip_damaged, bytes_per_s, from_regions } = load;
     let mut files = check_objects(repository, moment, wanted).await?;
     let origins = origins::plan((repository, &place), moment, wanted, &mut files).await?;
-    origins.check_level(moment, state)?;
     let request = v1::RestoreRequest { bytes_per_s, from_regions, skip_damaged, ..v1::RestoreRequest::default() };
-    let past = clear_hazards(repository, moment, (Recovery::TableRewind, &consents(&request)), (asked, wanted)).await?;
+    let past = clear_hazards(repository, moment, Recovery::TableRewind, &consents(&request), asked, wanted).await?;
 
     let mut told = describe_plan(moment, wanted, &files, state, &request, &[]);
     told.warnings = past.warnings().map(Hazard::to_string).chain(origins.warnings).collect();
     damage_plan::add_lost_ranges(&past, &mut told);
     let order = order(place, state.cluster(), moment, wanted, bytes_per_s);
-    let record = record(order, (repository, moment), &told, state.level(), origins.records);
+    let record = record(order, repository, moment, &told, origins.records);
     Ok((record.encode_to_vec().into(), told))
 }
 
-/// Fails if the cluster level is too low for this point in time. Every node reads the backup, so none may be too old
-/// for it.
+/// Fails if the backup is of a higher level than the cluster. Every node reads it, so none may be too old for it.
 fn check_level(state: &ClusterState, moment: &Moment) -> Result<(), v1::Error> {
-    let mut allowed = state.require_level(moment.state.level(), "restoring this backup");
-    if moment.removed().is_some() {
-        allowed =
-            allowed.and_then(|()| state.require_level(Level::THREE, "restoring to just before a TRUNCATE or DROP"));
-    }
-    if moment.common_time() != Some(moment.at) {
-        let limit = moment.common_time().map(|common| format!(" (later than --at {})", common.0)).unwrap_or_default();
-        let feature = format!("restoring to a time that some keyspace or region has not archived{limit}");
-        allowed = allowed.and_then(|()| state.require_level(Level::TWO, &feature));
-    }
+    let allowed = state.require_level(moment.state.level(), "restoring this backup");
     allowed.map_err(|refusal| v1::Error::new(Code::FailedPrecondition, refusal.to_string(), v1::Outcome::NotApplied))
 }
 
@@ -354,7 +346,6 @@ async fn moment(
     repository: &Repository,
     request: &v1::RestoreRequest,
     what: &What,
-    level: Level,
 ) -> Result<(Moment, Option<Hazard>), v1::Error> {
     let backup = if request.backup.is_empty() { None } else { Some(id("backup", &request.backup)?) };
     let asked = asked(what);
@@ -383,14 +374,6 @@ async fn moment(
     let moment = repository.latest_moment(&asked, backup).await.map_err(failed)?;
     let later =
         moment.later_writes(moment.at).map_err(|error| with_hazard(failed(error), HazardKind::StrandedWrites))?;
-    // At level 1 the latest time is the one that all keyspaces reach, unless that strands writes.
-    if level < Level::TWO
-        && request.from_regions.is_empty()
-        && let Some(common) = moment.common_time().filter(|common| *common < moment.at)
-        && let Ok(later) = moment.later_writes(common)
-    {
-        return Ok((repository.moment_of(&asked, AsOf::At(common), backup).await.map_err(failed)?, later));
-    }
     Ok((moment, later))
 }
 
@@ -437,12 +420,12 @@ async fn check_objects(repository: &Repository, moment: &Moment, wanted: &Select
     Err(damaged(&repository.damage_hazard(&key, &text).await))
 }
 
-/// Builds the record of the plan that the metadata log of a cluster at `level` stores.
+/// Builds the record of the plan that the metadata log stores.
 fn record(
     order: v1::RestoreOrder,
-    (repository, moment): (&Repository, &Moment),
+    repository: &Repository,
+    moment: &Moment,
     plan: &v1::RestorePlan,
-    level: Level,
     origins: Vec<v1::RestoreRecord>,
 ) -> v1::RestoreRecord {
     let chunk = |(node, last_piece): (NodeId, u64)| v1::RestoreLog { node: node.0, last_piece };
@@ -451,9 +434,9 @@ fn record(
         order: Some(v1::RestoreOrder { other_places: other_places(repository), ..order }),
         began_us: clock::wall_us(),
         logs: moment.logs().into_iter().map(chunk).collect(),
-        metadata_chunk: (level >= Level::THREE).then_some(metadata_chunk),
-        estimated_open_s: if level >= Level::THREE { plan.estimated_open_s } else { 0 },
-        estimated_s: if level >= Level::THREE { plan.estimated_s } else { 0 },
+        metadata_chunk: Some(metadata_chunk),
+        estimated_open_s: plan.estimated_open_s,
+        estimated_s: plan.estimated_s,
         before_removal_us: moment.removal_times().map(|times| times.before.0),
         removed: moment.removed().map(removed_to_proto),
         salvage: moment.salvage().map(extras::salvaged_logs),
@@ -461,7 +444,7 @@ fn record(
         instant: false,
         no_hold: false,
         adaptations: Bytes::new(),
-        from_regions: if level >= Level::FIVE { plan.from_regions.clone() } else { Vec::new() },
+        from_regions: plan.from_regions.clone(),
         origins,
     }
 }

@@ -7,10 +7,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message;
 use tonic::Code;
-use trefoil_backup::objects::empty::EMPTY_BACKUP;
 use trefoil_backup::restore::adapter::Adaptation;
 use trefoil_backup::restore::{Reached, RemovalTimes, Selection, Wanted};
-use trefoil_meta::metadata::{ClusterState, Level, Refusal, RestoredTable, Rewind, RewindPhase, RewoundTable};
+use trefoil_meta::metadata::{ClusterState, Refusal, RestoredTable, Rewind, RewindPhase, RewoundTable};
 use trefoil_model::{Stamp, Table, TableId};
 use trefoil_proto::v1;
 use trefoil_s3::Class;
@@ -19,7 +18,7 @@ use uuid::Uuid;
 
 use super::damage_plan::{backup_before_damage, check_skipping, skip_damage};
 use super::instant::record_in;
-use super::plan::{failed, id, invalid, plan_load};
+use super::plan::{Load, failed, id, invalid, plan_load};
 use super::precheck::RewindObjects;
 use super::target::RewindTarget;
 use crate::archive::Archive;
@@ -122,10 +121,7 @@ impl RewindGoal {
         };
 
         if request.skip_damaged {
-            check_skipping(request.instant, state)?;
-        }
-        if !request.from_regions.is_empty() {
-            state.require_level(Level::FIVE, "choosing regions for a rewind of tables").map_err(refused)?;
+            check_skipping(request.instant)?;
         }
 
         Ok(RewindGoal {
@@ -193,8 +189,6 @@ impl RewindPlanner {
     /// Checks the archive and the columns, and changes nothing. See also [`PlannedRewind::check_undoable`].
     pub(crate) async fn plan(mut self, goal: RewindGoal) -> Result<PlannedRewind, v1::Error> {
         let state = &*self.state;
-        state.require_level(Level::THREE, "rewinding a table").map_err(refused)?;
-
         let live = goal
             .names
             .iter()
@@ -250,15 +244,17 @@ impl RewindPlanner {
         warnings.extend(self.repository.index_warnings(&moment.manifest, &remote).await.map_err(failed)?);
 
         let selection = Selection::of_sources(loads);
-        let source = (&self.repository, goal.skips_damage);
-        let (record, mut load) = plan_load(
-            source,
-            self.place.clone(),
-            &moment,
-            (&goal.wanted(), &selection),
+        let (record, mut load) = plan_load(Load {
+            repository: &self.repository,
+            place: self.place.clone(),
+            moment: &moment,
+            asked: &goal.wanted(),
+            wanted: &selection,
             state,
-            (goal.bytes_per_s, goal.from_regions.clone()),
-        )
+            skip_damaged: goal.skips_damage,
+            bytes_per_s: goal.bytes_per_s,
+            from_regions: goal.from_regions.clone(),
+        })
         .await?;
         let record = with_adaptations(&record, adaptations);
         load.warnings.extend(warnings);
@@ -379,8 +375,7 @@ impl RewindPlanner {
         moment: &Moment,
     ) -> trefoil_s3::Result<Option<Moment>> {
         let tables = goal.tables_in(&moment.state);
-        let backup = backup_before_damage(&self.repository, moment, &tables).await?;
-        let Some(backup) = backup.filter(|id| *id != EMPTY_BACKUP || self.state.level() >= Level::FOUR) else {
+        let Some(backup) = backup_before_damage(&self.repository, moment, &tables).await? else {
             return Ok(None);
         };
 

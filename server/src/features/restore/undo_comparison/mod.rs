@@ -72,21 +72,11 @@ pub(crate) async fn survey(order: Order, lane: BlockingLane) -> Result<BTreeMap<
     on_thread(order, lane, survey_tables).await
 }
 
-/// A summary of the writes to the live tables since the removal, from the archived logs.
-#[derive(Default)]
-pub(crate) struct LaterWrites {
-    /// The purge risk of each table.
-    pub(crate) purging: BTreeMap<TableId, PurgeRisk>,
-    /// The tables with conditional writes.
-    pub(crate) conditional: Vec<TableId>,
-}
-
-pub(crate) async fn later_writes(order: Order, lane: BlockingLane) -> Result<LaterWrites, v1::Error> {
+/// Finds the purge risk of each live table in the archived logs since the removal.
+pub(crate) async fn purge_risks(order: Order, lane: BlockingLane) -> Result<BTreeMap<TableId, PurgeRisk>, v1::Error> {
     on_thread(order, lane, |order, inputs| {
-        let Some(view) = order.tables.first() else { return Ok(LaterWrites::default()) };
-        let claims = inputs.claims(view)?;
-        let conditional = order.tables.iter().map(|view| view.table.id).filter(|id| claims.has_table(*id)).collect();
-        Ok(LaterWrites { purging: claims.purging.clone(), conditional })
+        let Some(view) = order.tables.first() else { return Ok(BTreeMap::new()) };
+        Ok(inputs.claims(view)?.purging.clone())
     })
     .await
 }

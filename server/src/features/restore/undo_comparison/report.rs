@@ -30,11 +30,6 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    /// Whether any old data is left out.
-    pub(crate) fn withholds(&self) -> bool {
-        self.withheld_bytes > 0
-    }
-
     pub(super) fn list(&mut self, table: &Table, key: &PartitionKey, row: &ListedRow) -> trefoil_model::Result<()> {
         let (bytes, bytes_max) = match row.verdict {
             Verdict::Merged => (&mut self.merged_bytes, MERGED_BYTES_MAX),

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use trefoil_backup::archive::{Mark, Share};
 use trefoil_backup::objects::objects::origin::running_loads;
 use trefoil_backup::objects::objects::sections::PartSections;
-use trefoil_backup::objects::{Holding, Part, Scope, has_moved};
-use trefoil_meta::metadata::{ClusterState, Level};
+use trefoil_backup::objects::{Holding, Part, Scope};
+use trefoil_meta::metadata::ClusterState;
 use trefoil_storage::snapshot::Snapshot;
 use trefoil_storage::store::{PinnedIndexes, SnapshotScope, Store, backup_snapshot_name};
 use uuid::Uuid;
@@ -32,28 +32,22 @@ pub(super) fn take_snapshot(shared: &Shared, backup: Uuid, scope: Scope) -> tref
     let store = shared.replica.store();
     let now_us = clock::wall_us();
     let state = shared.cluster.load_full();
-    if has_moved(&state) || state.level() >= Level::THREE {
-        // A snapshot from before a restart may lack vnodes that the node has by now, or data that it has loaded.
-        remove_snapshot(store, backup)?;
-    }
+
+    // A snapshot from before a restart may lack vnodes that the node has by now, or data that it has loaded.
+    remove_snapshot(store, backup)?;
 
     let required = Holding::of(shared.identity.node, &state).slices().collect();
-    let contents = (snapshot_scope(scope), state.level() >= Level::THREE);
 
     // Index files are pinned before and after the snapshot, because it flushes new SSTables while compactions retire
     // others.
     let mut indexes = PinnedIndexes::default();
-    let mut pin_indexes = || {
-        if state.level() >= Level::FOUR {
-            indexes.add_live(store);
-        }
-    };
-    pin_indexes();
-    let snapshot = store.snapshotter().create_part_snapshot(backup, contents, now_us, Some(required))?;
-    pin_indexes();
+    indexes.add_live(store);
+    let snapshot =
+        store.snapshotter().create_part_snapshot(backup, (snapshot_scope(scope), true), now_us, Some(required))?;
+    indexes.add_live(store);
     indexes.retain(|sstable| snapshot.holds(sstable));
 
-    if state.level() >= Level::THREE && has_finished_a_load(shared, &state) {
+    if has_finished_a_load(shared, &state) {
         return Err(trefoil_model::Error::invalid(
             "snapshot",
             "a restore ended while it was taken; it will be taken again",
@@ -73,9 +67,6 @@ pub(super) fn take_share(
     mark: &Mark,
     parts: &[(Part, PartSections)],
 ) -> trefoil_model::Result<PartSnapshot> {
-    // A snapshot from before a restart would be older than the watermarks.
-    remove_snapshot(shared.replica.store(), backup)?;
-
     let exchange = &shared.replication.exchange;
     let before = mark.before_snapshot(|slice| exchange.lock().reconciled(slice));
     let PartSnapshot { snapshot, state, mut sections, mut indexes, .. } = take_snapshot(shared, backup, scope)?;

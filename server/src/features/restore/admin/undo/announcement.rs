@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use trefoil_cluster::ddl::RemovalFence;
-use trefoil_meta::metadata::{ClusterState, Entry, Level, OldTimestamps, UndoBegun, UndoNotice, apply};
+use trefoil_meta::metadata::{ClusterState, Entry, OldTimestamps, UndoBegun, UndoNotice, apply};
 use trefoil_model::{NodeId, Stamp, TableId};
 use trefoil_proto::v1;
 
@@ -38,14 +38,9 @@ impl<'a> Announcement<'a> {
         begun: &UndoBegun,
         old_through: Option<Stamp>,
     ) -> Result<Announcement<'a>, v1::Error> {
-        let announcement = Announcement { cluster, notices: notices(&cluster.state(), begun, old_through) };
+        let announcement = Announcement { cluster, notices: notices(begun, old_through) };
         announcement.commit(Stamp(clock::stamp_us() + NOTICE_US)).await?;
         Ok(announcement)
-    }
-
-    /// Whether no table is announced, as below cluster level 4.
-    pub(super) fn is_empty(&self) -> bool {
-        self.notices.is_empty()
     }
 
     /// Makes the nodes refuse the writes that the old data could override. Fails if some nodes have not confirmed that,
@@ -136,7 +131,7 @@ impl<'a> Announcement<'a> {
 
     /// Commits the announcement, valid until `until`. Returns the nodes that have not applied the entry.
     async fn commit(&self, until: Stamp) -> Result<Vec<u32>, v1::Error> {
-        if self.is_empty() {
+        if self.notices.is_empty() {
             return Ok(Vec::new());
         }
 
@@ -146,7 +141,9 @@ impl<'a> Announcement<'a> {
 
 impl Drop for Announcement<'_> {
     fn drop(&mut self) {
-        let Some(runtime) = tokio::runtime::Handle::try_current().ok().filter(|_| !self.is_empty()) else { return };
+        let Some(runtime) = tokio::runtime::Handle::try_current().ok().filter(|_| !self.notices.is_empty()) else {
+            return;
+        };
         let cluster = self.cluster.clone();
         let withdrawal = entry(std::mem::take(&mut self.notices), UndoNotice::ENDED);
         // If this fails, the announcement lapses.
@@ -161,17 +158,13 @@ fn interrupted() -> v1::Error {
 
 /// The state as it would be with the undo announced, for a dry run.
 pub(super) fn as_announced(state: &ClusterState, begun: &UndoBegun) -> ClusterState {
-    apply(state, state.epoch(), &entry(notices(state, begun, None), Stamp(i64::MAX))).0
+    apply(state, state.epoch(), &entry(notices(begun, None), Stamp(i64::MAX))).0
 }
 
-fn notices(state: &ClusterState, begun: &UndoBegun, old_through: Option<Stamp>) -> BTreeMap<TableId, UndoNotice> {
+fn notices(begun: &UndoBegun, old_through: Option<Stamp>) -> BTreeMap<TableId, UndoNotice> {
     let undo = begun.restore.restore;
     let notice = UndoNotice { undo, old_through, old: OldTimestamps::default(), until: UndoNotice::ENDED };
-    let mut notices = BTreeMap::new();
-    if state.level() >= Level::FOUR {
-        notices.extend(begun.merges.keys().map(|table| (*table, notice.clone())));
-    }
-    notices
+    begun.merges.keys().map(|table| (*table, notice.clone())).collect()
 }
 
 fn entry(mut notices: BTreeMap<TableId, UndoNotice>, until: Stamp) -> Entry {

@@ -1,10 +1,10 @@
 //! Plans and starts the undo of a TRUNCATE or DROP. The nodes load it as they catch up on a restore.
 //!
-//! An undo that merges old rows into live tables must not override newer writes. From cluster level 4 on, it is
-//! therefore first announced in the metadata log, which stops purging and partition rewinds in those tables. The
-//! timestamps of the old data are then added to the announcement, so that the nodes refuse writes that the old rows
-//! could override. Only after earlier writes have had time to commit are the live rows compared with the old ones. The
-//! announcement is renewed during all these steps, and the undo begins only if it is still in force.
+//! An undo that merges old rows into live tables must not override newer writes. It is therefore first announced in
+//! the metadata log, which stops purging and partition rewinds in those tables. The timestamps of the old data are then
+//! added to the announcement, so that the nodes refuse writes that the old rows could override. Only after earlier
+//! writes have had time to commit are the live rows compared with the old ones. The announcement is renewed during all
+//! these steps, and the undo begins only if it is still in force.
 
 mod announcement;
 mod handles;
@@ -24,7 +24,7 @@ use trefoil_cluster::requests::TableView;
 use trefoil_meta::events::aftermath::Aftermath;
 use trefoil_meta::events::removal::{Before, Removal};
 use trefoil_meta::metadata::{
-    ClusterState, Entry, Level, Object, OldTimestamps, RecordedEntry, Refusal, RestoreBegun, Right, UndoOf,
+    ClusterState, Entry, Object, OldTimestamps, RecordedEntry, Refusal, RestoreBegun, Right, UndoOf,
 };
 use trefoil_model::{PartitionKey, PurgeBy, Stamp, TableId};
 use trefoil_proto::v1;
@@ -36,7 +36,7 @@ use crate::auth::Call;
 use crate::clock;
 use crate::coordinate::BlockingLane;
 use crate::features::restore::job::{Plan, invalid};
-use crate::features::restore::undo_comparison::{Order, compare, later_writes, survey};
+use crate::features::restore::undo_comparison::{Order, compare, purge_risks, survey};
 use crate::features::schema;
 
 use announcement::{Announcement, as_announced};
@@ -66,12 +66,8 @@ struct Planned {
     state: Arc<ClusterState>,
     /// The partitions with interrupted writes.
     open: BTreeSet<(TableId, PartitionKey)>,
-    /// The tables whose conditional writes must not be mixed with old rows. Known only if the logs were read.
-    claimed: Vec<TableId>,
     /// Why the logs could not be read.
     doubt: Option<String>,
-    /// Whether the comparison has left out any old data.
-    withholds: bool,
     /// The plan as the operator sees it.
     told: v1::UndoPlan,
 }
@@ -142,7 +138,6 @@ impl Undoing<'_> {
     async fn prepare(&self) -> Result<Planned, v1::Error> {
         let Undoing { admin, caller, request } = self;
         let refused = |refusal: Refusal| schema::admin::refused(refusal.into(), &admin.cluster.state());
-        admin.cluster.state().require_level(Level::THREE, FEATURE).map_err(refused)?;
         v1::UndoMerge::try_from(request.merge).map_err(|_| invalid("the request has an unknown value of `merge`"))?;
 
         let (mut events, Before::Removal(removal)) = admin.events.find_event_or_removal(&request.event).await? else {
@@ -217,9 +212,7 @@ impl Undoing<'_> {
             source: Box::new(source),
             state,
             open: BTreeSet::new(),
-            claimed: Vec::new(),
             doubt: None,
-            withholds: false,
             told,
         };
 
@@ -261,25 +254,15 @@ impl Undoing<'_> {
         planned.warn_of_unknown_history();
 
         let old = announcement.during(self.survey(planned, lane.clone())).await?;
-        if announcement.is_empty() {
-            if let Some(reason) = unannounced_risk(planned, &old, lane.now()) {
-                return Err(planned.refusal(reason));
-            }
-        } else if !old.is_empty() {
+        if !old.is_empty() {
             self.check_blocked(&old, lane.now())?;
             announcement.add_timestamps(old, &self.request.from_regions).await?;
             tokio::time::sleep(COMMITS_AWAITED).await;
             let undo = planned.plan.begun.restore.restore;
             planned.open = announcement.during(open_writes::wait(self.admin, undo, lane.now())).await?;
         }
-        announcement.during(self.compare(planned, lane.clone())).await?;
+        announcement.during(self.compare(planned, lane)).await?;
 
-        if announcement.is_empty() {
-            self.check_purged(planned, lane.now())?;
-        }
-        if let Some(reason) = self.level_obstacle(planned) {
-            return Err(precondition(reason));
-        }
         self.try_entries(planned).await?;
         announcement.check()
     }
@@ -313,21 +296,14 @@ impl Undoing<'_> {
     async fn read_logs(&self, planned: &mut Planned, now: Stamp, lane: BlockingLane) -> Result<(), v1::Error> {
         let state = self.admin.cluster.state();
         let may_have_purged = planned.plan.needs_logs(&planned.removal, &state, now, self.purge_after_us());
-        let is_unannounced = state.level() < Level::FOUR && self.compares(planned);
-        let is_needed = is_unannounced || (may_have_purged && !self.request.accept_purged_deletes);
-        if !is_needed {
+        if !may_have_purged || self.request.accept_purged_deletes {
             return Ok(());
         }
 
-        let found = later_writes(self.order(planned, &lane)?, lane).await;
+        let found = purge_risks(self.order(planned, &lane)?, lane).await;
         let plan = &mut planned.plan;
         match found {
-            Ok(found) => {
-                plan.purging = found.purging;
-                if self.request.merge() != v1::UndoMerge::Conditional {
-                    planned.claimed = found.conditional;
-                }
-            }
+            Ok(purging) => plan.purging = purging,
             Err(error) => {
                 let doubt = format!(
                     "the logs since the event cannot be read ({}), so backdated writes are assumed; a retry may help",
@@ -357,15 +333,7 @@ impl Undoing<'_> {
         let began = lane.now();
         let found = survey(order, lane).await.inspect_err(self.admin.planner.damage_reporter())?;
 
-        let risk = unannounced_risk(planned, &found, began);
         let warnings = &mut planned.told.restore.get_or_insert_default().warnings;
-        if state.level() < Level::FOUR {
-            let text = "below cluster level 4, old rows may override or mix with writes made during the undo";
-            warnings.push(format!("{text}; pause conditional writes and those with their own timestamps"));
-            warnings.extend(risk);
-            return Ok(found);
-        }
-
         let now = began.timestamp();
         for (id, old) in &found {
             let (Some(view), Some(newest)) = (TableView::of(&state, *id), old.others) else { continue };
@@ -394,7 +362,6 @@ impl Undoing<'_> {
         let order = self.order(planned, &lane)?;
         let report = compare(order, lane).await.inspect_err(self.admin.planner.damage_reporter())?;
 
-        planned.withholds = report.withholds();
         let Planned { plan, told, .. } = planned;
         adapt(&mut plan.begun.restore, report.adaptations);
         told.compared = true;
@@ -404,24 +371,7 @@ impl Undoing<'_> {
                 overlap.listed.clear();
             }
         }
-
-        let obstacle = self.level_obstacle(planned);
-        planned.told.restore.get_or_insert_default().warnings.extend(obstacle);
         Ok(())
-    }
-
-    /// Why the cluster's level does not let the nodes leave the conflicting rows unchanged.
-    fn level_obstacle(&self, Planned { told, withholds, .. }: &Planned) -> Option<String> {
-        let conflict = match told.overlaps.iter().find(|it| it.rows_kept > 0) {
-            Some(v1::UndoOverlap { keyspace, table, rows_kept, .. }) => {
-                format!("live rows of {keyspace}.{table} conflict with old ones ({rows_kept}; --plan lists them)")
-            }
-            None if *withholds => "live lists lack elements that were removed by value, and would get them back".into(),
-            None => return None,
-        };
-
-        let refusal = self.admin.cluster.state().require_level(Level::FOUR, "keeping them as they are").err()?;
-        Some(format!("{conflict}; {refusal}; or pass `--merge all` to let old values and deletions change those rows"))
     }
 
     /// Fails if a whole table would refuse writes that have the current time as their timestamp.
@@ -506,33 +456,6 @@ impl Undoing<'_> {
     }
 }
 
-/// Why an undo that cannot refuse writes, as below level 4, is likely to override some.
-fn unannounced_risk(planned: &Planned, old: &BTreeMap<TableId, OldTimestamps>, now: Stamp) -> Option<String> {
-    old.iter().find_map(|(id, old)| {
-        let view = TableView::of(&planned.state, *id)?;
-        if planned.claimed.contains(id) {
-            return Some(format!(
-                "{} takes conditional writes, and those made during the undo could be mixed with old rows; run \
-                 `trefoil upgrade finish` first, or pass `--merge conditional` to accept that",
-                view.name()
-            ));
-        }
-
-        let is_backdated = planned.plan.has_backdating_writer(&planned.removal, *id, old.others);
-        (is_backdated || may_override(old, view.table.options.purge_by, now)).then(|| {
-            format!(
-                "the timestamps of {} are in the future or do not follow the clock, so old rows could override writes \
-                 made during the undo; run `trefoil upgrade finish` first, or pass `--merge all` to accept that loss",
-                view.name()
-            )
-        })
-    })
-}
-
-fn may_override(old: &OldTimestamps, purge_by: PurgeBy, now: Stamp) -> bool {
-    old.ahead.values().chain(&old.others).any(|newest| *newest > now.timestamp() || purge_by != PurgeBy::Timestamp)
-}
-
 /// Decodes a table ID from a plan that this node has just made.
 fn table_id(bytes: &Bytes) -> TableId {
     TableId(Uuid::from_slice(bytes).unwrap_or_default())
@@ -561,22 +484,4 @@ fn add_rights(caller: &Call, plan: &mut UndoPlan, removal: &Removal, (source, he
 
 fn precondition(text: String) -> v1::Error {
     v1::Error::new(Code::FailedPrecondition, text, v1::Outcome::NotApplied)
-}
-
-#[cfg(test)]
-mod tests {
-    use trefoil_model::{Timestamp, Token};
-
-    use super::*;
-
-    #[test]
-    fn only_future_or_foreign_timestamps_need_an_announcement() {
-        let mut old = OldTimestamps { others: Some(Timestamp(7)), ahead: BTreeMap::new() };
-        assert!(!may_override(&old, PurgeBy::Timestamp, Stamp(8)));
-        assert!(may_override(&old, PurgeBy::Timestamp, Stamp(6)));
-        assert!(may_override(&old, PurgeBy::DeletionTime, Stamp(8)));
-
-        old.ahead.insert(Token(1), Timestamp(9));
-        assert!(may_override(&old, PurgeBy::Timestamp, Stamp(8)));
-    }
 }

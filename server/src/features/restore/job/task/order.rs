@@ -94,7 +94,7 @@ fn uuid(bytes: &Bytes) -> Result<Uuid, OrderError> {
 pub(super) struct PlannedLogs {
     /// For each node of the backup, the number of the last log chunk to read, or 0.
     pub(super) ends: BTreeMap<NodeId, u64>,
-    /// Whether the plan says where the metadata of its time is, which it does from cluster level 3.
+    /// Whether the plan says where the metadata of its time is. One that was made below cluster level 3 does not.
     pub(super) knows_state: bool,
     /// The chunk that records that metadata; `None` if the manifest does.
     pub(super) state_chunk: Option<(NodeId, u64)>,
