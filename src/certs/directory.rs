@@ -16,13 +16,14 @@ pub const CA_FILE: &str = "ca.crt";
 pub const CERTIFICATE_FILE: &str = "tls.crt";
 /// The file with the holder's private key.
 pub const KEY_FILE: &str = "tls.key";
+/// The file with the name that a client expects in every node's certificate.
+pub const SERVER_NAME_FILE: &str = "server-name";
 /// The name of the client that [`Directory::init`] creates.
 pub const ADMIN: &str = "admin";
 
 const CA_DIRECTORY: &str = "ca";
 const CA_KEY_FILE: &str = "ca.key";
 const CLUSTER_FILE: &str = "cluster";
-const SERVER_NAME_FILE: &str = "server-name";
 
 /// A CA is valid for ten years, or as long as its first certificates if that is longer.
 const CA_DAYS: u32 = 3_653;

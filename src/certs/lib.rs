@@ -25,7 +25,7 @@ use std::path::PathBuf;
 
 pub use authority::{Authority, Issued, Validity};
 pub use describe::{Description, Holder, certificate_pem, fingerprint, format_time, now_s, read_certificates};
-pub use directory::{ADMIN, CA_FILE, CERTIFICATE_FILE, Directory, Host, KEY_FILE};
+pub use directory::{ADMIN, CA_FILE, CERTIFICATE_FILE, Directory, Host, KEY_FILE, SERVER_NAME_FILE};
 pub use issuer::{ISSUER_FILE, NodeIssuer, NodeKey};
 pub use names::{domain, node_name, nodes_name};
 

@@ -11,6 +11,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
+use tonic::transport::Channel;
 use trefoil_model::cold::CollectMap;
 
 use super::chaos::Request;
@@ -18,7 +19,9 @@ use super::child::{self, Action, Child, Ended, Join};
 use super::shape::Place;
 use super::stores::Stores;
 use super::tls::Access;
-use super::{DevError, READY_POLL, START_TIMEOUT, Wan, io_error, next_steps, program, refusal, say, spares, warn};
+use super::{
+    DevError, READY_POLL, START_TIMEOUT, Wan, connection, io_error, next_steps, program, refusal, say, spares, warn,
+};
 use crate::api::http;
 use crate::net::transport::Transport;
 use crate::signal::StopSignals;
@@ -85,7 +88,7 @@ impl Cluster {
 
         for place in joining {
             let seeds = self.endpoints();
-            let token = spares::token(&seeds, self.tls_dir()).await.map_err(std::io::Error::other);
+            let token = spares::token(self.channel()).await;
             let token = token.map_err(io_error("create a join token for", &place.settings()))?;
             self.spawn(place, Some(Join { seeds, token }))?;
             self.until_ready().await?;
@@ -130,6 +133,10 @@ impl Cluster {
 
     fn transport(&self) -> Transport {
         self.access.as_ref().map_or_else(Transport::default, |access| access.transport.clone())
+    }
+
+    fn channel(&self) -> Channel {
+        connection::channel(self.endpoints(), self.tls_dir())
     }
 
     fn tls_dir(&self) -> Option<&Path> {

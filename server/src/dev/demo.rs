@@ -1,13 +1,20 @@
-//! The demo: a sample of real flights, written through the client and read back.
+//! The demo: a sample of real flights, written with CQL and read back.
 
-use std::path::Path;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::time::{Instant, sleep};
-use tonic::Code;
-use trefoil_client::{Client, Consistency, Error, Tls, Write};
+use tonic::transport::Channel;
+use tonic::{Code, Response, Status};
+use trefoil_proto::v1::cql_client::CqlClient;
+use trefoil_proto::v1::value::Kind;
+use trefoil_proto::v1::{
+    ApplySchemaRequest, BatchedStatement, Consistency, ExecuteRequest, ExecuteResponse, PrepareRequest, StatementBatch,
+    Value, statement_batch,
+};
 
+use super::connection::request;
 use super::{DevError, RETRY_PAUSE};
 
 /// The sample; its first line names the columns. See tests/data/README.md.
@@ -21,40 +28,28 @@ const TABLE: &str = "demo.flights";
 /// The sample's marker for a missing value.
 const MISSING: &str = "NA";
 
-/// Writes in flight. More would only queue on a busy machine, until they time out.
-const IN_FLIGHT: usize = 64;
+/// The rows of one unlogged batch.
+const BATCH_ROWS: usize = 32;
 
-/// The time limit of one attempt.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Batches in flight. More would only queue on a busy machine, until they time out.
+const IN_FLIGHT: usize = 2;
 
 /// How long one step is retried. A new cluster may still be electing a leader, and a busy machine can stall any node.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Columns that hold text; `time_hour` is an instant, all others are whole numbers.
-const TEXTS: [&str; 4] = ["carrier", "tailnum", "origin", "dest"];
+/// The columns that are sent as text. All others are whole numbers.
+const TEXTS: [&str; 5] = ["carrier", "tailnum", "origin", "dest", "time_hour"];
 
 /// Writes the sample at QUORUM, reads it back at QUORUM, and returns a summary line.
-pub(super) async fn run(endpoints: &[String], tls_dir: Option<&Path>) -> Result<String, DevError> {
-    let builder = Client::builder(endpoints.to_vec()).consistency(Consistency::Quorum);
-    let mut builder = builder.attempt_timeout(ATTEMPT_TIMEOUT).timeout(3 * ATTEMPT_TIMEOUT);
-    if let Some(directory) = tls_dir {
-        builder = builder.tls(Tls::from_directory(directory)?);
-    }
-    let client = retried(|| builder.clone().connect()).await?;
-    for statement in trefoil_meta::cql::parse(SCHEMA)? {
-        retried(|| client.apply(&statement)).await?;
-    }
+pub(super) async fn run(channel: &Channel) -> Result<String, DevError> {
+    retried(|| create_table(channel)).await?;
 
     let started = Instant::now();
-    let mut lines = SAMPLE.lines();
-    let columns: Vec<&str> = lines.next().unwrap_or_default().split(',').collect();
-    let writes = lines.map(|line| flight(client.insert(TABLE), &columns, line));
-    let writes = writes.map(|write| retried(move || write.clone().send()));
-    let written = stream::iter(writes).buffer_unordered(IN_FLIGHT).try_fold(0_u64, async |sum, _| Ok(sum + 1)).await?;
+    let written = write(channel).await?;
     let write_ms = started.elapsed().as_millis();
 
     let started = Instant::now();
-    let read = retried(|| client.select(TABLE).columns(["origin"]).all()).await?.len() as u64;
+    let read = count_rows(channel).await?;
     let read_ms = started.elapsed().as_millis();
 
     // The user may have added rows since an earlier start.
@@ -66,8 +61,68 @@ pub(super) async fn run(endpoints: &[String], tls_dir: Option<&Path>) -> Result<
     ))
 }
 
+async fn create_table(channel: &Channel) -> Result<(), Status> {
+    let script = ApplySchemaRequest { text: SCHEMA.to_owned(), ..ApplySchemaRequest::default() };
+    let response = CqlClient::new(channel.clone()).apply_schema(request(script)).await?.into_inner();
+
+    if let Some(problem) = response.problems.first() {
+        return Err(Status::invalid_argument(problem.message.clone()));
+    }
+    response.failure.map_or(Ok(()), |error| Err(error.into_status()))
+}
+
+/// Writes all flights, and returns their number.
+async fn write(channel: &Channel) -> Result<u64, Status> {
+    let mut lines = SAMPLE.lines();
+    let header = lines.next().unwrap_or_default();
+    let columns: Vec<&str> = header.split(',').collect();
+    let lines: Vec<&str> = lines.collect();
+
+    let text = format!("INSERT INTO {TABLE} ({header}) VALUES ({})", vec!["?"; columns.len()].join(","));
+    let prepared_id = retried(|| prepare(channel, &text)).await?;
+    let insert = BatchedStatement { text, prepared_id, ..BatchedStatement::default() };
+
+    let mut writes = Vec::new();
+    for lines in lines.chunks(BATCH_ROWS) {
+        let statements = lines.iter().map(|line| flight(insert.clone(), &columns, line)).collect();
+        let batch = StatementBatch { kind: statement_batch::Kind::Unlogged.into(), statements };
+        writes.push(execute(channel, ExecuteRequest { batch: Some(batch), ..ExecuteRequest::default() }));
+    }
+    stream::iter(writes).buffer_unordered(IN_FLIGHT).try_collect::<Vec<_>>().await?;
+    Ok(lines.len() as u64)
+}
+
+async fn count_rows(channel: &Channel) -> Result<u64, Status> {
+    let mut select = ExecuteRequest { text: format!("SELECT origin FROM {TABLE}"), ..ExecuteRequest::default() };
+    let mut rows = 0;
+    loop {
+        let page = execute(channel, select.clone()).await?;
+        rows += page.rows.len() as u64;
+        if page.paging_state.is_empty() {
+            return Ok(rows);
+        }
+        select.paging_state = page.paging_state;
+    }
+}
+
+async fn prepare(channel: &Channel, text: &str) -> Result<Bytes, Status> {
+    let statement = PrepareRequest { text: text.to_owned(), ..PrepareRequest::default() };
+    Ok(CqlClient::new(channel.clone()).prepare(request(statement)).await?.into_inner().id)
+}
+
+/// Runs an idempotent statement at QUORUM, with retries.
+async fn execute(channel: &Channel, statement: ExecuteRequest) -> Result<ExecuteResponse, Status> {
+    let statement = ExecuteRequest { consistency: Consistency::Quorum.into(), ..statement };
+    let attempt = || {
+        let mut cql = CqlClient::new(channel.clone());
+        let request = request(statement.clone());
+        async move { cql.execute(request).await }
+    };
+    retried(attempt).await.map(Response::into_inner)
+}
+
 /// Repeats an idempotent step after transient failures, for [`RETRY_TIMEOUT`].
-async fn retried<T, F: Future<Output = Result<T, Error>>>(step: impl Fn() -> F) -> Result<T, Error> {
+async fn retried<T, F: Future<Output = Result<T, Status>>>(step: impl Fn() -> F) -> Result<T, Status> {
     let deadline = Instant::now() + RETRY_TIMEOUT;
     loop {
         match step().await {
@@ -85,30 +140,20 @@ fn is_transient(code: Code) -> bool {
     ) || matches!(code, Code::Cancelled | Code::Unknown | Code::Internal)
 }
 
-/// One line of the sample, which has no quotes, as a row.
-fn flight(write: Write, columns: &[&str], line: &str) -> Write {
-    columns.iter().zip(line.split(',')).filter(|(_, text)| *text != MISSING).fold(write, |write, (column, text)| {
-        match *column {
-            column if TEXTS.contains(&column) => write.value(column, text),
-            "time_hour" => write.value("time_hour", instant_ms(text)),
-            column => write.value(column, text.parse::<i64>().ok()),
+/// Binds one line of the sample, which has no quotes. A missing value leaves its marker unset.
+fn flight(mut insert: BatchedStatement, columns: &[&str], line: &str) -> BatchedStatement {
+    for (marker, (column, text)) in (0..).zip(columns.iter().zip(line.split(','))) {
+        if text == MISSING {
+            insert.unset.push(marker);
+            continue;
         }
-    })
-}
-
-/// Milliseconds since 1970 of an instant such as `2013-01-01T10:00:00Z`, whose fields have fixed places.
-fn instant_ms(text: &str) -> Option<i64> {
-    let field = |at: std::ops::Range<usize>| text.get(at)?.parse::<i64>().ok();
-    let year = field(0..4)?;
-    let month = field(5..7)?;
-    let day = field(8..10)?;
-    let hour = field(11..13)?;
-    let minute = field(14..16)?;
-    let second = field(17..19)?;
-    // Years begin in March, so that the leap day comes last.
-    let (year, month) = if month > 2 { (year, month - 3) } else { (year - 1, month + 9) };
-    let days = 365 * year + year / 4 - year / 100 + year / 400 + (153 * month + 2) / 5 + day - 719_469;
-    Some((((days * 24 + hour) * 60 + minute) * 60 + second) * 1_000)
+        let kind = match text.parse() {
+            Ok(number) if !TEXTS.contains(column) => Kind::Integer(number),
+            _ => Kind::Text(text.to_owned()),
+        };
+        insert.values.push(Value { kind: Some(kind) });
+    }
+    insert
 }
 
 #[cfg(test)]
@@ -125,28 +170,15 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_transient_failures_are_retried_and_not_for_ever() {
-        let attempts = async |error: Error, failures: u32| {
+        let attempts = async |error: Status, failures: u32| {
             let count = Cell::new(0);
             let step = || ready(if count.replace(count.get() + 1) < failures { Err(error.clone()) } else { Ok(()) });
             (retried(step).await.is_ok(), count.get())
         };
-        let overloaded = || Error::Overloaded { requests_max: 1 };
+        let overloaded = || Status::resource_exhausted("");
         assert_eq!(attempts(overloaded(), 100).await, (true, 101));
         assert!(!attempts(overloaded(), u32::MAX).await.0);
-        assert_eq!(attempts(Error::Tls { reason: String::new() }, 1).await, (false, 1));
-    }
-
-    #[test]
-    fn instants_are_counted_from_1970() {
-        for (text, seconds) in [
-            ("1970-01-01T00:00:00Z", 0),
-            ("1970-03-01T00:00:01Z", 5_097_601),
-            ("2000-02-29T12:00:00Z", 951_825_600),
-            ("2013-12-31T23:59:59Z", 1_388_534_399),
-        ] {
-            assert_eq!(instant_ms(text), Some(seconds * 1_000), "{text}");
-        }
-        assert_eq!(instant_ms("NA"), None);
+        assert_eq!(attempts(Status::permission_denied(""), 1).await, (false, 1));
     }
 
     /// The count that is read back is that of the lines only if no two lines are one flight, and if every field fits.
@@ -159,7 +191,7 @@ mod tests {
             let fields: Vec<&str> = line.split(',').collect();
             assert_eq!(fields.len(), columns.len(), "{line}");
             for (column, text) in columns.iter().zip(&fields).filter(|(_, text)| **text != MISSING) {
-                let fits = TEXTS.contains(column) || instant_ms(text).is_some() || text.parse::<i32>().is_ok();
+                let fits = TEXTS.contains(column) || text.parse::<i32>().is_ok();
                 assert!(fits, "{column}: {line}");
             }
             let key = ["origin", "year", "month", "day", "sched_dep_time", "carrier", "flight"];

@@ -24,6 +24,7 @@ mod bucket;
 mod chaos;
 mod child;
 mod children;
+mod connection;
 mod control;
 mod cql;
 mod demo;
@@ -291,11 +292,8 @@ pub enum DevError {
     #[error(transparent)]
     Transport(#[from] TransportError),
     /// The sample could not be loaded.
-    #[error("the demo failed: {0}")]
-    Demo(#[from] trefoil_client::Error),
-    /// The sample's schema is wrong.
-    #[error("the demo's schema is invalid: {0}")]
-    Schema(#[from] trefoil_model::Error),
+    #[error("the demo failed: {}", .0.message())]
+    Demo(#[from] tonic::Status),
     /// The demo read back fewer rows than it wrote.
     #[error("the demo wrote {written} rows and read back {read}")]
     Lost {

@@ -1,31 +1,24 @@
 //! Waits until the nodes work as one cluster. A healthy node may not yet hear every peer, or know a new table.
 
-use std::path::Path;
-
 use tokio::time::{Instant, sleep};
-use trefoil_client::{Client, Tls};
+use tonic::transport::Channel;
 use trefoil_meta::metadata::Epoch;
-use trefoil_proto::v1::StatusResponse;
+use trefoil_proto::MESSAGE_BYTES_MAX;
+use trefoil_proto::v1::cluster_client::ClusterClient;
+use trefoil_proto::v1::{StatusRequest, StatusResponse};
 
+use super::connection::request;
 use super::{READY_POLL, START_TIMEOUT};
 use crate::peers::epoch_from_proto;
 
-/// Connects as the client `admin` if the cluster has TLS.
-pub(super) async fn connect(endpoints: &[String], tls_dir: Option<&Path>) -> Result<Client, trefoil_client::Error> {
-    let mut builder = Client::builder(endpoints.to_vec());
-    if let Some(directory) = tls_dir {
-        builder = builder.tls(Tls::from_directory(directory)?);
-    }
-    builder.connect().await
-}
-
 /// Waits until the metadata log has a leader, and all `nodes` hear each other and have applied `epoch`.
-pub(super) async fn wait(client: &Client, nodes: &[u32], epoch: Epoch) -> Result<(), String> {
+pub(super) async fn wait(channel: &Channel, nodes: &[u32], epoch: Epoch) -> Result<(), String> {
+    let mut cluster = ClusterClient::new(channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
     let deadline = Instant::now() + START_TIMEOUT;
     loop {
-        let found = match client.status().await {
-            Ok(status) => obstacle(&status, nodes, epoch),
-            Err(error) => Some(error.to_string()),
+        let found = match cluster.status(request(StatusRequest::default())).await {
+            Ok(status) => obstacle(status.get_ref(), nodes, epoch),
+            Err(error) => Some(error.message().to_owned()),
         };
         let Some(reason) = found else { return Ok(()) };
 

@@ -3,14 +3,19 @@
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use trefoil_client::Client;
+use tonic::Request;
+use tonic::transport::Channel;
 use trefoil_meta::cql::lexer::{Token, words};
 use trefoil_meta::cql::{SCRIPT_MAX_BYTES, Script, Settings};
 use trefoil_meta::metadata::Epoch;
 use trefoil_model::codec::sha256::Sha256;
+use trefoil_proto::MESSAGE_BYTES_MAX;
+use trefoil_proto::v1::cql_client::CqlClient;
 use trefoil_proto::v1::{ApplySchemaRequest, CqlProblem};
 
+use super::connection::CALL_TIMEOUT;
 use super::{DevError, io_error, say};
 use crate::peers::epoch_from_proto;
 
@@ -50,10 +55,16 @@ impl SchemaFile {
     }
 
     /// Applies the statements, and returns the epoch that has them. `is_new` is true at the first start.
-    pub(super) async fn apply(&self, client: &Client, directory: &Path, is_new: bool) -> Result<Epoch, DevError> {
+    pub(super) async fn apply(&self, channel: &Channel, directory: &Path, is_new: bool) -> Result<Epoch, DevError> {
         let path = &self.path;
-        let request = ApplySchemaRequest { text: self.text.clone(), drop_masks: true, ..ApplySchemaRequest::default() };
-        let response = client.apply_cql(request).await.map_err(|error| failure(path, error.to_string()))?;
+        let script = ApplySchemaRequest { text: self.text.clone(), drop_masks: true, ..ApplySchemaRequest::default() };
+        let mut request = Request::new(script);
+        // Each statement gets one more second.
+        request.set_timeout(CALL_TIMEOUT + Duration::from_secs(self.text.matches(';').count() as u64));
+
+        let mut cql = CqlClient::new(channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
+        let response = cql.apply_schema(request).await;
+        let response = response.map_err(|status| failure(path, status.message().to_owned()))?.into_inner();
 
         if !response.problems.is_empty() {
             let mut reason = list(path, &response.problems);

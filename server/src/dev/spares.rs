@@ -6,9 +6,14 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
+use tonic::Code;
+use tonic::transport::Channel;
+use trefoil_proto::v1::CreateJoinTokenRequest;
+use trefoil_proto::v1::join_tokens_client::JoinTokensClient;
 
+use super::connection::request;
 use super::shape::{Place, Shape};
-use super::{DevError, ExtraOptions, RETRY_PAUSE, START_TIMEOUT, io_error, readiness};
+use super::{DevError, ExtraOptions, RETRY_PAUSE, START_TIMEOUT, io_error};
 
 const FILE: &str = "spares.toml";
 
@@ -72,15 +77,16 @@ pub(super) fn save(directory: &Path, places: &[Place]) -> Result<(), DevError> {
 }
 
 /// Creates a token for one node. The metadata log may still be electing a leader.
-pub(super) async fn token(endpoints: &[String], tls_dir: Option<&Path>) -> Result<String, trefoil_client::Error> {
-    let client = readiness::connect(endpoints, tls_dir).await?;
+pub(super) async fn token(channel: Channel) -> io::Result<String> {
+    let mut tokens = JoinTokensClient::new(channel);
     let deadline = Instant::now() + START_TIMEOUT;
     loop {
-        match client.create_join_token(TOKEN_VALID_S, 1).await {
-            Err(error) if error.code() != tonic::Code::FailedPrecondition && Instant::now() < deadline => {
+        match tokens.create(request(CreateJoinTokenRequest { valid_s: TOKEN_VALID_S, uses: 1 })).await {
+            Ok(created) => return Ok(created.into_inner().token),
+            Err(status) if status.code() != Code::FailedPrecondition && Instant::now() < deadline => {
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
-            created => return created.map(|created| created.token),
+            Err(status) => return Err(io::Error::other(status.message().to_owned())),
         }
     }
 }

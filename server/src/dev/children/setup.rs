@@ -42,7 +42,7 @@ impl Cluster {
         say("ready");
 
         if options.demo {
-            say(&demo::run(&self.endpoints(), self.tls_dir()).await?);
+            say(&demo::run(&self.channel()).await?);
         }
         if setup.prints_json {
             print(&self.to_json(&options.dir).to_string());
@@ -64,15 +64,14 @@ impl Cluster {
     /// Applies the schema files, and waits until every node can coordinate requests for their tables.
     async fn until_usable(&self, setup: &Setup) -> Result<(), DevError> {
         let directory = &setup.options.dir;
-        let client = readiness::connect(&self.endpoints(), self.tls_dir()).await;
-        let client = client.map_err(|error| refusal(directory, &error.to_string()))?;
+        let channel = self.channel();
         let nodes: Vec<u32> = self.running.iter().copied().collect();
         let unready = |reason: String| refusal(directory, &reason);
 
-        readiness::wait(&client, &nodes, Epoch::default()).await.map_err(unready)?;
+        readiness::wait(&channel, &nodes, Epoch::default()).await.map_err(unready)?;
         for file in &setup.schemas {
-            let epoch = file.apply(&client, directory, setup.is_new).await?;
-            readiness::wait(&client, &nodes, epoch).await.map_err(unready)?;
+            let epoch = file.apply(&channel, directory, setup.is_new).await?;
+            readiness::wait(&channel, &nodes, epoch).await.map_err(unready)?;
         }
         Ok(())
     }
