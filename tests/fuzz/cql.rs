@@ -215,8 +215,7 @@ fn requests(framing: Framing, data: &[u8], piece_bytes: usize) -> usize {
         loop {
             match decoder.next(&mut input) {
                 Ok(Some(envelope)) => {
-                    let version = decoder.version().expect("the version of the envelope");
-                    count += usize::from(Request::decode_in(version, &envelope).is_ok());
+                    count += usize::from(Request::decode(&envelope).is_ok());
                 }
                 Ok(None) => break,
                 Err(fault) if fault.is_fatal => return count,

@@ -16,31 +16,22 @@ pub(super) mod flag {
     pub const WARNINGS: u8 = 0x08;
 }
 
-/// The layout of frames and requests. Version 3 has that of version 4.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Version {
-    /// Version 4.
-    V4 = 4,
-    /// Version 5, which adds checksummed segments.
-    V5 = 5,
-}
-
-/// The version that a connection speaks. [`Version`] is released, so it cannot gain a variant for version 3.
+/// The version that a connection speaks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ProtocolVersion {
     /// Version 3, which has no unset values, warnings or custom payloads, and fewer types and error codes.
     V3 = 3,
     /// Version 4.
     V4 = 4,
-    /// Version 5.
+    /// Version 5, which adds checksummed segments.
     V5 = 5,
 }
 
 /// A request whose body is decompressed but not yet parsed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Envelope {
-    /// The layout of the body.
-    pub version: Version,
+    /// The version of the connection, which decides the layout of the body.
+    pub version: ProtocolVersion,
     /// The ID that the response repeats.
     pub stream: i16,
     /// The flags of the header.
@@ -54,22 +45,6 @@ pub struct Envelope {
 impl ProtocolVersion {
     pub(super) fn from_number(number: u8) -> Option<ProtocolVersion> {
         [Self::V3, Self::V4, Self::V5].into_iter().find(|version| *version as u8 == number)
-    }
-
-    pub(super) fn layout(self) -> Version {
-        match self {
-            ProtocolVersion::V3 | ProtocolVersion::V4 => Version::V4,
-            ProtocolVersion::V5 => Version::V5,
-        }
-    }
-}
-
-impl From<Version> for ProtocolVersion {
-    fn from(version: Version) -> ProtocolVersion {
-        match version {
-            Version::V4 => ProtocolVersion::V4,
-            Version::V5 => ProtocolVersion::V5,
-        }
     }
 }
 

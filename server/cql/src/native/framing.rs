@@ -3,7 +3,7 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::compression::Compression;
-use super::envelope::{self, Envelope, HEADER_BYTES, ProtocolVersion, RESPONSE, Version, flag};
+use super::envelope::{self, Envelope, HEADER_BYTES, ProtocolVersion, RESPONSE, flag};
 use super::response;
 use super::segment::{self, PAYLOAD_BYTES_MAX};
 use crate::error::Error;
@@ -55,17 +55,19 @@ pub struct Fault {
 
 impl Framing {
     /// The framing after a STARTUP that asks for `compression`.
-    pub fn negotiate(version: Version, compression: Option<&str>) -> Result<Framing, Error> {
+    pub fn negotiate(version: ProtocolVersion, compression: Option<&str>) -> Result<Framing, Error> {
         let find = |name: &str| {
             let known = Compression::ALL.into_iter().find(|known| known.name().eq_ignore_ascii_case(name));
             known.ok_or_else(|| Error::protocol(format!("unknown compression {name:?}; choose lz4 or snappy")))
         };
         match (version, compression.map(find).transpose()?) {
-            (Version::V4, compression) => Ok(compression.map_or(Framing::Plain, Framing::Compressed)),
-            (Version::V5, Some(Compression::Snappy)) => {
+            (ProtocolVersion::V3 | ProtocolVersion::V4, compression) => {
+                Ok(compression.map_or(Framing::Plain, Framing::Compressed))
+            }
+            (ProtocolVersion::V5, Some(Compression::Snappy)) => {
                 Err(Error::protocol("protocol version 5 has no snappy compression; choose lz4, or version 4"))
             }
-            (Version::V5, compression) => Ok(Framing::Segments { is_lz4: compression.is_some() }),
+            (ProtocolVersion::V5, compression) => Ok(Framing::Segments { is_lz4: compression.is_some() }),
         }
     }
 
@@ -150,11 +152,6 @@ impl Decoder {
         next
     }
 
-    /// The version of the connection, once an envelope has arrived.
-    pub fn version(&self) -> Option<ProtocolVersion> {
-        self.version
-    }
-
     /// The length of the body that is arriving; 0 if there is none.
     pub fn incomplete_bytes(&self) -> usize {
         self.incomplete.map_or(0, |(_, _, length)| length)
@@ -193,7 +190,7 @@ impl Decoder {
         if flags & flag::COMPRESSED != 0 && version < ProtocolVersion::V5 && !body.is_empty() {
             body = self.decompress(&body).map_err(|error| Fault::new(version, stream, &error, false))?;
         }
-        Ok(Some(Envelope { version: version.layout(), stream, flags, opcode, body }))
+        Ok(Some(Envelope { version, stream, flags, opcode, body }))
     }
 
     fn check_version(&mut self, first: u8, stream: i16) -> Result<ProtocolVersion, Fault> {
@@ -237,7 +234,7 @@ impl Decoder {
 impl Fault {
     fn new(version: ProtocolVersion, stream: i16, error: &Error, is_fatal: bool) -> Fault {
         let mut out = BytesMut::new();
-        response::Response::Error(error).encode_in(version, stream, &[], &mut out);
+        response::Response::Error(error).encode(version, stream, &[], &mut out);
         Fault { response: out.freeze(), is_fatal }
     }
 }

@@ -21,7 +21,7 @@ mod segment;
 mod trace_id;
 
 pub use compression::Compression;
-pub use envelope::{Envelope, ProtocolVersion, Version};
+pub use envelope::{Envelope, ProtocolVersion};
 pub use event::{Event, EventKind};
 pub use framing::{BODY_BYTES_MAX, Decoder, Fault, Framing, HANDSHAKE_BYTES_MAX};
 pub use metadata::{Metadata, metadata_id};

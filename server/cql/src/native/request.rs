@@ -119,11 +119,7 @@ pub enum BatchQuery<'a> {
 impl<'a> Request<'a> {
     /// Parses the body of an envelope. As in Cassandra, bytes after the last field are ignored.
     pub fn decode(envelope: &'a Envelope) -> Result<Request<'a>> {
-        Request::decode_in(envelope.version.into(), envelope)
-    }
-
-    /// Like [`Request::decode`], for a connection of any version.
-    pub fn decode_in(version: ProtocolVersion, envelope: &'a Envelope) -> Result<Request<'a>> {
+        let version = envelope.version;
         let reader = &mut Reader::new(&envelope.body);
         if envelope.flags & flag::CUSTOM_PAYLOAD != 0 && version == ProtocolVersion::V3 {
             return Err(Error::protocol("protocol version 3 has no custom payloads; use version 4 or 5"));

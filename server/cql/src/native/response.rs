@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::compression::Compression;
-use super::envelope::{ProtocolVersion, RESPONSE, Version, flag, put_response};
+use super::envelope::{ProtocolVersion, RESPONSE, flag, put_response};
 use super::event::{Event, put_schema_change};
 use super::metadata::{self, Metadata};
 use super::notation::{put_address, put_bytes, put_short_bytes, put_string, put_strings};
@@ -64,13 +64,8 @@ pub struct Prepared<'a> {
 }
 
 impl Response<'_> {
-    /// Appends the message as an uncompressed envelope.
-    pub fn encode(self, version: Version, stream: i16, warnings: &[String], out: &mut BytesMut) {
-        self.encode_in(version.into(), stream, warnings, out);
-    }
-
-    /// Like [`Response::encode`], for a connection of any version. Version 3 cannot carry the warnings.
-    pub fn encode_in(self, version: ProtocolVersion, stream: i16, warnings: &[String], out: &mut BytesMut) {
+    /// Appends the message as an uncompressed envelope. Version 3 cannot carry the warnings.
+    pub fn encode(self, version: ProtocolVersion, stream: i16, warnings: &[String], out: &mut BytesMut) {
         put_message(out, version, stream, self.opcode(), warnings, |out| self.put(out, version));
     }
 
@@ -124,7 +119,7 @@ impl Response<'_> {
 
 impl EncodedRows {
     /// Appends the same message as [`Response::Rows`] would for these rows.
-    pub fn encode_in(
+    pub fn encode(
         &self,
         metadata: Metadata,
         version: ProtocolVersion,

@@ -17,12 +17,12 @@ pub fn add_trace_id(out: &mut BytesMut, start: usize, id: Uuid) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::native::{Response, Version};
+    use crate::native::{ProtocolVersion, Response};
 
     #[test]
     fn the_id_comes_between_the_header_and_the_warnings() {
         let mut out = BytesMut::from(&b"earlier"[..]);
-        Response::Void.encode(Version::V4, 3, &["w".to_owned()], &mut out);
+        Response::Void.encode(ProtocolVersion::V4, 3, &["w".to_owned()], &mut out);
         add_trace_id(&mut out, 7, Uuid::from_bytes([9; 16]));
         let expected: [&[u8]; 4] =
             [b"earlier", &[0x84, 0x0A, 0, 3, 8, 0, 0, 0, 25], &[9; 16], &[0, 1, 0, 1, b'w', 0, 0, 0, 1]];

@@ -11,7 +11,7 @@ use proptest::sample::select;
 use trefoil_cql::execution::{BoundValue, ColumnSpec, Rows};
 use trefoil_cql::native::{
     BODY_BYTES_MAX, Batch, BatchQuery, Compression, Decoder, Envelope, Fault, Framing, HANDSHAKE_BYTES_MAX, Metadata,
-    Parameters, Request, Response, Version,
+    Parameters, ProtocolVersion, Request, Response,
 };
 use trefoil_cql::syntax::BatchKind;
 use trefoil_cql::{Error, ErrorKind, Replies, WriteType};
@@ -68,7 +68,7 @@ fn verdict(fault: Fault) -> (u32, bool) {
     (u32::from_be_bytes(fault.response[9..13].try_into().unwrap()), fault.is_fatal)
 }
 
-fn encoded(response: Response<'_>, version: Version, warnings: &[String]) -> BytesMut {
+fn encoded(response: Response<'_>, version: ProtocolVersion, warnings: &[String]) -> BytesMut {
     let mut out = BytesMut::new();
     response.encode(version, 1, warnings, &mut out);
     out
@@ -135,14 +135,14 @@ fn errors_of_conditional_writes_have_the_fields_of_each_version() {
     let (timeout, unknown) =
         (ErrorKind::WriteTimeout { replies, write_type: WriteType::Cas }, ErrorKind::CasWriteUnknown { replies });
     let old = hex("00001100 0000 0008 00000001 00000002 0003434153");
-    assert_eq!([body(&timeout, Version::V4), body(&unknown, Version::V4)], [old.clone(), old]);
-    assert_eq!(body(&timeout, Version::V5), hex("00001100 0000 0008 00000001 00000002 0003434153 0000"));
-    assert_eq!(body(&unknown, Version::V5), hex("00001700 0000 0008 00000001 00000002"));
+    assert_eq!([body(&timeout, ProtocolVersion::V4), body(&unknown, ProtocolVersion::V4)], [old.clone(), old]);
+    assert_eq!(body(&timeout, ProtocolVersion::V5), hex("00001100 0000 0008 00000001 00000002 0003434153 0000"));
+    assert_eq!(body(&unknown, ProtocolVersion::V5), hex("00001700 0000 0008 00000001 00000002"));
 }
 
 #[test]
 fn segments_are_written_as_the_driver_writes_them() {
-    let void = || encoded(Response::Void, Version::V5, &[]);
+    let void = || encoded(Response::Void, ProtocolVersion::V5, &[]);
     assert_eq!(FRAMINGS[3].wrap(void()), hex("0d0002cf07f7 850000010800000004 00000001 1e43b5fd"));
     assert_eq!(FRAMINGS[4].wrap(void()), hex("0d0000000420b69c 850000010800000004 00000001 1e43b5fd"));
 }
@@ -152,7 +152,7 @@ fn rows_have_their_paging_state_before_their_columns() {
     let column = ColumnSpec { keyspace: "k".into(), table: "t".into(), name: "c".to_owned(), ty: Type::Duration };
     let mut rows = Rows::new(Arc::new([column]), vec![Some(Bytes::from_static(b"v")), None]);
     rows.paging_state = Some(Bytes::from_static(b"p"));
-    let body = |metadata| encoded(Response::Rows(&rows, metadata), Version::V5, &[]).split_off(9);
+    let body = |metadata| encoded(Response::Rows(&rows, metadata), ProtocolVersion::V5, &[]).split_off(9);
     let (columns, values) = ("00016b 000174 000163 0015", "00000002 0000000176 ffffffff");
     assert_eq!(body(Metadata::Full), hex(&format!("00000002 00000003 00000001 0000000170 {columns} {values}")));
     assert_eq!(body(Metadata::Skipped), hex(&format!("00000002 00000006 00000001 0000000170 {values}")));
@@ -167,8 +167,8 @@ fn only_version_5_names_the_replicas_that_failed() {
     let error = Error::new(ErrorKind::WriteFailure { replies, failures, write_type: WriteType::Batch }, "m");
     let encode = |version| encoded(Response::Error(&error), version, &["w".to_owned()]);
     let start = "0001000177 00001500 00016d 0004 00000001 00000002 00000001";
-    assert_eq!(encode(Version::V4), hex(&format!("840800010000000021 {start} 00054241544348")));
-    assert_eq!(encode(Version::V5), hex(&format!("850800010000000028 {start} 040a000001 0000 00054241544348")));
+    assert_eq!(encode(ProtocolVersion::V4), hex(&format!("840800010000000021 {start} 00054241544348")));
+    assert_eq!(encode(ProtocolVersion::V5), hex(&format!("850800010000000028 {start} 040a000001 0000 00054241544348")));
 }
 
 #[test]

@@ -55,8 +55,8 @@ pub(super) async fn run(
             }
         };
 
-        let version = input.decoder.version().expect("the first envelope sets the version");
-        let answer = handshake.answer(version, &envelope).await;
+        let version = envelope.version;
+        let answer = handshake.answer(&envelope).await;
         let response = answer.as_ref().map_or_else(Response::Error, |response| *response);
         if let Response::Error(error) = response {
             metrics::cql_error(error.code());
@@ -66,7 +66,7 @@ pub(super) async fn run(
             }
         }
 
-        response.encode_in(version, envelope.stream, &[], &mut out);
+        response.encode(version, envelope.stream, &[], &mut out);
         socket.write_all(&framing.wrap(out)).await?;
         socket.flush().await?;
 
@@ -81,8 +81,8 @@ pub(super) async fn run(
 }
 
 impl Handshake<'_> {
-    async fn answer(&mut self, version: ProtocolVersion, envelope: &Envelope) -> Result<Response<'static>, Error> {
-        match (Request::decode_in(version, envelope)?, self.framing) {
+    async fn answer(&mut self, envelope: &Envelope) -> Result<Response<'static>, Error> {
+        match (Request::decode(envelope)?, self.framing) {
             (Request::Options, _) => Ok(Response::Supported),
             (Request::Startup(startup), None) => {
                 let framing = Framing::negotiate(envelope.version, startup.compression)?;

@@ -64,7 +64,7 @@ impl Session {
 
         let resolved = self.resolve(envelope, &mut warnings).await;
         if let (Some(recording), Ok(_)) = (&reply.recording, &resolved) {
-            trace::describe(&self.dispatcher, self.outbox.version(), envelope, recording);
+            trace::describe(&self.dispatcher, envelope, recording);
         }
 
         match resolved {
@@ -92,7 +92,7 @@ impl Session {
     async fn resolve(&mut self, envelope: &Envelope, warnings: &mut Vec<String>) -> Result<Resolved> {
         let bytes = envelope.body.len();
         let in_use = self.keyspace.as_deref();
-        match Request::decode_in(self.outbox.version(), envelope)? {
+        match Request::decode(envelope)? {
             Request::Execute { id, metadata_id, parameters } => {
                 let mut miss = |_: &Error| self.missed.record(id, parameters.skips_metadata);
                 let prepared = self.described.find(&self.dispatcher, id).inspect_err(&mut miss)?;

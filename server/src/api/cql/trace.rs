@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use trefoil_cql::Result;
-use trefoil_cql::native::{BatchQuery, Envelope, ProtocolVersion, Request};
+use trefoil_cql::native::{BatchQuery, Envelope, Request};
 use trefoil_cql::system::{TRACES, is_computed};
 
 use crate::api::statements::Dispatcher;
@@ -34,9 +34,9 @@ pub(super) fn begin(
 
 /// Adds the statements of an accepted request to its trace. They are decoded again, so that other requests need not
 /// keep them.
-pub(super) fn describe(dispatcher: &Dispatcher, version: ProtocolVersion, envelope: &Envelope, recording: &Recording) {
+pub(super) fn describe(dispatcher: &Dispatcher, envelope: &Envelope, recording: &Recording) {
     let no_id: &[u8] = &[];
-    let (statements, level) = match Request::decode_in(version, envelope) {
+    let (statements, level) = match Request::decode(envelope) {
         Ok(Request::Query { text, parameters }) => (vec![(no_id, text)], Some(parameters.consistency)),
         Ok(Request::Prepare { text, .. }) => (vec![(no_id, text)], None),
         Ok(Request::Execute { id, parameters, .. }) => (vec![(id, "")], Some(parameters.consistency)),

@@ -88,7 +88,7 @@ impl Outbox {
 
     /// Queues an event.
     pub(crate) fn push_event(&self, event: &Event) {
-        self.change(|state| Response::Event(event).encode_in(self.version, EVENT_STREAM, &[], &mut state.envelopes));
+        self.change(|state| Response::Event(event).encode(self.version, EVENT_STREAM, &[], &mut state.envelopes));
     }
 
     /// Queues an encoded response to bytes that were no request.
@@ -168,7 +168,7 @@ impl NativeReply {
         let Some(outbox) = self.outbox.take() else { return };
         outbox.change(|state| {
             state.open -= 1;
-            rows.encode_in(self.metadata, outbox.version, self.stream, warnings, &mut state.envelopes);
+            rows.encode(self.metadata, outbox.version, self.stream, warnings, &mut state.envelopes);
         });
     }
 
@@ -181,7 +181,7 @@ impl NativeReply {
         outbox.change(|state| {
             let start = state.envelopes.len();
             state.open -= 1;
-            response.encode_in(outbox.version, self.stream, warnings, &mut state.envelopes);
+            response.encode(outbox.version, self.stream, warnings, &mut state.envelopes);
             if let Some(recording) = &self.recording {
                 recording.finish(if let Response::Error(error) = response { Some(error) } else { None });
                 trefoil_cql::native::add_trace_id(&mut state.envelopes, start, recording.id);

@@ -148,9 +148,9 @@ impl Bench {
 /// The same page with separate values. Both must give the same message.
 fn decoded(encoded: EncodedRows) -> Rows {
     let (mut message, mut expected) = (BytesMut::new(), BytesMut::new());
-    encoded.encode_in(Metadata::Full, ProtocolVersion::V5, 7, &encoded.head.warnings, &mut message);
+    encoded.encode(Metadata::Full, ProtocolVersion::V5, 7, &encoded.head.warnings, &mut message);
     let rows = encoded.into_rows();
-    Response::Rows(&rows, Metadata::Full).encode_in(ProtocolVersion::V5, 7, &rows.warnings, &mut expected);
+    Response::Rows(&rows, Metadata::Full).encode(ProtocolVersion::V5, 7, &rows.warnings, &mut expected);
     assert_eq!(message, expected);
     rows
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use trefoil_cql::execution::{BoundValue, ColumnSpec};
 use trefoil_cql::native::ProtocolVersion::{V3, V4};
-use trefoil_cql::native::{Event, Framing, Parameters, Prepared, ProtocolVersion, Request, Response};
+use trefoil_cql::native::{Envelope, Event, Framing, Parameters, Prepared, ProtocolVersion, Request, Response};
 use trefoil_cql::system::{ChangeKind, SchemaChange, SchemaObject};
 use trefoil_cql::{Error, ErrorKind, Replies, WriteType};
 use trefoil_model::Type;
@@ -14,7 +14,7 @@ use super::{FRAMINGS, QUERIES, decoder, envelope, header, hex, verdict};
 
 fn encoded(response: Response<'_>, version: ProtocolVersion, warnings: &[String]) -> BytesMut {
     let mut out = BytesMut::new();
-    response.encode_in(version, 1, warnings, &mut out);
+    response.encode(version, 1, warnings, &mut out);
     out
 }
 
@@ -27,8 +27,8 @@ fn queries_are_read_as_in_version_4_and_the_connection_keeps_its_version() {
     for (framing, query) in FRAMINGS.into_iter().zip(QUERIES).take(3) {
         let (mut decoder, newer) = (decoder(framing), envelope(framing, query));
         let older = decoder.next(&mut hex(&query.replacen("04", "03", 1))).unwrap().unwrap();
-        assert_eq!(decoder.version(), Some(V3));
-        assert_eq!(Request::decode_in(V3, &older).unwrap(), Request::decode(&newer).unwrap());
+        assert_eq!(older.version, V3);
+        assert_eq!(Request::decode(&older).unwrap(), Request::decode(&newer).unwrap());
         let fault = decoder.next(&mut header(4, 0, 0)).unwrap_err();
         assert_eq!((fault.response[0], verdict(fault.clone())), (0x83, (0x0A, true)));
     }
@@ -38,11 +38,12 @@ fn queries_are_read_as_in_version_4_and_the_connection_keeps_its_version() {
 fn every_negative_length_is_null() {
     let execute = envelope(Framing::Plain, "030000010a00000015 00026964 0001 01 0003 ffffffff fffffffe fffffffd");
     let parameters = Parameters { consistency: 1, values: vec![BoundValue::Null; 3], ..Parameters::default() };
-    assert_eq!(Request::decode_in(V3, &execute), Ok(Request::Execute { id: b"id", metadata_id: None, parameters }));
+    assert_eq!(Request::decode(&execute), Ok(Request::Execute { id: b"id", metadata_id: None, parameters }));
 
     let batch = envelope(Framing::Plain, "030000010d00000012 01 0001 000000000171 0001 fffffffe 0001 00");
     for (version, value) in [(V3, BoundValue::Null), (V4, BoundValue::Unset)] {
-        let Ok(Request::Batch(decoded)) = Request::decode_in(version, &batch) else { panic!("{version:?}") };
+        let batch = Envelope { version, ..batch.clone() };
+        let Ok(Request::Batch(decoded)) = Request::decode(&batch) else { panic!("{version:?}") };
         assert_eq!(decoded.statements[0].1, [value]);
     }
 }
@@ -50,8 +51,8 @@ fn every_negative_length_is_null() {
 #[test]
 fn there_are_no_custom_payloads_or_warnings() {
     let options = envelope(Framing::Plain, "030400010500000002 0000");
-    assert_eq!(Request::decode_in(V4, &options), Ok(Request::Options));
-    assert_eq!(Request::decode_in(V3, &options).unwrap_err().kind, ErrorKind::Protocol);
+    assert_eq!(Request::decode(&Envelope { version: V4, ..options.clone() }), Ok(Request::Options));
+    assert_eq!(Request::decode(&options).unwrap_err().kind, ErrorKind::Protocol);
     assert_eq!(encoded(Response::Void, V3, &["w".to_owned()]), hex("830000010800000004 00000001"));
 }
 
